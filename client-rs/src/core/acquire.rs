@@ -167,9 +167,9 @@ impl Op {
         self.own_lease.or(Some(self.lease))
     }
 
-    /// Returns whether a reader has seen by the clock that it is lost.
-    pub(super) fn is_latched(&self) -> bool {
-        self.cell.as_ref().is_some_and(|cell| cell.lost().is_some())
+    /// Returns why it is lost, if a reader has seen that by the clock.
+    pub(super) fn loss(&self) -> Option<LossCause> {
+        self.cell.as_ref()?.lost()
     }
 
     /// Limits its validity to `until`. Returns its cell if it was not limited before.

@@ -92,7 +92,7 @@ impl Core {
             Intent::Mode(mode) => check_mode(*mode).map_err(Failure::of)?,
             Intent::Value(value) => check_value(value).map_err(Failure::of)?,
         }
-        let open = |op: &Op| op.cell.is_some() && op.release.is_none() && !op.is_latched();
+        let open = |op: &Op| op.cell.is_some() && op.release.is_none() && op.loss().is_none();
         let Some(op) = self.ops.get(&id).filter(|op| open(op)) else {
             return Err(Failure::new(ErrorCode::LEASE_DEAD, "the hold has ended"));
         };

@@ -42,7 +42,7 @@ impl Core {
     /// over.
     pub(crate) fn hand_over(&mut self, now: BootTime, id: OpId) -> Option<Passed> {
         self.tick(now);
-        let op = self.ops.get(&id).filter(|op| op.release.is_none() && !op.is_latched())?;
+        let op = self.ops.get(&id).filter(|op| op.release.is_none() && op.loss().is_none())?;
         let lease = self.leases.get(&op.own_lease?)?;
         let (cell, grant) = (Arc::clone(op.cell.as_ref()?), op.grant?);
         let passed = Passed {

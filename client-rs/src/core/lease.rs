@@ -295,6 +295,8 @@ impl Core {
         lease.lines.clear();
         lease.unsent.clear();
         let shard = lease.shard;
+        // A caller may have been promised all of that time, so no key may pass on before its end.
+        let is_valid = self.now < lease.cell.valid_until();
         let unread = (lease.id, lease.secret, lease.ttl);
         let holds: Vec<OpId> = lease.holds.iter().map(|(_, op)| *op).collect();
         let (pending, releasing) = (lease.pending.clone(), lease.releasing.clone());
@@ -316,7 +318,8 @@ impl Core {
             self.rehome_or_fail(op, cause);
         }
         // A lease that was merely late may still live and hold keys.
-        if let (LossCause::Expired, (Some(lease), secret, ttl), false) = (cause, unread, is_left) {
+        let may_close = cause == LossCause::Expired && !is_left && !is_valid;
+        if may_close && let (Some(lease), secret, ttl) = unread {
             self.start_close(shard, lease, secret, None, self.now.after(ttl));
         }
     }

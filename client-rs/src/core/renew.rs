@@ -177,14 +177,14 @@ impl Core {
     /// Extends a lease's validity and reports what was waiting for that.
     pub(super) fn extend(&mut self, key: LeaseKey, until: BootTime, version: HoldSetVersion) {
         let lease = &self.leases[&key];
-        // Before the check: a reader that looks at a hold in between must not see it as lost.
-        lease.cell.extend(until);
-        let seen_as_lost = |op: &OpId| self.ops[op].is_latched();
+        // A forced hold ends by itself, and says nothing about its lease.
+        let seen_as_lost = |op: &OpId| self.ops[op].loss() == Some(LossCause::Expired);
         // Planted (G1): a hold that a reader has seen as lost becomes valid again.
         if lease.holds.iter().any(|(_, op)| seen_as_lost(op)) && !planted!("loss-taken-back") {
             // A reader's clock was ahead of this reply: a hold that was shown as lost stays lost.
             return self.end_lease(key, LossCause::Expired);
         }
+        lease.cell.extend(until);
         let quiet = if lease.session.is_some() { RiskCause::Late } else { RiskCause::NotRenewed };
         lease.cell.set_cause(quiet);
         if self.now >= lease.cell.valid_until() {

@@ -171,6 +171,8 @@ fn a_readers_clock_ahead_of_the_answer_wins() {
     // The core's own clock is a little behind that reader's.
     rig.renewed(&renew, 1);
     assert_eq!(rig.lost(op), [LossCause::Expired]);
+    let is_command = |request: &Request| matches!(request, Request::Command(_));
+    assert!(rig.find(is_command).is_none(), "another reader may still rely on the lease");
 }
 
 #[test]

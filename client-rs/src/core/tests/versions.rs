@@ -90,6 +90,28 @@ fn a_forced_hold_keeps_its_validity_and_gets_no_more() {
 }
 
 #[test]
+fn a_forced_hold_whose_end_a_reader_sees_first_ends_no_other_hold() {
+    let mut rig = Rig::new();
+    let (session, _, forced) = rig.holding();
+    let other = rig.acquire(session, "k2", Wait::Unlimited);
+    let acquire = rig.take_acquire();
+    rig.grant(&acquire, 6, 1);
+    let kept = rig.acquired(other).expect("granted");
+    rig.advance(TTL / 3);
+    let renew = rig.take_renew();
+    rig.renewed(&renew, 3);
+    let read = rig.take_holds();
+    rig.holds(&read, 3, &[(5, true), (6, false)]);
+    rig.advance(TTL / 3);
+    let renew = rig.take_renew();
+    let end = rig.now.after(forced.cell.remaining(rig.now));
+    assert_eq!(forced.cell.state(end), HoldState::Lost(LossCause::Forced));
+    // The answer is handled before the timer of the forced hold.
+    rig.renewed(&renew, 3);
+    assert_eq!(rig.state(&kept), HoldState::Held);
+}
+
+#[test]
 fn a_waited_grant_is_reported_at_once_while_its_lease_is_valid() {
     let mut rig = Rig::new();
     let session = rig.session();
