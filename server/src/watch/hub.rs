@@ -297,7 +297,8 @@ impl Hub {
         };
         let sent = self.watches[&name].sent;
         let has_all = audience.after(sent).is_some_and(<[_]>::is_empty);
-        self.queue.push_back(Due::Target(target, Some((name, upto))));
+        // At the back, each of its watches would wait for all other busy targets.
+        self.queue.push_front(Due::Target(target, Some((name, upto))));
         if has_all { 0 } else { self.send_pending(name) }
     }
 

@@ -159,6 +159,18 @@ fn each_watch_is_told_its_own_events_once() {
 }
 
 #[test]
+fn all_watches_of_a_target_are_served_before_a_later_target() {
+    let mut rig = Rig::new(HISTORY);
+    for (id, target) in [(1, "a"), (2, "a"), (3, "b")] {
+        rig.open(id, &key(target), Start::Now);
+    }
+    rig.told();
+    rig.churn("a");
+    rig.churn("b");
+    assert_eq!(rig.told(), ["1: [3 4 4] 6", "2: [3 4 4] 6", "3: [5 6 6] 6"]);
+}
+
+#[test]
 fn an_event_has_the_label_and_the_value_even_if_its_session_ends_in_the_same_step() {
     let mut rig = Rig::new(HISTORY);
     rig.open(1, &key("a"), Start::Now);
