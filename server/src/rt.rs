@@ -4,6 +4,7 @@
 //! This is the only module that depends on glommio's executor, timers and sockets, so that glommio
 //! can be replaced. It does not depend on Raft, locks or frames.
 
+pub mod barrier;
 pub mod blocking;
 pub mod channels;
 pub mod clock;

@@ -20,7 +20,7 @@ use super::backup::Answer;
 use super::birth::Founding;
 use super::memory::Shares;
 use super::open_files::Place;
-use super::stop::{Barrier, die};
+use super::stop::die;
 use super::{Production, ToCore, post_all, publish};
 use crate::access::{Access, Remote};
 use crate::admin::{Metrics, Phase};
@@ -38,6 +38,7 @@ use crate::net::{
 use crate::raft::{
     ApplySink, Group, GroupFailed, GroupSpec, Identity, Member, Peers, Timings, first_leader,
 };
+use crate::rt::barrier::Barrier;
 use crate::rt::clock::OsClock;
 use crate::rt::executor::Core;
 use crate::rt::hop::{Mailbox, Ports};

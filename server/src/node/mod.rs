@@ -38,6 +38,7 @@ use crate::env::Env;
 use crate::error::{Exit, NodeError};
 use crate::identity::DataDir;
 use crate::reload::Reload;
+use crate::rt::barrier::Barrier;
 use crate::rt::clock::OsClock;
 use crate::rt::executor::{self, CorePlacement, ExecutorConfig, StartError};
 use crate::rt::glommio::GlommioRt;
@@ -113,7 +114,7 @@ pub fn run(config: Config, shutdown: Shutdown, metrics: Arc<Metrics>) -> Result<
         (0..config.process.cores).map(|core| dir.core_dir(core)).collect::<Result<Vec<_>, _>>()?;
     let who =
         core::Who { owner: dir.owner().clone(), boot: dir.boot(), nonce: dir.nonce(), secret };
-    let handed_over = Arc::new(stop::Barrier::new(cores));
+    let handed_over = Arc::new(Barrier::new(cores));
     let mut dir = Some(dir);
     let inputs = inboxes
         .into_iter()

@@ -10,7 +10,6 @@
 
 use std::fmt::Display;
 use std::rc::Rc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -34,33 +33,11 @@ type Rt = <Production as Env>::Rt;
 const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time limit for stopping openraft and sealing the log. A restart needs neither.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
-const LOOK_EVERY: Duration = Duration::from_millis(5);
 
 /// Ends the process at once and says why.
 pub(super) fn die(exit: Exit, why: impl Display) -> ! {
     eprint!("{}", trace::last_line(why));
     std::process::exit(i32::from(exit.code()))
-}
-
-/// Counts the cores that have arrived.
-#[derive(Debug)]
-pub(super) struct Barrier {
-    missing: AtomicUsize,
-}
-
-impl Barrier {
-    /// For so many cores.
-    pub(super) fn new(cores: usize) -> Self {
-        Self { missing: AtomicUsize::new(cores) }
-    }
-
-    /// Arrives, and waits for the others. Each of them arrives within its own time limit.
-    pub(super) async fn arrive(&self) {
-        self.missing.fetch_sub(1, Ordering::AcqRel);
-        while self.missing.load(Ordering::Acquire) > 0 {
-            Rt::sleep(LOOK_EVERY).await;
-        }
-    }
 }
 
 impl Running {

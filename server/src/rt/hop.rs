@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use glommio::GlommioError;
 use glommio::ResourceType;
@@ -13,6 +14,7 @@ use glommio::channels::shared_channel::{
 };
 use openraft_rt::{AsyncRuntime, MpscReceiver, MpscSender};
 
+use super::barrier::Barrier;
 use super::channels::{OneshotSender, Receiver, Sender, channel, oneshot};
 use super::glommio::GlommioRt;
 
@@ -31,6 +33,7 @@ pub enum HopError<T> {
 #[derive(Debug)]
 pub struct Ports<T: Send> {
     capacity: usize,
+    ready: Arc<Barrier>,
     to: BTreeMap<usize, SharedSender<T>>,
     from: BTreeMap<usize, SharedReceiver<T>>,
 }
@@ -39,7 +42,13 @@ pub struct Ports<T: Send> {
 /// core *i*.
 pub fn lanes<T: Send + 'static>(cores: usize, capacity: usize) -> Vec<Ports<T>> {
     assert!(capacity > 0, "a lane holds at least one message");
-    let empty = |_| Ports { capacity, to: BTreeMap::new(), from: BTreeMap::new() };
+    let ready = Arc::new(Barrier::new(cores));
+    let empty = |_| Ports {
+        capacity,
+        ready: Arc::clone(&ready),
+        to: BTreeMap::new(),
+        from: BTreeMap::new(),
+    };
     let mut ports: Vec<Ports<T>> = (0..cores).map(empty).collect();
     for source in 0..cores {
         for target in (0..cores).filter(|target| *target != source) {
@@ -54,6 +63,9 @@ pub fn lanes<T: Send + 'static>(cores: usize, capacity: usize) -> Vec<Ports<T>> 
 impl<T: Send + 'static> Ports<T> {
     /// Connects the lanes. Waits until every other core does the same.
     pub async fn connect(self) -> (Outbox<T>, Mailbox<T>) {
+        // glommio spins until the other end connects, and would take the processor from a core that
+        // still loads its log.
+        self.ready.arrive().await;
         let (arrived, messages) = channel(self.capacity);
         // Both directions must connect concurrently: if each core waited for its senders before it
         // offered its receivers, all would wait for ever.

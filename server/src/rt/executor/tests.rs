@@ -65,6 +65,30 @@ fn messages_hop_between_cores_and_replies_come_back() {
 }
 
 #[test]
+fn a_core_that_waits_for_another_to_connect_sleeps() {
+    static POLLS: AtomicU64 = AtomicU64::new(0);
+    let executors = start(&config(), lanes::<u64>(2, 1), |core, ports| async move {
+        if core.id == 0 {
+            thread::sleep(Duration::from_millis(300));
+        }
+        let polls_of_the_other = POLLS.load(Ordering::Relaxed);
+        let mut connect = pin!(ports.connect());
+        let counted = poll_fn(|cx| {
+            POLLS.fetch_add(1, Ordering::Relaxed);
+            connect.as_mut().poll(cx)
+        });
+        let (outbox, mut mailbox) = counted.await;
+        // Neither core may end before the other has connected.
+        outbox.try_send(1 - core.id, 0).expect("room");
+        mailbox.recv().await;
+        polls_of_the_other
+    })
+    .expect("io_uring is available");
+    let polls = executors.join().remove(0).expect("returned");
+    assert!(polls < 1_000, "{polls} polls");
+}
+
+#[test]
 fn a_full_lane_refuses_and_gives_the_message_back() {
     const CAPACITY: usize = 4;
     let (go, wait) = bounded::<()>(0);
