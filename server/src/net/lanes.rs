@@ -1,5 +1,6 @@
-//! Answers to other cores, in order. A full lane must not block this core, lose an answer or let a
-//! later answer overtake it. So messages that do not fit are queued here, and a task sends them.
+//! Messages to other cores, in order. A full lane must not block this core, lose an answer, keep out
+//! a heartbeat, a renewal or a release, or let a later message overtake them. So those are queued
+//! here if they do not fit, and a task sends them.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
@@ -32,7 +33,16 @@ impl Lanes {
 
     /// Sends now, or returns the message if there is no room.
     pub(super) fn send(&self, core: usize, hop: Hop) -> Result<(), Hop> {
-        self.hops.send(core, hop)
+        if self.late.borrow().contains_key(&core) { Err(hop) } else { self.hops.send(core, hop) }
+    }
+
+    /// Sends now or later, or returns the message if the queue is full too.
+    pub(super) fn send_urgent<E: Env>(self: &Rc<Self>, core: usize, hop: Hop) -> Result<(), Hop> {
+        if !self.has_room(core) {
+            return Err(hop);
+        }
+        self.send_in_order::<E>(core, hop);
+        Ok(())
     }
 
     /// Returns whether there is room for a message that may be dropped.
@@ -130,6 +140,24 @@ mod tests {
             lanes.send_in_order::<SimEnv>(0, answer(5));
             assert_eq!(*narrow.sent.borrow(), [1, 2, 3, 4, 5]);
             assert!(lanes.late.borrow().is_empty());
+        });
+    }
+
+    #[test]
+    fn urgent_messages_have_a_limited_reserve_and_go_first() {
+        let narrow = Rc::new(Narrow::default());
+        let lanes = Lanes::new(Rc::clone(&narrow) as Rc<dyn Hops>);
+        let message = || Hop::Reply { id: 1, reply: Box::new(Reply::Pong) };
+        SimRt::new(1).block_on(async {
+            assert!(lanes.send(0, message()).is_err());
+            let taken =
+                (0..=LATE_MAX).filter(|_| lanes.send_urgent::<SimEnv>(0, message()).is_ok());
+            assert_eq!(taken.count(), LATE_MAX);
+            narrow.room.set(usize::MAX);
+            assert!(lanes.send(0, message()).is_err(), "it overtook the urgent ones");
+            SimRt::sleep(5 * PAUSE).await;
+            assert_eq!(narrow.sent.borrow().len(), LATE_MAX);
+            assert!(lanes.send(0, message()).is_ok());
         });
     }
 }

@@ -26,7 +26,7 @@ use crate::env::Env;
 use crate::member::Membership;
 use crate::raft::{Member, PeerInfo, Peers, RaftMessage};
 use crate::rt::channels::{OneshotSender, oneshot};
-use crate::shard::{Origin, Shard};
+use crate::shard::{Origin, Shard, is_urgent};
 use crate::watch::WatchName;
 
 /// Time after which a peer's message to another core is given up if there is no answer; Raft sends
@@ -228,8 +228,14 @@ impl<E: Env> Router<E> {
         assert_ne!(core, self.core, "a request for this core does not hop");
         let id = self.next_hop.get();
         self.next_hop.set(id + 1);
+        let urgent = is_urgent(&request);
         let hop = Hop::Request { from: self.core, id, origin, request: Box::new(request) };
-        match self.lanes.send(core, hop) {
+        let sent = if urgent {
+            self.lanes.send_urgent::<E>(core, hop)
+        } else {
+            self.lanes.send(core, hop)
+        };
+        match sent {
             Ok(()) => {
                 self.hopped.borrow_mut().insert(id, to);
             }
@@ -254,7 +260,7 @@ impl<E: Env> Router<E> {
         self.hopped_peers.borrow_mut().insert(id, sender);
         let message = Box::new((peer, message));
         let hop = Hop::Peer { from: self.core, id, message };
-        if self.lanes.send(core, hop).is_err() {
+        if self.lanes.send_urgent::<E>(core, hop).is_err() {
             self.hopped_peers.borrow_mut().remove(&id);
             return Err(ErrorCode::BUSY);
         }

@@ -15,8 +15,8 @@ use leasehold_protocol::request::{CommandRequest, Request};
 use openraft::AsyncRuntime;
 use openraft::async_runtime::Select2;
 
-use super::Shard;
 use super::batch::Slot;
+use super::{Shard, is_urgent};
 use crate::admin::Counter;
 use crate::env::{Clock, Env};
 use crate::net::ReplyTo;
@@ -83,6 +83,9 @@ impl<E: Env> Shard<E> {
         let queued = Cell::new(false);
         let asked = async {
             let connection = self.peers.connection_to(leader, None, Class::Forward).await?;
+            if connection.is_nearly_full() && !is_urgent(request) {
+                return Err(PeerError::Busy);
+            }
             let answer = {
                 let mut body = vec![request.kind()];
                 request.encode_body(&mut body);

@@ -74,6 +74,16 @@ const RENEWALS_RESERVE: usize = UNDER_WAY_MAX / 4;
 /// quarter of a millisecond.
 const READS_PER_TURN: usize = 64;
 
+/// Returns whether a request keeps a lease alive or frees something. Every queue on its way has a
+/// reserve for such requests.
+pub const fn is_urgent(request: &Request) -> bool {
+    match request {
+        Request::Renew(_) => true,
+        Request::Command(request) => admission::frees(&request.command),
+        _ => false,
+    }
+}
+
 /// Where a request came from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origin {
@@ -136,7 +146,7 @@ pub struct Shard<E: Env> {
     under_way: Rc<()>,
     /// Held while a read is computed.
     reads: Semaphore,
-    /// Number of linearizable reads computed so far.
+    /// Number of reads computed so far.
     reads_done: Cell<usize>,
     /// The leadership under which this node keeps the leases' deadlines.
     leading: Cell<Option<Leadership>>,

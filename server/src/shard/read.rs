@@ -54,17 +54,7 @@ impl<E: Env> Shard<E> {
                 shard.barrier(leadership, timeout_ms).await
             };
             match confirmed {
-                Ok(()) => {
-                    // One round confirms all reads that wait, which may be many.
-                    let turn = shard.reads.acquire().await;
-                    to.send(&shard.look(&request, false));
-                    let done = shard.reads_done.get() + 1;
-                    shard.reads_done.set(done);
-                    if done.is_multiple_of(READS_PER_TURN) {
-                        give_way::<E>().await;
-                    }
-                    drop(turn);
-                }
+                Ok(()) => shard.answer_in_turn(&request, &to, false).await,
                 Err(code) => shard.fail(&to, code),
             }
             drop(room);
@@ -73,14 +63,28 @@ impl<E: Env> Shard<E> {
 
     /// Reads the local state as soon as its age is known, or after a short wait.
     fn read_stale(self: &Rc<Self>, request: Request, to: ReplyTo) {
-        let room = if self.begin_stale_read() { None } else { self.room() };
-        let Some(room) = room else { return to.send(&self.look(&request, true)) };
+        let Some(room) = self.room() else { return self.busy(&to) };
+        let knows_age = self.begin_stale_read();
         let shard = Rc::clone(self);
         let _detached = E::Rt::spawn(async move {
-            shard.await_age().await;
-            to.send(&shard.look(&request, true));
+            if !knows_age {
+                shard.await_age().await;
+            }
+            shard.answer_in_turn(&request, &to, true).await;
             drop(room);
         });
+    }
+
+    /// Answers a read after those before it. Thousands may be ready at once, so other tasks run in
+    /// between.
+    async fn answer_in_turn(&self, request: &Request, to: &ReplyTo, stale: bool) {
+        let _turn = self.reads.acquire().await;
+        to.send(&self.look(request, stale));
+        let done = self.reads_done.get() + 1;
+        self.reads_done.set(done);
+        if done.is_multiple_of(READS_PER_TURN) {
+            give_way::<E>().await;
+        }
     }
 
     /// Reads the applied state.

@@ -2,11 +2,9 @@
 
 use leasehold_protocol::limits::VALUE_LEN_MAX;
 use leasehold_protocol::reply::ErrorReply;
-use leasehold_server::raft::types::RaftTypes;
 use leasehold_server::rt::channels::Notify;
 use leasehold_server::shard::UNDER_WAY_MAX;
 use leasehold_server::wal::WalConfig;
-use openraft::type_config::TypeConfigExt;
 use raft_support::wal_config;
 
 use super::*;
@@ -219,9 +217,18 @@ impl ReplySink for Answered {
 /// between them.
 #[test]
 fn a_crowd_of_reads_holds_nobody_up() {
+    reads_give_way(Freshness::Linearizable);
+}
+
+#[test]
+fn a_crowd_of_stale_reads_holds_nobody_up() {
+    reads_give_way(Freshness::Stale);
+}
+
+fn reads_give_way(freshness: Freshness) {
     // The rest of the places is for renewals.
     const READS: usize = UNDER_WAY_MAX / 4 * 3;
-    run(3, async {
+    run(3, async move {
         let service = Service::start(3, |_| {}).await;
         let (leader, _) = service.cluster.leader().await;
         let lease = service.open_for(leader, LONG_TTL_MS).await;
@@ -232,25 +239,49 @@ fn a_crowd_of_reads_holds_nobody_up() {
                 let get = GetRequest {
                     key: KEY.to_vec(),
                     holders_after: LeaseId(0),
-                    freshness: Freshness::Linearizable,
+                    freshness,
                     timeout_ms: TIMEOUT_MS,
                 };
                 let to = ReplyTo::new(Rc::new(Answered(sink.clone())), id);
                 crowd.submit(Request::Get(get), to, Origin::Client);
             }
+            assert_eq!(crowd.under_way_len(), READS);
         };
         let asked = service.cluster.world.spawn_in(service.cluster.machine(leader).domain, ask_all);
         asked.await.expect("nobody kills it");
-        assert_eq!(shard.under_way_len(), READS);
         let renewal = service.renew(leader, lease);
         answered.notified().await;
         let mut turns = 0;
         // The renewal may wait for another round.
         while shard.under_way_len() > 1 {
             turns += 1;
-            RaftTypes::<SimEnv>::yield_now().await;
+            SimRt::sleep(Duration::from_micros(50)).await;
         }
         assert!(turns > 100, "{turns} turns");
+        until("it is renewed", || renewal.renewal() == Some(Ok(()))).await;
+    });
+}
+
+#[test]
+fn a_follower_forwards_renewals_and_releases_beside_a_crowd_of_reads() {
+    // More than a connection to the leader carries at a time.
+    const READS: usize = 5_000;
+    run(4, async {
+        let service = Service::start(3, |_| {}).await;
+        let (leader, _) = service.cluster.leader().await;
+        let follower = leader % 3 + 1;
+        let lease = service.open_for(follower, LONG_TTL_MS).await;
+        let grant = service.acquire(follower, lease, 1).await;
+        let reads: Vec<Replies> = (0..READS).map(|_| service.get(follower)).collect();
+        SimRt::sleep(Duration::from_micros(1)).await;
+        let errors: Vec<_> =
+            reads.iter().filter(|read| read.last().is_some()).map(Replies::error).collect();
+        let is_full =
+            !errors.is_empty() && errors.iter().all(|code| *code == Some(ErrorCode::BUSY));
+        assert!(is_full, "INVALID: the connection has room");
+        let renewal = service.renew(follower, lease);
+        let released = service.outcome(follower, release(lease, 3, grant.token)).await;
+        assert!(matches!(released, Outcome::Released { .. }), "{released:?}");
         until("it is renewed", || renewal.renewal() == Some(Ok(()))).await;
     });
 }

@@ -231,6 +231,12 @@ impl Connection {
         Rc::new(Self { info, outbox, pending, last_id, asked, requested: Signal::default() })
     }
 
+    /// Returns whether three quarters of the room for requests are taken.
+    pub(crate) fn is_nearly_full(&self) -> bool {
+        self.pending.borrow().len() >= PENDING_MAX / 4 * 3
+            || self.outbox.queued_bytes.get() >= QUEUED_BYTES_MAX / 4 * 3
+    }
+
     /// Queues a request. The returned future resolves to its answer.
     pub(super) fn request(
         self: &Rc<Self>,
