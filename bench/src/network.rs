@@ -154,13 +154,10 @@ impl Network {
     }
 }
 
-/// Whether tests can create networks on this machine. If not, prints the reason to standard error,
-/// where the test runner does not hide it.
+/// Whether tests can create networks on this machine. If not, says why.
 pub fn available() -> bool {
     let Err(error) = Network::new([Host::Node(1)]) else { return true };
-    let thread = std::thread::current();
-    let test = thread.name().unwrap_or("a test");
-    let _ = writeln!(io::stderr(), "skipped: {test}: {error}");
+    crate::process::skipped(&error.to_string());
     false
 }
 

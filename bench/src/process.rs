@@ -4,7 +4,7 @@
 //! thread that started it, so that no process is left behind even if this one is killed.
 
 use std::ffi::OsStr;
-use std::io;
+use std::io::{self, Write as _};
 use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus};
@@ -31,6 +31,12 @@ static ALONE: Mutex<()> = Mutex::new(());
 pub fn alone() -> MutexGuard<'static, ()> {
     // The lock protects no data, so it does not matter that a failed test has poisoned it.
     ALONE.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Says why the calling test is skipped. The test runner would hide the output of `eprintln!`.
+pub fn skipped(why: &str) {
+    let thread = std::thread::current();
+    let _ = writeln!(io::stderr(), "skipped: {}: {why}", thread.name().unwrap_or("a test"));
 }
 
 /// Raises this process's limit of open files as far as allowed.

@@ -28,11 +28,14 @@ fn serves_and_recovers(cluster: &mut Cluster) {
     let stop = Arc::new(AtomicBool::new(false));
     let mut client = Actor::new(1, cluster.endpoints(), Recorder::new(), stop);
     client.open(600_000, PATIENCE).expect("a session");
+    // Returns the times of the grants.
     let mut lock_some = |key| {
-        for _ in 0..5 {
+        [(); 5].map(|()| {
             let held = client.acquire(key, u32::MAX, PATIENCE).expect("granted");
+            let granted_ns = now_ns();
             client.release(&held, PATIENCE).expect("released");
-        }
+            granted_ns
+        })
     };
     lock_some("before");
     let lines = |cluster: &Cluster, what: &str| -> u64 {
@@ -43,9 +46,9 @@ fn serves_and_recovers(cluster: &mut Cluster) {
     let leader = cluster.wait_leader(0, PATIENCE).expect("a leader");
     cluster.kill(leader).expect("killed");
     let killed_ns = now_ns();
-    lock_some("after");
-    let (took_ms, elections) = ((now_ns() - killed_ns) / 1_000_000, cluster.newest_term() - before);
-    println!("five locks after {took_ms} ms and {elections} elections");
+    let took_ms = (lock_some("after")[0] - killed_ns) / 1_000_000;
+    let elections = cluster.newest_term() - before;
+    println!("the next lock after {took_ms} ms and {elections} elections");
     assert!((1..=ELECTIONS_MAX).contains(&elections), "{elections} elections");
     assert!(lines(cluster, ": election") >= begun + elections, "an election is not in the logs");
     bare::until("each result is logged", || lines(cluster, "elected") >= ended + elections);
@@ -69,7 +72,7 @@ fn a_node_whose_disk_is_slow_stops_in_order() {
     let disk = match SlowDisk::new(cluster.path(), 1) {
         Ok(disk) => disk,
         Err(error) => {
-            println!("skipped: disks cannot be slowed down here: {error}");
+            process::skipped(&format!("disks cannot be slowed down here: {error}"));
             return;
         }
     };
@@ -97,7 +100,7 @@ fn nodes_on_slow_disks_serve_and_replace_their_leader() {
     let disks: Vec<SlowDisk> = match disks.collect() {
         Ok(disks) => disks,
         Err(error) => {
-            println!("skipped: disks cannot be slowed down here: {error}");
+            process::skipped(&format!("disks cannot be slowed down here: {error}"));
             return;
         }
     };

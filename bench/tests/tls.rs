@@ -81,7 +81,7 @@ fn nobody_can_read_an_encrypted_cluster() {
     for keys in [None, Some(&keys)] {
         let stop = Arc::new(AtomicBool::new(false));
         let Some(sniffer) = sniff(KEY.as_bytes(), Arc::clone(&stop)) else {
-            println!("skipped: packets cannot be read here");
+            process::skipped("packets cannot be read here");
             return;
         };
         let cluster = Cluster::start(spec(keys)).expect("a cluster");

@@ -283,7 +283,7 @@ fn fill_up(dir: &Path) {
         .status()
         .is_ok_and(|status| status.success());
     if !mounted {
-        println!("skipped: mounting is not allowed here");
+        leasehold_bench::process::skipped("mounting is not allowed here");
         return;
     }
     GlommioRt::run(async {

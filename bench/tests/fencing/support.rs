@@ -1,6 +1,5 @@
 //! Clients that are paused while they hold locks, and the systems that the recipes write to.
 
-use std::io::{self, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
@@ -8,17 +7,13 @@ use std::time::Duration;
 
 use leasehold_bench::cluster::{Cluster, PATIENCE, Spec};
 use leasehold_bench::ports;
+pub(crate) use leasehold_bench::process::skipped;
 use leasehold_bench::process::{POLL, Process};
 use rustix::process::Signal;
 use serde_json::json;
 
 use crate::page::recipes;
 use crate::pipe::Pipe;
-
-/// Says that a test is left out, past the captured output.
-pub(crate) fn skipped(why: &str) {
-    let _ = writeln!(io::stderr(), "skipped: {why}");
-}
 
 /// Whether all these programs are installed. If not, says which test is left out.
 pub(crate) fn are_installed(programs: &[&str]) -> bool {

@@ -64,20 +64,26 @@ fn crowd(rig: &Rig, id: u64) -> Vec<TcpStream> {
     crowd
 }
 
+/// Returns whether the node has closed the connection, without reading from it.
+fn is_closed(mut stream: &TcpStream) -> bool {
+    let mut ping = Vec::new();
+    Request::Ping.encode_frame(RequestId(u64::MAX), &mut ping).expect("it is short");
+    stream.write_all(&ping).is_err_and(|error| error.kind() != io::ErrorKind::WouldBlock)
+}
+
 fn hello() -> Vec<u8> {
     let conn = ClientConn::new(ClusterId::UNKNOWN, Vec::new(), now_ns());
     conn.expect("a hello fits").take_output(Vec::new())
 }
 
-/// Takes as many keys as a page has, with the longest values.
+/// Makes the largest page, about 1 MiB: a key with as many holders as it shows, with the longest values.
 fn fill_a_page(rig: &Rig) {
     let mut wire = rig.connect(rig.leader());
-    let lease = bare::open_lease(&mut wire, TTL_MS);
-    for index in 0..u64::from(PAGE_LEN_MAX) {
+    for _ in 0..PAGE_LEN_MAX {
         let acquire = bare::command(Command::Acquire {
-            caller: lease.caller(1 + 3 * index),
-            key: format!("page/{index}").into_bytes(),
-            mode: Mode::EXCLUSIVE,
+            caller: bare::open_lease(&mut wire, TTL_MS).caller(1),
+            key: b"page/large".to_vec(),
+            mode: Mode::SHARED,
             own: None,
             value: vec![7; VALUE_LEN_MAX],
             wait_ms: 0,
@@ -137,9 +143,45 @@ fn neither_idle_nor_rude_clients_take_all_memory() {
         });
         let deaf: Vec<TcpStream> = deaf.collect();
         witness.check(&rig);
+        bare::until("most of them are closed", || {
+            deaf.iter().filter(|stream| is_closed(stream)).count() > DEAF / 2
+        });
         rig.check_nodes(what);
         drop(deaf);
     }
+    rig.restart();
+    witness.check(&rig);
+}
+
+#[test]
+fn a_client_that_does_not_read_is_refused_and_then_disconnected() {
+    // Far more than the node and the kernel buffer for one connection.
+    const UNREAD: usize = 100;
+    let _alone = process::alone();
+    let Some(mut rig) = Rig::start(bare::calm()) else { return };
+    let (mut witness, leader) = (Witness::new(&rig), rig.leader());
+    fill_a_page(&rig);
+    let (page, term) = (bare::list("page/"), rig.cluster.newest_term());
+    let mut late = rig.connect(leader);
+    // All requests must arrive before the first reply stops the node from reading them.
+    rig.cluster.signal(leader, Signal::STOP).expect("frozen");
+    for _ in 0..UNREAD {
+        late.send(&page).expect("sent");
+    }
+    rig.cluster.signal(leader, Signal::CONT).expect("thawed");
+    witness.check(&rig);
+    // Reads are answered in order, so this one comes last.
+    bare::key(&mut rig.connect(leader), "any");
+    let answers =
+        (0..UNREAD).map_while(|_| late.recv(Deadline::after(PATIENCE)).expect("connected"));
+    let refusals: Vec<_> = answers.map(|(_, reply)| refusal(&reply)).collect();
+    assert_eq!((refusals.len(), refusals[0]), (UNREAD, None));
+    assert!(refusals.contains(&Some(ErrorCode::BUSY)), "{refusals:?}");
+
+    let mut deaf = connect(&rig, leader, &hello()).expect("connected");
+    deaf.write_all(&repeated(&page, UNREAD)).expect("sent");
+    bare::until("the node closes the connection", || is_closed(&deaf));
+    assert_eq!(rig.cluster.newest_term(), term, "the reads caused an election");
     rig.restart();
     witness.check(&rig);
 }
@@ -192,5 +234,7 @@ fn more_reads_than_can_wait_leave_room_for_renewals() {
     let Reply::Renewed(renewed) = answer(&mut renewing) else { panic!("not renewed") };
     assert_eq!(renewed.results[0].error, None);
     assert_eq!(refusal(&answer(&mut first)), None);
+    witness.check(&rig);
+    rig.restart();
     witness.check(&rig);
 }

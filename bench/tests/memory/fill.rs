@@ -136,3 +136,36 @@ fn a_full_state_fits_into_the_memory_of_every_node() {
         witness.check(&rig);
     }
 }
+
+/// While it checks the snapshot, the follower has two full states in its memory.
+#[test]
+fn a_full_follower_installs_the_snapshot_of_a_full_state() {
+    let _alone = process::alone();
+    let Some(mut rig) = Rig::start(bare::calm().flag("snapshot-entries", 50)) else { return };
+    let (mut witness, leader) = (Witness::new(&rig), rig.leader());
+    let mut wire = rig.connect(leader);
+    let lease = bare::open_lease(&mut wire, TTL_MS);
+    let release = lease.release(3, "any", bare::grant(&mut wire, &lease, 1, "any").token);
+    fill(&rig, values);
+    let follower = leader % 3 + 1;
+    rig.cluster.kill(follower).expect("killed");
+    let last = bare::own_status(&rig.cluster, leader).expect("a status").last_index;
+    let mut wire = rig.connect(leader);
+    bare::until("the leader's log lacks what the follower needs", || {
+        // Each retry is a log entry, and needs no room in the state.
+        for _ in 0..10 {
+            bare::outcome(&mut wire, &release);
+        }
+        let purged = rig.cluster.metric(leader, "leasehold_shard_purged_index", "");
+        purged.is_ok_and(|purged| purged > last as f64)
+    });
+    rig.start_node(follower);
+    bare::until("it has installed a snapshot", || {
+        let installed = rig.cluster.metric(follower, "leasehold_snapshots_total", "installed");
+        installed.is_ok_and(|installed| installed > 0.0)
+    });
+    rig.check_nodes("a snapshot");
+    witness.check(&rig);
+    rig.restart();
+    witness.check(&rig);
+}

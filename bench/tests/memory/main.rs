@@ -6,5 +6,6 @@
 mod bare;
 mod crowds;
 mod fill;
+mod hand_over;
 mod log;
 mod rig;

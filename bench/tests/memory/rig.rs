@@ -35,7 +35,9 @@ impl Rig {
         let groups = match cluster.ids().map(group).collect::<io::Result<_>>() {
             Ok(groups) => groups,
             Err(error) => {
-                println!("skipped: the memory of nodes cannot be limited here: {error}");
+                leasehold_bench::process::skipped(&format!(
+                    "the memory of nodes cannot be limited here: {error}"
+                ));
                 return None;
             }
         };
@@ -44,10 +46,14 @@ impl Rig {
         Some(rig)
     }
 
+    pub(crate) fn start_node(&mut self, id: u64) {
+        let command = self.cluster.command(id).expect("it was built");
+        self.cluster.spawn_as(id, self.groups[&id].start(&command)).expect("started");
+    }
+
     fn start_all(&mut self) {
-        for (id, group) in &self.groups {
-            let command = self.cluster.command(*id).expect("it was built");
-            self.cluster.spawn_as(*id, group.start(&command)).expect("started");
+        for id in self.cluster.ids() {
+            self.start_node(id);
         }
         self.cluster.wait_ready(PATIENCE).expect("all nodes start in their memory");
     }

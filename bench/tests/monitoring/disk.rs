@@ -3,11 +3,11 @@
 
 use std::fs;
 use std::io::Write as _;
-use std::os::linux::fs::MetadataExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use leasehold_bench::cluster::{Cluster, PATIENCE, Spec};
 use leasehold_bench::process;
+use leasehold_bench::slow_disk::SlowDisk;
 
 use crate::MINUTE;
 use crate::bare::{self, until};
@@ -18,30 +18,6 @@ use crate::scrapes::{Scrapes, has_promtool};
 const IMAGE: &str = "truncate -s 64M \"$0.image\"; mkfs.ext4 -q -m 0 \"$0.image\"; \
                      mount -o loop \"$0.image\" \"$0\"; exec \"$@\"";
 
-/// A limit for what a process writes to one disk. Removed when dropped, after the process.
-struct Brake(PathBuf);
-
-impl Brake {
-    /// Allows this many writes per second; `None` if the kernel has no such limits here.
-    fn new(pid: u32, dir: &Path, writes: u32) -> Option<Self> {
-        let disk = fs::metadata(dir).expect("it is mounted").st_dev();
-        let disk = format!("{}:{}", rustix::fs::major(disk), rustix::fs::minor(disk));
-        let group = PathBuf::from(format!("/sys/fs/cgroup/blkio/leasehold-{pid}"));
-        fs::create_dir(&group).ok()?;
-        let brake = Self(group);
-        let limit = brake.0.join("blkio.throttle.write_iops_device");
-        fs::write(limit, format!("{disk} {writes}")).ok()?;
-        fs::write(brake.0.join("cgroup.procs"), pid.to_string()).ok()?;
-        Some(brake)
-    }
-}
-
-impl Drop for Brake {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir(&self.0);
-    }
-}
-
 #[test]
 fn slow_and_full_disks_raise_alerts() {
     let _alone = process::alone();
@@ -49,11 +25,11 @@ fn slow_and_full_disks_raise_alerts() {
         return;
     }
     if !Path::new("/dev/loop-control").exists() {
-        println!("skipped: there are no loop devices here");
+        process::skipped("there are no loop devices here");
         return;
     }
     // Declared first, so that it is dropped after the process.
-    let brake;
+    let disk;
     let spec = Spec { nodes: 1, ..Spec::default() }.flag("wal-segment-mib", 8);
     let mut cluster = Cluster::prepare(spec).expect("directories");
     let command = mounted(&cluster, 1, IMAGE);
@@ -73,11 +49,13 @@ fn slow_and_full_disks_raise_alerts() {
     scrapes.take(&cluster, MINUTE);
     scrapes.check(&[("LeaseholdDisk", true)]);
 
-    brake = Brake::new(pid, Path::new(&dir), 10);
-    if brake.is_none() {
-        println!("skipped: the kernel cannot slow a disk down here (/sys/fs/cgroup/blkio)");
-        return;
-    }
+    disk = match SlowDisk::new(Path::new(&dir), 10) {
+        Ok(disk) => disk,
+        Err(error) => {
+            return process::skipped(&format!("disks cannot be slowed down here: {error}"));
+        }
+    };
+    disk.slow_down(pid).expect("moved");
     let mut wire = bare::connect(cluster.addresses(1).client);
     let mut lease = bare::open_lease(&mut wire, 600_000);
     let slow = |cluster: &Cluster| {

@@ -93,6 +93,8 @@ fn holders_fall_silent(cluster: &Cluster, scrapes: &mut Scrapes) {
             >= f64::from(HOLDERS)
     };
     until("all locks expire", || cluster.ids().all(expired));
+    let leases = || cluster.metric(1, "leasehold_lease_expiries_total", "").expect("a page");
+    until("their leases are counted", || leases() >= f64::from(HOLDERS));
     scrapes.take(cluster, 2);
     scrapes.check(&[("LeaseholdExpiries", true)]);
     let lasted = cluster.metric(1, "leasehold_hold_seconds_sum", "").expect("a page");
@@ -251,22 +253,36 @@ fn failing_backups_raise_an_alert() {
 /// Otherwise commits would look fast when there are none.
 #[test]
 fn what_is_never_committed_counts_as_no_commit() {
+    const COMMITS: &str = "leasehold_commit_seconds_count";
+    const PROPOSALS: &str = "leasehold_batches_proposed_total";
+    const CHANGES: &str = "leasehold_leader_changes_total";
     let _alone = process::alone();
     let mut cluster = Cluster::start(bare::calm()).expect("a cluster");
     let leader = cluster.wait_leader(0, PATIENCE).expect("a leader");
     let mut wire = bare::connect(cluster.addresses(leader).client);
     bare::open_lease(&mut wire, 600_000);
-    for other in cluster.ids().filter(|id| *id != leader) {
-        cluster.kill(other).expect("killed");
+    let others: Vec<u64> = cluster.ids().filter(|id| *id != leader).collect();
+    let metric = |cluster: &Cluster, name| cluster.metric(leader, name, "").expect("a page") as u64;
+    for other in &others {
+        cluster.kill(*other).expect("killed");
     }
-    let metric = |name| cluster.metric(leader, name, "").expect("a page") as u64;
-    let committed = || metric("leasehold_commit_seconds_count");
-    let proposed = || metric("leasehold_batches_proposed_total");
-    let before = (committed(), proposed());
+    let proposals = metric(&cluster, PROPOSALS);
     wire.send(&bare::open(600_000).1).expect("sent");
-    until("it is proposed", || proposed() > before.1);
+    until("it is proposed", || metric(&cluster, PROPOSALS) > proposals);
     until("the node knows that it is alone", || leader_of(&cluster, leader) == 0);
-    assert_eq!(committed(), before.0);
+    let [commits, changes] = [COMMITS, CHANGES].map(|name| metric(&cluster, name));
+    assert!(commits <= proposals);
+
+    // A proposal fails only when another leader replaces its entry.
+    cluster.signal(leader, Signal::STOP).expect("frozen");
+    for other in &others {
+        cluster.spawn(*other).expect("started");
+    }
+    bare::open_lease(&mut bare::connect(cluster.addresses(others[0]).client), 600_000);
+    cluster.signal(leader, Signal::CONT).expect("thawed");
+    until("the former leader follows", || metric(&cluster, "leasehold_leases") > 1);
+    until("it counts the change", || metric(&cluster, CHANGES) > changes);
+    assert_eq!(metric(&cluster, COMMITS), commits);
 }
 
 fn read(path: &str) -> String {

@@ -22,7 +22,9 @@ const TIMES: [&str; 3] = [
 pub(crate) fn has_promtool() -> bool {
     let found = Command::new("promtool").arg("--version").output().is_ok();
     if !found {
-        println!("skipped: promtool is missing (Debian has it in the package `prometheus`)");
+        leasehold_bench::process::skipped(
+            "promtool is missing (Debian has it in the package `prometheus`)",
+        );
     }
     found
 }

@@ -25,7 +25,7 @@ pub(crate) fn may_mount() -> bool {
     command.args(["--mount", "mount", "-t", "tmpfs", "none"]).arg(dir.path());
     let may = command.output().is_ok_and(|output| output.status.success());
     if !may {
-        println!("skipped: mounting is not allowed here");
+        leasehold_bench::process::skipped("mounting is not allowed here");
     }
     may
 }

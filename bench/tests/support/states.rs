@@ -44,8 +44,9 @@ impl State {
     fn difference(&self, cluster: &Cluster, node: u64) -> Option<String> {
         let [status, code, ready, metric, lock, log] = &self.cells[..] else { unreachable!() };
         let seen = command(cluster, &["status", "--timeout", "5s"]);
+        let exit = seen.status.code().unwrap_or(-1).to_string();
         check(status, &text(&seen))
-            .or_else(|| check(code, &seen.status.code().unwrap_or(-1).to_string()))
+            .or_else(|| (*code != exit).then(|| format!("exit code {exit}, not {code}")))
             .or_else(|| check(ready, &readyz(cluster, node)))
             .or_else(|| check_metric(metric, cluster, node))
             .or_else(|| check(lock, &new_lock(cluster)))

@@ -1,12 +1,12 @@
 //! Installs the library once, and builds and runs programs that use it.
 
-use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::sync::OnceLock;
 use std::time::Duration;
 
 use leasehold_bench::process::Process;
+pub(crate) use leasehold_bench::process::skipped;
 
 /// After this time a program hangs.
 pub(crate) const PATIENCE: Duration = Duration::from_mins(5);
@@ -46,11 +46,6 @@ pub(crate) fn is_installed(program: &str) -> bool {
         skipped(&format!("{program} is not installed"));
     }
     found
-}
-
-/// Says why a test is left out, past the captured output.
-pub(crate) fn skipped(why: &str) {
-    let _ = writeln!(io::stderr(), "skipped: {why}");
 }
 
 /// Installs the library as a package would, and returns the directory that stands for `/`.

@@ -319,6 +319,7 @@ fn with_target(
     let term = cluster.newest_term();
     work(cluster.addresses(leader).client, report)?;
     let elections = cluster.newest_term() - term;
+    println!("elections under load: {elections}");
     goal(report, elections == 0, &format!("no election under load (there were {elections})"));
     Ok(())
 }

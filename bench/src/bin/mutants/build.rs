@@ -100,9 +100,10 @@ impl Build {
             .current_dir(&self.root)
             .env("RUSTC_WORKSPACE_WRAPPER", &self.wrapper)
             .env("CARGO_TARGET_DIR", &self.target)
-            // Debug information and incremental state would not be used.
+            // Debug information would not be used.
             .env("CARGO_PROFILE_DEV_DEBUG", "0")
-            .env("CARGO_INCREMENTAL", "0")
+            // Only the build without planted branches is repeated: once for each patch.
+            .env("CARGO_INCREMENTAL", if self.planted == NONE { "1" } else { "0" })
             .stderr(Stdio::inherit())
             .output()?;
         if !output.status.success() {

@@ -66,6 +66,9 @@ fn programs_and_what_belongs_to_them_are_installed() {
     std::fs::write(&unit, service.replace("/usr/bin", &bin)).expect("written");
     match Command::new("systemd-analyze").arg("verify").arg(&unit).output() {
         Ok(output) => assert!(output.status.success() && output.stderr.is_empty(), "{output:?}"),
-        Err(error) => println!("skipped: systemd-analyze: {error}"),
+        Err(error) => {
+            // The test runner would hide the output of `eprintln!`.
+            let _ = writeln!(std::io::stderr(), "skipped: systemd-analyze: {error}");
+        }
     }
 }
