@@ -42,18 +42,18 @@ fn a_state_full_of_waiters_is_granted_in_limited_steps() {
     let _alone = process::alone();
     let Some(mut rig) = Rig::start(bare::calm()) else { return };
     let mut witness = Witness::new(&rig);
-    let [mut writing, mut reading] = [(); 2].map(|()| rig.connect(rig.leader()));
-    let writer = bare::open_lease(&mut writing, TTL_MS);
-    let token = bare::grant(&mut writing, &writer, 1, KEY).token;
-    let refused = (0..).find_map(|queued| Some((queued, queue_reader(&mut reading)?)));
+    let mut wire = rig.connect(rig.leader());
+    let writer = bare::open_lease(&mut wire, TTL_MS);
+    let token = bare::grant(&mut wire, &writer, 1, KEY).token;
+    let refused = (0..).find_map(|queued| Some((queued, queue_reader(&mut wire)?)));
     let Some((readers, ErrorCode::BUSY)) = refused else { panic!("{refused:?}") };
 
     let term = rig.cluster.newest_term();
-    bare::outcome(&mut writing, &writer.release(3, KEY, token));
+    bare::outcome(&mut rig.connect(rig.leader()), &writer.release(3, KEY, token));
     witness.check(&rig);
     let mut holds_by_revision = BTreeMap::new();
     for _ in 0..readers {
-        *holds_by_revision.entry(next_grant(&mut reading).revision).or_insert(0) += WANTS_MAX;
+        *holds_by_revision.entry(next_grant(&mut wire).revision).or_insert(0) += WANTS_MAX;
     }
     println!("{readers} readers of {WANTS_MAX} keys in {} steps", holds_by_revision.len());
     assert_eq!(holds_by_revision.values().max(), Some(&GRANTS_MAX));

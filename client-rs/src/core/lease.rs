@@ -295,7 +295,7 @@ impl Core {
         lease.lines.clear();
         lease.unsent.clear();
         let shard = lease.shard;
-        // A caller may have been promised all of that time, so no key may pass on before its end.
+        // Callers may rely on the lease while it is valid, so it must not be closed earlier.
         let is_valid = self.now < lease.cell.valid_until();
         let unread = (lease.id, lease.secret, lease.ttl);
         let holds: Vec<OpId> = lease.holds.iter().map(|(_, op)| *op).collect();

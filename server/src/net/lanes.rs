@@ -17,18 +17,25 @@ const PAUSE: Duration = Duration::from_millis(1);
 /// Number of checks without any room after which the other core counts as stopped: together they
 /// take longer than any request waits.
 const LOOKS_MAX: u32 = 60_000;
-/// Number of queued messages at which messages that may be dropped are refused.
+/// Number of queued messages at which events for watches are refused.
 const LATE_MAX: usize = 4096;
+/// Maximum number of urgent messages that are queued for all cores together.
+const URGENT_MAX: usize = 4096;
+
+/// A queued message; an urgent one with its place among `URGENT_MAX`.
+type Late = (Hop, Option<Rc<()>>);
 
 /// See the module.
 pub(super) struct Lanes {
     hops: Rc<dyn Hops>,
-    late: RefCell<BTreeMap<usize, VecDeque<Hop>>>,
+    late: RefCell<BTreeMap<usize, VecDeque<Late>>>,
+    /// Each queued urgent message holds a reference.
+    urgent: Rc<()>,
 }
 
 impl Lanes {
     pub(super) fn new(hops: Rc<dyn Hops>) -> Rc<Self> {
-        Rc::new(Self { hops, late: RefCell::default() })
+        Rc::new(Self { hops, late: RefCell::default(), urgent: Rc::new(()) })
     }
 
     /// Sends now, or returns the message if there is no room.
@@ -36,12 +43,12 @@ impl Lanes {
         if self.late.borrow().contains_key(&core) { Err(hop) } else { self.hops.send(core, hop) }
     }
 
-    /// Sends now or later, or returns the message if the queue is full too.
+    /// Sends now or later, or returns the message if too many urgent ones are queued.
     pub(super) fn send_urgent<E: Env>(self: &Rc<Self>, core: usize, hop: Hop) -> Result<(), Hop> {
-        if !self.has_room(core) {
+        if Rc::strong_count(&self.urgent) > URGENT_MAX {
             return Err(hop);
         }
-        self.send_in_order::<E>(core, hop);
+        self.send_or_queue::<E>(core, (hop, Some(Rc::clone(&self.urgent))));
         Ok(())
     }
 
@@ -52,12 +59,16 @@ impl Lanes {
 
     /// Sends now or later, after all messages passed to this function before.
     pub(super) fn send_in_order<E: Env>(self: &Rc<Self>, core: usize, hop: Hop) {
+        self.send_or_queue::<E>(core, (hop, None));
+    }
+
+    fn send_or_queue<E: Env>(self: &Rc<Self>, core: usize, (hop, place): Late) {
         let mut late = self.late.borrow_mut();
         if let Some(waiting) = late.get_mut(&core) {
-            return waiting.push_back(hop);
+            return waiting.push_back((hop, place));
         }
         if let Err(hop) = self.hops.send(core, hop) {
-            late.insert(core, VecDeque::from([hop]));
+            late.insert(core, VecDeque::from([(hop, place)]));
             drop(E::Rt::spawn(Rc::clone(self).send_late::<E>(core)));
         }
     }
@@ -65,12 +76,12 @@ impl Lanes {
     async fn send_late<E: Env>(self: Rc<Self>, core: usize) {
         let mut looks = 0;
         while looks < LOOKS_MAX {
-            let Some(hop) = self.next_late(core) else { return };
+            let Some((hop, place)) = self.next_late(core) else { return };
             match self.hops.send(core, hop) {
                 Ok(()) => looks = 0,
                 Err(hop) => {
                     if let Some(waiting) = self.late.borrow_mut().get_mut(&core) {
-                        waiting.push_front(hop);
+                        waiting.push_front((hop, place));
                     }
                     looks += 1;
                     E::Rt::sleep(PAUSE).await;
@@ -82,7 +93,7 @@ impl Lanes {
 
     /// Returns the next queued message. If there is none, the queue is removed, so that later
     /// messages are sent directly again.
-    fn next_late(&self, core: usize) -> Option<Hop> {
+    fn next_late(&self, core: usize) -> Option<Late> {
         let mut late = self.late.borrow_mut();
         let next = late.get_mut(&core).and_then(VecDeque::pop_front);
         if next.is_none() {
@@ -150,14 +161,19 @@ mod tests {
         let message = || Hop::Reply { id: 1, reply: Box::new(Reply::Pong) };
         SimRt::new(1).block_on(async {
             assert!(lanes.send(0, message()).is_err());
+            // Answers do not use up the reserve.
+            for _ in 0..LATE_MAX {
+                lanes.send_in_order::<SimEnv>(0, message());
+            }
             let taken =
-                (0..=LATE_MAX).filter(|_| lanes.send_urgent::<SimEnv>(0, message()).is_ok());
-            assert_eq!(taken.count(), LATE_MAX);
+                (0..=URGENT_MAX).filter(|_| lanes.send_urgent::<SimEnv>(0, message()).is_ok());
+            assert_eq!(taken.count(), URGENT_MAX);
             narrow.room.set(usize::MAX);
             assert!(lanes.send(0, message()).is_err(), "it overtook the urgent ones");
             SimRt::sleep(5 * PAUSE).await;
-            assert_eq!(narrow.sent.borrow().len(), LATE_MAX);
+            assert_eq!(narrow.sent.borrow().len(), LATE_MAX + URGENT_MAX);
             assert!(lanes.send(0, message()).is_ok());
+            assert!(lanes.send_urgent::<SimEnv>(0, message()).is_ok());
         });
     }
 }

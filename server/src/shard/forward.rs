@@ -56,9 +56,7 @@ impl<E: Env> Shard<E> {
         timeout_ms: u32,
         to: ReplyTo,
     ) {
-        let renews = matches!(request, Request::Renew(_));
-        let room = if renews { self.room_to_renew() } else { self.room() };
-        let Some(room) = room else { return self.busy(&to) };
+        let Some(room) = self.room_for(&request) else { return self.busy(&to) };
         let shard = Rc::clone(self);
         let _detached = E::Rt::spawn(async move {
             match shard.ask(leader, &request, Self::timeout(timeout_ms)).await {

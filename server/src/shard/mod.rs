@@ -68,7 +68,7 @@ pub const TIMEOUT_MS_DEFAULT: u32 = 5_000;
 /// Maximum number of renewals, reads and forwarded requests of one shard that wait at the same
 /// time; beyond that the answer is `busy`.
 pub const UNDER_WAY_MAX: usize = 64 * 1024;
-/// Those of `UNDER_WAY_MAX` that only renewals may be.
+/// Those of `UNDER_WAY_MAX` that only urgent requests may be.
 const RENEWALS_RESERVE: usize = UNDER_WAY_MAX / 4;
 /// Maximum number of reads that are computed before other tasks get their turn. The longest take a
 /// quarter of a millisecond.
@@ -78,7 +78,8 @@ const READS_PER_TURN: usize = 64;
 /// reserve for such requests.
 pub const fn is_urgent(request: &Request) -> bool {
     match request {
-        Request::Renew(_) => true,
+        // A client accepts some renewals only after it has read what it holds.
+        Request::Renew(_) | Request::Holds(_) => true,
         Request::Command(request) => admission::frees(&request.command),
         _ => false,
     }
@@ -334,8 +335,8 @@ impl<E: Env> Shard<E> {
         self.state.borrow().waiters_len()
     }
 
-    /// Returns the number of requests that wait for a read-index round or for another node: at most
-    /// `UNDER_WAY_MAX`.
+    /// Returns the number of requests that wait for a read-index round, for their turn or for another
+    /// node: at most `UNDER_WAY_MAX`.
     pub fn under_way_len(&self) -> usize {
         Rc::strong_count(&self.under_way) - 1
     }
@@ -371,6 +372,11 @@ impl<E: Env> Shard<E> {
     /// Like `room`, for a renewal.
     fn room_to_renew(&self) -> Option<Rc<()>> {
         self.room_among(UNDER_WAY_MAX)
+    }
+
+    /// Like `room`, for any request.
+    fn room_for(&self, request: &Request) -> Option<Rc<()>> {
+        if is_urgent(request) { self.room_to_renew() } else { self.room() }
     }
 
     fn room_among(&self, max: usize) -> Option<Rc<()>> {

@@ -44,7 +44,7 @@ impl<E: Env> Shard<E> {
             }
             return to.error(ErrorCode::NOT_LEADER, self.leader());
         };
-        let Some(room) = self.room() else { return self.busy(&to) };
+        let Some(room) = self.room_for(&request) else { return self.busy(&to) };
         let shard = Rc::clone(self);
         let _detached = E::Rt::spawn(async move {
             // Planted (G7): a node that only believes that it leads answers at once.

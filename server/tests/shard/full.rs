@@ -2,6 +2,7 @@
 
 use leasehold_protocol::limits::VALUE_LEN_MAX;
 use leasehold_protocol::reply::ErrorReply;
+use leasehold_protocol::request::HoldsRequest;
 use leasehold_server::rt::channels::Notify;
 use leasehold_server::shard::UNDER_WAY_MAX;
 use leasehold_server::wal::WalConfig;
@@ -280,8 +281,11 @@ fn a_follower_forwards_renewals_and_releases_beside_a_crowd_of_reads() {
             !errors.is_empty() && errors.iter().all(|code| *code == Some(ErrorCode::BUSY));
         assert!(is_full, "INVALID: the connection has room");
         let renewal = service.renew(follower, lease);
+        let holds = HoldsRequest { shard: SHARD, lease, secret: SECRET, timeout_ms: TIMEOUT_MS };
+        let holds = service.ask(follower, Request::Holds(holds));
         let released = service.outcome(follower, release(lease, 3, grant.token)).await;
         assert!(matches!(released, Outcome::Released { .. }), "{released:?}");
         until("it is renewed", || renewal.renewal() == Some(Ok(()))).await;
+        holds.reply("its holds", |reply| matches!(reply, Reply::Holds(_))).await;
     });
 }
