@@ -16,6 +16,7 @@
 #include <leasehold.h>
 
 #include <arpa/inet.h>
+#include <errno.h>
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -48,12 +49,26 @@ typedef struct {
 
 typedef enum { ACCEPTED, REFUSED, GONE } answer;
 
+/* Reads one line, without its end. Returns 0 if the exchange is gone. */
+static int read_line(exchange from, char *line, size_t size) {
+    size_t len = 0;
+    while (len < size) {
+        int next = getc(from.answers);
+        /* Signals interrupt a read that has a timeout, even with SA_RESTART. */
+        if (next == EOF && !feof(from.answers) && errno == EINTR) continue;
+        if (next == EOF) return 0;
+        line[len++] = next == '\n' ? '\0' : (char)next;
+        if (next == '\n') return 1;
+    }
+    return 0;
+}
+
 /* Sends one line and reads the answer in its place. */
 static answer ask(exchange to, char *line, size_t size) {
     size_t len = strlen(line);
     if (send(to.fd, line, len, MSG_NOSIGNAL) != (ssize_t)len) return GONE;
-    if (fgets(line, (int)size, to.answers) == NULL) return GONE;
-    return strcmp(line, "refused\n") == 0 ? REFUSED : ACCEPTED;
+    if (!read_line(to, line, size)) return GONE;
+    return strcmp(line, "refused") == 0 ? REFUSED : ACCEPTED;
 }
 
 static answer log_on(exchange to, uint64_t token, unsigned long *next) {
