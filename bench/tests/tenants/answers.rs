@@ -1,5 +1,5 @@
 //! No answer to a request tells one tenant what another has: for a key that is held and for one that
-//! was never used, for a live lease of the other and for one that never was, a node says the same.
+//! was never used, for a live lease of the other and for one that has ended, a node says the same.
 
 use leasehold_bench::cluster::{Cluster, PATIENCE, Spec};
 use leasehold_bench::process;
@@ -208,8 +208,13 @@ fn no_answer_depends_on_what_another_tenant_has() {
     let own = OwnLease { ttl_ms: 600_000, secret: red.secret };
     let own = red.acquire(b"red/own", Some(own)).lease;
 
+    // Lease ids are consecutive, so every client knows from its own ones which were ever given out.
+    let mut ended = Client::open(&cluster, Tenant::Blue, Secret([3; 16]));
+    let close = of(Command::Close { lease: ended.lease, secret: ended.secret });
+    assert!(matches!(outcome(ended.ask(&close)), Outcome::Closed { .. }));
+
     let held = Thing { key: b"blue/held", lease: blue.lease, token: grant.token };
-    let free = Thing { key: b"blue/free", lease: LeaseId(1 << 40), token: grant.token };
+    let free = Thing { key: b"blue/free", lease: ended.lease, token: grant.token };
     let requests = |red: &mut Client, thing| {
         let mut requests = red.about_key(thing, own);
         requests.extend(red.about_lease(thing));
