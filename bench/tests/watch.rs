@@ -511,6 +511,8 @@ fn a_node_that_is_cut_off_says_so_and_comes_back_with_a_state() {
     let follower = cluster.ids().find(|id| *id != leader).expect("three nodes");
     let others: Vec<_> =
         cluster.ids().filter(|id| *id != follower).map(|id| cluster.endpoint(id)).collect();
+    // The checker needs a watcher that misses nothing, and the library's may all be at the follower.
+    let mut complete = Stubborn::start(&cluster, leader, present(&cluster, 1)[&SHARD]);
     let load = Contention::start(&others, &Recorder::new(), &plan);
     assert!(load.progress(50, PATIENCE), "no progress at first");
 
@@ -545,8 +547,9 @@ fn a_node_that_is_cut_off_says_so_and_comes_back_with_a_state() {
     let reached = |items: &[WatchItem]| places(items).get(&SHARD) >= upto.get(&SHARD);
     ahead.until("it does not tell everything", reached);
     here.until("it does not tell everything", reached);
+    complete.until("the leader does not tell everything", reached);
     let mut watched = watchers.end(&upto);
-    watched.extend([ahead.watched, here.watched]);
+    watched.extend([ahead.watched, here.watched, complete.watched]);
     let told = check(&watched).unwrap_or_else(|why| panic!("{why}"));
     assert!(told.states >= 2 && told.no_quorum >= 2, "{told:?}");
     println!("{told:?}");
