@@ -5,6 +5,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use leasehold_protocol::event::EventKind;
 use leasehold_protocol::ids::ShardId;
 use leasehold_server::rt::sim::SimRt;
 use openraft_rt::AsyncRuntime;
@@ -18,7 +19,7 @@ use crate::judge;
 /// Simulated time within which the majority must serve.
 const LIMIT: Duration = Duration::from_secs(10);
 
-/// Number of calls of the shard that must succeed under the new leader.
+/// Number of calls or grants of the shard that must succeed under the new leader.
 const SERVED: u64 = 5;
 
 /// Cuts the network in this way for a while, around the leader of one of the shards. Does nothing
@@ -35,16 +36,23 @@ pub(crate) async fn serve(cluster: &Rc<Cluster>, history: &History) {
     for link in &links {
         cluster.cut_link(*link);
     }
+    let mut replaced = None;
     let served = async {
         while cluster.led_since(shard, cut_ns).is_some() {
             SimRt::sleep(Duration::from_millis(5)).await;
         }
         let before = history.served(shard);
+        replaced = Some((before, grants(cluster, shard)));
         while history.served(shard) < before + SERVED {
             SimRt::sleep(Duration::from_millis(5)).await;
         }
     };
-    if SimRt::timeout(LIMIT, served).await.is_ok() {
+    // The history has only the calls for plain locks, and slow clients may make few of those.
+    let has_granted = |(calls_before, grants_before)| {
+        history.served(shard) > calls_before && grants(cluster, shard) >= grants_before + SERVED
+    };
+    let has_served = SimRt::timeout(LIMIT, served).await.is_ok();
+    if has_served || replaced.is_some_and(has_granted) {
         cluster.coverage.count(Seen::BridgeServed);
     } else {
         let what = format!("a majority behind a bridge did not serve shard {shard} in {LIMIT:?}");
@@ -54,6 +62,12 @@ pub(crate) async fn serve(cluster: &Rc<Cluster>, history: &History) {
     for link in links {
         cluster.heal_link(link);
     }
+}
+
+/// Returns the number of all grants that a shard has committed.
+fn grants(cluster: &Cluster, shard: ShardId) -> u64 {
+    let events = cluster.ledger.shard(shard).events();
+    events.iter().filter(|event| matches!(event.kind, EventKind::Granted { .. })).count() as u64
 }
 
 fn links(cluster: &Cluster, shard: ShardId) -> Option<Vec<Link>> {
