@@ -108,3 +108,19 @@ fn a_leader_outlives_that_its_hardware_becomes_slow() {
         });
     }
 }
+
+/// In the end a round trip takes longer than any configured time allows.
+#[test]
+fn the_allowed_silence_grows_with_the_round_trip() {
+    run(300, async {
+        let cluster = Cluster::formed(3).await;
+        cluster.open_lease(0).await;
+        let before = cluster.leader().await;
+        for link_ms in (20..=220).step_by(20) {
+            apply(&cluster, Hardware { sync_ms: (0, 1), link_ms });
+            sleep_ms(3_000).await;
+            let proposed = cluster.group(before.0).propose(before.1, opening(1)).await;
+            assert!(proposed.is_ok(), "{link_ms} ms each way: {proposed:?}");
+        }
+    });
+}
