@@ -72,7 +72,7 @@ fn compare_holds(holds: &Holds<'_>, end: &FinalState, report: &mut Report) -> u6
                         hold.token, hold.client
                     ));
                 }
-            } else if hold.end_acked {
+            } else if hold.end_acked_ns.is_some_and(|at| at <= end.invoke_ns) {
                 compared += 1;
                 if present {
                     report.violation(format!(
@@ -271,6 +271,14 @@ mod tests {
         run.release_at(1, "k", 5, 12, (3 * S, 4 * S));
         run.end(9 * S, 12, &[("k", &[(1, 5)], &[(2, 1)])], &[]);
         assert_eq!(verdict(&run), Verdict::Violation);
+    }
+
+    #[test]
+    fn a_hold_that_was_released_after_the_final_state_did_not_come_back() {
+        let mut run = held();
+        run.end(9 * S, 11, &[("k", &[(1, 5)], &[(2, 1)])], &[]);
+        run.release_at(1, "k", 5, 12, (10 * S, 11 * S));
+        assert_eq!(verdict(&run), Verdict::Ok);
     }
 
     #[test]

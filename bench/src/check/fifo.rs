@@ -120,11 +120,13 @@ fn inversions(key: &str, list: &[Place<'_>], report: &mut Report) {
     }
 }
 
-/// Checks that no acquire that still waits at the end was queued before one that was granted.
+/// Checks that no acquire that waits in the final state was queued before one that was granted by
+/// then. Later grants prove nothing: the wait may have timed out in between.
 fn left_behind(end: &FinalState, places: &Places<'_>, report: &mut Report) {
     for key in &end.keys {
         let Some(list) = places.get(&(end.shard, key.key.as_str())) else { continue };
-        let granted = list.iter().filter(|place| place.granted.is_some());
+        let granted =
+            list.iter().filter(|place| place.granted.is_some_and(|at| at <= end.revision));
         let last = granted.map(|place| place.from).max();
         let waits = |place: &&Place<'_>| {
             let name = place.op.lease.zip(place.op.number);
@@ -145,7 +147,7 @@ fn left_behind(end: &FinalState, places: &Places<'_>, report: &mut Report) {
 /// confirmed.
 fn granted_to_ended(history: &History, report: &mut Report) {
     let mut dead: BTreeMap<(u32, u64), u64> = BTreeMap::new();
-    let mut told: BTreeMap<(u32, u64), u64> = BTreeMap::new();
+    let mut reported: BTreeMap<(u32, u64), u64> = BTreeMap::new();
     let mut cancelled: BTreeMap<(u32, u64, u64), u64> = BTreeMap::new();
     for op in history.ops() {
         let Some(lease) = op.lease else { continue };
@@ -166,14 +168,14 @@ fn granted_to_ended(history: &History, report: &mut Report) {
     }
     for lost in history.losses() {
         if let (Some(lease), None) = (lost.lease, &lost.key) {
-            note(&mut told, (lost.shard, lease), lost.at_ns);
+            note(&mut reported, (lost.shard, lease), lost.at_ns);
         }
     }
     for op in history.ops() {
         let Outcome::Granted { token, revision, .. } = op.outcome else { continue };
         let Some(lease) = op.lease else { continue };
         let ended = dead.get(&(op.shard, lease)).is_some_and(|end| revision > Some(*end));
-        let known = told.get(&(op.shard, lease)).is_some_and(|at| op.invoke_ns > *at);
+        let known = reported.get(&(op.shard, lease)).is_some_and(|at| op.invoke_ns > *at);
         let withdrawn = op.number.is_some_and(|n| cancelled.contains_key(&(op.shard, lease, n)));
         if ended || known || withdrawn {
             let why = if withdrawn { "its cancel was confirmed" } else { "its lease was dead" };
@@ -254,6 +256,16 @@ mod tests {
         run.grant_at((3, 1), "k", 6, (Some(12), 20), (S, 4 * S));
         run.end(9 * S, 20, &[("k", &[(3, 6)], &[(2, 1)])], &[]);
         assert_eq!(verdict(&run), Verdict::Violation);
+    }
+
+    #[test]
+    fn a_grant_after_the_final_state_passes_over_none_of_its_waiters() {
+        let mut run = Run::new();
+        run.waiting(2, 1, "k", 11, S);
+        run.end(2 * S, 12, &[("k", &[(1, 5)], &[(2, 1), (3, 1)])], &[]);
+        // Client 2 times out at revision 13.
+        run.grant_at((3, 1), "k", 6, (Some(12), 14), (S, 4 * S));
+        assert_eq!(verdict(&run), Verdict::Ok);
     }
 
     #[test]

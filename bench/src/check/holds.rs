@@ -22,8 +22,8 @@ pub(super) struct Hold {
     pub(super) granted_ns: u64,
     /// When its client, or an operator, first sent a call that ends it.
     pub(super) given_up_ns: Option<u64>,
-    /// Whether such a call succeeded and ended the hold at once.
-    pub(super) end_acked: bool,
+    /// When such a call that ends the hold at once was first acknowledged.
+    pub(super) end_acked_ns: Option<u64>,
     /// When its client learned that the hold is lost.
     pub(super) lost_ns: Option<u64>,
     /// End of the TTL that the last acknowledged renewal of its lease started, without margin.
@@ -80,7 +80,7 @@ fn hold_of(op: &Op, ends: &Ends<'_>) -> Option<Hold> {
         invoke_ns: op.invoke_ns,
         granted_ns: op.return_ns?,
         given_up_ns: calls.iter().flatten().map(|call| call.0).chain(given_up_by_force).min(),
-        end_acked: calls.iter().flatten().any(|call| call.1),
+        end_acked_ns: calls.iter().flatten().filter_map(|call| call.1).min(),
         lost_ns: [hold_lost, lease_lost].into_iter().flatten().min(),
         lease_until_ns: of_lease(&ends.lease_until),
         sure_until_ns: of_lease(&ends.sure_until),
@@ -88,8 +88,8 @@ fn hold_of(op: &Op, ends: &Ends<'_>) -> Option<Hold> {
     })
 }
 
-/// When a call was first sent, and whether any call of its kind succeeded.
-type Call = (u64, bool);
+/// When a call was first sent, and when one of its kind first succeeded.
+type Call = (u64, Option<u64>);
 
 /// Everything that ends or extends holds, by what it refers to.
 #[derive(Default)]
@@ -133,31 +133,31 @@ impl<'a> Ends<'a> {
     }
 
     fn op(&mut self, op: &'a Op) {
-        let ok = op.outcome.is_ok();
+        let acked_ns = op.return_ns.filter(|_| op.outcome.is_ok());
         match op.kind {
             OpKind::Release { token } if op.outcome.is_definite_failure() => {
                 let of_client = (op.client, op.key.as_str(), token);
-                call(&mut self.refused, of_client, op.invoke_ns, false);
+                call(&mut self.refused, of_client, op.invoke_ns, None);
             }
             OpKind::Release { token } => {
-                call(&mut self.calls, (op.shard, op.key.as_str(), token), op.invoke_ns, ok);
+                call(&mut self.calls, (op.shard, op.key.as_str(), token), op.invoke_ns, acked_ns);
             }
             OpKind::ForceRelease { token, now } if !op.had_no_effect() => {
                 let hold = (op.shard, op.key.as_str(), token);
                 if now {
-                    call(&mut self.calls, hold, op.invoke_ns, ok);
+                    call(&mut self.calls, hold, op.invoke_ns, acked_ns);
                 } else {
                     first(&mut self.forced, hold, op.invoke_ns);
                 }
             }
             OpKind::Cancel { acquire, release_if_granted: true } => {
                 if let Some(lease) = op.lease {
-                    call(&mut self.cancels, (op.shard, lease, acquire), op.invoke_ns, ok);
+                    call(&mut self.cancels, (op.shard, lease, acquire), op.invoke_ns, acked_ns);
                 }
             }
             OpKind::Close => {
                 if let Some(lease) = op.lease {
-                    call(&mut self.closes, (op.shard, lease), op.invoke_ns, ok);
+                    call(&mut self.closes, (op.shard, lease), op.invoke_ns, acked_ns);
                 }
             }
             _ => {}
@@ -170,9 +170,9 @@ pub(super) const fn to_ns(ms: u32) -> u64 {
     ms as u64 * 1_000_000
 }
 
-fn call<K: Ord>(map: &mut BTreeMap<K, Call>, key: K, invoke_ns: u64, ok: bool) {
-    let entry = map.entry(key).or_insert((invoke_ns, ok));
-    *entry = (entry.0.min(invoke_ns), entry.1 || ok);
+fn call<K: Ord>(map: &mut BTreeMap<K, Call>, key: K, invoke_ns: u64, acked_ns: Option<u64>) {
+    let entry = map.entry(key).or_insert((invoke_ns, acked_ns));
+    *entry = (entry.0.min(invoke_ns), entry.1.into_iter().chain(acked_ns).min());
 }
 
 fn first<K: Ord>(map: &mut BTreeMap<K, u64>, key: K, at_ns: u64) {
