@@ -65,7 +65,7 @@ fn nodes_that_are_far_from_each_other_serve_and_replace_their_leader() {
 
 /// A log that cannot be closed in time lacks only its seal, which a restart does without.
 #[test]
-fn a_node_whose_disk_is_slow_stops_in_order() {
+fn a_node_whose_disk_is_slow_reports_it_and_stops_in_order() {
     let _alone = process::alone();
     let spec = Spec { nodes: 1, ..Spec::with_default_timings() };
     let cluster = Cluster::start(spec).expect("a cluster");
@@ -80,6 +80,10 @@ fn a_node_whose_disk_is_slow_stops_in_order() {
     let mut cluster = cluster;
     let mut wire = bare::connect(cluster.addresses(1).client);
     disk.slow_down(cluster.pid(1).expect("it runs")).expect("moved");
+    bare::until("slow syncs are logged", || {
+        wire.call(&bare::open(600_000).1, PATIENCE).expect("an answer");
+        cluster.log(1).contains("the disk is slow")
+    });
     // The log still writes when it is to be closed.
     for _ in 0..3 {
         wire.send(&bare::open(600_000).1).expect("sent");

@@ -53,7 +53,7 @@ fn all_three_nodes_are_replaced_under_load_and_no_session_is_lost() {
     }
     let members = rig::done(&cluster, &[4, 5, 6], &["member", "list"]);
     assert_eq!(rig::standing(&members, "voter"), [4, 5, 6]);
-    let removed = "the node was removed from the cluster";
+    let removed = "the node was removed from the cluster node=3";
     bare::until("it is logged", || cluster.log(4).contains(removed));
     load.end(&cluster);
 }
