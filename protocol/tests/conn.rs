@@ -102,7 +102,10 @@ fn a_request_gets_its_reply_under_its_id() {
     let second = client.request(&Request::Status(StatusRequest { timeout_ms: 9 })).unwrap();
     assert!(first < second);
     to_server(&mut client, &mut server, 0);
-    assert_eq!(server.poll_event(), Some(ServerEvent::Request { id: first, request: acquire() }));
+    let mut body = Vec::new();
+    acquire().encode_body(&mut body);
+    let expected = ServerEvent::Request { id: first, request: acquire(), len: body.len() };
+    assert_eq!(server.poll_event(), Some(expected));
     assert!(matches!(server.poll_event(), Some(ServerEvent::Request { id, .. }) if id == second));
     assert_eq!(server.poll_event(), None);
     assert_eq!(server.in_flight_len(), 2);

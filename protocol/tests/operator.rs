@@ -44,7 +44,7 @@ fn settle(client: &mut ClientConn, server: &mut ServerConn) -> (Requests, Replie
         let there = client.take_output(vec![]);
         server.feed(&there, 0);
         while let Some(event) = server.poll_event() {
-            let ServerEvent::Request { id, request } = event else { panic!("{event:?}") };
+            let ServerEvent::Request { id, request, .. } = event else { panic!("{event:?}") };
             asked.push((id, request));
         }
         let back = server.take_output(vec![]);

@@ -139,6 +139,7 @@ fn start_routed(
         peers.clone(),
         founders,
         Rc::new(NoHops),
+        0,
     );
     drop(SimRt::spawn(shard.clone().run_proposals()));
     drop(SimRt::spawn(shard.clone().run_deadlines()));

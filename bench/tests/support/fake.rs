@@ -117,7 +117,7 @@ fn serve(mut stream: TcpStream, addr: SocketAddr, sender: &mpsc::Sender<Sent>) {
                 Some(ServerEvent::Hello(_)) => {
                     link.conn.lock().expect("no panic under this lock").accept(hello(addr));
                 }
-                Some(ServerEvent::Request { id, request }) => {
+                Some(ServerEvent::Request { id, request, .. }) => {
                     if sender.send((Arc::clone(&link), id, request)).is_err() {
                         return;
                     }

@@ -40,6 +40,8 @@ pub enum ServerEvent {
         /// The request; never `Hello`, `Ping`, `Challenge` or `Proved`. For an operator's request,
         /// the cluster secret was proved, except after `without_proofs`.
         request: Request,
+        /// The length of its frame's body, in bytes.
+        len: usize,
     },
     /// The connection is over: write the remaining output, then close the stream. Reported once;
     /// pending replies are dropped.
@@ -71,6 +73,7 @@ struct Received {
     kind: u8,
     flags: u16,
     id: RequestId,
+    len: usize,
     request: Result<Request, DecodeError>,
 }
 
@@ -174,6 +177,7 @@ impl ServerConn {
                     kind: frame.kind,
                     flags: frame.flags,
                     id: frame.id,
+                    len: frame.body.len(),
                     request: Request::decode(frame.kind, frame.body),
                 },
                 Err(error) => {
@@ -302,7 +306,7 @@ impl ServerConn {
     }
 
     fn take_request(&mut self, version: u8, received: Received) -> Option<ServerEvent> {
-        let id = received.id;
+        let (id, len) = (received.id, received.len);
         self.extend_deadline();
         if self.in_flight.contains(&id) {
             // An error under this id would be taken for the answer to the first request.
@@ -322,7 +326,7 @@ impl ServerConn {
             }
             Ok(request) => {
                 self.in_flight.insert(id);
-                Some(ServerEvent::Request { id, request })
+                Some(ServerEvent::Request { id, request, len })
             }
             Err(error) => {
                 self.send_error(id, error);

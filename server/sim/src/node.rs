@@ -270,6 +270,7 @@ impl Start {
             peers.clone(),
             record.members.iter().map(|m| (m.node, m.client_addr.clone())).collect(),
             Rc::new(NoHops),
+            0,
         );
         service.open(router.clone());
         let front = NodeFront::new(router.clone(), record.clone(), metrics, SimClock);

@@ -15,6 +15,7 @@ use std::time::Duration;
 use leasehold_protocol::conn::{CloseReason, ServerConn, ServerEvent};
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{ClusterId, NodeId, RequestId, ShardId};
+use leasehold_protocol::limits::OUTPUT_LEN_MAX;
 use leasehold_protocol::reply::{ErrorReply, IdentityReply, Reply, ServerHello};
 use leasehold_protocol::request::{ClientHello, Request};
 use leasehold_protocol::watch::WatchRequest;
@@ -22,6 +23,7 @@ use openraft::AsyncRuntime;
 use rand::Rng;
 
 use self::buffers::Buffers;
+use super::backlog::{Backlog, Reservation};
 use super::guests::{Guest, Guests};
 use super::news::News;
 use super::reply::{ReplySink, ReplyTo};
@@ -30,6 +32,7 @@ use crate::access::{Access, Principal, Remote};
 use crate::admin::Distribution;
 use crate::env::{ByteReader, ByteWriter, Clock, Env, MonoTime, Net};
 use crate::rt::channels::Notify;
+use crate::shard::is_urgent;
 use crate::watch::WatchName;
 
 /// Maximum number of bytes per read.
@@ -97,6 +100,9 @@ pub(super) struct Connection {
     /// Measurements of unanswered requests, by request id. The limit for requests in flight bounds
     /// them.
     asked: RefCell<BTreeMap<u64, Asked>>,
+    /// The room of long requests without a first reply, by request id. It stays taken when the client
+    /// disconnects, because its requests still wait.
+    reserved: RefCell<BTreeMap<u64, Reservation>>,
     /// Wakes the writing task: there is output, or the connection ends.
     output: Notify,
     /// Wakes the reading task: the client has taken replies, or the connection ends.
@@ -116,6 +122,7 @@ pub(super) struct Connection {
 impl ReplySink for Connection {
     fn reply(&self, id: u64, reply: &Reply) {
         self.front.answered(reply);
+        self.reserved.borrow_mut().remove(&id);
         let asked = self.asked.borrow_mut().remove(&id);
         if let Some(asked) = asked {
             self.front.took(asked);
@@ -123,6 +130,11 @@ impl ReplySink for Connection {
         self.conn.borrow_mut().reply(RequestId(id), reply);
         self.weigh();
         self.output.notify_one();
+    }
+
+    fn takes_reads(&self) -> bool {
+        let conn = self.conn.borrow();
+        !conn.is_over() && conn.output_len() < OUTPUT_LEN_MAX
     }
 }
 
@@ -140,7 +152,7 @@ impl Connection {
             match event {
                 None => break,
                 Some(ServerEvent::Hello(hello)) => self.greet(&hello),
-                Some(ServerEvent::Request { id, mut request }) => {
+                Some(ServerEvent::Request { id, mut request, len }) => {
                     if let Err(error) = self.permit(&mut request) {
                         self.reply(id.0, &Reply::Error(error));
                         continue;
@@ -152,10 +164,7 @@ impl Connection {
                         Request::Watch(request) => self.watch(id.0, request),
                         Request::Unwatch(request) => self.unwatch(id.0, request),
                         Request::WhoAmI => self.reply(id.0, &Reply::Identity(self.identity())),
-                        request => {
-                            let sink: Rc<dyn ReplySink> = Rc::clone(self) as _;
-                            self.front.request(request, ReplyTo::new(sink, id.0));
-                        }
+                        request => self.submit(id.0, request, len),
                     }
                 }
                 Some(ServerEvent::Closed(reason)) => {
@@ -169,6 +178,18 @@ impl Connection {
         if self.conn.borrow().output_len() > 0 {
             self.output.notify_one();
         }
+    }
+
+    /// Passes a request of `len` bytes on, if there is room for it.
+    fn submit(self: &Rc<Self>, id: u64, request: Request, len: usize) {
+        let to = ReplyTo::new(Rc::clone(self) as _, id);
+        let Some(room) = self.all.requests.reserve_request(len, is_urgent(&request)) else {
+            return to.error(ErrorCode::BUSY, NodeId(0));
+        };
+        if !room.is_empty() {
+            self.reserved.borrow_mut().insert(id, room);
+        }
+        self.front.request(request, to);
     }
 
     fn greet(&self, client: &ClientHello) {
@@ -233,7 +254,7 @@ pub struct ConnectionLimits {
     pub served: usize,
     /// Further ones that are refused with an answer, at the same time.
     pub refused: usize,
-    /// Bytes that all of them buffer together.
+    /// Bytes that all of them buffer together. Their unanswered requests may take as many again.
     pub buffers: usize,
 }
 
@@ -243,6 +264,7 @@ pub struct Connections {
     next: Cell<u64>,
     guests: Rc<Guests>,
     buffers: Buffers,
+    requests: Backlog,
     /// When a refused connection was last logged.
     crowded: Cell<Option<MonoTime>>,
     accepted: Cell<u64>,
@@ -262,6 +284,7 @@ impl Connections {
             next: Cell::new(0),
             guests: Guests::new(limits.served, limits.refused),
             buffers: Buffers::new(limits.buffers),
+            requests: Backlog::new(limits.buffers),
             crowded: Cell::new(None),
             accepted: Cell::new(0),
             news: Rc::default(),
@@ -381,6 +404,7 @@ impl Connections {
             news: Rc::clone(&self.news),
             told: Cell::new(0),
             asked: RefCell::default(),
+            reserved: RefCell::default(),
             output: Notify::new(),
             room: Notify::new(),
             over: Cell::new(false),

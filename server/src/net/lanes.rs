@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use openraft::AsyncRuntime;
 
+use super::backlog::Backlog;
 use super::router::{Hop, Hops};
 use crate::env::Env;
 
@@ -31,11 +32,13 @@ pub(super) struct Lanes {
     late: RefCell<BTreeMap<usize, VecDeque<Late>>>,
     /// Each queued urgent message holds a reference.
     urgent: Rc<()>,
+    pub(super) backlog: Backlog,
 }
 
 impl Lanes {
-    pub(super) fn new(hops: Rc<dyn Hops>) -> Rc<Self> {
-        Rc::new(Self { hops, late: RefCell::default(), urgent: Rc::new(()) })
+    pub(super) fn new(hops: Rc<dyn Hops>, backlog_max: usize) -> Rc<Self> {
+        let backlog = Backlog::new(backlog_max);
+        Rc::new(Self { hops, late: RefCell::default(), urgent: Rc::new(()), backlog })
     }
 
     /// Sends now, or returns the message if there is no room.
@@ -110,8 +113,13 @@ mod tests {
     use leasehold_protocol::reply::Reply;
 
     use super::*;
+    use crate::net::Reservation;
     use crate::raft::suite::SimEnv;
     use crate::rt::sim::SimRt;
+
+    fn answer(id: u64) -> Hop {
+        Hop::Reply { id, reply: Box::new(Reply::Pong), room: Reservation::default() }
+    }
 
     /// A lane that has room only for as many messages as the test allows.
     #[derive(Default)]
@@ -135,8 +143,7 @@ mod tests {
     #[test]
     fn an_answer_that_has_to_wait_is_not_overtaken_by_a_later_one() {
         let narrow = Rc::new(Narrow::default());
-        let lanes = Lanes::new(Rc::clone(&narrow) as Rc<dyn Hops>);
-        let answer = |id| Hop::Reply { id, reply: Box::new(Reply::Pong) };
+        let lanes = Lanes::new(Rc::clone(&narrow) as Rc<dyn Hops>, 0);
         SimRt::new(1).block_on(async {
             narrow.room.set(1);
             for id in 1..=3 {
@@ -157,8 +164,8 @@ mod tests {
     #[test]
     fn urgent_messages_have_a_limited_reserve_and_go_first() {
         let narrow = Rc::new(Narrow::default());
-        let lanes = Lanes::new(Rc::clone(&narrow) as Rc<dyn Hops>);
-        let message = || Hop::Reply { id: 1, reply: Box::new(Reply::Pong) };
+        let lanes = Lanes::new(Rc::clone(&narrow) as Rc<dyn Hops>, 0);
+        let message = || answer(1);
         SimRt::new(1).block_on(async {
             assert!(lanes.send(0, message()).is_err());
             // Answers do not use up the reserve.

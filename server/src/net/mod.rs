@@ -1,6 +1,7 @@
 //! Connections: frames in, requests routed to their shards, replies out. Knows frames and request
 //! ids; never Raft.
 
+mod backlog;
 mod connection;
 mod front;
 mod guests;
@@ -13,6 +14,8 @@ mod service;
 mod status;
 mod watching;
 
+pub use backlog::Reservation;
+pub(crate) use backlog::size_of_reply;
 pub use connection::{Asked, ConnectionLimits, Connections, Front};
 pub use front::{ClosedFront, NodeFront};
 pub use guests::Guest;

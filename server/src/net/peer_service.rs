@@ -10,6 +10,7 @@ use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::peer;
 use rkyv::rancor;
 
+use super::backlog;
 use super::router::Router;
 use super::service::ForwardService;
 use crate::env::Env;
@@ -77,6 +78,13 @@ impl<E: Env> PeerService for CoreService<E> {
         };
         let body = body.to_vec();
         async move { forward.forwarded(&body).await }.boxed_local()
+    }
+
+    fn may_queue(&self, kind: u8, answer: &[u8], queued: usize, max: usize) -> bool {
+        match (kind, answer) {
+            (FORWARD_KIND, [kind, body @ ..]) => backlog::admits(*kind, body.len(), queued, max),
+            _ => true,
+        }
     }
 
     fn elsewhere(&self, from: &PeerInfo, message: RaftMessage) -> PeerAnswer {

@@ -20,6 +20,11 @@ pub trait ReplySink {
         self.reply(id, reply);
         true
     }
+
+    /// Returns false if the reply to a read would only be dropped or replaced by `busy`.
+    fn takes_reads(&self) -> bool {
+        true
+    }
 }
 
 /// The address for the replies to one request.
@@ -43,6 +48,11 @@ impl ReplyTo {
     /// Sends a reply, or drops it and returns false if the client is too slow.
     pub fn offer(&self, reply: &Reply) -> bool {
         self.sink.offer(self.id, reply)
+    }
+
+    /// Returns whether the reply to a read is worth computing.
+    pub fn takes_reads(&self) -> bool {
+        self.sink.takes_reads()
     }
 
     /// Sends a command's outcome.

@@ -13,12 +13,13 @@ use std::time::Duration;
 use leasehold_protocol::command::Command;
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{ClusterId, NodeId, ShardId};
-use leasehold_protocol::reply::{LeaderHint, Reply};
+use leasehold_protocol::reply::{ErrorReply, LeaderHint, Reply};
 use leasehold_protocol::request::Request;
 use leasehold_protocol::shard::shard_of;
 
 use openraft::AsyncRuntime;
 
+use super::backlog::Reservation;
 use super::lanes::Lanes;
 use super::reply::{ReplySink, ReplyTo};
 use crate::access::Access;
@@ -56,6 +57,8 @@ pub enum Hop {
         id: u64,
         /// The answer.
         reply: Box<Reply>,
+        /// Its room among the sender's replies.
+        room: Reservation,
     },
     /// A peer's message to a group of the receiving core.
     Peer {
@@ -109,18 +112,21 @@ pub struct Router<E: Env> {
     hopped_peers: RefCell<BTreeMap<u64, OneshotSender<PeerAnswer>>>,
     pub(super) next_hop: Cell<u64>,
     /// The leaders of other cores' shards, as last reported by these cores.
-    told: RefCell<BTreeMap<ShardId, NodeId>>,
+    reported_leaders: RefCell<BTreeMap<ShardId, NodeId>>,
     /// The members as last reported by other cores, initially the founding nodes. Only a core
     /// without a shard uses them.
-    told_members: RefCell<BTreeMap<NodeId, String>>,
+    reported_members: RefCell<BTreeMap<NodeId, String>>,
     /// Set on the core of shard 0 only.
     membership: RefCell<Option<Rc<Membership<E>>>>,
     /// For the digest of the permissions file in the node's status.
     pub(super) access: RefCell<Access>,
+    /// Each status that is being collected for a client holds a reference.
+    pub(super) statuses: Rc<()>,
 }
 
 impl<E: Env> Router<E> {
-    /// Creates the router of `core`, one of `cores`, over the shards that live there.
+    /// Creates the router of `core`, one of `cores`, over the shards that live there. Its long replies
+    /// that wait for other cores may take about half of `backlog_max` bytes.
     pub fn new(
         (core, cores): (usize, usize),
         (cluster, shards_total): (ClusterId, u32),
@@ -128,6 +134,7 @@ impl<E: Env> Router<E> {
         peers: Rc<Peers<E>>,
         founders: BTreeMap<NodeId, String>,
         hops: Rc<dyn Hops>,
+        backlog_max: usize,
     ) -> Rc<Self> {
         Rc::new(Self {
             core,
@@ -136,14 +143,15 @@ impl<E: Env> Router<E> {
             shards_total,
             shards: shards.into_iter().map(|shard| (shard.id(), shard)).collect(),
             peers,
-            lanes: Lanes::new(hops),
+            lanes: Lanes::new(hops, backlog_max),
             hopped: RefCell::default(),
             hopped_peers: RefCell::default(),
             next_hop: Cell::new(0),
-            told: RefCell::default(),
-            told_members: RefCell::new(founders),
+            reported_leaders: RefCell::default(),
+            reported_members: RefCell::new(founders),
             membership: RefCell::default(),
             access: RefCell::default(),
+            statuses: Rc::new(()),
         })
     }
 
@@ -174,7 +182,7 @@ impl<E: Env> Router<E> {
 
     /// Returns the cluster's nodes and their advertised client addresses.
     pub fn members(&self) -> BTreeMap<NodeId, String> {
-        self.own_members().unwrap_or_else(|| self.told_members.borrow().clone())
+        self.own_members().unwrap_or_else(|| self.reported_members.borrow().clone())
     }
 
     fn own_members(&self) -> Option<BTreeMap<NodeId, String>> {
@@ -282,7 +290,10 @@ impl<E: Env> Router<E> {
                     request => self.route(request, to, origin),
                 }
             }
-            Hop::Reply { id, reply } => self.pass_on(id, &reply),
+            Hop::Reply { id, reply, room } => {
+                self.pass_on(id, &reply);
+                drop(room);
+            }
             Hop::Unwatch { shard, name } => {
                 if let Some(shard) = self.shards.get(&shard) {
                     shard.unwatch(name);
@@ -307,9 +318,9 @@ impl<E: Env> Router<E> {
             }
             Hop::Known { leaders, members } => {
                 let leaders = leaders.into_iter().map(|hint| (hint.shard, hint.leader));
-                self.told.borrow_mut().extend(leaders);
+                self.reported_leaders.borrow_mut().extend(leaders);
                 if let Some(members) = members {
-                    self.told_members.replace(members);
+                    self.reported_members.replace(members);
                 }
             }
         }
@@ -333,9 +344,10 @@ impl<E: Env> Router<E> {
 
     /// Returns the leaders that this core knows.
     pub fn leaders(&self) -> Vec<LeaderHint> {
-        let told = self.told.borrow();
-        let told = told.iter().map(|(shard, leader)| LeaderHint { shard: *shard, leader: *leader });
-        self.own_leaders().into_iter().chain(told).collect()
+        let reported = self.reported_leaders.borrow();
+        let reported =
+            reported.iter().map(|(shard, leader)| LeaderHint { shard: *shard, leader: *leader });
+        self.own_leaders().into_iter().chain(reported).collect()
     }
 
     fn own_leaders(&self) -> Vec<LeaderHint> {
@@ -395,17 +407,24 @@ struct HopSink<E> {
     env: PhantomData<E>,
 }
 
+impl<E: Env> HopSink<E> {
+    /// Sends a reply, or returns false if the backlog has no room for it.
+    fn try_send(&self, id: u64, reply: &Reply) -> bool {
+        let Some(room) = self.lanes.backlog.reserve_reply(reply) else { return false };
+        let hop = Hop::Reply { id, reply: Box::new(reply.clone()), room };
+        self.lanes.send_in_order::<E>(self.core, hop);
+        true
+    }
+}
+
 impl<E: Env> ReplySink for HopSink<E> {
     fn reply(&self, id: u64, reply: &Reply) {
-        let hop = Hop::Reply { id, reply: Box::new(reply.clone()) };
-        self.lanes.send_in_order::<E>(self.core, hop);
+        if !self.try_send(id, reply) {
+            self.reply(id, &Reply::Error(ErrorReply::new(ErrorCode::BUSY, ErrorCode::BUSY.text())));
+        }
     }
 
     fn offer(&self, id: u64, reply: &Reply) -> bool {
-        let room = self.lanes.has_room(self.core);
-        if room {
-            self.reply(id, reply);
-        }
-        room
+        self.lanes.has_room(self.core) && self.try_send(id, reply)
     }
 }

@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
+use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::NodeId;
 use leasehold_protocol::reply::{NodeStatus, Reply, ShardStatus, StatusReply};
 use leasehold_protocol::request::{Request, StatusRequest};
@@ -18,6 +19,9 @@ use crate::shard::{FORWARD_KIND, Origin, Shard};
 
 /// A peer that does not answer within this time counts as unreachable.
 const PEER_TIMEOUT: Duration = Duration::from_millis(500);
+/// Maximum number of statuses that a core collects for clients at a time. They share the connections to
+/// other nodes with forwarded renewals.
+const STATUSES_MAX: usize = 256;
 
 /// Passes one reply to a waiting task.
 pub(crate) struct OneReply(RefCell<Option<OneshotSender<Reply>>>);
@@ -43,6 +47,10 @@ impl<E: Env> Router<E> {
     /// Answers a `Status` request. A client gets the status of the whole cluster, a peer that of
     /// this node, and another core that of this core.
     pub fn status(self: &Rc<Self>, request: StatusRequest, to: ReplyTo, origin: Origin) {
+        if origin == Origin::Client && Rc::strong_count(&self.statuses) > STATUSES_MAX {
+            return to.error(ErrorCode::BUSY, NodeId(0));
+        }
+        let room = (origin == Origin::Client).then(|| Rc::clone(&self.statuses));
         let router = Rc::clone(self);
         let _detached = E::Rt::spawn(async move {
             let mut own = router.own_status();
@@ -59,6 +67,7 @@ impl<E: Env> Router<E> {
             }
             let (cluster, shards) = (router.cluster(), router.shards_total());
             to.send(&Reply::Status(StatusReply { cluster, shards, nodes }));
+            drop(room);
         });
     }
 

@@ -137,6 +137,10 @@ impl<E: Env> Router<E> {
         if self.shards.contains_key(&request.shard) {
             self.next_hop.set(name.id + 1);
             self.open_watch(name, request, &to);
+        } else if let Err(code) = self.understand(request.clone()) {
+            // Checked before the hop: watches reserve no room, and an invalid one may have 64 KiB.
+            to.error(code, NodeId(0));
+            return None;
         } else {
             let core = request.shard.0 as usize % self.cores();
             self.hop(core, Request::Watch(request), to, Origin::Client);
@@ -187,6 +191,7 @@ impl<E: Env> Router<E> {
             WatchFrom::State => Start::State,
             WatchFrom::Cursor { cursor } => Start::After(position(&cursor)?),
             WatchFrom::Page { cursor, after } => {
+                check_key_bound(&after)?;
                 if !target.matches(&after) {
                     return Err(ErrorCode::PAGE_OF_OTHER_QUERY);
                 }

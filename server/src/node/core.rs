@@ -134,6 +134,7 @@ async fn serve(core: Core, mut input: CoreInput) -> Result<(), NodeError> {
         Rc::clone(&peers),
         record.members.iter().map(|m| (m.node, m.client_addr.clone())).collect(),
         hops,
+        input.connections.buffers,
     );
     router.set_access(input.access.clone());
     let running = Running {

@@ -3,8 +3,8 @@
 //! Clients can make a node's state, log and buffers grow. Without limits, the kernel would kill the
 //! process when the memory is used up. All nodes have the same state, so it would kill all of them,
 //! and again after each restart. So each of the three has a share of the memory, beyond which the
-//! node refuses more. The rest is small: the program, waiting commands, past events for watches,
-//! idle connections.
+//! node refuses more. The remaining memory is for the program, waiting requests and replies, past events
+//! for watches, and idle connections.
 
 use std::fs;
 use std::path::Path;
@@ -20,7 +20,8 @@ pub(super) struct Shares {
     pub(super) state: u64,
     /// For the log of one core, a quarter for all of them.
     pub(super) log: u64,
-    /// For what the client connections of one core buffer, an eighth for all of them.
+    /// For what the client connections of one core buffer, an eighth for all of them. Unanswered
+    /// requests may take as much again, and replies for other cores about half as much.
     pub(super) buffers: u64,
 }
 

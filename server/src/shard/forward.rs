@@ -36,15 +36,18 @@ impl<E: Env> Shard<E> {
         request: CommandRequest,
         slot: Slot,
     ) {
+        let request = Request::Command(request);
+        let Some(room) = self.room_for(&request) else { return self.refuse(slot, ErrorCode::BUSY) };
         let shard = Rc::clone(self);
         let _detached = E::Rt::spawn(async move {
             let timeout = slot.deadline.since(shard.clock.now());
-            match shard.ask(leader, &Request::Command(request), timeout).await {
+            match shard.ask(leader, &request, timeout).await {
                 Ok(Reply::Outcome(reply)) => shard.finish(slot, reply.outcome, leader),
                 Ok(Reply::Error(reply)) => shard.refuse_with(slot, reply),
                 Ok(_) => shard.refuse(slot, ErrorCode::INTERNAL),
                 Err(code) => shard.refuse_after(leader, slot, code),
             }
+            drop(room);
         });
     }
 

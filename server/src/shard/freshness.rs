@@ -24,6 +24,10 @@ use super::{Origin, Shard};
 use crate::env::{Clock, Env, MonoTime};
 use crate::rt::channels::Notify;
 
+/// The prefix of no key: its page is empty, but has the present revision.
+pub(super) const PROBE: &[u8] = &[0xfe];
+/// The same, but `is_urgent` recognises it. Only for `follow_freshness`, which sends one at a time.
+pub(super) const URGENT_PROBE: &[u8] = &[0xff];
 /// Interval between questions to the leader, while anybody needs the answer.
 pub(super) const ASK_EVERY: Duration = Duration::from_millis(200);
 /// Interval after a question that got no answer.
@@ -115,7 +119,7 @@ impl<E: Env> Shard<E> {
         while !self.hub.borrow().is_quiet() || !self.waits.borrow().is_empty() || self.reads_stale()
         {
             let asked = self.clock.now();
-            let answer = self.present_revision().await;
+            let answer = self.present_revision(URGENT_PROBE).await;
             let pause = if answer.is_ok() { ASK_EVERY } else { ASK_AGAIN_AFTER };
             if let Ok(present) = answer
                 && awaited.is_none()
@@ -172,17 +176,16 @@ impl<E: Env> Shard<E> {
     }
 
     /// Returns the shard's present revision, by a linearizable read.
-    pub(super) async fn present_revision(&self) -> Result<Revision, ErrorCode> {
+    pub(super) async fn present_revision(&self, probe: &[u8]) -> Result<Revision, ErrorCode> {
         let timeout_ms = u32::try_from(self.unsure_max().as_millis()).unwrap_or(u32::MAX);
         if let Some(leadership) = self.leads() {
             self.barrier(leadership, timeout_ms).await?;
             return Ok(self.state.borrow().revision());
         }
         let leader = self.elsewhere(Origin::Client).ok_or(ErrorCode::NO_QUORUM)?;
-        // No key begins with this byte: an empty page, but at the present revision.
         let request = Request::List(ListRequest {
             shard: self.id,
-            prefix: vec![0xff],
+            prefix: probe.to_vec(),
             after: Vec::new(),
             limit: 1,
             freshness: Wanted::Linearizable,

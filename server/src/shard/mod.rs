@@ -70,16 +70,15 @@ pub const TIMEOUT_MS_DEFAULT: u32 = 5_000;
 pub const UNDER_WAY_MAX: usize = 64 * 1024;
 /// Those of `UNDER_WAY_MAX` that only urgent requests may be.
 const RENEWALS_RESERVE: usize = UNDER_WAY_MAX / 4;
-/// Maximum number of reads that are computed before other tasks get their turn. The longest take a
-/// quarter of a millisecond.
-const READS_PER_TURN: usize = 64;
 
-/// Returns whether a request keeps a lease alive or frees something. Every queue on its way has a
-/// reserve for such requests.
+/// Returns whether a request keeps a lease or a wait alive, or frees something. Every queue on its
+/// way has a reserve for such requests.
 pub const fn is_urgent(request: &Request) -> bool {
     match request {
         // A client accepts some renewals only after it has read what it holds.
         Request::Renew(_) | Request::Holds(_) => true,
+        // Without the answer, a follower sends its waiters and watchers away.
+        Request::List(list) => matches!(list.prefix.as_slice(), freshness::URGENT_PROBE),
         Request::Command(request) => admission::frees(&request.command),
         _ => false,
     }
@@ -147,8 +146,10 @@ pub struct Shard<E: Env> {
     under_way: Rc<()>,
     /// Held while a read is computed.
     reads: Semaphore,
-    /// Number of reads computed so far.
-    reads_done: Cell<usize>,
+    /// The same for urgent reads, which do not wait behind the others.
+    urgent_reads: Semaphore,
+    /// What the reads have cost since they last gave way, in bytes.
+    read_bytes: Cell<usize>,
     /// The leadership under which this node keeps the leases' deadlines.
     leading: Cell<Option<Leadership>>,
     hub: RefCell<Hub>,
@@ -205,7 +206,8 @@ impl<E: Env> Shard<E> {
             deadline_sweep: Notify::new(),
             under_way: Rc::new(()),
             reads: Semaphore::new(1),
-            reads_done: Cell::new(0),
+            urgent_reads: Semaphore::new(1),
+            read_bytes: Cell::new(0),
             leading: Cell::new(None),
             hub,
             watchers_due: Notify::new(),

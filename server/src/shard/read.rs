@@ -19,10 +19,14 @@ use leasehold_protocol::request::{
 use leasehold_protocol::shard::check_key;
 use openraft::AsyncRuntime;
 
-use super::{Origin, READS_PER_TURN, Shard};
+use super::{Origin, Shard, is_urgent};
 use crate::env::{Clock, Env, give_way};
-use crate::net::ReplyTo;
+use crate::net::{ReplyTo, size_of_reply};
 use crate::raft::TransferError;
+
+/// Other tasks get their turn after so many reads, or after replies of so many bytes.
+const READS_PER_TURN: usize = 64;
+const BYTES_PER_TURN: usize = 1024 * 1024;
 
 impl<E: Env> Shard<E> {
     pub(super) fn read(self: &Rc<Self>, request: Request, to: ReplyTo, origin: Origin) {
@@ -78,11 +82,20 @@ impl<E: Env> Shard<E> {
     /// Answers a read after those before it. Thousands may be ready at once, so other tasks run in
     /// between.
     async fn answer_in_turn(&self, request: &Request, to: &ReplyTo, stale: bool) {
-        let _turn = self.reads.acquire().await;
-        to.send(&self.look(request, stale));
-        let done = self.reads_done.get() + 1;
-        self.reads_done.set(done);
-        if done.is_multiple_of(READS_PER_TURN) {
+        let line = if is_urgent(request) { &self.urgent_reads } else { &self.reads };
+        let _turn = line.acquire().await;
+        // Even the shortest read counts as its share of a turn.
+        let mut bytes = BYTES_PER_TURN / READS_PER_TURN;
+        if to.takes_reads() {
+            let reply = self.look(request, stale);
+            bytes = bytes.max(size_of_reply(&reply));
+            to.send(&reply);
+        } else {
+            self.busy(to);
+        }
+        self.read_bytes.set(self.read_bytes.get() + bytes);
+        if self.read_bytes.get() >= BYTES_PER_TURN {
+            self.read_bytes.set(0);
             give_way::<E>().await;
         }
     }

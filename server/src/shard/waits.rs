@@ -169,6 +169,17 @@ mod tests {
     }
 
     #[test]
+    fn a_full_table_takes_retries_but_no_new_waits() {
+        let (connection, mut waits) = (Connection::open(), Waits::default());
+        let mut register = |number: usize| {
+            let caller = Caller { number: Number(number as u64), ..caller(SECRET) };
+            waits.register(&caller, connection.request(1), START).is_some()
+        };
+        assert!((0..WAITS_MAX).all(&mut register));
+        assert!(!register(WAITS_MAX) && register(0));
+    }
+
+    #[test]
     fn the_newest_registration_alone_is_told_the_end() {
         let (old, new) = (Connection::open(), Connection::open());
         let mut waits = Waits::default();

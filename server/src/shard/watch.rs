@@ -8,7 +8,7 @@ use leasehold_protocol::ids::{NodeId, Revision};
 use openraft::AsyncRuntime;
 
 use super::Shard;
-use super::freshness::ASK_EVERY;
+use super::freshness::{ASK_EVERY, PROBE};
 use crate::env::{Clock, Env, give_way};
 use crate::net::ReplyTo;
 use crate::watch::{Start, Target, WatchName};
@@ -39,7 +39,7 @@ impl<E: Env> Shard<E> {
     /// reported that position.
     async fn check_ahead(&self, name: WatchName, position: Revision) {
         while self.hub.borrow().has(name) && self.hub.borrow().head() < position {
-            match self.present_revision().await {
+            match self.present_revision(PROBE).await {
                 Ok(present) if present < position => {
                     return self.hub.borrow_mut().refuse(name, ErrorCode::CURSOR_FROM_FUTURE);
                 }

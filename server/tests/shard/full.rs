@@ -252,10 +252,13 @@ fn reads_give_way(freshness: Freshness) {
         asked.await.expect("nobody kills it");
         let renewal = service.renew(leader, lease);
         answered.notified().await;
+        let holds = HoldsRequest { shard: SHARD, lease, secret: SECRET, timeout_ms: TIMEOUT_MS };
+        let holds = service.ask(leader, Request::Holds(holds));
+        // Turns of the crowd after the urgent read has overtaken it.
         let mut turns = 0;
         // The renewal may wait for another round.
         while shard.under_way_len() > 1 {
-            turns += 1;
+            turns += usize::from(matches!(holds.last(), Some(Reply::Holds(_))));
             SimRt::sleep(Duration::from_micros(50)).await;
         }
         assert!(turns > 100, "{turns} turns");
@@ -280,6 +283,9 @@ fn a_follower_forwards_renewals_and_releases_beside_a_crowd_of_reads() {
         let is_full =
             !errors.is_empty() && errors.iter().all(|code| *code == Some(ErrorCode::BUSY));
         assert!(is_full, "INVALID: the connection has room");
+        let (key, holders_after, freshness) = (KEY.to_vec(), LeaseId(0), Freshness::Stale);
+        let stale = GetRequest { key, holders_after, freshness, timeout_ms: TIMEOUT_MS };
+        let stale = service.ask(follower, Request::Get(stale));
         let renewal = service.renew(follower, lease);
         let holds = HoldsRequest { shard: SHARD, lease, secret: SECRET, timeout_ms: TIMEOUT_MS };
         let holds = service.ask(follower, Request::Holds(holds));
@@ -287,5 +293,8 @@ fn a_follower_forwards_renewals_and_releases_beside_a_crowd_of_reads() {
         assert!(matches!(released, Outcome::Released { .. }), "{released:?}");
         until("it is renewed", || renewal.renewal() == Some(Ok(()))).await;
         holds.reply("its holds", |reply| matches!(reply, Reply::Holds(_))).await;
+        let stale = stale.reply("a stale read", |_| true).await;
+        let knows_age = matches!(&stale, Reply::Keys(page) if page.age_ms.is_some());
+        assert!(knows_age, "the follower's own question to the leader was refused: {stale:?}");
     });
 }

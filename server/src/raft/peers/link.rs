@@ -28,7 +28,7 @@ use crate::raft::rounds::Stamp;
 use crate::raft::signal::Signal;
 
 /// Number of waiting bytes from which on no further frame is accepted.
-const QUEUED_BYTES_MAX: usize = 16 * 1024 * 1024;
+pub(super) const QUEUED_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Maximum number of unanswered requests on one connection.
 pub(super) const PENDING_MAX: usize = 4096;
 /// Length up to which frames are combined into one write.
@@ -68,6 +68,10 @@ pub(super) enum Shut {
 impl Outbox {
     pub(super) fn is_closed(&self) -> bool {
         self.closed.get()
+    }
+
+    pub(super) fn queued_bytes(&self) -> usize {
+        self.queued_bytes.get()
     }
 
     /// Closes the connection: both tasks end soon, and frames not written yet are dropped.

@@ -101,6 +101,12 @@ pub trait PeerService {
     /// Answers one request with a body, or with a code. `body` is unchecked.
     fn handle(&self, from: &PeerInfo, kind: u8, body: &[u8]) -> PeerAnswer;
 
+    /// Returns whether the answer to a request of this kind may join `queued` of at most `max` unsent
+    /// bytes. If not, the peer gets `busy` instead.
+    fn may_queue(&self, _kind: u8, _answer: &[u8], _queued: usize, _max: usize) -> bool {
+        true
+    }
+
     /// Passes a message on to the core of its shard, if there are others.
     fn elsewhere(&self, _from: &PeerInfo, _message: RaftMessage) -> PeerAnswer {
         std::future::ready(Err(ErrorCode::WRONG_SHARD)).boxed_local()

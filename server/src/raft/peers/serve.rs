@@ -234,26 +234,35 @@ impl<E: Env> Peers<E> {
         under_way: &Rc<UnderWay>,
         frame: frame::Frame<'_>,
     ) {
-        let id = frame.id.0;
-        match frame.kind {
+        let (id, kind) = (frame.id.0, frame.kind);
+        match kind {
             peer::PING => return outbox.pong(id),
             peer::REPLY => return,
             _ => {}
         }
-        let mut answer = match self.dispatch(info, frame.kind, frame.body) {
+        let mut answer = match self.dispatch(info, kind, frame.body) {
             Ok(answer) => answer,
             Err(code) => return reply(outbox, id, Err(code)),
         };
         if let Some(answer) = (&mut answer).now_or_never() {
-            return reply(outbox, id, answer);
+            return reply(outbox, id, answer.and_then(|body| self.fit(outbox, kind, body)));
         }
         under_way.count.set(under_way.count.get() + 1);
-        let (outbox, under_way) = (outbox.clone(), under_way.clone());
+        let (peers, outbox, under_way) = (self.clone(), outbox.clone(), under_way.clone());
         drop(E::Rt::spawn(async move {
-            reply(&outbox, id, answer.await);
+            reply(&outbox, id, answer.await.and_then(|body| peers.fit(&outbox, kind, body)));
             under_way.count.set(under_way.count.get() - 1);
             under_way.fewer.raise();
         }));
+    }
+
+    /// Returns the answer to a request of this kind, or `busy` if it must leave its room to others.
+    fn fit(&self, outbox: &Outbox, kind: u8, body: Vec<u8>) -> Result<Vec<u8>, ErrorCode> {
+        let (queued, max) = (outbox.queued_bytes(), link::QUEUED_BYTES_MAX);
+        match &*self.service.borrow() {
+            Some(service) if !service.may_queue(kind, &body, queued, max) => Err(ErrorCode::BUSY),
+            _ => Ok(body),
+        }
     }
 
     /// Passes a request to the group or service that answers it. The request is handed over at the
