@@ -1,6 +1,8 @@
 //! Connections between simulated nodes: who is let in, who is refused and why, and what a dead or
 //! hostile peer costs.
 
+#[path = "raft_peers/cores.rs"]
+mod cores;
 mod raft_support;
 
 use std::cell::{Cell, RefCell};
