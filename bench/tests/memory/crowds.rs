@@ -1,43 +1,38 @@
 //! As many connections as a node accepts, whose clients do nothing, do not finish their requests, or
-//! do not read their replies; and as many reads as it lets wait.
+//! do not read their replies.
 
 use std::io::{self, Write as _};
 use std::net::TcpStream;
 use std::time::Duration;
 
-use leasehold_bench::clock::{Deadline, now_ns};
-use leasehold_bench::cluster::PATIENCE;
-use leasehold_bench::process::{self, POLL};
+use leasehold_bench::clock::now_ns;
+use leasehold_bench::process;
 use leasehold_bench::wire::{Wire, refusal};
 use leasehold_protocol::command::Command;
 use leasehold_protocol::conn::ClientConn;
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{ClusterId, Mode, RequestId, ShardId};
-use leasehold_protocol::limits::{
-    CLIENT_BODY_MAX, HEADER_LEN, IN_FLIGHT_MAX, PAGE_LEN_MAX, VALUE_LEN_MAX,
-};
-use leasehold_protocol::reply::Reply;
+use leasehold_protocol::limits::{CLIENT_BODY_MAX, HEADER_LEN, PAGE_LEN_MAX, VALUE_LEN_MAX};
 use leasehold_protocol::request::{Freshness, Request};
 use leasehold_protocol::watch::{WatchFrom, WatchRequest};
-use rustix::process::{Resource, Signal, getrlimit};
+use rustix::process::{Resource, getrlimit};
 
 use crate::bare;
-use crate::rig::{Rig, TTL_MS, Witness};
+use crate::rig::{Rig, TTL_MS, Witness, receive};
 
-/// Nearly all that a node accepts by default.
-const CONNECTIONS_MAX: u64 = 9_900;
+/// What a node accepts by default.
+const CONNECTIONS_MAX: usize = 10_000;
+/// Connections that a crowd leaves to others.
+const SPARE: usize = 100;
 /// As many connect before the node has served them all. Of more, the kernel may drop some without a
 /// word to their clients, because too many wait to be accepted.
 const AT_ONCE: usize = 1_000;
-/// What the test itself opens.
-const OTHER_FILES: u64 = 100;
+/// Open files that the test or a node needs besides these connections.
+const OTHER_FILES: usize = 500;
 /// Clients that do not read, and pages for which each of them asks at once. All pages together are more
 /// than a node's memory.
 const DEAF: usize = 60;
 const PAGES: usize = 15;
-/// Clients that send as many reads as one connection may have in flight: together more than a node lets
-/// wait.
-const READERS: usize = 4;
 
 /// Connects, says hello, and never reads.
 fn connect(rig: &Rig, id: u64, hello: &[u8]) -> io::Result<TcpStream> {
@@ -49,9 +44,7 @@ fn connect(rig: &Rig, id: u64, hello: &[u8]) -> io::Result<TcpStream> {
 
 /// Opens nearly as many connections as the node accepts. They stay idle.
 fn crowd(rig: &Rig, id: u64) -> Vec<TcpStream> {
-    process::raise_open_files().expect("raised");
-    let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-    let (count, hello) = (CONNECTIONS_MAX.min(files - OTHER_FILES) as usize, hello());
+    let (count, hello) = (CONNECTIONS_MAX - SPARE, hello());
     let mut crowd = Vec::new();
     while crowd.len() < count {
         let more = AT_ONCE.min(count - crowd.len());
@@ -62,6 +55,22 @@ fn crowd(rig: &Rig, id: u64) -> Vec<TcpStream> {
         });
     }
     crowd
+}
+
+/// Takes the places that a crowd has left, and sees that the next client is refused.
+fn take_last_places(rig: &Rig, id: u64) -> Vec<Wire> {
+    let mut last = Vec::new();
+    loop {
+        match Wire::connect(rig.cluster.addresses(id).client, bare::LIMIT) {
+            Ok(wire) => last.push(wire),
+            Err(error) => {
+                let text = ErrorCode::TOO_MANY_CONNECTIONS.text();
+                assert!(error.to_string().contains(text), "{error}");
+                assert_eq!(last.len(), SPARE);
+                return last;
+            }
+        }
+    }
 }
 
 /// Returns whether the node has closed the connection, without reading from it.
@@ -77,7 +86,7 @@ fn hello() -> Vec<u8> {
 }
 
 /// Makes the largest page, about 1 MiB: a key with as many holders as it shows, with the longest values.
-fn fill_a_page(rig: &Rig) {
+pub(crate) fn fill_a_page(rig: &Rig) {
     let mut wire = rig.connect(rig.leader());
     for _ in 0..PAGE_LEN_MAX {
         let acquire = bare::command(Command::Acquire {
@@ -93,7 +102,7 @@ fn fill_a_page(rig: &Rig) {
 }
 
 /// Two ways to ask for the same page.
-fn requests_for_a_page() -> [(&'static str, Request); 2] {
+pub(crate) fn requests_for_a_page() -> [(&'static str, Request); 2] {
     let mut list = bare::list("page/");
     if let Request::List(list) = &mut list {
         list.freshness = Freshness::Stale;
@@ -101,6 +110,15 @@ fn requests_for_a_page() -> [(&'static str, Request); 2] {
     let (shard, key, from) = (ShardId(0), b"page/".to_vec(), WatchFrom::State);
     let watch = Request::Watch(WatchRequest { shard, prefix: true, key, from });
     [("unread replies", list), ("unread watches", watch)]
+}
+
+/// Checks that the first of so many replies is no refusal, that some are `busy`, and none anything else.
+pub(crate) fn assert_served_or_busy(wire: &mut Wire, count: usize) {
+    let refusals: Vec<_> = (0..count).map(|_| refusal(&receive(wire).1)).collect();
+    assert_eq!(refusals[0], None);
+    let mut codes: Vec<_> = refusals.into_iter().flatten().collect();
+    codes.dedup();
+    assert_eq!(codes, [ErrorCode::BUSY]);
 }
 
 /// The same request, many times at once.
@@ -115,11 +133,16 @@ fn repeated(request: &Request, times: usize) -> Vec<u8> {
 #[test]
 fn neither_idle_nor_rude_clients_take_all_memory() {
     let _alone = process::alone();
+    process::raise_open_files().expect("raised");
+    let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+    if files < (CONNECTIONS_MAX + OTHER_FILES) as u64 {
+        return process::skipped(&format!("a process may open only {files} files here"));
+    }
     let Some(mut rig) = Rig::start(bare::calm()) else { return };
     let (mut witness, leader) = (Witness::new(&rig), rig.leader());
     let mut crowd = crowd(&rig, leader);
     rig.check_nodes("idle connections");
-    witness.check(&rig);
+    witness.check_on(&mut take_last_places(&rig, leader)[0], || {});
 
     let mut half = ((HEADER_LEN + CLIENT_BODY_MAX) as u32).to_le_bytes().to_vec();
     half.resize(CLIENT_BODY_MAX, 0);
@@ -149,8 +172,7 @@ fn neither_idle_nor_rude_clients_take_all_memory() {
         rig.check_nodes(what);
         drop(deaf);
     }
-    rig.restart();
-    witness.check(&rig);
+    witness.check_restart(&mut rig);
 }
 
 #[test]
@@ -163,78 +185,26 @@ fn a_client_that_does_not_read_is_refused_and_then_disconnected() {
     fill_a_page(&rig);
     let (page, term) = (bare::list("page/"), rig.cluster.newest_term());
     let mut late = rig.connect(leader);
+    let refusals = |rig: &Rig| {
+        rig.cluster.metric(leader, "leasehold_errors_total", "retryable").expect("a page")
+    };
+    let before = refusals(&rig);
     // All requests must arrive before the first reply stops the node from reading them.
-    rig.cluster.signal(leader, Signal::STOP).expect("frozen");
+    rig.freeze(&[leader]);
     for _ in 0..UNREAD {
         late.send(&page).expect("sent");
     }
-    rig.cluster.signal(leader, Signal::CONT).expect("thawed");
+    rig.thaw(&[leader]);
     witness.check(&rig);
     // Reads are answered in order, so this one comes last.
     bare::key(&mut rig.connect(leader), "any");
-    let answers =
-        (0..UNREAD).map_while(|_| late.recv(Deadline::after(PATIENCE)).expect("connected"));
-    let refusals: Vec<_> = answers.map(|(_, reply)| refusal(&reply)).collect();
-    assert_eq!((refusals.len(), refusals[0]), (UNREAD, None));
-    assert!(refusals.contains(&Some(ErrorCode::BUSY)), "{refusals:?}");
+    assert_served_or_busy(&mut late, UNREAD);
+    // The metric counts only reads that were refused before their reply was computed.
+    bare::until("the refusals are counted", || refusals(&rig) >= before + UNREAD as f64 / 4.0);
 
     let mut deaf = connect(&rig, leader, &hello()).expect("connected");
     deaf.write_all(&repeated(&page, UNREAD)).expect("sent");
     bare::until("the node closes the connection", || is_closed(&deaf));
     assert_eq!(rig.cluster.newest_term(), term, "the reads caused an election");
-    rig.restart();
-    witness.check(&rig);
-}
-
-/// A renewal still finds room among reads that wait, because the leader's peers do not answer.
-#[test]
-fn more_reads_than_can_wait_leave_room_for_renewals() {
-    let _alone = process::alone();
-    // The leader must not give up while its peers are frozen.
-    let spec = bare::calm().flag("election-min-ms", 2_400).flag("election-max-ms", 2_500);
-    let Some(mut rig) = Rig::start(spec) else { return };
-    let (mut witness, leader) = (Witness::new(&rig), rig.leader());
-    let [mut first, mut last, mut renewing] = [(); 3].map(|()| rig.connect(leader));
-    let lease = bare::open_lease(&mut renewing, TTL_MS);
-    let (mut read, mut renewal) = (bare::get("any", Freshness::Linearizable), lease.renew());
-    if let (Request::Get(get), Request::Renew(renew)) = (&mut read, &mut renewal) {
-        get.timeout_ms = PATIENCE.as_millis() as u32;
-        renew.timeout_ms = get.timeout_ms;
-    }
-    let (hello, reads) = (hello(), repeated(&read, IN_FLIGHT_MAX));
-    let mut crowd: Vec<TcpStream> =
-        (0..READERS).map(|_| connect(&rig, leader, &hello).expect("connected")).collect();
-
-    let followers: Vec<u64> = rig.cluster.ids().filter(|id| *id != leader).collect();
-    let mut signal = |signal| {
-        let mut each = followers.iter().map(|id| rig.cluster.signal(*id, signal));
-        each.all(|sent| sent.is_ok())
-    };
-    assert!(signal(Signal::STOP));
-    first.send(&read).expect("sent");
-    for stream in &mut crowd {
-        stream.write_all(&reads).expect("sent");
-    }
-    let refused = loop {
-        last.send(&read).expect("sent");
-        if let Some((_, reply)) = last.recv(Deadline::after(POLL)).expect("connected") {
-            break refusal(&reply);
-        }
-    };
-    renewing.send(&renewal).expect("sent");
-    let early = renewing.recv(Deadline::after(POLL)).expect("connected");
-    assert!(signal(Signal::CONT));
-    assert_eq!(early, None);
-    assert_eq!(refused, Some(ErrorCode::BUSY));
-
-    let answer = |wire: &mut Wire| {
-        let answer = wire.recv(Deadline::after(PATIENCE)).expect("connected");
-        answer.expect("an answer").1
-    };
-    let Reply::Renewed(renewed) = answer(&mut renewing) else { panic!("not renewed") };
-    assert_eq!(renewed.results[0].error, None);
-    assert_eq!(refusal(&answer(&mut first)), None);
-    witness.check(&rig);
-    rig.restart();
-    witness.check(&rig);
+    witness.check_restart(&mut rig);
 }

@@ -1,9 +1,8 @@
 //! Clients fill the replicated state until it is refused to them.
 
-use std::collections::VecDeque;
+use std::collections::BTreeSet;
 
-use leasehold_bench::clock::{Deadline, now_ns};
-use leasehold_bench::cluster::PATIENCE;
+use leasehold_bench::clock::now_ns;
 use leasehold_bench::process;
 use leasehold_bench::wire::{Wire, refusal};
 use leasehold_protocol::command::{Command, OwnLease, Want};
@@ -13,7 +12,7 @@ use leasehold_protocol::limits::{KEY_LEN_MAX, VALUE_LEN_MAX, WANTS_MAX};
 use leasehold_protocol::request::Request;
 
 use crate::bare::{self, Lease, Patient as _};
-use crate::rig::{MEMORY, Rig, TTL_MS, Witness};
+use crate::rig::{MEMORY, Rig, TTL_MS, Witness, receive};
 
 /// Number of requests of a connection that wait for their first answer.
 pub(crate) const WINDOW: usize = 1_000;
@@ -24,21 +23,20 @@ pub(crate) fn send(
     requests: impl IntoIterator<Item = Request>,
 ) -> (usize, Option<ErrorCode>) {
     let mut requests = requests.into_iter();
-    let mut waiting = VecDeque::new();
+    let mut waiting = BTreeSet::new();
     let (mut accepted, mut refused) = (0, None);
     loop {
         while refused.is_none()
             && waiting.len() < WINDOW
             && let Some(request) = requests.next()
         {
-            waiting.push_back(wire.send_patiently(&request));
+            waiting.insert(wire.send_patiently(&request));
         }
         if waiting.is_empty() {
             return (accepted, refused);
         }
-        let answer = wire.recv(Deadline::after(PATIENCE)).expect("connected");
-        let (id, reply) = answer.expect("an answer");
-        waiting.retain(|other| *other != id);
+        let (id, reply) = receive(wire);
+        waiting.remove(&id);
         match refusal(&reply) {
             None => accepted += 1,
             Some(code) => refused = Some(code),
@@ -117,9 +115,14 @@ pub(crate) fn fill(rig: &Rig, content: Content) -> usize {
 #[test]
 fn a_full_state_fits_into_the_memory_of_every_node() {
     let _alone = process::alone();
-    let contents: [(&str, Content); 4] =
-        [("values", values), ("own leases", own_leases), ("queues", queues), ("answers", answers)];
-    for (what, content) in contents {
+    let share = MEMORY / 8;
+    let contents: [(&str, Content, u64); 4] = [
+        ("values", values, share),
+        ("own leases", own_leases, share),
+        ("queues", queues, share),
+        ("answers", answers, share + share / 4),
+    ];
+    for (what, content, limit) in contents {
         let Some(mut rig) = Rig::start(bare::calm()) else { return };
         let mut witness = Witness::new(&rig);
         let from_ns = now_ns();
@@ -127,7 +130,7 @@ fn a_full_state_fits_into_the_memory_of_every_node() {
         println!("{what}: {filled} in {} ms", (now_ns() - from_ns) / 1_000_000);
         bare::until("the state has its share of the memory", || {
             let size = rig.cluster.metric(rig.leader(), "leasehold_state_bytes", "");
-            size.is_ok_and(|size| size >= (MEMORY / 8) as f64)
+            size.is_ok_and(|size| size >= limit as f64)
         });
         rig.check_nodes(what);
         witness.check(&rig);
@@ -166,6 +169,5 @@ fn a_full_follower_installs_the_snapshot_of_a_full_state() {
     });
     rig.check_nodes("a snapshot");
     witness.check(&rig);
-    rig.restart();
-    witness.check(&rig);
+    witness.check_restart(&mut rig);
 }

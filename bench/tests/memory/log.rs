@@ -110,6 +110,5 @@ fn a_full_log_refuses_only_what_adds_to_it() {
     witness.check(&rig);
     rig.check_nodes("a full log");
     bare::until("snapshots have made room", || !writer.write(1));
-    rig.restart();
-    witness.check(&rig);
+    witness.check_restart(&mut rig);
 }

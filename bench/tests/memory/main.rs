@@ -4,8 +4,12 @@
 
 #[path = "../support/bare.rs"]
 mod bare;
+mod copies;
+mod cores;
+mod counts;
 mod crowds;
 mod fill;
 mod hand_over;
 mod log;
+mod queues;
 mod rig;

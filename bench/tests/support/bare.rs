@@ -67,15 +67,19 @@ pub(crate) fn command(command: Command) -> Request {
 /// Sends requests that the test does not repeat, with a timeout so long that a node does not give
 /// them up when a busy machine slows it down.
 pub(crate) trait Patient {
-    /// Sends a request; a command gets the timeout `PATIENCE`.
+    /// Sends a request; a command, a renewal or a read of keys gets the timeout `PATIENCE`.
     fn send_patiently(&mut self, request: &Request) -> RequestId;
 }
 
 impl Patient for Wire {
     fn send_patiently(&mut self, request: &Request) -> RequestId {
         let mut request = request.clone();
-        if let Request::Command(request) = &mut request {
-            request.timeout_ms = PATIENCE.as_millis() as u32;
+        if let Request::Command(CommandRequest { timeout_ms, .. })
+        | Request::Renew(RenewRequest { timeout_ms, .. })
+        | Request::Get(GetRequest { timeout_ms, .. })
+        | Request::List(ListRequest { timeout_ms, .. }) = &mut request
+        {
+            *timeout_ms = PATIENCE.as_millis() as u32;
         }
         self.send(&request).expect("sent")
     }
