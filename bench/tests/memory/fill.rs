@@ -16,6 +16,8 @@ use crate::rig::{MEMORY, Rig, TTL_MS, Witness, receive};
 
 /// Number of requests of a connection that wait for their first answer.
 pub(crate) const WINDOW: usize = 1_000;
+/// Enough sessions to fill the state with any content.
+const SESSIONS: usize = 50;
 
 /// Sends requests until one is refused. Returns the number of those that were not, and the refusal.
 pub(crate) fn send(
@@ -97,14 +99,11 @@ fn answers(lease: Lease, _round: u64) -> Vec<Request> {
 /// before that.
 pub(crate) fn fill(rig: &Rig, content: Content) -> usize {
     let mut filled = 0;
-    let refused = (0..).find_map(|round| {
-        let mut wire = rig.connect(rig.leader());
-        let (secret, open) = bare::open(TTL_MS);
-        let opened = wire.call(&open, bare::LIMIT).expect("an answer");
-        if let Some(code) = refusal(&opened) {
-            return Some(code);
-        }
-        let (accepted, refused) = send(&mut wire, content(bare::opened(&opened, secret), round));
+    // Opened first: new sessions are refused earlier than cancels.
+    let mut wire = rig.connect(rig.leader());
+    let sessions = [(); SESSIONS].map(|()| bare::open_lease(&mut wire, TTL_MS));
+    let refused = sessions.into_iter().zip(0..).find_map(|(lease, round)| {
+        let (accepted, refused) = send(&mut rig.connect(rig.leader()), content(lease, round));
         filled += accepted;
         refused
     });
