@@ -29,6 +29,8 @@ pub mod probe;
 pub mod process;
 pub mod proxy;
 pub mod random;
+pub mod skip;
+mod slots;
 pub mod slow_disk;
 pub mod stats;
 pub mod store;

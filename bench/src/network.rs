@@ -16,6 +16,12 @@ use std::process::{Command, Stdio};
 
 use rustix::thread::{LinkNameSpaceType, UnshareFlags, move_into_link_name_space, unshare_unsafe};
 
+use crate::skip;
+
+/// What `ip` and `nft` print if the kernel lacks or forbids bridges, veth pairs or packet filters.
+const KERNEL_REFUSALS: [&str; 4] =
+    ["Unknown device type", "not supported", "not permitted", "Could not process rule: No such"];
+
 /// Drops traffic between pairs of addresses.
 const RULES: &str = "table bridge faults {
     set cuts { type ipv4_addr . ipv4_addr; }
@@ -156,8 +162,17 @@ impl Network {
 
 /// Whether tests can create networks on this machine. If not, says why.
 pub fn available() -> bool {
+    if let Err(error) = Namespace::create() {
+        skip::unavailable("network namespaces", &error);
+        return false;
+    }
+    if !skip::installed(&["ip", "nft"]) {
+        return false;
+    }
     let Err(error) = Network::new([Host::Node(1)]) else { return true };
-    crate::process::skipped(&error.to_string());
+    let text = error.to_string();
+    assert!(KERNEL_REFUSALS.iter().any(|refusal| text.contains(refusal)), "{text}");
+    skip::skipped(&format!("no bridges or packet filters here: {text}"));
     false
 }
 

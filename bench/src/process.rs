@@ -4,11 +4,10 @@
 //! thread that started it, so that no process is left behind even if this one is killed.
 
 use std::ffi::OsStr;
-use std::io::{self, Write as _};
+use std::io;
 use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use rustix::process::{
@@ -17,6 +16,7 @@ use rustix::process::{
 };
 
 use crate::clock::Deadline;
+pub use crate::slots::{alone, beside_others};
 
 /// Environment variable that names the directory of the binaries under test. Without it, the
 /// running executable's target directory is used.
@@ -24,20 +24,6 @@ pub const BIN_DIR_VAR: &str = "LEASEHOLD_BIN_DIR";
 
 /// How often the state of another process is checked.
 pub const POLL: Duration = Duration::from_millis(10);
-
-static ALONE: Mutex<()> = Mutex::new(());
-
-/// Returns a lock that tests hold while they load the machine, so that they run one at a time.
-pub fn alone() -> MutexGuard<'static, ()> {
-    // The lock protects no data, so it does not matter that a failed test has poisoned it.
-    ALONE.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-/// Says why the calling test is skipped. The test runner would hide the output of `eprintln!`.
-pub fn skipped(why: &str) {
-    let thread = std::thread::current();
-    let _ = writeln!(io::stderr(), "skipped: {}: {why}", thread.name().unwrap_or("a test"));
-}
 
 /// Raises this process's limit of open files as far as allowed.
 pub fn raise_open_files() -> io::Result<()> {

@@ -101,8 +101,10 @@ mod tests {
 
     #[test]
     fn calls_of_old_and_new_threads_are_counted() {
-        // Without root or tracefs there is nothing to test.
-        let Ok(calls) = SystemCalls::of(&[std::process::id()]) else { return };
+        let calls = match SystemCalls::of(&[std::process::id()]) {
+            Ok(calls) => calls,
+            Err(error) => return crate::skip::skipped(&format!("no tracepoints here: {error}")),
+        };
         let before = calls.total().expect("read");
         (0..100).for_each(|_| drop(fs::metadata("/")));
         std::thread::spawn(|| (0..100).for_each(|_| drop(fs::metadata("/"))))

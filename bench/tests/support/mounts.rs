@@ -5,6 +5,7 @@ use std::fs;
 use std::process::{Command, Stdio};
 
 use leasehold_bench::cluster::Cluster;
+use leasehold_bench::skip;
 
 /// Returns a node's command that first runs `mount`, a shell snippet in which `$0` is the node's
 /// data directory and `"$@"` the node's command.
@@ -20,12 +21,15 @@ pub(crate) fn mounted(cluster: &Cluster, id: u64, mount: &str) -> Command {
 }
 
 pub(crate) fn may_mount() -> bool {
+    if !skip::installed(&["unshare", "mount"]) {
+        return false;
+    }
     let dir = tempfile::tempdir().expect("a directory");
     let mut command = Command::new("unshare");
     command.args(["--mount", "mount", "-t", "tmpfs", "none"]).arg(dir.path());
     let may = command.output().is_ok_and(|output| output.status.success());
     if !may {
-        leasehold_bench::process::skipped("mounting is not allowed here");
+        skip::skipped("mounting is not allowed here");
     }
     may
 }

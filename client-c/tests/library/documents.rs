@@ -5,7 +5,7 @@ use std::process::Command;
 
 use leasehold_bench::cluster::{Cluster, Spec};
 use leasehold_bench::documents::{self, Block, TESTED_ELSEWHERE};
-use leasehold_bench::process::alone;
+use leasehold_bench::process::beside_others;
 
 use crate::support::{
     Build, build, command, is_installed, lib_dir, package_dir, run_to_end, work_dir,
@@ -22,7 +22,7 @@ fn blocks(language: &str) -> Vec<Block> {
 /// Writes each block to a file, with the addresses of this cluster, and runs the commands that
 /// `run` makes of the files.
 fn run_all(language: &str, run: impl Fn(&std::path::Path) -> Command) {
-    let _alone = alone();
+    let _slot = beside_others();
     let cluster = Cluster::start(Spec::default()).expect("it starts");
     fs::create_dir_all(work_dir()).expect("writable");
     for (block, number) in blocks(language).into_iter().zip(1..) {

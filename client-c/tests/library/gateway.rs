@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use leasehold_bench::clock::Deadline;
 use leasehold_bench::cluster::{Cluster, Spec};
-use leasehold_bench::process::{POLL, Process, alone};
+use leasehold_bench::process::{POLL, Process, beside_others};
 use rustix::process::Signal;
 
 use crate::support::{Build, PATIENCE, build, command, package_dir};
@@ -95,7 +95,7 @@ fn next_leader(exchange: &Mutex<Exchange>, old: u64) -> u64 {
 #[test]
 fn gateways_take_over_without_a_gap() {
     let program = build(&package_dir().join("examples/gateway.c"), Build::CShared);
-    let _alone = alone();
+    let _slot = beside_others();
     let cluster = Cluster::start(Spec::default()).expect("it starts");
     let (addr, exchange) = open_exchange();
     let start = |name: &str| {

@@ -6,7 +6,7 @@ use std::process::Stdio;
 
 use leasehold_bench::cluster::{Cluster, Place, Spec};
 use leasehold_bench::network::{self, Host};
-use leasehold_bench::process::{Process, alone};
+use leasehold_bench::process::{Process, beside_others};
 use rustix::process::Signal;
 
 use crate::support::{
@@ -24,7 +24,7 @@ fn cluster() -> Cluster {
 
 fn run_all(build_as: Build, names: &[&str]) {
     let programs: Vec<_> = names.iter().map(|name| build(&source(name), build_as)).collect();
-    let _alone = alone();
+    let _slot = beside_others();
     let cluster = cluster();
     for program in programs {
         let mut command = command(&program);
@@ -58,7 +58,7 @@ fn memory_is_used_correctly() {
     }
     // After a fault the library keeps what it can no longer trust, so `fault` is not among these.
     let programs = ["use", "misuse", "threads"].map(|name| build(&source(name), Build::CShared));
-    let _alone = alone();
+    let _slot = beside_others();
     let cluster = cluster();
     for program in programs {
         let mut valgrind = command("valgrind".as_ref());
@@ -73,7 +73,7 @@ fn memory_is_used_correctly() {
 #[test]
 fn a_program_follows_the_majority_and_learns_of_its_end() {
     let program = build(&source("outage"), Build::CShared);
-    let _alone = alone();
+    let _slot = beside_others();
     let mut cluster = cluster();
     let mut command = command(&program);
     command.arg(cluster.endpoint_list()).stdin(Stdio::piped()).stdout(Stdio::piped());
@@ -121,7 +121,7 @@ fn a_program_loses_nothing_however_the_leader_fails() {
         return;
     }
     let program = build(&source("follow"), Build::CShared);
-    let _alone = alone();
+    let _slot = beside_others();
     let spec = Spec { place: Place::Hosts { clients: 1 }, ..Spec::default() };
     let mut cluster = Cluster::start(spec).expect("it starts");
     // The program starts on the host that this thread has entered.
@@ -165,7 +165,7 @@ fn the_manual_is_right() {
     let code = manual.lines().skip_while(|line| !line.contains("#include <leasehold.h>"));
     let code = code.take_while(|line| line.starts_with(" *     ") || line.trim() == "*");
     let code: Vec<&str> = code.map(|line| line.get(7..).unwrap_or("")).collect();
-    let _alone = alone();
+    let _slot = beside_others();
     let cluster = cluster();
     let code = code.join("\n").replace("127.0.0.1:7400", &cluster.endpoint_list());
     std::fs::create_dir_all(work_dir()).expect("writable");

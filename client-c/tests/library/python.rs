@@ -6,9 +6,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use leasehold_bench::cluster::{Cluster, Spec};
-use leasehold_bench::process::{alone, binary};
+use leasehold_bench::process::{beside_others, binary};
+use leasehold_bench::skip;
 
-use crate::support::{is_installed, package_dir, run, run_to_end, skipped, work_dir};
+use crate::support::{is_installed, package_dir, run, run_to_end, work_dir};
 
 /// Installs the package as its README says, and returns the interpreter that has it.
 fn interpreter() -> Option<PathBuf> {
@@ -19,7 +20,7 @@ fn interpreter() -> Option<PathBuf> {
     let mut venv = Command::new("python3");
     venv.args(["-m", "venv", "--clear"]).arg(&environment);
     if !venv.output().is_ok_and(|output| output.status.success()) {
-        skipped("python3 cannot make virtual environments; Debian has that in python3-venv");
+        skip::missing("Python's module venv (python3-venv in Debian)");
         return None;
     }
     let target = Path::new(env!("CARGO_TARGET_TMPDIR")).parent().expect("target/tmp");
@@ -35,7 +36,7 @@ fn interpreter() -> Option<PathBuf> {
 #[test]
 fn python_programs_use_the_package() {
     let Some(python) = interpreter() else { return };
-    let _alone = alone();
+    let _slot = beside_others();
     let cluster = Cluster::start(Spec::default()).expect("it starts");
     let nodes: Vec<_> = cluster.ids().filter_map(|id| cluster.pid(id)).collect();
     let nodes: Vec<_> = nodes.iter().map(ToString::to_string).collect();

@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream};
 
 use leasehold_bench::clock::now_ns;
 use leasehold_bench::cluster::{Cluster, Spec};
-use leasehold_bench::process::alone;
+use leasehold_bench::process::beside_others;
 use leasehold_protocol::conn::{ServerConn, ServerEvent};
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::ClusterId;
@@ -60,7 +60,7 @@ fn an_ipv6_address_stands_in_brackets() {
     let Ok(listener) = TcpListener::bind((Ipv6Addr::LOCALHOST, 0)) else {
         return skipped("this machine has no IPv6");
     };
-    let _alone = alone();
+    let _slot = beside_others();
     let cluster = Cluster::start(Spec { nodes: 1, ..Spec::default() }).expect("it starts");
     let node = cluster.endpoint(1);
     let relaying = listener.try_clone().expect("descriptors");

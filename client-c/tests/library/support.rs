@@ -1,12 +1,13 @@
 //! Installs the library once, and builds and runs programs that use it.
 
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output, Stdio};
+use std::process::{Command, Output};
 use std::sync::OnceLock;
 use std::time::Duration;
 
 use leasehold_bench::process::Process;
-pub(crate) use leasehold_bench::process::skipped;
+use leasehold_bench::skip;
+pub(crate) use leasehold_bench::skip::skipped;
 
 /// After this time a program hangs.
 pub(crate) const PATIENCE: Duration = Duration::from_mins(5);
@@ -40,12 +41,7 @@ pub(crate) fn run(command: &mut Command) -> Output {
 
 /// Whether a program is installed. If not, says which test is left out.
 pub(crate) fn is_installed(program: &str) -> bool {
-    let found = Command::new(program).arg("--version").stdout(Stdio::null()).status();
-    let found = found.is_ok_and(|status| status.success());
-    if !found {
-        skipped(&format!("{program} is not installed"));
-    }
-    found
+    skip::installed(&[program])
 }
 
 /// Installs the library as a package would, and returns the directory that stands for `/`.
@@ -55,7 +51,9 @@ pub(crate) fn installed() -> &'static Path {
         let root = work_dir().join("root");
         let target = Path::new(env!("CARGO_TARGET_TMPDIR")).parent().expect("target/tmp");
         let mut make = Command::new("make");
-        make.arg("-C").arg(package_dir()).args(["install", "PROFILE=dev"]);
+        // The library comes from `make build`, like the server. Building it alone would select other
+        // features, and compile its dependencies again. The test of the Python package does that.
+        make.arg("-C").arg(package_dir()).args(["install", "PROFILE=dev", "CARGO=true"]);
         make.arg(format!("PREFIX={PREFIX}")).arg(format!("DESTDIR={}", root.display()));
         // The outer make's flags and job server are not meant for this one.
         make.env_remove("MAKEFLAGS").env("CARGO_TARGET_DIR", target);

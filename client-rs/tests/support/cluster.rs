@@ -6,13 +6,9 @@
 use std::io::{BufRead, BufReader};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use leasehold::{Client, Config};
 use rustix::process::{Pid, Signal, kill_process};
-
-/// Runs one cluster at a time, to limit the load on small machines.
-static TURN: Mutex<()> = Mutex::new(());
 
 pub(crate) fn binary(name: &str) -> PathBuf {
     let dir = std::env::var_os("LEASEHOLD_BIN_DIR").map_or_else(
@@ -23,11 +19,7 @@ pub(crate) fn binary(name: &str) -> PathBuf {
         PathBuf::from,
     );
     let path = dir.join(name);
-    assert!(
-        path.exists(),
-        "{} is missing; build it first: cargo build --workspace --bins --examples",
-        path.display()
-    );
+    assert!(path.exists(), "{} is missing; build it first: make build", path.display());
     path
 }
 
@@ -36,12 +28,10 @@ pub(crate) struct Cluster {
     dev: Child,
     pub(crate) endpoints: String,
     secret_file: String,
-    _turn: MutexGuard<'static, ()>,
 }
 
 impl Cluster {
     pub(crate) fn start() -> Self {
-        let turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
         let mut dev = Command::new(binary("leaseholdd"))
             .args(["dev", "--nodes", "3", "--port", "0"])
             .stdout(Stdio::piped())
@@ -55,7 +45,7 @@ impl Cluster {
         };
         let endpoints = setting("LEASEHOLD_ENDPOINTS=");
         let secret_file = setting("LEASEHOLD_SECRET_FILE=");
-        Self { endpoints, secret_file, dev, _turn: turn }
+        Self { dev, endpoints, secret_file }
     }
 
     pub(crate) async fn client(&self) -> Client {

@@ -8,10 +8,10 @@
 //! make sim SEED=7          one seed, in this process, with its timeline if it fails
 //! ```
 //!
-//! One process runs one seed. Seeds that once found something run first (`seeds/`). The first seeds
-//! run twice, and both runs must have the same hash. Exit code 1 is a violation. Exit code 2 means
-//! that the invocation proves nothing, because some kind of fault never happened or the simulator
-//! itself is wrong.
+//! One process runs one seed. Seeds that once found something run first (`seeds/`), unless
+//! `--no-kept` is given. The first seeds run twice, and both runs must have the same hash. Exit code
+//! 1 is a violation. Exit code 2 means that the invocation proves nothing, because some kind of fault
+//! never happened or the simulator itself is wrong.
 
 mod asker;
 mod birth;
@@ -50,6 +50,9 @@ use std::process::ExitCode;
 
 use crate::many::Seeds;
 
+/// The name by which the filters of `cargo test` select or skip this program.
+const NAME: &str = "simulator";
+
 enum Task {
     One(u64),
     Many(Seeds),
@@ -60,6 +63,7 @@ enum Task {
 fn task() -> Task {
     let mut arguments = std::env::args().skip(1);
     let mut seeds = Seeds::default();
+    let (mut filters, mut is_skipped) = (Vec::new(), false);
     while let Some(argument) = arguments.next() {
         let mut number = || {
             let value = arguments.next().and_then(|value| value.parse().ok());
@@ -69,13 +73,17 @@ fn task() -> Task {
             "--seed" => return Task::One(number()),
             "--seeds" => seeds.count = number(),
             "--from" => seeds.from = number(),
+            "--no-kept" => seeds.with_kept = false,
             "--list" => return Task::Nothing,
-            // A filter that selects tests by name.
-            filter if !filter.starts_with('-') && !"sim".contains(filter) => return Task::Nothing,
+            "--skip" => {
+                is_skipped |= arguments.next().is_some_and(|filter| NAME.contains(&filter));
+            }
+            filter if !filter.starts_with('-') => filters.push(NAME.contains(filter)),
             _ => {}
         }
     }
-    Task::Many(seeds)
+    let is_selected = filters.is_empty() || filters.contains(&true);
+    if is_selected && !is_skipped { Task::Many(seeds) } else { Task::Nothing }
 }
 
 fn main() -> ExitCode {

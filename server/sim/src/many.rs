@@ -16,16 +16,17 @@ const CHILDREN_MAX: usize = 8;
 /// seed.
 const KEPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/seeds");
 
-/// The seeds to run, in addition to the kept ones.
+/// The seeds to run.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Seeds {
     pub(crate) from: u64,
     pub(crate) count: u64,
+    pub(crate) with_kept: bool,
 }
 
 impl Default for Seeds {
     fn default() -> Self {
-        Self { from: 0, count: 40 }
+        Self { from: 0, count: 40, with_kept: true }
     }
 }
 
@@ -48,7 +49,7 @@ struct Verdict {
 impl Seeds {
     pub(crate) fn run(self) -> ExitCode {
         let fresh: Vec<u64> = (self.from..self.from + self.count).collect();
-        let mut all = kept();
+        let mut all = if self.with_kept { kept() } else { Vec::new() };
         all.extend(fresh.iter().take(TWICE));
         all.extend(&fresh);
         let children = std::thread::available_parallelism().map_or(2, usize::from);

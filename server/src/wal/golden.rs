@@ -4,10 +4,10 @@ use std::fs;
 use std::path::Path;
 
 /// Panics if `bytes` differ from the file in `src/wal/golden/`. With `UPDATE=1` in the environment
-/// it writes the file instead: only for a new format version, under a new name.
+/// it writes a missing file: a new format version gets a new name.
 pub(super) fn check(name: &str, bytes: &[u8]) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/wal/golden").join(name);
-    if std::env::var_os("UPDATE").is_some() {
+    if std::env::var_os("UPDATE").is_some() && !path.exists() {
         fs::write(&path, bytes).unwrap();
     }
     let golden = fs::read(&path).unwrap();

@@ -38,7 +38,7 @@ impl fmt::Display for Program {
     }
 }
 
-/// Programs of one kind. `make test` runs all but the last ones, at the same size.
+/// Programs of one kind. `make test-all` runs all but the last ones, at the same size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Tier {
     /// Frames and connections.
@@ -61,7 +61,7 @@ pub(crate) enum Tier {
     Cluster,
     /// Faults on real processes.
     Processes,
-    /// The simulator with more seeds than `make test` takes.
+    /// The simulator with more seeds than `make test-all` takes.
     LongSimulator,
     /// The tests that a patch names.
     Named(&'static [Program]),
@@ -73,6 +73,15 @@ const fn program(package: &'static str, target: &'static str) -> Program {
     Program { package, target, arguments: &[], limit: LIMIT }
 }
 
+/// The tests of a program whose names contain one of `filters`.
+const fn part(
+    package: &'static str,
+    target: &'static str,
+    filters: &'static [&'static str],
+) -> Program {
+    Program { arguments: filters, ..program(package, target) }
+}
+
 const PROTOCOL: &str = "leasehold-protocol";
 const CORE: &str = "leasehold-core";
 const SERVER: &str = "leasehold-server";
@@ -81,56 +90,28 @@ const CLIENT: &str = "leasehold";
 const CLI: &str = "leasehold-cli";
 const BENCH: &str = "leasehold-bench";
 
-static PROTOCOL_TESTS: [Program; 5] = [
-    program(PROTOCOL, "frames"),
-    program(PROTOCOL, "conn"),
-    program(PROTOCOL, "golden"),
-    program(PROTOCOL, "lib"),
-    program(PROTOCOL, "hostile"),
-];
-static CORE_TESTS: [Program; 6] = [
-    program(CORE, "scripts"),
+static PROTOCOL_TESTS: [Program; 2] = [program(PROTOCOL, "protocol"), program(PROTOCOL, "lib")];
+static CORE_TESTS: [Program; 4] = [
+    part(CORE, "state", &["scripts::"]),
     program(CORE, "lib"),
-    program(CORE, "batch"),
-    program(CORE, "wheel"),
-    program(CORE, "model"),
-    program(CORE, "search"),
+    part(CORE, "state", &["batch::", "wheel::", "model::"]),
+    part(CORE, "state", &["search::"]),
 ];
 static SERVER_TESTS: [Program; 1] = [program(SERVER, "lib")];
-static WAL_TESTS: [Program; 5] = [
-    program(SERVER, "wal_recovery"),
-    program(SERVER, "wal_failure"),
-    program(SERVER, "wal_damage"),
-    program(SERVER, "wal_disk"),
-    program(SERVER, "wal_images"),
-];
-static RAFT_TESTS: [Program; 7] = [
-    program(SERVER, "raft_confirm"),
-    program(SERVER, "raft_faults"),
-    program(SERVER, "raft_cluster"),
-    program(SERVER, "raft_peers"),
-    program(SERVER, "raft_pins"),
-    program(SERVER, "raft_recipes"),
-    program(SERVER, "suites"),
-];
-static SHARD_TESTS: [Program; 2] = [program(SERVER, "shard"), program(SERVER, "shard_takeover")];
+static WAL_TESTS: [Program; 1] = [program(SERVER, "wal")];
+static RAFT_TESTS: [Program; 2] =
+    [part(SERVER, "simulated", &["raft::"]), part(SERVER, "process", &["suites::"])];
+static SHARD_TESTS: [Program; 1] = [part(SERVER, "simulated", &["shard::", "takeover::"])];
 static SIMULATOR: [Program; 1] = [Program { limit: LONG, ..program(SIM, "sim") }];
 static CLIENT_TESTS: [Program; 1] = [program(CLIENT, "lib")];
-static CLUSTER_TESTS: [Program; 4] = [
-    program(CLIENT, "api"),
-    program(CLIENT, "cluster"),
-    program(CLI, "cli"),
-    program(CLI, "cluster"),
-];
-static PROCESS_TESTS: [Program; 8] = [
-    program(BENCH, "contention"),
-    program(BENCH, "restart"),
-    program(BENCH, "snapshot"),
-    program(BENCH, "identity"),
-    program(BENCH, "modes"),
-    program(BENCH, "watch"),
-    program(BENCH, "recipes_leader"),
-    program(BENCH, "members"),
+static CLUSTER_TESTS: [Program; 2] =
+    [part(CLIENT, "client", &["api::", "cluster::"]), program(CLI, "cli")];
+static PROCESS_TESTS: [Program; 5] = [
+    part(BENCH, "smoke", &["restart::", "snapshot::", "modes::"]),
+    part(BENCH, "system", &["contention::", "watch::"]),
+    part(BENCH, "system", &["identity::"]),
+    part(BENCH, "system", &["recipes_leader::"]),
+    part(BENCH, "system", &["members::"]),
 ];
 static LONG_SIMULATOR: [Program; 1] =
     [Program { arguments: &["--seeds", "100"], limit: LONG, ..program(SIM, "sim") }];

@@ -1,0 +1,17 @@
+//! Short tests of real clusters, which need neither root nor other programs. Part of `make test`.
+
+#[path = "../support/bare.rs"]
+mod bare;
+#[path = "../support/pipe.rs"]
+mod pipes;
+
+mod access;
+mod bad_input;
+mod blocking;
+mod cores;
+mod demo;
+mod documents;
+mod modes;
+mod probe;
+mod restart;
+mod snapshot;

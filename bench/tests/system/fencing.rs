@@ -1,0 +1,9 @@
+//! The recipes of `docs/FENCING.md` and `docs/COMING_FROM.md`, run word for word against the real
+//! systems. Where one is not installed, its test says `skipped`.
+
+mod checker;
+mod moving;
+mod page;
+mod postgresql;
+mod recipes;
+mod support;

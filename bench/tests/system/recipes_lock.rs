@@ -1,0 +1,11 @@
+//! Reported faults in queues and fencing tokens, reproduced on real processes
+//! (`docs/contributing/BUG_REPORTS.md` lists them). `LEASEHOLD_LONG=1` selects the long form.
+
+mod answers;
+mod draw;
+mod expiry;
+mod fence;
+mod frames;
+mod pipeline;
+mod queue;
+mod waits;

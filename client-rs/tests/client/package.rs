@@ -1,0 +1,102 @@
+//! What the crate promises to those who depend on it: the names in its root, its dependencies, and
+//! the Rust version that it needs.
+
+use std::collections::BTreeSet;
+use std::process::Command;
+
+use serde_json::Value;
+
+const ROOT: &str = include_str!("../../src/lib.rs");
+const README: &str = include_str!("../../README.md");
+
+/// A change of this list changes the API: remove or rename nothing without need, and put what few
+/// programs use into a module.
+const NAMES: &[&str] = &[
+    "Client",
+    "Config",
+    "Election",
+    "Error",
+    "ErrorKind",
+    "Guard",
+    "HoldState",
+    "Leadership",
+    "LossCause",
+    "Session",
+    "Token",
+];
+const MODULES: &[&str] =
+    &["admin", "blocking", "election", "error", "fence", "ids", "keys", "lock", "metrics", "watch"];
+
+#[test]
+fn the_root_has_these_names_and_no_others() {
+    let hidden = "#[doc(hidden)]\n";
+    let public = ROOT.split(hidden).enumerate().map(|(part, text)| {
+        // The item after a hidden attribute is not part of the API.
+        if part == 0 { text } else { text.split_once('\n').map_or("", |(_, rest)| rest) }
+    });
+    let public: String = public.collect();
+    let after = |start: &str| -> BTreeSet<String> {
+        let items = public.lines().filter_map(|line| line.strip_prefix(start));
+        let names = items.flat_map(|item| {
+            let names = item.rsplit("::").next().unwrap_or(item);
+            names.split(|letter: char| !letter.is_alphanumeric()).filter(|name| !name.is_empty())
+        });
+        names.map(str::to_owned).collect()
+    };
+    assert_eq!(after("pub use "), NAMES.iter().map(|name| (*name).to_owned()).collect());
+    assert_eq!(after("pub mod "), MODULES.iter().map(|name| (*name).to_owned()).collect());
+}
+
+fn cargo(arguments: &[&str]) -> String {
+    let output = Command::new(env!("CARGO"))
+        .args(arguments)
+        .args(["--locked", "--offline"])
+        .args(["--manifest-path", concat!(env!("CARGO_MANIFEST_DIR"), "/Cargo.toml")])
+        .output()
+        .expect("cargo runs");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).expect("UTF-8")
+}
+
+/// The packages that the library needs, by name and version.
+fn dependencies(depth: &str) -> BTreeSet<(String, String)> {
+    let tree = ["tree", "--edges=normal,build", "--prefix=none", "--depth", depth];
+    let package = |line: &str| {
+        let mut words = line.split(' ');
+        let (name, version) = (words.next()?, words.next()?.strip_prefix('v')?);
+        (name != "leasehold").then(|| (name.to_owned(), version.to_owned()))
+    };
+    cargo(&tree).lines().filter_map(package).collect()
+}
+
+#[test]
+fn the_readme_lists_the_dependencies() {
+    let direct = dependencies("1");
+    let rows = README.lines().filter_map(|line| line.strip_prefix("| `")?.split_once('`'));
+    let rows: Vec<_> = rows.map(|(name, _)| name).collect();
+    assert!(direct.iter().all(|(name, _)| rows.contains(&name.as_str())), "{direct:?}");
+    let all = dependencies("99").len();
+    let stated = format!("{} direct dependencies, {all} with theirs", direct.len());
+    assert!(rows.len() == direct.len() && README.contains(&stated), "{stated}");
+}
+
+#[test]
+fn no_dependency_needs_a_newer_rust() {
+    let platform = format!("{}-unknown-linux-gnu", std::env::consts::ARCH);
+    let metadata = cargo(&["metadata", "--format-version=1", "--filter-platform", &platform]);
+    let metadata: Value = serde_json::from_str(&metadata).expect("JSON");
+    let packages = metadata["packages"].as_array().expect("a list");
+    let needed = |name: &str, version: Option<&str>| {
+        let found = packages.iter().find(|package| {
+            package["name"] == name && version.is_none_or(|version| package["version"] == version)
+        });
+        let rust = found.expect("it is in the lock file")["rust_version"].as_str()?;
+        Some(rust.split('.').map(|part| part.parse().expect("a number")).collect::<Vec<u32>>())
+    };
+    let ours = needed("leasehold", None).expect("it is stated");
+    assert!(README.contains(&format!("Rust {}.{} or newer", ours[0], ours[1])), "{ours:?}");
+    for (name, version) in dependencies("99") {
+        let theirs = needed(&name, Some(&version));
+        assert!(theirs <= Some(ours.clone()), "{name} {version} needs Rust {theirs:?}");
+    }
+}

@@ -1,0 +1,6 @@
+//! The server on the real runtime: its binary, its executors, and Raft over TCP.
+
+mod binary;
+mod raft;
+mod runtime;
+mod suites;

@@ -1,0 +1,10 @@
+//! Raft groups on simulated nodes.
+
+mod cluster;
+mod confirm;
+mod events;
+mod faults;
+mod peers;
+mod pins;
+mod recipes;
+mod slow;

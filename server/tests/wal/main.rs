@@ -1,0 +1,8 @@
+//! The write-ahead log: recovery, damage, failing disks and crash images.
+
+mod damage;
+mod disk;
+mod failure;
+mod images;
+mod recovery;
+mod wal_support;
