@@ -30,6 +30,41 @@ fn redis_refuses_a_late_writer() {
     assert_eq!(text(&recipe.with(" 900", "").run(&cluster)), "900\n");
 }
 
+/// Lua's numbers are doubles, which cannot tell neighbouring integers above 2^53 apart.
+#[test]
+fn redis_compares_tokens_exactly() {
+    if !are_installed(&["redis-server", "redis-cli"]) {
+        return;
+    }
+    let _slot = beside_others();
+    let (_server, addr) = redis();
+    // Returns the value after the write, or the script's error.
+    let write = |token: &str, value: &str| {
+        let mut command = Command::new("redis-cli");
+        command.args(["-p", &addr.port().to_string(), "--eval"]);
+        command.arg(page::recipes().join("redis.lua")).args(["accounts/42", ",", token, value]);
+        text(&command.output().expect("it runs"))
+    };
+
+    // In ascending order. Powers of ten have one more digit than the token before them.
+    let tokens: [u64; 6] =
+        [10, (1 << 53) + 1, 10_u64.pow(16), (1 << 62) + 1, (1 << 63) - 1, u64::MAX];
+    for token in tokens {
+        let (stale, current) = ((token - 1).to_string(), token.to_string());
+        assert_eq!(write(&stale, "first"), "first\n", "token {stale}");
+        assert_eq!(write(&current, "second"), "second\n", "token {current}");
+        let refused = write(&stale, "late");
+        assert!(refused.contains("FENCED token"), "token {stale} after {current}: {refused}");
+        assert_eq!(write(&current, "again"), "again\n", "token {current} a second time");
+    }
+
+    // The last two are longer than any token, so they would win a comparison by length.
+    for malformed in ["", "1e30", "000000000000000000001", "this is not a token at all"] {
+        let refused = write(malformed, "malformed");
+        assert!(refused.contains("must be a positive decimal"), "{malformed:?}: {refused}");
+    }
+}
+
 #[test]
 fn an_object_store_refuses_a_late_writer() {
     if !are_installed(&["minio", "curl"]) {
