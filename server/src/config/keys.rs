@@ -148,7 +148,8 @@ pub const KEYS: &[Key] = &[
         range: "1..=64 characters of a-z, A-Z, 0-9, '-', '_', '.'",
         meaning: "The cluster's name, for people. Nodes of different names refuse each other and a \
             data directory keeps its name, so that two clusters cannot mix by a wrong address. The \
-            identity that peers and clients check is a random cluster id, made at birth.",
+            identity that peers and clients check is a random cluster id, generated when the \
+            cluster is created.",
         put: put!(cluster.name = name),
     },
     Key {
@@ -160,8 +161,9 @@ pub const KEYS: &[Key] = &[
         unit: "",
         range: "1, 3 or 5 items NODE=HOST:PORT; IPv6 addresses in brackets",
         meaning: "Every node's peer address, this node's included. Names are \
-            resolved again at each connect. The node ids are fixed at birth; addresses may change \
-            later.",
+            resolved again at each connect. A new cluster consists of these nodes. Afterwards \
+            the list only tells a node where to look for the others: addresses may change, and \
+            `leasehold member` adds, removes and replaces nodes.",
         put: put!(cluster.peers = parse_peers),
     },
     Key {
@@ -172,8 +174,9 @@ pub const KEYS: &[Key] = &[
         fallback: Fallback::Value("1"),
         unit: "",
         range: "1..=64",
-        meaning: "Number of Raft groups that share the key space. Fixed at birth. One is enough \
-            for most uses; each further shard has its own leader and costs timers when idle.",
+        meaning: "Number of Raft groups that share the key space. Fixed when the cluster is \
+            created. One is enough for most uses; each further shard has its own leader and costs \
+            timers when idle.",
         put: put!(cluster.shards = |text| number(text, 1, SHARDS_MAX)),
     },
     Key {
@@ -273,9 +276,9 @@ pub const KEYS: &[Key] = &[
         fallback: Fallback::Value("0"),
         unit: "",
         range: "0..=4611686018427387904 (2^62)",
-        meaning: "Fencing tokens start above it. Read at the cluster's birth only; without it \
-            they start at the wall clock's Unix milliseconds times 1024, with it at the higher of \
-            both. Give it when a cluster replaces a lost one \
+        meaning: "Fencing tokens start above it. Read only when the cluster is created; without \
+            it they start at the wall clock's Unix milliseconds times 1024, with it at the higher \
+            of both. Give it when a cluster replaces a lost one \
             and the clock may be behind; with it, a clock before this build's date is accepted.",
         put: put!(cluster.token_floor = |text| number(text, 0, 1 << 62)),
     },
@@ -375,7 +378,7 @@ pub const KEYS: &[Key] = &[
         fallback: Fallback::Unset("`client-listen`"),
         unit: "",
         range: "HOST:PORT, port 1..=65535",
-        meaning: "The address under which clients reach `client-listen`; told to clients as a hint \
+        meaning: "The address under which clients reach `client-listen`; sent to clients as a hint \
             and to the other nodes. Required if `client-listen` is 0.0.0.0 or [::].",
         put: put!(process.client_advertise = |text| text.parse().map(Some)),
     },
