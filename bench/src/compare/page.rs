@@ -68,10 +68,12 @@ pub fn tables(comparison: &Comparison) -> String {
     let parts = &comparison.parts;
     let _ = write!(
         text,
-        "The limit probe at one in flight contains a sync and two round trips. A plain `fdatasync` \
-         takes {:.3} ms alone and {:.3} ms while two other files are synced too, as with three nodes \
-         on one disk; a plain round trip takes {:.3} ms. The second and two round trips make {:.3} ms \
-         (all medians).",
+        "### Disk and network\n\n\
+         | | median |\n|---|---|\n\
+         | `fdatasync` alone | {:.3} ms |\n\
+         | `fdatasync` beside two others, as with three nodes on one disk | {:.3} ms |\n\
+         | round trip | {:.3} ms |\n\
+         | sum for a replicated request: one sync beside two others, two round trips | {:.3} ms |",
         parts.sync.p50_us / 1e3,
         parts.sync_of_three.p50_us / 1e3,
         parts.round_trip.p50_us / 1e3,
@@ -79,7 +81,7 @@ pub fn tables(comparison: &Comparison) -> String {
     );
     if let Some(probe) = comparison.cell(System::Probe, 0) {
         let ratio = 1e3 * probe.p50_ms.median / parts.sum_us();
-        let _ = write!(text, " The probe takes {ratio:.2} times that.");
+        let _ = write!(text, "\n| limit probe at 1 in flight, relative to that sum | {ratio:.2} |");
     }
     text + "\n"
 }
