@@ -190,9 +190,10 @@ impl Counts {
     }
 
     async fn serve(&self, mut client: TcpStream, to: SocketAddr, heard: watch::Receiver<Orders>) {
+        // Read before the server can see the connection, so that no later reset is missed.
+        let resets = heard.borrow().resets;
         let Ok(mut server) = TcpStream::connect(to).await else { return reset(&client) };
         self.open.fetch_add(1, Ordering::Relaxed);
-        let resets = heard.borrow().resets;
         let mut reset_all = heard.clone();
         let ended = {
             let _ = (client.set_nodelay(true), server.set_nodelay(true));
@@ -431,7 +432,8 @@ mod tests {
         let (mut client, _server) = pair.connect();
         pair.proxy.set(Rules::REFUSE);
         pair.proxy.reset_all();
-        assert!(client.read(&mut [0]).is_err());
+        let ended = client.read(&mut [0]).expect_err("it is reset");
+        assert_eq!(ended.kind(), io::ErrorKind::ConnectionReset);
         let refused = Stream::connect(pair.proxy.addr()).and_then(|mut stream| {
             stream.set_read_timeout(Some(LIMIT))?;
             stream.read(&mut [0])

@@ -91,6 +91,9 @@ fn voluntary_switches(status: &str) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::clock::Deadline;
+    use crate::cluster::PATIENCE;
+    use crate::process::{POLL, Process};
 
     #[test]
     fn times_are_found_behind_any_name() {
@@ -98,11 +101,16 @@ mod tests {
         assert_eq!(ticks(stat), Some((345, 67)));
     }
 
+    /// In a process of its own: here, the sum would fall whenever another test's thread ends.
     #[test]
     fn a_wait_is_counted() {
-        let before = Usage::own().expect("read");
-        std::thread::sleep(std::time::Duration::from_millis(1));
-        let after = Usage::own().expect("read");
-        assert!((after - before).waits > 0);
+        let mut command = std::process::Command::new("sleep");
+        command.arg("1000");
+        let sleeper = Process::spawn(command).expect("sleep exists");
+        let deadline = Deadline::after(PATIENCE);
+        while Usage::of(sleeper.pid()).expect("read").waits == 0 {
+            assert!(!deadline.passed(), "no wait was counted");
+            std::thread::sleep(POLL);
+        }
     }
 }
