@@ -1,0 +1,126 @@
+#!/usr/bin/env python3
+"""Runs rustfmt, clippy, ruff and mypy on new files: those that release 36b3356 did not have.
+
+A file that was only moved is not new. mypy checks source files only, not tests. Files in directories
+named `golden` are not linted; those of the release must be unchanged. Arguments are passed on to
+`cargo clippy`.
+"""
+
+import json
+import os
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+BASE = "36b3356"
+ROOT = Path(__file__).resolve().parent.parent
+
+
+def git(*arguments: str) -> list[str]:
+    """Returns the names that a git command lists."""
+    output = subprocess.run(["git", *arguments], stdout=subprocess.PIPE, text=True, check=True)
+    return [name for name in output.stdout.split("\0") if name]
+
+
+def new_files() -> list[Path]:
+    """Returns the new files of the working tree, committed or not."""
+    added = git("diff", "-z", "--name-only", "--find-renames", "-l0", "--diff-filter=A", BASE, "--")
+    untracked = git("ls-files", "-z", "--others", "--exclude-standard")
+    paths = map(Path, sorted(added + untracked))
+    return [path for path in paths if "golden" not in path.parts]
+
+
+def rustfmt(files: list[Path]) -> bool:
+    """Gives rustfmt each file as input: given a path, it would also check the file's modules."""
+    passed = True
+    for file in files:
+        text = file.read_bytes()
+        command = ["rustfmt", "--edition", "2024"]
+        result = subprocess.run(command, input=text, stdout=subprocess.PIPE, check=False)
+        if result.returncode != 0 or result.stdout != text:
+            print(f"{file}: not formatted; run `make fix`")
+            passed = False
+    return passed
+
+
+def sources(span: dict[str, Any]) -> Iterator[Path]:
+    """Yields the file of a diagnostic's span, then those of the macro calls that led to it."""
+    yield Path(os.path.normpath(span["file_name"]))
+    if span["expansion"]:
+        yield from sources(span["expansion"]["span"])
+
+
+def clippy(files: list[Path]) -> bool:
+    """Lints the workspace. `--all-targets` leaves out the test programs with `test = false`."""
+    return clippy_targets(files, "--all-targets") and clippy_targets(files, "--test=*")
+
+
+def clippy_targets(files: list[Path], targets: str) -> bool:
+    """Fails on warnings in `files`, and on compile errors anywhere."""
+    command = ["cargo", "clippy", "--workspace", targets, *sys.argv[1:]]
+    command += ["--message-format=json", "--", "--cap-lints=warn"]
+    result = subprocess.run(command, stdout=subprocess.PIPE, text=True, check=False)
+    findings: set[str] = set()
+    for record in map(json.loads, result.stdout.splitlines()):
+        if record["reason"] != "compiler-message":
+            continue
+        message = record["message"]
+        spans = [span for span in message["spans"] if span["is_primary"]]
+        is_new = any(file in files for span in spans for file in sources(span))
+        if is_new or message["level"] == "error":
+            findings.add(message["rendered"])
+    print(*sorted(findings), sep="", end="")
+    return result.returncode == 0 and not findings
+
+
+def golden() -> bool:
+    """Fails if a golden file of the release was changed, moved or deleted."""
+    changed = git("diff", "-z", "--name-only", "--no-renames", "--diff-filter=a", BASE, "--")
+    changed = [name for name in changed if "golden" in Path(name).parts]
+    for name in changed:
+        print(f"{name}: golden files are only ever added; new bytes need a new version")
+    return not changed
+
+
+def python_tool(files: list[Path], *command: str) -> bool:
+    """Runs a tool of this interpreter's environment on `files`."""
+    arguments = [sys.executable, "-m", *command, *map(str, files)]
+    return subprocess.run(arguments, check=False).returncode == 0
+
+
+def ruff(files: list[Path]) -> bool:
+    """Checks ruff's default rules."""
+    return python_tool(files, "ruff", "check", "--no-cache", "--line-length=100")
+
+
+def mypy(files: list[Path]) -> bool:
+    """Checks types. Imported modules are read, but their errors are not reported."""
+    options = ["--strict", "--follow-imports=silent", "--cache-dir=target/mypy"]
+    return python_tool(files, "mypy", *options)
+
+
+def main() -> int:
+    """Runs all checks, even after one has failed."""
+    os.chdir(ROOT)
+    os.environ["MYPYPATH"] = "client-c/python"
+    try:
+        files = new_files()
+    except subprocess.CalledProcessError:
+        sys.exit(f"commit {BASE} is needed; in a shallow clone, run `git fetch --unshallow`")
+    rust = [file for file in files if file.suffix == ".rs"]
+    python = [file for file in files if file.suffix in {".py", ".pyi"}]
+    typed = [file for file in python if "tests" not in file.parts]
+    status = int(not golden())
+    for check, inputs in [(rustfmt, rust), (ruff, python), (mypy, typed), (clippy, rust)]:
+        passed = not inputs or check(inputs)
+        print(
+            f"{check.__name__}: {len(inputs)} new files, {'ok' if passed else 'FAILED'}", flush=True
+        )
+        status |= not passed
+    return status
+
+
+if __name__ == "__main__":
+    sys.exit(main())
