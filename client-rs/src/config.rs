@@ -258,7 +258,7 @@ fn default_label() -> String {
 }
 
 /// Parses a comma-separated list; see `Config::new`.
-fn parse_endpoints(list: &str) -> Result<Vec<String>, Error> {
+pub(crate) fn parse_endpoints(list: &str) -> Result<Vec<String>, Error> {
     let list = list.trim();
     let list = list.strip_suffix(',').unwrap_or(list);
     if list.trim().is_empty() {

@@ -177,7 +177,7 @@ impl IntoFuture for ListKeys {
     }
 }
 
-fn check_page(prefix: &[u8], after: &[u8]) -> Result<(), Error> {
+pub(crate) fn check_page(prefix: &[u8], after: &[u8]) -> Result<(), Error> {
     check_key_bound(prefix).and(check_key_bound(after))?;
     if after.is_empty() || after.starts_with(prefix) {
         return Ok(());
@@ -188,7 +188,11 @@ fn check_page(prefix: &[u8], after: &[u8]) -> Result<(), Error> {
     Err(Error::new(ErrorCode::PAGE_OF_OTHER_QUERY, text))
 }
 
-async fn read(client: &Client, shard: ShardId, request: Request) -> Result<KeysReply, Error> {
+pub(crate) async fn read(
+    client: &Client,
+    shard: ShardId,
+    request: Request,
+) -> Result<KeysReply, Error> {
     match client.inner.call(Some(shard), request).await? {
         Reply::Keys(reply) => Ok(reply),
         _ => Err(unexpected_reply().into()),

@@ -53,6 +53,7 @@ mod client;
 mod clock;
 mod config;
 mod core;
+mod deprecated;
 pub mod election;
 mod engine;
 pub mod error;
@@ -80,6 +81,8 @@ pub mod ids {
 pub use crate::client::Client;
 #[doc(inline)]
 pub use crate::config::Config;
+#[doc(hidden)]
+pub use crate::deprecated::*;
 #[doc(inline)]
 pub use crate::election::{Election, Leadership};
 #[doc(inline)]

@@ -68,11 +68,15 @@ impl Acquiring {
     /// be given to another task, and does not keep the request alive.
     pub fn queue_positions(&mut self, every: Duration) -> QueuePositions {
         self.send();
-        let request = match &self.0 {
+        QueuePositions::new(self.sent(), every)
+    }
+
+    /// Identifies the request, from when it is sent until it is answered.
+    pub(crate) fn sent(&self) -> Option<(Arc<ClientInner>, OpId)> {
+        match &self.0 {
             State::Sent(sent) => Some((Arc::clone(&sent.interest.client), sent.interest.op)),
             _ => None,
-        };
-        QueuePositions::new(request, every)
+        }
     }
 }
 

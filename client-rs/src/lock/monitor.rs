@@ -86,7 +86,7 @@ impl HoldMonitor {
     ///
     /// The end is noticed without a message from the client, whose runtime may no longer run: each
     /// poll looks at the clock, and a timer of the caller's runtime triggers a poll at the end.
-    async fn goes_on(&mut self) -> bool {
+    pub(crate) async fn goes_on(&mut self) -> bool {
         let Self { cell, noticed } = self;
         loop {
             let end = cell.remaining(BootTime::now());

@@ -75,7 +75,7 @@ struct Poller {
 }
 
 impl QueuePositions {
-    pub(super) fn new(request: Option<(Arc<ClientInner>, OpId)>, every: Duration) -> Self {
+    pub(crate) fn new(request: Option<(Arc<ClientInner>, OpId)>, every: Duration) -> Self {
         let request = request.map(|(client, op)| Request { client, op });
         let interval = every.max(INTERVAL_MIN);
         let poller =

@@ -124,7 +124,7 @@ fn no_key() -> Error {
 #[derive(Debug)]
 #[must_use = "dropping it cancels the request"]
 pub struct AcquiringAll {
-    acquiring: Acquiring,
+    pub(crate) acquiring: Acquiring,
     keys: Vec<Vec<u8>>,
 }
 
@@ -255,7 +255,7 @@ impl LockEachRequest {
         self
     }
 
-    async fn acquire(mut self) -> Result<Vec<Guard>, Error> {
+    async fn acquire_in_order(mut self) -> Result<Vec<Guard>, Error> {
         self.keys.sort_unstable();
         check(&self.keys)?;
         let until = self.wait.map(|wait| BootTime::now().after(wait));
@@ -282,7 +282,7 @@ impl IntoFuture for LockEachRequest {
     type IntoFuture = BoxFuture<'static, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(self.acquire())
+        Box::pin(self.acquire_in_order())
     }
 }
 
