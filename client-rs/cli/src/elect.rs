@@ -13,6 +13,7 @@ use super::connect::connect_within;
 use super::exit::{CliError, LOST};
 use super::lock::{self, Job, Term};
 use super::options::{Options, label};
+use super::request_events::RequestEvents;
 use super::signals::{Signals, ended_by};
 use super::waiting::{POSITION_EVERY, Waiting, name_holder};
 use super::{beside, farewell, say};
@@ -41,6 +42,7 @@ pub(super) async fn run(options: &Options, args: Args) -> Result<ExitCode, CliEr
         value: Some(args.value),
         shared: false,
         permits: None,
+        show_place: false,
         term: args.term,
         command: args.command,
     };
@@ -105,19 +107,20 @@ enum End {
 /// Leads until the leadership is lost or must be given up.
 async fn stay(
     json: bool,
-    on_request: bool,
+    on_request: Option<RequestEvents>,
     leadership: &Guard,
     signals: &mut Signals,
 ) -> Result<End, CliError> {
     let (name, token) = (leadership.key(), leadership.token().0);
     let elected = json!({ "event": "elected", "name": name, "token": token });
     tell(json, &elected, &format!("leads {name} under token {token}"))?;
-    let mut requests = if on_request { Some(leadership.release_requests()?) } else { None };
+    let mut requests = on_request.map(|_| leadership.release_requests()).transpose()?;
     tokio::select! {
         () = follow(json, leadership) => return Ok(End::Lost),
         request = lock::next_release_request(&mut requests) => {
             let (who, why) = (request.who, request.why);
-            let object = json!({ "event": "release_requested", "who": who, "why": why });
+            let event = on_request.unwrap_or(RequestEvents::Current).requested();
+            let object = json!({ "event": event, "who": who, "why": why });
             tell(json, &object, &format!("{who} requests the release: {why}"))?;
         }
         _ = signals.next() => {}

@@ -20,6 +20,7 @@ mod options;
 mod output;
 mod ping;
 mod pipe;
+mod request_events;
 mod request_release;
 mod sessions;
 mod set_limit;
@@ -81,6 +82,7 @@ enum Verb {
     /// Explain in sentences who holds a key, until when, and how its last hold ended
     Why(why::Args),
     /// Ask the holder of a key to release it
+    #[command(alias = "yield")]
     RequestRelease(request_release::Args),
     /// Show whether the cluster is healthy, and its nodes
     Status(status::Args),

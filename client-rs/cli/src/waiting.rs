@@ -71,6 +71,8 @@ pub(super) struct Waiting {
     key: String,
     json: bool,
     line: Option<LiveLine>,
+    /// Whether each position is written as a line of its own.
+    log: bool,
     /// What is known, as text; only its times change.
     seen: Seen,
 }
@@ -85,12 +87,21 @@ enum Seen {
 impl Waiting {
     pub(super) fn new(key: &str, json: bool, quiet: bool) -> Self {
         let line = if json || quiet { None } else { LiveLine::new() };
-        Self { key: key.to_owned(), json: json && !quiet, line, seen: Seen::Nothing }
+        Self { key: key.to_owned(), json: json && !quiet, line, log: false, seen: Seen::Nothing }
+    }
+
+    /// For the deprecated `--show-place`: writes a line for each position instead of one line that
+    /// changes, also without a terminal.
+    pub(super) fn with_log(mut self, log: bool) -> Self {
+        if log {
+            (self.log, self.line) = (true, None);
+        }
+        self
     }
 
     /// Whether anybody is shown anything. Otherwise the cluster need not be asked.
     pub(super) const fn is_shown(&self) -> bool {
-        self.json || self.line.is_some()
+        self.json || self.log || self.line.is_some()
     }
 
     pub(super) fn set_place(&mut self, place: Place) {
@@ -103,6 +114,13 @@ impl Waiting {
                 "holder_token": place.held_by.as_ref().map(|by| by.token),
             });
             hint(&object.to_string());
+        } else if self.log {
+            let held = place.held_by.as_ref().map_or_else(
+                || "nobody holds it now".to_owned(),
+                |by| format!("{} holds it, token {}", by.label, by.token),
+            );
+            let (ahead, total) = (place.ahead, place.waiters_total);
+            hint(&format!("leasehold: waits, {ahead} before it of {total} in all; {held}"));
         }
         self.seen = Seen::Place(place);
         self.refresh();

@@ -72,7 +72,8 @@ pub(in super::super) async fn keep() -> Result<ExitCode, CliError> {
     };
     // If the supervisor has gone meanwhile, `watch` ends at once, and the lock is given back.
     let _ = say(&Word::Held { grant, until_ns: seen.until_ns() }).await;
-    let requests = if order.release_on_request { hold.release_requests() } else { Vec::new() };
+    let requests =
+        if order.release_on_request.is_some() { hold.release_requests() } else { Vec::new() };
     let asked = merge(requests);
     let group = watch(&mut seen, asked, &mut input, Duration::from_millis(order.ttl_ms)).await;
     if let Some(group) = group {

@@ -39,6 +39,7 @@ pub(super) use self::exec::exec;
 pub(super) use self::keeper::{keep, next_release_request};
 use super::exit::CliError;
 use super::options::{Options, label, time, ttl};
+use super::request_events::RequestEvents;
 use super::waiting::{Place, Waiting};
 
 /// First argument of the keeper's process.
@@ -94,6 +95,9 @@ pub(super) struct Args {
     /// Total number of permits of the semaphore, 1 to 1024; all its users must state the same
     #[arg(long, value_name = "M", requires = "permits")]
     of: Option<u32>,
+    /// Deprecated: write a line to standard error for each position in the queue
+    #[arg(long, hide = true)]
+    show_place: bool,
     /// Command and its arguments, passed on unchanged
     #[arg(last = true, required = true, value_name = "CMD")]
     command: Vec<OsString>,
@@ -101,6 +105,7 @@ pub(super) struct Args {
 
 /// How long to wait for a hold, how long it lasts and how it ends.
 #[derive(clap::Args, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a flag of the command line")]
 pub(super) struct Term {
     /// Time to live without a renewal, 1s to 10m
     #[arg(long, value_name = "TIME", default_value = "15s", value_parser = ttl)]
@@ -122,6 +127,9 @@ pub(super) struct Term {
     /// command; without a command, release
     #[arg(long)]
     release_on_request: bool,
+    /// Deprecated: --release-on-request, with the JSON event `yield`
+    #[arg(long, hide = true)]
+    yields: bool,
     /// Time between TERM for the command and the end of validity; by default a fifth of the TTL
     #[arg(long, value_name = "TIME", value_parser = time)]
     grace: Option<Duration>,
@@ -140,8 +148,8 @@ impl Term {
         self.quiet
     }
 
-    pub(super) const fn release_on_request(&self) -> bool {
-        self.release_on_request
+    pub(super) const fn release_on_request(&self) -> Option<RequestEvents> {
+        RequestEvents::asked_for(self.release_on_request, self.yields)
     }
 
     pub(super) fn lock_delay(&self) -> Duration {
@@ -161,6 +169,8 @@ pub(super) struct Job {
     pub(super) shared: bool,
     /// Number of permits, and the semaphore's limit.
     pub(super) permits: Option<(u32, u32)>,
+    /// Whether to write a line for each position in the queue, also without a terminal.
+    pub(super) show_place: bool,
     pub(super) term: Term,
     pub(super) command: Vec<OsString>,
 }
@@ -179,8 +189,8 @@ struct Order {
     wait_ms: Option<u64>,
     mode: OrderMode,
     lock_delay_ms: u64,
-    /// Whether to report requests to release the lock.
-    release_on_request: bool,
+    /// Whether and how to report requests to release the lock.
+    release_on_request: Option<RequestEvents>,
     /// Whether to report the position in the queue.
     show_place: bool,
 }
@@ -258,9 +268,9 @@ enum Reply {
 }
 
 pub(super) async fn run(options: &Options, args: Args) -> Result<ExitCode, CliError> {
-    let Args { key, also, each, term, value, shared, permits, of, command } = args;
+    let Args { key, also, each, term, value, shared, permits, of, show_place, command } = args;
     let permits = permits.zip(of);
-    let job = Job { key, also, each, value, shared, permits, term, command };
+    let job = Job { key, also, each, value, shared, permits, show_place, term, command };
     run_job(options, job).await
 }
 
@@ -280,7 +290,7 @@ pub(super) async fn run_job(options: &Options, job: Job) -> Result<ExitCode, Cli
     options.config()?;
     let keys = std::iter::once(&job.key).chain(&job.also);
     let keys = keys.map(String::as_str).collect::<Vec<_>>().join(", ");
-    let waiting = Waiting::new(&keys, options.json, job.term.quiet);
+    let waiting = Waiting::new(&keys, options.json, job.term.quiet).with_log(job.show_place);
     let order = Order {
         // A lock needs no operator's rights.
         options: Options { secret_file: None, ..options.clone() },
@@ -297,7 +307,7 @@ pub(super) async fn run_job(options: &Options, job: Job) -> Result<ExitCode, Cli
             None => OrderMode::Exclusive,
         },
         lock_delay_ms: job.term.lock_delay().as_millis() as u64,
-        release_on_request: job.term.release_on_request,
+        release_on_request: job.term.release_on_request(),
         show_place: waiting.is_shown(),
     };
     supervisor::run(&order, &job.command, grace, waiting).await

@@ -15,6 +15,7 @@ use tokio::time::timeout;
 
 use super::super::FAREWELL;
 use super::super::exit::{CliError, FAILED, LOST};
+use super::super::request_events::RequestEvents;
 use super::super::signals::{Signals, ended_by};
 use super::super::times::brief;
 use super::super::tty::Foreground;
@@ -143,7 +144,9 @@ pub(super) async fn run(
     let group = group.expect("a process id is not 0");
     keeper.say(&Reply::Group { group: group.as_raw_nonzero().get() }).await;
     let terminal = Foreground::give_to(group);
-    let watch = Watch { until_ns, grace, group, json, ending: Ending::No, keeper_gone: false };
+    let events = order.release_on_request.unwrap_or(RequestEvents::Current);
+    let watch =
+        Watch { until_ns, grace, group, json, events, ending: Ending::No, keeper_gone: false };
     let code = watch.run(child, &mut keeper, &mut signals).await;
     drop(terminal);
     keeper.dismiss(if code == LOST { GOODBYE_LOST } else { GOODBYE }).await;
@@ -215,6 +218,7 @@ struct Watch {
     grace: Duration,
     group: Pid,
     json: bool,
+    events: RequestEvents,
     ending: Ending,
     keeper_gone: bool,
 }
@@ -300,7 +304,7 @@ impl Watch {
             ),
             Some(Word::ReleaseRequested { who, why, within_ms }) => {
                 let object = json!({
-                    "event": "release_requested", "who": who, "why": why, "within_ms": within_ms,
+                    "event": self.events.requested(), "who": who, "why": why, "within_ms": within_ms,
                 });
                 let within = brief(Duration::from_millis(within_ms));
                 let text = format!("{who} requests the release within {within}: {why}");

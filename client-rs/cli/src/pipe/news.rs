@@ -9,6 +9,7 @@ use tokio::sync::mpsc;
 
 use super::super::exit::error_json;
 use super::super::observe;
+use super::super::request_events::RequestEvents;
 
 /// Reports changes of an election's leader.
 pub(super) async fn tell_leaders(
@@ -36,6 +37,7 @@ pub(super) async fn tell_leaders(
 pub(super) async fn tell_release_requests(
     key: String,
     mut requests: ReleaseRequests,
+    events: RequestEvents,
     out: mpsc::Sender<Value>,
 ) {
     loop {
@@ -45,12 +47,12 @@ pub(super) async fn tell_release_requests(
             Some(Ok(ReleaseRequest { who, why, within, .. })) => {
                 let within_ms = within.as_millis() as u64;
                 let line = json!({
-                    "event": "release_requested", "key": key, "token": token, "who": who,
+                    "event": events.requested(), "key": key, "token": token, "who": who,
                     "why": why, "within_ms": within_ms,
                 });
                 (line, false)
             }
-            Some(Err(error)) => (deaf(&key, token, &error), true),
+            Some(Err(error)) => (deaf(&key, token, &error, events), true),
         };
         if out.send(line).await.is_err() || last {
             return;
@@ -59,9 +61,9 @@ pub(super) async fn tell_release_requests(
 }
 
 /// Returns the event that says that requests to release a hold are no longer reported.
-pub(super) fn deaf(key: &str, token: u64, error: &Error) -> Value {
+pub(super) fn deaf(key: &str, token: u64, error: &Error, events: RequestEvents) -> Value {
     let mut line = error_json(error);
-    line["event"] = "release_requests_ended".into();
+    line["event"] = events.ended().into();
     (line["key"], line["token"]) = (key.into(), token.into());
     line
 }

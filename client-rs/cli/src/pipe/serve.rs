@@ -19,6 +19,7 @@ use tokio::task::{AbortHandle, JoinSet};
 use self::acquire::{Granted, GrantedAll};
 use super::super::exit::{CliError, error_json};
 use super::super::options::Options;
+use super::super::request_events::RequestEvents;
 use super::super::signals::Signals;
 use super::super::watch::place;
 use super::super::{FAREWELL, farewell, json};
@@ -43,7 +44,7 @@ enum Done {
     Granted(Granted),
     GrantedAll(GrantedAll),
     /// And whether requests to release them are reported.
-    GrantedEach(Vec<Guard>, bool),
+    GrantedEach(Vec<Guard>, Option<RequestEvents>),
     /// The number of a change of the membership that was begun.
     Changing(u64),
 }

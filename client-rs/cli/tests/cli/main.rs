@@ -2,6 +2,7 @@
 #![cfg(unix)]
 
 mod cluster;
+mod deprecated;
 mod install;
 #[path = "../../../tests/support/mod.rs"]
 mod support;

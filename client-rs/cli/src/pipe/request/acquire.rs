@@ -6,6 +6,7 @@ use serde_json::Value;
 /// `acquire`.
 #[derive(Deserialize, Debug, PartialEq, Eq)]
 #[serde(deny_unknown_fields)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a field of the request")]
 pub(in super::super) struct Acquire {
     pub(in super::super) key: String,
     pub(in super::super) wait_ms: Option<u64>,
@@ -18,6 +19,9 @@ pub(in super::super) struct Acquire {
     pub(in super::super) reentrant: bool,
     #[serde(default)]
     pub(in super::super) release_requests: bool,
+    /// Deprecated, see `RequestEvents`.
+    #[serde(default)]
+    pub(in super::super) yields: bool,
     #[serde(default)]
     pub(in super::super) places: bool,
     pub(in super::super) lock_delay_ms: Option<u64>,
@@ -90,6 +94,9 @@ pub(in super::super) struct AcquireAll {
     pub(in super::super) value: Option<String>,
     #[serde(default)]
     pub(in super::super) release_requests: bool,
+    /// Deprecated, see `RequestEvents`.
+    #[serde(default)]
+    pub(in super::super) yields: bool,
     #[serde(default)]
     pub(in super::super) places: bool,
     pub(in super::super) lock_delay_ms: Option<u64>,
@@ -104,6 +111,9 @@ pub(in super::super) struct AcquireEach {
     pub(in super::super) value: Option<String>,
     #[serde(default)]
     pub(in super::super) release_requests: bool,
+    /// Deprecated, see `RequestEvents`.
+    #[serde(default)]
+    pub(in super::super) yields: bool,
     pub(in super::super) lock_delay_ms: Option<u64>,
 }
 

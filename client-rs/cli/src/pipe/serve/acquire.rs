@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use super::super::super::beside;
 use super::super::super::exit::error_json;
 use super::super::super::json;
+use super::super::super::request_events::RequestEvents;
 use super::super::news::{deaf, tell_changes, tell_release_requests};
 use super::super::request::{Acquire, AcquireAll, AcquireEach, HoldMode, WantHow};
 use super::{Done, FORGET_AT_MIN, Kind, Pipe};
@@ -21,12 +22,12 @@ pub(super) struct Granted {
     guard: Guard,
     /// Slots of its permits, if it has any and they could be read.
     slots: Option<Vec<u32>>,
-    /// Whether to report requests to release the hold.
-    release_requests: bool,
+    /// Whether and how to report requests to release the hold.
+    release_requests: Option<RequestEvents>,
 }
 
 impl Granted {
-    pub(super) async fn new(guard: Guard, release_requests: bool) -> Self {
+    pub(super) async fn new(guard: Guard, release_requests: Option<RequestEvents>) -> Self {
         let slots = match guard.mode().permit_count() {
             // An error is ignored: if the hold was lost meanwhile, that is reported separately.
             Some(_) => guard.slots().await.ok(),
@@ -40,11 +41,12 @@ impl Granted {
 pub(super) struct GrantedAll {
     guard: MultiGuard,
     slots: Vec<Vec<u32>>,
-    release_requests: bool,
+    release_requests: Option<RequestEvents>,
 }
 
 impl Pipe {
     pub(super) fn acquire(&mut self, id: Value, acquire: Acquire) {
+        let events = RequestEvents::asked_for(acquire.release_requests, acquire.yields);
         let mut request = self.session.lock(acquire.key);
         if let Some(wait_ms) = acquire.wait_ms {
             request = request.wait(Duration::from_millis(wait_ms));
@@ -73,13 +75,14 @@ impl Pipe {
         let place = acquiring.queue_positions(PLACES_EVERY);
         self.spawn(id, (acquire.wait_ms != Some(0)).then_some(place), async move {
             match beside(acquiring, told).await {
-                Ok(guard) => Done::Granted(Granted::new(guard, acquire.release_requests).await),
+                Ok(guard) => Done::Granted(Granted::new(guard, events).await),
                 Err(error) => Done::Reply(error_json(&error)),
             }
         });
     }
 
     pub(super) fn acquire_all(&mut self, id: Value, acquire: AcquireAll) {
+        let events = RequestEvents::asked_for(acquire.release_requests, acquire.yields);
         let slotted = acquire.keys.iter().any(|want| matches!(want.how, WantHow::Permits { .. }));
         let none = self.session.lock_all::<String>([]);
         let mut request = acquire.keys.into_iter().fold(none, |all, want| match want.how {
@@ -104,8 +107,7 @@ impl Pipe {
             match beside(acquiring, told).await {
                 Ok(guard) => {
                     let slots = if slotted { guard.slots().await.ok() } else { None };
-                    let (slots, release_requests) =
-                        (slots.unwrap_or_default(), acquire.release_requests);
+                    let (slots, release_requests) = (slots.unwrap_or_default(), events);
                     Done::GrantedAll(GrantedAll { guard, slots, release_requests })
                 }
                 Err(error) => Done::Reply(error_json(&error)),
@@ -114,6 +116,7 @@ impl Pipe {
     }
 
     pub(super) fn acquire_each(&mut self, id: Value, acquire: AcquireEach) {
+        let events = RequestEvents::asked_for(acquire.release_requests, acquire.yields);
         let mut request = self.session.lock_each(acquire.keys);
         if let Some(wait_ms) = acquire.wait_ms {
             request = request.wait(Duration::from_millis(wait_ms));
@@ -127,7 +130,7 @@ impl Pipe {
         let kind = if acquire.wait_ms == Some(0) { Kind::Plain } else { Kind::AcquireEach };
         self.spawn_as(id, kind, async move {
             match request.await {
-                Ok(guards) => Done::GrantedEach(guards, acquire.release_requests),
+                Ok(guards) => Done::GrantedEach(guards, events),
                 Err(error) => Done::Reply(error_json(&error)),
             }
         });
@@ -166,11 +169,12 @@ impl Pipe {
         if let Some(slots) = slots {
             reply["slots"] = slots.into();
         }
-        let asked = release_requests.then(|| guard.release_requests());
+        let asked = release_requests.map(|_| guard.release_requests());
         self.keep(guard);
         self.reply(id, reply).await;
-        if let Some(asked) = asked {
-            self.hear_release_requests(vec![(key, token)], asked.map(|one| vec![one])).await;
+        if let Some((asked, events)) = asked.zip(release_requests) {
+            self.hear_release_requests(vec![(key, token)], asked.map(|one| vec![one]), events)
+                .await;
         }
     }
 
@@ -196,10 +200,10 @@ impl Pipe {
         &mut self,
         id: &Value,
         guards: Vec<Guard>,
-        release_requests: bool,
+        release_requests: Option<RequestEvents>,
     ) {
         let asked: Option<Result<Vec<_>, _>> =
-            release_requests.then(|| guards.iter().map(Guard::release_requests).collect());
+            release_requests.map(|_| guards.iter().map(Guard::release_requests).collect());
         let holds = guards.iter().map(|guard| (guard.key().to_owned(), guard.token().0));
         let holds: Vec<_> = holds.collect();
         let each = guards.iter().map(|guard| {
@@ -211,8 +215,8 @@ impl Pipe {
             self.keep(guard);
         }
         self.reply(id, reply).await;
-        if let Some(asked) = asked {
-            self.hear_release_requests(holds, asked).await;
+        if let Some((asked, events)) = asked.zip(release_requests) {
+            self.hear_release_requests(holds, asked, events).await;
         }
     }
 
@@ -233,13 +237,13 @@ impl Pipe {
         }
         // All keys are lost together, so one task reports for all of them.
         tokio::spawn(tell_changes(first.clone(), guard.monitor(), self.out.clone()));
-        let asked = release_requests.then(|| guard.release_requests());
+        let asked = release_requests.map(|_| guard.release_requests());
         // The loss of these holds has been reported already.
         self.groups.retain(|_, group| !matches!(group.state(), HoldState::Lost(_)));
         self.groups.insert((token, first), guard);
         self.reply(id, reply).await;
-        if let Some(asked) = asked {
-            self.hear_release_requests(holds, asked).await;
+        if let Some((asked, events)) = asked.zip(release_requests) {
+            self.hear_release_requests(holds, asked, events).await;
         }
     }
 
@@ -248,16 +252,17 @@ impl Pipe {
         &self,
         holds: Vec<(String, u64)>,
         asked: Result<Vec<ReleaseRequests>, Error>,
+        events: RequestEvents,
     ) {
         match asked {
             Ok(all) => {
                 for ((key, _), asked) in holds.into_iter().zip(all) {
-                    tokio::spawn(tell_release_requests(key, asked, self.out.clone()));
+                    tokio::spawn(tell_release_requests(key, asked, events, self.out.clone()));
                 }
             }
             Err(error) => {
                 for (key, token) in holds {
-                    self.say(deaf(&key, token, &error)).await;
+                    self.say(deaf(&key, token, &error, events)).await;
                 }
             }
         }

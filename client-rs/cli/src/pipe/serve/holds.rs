@@ -158,7 +158,7 @@ impl Pipe {
         let client = self.client.clone();
         self.spawn(id, None, async move {
             match client.take_over(&handover).await {
-                Ok(guard) => Done::Granted(Granted::new(guard, false).await),
+                Ok(guard) => Done::Granted(Granted::new(guard, None).await),
                 Err(error) => Done::Reply(error_json(&error)),
             }
         });
