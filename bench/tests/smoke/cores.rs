@@ -42,6 +42,7 @@ fn check_metrics(cluster: &Cluster) {
     assert!(sum("leasehold_request_seconds_sum", "kind=\"acquire\"") > 0.0);
     assert!(sum("leasehold_commands_applied_total", "") >= f64::from(KEYS));
     assert!(sum("leasehold_reactor_stall_seconds_count", "") > 0.0);
+    assert!(sum("leasehold_reactor_stall_max_seconds", "") > 0.0);
     let deadline = Deadline::after(PATIENCE);
     for (name, label) in [("leasehold_connections", "peer"), ("leasehold_peer_links", "")] {
         for id in cluster.ids() {

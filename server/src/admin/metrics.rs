@@ -184,6 +184,10 @@ table! {
     "Bytes written by the process per byte that the log had to write: near 1 is right, 8 is not." {
         WalWriteAmplification,
     }
+    "leasehold_reactor_stall_max_seconds", 1e-9,
+    "Longest time between two turns of the core's event loop since the start." {
+        ReactorStallMax,
+    }
 }
 
 table! {

@@ -187,6 +187,7 @@ pub(super) fn watch_threads(
     std::thread::spawn(move || {
         let first = metrics.handle(0);
         let mut warned = None;
+        let mut longest = vec![Duration::ZERO; gauges.len()];
         loop {
             std::thread::sleep(Duration::from_secs(1));
             let failed = |counters: &AcceptCounters| counters.failed.load(Ordering::Relaxed);
@@ -201,6 +202,8 @@ pub(super) fn watch_threads(
                 let gap = gauges.take_longest_gap();
                 let metrics = metrics.handle(core as u32);
                 metrics.set(Gauge::CertificateExpires, expires);
+                longest[core] = longest[core].max(gap);
+                metrics.set(Gauge::ReactorStallMax, longest[core].as_nanos() as i64);
                 metrics.record(Distribution::ReactorStall, gap.as_nanos() as u64);
             }
         }
