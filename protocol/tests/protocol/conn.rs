@@ -171,6 +171,23 @@ fn a_newer_client_that_also_speaks_our_version_is_welcome() {
 }
 
 #[test]
+fn unknown_feature_bits_are_ignored_by_both_sides() {
+    let mut server = ServerConn::new(CLUSTER, 0);
+    let hello = ClientHello { features: u64::MAX, ..client_hello() };
+    server.feed(&frame_of(&Request::Hello(hello.clone()), 1), 0);
+    assert_eq!(server.poll_event(), Some(ServerEvent::Hello(hello)));
+
+    let mut client = ClientConn::new(CLUSTER, vec![], 0).unwrap();
+    let mut server = ServerConn::new(CLUSTER, 0);
+    to_server(&mut client, &mut server, 0);
+    assert!(matches!(server.poll_event(), Some(ServerEvent::Hello(_))));
+    let hello = ServerHello { features: u64::MAX, ..server_hello() };
+    server.accept(hello.clone());
+    to_client(&mut server, &mut client, 0);
+    assert_eq!(client.poll_event(), Some(ClientEvent::Hello(hello)));
+}
+
+#[test]
 fn another_cluster_is_answered_and_closed() {
     let mut client = ClientConn::new(OTHER_CLUSTER, vec![], 0).unwrap();
     let mut server = ServerConn::new(CLUSTER, 0);
