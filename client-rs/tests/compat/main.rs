@@ -1,0 +1,23 @@
+//! Programs that were written against earlier releases still compile and run.
+//!
+//! The files in `golden/RELEASE/` are frozen. If one no longer compiles, the library has broken its
+//! users: restore what was removed, and do not edit the file.
+//!
+//! Each `api.rs` names every public item of a release with its signature, as far as
+//! `docs/UPGRADING.md` does not list it as changed. `freeze_api.py` generates it for a new release.
+
+#[allow(dead_code, reason = "other tests use the rest")]
+#[path = "../support/cluster.rs"]
+mod cluster;
+mod deprecated;
+mod programs;
+
+#[allow(warnings, clippy::all, clippy::pedantic, reason = "frozen, and only compiled")]
+mod api_f5a26d6 {
+    include!("golden/f5a26d6/api.rs");
+}
+
+#[allow(warnings, clippy::all, clippy::pedantic, reason = "frozen, and only compiled")]
+mod api_36b3356 {
+    include!("golden/36b3356/api.rs");
+}

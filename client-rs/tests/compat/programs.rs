@@ -1,0 +1,178 @@
+//! Runs the examples and README programs of each release against a cluster.
+//!
+//! A program is included in a module that shadows its arguments, its output and any address in its
+//! text, and runs on a thread of its own. `include!` rejects a file that starts with `//!`, so each
+//! example `NAME.rs` has a copy without those lines, `NAME.body.rs`.
+
+use std::cell::RefCell;
+use std::sync::OnceLock;
+use std::thread;
+use std::time::Duration;
+
+use rustix::process::{Signal, getpid, kill_process};
+
+use crate::cluster::Cluster;
+
+static ENDPOINTS: OnceLock<String> = OnceLock::new();
+
+thread_local! {
+    /// The program's argument after the endpoints.
+    static ARGUMENT: RefCell<String> = const { RefCell::new(String::new()) };
+    static OUTPUT: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
+}
+
+macro_rules! println {
+    ($($text:tt)*) => {
+        crate::programs::OUTPUT.with_borrow_mut(|output| output.push(format!($($text)*)))
+    };
+}
+
+fn endpoints() -> &'static str {
+    ENDPOINTS.get().expect("the cluster was started")
+}
+
+/// Stands in for `std`, with the arguments of this thread's program.
+mod test_std {
+    pub(super) use std::{error, fs, io, path, process, time};
+
+    pub(super) mod env {
+        use crate::programs::{ARGUMENT, endpoints};
+
+        pub(crate) fn args() -> impl Iterator<Item = String> {
+            ["program".to_owned(), endpoints().to_owned(), ARGUMENT.take()].into_iter()
+        }
+    }
+}
+
+/// Stands in for `leasehold`, and connects to the test's cluster whatever the address is.
+mod test_leasehold {
+    pub(super) use leasehold::{Error, Token};
+
+    pub(super) struct Client;
+
+    impl Client {
+        pub(super) async fn connect(_: &str) -> Result<leasehold::Client, Error> {
+            leasehold::Client::connect(super::endpoints()).await
+        }
+    }
+}
+
+/// Defines a module whose `run` calls the `main` of a frozen program.
+macro_rules! program {
+    ($name:ident, $file:literal, $stand_in:ident as $shadowed:ident) => {
+        #[allow(warnings, clippy::all, clippy::pedantic, reason = "frozen")]
+        mod $name {
+            use super::$stand_in as $shadowed;
+
+            include!($file);
+
+            pub(super) fn run() {
+                main().expect("the program succeeds");
+            }
+        }
+    };
+}
+
+program!(lock_f5a26d6, "golden/f5a26d6/lock.body.rs", test_std as std);
+program!(lock_36b3356, "golden/36b3356/lock.body.rs", test_std as std);
+program!(consumer_36b3356, "golden/36b3356/consumer.body.rs", test_std as std);
+program!(crate_readme_36b3356, "golden/36b3356/crate_readme.rs", test_leasehold as leasehold);
+
+#[allow(warnings, clippy::all, clippy::pedantic, reason = "frozen")]
+mod readme_f5a26d6 {
+    use std::time::Duration;
+
+    use super::test_leasehold::{Client, Token};
+
+    include!("golden/f5a26d6/readme.rs");
+
+    async fn work(token: Token) {
+        println!("works with {token}");
+    }
+
+    async fn lead(token: Token) {
+        println!("leads with {token}");
+    }
+
+    #[tokio::main(flavor = "current_thread")]
+    pub(super) async fn run() {
+        lock().await.expect("the lock succeeds");
+        let client = Client::connect("").await.expect("the cluster answers");
+        let session = client.session(Duration::from_secs(15)).expect("a valid TTL");
+        election(&client, session).await.expect("the election succeeds");
+    }
+}
+
+#[allow(warnings, clippy::all, clippy::pedantic, reason = "frozen")]
+mod readme_36b3356 {
+    use std::time::Duration;
+
+    use super::test_leasehold::{Client, Token};
+
+    include!("golden/36b3356/readme.rs");
+
+    struct Store;
+
+    impl Store {
+        async fn write(self, token: Token, value: &str) {
+            println!("{value} with {token}");
+        }
+    }
+
+    #[tokio::main(flavor = "current_thread")]
+    pub(super) async fn run() {
+        lock(Store).await.expect("the lock succeeds");
+    }
+}
+
+/// Starts a program, whose last line of output must contain `last_line`.
+fn start(program: fn(), argument: &str, last_line: &'static str) -> thread::JoinHandle<()> {
+    let argument = argument.to_owned();
+    thread::spawn(move || {
+        ARGUMENT.set(argument);
+        program();
+        let output = OUTPUT.take();
+        assert!(output.last().is_some_and(|line| line.contains(last_line)), "{output:#?}");
+    })
+}
+
+#[test]
+fn programs_of_earlier_releases_run() {
+    let cluster = Cluster::start();
+    ENDPOINTS.set(cluster.endpoints.clone()).expect("only this test sets it");
+    let dir = tempfile::tempdir().expect("a directory");
+    let consumer = start(consumer_36b3356::run, &dir.path().to_string_lossy(), "handed over");
+    let others = [
+        start(lock_f5a26d6::run, "lock/f5a26d6", "done"),
+        start(readme_f5a26d6::run, "", "leads with"),
+        start(lock_36b3356::run, "lock/36b3356", "5 steps done"),
+        start(readme_36b3356::run, "", "new balance with"),
+        start(crate_readme_36b3356::run, "", "goes into every write"),
+    ];
+    for program in others {
+        program.join().expect("the program succeeds");
+    }
+
+    // The consumer runs until SIGTERM, which it handles from before its first result.
+    let has_results = || dir.path().join("store/10").exists();
+    for _ in 0..6000 {
+        if has_results() || consumer.is_finished() {
+            break;
+        }
+        thread::sleep(Duration::from_millis(10));
+    }
+    assert!(has_results(), "the consumer has stored nothing");
+    kill_process(getpid(), Signal::TERM).expect("this process exists");
+    consumer.join().expect("the consumer succeeds");
+}
+
+#[test]
+fn the_examples_that_run_are_the_released_ones() {
+    let golden = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/compat/golden");
+    let read = |file: String| std::fs::read_to_string(format!("{golden}/{file}")).expect("text");
+    for name in ["f5a26d6/lock", "36b3356/lock", "36b3356/consumer"] {
+        let released = read(format!("{name}.rs"));
+        let lines = released.split_inclusive('\n').skip_while(|line| line.starts_with("//!"));
+        assert_eq!(lines.collect::<String>(), read(format!("{name}.body.rs")), "{name}");
+    }
+}
