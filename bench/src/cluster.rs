@@ -161,13 +161,21 @@ pub struct Cluster {
     links: Links,
     network: Option<Network>,
     keep: bool,
+    /// The directory of the programs, if they are not the ones under test.
+    programs: Option<PathBuf>,
 }
 
 impl Cluster {
     /// Starts all nodes and waits until they are ready.
     pub fn start(spec: Spec) -> io::Result<Self> {
+        Self::start_with(spec, |_| Ok(()))
+    }
+
+    /// Like [`Self::start`], but calls `setup` before any node runs.
+    pub fn start_with(spec: Spec, setup: impl Fn(&mut Self) -> io::Result<()>) -> io::Result<Self> {
         for _ in 1..STARTS_MAX {
             let mut cluster = Self::prepare(spec.clone())?;
+            setup(&mut cluster)?;
             match cluster.start_all() {
                 Ok(()) => return Ok(cluster),
                 // Another program on this machine took one of the ports before the node did.
@@ -176,6 +184,7 @@ impl Cluster {
             }
         }
         let mut cluster = Self::prepare(spec)?;
+        setup(&mut cluster)?;
         cluster.start_all().map(|()| cluster)
     }
 
@@ -220,7 +229,25 @@ impl Cluster {
         }
         let links = links(&spec, &nodes)?;
         let last_id = spec.nodes;
-        Ok(Self { spec, dir: Some(dir), path, nodes, last_id, links, network, keep: false })
+        let dir = Some(dir);
+        Ok(Self { spec, dir, path, nodes, last_id, links, network, keep: false, programs: None })
+    }
+
+    /// From now on, starts nodes and the command line from this directory. Running ones stay.
+    pub fn use_programs(&mut self, dir: &Path) {
+        self.programs = Some(dir.to_owned());
+    }
+
+    fn program(&self, name: &str) -> io::Result<PathBuf> {
+        self.programs.as_ref().map_or_else(|| binary(name), |dir| Ok(dir.join(name)))
+    }
+
+    /// Forgets all other nodes, and removes them from the configuration of these.
+    pub fn retain(&mut self, ids: &[u64]) {
+        self.nodes.retain(|id, _| ids.contains(id));
+        for node in self.nodes.values_mut() {
+            node.peers.retain(|id, _| ids.contains(id));
+        }
     }
 
     /// Returns the node ids.
@@ -305,7 +332,7 @@ impl Cluster {
 
     /// Returns the `leasehold` command, configured for this cluster with an operator's rights.
     pub fn command_line(&self) -> io::Result<Command> {
-        let mut command = Command::new(binary("leasehold")?);
+        let mut command = Command::new(self.program("leasehold")?);
         command.env("LEASEHOLD_ENDPOINTS", self.endpoint_list());
         command.env("LEASEHOLD_SECRET_FILE", self.secret_file());
         if let Some(keys) = &self.spec.keys {
@@ -361,7 +388,7 @@ impl Cluster {
             |peer: &u64, addr: &SocketAddr| self.links.peer_addr(id, *peer).unwrap_or(*addr);
         let peers: Vec<String> =
             node.peers.iter().map(|(id, addr)| format!("{id}={}", reached(id, addr))).collect();
-        let mut command = Command::new(binary("leaseholdd")?);
+        let mut command = Command::new(self.program("leaseholdd")?);
         command.arg("start");
         command.arg(format!("--node-id={id}"));
         command.arg(format!("--cluster={}", self.spec.name));
