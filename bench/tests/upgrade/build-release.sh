@@ -1,0 +1,43 @@
+#!/bin/sh
+# Builds `leaseholdd` and `leasehold` of a commit into a directory, unless they are there already.
+# Run it in the repository's root, after `make build`.
+#
+# Usage: build-release.sh COMMIT DIR
+set -eu
+
+commit=${1:?usage: build-release.sh COMMIT DIR}
+dir=${2:?usage: build-release.sh COMMIT DIR}
+if [ -x "$dir/leaseholdd" ] && [ -x "$dir/leasehold" ]; then
+    exit 0
+fi
+if ! git cat-file -e "$commit^{commit}" 2>/dev/null; then
+    echo "$0: commit $commit is missing; in a shallow clone, run: git fetch --unshallow" >&2
+    exit 1
+fi
+
+mkdir -p "$dir"
+work=$(cd "$dir" && pwd)/work
+rm -rf "$work"
+mkdir -p "$work/target/debug"
+trap 'rm -rf "$work"' EXIT
+git archive --output "$work/source.tar" "$commit"
+tar -xf "$work/source.tar" -C "$work"
+
+# Cargo reuses copies of the dependencies that have not changed since the release. Our own crates
+# must not be copied: cargo would take today's for the release's, whose sources look older.
+built=${CARGO_TARGET_DIR:-target}/debug
+for part in .fingerprint build deps; do
+    [ -d "$built/$part" ] || continue
+    mkdir "$work/target/debug/$part"
+    find "$built/$part" -mindepth 1 -maxdepth 1 ! -name '*leasehold*' \
+        \( -type d -o -name 'lib*.r*' -o -name 'lib*.so' -o -name '*.d' \) \
+        -exec cp -a -t "$work/target/debug/$part" {} +
+done
+
+# With --workspace, the dependencies have the same features as in `make build`.
+(
+    cd "$work"
+    CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=0 "${CARGO:-cargo}" build --locked \
+        --target-dir target --workspace --bin leaseholdd --bin leasehold
+)
+mv "$work/target/debug/leaseholdd" "$work/target/debug/leasehold" "$dir"
