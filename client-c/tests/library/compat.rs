@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use leasehold_bench::cluster::{Cluster, Spec};
-use leasehold_bench::process::{Process, alone};
+use leasehold_bench::process::{Process, beside_others};
 
 use crate::support::{PATIENCE, command, include_dir, lib_dir, package_dir, run, work_dir};
 
@@ -55,7 +55,7 @@ fn the_header_and_the_library_have_every_released_name() {
 #[test]
 fn programs_built_with_the_released_header_run() {
     let gateway = build(&golden().join("gateway.c"), &golden(), "gateway");
-    let _alone = alone();
+    let _slot = beside_others();
     let cluster = Cluster::start(Spec::default()).expect("it starts");
 
     let readme = build(&with_address("readme.c", &cluster), &golden(), "readme");
@@ -81,7 +81,7 @@ fn programs_built_with_the_released_header_run() {
 mod python {
     use std::process::Stdio;
 
-    use super::{Cluster, Path, Spec, alone, command, package_dir, with_address};
+    use super::{Cluster, Path, Spec, beside_others, command, package_dir, with_address};
     use crate::support::{is_installed, run_to_end};
 
     #[test]
@@ -89,7 +89,7 @@ mod python {
         if !is_installed("python3") {
             return;
         }
-        let _alone = alone();
+        let _slot = beside_others();
         let cluster = Cluster::start(Spec::default()).expect("it starts");
         for name in [
             "api.py",
