@@ -9,15 +9,32 @@ PREFIX ?= /usr/local
 PROFILE ?= release
 BUILT ?= target/$(PROFILE:dev=debug)
 ROOT := $(DESTDIR)$(PREFIX)
+RELEASE := 36b3356
+RELEASE_DIR := $(CURDIR)/target/releases/$(RELEASE)
 
-.PHONY: help build install install-programs demo dev test verify fix bench compare costs torture \
-	sim mutants hostile s3 docs clean
+# `make test-all` builds with the feature that the tests of backups in an object store need.
+FEATURES ?=
+WORKSPACE = --workspace $(if $(FEATURES),--features $(FEATURES))
+# Most tests of real clusters wait more than they compute, so more of them run than there are cores.
+TEST = RUST_TEST_THREADS=$${RUST_TEST_THREADS:-4} $(CARGO) test $(WORKSPACE) --no-fail-fast
+
+# `make test` leaves the tests whose names contain one of these to `make test-all`. They are slow,
+SLOW := simulator core::tests::sim:: search:: wal::hostile:: images:: damage::every_class_of_byte \
+	raft::recipes:: raft::slow:: raft::pins:: shard::full:: acknowledged_writes_survive \
+	no_confirmation_outlives
+# or they need root or more than Rust, gcc and make.
+SLOW += network::tests:: syscalls::tests:: disk::a_full_ install:: python cpp_programs \
+	memory_is_used_correctly the_manual_is_right a_program_loses_nothing
+
+.PHONY: help build install install-programs demo dev test test-all test-slow test-system upgrade \
+	previous-release lint verify fix bench measured compare costs torture sim mutants hostile s3 docs clean
 
 help: ## Lists the targets.
-	@grep -E '^[a-z0-9]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 10
+	@grep -E '^[a-z0-9-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 13
 
-build: ## Builds all programs (debug).
-	$(CARGO) build --workspace --bins
+# With the tests, so that `cargo test` finds everything built with the same features.
+build: ## Builds all programs, libraries and tests (debug).
+	$(CARGO) build $(WORKSPACE) --lib --bins --examples --tests
 
 install: ## Installs programs, manual, completions, a service and the C library below PREFIX=/usr/local.
 	$(CARGO) build --profile $(PROFILE) -p leasehold-server -p leasehold-cli --bins
@@ -46,15 +63,34 @@ dev: ## Starts a local three-node cluster; stop it with Ctrl-C.
 	$(CARGO) build -p leasehold-server -p leasehold-cli --bin leaseholdd --bin leasehold
 	target/debug/leaseholdd dev
 
-test: build ## Runs all tests.
-	$(CARGO) test --workspace --no-fail-fast
+test: build ## Runs the quick tests, which need no root: under five minutes after the build.
+	$(TEST) -- $(addprefix --skip ,$(SLOW))
+	$(TEST) --test sim -- --no-kept --from 1000 --seeds 2
 
-verify: ## The gate: format, lints, tests, docs. Changes nothing.
-	$(CARGO) fmt --all --check
-	$(CARGO) clippy --workspace --all-targets -- -D warnings
-	$(CARGO) clippy --workspace --all-targets --features leasehold-bench/s3 -- -D warnings
-	if command -v protoc; then $(CARGO) clippy -p leasehold-bench --features peers -- -D warnings; fi
-	$(MAKE) test
+test-all: ## Runs all tests. Some need root or further programs, and are skipped without them.
+	$(MAKE) -k test test-slow test-system upgrade FEATURES=leasehold-bench/s3
+
+test-slow: build
+	$(TEST) --tests -- $(SLOW)
+
+test-system: build
+	$(TEST) --test system
+
+upgrade: previous-release ## Upgrades a cluster from release 36b3356 and back, under load.
+	LEASEHOLD_RELEASE_DIR=$(RELEASE_DIR) $(TEST) --test upgrade -- --nocapture
+
+previous-release: build
+	FEATURES=$(FEATURES) bench/tests/upgrade/build-release.sh $(RELEASE) $(RELEASE_DIR)
+
+lint: target/tools/python/installed ## Runs rustfmt, clippy, ruff and mypy on new files; needs Python.
+	target/tools/python/bin/python .ci/lint.py --features leasehold-bench/s3
+
+target/tools/python/installed: .ci/requirements.txt
+	python3 -m venv --clear $(@D)
+	$(@D)/bin/pip install --quiet --requirement $<
+	touch $@
+
+verify: lint test ## What must pass before a change is merged: lints, quick tests, API documentation.
 	RUSTDOCFLAGS='-D warnings' $(CARGO) doc --workspace --no-deps
 
 fix: ## Formats, and applies what clippy can mend by itself.
@@ -66,15 +102,14 @@ bench: ## Measures load, latency and failover of a release build.
 	target/release/bench smoke --json target/bench.json
 
 # The two programs that a measurement needs.
-MEASURED := --release -p leasehold-server --bin leaseholdd -p leasehold-bench --bin bench
+measured:
+	$(CARGO) build --release -p leasehold-server --bin leaseholdd -p leasehold-bench --bin bench
 
-compare: ## Runs Leasehold beside etcd, ZooKeeper and Redis, and updates docs/BENCHMARKS.md; needs protoc.
-	$(CARGO) build $(MEASURED)
+compare: measured ## Runs Leasehold beside etcd, ZooKeeper and Redis, and updates docs/BENCHMARKS.md; needs protoc.
 	$(CARGO) build --release -p leasehold-bench --bin bench --features peers
 	target/release/bench compare --page docs/BENCHMARKS.md --json target/compare.json
 
-costs: ## Counts system calls, allocations and bytes per operation, and checks their limits.
-	$(CARGO) build $(MEASURED)
+costs: measured ## Counts system calls, allocations and bytes per operation, and checks their limits.
 	target/release/bench costs
 
 torture: build ## Runs clusters under faults on a private network for T=15m, from SEED; needs root, ip and nft.
@@ -89,12 +124,11 @@ mutants: build ## Plants faults, one at a time, or ONLY=a,b, and shows which tes
 
 hostile: ## Mutates frames, logs and snapshots TIMES=10 times as often as the tests do, from SEED=1.
 	HOSTILE_TIMES=$(TIMES) HOSTILE_SEED=$(or $(SEED),1) WAL_IMAGES_TIMES=$(TIMES) \
-		$(CARGO) test --workspace --test hostile --test hostile_peers --test wal_images -- --nocapture
-	HOSTILE_TIMES=$(TIMES) HOSTILE_SEED=$(or $(SEED),1) \
-		$(CARGO) test --workspace --lib hostile -- --nocapture
+		$(CARGO) test --workspace --lib --test protocol --test state --test wal -- \
+		hostile images:: --nocapture
 
 s3: build ## Tests backups in an object store that runs here.
-	$(CARGO) test --workspace --features leasehold-bench/s3 --test identity -- s3::
+	$(CARGO) test --workspace --features leasehold-bench/s3 --test system -- s3::
 
 docs: ## Builds the API documentation.
 	$(CARGO) doc --workspace --no-deps

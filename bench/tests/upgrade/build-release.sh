@@ -34,10 +34,10 @@ for part in .fingerprint build deps; do
         -exec cp -a -t "$work/target/debug/$part" {} +
 done
 
-# With --workspace, the dependencies have the same features as in `make build`.
+# With --workspace and the same FEATURES, the dependencies are those of `make build`.
 (
     cd "$work"
     CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=0 "${CARGO:-cargo}" build --locked \
-        --target-dir target --workspace --bin leaseholdd --bin leasehold
+        --target-dir target --workspace --features "${FEATURES:-}" --bin leaseholdd --bin leasehold
 )
 mv "$work/target/debug/leaseholdd" "$work/target/debug/leasehold" "$dir"

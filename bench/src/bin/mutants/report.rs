@@ -18,7 +18,7 @@ const END: &str = "<!-- mutants: end -->";
 pub(crate) struct Catch {
     pub(crate) program: String,
     pub(crate) test: String,
-    /// Whether `make test` runs it too, at this size.
+    /// Whether `make test-all` runs it too, at this size.
     pub(crate) in_make_test: bool,
 }
 
@@ -127,7 +127,7 @@ pub(crate) struct Summary {
 }
 
 impl Summary {
-    /// Returns whether every tested fault was detected, nine in ten of them by what `make test`
+    /// Returns whether every tested fault was detected, nine in ten of them by what `make test-all`
     /// runs.
     pub(crate) fn all_caught(&self) -> bool {
         self.caught == self.tried && self.in_make_test * 10 >= self.tried * 9
@@ -137,7 +137,7 @@ impl Summary {
         let Self { planted, tried, caught, in_make_test, median_seconds } = self;
         format!(
             "{planted} faults planted, {tried} tried: {caught} caught, {in_make_test} of them by \
-             what `make test` runs; median {median_seconds:.1} s until a test went red."
+             what `make test-all` runs; median {median_seconds:.1} s until a test went red."
         )
     }
 }
