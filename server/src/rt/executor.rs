@@ -1,7 +1,7 @@
 //! The cores: one glommio executor each, on its own thread, supervised from outside.
 //!
 //! Every executor has a pulse: a task that ticks and measures the delay of its ticks. By ticking it
-//! also wakes an executor that glommio 0.9 has parked with runnable tasks (see `pulse`). A watchdog
+//! also wakes an executor that glommio has parked with runnable tasks (see `pulse`). A watchdog
 //! thread ends the process if a pulse stops: a server that cannot run its tasks must not look
 //! alive.
 
@@ -18,7 +18,7 @@ use crossbeam_channel::{Receiver, Sender, bounded};
 use glommio::{ExecutorJoinHandle, Placement};
 use openraft_rt::AsyncRuntime;
 
-use super::glommio::{GlommioRt, builder};
+use super::glommio::{GlommioRt, builder, timers};
 pub use probe::{ProbeError, probe};
 pub use pulse::CoreGauges;
 use watchdog::Watchdog;
@@ -166,7 +166,7 @@ where
     let name = format!("core-{id}");
     let executor = builder(placement).name(&name).ring_depth(config.ring_depth);
     executor
-        .spawn(main)
+        .spawn(move || timers::drive(main()))
         .map_err(|error| StartError::Executor { core: id, reason: error.to_string() })
 }
 

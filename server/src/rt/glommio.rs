@@ -3,6 +3,8 @@
 //! A spawned task is only scheduled and never runs on the stack of the code that spawns it, as it
 //! does with glommio's own `spawn_local`. That code may hold a borrow that the task needs.
 
+pub(super) mod timers;
+
 use std::fmt;
 use std::future::{Future, poll_fn};
 use std::io;
@@ -10,10 +12,10 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use glommio::timer::Timer;
 use glommio::{LocalExecutor, LocalExecutorBuilder, Placement, PoolPlacement};
 use openraft_rt::AsyncRuntime;
 
+pub use self::timers::Sleep;
 use super::blocking;
 use super::channels::{LocalMpsc, LocalOneshot, LocalWatch, Mutex};
 use super::clock::{OsInstant, time_left};
@@ -22,10 +24,6 @@ use super::timeout::{Elapsed, Timeout};
 /// Memory registered with each ring. Nothing here does direct I/O through glommio, so this is the
 /// minimum that it accepts; the default of 10 MiB per ring exceeds the usual MEMLOCK limit.
 pub(super) const IO_MEMORY_BYTES: usize = 64 << 10;
-
-/// Maximum length of a sleep; longer ones are shortened. glommio adds it to the present time, which
-/// must not overflow.
-const SLEEP_MAX: Duration = Duration::from_hours(24 * 365);
 
 /// See the module documentation.
 #[derive(Debug)]
@@ -66,7 +64,7 @@ impl AsyncRuntime for GlommioRt {
     }
 
     fn sleep(duration: Duration) -> Sleep {
-        Sleep { timer: Timer::new(duration.min(SLEEP_MAX)) }
+        Sleep::new(duration)
     }
 
     fn sleep_until(deadline: OsInstant) -> Sleep {
@@ -99,7 +97,7 @@ impl AsyncRuntime for GlommioRt {
     where
         F: Future<Output = T>,
     {
-        self.executor.run(future)
+        self.executor.run(timers::drive(future))
     }
 
     fn spawn_blocking<F, T>(work: F) -> impl Future<Output = Result<T, io::Error>> + Send
@@ -132,20 +130,6 @@ impl<T> Future for JoinHandle<T> {
 impl<T> fmt::Debug for JoinHandle<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("JoinHandle").finish_non_exhaustive()
-    }
-}
-
-/// A timer on the current core.
-#[derive(Debug)]
-pub struct Sleep {
-    timer: Timer,
-}
-
-impl Future for Sleep {
-    type Output = ();
-
-    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
-        Pin::new(&mut self.timer).poll(cx).map(drop)
     }
 }
 

@@ -1,5 +1,5 @@
-//! Checks whether this machine permits `io_uring` before glommio tries it: glommio would panic with
-//! a message about the kernel's age, or exit without an error.
+//! Checks whether this machine permits `io_uring` before glommio tries it, so that the error can
+//! name the remedy.
 
 use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};

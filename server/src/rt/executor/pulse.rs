@@ -1,6 +1,6 @@
 //! The pulse of a core: a task that ticks.
 //!
-//! It is necessary because glommio 0.9 may park with runnable tasks. If its preemption timer (100
+//! It is necessary because glommio may park with runnable tasks. If its preemption timer (100
 //! ms) expires between being armed and the first look at the run queue, which happens if the thread
 //! is not scheduled for that long, `run_task_queues` reports that nothing ran, and the core sleeps
 //! until some other event. The tick is such an event. It limits the wrong sleep to one interval of

@@ -207,7 +207,7 @@ fn a_core_whose_pulse_hears_no_timer_is_kicked_for_each_beat() {
     let limit = Duration::from_secs(10);
     let watched = vec![Arc::clone(&gauges)];
     let watchdog = Watchdog::start(watched, limit, CONFIG_EXIT_CODE).expect("a thread");
-    let unheard = executor.run(async {
+    let unheard = executor.run(timers::drive(async {
         let _retiring = pulse::Retiring::new(&gauges);
         let task = poll_fn(|cx| Poll::Ready(cx.waker().clone())).await;
         let core = thread::current().id();
@@ -221,7 +221,7 @@ fn a_core_whose_pulse_hears_no_timer_is_kicked_for_each_beat() {
         })
         .await;
         deaf.unheard.load(Ordering::Relaxed)
-    });
+    }));
     drop(watchdog);
     assert!(unheard >= BEATS, "only {unheard} timers rang in vain");
     assert!(gauges.kicks() >= BEATS, "{} kicks for {BEATS} beats", gauges.kicks());
@@ -236,7 +236,7 @@ fn run_with_preempt_timer(timer: Duration) -> (u64, u64) {
     let watched = vec![Arc::clone(&gauges)];
     let limit = Duration::from_secs(10);
     let watchdog = Watchdog::start(watched, limit, CONFIG_EXIT_CODE).expect("a thread");
-    let turns = executor.expect("io_uring is available").run(async {
+    let turns = executor.expect("io_uring is available").run(timers::drive(async {
         let _retiring = pulse::Retiring::new(&gauges);
         drop(GlommioRt::spawn(pulse::run(Arc::clone(&gauges))));
         let mut turns = 0;
@@ -245,7 +245,7 @@ fn run_with_preempt_timer(timer: Duration) -> (u64, u64) {
             turns += 1;
         }
         turns
-    });
+    }));
     drop(watchdog);
     (turns, gauges.kicks())
 }
@@ -274,7 +274,7 @@ fn a_core_that_parks_with_work_to_do_is_woken() {
 fn long_work_gives_way_on_a_real_core() {
     const TURNS: usize = 100;
     let executor = builder(Placement::Unbound).make().expect("io_uring is available");
-    let others = executor.run(async {
+    let others = executor.run(timers::drive(async {
         let turns = Rc::new(Cell::new(0));
         for _ in 0..TURNS {
             let turns = Rc::clone(&turns);
@@ -282,6 +282,6 @@ fn long_work_gives_way_on_a_real_core() {
             crate::env::give_way::<crate::node::Production>().await;
         }
         turns.get()
-    });
+    }));
     assert!(others > TURNS / 2, "{others}");
 }

@@ -1,0 +1,219 @@
+//! The timers of one core: a sorted map of sleeping tasks, woken by a few of glommio's timers.
+//!
+//! No other module may use glommio's timers. In `glommio-ng` 0.12:
+//!
+//! - each poll of a pending timer registers it again;
+//! - each turn of the reactor scans all timers;
+//! - the 257th timer moves all of them to a timing wheel, which first steps through every
+//!   millisecond since the core started;
+//! - timers can no longer be cancelled after 2^32 of them.
+//!
+//! So an *alarm*, a glommio timer, is set only for a deadline earlier than all other alarms. It is
+//! polled once, and normally runs to its end even if nobody waits for it any more.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::future::{Future, poll_fn};
+use std::pin::Pin;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use glommio::timer::Timer;
+
+use crate::rt::clock::OsClock;
+use crate::rt::instant::TimeSource as _;
+
+/// Maximum number of alarms, well below the 256 timers that glommio handles without its wheel.
+const ALARMS_MAX: usize = 32;
+/// Shortest and longest time until an alarm. A longer sleep takes several.
+const ALARM_MIN_NS: u64 = 1_000;
+const ALARM_MAX_NS: u64 = 60_000_000_000;
+
+thread_local! {
+    static TIMERS: Timers = Timers::default();
+}
+
+/// A deadline in nanoseconds on `OsClock`, and a serial number that makes it unique.
+type Key = (u64, u64);
+
+#[derive(Default)]
+struct Timers {
+    sleepers: RefCell<BTreeMap<Key, Waker>>,
+    serial: Cell<u64>,
+    /// The alarms with their deadlines, the earliest last.
+    alarms: RefCell<Vec<(u64, Timer)>>,
+    /// The task that the alarms wake.
+    driver: RefCell<Option<Waker>>,
+}
+
+impl Timers {
+    /// Wakes the sleepers that are due, and sets an alarm for the next one.
+    fn fire(&self) {
+        let now_ns = OsClock::now_ns();
+        self.alarms.borrow_mut().retain(|(due_ns, _)| *due_ns > now_ns);
+        loop {
+            let mut sleepers = self.sleepers.borrow_mut();
+            let Some(first) = sleepers.first_entry() else { return };
+            let (due_ns, _) = *first.key();
+            if due_ns > now_ns {
+                return self.set_alarm(due_ns, now_ns);
+            }
+            let waker = first.remove();
+            // Waking may drop a task, and its sleeps with it.
+            drop(sleepers);
+            waker.wake();
+        }
+    }
+
+    /// Makes sure that the driver runs at `due_ns` or earlier.
+    fn set_alarm(&self, due_ns: u64, now_ns: u64) {
+        let due_ns = due_ns.min(now_ns + ALARM_MAX_NS);
+        let mut alarms = self.alarms.borrow_mut();
+        if alarms.last().is_some_and(|(earliest_ns, _)| *earliest_ns <= due_ns) {
+            return;
+        }
+        // Without a driver, the next one sets the alarm when it starts.
+        let Some(driver) = &*self.driver.borrow() else { return };
+        alarms.truncate(ALARMS_MAX - 1);
+        let mut pause = Duration::from_nanos((due_ns - now_ns).max(ALARM_MIN_NS));
+        loop {
+            let mut timer = Timer::new(pause);
+            if Pin::new(&mut timer).poll(&mut Context::from_waker(driver)).is_pending() {
+                return alarms.push((due_ns, timer));
+            }
+            // A timer that is over at its first poll wakes nobody.
+            pause = (pause * 2).min(Duration::from_micros(100));
+        }
+    }
+}
+
+/// Runs an executor's main future. Sleeps on this thread end only while it runs.
+pub(in crate::rt) async fn drive<F: Future>(main: F) -> F::Output {
+    let mut is_new = true;
+    let driver = poll_fn(move |cx| {
+        TIMERS.with(|timers| {
+            if std::mem::take(&mut is_new) {
+                // Those of an earlier driver would wake only that one.
+                timers.alarms.take();
+                timers.driver.replace(Some(cx.waker().clone()));
+            }
+            timers.fire();
+        });
+        Poll::<()>::Pending
+    });
+    let _cancelled_on_drop = glommio::spawn_local(driver);
+    main.await
+}
+
+/// A timer on the current core.
+#[derive(Debug)]
+pub struct Sleep {
+    key: Key,
+    is_registered: bool,
+}
+
+impl Sleep {
+    pub(super) fn new(duration: Duration) -> Self {
+        let duration_ns = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
+        let serial = TIMERS.with(|timers| timers.serial.replace(timers.serial.get() + 1));
+        Self { key: (OsClock::now_ns().saturating_add(duration_ns), serial), is_registered: false }
+    }
+}
+
+impl Future for Sleep {
+    type Output = ();
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
+        let (due_ns, now_ns) = (self.key.0, OsClock::now_ns());
+        if due_ns <= now_ns {
+            return Poll::Ready(());
+        }
+        self.is_registered = true;
+        TIMERS.with(|timers| {
+            let _replaced = timers.sleepers.borrow_mut().insert(self.key, cx.waker().clone());
+            timers.set_alarm(due_ns, now_ns);
+        });
+        Poll::Pending
+    }
+}
+
+impl Drop for Sleep {
+    fn drop(&mut self) {
+        if self.is_registered {
+            // The waker is dropped after the borrow has ended. An error means that the thread is
+            // ending and the map is gone.
+            let _removed = TIMERS.try_with(|timers| timers.sleepers.borrow_mut().remove(&self.key));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::rc::Rc;
+
+    use futures_util::FutureExt as _;
+    use openraft_rt::AsyncRuntime as _;
+
+    use super::*;
+    use crate::rt::glommio::GlommioRt;
+
+    /// Returns the numbers of sleepers and of alarms.
+    fn counts() -> (usize, usize) {
+        TIMERS.with(|timers| (timers.sleepers.borrow().len(), timers.alarms.borrow().len()))
+    }
+
+    #[test]
+    fn a_sleep_is_registered_once_however_often_it_is_polled() {
+        GlommioRt::run(async {
+            let mut sleep = Sleep::new(Duration::MAX);
+            for _ in 0..1_000 {
+                assert!((&mut sleep).now_or_never().is_none());
+            }
+            assert_eq!(counts(), (1, 1));
+            drop(sleep);
+            assert_eq!(counts().0, 0);
+        });
+    }
+
+    #[test]
+    fn ever_earlier_deadlines_do_not_pile_up_alarms() {
+        GlommioRt::run(async {
+            let lengths = (0..1_000).map(|step| Duration::from_millis(59_000 - 40 * step));
+            let mut sleeps: Vec<Sleep> = lengths.map(Sleep::new).collect();
+            for sleep in &mut sleeps {
+                assert!(sleep.now_or_never().is_none());
+            }
+            assert_eq!(counts(), (1_000, ALARMS_MAX));
+        });
+    }
+
+    #[test]
+    fn many_sleeps_all_end_and_none_ends_early() {
+        GlommioRt::run(async {
+            let early = Rc::new(Cell::new(0));
+            let sleeper = |step: u64| {
+                let (length_ns, early) = (50_000 * (1_000 - step), early.clone());
+                GlommioRt::spawn(async move {
+                    let due_ns = OsClock::now_ns() + length_ns;
+                    Sleep::new(Duration::from_nanos(length_ns)).await;
+                    early.set(early.get() + u32::from(OsClock::now_ns() < due_ns));
+                })
+            };
+            for task in (0..1_000).map(sleeper).collect::<Vec<_>>() {
+                task.await.expect("it ends");
+            }
+            assert_eq!((early.get(), counts().0), (0, 0));
+        });
+    }
+
+    #[test]
+    fn a_sleep_continues_in_the_executors_next_run() {
+        let mut runtime = GlommioRt::new(1);
+        let mut task = None;
+        runtime.block_on(async {
+            task = Some(GlommioRt::spawn(Sleep::new(Duration::from_millis(50))));
+            Sleep::new(Duration::from_millis(1)).await;
+        });
+        runtime.block_on(task.expect("it was spawned")).expect("it ends");
+    }
+}
