@@ -247,6 +247,9 @@ impl<E: Env> Group<E> {
             return Err(ErrorCode::MALFORMED);
         }
         if Some(last) <= committed {
+            // The leader takes this answer to mean that the entries are on this node's disk. They
+            // may have been committed by the other nodes alone.
+            self.log.wal().flush().await.map_err(|_| ErrorCode::STORAGE_FAILED)?;
             return Ok(SnapshotAnswer::Done(convert::ballot(&own_vote)));
         }
         if committed.is_some_and(|committed| last.index <= committed.index) {

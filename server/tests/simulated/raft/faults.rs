@@ -16,11 +16,12 @@ use leasehold_protocol::ids::{DiskId, LeaseId, NodeId};
 use leasehold_protocol::outcome::Outcome;
 use leasehold_protocol::peer::{
     self, AppendAnswer, AppendRequest, Ballot, EntryBody, LogEntry, MemberEntry, Members, Position,
-    SnapshotAnswer, SnapshotBegin, SnapshotChunk, SnapshotCover, VoteAnswer,
+    SnapshotAnswer, SnapshotBegin, SnapshotChunk, SnapshotCover, SnapshotEnd, VoteAnswer,
 };
-use leasehold_server::disk::sim::{Io, Tear};
+use leasehold_server::disk::sim::{Io, SimDiskConfig, Tear};
+use leasehold_server::env::Disk as _;
 use leasehold_server::raft::peers::{Class, PeerAnswer, PeerError, PeerInfo, PeerService, Peers};
-use leasehold_server::raft::types::EntryData;
+use leasehold_server::raft::types::{EntryData, Leadership};
 use leasehold_server::raft::{ConfirmError, GroupFailed, GroupSpec, RaftMessage};
 use leasehold_server::rt::sim::{SimClock, SimRt};
 use openraft::AsyncRuntime;
@@ -401,6 +402,15 @@ async fn snapshot_step(
     codec::decode(&answer.expect("it is answered")).expect("as a snapshot's step")
 }
 
+fn three_members() -> Members {
+    let node = |node| {
+        let member = member(node);
+        let (peer_addr, client_addr) = (member.peer_addr, member.client_addr);
+        MemberEntry { node: NodeId(node), disk: disk_id(node), peer_addr, client_addr }
+    };
+    Members { configs: vec![vec![1, 2, 3]], nodes: (1..=3).map(node).collect() }
+}
+
 #[test]
 fn only_the_sender_of_a_snapshot_goes_on_with_it() {
     run(6, async {
@@ -409,15 +419,9 @@ fn only_the_sender_of_a_snapshot_goes_on_with_it() {
         let (deposed, _) = cluster.leader().await;
         let to = deposed % 3 + 1;
         let present = to % 3 + 1;
-        let node = |node| {
-            let member = member(node);
-            let (peer_addr, client_addr) = (member.peer_addr, member.client_addr);
-            MemberEntry { node: NodeId(node), disk: disk_id(node), peer_addr, client_addr }
-        };
-        let members = Members { configs: vec![vec![1, 2, 3]], nodes: (1..=3).map(node).collect() };
         let begin = |vote: Ballot| {
             let last = Some(at(vote.term, vote.node.0, 500));
-            let cover = SnapshotCover { last, members_at: None, members: members.clone() };
+            let cover = SnapshotCover { last, members_at: None, members: three_members() };
             codec::encode(&SnapshotBegin { shard: SHARD, vote, cover })
         };
         let chunk =
@@ -434,5 +438,50 @@ fn only_the_sender_of_a_snapshot_goes_on_with_it() {
         assert_eq!(next, SnapshotAnswer::Continue);
         cluster.open_lease(1).await;
         cluster.agree().await;
+    });
+}
+
+/// A follower may know that entries are committed before its own disk has them.
+#[test]
+fn a_snapshot_of_entries_that_a_follower_has_is_acknowledged_only_when_they_are_durable() {
+    run(9, async {
+        let cluster = Cluster::formed(3).await;
+        cluster.open_lease(0).await;
+        cluster.agree().await;
+        let (leader, Leadership { term, .. }) = cluster.leader().await;
+        let follower = leader % 3 + 1;
+        let slow = cluster.machine(follower).disk.borrow().clone();
+        let sync = Duration::from_millis(800);
+        slow.set_config(SimDiskConfig { sync_min: sync, sync_max: sync, ..Default::default() });
+        cluster.open_lease(1).await;
+        cluster.group(leader).trigger_snapshot().await;
+        until("there is a snapshot", || cluster.group(leader).status().snapshot_index > 0).await;
+        let index = cluster.group(leader).status().snapshot_index;
+        cluster.open_lease(2).await;
+        until("it is applied", || cluster.group(follower).status().applied_index >= index).await;
+        assert!(!slow.unsynced(Tear::Sector).is_empty(), "INVALID: the follower has synced");
+
+        let files = cluster.machine(leader).disk.borrow().clone();
+        let mut names = files.list().await.expect("a list").into_iter();
+        let name = names.find(|name| name.contains(".snap")).expect("a snapshot");
+        let bytes = files.read(&name).await.expect("it can be read");
+        let (shard, vote, len) = (SHARD, ballot(term, leader, true), bytes.len() as u64);
+        let (last, members_at) = (Some(at(term, leader, index)), Some(at(0, 1, 0)));
+        let cover = SnapshotCover { last, members_at, members: three_members() };
+        let step = |kind, body| snapshot_step(&cluster, leader, follower, kind, body);
+        step(peer::SNAPSHOT_BEGIN, codec::encode(&SnapshotBegin { shard, vote, cover })).await;
+        step(peer::SNAPSHOT_CHUNK, codec::encode(&SnapshotChunk { shard, offset: 0, bytes })).await;
+        let end = step(peer::SNAPSHOT_END, codec::encode(&SnapshotEnd { shard, vote, len })).await;
+        assert_eq!(end, SnapshotAnswer::Done(vote));
+
+        for node in 1..=3 {
+            cluster.machine(node).running.take();
+            cluster.world.kill(cluster.machine(node).domain);
+        }
+        slow.lose_power(&[], 0);
+        cluster.world.revive(cluster.machine(follower).domain);
+        cluster.start(follower).await.expect("it starts");
+        sleep_ms(100).await;
+        assert!(cluster.group(follower).status().last_index >= index);
     });
 }
