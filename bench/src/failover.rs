@@ -51,6 +51,8 @@ pub enum Case {
     CutOff,
     /// SIGTERM.
     Terminated,
+    /// `kill -9`, as soon as a follower has restarted. The election needs that follower's vote.
+    AfterRestart,
 }
 
 impl Case {
@@ -62,6 +64,7 @@ impl Case {
             Self::Frozen => "frozen",
             Self::CutOff => "cut off from its peers",
             Self::Terminated => "stopped by SIGTERM",
+            Self::AfterRestart => "killed after a restart",
         }
     }
 
@@ -153,6 +156,9 @@ impl Rig {
         self.cycle();
         std::thread::sleep(REST);
         let leader = self.cluster.wait_leader(0, PATIENCE)?;
+        if case == Case::AfterRestart {
+            self.crash_a_follower(leader)?;
+        }
         let fault_ns = now_ns();
         let end = Deadline::after(TTL + TTL / 5);
         self.harm(case, leader)?;
@@ -187,9 +193,17 @@ impl Rig {
         Ok(())
     }
 
+    /// Kills a follower, starts it again, and waits until it is ready.
+    fn crash_a_follower(&mut self, leader: u64) -> io::Result<()> {
+        let Some(follower) = self.cluster.ids().find(|id| *id != leader) else { return Ok(()) };
+        self.cluster.kill(follower)?;
+        self.cluster.spawn(follower)?;
+        self.cluster.wait_ready(PATIENCE)
+    }
+
     fn harm(&mut self, case: Case, leader: u64) -> io::Result<()> {
         match case {
-            Case::Killed => self.cluster.signal(leader, Signal::KILL),
+            Case::Killed | Case::AfterRestart => self.cluster.signal(leader, Signal::KILL),
             Case::Silent => self.cluster.network().unplug(Host::Node(leader)),
             Case::Frozen => self.cluster.signal(leader, Signal::STOP),
             Case::CutOff => self.cluster.network().cut_from_peers(leader),
@@ -199,7 +213,7 @@ impl Rig {
 
     fn mend(&mut self, case: Case, leader: u64) -> io::Result<()> {
         match case {
-            Case::Killed | Case::Terminated => {
+            Case::Killed | Case::Terminated | Case::AfterRestart => {
                 self.cluster.wait_exit(leader, PATIENCE)?;
                 self.cluster.spawn(leader)
             }

@@ -138,6 +138,7 @@ impl GroupSpec {
             // `elections` sends the heartbeats and starts the elections. These times only limit calls
             // between nodes, so they must be enough for slow disks and links.
             enable_tick: false,
+            enable_elect: false,
             heartbeat_interval: ms(HEARTBEAT_TIMEOUT),
             election_timeout_min: ms(VOTE_TIMEOUT),
             election_timeout_max: ms(LEASE),

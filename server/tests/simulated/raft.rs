@@ -2,6 +2,7 @@
 
 mod cluster;
 mod confirm;
+mod elections;
 mod events;
 mod faults;
 mod peers;
