@@ -8,8 +8,9 @@
 //!   millisecond since the core started;
 //! - timers can no longer be cancelled after 2^32 of them.
 //!
-//! So an *alarm*, a glommio timer, is set only for a deadline earlier than all other alarms. It is
-//! polled once, and normally runs to its end even if nobody waits for it any more.
+//! So only the two earliest deadlines get an *alarm*, a glommio timer. It is polled once, and
+//! normally runs to its end even if nobody waits for it any more. The second alarm wakes a core
+//! that glommio has parked by mistake just after the first (see `pulse`).
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -23,6 +24,8 @@ use glommio::timer::Timer;
 use crate::rt::clock::OsClock;
 use crate::rt::instant::TimeSource as _;
 
+/// Number of the earliest deadlines that have an alarm.
+const DEADLINES_ARMED: usize = 2;
 /// Maximum number of alarms, well below the 256 timers that glommio handles without its wheel.
 const ALARMS_MAX: usize = 32;
 /// Shortest and longest time until an alarm. A longer sleep takes several.
@@ -40,46 +43,46 @@ type Key = (u64, u64);
 struct Timers {
     sleepers: RefCell<BTreeMap<Key, Waker>>,
     serial: Cell<u64>,
-    /// The alarms with their deadlines, the earliest last.
+    /// The alarms with their deadlines, the earliest first.
     alarms: RefCell<Vec<(u64, Timer)>>,
     /// The task that the alarms wake.
     driver: RefCell<Option<Waker>>,
 }
 
 impl Timers {
-    /// Wakes the sleepers that are due, and sets an alarm for the next one.
+    /// Wakes the sleepers that are due, and sets the alarms for the next ones.
     fn fire(&self) {
         let now_ns = OsClock::now_ns();
         self.alarms.borrow_mut().retain(|(due_ns, _)| *due_ns > now_ns);
-        loop {
-            let mut sleepers = self.sleepers.borrow_mut();
-            let Some(first) = sleepers.first_entry() else { return };
-            let (due_ns, _) = *first.key();
-            if due_ns > now_ns {
-                return self.set_alarm(due_ns, now_ns);
-            }
-            let waker = first.remove();
-            // Waking may drop a task, and its sleeps with it.
-            drop(sleepers);
+        while let Some(waker) = self.pop_due(now_ns) {
             waker.wake();
+        }
+        for (due_ns, _) in self.sleepers.borrow().keys().take(DEADLINES_ARMED) {
+            self.set_alarm(*due_ns, now_ns);
         }
     }
 
-    /// Makes sure that the driver runs at `due_ns` or earlier.
+    /// Ends its borrow before it returns: waking may drop a task, and its sleeps with it.
+    fn pop_due(&self, now_ns: u64) -> Option<Waker> {
+        let mut sleepers = self.sleepers.borrow_mut();
+        let first = sleepers.first_entry().filter(|first| first.key().0 <= now_ns)?;
+        Some(first.remove())
+    }
+
+    /// Sets an alarm for `due_ns`, unless there is one, or two earlier ones.
     fn set_alarm(&self, due_ns: u64, now_ns: u64) {
         let due_ns = due_ns.min(now_ns + ALARM_MAX_NS);
         let mut alarms = self.alarms.borrow_mut();
-        if alarms.last().is_some_and(|(earliest_ns, _)| *earliest_ns <= due_ns) {
-            return;
-        }
+        let place = alarms.binary_search_by_key(&due_ns, |(due_ns, _)| *due_ns);
+        let Err(place @ ..DEADLINES_ARMED) = place else { return };
         // Without a driver, the next one sets the alarm when it starts.
         let Some(driver) = &*self.driver.borrow() else { return };
         alarms.truncate(ALARMS_MAX - 1);
-        let mut pause = Duration::from_nanos((due_ns - now_ns).max(ALARM_MIN_NS));
+        let mut pause = Duration::from_nanos(due_ns.saturating_sub(now_ns).max(ALARM_MIN_NS));
         loop {
             let mut timer = Timer::new(pause);
             if Pin::new(&mut timer).poll(&mut Context::from_waker(driver)).is_pending() {
-                return alarms.push((due_ns, timer));
+                return alarms.insert(place, (due_ns, timer));
             }
             // A timer that is over at its first poll wakes nobody.
             pause = (pause * 2).min(Duration::from_micros(100));
@@ -165,13 +168,25 @@ mod tests {
     #[test]
     fn a_sleep_is_registered_once_however_often_it_is_polled() {
         GlommioRt::run(async {
-            let mut sleep = Sleep::new(Duration::MAX);
+            let mut sleep = Sleep::new(Duration::from_secs(59));
             for _ in 0..1_000 {
                 assert!((&mut sleep).now_or_never().is_none());
             }
             assert_eq!(counts(), (1, 1));
             drop(sleep);
             assert_eq!(counts().0, 0);
+        });
+    }
+
+    #[test]
+    fn the_two_earliest_deadlines_have_alarms() {
+        GlommioRt::run(async {
+            let lengths = [57, 58, 59, u64::MAX].map(Duration::from_secs);
+            let mut sleeps = lengths.map(Sleep::new);
+            for sleep in &mut sleeps {
+                assert!(sleep.now_or_never().is_none());
+            }
+            assert_eq!(counts(), (4, 2));
         });
     }
 
