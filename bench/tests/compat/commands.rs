@@ -3,6 +3,7 @@
 use std::process::Command;
 
 use leasehold_bench::cluster::Cluster;
+use leasehold_bench::process::beside_others;
 use serde_json::json;
 
 use crate::listing::Listing;
@@ -25,6 +26,7 @@ pub(crate) fn add_commands(listing: &mut Listing, cluster: &Cluster, lines: &[&s
 
 #[test]
 fn queries_and_operators_commands_answer_as_before() {
+    let _slot = beside_others();
     let cluster = start_cluster(1);
     let [mut holder, mut waiter] = [(); 2].map(|()| Pipe::start(&cluster, &[1]));
     holder.done(json!({ "op": "acquire", "key": "held", "value": "v" }));
@@ -70,6 +72,7 @@ fn queries_and_operators_commands_answer_as_before() {
 
 #[test]
 fn commands_that_hold_locks_end_as_before() {
+    let _slot = beside_others();
     let mut cluster = start_cluster(1);
     let mut listing = Listing::default();
     let mut pipe = Pipe::start(&cluster, &[1]);

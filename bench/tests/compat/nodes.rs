@@ -3,6 +3,7 @@
 use std::fs;
 
 use leasehold_bench::cluster::{Cluster, PATIENCE, occupy};
+use leasehold_bench::process::beside_others;
 use serde_json::json;
 
 use crate::commands::{add_commands, leasehold};
@@ -15,6 +16,7 @@ const VARIABLE_LABELS: [&str; 5] = ["core", "le", "peer", "shard", "version"];
 
 #[test]
 fn routes_and_metrics_remain() {
+    let _slot = beside_others();
     let mut cluster = start_cluster(3);
     let mut pipe = Pipe::start(&cluster, &[1]);
     pipe.done(json!({ "op": "acquire", "key": "held" }));
@@ -75,6 +77,7 @@ fn start_joining(cluster: &mut Cluster) -> String {
 
 #[test]
 fn changes_of_members_are_reported_as_before() {
+    let _slot = beside_others();
     let mut cluster = start_cluster(1);
     let mut listing = Listing::default();
     let peer = start_joining(&mut cluster);
@@ -104,6 +107,7 @@ fn changes_of_members_are_reported_as_before() {
 
 #[test]
 fn the_server_exits_as_before() {
+    let _slot = beside_others();
     let mut cluster = start_cluster(1);
     let mut listing = Listing::default();
     let mut add = |case: &str, code: i32| listing.add(case, format!("exit code {code}"));

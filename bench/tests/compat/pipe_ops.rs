@@ -1,6 +1,7 @@
 //! Requests, replies and events of `leasehold pipe`.
 
 use leasehold_bench::cluster::Cluster;
+use leasehold_bench::process::beside_others;
 use serde_json::{Value, json};
 
 use crate::listing::Listing;
@@ -150,6 +151,7 @@ fn parse(request: &str) -> Value {
 
 #[test]
 fn the_pipe_answers_as_before() {
+    let _slot = beside_others();
     let cluster = start_cluster(1);
     let [own, other] = [(); 2].map(|()| Pipe::with_options(&cluster, &[1], &["--ttl=1m"]));
     let mut script = Script { listing: Listing::default(), own, other };

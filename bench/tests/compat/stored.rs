@@ -6,6 +6,7 @@ use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
 use leasehold_bench::cluster::{Cluster, Spec};
+use leasehold_bench::process::beside_others;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -120,6 +121,7 @@ fn assert_same(path: &str, then: &Value, now: &Value) {
 }
 
 fn data_directories_open_whole(release: &str) {
+    let _slot = beside_others();
     let capture = Capture::load(release);
     let last_node = *capture.nodes.last().expect("members");
     let spec =
@@ -203,6 +205,7 @@ fn one_disk_is_recovered(release: &str) {
 
 /// Makes a new cluster from `source`. Its tokens and revisions must be above the captured ones.
 fn assert_counters_continue(capture: &Capture, verb: &str, source: &Path) {
+    let _slot = beside_others();
     let cluster = Cluster::start_with(spec(1), |cluster| {
         let mut command = program(&format!("leaseholdd {verb}"));
         command.arg(source).arg("--old-cluster-silent-for=1h");

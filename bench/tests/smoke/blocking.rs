@@ -6,13 +6,14 @@ use leasehold::blocking::Client;
 use leasehold::watch::{WatchFrom, WatchItem, WatchTarget};
 use leasehold::{ErrorKind, LossCause};
 use leasehold_bench::cluster::{Cluster, Spec};
-use leasehold_bench::process::beside_others;
+use leasehold_bench::process::alone;
 
 const TTL: Duration = Duration::from_secs(10);
 
 #[test]
 fn a_program_without_a_runtime_locks_leads_and_watches() {
-    let _slot = beside_others();
+    // It counts the threads of this process.
+    let _alone = alone();
     let cluster = Cluster::start(Spec::default()).expect("it starts");
     let client = Client::connect(&cluster.endpoint_list()).expect("it answers");
     let mine = client.session(TTL).expect("in range");

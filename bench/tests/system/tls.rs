@@ -76,7 +76,7 @@ fn sniff(text: &'static [u8], stop: Arc<AtomicBool>) -> Option<std::thread::Join
 #[test]
 fn nobody_can_read_an_encrypted_cluster() {
     const KEY: &str = "a-key-that-nobody-else-uses";
-    let _slot = process::beside_others();
+    let _alone = process::alone();
     let keys = keys();
     for keys in [None, Some(&keys)] {
         let stop = Arc::new(AtomicBool::new(false));

@@ -157,17 +157,25 @@ fn c_type(rust: &str) -> String {
     name.to_owned()
 }
 
-#[test]
-fn the_header_and_the_rust_code_declare_the_same_functions() {
+fn compile_declarations(build: Build) {
     let declarations = declarations();
     assert_eq!(declarations.lines().count(), functions(&header()).len(), "{declarations}");
     fs::create_dir_all(work_dir()).expect("writable");
-    let file = work_dir().join("declarations.c");
+    let file = work_dir().join(format!("declarations-{build:?}.c"));
     // The compiler refuses a second declaration that differs from the first.
     fs::write(&file, format!("#include <leasehold.h>\n{declarations}")).expect("writable");
-    run(compiler(Build::CShared).arg("-fsyntax-only").arg(&file));
+    run(compiler(build).arg("-fsyntax-only").arg(&file));
+}
+
+#[test]
+fn the_header_and_the_rust_code_declare_the_same_functions() {
+    compile_declarations(Build::CShared);
+}
+
+#[test]
+fn cpp_programs_see_the_same_functions() {
     if is_installed("g++") {
-        run(compiler(Build::CppStatic).arg("-fsyntax-only").arg(&file));
+        compile_declarations(Build::CppStatic);
     }
 }
 

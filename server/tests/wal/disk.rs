@@ -11,6 +11,7 @@ use std::rc::Rc;
 
 use crate::wal_support;
 use crate::wal_support::{A, IDENTITY, payload};
+use leasehold_bench::skip;
 use leasehold_server::disk::linux::LinuxDisk;
 use leasehold_server::disk::sigbus;
 use leasehold_server::env::{Disk, Draft, Env, Segment};
@@ -269,10 +270,16 @@ fn a_full_file_system_is_an_error_and_what_was_made_before_still_works() {
     if let Some(dir) = role() {
         return fill_up(&dir);
     }
+    if !skip::installed(&["unshare", "mount"]) {
+        return;
+    }
     let dir = dir();
     let (code, output) = run_role(name, dir.path());
     println!("{output}");
     assert_eq!(code, Some(0), "{output}");
+    if output.contains("skipped: ") {
+        skip::skipped("mounting is not allowed here");
+    }
 }
 
 fn fill_up(dir: &Path) {
@@ -282,7 +289,7 @@ fn fill_up(dir: &Path) {
         .status()
         .is_ok_and(|status| status.success());
     if !mounted {
-        leasehold_bench::skip::skipped("mounting is not allowed here");
+        skip::skipped("mounting is not allowed here");
         return;
     }
     GlommioRt::run(async {

@@ -87,7 +87,11 @@ fn limited(command: &Command, kib: u64) -> Command {
 /// it names is sufficient.
 #[test]
 fn lockable_memory_is_refused_or_enough() {
-    let _slot = process::beside_others();
+    if !leasehold_bench::skip::installed(&["setpriv"]) {
+        return;
+    }
+    // The limit counts the rings of all processes of this user.
+    let _alone = process::alone();
     let cluster = Cluster::prepare(alone(Spec::default())).expect("directories");
     let small = |command: &mut Command| *command = limited(command, 64);
     refused(&run(&cluster, small), &["65536 bytes", "524288", "ulimit -l 512"]);
