@@ -2,8 +2,7 @@
 """Runs rustfmt, clippy, ruff and mypy on new files: those that release 36b3356 did not have.
 
 A file that was only moved is not new. mypy checks source files only, not tests. Files in directories
-named `golden` are not linted; those of the release must be unchanged. Arguments are passed on to
-`cargo clippy`.
+named `golden` are not linted, and must never change. Arguments are passed on to `cargo clippy`.
 """
 
 import json
@@ -76,10 +75,12 @@ def clippy_targets(files: list[Path], targets: str) -> bool:
 
 
 def golden() -> bool:
-    """Fails if a golden file of the release was changed, moved or deleted."""
-    changed = git("diff", "-z", "--name-only", "--no-renames", "--diff-filter=a", BASE, "--")
-    changed = [name for name in changed if "golden" in Path(name).parts]
-    for name in changed:
+    """Fails if a golden file was changed, moved or deleted after the commit that added it."""
+    pattern = "*/golden/*"
+    additions = git("log", "-z", "--format=%H", "--diff-filter=A", f"{BASE}..", "--", pattern)
+    diff = ["diff", "-z", "--name-only", "--no-renames", "--diff-filter=a"]
+    changed = {name for commit in [BASE, *additions] for name in git(*diff, commit, "--", pattern)}
+    for name in sorted(changed):
         print(f"{name}: golden files are only ever added; new bytes need a new version")
     return not changed
 
