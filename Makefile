@@ -18,16 +18,17 @@ WORKSPACE = --workspace $(if $(FEATURES),--features $(FEATURES))
 # Most tests of real clusters wait more than they compute, so more of them run than there are cores.
 TEST = RUST_TEST_THREADS=$${RUST_TEST_THREADS:-4} $(CARGO) test $(WORKSPACE) --no-fail-fast
 
-# `make test` leaves the tests whose names contain one of these to `make test-all`. They are slow,
+# `make test` leaves out the tests whose names contain one of these. They compute for long,
 SLOW := simulator core::tests::sim:: search:: wal::hostile:: images:: damage::every_class_of_byte \
 	raft::recipes:: raft::slow:: raft::pins:: shard::full:: acknowledged_writes_survive \
 	no_confirmation_outlives
-# or they need root or more than Rust, gcc and make.
-SLOW += network::tests:: syscalls::tests:: disk::a_full_ install:: python cpp_programs \
+# or they need root, or more than Rust, gcc and make.
+EXTERNAL := network::tests:: syscalls::tests:: disk::a_full_ install:: python cpp_programs \
 	memory_is_used_correctly the_manual_is_right a_program_loses_nothing
 
-.PHONY: help build install install-programs demo dev test test-all test-slow test-system upgrade \
-	previous-release lint verify fix bench measured compare costs torture sim mutants hostile s3 docs clean
+.PHONY: help build install install-programs demo dev test test-all test-slow test-system test-external \
+	upgrade previous-release lint verify fix bench release compare costs torture sim mutants \
+	hostile s3 docs clean
 
 help: ## Lists the targets.
 	@grep -E '^[a-z0-9-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 13
@@ -64,17 +65,21 @@ dev: ## Starts a local three-node cluster; stop it with Ctrl-C.
 	target/debug/leaseholdd dev
 
 test: build ## Runs the quick tests, which need no root: under five minutes after the build.
-	$(TEST) -- $(addprefix --skip ,$(SLOW))
+	$(TEST) -- $(addprefix --skip ,$(SLOW) $(EXTERNAL))
 	$(TEST) --test sim -- --no-kept --from 1000 --seeds 2
 
 test-all: ## Runs all tests. Some need root or further programs, and are skipped without them.
-	$(MAKE) -k test test-slow test-system upgrade FEATURES=leasehold-bench/s3
+	$(MAKE) -k test test-slow test-system test-external upgrade FEATURES=leasehold-bench/s3
 
 test-slow: build
-	$(TEST) --tests -- $(SLOW)
+	$(TEST) -- $(SLOW)
 
-test-system: build
-	$(TEST) --test system
+# With the release build: it is what users run, and unoptimised nodes would take most of the time.
+test-system: build release
+	LEASEHOLD_BIN_DIR=$(CURDIR)/target/release $(TEST) --test system
+
+test-external: build
+	$(TEST) -- $(EXTERNAL)
 
 upgrade: previous-release ## Upgrades a cluster from release 36b3356 and back, under load.
 	LEASEHOLD_RELEASE_DIR=$(RELEASE_DIR) $(TEST) --test upgrade -- --nocapture
@@ -101,15 +106,16 @@ bench: ## Measures load, latency and failover of a release build.
 	$(CARGO) build --workspace --bins --release
 	target/release/bench smoke --json target/bench.json
 
-# The two programs that a measurement needs.
-measured:
-	$(CARGO) build --release -p leasehold-server --bin leaseholdd -p leasehold-bench --bin bench
+# The programs that measurements and the system tests need.
+release:
+	$(CARGO) build --release -p leasehold-server -p leasehold-cli -p leasehold-bench \
+		--bin leaseholdd --bin leasehold --bin bench
 
-compare: measured ## Runs Leasehold beside etcd, ZooKeeper and Redis, and updates docs/BENCHMARKS.md; needs protoc.
+compare: release ## Runs Leasehold beside etcd, ZooKeeper and Redis, and updates docs/BENCHMARKS.md; needs protoc.
 	$(CARGO) build --release -p leasehold-bench --bin bench --features peers
 	target/release/bench compare --page docs/BENCHMARKS.md --json target/compare.json
 
-costs: measured ## Counts system calls, allocations and bytes per operation, and checks their limits.
+costs: release ## Counts system calls, allocations and bytes per operation, and checks their limits.
 	target/release/bench costs
 
 torture: build ## Runs clusters under faults on a private network for T=15m, from SEED; needs root, ip and nft.
