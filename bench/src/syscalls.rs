@@ -44,7 +44,11 @@ impl SystemCalls {
         for pid in pids {
             for thread in fs::read_dir(format!("/proc/{pid}/task"))? {
                 let thread = thread?.file_name().to_string_lossy().parse();
-                counts.push(count_thread(id, thread.map_err(io::Error::other)?)?);
+                match count_thread(id, thread.map_err(io::Error::other)?) {
+                    // The thread has ended since it was listed.
+                    Err(error) if error.raw_os_error() == Some(libc::ESRCH) => {}
+                    count => counts.push(count?),
+                }
             }
         }
         Ok(Self(counts))
@@ -103,7 +107,7 @@ mod tests {
     fn calls_of_old_and_new_threads_are_counted() {
         let calls = match SystemCalls::of(&[std::process::id()]) {
             Ok(calls) => calls,
-            Err(error) => return crate::skip::skipped(&format!("no tracepoints here: {error}")),
+            Err(error) => return crate::skip::unavailable("tracepoints", &error),
         };
         let before = calls.total().expect("read");
         (0..100).for_each(|_| drop(fs::metadata("/")));
