@@ -21,7 +21,7 @@ mod run;
 #[derive(Parser)]
 #[command(about = "Runs real Leasehold clusters under faults. Needs root, ip and nft")]
 struct Cli {
-    /// Total duration, such as 90s or 15m.
+    /// Total duration, such as 90s or 15m. The run takes longer if not every fault has occurred by then.
     #[arg(long, default_value = "15m", value_parser = time)]
     time: Duration,
     /// Repeats the faults of an earlier run, but not their exact timing.

@@ -119,10 +119,12 @@ impl Torment {
     }
 
     /// Runs all steps until `end`, in turns slowly and quickly. An error says what did not recover.
+    /// The first round is always completed: a run without every kind of fault proves nothing.
     fn go_on(&mut self, end: Deadline) -> io::Result<()> {
         self.reach(&[]);
         self.serves()?;
-        while !end.passed() {
+        let mut is_first = true;
+        while is_first || !end.passed() {
             self.slow = !self.slow;
             self.rest(RECOVERY);
             for step in self.steps() {
@@ -141,10 +143,11 @@ impl Torment {
                 }
                 self.serves()?;
                 self.rest(rest);
-                if end.passed() {
+                if !is_first && end.passed() {
                     break;
                 }
             }
+            is_first = false;
         }
         Ok(())
     }
