@@ -705,7 +705,13 @@ fn the_command_line_and_the_pipe_watch() {
     let again = ["watch", "jobs/", "--prefix", "--json", "--from", &cursor, "--limit", "1"];
     let mut second = Lines::start(&cluster, &again);
     let told = second.find(&["\"change\""]).expect("told");
-    assert_eq!(told, ended);
+    // Cursors may differ: they also cover the other shard, whose progress is reported at any time.
+    let without_cursor = |line: &str| {
+        let mut line: serde_json::Value = serde_json::from_str(line).expect("JSON");
+        assert!(line["cursor"].take().is_string(), "{line}");
+        line
+    };
+    assert_eq!(without_cursor(&told), without_cursor(&ended));
     assert!(second.find(&["change"]).is_none(), "it ends by itself");
     let mut refused = Lines::start(&cluster, &["watch", "--from", "00ff"]);
     assert!(refused.find(&["change"]).is_none());
