@@ -13,7 +13,7 @@ use clap::builder::ValueParser;
 use clap::{Arg, ArgAction, ArgMatches, value_parser};
 
 use crate::config::{Config, ConfigError, Fallback, KEYS, Key, Kind, Settings};
-use crate::error::Exit;
+use crate::exit::Exit;
 use crate::restore;
 
 const AFTER_HELP: &str = "Keys, ranges and exit codes: docs/CONFIG.md.";

@@ -31,6 +31,7 @@ pub(crate) use self::keys::name;
 pub use self::keys::{Fallback, KEYS, Key, Kind, Scope, find};
 pub use self::source::Settings;
 use crate::access::Access;
+use crate::trace::LogFormat;
 
 /// A checked configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -127,15 +128,6 @@ pub struct Process {
     pub log_level: String,
     /// Log format.
     pub log_format: LogFormat,
-}
-
-/// Format of a log line.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LogFormat {
-    /// Human-readable text.
-    Text,
-    /// One JSON object per line.
-    Json,
 }
 
 /// One problem in a configuration.

@@ -6,8 +6,8 @@ pub mod allocations;
 pub mod cli;
 pub mod config;
 pub mod disk;
-pub mod env;
 pub mod error;
+pub mod exit;
 #[cfg(test)]
 #[path = "../../protocol/tests/hostile_support/mod.rs"]
 mod hostile_support;
@@ -18,6 +18,7 @@ pub mod net;
 pub mod node;
 pub mod raft;
 pub mod reload;
+pub mod reply;
 pub mod restore;
 pub mod rt;
 pub mod shard;
@@ -26,3 +27,5 @@ pub mod tls;
 pub mod trace;
 pub mod wal;
 pub mod watch;
+
+pub use leasehold_env as env;

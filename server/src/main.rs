@@ -1,12 +1,14 @@
 //! The server's binary: handles the command line and sets the exit code.
 
+use std::fmt::Display;
 use std::process::ExitCode;
 
 use leasehold_server::admin::Metrics;
 use leasehold_server::allocations::Counting;
 use leasehold_server::cli::{self, Action};
 use leasehold_server::config::Config;
-use leasehold_server::error::{Exit, NodeError};
+use leasehold_server::error::NodeError;
+use leasehold_server::exit::Exit;
 use leasehold_server::shutdown::Shutdown;
 use leasehold_server::{node, restore, trace};
 
@@ -21,16 +23,20 @@ fn main() -> ExitCode {
     let result = match cli::parse(std::env::args_os()) {
         Err(exit) => return exit.into(),
         Ok(Action::CheckConfig(config)) => return check(&config).into(),
-        Ok(Action::Restore(request, config)) => restore::run(&request, &config).map(|()| Exit::Ok),
+        Ok(Action::Restore(request, config)) => match restore::run(&request, &config) {
+            Ok(()) => Ok(Exit::Ok),
+            Err(error) => Ok(failed(error.exit(), &error)),
+        },
         Ok(Action::Cert(request)) => return cert(&request).into(),
         Ok(Action::Dev(options)) => signals().map(|shutdown| cli::dev::run(&options, &shutdown)),
         Ok(Action::Start(config)) => signals().and_then(|shutdown| start(*config, shutdown)),
     };
-    let exit = result.unwrap_or_else(|error| {
-        eprint!("{}", trace::last_line(&error));
-        error.exit()
-    });
-    exit.into()
+    result.unwrap_or_else(|error| failed(error.exit(), &error)).into()
+}
+
+fn failed(exit: Exit, why: &dyn Display) -> Exit {
+    eprint!("{}", trace::last_line(why));
+    exit
 }
 
 fn signals() -> Result<Shutdown, NodeError> {

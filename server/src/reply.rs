@@ -1,12 +1,17 @@
 //! Where a reply goes: a connection of this core, another core, or a peer that forwarded the
 //! request.
 
+use std::cell::RefCell;
 use std::rc::Rc;
 
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::NodeId;
 use leasehold_protocol::outcome::Outcome;
-use leasehold_protocol::reply::{ErrorReply, OutcomeReply, Reply};
+use leasehold_protocol::reply::{
+    Claimed, ErrorReply, HeldKey, Holder, KeyInfo, OutcomeReply, Reply, Waiting,
+};
+
+use crate::env::channels::{OneshotReceiver, OneshotSender, oneshot};
 
 /// Receives replies. A reply to a request that is no longer open is dropped.
 pub trait ReplySink {
@@ -69,4 +74,57 @@ impl ReplyTo {
 /// Creates an error reply.
 pub fn error(code: ErrorCode, message: String, leader: NodeId, retry_after_ms: u32) -> Reply {
     Reply::Error(ErrorReply { code, message, leader, retry_after_ms })
+}
+
+/// Passes one reply to a waiting task.
+pub(crate) struct OneReply(RefCell<Option<OneshotSender<Reply>>>);
+
+impl OneReply {
+    /// Returns an address for one reply, and the receiver of that reply.
+    pub(crate) fn pair() -> (ReplyTo, OneshotReceiver<Reply>) {
+        let (sender, receiver) = oneshot();
+        (ReplyTo::new(Rc::new(Self(RefCell::new(Some(sender)))), 0), receiver)
+    }
+}
+
+impl ReplySink for OneReply {
+    fn reply(&self, _id: u64, reply: &Reply) {
+        if let Some(sender) = self.0.borrow_mut().take() {
+            // The waiting task may have ended.
+            let _ = sender.send(reply.clone());
+        }
+    }
+}
+
+/// Returns about how much memory the reply to a read or a watch takes; 0 for other replies.
+pub(crate) fn size_of_reply(reply: &Reply) -> usize {
+    let holder = |holder: &Holder| holder.label.len() + holder.value.len() + holder.slots.len();
+    let held = |held: &HeldKey| held.key.len();
+    let waiting = |waiting: &Waiting| waiting.key.len() + sum(&waiting.holders, holder);
+    let key = |info: &KeyInfo| {
+        let waiters = sum(&info.waiters, |waiter| waiter.label.len());
+        info.key.len() + sum(&info.holders, holder) + waiters + sum(&info.delays, |_| 0)
+    };
+    match reply {
+        Reply::Keys(page) => sum(&page.keys, key),
+        Reply::WatchState(page) => sum(&page.keys, key),
+        Reply::WatchEvents(frame) => sum(&frame.events, |event| {
+            event.kind.key().map_or(0, <[u8]>::len) + event.label.len() + event.value.len()
+        }),
+        Reply::Sessions(page) => sum(&page.sessions, |session| session.label.len()),
+        Reply::Holds(reply) => sum(&reply.holds, held) + sum(&reply.waits, |_| 0),
+        Reply::Claim(reply) => match &reply.claim {
+            Claimed::Waits(one) => waiting(one),
+            Claimed::WaitsAll(all) => sum(all, waiting),
+            Claimed::HoldsAll(all) => sum(all, held),
+            Claimed::Holds(_) | Claimed::Over => 0,
+        },
+        Reply::Backup(part) => part.bytes.len(),
+        _ => 0,
+    }
+}
+
+/// Returns the size of the items and of what each of them owns.
+fn sum<T>(items: &[T], owned: impl Fn(&T) -> usize) -> usize {
+    size_of_val(items) + items.iter().map(owned).sum::<usize>()
 }

@@ -21,7 +21,7 @@ use leasehold_protocol::shard::KEY_HASH;
 
 use crate::config::{Config, ConfigError};
 use crate::env::Clock as _;
-use crate::error::{Exit, NodeError};
+use crate::exit::Exit;
 use crate::identity::{
     DataDir, DataDirError, Exhausted, RestorePlan, build_unix_ms, quarantine_ms,
 };
@@ -149,10 +149,10 @@ impl RestoreError {
 }
 
 /// Restores, and prints what was done and what to do next.
-pub fn run(request: &Request, config: &Config) -> Result<(), NodeError> {
+pub fn run(request: &Request, config: &Config) -> Result<(), RestoreError> {
     check_node(config)?;
     // Checked before a long backup is read, and again when the directory is created.
-    DataDir::check_empty(&config.process.data_dir).map_err(RestoreError::from)?;
+    DataDir::check_empty(&config.process.data_dir)?;
     let old = match &request.source {
         Source::Backup(path) => read_backup(path)?,
         Source::Survivor(path) => {
@@ -163,13 +163,13 @@ pub fn run(request: &Request, config: &Config) -> Result<(), NodeError> {
     let wall_ms = OsClock.wall_ms();
     let build_ms = build_unix_ms();
     if wall_ms < build_ms {
-        return Err(RestoreError::Clock { wall_ms, build_ms }.into());
+        return Err(RestoreError::Clock { wall_ms, build_ms });
     }
     let silent_ms = u64::try_from(request.silent_for.as_millis()).unwrap_or(u64::MAX);
     let ttl_ms_max = config.cluster.ttl_ms_max();
     let wait_ms = quarantine_ms(longest_ttl_ms(request, &old, ttl_ms_max)?, silent_ms);
-    let plan = RestorePlan::new(&old, wall_ms, wait_ms).map_err(RestoreError::from)?;
-    DataDir::create_restored(config, &plan).map_err(RestoreError::from)?;
+    let plan = RestorePlan::new(&old, wall_ms, wait_ms)?;
+    DataDir::create_restored(config, &plan)?;
     print!("{}", report(&old, &plan, config));
     if wait_ms > 0 && request.longest_ttl.is_none() {
         print!("{}", advice(&old));

@@ -6,15 +6,9 @@
 
 pub mod barrier;
 pub mod blocking;
-pub mod channels;
 pub mod clock;
 pub mod executor;
 pub mod glommio;
 pub mod hop;
 pub mod inbox;
-pub mod instant;
 pub mod net;
-pub mod sim;
-pub mod sim_net;
-pub mod timed;
-pub mod timeout;

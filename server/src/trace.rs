@@ -23,7 +23,6 @@ use tracing_subscriber::fmt::{MakeWriter, layer};
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
-use crate::config::LogFormat;
 use crate::env::MonoTime;
 
 /// Maximum number of lines that wait for the writing thread; further ones are dropped and counted.
@@ -37,6 +36,15 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The format of this process's log, once it has started.
 static FORMAT: OnceLock<LogFormat> = OnceLock::new();
+
+/// Format of a log line.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LogFormat {
+    /// Human-readable text.
+    Text,
+    /// One JSON object per line.
+    Json,
+}
 
 /// Whether this process stops in order.
 static STOPPING: AtomicBool = AtomicBool::new(false);

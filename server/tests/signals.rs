@@ -4,7 +4,7 @@
 use std::io::{BufRead, BufReader, Lines};
 use std::process::{Child, ChildStdout, Command, ExitCode, Stdio};
 
-use leasehold_server::error::Exit;
+use leasehold_server::exit::Exit;
 use leasehold_server::shutdown::Shutdown;
 use rustix::process::{Pid, Signal, kill_process};
 

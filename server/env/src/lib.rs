@@ -1,16 +1,21 @@
 //! The traits through which Leasehold reaches its environment: `Disk`, `Net` and `Clock`, and the
 //! runtime that drives tasks.
 //!
-//! Production implements them with glommio and Linux, the simulator with virtual time. On a core,
+//! Production implements them with Linux, the simulator with virtual time. On a core,
 //! only implementations of these traits open files or sockets, read clocks or draw random numbers.
 //! Everything here is single-threaded: a value lives on one core.
+
+pub mod channels;
+pub mod instant;
+pub mod timed;
+pub mod timeout;
 
 use std::fmt::Debug;
 use std::future::Future;
 use std::io;
 use std::time::Duration;
 
-use openraft::AsyncRuntime;
+use openraft_rt::AsyncRuntime;
 
 /// The environment of one core.
 pub trait Env: Debug + Clone + Copy + Default + Ord + 'static {
@@ -22,11 +27,16 @@ pub trait Env: Debug + Clone + Copy + Default + Ord + 'static {
     type Disk: Disk;
     /// Byte streams between nodes.
     type Net: Net;
+
+    /// Returns what a node appends to its version in a status, to tell how it runs.
+    fn version_suffix() -> &'static str {
+        ""
+    }
 }
 
 /// Lets other tasks run, and the core look at its sockets and timers, in the middle of long work.
 /// openraft's `yield_now` does not: it sleeps so briefly that glommio's timer is over before it is set.
-pub(crate) async fn give_way<E: Env>() {
+pub async fn give_way<E: Env>() {
     E::Rt::sleep(Duration::from_micros(100)).await;
 }
 

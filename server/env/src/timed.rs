@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use openraft_rt::AsyncRuntime;
 
-use crate::env::{ByteWriter, Net};
+use crate::{ByteWriter, Net};
 
 /// Writes all of `bytes`, or fails with `TimedOut` after `limit`. After an error any part of them
 /// may have been sent, and the stream must not be used any more.

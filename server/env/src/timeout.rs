@@ -18,7 +18,8 @@ pub struct Timeout<F, S> {
 }
 
 impl<F, S> Timeout<F, S> {
-    pub(super) fn new(future: F, sleep: S) -> Self {
+    /// Limits `future` by `sleep`.
+    pub fn new(future: F, sleep: S) -> Self {
         Self { future: Box::pin(future), sleep }
     }
 }

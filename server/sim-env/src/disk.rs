@@ -27,8 +27,8 @@ pub use faults::Io;
 
 use self::faults::Faults;
 use self::file::File;
-use crate::env::{Disk, Draft, Segment};
-use crate::rt::sim::{SimRng, SimRt};
+use crate::rt::{SimRng, SimRt};
+use leasehold_env::{Disk, Draft, Segment};
 
 type FileRef = Rc<RefCell<File>>;
 type Names = BTreeMap<String, FileRef>;

@@ -1,14 +1,17 @@
 //! The environment of the tests that use only simulated components.
 
-#![allow(dead_code, unreachable_pub, reason = "each test file uses a part of it")]
+pub mod disk;
+pub mod net;
+pub mod rt;
 
 use std::time::Duration;
 
-use leasehold_server::disk::sim::SimDisk;
-use leasehold_server::env::Env;
-use leasehold_server::rt::sim::{SimClock, SimRt, WorldConfig};
-use leasehold_server::rt::sim_net::SimHost;
-use openraft::AsyncRuntime;
+use leasehold_env::Env;
+use openraft_rt::AsyncRuntime;
+
+use crate::disk::SimDisk;
+use crate::net::SimHost;
+use crate::rt::{SimClock, SimRt, WorldConfig};
 
 /// The simulated runtime, clock, disk and network.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]

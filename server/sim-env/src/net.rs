@@ -21,9 +21,9 @@ use std::time::Duration;
 
 use openraft_rt::MpscReceiver;
 
-use super::channels::{Notify, Receiver, Sender, channel};
-use super::sim::{DomainId, SimWorld, Sleep};
-use crate::env::Net;
+use crate::rt::{DomainId, SimWorld, Sleep};
+use leasehold_env::Net;
+use leasehold_env::channels::{Notify, Receiver, Sender, channel};
 use stream::{End, Stream};
 pub use stream::{SimReader, SimWriter};
 

@@ -25,10 +25,10 @@ use openraft_rt::AsyncRuntime;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
-use super::channels::{LocalMpsc, LocalOneshot, LocalWatch, Mutex, OneshotReceiver};
-use super::instant::RtInstant;
-use super::timeout::{Elapsed, Timeout};
 pub use domain::DomainId;
+use leasehold_env::channels::{LocalMpsc, LocalOneshot, LocalWatch, Mutex, OneshotReceiver};
+use leasehold_env::instant::RtInstant;
+use leasehold_env::timeout::{Elapsed, Timeout};
 pub use rng::SimRng;
 pub use timers::{SimClock, Sleep};
 pub use world::{SimWorld, WorldConfig};

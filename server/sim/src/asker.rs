@@ -9,8 +9,8 @@ use leasehold_protocol::ids::{ClusterId, ShardId};
 use leasehold_protocol::outcome::Outcome;
 use leasehold_protocol::reply::{OutcomeReply, Reply};
 use leasehold_protocol::request::{CommandRequest, Request};
-use leasehold_server::rt::sim::{SimRng, SimRt};
-use leasehold_server::rt::sim_net::SimHost;
+use leasehold_sim_env::net::SimHost;
+use leasehold_sim_env::rt::{SimRng, SimRt};
 use openraft_rt::{AsyncRuntime, MpscReceiver};
 
 use crate::link::Link;

@@ -15,10 +15,10 @@ use leasehold_server::identity::{
 };
 use leasehold_server::net::BirthService;
 use leasehold_server::raft::{Class, Peers};
-use leasehold_server::rt::sim::SimRt;
+use leasehold_sim_env::rt::SimRt;
 use openraft_rt::AsyncRuntime;
 
-use crate::node::SimEnv;
+use leasehold_sim_env::SimEnv;
 
 /// Time limit for one request to one node, as in a real node.
 const ASK_TIMEOUT: Duration = Duration::from_secs(1);

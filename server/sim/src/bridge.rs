@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use leasehold_protocol::event::EventKind;
 use leasehold_protocol::ids::ShardId;
-use leasehold_server::rt::sim::SimRt;
+use leasehold_sim_env::rt::SimRt;
 use openraft_rt::AsyncRuntime;
 
 use crate::cluster::{Cluster, Link};

@@ -26,8 +26,8 @@ use leasehold_protocol::outcome::Outcome;
 use leasehold_protocol::reply::Reply;
 use leasehold_protocol::request::{CommandRequest, Freshness, GetRequest, Request};
 use leasehold_protocol::shard::shard_of;
-use leasehold_server::rt::sim::{SimRng, SimRt, SimWorld};
-use leasehold_server::rt::sim_net::SimHost;
+use leasehold_sim_env::net::SimHost;
+use leasehold_sim_env::rt::{SimRng, SimRt, SimWorld};
 use openraft_rt::AsyncRuntime;
 
 use self::line::outcome;

@@ -9,10 +9,10 @@ use std::time::Duration;
 use leasehold_bench::history::Led;
 use leasehold_protocol::birth::BirthRecord;
 use leasehold_protocol::ids::{NodeId, ShardId};
-use leasehold_server::disk::sim::{SimDisk, SimDiskConfig, Tear};
 use leasehold_server::identity::Promise;
-use leasehold_server::rt::sim::{DomainId, SimRt, SimWorld};
-use leasehold_server::rt::sim_net::SimNet;
+use leasehold_sim_env::disk::{SimDisk, SimDiskConfig, Tear};
+use leasehold_sim_env::net::SimNet;
+use leasehold_sim_env::rt::{DomainId, SimRt, SimWorld};
 use openraft_rt::AsyncRuntime;
 
 use crate::birth::{Outside, Promised};

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use leasehold_bench::check::watch::Watched;
-use leasehold_server::rt::sim::{DomainId, JoinHandle, SimRt, SimWorld};
+use leasehold_sim_env::rt::{DomainId, JoinHandle, SimRt, SimWorld};
 use openraft_rt::AsyncRuntime;
 
 use crate::client::{Board, Client};

@@ -7,7 +7,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use leasehold_server::rt::sim::{DomainId, SimRng, SimRt};
+use leasehold_sim_env::rt::{DomainId, SimRng, SimRt};
 use openraft_rt::AsyncRuntime;
 
 use crate::cluster::Cluster;

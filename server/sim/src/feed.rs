@@ -16,7 +16,7 @@ use leasehold_protocol::shard::shard_of;
 use leasehold_protocol::watch::{
     Cursor, WatchEndReason, WatchEvent, WatchEvents, WatchFrom, WatchRequest, WatchState,
 };
-use leasehold_server::rt::sim::SimRng;
+use leasehold_sim_env::rt::SimRng;
 
 use crate::coverage::Seen;
 use crate::node::CLUSTER;

@@ -16,7 +16,7 @@ use leasehold_bench::history::{
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{LeaseId, Mode, Number, ShardId, Token};
 use leasehold_protocol::outcome::Outcome as Answer;
-use leasehold_server::rt::sim::SimWorld;
+use leasehold_sim_env::rt::SimWorld;
 
 use crate::client::MODE_KEYS;
 

@@ -7,8 +7,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use leasehold_protocol::ids::ShardId;
-use leasehold_server::disk::sim::{Io, SimDiskConfig};
-use leasehold_server::rt::sim::{DomainId, SimRng, SimRt, SimWorld};
+use leasehold_sim_env::disk::{Io, SimDiskConfig};
+use leasehold_sim_env::rt::{DomainId, SimRng, SimRt, SimWorld};
 use openraft_rt::AsyncRuntime;
 
 use crate::cluster::{Cluster, Death, Link, Machine};

@@ -12,7 +12,7 @@ use leasehold_bench::history::{
 use leasehold_protocol::ids::ShardId;
 use leasehold_protocol::limits::LEASES_MAX;
 use leasehold_protocol::shard::shard_of;
-use leasehold_server::rt::sim::SimWorld;
+use leasehold_sim_env::rt::SimWorld;
 
 use crate::client::MODE_KEYS;
 use crate::cluster::Cluster;

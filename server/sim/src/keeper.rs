@@ -13,8 +13,8 @@ use leasehold_protocol::reply::{BackupReply, BackupShard, Reply};
 use leasehold_protocol::request::{BackupRequest, Request};
 use leasehold_protocol::shard::KEY_HASH;
 use leasehold_server::env::Clock;
-use leasehold_server::rt::sim::{DomainId, SimClock, SimRng, SimRt};
-use leasehold_server::rt::sim_net::SimHost;
+use leasehold_sim_env::net::SimHost;
+use leasehold_sim_env::rt::{DomainId, SimClock, SimRng, SimRt};
 use openraft_rt::{AsyncRuntime, MpscReceiver};
 
 use crate::cluster::Cluster;

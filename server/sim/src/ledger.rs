@@ -13,7 +13,7 @@ use leasehold_bench::history::Applied;
 use leasehold_core::State;
 use leasehold_protocol::event::{EndReason, Event, EventKind};
 use leasehold_protocol::ids::{LeaseId, Revision, ShardId};
-use leasehold_server::rt::sim::SimWorld;
+use leasehold_sim_env::rt::SimWorld;
 
 use crate::client::MODE_KEYS;
 use crate::history::Violations;

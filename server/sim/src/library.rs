@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use leasehold::sans_io::{Action, Answer, ClientCore, Event};
 use leasehold::{Config, Error};
+use leasehold_server::env::channels::{Notify, OneshotReceiver, OneshotSender, oneshot};
 use leasehold_server::env::{ByteReader, ByteWriter, Clock, Net};
-use leasehold_server::rt::channels::{Notify, OneshotReceiver, OneshotSender, oneshot};
-use leasehold_server::rt::sim::{SimClock, SimRt};
-use leasehold_server::rt::sim_net::{SimHost, SimReader, SimWriter};
+use leasehold_sim_env::net::{SimHost, SimReader, SimWriter};
+use leasehold_sim_env::rt::{SimClock, SimRt};
 use openraft_rt::{AsyncRuntime, Select2};
 
 use crate::user::Beliefs;

@@ -10,10 +10,10 @@ use leasehold_protocol::ids::{ClusterId, RequestId};
 use leasehold_protocol::reply::{Reply, ServerHello};
 use leasehold_protocol::request::Request;
 use leasehold_protocol::watch::WatchRequest;
+use leasehold_server::env::channels::{Notify, Receiver, Sender, channel};
 use leasehold_server::env::{ByteReader, ByteWriter, Clock, Net};
-use leasehold_server::rt::channels::{Notify, Receiver, Sender, channel};
-use leasehold_server::rt::sim::{SimClock, SimRt};
-use leasehold_server::rt::sim_net::{SimHost, SimReader, SimWriter};
+use leasehold_sim_env::net::{SimHost, SimReader, SimWriter};
+use leasehold_sim_env::rt::{SimClock, SimRt};
 use openraft_rt::AsyncRuntime;
 
 use crate::node::{CLUSTER, SECRET, client_addr};

@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use leasehold_protocol::ids::{NodeId, ShardId};
 use leasehold_server::raft::EntryPrint;
-use leasehold_server::rt::sim::SimRt;
+use leasehold_sim_env::rt::SimRt;
 use openraft_rt::AsyncRuntime;
 
 use crate::cluster::{Cluster, Machine};

@@ -16,19 +16,19 @@ use leasehold_protocol::limits::TTL_MS_MAX;
 use leasehold_protocol::shard::KEY_HASH;
 use leasehold_server::access::{Access, Remote};
 use leasehold_server::admin::{CoreHandle, Metrics};
-use leasehold_server::disk::sim::SimDisk;
-use leasehold_server::env::{Clock, Env};
+use leasehold_server::env::Clock;
 use leasehold_server::lease::CoreWheel;
-use leasehold_server::member::Membership;
 use leasehold_server::net::{
     ClosedFront, ConnectionLimits, Connections, CoreService, Front, Hop, Hops, NodeFront, Router,
 };
 use leasehold_server::raft::{ApplySink, Group, GroupSpec, Identity, Member, Peers};
-use leasehold_server::rt::sim::{SimClock, SimRng, SimRt};
-use leasehold_server::rt::sim_net::{SimHost, SimListener, SimReader, SimWriter};
 use leasehold_server::shard::{Beginning, Shard, ShardCore, run_wheel};
 use leasehold_server::wal::{Recovered, Wal, WalConfig, WalIdentity};
 use leasehold_server::watch::Sizes;
+use leasehold_sim_env::SimEnv;
+use leasehold_sim_env::disk::SimDisk;
+use leasehold_sim_env::net::{SimHost, SimListener, SimReader, SimWriter};
+use leasehold_sim_env::rt::{SimClock, SimRng, SimRt};
 use openraft_rt::{AsyncRuntime, Select2};
 
 use crate::birth::{Founding, Outside, Promised};
@@ -36,17 +36,6 @@ use crate::coverage::{Coverage, Seen};
 use crate::history::Violations;
 use crate::ledger::Ledger;
 use crate::tables::Tables;
-
-/// Everything simulated.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct SimEnv;
-
-impl Env for SimEnv {
-    type Rt = SimRt;
-    type Clock = SimClock;
-    type Disk = SimDisk;
-    type Net = SimHost;
-}
 
 pub(crate) const CLUSTER: ClusterId = ClusterId([1; 16]);
 
@@ -276,8 +265,7 @@ impl Start {
         let front = NodeFront::new(router.clone(), record.clone(), metrics, SimClock);
         drop(SimRt::spawn(connections.clone().run_deadlines::<SimEnv>(SimClock)));
         serve_clients(doors.clients, connections.clone(), front.clone());
-        let membership = Membership::new(shards[0].clone(), &router, peers.clone(), record);
-        router.set_membership(membership.clone());
+        let membership = router.add_membership(shards[0].clone(), record);
         drop(SimRt::spawn(membership.run()));
         self.watch_removal(&peers, &connections, &front);
         serve_peers(doors.peers, peers);

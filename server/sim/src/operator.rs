@@ -19,8 +19,8 @@ use leasehold_protocol::member::{
 };
 use leasehold_protocol::reply::Reply;
 use leasehold_protocol::request::{Request, TransferRequest};
-use leasehold_server::rt::sim::{SimRng, SimRt};
-use leasehold_server::rt::sim_net::SimHost;
+use leasehold_sim_env::net::SimHost;
+use leasehold_sim_env::rt::{SimRng, SimRt};
 use openraft_rt::{AsyncRuntime, MpscReceiver};
 
 use crate::cluster::{Cluster, Death, Machine};

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use leasehold_server::disk::sim::SimDiskConfig;
-use leasehold_server::rt::sim::{SimRng, WorldConfig};
-use leasehold_server::rt::sim_net::SimNetConfig;
 use leasehold_server::watch::Sizes;
+use leasehold_sim_env::disk::SimDiskConfig;
+use leasehold_sim_env::net::SimNetConfig;
+use leasehold_sim_env::rt::{SimRng, WorldConfig};
 
 /// Shards of a run, at most.
 const SHARDS_MAX: u64 = 4;

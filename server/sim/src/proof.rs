@@ -6,7 +6,7 @@ use leasehold_protocol::event::{EndReason, Event, EventKind};
 use leasehold_protocol::ids::{LeaseId, NodeId, Revision, ShardId};
 use leasehold_protocol::member::{MemberOperation, MemberPhase};
 use leasehold_server::raft::EntryPrint;
-use leasehold_server::rt::sim::{SimRt, WorldConfig};
+use leasehold_sim_env::rt::{SimRt, WorldConfig};
 use openraft_rt::AsyncRuntime;
 
 use crate::history::Violations;

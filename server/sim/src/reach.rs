@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use leasehold_bench::history::{FaultKind, Host, Reach, Record};
-use leasehold_server::rt::sim::SimRt;
+use leasehold_sim_env::rt::SimRt;
 use openraft_rt::AsyncRuntime;
 
 use crate::cluster::Cluster;

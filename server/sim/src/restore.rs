@@ -27,7 +27,7 @@ use leasehold_protocol::request::{RenewItem, RenewRequest, Request};
 use leasehold_protocol::shard::{KEY_HASH, shard_of};
 use leasehold_server::env::Clock;
 use leasehold_server::identity::{Birth, Mint, RestorePlan};
-use leasehold_server::rt::sim::{SimClock, SimRt};
+use leasehold_sim_env::rt::{SimClock, SimRt};
 use openraft_rt::AsyncRuntime;
 
 use crate::asker::{Asker, TIMEOUT_MS};

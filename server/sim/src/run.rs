@@ -9,7 +9,7 @@ use leasehold_bench::check::{self, Report, Verdict};
 use leasehold_bench::history::FaultKind;
 use leasehold_core::invariants;
 use leasehold_server::raft::GroupStatus;
-use leasehold_server::rt::sim::{JoinHandle, SimRng, SimRt};
+use leasehold_sim_env::rt::{JoinHandle, SimRng, SimRt};
 use openraft_rt::AsyncRuntime;
 
 use crate::bridge;

@@ -15,8 +15,8 @@ use leasehold_protocol::ids::{HoldSetVersion, LeaseId, Mode, Number, Secret, Sha
 use leasehold_protocol::outcome::Grant;
 use leasehold_protocol::reply::{HeldKey, RenewResult, Reply};
 use leasehold_protocol::request::{HoldsRequest, RenewItem, RenewRequest, Request};
-use leasehold_server::rt::channels::Notify;
-use leasehold_server::rt::sim::{SimRt, SimWorld};
+use leasehold_server::env::channels::Notify;
+use leasehold_sim_env::rt::{SimRt, SimWorld};
 use openraft_rt::AsyncRuntime;
 
 use crate::client::{Client, Line, TIMEOUT_MS};

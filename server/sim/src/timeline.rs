@@ -5,7 +5,7 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
-use leasehold_server::rt::sim::SimWorld;
+use leasehold_sim_env::rt::SimWorld;
 
 use crate::ledger::Ledger;
 

@@ -20,7 +20,7 @@ use leasehold::watch::WatchItem;
 use leasehold_bench::check::watch::Watched;
 use leasehold_bench::history::Follower;
 use leasehold_protocol::ids::{Secret, ShardId};
-use leasehold_server::rt::sim::{DomainId, SimRng, SimRt, SimWorld};
+use leasehold_sim_env::rt::{DomainId, SimRng, SimRt, SimWorld};
 use openraft_rt::AsyncRuntime;
 
 pub(crate) use self::beliefs::Beliefs;

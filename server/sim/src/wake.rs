@@ -15,8 +15,8 @@ use leasehold_protocol::outcome::Outcome;
 use leasehold_protocol::reply::{OutcomeReply, Reply};
 use leasehold_protocol::request::Request;
 use leasehold_protocol::shard::shard_of;
-use leasehold_server::rt::channels::Receiver;
-use leasehold_server::rt::sim::SimRt;
+use leasehold_server::env::channels::Receiver;
+use leasehold_sim_env::rt::SimRt;
 use openraft_rt::{AsyncRuntime, MpscReceiver};
 
 use crate::asker::{Asker, is_certain, request};

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use leasehold_protocol::ids::{LeaseId, ShardId};
 use leasehold_protocol::reply::{KeysReply, Reply};
-use leasehold_server::rt::sim::SimWorld;
+use leasehold_sim_env::rt::SimWorld;
 
 use crate::client::{Wait, value_of};
 use crate::cluster::Cluster;

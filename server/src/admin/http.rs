@@ -22,7 +22,6 @@ use tokio::time::{Instant, MissedTickBehavior, Sleep, sleep};
 
 use super::metrics::Metrics;
 use super::render::{self, Recent};
-use crate::error::NodeError;
 
 /// Maximum number of open connections; further ones are closed at once.
 const CONNECTIONS_MAX: usize = 64;
@@ -47,25 +46,18 @@ pub fn start(
     address: SocketAddr,
     metrics: Arc<Metrics>,
     data_dir: PathBuf,
-) -> Result<SocketAddr, NodeError> {
-    let listen = |source| NodeError::Listen { key: "admin-listen", address, source };
-    let listener = TcpListener::bind(address).map_err(listen)?;
-    listener.set_nonblocking(true).map_err(listen)?;
-    let bound = listener.local_addr().map_err(listen)?;
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .map_err(NodeError::internal)?;
+) -> io::Result<SocketAddr> {
+    let listener = TcpListener::bind(address)?;
+    listener.set_nonblocking(true)?;
+    let bound = listener.local_addr()?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let shared = Arc::new(Shared { metrics, recent: Mutex::default(), data_dir });
     let serve = move || {
         if let Err(error) = runtime.block_on(serve(listener, shared)) {
             tracing::error!("admin-listen {bound}: {error}");
         }
     };
-    std::thread::Builder::new()
-        .name("admin".to_owned())
-        .spawn(serve)
-        .map_err(NodeError::internal)?;
+    std::thread::Builder::new().name("admin".to_owned()).spawn(serve)?;
     Ok(bound)
 }
 
@@ -227,9 +219,8 @@ mod tests {
     #[test]
     fn a_second_server_on_the_address_is_refused() {
         let (address, metrics) = server();
-        let error = start(address, metrics, "/".into()).unwrap_err().to_string();
-        assert!(error.contains(&format!("admin-listen {address}")), "{error}");
-        assert!(error.contains("another process listens there"), "{error}");
+        let error = start(address, metrics, "/".into()).unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::AddrInUse);
     }
 
     #[test]

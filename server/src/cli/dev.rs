@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use self::cluster::Cluster;
 use self::layout::Layout;
-use crate::error::Exit;
+use crate::exit::Exit;
 use crate::shutdown::Shutdown;
 
 /// The options of `leaseholdd dev`.

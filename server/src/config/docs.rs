@@ -4,7 +4,7 @@ use std::fmt::Write;
 
 use super::{Fallback, KEYS, Key, Kind, Scope};
 use crate::admin;
-use crate::error::Exit;
+use crate::exit::Exit;
 
 /// Returns the whole page.
 pub fn markdown() -> String {

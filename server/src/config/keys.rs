@@ -8,9 +8,10 @@ use leasehold_backup::Folder;
 use leasehold_protocol::ids::NodeId;
 use leasehold_protocol::limits::{SHARDS_MAX, TTL_MS_MAX};
 
+use super::Config;
 use super::address::{parse_listen, parse_peers};
-use super::{Config, LogFormat};
 use crate::tls::Mode;
+use crate::trace::LogFormat;
 
 /// Who must agree on a key's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

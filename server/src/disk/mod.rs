@@ -1,7 +1,5 @@
-//! Files: the production side of the `Disk` seam (`linux`), and a simulated one (`sim`) that can
-//! lose power, fail and fill up.
+//! Files: the production side of the `Disk` seam.
 
 mod helper;
 pub mod linux;
 pub mod sigbus;
-pub mod sim;

@@ -28,7 +28,7 @@ use rkyv::rancor;
 use super::file::FileError;
 use super::notice::Notice;
 use super::restore::RestorePlan;
-use crate::error::Exit;
+use crate::exit::Exit;
 
 /// A node's durable promise to belong to the cluster of one birth record.
 #[derive(rkyv::Archive, rkyv::Serialize, rkyv::Deserialize, Clone, Debug, PartialEq, Eq)]

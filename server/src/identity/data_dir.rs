@@ -37,7 +37,7 @@ use super::former::FormerPromise;
 use super::restore::RestorePlan;
 use crate::config::Config;
 use crate::disk::linux::delete_drafts;
-use crate::error::Exit;
+use crate::exit::Exit;
 
 const OWNER: &str = "owner";
 const BOOT: &str = "boot";

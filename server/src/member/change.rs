@@ -24,8 +24,8 @@ use rkyv::rancor;
 
 use super::Membership;
 use crate::env::Env;
-use crate::net::{ReplyTo, error};
 use crate::raft::{Leadership, PeerError};
+use crate::reply::{ReplyTo, error};
 use crate::shard::Origin;
 
 /// A node that does not answer within this time counts as unreachable.

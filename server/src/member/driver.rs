@@ -24,9 +24,9 @@ use openraft::AsyncRuntime;
 
 use super::Membership;
 use crate::env::Env;
-use crate::net::OneReply;
 use crate::raft::{Class, Leadership};
-use crate::shard::{FORWARD_KIND, Origin};
+use crate::reply::OneReply;
+use crate::shard::FORWARD_KIND;
 
 /// Pause between two rounds over the shards while an operation is in progress.
 const ROUND_PAUSE: Duration = Duration::from_millis(100);
@@ -134,11 +134,10 @@ impl<E: Env> Membership<E> {
     /// Asks a shard's leader for one step. A node that is being removed may have left the shard
     /// already, and then no longer learns who leads it: in this case it asks the other nodes.
     async fn step(&self, shard: ShardId, version: u64, goal: GroupGoal) -> ShardProgress {
-        let Some(router) = self.router.upgrade() else { return waiting(shard, "stopping") };
         let timeout_ms = STEP_TIMEOUT.as_millis() as u32;
         let request = Request::GroupStep(GroupStepRequest { shard, version, goal, timeout_ms });
         let (to, answer) = OneReply::pair();
-        router.route(request.clone(), to, Origin::Client);
+        (self.route)(request.clone(), to);
         let mut answer = E::Rt::timeout(2 * STEP_TIMEOUT, answer).await.ok().and_then(Result::ok);
         if is_not_leader(answer.as_ref()) {
             answer = self.step_by_others(&request).await.or(answer);

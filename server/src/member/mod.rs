@@ -12,7 +12,7 @@ mod driver;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
-use std::rc::{Rc, Weak};
+use std::rc::Rc;
 
 use leasehold_protocol::birth::{BirthMember, BirthRecord, JoinAnswer};
 use leasehold_protocol::error::ErrorCode;
@@ -20,17 +20,19 @@ use leasehold_protocol::ids::NodeId;
 use leasehold_protocol::member::Standing;
 use leasehold_protocol::peer::MemberEntry;
 use leasehold_protocol::planted;
+use leasehold_protocol::request::Request;
 
 use crate::env::Env;
-use crate::net::Router;
+use crate::env::channels::Notify;
 use crate::raft::Peers;
-use crate::rt::channels::Notify;
+use crate::reply::ReplyTo;
 use crate::shard::Shard;
 
 /// See the module.
 pub struct Membership<E: Env> {
     shard: Rc<Shard<E>>,
-    router: Weak<Router<E>>,
+    /// Sends a request to the leader of its shard.
+    route: Box<dyn Fn(Request, ReplyTo)>,
     peers: Rc<Peers<E>>,
     record: Rc<BirthRecord>,
     /// The version of the table that was last passed to `peers`.
@@ -45,13 +47,13 @@ impl<E: Env> Membership<E> {
     /// Creates the membership of the cluster of `record`, over shard 0 of this node.
     pub fn new(
         shard: Rc<Shard<E>>,
-        router: &Rc<Router<E>>,
+        route: impl Fn(Request, ReplyTo) + 'static,
         peers: Rc<Peers<E>>,
         record: Rc<BirthRecord>,
     ) -> Rc<Self> {
-        let router = Rc::downgrade(router);
+        let route = Box::new(route);
         let (followed, standings, begun) = (Cell::new(0), RefCell::default(), Notify::new());
-        Rc::new(Self { shard, router, peers, record, followed, standings, begun })
+        Rc::new(Self { shard, route, peers, record, followed, standings, begun })
     }
 
     /// Answers a node that asks to be admitted: with the cluster's record, once an operation adds

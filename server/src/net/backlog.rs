@@ -9,7 +9,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use leasehold_protocol::kind;
-use leasehold_protocol::reply::{Claimed, HeldKey, Holder, KeyInfo, Reply, Waiting};
+use leasehold_protocol::reply::Reply;
+
+use crate::reply::size_of_reply;
 
 /// Messages up to this size always pass; the queues limit their number.
 const SHORT_MAX: usize = 1024;
@@ -80,39 +82,6 @@ impl Drop for Reservation {
             bytes.fetch_sub(*size, Ordering::Relaxed);
         }
     }
-}
-
-/// Returns about how much memory the reply to a read or a watch takes; 0 for other replies.
-pub(crate) fn size_of_reply(reply: &Reply) -> usize {
-    let holder = |holder: &Holder| holder.label.len() + holder.value.len() + holder.slots.len();
-    let held = |held: &HeldKey| held.key.len();
-    let waiting = |waiting: &Waiting| waiting.key.len() + sum(&waiting.holders, holder);
-    let key = |info: &KeyInfo| {
-        let waiters = sum(&info.waiters, |waiter| waiter.label.len());
-        info.key.len() + sum(&info.holders, holder) + waiters + sum(&info.delays, |_| 0)
-    };
-    match reply {
-        Reply::Keys(page) => sum(&page.keys, key),
-        Reply::WatchState(page) => sum(&page.keys, key),
-        Reply::WatchEvents(frame) => sum(&frame.events, |event| {
-            event.kind.key().map_or(0, <[u8]>::len) + event.label.len() + event.value.len()
-        }),
-        Reply::Sessions(page) => sum(&page.sessions, |session| session.label.len()),
-        Reply::Holds(reply) => sum(&reply.holds, held) + sum(&reply.waits, |_| 0),
-        Reply::Claim(reply) => match &reply.claim {
-            Claimed::Waits(one) => waiting(one),
-            Claimed::WaitsAll(all) => sum(all, waiting),
-            Claimed::HoldsAll(all) => sum(all, held),
-            Claimed::Holds(_) | Claimed::Over => 0,
-        },
-        Reply::Backup(part) => part.bytes.len(),
-        _ => 0,
-    }
-}
-
-/// Returns the size of the items and of what each of them owns.
-fn sum<T>(items: &[T], owned: impl Fn(&T) -> usize) -> usize {
-    size_of_val(items) + items.iter().map(owned).sum::<usize>()
 }
 
 #[cfg(test)]

@@ -26,12 +26,12 @@ use self::buffers::Buffers;
 use super::backlog::{Backlog, Reservation};
 use super::guests::{Guest, Guests};
 use super::news::News;
-use super::reply::{ReplySink, ReplyTo};
 use super::watching::Watching;
 use crate::access::{Access, Principal, Remote};
 use crate::admin::Distribution;
+use crate::env::channels::Notify;
 use crate::env::{ByteReader, ByteWriter, Clock, Env, MonoTime, Net};
-use crate::rt::channels::Notify;
+use crate::reply::{ReplySink, ReplyTo};
 use crate::shard::is_urgent;
 use crate::watch::WatchName;
 

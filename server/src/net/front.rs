@@ -14,10 +14,10 @@ use leasehold_protocol::request::Request;
 use leasehold_protocol::watch::WatchRequest;
 
 use super::connection::{Asked, Front};
-use super::reply::ReplyTo;
 use super::router::Router;
 use crate::admin::{CoreHandle, Counter, Distribution};
 use crate::env::{Clock, Env};
+use crate::reply::ReplyTo;
 use crate::shard::Origin;
 use crate::watch::WatchName;
 

@@ -8,7 +8,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use crate::rt::channels::Notify;
+use crate::env::channels::Notify;
 
 /// The connections of one core, from their arrival on.
 #[derive(Debug)]

@@ -114,8 +114,8 @@ mod tests {
 
     use super::*;
     use crate::net::Reservation;
-    use crate::raft::suite::SimEnv;
-    use crate::rt::sim::SimRt;
+    use leasehold_sim_env::SimEnv;
+    use leasehold_sim_env::rt::SimRt;
 
     fn answer(id: u64) -> Hop {
         Hop::Reply { id, reply: Box::new(Reply::Pong), room: Reservation::default() }

@@ -10,6 +10,7 @@ use std::marker::PhantomData;
 use std::rc::Rc;
 use std::time::Duration;
 
+use leasehold_protocol::birth::BirthRecord;
 use leasehold_protocol::command::Command;
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{ClusterId, NodeId, ShardId};
@@ -21,12 +22,12 @@ use openraft::AsyncRuntime;
 
 use super::backlog::Reservation;
 use super::lanes::Lanes;
-use super::reply::{ReplySink, ReplyTo};
 use crate::access::Access;
 use crate::env::Env;
+use crate::env::channels::{OneshotSender, oneshot};
 use crate::member::Membership;
 use crate::raft::{Member, PeerInfo, Peers, RaftMessage};
-use crate::rt::channels::{OneshotSender, oneshot};
+use crate::reply::{ReplySink, ReplyTo};
 use crate::shard::{Origin, Shard, is_urgent};
 use crate::watch::WatchName;
 
@@ -160,9 +161,21 @@ impl<E: Env> Router<E> {
         self.access.replace(access);
     }
 
-    /// Passes membership changes to `membership` from now on.
-    pub fn set_membership(&self, membership: Rc<Membership<E>>) {
-        self.membership.replace(Some(membership));
+    /// Creates the membership over `shard`, which is shard 0, and passes changes to it from now on.
+    pub fn add_membership(
+        self: &Rc<Self>,
+        shard: Rc<Shard<E>>,
+        record: Rc<BirthRecord>,
+    ) -> Rc<Membership<E>> {
+        let router = Rc::downgrade(self);
+        let route = move |request, to| {
+            if let Some(router) = router.upgrade() {
+                router.route(request, to, Origin::Client);
+            }
+        };
+        let membership = Membership::new(shard, route, Rc::clone(self.peers()), record);
+        self.membership.replace(Some(Rc::clone(&membership)));
+        membership
     }
 
     /// Returns the membership, which is set on the core of shard 0 only.

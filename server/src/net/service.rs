@@ -8,9 +8,9 @@ use leasehold_protocol::reply::Reply;
 use leasehold_protocol::request::Request;
 
 use super::router::Router;
-use super::status::OneReply;
 use crate::env::Env;
 use crate::raft::{PeerInfo, RaftMessage};
+use crate::reply::OneReply;
 use crate::shard::Origin;
 
 /// Answers forwarded requests on one core.

@@ -1,6 +1,5 @@
 //! Collects the cluster's status from this node's cores and from its peers.
 
-use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -10,11 +9,10 @@ use leasehold_protocol::reply::{NodeStatus, Reply, ShardStatus, StatusReply};
 use leasehold_protocol::request::{Request, StatusRequest};
 use openraft::AsyncRuntime;
 
-use super::reply::{ReplySink, ReplyTo};
 use super::router::Router;
 use crate::env::Env;
 use crate::raft::{Class, Peers};
-use crate::rt::channels::{OneshotSender, oneshot};
+use crate::reply::{OneReply, ReplyTo};
 use crate::shard::{FORWARD_KIND, Origin, Shard};
 
 /// A peer that does not answer within this time counts as unreachable.
@@ -22,26 +20,6 @@ const PEER_TIMEOUT: Duration = Duration::from_millis(500);
 /// Maximum number of statuses that a core collects for clients at a time. They share the connections to
 /// other nodes with forwarded renewals.
 const STATUSES_MAX: usize = 256;
-
-/// Passes one reply to a waiting task.
-pub(crate) struct OneReply(RefCell<Option<OneshotSender<Reply>>>);
-
-impl OneReply {
-    /// Returns an address for one reply, and the receiver of that reply.
-    pub(crate) fn pair() -> (ReplyTo, crate::rt::channels::OneshotReceiver<Reply>) {
-        let (sender, receiver) = oneshot();
-        (ReplyTo::new(Rc::new(Self(RefCell::new(Some(sender)))), 0), receiver)
-    }
-}
-
-impl ReplySink for OneReply {
-    fn reply(&self, _id: u64, reply: &Reply) {
-        if let Some(sender) = self.0.borrow_mut().take() {
-            // The waiting task may have ended.
-            let _ = sender.send(reply.clone());
-        }
-    }
-}
 
 impl<E: Env> Router<E> {
     /// Answers a `Status` request. A client gets the status of the whole cluster, a peer that of
@@ -76,7 +54,7 @@ impl<E: Env> Router<E> {
             node: self.peers().node(),
             client_addr: self.members().remove(&self.peers().node()).unwrap_or_default(),
             reachable: true,
-            version: env!("CARGO_PKG_VERSION").to_owned(),
+            version: [env!("CARGO_PKG_VERSION"), E::version_suffix()].concat(),
             shards: self.shards().map(|shard| shard_status(shard, self.peers())).collect(),
             permissions: match self.access.borrow().digest() {
                 0 => 0,

@@ -19,10 +19,10 @@ use leasehold_protocol::watch::{
 };
 
 use super::connection::Connection;
-use super::reply::{ReplySink, ReplyTo};
 use super::router::{Hop, Router};
 use crate::access::{Principal, Seat};
 use crate::env::Env;
+use crate::reply::{ReplySink, ReplyTo};
 use crate::shard::Origin;
 use crate::watch::{Start, Target, WatchName};
 

@@ -24,7 +24,7 @@ use crate::admin::{Counter, Gauge, Metrics};
 use crate::config::Config;
 use crate::env::Clock;
 use crate::error::NodeError;
-use crate::net::ReplySink;
+use crate::reply::ReplySink;
 use crate::rt::clock::OsClock;
 use crate::rt::inbox::Post;
 

@@ -27,17 +27,18 @@ use crate::admin::{Metrics, Phase};
 use crate::config::Config;
 use crate::disk::linux::LinuxDisk;
 use crate::env::{ByteReader, Clock, Env};
-use crate::error::{Exit, NodeError};
+use crate::error::NodeError;
+use crate::exit::Exit;
 use crate::identity::{CoreDir, DataDir, Owner};
 use crate::lease::CoreWheel;
-use crate::member::Membership;
 use crate::net::{
     BirthService, ClosedFront, ConnectionLimits, Connections, CoreService, Front, Guest, Hop, Hops,
-    NodeFront, ReplyTo, Router,
+    NodeFront, Router,
 };
 use crate::raft::{
     ApplySink, Group, GroupFailed, GroupSpec, Identity, Member, Peers, Timings, first_leader,
 };
+use crate::reply::ReplyTo;
 use crate::rt::barrier::Barrier;
 use crate::rt::clock::OsClock;
 use crate::rt::executor::Core;
@@ -500,9 +501,7 @@ impl Running {
     /// every core they listen for a peer that refuses this node as removed.
     fn start_membership(&self, record: &Rc<BirthRecord>, posts: Vec<Post<ToCore>>) {
         if let Some(shard) = self.shards.iter().find(|shard| shard.id() == ShardId(0)) {
-            let (peers, record) = (Rc::clone(&self.peers), Rc::clone(record));
-            let membership = Membership::new(Rc::clone(shard), &self.router, peers, record);
-            self.router.set_membership(Rc::clone(&membership));
+            let membership = self.router.add_membership(Rc::clone(shard), Rc::clone(record));
             drop(Rt::spawn(membership.run()));
         }
         drop(Rt::spawn(Rc::clone(&self.peers).run_comparisons()));

@@ -35,7 +35,8 @@ use crate::config::Config;
 use crate::disk::linux::LinuxDisk;
 use crate::disk::sigbus;
 use crate::env::Env;
-use crate::error::{Exit, NodeError};
+use crate::error::NodeError;
+use crate::exit::Exit;
 use crate::identity::DataDir;
 use crate::reload::Reload;
 use crate::rt::barrier::Barrier;
@@ -102,7 +103,8 @@ pub fn run(config: Config, shutdown: Shutdown, metrics: Arc<Metrics>) -> Result<
     let clients = listen("client-listen", &client_addr)?;
     let peers = listen("peer-listen", &config.process.peer_listen.to_string())?;
     if let Some(address) = config.process.admin_listen {
-        admin::start(address, Arc::clone(&metrics), config.process.data_dir.clone())?;
+        admin::start(address, Arc::clone(&metrics), config.process.data_dir.clone())
+            .map_err(|source| NodeError::Listen { key: "admin-listen", address, source })?;
     }
     let secret: Arc<[u8]> = config.secret()?.unwrap_or_default().into();
     let (tls, access) = (config.tls()?, config.access()?);

@@ -533,7 +533,7 @@ impl<E: Env> RaftNetworkV2<C<E>> for Client<E> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::suite::SimEnv;
+    use leasehold_sim_env::SimEnv;
 
     /// openraft counts an unreachable follower as twenty errors: it waits before it tries again.
     #[test]

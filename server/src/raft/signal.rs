@@ -5,7 +5,7 @@
 
 use std::cell::Cell;
 
-use crate::rt::channels::Notify;
+use crate::env::channels::Notify;
 
 /// Raised whenever something changed; see `since`.
 #[derive(Default)]

@@ -18,22 +18,11 @@ use super::snapshot::{Owner, Snapshots};
 use super::spec::Timings;
 use super::storage::Log;
 use super::types::{Entry, EntryData, LeaderId, LogId, RaftTypes};
-use crate::disk::sim::{SimDisk, SimDiskConfig};
-use crate::env::{Env, give_way};
-use crate::rt::sim::{SimClock, SimRt, WorldConfig};
-use crate::rt::sim_net::SimHost;
+use crate::env::give_way;
 use crate::wal::{Recovered, Wal, WalConfig, WalIdentity};
-
-/// An environment in which everything is simulated.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct SimEnv;
-
-impl Env for SimEnv {
-    type Rt = SimRt;
-    type Clock = SimClock;
-    type Disk = SimDisk;
-    type Net = SimHost;
-}
+use leasehold_sim_env::SimEnv;
+use leasehold_sim_env::disk::{SimDisk, SimDiskConfig};
+use leasehold_sim_env::rt::{SimRt, WorldConfig};
 
 struct Deaf;
 

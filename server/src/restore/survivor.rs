@@ -9,7 +9,7 @@ use leasehold_protocol::ids::{ClusterId, ShardId};
 use super::RestoreError;
 use crate::disk::linux::LinuxDisk;
 use crate::env::Clock as _;
-use crate::error::Exit;
+use crate::exit::Exit;
 use crate::identity::Remains;
 use crate::node::Production;
 use crate::raft;

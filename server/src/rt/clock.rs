@@ -3,7 +3,7 @@
 use openraft_rt::Instant as _;
 use rustix::time::{ClockId, clock_gettime};
 
-use super::instant::{RtInstant, TimeSource};
+use crate::env::instant::{RtInstant, TimeSource};
 use crate::env::{Clock, MonoTime};
 
 /// `CLOCK_BOOTTIME`: it never steps and runs through suspend, so that a lease does not last longer

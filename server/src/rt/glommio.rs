@@ -17,9 +17,9 @@ use openraft_rt::AsyncRuntime;
 
 pub use self::timers::Sleep;
 use super::blocking;
-use super::channels::{LocalMpsc, LocalOneshot, LocalWatch, Mutex};
 use super::clock::{OsInstant, time_left};
-use super::timeout::{Elapsed, Timeout};
+use crate::env::channels::{LocalMpsc, LocalOneshot, LocalWatch, Mutex};
+use crate::env::timeout::{Elapsed, Timeout};
 
 /// Memory registered with each ring. Nothing here does direct I/O through glommio, so this is the
 /// minimum that it accepts; the default of 10 MiB per ring exceeds the usual MEMLOCK limit.

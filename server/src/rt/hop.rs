@@ -15,8 +15,8 @@ use glommio::channels::shared_channel::{
 use openraft_rt::{AsyncRuntime, MpscReceiver, MpscSender};
 
 use super::barrier::Barrier;
-use super::channels::{OneshotSender, Receiver, Sender, channel, oneshot};
 use super::glommio::GlommioRt;
+use crate::env::channels::{OneshotSender, Receiver, Sender, channel, oneshot};
 
 /// Why a message was not accepted; the message is returned.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]

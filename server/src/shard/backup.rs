@@ -22,7 +22,7 @@ use openraft::AsyncRuntime;
 
 use super::{Origin, Shard};
 use crate::env::{Clock, Env, MonoTime};
-use crate::net::ReplyTo;
+use crate::reply::ReplyTo;
 
 /// Maximum number of backups of one shard in progress.
 const OPEN_MAX: usize = 4;

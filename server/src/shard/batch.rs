@@ -18,8 +18,8 @@ use leasehold_protocol::planted;
 
 use crate::access::Seat;
 use crate::env::MonoTime;
-use crate::net::ReplyTo;
 use crate::raft::{BATCH_LEN_MAX, Leadership};
+use crate::reply::ReplyTo;
 use crate::shard::admission::frees;
 use crate::shard::waits::Wait;
 

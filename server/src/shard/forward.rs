@@ -19,8 +19,8 @@ use super::batch::Slot;
 use super::{Shard, is_urgent};
 use crate::admin::Counter;
 use crate::env::{Clock, Env};
-use crate::net::ReplyTo;
 use crate::raft::{Class, PeerError};
+use crate::reply::ReplyTo;
 
 /// The peer frame kind of a forwarded request: its body is the request's kind, then its body.
 pub const FORWARD_KIND: u8 = 212;

@@ -21,8 +21,8 @@ use leasehold_protocol::request::{Freshness as Wanted, ListRequest, Request};
 use openraft::AsyncRuntime;
 
 use super::{Origin, Shard};
+use crate::env::channels::Notify;
 use crate::env::{Clock, Env, MonoTime};
-use crate::rt::channels::Notify;
 
 /// The prefix of no key: its page is empty, but has the present revision.
 pub(super) const PROBE: &[u8] = &[0xfe];

@@ -13,8 +13,8 @@ use openraft::AsyncRuntime;
 use super::Shard;
 use crate::admin::Distribution;
 use crate::env::{Clock, Env};
-use crate::net::ReplyTo;
 use crate::raft::{ConfirmError, Leadership};
+use crate::reply::ReplyTo;
 
 impl<E: Env> Shard<E> {
     /// Returns the leader to name to others; `None` if it shows no sign of a majority.

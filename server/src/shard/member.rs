@@ -26,9 +26,9 @@ use openraft::AsyncRuntime;
 
 use super::{Origin, Shard};
 use crate::env::Env;
-use crate::net::ReplyTo;
+use crate::env::channels::oneshot;
 use crate::raft::{GroupMembers, Leadership, Member, MemberError};
-use crate::rt::channels::oneshot;
+use crate::reply::ReplyTo;
 
 /// Maximum number of missing log entries with which a node counts as caught up.
 const LAG_MAX: u64 = 200;

@@ -53,11 +53,11 @@ pub use self::quarantine::Beginning;
 use self::waits::Waits;
 use crate::access::{Access, Usage};
 use crate::admin::{CoreHandle, Counter};
+use crate::env::channels::{Notify, Semaphore};
 use crate::env::{Clock, Env, MonoTime};
 use crate::lease::{CoreWheel, LeaseTable, ShardTimers};
-use crate::net::ReplyTo;
 use crate::raft::{Group, Leadership, Peers};
-use crate::rt::channels::{Notify, Semaphore};
+use crate::reply::ReplyTo;
 use crate::trace::Throttle;
 use crate::watch::{Hub, Sizes};
 

@@ -21,8 +21,8 @@ use super::batch::{Batch, PROPOSALS_MAX, Recipient, Slot};
 use super::{Origin, Shard};
 use crate::admin::{Counter, Distribution};
 use crate::env::{Clock, Env};
-use crate::net::{ReplyTo, error};
 use crate::raft::{EntryData, Leadership, ProposeError};
+use crate::reply::{ReplyTo, error};
 
 /// Interval between searches for overdue requests, while any request is waiting.
 const SWEEP_EVERY: Duration = Duration::from_millis(50);

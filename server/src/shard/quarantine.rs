@@ -19,8 +19,8 @@ use leasehold_protocol::reply::Reply;
 use super::Shard;
 use crate::env::{Clock, Env};
 use crate::lease::TimerKind;
-use crate::net::error;
 use crate::raft::Leadership;
+use crate::reply::error;
 
 /// Time after which a refused client may try again.
 const RETRY_AFTER_MS: u32 = 1_000;

@@ -21,8 +21,8 @@ use openraft::AsyncRuntime;
 
 use super::{Origin, Shard, is_urgent};
 use crate::env::{Clock, Env, give_way};
-use crate::net::{ReplyTo, size_of_reply};
 use crate::raft::TransferError;
+use crate::reply::{ReplyTo, size_of_reply};
 
 /// Other tasks get their turn after so many reads, or after replies of so many bytes.
 const READS_PER_TURN: usize = 64;
@@ -200,5 +200,5 @@ impl<E: Env> Shard<E> {
 }
 
 fn refusal(code: ErrorCode) -> Reply {
-    crate::net::error(code, code.text().to_owned(), NodeId(0), 0)
+    crate::reply::error(code, code.text().to_owned(), NodeId(0), 0)
 }

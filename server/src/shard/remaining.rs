@@ -17,9 +17,9 @@ use openraft::AsyncRuntime;
 use super::Shard;
 use super::batch::{Recipient, Slot};
 use super::expire::definitely_refused;
+use crate::env::channels::oneshot;
 use crate::env::{Clock, Env, MonoTime};
 use crate::raft::Leadership;
-use crate::rt::channels::oneshot;
 
 impl<E: Env> Shard<E> {
     /// Records the remaining TTLs of these live leases. Call it right after a read-index round:

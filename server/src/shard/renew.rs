@@ -19,8 +19,8 @@ use openraft::AsyncRuntime;
 
 use super::{Origin, Shard};
 use crate::env::{Clock, Env, MonoTime};
-use crate::net::ReplyTo;
 use crate::raft::Leadership;
+use crate::reply::ReplyTo;
 
 impl<E: Env> Shard<E> {
     pub(super) fn renew(self: &Rc<Self>, request: RenewRequest, to: ReplyTo, origin: Origin) {

@@ -14,7 +14,7 @@ use leasehold_protocol::ids::{LeaseId, NodeId, Number, Secret};
 use leasehold_protocol::outcome::Outcome;
 
 use crate::env::MonoTime;
-use crate::net::ReplyTo;
+use crate::reply::ReplyTo;
 
 /// Maximum number of registered waits of a shard on one node; beyond that the answer is `busy`.
 const WAITS_MAX: usize = 500_000;
@@ -118,7 +118,7 @@ mod tests {
     use leasehold_protocol::reply::{OutcomeReply, Reply};
 
     use super::*;
-    use crate::net::ReplySink;
+    use crate::reply::ReplySink;
 
     const LEASE: LeaseId = LeaseId(7);
     const NUMBER: Number = Number(4);

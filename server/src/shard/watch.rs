@@ -10,7 +10,7 @@ use openraft::AsyncRuntime;
 use super::Shard;
 use super::freshness::{ASK_EVERY, PROBE};
 use crate::env::{Clock, Env, give_way};
-use crate::net::ReplyTo;
+use crate::reply::ReplyTo;
 use crate::watch::{Start, Target, WatchName};
 
 impl<E: Env> Shard<E> {

@@ -11,7 +11,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::rc::Rc;
 
-use crate::rt::channels::{OneshotSender, oneshot};
+use crate::env::channels::{OneshotSender, oneshot};
 use crate::rt::glommio::breathe;
 
 /// How far a handshake is.

@@ -12,13 +12,13 @@ use super::header::{Cut, FirstPage, HEADER_LEN, Header, segment_name};
 use super::record::{HEAD_LEN, Op, Record};
 use super::scan::{Damage, Scan, scan};
 use super::{Recovered, Wal, WalConfig, WalError, WalIdentity};
-use crate::disk::sim::{SimDisk, SimDiskConfig};
 use crate::env::Disk;
 use crate::hostile_support::{
     Random, Shown, Taken, corpus, mutate_once, shuffle_once, taken_by, times,
 };
-use crate::raft::suite::SimEnv;
-use crate::rt::sim::{SimRt, WorldConfig};
+use leasehold_sim_env::SimEnv;
+use leasehold_sim_env::disk::{SimDisk, SimDiskConfig};
+use leasehold_sim_env::rt::{SimRt, WorldConfig};
 
 /// Inputs that once found a fault.
 const CORPUS: &str = include_str!("../../../protocol/tests/hostile_support/corpus.txt");

@@ -21,7 +21,7 @@ use super::sizes::Sizes;
 use super::stored::{StoredEvent, lease_of};
 use super::views::Views;
 use crate::env::MonoTime;
-use crate::net::ReplyTo;
+use crate::reply::ReplyTo;
 
 /// Maximum number of watches that are sent to in one turn.
 const SENDS_PER_TURN: usize = 64;

@@ -1,7 +1,7 @@
 //! openraft's conformance suite for runtimes, run on both runtimes of this project.
 
 use leasehold_server::rt::glommio::GlommioRt;
-use leasehold_server::rt::sim::SimRt;
+use leasehold_sim_env::rt::SimRt;
 use openraft_rt::testing::Suite;
 
 #[test]

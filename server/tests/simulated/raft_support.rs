@@ -3,9 +3,6 @@
 
 #![allow(dead_code, unreachable_pub, reason = "each test file uses a part of it")]
 
-#[path = "../sim_env/mod.rs"]
-mod sim_env;
-
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -16,16 +13,16 @@ use leasehold_protocol::command::Command;
 use leasehold_protocol::event::Event;
 use leasehold_protocol::ids::{ClusterId, DiskId, NodeId, Secret, ShardId};
 use leasehold_protocol::outcome::Outcome;
-use leasehold_server::disk::sim::{SimDisk, SimDiskConfig};
 use leasehold_server::env::Clock;
 use leasehold_server::raft::peers::{Identity, Peers};
 use leasehold_server::raft::types::{EntryData, Leadership, Member};
 use leasehold_server::raft::{ApplySink, Group, GroupError, GroupSpec, ProposeError};
-use leasehold_server::rt::sim::{DomainId, SimClock, SimRng, SimRt, SimWorld};
-use leasehold_server::rt::sim_net::{SimHost, SimNet, SimNetConfig};
 use leasehold_server::wal::{Wal, WalConfig, WalIdentity};
+use leasehold_sim_env::disk::{SimDisk, SimDiskConfig};
+use leasehold_sim_env::net::{SimHost, SimNet, SimNetConfig};
+use leasehold_sim_env::rt::{DomainId, SimClock, SimRng, SimRt, SimWorld};
+pub use leasehold_sim_env::{SimEnv, run, sleep_ms};
 use openraft::AsyncRuntime;
-pub use sim_env::{SimEnv, run, sleep_ms};
 
 pub const CLUSTER: ClusterId = ClusterId([1; 16]);
 pub const SHARD: ShardId = ShardId(0);

@@ -35,14 +35,15 @@ use leasehold_protocol::request::{
 };
 use leasehold_server::access::Access;
 use leasehold_server::admin::Metrics;
-use leasehold_server::disk::sim::SimDiskConfig;
 use leasehold_server::env::Clock;
 use leasehold_server::lease::CoreWheel;
-use leasehold_server::net::{ForwardService, Hop, Hops, ReplySink, ReplyTo, Router};
+use leasehold_server::net::{ForwardService, Hop, Hops, Router};
 use leasehold_server::raft::{ApplySink, GroupSpec, PeerInfo, PeerService};
-use leasehold_server::rt::sim::{SimClock, SimRt};
+use leasehold_server::reply::{ReplySink, ReplyTo};
 use leasehold_server::shard::{Beginning, FORWARD_KIND, Origin, Shard, ShardCore, run_wheel};
 use leasehold_server::watch::Sizes;
+use leasehold_sim_env::disk::SimDiskConfig;
+use leasehold_sim_env::rt::{SimClock, SimRt};
 use openraft::AsyncRuntime;
 
 const TTL_MS: u32 = 2_000;

@@ -13,10 +13,10 @@ use leasehold_server::access::Access;
 use leasehold_server::admin::Metrics;
 use leasehold_server::env::Clock;
 use leasehold_server::lease::CoreWheel;
-use leasehold_server::rt::sim::{SimClock, SimRt};
 use leasehold_server::shard::{Shard, ShardCore, run_wheel};
 use leasehold_server::wal::WalConfig;
 use leasehold_server::watch::Sizes;
+use leasehold_sim_env::rt::{SimClock, SimRt};
 use openraft::AsyncRuntime;
 
 const SECRET: Secret = Secret([3; 16]);

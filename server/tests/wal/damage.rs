@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 
 use crate::wal_support;
 use crate::wal_support::{A, B, Call, History, open_with, random_calls, run};
-use leasehold_server::disk::sim::{Io, SimDisk};
 use leasehold_server::env::Disk;
-use leasehold_server::rt::sim::SimRng;
 use leasehold_server::wal::{WalConfig, WalError};
+use leasehold_sim_env::disk::{Io, SimDisk};
+use leasehold_sim_env::rt::SimRng;
 
 fn tiny() -> WalConfig {
     WalConfig { segment_len: 32 * 1024, ..WalConfig::default() }

@@ -17,8 +17,8 @@ use leasehold_server::disk::sigbus;
 use leasehold_server::env::{Disk, Draft, Env, Segment};
 use leasehold_server::rt::clock::OsClock;
 use leasehold_server::rt::glommio::GlommioRt;
-use leasehold_server::rt::sim_net::SimHost;
 use leasehold_server::wal::{Wal, WalConfig};
+use leasehold_sim_env::net::SimHost;
 use openraft::AsyncRuntime;
 
 /// The real runtime, clock and disk, without a network.

@@ -7,13 +7,13 @@ use std::io::ErrorKind;
 use std::rc::Rc;
 
 use crate::wal_support;
-use crate::wal_support::sim_env::sleep_ms;
 use crate::wal_support::{
     A, B, C, Call, History, Log, open, open_with, payload, random_calls, recover, run, small,
 };
-use leasehold_server::disk::sim::{Io, SimDisk, SimDiskConfig, Tear};
-use leasehold_server::rt::sim::SimRng;
 use leasehold_server::wal::{WalConfig, WalError, WalFailed};
+use leasehold_sim_env::disk::{Io, SimDisk, SimDiskConfig, Tear};
+use leasehold_sim_env::rt::SimRng;
+use leasehold_sim_env::sleep_ms;
 
 const SEGMENT_LEN: u64 = 64 * 1024;
 

@@ -16,11 +16,11 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use crate::wal_support;
-use crate::wal_support::sim_env::sleep_ms;
 use crate::wal_support::{A, B, C, Call, History, State, open_with, random_calls, run};
-use leasehold_server::disk::sim::{SimDisk, SimDiskConfig, Tear, Unsynced};
-use leasehold_server::rt::sim::SimRng;
 use leasehold_server::wal::WalConfig;
+use leasehold_sim_env::disk::{SimDisk, SimDiskConfig, Tear, Unsynced};
+use leasehold_sim_env::rt::SimRng;
+use leasehold_sim_env::sleep_ms;
 
 /// Number of subsets tried if there are more than 2^10.
 const SAMPLES: u64 = 64;

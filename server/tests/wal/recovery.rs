@@ -8,16 +8,16 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use crate::wal_support;
-use crate::wal_support::sim_env::sleep_ms;
 use crate::wal_support::{
     A, B, C, Call, History, IDENTITY, ShardId, State, open, open_as, open_with, recover, run,
     small, without_committed,
 };
 use leasehold_protocol::ids::{ClusterId, DiskId, NodeId};
-use leasehold_server::disk::sim::{Io, SimDisk, SimDiskConfig, Tear};
 use leasehold_server::env::Disk;
-use leasehold_server::rt::sim::SimRt;
 use leasehold_server::wal::{BLOB_LEN_MAX, WalConfig, WalError, WalIdentity};
+use leasehold_sim_env::disk::{Io, SimDisk, SimDiskConfig, Tear};
+use leasehold_sim_env::rt::SimRt;
+use leasehold_sim_env::sleep_ms;
 use openraft::AsyncRuntime;
 
 /// Names of the first two segments.

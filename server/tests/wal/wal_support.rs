@@ -3,9 +3,6 @@
 
 #![allow(dead_code, unreachable_pub, reason = "each test file uses a part of it")]
 
-#[path = "../sim_env/mod.rs"]
-pub mod sim_env;
-
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -13,12 +10,12 @@ use std::time::Duration;
 
 pub use leasehold_protocol::ids::ShardId;
 use leasehold_protocol::ids::{ClusterId, DiskId, NodeId};
-use leasehold_server::disk::sim::{SimDisk, SimDiskConfig};
 use leasehold_server::env::Disk;
-use leasehold_server::rt::sim::SimRng;
 pub use leasehold_server::wal::Recovered;
 use leasehold_server::wal::{Wal, WalConfig, WalError, WalFailed, WalIdentity};
-pub use sim_env::{SimEnv, run};
+use leasehold_sim_env::disk::{SimDisk, SimDiskConfig};
+use leasehold_sim_env::rt::SimRng;
+pub use leasehold_sim_env::{SimEnv, run};
 
 pub type Log = Wal<SimEnv>;
 pub type State = BTreeMap<ShardId, Recovered>;

@@ -8,10 +8,10 @@ use std::rc::Rc;
 
 use openraft_rt::AsyncRuntime;
 
-use super::super::channels::Notify;
-use super::super::sim::{DomainId, SimRt, Sleep};
 use super::{BUFFER_BYTES_MAX, SimNet};
-use crate::env::{ByteReader, ByteWriter};
+use crate::rt::{DomainId, SimRt, Sleep};
+use leasehold_env::channels::Notify;
+use leasehold_env::{ByteReader, ByteWriter};
 
 /// A stream. Side 0 connected, side 1 accepted.
 pub(super) struct Stream {

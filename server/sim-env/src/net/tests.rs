@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use openraft_rt::AsyncRuntime;
 
-use super::super::sim::{DomainId, SimRt, SimWorld, WorldConfig};
 use super::*;
-use crate::env::{ByteReader, ByteWriter};
+use crate::rt::{DomainId, SimRt, SimWorld, WorldConfig};
+use leasehold_env::{ByteReader, ByteWriter};
 
 const MS: Duration = Duration::from_millis(1);
 const ADDR: &str = "b:1";

@@ -3,8 +3,8 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::super::channels::Notify;
 use super::task::TaskId;
+use leasehold_env::channels::Notify;
 
 /// Identifies a domain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

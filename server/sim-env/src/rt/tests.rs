@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use openraft_rt::{AsyncRuntime, Instant, MpscReceiver, MpscSender};
 
-use super::super::channels::channel;
 use super::{JoinError, SimInstant, SimRt, SimWorld, WorldConfig};
-use crate::env::Clock;
+use leasehold_env::Clock;
+use leasehold_env::channels::channel;
 
 const MS: Duration = Duration::from_millis(1);
 

@@ -7,11 +7,11 @@ use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use super::super::instant::TimeSource;
 use super::SimInstant;
 use super::domain::DomainId;
 use super::world::SimWorld;
-use crate::env::{Clock, MonoTime};
+use leasehold_env::instant::TimeSource;
+use leasehold_env::{Clock, MonoTime};
 
 /// Reading of the wall clock at true time 0: 2025-01-01.
 const WALL_START_MS: u64 = 1_735_689_600_000;

@@ -13,12 +13,12 @@ use std::rc::Rc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use super::super::channels::{Notify, oneshot};
 use super::JoinHandle;
 use super::domain::{Domain, DomainId, SkewedClock};
 use super::rng::{SimRng, mix};
 use super::task::{BoxedTask, ReadyList, Task, TaskId, TaskWaker};
 use super::timers::{TimerKey, Timers};
+use leasehold_env::channels::{Notify, oneshot};
 
 /// Polls at one point of true time after which a run is taken to be stuck in a loop.
 const POLLS_AT_ONE_TIME_MAX: u64 = 10_000_000;

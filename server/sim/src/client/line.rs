@@ -8,8 +8,8 @@ use leasehold_protocol::ids::{LeaseId, Number, ShardId};
 use leasehold_protocol::outcome::Outcome;
 use leasehold_protocol::reply::{OutcomeReply, Reply};
 use leasehold_protocol::request::Request;
-use leasehold_server::rt::channels::Receiver;
-use leasehold_server::rt::sim::{SimRt, SimWorld};
+use leasehold_server::env::channels::Receiver;
+use leasehold_sim_env::rt::{SimRt, SimWorld};
 use openraft_rt::{AsyncRuntime, MpscReceiver};
 
 use super::Client;

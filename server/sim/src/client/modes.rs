@@ -12,7 +12,7 @@ use leasehold_protocol::command::{Command, Want};
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{Mode, Number, Token};
 use leasehold_protocol::outcome::Outcome;
-use leasehold_server::rt::sim::{SimRt, SimWorld};
+use leasehold_sim_env::rt::{SimRt, SimWorld};
 use openraft_rt::AsyncRuntime;
 
 use super::line::outcome;

@@ -9,7 +9,7 @@ use leasehold_protocol::command::{Command, OwnLease};
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{Mode, Number, Secret};
 use leasehold_protocol::outcome::{Grant, Outcome};
-use leasehold_server::rt::sim::{SimRt, SimWorld};
+use leasehold_sim_env::rt::{SimRt, SimWorld};
 use openraft_rt::AsyncRuntime;
 
 use super::line::{outcome, send_copy};

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use leasehold_protocol::request::Request;
 use leasehold_protocol::watch::UnwatchRequest;
-use leasehold_server::rt::sim::{SimRt, SimWorld};
+use leasehold_sim_env::rt::{SimRt, SimWorld};
 use openraft_rt::{AsyncRuntime, MpscReceiver};
 
 use super::Client;

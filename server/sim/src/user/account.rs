@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use leasehold_server::env::Clock;
-use leasehold_server::rt::sim::{SimClock, SimRt};
+use leasehold_sim_env::rt::{SimClock, SimRt};
 use openraft_rt::AsyncRuntime;
 
 use super::Program;

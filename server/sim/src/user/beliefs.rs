@@ -8,7 +8,7 @@ use std::rc::Rc;
 use leasehold::LossCause;
 use leasehold::sans_io::Hold;
 use leasehold_protocol::ids::{ShardId, Token};
-use leasehold_server::rt::sim::SimWorld;
+use leasehold_sim_env::rt::SimWorld;
 
 use crate::coverage::Seen;
 use crate::history::{Held, History};

@@ -11,8 +11,8 @@ use leasehold_protocol::reply::Reply;
 use leasehold_protocol::request::{Freshness, GetRequest, Request};
 use leasehold_protocol::shard::shard_of;
 use leasehold_server::env::Clock;
-use leasehold_server::rt::channels::OneshotReceiver;
-use leasehold_server::rt::sim::{SimClock, SimRt};
+use leasehold_server::env::channels::OneshotReceiver;
+use leasehold_sim_env::rt::{SimClock, SimRt};
 use openraft_rt::{AsyncRuntime, Select2};
 
 use super::Program;

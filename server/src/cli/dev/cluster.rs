@@ -12,7 +12,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::layout::{Layout, Place};
 use super::{Failure, LOOK};
-use crate::error::Exit;
+use crate::exit::Exit;
 
 /// Number of checks whether children have stopped as requested, before they are killed: 10 s.
 const STOP_LOOKS: u32 = 100;

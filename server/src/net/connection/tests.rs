@@ -6,10 +6,10 @@ use leasehold_protocol::request::StatusRequest;
 use leasehold_protocol::watch::WatchFrom;
 
 use super::*;
-use crate::net::error;
-use crate::raft::suite::SimEnv;
-use crate::rt::sim::{JoinHandle, SimClock, SimRt, SimWorld};
-use crate::rt::sim_net::{SimHost, SimListener, SimNet, SimNetConfig, SimReader, SimWriter};
+use crate::reply::error;
+use leasehold_sim_env::SimEnv;
+use leasehold_sim_env::net::{SimHost, SimListener, SimNet, SimNetConfig, SimReader, SimWriter};
+use leasehold_sim_env::rt::{JoinHandle, SimClock, SimRt, SimWorld};
 
 const CLUSTER: ClusterId = ClusterId([1; 16]);
 const ADDR: &str = "node:1";

@@ -11,10 +11,10 @@ use openraft::AsyncRuntime;
 use super::identity::Connected;
 use super::{HandshakeError, Identity, Peers};
 use crate::env::MonoTime;
-use crate::raft::suite::SimEnv;
 use crate::raft::types::{Member, Membership};
-use crate::rt::sim::{SimClock, SimRt, SimWorld, WorldConfig};
-use crate::rt::sim_net::{SimNet, SimNetConfig};
+use leasehold_sim_env::SimEnv;
+use leasehold_sim_env::net::{SimNet, SimNetConfig};
+use leasehold_sim_env::rt::{SimClock, SimRt, SimWorld, WorldConfig};
 
 fn identity(node: u64) -> Identity {
     Identity {

@@ -14,13 +14,13 @@ use openraft::AsyncRuntime;
 use openraft::storage::RaftSnapshotBuilder;
 
 use super::{Builder, Owner, Snapshots};
-use crate::disk::sim::{SimDisk, SimDiskConfig, Tear};
 use crate::env::Disk;
 use crate::raft::convert;
-use crate::raft::suite::SimEnv;
 use crate::raft::types::{LeaderId, LogId, SnapshotMeta, StoredMembership};
-use crate::rt::sim::{SimRng, SimRt, WorldConfig};
 use crate::wal::{Recovered, Wal, WalConfig, WalIdentity};
+use leasehold_sim_env::SimEnv;
+use leasehold_sim_env::disk::{SimDisk, SimDiskConfig, Tear};
+use leasehold_sim_env::rt::{SimRng, SimRt, WorldConfig};
 
 const SHARD: ShardId = ShardId(5);
 const OWNER: Owner = Owner { cluster: ClusterId([3; 16]), shard: SHARD };

@@ -11,11 +11,11 @@ use openraft::type_config::TypeConfigExt;
 
 use super::format::{FileReader, FileWriter, Owner, SnapshotError};
 use super::{CHECKED_PER_TURN, StateReader};
-use crate::raft::suite::SimEnv;
 use crate::raft::types::{
     LeaderId, LogId, Member, Membership, RaftTypes, SnapshotMeta, StoredMembership,
 };
-use crate::rt::sim::SimRt;
+use leasehold_sim_env::SimEnv;
+use leasehold_sim_env::rt::SimRt;
 
 const OWNER: Owner = Owner { cluster: ClusterId([3; 16]), shard: ShardId(5) };
 

@@ -7,13 +7,13 @@ use openraft::AsyncRuntime;
 use openraft::async_runtime::Oneshot;
 
 use super::*;
-use crate::disk::sim::{SimDisk, SimDiskConfig};
+use crate::env::channels::LocalOneshot;
 use crate::raft::Timings;
-use crate::raft::suite::SimEnv;
 use crate::raft::types::{EntryData, LeaderId, Member};
-use crate::rt::channels::LocalOneshot;
-use crate::rt::sim::{SimRt, WorldConfig};
 use crate::wal::{Wal, WalConfig, WalIdentity};
+use leasehold_sim_env::SimEnv;
+use leasehold_sim_env::disk::{SimDisk, SimDiskConfig};
+use leasehold_sim_env::rt::{SimRt, WorldConfig};
 
 const SHARD: ShardId = ShardId(0);
 

@@ -21,8 +21,8 @@ use std::time::Duration;
 
 use glommio::timer::Timer;
 
+use crate::env::instant::TimeSource as _;
 use crate::rt::clock::OsClock;
-use crate::rt::instant::TimeSource as _;
 
 /// Number of the earliest deadlines that have an alarm.
 const DEADLINES_ARMED: usize = 2;

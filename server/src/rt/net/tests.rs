@@ -8,8 +8,8 @@ use openraft_rt::AsyncRuntime;
 
 use super::super::glommio::GlommioRt;
 use super::super::inbox::{Inbox, inbox};
-use super::super::timed::write_within;
 use super::*;
+use crate::env::timed::write_within;
 use crate::env::{ByteReader, ByteWriter, Net};
 
 /// Returns a listener on loopback that delivers its sockets to the inbox.

@@ -8,7 +8,7 @@ use leasehold_protocol::outcome::Outcome;
 use leasehold_protocol::watch::WatchEvent;
 
 use super::*;
-use crate::net::ReplySink;
+use crate::reply::ReplySink;
 
 const SECRET: Secret = Secret([3; 16]);
 const HISTORY: usize = 1024 * 1024;

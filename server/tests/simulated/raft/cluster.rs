@@ -17,8 +17,8 @@ use leasehold_server::raft::types::{Leadership, Member};
 use leasehold_server::raft::{
     Group, GroupError, GroupSpec, ProposeError, TransferError, first_leader,
 };
-use leasehold_server::rt::sim::SimRt;
 use leasehold_server::wal::Recovered;
+use leasehold_sim_env::rt::SimRt;
 use openraft::AsyncRuntime;
 
 #[test]

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use crate::raft_support::{Cluster, opening, run, sleep_ms, until};
 use futures_util::FutureExt;
-use leasehold_server::disk::sim::SimDiskConfig;
 use leasehold_server::raft::types::Leadership;
 use leasehold_server::raft::{ConfirmError, ProposeError};
-use leasehold_server::rt::sim::{DomainId, SimRt, SimWorld};
+use leasehold_sim_env::disk::SimDiskConfig;
+use leasehold_sim_env::rt::{DomainId, SimRt, SimWorld};
 use openraft::AsyncRuntime;
 
 fn ms(nanos: u64) -> u64 {

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use leasehold_server::rt::sim::SimRt;
+use leasehold_sim_env::rt::SimRt;
 use openraft::AsyncRuntime as _;
 
 use crate::raft_support::{Cluster, run, sleep_ms};

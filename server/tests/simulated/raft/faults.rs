@@ -18,12 +18,12 @@ use leasehold_protocol::peer::{
     self, AppendAnswer, AppendRequest, Ballot, EntryBody, LogEntry, MemberEntry, Members, Position,
     SnapshotAnswer, SnapshotBegin, SnapshotChunk, SnapshotCover, SnapshotEnd, VoteAnswer,
 };
-use leasehold_server::disk::sim::{Io, SimDiskConfig, Tear};
 use leasehold_server::env::Disk as _;
 use leasehold_server::raft::peers::{Class, PeerAnswer, PeerError, PeerInfo, PeerService, Peers};
 use leasehold_server::raft::types::{EntryData, Leadership};
 use leasehold_server::raft::{ConfirmError, GroupFailed, GroupSpec, RaftMessage};
-use leasehold_server::rt::sim::{SimClock, SimRt};
+use leasehold_sim_env::disk::{Io, SimDiskConfig, Tear};
+use leasehold_sim_env::rt::{SimClock, SimRt};
 use openraft::AsyncRuntime;
 
 #[test]

@@ -23,8 +23,8 @@ use leasehold_protocol::peer::{
 };
 use leasehold_server::env::{ByteReader, ByteWriter, Net};
 use leasehold_server::raft::peers::{Class, Identity, PeerError, PeerInfo, PeerService, Peers};
-use leasehold_server::rt::sim::{DomainId, SimClock, SimRt, SimWorld};
-use leasehold_server::rt::sim_net::{SimNet, SimNetConfig};
+use leasehold_sim_env::net::{SimNet, SimNetConfig};
+use leasehold_sim_env::rt::{DomainId, SimClock, SimRt, SimWorld};
 use openraft::AsyncRuntime;
 
 /// Answers every request with its own body, and notes who asked. Some bodies are special: see `SLOW`.

@@ -15,8 +15,8 @@ use leasehold_protocol::limits::VALUE_LEN_MAX;
 use leasehold_server::env::{Disk, Draft};
 use leasehold_server::raft::types::EntryData;
 use leasehold_server::raft::{Group, GroupSpec};
-use leasehold_server::rt::sim::SimRt;
 use leasehold_server::wal::{Recovered, WalConfig};
+use leasehold_sim_env::rt::SimRt;
 use openraft::AsyncRuntime;
 
 const SEGMENT_LEN: u64 = 256 * 1024;

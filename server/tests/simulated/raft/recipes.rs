@@ -9,10 +9,10 @@ use leasehold_protocol::ids::LeaseId;
 use leasehold_protocol::outcome::Outcome;
 
 use crate::raft_support::{Cluster, opening, run, until};
-use leasehold_server::disk::sim::Tear;
 use leasehold_server::raft::GroupSpec;
 use leasehold_server::raft::types::Leadership;
-use leasehold_server::rt::sim::{DomainId, SimRt};
+use leasehold_sim_env::disk::Tear;
+use leasehold_sim_env::rt::{DomainId, SimRt};
 use openraft::AsyncRuntime;
 
 /// Waits until one of these nodes has a leadership above `above`.

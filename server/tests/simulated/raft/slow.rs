@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use crate::raft_support::{Cluster, opening, run, sleep_ms};
-use leasehold_server::disk::sim::SimDiskConfig;
 use leasehold_server::raft::types::Leadership;
+use leasehold_sim_env::disk::SimDiskConfig;
 use openraft::AsyncRuntime;
 
-use leasehold_server::rt::sim::SimRt;
+use leasehold_sim_env::rt::SimRt;
 
 /// What is slow.
 #[derive(Clone, Copy, Debug)]

@@ -4,7 +4,7 @@ use crate::raft_support::wal_config;
 use leasehold_protocol::limits::VALUE_LEN_MAX;
 use leasehold_protocol::reply::ErrorReply;
 use leasehold_protocol::request::HoldsRequest;
-use leasehold_server::rt::channels::Notify;
+use leasehold_server::env::channels::Notify;
 use leasehold_server::shard::UNDER_WAY_MAX;
 use leasehold_server::wal::WalConfig;
 

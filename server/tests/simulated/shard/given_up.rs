@@ -12,7 +12,7 @@ use leasehold_protocol::member::{
 };
 use leasehold_protocol::reply::Reply;
 use leasehold_protocol::request::{Request, TransferRequest};
-use leasehold_server::rt::sim::SimRng;
+use leasehold_sim_env::rt::SimRng;
 
 use super::TIMEOUT_MS;
 use super::members::{SEEDS, World, entry, new_member};

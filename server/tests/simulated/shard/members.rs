@@ -19,10 +19,11 @@ use leasehold_protocol::peer::{MemberEntry, PING};
 use leasehold_protocol::reply::Reply;
 use leasehold_protocol::request::Request;
 use leasehold_server::member::Membership;
-use leasehold_server::net::{ForwardService, ReplyTo};
+use leasehold_server::net::ForwardService;
 use leasehold_server::raft::{Class, PeerInfo, PeerService};
-use leasehold_server::rt::sim::{SimRng, SimRt};
+use leasehold_server::reply::ReplyTo;
 use leasehold_server::shard::{FORWARD_KIND, Origin, Shard};
+use leasehold_sim_env::rt::{SimRng, SimRt};
 use openraft::AsyncRuntime;
 
 use super::{Replies, Service, TIMEOUT_MS, start_routed};
@@ -108,8 +109,7 @@ impl PeerService for Answers {
 fn start_node(running: &Running, node: u64, runs: bool, promised: Option<BirthRecord>) -> Node {
     let (shard, router) = start_routed(running, leasehold_protocol::ids::Token(100).into());
     let peers = running.peers.clone();
-    let membership = Membership::new(shard.clone(), &router, peers.clone(), Rc::new(record()));
-    router.set_membership(membership.clone());
+    let membership = router.add_membership(shard.clone(), Rc::new(record()));
     let forward = Rc::new(ForwardService::new(router));
     peers.set_service(Rc::new(Answers { forward, node, promised }));
     if runs {

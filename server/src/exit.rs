@@ -1,0 +1,69 @@
+//! The exit codes: one table for code and documents.
+
+use std::process::ExitCode;
+
+macro_rules! exits {
+    ($($(#[$doc:meta])* $variant:ident = $code:literal, $name:literal, $meaning:literal;)*) => {
+        /// Why the process ended. Codes are distinct and never reused.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        #[repr(u8)]
+        pub enum Exit { $(#[doc = $meaning] $variant = $code,)* }
+
+        impl Exit {
+            /// All codes in ascending order.
+            pub const ALL: &'static [Self] = &[$(Self::$variant),*];
+
+            /// Returns the code's name, as the documents give it.
+            pub const fn name(self) -> &'static str {
+                match self { $(Self::$variant => $name,)* }
+            }
+
+            /// Returns the meaning as one sentence for operators.
+            pub const fn meaning(self) -> &'static str {
+                match self { $(Self::$variant => $meaning,)* }
+            }
+        }
+    };
+}
+
+exits! {
+    Ok = 0, "ok", "Stopped as asked, leadership handed over.";
+    Usage = 2, "usage", "The command line or the configuration is wrong, or too few open files are allowed; standard error names every problem.";
+    PortInUse = 3, "port_in_use", "An address to listen on cannot be bound.";
+    DataDirInUse = 4, "data_dir_in_use", "Another process uses the data directory; its pid is named.";
+    DataDirForeign = 5, "data_dir_foreign", "The data directory belongs to another cluster, node, core count or shard count; both values are named.";
+    DataDirUnusable = 6, "data_dir_unusable", "The data directory cannot be read or written, or a file of it is damaged or missing.";
+    IoUring = 7, "io_uring_unavailable", "The kernel refuses `io_uring`; the remedy is named.";
+    StorageFailed = 8, "storage_failed", "A write or sync failed; the node stopped at once and never retries one.";
+    Watchdog = 9, "watchdog", "An executor made no progress for `watchdog-ms`.";
+    Clock = 10, "clock", "The wall clock is behind this build's date and no `token-floor` was given.";
+    Internal = 11, "internal", "A fault of the server.";
+    ForcedStop = 12, "forced_stop", "A second signal came before the orderly stop was finished.";
+    ChildFailed = 13, "child_failed", "`leaseholdd dev`: a node of the local cluster could not start.";
+    NodeRemoved = 14, "node_removed", "The node was removed from its cluster; its data directory cannot be used again.";
+    BackupUnusable = 15, "backup_unusable", "The backup cannot be read or is damaged; what is wrong with it is named.";
+}
+
+impl Exit {
+    /// Returns the number that the parent process receives.
+    pub const fn code(self) -> u8 {
+        self as u8
+    }
+}
+
+impl From<Exit> for ExitCode {
+    fn from(exit: Exit) -> Self {
+        Self::from(exit.code())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn codes_are_distinct_ascending_and_leave_the_shells_alone() {
+        assert!(Exit::ALL.windows(2).all(|pair| pair[0].code() < pair[1].code()));
+        assert!(Exit::ALL.iter().all(|exit| exit.code() != 1 && exit.code() < 64));
+    }
+}
