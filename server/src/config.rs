@@ -31,6 +31,7 @@ pub(crate) use self::keys::name;
 pub use self::keys::{Fallback, KEYS, Key, Kind, Scope, find};
 pub use self::source::Settings;
 use crate::access::Access;
+use crate::rt::runtime::Io;
 use crate::trace::LogFormat;
 
 /// A checked configuration.
@@ -111,6 +112,8 @@ pub struct Process {
     pub cores: u32,
     /// Whether each executor is bound to a CPU.
     pub pin_cores: bool,
+    /// What the executors use; `None` for `io_uring` where it works, and epoll elsewhere.
+    pub io: Option<Io>,
     /// Size of a WAL segment, in MiB.
     pub wal_segment_mib: u64,
     /// Number of applied entries between two snapshots of a shard.
@@ -318,6 +321,7 @@ impl Config {
                 insecure: false,
                 cores: 0,
                 pin_cores: false,
+                io: None,
                 wal_segment_mib: 0,
                 snapshot_entries: 0,
                 snapshot_keep_entries: None,

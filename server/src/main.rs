@@ -29,7 +29,7 @@ fn main() -> ExitCode {
         },
         Ok(Action::Cert(request)) => return cert(&request).into(),
         Ok(Action::Dev(options)) => signals().map(|shutdown| cli::dev::run(&options, &shutdown)),
-        Ok(Action::Start(config)) => signals().and_then(|shutdown| start(*config, shutdown)),
+        Ok(Action::Start(config)) => signals().and_then(|shutdown| start(&config, shutdown)),
     };
     result.unwrap_or_else(|error| failed(error.exit(), &error)).into()
 }
@@ -62,7 +62,7 @@ fn cert(request: &cli::cert::Request) -> Exit {
     }
 }
 
-fn start(config: Config, shutdown: Shutdown) -> Result<Exit, NodeError> {
+fn start(config: &Config, shutdown: Shutdown) -> Result<Exit, NodeError> {
     let _log = trace::start(&config.process.log_level, config.process.log_format)
         .map_err(NodeError::internal)?;
     config.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));

@@ -1,14 +1,14 @@
-//! Everything that runs tasks: channels within a core, the glommio runtime, the simulator's
-//! runtime, sockets, clocks and executors.
+//! Everything that runs tasks in production: the runtime, timers, sockets, clocks and executors.
 //!
-//! This is the only module that depends on glommio's executor, timers and sockets, so that glommio
-//! can be replaced. It does not depend on Raft, locks or frames.
+//! This is the only module that knows whether a core uses `io_uring` (glommio) or epoll (tokio). It
+//! does not depend on Raft, locks or frames.
 
 pub mod barrier;
 pub mod blocking;
 pub mod clock;
 pub mod executor;
-pub mod glommio;
-pub mod hop;
+pub mod file;
 pub mod inbox;
 pub mod net;
+pub mod runtime;
+mod timers;

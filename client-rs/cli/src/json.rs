@@ -210,12 +210,23 @@ fn shard(shard: &ShardStatus) -> Value {
     })
 }
 
+/// Splits the version in a node's status. Only a node on epoll appends how it runs; one that did not
+/// answer has no version.
+pub(super) fn version_and_io(version: &str) -> (&str, Option<&'static str>) {
+    match version.strip_suffix("+epoll") {
+        Some(version) => (version, Some("epoll")),
+        None => (version, (!version.is_empty()).then_some("uring")),
+    }
+}
+
 pub(super) fn node(node: &NodeStatus) -> Value {
+    let (version, io) = version_and_io(&node.version);
     json!({
         "id": node.node.0,
         "client_addr": node.client_addr,
         "reachable": node.reachable,
-        "version": node.version,
+        "version": version,
+        "io": io,
         "permissions": (node.permissions != 0).then(|| format!("{:016x}", node.permissions)),
         "shards": node.shards.iter().map(shard).collect::<Vec<_>>(),
     })

@@ -86,15 +86,17 @@ fn show(status: &ClusterStatus, verdict: &Verdict) -> Result<(), CliError> {
     };
     say_styled(style, &verdict.sentence())?;
     say(&format!("cluster {}, shards: {}", status.cluster, status.shards))?;
-    let mut table = Table::new(&["NODE", "CLIENTS", "STATE", "LEADS", "VERSION"]);
+    let mut table = Table::new(&["NODE", "CLIENTS", "STATE", "LEADS", "VERSION", "IO"]);
     for NodeStatus { node, client_addr, version, .. } in &status.nodes {
         let state = verdict.nodes[node].name();
+        let (version, io) = json::version_and_io(version);
         table.row([
             node.to_string(),
             client_addr.clone(),
             state.to_owned(),
             led(verdict, *node),
-            version.clone(),
+            version.to_owned(),
+            io.unwrap_or_default().to_owned(),
         ]);
     }
     table.print()

@@ -72,7 +72,7 @@ pub trait Clock: Clone + 'static {
 /// caller stops using the disk for good; an implementation never retries a sync.
 #[allow(async_fn_in_trait, reason = "one thread per core: no future here is ever Send")]
 pub trait Disk: Clone + 'static {
-    /// A preallocated, memory-mapped file.
+    /// A preallocated file, memory-mapped where that is safe.
     type Segment: Segment;
     /// A file being written, which does not appear under its name until it is published.
     type Draft: Draft;
@@ -105,7 +105,7 @@ pub trait Disk: Clone + 'static {
     fn written_bytes(&self) -> Option<u64>;
 }
 
-/// A memory-mapped segment. `store` must not be called while a `sync` is in flight.
+/// An open segment. `store` must not be called while a `sync` is in flight.
 #[allow(async_fn_in_trait, reason = "one thread per core: no future here is ever Send")]
 pub trait Segment: 'static {
     /// Returns the length in bytes.
@@ -114,7 +114,7 @@ pub trait Segment: 'static {
     fn is_empty(&self) -> bool {
         self.len() == 0
     }
-    /// Copies `bytes` into the map. Panics if they do not fit.
+    /// Copies `bytes` into the segment. Panics if they do not fit.
     fn store(&mut self, offset: u64, bytes: &[u8]);
     /// Makes everything stored so far durable (one fdatasync).
     async fn sync(&self) -> io::Result<()>;

@@ -8,7 +8,7 @@ use leasehold_protocol::limits::QUEUE_LEN_MAX;
 use leasehold_server::shard::UNDER_WAY_MAX;
 
 use crate::cluster::Cluster;
-use crate::node::{CONNECTIONS_MAX, Hosted, wal_config};
+use crate::node::{Core, Hosted, limits};
 
 /// The highest value seen for each resource of a node, with its limit.
 #[derive(Debug, Default)]
@@ -23,17 +23,18 @@ impl Bounds {
     /// Samples all nodes.
     pub(crate) fn look(&self, cluster: &Cluster) {
         let waiters_max = cluster.params.keys as usize * QUEUE_LEN_MAX;
+        let limits = limits(&cluster.params);
         for machine in &cluster.machines() {
             let Some(node) = machine.running() else { continue };
             let saw = |what, seen, limit| self.saw(machine.node, what, seen, limit);
-            saw("connections", node.connections.len(), CONNECTIONS_MAX);
-            let (config, wal) = (wal_config(), node.wal.metrics());
-            // As stated in docs/contributing/WAL.md; spare segments are not counted.
-            saw("segments of the log", wal.segments, config.segments_max + 1);
-            // Votes and marks may use 1 MiB more.
-            let staged_max = config.staged_len_max as usize + (1 << 20);
-            saw("bytes that wait for the log", wal.staged_bytes as usize, staged_max);
-            for Hosted { shard, .. } in &*node.shards {
+            for Core { wal, connections, .. } in &node.cores {
+                saw("connections", connections.len(), limits.connections.served);
+                let wal = wal.metrics();
+                saw("segments of the log", wal.segments, limits.wal.segments_max + 1);
+                let staged_max = limits.wal.staged_len_max as usize + (1 << 20);
+                saw("bytes that wait for the log", wal.staged_bytes as usize, staged_max);
+            }
+            for Hosted { shard, .. } in &node.shards {
                 saw("requests under way", shard.under_way_len(), UNDER_WAY_MAX);
                 saw("waiters of a shard", shard.waiters_len(), waiters_max);
             }

@@ -15,12 +15,11 @@ use leasehold_sim_env::net::SimNet;
 use leasehold_sim_env::rt::{DomainId, SimRt, SimWorld};
 use openraft_rt::AsyncRuntime;
 
-use crate::birth::{Outside, Promised};
 use crate::bounds::Bounds;
 use crate::coverage::{Coverage, Seen};
 use crate::history::Violations;
 use crate::ledger::Ledger;
-use crate::node::{Node, Start, members, record};
+use crate::node::{Node, record, start};
 use crate::params::{Hardware, Params, draw_rate_ppm};
 use crate::tables::{Table, Tables};
 use crate::timeline::Timeline;
@@ -42,7 +41,10 @@ pub(crate) type Link = (DomainId, DomainId);
 pub(crate) struct Machine {
     pub(crate) node: u64,
     pub(crate) domain: DomainId,
-    disk: RefCell<SimDisk>,
+    /// One for each core.
+    pub(crate) disks: RefCell<Vec<SimDisk>>,
+    /// The cores whose logs are marked as begun.
+    pub(crate) logs_begun: RefCell<BTreeSet<usize>>,
     /// Failures and refusals of the disk when the node was started.
     troubles: Cell<(u64, u64)>,
     boots: Cell<u64>,
@@ -51,20 +53,20 @@ pub(crate) struct Machine {
     /// Its disk was replaced: it is no member any more and stays outside.
     wiped: Cell<bool>,
     /// Where it is configured to look for its cluster.
-    looks_for: Vec<u64>,
+    pub(crate) looks_for: Vec<u64>,
     /// What its directory says of its cluster.
-    promised: Promised,
+    pub(crate) promised: RefCell<Option<Promise>>,
     /// Its directory says that the node was removed: it does not start again.
     removed: Cell<bool>,
     /// It does not come back before the operator says so.
     lost: Cell<bool>,
     /// The end of the longest log of each shard that a process of its left.
     left: RefCell<BTreeMap<ShardId, u64>>,
-    running: RefCell<Option<Node>>,
+    running: RefCell<Option<Rc<Node>>>,
 }
 
 impl Machine {
-    pub(crate) fn running(&self) -> Option<Node> {
+    pub(crate) fn running(&self) -> Option<Rc<Node>> {
         self.running.borrow().clone()
     }
 
@@ -77,8 +79,10 @@ impl Machine {
         self.boots.get()
     }
 
+    /// Returns the disk that faults strike; on every other machine, that of the second core.
     pub(crate) fn disk(&self) -> SimDisk {
-        self.disk.borrow().clone()
+        let disks = self.disks.borrow();
+        disks[self.node as usize % disks.len()].clone()
     }
 
     pub(crate) fn is_wiped(&self) -> bool {
@@ -109,7 +113,7 @@ impl Machine {
     /// From now on nothing is wrong with the disk.
     pub(crate) fn mend_disk(&self, config: SimDiskConfig) {
         self.disk().heal();
-        self.disk().set_config(config);
+        self.disks.borrow().iter().for_each(|disk| disk.set_config(config));
     }
 
     /// True if the node runs on although its disk failed under it. It may if the disk was full: a
@@ -129,7 +133,7 @@ impl Machine {
     /// Its process has ended.
     fn end(&self) {
         if let Some(node) = &*self.running.borrow() {
-            for shard in &*node.shards {
+            for shard in &node.shards {
                 let reached = self.reached(shard.id);
                 self.left.borrow_mut().insert(shard.id, reached);
             }
@@ -219,14 +223,15 @@ impl Cluster {
         let machine = Rc::new(Machine {
             node,
             domain: world.add_domain(Duration::from_secs(rng.below(1_000_000)), draw_rate_ppm(rng)),
-            disk: RefCell::new(SimDisk::new(rng.next(), self.params.disk)),
+            disks: RefCell::new(self.new_disks()),
+            logs_begun: RefCell::default(),
             troubles: Cell::default(),
             boots: Cell::new(0),
             death: Cell::new(Death::Killed),
             down: Cell::new(Duration::ZERO),
             wiped: Cell::new(false),
             looks_for,
-            promised: Rc::new(RefCell::new(promise)),
+            promised: RefCell::new(promise),
             removed: Cell::new(false),
             lost: Cell::new(false),
             left: RefCell::default(),
@@ -265,16 +270,6 @@ impl Cluster {
 
     /// Waits until the groups are formed and led.
     pub(crate) async fn form(&self) {
-        let first = loop {
-            if let Some(node) = self.machine(1).running() {
-                break node;
-            }
-            SimRt::sleep(Duration::from_millis(1)).await;
-        };
-        for shard in &*first.shards {
-            let formed = shard.group.initialize(members(&self.born)).await;
-            formed.expect("node 1 is a member");
-        }
         while self.shards().any(|shard| self.leader(shard).is_none()) {
             SimRt::sleep(Duration::from_millis(1)).await;
         }
@@ -374,7 +369,7 @@ impl Cluster {
     }
 
     /// The node cannot go on, as it says; a real process exits.
-    fn exit(&self, machine: &Machine, why: &str) {
+    pub(crate) fn exit(&self, machine: &Machine, why: &str) {
         self.timeline.note(format!("node {} exits: {why}", machine.node));
         let ((failures, refusals), before) = (machine.disk_troubles(), machine.troubles.get());
         if (failures, refusals) == before {
@@ -449,7 +444,7 @@ impl Cluster {
         };
         let leaves = |node: &u64| {
             let machine = self.machine(*node);
-            machine.running().is_none_or(|running| running.front.is_removed())
+            machine.running().is_none_or(|running| running.is_removed())
                 || machine.knows_nobody(&newest.voters)
         };
         newest.operation.is_none()
@@ -463,19 +458,10 @@ impl Cluster {
             self.disturb();
             machine.troubles.set(machine.disk_troubles());
             self.timeline.note(format!("node {} starts", machine.node));
-            match self.world.spawn_in(machine.domain, self.start_of(&machine).run()).await {
-                Ok(Ok(node)) => {
-                    self.follow_leadership(&machine, &node);
-                    machine.running.replace(Some(node));
-                }
-                Ok(Err(Outside::Failed(why))) => self.exit(&machine, &why),
-                Ok(Err(Outside::Refused)) => {
-                    self.mark_removed(&machine);
-                    self.crash(&machine, Death::Killed, Duration::ZERO);
-                }
-                Err(_killed) => self.coverage.count(Seen::DiedInStart),
-            }
+            let (cluster, starting) = (self.clone(), machine.clone());
+            drop(self.world.spawn_in(machine.domain, async move { start(&cluster, &starting) }));
             self.world.killed(machine.domain).await;
+            self.coverage.add(Seen::DiedInStart, u64::from(!machine.is_serving()));
             machine.end();
             self.timeline.note(format!(
                 "node {} is dead ({:?})",
@@ -495,7 +481,7 @@ impl Cluster {
         }
     }
 
-    fn mark_removed(&self, machine: &Machine) {
+    pub(crate) fn mark_removed(&self, machine: &Machine) {
         self.timeline.note(format!("node {} knows that it was removed", machine.node));
         machine.removed.set(true);
     }
@@ -503,44 +489,38 @@ impl Cluster {
     /// What the death leaves on the disk.
     fn leave_disk(&self, machine: &Machine) {
         match machine.death.replace(Death::Killed) {
-            Death::Killed => machine.disk().kill_process(),
+            Death::Killed => machine.disks.borrow().iter().for_each(SimDisk::kill_process),
             Death::PowerLost => {
-                machine.disk().lose_power_at_random(Tear::Sector);
+                machine
+                    .disks
+                    .borrow()
+                    .iter()
+                    .for_each(|disk| disk.lose_power_at_random(Tear::Sector));
                 self.coverage.count(Seen::PowerCutRecovered);
             }
             Death::Wiped => {
-                let empty = SimDisk::new(self.world.rng().next(), self.params.disk);
-                machine.disk.replace(empty);
+                machine.disks.replace(self.new_disks());
+                machine.logs_begun.take();
+                machine.promised.take();
             }
         }
     }
 
-    fn start_of(self: &Rc<Self>, machine: &Rc<Machine>) -> Start {
-        let (cluster, dying) = (self.clone(), machine.clone());
-        let (marking, removed) = (self.clone(), machine.clone());
-        Start {
-            node: machine.node,
-            wiped: machine.is_wiped(),
-            born: self.born.clone(),
-            looks_for: machine.looks_for.clone(),
-            promised: machine.promised.clone(),
-            boot: machine.boots.get(),
-            disk: machine.disk(),
-            host: self.net.host(machine.domain),
-            snapshot_entries: self.params.snapshot_entries,
-            watch_sizes: self.params.watch_sizes,
-            ledger: self.ledger.clone(),
-            tables: self.tables.clone(),
-            violations: self.violations.clone(),
-            coverage: self.coverage.clone(),
-            exit: Rc::new(move |why| cluster.exit(&dying, why)),
-            mark_removed: Rc::new(move || marking.mark_removed(&removed)),
-        }
+    /// Returns empty disks for all cores of a machine.
+    fn new_disks(&self) -> Vec<SimDisk> {
+        let disk = |_| SimDisk::new(self.world.rng().next(), self.params.disk);
+        (0..self.params.cores).map(disk).collect()
+    }
+
+    /// Records that all cores of a machine's process run.
+    pub(crate) fn started(self: &Rc<Self>, machine: &Rc<Machine>, node: Node) {
+        self.follow_leadership(machine, &node);
+        machine.running.replace(Some(Rc::new(node)));
     }
 
     /// Notes who leads.
     fn follow_leadership(self: &Rc<Self>, machine: &Rc<Machine>, node: &Node) {
-        for hosted in &*node.shards {
+        for hosted in &node.shards {
             let (cluster, number) = (self.clone(), machine.node);
             let (shard, group, state) = (hosted.id, hosted.group.clone(), hosted.state.clone());
             drop(self.world.spawn_in(machine.domain, async move {
@@ -578,7 +558,7 @@ impl Cluster {
             }
         }
         let deposed = |machine: &&Rc<Machine>| {
-            let leads = |node: Node| node.shard(shard).group.leadership().is_some();
+            let leads = |node: Rc<Node>| node.shard(shard).group.leadership().is_some();
             machine.node != node && machine.running().is_some_and(leads)
         };
         if self.machines().iter().any(|machine| deposed(&machine)) {

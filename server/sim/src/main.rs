@@ -14,7 +14,6 @@
 //! never happened or the simulator itself is wrong.
 
 mod asker;
-mod birth;
 mod bounds;
 mod bridge;
 mod client;

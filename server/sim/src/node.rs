@@ -1,47 +1,44 @@
-//! What runs on a simulated machine: the server's own stack between the sockets and the disk. WAL,
-//! peers, the Raft groups, their shards with leases and forwarding, the membership, and the
-//! connections of clients. Only the founding of the cluster is left out: founders' identities are
-//! given. Nodes that come later are admitted.
+//! What runs on a simulated machine: the server's own assembly, between the sockets and the disk.
+//! Only the founding of the cluster is left out: founders find a promise in their data directories.
+//! Nodes that come later are admitted.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::path::Path;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use leasehold_core::State;
 use leasehold_protocol::birth::{BirthMember, BirthRecord, Plan};
-use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::event::Event;
 use leasehold_protocol::ids::{ClusterId, DiskId, NodeId, ShardId};
 use leasehold_protocol::limits::TTL_MS_MAX;
 use leasehold_protocol::shard::KEY_HASH;
-use leasehold_server::access::{Access, Remote};
-use leasehold_server::admin::{CoreHandle, Metrics};
-use leasehold_server::env::Clock;
-use leasehold_server::lease::CoreWheel;
-use leasehold_server::net::{
-    ClosedFront, ConnectionLimits, Connections, CoreService, Front, Hop, Hops, NodeFront, Router,
+use leasehold_server::access::{self, Access, Remote};
+use leasehold_server::admin::Metrics;
+use leasehold_server::error::NodeError;
+use leasehold_server::exit::Exit;
+use leasehold_server::identity::{BirthError, BirthStore, FileError, Promise, RestorePlan};
+use leasehold_server::net::{Connections, NodeFront};
+use leasehold_server::node::{
+    Accepted, Directory, Disks, Host, Limits, Running, Setup, Shares, Stream, Wiring, run_core,
 };
-use leasehold_server::raft::{ApplySink, Group, GroupSpec, Identity, Member, Peers};
-use leasehold_server::shard::{Beginning, Shard, ShardCore, run_wheel};
-use leasehold_server::wal::{Recovered, Wal, WalConfig, WalIdentity};
-use leasehold_server::watch::Sizes;
+use leasehold_server::raft::{ApplySink, Group, Timings};
+use leasehold_server::shard::Shard;
+use leasehold_server::wal::Wal;
 use leasehold_sim_env::SimEnv;
-use leasehold_sim_env::disk::SimDisk;
-use leasehold_sim_env::net::{SimHost, SimListener, SimReader, SimWriter};
-use leasehold_sim_env::rt::{SimClock, SimRng, SimRt};
-use openraft_rt::{AsyncRuntime, Select2};
+use leasehold_sim_env::net::SimHost;
+use leasehold_sim_env::rt::{SimClock, SimRt};
+use openraft_rt::AsyncRuntime;
 
-use crate::birth::{Founding, Outside, Promised};
-use crate::coverage::{Coverage, Seen};
-use crate::history::Violations;
-use crate::ledger::Ledger;
-use crate::tables::Tables;
+use crate::cluster::{Cluster, Death, Machine};
+use crate::coverage::Seen;
+use crate::params::Params;
 
 pub(crate) const CLUSTER: ClusterId = ClusterId([1; 16]);
 
-pub(crate) const CONNECTIONS_MAX: usize = 256;
-const LIMITS: ConnectionLimits =
-    ConnectionLimits { served: CONNECTIONS_MAX, refused: 16, buffers: usize::MAX };
+/// The identity in every client's certificate, in runs with permissions.
+const PERMISSIONS: &str = "[sim]\nlock = ['*']\nforce = ['*']\nadmin = true";
 
 /// The cluster secret.
 pub(crate) const SECRET: &[u8] = b"the cluster's secret";
@@ -54,9 +51,11 @@ pub(crate) fn peer_addr(node: u64) -> String {
     format!("node{node}:7001")
 }
 
-/// Small segments, so that there are many of them.
-pub(crate) fn wal_config() -> WalConfig {
-    WalConfig { segment_len: 256 * 1024, ..WalConfig::default() }
+/// The limits of a node with 1 GiB of memory. Its segments are small, so that there are many.
+pub(crate) fn limits(params: &Params) -> Limits {
+    let shares = Shares::of(1 << 30, params.shards, params.cores as u32);
+    let limits = Limits::new(shares, (params.shards, params.cores), 256 * params.cores, 256 << 10);
+    Limits { watch_sizes: params.watch_sizes, ..limits }
 }
 
 /// Of the node's first disk, or of the one that came in its place.
@@ -86,61 +85,27 @@ pub(crate) fn record(nodes: u64, shards: u32, token_base: u64) -> BirthRecord {
     }
 }
 
-/// The groups' first members.
-pub(crate) fn members(record: &BirthRecord) -> BTreeMap<u64, Member> {
-    let member = |member: &BirthMember| Member {
-        disk: member.disk,
-        peer_addr: member.peer_addr.clone(),
-        client_addr: member.client_addr.clone(),
-    };
-    record.members.iter().map(|founder| (founder.node.0, member(founder))).collect()
-}
-
-/// There is one core.
-struct NoHops;
-
-impl Hops for NoHops {
-    fn send(&self, _core: usize, hop: Hop) -> Result<(), Hop> {
-        Err(hop)
-    }
-}
-
-/// What a node is started with.
-pub(crate) struct Start {
-    pub(crate) node: u64,
-    /// Its disk is not the first.
-    pub(crate) wiped: bool,
-    /// What the cluster was born with: it is configured alike.
-    pub(crate) born: Rc<BirthRecord>,
-    /// Where it looks for the cluster.
-    pub(crate) looks_for: Vec<u64>,
-    /// What its directory says.
-    pub(crate) promised: Promised,
-    pub(crate) boot: u64,
-    pub(crate) disk: SimDisk,
-    pub(crate) host: SimHost,
-    pub(crate) snapshot_entries: u64,
-    pub(crate) watch_sizes: Sizes,
-    pub(crate) ledger: Rc<Ledger>,
-    pub(crate) tables: Rc<Tables>,
-    pub(crate) violations: Rc<Violations>,
-    pub(crate) coverage: Rc<Coverage>,
-    /// Ends this node's process, as a real one ends itself, for the reason given.
-    pub(crate) exit: Rc<dyn Fn(&str)>,
-    /// Its directory is marked: the node was removed.
-    pub(crate) mark_removed: Rc<dyn Fn()>,
-}
-
 /// A running node, as the harness looks at it.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(crate) struct Node {
-    pub(crate) shards: Rc<[Hosted]>,
+    /// In the order of their ids.
+    pub(crate) shards: Vec<Hosted>,
+    pub(crate) cores: Vec<Core>,
+}
+
+/// One core of a running node.
+#[derive(Clone)]
+pub(crate) struct Core {
     pub(crate) wal: Wal<SimEnv>,
     pub(crate) connections: Rc<Connections>,
-    pub(crate) front: Rc<NodeFront<SimEnv>>,
+    front: Rc<NodeFront<SimEnv>>,
 }
 
 impl Node {
+    pub(crate) fn is_removed(&self) -> bool {
+        self.cores.iter().all(|core| core.front.is_removed())
+    }
+
     pub(crate) fn shard(&self, shard: ShardId) -> &Hosted {
         &self.shards[shard.0 as usize]
     }
@@ -152,6 +117,7 @@ impl Node {
 }
 
 /// One shard of a running node.
+#[derive(Clone)]
 pub(crate) struct Hosted {
     pub(crate) id: ShardId,
     pub(crate) group: Rc<Group<SimEnv>>,
@@ -159,19 +125,15 @@ pub(crate) struct Hosted {
     pub(crate) shard: Rc<Shard<SimEnv>>,
 }
 
-/// Tells the ledger, then the shard, what was applied.
+/// Tells the ledger what was applied.
 struct Sink {
     node: u64,
     id: ShardId,
-    ledger: Rc<Ledger>,
-    violations: Rc<Violations>,
-    coverage: Rc<Coverage>,
-    tables: Rc<Tables>,
+    cluster: Rc<Cluster>,
     /// This process has applied entries.
     lives: Cell<bool>,
     /// Number of silent leases with a recorded remaining time.
     remaining: Cell<usize>,
-    shard: RefCell<Option<Rc<Shard<SimEnv>>>>,
 }
 
 impl Sink {
@@ -180,17 +142,26 @@ impl Sink {
         let after = state.remaining_times().len();
         let before = self.remaining.replace(after);
         if events.is_empty() && after > before {
-            self.coverage.count(Seen::RemainingRecorded);
+            self.cluster.coverage.count(Seen::RemainingRecorded);
         }
         if events.is_empty() && after < before {
-            self.coverage.count(Seen::RemainingRemoved);
+            self.cluster.coverage.count(Seen::RemainingRemoved);
         }
     }
 
     fn note(&self, state: &State, events: &[Event]) {
-        self.ledger.shard(self.id).applied(self.node, state, events, &self.violations);
+        self.cluster.ledger.shard(self.id).applied(
+            self.node,
+            state,
+            events,
+            &self.cluster.violations,
+        );
         if self.id == ShardId(0) {
-            self.tables.applied(state.members(), &self.coverage, &self.violations);
+            self.cluster.tables.applied(
+                state.members(),
+                &self.cluster.coverage,
+                &self.cluster.violations,
+            );
         }
     }
 }
@@ -200,308 +171,193 @@ impl ApplySink for Sink {
         self.lives.set(true);
         self.note_remaining(state, events);
         self.note(state, events);
-        if let Some(shard) = &*self.shard.borrow() {
-            shard.applied(events);
-        }
     }
 
-    fn answered(&self) {
-        if let Some(shard) = &*self.shard.borrow() {
-            shard.answered();
-        }
-    }
+    fn answered(&self) {}
 
     fn installed(&self, state: &State) {
-        self.ledger.shard(self.id).installed(self.node);
+        self.cluster.ledger.shard(self.id).installed(self.node);
         self.remaining.set(state.remaining_times().len());
-        self.coverage.count(Seen::SnapshotInstalled);
-        self.coverage.add(Seen::SnapshotInstalledLive, u64::from(self.lives.get()));
+        self.cluster.coverage.count(Seen::SnapshotInstalled);
+        self.cluster.coverage.add(Seen::SnapshotInstalledLive, u64::from(self.lives.get()));
         self.note(state, &[]);
-        if let Some(shard) = &*self.shard.borrow() {
-            shard.installed();
-        }
     }
 }
 
-impl Start {
-    /// Opens what the disk holds and serves peers and clients; a node without a cluster waits until
-    /// it is admitted. Errors if a real process would end itself instead.
-    pub(crate) async fn run(self) -> Result<Node, Outside> {
-        // One core runs all shards.
-        let peers = Peers::<SimEnv>::new(self.identity(), self.host.clone(), SimClock, ShardId(0));
-        for node in &self.looks_for {
-            peers.set_address(NodeId(*node), peer_addr(*node));
+/// Starts a process on a machine. Must be called in the machine's domain.
+pub(crate) fn start(cluster: &Rc<Cluster>, machine: &Rc<Machine>) {
+    let (wiring, ports) = Wiring::new(setup(cluster, machine));
+    #[expect(clippy::arc_with_non_send_sync, reason = "simulated cores share one thread")]
+    let wiring = Arc::new(wiring);
+    let process =
+        Process { cluster: cluster.clone(), machine: machine.clone(), parts: Rc::default() };
+    for (core, ports) in ports.into_iter().enumerate() {
+        let (process, wiring) = (process.clone(), wiring.clone());
+        drop(SimRt::spawn(async move {
+            let directory = (core == 0).then(|| process.clone());
+            let host = SimCore { process: process.clone(), core };
+            let ended = run_core(host, wiring, ports, directory).await;
+            let Process { cluster, machine, .. } = process;
+            match ended.expect_err("nobody asks it to stop") {
+                NodeError::Birth(BirthError::NotAdmitted { .. }) => {
+                    cluster.mark_removed(&machine);
+                    cluster.crash(&machine, Death::Killed, std::time::Duration::ZERO);
+                }
+                error => cluster.exit(&machine, &error.to_string()),
+            }
+        }));
+    }
+    for is_client in [false, true] {
+        let address = if is_client { client_addr(machine.node) } else { peer_addr(machine.node) };
+        let listener = cluster.net.host(machine.domain).listen(&address);
+        let mut listener = listener.expect("the address is free");
+        let (wiring, process) = (wiring.clone(), process.clone());
+        drop(SimRt::spawn(async move {
+            loop {
+                let stream = listener.accept().await;
+                if !is_client {
+                    wiring.accept_peer(stream);
+                    continue;
+                }
+                let is_early = process.promise().is_none();
+                process.cluster.coverage.add(Seen::CameBeforeAdmission, u64::from(is_early));
+                wiring.accept_client(stream);
+            }
+        }));
+    }
+}
+
+fn setup(cluster: &Cluster, machine: &Machine) -> Setup {
+    let (params, me) = (&cluster.params, birth_member(machine.node, machine.is_wiped()));
+    let mut nodes: Vec<NodeId> = machine.looks_for.iter().map(|node| NodeId(*node)).collect();
+    if !nodes.contains(&me.node) {
+        nodes.push(me.node);
+        nodes.sort();
+    }
+    let permissions = || access::parse(PERMISSIONS).expect("they are well-formed");
+    let access = params.restricted.then(|| Access::with(permissions(), Path::new("")));
+    Setup {
+        me,
+        peers: nodes.iter().map(|node| (*node, peer_addr(node.0))).collect(),
+        plan: Plan { nodes, ..cluster.born.plan() },
+        join: machine.promised.borrow().as_ref().is_none_or(|promise| promise.joined),
+        token_floor: 0,
+        boot: machine.boots(),
+        nonce: [machine.boots() as u8; 16],
+        secret: SECRET.into(),
+        cores: params.cores,
+        timings: Timings::default(),
+        snapshot_entries: params.snapshot_entries,
+        log_keep: 2 * params.snapshot_entries,
+        ttl_ms_max: TTL_MS_MAX,
+        limits: limits(params),
+        access: access.unwrap_or_default(),
+        metrics: Metrics::new(params.cores as u32, params.shards),
+    }
+}
+
+/// One life of a node. What it stores in its data directory is on disk at once.
+#[derive(Clone)]
+struct Process {
+    cluster: Rc<Cluster>,
+    machine: Rc<Machine>,
+    /// Of the cores that have started.
+    parts: Rc<RefCell<Node>>,
+}
+
+impl BirthStore for Process {
+    fn save(&mut self, promise: &Promise) -> Result<(), FileError> {
+        self.machine.promised.replace(Some(promise.clone()));
+        Ok(())
+    }
+}
+
+impl Directory for Process {
+    fn promise(&self) -> Option<Promise> {
+        self.machine.promised.borrow().clone()
+    }
+
+    fn restore(&self) -> Option<RestorePlan> {
+        None
+    }
+
+    fn mark_removed(&self) -> Result<(), FileError> {
+        self.cluster.mark_removed(&self.machine);
+        Ok(())
+    }
+}
+
+struct SimCore {
+    process: Process,
+    core: usize,
+}
+
+impl Host for SimCore {
+    type Env = SimEnv;
+    type Socket = Stream<SimEnv>;
+    type Directory = Process;
+
+    fn clock(&self) -> SimClock {
+        SimClock
+    }
+
+    fn net(&self) -> SimHost {
+        self.process.cluster.net.host(self.process.machine.domain)
+    }
+
+    fn open_disks(&self) -> Result<Disks<SimEnv>, NodeError> {
+        let machine = &self.process.machine;
+        let disk = machine.disks.borrow()[self.core].clone();
+        let has_log = machine.logs_begun.borrow().contains(&self.core);
+        Ok(Disks { log: disk.clone(), snapshots: disk, has_log })
+    }
+
+    fn log_missing(&self) -> NodeError {
+        panic!("node {} has lost a log that it had begun", self.process.machine.node)
+    }
+
+    fn mark_log_begun(&self) -> Result<(), FileError> {
+        self.process.machine.logs_begun.borrow_mut().insert(self.core);
+        Ok(())
+    }
+
+    async fn accept_client(&self, stream: Self::Socket) -> Option<Accepted<SimEnv>> {
+        let mut remote = Remote::plain(([127, 0, 0, 1], 1).into());
+        if self.process.cluster.params.restricted {
+            (remote.encrypted, remote.uri_names) = (true, Some(vec!["leasehold:sim".to_owned()]));
         }
-        let founding = self.founding();
-        let service = CoreService::new(Some(founding.clone()));
-        peers.set_service(service.clone());
-        let listen = |address: String| self.host.listen(&address).expect("the address is free");
-        let mut doors =
-            Doors { peers: listen(peer_addr(self.node)), clients: listen(client_addr(self.node)) };
-        let connections = Connections::new(LIMITS, SECRET.into(), Access::default());
-        let promised = self.promised.borrow().as_ref().map(|promise| promise.record.clone());
-        let record = match promised {
-            Some(record) => record,
-            None => self.admitted(&founding, &peers, &connections, &mut doors).await?,
-        };
-        peers.set_cluster(record.cluster);
-        for member in &record.members {
-            peers.set_disk(member.node, member.disk);
-        }
-        let record = Rc::new(record);
-        let metrics = Metrics::new(1, record.shards).handle(0);
-        let opened = self.open(&record, &peers, metrics.clone()).await;
-        let (wal, shards) = opened.map_err(Outside::Failed)?;
-        let router = Router::new(
-            (0, 1),
-            (record.cluster, record.shards),
-            shards.clone(),
-            peers.clone(),
-            record.members.iter().map(|m| (m.node, m.client_addr.clone())).collect(),
-            Rc::new(NoHops),
-            0,
-        );
-        service.open(router.clone());
-        let front = NodeFront::new(router.clone(), record.clone(), metrics, SimClock);
-        drop(SimRt::spawn(connections.clone().run_deadlines::<SimEnv>(SimClock)));
-        serve_clients(doors.clients, connections.clone(), front.clone());
-        let membership = router.add_membership(shards[0].clone(), record);
-        drop(SimRt::spawn(membership.run()));
-        self.watch_removal(&peers, &connections, &front);
-        serve_peers(doors.peers, peers);
-        let hosted = |shard: &Rc<Shard<SimEnv>>| Hosted {
+        Some(Accepted { stream, remote, refusal: None })
+    }
+
+    fn adopt_peer(&self, stream: Self::Socket) -> Self::Socket {
+        stream
+    }
+
+    fn exit(&self, _exit: Exit, why: &dyn Display) {
+        self.process.cluster.exit(&self.process.machine, &why.to_string());
+    }
+
+    fn observer(&self, id: ShardId) -> Option<Rc<dyn ApplySink>> {
+        let (node, cluster) = (self.process.machine.node, self.process.cluster.clone());
+        Some(Rc::new(Sink { node, id, cluster, lives: Cell::new(false), remaining: Cell::new(0) }))
+    }
+
+    fn started(&self, running: &Running<Self>) {
+        let Process { cluster, machine, parts } = &self.process;
+        let mut node = parts.take();
+        node.shards.extend(running.shards.iter().map(|shard| Hosted {
             id: shard.id(),
             group: shard.group().clone(),
             state: shard.state().clone(),
             shard: shard.clone(),
-        };
-        Ok(Node { shards: shards.iter().map(hosted).collect(), wal, connections, front })
-    }
-
-    /// As it is configured.
-    fn founding(&self) -> Rc<Founding> {
-        let me = birth_member(self.node, self.wiped);
-        let nodes = self.looks_for.iter().map(|node| NodeId(*node)).collect();
-        Founding::new(me, Plan { nodes, ..self.born.plan() }, self.promised.clone())
-    }
-
-    async fn open(
-        &self,
-        record: &BirthRecord,
-        peers: &Rc<Peers<SimEnv>>,
-        metrics: CoreHandle,
-    ) -> Result<(Wal<SimEnv>, Vec<Rc<Shard<SimEnv>>>), String> {
-        let (wal, mut recovered) = self.open_wal(record.cluster).await?;
-        self.watch_log(wal.clone());
-        let wheel = CoreWheel::new(SimClock.now());
-        let core = ShardCore {
-            shards_total: record.shards,
-            clock: SimClock,
-            wheel: wheel.clone(),
-            metrics,
-            watch_sizes: self.watch_sizes,
-            access: Access::default(),
-            state_size_max: usize::MAX,
-            ttl_ms_max: TTL_MS_MAX,
-        };
-        let mut shards = Vec::new();
-        for id in (0..record.shards).map(ShardId) {
-            let recovered = recovered.remove(&id).unwrap_or_default();
-            let spec = self.spec(record.cluster, id);
-            shards.push(self.open_shard(spec, &wal, recovered, peers, core.clone()).await?);
-        }
-        for shard in &shards {
-            drop(SimRt::spawn(shard.clone().run_leadership(Beginning::from(record))));
-        }
-        drop(SimRt::spawn(run_wheel(wheel, shards.clone(), SimClock)));
-        let pinned = shards.clone();
-        wal.on_pin(move |pinning, _bytes| {
-            let group = pinned[pinning.0 as usize].group().clone();
-            drop(SimRt::spawn(async move { group.trigger_snapshot().await }));
-        });
-        Ok((wal, shards))
-    }
-
-    async fn open_shard(
-        &self,
-        spec: GroupSpec,
-        wal: &Wal<SimEnv>,
-        recovered: Recovered,
-        peers: &Rc<Peers<SimEnv>>,
-        core: ShardCore<SimEnv>,
-    ) -> Result<Rc<Shard<SimEnv>>, String> {
-        let id = spec.shard;
-        let state = Rc::new(RefCell::new(State::new(id)));
-        let sink = Rc::new(Sink {
-            node: self.node,
-            id,
-            ledger: self.ledger.clone(),
-            violations: self.violations.clone(),
-            coverage: self.coverage.clone(),
-            tables: self.tables.clone(),
-            lives: Cell::new(false),
-            remaining: Cell::new(0),
-            shard: RefCell::default(),
-        });
-        let group = Group::open(
-            spec,
-            wal.shard(id),
-            recovered,
-            self.disk.clone(),
-            peers.clone(),
-            state.clone(),
-            sink.clone(),
-        );
-        let group = group.await.map_err(|error| error.to_string())?;
-        self.watch_engine(id, group.clone());
-        let shard = Shard::new(id, group, state, peers.clone(), core);
-        sink.shard.replace(Some(shard.clone()));
-        drop(SimRt::spawn(shard.clone().run_proposals()));
-        drop(SimRt::spawn(shard.clone().run_deadlines()));
-        drop(SimRt::spawn(shard.clone().run_watches()));
-        drop(SimRt::spawn(shard.clone().run_freshness()));
-        Ok(shard)
-    }
-
-    /// A node that its peers refuse as one that was removed serves nobody any more, and does not
-    /// start again.
-    fn watch_removal(
-        &self,
-        peers: &Rc<Peers<SimEnv>>,
-        connections: &Rc<Connections>,
-        front: &Rc<NodeFront<SimEnv>>,
-    ) {
-        drop(SimRt::spawn(peers.clone().run_comparisons()));
-        let (peers, connections, front) = (peers.clone(), connections.clone(), front.clone());
-        let mark = self.mark_removed.clone();
-        drop(SimRt::spawn(async move {
-            peers.until_outside().await;
-            front.remove();
-            connections.refuse_all(ErrorCode::NODE_REMOVED);
-            mark();
         }));
-    }
-
-    /// An engine that stops by itself would end a real process.
-    fn watch_engine(&self, shard: ShardId, group: Rc<Group<SimEnv>>) {
-        let exit = self.exit.clone();
-        drop(SimRt::spawn(async move {
-            let why = group.failed().await;
-            exit(&format!("shard {shard} stopped: {why}"));
-        }));
-    }
-
-    /// So does a log that failed.
-    fn watch_log(&self, wal: Wal<SimEnv>) {
-        let exit = self.exit.clone();
-        drop(SimRt::spawn(async move {
-            let why = wal.until_failed().await;
-            exit(&format!("the log failed: {why}"));
-        }));
-    }
-
-    async fn open_wal(
-        &self,
-        cluster: ClusterId,
-    ) -> Result<(Wal<SimEnv>, BTreeMap<ShardId, Recovered>), String> {
-        let identity = WalIdentity {
-            cluster,
-            node: NodeId(self.node),
-            disk: disk_id(self.node, self.wiped),
-            core: 0,
-            cores: 1,
-            boot: self.boot,
-        };
-        let salts = SimRng::new(self.boot << 8 | self.node);
-        let opened =
-            Wal::open(wal_config(), identity, self.disk.clone(), move || salts.next()).await;
-        opened.map_err(|error| error.to_string())
-    }
-
-    fn identity(&self) -> Identity {
-        Identity {
-            cluster: ClusterId::UNKNOWN,
-            node: NodeId(self.node),
-            disk: disk_id(self.node, self.wiped),
-            boot: self.boot,
-            nonce: [self.boot as u8; 16],
-            secret: SECRET.into(),
-            peer_addr: peer_addr(self.node),
-            client_addr: client_addr(self.node),
+        node.shards.sort_by_key(|shard| shard.id);
+        let (wal, connections) = (running.wal.clone(), running.connections().clone());
+        node.cores.push(Core { wal, connections, front: running.front.clone() });
+        if node.cores.len() == cluster.params.cores {
+            cluster.started(machine, node);
+        } else {
+            parts.replace(node);
         }
     }
-
-    fn spec(&self, cluster: ClusterId, shard: ShardId) -> GroupSpec {
-        GroupSpec {
-            snapshot_entries: self.snapshot_entries,
-            log_keep: 2 * self.snapshot_entries,
-            ..GroupSpec::new(cluster, shard, NodeId(self.node))
-        }
-    }
-
-    /// Waits for admission, serving peers meanwhile; clients are told that it is not ready.
-    async fn admitted(
-        &self,
-        founding: &Rc<Founding>,
-        peers: &Rc<Peers<SimEnv>>,
-        connections: &Rc<Connections>,
-        doors: &mut Doors,
-    ) -> Result<BirthRecord, Outside> {
-        let join = founding.join(peers.clone());
-        let mut join = std::pin::pin!(join);
-        loop {
-            let comes = SimRt::select2(doors.peers.accept(), doors.clients.accept());
-            match SimRt::select2(join.as_mut(), comes).await {
-                Select2::First(record) => return record,
-                Select2::Second(Select2::First(stream)) => serve_peer(peers, stream),
-                Select2::Second(Select2::Second(stream)) => {
-                    self.coverage.count(Seen::CameBeforeAdmission);
-                    let code = ErrorCode::NOT_READY;
-                    let front = ClosedFront { cluster: ClusterId::UNKNOWN, code };
-                    serve_client(connections, Rc::new(front), stream);
-                }
-            }
-        }
-    }
-}
-
-/// Where peers and clients come to.
-struct Doors {
-    peers: SimListener,
-    clients: SimListener,
-}
-
-/// Both halves of an accepted stream.
-type Stream = (SimReader, SimWriter);
-
-fn serve_client(connections: &Rc<Connections>, front: Rc<dyn Front>, (reader, writer): Stream) {
-    let connections = connections.clone();
-    let (guest, remote) =
-        (connections.arrive::<SimEnv>(), Remote::plain(([127, 0, 0, 1], 1).into()));
-    drop(SimRt::spawn(connections.serve::<SimEnv>(guest, front, reader, writer, remote, SimClock)));
-}
-
-fn serve_clients(
-    mut listener: SimListener,
-    connections: Rc<Connections>,
-    front: Rc<NodeFront<SimEnv>>,
-) {
-    drop(SimRt::spawn(async move {
-        loop {
-            serve_client(&connections, front.clone(), listener.accept().await);
-        }
-    }));
-}
-
-fn serve_peer(peers: &Rc<Peers<SimEnv>>, (reader, writer): Stream) {
-    let peers = peers.clone();
-    drop(SimRt::spawn(async move { peers.serve(reader, writer).await }));
-}
-
-fn serve_peers(mut listener: SimListener, peers: Rc<Peers<SimEnv>>) {
-    drop(SimRt::spawn(async move {
-        loop {
-            serve_peer(&peers, listener.accept().await);
-        }
-    }));
 }

@@ -489,16 +489,16 @@ impl Operator {
         let Some(running) = machine.running() else { return };
         // It may have started just now, and learns it from the first peer that refuses it.
         let knows = async {
-            while !running.front.is_removed() && !machine.knows_nobody(&self.cluster.voters()) {
+            while !running.is_removed() && !machine.knows_nobody(&self.cluster.voters()) {
                 SimRt::sleep(Duration::from_millis(5)).await;
             }
         };
         let _ = SimRt::timeout(PATIENCE, knows).await;
         let shard = ShardId(0);
-        if !running.front.is_removed() && machine.knows_nobody(&self.cluster.voters()) {
+        if !running.is_removed() && machine.knows_nobody(&self.cluster.voters()) {
             return self.cluster.coverage.count(Seen::KnowsNobody);
         }
-        if !running.front.is_removed() {
+        if !running.is_removed() {
             let what = format!("node {node} was removed and does not know it");
             return self.cluster.violations.add("members", &what);
         }

@@ -25,6 +25,10 @@ pub(crate) struct Params {
     pub(crate) keys: u64,
     /// Raft groups of every node.
     pub(crate) shards: u32,
+    /// Cores of every node: 1 or 2.
+    pub(crate) cores: usize,
+    /// Nodes have a permissions file, and clients a certificate.
+    pub(crate) restricted: bool,
     /// How long faults happen.
     pub(crate) storm: Duration,
     /// The longest pause between two faults.
@@ -71,6 +75,8 @@ impl Params {
             users: 3 + rng.below(4),
             keys: 1 + rng.below(8),
             shards: if rng.chance(500) { 1 } else { 2 + rng.below(SHARDS_MAX - 1) as u32 },
+            cores: 1 + usize::from(rng.chance(500)),
+            restricted: rng.chance(400),
             storm: millis(4_000, 9_000),
             fault_pause_max: millis(200, 2_000),
             ttl_ms_min: 1_000 + rng.below(1_000) as u32,

@@ -138,7 +138,7 @@ fn look(machine: &Machine) -> String {
             voters.iter().map(|set| set.iter().map(|node| node.0).collect()).collect();
         format!("{role:?} {term} of {leader:?} {applied_index}/{last_index}, voters {voters:?}")
     };
-    let shards = |node: Node| node.shards.iter().map(status).collect::<Vec<_>>();
+    let shards = |node: Rc<Node>| node.shards.iter().map(status).collect::<Vec<_>>();
     format!("node {}: {:?}", machine.node, machine.running().map(shards))
 }
 
@@ -149,7 +149,7 @@ fn inspect(cluster: &Cluster, machine: &Machine) {
         cluster.violations.add("G5", &what);
     }
     let Some(node) = machine.running() else { return };
-    for shard in &*node.shards {
+    for shard in &node.shards {
         let name = format!("node {}, shard {}", machine.node, shard.id);
         if let Err(what) = invariants::check(&shard.state.borrow()) {
             cluster.violations.add("state", &format!("{name}: {what}"));

@@ -71,12 +71,17 @@ impl Access {
     /// prove the cluster secret.
     pub fn open(path: Option<&Path>) -> Result<Self, String> {
         let Some(path) = path else { return Ok(Self::default()) };
-        let permissions = Mutex::new(Arc::new(read(path)?));
+        Ok(Self::with(read(path)?, path))
+    }
+
+    /// Access by `permissions`, which `reload` reads again from `path`.
+    pub fn with(permissions: Permissions, path: &Path) -> Self {
+        let permissions = Mutex::new(Arc::new(permissions));
         let (changes, period) = (AtomicU64::new(0), AtomicU64::new(0));
         let (connections, watches) = (Seats::default(), Seats::default());
         let path = path.to_owned();
         let source = Source { path, permissions, changes, period, connections, watches };
-        Ok(Self(Some(Arc::new(source))))
+        Self(Some(Arc::new(source)))
     }
 
     /// Reads the permissions file again. If it cannot be used, the former permissions stay.

@@ -188,6 +188,10 @@ table! {
     "Longest time between two turns of the core's event loop since the start." {
         ReactorStallMax,
     }
+    "leasehold_io", 1.0, "1 for what the core uses to wait for sockets and the disk." {
+        IoUring "io=\"uring\"",
+        IoEpoll "io=\"epoll\"",
+    }
 }
 
 table! {

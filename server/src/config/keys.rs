@@ -10,6 +10,7 @@ use leasehold_protocol::limits::{SHARDS_MAX, TTL_MS_MAX};
 
 use super::Config;
 use super::address::{parse_listen, parse_peers};
+use crate::rt::runtime::Io;
 use crate::tls::Mode;
 use crate::trace::LogFormat;
 
@@ -107,6 +108,15 @@ fn log_level(text: &str) -> Result<String, String> {
         Ok(_) if !text.is_empty() => Ok(text.to_owned()),
         Ok(_) => Err("the level is empty".to_owned()),
         Err(error) => Err(format!("\"{text}\" is not a level or filter: {error}")),
+    }
+}
+
+fn io(text: &str) -> Result<Option<Io>, String> {
+    match text {
+        "auto" => Ok(None),
+        "uring" | "io_uring" => Ok(Some(Io::Uring)),
+        "epoll" => Ok(Some(Io::Epoll)),
+        _ => Err(format!("\"{text}\" is not auto, uring or epoll")),
     }
 }
 
@@ -507,6 +517,19 @@ pub const KEYS: &[Key] = &[
         meaning: "Binds each executor to a CPU of its own. For machines that do nothing else; on \
             shared or small ones it makes latency worse. `cores` must not exceed the CPUs then.",
         put: put!(process.pin_cores = switch),
+    },
+    Key {
+        name: "io",
+        scope: Scope::Process,
+        kind: Kind::Text,
+        placeholder: "HOW",
+        fallback: Fallback::Value("auto"),
+        unit: "",
+        range: "auto, uring or epoll",
+        meaning: "How the executors wait for sockets and the disk. `auto` uses `io_uring` where it \
+            works, and epoll where it is forbidden or too little memory may be locked. With `uring` \
+            the node exits there instead. The nodes of a cluster may differ.",
+        put: put!(process.io = io),
     },
     Key {
         name: "wal-segment-mib",

@@ -1,9 +1,8 @@
 //! A thread for the system calls that would block a core: creating, renaming and removing files,
 //! syncing directories, and reading past the page cache.
 //!
-//! There is one thread, which runs the jobs in order. The caller of a job waits on its core;
-//! glommio wakes it through the executor's queue for wake-ups from other threads. The queue needs no
-//! limit of its own: each task of the core waits for its job before it gives the next.
+//! There is one thread, which runs the jobs in order. The caller of a job waits on its core. The
+//! queue needs no limit of its own: each task of the core waits for its job before it gives the next.
 
 use std::future::Future;
 use std::io;

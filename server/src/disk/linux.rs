@@ -1,5 +1,5 @@
-//! Files on Linux: mapped segments are synced through `io_uring`, everything else runs on a helper
-//! thread.
+//! Files on Linux. Except for stores into segments and their syncs (`segment`), everything runs on a
+//! helper thread.
 //!
 //! Segments are zero-filled with 4 KiB writes and never read in larger pieces through the page
 //! cache. Both are deliberate: since Linux 6.16 ext4 caches data that was written or read in bulk
@@ -7,42 +7,28 @@
 //! commit would write (`docs/contributing/WAL.md`). For the same reason reads bypass the cache
 //! (`O_DIRECT`), which also shows what is really on the device. If a file system refuses that
 //! (tmpfs on old kernels), reads fall back to small cached ones, and a warning is logged once.
-//!
-//! File systems that allocate new blocks for overwrites (btrfs, ZFS and the like) are refused: with
-//! a full disk, a store into memory would kill the process instead of a call returning an error.
 
-use std::cell::Cell;
+use std::cell::{Cell, OnceCell};
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
-use std::os::fd::{FromRawFd as _, IntoRawFd as _};
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use glommio::io::BufferedFile;
-use memmap2::{Advice, MmapMut, MmapOptions};
-use rustix::fs::{Advice as FileAdvice, fadvise, statfs};
+use rustix::fs::{Advice as FileAdvice, fadvise};
 
 use super::helper::Helper;
-use crate::env::{Disk, Draft, Segment};
+use super::segment::{LinuxSegment, Opened, overwrites_in_place};
+use crate::env::{Disk, Draft};
 
 /// Size of the writes that zero-fill files and of cached reads, and alignment of direct reads.
-const PAGE_LEN: usize = 4096;
+pub(super) const PAGE_LEN: usize = 4096;
 /// Size of one direct read.
 const READ_LEN: usize = 256 * 1024;
 /// Suffix of the name of an unpublished file.
 const DRAFT_SUFFIX: &str = ".tmp";
-
-/// File systems that do not overwrite in place, by the number that statfs reports.
-const REFUSED: [(i64, &str); 5] = [
-    (0x9123_683e, "btrfs"),
-    (0x2fc1_2fc1, "zfs"),
-    (0xca45_1a4e, "bcachefs"),
-    (0xf2f5_2010, "f2fs"),
-    (0x3434, "nilfs2"),
-];
 
 /// A directory. Clones are handles to the same directory.
 #[derive(Clone)]
@@ -53,6 +39,10 @@ pub struct LinuxDisk {
 struct Inner {
     dir: Arc<Path>,
     helper: Helper,
+    /// The thread that syncs segments where `io_uring` does not. It must not wait for other jobs.
+    syncer: OnceCell<Helper>,
+    /// Whether segments are mapped.
+    maps: bool,
     direct: Arc<AtomicBool>,
     drafts: Cell<u64>,
 }
@@ -62,11 +52,12 @@ impl LinuxDisk {
     /// caller holds the lock of the data directory, so no other process changes these files. Nor may
     /// this process open a directory again: the first disk's thread may still be at work in it.
     pub fn open(dir: &Path) -> io::Result<Self> {
-        refuse_copy_on_write(dir)?;
         delete_drafts(dir)?;
         let inner = Inner {
             dir: dir.into(),
             helper: Helper::start()?,
+            syncer: OnceCell::new(),
+            maps: overwrites_in_place(dir)?,
             direct: Arc::new(AtomicBool::new(true)),
             drafts: Cell::new(0),
         };
@@ -76,6 +67,19 @@ impl LinuxDisk {
     /// Whether reads bypass the page cache. False once a read had to go through it.
     pub fn reads_directly(&self) -> bool {
         self.inner.direct.load(Ordering::Relaxed)
+    }
+
+    /// Returns how segments are written: `mmap` or `pwrite`.
+    pub fn write_method(&self) -> &'static str {
+        if self.inner.maps { "mmap" } else { "pwrite" }
+    }
+
+    fn syncer(&self) -> io::Result<Helper> {
+        if let Some(syncer) = self.inner.syncer.get() {
+            return Ok(syncer.clone());
+        }
+        let started = Helper::start()?;
+        Ok(self.inner.syncer.get_or_init(|| started).clone())
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -107,21 +111,6 @@ pub(crate) fn delete_drafts(dir: &Path) -> io::Result<()> {
         }
     }
     Ok(())
-}
-
-fn refuse_copy_on_write(dir: &Path) -> io::Result<()> {
-    // The field's type differs between architectures; the numbers fit into 32 bits.
-    let number = i64::from(statfs(dir)?.f_type as u32);
-    match REFUSED.iter().find(|(refused, _)| *refused == number) {
-        None => Ok(()),
-        Some((_, name)) => Err(io::Error::new(
-            io::ErrorKind::Unsupported,
-            format!(
-                "{} is on {name}, which does not overwrite in place; use ext4 or XFS",
-                dir.display()
-            ),
-        )),
-    }
 }
 
 impl Disk for LinuxDisk {
@@ -166,11 +155,9 @@ impl Disk for LinuxDisk {
 
     async fn open_segment(&self, name: &str) -> io::Result<LinuxSegment> {
         let path = self.path(name);
-        let (map, file) = self.inner.helper.run(move || map_segment(&path)).await?;
-        // SAFETY: the descriptor was just released by its only owner, so the new owner may close
-        // it.
-        let file = unsafe { BufferedFile::from_raw_fd(file.into_raw_fd()) };
-        Ok(LinuxSegment { map, file })
+        let maps = self.inner.maps;
+        let opened = self.inner.helper.run(move || Opened::new(&path, maps)).await?;
+        LinuxSegment::new(opened, || self.syncer())
     }
 
     async fn draft(&self, name: &str) -> io::Result<LinuxDraft> {
@@ -228,28 +215,6 @@ fn fill_with_zeroes(path: &Path, len: u64) -> io::Result<()> {
     file.sync_all()
 }
 
-fn map_segment(path: &Path) -> io::Result<(MmapMut, File)> {
-    let file = OpenOptions::new().read(true).write(true).open(path)?;
-    touch_pages(&file)?;
-    // SAFETY: a segment is never truncated or written otherwise while it is mapped: the data
-    // directory is locked, and the WAL deletes segments but never shortens one.
-    let map = unsafe { MmapOptions::new().map_mut(&file)? };
-    // Keeps page faults from reading ahead in larger units.
-    map.advise(Advice::Random)?;
-    Ok((map, file))
-}
-
-/// Brings every page into the cache, one by one, so that a store never waits for the device.
-fn touch_pages(file: &File) -> io::Result<()> {
-    fadvise(file, 0, None, FileAdvice::Random)?;
-    let mut page = [0; PAGE_LEN];
-    let mut offset = 0;
-    while file.read_at(&mut page, offset)? > 0 {
-        offset += PAGE_LEN as u64;
-    }
-    Ok(())
-}
-
 /// Reads up to `len` bytes from `offset`, bypassing the page cache if possible.
 fn read(path: &Path, offset: u64, len: usize, direct: &AtomicBool) -> io::Result<Vec<u8>> {
     let refused = |error: &io::Error| error.kind() == io::ErrorKind::InvalidInput;
@@ -296,27 +261,6 @@ fn read_pieces(file: &File, buffer: &mut [u8], offset: u64, len: usize) -> io::R
     }
     bytes.truncate(len);
     Ok(bytes)
-}
-
-/// A mapped file.
-pub struct LinuxSegment {
-    map: MmapMut,
-    file: BufferedFile,
-}
-
-impl Segment for LinuxSegment {
-    fn len(&self) -> u64 {
-        self.map.len() as u64
-    }
-
-    fn store(&mut self, offset: u64, bytes: &[u8]) {
-        let offset = usize::try_from(offset).expect("inside the map");
-        self.map[offset..offset + bytes.len()].copy_from_slice(bytes);
-    }
-
-    async fn sync(&self) -> io::Result<()> {
-        self.file.fdatasync().await.map_err(io::Error::from)
-    }
 }
 
 /// A file that is not published under its name yet.

@@ -2,4 +2,5 @@
 
 mod helper;
 pub mod linux;
+pub mod segment;
 pub mod sigbus;

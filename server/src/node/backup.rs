@@ -6,6 +6,7 @@
 //! tells it, also to the next leader.
 
 use std::cell::Cell;
+use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
@@ -19,7 +20,7 @@ use leasehold_protocol::request::{BackupRequest, Request, StatusRequest};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
-use super::ToCore;
+use super::wiring::ToCore;
 use crate::admin::{Counter, Gauge, Metrics};
 use crate::config::Config;
 use crate::env::Clock;
@@ -51,7 +52,7 @@ struct Periodic {
 /// Starts the thread, if the configuration asks for backups. `core` is core 0.
 pub(super) fn start(
     config: &Config,
-    core: Post<ToCore>,
+    core: Post<ToCore<OwnedFd>>,
     metrics: &Arc<Metrics>,
 ) -> Result<(), NodeError> {
     let Some(folder) = config.cluster.backup_to.clone() else { return Ok(()) };
@@ -131,7 +132,7 @@ impl Periodic {
 
 /// This node, as the source of backups of the whole cluster.
 struct Node {
-    core: Post<ToCore>,
+    core: Post<ToCore<OwnedFd>>,
 }
 
 impl Node {

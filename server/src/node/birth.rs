@@ -4,114 +4,98 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use leasehold_protocol::birth::{BirthMember, BirthRecord, Plan};
+use leasehold_protocol::birth::BirthRecord;
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{ClusterId, NodeId};
 use openraft::AsyncRuntime;
+use rand::RngExt as _;
 
-use super::Production;
-use super::core::Who;
-use super::stop::die;
-use crate::config::Config;
+use super::Rt;
+use super::host::{Directory as _, Host};
+use super::setup::Setup;
 use crate::env::{Clock, Env};
 use crate::error::NodeError;
-use crate::identity::{
-    Birth, BirthError, BirthTransport, DataDir, Mint, build_unix_ms, found, join,
-};
+use crate::identity::{Birth, BirthError, BirthTransport, Mint, build_unix_ms, found, join};
 use crate::net::BirthService;
 use crate::raft::{Class, Peers};
-use crate::rt::clock::OsClock;
-
-type Rt = <Production as Env>::Rt;
 
 /// Longest time for one request to one node.
 const ASK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The state machine of the birth and the data directory that stores its promise. Shared with the
 /// service that answers peers.
-pub(super) struct Founding {
+pub(super) struct Founding<H: Host> {
+    host: Rc<H>,
     /// The state machine.
     pub(super) birth: RefCell<Birth>,
     /// The data directory.
-    pub(super) dir: RefCell<DataDir>,
+    pub(super) dir: RefCell<H::Directory>,
 }
 
-impl Founding {
+impl<H: Host> Founding<H> {
     /// Creates the birth of this node from its configuration and its stored promise.
-    pub(super) fn new(config: &Config, who: &Who, dir: DataDir) -> Result<Rc<Self>, BirthError> {
-        let me = BirthMember {
-            node: who.owner.node,
-            disk: who.owner.disk,
-            peer_addr: config.peer_advertise().to_string(),
-            client_addr: config.client_advertise().to_string(),
-        };
-        let plan = Plan {
-            name: config.cluster.name.clone(),
-            nodes: config.cluster.peers.keys().copied().collect(),
-            shards: config.cluster.shards,
-            key_hash: leasehold_protocol::shard::KEY_HASH,
-        };
-        let birth = Birth::new(me, plan, dir.promise().cloned())?;
+    pub(super) fn new(
+        host: Rc<H>,
+        setup: &Setup,
+        dir: H::Directory,
+    ) -> Result<Rc<Self>, BirthError> {
+        let birth = Birth::new(setup.me.clone(), setup.plan.clone(), dir.promise())?;
         let restores = dir.restore().is_some() && dir.promise().is_none();
         if restores && !birth.initialises() {
-            return Err(BirthError::NotLowest(config.process.node_id));
+            return Err(BirthError::NotLowest(setup.me.node));
         }
-        Ok(Rc::new(Self { birth: RefCell::new(birth), dir: RefCell::new(dir) }))
+        Ok(Rc::new(Self { host, birth: RefCell::new(birth), dir: RefCell::new(dir) }))
     }
 
     /// Returns whether this node waits to be admitted to a cluster. A restored directory founds one, also
     /// if its node had joined the lost cluster.
-    pub(super) fn joins(&self, config: &Config) -> bool {
-        config.process.join && self.dir.borrow().restore().is_none()
+    pub(super) fn joins(&self, setup: &Setup) -> bool {
+        setup.join && self.dir.borrow().restore().is_none()
     }
 
     /// Returns the cluster's record once this node may run its shards.
     pub(super) async fn run(
         &self,
-        config: &Config,
-        peers: Rc<Peers<Production>>,
+        setup: &Setup,
+        peers: Rc<Peers<H::Env>>,
     ) -> Result<BirthRecord, NodeError> {
-        let token_floor = config.cluster.token_floor;
-        let restore = self.dir.borrow().restore().copied();
-        let mint = || {
-            let mut cluster = [0; 16];
-            getrandom::fill(&mut cluster).expect("the kernel has random bytes");
-            Mint {
-                cluster: ClusterId(cluster),
-                wall_ms: OsClock.wall_ms(),
-                earliest_ms: build_unix_ms(),
-                token_floor,
-                restore,
-            }
+        let restore = self.dir.borrow().restore();
+        let mint = || Mint {
+            cluster: ClusterId(Rt::<H>::thread_rng().random()),
+            wall_ms: self.host.clock().wall_ms(),
+            earliest_ms: build_unix_ms(),
+            token_floor: setup.token_floor,
+            restore,
         };
         let transport = PeerTransport(peers);
-        if self.joins(config) {
-            let nodes: Vec<NodeId> = config.cluster.peers.keys().copied().collect();
+        if self.joins(setup) {
+            let nodes: Vec<NodeId> = setup.peers.keys().copied().collect();
             return Ok(join(&self.birth, &self.dir, &transport, &nodes).await?);
         }
         Ok(found(&self.birth, &self.dir, &transport, mint).await?)
     }
 }
 
-impl BirthService for Founding {
+impl<H: Host> BirthService for Founding<H> {
     fn serve(&self, kind: u8, body: &[u8]) -> Result<Vec<u8>, ErrorCode> {
         let mut dir = self.dir.borrow_mut();
         let served = self.birth.borrow_mut().serve(kind, body, &mut *dir);
         served.unwrap_or_else(|error| {
             // The promise may or may not be on disk; only a restart can find out.
-            die(error.exit(), format_args!("birth: {error}"))
+            self.host.exit(error.exit(), &format_args!("birth: {error}"));
+            Err(ErrorCode::NOT_READY)
         })
     }
 }
 
-struct PeerTransport(Rc<Peers<Production>>);
+struct PeerTransport<E: Env>(Rc<Peers<E>>);
 
-impl BirthTransport for PeerTransport {
+impl<E: Env> BirthTransport for PeerTransport<E> {
     async fn ask(&self, node: NodeId, kind: u8, body: Vec<u8>) -> Option<Vec<u8>> {
         self.0.call(node, Class::Forward, kind, &body, ASK_TIMEOUT).await.ok()
     }
 
     async fn pause(&self, duration: Duration) {
-        Rt::sleep(duration).await;
+        E::Rt::sleep(duration).await;
     }
 }

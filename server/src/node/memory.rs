@@ -14,19 +14,20 @@ const STATE_MAX: u64 = 1 << 30;
 
 /// Limits in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Shares {
+pub struct Shares {
     /// For the state of one shard, an eighth of the memory for all of them. A node has each twice
     /// while it installs a snapshot.
-    pub(super) state: u64,
+    pub state: u64,
     /// For the log of one core, a quarter for all of them.
-    pub(super) log: u64,
+    pub log: u64,
     /// For what the client connections of one core buffer, an eighth for all of them. Unanswered
     /// requests may take as much again, and replies for other cores about half as much.
-    pub(super) buffers: u64,
+    pub buffers: u64,
 }
 
 impl Shares {
-    pub(super) fn of(memory: u64, shards: u32, cores: u32) -> Self {
+    /// Divides `memory` bytes.
+    pub fn of(memory: u64, shards: u32, cores: u32) -> Self {
         let (shards, cores) = (u64::from(shards), u64::from(cores));
         Self {
             state: (memory / 8 / shards).min(STATE_MAX),

@@ -9,7 +9,6 @@ use hdrhistogram::Histogram;
 use leasehold_protocol::ids::NodeId;
 use openraft::AsyncRuntime;
 
-use super::Production;
 use crate::admin::{CoreHandle, Counter, Distribution, Gauge, Metrics, ShardReport};
 use crate::allocations;
 use crate::env::{Clock, Env, MonoTime};
@@ -35,11 +34,12 @@ const SLOW_AGAIN_AFTER: Duration = Duration::from_mins(1);
 const NS_PER_US: u64 = 1_000;
 
 /// Publishes reports as long as the core runs. Runs as one task.
-pub(super) async fn run(
+pub(super) async fn run<E: Env>(
     metrics: CoreHandle,
-    router: Rc<Router<Production>>,
+    router: Rc<Router<E>>,
     connections: Rc<Connections>,
-    wal: Wal<Production>,
+    wal: Wal<E>,
+    clock: E::Clock,
 ) {
     let mut former = Vec::new();
     let mut slow_syncs = SlowSyncs::default();
@@ -47,7 +47,7 @@ pub(super) async fn run(
     loop {
         let shards: Vec<_> = router.shards().cloned().collect();
         publish_shards(&metrics, &shards, &mut former);
-        publish_wal(&metrics, &wal, &mut slow_syncs);
+        publish_wal(&metrics, &wal, &mut slow_syncs, clock.now());
         metrics.set(Gauge::ConnectionsClient, connections.len() as i64);
         let peers = router.peers();
         metrics.set(Gauge::ConnectionsPeer, peers.accepted_len() as i64);
@@ -58,7 +58,7 @@ pub(super) async fn run(
         metrics.follow(Counter::SentBytes, sent);
         metrics.follow(Counter::Allocations, allocations::of_thread());
         router.tell_cores();
-        <Production as Env>::Rt::sleep(EVERY).await;
+        E::Rt::sleep(EVERY).await;
     }
 }
 
@@ -70,11 +70,7 @@ struct Former {
     is_full: bool,
 }
 
-fn publish_shards(
-    metrics: &CoreHandle,
-    shards: &[Rc<Shard<Production>>],
-    former: &mut Vec<Former>,
-) {
+fn publish_shards<E: Env>(metrics: &CoreHandle, shards: &[Rc<Shard<E>>], former: &mut Vec<Former>) {
     let (mut leases, mut holds, mut waiters) = (0, 0, 0);
     let (mut watches, mut history, mut bytes) = (0, 0, 0);
     former.resize(shards.len(), Former::default());
@@ -121,7 +117,7 @@ fn publish_shards(
     metrics.set(Gauge::StateBytes, bytes as i64);
 }
 
-fn log_fullness(shard: &Shard<Production>, is_full: bool) {
+fn log_fullness<E: Env>(shard: &Shard<E>, is_full: bool) {
     let (shard, bytes) = (shard.id().0, shard.state().borrow().size());
     if is_full {
         tracing::warn!(
@@ -134,9 +130,14 @@ fn log_fullness(shard: &Shard<Production>, is_full: bool) {
     }
 }
 
-fn publish_wal(metrics: &CoreHandle, wal: &Wal<Production>, slow_syncs: &mut SlowSyncs) {
+fn publish_wal<E: Env>(
+    metrics: &CoreHandle,
+    wal: &Wal<E>,
+    slow_syncs: &mut SlowSyncs,
+    now: MonoTime,
+) {
     let wal = wal.metrics();
-    if let Some(count) = slow_syncs.count_new(&wal.sync_micros, OsClock.now()) {
+    if let Some(count) = slow_syncs.count_new(&wal.sync_micros, now) {
         tracing::warn!(count, "the disk is slow: syncs of the log took {SLOW_SYNC:?} or longer");
     }
     metrics.follow(Counter::WalSyncs, wal.syncs);

@@ -1,4 +1,4 @@
-//! How a node stops: in order, its cores waiting for each other, or at once.
+//! How a node stops in order, its cores waiting for each other.
 //!
 //! An orderly stop must never cost clients more than a kill. So the node keeps answering them until
 //! another node leads its shards, and it accepts peers until the end: the next leader may not be
@@ -8,7 +8,6 @@
 //! All peer connections come in through core 0: if it left first, the hand-over of another core's
 //! shards would hear neither the votes nor the new leader.
 
-use std::fmt::Display;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -17,17 +16,16 @@ use leasehold_protocol::error::ErrorCode;
 use openraft::AsyncRuntime;
 use openraft::async_runtime::Select2;
 
+use super::Rt;
 use super::core::Running;
-use super::{Production, ToCore};
+use super::host::Host;
+use super::wiring::ToCore;
 use crate::env::Env;
 use crate::error::NodeError;
-use crate::exit::Exit;
 use crate::raft::TransferError;
 use crate::rt::inbox::Inbox;
 use crate::shard::Shard;
 use crate::trace;
-
-type Rt = <Production as Env>::Rt;
 
 /// Time limit for handing over leadership. Shards still led after that get their next leader by an
 /// election.
@@ -35,21 +33,15 @@ const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time limit for stopping openraft and sealing the log. A restart needs neither.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Ends the process at once and says why.
-pub(super) fn die(exit: Exit, why: impl Display) -> ! {
-    eprint!("{}", trace::last_line(why));
-    std::process::exit(i32::from(exit.code()))
-}
-
-impl Running {
+impl<H: Host> Running<H> {
     /// Stops in order. Connections are still accepted meanwhile.
-    pub(super) async fn stop(&self, inbox: &mut Inbox<ToCore>) -> Result<(), NodeError> {
+    pub(super) async fn stop(&self, inbox: &mut Inbox<ToCore<H::Socket>>) -> Result<(), NodeError> {
         let accept = async {
             self.serve(inbox).await?;
             // No messages are left. Wait for the other future.
             std::future::pending().await
         };
-        match Rt::select2(self.leave(), accept).await {
+        match Rt::<H>::select2(self.leave(), accept).await {
             Select2::First(left) => left,
             Select2::Second(failed) => failed,
         }
@@ -58,19 +50,19 @@ impl Running {
     /// Hands over leadership, sends clients to the other nodes, seals the log.
     async fn leave(&self) -> Result<(), NodeError> {
         let hand_over = join_all(self.shards.iter().map(hand_over));
-        if Rt::timeout(HAND_OVER_TIMEOUT, hand_over).await.is_err() {
+        if Rt::<H>::timeout(HAND_OVER_TIMEOUT, hand_over).await.is_err() {
             tracing::warn!("leadership not handed over in time");
         }
-        self.handed_over.arrive().await;
+        self.base.wiring.handed_over.arrive::<Rt<H>>().await;
         self.turns_clients_away.set(true);
         self.shards.iter().for_each(|shard| shard.stop());
-        self.clients.connections.refuse_all(ErrorCode::SHUTTING_DOWN);
+        self.connections().refuse_all(ErrorCode::SHUTTING_DOWN);
         trace::silence_engine();
         let close = async {
             join_all(self.shards.iter().map(|shard| shard.group().shutdown())).await;
             self.wal.close().await
         };
-        let Ok(closed) = Rt::timeout(CLOSE_TIMEOUT, close).await else {
+        let Ok(closed) = Rt::<H>::timeout(CLOSE_TIMEOUT, close).await else {
             tracing::warn!("the disk is slow: the log is closed without a seal, which is safe");
             return Ok(());
         };
@@ -79,7 +71,7 @@ impl Running {
 }
 
 /// Returns when another node leads the shard, or when no node takes it over.
-async fn hand_over(shard: &Rc<Shard<Production>>) {
+async fn hand_over<E: Env>(shard: &Rc<Shard<E>>) {
     if shard.group().members().len() < 2 {
         return;
     }

@@ -5,8 +5,6 @@ use std::time::Duration;
 
 use openraft_rt::AsyncRuntime;
 
-use super::glommio::GlommioRt;
-
 const CHECK_EVERY: Duration = Duration::from_millis(5);
 
 /// Counts the cores that have not arrived yet.
@@ -22,10 +20,10 @@ impl Barrier {
     }
 
     /// Arrives, and waits for the others.
-    pub async fn arrive(&self) {
+    pub async fn arrive<R: AsyncRuntime>(&self) {
         self.missing.fetch_sub(1, Ordering::AcqRel);
         while self.missing.load(Ordering::Acquire) > 0 {
-            GlommioRt::sleep(CHECK_EVERY).await;
+            R::sleep(CHECK_EVERY).await;
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The cores: one glommio executor each, on its own thread, supervised from outside.
+//! The cores: one executor each, on its own thread, supervised from outside.
 //!
 //! Every executor has a pulse: a task that ticks and measures the delay of its ticks. By ticking it
 //! also wakes an executor that glommio has parked with runnable tasks (see `pulse`). A watchdog
@@ -12,13 +12,13 @@ mod watchdog;
 use std::future::Future;
 use std::io;
 use std::sync::Arc;
+use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use crossbeam_channel::{Receiver, Sender, bounded};
-use glommio::{ExecutorJoinHandle, Placement};
+use crossbeam_channel::bounded;
 use openraft_rt::AsyncRuntime;
 
-use super::glommio::{GlommioRt, builder, timers};
+use super::runtime::{Io, OsRt};
 pub use probe::{ProbeError, probe};
 pub use pulse::CoreGauges;
 use watchdog::Watchdog;
@@ -38,9 +38,8 @@ pub enum CorePlacement {
 pub struct ExecutorConfig {
     /// CPU placement.
     pub placement: CorePlacement,
-    /// Entries of each `io_uring` submission queue. With more of them, a turn with many sockets is
-    /// cheaper.
-    pub ring_depth: usize,
+    /// What the cores use; `None` for `io_uring` where it works, and epoll elsewhere.
+    pub io: Option<Io>,
     /// A core without a tick for this long counts as stalled.
     pub stall_limit: Duration,
     /// Exit code of the process after a stall.
@@ -52,7 +51,7 @@ impl ExecutorConfig {
     pub fn new(stall_exit_code: i32) -> Self {
         Self {
             placement: CorePlacement::default(),
-            ring_depth: 128,
+            io: None,
             stall_limit: Duration::from_secs(10),
             stall_exit_code,
         }
@@ -85,8 +84,8 @@ pub enum StartError {
     Executor {
         /// Number of the core.
         core: usize,
-        /// glommio's error message.
-        reason: String,
+        /// The runtime's error.
+        reason: io::Error,
     },
 }
 
@@ -101,7 +100,7 @@ pub struct CoreFailed {
 /// The running cores.
 #[derive(Debug)]
 pub struct Executors<R: Send + 'static> {
-    cores: Vec<ExecutorJoinHandle<R>>,
+    cores: Vec<JoinHandle<Option<R>>>,
     gauges: Vec<Arc<CoreGauges>>,
     watchdog: Watchdog,
 }
@@ -122,73 +121,53 @@ where
 {
     let count = inputs.len();
     assert!(count > 0, "a server has at least one core");
-    probe(count)?;
-    let (ready, started) = bounded(count);
+    let io = choose(config.io, count)?;
     let mut cores = Vec::new();
     let mut gauges = Vec::new();
     for (id, input) in inputs.into_iter().enumerate() {
         let core = Core { id, count, gauges: Arc::default() };
         gauges.push(Arc::clone(&core.gauges));
-        cores.push(start_one(config, core, input, body.clone(), ready.clone())?);
+        let (config, body, (ready, started)) = (config.clone(), body.clone(), bounded(1));
+        // The starting thread waits for `ready`; if it has given up, the result does not matter.
+        let run = move || {
+            let mut runtime = open(&config, io, id).map_err(|error| ready.send(Err(error))).ok()?;
+            Some(runtime.block_on(async move {
+                let _retiring = pulse::Retiring::new(&core.gauges);
+                drop(OsRt::spawn(pulse::run(Arc::clone(&core.gauges))));
+                let _ = ready.send(Ok(()));
+                body(core, input).await
+            }))
+        };
+        cores.push(thread::Builder::new().name(format!("core-{id}")).spawn(run)?);
+        let started = started.recv().unwrap_or_else(|_| Err(io::Error::other("it ended at once")));
+        started.map_err(|reason| StartError::Executor { core: id, reason })?;
     }
-    drop(ready);
-    let cores = await_all(cores, &started)?;
     let watchdog = Watchdog::start(gauges.clone(), config.stall_limit, config.stall_exit_code)?;
     Ok(Executors { cores, gauges, watchdog })
 }
 
-fn start_one<I, R, B, F>(
-    config: &ExecutorConfig,
-    core: Core,
-    input: I,
-    body: B,
-    ready: Sender<usize>,
-) -> Result<ExecutorJoinHandle<R>, StartError>
-where
-    I: Send + 'static,
-    R: Send + 'static,
-    B: FnOnce(Core, I) -> F + Send + 'static,
-    F: Future<Output = R> + 'static,
-{
-    let id = core.id;
-    let placement = match config.placement {
-        CorePlacement::Unbound => Placement::Unbound,
-        CorePlacement::Fixed => Placement::Fixed(id),
-    };
-    let main = move || async move {
-        let _retiring = pulse::Retiring::new(&core.gauges);
-        drop(GlommioRt::spawn(pulse::run(Arc::clone(&core.gauges))));
-        // The starting thread waits for this; if it has given up, the result does not matter.
-        let _ = ready.send(id);
-        drop(ready);
-        body(core, input).await
-    };
-    let name = format!("core-{id}");
-    let executor = builder(placement).name(&name).ring_depth(config.ring_depth);
-    executor
-        .spawn(move || timers::drive(main()))
-        .map_err(|error| StartError::Executor { core: id, reason: error.to_string() })
+/// Decides what `cores` cores use. Fails only if `io_uring` is demanded.
+fn choose(demanded: Option<Io>, cores: usize) -> Result<Io, ProbeError> {
+    match demanded {
+        Some(Io::Epoll) => Ok(Io::Epoll),
+        Some(Io::Uring) => probe(cores).map(|()| Io::Uring),
+        None => Ok(probe(cores).map_or_else(|error| fall_back(&error), |()| Io::Uring)),
+    }
 }
 
-/// Waits until every core has reported that it runs. A core that failed has dropped its sender.
-fn await_all<R: Send + 'static>(
-    cores: Vec<ExecutorJoinHandle<R>>,
-    started: &Receiver<usize>,
-) -> Result<Vec<ExecutorJoinHandle<R>>, StartError> {
-    let mut missing: Vec<bool> = cores.iter().map(|_| true).collect();
-    for _ in 0..cores.len() {
-        match started.recv() {
-            Ok(id) => missing[id] = false,
-            Err(_all_gone) => break,
-        }
+fn fall_back(why: &dyn std::fmt::Display) -> Io {
+    tracing::info!("using epoll instead of io_uring: {why}");
+    Io::Epoll
+}
+
+/// Creates the runtime of a core. `io_uring` can still fail after the probe, because the limit of
+/// locked memory counts the rings of all processes of a user.
+fn open(config: &ExecutorConfig, io: Io, core: usize) -> io::Result<OsRt> {
+    let cpu = (config.placement == CorePlacement::Fixed).then_some(core);
+    match OsRt::open(io, cpu) {
+        Err(error) if io == Io::Uring && config.io.is_none() => OsRt::open(fall_back(&error), cpu),
+        opened => opened,
     }
-    let Some(core) = missing.iter().position(|missing| *missing) else { return Ok(cores) };
-    let failed = cores.into_iter().nth(core).expect("as many as cores");
-    let reason = match failed.join() {
-        Ok(_) => "it ended at once".to_owned(),
-        Err(error) => error.to_string(),
-    };
-    Err(StartError::Executor { core, reason })
 }
 
 impl<R: Send + 'static> Executors<R> {
@@ -199,8 +178,8 @@ impl<R: Send + 'static> Executors<R> {
 
     /// Waits until every core's main future has returned.
     pub fn join(self) -> Vec<Result<R, CoreFailed>> {
-        let joined = |(core, handle): (usize, ExecutorJoinHandle<R>)| {
-            handle.join().map_err(|_| CoreFailed { core })
+        let joined = |(core, handle): (usize, JoinHandle<Option<R>>)| {
+            handle.join().ok().flatten().ok_or(CoreFailed { core })
         };
         let results = self.cores.into_iter().enumerate().map(joined).collect();
         drop(self.watchdog);

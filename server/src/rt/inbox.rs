@@ -1,5 +1,5 @@
-//! A bounded mailbox from ordinary threads to one core: for accepted sockets, signals, and requests
-//! of the admin thread. For messages between cores see `hop`.
+//! A bounded mailbox from other threads to one core: for accepted sockets, signals, requests of
+//! this process, and messages between cores.
 
 use std::future::poll_fn;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -19,7 +19,7 @@ pub enum PostError<T> {
 }
 
 /// Creates a mailbox for at most `capacity` messages. Panics if `capacity` is 0.
-pub fn inbox<T: Send>(capacity: usize) -> (Post<T>, Inbox<T>) {
+pub fn inbox<T>(capacity: usize) -> (Post<T>, Inbox<T>) {
     assert!(capacity > 0, "a mailbox holds at least one message");
     let (sender, receiver) = crossbeam_channel::bounded(capacity);
     let waker = Arc::new(WakerSlot::default());

@@ -1,4 +1,4 @@
-//! Production sockets: TCP on glommio, with connections accepted by a separate thread.
+//! Production sockets: TCP on a core, with connections accepted by a separate thread.
 //!
 //! Listening sockets are created here and not by glommio, whose `bind` sets `SO_REUSEPORT` (a
 //! second server on the port would silently take half of the connections) and whose accepted

@@ -26,8 +26,8 @@ use super::stream::{self, Received, TlsReader, TlsWriter};
 use super::turns::{Stage, Turns};
 use super::{Tls, explain};
 use crate::env::{ByteReader, ByteWriter, CertificateNames, Net};
-use crate::rt::glommio::GlommioRt;
 use crate::rt::net::{self, TcpNet, TcpReader, TcpWriter};
+use crate::rt::runtime::OsRt;
 
 /// How long a refused peer has to read why.
 const REFUSAL_TIME: Duration = Duration::from_secs(1);
@@ -115,7 +115,7 @@ impl NodeNet {
             return Ok((reader, writer, None));
         };
         let limit = Duration::from_millis(HANDSHAKE_MS_MAX);
-        let accepted = GlommioRt::timeout(limit, self.greet_client(tls, tcp)).await;
+        let accepted = OsRt::timeout(limit, self.greet_client(tls, tcp)).await;
         accepted.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
     }
 
@@ -218,7 +218,7 @@ impl Net for NodeNet {
         let tcp = match (reader, writer) {
             (Reader::Plain(reader, _), Writer::Plain(writer)) => (reader, writer),
             (Reader::Tls(reader), Writer::Tls(writer)) => {
-                match GlommioRt::timeout(limit, writer.close()).await {
+                match OsRt::timeout(limit, writer.close()).await {
                     Ok(writer) => (reader.into_tcp(), writer),
                     Err(_) => return,
                 }

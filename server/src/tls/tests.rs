@@ -24,9 +24,9 @@ use super::*;
 use crate::cli::cert::{self, Request};
 use crate::env::{ByteReader, ByteWriter, Net};
 use crate::hostile_support::{Random, times};
-use crate::rt::glommio::GlommioRt;
 use crate::rt::inbox::{Inbox, inbox};
 use crate::rt::net::{Acceptor, Listener};
+use crate::rt::runtime::OsRt;
 
 /// Longer than anything here takes.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -103,7 +103,7 @@ impl Port {
     /// Accepts a peer.
     async fn accept(&mut self, net: &NodeNet) -> io::Result<(Reader, Writer)> {
         let (reader, writer) = adopt(self.sockets.recv().await.unwrap());
-        GlommioRt::timeout(PATIENCE, net.accept(reader, writer)).await.expect("it ends")
+        OsRt::timeout(PATIENCE, net.accept(reader, writer)).await.expect("it ends")
     }
 
     /// One node connects to another.
@@ -152,14 +152,14 @@ fn nodes_talk_in_both_directions_at_once() {
     let ca = Authority::new();
     let net = ca.net("prod");
     let mut port = Port::open();
-    GlommioRt::run(async {
+    OsRt::run(async {
         let (ours, theirs) = port.connect(&net, &net).await;
         let ((mut reader, mut writer), (mut reader_b, mut writer_b)) =
             (ours.unwrap(), theirs.unwrap());
         assert_eq!(reader_b.certificate().unwrap().dns, node_names("prod"));
         let sent: Vec<u8> = (0..2_000_000_u32).map(|n| (n % 251) as u8).collect();
         let expected = sent.clone();
-        let echo = GlommioRt::spawn(async move {
+        let echo = OsRt::spawn(async move {
             let mut buf = vec![0; 8192];
             let mut left = sent.len();
             while left > 0 {
@@ -170,7 +170,7 @@ fn nodes_talk_in_both_directions_at_once() {
             NodeNet::finish(reader_b, writer_b, PATIENCE).await;
         });
         let bytes = expected.clone();
-        let writing = GlommioRt::spawn(async move {
+        let writing = OsRt::spawn(async move {
             writer.write_all(&bytes).await.unwrap();
             writer
         });
@@ -185,7 +185,7 @@ fn a_stream_that_is_cut_short_is_an_error() {
     let ca = Authority::new();
     let net = ca.net("prod");
     let mut port = Port::open();
-    GlommioRt::run(async {
+    OsRt::run(async {
         let (ours, theirs) = port.connect(&net, &net).await;
         let (mut reader, (reader_b, mut writer_b)) = (ours.unwrap().0, theirs.unwrap());
         writer_b.write_all(b"half of it").await.unwrap();
@@ -202,7 +202,7 @@ fn only_nodes_of_the_cluster_are_peers() {
     let (ca, other_ca) = (Authority::new(), Authority::new());
     let net = ca.net("prod");
     let mut port = Port::open();
-    GlommioRt::run(async {
+    OsRt::run(async {
         let (ours, _) = port.connect(&ca.net("test"), &net).await;
         let error = ours.err().expect("another cluster's node");
         assert!(error.to_string().contains("not that of a node of this cluster"), "{error}");
@@ -220,7 +220,7 @@ fn only_nodes_of_the_cluster_are_peers() {
         plain.read_to_end(&mut answer).unwrap();
         answer
     });
-    let error = GlommioRt::run(port.accept(&net)).err().expect("it does not use TLS");
+    let error = OsRt::run(port.accept(&net)).err().expect("it does not use TLS");
     assert!(error.to_string().contains("does not use TLS"), "{error}");
     let answer = String::from_utf8_lossy(&reading.join().unwrap()).into_owned();
     assert!(answer.contains("accepts only TLS"), "{answer}");
@@ -239,7 +239,7 @@ fn only_nodes_of_the_cluster_are_peers() {
             // Ends with the refusal, whatever it is.
             let _ = rustls::Stream::new(&mut session, &mut stream).read_to_end(&mut Vec::new());
         });
-        let refused = GlommioRt::run(async { port.accept(&net).await.err() });
+        let refused = OsRt::run(async { port.accept(&net).await.err() });
         let error = refused.expect("not a peer");
         assert!(error.to_string().contains(why), "{error}");
         client.join().unwrap();
@@ -279,7 +279,7 @@ fn the_client_port_knows_its_clients() {
                 None => talk(stream),
             }
         });
-        GlommioRt::run(async {
+        OsRt::run(async {
             let socket = port.sockets.recv().await.unwrap();
             let (mut reader, mut writer, code) = net.accept_client(socket).await.unwrap();
             assert_eq!(code, refusal);
@@ -305,7 +305,7 @@ fn new_keys_count_from_the_next_handshake_and_bad_ones_never() {
     let tls = Tls::open(&files, "prod", false).unwrap();
     let (net, metrics) = (NodeNet::new(Some(tls.clone())), Metrics::new(1, 1));
     let mut port = Port::open();
-    GlommioRt::run(async {
+    OsRt::run(async {
         let (old, accepted) = port.connect(&net, &net).await;
         let (mut reader, mut writer) = (accepted.unwrap().0, old.unwrap().1);
         // A certificate without its key.
@@ -389,7 +389,7 @@ fn hostile_handshakes_end() {
         let mut stream = TcpStream::connect(&port.addr).unwrap();
         stream.write_all(&bytes).unwrap();
         stream.shutdown(std::net::Shutdown::Write).unwrap();
-        let accepted = GlommioRt::run(port.accept(&net));
+        let accepted = OsRt::run(port.accept(&net));
         assert!(accepted.is_err(), "nobody has shown a certificate");
     }
 }
@@ -412,12 +412,12 @@ fn hostile_records_end_a_stream() {
             // The node may have hung up before all of it is written.
             let _ = stream.sock.write_all(&garbage);
         });
-        GlommioRt::run(async {
+        OsRt::run(async {
             let (mut reader, mut writer) = port.accept(&net).await.unwrap();
             let mut buf = [0; 100];
             assert_eq!(reader.read(&mut buf).await.unwrap(), 4);
             writer.write_all(b"ok").await.unwrap();
-            let reading = GlommioRt::timeout(PATIENCE, reader.read(&mut buf));
+            let reading = OsRt::timeout(PATIENCE, reader.read(&mut buf));
             assert!(reading.await.expect("it ends").is_err());
         });
         client.join().unwrap();
@@ -438,9 +438,9 @@ fn hostile_key_changes_end_a_stream() {
         };
         assert!((0..1_000_000).any(|_| !change(&mut stream)), "the node takes them all");
     });
-    GlommioRt::run(async {
+    OsRt::run(async {
         let (mut reader, writer) = port.accept(&net).await.unwrap();
-        let reading = GlommioRt::timeout(PATIENCE, read_all(&mut reader));
+        let reading = OsRt::timeout(PATIENCE, read_all(&mut reader));
         assert!(reading.await.expect("it ends").is_err());
         drop((reader, writer));
     });

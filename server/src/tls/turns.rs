@@ -12,7 +12,7 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 
 use crate::env::channels::{OneshotSender, oneshot};
-use crate::rt::glommio::breathe;
+use crate::rt::runtime::breathe;
 
 /// How far a handshake is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -91,7 +91,7 @@ mod tests {
     use super::*;
     use crate::env::Clock;
     use crate::rt::clock::OsClock;
-    use crate::rt::glommio::GlommioRt;
+    use crate::rt::runtime::OsRt;
 
     #[test]
     fn begun_handshakes_go_first_and_then_the_newest() {
@@ -120,11 +120,11 @@ mod tests {
     #[test]
     fn a_core_does_other_things_between_two_steps() {
         const CROWD: u32 = 100;
-        GlommioRt::run(async {
+        OsRt::run(async {
             let (turns, steps) = (Rc::new(Turns::default()), Rc::new(Cell::new(0)));
             for _ in 0..CROWD {
                 let (turns, steps) = (Rc::clone(&turns), Rc::clone(&steps));
-                drop(GlommioRt::spawn(async move {
+                drop(OsRt::spawn(async move {
                     let turn = turns.take(Stage::First).await;
                     let begun = OsClock.now();
                     while OsClock.now().since(begun) < Duration::from_millis(1) {}
@@ -135,7 +135,7 @@ mod tests {
             let mut most = 0;
             while steps.get() < CROWD {
                 let before = steps.get();
-                GlommioRt::sleep(Duration::from_micros(100)).await;
+                OsRt::sleep(Duration::from_micros(100)).await;
                 most = most.max(steps.get() - before);
             }
             assert!(most <= 3, "{most} steps without a look at anything else");

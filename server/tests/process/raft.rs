@@ -23,9 +23,9 @@ use leasehold_server::raft::types::{EntryData, Leadership, Member};
 use leasehold_server::raft::{ApplySink, Group, GroupSpec, Timings};
 use leasehold_server::rt::clock::OsClock;
 use leasehold_server::rt::executor::{self, ExecutorConfig};
-use leasehold_server::rt::glommio::GlommioRt;
 use leasehold_server::rt::inbox::inbox;
 use leasehold_server::rt::net::{Acceptor, Listener, TcpNet, adopt};
+use leasehold_server::rt::runtime::OsRt;
 use leasehold_server::wal::{Wal, WalConfig, WalIdentity};
 use openraft::AsyncRuntime;
 
@@ -34,7 +34,7 @@ use openraft::AsyncRuntime;
 struct RealEnv;
 
 impl Env for RealEnv {
-    type Rt = GlommioRt;
+    type Rt = OsRt;
     type Clock = OsClock;
     type Disk = LinuxDisk;
     type Net = TcpNet;
@@ -131,7 +131,7 @@ async fn run(node: Node) {
             waited = Duration::MAX;
             node.arrived.fetch_add(1, Ordering::SeqCst);
         }
-        GlommioRt::sleep(Duration::from_millis(2)).await;
+        OsRt::sleep(Duration::from_millis(2)).await;
     }
     group.shutdown().await;
     peers.disconnect();
@@ -189,12 +189,12 @@ fn accept(node: &Node, peers: Rc<Peers<RealEnv>>) {
     let (post, mut sockets) = inbox(16);
     let deliver = move |socket, _peer| drop(post.try_send(socket));
     let acceptor = Acceptor::start(listener, "peers", deliver).expect("a thread");
-    drop(GlommioRt::spawn(async move {
+    drop(OsRt::spawn(async move {
         let _acceptor = acceptor;
         while let Some(socket) = sockets.recv().await {
             let (reader, writer) = adopt(socket);
             let peers = peers.clone();
-            drop(GlommioRt::spawn(async move { peers.serve(reader, writer).await }));
+            drop(OsRt::spawn(async move { peers.serve(reader, writer).await }));
         }
     }));
 }

@@ -14,9 +14,9 @@ use std::time::Duration;
 
 use leasehold_server::rt::blocking;
 use leasehold_server::rt::executor::{ExecutorConfig, ProbeError, probe, start};
-use leasehold_server::rt::glommio::GlommioRt;
 use leasehold_server::rt::inbox::inbox;
 use leasehold_server::rt::net::{Acceptor, Listener, adopt};
+use leasehold_server::rt::runtime::OsRt;
 use openraft_rt::AsyncRuntime;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use rustix::time::{ClockId, clock_gettime};
@@ -143,7 +143,7 @@ fn child_with_many_connections() {
     // Sockets that find the mailbox full are dropped, which closes them.
     let deliver = move |fd, _| drop(post.try_send(fd));
     let acceptor = Acceptor::start(listener, "test", deliver).expect("a thread");
-    GlommioRt::run(async move {
+    OsRt::run(async move {
         let mut before = 0;
         for round in 0..2_000 {
             let mut client = TcpStream::connect(addr).expect("listening");
@@ -155,7 +155,7 @@ fn child_with_many_connections() {
                 1 => {
                     let (reader, writer) = adopt(socket);
                     drop(reader);
-                    GlommioRt::sleep(Duration::from_micros(1)).await;
+                    OsRt::sleep(Duration::from_micros(1)).await;
                     drop(writer);
                 }
                 _ => drop(adopt(socket)),
@@ -180,10 +180,10 @@ fn cpu() -> Duration {
 #[ignore = "a measurement of 20 s"]
 fn idle_cost() {
     let executors = start(&ExecutorConfig::new(STALL_EXIT_CODE), vec![()], |core, ()| async move {
-        GlommioRt::sleep(Duration::from_secs(1)).await;
+        OsRt::sleep(Duration::from_secs(1)).await;
         let (cpu_before, beats_before) = (cpu(), core.gauges.beats());
         let span = Duration::from_secs(20);
-        GlommioRt::sleep(span).await;
+        OsRt::sleep(span).await;
         let used = cpu().saturating_sub(cpu_before);
         let beats = core.gauges.beats() - beats_before;
         let share = used.as_secs_f64() / span.as_secs_f64() * 100.0;

@@ -38,9 +38,10 @@ use leasehold_server::admin::Metrics;
 use leasehold_server::env::Clock;
 use leasehold_server::lease::CoreWheel;
 use leasehold_server::net::{ForwardService, Hop, Hops, Router};
-use leasehold_server::raft::{ApplySink, GroupSpec, PeerInfo, PeerService};
+use leasehold_server::node::{ShardSink, start_shards};
+use leasehold_server::raft::{GroupSpec, PeerInfo, PeerService};
 use leasehold_server::reply::{ReplySink, ReplyTo};
-use leasehold_server::shard::{Beginning, FORWARD_KIND, Origin, Shard, ShardCore, run_wheel};
+use leasehold_server::shard::{Beginning, FORWARD_KIND, Origin, Shard, ShardCore};
 use leasehold_server::watch::Sizes;
 use leasehold_sim_env::disk::SimDiskConfig;
 use leasehold_sim_env::rt::{SimClock, SimRt};
@@ -51,23 +52,6 @@ const SECRET: Secret = Secret([5; 16]);
 const KEY: &[u8] = b"k";
 const TIMEOUT_MS: u32 = 1_500;
 const STATE_SIZE_MAX: usize = 6 * 1024 * 1024;
-
-/// Passes on to the shard what its node applied.
-struct Sink(Rc<Shard<SimEnv>>);
-
-impl ApplySink for Sink {
-    fn applied(&self, _state: &State, events: &[Event]) {
-        self.0.applied(events);
-    }
-
-    fn answered(&self) {
-        self.0.answered();
-    }
-
-    fn installed(&self, _state: &State) {
-        self.0.installed();
-    }
-}
 
 struct NoHops;
 
@@ -120,7 +104,9 @@ fn start_routed(
     };
     let Running { group, state, peers, seen, .. } = running.clone();
     let shard = Shard::new(SHARD, group, state, peers.clone(), core);
-    seen.other.replace(Some(Rc::new(Sink(shard.clone()))));
+    let sink = ShardSink::new(None);
+    sink.connect(&shard);
+    seen.other.replace(Some(Rc::new(sink)));
     let founders = BTreeMap::new();
     let router = Router::new(
         (0, 1),
@@ -131,12 +117,7 @@ fn start_routed(
         Rc::new(NoHops),
         0,
     );
-    drop(SimRt::spawn(shard.clone().run_proposals()));
-    drop(SimRt::spawn(shard.clone().run_deadlines()));
-    drop(SimRt::spawn(shard.clone().run_leadership(beginning)));
-    drop(SimRt::spawn(shard.clone().run_watches()));
-    drop(SimRt::spawn(shard.clone().run_freshness()));
-    drop(SimRt::spawn(run_wheel(wheel, vec![shard.clone()], SimClock)));
+    start_shards(std::slice::from_ref(&shard), beginning, wheel, SimClock);
     (shard, router)
 }
 

@@ -13,11 +13,11 @@ use leasehold_server::access::Access;
 use leasehold_server::admin::Metrics;
 use leasehold_server::env::Clock;
 use leasehold_server::lease::CoreWheel;
-use leasehold_server::shard::{Shard, ShardCore, run_wheel};
+use leasehold_server::node::start_shards;
+use leasehold_server::shard::{Shard, ShardCore};
 use leasehold_server::wal::WalConfig;
 use leasehold_server::watch::Sizes;
-use leasehold_sim_env::rt::{SimClock, SimRt};
-use openraft::AsyncRuntime;
+use leasehold_sim_env::rt::SimClock;
 
 const SECRET: Secret = Secret([3; 16]);
 const KEY: &[u8] = b"wanted";
@@ -47,10 +47,7 @@ fn shard_of(running: Running) -> Rc<Shard<SimEnv>> {
         ttl_ms_max: TTL_MS_MAX,
     };
     let shard = Shard::new(SHARD, running.group, running.state, running.peers, core);
-    drop(SimRt::spawn(shard.clone().run_proposals()));
-    drop(SimRt::spawn(shard.clone().run_deadlines()));
-    drop(SimRt::spawn(shard.clone().run_leadership(Token(1))));
-    drop(SimRt::spawn(run_wheel(wheel, vec![shard.clone()], SimClock)));
+    start_shards(std::slice::from_ref(&shard), Token(1).into(), wheel, SimClock);
     shard
 }
 

@@ -16,7 +16,7 @@ use leasehold_server::disk::linux::LinuxDisk;
 use leasehold_server::disk::sigbus;
 use leasehold_server::env::{Disk, Draft, Env, Segment};
 use leasehold_server::rt::clock::OsClock;
-use leasehold_server::rt::glommio::GlommioRt;
+use leasehold_server::rt::runtime::OsRt;
 use leasehold_server::wal::{Wal, WalConfig};
 use leasehold_sim_env::net::SimHost;
 use openraft::AsyncRuntime;
@@ -26,7 +26,7 @@ use openraft::AsyncRuntime;
 struct LinuxEnv;
 
 impl Env for LinuxEnv {
-    type Rt = GlommioRt;
+    type Rt = OsRt;
     type Clock = OsClock;
     type Disk = LinuxDisk;
     type Net = SimHost;
@@ -63,7 +63,7 @@ fn names(dir: &Path) -> Vec<String> {
 #[test]
 fn a_segment_is_really_written_and_published() {
     let dir = dir();
-    GlommioRt::run(async {
+    OsRt::run(async {
         let disk = LinuxDisk::open(dir.path()).unwrap();
         disk.create_segment("blank", 300 * 1024).await.unwrap();
         assert_eq!(disk.list().await.unwrap(), ["blank"]);
@@ -78,7 +78,7 @@ fn a_segment_is_really_written_and_published() {
 #[test]
 fn what_is_stored_and_synced_is_in_the_file() {
     let dir = dir();
-    GlommioRt::run(async {
+    OsRt::run(async {
         let disk = LinuxDisk::open(dir.path()).unwrap();
         disk.create_segment("blank", 64 * 1024).await.unwrap();
         let mut segment = disk.open_segment("blank").await.unwrap();
@@ -98,7 +98,7 @@ fn reads_go_past_the_cache_and_return_exactly_what_was_asked_for() {
     let dir = dir();
     let content: Vec<u8> = (0..700_001_u32).map(|at| (at / 7) as u8).collect();
     fs::write(dir.path().join("file"), &content).unwrap();
-    GlommioRt::run(async {
+    OsRt::run(async {
         let disk = LinuxDisk::open(dir.path()).unwrap();
         assert!(disk.read("file").await.unwrap() == content);
         for (offset, len) in
@@ -118,7 +118,7 @@ fn reads_go_past_the_cache_and_return_exactly_what_was_asked_for() {
 /// procfs refuses `O_DIRECT`, as some file systems do.
 #[test]
 fn reads_fall_back_to_the_cache_where_they_must() {
-    GlommioRt::run(async {
+    OsRt::run(async {
         let disk = LinuxDisk::open(Path::new("/proc/self")).unwrap();
         assert!(disk.reads_directly());
         let comm = disk.read("comm").await.unwrap();
@@ -131,7 +131,7 @@ fn reads_fall_back_to_the_cache_where_they_must() {
 fn drafts_are_invisible_until_published_and_gone_when_dropped() {
     let dir = dir();
     fs::write(dir.path().join("left by a crash.7.tmp"), "x").unwrap();
-    GlommioRt::run(async {
+    OsRt::run(async {
         let disk = LinuxDisk::open(dir.path()).unwrap();
         assert_eq!(names(dir.path()), [""; 0]);
         for content in ["first", "second"] {
@@ -177,7 +177,7 @@ fn a_log_comes_back_and_grows_through_segments() {
 /// Appends to the log until it has 150 entries, then purges them.
 fn continue_log(dir: &Path) {
     let entries = |from: u64, to: u64| (from..=to).map(|index| (index, payload(index, 20_000)));
-    GlommioRt::run(async {
+    OsRt::run(async {
         let (log, found) = open(dir).await;
         let held = found.get(&A).map_or(0, |shard| shard.entries.len() as u64);
         println!("{held} entries came back");
@@ -210,7 +210,7 @@ async fn purge_all(log: &Wal<LinuxEnv>) {
     log.shard(A).purge(150, b"log id").unwrap();
     log.shard(A).flush().await.unwrap();
     while log.metrics().segments > 1 {
-        GlommioRt::sleep(std::time::Duration::from_millis(1)).await;
+        OsRt::sleep(std::time::Duration::from_millis(1)).await;
     }
 }
 
@@ -227,7 +227,7 @@ fn commits_write_pages() {
 }
 
 fn count_commits(dir: &Path) {
-    GlommioRt::run(async {
+    OsRt::run(async {
         let (log, _) = open(dir).await;
         for index in 1..=100 {
             log.shard(A).append([(index, payload(index, 200))], |_| {}).unwrap();
@@ -246,7 +246,7 @@ fn count_commits(dir: &Path) {
 fn a_map_that_loses_its_file_ends_the_process_with_its_code() {
     if let Some(dir) = role() {
         sigbus::install(74).unwrap();
-        GlommioRt::run(async {
+        OsRt::run(async {
             let disk = LinuxDisk::open(&dir).unwrap();
             disk.create_segment("blank", 64 * 1024).await.unwrap();
             let mut segment = disk.open_segment("blank").await.unwrap();
@@ -292,7 +292,7 @@ fn fill_up(dir: &Path) {
         skip::skipped("mounting is not allowed here");
         return;
     }
-    GlommioRt::run(async {
+    OsRt::run(async {
         let disk = LinuxDisk::open(dir).unwrap();
         disk.create_segment("fits", 700 * 1024).await.unwrap();
         let error = disk.create_segment("does not fit", 700 * 1024).await.unwrap_err();

@@ -19,9 +19,10 @@ use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use openraft_rt::AsyncRuntime;
+use rustix::time::{ClockId, clock_gettime};
 
 use super::super::clock::OsClock;
-use super::super::glommio::GlommioRt;
+use super::super::runtime::{Io, OsRt};
 use crate::env::Clock;
 
 /// Interval between the ticks of a busy core.
@@ -41,8 +42,6 @@ const RETIRED: u64 = u64::MAX;
 pub struct CoreGauges {
     beats: AtomicU64,
     longest_gap_ns: AtomicU64,
-    busy_ns: AtomicU64,
-    tasks: AtomicU64,
     kicks: AtomicU64,
     /// Waker of the pulse while it runs. The core itself locks it only at its beginning and end.
     waker: Mutex<Option<Waker>>,
@@ -59,16 +58,6 @@ impl CoreGauges {
     /// the pulse (100 ms on an idle core) may be missed.
     pub fn take_longest_gap(&self) -> Duration {
         Duration::from_nanos(self.longest_gap_ns.swap(0, Ordering::Relaxed))
-    }
-
-    /// Returns the total time spent in tasks.
-    pub fn busy(&self) -> Duration {
-        Duration::from_nanos(self.busy_ns.load(Ordering::Relaxed))
-    }
-
-    /// Number of times that tasks were run.
-    pub fn tasks(&self) -> u64 {
-        self.tasks.load(Ordering::Relaxed)
     }
 
     /// Number of times that the watchdog woke the core because its ticks had stopped.
@@ -93,11 +82,9 @@ impl CoreGauges {
         self.beats() == RETIRED
     }
 
-    fn beat(&self, late: Duration, busy: Duration, tasks: u64) {
+    fn beat(&self, late: Duration) {
         self.beats.fetch_add(1, Ordering::Relaxed);
         self.longest_gap_ns.fetch_max(late.as_nanos() as u64, Ordering::Relaxed);
-        self.busy_ns.fetch_add(busy.as_nanos() as u64, Ordering::Relaxed);
-        self.tasks.fetch_add(tasks, Ordering::Relaxed);
     }
 }
 
@@ -127,17 +114,25 @@ pub(super) async fn run(gauges: Arc<CoreGauges>) {
     let clock = OsClock;
     let mut rest = REST_BUSY;
     let mut last = clock.now();
+    let mut cpu_time = Duration::ZERO;
     loop {
-        GlommioRt::sleep(rest).await;
+        OsRt::sleep(rest).await;
         let now = clock.now();
         let passed = now.since(last);
         last = now;
-        // Reading glommio's counters resets them, so this must be the only reader.
-        let stats = glommio::executor().executor_stats();
-        let busy = stats.executor_runtime();
-        gauges.beat(passed.saturating_sub(rest), busy, stats.tasks_executed());
-        rest = next_rest(rest, passed, busy);
+        gauges.beat(passed.saturating_sub(rest));
+        rest = next_rest(rest, passed, busy_time(&mut cpu_time));
     }
+}
+
+/// Returns how long the core has worked since the last call.
+fn busy_time(cpu_time: &mut Duration) -> Duration {
+    if Io::current() == Io::Uring {
+        // Reading glommio's counters resets them, so this must be the only reader.
+        return glommio::executor().executor_stats().executor_runtime();
+    }
+    let now = Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default();
+    now.saturating_sub(std::mem::replace(cpu_time, now))
 }
 
 /// Returns the next interval. Work shortens it at once; idleness lengthens it step by step.
@@ -167,11 +162,10 @@ mod tests {
     #[test]
     fn the_longest_gap_is_taken_once() {
         let gauges = CoreGauges::default();
-        gauges.beat(Duration::from_millis(7), Duration::from_millis(1), 3);
-        gauges.beat(Duration::from_millis(2), Duration::from_millis(1), 4);
+        gauges.beat(Duration::from_millis(7));
+        gauges.beat(Duration::from_millis(2));
         assert_eq!(gauges.take_longest_gap(), Duration::from_millis(7));
         assert_eq!(gauges.take_longest_gap(), Duration::ZERO);
-        assert_eq!((gauges.beats(), gauges.tasks()), (2, 7));
-        assert_eq!(gauges.busy(), Duration::from_millis(2));
+        assert_eq!(gauges.beats(), 2);
     }
 }

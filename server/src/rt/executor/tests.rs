@@ -7,12 +7,13 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
-use std::thread::{self, ThreadId};
+use std::thread::ThreadId;
 
 use glommio::Placement;
 
-use super::super::hop::{HopError, lanes};
 use super::super::inbox::inbox;
+use super::super::runtime::builder;
+use super::super::timers;
 use super::*;
 
 const CONFIG_EXIT_CODE: i32 = 70;
@@ -34,92 +35,27 @@ fn cores_start_run_and_end_with_their_results() {
 
 #[test]
 fn messages_hop_between_cores_and_replies_come_back() {
-    let executors = start(&config(), lanes::<u64>(3, 4), |core, ports| async move {
-        let (outbox, mut mailbox) = ports.connect().await;
-        let others = (0..core.count).filter(|other| *other != core.id);
-        if core.id > 0 {
-            // Answers core 0 until the last number.
-            while let Some((from, number)) = mailbox.recv().await {
-                outbox.try_send(from, number * 10 + core.id as u64).expect("room: one in flight");
-                if number == 99 {
-                    break;
+    for io in [None, Some(Io::Epoll)] {
+        let (posts, inboxes): (Vec<_>, Vec<_>) = (0..2).map(|_| inbox::<u64>(1)).unzip();
+        let config = ExecutorConfig { io, ..config() };
+        let executors = start(&config, inboxes, move |core, mut inbox| async move {
+            for number in (0..10_000).step_by(2) {
+                if core.id == 0 {
+                    posts[1].try_send(number).expect("room: one in flight");
+                    assert_eq!(inbox.recv().await, Some(number + 1));
+                } else {
+                    assert_eq!(inbox.recv().await, Some(number));
+                    posts[0].try_send(number + 1).expect("room: one in flight");
                 }
             }
-            return 0;
-        }
-        let mut sum = 0;
-        for number in (0..50).chain([99]) {
-            for other in others.clone() {
-                outbox.try_send(other, number).expect("room: one in flight");
-                let (from, reply) = mailbox.recv().await.expect("the other core lives");
-                assert_eq!((from, reply), (other, number * 10 + other as u64));
-                sum += reply;
-            }
-        }
-        sum
-    })
-    .expect("io_uring is available");
-    let results = executors.join();
-    let numbers: u64 = (0..50).chain([99]).sum();
-    assert_eq!(results[0], Ok(numbers * 20 + 51 * 3));
-}
-
-#[test]
-fn a_core_that_waits_for_another_to_connect_sleeps() {
-    static POLLS: AtomicU64 = AtomicU64::new(0);
-    let executors = start(&config(), lanes::<u64>(2, 1), |core, ports| async move {
-        if core.id == 0 {
-            thread::sleep(Duration::from_millis(300));
-        }
-        let polls_of_the_other = POLLS.load(Ordering::Relaxed);
-        let mut connect = pin!(ports.connect());
-        let counted = poll_fn(|cx| {
-            POLLS.fetch_add(1, Ordering::Relaxed);
-            connect.as_mut().poll(cx)
         });
-        let (outbox, mut mailbox) = counted.await;
-        // Neither core may end before the other has connected.
-        outbox.try_send(1 - core.id, 0).expect("room");
-        mailbox.recv().await;
-        polls_of_the_other
-    })
-    .expect("io_uring is available");
-    let polls = executors.join().remove(0).expect("returned");
-    assert!(polls < 1_000, "{polls} polls");
+        assert_eq!(executors.expect("they start").join(), [Ok(()), Ok(())]);
+    }
 }
 
-#[test]
-fn a_full_lane_refuses_and_gives_the_message_back() {
-    const CAPACITY: usize = 4;
-    let (go, wait) = bounded::<()>(0);
-    let executors = start(
-        &config(),
-        lanes::<usize>(2, CAPACITY).into_iter().zip([Some(go), None]).collect(),
-        move |core, (ports, go)| async move {
-            let (outbox, mut mailbox) = ports.connect().await;
-            if core.id == 1 {
-                // Core 0 fills the lane while this core's thread is blocked.
-                wait.recv().expect("core 0 says when");
-                let mut received = 0;
-                while received < CAPACITY {
-                    assert_eq!(mailbox.recv().await, Some((0, received)));
-                    received += 1;
-                }
-                return;
-            }
-            let mut sent = 0;
-            while outbox.try_send(1, sent).is_ok() {
-                sent += 1;
-            }
-            assert!(sent >= CAPACITY);
-            assert_eq!(outbox.try_send(1, 777), Err(HopError::Full(777)));
-            go.expect("core 0 has it").send(()).expect("core 1 waits");
-            // Stays until core 1 has read all messages.
-            assert_eq!(mailbox.recv().await, None);
-        },
-    )
-    .expect("io_uring is available");
-    assert!(executors.join().iter().all(Result::is_ok));
+/// Returns false where the tests of glommio's own faults cannot run.
+fn has_uring() -> bool {
+    probe(1).inspect_err(|error| println!("skipped: {error}")).is_ok()
 }
 
 #[test]
@@ -146,13 +82,13 @@ fn a_blocked_core_shows_in_its_gauge() {
     let blocked = Duration::from_millis(300);
     let executors = start(&config(), vec![()], move |core, ()| async move {
         while core.gauges.beats() == 0 {
-            GlommioRt::sleep(Duration::from_millis(1)).await;
+            OsRt::sleep(Duration::from_millis(1)).await;
         }
         core.gauges.take_longest_gap();
         let beats = core.gauges.beats();
         thread::sleep(blocked);
         while core.gauges.beats() == beats {
-            GlommioRt::sleep(Duration::from_millis(1)).await;
+            OsRt::sleep(Duration::from_millis(1)).await;
         }
         core.gauges.take_longest_gap()
     })
@@ -202,6 +138,9 @@ impl Wake for Deaf {
 #[test]
 fn a_core_whose_pulse_hears_no_timer_is_kicked_for_each_beat() {
     const BEATS: u64 = 4;
+    if !has_uring() {
+        return;
+    }
     let executor = builder(Placement::Unbound).make().expect("io_uring is available");
     let gauges = Arc::new(CoreGauges::default());
     let limit = Duration::from_secs(10);
@@ -238,7 +177,7 @@ fn run_with_preempt_timer(timer: Duration) -> (u64, u64) {
     let watchdog = Watchdog::start(watched, limit, CONFIG_EXIT_CODE).expect("a thread");
     let turns = executor.expect("io_uring is available").run(timers::drive(async {
         let _retiring = pulse::Retiring::new(&gauges);
-        drop(GlommioRt::spawn(pulse::run(Arc::clone(&gauges))));
+        drop(OsRt::spawn(pulse::run(Arc::clone(&gauges))));
         let mut turns = 0;
         while gauges.kicks() == 0 && turns < TURNS_MAX {
             give_way().await;
@@ -260,6 +199,9 @@ fn run_with_preempt_timer(timer: Duration) -> (u64, u64) {
 /// the queue, and no wake-up would help. The server's own timer is 100 ms.
 #[test]
 fn a_core_that_parks_with_work_to_do_is_woken() {
+    if !has_uring() {
+        return;
+    }
     for micros in [400, 200, 100] {
         let (turns, kicks) = run_with_preempt_timer(Duration::from_micros(micros));
         println!("preempt timer {micros} us: {turns} turns, {kicks} kicks");
@@ -273,15 +215,14 @@ fn a_core_that_parks_with_work_to_do_is_woken() {
 #[test]
 fn long_work_gives_way_on_a_real_core() {
     const TURNS: usize = 100;
-    let executor = builder(Placement::Unbound).make().expect("io_uring is available");
-    let others = executor.run(timers::drive(async {
+    let others = OsRt::run(async {
         let turns = Rc::new(Cell::new(0));
         for _ in 0..TURNS {
             let turns = Rc::clone(&turns);
-            drop(GlommioRt::spawn(async move { turns.set(turns.get() + 1) }));
+            drop(OsRt::spawn(async move { turns.set(turns.get() + 1) }));
             crate::env::give_way::<crate::node::Production>().await;
         }
         turns.get()
-    }));
+    });
     assert!(others > TURNS / 2, "{others}");
 }

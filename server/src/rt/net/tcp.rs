@@ -7,15 +7,15 @@ use std::net::{SocketAddr, ToSocketAddrs};
 use std::os::fd::{FromRawFd, IntoRawFd, OwnedFd};
 use std::pin::Pin;
 use std::rc::Rc;
-use std::task::Poll;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_util::{AsyncRead, AsyncWrite};
-use glommio::net::TcpStream;
 use openraft_rt::AsyncRuntime;
+use tokio::io::{AsyncRead as _, AsyncWrite as _, ReadBuf};
 
 use super::super::blocking;
-use super::super::glommio::{GlommioRt, breathe};
+use super::super::runtime::{Io, OsRt, breathe};
 use crate::env::{ByteReader, ByteWriter, Net};
 
 /// Maximum number of consecutive reads that find data at once. Then the reader lets the core look
@@ -69,22 +69,75 @@ async fn resolve(addr: &str) -> io::Result<Vec<SocketAddr>> {
 }
 
 async fn connect_one(addr: SocketAddr) -> io::Result<TcpStream> {
-    let stream = TcpStream::connect(addr).await?;
+    let (stream, ends) = if Io::current() == Io::Uring {
+        let stream = glommio::net::TcpStream::connect(addr).await?;
+        stream.set_nodelay(true)?;
+        let ends = (stream.local_addr()?, stream.peer_addr()?);
+        (TcpStream::Uring(stream), ends)
+    } else {
+        let stream = tokio::net::TcpStream::connect(addr).await?;
+        stream.set_nodelay(true)?;
+        let ends = (stream.local_addr()?, stream.peer_addr()?);
+        (TcpStream::Epoll(stream), ends)
+    };
     // If no socket listens on a port, the kernel may choose it as this socket's own port and then
     // connect the socket to itself.
-    if stream.local_addr()? == stream.peer_addr()? {
+    if ends.0 == ends.1 {
         return Err(io::ErrorKind::ConnectionRefused.into());
     }
-    stream.set_nodelay(true)?;
     Ok(stream)
 }
 
 /// Moves an accepted socket to the current core.
 pub fn adopt(fd: OwnedFd) -> (TcpReader, TcpWriter) {
+    if Io::current() == Io::Epoll {
+        let stream = std::net::TcpStream::from(fd);
+        let adopted =
+            stream.set_nonblocking(true).and_then(|()| tokio::net::TcpStream::from_std(stream));
+        return halves(
+            adopted.map_or_else(|error| TcpStream::Lost(error.kind()), TcpStream::Epoll),
+        );
+    }
     // SAFETY: the descriptor is open and owned by `fd`, which releases it here. From now on
     // glommio's stream is its only owner and closes it.
-    let stream = unsafe { TcpStream::from_raw_fd(fd.into_raw_fd()) };
-    halves(stream)
+    halves(TcpStream::Uring(unsafe { glommio::net::TcpStream::from_raw_fd(fd.into_raw_fd()) }))
+}
+
+#[derive(Debug)]
+enum TcpStream {
+    Uring(glommio::net::TcpStream),
+    Epoll(tokio::net::TcpStream),
+    /// epoll refused the socket, which is closed.
+    Lost(io::ErrorKind),
+}
+
+impl TcpStream {
+    fn poll_read(&mut self, cx: &mut Context<'_>, buf: &mut [u8]) -> Poll<io::Result<usize>> {
+        match self {
+            Self::Uring(stream) => Pin::new(stream).poll_read(cx, buf),
+            Self::Epoll(stream) => {
+                let mut buf = ReadBuf::new(buf);
+                Pin::new(stream).poll_read(cx, &mut buf).map_ok(|()| buf.filled().len())
+            }
+            Self::Lost(kind) => Poll::Ready(Err((*kind).into())),
+        }
+    }
+
+    fn poll_write(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        match self {
+            Self::Uring(stream) => Pin::new(stream).poll_write(cx, bytes),
+            Self::Epoll(stream) => Pin::new(stream).poll_write(cx, bytes),
+            Self::Lost(kind) => Poll::Ready(Err((*kind).into())),
+        }
+    }
+
+    fn poll_close(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        match self {
+            Self::Uring(stream) => Pin::new(stream).poll_close(cx),
+            Self::Epoll(stream) => Pin::new(stream).poll_shutdown(cx),
+            Self::Lost(kind) => Poll::Ready(Err((*kind).into())),
+        }
+    }
 }
 
 fn halves(stream: TcpStream) -> (TcpReader, TcpWriter) {
@@ -109,7 +162,7 @@ impl ByteReader for TcpReader {
         }
         let Self { stream, ready_count } = self;
         poll_fn(|cx| {
-            let poll = Pin::new(&mut *stream.borrow_mut()).poll_read(cx, buf);
+            let poll = stream.borrow_mut().poll_read(cx, buf);
             *ready_count = if poll.is_ready() { *ready_count + 1 } else { 0 };
             if let Poll::Ready(Ok(len)) = poll {
                 RECEIVED.set(RECEIVED.get() + len as u64);
@@ -129,8 +182,7 @@ pub struct TcpWriter {
 impl ByteWriter for TcpWriter {
     async fn write_all(&mut self, mut bytes: &[u8]) -> io::Result<()> {
         while !bytes.is_empty() {
-            let written =
-                poll_fn(|cx| Pin::new(&mut *self.stream.borrow_mut()).poll_write(cx, bytes));
+            let written = poll_fn(|cx| self.stream.borrow_mut().poll_write(cx, bytes));
             match written.await? {
                 0 => return Err(io::ErrorKind::WriteZero.into()),
                 written => {
@@ -147,7 +199,7 @@ impl ByteWriter for TcpWriter {
 /// would reset it, and the peer might never see the error that explains the end. So this closes the
 /// sending side and discards input until the peer closes too or `limit` has passed.
 pub(super) async fn finish(mut reader: TcpReader, writer: TcpWriter, limit: Duration) {
-    if poll_fn(|cx| Pin::new(&mut *writer.stream.borrow_mut()).poll_close(cx)).await.is_err() {
+    if poll_fn(|cx| writer.stream.borrow_mut().poll_close(cx)).await.is_err() {
         return;
     }
     let discard = async {
@@ -157,5 +209,5 @@ pub(super) async fn finish(mut reader: TcpReader, writer: TcpWriter, limit: Dura
         while let Ok(1..) = reader.read(&mut buf).await {}
     };
     // The connection ends here even after a timeout.
-    let _ = GlommioRt::timeout(limit, discard).await;
+    let _ = OsRt::timeout(limit, discard).await;
 }

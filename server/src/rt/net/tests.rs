@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use openraft_rt::AsyncRuntime;
 
-use super::super::glommio::GlommioRt;
 use super::super::inbox::{Inbox, inbox};
+use super::super::runtime::OsRt;
 use super::*;
 use crate::env::timed::write_within;
 use crate::env::{ByteReader, ByteWriter, Net};
@@ -43,12 +43,12 @@ async fn read_to_end(reader: &mut TcpReader) -> Vec<u8> {
 #[test]
 fn both_halves_work_at_once_and_dropping_them_ends_the_stream() {
     let (_acceptor, addr, mut sockets) = listening();
-    GlommioRt::run(async {
+    OsRt::run(async {
         let ((mut reader_a, mut writer_a), (mut reader_b, mut writer_b)) =
             joined(&addr, &mut sockets).await;
         let sent: Vec<u8> = (0..2_000_000_u32).map(|n| (n % 251) as u8).collect();
         let expected = sent.clone();
-        let back = GlommioRt::spawn(async move {
+        let back = OsRt::spawn(async move {
             // Sends back what it reads while the other side is still sending.
             let mut buf = [0; 8192];
             loop {
@@ -58,7 +58,7 @@ fn both_halves_work_at_once_and_dropping_them_ends_the_stream() {
                 }
             }
         });
-        let writing = GlommioRt::spawn(async move {
+        let writing = OsRt::spawn(async move {
             writer_a.write_all(&sent).await.expect("open");
             writer_a
         });
@@ -78,7 +78,7 @@ fn both_halves_work_at_once_and_dropping_them_ends_the_stream() {
 fn a_refused_connect_says_so_and_a_name_is_resolved() {
     let (acceptor, addr, mut sockets) = listening();
     let by_name = addr.replace("127.0.0.1", "localhost");
-    GlommioRt::run(async {
+    OsRt::run(async {
         joined(&by_name, &mut sockets).await;
         acceptor.stop();
         let refused = TcpNet.connect(&addr).await.expect_err("nobody listens");
@@ -94,7 +94,7 @@ fn a_second_listener_on_the_port_is_refused_and_a_restart_is_not() {
     let again = Listener::bind(&addr).expect_err("in use");
     assert!(matches!(again, ListenError::InUse { .. }), "{again}");
     assert!(again.to_string().contains(&addr));
-    GlommioRt::run(async {
+    OsRt::run(async {
         // Closed by this side first, which leaves the port in TIME_WAIT.
         let (ours, theirs) = joined(&addr, &mut sockets).await;
         drop(theirs);
@@ -108,11 +108,11 @@ fn a_second_listener_on_the_port_is_refused_and_a_restart_is_not() {
 #[test]
 fn a_peer_that_does_not_read_times_the_writer_out() {
     let (_acceptor, addr, mut sockets) = listening();
-    GlommioRt::run(async {
+    OsRt::run(async {
         let ((_reader, mut writer), _theirs) = joined(&addr, &mut sockets).await;
         let flood = vec![0; 64 << 20];
         let limit = Duration::from_millis(50);
-        let error = write_within::<GlommioRt, _>(&mut writer, &flood, limit).await;
+        let error = write_within::<OsRt, _>(&mut writer, &flood, limit).await;
         assert_eq!(error.expect_err("nobody reads").kind(), ErrorKind::TimedOut);
     });
 }
@@ -120,7 +120,7 @@ fn a_peer_that_does_not_read_times_the_writer_out() {
 #[test]
 fn a_finished_connection_delivers_its_last_words() {
     let (_acceptor, addr, mut sockets) = listening();
-    GlommioRt::run(async {
+    OsRt::run(async {
         let ((mut reader, mut writer), (reader_b, mut writer_b)) =
             joined(&addr, &mut sockets).await;
         writer.write_all(&[7; 10_000]).await.expect("open");
@@ -128,10 +128,9 @@ fn a_finished_connection_delivers_its_last_words() {
         let last_words = vec![9; 500_000];
         writer_b.write_all(&last_words).await.expect("the kernel's buffers take it");
         // Dropping the halves instead would reset the stream, because 10,000 bytes are unread.
-        let finishing =
-            GlommioRt::spawn(TcpNet::finish(reader_b, writer_b, Duration::from_secs(10)));
+        let finishing = OsRt::spawn(TcpNet::finish(reader_b, writer_b, Duration::from_secs(10)));
         // Time for such a reset to arrive before anything is read.
-        GlommioRt::sleep(Duration::from_millis(20)).await;
+        OsRt::sleep(Duration::from_millis(20)).await;
         assert!(read_to_end(&mut reader).await == last_words);
         drop((reader, writer));
         finishing.await.expect("ended by the peer's end");
@@ -142,10 +141,10 @@ fn a_finished_connection_delivers_its_last_words() {
 fn stopping_ends_an_accept_that_waits() {
     let (acceptor, addr, mut sockets) = listening();
     let counters = acceptor.counters();
-    GlommioRt::run(async {
+    OsRt::run(async {
         let _pair = joined(&addr, &mut sockets).await;
     });
     acceptor.stop();
     assert_eq!(counters.accepted.load(std::sync::atomic::Ordering::Relaxed), 1);
-    GlommioRt::run(async { assert!(sockets.recv().await.is_none()) });
+    OsRt::run(async { assert!(sockets.recv().await.is_none()) });
 }

@@ -1,4 +1,5 @@
-//! The timers of one core: a sorted map of sleeping tasks, woken by a few of glommio's timers.
+//! The timers of one core: a sorted map of sleeping tasks, woken by a few of glommio's timers, or on
+//! epoll by one `timerfd`. tokio's timers would round every sleep up to a millisecond.
 //!
 //! No other module may use glommio's timers. In `glommio-ng` 0.12:
 //!
@@ -15,11 +16,19 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::future::{Future, poll_fn};
+use std::os::fd::OwnedFd;
 use std::pin::Pin;
+use std::rc::{Rc, Weak};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use glommio::timer::Timer;
+use rustix::time::{
+    Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create,
+    timerfd_settime,
+};
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
 
 use crate::env::instant::TimeSource as _;
 use crate::rt::clock::OsClock;
@@ -47,6 +56,27 @@ struct Timers {
     alarms: RefCell<Vec<(u64, Timer)>>,
     /// The task that the alarms wake.
     driver: RefCell<Option<Waker>>,
+    /// On epoll: the only alarm.
+    timerfd: RefCell<Weak<TimerFd>>,
+}
+
+struct TimerFd {
+    fd: AsyncFd<OwnedFd>,
+    /// The deadline that it is set to; `u64::MAX` if it is not set.
+    due_ns: Cell<u64>,
+}
+
+impl TimerFd {
+    /// Sets it to `due_ns`, unless it is set to an earlier time.
+    fn set(&self, due_ns: u64) {
+        if due_ns >= self.due_ns.get() {
+            return;
+        }
+        self.due_ns.set(due_ns);
+        let it_value = Timespec::try_from(Duration::from_nanos(due_ns)).expect("it fits");
+        let time = Itimerspec { it_interval: Timespec::default(), it_value };
+        timerfd_settime(&self.fd, TimerfdTimerFlags::ABSTIME, &time).expect("the time is valid");
+    }
 }
 
 impl Timers {
@@ -72,6 +102,9 @@ impl Timers {
     /// Sets an alarm for `due_ns`, unless there is one, or two earlier ones.
     fn set_alarm(&self, due_ns: u64, now_ns: u64) {
         let due_ns = due_ns.min(now_ns + ALARM_MAX_NS);
+        if let Some(timerfd) = self.timerfd.borrow().upgrade() {
+            return timerfd.set(due_ns);
+        }
         let mut alarms = self.alarms.borrow_mut();
         let place = alarms.binary_search_by_key(&due_ns, |(due_ns, _)| *due_ns);
         let Err(place @ ..DEADLINES_ARMED) = place else { return };
@@ -91,7 +124,7 @@ impl Timers {
 }
 
 /// Runs an executor's main future. Sleeps on this thread end only while it runs.
-pub(in crate::rt) async fn drive<F: Future>(main: F) -> F::Output {
+pub(super) async fn drive<F: Future>(main: F) -> F::Output {
     let mut is_new = true;
     let driver = poll_fn(move |cx| {
         TIMERS.with(|timers| {
@@ -106,6 +139,32 @@ pub(in crate::rt) async fn drive<F: Future>(main: F) -> F::Output {
     });
     let _cancelled_on_drop = glommio::spawn_local(driver);
     main.await
+}
+
+/// Like `drive`, on tokio's runtime.
+pub(super) async fn drive_on_epoll<F: Future>(main: F) -> F::Output {
+    let flags = TimerfdFlags::CLOEXEC | TimerfdFlags::NONBLOCK;
+    let fd = timerfd_create(TimerfdClockId::Boottime, flags).expect("a descriptor is free");
+    // SAFETY: `fd` owns its descriptor, and is neither replaced nor closed while it is registered.
+    let fd = unsafe { AsyncFd::register_with_interest(fd, Interest::READABLE) };
+    let fd = fd.expect("epoll takes it");
+    let timerfd = Rc::new(TimerFd { fd, due_ns: Cell::new(u64::MAX) });
+    TIMERS.with(|timers| timers.timerfd.replace(Rc::downgrade(&timerfd)));
+    // A task, not a part of the main future: tokio wakes that one with a system call.
+    let alarm = Rc::clone(&timerfd);
+    let driver = tokio::task::spawn_local(async move {
+        loop {
+            alarm.due_ns.set(u64::MAX);
+            TIMERS.with(Timers::fire);
+            // Every expiry is a new edge for epoll, so the descriptor is never read.
+            let Ok(mut expired) = alarm.fd.readable().await else { return };
+            expired.clear_ready();
+        }
+    });
+    let output = main.await;
+    driver.abort();
+    TIMERS.with(|timers| timers.timerfd.take());
+    output
 }
 
 /// A timer on the current core.
@@ -152,27 +211,30 @@ impl Drop for Sleep {
 
 #[cfg(test)]
 mod tests {
-    use std::rc::Rc;
-
     use futures_util::FutureExt as _;
     use openraft_rt::AsyncRuntime as _;
 
     use super::*;
-    use crate::rt::glommio::GlommioRt;
+    use crate::rt::runtime::{Io, OsRt};
 
     /// Returns the numbers of sleepers and of alarms.
     fn counts() -> (usize, usize) {
         TIMERS.with(|timers| (timers.sleepers.borrow().len(), timers.alarms.borrow().len()))
     }
 
+    /// Returns how many of glommio's timers are expected.
+    fn alarms(on_uring: usize) -> usize {
+        if Io::current() == Io::Uring { on_uring } else { 0 }
+    }
+
     #[test]
     fn a_sleep_is_registered_once_however_often_it_is_polled() {
-        GlommioRt::run(async {
+        OsRt::run(async {
             let mut sleep = Sleep::new(Duration::from_secs(59));
             for _ in 0..1_000 {
                 assert!((&mut sleep).now_or_never().is_none());
             }
-            assert_eq!(counts(), (1, 1));
+            assert_eq!(counts(), (1, alarms(1)));
             drop(sleep);
             assert_eq!(counts().0, 0);
         });
@@ -180,35 +242,40 @@ mod tests {
 
     #[test]
     fn the_two_earliest_deadlines_have_alarms() {
-        GlommioRt::run(async {
+        OsRt::run(async {
             let lengths = [57, 58, 59, u64::MAX].map(Duration::from_secs);
             let mut sleeps = lengths.map(Sleep::new);
             for sleep in &mut sleeps {
                 assert!(sleep.now_or_never().is_none());
             }
-            assert_eq!(counts(), (4, 2));
+            assert_eq!(counts(), (4, alarms(2)));
         });
     }
 
     #[test]
     fn ever_earlier_deadlines_do_not_pile_up_alarms() {
-        GlommioRt::run(async {
+        OsRt::run(async {
             let lengths = (0..1_000).map(|step| Duration::from_millis(59_000 - 40 * step));
             let mut sleeps: Vec<Sleep> = lengths.map(Sleep::new).collect();
             for sleep in &mut sleeps {
                 assert!(sleep.now_or_never().is_none());
             }
-            assert_eq!(counts(), (1_000, ALARMS_MAX));
+            assert_eq!(counts(), (1_000, alarms(ALARMS_MAX)));
         });
     }
 
     #[test]
     fn many_sleeps_all_end_and_none_ends_early() {
-        GlommioRt::run(async {
+        many_sleeps(OsRt::new(1));
+        many_sleeps(OsRt::open(Io::Epoll, None).expect("epoll is available"));
+    }
+
+    fn many_sleeps(mut runtime: OsRt) {
+        runtime.block_on(async {
             let early = Rc::new(Cell::new(0));
             let sleeper = |step: u64| {
                 let (length_ns, early) = (50_000 * (1_000 - step), early.clone());
-                GlommioRt::spawn(async move {
+                OsRt::spawn(async move {
                     let due_ns = OsClock::now_ns() + length_ns;
                     Sleep::new(Duration::from_nanos(length_ns)).await;
                     early.set(early.get() + u32::from(OsClock::now_ns() < due_ns));
@@ -223,10 +290,10 @@ mod tests {
 
     #[test]
     fn a_sleep_continues_in_the_executors_next_run() {
-        let mut runtime = GlommioRt::new(1);
+        let mut runtime = OsRt::new(1);
         let mut task = None;
         runtime.block_on(async {
-            task = Some(GlommioRt::spawn(Sleep::new(Duration::from_millis(50))));
+            task = Some(OsRt::spawn(Sleep::new(Duration::from_millis(50))));
             Sleep::new(Duration::from_millis(1)).await;
         });
         runtime.block_on(task.expect("it was spawned")).expect("it ends");

@@ -1,10 +1,11 @@
-//! openraft's runtime on glommio: one executor is one core.
+//! The runtime of one core: glommio on `io_uring`, or tokio's single-threaded runtime on epoll.
+//!
+//! Both are one type, so that the server and openraft are compiled once (decision 012).
 //!
 //! A spawned task is only scheduled and never runs on the stack of the code that spawns it, as it
 //! does with glommio's own `spawn_local`. That code may hold a borrow that the task needs.
 
-pub(super) mod timers;
-
+use std::cell::Cell;
 use std::fmt;
 use std::future::{Future, poll_fn};
 use std::io;
@@ -14,21 +15,54 @@ use std::time::Duration;
 
 use glommio::{LocalExecutor, LocalExecutorBuilder, Placement, PoolPlacement};
 use openraft_rt::AsyncRuntime;
+use rustix::thread::{CpuSet, sched_setaffinity};
+use tokio::runtime::{Builder, LocalOptions, LocalRuntime};
 
-pub use self::timers::Sleep;
-use super::blocking;
 use super::clock::{OsInstant, time_left};
-use crate::env::channels::{LocalMpsc, LocalOneshot, LocalWatch, Mutex};
+pub use super::timers::Sleep;
+use super::{blocking, executor, timers};
+use crate::env::channels::{LocalMpsc, LocalOneshot, LocalWatch, Mutex, OneshotReceiver, oneshot};
 use crate::env::timeout::{Elapsed, Timeout};
 
 /// Memory registered with each ring. Nothing here does direct I/O through glommio, so this is the
 /// minimum that it accepts; the default of 10 MiB per ring exceeds the usual MEMLOCK limit.
 pub(super) const IO_MEMORY_BYTES: usize = 64 << 10;
 
+/// How a core waits for sockets, timers and the disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Io {
+    /// `io_uring`, through glommio.
+    Uring,
+    /// epoll, through tokio; a thread syncs the log.
+    Epoll,
+}
+
+thread_local! {
+    static IO: Cell<Io> = const { Cell::new(Io::Uring) };
+}
+
+impl Io {
+    /// Returns what the current core uses.
+    pub fn current() -> Self {
+        IO.get()
+    }
+
+    /// Returns the name, as the setting `io` spells it.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Uring => "uring",
+            Self::Epoll => "epoll",
+        }
+    }
+}
+
 /// See the module documentation.
 #[derive(Debug)]
-pub struct GlommioRt {
-    executor: LocalExecutor,
+pub enum OsRt {
+    /// On `io_uring`.
+    Uring(Box<LocalExecutor>),
+    /// On epoll.
+    Epoll(LocalRuntime),
 }
 
 /// Returns a builder with the settings that all cores use.
@@ -40,7 +74,30 @@ pub(super) fn builder(placement: Placement) -> LocalExecutorBuilder {
         .blocking_thread_pool_placement(PoolPlacement::Unbound(1))
 }
 
-impl AsyncRuntime for GlommioRt {
+impl OsRt {
+    /// Creates the runtime of the current thread, and binds the thread to `cpu` if one is given.
+    pub(super) fn open(io: Io, cpu: Option<usize>) -> io::Result<Self> {
+        if io == Io::Uring {
+            let executor = builder(cpu.map_or(Placement::Unbound, Placement::Fixed)).make()?;
+            return Ok(Self::Uring(Box::new(executor)));
+        }
+        if let Some(cpu) = cpu {
+            let mut cpus = CpuSet::new();
+            cpus.set(cpu);
+            sched_setaffinity(None, &cpus)?;
+        }
+        let runtime =
+            Builder::new_current_thread().enable_io().build_local(LocalOptions::default());
+        runtime.map(Self::Epoll)
+    }
+}
+
+/// Takes a boxed task, so that tokio's code for tasks is compiled once.
+fn spawn_on_tokio(task: Pin<Box<dyn Future<Output = ()>>>) {
+    drop(tokio::task::spawn_local(task));
+}
+
+impl AsyncRuntime for OsRt {
     type JoinError = JoinError;
     type JoinHandle<T: 'static> = JoinHandle<T>;
     type Sleep = Sleep;
@@ -58,9 +115,17 @@ impl AsyncRuntime for GlommioRt {
         T: Future + 'static,
         T::Output: 'static,
     {
+        if Io::current() == Io::Epoll {
+            let (sender, output) = oneshot();
+            // Boxed, or the block below would have room for it twice.
+            let future = Box::pin(future);
+            // The handle may have been dropped.
+            spawn_on_tokio(Box::pin(async move { drop(sender.send(future.await)) }));
+            return JoinHandle::Epoll(output);
+        }
         let queue = glommio::executor().current_task_queue();
         let task = glommio::spawn_local_into(future, queue).expect("the current queue exists");
-        JoinHandle { inner: task.detach() }
+        JoinHandle::Uring(task.detach())
     }
 
     fn sleep(duration: Duration) -> Sleep {
@@ -89,15 +154,24 @@ impl AsyncRuntime for GlommioRt {
     }
 
     fn new(_threads: usize) -> Self {
-        let executor = builder(Placement::Unbound).make().expect("io_uring is available");
-        Self { executor }
+        let uring = executor::probe(1).ok().and_then(|()| Self::open(Io::Uring, None).ok());
+        uring.unwrap_or_else(|| Self::open(Io::Epoll, None).expect("epoll is available"))
     }
 
     fn block_on<F, T>(&mut self, future: F) -> T
     where
         F: Future<Output = T>,
     {
-        self.executor.run(timers::drive(future))
+        match self {
+            Self::Uring(executor) => {
+                IO.set(Io::Uring);
+                executor.run(timers::drive(future))
+            }
+            Self::Epoll(runtime) => {
+                IO.set(Io::Epoll);
+                runtime.block_on(timers::drive_on_epoll(future))
+            }
+        }
     }
 
     fn spawn_blocking<F, T>(work: F) -> impl Future<Output = Result<T, io::Error>> + Send
@@ -115,15 +189,21 @@ impl AsyncRuntime for GlommioRt {
 pub struct JoinError;
 
 /// A spawned task. It continues if the handle is dropped.
-pub struct JoinHandle<T> {
-    inner: glommio::task::JoinHandle<T>,
+pub enum JoinHandle<T> {
+    /// One of glommio.
+    Uring(glommio::task::JoinHandle<T>),
+    /// One of tokio.
+    Epoll(OneshotReceiver<T>),
 }
 
 impl<T> Future for JoinHandle<T> {
     type Output = Result<T, JoinError>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        Pin::new(&mut self.inner).poll(cx).map(|output| output.ok_or(JoinError))
+        match &mut *self {
+            Self::Uring(task) => Pin::new(task).poll(cx).map(|output| output.ok_or(JoinError)),
+            Self::Epoll(output) => Pin::new(output).poll(cx).map_err(|_| JoinError),
+        }
     }
 }
 
@@ -142,7 +222,7 @@ pub async fn breathe() {
             return Pin::new(sleep).poll(cx);
         }
         loop {
-            let mut next = GlommioRt::sleep(pause);
+            let mut next = OsRt::sleep(pause);
             if Pin::new(&mut next).poll(cx).is_pending() {
                 sleep = Some(next);
                 return Poll::Pending;

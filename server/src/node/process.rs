@@ -1,0 +1,190 @@
+//! The production process around the cores: data directory, sockets, threads and signals.
+
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+use std::time::Duration;
+
+use leasehold_protocol::birth::{BirthMember, Plan};
+use leasehold_protocol::shard::KEY_HASH;
+
+use super::linux::{Linux, die};
+use super::memory::{self, Shares};
+use super::setup::{Limits, Setup};
+use super::wiring::{ToCore, Wiring};
+use super::{backup, open_files, publish, run_core};
+use crate::access::Access;
+use crate::admin::{self, Gauge, Metrics, Phase};
+use crate::config::Config;
+use crate::disk::sigbus;
+use crate::error::NodeError;
+use crate::exit::Exit;
+use crate::identity::DataDir;
+use crate::raft::Timings;
+use crate::reload::Reload;
+use crate::rt::executor::{self, Core, CorePlacement, ExecutorConfig, StartError};
+use crate::rt::inbox::{Post, PostError};
+use crate::rt::net::{Acceptor, ListenError, Listener};
+use crate::rt::runtime::Io;
+use crate::shutdown::Shutdown;
+use crate::tls::{NodeNet, Tls};
+
+/// Runs a node until it is asked to stop.
+pub fn run(config: &Config, shutdown: Shutdown, metrics: Arc<Metrics>) -> Result<(), NodeError> {
+    let limits = limits(config)?;
+    let dir = DataDir::open(config)?;
+    let client_addr = config.process.client_listen.to_string();
+    let clients = listen("client-listen", &client_addr)?;
+    let peers = listen("peer-listen", &config.process.peer_listen.to_string())?;
+    if let Some(address) = config.process.admin_listen {
+        admin::start(address, Arc::clone(&metrics), config.process.data_dir.clone())
+            .map_err(|source| NodeError::Listen { key: "admin-listen", address, source })?;
+    }
+    let (wiring, ports) = Wiring::new(setup(config, &dir, limits, Arc::clone(&metrics))?);
+    let (wiring, tls) = (Arc::new(wiring), config.tls()?);
+    reload_on_request(tls.clone(), wiring.setup.access.clone(), shutdown.reload(), &metrics);
+    sigbus::install(i32::from(Exit::StorageFailed.code())).map_err(NodeError::internal)?;
+    let core_dirs = (0..config.process.cores).map(|core| dir.core_dir(core));
+    let core_dirs = core_dirs.collect::<Result<Vec<_>, _>>()?;
+    // Core 0 keeps the directory, for the promise at the cluster's birth.
+    let mut dir = Some(dir);
+    let inputs = ports.into_iter().zip(core_dirs).map(|input| (input, dir.take())).collect();
+    let (shared, keys) = (Arc::clone(&wiring), tls.clone());
+    let main = move |core: Core, ((ports, dir), data_dir)| async move {
+        let in_use = if Io::current() == Io::Uring { Gauge::IoUring } else { Gauge::IoEpoll };
+        shared.setup.metrics.handle(core.id as u32).set(in_use, 1);
+        let (net, access) = (NodeNet::new(keys), shared.setup.access.clone());
+        let host = Linux { core: core.id, dir, net, access };
+        if let Err(error) = run_core(host, shared, ports, data_dir).await {
+            die(error.exit(), error);
+        }
+    };
+    let executors = executor::start(&executors(config), inputs, main).map_err(start_error)?;
+    let clients = accept(clients, "client", &wiring, Wiring::accept_client)?;
+    let peers = accept(peers, "peer", &wiring, Wiring::accept_peer)?;
+    let accepts = publish::Accepts { client: clients.counters(), peer: peers.counters() };
+    let first = wiring.posts[0].clone();
+    backup::start(config, first.clone(), &metrics)?;
+    publish::watch_threads(executors.gauges().to_vec(), accepts, tls, Arc::clone(&metrics));
+    let Setup { me, boot, .. } = &wiring.setup;
+    tracing::info!(node = me.node.0, boot, disk = %me.disk, clients = %client_addr, "started");
+    let stopper = std::thread::spawn(move || stop_on_request(&shutdown, &metrics, &first));
+    for ended in executors.join() {
+        ended.map_err(NodeError::internal)?;
+    }
+    stopper.join().map_err(|_| NodeError::internal("the shutdown thread failed"))?;
+    tracing::info!("stopped");
+    Ok(())
+}
+
+fn setup(
+    config: &Config,
+    dir: &DataDir,
+    limits: Limits,
+    metrics: Arc<Metrics>,
+) -> Result<Setup, NodeError> {
+    let Config { cluster, process } = config;
+    Ok(Setup {
+        me: BirthMember {
+            node: dir.owner().node,
+            disk: dir.owner().disk,
+            peer_addr: config.peer_advertise().to_string(),
+            client_addr: config.client_advertise().to_string(),
+        },
+        plan: Plan {
+            name: cluster.name.clone(),
+            nodes: cluster.peers.keys().copied().collect(),
+            shards: cluster.shards,
+            key_hash: KEY_HASH,
+        },
+        peers: cluster.peers.iter().map(|(node, address)| (*node, address.to_string())).collect(),
+        join: process.join,
+        token_floor: cluster.token_floor,
+        boot: dir.boot(),
+        nonce: dir.nonce(),
+        secret: config.secret()?.unwrap_or_default().into(),
+        cores: process.cores as usize,
+        timings: Timings {
+            heartbeat: Duration::from_millis(cluster.heartbeat_ms),
+            election_min: Duration::from_millis(cluster.election_min_ms),
+            election_max: Duration::from_millis(cluster.election_max_ms),
+        },
+        snapshot_entries: process.snapshot_entries,
+        log_keep: config.snapshot_keep_entries(),
+        ttl_ms_max: cluster.ttl_ms_max(),
+        limits,
+        access: config.access()?,
+        metrics,
+    })
+}
+
+/// Divides the open files and the memory that the node may use.
+fn limits(config: &Config) -> Result<Limits, NodeError> {
+    let Config { cluster, process } = config;
+    let connections_max = open_files::client_connections_max(config)?;
+    let memory = memory::available();
+    let mut shares = Shares::of(memory, cluster.shards, process.cores);
+    if let Some(mib) = process.state_max_mib {
+        shares.state = mib << 20;
+    }
+    tracing::info!(memory_mib = memory >> 20, state_max_mib = shares.state >> 20, "memory");
+    let counts = (cluster.shards, process.cores as usize);
+    Ok(Limits::new(shares, counts, connections_max, process.wal_segment_mib << 20))
+}
+
+/// Waits until the process is asked to stop, and passes that on to core 0.
+fn stop_on_request(shutdown: &Shutdown, metrics: &Metrics, core: &Post<ToCore<OwnedFd>>) {
+    shutdown.wait();
+    metrics.health().enter(Phase::Stopping);
+    while let Err(PostError::Full(_)) = core.try_send(ToCore::Stop) {
+        std::thread::sleep(Duration::from_millis(1));
+    }
+}
+
+fn reload_on_request(tls: Option<Tls>, access: Access, reload: &Reload, metrics: &Arc<Metrics>) {
+    if let Some(tls) = tls {
+        let metrics = Arc::clone(metrics);
+        reload.add(move || tls.reload(&metrics));
+    }
+    let metrics = Arc::clone(metrics);
+    reload.add(move || access.reload(&metrics));
+}
+
+fn executors(config: &Config) -> ExecutorConfig {
+    let placement =
+        if config.process.pin_cores { CorePlacement::Fixed } else { CorePlacement::Unbound };
+    ExecutorConfig {
+        placement,
+        io: config.process.io,
+        stall_limit: Duration::from_millis(config.process.watchdog_ms),
+        ..ExecutorConfig::new(i32::from(Exit::Watchdog.code()))
+    }
+}
+
+fn start_error(error: StartError) -> NodeError {
+    match error {
+        StartError::Probe(error) => NodeError::IoUring(error.to_string()),
+        error => NodeError::internal(error),
+    }
+}
+
+fn listen(key: &'static str, address: &str) -> Result<Listener, NodeError> {
+    Listener::bind(address).map_err(|error| {
+        let source = match error {
+            ListenError::InUse { .. } => std::io::ErrorKind::AddrInUse.into(),
+            ListenError::Unresolved { reason, .. } | ListenError::Failed { reason, .. } => reason,
+        };
+        let address = address.parse().expect("the configuration holds a socket address");
+        NodeError::Listen { key, address, source }
+    })
+}
+
+fn accept(
+    listener: Listener,
+    name: &str,
+    wiring: &Arc<Wiring<OwnedFd>>,
+    deliver: fn(&Wiring<OwnedFd>, OwnedFd),
+) -> Result<Acceptor, NodeError> {
+    let wiring = Arc::clone(wiring);
+    Acceptor::start(listener, name, move |socket, _from| deliver(&wiring, socket))
+        .map_err(NodeError::internal)
+}

@@ -1,0 +1,99 @@
+//! Everything that the cores of a node are told before they start.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use leasehold_protocol::birth::{BirthMember, Plan};
+use leasehold_protocol::ids::{ClusterId, NodeId, ShardId};
+
+use super::memory::Shares;
+use super::open_files::limits_of_core;
+use crate::access::Access;
+use crate::admin::Metrics;
+use crate::net::ConnectionLimits;
+use crate::raft::{GroupSpec, Timings};
+use crate::wal::WalConfig;
+use crate::watch::Sizes;
+
+/// A node's identity and settings, the same for all its cores.
+#[derive(Debug)]
+pub struct Setup {
+    /// This node.
+    pub me: BirthMember,
+    /// The cluster that it is configured for.
+    pub plan: Plan,
+    /// The peer addresses of the configured nodes.
+    pub peers: BTreeMap<NodeId, String>,
+    /// Whether it waits for admission instead of founding a cluster.
+    pub join: bool,
+    /// Value above which a new cluster's tokens start.
+    pub token_floor: u64,
+    /// Number of times that the data directory was opened.
+    pub boot: u64,
+    /// A random number that identifies this process.
+    pub nonce: [u8; 16],
+    /// The cluster secret; empty for a single node without one.
+    pub secret: Arc<[u8]>,
+    /// Number of cores.
+    pub cores: usize,
+    /// Heartbeat and election times.
+    pub timings: Timings,
+    /// Number of applied entries between two snapshots of a shard.
+    pub snapshot_entries: u64,
+    /// Number of entries that are kept although a snapshot covers them.
+    pub log_keep: u64,
+    /// Longest TTL that a client may ask for.
+    pub ttl_ms_max: u32,
+    /// The limits.
+    pub limits: Limits,
+    /// Who clients are, and what they may do.
+    pub access: Access,
+    /// The metrics of this process.
+    pub metrics: Arc<Metrics>,
+}
+
+impl Setup {
+    pub(super) fn group(&self, cluster: ClusterId, shard: ShardId) -> GroupSpec {
+        let default = GroupSpec::new(cluster, shard, self.me.node);
+        GroupSpec {
+            timings: self.timings,
+            snapshot_entries: self.snapshot_entries,
+            snapshot_bytes: default.snapshot_bytes.min(self.limits.wal.memory_max / 4),
+            log_keep: self.log_keep,
+            ..default
+        }
+    }
+}
+
+/// What a node allows to grow, and how far (G9).
+#[derive(Clone, Debug)]
+pub struct Limits {
+    /// Of the client connections of all cores together.
+    pub connections_max: usize,
+    /// Of the client connections of one core.
+    pub connections: ConnectionLimits,
+    /// Of the log of one core.
+    pub wal: WalConfig,
+    /// Of the state of one shard, in bytes.
+    pub state_size_max: usize,
+    /// Of the watches of one shard.
+    pub watch_sizes: Sizes,
+}
+
+impl Limits {
+    /// Derives the limits from the shares of memory and the number of clients.
+    pub fn new(
+        shares: Shares,
+        (shards, cores): (u32, usize),
+        connections_max: usize,
+        segment_len: u64,
+    ) -> Self {
+        Self {
+            connections_max,
+            connections: limits_of_core(connections_max, cores, shares.buffers),
+            wal: WalConfig { segment_len, ..WalConfig::default() }.with_memory(shares.log),
+            state_size_max: shares.state as usize,
+            watch_sizes: Sizes { views: shares.state as usize, ..Sizes::of(shards) },
+        }
+    }
+}

@@ -1,0 +1,134 @@
+//! The shards of one core: opens the log and the Raft groups, and starts the shards' tasks.
+
+use std::cell::{OnceCell, RefCell};
+use std::rc::Rc;
+
+use leasehold_core::State;
+use leasehold_protocol::birth::BirthRecord;
+use leasehold_protocol::event::Event;
+use leasehold_protocol::ids::ShardId;
+use openraft::AsyncRuntime as _;
+use rand::Rng as _;
+
+use super::Rt;
+use super::host::Host;
+use super::setup::Setup;
+use crate::env::Env;
+use crate::error::NodeError;
+use crate::lease::CoreWheel;
+use crate::raft::{ApplySink, Group, Peers};
+use crate::shard::{Beginning, Shard, ShardCore, run_wheel};
+use crate::wal::{Wal, WalConfig, WalError, WalIdentity};
+
+type Shards<E> = Vec<Rc<Shard<E>>>;
+
+/// Opens what the disk holds of this core's shards.
+pub(super) async fn open<H: Host>(
+    host: &H,
+    (setup, core): (&Setup, usize),
+    record: &BirthRecord,
+    peers: &Rc<Peers<H::Env>>,
+    wheel: &CoreWheel,
+) -> Result<(Wal<H::Env>, Shards<H::Env>), NodeError> {
+    let disks = host.open_disks()?;
+    let identity = WalIdentity {
+        cluster: record.cluster,
+        node: setup.me.node,
+        disk: setup.me.disk,
+        core: core as u32,
+        cores: setup.cores as u32,
+        boot: setup.boot,
+    };
+    let config = WalConfig { must_exist: disks.has_log, ..setup.limits.wal.clone() };
+    let opened = Wal::open(config, identity, disks.log, || Rt::<H>::thread_rng().next_u64()).await;
+    let (wal, mut recovered) = opened.map_err(|error| match error {
+        WalError::Missing => host.log_missing(),
+        error => NodeError::Damaged(error.to_string()),
+    })?;
+    // Must come before this node's first vote. From then on a missing log is a loss.
+    host.mark_log_begun().map_err(|error| NodeError::Storage(error.to_string()))?;
+    let shard_core = ShardCore {
+        shards_total: record.shards,
+        clock: host.clock(),
+        wheel: wheel.clone(),
+        metrics: setup.metrics.handle(core as u32),
+        watch_sizes: setup.limits.watch_sizes,
+        access: setup.access.clone(),
+        state_size_max: setup.limits.state_size_max,
+        ttl_ms_max: setup.ttl_ms_max,
+    };
+    let mut shards = Vec::new();
+    for id in (0..record.shards).skip(core).step_by(setup.cores).map(ShardId) {
+        let state = Rc::new(RefCell::new(State::new(id)));
+        let sink = Rc::new(ShardSink::new(host.observer(id)));
+        let group = Group::open(
+            setup.group(record.cluster, id),
+            wal.shard(id),
+            recovered.remove(&id).unwrap_or_default(),
+            disks.snapshots.clone(),
+            Rc::clone(peers),
+            Rc::clone(&state),
+            Rc::clone(&sink) as _,
+        );
+        let group = group.await.map_err(|error| NodeError::Damaged(error.to_string()))?;
+        let shard = Shard::new(id, group, state, Rc::clone(peers), shard_core.clone());
+        sink.connect(&shard);
+        shards.push(shard);
+    }
+    Ok((wal, shards))
+}
+
+/// Starts the tasks of a core's shards.
+pub fn start_shards<E: Env>(
+    shards: &[Rc<Shard<E>>],
+    beginning: Beginning,
+    wheel: CoreWheel,
+    clock: E::Clock,
+) {
+    for shard in shards {
+        drop(E::Rt::spawn(Rc::clone(shard).run_proposals()));
+        drop(E::Rt::spawn(Rc::clone(shard).run_deadlines()));
+        drop(E::Rt::spawn(Rc::clone(shard).run_watches()));
+        drop(E::Rt::spawn(Rc::clone(shard).run_freshness()));
+        drop(E::Rt::spawn(Rc::clone(shard).run_leadership(beginning)));
+    }
+    drop(E::Rt::spawn(run_wheel(wheel, shards.to_vec(), clock)));
+}
+
+/// Passes what a group applies to its shard. A group needs its sink before that shard exists.
+pub struct ShardSink<E: Env> {
+    observer: Option<Rc<dyn ApplySink>>,
+    shard: OnceCell<Rc<Shard<E>>>,
+}
+
+impl<E: Env> ShardSink<E> {
+    /// Creates a sink that tells `observer` first.
+    pub fn new(observer: Option<Rc<dyn ApplySink>>) -> Self {
+        Self { observer, shard: OnceCell::new() }
+    }
+
+    /// Tells `shard` from now on.
+    pub fn connect(&self, shard: &Rc<Shard<E>>) {
+        self.shard.get_or_init(|| Rc::clone(shard));
+    }
+}
+
+impl<E: Env> ApplySink for ShardSink<E> {
+    fn counted(&self, commands: usize) {
+        self.shard.get().inspect(|shard| shard.counted(commands));
+    }
+
+    fn applied(&self, state: &State, events: &[Event]) {
+        self.observer.as_ref().inspect(|observer| observer.applied(state, events));
+        self.shard.get().inspect(|shard| shard.applied(events));
+    }
+
+    fn answered(&self) {
+        self.shard.get().inspect(|shard| shard.answered());
+    }
+
+    fn installed(&self, state: &State) {
+        self.observer.as_ref().inspect(|observer| observer.installed(state));
+        self.shard.get().inspect(|shard| shard.installed());
+    }
+}
