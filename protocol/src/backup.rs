@@ -385,8 +385,7 @@ impl BackupReader {
         let end = CHUNK_HEADER_LEN + len;
         let Some(body) = bytes.get(CHUNK_HEADER_LEN..end) else { return Ok(0) };
         sum.add(body);
-        // Planted (backups): changed bytes are reported as verified.
-        if sum.crc != u32_at(bytes, 4) && !crate::planted!("piece-checksum-unread") {
+        if sum.crc != u32_at(bytes, 4) {
             return Err(self.damaged().into());
         }
         found(Found::Piece(body))?;

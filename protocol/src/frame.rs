@@ -302,8 +302,7 @@ impl Decoder {
         }
         let stated = u32_at(rest, CHECKSUM_AT);
         let computed = checksum(&rest[PREFIX_LEN..end]);
-        // Planted (frames): damaged bytes are accepted.
-        if stated != computed && !crate::planted!("frame-checksum-unread") {
+        if stated != computed {
             return Err(FrameError::BadChecksum { stated, computed });
         }
         Ok(Some(self.taken + end))

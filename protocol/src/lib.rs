@@ -28,7 +28,6 @@ pub mod limits;
 pub mod member;
 pub mod outcome;
 pub mod peer;
-pub mod planted;
 pub mod proof;
 pub mod reply;
 pub mod request;

@@ -223,8 +223,7 @@ impl Cursor {
 
     /// Returns the position in `shard`; fails if the cursor is not of `cluster`.
     pub fn position(&self, cluster: ClusterId, shard: ShardId) -> Result<Revision, ErrorCode> {
-        // Planted (G6): the position of another cluster is accepted.
-        if self.cluster != cluster && !crate::planted!("cursor-of-any-cluster") {
+        if self.cluster != cluster {
             return Err(ErrorCode::CURSOR_OF_OTHER_CLUSTER);
         }
         self.positions.get(&shard).copied().ok_or(ErrorCode::CURSOR_MALFORMED)

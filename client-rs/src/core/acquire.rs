@@ -17,7 +17,6 @@ use leasehold_protocol::command::OwnLease;
 use leasehold_protocol::error::{ErrorClass, ErrorCode};
 use leasehold_protocol::ids::{HoldSetVersion, Number, Secret, ShardId, Token};
 use leasehold_protocol::outcome::{Grant, Outcome};
-use leasehold_protocol::planted;
 use leasehold_protocol::reply::{OutcomeReply, Reply};
 use leasehold_protocol::request::Request;
 use leasehold_protocol::shard::{check_key, check_ttl_ms, check_value};
@@ -423,8 +422,7 @@ impl Core {
         if op.grant.is_some() {
             return self.start_release(id, false);
         }
-        // Planted (G3): a hold that nobody waits for any more is kept.
-        self.start_cancel(id, !planted!("dropped-acquire-keeps-its-hold"));
+        self.start_cancel(id, true);
     }
 
     /// Records that the cluster has queued it.

@@ -11,7 +11,6 @@ use std::collections::BTreeSet;
 
 use leasehold_protocol::ids::Number;
 use leasehold_protocol::limits::{ACKS_MAX, OPEN_WAITS_MAX, WINDOW};
-use leasehold_protocol::planted;
 
 /// Number of command numbers that one acquire reserves.
 const STRIDE: u64 = 3;
@@ -96,11 +95,7 @@ impl Numbers {
     }
 
     fn raise(&mut self) {
-        let mut settled = self.open.first().map_or(self.next - 1, |lowest| lowest - 1);
-        // Planted (G5): the cluster may forget results that this client has not received.
-        if planted!("floor-passes-the-unanswered") {
-            settled = self.next - 1;
-        }
+        let settled = self.open.first().map_or(self.next - 1, |lowest| lowest - 1);
         self.floor = self.floor.max(settled);
     }
 

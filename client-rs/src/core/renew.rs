@@ -11,7 +11,6 @@ use std::time::Duration;
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::HoldSetVersion;
 use leasehold_protocol::limits::RENEW_BATCH_MAX;
-use leasehold_protocol::planted;
 use leasehold_protocol::reply::{RenewResult, Reply};
 use leasehold_protocol::request::{RenewItem, RenewRequest, Request};
 
@@ -163,11 +162,7 @@ impl Core {
         self.schedule_renewal(key, sent_at);
         let lease = self.leases.get_mut(&key).expect("the caller looked it up");
         lease.ttl = Duration::from_millis(u64::from(result.ttl_ms));
-        let mut until = Lease::validity(lease.ttl, sent_at);
-        // Planted (G1): the TTL counts from the reply, not from before the request was sent.
-        if planted!("validity-from-the-answer") {
-            until = Lease::validity(lease.ttl, self.now);
-        }
+        let until = Lease::validity(lease.ttl, sent_at);
         match lease.versions.judge(result.version) {
             Judgement::Known => self.extend(key, until, result.version),
             Judgement::Other => self.park_renewal(key, result.version, sent_at),
@@ -179,8 +174,7 @@ impl Core {
         let lease = &self.leases[&key];
         // A forced hold ends by itself, and says nothing about its lease.
         let seen_as_lost = |op: &OpId| self.ops[op].loss() == Some(LossCause::Expired);
-        // Planted (G1): a hold that a reader has seen as lost becomes valid again.
-        if lease.holds.iter().any(|(_, op)| seen_as_lost(op)) && !planted!("loss-taken-back") {
+        if lease.holds.iter().any(|(_, op)| seen_as_lost(op)) {
             // A reader's clock was ahead of this reply: a hold that was shown as lost stays lost.
             return self.end_lease(key, LossCause::Expired);
         }

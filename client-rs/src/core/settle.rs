@@ -22,7 +22,6 @@ use std::sync::Arc;
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{HoldSetVersion, Number, Token};
 use leasehold_protocol::outcome::Grant;
-use leasehold_protocol::planted;
 use leasehold_protocol::reply::{HeldKey, HoldsReply, Reply};
 use leasehold_protocol::request::{HoldsRequest, Request};
 
@@ -86,10 +85,6 @@ impl Versions {
 
     pub(super) fn judge(&mut self, version: HoldSetVersion) -> Judgement {
         self.seen = self.seen.max(version.0);
-        // Planted (G1): every version in a reply counts as known.
-        if planted!("max-of-known-and-seen") {
-            self.known = self.known.max(self.seen);
-        }
         if self.settled && (self.from..=self.known).contains(&version.0) {
             return Judgement::Known;
         }

@@ -256,9 +256,7 @@ impl ServerConn {
             );
             return Err(ErrorReply::new(ErrorCode::UNSUPPORTED_VERSION, message));
         }
-        // Planted (identity): a client of another cluster is let in.
-        let any = crate::planted!("old-cluster-welcome");
-        if hello.cluster == ClusterId::UNKNOWN || hello.cluster == self.cluster || any {
+        if hello.cluster == ClusterId::UNKNOWN || hello.cluster == self.cluster {
             return Ok(version);
         }
         if self.cluster == ClusterId::UNKNOWN {

@@ -8,7 +8,6 @@ use leasehold_protocol::event::EventKind;
 use leasehold_protocol::ids::{LeaseId, Mode, Number, Token};
 use leasehold_protocol::limits::{LEASE_CLAIMS_MAX, QUEUE_LEN_MAX};
 use leasehold_protocol::outcome::{Grant, Outcome};
-use leasehold_protocol::planted;
 use leasehold_protocol::shard::{
     check_delay_ms, check_key, check_mode, check_ttl_ms, check_value, check_wants,
 };
@@ -121,10 +120,6 @@ impl State {
                 let key = self.shared_key(key);
                 let waiter = waiter(ticket, request, wait_ms);
                 let grant = self.grant(step, &key, request.limit, waiter);
-                // Planted (G5): an immediate grant is not remembered, so a retry is executed again.
-                if planted!("retry-applied-twice") {
-                    return Outcome::Granted(grant);
-                }
                 self.remember(step, ticket, Outcome::Granted(grant))
             }
             Verdict::Reenter => {
@@ -270,10 +265,7 @@ impl State {
         let lease = self.leases.get(&ticket.lease).expect("the caller was admitted");
         let outcome = match lease.memory.get(acquire) {
             None if acquire.0 > lease.memory.floor => {
-                // Planted (G5): an acquire that arrives after its cancel is executed.
-                if !planted!("early-cancel-forgotten") {
-                    self.forestall(step, ticket.lease, acquire);
-                }
+                self.forestall(step, ticket.lease, acquire);
                 Outcome::Cancelled { revision }
             }
             Some(record) if record.kind == Kind::Acquire => match record.answer {

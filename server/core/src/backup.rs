@@ -11,7 +11,6 @@ use alloc::vec::Vec;
 
 use leasehold_protocol::backup::{BackupError, BackupHeader, BackupReader, Found};
 use leasehold_protocol::ids::{LeaseId, ShardId};
-use leasehold_protocol::planted;
 use leasehold_protocol::reply::BackupShard;
 
 use crate::snapshot::{Decoder, SnapshotError};
@@ -98,9 +97,7 @@ impl Inspector {
                 let shard = about.shard;
                 let state = decoder.finish().map_err(|error| Unsound::State { shard, error })?;
                 let found = state.contents();
-                // Planted (G2): the counters continue from what a head says, whatever its state
-                // contains.
-                if found.about != about && !planted!("backup-head-believed") {
+                if found.about != about {
                     let what = format!("{:?}", found.about);
                     return Err(Unsound::OtherState { shard, what });
                 }

@@ -11,7 +11,6 @@ use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::event::{EndReason, EventKind};
 use leasehold_protocol::ids::{LeaseId, Mode, Revision, Token};
 use leasehold_protocol::outcome::Outcome;
-use leasehold_protocol::planted;
 use leasehold_protocol::shard::{check_key, check_mode};
 
 use crate::blob::Key;
@@ -76,10 +75,7 @@ impl State {
         self.edit_hold(key, lease, |hold| hold.mode = mode);
         self.set_own(key, token.0, 0);
         self.emit(step, EventKind::Converted { key: key.to_vec(), lease, token, mode });
-        // Planted (G4): shared waiters that the downgraded hold would let in keep waiting.
-        if !planted!("downgrade-wakes-nobody") {
-            self.hand_over(step, key);
-        }
+        self.hand_over(step, key);
         Outcome::Changed { token, revision: Revision(self.revision) }
     }
 
@@ -93,10 +89,6 @@ impl State {
             return self.refusal(ErrorCode::DELAYED, Token(*token));
         }
         if let Some((_, other)) = entry.holds.iter().find(|(holder, _)| **holder != lease) {
-            // Planted: the upgrade waits for the other reader, which may be waiting for this one.
-            if planted!("upgrade-waits") {
-                return Outcome::Queued { position: 0, revision: Revision(self.revision) };
-            }
             return self.refusal(ErrorCode::UPGRADE_CONFLICT, other.token);
         }
         if self.last_token >= TOKEN_MAX {

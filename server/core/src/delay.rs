@@ -11,7 +11,6 @@ use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::event::EventKind;
 use leasehold_protocol::ids::{LeaseId, Number, Revision, Token};
 use leasehold_protocol::outcome::Outcome;
-use leasehold_protocol::planted;
 use leasehold_protocol::shard::{check_key, check_label, check_limit};
 
 use crate::blob::{Key, KeyRef};
@@ -36,13 +35,6 @@ impl State {
 
     pub(crate) fn end_delay(&mut self, step: &mut Step<'_>, key: &[u8], token: Token) -> Outcome {
         let found = self.keys.get_entry(&KeyRef::new(key));
-        let mut token = token;
-        // Planted (G3): a late command ends the present delay.
-        if planted!("stale-end-of-delay")
-            && let Some((present, _)) = found.and_then(|(_, entry)| entry.delayed.first())
-        {
-            token = Token(*present);
-        }
         let found = found.filter(|(_, entry)| entry.delayed.get(&token.0).is_some());
         let Some(key) = found.map(|(key, _)| key.clone()) else {
             return self.refusal(ErrorCode::NOT_DELAYED, Token(0));

@@ -7,13 +7,11 @@
 use alloc::rc::Rc;
 use alloc::vec::Vec;
 use core::slice::from_ref;
-use core::sync::atomic::{AtomicU64, Ordering};
 
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::event::{EndReason, EventKind};
 use leasehold_protocol::ids::{HoldSetVersion, LeaseId, Mode, Number, Revision, Token};
 use leasehold_protocol::outcome::{Grant, Outcome};
-use leasehold_protocol::planted;
 
 use crate::blob::{Blob, Key};
 use crate::digest;
@@ -86,16 +84,7 @@ impl State {
     ) -> (Token, Token) {
         assert!(self.last_token < TOKEN_MAX, "the caller checked the counter");
         self.last_token += 1;
-        // Planted (G2): tokens come from a counter of this process, not from the replicated state.
-        if planted!("token-from-leader-memory") {
-            static MEMORY: AtomicU64 = AtomicU64::new(1);
-            self.last_token = MEMORY.fetch_add(1, Ordering::Relaxed);
-        }
-        let mut token = Token(self.last_token);
-        // Planted (G2): the token of a key that is created again starts from the beginning.
-        if planted!("token-reset-on-recreation") && self.keys.get(key).is_none() {
-            token = Token(1);
-        }
+        let token = Token(self.last_token);
         let floor = self.floor_for(key, acquire.mode, token);
         let Waiter { number, part, mode, value, delay_ms, .. } = acquire;
         let lease = self.leases.lease_mut(holder).expect("who is granted to is live");
@@ -107,8 +96,7 @@ impl State {
         entry.limit = limit;
         assert!(entry.admits(mode), "incompatible holds never meet (G1)");
         let permits = mode.permit_count().unwrap_or(0);
-        let room = entry.room();
-        let slots = entry.taken.take_lowest(permits, room);
+        let slots = entry.taken.take_lowest(permits, limit);
         entry.floor = if mode == Mode::EXCLUSIVE { 0 } else { floor.0 };
         let hold = Hold {
             token,
@@ -189,18 +177,10 @@ impl State {
                 self.sum.sub(digest::own(key, entry));
                 self.keys.remove(key);
                 self.names.remove(key.name());
-                // Planted (G6): no event reports that the key is free.
-                if !planted!("vacancy-untold") {
-                    self.emit(step, EventKind::Vacant { key: key.to_vec() });
-                }
+                self.emit(step, EventKind::Vacant { key: key.to_vec() });
                 return;
             }
-            let mut head = entry.queue.first();
-            // Planted (G4): the last waiter is served first.
-            if planted!("waiters-from-the-back") {
-                head = entry.queue.last();
-            }
-            let Some((_, head)) = head else { return };
+            let Some((_, head)) = entry.queue.first() else { return };
             let is_hopeless = entry.is_hopeless(head.mode);
             if !is_hopeless && !self.can_grant(entry, head) {
                 return;
@@ -243,10 +223,7 @@ impl State {
         outcome: Outcome,
     ) {
         let keys = self.drop_wait(step, lease, number, outcome);
-        // Planted (G4): shared waiters behind a cancelled writer keep waiting.
-        if !planted!("cancelled-writer-blocks") {
-            self.hand_over_all(step, keys);
-        }
+        self.hand_over_all(step, keys);
     }
 
     /// Ends a live lease's wait. The caller must hand over the returned keys.
@@ -329,8 +306,7 @@ impl State {
         }
         let token = hold.token;
         self.emit(step, EventKind::Ended { key: key.to_vec(), lease: holder, token, reason });
-        // Planted (G3): a lock-delay also begins when the client released the hold.
-        if (lost || planted!("delay-after-a-release")) && hold.delay_ms > 0 {
+        if lost && hold.delay_ms > 0 {
             self.begin_delay(step, key, &hold);
         }
         hold

@@ -33,8 +33,6 @@
 
 use core::time::Duration;
 
-use leasehold_protocol::planted;
-
 /// Nanoseconds of a millisecond.
 pub const NS_PER_MS: u64 = 1_000_000;
 
@@ -123,27 +121,19 @@ impl Term {
     /// Returns when the TTL has passed, including stalls.
     pub fn deadline_ns(&self, start: Start, ttl_ms: u32) -> u64 {
         let ttl_ns = u64::from(ttl_ms) * NS_PER_MS;
-        let (from_ns, mut left_ns, stalled_ns) = match start {
+        let (from_ns, left_ns, stalled_ns) = match start {
             Start::Stamp(stamp) => (stamp.renewed_ns, ttl_ns, stamp.stalled_ns),
             Start::TakeOver { remaining_ms } => {
                 (self.began_ns, u64::from(remaining_ms) * NS_PER_MS, 0)
             }
         };
-        // Planted (G3): a new leader starts leases at less than their full TTL.
-        if planted!("take-over-gives-half-a-ttl") && matches!(start, Start::TakeOver { .. }) {
-            left_ns /= 2;
-        }
         let stall_ns = self.stalled_ns.saturating_sub(stalled_ns).min(ttl_ns);
         from_ns.saturating_add(left_ns).saturating_add(stall_ns)
     }
 
     /// Returns when the lease may be ended: at its deadline plus the pad.
     pub fn ends_at_ns(&self, start: Start, ttl_ms: u32) -> u64 {
-        let mut pad_ns = u64::from(pad_ms(ttl_ms)) * NS_PER_MS;
-        // Planted (G3): a clock that runs fast ends leases early.
-        if planted!("deadline-without-pad") {
-            pad_ns = 0;
-        }
+        let pad_ns = u64::from(pad_ms(ttl_ms)) * NS_PER_MS;
         self.deadline_ns(start, ttl_ms).saturating_add(pad_ns)
     }
 

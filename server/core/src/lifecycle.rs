@@ -14,7 +14,6 @@ use leasehold_protocol::event::{EndReason, EventKind};
 use leasehold_protocol::ids::{LeaseId, Number, Secret, Token};
 use leasehold_protocol::limits::LEASES_MAX;
 use leasehold_protocol::outcome::Outcome;
-use leasehold_protocol::planted;
 use leasehold_protocol::shard::{check_label, check_ttl_ms};
 
 use crate::blob::Blob;
@@ -86,14 +85,6 @@ impl State {
 
     fn end_lease(&mut self, step: &mut Step<'_>, id: LeaseId, reason: &EndReason) -> Outcome {
         let revision = self.raise(step);
-        // Planted (G4): the end of a waiting lease is only reported; its waits can still be
-        // granted.
-        if planted!("dead-waiter-granted")
-            && self.leases.get(&id).is_some_and(|dead| dead.waits > 0)
-        {
-            self.emit(step, EventKind::LeaseEnded { lease: id, reason: reason.clone() });
-            return Outcome::Closed { revision };
-        }
         let lease = self.forget_lease(id);
         let lost = *reason == EndReason::LeaseExpired;
         let mut keys = Vec::with_capacity(lease.claims.len());
@@ -102,10 +93,7 @@ impl State {
                 Claim::Hold(key) => {
                     let hold = self.take_hold(step, key, id, (reason.clone(), lost));
                     self.remember_end(step, (key, id, &lease.label), &hold, reason);
-                    // Planted (G4): the keys of an ended lease are not handed over.
-                    if !planted!("expiry-hands-nothing-over") {
-                        keys.push(key.clone());
-                    }
+                    keys.push(key.clone());
                 }
                 // A further entry ended with its hold.
                 Claim::Again(_) => {}

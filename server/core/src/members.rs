@@ -22,7 +22,6 @@ use leasehold_protocol::member::{
 };
 use leasehold_protocol::outcome::Outcome;
 use leasehold_protocol::peer::{ADDR_LEN_MAX, MemberEntry};
-use leasehold_protocol::planted;
 
 use crate::hash::Mix;
 use crate::state::{State, Step};
@@ -91,10 +90,6 @@ impl Members {
 
     /// Marks a node's id and data directory as used up. Its addresses are not needed any more.
     fn retire(&mut self, node: NodeId) {
-        // Planted (identity): a removed node is forgotten, so its id can be used again.
-        if planted!("removed-node-forgotten") {
-            self.nodes.remove(&node);
-        }
         if let Some(info) = self.nodes.get_mut(&node) {
             info.standing = Standing::Removed;
             info.entry.peer_addr = String::new();
@@ -201,8 +196,7 @@ impl Members {
             }
             MemberCommand::Finish { operation, version } => self.finish(*operation, *version),
             MemberCommand::Fence { version } => {
-                // Planted (G8): a step of a deposed driver is accepted after a step of a later one.
-                if *version < self.fence && !planted!("fence-lets-the-old-pass") {
+                if *version < self.fence {
                     return Err(ErrorCode::MEMBER_CHANGE_OVER);
                 }
                 self.fence = *version;
@@ -236,10 +230,7 @@ impl Members {
         }
         let goes = remove.unwrap_or(NodeId(0));
         let comes = add.map_or(NodeId(0), |entry| entry.node);
-        // Planted (G8): an operation begins while another is in progress, and replaces it.
-        if let Some(operation) = self.operation
-            && !planted!("second-operation-begun")
-        {
+        if let Some(operation) = self.operation {
             let known = self.nodes.get(&comes).map(|info| &info.entry);
             let same = operation.add == comes
                 && operation.remove == goes
@@ -257,8 +248,7 @@ impl Members {
             return Err(ErrorCode::NOT_A_MEMBER);
         }
         let voters = self.voters_len() + usize::from(add.is_some()) - usize::from(remove.is_some());
-        // Planted (G8): the last voter can be removed.
-        if voters == 0 && !planted!("last-voter-removed") {
+        if voters == 0 {
             return Err(ErrorCode::LAST_VOTER);
         }
         if voters > MEMBERS_MAX {
@@ -279,9 +269,7 @@ impl Members {
     }
 
     fn check_new(&self, entry: &MemberEntry) -> Result<(), ErrorCode> {
-        // Planted (identity): a data directory is accepted again under another id.
-        let disk_used = self.knows_disk(entry.disk) && !planted!("disk-comes-again");
-        let used = self.nodes.contains_key(&entry.node) || disk_used;
+        let used = self.nodes.contains_key(&entry.node) || self.knows_disk(entry.disk);
         if used || entry.node == NodeId(0) || entry.disk == DiskId::UNKNOWN {
             return Err(ErrorCode::NODE_ID_USED);
         }
@@ -297,9 +285,7 @@ impl Members {
 
     /// Returns the operation in progress if it has this number.
     fn under_way(&self, operation: u64) -> Result<MemberOperation, ErrorCode> {
-        // Planted (G8): a late step of an earlier operation advances the present one.
-        let any = planted!("step-of-a-former-operation");
-        let present = self.operation.filter(|present| any || present.operation == operation);
+        let present = self.operation.filter(|present| present.operation == operation);
         present.ok_or(ErrorCode::MEMBER_CHANGE_OVER)
     }
 

@@ -21,7 +21,6 @@ use core::ops::Bound;
 use leasehold_protocol::ids::{LeaseId, Number};
 use leasehold_protocol::limits::{OPEN_WAITS_MAX, WINDOW};
 use leasehold_protocol::outcome::Outcome;
-use leasehold_protocol::planted;
 
 use crate::cow::Map;
 use crate::digest;
@@ -88,8 +87,7 @@ impl Memory {
     /// Whether a fresh number, and the `reserved` numbers after it, lie within the window.
     pub(crate) fn in_window(&self, number: Number, reserved: u64) -> bool {
         let last = number.0.saturating_add(reserved);
-        // Planted (G9): numbers may be ahead of the floor without limit.
-        last <= self.floor.saturating_add(WINDOW) || planted!("window-without-bound")
+        last <= self.floor.saturating_add(WINDOW)
     }
 
     /// Whether this floor drops at least `count` records.
@@ -172,8 +170,7 @@ impl Memory {
             && number <= floor
         {
             cursor = number;
-            // Planted (G5): the floor also drops outcomes that the client has not received yet.
-            if !record.keep || planted!("floor-forgets-waits") {
+            if !record.keep {
                 self.forget(lease, number, sum);
             }
         }

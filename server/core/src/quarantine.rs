@@ -16,7 +16,6 @@ use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::event::EventKind;
 use leasehold_protocol::ids::Token;
 use leasehold_protocol::outcome::Outcome;
-use leasehold_protocol::planted;
 
 use crate::state::{State, Step, TOKEN_MAX};
 
@@ -43,12 +42,8 @@ impl State {
         let begins = !self.begun && bases.token.0 < TOKEN_MAX;
         if begins {
             self.revision = bases.revision;
-            // Planted (G1): lease ids of the old cluster are used again.
-            self.last_lease = if planted!("restored-ids-come-again") { 0 } else { bases.lease };
-            // Planted (G1): keys are granted while the old cluster's holders may still rely on
-            // their holds.
-            let waits = !planted!("restore-waits-for-nobody");
-            self.quarantine_ms = if waits { quarantine_ms } else { 0 };
+            self.last_lease = bases.lease;
+            self.quarantine_ms = quarantine_ms;
         }
         let outcome = self.begin(step, bases.token);
         if begins && quarantine_ms > 0 {

@@ -7,7 +7,6 @@ use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::event::{EndReason, EventKind};
 use leasehold_protocol::ids::{LeaseId, Number, Revision, Secret, Token};
 use leasehold_protocol::outcome::Outcome;
-use leasehold_protocol::planted;
 use leasehold_protocol::shard::{check_key, check_label, check_reason};
 
 use crate::blob::{Blob, Key, KeyRef};
@@ -33,20 +32,12 @@ impl State {
             Ok(ticket) => ticket,
             Err(outcome) => return outcome,
         };
-        let mut held = (ticket.lease, token);
-        // Planted (G2): the present hold ends, whatever token the release names.
-        if planted!("stale-token-releases")
-            && let Some((holder, hold)) =
-                self.keys.get(&KeyRef::new(key)).and_then(|entry| entry.holds.first())
-        {
-            held = (*holder, hold.token);
-        }
-        let Some(key) = self.key_held_by(key, held.0, held.1) else {
+        let Some(key) = self.key_held_by(key, ticket.lease, token) else {
             // A release needs no right on the key, so its refusal says nothing about the key.
             return self.remember_refusal(step, ticket, ErrorCode::NOT_OWNER, Token(0));
         };
         let acquire = Number(ticket.number.0.saturating_sub(RESERVED));
-        let (acquire, outcome) = self.give_back(step, &key, held.0, acquire);
+        let (acquire, outcome) = self.give_back(step, &key, ticket.lease, acquire);
         // A client that names the token has read the grant: its outcome needs no further
         // acknowledgement.
         let (memory, sum) = self.memory_of(ticket.lease);
@@ -124,10 +115,7 @@ impl State {
     /// more.
     fn mark_forced(&mut self, step: &mut Step<'_>, key: &Key, holder: LeaseId, forced: Forced) {
         self.raise(step);
-        // Planted (G1): the client is not made to read its holds, and continues to extend this one.
-        if !planted!("force-keeps-the-version") {
-            self.raise_version(holder);
-        }
+        self.raise_version(holder);
         let entry = self.keys.entry_mut(key).expect("a held key is in the table");
         let hold = entry.holds.get_mut(&holder).expect("the caller knows the hold");
         let (who, why) = (forced.who.as_slice().to_vec(), forced.why.as_slice().to_vec());
@@ -178,12 +166,7 @@ impl State {
     /// forced.
     fn hold_of(&self, key: &[u8], token: Token) -> Option<(Key, LeaseId, Option<Rc<Forced>>)> {
         let (key, entry) = self.keys.get_entry(&KeyRef::new(key))?;
-        let mut found = entry.hold_of_token(token);
-        // Planted (G1): a retry of a forced release hits the next holder.
-        if planted!("force-hits-any-token") {
-            found = entry.holds.first().map(|(holder, hold)| (*holder, hold));
-        }
-        let (holder, hold) = found?;
+        let (holder, hold) = entry.hold_of_token(token)?;
         Some((key.clone(), holder, hold.forced.clone()))
     }
 }

@@ -8,17 +8,13 @@
 //! the class `Retryable` (queue or table full): the same number may be sent again and then be
 //! executed.
 
-use alloc::rc::Rc;
-
 use leasehold_protocol::command::{Caller, Command, OwnLease, Want};
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{LeaseId, Mode, Number, Revision, Token};
 use leasehold_protocol::limits::ACKS_MAX;
 use leasehold_protocol::outcome::Outcome;
-use leasehold_protocol::planted;
 
 use crate::acquire::Request;
-use crate::blob::Blob;
 use crate::digest;
 use crate::hash::{Mix, Sum};
 use crate::lifecycle::same_secret;
@@ -65,17 +61,6 @@ impl State {
         kind: Kind,
         print: u64,
     ) -> Result<Ticket, Outcome> {
-        // Planted (G1): a command revives the dead lease that it names.
-        if planted!("revived-lease")
-            && caller.lease.0 <= self.last_lease
-            && self.leases.get(&caller.lease).is_none()
-        {
-            self.raise(step);
-            let mut lease = Lease::new(5_000, caller.secret, Blob::new(b""), false);
-            lease.base = digest::lease_base(caller.lease, &lease);
-            self.sum.add(digest::lease(&lease));
-            self.leases.insert(caller.lease, Rc::new(lease));
-        }
         self.authenticate(caller.lease, &caller.secret)
             .map_err(|code| self.refusal(code, Token(0)))?;
         let lease = self.leases.lease_mut(caller.lease).expect("it is live");

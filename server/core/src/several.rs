@@ -19,7 +19,6 @@ use leasehold_protocol::event::{EndReason, EventKind};
 use leasehold_protocol::ids::{LeaseId, Number, Revision, Token};
 use leasehold_protocol::limits::{LEASE_CLAIMS_MAX, QUEUE_LEN_MAX};
 use leasehold_protocol::outcome::Outcome;
-use leasehold_protocol::planted;
 
 use crate::acquire::{Request, Verdict};
 use crate::blob::{Blob, Key, KeyRef};
@@ -113,9 +112,7 @@ impl State {
         if self.last_token > TOKEN_MAX - wants.len() as u64 {
             return Verdict::Refuse(ErrorCode::TOKENS_EXHAUSTED, Token(0));
         }
-        let mut free = in_use().all(|(want, key)| key.is_free_for(want.mode));
-        // Planted (G1): it is enough that one of several keys is free.
-        free |= planted!("several-for-one") && in_use().count() < wants.len();
+        let free = in_use().all(|(want, key)| key.is_free_for(want.mode));
         if !free && wait_ms == 0 {
             let taken = in_use().filter(|(want, key)| !key.is_free_for(want.mode));
             return refusal_of_try(taken);
@@ -182,8 +179,7 @@ impl State {
             let place = entry.places.get(&head.lease).expect("a waiting lease has a place");
             let (first, _) = entry.queue.first().expect("a place has a waiter");
             let waiter = entry.queue.get(place).expect("a place has a waiter");
-            // Planted (G4): the acquire overtakes earlier ones in the queues of its other keys.
-            (first == place || planted!("several-past-a-queue")) && entry.admits(waiter.mode)
+            first == place && entry.admits(waiter.mode)
         })
     }
 

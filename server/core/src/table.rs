@@ -8,7 +8,6 @@ use leasehold_protocol::command::OwnLease;
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::event::EndReason;
 use leasehold_protocol::ids::{LeaseId, Mode, Number, Secret, Token};
-use leasehold_protocol::planted;
 
 use crate::blob::{Blob, Key};
 use crate::cow::Map;
@@ -229,12 +228,11 @@ impl KeyState {
     /// kept out.
     pub(crate) fn admits(&self, mode: Mode) -> bool {
         if let Some(permits) = mode.permit_count() {
-            return self.taken.count().saturating_add(permits) <= self.room();
+            return self.taken.count().saturating_add(permits) <= self.limit;
         }
         match mode {
             Mode::SHARED => self.present_mode().is_none_or(|present| present == Mode::SHARED),
-            // Planted (G1): every acquire may join.
-            Mode::EXCLUSIVE => !self.is_taken() || planted!("two-holders"),
+            Mode::EXCLUSIVE => !self.is_taken(),
             _ => unreachable!("no other mode gets past validation"),
         }
     }
@@ -242,12 +240,6 @@ impl KeyState {
     /// Whether a waiter of this mode wants more permits than there are since the limit was lowered.
     pub(crate) fn is_hopeless(&self, mode: Mode) -> bool {
         mode.permit_count().is_some_and(|permits| permits > self.limit)
-    }
-
-    /// Returns how many permits may be in use.
-    pub(crate) fn room(&self) -> u32 {
-        // Planted (G1): a semaphore has one permit more than its limit.
-        self.limit + u32::from(planted!("permit-too-many") && self.limit > 0)
     }
 
     /// Returns the mode of the present holds and delayed holds. All of them are compatible, so the
@@ -278,17 +270,13 @@ impl KeyState {
         match (self.limit, stated) {
             (limit, _) if limit == stated => Ok(()),
             (0, _) | (_, 0) => Err((ErrorCode::MODE_MISMATCH, Token(0))),
-            // Planted (G1): the latest acquire determines the number of permits.
-            _ if planted!("limit-by-the-last-acquire") => Ok(()),
             (limit, _) => Err((ErrorCode::LIMIT_MISMATCH, Token(limit.into()))),
         }
     }
 
     /// Whether an acquire of this mode may be granted at once.
     pub(crate) fn is_free_for(&self, mode: Mode) -> bool {
-        // Planted (G4): readers overtake a waiting writer.
-        let passes = mode == Mode::SHARED && planted!("readers-starve-writers");
-        (self.queue.is_empty() || passes) && self.admits(mode)
+        self.queue.is_empty() && self.admits(mode)
     }
 
     /// Returns the floor of one of the key's holds.

@@ -7,7 +7,6 @@ use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::event::EventKind;
 use leasehold_protocol::ids::{Revision, Token};
 use leasehold_protocol::outcome::Outcome;
-use leasehold_protocol::planted;
 use leasehold_protocol::shard::{check_key, check_label, check_reason, check_value};
 
 use crate::blob::Blob;
@@ -66,11 +65,7 @@ impl State {
             self.raise(step);
             self.edit_hold(&key, lease, |hold| hold.asked = Some(Rc::new(asked)));
             let (key, who, why) = (key.to_vec(), who.to_vec(), why.to_vec());
-            let event = EventKind::YieldAsked { key, lease, token, who, why, within_ms };
-            // Planted (G6): the holder is not informed of the request.
-            if !planted!("asked-holder-untold") {
-                self.emit(step, event);
-            }
+            self.emit(step, EventKind::YieldAsked { key, lease, token, who, why, within_ms });
         }
         Outcome::Changed { token, revision: Revision(self.revision) }
     }

@@ -6,7 +6,6 @@
 use leasehold_core::backup::Contents;
 use leasehold_core::lease::pad_ms;
 use leasehold_protocol::birth::Restored;
-use leasehold_protocol::planted;
 
 /// Distance from the old cluster's last known lease id and revision to the new cluster's first
 /// ones: more than the old cluster can have used since.
@@ -50,8 +49,6 @@ impl RestorePlan {
         let revision = shards().map(|about| about.revision.0).max().unwrap_or(0);
         let since_ms = wall_ms.saturating_sub(EPOCH_MS).saturating_add(CLOCKS_DIFFER_MS);
         let since_max = since_ms.min(u64::MAX >> TOKEN_RATE_BITS) << TOKEN_RATE_BITS;
-        // Planted (G2): tokens that the old cluster granted after the backup are not counted.
-        let since_max = if planted!("tokens-after-the-backup") { 0 } else { since_max };
         let token_floor = last_token.saturating_add(since_max).min(BASE_MAX);
         if last_token >= BASE_MAX || last_lease.max(revision) >= 1 << 61 {
             return Err(Exhausted);

@@ -17,7 +17,6 @@ use std::time::Duration;
 use leasehold_core::RemainingTimes;
 use leasehold_core::lease::{NS_PER_MS, Stamp, Start, Term, record_at_ms};
 use leasehold_protocol::ids::LeaseId;
-use leasehold_protocol::planted;
 
 use crate::env::MonoTime;
 
@@ -70,20 +69,13 @@ impl LeaseTable {
     pub fn begin(&mut self, now: MonoTime, inherited: RemainingTimes) {
         self.term = Term::begin(now.0);
         self.inherited = inherited;
-        self.forget();
+        self.entries.clear();
     }
 
     /// Ends the term.
     pub fn end(&mut self) {
         self.inherited = RemainingTimes::default();
-        self.forget();
-    }
-
-    fn forget(&mut self) {
-        // Planted (G3): deadlines of an earlier leadership, before others led, still count.
-        if !planted!("old-deadlines-kept") {
-            self.entries.clear();
-        }
+        self.entries.clear();
     }
 
     /// Restarts the TTL of a lease that was opened, or renewed in a read-index round, at `now`.
@@ -125,9 +117,7 @@ impl LeaseTable {
             return Due::Proposed;
         }
         let ends_at = self.ends_at(lease, ttl_ms);
-        // Planted (G3): a lease is over one turn of the wheel early.
-        let early = Duration::from_millis(if planted!("expired-a-tick-early") { 25 } else { 0 });
-        if ends_at <= now.after(early) {
+        if ends_at <= now {
             return Due::Now;
         }
         // With more than half of the TTL left, the record is older than a renewal and about to be

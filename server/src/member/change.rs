@@ -16,7 +16,6 @@ use leasehold_protocol::member::{
 };
 use leasehold_protocol::outcome::Outcome;
 use leasehold_protocol::peer::{ADDR_LEN_MAX, MemberEntry};
-use leasehold_protocol::planted;
 use leasehold_protocol::reply::Reply;
 use leasehold_protocol::request::Request;
 use openraft::AsyncRuntime;
@@ -136,10 +135,7 @@ impl<E: Env> Membership<E> {
         if answer.member.node != node {
             return refuse(format!("node {} answers there, not node {node}", answer.member.node));
         }
-        // Planted (identity): a node of another cluster is accepted.
-        if let Some(other) = &answer.promised
-            && !planted!("foreign-node-taken")
-        {
+        if let Some(other) = &answer.promised {
             return refuse(format!("node {node} belongs to cluster {} already", other.cluster));
         }
         if plan.name != record.name {
@@ -165,9 +161,7 @@ impl<E: Env> Membership<E> {
         let answers = join_all(asked).await.into_iter().filter(|answers| *answers).count();
         let (answering, of) = (answers + comes, stay.len() + comes);
         // If no voter would stay, the state machine refuses the change.
-        // Planted (G8): the remaining voters may have no majority.
-        let enough = answering > of / 2 || planted!("removed-without-a-majority");
-        if of == 0 || enough {
+        if of == 0 || answering > of / 2 {
             return Ok(());
         }
         let text = format!("without node {goes} only {answering} of {of} voters answer");

@@ -19,7 +19,6 @@ use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::NodeId;
 use leasehold_protocol::member::Standing;
 use leasehold_protocol::peer::MemberEntry;
-use leasehold_protocol::planted;
 use leasehold_protocol::request::Request;
 
 use crate::env::Env;
@@ -88,8 +87,7 @@ impl<E: Env> Membership<E> {
             if former > 0 && known != Some(standing) {
                 tracing::info!(node = node.0, "{}", change_to(standing));
             }
-            // Planted (identity): nodes that were removed are not refused.
-            if info.standing == Standing::Removed && !planted!("removed-node-serves") {
+            if info.standing == Standing::Removed {
                 self.peers.set_removed(info.entry.node, info.entry.disk);
             } else {
                 self.peers.set_disk(info.entry.node, info.entry.disk);

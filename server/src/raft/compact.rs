@@ -20,7 +20,6 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use leasehold_protocol::planted;
 use openraft::AsyncRuntime;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::Fatal;
@@ -182,9 +181,7 @@ impl<E: Env> Compactor<E> {
     /// needs those entries.
     fn force_overdue(&self) {
         let purged = self.log.purged().map(|purged| purged.index);
-        // Planted (G8): a follower that is slower than the writes holds the log until the disk is
-        // full.
-        if self.asked.get() > purged && !planted!("cut-never-forced") {
+        if self.asked.get() > purged {
             let upto = self.asked.get().expect("it is more than something");
             self.cuts.force(upto);
         }

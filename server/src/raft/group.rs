@@ -414,29 +414,7 @@ impl<E: Env> Group<E> {
         if self.leadership() != Some(leadership) {
             return Err(ConfirmError::NotLeader);
         }
-        #[cfg(planted)]
-        if leasehold_protocol::planted!("confirmed-by-the-engine") {
-            return self.confirmed_by_the_engine(leadership).await;
-        }
         self.rounds.confirm(leadership, patient).await.map_err(Into::into)
-    }
-
-    /// Planted (G1, G7): openraft's own read index, whose time stamp is moved by a late answer to
-    /// an earlier request.
-    #[cfg(planted)]
-    async fn confirmed_by_the_engine(&self, leadership: Leadership) -> Result<(), ConfirmError> {
-        use openraft::ReadPolicy;
-        use openraft::errors::LinearizableReadError::QuorumNotEnough;
-        while self.leadership() == Some(leadership) {
-            match self.raft.ensure_linearizable(ReadPolicy::ReadIndex).await {
-                Ok(_) => return Ok(()),
-                // openraft waits only for the length of its leader lease; our callers set their own
-                // limits.
-                Err(RaftError::APIError(QuorumNotEnough(_))) => {}
-                Err(_) => break,
-            }
-        }
-        Err(ConfirmError::NotLeader)
     }
 
     /// Returns whether this node, as the leader, must refuse what adds to the state until snapshots

@@ -35,7 +35,6 @@ use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use leasehold_protocol::ids::NodeId;
-use leasehold_protocol::planted;
 
 use super::signal::Signal;
 use super::silence::Silence;
@@ -125,11 +124,6 @@ impl Rounds {
     pub(crate) fn asked(&self, vote: &Vote) {
         let mut inner = self.inner.borrow_mut();
         if inner.is_own() && inner.asked == Some(vote.leader_id) {
-            return;
-        }
-        // Planted (G1, G7): a leader that has voted for another node still counts itself, until
-        // openraft's metrics report that it no longer leads.
-        if planted!("self-count-from-metrics") && vote.leader_id.node_id != self.me {
             return;
         }
         inner.asked = Some(vote.leader_id);
@@ -286,11 +280,6 @@ impl Rounds {
     ) -> Result<(), Unconfirmed> {
         let (number, announced) = self.take(leadership)?;
         self.confirmed(leadership, number, patient).await?;
-        // Planted (G7): a read does not wait until what other nodes may have reported is applied
-        // here.
-        if planted!("read-from-a-lagging-apply") {
-            return Ok(());
-        }
         loop {
             let version = self.progress.version();
             if let Some(done) = self.caught_up(leadership, announced) {
@@ -384,10 +373,6 @@ impl Rounds {
             inner.targets.entry(target).or_default().queued += 1;
         }
         let state = RefCell::new(Carried::Queued);
-        // Planted (G1): the number is taken when the frame is queued, not when it leaves.
-        if planted!("stamp-at-enqueue") {
-            state.replace(Carried::Sent(inner.last));
-        }
         Rc::new(Stamp { rounds: self.clone(), target, leader, state })
     }
 }
@@ -437,10 +422,6 @@ impl Inner {
     /// asked, not just a majority, because it is not known which of them will answer.
     fn wants_round(&self, me: u64) -> bool {
         let Some((&newest, _)) = self.waiters.last_key_value() else { return false };
-        // Planted (G8): there are no extra rounds, so callers wait for the next heartbeat.
-        if planted!("rounds-wait-for-heartbeats") {
-            return false;
-        }
         let is_asked = |voter: &u64| {
             let target = self.targets.get(voter);
             *voter == me || target.is_some_and(|target| target.queued > 0 || target.sent >= newest)
@@ -505,11 +486,6 @@ impl Stamp {
         }
         let last = inner.last;
         let target = inner.targets.entry(self.target).or_default();
-        if planted!("stamp-at-enqueue") {
-            target.queued = target.queued.saturating_sub(1);
-            target.sent = target.sent.max(last);
-            return true;
-        }
         assert!(matches!(*self.state.borrow(), Carried::Queued), "a frame is handed over once");
         target.queued = target.queued.saturating_sub(1);
         target.sent = target.sent.max(last);
@@ -519,12 +495,8 @@ impl Stamp {
 
     /// Credits the follower, which has accepted this very frame.
     pub(crate) fn accepted(&self) {
-        let Carried::Sent(mut number) = self.state.replace(Carried::Spent) else { return };
+        let Carried::Sent(number) = self.state.replace(Carried::Spent) else { return };
         let mut inner = self.rounds.inner.borrow_mut();
-        // Planted (G1, G7): an answer confirms whatever came before the answer did.
-        if planted!("credit-at-the-answer") {
-            number = inner.last;
-        }
         if !inner.leads_as(&self.leader) {
             return;
         }

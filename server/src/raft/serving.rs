@@ -16,7 +16,6 @@ use leasehold_protocol::peer::{
     AppendAnswer, AppendRequest, SnapshotAnswer, SnapshotBegin, SnapshotChunk, SnapshotEnd,
     TransferAnswer, TransferRequest, VoteAnswer, VoteRequest,
 };
-use leasehold_protocol::planted;
 use openraft::AsyncRuntime;
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::{
@@ -73,8 +72,7 @@ impl<E: Env> Group<E> {
     fn admit(&self, from: &PeerInfo, message: &RaftMessage) -> Answer<()> {
         let membership = self.log.membership();
         let known = membership.membership().get_node(&from.node().0);
-        let foreign = known.is_some_and(|member| member.disk != from.disk());
-        if foreign && !planted!("wiped-voter-votes") {
+        if known.is_some_and(|member| member.disk != from.disk()) {
             return Err(ErrorCode::FOREIGN_DISK);
         }
         let vote = match message {

@@ -17,7 +17,6 @@ use std::ops::{Bound, RangeBounds};
 use std::rc::Rc;
 
 use leasehold_protocol::ids::NodeId;
-use leasehold_protocol::planted;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use openraft::{EntryPayload, RaftTypeConfig};
 
@@ -334,10 +333,7 @@ impl<E: Env> RaftLogStorage<RaftTypes<E>> for Log<E> {
         self.shared.rounds.asked(vote);
         let _syncing = self.shared.rounds.syncing();
         let record = convert::vote_record(vote);
-        // Planted (G5): after a restart a node votes a second time in one term.
-        if !planted!("vote-not-persisted") {
-            self.checked(self.shared.wal.save_vote(&record).await)?;
-        }
+        self.checked(self.shared.wal.save_vote(&record).await)?;
         self.shared.kept.borrow_mut().vote = Some(*vote);
         Ok(())
     }

@@ -15,7 +15,6 @@ use std::time::Duration;
 use leasehold_core::snapshot::Encoder;
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::NodeId;
-use leasehold_protocol::planted;
 use leasehold_protocol::reply::{BackupReply, BackupShard, Reply};
 use leasehold_protocol::request::{BackupRequest, Request};
 use openraft::AsyncRuntime;
@@ -113,13 +112,7 @@ impl<E: Env> Shard<E> {
         let Some(room) = self.room() else { return self.busy(&to) };
         let shard = Rc::clone(self);
         let _detached = E::Rt::spawn(async move {
-            // Planted (G7): a node that merely believes that it leads sends its state.
-            let confirmed = if planted!("backup-without-barrier") {
-                Ok(())
-            } else {
-                shard.barrier(leadership, request.timeout_ms).await
-            };
-            match confirmed {
+            match shard.barrier(leadership, request.timeout_ms).await {
                 Ok(()) => shard.begin_backup(&to),
                 Err(code) => shard.fail(&to, code),
             }
@@ -131,11 +124,6 @@ impl<E: Env> Shard<E> {
         let mut backups = self.backups.borrow_mut();
         let part = backups.open.get_mut(&request.ticket).and_then(|open| {
             open.used = self.clock.now();
-            // Planted (backups): each part comes from the state at a different moment.
-            if planted!("parts-of-two-moments") {
-                open.encoder = Encoder::redacted(&self.state.borrow());
-                (0..request.part).for_each(|part| open.advance(part));
-            }
             open.part(request.part)
         });
         match part {
@@ -152,11 +140,7 @@ impl<E: Env> Shard<E> {
         }
         let (encoder, about) = {
             let state = self.state.borrow();
-            // Planted (backups): the file has the secrets with which its reader can act for every
-            // session.
-            let open = planted!("secrets-in-backups");
-            let encoder = if open { Encoder::new(&state) } else { Encoder::redacted(&state) };
-            (encoder, state.about())
+            (Encoder::redacted(&state), state.about())
         };
         let ticket = self.backups.borrow_mut().ticket(self.clock.now(), self.peers.node());
         let last = BackupReply { about, ticket, part: 0, last: false, bytes: Vec::new() };

@@ -14,7 +14,6 @@ use leasehold_protocol::ids::LeaseId;
 use leasehold_protocol::member::MemberCommand;
 use leasehold_protocol::outcome::Outcome;
 use leasehold_protocol::peer::MemberEntry;
-use leasehold_protocol::planted;
 
 use crate::access::Seat;
 use crate::env::MonoTime;
@@ -125,10 +124,7 @@ impl Pending {
             }
             let (command, slot) = self.queue.pop_front().expect("front was there");
             self.bytes -= size;
-            // Planted (G3): what was decided under an earlier leadership is proposed under the next
-            // one.
-            let any = planted!("expiry-of-a-former-leadership");
-            if !slot.under.is_none_or(|under| under == leadership || any) {
+            if slot.under.is_some_and(|under| under != leadership) {
                 batch.stale.push(slot);
             } else if has_room(&command) {
                 batch.writer.push(&command);

@@ -15,7 +15,6 @@ use leasehold_protocol::error::{ErrorClass, ErrorCode};
 use leasehold_protocol::event::{EndReason, Event, EventKind};
 use leasehold_protocol::ids::{LeaseId, Number, Token};
 use leasehold_protocol::outcome::Outcome;
-use leasehold_protocol::planted;
 use openraft::AsyncRuntime;
 
 use super::quarantine::Beginning;
@@ -128,12 +127,7 @@ impl<E: Env> Shard<E> {
         // It is not known how much of a lock-delay had passed, so each lasts once more in full.
         let delays = self.state.borrow().walk_delays();
         self.in_steps(leadership, delays, |(key, token, delay_ms)| {
-            // Planted (G3): a take-over cuts a delay short.
-            let delay_ms = if planted!("delay-cut-by-a-take-over") { 0 } else { delay_ms };
-            // Planted (G3): a new leader never ends a lock-delay that the former leader began.
-            if !planted!("delay-not-restarted") {
-                self.set_delay(key, token, delay_ms);
-            }
+            self.set_delay(key, token, delay_ms);
         })
         .await;
         let waits = self.state.borrow().walk_waits();
@@ -356,11 +350,7 @@ impl<E: Env> Shard<E> {
     }
 
     fn propose_expiry(self: &Rc<Self>, leadership: Leadership, lease: LeaseId) {
-        // Planted (G1, G3): a renewal is acknowledged although the lease's expiry is already
-        // proposed.
-        if !planted!("renewed-while-expiring") {
-            self.leases.borrow_mut().mark_expiring(lease);
-        }
+        self.leases.borrow_mut().mark_expiring(lease);
         let shard = Rc::clone(self);
         self.propose_internal(leadership, Command::Expire { lease }, move |outcome| {
             if definitely_refused(outcome.err()) && shard.leads() == Some(leadership) {
@@ -422,10 +412,7 @@ pub async fn run_wheel<E: Env>(wheel: CoreWheel, shards: Vec<Rc<Shard<E>>>, cloc
         E::Rt::sleep(tick).await;
         let now = clock.now();
         let late = now.since(planned);
-        // Planted (G3): the time in which the leader was stopped is counted against its clients.
-        if planted!("stall-charged-to-clients") {
-            was_late = true;
-        } else if late >= STALL_MIN {
+        if late >= STALL_MIN {
             credit(&shards, planned);
         }
         // Input that queued up meanwhile is handled before any lease is expired. But a core that is

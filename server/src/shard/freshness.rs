@@ -15,7 +15,6 @@ use std::time::Duration;
 
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{NodeId, Revision};
-use leasehold_protocol::planted;
 use leasehold_protocol::reply::Reply;
 use leasehold_protocol::request::{Freshness as Wanted, ListRequest, Request};
 use openraft::AsyncRuntime;
@@ -95,8 +94,6 @@ impl<E: Env> Shard<E> {
     /// not known.
     pub(super) fn age_ms(&self) -> Option<u32> {
         let age = self.clock.now().since(self.freshness.known.get()?);
-        // Planted (G7): a stale read always reports the age 0.
-        let age = if planted!("stale-age-of-now") { Duration::ZERO } else { age };
         // Rounded up: it is an upper bound.
         Some(u32::try_from(age.as_nanos().div_ceil(1_000_000)).unwrap_or(u32::MAX))
     }
@@ -133,15 +130,11 @@ impl<E: Env> Shard<E> {
                 // Having reached that revision counts only if it did not take too long.
                 known = self.clock.now().since(asked) <= BEHIND_MAX;
                 (fresh_at, awaited) = (fresh_at.max(asked), None);
-                // Planted (G7): the age counts from the leader's answer, not from the question.
-                let of_answer = planted!("stale-age-from-the-answer");
-                self.freshness.is_known(if of_answer { self.clock.now() } else { asked });
+                self.freshness.is_known(asked);
             }
             if known {
                 self.hub.borrow_mut().set_quorum(true);
-            // Planted (G6): watchers are not told that their events may be late.
-            } else if self.clock.now().since(fresh_at) > BEHIND_MAX && !planted!("no-quorum-untold")
-            {
+            } else if self.clock.now().since(fresh_at) > BEHIND_MAX {
                 self.hub.borrow_mut().set_quorum(false);
             }
             if self.clock.now().since(fresh_at.max(resynced_at)) > self.unsure_max() {

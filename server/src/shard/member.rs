@@ -19,7 +19,6 @@ use leasehold_protocol::member::{
 };
 use leasehold_protocol::outcome::Outcome;
 use leasehold_protocol::peer::MemberEntry;
-use leasehold_protocol::planted;
 use leasehold_protocol::reply::Reply;
 use leasehold_protocol::request::Request;
 use openraft::AsyncRuntime;
@@ -194,10 +193,6 @@ impl<E: Env> Shard<E> {
 
     /// Returns `Step::Done` if a node has the log and answers.
     async fn caught_up(&self, node: NodeId) -> Step {
-        // Planted (G8): a node gets a vote, whatever it lacks and whether or not it is reachable.
-        if planted!("learner-votes-early") {
-            return Step::Done;
-        }
         match self.group.lag_of(node) {
             None => Step::waits(format!("node {node} has not begun to take the log")),
             Some(behind) if behind > LAG_MAX => {
@@ -218,9 +213,7 @@ impl<E: Env> Shard<E> {
         entries: &[MemberEntry],
     ) -> Result<Step, MemberError> {
         let voters = nodes_of(entries);
-        // Planted (G8): a change that is only half done counts as done.
-        let half = planted!("half-a-change-is-done") && seen.voters.last() == Some(&voters);
-        if seen.are(&voters) || half {
+        if seen.are(&voters) {
             return Ok(Step::Done);
         }
         for node in voters.iter().filter(|node| !seen.votes(**node)) {

@@ -39,7 +39,6 @@ use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::event::Event;
 use leasehold_protocol::ids::{LeaseId, NodeId, ShardId};
 use leasehold_protocol::member::ShardProgress;
-use leasehold_protocol::planted;
 use leasehold_protocol::request::Request;
 use openraft::AsyncRuntime;
 
@@ -319,10 +318,7 @@ impl<E: Env> Shard<E> {
     pub fn installed(self: &Rc<Self>) {
         self.metrics.count(Counter::SnapshotsInstalled);
         self.recount_usage();
-        // Planted (G4): waiters that were granted their key within the snapshot are never told.
-        if !planted!("snapshot-wakes-nobody") {
-            drop(E::Rt::spawn(self.resync_waits()));
-        }
+        drop(E::Rt::spawn(self.resync_waits()));
         self.hub.borrow_mut().installed(&self.state.borrow());
         self.watchers_due.notify_one();
     }

@@ -13,7 +13,6 @@ use leasehold_protocol::birth::{BirthRecord, Restored};
 use leasehold_protocol::command::Command;
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{NodeId, Token};
-use leasehold_protocol::planted;
 use leasehold_protocol::reply::Reply;
 
 use super::Shard;
@@ -95,11 +94,7 @@ impl<E: Env> Shard<E> {
     /// Sets the timers if there is a quarantine: for the time that former leaders left, from the
     /// start of this term.
     pub(super) fn set_quarantine(&self) {
-        let mut quarantine_ms = self.state.borrow().quarantine_ms();
-        // Planted (G1): a leader waits half of what the old leases may last.
-        if planted!("quarantine-halved") {
-            quarantine_ms /= 2;
-        }
+        let quarantine_ms = self.state.borrow().quarantine_ms();
         if quarantine_ms > 0 {
             tracing::warn!(
                 shard = self.id.0,

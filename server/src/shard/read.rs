@@ -11,7 +11,6 @@ use std::rc::Rc;
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{LeaseId, NodeId};
 use leasehold_protocol::limits::PAGE_LEN_MAX;
-use leasehold_protocol::planted;
 use leasehold_protocol::reply::{KeyInfo, KeysReply, Reply, SessionsReply};
 use leasehold_protocol::request::{
     ClaimRequest, Freshness, HoldsRequest, Request, TransferRequest,
@@ -51,13 +50,7 @@ impl<E: Env> Shard<E> {
         let Some(room) = self.room_for(&request) else { return self.busy(&to) };
         let shard = Rc::clone(self);
         let _detached = E::Rt::spawn(async move {
-            // Planted (G7): a node that only believes that it leads answers at once.
-            let confirmed = if planted!("read-without-barrier") {
-                Ok(())
-            } else {
-                shard.barrier(leadership, timeout_ms).await
-            };
-            match confirmed {
+            match shard.barrier(leadership, timeout_ms).await {
                 Ok(()) => shard.answer_in_turn(&request, &to, false).await,
                 Err(code) => shard.fail(&to, code),
             }
@@ -106,13 +99,12 @@ impl<E: Env> Shard<E> {
         match request {
             Request::Get(get) => match check_key(&get.key) {
                 Err(code) => refusal(code),
-                Ok(_) => self.keys(vec![state.key_info_after(&get.key, get.holders_after)], false, stale),
+                Ok(_) => {
+                    self.keys(vec![state.key_info_after(&get.key, get.holders_after)], false, stale)
+                }
             },
             Request::List(list)
-                // Planted (G7): a page continues after a key of a different query.
-                if !list.after.is_empty()
-                    && !list.after.starts_with(&list.prefix)
-                    && !planted!("page-of-any-query") =>
+                if !list.after.is_empty() && !list.after.starts_with(&list.prefix) =>
             {
                 refusal(ErrorCode::PAGE_OF_OTHER_QUERY)
             }

@@ -12,7 +12,6 @@ use std::rc::Rc;
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{LeaseId, NodeId};
 use leasehold_protocol::limits::RENEW_BATCH_MAX;
-use leasehold_protocol::planted;
 use leasehold_protocol::reply::{RenewReply, RenewResult, Reply};
 use leasehold_protocol::request::{RenewItem, RenewRequest, Request};
 use openraft::AsyncRuntime;
@@ -28,12 +27,6 @@ impl<E: Env> Shard<E> {
             return to.error(ErrorCode::TOO_MANY_ITEMS, NodeId(0));
         }
         let Some(leadership) = self.leads() else {
-            // Planted (G3): a node that lags behind decides which leases are dead.
-            if planted!("dead-lease-from-a-lagging-apply")
-                && request.items.iter().all(|item| self.state.borrow().lease(item.lease).is_none())
-            {
-                return to.send(&Reply::Renewed(self.extend(&request.items).0));
-            }
             if let Some(leader) = self.elsewhere(origin) {
                 let timeout_ms = request.timeout_ms;
                 return self.forward(leader, Request::Renew(request), timeout_ms, to);
@@ -43,14 +36,7 @@ impl<E: Env> Shard<E> {
         let Some(room) = self.room_to_renew() else { return self.busy(&to) };
         let shard = Rc::clone(self);
         let _detached = E::Rt::spawn(async move {
-            // Planted (G1, G3): a replaced leader that does not know it yet still confirms
-            // renewals.
-            let confirmed = if planted!("deposed-leader-renews") {
-                Ok(())
-            } else {
-                shard.barrier(leadership, request.timeout_ms).await
-            };
-            let renewed = match confirmed {
+            let renewed = match shard.barrier(leadership, request.timeout_ms).await {
                 Ok(()) => shard.renewed(leadership, &request).await,
                 Err(code) => Err(code),
             };

@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 
 use leasehold_protocol::ids::ShardId;
-use leasehold_protocol::planted;
 
 use super::record::Blob;
 
@@ -113,8 +112,7 @@ impl Checkpoint {
 impl ShardState {
     fn blobs(&self) -> [(u32, Option<&Blob>); 4] {
         [
-            // Planted (G5): the vote of an idle shard is lost with its segment.
-            (HAS_VOTE, self.vote.as_ref().filter(|_| !planted!("checkpoint-forgets-votes"))),
+            (HAS_VOTE, self.vote.as_ref()),
             (HAS_PURGED, self.purged.as_ref().map(|(_, log_id)| log_id)),
             (HAS_COMMITTED, self.committed.as_ref()),
             (HAS_SNAPSHOT, self.snapshot.as_ref()),

@@ -8,7 +8,6 @@
 use std::rc::Rc;
 
 use leasehold_protocol::ids::ShardId;
-use leasehold_protocol::planted;
 use openraft::AsyncRuntime;
 use openraft_rt::Select2;
 
@@ -96,15 +95,6 @@ async fn sync_and_complete<E: Env>(
     writer: &mut Writer<E>,
     stored: usize,
 ) -> Result<(), Failure> {
-    // Planted (G5): the callbacks are called before the sync.
-    if planted!("ack-before-sync") {
-        let early = inner.staging.borrow_mut().complete(stored);
-        for done in early {
-            done(Ok(()));
-        }
-        inner.progress.notify();
-        return if writer.is_dirty() { writer.sync().await } else { Ok(()) };
-    }
     if writer.is_dirty() {
         writer.sync().await?;
     }

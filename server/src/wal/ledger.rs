@@ -8,7 +8,6 @@
 use std::collections::BTreeMap;
 
 use leasehold_protocol::ids::ShardId;
-use leasehold_protocol::planted;
 
 use super::checkpoint::{Checkpoint, ShardState};
 use super::header::Cut;
@@ -169,8 +168,7 @@ impl Ledger {
     /// that is still needed may be reachable only through it. Because the oldest segment is deleted
     /// first, a missing base with an older segment present always proves a loss.
     pub(crate) fn deletable(&self) -> Option<u64> {
-        // Planted (G5): old segments are deleted before their replacement is durable.
-        if self.opening_pending && !planted!("segment-deleted-too-early") {
+        if self.opening_pending {
             return None;
         }
         let needed_min = self.segments.iter().find(|(_, segment)| !segment.live.is_empty());

@@ -27,7 +27,6 @@ use std::io;
 use std::rc::Rc;
 
 use leasehold_protocol::ids::ShardId;
-use leasehold_protocol::planted;
 
 use super::checkpoint::Checkpoint;
 use super::config::{WalConfig, WalIdentity};
@@ -88,8 +87,7 @@ pub(crate) async fn open<E: Env>(
 /// that is written now, its segment would then look like one that has lost its header.
 async fn make_durable<D: Disk>(disk: &D, numbers: [u64; 2]) -> Result<(), WalError> {
     for number in BTreeSet::from(numbers) {
-        // Planted (G5): what was read may only be in a cache, and be lost in the next crash.
-        if number != 0 && !planted!("recovery-without-sync") {
+        if number != 0 {
             let name = segment_name(number);
             disk.sync_file(&name).await.map_err(|source| WalError::io("sync", &name, source))?;
         }

@@ -12,8 +12,6 @@
 //! Otherwise the segment ends at the first invalid record. Damage to the very last flush before a
 //! crash, if no seal follows, cannot be distinguished from a torn tail and is cut off like one.
 
-use leasehold_protocol::planted;
-
 use super::header::{Cut, HEADER_LEN, Header};
 use super::record::{ALIGN, Op, Record, View};
 
@@ -101,10 +99,6 @@ fn valid_prefix(bytes: &[u8], header: &Header, end_max: u64) -> Scan {
 /// Searches after the valid prefix for a record that proves that more had been durable.
 fn refuse_lost_records(bytes: &[u8], header: &Header, found: &Scan) -> Result<(), Damage> {
     let lost_seq = found.next_seq;
-    // Planted (G5): valid records after an invalid one are dropped silently.
-    if planted!("damage-taken-for-a-torn-tail") {
-        return Ok(());
-    }
     for offset in (found.end as usize..bytes.len()).step_by(ALIGN as usize) {
         let Some(view) = View::at(&bytes[offset..]) else { continue };
         if view.durable_seq >= lost_seq && view.is_authentic(header.salt) {

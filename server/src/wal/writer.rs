@@ -6,7 +6,6 @@
 use std::rc::Rc;
 
 use leasehold_protocol::ids::ShardId;
-use leasehold_protocol::planted;
 use openraft::AsyncRuntime;
 use openraft_rt::Instant;
 
@@ -86,10 +85,6 @@ impl<E: Env> Writer<E> {
     pub(crate) fn store(&mut self, shard: ShardId, op: Op) {
         let len = op.stored_len();
         assert!(self.offset + len <= self.segment.len(), "the caller checks that it fits");
-        // Planted (G8): a record declares itself durable, so a torn tail looks like damage.
-        if planted!("durable-seq-at-staging") {
-            self.durable_seq = self.next_seq;
-        }
         let record = Record { shard, seq: self.next_seq, durable_seq: self.durable_seq, op };
         let (head, body) = record.encode(self.salt);
         self.segment.store(self.offset, &head);
@@ -159,12 +154,7 @@ async fn timed_sync<E: Env>(
     range: std::ops::Range<u64>,
 ) -> Result<(), Failure> {
     let start = <E::Rt as AsyncRuntime>::Instant::now();
-    let mut synced = segment.sync().await;
-    // Planted (G5): a failed sync is repeated, and succeeds because the kernel has dropped the
-    // pages.
-    if planted!("failed-sync-retried") && synced.is_err() {
-        synced = segment.sync().await;
-    }
+    let synced = segment.sync().await;
     synced.map_err(|error| Failure::new("sync", &segment_name(number), &error))?;
     inner.counters.borrow_mut().synced(range.start, range.end, start.elapsed());
     Ok(())

@@ -5,7 +5,6 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 
 use leasehold_protocol::ids::Revision;
-use leasehold_protocol::planted;
 
 use super::stored::StoredEvent;
 
@@ -76,8 +75,7 @@ impl History {
     /// Returns the events above a revision, which must not be below the floor.
     pub(super) fn after(&self, revision: Revision) -> impl Iterator<Item = &Rc<StoredEvent>> {
         assert!(revision >= self.floor, "the caller looked");
-        let told = if planted!("watch-goes-on-one-off") { revision.0 + 1 } else { revision.0 };
-        let from = self.events.partition_point(|event| event.revision.0 <= told);
+        let from = self.events.partition_point(|event| event.revision <= revision);
         self.events.range(from..)
     }
 }

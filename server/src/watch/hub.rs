@@ -11,7 +11,6 @@ use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::event::{Event, EventKind};
 use leasehold_protocol::ids::{NodeId, Revision, ShardId};
 use leasehold_protocol::limits::WATCHES_MAX;
-use leasehold_protocol::planted;
 use leasehold_protocol::reply::{KeyInfo, Reply};
 use leasehold_protocol::watch::{WatchEnd, WatchEndReason, WatchEvents, WatchNotice, WatchState};
 
@@ -153,9 +152,7 @@ impl Hub {
         self.views.clear();
         self.history.reset(state.revision());
         for (name, watch) in &mut self.watches {
-            // Planted (G6): watches are not told of the gap that a snapshot leaves.
-            let told = !planted!("gap-untold-after-a-snapshot");
-            if watch.start.is_none() && watch.sent < state.revision() && told {
+            if watch.start.is_none() && watch.sent < state.revision() {
                 watch.behind = true;
                 if !std::mem::replace(&mut watch.queued, true) {
                     self.queue.push_back(Due::Watch(*name));
@@ -335,10 +332,6 @@ impl Hub {
             Start::After(revision) => self.begin_after(name, revision, state, now),
             Start::State => self.begin_state(name, Revision(0), state, now),
             Start::Page(revision, after) => match self.views.at(revision, now) {
-                // Planted (G6): each page comes from the state at a different moment.
-                Some(_) if planted!("pages-of-two-moments") => {
-                    self.send_page(name, state, &after, now);
-                }
                 Some(view) => self.send_page(name, &view, &after, now),
                 // The local state is older than what another node has already reported to the
                 // client.
@@ -368,9 +361,9 @@ impl Hub {
             }
             if bytes > self.sizes.replay
                 && let Some(last) = found.last().map(|last: &Rc<StoredEvent>| last.revision)
-                && (last < event.revision || planted!("answer-ends-within-a-revision"))
+                && last < event.revision
             {
-                position = if planted!("position-ahead-of-what-was-told") { head } else { last };
+                position = last;
                 break;
             }
             bytes += event.cost();
@@ -471,11 +464,6 @@ fn send_events(
     (events, end): (&[Rc<StoredEvent>], Revision),
 ) -> bool {
     let mut rest = events;
-    // Planted (G6): the position is sent before the events that it covers.
-    if planted!("progress-ahead") && !events.is_empty() {
-        let mark = WatchEvents { shard, revision: end, events: Vec::new(), more: false };
-        to.offer(&Reply::WatchEvents(mark));
-    }
     loop {
         let mut bytes = 0;
         let fits = |event: &&Rc<StoredEvent>| {

@@ -9,7 +9,6 @@ use std::ops::Bound;
 use std::rc::Rc;
 
 use leasehold_protocol::ids::Revision;
-use leasehold_protocol::planted;
 
 use super::WatchName;
 use super::stored::StoredEvent;
@@ -28,10 +27,6 @@ impl Target {
     pub fn matches(&self, key: &[u8]) -> bool {
         match self {
             Self::Key(own) => own == key,
-            // Planted (G6): a watch that catches up gets events of keys outside its prefix.
-            Self::Prefix(prefix) if planted!("prefix-too-wide") => {
-                key.starts_with(&prefix[..prefix.len().saturating_sub(1)])
-            }
             Self::Prefix(prefix) => key.starts_with(prefix),
         }
     }
@@ -154,8 +149,7 @@ impl Index {
         {
             first(Target::Key(key.to_vec()));
         }
-        let longest = key.len() - usize::from(planted!("prefix-is-not-its-own"));
-        for (length, _) in self.lengths.range(..=longest) {
+        for (length, _) in self.lengths.range(..=key.len()) {
             if let Some(audience) = self.prefixes.get_mut(&key[..*length])
                 && audience.push(event, bytes_max)
             {

@@ -9,7 +9,6 @@ use leasehold_protocol::codec;
 use leasehold_protocol::ids::LeaseId;
 use leasehold_protocol::limits::{LEASES_MAX, MEMBERS_EVER_MAX};
 use leasehold_protocol::member::MemberInfo;
-use leasehold_protocol::planted;
 
 use super::former;
 use super::item::{
@@ -511,8 +510,7 @@ impl Build {
         if entry.holds.insert(item.lease, hold).is_some() {
             return Err("a hold comes twice");
         }
-        // Planted (G3): a forced end that was pending stays pending for ever.
-        if is_forced && !planted!("snapshot-forgets-forced") {
+        if is_forced {
             self.state.forced.insert(item.token.0, (key.clone(), item.lease));
         }
         for number in &item.again {

@@ -10,7 +10,6 @@ use alloc::vec::{self, Vec};
 use leasehold_protocol::codec;
 use leasehold_protocol::ids::{LeaseId, Number, Secret};
 use leasehold_protocol::member::MemberInfo;
-use leasehold_protocol::planted;
 
 use super::item::{
     AskedItem, DeferredItem, DelayedHoldItem, End, ForcedItem, Header, HoldItem, Item, ItemKind,
@@ -184,10 +183,6 @@ impl KeyLeft {
         }
         if let Some((lease, hold)) = self.holds.next() {
             return Some(hold_item(&self.key, lease, &hold));
-        }
-        // Planted (G4, G5): the snapshot has no waiters.
-        if planted!("snapshot-forgets-waiters") {
-            return None;
         }
         let (place, waiter) = self.queue.next()?;
         Some(waiter_item(&self.key, place, &waiter))

@@ -24,7 +24,7 @@ use futures_util::future::LocalBoxFuture;
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{ClusterId, DiskId, NodeId, ShardId};
 use leasehold_protocol::peer::PeerIdentity;
-use leasehold_protocol::{planted, proof};
+use leasehold_protocol::proof;
 use openraft::AsyncRuntime;
 use rand::Rng;
 
@@ -315,9 +315,7 @@ impl<E: Env> Peers<E> {
         class: Class,
     ) -> Result<Rc<Connection>, PeerError> {
         let connection = self.connection(node, class).await?;
-        // Planted (G5), here and where else a disk id is compared: a wiped voter votes.
-        let foreign = disk.is_some_and(|disk| disk != connection.info.disk());
-        if foreign && !planted!("wiped-voter-votes") {
+        if disk.is_some_and(|disk| disk != connection.info.disk()) {
             let code = ErrorCode::FOREIGN_DISK;
             return Err(PeerError::Refused { code, message: code.text().to_owned() });
         }
@@ -379,9 +377,7 @@ impl<E: Env> Peers<E> {
             return Err(Refusal::new(ErrorCode::NODE_REMOVED, text));
         }
         let known = self.book.borrow().get(&other.node).and_then(|known| known.disk);
-        if let Some(known) = known.filter(|known| *known != other.disk)
-            && !planted!("wiped-voter-votes")
-        {
+        if let Some(known) = known.filter(|known| *known != other.disk) {
             let text = format!(
                 "the cluster knows node {} by the data directory {known}, not {}: a wiped or \
                  foreign directory takes no part until it is admitted",
