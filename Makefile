@@ -125,8 +125,8 @@ sim: ## Runs N=40 simulated clusters from seed FROM=0 on, or the one of SEED.
 	$(CARGO) test --profile sim -p leasehold-sim --test sim -- \
 		$(if $(SEED),--seed $(SEED),--from $(FROM) --seeds $(N))
 
-mutants: build ## Plants faults, one at a time, or ONLY=a,b, and shows which test notices each.
-	target/debug/mutants $(if $(ONLY),--only $(ONLY)) $(if $(EACH),--each)
+mutants: build ## Applies faulty patches, one at a time, or ONLY=a,b; a test must notice each.
+	target/debug/mutants $(if $(ONLY),--only $(ONLY))
 
 hostile: ## Mutates frames, logs and snapshots TIMES=10 times as often as the tests do, from SEED=1.
 	HOSTILE_TIMES=$(TIMES) HOSTILE_SEED=$(or $(SEED),1) WAL_IMAGES_TIMES=$(TIMES) \

@@ -1,34 +1,26 @@
-//! `mutants` tests the tests. It plants faults, one at a time, runs the tests tier by tier until
-//! one fails, and records in `docs/contributing/MUTANTS.md` which test detected each fault. New
-//! faults are patches (`patches`); older ones are branches on `planted!` in the product's source
-//! (`faults`).
+//! `mutants` tests the tests. It plants faults, one at a time, by applying patches to a copy of the
+//! workspace, runs the test that each patch names, and records the results in
+//! `docs/contributing/MUTANTS.md`.
 //!
-//! - A detection counts only if the program passes without the fault, and if the fault was
-//!   executed. Otherwise, or if anything does not build, the verdict is INVALID (exit code 2).
-//! - A fault that no tier detects is a gap in the tests: exit code 1.
-//! - Everything is built in `target/mutants`: once, with all faults in it but inactive; or, with
-//!   `--each`, once per fault. Only the workspace's own crates are rebuilt.
+//! - A failure counts only if the test passes without the patch. Otherwise, or if a patch does not
+//!   apply or build, or its test proves nothing, the verdict is INVALID (exit code 2).
+//! - A fault that its test does not detect is a gap in the tests: exit code 1.
+//! - Everything is built in `target/mutants`, incrementally.
 
 mod build;
-mod faults;
 mod patches;
-mod programs;
 mod report;
 mod run;
 
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 use std::io;
-use std::path::PathBuf;
+use std::path::Path;
 use std::process::ExitCode;
 
 use clap::Parser;
 
-use crate::build::Build;
-use crate::faults::Fault;
-use crate::patches::Tree;
-use crate::programs::{Program, Tier};
-use crate::report::{Catch, Finding, Findings};
+use crate::patches::{Fault, Program, Tree};
+use crate::report::{Finding, Findings};
 use crate::run::{Ending, Run};
 
 #[derive(Parser)]
@@ -37,20 +29,14 @@ struct Cli {
     /// Try only these faults, separated by commas; the results for the others are kept.
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
-    /// Build each fault separately, instead of one build with all faults inactive.
-    #[arg(long)]
-    each: bool,
     /// List the faults.
     #[arg(long)]
     list: bool,
-    /// Do not check that the programs pass without the fault; the verdict is then INVALID.
-    #[arg(long)]
-    no_control: bool,
 }
 
 fn main() -> ExitCode {
     let cli = Cli::parse();
-    match faults::all().and_then(|faults| mutants(&cli, &faults)) {
+    match patches::load().and_then(|faults| mutants(&cli, &faults)) {
         Ok(verdict) => verdict,
         Err(error) => {
             eprintln!("INVALID: {error}");
@@ -71,155 +57,77 @@ fn mutants(cli: &Cli, faults: &[Fault]) -> io::Result<ExitCode> {
     let target = root.join("target/mutants");
     let mut findings =
         if cli.only.is_empty() { Findings::default() } else { Findings::load(&target)? };
-    let mut hunt = Hunt { root, target, cli, builds: BTreeMap::new(), control: BTreeMap::new() };
-    hunt.control_patches(&chosen)?;
+    let mut tried = Vec::new();
     for fault in chosen {
-        let finding = if fault.is_patch { hunt.hunt_patch(fault)? } else { hunt.hunt(fault)? };
-        println!("{}", finding.line(fault));
-        findings.put(fault, finding);
-        findings.save(&hunt.target)?;
-        if cli.each {
-            hunt.builds.remove(fault.name).iter().for_each(Build::remove);
+        let finding = plant(root, &target, fault).unwrap_or_else(|error| invalid(&error));
+        println!("{}: {finding}", fault.name);
+        tried.push((fault, finding));
+    }
+    // The control runs come last, so that the simulator repeats only the seed that failed.
+    let mut control = Control { tree: Tree::copy(root, &target)?, endings: BTreeMap::new() };
+    for (fault, mut finding) in tried {
+        if let Finding::Caught { test, .. } = &finding
+            && let Err(error) = control.passes(&target, fault.program.narrowed_to(test))
+        {
+            finding = invalid(&error);
+            println!("{}: {finding}", fault.name);
         }
+        findings.put(fault, finding);
     }
-    findings.write_report(&hunt.root, faults)?;
+    findings.save(&target)?;
+    findings.write_report(root, faults)?;
     let summary = findings.summary(faults);
-    println!("{}", summary.text());
-    let red = hunt.control.iter().filter(|(_, ending)| **ending != Ending::Green);
-    for (program, ending) in red {
-        println!("INVALID: {program} is red without a fault: {ending:?}");
-    }
-    let valid = hunt.control.values().all(|ending| *ending == Ending::Green);
-    Ok(ExitCode::from(match (valid && !cli.no_control, summary.all_caught()) {
-        (false, _) => 2,
-        (true, false) => 1,
-        (true, true) => 0,
-    }))
+    println!("{summary}");
+    Ok(ExitCode::from(summary.exit_code()))
 }
 
 fn choose<'a>(faults: &'a [Fault], only: &[String]) -> io::Result<Vec<&'a Fault>> {
     if let Some(name) = only.iter().find(|name| faults.iter().all(|fault| fault.name != **name)) {
         return Err(io::Error::other(format!("there is no fault {name}; see --list")));
     }
-    let chosen = |fault: &&Fault| only.is_empty() || only.iter().any(|name| name == fault.name);
-    Ok(faults.iter().filter(chosen).collect())
+    Ok(faults.iter().filter(|fault| only.is_empty() || only.contains(&fault.name)).collect())
 }
 
-fn workspace() -> PathBuf {
-    let bench = PathBuf::from(env!("CARGO_MANIFEST_DIR"));
-    bench.parent().expect("the crate lies in the workspace").to_owned()
+fn workspace() -> &'static Path {
+    let mut dirs = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors();
+    dirs.find(|dir| dir.join("Cargo.lock").is_file()).expect("the crate lies in the workspace")
 }
 
-/// Returns all programs of the fault's tiers.
-fn tests_of(fault: &Fault) -> impl Iterator<Item = &'static Program> {
-    fault.tiers.iter().flat_map(|tier| tier.programs())
+fn invalid(error: &io::Error) -> Finding {
+    Finding::Invalid { why: error.to_string() }
 }
 
-/// A search for the tests that detect faults.
-struct Hunt<'a> {
-    root: PathBuf,
-    target: PathBuf,
-    cli: &'a Cli,
-    /// The builds, by what is planted in them.
-    builds: BTreeMap<&'static str, Build>,
-    /// How the programs that detected something end without a fault.
-    control: BTreeMap<&'static Program, Ending>,
+/// Runs the test that a patch names in a copy of the workspace with the patch applied.
+fn plant(root: &Path, target: &Path, fault: &Fault) -> io::Result<Finding> {
+    let tree = Tree::copy(root, target)?;
+    tree.apply(&fault.name)?;
+    let Run { ending, seconds } = run::run(&tree.path, target, &fault.program, &fault.name)?;
+    match ending {
+        Ending::Red { test } => Ok(Finding::Caught { test, seconds }),
+        Ending::Green => Ok(Finding::Missed),
+        Ending::Invalid => Err(io::Error::other("the program ran no test, or proved nothing")),
+    }
 }
 
-impl Hunt<'_> {
-    /// Returns the value of `planted` for the build that has this fault.
-    fn planted(&self, fault: &Fault) -> &'static str {
-        if self.cli.each { fault.name } else { build::ALL }
-    }
+/// The runs without a patch.
+struct Control {
+    tree: Tree,
+    endings: BTreeMap<Program, Ending>,
+}
 
-    fn build(&mut self, planted: &'static str) -> io::Result<&mut Build> {
-        match self.builds.entry(planted) {
-            Entry::Occupied(build) => Ok(build.into_mut()),
-            Entry::Vacant(free) => Ok(free.insert(Build::new(&self.root, &self.target, planted)?)),
-        }
-    }
-
-    /// Runs the fault's tiers until one detects it.
-    fn hunt(&mut self, fault: &Fault) -> io::Result<Finding> {
-        let mut finding = Finding::default();
-        let planted = self.planted(fault);
-        for tier in fault.tiers {
-            for program in tier.programs() {
-                let run = self.run(planted, program, Some(fault))?;
-                finding.reached |= run.reached;
-                finding.seconds += run.seconds;
-                let Ending::Red { test } = run.ending else { continue };
-                self.control(program)?;
-                if !finding.reached {
-                    // The failure has another cause than the fault.
-                    println!("{program} fails at {test}, but {} was not executed", fault.name);
-                    self.control.insert(program, Ending::Red { test });
-                    continue;
-                }
-                let program = program.to_string();
-                let in_make_test = *tier != Tier::LongSimulator;
-                finding.catch = Some(Catch { program, test, in_make_test });
-                return Ok(finding);
-            }
-        }
-        Ok(finding)
-    }
-
-    /// Runs the tests that the chosen patches name without any patch, all from one build.
-    fn control_patches(&mut self, chosen: &[&Fault]) -> io::Result<()> {
-        let patches = chosen.iter().filter(|fault| fault.is_patch && !self.cli.no_control);
-        let mut programs = patches.flat_map(|fault| tests_of(fault)).peekable();
-        if programs.peek().is_none() {
-            return Ok(());
-        }
-        let tree = Tree::copy(&self.root, &self.target)?;
-        let mut build = Build::new(&tree.path, &self.target, build::NONE)?;
-        let logs = self.target.join("logs");
-        for program in programs {
-            let run = run::run(&mut build, program, None, &logs)?;
-            self.control.insert(program, run.ending);
-        }
-        Ok(())
-    }
-
-    /// Runs the tests that a patch names in a copy of the workspace with the patch applied.
-    fn hunt_patch(&self, fault: &Fault) -> io::Result<Finding> {
-        let tree = Tree::copy(&self.root, &self.target)?;
-        tree.apply(fault.name)?;
-        let mut build = Build::new(&tree.path, &self.target, build::NONE)?;
-        let mut finding = Finding::default();
-        let logs = self.target.join("logs");
-        for program in tests_of(fault) {
-            let run = run::run(&mut build, program, Some(fault.name), &logs)?;
-            finding.seconds += run.seconds;
-            if let Ending::Red { test } = run.ending {
-                let program = program.to_string();
-                finding.reached = true;
-                finding.catch = Some(Catch { program, test, in_make_test: true });
-                break;
-            }
-        }
-        Ok(finding)
-    }
-
-    fn run(
-        &mut self,
-        planted: &'static str,
-        program: &'static Program,
-        fault: Option<&Fault>,
-    ) -> io::Result<Run> {
-        let logs = self.target.join("logs");
-        run::run(self.build(planted)?, program, fault.map(|fault| fault.name), &logs)
-    }
-
-    /// Runs a program without a fault, once.
-    fn control(&mut self, program: &'static Program) -> io::Result<()> {
-        if self.cli.no_control || self.control.contains_key(program) {
-            return Ok(());
-        }
-        let planted = if self.cli.each { build::NONE } else { build::ALL };
-        let run = self.run(planted, program, None)?;
-        self.control.insert(program, run.ending);
-        Ok(())
+impl Control {
+    /// Fails unless the program passes. Each program is run once.
+    fn passes(&mut self, target: &Path, program: Program) -> io::Result<()> {
+        let ending = match self.endings.get(&program) {
+            Some(ending) => ending.clone(),
+            None => run::run(&self.tree.path, target, &program, "control")?.ending,
+        };
+        let verdict = match &ending {
+            Ending::Green => Ok(()),
+            Ending::Red { test } => Err(format!("{program} fails without the patch: {test}")),
+            Ending::Invalid => Err(format!("{program} proves nothing without the patch")),
+        };
+        self.endings.insert(program, ending);
+        verdict.map_err(io::Error::other)
     }
 }

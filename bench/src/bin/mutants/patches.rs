@@ -1,26 +1,78 @@
-//! Faults planted as patches. They keep the product's source free of test code.
+//! The faults. Each is a patch, so that the product's source is free of test code.
 //!
-//! `patches/NAME.patch` is the output of `git diff` below one line that names the broken rule and
-//! the test that must notice:
+//! `patches/NAME.patch` is the output of `git diff -U1` below one line that names the broken rule
+//! and what must notice: one test of a program, or a program with its arguments.
 //!
 //! ```text
 //! RULE: what it breaks | PACKAGE TARGET TEST
+//! RULE: what it breaks | leasehold-sim sim --no-kept --from 0 --seeds 300
 //! ```
 //!
 //! The test must pass in a copy of the workspace, and fail once the patch is applied there.
 
 use std::collections::BTreeSet;
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-
-use crate::faults::Fault;
-use crate::programs::{Program, Tier};
+use std::time::Duration;
+use std::{fmt, fs, io};
 
 const DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/bin/mutants/patches");
 
-/// The faults of all patches, by name. Read once and kept for the life of the process.
+const SIMULATOR: &str = "leasehold-sim";
+
+/// One fault.
+pub(crate) struct Fault {
+    pub(crate) name: String,
+    /// The first guarantee that it breaks.
+    pub(crate) rule: String,
+    pub(crate) breaks: String,
+    /// What must notice it.
+    pub(crate) program: Program,
+}
+
+/// A test program with its arguments.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Program {
+    pub(crate) package: String,
+    /// The name of its target; `lib` for a crate's unit tests.
+    pub(crate) target: String,
+    pub(crate) arguments: Vec<String>,
+}
+
+impl Program {
+    /// Returns whether it may start binaries of other packages.
+    pub(crate) fn needs_bins(&self) -> bool {
+        match self.package.as_str() {
+            "leasehold-protocol" | "leasehold-core" | "leasehold-server" | SIMULATOR => false,
+            "leasehold" => self.target != "lib",
+            _ => true,
+        }
+    }
+
+    /// Returns the time after which it counts as hanging.
+    pub(crate) fn limit(&self) -> Duration {
+        Duration::from_mins(if self.package == SIMULATOR { 30 } else { 5 })
+    }
+
+    /// Returns the shortest run that includes `failure`: for the simulator, only that seed.
+    pub(crate) fn narrowed_to(&self, failure: &str) -> Self {
+        let mut program = self.clone();
+        if let Some((seed, _)) = failure.strip_prefix("seed ").and_then(|rest| rest.split_once(':'))
+        {
+            program.arguments = vec!["--seed".to_owned(), seed.to_owned()];
+        }
+        program
+    }
+}
+
+impl fmt::Display for Program {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let package = self.package.trim_start_matches("leasehold-");
+        write!(f, "{package} {} {}", self.target, self.arguments.join(" "))
+    }
+}
+
+/// Returns the faults of all patches, by name.
 pub(crate) fn load() -> io::Result<Vec<Fault>> {
     let entries = fs::read_dir(DIR)?.map(|entry| Ok(entry?.path()));
     let mut paths = entries.collect::<io::Result<Vec<PathBuf>>>()?;
@@ -40,16 +92,19 @@ fn read(path: &Path) -> io::Result<Fault> {
 fn parse(name: &str, line: &str) -> Option<Fault> {
     let (meaning, test) = line.split_once(" | ")?;
     let (rule, breaks) = meaning.split_once(": ")?;
-    let [package, target, test] = test.split(' ').collect::<Vec<_>>().try_into().ok()?;
-    let keep = |text: &str| -> &'static str { text.to_owned().leak() };
-    let program = Program::one_test(keep(package), keep(target), keep(test));
-    Some(Fault {
-        name: keep(name),
-        rule: keep(rule),
-        breaks: keep(breaks),
-        tiers: vec![Tier::Named(Box::leak(Box::new([program])))].leak(),
-        is_patch: true,
-    })
+    let words: Vec<&str> = test.split_whitespace().collect();
+    let ([package, target], rest) = words.split_first_chunk()?;
+    let arguments = match rest {
+        [first, ..] if first.starts_with("--") => rest.to_vec(),
+        [test] => vec!["--exact", *test],
+        _ => return None,
+    };
+    let program = Program {
+        package: (*package).to_owned(),
+        target: (*target).to_owned(),
+        arguments: arguments.into_iter().map(str::to_owned).collect(),
+    };
+    Some(Fault { name: name.to_owned(), rule: rule.to_owned(), breaks: breaks.to_owned(), program })
 }
 
 /// A copy of the workspace to which a patch can be applied.
@@ -125,21 +180,27 @@ mod tests {
     #[test]
     fn every_patch_applies_to_the_present_source() {
         let faults = load().expect("each has its first line");
-        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-        let root = root.canonicalize().expect("the workspace");
         assert!(!faults.is_empty());
         for fault in faults {
-            apply(&root, fault.name, &["--check"]).expect("it fits");
+            apply(crate::workspace(), &fault.name, &["--check"]).expect("it fits");
         }
     }
 
     #[test]
     fn a_first_line_names_rule_and_test() {
         let fault = parse("x", "G1: two hold it | leasehold-core lib a::b").expect("well-formed");
-        assert_eq!((fault.name, fault.rule, fault.breaks), ("x", "G1", "two hold it"));
-        assert_eq!(fault.tiers[0].programs()[0].to_string(), "core lib --exact a::b");
-        for wrong in ["", "G1 | a b c", "G1: x", "G1: x | a b", "diff --git a/x b/x"] {
+        assert_eq!([fault.name, fault.rule, fault.breaks], ["x", "G1", "two hold it"]);
+        assert_eq!(fault.program.to_string(), "core lib --exact a::b");
+        assert_eq!(fault.program.narrowed_to("a::b").to_string(), "core lib --exact a::b");
+        for wrong in ["", "G1 | a b c", "G1: x", "G1: x | a b", "G1: x | a b c d", "diff --git"] {
             assert!(parse("x", wrong).is_none(), "{wrong:?}");
         }
+    }
+
+    #[test]
+    fn the_simulator_takes_seeds_and_repeats_the_one_that_failed() {
+        let fault = parse("x", "G8: y | leasehold-sim sim --seeds 300").expect("well-formed");
+        assert_eq!(fault.program.to_string(), "sim sim --seeds 300");
+        assert_eq!(fault.program.narrowed_to("seed 44: G8").to_string(), "sim sim --seed 44");
     }
 }

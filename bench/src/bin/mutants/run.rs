@@ -1,4 +1,4 @@
-//! Runs one test program and determines how it ended and whether the fault's code was executed.
+//! Runs one test program and determines how it ended.
 
 use std::fs::File;
 use std::io;
@@ -8,8 +8,8 @@ use std::process::{Command, Stdio};
 use leasehold_bench::clock::{Deadline, now_ns};
 use leasehold_bench::process::{BIN_DIR_VAR, POLL, Process};
 
-use crate::build::Build;
-use crate::programs::Program;
+use crate::build::build;
+use crate::patches::Program;
 
 /// How a program ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,49 +27,34 @@ pub(crate) enum Ending {
 #[derive(Debug)]
 pub(crate) struct Run {
     pub(crate) ending: Ending,
-    pub(crate) reached: bool,
     pub(crate) seconds: f64,
 }
 
-/// Runs a program with `fault` active, or with none. The program is killed at its first failure or
-/// at its time limit.
-pub(crate) fn run(
-    build: &mut Build,
-    program: &Program,
-    fault: Option<&str>,
-    logs: &Path,
-) -> io::Result<Run> {
-    let logs = logs.join(fault.unwrap_or("control"));
+/// Builds and runs a program, with its output in the directory `logs/NAME` of `target`. The program
+/// is killed at its first failure or at its time limit.
+pub(crate) fn run(tree: &Path, target: &Path, program: &Program, name: &str) -> io::Result<Run> {
+    let logs = target.join("logs").join(name);
     std::fs::create_dir_all(&logs)?;
-    let stem = program.to_string().replace(' ', "-");
-    let (log, note) = (logs.join(format!("{stem}.log")), logs.join(format!("{stem}.note")));
-    if note.exists() {
-        std::fs::remove_file(&note)?;
-    }
-    let (executable, dir) = build.program(program)?;
+    let log = logs.join(format!("{}.log", program.to_string().replace(' ', "-")));
+    let (executable, dir) = build(tree, target, program)?;
     let output = File::create(&log)?;
     let mut command = Command::new(executable);
     command
-        .args(program.arguments)
+        .args(&program.arguments)
         .current_dir(&dir)
         .env("CARGO_MANIFEST_DIR", &dir)
-        .env(BIN_DIR_VAR, build.bin_dir())
-        .env("PLANTED_NOTE", &note)
-        .env_remove("PLANTED_FAULT")
+        .env(BIN_DIR_VAR, target.join("debug"))
         .stdin(Stdio::null())
         .stderr(output.try_clone()?)
         .stdout(output);
-    if let Some(fault) = fault {
-        command.env("PLANTED_FAULT", fault);
-    }
     let began = now_ns();
     let ending = watch(Process::spawn(command)?, program, &log)?;
     let seconds = (now_ns() - began) as f64 / 1e9;
-    Ok(Run { ending, reached: note.exists(), seconds })
+    Ok(Run { ending, seconds })
 }
 
 fn watch(mut process: Process, program: &Program, log: &Path) -> io::Result<Ending> {
-    let deadline = Deadline::after(program.limit);
+    let deadline = Deadline::after(program.limit());
     loop {
         let status = process.try_wait()?;
         // Read after `try_wait`, so that the log of a program that has ended is complete.
@@ -87,7 +72,7 @@ fn watch(mut process: Process, program: &Program, log: &Path) -> io::Result<Endi
             }
             Some(status) => return Ok(Ending::Red { test: death(&text, &status.to_string()) }),
             None if deadline.passed() => {
-                let test = format!("no end within {} s", program.limit.as_secs());
+                let test = format!("no end within {} s", program.limit().as_secs());
                 return Ok(Ending::Red { test });
             }
             None => std::thread::sleep(POLL * 5),
