@@ -57,7 +57,7 @@ install-programs:
 
 # These build only what they start.
 demo: ## Shows in under 30 s what Leasehold does, on a real three-node cluster.
-	$(CARGO) build -p leasehold-server -p leasehold-cli -p leasehold-bench --bin leaseholdd --bin demo
+	$(CARGO) build -p leasehold-server -p leasehold-cli -p leasehold-tools --bin leaseholdd --bin demo
 	target/debug/demo
 
 dev: ## Starts a local three-node cluster; stop it with Ctrl-C.
@@ -69,7 +69,7 @@ test: build ## Runs the quick tests, which need no root: under five minutes afte
 	$(TEST) --test sim -- --no-kept --from 1000 --seeds 2
 
 test-all: ## Runs all tests. Some need root or further programs, and are skipped without them.
-	$(MAKE) -k test test-slow test-system test-external upgrade FEATURES=leasehold-bench/s3
+	$(MAKE) -k test test-slow test-system test-external upgrade FEATURES=leasehold-system/s3
 
 test-slow: build
 	$(TEST) -- $(SLOW)
@@ -84,11 +84,13 @@ test-external: build
 upgrade: previous-release ## Upgrades a cluster from release 36b3356 and back, under load.
 	LEASEHOLD_RELEASE_DIR=$(RELEASE_DIR) $(TEST) --test upgrade -- --nocapture
 
+# In the release, the system tests' features belong to leasehold-bench.
 previous-release: build
-	FEATURES=$(FEATURES) bench/tests/upgrade/build-release.sh $(RELEASE) $(RELEASE_DIR)
+	FEATURES=$(FEATURES:leasehold-system/%=leasehold-bench/%) \
+		bench/system/tests/upgrade/build-release.sh $(RELEASE) $(RELEASE_DIR)
 
 lint: target/tools/python/installed ## Runs rustfmt, clippy, ruff and mypy on new files; needs Python.
-	target/tools/python/bin/python .ci/lint.py --features leasehold-bench/s3
+	target/tools/python/bin/python .ci/lint.py --features leasehold-system/s3
 
 target/tools/python/installed: .ci/requirements.txt
 	python3 -m venv --clear $(@D)
@@ -134,7 +136,7 @@ hostile: ## Mutates frames, logs and snapshots TIMES=10 times as often as the te
 		hostile images:: --nocapture
 
 s3: build ## Tests backups in an object store that runs here.
-	$(CARGO) test --workspace --features leasehold-bench/s3 --test system -- s3::
+	$(CARGO) test --workspace --features leasehold-system/s3 --test system -- s3::
 
 docs: ## Builds the API documentation.
 	$(CARGO) doc --workspace --no-deps

@@ -14,10 +14,10 @@ use rustix::process::Signal;
 use serde::Serialize;
 use tokio::runtime::Runtime;
 
-use crate::clock::{Deadline, now_ns};
-use crate::cluster::{Cluster, PATIENCE, Place, Spec};
-use crate::network::{Host, Inside};
 use crate::stats::{Latencies, Summary};
+use leasehold_harness::clock::{Deadline, now_ns};
+use leasehold_harness::cluster::{Cluster, PATIENCE, Place, Spec};
+use leasehold_harness::network::{Host, Inside};
 
 mod beside;
 mod storm;

@@ -107,7 +107,7 @@ mod tests {
     fn calls_of_old_and_new_threads_are_counted() {
         let calls = match SystemCalls::of(&[std::process::id()]) {
             Ok(calls) => calls,
-            Err(error) => return crate::skip::unavailable("tracepoints", &error),
+            Err(error) => return leasehold_harness::skip::unavailable("tracepoints", &error),
         };
         let before = calls.total().expect("read");
         (0..100).for_each(|_| drop(fs::metadata("/")));

@@ -91,9 +91,9 @@ fn voluntary_switches(status: &str) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::clock::Deadline;
-    use crate::cluster::PATIENCE;
-    use crate::process::{POLL, Process};
+    use leasehold_harness::clock::Deadline;
+    use leasehold_harness::cluster::PATIENCE;
+    use leasehold_harness::process::{POLL, Process};
 
     #[test]
     fn times_are_found_behind_any_name() {

@@ -16,8 +16,8 @@ use serde::Serialize;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use crate::clock::now_ns;
 use crate::stats::{Latencies, Summary};
+use leasehold_harness::clock::now_ns;
 
 /// Number of keys in each group.
 const KEYS_PER_GROUP: usize = 20;
@@ -209,7 +209,7 @@ async fn change_all(
         made.take(done.map_err(io_error)?, from);
     }
     let expected = made.recorded * plan.matched as u64;
-    let deadline = crate::clock::Deadline::after(PATIENCE);
+    let deadline = leasehold_harness::clock::Deadline::after(PATIENCE);
     while shared.told.load(Ordering::Relaxed) < expected && !deadline.passed() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }

@@ -7,8 +7,8 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use leasehold_bench::clock::now_ns;
-use leasehold_bench::cluster::{Cluster, Spec};
+use leasehold_harness::clock::now_ns;
+use leasehold_harness::cluster::{Cluster, Spec};
 
 const ROUNDS: usize = 5;
 const ACQUIRES: usize = 2_000;

@@ -3,9 +3,9 @@
 use std::io;
 
 use super::Running;
-use crate::cluster::{Cluster, PATIENCE, Spec};
 use crate::load::tasks::Keys;
 use crate::load::{self, Outcome, Plan};
+use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
 
 struct Leasehold {
     cluster: Cluster,

@@ -14,11 +14,11 @@ use std::io;
 
 use serde::Serialize;
 
-use crate::cluster::Spec;
 use crate::load::tasks::Keys;
 use crate::load::{Mode, Outcome, Plan};
 use crate::probe::{Parts, Probe};
 use crate::stats::Errors;
+use leasehold_harness::cluster::Spec;
 
 /// A load that is run on every system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

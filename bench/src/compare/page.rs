@@ -186,7 +186,7 @@ fn output(program: &str, arguments: &[&str]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::documents;
+    use leasehold_harness::documents;
 
     #[test]
     fn figures_are_easy_to_read() {

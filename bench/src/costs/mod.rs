@@ -13,13 +13,13 @@ use std::time::Duration;
 use serde::Serialize;
 
 use crate::allocations;
-use crate::cluster::{Cluster, Spec};
 use crate::load::tasks::Keys;
 use crate::load::{self, Mode, Outcome, Plan};
 use crate::probe::Probe;
 use crate::stats::median_index;
 use crate::syscalls::SystemCalls;
 use crate::usage::Usage;
+use leasehold_harness::cluster::{Cluster, Spec};
 
 /// Rounds of the load, alternating with the probe's.
 const ROUNDS: usize = 5;

@@ -12,12 +12,12 @@ use leasehold_protocol::request::{CommandRequest, RenewItem, RenewRequest, Reque
 use serde::Serialize;
 
 use super::Rig;
-use crate::clock::now_ns;
-use crate::cluster::{PATIENCE, Spec};
-use crate::network::Host;
-use crate::random;
 use crate::stats::{Latencies, Summary};
-use crate::wire::Wire;
+use leasehold_harness::clock::now_ns;
+use leasehold_harness::cluster::{PATIENCE, Spec};
+use leasehold_harness::network::Host;
+use leasehold_harness::random;
+use leasehold_harness::wire::Wire;
 
 /// How often each of the two states is measured, in turn.
 const TURNS: u32 = 4;

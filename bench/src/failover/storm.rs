@@ -7,10 +7,10 @@ use serde::Serialize;
 use tokio::runtime::Runtime;
 
 use super::{TTL, is_lost};
-use crate::clock::{Deadline, now_ns};
-use crate::cluster::{Cluster, PATIENCE, Spec};
-use crate::process;
 use crate::stats::{Latencies, Summary};
+use leasehold_harness::clock::{Deadline, now_ns};
+use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
+use leasehold_harness::process;
 
 /// What the storm did.
 #[derive(Clone, Copy, Debug, Serialize)]

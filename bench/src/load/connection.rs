@@ -18,8 +18,8 @@ use leasehold_protocol::request::{CommandRequest, RenewItem, RenewRequest, Reque
 
 use super::session::Session;
 use super::{Mode, Plan, Record};
-use crate::clock::{Deadline, now_ns};
-use crate::random;
+use leasehold_harness::clock::{Deadline, now_ns};
+use leasehold_harness::random;
 
 /// Time limit for connecting and opening a session.
 const OPEN_LIMIT: Duration = Duration::from_secs(10);

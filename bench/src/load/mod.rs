@@ -23,9 +23,9 @@ use rustix::event::epoll;
 use rustix::time::Timespec;
 use serde::Serialize;
 
-use crate::clock::now_ns;
 use crate::stats::{Errors, Latencies, Summary};
 use crate::usage::Usage;
+use leasehold_harness::clock::now_ns;
 
 use connection::Connection;
 

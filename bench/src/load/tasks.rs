@@ -8,8 +8,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use super::{Mode, Outcome, Plan, Record};
-use crate::clock::now_ns;
 use crate::usage::Usage;
+use leasehold_harness::clock::now_ns;
 
 /// Number of errors of one kind after which a task ends, because the run measures only errors.
 const ERRORS_MAX: u64 = 1_000;

@@ -9,9 +9,9 @@ use rustix::event::epoll;
 use rustix::time::Timespec;
 
 use super::{ANSWER_LEN, CONTENT, REQUEST_LEN, connect};
-use crate::clock::now_ns;
 use crate::load::{Mode, Outcome, Plan, Record};
 use crate::usage::Usage;
+use leasehold_harness::clock::now_ns;
 
 /// Longest time without an answer; a node that takes longer is stuck.
 const ANSWER_LIMIT: Duration = Duration::from_secs(10);

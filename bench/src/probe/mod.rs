@@ -20,11 +20,11 @@ use std::time::Duration;
 use tempfile::TempDir;
 
 use self::log::Log;
-use crate::clock::{Deadline, now_ns};
 use crate::load::{Mode, Outcome, Plan};
-use crate::ports;
-use crate::process::{POLL, Process, binary};
 use crate::stats::{Latencies, Summary};
+use leasehold_harness::clock::{Deadline, now_ns};
+use leasehold_harness::ports;
+use leasehold_harness::process::{POLL, Process, binary};
 
 /// Length of a request, in bytes: about that of an acquire.
 pub const REQUEST_LEN: usize = 128;

@@ -10,8 +10,8 @@ use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use leasehold_bench::cluster::{Cluster, Spec};
-use leasehold_bench::process::{Process, beside_others};
+use leasehold_harness::cluster::{Cluster, Spec};
+use leasehold_harness::process::{Process, beside_others};
 
 use crate::support::{PATIENCE, command, include_dir, lib_dir, package_dir, run, work_dir};
 

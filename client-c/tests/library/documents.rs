@@ -3,9 +3,9 @@
 use std::fs;
 use std::process::Command;
 
-use leasehold_bench::cluster::{Cluster, Spec};
-use leasehold_bench::documents::{self, Block, TESTED_ELSEWHERE};
-use leasehold_bench::process::beside_others;
+use leasehold_harness::cluster::{Cluster, Spec};
+use leasehold_harness::documents::{self, Block, TESTED_ELSEWHERE};
+use leasehold_harness::process::beside_others;
 
 use crate::support::{
     Build, build, command, is_installed, lib_dir, package_dir, run_to_end, work_dir,

@@ -7,9 +7,9 @@ use std::process::Stdio;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use leasehold_bench::clock::Deadline;
-use leasehold_bench::cluster::{Cluster, Spec};
-use leasehold_bench::process::{POLL, Process, beside_others};
+use leasehold_harness::clock::Deadline;
+use leasehold_harness::cluster::{Cluster, Spec};
+use leasehold_harness::process::{POLL, Process, beside_others};
 use rustix::process::Signal;
 
 use crate::support::{Build, PATIENCE, build, command, package_dir};

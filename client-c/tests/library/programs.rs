@@ -4,9 +4,9 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::PathBuf;
 use std::process::Stdio;
 
-use leasehold_bench::cluster::{Cluster, Place, Spec};
-use leasehold_bench::network::{self, Host};
-use leasehold_bench::process::{Process, beside_others};
+use leasehold_harness::cluster::{Cluster, Place, Spec};
+use leasehold_harness::network::{self, Host};
+use leasehold_harness::process::{Process, beside_others};
 use rustix::process::Signal;
 
 use crate::support::{

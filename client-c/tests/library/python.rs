@@ -5,9 +5,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use leasehold_bench::cluster::{Cluster, Spec};
-use leasehold_bench::process::{beside_others, binary};
-use leasehold_bench::skip;
+use leasehold_harness::cluster::{Cluster, Spec};
+use leasehold_harness::process::{beside_others, binary};
+use leasehold_harness::skip;
 
 use crate::support::{is_installed, package_dir, run, run_to_end, work_dir};
 

@@ -3,9 +3,9 @@
 use std::io::{self, Read as _, Write as _};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream};
 
-use leasehold_bench::clock::now_ns;
-use leasehold_bench::cluster::{Cluster, Spec};
-use leasehold_bench::process::beside_others;
+use leasehold_harness::clock::now_ns;
+use leasehold_harness::cluster::{Cluster, Spec};
+use leasehold_harness::process::beside_others;
 use leasehold_protocol::conn::{ServerConn, ServerEvent};
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::ClusterId;

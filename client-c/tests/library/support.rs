@@ -5,9 +5,9 @@ use std::process::{Command, Output};
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use leasehold_bench::process::Process;
-use leasehold_bench::skip;
-pub(crate) use leasehold_bench::skip::skipped;
+use leasehold_harness::process::Process;
+use leasehold_harness::skip;
+pub(crate) use leasehold_harness::skip::skipped;
 
 /// After this time a program hangs.
 pub(crate) const PATIENCE: Duration = Duration::from_mins(5);

@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
-use leasehold_bench::history::Peak;
+use leasehold_check::history::Peak;
 use leasehold_protocol::limits::QUEUE_LEN_MAX;
 use leasehold_server::shard::UNDER_WAY_MAX;
 

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
-use leasehold_bench::history::Led;
+use leasehold_check::history::Led;
 use leasehold_protocol::birth::BirthRecord;
 use leasehold_protocol::ids::{NodeId, ShardId};
 use leasehold_server::identity::Promise;

@@ -5,7 +5,7 @@ use std::future::Future;
 use std::rc::Rc;
 use std::time::Duration;
 
-use leasehold_bench::check::watch::Watched;
+use leasehold_check::watch::Watched;
 use leasehold_sim_env::rt::{DomainId, JoinHandle, SimRt, SimWorld};
 use openraft_rt::AsyncRuntime;
 

@@ -8,7 +8,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use leasehold_bench::check::watch::{WatchItem, Watched};
+use leasehold_check::watch::{WatchItem, Watched};
 use leasehold_protocol::error::{ErrorClass, ErrorCode};
 use leasehold_protocol::ids::{Revision, ShardId};
 use leasehold_protocol::reply::Reply;

@@ -8,11 +8,11 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use leasehold_bench::check::modes::Sure;
-use leasehold_bench::history::{
+use leasehold_check::history::{
     Applied, Claim, Fault, FaultKind, History as Records, Lost, Op, OpKind, Outcome, QueuedAt,
     Record, Renewal,
 };
+use leasehold_check::modes::Sure;
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{LeaseId, Mode, Number, ShardId, Token};
 use leasehold_protocol::outcome::Outcome as Answer;

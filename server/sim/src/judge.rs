@@ -3,12 +3,12 @@
 
 use std::fmt;
 
-use leasehold_bench::check::majority::{self, Allowance};
-use leasehold_bench::check::modes::{self, ModeNeeds};
-use leasehold_bench::check::{self, Needs, Report, watch};
-use leasehold_bench::history::{
+use leasehold_check::history::{
     FinalKey, FinalNode, FinalState, History as Records, OpKind, Peak, Record,
 };
+use leasehold_check::majority::{self, Allowance};
+use leasehold_check::modes::{self, ModeNeeds};
+use leasehold_check::{self as check, Needs, Report, watch};
 use leasehold_protocol::ids::ShardId;
 use leasehold_protocol::limits::LEASES_MAX;
 use leasehold_protocol::shard::shard_of;
@@ -189,7 +189,7 @@ pub(crate) fn judge(cluster: &Cluster, crowd: &Crowd, clocks_lie: bool) -> Vec<R
 
 /// Counts the cancels that found out how their acquires ended.
 pub(crate) fn cancels(records: &Records) -> u64 {
-    let is_one = |op: &&leasehold_bench::history::Op| {
+    let is_one = |op: &&leasehold_check::history::Op| {
         matches!(op.kind, OpKind::Cancel { .. }) && op.outcome.is_ok()
     };
     records.ops().filter(is_one).count() as u64

@@ -7,9 +7,9 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use leasehold_bench::check::modes::Step;
-use leasehold_bench::check::watch::Log;
-use leasehold_bench::history::Applied;
+use leasehold_check::history::Applied;
+use leasehold_check::modes::Step;
+use leasehold_check::watch::Log;
 use leasehold_core::State;
 use leasehold_protocol::event::{EndReason, Event, EventKind};
 use leasehold_protocol::ids::{LeaseId, Revision, ShardId};

@@ -1,5 +1,5 @@
 //! Proves that the simulator's own checks work: each must find a fault made by hand. The proofs of
-//! the shared checkers are beside them, in `bench/src/check`.
+//! the shared checkers are beside them, in `bench/check/src`.
 
 use leasehold_core::State;
 use leasehold_protocol::event::{EndReason, Event, EventKind};

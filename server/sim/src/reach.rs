@@ -4,7 +4,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use leasehold_bench::history::{FaultKind, Host, Reach, Record};
+use leasehold_check::history::{FaultKind, Host, Reach, Record};
 use leasehold_sim_env::rt::SimRt;
 use openraft_rt::AsyncRuntime;
 

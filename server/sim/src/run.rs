@@ -5,8 +5,8 @@ use std::process::ExitCode;
 use std::rc::Rc;
 use std::time::Duration;
 
-use leasehold_bench::check::{self, Report, Verdict};
-use leasehold_bench::history::FaultKind;
+use leasehold_check::history::FaultKind;
+use leasehold_check::{self as check, Report, Verdict};
 use leasehold_core::invariants;
 use leasehold_server::raft::GroupStatus;
 use leasehold_sim_env::rt::{JoinHandle, SimRng, SimRt};

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{available_parallelism, scope, sleep, yield_now};
 use std::time::Duration;
 
-use leasehold_bench::clock::Deadline;
+use leasehold_harness::clock::Deadline;
 use leasehold_server::exit::Exit;
 use rustix::fs::{FlockOperation, flock};
 use rustix::process::{Pid, Signal, kill_process};

@@ -11,7 +11,7 @@ use std::rc::Rc;
 
 use crate::wal_support;
 use crate::wal_support::{A, IDENTITY, payload};
-use leasehold_bench::skip;
+use leasehold_harness::skip;
 use leasehold_server::disk::linux::LinuxDisk;
 use leasehold_server::disk::sigbus;
 use leasehold_server::env::{Disk, Draft, Env, Segment};

@@ -2,9 +2,10 @@
 
 use std::io;
 
-use leasehold_bench::cluster::Spec;
 use leasehold_bench::failover::{self, Case};
-use leasehold_bench::{clock, stats::Summary};
+use leasehold_bench::stats::Summary;
+use leasehold_harness::clock;
+use leasehold_harness::cluster::Spec;
 
 use crate::{Report, goal};
 

@@ -4,11 +4,11 @@ use std::io;
 use std::net::SocketAddr;
 
 use leasehold::Config;
-use leasehold_bench::cluster::{Cluster, PATIENCE};
 use leasehold_bench::load::tasks::Keys;
 use leasehold_bench::load::{self, Mode, Outcome, Plan};
 use leasehold_bench::stats::median_index;
 use leasehold_bench::watching;
+use leasehold_harness::cluster::{Cluster, PATIENCE};
 
 use crate::{Cli, Client, Load, Report, goal, spec, with_target};
 

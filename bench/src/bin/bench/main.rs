@@ -16,14 +16,14 @@ use std::process::ExitCode;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use leasehold_bench::allocations::Counting;
-use leasehold_bench::check::{self, Needs, Verdict};
-use leasehold_bench::cluster::{Cluster, PATIENCE, Spec};
 use leasehold_bench::compare::{Cell, Comparison, System};
 use leasehold_bench::costs::{Costs, Idle};
 use leasehold_bench::failover::{Case, Storm};
-use leasehold_bench::history::History;
 use leasehold_bench::load::{Mode, Outcome};
 use leasehold_bench::{probe, watching};
+use leasehold_check::history::History;
+use leasehold_check::{self as check, Needs, Verdict};
+use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
 use serde::Serialize;
 
 /// The client library's allocations are one of the costs.

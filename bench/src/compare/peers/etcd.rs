@@ -10,8 +10,8 @@ use tempfile::TempDir;
 use super::{Running, command, spawn, wait_ready};
 use crate::load::tasks::{self, Keys, Locker};
 use crate::load::{Outcome, Plan};
-use crate::process::Process;
-use crate::{http, ports};
+use leasehold_harness::process::Process;
+use leasehold_harness::{http, ports};
 
 pub(super) const PROGRAM: &str = "etcd";
 

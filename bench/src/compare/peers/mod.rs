@@ -13,8 +13,8 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use super::{Running, System};
-use crate::clock::Deadline;
-use crate::process::{POLL, Process};
+use leasehold_harness::clock::Deadline;
+use leasehold_harness::process::{POLL, Process};
 
 /// Time limit for the start of a system.
 const START_LIMIT: Duration = Duration::from_mins(1);

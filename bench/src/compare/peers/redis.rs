@@ -12,8 +12,8 @@ use tempfile::TempDir;
 use super::{Running, command, spawn, wait_ready};
 use crate::load::tasks::{self, Keys, Locker};
 use crate::load::{Outcome, Plan};
-use crate::process::Process;
-use crate::{ports, random};
+use leasehold_harness::process::Process;
+use leasehold_harness::{ports, random};
 
 pub(super) const PROGRAM: &str = "redis-server";
 

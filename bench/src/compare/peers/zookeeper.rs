@@ -12,8 +12,8 @@ use zookeeper_client::{Acls, Client, CreateMode, Error};
 use super::{Running, command, spawn, wait_ready};
 use crate::load::tasks::{self, Keys, Locker};
 use crate::load::{Outcome, Plan};
-use crate::ports;
-use crate::process::Process;
+use leasehold_harness::ports;
+use leasehold_harness::process::Process;
 
 pub(super) const PROGRAM: &str = "zkServer.sh";
 

@@ -64,7 +64,7 @@ fn programs_and_what_belongs_to_them_are_installed() {
     let unit = root.path().join("leaseholdd.service");
     let bin = usr.join("bin").display().to_string();
     std::fs::write(&unit, service.replace("/usr/bin", &bin)).expect("written");
-    if leasehold_bench::skip::installed(&["systemd-analyze"]) {
+    if leasehold_harness::skip::installed(&["systemd-analyze"]) {
         let output = Command::new("systemd-analyze").arg("verify").arg(&unit).output();
         let output = output.expect("it runs");
         assert!(output.status.success() && output.stderr.is_empty(), "{output:?}");

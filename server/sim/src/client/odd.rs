@@ -1,7 +1,7 @@
 //! Occasional actions of clients: invalid requests that must be refused, an operator's forced
 //! release, and sessions that are opened and abandoned.
 
-use leasehold_bench::history::OpKind;
+use leasehold_check::history::OpKind;
 use leasehold_protocol::command::{Caller, Command, OwnLease};
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{LeaseId, Mode, Number, Secret, ShardId, Token};

@@ -4,7 +4,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use leasehold_bench::history::OpKind;
+use leasehold_check::history::OpKind;
 use leasehold_protocol::command::{Command, OwnLease};
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{Mode, Number, Secret};

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use leasehold::Error;
 use leasehold::sans_io::{Acquire, Answer, Hold};
-use leasehold_bench::history::{OpKind, Outcome};
+use leasehold_check::history::{OpKind, Outcome};
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{LeaseId, Mode, ShardId};
 use leasehold_protocol::reply::Reply;

@@ -1,0 +1,31 @@
+//! Drives Leasehold from outside: starts real nodes, on loopback or on a private network, talks to
+//! them, injects faults, and records what clients saw for the checkers of `leasehold-check`.
+
+pub use leasehold_check::clock;
+
+pub mod actor;
+pub mod bare;
+pub mod cgroup;
+pub mod cluster;
+pub mod contention;
+pub mod deny;
+pub mod documents;
+pub mod finals;
+pub mod http;
+pub mod judge;
+pub mod keys;
+pub mod links;
+pub mod mounts;
+pub mod network;
+pub mod pipe;
+pub mod ports;
+pub mod process;
+pub mod proxy;
+pub mod random;
+pub mod skip;
+mod slots;
+pub mod slow_disk;
+pub mod states;
+pub mod store;
+pub mod wire;
+pub mod worker;

@@ -1,0 +1,17 @@
+//! Today's programs open what earlier releases stored, and still offer their interface. The files
+//! below `golden` were captured from those releases: see `bench/tests/compat/README.md`.
+
+mod commands;
+mod flags;
+mod listing;
+mod nodes;
+mod pipe_ops;
+mod run;
+mod stored;
+
+use std::path::{Path, PathBuf};
+
+/// Returns the directory that has a subdirectory for each release.
+fn golden() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/compat/golden")
+}

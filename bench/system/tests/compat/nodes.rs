@@ -1,0 +1,133 @@
+//! What operators see of nodes: HTTP routes, metrics, changes of members, and exit codes.
+
+use std::fs;
+
+use leasehold_harness::cluster::{Cluster, PATIENCE, occupy};
+use leasehold_harness::process::beside_others;
+use serde_json::json;
+
+use crate::commands::{add_commands, leasehold};
+use crate::listing::Listing;
+use crate::run::{program, run, start_cluster, until};
+use leasehold_harness::pipe::Pipe;
+
+/// Labels whose values depend on the build or the cluster, or may be tuned.
+const VARIABLE_LABELS: [&str; 5] = ["core", "le", "peer", "shard", "version"];
+
+#[test]
+fn routes_and_metrics_remain() {
+    let _slot = beside_others();
+    let mut cluster = start_cluster(3);
+    let mut pipe = Pipe::start(&cluster, &[1]);
+    pipe.done(json!({ "op": "acquire", "key": "held" }));
+    pipe.done(json!({ "op": "release", "key": "held" }));
+    let published = |name| cluster.metric(1, name, "").is_ok_and(|value| value > 0.0);
+    until("metrics", || published("leasehold_releases_total") && published("leasehold_peer_links"));
+
+    let mut listing = Listing::default();
+    add_metrics(&mut listing, &cluster.admin(1, "/metrics").expect("a page").1);
+    listing.check("metrics");
+
+    let mut listing = Listing::default();
+    add_health(&mut listing, &cluster, "healthy");
+    cluster.terminate(3, PATIENCE).expect("it ends");
+    cluster.wait_ready(PATIENCE).expect("two nodes serve");
+    listing.add_output("status, with a node down", &run(leasehold(&cluster, "status")));
+    cluster.kill(2).expect("it ends");
+    until("node 1 is not ready", || cluster.admin(1, "/readyz").is_ok_and(|page| page.0 != 200));
+    add_health(&mut listing, &cluster, "without a majority");
+    listing.check("health");
+}
+
+fn add_health(listing: &mut Listing, cluster: &Cluster, state: &str) {
+    for route in ["/livez", "/readyz", "/metrics"] {
+        let (code, _) = cluster.admin(1, route).expect("a page");
+        listing.add(&format!("GET {route}"), format!("{state}: {code}"));
+    }
+    listing.add_output(&format!("status, {state}"), &run(leasehold(cluster, "status")));
+}
+
+fn add_metrics(listing: &mut Listing, page: &str) {
+    let mut metric = "";
+    for line in page.lines() {
+        if let Some((name, kind)) = line.strip_prefix("# TYPE ").and_then(|l| l.split_once(' ')) {
+            metric = name;
+            listing.add(metric, format!("type {kind}"));
+        } else if let Some((_, labels)) = line.split_once('{').filter(|_| !line.starts_with('#')) {
+            let (labels, _) = labels.split_once('}').expect("the labels end");
+            for (name, value) in labels.split(',').filter_map(|label| label.split_once('=')) {
+                listing.add(metric, format!("label {name}"));
+                if !VARIABLE_LABELS.contains(&name) {
+                    listing.add(metric, format!("label {name}={value}"));
+                }
+            }
+        }
+    }
+}
+
+/// Starts a node that waits for admission, and returns its peer address.
+fn start_joining(cluster: &mut Cluster) -> String {
+    let node = cluster.add_joining().expect("ports");
+    cluster.spawn(node).expect("it starts");
+    until("the node waits for admission", || {
+        cluster.admin(node, "/readyz").is_ok_and(|page| page.1.contains("admission"))
+    });
+    cluster.addresses(node).peer.to_string()
+}
+
+#[test]
+fn changes_of_members_are_reported_as_before() {
+    let _slot = beside_others();
+    let mut cluster = start_cluster(1);
+    let mut listing = Listing::default();
+    let peer = start_joining(&mut cluster);
+    let output = run(leasehold(&cluster, &format!("member add 2 --peer {peer}")));
+    listing.add_output("member add 2", &output);
+
+    let peer = start_joining(&mut cluster);
+    let client = cluster.endpoint(3).to_string();
+    let mut pipe = Pipe::start(&cluster, &[1]);
+    let request =
+        json!({ "op": "member_replace", "old": 2, "node": 3, "peer": peer, "client": client });
+    listing.add_json("pipe: member_replace", &pipe.ask(request));
+    listing.add_json("pipe: member_replace", &pipe.news("member_done"));
+    let request = json!({ "op": "member_add", "node": 2, "peer": peer, "client": client });
+    listing.add_json("pipe: member_add of a used id", &pipe.ask(request));
+    let request = json!({ "op": "member_remove", "node": 7 });
+    listing.add_json("pipe: member_remove of a stranger", &pipe.ask(request));
+
+    until("node 2 knows of its removal", || cluster.data_dir(2).join("removed").exists());
+    cluster.kill(2).expect("it ends");
+    let code = run(cluster.command(2).expect("it is built")).code;
+    listing.add("leaseholdd start, after its removal", format!("exit code {code}"));
+    cluster.forget(2);
+    add_commands(&mut listing, &cluster, &["member remove 3 --yes --no-wait"]);
+    listing.check("members");
+}
+
+#[test]
+fn the_server_exits_as_before() {
+    let _slot = beside_others();
+    let mut cluster = start_cluster(1);
+    let mut listing = Listing::default();
+    let mut add = |case: &str, code: i32| listing.add(case, format!("exit code {code}"));
+    let start = |cluster: &Cluster| run(cluster.command(1).expect("it is built")).code;
+
+    add("an unknown flag", run(program("leaseholdd check-config --no-such-flag")).code);
+    add("a wrong value", run(program("leaseholdd check-config --node-id 0")).code);
+    let mut restore = program("leaseholdd restore --node-id 1 --data-dir new --from secret");
+    restore.current_dir(cluster.path());
+    add("a damaged backup", run(restore).code);
+    add("a data directory that is in use", start(&cluster));
+    add("SIGTERM", cluster.terminate(1, PATIENCE).expect("it ends").code().expect("a code"));
+
+    let mut command = cluster.command(1).expect("it is built");
+    command.arg("--cores=2");
+    add("a foreign data directory", run(command).code);
+    let listener = occupy(cluster.addresses(1).client.port());
+    add("a port that is in use", start(&cluster));
+    drop(listener);
+    fs::write(cluster.data_dir(1).join("owner"), "damaged").expect("a file");
+    add("a damaged data directory", start(&cluster));
+    listing.check("server-exits");
+}

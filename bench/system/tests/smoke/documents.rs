@@ -1,0 +1,101 @@
+//! The documents are right: their links lead somewhere, their commands do what they say, and their
+//! programs and configurations work. Programs in C and Python are tested with the C library.
+
+mod rust;
+mod shell;
+
+use std::path::Path;
+
+use leasehold_harness::documents::{self, Block, Document, TESTED_ELSEWHERE};
+
+/// Languages of blocks that some test runs, or that cannot be run.
+const LANGUAGES: [&str; 10] =
+    ["console", "sh", "toml", "rust", "rust,no_run", "c", "python", "yaml", "text", ""];
+
+fn documents() -> Vec<Document> {
+    documents::all().expect("they can be read")
+}
+
+/// Returns the blocks of these languages that can be run, each document's together.
+fn blocks(languages: &[&str]) -> Vec<Vec<Block>> {
+    let documents = documents().into_iter();
+    let own = documents.filter(|document| !TESTED_ELSEWHERE.contains(&document.path.as_str()));
+    let runnable =
+        |block: &Block| block.not_run.is_none() && languages.contains(&block.language.as_str());
+    let blocks = own.map(|document| document.blocks().into_iter().filter(runnable).collect());
+    blocks.filter(|blocks: &Vec<Block>| !blocks.is_empty()).collect()
+}
+
+#[test]
+fn links_lead_to_files_and_headings() {
+    let documents = documents();
+    let mut broken = Vec::new();
+    for document in &documents {
+        let dir = documents::root().join(&document.path);
+        let dir = dir.parent().expect("a file is in a directory");
+        for link in document.links().iter().filter(|link| !link.contains("://")) {
+            let (path, anchor) = link.split_once('#').unwrap_or((link, ""));
+            let target = if path.is_empty() {
+                documents::root().join(&document.path)
+            } else {
+                dir.join(path)
+            };
+            let same = |other: &&Document| {
+                let other = documents::root().join(&other.path).canonicalize();
+                other.ok() == target.canonicalize().ok()
+            };
+            let found = anchor.is_empty()
+                || documents.iter().find(same).is_some_and(|other| other.has_anchor(anchor));
+            if !target.exists() || !found {
+                broken.push(format!("{}: {link}", document.path));
+            }
+        }
+    }
+    assert!(broken.is_empty(), "{broken:#?}");
+}
+
+/// Comments, messages and scripts cite documents by their path from the root.
+#[test]
+fn every_document_that_is_cited_exists() {
+    let files = documents::files(&["rs", "h", "c", "toml", "md", "py"]).expect("readable");
+    let mut missing = Vec::new();
+    for file in files {
+        let text = std::fs::read_to_string(&file).expect("text");
+        let is_part = |letter: char| letter.is_alphanumeric() || "./_-".contains(letter);
+        let words = text.split(|letter| !is_part(letter));
+        let cited = words.filter(|word| word.starts_with("docs/") && word.contains(".md"));
+        for word in cited.map(|word| word.trim_end_matches('.')) {
+            if !documents::root().join(word).exists() {
+                missing.push(format!("{}: {word}", file.display()));
+            }
+        }
+    }
+    assert!(missing.is_empty(), "{missing:#?}");
+}
+
+#[test]
+fn every_block_is_run_or_says_why_not() {
+    let blocks = documents().into_iter().flat_map(|document| {
+        let others = TESTED_ELSEWHERE.contains(&document.path.as_str());
+        if others { Vec::new() } else { document.blocks() }
+    });
+    let blocks: Vec<Block> = blocks.collect();
+    let strange = |block: &&Block| {
+        let language = block.language.as_str();
+        !LANGUAGES.contains(&language) && !language.starts_with("bytes ")
+    };
+    let strange: Vec<_> = blocks.iter().filter(strange).map(|block| &block.place).collect();
+    assert!(strange.is_empty(), "blocks in languages that no test knows: {strange:?}");
+    let not_run: Vec<_> = blocks.iter().filter(|block| block.not_run.is_some()).collect();
+    println!("{} of {} blocks cannot be run:", not_run.len(), blocks.len());
+    for block in not_run {
+        println!("  {}: {}", block.place, block.not_run.as_deref().unwrap_or_default());
+    }
+}
+
+/// Replaces the paths of a real installation by those below `home`.
+fn moved(text: &str, home: &Path) -> String {
+    let home = home.display().to_string();
+    text.replace("/etc/leasehold", &format!("{home}/etc"))
+        .replace("/var/lib/leasehold", &format!("{home}/data"))
+}

@@ -1,0 +1,12 @@
+//! Short tests of real clusters, which need neither root nor other programs. Part of `make test`.
+
+mod access;
+mod bad_input;
+mod blocking;
+mod cores;
+mod demo;
+mod documents;
+mod modes;
+mod probe;
+mod restart;
+mod snapshot;

@@ -1,0 +1,217 @@
+//! The recipe for Postgres: 200 writers are paused at once, and write to a server of the test's own.
+
+use std::fs;
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::path::PathBuf;
+use std::process::{Child, Command, Output, Stdio};
+use std::time::Duration;
+
+use leasehold_harness::cluster::{Cluster, Spec};
+use leasehold_harness::process::{Process, beside_others};
+use leasehold_harness::skip;
+use rustix::process::{Signal, geteuid};
+use tempfile::TempDir;
+
+use crate::fencing::page;
+use crate::fencing::support::{PausedWriter, Recipe, acquire, cluster, eventually, text};
+use leasehold_harness::pipe::Pipe;
+
+const WRITERS: usize = 200;
+/// The table and the function of the recipe.
+const SETUP: &str = include_str!("../../../../../docs/fencing/postgresql.sql");
+/// For root, who may not run Postgres.
+const NOBODY: u32 = 65_534;
+
+/// Returns where the server's programs are: those of Debian's newest package, or else in the `PATH`.
+fn programs() -> Option<PathBuf> {
+    let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
+    let debian = versions.map(|version| version.path().join("bin")).max();
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let mut dirs = debian.into_iter().chain(std::env::split_paths(&path));
+    dirs.find(|dir| ["initdb", "postgres", "psql"].iter().all(|name| dir.join(name).is_file()))
+}
+
+/// A running server, which listens on a socket in its directory.
+pub(crate) struct Postgres {
+    server: Process,
+    programs: PathBuf,
+    dir: TempDir,
+}
+
+impl Postgres {
+    /// Starts a server with the recipe's function. Returns `None` if it is not installed.
+    pub(crate) fn start() -> Option<Self> {
+        let Some(programs) = programs() else {
+            skip::missing("PostgreSQL");
+            return None;
+        };
+        let dir = tempfile::Builder::new().prefix("leasehold-").tempdir().expect("a directory");
+        let command = |name: &str| {
+            use std::os::unix::process::CommandExt as _;
+            let mut command = Command::new(programs.join(name));
+            command.current_dir(dir.path()).stdout(Stdio::null()).stderr(Stdio::null());
+            if geteuid().is_root() {
+                command.uid(NOBODY).gid(NOBODY);
+            }
+            command
+        };
+        if geteuid().is_root() {
+            std::os::unix::fs::chown(dir.path(), Some(NOBODY), Some(NOBODY)).expect("by root");
+        }
+        let mut initdb = command("initdb");
+        initdb.args(["--pgdata=data", "--username=postgres", "--auth=trust", "--no-sync"]);
+        let made = initdb.args(["--encoding=UTF8", "--locale=C"]).status().expect("it runs");
+        assert!(made.success(), "initdb: {made}");
+        let mut server = command("postgres");
+        server.args(["-D", "data", "-k"]).arg(dir.path()).args(["-h", "", "-c", "fsync=off"]);
+        let server = Process::spawn(server).expect("it starts");
+        let postgres = Self { server, programs, dir };
+        eventually("PostgreSQL answers", || postgres.run("SELECT 1").status.success());
+        let made = postgres.run(SETUP);
+        assert!(made.status.success() && made.stderr.is_empty(), "{}", text(&made));
+        Some(postgres)
+    }
+
+    pub(crate) fn socket_dir(&self) -> &str {
+        self.dir.path().to_str().expect("UTF-8")
+    }
+
+    fn connect(&self) -> Child {
+        let mut psql = Command::new(self.programs.join("psql"));
+        psql.args(["-XqtA", "-U", "postgres", "-h", self.socket_dir()]);
+        psql.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        psql.spawn().expect("it runs")
+    }
+
+    /// Runs SQL in one connection. A statement that fails does not end it.
+    fn run(&self, sql: &str) -> Output {
+        let mut psql = self.connect();
+        let mut input = psql.stdin.take().expect("piped");
+        let sql = sql.to_owned();
+        let writes = std::thread::spawn(move || input.write_all(sql.as_bytes()));
+        let output = psql.wait_with_output().expect("it ends");
+        // If it could not connect, it has read nothing.
+        let _ = writes.join().expect("no panic");
+        output
+    }
+
+    /// Returns what a query gives.
+    pub(crate) fn ask(&self, sql: &str) -> String {
+        let output = self.run(sql);
+        assert!(output.stderr.is_empty(), "{sql}: {}", text(&output));
+        String::from_utf8(output.stdout).expect("UTF-8").trim().to_owned()
+    }
+}
+
+impl Drop for Postgres {
+    /// Lets the server end by itself: killed, it would leave its files and shared memory behind.
+    fn drop(&mut self) {
+        let _ = self.server.signal(Signal::QUIT);
+        let _ = self.server.wait(Duration::from_secs(10));
+    }
+}
+
+/// What each of these writers does with its account: once with the check, once without it.
+fn writes(tokens: &[u64]) -> String {
+    let write = |(id, token): (usize, &u64)| {
+        let change = format!("SET writers = writers || {token}::bigint WHERE id = {id}");
+        format!(
+            "BEGIN; SELECT fence('accounts/{id}', {token}); UPDATE accounts {change}; COMMIT;\n\
+             UPDATE unguarded {change};\n"
+        )
+    };
+    tokens.iter().enumerate().map(write).collect()
+}
+
+/// Returns how many accounts of a table were changed by a writer after its successor.
+fn harmed(postgres: &Postgres, table: &str) -> usize {
+    let in_order = "ARRAY(SELECT unnest(writers) ORDER BY 1)";
+    let count = postgres.ask(&format!("SELECT count(*) FROM {table} WHERE writers <> {in_order}"));
+    count.parse().expect("a number")
+}
+
+#[test]
+fn no_paused_writer_changes_a_row_after_its_successor() {
+    let _slot = beside_others();
+    let Some(postgres) = Postgres::start() else { return };
+    postgres.ask(&format!(
+        "CREATE TABLE accounts (id int PRIMARY KEY, writers bigint[] NOT NULL);
+         INSERT INTO accounts SELECT id, '{{}}' FROM generate_series(0, {WRITERS} - 1) AS id;
+         CREATE TABLE unguarded AS TABLE accounts;"
+    ));
+    let cluster = Cluster::start(Spec::default()).expect("a cluster");
+    let keys: Vec<String> = (0..WRITERS).map(|id| format!("accounts/{id}")).collect();
+    let mut paused = PausedWriter::start(&cluster, &keys);
+    // These wait until the locks of the paused writers have run out.
+    let mut pipe = Pipe::start(&cluster, &cluster.ids().collect::<Vec<_>>());
+    let successors = acquire(&mut pipe, &keys);
+    paused.wake();
+    let late = paused.tokens();
+    assert!(late.iter().zip(&successors).all(|(late, successor)| late < successor));
+
+    // Both write at the same time...
+    std::thread::scope(|scope| {
+        for tokens in [late, &successors, late, &successors] {
+            scope.spawn(|| postgres.run(&writes(tokens)));
+        }
+    });
+    // ... and the paused ones once more, when all successors have written.
+    let refused = text(&postgres.run(&writes(late))).matches("is refused").count();
+    assert_eq!(refused, WRITERS);
+    let (guarded, unguarded) = (harmed(&postgres, "accounts"), harmed(&postgres, "unguarded"));
+    println!("{WRITERS} paused writers harmed {guarded} rows with the check, {unguarded} without");
+    assert_eq!(guarded, 0, "a paused writer changed a row after its successor");
+    assert_eq!(unguarded, WRITERS, "INVALID: the writers would have done no harm anyway");
+}
+
+#[test]
+fn a_late_transaction_changes_nothing() {
+    let _slot = beside_others();
+    let Some(postgres) = Postgres::start() else { return };
+    postgres.ask(
+        "CREATE TABLE accounts (id int PRIMARY KEY, balance int, fence bigint DEFAULT 0);
+         INSERT INTO accounts VALUES (42, 1000);",
+    );
+    let cluster = cluster();
+    let recipe = Recipe::new(page::command("FENCING.md", "PostgreSQL"));
+    let recipe = recipe.setting("PGHOST", postgres.socket_dir()).setting("PGUSER", "postgres");
+    let [_, refused] = recipe.meets_a_late_writer(&cluster);
+    assert!(refused.contains("is refused: the lock of accounts/42 has passed on"), "{refused}");
+    let balance = || postgres.ask("SELECT balance FROM accounts");
+    assert_eq!(balance(), "900");
+
+    // Readers share a lock: tokens 60 and 61, whose floor is 60.
+    let admits = |token: u64, floor: u64| {
+        let call = format!("SELECT fence('readers', {token}, {floor})");
+        postgres.run(&call).stderr.is_empty()
+    };
+    assert!(
+        admits(61, 60) && admits(60, 60) && !admits(59, 59) && admits(62, 62) && !admits(61, 60)
+    );
+
+    // The recipe for a single row.
+    let row = include_str!("../../../../../docs/fencing/one-row.sql");
+    for (token, expected) in [(42, "800"), (41, "800"), (42, "700")] {
+        postgres.ask(&row.replace(":token", &token.to_string()));
+        assert_eq!(balance(), expected, "token {token}");
+    }
+}
+
+/// A writer that is paused in the middle of its transaction has locked the fence.
+#[test]
+fn an_open_transaction_does_not_keep_the_successor_waiting() {
+    let _slot = beside_others();
+    let Some(postgres) = Postgres::start() else { return };
+    postgres.ask("ALTER DATABASE postgres SET idle_in_transaction_session_timeout = '1s'");
+    let mut paused = postgres.connect();
+    let mut input = paused.stdin.take().expect("piped");
+    writeln!(input, "BEGIN; SELECT fence('accounts/42', 41);").expect("it reads");
+    let mut line = String::new();
+    BufReader::new(paused.stdout.take().expect("piped")).read_line(&mut line).expect("text");
+    assert_eq!(line, "\n", "the function returns nothing");
+    postgres.ask("SELECT fence('accounts/42', 42)");
+    writeln!(input, "COMMIT;").expect("it reads");
+    drop(input);
+    let ended = text(&paused.wait_with_output().expect("it ends"));
+    assert!(ended.contains("idle-in-transaction timeout"), "{ended}");
+}

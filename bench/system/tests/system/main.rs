@@ -1,0 +1,27 @@
+//! Real clusters under load and faults, and beside other systems. Part of `make test-all`.
+
+#[path = "../../../../protocol/tests/common/mod.rs"]
+mod common;
+mod fake;
+
+mod contention;
+mod fencing;
+mod follow;
+mod harness;
+mod identity;
+mod members;
+mod memory;
+mod monitoring;
+mod recipes_leader;
+mod recipes_lock;
+mod recipes_machine;
+mod recipes_session;
+mod recipes_time;
+mod shutdown;
+mod slow;
+mod states;
+mod strangers;
+mod tenants;
+mod tls;
+mod watch;
+mod worker;

@@ -1,0 +1,51 @@
+//! Three nodes are upgraded from the last release to today's build, one at a time, and rolled back,
+//! while clients of both versions use them. No lock may be lost and no request may fail.
+//!
+//! Run it with `make upgrade`, which builds the release with `build-release.sh`.
+
+mod commands;
+mod holds;
+mod load;
+mod rig;
+mod version;
+
+use holds::LongHolds;
+use load::Load;
+use rig::Rig;
+use version::Version;
+
+#[test]
+fn nodes_are_upgraded_and_rolled_back_under_load() {
+    let mut rig = Rig::start(Version::Old);
+    let mut holds = LongHolds::take(&mut rig);
+    let load = Load::start(&mut rig);
+    let mut passed = |step: &str| {
+        load.assert_progress();
+        holds.assert_unchanged();
+        println!("passed: {step}");
+    };
+
+    for (from, to) in [(Version::Old, Version::New), (Version::New, Version::Old)] {
+        commands::run_all(&mut rig, to);
+        passed(&format!("{to:?} command line, {from:?} nodes"));
+        for node in 1..=3 {
+            rig.replace(node, to);
+            passed(&format!("node {node} from {from:?} to {to:?}"));
+
+            // Every majority that the only node of its version belongs to has both versions.
+            let Some(single) = rig.only_node_of_its_version() else { continue };
+            let version = rig.version(single);
+            let other = if single == 1 { 2 } else { 1 };
+            rig.transfer(other, single);
+            passed(&format!("transfer to {version:?}"));
+            rig.send_snapshot(single, other);
+            passed(&format!("snapshot from {version:?}"));
+            rig.elect(single, other);
+            passed(&format!("election of {version:?} after kill -9"));
+        }
+    }
+
+    holds.pass_on();
+    println!("{}", load.judge(&rig));
+    rig.assert_no_panic();
+}

@@ -1,0 +1,201 @@
+//! A cluster whose nodes may differ in version, and the events that must work across versions.
+//!
+//! On a busy machine an unplanned election can come between a step and the check of its result. So
+//! a step is repeated until it has provably happened as planned, and fails if it never does.
+
+use std::collections::BTreeMap;
+use std::process::Command;
+
+use leasehold_check::history::{FaultKind, Recorder};
+use leasehold_harness::clock::Deadline;
+use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
+use leasehold_harness::process::POLL;
+use leasehold_protocol::reply::ShardStatus;
+
+use crate::version::Version;
+use leasehold_harness::pipe::Pipe;
+
+/// Attempts at a step that only an unplanned election can spoil.
+const ATTEMPTS: usize = 5;
+/// Attempts at an election, which either of two nodes may win.
+const ELECTIONS: usize = 40;
+
+pub(crate) struct Rig {
+    pub(crate) cluster: Cluster,
+    pub(crate) recorder: Recorder,
+    versions: BTreeMap<u64, Version>,
+}
+
+impl Rig {
+    pub(crate) fn start(version: Version) -> Self {
+        let programs = version.programs();
+        let spec = Spec::with_default_timings().flag("snapshot-entries", 50);
+        let cluster = Cluster::start_with(spec, |cluster| {
+            cluster.use_programs(&programs);
+            Ok(())
+        });
+        let cluster = cluster.expect("a cluster");
+        let versions = cluster.ids().map(|node| (node, version)).collect();
+        Self { cluster, recorder: Recorder::new(), versions }
+    }
+
+    pub(crate) fn version(&self, node: u64) -> Version {
+        self.versions[&node]
+    }
+
+    /// Returns `None` if all nodes have the same version.
+    pub(crate) fn only_node_of_its_version(&self) -> Option<u64> {
+        let count = |version| self.versions.values().filter(|other| **other == version).count();
+        self.cluster.ids().find(|node| count(self.version(*node)) == 1)
+    }
+
+    /// Starts a session of this version's client, with the default TTL.
+    pub(crate) fn pipe(&mut self, version: Version) -> Pipe {
+        self.cluster.use_programs(&version.programs());
+        Pipe::start(&self.cluster, &[1, 2, 3])
+    }
+
+    /// Returns this version's `leasehold`.
+    pub(crate) fn command_line(&mut self, version: Version) -> Command {
+        self.cluster.use_programs(&version.programs());
+        self.cluster.command_line().expect("it is built")
+    }
+
+    /// Restarts a node with another version. It leads when it is stopped, which is the harder case.
+    pub(crate) fn replace(&mut self, node: u64, version: Version) {
+        self.make_leader(node);
+        self.stop(node);
+        self.versions.insert(node, version);
+        self.restart(node);
+    }
+
+    /// Has `from` hand the leadership to `to`, which must not need a timeout to take it.
+    pub(crate) fn transfer(&mut self, from: u64, to: u64) {
+        self.repeat(ATTEMPTS, &format!("a transfer from node {from} to node {to}"), |rig| {
+            let term = rig.make_leader(from);
+            let timeouts = rig.election_timeouts(to);
+            rig.request_transfer(to)
+                && rig.leadership() == (to, term + 1)
+                && rig.election_timeouts(to) == timeouts
+        });
+        self.recorder.fault(FaultKind::LeaderMoved, to);
+    }
+
+    /// Keeps `to` down until it needs a snapshot, which it must get from `from`.
+    pub(crate) fn send_snapshot(&mut self, from: u64, to: u64) {
+        self.repeat(ATTEMPTS, &format!("a snapshot from node {from} to node {to}"), |rig| {
+            let term = rig.make_leader(from);
+            rig.stop(to);
+            let behind = rig.status(from).last_index;
+            until("the log is purged", || {
+                rig.metric(from, "leasehold_shard_purged_index", "") > behind
+            });
+            rig.restart(to);
+            until("a snapshot is installed", || {
+                rig.metric(to, "leasehold_snapshots_total", "installed") > 0
+            });
+            rig.leadership() == (from, term)
+        });
+        self.recorder.fault(FaultKind::SnapshotInstalled, to);
+    }
+
+    /// Kills `victim` while it leads, until `winner` succeeds it with the third node's vote. It
+    /// must win the very next term: if votes are refused at first, every failover is slow.
+    pub(crate) fn elect(&mut self, winner: u64, victim: u64) {
+        self.repeat(ELECTIONS, &format!("an election that node {winner} wins at once"), |rig| {
+            let term = rig.make_leader(victim);
+            rig.recorder.fault(FaultKind::LeaderKilled, victim);
+            rig.cluster.kill(victim).expect("it ends");
+            let (successor, next_term) = rig.leadership();
+            // The successor must commit, too, while it depends on the third node.
+            let written = rig.status(successor).last_index;
+            until("the successor commits", || rig.status(successor).applied_index > written);
+            rig.restart(victim);
+            (successor, next_term) == (winner, term + 1)
+        });
+    }
+
+    pub(crate) fn assert_no_panic(&self) {
+        for node in self.cluster.ids() {
+            let log = self.cluster.log(node);
+            assert!(!log.contains("panicked"), "node {node} panicked:\n{log}");
+        }
+    }
+
+    fn repeat(&mut self, attempts: usize, what: &str, mut step: impl FnMut(&mut Self) -> bool) {
+        let happened = (0..attempts).any(|_| step(self));
+        assert!(happened, "{what} did not happen in {attempts} attempts: {:?}", self.versions);
+    }
+
+    fn stop(&mut self, node: u64) {
+        self.recorder.fault(FaultKind::Terminated, node);
+        let status = self.cluster.terminate(node, PATIENCE).expect("it ends");
+        assert!(status.success(), "node {node} ended with {status}");
+    }
+
+    fn restart(&mut self, node: u64) {
+        let programs = self.version(node).programs();
+        self.cluster.use_programs(&programs);
+        self.cluster.spawn(node).expect("it starts");
+        self.cluster.wait_ready(PATIENCE).expect("all nodes are ready");
+        let pid = self.cluster.pid(node).expect("it runs");
+        let running = std::fs::read_link(format!("/proc/{pid}/exe")).expect("its program");
+        assert_eq!(running, programs.join("leaseholdd").canonicalize().expect("it exists"));
+        let written = self.status(self.leadership().0).last_index;
+        until("the node catches up", || self.status(node).applied_index >= written);
+    }
+
+    /// Moves the leadership to a node, and returns its term.
+    fn make_leader(&mut self, node: u64) -> u64 {
+        for _ in 0..ATTEMPTS {
+            match self.leadership() {
+                (leader, term) if leader == node => return term,
+                _ => self.request_transfer(node),
+            };
+        }
+        panic!("node {node} does not become the leader: {:?}", self.versions);
+    }
+
+    fn request_transfer(&mut self, to: u64) -> bool {
+        let mut command = self.command_line(self.version(to));
+        command.args(["transfer-leader", "--to", &to.to_string()]);
+        let output = command.output().expect("it starts");
+        eprint!("{}", String::from_utf8_lossy(&output.stderr));
+        output.status.success()
+    }
+
+    /// Waits for a leader, and returns it with its term.
+    fn leadership(&self) -> (u64, u64) {
+        let leader = self.cluster.wait_leader(0, PATIENCE).expect("a leader");
+        (leader, self.status(leader).term)
+    }
+
+    /// Returns how often a node has stood for election because it missed a leader.
+    fn election_timeouts(&self, node: u64) -> usize {
+        self.cluster.log(node).matches(": election").count()
+    }
+
+    fn status(&self, node: u64) -> ShardStatus {
+        let mut own = None;
+        until("a status", || {
+            let nodes = self.cluster.status_of(node).into_iter().flat_map(|status| status.nodes);
+            own = nodes.filter(|other| other.node.0 == node).flat_map(|own| own.shards).next();
+            own.is_some()
+        });
+        own.expect("it was found")
+    }
+
+    fn metric(&self, node: u64, name: &str, label: &str) -> u64 {
+        // Rendering the page is expensive, and its values change only four times a second.
+        std::thread::sleep(10 * POLL);
+        self.cluster.metric(node, name, label).expect("the metrics") as u64
+    }
+}
+
+pub(crate) fn until(what: &str, mut condition: impl FnMut() -> bool) {
+    let deadline = Deadline::after(PATIENCE);
+    while !condition() {
+        assert!(!deadline.passed(), "waited in vain until {what}");
+        std::thread::sleep(POLL);
+    }
+}
