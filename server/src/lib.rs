@@ -8,9 +8,6 @@ pub mod config;
 pub mod disk;
 pub mod error;
 pub mod exit;
-#[cfg(test)]
-#[path = "../../protocol/tests/hostile_support/mod.rs"]
-mod hostile_support;
 pub mod identity;
 pub mod lease;
 pub mod member;
@@ -29,3 +26,7 @@ pub mod wal;
 pub mod watch;
 
 pub use leasehold_env as env;
+
+#[cfg(test)]
+#[global_allocator]
+static ALLOCATOR: leasehold_testkit::hostile::Counting = leasehold_testkit::hostile::Counting;

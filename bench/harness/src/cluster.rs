@@ -351,6 +351,11 @@ impl Cluster {
         }
     }
 
+    /// Connects a client of the library with an operator's rights.
+    pub async fn client(&self) -> leasehold::Client {
+        leasehold::Client::with_config(self.client_config()).await.expect("the cluster answers")
+    }
+
     /// Returns the cluster's directory.
     pub fn path(&self) -> &Path {
         &self.path

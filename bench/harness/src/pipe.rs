@@ -1,8 +1,7 @@
-//! `leasehold pipe` against a real cluster: requests, replies and events, each awaited with a
-//! limit.
+//! A running `leasehold pipe`: requests, replies and events, each awaited with a limit.
 
 use std::io::{BufRead as _, BufReader, Write as _};
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 
 use crate::cluster::{Cluster, PATIENCE};
@@ -15,7 +14,7 @@ pub struct Pipe {
     process: Process,
     lines: Receiver<Value>,
     /// Lines that were received but not yet asked for.
-    kept: Vec<Value>,
+    pub kept: Vec<Value>,
     next_id: u64,
 }
 
@@ -30,7 +29,13 @@ impl Pipe {
         let list: Vec<String> = nodes.iter().map(|id| cluster.endpoint(*id).to_string()).collect();
         let mut command = cluster.command_line().expect("built");
         command.args(["pipe", "--label", "by-pipe", "--endpoints"]).arg(list.join(","));
-        command.args(options).stdin(Stdio::piped()).stdout(Stdio::piped());
+        command.args(options);
+        Self::spawn(command)
+    }
+
+    /// Starts `command`, a `leasehold pipe`, whose first line must say that it is ready.
+    pub fn spawn(mut command: Command) -> Self {
+        command.stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut process = Process::spawn(command).expect("it starts");
         let out = BufReader::new(process.child().stdout.take().expect("piped"));
         let (send, lines) = channel();
@@ -43,7 +48,7 @@ impl Pipe {
             }
         });
         let mut pipe = Self { process, lines, kept: Vec::new(), next_id: 1 };
-        pipe.news("ready");
+        assert_eq!(pipe.line()["event"], "ready");
         pipe
     }
 
@@ -52,14 +57,36 @@ impl Pipe {
         self.process.signal(signal).expect("it runs");
     }
 
-    /// Sends a request and returns its id.
+    /// Waits until the pipe has ended, and returns its exit code.
+    pub fn exit_code(&mut self) -> Option<i32> {
+        self.process.wait(PATIENCE).expect("it ends").code()
+    }
+
+    /// Closes its input; it must end by itself with 0.
+    pub fn end(mut self) {
+        self.process.child().stdin = None;
+        assert_eq!(self.exit_code(), Some(0));
+    }
+
+    /// Sends a request and returns its id: the one that it has, or else the next one.
     pub fn send(&mut self, mut request: Value) -> u64 {
-        let id = self.next_id;
-        self.next_id += 1;
-        request["id"] = id.into();
+        if request["id"].is_null() {
+            request["id"] = self.next_id.into();
+            self.next_id += 1;
+        }
+        self.send_raw(&request.to_string());
+        request["id"].as_u64().expect("a whole number")
+    }
+
+    /// Sends a line as it is.
+    pub fn send_raw(&mut self, line: &str) {
         let input = self.process.child().stdin.as_mut().expect("piped");
-        writeln!(input, "{request}").expect("it listens");
-        id
+        writeln!(input, "{line}").expect("it listens");
+    }
+
+    /// Waits for the next line that was not received yet.
+    pub fn line(&mut self) -> Value {
+        self.lines.recv_timeout(PATIENCE).expect("a line")
     }
 
     /// Waits for the reply to a request.

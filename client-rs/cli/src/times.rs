@@ -3,7 +3,7 @@
 use std::io;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use leasehold_backup::{Date, date};
+use chrono::{DateTime, Utc};
 
 /// The wall clock in Unix milliseconds; fails if it is before 1970.
 #[expect(clippy::disallowed_methods, reason = "the command line has no Clock seam")]
@@ -36,8 +36,8 @@ pub(super) fn brief(time: Duration) -> String {
 
 /// Formats Unix milliseconds as a date and time.
 pub(super) fn utc(unix_ms: u64) -> String {
-    let Date { year, month, day, hour, minute, second } = date(unix_ms);
-    format!("{year:04}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02} UTC")
+    let time = i64::try_from(unix_ms).ok().and_then(DateTime::from_timestamp_millis);
+    time.unwrap_or(DateTime::<Utc>::MAX_UTC).format("%Y-%m-%d %H:%M:%S UTC").to_string()
 }
 
 #[cfg(test)]

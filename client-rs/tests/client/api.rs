@@ -7,9 +7,9 @@ use leasehold::error::ErrorCode;
 use leasehold::ids::ClusterId;
 use leasehold::lock::{HoldMonitor, Mode, ReleaseRequest, ReleaseRequests};
 use leasehold::{Client, Config, ErrorKind, HoldState, LossCause, Session, Token};
+use leasehold_fake::TestServer;
 
-use crate::support::eventually;
-use crate::support::server::TestServer;
+use crate::eventually;
 
 const TTL: Duration = Duration::from_secs(2);
 /// Exceeded only if something is broken.

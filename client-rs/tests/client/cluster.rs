@@ -7,20 +7,19 @@ use leasehold::election::Observed;
 use leasehold::ids::ShardId;
 use leasehold::lock::Mode;
 use leasehold::{Client, ErrorKind, HoldState};
-
-use crate::support::cluster::Cluster;
+use leasehold_harness::cluster::{Cluster, Spec};
 
 const TTL: Duration = Duration::from_secs(5);
 
-/// The client address of the node that leads shard 0.
-async fn leader(client: &Client) -> String {
+/// The node that leads shard 0.
+async fn leader(client: &Client) -> u64 {
     for _ in 0..200 {
         let status = client.admin().status().await.expect("readable");
         let leads = |shard: &leasehold::admin::ShardStatus| shard.role == Role::Leader;
         if let Some(node) =
             status.nodes.iter().find(|node| node.reachable && node.shards.iter().any(leads))
         {
-            return node.client_addr.clone();
+            return node.node.0;
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
@@ -40,7 +39,7 @@ async fn until_waiting(client: &Client, key: &str, waiters: usize) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lock_is_handed_over_with_a_higher_token() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::start(Spec::default()).expect("a cluster");
     let (one, two) = (cluster.client().await, cluster.client().await);
     let (first, second) = (one.session(TTL).expect("valid"), two.session(TTL).expect("valid"));
     let guard = first.lock("jobs/a").value("one").await.expect("free");
@@ -59,7 +58,7 @@ async fn a_lock_is_handed_over_with_a_higher_token() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn holds_and_waits_survive_a_moved_leader() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::start(Spec::default()).expect("a cluster");
     let (one, two) = (cluster.client().await, cluster.client().await);
     let (first, second) = (one.session(TTL).expect("valid"), two.session(TTL).expect("valid"));
     let guard = first.lock("k").await.expect("free");
@@ -88,7 +87,7 @@ async fn holds_and_waits_survive_a_moved_leader() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_killed_leader_costs_no_hold_no_wait_and_no_session() {
-    let cluster = Cluster::start();
+    let mut cluster = Cluster::start(Spec::default()).expect("a cluster");
     let (one, two) = (cluster.client().await, cluster.client().await);
     let (first, second) = (one.session(TTL).expect("valid"), two.session(TTL).expect("valid"));
     let guard = first.lock("k").await.expect("free");
@@ -98,7 +97,7 @@ async fn a_killed_leader_costs_no_hold_no_wait_and_no_session() {
     });
     until_waiting(&one, "k", 1).await;
     let victim = leader(&one).await;
-    cluster.kill(&victim);
+    cluster.kill(victim).expect("killed");
     // Everything continues: another key is granted, the hold outlives its first TTL, the wait is
     // granted.
     let other = second.lock("other").await.expect("granted by the next leader");
@@ -114,7 +113,7 @@ async fn a_killed_leader_costs_no_hold_no_wait_and_no_session() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn modes_several_keys_and_an_election_outlive_a_killed_leader() {
-    let cluster = Cluster::start();
+    let mut cluster = Cluster::start(Spec::default()).expect("a cluster");
     let (one, two) = (cluster.client().await, cluster.client().await);
     let (first, second) = (one.session(TTL).expect("valid"), two.session(TTL).expect("valid"));
     let reader = first.lock("rw").shared().await.expect("free");
@@ -134,7 +133,7 @@ async fn modes_several_keys_and_an_election_outlive_a_killed_leader() {
     };
     until_waiting(&one, "{t}a", 1).await;
 
-    cluster.kill(&leader(&one).await);
+    cluster.kill(leader(&one).await).expect("killed");
     let token = reader.upgrade().await.expect("nobody else reads");
     assert_eq!((reader.token(), reader.mode()), (token, Mode::EXCLUSIVE));
     reader.downgrade().await.expect("held");

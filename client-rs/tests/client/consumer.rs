@@ -4,17 +4,18 @@
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
+use leasehold_harness::cluster::{Cluster, Spec};
+use leasehold_harness::process::binary;
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::support::cluster::{Cluster, binary};
-use crate::support::eventually;
+use crate::eventually;
 
 struct Consumer(Child);
 
 impl Consumer {
     fn start(cluster: &Cluster, dir: &Path) -> Self {
-        let mut command = Command::new(binary("examples/consumer"));
-        command.arg(&cluster.endpoints).arg(dir).stdout(Stdio::null());
+        let mut command = Command::new(binary("examples/consumer").expect("built"));
+        command.arg(cluster.endpoint_list()).arg(dir).stdout(Stdio::null());
         Self(command.spawn().expect("it starts"))
     }
 
@@ -53,7 +54,7 @@ fn leaders(dir: &Path) -> usize {
 
 #[tokio::test]
 async fn every_record_is_processed_once_whatever_happens_to_the_leaders() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::start(Spec::default()).expect("a cluster");
     let client = cluster.client().await;
     let stands_by = async || {
         let waits =

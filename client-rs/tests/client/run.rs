@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use leasehold::error::ErrorCode;
 use leasehold::{Client, ErrorKind, Session};
+use leasehold_fake::TestServer;
 
-use crate::support::eventually;
-use crate::support::server::TestServer;
+use crate::eventually;
 
 async fn session(server: &TestServer, ttl: Duration) -> (Client, Session) {
     let client = Client::connect(&server.endpoint()).await.expect("the server answers");

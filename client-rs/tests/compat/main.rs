@@ -6,9 +6,6 @@
 //! Each `api.rs` names every public item of a release with its signature, as far as
 //! `docs/UPGRADING.md` does not list it as changed. `freeze_api.py` generates it for a new release.
 
-#[allow(dead_code, reason = "other tests use the rest")]
-#[path = "../support/cluster.rs"]
-mod cluster;
 mod deprecated;
 mod programs;
 

@@ -9,9 +9,8 @@ use std::sync::OnceLock;
 use std::thread;
 use std::time::Duration;
 
+use leasehold_harness::cluster::{Cluster, Spec};
 use rustix::process::{Signal, getpid, kill_process};
-
-use crate::cluster::Cluster;
 
 static ENDPOINTS: OnceLock<String> = OnceLock::new();
 
@@ -138,8 +137,8 @@ fn start(program: fn(), argument: &str, last_line: &'static str) -> thread::Join
 
 #[test]
 fn programs_of_earlier_releases_run() {
-    let cluster = Cluster::start();
-    ENDPOINTS.set(cluster.endpoints.clone()).expect("only this test sets it");
+    let cluster = Cluster::start(Spec::default()).expect("a cluster");
+    ENDPOINTS.set(cluster.endpoint_list()).expect("only this test sets it");
     let dir = tempfile::tempdir().expect("a directory");
     let consumer = start(consumer_36b3356::run, &dir.path().to_string_lossy(), "handed over");
     let others = [

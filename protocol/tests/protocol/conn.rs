@@ -2,7 +2,6 @@
 
 #![allow(clippy::unwrap_used, reason = "the helpers of a test are part of it")]
 
-use crate::common::{CLUSTER, acquire, client_hello, granted, queued, server_hello};
 use leasehold_protocol::codec::encode_frame;
 use leasehold_protocol::conn::{
     Answer, ClientConn, ClientEvent, CloseReason, RequestError, ServerConn, ServerEvent,
@@ -19,8 +18,8 @@ use leasehold_protocol::reply::{ErrorReply, HeldKey, HoldsReply, Reply, ServerHe
 use leasehold_protocol::request::{
     ClientHello, HoldsRequest, RenewItem, RenewRequest, Request, SessionsRequest, StatusRequest,
 };
-
-use crate::common;
+use leasehold_testkit::samples;
+use leasehold_testkit::samples::{CLUSTER, acquire, client_hello, granted, queued, server_hello};
 
 const MS: u64 = 1_000_000;
 const OTHER_CLUSTER: ClusterId = ClusterId(*b"another cluster!");
@@ -52,7 +51,7 @@ fn open_server() -> ServerConn {
 }
 
 fn release() -> Request {
-    common::requests().into_iter().find(|(name, _)| *name == "release").unwrap().1
+    samples::requests().into_iter().find(|(name, _)| *name == "release").unwrap().1
 }
 
 fn frame_of(request: &Request, id: u64) -> Vec<u8> {

@@ -3,10 +3,10 @@
 
 #![allow(clippy::unwrap_used, reason = "the helpers of a test are part of it")]
 
-use crate::common::{acquire, replies, requests};
 use leasehold_protocol::frame::{self, BODY_AT, Decoder, EncodeError, Foreign, FrameError, Header};
 use leasehold_protocol::ids::RequestId;
 use leasehold_protocol::limits::{CLIENT_BODY_MAX, HEADER_LEN, PEER_BODY_MAX};
+use leasehold_testkit::samples::{acquire, replies, requests};
 
 /// The fields of a frame, copied out of the decoder.
 type Copied = (u8, u8, u16, RequestId, Vec<u8>);

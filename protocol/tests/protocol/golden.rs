@@ -9,7 +9,6 @@ use std::fs;
 use std::path::PathBuf;
 use std::sync::Once;
 
-use crate::common::{replies, requests};
 use leasehold_protocol::command::Command;
 use leasehold_protocol::frame::{Decoder, Frame};
 use leasehold_protocol::ids::RequestId;
@@ -18,6 +17,7 @@ use leasehold_protocol::limits::REPLY_BODY_MAX;
 use leasehold_protocol::outcome::Outcome;
 use leasehold_protocol::reply::Reply;
 use leasehold_protocol::request::Request;
+use leasehold_testkit::samples::{replies, requests};
 
 const ID: RequestId = RequestId(42);
 

@@ -3,15 +3,10 @@
 //! documented or is closed.
 //!
 //! `hostile_peers.rs` covers the peers' frames and the handshake between nodes. Logs and snapshots
-//! have their own tests in their crates. `hostile_support` holds the shared code.
+//! have their own tests in their crates. `leasehold-testkit` holds the shared code.
 
 #![allow(clippy::unwrap_used, reason = "the helpers of a test are part of it")]
 
-use crate::common::{CLUSTER, acquire, client_hello, replies, requests, server_hello};
-use crate::hostile_support::frames::{
-    Tally, check_as, decode_within_bound, mutation, seal, sequence,
-};
-use crate::hostile_support::{Random, Shown, Taken, corpus, taken_by, times};
 use leasehold_protocol::codec::DecodeError;
 use leasehold_protocol::command::Command;
 use leasehold_protocol::conn::{Answer, ClientConn, ClientEvent, ServerConn, ServerEvent};
@@ -26,9 +21,13 @@ use leasehold_protocol::limits::{
 };
 use leasehold_protocol::reply::{ErrorReply, Reply};
 use leasehold_protocol::request::Request;
+use leasehold_testkit::hostile::frames::{
+    Tally, check_as, decode_within_bound, mutation, seal, sequence,
+};
+use leasehold_testkit::hostile::{CORPUS, Random, Shown, Taken, corpus, taken_by, times};
+use leasehold_testkit::samples::{CLUSTER, acquire, client_hello, replies, requests, server_hello};
 
 /// Inputs that once revealed a fault.
-const CORPUS: &str = include_str!("../hostile_support/corpus.txt");
 
 fn all_frames() -> Vec<Vec<u8>> {
     let mut frames = Vec::new();

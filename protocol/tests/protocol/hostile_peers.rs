@@ -3,9 +3,6 @@
 
 #![allow(clippy::unwrap_used, reason = "the helpers of a test are part of it")]
 
-use crate::common::{replies, requests};
-use crate::hostile_support::frames::{Tally, check_as, decode_within_bound, mutation};
-use crate::hostile_support::{Random, Shown, corpus, times};
 use leasehold_protocol::birth::{
     self, BirthAnswer, BirthMember, BirthPropose, BirthRecord, BirthReply, Plan,
 };
@@ -22,9 +19,11 @@ use leasehold_protocol::peer::{
 };
 use leasehold_protocol::reply::Reply;
 use leasehold_protocol::request::Request;
+use leasehold_testkit::hostile::frames::{Tally, check_as, decode_within_bound, mutation};
+use leasehold_testkit::hostile::{CORPUS, Random, Shown, corpus, times};
+use leasehold_testkit::samples::{replies, requests};
 
 /// Inputs that once revealed a fault.
-const CORPUS: &str = include_str!("../hostile_support/corpus.txt");
 /// A forwarded request of a client: its kind, then its body.
 const FORWARD: u8 = peer::SERVICE_MIN;
 

@@ -2,11 +2,11 @@
 
 #![allow(clippy::unwrap_used, reason = "the helpers of a test are part of it")]
 
-use crate::common::{CLUSTER, acquire, granted, server_hello};
 use leasehold_protocol::conn::{ClientConn, ClientEvent, CloseReason, ServerConn, ServerEvent};
 use leasehold_protocol::ids::{ClusterId, NodeId, RequestId};
 use leasehold_protocol::limits::OUTPUT_LEN_HIGH;
 use leasehold_protocol::reply::{NodeAddress, Reply, ServerHello};
+use leasehold_testkit::samples::{CLUSTER, acquire, granted, server_hello};
 
 /// Returns a client that expects `cluster`, and its server, after a handshake at time 0.
 fn open_pair(cluster: ClusterId) -> (ClientConn, ServerConn) {

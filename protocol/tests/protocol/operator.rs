@@ -5,12 +5,12 @@
 
 use std::sync::Arc;
 
-use crate::common::{requests, server_hello};
 use leasehold_protocol::conn::{ClientConn, ClientEvent, ServerConn, ServerEvent};
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::RequestId;
 use leasehold_protocol::reply::{Reply, ServerHello};
 use leasehold_protocol::request::{ProvedRequest, Request};
+use leasehold_testkit::samples::{requests, server_hello};
 
 const SECRET: &[u8] = b"the cluster secret";
 const NONCE: [u8; 32] = [7; 32];

@@ -4,7 +4,6 @@
 //! given its final name. So the final name never refers to a partial backup, and no existing backup
 //! is overwritten. The format is that of `docs/BACKUP.md`.
 
-mod calendar;
 mod file;
 mod folder;
 mod object;
@@ -24,7 +23,6 @@ use leasehold_protocol::shard::KEY_HASH;
 
 pub use leasehold_core::backup::{Contents, ShardContents};
 
-pub use self::calendar::{Date, date};
 use self::file::FileDraft;
 pub use self::folder::Folder;
 use self::object::{Object, ObjectDraft};

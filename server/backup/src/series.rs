@@ -4,13 +4,15 @@
 //! and the first digits of the cluster's id. So a cluster never removes the backups of another one,
 //! not even of a lost one that it replaces under the same name.
 
+use chrono::{DateTime, NaiveDateTime, Utc};
 use leasehold_protocol::ids::ClusterId;
 
-use super::calendar::{Date, date};
 use super::folder::Folder;
 use super::place::Place;
 use super::{Contents, Error, Source, create};
 
+/// Format of a time in a name.
+const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 /// Length of a time in a name.
 const TIME_LEN: usize = "20261223T225400Z".len();
 /// Number of digits of the cluster's id in a name.
@@ -77,24 +79,16 @@ impl Series {
     }
 
     fn name(&self, unix_ms: u64) -> String {
-        let Date { year, month, day, hour, minute, second } = date(unix_ms);
-        let time = format!("{year:04}{month:02}{day:02}T{hour:02}{minute:02}{second:02}Z");
+        let time = i64::try_from(unix_ms).ok().and_then(DateTime::from_timestamp_millis);
+        let time = time.unwrap_or(DateTime::<Utc>::MAX_UTC).format(TIME_FORMAT);
         format!("{}{time}{}", self.before, self.after)
     }
 
     /// Returns the entry with this name; `None` if it is not of this series.
     fn entry(&self, name: String) -> Option<Entry> {
         let time = name.strip_prefix(&self.before)?.get(..TIME_LEN)?;
-        let number = |from, to| time.get(from..to)?.parse().ok();
-        let date = Date {
-            year: number(0, 4)?,
-            month: number(4, 6)?,
-            day: number(6, 8)?,
-            hour: number(9, 11)?,
-            minute: number(11, 13)?,
-            second: number(13, 15)?,
-        };
-        let unix_ms = date.unix_ms()?;
+        let time = NaiveDateTime::parse_from_str(time, TIME_FORMAT).ok()?;
+        let unix_ms = u64::try_from(time.and_utc().timestamp_millis()).ok()?;
         let rest = name.strip_prefix(&self.name(unix_ms))?;
         let is_draft = rest.strip_prefix('.').and_then(|rest| rest.strip_suffix(".new")).is_some();
         (rest.is_empty() || is_draft).then_some(Entry { unix_ms, is_complete: !is_draft, name })
@@ -140,6 +134,19 @@ mod tests {
             "monday.backup",
         ] {
             assert_eq!(series.entry(other.to_owned()), None, "{other}");
+        }
+    }
+
+    #[test]
+    fn what_is_no_date_is_refused() {
+        let series = series("/b".as_ref(), "prod", 0x1f);
+        let entry = |time: &str| series.entry(format!("prod-{time}Z-1f1f1f1f.backup"));
+        assert_eq!(entry("20240229T000000").map(|entry| entry.unix_ms), Some(1_709_164_800_000));
+        let days =
+            ["20230229", "20240230", "20240200", "20240029", "20241329", "19690228", "00000129"];
+        let times = ["20240229T240000", "20240229T000060"].map(String::from);
+        for bad in days.map(|day| format!("{day}T000000")).iter().chain(&times) {
+            assert_eq!(entry(bad), None, "{bad}");
         }
     }
 

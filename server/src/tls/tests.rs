@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use futures_util::future::join;
 use leasehold_protocol::error::ErrorCode;
+use leasehold_testkit::hostile::{Random, times};
 use openraft_rt::AsyncRuntime;
 use rcgen::{CertificateParams, Issuer, KeyPair};
 use rustls::crypto::ring;
@@ -23,7 +24,6 @@ use super::net::NodeNet;
 use super::*;
 use crate::cli::cert::{self, Request};
 use crate::env::{ByteReader, ByteWriter, Net};
-use crate::hostile_support::{Random, times};
 use crate::rt::inbox::{Inbox, inbox};
 use crate::rt::net::{Acceptor, Listener};
 use crate::rt::runtime::OsRt;

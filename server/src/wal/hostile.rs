@@ -5,6 +5,9 @@
 use std::collections::BTreeMap;
 
 use leasehold_protocol::ids::{ClusterId, DiskId, NodeId, ShardId};
+use leasehold_testkit::hostile::{
+    CORPUS, Random, Shown, Taken, corpus, mutate_once, shuffle_once, taken_by, times,
+};
 use openraft::AsyncRuntime;
 
 use super::checkpoint::{Checkpoint, Range, ShardState};
@@ -13,15 +16,11 @@ use super::record::{HEAD_LEN, Op, Record};
 use super::scan::{Damage, Scan, scan};
 use super::{Recovered, Wal, WalConfig, WalError, WalIdentity};
 use crate::env::Disk;
-use crate::hostile_support::{
-    Random, Shown, Taken, corpus, mutate_once, shuffle_once, taken_by, times,
-};
 use leasehold_sim_env::SimEnv;
 use leasehold_sim_env::disk::{SimDisk, SimDiskConfig};
 use leasehold_sim_env::rt::{SimRt, WorldConfig};
 
 /// Inputs that once found a fault.
-const CORPUS: &str = include_str!("../../../protocol/tests/hostile_support/corpus.txt");
 
 const SALT: u64 = 0x1122_3344_5566_7788;
 const SEGMENT_LEN: usize = 2 * 4096;

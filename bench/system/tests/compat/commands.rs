@@ -2,12 +2,13 @@
 
 use std::process::Command;
 
+use leasehold_harness::bare::until;
 use leasehold_harness::cluster::Cluster;
 use leasehold_harness::process::beside_others;
 use serde_json::json;
 
 use crate::listing::Listing;
-use crate::run::{Running, run, start_cluster, until};
+use crate::run::{Running, run, start_cluster};
 use leasehold_harness::pipe::Pipe;
 
 /// Returns `leasehold --json` with these arguments. It runs in the cluster's directory.

@@ -2,13 +2,14 @@
 
 use std::fs;
 
+use leasehold_harness::bare::until;
 use leasehold_harness::cluster::{Cluster, PATIENCE, occupy};
 use leasehold_harness::process::beside_others;
 use serde_json::json;
 
 use crate::commands::{add_commands, leasehold};
 use crate::listing::Listing;
-use crate::run::{program, run, start_cluster, until};
+use crate::run::{program, run, start_cluster};
 use leasehold_harness::pipe::Pipe;
 
 /// Labels whose values depend on the build or the cluster, or may be tuned.

@@ -1,11 +1,12 @@
 //! Requests, replies and events of `leasehold pipe`.
 
+use leasehold_harness::bare::until;
 use leasehold_harness::cluster::Cluster;
 use leasehold_harness::process::beside_others;
 use serde_json::{Value, json};
 
 use crate::listing::Listing;
-use crate::run::{run, start_cluster, until};
+use crate::run::{run, start_cluster};
 use leasehold_harness::pipe::Pipe;
 
 /// Two sessions, and the list of what they were told.

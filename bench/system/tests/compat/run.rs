@@ -3,9 +3,9 @@
 use std::fs;
 use std::process::{Command, Stdio};
 
-use leasehold_harness::clock::Deadline;
+use leasehold_harness::bare::until;
 use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
-use leasehold_harness::process::{POLL, Process, binary};
+use leasehold_harness::process::{Process, binary};
 use rustix::process::Signal;
 use tempfile::NamedTempFile;
 
@@ -83,12 +83,4 @@ pub(crate) fn spec(nodes: u64) -> Spec {
 
 pub(crate) fn start_cluster(nodes: u64) -> Cluster {
     Cluster::start(spec(nodes)).expect("a cluster")
-}
-
-pub(crate) fn until(what: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = Deadline::after(PATIENCE);
-    while !condition() {
-        assert!(!deadline.passed(), "waited in vain for: {what}");
-        std::thread::sleep(POLL);
-    }
 }

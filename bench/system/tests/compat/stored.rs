@@ -5,12 +5,13 @@ use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
+use leasehold_harness::bare::until;
 use leasehold_harness::cluster::{Cluster, Spec};
 use leasehold_harness::process::beside_others;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::run::{program, spec, succeed, until};
+use crate::run::{program, spec, succeed};
 use leasehold_harness::pipe::Pipe;
 
 /// How much of a lease or a lock-delay may pass while a cluster starts and is read.

@@ -14,6 +14,7 @@ use leasehold::error::ErrorCode;
 use leasehold::keys::KeyState;
 use leasehold::watch::{WatchFrom, WatchTarget};
 use leasehold::{Client, Config, HoldState};
+use leasehold_harness::bare::until;
 use leasehold_harness::clock::Deadline;
 use leasehold_harness::cluster::{Cluster, PATIENCE, Spec, token_hash};
 use leasehold_harness::keys::{CLIENT, Keys};
@@ -200,14 +201,6 @@ fn digests(cluster: &Cluster) -> Vec<(u64, u64)> {
     cluster.statuses().into_iter().map(own).collect()
 }
 
-fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = Deadline::after(PATIENCE);
-    while !condition() {
-        assert!(!deadline.passed(), "{what}");
-        std::thread::sleep(Duration::from_millis(50));
-    }
-}
-
 #[test]
 fn rights_that_are_taken_away_end_with_the_next_reload() {
     let _slot = process::beside_others();
@@ -236,16 +229,16 @@ async fn reload() {
     assert!(before[0].0 != 0 && before.iter().all(|digest| digest.0 == before[0].0), "{before:?}");
     cluster.write_permissions("[ops]\nlok = 1").expect("written");
     cluster.signal(1, Signal::HUP).expect("it runs");
-    wait_until("the error is logged", || cluster.log(1).contains("line 2: [ops] has no key"));
+    until("the error is logged", || cluster.log(1).contains("line 2: [ops] has no key"));
     assert_eq!(digests(&cluster)[0].0, before[0].0, "a wrong file changes nothing");
     assert!(cluster.metric(1, "leasehold_reload_errors_total", "").expect("a metric") > 0.0);
     let changed = [("billing", "lock = [\"invoices/*\"]"), TENANTS[2]].map(section).concat();
     cluster.write_permissions(&changed).expect("written");
     cluster.signal(1, Signal::HUP).expect("it runs");
-    wait_until("one node has the new file", || digests(&cluster)[0].0 != before[0].0);
+    until("one node has the new file", || digests(&cluster)[0].0 != before[0].0);
     let ops = client(&cluster, "ops").await;
     ops.get("ci/build").await.expect("it may read");
-    wait_until("all nodes have the same state", || {
+    until("all nodes have the same state", || {
         let digests = digests(&cluster);
         digests.iter().all(|digest| digest.1 == digests[0].1)
     });
@@ -318,7 +311,7 @@ fn a_noisy_client_hides_nobody_in_the_audit_trail() {
         lines.sum()
     };
     for event in ["connected", "refused"] {
-        wait_until("all events are there", || seen(event, "ci") == NOISE);
+        until("all events are there", || seen(event, "ci") == NOISE);
         assert_eq!(seen(event, "billing"), 1, "{event}");
     }
     assert!(audit(&cluster, 1).iter().any(|line| line["event"] == "left_out"), "INVALID: silence");
@@ -414,7 +407,7 @@ fn a_certificate_is_an_identity() {
         lines.any(|line| line["event"] == "turned_away" && says(&line))
     };
     for why in ["identity nobody", "give one of them", "accepts only TLS", "not signed by a CA"] {
-        wait_until(why, || turned_away(why));
+        until(why, || turned_away(why));
     }
 }
 
@@ -564,7 +557,7 @@ fn an_identity_has_no_more_watches_than_its_quota() {
     assert_eq!(refusal(&watch(&mut one)), None);
     assert_eq!(refusal(&watch(&mut other)), Some(ErrorCode::WATCHES_FULL));
     drop(one);
-    wait_until("the watch has ended with its connection", || refusal(&watch(&mut other)).is_none());
+    until("the watch has ended with its connection", || refusal(&watch(&mut other)).is_none());
 }
 
 /// What one tenant does up to its limits, and beyond, reaches no other one.
@@ -635,7 +628,7 @@ fn a_wait_without_a_connection_takes_no_place_in_the_quota() {
     assert!(matches!(acquire(), Outcome::Granted(_)));
     assert!(matches!(acquire(), Outcome::Queued { .. }));
     drop(wire);
-    wait_until("the place is free again", || connect().is_ok());
+    until("the place is free again", || connect().is_ok());
 }
 
 fn acquire_of(lease: LeaseId, secret: Secret) -> Order {

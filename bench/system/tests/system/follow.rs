@@ -10,10 +10,11 @@ use std::time::Duration;
 
 use leasehold::ids::ShardId;
 use leasehold::{Client, Guard, Session};
-use leasehold_harness::clock::{Deadline, now_ns};
+use leasehold_harness::bare::until;
+use leasehold_harness::clock::now_ns;
 use leasehold_harness::cluster::{Cluster, PATIENCE, Place, Spec};
 use leasehold_harness::network::{self, Host, Inside};
-use leasehold_harness::process::{self, POLL, Process};
+use leasehold_harness::process::{self, Process};
 use rustix::process::Signal;
 use tokio::runtime::Runtime;
 use tokio::time::timeout;
@@ -59,14 +60,6 @@ impl Rig {
 fn runtime() -> Runtime {
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     builder.worker_threads(1).enable_all().build().expect("a runtime")
-}
-
-fn until(what: &str, mut fits: impl FnMut() -> bool) {
-    let deadline = Deadline::after(PATIENCE);
-    while !fits() {
-        assert!(!deadline.passed(), "within {PATIENCE:?}: {what}");
-        std::thread::sleep(POLL);
-    }
 }
 
 /// Harms the leader. Meanwhile a new lock is granted, and a lock that was already held outlives its

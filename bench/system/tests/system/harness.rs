@@ -5,10 +5,10 @@
 
 use std::time::Duration;
 
-use crate::fake::{FakeNode, Faults};
 use leasehold_bench::load::{self, Mode};
 use leasehold_check::history::{History, Record, Recorder};
 use leasehold_check::{self as check, Needs, Report, Verdict};
+use leasehold_fake::{Faults, TestServer};
 use leasehold_harness::contention::{Contention, Plan};
 use leasehold_harness::finals;
 use leasehold_harness::process;
@@ -18,7 +18,9 @@ const LIMIT: Duration = Duration::from_mins(1);
 /// Runs contention against a fake node until it has made `grants` grants, and then reads the final
 /// state.
 fn contend(faults: Faults, grants: u64) -> History {
-    let node = FakeNode::start(faults);
+    // Unpadded, leases end as early as the checkers must allow.
+    let ttl_percent = faults.ttl_percent.or(Some(100));
+    let node = TestServer::with_faults(Faults { ttl_percent, ..faults });
     let recorder = Recorder::new();
     let (clients, keys, ttl_ms) = (12, 3, 1_000);
     let plan = Plan { clients, keys, ttl_ms, hold_ms_max: 3, abandon_in: 100, ..Plan::default() };
@@ -83,7 +85,7 @@ fn forgotten_grants_are_caught_as_broken_exclusion() {
 fn leases_that_end_early_are_caught() {
     let _alone = process::alone();
     // Clients renew every third of the TTL, but these leases end after a fifth of it.
-    let faults = Faults { early_percent: 20, ..Faults::default() };
+    let faults = Faults { ttl_percent: Some(20), ..Faults::default() };
     let reports = check::all(&contend(faults, 200), &needs());
     assert_eq!(verdict_of(&reports, "G3"), Verdict::Violation, "{}", check::text(&reports));
 }
@@ -112,7 +114,7 @@ fn plan(mode: Mode) -> load::Plan {
 fn the_open_loop_counts_a_stall_against_every_operation_that_was_due() {
     let _alone = process::alone();
     // The pause falls into the recorded part: after 800 answers, for 400 ms.
-    let node = FakeNode::start(Faults { pause: Some((800, 400)), ..Faults::default() });
+    let node = TestServer::with_faults(Faults { pause: Some((800, 400)), ..Faults::default() });
     let plan = plan(Mode::Open { ops_per_s: 2_000.0 });
     let outcome = load::run(node.addr(), plan).expect("the load runs");
     // Acquires were due throughout the stall: well over a tenth of them waited for its end.
@@ -124,7 +126,7 @@ fn the_open_loop_counts_a_stall_against_every_operation_that_was_due() {
 #[test]
 fn the_closed_loop_keeps_all_cycles_under_way() {
     let _alone = process::alone();
-    let node = FakeNode::start(Faults::default());
+    let node = TestServer::start();
     let outcome = load::run(node.addr(), plan(Mode::Closed { in_flight: 16 })).expect("it runs");
     assert!(outcome.errors.is_empty(), "{:?}", outcome.errors);
     assert!(outcome.operations > 200, "{outcome:?}");

@@ -1,9 +1,5 @@
 //! Real clusters under load and faults, and beside other systems. Part of `make test-all`.
 
-#[path = "../../../../protocol/tests/common/mod.rs"]
-mod common;
-mod fake;
-
 mod contention;
 mod fencing;
 mod follow;

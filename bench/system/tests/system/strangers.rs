@@ -18,8 +18,7 @@ use leasehold_protocol::kind;
 use leasehold_protocol::limits::CLIENT_BODY_MAX;
 use leasehold_protocol::peer::{self, PeerHello, PeerIdentity, PeerProof, PeerRefusal};
 use leasehold_protocol::request::{ClientHello, Request};
-
-use crate::common;
+use leasehold_testkit::samples;
 
 /// How long a stranger waits for a node's answer.
 const HEARS: Duration = Duration::from_millis(20);
@@ -201,12 +200,12 @@ fn no_frame_of_a_stranger_changes_more_than_a_lock_client_may() {
     let mut opening = Vec::new();
     hello.encode_frame(RequestId(1), &mut opening).expect("it fits");
     let mut frames: Vec<Vec<u8>> = (0..=u8::MAX).map(|kind| frame_of(kind, 2, &[])).collect();
-    for (_, request) in common::requests() {
+    for (_, request) in samples::requests() {
         let mut frame = Vec::new();
         request.encode_frame(RequestId(2), &mut frame).expect("it fits");
         frames.push(frame);
     }
-    for (_, reply) in common::replies() {
+    for (_, reply) in samples::replies() {
         let mut body = Vec::new();
         reply.encode_body(&mut body);
         frames.push(frame_of(reply.kind(), 2, &body));

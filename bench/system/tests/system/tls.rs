@@ -14,10 +14,10 @@ use leasehold::blocking::{Client, Guard};
 use leasehold::error::ErrorCode;
 use leasehold::{Config, Error, HoldState};
 use leasehold_bench::failover::run_storm;
-use leasehold_harness::clock::Deadline;
+use leasehold_harness::bare::until;
 use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
 use leasehold_harness::keys::Keys;
-use leasehold_harness::process::{self, POLL, Process, binary};
+use leasehold_harness::process::{self, Process, binary};
 use leasehold_harness::wire::Wire;
 use leasehold_protocol::request::Request;
 use rustix::net::sockopt::{Timeout, set_socket_recv_buffer_size_force, set_socket_timeout};
@@ -35,14 +35,6 @@ fn keys() -> Keys {
 
 fn spec(keys: Option<&Keys>) -> Spec {
     Spec { name: NAME.to_owned(), keys: keys.cloned(), ..Spec::default() }
-}
-
-fn eventually(what: &str, mut done: impl FnMut() -> bool) {
-    let deadline = Deadline::after(PATIENCE);
-    while !done() {
-        assert!(!deadline.passed(), "never came: {what}");
-        std::thread::sleep(POLL);
-    }
 }
 
 fn lock(config: Config, key: &str) -> Result<(Client, Guard), Error> {
@@ -102,7 +94,7 @@ fn restart(cluster: &mut Cluster, id: u64, keys: &Keys, mode: &str) {
     command.args(keys.flags()).arg(format!("--tls={mode}"));
     cluster.spawn_as(id, command).expect("it starts");
     let ready = |id| matches!(cluster.admin(id, "/readyz"), Ok((200, _)));
-    eventually("all nodes are ready", || cluster.ids().all(ready));
+    until("all nodes are ready", || cluster.ids().all(ready));
 }
 
 #[test]
@@ -182,7 +174,7 @@ fn certificates_and_ca_are_replaced_without_a_restart() {
         }
         let said = if replaced { ("were replaced", reloads) } else { ("not replaced", 1) };
         let has_said = |cluster: &Cluster, id| cluster.log(id).matches(said.0).count() >= said.1;
-        eventually(said.0, || cluster.ids().all(|id| has_said(cluster, id)));
+        until(said.0, || cluster.ids().all(|id| has_said(cluster, id)));
     };
     let read = |keys: &Keys, name| fs::read(keys.path(name)).expect("readable");
     let write = |name, bytes: &[u8]| fs::write(keys.path(name), bytes).expect("writable");
@@ -300,11 +292,11 @@ fn silent_connections_keep_no_client_out() {
             peeked.is_err_and(|error| error.kind() == std::io::ErrorKind::WouldBlock)
         };
         let mut strangers: Vec<TcpStream> = Vec::new();
-        eventually("strangers have all places", || {
+        until("strangers have all places", || {
             strangers.clear();
             strangers.extend((0..STRANGERS).map(connect));
             let open = || strangers.iter().filter(is_open).count();
-            eventually("the others are closed", || open() <= PLACES);
+            until("the others are closed", || open() <= PLACES);
             // Otherwise their time was over before the node had looked at all of them.
             open() >= PLACES - FEW
         });

@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use crate::fake::{FakeNode, Faults};
 use leasehold_check::history::{FaultKind, Recorder};
 use leasehold_check::{Needs, Verdict, fence};
+use leasehold_fake::{Faults, TestServer};
 use leasehold_harness::clock::now_ns;
 use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
 use leasehold_harness::process;
@@ -45,8 +45,8 @@ fn a_client_stopped_past_its_ttl_knows_it_when_it_wakes() {
 #[test]
 fn a_client_stopped_past_its_ttl_knows_it_on_a_fake_node() {
     let _slot = process::beside_others();
-    let node = FakeNode::start(Faults::default());
-    stop_clients(&node.addr().to_string());
+    let node = TestServer::with_faults(Faults { ttl_percent: Some(100), ..Faults::default() });
+    stop_clients(&node.endpoint());
 }
 
 fn stop_clients(endpoints: &str) {

@@ -2,8 +2,9 @@
 
 use serde_json::{Value, json};
 
-use crate::rig::{Rig, until};
+use crate::rig::Rig;
 use crate::version::Version;
+use leasehold_harness::bare::until;
 use leasehold_harness::pipe::Pipe;
 
 /// The keys that the holders hold, in the order of [`Version::BOTH`].

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use leasehold_check::Needs;
 use leasehold_check::history::{Claim, FaultKind, Op, OpKind, Outcome, Record, Recorder};
+use leasehold_harness::bare::until;
 use leasehold_harness::clock::now_ns;
 use leasehold_harness::cluster::PATIENCE;
 use leasehold_harness::contention::{Contention, Plan, key_name};
@@ -14,7 +15,7 @@ use leasehold_harness::finals;
 use leasehold_harness::judge::{judge, keep};
 use serde_json::json;
 
-use crate::rig::{Rig, until};
+use crate::rig::Rig;
 use crate::version::Version;
 use leasehold_harness::pipe::Pipe;
 

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::process::Command;
 
 use leasehold_check::history::{FaultKind, Recorder};
-use leasehold_harness::clock::Deadline;
+use leasehold_harness::bare::until;
 use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
 use leasehold_harness::process::POLL;
 use leasehold_protocol::reply::ShardStatus;
@@ -189,13 +189,5 @@ impl Rig {
         // Rendering the page is expensive, and its values change only four times a second.
         std::thread::sleep(10 * POLL);
         self.cluster.metric(node, name, label).expect("the metrics") as u64
-    }
-}
-
-pub(crate) fn until(what: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = Deadline::after(PATIENCE);
-    while !condition() {
-        assert!(!deadline.passed(), "waited in vain until {what}");
-        std::thread::sleep(POLL);
     }
 }

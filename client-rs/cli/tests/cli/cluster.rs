@@ -1,16 +1,20 @@
 //! The command line against a real cluster.
 
-use std::process::Command;
+use std::io::{BufRead, BufReader};
+use std::path::Path;
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use crate::support::cluster::{Cluster, binary};
+use leasehold_harness::cluster::{Cluster, Spec};
+use leasehold_harness::process::{Process, binary};
+use rustix::process::{Pid, Signal, kill_process};
 
 #[test]
 fn the_command_line_locks_over_a_real_cluster() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::start(Spec::default()).expect("a cluster");
     let run = |arguments: &[&str]| {
-        Command::new(binary("leasehold"))
-            .env("LEASEHOLD_ENDPOINTS", &cluster.endpoints)
+        Command::new(binary("leasehold").expect("built"))
+            .env("LEASEHOLD_ENDPOINTS", cluster.endpoint_list())
             .args(arguments)
             .output()
             .expect("it runs")
@@ -31,10 +35,22 @@ fn the_command_line_locks_over_a_real_cluster() {
 
 #[test]
 fn status_tells_a_missing_node_from_a_missing_majority() {
-    let cluster = Cluster::start();
+    // With `leaseholdd dev`, which must leave the other nodes running when one of them ends.
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut command = Command::new(binary("leaseholdd").expect("built"));
+    command.args(["dev", "--nodes", "3", "--port", "0", "--dir"]).arg(dir.path().join("cluster"));
+    command.stdout(Stdio::piped()).stderr(Stdio::null());
+    let mut dev = Process::spawn(command).expect("it starts");
+    let mut lines = BufReader::new(dev.child().stdout.take().expect("piped")).lines();
+    let mut setting = |name: &str| {
+        let line = lines.next().expect("two lines").expect("it speaks");
+        line.strip_prefix(name).expect("in this order").to_owned()
+    };
+    let endpoints = setting("LEASEHOLD_ENDPOINTS=");
+    assert!(Path::new(&setting("LEASEHOLD_SECRET_FILE=")).is_file());
     let status = |arguments: &[&str]| {
-        let mut command = Command::new(binary("leasehold"));
-        command.env("LEASEHOLD_ENDPOINTS", &cluster.endpoints).arg("status").args(arguments);
+        let mut command = Command::new(binary("leasehold").expect("built"));
+        command.env("LEASEHOLD_ENDPOINTS", &endpoints).arg("status").args(arguments);
         let output = command.output().expect("it runs");
         let first = String::from_utf8_lossy(&output.stdout).lines().next().unwrap_or("").to_owned();
         (output.status.code(), first)
@@ -42,7 +58,10 @@ fn status_tells_a_missing_node_from_a_missing_majority() {
     let (code, said) = status(&["--wait-healthy", "--timeout", "1m"]);
     assert_eq!(code, Some(0), "{said}");
     assert!(said.starts_with("3 of 3 nodes healthy, node "), "{said}");
-    let nodes: Vec<&str> = cluster.endpoints.split(',').collect();
+    let children = format!("/proc/{0}/task/{0}/children", dev.pid());
+    let children = std::fs::read_to_string(children).expect("it runs");
+    let mut nodes = children.split_whitespace().map(|pid| Pid::from_raw(pid.parse().ok()?));
+    let mut kill = || kill_process(nodes.next().flatten().expect("a node"), Signal::KILL);
     // The next leader, or none, is there after an election.
     let eventually = |expected: (i32, &str)| {
         for _ in 0..200 {
@@ -54,9 +73,9 @@ fn status_tells_a_missing_node_from_a_missing_majority() {
         }
         panic!("never came: {expected:?}; now: {:?}", status(&["--shards"]));
     };
-    cluster.kill(nodes[0]);
+    kill().expect("it runs");
     eventually((1, "2 of 3 nodes healthy, node "));
-    cluster.kill(nodes[1]);
+    kill().expect("it runs");
     eventually((122, "NO MAJORITY: 1 of 3 nodes answer"));
     assert_eq!(status(&["--wait-healthy", "--timeout", "5s"]).0, Some(122));
 }

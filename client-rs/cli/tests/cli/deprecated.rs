@@ -5,7 +5,7 @@ use std::process::Stdio;
 
 use serde_json::{Value, json};
 
-use super::{Pipe, TestServer, announcing, eventually, pids, program, run, text};
+use super::{TestServer, announcing, eventually, pids, program, run, start_pipe, text};
 
 fn ask_to_yield(server: &TestServer, key: &str) {
     let output = run(server, &["yield", key, "--reason", "a deploy", "--within", "2s"]);
@@ -49,7 +49,7 @@ fn elect_with_yields_resigns_on_request() {
 #[test]
 fn pipe_reports_yield_events_to_acquires_with_yields() {
     let server = TestServer::start();
-    let mut pipe = Pipe::start(&server, &[]);
+    let mut pipe = start_pipe(&server, &[]);
     let acquires = [
         ("a", json!({"op": "acquire", "key": "a"})),
         ("b", json!({"op": "acquire_all", "keys": ["b"]})),
@@ -58,11 +58,11 @@ fn pipe_reports_yield_events_to_acquires_with_yields() {
     ];
     for (key, mut acquire) in acquires {
         (acquire["id"], acquire["yields"]) = (json!(1), json!(true));
-        pipe.send(&acquire);
+        pipe.send(acquire.clone());
         assert_eq!(pipe.reply(1)["ok"], true, "{acquire}");
-        pipe.send(&json!({"id": 2, "op": "yield", "key": key, "why": "w", "within_ms": 5}));
+        pipe.send(json!({"id": 2, "op": "yield", "key": key, "why": "w", "within_ms": 5}));
         assert_eq!(pipe.reply(2)["ok"], true, "{acquire}");
-        let event = pipe.until(|line| line["why"] == "w");
+        let event = pipe.until("the event", |line| line["why"] == "w");
         assert_eq!((&event["event"], &event["key"]), (&json!("yield"), &json!(key)));
     }
     pipe.end();
@@ -71,9 +71,8 @@ fn pipe_reports_yield_events_to_acquires_with_yields() {
 #[test]
 fn show_place_writes_lines_without_a_terminal() {
     let server = TestServer::start();
-    let mut holder = Pipe::start(&server, &["--label", "holder"]);
-    holder.send(&json!({"id": 1, "op": "acquire", "key": "k"}));
-    let token = holder.reply(1)["token"].clone();
+    let mut holder = start_pipe(&server, &["--label", "holder"]);
+    let token = holder.ask(json!({"id": 1, "op": "acquire", "key": "k"}))["token"].clone();
     let mut lock = program(&server);
     lock.args(["lock", "k", "--show-place", "--wait", "20s", "--", "true"]);
     let mut lock = lock.stderr(Stdio::piped()).spawn().expect("it runs");

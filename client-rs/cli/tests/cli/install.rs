@@ -3,7 +3,8 @@
 
 use std::path::Path;
 
-use super::support::cluster::binary;
+use leasehold_harness::process::binary;
+
 use super::*;
 
 /// The verbs that `--help` lists.
@@ -15,7 +16,7 @@ fn verbs(server: &TestServer) -> Vec<String> {
 }
 
 fn install(root: &Path) {
-    let built = binary("leaseholdd").parent().expect("a directory").to_owned();
+    let built = binary("leaseholdd").expect("built").parent().expect("a directory").to_owned();
     let mut make = Command::new("make");
     make.arg("-C").arg(concat!(env!("CARGO_MANIFEST_DIR"), "/../..")).arg("install-programs");
     make.arg(format!("BUILT={}", built.display())).arg(format!("DESTDIR={}", root.display()));

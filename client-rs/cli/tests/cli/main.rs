@@ -4,19 +4,18 @@
 mod cluster;
 mod deprecated;
 mod install;
-#[path = "../../../tests/support/mod.rs"]
-mod support;
 mod terminal;
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
-use std::process::{Child, ChildStdin, Command, Output, Stdio};
+use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;
 
+use leasehold_fake::TestServer;
+use leasehold_harness::bare::until_within;
+use leasehold_harness::pipe::Pipe;
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use serde_json::{Value, json};
-
-use self::support::server::TestServer;
 
 const PATIENCE: Duration = Duration::from_secs(20);
 
@@ -41,15 +40,8 @@ fn json(output: &Output) -> Value {
 }
 
 /// Polls until `done`; fails after a time that only a fault exceeds.
-fn eventually(what: &str, mut done: impl FnMut() -> bool) {
-    let step = Duration::from_millis(5);
-    for _ in 0..PATIENCE.as_millis() / step.as_millis() {
-        if done() {
-            return;
-        }
-        std::thread::sleep(step);
-    }
-    panic!("never came: {what}");
+fn eventually(what: &str, done: impl FnMut() -> bool) {
+    until_within(PATIENCE, what, done);
 }
 
 /// The kernel's letter for what a process does; `None` if there is none.
@@ -186,8 +178,8 @@ fn neither_a_command_nor_a_wait_is_lost_to_ctrl_z() {
     let output = run(&server, &["lock", "k", "--", "sh", "-c", "kill -TSTP $$; exit 5"]);
     assert_eq!(output.status.code(), Some(5), "{output:?}");
 
-    let mut holder = Pipe::start(&server, &[]);
-    holder.send(&json!({"id": 1, "op": "acquire", "key": "k"}));
+    let mut holder = start_pipe(&server, &[]);
+    holder.send(json!({"id": 1, "op": "acquire", "key": "k"}));
     let first = holder.reply(1)["token"].as_u64().expect("a number");
     let ttl = Duration::from_secs(4);
     let mut waiter =
@@ -389,9 +381,8 @@ fn a_stopped_keeper_does_not_keep_the_command_alive() {
 #[test]
 fn whatever_is_interrupted_while_it_waits_has_left_nothing_when_it_ends() {
     let server = TestServer::start();
-    let mut holder = Pipe::start(&server, &[]);
-    holder.send(&json!({"id": 1, "op": "acquire", "key": "k"}));
-    assert_eq!(holder.reply(1)["ok"], true);
+    let mut holder = start_pipe(&server, &[]);
+    holder.done(json!({"id": 1, "op": "acquire", "key": "k"}));
     // Within the test's time limit, a lock with this TTL becomes free only by a release.
     let ttl = ["--ttl", "600s"];
     let verbs: [&[&str]; 3] = [
@@ -410,13 +401,12 @@ fn whatever_is_interrupted_while_it_waits_has_left_nothing_when_it_ends() {
             assert!(server.tokens("a").is_empty(), "{arguments:?} {sent:?}");
         }
     }
-    let mut pipe = Pipe::start(&server, &ttl);
-    pipe.send(&json!({"id": 1, "op": "acquire", "key": "own", "ttl_ms": 600_000}));
-    assert_eq!(pipe.reply(1)["ok"], true);
-    pipe.send(&json!({"id": 2, "op": "acquire", "key": "k"}));
+    let mut pipe = start_pipe(&server, &ttl);
+    pipe.done(json!({"id": 1, "op": "acquire", "key": "own", "ttl_ms": 600_000}));
+    pipe.send(json!({"id": 2, "op": "acquire", "key": "k"}));
     eventually("it waits", || server.waiters("k") == 1);
-    signal(&pipe.child, Signal::TERM);
-    assert_eq!(pipe.child.wait().expect("it ends, though its input does not").code(), Some(143));
+    pipe.signal(Signal::TERM);
+    assert_eq!(pipe.exit_code(), Some(143), "it ends, though its input does not");
     assert_eq!((server.waiters("k"), server.tokens("own")), (0, vec![]));
     let each = ["lock", "a", "--also", "k", "--each", "--try", "--ttl", "600s", "--", "true"];
     assert_eq!(run(&server, &each).status.code(), Some(120));
@@ -427,9 +417,8 @@ fn whatever_is_interrupted_while_it_waits_has_left_nothing_when_it_ends() {
 #[test]
 fn a_wait_ends_with_its_supervisor() {
     let server = TestServer::start();
-    let mut holder = Pipe::start(&server, &[]);
-    holder.send(&json!({"id": 1, "op": "acquire", "key": "k"}));
-    assert_eq!(holder.reply(1)["ok"], true);
+    let mut holder = start_pipe(&server, &[]);
+    holder.done(json!({"id": 1, "op": "acquire", "key": "k"}));
     let mut waiter =
         program(&server).args(["lock", "k", "--ttl", "600s", "--", "true"]).spawn().unwrap();
     eventually("it waits", || server.waiters("k") == 1);
@@ -442,9 +431,8 @@ fn a_wait_ends_with_its_supervisor() {
 #[test]
 fn pipe_answers_what_is_open_when_its_input_ends() {
     let server = TestServer::start();
-    let mut holder = Pipe::start(&server, &[]);
-    holder.send(&json!({"id": 1, "op": "acquire", "key": "k"}));
-    assert_eq!(holder.reply(1)["ok"], true);
+    let mut holder = start_pipe(&server, &[]);
+    holder.done(json!({"id": 1, "op": "acquire", "key": "k"}));
     let mut pipe = program(&server)
         .args(["pipe", "--ttl", "600s"])
         .stdin(Stdio::piped())
@@ -523,10 +511,9 @@ fn a_long_order_reaches_the_keeper_whole() {
 fn control_characters_reach_no_terminal_and_a_closed_standard_error_is_no_fault() {
     let server = TestServer::start();
     let odd = "a\n\u{1b}[2J\u{9b}b";
-    let mut pipe = Pipe::start(&server, &["--label", odd]);
+    let mut pipe = start_pipe(&server, &["--label", odd]);
     for (id, key) in [(1, odd), (2, "b")] {
-        pipe.send(&json!({"id": id, "op": "acquire", "key": key, "value": odd}));
-        assert_eq!(pipe.reply(id)["ok"], true);
+        pipe.done(json!({"id": id, "op": "acquire", "key": key, "value": odd}));
     }
     let verbs: [&[&str]; 6] = [
         &["ls"],
@@ -555,11 +542,11 @@ fn control_characters_reach_no_terminal_and_a_closed_standard_error_is_no_fault(
 #[test]
 fn reads_have_the_promised_fields() {
     let server = TestServer::start();
-    let mut pipe = Pipe::start(&server, &["--label", "me"]);
-    pipe.send(&json!({"id": 1, "op": "acquire", "key": "a/1", "value": "v"}));
+    let mut pipe = start_pipe(&server, &["--label", "me"]);
+    pipe.send(json!({"id": 1, "op": "acquire", "key": "a/1", "value": "v"}));
     let token = pipe.reply(1)["token"].clone();
-    let mut other = Pipe::start(&server, &[]);
-    other.send(&json!({"id": 1, "op": "acquire", "key": "a/1"}));
+    let mut other = start_pipe(&server, &[]);
+    other.send(json!({"id": 1, "op": "acquire", "key": "a/1"}));
     eventually("it waits", || server.waiters("a/1") == 1);
 
     let key = json(&run(&server, &["get", "a/1", "--json"]));
@@ -604,8 +591,8 @@ fn reads_have_the_promised_fields() {
         let stale = stale.get(0).unwrap_or(&stale);
         assert_eq!((&stale["stale"], &stale["age_ms"]), (&json!(true), &json!(40)));
     }
-    pipe.send(&json!({"id": 2, "op": "get", "key": "a/1", "stale": true}));
-    pipe.send(&json!({"id": 3, "op": "ls", "stale": true}));
+    pipe.send(json!({"id": 2, "op": "get", "key": "a/1", "stale": true}));
+    pipe.send(json!({"id": 3, "op": "ls", "stale": true}));
     let (one, all) = (pipe.reply(2), pipe.reply(3));
     assert_eq!((&one["age_ms"], &all["keys"][0]["age_ms"]), (&json!(40), &json!(40)));
 
@@ -700,106 +687,38 @@ fn help_lists_the_exit_codes_and_hides_the_inner_verbs() {
     assert!(!help.contains("__"), "{help}");
 }
 
-/// A running `pipe`.
-struct Pipe {
-    child: Child,
-    input: Option<ChildStdin>,
-    lines: std::io::Lines<BufReader<std::process::ChildStdout>>,
-    kept: Vec<Value>,
-}
-
-impl Pipe {
-    fn start(server: &TestServer, arguments: &[&str]) -> Self {
-        let mut child = program(server)
-            .arg("pipe")
-            .args(arguments)
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .spawn()
-            .expect("it runs");
-        let input = child.stdin.take();
-        let lines = BufReader::new(child.stdout.take().expect("piped")).lines();
-        let mut pipe = Self { child, input, lines, kept: Vec::new() };
-        assert_eq!(pipe.line()["event"], "ready");
-        pipe
-    }
-
-    fn send(&mut self, request: &Value) {
-        self.send_raw(&request.to_string());
-    }
-
-    fn send_raw(&mut self, line: &str) {
-        let input = self.input.as_mut().expect("not ended");
-        writeln!(input, "{line}").expect("it reads");
-    }
-
-    fn line(&mut self) -> Value {
-        let line = self.lines.next().expect("more lines").expect("readable");
-        serde_json::from_str(&line).expect("JSON")
-    }
-
-    /// The next line that fits; others are kept.
-    fn until(&mut self, fits: impl Fn(&Value) -> bool) -> Value {
-        if let Some(index) = self.kept.iter().position(&fits) {
-            return self.kept.remove(index);
-        }
-        loop {
-            let line = self.line();
-            if fits(&line) {
-                return line;
-            }
-            self.kept.push(line);
-        }
-    }
-
-    fn reply(&mut self, id: u64) -> Value {
-        self.until(|line| line["id"] == id)
-    }
-
-    fn event(&mut self, event: &str) -> Value {
-        self.until(|line| line["event"] == event)
-    }
-
-    /// Closes its input; it must end by itself with 0.
-    fn end(mut self) {
-        self.input = None;
-        assert_eq!(self.child.wait().expect("it ends").code(), Some(0));
-    }
+fn start_pipe(server: &TestServer, arguments: &[&str]) -> Pipe {
+    let mut command = program(server);
+    command.arg("pipe").args(arguments);
+    Pipe::spawn(command)
 }
 
 #[test]
 fn pipe_serves_many_locks_and_a_wait_holds_nothing_up() {
     let server = TestServer::start();
-    let mut holder = Pipe::start(&server, &[]);
-    holder.send(&json!({"id": 1, "op": "acquire", "key": "a", "wait_ms": 0}));
-    let granted = holder.reply(1);
+    let mut holder = start_pipe(&server, &[]);
+    let granted = holder.ask(json!({"id": 1, "op": "acquire", "key": "a", "wait_ms": 0}));
     assert_eq!((&granted["ok"], &granted["key"]), (&json!(true), &json!("a")));
     assert!(granted["remaining_ms"].as_u64().expect("a number") > 5_000);
 
-    let mut pipe = Pipe::start(&server, &[]);
-    pipe.send(&json!({"id": 1, "op": "acquire", "key": "a"}));
+    let mut pipe = start_pipe(&server, &[]);
+    pipe.send(json!({"id": 1, "op": "acquire", "key": "a"}));
     eventually("it waits", || server.waiters("a") == 1);
-    pipe.send(&json!({"id": 2, "op": "acquire", "key": "b", "value": "x"}));
-    let second = pipe.reply(2);
-    pipe.send(&json!({"id": 3, "op": "get", "key": "b"}));
-    let read = pipe.reply(3);
+    let second = pipe.ask(json!({"id": 2, "op": "acquire", "key": "b", "value": "x"}));
+    let read = pipe.ask(json!({"id": 3, "op": "get", "key": "b"}));
     assert_eq!(read["holders"][0]["token"], second["token"]);
-    pipe.send(&json!({"id": 4, "op": "remaining", "key": "b"}));
-    let remaining = pipe.reply(4);
+    let remaining = pipe.ask(json!({"id": 4, "op": "remaining", "key": "b"}));
     assert_eq!((&remaining["state"], &remaining["ok"]), (&json!("held"), &json!(true)));
-    pipe.send(&json!({"id": 5, "op": "release", "key": "b", "token": 1}));
-    let refused = pipe.reply(5);
+    let refused = pipe.ask(json!({"id": 5, "op": "release", "key": "b", "token": 1}));
     assert_eq!(
         (&refused["error"], &refused["class"]),
         (&json!("not_owner"), &json!("not_applied"))
     );
-    pipe.send(&json!({"id": 6, "op": "release", "key": "b", "token": second["token"]}));
-    assert_eq!(pipe.reply(6)["ok"], true);
-    pipe.send(&json!({"id": "six", "op": "acquire", "key": "a", "wait_ms": 0}));
-    assert_eq!(pipe.until(|line| line["id"] == "six")["error"], "already_queued");
+    pipe.done(json!({"id": 6, "op": "release", "key": "b", "token": second["token"]}));
+    pipe.send_raw(r#"{"id": "six", "op": "acquire", "key": "a", "wait_ms": 0}"#);
+    assert_eq!(pipe.until("a reply", |line| line["id"] == "six")["error"], "already_queued");
 
-    holder.send(&json!({"id": 2, "op": "release", "key": "a"}));
-    assert_eq!(holder.reply(2)["ok"], true);
+    holder.done(json!({"id": 2, "op": "release", "key": "a"}));
     let next = pipe.reply(1);
     assert!(next["token"].as_u64() > granted["token"].as_u64());
     pipe.end();
@@ -810,40 +729,35 @@ fn pipe_serves_many_locks_and_a_wait_holds_nothing_up() {
 #[test]
 fn pipe_cancels_renews_and_tells_of_losses() {
     let server = TestServer::start();
-    let mut holder = Pipe::start(&server, &["--ttl", "60s"]);
-    holder.send(&json!({"id": 1, "op": "acquire", "key": "a"}));
-    assert_eq!(holder.reply(1)["ok"], true);
-    holder.send(&json!({"id": 2, "op": "acquire", "key": "own", "ttl_ms": 10_000}));
-    assert_eq!(holder.reply(2)["ok"], true);
-    holder.send(&json!({"id": 3, "op": "renew", "key": "own"}));
+    let mut holder = start_pipe(&server, &["--ttl", "60s"]);
+    holder.done(json!({"id": 1, "op": "acquire", "key": "a"}));
+    holder.done(json!({"id": 2, "op": "acquire", "key": "own", "ttl_ms": 10_000}));
+    holder.send(json!({"id": 3, "op": "renew", "key": "own"}));
     assert!(holder.reply(3)["remaining_ms"].as_u64().expect("a number") > 9_000);
 
-    let mut pipe = Pipe::start(&server, &["--ttl", "2s"]);
-    pipe.send(&json!({"id": 1, "op": "acquire", "key": "a"}));
+    let mut pipe = start_pipe(&server, &["--ttl", "2s"]);
+    pipe.send(json!({"id": 1, "op": "acquire", "key": "a"}));
     eventually("it waits", || server.waiters("a") == 1);
-    pipe.send(&json!({"id": 2, "op": "cancel", "target": 1}));
+    pipe.send(json!({"id": 2, "op": "cancel", "target": 1}));
     assert_eq!(pipe.reply(1)["error"], "cancelled");
     assert_eq!(pipe.reply(2)["ok"], true);
     eventually("it left", || server.waiters("a") == 0);
-    pipe.send(&json!({"id": 3, "op": "cancel", "target": 1}));
-    assert_eq!(pipe.reply(3)["error"], "not_queued");
+    assert_eq!(pipe.ask(json!({"id": 3, "op": "cancel", "target": 1}))["error"], "not_queued");
 
-    pipe.send(&json!({"id": 4, "op": "acquire", "key": "b"}));
-    let token = pipe.reply(4)["token"].clone();
+    let token = pipe.ask(json!({"id": 4, "op": "acquire", "key": "b"}))["token"].clone();
     server.down(true);
-    let risk = pipe.event("at_risk");
+    let risk = pipe.news("at_risk");
     assert_eq!((&risk["key"], &risk["token"]), (&json!("b"), &token));
     assert_eq!(risk["cause"], "unreachable");
-    let lost = pipe.event("lost");
+    let lost = pipe.news("lost");
     assert_eq!(
         (&lost["key"], &lost["token"], &lost["cause"]),
         (&json!("b"), &token, &json!("expired"))
     );
-    pipe.send(&json!({"id": 5, "op": "remaining", "key": "b"}));
-    let remaining = pipe.reply(5);
+    let remaining = pipe.ask(json!({"id": 5, "op": "remaining", "key": "b"}));
     assert_eq!((&remaining["state"], &remaining["remaining_ms"]), (&json!("lost"), &json!(0)));
     server.down(false);
-    pipe.send(&json!({"id": 6, "op": "acquire", "key": "b"}));
+    pipe.send(json!({"id": 6, "op": "acquire", "key": "b"}));
     assert!(pipe.reply(6)["token"].as_u64() > token.as_u64());
     pipe.end();
     holder.end();
@@ -854,23 +768,20 @@ fn pipe_cancels_renews_and_tells_of_losses() {
 #[test]
 fn pipe_answers_what_it_does_not_understand_and_goes_on() {
     let server = TestServer::start();
-    let mut pipe = Pipe::start(&server, &[]);
+    let mut pipe = start_pipe(&server, &[]);
     pipe.send_raw("this is not JSON");
     let misread = pipe.line();
     assert_eq!((&misread["id"], &misread["error"]), (&Value::Null, &json!("malformed")));
     pipe.send_raw(&format!("{{\"id\":1,\"op\":\"get\",\"key\":\"{}\"}}", "x".repeat(70_000)));
     assert!(pipe.line()["message"].as_str().expect("text").contains("65536"));
-    pipe.send(&json!({"id": 2, "op": "acquire", "key": "k", "wait": 3}));
-    let misread = pipe.reply(2);
+    let misread = pipe.ask(json!({"id": 2, "op": "acquire", "key": "k", "wait": 3}));
     assert!(misread["message"].as_str().expect("text").contains("wait"), "{misread}");
-    pipe.send(&json!({"id": 3, "op": "acquire", "key": ""}));
-    assert_eq!(pipe.reply(3)["error"], "key_empty");
-    pipe.send(&json!({"id": 4, "op": "acquire", "key": "k", "ttl_ms": 999}));
+    assert_eq!(pipe.ask(json!({"id": 3, "op": "acquire", "key": ""}))["error"], "key_empty");
+    pipe.send(json!({"id": 4, "op": "acquire", "key": "k", "ttl_ms": 999}));
     assert_eq!(pipe.reply(4)["error"], "ttl_out_of_range");
-    pipe.send(&json!({"id": 5, "op": "acquire", "key": "k", "value": "x".repeat(4097)}));
+    pipe.send(json!({"id": 5, "op": "acquire", "key": "k", "value": "x".repeat(4097)}));
     assert_eq!(pipe.reply(5)["error"], "value_too_large");
-    pipe.send(&json!({"id": 6, "op": "acquire", "key": "k"}));
-    assert_eq!(pipe.reply(6)["ok"], true);
+    pipe.done(json!({"id": 6, "op": "acquire", "key": "k"}));
     pipe.end();
 }
 
@@ -944,40 +855,32 @@ fn lock_shares_and_takes_permits() {
 #[test]
 fn pipe_knows_modes_permits_and_entries() {
     let server = TestServer::start();
-    let mut pipe = Pipe::start(&server, &[]);
-    let mut other = Pipe::start(&server, &[]);
-    pipe.send(&json!({"id": 1, "op": "acquire", "key": "k", "mode": "shared"}));
-    let shared = pipe.reply(1);
+    let mut pipe = start_pipe(&server, &[]);
+    let mut other = start_pipe(&server, &[]);
+    let shared = pipe.ask(json!({"id": 1, "op": "acquire", "key": "k", "mode": "shared"}));
     assert_eq!((&shared["mode"], shared["floor"].is_u64()), (&json!("shared"), true));
-    other.send(&json!({"id": 1, "op": "acquire", "key": "k", "mode": "shared"}));
-    let second = other.reply(1);
-    pipe.send(&json!({"id": 2, "op": "mode", "key": "k", "mode": "exclusive"}));
-    let conflict = pipe.reply(2);
+    let second = other.ask(json!({"id": 1, "op": "acquire", "key": "k", "mode": "shared"}));
+    let conflict = pipe.ask(json!({"id": 2, "op": "mode", "key": "k", "mode": "exclusive"}));
     assert_eq!(conflict["error"], "upgrade_conflict");
     assert_eq!(conflict["holder_token"], second["token"]);
-    other.send(&json!({"id": 2, "op": "release", "key": "k"}));
-    assert_eq!(other.reply(2)["ok"], true);
-    pipe.send(&json!({"id": 3, "op": "mode", "key": "k", "mode": "exclusive"}));
-    let upgraded = pipe.reply(3);
+    other.done(json!({"id": 2, "op": "release", "key": "k"}));
+    let upgraded = pipe.ask(json!({"id": 3, "op": "mode", "key": "k", "mode": "exclusive"}));
     assert_eq!(upgraded["mode"], "exclusive");
     assert!(upgraded["token"].as_u64() > shared["token"].as_u64());
-    pipe.send(&json!({"id": 4, "op": "acquire", "key": "k", "reentrant": true}));
+    pipe.send(json!({"id": 4, "op": "acquire", "key": "k", "reentrant": true}));
     assert_eq!(pipe.reply(4)["token"], upgraded["token"]);
-    pipe.send(&json!({"id": 5, "op": "mode", "key": "k", "mode": "shared"}));
+    pipe.send(json!({"id": 5, "op": "mode", "key": "k", "mode": "shared"}));
     assert_eq!(pipe.reply(5)["error"], "hold_reentered");
     for id in 6..8 {
-        pipe.send(&json!({"id": id, "op": "release", "key": "k", "token": upgraded["token"]}));
-        assert_eq!(pipe.reply(id)["ok"], true);
+        pipe.done(json!({"id": id, "op": "release", "key": "k", "token": upgraded["token"]}));
     }
     assert!(server.tokens("k").is_empty());
-    pipe.send(&json!({"id": 8, "op": "acquire", "key": "s", "permits": 2, "limit": 3}));
-    let permits = pipe.reply(8);
+    let permits = pipe.ask(json!({"id": 8, "op": "acquire", "key": "s", "permits": 2, "limit": 3}));
     assert_eq!((&permits["mode"], &permits["permits"]), (&json!("permits"), &json!(2)));
     assert_eq!(permits["slots"], json!([0, 1]));
-    other.send(&json!({"id": 8, "op": "acquire", "key": "s", "permits": 1, "limit": 2}));
+    other.send(json!({"id": 8, "op": "acquire", "key": "s", "permits": 1, "limit": 2}));
     assert!(other.reply(8)["message"].as_str().expect("text").contains("3 permits"));
-    pipe.send(&json!({"id": 9, "op": "set_value", "key": "s", "value": "x"}));
-    assert_eq!(pipe.reply(9)["ok"], true);
+    pipe.done(json!({"id": 9, "op": "set_value", "key": "s", "value": "x"}));
     let read = json(&run(&server, &["get", "s", "--json"]));
     assert_eq!((&read["limit"], &read["holders"][0]["slots"]), (&json!(3), &json!([0, 1])));
     assert_eq!((&read["taken"], &read["holders_total"]), (&json!(2), &json!(1)));
@@ -985,7 +888,7 @@ fn pipe_knows_modes_permits_and_entries() {
     let rest = json(&run(&server, &["get", "s", "--json", "--holders-after", &lease]));
     assert_eq!((&rest["holders"], &rest["holders_total"]), (&json!([]), &json!(1)));
     other.send(
-        &json!({"id": 9, "op": "get", "key": "s", "holders_after": read["holders"][0]["lease"]}),
+        json!({"id": 9, "op": "get", "key": "s", "holders_after": read["holders"][0]["lease"]}),
     );
     assert_eq!(other.reply(9)["holders"], json!([]));
     assert_eq!(read["holders"][0]["value"], "x");
@@ -1051,30 +954,25 @@ fn signals_that_were_ignored_at_the_start_stay_ignored() {
 #[test]
 fn pipe_hands_a_hold_over_and_another_goes_on_with_it() {
     let server = TestServer::start();
-    let mut pipe = Pipe::start(&server, &[]);
-    let mut other = Pipe::start(&server, &[]);
-    pipe.send(&json!({"id": 1, "op": "acquire", "key": "own", "ttl_ms": 60_000}));
-    let own = pipe.reply(1);
-    pipe.send(&json!({"id": 2, "op": "acquire", "key": "k"}));
-    let sessions = pipe.reply(2);
-    pipe.send(&json!({"id": 3, "op": "hand_over", "key": "k"}));
+    let mut pipe = start_pipe(&server, &[]);
+    let mut other = start_pipe(&server, &[]);
+    let own = pipe.ask(json!({"id": 1, "op": "acquire", "key": "own", "ttl_ms": 60_000}));
+    let sessions = pipe.ask(json!({"id": 2, "op": "acquire", "key": "k"}));
+    pipe.send(json!({"id": 3, "op": "hand_over", "key": "k"}));
     assert_eq!(pipe.reply(3)["error"], "bad_combination");
-    pipe.send(&json!({"id": 4, "op": "remaining", "key": "k"}));
+    pipe.send(json!({"id": 4, "op": "remaining", "key": "k"}));
     assert_eq!(pipe.reply(4)["token"], sessions["token"], "it was not let go of");
-    pipe.send(&json!({"id": 5, "op": "hand_over", "key": "own", "token": own["token"]}));
-    let handed = pipe.reply(5);
+    let handed = pipe.ask(json!({"id": 5, "op": "hand_over", "key": "own", "token": own["token"]}));
     assert_eq!(handed["token"], own["token"]);
     // Its end gives back what it has, and that is not among it any more.
     pipe.end();
     assert!(server.tokens("k").is_empty());
     assert_eq!(json!(server.tokens("own")), json!([own["token"]]));
-    other.send(&json!({"id": 1, "op": "take_over", "handover": handed["handover"]}));
-    let taken = other.reply(1);
+    let taken = other.ask(json!({"id": 1, "op": "take_over", "handover": handed["handover"]}));
     assert_eq!((&taken["key"], &taken["token"]), (&json!("own"), &own["token"]));
-    other.send(&json!({"id": 2, "op": "take_over", "handover": "leasehold"}));
+    other.send(json!({"id": 2, "op": "take_over", "handover": "leasehold"}));
     assert_eq!(other.reply(2)["error"], "malformed");
-    other.send(&json!({"id": 3, "op": "release", "key": "own", "token": own["token"]}));
-    assert_eq!(other.reply(3)["ok"], true);
+    other.done(json!({"id": 3, "op": "release", "key": "own", "token": own["token"]}));
     assert!(server.tokens("own").is_empty());
     other.end();
 }
@@ -1082,21 +980,17 @@ fn pipe_hands_a_hold_over_and_another_goes_on_with_it() {
 #[test]
 fn pipe_campaigns_proclaims_and_resigns() {
     let server = TestServer::start();
-    let mut pipe = Pipe::start(&server, &[]);
-    pipe.send(&json!({"id": 1, "op": "leader", "name": "e"}));
-    assert_eq!(pipe.reply(1)["leader"], Value::Null);
-    pipe.send(&json!({"id": 2, "op": "campaign", "name": "e", "value": "a", "wait_ms": 0}));
+    let mut pipe = start_pipe(&server, &[]);
+    assert_eq!(pipe.ask(json!({"id": 1, "op": "leader", "name": "e"}))["leader"], Value::Null);
+    pipe.send(json!({"id": 2, "op": "campaign", "name": "e", "value": "a", "wait_ms": 0}));
     let token = pipe.reply(2)["token"].clone();
-    pipe.send(&json!({"id": 3, "op": "proclaim", "name": "e", "value": "b", "token": token}));
-    assert_eq!(pipe.reply(3)["ok"], true);
-    pipe.send(&json!({"id": 4, "op": "leader", "name": "e"}));
-    let leader = pipe.reply(4)["leader"].clone();
+    pipe.done(json!({"id": 3, "op": "proclaim", "name": "e", "value": "b", "token": token}));
+    let leader = pipe.ask(json!({"id": 4, "op": "leader", "name": "e"}))["leader"].clone();
     assert_eq!((&leader["token"], &leader["value"]), (&token, &json!("b")));
-    pipe.send(&json!({"id": 5, "op": "resign", "name": "e"}));
-    assert_eq!(pipe.reply(5)["ok"], true);
-    pipe.send(&json!({"id": 6, "op": "proclaim", "name": "e", "value": "c"}));
+    pipe.done(json!({"id": 5, "op": "resign", "name": "e"}));
+    pipe.send(json!({"id": 6, "op": "proclaim", "name": "e", "value": "c"}));
     assert_eq!(pipe.reply(6)["error"], "not_owner");
-    pipe.send(&json!({"id": 7, "op": "campaign", "name": "e", "value": "x".repeat(4097)}));
+    pipe.send(json!({"id": 7, "op": "campaign", "name": "e", "value": "x".repeat(4097)}));
     assert_eq!(pipe.reply(7)["error"], "value_too_large");
     pipe.end();
 }
@@ -1106,17 +1000,17 @@ fn why_says_in_words_who_holds_and_who_waits() {
     let server = TestServer::start();
     let said = text(&run(&server, &["why", "k"]).stdout);
     assert_eq!(said, "Nobody holds k.\nNobody waits.\n");
-    let mut pipe = Pipe::start(&server, &["--label", "holder"]);
-    pipe.send(&json!({"id": 1, "op": "acquire", "key": "k"}));
-    let token = pipe.reply(1)["token"].clone();
-    let mut other = Pipe::start(&server, &["--label", "waiter"]);
-    other.send(&json!({"id": 1, "op": "acquire", "key": "k", "mode": "shared"}));
+    let mut pipe = start_pipe(&server, &["--label", "holder"]);
+    let token = pipe.ask(json!({"id": 1, "op": "acquire", "key": "k"}))["token"].clone();
+    let mut other = start_pipe(&server, &["--label", "waiter"]);
+    other.send(json!({"id": 1, "op": "acquire", "key": "k", "mode": "shared"}));
     eventually("it waits", || server.waiters("k") == 1);
-    other.send(&json!({"id": 2, "op": "place", "target": 1}));
-    let place = other.reply(2);
+    let place = other.ask(json!({"id": 2, "op": "place", "target": 1}));
     assert_eq!((&place["ok"], &place["position"]), (&json!(true), &json!(0)));
     assert_eq!(place["holders"][0]["label"], "holder");
-    other.send(&json!({"id": 3, "op": "request_release", "key": "k", "why": "a deploy", "within_ms": 2000}));
+    other.send(
+        json!({"id": 3, "op": "request_release", "key": "k", "why": "a deploy", "within_ms": 2000}),
+    );
     assert_eq!(other.reply(3)["token"], token);
     let said = text(&run(&server, &["why", "k"]).stdout);
     for part in [
@@ -1130,8 +1024,7 @@ fn why_says_in_words_who_holds_and_who_waits() {
     ] {
         assert!(said.contains(part), "{part}: {said}");
     }
-    pipe.send(&json!({"id": 4, "op": "why", "key": "k"}));
-    let why = pipe.reply(4);
+    let why = pipe.ask(json!({"id": 4, "op": "why", "key": "k"}));
     assert!(why["text"].as_str().expect("text").contains("holder (lease "), "{why}");
     assert_eq!(why["holders"][0]["asked"]["within_ms"], 2000);
     let output = run(&server, &["force-release", "k", "--reason", "stuck", "--now"]);
@@ -1160,21 +1053,18 @@ fn set_limit_changes_a_semaphore_in_use() {
     assert!(text(&output.stderr).contains("not_in_use"), "{output:?}");
     let output = run(&server, &["set-limit", "s", "1025"]);
     assert_eq!(output.status.code(), Some(2), "{output:?}");
-    let mut pipe = Pipe::start(&server, &[]);
-    pipe.send(&json!({"id": 1, "op": "acquire", "key": "s", "permits": 2, "limit": 2}));
-    assert_eq!(pipe.reply(1)["ok"], true);
-    let mut other = Pipe::start(&server, &[]);
-    other.send(&json!({"id": 1, "op": "acquire", "key": "s", "permits": 2, "limit": 2}));
+    let mut pipe = start_pipe(&server, &[]);
+    pipe.done(json!({"id": 1, "op": "acquire", "key": "s", "permits": 2, "limit": 2}));
+    let mut other = start_pipe(&server, &[]);
+    other.send(json!({"id": 1, "op": "acquire", "key": "s", "permits": 2, "limit": 2}));
     eventually("it waits", || server.waiters("s") == 1);
-    pipe.send(&json!({"id": 2, "op": "set_limit", "key": "s", "limit": 1}));
-    assert_eq!(pipe.reply(2)["ok"], true);
+    pipe.done(json!({"id": 2, "op": "set_limit", "key": "s", "limit": 1}));
     let refused = other.reply(1);
     assert_eq!(refused["error"], "permits_above_limit");
     assert!(refused["message"].as_str().expect("text").contains("1 permits"), "{refused}");
     let output = run(&server, &["set-limit", "s", "4"]);
     assert_eq!(output.status.code(), Some(0), "{output:?}");
-    other.send(&json!({"id": 3, "op": "acquire", "key": "s", "permits": 2, "limit": 4}));
-    assert_eq!(other.reply(3)["ok"], true);
+    other.done(json!({"id": 3, "op": "acquire", "key": "s", "permits": 2, "limit": 4}));
     pipe.end();
     other.end();
 }
@@ -1187,9 +1077,8 @@ fn lock_and_pipe_take_several_keys_at_once() {
         run(&server, &["lock", "a", "--also", "b", "--also", "c", "--", "sh", "-c", script]);
     assert_eq!(output.status.code(), Some(0), "{output:?}");
     assert_eq!(text(&output.stdout), "a 1001 1001 1002 1003 1001 1002 1003\n");
-    let mut pipe = Pipe::start(&server, &[]);
-    pipe.send(&json!({"id": 1, "op": "acquire_all", "keys": ["a", "b"], "wait_ms": 0}));
-    let granted = pipe.reply(1);
+    let mut pipe = start_pipe(&server, &[]);
+    let granted = pipe.ask(json!({"id": 1, "op": "acquire_all", "keys": ["a", "b"], "wait_ms": 0}));
     let (first, second) = (granted["holds"][0].clone(), granted["holds"][1].clone());
     assert_eq!((&first["key"], &first["token"]), (&json!("a"), &granted["token"]));
     assert_eq!(second["key"], "b");
@@ -1197,20 +1086,18 @@ fn lock_and_pipe_take_several_keys_at_once() {
     let output = run(&server, &["lock", "c", "--also", "b", "--try", "--", "true"]);
     assert_eq!(output.status.code(), Some(120), "{output:?}");
     assert!(server.tokens("c").is_empty());
-    let mut other = Pipe::start(&server, &[]);
-    other.send(&json!({"id": 1, "op": "acquire_all", "keys": ["c", "b"]}));
+    let mut other = start_pipe(&server, &[]);
+    other.send(json!({"id": 1, "op": "acquire_all", "keys": ["c", "b"]}));
     eventually("it waits", || server.waiters("c") == 1);
-    other.send(&json!({"id": 2, "op": "place", "target": 1}));
-    assert_eq!(other.reply(2)["position"], 0);
-    pipe.send(&json!({"id": 2, "op": "release_all", "token": granted["token"]}));
-    assert_eq!(pipe.reply(2)["ok"], true);
+    assert_eq!(other.ask(json!({"id": 2, "op": "place", "target": 1}))["position"], 0);
+    pipe.done(json!({"id": 2, "op": "release_all", "token": granted["token"]}));
     let next = other.reply(1);
     assert_eq!(next["holds"].as_array().expect("a list").len(), 2);
-    pipe.send(&json!({"id": 3, "op": "release_all", "token": granted["token"]}));
+    pipe.send(json!({"id": 3, "op": "release_all", "token": granted["token"]}));
     assert_eq!(pipe.reply(3)["error"], "not_owner");
-    pipe.send(&json!({"id": 4, "op": "acquire_all", "keys": ["x", "x"]}));
+    pipe.send(json!({"id": 4, "op": "acquire_all", "keys": ["x", "x"]}));
     assert_eq!(pipe.reply(4)["error"], "duplicate_key");
-    pipe.send(&json!({"id": 1e300, "op": "get", "key": "x"}));
+    pipe.send_raw(r#"{"id": 1e300, "op": "get", "key": "x"}"#);
     assert_eq!(pipe.line()["id"], Value::Null, "it would come back as another number");
     pipe.end();
     other.end();
@@ -1220,13 +1107,13 @@ fn lock_and_pipe_take_several_keys_at_once() {
 #[test]
 fn several_keys_are_held_in_several_ways() {
     let server = TestServer::start();
-    let mut pipe = Pipe::start(&server, &[]);
+    let mut pipe = start_pipe(&server, &[]);
     let keys = json!([
         {"key": "r", "mode": "shared"},
         "x",
         {"key": "s", "permits": 2, "limit": 3},
     ]);
-    pipe.send(&json!({"id": 1, "op": "acquire_all", "keys": keys, "release_requests": true}));
+    pipe.send(json!({"id": 1, "op": "acquire_all", "keys": keys, "release_requests": true}));
     let granted = pipe.reply(1);
     let names: Vec<_> = (0..3).map(|part| &granted["holds"][part]["key"]).collect();
     assert_eq!(names, ["r", "x", "s"], "in the order of the request");
@@ -1238,12 +1125,10 @@ fn several_keys_are_held_in_several_ways() {
     assert_eq!(output.status.code(), Some(120), "{output:?}");
     let output = run(&server, &["request-release", "s", "--reason", "a deploy"]);
     assert_eq!(output.status.code(), Some(0), "{output:?}");
-    let asked = pipe.event("release_requested");
+    let asked = pipe.news("release_requested");
     assert_eq!((&asked["key"], &asked["token"]), (&json!("s"), &granted["holds"][2]["token"]));
-    pipe.send(&json!({"id": 2, "op": "release_all", "token": granted["token"]}));
-    assert_eq!(pipe.reply(2)["ok"], true);
-    pipe.send(&json!({"id": 3, "op": "acquire_each", "keys": ["b", "a"]}));
-    let each = pipe.reply(3);
+    pipe.done(json!({"id": 2, "op": "release_all", "token": granted["token"]}));
+    let each = pipe.ask(json!({"id": 3, "op": "acquire_each", "keys": ["b", "a"]}));
     assert_eq!((&each["holds"][0]["key"], &each["holds"][1]["key"]), (&json!("a"), &json!("b")));
     let script = "echo $LEASEHOLD_KEY $LEASEHOLD_TOKEN $LEASEHOLD_TOKENS";
     let each = ["lock", "z", "--also", "y", "--also", "x", "--each", "--", "sh", "-c", script];
@@ -1255,18 +1140,16 @@ fn several_keys_are_held_in_several_ways() {
     let output = run(&server, &["lock", "c", "--also", "b", "--each", "--try", "--", "true"]);
     assert_eq!(output.status.code(), Some(120), "{output:?}");
     assert!(text(&output.stderr).contains("b is held by "), "{output:?}");
-    let mut other = Pipe::start(&server, &[]);
-    other.send(&json!({"id": 1, "op": "acquire_each", "keys": ["b", "0"], "wait_ms": 0}));
+    let mut other = start_pipe(&server, &[]);
+    other.send(json!({"id": 1, "op": "acquire_each", "keys": ["b", "0"], "wait_ms": 0}));
     let refused = other.reply(1);
     assert_eq!(refused["error"], "held");
     assert!(refused["message"].as_str().expect("text").starts_with("b: "), "{refused}");
     eventually("all were given back", || server.tokens("0").is_empty());
-    pipe.send(&json!({"id": 4, "op": "release", "key": "b"}));
-    assert_eq!(pipe.reply(4)["ok"], true);
-    other.send(&json!({"id": 2, "op": "acquire_each", "keys": ["b", "b"]}));
+    pipe.done(json!({"id": 4, "op": "release", "key": "b"}));
+    other.send(json!({"id": 2, "op": "acquire_each", "keys": ["b", "b"]}));
     assert_eq!(other.reply(2)["error"], "duplicate_key");
-    other
-        .send(&json!({"id": 3, "op": "acquire_all", "keys": ["b", {"key": "c", "mod": "shared"}]}));
+    other.send(json!({"id": 3, "op": "acquire_all", "keys": ["b", {"key": "c", "mod": "shared"}]}));
     assert!(other.reply(3)["message"].as_str().expect("text").contains("mod"));
     pipe.end();
     other.end();
@@ -1275,10 +1158,10 @@ fn several_keys_are_held_in_several_ways() {
 #[test]
 fn a_pipe_keeps_several_holds_of_a_key_that_have_leases_of_their_own() {
     let server = TestServer::start();
-    let mut pipe = Pipe::start(&server, &[]);
+    let mut pipe = start_pipe(&server, &[]);
     let mut tokens = Vec::new();
     for id in 1..=2 {
-        pipe.send(&json!({
+        pipe.send(json!({
             "id": id, "op": "acquire", "key": "s", "permits": 1, "limit": 2, "ttl_ms": 30_000,
         }));
         let granted = pipe.reply(id);
@@ -1286,14 +1169,12 @@ fn a_pipe_keeps_several_holds_of_a_key_that_have_leases_of_their_own() {
         tokens.push(granted["token"].clone());
     }
     assert_eq!(server.tokens("s").len(), 2, "the first is not given back");
-    pipe.send(&json!({"id": 3, "op": "remaining", "key": "s"}));
+    pipe.send(json!({"id": 3, "op": "remaining", "key": "s"}));
     assert_eq!(pipe.reply(3)["token"], tokens[1], "the newest, without a token");
     for (id, token) in (4..).zip(&tokens) {
-        pipe.send(&json!({"id": id, "op": "renew", "key": "s", "token": token}));
-        assert_eq!(pipe.reply(id)["ok"], true);
+        pipe.done(json!({"id": id, "op": "renew", "key": "s", "token": token}));
     }
-    pipe.send(&json!({"id": 6, "op": "release", "key": "s", "token": tokens[0]}));
-    assert_eq!(pipe.reply(6)["ok"], true);
+    pipe.done(json!({"id": 6, "op": "release", "key": "s", "token": tokens[0]}));
     assert_eq!(server.tokens("s"), [tokens[1].as_u64().expect("a number")]);
     pipe.end();
     assert!(server.tokens("s").is_empty(), "the end gives the other back");
@@ -1302,11 +1183,10 @@ fn a_pipe_keeps_several_holds_of_a_key_that_have_leases_of_their_own() {
 #[test]
 fn pipe_says_what_is_wrong_with_what_it_is_told() {
     let server = TestServer::start();
-    let mut pipe = Pipe::start(&server, &[]);
-    pipe.send(&json!({"id": 1, "op": "acquire_all", "keys": ["a", "b"]}));
+    let mut pipe = start_pipe(&server, &[]);
+    pipe.send(json!({"id": 1, "op": "acquire_all", "keys": ["a", "b"]}));
     let token = pipe.reply(1)["token"].clone();
-    pipe.send(&json!({"id": 2, "op": "remaining", "key": "a"}));
-    let remaining = pipe.reply(2);
+    let remaining = pipe.ask(json!({"id": 2, "op": "remaining", "key": "a"}));
     assert_eq!((&remaining["state"], &remaining["token"]), (&json!("held"), &token));
     let long = "k".repeat(600);
     let orders = [
@@ -1327,37 +1207,33 @@ fn pipe_says_what_is_wrong_with_what_it_is_told() {
     ];
     for (id, (mut order, error, word)) in (3..).zip(orders) {
         order["id"] = id.into();
-        pipe.send(&order);
+        pipe.send(order.clone());
         let refused = pipe.reply(id);
         assert_eq!(refused["error"], error, "{order}: {refused}");
         assert!(refused["message"].as_str().expect("text").contains(word), "{refused}");
     }
     assert_eq!((server.tokens("e"), server.tokens("k")), (vec![], vec![]));
-    pipe.send(&json!({"id": 20, "op": "get", "key": "e"}));
+    pipe.send(json!({"id": 20, "op": "get", "key": "e"}));
     assert!(pipe.reply(20).get("last_end").is_none(), "nothing was granted on the way");
-    pipe.send(&json!({"id": 21, "op": "acquire", "key": "f"}));
-    assert_eq!(pipe.reply(21)["ok"], true);
+    pipe.done(json!({"id": 21, "op": "acquire", "key": "f"}));
     let output = run(&server, &["force-release", "f", "--reason", "stuck", "--now"]);
     assert_eq!(output.status.code(), Some(0), "{output:?}");
-    pipe.send(&json!({"id": 22, "op": "release", "key": "f"}));
-    let over = pipe.reply(22);
+    let over = pipe.ask(json!({"id": 22, "op": "release", "key": "f"}));
     assert!(over["message"].as_str().expect("text").contains("had ended before"), "{over}");
-    let mut other = Pipe::start(&server, &[]);
-    other.send(
-        &json!({"id": 1, "op": "acquire_each", "keys": ["0", "a"], "release_requests": true}),
-    );
+    let mut other = start_pipe(&server, &[]);
+    other
+        .send(json!({"id": 1, "op": "acquire_each", "keys": ["0", "a"], "release_requests": true}));
     eventually("it waits", || server.waiters("a") == 1);
-    other.send(&json!({"id": 2, "op": "cancel", "target": 1}));
+    other.send(json!({"id": 2, "op": "cancel", "target": 1}));
     assert_eq!(other.reply(1)["error"], "cancelled");
     assert_eq!(other.reply(2)["ok"], true);
     eventually("all was given back", || server.tokens("0").is_empty() && server.waiters("a") == 0);
-    other.send(&json!({"id": 3, "op": "acquire_each", "keys": ["0"], "release_requests": true}));
-    assert_eq!(other.reply(3)["ok"], true);
+    other.done(json!({"id": 3, "op": "acquire_each", "keys": ["0"], "release_requests": true}));
     assert_eq!(
         run(&server, &["request-release", "0", "--reason", "a deploy"]).status.code(),
         Some(0)
     );
-    assert_eq!(other.event("release_requested")["key"], "0");
+    assert_eq!(other.news("release_requested")["key"], "0");
     let all = json(&run(&server, &["sessions", "--json"]));
     let first = all[0]["lease"].to_string();
     let rest = json(&run(&server, &["sessions", "--json", "--after", &first]));
@@ -1380,15 +1256,13 @@ fn observe_and_pipe_follow_an_election() {
         serde_json::from_str(&lines.next().expect("a line").expect("readable")).expect("JSON")
     };
     assert_eq!(next(), json!({"event": "vacant", "name": "e"}));
-    let mut pipe = Pipe::start(&server, &["--label", "me"]);
-    pipe.send(&json!({"id": 1, "op": "observe", "name": "e"}));
-    assert_eq!(pipe.reply(1)["ok"], true);
-    assert_eq!(pipe.event("vacant")["name"], "e");
-    pipe.send(&json!({"id": 2, "op": "observe", "name": "e"}));
-    assert_eq!(pipe.reply(2)["error"], "busy");
-    pipe.send(&json!({"id": 3, "op": "campaign", "name": "e", "value": "a"}));
+    let mut pipe = start_pipe(&server, &["--label", "me"]);
+    pipe.done(json!({"id": 1, "op": "observe", "name": "e"}));
+    assert_eq!(pipe.news("vacant")["name"], "e");
+    assert_eq!(pipe.ask(json!({"id": 2, "op": "observe", "name": "e"}))["error"], "busy");
+    pipe.send(json!({"id": 3, "op": "campaign", "name": "e", "value": "a"}));
     let token = pipe.reply(3)["token"].clone();
-    let leader = pipe.event("leader");
+    let leader = pipe.news("leader");
     assert_eq!(
         (&leader["token"], &leader["value"], &leader["label"]),
         (&token, &json!("a"), &json!("me"))
@@ -1396,14 +1270,12 @@ fn observe_and_pipe_follow_an_election() {
     assert_eq!(next()["value"], "a");
     let shown = text(&run(&server, &["observe", "e", "--once"]).stdout);
     assert!(shown.starts_with("a  (me, token "), "{shown}");
-    pipe.send(&json!({"id": 4, "op": "resign", "name": "e"}));
-    assert_eq!(pipe.event("vacant")["name"], "e");
+    pipe.send(json!({"id": 4, "op": "resign", "name": "e"}));
+    assert_eq!(pipe.news("vacant")["name"], "e");
     assert_eq!(next()["event"], "vacant");
     assert_eq!(text(&run(&server, &["observe", "e", "--once"]).stdout), "vacant\n");
-    pipe.send(&json!({"id": 5, "op": "unobserve", "name": "e"}));
-    assert_eq!(pipe.reply(5)["ok"], true);
-    pipe.send(&json!({"id": 6, "op": "observe", "name": "e"}));
-    assert_eq!(pipe.reply(6)["ok"], true);
+    pipe.done(json!({"id": 5, "op": "unobserve", "name": "e"}));
+    pipe.done(json!({"id": 6, "op": "observe", "name": "e"}));
     pipe.end();
     observer.kill().expect("it runs");
     observer.wait().expect("it ended");
@@ -1412,12 +1284,12 @@ fn observe_and_pipe_follow_an_election() {
 #[test]
 fn a_request_for_the_release_reaches_pipe_and_the_command_under_a_lock() {
     let server = TestServer::start();
-    let mut pipe = Pipe::start(&server, &[]);
-    pipe.send(&json!({"id": 1, "op": "acquire", "key": "p", "release_requests": true}));
+    let mut pipe = start_pipe(&server, &[]);
+    pipe.send(json!({"id": 1, "op": "acquire", "key": "p", "release_requests": true}));
     let token = pipe.reply(1)["token"].clone();
     let output = run(&server, &["request-release", "p", "--reason", "a deploy", "--within", "2s"]);
     assert_eq!(output.status.code(), Some(0), "{output:?}");
-    let asked = pipe.event("release_requested");
+    let asked = pipe.news("release_requested");
     assert_eq!(
         (&asked["key"], &asked["token"], &asked["why"]),
         (&json!("p"), &token, &json!("a deploy"))
@@ -1464,15 +1336,14 @@ fn a_request_for_the_release_reaches_pipe_and_the_command_under_a_lock() {
 #[test]
 fn a_waiter_is_told_its_place_if_it_asks() {
     let server = TestServer::start();
-    let mut holder = Pipe::start(&server, &["--label", "holder"]);
-    holder.send(&json!({"id": 1, "op": "acquire", "key": "k"}));
-    let token = holder.reply(1)["token"].clone();
-    let mut pipe = Pipe::start(&server, &[]);
-    pipe.send(&json!({"id": 1, "op": "acquire", "key": "k"}));
+    let mut holder = start_pipe(&server, &["--label", "holder"]);
+    let token = holder.ask(json!({"id": 1, "op": "acquire", "key": "k"}))["token"].clone();
+    let mut pipe = start_pipe(&server, &[]);
+    pipe.send(json!({"id": 1, "op": "acquire", "key": "k"}));
     eventually("it waits", || server.waiters("k") == 1);
-    let mut second = Pipe::start(&server, &[]);
-    second.send(&json!({"id": 7, "op": "acquire", "key": "k", "places": true}));
-    let place = second.event("place");
+    let mut second = start_pipe(&server, &[]);
+    second.send(json!({"id": 7, "op": "acquire", "key": "k", "places": true}));
+    let place = second.news("place");
     assert_eq!((&place["acquire"], &place["position"]), (&json!(7), &json!(1)), "{place}");
     assert_eq!(place["holders"][0]["token"], token);
     let mut lock = program(&server)
@@ -1489,16 +1360,15 @@ fn a_waiter_is_told_its_place_if_it_asks() {
     assert_eq!((&place["event"], &place["position"]), (&json!("place"), &json!(2)), "{place}");
     assert_eq!((&place["holder_label"], &place["holder_token"]), (&json!("holder"), &token));
 
-    pipe.send(&json!({"id": 2, "op": "cancel", "target": 1}));
-    assert_eq!(second.event("place")["position"], 0);
+    pipe.send(json!({"id": 2, "op": "cancel", "target": 1}));
+    assert_eq!(second.news("place")["position"], 0);
     assert_eq!(next()["position"], 1);
     assert_eq!(pipe.reply(1)["error"], "cancelled");
     holder.end();
     second.reply(7);
     second.end();
     assert_eq!(lock.wait().expect("it ends").code(), Some(0));
-    pipe.send(&json!({"id": 3, "op": "acquire", "key": "k", "places": true}));
-    assert_eq!(pipe.reply(3)["ok"], true);
+    pipe.done(json!({"id": 3, "op": "acquire", "key": "k", "places": true}));
     assert!(pipe.kept.iter().all(|line| line["event"] != "place"), "{:?}", pipe.kept);
     pipe.end();
 }

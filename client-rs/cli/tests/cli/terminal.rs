@@ -76,9 +76,8 @@ fn open() -> (File, OwnedFd) {
 
 /// A client that holds the key `k`.
 fn holder(server: &TestServer) -> Pipe {
-    let mut pipe = Pipe::start(server, &["--label", "me@host:7"]);
-    pipe.send(&json!({"id": 1, "op": "acquire", "key": "k"}));
-    assert_eq!(pipe.reply(1)["ok"], true);
+    let mut pipe = start_pipe(server, &["--label", "me@host:7"]);
+    pipe.done(json!({"id": 1, "op": "acquire", "key": "k"}));
     pipe
 }
 

@@ -1,8 +1,6 @@
 //! Tests of the core on virtual time: against scripted replies, and against the real state machine
 //! over an unreliable network.
 
-#[path = "../../../tests/support/authority.rs"]
-mod authority;
 mod rig;
 
 mod cancels;

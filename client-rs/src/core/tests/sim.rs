@@ -14,6 +14,7 @@ mod steady;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use leasehold_fake::{Authority, error};
 use leasehold_protocol::command::Command;
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::frame::Decoder;
@@ -28,7 +29,6 @@ use super::super::{
     AcquireRequest, CallId, ConnId, Core, Event, Held, HoldChange, Intent, OpId, Options, Output,
     SessionId, Timing, Wait,
 };
-use super::authority::{Authority, error};
 use super::rig::{frame, further, ms, requests, wire_decoder};
 use crate::clock::BootTime;
 use crate::config::Credentials;

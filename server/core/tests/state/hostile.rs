@@ -5,17 +5,16 @@
 //! Most mutations are made below the checksums, which are then recomputed: otherwise only the
 //! checksums would be tested.
 
-use crate::hostile_support::{
-    Random, Shown, Taken, corpus, mutate_once, shuffle_once, taken_by, times,
-};
 use leasehold_core::snapshot::{Decoder, Encoder, SnapshotError};
 use leasehold_core::{Batch, DecodeError, State, invariants};
 use leasehold_protocol::command::{Caller, Command, OwnLease};
 use leasehold_protocol::ids::{LeaseId, Mode, Number, Secret, ShardId, Token};
 use leasehold_protocol::outcome::Outcome;
+use leasehold_testkit::hostile::{
+    CORPUS, Random, Shown, Taken, corpus, mutate_once, shuffle_once, taken_by, times,
+};
 
 /// Inputs that once found a fault.
-const CORPUS: &str = include_str!("../../../../protocol/tests/hostile_support/corpus.txt");
 
 const SECRET: Secret = Secret([5; 16]);
 /// Length of magic and version.

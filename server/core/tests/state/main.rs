@@ -1,8 +1,5 @@
 //! The state machine: scenario scripts, a model, exhaustive searches and hostile input.
 
-#[path = "../../../../protocol/tests/hostile_support/mod.rs"]
-mod hostile_support;
-
 mod batch;
 mod hostile;
 mod leaders;
@@ -11,3 +8,8 @@ mod scripts;
 mod search;
 mod walk;
 mod wheel;
+
+use leasehold_testkit::hostile::Counting;
+
+#[global_allocator]
+static ALLOCATOR: Counting = Counting;

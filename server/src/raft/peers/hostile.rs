@@ -11,16 +11,15 @@ use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::frame::Decoder;
 use leasehold_protocol::ids::{ClusterId, DiskId, NodeId, ShardId};
 use leasehold_protocol::peer::{self, PeerHello, PeerIdentity, PeerProof, PeerReady, PeerWelcome};
+use leasehold_testkit::hostile::frames::{mutation, sequence};
+use leasehold_testkit::hostile::{CORPUS, Random, Shown, Taken, corpus, taken_by, times};
 
 use super::HandshakeError;
 use super::handshake::{self, Dial, Wire};
 use super::identity::{Class, Identity, PeerInfo};
 use crate::env::{ByteReader, ByteWriter};
-use crate::hostile_support::frames::{mutation, sequence};
-use crate::hostile_support::{Random, Shown, Taken, corpus, taken_by, times};
 
 /// Inputs that once found something.
-const CORPUS: &str = include_str!("../../../../protocol/tests/hostile_support/corpus.txt");
 
 /// What the other side sent, then its end.
 struct Sent(VecDeque<u8>);

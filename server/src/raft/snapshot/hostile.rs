@@ -8,20 +8,19 @@ use leasehold_core::snapshot::Encoder;
 use leasehold_core::{Batch, State};
 use leasehold_protocol::command::Command;
 use leasehold_protocol::ids::{ClusterId, DiskId, LeaseId, Secret, ShardId, Token};
+use leasehold_testkit::hostile::{
+    CORPUS, Random, Shown, Taken, corpus, mutate_once, shuffle_once, taken_by, times,
+};
 use openraft::EntryPayload;
 
 use super::StateReader;
 use super::format::{FileReader, FileWriter, Owner, SnapshotError};
-use crate::hostile_support::{
-    Random, Shown, Taken, corpus, mutate_once, shuffle_once, taken_by, times,
-};
 use crate::raft::convert;
 use crate::raft::types::{
     Entry, EntryData, LeaderId, LogId, Member, Membership, SnapshotMeta, StoredMembership, Vote,
 };
 
 /// Inputs that once caused a failure.
-const CORPUS: &str = include_str!("../../../../protocol/tests/hostile_support/corpus.txt");
 
 const OWNER: Owner = Owner { cluster: ClusterId([3; 16]), shard: ShardId(5) };
 const HEADER_LEN: usize = 40;

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
+use leasehold_harness::bare::until;
 use leasehold_harness::cluster::Cluster;
 use leasehold_harness::documents::Block;
 use leasehold_harness::http;
@@ -13,9 +14,7 @@ use leasehold_harness::process::beside_others;
 use leasehold_harness::skip;
 
 use crate::fencing::page;
-use crate::fencing::support::{
-    Recipe, addresses, are_installed, cluster, eventually, redis, serve, text,
-};
+use crate::fencing::support::{Recipe, addresses, are_installed, cluster, redis, serve, text};
 
 const PAGE: &str = "COMING_FROM.md";
 const PYTHON: &str = "/usr/bin/python3";
@@ -64,7 +63,7 @@ fn from_etcd() {
     etcd.arg(format!("--initial-cluster=default=http://{peer}"));
     let _etcd = serve(etcd, client);
     let health = || http::get(client, "/health", Duration::from_secs(1));
-    eventually("etcd is ready", || health().is_ok_and(|(status, _)| status == 200));
+    until("etcd is ready", || health().is_ok_and(|(status, _)| status == 200));
     let endpoint = client.to_string();
     let [theirs, ours] =
         section("etcd").map(|recipe| recipe.setting("ETCDCTL_ENDPOINTS", &endpoint));
@@ -134,6 +133,6 @@ fn from_consul() {
     let [theirs, ours] = section("Consul");
     let theirs = theirs.setting("CONSUL_HTTP_ADDR", &http.to_string());
     // It listens before it has a leader.
-    eventually("Consul's lock", || text(&theirs.run(&cluster)).contains("held: true"));
+    until("Consul's lock", || text(&theirs.run(&cluster)).contains("held: true"));
     token(&cluster, &ours);
 }

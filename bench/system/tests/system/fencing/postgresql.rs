@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;
 
+use leasehold_harness::bare::until;
 use leasehold_harness::cluster::{Cluster, Spec};
 use leasehold_harness::process::{Process, beside_others};
 use leasehold_harness::skip;
@@ -13,7 +14,7 @@ use rustix::process::{Signal, geteuid};
 use tempfile::TempDir;
 
 use crate::fencing::page;
-use crate::fencing::support::{PausedWriter, Recipe, acquire, cluster, eventually, text};
+use crate::fencing::support::{PausedWriter, Recipe, acquire, cluster, text};
 use leasehold_harness::pipe::Pipe;
 
 const WRITERS: usize = 200;
@@ -66,7 +67,7 @@ impl Postgres {
         server.args(["-D", "data", "-k"]).arg(dir.path()).args(["-h", "", "-c", "fsync=off"]);
         let server = Process::spawn(server).expect("it starts");
         let postgres = Self { server, programs, dir };
-        eventually("PostgreSQL answers", || postgres.run("SELECT 1").status.success());
+        until("PostgreSQL answers", || postgres.run("SELECT 1").status.success());
         let made = postgres.run(SETUP);
         assert!(made.status.success() && made.stderr.is_empty(), "{}", text(&made));
         Some(postgres)

@@ -3,11 +3,12 @@
 use std::fs;
 use std::process::Command;
 
+use leasehold_harness::bare::until;
 use leasehold_harness::process::beside_others;
 
 use crate::fencing::page;
 use crate::fencing::support::{
-    PausedWriter, Recipe, addresses, are_installed, cluster, eventually, redis, serve, text,
+    PausedWriter, Recipe, addresses, are_installed, cluster, redis, serve, text,
 };
 
 fn recipe(heading: &str) -> Recipe {
@@ -84,7 +85,7 @@ fn an_object_store_refuses_a_late_writer() {
     let mut make_bucket = Command::new("curl");
     make_bucket.args(["--fail", "-X", "PUT", "--aws-sigv4", "aws:amz:us-east-1:s3", "--user"]);
     make_bucket.args([&format!("{user}:{password}"), &format!("{url}/bucket")]);
-    eventually("a bucket", || make_bucket.output().expect("it runs").status.success());
+    until("a bucket", || make_bucket.output().expect("it runs").status.success());
     let cluster = cluster();
     let recipe = recipe("S3 and compatible stores").with("https://s3.example.com", &url);
     let recipe =
@@ -106,7 +107,7 @@ fn an_object_store_refuses_a_late_writer() {
     let slow = recipe.clone().with("cat;", &format!("cat; {pause};"));
     std::thread::scope(|scope| {
         let late = scope.spawn(|| slow.run_late(&cluster, token));
-        eventually("it has read", || read.exists());
+        until("it has read", || read.exists());
         present();
         fs::write(&go, "").expect("writable");
         let refused = late.join().expect("no panic");

@@ -5,26 +5,16 @@ use std::path::Path;
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
-use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
+use leasehold_harness::bare::until;
+use leasehold_harness::cluster::{Cluster, Spec};
 use leasehold_harness::ports;
-use leasehold_harness::process::{POLL, Process};
+use leasehold_harness::process::Process;
 pub(crate) use leasehold_harness::skip::installed as are_installed;
 use rustix::process::Signal;
 use serde_json::json;
 
 use crate::fencing::page::recipes;
 use leasehold_harness::pipe::Pipe;
-
-/// Polls until `done` returns true.
-pub(crate) fn eventually(what: &str, mut done: impl FnMut() -> bool) {
-    for _ in 0..PATIENCE.as_millis() / POLL.as_millis() {
-        if done() {
-            return;
-        }
-        std::thread::sleep(POLL);
-    }
-    panic!("never came: {what}");
-}
 
 /// Starts a cluster of one node, which is enough for a recipe.
 pub(crate) fn cluster() -> Cluster {
@@ -42,7 +32,7 @@ pub(crate) fn serve(mut command: Command, addr: SocketAddr) -> Process {
     command.stdout(Stdio::null()).stderr(Stdio::null());
     let server = Process::spawn(command).expect("it starts");
     let connects = || TcpStream::connect_timeout(&addr, Duration::from_secs(1)).is_ok();
-    eventually("the server listens", connects);
+    until("the server listens", connects);
     server
 }
 

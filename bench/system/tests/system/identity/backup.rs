@@ -2,9 +2,8 @@
 //! token of every key is above the last old one, nothing is granted too early, and no old session
 //! or hold survives.
 
-use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output, Stdio};
+use std::process::{Command, Output};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -13,6 +12,7 @@ use leasehold::error::ErrorCode;
 use leasehold::{Client, Guard, Session};
 use leasehold_harness::clock::now_ns;
 use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
+use leasehold_harness::pipe::Pipe;
 use leasehold_harness::process;
 use leasehold_harness::wire::Wire;
 use leasehold_protocol::backup::{BackupError, BackupHeader, BackupReader, BackupWriter, Found};
@@ -77,20 +77,10 @@ fn pipe(cluster: &Cluster, requests: &[Value]) -> Vec<Value> {
 }
 
 /// Starts `command`, a `leasehold pipe`, and returns its answers to `requests`.
-pub(super) fn ask(mut command: Command, requests: &[Value]) -> Vec<Value> {
-    let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("started");
-    let mut input = child.stdin.take().expect("piped");
-    let mut lines = BufReader::new(child.stdout.take().expect("piped")).lines();
-    let mut answers = Vec::new();
-    for request in requests {
-        writeln!(input, "{request}").expect("it listens");
-        answers.extend(lines.by_ref().map_while(Result::ok).find_map(|line| {
-            let line: Value = serde_json::from_str(&line).expect("JSON");
-            (line["id"] == request["id"]).then_some(line)
-        }));
-    }
-    drop(input);
-    assert!(child.wait().expect("it ends").success());
+pub(super) fn ask(command: Command, requests: &[Value]) -> Vec<Value> {
+    let mut pipe = Pipe::spawn(command);
+    let answers = requests.iter().map(|request| pipe.ask(request.clone())).collect();
+    pipe.end();
     answers
 }
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use leasehold_harness::clock::Deadline;
+use leasehold_harness::bare::until;
 use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
 use leasehold_harness::process;
 use serde_json::Value;
@@ -13,15 +13,6 @@ use super::backup::expect;
 
 const EVERY_S: u64 = 4;
 const KEEP: usize = 2;
-
-/// Polls until `done` returns true.
-pub(super) fn until(what: &str, mut done: impl FnMut() -> bool) {
-    let deadline = Deadline::after(PATIENCE);
-    while !done() {
-        assert!(!deadline.passed(), "not within {PATIENCE:?}: {what}");
-        std::thread::sleep(process::POLL);
-    }
-}
 
 /// Returns the complete periodic backups in a directory, the oldest first.
 pub(super) fn backups(dir: &Path) -> Vec<PathBuf> {

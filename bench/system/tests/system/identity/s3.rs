@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto::Builder;
 use leasehold::{Client, Guard, Session};
+use leasehold_harness::bare::until;
 use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
 use s3s::access::S3Access;
 use s3s::auth::SimpleAuth;
@@ -24,7 +25,7 @@ use tokio::net::TcpListener;
 use super::backup::{
     FAILED, USAGE, alone, ask, damage, expect, output, replacement, restoring, session,
 };
-use super::periodic::{backups, until};
+use super::periodic::backups;
 
 const BUCKET: &str = "bucket";
 const NAME: &str = "of/name";

@@ -1,7 +1,5 @@
-//! One example of every message, shared by the tests of this folder: each request and reply kind,
+//! One example of every message: each request and reply kind,
 //! each command and each outcome, with every optional part both present and absent.
-
-#![allow(dead_code, reason = "each test binary uses its part")]
 
 use leasehold_protocol::command::{Caller, Command, OwnLease, RemainingTime, Want};
 use leasehold_protocol::error::ErrorCode;
@@ -35,12 +33,13 @@ use leasehold_protocol::watch::{
 };
 
 /// The cluster of all examples.
-pub(crate) const CLUSTER: ClusterId = ClusterId(*b"example-cluster!");
+pub const CLUSTER: ClusterId = ClusterId(*b"example-cluster!");
 const SECRET: Secret = Secret([0x5e; 16]);
 const TOKEN: Token = Token(0x0102_0304_0506_0708);
 const REVISION: Revision = Revision(0x1112_1314);
 
-pub(crate) fn caller() -> Caller {
+/// Returns the caller of the commands.
+pub fn caller() -> Caller {
     Caller {
         lease: LeaseId(7),
         secret: SECRET,
@@ -50,7 +49,8 @@ pub(crate) fn caller() -> Caller {
     }
 }
 
-pub(crate) fn acquire() -> Request {
+/// Returns an acquire of one key.
+pub fn acquire() -> Request {
     command(Command::Acquire {
         caller: Caller { acks: vec![], ..caller() },
         key: b"jobs/nightly".to_vec(),
@@ -65,7 +65,8 @@ fn command(command: Command) -> Request {
     Request::Command(CommandRequest { shard: ShardId(3), timeout_ms: 5_000, command })
 }
 
-pub(crate) fn client_hello() -> ClientHello {
+/// Returns a client's hello.
+pub fn client_hello() -> ClientHello {
     ClientHello {
         magic: MAGIC,
         version_min: VERSION_MIN,
@@ -330,7 +331,8 @@ fn watch_replies() -> Vec<(&'static str, Reply)> {
     ]
 }
 
-pub(crate) fn member_entry() -> MemberEntry {
+/// Returns an entry of the member table.
+pub fn member_entry() -> MemberEntry {
     MemberEntry {
         node: NodeId(4),
         disk: DiskId(*b"a-data-directory"),
@@ -355,7 +357,7 @@ fn proved_request() -> ProvedRequest {
 }
 
 /// Every request, by the name of its golden file.
-pub(crate) fn requests() -> Vec<(&'static str, Request)> {
+pub fn requests() -> Vec<(&'static str, Request)> {
     let (shard, timeout_ms) = (ShardId(3), 5_000);
     let item = RenewItem { lease: LeaseId(7), secret: SECRET, version: HoldSetVersion(2) };
     let mut all = vec![
@@ -428,7 +430,8 @@ pub(crate) fn requests() -> Vec<(&'static str, Request)> {
     all
 }
 
-pub(crate) fn server_hello() -> ServerHello {
+/// Returns a server's hello.
+pub fn server_hello() -> ServerHello {
     ServerHello {
         version: VERSION_MAX,
         cluster: CLUSTER,
@@ -446,11 +449,13 @@ pub(crate) fn server_hello() -> ServerHello {
     }
 }
 
-pub(crate) fn outcome(outcome: Outcome) -> Reply {
+/// Returns the reply with this outcome.
+pub fn outcome(outcome: Outcome) -> Reply {
     Reply::Outcome(OutcomeReply { outcome, leader: NodeId(2) })
 }
 
-pub(crate) fn granted() -> Reply {
+/// Returns the reply to an acquire that is granted.
+pub fn granted() -> Reply {
     outcome(Outcome::Granted(Grant {
         lease: LeaseId(7),
         token: TOKEN,
@@ -461,7 +466,8 @@ pub(crate) fn granted() -> Reply {
     }))
 }
 
-pub(crate) fn queued() -> Reply {
+/// Returns the reply to an acquire that waits.
+pub fn queued() -> Reply {
     outcome(Outcome::Queued { position: 5, revision: REVISION })
 }
 
@@ -682,7 +688,8 @@ fn members_reply() -> MembersReply {
     }
 }
 
-pub(crate) fn error_reply() -> ErrorReply {
+/// Returns an error.
+pub fn error_reply() -> ErrorReply {
     ErrorReply {
         leader: NodeId(2),
         retry_after_ms: 50,
@@ -691,7 +698,7 @@ pub(crate) fn error_reply() -> ErrorReply {
 }
 
 /// Every reply, by the name of its golden file.
-pub(crate) fn replies() -> Vec<(&'static str, Reply)> {
+pub fn replies() -> Vec<(&'static str, Reply)> {
     let renewed = |error| RenewResult {
         lease: LeaseId(7),
         error,

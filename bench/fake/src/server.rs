@@ -12,13 +12,14 @@ use std::time::Duration;
 
 use leasehold_protocol::frame::Decoder;
 use leasehold_protocol::limits::CLIENT_BODY_MAX;
+use leasehold_protocol::reply::Reply;
 use leasehold_protocol::request::Request;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, mpsc};
 use tokio::task::LocalSet;
 
-use super::authority::{Addressed, Authority};
+use crate::{Addressed, Authority, Faults, nth};
 
 type Job = Box<dyn FnOnce(&mut Authority) + Send>;
 
@@ -34,7 +35,7 @@ struct Switches {
 }
 
 /// See the module. Stops when dropped.
-pub(crate) struct TestServer {
+pub struct TestServer {
     addr: SocketAddr,
     jobs: mpsc::UnboundedSender<Job>,
     switches: Arc<Switches>,
@@ -43,7 +44,13 @@ pub(crate) struct TestServer {
 }
 
 impl TestServer {
-    pub(crate) fn start() -> Self {
+    /// Starts a correct server on loopback.
+    pub fn start() -> Self {
+        Self::with_faults(Faults::default())
+    }
+
+    /// Starts a server that has these faults from the beginning.
+    pub fn with_faults(faults: Faults) -> Self {
         let (jobs, inbox) = mpsc::unbounded_channel();
         let switches = Arc::new(Switches::default());
         let cut = Arc::new(Notify::new());
@@ -53,18 +60,24 @@ impl TestServer {
             let runtime =
                 tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
             let local = LocalSet::new();
-            runtime.block_on(local.run_until(serve(tell, inbox, shared, cutter)));
+            runtime.block_on(local.run_until(serve(faults, tell, inbox, shared, cutter)));
         });
         let addr = told.recv().expect("the server started");
         Self { addr, jobs, switches, cut, thread: Some(thread) }
     }
 
-    pub(crate) fn endpoint(&self) -> String {
+    /// Returns the address at which it listens.
+    pub const fn addr(&self) -> SocketAddr {
+        self.addr
+    }
+
+    /// Returns its address as a list of endpoints.
+    pub fn endpoint(&self) -> String {
         self.addr.to_string()
     }
 
     /// Runs something on the server's state.
-    pub(crate) fn with<T: Send + 'static>(
+    pub fn with<T: Send + 'static>(
         &self,
         job: impl FnOnce(&mut Authority) -> T + Send + 'static,
     ) -> T {
@@ -75,39 +88,43 @@ impl TestServer {
     }
 
     /// Breaks every connection.
-    pub(crate) fn cut(&self) {
+    pub fn cut(&self) {
         self.cut.notify_waiters();
     }
 
-    pub(crate) fn mute(&self, mute: bool) {
+    /// Ignores all requests, or serves them again.
+    pub fn mute(&self, mute: bool) {
         self.switches.mute.store(mute, Ordering::SeqCst);
     }
 
     /// Breaks every connection and refuses new ones, or accepts again.
-    pub(crate) fn down(&self, down: bool) {
+    pub fn down(&self, down: bool) {
         self.switches.down.store(down, Ordering::SeqCst);
         if down {
             self.cut();
         }
     }
 
-    pub(crate) fn connects(&self) -> u64 {
+    /// Returns the number of connections made so far.
+    pub fn connects(&self) -> u64 {
         self.switches.connects.load(Ordering::SeqCst)
     }
 
     /// Returns the tokens of a key's holders.
-    pub(crate) fn tokens(&self, key: &'static str) -> Vec<u64> {
+    pub fn tokens(&self, key: &'static str) -> Vec<u64> {
         self.with(move |authority| {
             let info = authority.state.key_info(key.as_bytes());
             info.holders.iter().map(|holder| holder.token.0).collect()
         })
     }
 
-    pub(crate) fn waiters(&self, key: &'static str) -> usize {
+    /// Returns the number of a key's waiters.
+    pub fn waiters(&self, key: &'static str) -> usize {
         self.with(move |authority| authority.state.key_info(key.as_bytes()).waiters.len())
     }
 
-    pub(crate) fn leases(&self) -> usize {
+    /// Returns the number of leases.
+    pub fn leases(&self) -> usize {
         self.with(|authority| authority.state.leases_len())
     }
 }
@@ -121,8 +138,15 @@ impl Drop for TestServer {
     }
 }
 
-/// The channel for each connection's replies.
-type Outs = Rc<RefCell<BTreeMap<u64, mpsc::UnboundedSender<Vec<u8>>>>>;
+/// The way of the replies to the connections.
+struct Outbox {
+    /// The channel for each connection's replies. Without it, the connection ends.
+    channels: BTreeMap<u64, mpsc::UnboundedSender<Vec<u8>>>,
+    faults: Faults,
+    answers: u64,
+}
+
+type Outs = Rc<RefCell<Outbox>>;
 
 fn now_ns() -> u64 {
     let time = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
@@ -130,6 +154,7 @@ fn now_ns() -> u64 {
 }
 
 async fn serve(
+    faults: Faults,
     tell: std_mpsc::Sender<SocketAddr>,
     mut inbox: mpsc::UnboundedReceiver<Job>,
     switches: Arc<Switches>,
@@ -138,7 +163,8 @@ async fn serve(
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
     let authority = Rc::new(RefCell::new(Authority::new(vec![addr.to_string()])));
-    let outs: Outs = Rc::default();
+    authority.borrow_mut().faults = faults;
+    let outs = Rc::new(RefCell::new(Outbox { channels: BTreeMap::new(), faults, answers: 0 }));
     tell.send(addr).unwrap();
     let mut next_conn = 1;
     let mut ticks = tokio::time::interval(Duration::from_millis(5));
@@ -165,7 +191,7 @@ async fn serve(
                         () = conn.run(stream) => {}
                         () = cut.notified() => {}
                     }
-                    outs.borrow_mut().remove(&id);
+                    outs.borrow_mut().channels.remove(&id);
                     authority.borrow_mut().drop_conn(id);
                 });
             }
@@ -182,8 +208,17 @@ async fn serve(
 }
 
 fn deliver(outs: &Outs, replies: Vec<Addressed>) {
+    let Outbox { channels, faults, answers } = &mut *outs.borrow_mut();
     for (conn, id, reply) in replies {
-        if let Some(out) = outs.borrow().get(&conn) {
+        if !matches!(reply, Reply::Hello(_) | Reply::Pong) {
+            if nth(faults.cut_every, answers) {
+                channels.remove(&conn);
+            }
+            if let Some((_, pause_ms)) = faults.pause.filter(|(after, _)| after == answers) {
+                std::thread::sleep(Duration::from_millis(pause_ms));
+            }
+        }
+        if let Some(out) = channels.get(&conn) {
             let mut bytes = Vec::new();
             reply.encode_frame(id, &mut bytes).unwrap();
             let _ = out.send(bytes);
@@ -200,9 +235,10 @@ struct Conn {
 
 impl Conn {
     async fn run(self, stream: TcpStream) {
+        let _ = stream.set_nodelay(true);
         let (mut reader, mut writer) = stream.into_split();
         let (out, mut replies) = mpsc::unbounded_channel();
-        self.outs.borrow_mut().insert(self.id, out);
+        self.outs.borrow_mut().channels.insert(self.id, out);
         let write = async move {
             while let Some(bytes) = replies.recv().await {
                 if writer.write_all(&bytes).await.is_err() {

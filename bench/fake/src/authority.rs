@@ -21,15 +21,19 @@ use leasehold_protocol::watch::{
     WatchEnd, WatchEndReason, WatchEvent, WatchEvents, WatchFrom, WatchRequest, WatchState,
 };
 
+use crate::{Faults, nth};
+
 /// A reply and where it goes: connection and request.
-pub(crate) type Addressed = (u64, RequestId, Reply);
+pub type Addressed = (u64, RequestId, Reply);
 
 /// See the module.
-pub(crate) struct Authority {
-    pub(crate) state: State,
-    pub(crate) cluster: ClusterId,
+pub struct Authority {
+    /// The state machine.
+    pub state: State,
+    /// The cluster's id.
+    pub cluster: ClusterId,
     /// Client addresses, told in the handshake; node ids count from 1.
-    pub(crate) addrs: Vec<String>,
+    pub addrs: Vec<String>,
     deadlines: BTreeMap<LeaseId, u64>,
     wait_ends: BTreeMap<(LeaseId, Number), u64>,
     forced_ends: BTreeMap<Token, (u64, Vec<u8>)>,
@@ -40,17 +44,21 @@ pub(crate) struct Authority {
     watches: BTreeMap<(u64, RequestId), Vec<u8>>,
     out: Vec<Addressed>,
     /// Hands out the last moment at which each renewal was acknowledged.
-    pub(crate) renewals: u64,
+    pub renewals: u64,
     /// Lock-delays begun.
-    pub(crate) delays: u64,
+    pub delays: u64,
     /// Whether reads of a key get no answer.
-    pub(crate) reads_are_silent: bool,
+    pub reads_are_silent: bool,
     /// Watches begin with a state from before the key was used, as on a node that lags.
-    pub(crate) watches_lag: bool,
+    pub watches_lag: bool,
+    pub(crate) faults: Faults,
+    grants: u64,
+    reads: u64,
 }
 
 impl Authority {
-    pub(crate) fn new(addrs: Vec<String>) -> Self {
+    /// Returns a cluster whose nodes have these client addresses.
+    pub fn new(addrs: Vec<String>) -> Self {
         let mut authority = Self {
             state: State::new(ShardId(0)),
             cluster: ClusterId([7; 16]),
@@ -66,6 +74,9 @@ impl Authority {
             delays: 0,
             reads_are_silent: false,
             watches_lag: false,
+            faults: Faults::default(),
+            grants: 0,
+            reads: 0,
         };
         authority.apply(&Command::Begin { token_base: Token(1000) }, 0);
         authority
@@ -84,7 +95,7 @@ impl Authority {
     fn note(&mut self, event: Event, now: u64) {
         match event.kind {
             EventKind::LeaseOpened { lease, ttl_ms } => {
-                self.deadlines.insert(lease, deadline(now, ttl_ms));
+                self.deadlines.insert(lease, deadline(now, ttl_ms, &self.faults));
             }
             EventKind::LeaseEnded { lease, .. } => {
                 self.deadlines.remove(&lease);
@@ -113,12 +124,18 @@ impl Authority {
             EventKind::DelayEnded { token, .. } => {
                 self.delay_ends.remove(&token);
             }
+            EventKind::Granted { key, token, .. }
+                if nth(self.faults.forget_every, &mut self.grants) =>
+            {
+                let (who, why) = (b"fault".to_vec(), b"fault".to_vec());
+                self.apply(&Command::ForceRelease { key, token, why, who, now: true }, now);
+            }
             _ => {}
         }
     }
 
     /// What became due.
-    pub(crate) fn tick(&mut self, now: u64) -> Vec<Addressed> {
+    pub fn tick(&mut self, now: u64) -> Vec<Addressed> {
         let due: Vec<LeaseId> =
             self.deadlines.iter().filter(|(_, at)| **at <= now).map(|(lease, _)| *lease).collect();
         for lease in due {
@@ -142,30 +159,32 @@ impl Authority {
     }
 
     /// Another node leads: every lease starts at its full TTL.
-    pub(crate) fn take_over(&mut self, now: u64) {
+    pub fn take_over(&mut self, now: u64) {
         for (lease, ttl_ms) in self.state.leases() {
-            self.deadlines.insert(lease, deadline(now, ttl_ms));
+            self.deadlines.insert(lease, deadline(now, ttl_ms, &self.faults));
         }
     }
 
     /// Lets the owners of all waits know that they must ask again.
-    pub(crate) fn resync(&mut self) -> Vec<Addressed> {
+    pub fn resync(&mut self) -> Vec<Addressed> {
         self.resync_where(|_| true)
     }
 
     /// The same, but only on some connections.
-    pub(crate) fn resync_where(&mut self, lost: impl Fn(u64) -> bool) -> Vec<Addressed> {
+    pub fn resync_where(&mut self, lost: impl Fn(u64) -> bool) -> Vec<Addressed> {
         let waiting = self.waiting.values_mut();
         let resync = |(conn, id)| (conn, id, error(ErrorCode::RESYNC));
         waiting.flat_map(|all| all.extract_if(.., |(conn, _)| lost(*conn))).map(resync).collect()
     }
 
-    pub(crate) fn drop_conn(&mut self, conn: u64) {
+    /// Forgets the waits and watches of a connection.
+    pub fn drop_conn(&mut self, conn: u64) {
         self.watches.retain(|(of, _), _| *of != conn);
         self.waiting.values_mut().for_each(|all| all.retain(|(of, _)| *of != conn));
     }
 
-    pub(crate) fn hello(&self, node: u64) -> ServerHello {
+    /// Returns a node's answer to a hello.
+    pub fn hello(&self, node: u64) -> ServerHello {
         let nodes = self.addrs.iter().enumerate();
         ServerHello {
             version: 1,
@@ -187,7 +206,7 @@ impl Authority {
     }
 
     /// Executes a request; its reply, if it has one already, is among what is returned.
-    pub(crate) fn request(
+    pub fn request(
         &mut self,
         conn: u64,
         id: RequestId,
@@ -203,7 +222,10 @@ impl Authority {
             }
             Request::Get(_) if self.reads_are_silent => return std::mem::take(&mut self.out),
             Request::Get(body) => {
-                let info = self.state.key_info_after(&body.key, body.holders_after);
+                let mut info = self.state.key_info_after(&body.key, body.holders_after);
+                if nth(self.faults.blind_every, &mut self.reads) {
+                    info.holders.clear();
+                }
                 let info = self.with_remaining(info, now);
                 self.keys(vec![info], false, body.freshness)
             }
@@ -314,7 +336,7 @@ impl Authority {
         }
         if result.error.is_none() {
             self.renewals += 1;
-            self.deadlines.insert(item.lease, deadline(now, result.ttl_ms));
+            self.deadlines.insert(item.lease, deadline(now, result.ttl_ms, &self.faults));
         }
         result
     }
@@ -364,15 +386,19 @@ impl Authority {
     }
 }
 
-fn deadline(now: u64, ttl_ms: u32) -> u64 {
-    now + u64::from(ttl_ms + pad_ms(ttl_ms)) * NS_PER_MS
+fn deadline(now: u64, ttl_ms: u32, faults: &Faults) -> u64 {
+    match faults.ttl_percent {
+        Some(percent) => now + u64::from(ttl_ms) * NS_PER_MS * percent / 100,
+        None => now + u64::from(ttl_ms + pad_ms(ttl_ms)) * NS_PER_MS,
+    }
 }
 
 fn done(outcome: Outcome) -> Reply {
     Reply::Outcome(OutcomeReply { outcome, leader: NodeId(0) })
 }
 
-pub(crate) fn error(code: ErrorCode) -> Reply {
+/// Returns the reply with this error.
+pub fn error(code: ErrorCode) -> Reply {
     let message = code.text().to_owned();
     Reply::Error(ErrorReply { code, message, leader: NodeId(0), retry_after_ms: 0 })
 }

@@ -5,16 +5,18 @@
 //! `HOSTILE_SEED` shifts the seed of every such test, and `HOSTILE_TIMES` multiplies the number of
 //! its mutations.
 
-#![allow(dead_code, unreachable_pub, reason = "each test uses its part")]
-
 pub mod frames;
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 use std::fmt::Write as _;
 
-/// Counts the bytes that the current thread has allocated.
-struct Counting;
+/// The inputs that once revealed a fault, for [`corpus`].
+pub const CORPUS: &str = include_str!("hostile/corpus.txt");
+
+/// Counts the bytes that the current thread has allocated. [`taken_by`] needs it as the program's
+/// global allocator.
+pub struct Counting;
 
 thread_local! {
     static LIVE: Cell<isize> = const { Cell::new(0) };
@@ -45,9 +47,6 @@ unsafe impl GlobalAlloc for Counting {
     }
 }
 
-#[global_allocator]
-static ALLOCATOR: Counting = Counting;
-
 /// Memory that an action allocated.
 #[derive(Clone, Copy, Debug)]
 pub struct Taken {
@@ -59,6 +58,8 @@ pub struct Taken {
 
 /// Runs `action` on this thread and returns its result and the memory that it took.
 pub fn taken_by<T>(action: impl FnOnce() -> T) -> (T, Taken) {
+    drop(std::hint::black_box(Box::new(0_u8)));
+    assert!(LARGEST.get() > 0, "`Counting` is not the global allocator");
     let before = LIVE.get();
     PEAK.set(before);
     LARGEST.set(0);
@@ -76,6 +77,7 @@ impl Random {
         Self(environment("HOSTILE_SEED", 0).wrapping_mul(1_000_003).wrapping_add(number))
     }
 
+    /// Returns the next number.
     pub const fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;
@@ -84,10 +86,12 @@ impl Random {
         z ^ (z >> 31)
     }
 
+    /// Returns a number below `bound`.
     pub const fn below(&mut self, bound: usize) -> usize {
         (self.next() % bound as u64) as usize
     }
 
+    /// Returns true once in `of` calls, on average.
     pub const fn one_in(&mut self, of: usize) -> bool {
         self.below(of) == 0
     }
@@ -97,11 +101,13 @@ impl Random {
         *self.pick(&NUMBERS)
     }
 
+    /// Returns one of the elements.
     pub fn pick<'a, T>(&mut self, of: &'a [T]) -> &'a T {
         &of[self.below(of.len())]
     }
 }
 
+/// Returns the number in an environment variable, if that is set.
 pub fn environment(name: &str, default: u64) -> u64 {
     match std::env::var(name) {
         Ok(value) => value.parse().unwrap_or_else(|_| panic!("{name} is a number, not {value:?}")),
@@ -214,7 +220,9 @@ pub fn shuffle_once<T: Clone>(random: &mut Random, parts: &mut Vec<T>, others: &
 
 /// Prints the input of a test that panics, as a line for the corpus.
 pub struct Shown<'a> {
+    /// The name of its format.
     pub format: &'static str,
+    /// The input.
     pub bytes: &'a [u8],
 }
 

@@ -75,8 +75,11 @@ pub fn sequence(random: &mut Random, script: &[Vec<u8>], others: &[Vec<u8>]) -> 
 /// Number of mutated frames by result.
 #[derive(Debug, Default)]
 pub struct Tally {
+    /// Not a whole, valid frame.
     pub unframed: u64,
+    /// A frame with an invalid body.
     pub refused: u64,
+    /// A frame with a valid body.
     pub accepted: u64,
 }
 
