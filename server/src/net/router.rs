@@ -10,6 +10,7 @@ use std::marker::PhantomData;
 use std::rc::Rc;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use leasehold_protocol::birth::BirthRecord;
 use leasehold_protocol::command::Command;
 use leasehold_protocol::error::ErrorCode;
@@ -314,15 +315,15 @@ impl<E: Env> Router<E> {
             }
             Hop::Peer { from, id, message } => {
                 let (peer, message) = *message;
-                let router = Rc::clone(self);
-                let answer = self.peers.deliver(&peer, message);
-                drop(E::Rt::spawn(async move {
-                    let answer = match answer {
-                        Ok(answer) => answer.await,
-                        Err(code) => Err(code),
-                    };
+                let (router, answer) = (Rc::clone(self), self.peers.deliver(&peer, message));
+                let mut reply = Box::pin(async move {
+                    let answer = async { answer?.await }.await;
                     router.lanes.send_in_order::<E>(from, Hop::PeerReply { id, answer });
-                }));
+                });
+                // The first poll hands the message to its group. New tasks may start in any order.
+                if (&mut reply).now_or_never().is_none() {
+                    drop(E::Rt::spawn(reply));
+                }
             }
             Hop::PeerReply { id, answer } => {
                 if let Some(waiting) = self.hopped_peers.borrow_mut().remove(&id) {
