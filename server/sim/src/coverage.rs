@@ -143,6 +143,10 @@ pub(crate) enum Seen {
     ThreeNodes,
     FiveNodes,
     SeveralShards,
+    /// A run with two cores, and a shard on each.
+    TwoCores,
+    /// A run with permissions.
+    Permissions,
     /// A run in which every sync took 100 ms.
     SlowDisks,
     /// A run in which every round trip took 120 ms.
@@ -150,7 +154,7 @@ pub(crate) enum Seen {
 }
 
 impl Seen {
-    const ALL: [Self; 64] = [
+    const ALL: [Self; 66] = [
         Self::LeaderKilled,
         Self::LeaderPausedPastElection,
         Self::LeaderInMinority,
@@ -213,6 +217,8 @@ impl Seen {
         Self::ThreeNodes,
         Self::FiveNodes,
         Self::SeveralShards,
+        Self::TwoCores,
+        Self::Permissions,
         Self::SlowDisks,
         Self::SlowLinks,
     ];

@@ -17,6 +17,7 @@ use leasehold_sim_env::rt::SimWorld;
 
 use crate::client::MODE_KEYS;
 use crate::history::Violations;
+use crate::node::own_words;
 use crate::user::LABEL;
 
 /// One log a shard.
@@ -161,7 +162,7 @@ impl ShardLedger {
         }
         for event in events {
             if let EventKind::LeaseOpened { lease, .. } = event.kind
-                && state.lease(lease).is_some_and(|view| view.label().starts_with(LABEL))
+                && state.lease(lease).is_some_and(|view| own_words(view.label()).starts_with(LABEL))
             {
                 self.users.borrow_mut().insert(lease);
             }

@@ -40,6 +40,11 @@ pub(crate) const CLUSTER: ClusterId = ClusterId([1; 16]);
 /// The identity in every client's certificate, in runs with permissions.
 const PERMISSIONS: &str = "[sim]\nlock = ['*']\nforce = ['*']\nadmin = true";
 
+/// Returns a label as its client gave it, without the identity that a node may have put before it.
+pub(crate) fn own_words(label: &str) -> &str {
+    label.strip_prefix("sim/").unwrap_or(label)
+}
+
 /// The cluster secret.
 pub(crate) const SECRET: &[u8] = b"the cluster's secret";
 

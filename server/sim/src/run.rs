@@ -179,6 +179,8 @@ fn count(cluster: &Cluster, crowd: &Crowd) {
         Hardware::SlowLinks => coverage.count(Seen::SlowLinks),
     }
     coverage.add(Seen::SeveralShards, u64::from(cluster.params.shards > 1));
+    coverage.add(Seen::TwoCores, u64::from(cluster.params.shards > 1 && cluster.params.cores > 1));
+    coverage.add(Seen::Permissions, u64::from(cluster.params.restricted));
     coverage.add(Figure::SimulatedMs, cluster.world.now_ns() / 1_000_000);
     coverage.add(Figure::Operations, crowd.operations());
 }

@@ -20,6 +20,7 @@ use leasehold_sim_env::rt::SimWorld;
 use crate::client::{Wait, value_of};
 use crate::cluster::Cluster;
 use crate::coverage::Seen;
+use crate::node::own_words;
 use crate::params::RATE_PPM_MAX;
 
 /// What rounding to whole milliseconds may take.
@@ -57,7 +58,11 @@ impl Witness {
         self.is_fresh(latest, reply);
         for info in &reply.keys {
             for holder in &info.holders {
-                let value = value_of(holder.label.as_bytes(), info.key.as_bytes(), holder.number);
+                let value = value_of(
+                    own_words(&holder.label).as_bytes(),
+                    info.key.as_bytes(),
+                    holder.number,
+                );
                 if holder.value != value {
                     let what = format!("token {} has another value: {info:?}", holder.token.0);
                     self.cluster.violations.add("G7", &what);

@@ -12,6 +12,7 @@ use openraft_rt::AsyncRuntime;
 use super::Program;
 use crate::client::MODE_KEYS;
 use crate::coverage::Seen;
+use crate::node::own_words;
 
 /// Time limit for reaching agreement. Releases and cancels may still be under way, and an unused
 /// lease has yet to expire.
@@ -43,9 +44,14 @@ impl Program {
             let Some(leader) = leader else { return Some(format!("nobody leads shard {shard}")) };
             let state = leader.shard(shard).state.borrow();
             for info in state.list(MODE_KEYS, b"", usize::MAX).0 {
-                let held = info.holders.iter().filter(|holder| holder.label == self.label);
+                let held =
+                    info.holders.iter().filter(|holder| own_words(&holder.label) == self.label);
                 theirs.extend(held.map(|holder| (info.key.clone().into_bytes(), holder.token)));
-                waits += info.waiters.iter().filter(|waiter| waiter.label == self.label).count();
+                waits += info
+                    .waiters
+                    .iter()
+                    .filter(|waiter| own_words(&waiter.label) == self.label)
+                    .count();
             }
         }
         (mine != theirs || waits > 0).then(|| {
