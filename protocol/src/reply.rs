@@ -400,7 +400,7 @@ pub struct NodeStatus {
     pub client_addr: String,
     /// Whether it answered.
     pub reachable: bool,
-    /// Its version.
+    /// Its version, followed by `+epoll` if it does not use `io_uring`.
     pub version: String,
     /// Its shards.
     pub shards: Vec<ShardStatus>,

@@ -13,6 +13,8 @@ use std::task::{Context, Poll, Waker};
 use std::thread;
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
+use rustix::process::getpid;
+use rustix::thread::{sched_getaffinity, sched_setaffinity};
 
 type Job = Box<dyn FnOnce() + Send>;
 
@@ -32,7 +34,12 @@ impl Helper {
     /// Starts the thread.
     pub(super) fn start() -> io::Result<Self> {
         let (jobs, queue): (Sender<Job>, Receiver<Job>) = unbounded();
-        let work = move || queue.iter().for_each(|job| job());
+        let work = move || {
+            // Not only on the CPU of a pinned core. If this fails, it merely competes with that core.
+            let _ =
+                sched_getaffinity(Some(getpid())).and_then(|cpus| sched_setaffinity(None, &cpus));
+            queue.iter().for_each(|job| job());
+        };
         thread::Builder::new().name("disk".into()).spawn(work)?;
         Ok(Self { jobs })
     }

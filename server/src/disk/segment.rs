@@ -24,6 +24,9 @@ use crate::rt::runtime::Io;
 /// The numbers that `statfs` reports for ext4, XFS and tmpfs.
 const IN_PLACE: [u32; 3] = [0xef53, 0x5846_5342, 0x0102_1994];
 
+/// A shorter gap between two stores is the padding of a record: zeroes, which are written along.
+const PADDING_MAX: u64 = 16;
+
 /// Returns whether segments in `dir` may be mapped.
 pub(super) fn overwrites_in_place(dir: &Path) -> io::Result<bool> {
     // The field's type differs between architectures; the numbers fit into 32 bits.
@@ -107,7 +110,8 @@ impl Segment for LinuxSegment {
         }
         let unwritten = self.unwritten.get_mut();
         match unwritten.last_mut() {
-            Some((start, run)) if *start + run.len() as u64 == offset => {
+            Some((start, run)) if offset.wrapping_sub(*start + run.len() as u64) < PADDING_MAX => {
+                run.resize((offset - *start) as usize, 0);
                 run.extend_from_slice(bytes);
             }
             _ => unwritten.push((offset, bytes.to_vec())),

@@ -122,6 +122,7 @@ where
     let count = inputs.len();
     assert!(count > 0, "a server has at least one core");
     let io = choose(config.io, count)?;
+    let demands_uring = config.io == Some(Io::Uring);
     let mut cores = Vec::new();
     let mut gauges = Vec::new();
     for (id, input) in inputs.into_iter().enumerate() {
@@ -140,7 +141,10 @@ where
         };
         cores.push(thread::Builder::new().name(format!("core-{id}")).spawn(run)?);
         let started = started.recv().unwrap_or_else(|_| Err(io::Error::other("it ended at once")));
-        started.map_err(|reason| StartError::Executor { core: id, reason })?;
+        started.map_err(|reason| match reason.kind() {
+            io::ErrorKind::OutOfMemory if demands_uring => ProbeError::OutOfMemory.into(),
+            _ => StartError::Executor { core: id, reason },
+        })?;
     }
     let watchdog = Watchdog::start(gauges.clone(), config.stall_limit, config.stall_exit_code)?;
     Ok(Executors { cores, gauges, watchdog })

@@ -9,10 +9,12 @@ use std::cell::Cell;
 use std::fmt;
 use std::future::{Future, poll_fn};
 use std::io;
+use std::panic::AssertUnwindSafe;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use glommio::{LocalExecutor, LocalExecutorBuilder, Placement, PoolPlacement};
 use openraft_rt::AsyncRuntime;
 use rustix::thread::{CpuSet, sched_setaffinity};
@@ -92,9 +94,13 @@ impl OsRt {
     }
 }
 
-/// Takes a boxed task, so that tokio's code for tasks is compiled once.
-fn spawn_on_tokio(task: Pin<Box<dyn Future<Output = ()>>>) {
-    drop(tokio::task::spawn_local(task));
+/// Takes a boxed task, so that tokio's code for tasks is compiled once. A panic ends the process,
+/// as in a release build: tokio would end only the task.
+pub(super) fn spawn_on_tokio(
+    task: Pin<Box<dyn Future<Output = ()>>>,
+) -> tokio::task::JoinHandle<()> {
+    let task = AssertUnwindSafe(task).catch_unwind();
+    tokio::task::spawn_local(task.map(|ended| ended.unwrap_or_else(|_| std::process::abort())))
 }
 
 impl AsyncRuntime for OsRt {
@@ -120,7 +126,7 @@ impl AsyncRuntime for OsRt {
             // Boxed, or the block below would have room for it twice.
             let future = Box::pin(future);
             // The handle may have been dropped.
-            spawn_on_tokio(Box::pin(async move { drop(sender.send(future.await)) }));
+            drop(spawn_on_tokio(Box::pin(async move { drop(sender.send(future.await)) })));
             return JoinHandle::Epoll(output);
         }
         let queue = glommio::executor().current_task_queue();

@@ -32,6 +32,7 @@ use tokio::io::unix::AsyncFd;
 
 use crate::env::instant::TimeSource as _;
 use crate::rt::clock::OsClock;
+use crate::rt::runtime::spawn_on_tokio;
 
 /// Number of the earliest deadlines that have an alarm.
 const DEADLINES_ARMED: usize = 2;
@@ -152,7 +153,7 @@ pub(super) async fn drive_on_epoll<F: Future>(main: F) -> F::Output {
     TIMERS.with(|timers| timers.timerfd.replace(Rc::downgrade(&timerfd)));
     // A task, not a part of the main future: tokio wakes that one with a system call.
     let alarm = Rc::clone(&timerfd);
-    let driver = tokio::task::spawn_local(async move {
+    let driver = spawn_on_tokio(Box::pin(async move {
         loop {
             alarm.due_ns.set(u64::MAX);
             TIMERS.with(Timers::fire);
@@ -160,7 +161,7 @@ pub(super) async fn drive_on_epoll<F: Future>(main: F) -> F::Output {
             let Ok(mut expired) = alarm.fd.readable().await else { return };
             expired.clear_ready();
         }
-    });
+    }));
     let output = main.await;
     driver.abort();
     TIMERS.with(|timers| timers.timerfd.take());
