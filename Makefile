@@ -26,8 +26,8 @@ SLOW := simulator core::tests::sim:: search:: wal::hostile:: images:: damage::ev
 EXTERNAL := network::tests:: syscalls::tests:: disk::a_full_ install:: python cpp_programs \
 	memory_is_used_correctly the_manual_is_right a_program_loses_nothing
 
-.PHONY: help build install install-programs demo dev test test-all test-slow test-system test-external \
-	upgrade previous-release lint verify fix bench release compare costs torture sim mutants \
+.PHONY: help build install install-programs demo dev test test-all test-epoll test-slow test-system \
+	test-external upgrade previous-release lint verify fix bench release compare costs torture sim mutants \
 	hostile s3 docs clean
 
 help: ## Lists the targets.
@@ -69,7 +69,12 @@ test: build ## Runs the quick tests, which need no root: under five minutes afte
 	$(TEST) --test sim -- --no-kept --from 1000 --seeds 2
 
 test-all: ## Runs all tests. Some need root or further programs, and are skipped without them.
-	$(MAKE) -k test test-slow test-system test-external upgrade FEATURES=leasehold-system/s3
+	$(MAKE) -k test test-epoll test-slow test-system test-external upgrade FEATURES=leasehold-system/s3
+
+# The tests of real nodes once more, on the path that containers take.
+test-epoll: build
+	target/debug/without-io-uring env $(TEST) --test smoke --test process --test wal -- \
+		$(addprefix --skip ,$(SLOW) $(EXTERNAL))
 
 test-slow: build
 	$(TEST) -- $(SLOW)

@@ -31,6 +31,13 @@ pub fn deny(command: &mut Command, number: i64, errno: i32) {
     }
 }
 
+/// Makes all three system calls of `io_uring` fail with `errno` in the command's process.
+pub fn deny_io_uring(command: &mut Command, errno: i32) {
+    for call in [libc::SYS_io_uring_setup, libc::SYS_io_uring_enter, libc::SYS_io_uring_register] {
+        deny(command, call, errno);
+    }
+}
+
 fn install(filter: &[libc::sock_filter; 4]) -> io::Result<()> {
     let program = libc::sock_fprog { len: 4, filter: filter.as_ptr().cast_mut() };
     // SAFETY: the kernel copies the program, whose length is that of the array it points to,

@@ -82,6 +82,8 @@ pub enum System {
     Bare,
     /// Leasehold through its client library.
     Library,
+    /// The same on epoll, as in a container.
+    Epoll,
     /// The same with encryption, certificates and permissions.
     Encrypted,
     /// etcd's lock service.
@@ -94,8 +96,15 @@ pub enum System {
 
 impl System {
     /// All systems. Encryption has a comparison of its own.
-    pub const ALL: [Self; 6] =
-        [Self::Probe, Self::Bare, Self::Library, Self::Etcd, Self::ZooKeeper, Self::Redis];
+    pub const ALL: [Self; 7] = [
+        Self::Probe,
+        Self::Bare,
+        Self::Library,
+        Self::Epoll,
+        Self::Etcd,
+        Self::ZooKeeper,
+        Self::Redis,
+    ];
 
     /// Returns the name for tables.
     pub const fn name(self) -> &'static str {
@@ -103,6 +112,7 @@ impl System {
             Self::Probe => "limit probe",
             Self::Bare => "Leasehold, bare connection",
             Self::Library => "Leasehold",
+            Self::Epoll => "Leasehold on epoll",
             Self::Encrypted => "Leasehold, encrypted",
             Self::Etcd => "etcd",
             Self::ZooKeeper => "ZooKeeper",
@@ -113,7 +123,7 @@ impl System {
     /// Returns its version, or why it cannot take part.
     pub fn version(self) -> Result<String, String> {
         match self {
-            Self::Probe | Self::Bare | Self::Library | Self::Encrypted => {
+            Self::Probe | Self::Bare | Self::Library | Self::Epoll | Self::Encrypted => {
                 Ok(env!("CARGO_PKG_VERSION").to_owned())
             }
             #[cfg(feature = "peers")]
@@ -128,6 +138,7 @@ impl System {
             Self::Probe => Ok(Box::new(Probe::start()?)),
             Self::Bare => leasehold::start(Spec::with_default_timings(), false),
             Self::Library => leasehold::start(Spec::with_default_timings(), true),
+            Self::Epoll => leasehold::start(Spec::with_default_timings().flag("io", "epoll"), true),
             Self::Encrypted => leasehold::start(Spec::with_default_timings().secure()?, true),
             #[cfg(feature = "peers")]
             peer => peers::start(peer),

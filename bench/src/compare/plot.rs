@@ -51,6 +51,7 @@ const fn colour(system: System) -> &'static str {
         System::Probe => "#8a8a8a",
         System::Bare => "#74a9e0",
         System::Library => "#124a9c",
+        System::Epoll => "#17a2a2",
         System::Encrypted => "#6a3d9a",
         System::Etcd => "#e08214",
         System::ZooKeeper => "#3b8f3b",

@@ -6,6 +6,7 @@ mod blocking;
 mod cores;
 mod demo;
 mod documents;
+mod io;
 mod modes;
 mod probe;
 mod restart;

@@ -3,4 +3,5 @@
 
 mod crowds;
 mod disk;
+mod file_systems;
 mod refusals;

@@ -19,9 +19,24 @@ fn alone(spec: Spec) -> Spec {
     Spec { nodes: 1, ..spec }
 }
 
-/// Runs a node that is expected to exit by itself at its start.
+/// Starts a node that must fall back to epoll, takes a lock there, and stops it.
+fn falls_back(cluster: &mut Cluster, change: impl FnOnce(&mut Command)) {
+    let before = cluster.log(1).matches("io=epoll").count();
+    let mut command = cluster.command(1).expect("a command");
+    change(&mut command);
+    cluster.spawn_as(1, command).expect("started");
+    cluster.wait_ready(PATIENCE).expect("ready");
+    let mut wire = bare::connect(cluster.addresses(1).client);
+    let lease = bare::open_lease(&mut wire, TTL_MS);
+    bare::grant(&mut wire, &lease, 1, &format!("key-{before}"));
+    assert!(cluster.terminate(1, PATIENCE).expect("it ends").success(), "{}", cluster.log(1));
+    assert!(cluster.log(1).matches("io=epoll").count() > before, "{}", cluster.log(1));
+}
+
+/// Runs a node that demands `io_uring`, and is expected to exit by itself at its start.
 fn run(cluster: &Cluster, change: impl FnOnce(&mut Command)) -> Output {
     let mut command = cluster.command(1).expect("a command");
+    command.arg("--io=uring");
     change(&mut command);
     command.stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().expect("it starts");
@@ -45,21 +60,22 @@ fn refused(output: &Output, words: &[&str]) {
     println!("{last}");
 }
 
-/// B125: where `io_uring` is forbidden, a server reports that in one line with the remedy,
-/// whichever of the system calls is denied and with whichever error. Clients work without it.
+/// B125: where `io_uring` is forbidden, a server falls back to epoll, or with `io = uring` names
+/// the remedy, whichever system call is denied and with whichever error. Clients work without it.
 #[test]
 fn a_machine_without_io_uring_is_told_so_and_clients_work_there() {
     let _slot = process::beside_others();
-    let cluster = Cluster::prepare(alone(Spec::default())).expect("directories");
+    let mut cluster = Cluster::prepare(alone(Spec::default())).expect("directories");
     for (call, errno, words) in [
         (libc::SYS_io_uring_setup, libc::EPERM, ["seccomp", "kernel.io_uring_disabled=0"]),
-        (libc::SYS_io_uring_setup, libc::ENOSYS, ["kernel", "5.15"]),
+        (libc::SYS_io_uring_setup, libc::ENOSYS, ["seccomp", "5.15"]),
         (libc::SYS_io_uring_setup, libc::ENOMEM, ["memory", "ulimit -l"]),
         (libc::SYS_io_uring_enter, libc::EPERM, ["seccomp", "io_uring_enter"]),
         (libc::SYS_io_uring_register, libc::EPERM, ["seccomp", "io_uring_register"]),
         (libc::SYS_io_uring_register, libc::EINVAL, ["io_uring", "5.15"]),
     ] {
         refused(&run(&cluster, |command| deny(command, call, errno)), &words);
+        falls_back(&mut cluster, |command| deny(command, call, errno));
     }
     drop(cluster);
 
@@ -92,9 +108,10 @@ fn lockable_memory_is_refused_or_enough() {
     }
     // The limit counts the rings of all processes of this user.
     let _alone = process::alone();
-    let cluster = Cluster::prepare(alone(Spec::default())).expect("directories");
+    let mut cluster = Cluster::prepare(alone(Spec::default())).expect("directories");
     let small = |command: &mut Command| *command = limited(command, 64);
     refused(&run(&cluster, small), &["65536 bytes", "524288", "ulimit -l 512"]);
+    falls_back(&mut cluster, small);
     let spec = Spec { shards: 8, ..alone(Spec::default()) }.flag("cores", 8);
     let cluster = Cluster::prepare(spec).expect("directories");
     let many = |command: &mut Command| *command = limited(command, 512);
@@ -102,7 +119,7 @@ fn lockable_memory_is_refused_or_enough() {
 
     for (cores, kib) in [(1, 512), (8, 1_536)] {
         let spec = Spec { shards: cores, ..alone(Spec::default()) }.flag("cores", cores);
-        let mut cluster = Cluster::prepare(spec).expect("directories");
+        let mut cluster = Cluster::prepare(spec.flag("io", "uring")).expect("directories");
         let command = limited(&cluster.command(1).expect("a command"), kib);
         cluster.spawn_as(1, command).expect("started");
         cluster.wait_ready(PATIENCE).expect("enough");
