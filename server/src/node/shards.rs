@@ -88,9 +88,9 @@ pub fn start_shards<E: Env>(
     for shard in shards {
         drop(E::Rt::spawn(Rc::clone(shard).run_proposals()));
         drop(E::Rt::spawn(Rc::clone(shard).run_deadlines()));
+        drop(E::Rt::spawn(Rc::clone(shard).run_leadership(beginning)));
         drop(E::Rt::spawn(Rc::clone(shard).run_watches()));
         drop(E::Rt::spawn(Rc::clone(shard).run_freshness()));
-        drop(E::Rt::spawn(Rc::clone(shard).run_leadership(beginning)));
     }
     drop(E::Rt::spawn(run_wheel(wheel, shards.to_vec(), clock)));
 }

@@ -17,7 +17,8 @@ fn check(path: &Path, allowed: &[&str]) {
     }
     let text = fs::read_to_string(path).expect("text");
     let product = text.split("\nmod tests {").next().unwrap_or_default();
-    for rest in product.split("crate::").skip(1) {
+    let code = product.lines().filter(|line| !line.trim_start().starts_with("//"));
+    for rest in code.flat_map(|line| line.split("crate::").skip(1)) {
         let used = rest.split(|c: char| !c.is_alphanumeric()).next().unwrap_or_default();
         assert!(allowed.contains(&used), "{} uses `{used}`, which is above it", path.display());
     }

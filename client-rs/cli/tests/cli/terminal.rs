@@ -199,7 +199,7 @@ fn results_have_colours_unless_they_are_unwanted() {
     let mut plain = Command::new("env");
     plain.args(["NO_COLOR=1", env!("CARGO_BIN_EXE_leasehold"), "status"]);
     let mut plain = Terminal::start(plain.env("LEASEHOLD_ENDPOINTS", server.endpoint()));
-    plain.wait_for("VERSION\r\n");
+    plain.wait_for("VERSION  IO\r\n");
     assert!(plain.seen.starts_with("1 of 1 nodes healthy"), "{:?}", plain.seen);
     assert_eq!(plain.code(), Some(0));
 }

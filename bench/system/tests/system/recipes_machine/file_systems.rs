@@ -12,7 +12,8 @@ use leasehold_harness::mounts::may_mount;
 use leasehold_harness::process::{self, Process};
 use leasehold_harness::skip;
 use leasehold_harness::wire::Wire;
-use leasehold_protocol::ids::Token;
+use leasehold_protocol::command::Command as Asked;
+use leasehold_protocol::ids::{Mode, Token};
 use leasehold_protocol::outcome::Outcome;
 use leasehold_protocol::reply::{OutcomeReply, Reply};
 use rustix::fs::{FallocateFlags, fallocate};
@@ -37,8 +38,10 @@ impl Mounted {
         } else {
             "mount --bind mnt top"
         };
+        // The usual size of blocks; ext4 chooses a smaller one for so small a disk.
+        let options = if kind == "ext4" { "-b 4096" } else { "" };
         let script = format!(
-            "set -e; truncate -s 320M image; mkfs.{kind} -q image >&2; mkdir mnt top
+            "set -e; truncate -s 320M image; mkfs.{kind} -q {options} image >&2; mkdir mnt top
              mount -t {kind} -o loop image mnt || {{ echo none; exit; }}
              {top}; basename $(losetup -nO NAME -j image); exec sleep infinity"
         );
@@ -75,13 +78,21 @@ impl Mounted {
     }
 }
 
-/// Acquires one new key after the other, until the node fails.
-fn grants(mut wire: Wire, prefix: String) -> impl Iterator<Item = (String, Token)> {
+/// Acquires one new key after the other, until the node fails or the session has all that it may.
+fn grants(mut wire: Wire, prefix: String, value_len: usize) -> impl Iterator<Item = (String, Token)> {
     let mut lease = bare::open_lease(&mut wire, 600_000);
     (1..).step_by(3).map_while(move |number| {
         let key = format!("{prefix}/{number}");
         lease.floor = number - 1;
-        match wire.call(&lease.acquire(number, &key, 0), LIMIT) {
+        let acquire = Asked::Acquire {
+            caller: lease.caller(number),
+            key: key.clone().into_bytes(),
+            mode: Mode::EXCLUSIVE,
+            own: None,
+            value: vec![b'v'; value_len],
+            wait_ms: 0,
+        };
+        match wire.call(&bare::command(acquire), LIMIT) {
             Ok(Reply::Outcome(OutcomeReply { outcome: Outcome::Granted(grant), .. })) => {
                 Some((key, grant.token))
             }
@@ -100,10 +111,8 @@ fn check(kind: &str, overlay: bool, writes: &str, bytes_max: usize) {
     let Some(disk) = Mounted::new(cluster.path(), kind, overlay) else { return };
     fs::create_dir(disk.path.join("data")).expect("made");
     std::os::unix::fs::symlink(disk.path.join("data"), cluster.data_dir(1)).expect("linked");
-    let start = |cluster: &mut Cluster, flags: &[&str], held: &[(String, Token)]| {
-        let mut command = cluster.command(1).expect("a command");
-        command.args(flags);
-        cluster.spawn_as(1, command).expect("started");
+    let start = |cluster: &mut Cluster, held: &[(String, Token)]| {
+        cluster.spawn(1).expect("started");
         cluster.wait_ready(PATIENCE).expect("ready");
         let mut wire = bare::connect(cluster.addresses(1).client);
         for (key, token) in held {
@@ -112,7 +121,7 @@ fn check(kind: &str, overlay: bool, writes: &str, bytes_max: usize) {
         wire
     };
 
-    let mut load = grants(start(&mut cluster, &[], &[]), "counted".into());
+    let mut load = grants(start(&mut cluster, &[]), "counted".into(), 0);
     // The least of several rounds, because the node creates its next segments meanwhile.
     let mut held = Vec::new();
     let mut bytes = usize::MAX;
@@ -123,33 +132,35 @@ fn check(kind: &str, overlay: bool, writes: &str, bytes_max: usize) {
         held.len() >= COMMITS && bytes <= bytes_max
     });
     println!("{kind}, overlay {overlay}: {bytes} bytes per commit");
-    assert!(bytes >= 512, "commits reach the device");
+    assert!(bytes >= 4096, "commits reach the device");
     assert!(cluster.log(1).contains(&format!("writes={writes}")), "{}", cluster.log(1));
 
     for round in 0..3 {
         let (sender, granted) = channel();
         let wire = bare::connect(cluster.addresses(1).client);
         let load =
-            move || grants(wire, format!("killed-{round}")).try_for_each(|it| sender.send(it));
+            move || grants(wire, format!("killed-{round}"), 0).try_for_each(|it| sender.send(it));
         let load = std::thread::spawn(load);
         held.extend(granted.iter().take(40));
         assert!(!load.is_finished(), "the load goes on");
         cluster.kill(1).expect("killed");
         held.extend(granted);
-        // Where stores cannot fail, a full disk first shows at the next snapshot.
-        start(&mut cluster, &["--snapshot-entries=100"], &held);
+        load.join().expect("no panic").expect("all grants were passed on");
+        start(&mut cluster, &held);
     }
 
-    let load = grants(bare::connect(cluster.addresses(1).client), "full".into());
+    // Where stores need no space, the node first uses up the segments that it has.
+    let load = |part| grants(bare::connect(cluster.addresses(1).client), format!("full-{part}"), 4000);
+    let loads: Vec<_> = (0..3).map(load).collect();
     let filler = disk.fill();
-    held.extend(load);
+    held.extend(loads.into_iter().flatten());
     let (status, log) = (cluster.wait_exit(1, PATIENCE).expect("it ends"), cluster.log(1));
     assert_eq!(status.code(), Some(STORAGE_FAILED), "{log}");
     assert!(log.contains("No space left") && !log.contains("SIGBUS"), "{log}");
     println!("{kind}, overlay {overlay}: {}", log.lines().last().unwrap_or_default());
     fs::remove_file(filler).expect("removed");
     rustix::fs::syncfs(File::open(&disk.path).expect("opened")).expect("the space is free");
-    start(&mut cluster, &[], &held);
+    start(&mut cluster, &held);
 }
 
 #[test]
