@@ -87,11 +87,6 @@ impl Links {
         self.peers.values().for_each(|proxy| proxy.set(Rules::default()));
     }
 
-    /// Resets all connections between nodes.
-    pub fn reset(&self) {
-        self.peers.values().for_each(Proxy::reset_all);
-    }
-
     fn peer(&self, from: u64, to: u64) -> &Proxy {
         self.peers.get(&(from, to)).expect("the cluster has proxies between its nodes")
     }

@@ -94,11 +94,6 @@ impl Wire {
         Ok(id)
     }
 
-    /// Sends raw bytes, which need not be valid.
-    pub fn send_bytes(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.stream.write_all(bytes)
-    }
-
     /// Returns the next answer; `None` if none arrives in time. The end of the connection is an
     /// error.
     pub fn recv(&mut self, deadline: Deadline) -> io::Result<Option<(RequestId, Reply)>> {

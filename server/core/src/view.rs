@@ -71,11 +71,6 @@ impl<'a> LeaseView<'a> {
         text(self.lease.label.as_slice())
     }
 
-    /// Returns the bytes of the label, shared with the state; `None` if it is empty.
-    pub fn shared_label(&self) -> Option<Rc<[u8]>> {
-        self.lease.label.share()
-    }
-
     /// Whether the lease was created for one hold, with which it ends.
     pub fn own_lease(&self) -> bool {
         self.lease.own
@@ -123,14 +118,6 @@ impl<'a> LeaseView<'a> {
         memory.records.iter().map(told(false)).chain(memory.late.iter().map(told(true)))
     }
 
-    /// Iterates by token over the lease's holds that an operator forced and whose keys are not
-    /// handed over yet. They must not be extended any more.
-    pub fn forced(&self) -> impl Iterator<Item = (&'a str, Token)> + use<'a> {
-        let id = self.id;
-        let all = self.state.forced_pending();
-        all.filter(move |(_, _, lease)| *lease == id).map(|(key, token, _)| (key, token))
-    }
-
     /// Number of keys it holds.
     pub fn holds(&self) -> usize {
         self.lease.claims.len() - self.lease.waits - self.lease.again
@@ -151,11 +138,6 @@ impl State {
     /// Returns a live lease if this is its secret.
     pub fn lease_of(&self, id: LeaseId, secret: &Secret) -> Option<LeaseView<'_>> {
         self.lease(id).filter(|view| same_secret(&view.lease.secret, secret))
-    }
-
-    /// Iterates over all live leases in id order. With many of them this takes long: see `leases_after`.
-    pub fn lease_views(&self) -> impl Iterator<Item = LeaseView<'_>> {
-        self.leases.iter().map(|(id, lease)| LeaseView { state: self, id: *id, lease })
     }
 
     /// Iterates over all live leases with their TTLs in milliseconds, in id order.
