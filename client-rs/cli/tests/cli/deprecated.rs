@@ -21,8 +21,7 @@ fn events(lines: &[u8]) -> Vec<Value> {
 #[test]
 fn lock_with_yields_ends_its_command_on_request() {
     let server = TestServer::start();
-    let dir = tempfile::tempdir().expect("a directory");
-    let (script, file) = announcing(&dir, "wait");
+    let (_dir, script, file) = announcing("wait");
     let script = format!("trap 'exit 9' TERM; {script}");
     let mut lock = program(&server);
     lock.args(["lock", "k", "--yields", "--json", "--", "sh", "-c", &script]);

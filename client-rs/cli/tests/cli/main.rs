@@ -31,6 +31,36 @@ fn run(server: &TestServer, arguments: &[&str]) -> Output {
     program(server).args(arguments).output().expect("it runs")
 }
 
+/// Runs the program, which must end with `code`.
+#[track_caller]
+fn exits(server: &TestServer, code: i32, arguments: &[&str]) -> Output {
+    let output = run(server, arguments);
+    assert_eq!(output.status.code(), Some(code), "{output:?}");
+    output
+}
+
+fn start(server: &TestServer, arguments: &[&str]) -> Child {
+    program(server).args(arguments).spawn().expect("it runs")
+}
+
+/// Starts the program with a pipe for its standard output.
+fn start_read(server: &TestServer, arguments: &[&str]) -> Child {
+    program(server).args(arguments).stdout(Stdio::piped()).spawn().expect("it runs")
+}
+
+/// Starts the program with a shell script as its command, and a pipe for its standard error.
+fn start_script(server: &TestServer, arguments: &[&str], script: &str) -> Child {
+    let mut command = program(server);
+    command.args(arguments).args(["--", "sh", "-c", script]);
+    command.stderr(Stdio::piped()).spawn().expect("it runs")
+}
+
+/// Returns a function that reads the next line as JSON.
+fn json_lines(from: impl Read) -> impl FnMut() -> Value {
+    let mut lines = BufReader::new(from).lines();
+    move || serde_json::from_str(&lines.next().expect("a line").expect("readable")).expect("JSON")
+}
+
 fn text(bytes: &[u8]) -> String {
     String::from_utf8(bytes.to_vec()).expect("UTF-8")
 }
@@ -56,11 +86,12 @@ fn is_running(pid: i32) -> bool {
 }
 
 /// A script that writes its process id, and that of a child in its group, to a file.
-fn announcing(dir: &tempfile::TempDir, then: &str) -> (String, std::path::PathBuf) {
+fn announcing(then: &str) -> (tempfile::TempDir, String, std::path::PathBuf) {
+    let dir = tempfile::tempdir().expect("a directory");
     let file = dir.path().join("pids");
     let script =
         format!("sleep 1000 & echo $$ $! > {0}.tmp; mv {0}.tmp {0}; {then}", file.display());
-    (script, file)
+    (dir, script, file)
 }
 
 fn pids(file: &std::path::Path) -> Vec<i32> {
@@ -85,8 +116,7 @@ fn silence(server: &TestServer) {
 fn lock_runs_the_command_with_key_and_token_and_passes_its_code_on() {
     let server = TestServer::start();
     let script = "echo \"$LEASEHOLD_KEY $LEASEHOLD_TOKEN\"; exit 7";
-    let output = run(&server, &["lock", "jobs/a", "--", "sh", "-c", script]);
-    assert_eq!(output.status.code(), Some(7), "{output:?}");
+    let output = exits(&server, 7, &["lock", "jobs/a", "--", "sh", "-c", script]);
     assert_eq!(text(&output.stdout), "jobs/a 1001\n");
     assert_eq!(text(&output.stderr), "", "quiet when all is well");
     assert!(server.tokens("jobs/a").is_empty());
@@ -130,21 +160,17 @@ fn the_command_inherits_standard_streams_and_nothing_else() {
 #[test]
 fn a_lock_that_is_held_is_not_acquired() {
     let server = TestServer::start();
-    let dir = tempfile::tempdir().expect("a directory");
-    let (script, file) = announcing(&dir, "wait");
-    let mut holder =
-        program(&server).args(["lock", "k", "--", "sh", "-c", &script]).spawn().expect("it runs");
+    let (_dir, script, file) = announcing("wait");
+    let mut holder = start(&server, &["lock", "k", "--", "sh", "-c", &script]);
     pids(&file);
-    let output = run(&server, &["lock", "k", "--try", "--", "true"]);
-    assert_eq!(output.status.code(), Some(120), "{output:?}");
+    let output = exits(&server, 120, &["lock", "k", "--try", "--", "true"]);
     let pid = holder.id();
     let said = text(&output.stderr);
     assert!(
         said.contains("held: k is held by ") && said.contains(&format!(":{pid} for ")),
         "{said}"
     );
-    let output = run(&server, &["--json", "lock", "k", "--wait", "50ms", "--", "true"]);
-    assert_eq!(output.status.code(), Some(120), "{output:?}");
+    let output = exits(&server, 120, &["--json", "lock", "k", "--wait", "50ms", "--", "true"]);
     let said = text(&output.stderr);
     let error: Value = serde_json::from_str(said.lines().last().expect("a line")).expect("JSON");
     assert_eq!((&error["error"], &error["ok"]), (&json!("timed_out"), &json!(false)));
@@ -158,12 +184,10 @@ fn a_lock_that_is_held_is_not_acquired() {
 fn signals_reach_the_command_and_its_answer_counts() {
     let server = TestServer::start();
     for (sent, code) in [(Signal::INT, 31), (Signal::TERM, 32), (Signal::QUIT, 33)] {
-        let dir = tempfile::tempdir().expect("a directory");
         let traps = "trap 'exit 31' INT; trap 'exit 32' TERM; trap 'exit 33' QUIT;";
-        let (script, file) = announcing(&dir, "wait; wait");
+        let (_dir, script, file) = announcing("wait; wait");
         let script = format!("{traps} {script}");
-        let mut child =
-            program(&server).args(["lock", "k", "--", "sh", "-c", &script]).spawn().unwrap();
+        let mut child = start(&server, &["lock", "k", "--", "sh", "-c", &script]);
         let pids = pids(&file);
         signal(&child, sent);
         assert_eq!(child.wait().expect("it ends").code(), Some(code));
@@ -182,8 +206,7 @@ fn neither_a_command_nor_a_wait_is_lost_to_ctrl_z() {
     holder.send(json!({"id": 1, "op": "acquire", "key": "k"}));
     let first = holder.reply(1)["token"].as_u64().expect("a number");
     let ttl = Duration::from_secs(4);
-    let mut waiter =
-        program(&server).args(["lock", "k", "--ttl", "4s", "--", "true"]).spawn().expect("it runs");
+    let mut waiter = start(&server, &["lock", "k", "--ttl", "4s", "--", "true"]);
     eventually("it waits", || server.waiters("k") == 1);
     signal(&waiter, Signal::STOP);
     holder.end();
@@ -197,19 +220,16 @@ fn neither_a_command_nor_a_wait_is_lost_to_ctrl_z() {
 #[test]
 fn a_command_that_does_not_exist_has_its_own_code() {
     let server = TestServer::start();
-    let output = run(&server, &["lock", "k", "--", "/no/such/program"]);
-    assert_eq!(output.status.code(), Some(127), "{output:?}");
+    let output = exits(&server, 127, &["lock", "k", "--", "/no/such/program"]);
     assert!(text(&output.stderr).contains("/no/such/program"), "{output:?}");
-    let output = run(&server, &["lock", "k", "--", "/etc/passwd"]);
-    assert_eq!(output.status.code(), Some(126), "{output:?}");
+    exits(&server, 126, &["lock", "k", "--", "/etc/passwd"]);
     assert!(server.tokens("k").is_empty());
 }
 
 #[test]
 fn what_the_command_leaves_behind_is_ended_before_the_lock_is_free() {
     let server = TestServer::start();
-    let dir = tempfile::tempdir().expect("a directory");
-    let (script, file) = announcing(&dir, "exit 0");
+    let (_dir, script, file) = announcing("exit 0");
     let output = program(&server)
         .args(["lock", "k", "--", "sh", "-c", &script])
         .stdout(Stdio::null())
@@ -223,15 +243,10 @@ fn what_the_command_leaves_behind_is_ended_before_the_lock_is_free() {
 #[test]
 fn a_lost_lock_ends_the_whole_group_while_the_cluster_still_counts_it_as_held() {
     let server = TestServer::start();
-    let dir = tempfile::tempdir().expect("a directory");
     // TERM is ignored by both: only KILL at the end of validity helps.
-    let (script, file) = announcing(&dir, "while :; do sleep 1; done");
+    let (_dir, script, file) = announcing("while :; do sleep 1; done");
     let script = format!("trap '' TERM; {script}");
-    let child = program(&server)
-        .args(["lock", "k", "--ttl", "2s", "--grace", "500ms", "--", "sh", "-c", &script])
-        .stderr(Stdio::piped())
-        .spawn()
-        .expect("it runs");
+    let child = start_script(&server, &["lock", "k", "--ttl", "2s", "--grace", "500ms"], &script);
     let pids = pids(&file);
     silence(&server);
     eventually("the group is gone", || pids.iter().all(|pid| !is_running(*pid)));
@@ -246,15 +261,10 @@ fn a_lost_lock_ends_the_whole_group_while_the_cluster_still_counts_it_as_held() 
 #[test]
 fn a_command_that_obeys_term_is_not_killed() {
     let server = TestServer::start();
-    let dir = tempfile::tempdir().expect("a directory");
+    let (dir, script, file) = announcing("wait; wait");
     let done = dir.path().join("done");
-    let (script, file) = announcing(&dir, "wait; wait");
     let script = format!("trap 'echo tidy > {}; exit 0' TERM; {script}", done.display());
-    let child = program(&server)
-        .args(["lock", "k", "--ttl", "10s", "--grace", "5s", "--", "sh", "-c", &script])
-        .stderr(Stdio::piped())
-        .spawn()
-        .expect("it runs");
+    let child = start_script(&server, &["lock", "k", "--ttl", "10s", "--grace", "5s"], &script);
     pids(&file);
     server.mute(true);
     let output = child.wait_with_output().expect("it ends");
@@ -266,16 +276,10 @@ fn a_command_that_obeys_term_is_not_killed() {
 #[test]
 fn a_forced_release_at_once_kills_the_command_at_once() {
     let server = TestServer::start();
-    let dir = tempfile::tempdir().expect("a directory");
-    let (script, file) = announcing(&dir, "wait");
-    let child = program(&server)
-        .args(["--json", "lock", "k", "--ttl", "3s", "--", "sh", "-c", &script])
-        .stderr(Stdio::piped())
-        .spawn()
-        .expect("it runs");
+    let (_dir, script, file) = announcing("wait");
+    let child = start_script(&server, &["--json", "lock", "k", "--ttl", "3s"], &script);
     let pids = pids(&file);
-    let output = run(&server, &["force-release", "k", "--reason", "test", "--now"]);
-    assert_eq!(output.status.code(), Some(0), "{output:?}");
+    let output = exits(&server, 0, &["force-release", "k", "--reason", "test", "--now"]);
     assert!(text(&output.stdout).contains("HELD BY"), "shown first: {output:?}");
     let output = child.wait_with_output().expect("it ends");
     assert_eq!(output.status.code(), Some(121), "{output:?}");
@@ -287,18 +291,12 @@ fn a_forced_release_at_once_kills_the_command_at_once() {
 fn a_command_that_the_keeper_killed_was_lost_whenever_its_supervisor_learns_of_it() {
     let server = TestServer::start();
     for round in 0..4 {
-        let dir = tempfile::tempdir().expect("a directory");
-        let (script, file) = announcing(&dir, "wait");
+        let (_dir, script, file) = announcing("wait");
         let key = format!("k{round}");
-        let child = program(&server)
-            .args(["lock", &key, "--", "sh", "-c", &script])
-            .stderr(Stdio::piped())
-            .spawn()
-            .expect("it runs");
+        let child = start_script(&server, &["lock", &key], &script);
         let pids = pids(&file);
         signal(&child, Signal::STOP);
-        let output = run(&server, &["force-release", &key, "--reason", "test", "--now"]);
-        assert_eq!(output.status.code(), Some(0), "{output:?}");
+        exits(&server, 0, &["force-release", &key, "--reason", "test", "--now"]);
         eventually("the keeper has killed it", || pids.iter().all(|pid| !is_running(*pid)));
         signal(&child, Signal::CONT);
         let output = child.wait_with_output().expect("it ends");
@@ -310,12 +308,9 @@ fn a_command_that_the_keeper_killed_was_lost_whenever_its_supervisor_learns_of_i
 #[test]
 fn killing_the_supervisor_kills_the_group_and_frees_the_lock() {
     let server = TestServer::start();
-    let dir = tempfile::tempdir().expect("a directory");
-    let (script, file) = announcing(&dir, "wait");
-    let mut child = program(&server)
-        .args(["lock", "k", "--ttl", "600s", "--grace", "1s", "--", "sh", "-c", &script])
-        .spawn()
-        .expect("it runs");
+    let (_dir, script, file) = announcing("wait");
+    let mut child =
+        start(&server, &["lock", "k", "--ttl", "600s", "--grace", "1s", "--", "sh", "-c", &script]);
     let pids = pids(&file);
     child.kill().expect("it runs");
     child.wait().expect("it ended");
@@ -327,13 +322,8 @@ fn killing_the_supervisor_kills_the_group_and_frees_the_lock() {
 #[test]
 fn killing_the_keeper_ends_the_command_in_time() {
     let server = TestServer::start();
-    let dir = tempfile::tempdir().expect("a directory");
-    let (script, file) = announcing(&dir, "wait");
-    let child = program(&server)
-        .args(["lock", "k", "--ttl", "2s", "--", "sh", "-c", &script])
-        .stderr(Stdio::piped())
-        .spawn()
-        .expect("it runs");
+    let (_dir, script, file) = announcing("wait");
+    let child = start_script(&server, &["lock", "k", "--ttl", "2s"], &script);
     let pids = pids(&file);
     let keeper = keeper_of(child.id());
     kill_process(Pid::from_raw(keeper).expect("not 0"), Signal::KILL).expect("it runs");
@@ -361,13 +351,8 @@ fn keeper_of(supervisor: u32) -> i32 {
 #[test]
 fn a_stopped_keeper_does_not_keep_the_command_alive() {
     let server = TestServer::start();
-    let dir = tempfile::tempdir().expect("a directory");
-    let (script, file) = announcing(&dir, "wait");
-    let child = program(&server)
-        .args(["lock", "k", "--ttl", "2s", "--", "sh", "-c", &script])
-        .stderr(Stdio::piped())
-        .spawn()
-        .expect("it runs");
+    let (_dir, script, file) = announcing("wait");
+    let child = start_script(&server, &["lock", "k", "--ttl", "2s"], &script);
     let pids = pids(&file);
     let keeper = Pid::from_raw(keeper_of(child.id())).expect("not 0");
     kill_process(keeper, Signal::STOP).expect("it runs");
@@ -419,8 +404,7 @@ fn a_wait_ends_with_its_supervisor() {
     let server = TestServer::start();
     let mut holder = start_pipe(&server, &[]);
     holder.done(json!({"id": 1, "op": "acquire", "key": "k"}));
-    let mut waiter =
-        program(&server).args(["lock", "k", "--ttl", "600s", "--", "true"]).spawn().unwrap();
+    let mut waiter = start(&server, &["lock", "k", "--ttl", "600s", "--", "true"]);
     eventually("it waits", || server.waiters("k") == 1);
     waiter.kill().expect("it runs");
     waiter.wait().expect("it ended");
@@ -644,8 +628,7 @@ fn an_absent_cluster_and_a_refusal_have_codes_of_their_own() {
         assert_eq!(output.status.code(), Some(122), "{arguments:?}: {output:?}");
         assert!(text(&output.stderr).contains("unreachable"), "{output:?}");
     }
-    let output = run(&server, &["--endpoints", "127.0.0.1:1,127.0.0.1:2", "get", "k"]);
-    assert_eq!(output.status.code(), Some(122), "{output:?}");
+    let output = exits(&server, 122, &["--endpoints", "127.0.0.1:1,127.0.0.1:2", "get", "k"]);
     for part in
         ["no node answers at 127.0.0.1:1, 127.0.0.1:2", "`leaseholdd dev`", "LEASEHOLD_ENDPOINTS"]
     {
@@ -653,8 +636,7 @@ fn an_absent_cluster_and_a_refusal_have_codes_of_their_own() {
     }
     let output = run(&server, &["force-release", "k", "--reason", "test"]);
     assert_eq!(output.status.code(), Some(123), "nobody holds it: {output:?}");
-    let output = run(&server, &["force-release", "k", "--reason", "test", "--token", "5"]);
-    assert_eq!(output.status.code(), Some(123), "{output:?}");
+    let output = exits(&server, 123, &["force-release", "k", "--reason", "test", "--token", "5"]);
     assert!(text(&output.stderr).contains("not_owner"), "{output:?}");
 }
 
@@ -671,8 +653,7 @@ fn the_port_for_metrics_is_recognised() {
             let _ = stream.write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n");
         }
     });
-    let output = run(&server, &["--endpoints", &endpoint, "--timeout", "2s", "get", "k"]);
-    assert_eq!(output.status.code(), Some(123), "{output:?}");
+    let output = exits(&server, 123, &["--endpoints", &endpoint, "--timeout", "2s", "get", "k"]);
     let said = text(&output.stderr);
     assert!(said.contains("port for metrics; clients use 7400"), "{said}");
 }
@@ -788,13 +769,8 @@ fn pipe_answers_what_it_does_not_understand_and_goes_on() {
 #[test]
 fn a_stopped_supervisor_does_not_keep_the_command_alive() {
     let server = TestServer::start();
-    let dir = tempfile::tempdir().expect("a directory");
-    let (script, file) = announcing(&dir, "wait");
-    let child = program(&server)
-        .args(["lock", "k", "--ttl", "2s", "--", "sh", "-c", &script])
-        .stderr(Stdio::piped())
-        .spawn()
-        .expect("it runs");
+    let (_dir, script, file) = announcing("wait");
+    let child = start_script(&server, &["lock", "k", "--ttl", "2s"], &script);
     let pids = pids(&file);
     // Once the command runs, the supervisor sleeps only after it has told the keeper the group.
     eventually("the keeper knows the group", || state(child.id().cast_signed()) == Some('S'));
@@ -808,23 +784,17 @@ fn a_stopped_supervisor_does_not_keep_the_command_alive() {
 #[test]
 fn lock_shares_and_takes_permits() {
     let server = TestServer::start();
-    let dir = tempfile::tempdir().expect("a directory");
-    let (script, file) = announcing(&dir, "wait");
-    let mut holder = program(&server)
-        .args(["lock", "k", "--shared", "--", "sh", "-c", &script])
-        .spawn()
-        .expect("it runs");
+    let (_dir, script, file) = announcing("wait");
+    let mut holder = start(&server, &["lock", "k", "--shared", "--", "sh", "-c", &script]);
     pids(&file);
     let script = "echo $LEASEHOLD_TOKEN $LEASEHOLD_FLOOR";
-    let output = run(&server, &["lock", "k", "--shared", "--try", "--", "sh", "-c", script]);
-    assert_eq!(output.status.code(), Some(0), "{output:?}");
+    let output = exits(&server, 0, &["lock", "k", "--shared", "--try", "--", "sh", "-c", script]);
     let said = text(&output.stdout);
     let (token, floor) = said.trim().split_once(' ').expect("two numbers");
     let first = server.tokens("k")[0];
     let number = |text: &str| text.parse::<u64>().expect("a number");
     assert!(number(token) > first && number(floor) <= first, "both may write: {said} {first}");
-    let output = run(&server, &["lock", "k", "--try", "--", "true"]);
-    assert_eq!(output.status.code(), Some(120), "{output:?}");
+    exits(&server, 120, &["lock", "k", "--try", "--", "true"]);
     assert!(text(&run(&server, &["get", "k"]).stdout).contains("shared"));
     let output = run(&server, &["lock", "k", "--permits", "1", "--of", "2", "--", "true"]);
     assert_eq!(output.status.code(), Some(123), "it is a lock: {output:?}");
@@ -899,24 +869,15 @@ fn pipe_knows_modes_permits_and_entries() {
 #[test]
 fn elect_leads_until_a_signal_or_while_a_command_runs() {
     let server = TestServer::start();
-    let mut first = program(&server)
-        .args(["elect", "e", "addr-1", "--json"])
-        .stdout(Stdio::piped())
-        .spawn()
-        .expect("it runs");
-    let mut lines = BufReader::new(first.stdout.take().expect("piped")).lines();
-    let mut next = || -> Value {
-        serde_json::from_str(&lines.next().expect("a line").expect("readable")).expect("JSON")
-    };
+    let mut first = start_read(&server, &["elect", "e", "addr-1", "--json"]);
+    let mut next = json_lines(first.stdout.take().expect("piped"));
     let elected = next();
     assert_eq!((&elected["event"], &elected["name"]), (&json!("elected"), &json!("e")));
-    let output = run(&server, &["elect", "e", "addr-2", "--try", "--", "true"]);
-    assert_eq!(output.status.code(), Some(120), "{output:?}");
-    let second = program(&server)
-        .args(["elect", "e", "addr-2", "--", "sh", "-c", "echo $LEASEHOLD_KEY $LEASEHOLD_TOKEN"])
-        .stdout(Stdio::piped())
-        .spawn()
-        .expect("it runs");
+    exits(&server, 120, &["elect", "e", "addr-2", "--try", "--", "true"]);
+    let second = start_read(
+        &server,
+        &["elect", "e", "addr-2", "--", "sh", "-c", "echo $LEASEHOLD_KEY $LEASEHOLD_TOKEN"],
+    );
     eventually("it stands", || server.waiters("e") == 1);
     signal(&first, Signal::TERM);
     assert_eq!(next()["event"], "resigned");
@@ -1027,8 +988,7 @@ fn why_says_in_words_who_holds_and_who_waits() {
     let why = pipe.ask(json!({"id": 4, "op": "why", "key": "k"}));
     assert!(why["text"].as_str().expect("text").contains("holder (lease "), "{why}");
     assert_eq!(why["holders"][0]["asked"]["within_ms"], 2000);
-    let output = run(&server, &["force-release", "k", "--reason", "stuck", "--now"]);
-    assert_eq!(output.status.code(), Some(0), "{output:?}");
+    exits(&server, 0, &["force-release", "k", "--reason", "stuck", "--now"]);
     assert_eq!(other.reply(1)["ok"], true, "the next one");
     let said = text(&run(&server, &["why", "k"]).stdout);
     assert!(said.contains("waiter (lease ") && said.contains("of holder (lease "), "{said}");
@@ -1036,8 +996,7 @@ fn why_says_in_words_who_holds_and_who_waits() {
     let read = json(&run(&server, &["get", "k", "--json"]));
     assert_eq!((&read["last_end"]["token"], &read["last_end"]["why"]), (&token, &json!("stuck")));
     let next = read["holders"][0]["token"].clone();
-    let output = run(&server, &["request-release", "nobody", "--reason", "x"]);
-    assert_eq!(output.status.code(), Some(123), "{output:?}");
+    exits(&server, 123, &["request-release", "nobody", "--reason", "x"]);
     let output =
         run(&server, &["request-release", "k", "--reason", "y", "--within", "1s", "--json"]);
     assert_eq!(json(&output)["token"], next);
@@ -1048,11 +1007,9 @@ fn why_says_in_words_who_holds_and_who_waits() {
 #[test]
 fn set_limit_changes_a_semaphore_in_use() {
     let server = TestServer::start();
-    let output = run(&server, &["set-limit", "s", "3"]);
-    assert_eq!(output.status.code(), Some(123), "{output:?}");
+    let output = exits(&server, 123, &["set-limit", "s", "3"]);
     assert!(text(&output.stderr).contains("not_in_use"), "{output:?}");
-    let output = run(&server, &["set-limit", "s", "1025"]);
-    assert_eq!(output.status.code(), Some(2), "{output:?}");
+    exits(&server, 2, &["set-limit", "s", "1025"]);
     let mut pipe = start_pipe(&server, &[]);
     pipe.done(json!({"id": 1, "op": "acquire", "key": "s", "permits": 2, "limit": 2}));
     let mut other = start_pipe(&server, &[]);
@@ -1062,8 +1019,7 @@ fn set_limit_changes_a_semaphore_in_use() {
     let refused = other.reply(1);
     assert_eq!(refused["error"], "permits_above_limit");
     assert!(refused["message"].as_str().expect("text").contains("1 permits"), "{refused}");
-    let output = run(&server, &["set-limit", "s", "4"]);
-    assert_eq!(output.status.code(), Some(0), "{output:?}");
+    exits(&server, 0, &["set-limit", "s", "4"]);
     other.done(json!({"id": 3, "op": "acquire", "key": "s", "permits": 2, "limit": 4}));
     pipe.end();
     other.end();
@@ -1074,8 +1030,7 @@ fn lock_and_pipe_take_several_keys_at_once() {
     let server = TestServer::start();
     let script = "echo $LEASEHOLD_KEY $LEASEHOLD_TOKEN $LEASEHOLD_TOKENS $LEASEHOLD_FLOORS";
     let output =
-        run(&server, &["lock", "a", "--also", "b", "--also", "c", "--", "sh", "-c", script]);
-    assert_eq!(output.status.code(), Some(0), "{output:?}");
+        exits(&server, 0, &["lock", "a", "--also", "b", "--also", "c", "--", "sh", "-c", script]);
     assert_eq!(text(&output.stdout), "a 1001 1001 1002 1003 1001 1002 1003\n");
     let mut pipe = start_pipe(&server, &[]);
     let granted = pipe.ask(json!({"id": 1, "op": "acquire_all", "keys": ["a", "b"], "wait_ms": 0}));
@@ -1083,8 +1038,7 @@ fn lock_and_pipe_take_several_keys_at_once() {
     assert_eq!((&first["key"], &first["token"]), (&json!("a"), &granted["token"]));
     assert_eq!(second["key"], "b");
     assert_eq!(server.tokens("b"), [second["token"].as_u64().expect("a number")]);
-    let output = run(&server, &["lock", "c", "--also", "b", "--try", "--", "true"]);
-    assert_eq!(output.status.code(), Some(120), "{output:?}");
+    exits(&server, 120, &["lock", "c", "--also", "b", "--try", "--", "true"]);
     assert!(server.tokens("c").is_empty());
     let mut other = start_pipe(&server, &[]);
     other.send(json!({"id": 1, "op": "acquire_all", "keys": ["c", "b"]}));
@@ -1121,10 +1075,8 @@ fn several_keys_are_held_in_several_ways() {
     assert!(granted["holds"][1].get("slots").is_none(), "{granted}");
     let output = run(&server, &["lock", "r", "--shared", "--also", "q", "--try", "--", "true"]);
     assert_eq!(output.status.code(), Some(0), "all of them shared: {output:?}");
-    let output = run(&server, &["lock", "q", "--also", "r", "--try", "--", "true"]);
-    assert_eq!(output.status.code(), Some(120), "{output:?}");
-    let output = run(&server, &["request-release", "s", "--reason", "a deploy"]);
-    assert_eq!(output.status.code(), Some(0), "{output:?}");
+    exits(&server, 120, &["lock", "q", "--also", "r", "--try", "--", "true"]);
+    exits(&server, 0, &["request-release", "s", "--reason", "a deploy"]);
     let asked = pipe.news("release_requested");
     assert_eq!((&asked["key"], &asked["token"]), (&json!("s"), &granted["holds"][2]["token"]));
     pipe.done(json!({"id": 2, "op": "release_all", "token": granted["token"]}));
@@ -1137,8 +1089,8 @@ fn several_keys_are_held_in_several_ways() {
         said.split_whitespace().skip(1).map(|token| token.parse().expect("a token")).collect();
     // As they were given, though the last key by its bytes was taken last.
     assert_eq!(tokens, [tokens[3] + 2, tokens[3] + 2, tokens[3] + 1, tokens[3]], "{said}");
-    let output = run(&server, &["lock", "c", "--also", "b", "--each", "--try", "--", "true"]);
-    assert_eq!(output.status.code(), Some(120), "{output:?}");
+    let output =
+        exits(&server, 120, &["lock", "c", "--also", "b", "--each", "--try", "--", "true"]);
     assert!(text(&output.stderr).contains("b is held by "), "{output:?}");
     let mut other = start_pipe(&server, &[]);
     other.send(json!({"id": 1, "op": "acquire_each", "keys": ["b", "0"], "wait_ms": 0}));
@@ -1216,8 +1168,7 @@ fn pipe_says_what_is_wrong_with_what_it_is_told() {
     pipe.send(json!({"id": 20, "op": "get", "key": "e"}));
     assert!(pipe.reply(20).get("last_end").is_none(), "nothing was granted on the way");
     pipe.done(json!({"id": 21, "op": "acquire", "key": "f"}));
-    let output = run(&server, &["force-release", "f", "--reason", "stuck", "--now"]);
-    assert_eq!(output.status.code(), Some(0), "{output:?}");
+    exits(&server, 0, &["force-release", "f", "--reason", "stuck", "--now"]);
     let over = pipe.ask(json!({"id": 22, "op": "release", "key": "f"}));
     assert!(over["message"].as_str().expect("text").contains("had ended before"), "{over}");
     let mut other = start_pipe(&server, &[]);
@@ -1246,15 +1197,8 @@ fn pipe_says_what_is_wrong_with_what_it_is_told() {
 #[test]
 fn observe_and_pipe_follow_an_election() {
     let server = TestServer::start();
-    let mut observer = program(&server)
-        .args(["observe", "e", "--json"])
-        .stdout(Stdio::piped())
-        .spawn()
-        .expect("it runs");
-    let mut lines = BufReader::new(observer.stdout.take().expect("piped")).lines();
-    let mut next = || -> Value {
-        serde_json::from_str(&lines.next().expect("a line").expect("readable")).expect("JSON")
-    };
+    let mut observer = start_read(&server, &["observe", "e", "--json"]);
+    let mut next = json_lines(observer.stdout.take().expect("piped"));
     assert_eq!(next(), json!({"event": "vacant", "name": "e"}));
     let mut pipe = start_pipe(&server, &["--label", "me"]);
     pipe.done(json!({"id": 1, "op": "observe", "name": "e"}));
@@ -1287,8 +1231,7 @@ fn a_request_for_the_release_reaches_pipe_and_the_command_under_a_lock() {
     let mut pipe = start_pipe(&server, &[]);
     pipe.send(json!({"id": 1, "op": "acquire", "key": "p", "release_requests": true}));
     let token = pipe.reply(1)["token"].clone();
-    let output = run(&server, &["request-release", "p", "--reason", "a deploy", "--within", "2s"]);
-    assert_eq!(output.status.code(), Some(0), "{output:?}");
+    exits(&server, 0, &["request-release", "p", "--reason", "a deploy", "--within", "2s"]);
     let asked = pipe.news("release_requested");
     assert_eq!(
         (&asked["key"], &asked["token"], &asked["why"]),
@@ -1297,37 +1240,19 @@ fn a_request_for_the_release_reaches_pipe_and_the_command_under_a_lock() {
     assert_eq!(asked["within_ms"], 2000);
     pipe.end();
 
-    let dir = tempfile::tempdir().expect("a directory");
-    let (script, file) = announcing(&dir, "wait");
-    let child = program(&server)
-        .args([
-            "lock",
-            "k",
-            "--release-on-request",
-            "--",
-            "sh",
-            "-c",
-            &format!("trap 'exit 9' TERM; {script}"),
-        ])
-        .stderr(Stdio::piped())
-        .spawn()
-        .expect("it runs");
+    let (_dir, script, file) = announcing("wait");
+    let script = format!("trap 'exit 9' TERM; {script}");
+    let child = start_script(&server, &["lock", "k", "--release-on-request"], &script);
     pids(&file);
-    let output = run(&server, &["request-release", "k", "--reason", "a deploy"]);
-    assert_eq!(output.status.code(), Some(0), "{output:?}");
+    exits(&server, 0, &["request-release", "k", "--reason", "a deploy"]);
     let output = child.wait_with_output().expect("it ends");
     assert_eq!(output.status.code(), Some(9), "its own code: {output:?}");
     assert!(text(&output.stderr).contains("requests the release"), "{output:?}");
     assert!(server.tokens("k").is_empty());
 
-    let leads = program(&server)
-        .args(["elect", "e", "v", "--release-on-request"])
-        .stdout(Stdio::piped())
-        .spawn()
-        .expect("it runs");
+    let leads = start_read(&server, &["elect", "e", "v", "--release-on-request"]);
     eventually("it leads", || server.tokens("e").len() == 1);
-    let output = run(&server, &["request-release", "e", "--reason", "a deploy"]);
-    assert_eq!(output.status.code(), Some(0), "{output:?}");
+    exits(&server, 0, &["request-release", "e", "--reason", "a deploy"]);
     let output = leads.wait_with_output().expect("it ends");
     assert_eq!(output.status.code(), Some(0), "{output:?}");
     assert!(text(&output.stdout).contains("a deploy"), "{output:?}");
@@ -1351,11 +1276,7 @@ fn a_waiter_is_told_its_place_if_it_asks() {
         .stderr(Stdio::piped())
         .spawn()
         .expect("it runs");
-    let mut told = BufReader::new(lock.stderr.take().expect("piped")).lines();
-    let mut next = || -> Value {
-        let line = told.next().expect("more").expect("readable");
-        serde_json::from_str(&line).expect("JSON")
-    };
+    let mut next = json_lines(lock.stderr.take().expect("piped"));
     let place = next();
     assert_eq!((&place["event"], &place["position"]), (&json!("place"), &json!(2)), "{place}");
     assert_eq!((&place["holder_label"], &place["holder_token"]), (&json!("holder"), &token));

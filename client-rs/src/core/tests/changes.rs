@@ -17,20 +17,17 @@ fn changed(token: u64) -> Outcome {
 
 /// A session that holds `k` shared, under token 5.
 fn reading() -> (Rig, super::super::SessionId, super::super::OpId, super::super::Held) {
-    let mut rig = Rig::new();
-    let session = rig.session();
+    let (mut rig, session) = Rig::with_session();
     let op = rig.acquire_as(session, "k", Wait::Unlimited, None, SHARED);
     rig.opened();
-    let acquire = rig.take_acquire();
-    rig.grant(&acquire, 5, 0);
+    rig.grant_next(5, 0);
     let held = rig.acquired(op).expect("granted");
     (rig, session, op, held)
 }
 
 #[test]
 fn options_travel_and_plain_acquires_stay_as_they_were() {
-    let mut rig = Rig::new();
-    let session = rig.session();
+    let (mut rig, session) = Rig::with_session();
     rig.acquire_as(session, "r", Wait::Try, None, SHARED);
     rig.opened();
     let sent = rig.take_acquire();
@@ -46,20 +43,11 @@ fn options_travel_and_plain_acquires_stay_as_they_were() {
 
 #[test]
 fn options_out_of_range_are_refused_with_what_was_given() {
-    let mut rig = Rig::new();
-    let session = rig.session();
+    let (mut rig, session) = Rig::with_session();
     let refused = |rig: &mut Rig, options: Options, own: bool| {
         let own = own.then_some((TTL_MS, leasehold_protocol::ids::Secret([1; 16])));
-        let (key, value, wait) = (b"k".to_vec(), Vec::new(), Wait::Try);
-        let request = super::super::AcquireRequest {
-            session,
-            key,
-            more: Vec::new(),
-            value,
-            wait,
-            own,
-            options,
-        };
+        let request =
+            super::super::AcquireRequest { own, options, ..plain(session, b"k", Wait::Try) };
         rig.core.acquire(rig.now, request).expect_err("refused")
     };
     let permits = |count, limit| Options { mode: Mode::permits(count), limit, ..Options::PLAIN };
@@ -80,8 +68,7 @@ fn options_out_of_range_are_refused_with_what_was_given() {
 
 #[test]
 fn a_limit_that_differs_is_refused_with_both_numbers() {
-    let mut rig = Rig::new();
-    let session = rig.session();
+    let (mut rig, session) = Rig::with_session();
     let permits = Options { mode: Mode::permits(2), limit: 5, ..Options::PLAIN };
     let op = rig.acquire_as(session, "k", Wait::Try, None, permits);
     rig.opened();
@@ -95,21 +82,18 @@ fn a_limit_that_differs_is_refused_with_both_numbers() {
 
 #[test]
 fn entries_of_one_hold_share_its_token_and_are_given_back_one_by_one() {
-    let mut rig = Rig::new();
-    let (session, first, held) = rig.holding();
+    let (mut rig, session, first, held) = Rig::with_hold();
     let second = rig.acquire_as(session, "k", Wait::Unlimited, None, REENTRANT);
     let acquire = rig.take_acquire();
     rig.outcome(&acquire, entered(5, 1));
     let again = rig.acquired(second).expect("entered at once: the version is known");
     assert_eq!(again.cell.token(), held.cell.token());
-    rig.core.release(rig.now, first, true).expect("held");
-    rig.turn();
+    rig.release(first, true);
     let release = rig.take_release();
     assert_eq!(release.caller().number, Number(3), "that of its own acquire");
     rig.outcome(&release, changed(5));
     assert_eq!(rig.state(&again), HoldState::Held);
-    rig.core.release(rig.now, second, true).expect("held");
-    rig.turn();
+    rig.release(second, true);
     let release = rig.take_release();
     assert_eq!(release.caller().number, Number(6));
     rig.outcome(&release, Outcome::Released { token: Token(5), revision: Revision(1) });
@@ -117,17 +101,14 @@ fn entries_of_one_hold_share_its_token_and_are_given_back_one_by_one() {
 
 #[test]
 fn a_forced_end_ends_every_entry() {
-    let mut rig = Rig::new();
-    let (session, first, _) = rig.holding();
+    let (mut rig, session, first, _) = Rig::with_hold();
     let second = rig.acquire_as(session, "k", Wait::Unlimited, None, REENTRANT);
     let acquire = rig.take_acquire();
     rig.outcome(&acquire, entered(5, 1));
     let again = rig.acquired(second).expect("entered");
     rig.advance(TTL / 3);
-    let renew = rig.take_renew();
-    rig.renewed(&renew, 2);
-    let read = rig.take_holds();
-    rig.holds(&read, 2, &[]);
+    rig.renew_next(2);
+    rig.list_holds(2, &[]);
     assert_eq!(rig.changes(first), [HoldChange::Lost(LossCause::Forced)]);
     assert_eq!(rig.changes(second), [HoldChange::Lost(LossCause::Forced)]);
     assert_eq!(rig.state(&again), HoldState::Lost(LossCause::Forced));
@@ -135,38 +116,29 @@ fn a_forced_end_ends_every_entry() {
 
 #[test]
 fn an_entry_that_is_heard_of_late_is_settled_by_a_read() {
-    let mut rig = Rig::new();
-    let (session, first, _) = rig.holding();
+    let (mut rig, session, first, _) = Rig::with_hold();
     let second = rig.acquire_as(session, "k", Wait::Unlimited, None, REENTRANT);
     let acquire = rig.take_acquire();
     // Something else was granted meanwhile, and the first entry has been released.
     let other = rig.acquire(session, "k2", Wait::Unlimited);
-    let another = rig.take_acquire();
-    rig.grant(&another, 6, 1);
+    rig.grant_next(6, 1);
     rig.acquired(other).expect("granted");
-    rig.core.release(rig.now, first, false).expect("held");
-    rig.turn();
-    let release = rig.take_release();
-    rig.outcome(&release, changed(5));
+    rig.release(first, false);
+    rig.answer_release(changed(5));
     rig.outcome(&acquire, entered(5, 1));
     assert!(rig.try_acquired(second).is_none(), "its version is not the known one");
-    let read = rig.take_holds();
-    rig.holds(&read, 2, &[(5, false), (6, false)]);
-    let renew = rig.take_renew();
-    rig.renewed(&renew, 2);
+    rig.list_holds(2, &[(5, false), (6, false)]);
+    rig.renew_next(2);
     let held = rig.acquired(second).expect("current");
     assert_eq!(rig.state(&held), HoldState::Held);
 }
 
 #[test]
 fn an_entry_at_the_version_of_the_last_read_is_current_at_once() {
-    let mut rig = Rig::new();
-    let (session, _, _) = rig.holding();
+    let (mut rig, session, _, _) = Rig::with_hold();
     rig.advance(TTL / 3);
-    let renew = rig.take_renew();
-    rig.renewed(&renew, 2);
-    let read = rig.take_holds();
-    rig.holds(&read, 2, &[(5, false)]);
+    rig.renew_next(2);
+    rig.list_holds(2, &[(5, false)]);
     let second = rig.acquire_as(session, "k", Wait::Unlimited, None, REENTRANT);
     let acquire = rig.take_acquire();
     rig.outcome(&acquire, entered(5, 2));
@@ -175,8 +147,7 @@ fn an_entry_at_the_version_of_the_last_read_is_current_at_once() {
 
 #[test]
 fn a_downgrade_keeps_the_token_and_counts_from_the_call() {
-    let mut rig = Rig::new();
-    let (_, op, held) = rig.holding();
+    let (mut rig, _, op, held) = Rig::with_hold();
     let call = rig.change(op, Intent::Mode(Mode::SHARED));
     assert_eq!(held.cell.mode(), Mode::SHARED, "others may be let in before the answer");
     let sent = rig.take_change();
@@ -190,8 +161,7 @@ fn a_downgrade_keeps_the_token_and_counts_from_the_call() {
 
 #[test]
 fn a_refused_change_leaves_the_hold_as_it_was() {
-    let mut rig = Rig::new();
-    let (_, op, held) = rig.holding();
+    let (mut rig, _, op, held) = Rig::with_hold();
     let call = rig.change(op, Intent::Mode(Mode::SHARED));
     let sent = rig.take_change();
     rig.refuse(&sent, ErrorCode::HOLD_REENTERED);
@@ -209,8 +179,7 @@ fn an_upgrade_is_told_with_its_new_token() {
     rig.changed(call).expect("upgraded");
     assert_eq!((held.cell.token(), held.cell.mode()), (Token(9), Mode::EXCLUSIVE));
     assert_eq!(held.cell.floor(), Token(9));
-    rig.core.release(rig.now, op, true).expect("held");
-    rig.turn();
+    rig.release(op, true);
     let release = rig.take_release();
     assert!(matches!(release.command(), Command::Release { token: Token(9), .. }));
     assert_eq!(release.caller().number, Number(3), "still that of the acquire");
@@ -239,8 +208,7 @@ fn an_upgrade_that_was_retried_is_told_after_a_renewal_at_its_version() {
     assert!(rig.try_changed(call).is_none(), "it may have been a while ago");
     rig.change(op, Intent::Value(b"x".to_vec()));
     assert_eq!((held.cell.token(), held.cell.mode()), (Token(5), Mode::SHARED));
-    let renew = rig.take_renew();
-    rig.renewed(&renew, 2);
+    rig.renew_next(2);
     rig.changed(call).expect("current");
     assert_eq!((held.cell.token(), held.cell.mode()), (Token(9), Mode::EXCLUSIVE));
 }
@@ -255,14 +223,12 @@ fn a_read_that_shows_an_upgrade_before_its_answer_is_no_loss() {
     let call = rig.change(op, Intent::Mode(Mode::EXCLUSIVE));
     let sent = rig.take_change();
     rig.renewed(&renew, 2);
-    let read = rig.take_holds();
-    rig.holds(&read, 2, &[(9, false)]);
+    rig.list_holds(2, &[(9, false)]);
     assert_eq!(rig.changes(op), []);
     assert_eq!(rig.state(&held), HoldState::Held);
     rig.grant(&sent, 9, 1);
     assert!(rig.try_changed(call).is_none(), "a renewal shows first that it is current");
-    let renew = rig.take_renew();
-    rig.renewed(&renew, 2);
+    rig.renew_next(2);
     rig.changed(call).expect("current");
     assert_eq!(held.cell.token(), Token(9));
 }
@@ -275,8 +241,7 @@ fn an_upgrade_that_is_forced_before_its_answer_comes_is_not_extended() {
     let renew = rig.take_renew();
     let left = held.cell.remaining(rig.now);
     rig.renewed(&renew, 3);
-    let read = rig.take_holds();
-    rig.holds(&read, 3, &[(9, true)]);
+    rig.list_holds(3, &[(9, true)]);
     let renew =
         rig.find(|request| matches!(request, leasehold_protocol::request::Request::Renew(_)));
     if let Some(renew) = renew {
@@ -292,10 +257,9 @@ fn a_release_waits_for_a_change_on_its_way_and_names_the_token_in_force() {
     let call = rig.change(op, Intent::Mode(Mode::EXCLUSIVE));
     let later = rig.change(op, Intent::Value(b"x".to_vec()));
     let sent = rig.take_change();
-    rig.core.release(rig.now, op, true).expect("held");
-    rig.turn();
+    rig.release(op, true);
     assert_eq!(rig.changed(later).expect_err("never sent").code, ErrorCode::LEASE_LOST);
-    assert!(rig.sent.iter().all(|sent| !is_release(&sent.request)), "{:?}", rig.sent);
+    assert!(!rig.has_sent(|command| matches!(command, Command::Release { .. })), "{:?}", rig.sent);
     rig.grant(&sent, 9, 1);
     rig.changed(call).expect("done before the release");
     let release = rig.take_release();
@@ -343,14 +307,13 @@ fn a_release_after_a_change_with_an_unknown_effect_names_the_acquire() {
 
 #[test]
 fn changes_go_out_one_after_the_other() {
-    let mut rig = Rig::new();
-    let (_, op, _) = rig.holding();
+    let (mut rig, _, op, _) = Rig::with_hold();
     let calls: Vec<_> = (0..3_u8).map(|n| rig.change(op, Intent::Value(vec![n]))).collect();
     for (n, call) in calls.into_iter().enumerate() {
         let sent = rig.take_change();
         let Command::SetValue { value, .. } = sent.command() else { panic!("{sent:?}") };
         assert_eq!(value, &[n as u8]);
-        assert!(rig.sent.iter().all(|sent| !is_change(&sent.request)), "one at a time");
+        assert!(!rig.has_sent(is_change), "one at a time");
         rig.outcome(&sent, changed(5));
         rig.changed(call).expect("changed");
     }
@@ -358,8 +321,7 @@ fn changes_go_out_one_after_the_other() {
 
 #[test]
 fn changes_of_one_hold_have_a_bound() {
-    let mut rig = Rig::new();
-    let (_, op, _) = rig.holding();
+    let (mut rig, _, op, _) = Rig::with_hold();
     for _ in 0..16 {
         rig.change(op, Intent::Value(Vec::new()));
     }
@@ -369,28 +331,23 @@ fn changes_of_one_hold_have_a_bound() {
 
 #[test]
 fn a_change_of_what_is_not_held_any_more_shows_the_loss() {
-    let mut rig = Rig::new();
-    let (_, op, _) = rig.holding();
+    let (mut rig, _, op, _) = Rig::with_hold();
     let call = rig.change(op, Intent::Value(b"x".to_vec()));
     let sent = rig.take_change();
     rig.refuse(&sent, ErrorCode::NOT_OWNER);
     assert_eq!(rig.changed(call).expect_err("gone").code, ErrorCode::NOT_OWNER);
-    let read = rig.take_holds();
-    rig.holds(&read, 2, &[]);
+    rig.list_holds(2, &[]);
     assert_eq!(rig.lost(op), [LossCause::Forced]);
 }
 
 #[test]
 fn a_change_ends_with_its_hold_and_its_number_does_not_hold_the_floor() {
-    let mut rig = Rig::new();
-    let (session, op, _) = rig.holding();
+    let (mut rig, session, op, _) = Rig::with_hold();
     let call = rig.change(op, Intent::Value(b"x".to_vec()));
     rig.take_change();
     rig.advance(TTL / 3);
-    let renew = rig.take_renew();
-    rig.renewed(&renew, 2);
-    let read = rig.take_holds();
-    rig.holds(&read, 2, &[]);
+    rig.renew_next(2);
+    rig.list_holds(2, &[]);
     assert_eq!(rig.changed(call).expect_err("lost").code, ErrorCode::OUTCOME_UNKNOWN);
     rig.acquire(session, "k2", Wait::Try);
     let acquire = rig.take_acquire();
@@ -400,11 +357,7 @@ fn a_change_ends_with_its_hold_and_its_number_does_not_hold_the_floor() {
 
 #[test]
 fn a_cancel_that_came_too_late_to_matter_does_not_hold_the_floor() {
-    let mut rig = Rig::new();
-    let session = rig.session();
-    let op = rig.acquire(session, "k", Wait::For(ms(100)));
-    rig.opened();
-    let acquire = rig.take_acquire();
+    let (mut rig, session, op, acquire) = Rig::asking(Wait::For(ms(100)));
     rig.advance(ms(100));
     rig.take_cancel();
     rig.outcome(&acquire, Outcome::TimedOut { revision: Revision(1) });
@@ -416,8 +369,7 @@ fn a_cancel_that_came_too_late_to_matter_does_not_hold_the_floor() {
 
 /// A session that holds `a`, `b` and `c` at once, under tokens 5, 6 and 7.
 fn holding_three() -> (Rig, super::super::OpId, super::super::Held) {
-    let mut rig = Rig::new();
-    let session = rig.session();
+    let (mut rig, session) = Rig::with_session();
     let op = rig.acquire_several(session, &["a", "b", "c"]);
     rig.opened();
     let acquire = rig.take_acquire();
@@ -437,8 +389,7 @@ fn several_keys_are_one_hold_and_are_given_back_at_once() {
     rig.advance(TTL / 2);
     assert_eq!(rig.changes(op), [HoldChange::AtRisk], "told once");
     assert!(matches!(rig.state(&held), HoldState::AtRisk { .. }));
-    rig.core.release(rig.now, op, true).expect("held");
-    rig.turn();
+    rig.release(op, true);
     let release = rig.take_release();
     let Command::ReleaseAll { acquire, .. } = release.command() else { panic!("{release:?}") };
     assert_eq!((*acquire, release.caller().number), (Number(1), Number(3)));
@@ -452,10 +403,8 @@ fn several_keys_are_one_hold_and_are_given_back_at_once() {
 fn the_loss_of_one_key_of_several_is_the_loss_of_all_and_the_others_are_given_back() {
     let (mut rig, op, held) = holding_three();
     rig.advance(TTL / 3);
-    let renew = rig.take_renew();
-    rig.renewed(&renew, 2);
-    let read = rig.take_holds();
-    rig.holds(&read, 2, &[(5, false), (7, false)]);
+    rig.renew_next(2);
+    rig.list_holds(2, &[(5, false), (7, false)]);
     assert_eq!(rig.changes(op), [HoldChange::Lost(LossCause::Forced)]);
     assert_eq!(rig.state(&held), HoldState::Lost(LossCause::Forced));
     let release = rig.take_release();
@@ -472,16 +421,14 @@ fn a_key_of_several_whose_end_is_forced_caps_all() {
     let renew = rig.take_renew();
     let left = held.cell.remaining(rig.now);
     rig.renewed(&renew, 2);
-    let read = rig.take_holds();
-    rig.holds(&read, 2, &[(5, false), (6, true), (7, false)]);
+    rig.list_holds(2, &[(5, false), (6, true), (7, false)]);
     assert_eq!(held.cell.remaining(rig.now), left);
     assert_eq!(rig.changes(op), [HoldChange::AtRisk]);
     let end = rig.now.after(left);
     while rig.now < end {
         rig.advance(ms(100));
         if rig.renewals() > 0 {
-            let renew = rig.take_renew();
-            rig.renewed(&renew, 2);
+            rig.renew_next(2);
         }
     }
     assert_eq!(rig.changes(op), [HoldChange::Lost(LossCause::Forced)]);
@@ -490,8 +437,7 @@ fn a_key_of_several_whose_end_is_forced_caps_all() {
 
 #[test]
 fn several_keys_heard_of_late_are_claimed_by_all_their_tokens() {
-    let mut rig = Rig::new();
-    let session = rig.session();
+    let (mut rig, session) = Rig::with_session();
     let op = rig.acquire_several(session, &["a", "b"]);
     rig.opened();
     let acquire = rig.take_acquire();
@@ -499,13 +445,10 @@ fn several_keys_heard_of_late_are_claimed_by_all_their_tokens() {
     while rig.renewals() == 0 {
         rig.advance(ms(50));
     }
-    let renew = rig.take_renew();
-    rig.renewed(&renew, 1);
-    let read = rig.take_holds();
-    rig.holds(&read, 1, &[(5, false), (6, false)]);
+    rig.renew_next(1);
+    rig.list_holds(1, &[(5, false), (6, false)]);
     rig.grant(&acquire, 5, 0);
-    let renew = rig.take_renew();
-    rig.renewed(&renew, 1);
+    rig.renew_next(1);
     rig.acquired(op).expect("current");
     assert!(
         rig.find(|request| matches!(request, leasehold_protocol::request::Request::Holds(_)))
@@ -532,20 +475,4 @@ fn keys_of_several_shards_and_keys_named_twice_are_refused_before_anything_is_se
     rig.acquire_several(session, &["{t}a", "{t}b"]);
     rig.opened();
     rig.take_acquire();
-}
-
-fn is_release(request: &leasehold_protocol::request::Request) -> bool {
-    use leasehold_protocol::request::{CommandRequest, Request};
-    matches!(request, Request::Command(CommandRequest { command: Command::Release { .. }, .. }))
-}
-
-fn is_change(request: &leasehold_protocol::request::Request) -> bool {
-    use leasehold_protocol::request::{CommandRequest, Request};
-    matches!(
-        request,
-        Request::Command(CommandRequest {
-            command: Command::Convert { .. } | Command::SetValue { .. },
-            ..
-        })
-    )
 }

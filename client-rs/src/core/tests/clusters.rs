@@ -11,7 +11,7 @@ use leasehold_protocol::watch::Cursor;
 
 use super::super::cluster::GONE_AFTER;
 use super::super::watch::{Begin, Target};
-use super::super::{CallRequest, Event, SessionId, Wait};
+use super::super::{Event, SessionId, Wait};
 use super::rig::*;
 use crate::error::Failure;
 
@@ -33,8 +33,7 @@ fn connected(rig: &mut Rig, within: u64) -> Option<Result<(), Failure>> {
 }
 
 fn ping(rig: &mut Rig) -> Option<Result<Reply, Failure>> {
-    let call = CallRequest { shard: None, request: Request::Ping, timeout: ms(10_000) };
-    rig.core.call(rig.now, call).expect("room");
+    rig.call(None, Request::Ping, ms(10_000));
     rig.advance(ms(500));
     if let Some(ping) = rig.find(|request| matches!(request, Request::Ping)) {
         rig.answer(&ping, &Reply::Pong);
@@ -97,9 +96,7 @@ fn an_address_that_comes_to_belong_to_another_cluster_is_left_alone() {
     connected(&mut rig, 1).expect("at once").expect("one cluster");
     rig.nodes.insert("n2:1".to_owned(), Node::Foreign);
     rig.nodes.insert("n3:1".to_owned(), Node::Foreign);
-    for conn in rig.conns.keys().copied().collect::<Vec<_>>() {
-        rig.break_conn(conn);
-    }
+    rig.break_all();
     for _ in 0..5 {
         ping(&mut rig).expect("answered").expect("node 1 is there");
         rig.advance(ms(1_000));
@@ -113,9 +110,7 @@ fn one_odd_answer_does_not_end_a_client() {
     let mut rig = Rig::given(&["n1:1"]);
     connected(&mut rig, 1).expect("at once").expect("one cluster");
     rig.nodes.insert("n1:1".to_owned(), Node::Foreign);
-    for conn in rig.conns.keys().copied().collect::<Vec<_>>() {
-        rig.break_conn(conn);
-    }
+    rig.break_all();
     for _ in 0..3 {
         ping(&mut rig).expect("answered").expect("the others are there");
     }
@@ -125,10 +120,8 @@ fn one_odd_answer_does_not_end_a_client() {
 fn a_refusal_counts_only_for_a_while() {
     let mut rig = Rig::given(&["n1:1"]);
     connected(&mut rig, 1).expect("at once").expect("one cluster");
-    rig.nodes.values_mut().for_each(|node| *node = Node::Foreign);
-    for conn in rig.conns.keys().copied().collect::<Vec<_>>() {
-        rig.break_conn(conn);
-    }
+    rig.all_nodes(Node::Foreign);
+    rig.break_all();
     let failure = ping(&mut rig).expect("answered").expect_err("no node of ours");
     assert_eq!(failure.code, ErrorCode::WRONG_CLUSTER);
     rig.nodes.extend((1..=3).map(|n| (format!("n{n}:1"), Node::Up(n))));
@@ -148,9 +141,7 @@ fn replaced(name: Option<&str>, by: Replacement) -> (Rig, SessionId) {
     connected(&mut rig, 200).expect("soon").expect("one cluster");
     let (session, ..) = rig.holding();
     rig.nodes.extend((1..=3).map(|n| (format!("n{n}:1"), by(n))));
-    for conn in rig.conns.keys().copied().collect::<Vec<_>>() {
-        rig.break_conn(conn);
-    }
+    rig.break_all();
     (rig, session)
 }
 
@@ -177,8 +168,7 @@ fn a_client_follows_its_clusters_name_once_it_has_no_lease_in_the_old_one() {
     rig.events.clear();
     let again = rig.acquire(session, "k", Wait::Unlimited);
     rig.opened();
-    let sent = rig.take_acquire();
-    rig.grant(&sent, 9, 0);
+    rig.grant_next(9, 0);
     rig.acquired(again).expect("the new cluster grants it");
 }
 
@@ -200,10 +190,8 @@ fn a_client_never_returns_to_a_cluster_that_it_has_left() {
     let (mut rig, _) = replaced(Some("ours"), Node::Restored);
     call_for(&mut rig, TTL + 2 * GONE_AFTER);
     assert_eq!(rig.core.cluster(), RESTORED_CLUSTER);
-    rig.nodes.values_mut().for_each(|node| *node = Node::Former(1));
-    for conn in rig.conns.keys().copied().collect::<Vec<_>>() {
-        rig.break_conn(conn);
-    }
+    rig.all_nodes(Node::Former(1));
+    rig.break_all();
     assert_eq!(call_for(&mut rig, 2 * GONE_AFTER), Some(ErrorCode::WRONG_CLUSTER));
     assert_eq!(rig.core.cluster(), RESTORED_CLUSTER);
 }
@@ -215,9 +203,7 @@ fn a_watch_that_has_only_begun_follows_too() {
         rig.core.expect_cluster("ours");
         connected(&mut rig, 200).expect("soon").expect("one cluster");
         rig.nodes.extend((1..=3).map(|n| (format!("n{n}:1"), Node::Restored(n))));
-        for conn in rig.conns.keys().copied().collect::<Vec<_>>() {
-            rig.break_conn(conn);
-        }
+        rig.break_all();
         for _ in 0..40 {
             let target = Target { prefix: false, key: b"k".to_vec() };
             let watch = rig.core.watch(rig.now, target, &begin).expect("room");
@@ -240,9 +226,7 @@ fn a_client_stays_while_any_node_of_its_cluster_answers() {
     call_for(&mut rig, TTL + 2 * GONE_AFTER);
     // The others have refused it for long, but not while this one was away.
     rig.nodes.insert("n2:1".to_owned(), Node::Down);
-    for conn in rig.conns.keys().copied().collect::<Vec<_>>() {
-        rig.break_conn(conn);
-    }
+    rig.break_all();
     call_for(&mut rig, GONE_AFTER / 2);
     assert_eq!(rig.core.cluster(), CLUSTER);
 }

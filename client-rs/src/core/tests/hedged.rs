@@ -15,8 +15,7 @@ use super::rig::*;
 
 /// A client that has held a lock for a while and is used to fast answers. Node 1 leads.
 fn settled() -> (Rig, SessionId) {
-    let mut rig = Rig::new();
-    let (session, _, _) = rig.holding();
+    let (mut rig, session, _, _) = Rig::with_hold();
     for _ in 0..30 {
         let op = rig.acquire(session, "held", Wait::Try);
         let acquire = rig.take_acquire();
@@ -221,8 +220,7 @@ fn a_wait_that_a_node_lost_track_of_goes_to_another_one() {
 
 #[test]
 fn a_renewal_counts_from_the_copy_that_was_answered() {
-    let mut rig = Rig::new();
-    let (_, _, held) = rig.holding();
+    let (mut rig, _, _, held) = Rig::with_hold();
     rig.advance(ms(2_000));
     fail(&mut rig, "n1:1");
     while rig.renewals() < 2 {
@@ -275,23 +273,16 @@ fn a_refusal_for_want_of_room_is_said_when_no_copy_can_be_granted_any_more() {
 /// another node.
 #[test]
 fn a_grant_that_nobody_tells_is_asked_for() {
-    let mut rig = Rig::new();
-    let session = rig.session();
-    let op = rig.acquire(session, "k", Wait::Unlimited);
-    rig.opened();
-    let first = rig.take_acquire();
-    rig.queued(&first);
+    let (mut rig, _, op, _) = Rig::waiting(Wait::Unlimited);
     rig.advance(TTL / 3);
-    let renew = rig.take_renew();
-    rig.renewed(&renew, 1);
+    rig.renew_next(1);
     let read = rig.take_holds();
     // The grant has the number 1, and no acquire waits any more.
     rig.holds(&read, 1, &[(5, false)]);
     let again = rig.take_acquire();
     assert_eq!(again.caller().number, Number(1));
     rig.grant(&again, 5, 0);
-    let renew = rig.take_renew();
-    rig.renewed(&renew, 1);
+    rig.renew_next(1);
     assert_eq!(rig.acquired(op).expect("current").cell.token(), Token(5));
 }
 
@@ -368,8 +359,7 @@ fn a_renewal_leaves_the_only_connected_node_in_time() {
     let session = rig.core.open_session(rig.now, 2_000, "short".to_owned(), secret);
     let op = rig.acquire(session.expect("in range"), "k", Wait::Unlimited);
     rig.opened();
-    let acquire = rig.take_acquire();
-    rig.grant(&acquire, 5, 0);
+    rig.grant_next(5, 0);
     let held = rig.acquired(op).expect("granted");
     rig.advance(ms(500));
     lose_nodes(&mut rig, |addr| addr != "n1:1");
@@ -396,8 +386,7 @@ fn a_refused_renewal_is_repeated_soon_however_long_the_ttl_is() {
     let session = rig.core.open_session(rig.now, 600_000, "long".to_owned(), secret);
     let op = rig.acquire(session.expect("in range"), "k", Wait::Unlimited);
     rig.opened();
-    let acquire = rig.take_acquire();
-    rig.grant(&acquire, 5, 0);
+    rig.grant_next(5, 0);
     rig.acquired(op).expect("granted");
     rig.advance(ms(2_500));
     lose_nodes(&mut rig, |addr| addr != "n1:1");
@@ -414,8 +403,7 @@ fn a_refused_renewal_is_repeated_soon_however_long_the_ttl_is() {
 /// The client is connected to the former leader, which is silent, and to a follower.
 #[test]
 fn a_renewal_goes_to_the_best_connected_node_while_the_leader_is_being_connected() {
-    let mut rig = Rig::new();
-    let (_, op, _) = rig.holding();
+    let (mut rig, _, op, _) = Rig::with_hold();
     rig.advance(ms(2_100));
     let follower = rig.conns.values().find(|addr| *addr != "n1:1").expect("connected").clone();
     let (leader, leader_addr) = if follower == "n2:1" { (3, "n3:1") } else { (2, "n2:1") };

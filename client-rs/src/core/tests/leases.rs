@@ -8,14 +8,12 @@ use super::rig::*;
 
 #[test]
 fn a_grant_is_as_good_as_its_lease_from_before_the_send_of_the_open() {
-    let mut rig = Rig::new();
-    let session = rig.session();
+    let (mut rig, session) = Rig::with_session();
     let op = rig.acquire(session, "k", Wait::Unlimited);
     rig.advance(ms(300));
     rig.opened();
     rig.advance(ms(100));
-    let acquire = rig.take_acquire();
-    rig.grant(&acquire, 5, 0);
+    rig.grant_next(5, 0);
     let held = rig.acquired(op).expect("granted");
     assert_eq!(held.cell.token().0, 5);
     assert_eq!(held.cell.remaining(rig.now), left_after(ms(400)));
@@ -24,8 +22,7 @@ fn a_grant_is_as_good_as_its_lease_from_before_the_send_of_the_open() {
 
 #[test]
 fn a_renewal_counts_from_its_own_send_however_late_the_answer_is() {
-    let mut rig = Rig::new();
-    let (_, _, held) = rig.holding();
+    let (mut rig, _, _, held) = Rig::with_hold();
     rig.advance(TTL / 3);
     let renew = rig.take_renew();
     let early = renew.at;
@@ -39,8 +36,7 @@ fn a_renewal_counts_from_its_own_send_however_late_the_answer_is() {
 
 #[test]
 fn renewals_are_sent_every_third_of_the_ttl_with_jitter() {
-    let mut rig = Rig::new();
-    let (_, _, held) = rig.holding();
+    let (mut rig, _, _, held) = Rig::with_hold();
     let mut last = rig.now;
     let mut gaps = Vec::new();
     for _ in 0..20 {
@@ -61,8 +57,7 @@ fn renewals_are_sent_every_third_of_the_ttl_with_jitter() {
 
 #[test]
 fn an_answer_to_an_earlier_attempt_counts_from_that_attempt() {
-    let mut rig = Rig::new();
-    let (_, _, held) = rig.holding();
+    let (mut rig, _, _, held) = Rig::with_hold();
     rig.advance(TTL / 3);
     let first = rig.take_renew();
     rig.advance(TTL / 4);
@@ -74,8 +69,7 @@ fn an_answer_to_an_earlier_attempt_counts_from_that_attempt() {
 
 #[test]
 fn silence_leads_from_held_over_at_risk_to_lost_once_and_to_no_further_renewal() {
-    let mut rig = Rig::new();
-    let (_, op, held) = rig.holding();
+    let (mut rig, _, op, held) = Rig::with_hold();
     rig.advance(TTL / 2);
     assert_eq!(rig.changes(op), [HoldChange::AtRisk]);
     assert!(matches!(
@@ -96,13 +90,11 @@ fn silence_leads_from_held_over_at_risk_to_lost_once_and_to_no_further_renewal()
 /// Closing the lease would pass the key on at once, without the lock-delay.
 #[test]
 fn a_lost_hold_with_a_lock_delay_is_left_to_expire() {
-    let mut rig = Rig::new();
-    let session = rig.session();
+    let (mut rig, session) = Rig::with_session();
     let delayed = Options { delay_ms: 5_000, ..Options::PLAIN };
     let op = rig.acquire_as(session, "k", Wait::Unlimited, None, delayed);
     rig.opened();
-    let acquire = rig.take_acquire();
-    rig.grant(&acquire, 5, 0);
+    rig.grant_next(5, 0);
     rig.acquired(op).expect("granted");
     rig.advance(TTL);
     assert_eq!(rig.lost(op), [LossCause::Expired]);
@@ -112,8 +104,7 @@ fn a_lost_hold_with_a_lock_delay_is_left_to_expire() {
 
 #[test]
 fn a_late_renewal_makes_it_safe_again() {
-    let mut rig = Rig::new();
-    let (_, op, held) = rig.holding();
+    let (mut rig, _, op, held) = Rig::with_hold();
     rig.advance(TTL * 6 / 10);
     assert_eq!(rig.changes(op), [HoldChange::AtRisk]);
     let renew = std::iter::from_fn(|| rig.find(|request| matches!(request, Request::Renew(_))));
@@ -125,8 +116,7 @@ fn a_late_renewal_makes_it_safe_again() {
 
 #[test]
 fn no_quorum_is_named_as_the_cause() {
-    let mut rig = Rig::new();
-    let (_, _, held) = rig.holding();
+    let (mut rig, _, _, held) = Rig::with_hold();
     rig.advance(TTL / 3);
     for _ in 0..40 {
         rig.advance(ms(50));
@@ -139,8 +129,7 @@ fn no_quorum_is_named_as_the_cause() {
 
 #[test]
 fn after_a_sleep_past_the_ttl_the_first_look_shows_the_loss_and_no_answer_revives_it() {
-    let mut rig = Rig::new();
-    let (session, op, held) = rig.holding();
+    let (mut rig, session, op, held) = Rig::with_hold();
     rig.advance(TTL / 3);
     let renew = rig.take_renew();
     rig.sleep(TTL * 2);
@@ -162,8 +151,7 @@ fn after_a_sleep_past_the_ttl_the_first_look_shows_the_loss_and_no_answer_revive
 
 #[test]
 fn a_readers_clock_ahead_of_the_answer_wins() {
-    let mut rig = Rig::new();
-    let (_, op, held) = rig.holding();
+    let (mut rig, _, op, held) = Rig::with_hold();
     rig.advance(TTL / 3);
     let renew = rig.take_renew();
     let until = rig.now.after(held.cell.remaining(rig.now));
@@ -177,11 +165,9 @@ fn a_readers_clock_ahead_of_the_answer_wins() {
 
 #[test]
 fn a_dead_lease_ends_every_hold_once() {
-    let mut rig = Rig::new();
-    let (session, first, _) = rig.holding();
+    let (mut rig, session, first, _) = Rig::with_hold();
     let second = rig.acquire(session, "k2", Wait::Unlimited);
-    let acquire = rig.take_acquire();
-    rig.grant(&acquire, 6, 1);
+    rig.grant_next(6, 1);
     let held = rig.acquired(second).expect("granted");
     rig.advance(TTL / 3);
     let renew = rig.take_renew();
@@ -196,14 +182,12 @@ fn a_dead_lease_ends_every_hold_once() {
 
 #[test]
 fn an_expiring_lease_is_asked_about_again_soon() {
-    let mut rig = Rig::new();
-    let (_, op, held) = rig.holding();
+    let (mut rig, _, op, held) = Rig::with_hold();
     rig.advance(TTL / 3);
     let renew = rig.take_renew();
     rig.not_renewed(&renew, ErrorCode::LEASE_EXPIRING);
     rig.advance(ms(150));
-    let again = rig.take_renew();
-    rig.renewed(&again, 1);
+    rig.renew_next(1);
     assert_eq!(rig.state(&held), HoldState::Held);
     assert_eq!(rig.changes(op), []);
 }

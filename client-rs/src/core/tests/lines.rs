@@ -12,10 +12,8 @@ const REENTRANT: Options = Options { reentrant: true, ..Options::PLAIN };
 
 /// Releases a hold and lets the cluster confirm it.
 fn release(rig: &mut Rig, op: OpId, token: u64) {
-    rig.core.release(rig.now, op, false).expect("held");
-    rig.turn();
-    let release = rig.take_release();
-    rig.outcome(&release, Outcome::Released { token: Token(token), revision: Revision(2) });
+    rig.release(op, false);
+    rig.answer_release(Outcome::Released { token: Token(token), revision: Revision(2) });
 }
 
 /// Grants the next acquire that is sent.
@@ -34,8 +32,7 @@ fn refusal(rig: &mut Rig, session: SessionId, key: &str, wait: Wait) -> (ErrorCo
 
 #[test]
 fn they_go_out_one_after_the_other_in_the_order_of_asking() {
-    let mut rig = Rig::new();
-    let (session, first, _) = rig.holding();
+    let (mut rig, session, first, _) = Rig::with_hold();
     let second = rig.acquire(session, "k", Wait::Unlimited);
     let third = rig.acquire(session, "k", Wait::For(ms(60_000)));
     let other = rig.acquire(session, "other", Wait::Unlimited);
@@ -49,8 +46,7 @@ fn they_go_out_one_after_the_other_in_the_order_of_asking() {
 
 #[test]
 fn each_has_its_own_limit_and_one_without_waits_on() {
-    let mut rig = Rig::new();
-    let (session, ..) = rig.holding();
+    let (mut rig, session, ..) = Rig::with_hold();
     let long = rig.acquire(session, "k", Wait::Unlimited);
     let short = rig.acquire(session, "k", Wait::For(ms(500)));
     rig.advance(ms(499));
@@ -61,8 +57,7 @@ fn each_has_its_own_limit_and_one_without_waits_on() {
     for _ in 0..100 {
         rig.advance(ms(150));
         while rig.renewals() > 0 {
-            let renew = rig.take_renew();
-            rig.renewed(&renew, 1);
+            rig.renew_next(1);
         }
     }
     assert!(rig.try_acquired(long).is_none() && rig.sent.is_empty(), "{:?}", rig.sent);
@@ -70,8 +65,7 @@ fn each_has_its_own_limit_and_one_without_waits_on() {
 
 #[test]
 fn a_line_at_an_absent_cluster_fails_as_a_whole() {
-    let mut rig = Rig::new();
-    let session = rig.session();
+    let (mut rig, session) = Rig::with_session();
     let line: Vec<_> = (0..100).map(|_| rig.acquire(session, "k", Wait::Unlimited)).collect();
     rig.advance(ms(9_999));
     assert!(rig.events.is_empty());
@@ -83,8 +77,7 @@ fn a_line_at_an_absent_cluster_fails_as_a_whole() {
 
 #[test]
 fn who_came_before_the_lease_was_opened_waits_on_and_then_has_its_full_time() {
-    let mut rig = Rig::new();
-    let session = rig.session();
+    let (mut rig, session) = Rig::with_session();
     let first = rig.acquire(session, "k", Wait::Unlimited);
     let second = rig.acquire(session, "k", Wait::Unlimited);
     let third = rig.acquire(session, "k", Wait::Unlimited);
@@ -94,8 +87,7 @@ fn who_came_before_the_lease_was_opened_waits_on_and_then_has_its_full_time() {
         for _ in 0..for_ms / 100 {
             rig.advance(ms(100));
             while rig.renewals() > 0 {
-                let renew = rig.take_renew();
-                rig.renewed(&renew, 1);
+                rig.renew_next(1);
             }
         }
     };
@@ -108,8 +100,7 @@ fn who_came_before_the_lease_was_opened_waits_on_and_then_has_its_full_time() {
 
 #[test]
 fn who_does_not_wait_is_refused_at_once() {
-    let mut rig = Rig::new();
-    let (session, ..) = rig.holding();
+    let (mut rig, session, ..) = Rig::with_hold();
     assert_eq!(refusal(&mut rig, session, "k", Wait::Try), (ErrorCode::ALREADY_HELD, Token(5)));
     rig.acquire(session, "other", Wait::Unlimited);
     let wait = rig.take_acquire();
@@ -123,12 +114,7 @@ fn who_does_not_wait_is_refused_at_once() {
 
 #[test]
 fn who_may_enter_the_hold_does_so_as_soon_as_there_is_one() {
-    let mut rig = Rig::new();
-    let session = rig.session();
-    let first = rig.acquire(session, "k", Wait::Unlimited);
-    rig.opened();
-    let acquire = rig.take_acquire();
-    rig.queued(&acquire);
+    let (mut rig, session, first, acquire) = Rig::waiting(Wait::Unlimited);
     let patient = rig.acquire(session, "k", Wait::Unlimited);
     let entering = rig.acquire_as(session, "k", Wait::Unlimited, None, REENTRANT);
     assert!(rig.sent.is_empty(), "there is no hold yet");
@@ -147,8 +133,7 @@ fn who_may_enter_the_hold_does_so_as_soon_as_there_is_one() {
 
 #[test]
 fn an_entry_that_was_sent_again_is_reported_after_a_renewal() {
-    let mut rig = Rig::new();
-    let (session, _, _) = rig.holding();
+    let (mut rig, session, _, _) = Rig::with_hold();
     let entering = rig.acquire_as(session, "k", Wait::Unlimited, None, REENTRANT);
     let entry = rig.take_acquire();
     rig.error(&entry, ErrorCode::BUSY, 0);
@@ -156,15 +141,13 @@ fn an_entry_that_was_sent_again_is_reported_after_a_renewal() {
     let entry = rig.take_acquire();
     rig.outcome(&entry, entered(5, 1));
     assert!(rig.try_acquired(entering).is_none(), "the hold may have ended since");
-    let renew = rig.take_renew();
-    rig.renewed(&renew, 1);
+    rig.renew_next(1);
     rig.acquired(entering).expect("current");
 }
 
 #[test]
 fn several_keys_are_waited_for_together_and_in_no_circle() {
-    let mut rig = Rig::new();
-    let (session, first, _) = rig.holding();
+    let (mut rig, session, first, _) = Rig::with_hold();
     let both = rig.acquire_several(session, &["a", "k"]);
     let behind = rig.acquire(session, "a", Wait::Unlimited);
     assert!(rig.sent.is_empty(), "nobody passes it by, though a is free: {:?}", rig.sent);
@@ -177,19 +160,16 @@ fn several_keys_are_waited_for_together_and_in_no_circle() {
 
 #[test]
 fn one_that_gives_up_lets_the_next_go() {
-    let mut rig = Rig::new();
-    let (session, ..) = rig.holding();
+    let (mut rig, session, ..) = Rig::with_hold();
     let both = rig.acquire_several(session, &["a", "k"]);
     let behind = rig.acquire(session, "a", Wait::Unlimited);
-    rig.core.abandon(rig.now, both);
-    rig.turn();
+    rig.abandon(both);
     grant_next(&mut rig, behind, 6, 1);
 }
 
 #[test]
 fn after_a_lost_lease_the_next_goes_on_under_a_new_one() {
-    let mut rig = Rig::new();
-    let (session, first, _) = rig.holding();
+    let (mut rig, session, first, _) = Rig::with_hold();
     let second = rig.acquire(session, "k", Wait::Unlimited);
     let third = rig.acquire(session, "k", Wait::Unlimited);
     for (lease, next) in [(2, second), (3, third)] {
@@ -207,8 +187,7 @@ fn after_a_lost_lease_the_next_goes_on_under_a_new_one() {
 
 #[test]
 fn a_hold_with_a_lease_of_its_own_leaves_the_session_free() {
-    let mut rig = Rig::new();
-    let session = rig.session();
+    let (mut rig, session) = Rig::with_session();
     let own = Some((TTL_MS, Secret([6; 16])));
     let apart = rig.acquire_with(session, "k", Wait::Unlimited, own);
     let second = rig.acquire(session, "k", Wait::Unlimited);
@@ -218,13 +197,11 @@ fn a_hold_with_a_lease_of_its_own_leaves_the_session_free() {
     rig.grant_to(&acquire, 2, 5, 0);
     let next = rig.take_acquire();
     rig.queued(&next);
-    let renew = rig.take_renew();
-    rig.renewed(&renew, 1);
+    rig.renew_next(1);
     rig.acquired(apart).expect("granted");
     // But nothing may overtake its release.
     rig.core.abandon(rig.now, second);
-    rig.core.release(rig.now, apart, false).expect("held");
-    rig.turn();
+    rig.release(apart, false);
     let (cancel, release) = (rig.take_cancel(), rig.take_release());
     let third = rig.acquire(session, "k", Wait::Unlimited);
     rig.outcome(&cancel, Outcome::Cancelled { revision: Revision(2) });
@@ -235,8 +212,7 @@ fn a_hold_with_a_lease_of_its_own_leaves_the_session_free() {
 
 #[test]
 fn a_wait_that_was_over_before_it_could_be_sent_does_not_wait_again() {
-    let mut rig = Rig::new();
-    let session = rig.session();
+    let (mut rig, session) = Rig::with_session();
     let op = rig.acquire(session, "k", Wait::For(ms(50)));
     rig.advance(ms(60));
     rig.opened();
@@ -249,10 +225,8 @@ fn a_wait_that_was_over_before_it_could_be_sent_does_not_wait_again() {
 
 #[test]
 fn a_long_line_moves_on_in_one_go() {
-    let mut rig = Rig::new();
-    let (session, first, _) = rig.holding();
-    rig.core.release(rig.now, first, false).expect("held");
-    rig.turn();
+    let (mut rig, session, first, _) = Rig::with_hold();
+    rig.release(first, false);
     let release = rig.take_release();
     let next = rig.acquire(session, "k", Wait::Unlimited);
     let hasty: Vec<_> = (0..20_000).map(|_| rig.acquire(session, "k", Wait::Try)).collect();

@@ -11,7 +11,7 @@ use leasehold_protocol::peer::MemberEntry;
 use leasehold_protocol::reply::Reply;
 use leasehold_protocol::request::Request;
 
-use super::super::{CallRequest, Event};
+use super::super::Event;
 use super::rig::*;
 use crate::error::Failure;
 
@@ -72,8 +72,7 @@ fn table(
 fn begun(change: MemberChange) -> (Rig, Sent) {
     let mut rig = Rig::new();
     let request = Request::MemberChange(MemberChangeRequest { change, timeout_ms: 0 });
-    let call = CallRequest { shard: Some(SHARD), request, timeout: ms(10_000) };
-    rig.core.call(rig.now, call).expect("room");
+    rig.call(Some(SHARD), request, ms(10_000));
     rig.turn();
     let sent = rig.sent.pop_front().expect("sent");
     (rig, sent)
@@ -214,11 +213,8 @@ fn an_id_with_another_address_came_by_another_change() {
 #[test]
 fn a_change_that_cannot_be_looked_up_in_time_has_an_unknown_outcome() {
     let mut rig = in_doubt(remove(2), ErrorCode::NOT_A_MEMBER);
-    rig.nodes.values_mut().for_each(|node| *node = Node::Down);
-    let conns: Vec<_> = rig.conns.keys().copied().collect();
-    for conn in conns {
-        rig.break_conn(conn);
-    }
+    rig.all_nodes(Node::Down);
+    rig.break_all();
     rig.advance(ms(10_000));
     let failure = told(&mut rig).expect("told").expect_err("not known");
     assert_eq!(failure.code, ErrorCode::OUTCOME_UNKNOWN);
@@ -267,14 +263,9 @@ fn a_request_that_fits_no_frame_fails_at_once_and_says_why() {
     newcomer.peer_addr = format!("{}:1", "n".repeat(100_000));
     let change = MemberChange::Add(newcomer);
     let request = Request::MemberChange(MemberChangeRequest { change, timeout_ms: 0 });
-    let call = CallRequest { shard: Some(SHARD), request, timeout: ms(10_000) };
-    rig.core.call(rig.now, call).expect("room");
+    rig.call(Some(SHARD), request, ms(10_000));
     rig.turn();
-    match rig.events.pop_front() {
-        Some(Event::Answered { result: Err(failure), .. }) => {
-            assert_eq!(failure.code, ErrorCode::FRAME_TOO_LARGE);
-            assert!(failure.message.contains("too large"), "{failure}");
-        }
-        other => panic!("{other:?}"),
-    }
+    let failure = rig.failed_call();
+    assert_eq!(failure.code, ErrorCode::FRAME_TOO_LARGE);
+    assert!(failure.message.contains("too large"), "{failure}");
 }

@@ -16,11 +16,7 @@ use super::rig::*;
 
 #[test]
 fn a_broken_connection_repeats_the_same_number_and_body_elsewhere() {
-    let mut rig = Rig::new();
-    let session = rig.session();
-    let op = rig.acquire(session, "k", Wait::For(ms(60_000)));
-    rig.opened();
-    let first = rig.take_acquire();
+    let (mut rig, _, op, first) = Rig::asking(Wait::For(ms(60_000)));
     rig.nodes.insert("n1:1".to_owned(), Node::Down);
     rig.break_conn(first.conn);
     rig.advance(ms(50));
@@ -33,12 +29,7 @@ fn a_broken_connection_repeats_the_same_number_and_body_elsewhere() {
 
 #[test]
 fn a_queued_acquire_is_sent_again_after_its_connection_broke_and_keeps_its_place() {
-    let mut rig = Rig::new();
-    let session = rig.session();
-    let op = rig.acquire(session, "k", Wait::Unlimited);
-    rig.opened();
-    let first = rig.take_acquire();
-    rig.queued(&first);
+    let (mut rig, _, op, first) = Rig::waiting(Wait::Unlimited);
     rig.break_conn(first.conn);
     rig.advance(ms(200));
     let second = rig.take_acquire();
@@ -55,11 +46,7 @@ fn a_queued_acquire_is_sent_again_after_its_connection_broke_and_keeps_its_place
 /// new nodes when its own fails.
 #[test]
 fn nodes_that_came_later_are_asked_when_all_that_were_known_are_gone() {
-    let mut rig = Rig::new();
-    let session = rig.session();
-    rig.acquire(session, "k", Wait::For(ms(60_000)));
-    rig.opened();
-    let first = rig.take_acquire();
+    let (mut rig, _, _, first) = Rig::asking(Wait::For(ms(60_000)));
     assert_eq!(rig.conns[&first.conn], "n1:1");
     rig.queued(&first);
     let others: Vec<_> = rig.conns.keys().copied().filter(|conn| *conn != first.conn).collect();
@@ -88,11 +75,7 @@ fn nodes_that_came_later_are_asked_when_all_that_were_known_are_gone() {
 /// However many nodes are replaced, the entries of removed nodes are reused.
 #[test]
 fn addresses_of_nodes_that_went_make_room() {
-    let mut rig = Rig::new();
-    let session = rig.session();
-    rig.acquire(session, "k", Wait::For(ms(60_000)));
-    rig.opened();
-    let first = rig.take_acquire();
+    let (mut rig, _, _, first) = Rig::asking(Wait::For(ms(60_000)));
     for newcomer in 4..200 {
         rig.news(first.conn, &[1, newcomer]);
     }
@@ -106,12 +89,7 @@ fn addresses_of_nodes_that_went_make_room() {
 
 #[test]
 fn resync_sends_a_wait_again_at_once() {
-    let mut rig = Rig::new();
-    let session = rig.session();
-    rig.acquire(session, "k", Wait::Unlimited);
-    rig.opened();
-    let first = rig.take_acquire();
-    rig.queued(&first);
+    let (mut rig, _, _, first) = Rig::waiting(Wait::Unlimited);
     rig.error(&first, ErrorCode::RESYNC, 0);
     let second = rig.take_acquire();
     assert_eq!(second.caller().number, first.caller().number);
@@ -119,8 +97,7 @@ fn resync_sends_a_wait_again_at_once() {
 
 #[test]
 fn a_hint_is_followed_at_once_and_remembered() {
-    let mut rig = Rig::new();
-    let session = rig.session();
+    let (mut rig, session) = Rig::with_session();
     rig.acquire(session, "k", Wait::Unlimited);
     let open = rig.take_open();
     assert_eq!(rig.conns[&open.conn], "n1:1", "the leader of the handshake");
@@ -134,8 +111,7 @@ fn a_hint_is_followed_at_once_and_remembered() {
 
 #[test]
 fn hints_that_go_in_circles_are_not_followed_for_ever() {
-    let mut rig = Rig::new();
-    let session = rig.session();
+    let (mut rig, session) = Rig::with_session();
     rig.acquire(session, "k", Wait::Unlimited);
     let mut rounds = 0;
     while let Some(open) = rig.find(|request| matches!(request, Request::Command(_))) {
@@ -151,11 +127,7 @@ fn hints_that_go_in_circles_are_not_followed_for_ever() {
 
 #[test]
 fn an_unanswered_request_goes_to_another_node() {
-    let mut rig = Rig::new();
-    let session = rig.session();
-    rig.acquire(session, "k", Wait::Unlimited);
-    rig.opened();
-    let first = rig.take_acquire();
+    let (mut rig, _, _, first) = Rig::asking(Wait::Unlimited);
     rig.advance(ms(2600));
     let second = rig.take_acquire();
     assert_ne!(rig.conns[&first.conn], rig.conns[&second.conn]);
@@ -167,13 +139,10 @@ fn an_unanswered_request_goes_to_another_node() {
 
 #[test]
 fn a_connection_that_never_comes_up_delays_little() {
-    let mut rig = Rig::new();
-    let session = rig.session();
+    let (mut rig, session) = Rig::with_session();
     rig.nodes.insert("n1:1".to_owned(), Node::Black);
     // Node 1 leads, and the connection to it is closed.
-    for conn in rig.conns.keys().copied().collect::<Vec<_>>() {
-        rig.break_conn(conn);
-    }
+    rig.break_all();
     rig.acquire(session, "k", Wait::Unlimited);
     rig.advance(ms(300));
     let open = rig.take_open();
@@ -182,12 +151,7 @@ fn a_connection_that_never_comes_up_delays_little() {
 
 #[test]
 fn a_silent_connection_with_a_waiting_acquire_is_found_out() {
-    let mut rig = Rig::new();
-    let session = rig.session();
-    rig.acquire(session, "k", Wait::Unlimited);
-    rig.opened();
-    let first = rig.take_acquire();
-    rig.queued(&first);
+    let (mut rig, _, _, first) = Rig::waiting(Wait::Unlimited);
     let dead = first.conn;
     rig.failed.insert(rig.conns[&dead].clone());
     for _ in 0..60 {
@@ -211,8 +175,7 @@ fn a_silent_connection_with_a_waiting_acquire_is_found_out() {
 
 #[test]
 fn the_floor_follows_the_answers_and_waits_are_acknowledged() {
-    let mut rig = Rig::new();
-    let session = rig.session();
+    let (mut rig, session) = Rig::with_session();
     let waiting = rig.acquire(session, "a", Wait::Unlimited);
     rig.opened();
     let wait = rig.take_acquire();
@@ -243,8 +206,7 @@ fn the_floor_follows_the_answers_and_waits_are_acknowledged() {
 
 #[test]
 fn an_acquire_beyond_the_window_waits_for_room() {
-    let mut rig = Rig::new();
-    let session = rig.session();
+    let (mut rig, session) = Rig::with_session();
     rig.acquire(session, "first", Wait::Unlimited);
     rig.opened();
     let first = rig.take_acquire();
@@ -293,11 +255,8 @@ fn a_request_that_finds_all_connections_full_is_tried_now_and_then() {
 #[test]
 fn an_absent_cluster_costs_little_and_a_call_ends_by_its_deadline() {
     let mut rig = Rig::unconnected();
-    for node in rig.nodes.values_mut() {
-        *node = Node::Down;
-    }
-    let call = CallRequest { shard: None, request: Request::Ping, timeout: ms(60_000) };
-    rig.core.call(rig.now, call).expect("room");
+    rig.all_nodes(Node::Down);
+    rig.call(None, Request::Ping, ms(60_000));
     let start = rig.now;
     rig.advance(ms(60_000));
     assert!(rig.connects.len() < 200, "{} connects in a minute", rig.connects.len());
@@ -306,21 +265,15 @@ fn an_absent_cluster_costs_little_and_a_call_ends_by_its_deadline() {
     let gaps: BTreeSet<_> =
         rig.connects.windows(2).map(|pair| pair[1].0.since(pair[0].0).as_millis()).collect();
     assert!(gaps.len() > rig.connects.len() / 3, "jittered");
-    match rig.events.pop_front() {
-        Some(Event::Answered { result: Err(failure), .. }) => {
-            assert_eq!(failure.code, ErrorCode::UNREACHABLE);
-            assert!(failure.message.contains('n'), "{failure}");
-        }
-        other => panic!("{other:?}"),
-    }
+    let failure = rig.failed_call();
+    assert_eq!(failure.code, ErrorCode::UNREACHABLE);
+    assert!(failure.message.contains('n'), "{failure}");
 }
 
 #[test]
 fn a_node_that_accepts_and_drops_is_not_hammered() {
     let mut rig = Rig::unconnected();
-    rig.core
-        .call(rig.now, CallRequest { shard: None, request: Request::Ping, timeout: ms(30_000) })
-        .expect("room");
+    rig.call(None, Request::Ping, ms(30_000));
     let end = rig.now.after(ms(30_000));
     while rig.now < end {
         rig.advance(ms(10));
@@ -334,39 +287,20 @@ fn a_node_that_accepts_and_drops_is_not_hammered() {
 #[test]
 fn another_cluster_is_refused_at_once() {
     let mut rig = Rig::new();
-    let conns: Vec<_> = rig.conns.keys().copied().collect();
-    for node in rig.nodes.values_mut() {
-        *node = Node::Foreign;
-    }
-    for conn in conns {
-        rig.break_conn(conn);
-    }
-    rig.core
-        .call(rig.now, CallRequest { shard: None, request: Request::Ping, timeout: ms(10_000) })
-        .expect("room");
+    rig.all_nodes(Node::Foreign);
+    rig.break_all();
+    rig.call(None, Request::Ping, ms(10_000));
     rig.advance(ms(500));
-    match rig.events.pop_front() {
-        Some(Event::Answered { result: Err(failure), .. }) => {
-            assert_eq!(failure.code, ErrorCode::WRONG_CLUSTER);
-        }
-        other => panic!("{other:?}"),
-    }
+    assert_eq!(rig.failed_call().code, ErrorCode::WRONG_CLUSTER);
 }
 
 #[test]
 fn a_new_acquire_under_an_old_lease_is_refused_by_another_cluster_at_once() {
-    let mut rig = Rig::new();
-    let session = rig.session();
-    let first = rig.acquire(session, "k", Wait::Unlimited);
-    rig.opened();
-    let sent = rig.take_acquire();
+    let (mut rig, session, first, sent) = Rig::asking(Wait::Unlimited);
     rig.grant(&sent, 5, 0);
     rig.acquired(first).expect("granted");
-    let conns: Vec<_> = rig.conns.keys().copied().collect();
-    rig.nodes.values_mut().for_each(|node| *node = Node::Foreign);
-    for conn in conns {
-        rig.break_conn(conn);
-    }
+    rig.all_nodes(Node::Foreign);
+    rig.break_all();
     let second = rig.acquire(session, "other", Wait::Unlimited);
     rig.advance(ms(500));
     assert_eq!(rig.acquired(second).expect_err("no such cluster").code, ErrorCode::WRONG_CLUSTER);
@@ -383,9 +317,7 @@ fn a_repeated_forced_release_that_finds_nothing_has_succeeded() {
         now: false,
     };
     let request = super::super::exchange::as_request(SHARD, 0, command);
-    rig.core
-        .call(rig.now, CallRequest { shard: Some(SHARD), request, timeout: ms(10_000) })
-        .expect("room");
+    rig.call(Some(SHARD), request, ms(10_000));
     rig.turn();
     let first = rig.sent.pop_front().expect("sent");
     rig.break_conn(first.conn);
@@ -406,12 +338,7 @@ fn a_repeated_forced_release_that_finds_nothing_has_succeeded() {
 #[test]
 fn no_quorum_is_retried_until_the_deadline_and_then_named() {
     let mut rig = Rig::new();
-    rig.core
-        .call(
-            rig.now,
-            CallRequest { shard: Some(SHARD), request: Request::Ping, timeout: ms(3_000) },
-        )
-        .expect("room");
+    rig.call(Some(SHARD), Request::Ping, ms(3_000));
     let mut attempts = 0;
     for _ in 0..300 {
         rig.advance(ms(10));
@@ -421,21 +348,12 @@ fn no_quorum_is_retried_until_the_deadline_and_then_named() {
         }
     }
     assert!((6..40).contains(&attempts), "{attempts} attempts in 3 s");
-    match rig.events.pop_front() {
-        Some(Event::Answered { result: Err(failure), .. }) => {
-            assert_eq!(failure.code, ErrorCode::NO_QUORUM);
-        }
-        other => panic!("{other:?}"),
-    }
+    assert_eq!(rig.failed_call().code, ErrorCode::NO_QUORUM);
 }
 
 #[test]
 fn a_late_answer_of_an_earlier_attempt_does_not_hide_where_the_wait_is() {
-    let mut rig = Rig::new();
-    let session = rig.session();
-    rig.acquire(session, "k", Wait::Unlimited);
-    rig.opened();
-    let first = rig.take_acquire();
+    let (mut rig, _, _, first) = Rig::asking(Wait::Unlimited);
     rig.advance(ms(2600));
     let second = rig.take_acquire();
     rig.queued(&second);
@@ -454,8 +372,7 @@ fn a_late_answer_of_an_earlier_attempt_does_not_hide_where_the_wait_is() {
 #[test]
 fn pauses_stay_short_for_about_a_second_and_grow_then() {
     let mut rig = Rig::new();
-    let call = CallRequest { shard: Some(SHARD), request: Request::Ping, timeout: ms(30_000) };
-    rig.core.call(rig.now, call).expect("room");
+    rig.call(Some(SHARD), Request::Ping, ms(30_000));
     let mut sent = Vec::new();
     for _ in 0..20_000 {
         rig.advance(ms(1));
@@ -471,11 +388,7 @@ fn pauses_stay_short_for_about_a_second_and_grow_then() {
 
 #[test]
 fn an_acquire_without_a_limit_outwaits_a_restored_cluster_and_no_other_silence() {
-    let mut rig = Rig::new();
-    let session = rig.session();
-    let op = rig.acquire(session, "k", Wait::Unlimited);
-    rig.opened();
-    let first = rig.take_acquire();
+    let (mut rig, _, op, first) = Rig::asking(Wait::Unlimited);
     let mut sent = first.clone();
     // Twice as long as a call may take.
     for _ in 0..20 {
@@ -486,9 +399,7 @@ fn an_acquire_without_a_limit_outwaits_a_restored_cluster_and_no_other_silence()
         assert!(rig.find(|request| matches!(request, Request::Command(_))).is_none(), "too early");
         rig.advance(ms(200));
         assert!(rig.try_acquired(op).is_none(), "it waits");
-        while let Some(renew) = rig.find(|request| matches!(request, Request::Renew(_))) {
-            rig.renewed(&renew, 0);
-        }
+        rig.renew_all(0);
         sent = rig.take_acquire();
         assert_eq!(sent.caller().number, first.caller().number);
     }
@@ -499,8 +410,7 @@ fn an_acquire_without_a_limit_outwaits_a_restored_cluster_and_no_other_silence()
 
 #[test]
 fn an_acquire_with_a_limit_says_that_a_restored_cluster_grants_nothing_yet() {
-    let mut rig = Rig::new();
-    let session = rig.session();
+    let (mut rig, session) = Rig::with_session();
     let quarantined = || {
         let (code, message) = (ErrorCode::QUARANTINED, "in 7 s".to_owned());
         Reply::Error(ErrorReply { code, message, leader: NodeId(0), retry_after_ms: 1_000 })
@@ -530,8 +440,7 @@ fn an_acquire_with_a_limit_says_that_a_restored_cluster_grants_nothing_yet() {
 
 #[test]
 fn an_acquire_that_a_quota_keeps_out_waits_and_then_names_it() {
-    let mut rig = Rig::new();
-    let session = rig.session();
+    let (mut rig, session) = Rig::with_session();
     let reached = || {
         let (code, message) = (ErrorCode::QUOTA_REACHED, "red has enough".to_owned());
         Reply::Error(ErrorReply { code, message, leader: NodeId(0), retry_after_ms: 1_000 })
@@ -553,8 +462,7 @@ fn an_acquire_that_a_quota_keeps_out_waits_and_then_names_it() {
 
 #[test]
 fn an_acquire_without_a_limit_outwaits_the_quota_of_sessions() {
-    let mut rig = Rig::new();
-    let session = rig.session();
+    let (mut rig, session) = Rig::with_session();
     let unlimited = rig.acquire(session, "k", Wait::Unlimited);
     let waits = rig.acquire(session, "other", Wait::For(ms(1_500)));
     for n in 0..20 {
@@ -575,12 +483,7 @@ fn an_acquire_without_a_limit_outwaits_the_quota_of_sessions() {
 #[test]
 fn a_wait_that_may_not_be_continued_is_given_up_in_the_cluster_too() {
     for code in [ErrorCode::PERMISSION_DENIED, ErrorCode::TTL_OUT_OF_RANGE] {
-        let mut rig = Rig::new();
-        let session = rig.session();
-        let op = rig.acquire(session, "k", Wait::Unlimited);
-        rig.opened();
-        let sent = rig.take_acquire();
-        rig.queued(&sent);
+        let (mut rig, _, op, sent) = Rig::waiting(Wait::Unlimited);
         rig.break_conn(sent.conn);
         rig.advance(ms(200));
         let again = rig.take_acquire();

@@ -19,8 +19,8 @@ use leasehold_protocol::reply::{
 use leasehold_protocol::request::{CommandRequest, RenewRequest, Request};
 
 use super::super::{
-    AcquireRequest, CallId, ConnId, Core, Event, Further, Held, HoldChange, HoldState, Intent,
-    LossCause, OpId, Options, Output, SessionId, Timing, Wait,
+    AcquireRequest, CallId, CallRequest, ConnId, Core, Event, Further, Held, HoldChange, HoldState,
+    Intent, LossCause, OpId, Options, Output, SessionId, Timing, Wait,
 };
 use crate::clock::BootTime;
 use crate::config::Credentials;
@@ -127,6 +127,35 @@ impl Rig {
         Self::with_shards(1)
     }
 
+    pub(super) fn with_session() -> (Self, SessionId) {
+        let mut rig = Self::new();
+        let session = rig.session();
+        (rig, session)
+    }
+
+    /// A session whose acquire of `k` is sent and not answered.
+    pub(super) fn asking(wait: Wait) -> (Self, SessionId, OpId, Sent) {
+        let (mut rig, session) = Self::with_session();
+        let op = rig.acquire(session, "k", wait);
+        rig.opened();
+        let acquire = rig.take_acquire();
+        (rig, session, op, acquire)
+    }
+
+    /// A session whose acquire of `k` is queued.
+    pub(super) fn waiting(wait: Wait) -> (Self, SessionId, OpId, Sent) {
+        let (mut rig, session, op, acquire) = Self::asking(wait);
+        rig.queued(&acquire);
+        (rig, session, op, acquire)
+    }
+
+    /// A session that holds `k` under token 5.
+    pub(super) fn with_hold() -> (Self, SessionId, OpId, Held) {
+        let mut rig = Self::new();
+        let (session, op, held) = rig.holding();
+        (rig, session, op, held)
+    }
+
     pub(super) fn with_shards(shards: u32) -> Self {
         let mut rig = Self::unconnected();
         rig.shards = shards;
@@ -165,10 +194,20 @@ impl Rig {
         }
     }
 
+    pub(super) fn call(&mut self, shard: Option<ShardId>, request: Request, timeout: Duration) {
+        self.core.call(self.now, CallRequest { shard, request, timeout }).expect("room");
+    }
+
+    /// Takes the next event, which must be the failure of a call.
+    pub(super) fn failed_call(&mut self) -> Failure {
+        match self.events.pop_front() {
+            Some(Event::Answered { result: Err(failure), .. }) => failure,
+            other => panic!("{other:?}"),
+        }
+    }
+
     pub(super) fn call_ping(&mut self) {
-        let call =
-            super::super::CallRequest { shard: None, request: Request::Ping, timeout: ms(10_000) };
-        self.core.call(self.now, call).expect("room");
+        self.call(None, Request::Ping, ms(10_000));
         self.turn();
         if let Some(ping) = self.find(|request| matches!(request, Request::Ping)) {
             self.answer(&ping, &Reply::Pong);
@@ -345,9 +384,7 @@ impl Rig {
     }
 
     pub(super) fn take_change(&mut self) -> Sent {
-        self.take("change", |command| {
-            matches!(command, Command::Convert { .. } | Command::SetValue { .. })
-        })
+        self.take("change", is_change)
     }
 
     pub(super) fn take_close(&mut self) -> Sent {
@@ -362,6 +399,13 @@ impl Rig {
     pub(super) fn take_holds(&mut self) -> Sent {
         let found = self.find(|request| matches!(request, Request::Holds(_)));
         found.unwrap_or_else(|| panic!("no holds request among {:?}", self.sent))
+    }
+
+    /// Whether a command that fits was sent and is not taken yet.
+    pub(super) fn has_sent(&self, fits: impl Fn(&Command) -> bool) -> bool {
+        self.sent.iter().any(
+            |sent| matches!(&sent.request, Request::Command(request) if fits(&request.command)),
+        )
     }
 
     /// Renewals sent and not taken yet.
@@ -392,8 +436,20 @@ impl Rig {
         self.grant_to(sent, 1, token, before);
     }
 
+    /// Takes the next acquire and grants it.
+    pub(super) fn grant_next(&mut self, token: u64, before: u64) {
+        let acquire = self.take_acquire();
+        self.grant(&acquire, token, before);
+    }
+
     pub(super) fn grant_to(&mut self, sent: &Sent, lease: u64, token: u64, before: u64) {
         self.outcome(sent, granted(lease, token, before));
+    }
+
+    /// Takes the next release and answers it.
+    pub(super) fn answer_release(&mut self, outcome: Outcome) {
+        let release = self.take_release();
+        self.outcome(&release, outcome);
     }
 
     pub(super) fn queued(&mut self, sent: &Sent) {
@@ -411,6 +467,18 @@ impl Rig {
         });
         let results = results.collect();
         self.answer(sent, &Reply::Renewed(RenewReply { results, leader: NodeId(0) }));
+    }
+
+    /// Takes the next renewal and acknowledges it.
+    pub(super) fn renew_next(&mut self, version: u64) {
+        let renew = self.take_renew();
+        self.renewed(&renew, version);
+    }
+
+    pub(super) fn renew_all(&mut self, version: u64) {
+        while self.renewals() > 0 {
+            self.renew_next(version);
+        }
     }
 
     pub(super) fn not_renewed(&mut self, sent: &Sent, code: ErrorCode) {
@@ -444,6 +512,22 @@ impl Rig {
             waits: Vec::new(),
         };
         self.answer(sent, &Reply::Holds(reply));
+    }
+
+    /// Takes the next read of the holds and answers it.
+    pub(super) fn list_holds(&mut self, version: u64, holds: &[(u64, bool)]) {
+        let read = self.take_holds();
+        self.holds(&read, version, holds);
+    }
+
+    pub(super) fn all_nodes(&mut self, kind: Node) {
+        self.nodes.values_mut().for_each(|node| *node = kind);
+    }
+
+    pub(super) fn break_all(&mut self) {
+        for conn in self.conns.keys().copied().collect::<Vec<_>>() {
+            self.break_conn(conn);
+        }
     }
 
     pub(super) fn break_conn(&mut self, conn: ConnId) {
@@ -486,6 +570,21 @@ impl Rig {
         op
     }
 
+    pub(super) fn release(&mut self, op: OpId, awaited: bool) {
+        self.core.release(self.now, op, awaited).expect("held");
+        self.turn();
+    }
+
+    pub(super) fn abandon(&mut self, op: OpId) {
+        self.core.abandon(self.now, op);
+        self.turn();
+    }
+
+    pub(super) fn close_session(&mut self, session: SessionId) {
+        self.core.close_session(self.now, session);
+        self.turn();
+    }
+
     /// Answers the open that the first acquire of a session needs: lease 1.
     pub(super) fn opened(&mut self) {
         self.opened_as(1);
@@ -501,8 +600,7 @@ impl Rig {
         let session = self.session();
         let op = self.acquire(session, "k", Wait::Unlimited);
         self.opened();
-        let acquire = self.take_acquire();
-        self.grant(&acquire, 5, 0);
+        self.grant_next(5, 0);
         let held = self.acquired(op).expect("granted");
         (session, op, held)
     }
@@ -582,6 +680,10 @@ impl Rig {
     }
 }
 
+pub(super) fn is_change(command: &Command) -> bool {
+    matches!(command, Command::Convert { .. } | Command::SetValue { .. })
+}
+
 /// The server's side of a connection.
 pub(super) fn wire_decoder() -> Decoder {
     Decoder::new(CLIENT_BODY_MAX)
@@ -603,6 +705,12 @@ pub(super) fn frame(id: RequestId, reply: &Reply) -> Vec<u8> {
     let mut bytes = Vec::new();
     reply.encode_frame(id, &mut bytes).expect("it fits");
     bytes
+}
+
+/// An exclusive acquire of one key, without a value.
+pub(super) fn plain(session: SessionId, key: &[u8], wait: Wait) -> AcquireRequest {
+    let (key, more, value) = (key.to_vec(), Vec::new(), Vec::new());
+    AcquireRequest { session, key, more, value, wait, own: None, options: Options::PLAIN }
 }
 
 /// A further key of an acquire of several, exclusively.

@@ -7,8 +7,8 @@ use leasehold_protocol::outcome::Outcome;
 use leasehold_protocol::request::Request;
 
 use super::super::{
-    AcquireRequest, Event, HoldChange, HoldState, LossCause, OpId, Options, Passed, RiskCause,
-    SessionId, Wait,
+    AcquireRequest, Event, HoldChange, HoldState, LossCause, OpId, Passed, RiskCause, SessionId,
+    Wait,
 };
 use super::rig::*;
 
@@ -18,13 +18,11 @@ fn closed() -> Outcome {
 
 #[test]
 fn closing_gives_everything_back_and_stops_renewing() {
-    let mut rig = Rig::new();
-    let (session, op, held) = rig.holding();
+    let (mut rig, session, op, held) = Rig::with_hold();
     let waiting = rig.acquire(session, "k2", Wait::Unlimited);
     let wait = rig.take_acquire();
     rig.queued(&wait);
-    rig.core.close_session(rig.now, session);
-    rig.turn();
+    rig.close_session(session);
     assert_eq!(rig.lost(op), [LossCause::SessionClosed]);
     assert_eq!(rig.state(&held), HoldState::Lost(LossCause::SessionClosed));
     assert_eq!(rig.acquired(waiting).expect_err("closed").code, ErrorCode::LEASE_LOST);
@@ -39,10 +37,8 @@ fn closing_gives_everything_back_and_stops_renewing() {
 
 #[test]
 fn a_close_reports_only_what_it_could_not_confirm_itself() {
-    let mut rig = Rig::new();
-    let (session, op, _) = rig.holding();
-    rig.core.release(rig.now, op, false).expect("held");
-    rig.turn();
+    let (mut rig, session, op, _) = Rig::with_hold();
+    rig.release(op, false);
     let release = rig.take_release();
     rig.error(&release, ErrorCode::TOO_MANY_ITEMS, 0);
     rig.core.close_all(rig.now);
@@ -55,19 +51,10 @@ fn a_close_reports_only_what_it_could_not_confirm_itself() {
 
 #[test]
 fn a_client_that_broke_down_holds_nothing_and_refuses_everything() {
-    let mut rig = Rig::new();
-    let (session, _, held) = rig.holding();
+    let (mut rig, session, _, held) = Rig::with_hold();
     assert_eq!(rig.core.break_down().len(), 1);
     assert_eq!(rig.state(&held), HoldState::Lost(LossCause::ClientFailed));
-    let request = AcquireRequest {
-        session,
-        key: b"k2".to_vec(),
-        more: Vec::new(),
-        value: Vec::new(),
-        wait: Wait::Unlimited,
-        own: None,
-        options: Options::PLAIN,
-    };
+    let request = plain(session, b"k2", Wait::Unlimited);
     let refused = rig.core.acquire(rig.now, request).expect_err("refused");
     assert_eq!(refused.code, ErrorCode::INTERNAL);
     rig.core.close_session(rig.now, session);
@@ -77,10 +64,8 @@ fn a_client_that_broke_down_holds_nothing_and_refuses_everything() {
 
 #[test]
 fn closing_what_is_dead_already_is_done() {
-    let mut rig = Rig::new();
-    let (session, ..) = rig.holding();
-    rig.core.close_session(rig.now, session);
-    rig.turn();
+    let (mut rig, session, ..) = Rig::with_hold();
+    rig.close_session(session);
     let close = rig.take_close();
     rig.refuse(&close, ErrorCode::LEASE_DEAD);
     assert!(rig.events.iter().any(|event| matches!(event, Event::Closed { result: Ok(()), .. })));
@@ -88,11 +73,9 @@ fn closing_what_is_dead_already_is_done() {
 
 #[test]
 fn closing_a_session_once_more_is_answered() {
-    let mut rig = Rig::new();
-    let session = rig.session();
+    let (mut rig, session) = Rig::with_session();
     for _ in 0..2 {
-        rig.core.close_session(rig.now, session);
-        rig.turn();
+        rig.close_session(session);
         assert!(matches!(rig.events.pop_front(), Some(Event::Closed { result: Ok(()), .. })));
     }
 }
@@ -103,19 +86,16 @@ fn hold_with_own_lease(rig: &mut Rig, session: SessionId) -> OpId {
     rig.opened();
     let acquire = rig.take_acquire();
     rig.grant_to(&acquire, 77, 5, 0);
-    let renew = rig.take_renew();
-    rig.renewed(&renew, 1);
+    rig.renew_next(1);
     rig.acquired(op).expect("current");
     op
 }
 
 #[test]
 fn a_hold_whose_time_was_over_before_the_client_was_closed_has_expired() {
-    let mut rig = Rig::new();
-    let session = rig.session();
+    let (mut rig, session) = Rig::with_session();
     let op = hold_with_own_lease(&mut rig, session);
-    rig.core.close_session(rig.now, session);
-    rig.turn();
+    rig.close_session(session);
     let close = rig.take_close();
     rig.outcome(&close, closed());
     rig.sleep(TTL);
@@ -127,8 +107,7 @@ fn a_hold_whose_time_was_over_before_the_client_was_closed_has_expired() {
 
 #[test]
 fn a_close_without_an_answer_ends_by_its_deadline() {
-    let mut rig = Rig::new();
-    let (session, ..) = rig.holding();
+    let (mut rig, session, ..) = Rig::with_hold();
     rig.core.close_session(rig.now, session);
     rig.advance(ms(10_000));
     let told = rig.events.iter().find_map(|event| match event {
@@ -160,32 +139,17 @@ fn what_was_not_confirmed_is_known_when_nothing_is_under_way_any_more() {
 
 #[test]
 fn a_session_that_was_never_used_closes_without_a_word() {
-    let mut rig = Rig::new();
-    let session = rig.session();
-    rig.core.close_session(rig.now, session);
-    rig.turn();
+    let (mut rig, session) = Rig::with_session();
+    rig.close_session(session);
     assert!(rig.sent.is_empty());
     assert!(matches!(rig.events.pop_front(), Some(Event::Closed { result: Ok(()), .. })));
-    let (key, value, options) = (b"k".to_vec(), Vec::new(), Options::PLAIN);
-    let request = AcquireRequest {
-        session,
-        key,
-        more: Vec::new(),
-        value,
-        wait: Wait::Try,
-        own: None,
-        options,
-    };
+    let request = plain(session, b"k", Wait::Try);
     assert!(rig.core.acquire(rig.now, request).is_err());
 }
 
 #[test]
 fn an_acquire_that_finds_its_lease_dead_moves_once_to_a_new_one() {
-    let mut rig = Rig::new();
-    let session = rig.session();
-    let op = rig.acquire(session, "k", Wait::Unlimited);
-    rig.opened();
-    let acquire = rig.take_acquire();
+    let (mut rig, _, op, acquire) = Rig::asking(Wait::Unlimited);
     rig.refuse(&acquire, ErrorCode::LEASE_DEAD);
     rig.opened_as(2);
     let again = rig.take_acquire();
@@ -197,8 +161,7 @@ fn an_acquire_that_finds_its_lease_dead_moves_once_to_a_new_one() {
 
 #[test]
 fn a_wait_ends_with_its_lease_and_the_session_works_on() {
-    let mut rig = Rig::new();
-    let (session, held, _) = rig.holding();
+    let (mut rig, session, held, _) = Rig::with_hold();
     let waiting = rig.acquire(session, "k2", Wait::Unlimited);
     let wait = rig.take_acquire();
     rig.queued(&wait);
@@ -216,12 +179,7 @@ fn a_wait_ends_with_its_lease_and_the_session_works_on() {
 
 #[test]
 fn waits_without_holds_outlive_a_missed_renewal_but_not_for_ever() {
-    let mut rig = Rig::new();
-    let session = rig.session();
-    let op = rig.acquire(session, "k", Wait::Unlimited);
-    rig.opened();
-    let acquire = rig.take_acquire();
-    rig.queued(&acquire);
+    let (mut rig, _, op, _) = Rig::waiting(Wait::Unlimited);
     rig.advance(TTL);
     assert!(rig.try_acquired(op).is_none(), "the lease may still live");
     assert!(rig.renewals() > 0, "and is still asked for");
@@ -234,8 +192,7 @@ fn waits_without_holds_outlive_a_missed_renewal_but_not_for_ever() {
 
 #[test]
 fn a_lease_that_never_opened_is_not_opened_for_nobody() {
-    let mut rig = Rig::new();
-    let session = rig.session();
+    let (mut rig, session) = Rig::with_session();
     let op = rig.acquire(session, "k", Wait::For(ms(100)));
     rig.advance(ms(10_200));
     let failure = rig.acquired(op).expect_err("no answer");
@@ -247,8 +204,7 @@ fn a_lease_that_never_opened_is_not_opened_for_nobody() {
 
 #[test]
 fn an_own_lease_is_renewed_once_at_its_grant_and_then_only_when_asked() {
-    let mut rig = Rig::new();
-    let session = rig.session();
+    let (mut rig, session) = Rig::with_session();
     let secret = Secret([3; 16]);
     let op = rig.acquire_with(session, "k", Wait::Unlimited, Some((TTL_MS, secret)));
     rig.opened();
@@ -264,8 +220,7 @@ fn an_own_lease_is_renewed_once_at_its_grant_and_then_only_when_asked() {
     let held = rig.acquired(op).expect("current");
     let granted_at = rig.now;
 
-    rig.core.close_session(rig.now, session);
-    rig.turn();
+    rig.close_session(session);
     let close = rig.take_close();
     rig.outcome(&close, closed());
     assert_eq!(rig.changes(op), [], "it outlives its session");
@@ -276,16 +231,14 @@ fn an_own_lease_is_renewed_once_at_its_grant_and_then_only_when_asked() {
     assert!(matches!(rig.state(&held), HoldState::AtRisk { cause: RiskCause::NotRenewed, .. }));
     let call = rig.core.renew(rig.now, op).expect("held");
     rig.turn();
-    let renew = rig.take_renew();
-    rig.renewed(&renew, 1);
+    rig.renew_next(1);
     assert!(rig.events.iter().any(
         |event| matches!(event, Event::Renewed { call: done, result: Ok(()) } if *done == call)
     ));
     assert_eq!(held.cell.remaining(rig.now), left_after(ms(0)));
     assert!(rig.now.since(granted_at) > TTL / 2);
 
-    rig.core.release(rig.now, op, true).expect("held");
-    rig.turn();
+    rig.release(op, true);
     let release = rig.take_release();
     assert!(matches!(
         release.command(),
@@ -297,8 +250,7 @@ fn an_own_lease_is_renewed_once_at_its_grant_and_then_only_when_asked() {
 
 #[test]
 fn an_own_lease_that_runs_out_is_lost_and_left_alone() {
-    let mut rig = Rig::new();
-    let session = rig.session();
+    let (mut rig, session) = Rig::with_session();
     let op = hold_with_own_lease(&mut rig, session);
     rig.sent.clear();
     let end = rig.now.after(TTL);
@@ -337,8 +289,7 @@ fn assert_own_lease_closed(rig: &mut Rig) {
 fn a_hold_with_its_own_lease_that_comes_after_its_session_has_gone_is_given_back() {
     let mut rig = Rig::new();
     let (session, op, acquire) = own_acquire(&mut rig);
-    rig.core.close_session(rig.now, session);
-    rig.turn();
+    rig.close_session(session);
     assert_eq!(rig.acquired(op).expect_err("closed").code, ErrorCode::LEASE_LOST);
     rig.grant_to(&acquire, 77, 5, 0);
     let close = rig.take_close();
@@ -402,8 +353,7 @@ fn a_hold_that_is_taken_over_is_told_after_a_renewal_and_never_given_back_before
 
     let op = rig.core.take_over(rig.now, passed.clone()).expect("room");
     rig.turn();
-    rig.core.abandon(rig.now, op);
-    rig.turn();
+    rig.abandon(op);
     let op = rig.core.take_over(rig.now, passed).expect("room");
     rig.advance(ms(11_000));
     assert!(rig.acquired(op).is_err(), "the cluster did not answer");
@@ -431,11 +381,9 @@ fn a_handover_with_absurd_numbers_or_a_mode_that_does_not_exist_does_no_harm() {
     assert_eq!(refused.code, ErrorCode::UNSUPPORTED_MODE);
     let op = rig.core.take_over(rig.now, passed).expect("room");
     rig.turn();
-    let renew = rig.take_renew();
-    rig.renewed(&renew, 1);
+    rig.renew_next(1);
     rig.acquired(op).expect("current");
-    rig.core.release(rig.now, op, true).expect("held");
-    rig.turn();
+    rig.release(op, true);
     let release = rig.take_release();
     assert!(matches!(release.command(), Command::ReleaseOwn { token: Token(u64::MAX), .. }));
     rig.refuse(&release, ErrorCode::NOT_OWNER);
@@ -443,18 +391,11 @@ fn a_handover_with_absurd_numbers_or_a_mode_that_does_not_exist_does_no_harm() {
 
 #[test]
 fn input_out_of_range_is_refused_before_anything_is_sent() {
-    let mut rig = Rig::new();
-    let session = rig.session();
+    let (mut rig, session) = Rig::with_session();
     let refused = |rig: &mut Rig, key: &[u8], value: usize, own: Option<u64>| {
-        let request = AcquireRequest {
-            session,
-            key: key.to_vec(),
-            more: Vec::new(),
-            value: vec![0; value],
-            wait: Wait::Try,
-            own: own.map(|ttl_ms| (ttl_ms, Secret([0; 16]))),
-            options: Options::PLAIN,
-        };
+        let own = own.map(|ttl_ms| (ttl_ms, Secret([0; 16])));
+        let request =
+            AcquireRequest { value: vec![0; value], own, ..plain(session, key, Wait::Try) };
         rig.core.acquire(rig.now, request).expect_err("out of range").code.name()
     };
     assert_eq!(refused(&mut rig, b"", 0, None), "key_empty");
@@ -475,12 +416,10 @@ fn input_out_of_range_is_refused_before_anything_is_sent() {
 
 #[test]
 fn a_lease_that_comes_after_its_session_has_gone_is_closed() {
-    let mut rig = Rig::new();
-    let session = rig.session();
+    let (mut rig, session) = Rig::with_session();
     rig.acquire(session, "k", Wait::Unlimited);
     let open = rig.take_open();
-    rig.core.close_session(rig.now, session);
-    rig.turn();
+    rig.close_session(session);
     assert!(rig.events.iter().any(|event| matches!(event, Event::Closed { result: Ok(()), .. })));
     rig.outcome(&open, Outcome::Opened { lease: LeaseId(9), revision: Revision(1) });
     let close = rig.take_close();
@@ -491,8 +430,7 @@ fn a_lease_that_comes_after_its_session_has_gone_is_closed() {
 
 #[test]
 fn a_wait_without_limit_still_needs_an_answer_in_time() {
-    let mut rig = Rig::new();
-    let session = rig.session();
+    let (mut rig, session) = Rig::with_session();
     let op = rig.acquire(session, "k", Wait::Unlimited);
     for _ in 0..1000 {
         rig.advance(ms(10));
@@ -554,8 +492,7 @@ fn a_session_has_one_lease_in_each_shard_it_uses_and_loses_them_apart() {
     }
     assert_eq!(rig.lost(holds[1].0), [LossCause::LeaseDead]);
     assert_eq!(rig.state(&holds[0].1), HoldState::Held);
-    rig.core.close_session(rig.now, session);
-    rig.turn();
+    rig.close_session(session);
     let close = rig.take_close();
     assert!(matches!(&close.request, Request::Command(body) if body.shard.0 == 0));
 }

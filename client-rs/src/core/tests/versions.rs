@@ -7,15 +7,13 @@ use super::rig::*;
 
 #[test]
 fn an_unknown_version_extends_nothing_until_the_holds_are_read() {
-    let mut rig = Rig::new();
-    let (_, op, held) = rig.holding();
+    let (mut rig, _, op, held) = Rig::with_hold();
     rig.advance(TTL / 3);
     let renew = rig.take_renew();
     let before = held.cell.remaining(rig.now);
     rig.renewed(&renew, 4);
     assert_eq!(held.cell.remaining(rig.now), before, "not extended yet");
-    let read = rig.take_holds();
-    rig.holds(&read, 4, &[(5, false)]);
+    rig.list_holds(4, &[(5, false)]);
     assert_eq!(
         held.cell.remaining(rig.now),
         left_after(rig.now.since(renew.at)),
@@ -26,13 +24,10 @@ fn an_unknown_version_extends_nothing_until_the_holds_are_read() {
 
 #[test]
 fn a_hold_that_is_not_listed_is_lost_once() {
-    let mut rig = Rig::new();
-    let (_, op, held) = rig.holding();
+    let (mut rig, _, op, held) = Rig::with_hold();
     rig.advance(TTL / 3);
-    let renew = rig.take_renew();
-    rig.renewed(&renew, 2);
-    let read = rig.take_holds();
-    rig.holds(&read, 2, &[]);
+    rig.renew_next(2);
+    rig.list_holds(2, &[]);
     assert_eq!(rig.changes(op), [HoldChange::Lost(LossCause::Forced)]);
     assert_eq!(rig.state(&held), HoldState::Lost(LossCause::Forced));
     rig.advance(TTL);
@@ -41,37 +36,29 @@ fn a_hold_that_is_not_listed_is_lost_once() {
 
 #[test]
 fn a_read_that_is_older_than_the_renewal_is_repeated() {
-    let mut rig = Rig::new();
-    let (_, _, held) = rig.holding();
+    let (mut rig, _, _, held) = Rig::with_hold();
     rig.advance(TTL / 3);
-    let renew = rig.take_renew();
-    rig.renewed(&renew, 4);
+    rig.renew_next(4);
     let before = held.cell.remaining(rig.now);
-    let read = rig.take_holds();
-    rig.holds(&read, 3, &[(5, false)]);
+    rig.list_holds(3, &[(5, false)]);
     assert_eq!(held.cell.remaining(rig.now), before);
-    let read = rig.take_holds();
-    rig.holds(&read, 5, &[(5, false)]);
+    rig.list_holds(5, &[(5, false)]);
     assert_eq!(held.cell.remaining(rig.now), before, "it was acknowledged at another version");
-    let renew = rig.take_renew();
-    rig.renewed(&renew, 5);
+    rig.renew_next(5);
     assert!(held.cell.remaining(rig.now) > before);
 }
 
 #[test]
 fn a_forced_hold_keeps_its_validity_and_gets_no_more() {
-    let mut rig = Rig::new();
-    let (session, op, held) = rig.holding();
+    let (mut rig, session, op, held) = Rig::with_hold();
     let other = rig.acquire(session, "k2", Wait::Unlimited);
-    let acquire = rig.take_acquire();
-    rig.grant(&acquire, 6, 1);
+    rig.grant_next(6, 1);
     let kept = rig.acquired(other).expect("granted");
     rig.advance(TTL / 3);
     let renew = rig.take_renew();
     let left = held.cell.remaining(rig.now);
     rig.renewed(&renew, 3);
-    let read = rig.take_holds();
-    rig.holds(&read, 3, &[(5, true), (6, false)]);
+    rig.list_holds(3, &[(5, true), (6, false)]);
     assert_eq!(held.cell.remaining(rig.now), left);
     assert!(kept.cell.remaining(rig.now) > left);
     assert_eq!(rig.changes(op), [HoldChange::AtRisk]);
@@ -80,8 +67,7 @@ fn a_forced_hold_keeps_its_validity_and_gets_no_more() {
     while rig.now < end {
         rig.advance(ms(100));
         if rig.renewals() > 0 {
-            let renew = rig.take_renew();
-            rig.renewed(&renew, 3);
+            rig.renew_next(3);
         }
     }
     assert_eq!(rig.changes(op), [HoldChange::Lost(LossCause::Forced)]);
@@ -91,17 +77,13 @@ fn a_forced_hold_keeps_its_validity_and_gets_no_more() {
 
 #[test]
 fn a_forced_hold_whose_end_a_reader_sees_first_ends_no_other_hold() {
-    let mut rig = Rig::new();
-    let (session, _, forced) = rig.holding();
+    let (mut rig, session, _, forced) = Rig::with_hold();
     let other = rig.acquire(session, "k2", Wait::Unlimited);
-    let acquire = rig.take_acquire();
-    rig.grant(&acquire, 6, 1);
+    rig.grant_next(6, 1);
     let kept = rig.acquired(other).expect("granted");
     rig.advance(TTL / 3);
-    let renew = rig.take_renew();
-    rig.renewed(&renew, 3);
-    let read = rig.take_holds();
-    rig.holds(&read, 3, &[(5, true), (6, false)]);
+    rig.renew_next(3);
+    rig.list_holds(3, &[(5, true), (6, false)]);
     rig.advance(TTL / 3);
     let renew = rig.take_renew();
     let end = rig.now.after(forced.cell.remaining(rig.now));
@@ -113,12 +95,7 @@ fn a_forced_hold_whose_end_a_reader_sees_first_ends_no_other_hold() {
 
 #[test]
 fn a_waited_grant_is_reported_at_once_while_its_lease_is_valid() {
-    let mut rig = Rig::new();
-    let session = rig.session();
-    let op = rig.acquire(session, "k", Wait::Unlimited);
-    rig.opened();
-    let acquire = rig.take_acquire();
-    rig.queued(&acquire);
+    let (mut rig, _, op, acquire) = Rig::waiting(Wait::Unlimited);
     rig.advance(ms(500));
     rig.grant(&acquire, 5, 0);
     let held = rig.acquired(op).expect("current");
@@ -128,31 +105,20 @@ fn a_waited_grant_is_reported_at_once_while_its_lease_is_valid() {
 
 #[test]
 fn a_waited_grant_under_a_lease_that_ran_out_is_reported_after_a_renewal() {
-    let mut rig = Rig::new();
-    let session = rig.session();
-    let op = rig.acquire(session, "k", Wait::Unlimited);
-    rig.opened();
-    let acquire = rig.take_acquire();
-    rig.queued(&acquire);
+    let (mut rig, _, op, acquire) = Rig::waiting(Wait::Unlimited);
     rig.advance(TTL);
     rig.grant(&acquire, 5, 0);
     assert!(rig.try_acquired(op).is_none(), "the cluster may have ended the lease");
     while rig.renewals() > 1 {
         rig.take_renew();
     }
-    let renew = rig.take_renew();
-    rig.renewed(&renew, 1);
+    rig.renew_next(1);
     rig.acquired(op).expect("current");
 }
 
 #[test]
 fn a_renewal_answered_before_the_grant_extends_it_without_a_read() {
-    let mut rig = Rig::new();
-    let session = rig.session();
-    let op = rig.acquire(session, "k", Wait::Unlimited);
-    rig.opened();
-    let acquire = rig.take_acquire();
-    rig.queued(&acquire);
+    let (mut rig, _, op, acquire) = Rig::waiting(Wait::Unlimited);
     rig.advance(TTL / 3);
     let renew = rig.take_renew();
     rig.grant(&acquire, 5, 0);
@@ -165,43 +131,32 @@ fn a_renewal_answered_before_the_grant_extends_it_without_a_read() {
 
 #[test]
 fn a_waited_grant_that_was_forced_meanwhile_is_lost_with_the_next_renewal() {
-    let mut rig = Rig::new();
-    let session = rig.session();
-    let op = rig.acquire(session, "k", Wait::Unlimited);
-    rig.opened();
-    let acquire = rig.take_acquire();
-    rig.queued(&acquire);
+    let (mut rig, _, op, acquire) = Rig::waiting(Wait::Unlimited);
     rig.grant(&acquire, 5, 0);
     rig.acquired(op).expect("nobody else gets the key before the lease could end");
     rig.advance(TTL / 3);
-    let renew = rig.take_renew();
-    rig.renewed(&renew, 2);
-    let read = rig.take_holds();
-    rig.holds(&read, 2, &[]);
+    rig.renew_next(2);
+    rig.list_holds(2, &[]);
     assert_eq!(rig.lost(op), [LossCause::Forced]);
 }
 
 #[test]
 fn grants_that_arrive_out_of_order_are_settled_by_one_read() {
-    let mut rig = Rig::new();
-    let session = rig.session();
+    let (mut rig, session) = Rig::with_session();
     let first = rig.acquire(session, "a", Wait::Unlimited);
     rig.opened();
     let one = rig.take_acquire();
     let second = rig.acquire(session, "b", Wait::Unlimited);
-    let two = rig.take_acquire();
-    rig.grant(&two, 6, 1);
+    rig.grant_next(6, 1);
     assert!(rig.try_acquired(second).is_none(), "the version before it is not known");
-    let read = rig.take_holds();
-    rig.holds(&read, 2, &[(5, false), (6, false)]);
+    rig.list_holds(2, &[(5, false), (6, false)]);
     rig.grant(&one, 5, 0);
     assert!(rig.try_acquired(first).is_none());
     let renew = rig.take_renew();
     rig.renewed(&renew, 2);
     rig.acquired(second).expect("current");
     if rig.try_acquired(first).is_none() {
-        let renew = rig.take_renew();
-        rig.renewed(&renew, 2);
+        rig.renew_next(2);
         rig.acquired(first).expect("current");
     }
     assert!(rig.find(|request| matches!(request, Request::Holds(_))).is_none(), "no second read");
