@@ -14,17 +14,16 @@ use std::time::Duration;
 
 use leasehold_protocol::command::{Caller, Command};
 use leasehold_protocol::error::ErrorCode;
-use leasehold_protocol::ids::{
-    HoldSetVersion, LeaseId, Mode, NodeId, Number, Secret, ShardId, Token,
-};
+use leasehold_protocol::ids::{HoldSetVersion, LeaseId, NodeId, Secret, ShardId, Token};
 use leasehold_protocol::outcome::Outcome as WireOutcome;
 use leasehold_protocol::reply::Reply;
-use leasehold_protocol::request::{CommandRequest, Freshness, GetRequest, Request};
+use leasehold_protocol::request::{CommandRequest, Freshness, Request};
 
 use crate::clock::{Deadline, now_ns};
 use crate::random;
 use crate::wire::Wire;
 use leasehold_check::history::{Op, OpKind, Outcome, QueuedAt, Record, Recorder};
+use leasehold_testkit::plain;
 
 mod link;
 
@@ -183,14 +182,7 @@ impl Actor {
     pub fn acquire(&mut self, key: &str, wait_ms: u32, limit: Duration) -> Result<Held, Failed> {
         let number = self.next;
         self.next += 3;
-        let command = Command::Acquire {
-            caller: self.caller(number),
-            key: key.as_bytes().to_vec(),
-            mode: Mode::EXCLUSIVE,
-            own: None,
-            value: Vec::new(),
-            wait_ms,
-        };
+        let command = plain::acquire(self.caller(number), key, Vec::new(), wait_ms);
         let settled = self.settle(command, Deadline::after(limit));
         let kind = OpKind::Acquire { wait_ms };
         let number_shown = Some(number);
@@ -257,12 +249,7 @@ impl Actor {
 
     /// Reads a key linearizably and returns the holder's token.
     pub fn get(&mut self, key: &str, limit: Duration) -> Result<Option<u64>, Failed> {
-        let request = Request::Get(GetRequest {
-            key: key.as_bytes().to_vec(),
-            holders_after: LeaseId(0),
-            freshness: Freshness::Linearizable,
-            timeout_ms: TIMEOUT_MS,
-        });
+        let request = plain::get(key, Freshness::Linearizable, TIMEOUT_MS);
         let invoke_ns = now_ns();
         let (attempts, reply) = self.ask(&request, Deadline::after(limit), &mut |_, _| false);
         let mut settled = Settled { attempts, queued: None, invoke_ns, answer: Answer::None };
@@ -303,13 +290,7 @@ impl Actor {
     }
 
     fn caller(&self, number: u64) -> Caller {
-        Caller {
-            lease: self.lease,
-            secret: self.secret,
-            number: Number(number),
-            floor: Number(self.floor),
-            acks: Vec::new(),
-        }
+        plain::caller(self.lease, self.secret, number, self.floor)
     }
 
     /// Sends a command, and retries it, until it has its final outcome or the deadline passes.

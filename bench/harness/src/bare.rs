@@ -20,6 +20,7 @@ use leasehold_protocol::request::{
     CommandRequest, Freshness, GetRequest, HoldsRequest, ListRequest, RenewItem, RenewRequest,
     Request, SessionsRequest, TransferRequest,
 };
+use leasehold_testkit::plain;
 
 /// Timeout that requests carry.
 pub const TIMEOUT_MS: u32 = 3_000;
@@ -103,14 +104,7 @@ impl Lease {
 
     /// Returns an exclusive acquire of one key.
     pub fn acquire(&self, number: u64, key: &str, wait_ms: u32) -> Request {
-        command(Command::Acquire {
-            caller: self.caller(number),
-            key: key.as_bytes().to_vec(),
-            mode: Mode::EXCLUSIVE,
-            own: None,
-            value: Vec::new(),
-            wait_ms,
-        })
+        command(plain::acquire(self.caller(number), key, Vec::new(), wait_ms))
     }
 
     /// Returns an acquire with a mode, for one or more keys. `wait_ms` limits the wait; `delay_ms`
@@ -204,12 +198,7 @@ pub fn open(ttl_ms: u32) -> (Secret, Request) {
 
 /// Returns a read of a key.
 pub fn get(key: &str, freshness: Freshness) -> Request {
-    Request::Get(GetRequest {
-        key: key.as_bytes().to_vec(),
-        holders_after: LeaseId(0),
-        freshness,
-        timeout_ms: TIMEOUT_MS,
-    })
+    plain::get(key, freshness, TIMEOUT_MS)
 }
 
 /// Returns a request for the first page of keys that are held or waited for.
@@ -238,6 +227,14 @@ pub fn connect(addr: SocketAddr) -> Wire {
         wire.is_some()
     });
     wire.expect("just made")
+}
+
+/// Starts a cluster and returns it with its leader and a connection to that node.
+pub fn at_leader(spec: Spec) -> (Cluster, u64, Wire) {
+    let cluster = Cluster::start(spec).expect("a cluster");
+    let leader = cluster.wait_leader(0, PATIENCE).expect("a leader");
+    let wire = connect(cluster.addresses(leader).client);
+    (cluster, leader, wire)
 }
 
 /// Repeats a request until its answer is not retryable. Only for a cluster that is healthy or about
@@ -296,14 +293,8 @@ pub fn grant(wire: &mut Wire, lease: &Lease, number: u64, key: &str) -> Grant {
 /// Acquires locks with the longest values until the state has no room for more.
 pub fn fill_state(wire: &mut Wire, lease: &Lease) {
     for number in (1..).step_by(3) {
-        let acquire = command(Command::Acquire {
-            caller: lease.caller(number),
-            key: format!("filler/{number}").into_bytes(),
-            mode: Mode::EXCLUSIVE,
-            own: None,
-            value: vec![7; VALUE_LEN_MAX],
-            wait_ms: 0,
-        });
+        let (key, value) = (format!("filler/{number}"), vec![7; VALUE_LEN_MAX]);
+        let acquire = command(plain::acquire(lease.caller(number), key, value, 0));
         match refusal(&wire.call(&acquire, LIMIT).expect("an answer")) {
             None => {}
             Some(ErrorCode::BUSY) => return,

@@ -22,6 +22,7 @@ pub mod ports;
 pub mod process;
 pub mod proxy;
 pub mod random;
+pub mod runtime;
 pub mod skip;
 mod slots;
 pub mod slow_disk;

@@ -15,6 +15,7 @@ use rustix::process::Signal;
 use serde::{Deserialize, Serialize};
 
 use crate::clock::{Deadline, now_ns};
+use crate::cluster::PATIENCE;
 use crate::process::Process;
 use crate::store::{self, Answer};
 
@@ -276,6 +277,22 @@ impl Worker {
             let text = format!("a worker said nothing within {limit:?}: {error}");
             io::Error::new(io::ErrorKind::TimedOut, text)
         })
+    }
+
+    /// Starts a worker and waits until it has asked for its lock.
+    pub fn asking(settings: &Settings) -> Self {
+        let program = crate::process::tool("demo").expect("built");
+        let worker = Self::start(&program, settings).expect("a worker");
+        assert_eq!(worker.event(PATIENCE).expect("an event"), Event::Asked);
+        worker
+    }
+
+    /// Waits for the next event, which must be a grant, and returns its token.
+    pub fn granted(&self) -> u64 {
+        match self.event(PATIENCE).expect("an event") {
+            Event::Granted { token } => token,
+            other => panic!("no grant, but {other:?}"),
+        }
     }
 
     /// Returns the next event if one has already arrived.

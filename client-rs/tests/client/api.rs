@@ -8,6 +8,7 @@ use leasehold::ids::ClusterId;
 use leasehold::lock::{HoldMonitor, Mode, ReleaseRequest, ReleaseRequests};
 use leasehold::{Client, Config, ErrorKind, HoldState, LossCause, Session, Token};
 use leasehold_fake::TestServer;
+use leasehold_harness::runtime;
 
 use crate::eventually;
 
@@ -28,10 +29,22 @@ async fn session(server: &TestServer) -> (Client, Session) {
     (client, session)
 }
 
-#[tokio::test]
-async fn a_lock_is_taken_seen_and_given_back() {
+async fn one_session() -> (TestServer, Client, Session) {
     let server = TestServer::start();
     let (client, session) = session(&server).await;
+    (server, client, session)
+}
+
+/// A server with two clients that have a session each.
+async fn two_sessions() -> (TestServer, [Client; 2], Session, Session) {
+    let (server, one, first) = one_session().await;
+    let (other, second) = session(&server).await;
+    (server, [one, other], first, second)
+}
+
+#[tokio::test]
+async fn a_lock_is_taken_seen_and_given_back() {
+    let (server, client, session) = one_session().await;
     let guard = session.lock("jobs/1").value("worker").await.expect("free");
     assert_eq!(guard.key(), "jobs/1");
     assert_eq!(guard.token(), Token(1001));
@@ -50,8 +63,7 @@ async fn a_lock_is_taken_seen_and_given_back() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_waiter_gets_the_lock_when_it_is_given_back_with_a_higher_token() {
-    let server = TestServer::start();
-    let (_first_client, first) = session(&server).await;
+    let (server, _first_client, first) = one_session().await;
     let (_second_client, second) = session(&server).await;
     let guard = first.lock("k").await.expect("free");
     let refused = second.lock("k").no_wait().await.expect_err("held");
@@ -67,9 +79,7 @@ async fn a_waiter_gets_the_lock_when_it_is_given_back_with_a_higher_token() {
 
 #[tokio::test]
 async fn a_wait_ends_in_time_and_leaves_nothing() {
-    let server = TestServer::start();
-    let (_c1, first) = session(&server).await;
-    let (_c2, second) = session(&server).await;
+    let (server, _clients, first, second) = two_sessions().await;
     let _guard = first.lock("k").await.expect("free");
     let error = second.lock("k").wait(Duration::from_millis(50)).await;
     assert!(matches!(&error, Err(error) if error.kind() == ErrorKind::TimedOut), "{error:?}");
@@ -78,9 +88,7 @@ async fn a_wait_ends_in_time_and_leaves_nothing() {
 
 #[tokio::test]
 async fn a_dropped_future_leaves_the_queue() {
-    let server = TestServer::start();
-    let (_c1, first) = session(&server).await;
-    let (_c2, second) = session(&server).await;
+    let (server, _clients, first, second) = two_sessions().await;
     let guard = first.lock("k").await.expect("free");
     {
         let mut waiting = std::pin::pin!(second.lock("k").into_future());
@@ -108,8 +116,7 @@ async fn futures_poll<F: Future + Unpin>(future: F) -> bool {
 
 #[tokio::test]
 async fn dropping_a_guard_and_dropping_a_session_give_everything_back() {
-    let server = TestServer::start();
-    let (_client, session) = session(&server).await;
+    let (server, _client, session) = one_session().await;
     let first = session.lock("a").await.expect("free");
     let second = session.lock("b").await.expect("free");
     drop(first);
@@ -123,8 +130,7 @@ async fn dropping_a_guard_and_dropping_a_session_give_everything_back() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_task_that_panics_gives_its_lock_back() {
-    let server = TestServer::start();
-    let (_client, session) = session(&server).await;
+    let (server, _client, session) = one_session().await;
     let task = tokio::spawn(async move {
         let _guard = session.lock("k").await.expect("free");
         panic!("the work failed");
@@ -136,8 +142,7 @@ async fn a_task_that_panics_gives_its_lock_back() {
 
 #[tokio::test]
 async fn a_client_dropped_with_its_sessions_says_goodbye() {
-    let server = TestServer::start();
-    let (client, session) = session(&server).await;
+    let (server, client, session) = one_session().await;
     let guard = session.lock("k").await.expect("free");
     drop((client, session, guard));
     eventually("the lease is gone", async || server.leases() == 0).await;
@@ -145,9 +150,7 @@ async fn a_client_dropped_with_its_sessions_says_goodbye() {
 
 #[tokio::test]
 async fn broken_connections_cost_nothing() {
-    let server = TestServer::start();
-    let (_c1, first) = session(&server).await;
-    let (_c2, second) = session(&server).await;
+    let (server, _clients, first, second) = two_sessions().await;
     let guard = first.lock("k").await.expect("free");
     let waiting = tokio::spawn(async move { second.lock("k").await });
     eventually("the second waits", async || server.waiters("k") == 1).await;
@@ -188,8 +191,7 @@ async fn a_server_that_is_away_for_longer_than_the_ttl_costs_the_lock_once() {
 
 #[tokio::test]
 async fn closing_a_session_tells_its_guards() {
-    let server = TestServer::start();
-    let (_client, session) = session(&server).await;
+    let (server, _client, session) = one_session().await;
     let guard = session.lock("k").await.expect("free");
     session.clone().close().await.expect("confirmed");
     assert_eq!(guard.lost().await, LossCause::SessionClosed);
@@ -200,8 +202,7 @@ async fn closing_a_session_tells_its_guards() {
 
 #[tokio::test]
 async fn an_own_lease_outlives_its_session_and_is_renewed_when_asked() {
-    let server = TestServer::start();
-    let (_client, session) = session(&server).await;
+    let (server, _client, session) = one_session().await;
     let guard = session.lock("k").with_own_ttl(Duration::from_secs(5)).await.expect("free");
     session.close().await.expect("confirmed");
     assert!(guard.remaining() > Duration::from_secs(3));
@@ -215,8 +216,7 @@ async fn an_own_lease_outlives_its_session_and_is_renewed_when_asked() {
 
 #[tokio::test]
 async fn a_hold_with_its_own_lease_goes_from_one_client_to_another_under_its_token() {
-    let server = TestServer::start();
-    let (first, session) = session(&server).await;
+    let (server, first, session) = one_session().await;
     let guard = session.lock("k").with_own_ttl(Duration::from_secs(5)).await.expect("free");
     let token = guard.token();
     let seen = guard.monitor();
@@ -245,8 +245,7 @@ async fn a_hold_with_its_own_lease_goes_from_one_client_to_another_under_its_tok
 
 #[tokio::test]
 async fn a_sessions_hold_is_not_handed_over_and_stays() {
-    let server = TestServer::start();
-    let (_client, session) = session(&server).await;
+    let (_server, _client, session) = one_session().await;
     let guard = session.lock("k").await.expect("free");
     let guard = guard.hand_over().expect_err("its session's lease carries it");
     assert_eq!(guard.state(), HoldState::Held);
@@ -255,8 +254,7 @@ async fn a_sessions_hold_is_not_handed_over_and_stays() {
 
 #[tokio::test]
 async fn a_forced_release_ends_the_hold_and_names_the_cause() {
-    let server = TestServer::start();
-    let (client, session) = session(&server).await;
+    let (_server, client, session) = one_session().await;
     let guard = session.lock("k").await.expect("free");
     let wrong =
         client.admin().force_release("k", Token(1), "test").immediately().await.expect_err("other");
@@ -270,8 +268,7 @@ async fn a_forced_release_ends_the_hold_and_names_the_cause() {
 
 #[tokio::test]
 async fn listings_and_status_are_read() {
-    let server = TestServer::start();
-    let (client, session) = session(&server).await;
+    let (_server, client, session) = one_session().await;
     let mut guards = Vec::new();
     for n in 0..300 {
         guards.push(session.lock(format!("list/{n:03}")).await.expect("free"));
@@ -343,8 +340,7 @@ async fn many_tasks_of_one_session_exclude_each_other() {
 
 #[tokio::test]
 async fn one_session_does_not_hold_a_key_twice() {
-    let server = TestServer::start();
-    let (_client, session) = session(&server).await;
+    let (_server, _client, session) = one_session().await;
     let guard = session.lock("k").await.expect("free");
     let error = session.lock("k").no_wait().await.expect_err("held by itself");
     assert_eq!(error.code(), ErrorCode::ALREADY_HELD);
@@ -355,8 +351,7 @@ async fn one_session_does_not_hold_a_key_twice() {
 
 #[tokio::test]
 async fn tasks_that_share_a_session_get_a_key_one_after_the_other() {
-    let server = TestServer::start();
-    let (_client, session) = session(&server).await;
+    let (server, _client, session) = one_session().await;
     let first = session.lock("k").await.expect("free");
     let wait = Duration::from_mins(10);
     let second = session.lock("k").wait(wait).begin();
@@ -377,9 +372,7 @@ async fn tasks_that_share_a_session_get_a_key_one_after_the_other() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn readers_go_together_and_a_waiting_writer_is_not_passed() {
-    let server = TestServer::start();
-    let (_c1, first) = session(&server).await;
-    let (_c2, second) = session(&server).await;
+    let (server, _clients, first, second) = two_sessions().await;
     let (_c3, third) = session(&server).await;
     let reader = first.lock("k").shared().await.expect("free");
     let other = second.lock("k").shared().await.expect("readers go together");
@@ -397,9 +390,7 @@ async fn readers_go_together_and_a_waiting_writer_is_not_passed() {
 
 #[tokio::test]
 async fn a_hold_is_downgraded_and_upgraded_and_beside_others_not() {
-    let server = TestServer::start();
-    let (_c1, first) = session(&server).await;
-    let (_c2, second) = session(&server).await;
+    let (server, _clients, first, second) = two_sessions().await;
     let guard = first.lock("k").await.expect("free");
     let token = guard.token();
     guard.downgrade().await.expect("held");
@@ -422,8 +413,7 @@ async fn a_hold_is_downgraded_and_upgraded_and_beside_others_not() {
 
 #[tokio::test]
 async fn a_semaphore_has_the_permits_that_were_stated_first() {
-    let server = TestServer::start();
-    let (client, first) = session(&server).await;
+    let (server, client, first) = one_session().await;
     let (_c2, second) = session(&server).await;
     let (_c3, third) = session(&server).await;
     let two = first.lock("s").permits(2, 3).await.expect("free");
@@ -455,8 +445,7 @@ async fn a_semaphore_has_the_permits_that_were_stated_first() {
 
 #[tokio::test]
 async fn a_session_enters_its_own_hold_only_when_it_asks_to() {
-    let server = TestServer::start();
-    let (_client, session) = session(&server).await;
+    let (server, _client, session) = one_session().await;
     let outer = session.lock("k").await.expect("free");
     let inner = session.lock("k").reentrant().await.expect("its own");
     assert_eq!(inner.token(), outer.token());
@@ -507,8 +496,7 @@ async fn a_lost_hold_with_a_lock_delay_keeps_its_place() {
 
 #[tokio::test]
 async fn a_value_is_replaced_while_it_is_held() {
-    let server = TestServer::start();
-    let (client, session) = session(&server).await;
+    let (_server, client, session) = one_session().await;
     let guard = session.lock("k").value("old").await.expect("free");
     guard.set_value("new").await.expect("held");
     assert_eq!(client.get("k").await.expect("readable").info.holders[0].value, b"new");
@@ -521,8 +509,7 @@ async fn a_value_is_replaced_while_it_is_held() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_election_has_one_leader_at_a_time_and_the_next_one_follows_at_once() {
-    let server = TestServer::start();
-    let (client, first) = session(&server).await;
+    let (server, client, first) = one_session().await;
     let (_c2, second) = session(&server).await;
     let election = client.election("e");
     assert_eq!(election.leader().await.expect("readable"), None);
@@ -556,8 +543,7 @@ async fn an_election_has_one_leader_at_a_time_and_the_next_one_follows_at_once()
 
 #[tokio::test]
 async fn a_candidate_that_withdraws_is_never_elected() {
-    let server = TestServer::start();
-    let (client, first) = session(&server).await;
+    let (server, client, first) = one_session().await;
     let (_c2, second) = session(&server).await;
     let election = client.election("e");
     let leads = election.campaign(&first, "one").await.expect("nobody else");
@@ -569,9 +555,7 @@ async fn a_candidate_that_withdraws_is_never_elected() {
 
 #[tokio::test]
 async fn a_waiter_sees_its_place_and_whom_it_waits_for() {
-    let server = TestServer::start();
-    let (_c1, first) = session(&server).await;
-    let (_c2, second) = session(&server).await;
+    let (server, _clients, first, second) = two_sessions().await;
     let (_c3, third) = session(&server).await;
     let guard = first.lock("k").await.expect("free");
     let ahead = second.lock("k").begin();
@@ -605,8 +589,7 @@ async fn a_waiter_sees_its_place_and_whom_it_waits_for() {
 
 #[tokio::test]
 async fn a_request_to_yield_names_the_hold_and_is_shown() {
-    let server = TestServer::start();
-    let (client, session) = session(&server).await;
+    let (_server, client, session) = one_session().await;
     let guard = session.lock("k").await.expect("free");
     let within = Duration::from_secs(5);
     let wrong = client.request_release("k", Token(1), "deploy", within).await.expect_err("other");
@@ -623,9 +606,7 @@ async fn a_request_to_yield_names_the_hold_and_is_shown() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn several_keys_are_granted_at_once_or_not_at_all() {
-    let server = TestServer::start();
-    let (_c1, first) = session(&server).await;
-    let (_c2, second) = session(&server).await;
+    let (server, _clients, first, second) = two_sessions().await;
     let one = first.lock("b").await.expect("free");
     let refused = second.lock_all(["a", "b"]).no_wait().await.expect_err("b is held");
     assert!(refused.kind() == ErrorKind::Held, "{refused}");
@@ -659,8 +640,7 @@ async fn several_keys_are_granted_at_once_or_not_at_all() {
 
 #[tokio::test]
 async fn one_key_of_several_that_is_forced_away_takes_the_others_along() {
-    let server = TestServer::start();
-    let (client, session) = session(&server).await;
+    let (server, client, session) = one_session().await;
     let all = session.lock_all(["a", "b", "c"]).await.expect("free");
     let (_, token) = all.holds()[1];
     client.admin().force_release("b", token, "test").immediately().await.expect("held");
@@ -674,9 +654,7 @@ async fn one_key_of_several_that_is_forced_away_takes_the_others_along() {
 
 #[tokio::test]
 async fn keys_taken_one_after_the_other_are_all_given_back_when_one_is_not_granted() {
-    let server = TestServer::start();
-    let (_c1, first) = session(&server).await;
-    let (_c2, second) = session(&server).await;
+    let (server, _clients, first, second) = two_sessions().await;
     let held = first.lock("b").await.expect("free");
     let wait = Duration::from_millis(30);
     let error = second.lock_each(["c", "b", "a"]).wait(wait).await.expect_err("b is held");
@@ -699,8 +677,7 @@ async fn asked(requests: &mut ReleaseRequests) -> ReleaseRequest {
 
 #[tokio::test]
 async fn an_observer_sees_each_leader_each_value_and_that_nobody_leads() {
-    let server = TestServer::start();
-    let (client, session) = session(&server).await;
+    let (_server, client, session) = one_session().await;
     let election = client.election("e");
     let mut observation = election.observe().expect("accepted");
     assert_eq!(told(&mut observation).await, Observed::Vacant);
@@ -720,8 +697,7 @@ async fn an_observer_sees_each_leader_each_value_and_that_nobody_leads() {
 
 #[tokio::test]
 async fn a_holder_that_wants_to_know_hears_who_asks_it_to_yield() {
-    let server = TestServer::start();
-    let (client, session) = session(&server).await;
+    let (_server, client, session) = one_session().await;
     let guard = session.lock("k").await.expect("free");
     let token = guard.token();
     let within = Duration::from_secs(5);
@@ -738,8 +714,7 @@ async fn a_holder_that_wants_to_know_hears_who_asks_it_to_yield() {
 
 #[tokio::test]
 async fn a_watch_at_a_node_that_lags_ends_no_holders_requests_to_yield() {
-    let server = TestServer::start();
-    let (client, session) = session(&server).await;
+    let (server, client, session) = one_session().await;
     let guard = session.lock("k").await.expect("free");
     server.with(|authority| authority.watches_lag = true);
     let mut requests = guard.release_requests().expect("accepted");
@@ -753,8 +728,7 @@ async fn a_watch_at_a_node_that_lags_ends_no_holders_requests_to_yield() {
 
 #[tokio::test]
 async fn a_holder_that_no_state_shows_hears_who_asks_it_to_yield() {
-    let server = TestServer::start();
-    let (client, session) = session(&server).await;
+    let (_server, client, session) = one_session().await;
     let mut guards = Vec::new();
     for _ in 0..300 {
         let one = client.session(TTL).expect("a TTL in range");
@@ -777,8 +751,7 @@ async fn a_holder_that_no_state_shows_hears_who_asks_it_to_yield() {
 
 #[tokio::test]
 async fn several_keys_hear_each_who_asks_for_it() {
-    let server = TestServer::start();
-    let (client, session) = session(&server).await;
+    let (_server, client, session) = one_session().await;
     let guard = session.lock_all(["{t}a", "{t}b"]).await.expect("free");
     let tokens: Vec<_> = guard.holds().iter().map(|(_, token)| *token).collect();
     let mut requests = guard.release_requests().expect("accepted");
@@ -809,15 +782,10 @@ async fn nothing_is_done_after_a_pause_in_which_the_lock_was_lost() {
     }
 }
 
-fn runtime() -> tokio::runtime::Runtime {
-    let mut builder = tokio::runtime::Builder::new_multi_thread();
-    builder.worker_threads(1).enable_all().build().expect("threads")
-}
-
 #[test]
 fn a_loss_is_seen_although_the_clients_runtime_has_ended() {
     let server = TestServer::start();
-    let (ended, present) = (runtime(), runtime());
+    let (ended, present) = (runtime::with_workers(1), runtime::with_workers(1));
     let guard = ended.block_on(async {
         let session = client(&server).await.session(Duration::from_secs(1)).expect("in range");
         session.lock("k").await.expect("free")
@@ -833,8 +801,7 @@ fn a_loss_is_seen_although_the_clients_runtime_has_ended() {
 
 #[tokio::test]
 async fn whoever_follows_a_hold_is_told_its_end_once() {
-    let server = TestServer::start();
-    let (client, session) = session(&server).await;
+    let (_server, client, session) = one_session().await;
     let lost = session.lock("lost").await.expect("free");
     let released = session.lock("released").await.expect("free");
     let holds = [lost.monitor(), released.monitor()];
@@ -853,10 +820,10 @@ async fn whoever_follows_a_hold_is_told_its_end_once() {
 #[test]
 fn a_closed_client_has_left_nothing_when_its_runtime_ends() {
     let server = TestServer::start();
-    let holder = runtime();
+    let holder = runtime::with_workers(1);
     let (_client, session) = holder.block_on(session(&server));
     let _held = holder.block_on(session.lock("held").into_future()).expect("free");
-    let short = runtime();
+    let short = runtime::with_workers(1);
     let kept = short.block_on(async {
         let client = client(&server).await;
         let session = client.session(LONG_TTL).expect("in range");

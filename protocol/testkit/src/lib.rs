@@ -1,4 +1,6 @@
-//! Shared by the tests of several crates: an example of every message, and hostile mutations.
+//! Shared by the tests of several crates: an example of every message, plain requests, and hostile
+//! mutations.
 
 pub mod hostile;
+pub mod plain;
 pub mod samples;

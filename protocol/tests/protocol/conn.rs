@@ -34,14 +34,26 @@ fn to_client(server: &mut ServerConn, client: &mut ClientConn, now_ns: u64) {
 
 /// Returns both sides after a handshake at time 0.
 fn open_pair() -> (ClientConn, ServerConn) {
-    let mut client = ClientConn::new(CLUSTER, vec![], 0).unwrap();
-    let mut server = ServerConn::new(CLUSTER, 0);
+    handshake(ClientConn::new(CLUSTER, vec![], 0).unwrap(), ServerConn::new(CLUSTER, 0))
+}
+
+pub(crate) fn handshake(
+    mut client: ClientConn,
+    mut server: ServerConn,
+) -> (ClientConn, ServerConn) {
     to_server(&mut client, &mut server, 0);
     assert!(matches!(server.poll_event(), Some(ServerEvent::Hello(_))));
     server.accept(server_hello());
     to_client(&mut server, &mut client, 0);
     assert_eq!(client.poll_event(), Some(ClientEvent::Hello(server_hello())));
     (client, server)
+}
+
+/// Checks that the client has closed the connection over what it was fed.
+#[track_caller]
+pub(crate) fn assert_refuses(client: &mut ClientConn) {
+    let event = client.poll_event();
+    assert!(matches!(event, Some(ClientEvent::Closed(CloseReason::Refused { .. }))), "{event:?}");
 }
 
 /// Returns a server after the handshake, for a test that writes the client's frames itself.
@@ -233,11 +245,7 @@ fn a_client_refuses_a_hello_that_it_could_not_live_with() {
         let mut out = Vec::new();
         Reply::Hello(hello).encode_frame(RequestId(1), &mut out).unwrap();
         client.feed(&out, 0);
-        let event = client.poll_event();
-        assert!(
-            matches!(event, Some(ClientEvent::Closed(CloseReason::Refused { .. }))),
-            "{event:?}"
-        );
+        assert_refuses(&mut client);
     }
 }
 
@@ -380,11 +388,7 @@ fn a_flag_that_is_not_defined_is_never_ignored() {
         let mut out = Vec::new();
         frame::append(header, 0, &mut out, |_| ()).unwrap();
         client.feed(&out, 0);
-        let event = client.poll_event();
-        assert!(
-            matches!(event, Some(ClientEvent::Closed(CloseReason::Refused { .. }))),
-            "{event:?}"
-        );
+        assert_refuses(&mut client);
     }
 }
 
@@ -657,10 +661,7 @@ fn a_reply_that_cannot_be_read_ends_the_clients_connection() {
         let mut out = Vec::new();
         frame::append(Header::new(kind, id), 64, &mut out, |out| out.push(0xee)).unwrap();
         client.feed(&out, 0);
-        assert!(matches!(
-            client.poll_event(),
-            Some(ClientEvent::Closed(CloseReason::Refused { .. }))
-        ));
+        assert_refuses(&mut client);
     }
 }
 

@@ -2,22 +2,17 @@
 
 #![allow(clippy::unwrap_used, reason = "the helpers of a test are part of it")]
 
-use leasehold_protocol::conn::{ClientConn, ClientEvent, CloseReason, ServerConn, ServerEvent};
+use leasehold_protocol::conn::{ClientConn, ClientEvent, ServerConn, ServerEvent};
 use leasehold_protocol::ids::{ClusterId, NodeId, RequestId};
 use leasehold_protocol::limits::OUTPUT_LEN_HIGH;
 use leasehold_protocol::reply::{NodeAddress, Reply, ServerHello};
 use leasehold_testkit::samples::{CLUSTER, acquire, granted, server_hello};
 
+use crate::conn::{assert_refuses, handshake};
+
 /// Returns a client that expects `cluster`, and its server, after a handshake at time 0.
 fn open_pair(cluster: ClusterId) -> (ClientConn, ServerConn) {
-    let mut client = ClientConn::new(cluster, vec![], 0).unwrap();
-    let mut server = ServerConn::new(CLUSTER, 0);
-    server.feed(&client.take_output(Vec::new()), 0);
-    assert!(matches!(server.poll_event(), Some(ServerEvent::Hello(_))));
-    server.accept(server_hello());
-    client.feed(&server.take_output(Vec::new()), 0);
-    assert!(matches!(client.poll_event(), Some(ClientEvent::Hello(_))));
-    (client, server)
+    handshake(ClientConn::new(cluster, vec![], 0).unwrap(), ServerConn::new(CLUSTER, 0))
 }
 
 fn changed() -> ServerHello {
@@ -67,11 +62,7 @@ fn a_node_does_not_change_its_cluster_on_an_open_connection() {
             let mut out = Vec::new();
             Reply::Hello(hello).encode_frame(RequestId(0), &mut out).unwrap();
             client.feed(&out, 0);
-            let event = client.poll_event();
-            assert!(
-                matches!(event, Some(ClientEvent::Closed(CloseReason::Refused { .. }))),
-                "{event:?}"
-            );
+            assert_refuses(&mut client);
         }
     }
 }

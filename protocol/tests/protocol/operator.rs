@@ -8,9 +8,11 @@ use std::sync::Arc;
 use leasehold_protocol::conn::{ClientConn, ClientEvent, ServerConn, ServerEvent};
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::RequestId;
-use leasehold_protocol::reply::{Reply, ServerHello};
+use leasehold_protocol::reply::Reply;
 use leasehold_protocol::request::{ProvedRequest, Request};
 use leasehold_testkit::samples::{requests, server_hello};
+
+use crate::conn::handshake;
 
 const SECRET: &[u8] = b"the cluster secret";
 const NONCE: [u8; 32] = [7; 32];
@@ -20,16 +22,10 @@ fn server(secret: &[u8], nonce: [u8; 32]) -> ServerConn {
 }
 
 /// Both sides after the handshake.
-fn open(client_secret: &[u8], mut server: ServerConn) -> (ClientConn, ServerConn) {
-    let hello: ServerHello = server_hello();
-    let mut client = ClientConn::new(hello.cluster, vec![], 0).unwrap();
+fn open(client_secret: &[u8], server: ServerConn) -> (ClientConn, ServerConn) {
+    let mut client = ClientConn::new(server_hello().cluster, vec![], 0).unwrap();
     client.prove(client_secret);
-    server.feed(&client.take_output(vec![]), 0);
-    assert!(matches!(server.poll_event(), Some(ServerEvent::Hello(_))));
-    server.accept(hello);
-    client.feed(&server.take_output(vec![]), 0);
-    assert!(matches!(client.poll_event(), Some(ClientEvent::Hello(_))));
-    (client, server)
+    handshake(client, server)
 }
 
 type Requests = Vec<(RequestId, Request)>;

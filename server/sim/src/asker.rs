@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use leasehold_protocol::command::Command;
-use leasehold_protocol::error::ErrorClass;
+use leasehold_protocol::error::{ErrorClass, ErrorCode};
 use leasehold_protocol::ids::{ClusterId, ShardId};
 use leasehold_protocol::outcome::Outcome;
 use leasehold_protocol::reply::{OutcomeReply, Reply};
@@ -59,10 +59,14 @@ pub(crate) fn request(shard: ShardId, command: Command) -> Request {
 
 /// Whether another attempt would get the same answer.
 pub(crate) fn is_certain(reply: &Reply) -> bool {
-    let code = match reply {
-        Reply::Outcome(OutcomeReply { outcome: Outcome::Refused { code, .. }, .. }) => *code,
-        Reply::Error(error) => error.code,
-        _ => return true,
-    };
-    code.class() == ErrorClass::NotApplied
+    code_of(reply).is_none_or(|code| code.class() == ErrorClass::NotApplied)
+}
+
+/// Returns the error code of a reply, if it has one.
+pub(crate) fn code_of(reply: &Reply) -> Option<ErrorCode> {
+    match reply {
+        Reply::Outcome(OutcomeReply { outcome: Outcome::Refused { code, .. }, .. }) => Some(*code),
+        Reply::Error(error) => Some(error.code),
+        _ => None,
+    }
 }

@@ -24,10 +24,11 @@ use leasehold_protocol::ids::{LeaseId, Number, Secret, ShardId, Token};
 use leasehold_protocol::limits::VALUE_LEN_MAX;
 use leasehold_protocol::outcome::Outcome;
 use leasehold_protocol::reply::Reply;
-use leasehold_protocol::request::{CommandRequest, Freshness, GetRequest, Request};
+use leasehold_protocol::request::{CommandRequest, Freshness, Request};
 use leasehold_protocol::shard::shard_of;
 use leasehold_sim_env::net::SimHost;
 use leasehold_sim_env::rt::{SimRng, SimRt, SimWorld};
+use leasehold_testkit::plain;
 use openraft_rt::AsyncRuntime;
 
 use self::line::outcome;
@@ -150,13 +151,8 @@ impl Client {
         let call = self.history.call(about, OpKind::Get);
         let latest = self.witness.latest(shard);
         let freshness = Freshness::Linearizable;
-        let get = GetRequest {
-            key: key.to_vec(),
-            holders_after: LeaseId(0),
-            freshness,
-            timeout_ms: TIMEOUT_MS,
-        };
-        match line.ask(&Request::Get(get), Some(&call)).await {
+        let get = plain::get(key, freshness, TIMEOUT_MS);
+        match line.ask(&get, Some(&call)).await {
             Reply::Keys(reply) => {
                 assert!(!reply.stale, "a linearizable read is not stale");
                 let token = reply.keys[0].holders.first().map(|holder| holder.token);

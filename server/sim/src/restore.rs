@@ -19,7 +19,7 @@ use leasehold_protocol::command::{Caller, Command};
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::event::EventKind;
 use leasehold_protocol::ids::{
-    ClusterId, HoldSetVersion, LeaseId, Mode, NodeId, Number, Secret, ShardId,
+    ClusterId, HoldSetVersion, LeaseId, NodeId, Number, Secret, ShardId,
 };
 use leasehold_protocol::outcome::Outcome;
 use leasehold_protocol::reply::Reply;
@@ -28,6 +28,7 @@ use leasehold_protocol::shard::{KEY_HASH, shard_of};
 use leasehold_server::env::Clock;
 use leasehold_server::identity::{Birth, Mint, RestorePlan};
 use leasehold_sim_env::rt::{SimClock, SimRt};
+use leasehold_testkit::plain;
 use openraft_rt::AsyncRuntime;
 
 use crate::asker::{Asker, TIMEOUT_MS};
@@ -226,14 +227,7 @@ impl Probe<'_> {
         }
         let caller =
             Caller { lease, secret: SECRET, number: Number(1), floor: Number(0), acks: vec![] };
-        let acquire = Command::Acquire {
-            caller,
-            key: key.to_vec(),
-            mode: Mode::EXCLUSIVE,
-            own: None,
-            value: vec![],
-            wait_ms: 0,
-        };
+        let acquire = plain::acquire(caller, key, vec![], 0);
         let granted = self.command(shard, acquire).await;
         let Some(Outcome::Granted(grant)) = granted else {
             return self.wrong(&format!("an acquire gave {granted:?}"));

@@ -11,12 +11,13 @@ use std::time::Duration;
 
 use leasehold_protocol::command::Caller;
 use leasehold_protocol::error::{ErrorClass, ErrorCode};
-use leasehold_protocol::ids::{HoldSetVersion, LeaseId, Mode, Number, Secret, ShardId, Token};
+use leasehold_protocol::ids::{HoldSetVersion, LeaseId, Mode, Secret, ShardId, Token};
 use leasehold_protocol::outcome::Grant;
 use leasehold_protocol::reply::{HeldKey, RenewResult, Reply};
 use leasehold_protocol::request::{HoldsRequest, RenewItem, RenewRequest, Request};
 use leasehold_server::env::channels::Notify;
 use leasehold_sim_env::rt::{SimRt, SimWorld};
+use leasehold_testkit::plain;
 use openraft_rt::AsyncRuntime;
 
 use crate::client::{Client, Line, TIMEOUT_MS};
@@ -98,13 +99,7 @@ impl Session {
     /// Returns the caller of the command with the number `offset` after the present acquire.
     pub(crate) fn caller(&self, offset: u64) -> Caller {
         let number = self.number.get();
-        Caller {
-            lease: self.lease,
-            secret: self.secret,
-            number: Number(number + offset),
-            floor: Number(number - 1),
-            acks: vec![],
-        }
+        plain::caller(self.lease, self.secret, number + offset, number - 1)
     }
 
     pub(crate) fn is_dead(&self) -> bool {

@@ -10,13 +10,14 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use leasehold_protocol::command::{Caller, Command};
-use leasehold_protocol::ids::{LeaseId, Mode, Number, Secret, ShardId, Token};
+use leasehold_protocol::ids::{LeaseId, Number, Secret, ShardId, Token};
 use leasehold_protocol::outcome::Outcome;
 use leasehold_protocol::reply::{OutcomeReply, Reply};
 use leasehold_protocol::request::Request;
 use leasehold_protocol::shard::shard_of;
 use leasehold_server::env::channels::Receiver;
 use leasehold_sim_env::rt::SimRt;
+use leasehold_testkit::plain;
 use openraft_rt::{AsyncRuntime, MpscReceiver};
 
 use crate::asker::{Asker, is_certain, request};
@@ -172,14 +173,7 @@ impl<'a> Step<'a> {
     }
 
     fn acquire(&self, lease: LeaseId) -> Command {
-        Command::Acquire {
-            caller: caller(lease, 1),
-            key: self.key.clone(),
-            mode: Mode::EXCLUSIVE,
-            own: None,
-            value: vec![],
-            wait_ms: u32::MAX,
-        }
+        plain::acquire(caller(lease, 1), self.key.clone(), vec![], u32::MAX)
     }
 
     async fn command(&self, command: Command) -> Option<Outcome> {

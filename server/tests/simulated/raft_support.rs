@@ -1,7 +1,7 @@
 //! Shared parts of the Raft tests: a cluster of simulated machines, each with its disk, WAL, peers
 //! and groups, and helpers to operate it.
 
-#![allow(dead_code, unreachable_pub, reason = "each test file uses a part of it")]
+#![allow(unreachable_pub, reason = "all of it is for the tests beside it")]
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -17,7 +17,7 @@ use leasehold_server::env::Clock;
 use leasehold_server::raft::peers::{Identity, Peers};
 use leasehold_server::raft::types::{EntryData, Leadership, Member};
 use leasehold_server::raft::{ApplySink, Group, GroupError, GroupSpec, ProposeError};
-use leasehold_server::wal::{Wal, WalConfig, WalIdentity};
+use leasehold_server::wal::{Recovered, Wal, WalConfig, WalIdentity};
 use leasehold_sim_env::disk::{SimDisk, SimDiskConfig};
 use leasehold_sim_env::net::{SimHost, SimNet, SimNetConfig};
 use leasehold_sim_env::rt::{DomainId, SimClock, SimRng, SimRt, SimWorld};
@@ -146,6 +146,11 @@ impl Cluster {
         Self::formed_with(nodes, |_| {}).await
     }
 
+    /// Creates three nodes that take a snapshot every 20 entries and keep 40.
+    pub async fn with_short_logs() -> Self {
+        Self::formed_with(3, |spec| (spec.snapshot_entries, spec.log_keep) = (20, 40)).await
+    }
+
     pub async fn formed_with(nodes: u64, spec: impl Fn(&mut GroupSpec) + 'static) -> Self {
         let cluster = Self { spec: Box::new(spec), ..Self::new(nodes) };
         cluster.form().await;
@@ -260,6 +265,28 @@ impl Cluster {
                 Err(error) => panic!("{error}"),
             }
         }
+    }
+
+    /// Opens one lease for each secret.
+    pub async fn open_leases(&self, secrets: std::ops::Range<u8>) {
+        for secret in secrets {
+            self.open_lease(secret).await;
+        }
+    }
+
+    /// Opens a second shard on a running node, with the same WAL, disk and connections.
+    pub async fn second_shard(&self, node: u64) -> (Rc<Group<SimEnv>>, Rc<RefCell<State>>) {
+        let shard = ShardId(1);
+        let running = self.running(node);
+        let disk = self.machine(node).disk.borrow().clone();
+        let state = Rc::new(RefCell::new(State::new(shard)));
+        let spec = GroupSpec::new(CLUSTER, shard, NodeId(node));
+        let wal = running.wal.shard(shard);
+        let seen = Rc::new(Seen::default());
+        let recovered = Recovered::default();
+        let opening = Group::open(spec, wal, recovered, disk, running.peers, state.clone(), seen);
+        let opened = self.world.spawn_in(self.machine(node).domain, opening).await;
+        (opened.expect("nobody kills it").expect("it is new"), state)
     }
 
     /// Waits until all running nodes have applied the same entries.

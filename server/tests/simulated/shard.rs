@@ -45,6 +45,7 @@ use leasehold_server::shard::{Beginning, FORWARD_KIND, Origin, Shard, ShardCore}
 use leasehold_server::watch::Sizes;
 use leasehold_sim_env::disk::SimDiskConfig;
 use leasehold_sim_env::rt::{SimClock, SimRt};
+use leasehold_testkit::plain;
 use openraft::AsyncRuntime;
 
 const TTL_MS: u32 = 2_000;
@@ -85,23 +86,26 @@ fn start_shard(running: &Running, beginning: Beginning) -> Rc<Shard<SimEnv>> {
     shard
 }
 
+pub(crate) fn shard_core(wheel: &CoreWheel, state_size_max: usize) -> ShardCore<SimEnv> {
+    ShardCore {
+        shards_total: 1,
+        clock: SimClock,
+        wheel: wheel.clone(),
+        metrics: Metrics::new(1, 1).handle(0),
+        watch_sizes: Sizes::of(1),
+        access: Access::default(),
+        state_size_max,
+        ttl_ms_max: TTL_MS_MAX,
+    }
+}
+
 /// A running shard and the router over it.
 fn start_routed(
     running: &Running,
     beginning: Beginning,
 ) -> (Rc<Shard<SimEnv>>, Rc<Router<SimEnv>>) {
     let wheel = CoreWheel::new(SimClock.now());
-    let metrics = Metrics::new(1, 1).handle(0);
-    let core = ShardCore {
-        shards_total: 1,
-        clock: SimClock,
-        wheel: wheel.clone(),
-        metrics,
-        watch_sizes: Sizes::of(1),
-        access: Access::default(),
-        state_size_max: STATE_SIZE_MAX,
-        ttl_ms_max: TTL_MS_MAX,
-    };
+    let core = shard_core(&wheel, STATE_SIZE_MAX);
     let Running { group, state, peers, seen, .. } = running.clone();
     let shard = Shard::new(SHARD, group, state, peers.clone(), core);
     let sink = ShardSink::new(None);
@@ -172,6 +176,13 @@ impl Service {
         Self::start_with(nodes, spec, Token(100).into()).await
     }
 
+    /// Starts three nodes and returns them with their leader.
+    async fn of_three() -> (Self, u64) {
+        let service = Self::start(3, |_| {}).await;
+        let (leader, _) = service.cluster.leader().await;
+        (service, leader)
+    }
+
     async fn start_with(
         nodes: u64,
         spec: impl Fn(&mut GroupSpec) + 'static,
@@ -227,17 +238,11 @@ impl Service {
 
     async fn open_for(&self, node: u64, ttl_ms: u32) -> LeaseId {
         let open = Command::Open { ttl_ms, secret: SECRET, label: vec![] };
-        match self.outcome(node, open).await {
-            Outcome::Opened { lease, .. } => lease,
-            other => panic!("{other:?}"),
-        }
+        plain::opened(&self.outcome(node, open).await)
     }
 
     async fn acquire(&self, node: u64, lease: LeaseId, number: u64) -> Grant {
-        match self.outcome(node, acquire(lease, number, 0)).await {
-            Outcome::Granted(grant) => grant,
-            other => panic!("{other:?}"),
-        }
+        plain::granted(&self.outcome(node, acquire(lease, number, 0)).await)
     }
 
     fn renew(&self, node: u64, lease: LeaseId) -> Replies {
@@ -248,15 +253,7 @@ impl Service {
 
     fn get(&self, node: u64) -> Replies {
         let freshness = Freshness::Linearizable;
-        self.ask(
-            node,
-            Request::Get(GetRequest {
-                key: KEY.to_vec(),
-                holders_after: LeaseId(0),
-                freshness,
-                timeout_ms: TIMEOUT_MS,
-            }),
-        )
+        self.ask(node, plain::get(KEY, freshness, TIMEOUT_MS))
     }
 
     /// More commands, one after the other, than may be proposed at a time; the answer to the last.
@@ -290,14 +287,7 @@ fn caller(lease: LeaseId, number: u64) -> Caller {
 }
 
 fn acquire(lease: LeaseId, number: u64, wait_ms: u32) -> Command {
-    Command::Acquire {
-        caller: caller(lease, number),
-        key: KEY.to_vec(),
-        mode: Mode::EXCLUSIVE,
-        own: None,
-        value: vec![],
-        wait_ms,
-    }
+    plain::acquire(caller(lease, number), KEY, vec![], wait_ms)
 }
 
 fn release(lease: LeaseId, number: u64, token: Token) -> Command {
@@ -307,8 +297,7 @@ fn release(lease: LeaseId, number: u64, token: Token) -> Command {
 #[test]
 fn a_leader_that_was_deposed_renews_and_reads_nothing() {
     run(1, async {
-        let service = Service::start(3, |_| {}).await;
-        let (old, _) = service.cluster.leader().await;
+        let (service, old) = Service::of_three().await;
         let lease = service.open(old).await;
         service.acquire(old, lease, 1).await;
         service.isolate(old);
@@ -327,8 +316,7 @@ fn a_leader_that_was_deposed_renews_and_reads_nothing() {
 #[test]
 fn what_waits_too_long_hears_whether_the_shard_commits_anything() {
     run(1, async {
-        let service = Service::start(3, |_| {}).await;
-        let (leader, _) = service.cluster.leader().await;
+        let (service, leader) = Service::of_three().await;
         let disks = |config| {
             let machines = service.cluster.machines.values();
             machines.for_each(|machine| machine.disk.borrow().set_config(config));
@@ -350,8 +338,7 @@ fn what_waits_too_long_hears_whether_the_shard_commits_anything() {
 #[test]
 fn a_node_that_lags_does_not_say_that_a_lease_is_dead() {
     run(2, async {
-        let service = Service::start(3, |_| {}).await;
-        let (leader, _) = service.cluster.leader().await;
+        let (service, leader) = Service::of_three().await;
         let lagging = leader % 3 + 1;
         service.isolate(lagging);
         let lease = service.open(leader).await;
@@ -374,8 +361,7 @@ fn a_lease_whose_end_is_on_its_way_is_not_renewed() {
     let mut refused = 0;
     for seed in 0..6 {
         run(30 + seed, async {
-            let service = Service::start(3, |_| {}).await;
-            let (leader, _) = service.cluster.leader().await;
+            let (service, leader) = Service::of_three().await;
             let lease = service.open(leader).await;
             // The lease's remaining TTL is recorded before this time, not during the slow part.
             sleep_ms(u64::from(TTL_MS) - 100).await;

@@ -4,20 +4,18 @@
 use std::rc::Rc;
 
 use crate::raft_support::{Cluster, Running, SHARD, SimEnv, run, sleep_ms, until, wal_config};
+use crate::shard::shard_core;
 use leasehold_core::Batch;
 use leasehold_protocol::command::{Caller, Command};
 use leasehold_protocol::ids::{LeaseId, Mode, NodeId, Number, Secret, Token};
-use leasehold_protocol::limits::TTL_MS_MAX;
 use leasehold_protocol::outcome::Outcome;
-use leasehold_server::access::Access;
-use leasehold_server::admin::Metrics;
 use leasehold_server::env::Clock;
 use leasehold_server::lease::CoreWheel;
 use leasehold_server::node::start_shards;
-use leasehold_server::shard::{Shard, ShardCore};
+use leasehold_server::shard::Shard;
 use leasehold_server::wal::WalConfig;
-use leasehold_server::watch::Sizes;
 use leasehold_sim_env::rt::SimClock;
+use leasehold_testkit::plain;
 
 const SECRET: Secret = Secret([3; 16]);
 const KEY: &[u8] = b"wanted";
@@ -35,17 +33,7 @@ fn start_shard(cluster: &Cluster, node: u64) -> impl Future<Output = Rc<Shard<Si
 
 fn shard_of(running: Running) -> Rc<Shard<SimEnv>> {
     let wheel = CoreWheel::new(SimClock.now());
-    let metrics = Metrics::new(1, 1).handle(0);
-    let core = ShardCore {
-        shards_total: 1,
-        clock: SimClock,
-        wheel: wheel.clone(),
-        metrics,
-        watch_sizes: Sizes::of(1),
-        access: Access::default(),
-        state_size_max: usize::MAX,
-        ttl_ms_max: TTL_MS_MAX,
-    };
+    let core = shard_core(&wheel, usize::MAX);
     let shard = Shard::new(SHARD, running.group, running.state, running.peers, core);
     start_shards(std::slice::from_ref(&shard), Token(1).into(), wheel, SimClock);
     shard
@@ -68,11 +56,7 @@ fn open(ttl_ms: u32) -> Command {
 
 async fn sessions(cluster: &Cluster, ttl_ms: u32, len: usize) -> Vec<LeaseId> {
     let opened = propose(cluster, vec![open(ttl_ms); len]).await;
-    let lease = |outcome: &Outcome| match outcome {
-        Outcome::Opened { lease, .. } => *lease,
-        outcome => panic!("no lease: {outcome:?}"),
-    };
-    opened.iter().map(lease).collect()
+    opened.iter().map(plain::opened).collect()
 }
 
 fn acquire(lease: LeaseId) -> Command {

@@ -26,8 +26,7 @@ fn closed_log(calls: Vec<Call>) -> (SimDisk, History) {
     run(1, async {
         let (log, _) = open_with(tiny(), &disk).await.unwrap();
         for call in calls {
-            history.call(&log, call).await.unwrap();
-            log.shard(A).flush().await.unwrap();
+            history.flushed(&log, call).await;
         }
         log.close().await.unwrap();
     });

@@ -48,8 +48,7 @@ fn the_first_failed_sync_is_final() {
     let history = History::default();
     run(1, async {
         let (log, _) = open(&disk).await;
-        history.call(&log, append(1, 100)).await.unwrap();
-        log.shard(A).flush().await.unwrap();
+        history.flushed(&log, append(1, 100)).await;
         assert_eq!(history.acked.get(), 1);
         disk.fail(Io::Sync, 0, ErrorKind::Other);
         history.call(&log, append(2, 100)).await.unwrap();
@@ -173,21 +172,18 @@ fn a_full_disk_is_final_only_when_the_space_is_needed() {
         let (log, _) = open(&disk).await;
         // The second segment is used, and the third one is for the next start; a fourth does not fit.
         for index in 1..=9 {
-            history.call(&log, append(index, 10_000)).await.unwrap();
-            log.shard(A).flush().await.unwrap();
+            history.flushed(&log, append(index, 10_000)).await;
         }
         sleep_ms(10).await;
         assert!(log.failed().is_none());
         assert_eq!(disk.used_bytes(), 3 * SEGMENT_LEN);
         // Space that a purge frees is used again.
-        history.call(&log, Call::Purge { shard: A, index: 8 }).await.unwrap();
-        log.shard(A).flush().await.unwrap();
+        history.flushed(&log, Call::Purge { shard: A, index: 8 }).await;
         sleep_ms(10).await;
         assert_eq!(log.metrics().segments, 1);
         assert_eq!(disk.used_bytes(), 3 * SEGMENT_LEN, "a spare, ahead of need again");
         for index in 10..=14 {
-            history.call(&log, append(index, 10_000)).await.unwrap();
-            log.shard(A).flush().await.unwrap();
+            history.flushed(&log, append(index, 10_000)).await;
         }
         assert!(log.failed().is_none());
         fill_disk(&log, &history, 15, &disk).await;
@@ -204,12 +200,10 @@ fn a_full_disk_is_final_only_when_the_space_is_needed() {
         log.on_pin(move |shard, _| ask.set(shard == A));
         assert!(asked.get(), "at once, whatever is pinned");
         let (last, _) = *found[&A].entries.last().unwrap();
-        history.call(&log, Call::Purge { shard: A, index: last }).await.unwrap();
-        log.shard(A).flush().await.unwrap();
+        history.flushed(&log, Call::Purge { shard: A, index: last }).await;
         for index in last + 1..last + 20 {
             history.call(&log, append(index, 10_000)).await.unwrap();
-            history.call(&log, Call::Purge { shard: A, index }).await.unwrap();
-            log.shard(A).flush().await.unwrap();
+            history.flushed(&log, Call::Purge { shard: A, index }).await;
         }
     });
     disk.lose_power(&[], 0);

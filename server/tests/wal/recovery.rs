@@ -37,8 +37,7 @@ const APPEND_LEN: u64 = 144;
 /// Appends `first..=last`, each in its own flush.
 async fn append_each(log: &wal_support::Log, history: &History, first: u64, last: u64) {
     for index in first..=last {
-        history.call(log, append(index)).await.unwrap();
-        log.shard(A).flush().await.unwrap();
+        history.flushed(log, append(index)).await;
     }
 }
 
@@ -310,8 +309,7 @@ fn a_full_segment_can_be_sealed() {
             let (log, _) = open(&disk).await;
             for (index, len) in (1..).zip([longest, longest, longest, last_len]) {
                 let call = Call::Append { shard: A, index, len: len as usize - 40 };
-                history.call(&log, call).await.unwrap();
-                log.shard(A).flush().await.unwrap();
+                history.flushed(&log, call).await;
             }
             sleep_ms(500).await;
             assert_eq!(log.metrics().segments, if left < 32 { 2 } else { 1 });
@@ -350,8 +348,7 @@ fn a_cut_of_a_segment_that_stays_holds_too() {
     run(1, async {
         let (log, _) = open(&disk).await;
         for index in 1..=7 {
-            history.call(&log, long(index)).await.unwrap();
-            log.shard(A).flush().await.unwrap();
+            history.flushed(&log, long(index)).await;
         }
     });
     disk.lose_power(&[], 0);
@@ -553,8 +550,7 @@ fn starting_again_and_again_with_a_long_log_keeps_few_segments() {
         run(boot, async {
             let (log, found) = open(&disk).await;
             history.check(history.acked.get(), &found);
-            history.call(&log, Call::Append { shard: A, index: 30 + boot, len: 40 }).await.unwrap();
-            log.shard(A).flush().await.unwrap();
+            history.flushed(&log, Call::Append { shard: A, index: 30 + boot, len: 40 }).await;
         });
         disk.lose_power_at_random(Tear::Page);
     }

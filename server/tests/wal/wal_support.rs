@@ -1,7 +1,7 @@
 //! Shared parts of the WAL tests: a simulated environment, helpers for the calls, and a naive model
 //! of what a log contains after its first `n` records.
 
-#![allow(dead_code, unreachable_pub, reason = "each test file uses a part of it")]
+#![allow(unreachable_pub, reason = "all of it is for the tests beside it")]
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -139,6 +139,12 @@ impl History {
             Call::Purge { shard, index } => log.shard(shard).purge(index, &index.to_le_bytes()),
             Call::Mark { shard, mark } => log.shard(shard).snapshot_mark(&[mark; 24]),
         }
+    }
+
+    /// Makes a call and waits until it is durable.
+    pub async fn flushed(&self, log: &Log, call: Call) {
+        self.call(log, call).await.expect("staged");
+        log.shard(A).flush().await.expect("flushed");
     }
 
     fn answered(&self, number: usize, durable: bool) {

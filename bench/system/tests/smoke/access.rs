@@ -28,6 +28,7 @@ use leasehold_protocol::outcome::Outcome;
 use leasehold_protocol::reply::{OutcomeReply, Reply};
 use leasehold_protocol::request::{CommandRequest, Freshness, GetRequest, Request};
 use leasehold_protocol::watch::{WatchFrom as Start, WatchRequest};
+use leasehold_testkit::plain;
 use rustix::process::Signal;
 use serde_json::Value;
 
@@ -448,13 +449,13 @@ fn send_all(wire: &mut Wire, commands: &[Order]) -> (Vec<Outcome>, String) {
     (outcomes, refused)
 }
 
+fn connect_as(cluster: &Cluster, id: u64, name: &str) -> Wire {
+    Wire::connect_as(cluster.addresses(id).client, &token(name), PATIENCE).expect("known")
+}
+
 fn open_sessions(wire: &mut Wire, count: usize) -> (Vec<LeaseId>, String) {
     let (outcomes, refused) = send_all(wire, &vec![open_session(); count]);
-    let lease = |outcome: &Outcome| match outcome {
-        Outcome::Opened { lease, .. } => *lease,
-        other => panic!("{other:?}"),
-    };
-    (outcomes.iter().map(lease).collect(), refused)
+    (outcomes.iter().map(plain::opened).collect(), refused)
 }
 
 #[test]
@@ -464,21 +465,18 @@ fn an_identity_has_no_more_sessions_than_its_quota() {
     let permissions = [("few", "lock = [\"*\"]\nsessions = 3"), ("many", "lock = [\"*\"]")];
     let permissions = Some(permissions.map(section).concat());
     let mut cluster = Cluster::start(Spec { permissions, ..Spec::default() }).expect("a cluster");
-    let connect = |cluster: &Cluster, id, name: &str| {
-        Wire::connect_as(cluster.addresses(id).client, &token(name), PATIENCE).expect("known")
-    };
     let leader = cluster.wait_leader(0, PATIENCE).expect("a leader");
     let follower = cluster.ids().find(|id| *id != leader).expect("there are three");
 
     // Also if all requests are there before the first session is, and if a follower forwards them.
-    let mut wire = connect(&cluster, follower, "few");
+    let mut wire = connect_as(&cluster, follower, "few");
     let (opened, refused) = open_sessions(&mut wire, 20);
     assert_eq!(
         (opened.len(), &*refused),
         (MAX, "few has as many sessions in this shard as it may: 3")
     );
-    assert_eq!(open_sessions(&mut connect(&cluster, leader, "few"), 1).0, []);
-    assert_eq!(open_sessions(&mut connect(&cluster, follower, "many"), 20).0.len(), 20);
+    assert_eq!(open_sessions(&mut connect_as(&cluster, leader, "few"), 1).0, []);
+    assert_eq!(open_sessions(&mut connect_as(&cluster, follower, "many"), 20).0.len(), 20);
 
     // The next leader knows them, and a session that ends makes room for one.
     cluster.kill(leader).expect("it runs");
@@ -498,12 +496,9 @@ fn an_identity_has_no_more_locks_than_its_quota_also_with_leases_of_their_own() 
     let permissions = [("few", "lock = [\"*\"]\nlocks = 3"), ("many", "lock = [\"*\"]")];
     let permissions = Some(permissions.map(section).concat());
     let mut cluster = Cluster::start(Spec { permissions, ..Spec::default() }).expect("a cluster");
-    let connect = |cluster: &Cluster, id, name: &str| {
-        Wire::connect_as(cluster.addresses(id).client, &token(name), PATIENCE).expect("known")
-    };
     let leader = cluster.wait_leader(0, PATIENCE).expect("a leader");
     let follower = cluster.ids().find(|id| *id != leader).expect("there are three");
-    let mut wire = connect(&cluster, follower, "few");
+    let mut wire = connect_as(&cluster, follower, "few");
     let [session, other] = open_sessions(&mut wire, 2).0[..] else {
         panic!("sessions have no quota here")
     };
@@ -534,7 +529,7 @@ fn an_identity_has_no_more_locks_than_its_quota_also_with_leases_of_their_own() 
     cluster.kill(leader).expect("it runs");
     cluster.wait_leader(0, PATIENCE).expect("another leader");
     assert_eq!(send_all(&mut wire, &acquires(21..=25)).0, []);
-    assert_eq!(open_sessions(&mut connect(&cluster, follower, "many"), 20).0.len(), 20);
+    assert_eq!(open_sessions(&mut connect_as(&cluster, follower, "many"), 20).0.len(), 20);
     let Outcome::Granted(grant) = granted[0] else { panic!("{granted:?}") };
     let expected = send_all(&mut wire, &[Order::Close { lease: grant.lease, secret: SECRET }]).0;
     assert_eq!(expected.len(), 1);

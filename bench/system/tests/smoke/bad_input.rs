@@ -14,13 +14,12 @@ use leasehold_protocol::ids::{HoldSetVersion, LeaseId, Mode, Number, Secret, Sha
 use leasehold_protocol::limits::{KEY_LEN_MAX, VALUE_LEN_MAX, WINDOW};
 use leasehold_protocol::outcome::Outcome;
 use leasehold_protocol::reply::Reply;
-use leasehold_protocol::request::{
-    CommandRequest, Freshness, GetRequest, RenewItem, RenewRequest, Request,
-};
+use leasehold_protocol::request::{CommandRequest, Freshness, RenewItem, RenewRequest, Request};
 use leasehold_protocol::shard::shard_of;
 use serde_json::json;
 
 use leasehold_harness::pipe::Pipe;
+use leasehold_testkit::plain;
 
 const LIMIT: Duration = Duration::from_secs(5);
 const SECRET: Secret = Secret([1; 16]);
@@ -32,6 +31,10 @@ struct Client {
 }
 
 impl Client {
+    fn connect(addr: std::net::SocketAddr) -> Self {
+        Self { wire: Wire::connect(addr, LIMIT).expect("connected"), lease: LeaseId(0), next: 1 }
+    }
+
     fn command(&mut self, command: Command) -> Reply {
         let shard = ShardId(0);
         let request = Request::Command(CommandRequest { shard, timeout_ms: 3_000, command });
@@ -56,13 +59,7 @@ impl Client {
     }
 
     fn caller_at(&self, number: u64) -> Caller {
-        Caller {
-            lease: self.lease,
-            secret: SECRET,
-            number: Number(number),
-            floor: Number(0),
-            acks: Vec::new(),
-        }
+        plain::caller(self.lease, SECRET, number, 0)
     }
 
     fn acquire(&mut self, key: &[u8]) -> Command {
@@ -71,8 +68,7 @@ impl Client {
 }
 
 fn acquire(caller: Caller, key: &[u8]) -> Command {
-    let (mode, own, value) = (Mode::EXCLUSIVE, None, Vec::new());
-    Command::Acquire { caller, key: key.to_vec(), mode, own, value, wait_ms: 0 }
+    plain::acquire(caller, key, Vec::new(), 0)
 }
 
 fn with_value(command: Command, len: usize) -> Command {
@@ -93,12 +89,10 @@ fn every_bad_input_has_its_code_and_nothing_is_lost() {
     let _slot = process::beside_others();
     let cluster = Cluster::start(Spec::default()).expect("a cluster");
     for addr in cluster.endpoints() {
-        let wire = Wire::connect(addr, LIMIT).expect("connected");
-        let mut client = Client { wire, lease: LeaseId(0), next: 1 };
+        let mut client = Client::connect(addr);
         ttls(&mut client);
         let Reply::Outcome(reply) = client.open(60_000, SECRET) else { panic!("no session") };
-        let Outcome::Opened { lease, .. } = reply.outcome else { panic!("no session: {reply:?}") };
-        client.lease = lease;
+        client.lease = plain::opened(&reply.outcome);
         keys_and_values(&mut client);
         owners(&mut client);
         numbers(&mut client);
@@ -118,36 +112,20 @@ fn a_key_of_another_shard_among_several_is_refused_by_the_server() {
         keys.find(|key| shard_of(key, SHARDS) == ShardId(shard)).expect("there are enough")
     };
     for addr in cluster.endpoints() {
-        let wire = Wire::connect(addr, LIMIT).expect("connected");
-        let mut client = Client { wire, lease: LeaseId(0), next: 1 };
-        let Outcome::Opened { lease, .. } =
-            client.outcome(Command::Open { ttl_ms: 60_000, secret: SECRET, label: Vec::new() })
-        else {
-            panic!("no session")
-        };
-        client.lease = lease;
+        let mut client = Client::connect(addr);
+        let open = Command::Open { ttl_ms: 60_000, secret: SECRET, label: Vec::new() };
+        client.lease = plain::opened(&client.outcome(open));
         for keys in [vec![key(0), key(1)], vec![key(1), key(0)], vec![key(1)]] {
             let want = |key| Want { key, mode: Mode::EXCLUSIVE, limit: 0, reentrant: false };
             let caller = client.caller();
-            let reply = client.command(Command::AcquireAll {
-                caller,
-                wants: keys.into_iter().map(want).collect(),
-                own: None,
-                value: Vec::new(),
-                wait_ms: 0,
-                delay_ms: 0,
-            });
+            let wants = keys.into_iter().map(want).collect();
+            let reply = client.command(plain::acquire_all(caller, wants, 0, 0));
             expect(&reply, ErrorCode::WRONG_SHARD, "a key of shard 1 in shard 0");
         }
         for shard in 0..SHARDS {
             let freshness = Freshness::Linearizable;
-            let get = GetRequest {
-                key: key(shard),
-                holders_after: LeaseId(0),
-                freshness,
-                timeout_ms: 3_000,
-            };
-            let reply = client.wire.call(&Request::Get(get), LIMIT).expect("an answer");
+            let get = plain::get(key(shard), freshness, 3_000);
+            let reply = client.wire.call(&get, LIMIT).expect("an answer");
             let Reply::Keys(reply) = reply else { panic!("{reply:?}") };
             assert!(reply.keys.iter().all(|key| key.holders.is_empty()), "nothing was granted");
         }
@@ -163,8 +141,7 @@ fn a_ttl_shorter_than_a_change_of_leader_or_longer_than_configured_is_refused() 
     let spec = spec.flag("heartbeat-ms", 200).flag("election-min-ms", 1_500);
     let spec = spec.flag("election-max-ms", 2_400).flag("ttl-max-s", 30);
     let cluster = Cluster::start(spec).expect("a cluster");
-    let wire = Wire::connect(cluster.addresses(1).client, LIMIT).expect("connected");
-    let mut client = Client { wire, lease: LeaseId(0), next: 1 };
+    let mut client = Client::connect(cluster.addresses(1).client);
     for ttl_ms in [1_000, 4_799] {
         let reply = client.open(ttl_ms, SECRET);
         expect(&reply, ErrorCode::TTL_OUT_OF_RANGE, &format!("TTL {ttl_ms}"));
@@ -173,8 +150,7 @@ fn a_ttl_shorter_than_a_change_of_leader_or_longer_than_configured_is_refused() 
     }
     expect(&client.open(30_001, SECRET), ErrorCode::TTL_OUT_OF_RANGE, "above ttl-max-s");
     let Reply::Outcome(reply) = client.open(4_800, SECRET) else { panic!("no session") };
-    let Outcome::Opened { lease, .. } = reply.outcome else { panic!("no session: {reply:?}") };
-    client.lease = lease;
+    client.lease = plain::opened(&reply.outcome);
     let own = Some(OwnLease { ttl_ms: 4_799, secret: SECRET });
     let Command::Acquire { caller, key, mode, value, wait_ms, .. } = client.acquire(b"own") else {
         unreachable!("it is an acquire")
@@ -201,13 +177,8 @@ fn keys_and_values(client: &mut Client) {
         let command = client.acquire(key);
         let reply = client.command(command);
         expect(&reply, code, "acquire");
-        let get = GetRequest {
-            key: key.to_vec(),
-            holders_after: LeaseId(0),
-            freshness: Freshness::Linearizable,
-            timeout_ms: 3_000,
-        };
-        let reply = client.wire.call(&Request::Get(get), LIMIT).expect("an answer");
+        let get = plain::get(key, Freshness::Linearizable, 3_000);
+        let reply = client.wire.call(&get, LIMIT).expect("an answer");
         expect(&reply, code, "get");
     }
     let command = with_value(client.acquire(b"value"), VALUE_LEN_MAX + 1);
@@ -245,8 +216,7 @@ fn owners(client: &mut Client) {
     // Another session with the right token.
     let mine = client.lease;
     let Reply::Outcome(reply) = client.open(60_000, SECRET) else { panic!("no session") };
-    let Outcome::Opened { lease, .. } = reply.outcome else { panic!("no session: {reply:?}") };
-    client.lease = lease;
+    client.lease = plain::opened(&reply.outcome);
     let caller = client.caller_at(1);
     let reply = client.command(release(caller, grant.token));
     expect(&reply, ErrorCode::NOT_OWNER, "a release by another session");

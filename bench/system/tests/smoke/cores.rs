@@ -7,6 +7,7 @@ use leasehold::{Client, Guard, HoldState, Session};
 use leasehold_harness::clock::Deadline;
 use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
 use leasehold_harness::process;
+use leasehold_harness::runtime;
 
 const SHARDS: u32 = 4;
 const KEYS: u32 = 32;
@@ -56,8 +57,7 @@ fn check_metrics(cluster: &Cluster) {
 #[test]
 fn shards_of_all_cores_serve_survive_a_leader_and_stop_in_order() {
     let _slot = process::beside_others();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.expect("a runtime").block_on(two_cores());
+    runtime::on_this_thread().block_on(two_cores());
 }
 
 async fn two_cores() {

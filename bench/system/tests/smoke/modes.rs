@@ -11,18 +11,12 @@ use leasehold_harness::wire::Wire;
 use leasehold_protocol::command::Command;
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{Mode, Number, ShardId, Token};
-use leasehold_protocol::outcome::{Grant, Outcome};
+use leasehold_protocol::outcome::Outcome;
 use leasehold_protocol::reply::{Claimed, Reply};
 use leasehold_protocol::request::{ClaimRequest, Request};
 
 use leasehold_harness::bare;
-
-fn granted(outcome: &Outcome) -> Grant {
-    match outcome {
-        Outcome::Granted(grant) => *grant,
-        other => panic!("not granted: {other:?}"),
-    }
-}
+use leasehold_testkit::plain::granted;
 
 fn refused(outcome: &Outcome) -> (ErrorCode, Token) {
     match outcome {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use leasehold_check::Needs;
 use leasehold_check::history::{FaultKind, FinalKey, Record, Recorder};
 use leasehold_harness::actor::{Actor, Held};
-use leasehold_harness::clock::Deadline;
+use leasehold_harness::bare;
 use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
 use leasehold_harness::judge::judge;
 use leasehold_harness::{finals, process};
@@ -43,11 +43,9 @@ impl Bench {
             let held = actor.acquire(name, u32::MAX, PATIENCE * 4).expect("granted in the end");
             (actor, held)
         });
-        let deadline = Deadline::after(PATIENCE);
-        while self.key(name).waiters.len() < place {
-            assert!(!deadline.passed(), "client {client} was not queued");
-            std::thread::sleep(process::POLL);
-        }
+        bare::until(&format!("client {client} is queued"), || {
+            self.key(name).waiters.len() >= place
+        });
         thread
     }
 }

@@ -3,12 +3,12 @@
 
 use leasehold_check::Needs;
 use leasehold_check::history::{FaultKind, Record, Recorder};
+use leasehold_harness::bare;
 use leasehold_harness::clock::Deadline;
 use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
 use leasehold_harness::contention::{Contention, Plan};
 use leasehold_harness::judge::judge;
 use leasehold_harness::{finals, process};
-use leasehold_protocol::ids::NodeId;
 use leasehold_protocol::reply::ShardStatus;
 
 /// Number of entries after which a shard takes a snapshot, and number of entries it keeps behind
@@ -16,17 +16,11 @@ use leasehold_protocol::reply::ShardStatus;
 const SNAPSHOT_ENTRIES: u64 = 50;
 const KEPT_ENTRIES: u64 = 100;
 
-fn own_status(cluster: &Cluster, id: u64) -> Option<ShardStatus> {
-    let status = cluster.status_of(id).ok()?;
-    let node = status.nodes.into_iter().find(|node| node.node == NodeId(id))?;
-    node.shards.into_iter().next()
-}
-
 /// Waits until a node's own status satisfies `fits`.
 fn wait_for(cluster: &Cluster, id: u64, what: &str, fits: impl Fn(&ShardStatus) -> bool) {
     let deadline = Deadline::after(PATIENCE);
     loop {
-        let status = own_status(cluster, id);
+        let status = bare::own_status(cluster, id);
         if status.as_ref().is_some_and(&fits) {
             return;
         }
@@ -50,19 +44,17 @@ fn a_follower_past_compaction_returns_by_snapshot_under_load() {
     let leader = cluster.wait_leader(0, PATIENCE).expect("a leader");
     let follower = cluster.ids().find(|id| *id != leader).expect("there are three nodes");
     recorder.fault(FaultKind::FollowerKilled, follower);
-    let before = own_status(&cluster, follower).expect("the follower answers").last_index;
+    let before = bare::own_status(&cluster, follower).expect("the follower answers").last_index;
     cluster.kill(follower).expect("killed");
 
     // The entries that the follower needs must have been purged from the leader's log, not only be
     // covered by a snapshot. The log is purged later, when no follower is being sent the entries
     // concerned.
     let gone = before + SNAPSHOT_ENTRIES;
-    let cut = Deadline::after(PATIENCE);
     let purged = || cluster.metric(leader, "leasehold_shard_purged_index", "shard=\"0\"");
-    while !purged().is_ok_and(|index| index > gone as f64) {
-        assert!(!cut.passed(), "node {leader} cut nothing from its log");
-        std::thread::sleep(process::POLL);
-    }
+    bare::until(&format!("node {leader} cuts its log"), || {
+        purged().is_ok_and(|index| index > gone as f64)
+    });
 
     cluster.spawn(follower).expect("started again");
     wait_for(&cluster, follower, "did not install a snapshot", |status| {

@@ -15,6 +15,7 @@ use leasehold_harness::clock::now_ns;
 use leasehold_harness::cluster::{Cluster, PATIENCE, Place, Spec};
 use leasehold_harness::network::{self, Host, Inside};
 use leasehold_harness::process::{self, Process};
+use leasehold_harness::runtime;
 use rustix::process::Signal;
 use tokio::runtime::Runtime;
 use tokio::time::timeout;
@@ -37,7 +38,7 @@ impl Rig {
         let cluster = Cluster::start(spec).expect("a cluster");
         let inside = cluster.network().enter(Host::Client(1)).expect("entered");
         // The runtime's threads must start on the client's host too.
-        Self { runtime: runtime(), cluster, _inside: inside }
+        Self { runtime: runtime::with_workers(1), cluster, _inside: inside }
     }
 
     fn client(&self) -> Client {
@@ -55,11 +56,6 @@ impl Rig {
             granted.unwrap_or_else(|_| panic!("{key}: no answer")).expect(key)
         })
     }
-}
-
-fn runtime() -> Runtime {
-    let mut builder = tokio::runtime::Builder::new_multi_thread();
-    builder.worker_threads(1).enable_all().build().expect("a runtime")
 }
 
 /// Harms the leader. Meanwhile a new lock is granted, and a lock that was already held outlives its
@@ -189,7 +185,7 @@ fn reads_do_not_wait_for_heartbeats_while_a_followers_host_is_silent() {
 fn an_interrupted_lock_command_leaves_the_queue_at_once() {
     let _alone = process::alone();
     let cluster = Cluster::start(Spec { nodes: 1, ..Spec::default() }).expect("a cluster");
-    let runtime = runtime();
+    let runtime = runtime::with_workers(1);
     let client = runtime.block_on(Client::with_config(cluster.client_config())).expect("connected");
     let session = client.session(LONG).expect("a session");
     let _held = runtime.block_on(session.lock("key").into_future()).expect("granted");

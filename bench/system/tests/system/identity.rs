@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use leasehold_check::history::Recorder;
 use leasehold_harness::actor::{Actor, Failed};
+use leasehold_harness::bare;
 use leasehold_harness::clock::Deadline;
 use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
 use leasehold_harness::process::{self, Process};
@@ -101,8 +102,7 @@ fn a_second_server_and_a_foreign_directory_are_refused_with_the_reason() {
 fn a_wiped_voter_does_not_vote() {
     let _slot = process::beside_others();
     let mut cluster = Cluster::start(Spec::default()).expect("a cluster");
-    let stop = Arc::new(AtomicBool::new(false));
-    let mut actor = Actor::new(1, cluster.endpoints(), Recorder::new(), stop);
+    let mut actor = Actor::new(1, cluster.endpoints(), Recorder::new(), Arc::default());
     actor.open(60_000, PATIENCE).expect("a session");
     let held = actor.acquire("k", u32::MAX, PATIENCE).expect("granted");
     actor.release(&held, PATIENCE).expect("released");
@@ -113,11 +113,9 @@ fn a_wiped_voter_does_not_vote() {
     cluster.kill(wiped).expect("killed");
     std::fs::remove_dir_all(cluster.data_dir(wiped)).expect("wiped");
     cluster.spawn(wiped).expect("started again");
-    let deadline = Deadline::after(PATIENCE);
-    while !cluster.log(wiped).contains("takes no part until it is admitted") {
-        assert!(!deadline.passed(), "the wiped node does not say that it has no voice");
-        std::thread::sleep(process::POLL);
-    }
+    bare::until("the wiped node says that it has no voice", || {
+        cluster.log(wiped).contains("takes no part until it is admitted")
+    });
 
     // The leader and the wiped node are two of three voters, but the wiped one must not vote:
     // nothing is granted, and after the leader's death the third node and the wiped one elect no

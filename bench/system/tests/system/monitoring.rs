@@ -255,9 +255,7 @@ fn what_is_never_committed_counts_as_no_commit() {
     const PROPOSALS: &str = "leasehold_batches_proposed_total";
     const CHANGES: &str = "leasehold_leader_changes_total";
     let _slot = process::beside_others();
-    let mut cluster = Cluster::start(bare::calm()).expect("a cluster");
-    let leader = cluster.wait_leader(0, PATIENCE).expect("a leader");
-    let mut wire = bare::connect(cluster.addresses(leader).client);
+    let (mut cluster, leader, mut wire) = bare::at_leader(bare::calm());
     bare::open_lease(&mut wire, 600_000);
     let others: Vec<u64> = cluster.ids().filter(|id| *id != leader).collect();
     let metric = |cluster: &Cluster, name| cluster.metric(leader, name, "").expect("a page") as u64;

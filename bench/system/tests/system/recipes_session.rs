@@ -25,11 +25,7 @@ use leasehold_protocol::outcome::Outcome;
 use leasehold_protocol::reply::Reply;
 
 use leasehold_harness::bare;
-
-fn runtime() -> tokio::runtime::Runtime {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.expect("a runtime")
-}
+use leasehold_harness::runtime;
 
 /// Waits until `fits` returns true, without blocking the runtime's tasks.
 async fn eventually(what: &str, mut fits: impl FnMut() -> bool) {
@@ -79,9 +75,7 @@ fn memory_of_requests_lives_exactly_as_long_as_its_session() {
     let spec = Spec::default()
         .flag("snapshot-entries", ENTRIES)
         .flag("snapshot-keep-entries", 2 * ENTRIES);
-    let mut cluster = Cluster::start(spec).expect("a cluster");
-    let leader = cluster.wait_leader(0, PATIENCE).expect("a leader");
-    let mut wire = bare::connect(cluster.addresses(leader).client);
+    let (mut cluster, leader, mut wire) = bare::at_leader(spec);
     let kept = bare::open_lease(&mut wire, 600_000);
     let request = kept.acquire(1, "kept", 0);
     let first = bare::outcome(&mut wire, &request);
@@ -281,7 +275,7 @@ fn clients_without_a_cluster_pause_between_attempts() {
     let _slot = process::beside_others();
     let spec = Spec { proxied_clients: true, ..Spec::default() };
     let mut cluster = Cluster::start(spec).expect("a cluster");
-    runtime().block_on(async {
+    runtime::on_this_thread().block_on(async {
         let guards = take_all(&cluster, CLIENTS, Duration::from_mins(4)).await;
         cluster.kill_all().expect("killed");
         // Every client keeps sending requests.
@@ -459,7 +453,7 @@ fn late_frames_of_a_former_connection_move_nothing() {
 fn a_short_gap_keeps_a_hold_and_a_long_one_loses_it_once() {
     let _slot = process::beside_others();
     let mut cluster = Cluster::start(Spec::default()).expect("a cluster");
-    runtime().block_on(async {
+    runtime::on_this_thread().block_on(async {
         let (client, session, guard) =
             take(&cluster.endpoint_list(), "short", Duration::from_secs(20)).await;
         let hold = guard.monitor();
@@ -517,9 +511,7 @@ fn the_clients_of_a_dead_leader_all_come_back() {
     let _alone = process::alone();
     let spec = Spec { proxied_clients: true, ..Spec::default() };
     let mut cluster = Cluster::start(spec).expect("a cluster");
-    let runtime =
-        tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
-    runtime.expect("a runtime").block_on(async {
+    runtime::with_workers(2).block_on(async {
         let guards = take_all(&cluster, clients, Duration::from_secs(ttl_s)).await;
         let leader = cluster.wait_leader(0, PATIENCE).expect("a leader");
         let killed_ns = now_ns();
@@ -558,14 +550,12 @@ fn calls_of_a_lost_session_end_with_it() {
     const CALLS: usize = 50;
     let _slot = process::beside_others();
     let spec = Spec { proxied_clients: true, ..Spec::default() };
-    let mut cluster = Cluster::start(spec).expect("a cluster");
-    let leader = cluster.wait_leader(0, PATIENCE).expect("a leader");
-    let mut wire = bare::connect(cluster.addresses(leader).client);
+    let (mut cluster, leader, mut wire) = bare::at_leader(spec);
     let blocker = bare::open_lease(&mut wire, 600_000);
     for call in 0..CALLS {
         bare::grant(&mut wire, &blocker, 1 + 3 * call as u64, &format!("taken/{call}"));
     }
-    runtime().block_on(async {
+    runtime::on_this_thread().block_on(async {
         let (client, session, guard) =
             take(&cluster.endpoint_list(), "own", Duration::from_secs(2)).await;
         let calls: Vec<_> = (0..CALLS)

@@ -118,9 +118,7 @@ fn what_is_left_is_never_absurd_while_leaders_pause() {
     let rounds: u64 = scaled(4, 30);
     let pause = Duration::from_millis(scaled(500, 3_000));
     let _alone = process::alone();
-    let mut cluster = Cluster::start(Spec::default()).expect("a cluster");
-    let leader = cluster.wait_leader(0, PATIENCE).expect("a leader");
-    let mut wire = bare::connect(cluster.addresses(leader).client);
+    let (mut cluster, leader, mut wire) = bare::at_leader(Spec::default());
     let leases = TTLS_MS.map(|ttl_ms| (bare::open_lease(&mut wire, ttl_ms), ttl_ms));
     let first_term = cluster.newest_term();
     let stop = AtomicBool::new(false);
@@ -183,9 +181,7 @@ fn many_idle_leases_do_not_delay_a_take_over() {
     let _alone = process::alone();
     // In a debug build on a busy machine, reading a long log takes long.
     let spec = Spec::default().flag("watchdog-ms", 120_000);
-    let mut cluster = Cluster::start(spec).expect("a cluster");
-    let leader = cluster.wait_leader(0, PATIENCE).expect("a leader");
-    let mut wire = bare::connect(cluster.addresses(leader).client);
+    let (mut cluster, leader, mut wire) = bare::at_leader(spec);
     let (mut sent, mut opened) = (0, 0);
     while opened < leases {
         while sent < leases && sent - opened < PIPELINE {
@@ -224,13 +220,6 @@ fn many_idle_leases_do_not_delay_a_take_over() {
     }
 }
 
-fn granted(worker: &Worker) -> u64 {
-    match worker.event(PATIENCE).expect("an event") {
-        Event::Granted { token } => token,
-        other => panic!("no grant, but {other:?}"),
-    }
-}
-
 /// B12: a contender with a short TTL has to wait for the end of the holder's own, longer TTL.
 #[test]
 fn a_contender_is_judged_by_the_holders_ttl() {
@@ -243,21 +232,17 @@ fn a_contender_is_judged_by_the_holders_ttl() {
     let store = Store::start(Recorder::new()).expect("a store");
     let road = SlowRoad::open().expect("a road");
     let start = |name: &str, ttl_ms| {
-        let settings = Settings {
+        Worker::asking(&Settings {
             name: name.to_owned(),
             endpoints: cluster.endpoint_list(),
             key: "ttl".to_owned(),
             ttl_ms,
             store: store.addr(),
             slow_road: road.addr().expect("an address"),
-        };
-        let program = &process::tool("demo").expect("built");
-        let worker = Worker::start(program, &settings).expect("a worker");
-        assert_eq!(worker.event(PATIENCE).expect("an event"), Event::Asked);
-        worker
+        })
     };
     let mut holder = start("holder", LONG_TTL_MS);
-    let token = granted(&holder);
+    let token = holder.granted();
     let contender = start("contender", SHORT_TTL_MS);
     let mut wire = bare::connect(cluster.endpoints()[0]);
     until("the contender waits", || bare::key(&mut wire, "ttl").waiters.len() == 1);
@@ -272,7 +257,7 @@ fn a_contender_is_judged_by_the_holders_ttl() {
     assert!(held.expect("an answer"), "the holder goes on as such");
     assert_eq!(contender.try_event(), None, "it still holds");
     holder.order(&Order::Release).expect("it listens");
-    assert!(granted(&contender) > token);
+    assert!(contender.granted() > token);
 }
 
 #[derive(Clone, Copy, Debug)]

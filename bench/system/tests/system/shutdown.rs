@@ -18,8 +18,7 @@ const LIMIT: Duration = Duration::from_secs(5);
 fn every_node_leaves_in_order() {
     let _slot = process::beside_others();
     let mut cluster = Cluster::start(Spec::default()).expect("a cluster");
-    let stop = Arc::new(AtomicBool::new(false));
-    let mut actor = Actor::new(1, cluster.endpoints(), Recorder::new(), stop);
+    let mut actor = Actor::new(1, cluster.endpoints(), Recorder::new(), Arc::default());
     actor.open(60_000, PATIENCE).expect("a session");
     let held = actor.acquire("k", u32::MAX, PATIENCE).expect("granted");
 
@@ -69,8 +68,7 @@ fn a_leader_stays_until_it_is_replaced() {
 fn a_leader_and_another_node_leave_at_the_same_time() {
     let _slot = process::beside_others();
     let mut cluster = Cluster::start(Spec { nodes: 5, ..Spec::default() }).expect("a cluster");
-    let stop = Arc::new(AtomicBool::new(false));
-    let mut actor = Actor::new(1, cluster.endpoints(), Recorder::new(), stop);
+    let mut actor = Actor::new(1, cluster.endpoints(), Recorder::new(), Arc::default());
     actor.open(60_000, PATIENCE).expect("a session");
     let leader = cluster.wait_leader(0, PATIENCE).expect("a leader");
     let other = cluster.ids().find(|id| *id != leader).expect("five nodes");

@@ -11,6 +11,7 @@ use leasehold::{Client, HoldState, Token};
 use leasehold_harness::clock::Deadline;
 use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
 use leasehold_harness::process;
+use leasehold_harness::runtime;
 use leasehold_protocol::codec::{self, Body};
 use leasehold_protocol::frame::{self, Header, MAGIC, VERSION_MAX, VERSION_MIN};
 use leasehold_protocol::ids::{ClusterId, DiskId, NodeId, RequestId, ShardId};
@@ -87,8 +88,7 @@ struct Bystander {
 
 impl Bystander {
     fn of(cluster: &Cluster) -> Self {
-        let mut builder = tokio::runtime::Builder::new_multi_thread();
-        let runtime = builder.worker_threads(1).enable_all().build().expect("a runtime");
+        let runtime = runtime::with_workers(1);
         let guard = runtime.block_on(async {
             let client = Client::connect(&cluster.endpoint_list()).await.expect("connected");
             let session = client.session(Duration::from_secs(5)).expect("a session");

@@ -13,10 +13,12 @@ use leasehold::ids::{Revision, ShardId};
 use leasehold::watch::{Watch, WatchFrom, WatchItem, WatchTarget};
 use leasehold_check::history::Recorder;
 use leasehold_check::watch::{Told, Watched, check};
+use leasehold_harness::bare;
 use leasehold_harness::clock::Deadline;
 use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
 use leasehold_harness::contention::{Contention, Plan, key_name};
 use leasehold_harness::process;
+use leasehold_harness::runtime;
 use leasehold_harness::wire::{Wire, refusal};
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{ClusterId, NodeId};
@@ -31,8 +33,7 @@ const SHARD: ShardId = ShardId(0);
 
 fn run(test: impl Future<Output = ()>) {
     let _slot = process::beside_others();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.expect("a runtime").block_on(test);
+    runtime::on_this_thread().block_on(test);
 }
 
 async fn client(cluster: &Cluster) -> Client {
@@ -264,8 +265,7 @@ impl Watchers {
         let work: Vec<_> = watched.iter().cloned().zip(manners.to_vec()).collect();
         let (ended, endpoints) = (Arc::clone(&stop), endpoints.to_owned());
         let thread = std::thread::spawn(move || {
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-            runtime.expect("a runtime").block_on(async move {
+            runtime::on_this_thread().block_on(async move {
                 let mut tasks = tokio::task::JoinSet::new();
                 for (watched, manner) in work {
                     tasks.spawn(follow(endpoints.clone(), watched, manner, Arc::clone(&ended)));
@@ -355,8 +355,7 @@ async fn follow(
 
 /// Returns the current revision of each shard, read linearizably.
 fn present(cluster: &Cluster, shards: u32) -> BTreeMap<ShardId, Revision> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.expect("a runtime").block_on(async {
+    runtime::on_this_thread().block_on(async {
         let client = client(cluster).await;
         let mut present = BTreeMap::new();
         for shard in (0..shards).map(ShardId) {
@@ -527,12 +526,10 @@ fn a_node_that_is_cut_off_says_so_and_comes_back_with_a_state() {
     ahead.until("it does not say that it is cut off", no_quorum);
     here.until("it does not say that it is cut off", no_quorum);
 
-    let deadline = Deadline::after(PATIENCE);
     let purged = || cluster.metric(leader, "leasehold_shard_purged_index", "shard=\"0\"");
-    while !purged().is_ok_and(|purged| purged > (index + SNAPSHOT_ENTRIES) as f64) {
-        assert!(!deadline.passed(), "node {leader} cut nothing from its log");
-        std::thread::sleep(process::POLL);
-    }
+    bare::until(&format!("node {leader} cuts its log"), || {
+        purged().is_ok_and(|purged| purged > (index + SNAPSHOT_ENTRIES) as f64)
+    });
     cluster.links().heal();
     let is_state = |item: &WatchItem| matches!(item, WatchItem::State { .. });
     let resynced = |items: &[WatchItem]| {
@@ -617,11 +614,9 @@ fn watches_end_with_their_connection_and_bad_cursors_are_refused() {
     let reply = connect().call(&list, PATIENCE).expect("answered");
     assert_eq!(refusal(&reply), Some(ErrorCode::PAGE_OF_OTHER_QUERY), "{reply:?}");
     drop(wire);
-    let deadline = Deadline::after(PATIENCE);
-    while cluster.metric(1, "leasehold_watches", "").expect("a page") > 0.0 {
-        assert!(!deadline.passed(), "watches are left behind");
-        std::thread::sleep(process::POLL);
-    }
+    bare::until("no watches are left behind", || {
+        cluster.metric(1, "leasehold_watches", "").expect("a page") <= 0.0
+    });
 }
 
 /// A child process that is read line by line, and killed when this is dropped.

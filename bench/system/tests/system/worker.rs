@@ -16,13 +16,6 @@ use rustix::process::Signal;
 const TTL_MS: u64 = 2_000;
 const ROUNDS: usize = 2;
 
-fn granted(worker: &Worker) -> u64 {
-    match worker.event(PATIENCE).expect("an event") {
-        Event::Granted { token } => token,
-        other => panic!("no grant, but {other:?}"),
-    }
-}
-
 /// Writes to the store and returns whether the store accepted it.
 fn write(worker: &mut Worker, text: &str) -> bool {
     let order = Order::Write(text.into());
@@ -54,22 +47,18 @@ fn stop_clients(endpoints: &str) {
     let store = Store::start(recorder.clone()).expect("a store");
     let road = SlowRoad::open().expect("a road");
     let start = |name: &str| {
-        let settings = Settings {
+        Worker::asking(&Settings {
             name: name.to_owned(),
             endpoints: endpoints.to_owned(),
             key: "stopped".to_owned(),
             ttl_ms: TTL_MS,
             store: store.addr(),
             slow_road: road.addr().expect("an address"),
-        };
-        let program = &process::tool("demo").expect("built");
-        let worker = Worker::start(program, &settings).expect("a worker");
-        assert_eq!(worker.event(PATIENCE).expect("an event"), Event::Asked);
-        worker
+        })
     };
 
     let mut holder = start("first");
-    let mut token = granted(&holder);
+    let mut token = holder.granted();
     assert!(write(&mut holder, "before"));
     for round in 0..ROUNDS {
         let mut heir = start("next");
@@ -78,7 +67,7 @@ fn stop_clients(endpoints: &str) {
         recorder.fault(FaultKind::ClientStopped, 0);
         holder.signal(Signal::STOP).expect("stopped");
         let stopped_ns = now_ns();
-        let next = granted(&heir);
+        let next = heir.granted();
         assert!(next > token, "{next} after {token}");
         assert!(write(&mut heir, "by the heir"));
         let past_ttl = Duration::from_millis(TTL_MS + 100);

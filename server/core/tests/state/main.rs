@@ -1,6 +1,7 @@
 //! The state machine: scenario scripts, a model, exhaustive searches and hostile input.
 
 mod batch;
+mod common;
 mod hostile;
 mod leaders;
 mod model;

@@ -39,7 +39,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
-use leasehold_core::snapshot::{Decoder, Encoder};
+use crate::common::{outcome_text, through_snapshot};
 use leasehold_core::{GRANTS_MAX, State, invariants};
 use leasehold_protocol::command::{Caller, Command, OwnLease, Want};
 use leasehold_protocol::ids::{LeaseId, Mode, Number, Secret, ShardId, Token};
@@ -321,7 +321,7 @@ impl World {
             let command = self.command(&line).expect("times repeats commands");
             let mut events = Vec::new();
             let outcome = self.state.apply(WALL_MS, &command, &mut events);
-            *counts.entry(print::name(&outcome)).or_default() += 1;
+            *counts.entry(outcome_text(&outcome)).or_default() += 1;
         }
         invariants::check(&self.state).expect("invariants after times");
         for (name, count) in counts {
@@ -360,16 +360,6 @@ impl World {
             word => panic!("unknown line: {word}"),
         }
     }
-
-    fn through_snapshot(&mut self) {
-        let mut decoder = Decoder::new();
-        for chunk in Encoder::new(&self.state) {
-            decoder.feed(&chunk).expect("an own snapshot");
-        }
-        let copy = decoder.finish().expect("an own snapshot");
-        assert_eq!(copy.digest(), self.state.digest());
-        self.state = copy;
-    }
 }
 
 /// Replaces `{a*i+b}`, `{i+b}` and `{i}`.
@@ -405,7 +395,7 @@ fn replay(script: &str) -> String {
         for text in std::mem::take(&mut world.pending) {
             world.run(&text, &mut out);
         }
-        world.through_snapshot();
+        world.state = through_snapshot(&world.state).expect("an own snapshot");
         result.push_str("----\n");
         result.push_str(&out);
         for recorded in lines.by_ref() {

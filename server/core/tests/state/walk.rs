@@ -4,6 +4,7 @@ use leasehold_core::State;
 use leasehold_protocol::command::{Caller, Command};
 use leasehold_protocol::ids::{LeaseId, Mode, Number, Secret, ShardId, Token};
 use leasehold_protocol::outcome::Outcome;
+use leasehold_testkit::plain;
 
 const SECRET: Secret = Secret([1; 16]);
 const WAITERS: u64 = 300;
@@ -19,10 +20,7 @@ fn caller(lease: LeaseId, number: u64) -> Caller {
 
 fn open(state: &mut State) -> LeaseId {
     let open = Command::Open { ttl_ms: 15_000, secret: SECRET, label: vec![] };
-    match apply(state, &open) {
-        Outcome::Opened { lease, .. } => lease,
-        outcome => panic!("no lease: {outcome:?}"),
-    }
+    plain::opened(&apply(state, &open))
 }
 
 fn acquire(lease: LeaseId, number: u64, key: &[u8], wait_ms: u32) -> Command {

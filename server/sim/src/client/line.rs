@@ -3,7 +3,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use leasehold_protocol::error::{ErrorClass, ErrorCode};
+use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{LeaseId, Number, ShardId};
 use leasehold_protocol::outcome::Outcome;
 use leasehold_protocol::reply::{OutcomeReply, Reply};
@@ -13,6 +13,7 @@ use leasehold_sim_env::rt::{SimRt, SimWorld};
 use openraft_rt::{AsyncRuntime, MpscReceiver};
 
 use super::Client;
+use crate::asker::is_certain;
 use crate::history::Call;
 use crate::link::Link;
 
@@ -200,17 +201,4 @@ pub(super) fn outcome(reply: Reply) -> Result<Outcome, ErrorCode> {
         Reply::Error(error) => Err(error.code),
         other => panic!("no outcome: {other:?}"),
     }
-}
-
-/// Returns the error code of a reply, if it has one.
-fn code_of(reply: &Reply) -> Option<ErrorCode> {
-    match reply {
-        Reply::Outcome(OutcomeReply { outcome: Outcome::Refused { code, .. }, .. }) => Some(*code),
-        Reply::Error(error) => Some(error.code),
-        _ => None,
-    }
-}
-
-fn is_certain(reply: &Reply) -> bool {
-    code_of(reply).is_none_or(|code| code.class() == ErrorClass::NotApplied)
 }

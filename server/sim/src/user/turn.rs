@@ -6,13 +6,14 @@ use leasehold::Error;
 use leasehold::sans_io::{Acquire, Answer, Hold};
 use leasehold_check::history::{OpKind, Outcome};
 use leasehold_protocol::error::ErrorCode;
-use leasehold_protocol::ids::{LeaseId, Mode, ShardId};
+use leasehold_protocol::ids::{Mode, ShardId};
 use leasehold_protocol::reply::Reply;
-use leasehold_protocol::request::{Freshness, GetRequest, Request};
+use leasehold_protocol::request::Freshness;
 use leasehold_protocol::shard::shard_of;
 use leasehold_server::env::Clock;
 use leasehold_server::env::channels::OneshotReceiver;
 use leasehold_sim_env::rt::{SimClock, SimRt};
+use leasehold_testkit::plain;
 use openraft_rt::{AsyncRuntime, Select2};
 
 use super::Program;
@@ -237,14 +238,8 @@ impl Program {
         let key = keys[self.user.rng.below(4) as usize].as_bytes();
         let shard = self.shard_of(key);
         let latest = self.user.witness.latest(shard);
-        let get = GetRequest {
-            key: key.to_vec(),
-            holders_after: LeaseId(0),
-            freshness: Freshness::Linearizable,
-            timeout_ms: 0,
-        };
+        let get = plain::get(key, Freshness::Linearizable, 0);
         let call = self.call(shard, key, OpKind::Get);
-        let get = Request::Get(get);
         match self.library.ask(|core, now_ns| core.call(now_ns, Some(shard), get)).await {
             Ok(Answer::Reply(Reply::Keys(reply))) => {
                 self.user.witness.is_fresh(latest, &reply);

@@ -1,23 +1,19 @@
 //! Groups of simulated nodes: election, replication, failover, restart, snapshots, transfer.
 
 use futures_util::stream::FuturesOrdered;
-use std::cell::{Cell, RefCell};
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::rc::Rc;
 use std::time::Duration;
 
-use crate::raft_support::{CLUSTER, Cluster, Seen, SimEnv, member, opening, run, sleep_ms, until};
+use crate::raft_support::{Cluster, SimEnv, member, opening, run, sleep_ms, until};
 use futures_util::{FutureExt, StreamExt};
-use leasehold_core::State;
 use leasehold_protocol::ids::{NodeId, ShardId};
 use leasehold_protocol::outcome::Outcome;
 use leasehold_server::env::Disk;
 use leasehold_server::raft::types::{Leadership, Member};
-use leasehold_server::raft::{
-    Group, GroupError, GroupSpec, ProposeError, TransferError, first_leader,
-};
-use leasehold_server::wal::Recovered;
+use leasehold_server::raft::{Group, GroupError, ProposeError, TransferError, first_leader};
 use leasehold_sim_env::rt::SimRt;
 use openraft::AsyncRuntime;
 
@@ -25,9 +21,7 @@ use openraft::AsyncRuntime;
 fn three_nodes_elect_and_replicate() {
     run(1, async {
         let cluster = Cluster::formed(3).await;
-        for secret in 0..20 {
-            cluster.open_lease(secret).await;
-        }
+        cluster.open_leases(0..20).await;
         cluster.agree().await;
         let state = cluster.running(2).state;
         assert_eq!(state.borrow().leases_len(), 19, "the first open comes before begin");
@@ -55,25 +49,17 @@ fn another_node_takes_over_and_the_old_leader_catches_up() {
 #[test]
 fn a_follower_behind_the_purged_log_gets_a_snapshot() {
     run(3, async {
-        let small = |spec: &mut GroupSpec| {
-            spec.snapshot_entries = 20;
-            spec.log_keep = 40;
-        };
-        let cluster = Cluster::formed_with(3, small).await;
+        let cluster = Cluster::with_short_logs().await;
         let (leader, _) = cluster.leader().await;
         let away = (1..=3).find(|node| *node != leader).unwrap();
         cluster.kill(away);
-        for secret in 0..150 {
-            cluster.open_lease(secret).await;
-        }
+        cluster.open_leases(0..150).await;
         until("the leader took snapshots", || cluster.group(leader).status().snapshot_index >= 100)
             .await;
         // openraft cuts the log between two attempts to reach the absent follower.
         until("the log is cut", || cluster.group(leader).status().purged_index > 0).await;
         cluster.start(away).await.unwrap();
-        for secret in 150..170 {
-            cluster.open_lease(secret).await;
-        }
+        cluster.open_leases(150..170).await;
         cluster.agree().await;
         assert_eq!(cluster.running(away).seen.installed.get(), 1, "it came by snapshot");
         assert_eq!(snapshots_of(&cluster, leader).await.len(), 2);
@@ -87,11 +73,7 @@ fn a_follower_behind_the_purged_log_gets_a_snapshot() {
 #[test]
 fn all_nodes_restart_with_everything_that_was_acknowledged() {
     run(4, async {
-        let small = |spec: &mut GroupSpec| {
-            spec.snapshot_entries = 20;
-            spec.log_keep = 40;
-        };
-        let cluster = Cluster::formed_with(3, small).await;
+        let cluster = Cluster::with_short_logs().await;
         let mut revision = 0;
         for secret in 0..100 {
             if let Outcome::Opened { revision: at, .. } = cluster.open_lease(secret).await {
@@ -114,22 +96,14 @@ fn all_nodes_restart_with_everything_that_was_acknowledged() {
 #[test]
 fn a_damaged_snapshot_is_passed_over() {
     run(5, async {
-        let small = |spec: &mut GroupSpec| {
-            spec.snapshot_entries = 20;
-            spec.log_keep = 40;
-        };
-        let cluster = Cluster::formed_with(3, small).await;
-        for secret in 0..200 {
-            cluster.open_lease(secret).await;
-        }
+        let cluster = Cluster::with_short_logs().await;
+        cluster.open_leases(0..200).await;
         cluster.agree().await;
         let names = snapshots_of(&cluster, 2).await;
         cluster.kill(2);
         cluster.machine(2).disk.borrow().rot(names.last().unwrap(), 300, 4);
         cluster.start(2).await.expect("the older snapshot and the log will do");
-        for secret in 0..30 {
-            cluster.open_lease(secret).await;
-        }
+        cluster.open_leases(0..30).await;
         cluster.agree().await;
         until("the damaged file is gone", || {
             let kept = snapshots_of(&cluster, 2).now_or_never().unwrap();
@@ -280,9 +254,7 @@ fn waiting_for_the_end_costs_nothing_meanwhile() {
             })
             .await;
         }));
-        for secret in 0..100 {
-            cluster.open_lease(secret).await;
-        }
+        cluster.open_leases(0..100).await;
         assert!(polls.get() >= 1, "it waits");
         assert!(polls.get() <= 3, "woken {} times in 100 proposals", polls.get());
     });
@@ -339,9 +311,7 @@ fn many_bytes_cut_the_log_however_many_entries_it_may_keep() {
         let (leader, _) = cluster.leader().await;
         let away = leader % 3 + 1;
         cluster.kill(away);
-        for secret in 0..150 {
-            cluster.open_lease(secret).await;
-        }
+        cluster.open_leases(0..150).await;
         cluster.start(away).await.unwrap();
         cluster.agree().await;
         assert_eq!(cluster.running(away).seen.installed.get(), 1, "its entries were gone");
@@ -360,11 +330,7 @@ fn many_bytes_cut_the_log_however_many_entries_it_may_keep() {
 fn a_deposed_leaders_proposals_all_end_and_it_follows_again() {
     for seed in 0..3 {
         run(20 + seed, async {
-            let small = |spec: &mut GroupSpec| {
-                spec.snapshot_entries = 20;
-                spec.log_keep = 40;
-            };
-            let cluster = Cluster::formed_with(3, small).await;
+            let cluster = Cluster::with_short_logs().await;
             cluster.open_lease(0).await;
             let (old, leadership) = cluster.leader().await;
             let others: Vec<_> = cluster.machines.values().filter(|m| m.node.0 != old).collect();
@@ -375,9 +341,7 @@ fn a_deposed_leaders_proposals_all_end_and_it_follows_again() {
             let mut pending = Box::pin(futures_util::future::join_all(pending));
             assert_eq!((&mut pending).now_or_never(), None);
             cluster.leader_but(old).await;
-            for secret in 0..150 {
-                cluster.open_lease(secret).await;
-            }
+            cluster.open_leases(0..150).await;
             cluster.net.heal_all();
             for ended in pending.await {
                 assert!(
@@ -439,28 +403,13 @@ fn a_leader_that_stood_still_for_a_moment_leads_on() {
     }
 }
 
-/// Opens a second shard on a running node, with the same WAL, disk and connections.
-async fn second_shard(cluster: &Cluster, node: u64) -> (Rc<Group<SimEnv>>, Rc<RefCell<State>>) {
-    let shard = ShardId(1);
-    let running = cluster.running(node);
-    let disk = cluster.machine(node).disk.borrow().clone();
-    let state = Rc::new(RefCell::new(State::new(shard)));
-    let spec = GroupSpec::new(CLUSTER, shard, NodeId(node));
-    let wal = running.wal.shard(shard);
-    let seen = Rc::new(Seen::default());
-    let recovered = Recovered::default();
-    let opening = Group::open(spec, wal, recovered, disk, running.peers, state.clone(), seen);
-    let opened = cluster.world.spawn_in(cluster.machine(node).domain, opening).await;
-    (opened.expect("nobody kills it").expect("it is new"), state)
-}
-
 #[test]
 fn shards_share_a_log_and_connections_and_nothing_else() {
     run(11, async {
         let cluster = Cluster::formed(3).await;
         let mut second = Vec::new();
         for node in 1..=3 {
-            second.push(second_shard(&cluster, node).await);
+            second.push(cluster.second_shard(node).await);
         }
         let members = (1..=3).map(|node| (node, member(node))).collect();
         second[1].0.initialize(members).await.expect("node 2 is a member");

@@ -8,9 +8,10 @@ use crate::raft_support::{Cluster, opening, run};
 use leasehold_core::{Batch, State};
 use leasehold_protocol::command::{Caller, Command};
 use leasehold_protocol::event::{Event, EventKind};
-use leasehold_protocol::ids::{Mode, Number, Secret, Token};
+use leasehold_protocol::ids::{Number, Secret, Token};
 use leasehold_protocol::outcome::Outcome;
 use leasehold_server::raft::ApplySink;
+use leasehold_testkit::plain;
 
 const KEY: &[u8] = b"k";
 const SECRET: Secret = Secret([1; 16]);
@@ -57,14 +58,7 @@ fn a_grant_is_told_with_its_own_value_though_its_end_is_in_the_same_entry() {
             let (floor, acks) = (Number(0), vec![]);
             Caller { lease, secret: SECRET, number: Number(number), floor, acks }
         };
-        let acquire = |number, value: &[u8]| Command::Acquire {
-            caller: caller(number),
-            key: KEY.to_vec(),
-            mode: Mode::EXCLUSIVE,
-            own: None,
-            value: value.to_vec(),
-            wait_ms: 0,
-        };
+        let acquire = |number, value: &[u8]| plain::acquire(caller(number), KEY, value.to_vec(), 0);
         let batch = |commands| Batch { wall_ms: 1, commands }.encode().into();
         let first = Token(cluster.running(leader).state.borrow().last_token().0 + 1);
         let commands = vec![

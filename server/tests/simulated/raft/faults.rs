@@ -30,9 +30,7 @@ use openraft::AsyncRuntime;
 fn a_wiped_voter_does_not_vote() {
     run(1, async {
         let cluster = Cluster::formed(3).await;
-        for secret in 0..10 {
-            cluster.open_lease(secret).await;
-        }
+        cluster.open_leases(0..10).await;
         let (leader, _) = cluster.leader().await;
         let wiped = leader % 3 + 1;
         let third = wiped % 3 + 1;
@@ -224,9 +222,7 @@ fn a_disk_that_fails_under_an_arriving_snapshot_stops_the_node() {
         let cluster = Cluster::formed_with(3, spec).await;
         assert_ne!(cluster.leader().await.0, away);
         cluster.kill(away);
-        for secret in 0..150 {
-            cluster.open_lease(secret).await;
-        }
+        cluster.open_leases(0..150).await;
         let disk = cluster.machine(away).disk.borrow().clone();
         disk.fail(Io::Write, 0, io::ErrorKind::StorageFull);
         cluster.start(away).await.expect("nothing is written to a draft at start");
@@ -238,9 +234,7 @@ fn a_disk_that_fails_under_an_arriving_snapshot_stops_the_node() {
         cluster.agree().await;
 
         cluster.kill(away);
-        for secret in 0..150 {
-            cluster.open_lease(secret).await;
-        }
+        cluster.open_leases(0..150).await;
         disk.fail(Io::Write, 0, io::ErrorKind::Other);
         cluster.start(away).await.expect("nothing is written to a draft at start");
         let group = cluster.group(away);

@@ -112,6 +112,13 @@ fn start(net: &SimNet, identity: Identity, listen: &str) -> Node {
     start_in(net, domain, identity, listen)
 }
 
+/// A network with nodes 1 and 2.
+fn pair() -> (SimNet, Node, Node) {
+    let net = net();
+    let [one, two] = [1, 2].map(|node| start(&net, identity(node), &addr(node)));
+    (net, one, two)
+}
+
 fn start_in(net: &SimNet, domain: DomainId, identity: Identity, listen: &str) -> Node {
     let host = net.host(domain);
     let peers = Peers::<SimEnv>::new(identity, host.clone(), SimClock, SHARD);
@@ -141,6 +148,17 @@ async fn ask(node: &Node, to: u64) -> Result<Vec<u8>, PeerError> {
     ask_as(node, to, Class::Forward, b"hello").await
 }
 
+/// Asks again for ten seconds until there is an answer.
+async fn ask_patiently(node: &Node, to: u64) -> Result<Vec<u8>, PeerError> {
+    for _ in 0..20 {
+        if let Ok(answer) = ask(node, to).await {
+            return Ok(answer);
+        }
+        sleep_ms(500).await;
+    }
+    ask(node, to).await
+}
+
 fn refused_with(answer: &Result<Vec<u8>, PeerError>, text: &str) {
     match answer {
         Err(PeerError::Unreachable(reason)) if reason.contains(text) => {}
@@ -151,9 +169,7 @@ fn refused_with(answer: &Result<Vec<u8>, PeerError>, text: &str) {
 #[test]
 fn peers_with_the_secret_talk_on_every_class() {
     run(1, async {
-        let net = net();
-        let one = start(&net, identity(1), &addr(1));
-        let two = start(&net, identity(2), &addr(2));
+        let (_net, one, two) = pair();
         for class in [Class::Bulk, Class::Heartbeat, Class::Snapshot, Class::Forward] {
             assert_eq!(ask_as(&one, 2, class, b"x").await, Ok(b"x".to_vec()));
             assert_eq!(one.peers.connects(NodeId(2), class), 1);
@@ -278,9 +294,7 @@ fn another_directory_under_a_known_node_id_is_refused_and_told() {
 #[test]
 fn a_copied_directory_is_refused_while_the_original_lives() {
     run(6, async {
-        let net = net();
-        let original = start(&net, identity(1), &addr(1));
-        let two = start(&net, identity(2), &addr(2));
+        let (net, original, two) = pair();
         assert!(ask(&original, 2).await.is_ok());
         let copy = start(&net, Identity { boot: 2, nonce: [99; 16], ..identity(1) }, "elsewhere:1");
         for _ in 0..5 {
@@ -290,15 +304,7 @@ fn a_copied_directory_is_refused_while_the_original_lives() {
         assert!(ask(&original, 2).await.is_ok(), "the original is not disturbed");
         // The original's machine vanishes without a word: soon the other one is taken for a restart.
         net.power_off(original.domain);
-        let mut answer = ask(&copy, 2).await;
-        for _ in 0..20 {
-            if answer.is_ok() {
-                break;
-            }
-            sleep_ms(500).await;
-            answer = ask(&copy, 2).await;
-        }
-        assert_eq!(answer, Ok(b"hello".to_vec()));
+        assert_eq!(ask_patiently(&copy, 2).await, Ok(b"hello".to_vec()));
         assert_eq!(two.echo.asked.borrow().len(), 3);
     });
 }
@@ -386,9 +392,7 @@ fn a_dead_peer_costs_few_connects() {
 #[test]
 fn a_blackholed_connection_is_given_up_and_made_anew() {
     run(9, async {
-        let net = net();
-        let one = start(&net, identity(1), &addr(1));
-        let two = start(&net, identity(2), &addr(2));
+        let (net, one, two) = pair();
         assert!(ask(&one, 2).await.is_ok());
         net.partition(&[one.domain], &[two.domain]);
         assert!(ask(&one, 2).await.is_err());
@@ -472,9 +476,7 @@ async fn believes_removed(node: &Node) -> bool {
 #[test]
 fn a_stranger_who_connects_cannot_tell_a_node_that_it_was_removed() {
     run(14, async {
-        let net = net();
-        let one = start(&net, identity(1), &addr(1));
-        let two = start(&net, identity(2), &addr(2));
+        let (net, one, two) = pair();
         let stranger = SimWorld::current().add_domain(Duration::from_secs(5), 0);
         let host = net.host(stranger);
         let hello = PeerHello {
@@ -545,9 +547,7 @@ fn a_stranger_at_a_peers_address_cannot_tell_a_node_that_it_was_removed() {
 #[test]
 fn a_peer_can_tell_a_node_that_it_was_removed() {
     run(16, async {
-        let net = net();
-        let one = start(&net, identity(1), &addr(1));
-        let two = start(&net, identity(2), &addr(2));
+        let (net, one, two) = pair();
         two.peers.set_removed(NodeId(1), disk_id(1));
         refused_with(&ask(&one, 2).await, "node_removed");
         assert!(believes_removed(&one).await);
@@ -563,9 +563,7 @@ fn a_peer_can_tell_a_node_that_it_was_removed() {
 #[test]
 fn what_does_not_fit_a_frame_costs_nobody_else_the_connection() {
     run(11, async {
-        let net = net();
-        let one = start(&net, identity(1), &addr(1));
-        let _two = start(&net, identity(2), &addr(2));
+        let (_net, one, _two) = pair();
         let other = ask_as(&one, 2, Class::Forward, SLOW);
         let large = ask_as(&one, 2, Class::Forward, LARGE);
         let (other, large) = futures_util::future::join(other, large).await;
@@ -585,9 +583,7 @@ fn what_does_not_fit_a_frame_costs_nobody_else_the_connection() {
 #[test]
 fn strangers_who_only_connect_keep_no_peer_out() {
     run(12, async {
-        let net = net();
-        let one = start(&net, identity(1), &addr(1));
-        let _two = start(&net, identity(2), &addr(2));
+        let (net, one, _two) = pair();
         let stranger = SimWorld::current().add_domain(Duration::from_secs(5), 0);
         let host = net.host(stranger);
         let mut idle = Vec::new();
@@ -636,9 +632,7 @@ fn strangers_who_come_fast_keep_no_peer_out() {
 #[test]
 fn requests_without_an_answer_hold_up_no_other() {
     run(18, async {
-        let net = net();
-        let one = start(&net, identity(1), &addr(1));
-        let two = start(&net, identity(2), &addr(2));
+        let (_net, one, two) = pair();
         let mut silent: FuturesUnordered<_> =
             (0..4_000).map(|_| ask_as(&one, 2, Class::Forward, NEVER)).collect();
         assert!(silent.next().now_or_never().is_none());
@@ -651,9 +645,7 @@ fn requests_without_an_answer_hold_up_no_other() {
 #[test]
 fn who_waits_on_a_silent_connection_learns_it_soon() {
     run(13, async {
-        let net = net();
-        let one = start(&net, identity(1), &addr(1));
-        let two = start(&net, identity(2), &addr(2));
+        let (net, one, two) = pair();
         let call = |body: &'static [u8]| {
             let peers = one.peers.clone();
             let patience = Duration::from_mins(1);

@@ -1,22 +1,19 @@
 //! What keeps log segments from being deleted: a leader's disk use is bounded whatever a follower
 //! or another shard does (docs/contributing/WAL.md).
 
-use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use crate::raft_support::{
-    CLUSTER, Cluster, Seen, SimEnv, member, run, sleep_ms, until, wal_config,
-};
-use leasehold_core::{Batch, State};
-use leasehold_protocol::command::{Caller, Command};
-use leasehold_protocol::ids::{LeaseId, Mode, NodeId, Number, Secret, ShardId};
+use crate::raft_support::{Cluster, SimEnv, member, run, sleep_ms, until, wal_config};
+use leasehold_core::Batch;
+use leasehold_protocol::ids::{LeaseId, Secret};
 use leasehold_protocol::limits::VALUE_LEN_MAX;
 use leasehold_server::env::{Disk, Draft};
+use leasehold_server::raft::Group;
 use leasehold_server::raft::types::EntryData;
-use leasehold_server::raft::{Group, GroupSpec};
-use leasehold_server::wal::{Recovered, WalConfig};
+use leasehold_server::wal::WalConfig;
 use leasehold_sim_env::rt::SimRt;
+use leasehold_testkit::plain;
 use openraft::AsyncRuntime;
 
 const SEGMENT_LEN: u64 = 256 * 1024;
@@ -34,20 +31,8 @@ fn small_wal() -> WalConfig {
 
 /// Returns a long entry that does not change the state: all of its commands are refused.
 fn bulk() -> EntryData {
-    let refused = Command::Acquire {
-        caller: Caller {
-            lease: LeaseId(u64::MAX),
-            secret: Secret([0; 16]),
-            number: Number(1),
-            floor: Number(0),
-            acks: Vec::new(),
-        },
-        key: b"key".to_vec(),
-        mode: Mode::EXCLUSIVE,
-        own: None,
-        value: vec![7; VALUE_LEN_MAX],
-        wait_ms: 0,
-    };
+    let caller = plain::caller(LeaseId(u64::MAX), Secret([0; 16]), 1, 0);
+    let refused = plain::acquire(caller, b"key".to_vec(), vec![7; VALUE_LEN_MAX], 0);
     Batch { wall_ms: 1, commands: vec![refused; 10] }.encode().into()
 }
 
@@ -100,8 +85,7 @@ fn a_slow_follower_does_not_hold_the_leaders_log() {
 #[test]
 fn a_follower_catches_up_although_newer_snapshots_are_taken_meanwhile() {
     run(5, async {
-        let small = |spec: &mut GroupSpec| (spec.snapshot_entries, spec.log_keep) = (20, 40);
-        let cluster = Cluster::formed_with(3, small).await;
+        let cluster = Cluster::with_short_logs().await;
         cluster.agree().await;
         let (leader, leadership) = cluster.leader().await;
         let behind = leader % 3 + 1;
@@ -138,17 +122,8 @@ fn a_follower_catches_up_although_newer_snapshots_are_taken_meanwhile() {
 
 /// Opens a shard on a running node, on the same WAL, disk and connections.
 async fn idle_shard(cluster: &Cluster, node: u64) -> Rc<Group<SimEnv>> {
-    let shard = ShardId(1);
+    let (group, _) = cluster.second_shard(node).await;
     let running = cluster.running(node);
-    let disk = cluster.machine(node).disk.borrow().clone();
-    let state = Rc::new(RefCell::new(State::new(shard)));
-    let spec = GroupSpec::new(CLUSTER, shard, NodeId(node));
-    let wal = running.wal.shard(shard);
-    let seen = Rc::new(Seen::default());
-    let recovered = Recovered::default();
-    let opening = Group::open(spec, wal, recovered, disk, running.peers, state, seen);
-    let opened = cluster.world.spawn_in(cluster.machine(node).domain, opening).await;
-    let group = opened.expect("nobody kills it").expect("it is new");
     let pinning = [running.group, group.clone()];
     running.wal.on_pin(move |pinned, _bytes| {
         let group = pinning[pinned.0 as usize].clone();
@@ -184,9 +159,7 @@ fn an_idle_shard_does_not_hold_the_log_of_a_busy_one() {
 fn a_log_cut_to_its_end_is_gone_on_with_from_either_snapshot() {
     run(3, async {
         let cluster = Cluster::formed(1).await;
-        for secret in 0..5 {
-            cluster.open_lease(secret).await;
-        }
+        cluster.open_leases(0..5).await;
         for _ in 0..3 {
             cluster.group(1).trigger_snapshot().await;
         }
@@ -221,8 +194,7 @@ fn a_log_cut_to_its_end_is_gone_on_with_from_either_snapshot() {
 #[test]
 fn a_cut_that_waits_is_not_taken_back() {
     run(4, async {
-        let small = |spec: &mut GroupSpec| (spec.snapshot_entries, spec.log_keep) = (20, 40);
-        let cluster = Cluster::formed_with(3, small).await;
+        let cluster = Cluster::with_short_logs().await;
         cluster.agree().await;
         let (leader, leadership) = cluster.leader().await;
         let slow = leader % 3 + 1;

@@ -6,13 +6,12 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use leasehold_protocol::ids::LeaseId;
-use leasehold_protocol::outcome::Outcome;
 
 use crate::raft_support::{Cluster, opening, run, until};
-use leasehold_server::raft::GroupSpec;
 use leasehold_server::raft::types::Leadership;
 use leasehold_sim_env::disk::Tear;
 use leasehold_sim_env::rt::{DomainId, SimRt};
+use leasehold_testkit::plain;
 use openraft::AsyncRuntime;
 
 /// Waits until one of these nodes has a leadership above `above`.
@@ -34,9 +33,7 @@ async fn write(
     let mut acknowledged = Vec::new();
     for secret in secrets {
         let outcomes = cluster.group(leader.0).propose(leader.1, opening(secret)).await;
-        let Outcome::Opened { lease, .. } = outcomes.expect("a majority is there")[0] else {
-            panic!("no lease");
-        };
+        let lease = plain::opened(&outcomes.expect("a majority is there")[0]);
         acknowledged.push(lease);
     }
     acknowledged
@@ -109,11 +106,7 @@ fn a_snapshot_over_a_conflicting_log_survives_the_power_at_any_moment() {
     let (mut before, mut after) = (0, 0);
     for round in 0..ROUNDS {
         let installed = run(400 + round, async {
-            let small = |spec: &mut GroupSpec| {
-                spec.snapshot_entries = 20;
-                spec.log_keep = 40;
-            };
-            let cluster = Cluster::formed_with(3, small).await;
+            let cluster = Cluster::with_short_logs().await;
             cluster.open_lease(0).await;
             let old = cluster.leader().await;
             write(&cluster, old, 1..10).await;

@@ -57,9 +57,7 @@ fn a_group_is_formed_and_led_steadily_on_slow_hardware() {
             // Busy and idle by turns.
             for _ in 0..10 {
                 sleep_ms(1_000).await;
-                for secret in 0..5 {
-                    cluster.open_lease(secret).await;
-                }
+                cluster.open_leases(0..5).await;
             }
             assert_eq!(cluster.leader().await.1, first, "{hardware:?}: nobody failed");
         });

@@ -50,8 +50,7 @@ async fn waiting(service: &Service, leader: u64, node: u64) -> Waiting {
 #[test]
 fn a_cut_off_leader_sends_its_clients_elsewhere() {
     run(80, async {
-        let service = Service::start(3, |_| {}).await;
-        let (old, _) = service.cluster.leader().await;
+        let (service, old) = Service::of_three().await;
         let lease = service.open_for(old, 60_000).await;
         service.isolate(old);
         let (renewal, read) = (service.renew(old, lease), service.get(old));
@@ -109,8 +108,7 @@ fn a_leader_serves_again_as_soon_as_its_majority_is_back() {
 #[test]
 fn nobody_waits_long_for_a_leader_that_is_silent() {
     run(82, async {
-        let service = Service::start(3, |_| {}).await;
-        let (old, _) = service.cluster.leader().await;
+        let (service, old) = Service::of_three().await;
         let follower = old % 3 + 1;
         let lease = service.open_for(old, 60_000).await;
         // From here on there is a connection to the leader.
@@ -132,8 +130,7 @@ fn nobody_waits_long_for_a_leader_that_is_silent() {
 #[test]
 fn who_waits_at_a_cut_off_node_is_sent_to_ask_elsewhere() {
     run(83, async {
-        let service = Service::start(3, |_| {}).await;
-        let (leader, _) = service.cluster.leader().await;
+        let (service, leader) = Service::of_three().await;
         let away = leader % 3 + 1;
         let Waiting { holder, token, waiter, replies } = waiting(&service, leader, away).await;
         service.isolate(away);
@@ -150,8 +147,7 @@ fn who_waits_at_a_cut_off_node_is_sent_to_ask_elsewhere() {
 fn who_waits_stays_while_another_leader_is_elected() {
     for seed in 0..8 {
         run(90 + seed, async {
-            let service = Service::start(3, |_| {}).await;
-            let (old, _) = service.cluster.leader().await;
+            let (service, old) = Service::of_three().await;
             let follower = old % 3 + 1;
             let Waiting { holder, token, replies, .. } = waiting(&service, old, follower).await;
             sleep_ms(20 * seed).await;
@@ -174,8 +170,7 @@ fn who_waits_stays_while_another_leader_is_elected() {
 #[test]
 fn a_stranger_cannot_take_a_wait_over() {
     run(84, async {
-        let service = Service::start(3, |_| {}).await;
-        let (leader, _) = service.cluster.leader().await;
+        let (service, leader) = Service::of_three().await;
         let Waiting { waiter, replies, .. } = waiting(&service, leader, leader).await;
         let mut strange = acquire(waiter, 1, 60_000);
         if let Command::Acquire { caller, .. } = &mut strange {

@@ -3,6 +3,7 @@
 use leasehold_core::GRANTS_MAX;
 use leasehold_protocol::command::Want;
 use leasehold_protocol::limits::WANTS_MAX;
+use leasehold_testkit::plain;
 
 use super::*;
 
@@ -13,21 +14,13 @@ const READERS: usize = GRANTS_MAX / WANTS_MAX + 8;
 fn read_all(lease: LeaseId) -> Command {
     let key = |n: usize| if n == 0 { KEY.to_vec() } else { n.to_string().into_bytes() };
     let want = |n| Want { key: key(n), mode: Mode::SHARED, limit: 0, reentrant: false };
-    Command::AcquireAll {
-        caller: caller(lease, 1),
-        wants: (0..WANTS_MAX).map(want).collect(),
-        own: None,
-        value: vec![],
-        wait_ms: u32::MAX,
-        delay_ms: 0,
-    }
+    plain::acquire_all(caller(lease, 1), (0..WANTS_MAX).map(want).collect(), u32::MAX, 0)
 }
 
 #[test]
 fn a_new_leader_continues_what_the_former_one_handed_over_in_part() {
     run(80, async {
-        let service = Service::start(3, |_| {}).await;
-        let (old, _) = service.cluster.leader().await;
+        let (service, old) = Service::of_three().await;
         let writer = service.open_for(old, LONG_TTL_MS).await;
         let grant = service.acquire(old, writer, 1).await;
         let mut readers = Vec::new();

@@ -1,6 +1,7 @@
 //! Lock-delays across a change of leader: each starts over in full, and then ends (G3).
 
 use leasehold_protocol::command::Want;
+use leasehold_testkit::plain;
 
 use super::*;
 
@@ -8,14 +9,7 @@ const DELAY_MS: u32 = 3_000;
 
 fn acquire_with_delay(lease: LeaseId) -> Command {
     let want = Want { key: KEY.to_vec(), mode: Mode::EXCLUSIVE, limit: 0, reentrant: false };
-    Command::AcquireAll {
-        caller: caller(lease, 1),
-        wants: vec![want],
-        own: None,
-        value: vec![],
-        wait_ms: 0,
-        delay_ms: DELAY_MS,
-    }
+    plain::acquire_all(caller(lease, 1), vec![want], 0, DELAY_MS)
 }
 
 fn is_delayed(service: &Service, node: u64, token: Token) -> bool {
@@ -25,13 +19,9 @@ fn is_delayed(service: &Service, node: u64, token: Token) -> bool {
 #[test]
 fn a_delay_lasts_once_more_under_a_new_leader() {
     run(80, async {
-        let service = Service::start(3, |_| {}).await;
-        let (old, _) = service.cluster.leader().await;
+        let (service, old) = Service::of_three().await;
         let lease = service.open(old).await;
-        let token = match service.outcome(old, acquire_with_delay(lease)).await {
-            Outcome::Granted(grant) => grant.token,
-            other => panic!("{other:?}"),
-        };
+        let token = plain::granted(&service.outcome(old, acquire_with_delay(lease)).await).token;
         let everywhere = || service.shards.keys().all(|node| is_delayed(&service, *node, token));
         until("its lease ends, the delay begins", everywhere).await;
         sleep_ms(u64::from(DELAY_MS) / 2).await;

@@ -6,6 +6,7 @@ use leasehold_protocol::reply::KeysReply;
 use leasehold_protocol::request::ListRequest;
 use leasehold_protocol::watch::WatchNotice;
 use leasehold_server::watch::{Start, Target, WatchName};
+use leasehold_testkit::plain;
 
 use super::*;
 
@@ -22,14 +23,7 @@ fn list(prefix: &[u8], after: &[u8], freshness: Freshness) -> Request {
 fn acquire_own(lease: LeaseId, n: u64) -> Command {
     let number = 3 * n + 1;
     let floor = Number(number - 1);
-    Command::Acquire {
-        caller: Caller { floor, ..caller(lease, number) },
-        key: format!("aged/{n:03}").into_bytes(),
-        mode: Mode::EXCLUSIVE,
-        own: None,
-        value: vec![],
-        wait_ms: 0,
-    }
+    plain::acquire(Caller { floor, ..caller(lease, number) }, format!("aged/{n:03}"), vec![], 0)
 }
 
 async fn read_stale(service: &Service, node: u64) -> KeysReply {
@@ -86,8 +80,7 @@ fn noticed(watch: &Replies) -> Option<bool> {
 #[test]
 fn watchers_hear_that_their_node_is_cut_off_and_that_it_is_not_any_more() {
     run(71, async {
-        let service = Service::start(3, |_| {}).await;
-        let (leader, _) = service.cluster.leader().await;
+        let (service, leader) = Service::of_three().await;
         let follower = leader % 3 + 1;
         let told = Replies::default();
         let (shard, to) =

@@ -7,6 +7,7 @@ use leasehold_protocol::request::HoldsRequest;
 use leasehold_server::env::channels::Notify;
 use leasehold_server::shard::UNDER_WAY_MAX;
 use leasehold_server::wal::WalConfig;
+use leasehold_testkit::plain;
 
 use super::*;
 
@@ -44,8 +45,7 @@ impl Service {
 #[test]
 fn a_full_state_still_takes_releases_renewals_and_expiries() {
     run(1, async {
-        let service = Service::start(3, |_| {}).await;
-        let (leader, _) = service.cluster.leader().await;
+        let (service, leader) = Service::of_three().await;
         let lease = service.open_for(leader, LONG_TTL_MS).await;
         let silent = service.open(leader).await;
         let mut grants = Vec::new();
@@ -132,8 +132,7 @@ async fn refusal_on_a_full_disk(service: &Service, lease: LeaseId, token: Token)
 #[test]
 fn a_leader_on_a_full_disk_refuses_nothing() {
     run(4, async {
-        let service = Service::start(3, |_| {}).await;
-        let (leader, _) = service.cluster.leader().await;
+        let (service, leader) = Service::of_three().await;
         let lease = service.open_for(leader, LONG_TTL_MS).await;
         let token = service.acquire(leader, lease, 1).await.token;
         assert_eq!(refusal_on_a_full_disk(&service, lease, token).await, None);
@@ -160,8 +159,7 @@ fn a_single_node_on_a_full_disk_still_takes_releases() {
 #[test]
 fn a_cluster_whose_disks_filled_up_together_serves_again() {
     run(6, async {
-        let service = Service::start(3, |_| {}).await;
-        let (leader, _) = service.cluster.leader().await;
+        let (service, leader) = Service::of_three().await;
         let lease = service.open_for(leader, LONG_TTL_MS).await;
         let token = service.acquire(leader, lease, 1).await.token;
         for machine in service.cluster.machines.values() {
@@ -230,21 +228,15 @@ fn reads_give_way(freshness: Freshness) {
     // The rest of the places is for renewals.
     const READS: usize = UNDER_WAY_MAX / 4 * 3;
     run(3, async move {
-        let service = Service::start(3, |_| {}).await;
-        let (leader, _) = service.cluster.leader().await;
+        let (service, leader) = Service::of_three().await;
         let lease = service.open_for(leader, LONG_TTL_MS).await;
         let (shard, answered) = (service.shards[&leader].clone(), Rc::new(Notify::new()));
         let (crowd, sink) = (shard.clone(), answered.clone());
         let ask_all = async move {
             for id in 0..READS as u64 {
-                let get = GetRequest {
-                    key: KEY.to_vec(),
-                    holders_after: LeaseId(0),
-                    freshness,
-                    timeout_ms: TIMEOUT_MS,
-                };
+                let get = plain::get(KEY, freshness, TIMEOUT_MS);
                 let to = ReplyTo::new(Rc::new(Answered(sink.clone())), id);
-                crowd.submit(Request::Get(get), to, Origin::Client);
+                crowd.submit(get, to, Origin::Client);
             }
             assert_eq!(crowd.under_way_len(), READS);
         };
@@ -271,8 +263,7 @@ fn a_follower_forwards_renewals_and_releases_beside_a_crowd_of_reads() {
     // More than a connection to the leader carries at a time.
     const READS: usize = 5_000;
     run(4, async {
-        let service = Service::start(3, |_| {}).await;
-        let (leader, _) = service.cluster.leader().await;
+        let (service, leader) = Service::of_three().await;
         let follower = leader % 3 + 1;
         let lease = service.open_for(follower, LONG_TTL_MS).await;
         let grant = service.acquire(follower, lease, 1).await;

@@ -18,8 +18,7 @@ async fn replace_leader(service: &Service, old: u64) -> u64 {
 #[test]
 fn a_dead_clients_lease_gets_no_whole_ttl_from_the_next_leader() {
     run(90, async {
-        let service = Service::start(3, |_| {}).await;
-        let (old, _) = service.cluster.leader().await;
+        let (service, old) = Service::of_three().await;
         let lease = service.open_for(old, LONG_MS).await;
         let opened = SimClock.now();
         sleep_ms(u64::from(LONG_MS) * 7 / 8).await;
@@ -41,8 +40,7 @@ fn a_renewal_is_not_acknowledged_while_a_record_is_on_its_way() {
     let mut met = 0;
     for seed in 0..4 {
         run(91 + seed, async {
-            let service = Service::start(3, |_| {}).await;
-            let (old, _) = service.cluster.leader().await;
+            let (service, old) = Service::of_three().await;
             let lease = service.open_for(old, LONG_MS).await;
             let last = service.cluster.group(old).status().last_index;
             let slow = |sync_max| {

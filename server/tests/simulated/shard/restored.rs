@@ -142,8 +142,7 @@ async fn fill(service: &Service, leader: u64, batches: u32) {
 #[test]
 fn a_backup_is_the_state_of_one_moment_whatever_comes_after() {
     run(62, async {
-        let service = Service::start(3, |_| {}).await;
-        let (leader, _) = service.cluster.leader().await;
+        let (service, leader) = Service::of_three().await;
         let follower = leader % 3 + 1;
         fill(&service, leader, 20).await;
         let lease = service.open(leader).await;
@@ -209,8 +208,7 @@ fn a_backup_that_is_not_read_ends_and_there_are_few_at_once() {
 #[test]
 fn a_leader_that_was_deposed_gives_out_no_backup() {
     run(64, async {
-        let service = Service::start(3, |_| {}).await;
-        let (old, _) = service.cluster.leader().await;
+        let (service, old) = Service::of_three().await;
         service.isolate(old);
         let (new, _) = service.cluster.leader_but(old).await;
         service.open(new).await;

@@ -4,8 +4,7 @@
 
 use std::process::Stdio;
 
-use leasehold_harness::clock::Deadline;
-use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
+use leasehold_harness::cluster::{Cluster, Spec};
 use leasehold_harness::process;
 use leasehold_protocol::ids::{ClusterId, Revision, ShardId};
 use leasehold_protocol::limits::VALUE_LEN_MAX;
@@ -13,6 +12,7 @@ use leasehold_protocol::shard::shard_of;
 use leasehold_protocol::watch::Cursor;
 use serde_json::{Value, json};
 
+use leasehold_harness::bare;
 use leasehold_harness::pipe::Pipe;
 
 const SHARDS: u32 = 2;
@@ -170,11 +170,9 @@ fn bad_input_is_refused_by_name_through_the_command_line_and_the_pipe() {
     let of = |key: &str| shard_of(key.as_bytes(), SHARDS);
     let far = (0..64).map(|n| format!("there-{n}")).find(|key| of(key) != of("here"));
     let cluster_id = cluster.status_of(1).expect("a status").cluster;
-    let deadline = Deadline::after(PATIENCE);
-    while pipe.done(json!({ "op": "members" }))["version"] == 0 {
-        assert!(!deadline.passed(), "the member table was not founded");
-        std::thread::sleep(process::POLL);
-    }
+    bare::until("the member table is founded", || {
+        pipe.done(json!({ "op": "members" }))["version"] != 0
+    });
     let before = seen(&mut pipe);
     let mut all = locks(&far.expect("some key"));
     all.extend(positions(cluster_id));

@@ -6,6 +6,7 @@ use leasehold::fence::Fence;
 use leasehold::{Client, Guard, Session};
 use leasehold_harness::cluster::Cluster;
 use leasehold_harness::process::beside_others;
+use leasehold_harness::runtime;
 use tokio::runtime::Builder;
 
 use crate::fencing::support::cluster;
@@ -23,8 +24,7 @@ fn admits(fence: &mut Fence, guard: &Guard) -> bool {
 fn a_fence_accepts_those_who_hold_the_lock_and_no_others() {
     let _slot = beside_others();
     let cluster = cluster();
-    let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build();
-    runtime.expect("a runtime").block_on(async {
+    runtime::with_workers(1).block_on(async {
         let (one, two) = (session(&cluster).await, session(&cluster).await);
         readers_and_writers(&one, &two).await;
         slots(&one, &two).await;

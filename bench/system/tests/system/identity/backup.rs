@@ -14,6 +14,7 @@ use leasehold_harness::clock::now_ns;
 use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
 use leasehold_harness::pipe::Pipe;
 use leasehold_harness::process;
+use leasehold_harness::runtime;
 use leasehold_harness::wire::Wire;
 use leasehold_protocol::backup::{BackupError, BackupHeader, BackupReader, BackupWriter, Found};
 use serde_json::{Value, json};
@@ -42,9 +43,7 @@ fn key(index: u64) -> String {
 /// Runs a test while no other test of this program starts processes.
 pub(super) fn alone(test: impl Future<Output = ()>) {
     let _slot = process::beside_others();
-    let runtime =
-        tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
-    runtime.expect("a runtime").block_on(test);
+    runtime::with_workers(2).block_on(test);
 }
 
 /// Runs a program until it exits.

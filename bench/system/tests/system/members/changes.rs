@@ -10,6 +10,7 @@ use leasehold_harness::wire::Wire;
 
 use super::rig::{self, Load};
 use leasehold_harness::bare;
+use leasehold_harness::runtime;
 
 #[test]
 fn one_node_grows_to_five_and_shrinks_to_three_under_load() {
@@ -64,9 +65,7 @@ fn all_three_nodes_are_replaced_under_load_and_no_session_is_lost() {
 fn a_client_hears_of_new_nodes_where_it_is() {
     let _slot = process::beside_others();
     let mut cluster = Cluster::start(Spec { nodes: 1, ..Spec::default() }).expect("a cluster");
-    let runtime =
-        tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
-    runtime.expect("a runtime").block_on(async {
+    runtime::with_workers(1).block_on(async {
         let endpoint = cluster.endpoint(1).to_string();
         let client = Client::connect(&endpoint).await.expect("a client");
         let session = client.session(Duration::from_secs(30)).expect("a session");

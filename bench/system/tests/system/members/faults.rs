@@ -9,6 +9,7 @@ use leasehold_harness::process;
 
 use super::rig::{self, Load};
 use leasehold_harness::bare::{self, scaled};
+use leasehold_harness::runtime;
 
 /// The node that drives the change is killed, at a different moment in each round; another node
 /// must finish the change.
@@ -181,8 +182,7 @@ fn stands_still(
     (old, new): (u64, u64),
     later: Duration,
 ) -> bool {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.expect("a runtime").block_on(async {
+    runtime::on_this_thread().block_on(async {
         let client = Client::connect(&cluster.endpoint(rest[0]).to_string()).await;
         let client = client.expect("a client");
         let peer = cluster.addresses(new).peer.to_string();

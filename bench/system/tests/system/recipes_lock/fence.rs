@@ -15,6 +15,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use rustix::process::Signal;
 
 use leasehold_harness::bare::{LIMIT, scaled};
+use leasehold_harness::runtime;
 
 const KEY: &str = "counter";
 /// Writes to the unguarded counter all carry this token, so the store accepts every one.
@@ -46,18 +47,14 @@ impl Counters {
     }
 
     fn worker(&self, ttl_ms: u64, number: usize) -> Worker {
-        let settings = Settings {
+        Worker::asking(&Settings {
             name: format!("worker {number}"),
             endpoints: self.endpoints.clone(),
             key: KEY.to_owned(),
             ttl_ms,
             store: self.guarded.addr(),
             slow_road: self.road.addr().expect("an address"),
-        };
-        let worker = Worker::start(&process::tool("demo").expect("built"), &settings);
-        let worker = worker.expect("a worker");
-        assert_eq!(worker.event(PATIENCE).expect("an event"), Event::Asked);
-        worker
+        })
     }
 
     fn read(store: &Store) -> u64 {
@@ -94,13 +91,6 @@ impl Counters {
     }
 }
 
-fn granted(worker: &Worker) -> u64 {
-    match worker.event(PATIENCE).expect("an event") {
-        Event::Granted { token } => token,
-        other => panic!("no grant, but {other:?}"),
-    }
-}
-
 /// B43: holders are stopped between reading and writing. With tokens no addition is lost. The same
 /// writes without tokens lose some, which shows that the test can detect a loss.
 #[test]
@@ -113,7 +103,7 @@ fn a_guarded_counter_loses_nothing_to_stopped_holders() {
     let mut rng = SmallRng::seed_from_u64(43);
     let (mut stopped, mut short) = (0, 0);
     let mut holder = counters.worker(TTL_MS, 0);
-    let mut token = granted(&holder);
+    let mut token = holder.granted();
     for round in 1..=rounds {
         // A pause shorter than the TTL, which does not affect the write.
         let heir = counters.worker(TTL_MS, round);
@@ -131,7 +121,7 @@ fn a_guarded_counter_loses_nothing_to_stopped_holders() {
         // A pause longer than the TTL, during which others hold the lock.
         let seen = counters.seen();
         holder.signal(Signal::STOP).expect("stopped");
-        let next = granted(&heir);
+        let next = heir.granted();
         assert!(next > token, "{next} after {token}");
         let mut heir = heir;
         for _ in 0..rng.random_range(1..4) {
@@ -172,9 +162,7 @@ const CALL_LIMIT: Duration = Duration::from_secs(5);
 fn handles_of_a_cluster_that_is_gone_succeed_in_nothing() {
     let _slot = process::beside_others();
     let mut cluster = Cluster::start(Spec::default()).expect("a cluster");
-    let runtime =
-        tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
-    let runtime = runtime.expect("a runtime");
+    let runtime = runtime::with_workers(1);
     let (client, session, guards) = runtime.block_on(async {
         let config = Config::new(&cluster.endpoint_list()).expect("addresses");
         let client = Client::with_config(config.call_timeout(CALL_LIMIT)).await.expect("connected");

@@ -125,9 +125,7 @@ fn every_answer_on_a_crowded_connection_is_its_own_requests() {
     const REQUESTS: usize = 300;
     let rounds = scaled(5, 100);
     let _slot = process::beside_others();
-    let cluster = Cluster::start(bare::calm()).expect("a cluster");
-    let leader = cluster.wait_leader(0, PATIENCE).expect("a leader");
-    let mut wire = bare::connect(cluster.addresses(leader).client);
+    let (_cluster, _, mut wire) = bare::at_leader(bare::calm());
 
     let founded = Command::Member(MemberCommand::Found(founders(&mut wire)));
     // The first grant of this shard shows where its tokens start.

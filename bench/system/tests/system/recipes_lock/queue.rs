@@ -215,9 +215,7 @@ fn a_token_stays_with_its_hold_and_a_regained_lock_has_a_larger_one() {
     const KEY: &str = "forced";
     let rounds = scaled(50, 500);
     let _slot = process::beside_others();
-    let cluster = Cluster::start(bare::calm()).expect("a cluster");
-    let leader = cluster.wait_leader(0, PATIENCE).expect("a leader");
-    let mut wire = bare::connect(cluster.addresses(leader).client);
+    let (_cluster, _, mut wire) = bare::at_leader(bare::calm());
     let [mut lead, mut rival] = [(); 2].map(|()| bare::open_lease(&mut wire, LONG_TTL_MS));
     let mut held = bare::grant(&mut wire, &lead, 1, KEY);
     for _ in 0..100 {

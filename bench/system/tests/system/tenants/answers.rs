@@ -14,6 +14,7 @@ use leasehold_protocol::request::{
     RenewItem, RenewRequest, Request, SessionsRequest, TransferRequest,
 };
 use leasehold_protocol::watch::{WatchFrom, WatchRequest};
+use leasehold_testkit::plain;
 
 use super::Tenant;
 
@@ -52,9 +53,7 @@ impl Client {
         let wire = Wire::connect_as(addr, &tenant.token(), PATIENCE).expect("connected");
         let mut client = Self { wire, secret, lease: LeaseId(0), number: 0 };
         let open = Command::Open { ttl_ms: 600_000, secret, label: Vec::new() };
-        let Outcome::Opened { lease, .. } = outcome(client.ask(&of(open))) else {
-            panic!("no session")
-        };
+        let lease = plain::opened(&outcome(client.ask(&of(open))));
         client.lease = lease;
         client
     }
@@ -87,14 +86,7 @@ impl Client {
             let limit = if mode == Mode::EXCLUSIVE { 0 } else { 2 };
             Want { key: key.into(), mode, limit, reentrant: false }
         };
-        let several = |caller, wants| Command::AcquireAll {
-            caller,
-            wants,
-            own: None,
-            value: Vec::new(),
-            wait_ms: 0,
-            delay_ms: 0,
-        };
+        let several = |caller, wants| plain::acquire_all(caller, wants, 0, 0);
         let acquire = |caller, wait_ms| Command::Acquire {
             caller,
             key: key.clone(),
@@ -247,13 +239,8 @@ fn no_answer_depends_on_what_another_tenant_has() {
     }
 
     // Blue has its lock, and nobody waits for it.
-    let get = GetRequest {
-        key: held.key.to_vec(),
-        holders_after: LeaseId(0),
-        freshness: Freshness::Linearizable,
-        timeout_ms: TIMEOUT_MS,
-    };
-    let Reply::Keys(reply) = blue.ask(&Request::Get(get)) else { panic!("it may read") };
+    let get = plain::get(held.key.to_vec(), Freshness::Linearizable, TIMEOUT_MS);
+    let Reply::Keys(reply) = blue.ask(&get) else { panic!("it may read") };
     let key = &reply.keys[0];
     assert_eq!((key.holders[0].token, key.waiters_total), (grant.token, 0), "{key:?}");
 }

@@ -11,6 +11,7 @@ use leasehold_protocol::ids::{LeaseId, Mode, Number, Secret, Token};
 use leasehold_protocol::outcome::Outcome;
 use proptest::prelude::*;
 
+use crate::common::{command_name, outcome_text};
 use crate::model::draw_members;
 use crate::model::naive::{Holder, Model};
 
@@ -492,49 +493,9 @@ fn begin(op: Op) -> Command {
 
 fn kind_of(command: &Command) -> &'static str {
     match command {
-        Command::Open { .. } => "open",
-        Command::Acquire { .. } => "acquire",
-        Command::Cancel { .. } => "cancel",
-        Command::Release { .. } => "release",
-        Command::ReleaseOwn { .. } => "release_own",
-        Command::Close { .. } => "close",
         Command::ForceRelease { .. } => "force_release",
-        Command::Begin { .. } => "begin",
-        Command::Expire { .. } => "expire",
-        Command::EndForced { .. } => "end_forced",
-        Command::TimeOut { .. } => "time_out",
-        Command::Convert { .. } => "convert",
         Command::AcquireAll { wants, .. } if wants.len() > 1 => "acquire_several",
-        Command::AcquireAll { .. } => "acquire_all",
-        Command::ReleaseAll { .. } => "release_all",
-        Command::SetLimit { .. } => "set_limit",
-        Command::EndDelay { .. } => "end_delay",
-        Command::Member(_) => "member",
-        Command::SetValue { .. } => "set_value",
-        Command::AskYield { .. } => "ask_yield",
-        Command::BeginRestored { .. } => "begin_restored",
-        Command::EndQuarantine => "end_quarantine",
-        Command::ShortenQuarantine { .. } => "shorten_quarantine",
-        Command::RecordRemaining { .. } => "record_remaining",
-        Command::ForgetRemaining { .. } => "forget_remaining",
-        Command::HandOver => "hand_over",
-    }
-}
-
-fn name_of(outcome: &Outcome) -> String {
-    match outcome {
-        Outcome::Opened { .. } => "opened".to_owned(),
-        Outcome::Granted(_) => "granted".to_owned(),
-        Outcome::Queued { .. } => "queued".to_owned(),
-        Outcome::Cancelled { .. } => "cancelled".to_owned(),
-        Outcome::TimedOut { .. } => "timed_out".to_owned(),
-        Outcome::Released { .. } => "released".to_owned(),
-        Outcome::Closed { .. } => "closed".to_owned(),
-        Outcome::Forced { .. } => "forced".to_owned(),
-        Outcome::Begun { .. } => "begun".to_owned(),
-        Outcome::Changed { .. } => "changed".to_owned(),
-        Outcome::Members { .. } => "members".to_owned(),
-        Outcome::Refused { code, .. } => format!("refused {}", code.name()),
+        other => command_name(other),
     }
 }
 
@@ -546,7 +507,7 @@ pub(crate) fn cover(
     (before, after): (&Model, &Model),
     mut count: impl FnMut(&str),
 ) {
-    count(&format!("{}: {}", kind_of(command), name_of(outcome)));
+    count(&format!("{}: {}", kind_of(command), outcome_text(outcome)));
     if let Command::Acquire { caller, .. }
     | Command::Cancel { caller, .. }
     | Command::Release { caller, .. }

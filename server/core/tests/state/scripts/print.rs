@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
+use crate::common::outcome_text;
 use leasehold_core::State;
 use leasehold_protocol::event::{EndReason, Event, EventKind};
 use leasehold_protocol::ids::{LeaseId, Mode, Token};
@@ -63,23 +64,6 @@ fn floor(token: Token, floor: Token) -> String {
     if token == floor { String::new() } else { format!(" floor={floor}") }
 }
 
-pub(crate) fn name(outcome: &Outcome) -> String {
-    match outcome {
-        Outcome::Opened { .. } => "opened".to_owned(),
-        Outcome::Granted(_) => "granted".to_owned(),
-        Outcome::Queued { .. } => "queued".to_owned(),
-        Outcome::Cancelled { .. } => "cancelled".to_owned(),
-        Outcome::TimedOut { .. } => "timed_out".to_owned(),
-        Outcome::Released { .. } => "released".to_owned(),
-        Outcome::Closed { .. } => "closed".to_owned(),
-        Outcome::Forced { .. } => "forced".to_owned(),
-        Outcome::Changed { .. } => "changed".to_owned(),
-        Outcome::Begun { .. } => "begun".to_owned(),
-        Outcome::Members { .. } => "members".to_owned(),
-        Outcome::Refused { code, .. } => format!("refused {}", code.name()),
-    }
-}
-
 fn describe(names: &Names, outcome: &Outcome) -> String {
     let rest = match *outcome {
         Outcome::Opened { lease: id, revision } => {
@@ -112,7 +96,7 @@ fn describe(names: &Names, outcome: &Outcome) -> String {
         | Outcome::Closed { revision }
         | Outcome::Begun { revision } => format!("rev={revision}"),
     };
-    format!("{} {rest}", name(outcome))
+    format!("{} {rest}", outcome_text(outcome))
 }
 
 pub(crate) fn outcome(names: &Names, outcome: &Outcome, out: &mut String) {

@@ -10,15 +10,8 @@ use leasehold_protocol::event::{Event, EventKind};
 use leasehold_protocol::ids::{LeaseId, Number};
 use leasehold_protocol::outcome::Outcome;
 
+use crate::common::ensure;
 use crate::search::world::{Body, KEYS, Move, Told, World, caller_of};
-
-macro_rules! ensure {
-    ($condition:expr, $($text:tt)+) => {
-        if !$condition {
-            return Err(format!($($text)+));
-        }
-    };
-}
 
 /// Everything that can be read of a state.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -7,6 +7,7 @@ use leasehold_protocol::event::EventKind;
 use leasehold_protocol::ids::Number;
 use leasehold_protocol::outcome::Outcome;
 
+use crate::common::{command_name, outcome_name};
 use crate::search::world::{Body, Move, Told, World};
 
 /// Subject and result.
@@ -14,7 +15,11 @@ pub(crate) type Situation = (&'static str, &'static str);
 
 /// Records the situations that a step has shown.
 pub(crate) fn cover(former: &World, step: Move, told: &Told, seen: &mut BTreeSet<Situation>) {
-    seen.insert((command(&told.command), outcome(&told.outcome)));
+    let command = match &told.command {
+        Command::ForceRelease { now: true, .. } => "force_now",
+        other => command_name(other),
+    };
+    seen.insert((command, outcome_name(&told.outcome)));
     if let Move::Send { who, number, body } = step {
         let session = &former.sessions[who];
         let below = number <= session.floor;
@@ -42,53 +47,5 @@ pub(crate) fn cover(former: &World, step: Move, told: &Told, seen: &mut BTreeSet
                 seen.insert(("seen", "a hand-over to an own lease"));
             }
         }
-    }
-}
-
-fn command(command: &Command) -> &'static str {
-    match command {
-        Command::Begin { .. } => "begin",
-        Command::Open { .. } => "open",
-        Command::Acquire { .. } => "acquire",
-        Command::Cancel { .. } => "cancel",
-        Command::Release { .. } => "release",
-        Command::ReleaseOwn { .. } => "release_own",
-        Command::Close { .. } => "close",
-        Command::Expire { .. } => "expire",
-        Command::ForceRelease { now: true, .. } => "force_now",
-        Command::ForceRelease { .. } => "force",
-        Command::EndForced { .. } => "end_forced",
-        Command::TimeOut { .. } => "time_out",
-        Command::Convert { .. } => "convert",
-        Command::AcquireAll { .. } => "acquire_all",
-        Command::ReleaseAll { .. } => "release_all",
-        Command::SetLimit { .. } => "set_limit",
-        Command::EndDelay { .. } => "end_delay",
-        Command::Member(_) => "member",
-        Command::SetValue { .. } => "set_value",
-        Command::AskYield { .. } => "ask_yield",
-        Command::BeginRestored { .. } => "begin_restored",
-        Command::EndQuarantine => "end_quarantine",
-        Command::ShortenQuarantine { .. } => "shorten_quarantine",
-        Command::RecordRemaining { .. } => "record_remaining",
-        Command::ForgetRemaining { .. } => "forget_remaining",
-        Command::HandOver => "hand_over",
-    }
-}
-
-fn outcome(outcome: &Outcome) -> &'static str {
-    match outcome {
-        Outcome::Opened { .. } => "opened",
-        Outcome::Granted(_) => "granted",
-        Outcome::Queued { .. } => "queued",
-        Outcome::Cancelled { .. } => "cancelled",
-        Outcome::TimedOut { .. } => "timed_out",
-        Outcome::Released { .. } => "released",
-        Outcome::Closed { .. } => "closed",
-        Outcome::Forced { .. } => "forced",
-        Outcome::Begun { .. } => "begun",
-        Outcome::Changed { .. } => "changed",
-        Outcome::Members { .. } => "members",
-        Outcome::Refused { code, .. } => code.name(),
     }
 }

@@ -11,6 +11,7 @@ use std::thread;
 
 use leasehold_core::State;
 
+use crate::common::through_snapshot;
 use crate::search::Profile;
 use crate::search::check::{self, View};
 use crate::search::cover::{Situation, cover};
@@ -139,7 +140,7 @@ impl Search<'_> {
 
     fn expand(&self, index: usize, world: World, part: &mut Part) {
         let view = View::of(&world.state).expect("it was checked when it was found");
-        let copy = world.through_snapshot().expect("it was checked when it was found");
+        let copy = through_snapshot(&world.state).expect("it was checked when it was found");
         let stand = Stand { index, world, view, copy };
         for step in moves(&stand.world, self.profile) {
             let tried = catch_unwind(AssertUnwindSafe(|| self.try_move(&stand, step, part)));
@@ -173,7 +174,7 @@ impl Search<'_> {
         }
         let shape = shape::of(&world, &after);
         if !self.shapes.contains(&shape) {
-            world.through_snapshot()?;
+            through_snapshot(&world.state)?;
             part.found.push((shape, Node { parent: stand.index, step }));
         }
         Ok(())

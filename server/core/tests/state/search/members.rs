@@ -7,7 +7,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use leasehold_core::snapshot::{Decoder, Encoder};
 use leasehold_core::{Members, State, invariants};
 use leasehold_protocol::command::Command;
 use leasehold_protocol::ids::{DiskId, NodeId, ShardId, Token};
@@ -15,19 +14,12 @@ use leasehold_protocol::member::{MemberCommand, MemberPhase, Standing};
 use leasehold_protocol::outcome::Outcome;
 use leasehold_protocol::peer::MemberEntry;
 
+use crate::common::{ensure, through_snapshot};
 use crate::search::naive::{self, Model};
 
 /// Node ids that the operator tries, and data directories. 1 and 2 are those of the founders.
 const NODES: u64 = 4;
 const DEPTH: usize = 14;
-
-macro_rules! ensure {
-    ($condition:expr, $($text:tt)+) => {
-        if !$condition {
-            return Err(format!($($text)+));
-        }
-    };
-}
 
 fn entry(node: u64, disk: u64) -> MemberEntry {
     let (peer_addr, client_addr) = (format!("peer{node}:1"), String::new());
@@ -68,11 +60,7 @@ impl Stand {
         ensure!(self.state.revision().0 == self.revision, "another revision than the model's");
         naive::members::differs(&self.model.members, self.state.members())?;
         invariants::check(&self.state)?;
-        let mut decoder = Decoder::new();
-        for chunk in Encoder::new(&self.state) {
-            decoder.feed(&chunk).map_err(|error| format!("snapshot: {error}"))?;
-        }
-        let copy = decoder.finish().map_err(|error| format!("snapshot: {error}"))?;
+        let copy = through_snapshot(&self.state)?;
         ensure!(copy.members() == self.state.members(), "a snapshot changed the table");
         rules(&before, command, &outcome, self.state.members())?;
         Ok(outcome)

@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 
 use leasehold_core::State;
-use leasehold_core::snapshot::{Decoder, Encoder};
 use leasehold_protocol::command::{Caller, Command, OwnLease};
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::event::{Event, EventKind};
@@ -182,20 +181,6 @@ impl World {
         let acquire = session.sent.get(&number).and_then(|sent| sent.first);
         let refused = matches!(acquire, Some(Outcome::Refused { code: ErrorCode::CANCELLED, .. }));
         session.live && cancelled && (refused || !session.sent.contains_key(&number))
-    }
-
-    /// Returns the state after encoding it as a snapshot and decoding it.
-    pub(crate) fn through_snapshot(&self) -> Result<State, String> {
-        let mut decoder = Decoder::new();
-        for chunk in Encoder::new(&self.state) {
-            decoder.feed(&chunk).map_err(|error| format!("snapshot: {error}"))?;
-        }
-        let copy = decoder.finish().map_err(|error| format!("snapshot: {error}"))?;
-        if copy.digest() == self.state.digest() {
-            Ok(copy)
-        } else {
-            Err("a snapshot changed the digest".to_owned())
-        }
     }
 
     pub(crate) fn command(&self, step: Move) -> Command {

@@ -18,8 +18,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use leasehold_protocol::command::Command;
 use leasehold_protocol::ids::Mode;
-use leasehold_protocol::outcome::Outcome;
 
+use crate::common::{outcome_name, through_snapshot};
 use rules::View;
 use world::World;
 
@@ -293,7 +293,7 @@ fn search(profile: &Profile) {
             continue;
         }
         let before = View::of(&stand.world.state, profile);
-        let copy = stand.world.through_snapshot().expect("it was found sound");
+        let copy = through_snapshot(&stand.world.state).expect("it was found sound");
         for command in moves::moves(&stand.world, &before, profile) {
             transitions += 1;
             let tried = stand.world.step(&command, &copy).and_then(|(world, told)| {
@@ -309,7 +309,7 @@ fn search(profile: &Profile) {
                     panic!("{}: {text}\n\n{}\n", profile.name, path.join("\n"));
                 }
             };
-            let name = format!("{}: {}", name_of(&command), outcome_of(&told.outcome));
+            let name = format!("{}: {}", name_of(&command), outcome_name(&told.outcome));
             *seen.entry(name).or_default() += 1;
             for what in rules::seen((&before, &after), &command, &told) {
                 *seen.entry(format!("seen: {what}")).or_default() += 1;
@@ -349,23 +349,6 @@ fn name_of(command: &Command) -> &'static str {
         Command::Expire { .. } => "expire",
         Command::Open { .. } => "open",
         other => unreachable!("no profile sends {other:?}"),
-    }
-}
-
-fn outcome_of(outcome: &Outcome) -> &'static str {
-    match outcome {
-        Outcome::Opened { .. } => "opened",
-        Outcome::Granted(_) => "granted",
-        Outcome::Queued { .. } => "queued",
-        Outcome::Cancelled { .. } => "cancelled",
-        Outcome::TimedOut { .. } => "timed_out",
-        Outcome::Released { .. } => "released",
-        Outcome::Closed { .. } => "closed",
-        Outcome::Forced { .. } => "forced",
-        Outcome::Begun { .. } => "begun",
-        Outcome::Changed { .. } => "changed",
-        Outcome::Members { .. } => "members",
-        Outcome::Refused { code, .. } => code.name(),
     }
 }
 

@@ -10,14 +10,7 @@ use leasehold_protocol::outcome::Outcome;
 
 use super::Profile;
 use super::world::Told;
-
-macro_rules! ensure {
-    ($condition:expr, $($text:tt)+) => {
-        if !$condition {
-            return Err(format!($($text)+));
-        }
-    };
-}
+use crate::common::ensure;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct View {

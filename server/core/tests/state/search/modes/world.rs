@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use leasehold_core::snapshot::{Decoder, Encoder};
 use leasehold_core::{State, invariants};
 use leasehold_protocol::command::{Caller, Command};
 use leasehold_protocol::event::{Event, EventKind};
@@ -150,16 +149,5 @@ impl World {
             floor: Number(next - 1),
             acks: read.map(|one| one.number).collect(),
         }
-    }
-
-    /// Returns the state after encoding it as a snapshot and decoding it.
-    pub(crate) fn through_snapshot(&self) -> Result<State, String> {
-        let mut decoder = Decoder::new();
-        for chunk in Encoder::new(&self.state) {
-            decoder.feed(&chunk).map_err(|error| format!("snapshot: {error}"))?;
-        }
-        let copy = decoder.finish().map_err(|error| format!("snapshot: {error}"))?;
-        let same = copy.digest() == self.state.digest();
-        if same { Ok(copy) } else { Err("a snapshot changed the digest".to_owned()) }
     }
 }
