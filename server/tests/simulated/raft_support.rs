@@ -146,6 +146,13 @@ impl Cluster {
         Self::formed_with(nodes, |_| {}).await
     }
 
+    /// Forms a cluster of three nodes and returns it with its leader.
+    pub async fn of_three() -> (Self, u64, Leadership) {
+        let cluster = Self::formed(3).await;
+        let (leader, leadership) = cluster.leader().await;
+        (cluster, leader, leadership)
+    }
+
     /// Creates three nodes that take a snapshot every 20 entries and keep 40.
     pub async fn with_short_logs() -> Self {
         Self::formed_with(3, |spec| (spec.snapshot_entries, spec.log_keep) = (20, 40)).await

@@ -16,6 +16,11 @@ fn closed() -> Outcome {
     Outcome::Closed { revision: Revision(9) }
 }
 
+fn confirm_close(rig: &mut Rig) {
+    let close = rig.take_close();
+    rig.outcome(&close, closed());
+}
+
 #[test]
 fn closing_gives_everything_back_and_stops_renewing() {
     let (mut rig, session, op, held) = Rig::with_hold();
@@ -43,8 +48,7 @@ fn a_close_reports_only_what_it_could_not_confirm_itself() {
     rig.error(&release, ErrorCode::TOO_MANY_ITEMS, 0);
     rig.core.close_all(rig.now);
     rig.turn();
-    let close = rig.take_close();
-    rig.outcome(&close, closed());
+    confirm_close(&mut rig);
     assert!(!rig.core.is_giving_back(), "{session:?}");
     assert_eq!(rig.core.take_unconfirmed(), None, "that was long ago");
 }
@@ -96,8 +100,7 @@ fn a_hold_whose_time_was_over_before_the_client_was_closed_has_expired() {
     let (mut rig, session) = Rig::with_session();
     let op = hold_with_own_lease(&mut rig, session);
     rig.close_session(session);
-    let close = rig.take_close();
-    rig.outcome(&close, closed());
+    confirm_close(&mut rig);
     rig.sleep(TTL);
     rig.core.close_all(rig.now);
     rig.turn();
@@ -132,8 +135,7 @@ fn what_was_not_confirmed_is_known_when_nothing_is_under_way_any_more() {
     rig.holding();
     rig.core.close_all(rig.now);
     rig.turn();
-    let close = rig.take_close();
-    rig.outcome(&close, closed());
+    confirm_close(&mut rig);
     assert!(!rig.core.is_giving_back() && rig.core.take_unconfirmed().is_none());
 }
 
@@ -221,8 +223,7 @@ fn an_own_lease_is_renewed_once_at_its_grant_and_then_only_when_asked() {
     let granted_at = rig.now;
 
     rig.close_session(session);
-    let close = rig.take_close();
-    rig.outcome(&close, closed());
+    confirm_close(&mut rig);
     assert_eq!(rig.changes(op), [], "it outlives its session");
 
     rig.advance(TTL * 6 / 10);
@@ -292,8 +293,7 @@ fn a_hold_with_its_own_lease_that_comes_after_its_session_has_gone_is_given_back
     rig.close_session(session);
     assert_eq!(rig.acquired(op).expect_err("closed").code, ErrorCode::LEASE_LOST);
     rig.grant_to(&acquire, 77, 5, 0);
-    let close = rig.take_close();
-    rig.outcome(&close, closed());
+    confirm_close(&mut rig);
     assert_own_lease_closed(&mut rig);
     assert!(rig.core.is_idle());
 }

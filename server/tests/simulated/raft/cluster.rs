@@ -193,8 +193,7 @@ fn a_new_group_is_led_though_its_node_does_not_come_up() {
 #[test]
 fn a_transfer_to_a_node_that_is_down_is_refused_and_nothing_stops() {
     run(7, async {
-        let cluster = Cluster::formed(3).await;
-        let (leader, leadership) = cluster.leader().await;
+        let (cluster, leader, leadership) = Cluster::of_three().await;
         let down = leader % 3 + 1;
         cluster.kill(down);
         let moved = cluster.group(leader).transfer(Some(NodeId(down))).await;
@@ -229,8 +228,7 @@ fn a_transfer_to_anybody_passes_over_a_node_that_is_down() {
 #[test]
 fn a_transfer_to_anybody_fails_where_nobody_answers() {
     run(18, async {
-        let cluster = Cluster::formed(3).await;
-        let (leader, leadership) = cluster.leader().await;
+        let (cluster, leader, leadership) = Cluster::of_three().await;
         (1..=3).filter(|node| *node != leader).for_each(|node| cluster.kill(node));
         let moved = cluster.group(leader).transfer(None).await;
         assert!(matches!(moved, Err(TransferError::Unreachable(_))), "{moved:?}");
@@ -242,8 +240,7 @@ fn a_transfer_to_anybody_fails_where_nobody_answers() {
 #[test]
 fn waiting_for_the_end_costs_nothing_meanwhile() {
     run(19, async {
-        let cluster = Cluster::formed(3).await;
-        let (leader, _) = cluster.leader().await;
+        let (cluster, leader, _) = Cluster::of_three().await;
         let polls = Rc::new(Cell::new(0));
         let (group, polled) = (cluster.group(leader), polls.clone());
         drop(SimRt::spawn(async move {

@@ -20,8 +20,7 @@ fn ms(nanos: u64) -> u64 {
 #[test]
 fn a_round_starts_at_once_and_serves_all_who_wait() {
     run(1, async {
-        let cluster = Cluster::formed(3).await;
-        let (leader, leadership) = cluster.leader().await;
+        let (cluster, leader, leadership) = Cluster::of_three().await;
         let group = cluster.group(leader);
         for _ in 0..50 {
             sleep_ms(7).await;
@@ -38,8 +37,7 @@ fn a_round_starts_at_once_and_serves_all_who_wait() {
 #[test]
 fn replication_confirms_too() {
     run(2, async {
-        let cluster = Cluster::formed(3).await;
-        let (leader, leadership) = cluster.leader().await;
+        let (cluster, leader, leadership) = Cluster::of_three().await;
         let group = cluster.group(leader);
         for secret in 0..30 {
             let proposed = group.propose(leadership, opening(secret));
@@ -91,8 +89,7 @@ async fn never_confirmed(
 fn answers_from_before_the_election_confirm_nothing() {
     for seed in 0..20 {
         run(100 + seed, async {
-            let cluster = Cluster::formed(3).await;
-            let (old, leadership) = cluster.leader().await;
+            let (cluster, old, leadership) = Cluster::of_three().await;
             let group = cluster.group(old);
             // Writes and heartbeats are on their way all the time.
             for secret in 0..20 {
@@ -134,8 +131,7 @@ fn answers_from_before_the_election_confirm_nothing() {
 fn an_early_answer_does_not_count_for_a_later_empty_request() {
     for seed in 0..20 {
         run(200 + seed, async {
-            let cluster = Cluster::formed(3).await;
-            let (old, leadership) = cluster.leader().await;
+            let (cluster, old, leadership) = Cluster::of_three().await;
             let group = cluster.group(old);
             cluster.open_lease(1).await;
             cluster.agree().await;
@@ -179,8 +175,7 @@ fn an_early_answer_does_not_count_for_a_later_empty_request() {
 #[test]
 fn a_leader_without_a_quorum_confirms_nothing_and_says_so_when_deposed() {
     run(3, async {
-        let cluster = Cluster::formed(3).await;
-        let (old, leadership) = cluster.leader().await;
+        let (cluster, old, leadership) = Cluster::of_three().await;
         let group = cluster.group(old);
         cut(&cluster, old, true, true);
         let confirmed = SimRt::timeout(Duration::from_secs(2), group.confirm(leadership)).await;
@@ -324,8 +319,7 @@ fn no_confirmation_outlives_its_leadership_under_faults() {
 #[test]
 fn nobody_waits_for_a_silent_follower() {
     run(4, async {
-        let cluster = Cluster::formed(3).await;
-        let (leader, leadership) = cluster.leader().await;
+        let (cluster, leader, leadership) = Cluster::of_three().await;
         cluster.net.power_off(cluster.machine(leader % 3 + 1).domain);
         let group = cluster.group(leader);
         for _ in 0..500 {
@@ -342,8 +336,7 @@ fn nobody_waits_for_a_silent_follower() {
 #[test]
 fn without_a_majority_no_node_names_a_leader() {
     run(5, async {
-        let cluster = Cluster::formed(3).await;
-        let (leader, leadership) = cluster.leader().await;
+        let (cluster, leader, leadership) = Cluster::of_three().await;
         let named = |node| cluster.group(node).known_leader().map(|leader| leader.0);
         until("all name it", || (1..=3).all(|node| named(node) == Some(leader))).await;
         (1..=3).for_each(|node| cut(&cluster, node, true, true));
@@ -361,8 +354,7 @@ fn without_a_majority_no_node_names_a_leader() {
 #[test]
 fn a_leader_with_slow_disks_is_not_taken_for_a_cut_off_one() {
     run(6, async {
-        let cluster = Cluster::formed(3).await;
-        let (leader, leadership) = cluster.leader().await;
+        let (cluster, leader, leadership) = Cluster::of_three().await;
         let slow = Duration::from_millis(120);
         for machine in cluster.machines.values() {
             let config = SimDiskConfig { sync_min: slow, sync_max: slow, ..Default::default() };

@@ -43,8 +43,7 @@ impl ApplySink for Witness {
 #[test]
 fn a_grant_is_told_with_its_own_value_though_its_end_is_in_the_same_entry() {
     run(1, async {
-        let cluster = Cluster::formed(3).await;
-        let (leader, leadership) = cluster.leader().await;
+        let (cluster, leader, leadership) = Cluster::of_three().await;
         let group = cluster.group(leader);
         // No lease can be opened before the token base is set, which the first batch does with its
         // last command.

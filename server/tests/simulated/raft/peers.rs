@@ -366,8 +366,7 @@ fn a_restarted_process_is_let_in_at_once() {
 #[test]
 fn a_dead_peer_costs_few_connects() {
     run(8, async {
-        let cluster = Cluster::formed(3).await;
-        let (leader, _) = cluster.leader().await;
+        let (cluster, leader, _) = Cluster::of_three().await;
         let dead = leader % 3 + 1;
         cluster.kill(dead);
         let peers = cluster.running(leader).peers;
