@@ -27,8 +27,6 @@ use leasehold_testkit::hostile::frames::{
 use leasehold_testkit::hostile::{CORPUS, Random, Shown, Taken, corpus, taken_by, times};
 use leasehold_testkit::samples::{CLUSTER, acquire, client_hello, replies, requests, server_hello};
 
-/// Inputs that once revealed a fault.
-
 fn all_frames() -> Vec<Vec<u8>> {
     let mut frames = Vec::new();
     for (_, request) in requests() {

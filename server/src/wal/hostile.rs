@@ -20,8 +20,6 @@ use leasehold_sim_env::SimEnv;
 use leasehold_sim_env::disk::{SimDisk, SimDiskConfig};
 use leasehold_sim_env::rt::{SimRt, WorldConfig};
 
-/// Inputs that once found a fault.
-
 const SALT: u64 = 0x1122_3344_5566_7788;
 const SEGMENT_LEN: usize = 2 * 4096;
 

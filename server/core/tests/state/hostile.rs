@@ -14,8 +14,6 @@ use leasehold_testkit::hostile::{
     CORPUS, Random, Shown, Taken, corpus, mutate_once, shuffle_once, taken_by, times,
 };
 
-/// Inputs that once found a fault.
-
 const SECRET: Secret = Secret([5; 16]);
 /// Length of magic and version.
 const PRELUDE_LEN: usize = 12;

@@ -19,8 +19,6 @@ use super::handshake::{self, Dial, Wire};
 use super::identity::{Class, Identity, PeerInfo};
 use crate::env::{ByteReader, ByteWriter};
 
-/// Inputs that once found something.
-
 /// What the other side sent, then its end.
 struct Sent(VecDeque<u8>);
 

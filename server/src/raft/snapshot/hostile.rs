@@ -20,8 +20,6 @@ use crate::raft::types::{
     Entry, EntryData, LeaderId, LogId, Member, Membership, SnapshotMeta, StoredMembership, Vote,
 };
 
-/// Inputs that once caused a failure.
-
 const OWNER: Owner = Owner { cluster: ClusterId([3; 16]), shard: ShardId(5) };
 const HEADER_LEN: usize = 40;
 const END_LEN: usize = 24;

@@ -79,7 +79,11 @@ impl Mounted {
 }
 
 /// Acquires one new key after the other, until the node fails or the session has all that it may.
-fn grants(mut wire: Wire, prefix: String, value_len: usize) -> impl Iterator<Item = (String, Token)> {
+fn grants(
+    mut wire: Wire,
+    prefix: String,
+    value_len: usize,
+) -> impl Iterator<Item = (String, Token)> {
     let mut lease = bare::open_lease(&mut wire, 600_000);
     (1..).step_by(3).map_while(move |number| {
         let key = format!("{prefix}/{number}");
@@ -150,7 +154,8 @@ fn check(kind: &str, overlay: bool, writes: &str, bytes_max: usize) {
     }
 
     // Where stores need no space, the node first uses up the segments that it has.
-    let load = |part| grants(bare::connect(cluster.addresses(1).client), format!("full-{part}"), 4000);
+    let load =
+        |part| grants(bare::connect(cluster.addresses(1).client), format!("full-{part}"), 4000);
     let loads: Vec<_> = (0..3).map(load).collect();
     let filler = disk.fill();
     held.extend(loads.into_iter().flatten());
