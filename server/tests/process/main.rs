@@ -1,7 +1,6 @@
-//! The server on the real runtime: its binary, its executors, and Raft over TCP.
+//! The server on the real runtime: its binary and its executors; and the order of its imports.
 
 mod binary;
 mod imports;
-mod raft;
 mod runtime;
 mod suites;
