@@ -4,8 +4,11 @@
 //! leases. This node counts as the leader only once it has applied the first entry of its term:
 //! before that, its state may lack entries that earlier leaders committed.
 
+mod confirm;
+mod propose;
+mod transfer;
+
 use std::cell::{Cell, RefCell};
-use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::io;
@@ -13,38 +16,29 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::StreamExt;
-use futures_util::stream::FuturesUnordered;
 use leasehold_core::State;
 use leasehold_protocol::ids::{NodeId, ShardId};
-use leasehold_protocol::outcome::Outcome;
-use leasehold_protocol::peer;
 use leasehold_protocol::reply::Role;
 use openraft::async_runtime::{Select2, WatchReceiver};
-use openraft::errors::{ClientWriteError, Fatal, ForwardReason, InitializeError, RaftError};
-use openraft::impls::OneshotResponder;
+use openraft::errors::{Fatal, InitializeError, RaftError};
 use openraft::{AsyncRuntime, Raft, ServerState};
 
 use super::compact::{Compactor, Cuts};
 use super::machine::{ApplySink, Machine, Progress};
 use super::network::Network;
-use super::peers::{Class, Peers, RaftService};
-use super::rounds::{Rounds, Unconfirmed};
+use super::peers::{Peers, RaftService};
+use super::rounds::Rounds;
 use super::signal::Signal;
 use super::snapshot::{Loaded, Owner, Receiving, Snapshots};
 use super::spec::{GroupSpec, SpecError, Timings};
 use super::storage::{Log, LogDamaged};
-use super::types::{EntryData, EntryPrint, Leadership, LogId, Member, RaftTypes, Vote};
+use super::types::{EntryPrint, Leadership, LogId, Member, RaftTypes, Vote};
 use crate::env::Env;
 use crate::wal::{Recovered, WalFailed, WalShard};
 
-/// Maximum length of a proposed batch, in bytes. It fits into any WAL whose segments have at least
-/// 1 MiB.
-pub const BATCH_LEN_MAX: usize = 128 * 1024;
-
-/// How much longer than usual a transfer of the leadership may take on slow disks, which sync
-/// several votes for it.
-const SLOW_ELECTION: Duration = Duration::from_secs(1);
+pub use confirm::ConfirmError;
+pub use propose::{BATCH_LEN_MAX, ProposeError};
+pub use transfer::TransferError;
 
 /// Why a group was not opened.
 #[derive(Debug, thiserror::Error)]
@@ -81,49 +75,6 @@ pub enum GroupError {
     Engine(String),
 }
 
-/// Why a batch was not, or may not have been, applied.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum ProposeError {
-    /// Not appended: this node no longer leads, or is handing over the leadership.
-    #[error("this node does not lead any more")]
-    NotLeader {
-        /// The leader, if it is known.
-        hint: Option<NodeId>,
-    },
-    /// Not appended: no quorum answered for too long.
-    #[error("no quorum answers")]
-    NoQuorum,
-    /// Not appended: longer than `BATCH_LEN_MAX`.
-    #[error("the batch is too long")]
-    TooLong,
-    /// Appended, and then replaced by another leader's entries, or openraft stopped: the batch
-    /// may have been applied, here or elsewhere.
-    #[error("whether it was applied is not known")]
-    Unknown,
-}
-
-/// Why it could not be confirmed that this node still leads.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum ConfirmError {
-    /// Its term has ended.
-    #[error("this node does not lead any more")]
-    NotLeader,
-    /// No majority answers. That may be temporary.
-    #[error("no majority answers")]
-    NoMajority,
-}
-
-impl From<Unconfirmed> for ConfirmError {
-    fn from(why: Unconfirmed) -> Self {
-        match why {
-            Unconfirmed::Ended => Self::NotLeader,
-            Unconfirmed::NoMajority => Self::NoMajority,
-        }
-    }
-}
-
 /// Why a group was not initialised.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
@@ -134,30 +85,6 @@ pub enum InitError {
     /// openraft stopped.
     #[error("the engine: {0}")]
     Engine(String),
-}
-
-/// Why leadership was not moved.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum TransferError {
-    /// This node does not lead the group.
-    #[error("this node does not lead")]
-    NotLeader {
-        /// The leader, if it is known.
-        hint: Option<NodeId>,
-    },
-    /// The target is not another voter, or there is no other voter.
-    #[error("there is no such other voter")]
-    NoSuchVoter,
-    /// The target does not answer.
-    #[error("node {0} does not answer")]
-    Unreachable(NodeId),
-    /// No node took over in time. The leadership may still move.
-    #[error("nobody took the leadership in time")]
-    TimedOut,
-    /// openraft stopped.
-    #[error("the engine stopped")]
-    Stopped,
 }
 
 /// Why a group stopped by itself. Its node must exit.
@@ -359,64 +286,6 @@ impl<E: Env> Group<E> {
         self.raft.metrics().borrow_watched().current_leader.map(NodeId)
     }
 
-    /// Appends a batch, if this leadership still lasts, and waits for its outcomes, one per
-    /// command.
-    ///
-    /// Batches enter the log in the order in which these futures are first polled. Several may be
-    /// in flight; the caller limits their number and how long it waits.
-    pub async fn propose(
-        &self,
-        leadership: Leadership,
-        batch: EntryData,
-    ) -> Result<Vec<Outcome>, ProposeError> {
-        if batch.bytes().len() > BATCH_LEN_MAX {
-            return Err(ProposeError::TooLong);
-        }
-        if self.leadership() != Some(leadership) {
-            return Err(ProposeError::NotLeader { hint: self.leader_hint() });
-        }
-        if !self.has_majority() {
-            return Err(ProposeError::NoQuorum);
-        }
-        let (responder, outcome) = OneshotResponder::new_pair();
-        let write = self.raft.write(batch).with_leader(leadership.leader_id()).responder(responder);
-        write.await.map_err(|_| ProposeError::Unknown)?;
-        match outcome.await {
-            Ok(Ok(written)) => Ok(written.data.0),
-            Ok(Err(ClientWriteError::ForwardToLeader(forward))) => Err(match forward.reason {
-                ForwardReason::LeaseExpired => ProposeError::NoQuorum,
-                _ => ProposeError::NotLeader { hint: forward.leader_id.map(NodeId) },
-            }),
-            Ok(Err(_)) | Err(_) => Err(ProposeError::Unknown),
-        }
-    }
-
-    /// Waits for a read-index round that started after this call (docs/contributing/LEASES.md). It
-    /// proves that at some moment after the call no other leader had been elected, and that
-    /// everything any node reported to a client before the call is applied here. One round serves
-    /// all callers. The caller sets its own time limit, and must act on the answer before its next
-    /// `await`.
-    pub async fn confirm(&self, leadership: Leadership) -> Result<(), ConfirmError> {
-        self.confirm_with(leadership, true).await
-    }
-
-    /// Like `confirm`, but fails as soon as there is no majority, for callers that can turn to
-    /// another node.
-    pub async fn confirm_or_give_up(&self, leadership: Leadership) -> Result<(), ConfirmError> {
-        self.confirm_with(leadership, false).await
-    }
-
-    async fn confirm_with(
-        &self,
-        leadership: Leadership,
-        patient: bool,
-    ) -> Result<(), ConfirmError> {
-        if self.leadership() != Some(leadership) {
-            return Err(ConfirmError::NotLeader);
-        }
-        self.rounds.confirm(leadership, patient).await.map_err(Into::into)
-    }
-
     /// Returns whether this node, as the leader, must refuse what adds to the state until snapshots
     /// have shortened its log.
     pub fn is_log_nearly_full(&self) -> bool {
@@ -479,78 +348,6 @@ impl<E: Env> Group<E> {
         }
     }
 
-    /// Transfers the leadership to `to`, or to the most up-to-date voter that answers, and waits
-    /// until another node leads. Meanwhile writes are refused.
-    pub async fn transfer(&self, to: Option<NodeId>) -> Result<NodeId, TransferError> {
-        if !self.raft.is_leader() {
-            return Err(TransferError::NotLeader { hint: self.leader_hint() });
-        }
-        let patience = self.failover();
-        let to = self.first_that_answers(self.transfer_targets(to)?, patience).await?;
-        let moved = self.raft.trigger().transfer_leader(to.0).await;
-        moved.map_err(|_| TransferError::Stopped)?;
-        let other = async {
-            loop {
-                let changed = self.leadership_changed();
-                if let Some(leader) = self.leader_hint().filter(|leader| *leader != self.spec.node)
-                {
-                    return leader;
-                }
-                changed.await;
-            }
-        };
-        let waited = E::Rt::timeout(2 * patience + SLOW_ELECTION, other).await;
-        waited.map_err(|_| TransferError::TimedOut)
-    }
-
-    /// Returns the most up-to-date of `targets` that answers. All are asked at once, and a silent
-    /// one is not waited for if no answer could be better than one already received. Choosing a
-    /// dead target would cost a whole election, because the present leader stops before the target
-    /// starts.
-    async fn first_that_answers(
-        &self,
-        targets: Vec<(NodeId, Option<LogId>)>,
-        patience: Duration,
-    ) -> Result<NodeId, TransferError> {
-        let (first, furthest) = *targets.first().ok_or(TransferError::NoSuchVoter)?;
-        let ask = |(target, matched): (NodeId, Option<LogId>)| async move {
-            let asked = self.peers.call(target, Class::Heartbeat, peer::PING, &[], patience).await;
-            asked.is_ok().then_some((matched, target))
-        };
-        let mut asked: FuturesUnordered<_> = targets.into_iter().map(ask).collect();
-        let mut best = None;
-        while let Some(answered) = asked.next().await {
-            best = best.max(answered);
-            if best.is_some_and(|(matched, _)| matched == furthest) {
-                break;
-            }
-        }
-        best.map(|(_, target)| target).ok_or(TransferError::Unreachable(first))
-    }
-
-    /// Returns `to` alone, or all other voters, each with the length of its log, the most
-    /// up-to-date first. Never empty.
-    fn transfer_targets(
-        &self,
-        to: Option<NodeId>,
-    ) -> Result<Vec<(NodeId, Option<LogId>)>, TransferError> {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
-        let membership = metrics.membership_config.membership();
-        let voters = membership.voter_ids().filter(|voter| *voter != self.spec.node.0);
-        let target = |voter: u64| {
-            let replication = metrics.replication.as_ref();
-            (NodeId(voter), replication.and_then(|matched| matched.get(&voter).copied().flatten()))
-        };
-        let wanted = |voter: &u64| to.is_none_or(|to| to.0 == *voter);
-        let mut targets: Vec<_> = voters.filter(wanted).map(target).collect();
-        targets.sort_by_key(|(_, matched)| Reverse(*matched));
-        if targets.is_empty() {
-            return Err(TransferError::NoSuchVoter);
-        }
-        Ok(targets)
-    }
-
     /// Takes a snapshot now and purges the log up to the previous snapshot, so that neither the WAL
     /// nor the memory keeps more than necessary.
     pub async fn trigger_snapshot(&self) {
@@ -593,25 +390,6 @@ impl<E: Env> Group<E> {
         if let Err(error) = self.raft.shutdown().await {
             tracing::warn!(shard = self.spec.shard.0, "openraft did not stop in order: {error}");
         }
-    }
-
-    /// Starts the task that runs an extra read-index round whenever a caller waits for one, one
-    /// round at a time.
-    fn start_rounds(&self) {
-        let (raft, rounds, stopped) =
-            (self.raft.clone(), self.rounds.clone(), self.stopped.clone());
-        let heartbeat = self.spec.timings.heartbeat;
-        let work = async move {
-            loop {
-                let number = rounds.wanted().await;
-                if !rounds.pauses_heartbeats() && raft.trigger().heartbeat().await.is_err() {
-                    return;
-                }
-                // If the round gets no answer, the usual heartbeats continue.
-                E::Rt::select2(rounds.settled(number), E::Rt::sleep(heartbeat)).await;
-            }
-        };
-        drop(E::Rt::spawn(until_stopped::<E>(stopped, work)));
     }
 
     /// Starts two tasks: one takes a snapshot when many bytes have been applied, the other purges

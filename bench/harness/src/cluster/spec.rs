@@ -1,0 +1,84 @@
+//! The kind of cluster to start: its nodes, where they run, and their flags.
+
+use std::io;
+
+use crate::keys::{CLIENT, Keys};
+
+/// Where a cluster's nodes run.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Place {
+    /// On the loopback address.
+    #[default]
+    Loopback,
+    /// Each node on its own host, in a network that also has hosts for clients.
+    Hosts {
+        /// Number of hosts for clients.
+        clients: u8,
+    },
+}
+
+/// The kind of cluster to start.
+#[derive(Clone, Debug)]
+pub struct Spec {
+    /// Its name.
+    pub name: String,
+    /// Number of nodes; their ids start at 1.
+    pub nodes: u64,
+    /// Number of shards.
+    pub shards: u32,
+    /// Additional flags for every node, such as `("snapshot-entries", "100")`; later ones take
+    /// precedence.
+    pub flags: Vec<(String, String)>,
+    /// Clients reach the nodes through proxies.
+    pub proxied_clients: bool,
+    /// Nodes reach each other through proxies.
+    pub proxied_peers: bool,
+    /// Where the nodes run. Proxies work on loopback only.
+    pub place: Place,
+    /// With keys, all connections are encrypted.
+    pub keys: Option<Keys>,
+    /// The permissions file, without the rig's own identity; `None` if there is none.
+    pub permissions: Option<String>,
+}
+
+impl Default for Spec {
+    /// Three nodes, one shard, and timings for tests that load both cores.
+    fn default() -> Self {
+        let spec = Self {
+            name: "bench".into(),
+            nodes: 3,
+            shards: 1,
+            flags: Vec::new(),
+            proxied_clients: false,
+            proxied_peers: false,
+            place: Place::Loopback,
+            keys: None,
+            permissions: None,
+        };
+        spec.flag("heartbeat-ms", 50).flag("election-min-ms", 300).flag("election-max-ms", 500)
+    }
+}
+
+impl Spec {
+    /// The server's own default timings.
+    pub fn with_default_timings() -> Self {
+        Self { flags: Vec::new(), ..Self::default() }
+    }
+
+    /// Encrypts all connections, and gives the client of `client_config` an identity that may lock
+    /// every key.
+    pub fn secure(self) -> io::Result<Self> {
+        let keys = Some(Keys::temporary(&self.name)?);
+        let permissions = Some(format!("[{CLIENT}]\nlock = [\"*\"]"));
+        Ok(Self { keys, permissions, ..self })
+    }
+
+    /// Adds a flag.
+    #[expect(clippy::needless_pass_by_value, reason = "numbers and texts read alike")]
+    #[must_use]
+    pub fn flag(mut self, name: &str, value: impl ToString) -> Self {
+        self.flags.retain(|flag| flag.0 != name);
+        self.flags.push((name.to_owned(), value.to_string()));
+        self
+    }
+}

@@ -1,0 +1,76 @@
+//! Read-index rounds: confirming that this node still leads, and starting extra rounds.
+
+use openraft::AsyncRuntime;
+
+use super::{Group, until_stopped};
+use crate::env::Env;
+use crate::raft::rounds::Unconfirmed;
+use crate::raft::types::Leadership;
+
+/// Why it could not be confirmed that this node still leads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum ConfirmError {
+    /// Its term has ended.
+    #[error("this node does not lead any more")]
+    NotLeader,
+    /// No majority answers. That may be temporary.
+    #[error("no majority answers")]
+    NoMajority,
+}
+
+impl From<Unconfirmed> for ConfirmError {
+    fn from(why: Unconfirmed) -> Self {
+        match why {
+            Unconfirmed::Ended => Self::NotLeader,
+            Unconfirmed::NoMajority => Self::NoMajority,
+        }
+    }
+}
+
+impl<E: Env> Group<E> {
+    /// Waits for a read-index round that started after this call (docs/contributing/LEASES.md). It
+    /// proves that at some moment after the call no other leader had been elected, and that
+    /// everything any node reported to a client before the call is applied here. One round serves
+    /// all callers. The caller sets its own time limit, and must act on the answer before its next
+    /// `await`.
+    pub async fn confirm(&self, leadership: Leadership) -> Result<(), ConfirmError> {
+        self.confirm_with(leadership, true).await
+    }
+
+    /// Like `confirm`, but fails as soon as there is no majority, for callers that can turn to
+    /// another node.
+    pub async fn confirm_or_give_up(&self, leadership: Leadership) -> Result<(), ConfirmError> {
+        self.confirm_with(leadership, false).await
+    }
+
+    async fn confirm_with(
+        &self,
+        leadership: Leadership,
+        patient: bool,
+    ) -> Result<(), ConfirmError> {
+        if self.leadership() != Some(leadership) {
+            return Err(ConfirmError::NotLeader);
+        }
+        self.rounds.confirm(leadership, patient).await.map_err(Into::into)
+    }
+
+    /// Starts the task that runs an extra read-index round whenever a caller waits for one, one
+    /// round at a time.
+    pub(super) fn start_rounds(&self) {
+        let (raft, rounds, stopped) =
+            (self.raft.clone(), self.rounds.clone(), self.stopped.clone());
+        let heartbeat = self.spec.timings.heartbeat;
+        let work = async move {
+            loop {
+                let number = rounds.wanted().await;
+                if !rounds.pauses_heartbeats() && raft.trigger().heartbeat().await.is_err() {
+                    return;
+                }
+                // If the round gets no answer, the usual heartbeats continue.
+                E::Rt::select2(rounds.settled(number), E::Rt::sleep(heartbeat)).await;
+            }
+        };
+        drop(E::Rt::spawn(until_stopped::<E>(stopped, work)));
+    }
+}
