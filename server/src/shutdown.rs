@@ -94,11 +94,6 @@ impl Shutdown {
         let _ = self.waiters.recv_timeout(timeout);
         self.is_requested()
     }
-
-    /// Returns a channel that closes when the switch is set, for `crossbeam_channel::select!`.
-    pub fn channel(&self) -> &Receiver<()> {
-        &self.waiters
-    }
 }
 
 fn block_signals() -> io::Result<libc::sigset_t> {

@@ -30,8 +30,6 @@ pub const PAGE_BYTES_MAX: usize = 48 * 1024;
 /// A live lease.
 #[derive(Clone, Copy, Debug)]
 pub struct LeaseView<'a> {
-    state: &'a State,
-    id: LeaseId,
     lease: &'a Lease,
 }
 
@@ -51,11 +49,6 @@ pub struct Remembered {
 }
 
 impl<'a> LeaseView<'a> {
-    /// Its id.
-    pub fn id(&self) -> LeaseId {
-        self.id
-    }
-
     /// Time to live, in milliseconds.
     pub fn ttl_ms(&self) -> u32 {
         self.lease.ttl_ms
@@ -81,22 +74,9 @@ impl<'a> LeaseView<'a> {
         self.lease.claims.len()
     }
 
-    /// Whether it holds this key or waits for it.
-    pub fn claims(&self, key: &[u8]) -> bool {
-        let entry = self.state.keys.get(&KeyRef::new(key));
-        entry.is_some_and(|entry| {
-            entry.holds.get(&self.id).is_some() || entry.places.get(&self.id).is_some()
-        })
-    }
-
     /// Whether a command with this number was executed, and its client may ask for its outcome again.
     pub fn remembers(&self, number: Number) -> bool {
         self.lease.memory.get(number).is_some()
-    }
-
-    /// Returns the number up to which the client has read all outcomes, except those of waits.
-    pub fn floor(&self) -> Number {
-        Number(self.lease.memory.floor)
     }
 
     /// Iterates over the retry memory in the order of numbers. Commands executed below the floor
@@ -132,7 +112,7 @@ impl<'a> LeaseView<'a> {
 impl State {
     /// Returns a live lease, or `None` if it is dead.
     pub fn lease(&self, id: LeaseId) -> Option<LeaseView<'_>> {
-        self.leases.get(&id).map(|lease| LeaseView { state: self, id, lease })
+        self.leases.get(&id).map(|lease| LeaseView { lease })
     }
 
     /// Returns a live lease if this is its secret.
@@ -181,12 +161,6 @@ impl State {
     pub fn walk_forced(&self) -> impl Iterator<Item = (Vec<u8>, Token, LeaseId)> + use<> {
         let forced = self.forced.clone().into_iter();
         forced.map(|(token, (key, lease))| (text(&key).as_bytes().to_vec(), Token(token), lease))
-    }
-
-    /// Iterates over the holds that an operator forced and whose keys are not handed over yet: key,
-    /// token, and the lease that holds.
-    pub fn forced_pending(&self) -> impl Iterator<Item = (&str, Token, LeaseId)> {
-        self.forced.iter().map(|(token, (key, lease))| (text(key), Token(*token), *lease))
     }
 
     /// Iterates over the lock-delays that have not ended now: key, the lost hold's token, and the

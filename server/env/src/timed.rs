@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use openraft_rt::AsyncRuntime;
 
-use crate::{ByteWriter, Net};
+use crate::ByteWriter;
 
 /// Writes all of `bytes`, or fails with `TimedOut` after `limit`. After an error any part of them
 /// may have been sent, and the stream must not be used any more.
@@ -17,21 +17,5 @@ where
     match R::timeout(limit, writer.write_all(bytes)).await {
         Ok(written) => written,
         Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "the peer does not read")),
-    }
-}
-
-/// Connects, or fails with `TimedOut` after `limit`.
-pub async fn connect_within<R, N>(
-    net: &N,
-    addr: &str,
-    limit: Duration,
-) -> io::Result<(N::Reader, N::Writer)>
-where
-    R: AsyncRuntime,
-    N: Net,
-{
-    match R::timeout(limit, net.connect(addr)).await {
-        Ok(connected) => connected,
-        Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "the peer does not answer")),
     }
 }

@@ -324,11 +324,6 @@ impl DataDir {
         self.restore.as_ref()
     }
 
-    /// The directory.
-    pub fn path(&self) -> &Path {
-        &self.path
-    }
-
     /// Returns the directory's identity.
     pub fn owner(&self) -> &Owner {
         &self.owner

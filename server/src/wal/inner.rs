@@ -200,7 +200,6 @@ impl<E: Env> Inner<E> {
             segments: self.ledger.borrow().segments_len(),
             segments_made: counters.segments_made,
             staged_bytes: self.staging.borrow().staged_len(),
-            pinned_bytes: self.pinned_bytes(),
             write_amplification: counters.write_amplification(self.disk.written_bytes()),
         }
     }

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use hdrhistogram::Histogram;
-use leasehold_protocol::ids::ShardId;
 
 use super::header::HEADER_LEN;
 
@@ -30,8 +29,6 @@ pub struct WalMetrics {
     pub segments_made: u64,
     /// Bytes that wait for a flush or are being flushed.
     pub staged_bytes: u64,
-    /// Bytes of older segments that each shard prevents from being deleted.
-    pub pinned_bytes: Vec<(ShardId, u64)>,
     /// Bytes that the block layer wrote for this process since the WAL was opened, divided by the
     /// bytes that had to be written: touched pages and the zeroes of new segments. `None` if the
     /// system does not count them. The value should be about 1; above 8, commits are written in

@@ -206,11 +206,6 @@ pub struct WalShard<E: Env> {
 }
 
 impl<E: Env> WalShard<E> {
-    /// Returns the shard's id.
-    pub fn id(&self) -> ShardId {
-        self.shard
-    }
-
     /// Stages entries immediately. `done` is called when all of them, and everything staged
     /// earlier, are durable, or with the failure. If this returns an error, nothing was staged and
     /// `done` is not called.

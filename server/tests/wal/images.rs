@@ -229,6 +229,29 @@ impl Checked {
         found_len
     }
 
+    /// Recovers an image, and then those that `pick` takes of the images of that recovery.
+    fn recovered_twice(
+        &mut self,
+        history: &History,
+        image: &Image,
+        device: Device,
+        pick: impl FnOnce(&Camera) -> Vec<Image>,
+    ) {
+        let recovering = History { acked: Rc::new(Cell::new(image.acked)), ..history.clone() };
+        let again = Camera::watch(&image.disk, device, &recovering);
+        let found_len = self.recovered(history, image);
+        for image in pick(&again) {
+            self.recovered(history, &image);
+            self.second += 1;
+        }
+        // What the first recovery returned must remain, even if nothing written after it became
+        // durable.
+        image.disk.observe(|_| {});
+        image.disk.observe_stores(|_| {});
+        image.disk.lose_power(&[], 0);
+        history.check(found_len, &recover(&image.disk).0);
+    }
+
     /// Recovers every image, and for every `second`-th one also each image taken during that
     /// recovery.
     fn check(&mut self, history: &History, images: &[Image], device: Device, second: usize) {
@@ -237,19 +260,7 @@ impl Checked {
                 self.recovered(history, image);
                 continue;
             }
-            let recovering = History { acked: Rc::new(Cell::new(image.acked)), ..history.clone() };
-            let again = Camera::watch(&image.disk, device, &recovering);
-            let found_len = self.recovered(history, image);
-            for image in again.images.take() {
-                self.recovered(history, &image);
-                self.second += 1;
-            }
-            // What the first recovery returned must remain, even if nothing written after it became
-            // durable.
-            image.disk.observe(|_| {});
-            image.disk.observe_stores(|_| {});
-            image.disk.lose_power(&[], 0);
-            history.check(found_len, &recover(&image.disk).0);
+            self.recovered_twice(history, image, device, |again| again.images.take());
         }
     }
 
@@ -257,17 +268,8 @@ impl Checked {
     /// keeps only what is durable, and after one at each boundary of that recovery.
     fn check_killed(&mut self, history: &History, killed: &[Image], device: Device) {
         for image in killed {
-            let recovering = History { acked: Rc::new(Cell::new(image.acked)), ..history.clone() };
-            let again = Camera::watch(&image.disk, device, &recovering);
-            let found_len = self.recovered(history, image);
-            for image in thinned(again.images.take(), 3, &again.rng) {
-                self.recovered(history, &image);
-                self.second += 1;
-            }
-            image.disk.observe(|_| {});
-            image.disk.observe_stores(|_| {});
-            image.disk.lose_power(&[], 0);
-            history.check(found_len, &recover(&image.disk).0);
+            let some = |again: &Camera| thinned(again.images.take(), 3, &again.rng);
+            self.recovered_twice(history, image, device, some);
             self.boundaries.saw("killed", 1);
         }
     }

@@ -2,7 +2,8 @@
 
 use leasehold_core::State;
 use leasehold_core::snapshot::{Decoder, Encoder};
-use leasehold_protocol::command::Command;
+use leasehold_protocol::command::{Caller, Command};
+use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::outcome::Outcome;
 
 /// Returns an error with this text unless the condition holds.
@@ -24,6 +25,38 @@ pub(crate) fn through_snapshot(state: &State) -> Result<State, String> {
     let copy = decoder.finish().map_err(|error| format!("snapshot: {error}"))?;
     ensure!(copy.digest() == state.digest(), "a snapshot changed the digest");
     Ok(copy)
+}
+
+/// Returns the caller of a numbered command.
+pub(crate) fn caller_of(command: &Command) -> Option<&Caller> {
+    match command {
+        Command::Acquire { caller, .. }
+        | Command::Cancel { caller, .. }
+        | Command::Release { caller, .. }
+        | Command::Convert { caller, .. }
+        | Command::AcquireAll { caller, .. }
+        | Command::ReleaseAll { caller, .. }
+        | Command::SetValue { caller, .. } => Some(caller),
+        _ => None,
+    }
+}
+
+/// The same, to change it.
+pub(crate) fn caller_mut(command: &mut Command) -> Option<&mut Caller> {
+    match command {
+        Command::Acquire { caller, .. }
+        | Command::Cancel { caller, .. }
+        | Command::Release { caller, .. }
+        | Command::Convert { caller, .. }
+        | Command::AcquireAll { caller, .. }
+        | Command::ReleaseAll { caller, .. }
+        | Command::SetValue { caller, .. } => Some(caller),
+        _ => None,
+    }
+}
+
+pub(crate) fn is_refused(outcome: Outcome, wanted: ErrorCode) -> bool {
+    matches!(outcome, Outcome::Refused { code, .. } if code == wanted)
 }
 
 pub(crate) fn command_name(command: &Command) -> &'static str {

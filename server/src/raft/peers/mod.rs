@@ -191,11 +191,6 @@ impl<E: Env> Peers<E> {
         self.identity.borrow().node
     }
 
-    /// Returns the id of this node's data directory.
-    pub fn disk(&self) -> DiskId {
-        self.identity.borrow().disk
-    }
-
     /// Returns what clients may see of a digest, that of a state or of the permissions. Nodes show the same
     /// for the same, but only who knows the cluster secret can test guesses against it, such as who waits
     /// for which key. A single node without a secret has nothing to compare, and shows 0.

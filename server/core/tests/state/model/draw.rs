@@ -11,7 +11,7 @@ use leasehold_protocol::ids::{LeaseId, Mode, Number, Secret, Token};
 use leasehold_protocol::outcome::Outcome;
 use proptest::prelude::*;
 
-use crate::common::{command_name, outcome_text};
+use crate::common::{caller_mut, caller_of, command_name, outcome_text};
 use crate::model::draw_members;
 use crate::model::naive::{Holder, Model};
 
@@ -326,14 +326,7 @@ impl Driver {
             return self.acquire(op, model);
         }
         let mut command = self.sent[self.sent.len() - 1 - usize::from(op.which) % recent].clone();
-        if let Command::Acquire { caller, .. }
-        | Command::Cancel { caller, .. }
-        | Command::Release { caller, .. }
-        | Command::Convert { caller, .. }
-        | Command::AcquireAll { caller, .. }
-        | Command::ReleaseAll { caller, .. }
-        | Command::SetValue { caller, .. } = &mut command
-        {
+        if let Some(caller) = caller_mut(&mut command) {
             *caller = self.caller(caller.lease, caller.number.0, op, model);
         }
         command
@@ -508,14 +501,7 @@ pub(crate) fn cover(
     mut count: impl FnMut(&str),
 ) {
     count(&format!("{}: {}", kind_of(command), outcome_text(outcome)));
-    if let Command::Acquire { caller, .. }
-    | Command::Cancel { caller, .. }
-    | Command::Release { caller, .. }
-    | Command::Convert { caller, .. }
-    | Command::AcquireAll { caller, .. }
-    | Command::ReleaseAll { caller, .. }
-    | Command::SetValue { caller, .. } = command
-    {
+    if let Some(caller) = caller_of(command) {
         cover_numbered(command, caller, outcome, (before, after), &mut count);
     }
     let has = |wanted: fn(&EventKind) -> bool| events.iter().any(|event| wanted(&event.kind));

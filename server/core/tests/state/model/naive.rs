@@ -9,6 +9,8 @@ use leasehold_protocol::event::{EndReason, EventKind};
 use leasehold_protocol::ids::{HoldSetVersion, LeaseId, Mode, Number, Revision, Secret, Token};
 use leasehold_protocol::outcome::{Grant, Outcome};
 
+use crate::common::caller_mut;
+
 #[path = "members.rs"]
 pub(crate) mod members;
 
@@ -245,14 +247,7 @@ fn attempt(
 /// The command as it is compared with a retry.
 fn stripped(command: &Command) -> Command {
     let mut command = command.clone();
-    if let Command::Acquire { caller, .. }
-    | Command::Cancel { caller, .. }
-    | Command::Release { caller, .. }
-    | Command::Convert { caller, .. }
-    | Command::AcquireAll { caller, .. }
-    | Command::ReleaseAll { caller, .. }
-    | Command::SetValue { caller, .. } = &mut command
-    {
+    if let Some(caller) = caller_mut(&mut command) {
         caller.floor = Number(0);
         caller.acks.clear();
     }

@@ -10,8 +10,8 @@ use leasehold_protocol::event::{Event, EventKind};
 use leasehold_protocol::ids::{LeaseId, Number};
 use leasehold_protocol::outcome::Outcome;
 
-use crate::common::ensure;
-use crate::search::world::{Body, KEYS, Move, Told, World, caller_of};
+use crate::common::{caller_of, ensure, is_refused};
+use crate::search::world::{Body, KEYS, Move, Told, World};
 
 /// Everything that can be read of a state.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -394,10 +394,6 @@ fn retry(
         ensure!(conflict, "G5: another body is told {:?}", told.outcome);
     }
     Ok(())
-}
-
-fn is_refused(outcome: Outcome, wanted: ErrorCode) -> bool {
-    matches!(outcome, Outcome::Refused { code, .. } if code == wanted)
 }
 
 /// G5: everything that must be remembered is remembered, with its first outcome.

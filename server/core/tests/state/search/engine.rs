@@ -16,7 +16,7 @@ use crate::search::Profile;
 use crate::search::check::{self, View};
 use crate::search::cover::{Situation, cover};
 use crate::search::moves::moves;
-use crate::search::world::{Move, Told, WALL_MS, World};
+use crate::search::world::{Move, World, behaves_alike};
 use crate::search::{script, shape};
 
 /// How a distinct state was first reached.
@@ -164,7 +164,7 @@ impl Search<'_> {
         let told = world.step(step);
         let after = View::of(&world.state)?;
         check::step((former, before), (&world, &after), (step, &told))?;
-        behaves_alike(&stand.copy, &world, &told)?;
+        behaves_alike(&stand.copy, &world.state, &told.command, (told.outcome, &told.events))?;
         world.step_model(&told)?;
         part.transitions += 1;
         cover(former, step, &told, &mut part.seen);
@@ -212,18 +212,4 @@ impl Search<'_> {
 fn replay(world: &mut World, step: Move) {
     let told = world.step(step);
     world.step_model(&told).expect("it was checked when it was found");
-}
-
-/// The copy decoded from a snapshot must respond to the next command exactly like the state itself.
-fn behaves_alike(copy: &State, world: &World, told: &Told) -> Result<(), String> {
-    let mut copy = copy.clone();
-    let mut events = Vec::new();
-    let outcome = copy.apply(WALL_MS, &told.command, &mut events);
-    if outcome != told.outcome || events != told.events {
-        return Err(format!("out of a snapshot: {outcome:?} {events:?}, not {:?}", told.outcome));
-    }
-    if copy.digest() != world.state.digest() {
-        return Err("out of a snapshot: another digest".to_owned());
-    }
-    Ok(())
 }

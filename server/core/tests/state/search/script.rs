@@ -3,7 +3,8 @@
 use leasehold_protocol::command::Command;
 use leasehold_protocol::ids::LeaseId;
 
-use crate::search::world::{Move, OWN_TTL_MS, TOKEN_BASE, WAIT_MS, World, caller_of};
+use crate::common::caller_of;
+use crate::search::world::{Move, OWN_TTL_MS, TOKEN_BASE, WAIT_MS, World};
 
 /// Returns the moves after `sessions` openings, one per line, with the mark that ends a block.
 pub(crate) fn of(mut world: World, path: &[Move]) -> String {

@@ -12,6 +12,7 @@ use leasehold_protocol::event::{Event, EventKind};
 use leasehold_protocol::ids::{LeaseId, Mode, Number, Secret, ShardId, Token};
 use leasehold_protocol::outcome::Outcome;
 
+use crate::common::caller_of;
 use crate::search::naive::{self, Model};
 
 /// These are the values of the scripts, so that a path can be kept as a script.
@@ -350,15 +351,6 @@ impl Body {
     }
 }
 
-pub(crate) fn caller_of(command: &Command) -> Option<&Caller> {
-    match command {
-        Command::Acquire { caller, .. }
-        | Command::Cancel { caller, .. }
-        | Command::Release { caller, .. } => Some(caller),
-        _ => None,
-    }
-}
-
 /// Returns the first number, that of the acquire, of the slot that contains a number.
 pub(crate) fn first_of_slot(number: u64) -> u64 {
     number - (number - 1) % SLOT
@@ -366,4 +358,23 @@ pub(crate) fn first_of_slot(number: u64) -> u64 {
 
 fn bytes(key: usize) -> Vec<u8> {
     KEYS[key].as_bytes().to_vec()
+}
+
+/// The copy decoded from a snapshot must respond to the next command exactly like the state itself.
+pub(crate) fn behaves_alike(
+    copy: &State,
+    state: &State,
+    command: &Command,
+    (told, told_events): (Outcome, &[Event]),
+) -> Result<(), String> {
+    let mut copy = copy.clone();
+    let mut events = Vec::new();
+    let outcome = copy.apply(WALL_MS, command, &mut events);
+    if outcome != told || events != told_events {
+        return Err(format!("out of a snapshot: {outcome:?} {events:?}, not {told:?}"));
+    }
+    if copy.digest() != state.digest() {
+        return Err("out of a snapshot: another digest".to_owned());
+    }
+    Ok(())
 }

@@ -16,6 +16,7 @@ use super::Profile;
 use super::moves::acquire;
 use super::rules::View;
 use super::world::World;
+use crate::common::{caller_mut, caller_of, is_refused};
 use crate::search::shape::kind;
 use crate::search::world::{SECRET, SLOT, first_of_slot};
 
@@ -313,31 +314,10 @@ fn body(view: &View, command: Option<&Command>, bytes: &mut Vec<u8>) {
     }
 }
 
-fn is_refused(outcome: Outcome, wanted: ErrorCode) -> bool {
-    matches!(outcome, Outcome::Refused { code, .. } if code == wanted)
-}
-
-/// Returns the caller of a numbered command.
-pub(crate) fn caller_of(command: &Command) -> Option<&Caller> {
-    match command {
-        Command::AcquireAll { caller, .. }
-        | Command::Cancel { caller, .. }
-        | Command::Release { caller, .. }
-        | Command::ReleaseAll { caller, .. }
-        | Command::Convert { caller, .. }
-        | Command::SetValue { caller, .. } => Some(caller),
-        _ => None,
-    }
-}
-
 /// Returns the same command with another caller, to send it again.
 fn with_caller(command: &Command, again: Caller) -> Command {
     let mut command = command.clone();
-    if let Command::AcquireAll { caller, .. }
-    | Command::Cancel { caller, .. }
-    | Command::Release { caller, .. }
-    | Command::ReleaseAll { caller, .. } = &mut command
-    {
+    if let Some(caller) = caller_mut(&mut command) {
         *caller = again;
     }
     command

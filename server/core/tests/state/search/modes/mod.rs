@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use leasehold_protocol::command::Command;
 use leasehold_protocol::ids::Mode;
 
-use crate::common::{outcome_name, through_snapshot};
+use crate::common::{command_name, outcome_name, through_snapshot};
 use rules::View;
 use world::World;
 
@@ -335,20 +335,7 @@ fn search(profile: &Profile) {
 fn name_of(command: &Command) -> &'static str {
     match command {
         Command::AcquireAll { .. } => "acquire",
-        Command::Cancel { .. } => "cancel",
-        Command::Release { .. } => "release",
-        Command::ReleaseAll { .. } => "release_all",
-        Command::Convert { .. } => "convert",
-        Command::SetLimit { .. } => "set_limit",
-        Command::EndDelay { .. } => "end_delay",
-        Command::SetValue { .. } => "set_value",
-        Command::AskYield { .. } => "ask_yield",
-        Command::ForceRelease { .. } => "force",
-        Command::EndForced { .. } => "end_forced",
-        Command::TimeOut { .. } => "time_out",
-        Command::Expire { .. } => "expire",
-        Command::Open { .. } => "open",
-        other => unreachable!("no profile sends {other:?}"),
+        other => command_name(other),
     }
 }
 

@@ -9,9 +9,10 @@ use leasehold_protocol::ids::{LeaseId, Number, ShardId, Token};
 use leasehold_protocol::outcome::Outcome;
 
 use super::Profile;
-use super::memory::{Client, caller_of};
+use super::memory::Client;
+use crate::common::caller_of;
 use crate::search::naive::{self, Model};
-use crate::search::world::{SECRET, SLOT, TOKEN_BASE, TTL_MS, WALL_MS};
+use crate::search::world::{SECRET, SLOT, TOKEN_BASE, TTL_MS, WALL_MS, behaves_alike};
 
 #[derive(Clone)]
 pub(crate) struct World {
@@ -56,18 +57,7 @@ impl World {
         let mut world = self.clone();
         let told = world.apply(command)?;
         self.judge(&world, command, &told)?;
-        let mut copy = copy.clone();
-        let mut events = Vec::new();
-        let outcome = copy.apply(WALL_MS, command, &mut events);
-        if outcome != told.outcome || events != told.events {
-            return Err(format!(
-                "out of a snapshot: {outcome:?} {events:?}, not {:?}",
-                told.outcome
-            ));
-        }
-        if copy.digest() != world.state.digest() {
-            return Err("out of a snapshot: another digest".to_owned());
-        }
+        behaves_alike(copy, &world.state, command, (told.outcome, &told.events))?;
         Ok((world, told))
     }
 
