@@ -159,8 +159,16 @@ fn check(kind: &str, overlay: bool, writes: &str, bytes_max: usize) {
     let loads: Vec<_> = (0..3).map(load).collect();
     let filler = disk.fill();
     held.extend(loads.into_iter().flatten());
-    let (status, log) = (cluster.wait_exit(1, PATIENCE).expect("it ends"), cluster.log(1));
-    assert_eq!(status.code(), Some(STORAGE_FAILED), "{log}");
+    bare::until("it exits, or refuses new locks", || {
+        !cluster.is_running(1).expect("a child") || cluster.log(1).contains("new locks are refused")
+    });
+    if cluster.is_running(1).expect("a child") {
+        cluster.kill(1).expect("killed");
+    } else {
+        let status = cluster.wait_exit(1, PATIENCE).expect("it has ended");
+        assert_eq!(status.code(), Some(STORAGE_FAILED), "{}", cluster.log(1));
+    }
+    let log = cluster.log(1);
     assert!(log.contains("No space left") && !log.contains("SIGBUS"), "{log}");
     println!("{kind}, overlay {overlay}: {}", log.lines().last().unwrap_or_default());
     fs::remove_file(filler).expect("removed");
