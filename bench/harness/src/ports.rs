@@ -5,6 +5,8 @@
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::sync::LazyLock;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 /// Lowest port drawn.
 const PORT_MIN: u16 = 12_000;
@@ -13,10 +15,16 @@ const PORT_MAX: u16 = 31_999;
 /// Draws before giving up.
 const TRIES_MAX: usize = 1_000;
 
+/// Ports are drawn in turn, from a random one on. A port looks free until its node has started, so
+/// random draws could give it to two tests of one program.
+static NEXT: LazyLock<AtomicU32> =
+    LazyLock::new(|| AtomicU32::new(u16::from_le_bytes(crate::random::bytes()).into()));
+
 /// Returns an unused loopback address whose port is not in `taken`, and adds the port to `taken`.
 pub fn free(taken: &mut Vec<u16>) -> io::Result<SocketAddr> {
     for _ in 0..TRIES_MAX {
-        let port = PORT_MIN + u16::from_le_bytes(crate::random::bytes()) % (PORT_MAX - PORT_MIN);
+        let turn = NEXT.fetch_add(1, Ordering::Relaxed) % u32::from(PORT_MAX - PORT_MIN);
+        let port = PORT_MIN + turn as u16;
         let addr = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         if !taken.contains(&port) && TcpListener::bind(addr).is_ok() {
             taken.push(port);

@@ -60,15 +60,16 @@ pub(super) fn run(addr: SocketAddr, plan: Plan) -> io::Result<Outcome> {
         epoll::add(&epoll, &stream, data, epoll::EventFlags::IN)?;
         connections.push(Connection { stream, sent_ns: VecDeque::new(), partial: 0 });
     }
-    connections.iter_mut().try_for_each(|connection| connection.send(in_flight))?;
     let from_ns = now_ns() + plan.warm_up_ms * 1_000_000;
+    connections.iter_mut().try_for_each(|connection| connection.send(in_flight))?;
     let end_ns = from_ns + plan.run_ms * 1_000_000;
     let mut record = Record::new(from_ns);
     let mut used_from = None;
     let mut events = Vec::with_capacity(plan.connections);
     let mut buffer = vec![0; READ_LEN];
     let timeout = Timespec::try_from(ANSWER_LIMIT).map_err(io::Error::other)?;
-    while now_ns() < end_ns {
+    // However slow the disk is, the run does not end before it has measured something.
+    while now_ns() < end_ns || record.acquire.is_empty() {
         if used_from.is_none() && now_ns() >= from_ns {
             used_from = Some(Usage::own()?);
         }
