@@ -9,9 +9,11 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
+use futures_util::future::select;
 use leasehold_protocol::error::{ErrorClass, ErrorCode};
 use leasehold_protocol::ids::{NodeId, ShardId};
 use leasehold_protocol::member::{
@@ -281,18 +283,28 @@ impl Operator {
                 return;
             }
             self.pause(300).await;
-            if let Some(machine) = lost
-                && self.votes(machine.node)
-                && !self.go_on_without(&asked)
-            {
-                // From now on the node is needed: the operation can only end when it returns.
-                machine.lose(false);
-            }
+            self.return_if_needed(lost, &asked);
             looks = if self.settle.get() { 0 } else { looks.saturating_sub(1) };
         }
-        self.abort(operation, index).await;
+        let meanwhile = async {
+            loop {
+                self.return_if_needed(lost, &asked);
+                SimRt::sleep(Duration::from_millis(300)).await;
+            }
+        };
+        select(pin!(self.abort(operation, index)), pin!(meanwhile)).await;
         let stays_away = self.is_given_up(index) && self.rng.chance(500);
         if let Some(machine) = newcomer.filter(|_| !stays_away || !self.go_on_without(&asked)) {
+            machine.lose(false);
+        }
+    }
+
+    /// Brings a lost node back once a majority depends on it: without it, not even an abort commits.
+    fn return_if_needed(&self, lost: Option<&Machine>, asked: &Asked) {
+        if let Some(machine) = lost
+            && self.votes(machine.node)
+            && !self.go_on_without(asked)
+        {
             machine.lose(false);
         }
     }
