@@ -10,13 +10,11 @@ mod s3;
 
 use std::process::{Output, Stdio};
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use leasehold_check::history::Recorder;
 use leasehold_harness::actor::{Actor, Failed};
 use leasehold_harness::bare;
-use leasehold_harness::clock::Deadline;
 use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
 use leasehold_harness::process::{self, Process};
 

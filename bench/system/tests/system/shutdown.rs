@@ -2,7 +2,6 @@
 //! clients go on; the last ones too, although they are no majority any more.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use leasehold_check::history::Recorder;

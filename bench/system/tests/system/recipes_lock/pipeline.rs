@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use leasehold_core::State;
 use leasehold_harness::clock::Deadline;
-use leasehold_harness::cluster::{Cluster, PATIENCE};
+use leasehold_harness::cluster::PATIENCE;
 use leasehold_harness::process;
 use leasehold_harness::wire::Wire;
 use leasehold_protocol::command::Command;

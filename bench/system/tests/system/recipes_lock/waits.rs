@@ -5,7 +5,6 @@ mod cast;
 use std::collections::BTreeMap;
 
 use leasehold_harness::clock::{now_ns, to_ms};
-use leasehold_harness::cluster::{Cluster, PATIENCE};
 use leasehold_harness::process;
 use leasehold_harness::wire::Wire;
 use leasehold_protocol::ids::{RequestId, Revision, Token};
