@@ -13,7 +13,7 @@ groups:
 
       - alert: LeaseholdNoMajority
         expr: |
-          max by (job, shard) (leasehold_shard_leader) == 0
+          max by (job, shard) (leasehold_shard_leads) == 0
             or sum by (job) (up{job=~"leasehold.*"}) == 0
         for: 30s
         labels:
@@ -28,6 +28,14 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} runs, but follows no leader with a majority"
+
+      - alert: LeaseholdStuck
+        expr: max by (job, instance) (leasehold_shard_stuck) > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} cannot commit, or makes no progress"
 
       - alert: LeaseholdLeaderChanges
         expr: max by (job, shard) (changes(leasehold_shard_term[10m])) > 4

@@ -55,6 +55,9 @@ pub const ERROR: u8 = 207;
 pub const BIRTH_MIN: u8 = 208;
 /// Highest kind that the birth of a cluster uses.
 pub const BIRTH_MAX: u8 = 211;
+/// Empty, from a leader: the receiver has lost entries that it acknowledged. Answered by an empty
+/// `REPLY`; 36b3356 answers with an `ERROR`.
+pub const ROLLED_BACK: u8 = 222;
 /// Lowest kind of the services above Raft (forwarded requests, status).
 pub const SERVICE_MIN: u8 = 212;
 /// Highest kind of the services above Raft.

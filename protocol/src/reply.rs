@@ -400,7 +400,9 @@ pub struct NodeStatus {
     pub client_addr: String,
     /// Whether it answered.
     pub reachable: bool,
-    /// Its version, followed by `+epoll` if it does not use `io_uring`.
+    /// Its version. A `+` may follow, with marks separated by dots: `epoll` if it does not use
+    /// `io_uring`, `stuck` if it cannot commit or makes no progress, and `rolled-back` if it has lost
+    /// entries and must be replaced.
     pub version: String,
     /// Its shards.
     pub shards: Vec<ShardStatus>,

@@ -75,6 +75,11 @@ impl Links {
         }
     }
 
+    /// Refuses new connections from one node to another; those that are open stay.
+    pub fn refuse(&self, from: u64, to: u64) {
+        self.peer(from, to).set(Rules::REFUSE);
+    }
+
     /// Delays everything that nodes send to each other by this time.
     pub fn delay(&self, time: Duration) {
         let way = Way::Delay(time);

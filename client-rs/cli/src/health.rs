@@ -56,7 +56,19 @@ pub(super) enum NodeState {
     NoLeader,
     /// It follows, but lacks much of what the leader has.
     Behind,
+    /// It leads and cannot commit, or follows and makes no progress.
+    Stuck,
+    /// It has lost entries, and takes no part any more.
+    RolledBack,
     Unreachable,
+}
+
+/// Marks that follow the version in a node's status.
+pub(super) const STUCK: &str = "stuck";
+pub(super) const ROLLED_BACK: &str = "rolled-back";
+
+pub(super) fn has_mark(node: &NodeStatus, mark: &str) -> bool {
+    node.version.split(['+', '.']).any(|part| part == mark)
 }
 
 impl NodeState {
@@ -66,6 +78,8 @@ impl NodeState {
             Self::NotVoting => "no vote",
             Self::NoLeader => "no leader",
             Self::Behind => "behind",
+            Self::Stuck => "stuck",
+            Self::RolledBack => "rolled back",
             Self::Unreachable => "unreachable",
         }
     }
@@ -144,8 +158,10 @@ impl Verdict {
         let healthy = with(NodeState::Healthy).len();
         if self.health == Health::NoMajority {
             let answering = of - with(NodeState::Unreachable).len();
-            let what = if answering > of / 2 { "NO LEADER YET" } else { "NO MAJORITY" };
-            return format!("{what}: {answering} of {of} nodes answer; nothing is granted");
+            let voting = answering - with(NodeState::RolledBack).len();
+            let what = if voting > of / 2 { "NO LEADER YET" } else { "NO MAJORITY" };
+            let text = format!("{what}: {answering} of {of} nodes answer; nothing is granted");
+            return text + &self.problems(&[NodeState::Stuck, NodeState::RolledBack]);
         }
         let mut text = format!("{healthy} of {of} nodes healthy, {}", self.led_by());
         if self.health == Health::Quarantined {
@@ -153,13 +169,25 @@ impl Verdict {
         } else if self.health == Health::Full {
             text = format!("FULL: new locks are refused; {text}");
         }
-        let problems =
-            [NodeState::Unreachable, NodeState::NoLeader, NodeState::Behind, NodeState::NotVoting];
-        for state in problems {
-            let those = with(state);
+        text + &self.problems(&[
+            NodeState::Unreachable,
+            NodeState::NoLeader,
+            NodeState::Behind,
+            NodeState::NotVoting,
+            NodeState::Stuck,
+            NodeState::RolledBack,
+        ])
+    }
+
+    /// Names the nodes in these states.
+    fn problems(&self, states: &[NodeState]) -> String {
+        let mut text = String::new();
+        for state in states {
+            let those = self.with(*state);
+            let advice = if *state == NodeState::RolledBack { ", to be replaced" } else { "" };
             if !those.is_empty() {
                 // Writing to a `String` cannot fail.
-                let _ = write!(text, "; {}: {}", state.name(), list(&those));
+                let _ = write!(text, "; {}{advice}: {}", state.name(), list(&those));
             }
         }
         text
@@ -197,6 +225,12 @@ fn led(status: &ClusterStatus, shard: ShardId) -> Option<&ShardStatus> {
 fn state(node: &NodeStatus, led: &BTreeMap<ShardId, &ShardStatus>) -> NodeState {
     if !node.reachable {
         return NodeState::Unreachable;
+    }
+    if has_mark(node, ROLLED_BACK) {
+        return NodeState::RolledBack;
+    }
+    if has_mark(node, STUCK) {
+        return NodeState::Stuck;
     }
     if node.shards.iter().any(|part| matches!(part.role, Role::Learner | Role::Outside)) {
         return NodeState::NotVoting;

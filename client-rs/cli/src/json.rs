@@ -8,6 +8,8 @@ use leasehold::lock::{Mode, QueuePosition};
 use leasehold::watch::{Cursor, EndReason, EventKind, Outcome, WatchEvent, WatchItem};
 use serde_json::{Value, json};
 
+use super::health::{ROLLED_BACK, STUCK, has_mark};
+
 /// Returns the name of a mode.
 pub(super) fn mode(mode: Mode) -> &'static str {
     match mode {
@@ -210,23 +212,24 @@ fn shard(shard: &ShardStatus) -> Value {
     })
 }
 
-/// Splits the version in a node's status. Only a node on epoll appends how it runs; one that did not
+/// Splits the version in a node's status. Only a node on epoll says how it runs; one that did not
 /// answer has no version.
-pub(super) fn version_and_io(version: &str) -> (&str, Option<&'static str>) {
-    match version.strip_suffix("+epoll") {
-        Some(version) => (version, Some("epoll")),
-        None => (version, (!version.is_empty()).then_some("uring")),
-    }
+pub(super) fn version_and_io(node: &NodeStatus) -> (&str, Option<&'static str>) {
+    let version = node.version.split('+').next().unwrap_or_default();
+    let io = if has_mark(node, "epoll") { "epoll" } else { "uring" };
+    (version, (!version.is_empty()).then_some(io))
 }
 
 pub(super) fn node(node: &NodeStatus) -> Value {
-    let (version, io) = version_and_io(&node.version);
+    let (version, io) = version_and_io(node);
     json!({
         "id": node.node.0,
         "client_addr": node.client_addr,
         "reachable": node.reachable,
         "version": version,
         "io": io,
+        "stuck": has_mark(node, STUCK),
+        "rolled_back": has_mark(node, ROLLED_BACK),
         "permissions": (node.permissions != 0).then(|| format!("{:016x}", node.permissions)),
         "shards": node.shards.iter().map(shard).collect::<Vec<_>>(),
     })

@@ -19,7 +19,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 
 #[derive(clap::Args, Debug)]
 #[command(
-    after_help = "The exit code is 0 if the cluster is healthy, 1 if a node is missing or far behind \
+    after_help = "The exit code is 0 if the cluster is healthy, 1 if a node is missing, stuck or far behind \
 but new locks are granted, and 122 if they are not: no node or no majority answers, the cluster is full, \
 or it was restored and still waits."
 )]
@@ -87,9 +87,9 @@ fn show(status: &ClusterStatus, verdict: &Verdict) -> Result<(), CliError> {
     say_styled(style, &verdict.sentence())?;
     say(&format!("cluster {}, shards: {}", status.cluster, status.shards))?;
     let mut table = Table::new(&["NODE", "CLIENTS", "STATE", "LEADS", "VERSION", "IO"]);
-    for NodeStatus { node, client_addr, version, .. } in &status.nodes {
+    for part @ NodeStatus { node, client_addr, .. } in &status.nodes {
         let state = verdict.nodes[node].name();
-        let (version, io) = json::version_and_io(version);
+        let (version, io) = json::version_and_io(part);
         table.row([
             node.to_string(),
             client_addr.clone(),

@@ -18,6 +18,7 @@ use openraft_rt::AsyncRuntime;
 use crate::bounds::Bounds;
 use crate::coverage::{Coverage, Seen};
 use crate::history::Violations;
+use crate::image::Image;
 use crate::ledger::Ledger;
 use crate::node::{Node, record, start};
 use crate::params::{Hardware, Params, draw_rate_ppm};
@@ -52,6 +53,8 @@ pub(crate) struct Machine {
     down: Cell<Duration>,
     /// Its disk was replaced: it is no member any more and stays outside.
     wiped: Cell<bool>,
+    /// Whether its disk was put back to an earlier state.
+    pub(crate) image: Cell<Image>,
     /// Where it is configured to look for its cluster.
     pub(crate) looks_for: Vec<u64>,
     /// What its directory says of its cluster.
@@ -89,11 +92,16 @@ impl Machine {
         self.wiped.get()
     }
 
-    /// Its disk is empty, and of the nodes that it looks for none is a member any more: nobody tells
+    /// Its disk was replaced or rolled back, so that it cannot take part any more.
+    pub(crate) fn has_lost_log(&self) -> bool {
+        self.is_wiped() || self.image.get() != Image::Current
+    }
+
+    /// Its log is lost, and of the nodes that it looks for none is a member any more: nobody tells
     /// it what has become of it.
     pub(crate) fn knows_nobody(&self, voters: &BTreeSet<u64>) -> bool {
         let gone = |node: &u64| *node == self.node || !voters.contains(node);
-        self.is_wiped() && self.looks_for.iter().all(gone)
+        self.has_lost_log() && self.looks_for.iter().all(gone)
     }
 
     /// Its directory says that the node was removed.
@@ -230,6 +238,7 @@ impl Cluster {
             death: Cell::new(Death::Killed),
             down: Cell::new(Duration::ZERO),
             wiped: Cell::new(false),
+            image: Cell::new(Image::Current),
             looks_for,
             promised: RefCell::new(promise),
             removed: Cell::new(false),
@@ -262,10 +271,10 @@ impl Cluster {
         self.directory.borrow_mut().extend(self.voters());
     }
 
-    /// The machines of those nodes, less those whose disks were replaced.
+    /// The machines of those nodes, less those whose logs are lost.
     pub(crate) fn members(&self) -> Vec<Rc<Machine>> {
         let voters = self.voters().into_iter().map(|node| self.machine(node));
-        voters.filter(|machine| !machine.is_wiped()).collect()
+        voters.filter(|machine| !machine.has_lost_log()).collect()
     }
 
     /// Waits until the groups are formed and led.
@@ -352,20 +361,21 @@ impl Cluster {
         self.world.kill_after_polls(machine.domain, polls);
     }
 
-    /// Takes a member's disk away for good; false if too many would be gone, or might be once the
-    /// members have changed.
-    pub(crate) fn wipe(&self, machine: &Machine, down: Duration) -> bool {
+    /// False if too many logs would be gone with this one, or might be once the members have changed.
+    pub(crate) fn can_spare(&self, machine: &Machine) -> bool {
         let voters = self.voters();
         let operation = self.tables.latest().and_then(|table| table.operation);
         let gone = voters.len() - self.members().len();
         let enough = 2 * (gone + 1) < voters.len() && voters.contains(&machine.node);
         let settled = !self.changing.get() && operation.is_none();
-        let can = enough && settled && !machine.is_wiped() && self.world.is_alive(machine.domain);
-        if can {
-            machine.wiped.set(true);
-            self.crash(machine, Death::Wiped, down);
-        }
-        can
+        enough && settled && !machine.has_lost_log() && self.world.is_alive(machine.domain)
+    }
+
+    /// Takes the disk of a running machine away for good.
+    pub(crate) fn wipe(&self, machine: &Machine, down: Duration) {
+        machine.wiped.set(true);
+        machine.image.set(Image::Current);
+        self.crash(machine, Death::Wiped, down);
     }
 
     /// The node cannot go on, as it says; a real process exits.

@@ -104,6 +104,8 @@ pub(crate) enum Seen {
     LeaderRemoved,
     /// A node whose disk was replaced went.
     WipedReplaced,
+    /// A node on an old image of its disk was told so.
+    RollBackNoticed,
     /// Every shard served while the node that was to come could not be reached.
     ServedWithoutNew,
     /// A second change beside the first was refused.
@@ -154,7 +156,7 @@ pub(crate) enum Seen {
 }
 
 impl Seen {
-    const ALL: [Self; 66] = [
+    const ALL: [Self; 67] = [
         Self::LeaderKilled,
         Self::LeaderPausedPastElection,
         Self::LeaderInMinority,
@@ -221,6 +223,7 @@ impl Seen {
         Self::Permissions,
         Self::SlowDisks,
         Self::SlowLinks,
+        Self::RollBackNoticed,
     ];
 }
 

@@ -75,6 +75,8 @@ pub(crate) enum Fault {
     Snapshot,
     ChangeRate,
     StepWall,
+    /// A follower restarts from an old image of its disk, while its leaders live on.
+    RollBackDisk,
     KillClient,
     StunClient,
     /// These break the clock model (G3): see `Swarm::clocks_lie`.
@@ -85,7 +87,7 @@ pub(crate) enum Fault {
 
 impl Fault {
     /// All kinds with how often they come compared to others.
-    const WEIGHTS: [(Self, u64); 43] = [
+    const WEIGHTS: [(Self, u64); 44] = [
         (Self::Kill, 2),
         (Self::KillLeader, 3),
         (Self::KillAll, 1),
@@ -124,6 +126,7 @@ impl Fault {
         (Self::Snapshot, 2),
         (Self::ChangeRate, 1),
         (Self::StepWall, 1),
+        (Self::RollBackDisk, 4),
         (Self::KillClient, 2),
         (Self::StunClient, 2),
         (Self::FreezeClient, 4),
@@ -131,8 +134,8 @@ impl Fault {
         (Self::JumpClient, 4),
     ];
 
-    pub(crate) const ALL: [Self; 43] = {
-        let mut all = [Self::Kill; 43];
+    pub(crate) const ALL: [Self; 44] = {
+        let mut all = [Self::Kill; 44];
         let mut index = 0;
         while index < all.len() {
             all[index] = Self::WEIGHTS[index].0;
@@ -161,7 +164,7 @@ impl Swarm {
     pub(crate) fn draw(seed: u64, rng: &SimRng) -> Self {
         // The kinds that the usual 40 seeds leave out are frequent.
         let kinds = Fault::ALL.len() as u64;
-        let first = Fault::ALL[((seed % kinds + 36) % kinds) as usize];
+        let first = Fault::ALL[((seed % kinds + 37) % kinds) as usize];
         let clocks_lie = rng.chance(120) || first.is_lie();
         let share = 250 + rng.below(600);
         let drawn = Fault::WEIGHTS.map(|(fault, weight)| {

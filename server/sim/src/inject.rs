@@ -14,6 +14,7 @@ use openraft_rt::AsyncRuntime;
 use crate::cluster::{Cluster, Death, Link, Machine};
 use crate::coverage::Seen;
 use crate::faults::Fault;
+use crate::image;
 use crate::params::draw_rate_ppm;
 
 /// A leader that is away for longer has lost its place (150 + 150 ms, and some time to elect).
@@ -95,6 +96,7 @@ impl<'a> Injector<'a> {
             Fault::SlowDisk | Fault::FailDisk | Fault::FillDisk | Fault::WipeDisk => {
                 self.harm_disk(fault, spell)
             }
+            Fault::RollBackDisk => self.roll_back(),
             Fault::Transfer | Fault::Snapshot => self.order(fault),
             Fault::ChangeRate | Fault::StepWall | Fault::JumpNode | Fault::JumpClient => {
                 self.set_clock(fault)
@@ -411,9 +413,10 @@ impl<'a> Injector<'a> {
             }
             Fault::FillDisk => return self.fill_disk(&machine, spell),
             _ => {
-                if !self.cluster.wipe(&machine, spell) {
+                if !self.cluster.can_spare(&machine) {
                     return false;
                 }
+                self.cluster.wipe(&machine, spell);
                 self.note(fault, machine.node, spell);
                 return true;
             }
@@ -422,6 +425,21 @@ impl<'a> Injector<'a> {
         self.hamper(spell);
         self.note(fault, machine.node, spell);
         self.after(spell, move |_| machine.disk().set_config(usual));
+        true
+    }
+
+    /// Takes an image of a follower's disk now, and restarts the node from it a little later.
+    fn roll_back(&self) -> bool {
+        let members = self.cluster.members();
+        let can = |machine: &Rc<Machine>| !Self::leads(machine) && self.cluster.can_spare(machine);
+        let Some(machine) = members.into_iter().find(can) else { return false };
+        if !self.cluster.is_settled() {
+            return false;
+        }
+        let spell = Duration::from_millis(100 + self.rng.below(900));
+        self.note(Fault::RollBackDisk, machine.node, spell);
+        self.leave_alone(2 * spell + ELECTION);
+        drop(SimRt::spawn(image::roll_back(self.cluster.clone(), machine, spell)));
         true
     }
 

@@ -275,7 +275,7 @@ fn look(machine: &Rc<Machine>, shard: ShardId) -> Option<Look> {
         leads: group.leadership().is_some(),
         applied: status.applied_index,
         // The log of a lost disk is unknown, so the node does not count as lacking entries.
-        last: if machine.is_wiped() { u64::MAX } else { status.last_index },
+        last: if machine.has_lost_log() { u64::MAX } else { status.last_index },
         entries: group.log_prints(),
         voters: membership.voters.iter().map(nodes).collect(),
         settled: membership.committed,

@@ -23,6 +23,7 @@ mod crowd;
 mod faults;
 mod feed;
 mod history;
+mod image;
 mod inject;
 mod judge;
 mod keeper;

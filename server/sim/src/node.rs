@@ -33,6 +33,7 @@ use openraft_rt::AsyncRuntime;
 
 use crate::cluster::{Cluster, Death, Machine};
 use crate::coverage::Seen;
+use crate::image::{self, Image};
 use crate::params::Params;
 
 pub(crate) const CLUSTER: ClusterId = ClusterId([1; 16]);
@@ -246,6 +247,7 @@ fn setup(cluster: &Cluster, machine: &Machine) -> Setup {
         peers: nodes.iter().map(|node| (*node, peer_addr(node.0))).collect(),
         plan: Plan { nodes, ..cluster.born.plan() },
         join: machine.promised.borrow().as_ref().is_none_or(|promise| promise.joined),
+        is_rolled_back: machine.image.get() == Image::Marked,
         token_floor: 0,
         boot: machine.boots(),
         nonce: [machine.boots() as u8; 16],
@@ -288,6 +290,11 @@ impl Directory for Process {
 
     fn mark_removed(&self) -> Result<(), FileError> {
         self.cluster.mark_removed(&self.machine);
+        Ok(())
+    }
+
+    fn mark_rolled_back(&self) -> Result<(), FileError> {
+        image::mark(&self.cluster, &self.machine);
         Ok(())
     }
 }

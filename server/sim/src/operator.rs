@@ -126,7 +126,7 @@ impl Operator {
     /// Chooses a node to remove: one whose disk is lost, otherwise often a leader.
     fn victim(&self) -> u64 {
         let voters: Vec<_> = self.cluster.voters().into_iter().collect();
-        let wiped = voters.iter().find(|node| self.cluster.machine(**node).is_wiped());
+        let wiped = voters.iter().find(|node| self.cluster.machine(**node).has_lost_log());
         if let Some(wiped) = wiped.filter(|_| self.rng.chance(900)) {
             return *wiped;
         }
@@ -161,7 +161,7 @@ impl Operator {
         let led = remove.is_some_and(|node| {
             self.cluster.machine(node).running().is_some_and(|node| node.leads())
         });
-        let wiped = remove.is_some_and(|node| self.cluster.machine(node).is_wiped());
+        let wiped = remove.is_some_and(|node| self.cluster.machine(node).has_lost_log());
         self.cluster.changing.set(true);
         let index = self.note(add, remove);
         let change = change(add, remove);
@@ -328,7 +328,7 @@ impl Operator {
         then.retain(|node| Some(*node) != asked.remove);
         [before, then].iter().all(|voters| {
             let there = voters.iter().filter(|node| {
-                Some(**node) != asked.add && !self.cluster.machine(**node).is_wiped()
+                Some(**node) != asked.add && !self.cluster.machine(**node).has_lost_log()
             });
             2 * there.count() > voters.len()
         })

@@ -43,7 +43,7 @@ fn look(cluster: &Cluster, users: &[Rc<User>]) -> Reach {
     let voters = cluster.voters().into_iter().map(|node| cluster.machine(node));
     let voters: Vec<_> = voters.collect();
     let serves = |machine: &crate::cluster::Machine| {
-        running(machine.domain) && machine.is_serving() && !machine.is_wiped()
+        running(machine.domain) && machine.is_serving() && !machine.has_lost_log()
     };
     let down = voters.iter().filter(|machine| !serves(machine)).map(|machine| machine.node);
     let nodes = voters.iter().map(|machine| (Host::Node(machine.node), machine.domain));

@@ -17,6 +17,7 @@ use crate::cluster::{Cluster, Machine};
 use crate::coverage::Seen;
 use crate::crowd::Crowd;
 use crate::faults::{Swarm, first_silence, storm};
+use crate::image::Image;
 use crate::judge::{self, SERVED_MIN};
 use crate::keeper::Keeper;
 use crate::logs::{self, Logs};
@@ -153,6 +154,10 @@ fn inspect(cluster: &Cluster, machine: &Machine) {
         let name = format!("node {}, shard {}", machine.node, shard.id);
         if let Err(what) = invariants::check(&shard.state.borrow()) {
             cluster.violations.add("state", &format!("{name}: {what}"));
+        }
+        let follows = shard.group.has_met_leader() && shard.group.has_majority();
+        if machine.image.get() != Image::Current && follows {
+            cluster.violations.add("G5", &format!("{name} was rolled back and takes part"));
         }
         // A wiped member hears of nothing and decides nothing.
         if machine.is_wiped() && shard.group.status().last_index > 0 {

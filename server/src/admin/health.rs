@@ -29,6 +29,8 @@ pub enum Phase {
     Stopping = 3,
     /// Removed from the cluster; serves no requests.
     Removed = 4,
+    /// On an old image of its data directory; takes no part in Raft.
+    RolledBack = 5,
 }
 
 /// A core's report about one of its shards, due at least once a second.
@@ -54,6 +56,8 @@ pub struct ShardReport {
     pub quarantine: Duration,
     /// Whether this node would refuse what adds to the shard.
     pub is_full: bool,
+    /// Whether this node leads and cannot commit, or follows and makes no progress.
+    pub is_stuck: bool,
 }
 
 #[derive(Debug, Default)]
@@ -68,6 +72,7 @@ struct Shard {
     silence_ms: AtomicU64,
     quarantine_ms: AtomicU64,
     is_full: AtomicBool,
+    is_stuck: AtomicBool,
     reports: AtomicU64,
     reports_sampled: AtomicU64,
     silent_samples: AtomicU32,
@@ -98,6 +103,7 @@ impl Health {
             1 => Phase::WaitingForAdmission,
             2 => Phase::Running,
             4 => Phase::Removed,
+            5 => Phase::RolledBack,
             _ => Phase::Stopping,
         }
     }
@@ -120,6 +126,7 @@ impl Health {
         cell.silence_ms.store(report.silence.as_millis() as u64, Ordering::Relaxed);
         cell.quarantine_ms.store(report.quarantine.as_millis() as u64, Ordering::Relaxed);
         cell.is_full.store(report.is_full, Ordering::Relaxed);
+        cell.is_stuck.store(report.is_stuck, Ordering::Relaxed);
         cell.reports.fetch_add(1, Ordering::Release);
     }
 
@@ -143,6 +150,7 @@ impl Health {
             Phase::WaitingForAdmission => "waiting for admission\n",
             Phase::Stopping => "stopping\n",
             Phase::Removed => "removed from the cluster\n",
+            Phase::RolledBack => "has lost entries; replace this node\n",
         };
         let mut reasons = phase.to_owned();
         for (number, shard) in self.shards.iter().enumerate() {
@@ -240,6 +248,12 @@ pub(super) const SHARD_FAMILIES: &[ShardFamily] = &[
         scale: 1.0,
         value: |shard| shard.is_full.load(Ordering::Relaxed).into(),
     },
+    ShardFamily {
+        name: "leasehold_shard_stuck",
+        help: "1 if this node leads the shard and cannot commit, or follows and makes no progress.",
+        scale: 1.0,
+        value: |shard| shard.is_stuck.load(Ordering::Relaxed).into(),
+    },
 ];
 
 impl Shard {
@@ -250,7 +264,11 @@ impl Shard {
         if self.silent_samples.load(Ordering::Relaxed) >= SILENT_SAMPLES_MAX {
             return Some("its core does not report".to_owned());
         }
-        if self.leader.load(Ordering::Relaxed) == 0 {
+        let has_leader = self.leader.load(Ordering::Relaxed) != 0;
+        if self.is_stuck.load(Ordering::Relaxed) {
+            return Some(if has_leader { "makes no progress" } else { "cannot commit" }.to_owned());
+        }
+        if !has_leader {
             return Some("no leader with a majority".to_owned());
         }
         if !self.begun.load(Ordering::Relaxed) {
@@ -276,6 +294,7 @@ mod tests {
         silence: Duration::ZERO,
         quarantine: Duration::ZERO,
         is_full: false,
+        is_stuck: false,
     };
 
     fn health(report: &ShardReport) -> Health {

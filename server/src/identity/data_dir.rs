@@ -8,6 +8,7 @@
 //! DIR/birth      the record of the cluster's birth that this node promised itself to
 //! DIR/restore    what the cluster's birth takes over from an older cluster, if anything
 //! DIR/removed    the node was removed from its cluster: the directory is of no use any more
+//! DIR/rolled-back   the directory is an old image: the node takes no part in Raft any more
 //! DIR/core-N/    the log and snapshots of core N
 //! DIR/core-N.begun   that log was begun
 //! ```
@@ -45,6 +46,7 @@ const BIRTH: &str = "birth";
 const RESTORE: &str = "restore";
 const PID: &str = "pid";
 const REMOVED: &str = "removed";
+const ROLLED_BACK: &str = "rolled-back";
 
 /// The files that a restore may leave if it is interrupted before the directory has an owner.
 const LEFT_BY_RESTORE: [&str; 4] = [PID, RESTORE, "restore.new", "owner.new"];
@@ -239,6 +241,16 @@ impl Remains {
         Ok(Self { path: path.to_owned(), owner, promise, _lock: lock })
     }
 
+    /// Records that the directory lacks entries that the node has acknowledged.
+    pub fn mark_rolled_back(&self) -> Result<(), FileError> {
+        file::replace(&self.path, ROLLED_BACK, &file::encode(FileKind::RolledBack, &[]))
+    }
+
+    /// Returns whether that was recorded.
+    pub fn is_rolled_back(&self) -> Result<bool, FileError> {
+        file::exists(&self.path.join(ROLLED_BACK))
+    }
+
     /// Returns the directory of one core.
     pub fn core_dir(&self, core: u32) -> PathBuf {
         self.path.join(format!("core-{core}"))
@@ -349,6 +361,16 @@ impl DataDir {
     /// again.
     pub fn mark_removed(&self) -> Result<(), FileError> {
         file::replace(&self.path, REMOVED, &file::encode(FileKind::Removed, &[]))
+    }
+
+    /// Records that the directory lacks entries that the node has acknowledged.
+    pub fn mark_rolled_back(&self) -> Result<(), FileError> {
+        file::replace(&self.path, ROLLED_BACK, &file::encode(FileKind::RolledBack, &[]))
+    }
+
+    /// Returns whether that was recorded.
+    pub fn is_rolled_back(&self) -> Result<bool, FileError> {
+        file::exists(&self.path.join(ROLLED_BACK))
     }
 
     /// Returns the directory of one core. Fails if its log was started and is missing.

@@ -36,6 +36,7 @@ pub(super) enum FileKind {
     Restore = 5,
     Birth = 6,
     LogBegun = 7,
+    RolledBack = 8,
 }
 
 /// Why a file of the data directory cannot be used.

@@ -34,7 +34,10 @@ impl<E: Env> Router<E> {
             let mut own = router.own_status();
             if origin != Origin::Core {
                 for core in (0..router.cores()).filter(|core| *core != router.core()) {
-                    own.shards.extend(router.status_of_core(core, request).await);
+                    let Some(other) = router.status_of_core(core, request).await else { continue };
+                    own.shards.extend(other.shards);
+                    // The versions of cores differ only if one has a further mark.
+                    own.version = std::cmp::max_by_key(own.version, other.version, String::len);
                 }
                 own.shards.sort_by_key(|status| status.shard);
             }
@@ -54,7 +57,7 @@ impl<E: Env> Router<E> {
             node: self.peers().node(),
             client_addr: self.members().remove(&self.peers().node()).unwrap_or_default(),
             reachable: true,
-            version: [env!("CARGO_PKG_VERSION"), E::version_suffix()].concat(),
+            version: self.marked_version(),
             shards: self.shards().map(|shard| shard_status(shard, self.peers())).collect(),
             permissions: match self.access.borrow().digest() {
                 0 => 0,
@@ -63,14 +66,26 @@ impl<E: Env> Router<E> {
         }
     }
 
-    async fn status_of_core(&self, core: usize, request: StatusRequest) -> Vec<ShardStatus> {
+    /// Returns the version with its marks, for which the frame has no other room.
+    fn marked_version(&self) -> String {
+        let version = [env!("CARGO_PKG_VERSION"), E::version_suffix()].concat();
+        let mark = if self.peers().is_rolled_back() {
+            "rolled-back"
+        } else if self.shards().any(|shard| shard.group().is_stuck()) {
+            "stuck"
+        } else {
+            return version;
+        };
+        let separator = if version.contains('+') { '.' } else { '+' };
+        format!("{version}{separator}{mark}")
+    }
+
+    async fn status_of_core(&self, core: usize, request: StatusRequest) -> Option<NodeStatus> {
         let (to, answer) = OneReply::pair();
         self.hop(core, Request::Status(request), to, Origin::Core);
         match E::Rt::timeout(PEER_TIMEOUT, answer).await {
-            Ok(Ok(Reply::Status(reply))) => {
-                reply.nodes.into_iter().flat_map(|node| node.shards).collect()
-            }
-            _ => Vec::new(),
+            Ok(Ok(Reply::Status(reply))) => reply.nodes.into_iter().next(),
+            _ => None,
         }
     }
 
@@ -122,7 +137,7 @@ fn shard_status<E: Env>(shard: &Rc<Shard<E>>, peers: &Peers<E>) -> ShardStatus {
         shard: shard.id(),
         role: raft.role,
         term: raft.term,
-        leader: shard.known_leader().unwrap_or(NodeId(0)),
+        leader: shard.group().working_leader().unwrap_or(NodeId(0)),
         last_index: raft.last_index,
         applied_index: raft.applied_index,
         applied_revision: state.revision(),

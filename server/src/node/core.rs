@@ -113,6 +113,9 @@ fn peers<H: Host>(host: &H, setup: &Setup, core: usize) -> Rc<Peers<H::Env>> {
     for (node, address) in &setup.peers {
         peers.set_address(*node, address.clone());
     }
+    if setup.is_rolled_back {
+        peers.withdraw();
+    }
     peers
 }
 
@@ -160,7 +163,7 @@ impl<H: Host> Base<H> {
                         let front = ClosedFront { cluster: ClusterId::UNKNOWN, code };
                         self.clients.serve(Rc::new(front), socket, place);
                     }
-                    Some(ToCore::Removed | ToCore::Request(..)) => {}
+                    Some(ToCore::Removed | ToCore::RolledBack | ToCore::Request(..)) => {}
                     Some(ToCore::Stop) | None => {
                         if founding.is_some() {
                             self.wiring.post_all::<H::Env>(1, || ToCore::Stop).await;
@@ -227,7 +230,7 @@ impl<H: Host> Running<H> {
     }
 
     /// Starts the tasks for membership: on the core of shard 0 they follow the member table; on
-    /// every core they listen for a peer that refuses this node as removed.
+    /// every core they listen for a peer that refuses this node as removed or rolled back.
     fn start_membership(&self, record: &Rc<BirthRecord>) {
         if let Some(shard) = self.shards.iter().find(|shard| shard.id() == ShardId(0)) {
             let membership = self.router.add_membership(Rc::clone(shard), Rc::clone(record));
@@ -235,10 +238,36 @@ impl<H: Host> Running<H> {
         }
         let (peers, wiring) = (Rc::clone(&self.base.peers), Arc::clone(&self.base.wiring));
         drop(Rt::<H>::spawn(Rc::clone(&peers).run_comparisons()));
+        let (told, cores) = (Rc::clone(&peers), Arc::clone(&wiring));
         drop(Rt::<H>::spawn(async move {
             peers.until_outside().await;
             wiring.post_all::<H::Env>(0, || ToCore::Removed).await;
         }));
+        // Core 0 serves all peers, so no other one is told.
+        if self.router.core() == 0 {
+            drop(Rt::<H>::spawn(async move {
+                told.until_rolled_back().await;
+                cores.post_all::<H::Env>(0, || ToCore::RolledBack).await;
+            }));
+        }
+    }
+
+    /// Handles the news that the data directory is an old image. It is marked as such, because later
+    /// leaders could not tell.
+    fn rolled_back(&self) -> Result<(), NodeError> {
+        let Base { peers, founding, wiring, .. } = &self.base;
+        peers.withdraw();
+        let Some(founding) = founding else { return Ok(()) };
+        if !wiring.setup.is_rolled_back {
+            let marked = founding.dir.borrow().mark_rolled_back();
+            marked.map_err(|error| NodeError::Storage(error.to_string()))?;
+        }
+        wiring.setup.metrics.health().enter(Phase::RolledBack);
+        tracing::error!(
+            "this node has lost entries that it had acknowledged, as with an old image of its disk: \
+             it takes no part any more; replace it with `leasehold member replace`"
+        );
+        Ok(())
     }
 
     /// Handles the removal of this node from the cluster: ends its client connections. New clients
@@ -287,6 +316,7 @@ impl<H: Host> Running<H> {
             match message {
                 ToCore::Stop => break,
                 ToCore::Removed => self.removed()?,
+                ToCore::RolledBack => self.rolled_back()?,
                 message => self.take(message),
             }
         }
@@ -303,7 +333,7 @@ impl<H: Host> Running<H> {
                 let to = ReplyTo::new(Rc::new(Answer::new(sender)), 0);
                 self.front.request(*request, to);
             }
-            ToCore::Founded(..) | ToCore::Removed | ToCore::Stop => {}
+            ToCore::Founded(..) | ToCore::Removed | ToCore::RolledBack | ToCore::Stop => {}
         }
     }
 

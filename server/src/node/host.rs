@@ -83,4 +83,6 @@ pub trait Directory: BirthStore + 'static {
     fn restore(&self) -> Option<RestorePlan>;
     /// Records durably that the node was removed from its cluster.
     fn mark_removed(&self) -> Result<(), FileError>;
+    /// Records durably that the directory is an old image.
+    fn mark_rolled_back(&self) -> Result<(), FileError>;
 }

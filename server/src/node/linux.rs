@@ -123,4 +123,8 @@ impl Directory for DataDir {
     fn mark_removed(&self) -> Result<(), FileError> {
         Self::mark_removed(self)
     }
+
+    fn mark_rolled_back(&self) -> Result<(), FileError> {
+        Self::mark_rolled_back(self)
+    }
 }

@@ -18,7 +18,7 @@ use crate::config::Config;
 use crate::disk::sigbus;
 use crate::error::NodeError;
 use crate::exit::Exit;
-use crate::identity::DataDir;
+use crate::identity::{DataDir, DataDirError};
 use crate::raft::Timings;
 use crate::reload::Reload;
 use crate::rt::executor::{self, Core, CorePlacement, ExecutorConfig, StartError};
@@ -98,6 +98,7 @@ fn setup(
         },
         peers: cluster.peers.iter().map(|(node, address)| (*node, address.to_string())).collect(),
         join: process.join,
+        is_rolled_back: dir.is_rolled_back().map_err(DataDirError::from)?,
         token_floor: cluster.token_floor,
         boot: dir.boot(),
         nonce: dir.nonce(),

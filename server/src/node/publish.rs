@@ -76,7 +76,7 @@ fn publish_shards<E: Env>(metrics: &CoreHandle, shards: &[Rc<Shard<E>>], former:
     former.resize(shards.len(), Former::default());
     for (shard, former) in shards.iter().zip(former.iter_mut()) {
         let raft = shard.group().status();
-        let leader = shard.known_leader().filter(|_| shard.group().has_met_leader());
+        let leader = shard.group().working_leader().filter(|_| shard.group().has_met_leader());
         let state = shard.state().borrow();
         leases += state.leases_len();
         holds += shard.holds_len();
@@ -95,6 +95,7 @@ fn publish_shards<E: Env>(metrics: &CoreHandle, shards: &[Rc<Shard<E>>], former:
             silence: shard.group().silent_for(),
             quarantine: shard.quarantine_left(),
             is_full: shard.is_full(),
+            is_stuck: shard.group().is_stuck(),
         };
         metrics.health().report(shard.id().0, &report);
         let elected = leader.map(|leader| (leader, raft.term));

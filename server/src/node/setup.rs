@@ -26,6 +26,8 @@ pub struct Setup {
     pub peers: BTreeMap<NodeId, String>,
     /// Whether it waits for admission instead of founding a cluster.
     pub join: bool,
+    /// Whether its data directory was found to be an old image.
+    pub is_rolled_back: bool,
     /// Value above which a new cluster's tokens start.
     pub token_floor: u64,
     /// Number of times that the data directory was opened.

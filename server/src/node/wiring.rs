@@ -36,6 +36,8 @@ pub(super) enum ToCore<S> {
     Founded(Arc<BirthRecord>, bool),
     /// A peer has refused this node as one that was removed from the cluster.
     Removed,
+    /// The data directory is an old image.
+    RolledBack,
     /// The process is asked to stop. Core 0 forwards this to the others.
     Stop,
 }

@@ -52,8 +52,9 @@ impl<E: Env> Group<E> {
         if let (Some(there_is_one), Some(leader)) = (majority, self.leader_hint()) {
             self.report_majority(there_is_one, leader);
         }
+        self.watch_progress();
         if self.raft.is_leader() {
-            if !self.rounds.pauses_heartbeats() {
+            if !self.gives_way() {
                 // If openraft has stopped, `failed` reports it.
                 let _stopped = self.raft.trigger().heartbeat().await;
             }

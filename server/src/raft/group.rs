@@ -5,6 +5,7 @@
 //! before that, its state may lack entries that earlier leaders committed.
 
 mod confirm;
+mod progress;
 mod propose;
 mod transfer;
 
@@ -24,6 +25,7 @@ use openraft::errors::{Fatal, InitializeError, RaftError};
 use openraft::{AsyncRuntime, Raft, ServerState};
 
 use super::compact::{Compactor, Cuts};
+use super::followers::Followers;
 use super::machine::{ApplySink, Machine, Progress};
 use super::network::Network;
 use super::peers::{Peers, RaftService};
@@ -37,6 +39,7 @@ use crate::env::Env;
 use crate::wal::{Recovered, WalFailed, WalShard};
 
 pub use confirm::ConfirmError;
+use progress::Standstill;
 pub use propose::{BATCH_LEN_MAX, ProposeError};
 pub use transfer::TransferError;
 
@@ -142,6 +145,7 @@ pub struct Group<E: Env> {
     /// The highest index that a leader has reported as committed.
     pub(super) committed: Cell<u64>,
     progress: Rc<Progress>,
+    standstill: Cell<Standstill>,
     compactor: Rc<Compactor<E>>,
     /// Why the group stopped by itself, if openraft does not know.
     broken: RefCell<Option<GroupFailed>>,
@@ -180,6 +184,7 @@ impl<E: Env> Group<E> {
             peers: peers.clone(),
             rounds: rounds.clone(),
             cuts: cuts.clone(),
+            followers: Rc::new(RefCell::new(Followers::new(spec.timings))),
         };
         let machine =
             Machine::new(state, sink, snapshots.clone(), log.clone(), progress.clone(), loaded);
@@ -201,6 +206,7 @@ impl<E: Env> Group<E> {
             lacks_room_to_receive: Cell::new(false),
             committed: Cell::new(0),
             progress,
+            standstill: Cell::default(),
             compactor,
             broken,
             stopped,
@@ -278,6 +284,12 @@ impl<E: Env> Group<E> {
     /// Returns the leader to name to others; `None` if it shows no sign of a majority.
     pub fn known_leader(&self) -> Option<NodeId> {
         self.leader_hint().filter(|_| self.has_majority())
+    }
+
+    /// Returns the leader to show to operators. A node shows itself only while it can commit.
+    pub fn working_leader(&self) -> Option<NodeId> {
+        let works = || self.leadership().is_some() && !self.is_stuck();
+        self.known_leader().filter(|leader| *leader != self.spec.node || works())
     }
 
     /// Returns the last known leader, whether or not it still has a majority. May be this node

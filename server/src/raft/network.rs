@@ -8,6 +8,9 @@
 //! connection has not reached any follower. Answers are checked like requests, because openraft
 //! trusts and stores them.
 
+mod append;
+
+use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::future::Future;
 use std::rc::Rc;
@@ -19,26 +22,25 @@ use futures_util::stream::{self, LocalBoxStream, Stream, StreamExt};
 use leasehold_protocol::codec::{self, Body};
 use leasehold_protocol::ids::{DiskId, NodeId, ShardId};
 use leasehold_protocol::peer::{
-    self, AppendAnswer, AppendRequest, SnapshotAnswer, SnapshotBegin, SnapshotChunk, SnapshotEnd,
-    TransferAnswer, VoteAnswer,
+    self, SnapshotAnswer, SnapshotBegin, SnapshotChunk, SnapshotEnd, TransferAnswer, VoteAnswer,
 };
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError,
-    StreamAppendResult, TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
+    TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{AsyncRuntime, async_runtime::Select2};
 
-use super::checks::{AnswerSane, ballot_sane, sane};
+use super::checks::AnswerSane;
 use super::compact::Cuts;
 use super::convert;
-use super::peers::{Answer, Class, Connection, PeerError, Peers};
-use super::rounds::{Rounds, Stamp};
+use super::followers::Followers;
+use super::peers::{Class, Connection, PeerError, Peers};
+use super::rounds::Rounds;
 use super::snapshot::{Built, SnapshotFile};
 use super::spec::VOTE_TIMEOUT;
-use super::types::{LogId, Member, RaftTypes, Vote};
+use super::types::{Member, RaftTypes, Vote};
 use crate::env::Env;
 
 /// Maximum number of unanswered requests of one stream.
@@ -66,12 +68,13 @@ pub(crate) struct Network<E: Env> {
     pub(crate) peers: Rc<Peers<E>>,
     pub(crate) rounds: Rc<Rounds>,
     pub(crate) cuts: Rc<Cuts>,
+    pub(crate) followers: Rc<RefCell<Followers>>,
 }
 
 impl<E: Env> Clone for Network<E> {
     fn clone(&self) -> Self {
         let (peers, rounds, cuts) = (self.peers.clone(), self.rounds.clone(), self.cuts.clone());
-        Self { shard: self.shard, peers, rounds, cuts }
+        Self { shard: self.shard, peers, rounds, cuts, followers: self.followers.clone() }
     }
 }
 
@@ -89,15 +92,7 @@ impl<E: Env> Network<E> {
     }
 
     fn client(&self, target: u64, member: &Member, class: Class) -> Client<E> {
-        Client {
-            shard: self.shard,
-            target,
-            disk: member.disk,
-            class,
-            peers: self.peers.clone(),
-            rounds: self.rounds.clone(),
-            cuts: self.cuts.clone(),
-        }
+        Client { network: self.clone(), target, disk: member.disk, class }
     }
 }
 
@@ -119,30 +114,16 @@ impl<E: Env> RaftNetworkFactory<C<E>> for Network<E> {
 
 /// Sends openraft's messages to one follower.
 pub(crate) struct Client<E: Env> {
-    shard: ShardId,
+    network: Network<E>,
     target: u64,
     disk: DiskId,
     class: Class,
-    peers: Rc<Peers<E>>,
-    rounds: Rc<Rounds>,
-    cuts: Rc<Cuts>,
 }
 
 impl<E: Env> Clone for Client<E> {
     fn clone(&self) -> Self {
-        let (peers, rounds, cuts) = (self.peers.clone(), self.rounds.clone(), self.cuts.clone());
-        Self { peers, rounds, cuts, ..*self }
+        Self { network: self.network.clone(), ..*self }
     }
-}
-
-/// An append request that was queued.
-struct Sent {
-    vote: Vote,
-    previous: Option<LogId>,
-    last: Option<LogId>,
-    bytes: usize,
-    stamp: Rc<Stamp>,
-    answer: Answer,
 }
 
 fn rpc_error<E: Env>(error: &PeerError) -> RPCError<C<E>> {
@@ -158,7 +139,7 @@ fn rpc_error<E: Env>(error: &PeerError) -> RPCError<C<E>> {
 
 impl<E: Env> Client<E> {
     async fn connection(&self, class: Class) -> Result<Rc<Connection>, PeerError> {
-        self.peers.connection_to(NodeId(self.target), Some(self.disk), class).await
+        self.network.peers.connection_to(NodeId(self.target), Some(self.disk), class).await
     }
 
     async fn call<T: Body, A: Body + AnswerSane>(
@@ -171,33 +152,15 @@ impl<E: Env> Client<E> {
         let ask = async {
             let connection = self.connection(class).await?;
             let write = |out: &mut Vec<u8>| codec::encode_into(body, out);
-            self.peers.queue(&connection, kind, None, write)?.await
+            self.network.peers.queue(&connection, kind, None, write)?.await
         };
         let answer = E::Rt::timeout(timeout, ask).await.unwrap_or(Err(PeerError::TimedOut))?;
         let answer = codec::decode(&answer).ok().filter(A::sane);
         answer.ok_or(PeerError::Malformed)
     }
 
-    async fn append(&self, class: Class, rpc: AppendEntriesRequest<C<E>>) -> Rpc<Sent, E> {
-        let last = rpc.entries.last().map(|entry| entry.log_id).or(rpc.prev_log_id);
-        let request = AppendRequest {
-            shard: self.shard,
-            vote: convert::ballot(&rpc.vote),
-            previous: rpc.prev_log_id.as_ref().map(convert::position),
-            committed: rpc.leader_commit.as_ref().map(convert::position),
-            entries: rpc.entries.iter().map(convert::log_entry).collect(),
-        };
-        let bytes = request.entries.iter().map(bytes_of).sum();
-        let connection = self.connection(class).await.map_err(|error| rpc_error(&error))?;
-        let stamp = self.rounds.stamp(self.target, &rpc.vote, rpc.leader_commit.as_ref());
-        let write = |out: &mut Vec<u8>| codec::encode_into(&request, out);
-        let answer = self.peers.queue(&connection, peer::APPEND, Some(stamp.clone()), write);
-        let answer = answer.map_err(|error| rpc_error(&error))?;
-        Ok(Sent { vote: rpc.vote, previous: rpc.prev_log_id, last, bytes, stamp, answer })
-    }
-
     async fn send_snapshot(&self, vote: Vote, snapshot: Built<E>) -> Result<Vote, SendError> {
-        let shard = self.shard;
+        let shard = self.network.shard;
         let ballot = convert::ballot(&vote);
         let begin = SnapshotBegin { shard, vote: ballot, cover: convert::cover(&snapshot.meta) };
         if let Some(vote) = self.step(peer::SNAPSHOT_BEGIN, &begin, SNAPSHOT_STEP_TIMEOUT).await? {
@@ -242,13 +205,6 @@ impl<E: Env> Client<E> {
     }
 }
 
-fn bytes_of(entry: &peer::LogEntry) -> usize {
-    match &entry.body {
-        peer::EntryBody::Batch(bytes) => 64 + bytes.len(),
-        _ => 64,
-    }
-}
-
 /// Why a snapshot did not arrive.
 #[derive(Debug, thiserror::Error)]
 enum SendError {
@@ -258,40 +214,6 @@ enum SendError {
     Read(#[from] std::io::Error),
     #[error("the receiver asks to begin again")]
     Restart,
-}
-
-impl Sent {
-    /// Converts the answer for openraft. If the follower accepted, the frame's round is credited to
-    /// it first.
-    async fn result<E: Env>(mut self) -> Rpc<StreamAppendResult<C<E>>, E> {
-        let answer = (&mut self.answer).await.map_err(|error| rpc_error(&error))?;
-        let answer = codec::decode(&answer).map_err(|_| rpc_error(&PeerError::Malformed))?;
-        let result = self.checked(answer).ok_or_else(|| rpc_error(&PeerError::Malformed))?;
-        if result.is_ok() {
-            self.stamp.accepted();
-        }
-        Ok(result)
-    }
-
-    /// Returns `None` if this cannot be an answer to this request.
-    fn checked<E: Env>(&self, answer: AppendAnswer) -> Option<StreamAppendResult<C<E>>> {
-        match answer {
-            AppendAnswer::Accepted => Some(Ok(self.last)),
-            AppendAnswer::Partly(position) => {
-                let upto = position.as_ref().map(convert::log_id);
-                let possible =
-                    sane(position.as_ref()) && self.previous <= upto && upto <= self.last;
-                possible.then_some(Ok(upto))
-            }
-            AppendAnswer::HigherVote(ballot) => {
-                let vote = convert::vote(&ballot);
-                let possible = ballot_sane(&ballot) && vote > self.vote;
-                possible.then_some(Err(StreamAppendError::HigherVote(vote)))
-            }
-            // Nothing comes before the first entry, so nothing can conflict with it.
-            AppendAnswer::Conflict => Some(Err(StreamAppendError::Conflict(self.previous?))),
-        }
-    }
 }
 
 /// The log was purged beyond the entries that this follower has acknowledged.
@@ -333,9 +255,9 @@ where
 
     async fn send(&mut self, rpc: AppendEntriesRequest<C<E>>) -> Rpc<(), E> {
         let first = rpc.entries.first().map(|entry| entry.log_id.index);
-        let sent = self.client.append(Class::Bulk, rpc).await?;
+        let sent = self.client.append(rpc).await?;
         let bytes = sent.bytes;
-        let result = sent.result::<E>().boxed_local();
+        let result = sent.result().boxed_local();
         self.under_way.push_back(UnderWay { result, bytes, first });
         Ok(())
     }
@@ -344,7 +266,7 @@ where
     /// error makes openraft check again what it can send.
     fn overtaken(&self) -> bool {
         let first = self.under_way.iter().find_map(|request| request.first);
-        first.is_some_and(|first| self.client.cuts.overtook(self.cuts, first))
+        first.is_some_and(|first| self.client.network.cuts.overtook(self.cuts, first))
     }
 
     /// Returns the next answer in order. Meanwhile sends the requests that arrive.
@@ -360,7 +282,11 @@ where
                 }
                 Step::Cut if self.overtaken() => {
                     let target = self.client.target;
-                    tracing::warn!(shard = self.client.shard.0, peer = target, "{Overtaken}");
+                    tracing::warn!(
+                        shard = self.client.network.shard.0,
+                        peer = target,
+                        "{Overtaken}"
+                    );
                     Err(RPCError::Unreachable(Unreachable::new(&Overtaken)))
                 }
                 Step::Cut => Ok(()),
@@ -379,7 +305,7 @@ where
     /// Waits for the oldest answer or, if there is room, for the next request.
     async fn step(&mut self) -> Step<E> {
         let (has_room, overtaken) = (self.has_room(), self.overtaken());
-        let cuts = self.client.cuts.clone();
+        let cuts = self.client.network.cuts.clone();
         let Some(oldest) = self.under_way.front_mut() else {
             return Step::Input(self.input.next().await);
         };
@@ -416,7 +342,7 @@ impl<E: Env> RaftNetworkV2<C<E>> for Client<E> {
         rpc: AppendEntriesRequest<C<E>>,
         option: RPCOption,
     ) -> Rpc<AppendEntriesResponse<C<E>>, E> {
-        let ask = async { self.append(self.class, rpc).await?.result::<E>().await };
+        let ask = async { self.append(rpc).await?.result().await };
         let answer = E::Rt::timeout(option.hard_ttl(), ask).await;
         answer.unwrap_or_else(|_| Err(rpc_error(&PeerError::TimedOut))).map(Into::into)
     }
@@ -430,7 +356,7 @@ impl<E: Env> RaftNetworkV2<C<E>> for Client<E> {
         S: Stream<Item = AppendEntriesRequest<C<E>>> + Unpin + 'static,
     {
         async move {
-            let cuts = self.cuts.version();
+            let cuts = self.network.cuts.version();
             // openraft delays the first request during its back-off, so there is no connection
             // attempt before that.
             let Some(first) = input.next().await else {
@@ -438,9 +364,7 @@ impl<E: Env> RaftNetworkV2<C<E>> for Client<E> {
             };
             let client = self.clone();
             if self.class == Class::Heartbeat {
-                let answer = async move {
-                    client.append(Class::Heartbeat, first).await?.result::<E>().await
-                };
+                let answer = async move { client.append(first).await?.result().await };
                 return Ok(stream::once(answer).boxed_local());
             }
             let under_way = VecDeque::new();
@@ -458,7 +382,7 @@ impl<E: Env> RaftNetworkV2<C<E>> for Client<E> {
         option: RPCOption,
     ) -> Rpc<VoteResponse<C<E>>, E> {
         let request = peer::VoteRequest {
-            shard: self.shard,
+            shard: self.network.shard,
             vote: convert::ballot(&rpc.vote),
             last: rpc.last_log_id.as_ref().map(convert::position),
             transfer: rpc.leadership_transfer,
@@ -478,19 +402,23 @@ impl<E: Env> RaftNetworkV2<C<E>> for Client<E> {
         cancel: impl Future<Output = ReplicationClosed> + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<C<E>>, StreamingError<C<E>>> {
-        let covered = snapshot.meta.last_log_id.map_or(0, |log_id| log_id.index);
-        self.cuts.keep_after(covered, self.target);
+        self.check_memory(vote).await?;
+        let covered = snapshot.meta.last_log_id;
+        self.network.cuts.keep_after(covered.map_or(0, |log_id| log_id.index), self.target);
         let sent = E::Rt::select2(cancel, self.send_snapshot(vote, snapshot)).await;
         if !matches!(sent, Select2::Second(Ok(_))) {
-            self.cuts.give_up(self.target);
+            self.network.cuts.give_up(self.target);
         }
         let sent = match sent {
             Select2::First(closed) => return Err(StreamingError::Closed(closed)),
             Select2::Second(sent) => sent,
         };
         match sent {
-            Ok(vote) => Ok(SnapshotResponse::new(vote)),
-            Err(SendError::Peer(error)) => Err(rpc_error(&error).into()),
+            Ok(answer) => {
+                self.acknowledges(&vote, covered.filter(|_| answer == vote));
+                Ok(SnapshotResponse::new(answer))
+            }
+            Err(SendError::Peer(error)) => Err(self.failed(&vote, &error).into()),
             Err(error) => Err(StreamingError::Network(NetworkError::new(&error))),
         }
     }
@@ -501,7 +429,7 @@ impl<E: Env> RaftNetworkV2<C<E>> for Client<E> {
         option: RPCOption,
     ) -> Rpc<TransferLeaderResponse<C<E>>, E> {
         let request = peer::TransferRequest {
-            shard: self.shard,
+            shard: self.network.shard,
             from: convert::ballot(req.from_leader()),
             to: NodeId(*req.to_node_id()),
             last: req.last_log_id().map(convert::position),

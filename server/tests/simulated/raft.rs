@@ -7,5 +7,6 @@ mod events;
 mod faults;
 mod peers;
 mod pins;
+mod progress;
 mod recipes;
 mod slow;

@@ -8,6 +8,7 @@ mod identity;
 mod members;
 mod memory;
 mod monitoring;
+mod progress;
 mod recipes_leader;
 mod recipes_lock;
 mod recipes_machine;

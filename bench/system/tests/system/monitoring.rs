@@ -2,7 +2,7 @@
 //! dashboard and the alerts use only metrics that exist.
 
 mod disk;
-mod scrapes;
+pub(crate) mod scrapes;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +22,7 @@ use leasehold_harness::bare;
 
 const CONNECTIONS_MAX: usize = 20;
 /// Number of scrapes in which an alert with `for: 1m` must be due.
-const MINUTE: usize = 6;
+pub(crate) const MINUTE: usize = 6;
 
 #[test]
 fn each_alert_fires_in_its_fault() {
@@ -40,6 +40,7 @@ fn each_alert_fires_in_its_fault() {
         "LeaseholdNodeDown",
         "LeaseholdNoMajority",
         "LeaseholdCutOff",
+        "LeaseholdStuck",
         "LeaseholdLeaderChanges",
         "LeaseholdExpiries",
         "LeaseholdWaiters",

@@ -1,5 +1,7 @@
 //! Read-index rounds: confirming that this node still leads, and starting extra rounds.
 
+use std::rc::Rc;
+
 use openraft::AsyncRuntime;
 
 use super::{Group, until_stopped};
@@ -57,14 +59,13 @@ impl<E: Env> Group<E> {
 
     /// Starts the task that runs an extra read-index round whenever a caller waits for one, one
     /// round at a time.
-    pub(super) fn start_rounds(&self) {
-        let (raft, rounds, stopped) =
-            (self.raft.clone(), self.rounds.clone(), self.stopped.clone());
+    pub(super) fn start_rounds(self: &Rc<Self>) {
+        let (group, rounds, stopped) = (self.clone(), self.rounds.clone(), self.stopped.clone());
         let heartbeat = self.spec.timings.heartbeat;
         let work = async move {
             loop {
                 let number = rounds.wanted().await;
-                if !rounds.pauses_heartbeats() && raft.trigger().heartbeat().await.is_err() {
+                if !group.gives_way() && group.raft.trigger().heartbeat().await.is_err() {
                     return;
                 }
                 // If the round gets no answer, the usual heartbeats continue.

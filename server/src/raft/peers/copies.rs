@@ -72,28 +72,31 @@ impl<E: Env> Peers<E> {
             let ours = connected.other(theirs, now)?;
             stays(&ours.process, theirs).then_some((theirs.nonce, ours))
         });
-        let (copies, others): (Vec<_>, Vec<_>) = others.unzip();
-        let peers = Rc::clone(self);
+        let others: Vec<_> = others.collect();
+        for (nonce, other) in &others {
+            self.probe(other.copied.clone(), *nonce);
+        }
         async move {
             if !others.is_empty() {
-                peers.remain_alive(&others).await;
+                E::Rt::sleep(SILENCE_MAX).await;
             }
-            let pairs = copies.into_iter().zip(&others);
-            let nonces = pairs.filter(|(_, other)| !other.copied.is_closed()).map(|(copy, _)| copy);
-            Ok(codec::encode(&Copies { nonces: nonces.collect() }))
+            let copies = others.iter().filter(|(nonce, other)| other.copied.lives_beside(*nonce));
+            Ok(codec::encode(&Copies { nonces: copies.map(|(nonce, _)| *nonce).collect() }))
         }
         .boxed_local()
     }
 
-    /// Closes the connections that give no sign of life. Asks twice, because the first one may have been
-    /// under way already.
-    async fn remain_alive(&self, others: &[Other]) {
-        for _ in 0..2 {
-            for other in others {
-                self.probe(other.copied.clone());
-            }
-            E::Rt::sleep(SILENCE_MAX + SILENCE_MAX / 10).await;
-        }
+    /// Asks a process for a sign of life, because the one with this nonce uses its data directory.
+    /// Closes its connections if it gives none, and otherwise those that are silent.
+    pub(super) fn probe(&self, copied: Copied, nonce: [u8; 16]) {
+        let asked = self.clock.now();
+        copied.0.iter().for_each(|link| link.probe(nonce));
+        drop(E::Rt::spawn(async move {
+            E::Rt::sleep(SILENCE_MAX).await;
+            let lives = copied.0.iter().any(|link| link.probed() > asked);
+            let dead = copied.0.iter().filter(|link| !lives || link.heard() <= asked);
+            dead.for_each(|link| link.close());
+        }));
     }
 }
 

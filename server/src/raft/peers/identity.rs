@@ -146,13 +146,18 @@ struct Refused {
     tried: MonoTime,
 }
 
-/// Another live process uses the same data directory; contains its connections.
+/// Another process with the same data directory is connected; contains its connections.
 #[derive(Clone)]
 pub(super) struct Copied(pub(super) Vec<Rc<Outbox>>);
 
 impl Copied {
     pub(super) fn is_closed(&self) -> bool {
         self.0.iter().all(|link| link.is_closed())
+    }
+
+    /// Returns whether it has answered a probe that was sent because of the process with this nonce.
+    pub(super) fn lives_beside(&self, nonce: [u8; 16]) -> bool {
+        self.0.iter().any(|link| !link.is_closed() && link.has_answered_probe(nonce))
     }
 }
 

@@ -17,7 +17,7 @@ use openraft::AsyncRuntime;
 use rand::Rng;
 
 use super::handshake::{self, Dial, Wire};
-use super::identity::{Class, Copied};
+use super::identity::Class;
 use super::link::{self, Connection, Inbox, Outbox};
 use super::{HandshakeError, Known, PeerError, Peers};
 use crate::env::{Clock, Env, MonoTime, Net};
@@ -225,19 +225,6 @@ impl<E: Env> Peers<E> {
                 _ => {}
             }
         }
-    }
-
-    /// Pings the connections of a process whose data directory another process claims to use, and
-    /// closes those that do not answer.
-    pub(super) fn probe(&self, copied: Copied) {
-        let clock = self.clock.clone();
-        let asked = clock.now();
-        copied.0.iter().for_each(|link| link.ping());
-        drop(E::Rt::spawn(async move {
-            E::Rt::sleep(SILENCE_MAX).await;
-            let silent = |link: &&Rc<Outbox>| link.heard() <= asked;
-            copied.0.iter().filter(silent).for_each(|link| link.close());
-        }));
     }
 }
 

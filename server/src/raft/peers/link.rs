@@ -38,6 +38,13 @@ const READ_LEN: usize = 64 * 1024;
 /// Longest time for one write.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Set in the ids of probes, and in no others.
+const PROBE: u64 = 1 << 63;
+
+fn probe_id(nonce: [u8; 16]) -> u64 {
+    u128::from_le_bytes(nonce) as u64 | PROBE
+}
+
 /// The frames that wait to be written to one connection, and whether it is still open.
 #[derive(Default)]
 pub(super) struct Outbox {
@@ -45,6 +52,8 @@ pub(super) struct Outbox {
     queued_bytes: Cell<usize>,
     closed: Cell<bool>,
     heard: Cell<MonoTime>,
+    /// The id of the probe that was answered last, and when.
+    probed: Cell<(u64, MonoTime)>,
     /// Raised for the writing task alone.
     pushed: Signal,
     shut: Signal,
@@ -117,6 +126,28 @@ impl Outbox {
     /// Sends a ping, which the other side must answer.
     pub(super) fn ping(&self) {
         let _full_or_closed = self.push(peer::PING, 0, None, |_| {});
+    }
+
+    /// Sends a ping whose id derives from the nonce of another process. Only an answer to it proves
+    /// that both have lived at the same time: a kernel still sends what a dead process has written.
+    pub(super) fn probe(&self, nonce: [u8; 16]) {
+        let _full_or_closed = self.push(peer::PING, probe_id(nonce), None, |_| {});
+    }
+
+    /// Records the id of any answer.
+    pub(super) fn answered(&self, id: u64) {
+        if id & PROBE != 0 {
+            self.probed.set((id, self.heard()));
+        }
+    }
+
+    pub(super) fn has_answered_probe(&self, nonce: [u8; 16]) -> bool {
+        self.probed.get().0 == probe_id(nonce)
+    }
+
+    /// Returns when a probe was last answered.
+    pub(super) fn probed(&self) -> MonoTime {
+        self.probed.get().1
     }
 
     /// Answers a `ping`.
@@ -269,6 +300,7 @@ impl Connection {
 
     /// Stores an answer. Answers to requests that were dropped are ignored.
     pub(super) fn answered(&self, id: u64, answer: Result<Vec<u8>, PeerError>) {
+        self.outbox.answered(id);
         let mut pending = self.pending.borrow_mut();
         let Some(slot) = pending.get_mut(&id).filter(|slot| slot.answer.is_none()) else { return };
         slot.answer = Some(answer);

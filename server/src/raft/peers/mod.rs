@@ -12,6 +12,7 @@ mod handshake;
 mod identity;
 mod lane;
 mod link;
+mod rolled_back;
 mod serve;
 
 use std::cell::{Cell, RefCell};
@@ -156,6 +157,8 @@ pub struct Peers<E: Env> {
     removed: RefCell<BTreeSet<NodeId>>,
     /// Raised when a peer refused this node as one that is no longer a member.
     outside: Signal,
+    /// Raised when this node has lost entries that it acknowledged.
+    rolled_back: Signal,
     /// Accepted connections that have not proved the secret; raised to end one.
     greeting: RefCell<Vec<Rc<Signal>>>,
 }
@@ -182,6 +185,7 @@ impl<E: Env> Peers<E> {
             served: Cell::new(0),
             removed: RefCell::default(),
             outside: Signal::default(),
+            rolled_back: Signal::default(),
             greeting: RefCell::default(),
         })
     }
@@ -302,7 +306,7 @@ impl<E: Env> Peers<E> {
     }
 
     /// Returns the live connection to a node. Connects first if necessary, which may take long. If
-    /// `disk` is given, only that data directory is accepted.
+    /// `disk` is given, as for Raft's messages, only that data directory is accepted.
     pub(crate) async fn connection_to(
         self: &Rc<Self>,
         node: NodeId,
@@ -310,7 +314,8 @@ impl<E: Env> Peers<E> {
         class: Class,
     ) -> Result<Rc<Connection>, PeerError> {
         let connection = self.connection(node, class).await?;
-        if disk.is_some_and(|disk| disk != connection.info.disk()) {
+        // After connecting, so that a node that has withdrawn still learns of its removal.
+        if disk.is_some_and(|disk| disk != connection.info.disk() || self.is_rolled_back()) {
             let code = ErrorCode::FOREIGN_DISK;
             return Err(PeerError::Refused { code, message: code.text().to_owned() });
         }
@@ -386,9 +391,15 @@ impl<E: Env> Peers<E> {
         Err(self.refuse_copy(other, copied))
     }
 
-    /// Refuses a process whose data directory another one uses, if that one gives a sign of life.
+    /// Refuses a process while another one with its data directory is connected. That may be its own
+    /// predecessor, so it counts as a copy only once the other one has given a sign of life.
     fn refuse_copy(&self, other: &PeerIdentity, copied: Copied) -> Refusal {
-        self.probe(copied);
+        let is_copy = copied.0.is_empty() || copied.lives_beside(other.nonce);
+        self.probe(copied, other.nonce);
+        if !is_copy {
+            let text = format!("an earlier process of node {} is still connected", other.node);
+            return Refusal::new(ErrorCode::NOT_READY, text);
+        }
         let text = format!(
             "another live process uses the data directory {}: one of the two is a copy",
             other.disk

@@ -236,8 +236,12 @@ impl<E: Env> Peers<E> {
     ) {
         let (id, kind) = (frame.id.0, frame.kind);
         match kind {
+            // Whoever pings wants to know whether this node can vote or lead.
+            peer::PING if self.is_rolled_back() => {
+                return reply(outbox, id, Err(ErrorCode::FOREIGN_DISK));
+            }
             peer::PING => return outbox.pong(id),
-            peer::REPLY => return,
+            peer::REPLY => return outbox.answered(id),
             _ => {}
         }
         let mut answer = match self.dispatch(info, kind, frame.body) {
@@ -283,12 +287,18 @@ impl<E: Env> Peers<E> {
         if kind == peer::PROCESSES {
             return Ok(self.compare(body));
         }
+        if kind == peer::ROLLED_BACK {
+            return Ok(self.told_rolled_back(from));
+        }
         Ok(self.service()?.handle(from, kind, body))
     }
 
     /// Passes a message to its group, or on to another core. Also used for messages that another core
     /// received.
     pub fn deliver(&self, from: &PeerInfo, message: RaftMessage) -> Result<PeerAnswer, ErrorCode> {
+        if self.is_rolled_back() {
+            return Err(ErrorCode::FOREIGN_DISK);
+        }
         let group = self.groups.borrow().get(&message.shard()).and_then(Weak::upgrade);
         match group {
             Some(group) => Ok(group.handle(from, message)),

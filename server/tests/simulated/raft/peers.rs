@@ -297,9 +297,10 @@ fn a_copied_directory_is_refused_while_the_original_lives() {
         let (net, original, two) = pair();
         assert!(ask(&original, 2).await.is_ok());
         let copy = start(&net, Identity { boot: 2, nonce: [99; 16], ..identity(1) }, "elsewhere:1");
+        refused_with(&ask(&copy, 2).await, "an earlier process of node 1 is still connected");
         for _ in 0..5 {
-            refused_with(&ask(&copy, 2).await, "another live process uses the data directory");
             sleep_ms(1_500).await;
+            refused_with(&ask(&copy, 2).await, "another live process uses the data directory");
         }
         assert!(ask(&original, 2).await.is_ok(), "the original is not disturbed");
         // The original's machine vanishes without a word: soon the other one is taken for a restart.
@@ -360,6 +361,29 @@ fn a_restarted_process_is_let_in_at_once() {
         let one = start_in(&net, one.domain, again, &addr(1));
         assert_eq!(ask(&one, 2).await, Ok(b"hello".to_vec()));
         assert_eq!(ask(&two, 1).await, Ok(b"hello".to_vec()));
+    });
+}
+
+/// Node 1 still receives what the dead process wrote, while the new one is connected to node 2.
+#[test]
+fn a_restarted_process_is_no_copy_while_its_predecessors_bytes_arrive() {
+    run(9, async {
+        let (net, world) = (net(), SimWorld::current());
+        let nodes = [1, 2].map(|node| start(&net, identity(node), &addr(node)));
+        let old = start(&net, identity(3), &addr(3));
+        for node in &nodes {
+            drop(world.spawn_in(node.domain, Rc::clone(&node.peers).run_comparisons()));
+        }
+        assert!(ask(&old, 1).await.is_ok());
+        net.clog(old.domain, nodes[0].domain, 1_000);
+        let _unanswered = ask_as(&old, 1, Class::Forward, &[7; 20_000]).await;
+        world.kill(old.domain);
+        let again = Identity { boot: 2, nonce: [99; 16], ..identity(3) };
+        let again = start(&net, again, "elsewhere:1");
+        for _ in 0..30 {
+            assert_eq!(ask(&again, 2).await, Ok(b"hello".to_vec()));
+            sleep_ms(500).await;
+        }
     });
 }
 

@@ -1,0 +1,70 @@
+//! Whether a group moves on: a leader must commit its entries, and a follower must apply what is
+//! committed.
+
+use std::time::Duration;
+
+use leasehold_protocol::reply::Role;
+
+use super::Group;
+use crate::env::Env;
+
+/// Time after which a follower is stuck if it has applied none of the entries that it knows to be
+/// committed.
+const STUCK_AFTER: Duration = Duration::from_secs(5);
+
+/// For how long a group has stayed where it is, although there are further entries.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Standstill {
+    /// The term, and the last applied index.
+    at: (u64, u64),
+    ticks: u32,
+}
+
+impl<E: Env> Group<E> {
+    /// Returns whether this node leads and cannot commit, or follows and makes no progress.
+    pub fn is_stuck(&self) -> bool {
+        if self.raft.is_leader() {
+            return self.network.followers.borrow().is_stuck();
+        }
+        self.standstill.get().ticks >= self.spec.timings.ticks(STUCK_AFTER)
+    }
+
+    /// Returns whether this leader sends no heartbeats for now, so that another one can be elected.
+    pub(crate) fn gives_way(&self) -> bool {
+        let serves = self.rounds.leadership().is_some();
+        self.rounds.pauses_heartbeats() || self.network.followers.borrow().is_pause(serves)
+    }
+
+    /// Call it once per heartbeat interval.
+    pub(crate) fn watch_progress(&self) {
+        let (status, before, was_stuck) = (self.status(), self.standstill.get(), self.is_stuck());
+        let leads = self.raft.is_leader();
+        let at = (status.term, status.applied_index);
+        let goal = if leads { status.last_index } else { self.committed.get() };
+        // A node without a leader has another problem, which is reported as such.
+        let is_led = leads || status.role != Role::Candidate && self.has_majority();
+        let waits = at == before.at && status.applied_index < goal && is_led;
+        let ticks = if waits { before.ticks.saturating_add(1) } else { 0 };
+        self.standstill.set(Standstill { at, ticks });
+        let mut followers = self.network.followers.borrow_mut();
+        if leads {
+            let membership = self.log.membership();
+            followers.tick(waits, self.has_majority(), membership.membership().get_joint_config());
+        } else {
+            followers.forget();
+        }
+        drop(followers);
+        let shard = self.spec.shard.0;
+        match (was_stuck, self.is_stuck()) {
+            (false, true) if leads => {
+                tracing::warn!(shard, "cannot commit, since entries reach no majority: gives way");
+            }
+            (false, true) => {
+                let lacking = status.behind;
+                tracing::warn!(shard, lacking, "makes no progress, although it hears its leader");
+            }
+            (true, false) => tracing::info!(shard, "is no longer stuck"),
+            _ => {}
+        }
+    }
+}
