@@ -2,8 +2,7 @@
 //!
 //! Owns the format of the lines and how they are written. A core never waits for the reader of the
 //! log: lines go through a bounded queue to a thread of their own; if the queue is full, they are
-//! dropped and counted. `Throttle` and `Changes` keep a lasting problem from filling disks: it is
-//! logged when something changes, not for as long as it lasts.
+//! dropped and counted. `Throttle` keeps a lasting problem from filling disks.
 
 use std::cell::Cell;
 use std::fmt::Display;
@@ -213,26 +212,6 @@ impl Throttle {
     }
 }
 
-/// Remembers a state to detect whether the next one differs.
-#[derive(Debug, Default)]
-pub struct Changes<T> {
-    last: Option<T>,
-}
-
-impl<T: PartialEq> Changes<T> {
-    /// Starts without a state: the first one counts as a change.
-    pub const fn new() -> Self {
-        Self { last: None }
-    }
-
-    /// Returns whether `state` differs from the last one given.
-    pub fn is_new(&mut self, state: T) -> bool {
-        let new = self.last.as_ref() != Some(&state);
-        self.last = Some(state);
-        new
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::sync::Mutex;
@@ -322,12 +301,5 @@ mod tests {
         assert_eq!(throttle.pass(MonoTime(14)), None);
         assert_eq!(throttle.pass(MonoTime(15)), Some(2));
         assert_eq!(throttle.pass(MonoTime(25)), Some(0));
-    }
-
-    #[test]
-    fn changes_are_new_once() {
-        let mut changes = Changes::new();
-        let seen: Vec<_> = [1, 1, 2, 2, 1].into_iter().map(|state| changes.is_new(state)).collect();
-        assert_eq!(seen, [true, false, true, false, true]);
     }
 }

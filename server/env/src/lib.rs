@@ -7,7 +7,6 @@
 
 pub mod channels;
 pub mod instant;
-pub mod timed;
 pub mod timeout;
 
 use std::fmt::Debug;

@@ -9,7 +9,6 @@ mod lanes;
 mod news;
 mod peer_service;
 mod router;
-mod service;
 mod status;
 mod watching;
 
@@ -19,4 +18,3 @@ pub use front::{ClosedFront, NodeFront};
 pub use guests::Guest;
 pub use peer_service::{BirthService, CoreService};
 pub use router::{Hop, Hops, Router};
-pub use service::ForwardService;

@@ -6,16 +6,18 @@ use std::rc::Rc;
 
 use futures_util::FutureExt;
 use leasehold_protocol::birth::{BirthMember, KIND_JOIN};
+use leasehold_protocol::codec::DecodeError;
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::peer;
+use leasehold_protocol::request::Request;
 use rkyv::rancor;
 
 use super::backlog;
 use super::router::Router;
-use super::service::ForwardService;
 use crate::env::Env;
 use crate::raft::{PeerAnswer, PeerInfo, PeerService, RaftMessage};
-use crate::shard::FORWARD_KIND;
+use crate::reply::OneReply;
+use crate::shard::{FORWARD_KIND, Origin};
 
 /// Answers the messages that nodes exchange before they form a cluster. An implementation ends the
 /// process if its own promise may be lost, so the only errors are codes for the peer.
@@ -28,20 +30,22 @@ pub trait BirthService {
 pub struct CoreService<E: Env> {
     /// Set on core 0 only.
     birth: Option<Rc<dyn BirthService>>,
-    forward: RefCell<Option<Rc<ForwardService<E>>>>,
     router: RefCell<Option<Rc<Router<E>>>>,
 }
 
 impl<E: Env> CoreService<E> {
     /// Creates a service that handles only the birth until `open` is called.
     pub fn new(birth: Option<Rc<dyn BirthService>>) -> Rc<Self> {
-        Rc::new(Self { birth, forward: RefCell::default(), router: RefCell::default() })
+        Rc::new(Self { birth, router: RefCell::default() })
     }
 
     /// Accepts forwarded requests from now on, because the shards are running.
     pub fn open(&self, router: Rc<Router<E>>) {
-        self.router.replace(Some(Rc::clone(&router)));
-        self.forward.replace(Some(Rc::new(ForwardService::new(router))));
+        self.router.replace(Some(router));
+    }
+
+    fn router(&self) -> Result<Rc<Router<E>>, ErrorCode> {
+        self.router.borrow().clone().ok_or(ErrorCode::NOT_READY)
     }
 
     /// Answers a node that asks to be admitted.
@@ -51,9 +55,7 @@ impl<E: Env> CoreService<E> {
         if node.node != from.node() || node.disk != from.disk() {
             return Err(ErrorCode::MALFORMED);
         }
-        let router = self.router.borrow();
-        let membership = router.as_ref().and_then(|router| router.membership());
-        let answer = membership.ok_or(ErrorCode::NOT_READY)?.admit(&node);
+        let answer = self.router()?.membership().ok_or(ErrorCode::NOT_READY)?.admit(&node);
         Ok(rkyv::to_bytes::<rancor::Error>(&answer).expect("an answer is plain data").to_vec())
     }
 
@@ -73,11 +75,8 @@ impl<E: Env> PeerService for CoreService<E> {
         if kind != FORWARD_KIND {
             return futures_util::future::ready(Err(ErrorCode::UNKNOWN_KIND)).boxed_local();
         }
-        let Some(forward) = self.forward.borrow().clone() else {
-            return futures_util::future::ready(Err(ErrorCode::NOT_READY)).boxed_local();
-        };
-        let body = body.to_vec();
-        async move { forward.forwarded(&body).await }.boxed_local()
+        let (router, body) = (self.router(), body.to_vec());
+        async move { forwarded(&router?, &body).await }.boxed_local()
     }
 
     fn may_queue(&self, kind: u8, answer: &[u8], queued: usize, max: usize) -> bool {
@@ -88,10 +87,22 @@ impl<E: Env> PeerService for CoreService<E> {
     }
 
     fn elsewhere(&self, from: &PeerInfo, message: RaftMessage) -> PeerAnswer {
-        let Some(forward) = self.forward.borrow().clone() else {
-            return futures_util::future::ready(Err(ErrorCode::NOT_READY)).boxed_local();
-        };
-        let from = from.clone();
-        async move { forward.elsewhere(from, message).await }.boxed_local()
+        let (router, from) = (self.router(), from.clone());
+        async move { router?.hop_peer(from, message).await }.boxed_local()
     }
+}
+
+/// Handles the body of one forwarded request: its kind, then its own body. The end of a wait is not
+/// reported here, because the forwarding node sees it in its own `apply`.
+async fn forwarded<E: Env>(router: &Rc<Router<E>>, body: &[u8]) -> Result<Vec<u8>, ErrorCode> {
+    let (kind, body) = body.split_first().ok_or(ErrorCode::MALFORMED)?;
+    let (to, answer) = OneReply::pair();
+    match Request::decode(*kind, body).map_err(DecodeError::code)? {
+        Request::Status(request) => router.status(request, to, Origin::Peer),
+        request => router.route(request, to, Origin::Peer),
+    }
+    let reply = answer.await.map_err(|_| ErrorCode::OUTCOME_UNKNOWN)?;
+    let mut out = vec![reply.kind()];
+    reply.encode_body(&mut out);
+    Ok(out)
 }

@@ -20,8 +20,6 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use crate::raft_support::{CLUSTER, Cluster, Running, SHARD, SimEnv, run, sleep_ms, until};
-use futures_util::FutureExt;
-use futures_util::future::{LocalBoxFuture, ready};
 use leasehold_core::State;
 use leasehold_protocol::command::{Caller, Command};
 use leasehold_protocol::error::ErrorCode;
@@ -37,11 +35,11 @@ use leasehold_server::access::Access;
 use leasehold_server::admin::Metrics;
 use leasehold_server::env::Clock;
 use leasehold_server::lease::CoreWheel;
-use leasehold_server::net::{ForwardService, Hop, Hops, Router};
+use leasehold_server::net::{BirthService, CoreService, Hop, Hops, Router};
 use leasehold_server::node::{ShardSink, start_shards};
-use leasehold_server::raft::{GroupSpec, PeerInfo, PeerService};
+use leasehold_server::raft::GroupSpec;
 use leasehold_server::reply::{ReplySink, ReplyTo};
-use leasehold_server::shard::{Beginning, FORWARD_KIND, Origin, Shard, ShardCore};
+use leasehold_server::shard::{Beginning, Origin, Shard, ShardCore};
 use leasehold_server::watch::Sizes;
 use leasehold_sim_env::disk::SimDiskConfig;
 use leasehold_sim_env::rt::{SimClock, SimRt};
@@ -62,65 +60,33 @@ impl Hops for NoHops {
     }
 }
 
-/// Answers what other nodes forward.
-struct Forwarded(Rc<ForwardService<SimEnv>>);
-
-impl PeerService for Forwarded {
-    fn handle(
-        &self,
-        _from: &PeerInfo,
-        kind: u8,
-        body: &[u8],
-    ) -> LocalBoxFuture<'static, Result<Vec<u8>, ErrorCode>> {
-        if kind != FORWARD_KIND {
-            return ready(Err(ErrorCode::UNKNOWN_KIND)).boxed_local();
-        }
-        let (forward, body) = (self.0.clone(), body.to_vec());
-        async move { forward.forwarded(&body).await }.boxed_local()
-    }
-}
-
-fn start_shard(running: &Running, beginning: Beginning) -> Rc<Shard<SimEnv>> {
-    let (shard, router) = start_routed(running, beginning);
-    running.peers.set_service(Rc::new(Forwarded(Rc::new(ForwardService::new(router)))));
-    shard
-}
-
-pub(crate) fn shard_core(wheel: &CoreWheel, state_size_max: usize) -> ShardCore<SimEnv> {
-    ShardCore {
+/// Starts a node's shard, and the router over it.
+pub(crate) fn start_shard(
+    running: &Running,
+    beginning: Beginning,
+    birth: Option<Rc<dyn BirthService>>,
+) -> (Rc<Shard<SimEnv>>, Rc<Router<SimEnv>>) {
+    let wheel = CoreWheel::new(SimClock.now());
+    let core = ShardCore {
         shards_total: 1,
         clock: SimClock,
         wheel: wheel.clone(),
         metrics: Metrics::new(1, 1).handle(0),
         watch_sizes: Sizes::of(1),
         access: Access::default(),
-        state_size_max,
+        state_size_max: STATE_SIZE_MAX,
         ttl_ms_max: TTL_MS_MAX,
-    }
-}
-
-/// A running shard and the router over it.
-fn start_routed(
-    running: &Running,
-    beginning: Beginning,
-) -> (Rc<Shard<SimEnv>>, Rc<Router<SimEnv>>) {
-    let wheel = CoreWheel::new(SimClock.now());
-    let core = shard_core(&wheel, STATE_SIZE_MAX);
+    };
     let Running { group, state, peers, seen, .. } = running.clone();
     let shard = Shard::new(SHARD, group, state, peers.clone(), core);
     let sink = ShardSink::new(None);
     sink.connect(&shard);
     seen.other.replace(Some(Rc::new(sink)));
-    let founders = BTreeMap::new();
-    let router = Router::new(
-        (0, 1),
-        (CLUSTER, 1),
-        vec![shard.clone()],
-        peers.clone(),
-        founders,
-        Rc::new(NoHops),
-        0,
-    );
+    let (shards, founders, hops) = (vec![shard.clone()], BTreeMap::new(), Rc::new(NoHops));
+    let router = Router::new((0, 1), (CLUSTER, 1), shards, peers.clone(), founders, hops, 0);
+    let service = CoreService::new(birth);
+    service.open(router.clone());
+    peers.set_service(service);
     start_shards(std::slice::from_ref(&shard), beginning, wheel, SimClock);
     (shard, router)
 }
@@ -195,7 +161,7 @@ impl Service {
         let mut shards = BTreeMap::new();
         for (node, machine) in &cluster.machines {
             let running = cluster.running(*node);
-            let start = async move { start_shard(&running, beginning) };
+            let start = async move { start_shard(&running, beginning, None).0 };
             let shard = cluster.world.spawn_in(machine.domain, start).await;
             shards.insert(*node, shard.expect("nobody kills it"));
         }

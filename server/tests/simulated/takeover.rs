@@ -1,20 +1,13 @@
 //! Waits and leases that a new leader inherits must end under it, also if there are more than it
 //! handles in one go.
 
-use std::rc::Rc;
-
-use crate::raft_support::{Cluster, Running, SHARD, SimEnv, run, sleep_ms, until, wal_config};
-use crate::shard::shard_core;
+use crate::raft_support::{Cluster, run, sleep_ms, until, wal_config};
+use crate::shard::start_shard;
 use leasehold_core::Batch;
 use leasehold_protocol::command::{Caller, Command};
 use leasehold_protocol::ids::{LeaseId, Mode, NodeId, Number, Secret, Token};
 use leasehold_protocol::outcome::Outcome;
-use leasehold_server::env::Clock;
-use leasehold_server::lease::CoreWheel;
-use leasehold_server::node::start_shards;
-use leasehold_server::shard::Shard;
 use leasehold_server::wal::WalConfig;
-use leasehold_sim_env::rt::SimClock;
 use leasehold_testkit::plain;
 
 const SECRET: Secret = Secret([3; 16]);
@@ -24,20 +17,6 @@ const WAIT_MS: u32 = 2_000;
 /// TTL of the waiters' sessions, which outlive their waits.
 const LONG_MS: u32 = 60_000;
 const SHORT_MS: u32 = 6_000;
-
-/// Runs the shard over a node's group.
-fn start_shard(cluster: &Cluster, node: u64) -> impl Future<Output = Rc<Shard<SimEnv>>> + use<> {
-    let running = cluster.running(node);
-    async move { shard_of(running) }
-}
-
-fn shard_of(running: Running) -> Rc<Shard<SimEnv>> {
-    let wheel = CoreWheel::new(SimClock.now());
-    let core = shard_core(&wheel, usize::MAX);
-    let shard = Shard::new(SHARD, running.group, running.state, running.peers, core);
-    start_shards(std::slice::from_ref(&shard), Token(1).into(), wheel, SimClock);
-    shard
-}
 
 async fn propose(cluster: &Cluster, commands: Vec<Command>) -> Vec<Outcome> {
     let (node, leadership) = cluster.leader().await;
@@ -85,7 +64,8 @@ fn a_new_leader_ends_the_waits_and_leases_it_inherited() {
         let (former, _) = cluster.leader().await;
         let next = former % 3 + 1;
         let domain = cluster.machine(next).domain;
-        let starting = start_shard(&cluster, next);
+        let running = cluster.running(next);
+        let starting = async move { start_shard(&running, Token(1).into(), None).0 };
         let shard = cluster.world.spawn_in(domain, starting).await.expect("nobody kills it");
         assert_eq!(cluster.group(former).transfer(Some(NodeId(next))).await, Ok(NodeId(next)));
         let state = shard.state().clone();

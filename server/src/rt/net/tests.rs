@@ -9,7 +9,6 @@ use openraft_rt::AsyncRuntime;
 use super::super::inbox::{Inbox, inbox};
 use super::super::runtime::OsRt;
 use super::*;
-use crate::env::timed::write_within;
 use crate::env::{ByteReader, ByteWriter, Net};
 
 /// Returns a listener on loopback that delivers its sockets to the inbox.
@@ -112,8 +111,7 @@ fn a_peer_that_does_not_read_times_the_writer_out() {
         let ((_reader, mut writer), _theirs) = joined(&addr, &mut sockets).await;
         let flood = vec![0; 64 << 20];
         let limit = Duration::from_millis(50);
-        let error = write_within::<OsRt, _>(&mut writer, &flood, limit).await;
-        assert_eq!(error.expect_err("nobody reads").kind(), ErrorKind::TimedOut);
+        assert!(OsRt::timeout(limit, writer.write_all(&flood)).await.is_err(), "nobody reads");
     });
 }
 

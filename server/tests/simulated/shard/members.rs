@@ -6,9 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
-use futures_util::FutureExt;
-use futures_util::future::{LocalBoxFuture, ready};
-use leasehold_protocol::birth::{BirthAnswer, BirthMember, BirthRecord, KIND_QUERY, Plan};
+use leasehold_protocol::birth::{BirthAnswer, BirthMember, BirthRecord, Plan};
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{ClusterId, NodeId};
 use leasehold_protocol::member::{
@@ -19,14 +17,14 @@ use leasehold_protocol::peer::{MemberEntry, PING};
 use leasehold_protocol::reply::Reply;
 use leasehold_protocol::request::Request;
 use leasehold_server::member::Membership;
-use leasehold_server::net::ForwardService;
-use leasehold_server::raft::{Class, PeerInfo, PeerService};
+use leasehold_server::net::BirthService;
+use leasehold_server::raft::Class;
 use leasehold_server::reply::ReplyTo;
-use leasehold_server::shard::{FORWARD_KIND, Origin, Shard};
+use leasehold_server::shard::{Origin, Shard};
 use leasehold_sim_env::rt::{SimRng, SimRt};
 use openraft::AsyncRuntime;
 
-use super::{Replies, Service, TIMEOUT_MS, start_routed};
+use super::{Replies, Service, TIMEOUT_MS, start_shard};
 use crate::raft_support::{
     CLUSTER, Cluster, Running, SHARD, SimEnv, addr, disk_id, member, run, sleep_ms, until,
 };
@@ -76,42 +74,21 @@ fn a_step_for_an_older_table_does_nothing() {
     });
 }
 
-/// Answers forwarded requests, and queries about this node's identity.
-struct Answers {
-    forward: Rc<ForwardService<SimEnv>>,
-    node: u64,
-    promised: Option<BirthRecord>,
-}
+/// Answers queries about this node's identity.
+struct Answer(BirthAnswer);
 
-impl PeerService for Answers {
-    fn handle(
-        &self,
-        _from: &PeerInfo,
-        kind: u8,
-        body: &[u8],
-    ) -> LocalBoxFuture<'static, Result<Vec<u8>, ErrorCode>> {
-        if kind == KIND_QUERY {
-            let BirthRecord { name, shards, key_hash, .. } = record();
-            let plan = Plan { name, nodes: vec![NodeId(self.node)], shards, key_hash };
-            let promised = self.promised.clone();
-            let answer = BirthAnswer { member: founder(self.node), plan, promised };
-            let answer = leasehold_protocol::codec::encode(&answer);
-            return ready(Ok(answer)).boxed_local();
-        }
-        if kind != FORWARD_KIND {
-            return ready(Err(ErrorCode::UNKNOWN_KIND)).boxed_local();
-        }
-        let (forward, body) = (self.forward.clone(), body.to_vec());
-        async move { forward.forwarded(&body).await }.boxed_local()
+impl BirthService for Answer {
+    fn serve(&self, _kind: u8, _body: &[u8]) -> Result<Vec<u8>, ErrorCode> {
+        Ok(leasehold_protocol::codec::encode(&self.0))
     }
 }
 
 fn start_node(running: &Running, node: u64, runs: bool, promised: Option<BirthRecord>) -> Node {
-    let (shard, router) = start_routed(running, leasehold_protocol::ids::Token(100).into());
-    let peers = running.peers.clone();
+    let plan = Plan { nodes: vec![NodeId(node)], ..record().plan() };
+    let answer = Answer(BirthAnswer { member: founder(node), plan, promised });
+    let beginning = leasehold_protocol::ids::Token(100).into();
+    let (shard, router) = start_shard(running, beginning, Some(Rc::new(answer)));
     let membership = router.add_membership(shard.clone(), Rc::new(record()));
-    let forward = Rc::new(ForwardService::new(router));
-    peers.set_service(Rc::new(Answers { forward, node, promised }));
     if runs {
         drop(SimRt::spawn(membership.clone().run()));
     }
