@@ -13,7 +13,8 @@ groups:
 
       - alert: LeaseholdNoMajority
         expr: |
-          max by (job, shard) (leasehold_shard_leads) == 0
+          max by (job, shard) (leasehold_shard_leader) == 0
+            or max by (job, shard) (leasehold_shard_stuck unless leasehold_shard_leader > 0) > 0
             or sum by (job) (up{job=~"leasehold.*"}) == 0
         for: 30s
         labels:

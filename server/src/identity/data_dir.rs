@@ -241,16 +241,6 @@ impl Remains {
         Ok(Self { path: path.to_owned(), owner, promise, _lock: lock })
     }
 
-    /// Records that the directory lacks entries that the node has acknowledged.
-    pub fn mark_rolled_back(&self) -> Result<(), FileError> {
-        file::replace(&self.path, ROLLED_BACK, &file::encode(FileKind::RolledBack, &[]))
-    }
-
-    /// Returns whether that was recorded.
-    pub fn is_rolled_back(&self) -> Result<bool, FileError> {
-        file::exists(&self.path.join(ROLLED_BACK))
-    }
-
     /// Returns the directory of one core.
     pub fn core_dir(&self, core: u32) -> PathBuf {
         self.path.join(format!("core-{core}"))

@@ -140,6 +140,8 @@ pub struct Group<E: Env> {
     pub(super) snapshots: Rc<Snapshots<E>>,
     /// The snapshot that is being received, and the vote of the leader that sends it.
     pub(super) receiving: RefCell<Option<(Vote, Receiving<E>)>>,
+    /// Whether a received snapshot is being checked or installed.
+    pub(super) installing: Cell<bool>,
     /// Whether the disk recently had no room for a snapshot from the leader.
     pub(super) lacks_room_to_receive: Cell<bool>,
     /// The highest index that a leader has reported as committed.
@@ -203,6 +205,7 @@ impl<E: Env> Group<E> {
             network,
             snapshots,
             receiving,
+            installing: Cell::new(false),
             lacks_room_to_receive: Cell::new(false),
             committed: Cell::new(0),
             progress,

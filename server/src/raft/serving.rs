@@ -208,6 +208,7 @@ impl<E: Env> Group<E> {
             Err(LoadError::Bad(error)) => return Ok(self.bad_snapshot(&error)),
         }
         self.keep_receiving(vote, receiving, |other| *other < vote);
+        self.made_progress();
         Ok(SnapshotAnswer::Continue)
     }
 
@@ -226,6 +227,17 @@ impl<E: Env> Group<E> {
     }
 
     async fn snapshot_end(self: Rc<Self>, request: SnapshotEnd) -> Answer<SnapshotAnswer> {
+        // openraft counts a snapshot as committed before it is durable. A second copy must not be
+        // acknowledged meanwhile.
+        if self.installing.replace(true) {
+            return Err(ErrorCode::BUSY);
+        }
+        let answer = self.install(request).await;
+        self.installing.set(false);
+        answer
+    }
+
+    async fn install(&self, request: SnapshotEnd) -> Answer<SnapshotAnswer> {
         let vote = convert::vote(&request.vote);
         let receiving = self.receiving.borrow_mut().take_if(|(sender, _)| *sender == vote);
         let receiving = receiving.filter(|(_, receiving)| receiving.len() == request.len);

@@ -35,6 +35,11 @@ impl<E: Env> Group<E> {
         self.rounds.pauses_heartbeats() || self.network.followers.borrow().is_pause(serves)
     }
 
+    /// Records that a part of a snapshot has arrived.
+    pub(crate) fn made_progress(&self) {
+        self.standstill.take();
+    }
+
     /// Call it once per heartbeat interval.
     pub(crate) fn watch_progress(&self) {
         let (status, before, was_stuck) = (self.status(), self.standstill.get(), self.is_stuck());
@@ -43,7 +48,8 @@ impl<E: Env> Group<E> {
         let goal = if leads { status.last_index } else { self.committed.get() };
         // A node without a leader has another problem, which is reported as such.
         let is_led = leads || status.role != Role::Candidate && self.has_majority();
-        let waits = at == before.at && status.applied_index < goal && is_led;
+        let stands = at == before.at && !self.installing.get();
+        let waits = stands && status.applied_index < goal && is_led;
         let ticks = if waits { before.ticks.saturating_add(1) } else { 0 };
         self.standstill.set(Standstill { at, ticks });
         let mut followers = self.network.followers.borrow_mut();

@@ -6,11 +6,9 @@
 
 use std::rc::Rc;
 
-use futures_util::FutureExt;
-use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::peer;
 
-use super::{Connection, PeerAnswer, PeerInfo, Peers};
+use super::{Connection, Peers};
 use crate::env::Env;
 
 impl<E: Env> Peers<E> {
@@ -33,16 +31,5 @@ impl<E: Env> Peers<E> {
     /// causes another one.
     pub(crate) fn tell_rolled_back(&self, connection: &Rc<Connection>) {
         let _no_answer_needed = self.queue(connection, peer::ROLLED_BACK, None, |_| {});
-    }
-
-    /// Answers that notice.
-    pub(super) fn told_rolled_back(&self, by: &PeerInfo) -> PeerAnswer {
-        // A process that only knows the secret is no leader.
-        let is_member = self.book.borrow().get(&by.node()).and_then(|known| known.disk);
-        if is_member != Some(by.disk()) {
-            return std::future::ready(Err(ErrorCode::FOREIGN_DISK)).boxed_local();
-        }
-        self.withdraw();
-        std::future::ready(Ok(Vec::new())).boxed_local()
     }
 }

@@ -288,7 +288,9 @@ impl<E: Env> Peers<E> {
             return Ok(self.compare(body));
         }
         if kind == peer::ROLLED_BACK {
-            return Ok(self.told_rolled_back(from));
+            // The sender need not be among the members that an old image knows.
+            self.withdraw();
+            return Ok(std::future::ready(Ok(Vec::new())).boxed_local());
         }
         Ok(self.service()?.handle(from, kind, body))
     }
