@@ -2,28 +2,44 @@
 # A file on a shared disk that one holder of a lock at a time may change:
 #     leasehold lock plans/today -- ./file.sh /shared/plan COMMAND...
 # The command gets the file on its standard input, and prints the new one. Without a command, this
-# prints the file.
+# prints the file, also outside a lock.
 #
-# Each holder writes to a name with its own token, and the highest name counts. So one that comes too
-# late writes a file that nobody reads any more. All but the highest may be deleted at any time.
+# NAME.TOKEN is a version, and the highest counts; the others may be deleted at any time.
+# NAME.FLOOR.fence refuses lower tokens. NAME.TOKEN.draft-PID is a version that is being written.
 set -eu
 export LC_ALL=C
-name=$1
+case $1 in /*) name=$1 ;; *) name=./$1 ;; esac
 shift
-highest() {
-    find "$(dirname "$name")" -maxdepth 1 -name "$(basename "$name").$1" | sort | tail -n 1
+last=
+digits=$(printf '%019d' 0 | sed 's/0/[0-9]/g')
+refuse() {
+    echo "token $LEASEHOLD_TOKEN is refused: the lock of $name has passed on" >&2
+    exit 1
 }
 
-if [ $# = 0 ]; then
-    exec cat "$(highest '*[0-9]')"
+if [ $# != 0 ] || [ "${LEASEHOLD_TOKEN-}" ]; then
+    token=$(printf '%019d' "${LEASEHOLD_TOKEN:?run this under a lock}")
+    floor=$(printf '%019d' "${LEASEHOLD_FLOOR:-$LEASEHOLD_TOKEN}")
+    if [ $# != 0 ]; then floor=$token; fi # a writer shares the file with nobody
+    draft=$name.$token.draft-$$
+    trap 'rm -f "$draft"' EXIT
+    # Both files are made before the directory is read. So either this finds a successor's fence, or
+    # the successor finds this draft and deletes it.
+    if [ $# != 0 ]; then exec 5> "$draft"; fi
+    [ -e "$name.$floor.fence" ] || : > "$name.$floor.fence"
+    for file in "$name".$digits "$name".$digits.fence "$name".$digits.draft*; do
+        number=${file#"$name".}
+        number=${number%%.*}
+        if [ "$number" = "$digits" ]; then continue; fi # no file has such a name
+        if [ "$number" -gt "$token" ]; then refuse; fi
+        if [ "$number" -lt "$floor" ] && [ "$file" != "$name.$number" ]; then rm -f "$file"; fi
+    done
+    last=/dev/null
 fi
-own=$(printf '%s.%019d' "$name" "$LEASEHOLD_TOKEN")
-# Whoever finds this draft knows that its lock has passed on. So it is there before this reads.
-: > "$own.draft"
-last=$(highest '*[0-9]')
-"$@" < "${last:-/dev/null}" > "$own.draft"
-mv "$own.draft" "$own"
-if [ "$(highest '*')" != "$own" ]; then
-    echo "too late: the lock of $name has passed on, and this change may be lost" >&2
-    exit 1
-fi
+for file in "$name".$digits; do
+    if [ -e "$file" ]; then last=$file; fi
+done
+if [ $# = 0 ]; then exec cat "${last:?$name was never written}"; fi
+
+"$@" < "$last" >&5
+mv "$draft" "$name.$token" || { [ -e "$draft" ] || refuse; exit 1; }

@@ -1,14 +1,19 @@
 -- Reads a value, or writes it, unless a later holder of the lock was here:
 --     redis-cli -e --eval redis.lua accounts/42 , "$LEASEHOLD_TOKEN" [NEW-VALUE]
-local token, value = ARGV[1], ARGV[2]
-if not (token and token:match('^[1-9]%d*$')) then
-    return redis.error_reply('ERR the token must be a positive decimal number without leading zeros')
-end
-local lowest = redis.call('HGET', KEYS[1], 'fence')
+-- With a shared lock, give "$LEASEHOLD_TOKEN:$LEASEHOLD_FLOOR".
+
 -- Lua's numbers are exact only up to 2^53, so compare tokens as strings: by length, then by digits.
-if lowest and (#token < #lowest or (#token == #lowest and token < lowest)) then
+local function below(a, b) return #a < #b or (#a == #b and a < b) end
+local given, value = ARGV[1] or '', ARGV[2]
+local token, floor = given:match('^([1-9]%d*):([1-9]%d*)$')
+if not token then token, floor = given:match('^[1-9]%d*$'), given end
+if not token or below(token, floor) or below('9223372036854775807', token) then
+    return redis.error_reply('ERR expected TOKEN or TOKEN:FLOOR, positive decimal numbers below 2^63')
+end
+local lowest = redis.call('HGET', KEYS[1], 'fence') or ''
+if below(token, lowest) then
     return redis.error_reply('FENCED token ' .. token .. ' is refused: the lock has passed on')
 end
-redis.call('HSET', KEYS[1], 'fence', token)
+if below(lowest, floor) then redis.call('HSET', KEYS[1], 'fence', floor) end
 if value then redis.call('HSET', KEYS[1], 'value', value) end
 return redis.call('HGET', KEYS[1], 'value')

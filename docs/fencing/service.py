@@ -4,9 +4,11 @@
     python3 service.py 8080 /var/lib/documents.db
 
     PUT  /NAME     stores a document; the header Fencing-Token has the token of its lock
-    GET  /NAME     returns it; with a Fencing-Token, earlier holders are refused from now on
+    GET  /NAME     returns it; with a Fencing-Token, earlier holders are refused from now on.
+                   A holder of a shared lock also sends its Fencing-Floor
     POST /payments makes a payment once, however often its Idempotency-Key is sent
 """
+import re
 import sqlite3
 import sys
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -17,8 +19,8 @@ CREATE TABLE IF NOT EXISTS payments (key TEXT PRIMARY KEY, amount BLOB);
 """
 # Changes nothing if a later holder was here.
 ADMIT = """
-INSERT INTO documents VALUES (?, x'', ?)
-ON CONFLICT (name) DO UPDATE SET fence = excluded.fence WHERE fence <= excluded.fence
+INSERT INTO documents VALUES (:name, x'', :floor)
+ON CONFLICT (name) DO UPDATE SET fence = max(fence, :floor) WHERE fence <= :token
 """
 
 
@@ -26,28 +28,37 @@ class Service(BaseHTTPRequestHandler):
     def do_PUT(self):
         name, text = self.path, self.body()
         with self.database() as db:  # one transaction: the check and the write go together
-            if not db.execute(ADMIT, (name, self.token())).rowcount:
-                return self.answer(409, b"refused: the lock has passed on\n")
+            if refusal := self.refusal(db):
+                return self.answer(*refusal)
             db.execute("UPDATE documents SET text = ? WHERE name = ?", (text, name))
         self.answer(200)
 
     def do_GET(self):
         with self.database() as db:
-            if self.token() and not db.execute(ADMIT, (self.path, self.token())).rowcount:
-                return self.answer(409, b"refused: the lock has passed on\n")
+            if "Fencing-Token" in self.headers and (refusal := self.refusal(db)):
+                return self.answer(*refusal)
             row = db.execute("SELECT text FROM documents WHERE name = ?", (self.path,)).fetchone()
         self.answer(*(200, row[0]) if row else (404,))
 
     def do_POST(self):
         payment = (self.headers["Idempotency-Key"], self.body())
+        if not payment[0]:
+            return self.answer(400, b"a payment needs an Idempotency-Key\n")
         with self.database() as db:
             is_new = db.execute("INSERT OR IGNORE INTO payments VALUES (?, ?)", payment).rowcount
         self.answer(200, b"paid\n" if is_new else b"was paid before\n")
 
-    def token(self):
-        # Whoever sends none, or no number, comes before all holders.
-        token = self.headers.get("Fencing-Token", "")
-        return int(token) if token.isdecimal() else 0
+    def refusal(self, db: sqlite3.Connection) -> "tuple[int, bytes] | None":
+        """Raises the document's fence, or returns the answer that refuses the request."""
+        token = self.headers.get("Fencing-Token", "").strip()
+        floor = self.headers.get("Fencing-Floor", token).strip()
+        are_numbers = all(re.fullmatch("[1-9][0-9]{0,18}", text) for text in (token, floor))
+        if not (are_numbers and int(floor) <= int(token) < 2**63):
+            return 400, b"Fencing-Token and Fencing-Floor must be the token and the floor of a lock\n"
+        holder = {"name": self.path, "token": int(token), "floor": int(floor)}
+        if not db.execute(ADMIT, holder).rowcount:
+            return 409, b"refused: the lock has passed on\n"
+        return None
 
     def body(self):
         return self.rfile.read(int(self.headers["Content-Length"]))

@@ -27,13 +27,11 @@ WHERE name NOT IN (SELECT customer FROM invoices WHERE night = ?)
 """
 
 
-def write_invoice(database: sqlite3.Connection, token: int, night: str, customer: str) -> None:
-    """Writes an invoice, unless somebody with a higher token has written before."""
-    with database:  # one transaction
-        raised = "UPDATE fence SET token = ? WHERE job = 'nightly' AND token <= ?"
-        if database.execute(raised, (token, token)).rowcount == 0:
-            sys.exit("another machine has taken over")
-        database.execute("INSERT INTO invoices VALUES (?, ?)", (night, customer))
+def fence(database: sqlite3.Connection, token: int) -> None:
+    """Shuts out earlier holders, or ends the program if a later one was here."""
+    raised = "UPDATE fence SET token = ? WHERE job = 'nightly' AND token <= ?"
+    if database.execute(raised, (token, token)).rowcount == 0:
+        sys.exit("another machine has taken over")
 
 
 def main() -> None:
@@ -42,9 +40,14 @@ def main() -> None:
         with client.lock("jobs/nightly", wait=6 * 3600) as lock:
             database = sqlite3.connect(sys.argv[1])
             database.executescript(TABLES)
-            for (customer,) in database.execute(MISSING, [night]).fetchall():
+            with database:  # one transaction; after it, no earlier holder changes what is missing
+                fence(database, lock.token)
+                missing = database.execute(MISSING, [night]).fetchall()
+            for (customer,) in missing:
                 lock.check()
-                write_invoice(database, lock.token, night, customer)
+                with database:
+                    fence(database, lock.token)
+                    database.execute("INSERT INTO invoices VALUES (?, ?)", (night, customer))
 
 
 main()

@@ -60,6 +60,8 @@ class Recipes(unittest.TestCase):
         database = sqlite3.connect(file)
         self.addCleanup(database.close)
         self.finish([self.start("nightly.py", file)])
+        # A machine that has only read shuts out those before it, too.
+        self.assertGreater(database.execute("SELECT token FROM fence").fetchone()[0], 0)
         customers = [(f"customer {number}",) for number in range(20)]
         with database:
             database.executemany("INSERT INTO customers VALUES (?)", customers)

@@ -5,5 +5,7 @@ mod checker;
 mod moving;
 mod page;
 mod postgresql;
-mod recipes;
+mod scripts;
+mod services;
 mod support;
+mod table;

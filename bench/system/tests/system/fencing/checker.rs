@@ -1,15 +1,77 @@
-//! `leasehold::fence::Fence` with tokens of real locks: shared, exclusive, and of a semaphore.
+//! The checks that the libraries offer: `leasehold::fence::Fence`, also with tokens of real locks, and
+//! the functions of the C header.
 
+use std::collections::BTreeMap;
+use std::fs;
+use std::process::Command;
 use std::time::Duration;
 
 use leasehold::fence::Fence;
-use leasehold::{Client, Guard, Session};
+use leasehold::{Client, Guard, Session, Token};
 use leasehold_harness::cluster::Cluster;
 use leasehold_harness::process::beside_others;
-use leasehold_harness::runtime;
-use tokio::runtime::Builder;
+use leasehold_harness::{documents, runtime};
 
-use crate::fencing::support::cluster;
+use crate::fencing::support::{cluster, text};
+use crate::fencing::table::{self, Answer, Holder, Store};
+
+/// Takes a fence, a token and a floor. Prints the new fence, or fails.
+const C_PROGRAM: &str = r#"
+#include <stdio.h>
+#include <stdlib.h>
+#include <leasehold.h>
+int main(int argc, char **argv) {
+    uint64_t fence = strtoull(argv[1], NULL, 10), token = strtoull(argv[2], NULL, 10),
+             floor = strtoull(argv[3], NULL, 10);
+    if (token == floor ? !leasehold_fence_admit(&fence, token)
+                       : !leasehold_fence_admit_shared(&fence, token, floor)) return 1;
+    printf("%llu", (unsigned long long)fence);
+}
+"#;
+
+/// Values in memory, each with its fence. The function returns the new fence, unless it refuses.
+struct Memory<F>(BTreeMap<usize, (u64, u32)>, F);
+
+impl<F: Fn(u64, Holder) -> Option<u64>> Store for Memory<F> {
+    fn read(&mut self, item: usize, holder: Holder) -> Answer<u32> {
+        let (fence, value) = self.0.entry(item).or_default();
+        let admitted = self.1(*fence, holder).inspect(|raised| *fence = *raised);
+        Ok(admitted.map(|_| *value))
+    }
+
+    fn write(&mut self, item: usize, holder: Holder, value: u32) -> Answer<()> {
+        let admitted = self.read(item, holder)?;
+        Ok(admitted.map(|_| self.0.get_mut(&item).expect("just read").1 = value))
+    }
+}
+
+#[test]
+fn the_rust_library_fences() {
+    table::check(&mut Memory(BTreeMap::new(), |lowest, Holder { token, floor }| {
+        let mut fence = Fence::new(Token(lowest));
+        let admitted = if token == floor {
+            fence.admit(Token(token))
+        } else {
+            fence.admit_shared(Token(token), Token(floor))
+        };
+        admitted.ok().map(|()| fence.lowest().0)
+    }));
+}
+
+#[test]
+fn the_c_header_fences() {
+    let dir = tempfile::tempdir().expect("a directory");
+    fs::write(dir.path().join("admit.c"), C_PROGRAM).expect("writable");
+    let mut compiler = Command::new("cc");
+    compiler.args(["admit.c", "-o", "admit", "-I"]).arg(documents::root().join("client-c/include"));
+    let compiled = compiler.current_dir(&dir).output().expect("it runs");
+    assert!(compiled.status.success(), "{}", text(&compiled));
+    table::check(&mut Memory(BTreeMap::new(), |lowest: u64, Holder { token, floor }| {
+        let mut admit = Command::new(dir.path().join("admit"));
+        let output = admit.args([lowest, token, floor].map(|it| it.to_string())).output();
+        text(&output.expect("it runs")).parse().ok()
+    }));
+}
 
 async fn session(cluster: &Cluster) -> Session {
     let client = Client::with_config(cluster.client_config()).await.expect("connected");

@@ -1,4 +1,4 @@
-//! The recipe for Postgres: 200 writers are paused at once, and write to a server of the test's own.
+//! The recipes for Postgres, on a server of the test's own.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -15,13 +15,16 @@ use tempfile::TempDir;
 
 use crate::fencing::page;
 use crate::fencing::support::{PausedWriter, Recipe, acquire, cluster, text};
+use crate::fencing::table::{self, Answer, Holder, Store};
 use leasehold_harness::pipe::Pipe;
 
 const WRITERS: usize = 200;
-/// The table and the function of the recipe.
-const SETUP: &str = include_str!("../../../../../docs/fencing/postgresql.sql");
 /// For root, who may not run Postgres.
 const NOBODY: u32 = 65_534;
+
+fn file(name: &str) -> String {
+    fs::read_to_string(page::recipes().join(name)).expect("a recipe")
+}
 
 /// Returns where the server's programs are: those of Debian's newest package, or else in the `PATH`.
 fn programs() -> Option<PathBuf> {
@@ -68,7 +71,7 @@ impl Postgres {
         let server = Process::spawn(server).expect("it starts");
         let postgres = Self { server, programs, dir };
         until("PostgreSQL answers", || postgres.run("SELECT 1").status.success());
-        let made = postgres.run(SETUP);
+        let made = postgres.run(&file("postgresql.sql"));
         assert!(made.status.success() && made.stderr.is_empty(), "{}", text(&made));
         Some(postgres)
     }
@@ -94,6 +97,16 @@ impl Postgres {
         // If it could not connect, it has read nothing.
         let _ = writes.join().expect("no panic");
         output
+    }
+
+    /// Runs SQL that prints one empty line, and leaves its connection open.
+    fn pause_after(&self, sql: &str) -> Child {
+        let mut psql = self.connect();
+        writeln!(psql.stdin.as_mut().expect("piped"), "{sql}").expect("it reads");
+        let mut line = String::new();
+        BufReader::new(psql.stdout.as_mut().expect("piped")).read_line(&mut line).expect("text");
+        assert_eq!(line, "\n", "the function returns nothing");
+        psql
     }
 
     /// Returns what a query gives.
@@ -165,36 +178,83 @@ fn no_paused_writer_changes_a_row_after_its_successor() {
     assert_eq!(unguarded, WRITERS, "INVALID: the writers would have done no harm anyway");
 }
 
+/// Accounts, and the recipes that read and change one.
+struct Accounts {
+    postgres: Postgres,
+    read: String,
+    write: String,
+}
+
+impl Accounts {
+    fn start(read: &str, write: &str) -> Option<Self> {
+        let postgres = Postgres::start()?;
+        postgres.ask(
+            "CREATE TABLE accounts (id int PRIMARY KEY, balance int, fence bigint DEFAULT 0);
+             INSERT INTO accounts SELECT id, 0 FROM generate_series(0, 42) AS id;",
+        );
+        Some(Self { postgres, read: file(read), write: file(write) })
+    }
+
+    /// Returns what a recipe prints, with the results of its statements.
+    fn run(&self, sql: &str, item: usize, Holder { token, floor }: Holder) -> Answer<String> {
+        let sql = sql.replace("42", &item.to_string());
+        let settings = format!("\\set QUIET off\n\\set token {token}\n\\set floor {floor}");
+        let output = self.postgres.run(&format!("{settings}\n{sql}"));
+        match text(&output) {
+            all if all.contains("has passed on") || all.contains("UPDATE 0") => Ok(None),
+            all if output.stderr.is_empty() => Ok(Some(all)),
+            all => Err(all),
+        }
+    }
+}
+
+impl Store for Accounts {
+    fn read(&mut self, item: usize, holder: Holder) -> Answer<u32> {
+        let Some(all) = self.run(&self.read, item, holder)? else { return Ok(None) };
+        all.lines().find_map(|line| line.parse().ok()).map(Some).ok_or(all)
+    }
+
+    fn write(&mut self, item: usize, holder: Holder, value: u32) -> Answer<()> {
+        let sql = self.write.replace("balance - 100", &value.to_string());
+        Ok(self.run(&sql, item, holder)?.map(drop))
+    }
+}
+
 #[test]
-fn a_late_transaction_changes_nothing() {
+fn the_function_fences() {
+    let _slot = beside_others();
+    let Some(mut accounts) = Accounts::start("balance.sql", "withdraw.sql") else { return };
+    table::check(&mut accounts);
+    let postgres = accounts.postgres;
+    let recipe = Recipe::of("PostgreSQL").setting("PGHOST", postgres.socket_dir());
+    recipe.setting("PGUSER", "postgres").fences(&cluster(), "accounts/42 has passed on");
+    assert_eq!(postgres.ask("SELECT balance FROM accounts WHERE id = 42"), "-100");
+}
+
+#[test]
+fn a_column_fences() {
+    let _slot = beside_others();
+    let Some(mut accounts) = Accounts::start("one-row-read.sql", "one-row.sql") else { return };
+    table::check(&mut accounts);
+}
+
+#[test]
+fn open_transactions_of_readers_keep_only_the_next_writer_waiting() {
     let _slot = beside_others();
     let Some(postgres) = Postgres::start() else { return };
-    postgres.ask(
-        "CREATE TABLE accounts (id int PRIMARY KEY, balance int, fence bigint DEFAULT 0);
-         INSERT INTO accounts VALUES (42, 1000);",
-    );
-    let cluster = cluster();
-    let recipe = Recipe::new(page::command("FENCING.md", "PostgreSQL"));
-    let recipe = recipe.setting("PGHOST", postgres.socket_dir()).setting("PGUSER", "postgres");
-    let [_, refused] = recipe.meets_a_late_writer(&cluster);
-    assert!(refused.contains("is refused: the lock of accounts/42 has passed on"), "{refused}");
-    let balance = || postgres.ask("SELECT balance FROM accounts");
-    assert_eq!(balance(), "900");
-
-    // Readers share a lock: tokens 60 and 61, whose floor is 60.
-    let admits = |token: u64, floor: u64| {
-        let call = format!("SELECT fence('readers', {token}, {floor})");
-        postgres.run(&call).stderr.is_empty()
-    };
-    assert!(
-        admits(61, 60) && admits(60, 60) && !admits(59, 59) && admits(62, 62) && !admits(61, 60)
-    );
-
-    // The recipe for a single row.
-    let row = include_str!("../../../../../docs/fencing/one-row.sql");
-    for (token, expected) in [(42, "800"), (41, "800"), (42, "700")] {
-        postgres.ask(&row.replace(":token", &token.to_string()));
-        assert_eq!(balance(), expected, "token {token}");
+    // A statement that has to wait for a lock fails.
+    postgres.ask("ALTER DATABASE postgres SET lock_timeout = '100ms'");
+    for level in ["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"] {
+        let fence = |token: u64, floor: u64| format!("SELECT fence('{level}', {token}, {floor});");
+        let begin = |token| format!("BEGIN ISOLATION LEVEL {level}; {}", fence(token, 10));
+        postgres.ask(&fence(11, 10));
+        let mut open = postgres.pause_after(&begin(11));
+        postgres.ask(&format!("{} {} COMMIT;", fence(12, 10), begin(12)));
+        let writer = text(&postgres.run(&fence(13, 13)));
+        assert!(writer.contains("lock timeout"), "{level}: {writer}");
+        writeln!(open.stdin.take().expect("piped"), "COMMIT;").expect("it reads");
+        assert_eq!(text(&open.wait_with_output().expect("it ends")), "", "{level}");
+        postgres.ask(&fence(13, 13));
     }
 }
 
@@ -204,15 +264,9 @@ fn an_open_transaction_does_not_keep_the_successor_waiting() {
     let _slot = beside_others();
     let Some(postgres) = Postgres::start() else { return };
     postgres.ask("ALTER DATABASE postgres SET idle_in_transaction_session_timeout = '1s'");
-    let mut paused = postgres.connect();
-    let mut input = paused.stdin.take().expect("piped");
-    writeln!(input, "BEGIN; SELECT fence('accounts/42', 41);").expect("it reads");
-    let mut line = String::new();
-    BufReader::new(paused.stdout.take().expect("piped")).read_line(&mut line).expect("text");
-    assert_eq!(line, "\n", "the function returns nothing");
+    let mut paused = postgres.pause_after("BEGIN; SELECT fence('accounts/42', 41);");
     postgres.ask("SELECT fence('accounts/42', 42)");
-    writeln!(input, "COMMIT;").expect("it reads");
-    drop(input);
+    writeln!(paused.stdin.take().expect("piped"), "COMMIT;").expect("it reads");
     let ended = text(&paused.wait_with_output().expect("it ends"));
     assert!(ended.contains("idle-in-transaction timeout"), "{ended}");
 }

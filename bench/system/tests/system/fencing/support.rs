@@ -13,7 +13,7 @@ pub(crate) use leasehold_harness::skip::installed as are_installed;
 use rustix::process::Signal;
 use serde_json::json;
 
-use crate::fencing::page::recipes;
+use crate::fencing::page::{self, recipes};
 use leasehold_harness::pipe::Pipe;
 
 /// Starts a cluster of one node, which is enough for a recipe.
@@ -94,6 +94,11 @@ impl Recipe {
         Self { text, settings: Vec::new() }
     }
 
+    /// Returns the command of a section of `FENCING.md`.
+    pub(crate) fn of(heading: &str) -> Self {
+        Self::new(page::command("FENCING.md", heading))
+    }
+
     /// Changes an address or a path of the document into one of the test.
     pub(crate) fn with(mut self, theirs: &str, ours: &str) -> Self {
         assert!(self.text.contains(theirs), "no {theirs} in {}", self.text);
@@ -113,10 +118,15 @@ impl Recipe {
     }
 
     /// Runs only the command, as a client that still believes to hold the lock.
-    pub(crate) fn run_late(&self, cluster: &Cluster, token: u64) -> Output {
+    fn run_late(&self, cluster: &Cluster, token: u64) -> Output {
         let (_, command) = self.text.split_once(" -- ").expect("a command");
         let mut shell = self.shell(cluster, command);
-        shell.env("LEASEHOLD_TOKEN", token.to_string()).output().expect("it runs")
+        let token = token.to_string();
+        shell
+            .env("LEASEHOLD_TOKEN", &token)
+            .env("LEASEHOLD_FLOOR", &token)
+            .output()
+            .expect("it runs")
     }
 
     fn shell(&self, cluster: &Cluster, text: &str) -> Command {
@@ -131,17 +141,14 @@ impl Recipe {
         shell
     }
 
-    /// The test of each recipe: a writer is stopped, another one gets the lock and writes, and the
-    /// first one goes on. Returns the outputs of both.
-    pub(crate) fn meets_a_late_writer(&self, cluster: &Cluster) -> [String; 2] {
-        let key = self.text.split(' ').nth(2).expect("leasehold lock KEY").to_owned();
-        let mut late = PausedWriter::start(cluster, &[key]);
+    /// Runs it under a real lock, and then as a holder before that, who must be refused with these
+    /// words. Returns the output of the first run.
+    pub(crate) fn fences(&self, cluster: &Cluster, refusal: &str) -> String {
         let present = self.run(cluster);
         assert!(present.status.success(), "the present holder: {}", text(&present));
-        late.wake();
-        let refused = self.run_late(cluster, late.tokens()[0]);
-        assert!(!refused.status.success(), "the late writer was not refused: {}", text(&refused));
-        [text(&present), text(&refused)]
+        let late = self.run_late(cluster, 1);
+        assert!(!late.status.success() && text(&late).contains(refusal), "{}", text(&late));
+        text(&present)
     }
 }
 
