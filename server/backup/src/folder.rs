@@ -34,8 +34,14 @@ impl Folder {
             return Err(Error::Usage(text));
         }
         let name = ObjectName { bucket: bucket.into(), name: name.into() };
-        Object::open(&name)?;
+        object::check(&name)?;
         Ok(Self::Objects(name))
+    }
+
+    /// Returns why a store cannot be used, as far as that shows without a request.
+    pub fn store_problem(&self) -> Option<String> {
+        let Self::Objects(folder) = self else { return None };
+        object::check(folder).unwrap_or_else(|error| Some(error.to_string()))
     }
 
     /// Returns the place of a backup with this name.

@@ -9,6 +9,7 @@ mod folder;
 mod object;
 mod place;
 mod series;
+mod store;
 
 use std::fmt::Display;
 use std::io;

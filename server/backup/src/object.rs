@@ -5,19 +5,17 @@
 //! ignores the condition is detected beforehand, and nothing is published there.
 
 use std::fmt::Display;
-use std::time::Duration;
 
 use futures_util::TryStreamExt;
 use leasehold_core::backup::{Contents, Inspector};
-use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, S3CopyIfNotExists};
+use object_store::multipart::{MultipartStore, PartId};
 use object_store::path::Path;
-use object_store::{
-    ClientConfigKey, Error as StoreError, MultipartUpload, ObjectStore, ObjectStoreExt, RetryConfig,
-};
+use object_store::{Error as StoreError, MultipartId, ObjectStore, ObjectStoreExt};
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 
 use super::place::{ObjectName, Place};
+use super::store::{Store, Unusable};
 use super::{Draft, Error, unsound};
 
 /// Size of an uploaded part, which is buffered in memory. Stores accept 10 000 parts of at least 5
@@ -27,44 +25,33 @@ const PART_LEN: usize = 8 * 1024 * 1024;
 const PIECES_AHEAD: usize = 4;
 /// Largest object that stores copy in a single request.
 const COPY_MAX: u64 = 5 * 1024 * 1024 * 1024;
-/// Maximum number of retries of a request that failed or was not answered.
-const RETRIES_MAX: usize = 5;
-/// Time after the first attempt from which on a request is not retried.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
-/// Timeout of one request; the store needs some time to copy a large backup.
-const REQUEST_TIMEOUT: &str = "600s";
 
-/// Opens the store of `name` with the address and the credentials in the environment (`AWS_…`).
-fn open_store(name: &ObjectName) -> Result<AmazonS3, Error> {
-    // Fails if a provider is installed already, which serves as well.
-    let _ = rustls::crypto::ring::default_provider().install_default();
-    let retry = RetryConfig {
-        max_retries: RETRIES_MAX,
-        retry_timeout: RETRY_TIMEOUT,
-        ..RetryConfig::default()
-    };
-    let mut builder = AmazonS3Builder::from_env()
-        .with_bucket_name(&name.bucket)
-        .with_retry(retry)
-        .with_config(AmazonS3ConfigKey::Client(ClientConfigKey::Timeout), REQUEST_TIMEOUT)
-        .with_disable_bulk_delete(true);
-    if builder.get_config_value(&AmazonS3ConfigKey::CopyIfNotExists).is_none() {
-        builder = builder.with_copy_if_not_exists(S3CopyIfNotExists::Multipart);
+/// Checks the name of a folder and the settings in the environment. Sends no request. Returns what
+/// keeps the store from being used, if that is no reason to refuse a node's configuration.
+pub(super) fn check(folder: &ObjectName) -> Result<Option<String>, Error> {
+    Path::parse(&folder.name).map_err(|error| wrong(folder, &error))?;
+    match Store::open(&folder.bucket) {
+        Ok(_) => Ok(None),
+        Err(Unusable::Requests(why)) => Ok(Some(format!("{folder}: {why}"))),
+        Err(Unusable::Settings(error)) => Err(wrong(folder, &error)),
     }
-    builder.build().map_err(|error| Error::Usage(format!("{name}: {error}")))
+}
+
+fn wrong(name: &ObjectName, error: &dyn Display) -> Error {
+    Error::Usage(format!("{name}: {error}"))
 }
 
 /// Returns the last parts of the names of all objects directly in `folder`.
 pub(super) async fn list(folder: &ObjectName) -> Result<Vec<String>, Error> {
     let object = Object::open(folder)?;
-    let listed = object.store.list_with_delimiter(Some(&object.path)).await;
+    let listed = object.store.prompt.list_with_delimiter(Some(&object.path)).await;
     let objects = listed.map_err(object.at())?.objects;
     Ok(objects.iter().filter_map(|found| found.location.filename()).map(str::to_owned).collect())
 }
 
 /// An object of a store.
 pub(super) struct Object {
-    store: AmazonS3,
+    store: Store,
     path: Path,
     name: ObjectName,
 }
@@ -72,14 +59,14 @@ pub(super) struct Object {
 impl Object {
     /// Checks the name and the settings in the environment. Sends no request.
     pub(super) fn open(name: &ObjectName) -> Result<Self, Error> {
-        let path = Path::parse(&name.name);
-        let path = path.map_err(|error| Error::Usage(format!("{name}: {error}")))?;
-        Ok(Self { store: open_store(name)?, path, name: name.clone() })
+        let path = Path::parse(&name.name).map_err(|error| wrong(name, &error))?;
+        let store = Store::open(&name.bucket).map_err(|error| wrong(name, &error))?;
+        Ok(Self { store, path, name: name.clone() })
     }
 
     /// Removes the object, if it exists.
     pub(super) async fn remove(&self) -> Result<(), Error> {
-        match self.store.delete(&self.path).await {
+        match self.store.prompt.delete(&self.path).await {
             Err(StoreError::NotFound { .. }) => Ok(()),
             other => other.map_err(self.at()),
         }
@@ -92,7 +79,7 @@ impl Object {
 
     /// Runs the inspector on its own thread, since `leasehold pipe` moves its tasks between threads.
     async fn inspect(&self, path: &Path) -> Result<Contents, Error> {
-        let answer = self.store.get(path).await.map_err(self.at())?;
+        let answer = self.store.prompt.get(path).await.map_err(self.at())?;
         let (tell, mut told) = mpsc::channel::<Vec<u8>>(PIECES_AHEAD);
         let name = self.name.clone();
         let inspected = spawn_blocking(move || {
@@ -115,7 +102,7 @@ impl Object {
 
     /// Writes the whole object to a draft, without checking it.
     pub(super) async fn copy_to(&self, draft: &mut impl Draft) -> Result<(), Error> {
-        let answer = self.store.get(&self.path).await.map_err(self.at())?;
+        let answer = self.store.prompt.get(&self.path).await.map_err(self.at())?;
         let mut stream = answer.into_stream();
         while let Some(bytes) = stream.try_next().await.map_err(self.at())? {
             draft.put(&bytes).await?;
@@ -126,18 +113,27 @@ impl Object {
     /// Checks that the store refuses to copy to an existing name; the draft itself serves as the
     /// target.
     async fn check_condition(&self, draft: &Path) -> Result<(), Error> {
-        match self.store.copy_if_not_exists(draft, draft).await {
+        match self.store.patient.copy_if_not_exists(draft, draft).await {
             Err(StoreError::AlreadyExists { .. }) => Ok(()),
-            Err(error) => Err(self.failed(&error)),
+            Err(error) => Err(self.at()(error)),
             Ok(()) => Err(self.failed(
                 &"the store would overwrite what has this name (it ignores If-None-Match)",
             )),
         }
     }
 
-    /// Adds the object's name to an error.
+    /// Adds the object's name and the first cause to an error.
     fn at(&self) -> impl Fn(StoreError) -> Error {
-        |error| self.failed(&error)
+        |error| {
+            // The text alone does not tell a timeout from a refused connection or a bad certificate.
+            let first: &dyn std::error::Error = &error;
+            let cause = std::iter::successors(Some(first), |it| it.source()).last();
+            let cause = cause.map(ToString::to_string).unwrap_or_default();
+            match error.to_string() {
+                text if text.contains(&cause) => self.failed(&text),
+                text => self.failed(&format!("{text}: {cause}")),
+            }
+        }
     }
 
     fn failed(&self, error: &dyn Display) -> Error {
@@ -149,7 +145,8 @@ impl Object {
 pub(super) struct ObjectDraft {
     object: Object,
     draft: Path,
-    upload: Option<Box<dyn MultipartUpload>>,
+    upload: Option<MultipartId>,
+    sent: Vec<PartId>,
     part: Vec<u8>,
     len: u64,
     complete: bool,
@@ -157,30 +154,34 @@ pub(super) struct ObjectDraft {
 
 impl ObjectDraft {
     pub(super) async fn new(object: Object) -> Result<Self, Error> {
-        match object.store.head(&object.path).await {
+        match object.store.prompt.head(&object.path).await {
             Err(StoreError::NotFound { .. }) => {}
             Ok(_) => return Err(Error::Usage(format!("{} exists already", object.name))),
-            Err(error) => return Err(object.failed(&error)),
+            Err(error) => return Err(object.at()(error)),
         }
         let random = getrandom::u64().map_err(|error| object.failed(&error))?;
         let draft = Path::parse(format!("{}.{random:016x}.new", object.name.name));
-        let draft = draft.map_err(|error| Error::Usage(format!("{}: {error}", object.name)))?;
-        Ok(Self { object, draft, upload: None, part: Vec::new(), len: 0, complete: false })
+        let draft = draft.map_err(|error| wrong(&object.name, &error))?;
+        let (sent, part) = (Vec::new(), Vec::new());
+        Ok(Self { object, draft, upload: None, sent, part, len: 0, complete: false })
     }
 
     async fn send_part(&mut self) -> Result<(), Error> {
         let part = std::mem::take(&mut self.part);
         self.len += part.len() as u64;
-        let upload = self.upload.as_mut().expect("a draft is begun before it is written");
-        upload.put_part(part.into()).await.map_err(self.object.at())
+        let upload = self.upload.as_ref().expect("a draft is begun before it is written");
+        let store = &self.object.store.patient;
+        let sent = store.put_part(&self.draft, upload, self.sent.len(), part.into()).await;
+        self.sent.push(sent.map_err(self.object.at())?);
+        Ok(())
     }
 }
 
 impl Draft for ObjectDraft {
     async fn begin(&mut self) -> Result<(), Error> {
         self.discard().await?;
-        (self.part, self.len, self.complete) = (Vec::new(), 0, false);
-        let upload = self.object.store.put_multipart(&self.draft).await;
+        (self.sent, self.part, self.len, self.complete) = (Vec::new(), Vec::new(), 0, false);
+        let upload = self.object.store.prompt.create_multipart(&self.draft).await;
         self.upload = Some(upload.map_err(self.object.at())?);
         Ok(())
     }
@@ -201,8 +202,9 @@ impl Draft for ObjectDraft {
         if !self.part.is_empty() {
             self.send_part().await?;
         }
-        let upload = self.upload.as_mut().expect("a draft is begun before it is written");
-        upload.complete().await.map_err(self.object.at())?;
+        let upload = self.upload.as_ref().expect("a draft is begun before it is written");
+        let (store, parts) = (&self.object.store.patient, std::mem::take(&mut self.sent));
+        store.complete_multipart(&self.draft, upload, parts).await.map_err(self.object.at())?;
         self.complete = true;
         Ok(())
     }
@@ -218,13 +220,15 @@ impl Draft for ObjectDraft {
         }
         self.object.check_condition(&self.draft).await?;
         let (from, to) = (&self.draft, &self.object.path);
-        self.object.store.copy_if_not_exists(from, to).await.map_err(self.object.at())
+        self.object.store.patient.copy_if_not_exists(from, to).await.map_err(self.object.at())
     }
 
     async fn discard(&mut self) -> Result<(), Error> {
-        let Some(mut upload) = self.upload.take() else { return Ok(()) };
-        let aborted = if self.complete { Ok(()) } else { upload.abort().await };
-        let deleted = match self.object.store.delete(&self.draft).await {
+        let Some(upload) = self.upload.take() else { return Ok(()) };
+        let store = &self.object.store.prompt;
+        let aborted =
+            if self.complete { Ok(()) } else { store.abort_multipart(&self.draft, &upload).await };
+        let deleted = match store.delete(&self.draft).await {
             Err(StoreError::NotFound { .. }) => Ok(()),
             other => other,
         };

@@ -71,6 +71,9 @@ impl Config {
                 "backup-to: {path} is no directory; until it is, there are no backups"
             ));
         }
+        if let Some(problem) = self.cluster.backup_to.as_ref().and_then(Folder::store_problem) {
+            warnings.push(format!("backup-to: {problem}; no backups can be made"));
+        }
         warnings
     }
 

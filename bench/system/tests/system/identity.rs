@@ -7,6 +7,7 @@ mod periodic;
 mod restored;
 #[cfg(feature = "s3")]
 mod s3;
+mod store_settings;
 
 use std::process::{Output, Stdio};
 use std::sync::Arc;
