@@ -1,32 +1,70 @@
 //! Line-based input and output. A line that is too long is skipped, whatever its length, and a
 //! partially read line is never lost.
 
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::fs::{FileType, fstat};
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, Stdin};
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
+use tokio::time::sleep;
 
+use super::super::beside;
 use super::super::exit::CliError;
 
 /// Longest line of input, in bytes.
 pub(super) const LINE_LEN_MAX: u64 = 64 * 1024;
+/// Bytes that are written at a time. A caller that reads no such piece is not reading.
+const PIECE_LEN: usize = 4096;
+/// Interval between two looks at the input while the output is blocked.
+const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 /// Writes lines until all senders are dropped. A closed standard output is not an error.
-pub(super) async fn write(mut lines: mpsc::Receiver<Value>) -> Result<(), CliError> {
+///
+/// While the output is blocked, the input is not read, and so nobody would come to its end. So this
+/// notifies `abandoned` if the output has been blocked for `patience` and no more input can arrive.
+pub(super) async fn write(
+    mut lines: mpsc::Receiver<Value>,
+    patience: Duration,
+    abandoned: Arc<Notify>,
+) -> Result<(), CliError> {
     let mut out = tokio::io::stdout();
     while let Some(line) = lines.recv().await {
         let mut text = line.to_string();
         text.push('\n');
-        while let Ok(line) = lines.try_recv() {
+        while text.len() < PIECE_LEN
+            && let Ok(line) = lines.try_recv()
+        {
             text.push_str(&line.to_string());
             text.push('\n');
         }
-        let written = out.write_all(text.as_bytes()).await;
-        match written.and(out.flush().await) {
-            Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => return Ok(()),
-            other => other.map_err(CliError::Io)?,
+        for piece in text.as_bytes().chunks(PIECE_LEN) {
+            let write = async { out.write_all(piece).await.and(out.flush().await) };
+            let look = async {
+                sleep(patience).await;
+                while !is_input_complete() {
+                    sleep(LOOK_EVERY).await;
+                }
+                abandoned.notify_one();
+            };
+            match beside(write, look).await {
+                Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => return Ok(()),
+                other => other.map_err(CliError::Io)?,
+            }
         }
     }
     Ok(())
+}
+
+/// Returns whether the input is a file or was closed by its writers, however much of it is unread.
+fn is_input_complete() -> bool {
+    let input = std::io::stdin();
+    let is_file = fstat(&input).is_ok_and(|it| FileType::from_raw_mode(it.st_mode).is_file());
+    // Hang-ups and errors are reported without being asked for.
+    let mut closed = [PollFd::new(&input, PollFlags::RDHUP)];
+    is_file || poll(&mut closed, Some(&Timespec::default())).is_ok_and(|ready| ready > 0)
 }
 
 /// One line of input.

@@ -4,6 +4,7 @@ mod acquire;
 mod holds;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold::error::ErrorCode;
@@ -13,7 +14,7 @@ use leasehold::{Client, Error, Guard, Session};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use tokio::io::{BufReader, Stdin};
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 use tokio::task::{AbortHandle, JoinSet};
 
 use self::acquire::{Granted, GrantedAll};
@@ -22,7 +23,7 @@ use super::super::options::Options;
 use super::super::request_events::RequestEvents;
 use super::super::signals::Signals;
 use super::super::watch::place;
-use super::super::{FAREWELL, farewell, json};
+use super::super::{FAREWELL, beside, farewell, json};
 use super::ask::answer;
 use super::lines::{LINE_LEN_MAX, Line, LineReader, write};
 use super::members::tell_members;
@@ -106,11 +107,12 @@ pub(super) async fn run(
     signals: &mut Signals,
 ) -> Result<Option<Signal>, CliError> {
     let (out, lines) = mpsc::channel(LINES_MAX);
-    let writer = tokio::spawn(write(lines));
+    let (patience, abandoned) = (options.timeout(), Arc::new(Notify::new()));
+    let writer = tokio::spawn(write(lines, patience, Arc::clone(&abandoned)));
     let ready = json!({ "event": "ready", "protocol": 1, "ttl_ms": ttl.as_millis() as u64 });
     let mut pipe = Pipe {
         options: options.clone(),
-        client,
+        client: client.clone(),
         session,
         holds: BTreeMap::new(),
         forget_at: FORGET_AT_MIN,
@@ -126,13 +128,21 @@ pub(super) async fn run(
     let mut input = BufReader::new(tokio::io::stdin());
     let work = async {
         let served = pipe.serve(&mut input).await;
-        // A caller that does not read its replies must not keep its locks by that.
-        let patience = options.timeout();
-        let _ = tokio::time::timeout(patience + FAREWELL, pipe.answer_open(patience)).await;
+        let late = async {
+            tokio::time::sleep(patience + FAREWELL).await;
+            abandoned.notify_one();
+        };
+        beside(pipe.answer_open(patience), late).await;
         served
     };
+    // A caller that does not read its replies must not keep its locks by that. It still gets all
+    // replies if it reads again.
+    let release = async {
+        abandoned.notified().await;
+        farewell(client).await;
+    };
     let served = tokio::select! {
-        served = work => served,
+        served = beside(work, release) => served,
         signal = signals.next() => {
             farewell(pipe.end_tasks().await).await;
             // A caller that does not read its replies must not delay the end.

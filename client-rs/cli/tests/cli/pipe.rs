@@ -1,5 +1,9 @@
 //! `pipe`: its requests, replies and events.
 
+use std::net::Shutdown;
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
+
 use super::*;
 
 #[test]
@@ -227,6 +231,46 @@ fn pipe_hands_a_hold_over_and_another_goes_on_with_it() {
     other.done(json!({"id": 3, "op": "release", "key": "own", "token": own["token"]}));
     assert!(server.tokens("own").is_empty());
     other.end();
+}
+
+/// The replies are far more than the pipe and the kernel buffer; the requests are not.
+#[test]
+fn pipe_releases_at_the_end_of_its_input_while_its_output_is_blocked() {
+    const MALFORMED: usize = 10_000;
+    let server = TestServer::start();
+    let acquire = |key| format!("{}\n", json!({"id": key, "op": "acquire", "key": key}));
+    let start = |key: &'static str, input: Stdio, write: &mut dyn Write| {
+        let requests = [acquire(key), "x\n".repeat(MALFORMED), acquire("late")];
+        write.write_all(requests.concat().as_bytes()).expect("it has room");
+        let mut command = program(&server);
+        command.args(["pipe", "--ttl", "600s", "--timeout", "5s"]).stdin(input);
+        (key, command.stdout(Stdio::piped()).spawn().expect("it runs"))
+    };
+    let (from_pipe, mut to_pipe) = std::io::pipe().expect("a pipe");
+    let (from_socket, mut to_socket) = UnixStream::pair().expect("sockets");
+    let mut file = tempfile::NamedTempFile::new().expect("a file");
+    let pipes = [
+        start("pipe", from_pipe.into(), &mut to_pipe),
+        start("socket", OwnedFd::from(from_socket).into(), &mut to_socket),
+        start("file", file.reopen().expect("it is there").into(), &mut file),
+    ];
+    drop(to_pipe);
+    to_socket.shutdown(Shutdown::Write).expect("connected");
+
+    for (key, pipe) in pipes {
+        eventually("the lock was held and is released", || {
+            json(&run(&server, &["get", key, "--json"])).get("last_end").is_some()
+        });
+        assert!(server.tokens(key).is_empty());
+        let output = pipe.wait_with_output().expect("it ends");
+        assert_eq!(output.status.code(), Some(0), "{key}");
+        let lines = text(&output.stdout);
+        let lines = lines.lines().map(|line| serde_json::from_str::<Value>(line).expect("JSON"));
+        let replies: Vec<Value> = lines.filter(|line| line.get("id").is_some()).collect();
+        assert_eq!(replies.len(), MALFORMED + 2, "{key}: each request is answered");
+        let late = replies.iter().find(|reply| reply["id"] == "late").expect("answered");
+        assert_eq!(late["error"], "lease_dead", "{key}");
+    }
 }
 
 #[test]
