@@ -513,6 +513,7 @@ impl Core {
         if let Some(shard) = exchange.shard {
             self.take_hint(conn, shard, &reply);
         }
+        let is_retried = matches!(&reply, Reply::Error(error) if self.retries(id, error.code));
         let Some(exchange) = self.exchanges.get_mut(&id) else { return };
         // The cluster has executed or refused the command, and taken its acknowledgements.
         if matches!(reply, Reply::Outcome(_)) && exchange.last_sent == sent_at {
@@ -523,8 +524,7 @@ impl Core {
         }
         match reply {
             // A later attempt was made since, so the error of an earlier one does not matter.
-            Reply::Error(error) if is_retried_here(error.code) && sent_at != exchange.last_sent => {
-            }
+            Reply::Error(_) if is_retried && sent_at != exchange.last_sent => {}
             Reply::Error(error) => self.attempt_failed(conn, id, error),
             Reply::Outcome(OutcomeReply { outcome: Outcome::Queued { .. }, .. }) => {
                 let Owner::Acquire(op) = exchange.owner else { return };
@@ -573,14 +573,20 @@ impl Core {
         }
     }
 
+    /// Returns whether the exchange goes on after this error. A watch that has begun waits for room,
+    /// because it is promised to survive the loss of its node.
+    fn retries(&self, id: ExchangeId, code: ErrorCode) -> bool {
+        is_retried_here(code) || code == ErrorCode::WATCHES_FULL && self.resumes_feed(id)
+    }
+
     /// Handles an error: ends the exchange or schedules another attempt.
     fn attempt_failed(&mut self, conn: ConnId, id: ExchangeId, error: ErrorReply) {
         let why = Failure::new(error.code, error.message);
         let answering = self.router.node_of(conn);
-        let exchange = self.exchanges.get_mut(&id).expect("the caller looked it up");
-        if !is_retried_here(error.code) {
+        if !self.retries(id, error.code) {
             return self.finish(id, Err(why), self.now);
         }
+        let exchange = self.exchanges.get_mut(&id).expect("the caller looked it up");
         exchange.uncertain |= error.code.class() == ErrorClass::Unknown;
         let target = self.router.target_of(conn);
         let renewal = exchange.patience;
@@ -765,9 +771,15 @@ pub(super) const fn as_request(shard: ShardId, timeout_ms: u32, command: Command
 }
 
 /// Returns whether the next attempt should go to another node: this one has lost track of a wait,
-/// has not joined the cluster yet, or is about to stop.
+/// has not joined the cluster yet, is about to stop, or has no room for a watch.
 fn another_may_answer(code: ErrorCode) -> bool {
-    matches!(code, ErrorCode::RESYNC | ErrorCode::NOT_READY | ErrorCode::SHUTTING_DOWN)
+    matches!(
+        code,
+        ErrorCode::RESYNC
+            | ErrorCode::NOT_READY
+            | ErrorCode::SHUTTING_DOWN
+            | ErrorCode::WATCHES_FULL
+    )
 }
 
 /// Returns whether this library repeats a request that got this code, instead of returning the code

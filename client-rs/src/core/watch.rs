@@ -103,6 +103,8 @@ struct Feed {
     silent_since: Option<BootTime>,
     /// Whether items may be delayed, because a node reported that or because no node replies.
     uncertain: bool,
+    /// Whether a node has ever served it.
+    has_begun: bool,
 }
 
 /// See the module.
@@ -155,7 +157,11 @@ impl Core {
             let from = self.first_from(shard, begin)?;
             let (exchange, partial) = (None, Vec::new());
             let silent_since = Some(self.now);
-            feeds.insert(shard, Feed { exchange, from, partial, silent_since, uncertain: false });
+            let (uncertain, has_begun) = (false, false);
+            feeds.insert(
+                shard,
+                Feed { exchange, from, partial, silent_since, uncertain, has_begun },
+            );
         }
         let id = WatchId(self.fresh());
         let (queue, queue_bytes, failed) = (VecDeque::new(), 0, None);
@@ -245,6 +251,15 @@ impl Core {
         self.watches.get_mut(&id)?.feeds.get_mut(&shard)
     }
 
+    /// Returns whether the exchange resumes a feed that a node has served before.
+    pub(super) fn resumes_feed(&self, exchange: ExchangeId) -> bool {
+        let Some(Owner::Watch(id, shard)) = self.exchanges.get(&exchange).map(Exchange::owner)
+        else {
+            return false;
+        };
+        self.watches.get(id).and_then(|watch| watch.feeds.get(shard)).is_some_and(|it| it.has_begun)
+    }
+
     /// Handles the loss of the connection that carried a feed's attempt.
     pub(super) fn feed_detached(&mut self, id: WatchId, shard: ShardId) {
         let now = self.now;
@@ -316,6 +331,7 @@ impl Core {
         self.timers.cancel(Timer::Exchange(exchange));
         if let Some(feed) = self.feed_of(id, shard) {
             feed.silent_since = None;
+            feed.has_begun = true;
         }
         match reply {
             Reply::WatchEvents(events) => self.take_events(id, shard, events),

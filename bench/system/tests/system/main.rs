@@ -5,6 +5,7 @@ mod fencing;
 mod follow;
 mod harness;
 mod identity;
+mod limits;
 mod members;
 mod memory;
 mod monitoring;
