@@ -34,7 +34,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     loop {
         println!("standing by");
         let name = std::process::id().to_string();
-        let leading = election.campaign(&session, name).run(|token| consume(token, &stream, &dir));
+        let campaign = election.campaign(&session, name).patient();
+        let leading = campaign.run(|token| consume(token, &stream, &dir));
         tokio::select! {
             ended = leading => match ended {
                 // Another process leads now. Stand by again.

@@ -15,7 +15,7 @@ async fn main() -> Result<(), Error> {
     let client = Client::connect(&endpoints).await?;
     let session = client.session(Duration::from_secs(10))?;
     println!("waiting for {key}");
-    match session.lock(key).wait(Duration::from_secs(60)).run(work).await {
+    match session.lock(key).patient().wait(Duration::from_secs(60)).run(work).await {
         Ok(steps) => println!("{steps} steps done"),
         // The work was stopped. Nothing that depends on the lock may be done any more.
         Err(error) if error.kind() == ErrorKind::Lost => println!("stopped: {error}"),

@@ -5,7 +5,7 @@
 //!
 //! let client = leasehold::blocking::Client::connect("127.0.0.1:7400,127.0.0.1:7403")?;
 //! let session = client.session(Duration::from_secs(15))?;
-//! let guard = session.lock("jobs/nightly").wait(Duration::from_secs(60)).acquire()?;
+//! let guard = session.lock("jobs/nightly").patient().wait(Duration::from_secs(60)).acquire()?;
 //! for record in ["a", "b"] {
 //!     if guard.remaining() < Duration::from_millis(5) {
 //!         break; // it is no longer ours for long enough
@@ -134,6 +134,12 @@ impl LockRequest {
     /// Waits at most this long. By default, waits as long as the session's lease lives.
     pub fn wait(self, wait: Duration) -> Self {
         self.with(|request| request.wait(wait))
+    }
+
+    /// Keeps waiting through outages of the cluster and pauses of this process, and lets the limit
+    /// bound the whole call: see `leasehold::lock::LockRequest::patient`.
+    pub fn patient(self) -> Self {
+        self.with(crate::lock::LockRequest::patient)
     }
 
     /// Attaches a value, which is visible to everyone who reads the key.

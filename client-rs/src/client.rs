@@ -43,7 +43,7 @@ const DELAY_READ_MAX: Duration = Duration::from_millis(250);
 ///
 /// let client = leasehold::Client::connect("10.0.0.1:7400,10.0.0.2:7400").await?;
 /// let session = client.session(Duration::from_secs(15))?;
-/// let guard = session.lock("jobs/nightly").wait(Duration::from_secs(60)).await?;
+/// let guard = session.lock("jobs/nightly").patient().wait(Duration::from_secs(60)).await?;
 /// println!("token {}", guard.token());
 /// // ... work that passes the token to what it changes ...
 /// guard.release().await?;

@@ -173,7 +173,7 @@ impl Config {
     }
 
     /// The deadline of every call, all its attempts included; an acquire has this on top of its
-    /// wait. Default 10 s.
+    /// wait, unless it is patient. Default 10 s.
     #[must_use]
     pub const fn call_timeout(mut self, timeout: Duration) -> Self {
         self.call_timeout = timeout;

@@ -9,12 +9,12 @@
 //! let session = client.session(Duration::from_secs(15))?;
 //!
 //! // Waits for the lock, runs the work, and stops it if the lock is lost.
-//! session.lock("accounts/42").run(|token| async move {
+//! session.lock("accounts/42").patient().run(|token| async move {
 //!     println!("the token {token} goes into every write that the lock protects");
 //! }).await?;
 //!
 //! // Or step by step.
-//! let guard = session.lock("accounts/42").wait(Duration::from_secs(30)).await?;
+//! let guard = session.lock("accounts/42").patient().wait(Duration::from_secs(30)).await?;
 //! println!("{} is held for at least {:?}", guard.key(), guard.remaining());
 //! guard.release().await?;
 //!
@@ -44,7 +44,8 @@
 //!
 //! Every command has a number; a retry repeats it and gets the outcome of the first execution. So
 //! calls here hide the loss of connections, nodes and leaders until their deadline, and a request
-//! that waits for a lock keeps its place in the queue.
+//! that waits for a lock keeps its place in the queue. A request that is
+//! [`patient`](lock::LockRequest::patient) also outlasts long outages, and pauses of its process.
 #![forbid(unsafe_code)]
 
 pub mod admin;

@@ -243,7 +243,7 @@ impl ClientCore {
                 Some(wait) => Wait::For(wait),
             },
             own: None,
-            options: Options { mode, limit, reentrant, delay_ms },
+            options: Options { mode, limit, reentrant, delay_ms, ..Options::PLAIN },
         };
         Ok(self.core.acquire(BootTime(now_ns), request)?.0)
     }

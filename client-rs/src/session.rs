@@ -16,7 +16,8 @@ const TTL: Duration = Duration::from_secs(15);
 ///
 /// It is kept as long as it, a clone of it, a guard or a waiting request exists; then it is closed
 /// as if `close` had been called, without waiting for the answer. When a lease was lost, its holds
-/// are lost and its waits fail; the session itself goes on, with a new lease where it needs one.
+/// are lost and its waits fail, unless they are patient (`LockRequest::patient`); the session itself
+/// goes on, with a new lease where it needs one.
 ///
 /// A session holds a key only once. If several of its tasks wait for the same key, they get it one
 /// after the other, in the order of their calls; one that does not wait is refused with

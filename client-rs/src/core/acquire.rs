@@ -33,6 +33,9 @@ use super::{Core, Event, ExchangeId, Held, HoldChange, LeaseKey, OPS_MAX, OpId, 
 use crate::clock::BootTime;
 use crate::error::{Failure, unexpected_reply};
 
+/// The lease of an acquire that has none yet.
+pub(super) const NO_LEASE: LeaseKey = LeaseKey(0);
+
 /// How long an acquire waits in the queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Wait {
@@ -85,15 +88,15 @@ pub(crate) struct Op {
     pub(super) session: SessionId,
     /// The session's lease, whose numbers it uses.
     pub(super) lease: LeaseKey,
-    own: Option<OwnLease>,
+    pub(super) own: Option<OwnLease>,
     /// The hold's own lease, once granted.
     pub(super) own_lease: Option<LeaseKey>,
     pub(super) key: Vec<u8>,
     pub(super) more: Vec<Further>,
-    value: Vec<u8>,
+    pub(super) value: Vec<u8>,
     pub(super) options: Options,
     pub(super) wait: Wait,
-    wait_until: BootTime,
+    pub(super) wait_until: BootTime,
     pub(super) deadline: BootTime,
     /// `None` until it is sent.
     pub(super) number: Option<Number>,
@@ -209,15 +212,11 @@ impl Core {
         let session = op.session;
         self.ops.insert(id, Box::new(op));
         // Registered before the lease is made, so that a lease that fails at once finds it.
-        let lease = self.lease_for_op(session, shard, id);
-        if lease {
-            self.line_up(id);
-            self.arm_op(id);
-        }
+        self.enter_line(session, shard, id);
         Ok(id)
     }
 
-    fn new_op(&self, request: AcquireRequest, own: Option<OwnLease>) -> Op {
+    pub(super) fn new_op(&self, request: AcquireRequest, own: Option<OwnLease>) -> Op {
         let wait = match request.wait {
             // Longer than the protocol can express.
             Wait::For(wait) if wait.as_millis() >= u128::from(u32::MAX) => Wait::Unlimited,
@@ -233,7 +232,7 @@ impl Core {
         };
         Op {
             session: request.session,
-            lease: LeaseKey(0),
+            lease: NO_LEASE,
             own,
             own_lease: None,
             key: request.key,
@@ -269,17 +268,16 @@ impl Core {
         Op { number: Some(number), grant: Some(grant), ..op }
     }
 
-    /// Assigns an op to its session's lease. Returns false if the lease, and the op with it, failed
-    /// at once.
-    fn lease_for_op(&mut self, session: SessionId, shard: ShardId, id: OpId) -> bool {
+    /// Assigns an op to its session's lease and lines it up. It fails if the lease does so at once.
+    pub(super) fn enter_line(&mut self, session: SessionId, shard: ShardId, id: OpId) {
         let key = self.lease_for(session, shard);
         let Some(lease) = self.leases.get_mut(&key) else {
-            self.finish_op(id, self.refusal());
-            return false;
+            return self.finish_op(id, self.refusal());
         };
         lease.pending.insert(id);
         self.ops.get_mut(&id).expect("the caller made it").lease = key;
-        true
+        self.line_up(id);
+        self.arm_op(id);
     }
 
     /// Returns the reason why nothing can be opened at all.
@@ -326,7 +324,13 @@ impl Core {
     /// Sets an op's timer: to the end of its wait or, if that has passed, to its deadline.
     pub(super) fn arm_op(&mut self, id: OpId) {
         let Some(op) = self.ops.get(&id) else { return };
-        let at = if op.timed { op.deadline } else { op.wait_until.min(op.deadline) };
+        let at = if op.timed {
+            op.deadline
+        } else if op.is_patient() {
+            op.wait_until
+        } else {
+            op.wait_until.min(op.deadline)
+        };
         self.timers.set(Timer::Op(id), at);
     }
 
@@ -357,6 +361,12 @@ impl Core {
         if op.release.is_some() {
             return self.release_due(id);
         }
+        if op.lease == NO_LEASE {
+            return self.start_again(id);
+        }
+        if op.is_patient() {
+            return self.limit_due(id);
+        }
         let is_open = self.leases.get(&op.lease).is_some_and(|lease| lease.id.is_some());
         if op.wait == Wait::Unlimited && is_open && self.waits_in_line(id) {
             // The lease has been opened since the acquire was added.
@@ -368,7 +378,12 @@ impl Core {
             self.give_up(id, Some(verdict));
             return;
         }
-        self.ops.get_mut(&id).expect("just looked up").timed = true;
+        self.end_wait(id);
+    }
+
+    /// Ends the wait of an acquire whose time is over. Its outcome is awaited until its deadline.
+    pub(super) fn end_wait(&mut self, id: OpId) {
+        self.ops.get_mut(&id).expect("the caller looked it up").timed = true;
         self.arm_op(id);
         if self.ops[&id].number.is_some() {
             self.start_cancel(id, false);
@@ -378,7 +393,7 @@ impl Core {
     }
 
     /// Returns the error for an acquire without an outcome in time.
-    fn acquire_verdict(&self, id: OpId) -> Failure {
+    pub(super) fn acquire_verdict(&self, id: OpId) -> Failure {
         let op = &self.ops[&id];
         if op.number.is_some() {
             return match op.exchange {
@@ -525,7 +540,9 @@ impl Core {
         if failure.code == ErrorCode::LEASE_DEAD {
             return self.end_lease(key, LossCause::LeaseDead);
         }
-        self.finish_op(id, failure);
+        if failure.code != ErrorCode::LEASE_LOST || !self.outlast(id, LossCause::LeaseDead) {
+            self.finish_op(id, failure);
+        }
         self.send_unsent(key);
     }
 
@@ -619,7 +636,11 @@ impl Core {
     /// is lost, and the other keys are released. A hold with its own lease is also released when
     /// the client is closed.
     pub(super) fn lose_hold(&mut self, id: OpId, cause: LossCause) {
-        let Some(op) = self.ops.get_mut(&id).filter(|op| op.release.is_none()) else { return };
+        let is_held = |op: &Op| op.grant.is_some() && op.release.is_none();
+        if !self.ops.get(&id).is_some_and(|op| is_held(op)) || self.outlast(id, cause) {
+            return;
+        }
+        let op = self.ops.get_mut(&id).expect("just looked up");
         if let Some(cell) = &op.cell {
             if let Some(cause) = cell.lose(cause) {
                 let (key, cell) = (op.key.clone(), Arc::clone(cell));
@@ -687,8 +708,12 @@ impl Core {
 
     /// Handles an acquire whose lease has ended. If it was never admitted, it moves once to a new
     /// lease of its session; otherwise it fails. An acquire with a lease of its own also fails once it
-    /// was sent: it may have been granted and would then wait for its own hold.
+    /// was sent: it may have been granted and would then wait for its own hold. Patient acquires
+    /// always start again.
     pub(super) fn rehome_or_fail(&mut self, id: OpId, cause: LossCause) {
+        if self.outlast(id, cause) {
+            return;
+        }
         let Some(op) = self.ops.get_mut(&id) else { return };
         let fresh = !op.waited && op.moves == 0 && !op.abandoned && op.cancel.is_none();
         let may_be_held = op.own.is_some() && op.number.is_some();
@@ -708,10 +733,7 @@ impl Core {
         let (session, exchange, name) = (op.session, op.exchange.take(), op.key.clone());
         self.kill(exchange);
         let shard = self.shard_of(&name).expect("the shards are known since the acquire began");
-        if self.lease_for_op(session, shard, id) {
-            self.line_up(id);
-            self.arm_op(id);
-        }
+        self.enter_line(session, shard, id);
     }
 }
 

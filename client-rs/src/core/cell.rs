@@ -148,6 +148,12 @@ impl LeaseCell {
         self.cause.store(cause as u8, Ordering::Release);
     }
 
+    /// Whether a renewal has found the cluster unavailable, and none has succeeded since.
+    pub(crate) fn is_cut_off(&self) -> bool {
+        let cause = RiskCause::from_byte(self.cause.load(Ordering::Acquire));
+        matches!(cause, RiskCause::Unreachable | RiskCause::NoQuorum)
+    }
+
     /// Returns the time from which on a hold that is not renewed is at risk.
     pub(crate) fn risk_from(&self, until: BootTime) -> BootTime {
         until.before(Duration::from_nanos(self.ttl_ns / 2))

@@ -1,9 +1,9 @@
 //! Leases: those of sessions, one for each shard that a session uses, opened when first needed; and
 //! those that belong to a single hold. This module opens them, handles their timers, and ends them.
 //!
-//! A lease that ended stays ended: its holds are reported as lost, once, its waits fail, and it is
-//! not renewed any more. The session continues, and opens another lease when the next acquire needs
-//! one.
+//! A lease that ended stays ended: its holds are reported as lost, once, its waits fail unless
+//! they are patient (`patience`), and it is not renewed any more. The session continues, and opens
+//! another lease when the next acquire needs one.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -290,6 +290,7 @@ impl Core {
     /// Ends a lease: its holds are lost and its waits fail. Nothing more is sent for it, except a
     /// close that frees its keys early.
     pub(super) fn end_lease(&mut self, key: LeaseKey, cause: LossCause) {
+        let must_close = self.prepare_waits(key, cause);
         let Some(lease) = self.leases.get_mut(&key) else { return };
         // Nothing is sent under it any more, even if the end of a hold would make room.
         lease.lines.clear();
@@ -320,7 +321,8 @@ impl Core {
         // A lease that was merely late may still live and hold keys.
         let may_close = cause == LossCause::Expired && !is_left && !is_valid;
         if may_close && let (Some(lease), secret, ttl) = unread {
-            self.start_close(shard, lease, secret, None, self.now.after(ttl));
+            let deadline = if must_close { BootTime::NEVER } else { self.now.after(ttl) };
+            self.start_close(shard, lease, secret, None, deadline);
         }
     }
 

@@ -6,6 +6,7 @@ use leasehold_protocol::ids::{Mode, Token};
 use leasehold_protocol::limits::{LOCK_DELAY_MS_MAX, PERMITS_MAX, WANTS_MAX};
 use leasehold_protocol::shard::{check_delay_ms, check_wants};
 
+use super::Patience;
 use crate::error::Failure;
 
 /// A further key of an acquire of several keys.
@@ -27,12 +28,19 @@ pub(crate) struct Options {
     /// Lock-delay after a loss, in milliseconds. It is wider than on the wire, so that a value out
     /// of range is refused and not truncated.
     pub(crate) delay_ms: u64,
+    /// Not sent to the cluster.
+    pub(crate) patience: Patience,
 }
 
 impl Options {
     /// An exclusive hold and nothing else.
-    pub(crate) const PLAIN: Self =
-        Self { mode: Mode::EXCLUSIVE, limit: 0, reentrant: false, delay_ms: 0 };
+    pub(crate) const PLAIN: Self = Self {
+        mode: Mode::EXCLUSIVE,
+        limit: 0,
+        reentrant: false,
+        delay_ms: 0,
+        patience: Patience::None,
+    };
 
     /// Checks the options like the cluster does, but with errors that name the given values.
     pub(crate) fn check(&self, key: &[u8], more: &[Further], own: bool) -> Result<(), Failure> {

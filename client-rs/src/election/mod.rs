@@ -31,7 +31,7 @@ use crate::watch::{WatchFrom, WatchTarget};
 /// let session = client.session(Duration::from_secs(15))?;
 /// let election = client.election("elections/scheduler");
 /// // Waits until this candidate is elected; stops the work if the leadership is lost.
-/// election.campaign(&session, "10.0.0.7:8080").run(|token| async move {
+/// election.campaign(&session, "10.0.0.7:8080").patient().run(|token| async move {
 ///     println!("leads under token {token}");
 /// }).await?;
 /// # Ok(())
@@ -129,6 +129,13 @@ impl Campaign {
     /// Withdraws the candidate if it is not elected within this time.
     pub fn wait(mut self, wait: Duration) -> Self {
         self.request = self.request.wait(wait);
+        self
+    }
+
+    /// Stays a candidate through outages of the cluster and pauses of this process: see
+    /// `LockRequest::patient`.
+    pub fn patient(mut self) -> Self {
+        self.request = self.request.patient();
         self
     }
 

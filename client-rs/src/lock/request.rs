@@ -8,7 +8,7 @@ use leasehold_protocol::ids::{Mode, Token};
 
 use super::acquiring::Acquiring;
 use crate::client::random_secret;
-use crate::core::{AcquireRequest, Further, Options, Wait};
+use crate::core::{AcquireRequest, Further, Options, Patience, Wait};
 use crate::error::{Error, Failure};
 use crate::session::SessionInner;
 
@@ -18,7 +18,7 @@ use crate::session::SessionInner;
 /// # async fn example(session: leasehold::Session) -> Result<(), leasehold::Error> {
 /// use std::time::Duration;
 ///
-/// let guard = session.lock("jobs/nightly").wait(Duration::from_secs(60)).await?;
+/// let guard = session.lock("jobs/nightly").patient().wait(Duration::from_secs(60)).await?;
 /// println!("token {}", guard.token());
 /// guard.release().await?;
 /// # Ok(())
@@ -27,8 +27,8 @@ use crate::session::SessionInner;
 ///
 /// By default it asks for an exclusive lock and waits in the key's queue for as long as the
 /// session's lease lives; but the cluster must have taken the request into the queue within the
-/// client's call timeout. Dropping the future cancels the request; if the lock was granted
-/// meanwhile, it is given back.
+/// client's call timeout. Most programs want [`patient`](Self::patient) instead. Dropping the future
+/// cancels the request; if the lock was granted meanwhile, it is given back.
 #[derive(Clone, Debug)]
 #[must_use = "a request does nothing until it is awaited"]
 pub struct LockRequest {
@@ -55,9 +55,30 @@ impl LockRequest {
         }
     }
 
-    /// Waits at most this long.
+    /// Waits in the queue at most this long. Unless the request is [`patient`](Self::patient), a
+    /// cluster that does not answer gets the client's call timeout on top of that.
     pub const fn wait(mut self, wait: Duration) -> Self {
         self.wait = if wait.is_zero() { Wait::Try } else { Wait::For(wait) };
+        self
+    }
+
+    /// Keeps waiting through outages of the cluster and pauses of this process, until the limit of
+    /// [`wait`](Self::wait) or, without one, until the lock is granted. If the session's lease ends
+    /// meanwhile, the request goes to the end of the queue under a new lease.
+    ///
+    /// The limit then bounds the whole call: the cluster gets at most one more second to confirm the
+    /// outcome. The error is of the kind `TimedOut` if the lock was taken, and `Unavailable` or
+    /// `Unknown` if the cluster did not answer. A request that does not wait is not affected.
+    pub const fn patient(mut self) -> Self {
+        self.options.patience = Patience::Full;
+        self
+    }
+
+    /// Queues again after a pause of this process, but gives up in an outage like a request that is
+    /// not patient. This is the documented default of the Python package.
+    #[doc(hidden)]
+    pub const fn outlast_pauses(mut self) -> Self {
+        self.options.patience = Patience::Pauses;
         self
     }
 
@@ -133,7 +154,7 @@ impl LockRequest {
     ///
     /// ```no_run
     /// # async fn example(session: leasehold::Session) -> Result<(), leasehold::Error> {
-    /// session.lock("jobs/nightly").run(|token| async move {
+    /// session.lock("jobs/nightly").patient().run(|token| async move {
     ///     println!("the token {token} goes into every write");
     /// }).await?;
     /// # Ok(())

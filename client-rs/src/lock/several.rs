@@ -32,6 +32,7 @@ pub struct LockAllRequest {
     session: Session,
     wants: Vec<Further>,
     wait: Option<Duration>,
+    patient: bool,
     value: Vec<u8>,
     delay: Duration,
 }
@@ -39,7 +40,7 @@ pub struct LockAllRequest {
 impl LockAllRequest {
     pub(crate) const fn new(session: Session) -> Self {
         let delay = Duration::ZERO;
-        Self { session, wants: Vec::new(), wait: None, value: Vec::new(), delay }
+        Self { session, wants: Vec::new(), wait: None, patient: false, value: Vec::new(), delay }
     }
 
     fn and(mut self, key: impl Into<Vec<u8>>, mode: Mode, limit: u32) -> Self {
@@ -65,6 +66,12 @@ impl LockAllRequest {
     /// See `LockRequest::wait`.
     pub const fn wait(mut self, wait: Duration) -> Self {
         self.wait = Some(wait);
+        self
+    }
+
+    /// See `LockRequest::patient`.
+    pub const fn patient(mut self) -> Self {
+        self.patient = true;
         self
     }
 
@@ -105,11 +112,12 @@ impl IntoFuture for LockAllRequest {
         let first = self.wants.remove(0);
         let mut request = self.session.lock(first.key).value(self.value).lock_delay(self.delay);
         request.want(first.mode, first.limit, self.wants);
-        AcquiringAll { acquiring: waiting(request, self.wait).into_future(), keys }
+        AcquiringAll { acquiring: waiting(request, self.wait, self.patient).into_future(), keys }
     }
 }
 
-fn waiting(request: LockRequest, wait: Option<Duration>) -> LockRequest {
+fn waiting(request: LockRequest, wait: Option<Duration>, patient: bool) -> LockRequest {
+    let request = if patient { request.patient() } else { request };
     match wait {
         Some(wait) => request.wait(wait),
         None => request,
@@ -228,13 +236,21 @@ pub struct LockEachRequest {
     session: Session,
     keys: Vec<Vec<u8>>,
     wait: Option<Duration>,
+    patient: bool,
     value: Vec<u8>,
     delay: Duration,
 }
 
 impl LockEachRequest {
     pub(crate) const fn new(session: Session, keys: Vec<Vec<u8>>) -> Self {
-        Self { session, keys, wait: None, value: Vec::new(), delay: Duration::ZERO }
+        Self { session, keys, wait: None, patient: false, value: Vec::new(), delay: Duration::ZERO }
+    }
+
+    /// See `LockRequest::patient`. If a key is lost while a later one is waited for, all are
+    /// released and the request starts again.
+    pub const fn patient(mut self) -> Self {
+        self.patient = true;
+        self
     }
 
     /// Limits the total time to wait for all keys.
@@ -259,21 +275,33 @@ impl LockEachRequest {
         self.keys.sort_unstable();
         check(&self.keys)?;
         let until = self.wait.map(|wait| BootTime::now().after(wait));
-        let mut guards: Vec<Guard> = Vec::with_capacity(self.keys.len());
-        for key in self.keys {
-            let name = name(&key);
-            let left = until.map(|until| until.since(BootTime::now()));
-            let request = self.session.lock(key).value(self.value.clone()).lock_delay(self.delay);
-            guards.push(waiting(request, left).await.map_err(|error| error.about(&name))?);
-        }
-        // An early key may have been lost while later ones were waited for.
-        match guards.iter().find(|guard| matches!(guard.state(), HoldState::Lost(_))) {
-            None => Ok(guards),
-            Some(lost) => {
-                let text = format!("{}: lost while another key was waited for", lost.key());
-                Err(Error::new(ErrorCode::LEASE_LOST, text))
+        self.patient &= self.wait != Some(Duration::ZERO);
+        loop {
+            let guards = self.acquire_once(until).await?;
+            // An early key may have been lost while later ones were waited for.
+            let is_lost = |guard: &&Guard| matches!(guard.state(), HoldState::Lost(_));
+            let Some(lost) = guards.iter().find(is_lost) else { return Ok(guards) };
+            let text = format!("{}: lost while another key was waited for", lost.key());
+            if !self.patient {
+                return Err(Error::new(ErrorCode::LEASE_LOST, text));
+            }
+            if until.is_some_and(|until| until <= BootTime::now()) {
+                return Err(Error::new(ErrorCode::TIMED_OUT, text));
             }
         }
+    }
+
+    async fn acquire_once(&self, until: Option<BootTime>) -> Result<Vec<Guard>, Error> {
+        // With no time at all, a request would get the whole call timeout for its answer.
+        let least = Duration::from_millis(self.patient.into());
+        let mut guards = Vec::with_capacity(self.keys.len());
+        for key in &self.keys {
+            let left = until.map(|until| until.since(BootTime::now()).max(least));
+            let request = self.session.lock(key.clone()).value(self.value.clone());
+            let request = waiting(request.lock_delay(self.delay), left, self.patient);
+            guards.push(request.await.map_err(|error| error.about(&name(key)))?);
+        }
+        Ok(guards)
     }
 }
 

@@ -32,7 +32,13 @@ fn options_travel_and_plain_acquires_stay_as_they_were() {
     rig.opened();
     let sent = rig.take_acquire();
     assert!(matches!(sent.command(), Command::Acquire { mode: Mode::SHARED, .. }));
-    let permits = Options { mode: Mode::permits(2), limit: 5, reentrant: true, delay_ms: 700 };
+    let permits = Options {
+        mode: Mode::permits(2),
+        limit: 5,
+        reentrant: true,
+        delay_ms: 700,
+        ..Options::PLAIN
+    };
     rig.acquire_as(session, "s", Wait::Try, None, permits);
     let sent = rig.take_acquire();
     let Command::AcquireAll { wants, delay_ms, .. } = sent.command() else { panic!("{sent:?}") };

@@ -10,6 +10,7 @@ mod hedged;
 mod leases;
 mod lines;
 mod members;
+mod patience;
 mod retries;
 mod sessions;
 mod sim;

@@ -27,7 +27,7 @@ use self::steady::Steady;
 use super::super::rng::Rng;
 use super::super::{
     AcquireRequest, CallId, ConnId, Core, Event, Held, HoldChange, Intent, OpId, Options, Output,
-    SessionId, Timing, Wait,
+    Patience, SessionId, Timing, Wait,
 };
 use super::rig::{frame, further, ms, requests, wire_decoder};
 use crate::clock::BootTime;
@@ -301,8 +301,11 @@ impl Sim {
                 if self.clients[client].gone.contains(&op) => {}
             Event::Acquired { op, result } => {
                 let asked = self.clients[client].asked.remove(&op).expect("asked for once");
+                // Even after a sleep, a patient one gives the cluster a second for its last answer.
+                let is_patient = asked.waits && asked.options.patience == Patience::Full;
+                let slack = ms(if is_patient { 1_050 } else { 50 });
                 assert!(
-                    self.now <= asked.due.max(self.clients[client].asleep_until).after(ms(50)),
+                    self.now <= asked.due.max(self.clients[client].asleep_until).after(slack),
                     "an acquire ends by its deadline"
                 );
                 match result {
@@ -655,6 +658,7 @@ impl Sim {
             mine.core.open_session(now, TTL_MS, label(client), secret).expect("in range")
         });
         let due = match wait {
+            Wait::For(wait) if options.patience == Patience::Full => now.after(wait),
             Wait::For(wait) => now.after(wait).after(ms(4_000)),
             _ => now.after(ms(4_000)),
         };
@@ -684,6 +688,7 @@ impl Sim {
             limit: 0,
             reentrant: self.chance(30),
             delay_ms: if self.chance(20) { 300 } else { 0 },
+            patience: if self.chance(40) { Patience::Full } else { Patience::None },
         }
     }
 
