@@ -20,6 +20,8 @@ const CHECK_FOR: Duration = Duration::from_millis(300);
 const PAUSE: Duration = Duration::from_millis(200);
 /// A wait that is not over: 0 would mean not to wait.
 const WAIT_MIN: Duration = Duration::from_millis(1);
+/// Time for connecting that even the shortest wait gets. The check of the endpoints fits into it.
+const CONNECT_MIN: Duration = Duration::from_millis(1200);
 
 /// Connects once.
 pub(super) async fn connect(options: &Options) -> Result<Client, CliError> {
@@ -35,17 +37,27 @@ pub(super) async fn connect_within(
     mut in_vain: impl AsyncFnMut(&Error),
 ) -> Result<(Client, Option<Duration>), CliError> {
     let begun = Instant::now();
+    let limit = wait.filter(|wait| !wait.is_zero()).unwrap_or(Duration::MAX).max(CONNECT_MIN);
+    let mut last = None;
     loop {
-        let error = match attempt(options, config.clone()).await {
-            Ok(client) => return Ok((client, wait.map(|wait| rest(wait, begun.elapsed())))),
-            Err(error) => error,
+        let left = limit.saturating_sub(begun.elapsed());
+        let error = match tokio::time::timeout(left, attempt(options, config.clone())).await {
+            Ok(Ok(client)) => return Ok((client, wait.map(|wait| rest(wait, begun.elapsed())))),
+            Ok(Err(error)) => error,
+            Err(_) => return Err(last.unwrap_or_else(|| no_answer(&config)).into()),
         };
         if is_refusal(&error) || wait.is_none_or(|wait| begun.elapsed() >= wait) {
             return Err(error.into());
         }
         in_vain(&error).await;
+        last = Some(error);
         tokio::time::sleep(PAUSE).await;
     }
+}
+
+fn no_answer(config: &Config) -> Error {
+    let text = format!("no node at {} has answered within --wait", config.endpoints().join(", "));
+    Error::new(ErrorCode::UNREACHABLE, text)
 }
 
 fn rest(wait: Duration, elapsed: Duration) -> Duration {

@@ -15,7 +15,7 @@ use super::lock::{self, Job, Term};
 use super::options::{Options, label};
 use super::request_events::RequestEvents;
 use super::signals::{Signals, ended_by};
-use super::waiting::{POSITION_EVERY, Waiting, name_holder};
+use super::waiting::{POSITION_EVERY, Waiting, withdraw};
 use super::{beside, farewell, say};
 
 #[derive(clap::Args, Debug)]
@@ -60,7 +60,8 @@ async fn lead(options: &Options, args: Args) -> Result<ExitCode, CliError> {
     };
     let session = client.session(args.term.ttl())?;
     // An election is a key: a campaign acquires it.
-    let request = session.lock(&*args.name).value(args.value).lock_delay(args.term.lock_delay());
+    let request = session.lock(&*args.name).value(args.value).patient();
+    let request = request.lock_delay(args.term.lock_delay());
     let mut campaign = match wait {
         Some(wait) => request.wait(wait),
         None => request,
@@ -71,9 +72,7 @@ async fn lead(options: &Options, args: Args) -> Result<ExitCode, CliError> {
         elected = beside(campaign, waiting.follow(positions)) => match elected {
             Ok(leadership) => leadership,
             Err(error) => {
-                let error = name_holder(&client, [&args.name].into_iter(), &label(), error).await;
-                farewell(client).await;
-                return Err(error.into());
+                return Err(withdraw(client, [&args.name].into_iter(), &label(), error).await.into());
             }
         },
         signal = signals.next() => {

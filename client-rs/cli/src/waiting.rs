@@ -7,13 +7,13 @@ use std::time::Duration;
 use leasehold::error::ErrorCode;
 use leasehold::keys::Holder;
 use leasehold::lock::{QueuePosition, QueuePositions};
-use leasehold::{Client, Error, Token};
+use leasehold::{Client, Error, ErrorKind, Token};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::hint;
 use super::output::LiveLine;
 use super::times::lasted;
+use super::{farewell, hint};
 
 /// Interval at which the position in the queue is read.
 pub(super) const POSITION_EVERY: Duration = Duration::from_millis(500);
@@ -21,6 +21,8 @@ pub(super) const POSITION_EVERY: Duration = Duration::from_millis(500);
 pub(super) const REFRESH_EVERY: Duration = Duration::from_secs(1);
 /// How long a refusal may be held back to name the holder.
 const HOLDER_READ_MAX: Duration = Duration::from_millis(500);
+/// How long a verb that has given up in an outage still tries to close its session.
+const LAST_TRY: Duration = Duration::from_millis(200);
 
 /// Who holds a key: the first holder, and how many more there are.
 #[derive(Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
@@ -176,9 +178,26 @@ fn ordinal(number: u64) -> String {
     format!("{number}{ending}")
 }
 
+/// Closes the client of a failed request, which may have been granted some of its keys. Returns the
+/// error to report. See `name_holder` for `own`.
+pub(super) async fn withdraw(
+    client: Client,
+    keys: impl Iterator<Item = &String>,
+    own: &str,
+    error: Error,
+) -> Error {
+    let error = name_holder(&client, keys, own, error).await;
+    if matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Unknown) {
+        let _ = tokio::time::timeout(LAST_TRY, client.close()).await;
+    } else {
+        farewell(client).await;
+    }
+    error
+}
+
 /// Adds to the refusal of a lock who holds it, if the cluster says so quickly. `own` is the label
 /// of the client that was refused: it may still have some of the keys.
-pub(super) async fn name_holder(
+async fn name_holder(
     client: &Client,
     keys: impl Iterator<Item = &String>,
     own: &str,

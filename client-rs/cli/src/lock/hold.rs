@@ -91,7 +91,7 @@ pub(super) async fn connect(order: &mut Order) -> Result<Client, CliError> {
     Ok(client)
 }
 
-pub(super) async fn acquire(client: &Client, order: &Order) -> Result<(Session, Hold), CliError> {
+pub(super) async fn acquire(client: &Client, order: &Order) -> Result<(Session, Hold), Error> {
     let session = client.session(Duration::from_millis(order.ttl_ms))?;
     let hold = if order.each {
         Hold::Each(acquire_each(&session, order).await?)
@@ -104,7 +104,7 @@ pub(super) async fn acquire(client: &Client, order: &Order) -> Result<(Session, 
 }
 
 async fn acquire_one(session: &Session, order: &Order) -> Result<Guard, Error> {
-    let mut request = session.lock(order.key.clone());
+    let mut request = session.lock(order.key.clone()).patient();
     if let Some(value) = &order.value {
         request = request.value(value.clone());
     }
@@ -127,7 +127,8 @@ async fn acquire_several(session: &Session, order: &Order) -> Result<MultiGuard,
         keys.fold(session.lock_all::<String>([]), LockAllRequest::and_shared)
     } else {
         session.lock_all(keys)
-    };
+    }
+    .patient();
     if let Some(value) = &order.value {
         request = request.value(value.clone());
     }
@@ -140,7 +141,8 @@ async fn acquire_several(session: &Session, order: &Order) -> Result<MultiGuard,
 }
 
 async fn acquire_each(session: &Session, order: &Order) -> Result<Vec<Guard>, Error> {
-    let mut request = session.lock_each(order.keys().cloned()).lock_delay(order.lock_delay());
+    let mut request =
+        session.lock_each(order.keys().cloned()).patient().lock_delay(order.lock_delay());
     if let Some(value) = &order.value {
         request = request.value(value.clone());
     }

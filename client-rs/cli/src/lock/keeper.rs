@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 
 use super::super::exit::CliError;
 use super::super::farewell;
-use super::super::waiting::name_holder;
+use super::super::waiting::withdraw;
 use super::hold::{acquire, connect};
 use super::{Order, Reply, Word};
 
@@ -47,15 +47,8 @@ pub(in super::super) async fn keep() -> Result<ExitCode, CliError> {
     let (session, hold) = match acquired {
         Some(Ok(acquired)) => acquired,
         Some(Err(error)) => {
-            let error = match error {
-                CliError::Failed(error) => {
-                    name_holder(&client, order.keys(), &order.label, error).await.into()
-                }
-                other => other,
-            };
-            // Some of several keys may already have been granted.
-            farewell(client).await;
-            return give_up(&error).await;
+            let error = withdraw(client, order.keys(), &order.label, error).await;
+            return give_up(&error.into()).await;
         }
         None => {
             farewell(client).await;

@@ -110,9 +110,9 @@ pub(super) struct Term {
     /// Time to live without a renewal, 1s to 10m
     #[arg(long, value_name = "TIME", default_value = "15s", value_parser = ttl)]
     ttl: Duration,
-    /// Maximum time to wait for the lock, also if the cluster does not answer; by default, wait
-    /// until the lock is free
-    #[arg(long, value_name = "TIME", value_parser = time, conflicts_with = "try_once")]
+    /// Maximum time to wait for the lock, also if the cluster does not answer, or `forever`. By
+    /// default, wait until the lock is free, but fail if no node answers at the start
+    #[arg(long, value_name = "TIME", value_parser = limit, conflicts_with = "try_once")]
     wait: Option<Duration>,
     /// Do not wait
     #[arg(long = "try")]
@@ -133,6 +133,12 @@ pub(super) struct Term {
     /// Time between TERM for the command and the end of validity; by default a fifth of the TTL
     #[arg(long, value_name = "TIME", value_parser = time)]
     grace: Option<Duration>,
+}
+
+/// Reads the value of `--wait`.
+fn limit(text: &str) -> Result<Duration, String> {
+    let is_forever = text.trim().eq_ignore_ascii_case("forever");
+    if is_forever { Ok(Duration::from_millis(u64::MAX)) } else { time(text) }
 }
 
 impl Term {

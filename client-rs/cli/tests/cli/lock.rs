@@ -71,6 +71,36 @@ fn a_lock_that_is_held_is_not_acquired() {
 }
 
 #[test]
+fn a_limit_also_bounds_the_time_for_connecting() {
+    let server = TestServer::start();
+    let silent = TcpListener::bind("127.0.0.1:0").expect("a port is free");
+    let address = silent.local_addr().expect("it listens").to_string();
+    let slow = ["--endpoints", &address, "--timeout", "10m"];
+    let mut waiter =
+        start(&server, &[&slow[..], &["lock", "k", "--wait", "1s", "--", "true"]].concat());
+    eventually("it gives up", || waiter.try_wait().expect("a child").is_some());
+    assert_eq!(waiter.wait().expect("it ended").code(), Some(122));
+}
+
+#[test]
+fn keys_are_locked_again_if_one_is_lost_while_another_is_waited_for() {
+    let server = TestServer::start();
+    let mut holder = start_pipe(&server, &[]);
+    holder.done(json!({"op": "acquire", "key": "b"}));
+    let mut waiter = start_pipe(&server, &["--ttl", "2s"]);
+    let each = waiter.send(json!({"op": "acquire_each", "keys": ["a", "b"]}));
+    eventually("it waits", || server.waiters("b") == 1);
+    waiter.signal(Signal::STOP);
+    eventually("its session expires", || server.tokens("a").is_empty());
+    waiter.signal(Signal::CONT);
+    holder.end();
+    let reply = waiter.reply(each);
+    let tokens = [0, 1].map(|part| reply["holds"][part]["token"].as_u64().expect("granted"));
+    assert_eq!(tokens[0] + 1, tokens[1], "both are new: {reply}");
+    waiter.end();
+}
+
+#[test]
 fn a_command_that_does_not_exist_has_its_own_code() {
     let server = TestServer::start();
     let output = exits(&server, 127, &["lock", "k", "--", "/no/such/program"]);

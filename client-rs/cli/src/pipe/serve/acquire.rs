@@ -47,7 +47,7 @@ pub(super) struct GrantedAll {
 impl Pipe {
     pub(super) fn acquire(&mut self, id: Value, acquire: Acquire) {
         let events = RequestEvents::asked_for(acquire.release_requests, acquire.yields);
-        let mut request = self.session.lock(acquire.key);
+        let mut request = self.session.lock(acquire.key).patient();
         if let Some(wait_ms) = acquire.wait_ms {
             request = request.wait(Duration::from_millis(wait_ms));
         }
@@ -84,7 +84,7 @@ impl Pipe {
     pub(super) fn acquire_all(&mut self, id: Value, acquire: AcquireAll) {
         let events = RequestEvents::asked_for(acquire.release_requests, acquire.yields);
         let slotted = acquire.keys.iter().any(|want| matches!(want.how, WantHow::Permits { .. }));
-        let none = self.session.lock_all::<String>([]);
+        let none = self.session.lock_all::<String>([]).patient();
         let mut request = acquire.keys.into_iter().fold(none, |all, want| match want.how {
             WantHow::Exclusive => all.and_exclusive(want.key),
             WantHow::Shared => all.and_shared(want.key),
@@ -117,7 +117,7 @@ impl Pipe {
 
     pub(super) fn acquire_each(&mut self, id: Value, acquire: AcquireEach) {
         let events = RequestEvents::asked_for(acquire.release_requests, acquire.yields);
-        let mut request = self.session.lock_each(acquire.keys);
+        let mut request = self.session.lock_each(acquire.keys).patient();
         if let Some(wait_ms) = acquire.wait_ms {
             request = request.wait(Duration::from_millis(wait_ms));
         }
