@@ -128,6 +128,7 @@ static int campaign(leasehold_session session, exchange to, const char *name) {
     int code;
     options.value = name;
     options.value_len = strlen(name);
+    options.patient = 1; /* A standby stays one through outages and pauses. */
     if (leasehold_begin(session, "gateways/eu", LEASEHOLD_FOREVER, &options, &leadership, &error)) {
         fprintf(stderr, "%s\n", error.text);
         pause_ms(LOOK_MS);

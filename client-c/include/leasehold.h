@@ -13,9 +13,12 @@
  *         leasehold_session session;
  *         leasehold_lock lock;
  *         leasehold_error error;
+ *         leasehold_options options = leasehold_default_options();
+ *         options.patient = 1;
  *         if (leasehold_open("127.0.0.1:7400", LEASEHOLD_FOREVER, &client, &error) ||
  *             leasehold_session_open(client, 15000, &session, &error) ||
- *             leasehold_acquire(session, "jobs/nightly", LEASEHOLD_FOREVER, NULL, &lock, &error)) {
+ *             leasehold_acquire(session, "jobs/nightly", LEASEHOLD_FOREVER, &options, &lock,
+ *                               &error)) {
  *             fprintf(stderr, "%s\n", error.text);
  *             return 1;
  *         }
@@ -49,10 +52,16 @@
  * with 0. Where that is too long, use leasehold_begin and leasehold_await. Signals do not interrupt
  * a call.
  *
+ * WAITING. Most programs should set `patient` to 1 in the options of a request. It then outlasts
+ * outages of the cluster and pauses of your process: if the session's lease ends, the request goes
+ * to the end of the queue under a new one. With LEASEHOLD_FOREVER it waits until it is granted or
+ * refused. Any other `wait_ms` but 0 limits the whole request, and the cluster gets at most one more
+ * second to confirm the outcome. With a `wait_ms` of 0, `patient` changes nothing.
+ *
  * FAILURES. While a majority of the nodes runs, no lock is lost when a node fails, not even the
  * leader; calls only take longer. When locks are lost, the session goes on: release the lost locks
  * and acquire again under the same session. Requests that waited fail with LEASEHOLD_LEASE_LOST and
- * must be made again.
+ * must be made again, unless they are patient.
  *
  * THREADS. Any function may be called from any thread at any time, but not from signal handlers.
  * Each client has one thread of its own, named `leasehold`, with all signals blocked. It never
@@ -169,17 +178,20 @@ typedef struct {
     const void *value;     /* shown to whoever observes the key; in an election, who leads */
     size_t value_len;      /* at most 4,096 */
     void *user;            /* comes back in the events of this lock */
+    uint64_t patient;      /* 1: outlasts outages and pauses, see WAITING above; 2: outlasts pauses
+                            * only, and is like 0 in an outage */
 } leasehold_options;
 
 static inline leasehold_options leasehold_default_options(void) {
-    leasehold_options options = {sizeof(leasehold_options), 0, 0, 0, 0, NULL, 0, NULL};
+    leasehold_options options = {sizeof(leasehold_options), 0, 0, 0, 0, NULL, 0, NULL, 0};
     return options;
 }
 
 /* Acquires the lock of a key and waits for it: leasehold_begin and leasehold_await in one call.
  *
  * `key` is UTF-8, 1 to 512 bytes. Whoever asks first gets it first. `wait_ms` limits the time in
- * the queue; 0 takes the lock only if it is free. `options` may be NULL for an exclusive lock.
+ * the queue, or the whole call if it is patient (see WAITING above); 0 takes the lock only if it is
+ * free. `options` may be NULL for an exclusive lock.
  *
  * Every lock that was acquired must be released once, also if it was lost. If this call fails,
  * there is nothing to release.

@@ -39,6 +39,7 @@ pub(crate) struct LockOptions {
     pub(crate) value: *const c_void,
     pub(crate) value_len: usize,
     pub(crate) user: *mut c_void,
+    pub(crate) patient: u64,
 }
 
 /// The largest `leasehold_options` that any version may have; a larger size is no size.

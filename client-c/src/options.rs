@@ -65,6 +65,15 @@ pub(crate) fn apply(
     if let Some(wait) = wait.0 {
         request = request.wait(wait);
     }
+    request = match options.patient {
+        0 => request,
+        1 => request.patient(),
+        2 => request.outlast_pauses(),
+        other => {
+            let text = format!("options.patient is {other}; it must be 0, 1 or 2");
+            return Err(Failure::new(error::BAD_ARGUMENT, text));
+        }
+    };
     request = match (shared, permits, limit) {
         (0, 0, 0) => request,
         (1, 0, 0) => request.shared(),

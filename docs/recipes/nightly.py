@@ -37,7 +37,7 @@ def fence(database: sqlite3.Connection, token: int) -> None:
 def main() -> None:
     night = datetime.date.today().isoformat()
     with leasehold.connect(os.environ["LEASEHOLD_ENDPOINTS"]) as client:
-        with client.lock("jobs/nightly", wait=6 * 3600) as lock:
+        with client.lock("jobs/nightly", wait=6 * 3600, patient=True) as lock:
             database = sqlite3.connect(sys.argv[1])
             database.executescript(TABLES)
             with database:  # one transaction; after it, no earlier holder changes what is missing

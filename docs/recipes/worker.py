@@ -13,5 +13,5 @@ import leasehold
 
 with leasehold.connect(os.environ["LEASEHOLD_ENDPOINTS"]) as client:
     for line in sys.stdin:
-        with client.permits("workers/images", of=3):
+        with client.permits("workers/images", of=3, patient=True):
             subprocess.run([*sys.argv[1:], line.rstrip("\n")], check=True)

@@ -56,6 +56,7 @@ class Client:
         key: str | bytes,
         *,
         wait: float | None = None,
+        patient: bool = False,
         shared: bool = False,
         value: str | bytes = b"",
         lock_delay: float = 0,
@@ -63,8 +64,13 @@ class Client:
         """A lock of a key, which has 1 to 512 bytes of UTF-8. Its `with` block waits for it.
 
         wait: for how many seconds to wait in the queue before TimedOut is raised; 0 takes the lock
-            only if it is free, None waits as long as it takes. If the cluster does not answer,
-            Unavailable is raised after about 10 seconds, whatever `wait` is.
+            only if it is free, None waits as long as it takes. A process that was paused for longer
+            than the `ttl` queues again.
+        patient: also keeps waiting while the cluster does not answer, which most programs want.
+            `wait` then limits the whole call, plus at most a second, and Unavailable is raised only
+            if the cluster is still away at its end. Without `patient`, an outage raises Unavailable
+            about 10 seconds after the call (with `wait`, after its end), or after the lease of a
+            request in the queue has run out.
         shared: any number of processes may hold the key at once, but nobody alone
         value: shown to those who look at the key, at most 4,096 bytes
         lock_delay: if the lock is lost, nobody gets it for this many seconds, at most 60: for
@@ -73,7 +79,7 @@ class Client:
         The threads and tasks of a client get the key one after the other. So whoever asks for a key
         that it holds already waits for itself.
         """
-        return self._lock(key, wait, value, lock_delay, shared=shared)
+        return self._lock(key, wait, patient, value, lock_delay, shared=shared)
 
     def permits(
         self,
@@ -82,6 +88,7 @@ class Client:
         *,
         of: int,
         wait: float | None = None,
+        patient: bool = False,
         value: str | bytes = b"",
         lock_delay: float = 0,
     ) -> Lock:
@@ -91,11 +98,21 @@ class Client:
         The other arguments are those of `lock`.
         """
         count, limit = _arguments.permits(count, of)
-        return self._lock(key, wait, value, lock_delay, permits=count, limit=limit)
+        return self._lock(key, wait, patient, value, lock_delay, permits=count, limit=limit)
 
-    def lead(self, key: str | bytes, value: str | bytes, *, wait: float | None = None) -> Lock:
-        """A leadership: a lock whose `value`, such as an address, observers are told."""
-        return self._lock(key, wait, value, 0)
+    def lead(
+        self,
+        key: str | bytes,
+        value: str | bytes,
+        *,
+        wait: float | None = None,
+        patient: bool = False,
+    ) -> Lock:
+        """A leadership: a lock whose `value`, such as an address, observers are told.
+
+        The other arguments are those of `lock`. A standby should be `patient`.
+        """
+        return self._lock(key, wait, patient, value, 0)
 
     def observe(self, key: str | bytes) -> Stream[Leader | None]:
         """Who leads an election, or holds a key: now, and at each change.
@@ -146,6 +163,7 @@ class Client:
         self,
         key: str | bytes,
         wait: float | None,
+        patient: bool,
         value: str | bytes,
         lock_delay: float,
         shared: bool = False,
@@ -162,6 +180,7 @@ class Client:
             lock_delay_ms=milliseconds("lock_delay", lock_delay),
             value=encoded,
             value_len=len(encoded),
+            patient=_library.PATIENT if patient else _library.OUTLASTS_PAUSES,
         )
         return Lock(self._dispatcher, self._session, text("key", key), wait_ms, options)
 

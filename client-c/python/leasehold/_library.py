@@ -27,6 +27,9 @@ from ._errors import Error, class_of
 
 FOREVER = -1
 
+# Values of `Options.patient`.
+PATIENT, OUTLASTS_PAUSES = 1, 2
+
 GRANTED, FAILED, LOST = 1, 2, 5
 LEADER, NO_LEADER, LEADER_UNKNOWN = 10, 11, 12
 RESET, COMPLETE, HELD, ENDED, STALE, FRESH = 20, 21, 22, 23, 24, 25
@@ -60,6 +63,7 @@ class Options(ctypes.Structure):
         ("value", c_char_p),
         ("value_len", c_size_t),
         ("user", c_size_t),
+        ("patient", c_uint64),
     ]
 
 

@@ -92,6 +92,9 @@ static void arguments(leasehold_client client, leasehold_session session) {
     FAILS(LEASEHOLD_PERMITS_OUT_OF_RANGE,
           leasehold_begin(session, "k", 0, &options, &lock, &error));
     options = leasehold_default_options();
+    options.patient = 3;
+    FAILS(LEASEHOLD_BAD_ARGUMENT, leasehold_begin(session, "k", 0, &options, &lock, &error));
+    options.patient = 0;
     options.lock_delay_ms = 60001;
     FAILS(LEASEHOLD_DELAY_OUT_OF_RANGE, leasehold_begin(session, "k", 0, &options, &lock, &error));
     options.lock_delay_ms = -1;
