@@ -9,3 +9,4 @@ mod programs;
 mod python;
 mod strangers;
 mod support;
+mod waiting;
