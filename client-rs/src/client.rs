@@ -16,7 +16,7 @@ use crate::clock::BootTime;
 use crate::config::Config;
 use crate::core::{CallId, CallRequest, Core, OpId};
 use crate::election::Election;
-use crate::engine::Engine;
+use crate::engine::{Engine, dial};
 use crate::error::{Error, Failure, unexpected_reply};
 use crate::lock::millis;
 use crate::metrics::Metrics;
@@ -78,6 +78,16 @@ impl Client {
 
     /// Connects. Must be called within a tokio runtime.
     pub async fn with_config(config: Config) -> Result<Self, Error> {
+        Self::with_config_until(config, std::future::pending()).await
+    }
+
+    /// Like `with_config`, but also fails when `limit` ends. Unlike a timeout around that call, it
+    /// says why no endpoint could be used. For the C library.
+    #[doc(hidden)]
+    pub async fn with_config_until(
+        config: Config,
+        limit: impl Future<Output = ()>,
+    ) -> Result<Self, Error> {
         config.validate()?;
         let seed = u64::from_le_bytes(random()?);
         let engine = Engine::start(&config, seed)?;
@@ -85,8 +95,19 @@ impl Client {
             engine.enter(|inner, _| inner.core.expect_cluster(cluster));
         }
         let mut inner = ClientInner { engine, config, shards: 0 };
-        let connected = inner.answer(Core::connect).await;
-        connected.map_err(|failure| Error::from(failure).about("no endpoint could be used"))?;
+        let connected = tokio::select! {
+            biased;
+            connected = inner.answer(Core::connect) => connected,
+            () = limit => Err(Failure::unreachable("no node has answered in time")),
+        };
+        if let Err(mut failure) = connected {
+            if failure.code == ErrorCode::UNREACHABLE
+                && let Some(why) = dial::why_unconnected(&inner.engine, &inner.config.endpoints)
+            {
+                failure.message = why;
+            }
+            return Err(Error::from(failure).about("no endpoint could be used"));
+        }
         inner.shards = inner.engine.enter(|inner, _| inner.core.shards());
         Ok(Self { inner: Arc::new(inner) })
     }

@@ -156,7 +156,7 @@ impl Config {
     }
 
     /// How long one connection may take to be set up, handshake included, before another node is
-    /// tried. Default 1 s.
+    /// tried. It applies to each address of a host name, and not to the look-up. Default 1 s.
     #[must_use]
     pub const fn connect_timeout(mut self, timeout: Duration) -> Self {
         self.connect_timeout = timeout;

@@ -16,6 +16,7 @@ pub mod judge;
 pub mod keys;
 pub mod links;
 pub mod mounts;
+pub mod names;
 pub mod network;
 pub mod pipe;
 pub mod ports;

@@ -52,6 +52,11 @@ impl Pipe {
         pipe
     }
 
+    /// Returns its process id.
+    pub fn pid(&self) -> u32 {
+        self.process.pid()
+    }
+
     /// Sends a signal to the pipe.
     pub fn signal(&mut self, signal: Signal) {
         self.process.signal(signal).expect("it runs");

@@ -1,10 +1,13 @@
 //! Finding the cluster. If nobody listens at the endpoints, an error says so within a second, and
 //! not only after the deadline that a slow cluster gets.
 
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use leasehold::error::ErrorCode;
 use leasehold::{Client, Config, Error};
+use leasehold_dial::Name;
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -86,17 +89,37 @@ async fn nobody_listens(endpoints: &[String]) -> String {
     tokio::time::sleep(CHECK_AFTER).await;
     let mut checks = JoinSet::new();
     for endpoint in endpoints {
-        checks.spawn(tokio::time::timeout(CHECK_FOR, TcpStream::connect(endpoint.clone())));
+        checks.spawn(check(endpoint.clone()));
     }
-    let mut why = "it is silent".to_owned();
+    let mut reasons = BTreeSet::new();
     while let Some(check) = checks.join_next().await {
         match check {
-            Ok(Ok(Ok(_))) => return std::future::pending().await,
+            Ok(Err(why)) => reasons.insert(why),
+            _ => return std::future::pending().await,
+        };
+    }
+    Vec::from_iter(reasons).join("; ")
+}
+
+/// Succeeds if any address of an endpoint accepts a connection. A slow look-up is waited for.
+async fn check(endpoint: String) -> Result<(), String> {
+    let addresses: Vec<SocketAddr> = match Name::of(&endpoint) {
+        Some(name) => name.addresses().await.map_err(|error| format!("{endpoint}: {error}"))?,
+        None => endpoint.parse().into_iter().collect(),
+    };
+    let mut connects = JoinSet::new();
+    for address in addresses {
+        connects.spawn(tokio::time::timeout(CHECK_FOR, TcpStream::connect(address)));
+    }
+    let mut why = "it is silent".to_owned();
+    while let Some(connect) = connects.join_next().await {
+        match connect {
+            Ok(Ok(Ok(_))) => return Ok(()),
             Ok(Ok(Err(error))) => why = error.to_string(),
             _ => {}
         }
     }
-    why
+    Err(why)
 }
 
 #[cfg(test)]

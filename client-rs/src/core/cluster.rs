@@ -121,6 +121,33 @@ impl Core {
             && self.router.refused_for(self.now).is_some_and(|time| time >= GONE_AFTER)
     }
 
+    /// Whether a node has answered, so that the client can tell its cluster from all others.
+    pub(crate) fn knows_cluster(&self) -> bool {
+        self.router.cluster != ClusterId::UNKNOWN
+    }
+
+    /// Whether `check_cluster` would accept this hello.
+    pub(super) fn may_use(&self, hello: &ServerHello) -> bool {
+        self.unmet_expectation(hello).is_none() && (self.is_own(hello) || self.may_follow(hello))
+    }
+
+    fn unmet_expectation(&self, hello: &ServerHello) -> Option<&String> {
+        self.expected.as_ref().filter(|expected| {
+            **expected != hello.cluster_name
+                && !expected.eq_ignore_ascii_case(&hello.cluster.to_string())
+        })
+    }
+
+    fn is_own(&self, hello: &ServerHello) -> bool {
+        !self.knows_cluster()
+            || self.router.cluster == hello.cluster && self.router.shards == hello.shards
+    }
+
+    fn may_follow(&self, hello: &ServerHello) -> bool {
+        let is_restored = hello.features & RESTORED != 0 && self.router.shards == hello.shards;
+        is_restored && !self.router.has_left(hello.cluster) && self.may_change_cluster()
+    }
+
     /// Checks that a hello comes from the client's cluster. The error names the other one.
     pub(super) fn check_cluster(
         &mut self,
@@ -130,23 +157,17 @@ impl Core {
         let theirs = describe(&hello.cluster_name, hello.cluster);
         let addr = self.router.addr_of(conn);
         let foreign = |text: String| Failure::new(ErrorCode::WRONG_CLUSTER, text);
-        if let Some(expected) = &self.expected
-            && *expected != hello.cluster_name
-            && !expected.eq_ignore_ascii_case(&hello.cluster.to_string())
-        {
+        if let Some(expected) = self.unmet_expectation(hello) {
             return Err(foreign(format!("{addr} belongs to {theirs}, not to {expected:?}")));
         }
-        let known = self.router.cluster;
-        let same = known == hello.cluster && self.router.shards == hello.shards;
-        if known == ClusterId::UNKNOWN || same {
+        if self.is_own(hello) {
             return Ok(());
         }
-        let is_restored = hello.features & RESTORED != 0 && self.router.shards == hello.shards;
-        if is_restored && !self.router.has_left(hello.cluster) && self.may_change_cluster() {
+        if self.may_follow(hello) {
             self.router.leave_cluster();
             return Ok(());
         }
-        let ours = describe(&self.router.cluster_name, known);
+        let ours = describe(&self.router.cluster_name, self.router.cluster);
         let Some(Connecting { call, .. }) = self.connecting.take() else {
             return Err(foreign(format!("{addr} belongs to {theirs}, the client to {ours}")));
         };

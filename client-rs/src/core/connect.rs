@@ -23,20 +23,68 @@ use crate::error::Failure;
 /// How long a client keeps only one connected node before it connects to a second one.
 const STANDBY_AFTER: Duration = Duration::from_secs(1);
 
+/// A handshake that the driver has made itself, to choose among the addresses of a name.
+pub(crate) struct Greeting {
+    /// From `Core::new_wire`.
+    pub(crate) wire: ClientConn,
+    pub(crate) sent_at: BootTime,
+    /// The first event of `wire`.
+    pub(crate) answer: ClientEvent,
+}
+
 impl Core {
     /// Starts the handshake, because the byte stream is open.
     pub(crate) fn conn_up(&mut self, now: BootTime, conn: ConnId) {
         self.tick(now);
-        let cluster = self.cluster_to_name();
+        let wire = self.new_wire(self.now);
         let Some(link) = self.router.conn(conn) else {
             return self.outputs.push_back(Output::Close { conn });
         };
         link.quiet_since(self.now);
-        let wire = ClientConn::new(cluster, self.credentials.token.clone(), self.now.0);
-        let mut wire = wire.expect("the token's length was checked");
-        wire.prove(&self.credentials.secret);
         link.wire = Some(wire);
         self.wants_write(conn);
+    }
+
+    /// Returns the protocol state of a new connection, whose output is the hello.
+    pub(crate) fn new_wire(&self, now: BootTime) -> ClientConn {
+        let wire = ClientConn::new(self.cluster_to_name(), self.credentials.token.clone(), now.0);
+        let mut wire = wire.expect("the token's length was checked");
+        wire.prove(&self.credentials.secret);
+        wire
+    }
+
+    /// Returns the time limit for setting up a connection, which from now on the driver enforces:
+    /// it does not count look-ups. The driver must call `conn_greeted` or `conn_down`.
+    pub(crate) fn hand_over_connect_limit(&mut self, conn: ConnId) -> Duration {
+        self.timers.cancel(Timer::Conn(conn));
+        self.timing.connect
+    }
+
+    /// Whether `conn_greeted` would keep the connection.
+    pub(crate) fn would_accept(&self, greeting: &Greeting) -> bool {
+        matches!(&greeting.answer, ClientEvent::Hello(hello) if self.may_use(hello))
+    }
+
+    /// Like `conn_up`, for a stream on which the hello is already answered.
+    pub(crate) fn conn_greeted(&mut self, now: BootTime, conn: ConnId, greeting: Greeting) {
+        self.tick(now);
+        let Some(link) = self.router.conn(conn) else {
+            return self.outputs.push_back(Output::Close { conn });
+        };
+        link.quiet_since(greeting.sent_at);
+        link.wire = Some(greeting.wire);
+        self.take_event(conn, greeting.answer);
+        self.read_events(conn);
+    }
+
+    /// Whether any node is connected.
+    pub(crate) fn is_connected(&self) -> bool {
+        self.router.is_connected()
+    }
+
+    /// Why the last connection to this address ended, in a text that names the address.
+    pub(crate) fn last_failure(&self, addr: &str) -> Option<&str> {
+        self.router.last_failure(addr)
     }
 
     /// Whether the hello has a secret in it, so that nobody else may read it.
@@ -102,22 +150,26 @@ impl Core {
 
     fn read_events(&mut self, conn: ConnId) {
         while let Some(event) = self.next_event(conn) {
-            match event {
-                ClientEvent::Hello(hello) => self.take_hello(conn, &hello),
-                ClientEvent::Reply { id, reply } => self.take_reply(conn, id, reply),
-                ClientEvent::News(hello) => {
-                    self.heard(conn);
-                    self.router.learn_nodes(&hello.nodes);
-                }
-                // No request waits for it.
-                ClientEvent::Unmatched { .. } => self.heard(conn),
-                ClientEvent::Closed(reason) => {
-                    let text = format!("{}: {reason}", self.router.addr_of(conn));
-                    return self.close_conn(conn, &Failure::new(code_of(&reason), text));
-                }
-            }
+            self.take_event(conn, event);
         }
         self.wants_write(conn);
+    }
+
+    fn take_event(&mut self, conn: ConnId, event: ClientEvent) {
+        match event {
+            ClientEvent::Hello(hello) => self.take_hello(conn, &hello),
+            ClientEvent::Reply { id, reply } => self.take_reply(conn, id, reply),
+            ClientEvent::News(hello) => {
+                self.heard(conn);
+                self.router.learn_nodes(&hello.nodes);
+            }
+            // No request waits for it.
+            ClientEvent::Unmatched { .. } => self.heard(conn),
+            ClientEvent::Closed(reason) => {
+                let text = format!("{}: {reason}", self.router.addr_of(conn));
+                self.close_conn(conn, &Failure::new(code_of(&reason), text));
+            }
+        }
     }
 
     fn next_event(&mut self, conn: ConnId) -> Option<ClientEvent> {

@@ -64,6 +64,7 @@ pub use self::cell::{HoldState, LossCause, RiskCause};
 pub(crate) use self::change::Intent;
 use self::cluster::Connecting;
 use self::conn::Lane;
+pub(crate) use self::connect::Greeting;
 use self::exchange::{Exchange, Owner};
 pub(crate) use self::handover::Passed;
 use self::lease::Lease;

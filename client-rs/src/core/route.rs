@@ -43,6 +43,8 @@ struct Target {
     /// The reason if the handshake was refused for good. Valid until `not_before`: by then another
     /// node, or the same one in a better state, may answer at this address.
     refusal: Option<Failure>,
+    /// Why its last connection ended, for people.
+    last_failure: Option<String>,
     conns: [Option<ConnId>; 3],
 }
 
@@ -290,6 +292,15 @@ impl Router {
         self.conns.values().any(|conn| !conn.is_ready())
     }
 
+    /// Whether any connection has completed its handshake.
+    pub(crate) fn is_connected(&self) -> bool {
+        self.conns.values().any(|conn| conn.welcomed)
+    }
+
+    pub(crate) fn last_failure(&self, addr: &str) -> Option<&str> {
+        self.targets.iter().find(|target| target.addr == addr)?.last_failure.as_deref()
+    }
+
     /// Idle connections beyond the first two nodes, except those to leaders.
     pub(crate) fn surplus(&self) -> Vec<ConnId> {
         let leads = |conn: &Conn| {
@@ -508,12 +519,13 @@ impl Router {
         rng: &mut Rng,
     ) -> Vec<ExchangeId> {
         let Some(conn) = self.conns.remove(&id) else { return Vec::new() };
-        let is_connected = conn.welcomed || self.conns.values().any(|conn| conn.welcomed);
+        let is_connected = conn.welcomed || self.is_connected();
         if why.code == ErrorCode::WRONG_CLUSTER && !is_connected {
             self.refused_at.get_or_insert(now);
         }
         let target = &mut self.targets[conn.target];
         target.conns[conn.lane as usize] = None;
+        target.last_failure = Some(why.message.clone());
         // A refused handshake also ends the wire; only one that was made has carried requests.
         let refused = is_final_refusal(why.code);
         let (quiet, open) = (conn.welcomed && conn.is_idle(), conn.open_exchanges());
@@ -583,6 +595,7 @@ impl Target {
             failures: 0,
             not_before: BootTime(0),
             refusal: None,
+            last_failure: None,
             conns: [None; 3],
         }
     }

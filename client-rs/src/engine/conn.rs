@@ -2,20 +2,18 @@
 
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 
+use leasehold_dial::Name;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::sync::Notify;
 
+use super::dial::{self, Stream};
 use super::{Engine, shielded};
-use crate::core::ConnId;
+use crate::core::{ConnId, Greeting};
 use crate::error::Failure;
 
 /// Number of bytes read at a time.
 const READ_LEN: usize = 32 * 1024;
-/// Connect timeout of each address if a name has several.
-const ADDRESS_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// The driver's handle of a connection's task.
 #[derive(Debug)]
@@ -45,19 +43,12 @@ pub(super) async fn run(engine: Arc<Engine>, conn: ConnId, addr: String) {
     let Some(closed) = engine.lock().links.get(&conn).map(|link| Arc::clone(&link.closed)) else {
         return;
     };
-    let ended = tokio::select! {
-        ended = serve(&engine, conn, &addr) => ended,
+    let why = tokio::select! {
+        why = serve(&engine, conn, &addr) => why,
         () = closed.notified() => {
             engine.enter(|inner, _| inner.counters.disconnects += 1);
             return shielded(|| tracing::info!(addr, "closed the connection"));
         }
-    };
-    let why = match ended {
-        Ok(()) => Failure::unreachable("the node closed the connection"),
-        #[cfg(feature = "tls")]
-        Err(error) => crate::tls::explain(&error),
-        #[cfg(not(feature = "tls"))]
-        Err(error) => Failure::unreachable(error.to_string()),
     };
     engine.enter(|inner, now| {
         inner.counters.disconnects += 1;
@@ -67,62 +58,50 @@ pub(super) async fn run(engine: Arc<Engine>, conn: ConnId, addr: String) {
     shielded(|| tracing::info!(addr, why = why.message, "disconnected"));
 }
 
-async fn serve(engine: &Arc<Engine>, conn: ConnId, addr: &str) -> io::Result<()> {
-    let stream = connect(addr).await?;
-    stream.set_nodelay(true)?;
-    #[cfg(feature = "tls")]
-    if let Some(tls) = &engine.tls {
-        let (reader, writer) = tokio::io::split(tls.connect(stream).await?);
-        return exchange(engine, conn, addr, reader, writer).await;
+/// Returns why the connection has ended.
+async fn serve(engine: &Arc<Engine>, conn: ConnId, addr: &str) -> Failure {
+    let opened = if let Some(name) = Name::of(addr) {
+        dial::dial(engine, conn, &name).await.map(|(stream, greeting)| (stream, Some(greeting)))
+    } else {
+        let opened = dial::open(engine, addr.parse().expect("it is no name")).await;
+        opened.map(|stream| (stream, None)).map_err(|error| dial::explain(&error))
+    };
+    let ended = match opened {
+        Ok((Stream::Plain(stream), greeting)) => {
+            exchange(engine, conn, addr, stream.into_split(), greeting).await
+        }
+        #[cfg(feature = "tls")]
+        Ok((Stream::Tls(stream), greeting)) => {
+            exchange(engine, conn, addr, tokio::io::split(stream), greeting).await
+        }
+        Err(why) => return why,
+    };
+    match ended {
+        Ok(()) => Failure::unreachable("the node closed the connection"),
+        Err(error) => dial::explain(&error),
     }
-    if engine.lock().core.sends_token() && !stream.peer_addr()?.ip().to_canonical().is_loopback() {
-        let text = "an access token is not sent to another machine without encryption";
-        return Err(io::Error::new(io::ErrorKind::PermissionDenied, text));
-    }
-    let (reader, writer) = stream.into_split();
-    exchange(engine, conn, addr, reader, writer).await
 }
 
 async fn exchange(
     engine: &Arc<Engine>,
     conn: ConnId,
     addr: &str,
-    reader: impl AsyncRead + Unpin,
-    writer: impl AsyncWrite + Unpin,
+    (reader, writer): (impl AsyncRead + Unpin, impl AsyncWrite + Unpin),
+    greeting: Option<Greeting>,
 ) -> io::Result<()> {
     engine.enter(|inner, now| {
         inner.counters.connects += 1;
-        inner.core.conn_up(now, conn);
+        match greeting {
+            Some(greeting) => inner.core.conn_greeted(now, conn, greeting),
+            None => inner.core.conn_up(now, conn),
+        }
     });
     shielded(|| tracing::info!(addr, "connected"));
     tokio::select! {
         ended = read(engine, conn, reader) => ended,
         ended = write(engine, conn, writer) => ended,
+        never = dial::prefetch(engine) => never,
     }
-}
-
-/// Resolves the name again and tries its addresses in turn. Each has its own timeout, so that a
-/// dead address does not use up the time for the others.
-async fn connect(addr: &str) -> io::Result<TcpStream> {
-    let addresses: Vec<_> = tokio::net::lookup_host(addr).await?.collect();
-    let mut last = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
-    let many = addresses.len() > 1;
-    for address in addresses {
-        let attempt = TcpStream::connect(address);
-        let result = if many {
-            tokio::time::timeout(ADDRESS_TIMEOUT, attempt).await.unwrap_or_else(|_| {
-                Err(io::Error::new(io::ErrorKind::TimedOut, "no answer to connect"))
-            })
-        } else {
-            // The core limits the total time.
-            attempt.await
-        };
-        match result {
-            Ok(stream) => return Ok(stream),
-            Err(error) => last = error,
-        }
-    }
-    Err(last)
 }
 
 async fn read(

@@ -16,6 +16,7 @@
 mod alarm;
 pub(crate) mod completions;
 mod conn;
+pub(crate) mod dial;
 pub(crate) mod worker;
 
 use std::collections::BTreeMap;

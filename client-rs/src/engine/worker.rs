@@ -73,6 +73,5 @@ fn run(runtime: Runtime, stopped: oneshot::Receiver<Duration>) {
         };
         let _ = tokio::time::timeout(linger, done).await;
     });
-    // Does not wait for host names that are still being looked up.
     runtime.shutdown_background();
 }

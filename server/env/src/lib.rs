@@ -12,8 +12,10 @@ pub mod timeout;
 use std::fmt::Debug;
 use std::future::Future;
 use std::io;
+use std::net::IpAddr;
 use std::time::Duration;
 
+use leasehold_dial::Name;
 use openraft_rt::AsyncRuntime;
 
 /// The environment of one core.
@@ -128,7 +130,7 @@ pub trait Draft: 'static {
     async fn publish(self) -> io::Result<()>;
 }
 
-/// Byte streams between nodes. Addresses are `HOST:PORT` and resolved again at each connect.
+/// Byte streams between nodes. Addresses are `HOST:PORT`.
 #[allow(async_fn_in_trait, reason = "one thread per core: no future here is ever Send")]
 pub trait Net: Clone + 'static {
     /// The reading half of a stream.
@@ -136,7 +138,12 @@ pub trait Net: Clone + 'static {
     /// The writing half of a stream.
     type Writer: ByteWriter;
 
-    /// Connects to `addr`. The caller limits the time.
+    /// Returns the name that `addr` is, if it must be resolved.
+    fn name(&self, _addr: &str) -> Option<Name> {
+        None
+    }
+
+    /// Connects to `addr`, which is not a name. The caller limits the time.
     async fn connect(&self, addr: &str) -> io::Result<(Self::Reader, Self::Writer)>;
 
     /// Prepares a stream that a peer has opened, for example by a TLS handshake. The caller limits the
@@ -165,6 +172,11 @@ pub trait ByteReader: 'static {
 
     /// Returns the names in the certificate by which the other side has identified itself, if it has.
     fn certificate(&self) -> Option<&CertificateNames> {
+        None
+    }
+
+    /// Returns the IP address of the other side, if it has one.
+    fn remote_ip(&self) -> Option<IpAddr> {
         None
     }
 }

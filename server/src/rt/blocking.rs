@@ -1,4 +1,4 @@
-//! Blocking calls outside the core, such as name look-ups, each on its own helper thread.
+//! Blocking calls outside the core, each on its own helper thread.
 //!
 //! Not for the write path. glommio's own thread pool is not used, because after a panic in it the
 //! caller waits for ever.

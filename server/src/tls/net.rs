@@ -4,11 +4,13 @@
 //! although it must, gets an answer in Leasehold's own protocol that says so.
 
 use std::io;
+use std::net::IpAddr;
 use std::os::fd::OwnedFd;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use leasehold_dial::Name;
 use leasehold_protocol::codec;
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::frame::{self, Foreign, Header, PREFIX_LEN};
@@ -77,6 +79,13 @@ impl ByteReader for Reader {
         match self {
             Self::Plain(..) => None,
             Self::Tls(tls) => tls.certificate(),
+        }
+    }
+
+    fn remote_ip(&self) -> Option<IpAddr> {
+        match self {
+            Self::Plain(tcp, _) => tcp.remote_ip(),
+            Self::Tls(tls) => tls.remote_ip(),
         }
     }
 }
@@ -187,6 +196,10 @@ impl NodeNet {
 impl Net for NodeNet {
     type Reader = Reader;
     type Writer = Writer;
+
+    fn name(&self, addr: &str) -> Option<Name> {
+        Name::of(addr)
+    }
 
     async fn connect(&self, addr: &str) -> io::Result<Stream> {
         let tcp = TcpNet.connect(addr).await?;

@@ -8,6 +8,7 @@
 
 use std::cell::RefCell;
 use std::io::{self, Read, Write};
+use std::net::IpAddr;
 use std::ops::Range;
 use std::rc::Rc;
 
@@ -149,6 +150,10 @@ impl TlsReader {
 }
 
 impl ByteReader for TlsReader {
+    fn remote_ip(&self) -> Option<IpAddr> {
+        self.tcp.remote_ip()
+    }
+
     async fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
         loop {
             if let Some(len) = self.take(buf)? {

@@ -8,6 +8,7 @@ mod demo;
 mod documents;
 mod io;
 mod modes;
+mod names;
 mod probe;
 mod restart;
 mod snapshot;

@@ -9,14 +9,19 @@ use std::time::Duration;
 use leasehold_protocol::ids::NodeId;
 use openraft::AsyncRuntime;
 
+use super::dial::NotReached;
 use super::identity::Class;
-use super::lane::{CONNECT_TIMEOUT, read_answers};
+use super::lane::read_answers;
 use super::{HandshakeError, PeerError, Peers};
 use crate::env::{Clock, Env};
 
+/// How long to wait for the node's name: longer than a resolver waits for a dead name server, and
+/// shorter than the operator's client waits by default.
+const LOOK_UP_WAIT: Duration = Duration::from_secs(7);
+
 impl<E: Env> Peers<E> {
-    /// Sends a request to `node` at `addr` over a new connection. Connecting takes at most
-    /// `CONNECT_TIMEOUT`, and the answer may then take up to `timeout`.
+    /// Sends a request to `node` at `addr` over a new connection. Once it is made, the answer may
+    /// take up to `timeout`.
     pub async fn ask_at(
         self: &Rc<Self>,
         node: NodeId,
@@ -25,11 +30,7 @@ impl<E: Env> Peers<E> {
         body: &[u8],
         timeout: Duration,
     ) -> Result<Vec<u8>, PeerError> {
-        let made = E::Rt::timeout(CONNECT_TIMEOUT, self.dial(node, Class::Forward, addr)).await;
-        let Ok(made) = made else {
-            let text = format!("not connected within {CONNECT_TIMEOUT:?}");
-            return Err(PeerError::Unreachable(text));
-        };
+        let made = self.dial(node, Class::Forward, addr, LOOK_UP_WAIT).await;
         let (connection, inbox) = made.map_err(refused)?;
         let asked =
             connection.request(kind, self.clock.now(), None, |out| out.extend_from_slice(body));
@@ -47,12 +48,16 @@ impl<E: Env> Peers<E> {
     }
 }
 
-fn refused(error: HandshakeError) -> PeerError {
-    match error {
+fn refused(NotReached { reason, errors }: NotReached) -> PeerError {
+    let refusal = errors.into_iter().find_map(|error| match error {
         HandshakeError::Refused { code, message, .. }
-        | HandshakeError::RefusedByPeer { code, message } => PeerError::Refused { code, message },
-        HandshakeError::Broken(_)
+        | HandshakeError::RefusedByPeer { code, message } => {
+            Some(PeerError::Refused { code, message })
+        }
+        HandshakeError::NotConnected(_)
+        | HandshakeError::Broken(_)
         | HandshakeError::Malformed(_)
-        | HandshakeError::RefusedByStranger { .. } => PeerError::Unreachable(error.to_string()),
-    }
+        | HandshakeError::RefusedByStranger { .. } => None,
+    });
+    refusal.unwrap_or(PeerError::Unreachable(reason))
 }

@@ -34,6 +34,9 @@ use crate::env::{ByteReader, ByteWriter};
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum HandshakeError {
+    /// No stream was opened.
+    #[error("{0}")]
+    NotConnected(String),
     /// The stream ended or failed.
     #[error("the connection broke off in its handshake: {0}")]
     Broken(String),

@@ -16,6 +16,7 @@ use leasehold_protocol::{codec, frame};
 use openraft::AsyncRuntime;
 use rand::Rng;
 
+use super::dial::NotReached;
 use super::handshake::{self, Dial, Wire};
 use super::identity::Class;
 use super::link::{self, Connection, Inbox, Outbox};
@@ -23,8 +24,9 @@ use super::{HandshakeError, Known, PeerError, Peers};
 use crate::env::{Clock, Env, MonoTime, Net};
 use crate::raft::signal::Signal;
 
-/// Longest time to connect, including the handshake.
-pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long callers wait for a name of which no address is known. A later answer serves the next
+/// attempt.
+const LOOK_UP_WAIT: Duration = Duration::from_secs(1);
 /// Pause after the first failure; doubles up to `BACK_OFF_LONGEST`.
 const BACK_OFF_FIRST: Duration = Duration::from_millis(20);
 const BACK_OFF_LONGEST: Duration = Duration::from_secs(1);
@@ -149,9 +151,8 @@ impl<E: Env> Peers<E> {
 
     /// Makes a connection and then reads from it. Runs as a task of its own.
     async fn connect(self: Rc<Self>, lane: Rc<Lane>, node: NodeId, class: Class, addr: String) {
-        let made = E::Rt::timeout(CONNECT_TIMEOUT, self.dial(node, class, &addr)).await;
-        let reason = match made {
-            Ok(Ok((connection, inbox))) => {
+        let reason = match self.dial(node, class, &addr, LOOK_UP_WAIT).await {
+            Ok((connection, inbox)) => {
                 self.meet(&connection.info.identity);
                 if lane.failures.get() > 0 {
                     tracing::info!(peer = node.0, lane = class.name(), "reached again");
@@ -162,11 +163,12 @@ impl<E: Env> Peers<E> {
                 connection.fail_all();
                 return;
             }
-            Ok(Err(error)) => {
-                self.report(node, &error);
-                format!("{addr}: {error}")
+            Err(NotReached { reason, errors }) => {
+                for error in &errors {
+                    self.report(node, error);
+                }
+                format!("{addr}: {reason}")
             }
-            Err(_) => format!("{addr}: not connected within {CONNECT_TIMEOUT:?}"),
         };
         // Logged only once until the peer is reached again, however many attempts fail.
         if lane.failures.get() == 0 {
@@ -176,8 +178,9 @@ impl<E: Env> Peers<E> {
         lane.failed(self.clock.now(), f64::from(jitter) / f64::from(u32::MAX), reason);
     }
 
-    /// Connects to `addr`, where only `node` is accepted.
-    pub(super) async fn dial(
+    /// Connects to `addr`, which is not a name, and where only `node` is accepted. Changes nothing
+    /// before its last wait, so it may be dropped.
+    pub(super) async fn open(
         &self,
         node: NodeId,
         class: Class,
@@ -185,7 +188,7 @@ impl<E: Env> Peers<E> {
     ) -> Result<(Rc<Connection>, Inbox<E>), HandshakeError> {
         let connected = self.net.connect(addr).await;
         let (mut reader, mut writer) =
-            connected.map_err(|error| HandshakeError::Broken(error.to_string()))?;
+            connected.map_err(|error| HandshakeError::NotConnected(error.to_string()))?;
         let me = self.identity.borrow().clone();
         let challenge = Self::challenge();
         let mut wire = Wire::new(&mut reader, &mut writer);

@@ -8,6 +8,7 @@
 
 mod ask;
 mod copies;
+mod dial;
 mod handshake;
 mod identity;
 mod lane;
@@ -214,9 +215,13 @@ impl<E: Env> Peers<E> {
         self.disconnect();
     }
 
-    /// Sets a node's peer address, which is resolved again for each connection.
+    /// Sets a node's peer address.
     pub fn set_address(&self, node: NodeId, peer_addr: impl Into<String>) {
-        self.book.borrow_mut().entry(node).or_default().peer_addr = Some(peer_addr.into());
+        let peer_addr = peer_addr.into();
+        if node != self.node() {
+            self.prefetch(&peer_addr);
+        }
+        self.book.borrow_mut().entry(node).or_default().peer_addr = Some(peer_addr);
     }
 
     /// Sets the only data directory with which a node is accepted.
@@ -266,8 +271,9 @@ impl<E: Env> Peers<E> {
         for (node, member) in membership.nodes() {
             let known = book.entry(NodeId(*node)).or_default();
             known.disk = Some(member.disk);
-            if !member.peer_addr.is_empty() {
-                known.peer_addr.get_or_insert_with(|| member.peer_addr.clone());
+            if !member.peer_addr.is_empty() && known.peer_addr.is_none() {
+                self.prefetch(&member.peer_addr);
+                known.peer_addr = Some(member.peer_addr.clone());
             }
             if !member.client_addr.is_empty() {
                 known.client_addr.get_or_insert_with(|| member.client_addr.clone());
@@ -418,7 +424,7 @@ impl<E: Env> Peers<E> {
             HandshakeError::Malformed(_) | HandshakeError::RefusedByStranger { .. } => {
                 ErrorCode::MALFORMED
             }
-            HandshakeError::Broken(_) => return,
+            HandshakeError::NotConnected(_) | HandshakeError::Broken(_) => return,
         };
         if matches!(error, HandshakeError::RefusedByPeer { code, .. }
             if *code == ErrorCode::NODE_REMOVED)

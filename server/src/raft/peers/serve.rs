@@ -23,7 +23,7 @@ use super::handshake::{self, Wire};
 use super::identity::PeerInfo;
 use super::link::{self, Inbox, Outbox, Shut};
 use super::{HandshakeError, PeerAnswer, PeerService, Peers};
-use crate::env::{Clock, Env, Net};
+use crate::env::{ByteReader, Clock, Env, Net};
 use crate::raft::message::RaftMessage;
 use crate::raft::signal::Signal;
 
@@ -159,6 +159,7 @@ impl<E: Env> Peers<E> {
             return Err(HandshakeError::Broken("this node joined a cluster meanwhile".to_owned()));
         }
         let decoder = std::mem::replace(&mut wire.decoder, frame::Decoder::new(0));
+        self.seen(info.node(), reader.remote_ip());
         Ok(Greeted { info, reader, writer, decoder })
     }
 

@@ -3,7 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::io;
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::{IpAddr, SocketAddr};
 use std::os::fd::{FromRawFd, IntoRawFd, OwnedFd};
 use std::pin::Pin;
 use std::rc::Rc;
@@ -14,7 +14,6 @@ use futures_util::{AsyncRead, AsyncWrite};
 use openraft_rt::AsyncRuntime;
 use tokio::io::{AsyncRead as _, AsyncWrite as _, ReadBuf};
 
-use super::super::blocking;
 use super::super::runtime::{Io, OsRt, breathe};
 use crate::env::{ByteReader, ByteWriter, Net};
 
@@ -36,7 +35,7 @@ pub fn traffic() -> (u64, u64) {
     (RECEIVED.get(), SENT.get())
 }
 
-/// TCP to other nodes. Names are resolved again for each connection, on a helper thread.
+/// TCP to other nodes. Addresses are `IP:PORT`.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct TcpNet;
 
@@ -45,27 +44,13 @@ impl Net for TcpNet {
     type Writer = TcpWriter;
 
     async fn connect(&self, addr: &str) -> io::Result<(TcpReader, TcpWriter)> {
-        let mut last = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
-        for candidate in resolve(addr).await? {
-            match connect_one(candidate).await {
-                Ok(stream) => return Ok(halves(stream)),
-                Err(error) => last = error,
-            }
-        }
-        Err(last)
+        let addr = addr.parse().map_err(|why| io::Error::new(io::ErrorKind::InvalidInput, why))?;
+        connect_one(addr).await.map(halves)
     }
 
     async fn finish(reader: TcpReader, writer: TcpWriter, limit: Duration) {
         finish(reader, writer, limit).await;
     }
-}
-
-async fn resolve(addr: &str) -> io::Result<Vec<SocketAddr>> {
-    if let Ok(literal) = addr.parse() {
-        return Ok(vec![literal]);
-    }
-    let name = addr.to_owned();
-    blocking::run(move || name.to_socket_addrs().map(Iterator::collect)).await?
 }
 
 async fn connect_one(addr: SocketAddr) -> io::Result<TcpStream> {
@@ -170,6 +155,15 @@ impl ByteReader for TcpReader {
             poll
         })
         .await
+    }
+
+    fn remote_ip(&self) -> Option<IpAddr> {
+        let addr = match &*self.stream.borrow() {
+            TcpStream::Uring(stream) => stream.peer_addr().ok(),
+            TcpStream::Epoll(stream) => stream.peer_addr().ok(),
+            TcpStream::Lost(_) => None,
+        };
+        addr.map(|addr| addr.ip())
     }
 }
 

@@ -74,15 +74,13 @@ fn both_halves_work_at_once_and_dropping_them_ends_the_stream() {
 }
 
 #[test]
-fn a_refused_connect_says_so_and_a_name_is_resolved() {
+fn a_refused_connect_says_so() {
     let (acceptor, addr, mut sockets) = listening();
-    let by_name = addr.replace("127.0.0.1", "localhost");
     OsRt::run(async {
-        joined(&by_name, &mut sockets).await;
+        joined(&addr, &mut sockets).await;
         acceptor.stop();
         let refused = TcpNet.connect(&addr).await.expect_err("nobody listens");
         assert_eq!(refused.kind(), ErrorKind::ConnectionRefused);
-        assert!(TcpNet.connect("no.such.name.invalid:1").await.is_err());
         assert!(TcpNet.connect("no port").await.is_err());
     });
 }

@@ -1,0 +1,155 @@
+//! From an address, which may have a host name, to a stream.
+//!
+//! The addresses of a name race up to the node's hello, so that neither a frozen node nor one of
+//! another cluster can win. The core sees only one of them.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+use std::{fmt, io};
+
+use leasehold_dial::{Name, Plan};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::net::TcpStream;
+
+use super::Engine;
+use crate::clock::BootTime;
+use crate::core::{ConnId, Greeting};
+use crate::error::Failure;
+
+/// How long a connection waits for the first answer of DNS. Calls have their own deadlines.
+const LOOK_UP_WAIT: Duration = Duration::from_secs(30);
+/// Short-lived clients need not look up the other nodes.
+const PREFETCH_AFTER: Duration = Duration::from_secs(1);
+/// Number of bytes of a hello that are read at a time.
+const HELLO_READ_LEN: usize = 1024;
+
+pub(super) enum Stream {
+    Plain(TcpStream),
+    #[cfg(feature = "tls")]
+    Tls(Box<tokio_rustls::client::TlsStream<TcpStream>>),
+}
+
+/// Opens a stream, encrypted if the client is configured so.
+pub(super) async fn open(engine: &Engine, addr: SocketAddr) -> io::Result<Stream> {
+    let stream = TcpStream::connect(addr).await?;
+    stream.set_nodelay(true)?;
+    #[cfg(feature = "tls")]
+    if let Some(tls) = &engine.tls {
+        return Ok(Stream::Tls(Box::new(tls.connect(stream).await?)));
+    }
+    if engine.lock().core.sends_token() && !stream.peer_addr()?.ip().to_canonical().is_loopback() {
+        let text = "an access token is not sent to another machine without encryption";
+        return Err(io::Error::new(io::ErrorKind::PermissionDenied, text));
+    }
+    Ok(Stream::Plain(stream))
+}
+
+/// Why a stream ended, or could not be opened.
+pub(super) fn explain(error: &io::Error) -> Failure {
+    #[cfg(feature = "tls")]
+    return crate::tls::explain(error);
+    #[cfg(not(feature = "tls"))]
+    Failure::unreachable(error.to_string())
+}
+
+/// Why one address of a name is not used.
+enum Miss {
+    /// It answered, but not as a node that the client may use.
+    Refused(Box<(Stream, Greeting)>),
+    Failed(Failure),
+}
+
+impl fmt::Display for Miss {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Refused(_) => f.write_str("the handshake failed"),
+            Self::Failed(failure) => f.write_str(&failure.message),
+        }
+    }
+}
+
+/// Returns a stream to a node of the client's cluster, with its first answer. If there is none, it
+/// returns a stream on which the handshake was refused: the core decides what follows from that.
+pub(super) async fn dial(
+    engine: &Engine,
+    conn: ConnId,
+    name: &Name,
+) -> Result<(Stream, Greeting), Failure> {
+    let plan = {
+        let core = &mut engine.lock().core;
+        let connect = core.hand_over_connect_limit(conn);
+        Plan { look_up: LOOK_UP_WAIT, connect, knows_peer: core.knows_cluster() }
+    };
+    let unreached = match name.dial(plan, tokio::time::sleep, |at| attempt(engine, at)).await {
+        Ok(greeted) => return Ok(greeted),
+        Err(unreached) => unreached,
+    };
+    let mut failure = Failure::unreachable(unreached.to_string());
+    let unreachable = failure.code;
+    for miss in unreached.attempts.into_iter().filter_map(|(_, miss)| miss) {
+        match miss {
+            Miss::Refused(greeted) => return Ok(*greeted),
+            Miss::Failed(why) if failure.code == unreachable => failure.code = why.code,
+            Miss::Failed(_) => {}
+        }
+    }
+    Err(failure)
+}
+
+async fn attempt(engine: &Engine, addr: SocketAddr) -> Result<(Stream, Greeting), Miss> {
+    let failed = |error| Miss::Failed(explain(&error));
+    let mut stream = open(engine, addr).await.map_err(failed)?;
+    let greeting = match &mut stream {
+        Stream::Plain(stream) => greet(engine, stream).await,
+        #[cfg(feature = "tls")]
+        Stream::Tls(stream) => greet(engine, stream).await,
+    };
+    let greeting = greeting.map_err(failed)?;
+    if engine.lock().core.would_accept(&greeting) {
+        Ok((stream, greeting))
+    } else {
+        Err(Miss::Refused(Box::new((stream, greeting))))
+    }
+}
+
+/// Sends the hello, and reads until it is answered.
+async fn greet(
+    engine: &Engine,
+    stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+) -> io::Result<Greeting> {
+    let sent_at = BootTime::now();
+    let mut wire = engine.lock().core.new_wire(sent_at);
+    stream.write_all(&wire.take_output(Vec::new())).await?;
+    stream.flush().await?;
+    let mut buffer = vec![0; HELLO_READ_LEN];
+    loop {
+        let len = stream.read(&mut buffer).await?;
+        if len == 0 {
+            return Err(io::Error::other("the node closed the connection"));
+        }
+        wire.feed(&buffer[..len], BootTime::now().0);
+        if let Some(answer) = wire.poll_event() {
+            return Ok(Greeting { wire, sent_at, answer });
+        }
+    }
+}
+
+/// Looks up the names of all nodes before they are needed, because DNS may fail together with the
+/// node in use. Never ends.
+pub(super) async fn prefetch<T>(engine: &Engine) -> T {
+    tokio::time::sleep(PREFETCH_AFTER).await;
+    let nodes = engine.lock().core.nodes();
+    nodes.iter().filter_map(|(_, addr)| Name::of(addr)).for_each(|name| name.prefetch());
+    std::future::pending().await
+}
+
+/// Says for each endpoint why the client is not connected to it; `None` if a node is connected.
+pub(crate) fn why_unconnected(engine: &Engine, endpoints: &[String]) -> Option<String> {
+    let inner = engine.lock();
+    let why = |addr: &String| {
+        let of_name = || Some(format!("{addr}: {}", Name::of(addr)?.error()?));
+        let known = inner.core.last_failure(addr).map(str::to_owned).or_else(of_name);
+        known.unwrap_or_else(|| format!("{addr}: no answer"))
+    };
+    (!inner.core.is_connected()).then(|| endpoints.iter().map(why).collect::<Vec<_>>().join("; "))
+}

@@ -1,0 +1,20 @@
+//! From a host name to a connection, for nodes and clients alike. Works on any runtime: the caller
+//! supplies the timer, and the attempt to connect to one address.
+//!
+//! Invariants:
+//! - A name has at most one look-up at a time, on a thread that nobody joins. Its answer is kept,
+//!   however late it is. A look-up that fails takes no address away.
+//! - A caller that can recognise its peer never waits for a look-up while an untried address is
+//!   known.
+//! - An address counts as working only after the caller's own handshake has succeeded.
+#![forbid(unsafe_code)]
+
+mod addresses;
+mod name;
+mod race;
+mod table;
+#[cfg(test)]
+mod tests;
+
+pub use name::{Name, NameError};
+pub use race::{Plan, Unreached};

@@ -1,0 +1,71 @@
+//! From a peer's address, which may have a host name, to a connection after its handshake.
+
+use std::net::{IpAddr, SocketAddr};
+use std::rc::Rc;
+use std::time::Duration;
+
+use leasehold_dial::Plan;
+use leasehold_protocol::ids::NodeId;
+use openraft::AsyncRuntime;
+
+use super::identity::Class;
+use super::link::{Connection, Inbox};
+use super::{HandshakeError, Known, Peers};
+use crate::env::{Env, Net};
+
+/// Longest time to connect to one IP address, including the handshake.
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Why there is no connection.
+pub(super) struct NotReached {
+    /// For people.
+    pub(super) reason: String,
+    /// One for each IP address that was not silent.
+    pub(super) errors: Vec<HandshakeError>,
+}
+
+impl<E: Env> Peers<E> {
+    /// Connects to `addr`, where only `node` is accepted. Waits up to `look_up` for a name of which
+    /// no address is known.
+    pub(super) async fn dial(
+        &self,
+        node: NodeId,
+        class: Class,
+        addr: &str,
+        look_up: Duration,
+    ) -> Result<(Rc<Connection>, Inbox<E>), NotReached> {
+        let Some(name) = self.net.name(addr) else {
+            return match E::Rt::timeout(CONNECT_TIMEOUT, self.open(node, class, addr)).await {
+                Ok(Ok(made)) => Ok(made),
+                Ok(Err(error)) => {
+                    Err(NotReached { reason: error.to_string(), errors: vec![error] })
+                }
+                Err(_) => {
+                    let reason = format!("not connected within {CONNECT_TIMEOUT:?}");
+                    Err(NotReached { reason, errors: Vec::new() })
+                }
+            };
+        };
+        let plan = Plan { look_up, connect: CONNECT_TIMEOUT, knows_peer: true };
+        let open = |at: SocketAddr| async move { self.open(node, class, &at.to_string()).await };
+        name.dial(plan, E::Rt::sleep, open).await.map_err(|unreached| NotReached {
+            reason: unreached.to_string(),
+            errors: unreached.attempts.into_iter().filter_map(|(_, error)| error).collect(),
+        })
+    }
+
+    /// Looks a name up before it is needed, because DNS may fail together with a leader.
+    pub(super) fn prefetch(&self, addr: &str) {
+        if let Some(name) = self.net.name(addr) {
+            name.prefetch();
+        }
+    }
+
+    /// Remembers from where a peer has connected, in case its name leads nowhere.
+    pub(super) fn seen(&self, node: NodeId, ip: Option<IpAddr>) {
+        let addr = self.book.borrow().get(&node).and_then(Known::address);
+        if let (Some(name), Some(ip)) = (addr.and_then(|addr| self.net.name(&addr)), ip) {
+            name.seen_at(ip);
+        }
+    }
+}
