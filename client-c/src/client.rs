@@ -122,13 +122,18 @@ fn connect(
     limit: Limit,
 ) -> Result<(leasehold::Client, Worker), Failure> {
     let worker = start_worker()?;
-    let failure = match run(&worker, limit, leasehold::Client::with_config(config)) {
+    // The Rust library gets the limit, because it knows why no node has answered.
+    let passed = async move {
+        match limit.0 {
+            Some(limit) => tokio::time::sleep(limit).await,
+            None => std::future::pending().await,
+        }
+    };
+    let connecting = leasehold::Client::with_config_until(config, passed);
+    let failure = match run(&worker, Limit(None), connecting) {
         Ok(Ok(api)) => return Ok((api, worker)),
         Ok(Err(error)) => error::from_api(&error),
-        Err(RecvTimeoutError::Timeout) => {
-            Failure::new(ErrorCode::UNREACHABLE, "no node has answered within timeout_ms")
-        }
-        Err(RecvTimeoutError::Disconnected) => Failure::of(error::LIBRARY_FAULT),
+        Err(_) => Failure::of(error::LIBRARY_FAULT),
     };
     worker.stop(Duration::ZERO);
     worker.join();

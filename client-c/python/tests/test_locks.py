@@ -167,8 +167,9 @@ class BadInput(unittest.TestCase):
                 leasehold.connect(address)
             self.assertEqual(raised.exception.code, 601)
         with self.assertRaises(leasehold.Unavailable) as raised:
-            leasehold.connect("127.0.0.1:1", timeout=0.1)
+            leasehold.connect("127.0.0.1:1", timeout=2)
         self.assertIsInstance(raised.exception, ConnectionError)
+        self.assertIn("127.0.0.1:1: Connection refused", str(raised.exception))
 
     def test_errors_travel_between_processes(self) -> None:
         with self.assertRaises(leasehold.InvalidArgument) as raised:

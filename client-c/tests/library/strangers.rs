@@ -5,6 +5,7 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream};
 
 use leasehold_harness::clock::now_ns;
 use leasehold_harness::cluster::{Cluster, Spec};
+use leasehold_harness::names::Names;
 use leasehold_harness::process::beside_others;
 use leasehold_protocol::conn::{ServerConn, ServerEvent};
 use leasehold_protocol::error::ErrorCode;
@@ -68,6 +69,19 @@ fn an_ipv6_address_stands_in_brackets() {
         relaying.incoming().flatten().for_each(|stream| relay(stream, node));
     });
     connect(&listener, ErrorCode(0));
+}
+
+#[test]
+fn a_failed_connect_names_its_cause_and_a_hanging_look_up_survives_no_fork() {
+    let mut command = command(&build(&package_dir().join("tests/c/names.c"), Build::CShared));
+    let _slot = beside_others();
+    let cluster = Cluster::start(Spec { nodes: 1, ..Spec::default() }).expect("it starts");
+    let [of_parent, of_child] = [(); 2].map(|()| Names::new().expect("compiled"));
+    of_parent.hang("node.test");
+    of_child.set("node.test", &["127.0.0.1"]);
+    of_parent.apply(&mut command);
+    command.arg(format!("node.test:{}", cluster.endpoint(1).port())).arg(of_child.dir());
+    run_to_end(command);
 }
 
 #[test]
