@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use crossbeam_channel::bounded;
 use openraft_rt::AsyncRuntime;
+use rustix::thread::{CpuSet, sched_getaffinity};
 
 use super::runtime::{Io, OsRt};
 pub use probe::{ProbeError, probe};
@@ -29,7 +30,7 @@ pub enum CorePlacement {
     /// Placed by the kernel: best on small or shared machines.
     #[default]
     Unbound,
-    /// Core *i* on CPU *i*, as numbered by the kernel.
+    /// Core *i* on the *i*-th of the CPUs that the process may use.
     Fixed,
 }
 
@@ -167,11 +168,19 @@ fn fall_back(why: &dyn std::fmt::Display) -> Io {
 /// Creates the runtime of a core. `io_uring` can still fail after the probe, because the limit of
 /// locked memory counts the rings of all processes of a user.
 fn open(config: &ExecutorConfig, io: Io, core: usize) -> io::Result<OsRt> {
-    let cpu = (config.placement == CorePlacement::Fixed).then_some(core);
+    let cpu = (config.placement == CorePlacement::Fixed).then(|| allowed_cpu(core)).transpose()?;
     match OsRt::open(io, cpu) {
         Err(error) if io == Io::Uring && config.io.is_none() => OsRt::open(fall_back(&error), cpu),
         opened => opened,
     }
+}
+
+/// Returns the CPU for a core, whose thread must not be bound yet. `taskset`, systemd and containers
+/// may allow any set of CPUs.
+fn allowed_cpu(core: usize) -> io::Result<usize> {
+    let allowed = sched_getaffinity(None)?;
+    let cpu = (0..CpuSet::MAX_CPU).filter(|cpu| allowed.is_set(*cpu)).nth(core);
+    cpu.ok_or_else(|| io::Error::other("the process may use fewer CPUs than it has cores"))
 }
 
 impl<R: Send + 'static> Executors<R> {
