@@ -5,10 +5,12 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use leasehold_input::{address, secret, show};
+use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::limits::{AUTH_LEN_MAX, LABEL_LEN_MAX};
 
 use crate::core::Timing;
-use crate::error::{Error, invalid_config};
+use crate::error::{Error, Failure, invalid_config};
 
 /// Maximum number of endpoints and nodes that a client remembers.
 pub(crate) const TARGETS_MAX: usize = 64;
@@ -52,6 +54,18 @@ pub(crate) struct Credentials {
     pub(crate) token: Vec<u8>,
 }
 
+impl Credentials {
+    /// Adds to a node's refusal of the secret what may be the cause in the secret's file.
+    pub(crate) fn explain(&self, mut why: Failure) -> Failure {
+        if why.code == ErrorCode::AUTH_FAILED
+            && let Some(doubt) = secret::doubt(&self.secret)
+        {
+            why.message = format!("{} Its file {doubt}.", why.message);
+        }
+        why
+    }
+}
+
 impl fmt::Debug for Credentials {
     /// Says only what was given.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -61,8 +75,8 @@ impl fmt::Debug for Credentials {
 }
 
 impl Config {
-    /// Settings for a list of endpoints, `HOST:PORT` each, separated by commas. An IPv6 address
-    /// stands in brackets. Spaces around items, a comma at the end and repeated items are
+    /// Settings for a list of endpoints, `HOST:PORT` each, separated by commas, semicolons or
+    /// blanks. An IPv6 address stands in brackets. A comma at the end and repeated items are
     /// accepted; anything else that is not an endpoint is an error that quotes it.
     ///
     /// One reachable node is enough: the others are learnt from it.
@@ -114,7 +128,7 @@ impl Config {
                     self
                 }
                 _ => {
-                    let text = format!("option {option:?}: expected {OPTIONS}");
+                    let text = show::brief(&format!("option {option:?}: expected {OPTIONS}"));
                     return Err(invalid_config(text));
                 }
             };
@@ -242,12 +256,11 @@ impl Config {
 /// Reads a file that holds one secret, without blanks at its end.
 fn read_credential(path: &Path, what: &str) -> Result<Vec<u8>, Error> {
     let bad = |why: &str| invalid_config(format!("{what} {}: {why}", path.display()));
-    let bytes = std::fs::read(path).map_err(|error| bad(&error.to_string()))?;
-    let credential = bytes.trim_ascii_end();
+    let credential = secret::read(path).map_err(|why| bad(&why))?;
     if credential.is_empty() {
         return Err(bad("the file is empty"));
     }
-    Ok(credential.to_vec())
+    Ok(credential)
 }
 
 fn default_label() -> String {
@@ -259,17 +272,15 @@ fn default_label() -> String {
 
 /// Parses a comma-separated list; see `Config::new`.
 pub(crate) fn parse_endpoints(list: &str) -> Result<Vec<String>, Error> {
-    let list = list.trim();
-    let list = list.strip_suffix(',').unwrap_or(list);
-    if list.trim().is_empty() {
+    let items = address::items(list);
+    if items == [""] {
         let text = "no endpoint is given; expected HOST:PORT, several separated by commas";
         return Err(invalid_config(text));
     }
     let mut endpoints: Vec<String> = Vec::new();
-    for item in list.split(',') {
-        let endpoint = item.trim();
+    for endpoint in items {
         check_endpoint(endpoint)
-            .map_err(|why| invalid_config(format!("endpoint {item:?}: {why}")))?;
+            .map_err(|why| invalid_config(show::brief(&format!("endpoint {endpoint:?}: {why}"))))?;
         if !endpoints.iter().any(|known| known == endpoint) {
             endpoints.push(endpoint.to_owned());
         }
@@ -284,33 +295,9 @@ pub(crate) fn parse_endpoints(list: &str) -> Result<Vec<String>, Error> {
 
 /// Checks that the text is `HOST:PORT`; the error says what is wrong with it.
 pub(crate) fn check_endpoint(endpoint: &str) -> Result<(), &'static str> {
-    if endpoint.is_empty() {
-        return Err("the item is empty");
-    }
-    if endpoint.contains("://") {
-        return Err("a scheme is not expected, only HOST:PORT");
-    }
-    let (host, port) = match endpoint.strip_prefix('[') {
-        Some(rest) => {
-            let (host, rest) = rest.split_once(']').ok_or("the closing bracket is missing")?;
-            host.parse::<std::net::Ipv6Addr>().map_err(|_| "no IPv6 address in the brackets")?;
-            (host, rest.strip_prefix(':').ok_or("the port is missing")?)
-        }
-        None => endpoint.rsplit_once(':').ok_or("the port is missing")?,
-    };
-    if host.is_empty() {
-        return Err("the host is missing");
-    }
-    if !endpoint.starts_with('[') && host.contains(':') {
-        return Err("an IPv6 address needs brackets, as in [::1]:7000");
-    }
-    if host.chars().any(|c| c.is_whitespace() || c == '/' || c == '[' || c == ']') {
-        return Err("the host has a character that no host has");
-    }
-    match port.parse::<u16>() {
-        Ok(1..) if port.bytes().all(|byte| byte.is_ascii_digit()) => Ok(()),
-        _ => Err("the port is not a number from 1 to 65535"),
-    }
+    address::split(endpoint)?;
+    // Rust's parser of numbers allows a sign.
+    if endpoint.contains(":+") { Err("the port is not a number from 1 to 65535") } else { Ok(()) }
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@
 use std::fmt;
 use std::time::Duration;
 
+use leasehold_input::show::printable;
 use leasehold_protocol::ids::Token;
 
 pub use leasehold_protocol::error::{ErrorClass, ErrorCode};
@@ -131,7 +132,7 @@ impl Error {
 
     /// Puts the name of what the error is about in front of its text.
     pub(crate) fn about(mut self, subject: &str) -> Self {
-        self.0.message = format!("{subject}: {}", self.0.message);
+        self.0.message = format!("{}: {}", printable(subject), self.0.message);
         self
     }
 }
@@ -180,9 +181,10 @@ impl Failure {
         Self::new(code, code.text())
     }
 
-    /// A failure with a text of its own.
+    /// A failure with a text of its own, which may quote keys and labels, and may end up in a log.
     pub(crate) fn new(code: ErrorCode, message: impl Into<String>) -> Self {
-        Self { code, message: message.into(), token: Token(0), retry_after: None, limit: None }
+        let message = printable(&message.into()).into_owned();
+        Self { code, message, token: Token(0), retry_after: None, limit: None }
     }
 
     /// The loss of a connection, or a node that does not answer.

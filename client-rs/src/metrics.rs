@@ -5,6 +5,8 @@
 
 use std::sync::Arc;
 
+use leasehold_input::show::printable;
+
 use crate::core::{Event, HoldChange, LossCause};
 use crate::engine::Engine;
 
@@ -58,7 +60,7 @@ pub(crate) struct HoldLog {
 
 impl HoldLog {
     pub(crate) fn add(&mut self, key: &[u8], change: HoldChange) {
-        let name = || String::from_utf8_lossy(key).into_owned();
+        let name = || printable(&String::from_utf8_lossy(key)).into_owned();
         match change {
             HoldChange::AtRisk => self.at_risk.get_or_insert_with(|| (name(), 0)).1 += 1,
             HoldChange::Lost(LossCause::SessionClosed) | HoldChange::Safe => {}

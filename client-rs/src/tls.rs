@@ -8,14 +8,14 @@ use std::io;
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use leasehold_input::pem;
 use leasehold_protocol::error::ErrorCode;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tokio_rustls::rustls::client::Resumption;
 use tokio_rustls::rustls::crypto::ring;
-use tokio_rustls::rustls::pki_types::pem::PemObject;
-use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
 use tokio_rustls::rustls::version::TLS13;
 use tokio_rustls::rustls::{
     AlertDescription, CertificateError, ClientConfig, Error as TlsError, RootCertStore,
@@ -103,10 +103,7 @@ fn load(files: &TlsFiles) -> Result<ClientConfig, String> {
         None => builder.with_no_client_auth(),
         Some((certificate, key)) => {
             let wrong = |what: &str| format!("{}: {what}", key.display());
-            let pem = std::fs::read(key).map_err(|error| wrong(&error.to_string()))?;
-            // The parser's error could quote a part of the key.
-            let parsed = PrivateKeyDer::from_pem_slice(&pem)
-                .map_err(|_| wrong("the file has no private key in PEM format"))?;
+            let parsed = pem::private_key(key).map_err(|why| wrong(&why))?;
             let chain = certificates(certificate)?;
             builder.with_client_auth_cert(chain, parsed).map_err(|error| match error {
                 TlsError::InconsistentKeys(_) => {
@@ -122,12 +119,11 @@ fn load(files: &TlsFiles) -> Result<ClientConfig, String> {
 }
 
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
-    let wrong = |what: &str| format!("{}: {what}", path.display());
-    let pem = std::fs::read(path).map_err(|error| wrong(&error.to_string()))?;
-    match CertificateDer::pem_slice_iter(&pem).collect::<Result<Vec<_>, _>>() {
-        Ok(certificates) if !certificates.is_empty() => Ok(certificates),
-        _ => Err(wrong("the file has no certificate in PEM format")),
+    let read = pem::certificates(path).map_err(|why| format!("{}: {why}", path.display()))?;
+    if let Some(doubt) = read.doubt {
+        tracing::warn!("{}: {doubt}", path.display());
     }
+    Ok(read.found)
 }
 
 /// Why a connection ended, in words that tell what to do.

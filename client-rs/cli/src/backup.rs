@@ -1,7 +1,6 @@
 //! `backup create PLACE`, `backup verify PLACE`, `backup fetch s3://BUCKET/NAME FILE`.
 
 use std::ffi::OsString;
-use std::io::{self, Write};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -105,7 +104,7 @@ impl Source for Online<'_> {
     }
 
     fn warn(&self, text: &str) {
-        let _ = writeln!(io::stderr(), "leasehold: {text}");
+        super::hint(&format!("leasehold: {text}"));
     }
 }
 

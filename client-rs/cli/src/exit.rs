@@ -61,7 +61,7 @@ Exit codes:
   128+n  lock: the command was ended by signal n
   other  lock: the command's own code
 
-Times need a unit: 500ms, 15s, 2m, 1h.";
+Times need a unit: 500ms, 15s, 2m, 1h, 1d, 1.5s, 1m30s.";
 
 /// Returns what to do next about an error with this name, if one thing helps in most cases.
 pub(super) fn next_step(error: &str) -> Option<&'static str> {

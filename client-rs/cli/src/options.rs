@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clap::Args;
 use leasehold::{Client, Config};
+pub(super) use leasehold_input::duration::parse as time;
 use serde::{Deserialize, Serialize};
 
 use super::connect::connect;
@@ -139,25 +140,6 @@ fn user() -> String {
     name.chars().filter(|c| !c.is_control()).take(16).collect()
 }
 
-/// A time: digits and a unit.
-pub(super) fn time(text: &str) -> Result<Duration, String> {
-    let digits = text.bytes().take_while(u8::is_ascii_digit).count();
-    let (number, unit) = text.split_at(digits);
-    let number: u64 = number
-        .parse()
-        .map_err(|_| format!("{text:?} is not a time; write a number and a unit, as in 15s"))?;
-    let unit_ms = match unit {
-        "ms" => 1,
-        "s" => 1_000,
-        "m" => 60_000,
-        "h" => 3_600_000,
-        "" => return Err(format!("{text:?} has no unit; write {text}ms, {text}s or {text}m")),
-        other => return Err(format!("{other:?} is no unit of time; use ms, s, m or h")),
-    };
-    let ms = number.checked_mul(unit_ms).ok_or_else(|| format!("{text:?} is too long a time"))?;
-    Ok(Duration::from_millis(ms))
-}
-
 /// A time to live: a time within the range of leases.
 pub(super) fn ttl(text: &str) -> Result<Duration, String> {
     let ttl = time(text)?;
@@ -170,20 +152,6 @@ pub(super) fn ttl(text: &str) -> Result<Duration, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_time_needs_a_unit() {
-        assert_eq!(time("500ms"), Ok(Duration::from_millis(500)));
-        assert_eq!(time("15s"), Ok(Duration::from_secs(15)));
-        assert_eq!(time("2m"), Ok(Duration::from_mins(2)));
-        assert_eq!(time("1h"), Ok(Duration::from_hours(1)));
-        for bad in ["15", "", "s", "-1s", "1.5s", "15 s", "15sec", "99999999999999999999s", "1e3s"]
-        {
-            assert!(time(bad).is_err(), "{bad}");
-        }
-        assert!(time("15").expect_err("bare").contains("15s"));
-        assert!(time("18446744073709551615h").expect_err("overflow").contains("too long"));
-    }
 
     #[test]
     fn a_ttl_out_of_range_is_refused_with_the_range() {

@@ -1,13 +1,13 @@
 //! What the verbs print: results on standard output, everything else on standard error.
 //!
-//! Invariant: control characters in keys, labels and values never reach a terminal. The only ones
-//! that do are written here: colours, and what replaces a `LiveLine` or the lines of a `Screen`.
+//! Invariant: control characters and invisible ones in keys, labels and values never reach a
+//! terminal. The only ones that do are written here: colours, and what replaces a `LiveLine` or the
+//! lines of a `Screen`.
 
-use std::borrow::Cow;
-use std::fmt::Write as _;
 use std::io::{IsTerminal, Stdout, Write, stderr, stdout};
 use std::os::fd::AsFd;
 
+use leasehold_input::show::printable;
 use rustix::termios::tcgetwinsize;
 
 use super::exit::CliError;
@@ -29,25 +29,6 @@ fn print(line: &str) -> Result<(), CliError> {
         Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => Err(CliError::Io(error)),
         _ => Ok(()),
     }
-}
-
-/// Escapes control characters. Keys, labels and values may contain some, and these would move the
-/// cursor or split the line. Inside a JSON string the result is still valid JSON.
-fn printable(line: &str) -> Cow<'_, str> {
-    if !line.contains(char::is_control) {
-        return line.into();
-    }
-    line.chars()
-        .fold(String::new(), |mut text, letter| {
-            if letter.is_control() {
-                // Writing to a `String` cannot fail.
-                let _ = write!(text, "\\u{:04x}", u32::from(letter));
-            } else {
-                text.push(letter);
-            }
-            text
-        })
-        .into()
 }
 
 /// How a line stands out on a terminal.
@@ -198,7 +179,7 @@ mod tests {
 
     #[test]
     fn control_characters_are_written_out_and_nothing_else() {
-        assert_eq!(printable("jobs/é \\ \u{2028}"), "jobs/é \\ \u{2028}");
+        assert_eq!(printable("jobs/é \\"), "jobs/é \\");
         assert_eq!(printable("a\nb\u{1b}[2J\u{7f}\u{9b}"), r"a\u000ab\u001b[2J\u007f\u009b");
         let json = serde_json::json!({ "key": "a\u{9b}\n" }).to_string();
         let read: serde_json::Value = serde_json::from_str(&printable(&json)).expect("JSON");

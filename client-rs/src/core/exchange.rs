@@ -581,7 +581,7 @@ impl Core {
 
     /// Handles an error: ends the exchange or schedules another attempt.
     fn attempt_failed(&mut self, conn: ConnId, id: ExchangeId, error: ErrorReply) {
-        let why = Failure::new(error.code, error.message);
+        let why = self.credentials.explain(Failure::new(error.code, error.message));
         let answering = self.router.node_of(conn);
         if !self.retries(id, error.code) {
             return self.finish(id, Err(why), self.now);

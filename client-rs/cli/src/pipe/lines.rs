@@ -4,6 +4,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use leasehold_input::show::printable;
+use leasehold_input::text::BOM;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{FileType, fstat};
 use serde_json::Value;
@@ -32,12 +34,12 @@ pub(super) async fn write(
 ) -> Result<(), CliError> {
     let mut out = tokio::io::stdout();
     while let Some(line) = lines.recv().await {
-        let mut text = line.to_string();
+        let mut text = printable(&line.to_string()).into_owned();
         text.push('\n');
         while text.len() < PIECE_LEN
             && let Ok(line) = lines.try_recv()
         {
-            text.push_str(&line.to_string());
+            text.push_str(&printable(&line.to_string()));
             text.push('\n');
         }
         for piece in text.as_bytes().chunks(PIECE_LEN) {
@@ -65,6 +67,11 @@ fn is_input_complete() -> bool {
     // Hang-ups and errors are reported without being asked for.
     let mut closed = [PollFd::new(&input, PollFlags::RDHUP)];
     is_file || poll(&mut closed, Some(&Timespec::default())).is_ok_and(|ready| ready > 0)
+}
+
+/// Whether a line has nothing but blanks, after a byte order mark or without one.
+pub(super) fn is_blank(line: &[u8]) -> bool {
+    line.strip_prefix(BOM).unwrap_or(line).trim_ascii().is_empty()
 }
 
 /// One line of input.

@@ -6,6 +6,7 @@ mod member;
 use std::num::{NonZeroU32, NonZeroU64};
 
 use leasehold::admin::MemberChange;
+use leasehold_input::{show, text};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
@@ -15,6 +16,8 @@ use self::member::member_change;
 
 /// Whole numbers from here on are not read exactly: 2^64.
 const ID_MAX: f64 = 18_446_744_073_709_551_616.0;
+/// From here on, a number with a fraction may have been rounded to another whole one.
+const WHOLE_MAX: f64 = 1e14;
 
 /// `release_all`.
 #[derive(Deserialize, Debug, PartialEq, Eq)]
@@ -277,10 +280,8 @@ pub(super) struct Misread {
 
 /// Parses a line into its id and its operation.
 pub(super) fn parse(line: &[u8]) -> Result<(Value, Op), Misread> {
-    let misread = |id: &Value, why: String| Misread { id: id.clone(), why };
-    let object: Map<String, Value> =
-        serde_json::from_slice(line).map_err(|error| misread(&Value::Null, error.to_string()))?;
-    let mut object = object;
+    let misread = |id: &Value, why: String| Misread { id: id.clone(), why: show::brief(&why) };
+    let mut object = object(line).map_err(|why| misread(&Value::Null, why))?;
     let id = object.remove("id").unwrap_or(Value::Null);
     if !(id.is_number() || id.is_string()) {
         return Err(misread(&Value::Null, "\"id\" must be a number or a string".to_owned()));
@@ -293,7 +294,40 @@ pub(super) fn parse(line: &[u8]) -> Result<(Value, Op), Misread> {
     let Some(Value::String(op)) = object.remove("op") else {
         return Err(misread(&id, "\"op\" must be a string".to_owned()));
     };
+    // A target is an id, and is compared as it was written.
+    object
+        .iter_mut()
+        .filter(|(name, _)| *name != "target")
+        .for_each(|(_, field)| make_whole(field));
     parse_op(&op, object).map(|op| (id.clone(), op)).map_err(|why| misread(&id, why))
+}
+
+fn object(line: &[u8]) -> Result<Map<String, Value>, String> {
+    let line = line.strip_prefix(text::BOM).unwrap_or(line);
+    serde_json::from_slice(line).map_err(|error| {
+        if text::is_utf16(line) {
+            "the line is in UTF-16; the pipe reads UTF-8".to_owned()
+        } else if str::from_utf8(line).is_err() {
+            "the line is not in UTF-8".to_owned()
+        } else {
+            error.to_string()
+        }
+    })
+}
+
+/// Turns `5000.0` and `5e3` into `5000`: many languages write the result of arithmetic that way.
+fn make_whole(value: &mut Value) {
+    match value {
+        Value::Array(items) => items.iter_mut().for_each(make_whole),
+        Value::Object(fields) => fields.values_mut().for_each(make_whole),
+        _ => {
+            let is_whole =
+                |number: &f64| (0.0..WHOLE_MAX).contains(number) && number.fract() == 0.0;
+            if let Some(number) = value.as_f64().filter(is_whole) {
+                *value = (number as u64).into();
+            }
+        }
+    }
 }
 
 fn parse_op(op: &str, fields: Map<String, Value>) -> Result<Op, String> {

@@ -25,7 +25,7 @@ use super::super::signals::Signals;
 use super::super::watch::place;
 use super::super::{FAREWELL, beside, farewell, json};
 use super::ask::answer;
-use super::lines::{LINE_LEN_MAX, Line, LineReader, write};
+use super::lines::{LINE_LEN_MAX, Line, LineReader, is_blank, write};
 use super::members::tell_members;
 use super::news::tell_leaders;
 use super::request::{Misread, Op, ReleaseAll, Watch, parse};
@@ -170,7 +170,7 @@ impl Pipe {
         loop {
             tokio::select! {
                 line = reader.next(input) => match line.map_err(CliError::Io)? {
-                    Line::Text(line) if line.trim_ascii().is_empty() => {}
+                    Line::Text(line) if is_blank(&line) => {}
                     Line::Text(line) => self.take(parse(&line)).await,
                     Line::TooLong => {
                         let why = format!("a line has at most {LINE_LEN_MAX} bytes");
