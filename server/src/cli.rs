@@ -9,7 +9,7 @@ use std::ffi::OsString;
 use std::fmt::Write as _;
 use std::path::PathBuf;
 
-use clap::builder::ValueParser;
+use clap::builder::{PathBufValueParser, TypedValueParser as _, ValueParser};
 use clap::{Arg, ArgAction, ArgMatches, value_parser};
 
 use crate::config::{Config, ConfigError, Fallback, KEYS, Key, Kind, Settings};
@@ -114,9 +114,14 @@ fn config_args() -> Vec<Arg> {
     let config = Arg::new("config")
         .long("config")
         .value_name("FILE")
-        .value_parser(value_parser!(PathBuf))
+        .value_parser(path_parser())
         .help("A TOML file with the keys below; flags win over it");
     std::iter::once(config).chain(KEYS.iter().map(key_arg)).collect()
+}
+
+/// Parses a path, which may begin with `~`.
+fn path_parser() -> ValueParser {
+    PathBufValueParser::new().map(|path| leasehold_input::file::expand(&path)).into()
 }
 
 fn key_arg(key: &'static Key) -> Arg {
@@ -154,7 +159,7 @@ fn dev_command() -> clap::Command {
             Arg::new("dir")
                 .long("dir")
                 .value_name("DIR")
-                .value_parser(value_parser!(PathBuf))
+                .value_parser(path_parser())
                 .help("Where to keep everything [default: a new directory, removed at the end]"),
         )
         .arg(

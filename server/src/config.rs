@@ -10,17 +10,18 @@ mod address;
 mod check;
 mod docs;
 mod keys;
+mod log_level;
 mod source;
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Display};
-use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use leasehold_backup::Folder;
+use leasehold_input::show;
 use leasehold_protocol::ids::NodeId;
 
 use crate::tls::{CredentialsError, Files, Mode, Tls};
@@ -129,6 +130,8 @@ pub struct Process {
     pub watchdog_ms: u64,
     /// Log level or filter.
     pub log_level: String,
+    /// The part of `log-level` that names nothing known, if any.
+    log_level_doubt: Option<String>,
     /// Log format.
     pub log_format: LogFormat,
 }
@@ -153,20 +156,20 @@ impl Display for Problem {
 #[non_exhaustive]
 pub enum ConfigError {
     /// The file cannot be read.
-    #[error("config file {}: {source}", path.display())]
+    #[error("config file {}: {why}", path.display())]
     Unreadable {
         /// The file.
         path: PathBuf,
-        /// The I/O error.
-        source: io::Error,
+        /// The cause.
+        why: String,
     },
     /// The file is not TOML.
-    #[error("config file {} is not TOML: {source}", path.display())]
+    #[error("config file {} is not TOML: {why}", path.display())]
     NotToml {
         /// The file.
         path: PathBuf,
-        /// The parser's error.
-        source: Box<toml::de::Error>,
+        /// The line, and what is wrong in it.
+        why: String,
     },
     /// All problems with the values, one per line.
     #[error("the configuration has {} problem(s):{}", .0.len(), lines(.0))]
@@ -174,7 +177,8 @@ pub enum ConfigError {
 }
 
 fn lines(problems: &[Problem]) -> String {
-    problems.iter().fold(String::new(), |text, problem| text + "\n  " + &problem.to_string())
+    let shown = show::problems(problems.iter().map(ToString::to_string));
+    shown.iter().fold(String::new(), |text, problem| text + "\n  " + problem)
 }
 
 impl Config {
@@ -189,6 +193,10 @@ impl Config {
                 (Some(given), _) => given.text.as_str(),
                 (None, Fallback::Value(value)) => value,
                 (None, Fallback::Unset(_)) => continue,
+                // It was given, with the wrong type.
+                (None, _) if settings.problems.iter().any(|known| known.key == key.name) => {
+                    continue;
+                }
                 (None, Fallback::Required) => {
                     let what = "required, but not given".to_owned();
                     problems.push(Problem { key: key.name.to_owned(), what });
@@ -329,6 +337,7 @@ impl Config {
                 client_connections_max: 0,
                 watchdog_ms: 0,
                 log_level: String::new(),
+                log_level_doubt: None,
                 log_format: LogFormat::Text,
             },
         }

@@ -12,6 +12,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender};
+use leasehold_input::show::printable;
 use serde_json::json;
 use tracing::Subscriber;
 use tracing_subscriber::Layer as _;
@@ -73,7 +74,7 @@ pub fn last_line(why: impl Display) -> String {
             let _ = SystemTime.format_time(&mut Writer::new(&mut timestamp));
             let message = why.to_string();
             let line = json!({ "timestamp": timestamp, "level": "ERROR", "message": message });
-            format!("{line}\n")
+            escaped(line.to_string().as_bytes())
         }
     }
 }
@@ -154,10 +155,16 @@ impl Write for &Lines {
     }
 }
 
+/// Returns an event as one line in which keys and labels can hide nothing. JSON keeps its meaning.
+fn escaped(event: &[u8]) -> String {
+    let event = String::from_utf8_lossy(event.strip_suffix(b"\n").unwrap_or(event));
+    format!("{}\n", printable(&event))
+}
+
 fn write_lines(messages: &Receiver<Message>, dropped: &AtomicU64, output: &mut impl Write) {
     for message in messages {
         let (result, done) = match message {
-            Message::Line(line) => (output.write_all(&line), None),
+            Message::Line(line) => (output.write_all(escaped(&line).as_bytes()), None),
             Message::Flush(done) => (output.flush(), Some(done)),
         };
         let lost = dropped.swap(0, Ordering::Relaxed);

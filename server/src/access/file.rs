@@ -6,6 +6,8 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::sync::Arc;
 
+use leasehold_input::show;
+use leasehold_input::text::line_at;
 use leasehold_protocol::limits::LABEL_LEN_MAX;
 use sha2::{Digest, Sha256};
 use toml::Spanned;
@@ -69,7 +71,8 @@ pub fn parse(text: &str) -> Result<Permissions, Vec<String>> {
         Ok(table) => table.into_inner(),
         Err(error) => {
             // Not `Display`, which quotes the line.
-            reader.problem(error.span().unwrap_or_default().start, error.message());
+            let at = error.span().unwrap_or_default().start;
+            reader.problem(at, leasehold_input::toml::explain(text, at, error.message()));
             return Err(reader.report());
         }
     };
@@ -80,6 +83,10 @@ pub fn parse(text: &str) -> Result<Permissions, Vec<String>> {
     for (name, entry) in &table {
         let at = name.span().start;
         reader.check_name(at, name.get_ref());
+        if name.get_ref().len() > NAME_LEN_MAX {
+            // Each further problem of this identity would repeat the name.
+            continue;
+        }
         // Labels are written as `NAME/LABEL`, and must name one identity only.
         let mut outer = name.get_ref().match_indices('/').map(|(at, _)| &name.get_ref()[..at]);
         if let Some(outer) = outer.find(|outer| table.contains_key(*outer)) {
@@ -101,21 +108,20 @@ pub fn parse(text: &str) -> Result<Permissions, Vec<String>> {
 
 struct Reader<'a> {
     text: &'a str,
-    /// Each with its line.
+    /// Each with its offset in the text.
     problems: Vec<(usize, String)>,
 }
 
 impl Reader<'_> {
     fn problem(&mut self, at: usize, what: impl Display) {
-        let before = self.text.bytes().take(at);
-        let line = 1 + before.filter(|byte| *byte == b'\n').count();
-        self.problems.push((line, what.to_string()));
+        self.problems.push((at, what.to_string()));
     }
 
-    /// Returns all problems in the order of the file.
+    /// Returns the problems in the order of the file.
     fn report(mut self) -> Vec<String> {
         self.problems.sort();
-        self.problems.iter().map(|(line, what)| format!("line {line}: {what}")).collect()
+        let describe = |(at, what): (_, String)| format!("line {}: {what}", line_at(self.text, at));
+        show::problems(self.problems.into_iter().map(describe))
     }
 
     fn check_name(&mut self, at: usize, name: &str) {

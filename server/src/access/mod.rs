@@ -24,6 +24,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use leasehold_input::secret;
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::reply::{ErrorReply, IdentityReply};
 
@@ -209,10 +210,18 @@ impl Source {
             ErrorReply::new(code, why)
         };
         let unknown = |why| turn_away("", ErrorCode::IDENTITY_REFUSED, why);
-        let credential = Credential::of(remote, token).map_err(unknown)?;
-        let Some(identity) = self.permissions().identity(&credential).cloned() else {
-            return Err(unknown(format!("{credential} is not in this node's permissions file")));
+        let permissions = self.permissions();
+        let find = |token: &[u8]| {
+            let credential = Credential::of(remote, token)?;
+            match permissions.identity(&credential) {
+                Some(identity) => Ok((credential, Arc::clone(identity))),
+                None => Err(format!("{credential} is not in this node's permissions file")),
+            }
         };
+        // An editor may have added a byte order mark or a blank. The bytes as they are come first,
+        // because the permissions file may have the hash of those.
+        let found = find(token).or_else(|why| find(&secret::visible(token).ok_or(why)?));
+        let (credential, identity) = found.map_err(unknown)?;
         let max = identity.quota.connections;
         let Some(seat) = self.connections.take(&identity, 1, max) else {
             let name = &identity.name;
@@ -228,6 +237,6 @@ impl Source {
 /// Reads and checks a permissions file. The error names the file and everything that is wrong.
 pub fn read(path: &Path) -> Result<Permissions, String> {
     let named = |what: &str| format!("{}: {what}", path.display());
-    let text = std::fs::read_to_string(path).map_err(|error| named(&error.to_string()))?;
+    let text = leasehold_input::toml::read(path).map_err(|why| named(&why))?;
     parse(&text).map_err(|problems| named(&problems.join("; ")))
 }

@@ -152,7 +152,7 @@ table! {
         ConnectionsClientMax "port=\"client\"",
     }
     "leasehold_certificate_expires_seconds", 1.0,
-    "When the node's certificate expires, in seconds after 1970; 0 without TLS." {
+    "When the first certificate of the node's chain expires, the CA's included, in seconds after 1970; 0 without TLS." {
         CertificateExpires,
     }
     "leasehold_last_backup_seconds", 1.0,

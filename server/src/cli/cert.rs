@@ -10,15 +10,16 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use clap::{Arg, ArgMatches, value_parser};
+use clap::{Arg, ArgMatches};
+use leasehold_input::pem;
+use leasehold_input::show::printable;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, SanType,
 };
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject;
 use x509_parser::extensions::GeneralName;
 
+use super::path_parser;
 use crate::config;
 use crate::env::Clock;
 use crate::rt::clock::OsClock;
@@ -57,7 +58,7 @@ pub(super) fn command() -> clap::Command {
         .long("dir")
         .value_name("DIR")
         .default_value(".")
-        .value_parser(value_parser!(PathBuf))
+        .value_parser(path_parser())
         .help("Where the files are; made if it does not exist");
     let cluster = Arg::new("cluster")
         .long("cluster")
@@ -73,7 +74,7 @@ pub(super) fn command() -> clap::Command {
     let file = Arg::new("file")
         .value_name("FILE")
         .required(true)
-        .value_parser(value_parser!(PathBuf))
+        .value_parser(path_parser())
         .help("A file with certificates");
     let verb = |name: &'static str, about: &'static str| clap::Command::new(name).about(about);
     clap::Command::new("cert")
@@ -181,24 +182,24 @@ fn create_signed(dir: &Path, name: &str, params: &CertificateParams) -> Result<P
 
 fn read_ca(dir: &Path) -> Result<Issuer<'static, KeyPair>, String> {
     let [certificate_path, key_path] = pair(dir, CA);
-    let read = |path: &Path| {
-        let hint = "; `leaseholdd cert create-ca` makes a CA";
-        std::fs::read_to_string(path).map_err(|error| format!("{}: {error}{hint}", path.display()))
+    let unread = |path: &Path, why| {
+        let hint = if path.exists() { "" } else { "; `leaseholdd cert create-ca` makes a CA" };
+        format!("{}: {why}{hint}", path.display())
     };
-    let (certificate, key) = (read(&certificate_path)?, read(&key_path)?);
-    // The parser's error could quote a part of the key.
-    let key = KeyPair::from_pem(&key)
-        .map_err(|_| format!("{}: it has no private key in PEM format", key_path.display()))?;
-    let (der, wrong) = (first(&certificate_path)?, |error| {
-        format!("{}: the certificate is damaged: {error}", certificate_path.display())
-    });
+    let read = pem::certificates(&certificate_path).map_err(|why| unread(&certificate_path, why));
+    let der = read?.found.swap_remove(0);
+    let key = pem::private_key(&key_path).map_err(|why| unread(&key_path, why))?;
+    let key = KeyPair::try_from(&key)
+        .map_err(|_| format!("{}: the key is damaged, or not in PKCS#8", key_path.display()))?;
+    let wrong =
+        |error| format!("{}: the certificate is damaged: {error}", certificate_path.display());
     let (_, parsed) =
         x509_parser::parse_x509_certificate(&der).map_err(|e| wrong(e.to_string()))?;
     if parsed.public_key().subject_public_key.data != key.public_key_raw() {
         let (key, certificate) = (key_path.display(), certificate_path.display());
         return Err(format!("{key}: it is not the key of {certificate}"));
     }
-    Issuer::from_ca_cert_pem(&certificate, key).map_err(|error| wrong(error.to_string()))
+    Issuer::from_ca_cert_der(&der, key).map_err(|error| wrong(error.to_string()))
 }
 
 fn pair(dir: &Path, name: &str) -> [PathBuf; 2] {
@@ -233,27 +234,13 @@ fn write_new(path: &Path, text: &str, mode: u32) -> Result<(), String> {
     })
 }
 
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
-    let wrong = |what: String| format!("{}: {what}", path.display());
-    let pem = std::fs::read(path).map_err(|error| wrong(error.to_string()))?;
-    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
-    let all = all.map_err(|_| wrong("it is not in PEM format".to_owned()))?;
-    if all.is_empty() {
-        Err(wrong("it has no certificate in PEM format".to_owned()))
-    } else {
-        Ok(all)
-    }
-}
-
-fn first(path: &Path) -> Result<CertificateDer<'static>, String> {
-    Ok(certificates(path)?.swap_remove(0))
-}
-
 /// Describes the certificates in a file.
 fn show(path: &Path) -> Result<String, String> {
     let mut text = format!("{}\n", path.display());
-    for der in certificates(path)? {
-        let parsed = x509_parser::parse_x509_certificate(&der);
+    let read = pem::certificates(path).map_err(|why| format!("{}: {why}", path.display()))?;
+    let mut ends = Vec::new();
+    for der in &read.found {
+        let parsed = x509_parser::parse_x509_certificate(der);
         let (_, certificate) =
             parsed.map_err(|error| format!("{}: it is damaged: {error}", path.display()))?;
         let names = certificate.subject_alternative_name().ok().flatten();
@@ -266,11 +253,19 @@ fn show(path: &Path) -> Result<String, String> {
             .collect();
         let validity = certificate.validity();
         let (from, to) = (validity.not_before.to_datetime(), validity.not_after.to_datetime());
-        let _ = writeln!(text, "  subject: {}", certificate.subject());
+        let subject = printable(&certificate.subject().to_string()).into_owned();
+        let _ = writeln!(text, "  subject: {subject}");
         if !names.is_empty() {
-            let _ = writeln!(text, "  names:   {}", names.join(", "));
+            let _ = writeln!(text, "  names:   {}", printable(&names.join(", ")));
         }
         let _ = writeln!(text, "  valid:   {} to {}", from.date(), to.date());
+        ends.push((to, subject));
+    }
+    if let Some((end, subject)) = ends.iter().min().filter(|_| ends.len() > 1) {
+        let _ = writeln!(text, "first to expire: {subject}, on {}", end.date());
+    }
+    if let Some(doubt) = read.doubt {
+        let _ = writeln!(text, "warning: {doubt}");
     }
     Ok(text)
 }

@@ -2,11 +2,11 @@
 //! node, and the source from which its cluster is restored.
 
 use std::path::PathBuf;
-use std::time::Duration;
 
-use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
+use clap::{Arg, ArgAction, ArgMatches, Command};
+use leasehold_input::duration;
 
-use super::config_args;
+use super::{config_args, path_parser};
 use crate::restore::{Request, Source};
 
 /// Returns the `restore` command.
@@ -15,7 +15,7 @@ pub(super) fn restore() -> Command {
         .long("from")
         .value_name("FILE")
         .required(true)
-        .value_parser(value_parser!(PathBuf))
+        .value_parser(path_parser())
         .help("The backup, as `leasehold backup create` wrote it");
     Command::new("restore")
         .about(
@@ -32,7 +32,7 @@ pub(super) fn recover() -> Command {
         .long("from-data")
         .value_name("DIR")
         .required(true)
-        .value_parser(value_parser!(PathBuf))
+        .value_parser(path_parser())
         .help("The data directory of a node that survived; it is read and not changed");
     let force = Arg::new("force-from-one-node")
         .long("force-from-one-node")
@@ -61,7 +61,7 @@ fn waiting() -> [Arg; 2] {
             "Longest TTL that any client of the old cluster has used, as in 30s; the wait is only that long",
         ),
     ]
-    .map(|(name, help)| Arg::new(name).long(name).value_name("TIME").value_parser(time).help(help))
+    .map(|(name, help)| Arg::new(name).long(name).value_name("TIME").value_parser(duration::parse).help(help))
 }
 
 /// Returns the request that the arguments describe.
@@ -75,34 +75,4 @@ pub(super) fn request(verb: &str, matches: &ArgMatches) -> Request {
     let silent_for = matches.get_one("old-cluster-silent-for").copied().unwrap_or_default();
     let longest_ttl = matches.get_one("longest-ttl").copied();
     Request { source, silent_for, longest_ttl }
-}
-
-/// Parses a duration: digits and a unit.
-fn time(text: &str) -> Result<Duration, String> {
-    let digits = text.bytes().take_while(u8::is_ascii_digit).count();
-    let (number, unit) = text.split_at(digits);
-    let seconds = match unit {
-        "s" => 1,
-        "m" => 60,
-        "h" => 3_600,
-        _ => return Err("write a number and a unit, s, m or h, as in 90s".to_owned()),
-    };
-    let number: u64 = number.parse().map_err(|_| "write a number first, as in 90s".to_owned())?;
-    let seconds = number.checked_mul(seconds).ok_or("too long a time")?;
-    Ok(Duration::from_secs(seconds))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_time_needs_a_unit() {
-        assert_eq!(time("90s"), Ok(Duration::from_secs(90)));
-        assert_eq!(time("10m"), Ok(Duration::from_mins(10)));
-        assert_eq!(time("2h"), Ok(Duration::from_hours(2)));
-        for bad in ["", "10", "s", "1.5m", "-1s", "99999999999999999999s", "99999999999999999h"] {
-            assert!(time(bad).is_err(), "{bad}");
-        }
-    }
 }

@@ -3,9 +3,10 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::net::{Ipv6Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::str::FromStr;
 
+use leasehold_input::address;
 use leasehold_protocol::ids::NodeId;
 
 /// `HOST:PORT` where the host is a name, an IPv4 address or a bracketed IPv6 address, and the port
@@ -52,24 +53,7 @@ impl FromStr for HostPort {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let quoted = |what: &str| format!("\"{text}\": {what}");
-        let (host, port) =
-            text.rsplit_once(':').ok_or_else(|| quoted("expected HOST:PORT, found no port"))?;
-        let port = port
-            .parse()
-            .ok()
-            .filter(|port| *port != 0)
-            .ok_or_else(|| quoted("the port must be 1 to 65535"))?;
-        let host = match host.strip_prefix('[').map(|rest| rest.strip_suffix(']')) {
-            Some(Some(inner)) if inner.parse::<Ipv6Addr>().is_ok() => inner,
-            Some(_) => return Err(quoted("the brackets do not hold an IPv6 address")),
-            None if host.contains(':') => {
-                return Err(quoted("write an IPv6 address in brackets, as [::1]:7401"));
-            }
-            None => host,
-        };
-        if host.is_empty() {
-            return Err(quoted("the host is empty"));
-        }
+        let (host, port) = address::split(text.trim()).map_err(quoted)?;
         if host.chars().any(|c| !(c.is_ascii_alphanumeric() || "-._:".contains(c))) {
             return Err(quoted("the host has a character that no host name has"));
         }
@@ -87,20 +71,20 @@ pub(super) fn parse_listen(text: &str) -> Result<SocketAddr, String> {
     Ok(SocketAddr::new(ip, item.port()))
 }
 
-/// Parses `1=HOST:PORT,2=HOST:PORT,…`; spaces around items and one trailing comma are allowed.
+/// Parses `1=HOST:PORT,2=HOST:PORT,…`, with the separators of `address::items`.
 pub(super) fn parse_peers(text: &str) -> Result<BTreeMap<NodeId, HostPort>, String> {
     let text = text.trim();
     if text.is_empty() {
         return Err("the list is empty; leave the key out for a single node".to_owned());
     }
     let mut peers = BTreeMap::new();
-    for item in text.strip_suffix(',').unwrap_or(text).split(',') {
-        let (node, address) = parse_peer(item.trim())?;
+    for item in address::items(text) {
+        let (node, address) = parse_peer(item)?;
         if peers.values().any(|other| *other == address) {
-            return Err(format!("\"{}\": this address is in the list twice", item.trim()));
+            return Err(format!("\"{item}\": this address is in the list twice"));
         }
         if peers.insert(node, address).is_some() {
-            return Err(format!("\"{}\": node {node} is in the list twice", item.trim()));
+            return Err(format!("\"{item}\": node {node} is in the list twice"));
         }
     }
     Ok(peers)

@@ -1,11 +1,11 @@
 //! Checks of relations between values; each problem names the rule that it breaks.
 
-use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::net::SocketAddr;
 use std::path::Path;
 
 use leasehold_backup::Folder;
+use leasehold_input::{file, pem, secret, show};
 use leasehold_protocol::limits::TTL_MS_MIN;
 
 use super::{Config, ConfigError, Problem};
@@ -74,7 +74,43 @@ impl Config {
         if let Some(problem) = self.cluster.backup_to.as_ref().and_then(Folder::store_problem) {
             warnings.push(format!("backup-to: {problem}; no backups can be made"));
         }
+        warnings.extend(self.doubts().iter().map(|doubt| show::brief(doubt)));
         warnings
+    }
+
+    /// Returns what was probably typed or saved otherwise than it was meant.
+    fn doubts(&self) -> Vec<String> {
+        let (process, mut doubts) = (&self.process, Vec::new());
+        if let Some(part) = &process.log_level_doubt {
+            doubts.push(format!(
+                "log-level: \"{part}\" is neither a level (off, error, warn, info, debug, trace) nor \
+                 a part of the server; the filter in use is \"{}\"",
+                process.log_level
+            ));
+        }
+        if file::looks_unexpanded(&process.data_dir) {
+            let place = std::path::absolute(&process.data_dir).unwrap_or_default();
+            doubts.push(format!(
+                "data-dir: \"{}\" is taken literally, so the data is in \"{}\"; better give an \
+                 absolute path",
+                process.data_dir.display(),
+                place.display()
+            ));
+        }
+        // Opening a named pipe once more would wait for a writer.
+        let path = self.cluster.secret_file.as_deref().filter(|path| path.is_file());
+        if let Some(doubt) = path.and_then(|path| secret::doubt(&secret::read(path).ok()?)) {
+            doubts.push(format!(
+                "secret-file: the file {doubt}; every node and operator needs the very same bytes"
+            ));
+        }
+        for (key, path) in [("tls-ca", &process.tls_ca), ("tls-cert", &process.tls_cert)] {
+            let path =
+                path.as_deref().filter(|path| self.tls_mode() != Mode::Off && path.is_file());
+            let doubt = path.and_then(|path| pem::certificates(path).ok()?.doubt);
+            doubts.extend(doubt.map(|doubt| format!("{key}: {doubt}")));
+        }
+        doubts
     }
 
     fn check_timings(&self, problems: &mut Problems) {
@@ -213,11 +249,10 @@ impl Config {
 pub(crate) fn read_secret(path: &Path) -> Result<Vec<u8>, String> {
     let wrong = |what: &dyn Display| format!("{}: {what}", path.display());
     check_private(path).map_err(|error| wrong(&error))?;
-    let bytes = std::fs::read(path).map_err(|error| wrong(&error))?;
-    let secret = bytes.trim_ascii_end();
-    let different = secret.iter().collect::<BTreeSet<_>>().len();
+    let secret = secret::read(path).map_err(|error| wrong(&error))?;
+    let different = (0..=u8::MAX).filter(|byte| secret.contains(byte)).count();
     if SECRET_LEN.contains(&secret.len()) && different >= SECRET_DIFFERENT_MIN {
-        return Ok(secret.to_vec());
+        return Ok(secret);
     }
     let (low, high, found) = (SECRET_LEN.start(), SECRET_LEN.end(), secret.len());
     Err(wrong(&format_args!(

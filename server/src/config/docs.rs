@@ -33,6 +33,10 @@ same name (`node-id = 1` is `--node-id 1`), and a flag wins over the file. An un
 type, a value out of range or an impossible combination is refused with exit code 2; everything
 that is wrong is named at once. `leaseholdd check-config` does only that: exit 0 if the same
 arguments would start. Relative paths are relative to the working directory.
+
+A path may begin with `~` or `$HOME` for the home directory. If the working directory has a
+directory of that very name, it stays in use, and the node warns. In the file, `node_id` is the same
+as `node-id`. [LIMITS.md](LIMITS.md#files) has the sizes and encodings of files.
 ";
 
 const EXAMPLE: &str = "

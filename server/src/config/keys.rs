@@ -5,11 +5,12 @@ use std::path::PathBuf;
 use std::str::FromStr;
 
 use leasehold_backup::Folder;
+use leasehold_input::file::expand;
 use leasehold_protocol::ids::NodeId;
 use leasehold_protocol::limits::{SHARDS_MAX, TTL_MS_MAX};
 
-use super::Config;
 use super::address::{parse_listen, parse_peers};
+use super::{Config, log_level};
 use crate::rt::runtime::Io;
 use crate::tls::Mode;
 use crate::trace::LogFormat;
@@ -100,14 +101,13 @@ pub(crate) fn name(text: &str) -> Result<String, String> {
 }
 
 fn path(text: &str) -> Result<PathBuf, String> {
-    if text.is_empty() { Err("the path is empty".to_owned()) } else { Ok(PathBuf::from(text)) }
+    if text.is_empty() { Err("the path is empty".to_owned()) } else { Ok(expand(text.as_ref())) }
 }
 
-fn log_level(text: &str) -> Result<String, String> {
-    match text.parse::<tracing_subscriber::filter::Targets>() {
-        Ok(_) if !text.is_empty() => Ok(text.to_owned()),
-        Ok(_) => Err("the level is empty".to_owned()),
-        Err(error) => Err(format!("\"{text}\" is not a level or filter: {error}")),
+fn folder(text: &str) -> Result<Option<Folder>, String> {
+    match Folder::parse(text).map_err(|error| error.to_string())? {
+        Folder::Directory(path) => Ok(Some(Folder::Directory(expand(&path)))),
+        store @ Folder::Objects(_) => Ok(Some(store)),
     }
 }
 
@@ -303,10 +303,7 @@ pub const KEYS: &[Key] = &[
         range: "a directory that exists, not below `data-dir`; or s3://BUCKET/PREFIX",
         meaning: "Where the cluster keeps [periodic backups](BACKUP.md#periodic-backups) of itself. The \
             leader of the first shard makes them, so let all nodes share the place.",
-        put: put!(
-            cluster.backup_to =
-                |text| Folder::parse(text).map(Some).map_err(|error| error.to_string())
-        ),
+        put: put!(cluster.backup_to = folder),
     },
     Key {
         name: "backup-every-s",
@@ -514,8 +511,8 @@ pub const KEYS: &[Key] = &[
         fallback: Fallback::Value("false"),
         unit: "",
         range: "true or false",
-        meaning: "Binds each executor to a CPU of its own. For machines that do nothing else; on \
-            shared or small ones it makes latency worse. `cores` must not exceed the CPUs then.",
+        meaning: "Binds each executor to a CPU of its own, among those that the process may use. For \
+            machines that do nothing else; on shared or small ones it makes latency worse. `cores` must not exceed the CPUs then.",
         put: put!(process.pin_cores = switch),
     },
     Key {
@@ -622,8 +619,10 @@ pub const KEYS: &[Key] = &[
         unit: "",
         range: "off, error, warn, info, debug, trace, or a filter as `info,openraft=debug`",
         meaning: "How much is logged to standard error. The Raft engine (`openraft`) is held at \
-            `error` and the runtime (`glommio`) at `warn` unless a filter names them.",
-        put: put!(process.log_level = log_level),
+            `error` and the runtime (`glommio`) at `warn` unless a filter names them. `warning` means \
+            `warn`. A word that is neither a level nor a part of the server gets a warning, and the \
+            level is `info` unless the filter has another.",
+        put: log_level::put,
     },
     Key {
         name: "log-format",

@@ -4,9 +4,10 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use leasehold_input::text::line_at;
 use toml::{Table, Value};
 
-use super::{ConfigError, Kind, Problem, find};
+use super::{ConfigError, KEYS, Key, Kind, Problem, find};
 
 /// A value as it was written, and where.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,14 +32,18 @@ impl Settings {
     /// Adds the values of a TOML file. Unknown keys and wrong types are recorded as problems, which
     /// `Config::resolve` reports together with all others.
     pub fn add_file(&mut self, path: &Path) -> Result<(), ConfigError> {
-        let text = std::fs::read_to_string(path)
-            .map_err(|source| ConfigError::Unreadable { path: path.to_owned(), source })?;
-        let table: Table = text.parse().map_err(|source| ConfigError::NotToml {
+        let text = leasehold_input::toml::read(path)
+            .map_err(|why| ConfigError::Unreadable { path: path.to_owned(), why })?;
+        let table: Table = text.parse().map_err(|error| ConfigError::NotToml {
             path: path.to_owned(),
-            source: Box::new(source),
+            why: syntax_error(&text, &error),
         })?;
+        let origin = format!("config file {}", path.display());
         for (name, value) in &table {
-            self.add_toml(name, value, &format!("config file {}", path.display()));
+            // `node_id` is `node-id`, unless the file has both.
+            let dashed = name.replace('_', "-");
+            let is_alias = find(&dashed).is_some() && !table.contains_key(&dashed);
+            self.add_toml(if is_alias { &dashed } else { name }, value, &origin);
         }
         Ok(())
     }
@@ -49,13 +54,18 @@ impl Settings {
     }
 
     fn add_toml(&mut self, name: &str, value: &Value, origin: &str) {
-        let text = find(name).map_or(Ok(String::new()), |key| as_text(value, key.kind));
+        let text = find(name).map_or(Ok(String::new()), |key| as_text(value, key));
         self.add(name, text, origin);
     }
 
     fn add(&mut self, name: &str, text: Result<String, String>, origin: &str) {
         let result = match (find(name), text) {
-            (None, _) => Err(format!("no such key ({origin})")),
+            (None, _) => {
+                // A file of another kind may have a great many keys, of which few are shown.
+                let similar = (self.problems.len() < KEYS.len()).then(|| similar(name)).flatten();
+                let hint = similar.map(|key| format!("; did you mean {key}?")).unwrap_or_default();
+                Err(format!("no such key ({origin}){hint}"))
+            }
             (Some(_), Err(what)) => Err(format!("{what} (from {origin})")),
             (Some(key), Ok(text)) => Ok((key.name, text)),
         };
@@ -68,13 +78,36 @@ impl Settings {
     }
 }
 
-fn as_text(value: &Value, kind: Kind) -> Result<String, String> {
-    match (kind, value) {
+/// Names the line of a syntax error, and quotes its beginning.
+fn syntax_error(text: &str, error: &toml::de::Error) -> String {
+    let at = error.span().unwrap_or_default().start;
+    let number = line_at(text, at);
+    let line: String = text.lines().nth(number - 1).unwrap_or_default().chars().take(80).collect();
+    let why = leasehold_input::toml::explain(text, at, error.message());
+    format!("line {number}: {why}\n  {}", leasehold_input::show::printable(&line))
+}
+
+/// Returns the key of which `name` is probably a misspelling.
+fn similar(name: &str) -> Option<&'static str> {
+    let name: String = name.chars().take(40).flat_map(char::to_lowercase).collect();
+    let distances = KEYS.iter().map(|key| (strsim::osa_distance(&name, key.name), key.name));
+    distances.min().filter(|(distance, key)| *distance <= key.len() / 3).map(|(_, key)| key)
+}
+
+fn as_text(value: &Value, key: &Key) -> Result<String, String> {
+    match (key.kind, value) {
         (Kind::Number, Value::Integer(number)) => Ok(number.to_string()),
         (Kind::Switch, Value::Boolean(switch)) => Ok(switch.to_string()),
         (Kind::Text | Kind::List, Value::String(text)) => Ok(text.clone()),
         (Kind::List, Value::Array(items)) => join(items),
-        _ => Err(format!("expected {}, found {}", expected(kind), value.type_str())),
+        (kind, _) => {
+            let hint = match kind {
+                Kind::Text | Kind::List => format!("; write it in quotes: {}", key.range),
+                _ if value.is_str() => "; write it without quotes".to_owned(),
+                _ => String::new(),
+            };
+            Err(format!("expected {}, found {}{hint}", expected(kind), value.type_str()))
+        }
     }
 }
 

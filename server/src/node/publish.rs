@@ -17,7 +17,7 @@ use crate::rt::clock::OsClock;
 use crate::rt::executor::CoreGauges;
 use crate::rt::net::{AcceptCounters, traffic};
 use crate::shard::Shard;
-use crate::tls::Tls;
+use crate::tls::{Expiry, Tls};
 use crate::wal::Wal;
 
 /// Interval between a core's reports.
@@ -196,9 +196,10 @@ pub(super) fn watch_threads(
             first.follow(Counter::AcceptErrors, failed(&accepts.client) + failed(&accepts.peer));
             let accepted = accepts.peer.accepted.load(Ordering::Relaxed);
             first.follow(Counter::AcceptedPeer, accepted);
-            let expires = tls.as_ref().map_or(0, Tls::expires);
-            if tls.is_some() {
-                warn_of_expiry(expires, &mut warned);
+            let expiry = tls.as_ref().map(Tls::expiry);
+            let expires = expiry.as_ref().map_or(0, |expiry| expiry.at);
+            if let Some(expiry) = expiry {
+                warn_of_expiry(expiry, &mut warned);
             }
             for (core, gauges) in gauges.iter().enumerate() {
                 let gap = gauges.take_longest_gap();
@@ -212,12 +213,18 @@ pub(super) fn watch_threads(
     });
 }
 
-fn warn_of_expiry(expires: i64, warned: &mut Option<MonoTime>) {
-    let (now, left) = (OsClock.now(), expires - (OsClock.wall_ms() / 1000) as i64);
-    let due = warned.is_none_or(|at| now.since(at) >= WARN_AGAIN_AFTER);
-    if due && left < EXPIRES_SOON.as_secs() as i64 {
-        *warned = Some(now);
-        tracing::warn!("the certificate of tls-cert expires in {} hours", left / 3600);
+/// `warned` has the time of the last warning, and the certificate that it was about.
+fn warn_of_expiry(expiry: Expiry, warned: &mut Option<(MonoTime, Expiry)>) {
+    let (now, left) = (OsClock.now(), expiry.at - (OsClock.wall_ms() / 1000) as i64);
+    let due = |(at, of): &(MonoTime, Expiry)| now.since(*at) >= WARN_AGAIN_AFTER || *of != expiry;
+    if warned.as_ref().is_none_or(due) && left < EXPIRES_SOON.as_secs() as i64 {
+        let (Expiry { key, subject, .. }, hours) = (&expiry, left.abs() / 3600);
+        if left < 0 {
+            tracing::warn!(subject, "the certificate of {key} expired {hours} hours ago");
+        } else {
+            tracing::warn!(subject, "the certificate of {key} expires in {hours} hours");
+        }
+        *warned = Some((now, expiry));
     }
 }
 

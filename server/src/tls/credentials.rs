@@ -4,14 +4,14 @@
 //! certificate of another CA, a missing name, a missing purpose.
 
 use std::fmt::{Display, Write as _};
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{FileTypeExt as _, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use leasehold_input::{file, pem};
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::crypto::{CryptoProvider, ring};
-use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
@@ -51,8 +51,19 @@ pub(super) struct Credentials {
     pub(super) dial: Arc<ClientConfig>,
     /// The name in the certificates of this cluster's nodes.
     pub(super) node: ServerName<'static>,
-    /// When the certificate expires, in seconds after 1970.
-    pub(super) expires: i64,
+    /// The first end of a certificate in the chain.
+    pub(super) expiry: Expiry,
+}
+
+/// When a certificate expires, and which one it is.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Expiry {
+    /// In seconds after 1970.
+    pub at: i64,
+    /// The configuration key of its file.
+    pub key: &'static str,
+    /// Its subject.
+    pub subject: String,
 }
 
 /// The names in a node's certificate: one for clients that do not know the cluster's name, and one for
@@ -61,10 +72,22 @@ pub fn node_names(cluster: &str) -> [String; 2] {
     ["node.leasehold".to_owned(), format!("node.{cluster}.leasehold")]
 }
 
-/// When a certificate expires, in seconds after 1970; `None` if it cannot be read.
-fn expiry(der: &[u8]) -> Option<i64> {
-    let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
-    Some(certificate.validity().not_after.timestamp())
+/// Returns the first end among the node's certificate, those between it and the CA, and the CA's. Of
+/// several CAs only those count that `signs` the chain, and of these the one that lasts longest: a file
+/// has several while one replaces another.
+fn first_expiry(
+    chain: &[CertificateDer<'static>],
+    cas: &[CertificateDer<'static>],
+    signs: impl Fn(&CertificateDer<'static>) -> bool,
+) -> Expiry {
+    let expiry = |key, der: &CertificateDer<'_>| {
+        let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
+        let at = certificate.validity().not_after.timestamp();
+        Some(Expiry { at, key, subject: certificate.subject().to_string() })
+    };
+    let ca = cas.iter().filter(|ca| signs(ca)).filter_map(|ca| expiry("tls-ca", ca)).max();
+    let first = chain.iter().filter_map(|der| expiry("tls-cert", der)).chain(ca).min();
+    first.unwrap_or(Expiry { at: i64::MAX, key: "tls-cert", subject: String::new() })
 }
 
 impl Credentials {
@@ -74,11 +97,17 @@ impl Credentials {
         #[allow(deprecated)]
         let provider = Arc::new(ring::default_provider());
         let mut problems = Problems(Vec::new());
-        let roots = problems.unless_ok(read_roots(&files.ca).map(Arc::new));
+        let cas = problems.unless_ok(read_certificates("tls-ca", &files.ca));
+        let roots = cas.as_ref().and_then(|cas| problems.unless_ok(trust(cas, &files.ca)));
+        let roots = roots.map(Arc::new);
         let chain = problems.unless_ok(read_certificates("tls-cert", &files.cert));
         let key = problems.unless_ok(read_key(&files.key));
-        // The chain has a certificate. If it cannot be read, `check_chain` says so.
-        let expires = chain.as_ref().and_then(|chain| expiry(&chain[0])).unwrap_or(i64::MAX);
+        let expiry = chain.as_ref().zip(cas.as_ref()).map(|(chain, cas)| {
+            first_expiry(chain, cas, |ca| {
+                let alone = trust(std::slice::from_ref(ca), &files.ca).map(Arc::new);
+                alone.is_ok_and(|alone| check_chain(chain, cluster, &alone, &provider).is_ok())
+            })
+        });
         let node = roots.as_ref().zip(chain.as_ref()).and_then(|(roots, chain)| {
             let checked = check_chain(chain, cluster, roots, &provider);
             problems.unless_ok(checked.map_err(|what| wrong("tls-cert", &files.cert, what)))
@@ -87,7 +116,7 @@ impl Credentials {
             let own = CertifiedKey::from_der(chain, key, &provider).map_err(|e| explain_key(&e));
             problems.unless_ok(own.map_err(|what| wrong("tls-key", &files.key, what)))
         });
-        let (Some(roots), Some(node), Some(own)) = (roots, node, own) else {
+        let (Some(roots), Some(node), Some(own), Some(expiry)) = (roots, node, own, expiry) else {
             return Err(problems.0);
         };
         let own = Arc::new(SingleCertAndKey::from(own));
@@ -116,7 +145,7 @@ impl Credentials {
         dial.enable_sni = false;
         // Clients without a certificate get a sentence instead of an alert.
         let (clients, peers) = (server(verifier(true)), server(verifier(false)));
-        Ok(Self { clients, peers, dial: Arc::new(dial), node, expires })
+        Ok(Self { clients, peers, dial: Arc::new(dial), node, expiry })
     }
 }
 
@@ -136,27 +165,19 @@ fn read_certificates(
     key: &'static str,
     path: &Path,
 ) -> Result<Vec<CertificateDer<'static>>, CredentialsError> {
-    let pem = std::fs::read(path).map_err(|error| wrong(key, path, error))?;
-    let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
-    match certificates {
-        Ok(certificates) if certificates.is_empty() => {
-            Err(wrong(key, path, "the file has no certificate in PEM format"))
-        }
-        Ok(certificates) => Ok(certificates),
-        Err(error) => Err(wrong(key, path, format!("it is not in PEM format: {error}"))),
-    }
+    pem::certificates(path).map(|read| read.found).map_err(|why| wrong(key, path, why))
 }
 
-fn read_roots(path: &Path) -> Result<RootCertStore, CredentialsError> {
+fn trust(cas: &[CertificateDer<'static>], path: &Path) -> Result<RootCertStore, CredentialsError> {
     let wrong = |what: String| wrong("tls-ca", path, what);
     let mut roots = RootCertStore::empty();
-    for certificate in read_certificates("tls-ca", path)? {
+    for certificate in cas {
         // rustls would accept any certificate here, and then everything that its owner signs.
-        let is_ca = x509_parser::parse_x509_certificate(&certificate).map(|(_, it)| it.is_ca());
+        let is_ca = x509_parser::parse_x509_certificate(certificate).map(|(_, it)| it.is_ca());
         if !is_ca.map_err(|error| wrong(format!("a certificate is damaged: {error}")))? {
             return Err(wrong("a certificate in it is not that of a CA".to_owned()));
         }
-        let added = roots.add(certificate);
+        let added = roots.add(certificate.clone());
         added.map_err(|error| wrong(format!("a certificate cannot be used: {error}")))?;
     }
     Ok(roots)
@@ -165,10 +186,7 @@ fn read_roots(path: &Path) -> Result<RootCertStore, CredentialsError> {
 fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, CredentialsError> {
     let wrong = |what: String| wrong("tls-key", path, what);
     check_private(path).map_err(wrong)?;
-    let pem = std::fs::read(path).map_err(|error| wrong(error.to_string()))?;
-    // The parser's error could quote a part of the key.
-    PrivateKeyDer::from_pem_slice(&pem)
-        .map_err(|_| wrong("the file has no private key in PEM format".to_owned()))
+    pem::private_key(path).map_err(wrong)
 }
 
 /// Checks that not everybody on this machine can read or change a secret file.
@@ -176,11 +194,16 @@ pub(crate) fn check_private(path: &Path) -> Result<(), String> {
     let metadata = std::fs::metadata(path).map_err(|error| error.to_string())?;
     let mode = metadata.permissions().mode() & 0o777;
     let everybody = mode & 0o007;
-    if everybody == 0 {
+    // Reading refuses these, which `chmod` would not cure.
+    let is_no_secret = metadata.file_type().is_char_device() || metadata.len() > file::LEN_MAX;
+    if everybody == 0 || is_no_secret {
         return Ok(());
     }
     let path = path.display();
-    Err(format!("everybody on this machine can use it (mode {mode:03o}); run `chmod 600 {path}`"))
+    Err(format!(
+        "everybody on this machine can use it (mode {mode:03o}); run `chmod 600 {path}`, or in \
+         Kubernetes give the secret's volume `defaultMode: 0440` and the pod an `fsGroup`"
+    ))
 }
 
 /// Checks that clients and other nodes will accept a node's certificate. Returns the name by which the
@@ -231,7 +254,7 @@ fn explain_chain(error: &Error, name: &ServerName<'_>, cluster: &str) -> String 
         }
         Error::InvalidCertificate(
             CertificateError::Expired | CertificateError::ExpiredContext { .. },
-        ) => "the certificate has expired".to_owned(),
+        ) => "the certificate has expired, or one between it and the CA".to_owned(),
         Error::InvalidCertificate(
             CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
         ) => format!(

@@ -27,7 +27,7 @@ use self::credentials::Credentials;
 use crate::admin::{Counter, Metrics};
 
 pub(crate) use self::credentials::check_private;
-pub use self::credentials::{CredentialsError, Files, node_names};
+pub use self::credentials::{CredentialsError, Expiry, Files, node_names};
 pub use self::net::{NodeNet, Reader, Writer, adopt};
 
 /// Whether connections are encrypted.
@@ -79,9 +79,9 @@ impl Tls {
         }
     }
 
-    /// When this node's certificate expires, in seconds after 1970.
-    pub fn expires(&self) -> i64 {
-        self.current().expires
+    /// When the first certificate of this node's chain expires, the CA's included.
+    pub fn expiry(&self) -> Expiry {
+        self.current().expiry.clone()
     }
 
     fn current(&self) -> Arc<Credentials> {
