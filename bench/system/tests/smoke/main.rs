@@ -6,6 +6,7 @@ mod blocking;
 mod cores;
 mod demo;
 mod documents;
+mod input;
 mod io;
 mod modes;
 mod names;

@@ -7,6 +7,7 @@ mod commands;
 mod holds;
 mod load;
 mod rig;
+mod secrets;
 mod version;
 
 use holds::LongHolds;
