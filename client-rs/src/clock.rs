@@ -1,12 +1,15 @@
 //! The clock for validity: nanoseconds of a clock that never steps and, where the platform has one,
-//! continues during suspend (`CLOCK_BOOTTIME` on Linux).
+//! continues during suspend. On Linux it is the fast clock, which a time service cannot slow down.
 //!
 //! Only this module reads the platform's clock. Everything else takes a `BootTime` as an argument,
 //! so that the core runs on virtual time in tests.
 
+#[cfg(target_os = "linux")]
+mod fast;
+
 use std::time::Duration;
 
-/// A point on the clock.
+/// A point on the clock. It means nothing to another process.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct BootTime(pub(crate) u64);
 
@@ -17,8 +20,13 @@ impl BootTime {
     /// Returns the current time.
     #[cfg(target_os = "linux")]
     pub(crate) fn now() -> Self {
-        let time = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
-        Self(time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64)
+        Self(fast::now_ns())
+    }
+
+    /// Returns a time of `CLOCK_BOOTTIME`, in nanoseconds, by which this one has been reached.
+    #[cfg(target_os = "linux")]
+    pub(crate) fn system_ns(self) -> u64 {
+        fast::to_boottime_ns(self.0)
     }
 
     /// Returns the current time. This platform's clock may stop while the machine is suspended: a
@@ -56,6 +64,13 @@ impl BootTime {
 /// of both clocks (G3).
 pub(crate) fn margin(ttl: Duration) -> Duration {
     (ttl / 200).max(Duration::from_millis(20))
+}
+
+/// Returns how long to sleep before the next look at the clock, in order to be at most 2 ms late
+/// when `left` has passed. Timers run on the system's clock, which a time service may slow down by a
+/// tenth.
+pub(crate) fn sleep_for(left: Duration) -> Duration {
+    if left <= Duration::from_millis(16) { left } else { left / 8 * 7 }
 }
 
 #[cfg(test)]

@@ -31,8 +31,8 @@
 //!
 //! A hold is *held*, *at risk* (renewals are overdue or its end is decided), or *lost*: see
 //! [`HoldState`]. Its validity counts from before the send of the last acknowledged renewal, less a
-//! margin, on a clock that on Linux runs through suspend, and is compared with the clock at each
-//! call. A hold that was lost never comes back.
+//! margin, on a clock that on Linux runs through suspend and that a time service cannot slow down.
+//! It is compared with the clock at each call. A hold that was lost never comes back.
 //!
 //! A lock alone cannot protect a resource from a process that is paused between looking at its guard
 //! and acting: it acts late. Only a resource that checks tokens is safe from that.

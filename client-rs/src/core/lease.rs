@@ -216,6 +216,9 @@ impl Core {
     pub(super) fn arm(&mut self, key: LeaseKey) {
         let Some(lease) = self.leases.get(&key) else { return };
         let until = lease.cell.valid_until();
+        if lease.at_risk || !lease.capped.is_empty() {
+            self.risk_until = self.risk_until.max(until);
+        }
         let mut at = lease.renew_at;
         if let Some((capped, _)) = lease.capped.first() {
             at = at.min(*capped);

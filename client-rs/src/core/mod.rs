@@ -238,6 +238,8 @@ pub(crate) struct Core {
     /// have lost the same node; if all connected to another one at once, they would delay the
     /// election and the renewals. The time is random, so that they do not do it together later.
     crowded_until: BootTime,
+    /// The latest end of validity of the holds that have been at risk.
+    risk_until: BootTime,
     exchanges: Table<ExchangeId, Exchange>,
     sessions: Table<SessionId, Session>,
     leases: Table<LeaseKey, Lease>,
@@ -279,6 +281,7 @@ impl Core {
             pace: Pace::new(),
             searches: BTreeMap::new(),
             crowded_until: BootTime(0),
+            risk_until: BootTime(0),
             exchanges: Table::new(),
             sessions: Table::new(),
             leases: Table::new(),
@@ -353,6 +356,12 @@ impl Core {
     /// Returns when `tick` must be called at the latest.
     pub(crate) fn next_deadline(&mut self) -> Option<BootTime> {
         self.timers.next()
+    }
+
+    /// Returns whether a late `tick` could delay the report of a loss. Otherwise every hold has a
+    /// timer at least half its TTL before its end.
+    pub(crate) fn is_end_near(&self) -> bool {
+        self.now < self.risk_until
     }
 
     pub(crate) fn poll_output(&mut self) -> Option<Output> {

@@ -34,7 +34,7 @@ mod system {
         pub(crate) async fn wait_until(&self, at: BootTime) -> io::Result<()> {
             let zero = Timespec { tv_sec: 0, tv_nsec: 0 };
             // Zero would turn the timer off.
-            let nanos = if at == BootTime::NEVER { 0 } else { at.0.max(1) };
+            let nanos = if at == BootTime::NEVER { 0 } else { at.system_ns().max(1) };
             let it_value = Timespec {
                 tv_sec: (nanos / 1_000_000_000) as i64,
                 tv_nsec: (nanos % 1_000_000_000) as _,

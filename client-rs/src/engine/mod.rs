@@ -33,7 +33,7 @@ use self::alarm::Alarm;
 use self::completions::{Answer, Completion, Completions, Delivery, Waiter};
 use self::conn::Link;
 use crate::client::runtime_ended;
-use crate::clock::BootTime;
+use crate::clock::{BootTime, sleep_for};
 use crate::config::Config;
 use crate::core::watch::Item;
 use crate::core::{CallId, ConnId, Core, Event, Held, OpId, Output, SessionId, WatchId};
@@ -323,7 +323,8 @@ async fn run_timer(end: End, alarm: Alarm) {
                 return links.into_values().for_each(Link::close);
             }
             inner.wakes_at = inner.core.next_deadline().unwrap_or(BootTime::NEVER);
-            inner.wakes_at.min(inner.ends_at.unwrap_or(BootTime::NEVER))
+            let next = inner.wakes_at.min(inner.ends_at.unwrap_or(BootTime::NEVER));
+            if inner.core.is_end_near() { now.after(sleep_for(next.since(now))) } else { next }
         };
         tokio::select! {
             alarm = alarm.wait_until(next) => alarm.expect("a timer can be set and read"),

@@ -10,7 +10,7 @@ use futures_core::Stream;
 use leasehold_protocol::ids::{Mode, Token};
 use tokio::runtime::Handle;
 
-use crate::clock::BootTime;
+use crate::clock::{BootTime, sleep_for};
 use crate::core::{Held, HoldCell, HoldState, LossCause};
 use crate::stream::{Step, Steps, impl_next};
 
@@ -90,7 +90,7 @@ impl HoldMonitor {
         let Self { cell, noticed } = self;
         loop {
             let end = cell.remaining(BootTime::now());
-            let (mut changed, mut end) = (pin!(cell.changed()), pin!(sleep(end)));
+            let (mut changed, mut end) = (pin!(cell.changed()), pin!(sleep(sleep_for(end))));
             let change = poll_fn(|context| {
                 // Registers for the next change before it looks for earlier ones.
                 let announced = changed.as_mut().poll(context);
@@ -104,7 +104,7 @@ impl HoldMonitor {
                 if announced.is_ready() {
                     return Poll::Ready(None);
                 }
-                // The lease was renewed in the meantime.
+                // The timer is early, or the lease was renewed in the meantime.
                 end.as_mut().poll(context).map(|()| None)
             });
             if let Some(goes_on) = change.await {
