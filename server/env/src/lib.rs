@@ -42,7 +42,7 @@ pub async fn give_way<E: Env>() {
 }
 
 /// Nanoseconds of a clock that never jumps and includes time in suspend (`CLOCK_BOOTTIME` on
-/// Linux).
+/// Linux). A time service may change its rate by a tenth, so no safety may depend on it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MonoTime(pub u64);
 
@@ -60,11 +60,45 @@ impl MonoTime {
     }
 }
 
+/// Nanoseconds of one core's slow clock, which a time service cannot speed up. It measures what
+/// must not end early: leases, lock-delays and the quarantine.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct SlowTime(pub u64);
+
+impl SlowTime {
+    /// Returns the time that is `duration` after this one.
+    #[must_use]
+    pub fn after(self, duration: Duration) -> Self {
+        Self(MonoTime(self.0).after(duration).0)
+    }
+
+    /// Returns the time from `earlier` to this one; zero if `earlier` is later.
+    pub fn since(self, earlier: Self) -> Duration {
+        MonoTime(self.0).since(MonoTime(earlier.0))
+    }
+}
+
+/// Nanoseconds of one core's fast clock, which a time service cannot slow down. It measures what
+/// must not be reported too low: the age of a stale read.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct FastTime(pub u64);
+
+impl FastTime {
+    /// Returns the time from `earlier` to this one; zero if `earlier` is later.
+    pub fn since(self, earlier: Self) -> Duration {
+        MonoTime(self.0).since(MonoTime(earlier.0))
+    }
+}
+
 /// Clocks. The wall clock is for display and for the choice of a new cluster's first tokens; no
 /// decision of a running cluster depends on it.
 pub trait Clock: Clone + 'static {
     /// Returns the monotonic time.
     fn now(&self) -> MonoTime;
+    /// Returns the time of the slow clock. It costs four times as much as `now`.
+    fn slow_now(&self) -> SlowTime;
+    /// Returns the time of the fast clock. It costs four times as much as `now`.
+    fn fast_now(&self) -> FastTime;
     /// Returns the wall-clock time in Unix milliseconds.
     fn wall_ms(&self) -> u64;
 }

@@ -18,13 +18,13 @@ use leasehold_core::RemainingTimes;
 use leasehold_core::lease::{NS_PER_MS, Stamp, Start, Term, record_at_ms};
 use leasehold_protocol::ids::LeaseId;
 
-use crate::env::MonoTime;
+use crate::env::SlowTime;
 
 /// What the shard must do about a lease whose wheel entry is due.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Due {
     /// Nothing to do before this time: put the entry back.
-    Later(MonoTime),
+    Later(SlowTime),
     /// The lease has been silent for long. Record its remaining TTL after a read-index round.
     Record,
     /// Deadline and pad passed: it may be expired after a read-index round.
@@ -46,7 +46,7 @@ struct Entry {
 pub struct LeaseTable {
     term: Term,
     /// The end of the last stall that was added to the deadlines.
-    stalled_until: MonoTime,
+    stalled_until: SlowTime,
     /// The records of former leaders, as they were at the start of the term.
     inherited: RemainingTimes,
     entries: BTreeMap<LeaseId, Entry>,
@@ -56,7 +56,7 @@ impl Default for LeaseTable {
     fn default() -> Self {
         Self {
             term: Term::begin(0),
-            stalled_until: MonoTime(0),
+            stalled_until: SlowTime(0),
             inherited: RemainingTimes::default(),
             entries: BTreeMap::new(),
         }
@@ -66,7 +66,7 @@ impl Default for LeaseTable {
 impl LeaseTable {
     /// Starts a term. The leader has applied its first entry at `now`, and the state has these
     /// records.
-    pub fn begin(&mut self, now: MonoTime, inherited: RemainingTimes) {
+    pub fn begin(&mut self, now: SlowTime, inherited: RemainingTimes) {
         self.term = Term::begin(now.0);
         self.inherited = inherited;
         self.entries.clear();
@@ -79,7 +79,7 @@ impl LeaseTable {
     }
 
     /// Restarts the TTL of a lease that was opened, or renewed in a read-index round, at `now`.
-    pub fn extend(&mut self, lease: LeaseId, now: MonoTime) {
+    pub fn extend(&mut self, lease: LeaseId, now: SlowTime) {
         let stamp = self.term.stamp(now.0);
         let entry = self.entries.entry(lease).or_default();
         assert!(!entry.expiring, "a lease whose expiry is proposed is not renewed");
@@ -93,25 +93,25 @@ impl LeaseTable {
 
     /// Extends deadlines by a time in which the leader could not serve, because its clients could
     /// not renew either. A stall that is reported several times counts once.
-    pub fn add_stall(&mut self, from: MonoTime, until: MonoTime) {
+    pub fn add_stall(&mut self, from: SlowTime, until: SlowTime) {
         let stall = until.since(from.max(self.stalled_until));
         self.stalled_until = self.stalled_until.max(until);
         self.term.add_stall(u64::try_from(stall.as_nanos()).unwrap_or(u64::MAX));
     }
 
     /// Returns when the lease may be ended: its deadline, extended by stalls and the pad.
-    pub fn ends_at(&self, lease: LeaseId, ttl_ms: u32) -> MonoTime {
-        MonoTime(self.term.ends_at_ns(self.start(lease, ttl_ms), ttl_ms))
+    pub fn ends_at(&self, lease: LeaseId, ttl_ms: u32) -> SlowTime {
+        SlowTime(self.term.ends_at_ns(self.start(lease, ttl_ms), ttl_ms))
     }
 
     /// Returns the remaining part of the lease's TTL.
-    pub fn remaining_ms(&self, lease: LeaseId, ttl_ms: u32, now: MonoTime) -> u32 {
+    pub fn remaining_ms(&self, lease: LeaseId, ttl_ms: u32, now: SlowTime) -> u32 {
         self.term.remaining_ms(self.start(lease, ttl_ms), ttl_ms, now.0)
     }
 
     /// Returns what to do about the lease at `now`, if the state has this record of its remaining
     /// time.
-    pub fn due(&self, lease: LeaseId, ttl_ms: u32, recorded_ms: Option<u32>, now: MonoTime) -> Due {
+    pub fn due(&self, lease: LeaseId, ttl_ms: u32, recorded_ms: Option<u32>, now: SlowTime) -> Due {
         let entry = self.entries.get(&lease).copied().unwrap_or_default();
         if entry.expiring {
             return Due::Proposed;
@@ -129,7 +129,7 @@ impl LeaseTable {
             return Due::Later(ends_at);
         }
         let deadline = self.term.deadline_ns(self.start(lease, ttl_ms), ttl_ms);
-        let record_at = MonoTime(deadline.saturating_sub(u64::from(next_ms) * NS_PER_MS));
+        let record_at = SlowTime(deadline.saturating_sub(u64::from(next_ms) * NS_PER_MS));
         if record_at > now {
             Due::Later(record_at)
         } else if entry.recording_ms.is_some() {
@@ -200,15 +200,15 @@ mod tests {
     const LEASE: LeaseId = LeaseId(7);
     const TTL_MS: u32 = 5_000;
 
-    fn at_ms(ms: u64) -> MonoTime {
-        MonoTime(ms * 1_000_000)
+    fn at_ms(ms: u64) -> SlowTime {
+        SlowTime(ms * 1_000_000)
     }
 
     fn begin(table: &mut LeaseTable, ms: u64) {
         table.begin(at_ms(ms), RemainingTimes::default());
     }
 
-    fn due(table: &LeaseTable, recorded_ms: Option<u32>, now: MonoTime) -> Due {
+    fn due(table: &LeaseTable, recorded_ms: Option<u32>, now: SlowTime) -> Due {
         table.due(LEASE, TTL_MS, recorded_ms, now)
     }
 

@@ -14,7 +14,7 @@ use std::rc::Rc;
 use leasehold_core::wheel::{Handle, Wheel};
 use leasehold_protocol::ids::{LeaseId, Number, ShardId, Token};
 
-use crate::env::MonoTime;
+use crate::env::SlowTime;
 
 /// The purpose of a wheel entry.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -48,13 +48,13 @@ pub struct CoreWheel(Rc<RefCell<Wheel<Timer>>>);
 
 impl CoreWheel {
     /// Creates an empty wheel that starts at `now`.
-    pub fn new(now: MonoTime) -> Self {
+    pub fn new(now: SlowTime) -> Self {
         Self(Rc::new(RefCell::new(Wheel::new(now.0))))
     }
 
     /// Moves entries that are due at `now` to `due`, until it has `len_max`. The caller then calls
     /// `ShardTimers::fired` for each. Returns whether no more are due.
-    pub fn advance(&self, now: MonoTime, due: &mut Vec<Timer>, len_max: usize) -> bool {
+    pub fn advance(&self, now: SlowTime, due: &mut Vec<Timer>, len_max: usize) -> bool {
         self.0.borrow_mut().advance(now.0, due, len_max)
     }
 
@@ -73,7 +73,7 @@ impl CoreWheel {
 pub struct ShardTimers {
     shard: ShardId,
     wheel: CoreWheel,
-    handles: BTreeMap<TimerKind, (Handle, MonoTime)>,
+    handles: BTreeMap<TimerKind, (Handle, SlowTime)>,
 }
 
 impl ShardTimers {
@@ -83,7 +83,7 @@ impl ShardTimers {
     }
 
     /// Schedules a wake-up at or shortly after `at`, replacing an earlier one of the same `kind`.
-    pub fn set(&mut self, at: MonoTime, kind: TimerKind) {
+    pub fn set(&mut self, at: SlowTime, kind: TimerKind) {
         let timer = Timer { shard: self.shard, kind: kind.clone() };
         let mut wheel = self.wheel.0.borrow_mut();
         let handle = wheel.insert(at.0, timer);
@@ -93,7 +93,7 @@ impl ShardTimers {
     }
 
     /// Returns when the wake-up of this kind is scheduled, if there is one.
-    pub fn when(&self, kind: &TimerKind) -> Option<MonoTime> {
+    pub fn when(&self, kind: &TimerKind) -> Option<SlowTime> {
         self.handles.get(kind).map(|(_, at)| *at)
     }
 
@@ -127,24 +127,24 @@ mod tests {
 
     #[test]
     fn a_shard_has_one_entry_per_thing_and_takes_them_along() {
-        let wheel = CoreWheel::new(MonoTime(0));
+        let wheel = CoreWheel::new(SlowTime(0));
         let mut timers = ShardTimers::new(ShardId(3), wheel.clone());
         let lease = || TimerKind::Lease(LeaseId(1));
         let wait = TimerKind::Wait(LeaseId(1), Number(4));
-        timers.set(MonoTime(1_000_000_000), lease());
-        timers.set(MonoTime(9_000_000_000), lease());
-        timers.set(MonoTime(1_000_000_000), wait.clone());
+        timers.set(SlowTime(1_000_000_000), lease());
+        timers.set(SlowTime(9_000_000_000), lease());
+        timers.set(SlowTime(1_000_000_000), wait.clone());
         assert_eq!(wheel.len(), 2, "the second time replaces the first");
-        assert_eq!(timers.when(&lease()), Some(MonoTime(9_000_000_000)));
+        assert_eq!(timers.when(&lease()), Some(SlowTime(9_000_000_000)));
         timers.cancel(&wait);
         let mut due = Vec::new();
-        assert!(wheel.advance(MonoTime(2_000_000_000), &mut due, 9));
+        assert!(wheel.advance(SlowTime(2_000_000_000), &mut due, 9));
         assert!(due.is_empty(), "{due:?}");
-        assert!(wheel.advance(MonoTime(10_000_000_000), &mut due, 9));
+        assert!(wheel.advance(SlowTime(10_000_000_000), &mut due, 9));
         assert_eq!(due.iter().map(|timer| &timer.kind).collect::<Vec<_>>(), [&lease()]);
         timers.fired(&lease());
-        timers.set(MonoTime(20_000_000_000), lease());
-        timers.set(MonoTime(20_000_000_000), wait.clone());
+        timers.set(SlowTime(20_000_000_000), lease());
+        timers.set(SlowTime(20_000_000_000), wait.clone());
         assert!(!timers.clear_some(1) && timers.clear_some(1));
         assert!(wheel.is_empty());
     }

@@ -59,7 +59,7 @@ pub async fn run_core<H: Host>(
     for member in &record.members {
         peers.set_disk(member.node, member.disk);
     }
-    let wheel = CoreWheel::new(host.clock().now());
+    let wheel = CoreWheel::new(host.clock().slow_now());
     let (wal, shards) = shards::open(&**host, (setup, core), &record, peers, &wheel).await?;
     wiring.opened.arrive::<Rt<H>>().await;
     let router = Router::new(

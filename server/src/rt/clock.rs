@@ -1,10 +1,19 @@
 //! The operating system's clocks. No other module of the server reads the time.
 
+mod bounds;
+
+use std::cell::RefCell;
+
 use openraft_rt::Instant as _;
 use rustix::time::{ClockId, clock_gettime};
 
+use self::bounds::Bounds;
 use crate::env::instant::{RtInstant, TimeSource};
-use crate::env::{Clock, MonoTime};
+use crate::env::{Clock, FastTime, MonoTime, SlowTime};
+
+thread_local! {
+    static BOUNDS: RefCell<Bounds> = RefCell::default();
+}
 
 /// `CLOCK_BOOTTIME`: it never steps and runs through suspend, so that a lease does not last longer
 /// for a server that was suspended than for a client that was not.
@@ -16,6 +25,14 @@ impl Clock for OsClock {
         MonoTime(Self::now_ns())
     }
 
+    fn slow_now(&self) -> SlowTime {
+        BOUNDS.with_borrow_mut(|bounds| bounds.now(read_ns)).0
+    }
+
+    fn fast_now(&self) -> FastTime {
+        BOUNDS.with_borrow_mut(|bounds| bounds.now(read_ns)).1
+    }
+
     fn wall_ms(&self) -> u64 {
         let time = clock_gettime(ClockId::Realtime);
         let seconds = u64::try_from(time.tv_sec).unwrap_or(0);
@@ -25,10 +42,14 @@ impl Clock for OsClock {
 
 impl TimeSource for OsClock {
     fn now_ns() -> u64 {
-        let time = clock_gettime(ClockId::Boottime);
-        let seconds = u64::try_from(time.tv_sec).expect("time since boot is positive");
-        seconds * 1_000_000_000 + time.tv_nsec as u64
+        read_ns(ClockId::Boottime)
     }
+}
+
+fn read_ns(id: ClockId) -> u64 {
+    let time = clock_gettime(id);
+    let seconds = u64::try_from(time.tv_sec).expect("time since boot is positive");
+    seconds * 1_000_000_000 + time.tv_nsec as u64
 }
 
 /// A point on `CLOCK_BOOTTIME`.

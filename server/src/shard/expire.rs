@@ -19,7 +19,7 @@ use openraft::AsyncRuntime;
 
 use super::quarantine::Beginning;
 use super::{Shard, TIMEOUT_MS_DEFAULT};
-use crate::env::{Clock, Env, MonoTime, give_way};
+use crate::env::{Clock, Env, SlowTime, give_way};
 use crate::lease::{CoreWheel, Due, Timer, TimerKind};
 use crate::raft::Leadership;
 
@@ -75,7 +75,7 @@ impl<E: Env> Shard<E> {
     fn take_over(self: &Rc<Self>, leadership: Leadership, beginning: Beginning) {
         // None of this leader's own commands is applied yet, because it proposes only from here on.
         let inherited = self.state.borrow().remaining_times().clone();
-        self.leases.borrow_mut().begin(self.clock.now(), inherited);
+        self.leases.borrow_mut().begin(self.clock.slow_now(), inherited);
         tracing::info!(shard = self.id.0, term = leadership.term, "leads");
         if !self.state.borrow().begun() {
             self.begin(leadership, beginning);
@@ -107,7 +107,7 @@ impl<E: Env> Shard<E> {
     /// core: a lease may end a little late. Leases come first, because only they limit how long a
     /// key is held.
     async fn walk(self: Rc<Self>, leadership: Leadership) {
-        let now = self.clock.now();
+        let now = self.clock.slow_now();
         let mut after = LeaseId(0);
         while self.leads() == Some(leadership) {
             let chunk: Vec<_> = self.state.borrow().leases_after(after).take(WALK_LEN).collect();
@@ -160,11 +160,11 @@ impl<E: Env> Shard<E> {
         }
     }
 
-    pub(super) fn set_timer(&self, at: MonoTime, kind: TimerKind) {
+    pub(super) fn set_timer(&self, at: SlowTime, kind: TimerKind) {
         self.timers.borrow_mut().set(at, kind);
     }
 
-    fn set_wait(&self, lease: LeaseId, number: Number, wait_ms: u32, now: MonoTime) {
+    fn set_wait(&self, lease: LeaseId, number: Number, wait_ms: u32, now: SlowTime) {
         let wait = Duration::from_millis(u64::from(wait_ms)) + WAIT_GRACE;
         self.set_timer(now.after(wait), TimerKind::Wait(lease, number));
     }
@@ -172,7 +172,7 @@ impl<E: Env> Shard<E> {
     /// Creates the wheel entry of a live lease.
     pub(super) fn set_lease(&self, lease: LeaseId) {
         if let Some((_, Due::Record | Due::Now)) = self.look_at(lease) {
-            self.set_timer(self.clock.now(), TimerKind::Lease(lease));
+            self.set_timer(self.clock.slow_now(), TimerKind::Lease(lease));
         }
     }
 
@@ -185,7 +185,7 @@ impl<E: Env> Shard<E> {
     }
 
     fn set_delay(&self, key: Vec<u8>, token: Token, delay_ms: u32) {
-        let at = self.clock.now().after(Duration::from_millis(u64::from(delay_ms)));
+        let at = self.clock.slow_now().after(Duration::from_millis(u64::from(delay_ms)));
         self.set_timer(at, TimerKind::Delay(key, token));
     }
 
@@ -193,7 +193,7 @@ impl<E: Env> Shard<E> {
     pub(super) fn delay_left_ms(&self, key: &str, token: Token) -> Option<u32> {
         let kind = TimerKind::Delay(key.as_bytes().to_vec(), token);
         let at = self.timers.borrow().when(&kind)?;
-        u32::try_from(at.since(self.clock.now()).as_millis()).ok()
+        u32::try_from(at.since(self.clock.slow_now()).as_millis()).ok()
     }
 
     /// Updates the lease table and the timing wheel from applied events.
@@ -209,13 +209,13 @@ impl<E: Env> Shard<E> {
                     self.timers.borrow_mut().cancel(&TimerKind::Wait(*lease, *number));
                 }
                 EventKind::LeaseOpened { lease, .. } if leading => {
-                    self.leases.borrow_mut().extend(*lease, self.clock.now());
+                    self.leases.borrow_mut().extend(*lease, self.clock.slow_now());
                     self.set_lease(*lease);
                 }
                 EventKind::Queued { lease, number, wait_ms, .. }
                     if leading && *wait_ms != u32::MAX =>
                 {
-                    self.set_wait(*lease, *number, *wait_ms, self.clock.now());
+                    self.set_wait(*lease, *number, *wait_ms, self.clock.slow_now());
                 }
                 EventKind::ForcedPending { key, lease, token, who, why } if leading => {
                     self.set_forced(key.clone(), *token, *lease);
@@ -309,7 +309,7 @@ impl<E: Env> Shard<E> {
         let state = self.state.borrow();
         let ttl_ms = state.lease(lease)?.ttl_ms();
         let recorded_ms = state.remaining_times().get(lease);
-        let due = self.leases.borrow().due(lease, ttl_ms, recorded_ms, self.clock.now());
+        let due = self.leases.borrow().due(lease, ttl_ms, recorded_ms, self.clock.slow_now());
         if let Due::Later(at) = due {
             self.set_timer(at, TimerKind::Lease(lease));
         }
@@ -320,9 +320,9 @@ impl<E: Env> Shard<E> {
     /// Both require a read-index round, because a leader without a majority receives no renewals.
     async fn attend(self: Rc<Self>, leadership: Leadership, silent: Vec<LeaseId>) {
         for chunk in silent.chunks(CHUNK_LEN) {
-            let began = self.clock.now();
+            let began = self.clock.slow_now();
             let confirmed = self.confirmed(leadership, TIMEOUT_MS_DEFAULT).await;
-            if self.clock.now().since(began) >= STALL_MIN {
+            if self.clock.slow_now().since(began) >= STALL_MIN {
                 // As long as no round succeeded, no client could renew. That time is not counted
                 // against them.
                 self.stalled_since(began);
@@ -361,7 +361,7 @@ impl<E: Env> Shard<E> {
     }
 
     fn retry_lease(&self, lease: LeaseId) {
-        let at = self.clock.now().after(RETRY_AFTER);
+        let at = self.clock.slow_now().after(RETRY_AFTER);
         self.set_timer(at, TimerKind::Lease(lease));
     }
 
@@ -369,7 +369,7 @@ impl<E: Env> Shard<E> {
         let shard = Rc::clone(self);
         self.propose_internal(leadership, command, move |outcome| {
             if definitely_refused(outcome.err()) && shard.leads() == Some(leadership) {
-                let at = shard.clock.now().after(RETRY_AFTER);
+                let at = shard.clock.slow_now().after(RETRY_AFTER);
                 shard.set_timer(at, kind);
             }
         });
@@ -377,8 +377,8 @@ impl<E: Env> Shard<E> {
 
     /// Extends the deadlines of this leader's clients by the time since `began`, in which it could
     /// not serve.
-    fn stalled_since(&self, began: MonoTime) {
-        self.leases.borrow_mut().add_stall(began, self.clock.now());
+    fn stalled_since(&self, began: SlowTime) {
+        self.leases.borrow_mut().add_stall(began, self.clock.slow_now());
     }
 }
 
@@ -394,7 +394,7 @@ pub(super) fn definitely_refused(error: Option<ErrorCode>) -> bool {
 }
 
 /// Does not count the time since `began`, in which the core did not run, against its clients.
-fn credit<E: Env>(shards: &[Rc<Shard<E>>], began: MonoTime) {
+fn credit<E: Env>(shards: &[Rc<Shard<E>>], began: SlowTime) {
     for shard in shards {
         shard.stalled_since(began);
     }
@@ -408,9 +408,9 @@ pub async fn run_wheel<E: Env>(wheel: CoreWheel, shards: Vec<Rc<Shard<E>>>, cloc
     let mut was_late = false;
     loop {
         let tick = if wheel.is_empty() { IDLE_TICK } else { TICK };
-        let planned = clock.now().after(tick);
+        let planned = clock.slow_now().after(tick);
         E::Rt::sleep(tick).await;
-        let now = clock.now();
+        let now = clock.slow_now();
         let late = now.since(planned);
         if late >= STALL_MIN {
             credit(&shards, planned);
@@ -433,9 +433,9 @@ pub async fn run_wheel<E: Env>(wheel: CoreWheel, shards: Vec<Rc<Shard<E>>>, cloc
             if is_last {
                 break;
             }
-            let began = clock.now();
+            let began = clock.slow_now();
             give_way::<E>().await;
-            if clock.now().since(began) >= STALL_MIN {
+            if clock.slow_now().since(began) >= STALL_MIN {
                 credit(&shards, began);
                 break;
             }

@@ -21,7 +21,7 @@ use openraft::AsyncRuntime;
 
 use super::{Origin, Shard};
 use crate::env::channels::Notify;
-use crate::env::{Clock, Env, MonoTime};
+use crate::env::{Clock, Env, FastTime, MonoTime};
 
 /// The prefix of no key: its page is empty, but has the present revision.
 pub(super) const PROBE: &[u8] = &[0xfe];
@@ -49,6 +49,8 @@ const AGE_WAIT: Duration = Duration::from_millis(50);
 pub(super) struct Freshness {
     /// Everything that was acknowledged before this time is applied here.
     known: Cell<Option<MonoTime>>,
+    /// The same moment on the fast clock, from which the age counts.
+    known_fast: Cell<Option<FastTime>>,
     /// Time of the last stale read.
     read: Cell<Option<MonoTime>>,
     /// Notifies that `known` has changed.
@@ -56,8 +58,9 @@ pub(super) struct Freshness {
 }
 
 impl Freshness {
-    fn is_known(&self, at: MonoTime) {
+    fn is_known(&self, at: MonoTime, at_fast: FastTime) {
         self.known.set(self.known.get().max(Some(at)));
+        self.known_fast.set(self.known_fast.get().max(Some(at_fast)));
         self.told.notify_all();
     }
 }
@@ -93,7 +96,7 @@ impl<E: Env> Shard<E> {
     /// Returns an upper bound for the age of the applied state, in milliseconds; `None` if it is
     /// not known.
     pub(super) fn age_ms(&self) -> Option<u32> {
-        let age = self.clock.now().since(self.freshness.known.get()?);
+        let age = self.clock.fast_now().since(self.freshness.known_fast.get()?);
         // Rounded up: it is an upper bound.
         Some(u32::try_from(age.as_nanos().div_ceil(1_000_000)).unwrap_or(u32::MAX))
     }
@@ -112,25 +115,25 @@ impl<E: Env> Shard<E> {
         // When waits were last answered with `resync`.
         let mut resynced_at = fresh_at;
         // The shard's revision as the leader reported it, and when the leader was asked.
-        let mut awaited: Option<(Revision, MonoTime)> = None;
+        let mut awaited: Option<(Revision, MonoTime, FastTime)> = None;
         while !self.hub.borrow().is_quiet() || !self.waits.borrow().is_empty() || self.reads_stale()
         {
-            let asked = self.clock.now();
+            let (asked, asked_fast) = (self.clock.now(), self.clock.fast_now());
             let answer = self.present_revision(URGENT_PROBE).await;
             let pause = if answer.is_ok() { ASK_EVERY } else { ASK_AGAIN_AFTER };
             if let Ok(present) = answer
                 && awaited.is_none()
             {
-                awaited = Some((present, asked));
+                awaited = Some((present, asked, asked_fast));
             }
             let mut known = false;
-            if let Some((present, asked)) = awaited
+            if let Some((present, asked, asked_fast)) = awaited
                 && self.hub.borrow().head() >= present
             {
                 // Having reached that revision counts only if it did not take too long.
                 known = self.clock.now().since(asked) <= BEHIND_MAX;
                 (fresh_at, awaited) = (fresh_at.max(asked), None);
-                self.freshness.is_known(asked);
+                self.freshness.is_known(asked, asked_fast);
             }
             if known {
                 self.hub.borrow_mut().set_quorum(true);

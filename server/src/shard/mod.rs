@@ -344,7 +344,7 @@ impl<E: Env> Shard<E> {
     pub fn lease_left(&self, lease: LeaseId) -> Option<Duration> {
         self.leads()?;
         let ttl_ms = self.state.borrow().lease(lease)?.ttl_ms();
-        let left_ms = self.leases.borrow().remaining_ms(lease, ttl_ms, self.clock.now());
+        let left_ms = self.leases.borrow().remaining_ms(lease, ttl_ms, self.clock.slow_now());
         Some(Duration::from_millis(left_ms.into()))
     }
 

@@ -88,7 +88,7 @@ impl<E: Env> Shard<E> {
 
     fn quarantine_timer(&self) -> Option<Duration> {
         let at = self.timers.borrow().when(&TimerKind::Quarantine)?;
-        Some(at.since(self.clock.now()))
+        Some(at.since(self.clock.slow_now()))
     }
 
     /// Sets the timers if there is a quarantine: for the time that former leaders left, from the
@@ -102,7 +102,7 @@ impl<E: Env> Shard<E> {
                 "this cluster was restored: no key is granted until the old leases are over"
             );
             let wait = Duration::from_millis(u64::from(quarantine_ms));
-            let now = self.clock.now();
+            let now = self.clock.slow_now();
             self.set_timer(now.after(wait), TimerKind::Quarantine);
             self.set_timer(now.after(RECORD_EVERY), TimerKind::QuarantineRecord);
         }
@@ -114,7 +114,7 @@ impl<E: Env> Shard<E> {
         let Some(left) = self.quarantine_timer() else { return };
         let remaining_ms = u32::try_from(left.as_millis() + 1).unwrap_or(u32::MAX);
         self.propose_internal(leadership, Command::ShortenQuarantine { remaining_ms }, |_| {});
-        self.set_timer(self.clock.now().after(RECORD_EVERY), TimerKind::QuarantineRecord);
+        self.set_timer(self.clock.slow_now().after(RECORD_EVERY), TimerKind::QuarantineRecord);
     }
 
     pub(super) fn still_quarantined(&self) -> bool {

@@ -154,7 +154,7 @@ impl<E: Env> Shard<E> {
     }
 
     fn remaining_ms(&self, lease: LeaseId, ttl_ms: u32) -> u32 {
-        self.leases.borrow().remaining_ms(lease, ttl_ms, self.clock.now())
+        self.leases.borrow().remaining_ms(lease, ttl_ms, self.clock.slow_now())
     }
 
     pub(super) fn transfer(self: &Rc<Self>, request: TransferRequest, to: ReplyTo, origin: Origin) {

@@ -29,7 +29,7 @@ impl<E: Env> Shard<E> {
         leadership: Leadership,
         silent: Vec<(LeaseId, u32)>,
     ) {
-        let now = self.clock.now();
+        let now = self.clock.slow_now();
         let mut table = self.leases.borrow_mut();
         let record = |&(lease, ttl_ms): &(LeaseId, u32)| {
             let remaining_ms = table.remaining_ms(lease, ttl_ms, now);

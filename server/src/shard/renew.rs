@@ -17,7 +17,7 @@ use leasehold_protocol::request::{RenewItem, RenewRequest, Request};
 use openraft::AsyncRuntime;
 
 use super::{Origin, Shard};
-use crate::env::{Clock, Env, MonoTime};
+use crate::env::{Clock, Env, SlowTime};
 use crate::raft::Leadership;
 use crate::reply::ReplyTo;
 
@@ -80,7 +80,7 @@ impl<E: Env> Shard<E> {
     /// that no grant can come between them. Also returns the leases that have, or may soon have, a
     /// record of a shorter remaining time. Their TTLs are restarted too, but the answer must wait.
     fn extend(&self, items: &[RenewItem]) -> (RenewReply, Vec<LeaseId>) {
-        let now = self.clock.now();
+        let now = self.clock.slow_now();
         let mut recorded = Vec::new();
         let results = items.iter().map(|item| self.extend_one(item, now, &mut recorded)).collect();
         (RenewReply { results, leader: NodeId(0) }, recorded)
@@ -89,7 +89,7 @@ impl<E: Env> Shard<E> {
     fn extend_one(
         &self,
         item: &RenewItem,
-        now: MonoTime,
+        now: SlowTime,
         recorded: &mut Vec<LeaseId>,
     ) -> RenewResult {
         let refused = |error| RenewResult {

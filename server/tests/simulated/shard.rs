@@ -66,7 +66,7 @@ pub(crate) fn start_shard(
     beginning: Beginning,
     birth: Option<Rc<dyn BirthService>>,
 ) -> (Rc<Shard<SimEnv>>, Rc<Router<SimEnv>>) {
-    let wheel = CoreWheel::new(SimClock.now());
+    let wheel = CoreWheel::new(SimClock.slow_now());
     let core = ShardCore {
         shards_total: 1,
         clock: SimClock,

@@ -11,7 +11,7 @@ use super::SimInstant;
 use super::domain::DomainId;
 use super::world::SimWorld;
 use leasehold_env::instant::TimeSource;
-use leasehold_env::{Clock, MonoTime};
+use leasehold_env::{Clock, FastTime, MonoTime, SlowTime};
 
 /// Reading of the wall clock at true time 0: 2025-01-01.
 const WALL_START_MS: u64 = 1_735_689_600_000;
@@ -115,6 +115,14 @@ impl TimeSource for SimClock {
 impl Clock for SimClock {
     fn now(&self) -> MonoTime {
         MonoTime(Self::now_ns())
+    }
+
+    fn slow_now(&self) -> SlowTime {
+        SlowTime(Self::now_ns())
+    }
+
+    fn fast_now(&self) -> FastTime {
+        FastTime(Self::now_ns())
     }
 
     fn wall_ms(&self) -> u64 {
