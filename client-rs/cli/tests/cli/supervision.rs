@@ -147,7 +147,7 @@ fn killing_the_keeper_ends_the_command_in_time() {
 }
 
 /// The child of a supervisor that is not the command.
-fn keeper_of(supervisor: u32) -> i32 {
+pub(super) fn keeper_of(supervisor: u32) -> i32 {
     let tasks = format!("/proc/{supervisor}/task/{supervisor}/children");
     let children = std::fs::read_to_string(tasks).expect("it runs");
     let is_keeper = |pid: &i32| {
