@@ -24,7 +24,7 @@ SLOW := simulator core::tests::sim:: search:: wal::hostile:: images:: damage::ev
 	no_confirmation_outlives
 # or they need root, or more than Rust, gcc and make.
 EXTERNAL := network::tests:: syscalls::tests:: disk::a_full_ install:: python cpp_programs \
-	memory_is_used_correctly the_manual_is_right a_program_loses_nothing
+	memory_is_used_correctly the_manual_is_right a_program_loses_nothing like_flock:: containers::
 
 .PHONY: help build install install-programs demo dev test test-all test-epoll test-slow test-system \
 	test-external upgrade previous-release lint verify fix bench release compare costs torture sim mutants \

@@ -24,12 +24,14 @@ mod request_events;
 mod request_release;
 mod sessions;
 mod set_limit;
+#[allow(unsafe_code, reason = "the actions of signals have no safe interface")]
 mod signals;
 mod status;
 mod times;
 mod top;
 mod transfer_leader;
-#[allow(unsafe_code, reason = "one call of the C library that has no safe form")]
+#[allow(unsafe_code, reason = "two calls of the C library that have no safe form")]
+mod tree;
 mod tty;
 mod waiting;
 mod watch;
@@ -119,15 +121,17 @@ fn main() -> ExitCode {
     let mut arguments = std::env::args_os().skip(1);
     // The processes of `lock` that no user starts are no verbs.
     let inner = match arguments.next().as_deref().and_then(|name| name.to_str()) {
-        Some(lock::KEEPER) => Some(single(lock::keep())),
+        Some(lock::KEEPER) => Some(single(lock::keep(arguments))),
         Some(lock::EXEC) => Some(lock::exec(arguments)),
         _ => None,
     };
     let (ended, json) = inner.map_or_else(run, |ended| (ended, false));
-    ended.unwrap_or_else(|error| {
+    let code = ended.unwrap_or_else(|error| {
         report(&error, json);
         ExitCode::from(error.exit_code())
-    })
+    });
+    signals::die_if_interrupted(code);
+    code
 }
 
 /// Returns also whether errors are to be written as JSON.
@@ -161,7 +165,7 @@ fn run() -> (Result<ExitCode, CliError>, bool) {
     (ended, options.json)
 }
 
-/// Runs on this very thread: a supervisor's child dies with the *thread* that started it.
+/// Runs on this very thread: the command of `lock` dies with the *thread* that started it.
 fn single(verb: impl Future<Output = Result<ExitCode, CliError>>) -> Result<ExitCode, CliError> {
     run_on(&mut Builder::new_current_thread(), verb)
 }

@@ -1,54 +1,61 @@
-//! Terminal control. The command of `lock` has its own process group, which must be the foreground
-//! group for the command to read from the terminal.
+//! The controlling terminal.
 
-use std::io::stdin;
-use std::os::fd::AsFd;
+use std::fs::File;
+use std::io::{stderr, stdin, stdout};
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::fs::OpenOptionsExt;
 
-use rustix::process::{Pid, Signal, getpgrp, kill_process_group};
-use rustix::termios::{isatty, tcgetpgrp, tcsetpgrp};
+use rustix::io::Errno;
+use rustix::process::{Pid, Signal, getpid, test_kill_process_group};
+use rustix::termios::{tcgetpgrp, tcgetsid, tcsetpgrp};
+
+use super::signals;
+use super::tree::Group;
 
 /// Whether this process is in the foreground of a terminal, or that terminal controls none.
 pub(super) fn is_foreground(terminal: impl AsFd) -> bool {
-    tcgetpgrp(terminal).map_or(true, |group| group == getpgrp())
+    tcgetpgrp(terminal).map_or(true, is_our_group)
 }
 
-/// Makes a process group the terminal's foreground group, until this is dropped.
+fn is_our_group(group: Pid) -> bool {
+    Group::of(getpid()).is_some_and(|ours| ours.id == group.as_raw_pid())
+}
+
+/// Opens the controlling terminal, if there is one, wherever the standard streams lead.
+pub(super) fn controlling() -> Option<OwnedFd> {
+    let named = File::options().read(true).custom_flags(libc::O_NONBLOCK).open("/dev/tty");
+    named.map(OwnedFd::from).ok().or_else(|| {
+        let streams = (stdin(), stdout(), stderr());
+        let streams = [streams.0.as_fd(), streams.1.as_fd(), streams.2.as_fd()];
+        streams.into_iter().find(|stream| tcgetsid(stream).is_ok())?.try_clone_to_owned().ok()
+    })
+}
+
+/// The place of this process in a terminal's foreground. A command such as a shell takes it, and
+/// cannot give it back if it is killed. Dropping this value takes it back then.
 #[derive(Debug)]
 pub(super) struct Foreground {
-    ours: Option<Pid>,
+    terminal: OwnedFd,
+    ours: Pid,
 }
 
 impl Foreground {
-    /// Does nothing unless standard input is a terminal and this process is in its foreground.
-    pub(super) fn give_to(group: Pid) -> Self {
-        let ours = getpgrp();
-        let terminal = stdin();
-        if !isatty(&terminal) || tcgetpgrp(&terminal) != Ok(ours) {
-            return Self { ours: None };
-        }
-        ignore_background_output();
-        let given = tcsetpgrp(&terminal, group).is_ok();
-        // If the group has used the terminal before, the kernel has stopped it.
-        let _ = kill_process_group(group, Signal::CONT);
-        Self { ours: given.then_some(ours) }
+    /// Returns `None` without a terminal, and in the background.
+    pub(super) fn remember() -> Option<Self> {
+        let terminal = controlling()?;
+        let ours = tcgetpgrp(&terminal).ok().filter(|group| is_our_group(*group))?;
+        Some(Self { terminal, ours })
     }
 }
 
 impl Drop for Foreground {
     fn drop(&mut self) {
-        if let Some(ours) = self.ours {
+        let is_empty = |group| test_kill_process_group(group) == Err(Errno::SRCH);
+        if tcgetpgrp(&self.terminal).is_ok_and(is_empty) {
+            // It would stop a process that takes the terminal from the background.
+            signals::ignore(Signal::TTOU);
             // If the terminal is closed, there is nothing to restore.
-            let _ = tcsetpgrp(stdin(), ours);
+            let _ = tcsetpgrp(&self.terminal, self.ours);
         }
-    }
-}
-
-/// Ignores SIGTTOU, which would stop this process when it takes the terminal back from the
-/// background. The command was started before, so it does not inherit this.
-fn ignore_background_output() {
-    // SAFETY: SIG_IGN installs no handler, so no code of ours ever runs in a signal's context; the
-    // arguments are constants of the C library.
-    unsafe {
-        libc::signal(libc::SIGTTOU, libc::SIG_IGN);
     }
 }

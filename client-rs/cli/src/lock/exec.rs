@@ -1,32 +1,91 @@
-//! The last step before the command: asks the kernel to kill this process when the supervisor dies,
-//! then replaces it by the command.
+//! The process that becomes the command. It is started before the lock is requested, while the
+//! keeper is still in the caller's process group and session, and waits at a gate for the grant.
 
 use std::ffi::OsString;
-use std::io::ErrorKind;
+use std::io::{ErrorKind, Read, Write};
+use std::os::fd::AsFd;
+use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode};
 
-use rustix::process::{Signal, getppid, set_parent_process_death_signal};
+use rustix::process::{
+    DumpableBehavior, Pid, Signal, getppid, set_dumpable_behavior, set_parent_process_death_signal,
+};
 
 use super::super::exit::{CANNOT_RUN, CliError, NOT_FOUND};
+use super::super::signals::hand_down;
+use super::super::tty;
+use super::{EXEC, Grant, Order, link};
 
-/// Replaces this process by the command; returns only if that fails. The first argument is the
-/// process id of the supervisor, the others are the command.
+/// Variables that the command gets.
+pub(super) type Environment = Vec<(String, String)>;
+
+pub(super) fn environment(order: &Order, grant: &Grant) -> Environment {
+    let joined = |numbers: &[u64]| numbers.iter().map(u64::to_string).collect::<Vec<_>>().join(" ");
+    let mut variables = vec![
+        ("LEASEHOLD_KEY", order.key.clone()),
+        ("LEASEHOLD_TOKEN", grant.tokens[0].to_string()),
+        ("LEASEHOLD_TOKENS", joined(&grant.tokens)),
+        ("LEASEHOLD_FLOOR", grant.floors[0].to_string()),
+        ("LEASEHOLD_FLOORS", joined(&grant.floors)),
+    ];
+    if order.takes_permits() {
+        let slots: Vec<_> = grant.slots.iter().map(u32::to_string).collect();
+        variables.push(("LEASEHOLD_SLOTS", slots.join(" ")));
+    }
+    variables.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
+}
+
+/// The keeper's side of the gate.
+#[derive(Debug)]
+pub(super) struct Gate(UnixStream);
+
+impl Gate {
+    /// Starts the process, and returns its id too.
+    pub(super) fn prepare(command: &[OsString]) -> Result<(Pid, Self), CliError> {
+        let (ours, theirs) = UnixStream::pair().map_err(CliError::Io)?;
+        let mut process = link::itself(EXEC, &[theirs.as_fd()]);
+        process.arg(std::process::id().to_string()).args(command);
+        // Without job control, nothing is gained by sharing a group, and `kill 0` in the command
+        // would hit the caller.
+        if tty::controlling().is_none() {
+            process.process_group(0);
+        }
+        Ok((link::spawn(&mut process)?, Self(ours)))
+    }
+
+    /// Lets the command start.
+    pub(super) fn open(mut self, environment: &Environment) {
+        // If a signal has ended the process, its status says so.
+        let _ = self.0.write_all(&serde_json::to_vec(environment).expect("it is plain"));
+    }
+}
+
+/// Replaces this process by the command when the gate opens; returns only if that fails. The
+/// arguments are the gate, the process id of the keeper, and the command.
 pub(in super::super) fn exec(
     mut arguments: impl Iterator<Item = OsString>,
 ) -> Result<ExitCode, CliError> {
-    let supervisor = arguments.next().and_then(|id| id.to_str()?.parse::<u32>().ok());
+    let mut gate = UnixStream::from(link::inherited(&mut arguments)?);
+    let keeper = arguments.next().and_then(|id| id.to_str()?.parse::<i32>().ok());
     set_parent_process_death_signal(Some(Signal::KILL)).map_err(|e| CliError::Io(e.into()))?;
-    // The supervisor may have died before the death signal was set.
-    let parent = getppid().map(|pid| pid.as_raw_nonzero().get().cast_unsigned());
-    if parent.is_none() || parent != supervisor {
-        let text = "the supervisor is gone".to_owned();
-        return Err(CliError::Command { code: CANNOT_RUN, text });
+    // The keeper may have died before the death signal was set.
+    if keeper.is_none() || getppid().map(Pid::as_raw_pid) != keeper {
+        return Ok(ExitCode::from(CANNOT_RUN));
     }
+    // Both last until the command starts. QUIT during the wait is to leave no core dump.
+    let _ = rustix::thread::set_name(c"lock-command");
+    let _ = set_dumpable_behavior(DumpableBehavior::NotDumpable);
+    let mut message = Vec::new();
+    gate.read_to_end(&mut message).map_err(CliError::Io)?;
+    let Ok(environment) = serde_json::from_slice::<Environment>(&message) else {
+        // The lock was not granted, and the supervisor says why.
+        return Ok(ExitCode::from(CANNOT_RUN));
+    };
     let Some(program) = arguments.next() else {
         return Err(CliError::Usage("no command is given".to_owned()));
     };
-    let error = Command::new(&program).args(arguments).exec();
+    let error = hand_down(Command::new(&program).args(arguments).envs(environment)).exec();
     let code = if error.kind() == ErrorKind::NotFound { NOT_FOUND } else { CANNOT_RUN };
     Err(CliError::Command { code, text: format!("{}: {error}", program.display()) })
 }

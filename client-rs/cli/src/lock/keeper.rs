@@ -1,37 +1,56 @@
 //! The keeper: the process with the client in it. See the parent module.
 
+use std::ffi::OsString;
 use std::process::ExitCode;
-use std::time::Duration;
 
 use leasehold::HoldState;
 use leasehold::lock::{HoldMonitor, ReleaseRequest, ReleaseRequests};
-use rustix::process::{Pid, Signal, kill_process_group, test_kill_process_group};
-use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines, Stdin};
+use rustix::process::Signal;
+use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
 
-use super::super::exit::CliError;
+use super::super::exit::{CliError, LOST};
 use super::super::farewell;
 use super::super::waiting::withdraw;
+use super::exec::{Environment, environment};
 use super::hold::{acquire, connect};
+use super::link::{self, Deadline, Input, Outbox, send};
+use super::supervisor::{LOOK, now_ns, sleep};
+use super::watch::{Progress, Watch};
 use super::{Order, Reply, Word};
 
-/// How often the end of validity is looked at, as a part of the TTL.
-const LOOKS_PER_TTL: u32 = 20;
-/// How long killed processes may take to vanish before the lock is given back all the same.
-const VANISH: Duration = Duration::from_secs(2);
-
-/// The supervisor's lines. The first, the order, is the longest; the kernel limits the length of
-/// the arguments in it.
-type Input = Lines<BufReader<Stdin>>;
-
-/// Holds the lock for the supervisor on the other side of standard input and output.
-pub(in super::super) async fn keep() -> Result<ExitCode, CliError> {
-    let mut input = BufReader::new(tokio::io::stdin()).lines();
-    let Some(order) = input.next_line().await.map_err(CliError::Io)? else {
+/// Runs a command under a lock for the supervisor. The arguments name the socket that leads there,
+/// and the shared deadline.
+pub(in super::super) async fn keep(
+    mut arguments: impl Iterator<Item = OsString>,
+) -> Result<ExitCode, CliError> {
+    let (mut input, output) =
+        link::split(link::inherited(&mut arguments)?).map_err(CliError::Io)?;
+    let deadline = Deadline::from(link::inherited(&mut arguments)?);
+    let (order, launch) = (parse(input.next_line().await), parse(input.next_line().await));
+    let (Some(order), Some(launch)) = (order, launch) else {
         return Ok(ExitCode::SUCCESS);
     };
-    let mut order: Order =
-        serde_json::from_str(&order).map_err(|error| CliError::Usage(error.to_string()))?;
+    let outbox = Outbox::open(output);
+    let ended = match Watch::prepare(&launch).await {
+        Ok(mut watch) => {
+            let ended = hold(order, input, deadline, &mut watch).await;
+            watch.close().await;
+            ended
+        }
+        Err(error) => give_up(&error).await,
+    };
+    outbox.close().await;
+    ended
+}
+
+/// Acquires the lock, keeps it while the command's tree runs, and releases it.
+async fn hold(
+    mut order: Order,
+    mut input: Input,
+    deadline: Deadline,
+    watch: &mut Watch,
+) -> Result<ExitCode, CliError> {
     // Any message from the supervisor before the grant, and also its end, cancels the acquire.
     let client = tokio::select! {
         connected = connect(&mut order) => match connected {
@@ -55,7 +74,7 @@ pub(in super::super) async fn keep() -> Result<ExitCode, CliError> {
             return Ok(ExitCode::SUCCESS);
         }
     };
-    let mut seen = Seen::new(hold.watches());
+    let seen = Seen::new(hold.watches());
     let grant = match hold.grant(&order).await {
         Ok(grant) => grant,
         Err(error) => {
@@ -63,19 +82,12 @@ pub(in super::super) async fn keep() -> Result<ExitCode, CliError> {
             return give_up(&error.into()).await;
         }
     };
-    // If the supervisor has gone meanwhile, `watch` ends at once, and the lock is given back.
-    let _ = say(&Word::Held { grant, until_ns: seen.until_ns() }).await;
     let requests =
         if order.release_on_request.is_some() { hold.release_requests() } else { Vec::new() };
-    let asked = merge(requests);
-    let group = watch(&mut seen, asked, &mut input, Duration::from_millis(order.ttl_ms)).await;
-    if let Some(group) = group {
-        end(group).await;
-    }
+    let holding = Holding { seen, input, deadline, is_over: false };
+    holding.run(watch, &environment(&order, &grant), merge(requests)).await;
     hold.release().await;
     let _ = session.close().await;
-    // If the supervisor has gone, nobody hears it.
-    let _ = say(&Word::Released).await;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -108,50 +120,114 @@ impl Seen {
 
     /// The end of the first one's validity on the system's clock, which the supervisor shares.
     fn until_ns(&self) -> u64 {
+        // In this order, a pause between the two makes the end earlier.
+        let now_ns = now_ns();
         let remaining = self.holds.iter().map(HoldMonitor::remaining).min().unwrap_or_default();
-        super::supervisor::now_ns() + remaining.as_nanos() as u64
+        now_ns + remaining.as_nanos() as u64
     }
 }
 
-/// Tells the supervisor each new end of validity until it wants the lock given back. Returns the
-/// command's group if the supervisor has gone and left it behind.
-async fn watch(
-    seen: &mut Seen,
-    mut asked: mpsc::Receiver<ReleaseRequest>,
-    input: &mut Input,
-    ttl: Duration,
-) -> Option<Pid> {
-    let mut group = None;
-    let mut told = seen.until_ns();
-    let mut lost = false;
-    loop {
-        tokio::select! {
-            line = input.next_line() => match parse(line) {
-                Some(Reply::Group { group: raw }) => group = Pid::from_raw(raw),
-                Some(Reply::Release) => return None,
-                None => return group,
-            },
-            change = seen.changes.recv(), if !lost => {
-                lost = matches!(change, Some(HoldState::Lost(_)) | None);
-                tell_change(change).await;
-                if let (true, Some(group)) = (lost, group) {
-                    // The supervisor does so too, unless it is stopped.
-                    let _ = kill_process_group(group, Signal::KILL);
+/// The time from the grant to the release.
+struct Holding {
+    seen: Seen,
+    input: Input,
+    deadline: Deadline,
+    /// Whether the lock is lost or the supervisor has gone.
+    is_over: bool,
+}
+
+impl Holding {
+    /// Returns when the lock can be released.
+    async fn run(
+        mut self,
+        watch: &mut Watch,
+        environment: &Environment,
+        mut asked: mpsc::Receiver<ReleaseRequest>,
+    ) {
+        self.share_deadline();
+        send(&Word::Held);
+        if !self.wait_for_start().await {
+            return;
+        }
+        if !watch.start(environment, self.share_deadline()) {
+            return self.finish(&Word::Ended { exit: LOST, out_of_reach: Vec::new() });
+        }
+        loop {
+            let pause = match watch.look(self.share_deadline()).await {
+                Progress::Again(pause) => pause,
+                Progress::Ended(word) => return self.finish(&word),
+            };
+            if pause.is_zero() {
+                continue;
+            }
+            tokio::select! {
+                line = self.input.next_line(), if !self.is_over => self.hear(parse(line), watch),
+                change = self.seen.changes.recv(), if !self.is_over => self.note(change),
+                Some(asked) = asked.recv(), if !self.is_over => {
+                    let ReleaseRequest { who, why, within, .. } = asked;
+                    let within_ms = within.as_millis() as u64;
+                    send(&Word::ReleaseRequested { who, why, within_ms });
+                    watch.ask_to_stop();
+                }
+                () = watch.event() => {}
+                () = sleep(pause) => {}
+            }
+        }
+    }
+
+    /// Returns whether the supervisor wants the command started. It may be stopped for long.
+    async fn wait_for_start(&mut self) -> bool {
+        loop {
+            tokio::select! {
+                line = self.input.next_line() => return parse(line) == Some(Reply::Start),
+                change = self.seen.changes.recv(), if !self.is_over => self.note(change),
+                () = sleep(LOOK) => {}
+            }
+            self.share_deadline();
+        }
+    }
+
+    /// Returns until when the command may run.
+    fn share_deadline(&mut self) -> u64 {
+        let until_ns = self.seen.until_ns();
+        self.deadline.extend(until_ns);
+        if self.is_over { 0 } else { until_ns }
+    }
+
+    fn hear(&mut self, reply: Option<Reply>, watch: &mut Watch) {
+        match reply {
+            Some(Reply::Signal { number, was_typed }) => {
+                if let Some(signal) = Signal::from_named_raw(number) {
+                    watch.report(signal, was_typed);
                 }
             }
-            Some(asked) = asked.recv(), if !lost => {
-                let ReleaseRequest { who, why, within, .. } = asked;
-                let within_ms = within.as_millis() as u64;
-                let _ = say(&Word::ReleaseRequested { who, why, within_ms }).await;
-            }
-            () = tokio::time::sleep(ttl / LOOKS_PER_TTL), if !lost => {}
+            Some(Reply::Continue) => watch.keep_running(),
+            Some(Reply::Start | Reply::Release) => {}
+            None => self.is_over = true,
         }
-        let until_ns = seen.until_ns();
-        // The end is computed from what is left; a little noise is no news.
-        if !lost && until_ns > told + 1_000_000 {
-            told = until_ns;
-            let _ = say(&Word::Until { until_ns }).await;
+    }
+
+    fn note(&mut self, change: Option<HoldState>) {
+        self.is_over |= matches!(change, Some(HoldState::Lost(_)) | None);
+        match change {
+            Some(HoldState::AtRisk { cause, remaining }) => send(&Word::AtRisk {
+                cause: cause.name().to_owned(),
+                remaining_ms: remaining.as_millis() as u64,
+            }),
+            Some(HoldState::Lost(cause)) => send(&Word::Lost { cause: cause.name().to_owned() }),
+            _ => {}
         }
+    }
+
+    fn finish(&mut self, ended: &Word) {
+        // The tree may have been killed before the news of the loss was read.
+        let mut states = self.seen.holds.iter().map(HoldMonitor::state);
+        let loss = states.find(|state| matches!(state, HoldState::Lost(_)));
+        if !self.is_over && loss.is_some() {
+            self.note(loss);
+        }
+        send(ended);
+        self.deadline.extend(Deadline::LIFTED);
     }
 }
 
@@ -184,44 +260,19 @@ pub(in super::super) async fn next_release_request(
     std::future::pending().await
 }
 
-fn parse(line: std::io::Result<Option<String>>) -> Option<Reply> {
+fn parse<T: DeserializeOwned>(line: std::io::Result<Option<String>>) -> Option<T> {
     serde_json::from_str(&line.ok()??).ok()
-}
-
-async fn tell_change(change: Option<HoldState>) {
-    let word = match change {
-        Some(HoldState::AtRisk { cause, remaining }) => Word::AtRisk {
-            cause: cause.name().to_owned(),
-            remaining_ms: remaining.as_millis() as u64,
-        },
-        Some(HoldState::Lost(cause)) => Word::Lost { cause: cause.name().to_owned() },
-        _ => return,
-    };
-    // A supervisor that does not listen is found out by its closed pipe.
-    let _ = say(&word).await;
-}
-
-/// Kills a group and waits until it is gone.
-async fn end(group: Pid) {
-    let _ = kill_process_group(group, Signal::KILL);
-    let step = Duration::from_millis(10);
-    let mut waited = Duration::ZERO;
-    while test_kill_process_group(group).is_ok() && waited < VANISH {
-        tokio::time::sleep(step).await;
-        waited += step;
-    }
 }
 
 fn failed(error: &CliError) -> Word {
     Word::Failed { error: error.to_json(), exit: error.exit_code() }
 }
 
+/// Sends a word, and lets it be written if the supervisor has room for it.
 pub(super) async fn say(word: &Word) -> Result<(), CliError> {
-    let mut line = serde_json::to_string(word).expect("words have no maps with odd keys");
-    line.push('\n');
-    let mut out = tokio::io::stdout();
-    out.write_all(line.as_bytes()).await.map_err(CliError::Io)?;
-    out.flush().await.map_err(CliError::Io)
+    send(word);
+    tokio::task::yield_now().await;
+    Ok(())
 }
 
 #[cfg(test)]

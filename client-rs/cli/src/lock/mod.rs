@@ -1,32 +1,37 @@
 //! `lock KEY -- CMD ARGS…`: runs a command under a lock, and ends the command before the lock stops
 //! being valid.
 //!
-//! Three processes share the work, so that a single one that hangs cannot keep the command running
-//! after the end of validity:
+//! ```text
+//! supervisor          the process that the user started, in the caller's process group
+//! └─ keeper           in a session of its own, beyond the signals of terminals and shells
+//!    ├─ command       with all that it starts
+//!    └─ witness       in the caller's process group
+//! ```
 //!
-//! - the **supervisor** (this process) starts the command in its own process group, forwards
-//!   signals, and ends the group in time. It knows when the validity ends and checks that against
-//!   its own clock, without depending on a message.
-//! - the **keeper** is a child process that runs the client. It acquires and renews the lock, and
-//!   reports each new end of validity to the supervisor over a pipe. When the lock is lost, it
-//!   kills the command's group too, in case the supervisor hangs. If the supervisor dies (its end
-//!   of the pipe closes), it kills the group, waits until the group has exited, and releases the
-//!   lock.
-//! - the **command** starts as this program (`exec`), which asks the kernel to kill it when the
-//!   supervisor dies, and then replaces itself by the command.
+//! - The **keeper** runs the client, and acquires and renews the lock. It adopts every orphan of
+//!   the command (`tree`), ends the tree in time (`watch`), and releases the lock when the tree has
+//!   ended. If the supervisor dies, it kills the tree at once.
+//! - The **supervisor** shows what happens, reports signals to the keeper, and exits with the
+//!   command's code. It knows when the validity ends without depending on a message (`link`). If
+//!   the keeper dies or hangs, it kills the tree itself.
+//! - The **command** begins as this program, before the lock is requested, and replaces itself when
+//!   the lock is granted (`exec`). So no file of ours is needed after the start. On a terminal it
+//!   stays in the caller's process group, and job control works as if we were not there. Without
+//!   one it has a group of its own.
+//! - The **witness** tells whether a signal has reached the command already (`witness`).
 //!
-//! The group gets TERM `--grace` before the validity ends, and KILL at its end. When the command
-//! has exited, the remaining processes of its group are ended too, before the lock is released.
-//!
-//! Not covered are processes that the command moved to another session or group, commands that
-//! change their credentials (the kernel then clears the death signal), and a machine that is
-//! suspended as a whole, where nothing can act until it resumes.
+//! So no single process that hangs or dies can keep the command running after the end of validity.
+//! The guide lists what is out of reach.
 
 mod exec;
 mod hold;
 mod keeper;
+#[allow(unsafe_code, reason = "an inherited descriptor is known only by its number")]
+mod link;
 mod report;
 mod supervisor;
+mod watch;
+mod witness;
 
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -237,9 +242,7 @@ enum Word {
     /// Position of the waiting acquire.
     Place { place: Place },
     /// The lock was granted.
-    Held { grant: Grant, until_ns: u64 },
-    /// New end of validity, as a time of `CLOCK_BOOTTIME`.
-    Until { until_ns: u64 },
+    Held,
     /// Renewals are overdue, or the end of the hold is already decided.
     AtRisk { cause: String, remaining_ms: u64 },
     /// The lock was lost.
@@ -248,12 +251,37 @@ enum Word {
     Failed { error: Value, exit: u8 },
     /// Another client requests the release of the lock.
     ReleaseRequested { who: String, why: String, within_ms: u64 },
-    /// The lock was released.
-    Released,
+    /// The tree is being ended, because the lock ends.
+    Ending { ending: Ending },
+    /// The command was stopped by TSTP.
+    Stopped,
+    /// The command was continued, because nobody else would have done so.
+    Continued,
+    /// The caller's process group got INT.
+    GroupInterrupted,
+    /// The tree has ended, except for the processes that are out of reach.
+    Ended { exit: u8, out_of_reach: Vec<i32> },
+}
+
+/// How far the tree was ended for the sake of the lock.
+#[derive(Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Ending {
+    No,
+    /// TERM was sent because the lock is about to end.
+    Asked,
+    /// KILL was sent because the validity is over.
+    Forced,
+}
+
+/// What the keeper runs, sent as the second line of its input.
+#[derive(Serialize, Deserialize, Debug)]
+struct Launch {
+    command: Vec<OsString>,
+    grace: Duration,
 }
 
 /// What was granted: numbers for the command's environment.
-#[derive(Serialize, Deserialize, Debug, PartialEq, Eq)]
+#[derive(Debug)]
 struct Grant {
     /// Of each key, in the order of the request.
     tokens: Vec<u64>,
@@ -263,13 +291,17 @@ struct Grant {
     slots: Vec<u32>,
 }
 
-/// Messages from the supervisor to the keeper after the `Order`.
-#[derive(Serialize, Deserialize, Debug, PartialEq, Eq)]
+/// Messages from the supervisor to the keeper after the `Launch`.
+#[derive(Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 #[serde(tag = "say", rename_all = "snake_case")]
 enum Reply {
-    /// The command's process group.
-    Group { group: i32 },
-    /// The group has exited: release the lock.
+    /// Start the command.
+    Start,
+    /// The supervisor got a signal, from a terminal's keyboard or otherwise.
+    Signal { number: i32, was_typed: bool },
+    /// The answer to `Stopped`: the supervisor is running, so no shell knows of a stopped job.
+    Continue,
+    /// Do not start the command: leave the queue, or release the lock.
     Release,
 }
 

@@ -1,33 +1,39 @@
-//! The supervisor: starts the command, ends its group in time. See the parent module.
+//! The supervisor: the process that the user sees, which ends the command's tree if the keeper
+//! fails to. See the parent module.
 
 use std::ffi::OsString;
-use std::os::unix::process::ExitStatusExt;
-use std::process::{ExitCode, ExitStatus, Stdio};
+use std::os::fd::AsFd;
+use std::os::unix::net::UnixStream;
+use std::process::ExitCode;
 use std::time::Duration;
 
-use rustix::process::{
-    Pid, Signal, WaitId, WaitIdOptions, kill_process_group, test_kill_process_group, waitid,
-};
+use rustix::process::{Pid, Signal, getpid, getppid, kill_process};
+use serde::Serialize;
 use serde_json::json;
-use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
-use tokio::process::{Child, ChildStdin, ChildStdout, Command};
+use tokio::io::AsyncWriteExt;
+use tokio::net::unix::OwnedWriteHalf;
+use tokio::signal::unix;
 use tokio::time::timeout;
 
 use super::super::FAREWELL;
 use super::super::exit::{CliError, FAILED, LOST};
 use super::super::request_events::RequestEvents;
-use super::super::signals::{Signals, ended_by};
+use super::super::signals::{self, PASSED_ON, Signals, ended_by, was_typed};
 use super::super::times::brief;
+use super::super::tree::{Group, Member, Tree};
 use super::super::tty::Foreground;
 use super::super::waiting::{REFRESH_EVERY, Waiting};
+use super::link::{self, Deadline, Input};
 use super::report::{note, note_failure};
-use super::{EXEC, Grant, KEEPER, Order, Reply, Word};
+use super::{Ending, KEEPER, Launch, Order, Reply, Word};
 
 /// Longest time between two looks at the clock: a machine that slept past the end is noticed
 /// within this time after it wakes.
-const LOOK: Duration = Duration::from_millis(100);
-/// KILL comes this much before the end of validity, so that the processes are gone at it.
-const KILL_LEAD: Duration = Duration::from_millis(20);
+pub(super) const LOOK: Duration = Duration::from_millis(100);
+/// Time between two looks at processes that were killed.
+pub(super) const LOOK_AGAIN: Duration = Duration::from_millis(1);
+/// How long killed processes may take to vanish before the supervisor exits all the same.
+const VANISH: Duration = Duration::from_secs(10);
 /// How long the keeper may take to give the lock back.
 const GOODBYE: Duration = Duration::from_secs(12);
 /// Time to leave the queue: slightly longer than the wait for the cluster's confirmation.
@@ -41,61 +47,121 @@ pub(super) fn now_ns() -> u64 {
     time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
 }
 
+/// Waits for a time on the way to the end of validity.
+pub(super) async fn sleep(time: Duration) {
+    tokio::time::sleep(time).await;
+}
+
+pub(super) fn left_until(time_ns: u64) -> Duration {
+    Duration::from_nanos(time_ns.saturating_sub(now_ns()))
+}
+
+/// KILL comes this much before the end of validity, so that a large tree is gone by then.
+pub(super) fn kill_lead(grace: Duration) -> Duration {
+    (grace / 5).clamp(Duration::from_millis(20), Duration::from_millis(200))
+}
+
+/// Returns the ids of those that we are not permitted to signal.
+pub(super) fn out_of_reach(members: &[Member]) -> Vec<i32> {
+    let members = members.iter().filter(|member| !member.is_in_reach());
+    members.map(|member| member.pid.as_raw_pid()).collect()
+}
+
 /// The keeper as the supervisor sees it.
 struct Keeper {
-    child: Child,
-    input: ChildStdin,
-    words: Lines<BufReader<ChildStdout>>,
+    /// `None` once it is reaped.
+    pid: Option<Pid>,
+    input: OwnedWriteHalf,
+    words: Input,
+    deadline: Deadline,
+    /// The keeper and all below it.
+    tree: Tree,
+    children: unix::Signal,
 }
 
 impl Keeper {
-    /// Started in a group of its own, so that a terminal's signals do not reach it.
-    async fn start(order: &Order) -> Result<Self, CliError> {
-        let mut child = itself()?
-            .arg(KEEPER)
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .process_group(0)
-            .spawn()
-            .map_err(CliError::Io)?;
-        let input = child.stdin.take().expect("it was piped");
-        let words = BufReader::new(child.stdout.take().expect("it was piped")).lines();
-        let mut keeper = Self { child, input, words };
-        keeper.write(&serde_json::to_string(order).expect("an order is plain")).await;
+    async fn start(order: &Order, launch: &Launch) -> Result<Self, CliError> {
+        let children = signals::of_children()?;
+        let tree = Tree::new().map_err(CliError::Io)?;
+        let deadline = Deadline::new().map_err(CliError::Io)?;
+        let (ours, theirs) = UnixStream::pair().map_err(CliError::Io)?;
+        let (words, input) = link::split(ours).map_err(CliError::Io)?;
+        let pid = link::spawn(&mut link::itself(KEEPER, &[theirs.as_fd(), deadline.as_fd()]))?;
+        drop(theirs);
+        let mut keeper = Self { pid: Some(pid), input, words, deadline, tree, children };
+        keeper.write(order).await;
+        keeper.write(launch).await;
         Ok(keeper)
     }
 
-    async fn say(&mut self, reply: &Reply) {
-        self.write(&serde_json::to_string(reply).expect("a reply is plain")).await;
+    /// A keeper that has gone is found out by its closed output.
+    async fn write(&mut self, message: &impl Serialize) {
+        let line = serde_json::to_string(message).expect("messages are plain") + "\n";
+        let _ = self.input.write_all(line.as_bytes()).await;
     }
 
-    /// A keeper that has gone is found out by its closed output.
-    async fn write(&mut self, line: &str) {
-        let _ = self.input.write_all(format!("{line}\n").as_bytes()).await;
+    /// Never waits: a keeper that does not read must not keep the supervisor from its clock.
+    fn say(&self, reply: Reply) {
+        let line = serde_json::to_string(&reply).expect("a reply is plain") + "\n";
+        let _ = rustix::io::write(self.input.as_ref(), line.as_bytes());
     }
 
     /// Its next word; `None` when it has gone.
     async fn word(&mut self) -> Option<Word> {
-        let line = self.words.next_line().await.ok()??;
-        serde_json::from_str(&line).ok()
+        loop {
+            tokio::select! {
+                line = self.words.next_line() => return serde_json::from_str(&line.ok()??).ok(),
+                // The first process of a container is the parent of all orphans in it.
+                _ = self.children.recv() => self.reap(),
+            }
+        }
+    }
+
+    fn reap(&mut self) {
+        while let Some((child, status)) = self.tree.reap() {
+            self.pid.take_if(|pid| *pid == child && (status.exited() || status.signaled()));
+        }
     }
 
     /// Lets it give the lock back and end; ends it if that takes longer.
-    async fn dismiss(mut self, patience: Duration) {
-        self.say(&Reply::Release).await;
+    async fn dismiss(&mut self, patience: Duration) {
+        self.say(Reply::Release);
         let goodbye = async {
-            while self.word().await.is_some() {}
-            let _ = self.child.wait().await;
+            while let Some(word) = self.word().await {
+                if word == Word::GroupInterrupted && shares_group_with_caller() {
+                    signals::note_interrupted_caller();
+                }
+            }
         };
         if timeout(patience, goodbye).await.is_err() {
-            // The command's group is gone; what the keeper holds ends with its TTL.
-            let _ = self.child.kill().await;
+            // The command's tree is gone; what the keeper holds ends with its TTL.
+            let _ = self.pid.map(|pid| kill_process(pid, Signal::KILL));
+        }
+        let exit = async {
+            while self.pid.is_some() {
+                let _ = timeout(LOOK, self.children.recv()).await;
+                self.reap();
+            }
+        };
+        let _ = timeout(VANISH, exit).await;
+    }
+
+    /// Kills the keeper and all below it. Returns the processes that are out of reach.
+    async fn kill_tree(&mut self) -> Vec<i32> {
+        let give_up_ns = now_ns() + VANISH.as_nanos() as u64;
+        loop {
+            let rest = self.tree.kill(|_| true);
+            if !rest.iter().any(Member::is_in_reach) || now_ns() > give_up_ns {
+                return out_of_reach(&rest);
+            }
+            sleep(LOOK_AGAIN).await;
+            self.reap();
         }
     }
 }
 
-fn itself() -> Result<Command, CliError> {
-    Ok(Command::new(std::env::current_exe().map_err(CliError::Io)?))
+fn shares_group_with_caller() -> bool {
+    getppid().and_then(Group::of) == Group::of(getpid())
 }
 
 pub(super) async fn run(
@@ -105,51 +171,46 @@ pub(super) async fn run(
     waiting: Waiting,
 ) -> Result<ExitCode, CliError> {
     let json = order.options.json;
-    let mut signals = Signals::new()?;
-    let mut keeper = Keeper::start(order).await?;
+    let mut signals = Signals::of(&PASSED_ON)?;
+    let mut keeper = Keeper::start(order, &Launch { command: command.to_vec(), grace }).await?;
     let word = tokio::select! {
-        word = first_word(&mut keeper, waiting) => word,
+        biased;
         // Not granted yet. Leave the queue before ending.
         signal = signals.next() => {
             keeper.dismiss(GOODBYE_WAITING).await;
             return Ok(ended_by(signal));
         }
+        word = first_word(&mut keeper, waiting) => word,
     };
-    let (grant, until_ns) = match word {
-        Some(Word::Held { grant, until_ns }) => (grant, until_ns),
+    match word {
+        Some(Word::Held) => {}
         Some(Word::Failed { error, exit }) => {
             note_failure(json, &error);
+            keeper.dismiss(GOODBYE_WAITING).await;
             return Ok(ExitCode::from(exit));
         }
         _ => {
+            keeper.kill_tree().await;
+            // A signal to many processes ends a keeper that has only just started.
+            if let Some(signal) = signals.try_next() {
+                return Ok(ended_by(signal));
+            }
             note(json, &json!({ "ok": false, "error": "internal" }), "the keeper has ended");
             return Ok(ExitCode::from(FAILED));
         }
-    };
-    let held = timeout(GOODBYE, still_held(&mut keeper, until_ns, grace)).await;
-    let Ok(Some(until_ns)) = held else {
+    }
+    if timeout(GOODBYE, is_still_held(&mut keeper, grace)).await != Ok(true) {
         let text = "the lock was lost before the command could start";
         note(json, &json!({ "event": "lost", "message": text }), text);
         keeper.dismiss(GOODBYE_LOST).await;
         return Ok(ExitCode::from(LOST));
-    };
-    let child = match start(command, order, &grant) {
-        Ok(child) => child,
-        Err(error) => {
-            keeper.dismiss(GOODBYE).await;
-            return Err(error);
-        }
-    };
-    let group = Pid::from_raw(child.id().expect("it was not waited for").cast_signed());
-    let group = group.expect("a process id is not 0");
-    keeper.say(&Reply::Group { group: group.as_raw_nonzero().get() }).await;
-    let terminal = Foreground::give_to(group);
+    }
+    let _foreground = Foreground::remember();
+    keeper.say(Reply::Start);
     let events = order.release_on_request.unwrap_or(RequestEvents::Current);
-    let watch =
-        Watch { until_ns, grace, group, json, events, ending: Ending::No, keeper_gone: false };
-    let code = watch.run(child, &mut keeper, &mut signals).await;
-    drop(terminal);
-    keeper.dismiss(if code == LOST { GOODBYE_LOST } else { GOODBYE }).await;
+    let mut running = Running { keeper, grace, json, events, ending: Ending::No, lost_ns: None };
+    let code = running.follow(&mut signals).await;
+    running.keeper.dismiss(if code == LOST { GOODBYE_LOST } else { GOODBYE }).await;
     Ok(ExitCode::from(code))
 }
 
@@ -167,190 +228,150 @@ async fn first_word(keeper: &mut Keeper, mut waiting: Waiting) -> Option<Word> {
     }
 }
 
-/// Returns until when a granted lock is held, which is longer than `grace`; `None` if it is lost. If
-/// this process was stopped while it waited, by Ctrl-Z for example, the grant is old, and what the
-/// keeper has said since then counts.
-async fn still_held(keeper: &mut Keeper, mut until_ns: u64, grace: Duration) -> Option<u64> {
-    while until_ns <= now_ns() + grace.as_nanos() as u64 {
-        match keeper.word().await? {
-            Word::Until { until_ns: later } => until_ns = later,
-            Word::Lost { .. } => return None,
-            _ => {}
+/// Waits until a granted lock is held for longer than `grace`; returns false if it is lost. If this
+/// process was stopped while it waited, by Ctrl-Z for example, the grant is old.
+async fn is_still_held(keeper: &mut Keeper, grace: Duration) -> bool {
+    while left_until(keeper.deadline.until_ns()) <= grace {
+        if let Ok(None | Some(Word::Lost { .. })) = timeout(LOOK, keeper.word()).await {
+            return false;
         }
     }
-    Some(until_ns)
-}
-
-/// The command, by way of `exec`, in a group of its own.
-fn start(command: &[OsString], order: &Order, grant: &Grant) -> Result<Child, CliError> {
-    let joined = |numbers: &[u64]| numbers.iter().map(u64::to_string).collect::<Vec<_>>().join(" ");
-    let mut start = itself()?;
-    if order.takes_permits() {
-        let slots: Vec<_> = grant.slots.iter().map(u32::to_string).collect();
-        start.env("LEASEHOLD_SLOTS", slots.join(" "));
-    }
-    start
-        .arg(EXEC)
-        .arg(std::process::id().to_string())
-        .args(command)
-        .env("LEASEHOLD_KEY", &order.key)
-        .env("LEASEHOLD_TOKEN", grant.tokens[0].to_string())
-        .env("LEASEHOLD_TOKENS", joined(&grant.tokens))
-        .env("LEASEHOLD_FLOOR", grant.floors[0].to_string())
-        .env("LEASEHOLD_FLOORS", joined(&grant.floors))
-        .process_group(0)
-        .spawn()
-        .map_err(CliError::Io)
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Ending {
-    No,
-    /// TERM was sent because the lock is about to end.
-    Asked,
-    /// KILL was sent because the validity is over.
-    Forced,
+    true
 }
 
 /// A running command and the end of its lock.
-struct Watch {
-    until_ns: u64,
+struct Running {
+    keeper: Keeper,
     grace: Duration,
-    group: Pid,
     json: bool,
     events: RequestEvents,
     ending: Ending,
-    keeper_gone: bool,
+    /// Once the lock is lost: until when the keeper may take to kill the tree.
+    lost_ns: Option<u64>,
 }
 
-impl Watch {
-    /// Runs until the command and its group are gone; returns the exit code.
-    async fn run(mut self, mut child: Child, keeper: &mut Keeper, signals: &mut Signals) -> u8 {
-        let status = loop {
-            self.keep_running();
-            let next = self.act();
-            tokio::select! {
-                // The keeper says that the lock is lost before it kills the group: heard in that order.
-                biased;
-                word = keeper.word(), if !self.keeper_gone => self.hear(word),
-                status = child.wait() => break status,
-                signal = signals.next() => {
-                    let _ = kill_process_group(self.group, signal);
-                }
-                () = tokio::time::sleep(next) => {}
+impl Running {
+    /// Runs until the command's tree has ended; returns the exit code.
+    async fn follow(&mut self, signals: &mut Signals) -> u8 {
+        // The supervisor acts later than the keeper, and so only if that has failed.
+        let (term_at, kill_at) = (self.grace / 2, kill_lead(self.grace) / 2);
+        loop {
+            let until_ns = self.keeper.deadline.until_ns();
+            if until_ns == Deadline::LIFTED {
+                return timeout(GOODBYE, self.last_words()).await.ok().flatten().unwrap_or(FAILED);
             }
-        };
-        let lost = self.ending != Ending::No;
-        self.sweep(keeper).await;
-        match status {
-            _ if lost => LOST,
-            Ok(status) => code_of_status(status),
-            Err(_) => FAILED,
+            let left = left_until(self.lost_ns.map_or(until_ns, |lost_ns| lost_ns.min(until_ns)));
+            if left <= kill_at {
+                let out_of_reach = self.keeper.kill_tree().await;
+                let _ = timeout(GOODBYE_LOST, self.last_words()).await;
+                self.note_ending(Ending::Forced);
+                self.note_out_of_reach(&out_of_reach);
+                return LOST;
+            }
+            let is_term_due =
+                left <= term_at && self.ending == Ending::No && self.lost_ns.is_none();
+            let next = if left > term_at { term_at } else { kill_at };
+            tokio::select! {
+                biased;
+                signal = signals.next() => {
+                    let (number, was_typed) = (signal.as_raw(), was_typed(signal));
+                    self.keeper.say(Reply::Signal { number, was_typed });
+                }
+                word = self.keeper.word() => match word.map(|word| self.hear(word)) {
+                    Some(Some(code)) => return code,
+                    Some(None) => {}
+                    None => return self.replace_keeper().await,
+                },
+                // After a last chance to read that the keeper has sent it.
+                () = sleep(LOOK_AGAIN), if is_term_due => self.ask_to_end(),
+                () = sleep(left.saturating_sub(next).min(LOOK)) => {}
+            }
         }
     }
 
-    /// Continues a command that Ctrl-Z has stopped: it would keep the lock, and the terminal too.
-    fn keep_running(&self) {
-        let options = WaitIdOptions::STOPPED | WaitIdOptions::NOHANG;
-        let stopped = waitid(WaitId::Pid(self.group), options).ok().flatten();
-        if stopped.and_then(|status| status.stopping_signal()) == Some(Signal::TSTP.as_raw()) {
-            let text = "a stopped command would keep the lock, so it goes on";
-            note(self.json, &json!({ "event": "continued", "message": text }), text);
-            let _ = kill_process_group(self.group, Signal::CONT);
+    /// Reads on until the keeper names the exit code, or has gone.
+    async fn last_words(&mut self) -> Option<u8> {
+        loop {
+            let word = self.keeper.word().await?;
+            if let Some(code) = self.hear(word) {
+                return Some(code);
+            }
         }
     }
 
-    /// Does what the clock demands; returns how long nothing more is due.
-    fn act(&mut self) -> Duration {
-        let left = Duration::from_nanos(self.until_ns.saturating_sub(now_ns()));
-        if left <= KILL_LEAD {
-            self.end(Ending::Forced, Signal::KILL, "the lock's validity is over");
-            return LOOK;
-        }
-        if left <= self.grace {
-            self.end(Ending::Asked, Signal::TERM, "the lock is about to end");
-            return left.saturating_sub(KILL_LEAD).min(LOOK);
-        }
-        left.saturating_sub(self.grace).min(LOOK)
+    /// The kernel has killed the command together with its keeper. The rest is ours now.
+    async fn replace_keeper(&mut self) -> u8 {
+        let out_of_reach = self.keeper.kill_tree().await;
+        let text = "the keeper has ended; the lock is not renewed any more: the command gets KILL";
+        note(self.json, &json!({ "event": "keeper_gone", "message": text }), text);
+        self.note_out_of_reach(&out_of_reach);
+        LOST
     }
 
-    /// Signals the group, once for each degree.
-    fn end(&mut self, ending: Ending, signal: Signal, why: &str) {
+    /// Sends the TERM that the keeper has failed to send.
+    fn ask_to_end(&mut self) {
+        let mut members = self.keeper.tree.members();
+        members.retain(|member| Some(member.pid) != self.keeper.pid);
+        self.keeper.tree.signal(&members, Signal::TERM);
+        members.iter().for_each(Member::wake);
+        self.note_ending(Ending::Asked);
+    }
+
+    /// Tells of each degree once.
+    fn note_ending(&mut self, ending: Ending) {
         if self.ending >= ending {
             return;
         }
         self.ending = ending;
-        let name = if ending == Ending::Forced { "KILL" } else { "TERM" };
+        let (name, why) = match ending {
+            Ending::Forced => ("KILL", "the lock's validity is over"),
+            _ => ("TERM", "the lock is about to end"),
+        };
         let object = json!({ "event": "ending", "signal": name, "message": why });
         note(self.json, &object, &format!("{why}: the command gets {name}"));
-        let _ = kill_process_group(self.group, signal);
     }
 
-    fn hear(&mut self, word: Option<Word>) {
+    fn note_out_of_reach(&self, pids: &[i32]) {
+        if !pids.is_empty() {
+            let list = pids.iter().map(i32::to_string).collect::<Vec<_>>().join(" ");
+            let text = format!("not permitted to end these processes, which go on: {list}");
+            note(self.json, &json!({ "event": "out_of_reach", "pids": pids }), &text);
+        }
+    }
+
+    /// Returns the exit code once the tree has ended.
+    fn hear(&mut self, word: Word) -> Option<u8> {
         match word {
-            Some(Word::Until { until_ns }) => self.until_ns = self.until_ns.max(until_ns),
-            Some(Word::Lost { cause }) => {
-                note(
-                    self.json,
-                    &json!({ "event": "lost", "cause": cause }),
-                    &format!("the lock was lost ({cause})"),
-                );
-                self.until_ns = 0;
+            Word::Lost { cause } => {
+                self.lost_ns = Some(now_ns() + GOODBYE_LOST.as_nanos() as u64);
+                let object = json!({ "event": "lost", "cause": cause });
+                note(self.json, &object, &format!("the lock was lost ({cause})"));
             }
-            Some(Word::AtRisk { cause, remaining_ms }) => note(
+            Word::AtRisk { cause, remaining_ms } => note(
                 self.json,
                 &json!({ "event": "at_risk", "cause": cause, "remaining_ms": remaining_ms }),
                 &format!("the lock is at risk ({cause}); {remaining_ms} ms left"),
             ),
-            Some(Word::ReleaseRequested { who, why, within_ms }) => {
+            Word::ReleaseRequested { who, why, within_ms } => {
                 let object = json!({
                     "event": self.events.requested(), "who": who, "why": why, "within_ms": within_ms,
                 });
                 let within = brief(Duration::from_millis(within_ms));
                 let text = format!("{who} requests the release within {within}: {why}");
                 note(self.json, &object, &format!("{text}; the command gets TERM"));
-                let _ = kill_process_group(self.group, Signal::TERM);
             }
-            Some(_) => {}
-            None => {
-                self.keeper_gone = true;
-                let text = "the keeper has ended; the lock is not renewed any more";
-                note(self.json, &json!({ "event": "keeper_gone", "message": text }), text);
+            Word::Ending { ending } => self.note_ending(ending),
+            Word::Stopped => self.keeper.say(Reply::Continue),
+            Word::Continued => {
+                let text = "a stopped command would keep the lock, so it goes on";
+                note(self.json, &json!({ "event": "continued", "message": text }), text);
             }
-        }
-    }
-
-    /// Ends what the command left behind in its group: TERM, then KILL after the grace, or at the
-    /// end of validity if that comes first.
-    async fn sweep(&mut self, keeper: &mut Keeper) {
-        if test_kill_process_group(self.group).is_err() {
-            return;
-        }
-        if self.ending == Ending::No {
-            let _ = kill_process_group(self.group, Signal::TERM);
-        }
-        let patience = self.grace.as_nanos() as u64;
-        let kill_at = (now_ns() + patience).min(self.until_ns);
-        let give_up_at = now_ns() + patience + 2_000_000_000;
-        let mut killed = false;
-        while test_kill_process_group(self.group).is_ok() && now_ns() < give_up_at {
-            let over = now_ns() + KILL_LEAD.as_nanos() as u64 >= kill_at.min(self.until_ns);
-            if over && !std::mem::replace(&mut killed, true) {
-                let _ = kill_process_group(self.group, Signal::KILL);
+            Word::Ended { exit, out_of_reach } => {
+                self.note_out_of_reach(&out_of_reach);
+                return Some(if self.ending == Ending::No { exit } else { LOST });
             }
-            tokio::select! {
-                word = keeper.word(), if !self.keeper_gone => self.hear(word),
-                () = tokio::time::sleep(Duration::from_millis(10)) => {}
-            }
+            _ => {}
         }
-    }
-}
-
-/// The command's own code, or 128 and the signal that ended it.
-fn code_of_status(status: ExitStatus) -> u8 {
-    match (status.code(), status.signal()) {
-        (Some(code), _) => code as u8,
-        (None, Some(signal)) => 128 + signal as u8,
-        (None, None) => FAILED,
+        None
     }
 }

@@ -3,14 +3,17 @@
 
 mod clocks;
 mod cluster;
+mod containers;
 mod deprecated;
 mod elect;
 mod inspect;
 mod install;
+mod like_flock;
 mod lock;
 mod pipe;
 mod supervision;
 mod terminal;
+mod tree;
 mod usage;
 
 use std::io::{BufRead, BufReader, Read, Write};

@@ -146,7 +146,6 @@ fn killing_the_keeper_ends_the_command_in_time() {
     assert_eq!(child.wait_with_output().expect("it ends").status.code(), Some(121));
 }
 
-/// The child of a supervisor that is not the command.
 pub(super) fn keeper_of(supervisor: u32) -> i32 {
     let tasks = format!("/proc/{supervisor}/task/{supervisor}/children");
     let children = std::fs::read_to_string(tasks).expect("it runs");
@@ -209,8 +208,6 @@ fn a_stopped_supervisor_does_not_keep_the_command_alive() {
     let (_dir, script, file) = announcing("wait");
     let child = start_script(&server, &["lock", "k", "--ttl", "2s"], &script);
     let pids = pids(&file);
-    // Once the command runs, the supervisor sleeps only after it has told the keeper the group.
-    eventually("the keeper knows the group", || state(child.id().cast_signed()) == Some('S'));
     signal(&child, Signal::STOP);
     server.down(true);
     eventually("the group is gone", || pids.iter().all(|pid| !is_running(*pid)));

@@ -13,15 +13,15 @@ use rustix::io::{FdFlags, fcntl_setfd};
 use super::*;
 
 /// A program on a terminal, as the person in front of it sees it.
-struct Terminal {
-    child: Child,
-    keyboard: File,
+pub(super) struct Terminal {
+    pub(super) child: Child,
+    pub(super) keyboard: File,
     output: mpsc::Receiver<Vec<u8>>,
-    seen: String,
+    pub(super) seen: String,
 }
 
 impl Terminal {
-    fn start(command: &mut Command) -> Self {
+    pub(super) fn start(command: &mut Command) -> Self {
         let (keyboard, program) = open();
         let stream = || program.try_clone().expect("one more descriptor");
         command.env("TERM", "xterm").env_remove("NO_COLOR");
@@ -42,7 +42,7 @@ impl Terminal {
     }
 
     /// Reads until this text has appeared.
-    fn wait_for(&mut self, wanted: &str) {
+    pub(super) fn wait_for(&mut self, wanted: &str) {
         while !self.seen.contains(wanted) {
             let more = self.output.recv_timeout(PATIENCE);
             let more = more.unwrap_or_else(|_| panic!("no {wanted:?} in {:?}", self.seen));

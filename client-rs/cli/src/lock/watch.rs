@@ -1,0 +1,415 @@
+//! The keeper's watch over the command and all that it starts: who gets which signal, and when.
+//!
+//! | what happens | what follows |
+//! |---|---|
+//! | the supervisor gets a signal | it is passed on, except to those that have got it already |
+//! | the validity ends within the grace | TERM for the whole tree |
+//! | the validity ends, or the supervisor dies | KILL for the whole tree |
+//! | the command ends | TERM for the rest, and KILL after the grace |
+//!
+//! Daemons are spared only if the command exits by itself, and nobody has asked it to stop.
+
+use std::ffi::CStr;
+use std::time::Duration;
+
+use rustix::process::{
+    Pid, Signal, WaitOptions, WaitStatus, kill_process, kill_process_group,
+    set_parent_process_death_signal, setsid, waitpid,
+};
+use tokio::signal::unix;
+
+use super::super::exit::{CliError, FAILED, LOST};
+use super::super::signals::{self, ENDING, PASSED_ON, Signals};
+use super::super::tree::{Member, Tree};
+use super::exec::{Environment, Gate};
+use super::link::send;
+use super::supervisor::{LOOK, LOOK_AGAIN, kill_lead, left_until, now_ns, out_of_reach};
+use super::witness::Witness;
+use super::{Ending, Launch, Word};
+
+/// The keeper's name. It survives `killall -KILL leasehold`, and cleans up.
+const NAME: &CStr = c"lock-keeper";
+/// Time for a sender to signal one process after the other, and for a daemon that was started at
+/// the last moment to make its session.
+const SETTLE: Duration = Duration::from_millis(100);
+/// How long the witness may take to answer.
+const WITNESS_PATIENCE: Duration = Duration::from_secs(2);
+/// A signal to the keeper belongs to one that the supervisor reports within this time.
+const SAME_SENDER: Duration = Duration::from_secs(5);
+/// Time between two looks at processes that may take their time to end.
+const LOOK_AT_REST: Duration = Duration::from_millis(10);
+
+/// A part of the tree.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Part {
+    /// Those in the caller's process group.
+    Job,
+    /// The command, and the process group that it leads, if any.
+    Command,
+    /// All but the daemons. The keeper of a nested `lock` is no daemon here, so that it learns
+    /// that its command has got the signal too.
+    Session,
+    All,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Phase {
+    Running,
+    /// The command has ended; signals may still be on their way.
+    Settling {
+        until_ns: u64,
+    },
+    /// What the command left behind has got TERM.
+    Sweeping {
+        kill_ns: u64,
+    },
+}
+
+/// The result of a look at the tree.
+pub(super) enum Progress {
+    /// The next look is due after this time, or after any event.
+    Again(Duration),
+    /// The lock can be released. This is the word for the supervisor.
+    Ended(Word),
+}
+
+/// See the module.
+pub(super) struct Watch {
+    tree: Tree,
+    children: unix::Signal,
+    command: Pid,
+    gate: Option<Gate>,
+    /// How the command ended, once it is reaped.
+    status: Option<WaitStatus>,
+    is_stopped: bool,
+    grace: Duration,
+    phase: Phase,
+    ending: Ending,
+    was_asked_to_stop: bool,
+    had_term: Vec<Part>,
+    witness: Option<Witness>,
+    /// Signals that the caller's process group got, and that are not yet dealt with.
+    witnessed: Vec<Signal>,
+    /// Signals never end the keeper: it must renew for as long as the command runs.
+    signals: Signals,
+    /// When the keeper itself last got each signal.
+    received: Vec<(Signal, u64)>,
+    /// Signals that the supervisor got, and when to pass them on.
+    reported: Vec<(Signal, u64)>,
+    group_was_interrupted: bool,
+}
+
+impl Watch {
+    /// Starts the processes that belong beside the caller, and leaves the caller's session. From
+    /// another group of the same session, the keeper would hide from the kernel that the job has
+    /// lost its shell.
+    pub(super) async fn prepare(launch: &Launch) -> Result<Self, CliError> {
+        let (signals, children) = (Signals::of(&PASSED_ON)?, signals::of_children()?);
+        let mut tree = Tree::new().map_err(CliError::Io)?;
+        let (command, gate) = Gate::prepare(&launch.command)?;
+        tree.set_root(command);
+        let witness = Witness::start(command).inspect(|witness| tree.exclude(witness.pid));
+        setsid().map_err(|error| CliError::Io(error.into()))?;
+        // A stopped keeper must go on when there is no supervisor to act in its place.
+        let _ = set_parent_process_death_signal(Some(Signal::CONT));
+        let _ = rustix::thread::set_name(NAME);
+        let mut watch = Self {
+            tree,
+            children,
+            command,
+            gate: Some(gate),
+            status: None,
+            is_stopped: false,
+            grace: launch.grace,
+            phase: Phase::Running,
+            ending: Ending::No,
+            was_asked_to_stop: false,
+            had_term: Vec::new(),
+            witness,
+            witnessed: Vec::new(),
+            signals,
+            received: Vec::new(),
+            reported: Vec::new(),
+            group_was_interrupted: false,
+        };
+        // Its first answer shows that it is ready for signals.
+        watch.ask_witness(WITNESS_PATIENCE).await;
+        Ok(watch)
+    }
+
+    /// Starts the command, unless the lock is as good as lost. Returns whether it did.
+    pub(super) fn start(&mut self, environment: &Environment, until_ns: u64) -> bool {
+        let gate = self.gate.take_if(|_| left_until(until_ns) > kill_lead(self.grace));
+        gate.map(|gate| gate.open(environment)).is_some()
+    }
+
+    /// Waits for something that calls for a look.
+    pub(super) async fn event(&mut self) {
+        tokio::select! {
+            _ = self.children.recv() => {}
+            signal = self.signals.next() => self.receive(signal),
+        }
+    }
+
+    /// The supervisor got a signal.
+    pub(super) fn report(&mut self, signal: Signal, was_typed: bool) {
+        self.was_asked_to_stop |= ENDING.contains(&signal);
+        // The sweep has dealt with all that arrived before it, and the rest is being ended anyway.
+        if matches!(self.phase, Phase::Sweeping { .. }) {
+            return;
+        }
+        if was_typed && !self.witnessed.contains(&signal) {
+            self.witnessed.push(signal);
+        }
+        if self.reported.iter().all(|(other, _)| *other != signal) {
+            self.reported.push((signal, after(SETTLE)));
+        }
+    }
+
+    /// Another client has requested the release.
+    pub(super) fn ask_to_stop(&mut self) {
+        self.was_asked_to_stop = true;
+        self.signal(Signal::TERM, &[Part::Session, Part::Command], &[]);
+    }
+
+    /// Continues a command that has stopped alone: it would keep the lock, and the terminal too.
+    pub(super) fn keep_running(&mut self) {
+        self.reap();
+        if self.is_stopped {
+            self.signal(Signal::CONT, &[Part::Job, Part::Command], &[]);
+            send(&Word::Continued);
+        }
+    }
+
+    /// Does what is due if the lock is valid until then.
+    pub(super) async fn look(&mut self, until_ns: u64) -> Progress {
+        let (left, lead) = (left_until(until_ns), kill_lead(self.grace));
+        // Before reaping: a command that is found dead now may have run until now.
+        if self.status.is_none() && left <= self.grace {
+            self.end(if left <= lead { Ending::Forced } else { Ending::Asked });
+        }
+        self.reap();
+        if left <= lead || self.ending == Ending::Forced {
+            return self.kill();
+        }
+        let next = if left > self.grace { self.grace } else { lead };
+        let calm_ns = until_ns.saturating_sub(next.as_nanos() as u64);
+        let patience = left_until(calm_ns).min(WITNESS_PATIENCE);
+        if self.reported.first().is_some_and(|(_, due_ns)| *due_ns <= now_ns()) {
+            self.pass_on(patience).await;
+            return Progress::Again(Duration::ZERO);
+        }
+        let pause = match self.phase {
+            Phase::Running => self.reported.first().map_or(LOOK, |(_, due_ns)| left_until(*due_ns)),
+            Phase::Settling { until_ns } if now_ns() < until_ns && !self.rest(true).is_empty() => {
+                LOOK_AT_REST
+            }
+            Phase::Settling { .. } => {
+                self.sweep(patience).await;
+                Duration::ZERO
+            }
+            Phase::Sweeping { kill_ns } if now_ns() >= kill_ns => return self.kill(),
+            Phase::Sweeping { .. } if self.rest(self.ends_daemons()).is_empty() => {
+                return self.ended(&[]);
+            }
+            Phase::Sweeping { .. } => LOOK_AT_REST,
+        };
+        Progress::Again(pause.min(left_until(calm_ns)))
+    }
+
+    /// Ends the processes that were started for the command and are still idle.
+    pub(super) async fn close(mut self) {
+        if self.gate.is_some() {
+            self.ask_witness(SETTLE * 5).await;
+            if self.status.is_none() {
+                remove(self.command);
+            }
+        }
+        self.dismiss_witness();
+        if self.group_was_interrupted {
+            send(&Word::GroupInterrupted);
+        }
+    }
+
+    fn reap(&mut self) {
+        while let Some((child, status)) = self.tree.reap() {
+            let has_ended = status.exited() || status.signaled();
+            self.witness.take_if(|witness| has_ended && witness.pid == child);
+            if child != self.command || self.status.is_some() {
+                continue;
+            }
+            self.is_stopped = status.stopping_signal() == Some(Signal::TSTP.as_raw());
+            if self.is_stopped {
+                send(&Word::Stopped);
+            } else if has_ended {
+                self.status = Some(status);
+                self.phase = Phase::Settling { until_ns: after(SETTLE) };
+            }
+        }
+    }
+
+    /// Ends the tree for the sake of the lock, once for each degree.
+    fn end(&mut self, ending: Ending) {
+        if self.ending >= ending {
+            return;
+        }
+        self.ending = ending;
+        send(&Word::Ending { ending });
+        if ending == Ending::Asked {
+            self.signal(Signal::TERM, &[Part::All], &[]);
+        } else {
+            // The quickest way to most processes. As the command is not reaped, the id is its own.
+            let _ = kill_process_group(self.command, Signal::KILL);
+        }
+    }
+
+    fn receive(&mut self, signal: Signal) {
+        self.received.retain(|(other, _)| *other != signal);
+        self.received.push((signal, now_ns()));
+    }
+
+    /// Whether the keeper got this signal too, so that it was sent to every process.
+    fn has_received(&self, signal: Signal) -> bool {
+        let since_ns = now_ns().saturating_sub(SAME_SENDER.as_nanos() as u64);
+        self.received.iter().any(|(other, at_ns)| *other == signal && *at_ns >= since_ns)
+    }
+
+    async fn ask_witness(&mut self, patience: Duration) {
+        let Some(witness) = &mut self.witness else { return };
+        let signals = witness.ask(patience).await;
+        while let Some(signal) = self.signals.try_next() {
+            self.receive(signal);
+        }
+        for signal in signals {
+            self.group_was_interrupted |= signal == Signal::INT && !self.has_received(signal);
+            if !self.witnessed.contains(&signal) {
+                self.witnessed.push(signal);
+            }
+        }
+    }
+
+    fn dismiss_witness(&mut self) {
+        if let Some(witness) = self.witness.take() {
+            remove(witness.pid);
+            self.tree.forget(witness.pid);
+        }
+    }
+
+    /// Passes on the oldest signal that the supervisor has reported.
+    async fn pass_on(&mut self, patience: Duration) {
+        self.ask_witness(patience).await;
+        let (signal, _) = self.reported.remove(0);
+        self.deliver(signal);
+    }
+
+    fn deliver(&mut self, signal: Signal) {
+        if self.witnessed.contains(&signal) {
+            let had = if self.has_received(signal) { Part::All } else { Part::Job };
+            self.signal(signal, &[Part::Command], &[had]);
+        } else if ENDING.contains(&signal) {
+            self.signal(signal, &[Part::Session, Part::Command], &[]);
+        } else if self.status.is_none() {
+            // It means something to the command alone, and would end its helpers.
+            let _ = kill_process(self.command, signal);
+        }
+        self.witnessed.retain(|other| *other != signal);
+        self.received.retain(|(other, _)| *other != signal);
+    }
+
+    /// Signals the `wanted` parts of the tree, except for those that `had` the signal.
+    fn signal(&mut self, signal: Signal, wanted: &[Part], had: &[Part]) {
+        let mut members = self.tree.members();
+        members.retain(|member| self.is_in(wanted, member));
+        let due = members.iter().filter(|member| !self.is_in(had, member));
+        self.tree.signal(&due.copied().collect::<Vec<_>>(), signal);
+        if ENDING.contains(&signal) {
+            members.iter().for_each(Member::wake);
+        }
+        for part in wanted.iter().chain(had) {
+            if signal == Signal::TERM && !self.had_term.contains(part) {
+                self.had_term.push(*part);
+            }
+        }
+    }
+
+    fn is_in(&self, parts: &[Part], member: &Member) -> bool {
+        parts.iter().any(|part| match part {
+            Part::Job => self.tree.is_at_home(member),
+            Part::Command => {
+                member.pid == self.command || member.group.id == self.command.as_raw_pid()
+            }
+            Part::Session => !self.tree.is_daemon(member) || member.is_named(NAME),
+            Part::All => true,
+        })
+    }
+
+    /// Sends TERM to what the command has left behind.
+    async fn sweep(&mut self, patience: Duration) {
+        // The command may have ended by a signal that the supervisor has yet to report.
+        self.ask_witness(patience).await;
+        self.dismiss_witness();
+        for signal in ENDING {
+            let is_reported = self.reported.iter().any(|(other, _)| *other == signal);
+            if is_reported || self.witnessed.contains(&signal) {
+                self.was_asked_to_stop = true;
+                self.deliver(signal);
+            }
+        }
+        self.reported.clear();
+        let wanted = if self.ends_daemons() { Part::All } else { Part::Session };
+        self.signal(Signal::TERM, &[wanted], &self.had_term.clone());
+        self.phase = Phase::Sweeping { kill_ns: after(self.grace) };
+    }
+
+    fn ends_daemons(&self) -> bool {
+        let has_exited = self.status.is_some_and(WaitStatus::exited);
+        !has_exited || self.was_asked_to_stop || self.ending != Ending::No
+    }
+
+    fn rest(&self, with_daemons: bool) -> Vec<Member> {
+        let mut members = self.tree.members();
+        members.retain(|member| with_daemons || !self.tree.is_daemon(member));
+        members
+    }
+
+    /// The lock is kept until the killed processes have gone, however long the kernel takes.
+    fn kill(&mut self) -> Progress {
+        let with_daemons = self.ends_daemons();
+        let kill = |tree: &Tree| tree.kill(|member| with_daemons || !tree.is_daemon(member));
+        let mut rest = kill(&self.tree);
+        if self.witness.is_some() {
+            // Without `/proc`, the tree is searched thoroughly only if no other child is found.
+            self.dismiss_witness();
+            rest = kill(&self.tree);
+        }
+        if rest.iter().any(Member::is_in_reach) {
+            Progress::Again(LOOK_AGAIN)
+        } else if self.status.is_none() {
+            Progress::Again(LOOK)
+        } else {
+            self.ended(&rest)
+        }
+    }
+
+    fn ended(&self, rest: &[Member]) -> Progress {
+        let exit = if self.ending == Ending::No { self.status.map_or(FAILED, code) } else { LOST };
+        Progress::Ended(Word::Ended { exit, out_of_reach: out_of_reach(rest) })
+    }
+}
+
+fn after(time: Duration) -> u64 {
+    now_ns() + time.as_nanos() as u64
+}
+
+/// Kills and reaps an idle child. The first process of a container might never reap it.
+fn remove(child: Pid) {
+    if kill_process(child, Signal::KILL).is_ok() {
+        let _ = waitpid(Some(child), WaitOptions::empty());
+    }
+}
+
+/// The command's own code, or 128 and the signal that ended it.
+fn code(status: WaitStatus) -> u8 {
+    let by_signal = status.terminating_signal().map(|signal| 128 + signal);
+    status.exit_status().or(by_signal).map_or(FAILED, |code| code as u8)
+}
