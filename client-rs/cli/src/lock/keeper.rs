@@ -12,10 +12,11 @@ use tokio::sync::mpsc;
 use super::super::exit::{CliError, LOST};
 use super::super::farewell;
 use super::super::waiting::withdraw;
+use super::clock::Moment;
 use super::exec::{Environment, environment};
 use super::hold::{acquire, connect};
 use super::link::{self, Deadline, Input, Outbox, send};
-use super::supervisor::{LOOK, now_ns, sleep};
+use super::supervisor::{LOOK, sleep};
 use super::watch::{Progress, Watch};
 use super::{Order, Reply, Word};
 
@@ -26,7 +27,8 @@ pub(in super::super) async fn keep(
 ) -> Result<ExitCode, CliError> {
     let (mut input, output) =
         link::split(link::inherited(&mut arguments)?).map_err(CliError::Io)?;
-    let deadline = Deadline::from(link::inherited(&mut arguments)?);
+    let deadline =
+        Deadline::over(link::inherited(&mut arguments)?, link::inherited(&mut arguments)?);
     let (order, launch) = (parse(input.next_line().await), parse(input.next_line().await));
     let (Some(order), Some(launch)) = (order, launch) else {
         return Ok(ExitCode::SUCCESS);
@@ -118,12 +120,11 @@ impl Seen {
         Self { holds, changes }
     }
 
-    /// The end of the first one's validity on the system's clock, which the supervisor shares.
-    fn until_ns(&self) -> u64 {
+    /// The end of the first one's validity.
+    fn until(&self) -> Moment {
         // In this order, a pause between the two makes the end earlier.
-        let now_ns = now_ns();
-        let remaining = self.holds.iter().map(HoldMonitor::remaining).min().unwrap_or_default();
-        now_ns + remaining.as_nanos() as u64
+        let now = Moment::now();
+        now.after(self.holds.iter().map(HoldMonitor::remaining).min().unwrap_or_default())
     }
 }
 
@@ -187,11 +188,11 @@ impl Holding {
         }
     }
 
-    /// Returns until when the command may run.
+    /// Returns until when the command may run, on the system's clock. That holds until the next look.
     fn share_deadline(&mut self) -> u64 {
-        let until_ns = self.seen.until_ns();
-        self.deadline.extend(until_ns);
-        if self.is_over { 0 } else { until_ns }
+        let until = self.seen.until();
+        self.deadline.extend(until);
+        if self.is_over { 0 } else { until.corrected_ns }
     }
 
     fn hear(&mut self, reply: Option<Reply>, watch: &mut Watch) {
@@ -227,7 +228,7 @@ impl Holding {
             self.note(loss);
         }
         send(ended);
-        self.deadline.extend(Deadline::LIFTED);
+        self.deadline.lift();
     }
 }
 

@@ -10,6 +10,7 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
 use std::sync::OnceLock;
+use std::time::Duration;
 
 use rustix::event::{EventfdFlags, eventfd};
 use rustix::io::{FdFlags, fcntl_setfd};
@@ -23,6 +24,7 @@ use tokio::task::JoinHandle;
 use super::super::exit::CliError;
 use super::super::signals::hand_down;
 use super::Word;
+use super::clock::Moment;
 
 /// Words that can wait for a supervisor that does not read.
 const BACKLOG_MAX: usize = 256;
@@ -84,50 +86,72 @@ pub(super) fn split(socket: impl Into<OwnedFd>) -> io::Result<(Input, OwnedWrite
     Ok((BufReader::new(input).lines(), output))
 }
 
-/// The end of validity, as the keeper shares it with the supervisor. It is a counter in the kernel,
-/// to which the keeper adds each extension. Unlike messages, extensions do not pile up, so a
-/// supervisor that was stopped knows the latest at its first look.
+/// The end of validity, as the keeper shares it with the supervisor. Its time on each clock is a
+/// counter in the kernel, to which the keeper adds each extension. Unlike messages, extensions do not
+/// pile up, so a supervisor that was stopped knows the latest at its first look.
 #[derive(Debug)]
 pub(super) struct Deadline {
-    counter: OwnedFd,
-    until_ns: u64,
+    corrected: Counter,
+    uncorrected: Counter,
 }
 
 impl Deadline {
-    /// The tree has ended, and nothing depends on the validity any more.
-    pub(super) const LIFTED: u64 = 1 << 63;
+    const LIFTED: u64 = 1 << 63;
 
     pub(super) fn new() -> io::Result<Self> {
-        Ok(eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?.into())
+        let counter = || eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK);
+        Ok(Self::over(counter()?, counter()?))
+    }
+
+    /// Uses the `descriptors` of another process.
+    pub(super) fn over(corrected: OwnedFd, uncorrected: OwnedFd) -> Self {
+        let counter = |shared| Counter { shared, value: 0 };
+        Self { corrected: counter(corrected), uncorrected: counter(uncorrected) }
+    }
+
+    pub(super) fn descriptors(&self) -> [BorrowedFd<'_>; 2] {
+        [self.corrected.shared.as_fd(), self.uncorrected.shared.as_fd()]
     }
 
     /// For the keeper. If this fails, the supervisor ends the command too early, never too late.
-    pub(super) fn extend(&mut self, until_ns: u64) {
-        let more = until_ns.saturating_sub(self.until_ns);
-        if more > 0 && rustix::io::write(&self.counter, &more.to_ne_bytes()).is_ok() {
-            self.until_ns = until_ns;
+    pub(super) fn extend(&mut self, until: Moment) {
+        self.corrected.raise(until.corrected_ns);
+        self.uncorrected.raise(until.uncorrected_ns);
+    }
+
+    /// For the keeper: the tree has ended, and nothing depends on the validity any more.
+    pub(super) fn lift(&mut self) {
+        self.corrected.raise(Self::LIFTED);
+    }
+
+    /// For the supervisor: the time that is left, or `None` if the deadline is lifted.
+    pub(super) fn left(&mut self) -> Option<Duration> {
+        let (corrected_ns, uncorrected_ns) = (self.corrected.read(), self.uncorrected.read());
+        (corrected_ns != Self::LIFTED).then(|| Moment { corrected_ns, uncorrected_ns }.left())
+    }
+}
+
+/// A number that one process raises and another reads.
+#[derive(Debug)]
+struct Counter {
+    shared: OwnedFd,
+    value: u64,
+}
+
+impl Counter {
+    fn raise(&mut self, to: u64) {
+        let more = to.saturating_sub(self.value);
+        if more > 0 && rustix::io::write(&self.shared, &more.to_ne_bytes()).is_ok() {
+            self.value = to;
         }
     }
 
-    /// For the supervisor.
-    pub(super) fn until_ns(&mut self) -> u64 {
+    fn read(&mut self) -> u64 {
         let mut more = [0; 8];
-        if rustix::io::read(&self.counter, &mut more).is_ok() {
-            self.until_ns += u64::from_ne_bytes(more);
+        if rustix::io::read(&self.shared, &mut more).is_ok() {
+            self.value += u64::from_ne_bytes(more);
         }
-        self.until_ns
-    }
-}
-
-impl From<OwnedFd> for Deadline {
-    fn from(counter: OwnedFd) -> Self {
-        Self { counter, until_ns: 0 }
-    }
-}
-
-impl AsFd for Deadline {
-    fn as_fd(&self) -> BorrowedFd<'_> {
-        self.counter.as_fd()
+        self.value
     }
 }
 

@@ -23,6 +23,7 @@
 //! So no single process that hangs or dies can keep the command running after the end of validity.
 //! The guide lists what is out of reach.
 
+mod clock;
 mod exec;
 mod hold;
 mod keeper;

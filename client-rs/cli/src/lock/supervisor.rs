@@ -47,9 +47,10 @@ pub(super) fn now_ns() -> u64 {
     time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
 }
 
-/// Waits for a time on the way to the end of validity.
+/// Waits for a time on the way to the end of validity. A timer may be late by a ninth while the clock
+/// is corrected, so this ends earlier, and the caller looks again.
 pub(super) async fn sleep(time: Duration) {
-    tokio::time::sleep(time).await;
+    tokio::time::sleep(time * 7 / 8).await;
 }
 
 pub(super) fn left_until(time_ns: u64) -> Duration {
@@ -86,7 +87,9 @@ impl Keeper {
         let deadline = Deadline::new().map_err(CliError::Io)?;
         let (ours, theirs) = UnixStream::pair().map_err(CliError::Io)?;
         let (words, input) = link::split(ours).map_err(CliError::Io)?;
-        let pid = link::spawn(&mut link::itself(KEEPER, &[theirs.as_fd(), deadline.as_fd()]))?;
+        let [corrected, uncorrected] = deadline.descriptors();
+        let pid =
+            link::spawn(&mut link::itself(KEEPER, &[theirs.as_fd(), corrected, uncorrected]))?;
         drop(theirs);
         let mut keeper = Self { pid: Some(pid), input, words, deadline, tree, children };
         keeper.write(order).await;
@@ -231,7 +234,7 @@ async fn first_word(keeper: &mut Keeper, mut waiting: Waiting) -> Option<Word> {
 /// Waits until a granted lock is held for longer than `grace`; returns false if it is lost. If this
 /// process was stopped while it waited, by Ctrl-Z for example, the grant is old.
 async fn is_still_held(keeper: &mut Keeper, grace: Duration) -> bool {
-    while left_until(keeper.deadline.until_ns()) <= grace {
+    while keeper.deadline.left().is_none_or(|left| left <= grace) {
         if let Ok(None | Some(Word::Lost { .. })) = timeout(LOOK, keeper.word()).await {
             return false;
         }
@@ -256,11 +259,10 @@ impl Running {
         // The supervisor acts later than the keeper, and so only if that has failed.
         let (term_at, kill_at) = (self.grace / 2, kill_lead(self.grace) / 2);
         loop {
-            let until_ns = self.keeper.deadline.until_ns();
-            if until_ns == Deadline::LIFTED {
+            let Some(left) = self.keeper.deadline.left() else {
                 return timeout(GOODBYE, self.last_words()).await.ok().flatten().unwrap_or(FAILED);
-            }
-            let left = left_until(self.lost_ns.map_or(until_ns, |lost_ns| lost_ns.min(until_ns)));
+            };
+            let left = self.lost_ns.map_or(left, |lost_ns| left.min(left_until(lost_ns)));
             if left <= kill_at {
                 let out_of_reach = self.keeper.kill_tree().await;
                 let _ = timeout(GOODBYE_LOST, self.last_words()).await;

@@ -1,0 +1,85 @@
+//! Points in time that mean the same in all processes of a machine.
+//!
+//! A time service may slow down the system's clock by a tenth, and the uncorrected clock may be
+//! wrong too. So a point is a time of both, and is reached as soon as one of them says so
+//! (docs/contributing/LEASES.md, "Clocks under correction").
+
+use std::time::Duration;
+
+use rustix::time::{ClockId, clock_gettime};
+
+/// A reading that took longer was interrupted, and is repeated.
+const READING_MAX_NS: u64 = 100_000;
+
+/// See the module.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Moment {
+    /// `CLOCK_BOOTTIME`.
+    pub(super) corrected_ns: u64,
+    /// `CLOCK_MONOTONIC_RAW` plus the time suspended.
+    pub(super) uncorrected_ns: u64,
+}
+
+impl Moment {
+    pub(super) fn now() -> Self {
+        Self::read(|id| {
+            let time = clock_gettime(id);
+            time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
+        })
+    }
+
+    fn read(read: impl Fn(ClockId) -> u64) -> Self {
+        let mut limit_ns = READING_MAX_NS;
+        loop {
+            let awake = read(ClockId::Monotonic);
+            let (boot, raw) = (read(ClockId::Boottime), read(ClockId::MonotonicRaw));
+            if read(ClockId::Monotonic).saturating_sub(awake) <= limit_ns {
+                return Self { corrected_ns: boot, uncorrected_ns: raw + boot - awake };
+            }
+            // The limit grows for machines on which every reading is slow.
+            limit_ns *= 2;
+        }
+    }
+
+    pub(super) fn after(self, duration: Duration) -> Self {
+        let ns = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
+        Self {
+            corrected_ns: self.corrected_ns.saturating_add(ns),
+            uncorrected_ns: self.uncorrected_ns.saturating_add(ns),
+        }
+    }
+
+    /// Returns the time until it is reached.
+    pub(super) fn left(self) -> Duration {
+        self.left_at(Self::now())
+    }
+
+    fn left_at(self, now: Self) -> Duration {
+        let corrected = self.corrected_ns.saturating_sub(now.corrected_ns);
+        Duration::from_nanos(corrected.min(self.uncorrected_ns.saturating_sub(now.uncorrected_ns)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The clocks of a machine, in seconds since an end was computed. The corrected clock was a
+    /// minute ahead then.
+    fn at(raw: u64, corrected: u64, slept: u64) -> Moment {
+        Moment::read(|id| match id {
+            ClockId::MonotonicRaw => raw * 1_000_000_000,
+            ClockId::Monotonic => (60 + corrected) * 1_000_000_000,
+            _ => (60 + corrected + slept) * 1_000_000_000,
+        })
+    }
+
+    #[test]
+    fn the_faster_clock_decides_and_suspend_counts() {
+        let end = at(0, 0, 0).after(Duration::from_secs(15));
+        for (now, left) in [(at(10, 9, 0), 5), (at(9, 10, 0), 5), (at(10, 9, 3), 2)] {
+            assert_eq!(end.left_at(now), Duration::from_secs(left), "{now:?}");
+        }
+        assert_eq!(end.left_at(at(15, 14, 0)), Duration::ZERO);
+    }
+}
