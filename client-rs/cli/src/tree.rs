@@ -71,8 +71,7 @@ impl Member {
         line.is_ok_and(|line| line.strip_suffix(b"\n") == Some(name.to_bytes()))
     }
 
-    /// Continues it if it is stopped, so that it can act on a signal.
-    pub(super) fn wake(&self) {
+    fn wake(&self) {
         if self.stat.is_none_or(|stat| stat.is_stopped) {
             self.signal(Signal::CONT);
         }
@@ -298,6 +297,15 @@ impl Tree {
             visit(Member { pid, group, is_child, stat });
         }
     }
+}
+
+/// Continues those that are stopped, so that they can act on what `signal` sends. It does so
+/// before, because the kernel sends HUP to a stopped group whose parent ends, and again after,
+/// because a process that reads a terminal from the background stops again at once.
+pub(super) fn awake(members: &[Member], signal: impl FnOnce()) {
+    members.iter().for_each(Member::wake);
+    signal();
+    members.iter().for_each(Member::wake);
 }
 
 fn has_child(which: WaitId<'_>) -> bool {

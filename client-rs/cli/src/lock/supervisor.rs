@@ -20,7 +20,7 @@ use super::super::exit::{CliError, FAILED, LOST};
 use super::super::request_events::RequestEvents;
 use super::super::signals::{self, PASSED_ON, Signals, ended_by, was_typed};
 use super::super::times::brief;
-use super::super::tree::{Group, Member, Tree};
+use super::super::tree::{Group, Member, Tree, awake};
 use super::super::tty::Foreground;
 use super::super::waiting::{REFRESH_EVERY, Waiting};
 use super::link::{self, Deadline, Input};
@@ -314,8 +314,7 @@ impl Running {
     fn ask_to_end(&mut self) {
         let mut members = self.keeper.tree.members();
         members.retain(|member| Some(member.pid) != self.keeper.pid);
-        self.keeper.tree.signal(&members, Signal::TERM);
-        members.iter().for_each(Member::wake);
+        awake(&members, || self.keeper.tree.signal(&members, Signal::TERM));
         self.note_ending(Ending::Asked);
     }
 

@@ -20,7 +20,7 @@ use tokio::signal::unix;
 
 use super::super::exit::{CliError, FAILED, LOST};
 use super::super::signals::{self, ENDING, PASSED_ON, Signals};
-use super::super::tree::{Member, Tree};
+use super::super::tree::{Member, Tree, awake};
 use super::exec::{Environment, Gate};
 use super::link::send;
 use super::supervisor::{LOOK, LOOK_AGAIN, kill_lead, left_until, now_ns, out_of_reach};
@@ -321,10 +321,9 @@ impl Watch {
         let mut members = self.tree.members();
         members.retain(|member| self.is_in(wanted, member));
         let due = members.iter().filter(|member| !self.is_in(had, member));
-        self.tree.signal(&due.copied().collect::<Vec<_>>(), signal);
-        if ENDING.contains(&signal) {
-            members.iter().for_each(Member::wake);
-        }
+        let due: Vec<Member> = due.copied().collect();
+        let sleepers = if ENDING.contains(&signal) { &members[..] } else { &[] };
+        awake(sleepers, || self.tree.signal(&due, signal));
         for part in wanted.iter().chain(had) {
             if signal == Signal::TERM && !self.had_term.contains(part) {
                 self.had_term.push(*part);

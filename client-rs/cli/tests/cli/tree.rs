@@ -237,7 +237,8 @@ fn a_daemon_ends_if_the_command_obeys_a_stop_signal_with_exit_code_0() {
 #[test]
 fn a_stopped_descendant_in_another_group_can_act_on_term() {
     let server = TestServer::start();
-    let inner = "trap 'echo tidy; exit' TERM; echo ready; kill -STOP $$; sleep 60";
+    let inner =
+        "trap 'echo tidy; exit' TERM; echo ready; kill -STOP $$; while sleep 0.1; do :; done";
     let mut command = program(&server);
     command.args(["lock", "k", "--ttl", "600s", "--", "sh", "-c"]);
     let mut job = Job::start(command.args(["timeout 60 sh -c \"$0\"; echo done", inner]));
