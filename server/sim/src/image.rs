@@ -48,7 +48,9 @@ pub(crate) async fn roll_back(cluster: Rc<Cluster>, machine: Rc<Machine>, spell:
     cluster.crash(&machine, Death::Killed, 2 * LOOK);
     machine.image.set(Image::Old);
     SimRt::sleep(LOOK).await;
-    images.iter().for_each(|image| image.set_config(cluster.params.disk));
+    for image in &images {
+        image.set_config(cluster.params.disk);
+    }
     machine.disks.replace(images);
     while machine.image.get() == Image::Old {
         if !is_steady() && cluster.world.is_alive(machine.domain) {

@@ -53,18 +53,20 @@ fn a_lock_that_is_held_is_not_acquired() {
     let (_dir, script, file) = announcing("wait");
     let mut holder = start(&server, &["lock", "k", "--", "sh", "-c", &script]);
     pids(&file);
-    let output = exits(&server, 120, &["lock", "k", "--try", "--", "true"]);
-    let pid = holder.id();
-    let said = text(&output.stderr);
-    assert!(
-        said.contains("held: k is held by ") && said.contains(&format!(":{pid} for ")),
-        "{said}"
-    );
-    let output = exits(&server, 120, &["--json", "lock", "k", "--wait", "50ms", "--", "true"]);
-    let said = text(&output.stderr);
-    let error: Value = serde_json::from_str(said.lines().last().expect("a line")).expect("JSON");
-    assert_eq!((&error["error"], &error["ok"]), (&json!("timed_out"), &json!(false)));
-    assert_eq!(json!([error["holder_token"]]), json!(server.tokens("k")));
+    // The holder is named only if the cluster says quickly who it is.
+    eventually("the refusal names the holder", || {
+        let said = text(&exits(&server, 120, &["lock", "k", "--try", "--", "true"]).stderr);
+        said.contains("held: k is held by ") && said.contains(&format!(":{} for ", holder.id()))
+    });
+    eventually("the end of a wait names its token", || {
+        let output = run(&server, &["--json", "lock", "k", "--wait", "50ms", "--", "true"]);
+        let said = text(&output.stderr);
+        let error: Value =
+            serde_json::from_str(said.lines().last().expect("a line")).expect("JSON");
+        assert_eq!(error["ok"], json!(false));
+        let seen = json!([output.status.code(), error["error"], [error["holder_token"]]]);
+        seen == json!([120, "timed_out", server.tokens("k")])
+    });
     signal(&holder, Signal::TERM);
     assert_eq!(holder.wait().expect("it ends").code(), Some(143), "128 + SIGTERM");
     eventually("the lock is free", || server.tokens("k").is_empty());
