@@ -133,7 +133,7 @@ fn an_object_fences() {
     assert_eq!(text(&show.expect("it runs")), "from before the recipe\ndone\n");
 }
 
-/// MinIO does without them.
+/// The store in the tests does without them.
 #[test]
 fn requests_for_an_object_have_the_headers_that_amazon_requires() {
     if !are_installed(&["curl"]) {
