@@ -189,6 +189,7 @@ pub(super) fn send(word: &Word) {
             | Word::Lost { .. }
             | Word::Failed { .. }
             | Word::Ending { .. }
+            | Word::Exited { .. }
             | Word::GroupInterrupted
             | Word::Ended { .. }
     );

@@ -254,6 +254,8 @@ enum Word {
     ReleaseRequested { who: String, why: String, within_ms: u64 },
     /// The tree is being ended, because the lock ends.
     Ending { ending: Ending },
+    /// The command has ended while the lock was valid. What it has left behind is being ended.
+    Exited { exit: u8 },
     /// The command was stopped by TSTP.
     Stopped,
     /// The command was continued, because nobody else would have done so.

@@ -211,7 +211,8 @@ pub(super) async fn run(
     let _foreground = Foreground::remember();
     keeper.say(Reply::Start);
     let events = order.release_on_request.unwrap_or(RequestEvents::Current);
-    let mut running = Running { keeper, grace, json, events, ending: Ending::No, lost_ns: None };
+    let mut running =
+        Running { keeper, grace, json, events, ending: Ending::No, exit: None, lost_ns: None };
     let code = running.follow(&mut signals).await;
     running.keeper.dismiss(if code == LOST { GOODBYE_LOST } else { GOODBYE }).await;
     Ok(ExitCode::from(code))
@@ -249,6 +250,8 @@ struct Running {
     json: bool,
     events: RequestEvents,
     ending: Ending,
+    /// The command's code, if it has ended in time.
+    exit: Option<u8>,
     /// Once the lock is lost: until when the keeper may take to kill the tree.
     lost_ns: Option<u64>,
 }
@@ -266,12 +269,16 @@ impl Running {
             if left <= kill_at {
                 let out_of_reach = self.keeper.kill_tree().await;
                 let _ = timeout(GOODBYE_LOST, self.last_words()).await;
-                self.note_ending(Ending::Forced);
+                if self.exit.is_none() {
+                    self.note_ending(Ending::Forced);
+                }
                 self.note_out_of_reach(&out_of_reach);
-                return LOST;
+                return self.exit.unwrap_or(LOST);
             }
-            let is_term_due =
-                left <= term_at && self.ending == Ending::No && self.lost_ns.is_none();
+            let is_term_due = left <= term_at
+                && self.ending == Ending::No
+                && self.exit.is_none()
+                && self.lost_ns.is_none();
             let next = if left > term_at { term_at } else { kill_at };
             tokio::select! {
                 biased;
@@ -362,6 +369,7 @@ impl Running {
                 note(self.json, &object, &format!("{text}; the command gets TERM"));
             }
             Word::Ending { ending } => self.note_ending(ending),
+            Word::Exited { exit } => self.exit = Some(exit).filter(|_| self.ending == Ending::No),
             Word::Stopped => self.keeper.say(Reply::Continue),
             Word::Continued => {
                 let text = "a stopped command would keep the lock, so it goes on";

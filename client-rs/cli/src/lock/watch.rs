@@ -242,6 +242,9 @@ impl Watch {
             if self.is_stopped {
                 send(&Word::Stopped);
             } else if has_ended {
+                if self.ending == Ending::No {
+                    send(&Word::Exited { exit: code(status) });
+                }
                 self.status = Some(status);
                 self.phase = Phase::Settling { until_ns: after(SETTLE) };
             }
@@ -321,9 +324,14 @@ impl Watch {
         let mut members = self.tree.members();
         members.retain(|member| self.is_in(wanted, member));
         let due = members.iter().filter(|member| !self.is_in(had, member));
-        let due: Vec<Member> = due.copied().collect();
+        // The keeper of a nested lock comes first, or it could pass the signal on a second time.
+        let (keepers, others): (Vec<Member>, Vec<_>) =
+            due.partition(|member| member.is_named(NAME));
         let sleepers = if ENDING.contains(&signal) { &members[..] } else { &[] };
-        awake(sleepers, || self.tree.signal(&due, signal));
+        awake(sleepers, || {
+            self.tree.signal(&keepers, signal);
+            self.tree.signal(&others, signal);
+        });
         for part in wanted.iter().chain(had) {
             if signal == Signal::TERM && !self.had_term.contains(part) {
                 self.had_term.push(*part);

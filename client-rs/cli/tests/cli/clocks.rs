@@ -113,6 +113,23 @@ fn the_supervisor_counts_that_time_without_its_keeper() {
 }
 
 #[test]
+fn a_command_keeps_its_exit_code_if_the_lock_ends_while_its_leftovers_are_ended() {
+    let (service, server) = (TimeService::idle(), TestServer::start());
+    let script =
+        "sh -c 'trap \"touch $0/asked\" TERM; touch $0/ready; while :; do sleep 0.1; done' $0 &
+        until [ -e $0/ready ]; do sleep 0.1; done; exit 7";
+    let dir = service.dir.path();
+    let arguments = ["lock", "k", "--ttl", "10m", "--grace", "2m", "--", "sh", "-c", script];
+    let mut lock = service.client(&server, &arguments);
+    lock.arg(dir);
+    let mut lock = Process::spawn(lock).expect("it starts");
+    eventually("the leftover has got TERM", || dir.join("asked").exists());
+    silence(&server);
+    service.hold_back(10);
+    assert_eq!(lock.wait(PATIENCE).expect("it ends").code(), Some(7));
+}
+
+#[test]
 fn a_leader_whose_clock_is_sped_up_passes_no_key_on_early() {
     let service = TimeService::speeding_up(2);
     let cluster = service.cluster(1);
