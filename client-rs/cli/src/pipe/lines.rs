@@ -7,7 +7,6 @@ use std::time::Duration;
 use leasehold_input::show::printable;
 use leasehold_input::text::BOM;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::fs::{FileType, fstat};
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, Stdin};
 use tokio::sync::{Notify, mpsc};
@@ -26,7 +25,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// Writes lines until all senders are dropped. A closed standard output is not an error.
 ///
 /// While the output is blocked, the input is not read, and so nobody would come to its end. So this
-/// notifies `abandoned` if the output has been blocked for `patience` and no more input can arrive.
+/// notifies `abandoned` if the output has been blocked for `patience` and the input was closed.
 pub(super) async fn write(
     mut lines: mpsc::Receiver<Value>,
     patience: Duration,
@@ -60,13 +59,12 @@ pub(super) async fn write(
     Ok(())
 }
 
-/// Returns whether the input is a file or was closed by its writers, however much of it is unread.
+/// Returns whether the input was closed by its writers, however much of it is unread.
 fn is_input_complete() -> bool {
     let input = std::io::stdin();
-    let is_file = fstat(&input).is_ok_and(|it| FileType::from_raw_mode(it.st_mode).is_file());
     // Hang-ups and errors are reported without being asked for.
     let mut closed = [PollFd::new(&input, PollFlags::RDHUP)];
-    is_file || poll(&mut closed, Some(&Timespec::default())).is_ok_and(|ready| ready > 0)
+    poll(&mut closed, Some(&Timespec::default())).is_ok_and(|ready| ready > 0)
 }
 
 /// Whether a line has nothing but blanks, after a byte order mark or without one.

@@ -248,11 +248,9 @@ fn pipe_releases_at_the_end_of_its_input_while_its_output_is_blocked() {
     };
     let (from_pipe, mut to_pipe) = std::io::pipe().expect("a pipe");
     let (from_socket, mut to_socket) = UnixStream::pair().expect("sockets");
-    let mut file = tempfile::NamedTempFile::new().expect("a file");
     let pipes = [
         start("pipe", from_pipe.into(), &mut to_pipe),
         start("socket", OwnedFd::from(from_socket).into(), &mut to_socket),
-        start("file", file.reopen().expect("it is there").into(), &mut file),
     ];
     drop(to_pipe);
     to_socket.shutdown(Shutdown::Write).expect("connected");
@@ -269,7 +267,8 @@ fn pipe_releases_at_the_end_of_its_input_while_its_output_is_blocked() {
         let replies: Vec<Value> = lines.filter(|line| line.get("id").is_some()).collect();
         assert_eq!(replies.len(), MALFORMED + 2, "{key}: each request is answered");
         let late = replies.iter().find(|reply| reply["id"] == "late").expect("answered");
-        assert_eq!(late["error"], "lease_dead", "{key}");
+        // The end of the input may overtake its failure.
+        assert!(late["error"] == "lease_dead" || late["error"] == "cancelled", "{key}: {late}");
     }
 }
 
