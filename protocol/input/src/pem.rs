@@ -3,7 +3,8 @@
 //! rustls finds a block only if its first line is exactly right, and skips all others in silence. So
 //! this module finds the blocks, and rustls decodes them. A block may be indented or quoted, follow
 //! the end of another one on the same line, and have blanks or a written `\n` for its line ends. One
-//! behind other text, such as `#`, is never read: somebody may have withdrawn their trust that way.
+//! behind other text, such as `#`, is never read: somebody may have withdrawn their trust that way. Nor
+//! is an indented certificate beside one that is not.
 
 use std::path::Path;
 
@@ -26,11 +27,15 @@ pub struct Certificates {
 pub fn certificates(path: &Path) -> Result<Certificates, String> {
     let bytes = crate::file::read_credentials(path)?;
     let (mut found, mut doubt) = (Vec::new(), None);
-    for block in blocks(&bytes).iter().filter(|block| block.label.ends_with(CERTIFICATE)) {
+    let mut blocks = blocks(&bytes);
+    blocks.retain(|block| block.label.ends_with(CERTIFICATE));
+    let has_plain = blocks.iter().any(|block| block.shape == Shape::Whole && !block.is_indented);
+    for block in &blocks {
         let line = block.line;
         let why = match block.shape {
             Shape::NoBegin => "its BEGIN line is damaged, or has other text in front",
             _ if block.label != CERTIFICATE => "only blocks of the type CERTIFICATE are read",
+            _ if block.is_indented && has_plain => "it is indented or quoted, and others are not",
             _ => {
                 found.push(block.decode("certificate")?);
                 continue;
@@ -76,6 +81,7 @@ struct Block {
     label: String,
     body: String,
     shape: Shape,
+    is_indented: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -87,11 +93,11 @@ enum Shape {
 
 impl Block {
     fn new(line: usize, label: &str, shape: Shape) -> Self {
-        Self { line, label: label.to_owned(), body: String::new(), shape }
+        Self { line, label: label.to_owned(), body: String::new(), shape, is_indented: false }
     }
 
     fn decode<T: PemObject>(&self, what: &str) -> Result<T, String> {
-        let Self { line, label, body, shape } = self;
+        let Self { line, label, body, shape, .. } = self;
         if *shape != Shape::Whole {
             return Err(format!("the {what} at line {line} has no END line; is it cut off?"));
         }
@@ -111,11 +117,12 @@ fn blocks(bytes: &[u8]) -> Vec<Block> {
     let text = String::from_utf8_lossy(&bytes).replace("\r\n", "\n");
     let mut blocks: Vec<Block> = Vec::new();
     for (line, mut rest) in (1..).zip(text.split(['\n', '\r'])) {
+        let is_indented = skip_blanks(rest).len() < rest.len();
         loop {
             rest = skip_blanks(rest);
             let open = blocks.last_mut().filter(|block| block.shape == Shape::NoEnd);
             if let Some((label, after)) = marker(rest, "BEGIN ") {
-                blocks.push(Block::new(line, label, Shape::NoEnd));
+                blocks.push(Block { is_indented, ..Block::new(line, label, Shape::NoEnd) });
                 rest = after;
             } else if let Some((label, after)) = marker(rest, "END ") {
                 match open.filter(|block| block.label == label) {

@@ -79,7 +79,13 @@ fn both_certificates_are_found_however_they_were_saved_and_joined() {
         for second in forms(TWO) {
             let joined = [&first[..], &second].concat();
             let shown = joined.escape_ascii().to_string();
-            assert_eq!(certificates(joined), Ok(("oneone two".to_owned(), None)), "{shown}");
+            let (found, doubt) = certificates(joined).expect(&shown);
+            let is_indented = |form: &[u8]| b"\t\"".contains(&form[0]);
+            if doubt.as_ref().is_some_and(|doubt| doubt.contains("indented")) {
+                assert!(is_indented(&first) || is_indented(&second), "{shown}");
+            } else {
+                assert_eq!((&*found, doubt), ("oneone two", None), "{shown}");
+            }
         }
     }
 }

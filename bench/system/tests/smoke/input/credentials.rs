@@ -35,6 +35,8 @@ fn joined_and_converted_pem_files_serve_nodes_and_clients() {
     };
     save("ca.pem", format!("{own}# retired{first}").as_bytes());
     assert_has(&check(0), "warning: tls-ca: the certificate at line");
+    save("ca.pem", format!("{own}  {first}").as_bytes());
+    assert_has(&check(0), "is skipped: it is indented");
     save("ca.pem", format!("{own}{}", &first[..100]).as_bytes());
     let cut = format!("line {} has no END line", own.lines().count() + 1);
     assert_has(&check(2), &cut);
