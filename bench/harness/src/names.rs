@@ -60,6 +60,9 @@ impl Names {
     }
 
     fn write(&self, name: &str, answer: &str) {
+        // Made here, so that no look-up waits for a slow disk.
+        let askers = fs::File::options().create(true).append(true).open(self.file(name, "askers"));
+        askers.expect("the directory is writable");
         let new = self.file(name, "new");
         fs::write(&new, answer).expect("the directory is writable");
         fs::rename(new, self.file(name, "answer")).expect("the directory is writable");

@@ -4,7 +4,7 @@
 
 mod waiter;
 
-use leasehold_harness::bare::until;
+use leasehold_harness::bare::{calm, until};
 use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
 use leasehold_harness::pipe::Pipe;
 use leasehold_harness::process::beside_others;
@@ -52,7 +52,8 @@ impl Case {
 
 const ZERO_FREE: Case = free("zero-free", Some(0), &["granted"]);
 const ZERO_HELD: Case = held("zero-held", Some(0), &["taken"]);
-const LIMIT: Case = held("limit", SHORT, &["taken"]);
+/// Long enough to be queued on a slow disk.
+const LIMIT: Case = held("limit", Some(8_000), &["taken"]);
 const PAUSED: Case = held("paused", None, &["granted"]);
 const PAUSED_AT_GRANT: Case = held("paused-at-grant", LONG, &["granted"]);
 const PAUSED_IMPATIENT: Case = held("paused-impatient", None, &["expired"]).impatient();
@@ -90,8 +91,8 @@ struct Stage {
 }
 
 impl Stage {
-    fn new(languages: &'static [Language]) -> Self {
-        let cluster = Cluster::start(Spec::default()).expect("it starts");
+    fn new(languages: &'static [Language], spec: Spec) -> Self {
+        let cluster = Cluster::start(spec).expect("it starts");
         let holder = Pipe::with_options(&cluster, &[1, 2, 3], &["--ttl", "10m"]);
         Self { languages, holder, cluster }
     }
@@ -130,7 +131,7 @@ impl Stage {
 
 fn on_a_healthy_cluster(languages: &'static [Language], without_patient: &'static Case) {
     let _slot = beside_others();
-    let mut stage = Stage::new(languages);
+    let mut stage = Stage::new(languages, calm());
     let mut limited = [&ZERO_FREE, &ZERO_HELD, &LIMIT].map(|case| stage.row(case));
     let mut paused = [&PAUSED_AT_GRANT, &PAUSED, without_patient].map(|case| stage.row(case));
     for row in &mut limited {
@@ -154,7 +155,7 @@ fn on_a_healthy_cluster(languages: &'static [Language], without_patient: &'stati
 
 fn in_an_outage(languages: &'static [Language], dead: &[u64]) {
     let _slot = beside_others();
-    let mut stage = Stage::new(languages);
+    let mut stage = Stage::new(languages, Spec::default());
     let mut before =
         [&OUTAGE_IN_QUEUE, &IN_QUEUE_IMPATIENT, &LIMIT_IN_QUEUE].map(|case| stage.row(case));
     let mut during = [&OUTAGE_AT_START, &LIMIT_IN_OUTAGE, &AT_START_IMPATIENT, &LIMIT_IMPATIENT]

@@ -3,7 +3,7 @@
 
 use std::process::Command;
 
-use leasehold_harness::bare::until;
+use leasehold_harness::bare::{calm, until};
 use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
 use leasehold_harness::process;
 use leasehold_harness::states::State;
@@ -19,8 +19,8 @@ fn leasehold(cluster: &Cluster, line: &str) -> bool {
 /// Returns a cluster, its leader and the two followers. These have connections for heartbeats to all
 /// nodes, and none for entries.
 fn connected() -> (Cluster, [u64; 3]) {
-    // With this election time, a busy machine causes no election that would open more connections.
-    let spec = Spec { proxied_peers: true, ..Spec::default() }.flag("election-max-ms", 1_000);
+    // An election would open more connections.
+    let spec = Spec { proxied_peers: true, ..calm() };
     let cluster = Cluster::start(spec).expect("a cluster");
     let leader = cluster.wait_leader(0, PATIENCE).expect("a leader");
     let nodes = [leader, leader % 3 + 1, (leader + 1) % 3 + 1];
@@ -83,8 +83,7 @@ fn a_follower_that_makes_no_progress_is_not_healthy() {
 #[test]
 fn a_node_on_an_old_image_is_refused_until_it_is_replaced() {
     let _slot = process::beside_others();
-    let spec =
-        Spec { shards: 2, ..Spec::default() }.flag("cores", 2).flag("election-max-ms", 1_000);
+    let spec = Spec { shards: 2, ..calm() }.flag("cores", 2);
     let mut cluster = Cluster::start(spec).expect("a cluster");
     let leads = |id| (0..2).any(|shard| cluster.wait_leader(shard, PATIENCE).expect("one") == id);
     let old = cluster.ids().find(|id| !leads(*id)).expect("two shards, three nodes");

@@ -43,9 +43,11 @@ __attribute__((constructor)) static void start(void) {
     const ElfW(Ehdr) *vdso = (void *)getauxval(AT_SYSINFO_EHDR);
     if (setting == MAP_FAILED || close(file) || !vdso) abort();
 
-    /* On the heap, which lies below the libraries: a symbol's offset must not be negative. */
+    /* Below the libraries: a symbol's offset must not be negative. */
     size_t size = vdso->e_shoff + vdso->e_shnum * sizeof(ElfW(Shdr));
-    copy = memcpy(malloc(size), vdso, size);
+    void *low = mmap((void *)0x10000000, size, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
+    if (low == MAP_FAILED) abort();
+    copy = memcpy(low, vdso, size);
     ElfW(Phdr) *segments = (void *)(copy + vdso->e_phoff);
     for (int n = 0; n < vdso->e_phnum; n++)
         if (segments[n].p_type == PT_LOAD) segments[n].p_memsz = INTPTR_MAX;

@@ -13,7 +13,11 @@ fn has_namespaces() -> bool {
     if !installed(&["unshare", "setpriv", "mount"]) {
         return false;
     }
-    let output = Command::new("unshare").args(["-mpf", "--mount-proc", "true"]).output();
+    let output = Command::new("unshare")
+        .args(["-mpf", "--mount-proc"])
+        .args(AS_NOBODY.split(' '))
+        .arg("true")
+        .output();
     let output = output.expect("it runs");
     if !output.status.success() {
         skipped(&format!("no namespaces here: {}", text(&output.stderr)));

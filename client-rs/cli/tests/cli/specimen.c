@@ -71,7 +71,7 @@ static void start(const char *kind) {
     } else if (!strcmp(kind, "hopper")) {
         /* Keeps changing its process id. */
         close(ready[1]);
-        for (time_t end = time(NULL) + LIFE_S; time(NULL) < end; usleep(2000))
+        for (time_t end = time(NULL) + LIFE_S; time(NULL) < end; usleep(20000))
             if (fork() > 0) _exit(0);
         _exit(0);
     } else {

@@ -216,7 +216,7 @@ fn a_question_at_an_address_leaves_nothing_behind() {
         until("no connection is left", || four.peers.accepted_len() == 0).await;
         // What a node says itself, when it comes, is another matter; it counts as it was said last.
         assert_eq!(ask(&four, 1).await, Ok(b"hello".to_vec()));
-        refused_with(&ask(&one, 4).await, "broke off");
+        refused_with(&ask(&one, 4).await, "connection refused");
         let moved = Identity { peer_addr: "elsewhere:1".to_owned(), ..identity(4) };
         let moved = start(&net, moved, "elsewhere:2");
         assert_eq!(ask(&moved, 1).await, Ok(b"hello".to_vec()));

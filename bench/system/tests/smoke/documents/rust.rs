@@ -42,7 +42,7 @@ async fn run(store: Store) -> Done {
     let client = Client::connect("10.0.0.1:7400,10.0.0.2:7400,10.0.0.3:7400").await?;
     let session = client.session(Duration::from_secs(15))?;      // a crashed holder loses its locks after 15 s
 
-    session.lock("accounts/42").run(|token| async move {
+    session.lock("accounts/42").patient().run(|token| async move {
         store.write(token, "new balance").await;                 // stops here if the lock is lost
     }).await?;
 
@@ -56,7 +56,7 @@ async fn lock(store: Store) -> Done {
     let client = Client::connect("10.0.0.1:7400,10.0.0.2:7400,10.0.0.3:7400").await?;
     let session = client.session(Duration::from_secs(15))?;
 
-    let guard = session.lock("accounts/42").wait(Duration::from_secs(30)).await?;
+    let guard = session.lock("accounts/42").patient().wait(Duration::from_secs(30)).await?;
     store.write(guard.token(), "new balance").await;
     guard.release().await?;
     Ok(())
@@ -66,7 +66,7 @@ async fn lock(store: Store) -> Done {
 #[expect(dead_code, reason = "it is there to be compiled")]
 async fn election(client: &Client, session: Session) -> Done {
     let election = client.election("elections/eu");
-    let leadership = election.campaign(&session, "10.0.0.7:8080").await?;
+    let leadership = election.campaign(&session, "10.0.0.7:8080").patient().await?;
     leadership.proclaim("10.0.0.7:8081").await?;              // the new address, for all who observe
     let token = leadership.token();
     leadership.run(lead(token)).await?;                       // resigns at the end
@@ -141,7 +141,8 @@ async fn follow_an_election(endpoints: &str) {
     let session = client.session(Duration::from_secs(15)).expect("in range");
     let elections = async {
         printed(&["nobody leads"]).await;
-        let leads = client.election("elections/eu").campaign(&session, "10.0.0.7:8080").await;
+        let leads =
+            client.election("elections/eu").campaign(&session, "10.0.0.7:8080").patient().await;
         let leads = leads.expect("nobody else stands");
         printed(&["nobody leads", "10.0.0.7:8080 leads"]).await;
         leads.resign().await.expect("it led");

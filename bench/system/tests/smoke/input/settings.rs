@@ -125,6 +125,10 @@ fn a_pinned_core_stays_on_the_allowed_cpus() {
             let Ok(status) = fs::read_to_string(task.unwrap().path().join("status")) else {
                 continue;
             };
+            // Some kernels give their own workers for io_uring all CPUs.
+            if status.starts_with("Name:\tiou-") {
+                continue;
+            }
             assert_has(&status, &format!("Cpus_allowed_list:\t{last}\n"));
         }
     }
