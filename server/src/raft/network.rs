@@ -402,25 +402,24 @@ impl<E: Env> RaftNetworkV2<C<E>> for Client<E> {
         cancel: impl Future<Output = ReplicationClosed> + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<C<E>>, StreamingError<C<E>>> {
-        self.check_memory(vote).await?;
         let covered = snapshot.meta.last_log_id;
         self.network.cuts.keep_after(covered.map_or(0, |log_id| log_id.index), self.target);
-        let sent = E::Rt::select2(cancel, self.send_snapshot(vote, snapshot)).await;
-        if !matches!(sent, Select2::Second(Ok(_))) {
-            self.network.cuts.give_up(self.target);
-        }
-        let sent = match sent {
-            Select2::First(closed) => return Err(StreamingError::Closed(closed)),
+        let send = async {
+            self.check_memory(vote).await?;
+            self.send_snapshot(vote, snapshot).await.map_err(|error| match error {
+                SendError::Peer(error) => self.failed(&vote, &error).into(),
+                error => StreamingError::Network(NetworkError::new(&error)),
+            })
+        };
+        let sent = match E::Rt::select2(cancel, send).await {
+            Select2::First(closed) => Err(StreamingError::Closed(closed)),
             Select2::Second(sent) => sent,
         };
-        match sent {
-            Ok(answer) => {
-                self.acknowledges(&vote, covered.filter(|_| answer == vote));
-                Ok(SnapshotResponse::new(answer))
-            }
-            Err(SendError::Peer(error)) => Err(self.failed(&vote, &error).into()),
-            Err(error) => Err(StreamingError::Network(NetworkError::new(&error))),
+        match &sent {
+            Ok(answer) => self.acknowledges(&vote, covered.filter(|_| *answer == vote)),
+            Err(_) => self.network.cuts.give_up(self.target),
         }
+        sent.map(SnapshotResponse::new)
     }
 
     async fn transfer_leader(
