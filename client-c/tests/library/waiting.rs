@@ -4,7 +4,7 @@
 
 mod waiter;
 
-use leasehold_harness::bare::{calm, until};
+use leasehold_harness::bare::until;
 use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
 use leasehold_harness::pipe::Pipe;
 use leasehold_harness::process::beside_others;
@@ -131,7 +131,9 @@ impl Stage {
 
 fn on_a_healthy_cluster(languages: &'static [Language], without_patient: &'static Case) {
     let _slot = beside_others();
-    let mut stage = Stage::new(languages, calm());
+    // No election on a busy machine, and still a failover within the waiters' TTL.
+    let calm = Spec::default().flag("election-min-ms", 900).flag("election-max-ms", 1_200);
+    let mut stage = Stage::new(languages, calm);
     let mut limited = [&ZERO_FREE, &ZERO_HELD, &LIMIT].map(|case| stage.row(case));
     let mut paused = [&PAUSED_AT_GRANT, &PAUSED, without_patient].map(|case| stage.row(case));
     for row in &mut limited {
