@@ -31,10 +31,11 @@ fn a_wiped_voter_does_not_vote() {
     run(1, async {
         let cluster = Cluster::formed(3).await;
         cluster.open_leases(0..10).await;
-        let (leader, _) = cluster.leader().await;
-        let wiped = leader % 3 + 1;
-        let third = wiped % 3 + 1;
+        let (third, _) = cluster.leader().await;
+        let wiped = third % 3 + 1;
         cluster.kill(wiped);
+        // A leader that saw its acknowledgements would refuse it for that reason.
+        let leader = cluster.group(third).transfer(None).await.unwrap().0;
         let machine = cluster.machine(wiped);
         machine.disk.replace(disk(99));
         machine.disk_id.set(DiskId([0xee; 16]));
