@@ -292,7 +292,7 @@ fn watch_event(event: &WatchEvent) -> Value {
         EventKind::Ended { lease, token, reason, .. } => {
             object["lease"] = lease.0.into();
             object["token"] = token.0.into();
-            object["reason"] = reason_name(reason).into();
+            object["reason"] = self::reason(reason).0.into();
             if let EndReason::Forced { who, why } = reason {
                 put_bytes(&mut object, "who", who);
                 put_bytes(&mut object, "why", why);
@@ -346,18 +346,6 @@ fn outcome_name(outcome: &Outcome) -> &'static str {
         Outcome::TimedOut { .. } => "timed_out",
         Outcome::Refused { code, .. } => code.name(),
         _ => "other",
-    }
-}
-
-pub(super) const fn reason_name(reason: &EndReason) -> &'static str {
-    match reason {
-        EndReason::Released => "released",
-        EndReason::LeaseExpired => "lease_expired",
-        EndReason::SessionClosed => "session_closed",
-        EndReason::Forced { .. } => "forced",
-        EndReason::Cancelled => "cancelled",
-        EndReason::TimedOut => "timed_out",
-        EndReason::Upgraded => "upgraded",
     }
 }
 

@@ -110,6 +110,6 @@ fn why(reason: &EndReason) -> String {
             let (who, why) = (String::from_utf8_lossy(who), String::from_utf8_lossy(why));
             format!("forced by {who}: {why}")
         }
-        reason => json::reason_name(reason).replace('_', " "),
+        reason => json::reason(reason).0.replace('_', " "),
     }
 }

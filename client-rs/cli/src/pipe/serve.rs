@@ -39,7 +39,7 @@ const FORGET_AT_MIN: usize = 4096;
 /// Lines that wait to be written; with these, nothing more is read.
 const LINES_MAX: usize = 1024;
 
-/// What a request's task ends with.
+/// What a request's task ends with, unless it fails.
 enum Done {
     Reply(Value),
     Granted(Granted),
@@ -89,7 +89,7 @@ struct Pipe {
     /// Changes of the membership that are told of.
     followed: BTreeMap<u64, AbortHandle>,
     /// Each returns the number of its request.
-    tasks: JoinSet<(String, u64, Done)>,
+    tasks: JoinSet<(String, u64, Result<Done, Error>)>,
     /// By their id's text.
     open: BTreeMap<String, Opened>,
     /// Number of requests so far.
@@ -195,54 +195,58 @@ impl Pipe {
                 return self.refuse(&id, &Error::new(ErrorCode::MALFORMED, why)).await;
             }
         };
-        let name = id.to_string();
-        if self.open.contains_key(&name) {
+        if let Err(error) = self.begin(id.clone(), op).await {
+            self.refuse(&id, &error).await;
+        }
+    }
+
+    /// Answers a request or starts its task. An error is its answer, and has not been sent yet.
+    async fn begin(&mut self, id: Value, op: Op) -> Result<(), Error> {
+        if self.open.contains_key(&id.to_string()) {
             let text = "a request with this id is still open";
-            return self.refuse(&id, &Error::new(ErrorCode::MALFORMED, text)).await;
+            return Err(Error::new(ErrorCode::MALFORMED, text));
         }
         if self.open.len() >= OPEN_MAX && !matches!(op, Op::Cancel(_)) {
             let text = format!("{OPEN_MAX} requests are open already");
-            return self.refuse(&id, &Error::new(ErrorCode::BUSY, text)).await;
+            return Err(Error::new(ErrorCode::BUSY, text));
         }
         match op {
             Op::Acquire(acquire) => self.acquire(id, acquire),
             Op::AcquireAll(acquire) => self.acquire_all(id, acquire),
             Op::AcquireEach(acquire) => self.acquire_each(id, acquire),
-            Op::ReleaseAll(of) => self.release_all(id, of).await,
-            Op::Release(hold) => self.release(id, &hold).await,
-            Op::Renew(hold) => self.renew(id, &hold).await,
-            Op::Remaining(hold) => self.remaining(&id, &hold).await,
-            Op::Mode(mode) => self.mode(id, mode).await,
-            Op::SetValue(value) => self.set_value(id, value).await,
-            Op::HandOver(hold) => self.hand_over(&id, &hold).await,
-            Op::TakeOver(of) => self.take_over(id, &of).await,
+            Op::ReleaseAll(of) => self.release_all(id, of)?,
+            Op::Release(hold) => self.release(id, &hold)?,
+            Op::Renew(hold) => self.renew(id, &hold)?,
+            Op::Remaining(hold) => self.remaining(&id, &hold).await?,
+            Op::Mode(mode) => self.mode(id, mode)?,
+            Op::SetValue(value) => self.set_value(id, value)?,
+            Op::HandOver(hold) => self.hand_over(&id, &hold).await?,
+            Op::TakeOver(of) => self.take_over(id, &of)?,
             Op::Watch(request) => self.watch(id, request),
             Op::Cancel(cancel) => self.cancel(&id, &cancel.target).await,
-            Op::Observe(of) => self.observe(&id, of.name).await,
+            Op::Observe(of) => self.observe(&id, of.name).await?,
             Op::Unobserve(of) => {
                 if let Some(observer) = self.observed.remove(&of.name) {
                     observer.abort();
                 }
                 self.reply(&id, json!({ "ok": true })).await;
             }
-            Op::Place(place) => self.place(id, &place.target).await,
+            Op::Place(place) => self.place(id, &place.target)?,
             Op::ChangeMembers(change) => {
                 let client = self.client.clone();
                 self.spawn(id, None, async move {
-                    match client.admin().change_members(change).await {
-                        Ok(operation) => Done::Changing(operation),
-                        Err(error) => Done::Reply(error_json(&error)),
-                    }
+                    client.admin().change_members(change).await.map(Done::Changing)
                 });
             }
             Op::Ask(ask) => {
                 let (client, options) = (self.client.clone(), self.options.clone());
                 self.spawn(id, None, async move {
                     let answer = answer(&client, &options, ask).await;
-                    Done::Reply(answer.unwrap_or_else(|error| error.to_json()))
+                    Ok(Done::Reply(answer.unwrap_or_else(|error| error.to_json())))
                 });
             }
         }
+        Ok(())
     }
 
     /// Open until it is cancelled or cut off; what it tells is news.
@@ -254,24 +258,16 @@ impl Pipe {
         let from = place(request.from.as_deref().unwrap_or("now"));
         let (client, out, name) = (self.client.clone(), self.out.clone(), id.clone());
         self.spawn_as(id, Kind::Watch, async move {
-            let begun = from.and_then(|from| client.watch(target, from));
-            let mut watch = match begun {
-                Ok(watch) => watch,
-                Err(error) => return Done::Reply(error_json(&error)),
-            };
+            let mut watch = client.watch(target, from?)?;
             while let Some(item) = watch.next().await {
-                let item = match item {
-                    Ok(item) => item,
-                    Err(error) => return Done::Reply(error_json(&error)),
-                };
-                let mut line = json::watch_item(&item, watch.cursor().as_ref());
+                let mut line = json::watch_item(&item?, watch.cursor().as_ref());
                 line["watch"] = name.clone();
                 // Nobody listens any more: the loop ends by that, too.
                 if out.send(line).await.is_err() {
                     break;
                 }
             }
-            Done::Reply(json!({}))
+            Ok(Done::Reply(json!({})))
         });
     }
 
@@ -279,7 +275,7 @@ impl Pipe {
         &mut self,
         id: Value,
         place: Option<QueuePositions>,
-        work: impl Future<Output = Done> + Send + 'static,
+        work: impl Future<Output = Result<Done, Error>> + Send + 'static,
     ) {
         self.spawn_as(id, place.map_or(Kind::Plain, Kind::Acquire), work);
     }
@@ -288,7 +284,7 @@ impl Pipe {
         &mut self,
         id: Value,
         kind: Kind,
-        work: impl Future<Output = Done> + Send + 'static,
+        work: impl Future<Output = Result<Done, Error>> + Send + 'static,
     ) {
         let name = id.to_string();
         self.requests += 1;
@@ -297,7 +293,7 @@ impl Pipe {
         self.open.insert(name, Opened { id, number, task, kind });
     }
 
-    async fn release_all(&mut self, id: Value, of: ReleaseAll) {
+    fn release_all(&mut self, id: Value, of: ReleaseAll) -> Result<(), Error> {
         let ReleaseAll { token, key } = of;
         let of_token = self.groups.range((token, String::new())..=(token, "\u{10ffff}".to_owned()));
         let names = of_token.map(|(name, _)| name.clone());
@@ -305,52 +301,45 @@ impl Pipe {
             names.filter(|(_, first)| key.as_ref().is_none_or(|key| key == first)).collect();
         let guard = match &meant[..] {
             [one] => self.groups.remove(one).expect("just found"),
-            [] => return self.refuse(&id, &Error::from(ErrorCode::NOT_OWNER)).await,
+            [] => return Err(Error::from(ErrorCode::NOT_OWNER)),
             _ => {
                 let text = "keys of several shards have this token: add \"key\", the first key";
-                return self.refuse(&id, &Error::new(ErrorCode::BAD_COMBINATION, text)).await;
+                return Err(Error::new(ErrorCode::BAD_COMBINATION, text));
             }
         };
         self.spawn(id, None, async move {
-            match guard.release().await {
-                Ok(()) => Done::Reply(json!({ "ok": true, "token": token })),
-                Err(error) => Done::Reply(error_json(&error)),
-            }
+            guard.release().await?;
+            Ok(Done::Reply(json!({ "ok": true, "token": token })))
         });
+        Ok(())
     }
 
     /// Tells who leads an election until that is not wanted any more.
-    async fn observe(&mut self, id: &Value, name: String) {
+    async fn observe(&mut self, id: &Value, name: String) -> Result<(), Error> {
         self.observed.retain(|_, observer| !observer.is_finished());
         if self.observed.contains_key(&name) || self.observed.len() >= OBSERVED_MAX {
             let text = format!("it is observed already, or {OBSERVED_MAX} others are");
-            return self.refuse(id, &Error::new(ErrorCode::BUSY, text)).await;
+            return Err(Error::new(ErrorCode::BUSY, text));
         }
-        match self.client.election(name.clone()).observe() {
-            Err(error) => self.refuse(id, &error).await,
-            Ok(observation) => {
-                self.reply(id, json!({ "ok": true })).await;
-                let observer =
-                    tokio::spawn(tell_leaders(name.clone(), observation, self.out.clone()));
-                self.observed.insert(name, observer.abort_handle());
-            }
-        }
+        let observation = self.client.election(name.clone()).observe()?;
+        self.reply(id, json!({ "ok": true })).await;
+        let observer = tokio::spawn(tell_leaders(name.clone(), observation, self.out.clone()));
+        self.observed.insert(name, observer.abort_handle());
+        Ok(())
     }
 
     /// Tells where an acquire waits.
-    async fn place(&mut self, id: Value, target: &Value) {
+    fn place(&mut self, id: Value, target: &Value) -> Result<(), Error> {
         let Some(Opened { kind: Kind::Acquire(place), .. }) = self.open.get(&target.to_string())
         else {
-            return self.refuse(&id, &Error::from(ErrorCode::NOT_QUEUED)).await;
+            return Err(Error::from(ErrorCode::NOT_QUEUED));
         };
         let place = place.current();
         self.spawn(id, None, async move {
-            match place.await {
-                Ok(Some(place)) => Done::Reply(json::place(&place)),
-                Ok(None) => Done::Reply(error_json(&Error::from(ErrorCode::NOT_QUEUED))),
-                Err(error) => Done::Reply(error_json(&error)),
-            }
+            let place = place.await?.ok_or(ErrorCode::NOT_QUEUED)?;
+            Ok(Done::Reply(json::place(&place)))
         });
+        Ok(())
     }
 
     async fn cancel(&mut self, id: &Value, target: &Value) {
@@ -401,21 +390,22 @@ impl Pipe {
     }
 
     /// A request's task has ended.
-    async fn finish(&mut self, name: &str, number: u64, done: Done) {
+    async fn finish(&mut self, name: &str, number: u64, done: Result<Done, Error>) {
         // Cancelled just before it ended: its guard, if any, is dropped and so given back.
         if self.open.get(name).is_none_or(|open| open.number != number) {
             return;
         }
         let Opened { id, .. } = self.open.remove(name).expect("just looked up");
         match done {
-            Done::Reply(reply) => self.reply(&id, reply).await,
-            Done::Changing(operation) => {
+            Err(error) => self.refuse(&id, &error).await,
+            Ok(Done::Reply(reply)) => self.reply(&id, reply).await,
+            Ok(Done::Changing(operation)) => {
                 self.reply(&id, json!({ "ok": true, "operation": operation })).await;
                 self.follow(operation);
             }
-            Done::Granted(granted) => self.granted(&id, granted).await,
-            Done::GrantedAll(granted) => self.granted_all(&id, granted).await,
-            Done::GrantedEach(guards, release_requests) => {
+            Ok(Done::Granted(granted)) => self.granted(&id, granted).await,
+            Ok(Done::GrantedAll(granted)) => self.granted_all(&id, granted).await,
+            Ok(Done::GrantedEach(guards, release_requests)) => {
                 self.granted_each(&id, guards, release_requests).await;
             }
         }

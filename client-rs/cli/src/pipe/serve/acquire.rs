@@ -7,7 +7,6 @@ use leasehold::{Error, Guard, HoldState};
 use serde_json::{Value, json};
 
 use super::super::super::beside;
-use super::super::super::exit::error_json;
 use super::super::super::json;
 use super::super::super::request_events::RequestEvents;
 use super::super::news::{deaf, tell_changes, tell_release_requests};
@@ -74,10 +73,8 @@ impl Pipe {
         let told = self.tell_places(&id, places);
         let place = acquiring.queue_positions(PLACES_EVERY);
         self.spawn(id, (acquire.wait_ms != Some(0)).then_some(place), async move {
-            match beside(acquiring, told).await {
-                Ok(guard) => Done::Granted(Granted::new(guard, events).await),
-                Err(error) => Done::Reply(error_json(&error)),
-            }
+            let guard = beside(acquiring, told).await?;
+            Ok(Done::Granted(Granted::new(guard, events).await))
         });
     }
 
@@ -104,14 +101,10 @@ impl Pipe {
         let told = self.tell_places(&id, places);
         let place = acquiring.queue_positions(PLACES_EVERY);
         self.spawn(id, (acquire.wait_ms != Some(0)).then_some(place), async move {
-            match beside(acquiring, told).await {
-                Ok(guard) => {
-                    let slots = if slotted { guard.slots().await.ok() } else { None };
-                    let (slots, release_requests) = (slots.unwrap_or_default(), events);
-                    Done::GrantedAll(GrantedAll { guard, slots, release_requests })
-                }
-                Err(error) => Done::Reply(error_json(&error)),
-            }
+            let guard = beside(acquiring, told).await?;
+            let slots = if slotted { guard.slots().await.ok() } else { None };
+            let (slots, release_requests) = (slots.unwrap_or_default(), events);
+            Ok(Done::GrantedAll(GrantedAll { guard, slots, release_requests }))
         });
     }
 
@@ -128,12 +121,7 @@ impl Pipe {
             request = request.lock_delay(Duration::from_millis(delay_ms));
         }
         let kind = if acquire.wait_ms == Some(0) { Kind::Plain } else { Kind::AcquireEach };
-        self.spawn_as(id, kind, async move {
-            match request.await {
-                Ok(guards) => Done::GrantedEach(guards, events),
-                Err(error) => Done::Reply(error_json(&error)),
-            }
-        });
+        self.spawn_as(id, kind, async move { Ok(Done::GrantedEach(request.await?, events)) });
     }
 
     /// Reports the place of a waiting acquire as it changes, if requested.

@@ -7,7 +7,6 @@ use leasehold::lock::MultiGuard;
 use leasehold::{Error, Guard, HoldState, Token};
 use serde_json::{Value, json};
 
-use super::super::super::exit::error_json;
 use super::super::super::json;
 use super::super::request::{HoldMode, OfHold, SetMode, SetValue, TakeOver};
 use super::acquire::Granted;
@@ -44,41 +43,27 @@ impl Pipe {
         self.groups.values().find_map(|group| token(group).map(|token| (group, token)))
     }
 
-    pub(super) async fn release(&mut self, id: Value, of: &OfHold) {
-        let guard = match self.pop(of) {
-            Ok(guard) => guard,
-            Err(failure) => return self.refuse(&id, &failure).await,
-        };
+    pub(super) fn release(&mut self, id: Value, of: &OfHold) -> Result<(), Error> {
+        let guard = self.pop(of)?;
         self.spawn(id, None, async move {
             let token = guard.token().0;
-            match guard.release().await {
-                Ok(()) => Done::Reply(json!({ "ok": true, "token": token })),
-                Err(error) => Done::Reply(error_json(&error)),
-            }
+            guard.release().await?;
+            Ok(Done::Reply(json!({ "ok": true, "token": token })))
         });
+        Ok(())
     }
 
-    pub(super) async fn renew(&mut self, id: Value, of: &OfHold) {
-        let renewal = match self.hold(of) {
-            Ok(guard) => guard.renew(),
-            Err(failure) => return self.refuse(&id, &failure).await,
-        };
+    pub(super) fn renew(&mut self, id: Value, of: &OfHold) -> Result<(), Error> {
+        let renewal = self.hold(of)?.renew();
         self.spawn(id, None, async move {
-            match renewal.await {
-                Ok(left) => {
-                    Done::Reply(json!({ "ok": true, "remaining_ms": left.as_millis() as u64 }))
-                }
-                Err(error) => Done::Reply(error_json(&error)),
-            }
+            let left = renewal.await?;
+            Ok(Done::Reply(json!({ "ok": true, "remaining_ms": left.as_millis() as u64 })))
         });
+        Ok(())
     }
 
-    pub(super) async fn mode(&mut self, id: Value, to: SetMode) {
-        let of = OfHold { key: to.key, token: to.token };
-        let guard = match self.hold(&of) {
-            Ok(guard) => guard,
-            Err(failure) => return self.refuse(&id, &failure).await,
-        };
+    pub(super) fn mode(&mut self, id: Value, to: SetMode) -> Result<(), Error> {
+        let guard = self.hold(&OfHold { key: to.key, token: to.token })?;
         let monitor = guard.monitor();
         let changed: BoxFuture<Result<(), Error>> = match to.mode {
             HoldMode::Shared => Box::pin(guard.downgrade()),
@@ -88,32 +73,24 @@ impl Pipe {
             }
         };
         self.spawn(id, None, async move {
-            match changed.await {
-                Ok(()) => {
-                    let mut reply = json!({ "ok": true, "token": monitor.token().0 });
-                    json::put_mode(&mut reply, monitor.mode());
-                    Done::Reply(reply)
-                }
-                Err(error) => Done::Reply(error_json(&error)),
-            }
+            changed.await?;
+            let mut reply = json!({ "ok": true, "token": monitor.token().0 });
+            json::put_mode(&mut reply, monitor.mode());
+            Ok(Done::Reply(reply))
         });
+        Ok(())
     }
 
-    pub(super) async fn set_value(&mut self, id: Value, to: SetValue) {
-        let of = OfHold { key: to.key, token: to.token };
-        let changed = match self.hold(&of) {
-            Ok(guard) => guard.set_value(to.value),
-            Err(failure) => return self.refuse(&id, &failure).await,
-        };
+    pub(super) fn set_value(&mut self, id: Value, to: SetValue) -> Result<(), Error> {
+        let changed = self.hold(&OfHold { key: to.key, token: to.token })?.set_value(to.value);
         self.spawn(id, None, async move {
-            match changed.await {
-                Ok(()) => Done::Reply(json!({ "ok": true })),
-                Err(error) => Done::Reply(error_json(&error)),
-            }
+            changed.await?;
+            Ok(Done::Reply(json!({ "ok": true })))
         });
+        Ok(())
     }
 
-    pub(super) async fn remaining(&self, id: &Value, of: &OfHold) {
+    pub(super) async fn remaining(&self, id: &Value, of: &OfHold) -> Result<(), Error> {
         let reply = match (self.hold(of), self.group_of(&of.key)) {
             (Ok(guard), _) => {
                 let mut reply = remaining(guard.token(), guard.state(), guard.remaining());
@@ -123,45 +100,36 @@ impl Pipe {
             (_, Some((group, token))) if of.token.is_none_or(|of| of == token.0) => {
                 remaining(token, group.state(), group.remaining())
             }
-            (Err(failure), _) => return self.refuse(id, &failure).await,
+            (Err(failure), _) => return Err(failure),
         };
         self.reply(id, reply).await;
+        Ok(())
     }
 
     /// Detaches a hold from this process, so that another process can take it over.
-    pub(super) async fn hand_over(&mut self, id: &Value, of: &OfHold) {
-        let (at, guard) = match self.place_of(of).and_then(|at| Ok((at, self.pop(of)?))) {
-            Ok(found) => found,
-            Err(failure) => return self.refuse(id, &failure).await,
-        };
-        match guard.hand_over() {
-            Ok(handover) => {
-                let reply = json!({
-                    "ok": true, "token": handover.token().0, "handover": handover.to_text(),
-                });
-                self.reply(id, reply).await;
-            }
-            Err(guard) => {
-                self.holds.entry(of.key.clone()).or_default().insert(at, guard);
-                let text = "it has no lease of its own (ttl_ms), or it was lost";
-                self.refuse(id, &Error::new(ErrorCode::BAD_COMBINATION, text)).await;
-            }
-        }
+    pub(super) async fn hand_over(&mut self, id: &Value, of: &OfHold) -> Result<(), Error> {
+        let at = self.place_of(of)?;
+        let handover = self.pop(of)?.hand_over().map_err(|guard| {
+            self.holds.entry(of.key.clone()).or_default().insert(at, guard);
+            let text = "it has no lease of its own (ttl_ms), or it was lost";
+            Error::new(ErrorCode::BAD_COMBINATION, text)
+        })?;
+        let reply = json!({
+            "ok": true, "token": handover.token().0, "handover": handover.to_text(),
+        });
+        self.reply(id, reply).await;
+        Ok(())
     }
 
     /// Takes over a hold from another process.
-    pub(super) async fn take_over(&mut self, id: Value, of: &TakeOver) {
-        let handover = match of.handover.parse() {
-            Ok(handover) => handover,
-            Err(failure) => return self.refuse(&id, &failure).await,
-        };
+    pub(super) fn take_over(&mut self, id: Value, of: &TakeOver) -> Result<(), Error> {
+        let handover = of.handover.parse()?;
         let client = self.client.clone();
         self.spawn(id, None, async move {
-            match client.take_over(&handover).await {
-                Ok(guard) => Done::Granted(Granted::new(guard, None).await),
-                Err(error) => Done::Reply(error_json(&error)),
-            }
+            let guard = client.take_over(&handover).await?;
+            Ok(Done::Granted(Granted::new(guard, None).await))
         });
+        Ok(())
     }
 
     /// Removes and returns the hold to which a request refers.
