@@ -18,9 +18,19 @@ const SEEDS_FOR_ALL: usize = 40;
 const RARE: [Seen; 2] = [Seen::EnospcExit, Seen::FullDiskOutlived];
 const SEEDS_FOR_RARE: usize = 400;
 
-/// What a run is to show besides its faults.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Seen {
+macro_rules! seen {
+    ($($(#[$doc:meta])* $due:ident,)* ; $($(#[$other_doc:meta])* $other:ident,)*) => {
+        /// What a run is to show besides its faults.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        pub(crate) enum Seen { $($(#[$doc])* $due,)* $($(#[$other_doc])* $other,)* }
+
+        impl Seen {
+            const ALL: &[Self] = &[$(Self::$due),*];
+        }
+    };
+}
+
+seen! {
     /// A node that led was killed.
     LeaderKilled,
     /// A leader was paused for longer than an election takes.
@@ -77,8 +87,6 @@ pub(crate) enum Seen {
     WatchMoved,
     /// A watcher was told a state instead of events that its node did not have.
     WatchGap,
-    /// A state was told again from its first page: its view was gone. Rare, and so not in `ALL`.
-    WatchStateAnew,
     /// A page of a state was followed by another.
     WatchPaged,
     /// The events of a revision came in more than one frame.
@@ -102,8 +110,6 @@ pub(crate) enum Seen {
     UndoneWithoutNew,
     /// A node went that led a shard when that was asked for.
     LeaderRemoved,
-    /// A node whose disk was replaced went.
-    WipedReplaced,
     /// A node on an old image of its disk was told so.
     RollBackNoticed,
     /// Every shard served while the node that was to come could not be reached.
@@ -114,17 +120,12 @@ pub(crate) enum Seen {
     NobodyRefused,
     /// An operator moved leaders, so that each node leads as many shards.
     LeadersSpread,
-    /// A removed node whose disk was lost waits for nodes that are no members any more; nobody tells
-    /// it that it was removed.
-    KnowsNobody,
     /// A node that was removed refused what it was asked.
     RemovedRefuses,
     /// A backup was taken while clients worked, and is sound.
     BackupTaken,
     /// A cluster that was born from a backup granted keys.
     Restored,
-    /// Its leader changed while it granted nothing yet.
-    RestoredUnderAnother,
     /// A leader's host was silent for longer than an election.
     LeaderSilent,
     /// A leader lost its peers, but not its clients, for longer than an election.
@@ -153,78 +154,16 @@ pub(crate) enum Seen {
     SlowDisks,
     /// A run in which every round trip took 120 ms.
     SlowLinks,
-}
-
-impl Seen {
-    const ALL: [Self; 67] = [
-        Self::LeaderKilled,
-        Self::LeaderPausedPastElection,
-        Self::LeaderInMinority,
-        Self::LeaderReplaced,
-        Self::LeaseExpired,
-        Self::RemainingRecorded,
-        Self::RemainingRemoved,
-        Self::RemainingInherited,
-        Self::SnapshotInstalled,
-        Self::SnapshotInstalledLive,
-        Self::Retry,
-        Self::UnknownOutcome,
-        Self::Cancel,
-        Self::SessionLost,
-        Self::EioExit,
-        Self::EnospcExit,
-        Self::FullDiskOutlived,
-        Self::PowerCutRecovered,
-        Self::DiedInStart,
-        Self::Transferred,
-        Self::LateBytes,
-        Self::RenewalCompared,
-        Self::ValueCompared,
-        Self::BridgeServed,
-        Self::ToldPastSnapshot,
-        Self::CameBeforeAdmission,
-        Self::VoteCompared,
-        Self::WatchResumed,
-        Self::WatchMoved,
-        Self::WatchGap,
-        Self::WatchPaged,
-        Self::WatchSplit,
-        Self::WatchContinued,
-        Self::WatchCancelled,
-        Self::MajorityCompared,
-        Self::MemberAdded,
-        Self::MemberRemoved,
-        Self::MemberReplaced,
-        Self::OperationResumed,
-        Self::OperationAborted,
-        Self::VoteUndone,
-        Self::UndoneWithoutNew,
-        Self::LeaderRemoved,
-        Self::BackupTaken,
-        Self::Restored,
-        Self::ServedWithoutNew,
-        Self::SecondRefused,
-        Self::NobodyRefused,
-        Self::LeadersSpread,
-        Self::RemovedRefuses,
-        Self::LeaderSilent,
-        Self::LeaderWithoutPeers,
-        Self::LeaderWithoutClients,
-        Self::LeaderStopped,
-        Self::HoldAtRisk,
-        Self::HoldLost,
-        Self::AcquireAbandoned,
-        Self::HoldsCompared,
-        Self::OneNode,
-        Self::ThreeNodes,
-        Self::FiveNodes,
-        Self::SeveralShards,
-        Self::TwoCores,
-        Self::Permissions,
-        Self::SlowDisks,
-        Self::SlowLinks,
-        Self::RollBackNoticed,
-    ];
+    ; // The rest is counted, and need not happen.
+    /// A state was told again from its first page: its view was gone. Rare, and so not in `ALL`.
+    WatchStateAnew,
+    /// A node whose disk was replaced went.
+    WipedReplaced,
+    /// A removed node whose disk was lost waits for nodes that are no members any more; nobody tells
+    /// it that it was removed.
+    KnowsNobody,
+    /// Its leader changed while it granted nothing yet.
+    RestoredUnderAnother,
 }
 
 /// Counters of one run.

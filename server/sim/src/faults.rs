@@ -16,134 +16,88 @@ use crate::inject::Injector;
 /// Time without faults at the beginning.
 const PRELUDE: Duration = Duration::from_secs(2);
 
-/// One kind of fault.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Fault {
-    Kill,
-    KillLeader,
-    KillAll,
+macro_rules! faults {
+    ($($(#[$doc:meta])* $fault:ident: $weight:literal,)*) => {
+        /// One kind of fault.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        pub(crate) enum Fault { $($(#[$doc])* $fault,)* }
+
+        impl Fault {
+            pub(crate) const ALL: &[Self] = &[$(Self::$fault),*];
+            const WEIGHTS: [(Self, u64); Self::ALL.len()] = [$((Self::$fault, $weight)),*];
+        }
+    };
+}
+
+// All kinds with how often they come compared to others.
+faults! {
+    Kill: 2,
+    KillLeader: 3,
+    KillAll: 1,
     /// At any await of the node, in its start too.
-    KillBetweenSteps,
-    LosePower,
-    LosePowerBetweenSteps,
-    LosePowerEverywhere,
-    Stun,
-    StunLeader,
+    KillBetweenSteps: 5,
+    LosePower: 3,
+    LosePowerBetweenSteps: 4,
+    LosePowerEverywhere: 2,
+    Stun: 2,
+    StunLeader: 3,
     /// Stunned with a clock that stands still meanwhile.
-    FreezeNode,
-    Isolate,
-    IsolateLeader,
-    IsolateLeaderWithClient,
+    FreezeNode: 2,
+    Isolate: 2,
+    IsolateLeader: 3,
+    IsolateLeaderWithClient: 3,
     /// A leader and some clients on one side, for longer than an election and a TTL; in half of the
     /// cases nothing else happens meanwhile.
-    SecludeLeader,
+    SecludeLeader: 6,
     /// A host that answers nothing and resets nothing. This fault and the next three last longer
     /// than an election, mostly without any other fault.
-    SilenceHost,
+    SilenceHost: 4,
     /// A host that loses its peers, but not its clients.
-    LosePeers,
+    LosePeers: 4,
     /// A host that loses its clients, but not its peers.
-    LoseClients,
+    LoseClients: 3,
     /// A stopped process.
-    StopProcess,
+    StopProcess: 4,
     /// What a leader is told arrives late, what it says does not; one node that does not hear it
     /// may ask for votes.
-    LateAcks,
-    IsolateAll,
+    LateAcks: 4,
+    IsolateAll: 1,
     /// Two sides that share only one node.
-    Bridge,
-    CutOneWay,
-    CutPair,
+    Bridge: 3,
+    CutOneWay: 3,
+    CutPair: 2,
     /// A follower is cut off until the leader has no log for it any more; clients stay with it.
-    LeaveBehind,
-    BreakStreams,
+    LeaveBehind: 3,
+    BreakStreams: 2,
     /// A cut, and then all that stood in it is gone.
-    LoseStreams,
+    LoseStreams: 2,
     /// Streams break at one end, and what was sent arrives seconds later.
-    HoldStreams,
-    RefuseConnects,
-    SlowLink,
-    ClogLink,
-    SlowDisk,
+    HoldStreams: 4,
+    RefuseConnects: 2,
+    SlowLink: 2,
+    ClogLink: 2,
+    SlowDisk: 3,
     /// EIO in one of the next writes, syncs or makings of files.
-    FailDisk,
+    FailDisk: 3,
     /// ENOSPC.
-    FillDisk,
+    FillDisk: 2,
     /// A disk is replaced by an empty one.
-    WipeDisk,
-    Transfer,
-    Snapshot,
-    ChangeRate,
-    StepWall,
+    WipeDisk: 2,
+    Transfer: 3,
+    Snapshot: 2,
+    ChangeRate: 1,
+    StepWall: 1,
     /// A follower restarts from an old image of its disk, while its leaders live on.
-    RollBackDisk,
-    KillClient,
-    StunClient,
+    RollBackDisk: 4,
+    KillClient: 2,
+    StunClient: 2,
     /// These break the clock model (G3): see `Swarm::clocks_lie`.
-    FreezeClient,
-    JumpNode,
-    JumpClient,
+    FreezeClient: 4,
+    JumpNode: 4,
+    JumpClient: 4,
 }
 
 impl Fault {
-    /// All kinds with how often they come compared to others.
-    const WEIGHTS: [(Self, u64); 44] = [
-        (Self::Kill, 2),
-        (Self::KillLeader, 3),
-        (Self::KillAll, 1),
-        (Self::KillBetweenSteps, 5),
-        (Self::LosePower, 3),
-        (Self::LosePowerBetweenSteps, 4),
-        (Self::LosePowerEverywhere, 2),
-        (Self::Stun, 2),
-        (Self::StunLeader, 3),
-        (Self::FreezeNode, 2),
-        (Self::Isolate, 2),
-        (Self::IsolateLeader, 3),
-        (Self::IsolateLeaderWithClient, 3),
-        (Self::SecludeLeader, 6),
-        (Self::SilenceHost, 4),
-        (Self::LosePeers, 4),
-        (Self::LoseClients, 3),
-        (Self::StopProcess, 4),
-        (Self::LateAcks, 4),
-        (Self::IsolateAll, 1),
-        (Self::Bridge, 3),
-        (Self::CutOneWay, 3),
-        (Self::CutPair, 2),
-        (Self::LeaveBehind, 3),
-        (Self::BreakStreams, 2),
-        (Self::LoseStreams, 2),
-        (Self::HoldStreams, 4),
-        (Self::RefuseConnects, 2),
-        (Self::SlowLink, 2),
-        (Self::ClogLink, 2),
-        (Self::SlowDisk, 3),
-        (Self::FailDisk, 3),
-        (Self::FillDisk, 2),
-        (Self::WipeDisk, 2),
-        (Self::Transfer, 3),
-        (Self::Snapshot, 2),
-        (Self::ChangeRate, 1),
-        (Self::StepWall, 1),
-        (Self::RollBackDisk, 4),
-        (Self::KillClient, 2),
-        (Self::StunClient, 2),
-        (Self::FreezeClient, 4),
-        (Self::JumpNode, 4),
-        (Self::JumpClient, 4),
-    ];
-
-    pub(crate) const ALL: [Self; 44] = {
-        let mut all = [Self::Kill; 44];
-        let mut index = 0;
-        while index < all.len() {
-            all[index] = Self::WEIGHTS[index].0;
-            index += 1;
-        }
-        all
-    };
-
     /// True if it breaks the clock model, so that only what no clock decides can hold.
     fn is_lie(self) -> bool {
         matches!(self, Self::FreezeClient | Self::JumpNode | Self::JumpClient)
