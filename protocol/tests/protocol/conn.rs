@@ -57,7 +57,7 @@ pub(crate) fn assert_refuses(client: &mut ClientConn) {
 }
 
 /// Returns a server after the handshake, for a test that writes the client's frames itself.
-fn open_server() -> ServerConn {
+pub(crate) fn open_server() -> ServerConn {
     let (_, server) = open_pair();
     server
 }
@@ -66,14 +66,27 @@ fn release() -> Request {
     samples::requests().into_iter().find(|(name, _)| *name == "release").unwrap().1
 }
 
-fn frame_of(request: &Request, id: u64) -> Vec<u8> {
+pub(crate) fn frame_of(request: &Request, id: u64) -> Vec<u8> {
     let mut out = Vec::new();
     request.encode_frame(RequestId(id), &mut out).unwrap();
     out
 }
 
+pub(crate) fn reply_frame(reply: &Reply, id: u64) -> Vec<u8> {
+    let mut out = Vec::new();
+    reply.encode_frame(RequestId(id), &mut out).unwrap();
+    out
+}
+
+/// Returns the frames of all examples under this id, by their names.
+pub(crate) fn examples(id: u64) -> impl Iterator<Item = (&'static str, Vec<u8>)> {
+    let requests = samples::requests().into_iter().map(move |(name, it)| (name, frame_of(&it, id)));
+    requests
+        .chain(samples::replies().into_iter().map(move |(name, it)| (name, reply_frame(&it, id))))
+}
+
 /// Decodes the output of a side as replies.
-fn replies_of(output: &[u8]) -> Vec<(RequestId, Reply)> {
+pub(crate) fn replies_of(output: &[u8]) -> Vec<(RequestId, Reply)> {
     let mut decoder = Decoder::new(REPLY_BODY_MAX);
     decoder.feed(output);
     let mut replies = Vec::new();
@@ -150,9 +163,7 @@ fn a_waiting_acquire_keeps_its_id_until_its_final_reply() {
     assert_eq!(client.poll_event(), Some(ClientEvent::Reply { id, reply: granted() }));
     assert_eq!((client.in_flight_len(), server.in_flight_len()), (0, 0));
 
-    let mut late = Vec::new();
-    queued().encode_frame(id, &mut late).unwrap();
-    client.feed(&late, 0);
+    client.feed(&reply_frame(&queued(), id.0), 0);
     assert_eq!(client.poll_event(), Some(ClientEvent::Unmatched { id, reply: queued() }));
 }
 
@@ -223,9 +234,7 @@ fn another_cluster_is_answered_and_closed() {
 fn a_client_that_expects_no_cluster_takes_any_and_one_that_does_takes_that_one() {
     for (expected, open) in [(ClusterId::UNKNOWN, true), (CLUSTER, true), (OTHER_CLUSTER, false)] {
         let mut client = ClientConn::new(expected, vec![], 0).unwrap();
-        let mut out = Vec::new();
-        Reply::Hello(server_hello()).encode_frame(RequestId(1), &mut out).unwrap();
-        client.feed(&out, 0);
+        client.feed(&reply_frame(&Reply::Hello(server_hello()), 1), 0);
         assert_eq!(matches!(client.poll_event(), Some(ClientEvent::Hello(_))), open);
         assert_eq!(client.is_open(), open);
     }
@@ -242,9 +251,7 @@ fn a_client_refuses_a_hello_that_it_could_not_live_with() {
     ];
     for hello in hellos {
         let mut client = ClientConn::new(CLUSTER, vec![], 0).unwrap();
-        let mut out = Vec::new();
-        Reply::Hello(hello).encode_frame(RequestId(1), &mut out).unwrap();
-        client.feed(&out, 0);
+        client.feed(&reply_frame(&Reply::Hello(hello), 1), 0);
         assert_refuses(&mut client);
     }
 }
@@ -253,9 +260,7 @@ fn a_client_refuses_a_hello_that_it_could_not_live_with() {
 fn a_hello_or_an_answer_to_something_else_is_no_answer_to_the_hello() {
     for (id, reply) in [(2, Reply::Hello(server_hello())), (1, granted()), (1, Reply::Pong)] {
         let mut client = ClientConn::new(CLUSTER, vec![], 0).unwrap();
-        let mut out = Vec::new();
-        reply.encode_frame(RequestId(id), &mut out).unwrap();
-        client.feed(&out, 0);
+        client.feed(&reply_frame(&reply, id), 0);
         let Some(ClientEvent::Closed(CloseReason::Refused { code, .. })) = client.poll_event()
         else {
             panic!("closed");

@@ -8,6 +8,8 @@ use leasehold_protocol::ids::RequestId;
 use leasehold_protocol::limits::{CLIENT_BODY_MAX, HEADER_LEN, PEER_BODY_MAX};
 use leasehold_testkit::samples::{acquire, replies, requests};
 
+use crate::conn::frame_of;
+
 /// The fields of a frame, copied out of the decoder.
 type Copied = (u8, u8, u16, RequestId, Vec<u8>);
 
@@ -110,8 +112,7 @@ fn memory_follows_what_came_and_not_what_was_announced() {
 /// The buffer of a connection that is never quite empty stays small however much passes through.
 #[test]
 fn a_long_stream_needs_one_frame_and_one_read() {
-    let mut frame = Vec::new();
-    acquire().encode_frame(RequestId(1), &mut frame).unwrap();
+    let frame = frame_of(&acquire(), 1);
     let bytes = frame.repeat(2_000);
     let mut decoder = Decoder::new(CLIENT_BODY_MAX);
     let (mut frames, read_len) = (0, 1_000);
@@ -127,8 +128,7 @@ fn a_long_stream_needs_one_frame_and_one_read() {
 
 #[test]
 fn every_bit_is_under_the_checksum_or_the_length() {
-    let mut frame = Vec::new();
-    acquire().encode_frame(RequestId(1), &mut frame).unwrap();
+    let frame = frame_of(&acquire(), 1);
     for bit in 0..frame.len() * 8 {
         let mut bytes = frame.clone();
         bytes[bit / 8] ^= 1 << (bit % 8);
@@ -145,8 +145,7 @@ fn every_bit_is_under_the_checksum_or_the_length() {
 
 #[test]
 fn an_error_is_final() {
-    let mut frame = Vec::new();
-    acquire().encode_frame(RequestId(1), &mut frame).unwrap();
+    let frame = frame_of(&acquire(), 1);
     let mut bad = frame.clone();
     bad[BODY_AT] ^= 1;
     let mut decoder = Decoder::new(CLIENT_BODY_MAX);
@@ -178,8 +177,7 @@ fn other_protocols_are_recognised_at_the_start_of_a_stream_only() {
     assert_eq!(first(b"ruok"), foreign(Foreign::Text));
 
     let mut decoder = Decoder::new(CLIENT_BODY_MAX);
-    let mut bytes = Vec::new();
-    acquire().encode_frame(RequestId(1), &mut bytes).unwrap();
+    let mut bytes = frame_of(&acquire(), 1);
     bytes.extend(b"GET / HTTP/1.1");
     decoder.feed(&bytes);
     assert!(decoder.next().unwrap().is_some());

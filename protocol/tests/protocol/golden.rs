@@ -19,35 +19,19 @@ use leasehold_protocol::reply::Reply;
 use leasehold_protocol::request::Request;
 use leasehold_testkit::samples::{replies, requests};
 
+use crate::conn::{examples, frame_of, reply_frame};
+
 const ID: RequestId = RequestId(42);
 
 fn folder() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/golden")
 }
 
-fn request_frame(request: &Request, out: &mut Vec<u8>) {
-    request.encode_frame(ID, out).unwrap();
-}
-
-fn reply_frame(reply: &Reply, out: &mut Vec<u8>) {
-    reply.encode_frame(ID, out).unwrap();
-}
-
 /// Returns every example's frame by the name of its file.
 fn frames() -> BTreeMap<String, Vec<u8>> {
     let mut frames = BTreeMap::new();
-    let mut put = |name: &str, frame| {
+    for (name, frame) in examples(ID.0) {
         assert!(frames.insert(format!("{name}.bin"), frame).is_none(), "{name} comes twice");
-    };
-    for (name, request) in requests() {
-        let mut out = Vec::new();
-        request_frame(&request, &mut out);
-        put(name, out);
-    }
-    for (name, reply) in replies() {
-        let mut out = Vec::new();
-        reply_frame(&reply, &mut out);
-        put(name, out);
     }
     frames
 }
@@ -103,9 +87,7 @@ fn golden_bytes_decode_to_their_example_and_encode_to_themselves() {
             Request::decode(frame.kind, frame.body).unwrap()
         });
         assert_eq!(decoded, request, "{name}");
-        let mut again = Vec::new();
-        request_frame(&decoded, &mut again);
-        assert_eq!(again, bytes, "{name}");
+        assert_eq!(frame_of(&decoded, ID.0), bytes, "{name}");
     }
     for (name, reply) in replies() {
         let bytes = golden(name);
@@ -114,9 +96,7 @@ fn golden_bytes_decode_to_their_example_and_encode_to_themselves() {
             Reply::decode(frame.kind, frame.body).unwrap()
         });
         assert_eq!(decoded, reply, "{name}");
-        let mut again = Vec::new();
-        reply_frame(&decoded, &mut again);
-        assert_eq!(again, bytes, "{name}");
+        assert_eq!(reply_frame(&decoded, ID.0), bytes, "{name}");
     }
 }
 
@@ -125,7 +105,7 @@ fn golden_bytes_decode_to_their_example_and_encode_to_themselves() {
 fn frames_encode_the_same_at_any_place_of_the_output() {
     for (name, reply) in replies() {
         let mut out = vec![0xaa; 13];
-        reply_frame(&reply, &mut out);
+        reply.encode_frame(ID, &mut out).unwrap();
         assert_eq!(&out[13..], golden(name), "{name}");
     }
 }

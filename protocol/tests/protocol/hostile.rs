@@ -17,7 +17,6 @@ use leasehold_protocol::ids::{ClusterId, RequestId};
 use leasehold_protocol::kind;
 use leasehold_protocol::limits::{
     CLIENT_BODY_MAX, IN_FLIGHT_MAX, IN_FLIGHT_RESERVE, OUTPUT_LEN_HIGH, PEER_BODY_MAX,
-    REPLY_BODY_MAX,
 };
 use leasehold_protocol::reply::{ErrorReply, Reply};
 use leasehold_protocol::request::Request;
@@ -25,21 +24,12 @@ use leasehold_testkit::hostile::frames::{
     Tally, check_as, decode_within_bound, mutation, seal, sequence,
 };
 use leasehold_testkit::hostile::{CORPUS, Random, Shown, Taken, corpus, taken_by, times};
-use leasehold_testkit::samples::{CLUSTER, acquire, client_hello, replies, requests, server_hello};
+use leasehold_testkit::samples::{CLUSTER, acquire, server_hello};
+
+use crate::conn::{examples, frame_of, open_server, replies_of, reply_frame};
 
 fn all_frames() -> Vec<Vec<u8>> {
-    let mut frames = Vec::new();
-    for (_, request) in requests() {
-        let mut out = Vec::new();
-        request.encode_frame(RequestId(42), &mut out).unwrap();
-        frames.push(out);
-    }
-    for (_, reply) in replies() {
-        let mut out = Vec::new();
-        reply.encode_frame(RequestId(42), &mut out).unwrap();
-        frames.push(out);
-    }
-    frames
+    examples(42).map(|(_, frame)| frame).collect()
 }
 
 /// Decodes a body as every type that it could be mistaken for. Returns whether it was valid for its
@@ -53,55 +43,34 @@ fn decode_all(kind: u8, body: &[u8]) -> bool {
 
     // An accepted body is an ordinary value: it can be encoded and decoded again.
     if let Ok(request) = &request {
-        let mut out = Vec::new();
-        request.encode_frame(RequestId(1), &mut out).unwrap();
-        assert_eq!(&Request::decode(kind, &out[BODY_AT..]).unwrap(), request);
+        assert_eq!(&Request::decode(kind, &frame_of(request, 1)[BODY_AT..]).unwrap(), request);
     }
     if let Ok(reply) = &reply {
-        let mut out = Vec::new();
-        reply.encode_frame(RequestId(1), &mut out).unwrap();
-        assert_eq!(&Reply::decode(kind, &out[BODY_AT..]).unwrap(), reply);
+        assert_eq!(&Reply::decode(kind, &reply_frame(reply, 1)[BODY_AT..]).unwrap(), reply);
     }
     request.is_ok() || reply.is_ok()
 }
 
-#[test]
-fn mutated_frames_are_refused_or_are_values() {
-    let frames = all_frames();
-    let mut random = Random::of_test(1);
+/// Decodes the corpus of a format, and mutations of these frames.
+pub(crate) fn mutate(
+    (format, body_max): (&'static str, usize),
+    frames: &[Vec<u8>],
+    mut random: Random,
+    mutations: u64,
+    decode: fn(u8, &[u8]) -> bool,
+) {
     let mut tally = Tally::default();
-    let mut try_one = |bytes: &[u8]| {
-        let _shown = Shown { format: "frame", bytes };
-        tally.take(bytes, CLIENT_BODY_MAX, decode_all);
-    };
-    for bytes in &corpus(CORPUS, "frame") {
-        try_one(bytes);
-    }
-    for _ in 0..times(300_000) {
-        try_one(&mutation(&mut random, &frames));
+    let mutated = (0..times(mutations)).map(|_| mutation(&mut random, frames));
+    for bytes in corpus(CORPUS, format).into_iter().chain(mutated) {
+        let _shown = Shown { format, bytes: &bytes };
+        tally.take(&bytes, body_max, decode);
     }
     tally.require_depth();
 }
 
-/// Returns a server's connection after the handshake.
-fn open_server() -> ServerConn {
-    let mut server = ServerConn::new(CLUSTER, 0);
-    let mut hello = Vec::new();
-    Request::Hello(client_hello()).encode_frame(RequestId(1), &mut hello).unwrap();
-    server.feed(&hello, 0);
-    server.poll_event().unwrap();
-    server.accept(server_hello());
-    server.take_output(Vec::new());
-    server
-}
-
-fn is_sound_output(output: &[u8]) -> bool {
-    let mut decoder = Decoder::new(REPLY_BODY_MAX);
-    decoder.feed(output);
-    while let Some(frame) = decoder.next().unwrap() {
-        Reply::decode(frame.kind, frame.body).unwrap();
-    }
-    decoder.buffered_len() == 0
+#[test]
+fn mutated_frames_are_refused_or_are_values() {
+    mutate(("frame", CLIENT_BODY_MAX), &all_frames(), Random::of_test(1), 300_000, decode_all);
 }
 
 /// Returns one mutated frame, or a few in a row.
@@ -139,7 +108,7 @@ fn a_server_outlives_mutated_frames() {
             }
             assert!(server.in_flight_len() <= IN_FLIGHT_MAX + IN_FLIGHT_RESERVE);
             assert!(server.output_len() <= OUTPUT_LEN_HIGH);
-            assert!(is_sound_output(&server.take_output(Vec::new())));
+            replies_of(&server.take_output(Vec::new()));
         }
         if server.is_over() { ended += 1 } else { went_on += 1 }
     }
@@ -155,9 +124,7 @@ fn a_client_outlives_mutated_frames() {
     for _ in 0..times(10_000) {
         let mut client = ClientConn::new(ClusterId::UNKNOWN, vec![], 0).unwrap();
         if !random.one_in(4) {
-            let mut hello = Vec::new();
-            Reply::Hello(server_hello()).encode_frame(RequestId(1), &mut hello).unwrap();
-            client.feed(&hello, 0);
+            client.feed(&reply_frame(&Reply::Hello(server_hello()), 1), 0);
             client.poll_event().unwrap();
             for _ in 0..50 {
                 client.request(&acquire()).unwrap();
@@ -213,9 +180,7 @@ const KEY_FROM_END: usize = 45;
 const ACKS_FROM_END: usize = 53;
 
 fn acquire_frame() -> Vec<u8> {
-    let mut out = Vec::new();
-    acquire().encode_frame(RequestId(5), &mut out).unwrap();
-    out
+    frame_of(&acquire(), 5)
 }
 
 fn put_u32(frame: &mut [u8], from_end: usize, number: u32) {
@@ -268,18 +233,11 @@ fn too_many_items_are_not_a_malformed_frame() {
     let Command::Acquire { caller, .. } = &mut request.command else { unreachable!() };
     caller.acks = vec![leasehold_protocol::ids::Number(1); 65];
     let mut server = open_server();
-    let mut out = Vec::new();
-    Request::Command(request).encode_frame(RequestId(9), &mut out).unwrap();
-    server.feed(&out, 0);
+    server.feed(&frame_of(&Request::Command(request), 9), 0);
     assert_eq!(server.poll_event(), None);
-    let output = server.take_output(Vec::new());
-    let mut decoder = Decoder::new(REPLY_BODY_MAX);
-    decoder.feed(&output);
-    let frame = decoder.next().unwrap().unwrap();
-    let Reply::Error(error) = Reply::decode(frame.kind, frame.body).unwrap() else {
-        panic!("an error");
-    };
-    assert_eq!((frame.id, error.code), (RequestId(9), ErrorCode::TOO_MANY_ITEMS));
+    let replies = replies_of(&server.take_output(Vec::new()));
+    let [(id, Reply::Error(error))] = &replies[..] else { panic!("{replies:?}") };
+    assert_eq!((*id, error.code), (RequestId(9), ErrorCode::TOO_MANY_ITEMS));
     assert!(error.message.contains("acks: 65 is above the limit of 64"), "{}", error.message);
     assert!(!server.is_over());
 }
@@ -310,9 +268,7 @@ fn messages_are_cut_at_a_characters_border() {
     let error = ErrorReply::new(ErrorCode::INTERNAL, "é".repeat(1_000_000));
     assert!(error.message.len() <= 1_024 && error.message.chars().all(|letter| letter == 'é'));
     let mut server = open_server();
-    let mut out = Vec::new();
-    acquire().encode_frame(RequestId(3), &mut out).unwrap();
-    server.feed(&out, 0);
+    server.feed(&frame_of(&acquire(), 3), 0);
     server.poll_event().unwrap();
     let huge = ErrorReply { message: "x".repeat(5_000_000), ..error };
     let answer = server.reply(RequestId(3), &Reply::Error(huge));

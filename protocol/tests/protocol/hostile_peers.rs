@@ -19,9 +19,11 @@ use leasehold_protocol::peer::{
 };
 use leasehold_protocol::reply::Reply;
 use leasehold_protocol::request::Request;
-use leasehold_testkit::hostile::frames::{Tally, check_as, decode_within_bound, mutation};
-use leasehold_testkit::hostile::{CORPUS, Random, Shown, corpus, times};
+use leasehold_testkit::hostile::Random;
+use leasehold_testkit::hostile::frames::{Tally, check_as, decode_within_bound};
 use leasehold_testkit::samples::{replies, requests};
+
+use crate::hostile::mutate;
 
 /// Inputs that once revealed a fault.
 /// A forwarded request of a client: its kind, then its body.
@@ -254,18 +256,5 @@ fn every_frame_of_a_peer_decodes_as_what_it_is() {
 
 #[test]
 fn mutated_frames_of_peers_are_refused_or_are_values() {
-    let frames = all_frames();
-    let mut random = Random::of_test(4);
-    let mut tally = Tally::default();
-    let mut try_one = |bytes: &[u8]| {
-        let _shown = Shown { format: "peer", bytes };
-        tally.take(bytes, PEER_BODY_MAX, decode);
-    };
-    for bytes in &corpus(CORPUS, "peer") {
-        try_one(bytes);
-    }
-    for _ in 0..times(250_000) {
-        try_one(&mutation(&mut random, &frames));
-    }
-    tally.require_depth();
+    mutate(("peer", PEER_BODY_MAX), &all_frames(), Random::of_test(4), 250_000, decode);
 }

@@ -3,12 +3,12 @@
 #![allow(clippy::unwrap_used, reason = "the helpers of a test are part of it")]
 
 use leasehold_protocol::conn::{ClientConn, ClientEvent, ServerConn, ServerEvent};
-use leasehold_protocol::ids::{ClusterId, NodeId, RequestId};
+use leasehold_protocol::ids::{ClusterId, NodeId};
 use leasehold_protocol::limits::OUTPUT_LEN_HIGH;
 use leasehold_protocol::reply::{NodeAddress, Reply, ServerHello};
 use leasehold_testkit::samples::{CLUSTER, acquire, granted, server_hello};
 
-use crate::conn::{assert_refuses, handshake};
+use crate::conn::{assert_refuses, handshake, reply_frame};
 
 /// Returns a client that expects `cluster`, and its server, after a handshake at time 0.
 fn open_pair(cluster: ClusterId) -> (ClientConn, ServerConn) {
@@ -59,9 +59,7 @@ fn a_node_does_not_change_its_cluster_on_an_open_connection() {
             ServerHello { key_hash: 2, ..changed() },
         ] {
             let (mut client, _) = open_pair(expected);
-            let mut out = Vec::new();
-            Reply::Hello(hello).encode_frame(RequestId(0), &mut out).unwrap();
-            client.feed(&out, 0);
+            client.feed(&reply_frame(&Reply::Hello(hello), 0), 0);
             assert_refuses(&mut client);
         }
     }

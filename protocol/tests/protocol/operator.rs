@@ -12,7 +12,7 @@ use leasehold_protocol::reply::Reply;
 use leasehold_protocol::request::{ProvedRequest, Request};
 use leasehold_testkit::samples::{requests, server_hello};
 
-use crate::conn::handshake;
+use crate::conn::{frame_of, handshake};
 
 const SECRET: &[u8] = b"the cluster secret";
 const NONCE: [u8; 32] = [7; 32];
@@ -122,9 +122,7 @@ fn a_proof_counts_once_and_on_its_own_connection() {
     assert_eq!(code_of(&answered[0].1), ErrorCode::AUTH_FAILED);
     // The whole frame again, under its own id, after that id has become free.
     server.reply(id, &Reply::Transferred);
-    let mut frame = Vec::new();
-    proved(id).encode_frame(id, &mut frame).unwrap();
-    server.feed(&frame, 0);
+    server.feed(&frame_of(&proved(id), id.0), 0);
     assert_eq!(server.poll_event(), None);
     // The same frame on another connection of the node.
     let (mut client, mut other) = open(b"", self::server(SECRET, [8; 32]));
