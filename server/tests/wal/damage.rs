@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use crate::wal_support;
-use crate::wal_support::{A, B, Call, History, open_with, random_calls, run};
+use crate::wal_support::{A, B, Call, History, open_with, random_calls, run, with_new_log};
 use leasehold_server::env::Disk;
 use leasehold_server::wal::{WalConfig, WalError};
 use leasehold_sim_env::disk::{Io, SimDisk};
@@ -21,16 +21,12 @@ fn recover(disk: &SimDisk) -> Result<wal_support::State, WalError> {
 }
 
 fn closed_log(calls: Vec<Call>) -> (SimDisk, History) {
-    let disk = wal_support::disk();
-    let history = History::default();
-    run(1, async {
-        let (log, _) = open_with(tiny(), &disk).await.unwrap();
+    with_new_log(tiny(), async |log, history, _| {
         for call in calls {
-            history.flushed(&log, call).await;
+            history.flushed(log, call).await;
         }
         log.close().await.unwrap();
-    });
-    (disk, history)
+    })
 }
 
 /// What a byte of a segment belongs to.
@@ -79,15 +75,12 @@ fn parts(name: &str, bytes: &[u8]) -> Parts {
 /// Creates a log of several segments, each with entries that are still needed. Every append shares
 /// a flush with a vote. A closed log ends with a seal.
 fn long_log(close: bool) -> (SimDisk, History) {
-    let disk = wal_support::disk();
-    let history = History::default();
-    run(1, async {
-        let (log, _) = open_with(tiny(), &disk).await.unwrap();
+    let (disk, history) = with_new_log(tiny(), async |log, history, _| {
         for index in 1..=14_u64 {
             let shard = if index % 2 == 0 { A } else { B };
             let call = Call::Append { shard, index: index.div_ceil(2), len: 4001 };
-            history.call(&log, call).await.unwrap();
-            history.call(&log, Call::Vote { shard, vote: index as u8 }).await.unwrap();
+            history.call(log, call).await.unwrap();
+            history.call(log, Call::Vote { shard, vote: index as u8 }).await.unwrap();
         }
         if close {
             log.close().await.unwrap();

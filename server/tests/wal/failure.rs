@@ -9,6 +9,7 @@ use std::rc::Rc;
 use crate::wal_support;
 use crate::wal_support::{
     A, B, C, Call, History, Log, open, open_with, payload, random_calls, recover, run, small,
+    with_new_log,
 };
 use leasehold_server::wal::{WalConfig, WalError, WalFailed};
 use leasehold_sim_env::disk::{Io, SimDisk, SimDiskConfig, Tear};
@@ -44,18 +45,15 @@ async fn assert_latched(log: &Log, kind: ErrorKind, disk: &SimDisk) {
 
 #[test]
 fn the_first_failed_sync_is_final() {
-    let disk = wal_support::disk();
-    let history = History::default();
-    run(1, async {
-        let (log, _) = open(&disk).await;
-        history.flushed(&log, append(1, 100)).await;
+    let (disk, history) = with_new_log(small(), async |log, history, disk| {
+        history.flushed(log, append(1, 100)).await;
         assert_eq!(history.acked.get(), 1);
         disk.fail(Io::Sync, 0, ErrorKind::Other);
-        history.call(&log, append(2, 100)).await.unwrap();
-        let vote = history.call(&log, Call::Vote { shard: B, vote: 3 }).await;
+        history.call(log, append(2, 100)).await.unwrap();
+        let vote = history.call(log, Call::Vote { shard: B, vote: 3 }).await;
         assert!(matches!(vote, Err(WalFailed::Failed(_))));
         assert_eq!((history.acked.get(), history.errors.get()), (1, 1));
-        assert_latched(&log, ErrorKind::Other, &disk).await;
+        assert_latched(log, ErrorKind::Other, disk).await;
         let message = log.failed().unwrap().to_string();
         assert!(message.starts_with("sync wal-0000000000000001.seg: simulated"), "{message}");
     });
@@ -66,10 +64,8 @@ fn the_first_failed_sync_is_final() {
 /// The callbacks of records after the failing flush receive the failure too, in order.
 #[test]
 fn whatever_waits_is_told_of_the_failure() {
-    let disk = wal_support::disk();
     let told = Rc::new(RefCell::new(Vec::new()));
-    run(1, async {
-        let (log, _) = open_with(WalConfig { batch_len_max: 1, ..small() }, &disk).await.unwrap();
+    with_new_log(WalConfig { batch_len_max: 1, ..small() }, async |log, _, disk| {
         disk.fail(Io::Sync, 2, ErrorKind::Other);
         for index in 1..=6 {
             let told = told.clone();
@@ -301,11 +297,9 @@ fn disk_use_stays_bounded_while_purging() {
 /// the disk.
 #[test]
 fn a_shard_that_pins_too_much_is_named() {
-    let disk = wal_support::disk();
     let config = WalConfig { pin_bytes_max: 4 * SEGMENT_LEN, segments_max: 10, ..small() };
     let asked: Rc<RefCell<Vec<(u32, u64)>>> = Rc::default();
-    run(1, async {
-        let (log, _) = open_with(config.clone(), &disk).await.unwrap();
+    let (disk, _) = with_new_log(config.clone(), async |log, _, _| {
         let told = asked.clone();
         log.on_pin(move |shard, bytes| told.borrow_mut().push((shard.0, bytes / SEGMENT_LEN)));
         // B writes only once; A keeps purging.
@@ -396,10 +390,8 @@ fn a_log_at_its_bound_can_be_opened_and_purged() {
 /// Whoever pins anything is asked for a snapshot until there is room again.
 #[test]
 fn a_log_that_is_nearly_full_gets_itself_shortened() {
-    let disk = wal_support::disk();
     let config = WalConfig { segments_max: 8, ..small() };
-    run(1, async {
-        let (log, _) = open_with(config, &disk).await.unwrap();
+    with_new_log(config, async |log, _, _| {
         let asked = Rc::new(Cell::new(0));
         let count = asked.clone();
         log.on_pin(move |_, _| count.set(count.get() + 1));
@@ -437,10 +429,8 @@ fn a_disk_with_room_again_is_noticed() {
 
 #[test]
 fn staging_is_bounded_and_says_busy() {
-    let disk = wal_support::disk();
     let config = WalConfig { staged_len_max: 30_000, ..small() };
-    run(1, async {
-        let (log, _) = open_with(config, &disk).await.unwrap();
+    with_new_log(config, async |log, _, _| {
         let shard = log.shard(A);
         let acked = Rc::new(Cell::new(0));
         let count = |acked: &Rc<Cell<u64>>| {
@@ -482,9 +472,7 @@ fn staging_is_bounded_and_says_busy() {
 /// One flush covers all shards, and callbacks run in the order of staging.
 #[test]
 fn a_flush_is_shared_and_callbacks_keep_order() {
-    let disk = wal_support::disk();
-    run(1, async {
-        let (log, _) = open(&disk).await;
+    with_new_log(small(), async |log, _, _| {
         let order: Rc<RefCell<Vec<u64>>> = Rc::default();
         let tell = |number: u64| {
             let order = order.clone();
@@ -527,9 +515,7 @@ fn a_flush_is_shared_and_callbacks_keep_order() {
 #[test]
 #[should_panic(expected = "entry 3 does not follow")]
 fn a_gap_between_entries_is_a_bug_of_the_caller() {
-    let disk = wal_support::disk();
-    run(1, async {
-        let (log, _) = open(&disk).await;
+    with_new_log(small(), async |log, _, _| {
         log.shard(A).append([(1, payload(1, 10))], |_| {}).unwrap();
         drop(log.shard(A).append([(3, payload(3, 10))], |_| {}));
     });

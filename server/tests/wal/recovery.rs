@@ -10,7 +10,7 @@ use std::time::Duration;
 use crate::wal_support;
 use crate::wal_support::{
     A, B, C, Call, History, IDENTITY, ShardId, State, open, open_as, open_with, recover, run,
-    small, without_committed,
+    small, with_new_log, without_committed,
 };
 use leasehold_protocol::ids::{ClusterId, DiskId, NodeId};
 use leasehold_server::env::Disk;
@@ -43,11 +43,8 @@ async fn append_each(log: &wal_support::Log, history: &History, first: u64, last
 
 /// Creates a log with the entries 1 to 5, each in its own flush, and with a seal if `sealed`.
 fn five_entries(sealed: bool) -> (SimDisk, History) {
-    let disk = wal_support::disk();
-    let history = History::default();
-    run(1, async {
-        let (log, _) = open(&disk).await;
-        append_each(&log, &history, 1, 5).await;
+    let (disk, history) = with_new_log(small(), async |log, history, _| {
+        append_each(log, history, 1, 5).await;
         if sealed {
             log.close().await.unwrap();
         }
@@ -76,8 +73,6 @@ fn indexes(state: &State) -> Vec<u64> {
 /// Several shards with every kind of record, closed in order.
 #[test]
 fn what_was_written_is_read_again() {
-    let disk = wal_support::disk();
-    let history = History::default();
     let calls = [
         append(1),
         append(2),
@@ -90,11 +85,9 @@ fn what_was_written_is_read_again() {
         Call::Mark { shard: A, mark: 9 },
         Call::Vote { shard: A, vote: 8 },
     ];
-    run(1, async {
-        let (log, found) = open(&disk).await;
-        assert!(found.is_empty());
+    let (disk, history) = with_new_log(small(), async |log, history, _| {
         for call in calls {
-            history.call(&log, call).await.unwrap();
+            history.call(log, call).await.unwrap();
         }
         log.shard(A).committed(b"committed").unwrap();
         log.close().await.unwrap();
@@ -108,8 +101,6 @@ fn what_was_written_is_read_again() {
 /// Truncated and rewritten entries, a gap after a purge beyond the end, and an emptied log.
 #[test]
 fn truncation_and_purge_are_replayed_in_order() {
-    let disk = wal_support::disk();
-    let history = History::default();
     let calls = [
         append(1),
         append(2),
@@ -132,21 +123,16 @@ fn truncation_and_purge_are_replayed_in_order() {
                 history.call(&log, call.clone()).await.unwrap();
             }
             log.close().await.unwrap();
-            history.check(len, &recover_inside(&disk).await);
+            history.check(len, &open(&disk).await.1);
         });
     }
-    run(1, async {
-        let (log, _) = open(&disk).await;
+    let (disk, history) = with_new_log(small(), async |log, history, _| {
         for call in calls {
-            history.call(&log, call).await.unwrap();
+            history.call(log, call).await.unwrap();
         }
         log.shard(A).flush().await.unwrap();
     });
     history.check(11, &recover(&disk).unwrap());
-}
-
-async fn recover_inside(disk: &SimDisk) -> State {
-    open(disk).await.1
 }
 
 #[test]
@@ -210,13 +196,10 @@ fn a_seal_protects_the_last_flush() {
 
 #[test]
 fn an_idle_log_seals_once() {
-    let disk = wal_support::disk();
-    let history = History::default();
-    run(1, async {
-        let (log, _) = open(&disk).await;
+    with_new_log(small(), async |log, history, _| {
         sleep_ms(500).await;
         assert_eq!(log.metrics().seals, 1, "the opening is sealed too");
-        append_each(&log, &history, 1, 1).await;
+        append_each(log, history, 1, 1).await;
         sleep_ms(50).await;
         assert_eq!(log.metrics().seals, 1);
         sleep_ms(100).await;
@@ -301,15 +284,12 @@ fn the_new_segments_name_is_durable_before_it_is_used() {
 fn a_full_segment_can_be_sealed() {
     let capacity = small().segment_len - RECORDS;
     for left in (0..=96).step_by(16) {
-        let disk = wal_support::disk();
-        let history = History::default();
         let longest = 32 + 8 + 16 * 1024_u64;
         let last_len = capacity - 3 * longest.next_multiple_of(16) - left;
-        run(1, async {
-            let (log, _) = open(&disk).await;
+        let (disk, history) = with_new_log(small(), async |log, history, _| {
             for (index, len) in (1..).zip([longest, longest, longest, last_len]) {
                 let call = Call::Append { shard: A, index, len: len as usize - 40 };
-                history.flushed(&log, call).await;
+                history.flushed(log, call).await;
             }
             sleep_ms(500).await;
             assert_eq!(log.metrics().segments, if left < 32 { 2 } else { 1 });
@@ -342,13 +322,10 @@ fn a_cut_is_recorded_and_stays() {
 /// must remain valid too.
 #[test]
 fn a_cut_of_a_segment_that_stays_holds_too() {
-    let disk = wal_support::disk();
-    let history = History::default();
     let long = |index| Call::Append { shard: A, index, len: 6000 };
-    run(1, async {
-        let (log, _) = open(&disk).await;
+    let (disk, _) = with_new_log(small(), async |log, history, _| {
         for index in 1..=7 {
-            history.flushed(&log, long(index)).await;
+            history.flushed(log, long(index)).await;
         }
     });
     disk.lose_power(&[], 0);
@@ -428,18 +405,14 @@ fn remove(disk: &SimDisk, name: &str) {
 
 /// Creates a log of several segments, none of which can be deleted.
 fn long_log() -> (SimDisk, History) {
-    let disk = wal_support::disk();
-    let history = History::default();
-    run(1, async {
-        let (log, _) = open(&disk).await;
+    with_new_log(small(), async |log, history, _| {
         for index in 1..=30 {
             let call = Call::Append { shard: A, index, len: 10_000 };
-            history.call(&log, call).await.unwrap();
+            history.call(log, call).await.unwrap();
         }
-        history.call(&log, Call::Vote { shard: B, vote: 1 }).await.unwrap();
+        history.call(log, Call::Vote { shard: B, vote: 1 }).await.unwrap();
         log.close().await.unwrap();
-    });
-    (disk, history)
+    })
 }
 
 #[test]
@@ -448,13 +421,9 @@ fn a_missing_segment_is_noticed() {
     let used: Vec<String> = names(&disk);
     assert!(used.len() >= 6, "{used:?}");
     history.check(31, &recover(&disk).unwrap());
-    let (newest, older) = {
-        let (disk, _) = long_log();
-        // Two are blank.
-        let newest = names(&disk).len() - 3;
-        (newest, 0..newest)
-    };
-    for number in older {
+    // Two are blank.
+    let newest = used.len() - 3;
+    for number in 0..newest {
         let (disk, _) = long_log();
         let name = names(&disk)[number].clone();
         remove(&disk, &name);
@@ -519,9 +488,7 @@ fn starting_again_and_again_does_not_fill_the_disk() {
 #[test]
 fn a_large_checkpoint_leaves_less_room_for_what_is_carried() {
     let config = WalConfig { segment_len: 32 * 1024, ..small() };
-    let disk = wal_support::disk();
-    run(1, async {
-        let (log, _) = open_with(config.clone(), &disk).await.unwrap();
+    let (disk, _) = with_new_log(config.clone(), async |log, _, _| {
         for number in 0..24 {
             log.shard(ShardId(number)).save_vote(&[1; BLOB_LEN_MAX]).await.unwrap();
         }
@@ -565,9 +532,7 @@ fn starting_again_and_again_with_a_long_log_keeps_few_segments() {
 /// The commit position is written along with other records and is never ahead of its entries.
 #[test]
 fn commit_positions_are_saved_lazily() {
-    let disk = wal_support::disk();
-    run(1, async {
-        let (log, _) = open(&disk).await;
+    with_new_log(small(), async |log, _, disk| {
         let shard = log.shard(A);
         shard.append([(1, wal_support::payload(1, 10))], |_| {}).unwrap();
         shard.flush().await.unwrap();
@@ -625,9 +590,7 @@ fn a_contradictory_configuration_is_refused_with_every_reason() {
 /// delete segments.
 #[test]
 fn votes_of_quiet_shards_survive_purges() {
-    let disk = wal_support::disk();
-    run(1, async {
-        let (log, _) = open(&disk).await;
+    let (disk, _) = with_new_log(small(), async |log, _, _| {
         log.shard(B).save_vote(b"B's vote").await.unwrap();
         log.shard(C).snapshot_mark(b"C's mark").unwrap();
         log.shard(C).purge(41, b"C's log id").unwrap();

@@ -60,6 +60,20 @@ pub async fn open(disk: &SimDisk) -> (Log, State) {
     open_with(small(), disk).await.expect("a sound log opens")
 }
 
+/// Runs `test` on a new log, in its own simulated world. Returns the disk and the calls made.
+pub fn with_new_log(
+    config: WalConfig,
+    test: impl AsyncFnOnce(&Log, &History, &SimDisk),
+) -> (SimDisk, History) {
+    let (disk, history) = (disk(), History::default());
+    run(1, async {
+        let (log, found) = open_with(config, &disk).await.expect("an empty disk opens");
+        assert!(found.is_empty());
+        test(&log, &history, &disk).await;
+    });
+    (disk, history)
+}
+
 /// Opens a log in its own simulated world, only to return its recovered state.
 pub fn recover(disk: &SimDisk) -> Result<State, WalError> {
     run(1, async { open_with(small(), disk).await.map(|(_, state)| state) })
