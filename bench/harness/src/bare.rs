@@ -1,15 +1,19 @@
 //! Shared parts of the recipes: a client of the wire protocol that sends exactly what it is given,
 //! and queries to nodes.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
+use crate::actor::Actor;
 use crate::clock::Deadline;
 use crate::cluster::{Cluster, PATIENCE, Spec};
-use crate::wire::{Wire, refusal};
+use crate::wire::{Wire, error_of, refusal};
 use crate::{process, random};
+use leasehold_check::history::Recorder;
 use leasehold_protocol::command::{Caller, Command, Want};
-use leasehold_protocol::error::ErrorCode;
+use leasehold_protocol::error::{ErrorClass, ErrorCode};
 use leasehold_protocol::ids::{
     HoldSetVersion, LeaseId, Mode, NodeId, Number, RequestId, Secret, ShardId, Token,
 };
@@ -26,6 +30,8 @@ use leasehold_testkit::plain;
 pub const TIMEOUT_MS: u32 = 3_000;
 /// Time within which a running node answers.
 pub const LIMIT: Duration = Duration::from_secs(20);
+/// Maximum number of requests in flight.
+pub const AT_ONCE: usize = 500;
 const SHARD: ShardId = ShardId(0);
 
 /// Returns whether the long form of the recipes is selected: more rounds and longer times.
@@ -229,12 +235,25 @@ pub fn connect(addr: SocketAddr) -> Wire {
     wire.expect("just made")
 }
 
-/// Starts a cluster and returns it with its leader and a connection to that node.
-pub fn at_leader(spec: Spec) -> (Cluster, u64, Wire) {
+/// Starts a cluster and returns it with its leader.
+pub fn with_leader(spec: Spec) -> (Cluster, u64) {
     let cluster = Cluster::start(spec).expect("a cluster");
     let leader = cluster.wait_leader(0, PATIENCE).expect("a leader");
+    (cluster, leader)
+}
+
+/// Starts a cluster and returns it with its leader and a connection to that node.
+pub fn at_leader(spec: Spec) -> (Cluster, u64, Wire) {
+    let (cluster, leader) = with_leader(spec);
     let wire = connect(cluster.addresses(leader).client);
     (cluster, leader, wire)
+}
+
+/// Returns a client of these nodes with an open session, whose history is not kept.
+pub fn actor(endpoints: Vec<SocketAddr>, client: u32, ttl_ms: u32) -> Actor {
+    let mut actor = Actor::new(client, endpoints, Recorder::new(), Arc::default());
+    actor.open(ttl_ms, PATIENCE).expect("a session");
+    actor
 }
 
 /// Repeats a request until its answer is not retryable. Only for a cluster that is healthy or about
@@ -243,18 +262,16 @@ pub fn call(wire: &mut Wire, request: &Request) -> Reply {
     let deadline = Deadline::after(PATIENCE);
     loop {
         let reply = wire.call(request, LIMIT).expect("an answer");
-        let again = match &reply {
-            Reply::Error(error) => {
-                error.code.class() != leasehold_protocol::error::ErrorClass::NotApplied
-            }
-            _ => false,
-        };
-        if !again {
+        if !is_retryable(&reply) {
             return reply;
         }
         assert!(!deadline.passed(), "still refused: {reply:?}");
         std::thread::sleep(process::POLL);
     }
+}
+
+fn is_retryable(reply: &Reply) -> bool {
+    error_of(reply).is_some_and(|error| error.code.class() != ErrorClass::NotApplied)
 }
 
 /// Sends a command and returns its outcome.
@@ -280,6 +297,27 @@ pub fn opened(reply: &Reply, secret: Secret) -> Lease {
 pub fn open_lease(wire: &mut Wire, ttl_ms: u32) -> Lease {
     let (secret, request) = open(ttl_ms);
     opened(&call(wire, &request), secret)
+}
+
+/// Opens many leases. After a retryable error it asks for another.
+pub fn open_leases(wire: &mut Wire, count: usize, ttl_ms: u32) -> Vec<Lease> {
+    let deadline = Deadline::after(4 * PATIENCE);
+    let mut leases = Vec::new();
+    // In batches that a node accepts without answering `busy`.
+    while leases.len() < count {
+        let mut secrets = BTreeMap::new();
+        for _ in 0..(count - leases.len()).min(AT_ONCE) {
+            let (secret, request) = open(ttl_ms);
+            secrets.insert(wire.send_patiently(&request), secret);
+        }
+        for _ in 0..secrets.len() {
+            match wire.recv(Deadline::after(PATIENCE)).expect("connected").expect("an answer") {
+                (_, reply) if is_retryable(&reply) && !deadline.passed() => {}
+                (id, reply) => leases.push(opened(&reply, secrets[&id])),
+            }
+        }
+    }
+    leases
 }
 
 /// Acquires a free key.

@@ -15,6 +15,8 @@ use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use crate::actor::{Actor, Failed, Held};
+use crate::cluster::Cluster;
+use crate::finals;
 use leasehold_check::history::{FaultKind, Recorder};
 
 mod library;
@@ -86,21 +88,24 @@ pub struct Contention {
 impl Contention {
     /// Starts the clients.
     pub fn start(endpoints: &[SocketAddr], recorder: &Recorder, plan: &Plan) -> Self {
-        let shared = Arc::new(Shared::default());
-        let stop = Arc::new(AtomicBool::new(false));
-        let threads = (0..plan.clients).map(|index| {
-            let client = Client {
-                number: plan.first_client + index,
-                endpoints: endpoints.to_vec(),
-                recorder: recorder.clone(),
-                stop: Arc::clone(&stop),
-                shared: Arc::clone(&shared),
-                plan: plan.clone(),
-                rng: SmallRng::seed_from_u64(plan.seed.wrapping_add(u64::from(index) << 32)),
-            };
-            std::thread::spawn(move || client.run())
-        });
-        Self { threads: threads.collect(), shared, stop }
+        let mut load = Self { shared: Arc::default(), stop: Arc::default(), threads: Vec::new() };
+        for client in load.clients(endpoints, recorder, plan) {
+            load.threads.push(std::thread::spawn(move || client.run()));
+        }
+        load
+    }
+
+    fn clients(&self, endpoints: &[SocketAddr], recorder: &Recorder, plan: &Plan) -> Vec<Client> {
+        let client = |number| Client {
+            number,
+            endpoints: endpoints.to_vec(),
+            recorder: recorder.clone(),
+            stop: Arc::clone(&self.stop),
+            shared: Arc::clone(&self.shared),
+            plan: plan.clone(),
+            rng: SmallRng::seed_from_u64(plan.seed.wrapping_add(u64::from(number) << 32)),
+        };
+        (plan.first_client..plan.first_client + plan.clients).map(client).collect()
     }
 
     /// Adds clients that use the `leasehold` crate and generate the same load.
@@ -110,8 +115,7 @@ impl Contention {
         recorder: &Recorder,
         plan: &Plan,
     ) {
-        let thread = library::start(endpoints, recorder, plan, &self.shared, &self.stop);
-        self.threads.push(thread);
+        self.threads.push(library::start(self.clients(endpoints, recorder, plan)));
     }
 
     /// Returns the number of grants so far.
@@ -145,6 +149,16 @@ impl Contention {
     /// Freezes the load: holders keep their holds, all other clients wait.
     pub fn freeze(&self) {
         self.shared.freeze.store(true, Ordering::Relaxed);
+    }
+
+    /// Freezes the load, records the final state, and ends the load after `linger`. Asserts that no
+    /// session was lost and that every call was answered.
+    pub fn finish(self, cluster: &Cluster, recorder: &Recorder, linger: Duration) {
+        self.freeze();
+        finals::record(cluster, recorder);
+        std::thread::sleep(linger);
+        assert_eq!((self.lost(), self.stuck()), (0, 0), "lost sessions, calls without an answer");
+        self.end();
     }
 
     /// Stops all clients immediately, without closing their sessions.

@@ -11,9 +11,10 @@ use leasehold_protocol::reply::{KeyInfo, Reply, Role};
 use leasehold_protocol::request::{Freshness, ListRequest, Request, StatusRequest};
 
 use crate::clock::{Deadline, now_ns};
+use crate::cluster::{Cluster, PATIENCE};
 use crate::process::POLL;
 use crate::wire::Wire;
-use leasehold_check::history::{FinalKey, FinalNode, FinalState};
+use leasehold_check::history::{FinalKey, FinalNode, FinalState, Record, Recorder};
 
 /// Timeout of a single request.
 const LIMIT: Duration = Duration::from_secs(3);
@@ -31,6 +32,11 @@ pub fn read(endpoints: &[SocketAddr], shard: u32, limit: Duration) -> io::Result
             Ok(_) | Err(_) => std::thread::sleep(POLL),
         }
     }
+}
+
+/// Records the final state of the first shard.
+pub fn record(cluster: &Cluster, recorder: &Recorder) {
+    recorder.push(Record::Final(read(&cluster.endpoints(), 0, PATIENCE).expect("a final state")));
 }
 
 fn at_rest(state: &FinalState) -> bool {

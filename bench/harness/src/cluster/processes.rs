@@ -18,10 +18,17 @@ use crate::process::{POLL, Process};
 const PORT_IN_USE: i32 = 3;
 
 impl Cluster {
-    pub(super) fn start_all(&mut self) -> io::Result<()> {
+    /// Starts all nodes and waits until they are ready.
+    pub fn start_all(&mut self) -> io::Result<()> {
         for id in self.ids() {
             self.spawn(id)?;
         }
+        self.wait_ready(PATIENCE)
+    }
+
+    /// Starts a node that has ended, and waits until all running ones are ready.
+    pub fn revive(&mut self, id: u64) -> io::Result<()> {
+        self.spawn(id)?;
         self.wait_ready(PATIENCE)
     }
 

@@ -5,48 +5,27 @@
 //! verify. The clock is read before the library is queried, so a claim never overstates the
 //! validity.
 
-use std::net::SocketAddr;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use leasehold::{Client, Config, Error, ErrorKind, Guard, HoldState};
-use rand::rngs::SmallRng;
-use rand::{RngExt as _, SeedableRng as _};
+use leasehold::{Config, Error, ErrorKind, Guard, HoldState};
+use rand::RngExt as _;
 
-use super::{Plan, Shared, key_name};
+use super::Client;
 use crate::clock::now_ns;
-use leasehold_check::history::{Claim, Lost, OpKind, Outcome, Record, Recorder};
+use crate::runtime;
+use leasehold_check::history::{Claim, Lost, OpKind, Outcome, Record};
 
 /// How often a holder checks its guard, and a waiting task the flags.
 const LOOK: Duration = Duration::from_millis(100);
 
-/// Starts `plan.clients` tasks.
-pub(super) fn start(
-    endpoints: &[SocketAddr],
-    recorder: &Recorder,
-    plan: &Plan,
-    shared: &Arc<Shared>,
-    stop: &Arc<AtomicBool>,
-) -> JoinHandle<()> {
-    let list: Vec<String> = endpoints.iter().map(ToString::to_string).collect();
-    let endpoints = list.join(",");
-    let tasks: Vec<Task> = (0..plan.clients)
-        .map(|index| Task {
-            number: plan.first_client + index,
-            endpoints: endpoints.clone(),
-            recorder: recorder.clone(),
-            stop: Arc::clone(stop),
-            shared: Arc::clone(shared),
-            plan: plan.clone(),
-            rng: SmallRng::seed_from_u64(plan.seed.wrapping_add(u64::from(index) << 40)),
-        })
-        .collect();
+/// Starts a task for each client.
+pub(super) fn start(clients: Vec<Client>) -> JoinHandle<()> {
     std::thread::spawn(move || {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        runtime.expect("a runtime").block_on(async move {
-            let running: Vec<_> = tasks.into_iter().map(|task| tokio::spawn(task.run())).collect();
+        runtime::on_this_thread().block_on(async move {
+            let running: Vec<_> =
+                clients.into_iter().map(|client| tokio::spawn(client.run_library())).collect();
             for task in running {
                 task.await.expect("a client of the load does not panic");
             }
@@ -54,18 +33,8 @@ pub(super) fn start(
     })
 }
 
-struct Task {
-    number: u32,
-    endpoints: String,
-    recorder: Recorder,
-    stop: Arc<AtomicBool>,
-    shared: Arc<Shared>,
-    plan: Plan,
-    rng: SmallRng,
-}
-
-impl Task {
-    async fn run(mut self) {
+impl Client {
+    async fn run_library(mut self) {
         let Some(client) = self.connect().await else { return };
         let ttl = Duration::from_millis(u64::from(self.plan.ttl_ms));
         let session = client.session(ttl).expect("the plan's TTL is in range");
@@ -75,20 +44,21 @@ impl Task {
             let Some(guard) = self.acquire(&session, &key, wait_ms).await else { continue };
             self.hold(&guard).await;
             if self.frozen() {
-                return self.keep(guard).await;
+                return self.keep_guard(guard).await;
             }
             self.release(guard).await;
         }
         let key = self.key();
         if let Some(guard) = self.acquire(&session, &key, u32::MAX).await {
-            self.keep(guard).await;
+            self.keep_guard(guard).await;
         }
     }
 
-    async fn connect(&self) -> Option<Client> {
-        let config = Config::new(&self.endpoints).expect("the endpoints are addresses");
+    async fn connect(&self) -> Option<leasehold::Client> {
+        let list: Vec<String> = self.endpoints.iter().map(ToString::to_string).collect();
+        let config = Config::new(&list.join(",")).expect("the endpoints are addresses");
         let config = config.label(format!("library-{}", self.number));
-        match Client::with_config(config).await {
+        match leasehold::Client::with_config(config).await {
             Ok(client) => Some(client),
             Err(error) => {
                 eprintln!("client {} cannot connect: {error}", self.number);
@@ -153,7 +123,7 @@ impl Task {
         self.record(&key, OpKind::Release { token }, invoke_ns, outcome);
     }
 
-    async fn keep(&self, guard: Guard) {
+    async fn keep_guard(&self, guard: Guard) {
         while !self.stopped() {
             self.claim(&guard);
             tokio::time::sleep(LOOK).await;
@@ -187,18 +157,6 @@ impl Task {
 
     fn record(&self, key: &str, kind: OpKind, invoke_ns: u64, outcome: Outcome) {
         self.recorder.call(self.number, key, kind, invoke_ns, outcome);
-    }
-
-    fn key(&mut self) -> String {
-        key_name(self.rng.random_range(0..self.plan.keys))
-    }
-
-    fn frozen(&self) -> bool {
-        self.shared.freeze.load(Ordering::Relaxed)
-    }
-
-    fn stopped(&self) -> bool {
-        self.stop.load(Ordering::Relaxed)
     }
 
     async fn until_stopped(&self) {

@@ -33,8 +33,7 @@ fn a_mixed_cluster_serves_and_a_data_directory_changes_sides() {
     let mut cluster = Cluster::prepare(Spec::default()).expect("directories");
     spawn_denied(&mut cluster, 1, libc::EPERM);
     spawn_denied(&mut cluster, 2, libc::ENOSYS);
-    cluster.spawn(3).expect("started");
-    cluster.wait_ready(PATIENCE).expect("ready");
+    cluster.revive(3).expect("ready");
     assert_eq!([io_of(&cluster, 1), io_of(&cluster, 2)], ["epoll", "epoll"]);
     assert!(cluster.log(2).contains("seccomp"), "{}", cluster.log(2));
     let of_this_machine = io_of(&cluster, 3);

@@ -5,7 +5,7 @@
 use leasehold_harness::bare::{
     Lease, TIMEOUT_MS, command, exclusive, outcome, permits, shared, until,
 };
-use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
+use leasehold_harness::cluster::Spec;
 use leasehold_harness::process;
 use leasehold_harness::wire::Wire;
 use leasehold_protocol::command::Command;
@@ -40,8 +40,7 @@ fn claim(wire: &mut Wire, lease: &Lease, number: u64) -> Claimed {
 #[test]
 fn readers_writers_and_permits_through_a_follower() {
     let _slot = process::beside_others();
-    let cluster = Cluster::start(Spec::default()).expect("a cluster");
-    let leader = cluster.wait_leader(0, PATIENCE).expect("a leader");
+    let (cluster, leader) = bare::with_leader(Spec::default());
     let follower = cluster.ids().find(|id| *id != leader).expect("another node");
     let wire = &mut bare::connect(cluster.addresses(follower).client);
     let [a, b, c] = [(); 3].map(|()| bare::open_lease(wire, 60_000));
@@ -90,8 +89,7 @@ fn readers_writers_and_permits_through_a_follower() {
 fn a_lock_delay_ends_also_under_another_leader() {
     const DELAY_MS: u32 = 2_000;
     let _slot = process::beside_others();
-    let cluster = Cluster::start(Spec::default()).expect("a cluster");
-    let leader = cluster.wait_leader(0, PATIENCE).expect("a leader");
+    let (cluster, leader) = bare::with_leader(Spec::default());
     let wire = &mut bare::connect(cluster.addresses(leader).client);
     let next = bare::open_lease(wire, 60_000);
     let mut number = 1;

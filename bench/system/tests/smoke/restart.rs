@@ -7,7 +7,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use leasehold_check::Needs;
-use leasehold_check::history::{FaultKind, FinalKey, Record, Recorder};
+use leasehold_check::history::{FaultKind, FinalKey, Recorder};
 use leasehold_harness::actor::{Actor, Held};
 use leasehold_harness::bare;
 use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
@@ -55,8 +55,7 @@ impl Bench {
 fn the_cluster_secret_is_replaced_and_no_lock_is_lost() {
     let _slot = process::beside_others();
     let mut cluster = Cluster::start(Spec::default()).expect("a cluster");
-    let mut actor = Actor::new(1, cluster.endpoints(), Recorder::new(), Arc::default());
-    actor.open(TTL_MS, PATIENCE).expect("a session");
+    let mut actor = bare::actor(cluster.endpoints(), 1, TTL_MS);
     let held = actor.acquire("kept", u32::MAX, PATIENCE).expect("granted");
     std::fs::write(cluster.secret_file(), "another secret, made later").expect("written");
     for id in cluster.ids() {
@@ -114,8 +113,7 @@ fn everything_is_there_after_all_nodes_were_killed() {
     other.idle(Duration::from_millis(50));
     other.release(&other_held, PATIENCE).expect("still its own");
 
-    let end = finals::read(&bench.cluster.endpoints(), 0, PATIENCE).expect("a final state");
-    bench.recorder.push(Record::Final(end));
+    finals::record(&bench.cluster, &bench.recorder);
     let needs = Needs {
         tokens: 7,
         expiries: 1,

@@ -2,13 +2,13 @@
 //! continue, and ends with the same digest as the others.
 
 use leasehold_check::Needs;
-use leasehold_check::history::{FaultKind, Record, Recorder};
+use leasehold_check::history::{FaultKind, Recorder};
 use leasehold_harness::bare;
 use leasehold_harness::clock::Deadline;
 use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
 use leasehold_harness::contention::{Contention, Plan};
 use leasehold_harness::judge::judge;
-use leasehold_harness::{finals, process};
+use leasehold_harness::process;
 use leasehold_protocol::reply::ShardStatus;
 
 /// Number of entries after which a shard takes a snapshot, and number of entries it keeps behind
@@ -67,12 +67,7 @@ fn a_follower_past_compaction_returns_by_snapshot_under_load() {
     recorder.fault(FaultKind::SnapshotInstalled, follower);
     assert!(load.progress(100, PATIENCE), "writes stopped");
 
-    load.freeze();
-    let end = finals::read(&cluster.endpoints(), 0, PATIENCE).expect("a final state");
-    recorder.push(Record::Final(end));
-    std::thread::sleep(std::time::Duration::from_secs(2));
-    assert_eq!((load.lost(), load.stuck()), (0, 0), "lost sessions, calls without an answer");
-    load.end();
+    load.finish(&cluster, &recorder, std::time::Duration::from_secs(2));
     let needs = Needs {
         handovers: 100,
         acked: 200,

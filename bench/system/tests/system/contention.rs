@@ -5,11 +5,11 @@
 use std::time::Duration;
 
 use leasehold_check::Needs;
-use leasehold_check::history::{FaultKind, Record, Recorder};
+use leasehold_check::history::{FaultKind, Recorder};
 use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
 use leasehold_harness::contention::{Contention, Plan};
 use leasehold_harness::judge::judge;
-use leasehold_harness::{finals, process};
+use leasehold_harness::process;
 use rustix::process::Signal;
 
 /// Number of grants that shows that the cluster serves requests again.
@@ -37,17 +37,6 @@ fn start(cluster: &Cluster, recorder: &Recorder, plan: &Plan) -> Contention {
     load
 }
 
-/// Freezes the load, reads the final state, and ends the load.
-fn finish(cluster: &Cluster, load: Contention, recorder: &Recorder) {
-    load.freeze();
-    let end = finals::read(&cluster.endpoints(), 0, PATIENCE).expect("a final state");
-    recorder.push(Record::Final(end));
-    std::thread::sleep(ONE_RENEWAL);
-    assert_eq!(load.lost(), 0, "sessions were lost");
-    assert_eq!(load.stuck(), 0, "calls had no answer in two minutes");
-    load.end();
-}
-
 #[test]
 fn leaders_killed_under_contention() {
     let _slot = process::beside_others();
@@ -63,12 +52,11 @@ fn leaders_killed_under_contention() {
         cluster.kill(leader).expect("killed");
         progress(&load, &format!("after kill {round}"));
         recorder.fault(FaultKind::Restarted, leader);
-        cluster.spawn(leader).expect("started again");
-        cluster.wait_ready(PATIENCE).expect("ready again");
+        cluster.revive(leader).expect("ready again");
         recorder.fault(FaultKind::Healed, 0);
         progress(&load, &format!("after restart {round}"));
     }
-    finish(&cluster, load, &recorder);
+    load.finish(&cluster, &recorder, ONE_RENEWAL);
     let needs = Needs {
         handovers: 200,
         tokens: 200,
@@ -105,7 +93,7 @@ fn a_leader_stopped_for_twice_the_ttl_expires_nobody() {
     recorder.fault(FaultKind::Healed, 0);
     progress(&load, "after the old leader woke");
     std::thread::sleep(Duration::from_millis(u64::from(ttl_ms)));
-    finish(&cluster, load, &recorder);
+    load.finish(&cluster, &recorder, ONE_RENEWAL);
     let needs = Needs {
         handovers: 100,
         tokens: 100,

@@ -10,14 +10,14 @@ mod s3;
 mod store_settings;
 
 use std::process::{Output, Stdio};
-use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold_check::history::Recorder;
-use leasehold_harness::actor::{Actor, Failed};
+use leasehold_harness::actor::Failed;
 use leasehold_harness::bare;
 use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
 use leasehold_harness::process::{self, Process};
+
+use self::backup::expect;
 
 /// Time limit for an immediate exit, on a busy machine.
 const AT_ONCE: Duration = Duration::from_secs(2);
@@ -50,14 +50,6 @@ fn start_and_fail(cluster: &Cluster, id: u64, changed: &[(&str, String)]) -> Out
     Output { status, stdout: Vec::new(), stderr: std::fs::read(&path).expect("its output") }
 }
 
-fn expect_refusal(output: &Output, code: i32, words: &[&str]) {
-    let text = String::from_utf8_lossy(&output.stderr);
-    assert_eq!(output.status.code(), Some(code), "{text}");
-    for word in words {
-        assert!(text.contains(word), "{word:?} is missing in: {text}");
-    }
-}
-
 #[test]
 fn a_second_server_and_a_foreign_directory_are_refused_with_the_reason() {
     let _slot = process::beside_others();
@@ -69,40 +61,38 @@ fn a_second_server_and_a_foreign_directory_are_refused_with_the_reason() {
     // The same directory on other ports: the error names the process that uses it.
     let output = start_and_fail(&cluster, 1, &elsewhere);
     let pid = cluster.pid(1).expect("node 1 runs").to_string();
-    expect_refusal(&output, DATA_DIR_IN_USE, &[&pid, "node1"]);
+    expect(&output, DATA_DIR_IN_USE, &[&pid, "node1"]);
 
     // The same ports with another directory: the error names the address.
     let dir = cluster.path().join("other");
     let output = start_and_fail(&cluster, 1, &[("data-dir", dir.display().to_string())]);
-    expect_refusal(&output, PORT_IN_USE, &["127.0.0.1"]);
+    expect(&output, PORT_IN_USE, &["127.0.0.1"]);
 
     // The running nodes are not affected.
     assert_eq!(cluster.statuses().len(), 3);
 
     cluster.kill(2).expect("killed");
     let output = start_and_fail(&cluster, 2, &[("cluster", "another".into())]);
-    expect_refusal(&output, DATA_DIR_FOREIGN, &["another", "bench"]);
+    expect(&output, DATA_DIR_FOREIGN, &["another", "bench"]);
     let dir = cluster.data_dir(2).display().to_string();
     let output = start_and_fail(
         &cluster,
         3,
         &[("data-dir", dir), elsewhere[0].clone(), elsewhere[1].clone(), elsewhere[2].clone()],
     );
-    expect_refusal(&output, DATA_DIR_FOREIGN, &["2", "3"]);
+    expect(&output, DATA_DIR_FOREIGN, &["2", "3"]);
     let output = start_and_fail(&cluster, 2, &[("cores", "2".into())]);
-    expect_refusal(&output, DATA_DIR_FOREIGN, &["1", "2", "core"]);
+    expect(&output, DATA_DIR_FOREIGN, &["1", "2", "core"]);
 
     // None of the refused starts has changed the data directory.
-    cluster.spawn(2).expect("started again");
-    cluster.wait_ready(PATIENCE).expect("ready again");
+    cluster.revive(2).expect("ready again");
 }
 
 #[test]
 fn a_wiped_voter_does_not_vote() {
     let _slot = process::beside_others();
     let mut cluster = Cluster::start(Spec::default()).expect("a cluster");
-    let mut actor = Actor::new(1, cluster.endpoints(), Recorder::new(), Arc::default());
-    actor.open(60_000, PATIENCE).expect("a session");
+    let mut actor = bare::actor(cluster.endpoints(), 1, 60_000);
     let held = actor.acquire("k", u32::MAX, PATIENCE).expect("granted");
     actor.release(&held, PATIENCE).expect("released");
 

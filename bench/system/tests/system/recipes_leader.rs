@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use leasehold_bench::load;
 use leasehold_check::Needs;
-use leasehold_check::history::{Record, Recorder};
+use leasehold_check::history::Recorder;
 use leasehold_harness::actor::Actor;
 use leasehold_harness::bare::{LIMIT, scaled, until};
 use leasehold_harness::clock::{Deadline, now_ns, to_ms};
@@ -28,11 +28,7 @@ use leasehold_protocol::request::{Freshness, Request};
 use leasehold_harness::bare;
 
 fn actor(cluster: &Cluster, client: u32, nodes: &[u64], ttl_ms: u32) -> Actor {
-    let endpoints = nodes.iter().map(|id| cluster.endpoint(*id)).collect();
-    let stop = Arc::new(AtomicBool::new(false));
-    let mut actor = Actor::new(client, endpoints, Recorder::new(), stop);
-    actor.open(ttl_ms, PATIENCE).expect("a session");
-    actor
+    bare::actor(nodes.iter().map(|id| cluster.endpoint(*id)).collect(), client, ttl_ms)
 }
 
 /// B18: the old leader reaches only one node, the bridge. The bridge and two more nodes are a
@@ -41,8 +37,7 @@ fn actor(cluster: &Cluster, client: u32, nodes: &[u64], ttl_ms: u32) -> Actor {
 fn a_bridge_does_not_keep_a_majority_from_electing() {
     let _slot = process::beside_others();
     let spec = Spec { nodes: 5, proxied_peers: true, ..Spec::default() };
-    let cluster = Cluster::start(spec).expect("a cluster");
-    let old = cluster.wait_leader(0, PATIENCE).expect("a leader");
+    let (cluster, old) = bare::with_leader(spec);
     let others: Vec<u64> = cluster.ids().filter(|id| *id != old).collect();
     let [bridge, y, z, alone] = others[..] else { panic!("there are five nodes") };
     let cut_ns = now_ns();
@@ -78,8 +73,7 @@ fn a_leader_that_is_cut_off_says_nothing_old() {
     const TIMEOUT: Duration = Duration::from_millis(bare::TIMEOUT_MS as u64);
     let _slot = process::beside_others();
     let spec = Spec { proxied_peers: true, ..Spec::default() };
-    let cluster = Cluster::start(spec).expect("a cluster");
-    let old = cluster.wait_leader(0, PATIENCE).expect("a leader");
+    let (cluster, old) = bare::with_leader(spec);
     let others: Vec<u64> = cluster.ids().filter(|id| *id != old).collect();
     let mut wire = bare::connect(cluster.addresses(old).client);
     let lease = bare::open_lease(&mut wire, TTL_MS);
@@ -118,8 +112,7 @@ fn a_leader_that_is_cut_off_says_nothing_old() {
 fn a_stale_read_tells_its_age_also_where_the_node_is_cut_off() {
     let _slot = process::beside_others();
     let spec = Spec { proxied_peers: true, ..Spec::default() };
-    let cluster = Cluster::start(spec).expect("a cluster");
-    let leader = cluster.wait_leader(0, PATIENCE).expect("a leader");
+    let (cluster, leader) = bare::with_leader(spec);
     let follower = cluster.ids().find(|id| *id != leader).expect("another node");
     let mut actor = actor(&cluster, 1, &[leader], 60_000);
     for node in [leader, follower] {
@@ -245,8 +238,7 @@ fn reads_while_leadership_moves_are_linearizable() {
             until("reads go on", || reads.load(Ordering::Relaxed) >= before + 20);
         }
         load.freeze();
-        let end = finals::read(&cluster.endpoints(), 0, PATIENCE).expect("a final state");
-        recorder.push(Record::Final(end));
+        finals::record(&cluster, &recorder);
         stop.store(true, Ordering::Relaxed);
         moved
     });
@@ -283,8 +275,7 @@ fn a_move_into_a_dying_node_poisons_nobody() {
         }
         let held = client.acquire("kept", u32::MAX, PATIENCE).expect("two nodes serve");
         client.release(&held, PATIENCE).expect("they do");
-        cluster.spawn(target).expect("started again");
-        cluster.wait_ready(PATIENCE).expect("ready again");
+        cluster.revive(target).expect("ready again");
     }
     println!("{rounds} targets killed: {moved} moves were answered as made, {refused} were not");
     // The node that led first leads again, and completes writes.
@@ -408,8 +399,7 @@ fn overload_costs_no_session_and_no_leadership() {
         .flag("election-min-ms", 1_000)
         .flag("election-max-ms", 1_500)
         .flag("watchdog-ms", 20_000);
-    let cluster = Cluster::start(spec).expect("a cluster");
-    let leader = cluster.wait_leader(0, PATIENCE).expect("a leader");
+    let (cluster, leader) = bare::with_leader(spec);
     let closed = load::Plan {
         mode: load::Mode::Closed { in_flight: 32 },
         connections: 48,

@@ -9,17 +9,17 @@ use std::time::Duration;
 
 use leasehold::{Client, Config, ErrorKind, Guard, HoldState, LossCause, Session};
 use leasehold_check::Needs;
-use leasehold_check::history::{Record, Recorder};
+use leasehold_check::history::Recorder;
 use leasehold_harness::bare::{LIMIT, Lease, scaled, until};
 use leasehold_harness::clock::{Deadline, now_ns, to_ms};
 use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
 use leasehold_harness::contention::{Contention, Plan};
 use leasehold_harness::judge::judge;
+use leasehold_harness::process;
 use leasehold_harness::proxy::{Proxy, Rules, Way};
 use leasehold_harness::wire::{Wire, refusal};
-use leasehold_harness::{finals, process};
 use leasehold_protocol::error::ErrorCode;
-use leasehold_protocol::ids::{RequestId, Secret, Token};
+use leasehold_protocol::ids::{RequestId, Token};
 use leasehold_protocol::limits::LAST_ENDS_MAX;
 use leasehold_protocol::outcome::Outcome;
 use leasehold_protocol::reply::Reply;
@@ -116,10 +116,7 @@ fn memory_of_requests_lives_exactly_as_long_as_its_session() {
     );
 
     cluster.kill_all().expect("killed");
-    for id in cluster.ids() {
-        cluster.spawn(id).expect("started again");
-    }
-    cluster.wait_ready(PATIENCE).expect("ready again");
+    cluster.start_all().expect("ready again");
     let mut wire = bare::connect(cluster.addresses(leader).client);
     assert_eq!(bare::outcome(&mut wire, &request), first, "the retry is recognised");
     let dead = last.expect("some were opened");
@@ -155,7 +152,7 @@ fn short_sessions(
     pairs: u64,
     chunk: usize,
 ) -> Vec<Lease> {
-    let leases = open_many(wire, count, ttl_ms);
+    let leases = bare::open_leases(wire, count, ttl_ms);
     for pair in 0..pairs {
         let number = 1 + 3 * pair;
         let mut asked = BTreeMap::new();
@@ -197,25 +194,6 @@ fn next(wire: &mut Wire) -> (RequestId, Reply) {
     wire.recv(Deadline::after(LIMIT)).expect("connected").expect("an answer")
 }
 
-fn open_many(wire: &mut Wire, count: usize, ttl_ms: u32) -> Vec<Lease> {
-    let mut secrets = BTreeMap::new();
-    let ask = |wire: &mut Wire, secrets: &mut BTreeMap<RequestId, Secret>| {
-        let (secret, request) = bare::open(ttl_ms);
-        secrets.insert(wire.send(&request).expect("sent"), secret);
-    };
-    (0..count).for_each(|_| ask(wire, &mut secrets));
-    let mut leases = Vec::new();
-    while leases.len() < count {
-        let (id, reply) = next(wire);
-        let secret = secrets.remove(&id).expect("it was asked");
-        match reply {
-            Reply::Error(_) => ask(wire, &mut secrets),
-            reply => leases.push(bare::opened(&reply, secret)),
-        }
-    }
-    leases
-}
-
 /// B54: connections are reset after any number of bytes, in both directions, under load. Neither
 /// side ever reads the rest of an old frame as a new one, and no command is executed twice.
 #[test]
@@ -241,12 +219,7 @@ fn connections_cut_anywhere_cost_nothing() {
     let made = made();
     links.set_clients(Rules::default());
     assert!(load.progress(100, PATIENCE), "no grants after the cuts");
-    load.freeze();
-    let end = finals::read(&cluster.endpoints(), 0, PATIENCE).expect("a final state");
-    recorder.push(Record::Final(end));
-    std::thread::sleep(Duration::from_secs(1));
-    assert_eq!((load.lost(), load.stuck()), (0, 0), "lost sessions, calls without an answer");
-    load.end();
+    load.finish(&cluster, &recorder, Duration::from_secs(1));
     for id in cluster.ids() {
         let log = cluster.log(id);
         let line = log.lines().find(|line| line.contains("connection ended"));
@@ -463,8 +436,7 @@ fn a_short_gap_keeps_a_hold_and_a_long_one_loses_it_once() {
             eventually("another leader", || cluster.leader(0).is_some_and(|id| id != leader)).await;
             guard.renew().await.expect("the new leader knows it");
             assert_eq!(hold.state(), HoldState::Held);
-            cluster.spawn(leader).expect("started again");
-            cluster.wait_ready(PATIENCE).expect("ready again");
+            cluster.revive(leader).expect("ready again");
         }
         guard.release().await.expect("still its own");
         session.close().await.expect("it answers");

@@ -289,8 +289,7 @@ fn a_renewal_at_the_edge_is_honoured_or_refused() {
     let (leases, rounds_max) = (scaled(60, 150), scaled(8, 20));
     let needed = scaled(100, 3_000);
     let _alone = process::alone();
-    let cluster = Cluster::start(Spec::default()).expect("a cluster");
-    let leader = cluster.wait_leader(0, PATIENCE).expect("a leader");
+    let (cluster, leader) = bare::with_leader(Spec::default());
     let follower = cluster.ids().find(|id| *id != leader).expect("there are three nodes");
     let mut wire = bare::connect(cluster.addresses(follower).client);
     let mut tally = Tally::default();

@@ -1,11 +1,9 @@
 //! SIGTERM: each node leaves in order, exit 0 within 5 s, its leadership moved first so that
 //! clients go on; the last ones too, although they are no majority any more.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold_check::history::Recorder;
-use leasehold_harness::actor::Actor;
+use leasehold_harness::bare;
 use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
 use leasehold_harness::process;
 use rustix::process::Signal;
@@ -17,8 +15,7 @@ const LIMIT: Duration = Duration::from_secs(5);
 fn every_node_leaves_in_order() {
     let _slot = process::beside_others();
     let mut cluster = Cluster::start(Spec::default()).expect("a cluster");
-    let mut actor = Actor::new(1, cluster.endpoints(), Recorder::new(), Arc::default());
-    actor.open(60_000, PATIENCE).expect("a session");
+    let mut actor = bare::actor(cluster.endpoints(), 1, 60_000);
     let held = actor.acquire("k", u32::MAX, PATIENCE).expect("granted");
 
     let first = cluster.wait_leader(0, PATIENCE).expect("a leader");
@@ -44,16 +41,14 @@ fn a_leader_stays_until_it_is_replaced() {
     let _slot = process::beside_others();
     for cores in [1, 2] {
         let spec = Spec { shards: cores, ..Spec::default() }.flag("cores", cores);
-        let mut cluster = Cluster::start(spec).expect("a cluster");
-        let first = cluster.wait_leader(0, PATIENCE).expect("a leader");
+        let (mut cluster, first) = bare::with_leader(spec);
         cluster.kill(first).expect("killed");
         let second = cluster.wait_leader(0, PATIENCE).expect("another leader");
         cluster.spawn(first).expect("started again");
         let third = cluster.ids().find(|id| *id != first && *id != second).expect("three nodes");
         cluster.wait_ready(PATIENCE).expect("ready again");
         cluster.kill(third).expect("killed");
-        cluster.spawn(third).expect("started again");
-        cluster.wait_ready(PATIENCE).expect("ready again");
+        cluster.revive(third).expect("ready again");
         let leader = cluster.wait_leader(0, PATIENCE).expect("a leader");
         let status = cluster.terminate(leader, LIMIT).expect("it ends");
         let log = cluster.log(leader);
@@ -67,8 +62,7 @@ fn a_leader_stays_until_it_is_replaced() {
 fn a_leader_and_another_node_leave_at_the_same_time() {
     let _slot = process::beside_others();
     let mut cluster = Cluster::start(Spec { nodes: 5, ..Spec::default() }).expect("a cluster");
-    let mut actor = Actor::new(1, cluster.endpoints(), Recorder::new(), Arc::default());
-    actor.open(60_000, PATIENCE).expect("a session");
+    let mut actor = bare::actor(cluster.endpoints(), 1, 60_000);
     let leader = cluster.wait_leader(0, PATIENCE).expect("a leader");
     let other = cluster.ids().find(|id| *id != leader).expect("five nodes");
     for id in [leader, other] {

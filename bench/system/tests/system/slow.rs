@@ -1,12 +1,8 @@
 //! Real processes on slow disks and far from each other: the default settings serve, and a killed
 //! leader is replaced (G8).
 
-use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use leasehold_check::history::Recorder;
-use leasehold_harness::actor::Actor;
 use leasehold_harness::clock::now_ns;
 use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
 use leasehold_harness::process;
@@ -24,9 +20,7 @@ const ELECTIONS_MAX: u64 = 3;
 
 /// Locks a few times, kills the leader, and locks again.
 fn serves_and_recovers(cluster: &mut Cluster) {
-    let stop = Arc::new(AtomicBool::new(false));
-    let mut client = Actor::new(1, cluster.endpoints(), Recorder::new(), stop);
-    client.open(600_000, PATIENCE).expect("a session");
+    let mut client = bare::actor(cluster.endpoints(), 1, 600_000);
     // Returns the times of the grants.
     let mut lock_some = |key| {
         [(); 5].map(|()| {

@@ -22,8 +22,7 @@ fn every_state_looks_as_documented() {
 
     let state = State::begin(&cluster, "is healthy");
     cluster.spawn(2).expect("started");
-    cluster.spawn(3).expect("started");
-    cluster.wait_ready(PATIENCE).expect("ready");
+    cluster.revive(3).expect("ready");
     let leader = cluster.wait_leader(0, PATIENCE).expect("a leader");
     state.expect(&cluster, leader);
 
@@ -48,8 +47,7 @@ fn every_state_looks_as_documented() {
 #[test]
 fn a_full_cluster_says_so_until_there_is_room() {
     let _alone = process::alone();
-    let cluster = Cluster::start(Spec::default().flag("state-max-mib", 1)).expect("a cluster");
-    let leader = cluster.wait_leader(0, PATIENCE).expect("a leader");
+    let (cluster, leader) = bare::with_leader(Spec::default().flag("state-max-mib", 1));
     let state = State::begin(&cluster, "has no room for more");
     let mut wire = bare::connect(cluster.addresses(leader).client);
     let lease = bare::open_lease(&mut wire, 600_000);

@@ -118,8 +118,7 @@ impl Bystander {
         // Nothing was changed on disk either: every node starts again.
         for id in cluster.ids() {
             cluster.kill(id).expect("killed");
-            cluster.spawn(id).expect("started again");
-            cluster.wait_ready(PATIENCE).expect("ready again");
+            cluster.revive(id).expect("ready again");
         }
     }
 }

@@ -238,8 +238,7 @@ fn silent_connections_end_and_disturb_nobody() {
     let (client, guard) = lock(cluster.client_config(), "a").expect("it is free");
     // A node that comes back has to reach the peer ports.
     cluster.kill(1).expect("it runs");
-    cluster.spawn(1).expect("it starts");
-    cluster.wait_ready(PATIENCE).expect("all nodes are ready");
+    cluster.revive(1).expect("all nodes are ready");
     for mut stranger in strangers {
         match stranger.read(&mut [0; 64]) {
             Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {

@@ -36,10 +36,6 @@ fn run(test: impl Future<Output = ()>) {
     runtime::on_this_thread().block_on(test);
 }
 
-async fn client(cluster: &Cluster) -> Client {
-    Client::with_config(cluster.client_config()).await.expect("the cluster answers")
-}
-
 /// Collects items until `fits` accepts one; fails if none does in time.
 async fn until(watch: &mut Watch, items: &mut Vec<WatchItem>, fits: impl Fn(&WatchItem) -> bool) {
     let found = async {
@@ -70,7 +66,7 @@ fn a_key_is_watched_from_now_on() {
     run(async {
         let spec = Spec { shards: 3, ..Spec::default() }.flag("cores", 2);
         let cluster = Cluster::start(spec).expect("a cluster");
-        let client = client(&cluster).await;
+        let client = cluster.client().await;
         let mut watch =
             client.watch(WatchTarget::key("jobs/nightly"), WatchFrom::Now).expect("it begins");
         let mut items = Vec::new();
@@ -138,7 +134,7 @@ fn a_key_is_watched_from_now_on() {
 fn a_late_observer_sees_who_leads_and_hears_when_nobody_does() {
     run(async {
         let cluster = Cluster::start(Spec { nodes: 1, ..Spec::default() }).expect("a node");
-        let client = client(&cluster).await;
+        let client = cluster.client().await;
         let session = |label: &str| {
             client
                 .session_builder()
@@ -180,7 +176,7 @@ fn a_forced_leader_that_campaigns_again_is_another_leader_to_all_observers() {
     const ROUNDS: usize = 10;
     run(async {
         let cluster = Cluster::start(Spec::default()).expect("a cluster");
-        let client = client(&cluster).await;
+        let client = cluster.client().await;
         let session = client.session(Duration::from_secs(10)).expect("a session");
         let (began, mut begun) = tokio::sync::mpsc::channel(3);
         let observers: Vec<_> = cluster
@@ -356,7 +352,7 @@ async fn follow(
 /// Returns the current revision of each shard, read linearizably.
 fn present(cluster: &Cluster, shards: u32) -> BTreeMap<ShardId, Revision> {
     runtime::on_this_thread().block_on(async {
-        let client = client(cluster).await;
+        let client = cluster.client().await;
         let mut present = BTreeMap::new();
         for shard in (0..shards).map(ShardId) {
             let mut keys = (0..).map(|number| format!("any/{number}"));
@@ -388,8 +384,7 @@ fn watchers_at_all_nodes_are_told_the_same_while_leaders_die() {
         let leader = cluster.wait_leader(round, PATIENCE).expect("a leader");
         cluster.kill(leader).expect("killed");
         assert!(load.progress(100, PATIENCE), "no progress without node {leader}");
-        cluster.spawn(leader).expect("started again");
-        cluster.wait_ready(PATIENCE).expect("ready");
+        cluster.revive(leader).expect("ready");
         assert!(load.progress(50, PATIENCE), "no progress with node {leader}");
     }
     load.end();

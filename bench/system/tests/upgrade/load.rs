@@ -11,7 +11,6 @@ use leasehold_harness::bare::until;
 use leasehold_harness::clock::now_ns;
 use leasehold_harness::cluster::PATIENCE;
 use leasehold_harness::contention::{Contention, Plan, key_name};
-use leasehold_harness::finals;
 use leasehold_harness::judge::{judge, keep};
 use serde_json::json;
 
@@ -71,12 +70,7 @@ impl Load {
         let failed: Vec<&Op> = history.ops().filter(|op| has_failed(op)).collect();
         assert!(failed.is_empty(), "failed requests: {failed:#?}\n{}", keep(&rig.recorder));
 
-        self.contention.freeze();
-        let end = finals::read(&rig.cluster.endpoints(), 0, PATIENCE).expect("a final state");
-        rig.recorder.push(Record::Final(end));
-        let (lost, stuck) = (self.contention.lost(), self.contention.stuck());
-        assert_eq!((lost, stuck), (0, 0), "lost sessions, calls without an answer");
-        self.contention.end();
+        self.contention.finish(&rig.cluster, &rig.recorder, Duration::ZERO);
         let needs = Needs {
             handovers: 300,
             tokens: 300,

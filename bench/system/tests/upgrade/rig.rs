@@ -136,8 +136,7 @@ impl Rig {
     fn restart(&mut self, node: u64) {
         let programs = self.version(node).programs();
         self.cluster.use_programs(&programs);
-        self.cluster.spawn(node).expect("it starts");
-        self.cluster.wait_ready(PATIENCE).expect("all nodes are ready");
+        self.cluster.revive(node).expect("all nodes are ready");
         let pid = self.cluster.pid(node).expect("it runs");
         let running = std::fs::read_link(format!("/proc/{pid}/exe")).expect("its program");
         assert_eq!(running, programs.join("leaseholdd").canonicalize().expect("it exists"));

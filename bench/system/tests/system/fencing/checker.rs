@@ -7,7 +7,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use leasehold::fence::Fence;
-use leasehold::{Client, Guard, Session, Token};
+use leasehold::{Guard, Session, Token};
 use leasehold_harness::cluster::Cluster;
 use leasehold_harness::process::beside_others;
 use leasehold_harness::{documents, runtime};
@@ -74,7 +74,7 @@ fn the_c_header_fences() {
 }
 
 async fn session(cluster: &Cluster) -> Session {
-    let client = Client::with_config(cluster.client_config()).await.expect("connected");
+    let client = cluster.client().await;
     client.session(Duration::from_secs(10)).expect("in range")
 }
 

@@ -128,17 +128,10 @@ pub(super) fn replacement(shards: u32) -> Cluster {
     Cluster::prepare(spec).expect("a directory")
 }
 
-fn start(cluster: &mut Cluster) {
-    for id in cluster.ids() {
-        cluster.spawn(id).expect("started");
-    }
-    cluster.wait_ready(PATIENCE).expect("ready");
-}
-
 /// Checks that the first token of every key is above all old ones and was not granted before the
 /// waiting time was over.
 async fn check_new_tokens(cluster: &Cluster, began: u64, wait: Duration, old_highest: u64) {
-    let client = Client::with_config(cluster.client_config()).await.expect("connected");
+    let client = cluster.client().await;
     let session = session(&client);
     let refused = session.lock("job/0").no_wait().await;
     let elapsed = || Duration::from_nanos(now_ns() - began);
@@ -209,7 +202,7 @@ fn a_backup_under_load_restored_elsewhere_grants_above_every_old_token() {
 
 async fn backup_and_restore() {
     let mut old = Cluster::start(Spec { shards: 2, ..Spec::default() }).expect("a cluster");
-    let client = Client::with_config(old.client_config()).await.expect("connected");
+    let client = old.client().await;
     let session = session(&client);
     work(&session, KEYS).await;
 
@@ -275,7 +268,7 @@ async fn backup_and_restore() {
     expect(&restoring(&new, 1, "restore", &from), DATA_DIR_FOREIGN, &["is not empty"]);
 
     let began = now_ns();
-    start(&mut new);
+    new.start_all().expect("ready");
     let addr = new.addresses(1).client;
     let stranger =
         Wire::connect_to(addr, old_id, PATIENCE).map(|_| ()).expect_err("another cluster");
@@ -291,7 +284,7 @@ fn one_surviving_disk_makes_a_new_cluster_by_force_and_not_otherwise() {
 
 async fn forced_recovery() {
     let mut old = Cluster::start(Spec { shards: 2, ..Spec::default() }).expect("a cluster");
-    let client = Client::with_config(old.client_config()).await.expect("connected");
+    let client = old.client().await;
     let session = session(&client);
     let old_highest = work(&session, 3 * KEYS).await;
     let _held = take(&session, "held").await;
@@ -312,6 +305,6 @@ async fn forced_recovery() {
     let forced = [&forced[..], &["--longest-ttl", "1m"]].concat();
     expect(&restoring(&new, 1, "recover", &forced), 0, &words);
     let began = now_ns();
-    start(&mut new);
+    new.start_all().expect("ready");
     check_new_tokens(&new, began, WAIT_LEFT_WITH_TTL, old_highest).await;
 }

@@ -42,10 +42,7 @@ async fn follow() {
     // Without `ttl-max-s` it would be 601 s.
     let words = ["no key is granted for 6 s"];
     expect(&restoring(&cluster, 1, "restore", &["--from", backup]), 0, &words);
-    for id in cluster.ids() {
-        cluster.spawn(id).expect("started");
-    }
-    cluster.wait_ready(PATIENCE).expect("ready");
+    cluster.start_all().expect("ready");
     assert_ne!(cluster.status_of(1).expect("a status").cluster, old_id);
 
     let deadline = Deadline::after(PATIENCE);

@@ -35,10 +35,7 @@ fn one_node_grows_to_five_and_shrinks_to_three_under_load() {
     load.end(&cluster);
     // Restart all nodes: the membership on disk counts, not the configured list of peers.
     cluster.kill_all().expect("killed");
-    for node in cluster.ids() {
-        cluster.spawn(node).expect("started again");
-    }
-    cluster.wait_ready(PATIENCE).expect("ready again");
+    cluster.start_all().expect("ready again");
 }
 
 #[test]

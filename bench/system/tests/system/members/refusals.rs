@@ -94,8 +94,7 @@ fn what_must_not_be_is_refused_and_changes_nothing() {
     cluster.kill(3).expect("killed");
     let goes = ["member", "remove", "2"];
     assert_eq!(rig::refused(&cluster, &[1], &goes), "no_majority_left");
-    cluster.spawn(3).expect("started again");
-    cluster.wait_ready(PATIENCE).expect("ready again");
+    cluster.revive(3).expect("ready again");
     let after = rig::done(&cluster, &all, &["member", "list"]);
     assert_eq!(before, after);
 

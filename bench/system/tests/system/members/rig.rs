@@ -4,7 +4,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use leasehold_check::Needs;
-use leasehold_check::history::{Record, Recorder};
+use leasehold_check::history::Recorder;
 use leasehold_harness::cluster::{Cluster, PATIENCE};
 use leasehold_harness::contention::{Contention, Plan};
 use leasehold_harness::finals;
@@ -152,8 +152,7 @@ impl Load {
     pub(crate) fn end_after_an_outage(self, cluster: &Cluster) {
         self.goes_on();
         self.load.freeze();
-        let end = finals::read(&cluster.endpoints(), 0, PATIENCE).expect("a final state");
-        self.recorder.push(Record::Final(end));
+        finals::record(cluster, &self.recorder);
         assert_eq!(self.load.stuck(), 0, "calls without an answer");
         self.load.end();
         let nodes = cluster.ids().count() as u64;

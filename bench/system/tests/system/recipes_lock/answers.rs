@@ -10,15 +10,13 @@ use leasehold_protocol::outcome::{Grant, Outcome};
 use leasehold_protocol::reply::{KeyInfo, Reply};
 use leasehold_protocol::request::{Freshness, Request};
 
+pub(crate) use leasehold_harness::bare::AT_ONCE;
 use leasehold_harness::bare::{self, LIMIT, Lease, Patient as _};
 
 /// `wait_ms` without a limit.
 pub(crate) const FOR_EVER: u32 = u32::MAX;
 /// TTL of leases that are not renewed and must not expire during the test.
 pub(crate) const LONG_TTL_MS: u32 = 600_000;
-
-/// Maximum number of requests in flight.
-pub(crate) const AT_ONCE: usize = 500;
 
 /// Receives the next answer on a connection, which must be an outcome.
 pub(crate) fn next(wire: &mut Wire) -> (RequestId, Outcome) {
@@ -35,6 +33,32 @@ pub(crate) fn enqueue(wire: &mut Wire, lease: &Lease, number: u64, key: &str) ->
         (other, Outcome::Queued { position, .. }) if other == id => (id, position),
         other => panic!("not queued: {other:?}"),
     }
+}
+
+/// Sends an acquire for each lease in order and checks that each has to wait; `before` others are
+/// queued already.
+pub(crate) fn line_up(
+    wire: &mut Wire,
+    leases: &[Lease],
+    acquire: impl Fn(&Lease, usize) -> Request,
+    before: usize,
+) -> Vec<RequestId> {
+    let mut ids = Vec::new();
+    for some in leases.chunks(AT_ONCE) {
+        let from = ids.len();
+        for lease in some {
+            ids.push(wire.send_patiently(&acquire(lease, ids.len())));
+        }
+        for (index, id) in ids.iter().enumerate().skip(from) {
+            match next(wire) {
+                (other, Outcome::Queued { position, .. }) => {
+                    assert_eq!((other, position as usize), (*id, before + index));
+                }
+                other => panic!("not queued: {other:?}"),
+            }
+        }
+    }
+    ids
 }
 
 pub(crate) fn granted(outcome: Outcome) -> Grant {
@@ -90,19 +114,5 @@ pub(crate) fn nothing_more(wire: &mut Wire, key: &str) -> KeyInfo {
 }
 
 pub(crate) fn open_many(wire: &mut Wire, count: usize) -> Vec<Lease> {
-    let mut leases = Vec::new();
-    // In batches that a node accepts without answering `busy`.
-    while leases.len() < count {
-        let mut secrets = BTreeMap::new();
-        for _ in 0..(count - leases.len()).min(AT_ONCE) {
-            let (secret, request) = bare::open(LONG_TTL_MS);
-            secrets.insert(wire.send_patiently(&request), secret);
-        }
-        for _ in 0..secrets.len() {
-            let answer = wire.recv(Deadline::after(PATIENCE)).expect("connected");
-            let (id, reply) = answer.expect("an answer");
-            leases.push(bare::opened(&reply, secrets[&id]));
-        }
-    }
-    leases
+    bare::open_leases(wire, count, LONG_TTL_MS)
 }

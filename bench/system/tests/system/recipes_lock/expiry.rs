@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use leasehold_harness::clock::{Deadline, now_ns, to_ms};
-use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
+use leasehold_harness::cluster::{PATIENCE, Spec};
 use leasehold_harness::process;
 use leasehold_harness::wire::Wire;
 use leasehold_protocol::command::Want;
@@ -137,8 +137,7 @@ fn an_expiry_wakes_every_kind_of_waiter_on_every_node() {
     let rounds = scaled(1, 30);
     let _slot = process::beside_others();
     let spec = Spec::default().flag("election-min-ms", 600).flag("election-max-ms", 1_000);
-    let cluster = Cluster::start(spec).expect("a cluster");
-    let leader = cluster.wait_leader(0, PATIENCE).expect("a leader");
+    let (cluster, leader) = bare::with_leader(spec);
     let wires = cluster.ids().map(|id| bare::connect(cluster.addresses(id).client)).collect();
     let mut crowd = Crowd { wires, asked: BTreeMap::new() };
     let mut wire = bare::connect(cluster.addresses(leader).client);

@@ -3,45 +3,23 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use leasehold_harness::cluster::{Cluster, PATIENCE};
 use leasehold_harness::process;
 use leasehold_harness::wire::Wire;
 use leasehold_protocol::command::Want;
 use leasehold_protocol::ids::{Mode, RequestId, Token};
 use leasehold_protocol::outcome::{Grant, Outcome};
+use leasehold_protocol::request::Request;
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use crate::recipes_lock::answers::{
-    AT_ONCE, FOR_EVER, granted, next, nothing_more, open_many, take,
+    AT_ONCE, FOR_EVER, granted, line_up, nothing_more, open_many, take,
 };
 use leasehold_harness::bare::{self, Lease, Patient as _, exclusive, permits, scaled, shared};
 
-/// Sends an acquire for each lease in order and checks that each has to wait; `before` others are
-/// queued already.
-fn line_up(
-    wire: &mut Wire,
-    leases: &[Lease],
-    wants: impl Fn(usize) -> Vec<Want>,
-    before: usize,
-) -> Vec<RequestId> {
-    let mut ids = Vec::new();
-    for some in leases.chunks(AT_ONCE) {
-        let from = ids.len();
-        for lease in some {
-            let acquire = lease.acquire_all(1, &wants(ids.len()), (FOR_EVER, 0));
-            ids.push(wire.send_patiently(&acquire));
-        }
-        for (index, id) in ids.iter().enumerate().skip(from) {
-            match next(wire) {
-                (other, Outcome::Queued { position, .. }) => {
-                    assert_eq!((other, position as usize), (*id, before + index));
-                }
-                other => panic!("not queued: {other:?}"),
-            }
-        }
-    }
-    ids
+/// Returns the acquire of each waiter in a line.
+fn wanting(wants: impl Fn(usize) -> Vec<Want>) -> impl Fn(&Lease, usize) -> Request {
+    move |lease, index| lease.acquire_all(1, &wants(index), (FOR_EVER, 0))
 }
 
 fn is_released(outcome: &Outcome) -> bool {
@@ -64,8 +42,7 @@ fn granted_together(answers: &BTreeMap<RequestId, Outcome>, ids: &[RequestId]) -
 fn what_is_given_back_costs_one_answer_and_the_grants_it_makes() {
     let crowds: &[usize] = scaled(&[1, 100], &[1, 100, 1_000, 10_000]);
     let _slot = process::beside_others();
-    let cluster = Cluster::start(bare::calm()).expect("a cluster");
-    let leader = cluster.wait_leader(0, PATIENCE).expect("a leader");
+    let (cluster, leader) = bare::with_leader(bare::calm());
     for crowd in crowds {
         let mut wire = bare::connect(cluster.addresses(leader).client);
         for way in [Way::Release, Way::Downgrade] {
@@ -91,8 +68,8 @@ fn readers(wire: &mut Wire, crowd: usize, way: Way) {
     let leases = open_many(wire, crowd + 2);
     let [first, readers @ .., last] = &leases[..] else { unreachable!("there are two at least") };
     let held = bare::grant(wire, first, 1, key);
-    let reading = line_up(wire, readers, |_| vec![shared(key)], 0);
-    let writing = line_up(wire, &[*last], |_| vec![exclusive(key)], crowd)[0];
+    let reading = line_up(wire, readers, wanting(|_| vec![shared(key)]), 0);
+    let writing = line_up(wire, &[*last], wanting(|_| vec![exclusive(key)]), crowd)[0];
 
     let gives = match way {
         Way::Release => first.release(3, key, held.token),
@@ -142,7 +119,7 @@ fn conversions(wire: &mut Wire) {
     let key = "frames/converted";
     let leases = open_many(wire, 2);
     let held = bare::grant(wire, &leases[0], 1, key);
-    let writing = line_up(wire, &leases[1..], |_| vec![exclusive(key)], 0)[0];
+    let writing = line_up(wire, &leases[1..], wanting(|_| vec![exclusive(key)]), 0)[0];
     let down = wire.send_patiently(&leases[0].convert(4, key, held.token, Mode::SHARED));
     let answers = take(wire, &[down]);
     assert!(matches!(answers[&down], Outcome::Changed { .. }), "{answers:?}");
@@ -171,7 +148,7 @@ fn semaphore(wire: &mut Wire, crowd: usize) {
         granted(bare::outcome(wire, &lease.acquire_all(1, &wants(index), (0, 0))));
         holders.push(index);
     }
-    let ids = line_up(wire, &leases[2..], |index| wants(index + 2), 0);
+    let ids = line_up(wire, &leases[2..], wanting(|index| wants(index + 2)), 0);
     let mut queue: VecDeque<usize> = (2..leases.len()).collect();
     let (mut free, mut woken, mut passed) = (0, BTreeMap::<usize, usize>::new(), 0);
     while !queue.is_empty() {
@@ -213,7 +190,7 @@ fn several_keys(wire: &mut Wire, crowd: usize) {
     let leases = open_many(wire, crowd + 2);
     let held: Vec<Grant> =
         (0..2).map(|index| bare::grant(wire, &leases[index], 1, keys[index])).collect();
-    let ids = line_up(wire, &leases[2..], both, 0);
+    let ids = line_up(wire, &leases[2..], wanting(both), 0);
     let half = wire.send_patiently(&leases[0].release(3, keys[0], held[0].token));
     assert!(is_released(&take(wire, &[half])[&half]));
     assert_eq!(nothing_more(wire, keys[0]).waiters_total as usize, crowd);

@@ -13,7 +13,7 @@ use leasehold_protocol::reply::Reply;
 use leasehold_protocol::request::Request;
 
 use crate::recipes_lock::answers::{
-    AT_ONCE, FOR_EVER, LONG_TTL_MS, enqueue, granted, next, nothing_more, open_many, renew_all,
+    FOR_EVER, LONG_TTL_MS, enqueue, granted, line_up, next, nothing_more, open_many, renew_all,
     take,
 };
 use leasehold_harness::bare::{self, Lease, Patient as _, scaled};
@@ -36,8 +36,7 @@ fn an_expiry_wakes_the_next_waiter_on_every_node() {
     const WAITERS: usize = 9;
     let rounds = scaled(2, 30);
     let _slot = process::beside_others();
-    let cluster = Cluster::start(Spec::default()).expect("a cluster");
-    let leader = cluster.wait_leader(0, PATIENCE).expect("a leader");
+    let (cluster, leader) = bare::with_leader(Spec::default());
     let mut wires: Vec<Wire> =
         cluster.ids().map(|id| bare::connect(cluster.addresses(id).client)).collect();
     let mut wire = bare::connect(cluster.addresses(leader).client);
@@ -149,8 +148,7 @@ fn cpu(cluster: &Cluster, id: u64) -> Duration {
 fn a_release_costs_one_grant_however_many_wait() {
     let crowds: &[usize] = scaled(&[1, 100, 1_000], &[1, 100, 1_000, 10_000]);
     let _slot = process::beside_others();
-    let cluster = Cluster::start(bare::calm()).expect("a cluster");
-    let leader = cluster.wait_leader(0, PATIENCE).expect("a leader");
+    let (cluster, leader) = bare::with_leader(bare::calm());
     for crowd in crowds {
         let mut wire = bare::connect(cluster.addresses(leader).client);
         hand_over(&cluster, leader, &mut wire, *crowd);
@@ -161,20 +159,7 @@ fn hand_over(cluster: &Cluster, leader: u64, wire: &mut Wire, crowd: usize) {
     let key = format!("crowd/{crowd}");
     let leases = open_many(wire, crowd + 1);
     let mut held = bare::grant(wire, &leases[0], 1, &key);
-    let mut ids = Vec::new();
-    for some in leases[1..].chunks(AT_ONCE) {
-        let from = ids.len();
-        let send = |lease: &Lease| wire.send_patiently(&lease.acquire(1, &key, FOR_EVER));
-        ids.extend(some.iter().map(send));
-        for (index, id) in ids.iter().enumerate().skip(from) {
-            match next(wire) {
-                (other, Outcome::Queued { position, .. }) => {
-                    assert_eq!((other, position as usize), (*id, index));
-                }
-                other => panic!("not queued: {other:?}"),
-            }
-        }
-    }
+    let ids = line_up(wire, &leases[1..], |lease, _| lease.acquire(1, &key, FOR_EVER), 0);
     let window = Duration::from_secs(scaled(1, 10));
     let cpu_from = cpu(cluster, leader);
     std::thread::sleep(window);

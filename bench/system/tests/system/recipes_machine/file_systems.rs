@@ -116,8 +116,7 @@ fn check(kind: &str, overlay: bool, writes: &str, bytes_max: usize) {
     fs::create_dir(disk.path.join("data")).expect("made");
     std::os::unix::fs::symlink(disk.path.join("data"), cluster.data_dir(1)).expect("linked");
     let start = |cluster: &mut Cluster, held: &[(String, Token)]| {
-        cluster.spawn(1).expect("started");
-        cluster.wait_ready(PATIENCE).expect("ready");
+        cluster.revive(1).expect("ready");
         let mut wire = bare::connect(cluster.addresses(1).client);
         for (key, token) in held {
             assert_eq!(bare::key(&mut wire, key).holders[0].token, *token, "{key}");
