@@ -49,6 +49,8 @@ pub struct Authority {
     pub delays: u64,
     /// Whether reads of a key get no answer.
     pub reads_are_silent: bool,
+    /// Whether questions about an acquire get no answer.
+    pub claims_are_silent: bool,
     /// Watches begin with a state from before the key was used, as on a node that lags.
     pub watches_lag: bool,
     pub(crate) faults: Faults,
@@ -73,6 +75,7 @@ impl Authority {
             renewals: 0,
             delays: 0,
             reads_are_silent: false,
+            claims_are_silent: false,
             watches_lag: false,
             faults: Faults::default(),
             grants: 0,
@@ -238,6 +241,7 @@ impl Authority {
                 let (sessions, more) = self.state.sessions(body.after, body.limit as usize);
                 Reply::Sessions(SessionsReply { revision: self.state.revision(), sessions, more })
             }
+            Request::Claim(_) if self.claims_are_silent => return std::mem::take(&mut self.out),
             Request::Claim(body) => match self.state.claim(body.lease, body.number) {
                 Some(claim) => Reply::Claim(claim),
                 None => error(ErrorCode::LEASE_DEAD),

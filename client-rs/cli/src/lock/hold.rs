@@ -3,8 +3,10 @@
 
 use std::time::Duration;
 
+use leasehold::error::ErrorCode;
 use leasehold::lock::{HoldMonitor, LockAllRequest, MultiGuard, QueuePositions, ReleaseRequests};
-use leasehold::{Client, Error, Guard, Session};
+use leasehold::{Client, Error, ErrorKind, Guard, Session};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::super::beside;
 use super::super::connect::connect_within;
@@ -12,6 +14,11 @@ use super::super::exit::CliError;
 use super::super::waiting::POSITION_EVERY;
 use super::keeper::say;
 use super::{Grant, Order, OrderMode, Word};
+
+/// Time beyond the limit of a wait in which the slots or floors of a grant may still be read.
+const OVERTIME: Duration = Duration::from_secs(1);
+/// Pause between two attempts to read them.
+const PAUSE: Duration = Duration::from_millis(100);
 
 pub(super) enum Hold {
     One(Guard),
@@ -30,7 +37,21 @@ impl Hold {
         }
     }
 
-    pub(super) async fn grant(&self, order: &Order) -> Result<Grant, Error> {
+    /// Returns the grant, and outlasts an outage of the cluster to read it.
+    async fn grant_patiently(&self, order: &Order) -> Result<Grant, Error> {
+        loop {
+            match self.grant(order).await {
+                Err(error)
+                    if matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Unknown) =>
+                {
+                    sleep(PAUSE).await;
+                }
+                read => return read,
+            }
+        }
+    }
+
+    async fn grant(&self, order: &Order) -> Result<Grant, Error> {
         let (holds, slots): (Vec<(u64, u64)>, _) = match self {
             Self::One(guard) => {
                 let slots = if order.takes_permits() { guard.slots().await? } else { Vec::new() };
@@ -91,16 +112,46 @@ pub(super) async fn connect(order: &mut Order) -> Result<Client, CliError> {
     Ok(client)
 }
 
-pub(super) async fn acquire(client: &Client, order: &Order) -> Result<(Session, Hold), Error> {
+/// Waits for the keys. The wait includes reading what the command is told of its grant: if the keys
+/// are lost before that succeeds, it queues again.
+pub(super) async fn acquire(
+    client: &Client,
+    order: &mut Order,
+) -> Result<(Session, Hold, Grant), Error> {
     let session = client.session(Duration::from_millis(order.ttl_ms))?;
-    let hold = if order.each {
-        Hold::Each(acquire_each(&session, order).await?)
-    } else if order.also.is_empty() {
-        Hold::One(acquire_one(&session, order).await?)
-    } else {
-        Hold::Several(acquire_several(&session, order).await?)
-    };
-    Ok((session, hold))
+    let until = order.wait().and_then(|wait| Instant::now().checked_add(wait));
+    loop {
+        let hold = if order.each {
+            Hold::Each(acquire_each(&session, order).await?)
+        } else if order.also.is_empty() {
+            Hold::One(acquire_one(&session, order).await?)
+        } else {
+            Hold::Several(acquire_several(&session, order).await?)
+        };
+        let grant = match until {
+            _ if order.wait_ms == Some(0) => Ok(hold.grant(order).await?),
+            Some(until) => {
+                timeout_at(until.max(Instant::now()) + OVERTIME, hold.grant_patiently(order))
+                    .await
+                    .map_err(|_| no_answer())?
+            }
+            None => hold.grant_patiently(order).await,
+        };
+        match grant {
+            Err(error)
+                if error.kind() == ErrorKind::Lost || error.code() == ErrorCode::NOT_QUEUED => {}
+            grant => return Ok((session, hold, grant?)),
+        }
+        if let Some(until) = until {
+            let left = until.checked_duration_since(Instant::now()).ok_or_else(no_answer)?;
+            order.wait_ms = Some((left.as_millis() as u64).max(1));
+        }
+    }
+}
+
+fn no_answer() -> Error {
+    let text = "the lock was granted, but then the cluster did not answer within --wait";
+    Error::new(ErrorCode::UNREACHABLE, text)
 }
 
 async fn acquire_one(session: &Session, order: &Order) -> Result<Guard, Error> {

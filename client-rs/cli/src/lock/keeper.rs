@@ -62,10 +62,10 @@ async fn hold(
         _ = input.next_line() => return Ok(ExitCode::SUCCESS),
     };
     let acquired = tokio::select! {
-        acquired = acquire(&client, &order) => Some(acquired),
+        acquired = acquire(&client, &mut order) => Some(acquired),
         _ = input.next_line() => None,
     };
-    let (session, hold) = match acquired {
+    let (session, hold, grant) = match acquired {
         Some(Ok(acquired)) => acquired,
         Some(Err(error)) => {
             let error = withdraw(client, order.keys(), &order.label, error).await;
@@ -77,13 +77,6 @@ async fn hold(
         }
     };
     let seen = Seen::new(hold.watches());
-    let grant = match hold.grant(&order).await {
-        Ok(grant) => grant,
-        Err(error) => {
-            farewell(client).await;
-            return give_up(&error.into()).await;
-        }
-    };
     let requests =
         if order.release_on_request.is_some() { hold.release_requests() } else { Vec::new() };
     let holding = Holding { seen, input, deadline, is_over: false };

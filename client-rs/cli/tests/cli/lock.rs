@@ -103,6 +103,32 @@ fn keys_are_locked_again_if_one_is_lost_while_another_is_waited_for() {
 }
 
 #[test]
+fn a_wait_outlasts_an_outage_between_the_grant_and_the_reading_of_its_slots_or_floors() {
+    for mode in [&["--permits", "1", "--of", "2"][..], &["--also", "j"]] {
+        let server = TestServer::start();
+        server.with(|authority| authority.claims_are_silent = true);
+        let lock = |wait| {
+            let options = ["--timeout", "300ms", "lock", "k", "--ttl", "5s", "--wait", wait];
+            [&options, mode, &["--", "printenv", "LEASEHOLD_TOKEN"]].concat()
+        };
+        assert!(exits(&server, 122, &lock("2s")).stdout.is_empty(), "the limit bounds it");
+        eventually("it has left nothing", || server.tokens("k").is_empty());
+
+        let waiter = start_read(&server, &lock("10m"));
+        eventually("it is granted", || !server.tokens("k").is_empty());
+        let first = server.tokens("k");
+        server.mute(true);
+        eventually("its session expires", || server.tokens("k").is_empty());
+        server.with(|authority| authority.claims_are_silent = false);
+        server.mute(false);
+        let output = waiter.wait_with_output().expect("it ends");
+        assert!(output.status.success(), "{output:?}");
+        let token: u64 = text(&output.stdout).trim().parse().expect("a token");
+        assert!(first.iter().all(|first| token > *first), "it has queued again");
+    }
+}
+
+#[test]
 fn a_command_that_does_not_exist_has_its_own_code() {
     let server = TestServer::start();
     let output = exits(&server, 127, &["lock", "k", "--", "/no/such/program"]);
