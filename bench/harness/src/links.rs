@@ -80,6 +80,13 @@ impl Links {
         self.peer(from, to).set(Rules::REFUSE);
     }
 
+    /// Lets what `from` sends on its connections to `to` arrive byte by byte, even after its death,
+    /// and discards the answers.
+    pub fn trickle(&self, from: u64, to: u64, pause: Duration) {
+        let to_server = Way::Trickle(pause);
+        self.peer(from, to).set(Rules { refuse: false, to_server, to_client: Way::Drop });
+    }
+
     /// Delays everything that nodes send to each other by this time.
     pub fn delay(&self, time: Duration) {
         let way = Way::Delay(time);

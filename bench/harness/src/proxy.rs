@@ -39,6 +39,8 @@ pub enum Way {
     Open,
     /// Forwarded after this delay.
     Delay(Duration),
+    /// Forwarded one byte at a time, with this pause between them.
+    Trickle(Duration),
     /// Held back until the rule changes: a cut cable, as TCP sees it.
     Hold,
     /// Discarded, as is everything after them on the same connection.
@@ -270,8 +272,7 @@ impl Pump {
                     changed.map_err(|_| End::Broken)?;
                 }
                 () = until(due) => {
-                    if let Some((_, bytes)) = self.held.pop_front() {
-                        self.held_len -= bytes.len();
+                    if let Some(bytes) = self.next_bytes() {
                         self.forward(&mut to, bytes).await?;
                     }
                 }
@@ -290,9 +291,22 @@ impl Pump {
         let (read_at, _) = self.held.front()?;
         match self.rule() {
             Way::Hold => None,
-            Way::Delay(delay) => Some(*read_at + delay),
+            Way::Delay(delay) | Way::Trickle(delay) => Some(*read_at + delay),
             Way::Open | Way::Drop | Way::CutWithin(_) => Some(*read_at),
         }
+    }
+
+    fn next_bytes(&mut self) -> Option<Vec<u8>> {
+        let (_, mut bytes) = self.held.pop_front()?;
+        if matches!(self.rule(), Way::Trickle(_)) {
+            if bytes.len() > 1 {
+                self.held.push_front((Instant::now(), bytes.split_off(1)));
+            } else if let Some((since, _)) = self.held.front_mut() {
+                *since = Instant::now();
+            }
+        }
+        self.held_len -= bytes.len();
+        Some(bytes)
     }
 
     fn take(&mut self, bytes: Vec<u8>) {

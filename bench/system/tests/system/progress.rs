@@ -2,6 +2,7 @@
 //! Each state is compared with its row in `docs/OPERATING.md`.
 
 use std::process::Command;
+use std::time::Duration;
 
 use leasehold_harness::bare::{calm, until};
 use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
@@ -78,6 +79,27 @@ fn a_follower_that_makes_no_progress_is_not_healthy() {
     }
     cluster.links().heal();
     assert!(leasehold(&cluster, "status --wait-healthy --timeout 1m"));
+}
+
+/// One node still receives what the dead process wrote, while the other knows the new process.
+#[test]
+fn a_restarted_node_is_not_taken_for_a_copy_of_itself() {
+    /// The nodes compare their peers every 2 s, and wait 1 s for a sign of life.
+    const THREE_COMPARISONS: Duration = Duration::from_secs(8);
+    let _slot = process::beside_others();
+    let (mut cluster, [first, second, _]) = connected();
+    cluster.links().trickle(first, second, Duration::from_millis(100));
+    let value = "v".repeat(1000);
+    assert!(leasehold(&cluster, &format!("lock k --value {value} --wait 1m -- true")));
+    cluster.kill(first).expect("killed");
+    cluster.spawn(first).expect("started");
+    std::thread::sleep(THREE_COMPARISONS);
+    cluster.links().heal();
+    assert!(leasehold(&cluster, "status --wait-healthy --timeout 1m"));
+    for id in cluster.ids() {
+        let log = cluster.log(id);
+        assert!(!log.contains("is a copy"), "node {id}: {log}");
+    }
 }
 
 #[test]
