@@ -17,13 +17,15 @@ use leasehold_harness::runtime;
 use leasehold_harness::wire::{Wire, refusal};
 use leasehold_protocol::ids::ShardId;
 use leasehold_protocol::limits::{
-    CONNECTION_WATCHES_MAX, LEASE_CLAIMS_MAX, PAGE_LEN_MAX, VALUE_LEN_MAX, WATCHES_MAX,
+    CONNECTION_WATCHES_MAX, LEASE_CLAIMS_MAX, LEASES_MAX, PAGE_LEN_MAX, VALUE_LEN_MAX, WATCHES_MAX,
 };
 use leasehold_protocol::request::Request;
 use leasehold_protocol::watch as wire;
 use rustix::process::Signal;
 use tokio::task::yield_now;
 use tokio::time::{sleep, timeout};
+
+use crate::memory::fill;
 
 /// No lease expires during a test.
 const TTL: Duration = Duration::from_mins(10);
@@ -154,6 +156,28 @@ fn a_session_that_wants_more_keys_than_it_may_hold_gets_them_in_turn() {
         assert_eq!(client.metrics().lost, 0);
         assert!(client.list("").await.expect("read").keys.is_empty());
     });
+}
+
+#[test]
+fn a_full_queue_and_a_full_shard_are_errors_and_cost_no_lock() {
+    let _alone = process::alone();
+    let (cluster, _, mut wire) = bare::at_leader(single().flag("state-max-mib", 1024));
+    let program = runtime::with_workers(1);
+    let (client, session) = program.block_on(connect(&cluster));
+    let held = program.block_on(async { session.lock("k").await.expect("free") });
+    let refused = || {
+        let newcomer = client.session(TTL).expect("in range");
+        let acquire = async { newcomer.lock("k").patient().wait(PATIENCE).await };
+        program.block_on(acquire).expect_err("no room").code()
+    };
+    let ttl_ms = TTL.as_millis() as u32;
+    fill::queue(|| bare::connect(cluster.endpoint(1)), "k", ttl_ms);
+    assert_eq!(refused(), ErrorCode::QUEUE_FULL);
+
+    let opens = std::iter::repeat_n(bare::open(ttl_ms).1, LEASES_MAX);
+    assert_eq!(fill::send(&mut wire, opens).1, Some(ErrorCode::LEASES_FULL));
+    assert_eq!(refused(), ErrorCode::LEASES_FULL);
+    program.block_on(held.release()).expect("held all the time");
 }
 
 #[test]

@@ -6,7 +6,7 @@ mod copies;
 mod cores;
 mod counts;
 mod crowds;
-mod fill;
+pub(crate) mod fill;
 mod hand_over;
 mod log;
 mod queues;

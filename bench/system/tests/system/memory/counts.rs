@@ -13,7 +13,7 @@ use leasehold_protocol::request::Request;
 use leasehold_protocol::watch::{WatchFrom, WatchRequest};
 
 use crate::memory::fill::{self, send};
-use crate::memory::rig::{Rig, TTL_MS, Witness, flood, receive, single};
+use crate::memory::rig::{Rig, TTL_MS, Witness, flood, single};
 use leasehold_harness::bare::{self, Lease, Patient as _};
 
 fn answer(wire: &mut Wire, request: &Request) -> Option<ErrorCode> {
@@ -93,15 +93,7 @@ fn a_key_has_a_limited_queue() {
     let (mut witness, mut wire) = (Witness::new(&rig), rig.connect(1));
     let [holder, late] = [(); 2].map(|()| bare::open_lease(&mut wire, TTL_MS));
     let token = bare::grant(&mut wire, &holder, 1, "k").token;
-    for _ in 0..QUEUE_LEN_MAX / fill::WINDOW {
-        let (mut wire, (secret, open)) = (rig.connect(1), bare::open(TTL_MS));
-        for _ in 0..fill::WINDOW {
-            wire.send_patiently(&open);
-        }
-        let leases = (0..fill::WINDOW).map(|_| bare::opened(&receive(&mut wire).1, secret));
-        let waits: Vec<Request> = leases.map(|lease| lease.acquire(1, "k", TTL_MS)).collect();
-        assert_eq!(send(&mut wire, waits), (fill::WINDOW, None));
-    }
+    fill::queue(|| rig.connect(1), "k", TTL_MS);
     let both = late.acquire_all(1, &["j", "k"].map(bare::exclusive), (TTL_MS, 0));
     for acquire in [&late.acquire(1, "k", TTL_MS), &both] {
         assert_eq!(answer(&mut wire, acquire), Some(ErrorCode::QUEUE_FULL));

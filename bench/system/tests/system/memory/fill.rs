@@ -8,7 +8,7 @@ use leasehold_harness::wire::{Wire, refusal};
 use leasehold_protocol::command::{Command, OwnLease, Want};
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{Mode, Secret};
-use leasehold_protocol::limits::{KEY_LEN_MAX, VALUE_LEN_MAX, WANTS_MAX};
+use leasehold_protocol::limits::{KEY_LEN_MAX, QUEUE_LEN_MAX, VALUE_LEN_MAX, WANTS_MAX};
 use leasehold_protocol::request::Request;
 
 use crate::memory::rig::{MEMORY, Rig, TTL_MS, Witness, receive};
@@ -43,6 +43,19 @@ pub(crate) fn send(
             None => accepted += 1,
             Some(code) => refused = Some(code),
         }
+    }
+}
+
+/// Fills the queue of a held key with waiters, each of a session of its own.
+pub(crate) fn queue(connect: impl Fn() -> Wire, key: &str, ttl_ms: u32) {
+    for _ in 0..QUEUE_LEN_MAX / WINDOW {
+        let (mut wire, (secret, open)) = (connect(), bare::open(ttl_ms));
+        for _ in 0..WINDOW {
+            wire.send_patiently(&open);
+        }
+        let leases = (0..WINDOW).map(|_| bare::opened(&receive(&mut wire).1, secret));
+        let waits: Vec<Request> = leases.map(|lease| lease.acquire(1, key, ttl_ms)).collect();
+        assert_eq!(send(&mut wire, waits), (WINDOW, None));
     }
 }
 
