@@ -6,10 +6,9 @@
 use std::cell::Cell;
 use std::future::Future;
 use std::pin::Pin;
-use std::rc::Rc;
 use std::task::{Context, Poll};
 
-use super::waiters::{Waiter, Waiters};
+use super::waiters::{Ticket, Waiters};
 
 /// See the module documentation.
 #[derive(Debug, Default)]
@@ -46,21 +45,18 @@ impl Notify {
 #[derive(Debug)]
 pub struct Notified<'a> {
     notify: &'a Notify,
-    waiter: Option<Rc<Waiter>>,
+    waiter: Option<Ticket>,
 }
 
 impl Future for Notified<'_> {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
-        match &self.waiter {
-            Some(waiter) if waiter.served() => {
+        match self.waiter {
+            Some(ticket) if self.notify.waiters.renew(ticket, cx) => Poll::Pending,
+            Some(_) => {
                 self.waiter = None;
                 Poll::Ready(())
-            }
-            Some(waiter) => {
-                waiter.renew(cx);
-                Poll::Pending
             }
             None if self.notify.pending.take() => Poll::Ready(()),
             None => {
@@ -73,12 +69,9 @@ impl Future for Notified<'_> {
 
 impl Drop for Notified<'_> {
     fn drop(&mut self) {
-        let Some(waiter) = self.waiter.take() else { return };
-        if waiter.served() {
+        if self.waiter.is_some_and(|ticket| !self.notify.waiters.leave(ticket)) {
             // This waiter was notified but never polled again: pass the notification on.
             self.notify.notify_one();
-        } else {
-            self.notify.waiters.leave(&waiter);
         }
     }
 }

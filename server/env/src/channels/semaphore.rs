@@ -7,10 +7,9 @@
 use std::cell::Cell;
 use std::future::Future;
 use std::pin::Pin;
-use std::rc::Rc;
 use std::task::{Context, Poll};
 
-use super::waiters::{Waiter, Waiters};
+use super::waiters::{Ticket, Waiters};
 
 /// The semaphore was closed; it grants no more permits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -93,7 +92,7 @@ impl Drop for Permit<'_> {
 #[derive(Debug)]
 pub struct Acquire<'a> {
     semaphore: &'a Semaphore,
-    waiter: Option<Rc<Waiter>>,
+    waiter: Option<Ticket>,
 }
 
 impl<'a> Future for Acquire<'a> {
@@ -101,11 +100,8 @@ impl<'a> Future for Acquire<'a> {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let semaphore = self.semaphore;
-        match &self.waiter {
-            Some(waiter) if !waiter.served() => {
-                waiter.renew(cx);
-                return Poll::Pending;
-            }
+        match self.waiter {
+            Some(ticket) if semaphore.waiters.renew(ticket, cx) => return Poll::Pending,
             Some(_) => self.waiter = None,
             None if semaphore.closed.get() || semaphore.take_free() => {}
             None => {
@@ -122,12 +118,9 @@ impl<'a> Future for Acquire<'a> {
 
 impl Drop for Acquire<'_> {
     fn drop(&mut self) {
-        let Some(waiter) = self.waiter.take() else { return };
-        if waiter.served() {
+        if self.waiter.is_some_and(|ticket| !self.semaphore.waiters.leave(ticket)) {
             // The permit was granted but never taken: pass it on.
             self.semaphore.release();
-        } else {
-            self.semaphore.waiters.leave(&waiter);
         }
     }
 }

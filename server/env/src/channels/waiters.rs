@@ -5,85 +5,59 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
-use std::rc::Rc;
 use std::task::{Context, Waker};
 
-/// A waiting task.
-#[derive(Debug)]
-pub(super) struct Waiter {
-    served: Cell<bool>,
-    waker: RefCell<Option<Waker>>,
-}
-
-impl Waiter {
-    /// Whether the list has served this waiter.
-    pub(super) fn served(&self) -> bool {
-        self.served.get()
-    }
-
-    /// Stores the task's present waker.
-    pub(super) fn renew(&self, cx: &Context<'_>) {
-        let mut waker = self.waker.borrow_mut();
-        match &mut *waker {
-            Some(known) => known.clone_from(cx.waker()),
-            empty @ None => *empty = Some(cx.waker().clone()),
-        }
-    }
-
-    fn serve(&self) {
-        assert!(!self.served.replace(true), "a waiter is served once");
-        let waker = self.waker.borrow_mut().take();
-        if let Some(waker) = waker {
-            waker.wake();
-        }
-    }
-}
+/// The place of a waiting task. Later ones are higher.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Ticket(u64);
 
 /// The list. The first waiter has waited longest.
 #[derive(Debug, Default)]
 pub(super) struct Waiters {
-    queue: RefCell<VecDeque<Rc<Waiter>>>,
+    queue: RefCell<VecDeque<(Ticket, Waker)>>,
+    next: Cell<Ticket>,
 }
 
 impl Waiters {
     /// Adds a waiter at the end.
-    pub(super) fn join(&self, cx: &Context<'_>) -> Rc<Waiter> {
-        let waiter = Rc::new(Waiter {
-            served: Cell::new(false),
-            waker: RefCell::new(Some(cx.waker().clone())),
-        });
-        self.queue.borrow_mut().push_back(Rc::clone(&waiter));
-        waiter
+    pub(super) fn join(&self, cx: &Context<'_>) -> Ticket {
+        let ticket = self.next.replace(Ticket(self.next.get().0 + 1));
+        self.queue.borrow_mut().push_back((ticket, cx.waker().clone()));
+        ticket
+    }
+
+    /// Stores the task's present waker. Returns false if the waiter was served.
+    pub(super) fn renew(&self, ticket: Ticket, cx: &Context<'_>) -> bool {
+        let Some(place) = self.place_of(ticket) else { return false };
+        self.queue.borrow_mut()[place].1.clone_from(cx.waker());
+        true
     }
 
     /// Serves the task that has waited longest. Returns false if there is none.
     pub(super) fn serve_first(&self) -> bool {
-        let first = self.queue.borrow_mut().pop_front();
-        match first {
-            Some(waiter) => {
-                waiter.serve();
-                true
-            }
-            None => false,
-        }
+        self.serve_before(self.next.get())
     }
 
     /// Serves all tasks that wait now, but none that join meanwhile.
     pub(super) fn serve_all(&self) {
-        let all = std::mem::take(&mut *self.queue.borrow_mut());
-        for waiter in all {
-            waiter.serve();
-        }
+        let end = self.next.get();
+        while self.serve_before(end) {}
     }
 
-    /// Removes a waiter that no longer waits. Does nothing if it was served.
-    pub(super) fn leave(&self, waiter: &Rc<Waiter>) {
-        if waiter.served() {
-            return;
-        }
-        let mut queue = self.queue.borrow_mut();
-        let place = queue.iter().position(|other| Rc::ptr_eq(other, waiter));
-        queue.remove(place.expect("an unserved waiter is in the list"));
+    fn serve_before(&self, end: Ticket) -> bool {
+        // The borrow ends first: waking may drop a task that waits here.
+        let first = self.queue.borrow_mut().pop_front_if(|(ticket, _)| *ticket < end);
+        first.map(|(_, waker)| waker.wake()).is_some()
+    }
+
+    /// Removes a waiter that no longer waits. Returns false if it was served.
+    pub(super) fn leave(&self, ticket: Ticket) -> bool {
+        let left = self.place_of(ticket).and_then(|place| self.queue.borrow_mut().remove(place));
+        left.is_some()
+    }
+
+    fn place_of(&self, ticket: Ticket) -> Option<usize> {
+        self.queue.borrow().binary_search_by_key(&ticket, |(ticket, _)| *ticket).ok()
     }
 
     /// Whether no task waits.

@@ -13,7 +13,7 @@ use std::task::{Context, Poll};
 use openraft_rt::Watch;
 use openraft_rt::watch::{RecvError, SendError};
 
-use super::waiters::{Waiter, Waiters};
+use super::waiters::{Ticket, Waiters};
 
 /// The type by which openraft uses this channel.
 #[derive(Debug)]
@@ -158,7 +158,7 @@ impl<T> fmt::Debug for WatchReceiver<T> {
 
 struct Changed<'a, T> {
     receiver: &'a mut WatchReceiver<T>,
-    waiter: Option<Rc<Waiter>>,
+    waiter: Option<Ticket>,
 }
 
 impl<T> Future for Changed<'_, T> {
@@ -174,9 +174,9 @@ impl<T> Future for Changed<'_, T> {
         if this.receiver.shared.senders.get() == 0 {
             return Poll::Ready(Err(RecvError(())));
         }
-        match &this.waiter {
-            Some(waiter) if !waiter.served() => waiter.renew(cx),
-            _ => this.waiter = Some(this.receiver.shared.waiters.join(cx)),
+        let waiters = &this.receiver.shared.waiters;
+        if !this.waiter.is_some_and(|ticket| waiters.renew(ticket, cx)) {
+            this.waiter = Some(waiters.join(cx));
         }
         Poll::Pending
     }
@@ -184,8 +184,8 @@ impl<T> Future for Changed<'_, T> {
 
 impl<T> Drop for Changed<'_, T> {
     fn drop(&mut self) {
-        if let Some(waiter) = self.waiter.take() {
-            self.receiver.shared.waiters.leave(&waiter);
+        if let Some(ticket) = self.waiter {
+            self.receiver.shared.waiters.leave(ticket);
         }
     }
 }
