@@ -16,7 +16,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use leasehold_dial::Name;
-use openraft_rt::AsyncRuntime;
+use openraft_rt::{AsyncRuntime, Select2};
 
 /// The environment of one core.
 pub trait Env: Debug + Clone + Copy + Default + Ord + 'static {
@@ -39,6 +39,15 @@ pub trait Env: Debug + Clone + Copy + Default + Ord + 'static {
 /// openraft's `yield_now` does not: it sleeps so briefly that glommio's timer is over before it is set.
 pub async fn give_way<E: Env>() {
     E::Rt::sleep(Duration::from_micros(100)).await;
+}
+
+/// Returns the future's output, or `None` after `limit`. Unlike the runtime's `timeout` it allocates
+/// nothing, because the future stays a part of the caller's: use it for small and frequent ones.
+pub async fn within<E: Env, T>(limit: Duration, future: impl Future<Output = T>) -> Option<T> {
+    match E::Rt::select2(future, async { E::Rt::sleep(limit).await }).await {
+        Select2::First(output) => Some(output),
+        Select2::Second(()) => None,
+    }
 }
 
 /// Nanoseconds of a clock that never jumps and includes time in suspend (`CLOCK_BOOTTIME` on

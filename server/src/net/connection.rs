@@ -30,7 +30,7 @@ use super::watching::Watching;
 use crate::access::{Access, Principal, Remote};
 use crate::admin::Distribution;
 use crate::env::channels::Notify;
-use crate::env::{ByteReader, ByteWriter, Clock, Env, MonoTime, Net};
+use crate::env::{ByteReader, ByteWriter, Clock, Env, MonoTime, Net, within};
 use crate::reply::{ReplySink, ReplyTo};
 use crate::shard::is_urgent;
 use crate::watch::WatchName;
@@ -515,10 +515,10 @@ async fn write<E: Env>(
         }
         connection.writing.set(output.capacity());
         connection.weigh();
-        let written = E::Rt::timeout(WRITE_TIMEOUT, writer.write_all(&output)).await;
+        let written = within::<E, _>(WRITE_TIMEOUT, writer.write_all(&output)).await;
         connection.writing.set(0);
         connection.weigh();
-        if !matches!(written, Ok(Ok(()))) {
+        if !matches!(written, Some(Ok(()))) {
             connection.end();
             return None;
         }

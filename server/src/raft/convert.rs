@@ -41,8 +41,17 @@ impl From<NotAnArchive> for RecordError {
     }
 }
 
+/// Length of the longest record, apart from what its lists contain.
+const FIXED_LEN_MAX: usize = 64;
+
 fn record<T: Body>(body: &T) -> Vec<u8> {
-    let mut bytes = vec![VERSION];
+    record_with(0, body)
+}
+
+/// Encodes a body that has about `len` bytes in lists.
+fn record_with<T: Body>(len: usize, body: &T) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(FIXED_LEN_MAX + len);
+    bytes.push(VERSION);
     codec::encode_into(body, &mut bytes);
     bytes
 }
@@ -77,7 +86,8 @@ pub(super) fn read_log_id(bytes: &[u8]) -> Result<LogId, RecordError> {
 
 /// Encodes an entry for the WAL.
 pub(super) fn entry_record(entry: &Entry) -> Vec<u8> {
-    record(&log_entry(entry))
+    let len = if let EntryPayload::Normal(data) = &entry.payload { data.bytes().len() } else { 0 };
+    record_with(len, &log_entry(entry))
 }
 
 /// Decodes the result of `entry_record`.

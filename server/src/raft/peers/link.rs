@@ -23,7 +23,7 @@ use openraft::async_runtime::Select2;
 
 use super::PeerError;
 use super::identity::PeerInfo;
-use crate::env::{ByteReader, ByteWriter, Clock, Env, MonoTime, Net};
+use crate::env::{ByteReader, ByteWriter, Clock, Env, MonoTime, Net, within};
 use crate::raft::rounds::Stamp;
 use crate::raft::signal::Signal;
 
@@ -50,6 +50,8 @@ fn probe_id(nonce: [u8; 16]) -> u64 {
 pub(super) struct Outbox {
     queue: RefCell<VecDeque<Outgoing>>,
     queued_bytes: Cell<usize>,
+    /// The buffer of a frame that was written, for the next one.
+    spare: Cell<Vec<u8>>,
     closed: Cell<bool>,
     heard: Cell<MonoTime>,
     /// The id of the probe that was answered last, and when.
@@ -114,7 +116,8 @@ impl Outbox {
         if self.queued_bytes.get() >= QUEUED_BYTES_MAX {
             return Err(Shut::Full);
         }
-        let mut bytes = Vec::new();
+        let mut bytes = self.spare.take();
+        bytes.clear();
         let header = Header::new(kind, RequestId(id));
         frame::append(header, PEER_BODY_MAX, &mut bytes, write_body).map_err(|_| Shut::TooLarge)?;
         self.queued_bytes.set(self.queued_bytes.get() + bytes.len());
@@ -166,6 +169,9 @@ impl Outbox {
                 Some(stamp) if !stamp.hand_over() => dropped(next.id),
                 _ => bytes.extend_from_slice(&next.bytes),
             }
+            if next.bytes.capacity() <= WRITE_LEN {
+                self.spare.set(next.bytes);
+            }
         }
     }
 
@@ -197,8 +203,8 @@ pub(super) async fn write_loop<E: Env>(
             outbox.pushed.since(version).await;
             continue;
         }
-        let written = E::Rt::timeout(WRITE_TIMEOUT, writer.write_all(&bytes)).await;
-        if !matches!(written, Ok(Ok(()))) {
+        let written = within::<E, _>(WRITE_TIMEOUT, writer.write_all(&bytes)).await;
+        if !matches!(written, Some(Ok(()))) {
             outbox.close();
             return;
         }

@@ -23,7 +23,7 @@ use super::handshake::{self, Wire};
 use super::identity::PeerInfo;
 use super::link::{self, Inbox, Outbox, Shut};
 use super::{HandshakeError, PeerAnswer, PeerService, Peers};
-use crate::env::{ByteReader, Clock, Env, Net};
+use crate::env::{ByteReader, Clock, Env, Net, within};
 use crate::raft::message::RaftMessage;
 use crate::raft::signal::Signal;
 
@@ -219,10 +219,10 @@ impl<E: Env> Peers<E> {
     /// ended.
     async fn read_or_probe(&self, outbox: &Outbox, inbox: &mut Inbox<E>) -> bool {
         loop {
-            match E::Rt::timeout(IDLE_MAX, inbox.read(outbox)).await {
-                Ok(more) => return more,
-                Err(_) if self.clock.now().since(outbox.heard()) > 2 * IDLE_MAX => return false,
-                Err(_) => outbox.ping(),
+            match within::<E, _>(IDLE_MAX, inbox.read(outbox)).await {
+                Some(more) => return more,
+                None if self.clock.now().since(outbox.heard()) > 2 * IDLE_MAX => return false,
+                None => outbox.ping(),
             }
         }
     }
