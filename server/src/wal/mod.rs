@@ -286,6 +286,11 @@ impl<E: Env> WalShard<E> {
         self.inner.durable(ticket).await
     }
 
+    /// Returns whether everything of all shards is durable, apart from commit positions.
+    pub fn is_idle(&self) -> bool {
+        self.inner.staging.borrow().is_empty()
+    }
+
     /// Returns whether the disk had no room when the next segment was created in advance.
     pub fn is_disk_full(&self) -> bool {
         self.inner.is_disk_full()

@@ -62,18 +62,18 @@ impl Op {
         }
     }
 
-    /// Returns the part of the payload that is built here; `body` follows it.
-    fn prefix(&self) -> Vec<u8> {
+    /// Appends the part of the payload that is built here; `body` follows it.
+    fn write_prefix(&self, out: &mut Vec<u8>) {
         match self {
             Self::Entry { index, .. } | Self::Purge { index, .. } | Self::Truncate(Some(index)) => {
-                index.to_le_bytes().to_vec()
+                out.extend_from_slice(&index.to_le_bytes());
             }
-            Self::Checkpoint(checkpoint) => checkpoint.encode(),
+            Self::Checkpoint(checkpoint) => out.extend(checkpoint.encode()),
             Self::Vote(_)
             | Self::Truncate(None)
             | Self::Committed(_)
             | Self::Snapshot(_)
-            | Self::Seal => Vec::new(),
+            | Self::Seal => {}
         }
     }
 
@@ -154,16 +154,17 @@ impl Record {
     /// the unused bytes of a segment are zero.
     pub(crate) fn encode(&self, salt: u64) -> (Vec<u8>, &[u8]) {
         assert!(self.durable_seq < self.seq, "a record cannot be durable before it is stored");
-        let prefix = self.op.prefix();
+        let mut head = Vec::with_capacity(HEAD_LEN + 8);
+        head.resize(HEAD_LEN, 0);
+        self.op.write_prefix(&mut head);
         let body = self.op.body();
-        let payload_len = u32::try_from(prefix.len() + body.len()).expect("bounded by the segment");
-        let mut head = vec![0; HEAD_LEN];
+        let payload_len = head.len() - HEAD_LEN + body.len();
+        let payload_len = u32::try_from(payload_len).expect("bounded by the segment");
         head[4..8].copy_from_slice(&payload_len.to_le_bytes());
         head[8..10].copy_from_slice(&self.op.kind().to_le_bytes());
         head[12..16].copy_from_slice(&self.shard.0.to_le_bytes());
         head[16..24].copy_from_slice(&self.seq.to_le_bytes());
         head[24..32].copy_from_slice(&self.durable_seq.to_le_bytes());
-        head.extend_from_slice(&prefix);
         let crc = crc32c::crc32c_append(crc32c::crc32c_append(seed(salt), &head[4..]), body);
         head[0..4].copy_from_slice(&crc.to_le_bytes());
         assert_eq!(stored_len(payload_len as usize), self.op.stored_len());

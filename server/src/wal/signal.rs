@@ -16,8 +16,11 @@ impl Signal {
     /// Makes every waiting task check its condition again.
     pub(crate) fn notify(&self) {
         // Taken out first, because a waker may run code that waits on this same signal.
-        let wakers = std::mem::take(&mut *self.wakers.borrow_mut());
-        wakers.into_iter().for_each(Waker::wake);
+        let mut wakers = self.wakers.take();
+        wakers.drain(..).for_each(Waker::wake);
+        // Put back for its capacity.
+        wakers.append(&mut self.wakers.borrow_mut());
+        self.wakers.replace(wakers);
     }
 
     /// Waits until `condition` holds.

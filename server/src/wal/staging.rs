@@ -132,7 +132,7 @@ impl Staging {
 
     /// Queues the waiting commit positions.
     pub(crate) fn promote_committed(&mut self) {
-        for (shard, blob) in std::mem::take(&mut self.committed) {
+        while let Some((shard, blob)) = self.committed.pop_first() {
             self.push(shard, Some(Op::Committed(blob)), None);
         }
     }
@@ -163,9 +163,8 @@ impl Staging {
         assert!(count <= self.in_flight, "only what is in flight becomes durable");
         self.in_flight -= count;
         self.durable += count as u64;
-        let durable: Vec<Staged> = self.queue.drain(..count).collect();
-        self.staged_len -= durable.iter().map(Staged::stored_len).sum::<u64>();
-        durable.into_iter().filter_map(|staged| staged.done).collect()
+        self.staged_len -= self.queue.range(..count).map(Staged::stored_len).sum::<u64>();
+        self.queue.drain(..count).filter_map(|staged| staged.done).collect()
     }
 
     /// Drops everything after a failure. Returns the callbacks, to be called in order.

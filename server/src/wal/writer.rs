@@ -106,13 +106,18 @@ impl<E: Env> Writer<E> {
         timed_sync(&self.inner, &self.segment, self.number, range).await?;
         self.synced_offset = self.offset;
         self.durable_seq = self.next_seq - 1;
+        // Only other records change which segments there are, and which of them are needed.
+        let is_routine = |(_, op): &(_, Op)| matches!(op, Op::Entry { .. } | Op::Committed(_));
+        let needs_upkeep = !self.unsynced.iter().all(is_routine);
         let mut ledger = self.inner.ledger.borrow_mut();
         for (shard, op) in self.unsynced.drain(..) {
             ledger.apply(shard, &op).expect("staging admits no record that contradicts the log");
         }
         ledger.advance(self.offset, self.next_seq);
         drop(ledger);
-        self.inner.upkeep.notify();
+        if needs_upkeep {
+            self.inner.upkeep.notify();
+        }
         Ok(())
     }
 
