@@ -205,6 +205,11 @@ impl<E: Env> RaftStateMachine<RaftTypes<E>> for Machine<E> {
     where
         S: Stream<Item = io::Result<EntryResponder<RaftTypes<E>>>> + Unpin,
     {
+        // The core submits a sync only when no task can run. The leader waits for a follower's sync,
+        // and not for what it applies.
+        if self.log.has_started_large_sync() && self.rounds.leadership().is_none() {
+            give_way::<E>().await;
+        }
         while let Some(next) = entries.next().await {
             let (entry, responder) = next?;
             let at = entry.log_id;

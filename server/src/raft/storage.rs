@@ -9,7 +9,7 @@
 //! - The effective membership is the last one in the log, committed or not, or else the snapshot's.
 //!   It changes in the same step in which its entry is appended or truncated.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Debug;
 use std::io;
@@ -30,6 +30,8 @@ use crate::wal::{Recovered, WalFailed, WalShard};
 const READ_BYTES_MAX: usize = 512 * 1024;
 /// Maximum size of an entry's record beyond its batch, unless it is a membership.
 const ENTRY_OVERHEAD: usize = 96;
+/// Number of bytes from which on an append is large: about twenty commands.
+const LARGE_LEN: usize = 2048;
 
 /// Why the WAL's records of a group cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -78,6 +80,8 @@ struct Shared<E: Env> {
     /// Called with each new effective membership.
     changed: Box<dyn Fn(&Membership)>,
     kept: RefCell<Kept>,
+    /// Whether the last append was large, and found the WAL idle.
+    starts_large_sync: Cell<bool>,
 }
 
 #[derive(Default)]
@@ -87,7 +91,7 @@ struct Kept {
     purged: Option<LogId>,
     entries: VecDeque<Entry>,
     /// The memberships in `entries` by index, and the last one before them.
-    memberships: BTreeMap<u64, StoredMembership>,
+    memberships: BTreeMap<u64, Rc<StoredMembership>>,
 }
 
 impl Kept {
@@ -134,7 +138,7 @@ impl Kept {
         assert_eq!(index, expected, "an append leaves no hole in the log");
         if let EntryPayload::Membership(membership) = &entry.payload {
             let stored = StoredMembership::new(Some(entry.log_id), membership.clone());
-            self.memberships.insert(index, stored);
+            self.memberships.insert(index, Rc::new(stored));
         }
         self.entries.push_back(entry);
     }
@@ -166,10 +170,10 @@ impl Kept {
             self.memberships = self.memberships.split_off(&(last.index + 1));
         }
         let at = membership.log_id().map_or(0, |at| at.index);
-        self.memberships.entry(at).or_insert_with(|| membership.clone());
+        self.memberships.entry(at).or_insert_with(|| Rc::new(membership.clone()));
     }
 
-    fn effective(&self) -> StoredMembership {
+    fn effective(&self) -> Rc<StoredMembership> {
         self.memberships.last_key_value().map(|(_, last)| last.clone()).unwrap_or_default()
     }
 
@@ -215,7 +219,8 @@ impl<E: Env> Log<E> {
     ) -> Result<Self, LogDamaged> {
         let kept = Kept::recover(recovered)?;
         let rounds = rounds(kept.vote.as_ref());
-        let shared = Shared { wal, rounds, changed, kept: RefCell::new(kept) };
+        let (kept, starts_large_sync) = (RefCell::new(kept), Cell::new(false));
+        let shared = Shared { wal, rounds, changed, kept, starts_large_sync };
         let log = Self { shared: Rc::new(shared) };
         log.membership_changed();
         Ok(log)
@@ -226,7 +231,7 @@ impl<E: Env> Log<E> {
     }
 
     /// Returns the effective membership.
-    pub(crate) fn membership(&self) -> StoredMembership {
+    pub(crate) fn membership(&self) -> Rc<StoredMembership> {
         self.shared.kept.borrow().effective()
     }
 
@@ -248,6 +253,11 @@ impl<E: Env> Log<E> {
     /// Returns the log on disk.
     pub(crate) fn wal(&self) -> &WalShard<E> {
         &self.shared.wal
+    }
+
+    /// Returns whether a large append since the last call has started a sync that is not over.
+    pub(crate) fn has_started_large_sync(&self) -> bool {
+        self.shared.starts_large_sync.take() && !self.shared.wal.is_idle()
     }
 
     /// Returns the fingerprints of all entries in memory, in order.
@@ -360,6 +370,7 @@ impl<E: Env> RaftLogStorage<RaftTypes<E>> for Log<E> {
         let records: Vec<(u64, Rc<[u8]>)> = entries.iter().map(record).collect();
         let bytes = records.iter().map(|(_, record)| record.len()).sum();
         self.shared.wal.room(records.len(), bytes).await;
+        self.shared.starts_large_sync.set(bytes >= LARGE_LEN && self.shared.wal.is_idle());
         let rounds = self.shared.rounds.clone();
         let flushed = move |done: Result<(), WalFailed>| {
             if done.is_err() {
