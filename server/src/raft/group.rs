@@ -187,6 +187,7 @@ impl<E: Env> Group<E> {
             rounds: rounds.clone(),
             cuts: cuts.clone(),
             followers: Rc::new(RefCell::new(Followers::new(spec.timings))),
+            awaited: Rc::default(),
         };
         let machine =
             Machine::new(state, sink, snapshots.clone(), log.clone(), progress.clone(), loaded);

@@ -9,16 +9,17 @@
 //! trusts and stores them.
 
 mod append;
+mod notice;
+mod pipeline;
 
-use std::cell::RefCell;
-use std::collections::VecDeque;
+use std::cell::{Cell, RefCell};
 use std::future::Future;
 use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
-use futures_util::stream::{self, LocalBoxStream, Stream, StreamExt};
+use futures_util::stream::{self, Stream, StreamExt};
 use leasehold_protocol::codec::{self, Body};
 use leasehold_protocol::ids::{DiskId, NodeId, ShardId};
 use leasehold_protocol::peer::{
@@ -27,11 +28,12 @@ use leasehold_protocol::peer::{
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
-    TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderError,
+    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{AsyncRuntime, async_runtime::Select2};
 
+use self::pipeline::{Pipeline, Responses};
 use super::checks::AnswerSane;
 use super::compact::Cuts;
 use super::convert;
@@ -43,11 +45,6 @@ use super::spec::VOTE_TIMEOUT;
 use super::types::{Member, RaftTypes, Vote};
 use crate::env::Env;
 
-/// Maximum number of unanswered requests of one stream.
-const PIPELINE_MAX: usize = 32;
-/// Approximate maximum of the bytes of entries that one stream has in flight. A single request may
-/// always be sent.
-const PIPELINE_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Longest wait for the answer to one step of a snapshot; the last one includes its installation.
 const SNAPSHOT_STEP_TIMEOUT: Duration = Duration::from_secs(10);
 const SNAPSHOT_INSTALL_TIMEOUT: Duration = Duration::from_mins(1);
@@ -69,12 +66,15 @@ pub(crate) struct Network<E: Env> {
     pub(crate) rounds: Rc<Rounds>,
     pub(crate) cuts: Rc<Cuts>,
     pub(crate) followers: Rc<RefCell<Followers>>,
+    /// Index of the last entry for whose commit a client of another node waits.
+    pub(crate) awaited: Rc<Cell<u64>>,
 }
 
 impl<E: Env> Clone for Network<E> {
     fn clone(&self) -> Self {
         let (peers, rounds, cuts) = (self.peers.clone(), self.rounds.clone(), self.cuts.clone());
-        Self { shard: self.shard, peers, rounds, cuts, followers: self.followers.clone() }
+        let (followers, awaited) = (self.followers.clone(), self.awaited.clone());
+        Self { shard: self.shard, peers, rounds, cuts, followers, awaited }
     }
 }
 
@@ -216,124 +216,6 @@ enum SendError {
     Restart,
 }
 
-/// The log was purged beyond the entries that this follower has acknowledged.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the follower is too slow for the log: it gets a snapshot")]
-struct Overtaken;
-
-type Responses<'s, E> = LocalBoxStream<'s, Rpc<StreamAppendResult<C<E>>, E>>;
-
-/// A pipelined stream, with its unanswered requests, oldest first.
-struct Pipeline<E: Env, S> {
-    client: Client<E>,
-    input: S,
-    input_ended: bool,
-    under_way: VecDeque<UnderWay<E>>,
-    /// The version of `Cuts` when this stream began.
-    cuts: u64,
-}
-
-/// An unanswered request.
-struct UnderWay<E: Env> {
-    result: LocalBoxFuture<'static, Rpc<StreamAppendResult<C<E>>, E>>,
-    /// Total length of its entries.
-    bytes: usize,
-    /// Index of its first entry, if it has entries.
-    first: Option<u64>,
-}
-
-impl<E: Env, S> Pipeline<E, S>
-where
-    S: Stream<Item = AppendEntriesRequest<C<E>>> + Unpin + 'static,
-{
-    fn has_room(&self) -> bool {
-        let bytes: usize = self.under_way.iter().map(|request| request.bytes).sum();
-        !self.input_ended
-            && (self.under_way.is_empty()
-                || self.under_way.len() < PIPELINE_MAX && bytes < PIPELINE_BYTES_MAX)
-    }
-
-    async fn send(&mut self, rpc: AppendEntriesRequest<C<E>>) -> Rpc<(), E> {
-        let first = rpc.entries.first().map(|entry| entry.log_id.index);
-        let sent = self.client.append(rpc).await?;
-        let bytes = sent.bytes;
-        let result = sent.result().boxed_local();
-        self.under_way.push_back(UnderWay { result, bytes, first });
-        Ok(())
-    }
-
-    /// Returns whether the log was purged beyond what the follower has acknowledged. The resulting
-    /// error makes openraft check again what it can send.
-    fn overtaken(&self) -> bool {
-        let first = self.under_way.iter().find_map(|request| request.first);
-        first.is_some_and(|first| self.client.network.cuts.overtook(self.cuts, first))
-    }
-
-    /// Returns the next answer in order. Meanwhile sends the requests that arrive.
-    async fn next(mut self) -> Option<(Rpc<StreamAppendResult<C<E>>, E>, Option<Self>)> {
-        loop {
-            if self.input_ended && self.under_way.is_empty() {
-                return None;
-            }
-            let sent = match self.step().await {
-                Step::Answered(answered) => {
-                    let goes_on = matches!(answered, Ok(Ok(_)));
-                    return Some((answered, goes_on.then_some(self)));
-                }
-                Step::Cut if self.overtaken() => {
-                    let target = self.client.target;
-                    tracing::warn!(
-                        shard = self.client.network.shard.0,
-                        peer = target,
-                        "{Overtaken}"
-                    );
-                    Err(RPCError::Unreachable(Unreachable::new(&Overtaken)))
-                }
-                Step::Cut => Ok(()),
-                Step::Input(Some(rpc)) => self.send(rpc).await,
-                Step::Input(None) => {
-                    self.input_ended = true;
-                    Ok(())
-                }
-            };
-            if let Err(error) = sent {
-                return Some((Err(error), None));
-            }
-        }
-    }
-
-    /// Waits for the oldest answer or, if there is room, for the next request.
-    async fn step(&mut self) -> Step<E> {
-        let (has_room, overtaken) = (self.has_room(), self.overtaken());
-        let cuts = self.client.network.cuts.clone();
-        let Some(oldest) = self.under_way.front_mut() else {
-            return Step::Input(self.input.next().await);
-        };
-        if overtaken {
-            return Step::Cut;
-        }
-        let version = cuts.version();
-        let input =
-            async { if has_room { self.input.next().await } else { std::future::pending().await } };
-        let moved = E::Rt::select2(&mut oldest.result, input);
-        match E::Rt::select2(moved, cuts.since(version)).await {
-            Select2::First(Select2::First(answered)) => {
-                self.under_way.pop_front();
-                Step::Answered(answered)
-            }
-            Select2::First(Select2::Second(rpc)) => Step::Input(rpc),
-            Select2::Second(()) => Step::Cut,
-        }
-    }
-}
-
-enum Step<E: Env> {
-    Answered(Rpc<StreamAppendResult<C<E>>, E>),
-    Input(Option<AppendEntriesRequest<C<E>>>),
-    /// The log was purged by force.
-    Cut,
-}
-
 impl<E: Env> RaftNetworkV2<C<E>> for Client<E> {
     type SnapshotData = SnapshotFile<E>;
 
@@ -367,11 +249,7 @@ impl<E: Env> RaftNetworkV2<C<E>> for Client<E> {
                 let answer = async move { client.append(first).await?.result().await };
                 return Ok(stream::once(answer).boxed_local());
             }
-            let under_way = VecDeque::new();
-            let mut pipeline = Pipeline { client, input, input_ended: false, under_way, cuts };
-            pipeline.send(first).await?;
-            let next = |pipeline: Option<Pipeline<E, S>>| async move { pipeline?.next().await };
-            Ok(stream::unfold(Some(pipeline), next).boxed_local())
+            Pipeline::begin(client, first, input, cuts).await
         }
         .boxed_local()
     }

@@ -70,6 +70,8 @@ struct Inner {
     targets: BTreeMap<u64, Target>,
     waiters: BTreeMap<u64, Waker>,
     driver: Option<Waker>,
+    /// Whether that task waits for the end of its round, and not for waiters.
+    is_settling: bool,
     silence: Silence,
     /// Whether the leader that this node voted for was heard from since the last tick.
     heard: bool,
@@ -165,6 +167,18 @@ impl Rounds {
         self.progress.raise();
         if first {
             self.changed.raise();
+        }
+    }
+
+    /// Returns the index of the last entry that is applied here.
+    pub(crate) fn applied_index(&self) -> u64 {
+        self.inner.borrow().applied
+    }
+
+    /// Waits until the entry at `index` is applied here.
+    pub(crate) async fn until_applied(&self, index: u64) {
+        while self.applied_index() < index {
+            self.progress.since(self.progress.version()).await;
         }
     }
 
@@ -353,6 +367,7 @@ impl Rounds {
             if inner.waiters.is_empty() || inner.confirmed(self.me) >= number {
                 return Poll::Ready(());
             }
+            inner.is_settling = true;
             inner.driver = Some(cx.waker().clone());
             Poll::Pending
         })
@@ -402,9 +417,10 @@ impl Inner {
             None => 0,
         };
         let majority = |set: &BTreeSet<u64>| {
-            let mut credits: Vec<u64> = set.iter().map(of).collect();
-            credits.sort_unstable_by(|a, b| b.cmp(a));
-            credits.get(set.len() / 2).copied().unwrap_or(0)
+            let has_majority = |number: &u64| {
+                set.iter().filter(|voter| of(voter) >= *number).count() > set.len() / 2
+            };
+            set.iter().map(of).filter(has_majority).max().unwrap_or(0)
         };
         self.voters.iter().map(majority).min().unwrap_or(0)
     }
@@ -432,6 +448,10 @@ impl Inner {
     /// Removes and returns the waiters whose number is confirmed, and the task that starts extra
     /// rounds if there is work for it.
     fn served(&mut self, me: u64) -> Vec<Waker> {
+        if self.waiters.is_empty() && !self.is_settling {
+            return Vec::new();
+        }
+        self.is_settling = false;
         let confirmed = self.confirmed(me);
         let later = self.waiters.split_off(&(confirmed + 1));
         let served = std::mem::replace(&mut self.waiters, later);

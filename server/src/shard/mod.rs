@@ -297,7 +297,9 @@ impl<E: Env> Shard<E> {
         let count = |outcome: &_, since| {
             count_wait(&self.metrics, outcome, self.clock.now().since(since));
         };
-        self.waits.borrow_mut().applied(events, count);
+        if self.waits.borrow_mut().applied(events, count) {
+            self.group.announce_commit();
+        }
         self.follow_leases(events);
         self.follow_usage(events);
         if self.hub.borrow_mut().applied(&self.state.borrow(), events) {

@@ -92,15 +92,24 @@ impl Waits {
     }
 
     /// Answers the clients whose waits end with these events, and reports since when they waited.
-    pub(super) fn applied(&mut self, events: &[Event], mut ended: impl FnMut(&Outcome, MonoTime)) {
+    /// Returns whether a wait has ended that is not registered here.
+    pub(super) fn applied(
+        &mut self,
+        events: &[Event],
+        mut ended: impl FnMut(&Outcome, MonoTime),
+    ) -> bool {
+        let mut is_elsewhere = false;
         for event in events {
-            if let EventKind::WaitEnded { lease, number, outcome, .. } = &event.kind
-                && let Some(registered) = self.by_number.remove(&(*lease, *number))
-            {
-                registered.to.outcome(*outcome, NodeId(0));
-                ended(outcome, registered.since);
+            let EventKind::WaitEnded { lease, number, outcome, .. } = &event.kind else { continue };
+            match self.by_number.remove(&(*lease, *number)) {
+                Some(registered) => {
+                    registered.to.outcome(*outcome, NodeId(0));
+                    ended(outcome, registered.since);
+                }
+                None => is_elsewhere = true,
             }
         }
+        is_elsewhere
     }
 
     /// Removes all waiters. The caller must answer them with `resync`.

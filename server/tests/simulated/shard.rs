@@ -12,6 +12,7 @@ mod delays;
 mod far;
 mod following;
 mod full;
+mod notices;
 mod remaining;
 
 use std::cell::RefCell;

@@ -26,7 +26,10 @@ pub(super) struct Sent<E: Env> {
     last: Option<LogId>,
     /// What the follower had acknowledged before this request was made.
     acknowledged: Option<LogId>,
+    /// Total length of its entries.
     pub(super) bytes: usize,
+    /// Index of its first entry, if it has entries.
+    pub(super) first: Option<u64>,
     stamp: Rc<Stamp>,
     answer: Answer,
 }
@@ -50,7 +53,19 @@ impl<E: Env> Client<E> {
         let answer = network.peers.queue(&connection, peer::APPEND, Some(stamp.clone()), write);
         let answer = answer.map_err(|error| self.failed(&vote, &error))?;
         let (client, acknowledged) = (self.clone(), self.acknowledged(&vote));
-        Ok(Sent { client, connection, vote, previous, last, acknowledged, bytes, stamp, answer })
+        let first = rpc.entries.first().map(|entry| entry.log_id.index);
+        Ok(Sent {
+            client,
+            connection,
+            vote,
+            previous,
+            last,
+            acknowledged,
+            bytes,
+            first,
+            stamp,
+            answer,
+        })
     }
 
     /// Fails unless the follower still has what it has acknowledged. A snapshot would hide the loss.
@@ -100,8 +115,8 @@ fn bytes_of(entry: &peer::LogEntry) -> usize {
 
 impl<E: Env> Sent<E> {
     /// Converts the answer for openraft. If the follower accepted, the frame's round is credited to
-    /// it first.
-    pub(super) async fn result(mut self) -> Rpc<StreamAppendResult<C<E>>, E> {
+    /// it first. Dropping the future loses nothing.
+    pub(super) async fn result(&mut self) -> Rpc<StreamAppendResult<C<E>>, E> {
         let answer = (&mut self.answer).await.and_then(|answer| {
             self.checked(codec::decode(&answer).map_err(|_| PeerError::Malformed)?)
         });

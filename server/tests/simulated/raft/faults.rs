@@ -234,8 +234,14 @@ fn a_disk_that_fails_under_an_arriving_snapshot_stops_the_node() {
         sleep_ms(15_000).await;
         cluster.agree().await;
 
+        // At its next snapshot the leader sees that it need not keep entries for this node any more.
+        let leader = cluster.group(cluster.leader().await.0);
+        leader.trigger_snapshot().await;
         cluster.kill(away);
         cluster.open_leases(0..150).await;
+        let missed = group.status().last_index + 1;
+        until("the leader has purged what it missed", || leader.status().purged_index > missed)
+            .await;
         disk.fail(Io::Write, 0, io::ErrorKind::Other);
         cluster.start(away).await.expect("nothing is written to a draft at start");
         let group = cluster.group(away);

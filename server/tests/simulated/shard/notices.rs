@@ -1,0 +1,78 @@
+//! When followers learn of a commit.
+
+use leasehold_server::raft::Timings;
+
+use super::*;
+
+/// Time of a message from one node to another.
+const HOP: Duration = Duration::from_micros(100);
+const STEP: Duration = Duration::from_micros(10);
+
+/// Returns three nodes with rare heartbeats, and their leader.
+async fn start() -> (Service, u64) {
+    let [heartbeat, election_min, election_max] = [200, 300, 400].map(Duration::from_millis);
+    let timings = Timings { heartbeat, election_min, election_max };
+    let service = Service::start(3, move |spec| spec.timings = timings).await;
+    for from in service.cluster.machines.values() {
+        for to in service.cluster.machines.values() {
+            service.cluster.net.set_delay(from.domain, to.domain, HOP, HOP);
+        }
+    }
+    let (leader, _) = service.cluster.leader().await;
+    (service, leader)
+}
+
+async fn time_until(happened: impl Fn() -> bool) -> Duration {
+    let mut passed = Duration::ZERO;
+    while !happened() {
+        assert!(passed < Duration::from_secs(1), "it does not happen");
+        SimRt::sleep(STEP).await;
+        passed += STEP;
+    }
+    passed
+}
+
+/// Sends each command as soon as the one before is answered.
+async fn send(service: &Service, leader: u64, commands: impl IntoIterator<Item = Command>) {
+    for command in commands {
+        let replies = service.command(leader, command);
+        time_until(|| replies.last().is_some()).await;
+    }
+}
+
+fn opens(count: usize) -> Vec<Command> {
+    vec![Command::Open { ttl_ms: TTL_MS, secret: SECRET, label: vec![] }; count]
+}
+
+#[test]
+fn only_the_last_commit_of_a_quick_series_reaches_followers_late() {
+    run(1, async {
+        let (service, leader) = start().await;
+        let leases = |node| service.state(node).leases_len();
+        let lag = || time_until(|| (1..=3).all(|node| leases(node) == leases(leader)));
+        send(&service, leader, opens(20)).await;
+        assert_eq!(leases(leader % 3 + 1), 19, "entries carry the commit position");
+        let late = lag().await;
+        assert!((10 * HOP..25 * HOP).contains(&late), "{late:?}");
+        for _ in 0..20 {
+            sleep_ms(2).await;
+            send(&service, leader, opens(1)).await;
+            // One follower may still be syncing.
+            assert!(lag().await < 5 * HOP);
+        }
+    });
+}
+
+#[test]
+fn a_waiter_at_a_follower_learns_of_its_grant_at_once() {
+    run(1, async {
+        let (service, leader) = start().await;
+        let (holder, waiter) = (service.open(leader).await, service.open(leader).await);
+        let token = service.acquire(leader, holder, 1).await.token;
+        let waiting = service.command(leader % 3 + 1, acquire(waiter, 1, TTL_MS));
+        waiting.reply("it waits", |_| true).await;
+        send(&service, leader, opens(20).into_iter().chain([release(holder, 3, token)])).await;
+        let is_granted = || matches!(waiting.last(), Some(Reply::Outcome(reply)) if matches!(reply.outcome, Outcome::Granted(_)));
+        assert!(time_until(is_granted).await < 5 * HOP);
+    });
+}
