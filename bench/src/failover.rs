@@ -138,8 +138,7 @@ impl Rig {
         let cluster = Cluster::start(Spec { place, ..spec })?;
         let inside = with_network.then(|| cluster.network().enter(Host::Client(1))).transpose()?;
         // The runtime's threads start on the host of this thread.
-        let mut builder = tokio::runtime::Builder::new_multi_thread();
-        let runtime = builder.worker_threads(1).enable_all().build()?;
+        let runtime = Runtime::new()?;
         let client = runtime.block_on(Client::with_config(cluster.client_config()));
         let client = client.map_err(io::Error::other)?;
         let session = client.session(TTL).map_err(io::Error::other)?;

@@ -27,15 +27,7 @@ pub struct Usage {
 impl Usage {
     /// Reads the totals of a running process.
     pub fn of(pid: u32) -> io::Result<Self> {
-        Self::read(&Path::new("/proc").join(pid.to_string()))
-    }
-
-    /// Reads the totals of the calling process.
-    pub fn own() -> io::Result<Self> {
-        Self::read(Path::new("/proc/self"))
-    }
-
-    fn read(process: &Path) -> io::Result<Self> {
+        let process = Path::new("/proc").join(pid.to_string());
         let stat = fs::read_to_string(process.join("stat"))?;
         let (user, system) = ticks(&stat).ok_or(io::ErrorKind::InvalidData)?;
         let mut waits = 0;
@@ -75,6 +67,45 @@ impl Sum for Usage {
     }
 }
 
+/// What a client and the nodes that serve it have used.
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct Used {
+    /// The client.
+    pub client: Usage,
+    /// The nodes, the leader first. Empty if their processes are not known.
+    pub nodes: Vec<Usage>,
+}
+
+impl Used {
+    /// Reads the totals of these processes.
+    pub fn of(client: u32, nodes: &[u32]) -> io::Result<Self> {
+        let nodes = nodes.iter().copied().map(Usage::of).collect::<io::Result<_>>()?;
+        Ok(Self { client: Usage::of(client)?, nodes })
+    }
+
+    /// The same with the calling process as the client.
+    pub fn own(nodes: &[u32]) -> io::Result<Self> {
+        Self::of(std::process::id(), nodes)
+    }
+
+    /// Processor time of the leader, of an average follower and of the client, in nanoseconds.
+    pub fn cpu_ns(&self) -> [u64; 3] {
+        let mut nodes = self.nodes.iter().map(|node| node.cpu_ns());
+        let leader = nodes.next().unwrap_or(0);
+        let followers = nodes.len().max(1) as u64;
+        [leader, nodes.sum::<u64>() / followers, self.client.cpu_ns()]
+    }
+}
+
+impl Sub for Used {
+    type Output = Self;
+
+    fn sub(self, earlier: Self) -> Self {
+        let nodes = self.nodes.into_iter().zip(earlier.nodes).map(|(now, then)| now - then);
+        Self { client: self.client - earlier.client, nodes: nodes.collect() }
+    }
+}
+
 /// User and system time from `/proc/PID/stat`. The program's name comes before them, in
 /// parentheses, and may itself contain spaces and parentheses.
 fn ticks(stat: &str) -> Option<(u64, u64)> {
@@ -99,6 +130,14 @@ mod tests {
     fn times_are_found_behind_any_name() {
         let stat = "12 (a b) c) S 1 12 12 0 -1 4194304 100 0 0 0 345 67 0 0 20 0 1 0 99";
         assert_eq!(ticks(stat), Some((345, 67)));
+    }
+
+    #[test]
+    fn followers_count_with_their_average() {
+        let usage = |user_ns| Usage { user_ns, system_ns: 1, waits: 0 };
+        let used = Used { client: usage(4), nodes: vec![usage(99), usage(9), usage(29)] };
+        assert_eq!(used.cpu_ns(), [100, 20, 5]);
+        assert_eq!(Used { nodes: Vec::new(), ..used }.cpu_ns(), [0, 0, 5]);
     }
 
     /// In a process of its own: here, the sum would fall whenever another test's thread ends.

@@ -5,9 +5,8 @@
 //! change one, run `make costs`, take the new figure plus a quarter, and say in the same commit what
 //! makes operations cheaper or dearer.
 
-use std::fmt::Write as _;
-
 use super::{Cost, Costs, Idle};
+use crate::page::{Table, number};
 
 /// The highest allowed figures.
 #[derive(Clone, Copy, Debug)]
@@ -25,14 +24,17 @@ const fn limit(cost: Cost, at_1: f64, at_256: f64) -> Limit {
 }
 
 /// All limits, in the order of the table.
-pub const LIMITS: [Limit; 10] = [
+pub const LIMITS: [Limit; 13] = [
+    limit(Cost::ClientSystemCalls, 4.6, 0.2),
+    limit(Cost::ClientSwitches, 1.5, 0.05),
+    limit(Cost::ClientAllocations, 24.0, 12.0),
     // Seen: 3.3 to 3.6, and 0.10 to 0.12. Under load many requests share a send, and how many varies:
     // there it is nearly twice the figure.
-    limit(Cost::ClientSystemCalls, 4.6, 0.2),
+    limit(Cost::OneThreadSystemCalls, 4.6, 0.2),
     // Seen: 1.05 to 1.16 (one wait for each answer), and 0.01.
-    limit(Cost::ClientSwitches, 1.5, 0.05),
+    limit(Cost::OneThreadSwitches, 1.5, 0.05),
     // Seen: 14 to 19, the higher ones beside compilers, when the client checks slow nodes; and 9.
-    limit(Cost::ClientAllocations, 24.0, 12.0),
+    limit(Cost::OneThreadAllocations, 24.0, 12.0),
     // Seen: 76 to 92, and 0.7 to 1.1; the second varies with the length of batches: twice the figure.
     limit(Cost::NodeSystemCalls, 115.0, 2.2),
     // Seen: 16 to 18, and 0.10 to 0.20; the second as above.
@@ -62,15 +64,12 @@ pub fn check_idle(idle: &Idle) -> (String, Vec<String>) {
     let text = |(name, figure, limit)| format!("{figure:.1} {name} (limit {limit})");
     let exceeded = figures.into_iter().filter(|(_, figure, limit)| figure > limit);
     let exceeded = exceeded.map(|figure| format!("an idle node: {}", text(figure))).collect();
-    (format!("an idle node: {}", figures.map(text).join(", ")), exceeded)
+    (format!("An idle node: {}.\n", figures.map(text).join(", ")), exceeded)
 }
 
 /// Returns the table, and what is above its limit.
-pub fn check(at_1: &Costs, at_256: &Costs) -> (String, Vec<String>) {
-    let mut table = format!(
-        "{:<40}{:>12}{:>10}{:>16}{:>10}\n",
-        "per operation", "1 in flight", "limit", "256 in flight", "limit"
-    );
+pub fn check(at_1: &Costs, at_256: &Costs) -> (Table, Vec<String>) {
+    let mut table = Table::new(["per operation", "1 in flight", "limit", "256 in flight", "limit"]);
     let mut exceeded = Vec::new();
     for Limit { cost, at_1: limit_1, at_256: limit_256 } in LIMITS {
         let name = cost.name();
@@ -82,11 +81,11 @@ pub fn check(at_1: &Costs, at_256: &Costs) -> (String, Vec<String>) {
                     exceeded
                         .push(format!("{name}: {figure:.2} at {load} in flight, limit {limit}"));
                 }
-                format!("{figure:.2}")
+                number(figure)
             }
         };
         let (one, many) = (cell(at_1, limit_1), cell(at_256, limit_256));
-        let _ = writeln!(table, "{name:<40}{one:>12}{limit_1:>10}{many:>16}{limit_256:>10}");
+        table.row(name, [one, number(limit_1), many, number(limit_256)]);
     }
     (table, exceeded)
 }

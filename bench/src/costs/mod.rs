@@ -2,6 +2,8 @@
 //! switches, allocations and bytes, at the client and at the nodes, and its time as a multiple of
 //! the limit probe's. And what a node costs while nobody uses it.
 //!
+//! The client is an ordinary tokio program; its own costs are also counted on a runtime of one thread.
+//!
 //! CI compares them with `limits`, so that a change that makes operations more expensive is noticed.
 
 pub mod limits;
@@ -14,7 +16,7 @@ use serde::Serialize;
 
 use crate::allocations;
 use crate::load::tasks::Keys;
-use crate::load::{self, Mode, Outcome, Plan};
+use crate::load::{Client, Mode, Outcome, Plan, Target};
 use crate::probe::Probe;
 use crate::stats::median_index;
 use crate::syscalls::SystemCalls;
@@ -23,6 +25,8 @@ use leasehold_harness::cluster::{Cluster, Spec};
 
 /// Rounds of the load, alternating with the probe's.
 const ROUNDS: usize = 5;
+/// Rounds on a runtime of one thread.
+const ONE_THREAD_ROUNDS: usize = 2;
 /// Length of a round, in milliseconds.
 const ROUND_MS: u64 = 1_000;
 /// For how long idle nodes are watched.
@@ -40,6 +44,12 @@ pub enum Cost {
     ClientSwitches,
     /// Heap allocations of the client.
     ClientAllocations,
+    /// System calls of the client on one thread.
+    OneThreadSystemCalls,
+    /// Its waits.
+    OneThreadSwitches,
+    /// Its heap allocations.
+    OneThreadAllocations,
     /// System calls of the nodes.
     NodeSystemCalls,
     /// Waits of the nodes' threads.
@@ -63,6 +73,9 @@ impl Cost {
             Self::ClientSystemCalls => "client: system calls",
             Self::ClientSwitches => "client: voluntary context switches",
             Self::ClientAllocations => "client: allocations",
+            Self::OneThreadSystemCalls => "client on one thread: system calls",
+            Self::OneThreadSwitches => "client on one thread: voluntary context switches",
+            Self::OneThreadAllocations => "client on one thread: allocations",
             Self::NodeSystemCalls => "nodes: system calls",
             Self::NodeSwitches => "nodes: voluntary context switches",
             Self::NodeAllocations => "nodes: allocations",
@@ -102,6 +115,7 @@ pub struct Idle {
 /// A running cluster, the limit probe, and the counters of system calls.
 pub struct Meter {
     cluster: Cluster,
+    target: Target,
     probe: Probe,
     /// The system calls of the client and of the nodes, or why they cannot be counted.
     system_calls: Result<(SystemCalls, SystemCalls), String>,
@@ -123,6 +137,10 @@ const COUNTED: [Cost; 9] = [
     Cost::ReceivedBytes,
     Cost::SentBytes,
 ];
+
+/// What the first elements count on a runtime of one thread.
+const ONE_THREAD: [Cost; 3] =
+    [Cost::OneThreadSystemCalls, Cost::OneThreadSwitches, Cost::OneThreadAllocations];
 
 impl Totals {
     fn with(self, other: Self, combine: impl Fn(f64, f64) -> f64) -> Self {
@@ -150,11 +168,11 @@ impl Meter {
     /// Starts everything.
     pub fn start() -> io::Result<Self> {
         let cluster = Cluster::start(Spec::with_default_timings())?;
-        let pids: Vec<u32> = cluster.ids().filter_map(|id| cluster.pid(id)).collect();
+        let target = Target::of(&cluster)?;
         let system_calls = SystemCalls::of(&[std::process::id()])
-            .and_then(|client| Ok((client, SystemCalls::of(&pids)?)))
+            .and_then(|client| Ok((client, SystemCalls::of(&target.nodes)?)))
             .map_err(|error| error.to_string());
-        Ok(Self { cluster, probe: Probe::start()?, system_calls })
+        Ok(Self { cluster, target, probe: Probe::start()?, system_calls })
     }
 
     /// Why system calls are not counted, if they are not.
@@ -177,8 +195,7 @@ impl Meter {
 
     /// Returns what all nodes have used so far.
     fn usage(&self) -> io::Result<Usage> {
-        let pids = self.cluster.ids().filter_map(|id| self.cluster.pid(id));
-        pids.map(Usage::of).sum()
+        self.target.nodes.iter().copied().map(Usage::of).sum()
     }
 
     /// Measures with `in_flight` cycles in progress, on up to 8 connections.
@@ -195,41 +212,60 @@ impl Meter {
         };
         // Warms up both.
         self.probe.run(plan)?;
-        self.load(plan)?;
-        let (mut operations, mut used, mut ratios) = (0, Totals::default(), Vec::new());
-        for _ in 0..ROUNDS {
-            let probe = self.probe.run(plan)?;
-            // Connections cost something even when they are idle; that part is subtracted.
-            let (_, idle) = self.load(Plan { mode: Mode::Closed { in_flight: 0 }, ..plan })?;
-            let (outcome, loaded) = self.load(plan)?;
-            operations += outcome.operations;
-            used = used + (loaded - idle);
-            ratios.push(outcome.acquire.p50_us / probe.acquire.p50_us);
-        }
-        let each = COUNTED.into_iter().zip(used.0);
-        let mut figures: Vec<(Cost, f64)> =
-            each.map(|(cost, total)| (cost, total / operations.max(1) as f64)).collect();
+        self.load(Client::Library, plan)?;
+        let mut ratios = Vec::new();
+        let usual = self.per_operation(Client::Library, plan, ROUNDS, |outcome| {
+            ratios.push(outcome.acquire.p50_us / self.probe.run(plan)?.acquire.p50_us);
+            Ok(())
+        })?;
+        let one_thread =
+            self.per_operation(Client::OneThread, plan, ONE_THREAD_ROUNDS, |_| Ok(()))?;
+        let mut figures: Vec<(Cost, f64)> = COUNTED.into_iter().zip(usual).collect();
+        figures.extend(ONE_THREAD.into_iter().zip(one_thread));
         if self.system_calls.is_err() {
-            figures.retain(|(cost, _)| {
-                !matches!(cost, Cost::ClientSystemCalls | Cost::NodeSystemCalls)
-            });
+            let calls =
+                [Cost::ClientSystemCalls, Cost::OneThreadSystemCalls, Cost::NodeSystemCalls];
+            figures.retain(|(cost, _)| !calls.contains(cost));
         }
         let median = median_index(&ratios, |ratio| *ratio).expect("there were rounds");
         figures.push((Cost::ProbeRatio, ratios[median]));
         Ok(Costs { in_flight, figures })
     }
 
+    /// Returns the elements of `Totals` for one operation.
+    fn per_operation(
+        &self,
+        client: Client,
+        plan: Plan,
+        rounds: usize,
+        mut after_round: impl FnMut(&Outcome) -> io::Result<()>,
+    ) -> io::Result<[f64; 9]> {
+        let (mut operations, mut used) = (0, Totals::default());
+        for _ in 0..rounds {
+            // Connections cost something even when they are idle; that part is subtracted.
+            let (_, idle) =
+                self.load(client, Plan { mode: Mode::Closed { in_flight: 0 }, ..plan })?;
+            let (outcome, loaded) = self.load(client, plan)?;
+            operations += outcome.operations;
+            used = used + (loaded - idle);
+            after_round(&outcome)?;
+        }
+        Ok(used.0.map(|total| total / operations.max(1) as f64))
+    }
+
     /// Runs a plan, and returns what it used.
-    fn load(&self, plan: Plan) -> io::Result<(Outcome, Totals)> {
-        let before = self.totals()?;
-        let outcome = load::library::run(&self.cluster.client_config(), plan, Keys::Distinct)?;
+    fn load(&self, client: Client, plan: Plan) -> io::Result<(Outcome, Totals)> {
+        let before = self.totals(0)?;
+        let outcome = self.target.run(client, plan, Keys::Distinct)?;
         if let Some((name, count)) = outcome.errors.first_key_value() {
             return Err(io::Error::other(format!("{count} operations failed: {name}")));
         }
-        Ok((outcome, self.totals()? - before))
+        let used = self.totals(outcome.used.client.waits)? - before;
+        Ok((outcome, used))
     }
 
-    fn totals(&self) -> io::Result<Totals> {
+    /// The client's waits come from its run, because they cannot be read once its threads have ended.
+    fn totals(&self, client_waits: u64) -> io::Result<Totals> {
         std::thread::sleep(PUBLISHED_AFTER);
         let (client_calls, node_calls) = match &self.system_calls {
             Ok((client, nodes)) => (client.total()?, nodes.total()?),
@@ -241,7 +277,7 @@ impl Meter {
         };
         Ok(Totals([
             client_calls as f64,
-            Usage::own()?.waits as f64,
+            client_waits as f64,
             allocations::total() as f64,
             node_calls as f64,
             self.usage()?.waits as f64,

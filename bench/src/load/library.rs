@@ -1,12 +1,12 @@
-//! The closed loop through the `leasehold` crate: one client for each connection.
+//! The load through the `leasehold` crate: one client for each connection.
 
 use std::io;
 use std::time::Duration;
 
-use leasehold::{Client, Config, Guard, Session};
+use leasehold::{Client, Guard, Session};
 
-use super::tasks::{self, Keys, Locker};
-use super::{Outcome, Plan};
+use super::tasks::{self, Keys, Locker, Threads};
+use super::{Outcome, Plan, Target};
 
 /// A client and one of its sessions.
 #[derive(Clone)]
@@ -43,11 +43,16 @@ impl Locker for Owner {
     }
 }
 
-/// Runs a plan, whose mode must be the closed loop, through the library.
-pub fn run(config: &Config, plan: Plan, keys: Keys) -> io::Result<Outcome> {
+/// Runs a plan through the library.
+pub(super) fn run(
+    target: &Target,
+    plan: Plan,
+    keys: Keys,
+    threads: Threads,
+) -> io::Result<Outcome> {
     let ttl = Duration::from_millis(u64::from(plan.ttl_ms));
-    tasks::run(plan, keys, async || {
-        let config = config.clone().label("bench");
+    tasks::run(plan, keys, threads, &target.nodes, async || {
+        let config = target.config.clone().label("bench");
         let client = Client::with_config(config).await.map_err(|error| error.to_string())?;
         Owner::new(client, ttl)
     })

@@ -7,11 +7,13 @@
 //! cluster therefore shows up in the latencies instead of slowing the generator down. In the closed
 //! loop a fixed number of cycles is always in progress.
 //!
-//! `library` puts the same closed loop on the `leasehold` crate, and `tasks` on any client library.
+//! `tasks` runs the same loops through any client library, and `Target` chooses among Leasehold's.
 
+mod c;
 mod connection;
-pub mod library;
+mod library;
 mod session;
+mod target;
 pub mod tasks;
 
 use std::io;
@@ -24,10 +26,11 @@ use rustix::time::Timespec;
 use serde::Serialize;
 
 use crate::stats::{Errors, Latencies, Summary};
-use crate::usage::Usage;
+use crate::usage::Used;
 use leasehold_harness::clock::now_ns;
 
 use connection::Connection;
+pub use target::{Client, Target};
 
 /// Longest sleep of the event loop, which is also how often renewals and timeouts are checked.
 const TURN_NS_MAX: u64 = 20_000_000;
@@ -87,13 +90,12 @@ pub struct Outcome {
     pub errors: Errors,
     /// Number of acquires that were due in the recorded part and not granted by its end.
     pub unfinished: u64,
-    /// What the generator itself, with the client library if there is one, used in the recorded
-    /// part.
-    pub generator: Usage,
+    /// What the generator, with its client library, and the nodes used in the recorded part.
+    pub used: Used,
 }
 
 impl Outcome {
-    pub(crate) fn new(plan: Plan, record: Record, unfinished: u64, generator: Usage) -> Self {
+    pub(crate) fn new(plan: Plan, record: Record, unfinished: u64, used: Used) -> Self {
         let operations = record.acquire.len() + record.release.len();
         Self {
             plan,
@@ -103,13 +105,19 @@ impl Outcome {
             release: record.release.summary(),
             errors: record.errors,
             unfinished,
-            generator,
+            used,
         }
     }
 
     /// Divides a total of the recorded part by the number of operations.
     pub fn per_operation(&self, total: u64) -> f64 {
         total as f64 / self.operations.max(1) as f64
+    }
+
+    /// Processor time per operation of the leader, of a follower and of the client, in
+    /// microseconds.
+    pub fn cpu_us(&self) -> [f64; 3] {
+        self.used.cpu_ns().map(|total_ns| self.per_operation(total_ns) / 1e3)
     }
 }
 
@@ -131,6 +139,11 @@ impl Record {
 
 /// Runs a plan against one node, which should lead the shard.
 pub fn run(addr: SocketAddr, plan: Plan) -> io::Result<Outcome> {
+    run_bare(addr, plan, &[])
+}
+
+/// The same, and measures what the processes `nodes` use.
+fn run_bare(addr: SocketAddr, plan: Plan, nodes: &[u32]) -> io::Result<Outcome> {
     assert!(plan.connections > 0, "a run has connections");
     let epoll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
     let mut connections = Vec::with_capacity(plan.connections);
@@ -162,7 +175,7 @@ pub fn run(addr: SocketAddr, plan: Plan) -> io::Result<Outcome> {
             due_ns = due_ns.min(connection.next_due_ns());
         }
         if used_from.is_none() && now >= record.from_ns {
-            used_from = Some(Usage::own()?);
+            used_from = Some(Used::own(nodes)?);
         }
         let sleep = Duration::from_nanos(due_ns.saturating_sub(now_ns()));
         let timeout = Timespec::try_from(sleep).map_err(io::Error::other)?;
@@ -176,8 +189,7 @@ pub fn run(addr: SocketAddr, plan: Plan) -> io::Result<Outcome> {
             connections[event.data.u64() as usize].readable(now, &mut record)?;
         }
     }
-    let used = Usage::own()?;
-    let used = used - used_from.unwrap_or(used);
+    let used = Used::own(nodes)? - used_from.map_or_else(|| Used::own(nodes), Ok)?;
     let unfinished = connections.iter().map(|c| c.unfinished(record.from_ns)).sum();
     let outcome = Outcome::new(plan, record, unfinished, used);
     let patience = Duration::from_millis(10 * plan.run_ms);

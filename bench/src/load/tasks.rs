@@ -1,18 +1,24 @@
-//! A closed loop through a client library: one task for each cycle in progress, all on one thread.
+//! A load through a client library, as a tokio program with one task for each cycle in progress.
 //!
 //! The library under test is behind `Locker`, so that every system gets the same loop, clock and
-//! record.
+//! record. The tasks share nothing but their connections.
 
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::ops::Range;
 use std::time::Duration;
 
+use tokio::runtime::Builder;
+
 use super::{Mode, Outcome, Plan, Record};
-use crate::usage::Usage;
+use crate::stats::Errors;
+use crate::usage::Used;
 use leasehold_harness::clock::now_ns;
 
 /// Number of errors of one kind after which a task ends, because the run measures only errors.
 const ERRORS_MAX: u64 = 1_000;
+/// The open loop has so many tasks that each begins a cycle about this often, in seconds. A cycle that
+/// takes longer delays the task's next one, whose latency still counts from the time it was due.
+const PERIOD_S: f64 = 0.1;
 
 /// An owner of locks in some lock service, as far as the load needs it. Clones are the same owner
 /// on the same connection.
@@ -44,54 +50,82 @@ pub enum Keys {
     One,
 }
 
-/// What the tasks of a run share.
-#[derive(Debug)]
-struct Shared {
-    end_ns: u64,
-    record: Mutex<Record>,
+/// The threads of the runtime.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Threads {
+    /// What `#[tokio::main]` starts.
+    PerCore,
+    /// Only the calling one.
+    One,
 }
 
-impl Shared {
-    fn record(&self) -> MutexGuard<'_, Record> {
-        self.record.lock().unwrap_or_else(PoisonError::into_inner)
-    }
+/// When the cycles of a task are due in the open loop.
+#[derive(Clone, Copy, Debug)]
+struct Schedule {
+    due_ns: u64,
+    period_ns: u64,
+}
 
+/// What one task measured.
+#[derive(Debug, Default)]
+struct Samples {
+    /// The recorded part of the run.
+    recorded_ns: Range<u64>,
+    acquire_ns: Vec<u64>,
+    release_ns: Vec<u64>,
+    errors: Errors,
+    unfinished: u64,
+}
+
+impl Samples {
     /// Records an answer in the recorded part. Its request may be older: with one key for all, a wait
     /// can be longer than the run. Returns false if the task should end.
-    fn note<T>(&self, since_ns: u64, acquire: bool, answer: &Result<T, String>) -> bool {
+    fn note<T>(&mut self, since_ns: u64, acquire: bool, answer: &Result<T, String>) -> bool {
         let now = now_ns();
-        let mut record = self.record();
         match answer {
-            Ok(_) if now >= record.from_ns && now < self.end_ns => {
-                let latencies = if acquire { &mut record.acquire } else { &mut record.release };
-                latencies.record(now - since_ns);
+            Ok(_) if self.recorded_ns.contains(&now) => {
+                let latencies = if acquire { &mut self.acquire_ns } else { &mut self.release_ns };
+                latencies.push(now.saturating_sub(since_ns));
             }
             Ok(_) => {}
             Err(name) => {
-                let count = record.errors.entry(name.clone()).or_insert(0);
+                let count = self.errors.entry(name.clone()).or_insert(0);
                 *count += 1;
-                return *count < ERRORS_MAX && now < self.end_ns;
+                return *count < ERRORS_MAX && now < self.recorded_ns.end;
             }
         }
-        now < self.end_ns
+        now < self.recorded_ns.end
+    }
+
+    fn add_to(self, record: &mut Record) {
+        self.acquire_ns.into_iter().for_each(|ns| record.acquire.record(ns));
+        self.release_ns.into_iter().for_each(|ns| record.release.record(ns));
+        for (name, count) in self.errors {
+            *record.errors.entry(name).or_insert(0) += count;
+        }
     }
 }
 
-/// Runs a plan, whose mode must be the closed loop, on a runtime of one thread. `connect` makes one
-/// connection.
+/// Runs a plan. `connect` makes one connection. `nodes` are the servers' processes, the leader's
+/// first.
 pub fn run<L: Locker>(
     plan: Plan,
     keys: Keys,
+    threads: Threads,
+    nodes: &[u32],
     connect: impl AsyncFn() -> Result<L, String>,
 ) -> io::Result<Outcome> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(async {
+    let mut runtime = match threads {
+        Threads::PerCore => Builder::new_multi_thread(),
+        Threads::One => Builder::new_current_thread(),
+    };
+    runtime.enable_all().build()?.block_on(async {
         let mut lockers = Vec::with_capacity(plan.connections);
         for _ in 0..plan.connections {
             lockers.push(connect().await.map_err(io::Error::other)?);
         }
         let cycles = cycles(plan, keys, &lockers).await.map_err(io::Error::other)?;
-        let outcome = measure(plan, cycles).await?;
+        let outcome = measure(plan, nodes, cycles).await?;
         for locker in lockers {
             locker.close().await.map_err(io::Error::other)?;
         }
@@ -99,34 +133,52 @@ pub fn run<L: Locker>(
     })
 }
 
-async fn measure<L: Locker>(plan: Plan, cycles: Vec<(L, Vec<String>)>) -> io::Result<Outcome> {
-    let from_ns = now_ns() + plan.warm_up_ms * 1_000_000;
+async fn measure<L: Locker>(
+    plan: Plan,
+    nodes: &[u32],
+    cycles: Vec<(L, Vec<String>)>,
+) -> io::Result<Outcome> {
+    let start_ns = now_ns();
+    let from_ns = start_ns + plan.warm_up_ms * 1_000_000;
     let end_ns = from_ns + plan.run_ms * 1_000_000;
-    let record = Mutex::new(Record::new(from_ns));
-    let shared = Arc::new(Shared { end_ns, record });
-    let start = |(locker, keys)| tokio::spawn(repeat(locker, keys, Arc::clone(&shared)));
-    let tasks: Vec<_> = cycles.into_iter().map(start).collect();
-    sleep_until(from_ns).await;
-    let before = Usage::own()?;
-    sleep_until(end_ns).await;
-    let used = Usage::own()? - before;
+    let count = cycles.len();
+    let schedule = |index: usize| {
+        let Mode::Open { ops_per_s } = plan.mode else { return None };
+        let time_ns = |cycles: usize| (cycles as f64 * 2e9 / ops_per_s) as u64;
+        Some(Schedule { due_ns: start_ns + time_ns(index), period_ns: time_ns(count) })
+    };
+    let start = |(index, (locker, keys))| {
+        tokio::spawn(repeat(locker, keys, from_ns..end_ns, schedule(index)))
+    };
+    let tasks: Vec<_> = cycles.into_iter().enumerate().map(start).collect();
+    tokio::time::sleep(time_until(from_ns)).await;
+    let before = Used::own(nodes)?;
+    tokio::time::sleep(time_until(end_ns)).await;
+    let used = Used::own(nodes)? - before;
+    let (mut record, mut unfinished) = (Record::new(from_ns), 0);
     for task in tasks {
-        task.await.map_err(io::Error::other)?;
+        let samples = task.await.map_err(io::Error::other)?;
+        unfinished += samples.unfinished;
+        samples.add_to(&mut record);
     }
-    let record = std::mem::take(&mut *shared.record());
-    Ok(Outcome::new(plan, record, 0, used))
+    Ok(Outcome::new(plan, record, unfinished, used))
 }
 
-/// Returns the owner and the keys of each cycle.
+/// Returns the owner and the keys of each task. Neighbours are on different connections.
 async fn cycles<L: Locker>(
     plan: Plan,
     keys: Keys,
     lockers: &[L],
 ) -> Result<Vec<(L, Vec<String>)>, String> {
-    let Mode::Closed { in_flight } = plan.mode else { panic!("tasks run closed loops only") };
+    let in_flight = match plan.mode {
+        Mode::Closed { in_flight } => in_flight,
+        Mode::Open { ops_per_s } => {
+            (ops_per_s / 2.0 * PERIOD_S / lockers.len() as f64).ceil() as usize
+        }
+    };
     let mut cycles = Vec::with_capacity(lockers.len() * in_flight);
-    for (connection, locker) in lockers.iter().enumerate() {
-        for cycle in 0..in_flight {
+    for cycle in 0..in_flight {
+        for (connection, locker) in lockers.iter().enumerate() {
             cycles.push(match keys {
                 Keys::Distinct => {
                     let numbers = (cycle..plan.keys.max(in_flight)).step_by(in_flight);
@@ -140,22 +192,89 @@ async fn cycles<L: Locker>(
     Ok(cycles)
 }
 
-async fn repeat<L: Locker>(locker: L, keys: Vec<String>, shared: Arc<Shared>) {
+async fn repeat<L: Locker>(
+    locker: L,
+    keys: Vec<String>,
+    recorded_ns: Range<u64>,
+    mut schedule: Option<Schedule>,
+) -> Samples {
+    let end_ns = recorded_ns.end;
+    let mut samples = Samples { recorded_ns, ..Samples::default() };
     for key in keys.iter().cycle() {
-        let since_ns = now_ns();
+        let mut since_ns = now_ns();
+        if let Some(Schedule { due_ns, period_ns }) = &mut schedule {
+            if *due_ns >= end_ns {
+                break;
+            }
+            if *due_ns > since_ns {
+                tokio::time::sleep(Duration::from_nanos(*due_ns - since_ns)).await;
+            }
+            since_ns = *due_ns;
+            *due_ns += *period_ns;
+        }
         let answer = locker.acquire(key).await;
-        let mut goes_on = shared.note(since_ns, true, &answer);
+        let mut goes_on = samples.note(since_ns, true, &answer);
+        samples.unfinished += u64::from(!goes_on);
         if let Ok(hold) = answer {
             let since_ns = now_ns();
             let answer = locker.release(hold).await;
-            goes_on &= shared.note(since_ns, false, &answer);
+            goes_on &= samples.note(since_ns, false, &answer);
         }
         if !goes_on {
-            return;
+            break;
         }
     }
+    if let Some(Schedule { due_ns, period_ns }) = schedule {
+        samples.unfinished += end_ns.saturating_sub(due_ns).div_ceil(period_ns);
+    }
+    samples
 }
 
-async fn sleep_until(ns: u64) {
-    tokio::time::sleep(Duration::from_nanos(ns.saturating_sub(now_ns()))).await;
+pub(super) fn time_until(ns: u64) -> Duration {
+    Duration::from_nanos(ns.saturating_sub(now_ns()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A service that takes this long for each acquire.
+    #[derive(Clone)]
+    struct Slow(Duration);
+
+    impl Locker for Slow {
+        type Hold = ();
+
+        async fn acquire(&self, _: &str) -> Result<(), String> {
+            tokio::time::sleep(self.0).await;
+            Ok(())
+        }
+
+        async fn release(&self, (): ()) -> Result<(), String> {
+            Ok(())
+        }
+
+        async fn rival(&self) -> Result<Self, String> {
+            Ok(self.clone())
+        }
+    }
+
+    #[test]
+    fn the_open_loop_accounts_for_every_acquire_that_was_due() {
+        let plan = Plan {
+            mode: Mode::Open { ops_per_s: 400.0 },
+            connections: 2,
+            keys: 0,
+            ttl_ms: 0,
+            value_len: 0,
+            warm_up_ms: 0,
+            run_ms: 1_000,
+        };
+        let connect = async || Ok(Slow(Duration::from_millis(300)));
+        let outcome = run(plan, Keys::Distinct, Threads::PerCore, &[], connect).expect("it runs");
+        assert_eq!(outcome.acquire.count + outcome.unfinished, 200, "{outcome:?}");
+        // Each of the 20 tasks finishes three cycles at most. Its second one is 200 ms late.
+        assert!(outcome.acquire.count <= 60, "{outcome:?}");
+        assert!(outcome.acquire.count <= 20 || outcome.acquire.max_us > 499e3, "{outcome:?}");
+    }
 }

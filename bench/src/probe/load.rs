@@ -10,7 +10,7 @@ use rustix::time::Timespec;
 
 use super::{ANSWER_LEN, CONTENT, REQUEST_LEN, connect};
 use crate::load::{Mode, Outcome, Plan, Record};
-use crate::usage::Usage;
+use crate::usage::Used;
 use leasehold_harness::clock::now_ns;
 
 /// Longest time without an answer; a node that takes longer is stuck.
@@ -50,7 +50,7 @@ impl Connection {
 }
 
 /// Runs a plan, whose mode must be the closed loop. All requests count as acquires.
-pub(super) fn run(addr: SocketAddr, plan: Plan) -> io::Result<Outcome> {
+pub(super) fn run(addr: SocketAddr, plan: Plan, nodes: &[u32]) -> io::Result<Outcome> {
     let Mode::Closed { in_flight } = plan.mode else { panic!("the probe runs closed loops only") };
     let epoll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
     let mut connections = Vec::with_capacity(plan.connections);
@@ -71,7 +71,7 @@ pub(super) fn run(addr: SocketAddr, plan: Plan) -> io::Result<Outcome> {
     // However slow the disk is, the run does not end before it has measured something.
     while now_ns() < end_ns || record.acquire.is_empty() {
         if used_from.is_none() && now_ns() >= from_ns {
-            used_from = Some(Usage::own()?);
+            used_from = Some(Used::own(nodes)?);
         }
         events.clear();
         epoll::wait(&epoll, rustix::buffer::spare_capacity(&mut events), Some(&timeout))?;
@@ -82,6 +82,6 @@ pub(super) fn run(addr: SocketAddr, plan: Plan) -> io::Result<Outcome> {
             connections[event.data.u64() as usize].readable(&mut buffer, &mut record)?;
         }
     }
-    let used = Usage::own()?;
-    Ok(Outcome::new(plan, record, 0, used - used_from.unwrap_or(used)))
+    let used = Used::own(nodes)? - used_from.map_or_else(|| Used::own(nodes), Ok)?;
+    Ok(Outcome::new(plan, record, 0, used))
 }

@@ -44,7 +44,8 @@ pub struct Probe {
     leader: SocketAddr,
     /// A node without a log and followers.
     echo: SocketAddr,
-    _processes: Vec<Process>,
+    /// The echo node, the leader, and its followers.
+    processes: Vec<Process>,
     dir: TempDir,
 }
 
@@ -98,12 +99,13 @@ impl Probe {
         }
         // They end in this order: a leader without followers would complain.
         processes.reverse();
-        Ok(Self { leader, echo, _processes: processes, dir })
+        Ok(Self { leader, echo, processes, dir })
     }
 
     /// Runs a plan, whose mode must be the closed loop.
     pub fn run(&self, plan: Plan) -> io::Result<Outcome> {
-        load::run(self.leader, plan)
+        let nodes: Vec<u32> = self.processes[1..].iter().map(Process::pid).collect();
+        load::run(self.leader, plan, &nodes)
     }
 
     /// Returns the paths of the nodes' logs, the leader's first.
@@ -114,7 +116,7 @@ impl Probe {
     /// Measures the parts of a request one by one.
     pub fn parts(&self, plan: Plan) -> io::Result<Parts> {
         let plan = Plan { mode: Mode::Closed { in_flight: 1 }, connections: 1, ..plan };
-        let round_trip = load::run(self.echo, plan)?.acquire;
+        let round_trip = load::run(self.echo, plan, &[])?.acquire;
         let plain = |name: &str| Log::create(&self.dir.path().join(name));
         let mut logs = [plain("plain-1")?, plain("plain-2")?, plain("plain-3")?];
         let sync = syncs(&mut logs[0])?.summary();

@@ -1,57 +1,64 @@
-//! The commands that compare: with other systems, and with the limits of what operations may cost.
+//! The commands that compare: with other systems, with an empty cluster, and with the limits of what
+//! operations may cost.
 
 use std::io;
 
-use leasehold_bench::compare::{self, Cell, System, page};
+use leasehold_bench::compare::{self, Case, System};
 use leasehold_bench::costs::{Meter, limits};
+use leasehold_bench::growth;
+use leasehold_harness::cluster::Spec;
 
-use crate::{Report, Series, goal};
+use crate::{Report, goal, show};
 
 pub(crate) fn run(
+    spec: &Spec,
     systems: &[System],
-    &Series { rounds, seconds, ref page }: &Series,
+    cases: &[Case],
+    rounds: u16,
+    seconds: u64,
     report: &mut Report,
 ) -> io::Result<()> {
-    let mut present = Vec::new();
-    for system in systems {
-        match system.version() {
-            Ok(version) => {
-                println!("{}: version {version}", system.name());
-                present.push((*system, version));
-            }
-            Err(reason) => println!("{}: skipped, {reason}", system.name()),
-        }
-    }
-    let run_ms = seconds * 1_000;
-    let comparison = compare::run(present, rounds, run_ms)?;
-    println!("\n{}", page::tables(&comparison));
-    without_errors(&comparison.cells, report);
-    if let Some(path) = page {
-        page::update(path, &comparison, rounds, run_ms)?;
+    let mut present = systems.to_vec();
+    present.retain(|system| {
+        let skip = |reason: &String| println!("{}: skipped, {reason}", system.name());
+        system.version().inspect_err(skip).is_ok()
+    });
+    let comparison = compare::run(spec, present, cases.to_vec(), rounds.into(), seconds * 1_000)?;
+    show(report, &comparison);
+    for run in &comparison.runs {
+        let text = format!("{}, {}: no errors", run.system.name(), run.case.name());
+        goal(report, run.outcome.errors.is_empty(), &text);
     }
     report.comparison = Some(comparison);
     Ok(())
 }
 
-pub(crate) fn run_encrypted(
-    &Series { rounds, seconds, ref page }: &Series,
+pub(crate) fn run_growth(
+    spec: &Spec,
+    sizes: &[usize],
+    rounds: u16,
+    seconds: u64,
     report: &mut Report,
 ) -> io::Result<()> {
-    let run_ms = seconds * 1_000;
-    let cells = compare::run_encrypted(rounds, run_ms)?;
-    println!("\n{}", page::encryption(&cells));
-    without_errors(&cells, report);
-    if let Some(path) = page {
-        page::update_encryption(path, &cells, rounds, run_ms)?;
+    for round in 0..usize::from(rounds) {
+        for sessions in sizes.iter().cycle().skip(round).take(sizes.len()) {
+            eprintln!("round {} of {rounds}: {sessions} sessions", round + 1);
+            let growth = growth::measure(spec.clone(), *sessions, seconds * 1_000)?;
+            let errors = growth.closed.errors.len() + growth.open.errors.len();
+            for (reached, text) in [
+                (growth.with_snapshots == 2, "snapshots during both loads (raise --seconds)"),
+                (growth.lost == 0, "no session is lost"),
+                (growth.elections == 0, "no election"),
+                (errors == 0, "no errors"),
+            ] {
+                goal(report, reached, &format!("{sessions} sessions: {text}"));
+            }
+            report.growth.push(growth);
+        }
     }
-    report.encryption = cells;
+    let table = growth::table(sizes, &report.growth);
+    show(report, &table);
     Ok(())
-}
-
-fn without_errors(cells: &[Cell], report: &mut Report) {
-    for cell in cells.iter().filter(|cell| !cell.errors.is_empty()) {
-        goal(report, false, &format!("{}: no errors", cell.system.name()));
-    }
 }
 
 pub(crate) fn check_costs(report: &mut Report) -> io::Result<()> {
@@ -63,7 +70,8 @@ pub(crate) fn check_costs(report: &mut Report) -> io::Result<()> {
     let (one, many) = (meter.measure(1)?, meter.measure(256)?);
     let (table, exceeded) = limits::check(&one, &many);
     let (line, idle_exceeded) = limits::check_idle(&idle);
-    println!("{table}\n{line}\n");
+    show(report, &table);
+    show(report, &line);
     for text in exceeded.iter().chain(&idle_exceeded) {
         goal(report, false, text);
     }

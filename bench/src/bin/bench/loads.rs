@@ -1,58 +1,88 @@
-//! Loads of one cluster: open loop, closed loop, watches.
+//! Loads of one cluster: open loop, closed loop, overload, watches.
 
 use std::io;
-use std::net::SocketAddr;
 
-use leasehold::Config;
+use leasehold_bench::growth::holders::Holders;
 use leasehold_bench::load::tasks::Keys;
-use leasehold_bench::load::{self, Mode, Outcome, Plan};
+use leasehold_bench::load::{Client, Mode, Outcome, Plan, Target};
+use leasehold_bench::page::{Spread, Table, number};
 use leasehold_bench::stats::median_index;
 use leasehold_bench::watching;
-use leasehold_harness::cluster::{Cluster, PATIENCE};
+use leasehold_harness::cluster::Cluster;
+use leasehold_harness::process;
+use leasehold_protocol::limits::WINDOW;
 
-use crate::{Cli, Client, Load, Report, goal, spec, with_target};
+use crate::{Cli, Load, Report, Sender, goal, show, spec};
 
 pub(crate) fn smoke(cli: &Cli, open_s: u64, closed_s: u64, report: &mut Report) -> io::Result<()> {
-    with_target(cli, report, |addr, report| {
-        let open = plan(cli, Mode::Open { ops_per_s: 10_000.0 }, 8, open_s);
-        run_load(cli, addr, open, Client::Bare, report)?;
-        let acquire = report.loads.last().expect("one was added").median.acquire;
-        goal(
-            report,
-            acquire.p50_us < 5_000.0,
-            "acquire p50 < 5 ms at 10,000 operations per second",
-        );
-        goal(
-            report,
-            acquire.p99_us < 20_000.0,
-            "acquire p99 < 20 ms at 10,000 operations per second",
-        );
-        for (connections, in_flight) in [(1, 1), (8, 8), (8, 32)] {
-            let closed = plan(cli, Mode::Closed { in_flight }, connections, closed_s);
-            run_load(cli, addr, closed, Client::Bare, report)?;
-        }
+    let sender = |connections| Sender { connections, ..Sender::USUAL };
+    run(cli, Mode::Open { ops_per_s: 10_000.0 }, sender(8), open_s, report)?;
+    let acquire = report.loads.last().expect("one was added").median.acquire;
+    goal(report, acquire.p50_us < 5_000.0, "acquire p50 < 5 ms at 10,000 operations per second");
+    goal(report, acquire.p99_us < 20_000.0, "acquire p99 < 20 ms at 10,000 operations per second");
+    for (connections, in_flight) in [(1, 1), (8, 8), (8, 32)] {
+        run(cli, Mode::Closed { in_flight }, sender(connections), closed_s, report)?;
+    }
+    Ok(())
+}
+
+/// Keeps the request windows of all sessions full, which is what any rate does that the cluster
+/// cannot serve. An acquire takes three numbers of a window.
+pub(crate) fn overload(cli: &Cli, seconds: u64, report: &mut Report) -> io::Result<()> {
+    let mode = Mode::Closed { in_flight: (WINDOW / 3) as usize };
+    let sender = Sender { client: Client::Bare, ..Sender::USUAL };
+    with_target(cli, false, report, |target, report| {
+        run_load(target, plan(cli, mode, sender, seconds), sender, 1, report)
+    })
+}
+
+pub(crate) fn run(
+    cli: &Cli,
+    mode: Mode,
+    sender: Sender,
+    seconds: u64,
+    report: &mut Report,
+) -> io::Result<()> {
+    with_target(cli, false, report, |target, report| {
+        let start = || Holders::start(target.leader, sender.sessions);
+        let holders = (sender.sessions > 0).then(start).transpose()?;
+        run_load(target, plan(cli, mode, sender, seconds), sender, cli.common.runs, report)?;
+        let lost = holders.map_or(Ok(0), Holders::finish)?;
+        goal(report, lost == 0, &format!("no session is lost ({lost} were)"));
         Ok(())
     })
 }
 
-/// Runs one load on a cluster of its own, or on the one that was given.
-pub(crate) fn run_alone(
+/// Calls `work` with the cluster that was given, or with a new one. No load may cause an election in a
+/// new one.
+fn with_target(
     cli: &Cli,
-    mode: Mode,
-    connections: usize,
-    seconds: u64,
-    client: Client,
+    tls: bool,
     report: &mut Report,
+    work: impl FnOnce(&Target, &mut Report) -> io::Result<()>,
 ) -> io::Result<()> {
-    with_target(cli, report, |addr, report| {
-        run_load(cli, addr, plan(cli, mode, connections, seconds), client, report)
-    })
+    process::raise_open_files()?;
+    if let Some(addr) = cli.common.target {
+        return work(&Target::at(addr)?, report);
+    }
+    let cluster = Cluster::start(spec(cli, tls)?)?;
+    let (target, term) = (Target::of(&cluster)?, cluster.newest_term());
+    println!(
+        "nodes in {}; process ids, leader first: {:?}",
+        cluster.path().display(),
+        target.nodes
+    );
+    work(&target, report)?;
+    let elections = cluster.newest_term().saturating_sub(term);
+    show(report, &format!("Elections under this load: {elections}.\n"));
+    goal(report, elections == 0, &format!("no election under load (there were {elections})"));
+    Ok(())
 }
 
-fn plan(cli: &Cli, mode: Mode, connections: usize, seconds: u64) -> Plan {
+fn plan(cli: &Cli, mode: Mode, sender: Sender, seconds: u64) -> Plan {
     Plan {
         mode,
-        connections,
+        connections: sender.connections.into(),
         keys: 8_192,
         ttl_ms: 60_000,
         value_len: cli.common.value_len,
@@ -62,30 +92,22 @@ fn plan(cli: &Cli, mode: Mode, connections: usize, seconds: u64) -> Plan {
 }
 
 fn run_load(
-    cli: &Cli,
-    addr: SocketAddr,
+    target: &Target,
     plan: Plan,
-    client: Client,
+    sender: Sender,
+    count: u16,
     report: &mut Report,
 ) -> io::Result<()> {
     let what = match plan.mode {
-        Mode::Open { ops_per_s } => format!("open loop, {ops_per_s:.0} operations/s"),
+        Mode::Open { ops_per_s } => format!("{} operations/s offered", number(ops_per_s)),
         Mode::Closed { in_flight } => {
-            format!("closed loop, {} in flight", in_flight * plan.connections)
+            format!("{} in flight on {}", in_flight * plan.connections, plan.connections)
         }
     };
-    let through = if client == Client::Library { ", through the library" } else { "" };
-    println!(
-        "{what} on {} connections{through}, {} s a run",
-        plan.connections,
-        plan.run_ms / 1_000
-    );
+    let keys = if sender.one_key { Keys::One } else { Keys::Distinct };
     let mut runs = Vec::new();
-    for _ in 0..cli.common.runs.max(1) {
-        let outcome = match client {
-            Client::Bare => load::run(addr, plan)?,
-            Client::Library => load::library::run(&config(addr)?, plan, Keys::Distinct)?,
-        };
+    for _ in 0..count {
+        let outcome = target.run(sender.client, plan, keys)?;
         println!("    {}", line(&outcome));
         runs.push(outcome);
     }
@@ -94,23 +116,29 @@ fn run_load(
         Mode::Closed { .. } => median_index(&runs, |run| run.ops_per_s),
     };
     let median = runs[median.expect("there was a run")].clone();
-    println!("    median: {}", line(&median));
     let errors: u64 = runs.iter().flat_map(|run| run.errors.values()).sum();
     goal(report, errors == 0, &format!("{what}: no errors (there were {errors})"));
+
+    let latencies = ["p50, ms", "p99, ms", "p999, ms", "worst, ms"];
+    let cpu = ["leader, µs", "follower, µs", "client, µs"];
+    let headings = ["load", "operations/s"].into_iter().chain(latencies).chain(cpu);
+    let mut table = Table::new(headings.chain(["errors"]));
+    let acquire = median.acquire;
+    let ms = [acquire.p50_us, acquire.p99_us, acquire.p999_us, acquire.max_us].map(|us| us / 1e3);
+    let figures = [median.ops_per_s].into_iter().chain(ms).chain(median.cpu_us());
+    table.row(what, figures.map(number).chain([errors.to_string()]));
+    show(report, &table);
     report.loads.push(Load { median, runs });
     Ok(())
 }
 
 fn line(outcome: &Outcome) -> String {
+    let [leader, follower, client] = outcome.cpu_us().map(number);
+    let user = number(outcome.per_operation(outcome.used.client.user_ns) / 1e3);
     let mut parts = vec![
         format!("{:.0} operations/s", outcome.ops_per_s),
         format!("acquire {}", outcome.acquire),
-        format!("release p99 {:.3} ms", outcome.release.p99_us / 1e3),
-        format!(
-            "generator {:.2} µs user + {:.2} µs system per operation",
-            outcome.per_operation(outcome.generator.user_ns) / 1e3,
-            outcome.per_operation(outcome.generator.system_ns) / 1e3
-        ),
+        format!("µs each: leader {leader}, follower {follower}, client {client} ({user} user)"),
     ];
     // In the closed loop something is always under way.
     if let Mode::Open { .. } = outcome.plan.mode
@@ -124,26 +152,15 @@ fn line(outcome: &Outcome) -> String {
     parts.join("; ")
 }
 
-fn config(addr: SocketAddr) -> io::Result<Config> {
-    Config::new(&addr.to_string()).map_err(io::Error::other)
-}
-
 pub(crate) fn run_watch(
     cli: &Cli,
     plan: watching::Plan,
     tls: bool,
     report: &mut Report,
 ) -> io::Result<()> {
-    println!(
-        "{:.0} changes/s, {} watchers, each change matched by {} of them, {} s a run",
-        plan.changes_per_s,
-        plan.watchers,
-        plan.matched,
-        plan.run_ms / 1_000
-    );
-    let mut work = |config: &Config| {
-        for _ in 0..cli.common.runs.max(1) {
-            let outcome = watching::run(config, plan)?;
+    with_target(cli, tls, report, |target, report| {
+        for _ in 0..cli.common.runs {
+            let outcome = watching::run(&target.config, plan)?;
             let made = outcome.changes_per_s;
             println!("    {made:.0} changes/s; told {}", outcome.told);
             println!("    made {}", outcome.made);
@@ -152,13 +169,13 @@ pub(crate) fn run_watch(
             goal(report, failed == 0, &format!("no change fails ({failed} did)"));
             report.watch.push(outcome);
         }
+        let ms = |figure: fn(&watching::Outcome) -> f64| {
+            Spread::of(report.watch.iter().map(|run| figure(run) / 1e3)).to_string()
+        };
+        let mut table = Table::new(["watches", "p50, ms", "p99, ms", "worst, ms"]);
+        let cells = [ms(|it| it.told.p50_us), ms(|it| it.told.p99_us), ms(|it| it.told.max_us)];
+        table.row("from a change to a watcher", cells);
+        show(report, &table);
         Ok(())
-    };
-    if let Some(addr) = cli.common.target {
-        return work(&config(addr)?);
-    }
-    let cluster = Cluster::start(spec(cli, tls)?)?;
-    cluster.wait_leader(0, PATIENCE)?;
-    println!("{} nodes in {}", cli.common.nodes, cluster.path().display());
-    work(&cluster.client_config())
+    })
 }

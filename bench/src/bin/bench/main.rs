@@ -1,29 +1,30 @@
 //! `bench`: load, latency and failover of a real three-node cluster on this machine.
 //!
-//! `bench smoke` is the regular measurement; `bench open`, `bench closed` and `bench failover` are
-//! its parts with adjustable parameters. `bench compare` compares with other lock services, `bench
-//! tls` with and without encryption, and `bench costs` is the check in CI. Build with `--release`: the servers are taken from the
-//! directory of this executable.
+//! docs/BENCHMARKS.md describes the commands. Build with `--release`: the servers are taken from the
+//! directory of this executable, or from the one that `LEASEHOLD_BIN_DIR` names.
 
 mod compare;
 mod failover;
 mod loads;
 
+use std::fmt::{Display, Write as _};
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::{Args, Parser, Subcommand, ValueEnum};
+use clap::{Args, Parser, Subcommand, ValueEnum, value_parser};
 use leasehold_bench::allocations::Counting;
-use leasehold_bench::compare::{Cell, Comparison, System};
+use leasehold_bench::compare::{Case as LoadCase, Comparison, System};
 use leasehold_bench::costs::{Costs, Idle};
 use leasehold_bench::failover::{Case, Storm};
-use leasehold_bench::load::{Mode, Outcome};
+use leasehold_bench::growth::{Growth, holders};
+use leasehold_bench::load::{Client, Mode, Outcome};
+use leasehold_bench::page::Place;
 use leasehold_bench::{probe, watching};
 use leasehold_check::history::History;
 use leasehold_check::{self as check, Needs, Verdict};
-use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
+use leasehold_harness::cluster::Spec;
 use serde::Serialize;
 
 /// The client library's allocations are one of the costs.
@@ -44,15 +45,18 @@ struct Common {
     /// Write the results as JSON to this file.
     #[arg(long, global = true)]
     json: Option<PathBuf>,
-    /// Number of runs of each measurement; the median is reported.
-    #[arg(long, global = true, default_value_t = 3)]
-    runs: usize,
+    /// Write the tables into this page, docs/BENCHMARKS.md, at the place of this command line.
+    #[arg(long, global = true)]
+    page: Option<PathBuf>,
+    /// Number of runs of `open`, `closed` and `watch`; the median is reported.
+    #[arg(long, global = true, default_value_t = 3, value_parser = value_parser!(u16).range(1..))]
+    runs: u16,
     /// Client address of a running cluster's leader, to use instead of a new cluster.
     #[arg(long, global = true)]
     target: Option<SocketAddr>,
-    /// Number of nodes of a new cluster.
-    #[arg(long, global = true, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=7))]
-    nodes: u64,
+    /// Number of nodes of a new cluster. `failover` takes several.
+    #[arg(long, global = true, default_value = "3", value_delimiter = ',', value_parser = value_parser!(u64).range(1..=7))]
+    nodes: Vec<u64>,
     /// Additional flags for the servers, as NAME=VALUE.
     #[arg(long = "server-flag", global = true)]
     server_flags: Vec<String>,
@@ -64,18 +68,26 @@ struct Common {
     warm_up_s: u64,
 }
 
-/// A series of rounds in which systems are measured in turn.
-#[derive(Args)]
-struct Series {
-    /// Number of rounds; each measures all systems.
-    #[arg(long, default_value_t = 5)]
-    rounds: usize,
-    /// Duration of each run, in seconds.
-    #[arg(long, default_value_t = 3)]
-    seconds: u64,
-    /// Write the results into this page, docs/BENCHMARKS.md.
+/// Who sends a load, and beside what.
+#[derive(Args, Clone, Copy)]
+struct Sender {
+    /// What sends the requests.
+    #[arg(long, value_enum, default_value_t = Self::USUAL.client)]
+    client: Client,
+    /// Number of connections.
+    #[arg(long, default_value_t = Self::USUAL.connections, value_parser = value_parser!(u16).range(1..))]
+    connections: u16,
+    /// All cycles compete for one key. Two operations are one hand-over.
     #[arg(long)]
-    page: Option<PathBuf>,
+    one_key: bool,
+    /// Number of sessions that another process keeps meanwhile, with a lock each and a TTL of 10 s.
+    #[arg(long, default_value_t = Self::USUAL.sessions)]
+    sessions: usize,
+}
+
+impl Sender {
+    const USUAL: Self =
+        Self { client: Client::Library, connections: 8, one_key: false, sessions: 0 };
 }
 
 #[derive(Subcommand)]
@@ -97,28 +109,45 @@ enum Command {
         /// Operations per second; an acquire and its release count as two.
         #[arg(long, default_value_t = 10_000.0)]
         rate: f64,
-        /// Number of connections.
-        #[arg(long, default_value_t = 8)]
-        connections: usize,
+        #[command(flatten)]
+        sender: Sender,
         /// Duration of each run, in seconds.
         #[arg(long, default_value_t = 30)]
         seconds: u64,
     },
     /// Keep a fixed number of acquire-and-release cycles in progress.
     Closed {
-        /// Number of connections.
-        #[arg(long, default_value_t = 8)]
-        connections: usize,
+        #[command(flatten)]
+        sender: Sender,
         /// Number of cycles in progress on each connection.
         #[arg(long, default_value_t = 8)]
         in_flight: usize,
         /// Duration of each run, in seconds.
         #[arg(long, default_value_t = 5)]
         seconds: u64,
-        /// What sends the requests.
-        #[arg(long, value_enum, default_value_t = Client::Bare)]
-        client: Client,
     },
+    /// Ask for more than the cluster can serve. Exits with 1 after an election, an error or a lost
+    /// session.
+    Overload {
+        /// Duration, in seconds.
+        #[arg(long, default_value_t = 600)]
+        seconds: u64,
+    },
+    /// Measure load, memory and processor time beside many sessions with a lock each.
+    Growth {
+        /// Numbers of sessions. The others are compared with the first.
+        #[arg(long, value_delimiter = ',', default_value = "0,50000,500000")]
+        sessions: Vec<usize>,
+        /// Number of rounds; each measures all numbers, on new clusters.
+        #[arg(long, default_value_t = 3, value_parser = value_parser!(u16).range(1..))]
+        rounds: u16,
+        /// Duration of each load, in seconds. It must be long enough for a snapshot.
+        #[arg(long, default_value_t = 25)]
+        seconds: u64,
+    },
+    /// Keep sessions with a lock each until the input ends.
+    #[command(hide = true)]
+    Hold { addr: SocketAddr, sessions: usize },
     /// Measure the time from a change to the programs that watch it.
     Watch {
         /// Number of changes per second.
@@ -141,13 +170,18 @@ enum Command {
     /// the limit probe, which replicates and syncs but does nothing else.
     Compare {
         /// The systems to compare.
-        #[arg(long, value_enum, value_delimiter = ',', default_values_t = System::ALL)]
+        #[arg(long, value_enum, value_delimiter = ',', default_values_t = System::USUAL)]
         systems: Vec<System>,
-        #[command(flatten)]
-        series: Series,
+        /// The loads to run on them.
+        #[arg(long, value_enum, value_delimiter = ',', default_values_t = LoadCase::value_variants().to_vec())]
+        cases: Vec<LoadCase>,
+        /// Number of rounds; each measures all systems.
+        #[arg(long, default_value_t = 5, value_parser = value_parser!(u16).range(1..))]
+        rounds: u16,
+        /// Duration of each run, in seconds.
+        #[arg(long, default_value_t = 2, value_parser = value_parser!(u64).range(1..))]
+        seconds: u64,
     },
-    /// Measure what encryption costs: the same load on clusters with and without it, in turn.
-    Tls(Series),
     /// Count what an operation costs: system calls, context switches, allocations, bytes, and time
     /// as a multiple of the limit probe's. Exits with 1 if a limit is exceeded.
     Costs,
@@ -160,13 +194,13 @@ enum Command {
         /// The history, as JSON lines.
         file: PathBuf,
     },
-    /// Measure the time from a failure of the leader to the same client's next lock. Needs root,
-    /// `ip` and `nft`.
+    /// Measure the time from a failure of the leader to the same client's next lock. Faults of the
+    /// network need root, `ip` and `nft`.
     Failover {
         /// Number of rounds for each fault.
         #[arg(long, default_value_t = 50)]
         rounds: u32,
-        /// Faults of the leader to measure. The others are compared with the first.
+        /// Faults of the leader to measure. `silent` adds the latencies beside a silent follower.
         #[arg(long, value_enum, value_delimiter = ',', default_values_t = Case::value_variants().to_vec())]
         cases: Vec<Case>,
         /// Use encryption, certificates and permissions. Leaves out the latencies beside a silent
@@ -186,31 +220,25 @@ enum Command {
     },
 }
 
-/// The client that sends the load.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Client {
-    /// The bare protocol.
-    Bare,
-    /// The `leasehold` crate, on a runtime of one thread; one client and session per connection.
-    Library,
-}
-
 /// Everything that was measured.
 #[derive(Default, Serialize)]
 struct Report {
     loads: Vec<Load>,
     comparison: Option<Comparison>,
-    /// The cost of encryption.
-    encryption: Vec<Cell>,
+    growth: Vec<Growth>,
     costs: Vec<Costs>,
     /// The cost of a node that nobody uses.
     idle: Option<Idle>,
-    failover: Vec<leasehold_bench::failover::Outcome>,
+    /// With the number of nodes.
+    failover: Vec<(u64, Vec<leasehold_bench::failover::Outcome>)>,
     /// Latencies while a follower's host is silent.
     silent_follower: Vec<leasehold_bench::failover::Beside>,
     storm: Option<Storm>,
     watch: Vec<watching::Outcome>,
     missed_goals: Vec<String>,
+    /// The tables, for the page.
+    #[serde(skip)]
+    markdown: String,
 }
 
 #[derive(Serialize)]
@@ -222,11 +250,7 @@ struct Load {
 fn main() -> ExitCode {
     let cli = Cli::parse();
     let mut report = Report::default();
-    let result = measure(&cli, &mut report).and_then(|()| match &cli.common.json {
-        Some(path) => std::fs::write(path, serde_json::to_string_pretty(&report)?),
-        None => Ok(()),
-    });
-    if let Err(error) = result {
+    if let Err(error) = measure_and_write(&cli, &mut report) {
         eprintln!("bench: {error}");
         return ExitCode::from(2);
     }
@@ -236,27 +260,51 @@ fn main() -> ExitCode {
     if report.missed_goals.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(1) }
 }
 
+fn measure_and_write(cli: &Cli, report: &mut Report) -> io::Result<()> {
+    let find = |page| Place::find(page, std::env::args().skip(1));
+    let place = cli.common.page.clone().map(find).transpose()?;
+    measure(cli, report)?;
+    if let Some(path) = &cli.common.json {
+        std::fs::write(path, serde_json::to_string_pretty(report)?)?;
+    }
+    let mut results = report.markdown.clone();
+    for goal in &report.missed_goals {
+        let _ = writeln!(results, "Missed: {goal}.\n");
+    }
+    place.map_or(Ok(()), |place| place.write(&results))
+}
+
 fn measure(cli: &Cli, report: &mut Report) -> io::Result<()> {
-    let measures = !matches!(cli.command, Command::Check { .. } | Command::ProbeNode(_));
+    let measures = !matches!(
+        cli.command,
+        Command::Check { .. } | Command::ProbeNode(_) | Command::Hold { .. }
+    );
     if cfg!(debug_assertions) && measures {
         println!("WARNING: this is a debug build; its figures mean nothing");
     }
     match cli.command {
         Command::Smoke { open_s, closed_s, rounds } => {
             loads::smoke(cli, open_s, closed_s, report)?;
-            failover::run(spec(cli, false)?, rounds, &[Case::Killed], report)
+            failover::run(&specs(cli, false)?, rounds, &[Case::Killed], report)
         }
-        Command::Open { rate, connections, seconds } => {
-            let mode = Mode::Open { ops_per_s: rate };
-            loads::run_alone(cli, mode, connections, seconds, Client::Bare, report)
+        Command::Open { rate, sender, seconds } => {
+            loads::run(cli, Mode::Open { ops_per_s: rate }, sender, seconds, report)
         }
-        Command::Closed { connections, in_flight, seconds, client } => {
-            let mode = Mode::Closed { in_flight };
-            loads::run_alone(cli, mode, connections, seconds, client, report)
+        Command::Closed { sender, in_flight, seconds } => {
+            loads::run(cli, Mode::Closed { in_flight }, sender, seconds, report)
         }
+        Command::Overload { seconds } => loads::overload(cli, seconds, report),
+        Command::Growth { ref sessions, rounds, seconds } => {
+            compare::run_growth(&spec(cli, false)?, sessions, rounds, seconds, report)
+        }
+        Command::Hold { addr, sessions } => holders::hold(addr, sessions),
         Command::Failover { rounds, ref cases, tls } => {
-            failover::run(spec(cli, tls)?, rounds, cases, report)?;
-            if tls { Ok(()) } else { failover::run_silent_follower(spec(cli, false)?, report) }
+            let specs = specs(cli, tls)?;
+            failover::run(&specs, rounds, cases, report)?;
+            if !tls && cases.contains(&Case::Silent) {
+                failover::run_silent_follower(specs[0].clone(), report)?;
+            }
+            Ok(())
         }
         Command::Storm { clients, tls } => failover::run_storm(spec(cli, tls)?, clients, report),
         Command::Watch { rate, watchers, matched, seconds, tls } => {
@@ -270,8 +318,9 @@ fn measure(cli: &Cli, report: &mut Report) -> io::Result<()> {
             };
             loads::run_watch(cli, plan, tls, report)
         }
-        Command::Compare { ref systems, ref series } => compare::run(systems, series, report),
-        Command::Tls(ref series) => compare::run_encrypted(series, report),
+        Command::Compare { ref systems, ref cases, rounds, seconds } => {
+            compare::run(&spec(cli, false)?, systems, cases, rounds, seconds, report)
+        }
         Command::Costs => compare::check_costs(report),
         Command::ProbeNode(ref options) => probe::node::run(options),
         Command::Check { ref file } => check_history(file, report),
@@ -294,32 +343,23 @@ fn goal(report: &mut Report, reached: bool, text: &str) {
     }
 }
 
-fn spec(cli: &Cli, tls: bool) -> io::Result<Spec> {
-    let spec = Spec { nodes: cli.common.nodes, ..Spec::with_default_timings() };
-    let spec = cli.common.server_flags.iter().fold(spec, |spec, flag| {
+/// Prints a result, and keeps it for the page.
+fn show(report: &mut Report, markdown: &impl Display) {
+    println!("{markdown}");
+    let _ = writeln!(report.markdown, "{markdown}");
+}
+
+/// Returns a cluster for each number of nodes.
+fn specs(cli: &Cli, tls: bool) -> io::Result<Vec<Spec>> {
+    let spec = cli.common.server_flags.iter().fold(Spec::with_default_timings(), |spec, flag| {
         let (name, value) = flag.split_once('=').unwrap_or((flag, "true"));
         spec.flag(name, value)
     });
-    if tls { spec.secure() } else { Ok(spec) }
+    let spec = if tls { spec.secure()? } else { spec };
+    Ok(cli.common.nodes.iter().map(|nodes| Spec { nodes: *nodes, ..spec.clone() }).collect())
 }
 
-/// Calls `work` with the address of the leader of a running cluster. No load may cause an election in a
-/// new one.
-fn with_target(
-    cli: &Cli,
-    report: &mut Report,
-    work: impl FnOnce(SocketAddr, &mut Report) -> io::Result<()>,
-) -> io::Result<()> {
-    if let Some(addr) = cli.common.target {
-        return work(addr, report);
-    }
-    let cluster = Cluster::start(spec(cli, false)?)?;
-    let leader = cluster.wait_leader(0, PATIENCE)?;
-    println!("{} nodes in {}, node {leader} leads", cli.common.nodes, cluster.path().display());
-    let term = cluster.newest_term();
-    work(cluster.addresses(leader).client, report)?;
-    let elections = cluster.newest_term() - term;
-    println!("elections under load: {elections}");
-    goal(report, elections == 0, &format!("no election under load (there were {elections})"));
-    Ok(())
+fn spec(cli: &Cli, tls: bool) -> io::Result<Spec> {
+    let one = <[Spec; 1]>::try_from(specs(cli, tls)?);
+    one.map(|[spec]| spec).map_err(|_| io::Error::other("this command takes one number of nodes"))
 }

@@ -1,14 +1,15 @@
-//! etcd: three nodes, and its lock service, which runs the recipe of ordered keys inside the server.
+//! etcd: three nodes, and two ways to lock. The fastest is one transaction that creates the key if it
+//! is absent. Its lock service adds a queue, and runs the recipe of ordered keys inside the server.
 
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use etcd_client::{Client, LockOptions};
+use etcd_client::{Client, Compare, CompareOp, LockOptions, PutOptions, Txn, TxnOp};
 use tempfile::TempDir;
 
-use super::{Running, command, spawn, wait_ready};
-use crate::load::tasks::{self, Keys, Locker};
+use super::{Running, command, leader_first, spawn, wait_ready};
+use crate::load::tasks::{self, Keys, Locker, Threads};
 use crate::load::{Outcome, Plan};
 use leasehold_harness::process::Process;
 use leasehold_harness::{http, ports};
@@ -19,13 +20,13 @@ pub(super) const PROGRAM: &str = "etcd";
 const TTL_S: i64 = 600;
 
 struct Etcd {
-    endpoints: Vec<String>,
+    lock_service: bool,
     // The processes end before their directory is deleted.
-    _processes: Vec<Process>,
+    nodes: Vec<(SocketAddr, Process)>,
     _dir: TempDir,
 }
 
-pub(super) fn start() -> io::Result<Box<dyn Running>> {
+pub(super) fn start(lock_service: bool) -> io::Result<Box<dyn Running>> {
     let dir = tempfile::Builder::new().prefix("leasehold-etcd-").tempdir()?;
     let mut taken = Vec::new();
     let mut addresses = || Ok::<_, io::Error>((ports::free(&mut taken)?, ports::free(&mut taken)?));
@@ -44,23 +45,26 @@ pub(super) fn start() -> io::Result<Box<dyn Running>> {
         command.arg(format!("--listen-peer-urls=http://{peer}"));
         command.arg(format!("--initial-advertise-peer-urls=http://{peer}"));
         command.arg(format!("--initial-cluster={}", members.join(",")));
-        processes.push(spawn(command, &node)?);
+        processes.push((*client, spawn(command, &node)?));
     }
     wait_ready(PROGRAM, || {
         nodes.iter().all(|(client, _)| {
             matches!(http::get(*client, "/health", Duration::from_secs(1)), Ok((200, _)))
         })
     })?;
-    let endpoints = nodes.iter().map(|(client, _)| client.to_string()).collect();
-    Ok(Box::new(Etcd { endpoints, _processes: processes, _dir: dir }))
+    Ok(Box::new(Etcd { lock_service, nodes: processes, _dir: dir }))
 }
 
 impl Running for Etcd {
-    fn run(&self, keys: Keys, plan: Plan) -> io::Result<Option<Outcome>> {
-        tasks::run(plan, keys, async || {
-            Owner::new(Client::connect(&self.endpoints, None).await.map_err(name)?).await
+    fn run(&self, keys: Keys, plan: Plan) -> io::Result<Outcome> {
+        let (leader, nodes) = leader_first(&self.nodes, |addr| {
+            let metrics = http::get(addr, "/metrics", Duration::from_secs(5));
+            metrics.is_ok_and(|(_, page)| page.contains("\netcd_server_is_leader 1\n"))
+        })?;
+        tasks::run(plan, keys, Threads::PerCore, &nodes, async || {
+            let client = Client::connect([leader.to_string()], None).await.map_err(name)?;
+            Owner::new(client, self.lock_service).await
         })
-        .map(Some)
     }
 }
 
@@ -69,31 +73,42 @@ impl Running for Etcd {
 struct Owner {
     client: Client,
     lease: i64,
+    lock_service: bool,
 }
 
 impl Owner {
-    async fn new(client: Client) -> Result<Self, String> {
+    async fn new(client: Client, lock_service: bool) -> Result<Self, String> {
         let lease = client.lease_client().grant(TTL_S, None).await.map_err(name)?.id();
-        Ok(Self { client, lease })
+        Ok(Self { client, lease, lock_service })
     }
 }
 
 impl Locker for Owner {
-    /// The key that stands for the place in the queue.
+    /// The key that stands for the lock, or for the place in its queue.
     type Hold = Vec<u8>;
 
     async fn acquire(&self, key: &str) -> Result<Vec<u8>, String> {
-        let options = LockOptions::new().with_lease(self.lease);
-        let locked = self.client.lock_client().lock(key, Some(options)).await;
-        Ok(locked.map_err(name)?.key().to_vec())
+        if self.lock_service {
+            let options = LockOptions::new().with_lease(self.lease);
+            let locked = self.client.lock_client().lock(key, Some(options)).await;
+            return Ok(locked.map_err(name)?.key().to_vec());
+        }
+        let absent = Compare::create_revision(key, CompareOp::Equal, 0);
+        let put = TxnOp::put(key, "", Some(PutOptions::new().with_lease(self.lease)));
+        let done = self.client.kv_client().txn(Txn::new().when([absent]).and_then([put])).await;
+        if done.map_err(name)?.succeeded() { Ok(key.into()) } else { Err("taken".to_owned()) }
     }
 
-    async fn release(&self, place: Vec<u8>) -> Result<(), String> {
-        self.client.lock_client().unlock(place).await.map(drop).map_err(name)
+    /// A plain delete, which favours etcd: an owner that may have lost its lease needs a transaction.
+    async fn release(&self, key: Vec<u8>) -> Result<(), String> {
+        if self.lock_service {
+            return self.client.lock_client().unlock(key).await.map(drop).map_err(name);
+        }
+        self.client.kv_client().delete(key, None).await.map(drop).map_err(name)
     }
 
     async fn rival(&self) -> Result<Self, String> {
-        Self::new(self.client.clone()).await
+        Self::new(self.client.clone(), self.lock_service).await
     }
 }
 

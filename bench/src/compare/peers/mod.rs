@@ -1,13 +1,14 @@
 //! The other systems: how they are found and started, and their clients.
 //!
-//! Each is used as its own documentation says: its recipe for a lock, its default settings, its
-//! data on the same disk. What differs from that is said where it is done.
+//! Each is used in its fastest way, with its default settings and its data on the same disk. Clients
+//! connect to the leader, as Leasehold's do. What differs from that is said where it is done.
 
 mod etcd;
 mod redis;
 mod zookeeper;
 
 use std::io;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -19,12 +20,12 @@ use leasehold_harness::process::{POLL, Process};
 /// Time limit for the start of a system.
 const START_LIMIT: Duration = Duration::from_mins(1);
 
-/// Returns a system's version as it says it itself, or why it cannot take part.
+/// Returns a system's name, and its version as it says it itself, or why it cannot take part.
 pub(super) fn version(system: System) -> Result<String, String> {
-    let (program, argument) = match system {
-        System::Etcd => (etcd::PROGRAM, "--version"),
-        System::ZooKeeper => (zookeeper::PROGRAM, "version"),
-        _ => (redis::PROGRAM, "--version"),
+    let (name, program, argument) = match system {
+        System::Etcd | System::EtcdLock => ("etcd", etcd::PROGRAM, "--version"),
+        System::ZooKeeper => ("ZooKeeper", zookeeper::PROGRAM, "version"),
+        _ => ("Redis", redis::PROGRAM, "--version"),
     };
     let path = find(program).ok_or_else(|| format!("{program} is not installed"))?;
     let output = Command::new(path).arg(argument).output().map_err(|error| error.to_string())?;
@@ -32,13 +33,14 @@ pub(super) fn version(system: System) -> Result<String, String> {
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     let mut words = text.split([' ', ',', '=', '\n', '-']);
     let version = words.find(|word| word.starts_with(|first: char| first.is_ascii_digit()));
-    version.map(str::to_owned).ok_or_else(|| format!("{program} does not say its version"))
+    let version = version.ok_or_else(|| format!("{program} does not say its version"))?;
+    Ok(format!("{name} {version}"))
 }
 
 /// Starts a system.
 pub(super) fn start(system: System) -> io::Result<Box<dyn Running>> {
     match system {
-        System::Etcd => etcd::start(),
+        System::Etcd | System::EtcdLock => etcd::start(system == System::EtcdLock),
         System::ZooKeeper => zookeeper::start(),
         _ => redis::start(),
     }
@@ -63,6 +65,18 @@ fn spawn(mut command: Command, dir: &Path) -> io::Result<Process> {
     let log = std::fs::File::create(dir.join("output"))?;
     command.current_dir(dir).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
     Process::spawn(command)
+}
+
+/// Returns the address of the node that leads, and the process ids of all nodes with its first.
+fn leader_first(
+    nodes: &[(SocketAddr, Process)],
+    leads: impl Fn(SocketAddr) -> bool,
+) -> io::Result<(SocketAddr, Vec<u32>)> {
+    let leader = nodes.iter().position(|(addr, _)| leads(*addr));
+    let leader = leader.ok_or_else(|| io::Error::other("no node leads"))?;
+    let mut pids: Vec<u32> = nodes.iter().map(|(_, process)| process.pid()).collect();
+    pids.swap(0, leader);
+    Ok((nodes[leader].0, pids))
 }
 
 /// Waits until a system says that it is ready.

@@ -10,7 +10,7 @@ use redis::{Client, Script};
 use tempfile::TempDir;
 
 use super::{Running, command, spawn, wait_ready};
-use crate::load::tasks::{self, Keys, Locker};
+use crate::load::tasks::{self, Keys, Locker, Threads};
 use crate::load::{Outcome, Plan};
 use leasehold_harness::process::Process;
 use leasehold_harness::{ports, random};
@@ -31,7 +31,7 @@ static RELEASE: LazyLock<Script> = LazyLock::new(|| {
 struct Redis {
     addr: SocketAddr,
     // The process ends before its directory is deleted.
-    _process: Process,
+    process: Process,
     _dir: TempDir,
 }
 
@@ -43,20 +43,16 @@ pub(super) fn start() -> io::Result<Box<dyn Running>> {
     command.args(["--save", "", "--appendonly", "no"]);
     let process = spawn(command, dir.path())?;
     wait_ready(PROGRAM, || TcpStream::connect(addr).is_ok())?;
-    Ok(Box::new(Redis { addr, _process: process, _dir: dir }))
+    Ok(Box::new(Redis { addr, process, _dir: dir }))
 }
 
 impl Running for Redis {
-    fn run(&self, keys: Keys, plan: Plan) -> io::Result<Option<Outcome>> {
-        if keys == Keys::One {
-            return Ok(None);
-        }
+    fn run(&self, keys: Keys, plan: Plan) -> io::Result<Outcome> {
         let client = Client::open(format!("redis://{}", self.addr)).map_err(io::Error::other)?;
-        tasks::run(plan, keys, async || {
+        tasks::run(plan, keys, Threads::PerCore, &[self.process.pid()], async || {
             let connection = client.get_multiplexed_async_connection().await;
             connection.map(Owner).map_err(|error| error.to_string())
         })
-        .map(Some)
     }
 }
 

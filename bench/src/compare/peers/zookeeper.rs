@@ -1,5 +1,6 @@
-//! `ZooKeeper`: three nodes, and the lock of its "Recipes and Solutions": an ephemeral sequential
-//! node for each contender, which waits for the end of the one before it.
+//! `ZooKeeper`: three nodes. A lock is one ephemeral node. Owners that compete use the lock of its
+//! "Recipes and Solutions": an ephemeral sequential node for each, which waits for the end of the one
+//! before it.
 
 use std::fmt::Write as _;
 use std::io::{self, Read as _, Write as _};
@@ -9,8 +10,9 @@ use std::time::Duration;
 use tempfile::TempDir;
 use zookeeper_client::{Acls, Client, CreateMode, Error};
 
-use super::{Running, command, spawn, wait_ready};
-use crate::load::tasks::{self, Keys, Locker};
+use super::{Running, command, leader_first, spawn, wait_ready};
+use crate::compare::Case;
+use crate::load::tasks::{self, Keys, Locker, Threads};
 use crate::load::{Outcome, Plan};
 use leasehold_harness::ports;
 use leasehold_harness::process::Process;
@@ -27,10 +29,12 @@ maxClientCnxns=0
 admin.enableServer=false
 ";
 
+/// Java compiles the servers while they run. They get a load for this long before they are measured.
+const WARM_UP_MS: u64 = 8_000;
+
 struct ZooKeeper {
-    endpoints: String,
     // The processes end before their directory is deleted.
-    _processes: Vec<Process>,
+    nodes: Vec<(SocketAddr, Process)>,
     _dir: TempDir,
 }
 
@@ -58,35 +62,40 @@ pub(super) fn start() -> io::Result<Box<dyn Running>> {
         command.arg("start-foreground").arg(&file);
         // Debian's script sets a log directory of its own; what comes last counts.
         command.env("JVMFLAGS", format!("-Dzookeeper.log.dir={}", node.display()));
-        processes.push(spawn(command, &node)?);
+        processes.push((*client, spawn(command, &node)?));
     }
-    wait_ready("ZooKeeper", || clients.iter().all(|client| serves(*client).unwrap_or(false)))?;
-    let endpoints: Vec<String> = clients.iter().map(ToString::to_string).collect();
-    Ok(Box::new(ZooKeeper { endpoints: endpoints.join(","), _processes: processes, _dir: dir }))
+    wait_ready("ZooKeeper", || {
+        clients.iter().all(|client| says(*client, "Mode:").unwrap_or(false))
+    })?;
+    let zookeeper = ZooKeeper { nodes: processes, _dir: dir };
+    zookeeper.run(Keys::Distinct, Case::FewConnections.plan(WARM_UP_MS))?;
+    Ok(Box::new(zookeeper))
 }
 
-/// Returns true if a node leads or follows.
-fn serves(addr: SocketAddr) -> io::Result<bool> {
+/// Returns true if a node's status contains this text.
+fn says(addr: SocketAddr, text: &str) -> io::Result<bool> {
     let mut stream = TcpStream::connect(addr)?;
     stream.set_read_timeout(Some(Duration::from_secs(1)))?;
     stream.write_all(b"srvr")?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer)?;
-    Ok(answer.contains("Mode:"))
+    Ok(answer.contains(text))
 }
 
 impl Running for ZooKeeper {
-    fn run(&self, keys: Keys, plan: Plan) -> io::Result<Option<Outcome>> {
-        tasks::run(plan, keys, async || {
-            Client::connect(&self.endpoints).await.map(Owner).map_err(|error| error.to_string())
+    fn run(&self, keys: Keys, plan: Plan) -> io::Result<Outcome> {
+        let leads = |addr| says(addr, "Mode: leader").unwrap_or(false);
+        let (leader, nodes) = leader_first(&self.nodes, leads)?;
+        tasks::run(plan, keys, Threads::PerCore, &nodes, async || {
+            let client = Client::connect(&leader.to_string()).await;
+            client.map(|client| Owner(client, keys)).map_err(|error| error.to_string())
         })
-        .map(Some)
     }
 }
 
-/// A session.
+/// A session, and whether it competes.
 #[derive(Clone)]
-struct Owner(Client);
+struct Owner(Client, Keys);
 
 impl Owner {
     /// Enters the queue of a lock and returns the name of its place.
@@ -120,11 +129,18 @@ impl Owner {
 }
 
 impl Locker for Owner {
-    /// The path of the place in the queue.
+    /// The path of the lock, or of the place in its queue.
     type Hold = String;
 
     async fn acquire(&self, key: &str) -> Result<String, String> {
-        self.lock(&format!("/{key}")).await.map_err(|error| error.to_string())
+        let path = format!("/{}", key.replace('/', "-"));
+        let locked = if self.1 == Keys::One {
+            self.lock(&path).await
+        } else {
+            let node = CreateMode::Ephemeral.with_acls(Acls::anyone_all());
+            self.0.create(&path, b"", &node).await.map(|_| path)
+        };
+        locked.map_err(|error| error.to_string())
     }
 
     async fn release(&self, place: String) -> Result<(), String> {

@@ -1,0 +1,136 @@
+//! The loads that are run on every system.
+
+use std::io;
+
+use serde::Serialize;
+
+use super::Running;
+use crate::load::tasks::Keys;
+use crate::load::{Mode, Outcome, Plan};
+
+/// The sweep looks for the highest rate at which an acquire's 99th percentile is below this.
+const P99_MAX_US: f64 = 20_000.0;
+/// The share of the offered rate that must be served. Answers at the run's ends may miss it.
+const SERVED_MIN: f64 = 0.97;
+/// The ratio of neighbouring rates in the sweep.
+const STEP: f64 = 1.25;
+/// The most steps that the sweep takes from its first rate.
+const STEPS_MAX: usize = 8;
+
+/// A load.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, clap::ValueEnum)]
+#[serde(rename_all = "snake_case")]
+pub enum Case {
+    /// One cycle in progress.
+    #[value(name = "1")]
+    Alone,
+    /// 256 cycles on 8 connections.
+    #[value(name = "256-on-8")]
+    FewConnections,
+    /// 256 cycles, each on its own connection.
+    #[value(name = "256-on-256")]
+    ManyConnections,
+    /// 64 owners on 8 connections compete for one key.
+    OneKey,
+    /// An open loop on 8 connections, at the highest rate with p99 under 20 ms.
+    Sweep,
+}
+
+impl Case {
+    /// Returns the name for tables.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Alone => "1 in flight",
+            Self::FewConnections => "256 on 8 connections",
+            Self::ManyConnections => "256 on 256 connections",
+            Self::OneKey => "64 owners of one key",
+            Self::Sweep => "highest rate with p99 under 20 ms",
+        }
+    }
+
+    /// Returns the plan of its closed loop.
+    pub const fn plan(self, run_ms: u64) -> Plan {
+        let (connections, in_flight) = match self {
+            Self::Alone => (1, 1),
+            Self::FewConnections | Self::Sweep => (8, 32),
+            Self::ManyConnections => (256, 1),
+            Self::OneKey => (8, 8),
+        };
+        Plan {
+            mode: Mode::Closed { in_flight },
+            connections,
+            // Few, because some systems keep a record of every key that was ever locked.
+            keys: 4 * in_flight,
+            ttl_ms: 60_000,
+            value_len: 0,
+            warm_up_ms: 500,
+            run_ms,
+        }
+    }
+
+    pub(super) fn run(self, system: &dyn Running, run_ms: u64) -> io::Result<Outcome> {
+        let plan = self.plan(run_ms);
+        match self {
+            Self::OneKey => system.run(Keys::One, plan),
+            Self::Sweep => {
+                let closed = system.run(Keys::Distinct, self.plan(run_ms / 4))?;
+                let offer = |ops_per_s| {
+                    system.run(Keys::Distinct, Plan { mode: Mode::Open { ops_per_s }, ..plan })
+                };
+                sweep((closed.ops_per_s / STEP).max(100.0), offer, is_sustained)
+            }
+            _ => system.run(Keys::Distinct, plan),
+        }
+    }
+
+    /// Returns operations per second, or hand-overs of one key. A sweep that found no rate has 0.
+    pub(super) fn per_second(self, outcome: &Outcome) -> f64 {
+        match self {
+            Self::OneKey => outcome.acquire.count as f64 * 1e3 / outcome.plan.run_ms as f64,
+            Self::Sweep if !is_sustained(outcome) => 0.0,
+            _ => outcome.ops_per_s,
+        }
+    }
+}
+
+fn is_sustained(outcome: &Outcome) -> bool {
+    let Mode::Open { ops_per_s: offered } = outcome.plan.mode else { return false };
+    outcome.acquire.p99_us < P99_MAX_US
+        && outcome.ops_per_s >= SERVED_MIN * offered
+        && outcome.errors.is_empty()
+}
+
+/// Raises the rate while it passes, or lowers it until it does. Returns the outcome of the highest
+/// rate that passed, or else of the lowest. Unlike in a bisection, one stall on the way down costs only
+/// one step.
+fn sweep<T>(
+    mut rate: f64,
+    offer: impl Fn(f64) -> io::Result<T>,
+    passes: impl Fn(&T) -> bool,
+) -> io::Result<T> {
+    let mut outcome = offer(rate)?;
+    let rises = passes(&outcome);
+    for _ in 0..STEPS_MAX {
+        rate = if rises { rate * STEP } else { rate / STEP };
+        let next = offer(rate)?;
+        match (rises, passes(&next)) {
+            (true, false) => break,
+            (false, true) => return Ok(next),
+            _ => outcome = next,
+        }
+    }
+    Ok(outcome)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_sweep_ends_at_the_highest_step_that_passes() {
+        let found =
+            |limit: f64| sweep(1_000.0, Ok, |rate| *rate <= limit).expect("no error") as u64;
+        assert_eq!([1_600.0, 1_000.0, 700.0].map(found), [1_562, 1_000, 640]);
+        assert_eq!(found(0.0), 167, "the lowest step");
+    }
+}

@@ -1,0 +1,64 @@
+//! A running Leasehold cluster as the target of a load, and the clients that can send it.
+
+use std::io;
+use std::net::SocketAddr;
+
+use leasehold::Config;
+use leasehold_harness::cluster::{Cluster, PATIENCE};
+
+use super::tasks::{Keys, Threads};
+use super::{Outcome, Plan, c, library, run_bare};
+
+/// The client that sends a load.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum Client {
+    /// The Rust library in an ordinary `#[tokio::main]` program, with a task for each cycle.
+    Library,
+    /// The same on a runtime of one thread.
+    OneThread,
+    /// The C library, with a thread for each cycle. Closed loops only.
+    C,
+    /// The protocol without a library, on one thread. Distinct keys only.
+    Bare,
+}
+
+/// A running cluster.
+#[derive(Clone, Debug)]
+pub struct Target {
+    /// The leader's address for clients.
+    pub leader: SocketAddr,
+    /// The configuration of the Rust library.
+    pub config: Config,
+    /// The nodes' process ids, the leader's first. Empty if they are not known.
+    pub nodes: Vec<u32>,
+}
+
+impl Target {
+    /// Waits until a cluster has a leader.
+    pub fn of(cluster: &Cluster) -> io::Result<Self> {
+        let leader = cluster.wait_leader(0, PATIENCE)?;
+        let ids = [leader].into_iter().chain(cluster.ids().filter(|id| *id != leader));
+        Ok(Self {
+            leader: cluster.addresses(leader).client,
+            config: cluster.client_config(),
+            nodes: ids.filter_map(|id| cluster.pid(id)).collect(),
+        })
+    }
+
+    /// A cluster that another program has started.
+    pub fn at(leader: SocketAddr) -> io::Result<Self> {
+        let config = Config::new(&leader.to_string()).map_err(io::Error::other)?;
+        Ok(Self { leader, config, nodes: Vec::new() })
+    }
+
+    /// Runs a plan.
+    pub fn run(&self, client: Client, plan: Plan, keys: Keys) -> io::Result<Outcome> {
+        match (client, keys) {
+            (Client::Library, _) => library::run(self, plan, keys, Threads::PerCore),
+            (Client::OneThread, _) => library::run(self, plan, keys, Threads::One),
+            (Client::C, _) => c::run(self, plan, keys),
+            (Client::Bare, Keys::Distinct) => run_bare(self.leader, plan, &self.nodes),
+            (Client::Bare, Keys::One) => Err(io::Error::other("a bare connection cannot compete")),
+        }
+    }
+}
