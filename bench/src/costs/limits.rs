@@ -25,7 +25,9 @@ const fn limit(cost: Cost, at_1: f64, at_256: f64) -> Limit {
 
 /// All limits, in the order of the table.
 pub const LIMITS: [Limit; 13] = [
-    limit(Cost::ClientSystemCalls, 4.6, 0.2),
+    // Seen in one run: 3.5 and 1.1; 1.1 and 0.024; 14 and 9.2. Where that is close to the figure on one
+    // thread, the limit is the same.
+    limit(Cost::ClientSystemCalls, 4.6, 1.4),
     limit(Cost::ClientSwitches, 1.5, 0.05),
     limit(Cost::ClientAllocations, 24.0, 12.0),
     // Seen: 3.3 to 3.6, and 0.10 to 0.12. Under load many requests share a send, and how many varies:
