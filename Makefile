@@ -9,6 +9,7 @@ PREFIX ?= /usr/local
 PROFILE ?= release
 BUILT ?= target/$(PROFILE:dev=debug)
 ROOT := $(DESTDIR)$(PREFIX)
+PEERS ?= target/tools/peers
 RELEASE := 36b3356
 RELEASE_DIR := $(CURDIR)/target/releases/$(RELEASE)
 
@@ -27,7 +28,7 @@ EXTERNAL := network::tests:: syscalls::tests:: disk::a_full_ install:: python cp
 	memory_is_used_correctly the_manual_is_right a_program_loses_nothing like_flock:: containers::
 
 .PHONY: help build install install-programs demo dev test test-all test-epoll test-slow test-system \
-	test-external upgrade previous-release lint verify fix bench release compare costs torture sim mutants \
+	test-external upgrade previous-release lint verify fix bench release peers compare costs torture sim mutants \
 	hostile s3 docs clean
 
 help: ## Lists the targets.
@@ -118,9 +119,16 @@ release:
 	$(CARGO) build --release -p leasehold-server -p leasehold-cli -p leasehold-bench \
 		--bin leaseholdd --bin leasehold --bin bench
 
-compare: release ## Runs Leasehold beside etcd, ZooKeeper and Redis, and updates docs/BENCHMARKS.md; needs protoc.
+peers: ## Installs the newest etcd, ZooKeeper and Redis in PEERS=target/tools/peers, for `make compare`.
+	bench/install-peers.sh $(PEERS)
+
+compare: release ## Runs Leasehold beside them, and updates docs/BENCHMARKS.md unless ARGS selects a part; needs protoc.
 	$(CARGO) build --release -p leasehold-bench --bin bench --features peers
-	target/release/bench compare --page docs/BENCHMARKS.md --json target/compare.json
+	$(MAKE) -C client-c build PROFILE=capi
+	$(CC) -O2 -Wall -Wextra -Iclient-c/include -o target/release/bench-c bench/src/load/cycles.c \
+		target/capi/libleasehold_c.a -lpthread -ldl -lm
+	PATH="$(abspath $(PEERS))/bin:$$PATH" target/release/bench compare --json target/compare.json \
+		$(or $(ARGS),--page docs/BENCHMARKS.md)
 
 costs: release ## Counts system calls, allocations and bytes per operation, and checks their limits.
 	target/release/bench costs

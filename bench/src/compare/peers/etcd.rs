@@ -12,7 +12,7 @@ use super::{Running, command, leader_first, spawn, wait_ready};
 use crate::load::tasks::{self, Keys, Locker, Threads};
 use crate::load::{Outcome, Plan};
 use leasehold_harness::process::Process;
-use leasehold_harness::{http, ports};
+use leasehold_harness::{http, ports, runtime};
 
 pub(super) const PROGRAM: &str = "etcd";
 
@@ -57,15 +57,19 @@ pub(super) fn start(lock_service: bool) -> io::Result<Box<dyn Running>> {
 
 impl Running for Etcd {
     fn run(&self, keys: Keys, plan: Plan) -> io::Result<Outcome> {
-        let (leader, nodes) = leader_first(&self.nodes, |addr| {
-            let metrics = http::get(addr, "/metrics", Duration::from_secs(5));
-            metrics.is_ok_and(|(_, page)| page.contains("\netcd_server_is_leader 1\n"))
-        })?;
+        let leads = |addr| runtime::on_this_thread().block_on(leads(addr)).unwrap_or(false);
+        let (leader, nodes) = leader_first(&self.nodes, leads)?;
         tasks::run(plan, keys, Threads::PerCore, &nodes, async || {
             let client = Client::connect([leader.to_string()], None).await.map_err(name)?;
             Owner::new(client, self.lock_service).await
         })
     }
+}
+
+async fn leads(addr: SocketAddr) -> Result<bool, etcd_client::Error> {
+    let mut client = Client::connect([addr.to_string()], None).await?;
+    let status = client.status().await?;
+    Ok(status.header().is_some_and(|header| header.member_id() == status.leader()))
 }
 
 /// A client with a lease.

@@ -72,8 +72,9 @@ fn leader_first(
     nodes: &[(SocketAddr, Process)],
     leads: impl Fn(SocketAddr) -> bool,
 ) -> io::Result<(SocketAddr, Vec<u32>)> {
-    let leader = nodes.iter().position(|(addr, _)| leads(*addr));
-    let leader = leader.ok_or_else(|| io::Error::other("no node leads"))?;
+    let leader = || nodes.iter().position(|(addr, _)| leads(*addr));
+    wait_ready("a leader", || leader().is_some())?;
+    let leader = leader().ok_or_else(|| io::Error::other("no node leads"))?;
     let mut pids: Vec<u32> = nodes.iter().map(|(_, process)| process.pid()).collect();
     pids.swap(0, leader);
     Ok((nodes[leader].0, pids))
