@@ -5,8 +5,10 @@ mod rust;
 mod shell;
 
 use std::path::Path;
+use std::process::Command;
 
 use leasehold_harness::documents::{self, Block, Document, TESTED_ELSEWHERE};
+use leasehold_harness::process::tool;
 
 /// Languages of blocks that some test runs, or that cannot be run.
 const LANGUAGES: [&str; 10] =
@@ -90,6 +92,23 @@ fn every_block_is_run_or_says_why_not() {
     println!("{} of {} blocks cannot be run:", not_run.len(), blocks.len());
     for block in not_run {
         println!("  {}: {}", block.place, block.not_run.as_deref().unwrap_or_default());
+    }
+}
+
+#[test]
+fn every_result_of_the_benchmarks_names_a_command_that_exists() {
+    let page = std::fs::read_to_string(documents::root().join("docs/BENCHMARKS.md")).expect("text");
+    let places = page.lines().filter_map(|line| line.strip_prefix("<!-- results: bench "));
+    let commands: Vec<&str> = places.filter_map(|rest| rest.strip_suffix(" -->")).collect();
+    assert!(commands.contains(&"compare"), "{commands:?}");
+    let exists = |command: &str| {
+        let mut bench = Command::new(tool("bench").expect("it is built"));
+        bench.args(command.split(' ')).arg("--help").output().expect("it runs").status.success()
+    };
+    assert!(!exists("compare --cases none"));
+    for command in commands {
+        assert!(exists(command), "bench {command}");
+        assert!(page.contains(&format!("`bench {command}`")), "the text omits `bench {command}`");
     }
 }
 
