@@ -4,10 +4,11 @@ use std::io;
 use std::sync::Arc;
 
 use leasehold_dial::Name;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::sync::Notify;
 
 use super::dial::{self, Stream};
+use super::write::{self, Outlet};
 use super::{Engine, shielded};
 use crate::core::{ConnId, Greeting};
 use crate::error::Failure;
@@ -16,22 +17,13 @@ use crate::error::Failure;
 const READ_LEN: usize = 32 * 1024;
 
 /// The driver's handle of a connection's task.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Link {
-    wake: Arc<Notify>,
+    pub(super) outlet: Outlet,
     closed: Arc<Notify>,
 }
 
 impl Link {
-    pub(super) fn new() -> Self {
-        Self { wake: Arc::new(Notify::new()), closed: Arc::new(Notify::new()) }
-    }
-
-    /// Signals that there is output to write.
-    pub(super) fn wake(&self) {
-        self.wake.notify_one();
-    }
-
     /// Ends the task.
     pub(super) fn close(self) {
         self.closed.notify_one();
@@ -86,7 +78,7 @@ async fn exchange(
     engine: &Arc<Engine>,
     conn: ConnId,
     addr: &str,
-    (reader, writer): (impl AsyncRead + Unpin, impl AsyncWrite + Unpin),
+    (reader, writer): (impl AsyncRead + Unpin, impl AsyncWrite + Send + 'static),
     greeting: Option<Greeting>,
 ) -> io::Result<()> {
     engine.enter(|inner, now| {
@@ -99,7 +91,7 @@ async fn exchange(
     shielded(|| tracing::info!(addr, "connected"));
     tokio::select! {
         ended = read(engine, conn, reader) => ended,
-        ended = write(engine, conn, writer) => ended,
+        ended = write::run(engine, conn, writer) => ended,
         never = dial::prefetch(engine) => never,
     }
 }
@@ -115,27 +107,9 @@ async fn read(
         if len == 0 {
             return Ok(());
         }
-        engine.enter(|inner, now| inner.core.feed(now, conn, &buffer[..len]));
-    }
-}
-
-async fn write(
-    engine: &Arc<Engine>,
-    conn: ConnId,
-    mut writer: impl AsyncWrite + Unpin,
-) -> io::Result<()> {
-    let Some(wake) = engine.lock().links.get(&conn).map(|link| Arc::clone(&link.wake)) else {
-        return Ok(());
-    };
-    let mut bytes = Vec::new();
-    loop {
-        bytes = engine.lock().core.take_output(conn, bytes);
-        if bytes.is_empty() {
-            wake.notified().await;
-            continue;
-        }
-        writer.write_all(&bytes).await?;
-        // TLS keeps what the socket did not take.
-        writer.flush().await?;
+        engine.enter(|inner, now| {
+            inner.burst.end();
+            inner.core.feed(now, conn, &buffer[..len]);
+        });
     }
 }

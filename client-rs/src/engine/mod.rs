@@ -2,9 +2,9 @@
 //! thread of their own (`worker`).
 //!
 //! Every entry point locks, passes the current time and its input to the core, and then does what
-//! the core asks for: it wakes connections to write and delivers results to waiting callers. While
-//! the lock is held, no socket is touched and no caller is woken: a waker is the caller's code and
-//! may call the client again.
+//! the core asks for: it has the output written (`write`) and delivers results to waiting callers.
+//! While the lock is held, no socket is touched and no caller is woken: a waker is the caller's
+//! code and may call the client again.
 //!
 //! Background work is one timer task per client and one task per connection, on the runtime in
 //! which the client was made. They end when the client and everything made from it are dropped and
@@ -18,6 +18,7 @@ pub(crate) mod completions;
 mod conn;
 pub(crate) mod dial;
 pub(crate) mod worker;
+mod write;
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -32,6 +33,7 @@ use tokio::sync::{Notify, oneshot};
 use self::alarm::Alarm;
 use self::completions::{Answer, Completion, Completions, Delivery, Waiter};
 use self::conn::Link;
+use self::write::{Burst, Outlet};
 use crate::client::runtime_ended;
 use crate::clock::{BootTime, sleep_for};
 use crate::config::Config;
@@ -49,6 +51,7 @@ const GOODBYE: Duration = Duration::from_secs(1);
 pub(crate) struct Inner {
     pub(crate) core: Core,
     pub(crate) links: BTreeMap<ConnId, Link>,
+    burst: Burst,
     completions: Completions,
     /// Callers that wait until everything has been released, and the first failure so far.
     farewells: Vec<(Waiter<()>, Result<(), Failure>)>,
@@ -84,6 +87,7 @@ impl Engine {
                 seed,
             ),
             links: BTreeMap::new(),
+            burst: Burst::default(),
             completions: Completions::new(),
             farewells: Vec::new(),
             ends_at: None,
@@ -117,29 +121,39 @@ impl Engine {
         let now = BootTime::now();
         let done = catch_unwind(AssertUnwindSafe(|| {
             let result = entry(&mut inner, now);
-            (result, self.pump(&mut inner))
+            let deliveries = self.pump(&mut inner, now);
+            (result, deliveries, self.pump_outputs(&mut inner, now))
         }));
-        let (result, deliveries) = match done {
-            Ok((result, deliveries)) => (Ok(result), deliveries),
-            Err(panic) => (Err(panic), inner.break_down()),
+        let (result, deliveries, outlet) = match done {
+            Ok((result, deliveries, outlet)) => (Ok(result), deliveries, outlet),
+            Err(panic) => (Err(panic), inner.break_down(), None),
         };
         drop(inner);
         deliver(deliveries);
+        if let Some(outlet) = outlet {
+            outlet.write_now(self);
+        }
         result.unwrap_or_else(|panic| resume_unwind(panic))
     }
 
-    /// Does what the core asks for. The caller sends the deliveries after it has released the lock.
-    fn pump(self: &Arc<Self>, inner: &mut Inner) -> Vec<Delivery> {
+    /// Does what the core asks of connections. Returns the one to which the caller must write after
+    /// it has released the lock.
+    fn pump_outputs(self: &Arc<Self>, inner: &mut Inner, now: BootTime) -> Option<Outlet> {
+        let mut at_once = None;
         while let Some(output) = inner.core.poll_output() {
             match output {
                 Output::Connect { conn, addr } => {
-                    inner.links.insert(conn, Link::new());
+                    inner.links.insert(conn, Link::default());
                     self.runtime.spawn(conn::run(Arc::clone(self), conn, addr));
                 }
                 Output::Write { conn } => {
-                    if let Some(link) = inner.links.get(&conn) {
-                        link.wake();
+                    let Some(link) = inner.links.get(&conn) else { continue };
+                    if inner.burst.is_on(now) {
+                        link.outlet.write_later();
+                    } else {
+                        at_once = Some(link.outlet.clone());
                     }
+                    inner.burst.extend(now);
                 }
                 Output::Close { conn } => {
                     if let Some(link) = inner.links.remove(&conn) {
@@ -148,6 +162,12 @@ impl Engine {
                 }
             }
         }
+        at_once
+    }
+
+    /// Takes the core's events and its next deadline. The caller sends the deliveries after it has
+    /// released the lock.
+    fn pump(&self, inner: &mut Inner, now: BootTime) -> Vec<Delivery> {
         let mut deliveries = Vec::new();
         let mut log = HoldLog::default();
         while let Some(event) = inner.core.poll_event() {
@@ -156,6 +176,9 @@ impl Engine {
                 log.add(key, *change);
             }
             deliveries.extend(inner.completions.deliver(event));
+        }
+        if deliveries.len() > 1 {
+            inner.burst.extend(now);
         }
         if !log.is_empty() {
             deliveries.push(Delivery::Log(log));

@@ -843,3 +843,19 @@ fn a_closed_client_has_left_nothing_when_its_runtime_ends() {
         assert!(server.tokens("own").is_empty() && server.tokens("kept").is_empty());
     }
 }
+
+#[test]
+fn a_lone_request_is_sent_by_its_caller() {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = runtime.expect("a runtime");
+    let server = TestServer::start();
+    let session = runtime.block_on(client(&server)).session(LONG_TTL).expect("in range");
+    let guard = runtime.block_on(session.lock("k").into_future()).expect("free");
+    // Longer than the client expects further requests. Its tasks do not run any more.
+    std::thread::sleep(Duration::from_millis(5));
+    drop(guard);
+    let other = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    other
+        .expect("a runtime")
+        .block_on(eventually("released", async || server.tokens("k").is_empty()));
+}

@@ -1,0 +1,271 @@
+//! Writing to a connection: at once if a request is alone, and together with others under load.
+//!
+//! The caller of a lone request writes it itself, so that no task or thread must be woken first. A
+//! request that others are likely to follow is left to the connection's task, which first lets the
+//! tasks run that are ready. No request waits for a timer.
+//!
+//! Invariant: output is taken from the core only under the writer's lock, when all earlier output
+//! has been written. So the bytes stay in order, whoever writes them.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::task::{Context, Poll, Waker, ready};
+use std::time::Duration;
+use std::{io, mem};
+
+use tokio::io::AsyncWrite;
+use tokio::sync::Notify;
+
+use super::Engine;
+use crate::clock::BootTime;
+use crate::core::ConnId;
+
+/// For how long further requests are expected after a sign of them.
+const BURST: Duration = Duration::from_millis(1);
+
+/// Predicts whether further requests will follow at once. They will if several callers have just
+/// been woken, or if a request has just been written and nothing was received since.
+#[derive(Debug, Default)]
+pub(super) struct Burst {
+    until: BootTime,
+}
+
+impl Burst {
+    /// Records that bytes were received.
+    pub(super) const fn end(&mut self) {
+        self.until = BootTime(0);
+    }
+
+    /// Records a sign of further requests.
+    pub(super) fn extend(&mut self, now: BootTime) {
+        self.until = now.after(BURST);
+    }
+
+    pub(super) fn is_on(&self, now: BootTime) -> bool {
+        now < self.until
+    }
+}
+
+/// The way to a connection's writer, for all but its task.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Outlet {
+    /// The task owns the writer, so that the socket is closed when the task ends.
+    writer: Weak<Mutex<Writer>>,
+    wake: Arc<Notify>,
+}
+
+impl Outlet {
+    /// Leaves the output to the connection's task.
+    pub(super) fn write_later(&self) {
+        self.wake.notify_one();
+    }
+
+    /// Writes the output without waiting, and leaves to the task what remains. Never call it while
+    /// the core is locked.
+    pub(super) fn write_now(&self, engine: &Engine) {
+        let writer = self.writer.upgrade();
+        if !writer.is_some_and(|writer| writer.try_lock().is_ok_and(|mut it| it.try_send(engine))) {
+            self.write_later();
+        }
+    }
+}
+
+/// The sending half of a stream.
+struct Writer {
+    conn: ConnId,
+    stream: Pin<Box<dyn AsyncWrite + Send>>,
+    bytes: Vec<u8>,
+    written: usize,
+    /// How the last attempt to send has ended. Unless it succeeded, only the task continues: the
+    /// stream has room for one waker.
+    last: Poll<io::Result<()>>,
+}
+
+impl Writer {
+    /// Sends for a caller. Returns whether everything was written.
+    fn try_send(&mut self, engine: &Engine) -> bool {
+        if matches!(self.last, Poll::Ready(Ok(()))) {
+            self.last = self.poll_output(engine, &mut Context::from_waker(Waker::noop()));
+        }
+        matches!(self.last, Poll::Ready(Ok(())))
+    }
+
+    /// Sends for the task, which also gets the error of a caller's attempt.
+    fn poll_send(&mut self, engine: &Engine, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let _ = mem::replace(&mut self.last, Poll::Pending)?;
+        ready!(self.poll_output(engine, context))?;
+        self.last = Poll::Ready(Ok(()));
+        Poll::Ready(Ok(()))
+    }
+
+    /// Writes what is left from before, and then the core's present output.
+    fn poll_output(&mut self, engine: &Engine, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(self.poll_bytes(context))?;
+        self.bytes = engine.lock().core.take_output(self.conn, mem::take(&mut self.bytes));
+        self.written = 0;
+        self.poll_bytes(context)
+    }
+
+    fn poll_bytes(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        while self.written < self.bytes.len() {
+            match ready!(self.stream.as_mut().poll_write(context, &self.bytes[self.written..]))? {
+                0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                len => self.written += len,
+            }
+        }
+        // TLS keeps what the socket did not take.
+        self.stream.as_mut().poll_flush(context)
+    }
+}
+
+/// Writes a connection's output until that fails.
+pub(super) async fn run(
+    engine: &Engine,
+    conn: ConnId,
+    stream: impl AsyncWrite + Send + 'static,
+) -> io::Result<()> {
+    let (stream, bytes) = (Box::pin(stream), Vec::new());
+    let writer = Writer { conn, stream, bytes, written: 0, last: Poll::Pending };
+    let writer = Arc::new(Mutex::new(writer));
+    let wake = engine.lock().links.get_mut(&conn).map(|link| {
+        link.outlet.writer = Arc::downgrade(&writer);
+        Arc::clone(&link.outlet.wake)
+    });
+    let Some(wake) = wake else { return Ok(()) };
+    let lock = || writer.lock().unwrap_or_else(PoisonError::into_inner);
+    loop {
+        poll_fn(|context| lock().poll_send(engine, context)).await?;
+        wake.notified().await;
+        // A runtime with several threads runs a task that was just woken before all others.
+        tokio::task::yield_now().await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use leasehold_fake::Authority;
+    use leasehold_protocol::frame::Decoder;
+    use leasehold_protocol::ids::RequestId;
+    use leasehold_protocol::limits::CLIENT_BODY_MAX;
+    use leasehold_protocol::reply::Reply;
+    use leasehold_protocol::request::Request;
+    use tokio::io::{AsyncReadExt, DuplexStream};
+
+    use super::*;
+    use crate::config::Config;
+    use crate::core::{CallRequest, Output};
+    use crate::engine::conn::Link;
+
+    const ADDR: &str = "127.0.0.1:1";
+    const PING: CallRequest =
+        CallRequest { shard: None, request: Request::Ping, timeout: Duration::from_mins(1) };
+
+    /// Returns an engine with a connection that writes to `stream`: a hello and a ping so far.
+    fn connected(stream: impl AsyncWrite + Send + 'static) -> Arc<Engine> {
+        let config = Config::new(ADDR).expect("valid").attempt_timeout(Duration::from_mins(1));
+        let engine = Engine::start(&config, 1).expect("a timer");
+        let mut hello = Vec::new();
+        let reply = Reply::Hello(Authority::new(vec![ADDR.to_owned()]).hello(1));
+        reply.encode_frame(RequestId(1), &mut hello).expect("it fits");
+        let conn = engine.enter(|inner, now| {
+            inner.core.call(now, PING).expect("room");
+            let Some(Output::Connect { conn, .. }) = inner.core.poll_output() else { panic!() };
+            inner.links.insert(conn, Link::default());
+            inner.core.conn_up(now, conn);
+            inner.core.feed(now, conn, &hello);
+            conn
+        });
+        let served = Arc::clone(&engine);
+        tokio::spawn(async move { run(&served, conn, stream).await });
+        engine
+    }
+
+    fn ping(engine: &Arc<Engine>, in_burst: bool) {
+        engine.enter(|inner, now| {
+            inner.burst.until = if in_burst { BootTime::NEVER } else { BootTime(0) };
+            inner.core.call(now, PING).expect("room");
+        });
+    }
+
+    /// Reads requests until the one with this id has come, and checks their order.
+    async fn read_up_to(stream: &mut DuplexStream, decoder: &mut Decoder, ids: [u64; 2]) {
+        for id in ids[0]..=ids[1] {
+            let found = loop {
+                if let Some(frame) = decoder.next().expect("a sound frame") {
+                    break frame.id;
+                }
+                decoder.feed(&[stream.read_u8().await.expect("it is open")]);
+            };
+            assert_eq!(found, RequestId(id));
+        }
+    }
+
+    #[tokio::test]
+    async fn the_task_writes_in_order_what_a_caller_could_not() {
+        // It has room for one ping and a half.
+        let (near, mut far) = tokio::io::duplex(30);
+        let (engine, mut decoder) = (connected(near), Decoder::new(CLIENT_BODY_MAX));
+        read_up_to(&mut far, &mut decoder, [1, 2]).await;
+        for round in 0..10 {
+            for _ in 0..5 {
+                ping(&engine, false);
+                if round % 2 == 0 {
+                    tokio::task::yield_now().await;
+                }
+            }
+            read_up_to(&mut far, &mut decoder, [3 + 5 * round, 7 + 5 * round]).await;
+        }
+    }
+
+    /// Counts its writes.
+    struct Counting(tokio::sync::mpsc::UnboundedSender<usize>);
+
+    impl AsyncWrite for Counting {
+        fn poll_write(
+            self: Pin<&mut Self>,
+            _: &mut Context<'_>,
+            bytes: &[u8],
+        ) -> Poll<io::Result<usize>> {
+            Poll::Ready(self.0.send(bytes.len()).map(|()| bytes.len()).map_err(io::Error::other))
+        }
+
+        fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+            Poll::Ready(Ok(()))
+        }
+
+        fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+            Poll::Ready(Ok(()))
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn the_requests_of_tasks_that_are_ready_share_a_write() {
+        const TASKS: usize = 32;
+        let (sender, mut writes) = tokio::sync::mpsc::unbounded_channel();
+        let engine = connected(Counting(sender));
+        writes.recv().await.expect("the hello");
+        tokio::spawn(async move {
+            for engine in vec![engine; TASKS] {
+                tokio::spawn(async move { ping(&engine, true) });
+            }
+        });
+        let (mut left, mut count) = (TASKS * leasehold_protocol::frame::BODY_AT, 0);
+        while left > 0 {
+            left = left.saturating_sub(writes.recv().await.expect("it is open"));
+            count += 1;
+        }
+        // The runtime may poll for I/O in between, which ends the yield.
+        assert!(count <= 3, "{count} writes");
+    }
+
+    #[test]
+    fn a_burst_ends_with_an_answer_or_soon() {
+        let (mut burst, now) = (Burst::default(), BootTime(5));
+        assert!(!burst.is_on(now));
+        burst.extend(now);
+        assert!(burst.is_on(now) && !burst.is_on(now.after(BURST)));
+        burst.end();
+        assert!(!burst.is_on(now));
+    }
+}
