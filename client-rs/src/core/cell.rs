@@ -7,7 +7,7 @@
 //! anything.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
 use leasehold_protocol::ids::{Mode, Token};
@@ -124,6 +124,8 @@ pub(crate) struct LeaseCell {
     valid_until: AtomicU64,
     ttl_ns: u64,
     cause: AtomicU8,
+    /// Set before one of its holds is latched as expired, so that the core need not look at each.
+    seen_expired: AtomicBool,
 }
 
 impl LeaseCell {
@@ -132,6 +134,7 @@ impl LeaseCell {
             valid_until: AtomicU64::new(0),
             ttl_ns: ttl.as_nanos() as u64,
             cause: AtomicU8::new(cause as u8),
+            seen_expired: AtomicBool::new(false),
         })
     }
 
@@ -142,6 +145,11 @@ impl LeaseCell {
     /// Moves the end to a later time, never to an earlier one.
     pub(crate) fn extend(&self, until: BootTime) {
         self.valid_until.fetch_max(until.0, Ordering::AcqRel);
+    }
+
+    /// Whether one of its holds may have been latched as expired.
+    pub(crate) fn was_seen_expired(&self) -> bool {
+        self.seen_expired.load(Ordering::Acquire)
     }
 
     pub(crate) fn set_cause(&self, cause: RiskCause) {
@@ -256,6 +264,9 @@ impl HoldCell {
     /// Marks the hold as lost, unless it ended before; the first end stays. Returns the loss that
     /// counts.
     pub(crate) fn lose(&self, cause: LossCause) -> Option<LossCause> {
+        if cause == LossCause::Expired {
+            self.lease.seen_expired.store(true, Ordering::Release);
+        }
         let byte = LOST + cause as u8;
         let _ = self.ended.compare_exchange(LIVE, byte, Ordering::AcqRel, Ordering::Acquire);
         self.lost()

@@ -24,6 +24,7 @@ use leasehold_protocol::request::{CommandRequest, Request};
 
 use super::conn::{InFlight, Lane};
 use super::member::UnclearChange;
+use super::renew::Member;
 use super::rng::Backoff;
 use super::route::Choice;
 use super::{
@@ -62,7 +63,7 @@ pub(super) enum Owner {
     Cancel(OpId),
     Release(OpId),
     Change(OpId),
-    Renew(Vec<LeaseKey>),
+    Renew(Vec<Member>),
     Holds(LeaseKey),
     Close {
         shard: ShardId,
@@ -724,7 +725,7 @@ impl Core {
             Owner::Cancel(op) => self.cancel_answered(op, result),
             Owner::Release(op) => self.release_answered(op, retried, result),
             Owner::Change(op) => self.change_answered(op, retried, result),
-            Owner::Renew(leases) => self.renew_answered(&leases, result, sent_at),
+            Owner::Renew(leases) => self.renew_answered(id, &leases, result, sent_at),
             Owner::Holds(lease) => self.holds_answered(lease, result, sent_at),
             Owner::Close { session, .. } => self.close_answered(session, result),
             Owner::Call(call) => self.call_answered(call, retried, in_doubt, result),

@@ -66,6 +66,9 @@ pub(crate) struct Lease {
     pub(super) reading: Option<ExchangeId>,
     /// When to renew next; `NEVER` while a renewal is in flight.
     pub(super) renew_at: BootTime,
+    /// When a timer of its group looks at it at the latest (`renew`). Only an earlier event needs a
+    /// timer of its own.
+    pub(super) watched_at: BootTime,
     pub(super) at_risk: bool,
     /// If it has no reported hold, it is not given up before this time.
     pub(super) kept_until: BootTime,
@@ -101,6 +104,7 @@ impl Lease {
             renewing: None,
             reading: None,
             renew_at: BootTime::NEVER,
+            watched_at: BootTime::NEVER,
             at_risk: false,
             kept_until: BootTime(0),
         }
@@ -108,7 +112,33 @@ impl Lease {
 
     /// Returns whether any of its holds was reported to its caller.
     fn is_relied_on(&self) -> bool {
+        if self.verifying.is_empty() {
+            return !self.holds.is_empty();
+        }
         self.holds.iter().any(|(_, op)| !self.verifying.contains(op))
+    }
+
+    /// Returns whether a grant waits for a renewal before it is reported.
+    pub(super) fn has_unreported(&self) -> bool {
+        !self.verifying.is_empty() || !self.confirming.is_empty()
+    }
+
+    /// Returns when a hold becomes at risk or ends, or the lease is given up, unless it is renewed.
+    pub(super) fn next_event(&self, call_timeout: Duration) -> BootTime {
+        let until = self.cell.valid_until();
+        let at = match self.id {
+            None => BootTime::NEVER,
+            Some(_) if !self.is_relied_on() => self.given_up_at(call_timeout),
+            Some(_) if self.at_risk => until,
+            Some(_) => self.cell.risk_from(until),
+        };
+        self.capped.first().map_or(at, |(capped, _)| at.min(*capped))
+    }
+
+    /// Returns when to give it up if no caller relies on it. Waits, and grants that are being
+    /// confirmed, may outlive a missed renewal for as long as a call may take.
+    fn given_up_at(&self, call_timeout: Duration) -> BootTime {
+        self.cell.valid_until().after(call_timeout).max(self.kept_until)
     }
 
     /// Returns whether any of its holds has this token.
@@ -145,7 +175,7 @@ impl Core {
         }
         let lease = Lease::new(shard, Some(session), owner.secret, owner.ttl);
         let key = LeaseKey(self.fresh());
-        self.leases.insert(key, lease);
+        self.leases.insert(key, Box::new(lease));
         let owner = self.sessions.get_mut(&session).expect("looked up above");
         owner.leases.insert(shard, key);
         let open = Exchange::new(Owner::Open(key), Some(shard), Lane::Bulk, BootTime::NEVER);
@@ -185,7 +215,8 @@ impl Core {
                 lease.id = Some(id);
                 // The opening counts as a renewal that was sent at the same time.
                 lease.cell.extend(Lease::validity(lease.ttl, sent_at));
-                self.schedule_renewal(key, sent_at);
+                let jitter = self.rng.jitter();
+                self.schedule_renewal(key, sent_at, jitter);
                 self.send_unsent(key);
                 self.arm(key);
             }
@@ -212,45 +243,29 @@ impl Core {
         }
     }
 
-    /// Sets the lease's timer to its next event.
+    /// Sets the lease's timer to its next event, unless the timer of its group comes first. A timer
+    /// that is left over does no harm: `lease_due` does only what is due.
     pub(super) fn arm(&mut self, key: LeaseKey) {
         let Some(lease) = self.leases.get(&key) else { return };
-        let until = lease.cell.valid_until();
         if lease.at_risk || !lease.capped.is_empty() {
-            self.risk_until = self.risk_until.max(until);
+            self.risk_until = self.risk_until.max(lease.cell.valid_until());
         }
-        let mut at = lease.renew_at;
-        if let Some((capped, _)) = lease.capped.first() {
-            at = at.min(*capped);
+        let at = lease.next_event(self.timing.call);
+        if at < lease.watched_at {
+            self.timers.set(Timer::Lease(key), at);
         }
-        if lease.id.is_some() && lease.is_relied_on() {
-            let risk = lease.cell.risk_from(until);
-            at = at.min(if lease.at_risk { until } else { risk.min(until) });
-        } else if lease.id.is_some() {
-            at = at.min(self.given_up_at(lease));
-        }
-        self.timers.set(Timer::Lease(key), at);
-    }
-
-    /// Returns when to give up a lease on which no caller relies. Waits, and grants that are being
-    /// confirmed, may outlive a missed renewal for as long as a call may take.
-    fn given_up_at(&self, lease: &Lease) -> BootTime {
-        lease.cell.valid_until().after(self.timing.call).max(lease.kept_until)
     }
 
     /// Handles the timer of a lease. Its end is checked first.
     pub(super) fn lease_due(&mut self, key: LeaseKey) {
         let Some(lease) = self.leases.get(&key) else { return };
         let expired = self.now >= lease.cell.valid_until();
-        let given_up = self.now >= self.given_up_at(lease);
+        let given_up = self.now >= lease.given_up_at(self.timing.call);
         if lease.id.is_some() && (expired && lease.is_relied_on() || given_up) {
             return self.end_lease(key, LossCause::Expired);
         }
         self.end_capped(key);
         self.warn(key);
-        if self.leases.get(&key).is_some_and(|lease| lease.renew_at <= self.now) {
-            self.renew_due(key);
-        }
         self.arm(key);
         let next = self.timers.get(Timer::Lease(key));
         assert!(next.is_none_or(|at| at > self.now), "what was due has been done");
@@ -331,9 +346,9 @@ impl Core {
 
     /// Removes a lease from every table.
     pub(super) fn remove_lease(&mut self, key: LeaseKey) {
+        self.set_renew_at(key, BootTime::NEVER);
         let Some(lease) = self.leases.remove(&key) else { return };
         self.timers.cancel(Timer::Lease(key));
-        self.renewals.remove(&(lease.shard, lease.renew_at, key));
         self.orphan(lease.opening, lease.shard, lease.secret);
         self.kill(lease.reading);
         if let Some(session) = lease.session.and_then(|id| self.sessions.get_mut(&id)) {

@@ -47,7 +47,7 @@ mod tests;
 mod timers;
 pub(crate) mod watch;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -73,6 +73,7 @@ pub(crate) use self::options::{Further, Options, check_limit};
 use self::pace::Pace;
 pub(crate) use self::patience::Patience;
 use self::probe::{Search, is_hedged};
+use self::renew::Member;
 use self::rng::Rng;
 use self::route::Router;
 use self::session::Session;
@@ -186,6 +187,8 @@ pub(crate) enum HoldChange {
 enum Timer {
     // Leases first: at one instant an end of validity comes before anything that might extend it.
     Lease(LeaseKey),
+    Overdue(ExchangeId),
+    Renewal(ShardId, BootTime),
     Op(OpId),
     Exchange(ExchangeId),
     Conn(ConnId),
@@ -242,13 +245,13 @@ pub(crate) struct Core {
     risk_until: BootTime,
     exchanges: Table<ExchangeId, Exchange>,
     sessions: Table<SessionId, Session>,
-    leases: Table<LeaseKey, Lease>,
-    /// Boxed, because a client may have many.
+    /// Boxed like the ops, because a client may have many.
+    leases: Table<LeaseKey, Box<Lease>>,
     ops: Table<OpId, Box<Op>>,
     calls: Table<CallId, Call>,
     watches: BTreeMap<WatchId, watch::Watch>,
-    /// Live leases by shard and the time of their next renewal.
-    renewals: BTreeSet<(ShardId, BootTime, LeaseKey)>,
+    /// Groups of live leases, by shard and the time of their next renewal.
+    renewals: BTreeMap<(ShardId, BootTime), Vec<Member>>,
     /// Lines in which an acquire may have its turn.
     turns: VecDeque<(LeaseKey, Vec<u8>)>,
     /// See `take_unconfirmed`.
@@ -288,7 +291,7 @@ impl Core {
             ops: Table::new(),
             calls: Table::new(),
             watches: BTreeMap::new(),
-            renewals: BTreeSet::new(),
+            renewals: BTreeMap::new(),
             turns: VecDeque::new(),
             unconfirmed: None,
             renewals_total: 0,
@@ -312,6 +315,8 @@ impl Core {
             let stalled = self.now.since(at) > patience;
             match timer {
                 Timer::Lease(lease) => self.lease_due(lease),
+                Timer::Overdue(renewal) => self.renewal_overdue(renewal),
+                Timer::Renewal(shard, at) => self.renewal_due(shard, at),
                 Timer::Op(op) => self.op_due(op),
                 Timer::Exchange(_) | Timer::Conn(_) | Timer::Search(_) if stalled => {
                     self.timers.set(timer, self.now.after(patience));

@@ -31,6 +31,21 @@ impl Rng {
         let span = high.saturating_sub(low).as_nanos() as u64;
         low + Duration::from_nanos(self.below(span.saturating_add(1)))
     }
+
+    pub(crate) const fn jitter(&mut self) -> Jitter {
+        Jitter((self.next() >> 32) as u32)
+    }
+}
+
+/// A random fraction below one, which is drawn once for things that should stay together.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Jitter(u32);
+
+impl Jitter {
+    /// Returns this fraction of a duration.
+    pub(crate) fn of(self, whole: Duration) -> Duration {
+        Duration::from_nanos(((whole.as_nanos() * u128::from(self.0)) >> 32) as u64)
+    }
 }
 
 /// A pause that doubles with each failure, from `first` up to `longest`. Its second half is random,

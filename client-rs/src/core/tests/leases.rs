@@ -72,11 +72,13 @@ fn silence_leads_from_held_over_at_risk_to_lost_once_and_to_no_further_renewal()
     let (mut rig, _, op, held) = Rig::with_hold();
     rig.advance(TTL / 2);
     assert_eq!(rig.changes(op), [HoldChange::AtRisk]);
+    // By now the first attempt has been given up, whatever its jitter was.
+    rig.advance(TTL / 10);
     assert!(matches!(
         rig.state(&held),
         HoldState::AtRisk { cause: RiskCause::Unreachable, remaining } if remaining < TTL / 2
     ));
-    rig.advance(TTL / 2);
+    rig.advance(TTL * 4 / 10);
     assert_eq!(rig.changes(op), [HoldChange::Lost(LossCause::Expired)]);
     assert_eq!(rig.state(&held), HoldState::Lost(LossCause::Expired));
     // The lease may still live at the cluster: it is told that nobody needs it.
