@@ -552,24 +552,25 @@ impl Core {
         let entered_again = grant.version_before == grant.version_after;
         let op = self.ops.get_mut(&id).expect("the caller looked it up");
         op.grant = Some(grant);
-        let (key, own, tokens) = (op.lease, op.own, op.tokens().collect::<Vec<_>>());
+        let (key, own, tokens) = (op.lease, op.own, op.tokens());
+        let keys = op.keys().count();
         let exchange = op.exchange.take();
         self.kill(exchange);
         self.leases.get_mut(&key).expect("a pending op has a lease").pending.remove(&id);
-        let adoption = self.adopt(key, &grant, tokens.len());
+        let adoption = self.adopt(key, &grant, keys);
         let holder = match own {
             Some(own) => self.make_own_lease(id, own, &grant, self.leases[&key].shard),
             None => key,
         };
         let lease = self.leases.get_mut(&holder).expect("just looked up or made");
-        lease.holds.extend(tokens.iter().map(|token| (*token, id)));
+        lease.holds.extend(tokens.map(|token| (token, id)));
         lease.verifying.insert(id);
         let valid = self.now < lease.cell.valid_until();
         let op = &self.ops[&id];
         if op.abandoned {
             if op.cancel.is_some_and(|cancel| cancel.release_if_granted) {
                 // The cancel releases it, and the caller is not told.
-                lease.forget_hold(id, tokens);
+                lease.forget_hold(id, op.tokens());
                 lease.verifying.remove(&id);
                 lease.releasing.insert(id);
             } else {

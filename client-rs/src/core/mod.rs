@@ -360,7 +360,12 @@ impl Core {
 
     /// Returns when `tick` must be called at the latest.
     pub(crate) fn next_deadline(&mut self) -> Option<BootTime> {
-        self.timers.next()
+        self.timers.next(BootTime::NEVER)
+    }
+
+    /// Like `next_deadline`, but cheaper: `None` if that is not before `limit`.
+    pub(crate) fn deadline_before(&mut self, limit: BootTime) -> Option<BootTime> {
+        self.timers.next(limit).filter(|next| *next < limit)
     }
 
     /// Returns whether a late `tick` could delay the report of a loss. Otherwise every hold has a
@@ -428,6 +433,7 @@ impl Core {
     fn shard_of(&self, key: &[u8]) -> Result<ShardId, Failure> {
         match self.router.shards {
             0 => Err(Failure::of(ErrorCode::UNREACHABLE)),
+            1 => Ok(ShardId(0)),
             shards => Ok(shard_of(key, shards)),
         }
     }

@@ -4,7 +4,7 @@ use leasehold_protocol::command::{Caller, Command, OwnLease, Want};
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{Mode, Token};
 use leasehold_protocol::limits::{LOCK_DELAY_MS_MAX, PERMITS_MAX, WANTS_MAX};
-use leasehold_protocol::shard::{check_delay_ms, check_wants};
+use leasehold_protocol::shard::{check_delay_ms, check_key, check_mode, check_wants};
 
 use super::Patience;
 use crate::error::Failure;
@@ -44,29 +44,30 @@ impl Options {
 
     /// Checks the options like the cluster does, but with errors that name the given values.
     pub(crate) fn check(&self, key: &[u8], more: &[Further], own: bool) -> Result<(), Failure> {
-        check_wants(&self.wants(key, more), own).map_err(|code| {
-            match (code, self.mode.permit_count()) {
-                (ErrorCode::BAD_COMBINATION, _) if !more.is_empty() => {
-                    let text =
-                        "holds of several keys cannot be re-entered or have a lease of their own";
-                    Failure::new(code, text)
-                }
-                (ErrorCode::TOO_MANY_ITEMS, _) => {
-                    let count = more.len() + 1;
-                    let text = format!(
-                        "{count} keys are too many for one acquire: {WANTS_MAX} are allowed"
-                    );
-                    Failure::new(code, text)
-                }
-                (ErrorCode::DUPLICATE_KEY, _) => twice(key, more),
-                (ErrorCode::PERMITS_OUT_OF_RANGE, Some(count)) => {
-                    let limit = self.limit;
-                    let text =
-                        format!("{count} of {limit} permits are out of range: {}", code.text());
-                    Failure::new(code, text)
-                }
-                _ => Failure::of(code),
+        let checked = if self.is_simple(more) && check_mode(self.mode).is_ok() {
+            check_key(key).map(drop)
+        } else {
+            check_wants(&self.wants(key, more), own)
+        };
+        checked.map_err(|code| match (code, self.mode.permit_count()) {
+            (ErrorCode::BAD_COMBINATION, _) if !more.is_empty() => {
+                let text =
+                    "holds of several keys cannot be re-entered or have a lease of their own";
+                Failure::new(code, text)
             }
+            (ErrorCode::TOO_MANY_ITEMS, _) => {
+                let count = more.len() + 1;
+                let text =
+                    format!("{count} keys are too many for one acquire: {WANTS_MAX} are allowed");
+                Failure::new(code, text)
+            }
+            (ErrorCode::DUPLICATE_KEY, _) => twice(key, more),
+            (ErrorCode::PERMITS_OUT_OF_RANGE, Some(count)) => {
+                let limit = self.limit;
+                let text = format!("{count} of {limit} permits are out of range: {}", code.text());
+                Failure::new(code, text)
+            }
+            _ => Failure::of(code),
         })?;
         if u32::try_from(self.delay_ms).map(check_delay_ms) != Ok(Ok(())) {
             let text = format!(
@@ -80,6 +81,11 @@ impl Options {
             return Err(Failure::new(ErrorCode::BAD_COMBINATION, text));
         }
         Ok(())
+    }
+
+    /// Whether `Command::Acquire` can express the acquire.
+    fn is_simple(&self, more: &[Further]) -> bool {
+        more.is_empty() && (self.limit, self.reentrant, self.delay_ms) == (0, false, 0)
     }
 
     fn wants(&self, key: &[u8], more: &[Further]) -> Vec<Want> {
@@ -104,7 +110,7 @@ impl Options {
         wait_ms: u32,
     ) -> Command {
         let value = value.to_vec();
-        if more.is_empty() && (self.limit, self.reentrant, self.delay_ms) == (0, false, 0) {
+        if self.is_simple(more) {
             let (key, mode) = (key.to_vec(), self.mode);
             return Command::Acquire { caller, key, mode, own, value, wait_ms };
         }

@@ -56,6 +56,11 @@ impl<K: Copy + Ord + Hash, V> Table<K, V> {
         self.0.values().filter(|value| fits(value)).count()
     }
 
+    /// Changes every entry. The result must not depend on their order.
+    pub(crate) fn update_all(&mut self, mut update: impl FnMut(K, &mut V)) {
+        self.0.iter_mut().for_each(|(id, value)| update(*id, value));
+    }
+
     /// The ids of all entries that fit, in ascending order.
     pub(crate) fn ids(&self, mut fits: impl FnMut(&V) -> bool) -> Vec<K> {
         let fitting = self.0.iter().filter(|(_, value)| fits(value));

@@ -65,10 +65,7 @@ impl<K: Copy + Ord + Hash> Timers<K> {
 
     /// Removes and returns the earliest timer that is due.
     pub(crate) fn pop_due(&mut self, now: BootTime) -> Option<(BootTime, K)> {
-        let (at, key) = self.first()?;
-        if at > now {
-            return None;
-        }
+        let (at, key) = self.first(now)?;
         self.queue.pop();
         self.cancel(key);
         Some((at, key))
@@ -78,14 +75,15 @@ impl<K: Copy + Ord + Hash> Timers<K> {
         self.pending.get(&key).map(|pending| pending.at)
     }
 
-    pub(crate) fn next(&mut self) -> Option<BootTime> {
-        self.first().map(|(at, _)| at)
+    /// The time of the earliest timer, unless that is after `limit`.
+    pub(crate) fn next(&mut self, limit: BootTime) -> Option<BootTime> {
+        self.first(limit).map(|(at, _)| at)
     }
 
-    /// The earliest timer. Corrects or removes what the queue has outdated before it.
-    fn first(&mut self) -> Option<(BootTime, K)> {
+    /// The earliest timer up to `limit`. Corrects or removes what the queue has outdated before it.
+    fn first(&mut self, limit: BootTime) -> Option<(BootTime, K)> {
         loop {
-            let Reverse((at, key)) = *self.queue.peek()?;
+            let Reverse((at, key)) = *self.queue.peek().filter(|first| first.0.0 <= limit)?;
             let pending = self.pending.get_mut(&key).filter(|pending| pending.queued_at == at);
             match pending {
                 Some(pending) if pending.at == at => return Some((at, key)),
@@ -105,13 +103,14 @@ impl<K: Copy + Ord + Hash> Timers<K> {
 
     /// Forgets all outdated entries.
     fn rebuild(&mut self) {
-        let ids = self.pending.ids(|_| true);
-        self.queue.clear();
-        for key in ids {
-            let pending = self.pending.get_mut(&key).expect("just listed");
+        let mut entries = std::mem::take(&mut self.queue).into_vec();
+        entries.clear();
+        // The order of the entries does not decide in which order they leave the queue.
+        self.pending.update_all(|key, pending| {
             pending.queued_at = pending.at;
-            self.queue.push(Reverse((pending.at, key)));
-        }
+            entries.push(Reverse((pending.at, key)));
+        });
+        self.queue = entries.into();
     }
 }
 
@@ -128,13 +127,13 @@ mod tests {
         timers.set('a', BootTime(10));
         timers.set('b', BootTime(20));
         timers.set('a', BootTime(30));
-        assert_eq!(timers.next(), Some(BootTime(20)));
+        assert_eq!(timers.next(BootTime::NEVER), Some(BootTime(20)));
         assert_eq!(timers.pop_due(BootTime(25)), Some((BootTime(20), 'b')));
         assert_eq!(timers.pop_due(BootTime(25)), None);
         assert_eq!(timers.pop_due(BootTime(40)), Some((BootTime(30), 'a')));
         timers.set('a', BootTime(1));
         timers.set('a', BootTime::NEVER);
-        assert_eq!(timers.next(), None);
+        assert_eq!(timers.next(BootTime::NEVER), None);
     }
 
     #[test]
@@ -150,7 +149,7 @@ mod tests {
                 }
                 1 => {
                     let due = model.iter().map(|(key, at)| (*at, *key)).min();
-                    assert_eq!(timers.next(), due.map(|(at, _)| at));
+                    assert_eq!(timers.next(BootTime::NEVER), due.map(|(at, _)| at));
                     let due = due.filter(|(at, _)| *at <= BootTime(step));
                     assert_eq!(timers.pop_due(BootTime(step)), due);
                     due.map(|(_, key)| model.remove(&key));

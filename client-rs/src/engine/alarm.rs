@@ -44,9 +44,11 @@ mod system {
             timerfd_settime(self.0.get_ref(), TimerfdTimerFlags::ABSTIME, &time)?;
             loop {
                 let mut ready = self.0.readable().await?;
+                // It rings only once for each time.
+                ready.clear_ready();
                 match rustix::io::read(self.0.get_ref(), &mut [0; 8]) {
                     Ok(_) => return Ok(()),
-                    Err(rustix::io::Errno::AGAIN) => ready.clear_ready(),
+                    Err(rustix::io::Errno::AGAIN) => {}
                     Err(error) => return Err(error.into()),
                 }
             }

@@ -189,8 +189,7 @@ impl Engine {
         if !inner.farewells.is_empty() {
             inner.say_farewell(&mut deliveries);
         }
-        let next = inner.core.next_deadline().unwrap_or(BootTime::NEVER);
-        if next < inner.wakes_at {
+        if let Some(next) = inner.core.deadline_before(inner.wakes_at) {
             inner.wakes_at = next;
             self.timer.notify_one();
         }
