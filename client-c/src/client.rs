@@ -4,8 +4,9 @@ use std::ffi::{c_char, c_int};
 use std::mem;
 use std::os::fd::AsRawFd as _;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::{self, RecvTimeoutError};
+use std::sync::mpsc::{self, RecvTimeoutError, SyncSender};
 use std::sync::{Arc, OnceLock, Weak};
+use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
 use leasehold::Guard;
@@ -84,6 +85,37 @@ impl Client {
                 self.check().and(Err(Failure::of(error::LIBRARY_FAULT)))
             }
         }
+    }
+
+    /// Like `wait`, but the calling thread sends the request and takes its answer, which is quicker.
+    /// The request must need no runtime, and be woken only by its answer. The limit must not be 0.
+    pub(crate) fn wait_here(
+        &self,
+        limit: Limit,
+        request: impl Future<Output = Result<(), leasehold::Error>> + Send + 'static,
+    ) -> Result<(), Failure> {
+        let (sender, woken) = mpsc::sync_channel(1);
+        let waker = Waker::from(Arc::new(Caller(sender)));
+        let mut request = Box::pin(request);
+        loop {
+            if let Poll::Ready(result) = request.as_mut().poll(&mut Context::from_waker(&waker)) {
+                let explain = |error| self.check().err().unwrap_or_else(|| error::from_api(&error));
+                return result.map_err(explain);
+            }
+            if limit.receive(&woken).is_err() {
+                self.worker.runtime().spawn(request);
+                return Err(Failure::of(ErrorCode::DEADLINE));
+            }
+        }
+    }
+}
+
+/// Wakes a thread of the program in `Client::wait_here`.
+struct Caller(SyncSender<()>);
+
+impl Wake for Caller {
+    fn wake(self: Arc<Self>) {
+        let _ = self.0.try_send(());
     }
 }
 

@@ -274,7 +274,7 @@ impl Lock {
         }
         match (phase, task) {
             (Phase::Held(guard), _) if limit.is_zero() => drop(guard),
-            (Phase::Held(guard), _) => return self.client.wait(limit, guard.release()),
+            (Phase::Held(guard), _) => return self.client.wait_here(limit, guard.release()),
             (Phase::Failed(failure), _) => return Err(failure),
             (Phase::Waiting, Some(task)) => {
                 task.abort();
