@@ -234,8 +234,8 @@ impl ClientCore {
         let mut keys = keys.into_iter();
         let request = AcquireRequest {
             session: SessionId(session),
-            key: keys.next().unwrap_or_default(),
-            more: keys.map(|key| Further { key, mode, limit }).collect(),
+            key: keys.next().unwrap_or_default().into(),
+            more: keys.map(|key| Further { key: key.into(), mode, limit }).collect(),
             value,
             wait: match wait {
                 None => Wait::Unlimited,

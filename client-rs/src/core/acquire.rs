@@ -29,7 +29,9 @@ use super::handover::NO_SESSION;
 use super::lease::{Lease, refusal_of};
 use super::options::{Further, Options};
 use super::settle::{Adoption, OWN_GRANT, Versions};
-use super::{Core, Event, ExchangeId, Held, HoldChange, LeaseKey, OPS_MAX, OpId, SessionId, Timer};
+use super::{
+    Core, Event, ExchangeId, Held, HoldChange, Key, LeaseKey, OPS_MAX, OpId, SessionId, Timer,
+};
 use crate::clock::BootTime;
 use crate::error::{Failure, unexpected_reply};
 
@@ -51,7 +53,7 @@ pub(crate) enum Wait {
 #[derive(Clone, Debug)]
 pub(crate) struct AcquireRequest {
     pub(crate) session: SessionId,
-    pub(crate) key: Vec<u8>,
+    pub(crate) key: Key,
     /// Further keys of the same shard: all are granted in one step, or none.
     pub(crate) more: Vec<Further>,
     pub(crate) value: Vec<u8>,
@@ -91,7 +93,7 @@ pub(crate) struct Op {
     pub(super) own: Option<OwnLease>,
     /// The hold's own lease, once granted.
     pub(super) own_lease: Option<LeaseKey>,
-    pub(super) key: Vec<u8>,
+    pub(super) key: Key,
     pub(super) more: Vec<Further>,
     pub(super) value: Vec<u8>,
     pub(super) options: Options,
@@ -146,13 +148,12 @@ impl Op {
     }
 
     /// All its keys.
-    pub(super) fn keys(&self) -> impl Iterator<Item = &[u8]> {
-        let further = self.more.iter().map(|further| further.key.as_slice());
-        std::iter::once(self.key.as_slice()).chain(further)
+    pub(super) fn keys(&self) -> impl Iterator<Item = &Key> {
+        std::iter::once(&self.key).chain(self.more.iter().map(|further| &further.key))
     }
 
     /// The token of one of its keys, if granted.
-    pub(super) fn token_of(&self, key: &[u8]) -> Option<Token> {
+    pub(super) fn token_of(&self, key: &Key) -> Option<Token> {
         self.keys().zip(self.tokens()).find(|(of, _)| *of == key).map(|(_, token)| token)
     }
 

@@ -75,7 +75,7 @@ impl Op {
     pub(super) fn is_listed_as(&self, token: Token, held: &HeldKey) -> bool {
         let upgrade = |change: &Change| change.intent == Intent::Mode(Mode::EXCLUSIVE);
         let upgrading = self.is_changing() && self.changes.front().is_some_and(upgrade);
-        token == held.token || upgrading && held.key == self.key
+        token == held.token || upgrading && held.key == *self.key
     }
 }
 
@@ -148,7 +148,7 @@ impl Core {
         let change = op.changes.front()?;
         let lease = self.leases.get_mut(&op.lease)?;
         let caller = lease.caller(change.number?)?;
-        let (key, token) = (op.key.clone(), op.grant.as_ref()?.token);
+        let (key, token) = (op.key.to_vec(), op.grant.as_ref()?.token);
         let command = match &change.intent {
             Intent::Mode(mode) => Command::Convert { caller, key, token, mode: *mode },
             Intent::Value(value) => Command::SetValue { caller, key, token, value: value.clone() },
@@ -267,7 +267,7 @@ impl Core {
     /// Drops the changes of a hold that ends: those that were not sent and, if `sent_too`, the one
     /// that was.
     pub(super) fn drop_changes(&mut self, id: OpId, sent_too: bool) {
-        let Some(op) = self.ops.get_mut(&id) else { return };
+        let Some(op) = self.ops.get_mut(&id).filter(|op| !op.changes.is_empty()) else { return };
         let keep = usize::from(!sent_too && op.is_changing());
         let (key, dropped) = (op.lease, op.changes.split_off(keep.min(op.changes.len())));
         for change in dropped {

@@ -46,7 +46,7 @@ impl Core {
         let lease = self.leases.get(&op.own_lease?)?;
         let (cell, grant) = (Arc::clone(op.cell.as_ref()?), op.grant?);
         let passed = Passed {
-            key: op.key.clone(),
+            key: op.key.to_vec(),
             mode: op.options.mode,
             token: grant.token,
             floor: grant.floor,
@@ -91,7 +91,7 @@ impl Core {
         };
         let request = AcquireRequest {
             session: NO_SESSION,
-            key: passed.key,
+            key: passed.key.into(),
             more: Vec::new(),
             value: Vec::new(),
             wait: Wait::Try,

@@ -5,7 +5,7 @@
 //! they are patient (`patience`), and it is not renewed any more. The session continues, and opens
 //! another lease when the next acquire needs one.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,7 +24,10 @@ use super::handover::NO_SESSION;
 use super::line::Line;
 use super::numbers::Numbers;
 use super::settle::Versions;
-use super::{Call, CallId, Core, Event, ExchangeId, HoldChange, LeaseKey, OpId, SessionId, Timer};
+use super::sorted::SortedSet;
+use super::{
+    Call, CallId, Core, Event, ExchangeId, HoldChange, Key, LeaseKey, OpId, SessionId, Table, Timer,
+};
 use crate::clock::{BootTime, margin};
 use crate::error::{Failure, unexpected_reply};
 
@@ -42,21 +45,21 @@ pub(crate) struct Lease {
     pub(super) numbers: Numbers,
     pub(super) versions: Versions,
     /// Holds that were granted and not released. Several under one token are entries of one hold.
-    pub(super) holds: BTreeSet<(Token, OpId)>,
+    pub(super) holds: SortedSet<(Token, OpId)>,
     /// Those of the holds that are not reported yet, because a renewal must first show that they
     /// are current.
-    pub(super) verifying: BTreeSet<OpId>,
+    pub(super) verifying: SortedSet<OpId>,
     /// Those of the reported holds that were upgraded, but whose new token is not reported yet, for
     /// the same reason.
-    pub(super) confirming: BTreeSet<OpId>,
+    pub(super) confirming: SortedSet<OpId>,
     /// Acquires without a result.
-    pub(super) pending: BTreeSet<OpId>,
+    pub(super) pending: SortedSet<OpId>,
     /// Those of the pending acquires that were not sent yet, in the order of the calls.
     pub(super) unsent: VecDeque<OpId>,
     /// Releases without an answer.
-    pub(super) releasing: BTreeSet<OpId>,
+    pub(super) releasing: SortedSet<OpId>,
     /// The keys that its session acquires or holds.
-    pub(super) lines: BTreeMap<Vec<u8>, Line>,
+    pub(super) lines: Table<Key, Line>,
     /// Holds whose end is forced, by the time at which they end.
     pub(super) capped: BTreeSet<(BootTime, OpId)>,
     /// Renewals that a user has requested.
@@ -91,13 +94,13 @@ impl Lease {
             cell: LeaseCell::new(ttl, cause),
             numbers: Numbers::new(),
             versions: Versions::new(),
-            holds: BTreeSet::new(),
-            verifying: BTreeSet::new(),
-            confirming: BTreeSet::new(),
-            pending: BTreeSet::new(),
+            holds: SortedSet::new(),
+            verifying: SortedSet::new(),
+            confirming: SortedSet::new(),
+            pending: SortedSet::new(),
             unsent: VecDeque::new(),
-            releasing: BTreeSet::new(),
-            lines: BTreeMap::new(),
+            releasing: SortedSet::new(),
+            lines: Table::new(),
             capped: BTreeSet::new(),
             asks: Vec::new(),
             opening: None,
@@ -143,7 +146,7 @@ impl Lease {
 
     /// Returns whether any of its holds has this token.
     pub(super) fn has_token(&self, token: Token) -> bool {
-        self.holds.range((token, OpId(0))..=(token, OpId(u64::MAX))).next().is_some()
+        self.holds.first_from(&(token, OpId(0))).is_some_and(|(first, _)| *first == token)
     }
 
     /// Removes this hold, which has these tokens.
@@ -311,7 +314,7 @@ impl Core {
         let must_close = self.prepare_waits(key, cause);
         let Some(lease) = self.leases.get_mut(&key) else { return };
         // Nothing is sent under it any more, even if the end of a hold would make room.
-        lease.lines.clear();
+        lease.lines = Table::new();
         lease.unsent.clear();
         let shard = lease.shard;
         // Callers may rely on the lease while it is valid, so it must not be closed earlier.

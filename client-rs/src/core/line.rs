@@ -19,12 +19,13 @@
 //! - A long line never causes deep recursion: turns that follow from a turn are queued.
 
 use std::collections::BTreeSet;
+use std::collections::hash_map::Entry;
 
 use leasehold_protocol::error::ErrorCode;
 
 use super::acquire::{Op, Wait};
 use super::lease::Lease;
-use super::{Core, LeaseKey, OpId};
+use super::{Core, Key, LeaseKey, OpId};
 use crate::clock::BootTime;
 use crate::error::Failure;
 
@@ -39,8 +40,8 @@ pub(super) struct Line {
 
 impl Lease {
     /// Records that this acquire has its turn; later ones of the session wait for it.
-    pub(super) fn go_ahead(&mut self, key: &[u8], id: OpId) {
-        let line = self.lines.entry(key.to_vec()).or_default();
+    pub(super) fn go_ahead(&mut self, key: &Key, id: OpId) {
+        let line = self.lines.entry(key.clone()).or_default();
         line.waiting.remove(&id);
         line.ahead.push(id);
     }
@@ -109,7 +110,7 @@ impl Core {
         let op = self.ops.get_mut(&id).expect("the caller looked it up");
         let lease = self.leases.get_mut(&op.lease).expect("a pending op has a lease");
         for key in op.keys() {
-            lease.lines.entry(key.to_vec()).or_default().waiting.insert(id);
+            lease.lines.entry(key.clone()).or_default().waiting.insert(id);
         }
         if op.wait == Wait::Unlimited && lease.id.is_some() {
             op.deadline = BootTime::NEVER;
@@ -121,7 +122,7 @@ impl Core {
     pub(super) fn waits_in_line(&self, op: OpId) -> bool {
         let Some(waiting) = self.ops.get(&op) else { return false };
         let lease = self.leases.get(&waiting.lease);
-        let line = lease.and_then(|lease| lease.lines.get(waiting.key.as_slice()));
+        let line = lease.and_then(|lease| lease.lines.get(&waiting.key));
         line.is_some_and(|line| line.waiting.contains(&op))
     }
 
@@ -138,7 +139,7 @@ impl Core {
                 line.ahead.retain(|ahead| *ahead != id);
             }
             if apart || !line.waiting.is_empty() {
-                moved.push(key.to_vec());
+                moved.push(key.clone());
             }
         }
         let lease = op.lease;
@@ -151,19 +152,23 @@ impl Core {
     pub(super) fn leave_lines(&mut self, id: OpId, op: &Op) {
         for key in op.keys() {
             let lease = self.leases.get_mut(&op.lease);
-            let Some(line) = lease.and_then(|lease| lease.lines.get_mut(key)) else { continue };
+            let entry = lease.map(|lease| lease.lines.entry(key.clone()));
+            let Some(Entry::Occupied(mut entry)) = entry else { continue };
+            let line = entry.get_mut();
             let before = line.ahead.len();
             line.ahead.retain(|ahead| *ahead != id);
             let was_first = line.waiting.first() == Some(&id);
             line.waiting.remove(&id);
-            if was_first || line.ahead.len() < before {
-                self.next_turns(op.lease, key.to_vec());
+            if line.ahead.is_empty() && line.waiting.is_empty() {
+                entry.remove();
+            } else if was_first || line.ahead.len() < before {
+                self.next_turns(op.lease, key.clone());
             }
         }
     }
 
     /// Sends the acquires whose turn has come.
-    fn next_turns(&mut self, lease: LeaseKey, key: Vec<u8>) {
+    fn next_turns(&mut self, lease: LeaseKey, key: Key) {
         let Some(of) = self.leases.get_mut(&lease) else { return };
         let Some(line) = of.lines.get(&key) else { return };
         if line.waiting.is_empty() {
@@ -190,7 +195,7 @@ impl Core {
 
     /// The first in line, and those that need not be first because they enter a hold or are
     /// refused.
-    fn candidates(&self, lease: LeaseKey, key: &[u8]) -> Vec<OpId> {
+    fn candidates(&self, lease: LeaseKey, key: &Key) -> Vec<OpId> {
         let line = self.leases.get(&lease).and_then(|lease| lease.lines.get(key));
         let waiting = line.into_iter().flat_map(|line| &line.waiting).copied();
         let in_haste = |op: &Op| op.options.reentrant || op.tries_once() || op.has_waited_enough();

@@ -27,6 +27,7 @@ mod conn;
 mod connect;
 mod exchange;
 mod handover;
+mod key;
 mod lease;
 mod line;
 mod member;
@@ -41,6 +42,7 @@ mod rng;
 mod route;
 mod session;
 mod settle;
+mod sorted;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -67,6 +69,7 @@ use self::conn::Lane;
 pub(crate) use self::connect::Greeting;
 use self::exchange::{Exchange, Owner};
 pub(crate) use self::handover::Passed;
+pub(crate) use self::key::Key;
 use self::lease::Lease;
 use self::member::UnclearChange;
 pub(crate) use self::options::{Further, Options, check_limit};
@@ -148,7 +151,7 @@ pub(crate) enum Event {
             expect(dead_code, reason = "a guard looks at its cell instead")
         )]
         op: OpId,
-        key: Vec<u8>,
+        key: Key,
         cell: Arc<HoldCell>,
         change: HoldChange,
     },
@@ -253,7 +256,7 @@ pub(crate) struct Core {
     /// Groups of live leases, by shard and the time of their next renewal.
     renewals: BTreeMap<(ShardId, BootTime), Vec<Member>>,
     /// Lines in which an acquire may have its turn.
-    turns: VecDeque<(LeaseKey, Vec<u8>)>,
+    turns: VecDeque<(LeaseKey, Key)>,
     /// See `take_unconfirmed`.
     unconfirmed: Option<Failure>,
     /// Renewals that were acknowledged.

@@ -7,10 +7,10 @@
 //! exception: the floor may pass them, and their results are acknowledged individually. The floor
 //! never decreases.
 
-use std::collections::BTreeSet;
-
 use leasehold_protocol::ids::Number;
 use leasehold_protocol::limits::{ACKS_MAX, OPEN_WAITS_MAX, WINDOW};
+
+use super::sorted::SortedSet;
 
 /// Number of command numbers that one acquire reserves.
 const STRIDE: u64 = 3;
@@ -21,22 +21,22 @@ pub(crate) struct Numbers {
     next: u64,
     floor: u64,
     /// Assigned to a command that has no reply yet.
-    open: BTreeSet<u64>,
+    open: SortedSet<u64>,
     /// Acquires that were answered with `queued` and have no final result yet.
-    waiting: BTreeSet<u64>,
+    waiting: SortedSet<u64>,
     /// Commands whose result has arrived, but may be kept by the cluster until it is acknowledged,
     /// and that no command under way acknowledges.
-    unacknowledged: BTreeSet<u64>,
+    unacknowledged: SortedSet<u64>,
 }
 
 impl Numbers {
-    pub(crate) fn new() -> Self {
+    pub(crate) const fn new() -> Self {
         Self {
             next: 1,
             floor: 0,
-            open: BTreeSet::new(),
-            waiting: BTreeSet::new(),
-            unacknowledged: BTreeSet::new(),
+            open: SortedSet::new(),
+            waiting: SortedSet::new(),
+            unacknowledged: SortedSet::new(),
         }
     }
 
@@ -107,7 +107,7 @@ impl Numbers {
             && let Some(number) = self.unacknowledged.first().copied()
             && number <= self.floor
         {
-            self.unacknowledged.pop_first();
+            self.unacknowledged.remove(&number);
             acks.push(Number(number));
         }
         (Number(self.floor), acks)

@@ -6,13 +6,13 @@ use leasehold_protocol::ids::{Mode, Token};
 use leasehold_protocol::limits::{LOCK_DELAY_MS_MAX, PERMITS_MAX, WANTS_MAX};
 use leasehold_protocol::shard::{check_delay_ms, check_key, check_mode, check_wants};
 
-use super::Patience;
+use super::{Key, Patience};
 use crate::error::Failure;
 
 /// A further key of an acquire of several keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Further {
-    pub(crate) key: Vec<u8>,
+    pub(crate) key: Key,
     pub(crate) mode: Mode,
     /// See `Options::limit`.
     pub(crate) limit: u32,
@@ -92,7 +92,7 @@ impl Options {
         let Self { mode, limit, reentrant, .. } = *self;
         let first = Want { key: key.to_vec(), mode, limit, reentrant };
         let further = more.iter().map(|further| Want {
-            key: further.key.clone(),
+            key: further.key.to_vec(),
             mode: further.mode,
             limit: further.limit,
             reentrant,
@@ -141,7 +141,7 @@ impl Options {
 
 /// Returns the failure that names the duplicate key.
 fn twice(key: &[u8], more: &[Further]) -> Failure {
-    let mut keys: Vec<&[u8]> = more.iter().map(|further| further.key.as_slice()).collect();
+    let mut keys: Vec<&[u8]> = more.iter().map(|further| &*further.key).collect();
     keys.push(key);
     keys.sort_unstable();
     let pair = keys.windows(2).find(|pair| pair[0] == pair[1]);

@@ -47,7 +47,7 @@ impl Core {
         let Some(lease) = self.leases.get(&key) else { return false };
         let is_outage = cause == LossCause::Expired && lease.cell.is_cut_off();
         let mut must_close = false;
-        for id in lease.pending.iter().chain(&lease.verifying).chain(&lease.releasing) {
+        for id in lease.pending.iter().chain(lease.verifying.iter()).chain(lease.releasing.iter()) {
             let Some(op) = self.ops.get_mut(id).filter(|op| op.cell.is_none()) else { continue };
             if is_outage && op.options.patience == Patience::Pauses {
                 op.options.patience = Patience::None;

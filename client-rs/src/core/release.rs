@@ -149,7 +149,7 @@ impl Core {
         let op = self.ops.get(&id)?;
         let lease = self.leases.get_mut(&op.held_by()?)?;
         let token = op.grant.as_ref()?.token;
-        let key = op.key.clone();
+        let key = op.key.to_vec();
         if op.own_lease.is_some() {
             let command =
                 Command::ReleaseOwn { lease: lease.id?, secret: lease.secret, key, token };

@@ -1,11 +1,13 @@
-//! Tables by id.
+//! Tables by id or by `Key`.
 //!
 //! A hash map with a fixed hash function: ids are counted up by this client, so nobody can choose
-//! them to collide. The order of its entries is never visible: whoever needs an order asks for
-//! sorted ids. So two runs with the same seed do the same.
+//! them to collide, and a key is in a table only while its session asks for it or holds it. The
+//! order of the entries is never visible: whoever needs an order asks for sorted ids. So two runs
+//! with the same seed do the same.
 #![expect(clippy::disallowed_types, reason = "the hasher is stated, and the order is not visible")]
 
 use std::collections::HashMap;
+use std::collections::hash_map::Entry;
 use std::hash::{BuildHasherDefault, Hash, Hasher};
 use std::ops::Index;
 
@@ -13,7 +15,7 @@ use std::ops::Index;
 #[derive(Debug)]
 pub(crate) struct Table<K, V>(HashMap<K, V, BuildHasherDefault<IdHasher>>);
 
-impl<K: Copy + Ord + Hash, V> Table<K, V> {
+impl<K: Eq + Hash, V> Table<K, V> {
     pub(crate) fn new() -> Self {
         Self(HashMap::default())
     }
@@ -46,6 +48,10 @@ impl<K: Copy + Ord + Hash, V> Table<K, V> {
         self.0.remove(id)
     }
 
+    pub(crate) fn entry(&mut self, id: K) -> Entry<'_, K, V> {
+        self.0.entry(id)
+    }
+
     /// Whether any entry fits.
     pub(crate) fn any(&self, fits: impl FnMut(&V) -> bool) -> bool {
         self.0.values().any(fits)
@@ -55,7 +61,9 @@ impl<K: Copy + Ord + Hash, V> Table<K, V> {
     pub(crate) fn count(&self, mut fits: impl FnMut(&V) -> bool) -> usize {
         self.0.values().filter(|value| fits(value)).count()
     }
+}
 
+impl<K: Copy + Ord + Hash, V> Table<K, V> {
     /// Changes every entry. The result must not depend on their order.
     pub(crate) fn update_all(&mut self, mut update: impl FnMut(K, &mut V)) {
         self.0.iter_mut().for_each(|(id, value)| update(*id, value));
@@ -89,19 +97,23 @@ impl Hasher for IdHasher {
         }
     }
 
+    #[inline]
     fn write_u64(&mut self, number: u64) {
         // An odd constant with well mixed bits: 2^64 divided by the golden ratio.
         self.0 = (self.0.rotate_left(5) ^ number).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     }
 
+    #[inline]
     fn write_u32(&mut self, number: u32) {
         self.write_u64(u64::from(number));
     }
 
+    #[inline]
     fn write_isize(&mut self, number: isize) {
         self.write_u64(number as u64);
     }
 
+    #[inline]
     fn finish(&self) -> u64 {
         // The map takes its buckets from the low bits, which a product mixes least.
         self.0 ^ (self.0 >> 32)

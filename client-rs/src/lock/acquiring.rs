@@ -15,7 +15,7 @@ use super::guard::Guard;
 use super::queue::QueuePositions;
 use super::request::LockRequest;
 use crate::client::{ClientInner, runtime_ended};
-use crate::core::{Held, OpId};
+use crate::core::{Held, Key, OpId};
 use crate::engine::completions::Answer;
 use crate::error::{Error, Failure};
 use crate::session::SessionInner;
@@ -42,7 +42,7 @@ struct Sent {
     // Fields are dropped in this order: the request must be cancelled before its session closes.
     interest: Interest,
     session: Arc<SessionInner>,
-    key: Vec<u8>,
+    key: Key,
     own_lease: bool,
     answer: Answer<Held>,
 }

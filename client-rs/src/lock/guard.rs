@@ -12,7 +12,7 @@ use super::handover::Handover;
 use super::monitor::HoldMonitor;
 use super::release_requests::{ReleaseRequests, Subject};
 use crate::client::{Client, ClientInner, runtime_ended};
-use crate::core::{Held, HoldState, Intent, LossCause, OpId};
+use crate::core::{Held, HoldState, Intent, Key, LossCause, OpId};
 use crate::error::{Error, Failure};
 use crate::keys::slots_of;
 use crate::session::SessionInner;
@@ -34,7 +34,7 @@ pub struct Guard {
     /// Kept alive by the guard, unless the hold has a lease of its own.
     session: Option<Arc<SessionInner>>,
     op: OpId,
-    key: Vec<u8>,
+    key: Key,
     monitor: HoldMonitor,
     released: bool,
 }
@@ -43,7 +43,7 @@ impl Guard {
     pub(super) fn new(
         session: Arc<SessionInner>,
         op: OpId,
-        key: Vec<u8>,
+        key: Key,
         held: Held,
         own_lease: bool,
     ) -> Self {
@@ -54,12 +54,7 @@ impl Guard {
     }
 
     /// Creates the guard of a hold that was taken over from another client.
-    pub(super) fn taken_over(
-        client: &Arc<ClientInner>,
-        op: OpId,
-        key: Vec<u8>,
-        held: Held,
-    ) -> Self {
+    pub(super) fn taken_over(client: &Arc<ClientInner>, op: OpId, key: Key, held: Held) -> Self {
         let monitor = HoldMonitor::new(held);
         Self { client: Arc::clone(client), session: None, op, key, monitor, released: false }
     }
@@ -181,7 +176,7 @@ impl Guard {
     /// Requests by other clients to release this lock, made before and from now on. Listening costs
     /// a watch of the key.
     pub fn release_requests(&self) -> Result<ReleaseRequests, Error> {
-        self.release_requests_for(self.key.clone(), 0)
+        self.release_requests_for(self.key.to_vec(), 0)
     }
 
     /// As `release_requests`, for one of several keys that were granted at once.

@@ -121,7 +121,7 @@ impl Client {
         let mut interest = Interest::new(&self.inner, op);
         let granted = answer.await.unwrap_or_else(|_| Err(runtime_ended()));
         interest.settle();
-        Ok(Guard::taken_over(&self.inner, op, key, granted?))
+        Ok(Guard::taken_over(&self.inner, op, key.into(), granted?))
     }
 }
 

@@ -173,6 +173,7 @@ impl LockRequest {
             None => None,
         };
         let Self { session, key, value, wait, options, more, .. } = self;
+        let key = key.into();
         let acquire = AcquireRequest { session: session.id, key, more, value, wait, own, options };
         Ok((session, acquire))
     }

@@ -44,7 +44,7 @@ impl LockAllRequest {
     }
 
     fn and(mut self, key: impl Into<Vec<u8>>, mode: Mode, limit: u32) -> Self {
-        self.wants.push(Further { key: key.into(), mode, limit });
+        self.wants.push(Further { key: key.into().into(), mode, limit });
         self
     }
 
@@ -108,9 +108,9 @@ impl IntoFuture for LockAllRequest {
         if self.wants.is_empty() {
             return AcquiringAll { acquiring: Acquiring::failed(no_key()), keys: Vec::new() };
         }
-        let keys = self.wants.iter().map(|want| want.key.clone()).collect();
+        let keys = self.wants.iter().map(|want| want.key.to_vec()).collect();
         let first = self.wants.remove(0);
-        let mut request = self.session.lock(first.key).value(self.value).lock_delay(self.delay);
+        let mut request = self.session.lock(&*first.key).value(self.value).lock_delay(self.delay);
         request.want(first.mode, first.limit, self.wants);
         AcquiringAll { acquiring: waiting(request, self.wait, self.patient).into_future(), keys }
     }

@@ -468,7 +468,7 @@ fn keys_of_several_shards_and_keys_named_twice_are_refused_before_anything_is_se
     let mut rig = Rig::with_shards(8);
     let session = rig.session();
     let refused = |rig: &mut Rig, keys: &[&str]| {
-        let (key, value) = (keys[0].as_bytes().to_vec(), Vec::new());
+        let (key, value) = (keys[0].as_bytes().to_vec().into(), Vec::new());
         let more = keys[1..].iter().map(|key| further(key)).collect();
         let (wait, own, options) = (Wait::Try, None, Options::PLAIN);
         let request =

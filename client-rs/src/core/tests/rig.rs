@@ -563,7 +563,7 @@ impl Rig {
         own: Option<(u64, Secret)>,
         options: Options,
     ) -> OpId {
-        let (key, value) = (key.as_bytes().to_vec(), b"v".to_vec());
+        let (key, value) = (key.as_bytes().to_vec().into(), b"v".to_vec());
         let request = AcquireRequest { session, key, more: Vec::new(), value, wait, own, options };
         let op = self.core.acquire(self.now, request).expect("accepted");
         self.turn();
@@ -622,7 +622,7 @@ impl Rig {
     }
 
     pub(super) fn acquire_several(&mut self, session: SessionId, keys: &[&str]) -> OpId {
-        let (key, value) = (keys[0].as_bytes().to_vec(), b"v".to_vec());
+        let (key, value) = (keys[0].as_bytes().to_vec().into(), b"v".to_vec());
         let more = keys[1..].iter().map(|key| further(key)).collect();
         let (wait, own, options) = (Wait::Unlimited, None, Options::PLAIN);
         let request = AcquireRequest { session, key, more, value, wait, own, options };
@@ -709,13 +709,13 @@ pub(super) fn frame(id: RequestId, reply: &Reply) -> Vec<u8> {
 
 /// An exclusive acquire of one key, without a value.
 pub(super) fn plain(session: SessionId, key: &[u8], wait: Wait) -> AcquireRequest {
-    let (key, more, value) = (key.to_vec(), Vec::new(), Vec::new());
+    let (key, more, value) = (key.to_vec().into(), Vec::new(), Vec::new());
     AcquireRequest { session, key, more, value, wait, own: None, options: Options::PLAIN }
 }
 
 /// A further key of an acquire of several, exclusively.
 pub(super) fn further(key: &str) -> Further {
-    Further { key: key.as_bytes().to_vec(), mode: Mode::EXCLUSIVE, limit: 0 }
+    Further { key: key.as_bytes().to_vec().into(), mode: Mode::EXCLUSIVE, limit: 0 }
 }
 
 /// The grant of a further entry of a hold: the version stays.

@@ -664,7 +664,7 @@ impl Sim {
         };
         let request = AcquireRequest {
             session,
-            key: key_name(keys[0]).into_bytes(),
+            key: key_name(keys[0]).into_bytes().into(),
             more: keys[1..].iter().map(|key| further(&key_name(*key))).collect(),
             value: Vec::new(),
             wait,
