@@ -606,7 +606,7 @@ impl Core {
         lease.id = Some(grant.lease);
         lease.versions = Versions::of_own_lease();
         lease.kept_until = self.now.after(self.timing.call);
-        self.leases.insert(key, Box::new(lease));
+        self.leases.insert(key, lease);
         key
     }
 

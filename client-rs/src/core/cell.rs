@@ -126,6 +126,8 @@ pub(crate) struct LeaseCell {
     cause: AtomicU8,
     /// Set before one of its holds is latched as expired, so that the core need not look at each.
     seen_expired: AtomicBool,
+    /// See `group`. Only the core uses it.
+    calm: AtomicBool,
 }
 
 impl LeaseCell {
@@ -135,6 +137,7 @@ impl LeaseCell {
             ttl_ns: ttl.as_nanos() as u64,
             cause: AtomicU8::new(cause as u8),
             seen_expired: AtomicBool::new(false),
+            calm: AtomicBool::new(false),
         })
     }
 
@@ -150,6 +153,17 @@ impl LeaseCell {
     /// Whether one of its holds may have been latched as expired.
     pub(crate) fn was_seen_expired(&self) -> bool {
         self.seen_expired.load(Ordering::Acquire)
+    }
+
+    pub(super) fn is_calm(&self) -> bool {
+        self.calm.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_calm(&self, calm: bool) {
+        // Guards on other threads read this cell, and a store would take it from their caches.
+        if self.is_calm() != calm {
+            self.calm.store(calm, Ordering::Relaxed);
+        }
     }
 
     pub(crate) fn set_cause(&self, cause: RiskCause) {

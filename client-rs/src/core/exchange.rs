@@ -24,11 +24,12 @@ use leasehold_protocol::request::{CommandRequest, Request};
 
 use super::conn::{InFlight, Lane};
 use super::member::UnclearChange;
-use super::renew::Member;
+use super::renew::risk_of;
 use super::rng::Backoff;
 use super::route::Choice;
 use super::{
-    Call, CallId, ConnId, Core, Event, ExchangeId, LeaseKey, OpId, SessionId, Timer, WatchId,
+    Call, CallId, ConnId, Core, Event, ExchangeId, GroupId, LeaseKey, OpId, SessionId, Timer,
+    WatchId,
 };
 use crate::clock::BootTime;
 use crate::error::Failure;
@@ -63,7 +64,7 @@ pub(super) enum Owner {
     Cancel(OpId),
     Release(OpId),
     Change(OpId),
-    Renew(Vec<Member>),
+    Renew(GroupId),
     Holds(LeaseKey),
     Close {
         shard: ShardId,
@@ -405,7 +406,7 @@ impl Core {
             Owner::Cancel(op) => self.build_cancel(*op, timeout_ms),
             Owner::Release(op) => self.build_release(*op, timeout_ms),
             Owner::Change(op) => self.build_change(*op, timeout_ms),
-            Owner::Renew(leases) => self.build_renew(leases, timeout_ms),
+            Owner::Renew(group) => self.build_renew(*group, timeout_ms),
             Owner::Holds(lease) => self.build_holds(*lease, timeout_ms),
             // These are not sent again.
             Owner::Orphan { .. } => None,
@@ -725,7 +726,7 @@ impl Core {
             Owner::Cancel(op) => self.cancel_answered(op, result),
             Owner::Release(op) => self.release_answered(op, retried, result),
             Owner::Change(op) => self.change_answered(op, retried, result),
-            Owner::Renew(leases) => self.renew_answered(id, &leases, result, sent_at),
+            Owner::Renew(group) => self.renew_answered(group, result, sent_at),
             Owner::Holds(lease) => self.holds_answered(lease, result, sent_at),
             Owner::Close { session, .. } => self.close_answered(session, result),
             Owner::Call(call) => self.call_answered(call, retried, in_doubt, result),
@@ -761,8 +762,10 @@ impl Core {
 
     /// Remembers on the leases of a failed renewal why they are at risk.
     pub(super) fn note_risk(&self, id: ExchangeId, code: ErrorCode) {
-        if let Some(Exchange { owner: Owner::Renew(leases), .. }) = self.exchanges.get(&id) {
-            self.set_risk(leases, code);
+        if let Some(Exchange { owner: Owner::Renew(group), .. }) = self.exchanges.get(&id)
+            && let Some(group) = self.groups.get(group)
+        {
+            group.set_cause(risk_of(code));
         }
     }
 }

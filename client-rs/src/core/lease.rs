@@ -6,6 +6,7 @@
 //! another lease when the next acquire needs one.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,7 +27,8 @@ use super::numbers::Numbers;
 use super::settle::Versions;
 use super::sorted::SortedSet;
 use super::{
-    Call, CallId, Core, Event, ExchangeId, HoldChange, Key, LeaseKey, OpId, SessionId, Table, Timer,
+    Call, CallId, Core, Event, ExchangeId, GroupId, HoldChange, Key, LeaseKey, OpId, SessionId,
+    Table, Timer,
 };
 use crate::clock::{BootTime, margin};
 use crate::error::{Failure, unexpected_reply};
@@ -65,13 +67,9 @@ pub(crate) struct Lease {
     /// Renewals that a user has requested.
     pub(super) asks: Vec<CallId>,
     pub(super) opening: Option<ExchangeId>,
-    pub(super) renewing: Option<ExchangeId>,
     pub(super) reading: Option<ExchangeId>,
-    /// When to renew next; `NEVER` while a renewal is in flight.
-    pub(super) renew_at: BootTime,
-    /// When a timer of its group looks at it at the latest (`renew`). Only an earlier event needs a
-    /// timer of its own.
-    pub(super) watched_at: BootTime,
+    /// The leases with which it is renewed next, or is being renewed.
+    pub(super) group: Option<GroupId>,
     pub(super) at_risk: bool,
     /// If it has no reported hold, it is not given up before this time.
     pub(super) kept_until: BootTime,
@@ -104,10 +102,8 @@ impl Lease {
             capped: BTreeSet::new(),
             asks: Vec::new(),
             opening: None,
-            renewing: None,
             reading: None,
-            renew_at: BootTime::NEVER,
-            watched_at: BootTime::NEVER,
+            group: None,
             at_risk: false,
             kept_until: BootTime(0),
         }
@@ -124,6 +120,13 @@ impl Lease {
     /// Returns whether a grant waits for a renewal before it is reported.
     pub(super) fn has_unreported(&self) -> bool {
         !self.verifying.is_empty() || !self.confirming.is_empty()
+    }
+
+    /// Returns whether a renewal at the known version would only extend its validity.
+    pub(super) fn may_be_calm(&self) -> bool {
+        let is_awaited = self.has_unreported() || !self.asks.is_empty();
+        let is_safe = !self.at_risk && self.capped.is_empty() && self.versions.is_current();
+        self.session.is_some() && is_safe && !is_awaited
     }
 
     /// Returns when a hold becomes at risk or ends, or the lease is given up, unless it is renewed.
@@ -169,6 +172,35 @@ impl Lease {
     }
 }
 
+/// All leases. The only way to change one ends its calm (`group`).
+#[derive(Debug)]
+pub(super) struct Leases(Table<LeaseKey, Box<Lease>>);
+
+impl Leases {
+    pub(super) fn new() -> Self {
+        Self(Table::new())
+    }
+
+    #[expect(clippy::trivially_copy_pass_by_ref, reason = "like the other tables")]
+    pub(super) fn get_mut(&mut self, key: &LeaseKey) -> Option<&mut Lease> {
+        let lease = self.0.get_mut(key)?;
+        lease.cell.set_calm(false);
+        Some(lease)
+    }
+
+    pub(super) fn insert(&mut self, key: LeaseKey, lease: Lease) {
+        self.0.insert(key, Box::new(lease));
+    }
+}
+
+impl Deref for Leases {
+    type Target = Table<LeaseKey, Box<Lease>>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.0
+    }
+}
+
 impl Core {
     /// Returns the session's lease in a shard, and creates it if there is none.
     pub(super) fn lease_for(&mut self, session: SessionId, shard: ShardId) -> LeaseKey {
@@ -178,7 +210,7 @@ impl Core {
         }
         let lease = Lease::new(shard, Some(session), owner.secret, owner.ttl);
         let key = LeaseKey(self.fresh());
-        self.leases.insert(key, Box::new(lease));
+        self.leases.insert(key, lease);
         let owner = self.sessions.get_mut(&session).expect("looked up above");
         owner.leases.insert(shard, key);
         let open = Exchange::new(Owner::Open(key), Some(shard), Lane::Bulk, BootTime::NEVER);
@@ -246,17 +278,13 @@ impl Core {
         }
     }
 
-    /// Sets the lease's timer to its next event, unless the timer of its group comes first. A timer
-    /// that is left over does no harm: `lease_due` does only what is due.
+    /// Sets the lease's timer to its next event.
     pub(super) fn arm(&mut self, key: LeaseKey) {
         let Some(lease) = self.leases.get(&key) else { return };
         if lease.at_risk || !lease.capped.is_empty() {
             self.risk_until = self.risk_until.max(lease.cell.valid_until());
         }
-        let at = lease.next_event(self.timing.call);
-        if at < lease.watched_at {
-            self.timers.set(Timer::Lease(key), at);
-        }
+        self.timers.set(Timer::Lease(key), lease.next_event(self.timing.call));
     }
 
     /// Handles the timer of a lease. Its end is checked first.
@@ -349,8 +377,8 @@ impl Core {
 
     /// Removes a lease from every table.
     pub(super) fn remove_lease(&mut self, key: LeaseKey) {
-        self.set_renew_at(key, BootTime::NEVER);
-        let Some(lease) = self.leases.remove(&key) else { return };
+        self.leave_group(key);
+        let Some(lease) = self.leases.0.remove(&key) else { return };
         self.timers.cancel(Timer::Lease(key));
         self.orphan(lease.opening, lease.shard, lease.secret);
         self.kill(lease.reading);

@@ -26,6 +26,7 @@ mod cluster;
 mod conn;
 mod connect;
 mod exchange;
+mod group;
 mod handover;
 mod key;
 mod lease;
@@ -68,15 +69,15 @@ use self::cluster::Connecting;
 use self::conn::Lane;
 pub(crate) use self::connect::Greeting;
 use self::exchange::{Exchange, Owner};
+use self::group::Group;
 pub(crate) use self::handover::Passed;
 pub(crate) use self::key::Key;
-use self::lease::Lease;
+use self::lease::Leases;
 use self::member::UnclearChange;
 pub(crate) use self::options::{Further, Options, check_limit};
 use self::pace::Pace;
 pub(crate) use self::patience::Patience;
 use self::probe::{Search, is_hedged};
-use self::renew::Member;
 use self::rng::Rng;
 use self::route::Router;
 use self::session::Session;
@@ -112,6 +113,8 @@ ids! {
     OpId
     /// A lease as this client knows it, from before the cluster gave it an id.
     LeaseKey
+    /// Leases that are renewed together.
+    GroupId
     /// See the module.
     ExchangeId
     /// See the module.
@@ -190,8 +193,7 @@ pub(crate) enum HoldChange {
 enum Timer {
     // Leases first: at one instant an end of validity comes before anything that might extend it.
     Lease(LeaseKey),
-    Overdue(ExchangeId),
-    Renewal(ShardId, BootTime),
+    Group(GroupId),
     Op(OpId),
     Exchange(ExchangeId),
     Conn(ConnId),
@@ -248,13 +250,14 @@ pub(crate) struct Core {
     risk_until: BootTime,
     exchanges: Table<ExchangeId, Exchange>,
     sessions: Table<SessionId, Session>,
-    /// Boxed like the ops, because a client may have many.
-    leases: Table<LeaseKey, Box<Lease>>,
+    leases: Leases,
+    groups: Table<GroupId, Group>,
+    /// Boxed, because a client may have many.
     ops: Table<OpId, Box<Op>>,
     calls: Table<CallId, Call>,
     watches: BTreeMap<WatchId, watch::Watch>,
-    /// Groups of live leases, by shard and the time of their next renewal.
-    renewals: BTreeMap<(ShardId, BootTime), Vec<Member>>,
+    /// Groups without a renewal in flight, by shard and the time of their next renewal.
+    renewals: BTreeMap<(ShardId, BootTime), GroupId>,
     /// Lines in which an acquire may have its turn.
     turns: VecDeque<(LeaseKey, Key)>,
     /// See `take_unconfirmed`.
@@ -290,7 +293,8 @@ impl Core {
             risk_until: BootTime(0),
             exchanges: Table::new(),
             sessions: Table::new(),
-            leases: Table::new(),
+            leases: Leases::new(),
+            groups: Table::new(),
             ops: Table::new(),
             calls: Table::new(),
             watches: BTreeMap::new(),
@@ -318,8 +322,7 @@ impl Core {
             let stalled = self.now.since(at) > patience;
             match timer {
                 Timer::Lease(lease) => self.lease_due(lease),
-                Timer::Overdue(renewal) => self.renewal_overdue(renewal),
-                Timer::Renewal(shard, at) => self.renewal_due(shard, at),
+                Timer::Group(group) => self.group_due(group),
                 Timer::Op(op) => self.op_due(op),
                 Timer::Exchange(_) | Timer::Conn(_) | Timer::Search(_) if stalled => {
                     self.timers.set(timer, self.now.after(patience));
@@ -421,6 +424,7 @@ impl Core {
     fn assert_empty(&self) {
         assert!(self.ops.is_empty(), "{:?}", self.ops);
         assert!(self.leases.is_empty(), "{:?}", self.leases);
+        assert!(self.groups.is_empty(), "{:?}", self.groups);
         assert!(self.sessions.is_empty(), "{:?}", self.sessions);
         assert!(self.exchanges.is_empty(), "{:?}", self.exchanges);
         assert!(self.watches.is_empty(), "{:?}", self.watches);

@@ -83,6 +83,11 @@ impl Versions {
         HoldSetVersion(self.known)
     }
 
+    /// Whether the known version is certain, and is the highest in any reply.
+    pub(super) const fn is_current(&self) -> bool {
+        self.settled && self.seen == self.known
+    }
+
     pub(super) fn judge(&mut self, version: HoldSetVersion) -> Judgement {
         self.seen = self.seen.max(version.0);
         if self.settled && (self.from..=self.known).contains(&version.0) {

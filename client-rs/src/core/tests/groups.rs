@@ -5,7 +5,7 @@ use leasehold_protocol::ids::{HoldSetVersion, LeaseId, NodeId};
 use leasehold_protocol::limits::RENEW_BATCH_MAX;
 use leasehold_protocol::reply::{RenewReply, RenewResult, Reply};
 
-use super::super::{Held, HoldChange, HoldState, LossCause, OpId, SessionId, Timer, Wait};
+use super::super::{Held, HoldChange, HoldState, Intent, LossCause, OpId, SessionId, Timer, Wait};
 use super::rig::*;
 
 /// Opens sessions with a hold each. Their leases have descending ids, down to 1.
@@ -122,5 +122,37 @@ fn a_closed_session_leaves_its_group() {
     rig.close_session(holds[1].0);
     assert_eq!(renew_for_a_ttl(&mut rig).last(), Some(&vec![1, 3]));
     rig.core.close_all(rig.now);
-    assert!(rig.core.renewals.is_empty());
+    assert!(rig.core.groups.is_empty() && rig.core.renewals.is_empty());
+}
+
+/// Returns a hold that has been renewed for a while, and its next renewal.
+fn calm_hold(rig: &mut Rig) -> (OpId, Held, Sent) {
+    let (_, op, held) = rig.holding();
+    renew_for_a_ttl(rig);
+    while rig.renewals() == 0 {
+        rig.advance(ms(1));
+    }
+    (op, held, rig.take_renew())
+}
+
+#[test]
+fn a_calm_lease_is_not_extended_at_an_unknown_version() {
+    let mut rig = Rig::new();
+    let (_, held, renew) = calm_hold(&mut rig);
+    let before = held.cell.remaining(rig.now);
+    rig.renewed(&renew, 2);
+    assert_eq!(held.cell.remaining(rig.now), before);
+    rig.take_holds();
+}
+
+#[test]
+fn a_calm_lease_is_not_extended_after_a_doubt_that_came_since_the_send() {
+    let mut rig = Rig::new();
+    let (op, held, renew) = calm_hold(&mut rig);
+    rig.change(op, Intent::Value(Vec::new()));
+    let change = rig.take_change();
+    rig.refuse(&change, ErrorCode::NOT_OWNER);
+    let before = held.cell.remaining(rig.now);
+    rig.renewed(&renew, 1);
+    assert_eq!(held.cell.remaining(rig.now), before);
 }

@@ -1,0 +1,238 @@
+//! Groups: leases of one shard that are renewed by one message, and share a timer.
+//!
+//! Groups that are due at about the same time are merged. Their leases then get the same jitter, so
+//! they stay together.
+//!
+//! Most leases are *calm*: nothing has happened to them since a renewal was sent, and nothing waits
+//! for one. The group has a copy of what their renewal needs, and they have no timers of their own.
+//! So a renewal touches only their `LeaseCell`. Any change of a lease ends its calm (`Leases`).
+//!
+//! Invariants:
+//! - A group is not empty and fits into one message. No lease joins it while that is in flight.
+//! - A lease is in the group that it names, and in no other.
+//! - A member's copies are those of its lease while that is calm.
+//! - A member's next event is not before the group's `watched_at`, or its own timer is set.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use leasehold_protocol::ids::{HoldSetVersion, LeaseId, Secret, ShardId};
+use leasehold_protocol::limits::RENEW_BATCH_MAX;
+use leasehold_protocol::reply::RenewResult;
+use leasehold_protocol::request::{RenewItem, RenewRequest, Request};
+
+use super::cell::{LeaseCell, RiskCause};
+use super::conn::Lane;
+use super::exchange::{Exchange, Owner};
+use super::lease::Lease;
+use super::renew::renewal_time;
+use super::rng::Jitter;
+use super::{Core, ExchangeId, GroupId, LeaseKey, Timer};
+use crate::clock::BootTime;
+
+/// A lease in a group.
+#[derive(Debug)]
+struct Member {
+    key: LeaseKey,
+    id: LeaseId,
+    secret: Secret,
+    ttl: Duration,
+    version: HoldSetVersion,
+    cell: Arc<LeaseCell>,
+}
+
+impl Member {
+    /// Whether this result calls for nothing but a longer validity.
+    fn is_routine(&self, result: &RenewResult) -> bool {
+        let ttl = Duration::from_millis(u64::from(result.ttl_ms));
+        let is_expected =
+            result.error.is_none() && (result.version, ttl) == (self.version, self.ttl);
+        is_expected && self.cell.is_calm() && !self.cell.was_seen_expired()
+    }
+}
+
+/// See the module.
+#[derive(Debug)]
+pub(super) struct Group {
+    shard: ShardId,
+    /// While a renewal is in flight, in the order of their ids, in which a node finds them fastest.
+    members: Vec<Member>,
+    /// When to renew next; `NEVER` while a renewal is in flight.
+    renew_at: BootTime,
+    renewing: Option<ExchangeId>,
+    /// When its members are left to timers of their own, unless they are renewed before.
+    watched_at: BootTime,
+}
+
+impl Group {
+    /// Sets the cause that is reported if its leases become at risk.
+    pub(super) fn set_cause(&self, cause: RiskCause) {
+        self.members.iter().for_each(|member| member.cell.set_cause(cause));
+    }
+}
+
+impl Core {
+    /// Returns the renewal of this lease that is in flight.
+    pub(super) fn renewing(&self, key: LeaseKey) -> Option<ExchangeId> {
+        self.groups[&self.leases.get(&key)?.group?].renewing
+    }
+
+    /// Sets the time of a lease's next renewal, which moves it to that time's group. The caller must
+    /// `arm` the lease afterwards.
+    pub(super) fn set_renew_at(&mut self, key: LeaseKey, at: BootTime) {
+        self.leave_group(key);
+        let Some(lease) = self.leases.get(&key) else { return };
+        let (shard, Some(id)) = (lease.shard, lease.id) else { return };
+        let (secret, ttl, version) = (lease.secret, lease.ttl, lease.versions.known());
+        let member = Member { key, id, secret, ttl, version, cell: Arc::clone(&lease.cell) };
+        let group = self.group_with_room(shard, at);
+        self.groups.get_mut(&group).expect("just found").members.push(member);
+        self.leases.get_mut(&key).expect("looked up above").group = Some(group);
+    }
+
+    /// Returns a group that is due at this time, or a few nanoseconds before. It may be a new one.
+    fn group_with_room(&mut self, shard: ShardId, mut at: BootTime) -> GroupId {
+        while let Some(id) = self.renewals.get(&(shard, at)) {
+            if self.groups[id].members.len() < RENEW_BATCH_MAX {
+                return *id;
+            }
+            at.0 -= 1;
+        }
+        let (id, never) = (GroupId(self.fresh()), BootTime::NEVER);
+        let members = Vec::with_capacity(1);
+        let group = Group { shard, members, renew_at: never, renewing: None, watched_at: never };
+        self.schedule_group(id, group, at);
+        id
+    }
+
+    fn schedule_group(&mut self, id: GroupId, mut group: Group, mut at: BootTime) {
+        while self.renewals.contains_key(&(group.shard, at)) {
+            at.0 -= 1;
+        }
+        (group.renew_at, group.renewing) = (at, None);
+        self.renewals.insert((group.shard, at), id);
+        self.put_group(id, group);
+    }
+
+    fn put_group(&mut self, id: GroupId, group: Group) {
+        self.timers.set(Timer::Group(id), group.renew_at.min(group.watched_at));
+        self.groups.insert(id, group);
+    }
+
+    fn take_group(&mut self, id: GroupId) -> Option<Group> {
+        let group = self.groups.remove(&id)?;
+        self.timers.cancel(Timer::Group(id));
+        self.renewals.remove(&(group.shard, group.renew_at));
+        Some(group)
+    }
+
+    /// Ends the renewals of a lease.
+    pub(super) fn leave_group(&mut self, key: LeaseKey) {
+        let Some(id) = self.leases.get_mut(&key).and_then(|lease| lease.group.take()) else {
+            return;
+        };
+        let group = self.groups.get_mut(&id).expect("a lease is in the group that it names");
+        group.members.retain(|member| member.key != key);
+        if group.members.is_empty() {
+            self.take_group(id);
+        }
+    }
+
+    /// Handles the timer of a group. Ends come first: its leases may have run out while this process
+    /// was paused.
+    pub(super) fn group_due(&mut self, id: GroupId) {
+        let is_due = self.groups[&id].renew_at <= self.now;
+        let renewal = is_due.then(|| self.prepare_renewal(id));
+        let group = self.groups.get_mut(&id).expect("looked up above");
+        if group.watched_at <= self.now {
+            group.watched_at = BootTime::NEVER;
+            self.timers.set(Timer::Group(id), group.renew_at);
+            group.members.iter().for_each(|member| member.cell.set_calm(false));
+            for key in group.members.iter().map(|member| member.key).collect::<Vec<_>>() {
+                self.lease_due(key);
+            }
+        }
+        if let Some(renewal) = renewal {
+            self.begin_exchange(renewal);
+        }
+    }
+
+    /// Adds the exchange that renews a group, after merging into it those that are nearly due.
+    pub(super) fn prepare_renewal(&mut self, id: GroupId) -> ExchangeId {
+        let mut group = self.take_group(id).expect("the caller has found it");
+        let (shard, soon) = (group.shard, self.now.after(group.members[0].ttl / 16));
+        while let Some((_, &next)) =
+            self.renewals.range((shard, BootTime(0))..=(shard, soon)).next()
+            && group.members.len() + self.groups[&next].members.len() <= RENEW_BATCH_MAX
+        {
+            let merged = self.take_group(next).expect("just found");
+            merged.members.iter().for_each(|member| member.cell.set_calm(false));
+            group.members.extend(merged.members);
+        }
+        group.members.sort_unstable_by_key(|member| member.id);
+        for member in group.members.iter_mut().filter(|member| !member.cell.is_calm()) {
+            let lease = self.leases.get_mut(&member.key).expect("a member is a live lease");
+            lease.group = Some(id);
+            (member.ttl, member.version) = (lease.ttl, lease.versions.known());
+            group.watched_at = group.watched_at.min(lease.next_event(self.timing.call));
+            if lease.may_be_calm() {
+                member.cell.set_calm(true);
+                self.timers.cancel(Timer::Lease(member.key));
+            }
+        }
+        let ttl = group.members.iter().map(|member| member.ttl).min().expect("not empty");
+        let patience = (ttl / 6).max(Duration::from_millis(100));
+        let renew = Exchange::new(Owner::Renew(id), Some(shard), Lane::Lease, self.now.after(ttl));
+        let renewal = self.enter_exchange(renew.patience(patience));
+        (group.renew_at, group.renewing) = (BootTime::NEVER, Some(renewal));
+        self.put_group(id, group);
+        renewal
+    }
+
+    pub(super) fn build_renew(&self, id: GroupId, timeout_ms: u32) -> Option<Request> {
+        let group = self.groups.get(&id)?;
+        let item = |member: &Member| {
+            let known = || self.leases[&member.key].versions.known();
+            let version = if member.cell.is_calm() { member.version } else { known() };
+            RenewItem { lease: member.id, secret: member.secret, version }
+        };
+        let items = group.members.iter().map(item).collect();
+        Some(Request::Renew(RenewRequest { shard: group.shard, timeout_ms, items }))
+    }
+
+    /// Ends a group's renewal, which was sent at `sent_at`. The leases for which it was routine are
+    /// extended, and stay in the group. The others leave it, and are returned with their results.
+    pub(super) fn extend_group(
+        &mut self,
+        id: GroupId,
+        mut results: Vec<RenewResult>,
+        (sent_at, jitter): (BootTime, Jitter),
+    ) -> Vec<(LeaseKey, Option<RenewResult>)> {
+        let mut others = Vec::new();
+        let Some(mut group) = self.take_group(id) else { return others };
+        results.sort_by_key(|result| result.lease);
+        let mut results = results.into_iter().peekable();
+        let ttl = group.members[0].ttl;
+        let until = Lease::validity(ttl, sent_at);
+        group.watched_at = BootTime::NEVER;
+        group.members.retain(|member| {
+            while results.next_if(|result| result.lease < member.id).is_some() {}
+            let result = results.next_if(|result| result.lease == member.id);
+            let is_routine = result.as_ref().is_some_and(|result| member.is_routine(result));
+            if !is_routine || member.ttl != ttl || self.now >= until {
+                self.leases.get_mut(&member.key).expect("a member is a live lease").group = None;
+                others.push((member.key, result));
+                return false;
+            }
+            member.cell.extend(until);
+            member.cell.set_cause(RiskCause::Late);
+            group.watched_at = group.watched_at.min(member.cell.risk_from(until));
+            true
+        });
+        self.renewals_total += group.members.len() as u64;
+        if !group.members.is_empty() {
+            self.schedule_group(id, group, renewal_time(ttl, sent_at, jitter).max(self.now));
+        }
+        others
+    }
+}
