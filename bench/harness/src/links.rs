@@ -87,6 +87,13 @@ impl Links {
         self.peer(from, to).set(Rules { refuse: false, to_server, to_client: Way::Drop });
     }
 
+    /// Resets all connections between nodes, and returns how many there were.
+    pub fn reset(&self) -> u64 {
+        let open = self.peers.values().map(Proxy::open).sum();
+        self.peers.values().for_each(Proxy::reset_all);
+        open
+    }
+
     /// Delays everything that nodes send to each other by this time.
     pub fn delay(&self, time: Duration) {
         let way = Way::Delay(time);

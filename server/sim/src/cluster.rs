@@ -25,6 +25,9 @@ use crate::params::{Hardware, Params, draw_rate_ppm};
 use crate::tables::{Table, Tables};
 use crate::timeline::Timeline;
 
+/// Less than the shortest pause before an election.
+const AT_ONCE_NS: u64 = 50_000_000;
+
 /// How a machine's process ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Death {
@@ -51,6 +54,8 @@ pub(crate) struct Machine {
     boots: Cell<u64>,
     death: Cell<Death>,
     down: Cell<Duration>,
+    /// When its process last ended.
+    died_ns: Cell<Option<u64>>,
     /// Its disk was replaced: it is no member any more and stays outside.
     wiped: Cell<bool>,
     /// Whether its disk was put back to an earlier state.
@@ -237,6 +242,7 @@ impl Cluster {
             boots: Cell::new(0),
             death: Cell::new(Death::Killed),
             down: Cell::new(Duration::ZERO),
+            died_ns: Cell::new(None),
             wiped: Cell::new(false),
             image: Cell::new(Image::Current),
             looks_for,
@@ -473,6 +479,7 @@ impl Cluster {
             self.world.killed(machine.domain).await;
             self.coverage.add(Seen::DiedInStart, u64::from(!machine.is_serving()));
             machine.end();
+            machine.died_ns.set(Some(self.world.now_ns()));
             self.timeline.note(format!(
                 "node {} is dead ({:?})",
                 machine.node,
@@ -565,6 +572,11 @@ impl Cluster {
             self.leaderships.borrow_mut().push(Led { at_ns, shard: shard.0, node });
             if shard == ShardId(0) && newest.is_some_and(|(_, former)| former != node) {
                 self.tables.driver_changed();
+            }
+            let former = self.machines().into_iter().find(|it| newest.unzip().1 == Some(it.node));
+            let died_ns = former.and_then(|former| former.died_ns.get());
+            if died_ns.is_some_and(|died_ns| at_ns - died_ns < AT_ONCE_NS) {
+                self.coverage.count(Seen::LeaderReplacedAtOnce);
             }
         }
         let deposed = |machine: &&Rc<Machine>| {

@@ -33,6 +33,10 @@ macro_rules! seen {
 seen! {
     /// A node that led was killed.
     LeaderKilled,
+    /// Another node led so soon after a leader's death that no timeout can have run out.
+    LeaderReplacedAtOnce,
+    /// A living leader lost all its connections and refused new ones, as if it were dead.
+    LeaderSeemedGone,
     /// A leader was paused for longer than an election takes.
     LeaderPausedPastElection,
     /// A leader was cut off from the majority.

@@ -371,10 +371,16 @@ impl<'a> Injector<'a> {
                 });
             }
             Fault::RefuseConnects => {
-                let machine = self.any();
+                let leader = self.leader().filter(|_| self.rng.chance(500));
+                let machine = leader.clone().unwrap_or_else(|| self.any());
                 net.refuse(machine.domain, true);
                 self.hamper(spell);
                 net.break_streams(from, to);
+                if leader.is_some() {
+                    let others = self.cluster.machines().into_iter().map(|other| other.domain);
+                    others.for_each(|other| net.break_streams(machine.domain, other));
+                    self.cluster.coverage.count(Seen::LeaderSeemedGone);
+                }
                 self.note(fault, machine.node, spell);
                 self.after(spell, move |cluster| cluster.net.refuse(machine.domain, false));
                 return true;

@@ -258,9 +258,9 @@ pub const KEYS: &[Key] = &[
         range: "16..=2500",
         meaning: "The longest such random time, and the time without a heartbeat after which a \
             leader counts as lost. On slow disks, links or machines, nodes wait longer by \
-            themselves, up to 1 s. On fast hardware a crashed leader is replaced within about \
-            twice this time. Leases must outlive that, so a TTL below twice this value, or below \
-            1 s, is refused; 5 s are always allowed.",
+            themselves, up to 1 s. On fast hardware a silent leader is replaced within about \
+            twice this time. (One whose process has died is replaced at once.) Leases must outlive \
+            that, so a TTL below twice this value, or below 1 s, is refused; 5 s are always allowed.",
         put: put!(cluster.election_max_ms = |text| number(text, 16, 2500)),
     },
     Key {

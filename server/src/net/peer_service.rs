@@ -8,6 +8,7 @@ use futures_util::FutureExt;
 use leasehold_protocol::birth::{BirthMember, KIND_JOIN};
 use leasehold_protocol::codec::DecodeError;
 use leasehold_protocol::error::ErrorCode;
+use leasehold_protocol::ids::NodeId;
 use leasehold_protocol::peer;
 use leasehold_protocol::request::Request;
 use rkyv::rancor;
@@ -89,6 +90,10 @@ impl<E: Env> PeerService for CoreService<E> {
     fn elsewhere(&self, from: &PeerInfo, message: RaftMessage) -> PeerAnswer {
         let (router, from) = (self.router(), from.clone());
         async move { router?.hop_peer(from, message).await }.boxed_local()
+    }
+
+    fn gone(&self, node: NodeId) {
+        self.router.borrow().iter().for_each(|router| router.tell_gone(node));
     }
 }
 

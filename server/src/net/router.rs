@@ -78,6 +78,8 @@ pub enum Hop {
         /// The answer.
         answer: PeerAnswer,
     },
+    /// The process of this node is gone.
+    Gone(NodeId),
     /// The leaders of the sender's shards and the members known to these shards. Other cores need
     /// them to answer hellos.
     Known {
@@ -330,6 +332,7 @@ impl<E: Env> Router<E> {
                     let _ = waiting.send(answer);
                 }
             }
+            Hop::Gone(node) => self.peers.tell_gone(node),
             Hop::Known { leaders, members } => {
                 let leaders = leaders.into_iter().map(|hint| (hint.shard, hint.leader));
                 self.reported_leaders.borrow_mut().extend(leaders);
@@ -353,6 +356,14 @@ impl<E: Env> Router<E> {
             // If a lane is full, that core merely keeps an older hint.
             let known = Hop::Known { leaders: leaders.clone(), members: members.clone() };
             let _ = self.lanes.send(core, known);
+        }
+    }
+
+    /// Tells the other cores that the process of a node is gone.
+    pub(super) fn tell_gone(&self, node: NodeId) {
+        for core in (0..self.cores).filter(|core| *core != self.core) {
+            // If a lane is full, that core's groups notice the silence.
+            let _ = self.lanes.send_urgent::<E>(core, Hop::Gone(node));
         }
     }
 

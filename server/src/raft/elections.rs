@@ -9,6 +9,9 @@
 //!    nobody.
 //! 2. With the consent of a majority it starts an election.
 //!
+//! A node that finds its leader's process gone (`peers::gone`) misses it at once. The other voters
+//! find that at almost the same time, so they take turns in place of the random pause.
+//!
 //! Safety does not depend on this module: a node may stand at any time, and the rules for votes are
 //! openraft's.
 
@@ -28,10 +31,22 @@ use super::convert;
 use super::group::{Group, until_stopped};
 use super::silence::Silence;
 use super::spec::Timings;
+use super::types::Member;
 use crate::env::Env;
 
 /// How long the result of an election is awaited, only to report it.
 const RESULT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Number of turns in a heartbeat interval. On fast hardware, asking takes less than one.
+const TURNS: u32 = 10;
+
+/// Why a node stands for election.
+#[derive(Clone, Copy)]
+enum Cause {
+    /// It has not heard a leader for long enough.
+    Silence,
+    /// The process of this node, its leader, is gone.
+    Gone(NodeId),
+}
 
 impl<E: Env> Group<E> {
     /// Starts the task that sends heartbeats while this node leads, and otherwise watches the
@@ -59,9 +74,19 @@ impl<E: Env> Group<E> {
                 let _stopped = self.raft.trigger().heartbeat().await;
             }
         } else if self.rounds.silence(Silence::waited_enough) {
-            let standing = self.clone().stand();
-            drop(E::Rt::spawn(until_stopped::<E>(self.stopped.clone(), standing)));
+            self.start_standing(Cause::Silence);
         }
+    }
+
+    /// Stands for election if this node follows one whose process is `gone`.
+    pub(super) fn replace_leader(self: &Rc<Self>, gone: NodeId) {
+        if self.rounds.drop_leader(gone) {
+            self.start_standing(Cause::Gone(gone));
+        }
+    }
+
+    fn start_standing(self: &Rc<Self>, cause: Cause) {
+        drop(E::Rt::spawn(until_stopped::<E>(self.stopped.clone(), self.clone().stand(cause))));
     }
 
     fn report_majority(&self, there_is_one: bool, leader: NodeId) {
@@ -78,7 +103,7 @@ impl<E: Env> Group<E> {
     }
 
     /// Asks the other voters for their consent, and starts an election if a majority gives it.
-    async fn stand(self: Rc<Self>) {
+    async fn stand(self: Rc<Self>, cause: Cause) {
         let membership = self.log.membership();
         let voters = membership.membership().get_joint_config();
         let me = self.spec.node.0;
@@ -86,8 +111,7 @@ impl<E: Env> Group<E> {
             return;
         }
         if voters.iter().flatten().any(|voter| *voter != me) {
-            let Timings { election_min, election_max, .. } = self.spec.timings;
-            E::Rt::sleep(E::Rt::thread_rng().random_range(election_min..election_max)).await;
+            E::Rt::sleep(self.pause(cause, voters)).await;
             let term = self.status().term;
             if !self.rounds.silence(Silence::asks) || !self.is_wanted(voters).await {
                 return;
@@ -99,7 +123,24 @@ impl<E: Env> Group<E> {
                 return;
             }
         }
-        self.elect().await;
+        self.elect(cause).await;
+    }
+
+    /// Returns how long to wait before asking the other voters, so that two rarely ask at once.
+    fn pause(&self, cause: Cause, voters: &[BTreeSet<u64>]) -> Duration {
+        let Timings { election_min, election_max, .. } = self.spec.timings;
+        let Cause::Gone(NodeId(gone)) = cause else {
+            return E::Rt::thread_rng().random_range(election_min..election_max);
+        };
+        let left: BTreeSet<_> = voters.iter().flatten().filter(|voter| **voter != gone).collect();
+        let higher = left.iter().filter(|voter| ***voter > self.spec.node.0).count();
+        // The order differs from shard to shard, so that one node does not inherit all of them.
+        let place = (higher + self.spec.shard.0 as usize) % left.len().max(1);
+        self.turn() * place as u32
+    }
+
+    fn turn(&self) -> Duration {
+        self.spec.timings.heartbeat / TURNS
     }
 
     /// Returns whether this node may vote. One that the latest membership no longer contains still
@@ -127,7 +168,7 @@ impl<E: Env> Group<E> {
         let members = self.members();
         let others = members.iter().filter(|(node, _)| **node != self.spec.node);
         let mut asked: FuturesUnordered<_> =
-            others.map(|(node, member)| self.network.consents(*node, member, &request)).collect();
+            others.map(|(node, member)| self.consents(*node, member, &request)).collect();
         while let Some(answer) = asked.next().await {
             consenting.extend(answer);
             if is_majority(&consenting) {
@@ -137,12 +178,30 @@ impl<E: Env> Group<E> {
         false
     }
 
+    /// Asks one node for its consent, and returns the node if it gives it.
+    async fn consents(&self, node: NodeId, member: &Member, request: &VoteRequest) -> Option<u64> {
+        let hurries = || self.rounds.silence(|silence| silence.hurries());
+        loop {
+            let consenting = self.network.consents(node, member, request).await;
+            if consenting.is_some() || !hurries() {
+                return consenting;
+            }
+            E::Rt::sleep(self.turn()).await;
+            // A node that has given way meanwhile must not make another one give way.
+            if !hurries() {
+                return None;
+            }
+        }
+    }
+
     /// Starts an election and reports how it ends.
-    async fn elect(&self) {
+    async fn elect(&self, cause: Cause) {
         let (shard, former) = (self.spec.shard.0, self.status());
         let silent_ms = self.rounds.silent_for().as_millis() as u64;
         let term = former.term + 1;
-        if let Some(NodeId(leader)) = former.leader {
+        if let Cause::Gone(NodeId(leader)) = cause {
+            tracing::info!(shard, term, leader, "the leader's process is gone: election");
+        } else if let Some(NodeId(leader)) = former.leader {
             tracing::info!(shard, term, leader, silent_ms, "the leader is silent: election");
         } else {
             tracing::info!(shard, term, "there is no leader: election");

@@ -263,7 +263,7 @@ impl<E: Env> Group<E> {
         }
     }
 
-    /// Returns the approximate time within which a crashed leader would be replaced now. It is
+    /// Returns the approximate time within which a silent leader would be replaced now. It is
     /// longer than the configured time if the disks, the network or the processors are slow.
     pub fn failover(&self) -> Duration {
         self.rounds.failover()

@@ -14,7 +14,8 @@
 //!   impossible ones.
 //! - **Elections** (`elections`, `silence`). openraft's own election times are fixed when a group
 //!   opens. Ours follow what the node measures, so that slow disks or links make the service slower
-//!   and do not end it. A leader whose entries reach no majority gives way (`followers`).
+//!   and do not end it. A leader whose process is gone is replaced at once (`peers::gone`), and one
+//!   whose entries reach no majority gives way (`followers`).
 //! - **Leadership** as the rest of the server understands it: a node leads once it has applied the
 //!   first entry of its present leadership, and a restarted node never leads without a new
 //!   election.

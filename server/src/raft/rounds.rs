@@ -208,6 +208,17 @@ impl Rounds {
         inner.heard |= !inner.is_own() && inner.asked == Some(vote.leader_id);
     }
 
+    /// Drops the leader if it is this node, whose process is gone. Returns whether it was.
+    pub(crate) fn drop_leader(&self, node: NodeId) -> bool {
+        let mut inner = self.inner.borrow_mut();
+        let follows = inner.asked.is_some_and(|leader| leader.node_id == node.0);
+        let drops = follows && (std::mem::take(&mut inner.heard) || inner.silence.has_leader());
+        if drops {
+            inner.silence.leader_is_gone();
+        }
+        drops
+    }
+
     /// Advances the measurement of silence; call it once per heartbeat interval. Takes a number, so
     /// that the next frames have something to confirm, but sends nothing. If a majority was lost or
     /// has returned, returns whether there is one.

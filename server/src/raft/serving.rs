@@ -54,6 +54,10 @@ impl<E: Env> RaftService for Group<E> {
             RaftMessage::SnapshotEnd(request) => encoded(self.snapshot_end(request)),
         }
     }
+
+    fn gone(self: Rc<Self>, node: NodeId) {
+        self.replace_leader(node);
+    }
 }
 
 fn encoded<T: Body>(

@@ -44,14 +44,24 @@ enum Candidacy {
     AsksAgain,
 }
 
+/// What this node has learned of a leader since its last vote.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Leader {
+    /// There was no sign of one with a majority.
+    Unheard,
+    /// There was such a sign.
+    Heard,
+    /// Since the last sign, its process was found to be gone.
+    Gone,
+}
+
 /// The silence of one group's leader, as this node sees it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Silence {
     timings: Timings,
     /// Ticks since the last sign of a leader with a majority, or since this node's last vote.
     ticks: u32,
-    /// Whether there was such a sign since that vote.
-    led: bool,
+    leader: Leader,
     /// What earlier silences have shown to be normal.
     allowed: u32,
     /// What the longest of them alone would allow, and the ticks for which it counts.
@@ -83,7 +93,7 @@ impl Silence {
         Self {
             timings,
             ticks: 0,
-            led: false,
+            leader: Leader::Unheard,
             allowed: 0,
             longest: 0,
             longest_counts: 0,
@@ -106,7 +116,7 @@ impl Silence {
             self.waited = self.waited.saturating_add(u32::from(!busy));
             return;
         }
-        if self.led && silence <= self.timings.ticks(LEARNED_MAX) {
+        if self.leader == Leader::Heard && silence <= self.timings.ticks(LEARNED_MAX) {
             let enough = silence * PARTS * 3 / 2;
             if self.longest_counts > 0 {
                 self.allowed = self.allowed.max(enough.min(self.longest));
@@ -128,7 +138,21 @@ impl Silence {
     fn begin(&mut self, led: bool) {
         let candidacy = Candidacy::None;
         let (elects, gave_way) = (false, false);
-        *self = Self { ticks: 0, led, waited: 0, votes: 0, candidacy, elects, gave_way, ..*self };
+        let leader = if led { Leader::Heard } else { Leader::Unheard };
+        *self =
+            Self { ticks: 0, leader, waited: 0, votes: 0, candidacy, elects, gave_way, ..*self };
+    }
+
+    /// Ends the wait for a leader whose process is gone. Another sign of it takes that back.
+    pub(crate) fn leader_is_gone(&mut self) {
+        let (leader, candidacy) = (Leader::Gone, Candidacy::Waits);
+        *self = Self { leader, waited: 0, candidacy, elects: false, gave_way: false, ..*self };
+    }
+
+    /// Returns whether this node asks for the first time since its leader's process is gone. A voter
+    /// that refuses may be about to find that out too.
+    pub(crate) fn hurries(&self) -> bool {
+        self.leader == Leader::Gone && self.candidacy == Candidacy::Asks
     }
 
     /// Returns the number of ticks since the last sign.
@@ -163,12 +187,12 @@ impl Silence {
 
     /// Returns whether there was a sign since this node last voted for a candidate.
     pub(crate) fn is_led(&self) -> bool {
-        self.led
+        self.leader != Leader::Unheard
     }
 
     /// Returns whether there is a leader that must not be replaced yet.
     pub(crate) fn has_leader(&self) -> bool {
-        self.led && self.ticks < self.leader_lost_after()
+        self.leader == Leader::Heard && self.ticks < self.leader_lost_after()
     }
 
     /// Returns the number of ticks between two attempts to elect a leader. It doubles with each

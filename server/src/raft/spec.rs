@@ -21,7 +21,7 @@ pub struct Timings {
 }
 
 impl Timings {
-    /// Returns the approximate time within which a crashed leader is replaced on fast hardware.
+    /// Returns the approximate time within which a silent leader is replaced on fast hardware.
     /// Whatever must survive that has to last longer.
     pub fn failover(&self) -> Duration {
         2 * self.election_max

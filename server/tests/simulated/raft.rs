@@ -5,6 +5,7 @@ mod confirm;
 mod elections;
 mod events;
 mod faults;
+mod gone;
 mod peers;
 mod pins;
 mod progress;

@@ -3,6 +3,7 @@
 mod contention;
 mod fencing;
 mod follow;
+mod gone;
 mod harness;
 mod identity;
 mod limits;

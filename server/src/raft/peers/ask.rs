@@ -48,13 +48,14 @@ impl<E: Env> Peers<E> {
     }
 }
 
-fn refused(NotReached { reason, errors }: NotReached) -> PeerError {
+fn refused(NotReached { reason, errors, .. }: NotReached) -> PeerError {
     let refusal = errors.into_iter().find_map(|error| match error {
         HandshakeError::Refused { code, message, .. }
         | HandshakeError::RefusedByPeer { code, message } => {
             Some(PeerError::Refused { code, message })
         }
-        HandshakeError::NotConnected(_)
+        HandshakeError::NobodyListens(_)
+        | HandshakeError::NotConnected(_)
         | HandshakeError::Broken(_)
         | HandshakeError::Malformed(_)
         | HandshakeError::RefusedByStranger { .. } => None,

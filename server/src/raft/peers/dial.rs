@@ -22,6 +22,17 @@ pub(super) struct NotReached {
     pub(super) reason: String,
     /// One for each IP address that was not silent.
     pub(super) errors: Vec<HandshakeError>,
+    /// Whether every IP address refused. A node need not listen on all addresses of its name.
+    pub(super) nobody_listens: bool,
+}
+
+impl NotReached {
+    /// `attempts` has an error for each IP address, or `None` if it was silent.
+    fn new(reason: String, attempts: Vec<Option<HandshakeError>>) -> Self {
+        let refused = |error: &_| matches!(error, &Some(HandshakeError::NobodyListens(_)));
+        let nobody_listens = !attempts.is_empty() && attempts.iter().all(refused);
+        Self { reason, errors: attempts.into_iter().flatten().collect(), nobody_listens }
+    }
 }
 
 impl<E: Env> Peers<E> {
@@ -37,20 +48,21 @@ impl<E: Env> Peers<E> {
         let Some(name) = self.net.name(addr) else {
             return match E::Rt::timeout(CONNECT_TIMEOUT, self.open(node, class, addr)).await {
                 Ok(Ok(made)) => Ok(made),
-                Ok(Err(error)) => {
-                    Err(NotReached { reason: error.to_string(), errors: vec![error] })
-                }
+                Ok(Err(error)) => Err(NotReached::new(error.to_string(), vec![Some(error)])),
                 Err(_) => {
                     let reason = format!("not connected within {CONNECT_TIMEOUT:?}");
-                    Err(NotReached { reason, errors: Vec::new() })
+                    Err(NotReached::new(reason, vec![None]))
                 }
             };
         };
         let plan = Plan { look_up, connect: CONNECT_TIMEOUT, knows_peer: true };
         let open = |at: SocketAddr| async move { self.open(node, class, &at.to_string()).await };
-        name.dial(plan, E::Rt::sleep, open).await.map_err(|unreached| NotReached {
-            reason: unreached.to_string(),
-            errors: unreached.attempts.into_iter().filter_map(|(_, error)| error).collect(),
+        name.dial(plan, E::Rt::sleep, open).await.map_err(|unreached| {
+            let reason = unreached.to_string();
+            NotReached::new(
+                reason,
+                unreached.attempts.into_iter().map(|(_, error)| error).collect(),
+            )
         })
     }
 

@@ -34,7 +34,10 @@ use crate::env::{ByteReader, ByteWriter};
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum HandshakeError {
-    /// No stream was opened.
+    /// The other host refused to open a stream.
+    #[error("{0}")]
+    NobodyListens(String),
+    /// No stream was opened, for another reason.
     #[error("{0}")]
     NotConnected(String),
     /// The stream ended or failed.

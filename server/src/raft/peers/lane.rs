@@ -7,6 +7,7 @@
 //! request is sent.
 
 use std::cell::{Cell, RefCell};
+use std::io::ErrorKind;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -163,7 +164,7 @@ impl<E: Env> Peers<E> {
                 connection.fail_all();
                 return;
             }
-            Err(NotReached { reason, errors }) => {
+            Err(NotReached { reason, errors, .. }) => {
                 for error in &errors {
                     self.report(node, error);
                 }
@@ -187,8 +188,10 @@ impl<E: Env> Peers<E> {
         addr: &str,
     ) -> Result<(Rc<Connection>, Inbox<E>), HandshakeError> {
         let connected = self.net.connect(addr).await;
-        let (mut reader, mut writer) =
-            connected.map_err(|error| HandshakeError::NotConnected(error.to_string()))?;
+        let (mut reader, mut writer) = connected.map_err(|error| match error.kind() {
+            ErrorKind::ConnectionRefused => HandshakeError::NobodyListens(error.to_string()),
+            _ => HandshakeError::NotConnected(error.to_string()),
+        })?;
         let me = self.identity.borrow().clone();
         let challenge = Self::challenge();
         let mut wire = Wire::new(&mut reader, &mut writer);

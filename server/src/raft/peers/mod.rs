@@ -9,6 +9,7 @@
 mod ask;
 mod copies;
 mod dial;
+mod gone;
 mod handshake;
 mod identity;
 mod lane;
@@ -113,11 +114,17 @@ pub trait PeerService {
     fn elsewhere(&self, _from: &PeerInfo, _message: RaftMessage) -> PeerAnswer {
         std::future::ready(Err(ErrorCode::WRONG_SHARD)).boxed_local()
     }
+
+    /// Tells the other cores that the process of a node is gone, after its messages.
+    fn gone(&self, _node: NodeId) {}
 }
 
 /// A group answers Raft's requests.
 pub(crate) trait RaftService {
     fn handle(self: Rc<Self>, from: &PeerInfo, message: RaftMessage) -> PeerAnswer;
+
+    /// Handles the news that the process of a node is gone.
+    fn gone(self: Rc<Self>, node: NodeId);
 }
 
 /// What is known about a node.
@@ -150,6 +157,7 @@ pub struct Peers<E: Env> {
     members: RefCell<BTreeSet<NodeId>>,
     lanes: RefCell<BTreeMap<(NodeId, Class), Rc<Lane>>>,
     connected: RefCell<Connected>,
+    leading: RefCell<gone::Leading>,
     groups: RefCell<BTreeMap<ShardId, Weak<dyn RaftService>>>,
     service: RefCell<Option<Rc<dyn PeerService>>>,
     said: RefCell<BTreeMap<(NodeId, ErrorCode), MonoTime>>,
@@ -180,6 +188,7 @@ impl<E: Env> Peers<E> {
             members: RefCell::default(),
             lanes: RefCell::default(),
             connected: RefCell::default(),
+            leading: RefCell::default(),
             groups: RefCell::default(),
             service: RefCell::default(),
             said: RefCell::default(),
@@ -424,7 +433,9 @@ impl<E: Env> Peers<E> {
             HandshakeError::Malformed(_) | HandshakeError::RefusedByStranger { .. } => {
                 ErrorCode::MALFORMED
             }
-            HandshakeError::NotConnected(_) | HandshakeError::Broken(_) => return,
+            HandshakeError::NobodyListens(_)
+            | HandshakeError::NotConnected(_)
+            | HandshakeError::Broken(_) => return,
         };
         if matches!(error, HandshakeError::RefusedByPeer { code, .. }
             if *code == ErrorCode::NODE_REMOVED)

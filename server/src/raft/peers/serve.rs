@@ -137,8 +137,13 @@ impl<E: Env> Peers<E> {
             return self.report(info.node(), &refusal.of(info.node()));
         }
         drop(E::Rt::spawn(link::write_loop::<E>(outbox.clone(), writer, |_| {})));
-        self.requests(info, &outbox, inbox).await;
+        let mut leads = false;
+        self.requests(info, &outbox, inbox, &mut leads).await;
         outbox.close();
+        if leads {
+            let (peers, info) = (self.clone(), info.clone());
+            drop(E::Rt::spawn(async move { peers.leader_disconnected(&info).await }));
+        }
     }
 
     async fn greet(
@@ -178,7 +183,14 @@ impl<E: Env> Peers<E> {
         same_node.for_each(|(_, lane)| lane.heard());
     }
 
-    async fn requests(self: &Rc<Self>, info: &PeerInfo, outbox: &Rc<Outbox>, mut inbox: Inbox<E>) {
+    /// Sets `leads` once the peer has sent entries or a heartbeat.
+    async fn requests(
+        self: &Rc<Self>,
+        info: &PeerInfo,
+        outbox: &Rc<Outbox>,
+        mut inbox: Inbox<E>,
+        leads: &mut bool,
+    ) {
         let under_way = Rc::new(UnderWay::default());
         loop {
             loop {
@@ -193,6 +205,9 @@ impl<E: Env> Peers<E> {
                 };
                 if frame.kind == peer::REFUSAL {
                     return self.refused(info.node(), frame.body);
+                }
+                if frame.kind == peer::APPEND && !std::mem::replace(leads, true) {
+                    self.leader_connected(info.node());
                 }
                 self.begin(info, outbox, &under_way, frame);
             }

@@ -75,7 +75,11 @@ fn a_killed_leader_is_replaced_soon_on_slow_hardware() {
                 apply(&cluster, hardware);
                 sleep_ms(3_000).await;
                 let before = serves(&cluster, Duration::from_secs(5), "before the fault").await;
-                cluster.kill(cluster.leader().await.0);
+                let (leader, _) = cluster.leader().await;
+                if seed % 2 == 0 {
+                    cluster.net.power_off(cluster.machine(leader).domain);
+                }
+                cluster.kill(leader);
                 let what = format!("seed {seed}, {hardware:?}");
                 let after = serves(&cluster, Duration::from_secs(5), &what).await;
                 let elections = after.term - before.term;
