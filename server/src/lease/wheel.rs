@@ -15,6 +15,7 @@ use leasehold_core::wheel::{Handle, Wheel};
 use leasehold_protocol::ids::{LeaseId, Number, ShardId, Token};
 
 use crate::env::SlowTime;
+use crate::env::channels::Notify;
 
 /// The purpose of a wheel entry.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -44,12 +45,12 @@ pub struct Timer {
 
 /// A core's wheel; clones share it.
 #[derive(Clone)]
-pub struct CoreWheel(Rc<RefCell<Wheel<Timer>>>);
+pub struct CoreWheel(Rc<RefCell<Wheel<Timer>>>, Rc<Notify>);
 
 impl CoreWheel {
     /// Creates an empty wheel that starts at `now`.
     pub fn new(now: SlowTime) -> Self {
-        Self(Rc::new(RefCell::new(Wheel::new(now.0))))
+        Self(Rc::new(RefCell::new(Wheel::new(now.0))), Rc::default())
     }
 
     /// Moves entries that are due at `now` to `due`, until it has `len_max`. The caller then calls
@@ -66,6 +67,13 @@ impl CoreWheel {
     /// Returns whether there are no entries.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
+    }
+
+    /// Waits until there is an entry.
+    pub async fn filled(&self) {
+        while self.is_empty() {
+            self.1.notified().await;
+        }
     }
 }
 
@@ -84,6 +92,7 @@ impl ShardTimers {
 
     /// Schedules a wake-up at or shortly after `at`, replacing an earlier one of the same `kind`.
     pub fn set(&mut self, at: SlowTime, kind: TimerKind) {
+        self.wheel.1.notify_one();
         let timer = Timer { shard: self.shard, kind: kind.clone() };
         let mut wheel = self.wheel.0.borrow_mut();
         let handle = wheel.insert(at.0, timer);

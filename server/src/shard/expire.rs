@@ -403,13 +403,12 @@ fn credit<E: Env>(shards: &[Rc<Shard<E>>], began: SlowTime) {
 /// Advances a core's timing wheel as long as the core runs. Runs as one task.
 pub async fn run_wheel<E: Env>(wheel: CoreWheel, shards: Vec<Rc<Shard<E>>>, clock: E::Clock) {
     const TICK: Duration = Duration::from_millis(25);
-    const IDLE_TICK: Duration = Duration::from_millis(100);
     let mut due = Vec::new();
     let mut was_late = false;
     loop {
-        let tick = if wheel.is_empty() { IDLE_TICK } else { TICK };
-        let planned = clock.slow_now().after(tick);
-        E::Rt::sleep(tick).await;
+        wheel.filled().await;
+        let planned = clock.slow_now().after(TICK);
+        E::Rt::sleep(TICK).await;
         let now = clock.slow_now();
         let late = now.since(planned);
         if late >= STALL_MIN {
