@@ -232,7 +232,8 @@ pub const KEYS: &[Key] = &[
         unit: "milliseconds",
         range: "5..=1000",
         meaning: "Time between two heartbeats of a leader. At most a third of `election-min-ms`, \
-            so that one lost heartbeat does not start an election.",
+            so that one lost heartbeat does not start an election. If it is at most a fifth of \
+            `election-max-ms`, a leader without new writes leaves out every second heartbeat.",
         put: put!(cluster.heartbeat_ms = |text| number(text, 5, 1000)),
     },
     Key {

@@ -49,37 +49,13 @@ enum Cause {
 }
 
 impl<E: Env> Group<E> {
-    /// Starts the task that sends heartbeats while this node leads, and otherwise watches the
-    /// leader. A late tick counts once, however late it is.
-    pub(super) fn start_ticks(self: &Rc<Self>) {
-        let group = self.clone();
-        let work = async move {
-            loop {
-                group.tick().await;
-                E::Rt::sleep(group.spec.timings.heartbeat).await;
-            }
-        };
-        drop(E::Rt::spawn(until_stopped::<E>(self.stopped.clone(), work)));
-    }
-
-    async fn tick(self: &Rc<Self>) {
-        let majority = self.rounds.tick();
-        if let (Some(there_is_one), Some(leader)) = (majority, self.leader_hint()) {
-            self.report_majority(there_is_one, leader);
-        }
-        self.watch_progress();
-        if self.raft.is_leader() {
-            if !self.gives_way() {
-                // If openraft has stopped, `failed` reports it.
-                let _stopped = self.raft.trigger().heartbeat().await;
-            }
-        } else if self.rounds.silence(Silence::waited_enough) {
-            self.start_standing(Cause::Silence);
-        }
+    /// Stands for election, because there has been no leader for long enough.
+    pub(super) fn replace_silent_leader(self: &Rc<Self>) {
+        self.start_standing(Cause::Silence);
     }
 
     /// Stands for election if this node follows one whose process is `gone`.
-    pub(super) fn replace_leader(self: &Rc<Self>, gone: NodeId) {
+    pub(super) fn replace_gone_leader(self: &Rc<Self>, gone: NodeId) {
         if self.rounds.drop_leader(gone) {
             self.start_standing(Cause::Gone(gone));
         }
@@ -87,19 +63,6 @@ impl<E: Env> Group<E> {
 
     fn start_standing(self: &Rc<Self>, cause: Cause) {
         drop(E::Rt::spawn(until_stopped::<E>(self.stopped.clone(), self.clone().stand(cause))));
-    }
-
-    fn report_majority(&self, there_is_one: bool, leader: NodeId) {
-        let (shard, leader) = (self.spec.shard.0, leader.0);
-        if there_is_one {
-            tracing::info!(shard, leader, "a majority answers again");
-        } else {
-            tracing::warn!(
-                shard,
-                leader,
-                "no sign of a majority: requests that need one are refused"
-            );
-        }
     }
 
     /// Asks the other voters for their consent, and starts an election if a majority gives it.

@@ -146,6 +146,8 @@ pub struct Group<E: Env> {
     pub(super) lacks_room_to_receive: Cell<bool>,
     /// The highest index that a leader has reported as committed.
     pub(super) committed: Cell<u64>,
+    /// When the last frame of a leader arrived.
+    pub(super) heard_at: Cell<Option<<E::Rt as AsyncRuntime>::Instant>>,
     progress: Rc<Progress>,
     standstill: Cell<Standstill>,
     compactor: Rc<Compactor<E>>,
@@ -209,6 +211,7 @@ impl<E: Env> Group<E> {
             installing: Cell::new(false),
             lacks_room_to_receive: Cell::new(false),
             committed: Cell::new(0),
+            heard_at: Cell::new(None),
             progress,
             standstill: Cell::default(),
             compactor,

@@ -12,10 +12,10 @@
 //!   secret. A data directory that the membership does not know takes no part, so a wiped voter
 //!   cannot vote. Messages from peers are checked before openraft sees them, because it panics on
 //!   impossible ones.
-//! - **Elections** (`elections`, `silence`). openraft's own election times are fixed when a group
-//!   opens. Ours follow what the node measures, so that slow disks or links make the service slower
-//!   and do not end it. A leader whose process is gone is replaced at once (`peers::gone`), and one
-//!   whose entries reach no majority gives way (`followers`).
+//! - **Elections** (`elections`, `silence`, `ticks`). openraft's own election times are fixed when
+//!   a group opens. Ours follow what the node measures, so that slow disks or links make the service
+//!   slower and do not end it. A leader whose process is gone is replaced at once (`peers::gone`),
+//!   and one whose entries reach no majority gives way (`followers`).
 //! - **Leadership** as the rest of the server understands it: a node leads once it has applied the
 //!   first entry of its present leadership, and a restarted node never leads without a new
 //!   election.
@@ -54,6 +54,7 @@ mod spread;
 mod storage;
 #[cfg(test)]
 pub(crate) mod suite;
+mod ticks;
 pub mod types;
 
 pub use group::{

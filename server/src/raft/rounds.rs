@@ -243,6 +243,15 @@ impl Rounds {
         Some(has_majority)
     }
 
+    /// Like `tick`, for one that was due an interval ago. `heard_since` says whether a frame has
+    /// arrived since then, which counts for the next tick too.
+    pub(crate) fn missed_tick(&self, heard_since: bool) -> Option<bool> {
+        let heard = self.inner.borrow().heard;
+        let majority = self.tick();
+        self.inner.borrow_mut().heard = heard && heard_since;
+        majority
+    }
+
     /// Returns whether the known leader, possibly this node, recently showed a sign of a majority.
     pub(crate) fn has_majority(&self) -> bool {
         self.inner.borrow().has_majority(self.me)

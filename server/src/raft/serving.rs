@@ -56,7 +56,7 @@ impl<E: Env> RaftService for Group<E> {
     }
 
     fn gone(self: Rc<Self>, node: NodeId) {
-        self.replace_leader(node);
+        self.replace_gone_leader(node);
     }
 }
 
@@ -95,6 +95,7 @@ impl<E: Env> Group<E> {
 
     async fn append(self: Rc<Self>, request: AppendRequest) -> Answer<AppendAnswer> {
         self.rounds.heard(&convert::vote(&request.vote));
+        self.heard_at.set(Some(openraft::Instant::now()));
         let committed = request.committed.as_ref().map_or(0, |committed| committed.index);
         self.committed.set(committed.max(self.committed.get()));
         // The leader sends them again after a pause, in which a snapshot shortens the log.

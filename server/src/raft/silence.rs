@@ -27,6 +27,9 @@ const MAJORITY_LOST_MIN: Duration = Duration::from_millis(300);
 /// Shortest pause of a leader without a majority. Longer than any silence that is allowed because
 /// of earlier ones, so that whoever still hears the leader can vote for another one.
 const PAUSE_MIN: Duration = Duration::from_secs(2);
+/// Number of ticks that the configured silence must last for a heartbeat to be left out. The next
+/// one can then still be lost.
+const CALM_TICKS_MIN: u32 = 5;
 /// `allowed` is counted in such parts of a tick, and shrinks by one with each tick.
 const PARTS: u32 = 8;
 
@@ -193,6 +196,13 @@ impl Silence {
     /// Returns whether there is a leader that must not be replaced yet.
     pub(crate) fn has_leader(&self) -> bool {
         self.leader == Leader::Heard && self.ticks < self.leader_lost_after()
+    }
+
+    /// Returns whether the next tick can wait for the one after it: there was a sign at one of the
+    /// last two, and the leader is far from being lost.
+    pub(crate) fn is_calm(&self) -> bool {
+        let Timings { heartbeat, election_max, .. } = self.timings;
+        self.has_leader() && self.ticks <= 1 && heartbeat * CALM_TICKS_MIN <= election_max
     }
 
     /// Returns the number of ticks between two attempts to elect a leader. It doubles with each

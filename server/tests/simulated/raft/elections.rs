@@ -42,3 +42,22 @@ fn a_leader_is_replaced_within_half_a_second_just_after_a_follower_has_restarted
         });
     }
 }
+
+/// Followers sleep through every second tick while they hear their leader.
+#[test]
+fn silence_counts_from_the_tick_after_the_last_frame() {
+    for seed in 0..12 {
+        run(seed, async move {
+            let (cluster, leader, _) = Cluster::of_three().await;
+            sleep_ms(200 + 5 * seed).await;
+            cluster.open_lease(0).await;
+            cluster.net.power_off(cluster.machine(leader).domain);
+            let follower = cluster.group(leader % 3 + 1);
+            let allowed = follower.timings().election_max;
+            sleep_ms(148).await;
+            assert!(follower.silent_for() < allowed, "seed {seed}");
+            sleep_ms(34).await;
+            assert!(follower.silent_for() >= allowed, "seed {seed}");
+        });
+    }
+}
