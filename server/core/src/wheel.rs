@@ -8,14 +8,15 @@
 //! There are levels of 64 slots each. An entry lies in the level of the highest 6-bit digit in
 //! which its tick differs from the present one. So all entries of a lower level are due before all
 //! of a higher one, and the next occupied slot is found in a few instructions. When time reaches a
-//! slot of a higher level, its entries move down; each entry moves at most once per level.
+//! slot of a higher level, its entries move down, a bounded number in each call; each entry moves at
+//! most once per level.
 //!
 //! Entries of one tick fire in a deterministic order (the same calls give the same order), which is
 //! not always that of their insertion.
 //!
 //! Invariants: an entry is in exactly one list: that of the slot determined by its tick and the
-//! present one, or `overdue` if its tick is not in the future (only the present tick's own slot may still
-//! have entries, if `advance` stopped there); a slot's bit is set exactly when its list is not empty.
+//! present one, or `overdue` if its tick is not in the future (only a slot that begins at the present tick
+//! may still have entries, if `advance` stopped there); a slot's bit is set exactly when its list is not empty.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -27,6 +28,8 @@ const SLOTS_PER_LEVEL: usize = 1 << DIGIT_BITS;
 const LEVELS: usize = 8;
 const OVERDUE: usize = LEVELS * SLOTS_PER_LEVEL;
 const NONE: u32 = u32::MAX;
+/// Moving this many entries to a lower level costs about as much as the caller spends on one that fires.
+const MOVES_PER_FIRING: usize = 8;
 
 /// Length of a tick in nanoseconds: an entry fires at most this much after its deadline if
 /// `advance` is called in time.
@@ -65,6 +68,8 @@ pub struct Wheel<T> {
     len: usize,
     occupied: [u64; LEVELS],
     lists: Box<[List]>,
+    /// The slot of a higher level that time has reached, until all its entries have moved down.
+    moving: Option<usize>,
 }
 
 impl<T> Wheel<T> {
@@ -77,6 +82,7 @@ impl<T> Wheel<T> {
             len: 0,
             occupied: [0; LEVELS],
             lists: alloc::vec![List { head: NONE, tail: NONE }; OVERDUE + 1].into(),
+            moving: None,
         }
     }
 
@@ -137,25 +143,26 @@ impl<T> Wheel<T> {
     }
 
     /// Moves time towards `now_ns` and appends the entries that are due to `due`, in the order of their
-    /// ticks, until it has `len_max`. Returns true once there are no more. If `now_ns` is before the
-    /// present time, only overdue entries fire.
+    /// ticks, until it has `len_max` or has done as much other work. Returns true once there are no more.
+    /// If `now_ns` is before the present time, only overdue entries fire.
     pub fn advance(&mut self, now_ns: u64, due: &mut Vec<T>, len_max: usize) -> bool {
         let target = now_ns >> TICK_BITS;
-        if !self.fire_list(OVERDUE, due, len_max) {
-            return false;
-        }
-        while let Some((level, slot, tick)) = self.next_slot()
-            && tick <= target
-        {
+        let mut moves = len_max.saturating_mul(MOVES_PER_FIRING);
+        loop {
+            if !self.fire_list(OVERDUE, due, len_max) || !self.move_down(&mut moves) {
+                return false;
+            }
+            if self.lists[OVERDUE].head != NONE {
+                continue;
+            }
+            let Some((level, slot, tick)) = self.next_slot().filter(|next| next.2 <= target) else {
+                break;
+            };
             self.now_tick = tick;
             let list = level * SLOTS_PER_LEVEL + slot;
-            let fired = if level == 0 {
-                self.fire_list(list, due, len_max)
-            } else {
-                self.move_down(list);
-                self.fire_list(OVERDUE, due, len_max)
-            };
-            if !fired {
+            if level > 0 {
+                self.moving = Some(list);
+            } else if !self.fire_list(list, due, len_max) {
                 return false;
             }
         }
@@ -166,7 +173,7 @@ impl<T> Wheel<T> {
     /// Returns a time before which no entry fires, and at which `advance` makes progress; `None` if
     /// no entry is pending. It may be before the earliest deadline if that is far away.
     pub fn next_deadline(&self) -> Option<u64> {
-        if self.lists[OVERDUE].head != NONE {
+        if self.moving.iter().chain([&OVERDUE]).any(|list| self.lists[*list].head != NONE) {
             return Some(self.now_tick << TICK_BITS);
         }
         self.next_slot().map(|(_, _, tick)| tick << TICK_BITS)
@@ -254,13 +261,19 @@ impl<T> Wheel<T> {
         true
     }
 
-    /// Moves the entries of a slot that time has reached to lower levels.
-    fn move_down(&mut self, list: usize) {
+    /// Moves entries of the slot that time has reached to lower levels, as long as `moves` are left.
+    /// Returns whether all have moved.
+    fn move_down(&mut self, moves: &mut usize) -> bool {
+        let Some(list) = self.moving else { return true };
         while self.lists[list].head != NONE {
+            let Some(left) = moves.checked_sub(1) else { return false };
+            *moves = left;
             let index = self.lists[list].head;
             self.unlink(index);
             self.link(index);
         }
+        self.moving = None;
+        true
     }
 }
 

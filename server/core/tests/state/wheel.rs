@@ -151,6 +151,24 @@ fn a_handle_never_names_another_entry() {
     assert_eq!(wheel.cancel(second), None);
 }
 
+/// All leases of a shard may lie in one slot of a higher level.
+#[test]
+fn a_full_slot_moves_down_in_pieces_while_entries_come_and_go() {
+    const SLOT_NS: u64 = 4_096 * TICK_NS;
+    let mut wheel = Wheel::new(0);
+    let handles: Vec<_> = (1..=4_000).map(|n| wheel.insert(SLOT_NS + n * TICK_NS, n)).collect();
+    let mut due = Vec::new();
+    assert!(!wheel.advance(SLOT_NS, &mut due, 10), "it stops although nothing fires");
+    assert!(wheel.next_deadline() <= Some(SLOT_NS));
+    assert_eq!(wheel.cancel(handles[3_999]), Some(4_000));
+    wheel.insert(SLOT_NS + 4_000 * TICK_NS, 4_000);
+    let mut fired = Vec::new();
+    while !wheel.advance(2 * SLOT_NS, &mut due, 10) {
+        fired.append(&mut due);
+    }
+    assert!(fired.into_iter().chain(due).eq(1..=4_000));
+}
+
 #[test]
 fn a_million_entries() {
     const ENTRIES: u64 = 1_000_000;
