@@ -164,7 +164,7 @@ impl Disk for LinuxDisk {
         let (draft, path) = (self.draft_path(name), self.path(name));
         let created = draft.clone();
         let file = self.inner.helper.run(move || File::create_new(&created)).await?;
-        Ok(LinuxDraft { disk: self.clone(), draft, path, file: Some(file) })
+        Ok(LinuxDraft { disk: self.clone(), draft, path, file: Some(file), unsynced: 0 })
     }
 
     async fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -270,9 +270,14 @@ pub struct LinuxDraft {
     path: PathBuf,
     /// `None` while a job uses the file, and for ever if the future of that job was dropped.
     file: Option<File>,
+    /// Bytes written since the last sync.
+    unsynced: usize,
 }
 
 impl LinuxDraft {
+    /// A long file is synced in pieces of this many bytes, because the log's syncs wait behind each.
+    const PIECE_LEN: usize = 1024 * 1024;
+
     fn take_file(&mut self) -> io::Result<File> {
         self.file.take().ok_or_else(|| io::Error::other("an earlier write did not end"))
     }
@@ -282,8 +287,16 @@ impl Draft for LinuxDraft {
     async fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
         let mut file = self.take_file()?;
         let bytes = bytes.to_vec();
+        self.unsynced += bytes.len();
+        let syncs = self.unsynced >= Self::PIECE_LEN;
+        if syncs {
+            self.unsynced = 0;
+        }
         let written = self.disk.inner.helper.run(move || {
             file.write_all(&bytes)?;
+            if syncs {
+                file.sync_data()?;
+            }
             Ok(file)
         });
         self.file = Some(written.await?);
