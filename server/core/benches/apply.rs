@@ -8,9 +8,9 @@ use std::hint::black_box;
 
 use leasehold_core::snapshot::{Decoder, Encoder};
 use leasehold_core::wheel::Wheel;
-use leasehold_core::{Batch, GRANTS_MAX, State};
-use leasehold_protocol::command::{Caller, Command};
-use leasehold_protocol::event::{Event, EventKind};
+use leasehold_core::{Batch, BatchView, Changes, GRANTS_MAX, State, What};
+use leasehold_protocol::codec;
+use leasehold_protocol::command::{ArchivedCommand, Caller, Command};
 use leasehold_protocol::ids::{LeaseId, Mode, Number, Secret, ShardId, Token};
 use leasehold_protocol::outcome::Outcome;
 use rustix::time::{ClockId, clock_gettime};
@@ -38,15 +38,31 @@ fn key(n: u64) -> Vec<u8> {
     format!("jobs/nightly/{n:06}").into_bytes()
 }
 
+/// Encodes a command and applies it, as a leader does.
+fn apply(state: &mut State, command: &Command, events: &mut Changes) -> Outcome {
+    apply_within(GRANTS_MAX, state, command, events)
+}
+
+fn apply_within(
+    most: usize,
+    state: &mut State,
+    command: &Command,
+    events: &mut Changes,
+) -> Outcome {
+    let archive = codec::encode(command);
+    let command = rkyv::access::<ArchivedCommand, rkyv::rancor::Failure>(&archive);
+    state.apply_archived(most, 0, command.expect("it was just encoded"), events)
+}
+
 /// `LEASES` sessions, each holding one key.
 fn populated() -> State {
     let mut state = State::new(ShardId(0));
-    let events = &mut Vec::new();
-    state.apply(0, &Command::Begin { token_base: Token(1 << 50) }, events);
+    let events = &mut Changes::default();
+    apply(&mut state, &Command::Begin { token_base: Token(1 << 50) }, events);
     for lease in 1..=LEASES {
         let label = b"worker".to_vec();
-        state.apply(0, &Command::Open { ttl_ms: 15_000, secret: SECRET, label }, events);
-        state.apply(0, &acquire(lease, 1, key(lease), 0), events);
+        apply(&mut state, &Command::Open { ttl_ms: 15_000, secret: SECRET, label }, events);
+        apply(&mut state, &acquire(lease, 1, key(lease), 0), events);
         events.clear();
     }
     state
@@ -82,22 +98,22 @@ fn token_of(outcome: &Outcome) -> Token {
 
 /// Acquires and releases free keys, each time another key by another of `sessions` sessions.
 fn pairs(state: &mut State, number: &mut u64, sessions: u64) {
-    let mut events: Vec<Event> = Vec::new();
+    let mut events = Changes::default();
     for n in 0..sessions {
         let lease = n * 7_919 % sessions + 1;
         let key = key(LEASES + lease);
-        let outcome = state.apply(0, &acquire(lease, *number, key.clone(), 0), &mut events);
+        let outcome = apply(state, &acquire(lease, *number, key.clone(), 0), &mut events);
         let token = token_of(&outcome);
-        state.apply(0, &release(lease, *number, key, token), &mut events);
+        apply(state, &release(lease, *number, key, token), &mut events);
         events.clear();
     }
     *number += 3;
 }
 
 /// Returns the token of the last grant among the events.
-fn granted(events: &[Event]) -> Token {
-    let mut tokens = events.iter().rev().filter_map(|event| match event.kind {
-        EventKind::Granted { token, .. } => Some(token),
+fn granted(events: &Changes) -> Token {
+    let mut tokens = events.list.iter().rev().filter_map(|event| match event.what {
+        What::Locked { token, .. } => Some(token),
         _ => None,
     });
     tokens.next().expect("a grant")
@@ -112,15 +128,15 @@ struct HotKey {
 
 impl HotKey {
     fn turns(&mut self, state: &mut State, turns: u64) {
-        let mut events: Vec<Event> = Vec::new();
+        let mut events = Changes::default();
         for _ in 0..turns {
             let (round, lease) = (self.turn / 10_001, self.turn % 10_001 + 1);
             let number = self.number + 3 * round;
             let command = release(lease, number, b"hot".to_vec(), self.token);
-            state.apply(0, &command, &mut events);
+            apply(state, &command, &mut events);
             self.token = granted(&events);
             let command = acquire(lease, number + 3, b"hot".to_vec(), 9);
-            let outcome = state.apply(0, &command, &mut events);
+            let outcome = apply(state, &command, &mut events);
             assert!(matches!(outcome, Outcome::Queued { position: 9_999, .. }), "{outcome:?}");
             events.clear();
             self.turn += 1;
@@ -145,9 +161,9 @@ fn main() {
         pairs(&mut state, &mut number, 500);
     });
 
-    let mut events = Vec::new();
+    let mut events = Changes::default();
     for lease in 1..=10_001 {
-        state.apply(0, &acquire(lease, number, b"hot".to_vec(), 9), &mut events);
+        apply(&mut state, &acquire(lease, number, b"hot".to_vec(), 9), &mut events);
     }
     let mut hot = HotKey { number, turn: 0, token: granted(&events) };
     report("release + hand-over + queue again, 10,000 waiters", 20_000, || {
@@ -158,7 +174,7 @@ fn main() {
     report("try-acquire that is refused", LEASES, || {
         for n in 0..LEASES {
             let outcome =
-                state.apply(0, &acquire(lease, number + 3 * n, key(n + 1), 0), &mut events);
+                apply(&mut state, &acquire(lease, number + 3 * n, key(n + 1), 0), &mut events);
             assert!(matches!(outcome, Outcome::Refused { .. }));
         }
         number += 3 * LEASES;
@@ -203,15 +219,15 @@ fn ending_a_lease() {
     const HOLDS: u64 = 4_000;
     let mut state = populated();
     let mut lease = LEASES;
-    let mut events = Vec::new();
+    let mut events = Changes::default();
     report("opening a lease, granting it a hold, ending both with it", HOLDS, || {
         let open = Command::Open { ttl_ms: 15_000, secret: SECRET, label: b"many".to_vec() };
-        state.apply(0, &open, &mut events);
+        apply(&mut state, &open, &mut events);
         lease += 1;
         for n in 0..HOLDS {
-            state.apply(0, &acquire(lease, 3 * n + 1, key(LEASES + n + 1), 0), &mut events);
+            apply(&mut state, &acquire(lease, 3 * n + 1, key(LEASES + n + 1), 0), &mut events);
         }
-        state.apply(0, &Command::Expire { lease: LeaseId(lease) }, &mut events);
+        apply(&mut state, &Command::Expire { lease: LeaseId(lease) }, &mut events);
         events.clear();
     });
 }
@@ -221,18 +237,18 @@ fn letting_readers_in() {
     const READERS: u64 = 100_000;
     let waiting = || {
         let mut state = State::new(ShardId(0));
-        let mut events = Vec::new();
-        state.apply(0, &Command::Begin { token_base: Token(1) }, &mut events);
+        let mut events = Changes::default();
+        apply(&mut state, &Command::Begin { token_base: Token(1) }, &mut events);
         for lease in 1..=READERS + 1 {
             let open = Command::Open { ttl_ms: 15_000, secret: SECRET, label: b"reader".to_vec() };
-            state.apply(0, &open, &mut events);
+            apply(&mut state, &open, &mut events);
             let mut command = acquire(lease, 1, b"read".to_vec(), 9);
             if let Command::Acquire { mode, .. } = &mut command
                 && lease > 1
             {
                 *mode = Mode::SHARED;
             }
-            state.apply(0, &command, &mut events);
+            apply(&mut state, &command, &mut events);
             events.clear();
         }
         state
@@ -244,8 +260,8 @@ fn letting_readers_in() {
         let mut done = Vec::with_capacity(ROUNDS);
         report(&format!("letting 100,000 readers in: {name}"), 1, || {
             let mut state = prepared.pop().expect("one per round");
-            let mut events = Vec::new();
-            state.apply_within(grants_max, 0, &writer, &mut events);
+            let mut events = Changes::default();
+            apply_within(grants_max, &mut state, &writer, &mut events);
             done.push((state, events));
         });
     }
@@ -256,7 +272,7 @@ fn batches_and_wheel() {
     let batch = Batch { wall_ms: 1, commands };
     let bytes = batch.encode();
     report("encoding a command of a batch", 256, || drop(black_box(batch.encode())));
-    report("decoding a command of a batch", 256, || drop(black_box(Batch::decode(&bytes))));
+    report("validating a command of a batch", 256, || drop(black_box(BatchView::of(&bytes))));
 
     report("wheel: insert, renew twice, fire", 1_000_000, || {
         let mut wheel = Wheel::new(0);

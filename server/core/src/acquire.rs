@@ -2,22 +2,22 @@
 
 use alloc::vec::Vec;
 
-use leasehold_protocol::command::{Caller, OwnLease, Want};
+use leasehold_protocol::command::{ArchivedCaller, OwnLease, Want};
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::event::EventKind;
-use leasehold_protocol::ids::{LeaseId, Mode, Number, Token};
+use leasehold_protocol::ids::{Mode, Number, Token};
 use leasehold_protocol::limits::{LEASE_CLAIMS_MAX, QUEUE_LEN_MAX};
 use leasehold_protocol::outcome::{Grant, Outcome};
 use leasehold_protocol::shard::{
-    check_delay_ms, check_key, check_mode, check_ttl_ms, check_value, check_wants,
+    check_delay_ms, check_mode, check_ttl_ms, check_value, check_wants,
 };
 
-use crate::blob::{Blob, Key, KeyRef};
+use crate::blob::{Blob, Key, KeyRef, check_key};
 use crate::digest;
 use crate::memory::{Answer, Kind};
 use crate::retry::{Ticket, check_acks, print_of_acquire, print_of_acquire_all, print_of_cancel};
 use crate::state::{CLAIMS_MAX, State, Step, TOKEN_MAX};
-use crate::table::{Claim, Hold, Waiter};
+use crate::table::{Claim, Hold, KeyState, Waiter};
 
 /// Parameters of an acquire.
 pub(crate) struct Request<'a> {
@@ -51,7 +51,7 @@ pub(crate) enum Verdict {
     Busy(ErrorCode),
 }
 
-fn check(request: &Request<'_>, caller: &Caller) -> Result<(), ErrorCode> {
+fn check(request: &Request<'_>, caller: &ArchivedCaller) -> Result<(), ErrorCode> {
     check_acks(caller)?;
     check_value(request.value)?;
     check_delay_ms(request.delay_ms)?;
@@ -66,7 +66,7 @@ impl State {
     pub(crate) fn acquire(
         &mut self,
         step: &mut Step<'_>,
-        caller: &Caller,
+        caller: &ArchivedCaller,
         request: &Request<'_>,
         wait_ms: u32,
     ) -> Outcome {
@@ -82,7 +82,7 @@ impl State {
     pub(crate) fn acquire_all(
         &mut self,
         step: &mut Step<'_>,
-        caller: &Caller,
+        caller: &ArchivedCaller,
         wants: &[Want],
         request: &Request<'_>,
         wait_ms: u32,
@@ -103,7 +103,7 @@ impl State {
     fn acquire_checked(
         &mut self,
         step: &mut Step<'_>,
-        caller: &Caller,
+        caller: &ArchivedCaller,
         request: &Request<'_>,
         (wait_ms, print): (u32, u64),
     ) -> Outcome {
@@ -112,23 +112,27 @@ impl State {
             Err(outcome) => return outcome,
         };
         let key = KeyRef::new(request.key);
-        match self.judge(ticket.lease, key, request, wait_ms) {
+        let found = self.keys.get_entry(key);
+        let verdict = self.judge(ticket, found.map(|(_, entry)| entry), request, wait_ms);
+        let shared = || found.map_or_else(|| key.to_key(), |(key, _)| key.clone());
+        match verdict {
             Verdict::Busy(code) => self.refusal(code, Token(0)),
             Verdict::Refuse(code, token) => self.remember_refusal(step, ticket, code, token),
             Verdict::Grant => {
-                self.raise(step);
-                let key = self.shared_key(key);
-                let waiter = waiter(ticket, request, wait_ms);
+                let (key, waiter) = (shared(), waiter(ticket, request, wait_ms));
+                if found.is_none() {
+                    self.keys.add(key.clone());
+                }
                 let grant = self.grant(step, &key, request.limit, waiter);
                 self.remember(step, ticket, Outcome::Granted(grant))
             }
             Verdict::Reenter => {
-                let key = self.shared_key(key);
+                let key = shared();
                 let grant = self.reenter(step, &key, ticket.lease, ticket.number);
                 self.remember(step, ticket, Outcome::Granted(grant))
             }
             Verdict::Queue => {
-                let key = self.shared_key(key);
+                let key = shared();
                 self.enqueue(step, ticket, &key, waiter(ticket, request, wait_ms))
             }
         }
@@ -136,14 +140,14 @@ impl State {
 
     fn judge(
         &self,
-        caller: LeaseId,
-        key: KeyRef<'_>,
+        ticket: Ticket,
+        key: Option<&KeyState>,
         request: &Request<'_>,
         wait_ms: u32,
     ) -> Verdict {
-        let key = self.keys.get(&key);
+        let caller = ticket.lease;
         if let Some(hold) = key.and_then(|key| key.holds.get(&caller)) {
-            return self.judge_entry(caller, hold, request);
+            return self.judge_entry(ticket, hold, request);
         }
         if key.is_some_and(|key| key.places.get(&caller).is_some()) {
             return Verdict::Refuse(ErrorCode::ALREADY_QUEUED, Token(0));
@@ -159,14 +163,13 @@ impl State {
             if let Some(token) = key.and_then(|key| key.delayed_by(request.mode)) {
                 return Verdict::Refuse(ErrorCode::DELAYED, token);
             }
-            let token = key.map_or(Token(0), |key| key.present_token());
+            let token = key.map_or(Token(0), KeyState::present_token);
             return Verdict::Refuse(ErrorCode::HELD, token);
         }
         if self.claims >= CLAIMS_MAX {
             return Verdict::Busy(ErrorCode::BUSY);
         }
-        let lease = self.leases.get(&caller).expect("the caller was admitted");
-        if lease.claims.len() >= LEASE_CLAIMS_MAX {
+        if ticket.claims >= LEASE_CLAIMS_MAX {
             return Verdict::Busy(ErrorCode::LEASE_FULL);
         }
         if request.own.is_some() && !self.has_room_for_lease() {
@@ -178,24 +181,23 @@ impl State {
         if key.is_some_and(|key| key.queue.len() >= QUEUE_LEN_MAX) {
             return Verdict::Busy(ErrorCode::QUEUE_FULL);
         }
-        if !lease.memory.has_room_to_wait() {
+        if !ticket.may_wait {
             return Verdict::Busy(ErrorCode::WINDOW_FULL);
         }
         Verdict::Queue
     }
 
     /// Decides on an acquire of a key that its own lease already holds.
-    fn judge_entry(&self, caller: LeaseId, hold: &Hold, request: &Request<'_>) -> Verdict {
+    fn judge_entry(&self, ticket: Ticket, hold: &Hold, request: &Request<'_>) -> Verdict {
         let covers = hold.mode == request.mode
             || (hold.mode == Mode::EXCLUSIVE && request.mode == Mode::SHARED);
-        let lease = self.leases.get(&caller).expect("the caller was admitted");
         if !request.reentrant || request.own.is_some() || !covers {
             Verdict::Refuse(ErrorCode::ALREADY_HELD, hold.token)
         } else if hold.forced.is_some() {
             Verdict::Refuse(ErrorCode::HOLD_FORCED, hold.token)
         } else if self.claims >= CLAIMS_MAX {
             Verdict::Busy(ErrorCode::BUSY)
-        } else if lease.claims.len() >= LEASE_CLAIMS_MAX {
+        } else if ticket.claims >= LEASE_CLAIMS_MAX {
             Verdict::Busy(ErrorCode::LEASE_FULL)
         } else {
             Verdict::Reenter
@@ -204,7 +206,7 @@ impl State {
 
     /// Returns the key's shared copy, or a new one if the key is not in the table yet.
     pub(crate) fn shared_key(&self, key: KeyRef<'_>) -> Key {
-        self.keys.get_entry(&key).map_or_else(|| key.to_key(), |(key, _)| key.clone())
+        self.keys.get_entry(key).map_or_else(|| key.to_key(), |(key, _)| key.clone())
     }
 
     fn enqueue(
@@ -249,7 +251,7 @@ impl State {
     pub(crate) fn cancel(
         &mut self,
         step: &mut Step<'_>,
-        caller: &Caller,
+        caller: &ArchivedCaller,
         release_if_granted: bool,
     ) -> Outcome {
         if let Err(code) = check_acks(caller) {
@@ -265,7 +267,7 @@ impl State {
         let lease = self.leases.get(&ticket.lease).expect("the caller was admitted");
         let outcome = match lease.memory.get(acquire) {
             None if acquire.0 > lease.memory.floor => {
-                self.forestall(step, ticket.lease, acquire);
+                self.forestall(step, ticket, acquire);
                 Outcome::Cancelled { revision }
             }
             Some(record) if record.kind == Kind::Acquire => match record.answer {

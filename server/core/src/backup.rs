@@ -117,10 +117,10 @@ impl Inspector {
 impl State {
     /// Returns what a restore reports about this state. Walks all keys.
     pub fn contents(&self) -> ShardContents {
-        let holds = self.keys.iter().map(|(_, entry)| entry.holds.len()).sum();
-        let waiters = self.keys.iter().map(|(_, entry)| entry.queue.len()).sum();
-        let queued = self.keys.iter().flat_map(|(_, entry)| entry.queue.iter());
-        let queued = queued.filter_map(|(_, waiter)| Some(waiter.own?.ttl_ms));
+        let (holds, waiters) = (self.holds, self.waiters);
+        let queued = self.keys.iter().filter_map(|(_, entry)| {
+            entry.queue.iter().filter_map(|(_, waiter)| Some(waiter.own?.ttl_ms)).max()
+        });
         let ttl_ms_max = self.leases().map(|(_, ttl_ms)| ttl_ms).chain(queued).max().unwrap_or(0);
         // If this cluster was itself restored, clients of the former one may rely on their locks for as
         // long as it waits.

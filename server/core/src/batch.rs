@@ -7,7 +7,10 @@
 use alloc::vec::Vec;
 
 use leasehold_protocol::codec;
-use leasehold_protocol::command::Command;
+use leasehold_protocol::command::{ArchivedCommand, Command};
+use rkyv::Deserialize;
+use rkyv::api::low::{LowDeserializer, deserialize};
+use rkyv::rancor::Failure;
 
 use crate::deferred::GRANTS_MAX;
 
@@ -26,6 +29,16 @@ pub struct Batch {
     pub wall_ms: u64,
     /// The commands, in the order in which they are applied.
     pub commands: Vec<Command>,
+}
+
+/// An encoded batch that was validated, to be applied without copying its commands.
+pub struct BatchView<'a> {
+    /// See `Batch`.
+    pub wall_ms: u64,
+    /// Maximum number of holds that each command grants to waiters.
+    pub grants_max: usize,
+    /// See `Batch`.
+    pub commands: Vec<&'a ArchivedCommand>,
 }
 
 /// Why a batch cannot be decoded.
@@ -51,19 +64,23 @@ impl Batch {
         writer.finish()
     }
 
-    /// Returns the maximum number of holds that each command of an encoded batch grants to waiters.
-    pub fn grants_max(bytes: &[u8]) -> usize {
-        if bytes.first() == Some(&UNLIMITED_VERSION) { usize::MAX } else { GRANTS_MAX }
-    }
-
-    /// Decodes what `encode` wrote. The input is not trusted: every command is validated, and no
-    /// memory is allocated for counts and lengths that exceed the input.
+    /// Decodes what `encode` wrote.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        match bytes.first() {
-            Some(&(UNLIMITED_VERSION | BATCH_VERSION)) => {}
+        let BatchView { wall_ms, commands, .. } = BatchView::of(bytes)?;
+        Ok(Self { wall_ms, commands: commands.into_iter().map(native).collect() })
+    }
+}
+
+impl<'a> BatchView<'a> {
+    /// Reads what `Batch::encode` wrote. The input is not trusted: every command is validated, and no
+    /// memory is allocated for counts and lengths that exceed the input.
+    pub fn of(bytes: &'a [u8]) -> Result<Self, DecodeError> {
+        let grants_max = match bytes.first() {
+            Some(&UNLIMITED_VERSION) => usize::MAX,
+            Some(&BATCH_VERSION) => GRANTS_MAX,
             Some(&version) => return Err(DecodeError::Version(version)),
             None => return Err(DecodeError::Length),
-        }
+        };
         let (header, mut rest) = bytes.split_at_checked(HEADER_LEN).ok_or(DecodeError::Length)?;
         let wall_ms = u64::from_le_bytes(header[1..9].try_into().expect("8 bytes"));
         let count = u32::from_le_bytes(header[COUNT_AT].try_into().expect("4 bytes"));
@@ -72,12 +89,23 @@ impl Batch {
             let (len, after) = rest.split_first_chunk().ok_or(DecodeError::Length)?;
             let len = u32::from_le_bytes(*len) as usize;
             let (archive, after) = after.split_at_checked(len).ok_or(DecodeError::Length)?;
-            let command = codec::decode(archive).map_err(|_| DecodeError::Malformed(index))?;
-            commands.push(command);
+            commands.push(access(archive).ok_or(DecodeError::Malformed(index))?);
             rest = after;
         }
-        if rest.is_empty() { Ok(Self { wall_ms, commands }) } else { Err(DecodeError::Length) }
+        let view = Self { wall_ms, grants_max, commands };
+        if rest.is_empty() { Ok(view) } else { Err(DecodeError::Length) }
     }
+}
+
+/// Validates the archive of a command.
+pub(crate) fn access(archive: &[u8]) -> Option<&ArchivedCommand> {
+    rkyv::access::<_, Failure>(archive).ok()
+}
+
+/// Copies a value out of a valid archive.
+#[inline]
+pub(crate) fn native<T>(archived: &impl Deserialize<T, LowDeserializer<Failure>>) -> T {
+    deserialize(archived).expect("it was validated")
 }
 
 /// Builds a batch's bytes one command at a time.

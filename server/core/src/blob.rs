@@ -6,6 +6,10 @@ use alloc::string::String;
 use core::cmp::Ordering;
 use core::ops::Deref;
 
+use leasehold_protocol::error::ErrorCode;
+use leasehold_protocol::limits::KEY_LEN_MAX;
+use leasehold_protocol::shard;
+
 use crate::cow::Probe;
 use crate::hash::Mix;
 
@@ -21,10 +25,31 @@ impl Probe<Name> for [u8] {
 /// A key, shared by every table that contains it. Sorted by hash first, so that a look-up compares
 /// integers in the tree node instead of bytes behind pointers. Listings use a separate table that
 /// is sorted by name.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, Eq)]
 pub(crate) struct Key {
     hash: u64,
     name: Name,
+}
+
+impl Ord for Key {
+    #[inline]
+    fn cmp(&self, other: &Self) -> Ordering {
+        KeyRef::from(self).cmp_with(other)
+    }
+}
+
+impl PartialEq for Key {
+    #[inline]
+    fn eq(&self, other: &Self) -> bool {
+        self.cmp(other).is_eq()
+    }
+}
+
+impl PartialOrd for Key {
+    #[inline]
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
 }
 
 /// A borrowed key, for look-ups.
@@ -39,18 +64,36 @@ impl<'a> KeyRef<'a> {
         Self { hash: Mix::new(0).bytes(name).done(), name }
     }
 
+    pub(crate) fn hash(self) -> u64 {
+        self.hash
+    }
+
     pub(crate) fn to_key(self) -> Key {
         Key { hash: self.hash, name: self.name.into() }
     }
 }
 
+impl<'a> From<&'a Key> for KeyRef<'a> {
+    fn from(key: &'a Key) -> Self {
+        Self { hash: key.hash, name: &key.name }
+    }
+}
+
 impl Probe<Key> for KeyRef<'_> {
+    #[inline]
     fn cmp_with(&self, key: &Key) -> Ordering {
-        self.hash.cmp(&key.hash).then_with(|| self.name.cmp(&key.name))
+        if self.hash != key.hash || core::ptr::eq(self.name, &raw const *key.name) {
+            return self.hash.cmp(&key.hash);
+        }
+        self.name.cmp(&key.name)
     }
 }
 
 impl Key {
+    pub(crate) fn hash(&self) -> u64 {
+        self.hash
+    }
+
     pub(crate) fn name(&self) -> &Name {
         &self.name
     }
@@ -62,6 +105,12 @@ impl Deref for Key {
     fn deref(&self) -> &[u8] {
         &self.name
     }
+}
+
+/// Checks a key as the protocol does. Most are ASCII, which is quicker to recognise than UTF-8.
+pub(crate) fn check_key(key: &[u8]) -> Result<(), ErrorCode> {
+    let is_plain = (1..=KEY_LEN_MAX).contains(&key.len()) && key.is_ascii();
+    if is_plain { Ok(()) } else { shard::check_key(key).map(drop) }
 }
 
 /// Bytes that may be empty. Empty ones need no allocation.

@@ -6,7 +6,7 @@
 //! client can get the key in between. It never waits, because two holders that wait for each other
 //! would wait for ever.
 
-use leasehold_protocol::command::Caller;
+use leasehold_protocol::command::ArchivedCaller;
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::event::{EndReason, EventKind};
 use leasehold_protocol::ids::{LeaseId, Mode, Revision, Token};
@@ -23,7 +23,7 @@ impl State {
     pub(crate) fn convert(
         &mut self,
         step: &mut Step<'_>,
-        caller: &Caller,
+        caller: &ArchivedCaller,
         key: &[u8],
         token: Token,
         mode: Mode,

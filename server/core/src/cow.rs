@@ -16,8 +16,11 @@
 use alloc::rc::Rc;
 use alloc::vec::Vec;
 use core::cmp::Ordering;
+use core::mem::replace;
 use core::ops::Bound;
 use core::slice::from_ref;
+
+use crate::rare::Empty;
 
 /// Maximum number of entries of a leaf, and of children of an inner node.
 const NODE_LEN_MAX: usize = 32;
@@ -25,29 +28,22 @@ const NODE_LEN_MAX: usize = 32;
 const NODE_LEN_SMALL: usize = NODE_LEN_MAX / 4;
 
 /// Something that an entry can be looked up by: its key, or a value that sorts like the key.
-pub(crate) trait Probe<K> {
+pub trait Probe<K> {
     /// Compares this with a key.
     fn cmp_with(&self, key: &K) -> Ordering;
 }
 
 impl<K: Ord> Probe<K> for K {
+    #[inline]
     fn cmp_with(&self, key: &K) -> Ordering {
         self.cmp(key)
     }
 }
 
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 enum Node<K, V> {
-    Leaf(Leaf<K, V>),
+    Leaf(Vec<(K, V)>),
     Inner(Vec<Child<K, V>>),
-}
-
-/// Keys and values are stored apart, so that a search reads only the keys, which lie close
-/// together.
-#[derive(Clone, Debug)]
-struct Leaf<K, V> {
-    keys: Vec<K>,
-    values: Vec<V>,
 }
 
 #[derive(Clone, Debug)]
@@ -57,9 +53,10 @@ struct Child<K, V> {
     node: Rc<Node<K, V>>,
 }
 
-/// See the module documentation.
+/// An ordered map whose clones share what they have in common. Keys that only rise, such as ids,
+/// fill its nodes completely, and it never grows by more than a few nodes at once.
 #[derive(Clone, Debug)]
-pub(crate) struct Map<K, V> {
+pub struct Map<K, V> {
     root: Root<K, V>,
 }
 
@@ -68,8 +65,9 @@ pub(crate) struct Map<K, V> {
 #[derive(Clone, Debug)]
 enum Root<K, V> {
     Empty,
-    One(K, V),
-    Tree(Rc<Node<K, V>>),
+    One((K, V)),
+    /// With the number of its entries.
+    Tree(Rc<Node<K, V>>, usize),
 }
 
 impl<K, V> Default for Map<K, V> {
@@ -78,207 +76,210 @@ impl<K, V> Default for Map<K, V> {
     }
 }
 
+impl<K: 'static, V: 'static> Empty for Map<K, V> {
+    const EMPTY: &Self = &Self { root: Root::Empty };
+}
+
+/// A copy has the same capacity, because it is made in order to be changed.
+impl<K: Clone, V: Clone> Clone for Node<K, V> {
+    #[cold]
+    fn clone(&self) -> Self {
+        fn copy<T: Clone>(items: &Vec<T>) -> Vec<T> {
+            let mut copy = Vec::with_capacity(items.capacity());
+            copy.extend_from_slice(items);
+            copy
+        }
+        match self {
+            Self::Leaf(entries) => Self::Leaf(copy(entries)),
+            Self::Inner(children) => Self::Inner(copy(children)),
+        }
+    }
+}
+
 impl<K, V> Node<K, V> {
     fn len(&self) -> usize {
         match self {
-            Self::Leaf(leaf) => leaf.keys.len(),
+            Self::Leaf(entries) => entries.len(),
             Self::Inner(children) => children.iter().map(|child| child.len).sum(),
         }
     }
 
     fn width(&self) -> usize {
         match self {
-            Self::Leaf(leaf) => leaf.keys.len(),
+            Self::Leaf(entries) => entries.len(),
             Self::Inner(children) => children.len(),
         }
     }
+
+    fn first_leaf(&self) -> &[(K, V)] {
+        match self {
+            Self::Leaf(entries) => entries,
+            Self::Inner(children) => children[0].node.first_leaf(),
+        }
+    }
+
+    fn last_leaf(&self) -> &[(K, V)] {
+        match self {
+            Self::Leaf(entries) => entries,
+            Self::Inner(children) => children[children.len() - 1].node.last_leaf(),
+        }
+    }
+}
+
+/// Searches the sorted items of a node. `cmp` compares what is wanted with an item.
+///
+/// In strides, because in a binary search each step would wait for the memory of the one before. The
+/// last item comes first, because numbers and ids rise.
+#[inline]
+fn search<T>(items: &[T], cmp: impl Fn(&T) -> Ordering) -> Result<usize, usize> {
+    const STRIDE: usize = 6;
+    if items.last().is_none_or(|last| cmp(last).is_gt()) {
+        return Err(items.len());
+    }
+    let mut index = 0;
+    while items.get(index + STRIDE).is_some_and(|item| cmp(item).is_ge()) {
+        index += STRIDE;
+    }
+    while cmp(&items[index]).is_gt() {
+        index += 1;
+    }
+    if cmp(&items[index]).is_eq() { Ok(index) } else { Err(index) }
 }
 
 /// Returns the index of the child that a key belongs to: the last whose lower bound is not above
 /// it.
+#[inline]
 fn child_index<K, V, Q: Probe<K> + ?Sized>(children: &[Child<K, V>], key: &Q) -> usize {
-    children.partition_point(|child| key.cmp_with(&child.first).is_ge()).saturating_sub(1)
+    let found = search(children, |child| key.cmp_with(&child.first));
+    found.unwrap_or_else(|index| index.saturating_sub(1))
 }
 
-impl<K, V> Leaf<K, V> {
-    fn find<Q: Probe<K> + ?Sized>(&self, key: &Q) -> Result<usize, usize> {
-        self.keys.binary_search_by(|other| key.cmp_with(other).reverse())
-    }
-
-    fn get(&self, index: usize) -> Option<(&K, &V)> {
-        Some((self.keys.get(index)?, self.values.get(index)?))
-    }
-
-    /// Returns the entries from `index` on.
-    fn iter_from(&self, index: usize) -> LeafIter<'_, K, V> {
-        self.keys[index..].iter().zip(&self.values[index..])
-    }
-
-    /// Splits off the right half of a leaf that has become too wide.
-    fn split(&mut self) -> Option<Self> {
-        let keys = split(&mut self.keys)?;
-        let values = split(&mut self.values).expect("as many values as keys");
-        Some(Self { keys, values })
-    }
+/// Returns the index of a key's entry, or else the index that it would have.
+#[inline]
+fn find<K, V, Q: Probe<K> + ?Sized>(entries: &[(K, V)], key: &Q) -> Result<usize, usize> {
+    search(entries, |(other, _)| key.cmp_with(other))
 }
 
-type LeafIter<'a, K, V> = core::iter::Zip<core::slice::Iter<'a, K>, core::slice::Iter<'a, V>>;
+/// Returns the number of entries whose keys are not above this one.
+fn count_upto<K, V, Q: Probe<K> + ?Sized>(entries: &[(K, V)], key: &Q) -> usize {
+    find(entries, key).map_or_else(|index| index, |index| index + 1)
+}
+
+fn parts<K, V>((key, value): &(K, V)) -> (&K, &V) {
+    (key, value)
+}
 
 impl<K, V> Map<K, V> {
     /// Number of entries.
-    pub(crate) fn len(&self) -> usize {
+    pub fn len(&self) -> usize {
         match &self.root {
             Root::Empty => 0,
-            Root::One(..) => 1,
-            Root::Tree(root) => root.len(),
+            Root::One(_) => 1,
+            Root::Tree(_, len) => *len,
         }
     }
 
     /// True if there is no entry.
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         matches!(self.root, Root::Empty)
     }
 
-    /// Returns the entry of a map that has only one, if `wanted` accepts its key.
-    fn only(&self, wanted: impl Fn(&K) -> bool) -> Option<(&K, &V)> {
+    /// Returns the leaf that `choose` picks from the tree, or all entries if there is no tree.
+    fn leaf<'a>(&'a self, choose: impl FnOnce(&'a Node<K, V>) -> &'a [(K, V)]) -> &'a [(K, V)] {
         match &self.root {
-            Root::One(key, value) if wanted(key) => Some((key, value)),
-            _ => None,
+            Root::Empty => &[],
+            Root::One(entry) => from_ref(entry),
+            Root::Tree(root, _) => choose(root),
         }
+    }
+
+    /// Returns the leaf that a key belongs to. Shows each inner node on the way to `pass`, with the
+    /// index of the child that comes next.
+    fn descend<'a, Q: Probe<K> + ?Sized>(
+        &'a self,
+        key: &Q,
+        mut pass: impl FnMut(&'a [Child<K, V>], usize),
+    ) -> &'a [(K, V)] {
+        self.leaf(|mut node| {
+            loop {
+                match node {
+                    Node::Leaf(entries) => return entries,
+                    Node::Inner(children) => {
+                        let index = child_index(children, key);
+                        pass(children, index);
+                        node = &children[index].node;
+                    }
+                }
+            }
+        })
     }
 
     /// Returns the entry of a key.
-    pub(crate) fn get_entry<Q>(&self, key: &Q) -> Option<(&K, &V)>
-    where
-        Q: Probe<K> + ?Sized,
-    {
-        let Root::Tree(root) = &self.root else {
-            return self.only(|only| key.cmp_with(only).is_eq());
-        };
-        let mut node = root;
-        loop {
-            match &**node {
-                Node::Inner(children) => node = &children[child_index(children, key)].node,
-                Node::Leaf(leaf) => return leaf.get(leaf.find(key).ok()?),
-            }
-        }
+    pub fn get_entry<Q: Probe<K> + ?Sized>(&self, key: &Q) -> Option<(&K, &V)> {
+        let entries = self.descend(key, |_, _| {});
+        find(entries, key).ok().map(|index| parts(&entries[index]))
     }
 
     /// Returns the value of a key.
-    pub(crate) fn get<Q>(&self, key: &Q) -> Option<&V>
-    where
-        Q: Probe<K> + ?Sized,
-    {
+    pub fn get<Q: Probe<K> + ?Sized>(&self, key: &Q) -> Option<&V> {
         self.get_entry(key).map(|(_, value)| value)
     }
 
     /// Returns the number of entries below a key.
-    pub(crate) fn rank<Q>(&self, key: &Q) -> usize
-    where
-        Q: Probe<K> + ?Sized,
-    {
-        let Root::Tree(root) = &self.root else {
-            return usize::from(self.only(|only| key.cmp_with(only).is_gt()).is_some());
-        };
-        let mut node = root;
+    pub(crate) fn rank<Q: Probe<K> + ?Sized>(&self, key: &Q) -> usize {
         let mut below = 0;
-        loop {
-            match &**node {
-                Node::Inner(children) => {
-                    let index = child_index(children, key);
-                    below += children[..index].iter().map(|child| child.len).sum::<usize>();
-                    node = &children[index].node;
-                }
-                Node::Leaf(leaf) => return below + leaf.find(key).unwrap_or_else(|index| index),
-            }
-        }
+        let entries = self.descend(key, |children, index| {
+            below += children[..index].iter().map(|child| child.len).sum::<usize>();
+        });
+        below + find(entries, key).unwrap_or_else(|index| index)
     }
 
     /// Returns the last entry.
-    pub(crate) fn last(&self) -> Option<(&K, &V)> {
-        let Root::Tree(root) = &self.root else { return self.only(|_| true) };
-        let mut node = root;
-        loop {
-            match &**node {
-                Node::Inner(children) => node = &children.last()?.node,
-                Node::Leaf(leaf) => return leaf.get(leaf.keys.len() - 1),
-            }
-        }
+    pub fn last(&self) -> Option<(&K, &V)> {
+        self.leaf(Node::last_leaf).last().map(parts)
     }
 
     /// Returns the first entry.
-    pub(crate) fn first(&self) -> Option<(&K, &V)> {
-        let Root::Tree(root) = &self.root else { return self.only(|_| true) };
-        let mut node = root;
-        loop {
-            match &**node {
-                Node::Inner(children) => node = &children.first()?.node,
-                Node::Leaf(leaf) => return leaf.get(0),
-            }
-        }
+    pub fn first(&self) -> Option<(&K, &V)> {
+        self.leaf(Node::first_leaf).first().map(parts)
     }
 
     /// Iterates over all entries in order.
-    pub(crate) fn iter(&self) -> Iter<'_, K, V> {
-        let mut iter = Iter { inner: Vec::new(), leaf: [].iter().zip(&[]) };
-        match &self.root {
-            Root::Empty => {}
-            Root::One(key, value) => iter.leaf = from_ref(key).iter().zip(from_ref(value)),
-            Root::Tree(root) => iter.descend_first(root),
-        }
-        iter
+    #[expect(clippy::iter_without_into_iter, reason = "the method is not public")]
+    pub(crate) fn iter(&self) -> Iter<'_, K, V>
+    where
+        K: Ord,
+    {
+        Iter { map: self, leaf: self.leaf(Node::first_leaf), taken: 0 }
     }
 
     /// Iterates over the entries from a bound on, in order.
-    pub(crate) fn iter_from<Q>(&self, from: Bound<&Q>) -> Iter<'_, K, V>
+    pub fn iter_from<Q: Probe<K> + ?Sized>(&self, from: Bound<&Q>) -> Iter<'_, K, V>
     where
-        Q: Probe<K> + ?Sized,
+        K: Ord,
     {
-        let key = match from {
-            Bound::Unbounded => return self.iter(),
-            Bound::Included(key) | Bound::Excluded(key) => key,
+        let (Bound::Included(key) | Bound::Excluded(key)) = from else { return self.iter() };
+        let mut right = None;
+        let leaf = self.descend(key, |children, index| right = children.get(index + 1).or(right));
+        let taken = match find(leaf, key) {
+            Ok(index) if matches!(from, Bound::Excluded(_)) => index + 1,
+            Ok(index) | Err(index) => index,
         };
-        let mut iter = Iter { inner: Vec::new(), leaf: [].iter().zip(&[]) };
-        let Root::Tree(root) = &self.root else {
-            let excluded = matches!(from, Bound::Excluded(_));
-            let inside = |only: &K| match key.cmp_with(only) {
-                Ordering::Less => true,
-                Ordering::Equal => !excluded,
-                Ordering::Greater => false,
-            };
-            return if self.only(inside).is_some() { self.iter() } else { iter };
+        let leaf = match right {
+            Some(right) if taken == leaf.len() => right.node.first_leaf(),
+            _ => &leaf[taken..],
         };
-        let mut node = root;
-        loop {
-            match &**node {
-                Node::Inner(children) => {
-                    let index = child_index(children, key);
-                    iter.inner.push(children[index + 1..].iter());
-                    node = &children[index].node;
-                }
-                Node::Leaf(leaf) => {
-                    let index = match leaf.find(key) {
-                        Ok(index) if matches!(from, Bound::Excluded(_)) => index + 1,
-                        Ok(index) | Err(index) => index,
-                    };
-                    iter.leaf = leaf.iter_from(index);
-                    return iter;
-                }
-            }
-        }
+        Iter { map: self, leaf, taken: 0 }
     }
 }
 
 impl<K: Ord + Clone, V: Clone> Map<K, V> {
     /// Returns a mutable reference to a key's value.
-    pub(crate) fn get_mut<Q>(&mut self, key: &Q) -> Option<&mut V>
-    where
-        Q: Probe<K> + ?Sized,
-    {
+    pub fn get_mut<Q: Probe<K> + ?Sized>(&mut self, key: &Q) -> Option<&mut V> {
         let mut node = match &mut self.root {
             Root::Empty => return None,
-            Root::One(only, value) => return key.cmp_with(only).is_eq().then_some(value),
-            Root::Tree(root) => root,
+            Root::One((only, value)) => return key.cmp_with(only).is_eq().then_some(value),
+            Root::Tree(root, _) => root,
         };
         loop {
             match Rc::make_mut(node) {
@@ -286,109 +287,150 @@ impl<K: Ord + Clone, V: Clone> Map<K, V> {
                     let index = child_index(children, key);
                     node = &mut children[index].node;
                 }
-                Node::Leaf(leaf) => {
-                    let index = leaf.find(key).ok()?;
-                    return Some(&mut leaf.values[index]);
+                Node::Leaf(entries) => {
+                    let index = find(entries, key).ok()?;
+                    return Some(&mut entries[index].1);
                 }
             }
         }
     }
 
     /// Sets a key's value; returns the previous one.
-    pub(crate) fn insert(&mut self, key: K, value: V) -> Option<V> {
-        let root = match &mut self.root {
+    pub fn insert(&mut self, key: K, value: V) -> Option<V> {
+        match &mut self.root {
             Root::Empty => {
-                self.root = Root::One(key, value);
+                self.root = Root::One((key, value));
                 return None;
             }
-            Root::One(only, former) if *only == key => {
-                return Some(core::mem::replace(former, value));
-            }
-            Root::One(..) => self.plant(),
-            Root::Tree(root) => root,
-        };
-        let (old, split) = insert_below(root, key, value);
-        if let Some(right) = split {
-            let left = Child { first: first_key(root), len: root.len(), node: Rc::clone(root) };
-            self.root = Root::Tree(Rc::new(Node::Inner(alloc::vec![left, right])));
+            Root::One((only, former)) if *only == key => return Some(replace(former, value)),
+            Root::One(_) => self.plant(),
+            Root::Tree(..) => {}
         }
-        old
+        let Root::Tree(root, len) = &mut self.root else { unreachable!("it was planted") };
+        let mut right = None;
+        let former = insert_below(root, true, (key, value), &mut right);
+        *len += usize::from(former.is_none());
+        if let Some(right) = right {
+            let left = Child { first: first_key(root), len: root.len(), node: Rc::clone(root) };
+            *root = Rc::new(Node::Inner(alloc::vec![left, right]));
+        }
+        former
     }
 
     /// Turns the map's only entry into a tree.
-    fn plant(&mut self) -> &mut Rc<Node<K, V>> {
-        let mut leaf = Leaf { keys: Vec::with_capacity(4), values: Vec::with_capacity(4) };
-        if let Root::One(key, value) = core::mem::replace(&mut self.root, Root::Empty) {
-            leaf.keys.push(key);
-            leaf.values.push(value);
+    fn plant(&mut self) {
+        let mut entries = Vec::with_capacity(4);
+        if let Root::One(entry) = replace(&mut self.root, Root::Empty) {
+            entries.push(entry);
         }
-        self.root = Root::Tree(Rc::new(Node::Leaf(leaf)));
-        match &mut self.root {
-            Root::Tree(root) => root,
-            _ => unreachable!("it was planted"),
-        }
+        self.root = Root::Tree(Rc::new(Node::Leaf(entries)), 1);
     }
 
     /// Removes a key; returns its value.
-    pub(crate) fn remove<Q>(&mut self, key: &Q) -> Option<V>
-    where
-        Q: Probe<K> + ?Sized,
-    {
-        let root = match &mut self.root {
-            Root::Tree(root) => root,
-            Root::One(only, _) if key.cmp_with(only).is_eq() => {
-                let only = core::mem::replace(&mut self.root, Root::Empty);
-                return if let Root::One(_, value) = only { Some(value) } else { None };
+    pub fn remove<Q: Probe<K> + ?Sized>(&mut self, key: &Q) -> Option<V> {
+        self.remove_if(key, |_| true)
+    }
+
+    /// Removes a key if `unwanted` accepts its value; returns that value.
+    pub(crate) fn remove_if<Q: Probe<K> + ?Sized>(
+        &mut self,
+        key: &Q,
+        unwanted: impl FnOnce(&V) -> bool,
+    ) -> Option<V> {
+        match &mut self.root {
+            Root::Tree(root, len) => {
+                let removed = remove_below(root, key, unwanted)?;
+                *len -= 1;
+                if root.width() <= 1 {
+                    self.prune();
+                }
+                Some(removed)
             }
-            _ => return None,
-        };
-        let removed = remove_below(root, key);
-        if root.width() == 1 {
+            Root::One((only, value)) => {
+                if key.cmp_with(only).is_ne() || !unwanted(value) {
+                    return None;
+                }
+                let only = replace(&mut self.root, Root::Empty);
+                if let Root::One((_, value)) = only { Some(value) } else { None }
+            }
+            Root::Empty => None,
+        }
+    }
+
+    /// Removes the entries above `after` and up to `upto` that `unwanted` accepts. It sees them in no
+    /// particular order, and may see those again that it has not accepted.
+    pub(crate) fn remove_between(
+        &mut self,
+        (after, upto): (&K, &K),
+        mut unwanted: impl FnMut(&K, &V) -> bool,
+    ) {
+        match &mut self.root {
+            Root::Tree(root, len) => {
+                *len -= remove_between_below(root, (after, upto), &mut unwanted);
+                self.prune();
+            }
+            Root::One((key, value)) => {
+                if after < key && &*key <= upto && unwanted(key, value) {
+                    self.root = Root::Empty;
+                }
+            }
+            Root::Empty => {}
+        }
+    }
+
+    /// Removes the levels at the top that do not branch.
+    fn prune(&mut self) {
+        while let Root::Tree(root, len) = &self.root {
             self.root = match &**root {
-                Node::Inner(children) => Root::Tree(Rc::clone(&children[0].node)),
-                Node::Leaf(leaf) => Root::One(leaf.keys[0].clone(), leaf.values[0].clone()),
+                node if node.width() > 1 => return,
+                node if node.width() == 0 => Root::Empty,
+                Node::Inner(children) => Root::Tree(Rc::clone(&children[0].node), *len),
+                Node::Leaf(entries) => Root::One(entries[0].clone()),
             };
         }
-        removed
     }
 }
 
 fn first_key<K: Clone, V>(node: &Node<K, V>) -> K {
     match node {
-        Node::Leaf(leaf) => leaf.keys[0].clone(),
+        Node::Leaf(entries) => entries[0].0.clone(),
         Node::Inner(children) => children[0].first.clone(),
     }
 }
 
-/// Inserts an entry. Returns the previous value and, if the node had to be split, its new right
-/// neighbour.
+/// Inserts an entry, and returns the previous value. `is_last` says that the node has no right
+/// neighbour. If it has to be split, its new one is left in `right`.
 fn insert_below<K: Ord + Clone, V: Clone>(
     node: &mut Rc<Node<K, V>>,
-    key: K,
-    value: V,
-) -> (Option<V>, Option<Child<K, V>>) {
+    is_last: bool,
+    entry: (K, V),
+    right: &mut Option<Child<K, V>>,
+) -> Option<V> {
     match Rc::make_mut(node) {
-        Node::Leaf(leaf) => match leaf.find(&key) {
-            Ok(index) => (Some(core::mem::replace(&mut leaf.values[index], value)), None),
+        Node::Leaf(entries) => match find(entries, &entry.0) {
+            Ok(index) => Some(replace(&mut entries[index].1, entry.1)),
             Err(index) => {
-                leaf.keys.insert(index, key);
-                leaf.values.insert(index, value);
-                (None, leaf.split().map(|right| child_of(Node::Leaf(right))))
+                if let Some(rest) = insert_or_split(entries, index, entry, is_last) {
+                    *right = Some(child_of(Node::Leaf(rest)));
+                }
+                None
             }
         },
         Node::Inner(children) => {
-            let index = child_index(children, &key);
+            let index = child_index(children, &entry.0);
+            let is_last = is_last && index + 1 == children.len();
             let child = &mut children[index];
-            if key < child.first {
-                child.first = key.clone();
+            if index == 0 && entry.0 < child.first {
+                child.first = entry.0.clone();
             }
-            let (old, right) = insert_below(&mut child.node, key, value);
-            child.len += usize::from(old.is_none());
-            if let Some(right) = right {
-                child.len -= right.len;
-                children.insert(index + 1, right);
+            let former = insert_below(&mut child.node, is_last, entry, right);
+            child.len += usize::from(former.is_none());
+            if let Some(new) = right.take() {
+                child.len -= new.len;
+                let rest = insert_or_split(children, index + 1, new, is_last);
+                *right = rest.map(|rest| child_of(Node::Inner(rest)));
             }
-            (old, split(children).map(|right| child_of(Node::Inner(right))))
+            former
         }
     }
 }
@@ -397,37 +439,70 @@ fn child_of<K: Clone, V>(node: Node<K, V>) -> Child<K, V> {
     Child { first: first_key(&node), len: node.len(), node: Rc::new(node) }
 }
 
-/// Splits off the right half if there are too many items.
-fn split<T>(items: &mut Vec<T>) -> Option<Vec<T>> {
-    if items.len() <= NODE_LEN_MAX {
+/// Inserts an item. If the node is full, returns the items of a new right neighbour: half of them,
+/// or only the new one if it is the last of the whole tree, so that rising keys leave full nodes.
+fn insert_or_split<T>(items: &mut Vec<T>, index: usize, item: T, is_last: bool) -> Option<Vec<T>> {
+    if items.len() < NODE_LEN_MAX {
+        items.insert(index, item);
         return None;
     }
-    let mut right = Vec::with_capacity(NODE_LEN_MAX + 1);
-    right.extend(items.drain(NODE_LEN_MAX / 2..));
-    Some(right)
+    let kept = if is_last && index == NODE_LEN_MAX { index } else { NODE_LEN_MAX / 2 };
+    let mut rest = Vec::with_capacity(NODE_LEN_MAX);
+    rest.extend(items.drain(kept..));
+    match index.checked_sub(kept) {
+        Some(index) => rest.insert(index, item),
+        None => items.insert(index, item),
+    }
+    Some(rest)
 }
 
-fn remove_below<K, V, Q>(node: &mut Rc<Node<K, V>>, key: &Q) -> Option<V>
-where
-    K: Clone,
-    V: Clone,
-    Q: Probe<K> + ?Sized,
-{
+fn remove_below<K: Clone, V: Clone, Q: Probe<K> + ?Sized>(
+    node: &mut Rc<Node<K, V>>,
+    key: &Q,
+    unwanted: impl FnOnce(&V) -> bool,
+) -> Option<V> {
     match Rc::make_mut(node) {
-        Node::Leaf(leaf) => {
-            let index = leaf.find(key).ok()?;
-            leaf.keys.remove(index);
-            Some(leaf.values.remove(index))
+        Node::Leaf(entries) => {
+            let index = find(entries, key).ok()?;
+            unwanted(&entries[index].1).then(|| entries.remove(index).1)
         }
         Node::Inner(children) => {
             let index = child_index(children, key);
             let child = &mut children[index];
-            let removed = remove_below(&mut child.node, key)?;
+            let removed = remove_below(&mut child.node, key, unwanted)?;
             child.len -= 1;
             if child.node.width() < NODE_LEN_SMALL {
                 shrink(children, index);
             }
             Some(removed)
+        }
+    }
+}
+
+/// See `Map::remove_between`. Returns the number of removed entries.
+fn remove_between_below<K: Ord + Clone, V: Clone>(
+    node: &mut Rc<Node<K, V>>,
+    (after, upto): (&K, &K),
+    unwanted: &mut impl FnMut(&K, &V) -> bool,
+) -> usize {
+    match Rc::make_mut(node) {
+        Node::Leaf(entries) => {
+            let range = count_upto(entries, after)..count_upto(entries, upto);
+            entries.extract_if(range, |(key, value)| unwanted(key, value)).count()
+        }
+        Node::Inner(children) => {
+            let mut removed = 0;
+            // From the right, because `shrink` moves the children after the one that it is given.
+            for index in (child_index(children, after)..=child_index(children, upto)).rev() {
+                let child = &mut children[index];
+                let count = remove_between_below(&mut child.node, (after, upto), unwanted);
+                child.len -= count;
+                removed += count;
+                if child.node.width() < NODE_LEN_SMALL {
+                    shrink(children, index);
+                }
+            }
+            removed
         }
     }
 }
@@ -452,60 +527,37 @@ fn shrink<K: Clone, V: Clone>(children: &mut Vec<Child<K, V>>, index: usize) {
     let right = children.remove(left + 1);
     children[left].len += right.len;
     match (Rc::make_mut(&mut children[left].node), Rc::unwrap_or_clone(right.node)) {
-        (Node::Leaf(into), Node::Leaf(mut from)) => {
-            into.keys.append(&mut from.keys);
-            into.values.append(&mut from.values);
-        }
+        (Node::Leaf(into), Node::Leaf(mut from)) => into.append(&mut from),
         (Node::Inner(into), Node::Inner(mut from)) => into.append(&mut from),
         _ => unreachable!("all leaves are equally deep"),
     }
 }
 
-/// Iterator over the entries in order.
-pub(crate) struct Iter<'a, K, V> {
-    inner: Vec<core::slice::Iter<'a, Child<K, V>>>,
-    leaf: LeafIter<'a, K, V>,
+/// Iterator over the entries in order. Finds each leaf from the root, and so allocates nothing.
+pub struct Iter<'a, K, V> {
+    map: &'a Map<K, V>,
+    /// Empty at the end.
+    leaf: &'a [(K, V)],
+    /// Number of entries taken from the leaf.
+    taken: usize,
 }
 
-impl<'a, K, V> Iter<'a, K, V> {
-    fn descend_first(&mut self, node: &'a Node<K, V>) {
-        let mut node = node;
-        loop {
-            match node {
-                Node::Leaf(leaf) => {
-                    self.leaf = leaf.iter_from(0);
-                    return;
-                }
-                Node::Inner(children) => {
-                    let mut rest = children.iter();
-                    let first = rest.next().expect("an inner node has children");
-                    self.inner.push(rest);
-                    node = &first.node;
-                }
-            }
-        }
-    }
-}
-
-impl<'a, K, V> Iterator for Iter<'a, K, V> {
+impl<'a, K: Ord, V> Iterator for Iter<'a, K, V> {
     type Item = (&'a K, &'a V);
 
     fn next(&mut self) -> Option<Self::Item> {
-        loop {
-            if let Some(entry) = self.leaf.next() {
-                return Some(entry);
-            }
-            match self.inner.last_mut()?.next() {
-                Some(child) => self.descend_first(&child.node),
-                None => drop(self.inner.pop()),
-            }
+        if self.taken == self.leaf.len() {
+            *self = self.map.iter_from(Bound::Excluded(&self.leaf.last()?.0));
         }
+        let entry = self.leaf.get(self.taken)?;
+        self.taken += 1;
+        Some(parts(entry))
     }
 }
 
 /// Iterator over the entries in order, by value. Releases each node as soon as its last entry is
 /// taken.
-pub(crate) struct IntoIter<K, V> {
+pub struct IntoIter<K, V> {
     inner: Vec<alloc::vec::IntoIter<Child<K, V>>>,
     leaf: Option<Rc<Node<K, V>>>,
     /// Number of entries taken from the leaf.
@@ -527,10 +579,10 @@ impl<K: Clone, V: Clone> IntoIter<K, V> {
     }
 
     fn next_of_leaf(&mut self) -> Option<(K, V)> {
-        let Node::Leaf(leaf) = &**self.leaf.as_ref()? else { return None };
-        let (key, value) = leaf.get(self.taken)?;
+        let Node::Leaf(entries) = &**self.leaf.as_ref()? else { return None };
+        let entry = entries.get(self.taken)?;
         self.taken += 1;
-        Some((key.clone(), value.clone()))
+        Some(entry.clone())
     }
 }
 
@@ -560,8 +612,8 @@ impl<K: Clone, V: Clone> IntoIterator for Map<K, V> {
         let mut iter = IntoIter { inner: Vec::new(), leaf: None, taken: 0, only: None };
         match self.root {
             Root::Empty => {}
-            Root::One(key, value) => iter.only = Some((key, value)),
-            Root::Tree(root) => iter.descend(root),
+            Root::One(entry) => iter.only = Some(entry),
+            Root::Tree(root, _) => iter.descend(root),
         }
         iter
     }

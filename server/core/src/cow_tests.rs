@@ -14,10 +14,9 @@ fn depth<V>(node: &Node<u16, V>, from: Option<u16>, below: Option<u16>) -> usize
     let inside =
         |key: u16| from.is_none_or(|from| from <= key) && below.is_none_or(|below| key < below);
     match node {
-        Node::Leaf(leaf) => {
-            let keys = &leaf.keys;
+        Node::Leaf(entries) => {
+            let keys: Vec<_> = entries.iter().map(|(key, _)| *key).collect();
             assert!(!keys.is_empty() && keys.len() <= NODE_LEN_MAX);
-            assert_eq!(keys.len(), leaf.values.len());
             assert!(keys.iter().all(|key| inside(*key)));
             assert!(keys.is_sorted_by(|a, b| a < b));
             1
@@ -47,7 +46,7 @@ fn check(map: &Map<u16, u32>, model: &BTreeMap<u16, u32>) {
     assert!(map.clone().into_iter().eq(model.clone()));
     assert_eq!(map.first(), model.first_key_value());
     assert_eq!(map.last(), model.last_key_value());
-    if let Root::Tree(root) = &map.root {
+    if let Root::Tree(root, _) = &map.root {
         assert!(map.len() > 1, "a single entry needs no tree");
         let depth = depth(root, None, None);
         assert!(depth <= 4, "depth {depth} for {} entries", map.len());
@@ -70,6 +69,7 @@ enum Op {
     InsertRun(u16, u8),
     Remove(u16),
     RemoveRun(u16, u8),
+    RemoveBetween(u16, u16, u16),
     Change(u16),
     Clone,
 }
@@ -81,6 +81,7 @@ fn ops() -> impl Strategy<Value = Vec<Op>> {
         2 => (key(), any::<u8>()).prop_map(|(key, len)| Op::InsertRun(key, len)),
         4 => key().prop_map(Op::Remove),
         2 => (key(), any::<u8>()).prop_map(|(key, len)| Op::RemoveRun(key, len)),
+        1 => (key(), key(), 1_u16..60).prop_map(|(a, b, n)| Op::RemoveBetween(a.min(b), a.max(b), n)),
         2 => key().prop_map(Op::Change),
         1 => Just(Op::Clone),
     ];
@@ -109,6 +110,7 @@ proptest! {
                     key
                 }
                 Op::Remove(key) => {
+                    assert_eq!(map.remove_if(&key, |_| false), None);
                     assert_eq!(map.remove(&key), model.remove(&key));
                     key
                 }
@@ -117,6 +119,12 @@ proptest! {
                         assert_eq!(map.remove(&key), model.remove(&key));
                     }
                     key
+                }
+                Op::RemoveBetween(after, upto, spared) => {
+                    map.remove_between((&after, &upto), |key, _| key % spared != 1);
+                    model.retain(|key, _| *key <= after || *key > upto || key % spared == 1);
+                    check(&map, &model);
+                    upto
                 }
                 Op::Change(key) => {
                     let (one, other) = (map.get_mut(&key), model.get_mut(&key));
@@ -140,6 +148,26 @@ proptest! {
     }
 }
 
+fn leaves(map: &Map<u16, u32>) -> usize {
+    fn count(node: &Node<u16, u32>) -> usize {
+        match node {
+            Node::Leaf(_) => 1,
+            Node::Inner(children) => children.iter().map(|child| count(&child.node)).sum(),
+        }
+    }
+    if let Root::Tree(root, _) = &map.root { count(root) } else { 0 }
+}
+
+#[test]
+fn rising_keys_fill_their_leaves_and_falling_ones_half() {
+    const LEN: u16 = 100 * NODE_LEN_MAX as u16;
+    let mut map = Map::default();
+    (0..LEN).for_each(|key| _ = map.insert(key, 0));
+    assert_eq!(leaves(&map), 100);
+    (LEN..2 * LEN).rev().for_each(|key| _ = map.insert(key, 0));
+    assert!(leaves(&map) <= 301, "{}", leaves(&map));
+}
+
 /// Ids only rise and most entries are removed: the tree must not keep nearly empty nodes for ever.
 #[test]
 fn stays_compact_when_old_keys_go() {
@@ -150,15 +178,6 @@ fn stays_compact_when_old_keys_go() {
             map.remove(&(key - 100));
         }
     }
-    let leaves = |map: &Map<u16, u32>| {
-        fn count(node: &Node<u16, u32>) -> usize {
-            match node {
-                Node::Leaf(_) => 1,
-                Node::Inner(children) => children.iter().map(|child| count(&child.node)).sum(),
-            }
-        }
-        if let Root::Tree(root) = &map.root { count(root) } else { 0 }
-    };
     let (entries, leaves) = (map.len(), leaves(&map));
     assert!(leaves * 4 <= entries, "{leaves} leaves for {entries} entries");
 }

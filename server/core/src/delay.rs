@@ -34,7 +34,7 @@ impl State {
     }
 
     pub(crate) fn end_delay(&mut self, step: &mut Step<'_>, key: &[u8], token: Token) -> Outcome {
-        let found = self.keys.get_entry(&KeyRef::new(key));
+        let found = self.keys.get_entry(KeyRef::new(key));
         let found = found.filter(|(_, entry)| entry.delayed.get(&token.0).is_some());
         let Some(key) = found.map(|(key, _)| key.clone()) else {
             return self.refusal(ErrorCode::NOT_DELAYED, Token(0));
@@ -62,7 +62,7 @@ impl State {
         if let Err(code) = checked {
             return self.refusal(code, Token(0));
         }
-        let Some((key, entry)) = self.keys.get_entry(&KeyRef::new(key)) else {
+        let Some((key, entry)) = self.keys.get_entry(KeyRef::new(key)) else {
             return self.refusal(ErrorCode::NOT_IN_USE, Token(0));
         };
         let (key, floor, former) = (key.clone(), entry.floor, entry.limit);

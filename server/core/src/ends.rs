@@ -5,17 +5,23 @@
 //! evicts in the cheapest way: ends are put into a young generation; when that is full it replaces
 //! the old one, which is dropped as a whole. No search for a victim is needed.
 //!
+//! A generation is a list with a hash table of its places. It is small enough to be copied as a whole
+//! when a frozen view shares it, and to be searched as a whole if a client makes all hashes collide.
+//!
 //! Invariants: each generation's sum is that of its ends' digests; the young one is never full.
 
+use alloc::boxed::Box;
 use alloc::rc::Rc;
+use alloc::vec::Vec;
 
+use hashbrown::HashTable;
 use leasehold_protocol::event::EndReason;
 use leasehold_protocol::ids::{LeaseId, Revision};
 use leasehold_protocol::limits::LAST_ENDS_MAX;
 use leasehold_protocol::reply::LastEnd;
 
 use crate::blob::{Blob, Key, KeyRef};
-use crate::cow::{IntoIter, Map};
+use crate::cow::Probe;
 use crate::digest;
 use crate::hash::Sum;
 use crate::state::{State, Step};
@@ -27,24 +33,49 @@ pub(crate) const GENERATION_LEN: usize = LAST_ENDS_MAX / 2;
 /// See the module documentation. A key may be in both generations: the young one has its last end.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Ends {
-    young: Generation,
-    old: Generation,
+    young: Rc<Generation>,
+    old: Rc<Generation>,
 }
 
 #[derive(Clone, Debug, Default)]
 struct Generation {
-    ends: Map<Key, Rc<End>>,
+    ends: Vec<(Key, End)>,
+    /// Indexes into `ends`, by the hashes of the keys. Never iterated over.
+    places: HashTable<usize>,
     sum: Sum,
 }
 
 impl Generation {
-    fn put(&mut self, key: &Key, end: End) -> Option<Rc<End>> {
-        self.sum.add(digest::end(key, &end));
-        let former = self.ends.insert(key.clone(), Rc::new(end));
-        if let Some(former) = &former {
-            self.sum.sub(digest::end(key, former));
+    /// Stores an end. Returns false if it replaces another one of its key.
+    fn put(&mut self, key: &Key, end: End) -> bool {
+        let Self { ends, places, sum } = self;
+        sum.add(digest::end(key, &end));
+        if let Some(&place) = places.find(key.hash(), |place| ends[*place].0 == *key) {
+            sum.sub(digest::end(key, &ends[place].1));
+            ends[place].1 = end;
+            return false;
         }
-        former
+        places.insert_unique(key.hash(), ends.len(), |place| ends[*place].0.hash());
+        ends.push((key.clone(), end));
+        true
+    }
+
+    fn get(&self, key: KeyRef<'_>) -> Option<&End> {
+        let is_its = |place: &usize| key.cmp_with(&self.ends[*place].0).is_eq();
+        self.places.find(key.hash(), is_its).map(|place| &self.ends[*place].1)
+    }
+
+    /// Iterates over the ends in the order of their keys.
+    fn sorted(self: Rc<Self>) -> impl Iterator<Item = (Key, End)> {
+        let mut places: Vec<usize> = (0..self.ends.len()).collect();
+        places.sort_unstable_by_key(|place| &self.ends[*place].0);
+        places.into_iter().map(move |place| self.ends[place].clone())
+    }
+
+    fn clear(&mut self) {
+        self.ends.clear();
+        self.places.clear();
+        self.sum = Sum::default();
     }
 }
 
@@ -57,9 +88,13 @@ impl Ends {
     }
 
     fn put(&mut self, key: &Key, end: End) {
-        self.young.put(key, end);
+        Rc::make_mut(&mut self.young).put(key, end);
         if self.young.ends.len() == GENERATION_LEN {
-            self.old = core::mem::take(&mut self.young);
+            core::mem::swap(&mut self.young, &mut self.old);
+            match Rc::get_mut(&mut self.young) {
+                Some(unshared) => unshared.clear(),
+                None => self.young = Rc::default(),
+            }
         }
     }
 
@@ -73,16 +108,17 @@ impl Ends {
         if generation.ends.len() >= room {
             return Err("too many last ends");
         }
-        generation.put(key, end).map_or(Ok(()), |_| Err("a last end comes twice"))
+        if Rc::make_mut(generation).put(key, end) { Ok(()) } else { Err("a last end comes twice") }
     }
 
     fn get(&self, key: &KeyRef<'_>) -> Option<&End> {
-        self.young.ends.get(key).or_else(|| self.old.ends.get(key)).map(|end| &**end)
+        self.young.get(*key).or_else(|| self.old.get(*key))
     }
 
     /// Iterates over all ends.
     pub(crate) fn iter(&self) -> Iter {
-        Iter { old: self.old.ends.clone().into_iter(), young: self.young.ends.clone().into_iter() }
+        let both = [(Rc::clone(&self.old), true), (Rc::clone(&self.young), false)].into_iter();
+        Box::new(both.flat_map(|(ends, old)| ends.sorted().map(move |(key, end)| (key, end, old))))
     }
 
     /// Number of stored ends, including those that a later end of the same key hides.
@@ -98,19 +134,7 @@ impl Ends {
 
 /// Iterator over all ends, the old generation first. The flag is true for ends of the old
 /// generation.
-pub(crate) struct Iter {
-    old: IntoIter<Key, Rc<End>>,
-    young: IntoIter<Key, Rc<End>>,
-}
-
-impl Iterator for Iter {
-    type Item = (Key, Rc<End>, bool);
-
-    fn next(&mut self) -> Option<Self::Item> {
-        let old = self.old.next().map(|(key, end)| (key, end, true));
-        old.or_else(|| self.young.next().map(|(key, end)| (key, end, false)))
-    }
-}
+pub(crate) type Iter = Box<dyn Iterator<Item = (Key, End, bool)>>;
 
 impl State {
     /// Stores the end of a hold, replacing the key's previous one. If an operator had forced the hold,
@@ -118,14 +142,14 @@ impl State {
     pub(crate) fn remember_end(
         &mut self,
         step: &Step<'_>,
-        (key, holder, label): (&Key, LeaseId, &Blob),
+        (key, holder, label): (&Key, LeaseId, Blob),
         hold: &Hold,
         reason: &EndReason,
     ) {
         let forced = hold.forced.as_ref().filter(|_| !matches!(reason, EndReason::Forced { .. }));
         let end = End {
             lease: holder,
-            label: label.clone(),
+            label,
             token: hold.token,
             mode: hold.mode,
             reason: forced.map_or_else(|| reason.clone(), |forced| forced.reason()),
@@ -215,7 +239,7 @@ mod tests {
         }
         let mut copy = Ends::default();
         for (key, end, old) in ends.iter() {
-            assert_eq!(copy.restore(&key, (*end).clone(), old), Ok(()));
+            assert_eq!(copy.restore(&key, end, old), Ok(()));
         }
         assert_eq!((copy.len(), copy.young_len(), copy.sum()), (ends.len(), 5, ends.sum()));
         assert!(copy.restore(&key(0), end(1), true).is_err(), "there is no room");

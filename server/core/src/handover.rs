@@ -4,7 +4,6 @@
 //! step, so that between two commands no queue has a satisfiable head, except those of `deferred`.
 //! The events of a step are in this order: what ended, then what was granted because of it.
 
-use alloc::rc::Rc;
 use alloc::vec::Vec;
 use core::slice::from_ref;
 
@@ -14,13 +13,14 @@ use leasehold_protocol::ids::{HoldSetVersion, LeaseId, Mode, Number, Revision, T
 use leasehold_protocol::outcome::{Grant, Outcome};
 
 use crate::blob::{Blob, Key};
+use crate::change::{EndedHold, What};
 use crate::digest;
-use crate::state::{EndedHold, State, Step, TOKEN_MAX};
+use crate::state::{State, Step, TOKEN_MAX};
 use crate::table::{Claim, ClaimId, Hold, KeyState, Lease, Waiter};
 
 impl State {
-    /// Turns an acquire into a hold. The key must admit it, and it must not be in a queue any more.
-    /// `limit` is the key's number of permits, 0 for a lock.
+    /// Turns an acquire into a hold. The key must be in the table and admit it, and it must not be
+    /// in a queue any more. `limit` is the key's number of permits, 0 for a lock.
     pub(crate) fn grant(
         &mut self,
         step: &mut Step<'_>,
@@ -28,7 +28,7 @@ impl State {
         limit: u32,
         acquire: Waiter,
     ) -> Grant {
-        let (before, holder) = self.begin_grant(step, &acquire);
+        let (before, holder) = self.begin_grant(step, &acquire, [(key, acquire.part)]);
         let (token, floor) = self.take_place(step, key, limit, holder, acquire);
         self.told_grant(holder, (token, floor), before)
     }
@@ -39,9 +39,11 @@ impl State {
         step: &mut Step<'_>,
         parts: Vec<(Key, u32, Waiter)>,
     ) -> Grant {
-        let (before, holder) = self.begin_grant(step, &parts[0].2);
+        let keys = parts.iter().map(|(key, _, waiter)| (key, waiter.part));
+        let (before, holder) = self.begin_grant(step, &parts[0].2, keys);
         let mut first = None;
         for (key, limit, waiter) in parts {
+            self.ensure_entry(&key, limit);
             let place = self.take_place(step, &key, limit, holder, waiter);
             first = first.or(Some(place));
         }
@@ -49,16 +51,29 @@ impl State {
     }
 
     /// Raises the hold-set version of the acquiring session, and creates the hold's own lease if
-    /// one was requested. Returns the version before, and the lease that gets the hold.
-    fn begin_grant(&mut self, step: &mut Step<'_>, acquire: &Waiter) -> (u64, LeaseId) {
+    /// one was requested. The lease that gets the holds claims their keys, each given with its index.
+    /// Returns the version before, and that lease.
+    fn begin_grant<'a>(
+        &mut self,
+        step: &mut Step<'_>,
+        acquire: &Waiter,
+        keys: impl IntoIterator<Item = (&'a Key, u32)>,
+    ) -> (u64, LeaseId) {
         self.raise(step);
-        let (before, label) = self.edit_lease(acquire.lease, |lease, _| {
-            lease.version += 1;
-            (lease.version - 1, lease.label.clone())
-        });
-        let Some(own) = acquire.own else { return (before, acquire.lease) };
-        let mut lease = Lease::new(own.ttl_ms, own.secret, label, true);
+        let claim = |holder: &mut Lease| {
+            for (key, part) in keys {
+                holder.claims.insert((acquire.number.0, part), Claim::Hold(key.clone()));
+            }
+        };
+        let session = self.raise_version(acquire.lease);
+        let before = session.version - 1;
+        let Some(own) = acquire.own else {
+            claim(session);
+            return (before, acquire.lease);
+        };
+        let mut lease = Lease::new(own.ttl_ms, own.secret, session.label.clone(), true);
         lease.version = 1;
+        claim(&mut lease);
         (before, self.mint(step, lease))
     }
 
@@ -85,18 +100,21 @@ impl State {
         assert!(self.last_token < TOKEN_MAX, "the caller checked the counter");
         self.last_token += 1;
         let token = Token(self.last_token);
-        let floor = self.floor_for(key, acquire.mode, token);
         let Waiter { number, part, mode, value, delay_ms, .. } = acquire;
-        let lease = self.leases.lease_mut(holder).expect("who is granted to is live");
-        lease.claims.insert((number.0, part), Claim::Hold(key.clone()));
+        let told_value = value.share();
         self.claims += 1;
         self.holds += 1;
-        let entry = self.entry_to_grant(key);
+        let entry = self.keys.entry_mut(key).expect("the caller has added the key");
+        self.sum.sub(digest::own(key, entry));
         assert!(!entry.is_taken() || entry.limit == limit, "a semaphore has one limit at a time");
         entry.limit = limit;
         assert!(entry.admits(mode), "incompatible holds never meet (G1)");
-        let permits = mode.permit_count().unwrap_or(0);
-        let slots = entry.taken.take_lowest(permits, limit);
+        let permits = mode.permit_count();
+        let slots =
+            permits.map_or_else(Vec::new, |permits| entry.taken.take_lowest(permits, limit));
+        // The first of several compatible holds sets the floor for all of them: its own token, which
+        // shuts out every holder before it.
+        let floor = if entry.is_taken() { Token(entry.floor) } else { token };
         entry.floor = if mode == Mode::EXCLUSIVE { 0 } else { floor.0 };
         let hold = Hold {
             token,
@@ -111,35 +129,17 @@ impl State {
             again: Vec::new(),
             asked: None,
         };
-        let mut added = digest::hold(key, holder, &hold);
-        added.add(digest::own(key, entry));
+        self.sum.add(digest::hold(key, holder, &hold));
+        self.sum.add(digest::own(key, entry));
         entry.holds.insert(holder, hold);
-        self.sum.add(added);
-        let key = key.to_vec();
-        let event = EventKind::Granted { key, lease: holder, mode, token, slots, limit };
-        self.emit(step, event);
+        let what = if limit == 0 {
+            What::Locked { key: key.name().clone(), lease: holder, mode, token }
+        } else {
+            let key = key.to_vec();
+            EventKind::Granted { key, lease: holder, mode, token, slots, limit }.into()
+        };
+        self.emit_with(step, what, told_value);
         (token, floor)
-    }
-
-    /// Returns the floor of a grant that is about to be made. The first of several compatible holds
-    /// sets it for all of them: its own token, which shuts out every holder before it.
-    fn floor_for(&self, key: &Key, mode: Mode, token: Token) -> Token {
-        match self.keys.get(key).filter(|entry| entry.is_taken()) {
-            Some(entry) if mode != Mode::EXCLUSIVE => Token(entry.floor),
-            _ => token,
-        }
-    }
-
-    /// Returns the key's entry, creating it if necessary, and subtracts the entry's own part from
-    /// the digest. The caller must add it again after its changes.
-    fn entry_to_grant(&mut self, key: &Key) -> &mut KeyState {
-        if self.keys.get(key).is_none() {
-            self.keys.insert(key.clone(), Rc::default());
-            self.names.insert(key.name().clone(), ());
-        }
-        let entry = self.keys.entry_mut(key).expect("it is there or was made");
-        self.sum.sub(digest::own(key, entry));
-        entry
     }
 
     /// Sets a key's floor and limit and updates the digest.
@@ -172,14 +172,11 @@ impl State {
     /// `others`.
     fn serve(&mut self, step: &mut Step<'_>, key: &Key, others: &mut Vec<Key>) {
         loop {
-            let Some(entry) = self.keys.get(key) else { return };
-            if entry.is_vacant() {
-                self.sum.sub(digest::own(key, entry));
-                self.keys.remove(key);
-                self.names.remove(key.name());
-                self.emit(step, EventKind::Vacant { key: key.to_vec() });
-                return;
+            if let Some(entry) = self.keys.remove_if_vacant(key) {
+                self.sum.sub(digest::own(key, &entry));
+                return self.emit(step, What::Vacant { key: key.name().clone() });
             }
+            let Some(entry) = self.keys.get(key) else { return };
             let Some((_, head)) = entry.queue.first() else { return };
             let is_hopeless = entry.is_hopeless(head.mode);
             if !is_hopeless && !self.can_grant(entry, head) {
@@ -266,8 +263,8 @@ impl State {
         (reason, lost): (EndReason, bool),
     ) -> Hold {
         let hold = self.take_hold(step, key, holder, (reason.clone(), lost));
-        let label = self.leases.get(&holder).map(|lease| lease.label.clone());
-        self.remember_end(step, (key, holder, &label.unwrap_or_default()), &hold, &reason);
+        let label = self.label(step, holder).cloned().unwrap_or_default();
+        self.remember_end(step, (key, holder, label), &hold, &reason);
         let lease = self.leases.lease_mut(holder).expect("a holder is live");
         let claim = lease.claims.remove(&(hold.number.0, hold.part));
         assert!(matches!(claim, Some(Claim::Hold(_))), "a lease knows its holds");
@@ -276,7 +273,7 @@ impl State {
         }
         lease.again -= hold.again.len();
         if lease.own {
-            self.forget_lease(holder);
+            self.forget_lease(step, holder);
             self.emit(step, EventKind::LeaseEnded { lease: holder, reason });
         }
         hold
@@ -295,7 +292,7 @@ impl State {
         let hold = entry.holds.remove(&holder).expect("the caller knows the hold");
         entry.taken.give_back(hold.slots.as_slice());
         self.sum.sub(digest::hold(key, holder, &hold));
-        self.ended_holds.push(EndedHold {
+        step.changes.ended_holds.push(EndedHold {
             lasted_ms: step.wall_ms.saturating_sub(hold.since_ms),
             forced: hold.forced.is_some(),
         });
@@ -305,7 +302,11 @@ impl State {
             self.forced.remove(&hold.token.0);
         }
         let token = hold.token;
-        self.emit(step, EventKind::Ended { key: key.to_vec(), lease: holder, token, reason });
+        let what = match reason {
+            EndReason::Released => What::Released { key: key.name().clone(), lease: holder, token },
+            reason => EventKind::Ended { key: key.to_vec(), lease: holder, token, reason }.into(),
+        };
+        self.emit(step, what);
         if lost && hold.delay_ms > 0 {
             self.begin_delay(step, key, &hold);
         }

@@ -34,20 +34,17 @@ impl Mix {
         Self { hash: fold(self.hash.rotate_left(23) ^ word), len: self.len }
     }
 
+    /// Adds the bytes as little-endian words, the last one filled up with zeroes.
+    #[inline]
     pub(crate) fn bytes(self, bytes: &[u8]) -> Self {
-        let mut mix = self.word(bytes.len() as u64);
-        mix.len += bytes.len();
-        let mut words = bytes.chunks_exact(8);
-        for word in &mut words {
-            mix = mix.word(u64::from_le_bytes(word.try_into().expect("chunks of 8")));
+        let mix = self.word(bytes.len() as u64).taking(bytes.len());
+        let (words, rest) = bytes.as_chunks();
+        let mix = words.iter().fold(mix, |mix, word| mix.word(u64::from_le_bytes(*word)));
+        match bytes.last_chunk() {
+            _ if rest.is_empty() => mix,
+            Some(last) => mix.word(u64::from_le_bytes(*last) >> (64 - 8 * rest.len())),
+            None => mix.word(rest.iter().rfold(0, |word, byte| word << 8 | u64::from(*byte))),
         }
-        let rest = words.remainder();
-        if rest.is_empty() {
-            return mix;
-        }
-        let mut last = [0; 8];
-        last[..rest.len()].copy_from_slice(rest);
-        mix.word(u64::from_le_bytes(last))
     }
 
     /// Counts memory that the item takes beyond `ITEM_SIZE` and the byte strings in the hash.

@@ -23,6 +23,7 @@ use crate::cow::IntoIter;
 use crate::digest;
 use crate::ends::{self, GENERATION_LEN};
 use crate::hash::Sum;
+use crate::keys;
 use crate::memory::{Answer, Kind};
 use crate::slots::{self, Taken};
 use crate::state::{State, TOKEN_MAX};
@@ -51,7 +52,7 @@ pub fn check(state: &State) -> Result<(), String> {
 pub(crate) struct Checker {
     state: State,
     leases: IntoIter<LeaseId, Rc<Lease>>,
-    keys: IntoIter<Key, Rc<KeyState>>,
+    keys: keys::Iter,
     deferred: IntoIter<u64, Key>,
     ends: ends::Iter,
     totals: Totals,
@@ -77,7 +78,7 @@ impl Checker {
     pub(crate) fn new(state: &State) -> Result<Self, String> {
         check_counters(state)?;
         let leases = state.leases.clone().into_iter();
-        let keys = state.keys.clone().into_iter();
+        let keys = state.keys.iter();
         let (deferred, ends) = (state.deferred.iter(), state.ends.iter());
         Ok(Self { state: state.clone(), leases, keys, deferred, ends, totals: Totals::default() })
     }
@@ -132,7 +133,7 @@ impl Totals {
         self.delayed += entry.delayed.len();
         self.own_waiters += entry.queue.iter().filter(|(_, waiter)| waiter.own.is_some()).count();
         self.forced += entry.holds.iter().filter(|(_, hold)| hold.forced.is_some()).count();
-        self.names += usize::from(state.names.get(key.name()).is_some());
+        self.names += usize::from(state.keys.is_listed(key));
         self.sum.add(digest::key(key, entry));
     }
 
@@ -159,12 +160,7 @@ impl Totals {
         );
         ensure!(*own_waiters == state.own_waiters, "{own_waiters} waiters with own leases");
         ensure!(*forced == state.forced.len(), "{forced} forced, {} listed", state.forced.len());
-        ensure!(
-            *names == state.keys.len() && *names == state.names.len(),
-            "{names} of {} keys are named, by {} names",
-            state.keys.len(),
-            state.names.len()
-        );
+        ensure!(*names == state.keys.len(), "{names} of {} keys are listed", state.keys.len());
         Ok(())
     }
 }

@@ -3,7 +3,7 @@
 //! `State::apply(command)` returns an outcome and events, which are the same on every node that
 //! applies the same log. The crate owns the replicated state, its snapshot format and its
 //! invariants, the arithmetic of lease time, and the timing wheel. It does no I/O, reads no clock,
-//! uses no randomness and iterates over no unordered table; `no_std` rules most of that out.
+//! uses no randomness and depends on the order of no hash table; `no_std` rules most of that out.
 //!
 //! Where to start reading: `state` (the entry point), `acquire`, `several`, `release`, `convert`
 //! `handover` and `deferred` (the lock itself), `retry` and `memory` (one execution per number), `lifecycle`
@@ -19,6 +19,7 @@ mod acquire;
 pub mod backup;
 mod batch;
 mod blob;
+mod change;
 mod convert;
 mod cow;
 mod deferred;
@@ -28,11 +29,13 @@ mod ends;
 mod handover;
 mod hash;
 pub mod invariants;
+mod keys;
 pub mod lease;
 mod lifecycle;
 mod members;
 mod memory;
 mod quarantine;
+mod rare;
 mod reenter;
 mod release;
 mod remaining;
@@ -46,11 +49,13 @@ mod value;
 mod view;
 pub mod wheel;
 
-pub use batch::{BATCH_VERSION, Batch, BatchWriter, DecodeError};
+pub use batch::{BATCH_VERSION, Batch, BatchView, BatchWriter, DecodeError};
+pub use change::{Change, Changes, EndedHold, What};
+pub use cow::Map;
 pub use deferred::GRANTS_MAX;
 pub use members::Members;
 pub use memory::Kind;
 pub use remaining::RemainingTimes;
 pub use retry::Growth;
-pub use state::{EndedHold, State};
+pub use state::State;
 pub use view::{LeaseView, PAGE_BYTES_MAX, Remembered};

@@ -36,8 +36,25 @@ impl State {
             return self.refusal(ErrorCode::LEASES_FULL, Token(0));
         }
         let revision = self.raise(step);
-        let lease = self.mint(step, Lease::new(ttl_ms, *secret, Blob::new(label), false));
+        let label = self.shared_label(label);
+        let lease = self.mint(step, Lease::new(ttl_ms, *secret, label, false));
         Outcome::Opened { lease, revision }
+    }
+
+    /// Returns the label for a new lease. The sessions of one program tend to follow each other, and
+    /// then share its label.
+    pub(crate) fn shared_label(&self, label: &[u8]) -> Blob {
+        let last = self.leases.last().map(|(_, lease)| &lease.label);
+        last.filter(|last| last.as_slice() == label).cloned().unwrap_or_else(|| Blob::new(label))
+    }
+
+    /// Raises the hold-set version of a live lease, and returns the lease.
+    pub(crate) fn raise_version(&mut self, id: LeaseId) -> &mut Lease {
+        let lease = self.leases.lease_mut(id).expect("the caller knows the lease to be live");
+        self.sum.sub(digest::lease(lease));
+        lease.version += 1;
+        self.sum.add(digest::lease(lease));
+        lease
     }
 
     /// Whether there is room for one more lease. The own leases that queued acquires requested
@@ -85,14 +102,14 @@ impl State {
 
     fn end_lease(&mut self, step: &mut Step<'_>, id: LeaseId, reason: &EndReason) -> Outcome {
         let revision = self.raise(step);
-        let lease = self.forget_lease(id);
+        let lease = self.forget_lease(step, id);
         let lost = *reason == EndReason::LeaseExpired;
         let mut keys = Vec::with_capacity(lease.claims.len());
         for ((number, _), claim) in lease.claims.iter() {
             match claim {
                 Claim::Hold(key) => {
                     let hold = self.take_hold(step, key, id, (reason.clone(), lost));
-                    self.remember_end(step, (key, id, &lease.label), &hold, reason);
+                    self.remember_end(step, (key, id, lease.label.clone()), &hold, reason);
                     keys.push(key.clone());
                 }
                 // A further entry ended with its hold.
@@ -111,10 +128,10 @@ impl State {
     }
 
     /// Removes a lease and its memory from the tables. The caller must end its claims.
-    pub(crate) fn forget_lease(&mut self, id: LeaseId) -> Rc<Lease> {
+    pub(crate) fn forget_lease(&mut self, step: &mut Step<'_>, id: LeaseId) -> Rc<Lease> {
         let lease = self.leases.remove(&id).expect("the caller knows the lease to be live");
         self.sum.sub(digest::lease_and_memory(id, &lease));
-        self.ended_leases.push((id, lease.label.clone()));
+        step.actor = Some((id, lease.label.clone()));
         self.drop_remaining(id);
         lease
     }

@@ -16,6 +16,7 @@
 //!   way.
 //! - There are at most `WINDOW` records above the floor, because higher numbers are refused.
 
+use alloc::vec::Vec;
 use core::ops::Bound;
 
 use leasehold_protocol::ids::{LeaseId, Number};
@@ -25,6 +26,7 @@ use leasehold_protocol::outcome::Outcome;
 use crate::cow::Map;
 use crate::digest;
 use crate::hash::Sum;
+use crate::rare::Rare;
 
 /// What a number was used for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -75,7 +77,7 @@ impl Record {
 pub(crate) struct Memory {
     pub(crate) floor: u64,
     pub(crate) records: Map<u64, Record>,
-    pub(crate) late: Map<u64, Record>,
+    pub(crate) late: Rare<Map<u64, Record>>,
     pub(crate) kept: usize,
 }
 
@@ -144,7 +146,7 @@ impl Memory {
         &mut self,
         lease: LeaseId,
         floor: Number,
-        acks: &[Number],
+        acks: impl Iterator<Item = Number>,
         sum: &mut Sum,
     ) -> bool {
         let mut changed = false;
@@ -153,11 +155,7 @@ impl Memory {
             changed = true;
         }
         for number in acks {
-            let has_outcome = self.get(*number).is_some_and(|one| one.answer != Answer::Waiting);
-            if has_outcome && number.0 <= self.floor {
-                self.forget(lease, number.0, sum);
-                changed = true;
-            }
+            changed |= number.0 <= self.floor && self.forget(lease, number.0, sum);
         }
         changed
     }
@@ -165,31 +163,44 @@ impl Memory {
     /// Raises the floor and drops the records below it. Each record is visited only once in its
     /// life, so the amortised cost per command is constant.
     fn raise_floor(&mut self, lease: LeaseId, floor: u64, sum: &mut Sum) {
-        let mut cursor = core::mem::replace(&mut self.floor, floor);
-        while let Some((&number, record)) = self.records.iter_from(Bound::Excluded(&cursor)).next()
-            && number <= floor
-        {
-            cursor = number;
+        let former = core::mem::replace(&mut self.floor, floor);
+        let mut cancels = Vec::new();
+        self.records.remove_between((&former, &floor), |number, record| {
             if !record.keep {
-                self.forget(lease, number, sum);
+                sum.sub(digest::record(lease, *number, record));
+                cancels.extend((record.kind == Kind::Cancel).then_some(*number));
             }
+            !record.keep
+        });
+        for number in cancels {
+            self.read_otherwise(lease, Number(number - 1), sum);
         }
     }
 
-    fn forget(&mut self, lease: LeaseId, number: u64, sum: &mut Sum) {
-        let kind = if let Some(record) = self.records.remove(&number) {
+    /// Drops the record of a number if it has an outcome. Returns whether there was one.
+    fn forget(&mut self, lease: LeaseId, number: u64, sum: &mut Sum) -> bool {
+        let mut waits = false;
+        let has_outcome = |record: &Record| {
+            waits = record.answer == Answer::Waiting;
+            !waits
+        };
+        let kind = if let Some(record) = self.records.remove_if(&number, has_outcome) {
             sum.sub(digest::record(lease, number, &record));
             self.kept -= usize::from(record.keep);
             record.kind
-        } else if let Some(record) = self.late.remove(&number) {
+        } else if !waits
+            && !self.late.is_empty()
+            && let Some(record) = self.late.remove(&number)
+        {
             sum.sub(digest::late_record(lease, number, &record));
             record.kind
         } else {
-            return;
+            return false;
         };
         if kind == Kind::Cancel {
             self.read_otherwise(lease, Number(number - 1), sum);
         }
+        true
     }
 
     /// Notes that the client knows the outcome of this acquire from another command's outcome. The
@@ -200,7 +211,8 @@ impl Memory {
             _ => return,
         }
         if number.0 <= self.floor {
-            return self.forget(lease, number.0, sum);
+            self.forget(lease, number.0, sum);
+            return;
         }
         let record = self.records.get_mut(&number.0).expect("it was there");
         sum.sub(digest::record(lease, number.0, record));

@@ -75,7 +75,7 @@ impl State {
         Outcome::Changed { token: Token(0), revision: self.revision() }
     }
 
-    /// Returns whether the command must be refused, because it could lead to a grant during the
+    /// Returns whether `apply` would refuse the command, because it could lead to a grant during the
     /// quarantine.
     pub fn keeps_out(&self, command: &Command) -> bool {
         self.quarantine_ms > 0

@@ -2,29 +2,29 @@
 
 use alloc::rc::Rc;
 
-use leasehold_protocol::command::Caller;
+use leasehold_protocol::command::ArchivedCaller;
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::event::{EndReason, EventKind};
 use leasehold_protocol::ids::{LeaseId, Number, Revision, Secret, Token};
 use leasehold_protocol::outcome::Outcome;
-use leasehold_protocol::shard::{check_key, check_label, check_reason};
+use leasehold_protocol::shard::{check_label, check_reason};
 
-use crate::blob::{Blob, Key, KeyRef};
+use crate::blob::{Blob, Key, KeyRef, check_key};
 use crate::digest;
 use crate::memory::Kind;
 use crate::retry::{RESERVED, check_acks, print_of_release};
 use crate::state::{State, Step};
-use crate::table::{Asked, Forced};
+use crate::table::{Asked, Forced, Hold, KeyState};
 
 impl State {
     pub(crate) fn release(
         &mut self,
         step: &mut Step<'_>,
-        caller: &Caller,
+        caller: &ArchivedCaller,
         key: &[u8],
         token: Token,
     ) -> Outcome {
-        if let Err(code) = check_acks(caller).and(check_key(key).map(|_| ())) {
+        if let Err(code) = check_acks(caller).and(check_key(key)) {
             return self.refusal(code, Token(0));
         }
         let print = print_of_release(key, token);
@@ -32,34 +32,20 @@ impl State {
             Ok(ticket) => ticket,
             Err(outcome) => return outcome,
         };
-        let Some(key) = self.key_held_by(key, ticket.lease, token) else {
+        let Some((key, hold)) = self.held_by(key, ticket.lease, token) else {
             // A release needs no right on the key, so its refusal says nothing about the key.
             return self.remember_refusal(step, ticket, ErrorCode::NOT_OWNER, Token(0));
         };
-        let acquire = Number(ticket.number.0.saturating_sub(RESERVED));
-        let (acquire, outcome) = self.give_back(step, &key, ticket.lease, acquire);
-        // A client that names the token has read the grant: its outcome needs no further
-        // acknowledgement.
-        let (memory, sum) = self.memory_of(ticket.lease);
-        memory.read_otherwise(ticket.lease, acquire, sum);
-        self.remember(step, ticket, outcome)
-    }
-
-    /// Releases one entry of a hold, that of this acquire if there is one. The hold ends with its
-    /// last entry. Returns the acquire whose entry was released.
-    pub(crate) fn give_back(
-        &mut self,
-        step: &mut Step<'_>,
-        key: &Key,
-        holder: LeaseId,
-        acquire: Number,
-    ) -> (Number, Outcome) {
-        if let Some(left) = self.leave(step, key, holder, acquire) {
-            return left;
-        }
-        let hold = self.end_hold(step, key, holder, (EndReason::Released, false));
-        let (token, revision) = (hold.token, Revision(self.revision));
-        (hold.number, Outcome::Released { token, revision })
+        let (key, first) = (key.clone(), hold.number);
+        // The hold ends with its last entry.
+        let (acquire, outcome) = if hold.again.is_empty() {
+            self.end_hold(step, &key, ticket.lease, (EndReason::Released, false));
+            (first, Outcome::Released { token, revision: Revision(self.revision) })
+        } else {
+            let acquire = Number(ticket.number.0.saturating_sub(RESERVED));
+            self.leave(step, &key, ticket.lease, acquire).expect("it has several entries")
+        };
+        self.remember_release(ticket, acquire, outcome)
     }
 
     /// Releases a hold that has a lease of its own. A retry cannot be recognised, because that
@@ -73,7 +59,7 @@ impl State {
         key: &[u8],
         token: Token,
     ) -> Outcome {
-        let checked = check_key(key).and_then(|_| self.authenticate(lease, secret));
+        let checked = check_key(key).and_then(|()| self.authenticate(lease, secret));
         if let Err(code) = checked {
             return self.refusal(code, Token(0));
         }
@@ -136,10 +122,6 @@ impl State {
         Outcome::Forced { token, passed_on: true, revision: Revision(self.revision) }
     }
 
-    fn raise_version(&mut self, lease: LeaseId) {
-        self.edit_lease(lease, |lease, _| lease.version += 1);
-    }
-
     /// Returns the hold of a key under a token: shared key, holder, and the last request to yield
     /// it.
     pub(crate) fn asked_of(
@@ -147,25 +129,29 @@ impl State {
         key: &[u8],
         token: Token,
     ) -> Option<(Key, LeaseId, Option<Rc<Asked>>)> {
-        let (key, entry) = self.keys.get_entry(&KeyRef::new(key))?;
+        let (key, entry) = self.keys.get_entry(KeyRef::new(key))?;
         let (holder, hold) = entry.hold_of_token(token)?;
         Some((key.clone(), holder, hold.asked.clone()))
     }
 
     pub(crate) fn present_token(&self, key: &[u8]) -> Token {
-        self.keys.get(&KeyRef::new(key)).map_or(Token(0), |entry| entry.present_token())
+        self.keys.get(KeyRef::new(key)).map_or(Token(0), KeyState::present_token)
     }
 
     /// Returns the shared key if this lease holds it under this token.
     pub(crate) fn key_held_by(&self, key: &[u8], lease: LeaseId, token: Token) -> Option<Key> {
-        let (key, entry) = self.keys.get_entry(&KeyRef::new(key))?;
-        (entry.holds.get(&lease)?.token == token).then(|| key.clone())
+        self.held_by(key, lease, token).map(|(key, _)| key.clone())
+    }
+
+    fn held_by(&self, key: &[u8], lease: LeaseId, token: Token) -> Option<(&Key, &Hold)> {
+        let (key, entry) = self.keys.get_entry(KeyRef::new(key))?;
+        entry.holds.get(&lease).filter(|hold| hold.token == token).map(|hold| (key, hold))
     }
 
     /// Returns the hold of a key under a token: shared key, holder, and whether and why it is
     /// forced.
     fn hold_of(&self, key: &[u8], token: Token) -> Option<(Key, LeaseId, Option<Rc<Forced>>)> {
-        let (key, entry) = self.keys.get_entry(&KeyRef::new(key))?;
+        let (key, entry) = self.keys.get_entry(KeyRef::new(key))?;
         let (holder, hold) = entry.hold_of_token(token)?;
         Some((key.clone(), holder, hold.forced.clone()))
     }

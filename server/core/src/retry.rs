@@ -8,13 +8,14 @@
 //! the class `Retryable` (queue or table full): the same number may be sent again and then be
 //! executed.
 
-use leasehold_protocol::command::{Caller, Command, OwnLease, Want};
+use leasehold_protocol::command::{ArchivedCaller, Caller, Command, OwnLease, Want};
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{LeaseId, Mode, Number, Revision, Token};
 use leasehold_protocol::limits::ACKS_MAX;
 use leasehold_protocol::outcome::Outcome;
 
 use crate::acquire::Request;
+use crate::batch::native;
 use crate::digest;
 use crate::hash::{Mix, Sum};
 use crate::lifecycle::same_secret;
@@ -46,9 +47,19 @@ pub(crate) struct Ticket {
     pub(crate) number: Number,
     kind: Kind,
     print: u64,
+    /// How many keys the lease holds or waits for.
+    pub(crate) claims: usize,
+    /// Whether the lease can remember another acquire that waits.
+    pub(crate) may_wait: bool,
 }
 
-pub(crate) fn check_acks(caller: &Caller) -> Result<(), ErrorCode> {
+impl Ticket {
+    fn record(self, answer: Answer, keep: bool) -> Record {
+        Record { kind: self.kind, print: self.print, answer, keep }
+    }
+}
+
+pub(crate) fn check_acks(caller: &ArchivedCaller) -> Result<(), ErrorCode> {
     if caller.acks.len() > ACKS_MAX { Err(ErrorCode::TOO_MANY_ITEMS) } else { Ok(()) }
 }
 
@@ -57,30 +68,32 @@ impl State {
     pub(crate) fn admit(
         &mut self,
         step: &mut Step<'_>,
-        caller: &Caller,
+        caller: &ArchivedCaller,
         kind: Kind,
         print: u64,
     ) -> Result<Ticket, Outcome> {
-        self.authenticate(caller.lease, &caller.secret)
-            .map_err(|code| self.refusal(code, Token(0)))?;
-        let lease = self.leases.lease_mut(caller.lease).expect("it is live");
-        if lease.own {
-            // Numbered commands belong to sessions. A hold's own lease has no retry memory.
+        let (id, number) = (native(&caller.lease), native(&caller.number));
+        // Numbered commands belong to sessions. A hold's own lease has no retry memory.
+        let is_caller =
+            |it: &&mut Lease| same_secret(&it.secret, &native(&caller.secret)) && !it.own;
+        let Some(lease) = self.leases.lease_mut(id).filter(is_caller) else {
             return Err(self.refusal(ErrorCode::LEASE_DEAD, Token(0)));
-        }
+        };
+        step.actor = Some((id, lease.label.clone()));
         let acknowledged = acknowledge(lease, caller, &mut self.sum);
-        let remembered = lease.memory.get(caller.number).copied();
-        let allowed = check_number(lease, caller.number, kind);
+        let remembered = lease.memory.get(number).copied();
+        let allowed = check_number(lease, number, kind);
+        let (claims, may_wait) = (lease.claims.len(), lease.memory.has_room_to_wait());
         if acknowledged {
             self.raise(step);
         }
         match remembered {
             Some(record) if record.is_retried_by(kind, print) => {
-                Err(self.present(caller.lease, caller.number, &record))
+                Err(self.present(id, number, &record))
             }
             Some(_) => Err(self.refusal(ErrorCode::NUMBER_CONFLICT, Token(0))),
             None => match allowed {
-                Ok(()) => Ok(Ticket { lease: caller.lease, number: caller.number, kind, print }),
+                Ok(()) => Ok(Ticket { lease: id, number, kind, print, claims, may_wait }),
                 Err(code) => Err(self.refusal(code, Token(0))),
             },
         }
@@ -164,6 +177,20 @@ impl State {
         outcome
     }
 
+    /// Like `remember`, for the release of what `acquire` was granted. Its client has read that grant,
+    /// which therefore needs no acknowledgement.
+    pub(crate) fn remember_release(
+        &mut self,
+        ticket: Ticket,
+        acquire: Number,
+        outcome: Outcome,
+    ) -> Outcome {
+        let (memory, sum) = self.memory_of(ticket.lease);
+        memory.read_otherwise(ticket.lease, acquire, sum);
+        memory.put(ticket.lease, ticket.number, ticket.record(Answer::Done(outcome), false), sum);
+        outcome
+    }
+
     /// Remembers a refusal that is final for this number.
     pub(crate) fn remember_refusal(
         &mut self,
@@ -183,18 +210,17 @@ impl State {
     }
 
     /// Remembers an acquire as cancelled whose cancel arrived first.
-    pub(crate) fn forestall(&mut self, step: &mut Step<'_>, lease: LeaseId, number: Number) {
+    pub(crate) fn forestall(&mut self, step: &mut Step<'_>, cancel: Ticket, number: Number) {
         self.raise(step);
         let answer = Answer::Done(self.refusal(ErrorCode::CANCELLED, Token(0)));
-        let ticket = Ticket { lease, number, kind: Kind::Forestalled, print: 0 };
+        let ticket = Ticket { number, kind: Kind::Forestalled, print: 0, ..cancel };
         self.record(step, ticket, answer, false);
     }
 
     fn record(&mut self, step: &mut Step<'_>, ticket: Ticket, answer: Answer, keep: bool) {
         self.raise(step);
-        let record = Record { kind: ticket.kind, print: ticket.print, answer, keep };
-        let memory = self.memory_of(ticket.lease);
-        memory.0.put(ticket.lease, ticket.number, record, memory.1);
+        let (memory, sum) = self.memory_of(ticket.lease);
+        memory.put(ticket.lease, ticket.number, ticket.record(answer, keep), sum);
     }
 
     /// Returns a session's memory, which is not part of the lease's own digest, and the sum to
@@ -206,13 +232,17 @@ impl State {
 }
 
 /// Raises the floor and processes acknowledgements. Returns true if anything changed.
-fn acknowledge(lease: &mut Lease, caller: &Caller, sum: &mut Sum) -> bool {
-    if caller.floor.0 <= lease.memory.floor && caller.acks.is_empty() {
-        return false;
+fn acknowledge(lease: &mut Lease, caller: &ArchivedCaller, sum: &mut Sum) -> bool {
+    let floor: Number = native(&caller.floor);
+    let rises = floor.0 > lease.memory.floor;
+    if rises {
+        sum.sub(digest::lease(lease));
     }
-    sum.sub(digest::lease(lease));
-    let changed = lease.memory.acknowledge(caller.lease, caller.floor, &caller.acks, sum);
-    sum.add(digest::lease(lease));
+    let acks = caller.acks.iter().map(native);
+    let changed = lease.memory.acknowledge(native(&caller.lease), floor, acks, sum);
+    if rises {
+        sum.add(digest::lease(lease));
+    }
     changed
 }
 

@@ -10,10 +10,9 @@
 //! token of its own. The tokens of one grant are consecutive, in the order of the request's keys,
 //! so that the first token determines all.
 
-use alloc::rc::Rc;
 use alloc::vec::Vec;
 
-use leasehold_protocol::command::{Caller, Want};
+use leasehold_protocol::command::{ArchivedCaller, Want};
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::event::{EndReason, EventKind};
 use leasehold_protocol::ids::{LeaseId, Number, Revision, Token};
@@ -22,7 +21,6 @@ use leasehold_protocol::outcome::Outcome;
 
 use crate::acquire::{Request, Verdict};
 use crate::blob::{Blob, Key, KeyRef};
-use crate::digest;
 use crate::memory::Kind;
 use crate::retry::{Ticket, check_acks, print_of_release_all};
 use crate::state::{CLAIMS_MAX, State, Step, TOKEN_MAX};
@@ -40,7 +38,7 @@ impl State {
     pub(crate) fn acquire_several(
         &mut self,
         step: &mut Step<'_>,
-        caller: &Caller,
+        caller: &ArchivedCaller,
         wants: &[Want],
         request: &Request<'_>,
         (wait_ms, print): (u32, u64),
@@ -49,7 +47,7 @@ impl State {
             Ok(ticket) => ticket,
             Err(outcome) => return outcome,
         };
-        let verdict = self.judge_several(ticket.lease, wants, wait_ms);
+        let verdict = self.judge_several(ticket, wants, wait_ms);
         let parts = || {
             let all = (0..).zip(wants);
             all.map(|(part, want)| (want, self.part_of(ticket, (part, wants), request, wait_ms)))
@@ -95,9 +93,10 @@ impl State {
         (self.shared_key(KeyRef::new(&want.key)), waiter)
     }
 
-    fn judge_several(&self, caller: LeaseId, wants: &[Want], wait_ms: u32) -> Verdict {
-        let keys = || wants.iter().map(|want| (want, self.keys.get(&KeyRef::new(&want.key))));
-        let in_use = || keys().filter_map(|(want, key)| Some((want, &**key?)));
+    fn judge_several(&self, ticket: Ticket, wants: &[Want], wait_ms: u32) -> Verdict {
+        let caller = ticket.lease;
+        let keys = || wants.iter().map(|want| (want, self.keys.get(KeyRef::new(&want.key))));
+        let in_use = || keys().filter_map(|(want, key)| Some((want, key?)));
         for (want, key) in in_use() {
             if let Some(hold) = key.holds.get(&caller) {
                 return Verdict::Refuse(ErrorCode::ALREADY_HELD, hold.token);
@@ -120,8 +119,7 @@ impl State {
         if self.claims + wants.len() > CLAIMS_MAX {
             return Verdict::Busy(ErrorCode::BUSY);
         }
-        let lease = self.leases.get(&caller).expect("the caller was admitted");
-        if lease.claims.len() + wants.len() > LEASE_CLAIMS_MAX {
+        if ticket.claims + wants.len() > LEASE_CLAIMS_MAX {
             return Verdict::Busy(ErrorCode::LEASE_FULL);
         }
         if free {
@@ -130,7 +128,7 @@ impl State {
         if in_use().any(|(_, key)| key.queue.len() >= QUEUE_LEN_MAX) {
             return Verdict::Busy(ErrorCode::QUEUE_FULL);
         }
-        if !lease.memory.has_room_to_wait() {
+        if !ticket.may_wait {
             return Verdict::Busy(ErrorCode::WINDOW_FULL);
         }
         Verdict::Queue
@@ -152,7 +150,8 @@ impl State {
                 wait_ms: waiter.wait_ms,
                 mode: waiter.mode,
             };
-            self.entry_to_wait(&key, limit);
+            // This key may be free while another one is not.
+            self.ensure_entry(&key, limit);
             position = position.max(self.line_up(&key, waiter));
             self.emit(step, event);
         }
@@ -160,13 +159,11 @@ impl State {
         Outcome::Queued { position, revision }
     }
 
-    /// Creates the key's entry if there is none: the key may be free while another one is not.
-    fn entry_to_wait(&mut self, key: &Key, limit: u32) {
+    /// Adds the key to the table if it is not there, with this number of permits.
+    pub(crate) fn ensure_entry(&mut self, key: &Key, limit: u32) {
         if self.keys.get(key).is_none() {
-            let entry = KeyState { limit, ..KeyState::default() };
-            self.sum.add(digest::own(key, &entry));
-            self.keys.insert(key.clone(), Rc::new(entry));
-            self.names.insert(key.name().clone(), ());
+            self.keys.add(key.clone());
+            self.set_own(key, 0, limit);
         }
     }
 
@@ -211,7 +208,7 @@ impl State {
     pub(crate) fn release_all(
         &mut self,
         step: &mut Step<'_>,
-        caller: &Caller,
+        caller: &ArchivedCaller,
         acquire: Number,
     ) -> Outcome {
         if let Err(code) = check_acks(caller) {
@@ -229,10 +226,7 @@ impl State {
             return self.remember_refusal(step, ticket, ErrorCode::NOT_OWNER, Token(0));
         }
         let outcome = self.give_back_all(step, held, ticket.lease, acquire);
-        // A client that releases the hold knows that it was granted.
-        let (memory, sum) = self.memory_of(ticket.lease);
-        memory.read_otherwise(ticket.lease, acquire, sum);
-        self.remember(step, ticket, outcome)
+        self.remember_release(ticket, acquire, outcome)
     }
 
     /// Releases this acquire's entry of each of these holds. Returns the outcome for the first one.

@@ -5,9 +5,11 @@ use alloc::vec::Vec;
 
 use leasehold_protocol::limits::PERMITS_MAX;
 
+use crate::rare::Rare;
+
 /// The slots of a semaphore that are in use.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Taken(Vec<u8>);
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct Taken(Rare<Vec<u8>>);
 
 /// Number of slots in a set.
 pub(crate) fn count(set: &[u8]) -> u32 {
@@ -42,8 +44,12 @@ impl Taken {
 
     /// Marks a set as taken. Returns false if one of its slots was taken already.
     pub(crate) fn put(&mut self, set: &[u8]) -> bool {
+        if set.is_empty() {
+            return true;
+        }
         let free = self.0.iter().zip(set).all(|(taken, new)| taken & new == 0);
-        self.0.resize(self.0.len().max(set.len()), 0);
+        let len = self.0.len().max(set.len());
+        self.0.resize(len, 0);
         for (taken, new) in self.0.iter_mut().zip(set) {
             *taken |= new;
         }
@@ -52,6 +58,9 @@ impl Taken {
 
     /// Returns a set of slots.
     pub(crate) fn give_back(&mut self, set: &[u8]) {
+        if set.is_empty() {
+            return;
+        }
         for (taken, gone) in self.0.iter_mut().zip(set) {
             assert!(*taken & gone == *gone, "only what was taken is given back");
             *taken &= !gone;

@@ -2,8 +2,8 @@
 //!
 //! Contains everything that is replicated for the shard: leases with their retry memory, holds,
 //! queues, the token counter, the revision. Deterministic: two states that applied the same
-//! commands are equal. It never reads a clock, draws a random number or iterates over an unordered
-//! table. It stores TTLs and queue order, never deadlines. Remaining times that leaders record are
+//! commands are equal. It never reads a clock, draws a random number or depends on the order of
+//! a hash table. It stores TTLs and queue order, never deadlines. Remaining times that leaders record are
 //! only stored for the next leader; no decision here depends on them.
 //!
 //! Invariants (checked by `invariants::check`):
@@ -17,37 +17,32 @@
 use alloc::rc::Rc;
 use alloc::vec::Vec;
 
-use leasehold_protocol::command::Command;
+use leasehold_protocol::codec;
+use leasehold_protocol::command::{ArchivedCommand, Command, Want};
 use leasehold_protocol::error::ErrorCode;
-use leasehold_protocol::event::{Event, EventKind};
+use leasehold_protocol::event::Event;
 use leasehold_protocol::ids::{LeaseId, Revision, ShardId, Token};
 use leasehold_protocol::outcome::Outcome;
 
 use crate::acquire::Request;
-use crate::blob::{Blob, Key, Name};
+use crate::batch::{access, native};
+use crate::blob::{Blob, Key};
+use crate::change::{Change, Changes, What};
 use crate::cow::Map;
 use crate::deferred::{Deferred, GRANTS_MAX};
 use crate::digest;
 use crate::ends::Ends;
 use crate::hash::Sum;
+use crate::keys::Keys;
 use crate::members::Members;
 use crate::quarantine::Bases;
 use crate::remaining::RemainingTimes;
-use crate::table::{Keys, Lease, Leases};
+use crate::table::Leases;
 
 /// The highest token: tokens fit in a signed 64-bit column.
 pub(crate) const TOKEN_MAX: u64 = i64::MAX as u64;
 /// Holds, their further entries, lost ones with a lock-delay, and waiters of one shard together. At the limit the answer is `busy`.
 pub(crate) const CLAIMS_MAX: usize = 4_000_000;
-
-/// A hold that the last command ended.
-#[derive(Clone, Copy, Debug)]
-pub struct EndedHold {
-    /// How long it had lasted, in milliseconds of the proposers' wall clocks.
-    pub lasted_ms: u64,
-    /// Whether an operator had forced its end.
-    pub forced: bool,
-}
 
 /// The replicated state of one shard. Cloning it is free: clones share everything until one of
 /// them changes (see the snapshot encoder).
@@ -67,8 +62,6 @@ pub struct State {
     /// Remaining TTLs of silent leases, for the next leader.
     pub(crate) remaining: RemainingTimes,
     pub(crate) keys: Keys,
-    /// The same keys in the order of their bytes, for listings. Follows from `keys`.
-    pub(crate) names: Map<Name, ()>,
     /// Forced holds that are not passed on yet, by token. Follows from `keys`.
     pub(crate) forced: Map<u64, (Key, LeaseId)>,
     /// Delayed holds by token: their keys and how long each lasts, in milliseconds. Follows from `keys`.
@@ -86,10 +79,6 @@ pub struct State {
     pub(crate) waiters: usize,
     /// The member table, and this shard's fence.
     pub(crate) members: Rc<Members>,
-    /// See `ended_holds`. Not replicated: it says something of the last command alone.
-    pub(crate) ended_holds: Vec<EndedHold>,
-    /// The leases that the last command ended, with their labels. Not replicated either.
-    pub(crate) ended_leases: Vec<(LeaseId, Blob)>,
 }
 
 /// One command on its way through `apply`.
@@ -98,7 +87,10 @@ pub(crate) struct Step<'a> {
     /// How many holds this command may still grant to waiters.
     pub(crate) grants_left: usize,
     raised: bool,
-    events: &'a mut Vec<Event>,
+    /// A lease with its label, which then needs no look-up: the caller, or a lease that this command
+    /// has removed.
+    pub(crate) actor: Option<(LeaseId, Blob)>,
+    pub(crate) changes: &'a mut Changes,
 }
 
 impl State {
@@ -114,8 +106,7 @@ impl State {
             sum: Sum::default(),
             leases: Map::default(),
             remaining: RemainingTimes::default(),
-            keys: Map::default(),
-            names: Map::default(),
+            keys: Keys::default(),
             forced: Map::default(),
             delays: Map::default(),
             deferred: Deferred::default(),
@@ -125,22 +116,16 @@ impl State {
             holds: 0,
             waiters: 0,
             members: Rc::default(),
-            ended_holds: Vec::new(),
-            ended_leases: Vec::new(),
         }
     }
 
-    /// Applies one command of the log and appends its events. `wall_ms` is the proposer's wall
-    /// clock, kept for display and never compared.
-    ///
-    /// The state does not know who proposed a command. The server must ensure that commands
-    /// reserved for leaders, such as `Begin`, `Expire`, `EndForced` and `TimeOut`, never get here
-    /// from a client (`internal_command`).
+    /// Like `apply_archived`, for a command that is not encoded yet, and with events in the form of
+    /// the protocol.
     pub fn apply(&mut self, wall_ms: u64, command: &Command, events: &mut Vec<Event>) -> Outcome {
         self.apply_within(GRANTS_MAX, wall_ms, command, events)
     }
 
-    /// Like `apply`, with another limit than `GRANTS_MAX`, at least 1.
+    /// Like `apply`, with another limit than `GRANTS_MAX`.
     pub fn apply_within(
         &mut self,
         grants_max: usize,
@@ -148,70 +133,97 @@ impl State {
         command: &Command,
         events: &mut Vec<Event>,
     ) -> Outcome {
-        self.ended_holds.clear();
-        self.ended_leases.clear();
-        let mut step = Step { wall_ms, grants_left: grants_max, raised: false, events };
-        let step = &mut step;
-        if let Command::Begin { token_base } = command {
-            return self.begin(step, *token_base);
-        }
-        if let Command::BeginRestored { token_base, lease_base, revision_base, quarantine_ms } =
-            command
-        {
-            let bases = Bases { token: *token_base, lease: *lease_base, revision: *revision_base };
-            return self.begin_restored(step, &bases, *quarantine_ms);
-        }
-        if !self.begun {
-            return self.refusal(ErrorCode::NOT_READY, Token(0));
-        }
-        if self.keeps_out(command) {
-            return self.refusal(ErrorCode::QUARANTINED, Token(0));
-        }
+        let (archive, mut changes) = (codec::encode(command), Changes::default());
+        let command = access(&archive).expect("it was just encoded");
+        let outcome = self.apply_archived(grants_max, wall_ms, command, &mut changes);
+        events.extend(changes.list.iter().map(Change::to_event));
+        outcome
+    }
+
+    /// Applies one command of the log and appends what it changed. It grants at most `grants_max`
+    /// holds to waiters, which must be at least 1. `wall_ms` is the proposer's wall clock, kept for
+    /// display and never compared.
+    ///
+    /// The state does not know who proposed a command. The server must ensure that commands
+    /// reserved for leaders, such as `Begin`, `Expire`, `EndForced` and `TimeOut`, never get here
+    /// from a client (`internal_command`).
+    pub fn apply_archived(
+        &mut self,
+        grants_max: usize,
+        wall_ms: u64,
+        command: &ArchivedCommand,
+        changes: &mut Changes,
+    ) -> Outcome {
+        use ArchivedCommand as C;
+        let step =
+            &mut Step { wall_ms, grants_left: grants_max, raised: false, actor: None, changes };
         match command {
-            Command::Begin { .. } | Command::BeginRestored { .. } => unreachable!("handled above"),
-            Command::EndQuarantine => self.end_quarantine(step),
-            Command::ShortenQuarantine { remaining_ms } => {
-                self.shorten_quarantine(step, *remaining_ms)
+            C::Begin { token_base } => self.begin(step, native(token_base)),
+            C::BeginRestored { token_base, lease_base, revision_base, quarantine_ms } => {
+                let (lease, revision) = (native(lease_base), native(revision_base));
+                let bases = Bases { token: native(token_base), lease, revision };
+                self.begin_restored(step, &bases, native(quarantine_ms))
             }
-            Command::RecordRemaining { leases } => self.record_remaining(step, leases),
-            Command::ForgetRemaining { leases } => self.forget_remaining(step, leases),
-            Command::Open { ttl_ms, secret, label } => self.open(step, *ttl_ms, secret, label),
-            Command::Acquire { caller, key, mode, own, value, wait_ms } => {
-                let request = Request { mode: *mode, ..Request::plain(key, *own, value) };
-                self.acquire(step, caller, &request, *wait_ms)
+            _ if !self.begun => self.refusal(ErrorCode::NOT_READY, Token(0)),
+            C::Acquire { .. } | C::AcquireAll { .. } if self.quarantine_ms > 0 => {
+                self.refusal(ErrorCode::QUARANTINED, Token(0))
             }
-            Command::AcquireAll { caller, wants, own, value, wait_ms, delay_ms } => {
-                let request = Request { delay_ms: *delay_ms, ..Request::plain(&[], *own, value) };
-                self.acquire_all(step, caller, wants, &request, *wait_ms)
+            _ => self.execute(step, command),
+        }
+    }
+
+    fn execute(&mut self, step: &mut Step<'_>, command: &ArchivedCommand) -> Outcome {
+        use ArchivedCommand as C;
+        match command {
+            C::Begin { .. } | C::BeginRestored { .. } => unreachable!("the caller handles them"),
+            C::EndQuarantine => self.end_quarantine(step),
+            C::ShortenQuarantine { remaining_ms } => {
+                self.shorten_quarantine(step, native(remaining_ms))
             }
-            Command::SetValue { caller, key, token, value } => {
-                self.set_value(step, caller, key, *token, value)
+            C::RecordRemaining { leases } => self.record_remaining(step, &native::<Vec<_>>(leases)),
+            C::ForgetRemaining { leases } => self.forget_remaining(step, &native::<Vec<_>>(leases)),
+            C::Open { ttl_ms, secret, label } => {
+                self.open(step, native(ttl_ms), &native(secret), label)
             }
-            Command::AskYield { key, token, who, why, within_ms } => {
-                self.ask_yield(step, key, *token, (who, why), *within_ms)
+            C::Acquire { caller, key, mode, own, value, wait_ms } => {
+                let plain = Request::plain(key, native(own), value);
+                let request = Request { mode: native(mode), ..plain };
+                self.acquire(step, caller, &request, native(wait_ms))
             }
-            Command::SetLimit { key, limit, who } => self.set_limit(step, key, *limit, who),
-            Command::EndDelay { key, token } => self.end_delay(step, key, *token),
-            Command::Cancel { caller, release_if_granted } => {
+            C::AcquireAll { caller, wants, own, value, wait_ms, delay_ms } => {
+                let plain = Request::plain(&[], native(own), value);
+                let request = Request { delay_ms: native(delay_ms), ..plain };
+                let wants: Vec<Want> = native(wants);
+                self.acquire_all(step, caller, &wants, &request, native(wait_ms))
+            }
+            C::SetValue { caller, key, token, value } => {
+                self.set_value(step, caller, key, native(token), value)
+            }
+            C::AskYield { key, token, who, why, within_ms } => {
+                self.ask_yield(step, key, native(token), (who, why), native(within_ms))
+            }
+            C::SetLimit { key, limit, who } => self.set_limit(step, key, native(limit), who),
+            C::EndDelay { key, token } => self.end_delay(step, key, native(token)),
+            C::Cancel { caller, release_if_granted } => {
                 self.cancel(step, caller, *release_if_granted)
             }
-            Command::Release { caller, key, token } => self.release(step, caller, key, *token),
-            Command::ReleaseOwn { lease, secret, key, token } => {
-                self.release_own(step, *lease, secret, key, *token)
+            C::Release { caller, key, token } => self.release(step, caller, key, native(token)),
+            C::ReleaseOwn { lease, secret, key, token } => {
+                self.release_own(step, native(lease), &native(secret), key, native(token))
             }
-            Command::Close { lease, secret } => self.close(step, *lease, secret),
-            Command::ForceRelease { key, token, who, why, now } => {
-                self.force_release(step, key, *token, (who, why), *now)
+            C::Close { lease, secret } => self.close(step, native(lease), &native(secret)),
+            C::ForceRelease { key, token, who, why, now } => {
+                self.force_release(step, key, native(token), (who, why), *now)
             }
-            Command::Expire { lease } => self.expire(step, *lease),
-            Command::EndForced { key, token } => self.end_forced(step, key, *token),
-            Command::TimeOut { lease, number } => self.time_out(step, *lease, *number),
-            Command::ReleaseAll { caller, acquire } => self.release_all(step, caller, *acquire),
-            Command::Convert { caller, key, token, mode } => {
-                self.convert(step, caller, key, *token, *mode)
+            C::Expire { lease } => self.expire(step, native(lease)),
+            C::EndForced { key, token } => self.end_forced(step, key, native(token)),
+            C::TimeOut { lease, number } => self.time_out(step, native(lease), native(number)),
+            C::ReleaseAll { caller, acquire } => self.release_all(step, caller, native(acquire)),
+            C::Convert { caller, key, token, mode } => {
+                self.convert(step, caller, key, native(token), native(mode))
             }
-            Command::Member(command) => self.member(step, command),
-            Command::HandOver => self.continue_hand_over(step),
+            C::Member(command) => self.member(step, &native(command)),
+            C::HandOver => self.continue_hand_over(step),
         }
     }
 
@@ -240,22 +252,26 @@ impl State {
         Outcome::Refused { code, token, revision: Revision(self.revision) }
     }
 
-    pub(crate) fn emit(&self, step: &mut Step<'_>, kind: EventKind) {
-        assert!(step.raised, "an event belongs to a change");
-        step.events.push(Event { revision: Revision(self.revision), kind });
+    #[inline]
+    pub(crate) fn emit(&self, step: &mut Step<'_>, what: impl Into<What>) {
+        self.emit_with(step, what.into(), None);
     }
 
-    /// Changes a lease and updates the digest.
-    pub(crate) fn edit_lease<R>(
-        &mut self,
-        id: LeaseId,
-        edit: impl FnOnce(&mut Lease, &mut Sum) -> R,
-    ) -> R {
-        let lease = self.leases.lease_mut(id).expect("the caller knows the lease to be live");
-        self.sum.sub(digest::lease(lease));
-        let result = edit(lease, &mut self.sum);
-        self.sum.add(digest::lease(lease));
-        result
+    /// Like `emit`, with the value of a hold.
+    #[inline]
+    pub(crate) fn emit_with(&self, step: &mut Step<'_>, what: What, value: Option<Rc<[u8]>>) {
+        assert!(step.raised, "an event belongs to a change");
+        let label = what.key().and(what.lease()).and_then(|id| self.label(step, id)?.share());
+        step.changes.list.push(Change { revision: Revision(self.revision), what, label, value });
+    }
+
+    /// Returns the label of a lease that is live, or was the last that this command removed.
+    #[inline]
+    pub(crate) fn label<'a>(&'a self, step: &'a Step<'_>, lease: LeaseId) -> Option<&'a Blob> {
+        match &step.actor {
+            Some((id, label)) if *id == lease => Some(label),
+            _ => self.leases.get(&lease).map(|lease| &lease.label),
+        }
     }
 
     /// Returns the number of commands that changed this state.
@@ -277,28 +293,12 @@ impl State {
     /// Frees the state piece by piece while the iterator advances. All at once, a large state would keep
     /// other tasks waiting.
     pub fn into_pieces(self) -> impl Iterator<Item = ()> {
-        let Self { leases, keys, names, .. } = self;
-        let (leases, keys) = (leases.into_iter().map(drop), keys.into_iter().map(drop));
-        leases.chain(keys).chain(names.into_iter().map(drop))
+        self.leases.into_iter().map(drop).chain(self.keys.into_pieces())
     }
 
     /// Returns the token of the last grant, or the base if there was none.
     pub fn last_token(&self) -> Token {
         Token(self.last_token)
-    }
-
-    /// Returns the holds that the last command ended, in the order of their `Ended` events. For metrics
-    /// only.
-    pub fn ended_holds(&self) -> &[EndedHold] {
-        &self.ended_holds
-    }
-
-    /// Returns the label of a lease that is live or was ended by the last command; `None` if it is empty.
-    pub fn label(&self, lease: LeaseId) -> Option<Rc<[u8]>> {
-        let live = self.leases.get(&lease).map(|lease| &lease.label);
-        let ended =
-            || self.ended_leases.iter().find(|(id, _)| *id == lease).map(|(_, label)| label);
-        live.or_else(ended)?.share()
     }
 
     /// Returns the number of holds.

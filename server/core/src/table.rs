@@ -12,6 +12,7 @@ use leasehold_protocol::ids::{LeaseId, Mode, Number, Secret, Token};
 use crate::blob::{Blob, Key};
 use crate::cow::Map;
 use crate::memory::Memory;
+use crate::rare::Rare;
 use crate::slots::{self, Taken};
 
 /// The present result of an acquire for one key.
@@ -180,28 +181,18 @@ pub(crate) struct Waiter {
 pub(crate) struct KeyState {
     pub(crate) holds: Map<LeaseId, Hold>,
     /// Waiters by place. Places only grow while the queue is not empty.
-    pub(crate) queue: Map<u64, Waiter>,
+    pub(crate) queue: Rare<Map<u64, Waiter>>,
     /// The place of each waiting lease.
-    pub(crate) places: Map<LeaseId, u64>,
+    pub(crate) places: Rare<Map<LeaseId, u64>>,
     /// The floor of grants that join the present holds. 0 while the hold is exclusive: its floor is
     /// its own token.
     pub(crate) floor: u64,
     /// Number of permits of the semaphore; 0 for a lock. Forgotten when the key is removed.
     pub(crate) limit: u32,
     /// Lost holds whose lock-delay has not ended, by token.
-    pub(crate) delayed: Map<u64, DelayedHold>,
+    pub(crate) delayed: Rare<Map<u64, DelayedHold>>,
     /// The slots of all holds and delayed holds, derived from them.
     pub(crate) taken: Taken,
-}
-
-/// The table of keys, each behind a pointer like the leases.
-pub(crate) type Keys = Map<Key, Rc<KeyState>>;
-
-impl Keys {
-    /// Returns a key's state to change in place. Copies it first if a frozen view shares it.
-    pub(crate) fn entry_mut(&mut self, key: &Key) -> Option<&mut KeyState> {
-        self.get_mut(key).map(Rc::make_mut)
-    }
 }
 
 impl KeyState {

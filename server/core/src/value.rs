@@ -2,7 +2,7 @@
 
 use alloc::rc::Rc;
 
-use leasehold_protocol::command::Caller;
+use leasehold_protocol::command::ArchivedCaller;
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::event::EventKind;
 use leasehold_protocol::ids::{Revision, Token};
@@ -19,7 +19,7 @@ impl State {
     pub(crate) fn set_value(
         &mut self,
         step: &mut Step<'_>,
-        caller: &Caller,
+        caller: &ArchivedCaller,
         key: &[u8],
         token: Token,
         value: &[u8],

@@ -3,7 +3,6 @@
 //! Nothing here changes the state. `remaining_ms` is always `None`, because only the leader knows
 //! deadlines.
 
-use alloc::rc::Rc;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::iter;
@@ -18,6 +17,7 @@ use leasehold_protocol::reply::{
 };
 
 use crate::blob::{Key, KeyRef};
+use crate::cow::Map;
 use crate::lifecycle::same_secret;
 use crate::memory::{Answer, Kind, Record};
 use crate::state::State;
@@ -52,6 +52,12 @@ impl<'a> LeaseView<'a> {
     /// Time to live, in milliseconds.
     pub fn ttl_ms(&self) -> u32 {
         self.lease.ttl_ms
+    }
+
+    /// Whether this is the lease's secret.
+    #[inline]
+    pub fn has_secret(&self, secret: &Secret) -> bool {
+        same_secret(&self.lease.secret, secret)
     }
 
     /// Returns the hold-set version.
@@ -117,7 +123,7 @@ impl State {
 
     /// Returns a live lease if this is its secret.
     pub fn lease_of(&self, id: LeaseId, secret: &Secret) -> Option<LeaseView<'_>> {
-        self.lease(id).filter(|view| same_secret(&view.lease.secret, secret))
+        self.lease(id).filter(|view| view.has_secret(secret))
     }
 
     /// Iterates over all live leases with their TTLs in milliseconds, in id order.
@@ -146,8 +152,8 @@ impl State {
     /// changes, and creating it takes O(1). Each item takes about the same amount of work; `None`
     /// marks the beginning of another key.
     pub fn walk_waits(&self) -> impl Iterator<Item = Option<(LeaseId, Number, u32)>> + use<> {
-        self.keys.clone().into_iter().flat_map(|(_, key)| {
-            let waiters = key.queue.clone().into_iter();
+        self.keys.iter().flat_map(|(_, key)| {
+            let waiters = Map::clone(&key.queue).into_iter();
             // An acquire of several keys is one wait.
             let waiters = waiters.filter(|(_, waiter)| waiter.part == 0);
             let waiters = waiters.map(|(_, waiter)| (waiter.lease, waiter.number, waiter.wait_ms));
@@ -189,7 +195,7 @@ impl State {
     /// Returns one key with those of its holders whose lease is above `after`, even if it is
     /// neither held nor waited for.
     pub fn key_info_after(&self, key: &[u8], after: LeaseId) -> KeyInfo {
-        match self.keys.get(&KeyRef::new(key)) {
+        match self.keys.get(KeyRef::new(key)) {
             Some(entry) => self.describe(key, entry, after),
             None => KeyInfo {
                 key: String::from_utf8_lossy(key).into_owned(),
@@ -206,24 +212,13 @@ impl State {
         }
     }
 
-    /// Returns the value of a hold, shared with the state; `None` if it is empty or there is no
-    /// such hold.
-    pub fn held_value(&self, key: &[u8], lease: LeaseId, token: Token) -> Option<Rc<[u8]>> {
-        let hold = self.keys.get(&KeyRef::new(key))?.holds.get(&lease)?;
-        if hold.token == token { hold.value.share() } else { None }
-    }
-
     /// Returns a page of the keys that are held or waited for, in byte order: those that start with
     /// `prefix` and are above `after`, at most `limit` keys and about `PAGE_BYTES_MAX` bytes. The
     /// flag is true if more keys follow.
     pub fn list(&self, prefix: &[u8], after: &[u8], limit: usize) -> (Vec<KeyInfo>, bool) {
-        let from = if after >= prefix { Bound::Excluded(after) } else { Bound::Included(prefix) };
         let mut page = Vec::new();
         let mut bytes = 0;
-        for (name, ()) in self.names.iter_from(from) {
-            if !name.starts_with(prefix) {
-                break;
-            }
+        for name in self.keys.names(prefix, after) {
             if page.len() >= limit {
                 return (page, true);
             }

@@ -1,10 +1,11 @@
 //! `State::size` against the memory that a state really takes (G9). Leaders compare that size with
-//! a limit, so content of no kind may take much more than it counts for.
+//! a limit, so content of no kind may take much more than it counts for. And how often the usual
+//! commands allocate.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 
-use leasehold_core::State;
+use leasehold_core::{Batch, BatchView, Changes, State};
 use leasehold_protocol::command::{Caller, Command, OwnLease, Want};
 use leasehold_protocol::ids::{LeaseId, Mode, Number, Secret, ShardId, Token};
 use leasehold_protocol::limits::{KEY_LEN_MAX, LABEL_LEN_MAX, VALUE_LEN_MAX};
@@ -15,6 +16,7 @@ struct Counting;
 
 thread_local! {
     static LIVE: Cell<usize> = const { Cell::new(0) };
+    static BLOCKS: Cell<u64> = const { Cell::new(0) };
 }
 
 /// What the usual allocators take for a block: a header, and multiples of 16 bytes.
@@ -27,6 +29,7 @@ fn taken(layout: Layout) -> usize {
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         LIVE.set(LIVE.get().wrapping_add(taken(layout)));
+        BLOCKS.set(BLOCKS.get() + 1);
         // SAFETY: the caller upholds the contract of `GlobalAlloc`, which is passed on unchanged.
         unsafe { System.alloc(layout) }
     }
@@ -144,6 +147,43 @@ fn no_content_takes_much_more_memory_than_it_counts_for() {
     for (what, (size, memory)) in sized {
         assert!(memory < size + size / 4, "{what} take {memory} bytes and count for {size}");
     }
+}
+
+#[test]
+fn a_session_with_a_lock_takes_less_than_700_bytes() {
+    let lock = |n| acquire(caller(n, 1), &[key(n)], Mode::EXCLUSIVE, false, vec![]);
+    let each = fill_sessions(lock).1 / (COUNT as usize / 2);
+    assert!(each < 700, "{each} bytes");
+}
+
+/// Those are the key and its state. A release needs none, nor do the events.
+#[test]
+fn a_lock_costs_little_more_than_two_allocations() {
+    const AT_ONCE: u64 = 100;
+    const ROUNDS: u64 = 100;
+    let mut commands = vec![Command::Begin { token_base: Token(0) }, open(b"worker".to_vec())];
+    for first in (0..ROUNDS).map(|round| round * AT_ONCE) {
+        let caller = |number| Caller { floor: Number(3 * first), ..caller(1, number) };
+        commands.extend(
+            (first..first + AT_ONCE)
+                .map(|n| leasehold_testkit::plain::acquire(caller(3 * n + 1), key(n), vec![], 0)),
+        );
+        commands.extend((first..first + AT_ONCE).map(|n| Command::Release {
+            caller: caller(3 * n + 3),
+            key: key(n),
+            token: Token(n + 1),
+        }));
+    }
+    let bytes = Batch { wall_ms: 1, commands }.encode();
+    let (mut state, mut changes) = (State::new(ShardId(0)), Changes::default());
+    let before = BLOCKS.get();
+    let batch = BatchView::of(&bytes).expect("valid");
+    for command in batch.commands {
+        let outcome = state.apply_archived(batch.grants_max, 1, command, &mut changes);
+        assert!(!matches!(outcome, Outcome::Refused { .. }), "{outcome:?}");
+    }
+    let each = (BLOCKS.get() - before) as f64 / (ROUNDS * AT_ONCE) as f64;
+    assert!(each < 2.5, "{each} allocations");
 }
 
 /// No limit holds a hand-over back, so it must not make the state larger.

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use leasehold_core::State;
+use leasehold_core::{Change, State};
 use leasehold_protocol::birth::{BirthMember, BirthRecord, Plan};
 use leasehold_protocol::event::Event;
 use leasehold_protocol::ids::{ClusterId, DiskId, NodeId, ShardId};
@@ -173,7 +173,8 @@ impl Sink {
 }
 
 impl ApplySink for Sink {
-    fn applied(&self, state: &State, events: &[Event]) {
+    fn applied(&self, state: &State, changes: &[Change]) {
+        let events = &changes.iter().map(Change::to_event).collect::<Vec<_>>();
         self.lives.set(true);
         self.note_remaining(state, events);
         self.note(state, events);

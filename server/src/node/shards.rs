@@ -3,9 +3,8 @@
 use std::cell::{OnceCell, RefCell};
 use std::rc::Rc;
 
-use leasehold_core::State;
+use leasehold_core::{Change, Changes, State};
 use leasehold_protocol::birth::BirthRecord;
-use leasehold_protocol::event::Event;
 use leasehold_protocol::ids::ShardId;
 use openraft::AsyncRuntime as _;
 use rand::Rng as _;
@@ -118,9 +117,13 @@ impl<E: Env> ApplySink for ShardSink<E> {
         self.shard.get().inspect(|shard| shard.counted(commands));
     }
 
-    fn applied(&self, state: &State, events: &[Event]) {
+    fn applied(&self, state: &State, events: &[Change]) {
         self.observer.as_ref().inspect(|observer| observer.applied(state, events));
         self.shard.get().inspect(|shard| shard.applied(events));
+    }
+
+    fn keep(&self, changes: &mut Changes) {
+        self.shard.get().inspect(|shard| shard.keep(changes));
     }
 
     fn answered(&self) {

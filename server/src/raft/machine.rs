@@ -8,14 +8,13 @@
 use std::cell::{Cell, RefCell};
 use std::io;
 use std::rc::Rc;
+use std::time::Duration;
 
 use futures_util::{Stream, StreamExt};
-use leasehold_core::{Batch, State};
-use leasehold_protocol::command::Command;
-use leasehold_protocol::event::Event;
-use leasehold_protocol::outcome::Outcome;
+use leasehold_core::{BatchView, Change, Changes, State};
 use openraft::AsyncRuntime;
 use openraft::EntryPayload;
+use openraft::Instant as _;
 use openraft::storage::{EntryResponder, RaftStateMachine};
 
 use super::rounds::Rounds;
@@ -29,6 +28,8 @@ use crate::env::{Env, give_way};
 /// may hand keys over to `leasehold_core::GRANTS_MAX` waiters, or end a lease with thousands of holds,
 /// so the turn may end within an entry.
 pub(super) const STEPS_PER_TURN: usize = 4096;
+/// If there was nothing to apply for this long, other tasks have had their turn.
+const PAUSE_MIN: Duration = Duration::from_micros(50);
 
 /// Receives what happened to the state, in the same step in which it happened. Must not borrow the
 /// state mutably and should return quickly.
@@ -36,9 +37,10 @@ pub trait ApplySink: 'static {
     /// Announces how many commands will be applied together, before `applied` is called for each.
     fn counted(&self, _commands: usize) {}
     /// Reports one applied command: `state` is the state right after it, and `events` are its own.
-    /// Commands are not reported together, because an event is sent with details of that moment (a
-    /// hold's value, a session's label), which the next command may change.
-    fn applied(&self, state: &State, events: &[Event]);
+    fn applied(&self, state: &State, events: &[Change]);
+    /// Offers the events that `applied` has reported since the last call, for what can follow the
+    /// replies. Called after each entry, and before other tasks run within one.
+    fn keep(&self, _changes: &mut Changes) {}
     /// Reports that the outcomes of an entry's commands were sent to the proposer, if it is on this
     /// node.
     fn answered(&self);
@@ -90,9 +92,12 @@ pub(crate) struct Machine<E: Env> {
     progress: Rc<Progress>,
     applied: Option<LogId>,
     membership: StoredMembership,
-    events: Vec<Event>,
+    /// What the sink has not been offered yet.
+    changes: Changes,
     /// Commands and events of this turn.
     steps: usize,
+    /// When `apply` last ran out of entries.
+    paused: <E::Rt as AsyncRuntime>::Instant,
 }
 
 impl<E: Env> Machine<E> {
@@ -107,7 +112,6 @@ impl<E: Env> Machine<E> {
     ) -> Self {
         let rounds = log.rounds().clone();
         let (applied, membership) = (None, StoredMembership::default());
-        let (events, steps) = (Vec::new(), 0);
         let mut this = Self {
             state,
             sink,
@@ -117,8 +121,9 @@ impl<E: Env> Machine<E> {
             progress,
             applied,
             membership,
-            events,
-            steps,
+            changes: Changes::default(),
+            steps: 0,
+            paused: <E::Rt as AsyncRuntime>::Instant::now(),
         };
         if let Some(Loaded { meta, state }) = loaded {
             this.replace(&meta, state);
@@ -151,7 +156,7 @@ impl<E: Env> Machine<E> {
     }
 
     async fn apply_batch(&mut self, at: LogId, data: &EntryData) -> io::Result<Applied> {
-        let batch = Batch::decode(data.bytes()).map_err(|error| {
+        let batch = BatchView::of(data.bytes()).map_err(|error| {
             let text = format!(
                 "the entry at {at} is not understood: {error}; if a newer version wrote it, run \
                  that version on this node"
@@ -160,27 +165,28 @@ impl<E: Env> Machine<E> {
             io::Error::new(io::ErrorKind::InvalidData, text)
         })?;
         self.sink.counted(batch.commands.len());
-        let grants_max = Batch::grants_max(data.bytes());
         let mut outcomes = Vec::with_capacity(batch.commands.len());
-        for command in &batch.commands {
-            outcomes.push(self.apply_command(grants_max, batch.wall_ms, command));
-            self.steps += 1 + self.events.len();
+        for command in batch.commands {
             if self.steps >= STEPS_PER_TURN {
                 self.steps = 0;
+                self.offer_changes();
                 give_way::<E>().await;
             }
+            let (changes, mut state) = (&mut self.changes, self.state.borrow_mut());
+            let before = changes.list.len();
+            outcomes.push(state.apply_archived(batch.grants_max, batch.wall_ms, command, changes));
+            drop(state);
+            let events = &changes.list[before..];
+            self.sink.applied(&self.state.borrow(), events);
+            self.steps += 1 + events.len();
         }
         self.progress.applied(data.bytes().len());
         Ok(Applied(outcomes))
     }
 
-    fn apply_command(&mut self, grants_max: usize, wall_ms: u64, command: &Command) -> Outcome {
-        self.events.clear();
-        let mut state = self.state.borrow_mut();
-        let outcome = state.apply_within(grants_max, wall_ms, command, &mut self.events);
-        drop(state);
-        self.sink.applied(&self.state.borrow(), &self.events);
-        outcome
+    fn offer_changes(&mut self) {
+        self.sink.keep(&mut self.changes);
+        self.changes.clear();
     }
 }
 
@@ -210,6 +216,9 @@ impl<E: Env> RaftStateMachine<RaftTypes<E>> for Machine<E> {
         if self.log.has_started_large_sync() && self.rounds.leadership().is_none() {
             give_way::<E>().await;
         }
+        if self.paused.elapsed() >= PAUSE_MIN {
+            self.steps = 0;
+        }
         while let Some(next) = entries.next().await {
             let (entry, responder) = next?;
             let at = entry.log_id;
@@ -217,9 +226,11 @@ impl<E: Env> RaftStateMachine<RaftTypes<E>> for Machine<E> {
             if let Some(responder) = responder {
                 responder.send(applied);
             }
+            self.offer_changes();
             self.sink.answered();
             self.rounds.applied(&at);
         }
+        self.paused = <E::Rt as AsyncRuntime>::Instant::now();
         Ok(())
     }
 

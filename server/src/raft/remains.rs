@@ -7,7 +7,7 @@
 
 use std::io;
 
-use leasehold_core::{Batch, State};
+use leasehold_core::{BatchView, Changes, State};
 use leasehold_protocol::ids::{ClusterId, ShardId};
 use openraft::EntryPayload;
 
@@ -74,11 +74,9 @@ pub async fn remains<E: Env>(
         let failed = |reason: String| RemainsError::Entry { index, reason };
         let entry = convert::read_entry(&bytes).map_err(|error| failed(error.to_string()))?;
         let EntryPayload::Normal(data) = entry.payload else { continue };
-        let batch = Batch::decode(data.bytes()).map_err(|error| failed(error.to_string()))?;
-        let (grants_max, mut events) = (Batch::grants_max(data.bytes()), Vec::new());
-        for command in &batch.commands {
-            state.apply_within(grants_max, batch.wall_ms, command, &mut events);
-            events.clear();
+        let batch = BatchView::of(data.bytes()).map_err(|error| failed(error.to_string()))?;
+        for command in batch.commands {
+            state.apply_archived(batch.grants_max, batch.wall_ms, command, &mut Changes::default());
         }
     }
     Ok(state)

@@ -4,9 +4,9 @@
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
-use leasehold_core::{Batch, State};
+use futures_util::FutureExt as _;
+use leasehold_core::{Batch, Change, State};
 use leasehold_protocol::command::Command;
-use leasehold_protocol::event::Event;
 use leasehold_protocol::ids::{ClusterId, DiskId, NodeId, Secret, ShardId, Token};
 use openraft::storage::RaftStateMachine as _;
 use openraft::testing::log::{StoreBuilder, Suite};
@@ -27,9 +27,31 @@ use leasehold_sim_env::rt::{SimRt, WorldConfig};
 struct Deaf;
 
 impl ApplySink for Deaf {
-    fn applied(&self, _state: &State, _events: &[Event]) {}
+    fn applied(&self, _state: &State, _events: &[Change]) {}
     fn answered(&self) {}
     fn installed(&self, _state: &State) {}
+}
+
+/// Opens a state machine on an empty disk.
+async fn open() -> (Log<SimEnv>, Rc<Snapshots<SimEnv>>, Rc<RefCell<State>>, Machine<SimEnv>) {
+    let disk = SimDisk::new(1, SimDiskConfig::default());
+    let cluster = ClusterId([1; 16]);
+    let identity =
+        WalIdentity { cluster, node: NodeId(1), disk: DiskId([1; 16]), core: 0, cores: 1, boot: 1 };
+    let config = WalConfig { segment_len: 64 * 1024, ..WalConfig::default() };
+    let opened = Wal::<SimEnv>::open(config, identity, disk.clone(), || 7).await;
+    let (wal, _) = opened.expect("an empty disk opens");
+    let shard = ShardId(0);
+    let rounds = |vote: Option<&_>| Rounds::new(NodeId(1), Timings::default(), vote);
+    let log = Log::open(wal.shard(shard), Recovered::default(), rounds, Box::new(|_| {}));
+    let log = log.expect("nothing is damaged");
+    let owner = Owner { cluster, shard };
+    let (snapshots, _) = Snapshots::open(disk, wal.shard(shard), owner).await.expect("no file");
+    let state = Rc::new(RefCell::new(State::new(shard)));
+    let progress = Progress::new(u64::MAX);
+    let machine =
+        Machine::new(state.clone(), Rc::new(Deaf), snapshots.clone(), log.clone(), progress, None);
+    (log, snapshots, state, machine)
 }
 
 struct Builder;
@@ -38,28 +60,7 @@ impl StoreBuilder<RaftTypes<SimEnv>, Log<SimEnv>, Machine<SimEnv>> for Builder {
     async fn build(
         &self,
     ) -> Result<((), Log<SimEnv>, Machine<SimEnv>), StorageError<RaftTypes<SimEnv>>> {
-        let disk = SimDisk::new(1, SimDiskConfig::default());
-        let cluster = ClusterId([1; 16]);
-        let identity = WalIdentity {
-            cluster,
-            node: NodeId(1),
-            disk: DiskId([1; 16]),
-            core: 0,
-            cores: 1,
-            boot: 1,
-        };
-        let config = WalConfig { segment_len: 64 * 1024, ..WalConfig::default() };
-        let opened = Wal::<SimEnv>::open(config, identity, disk.clone(), || 7).await;
-        let (wal, _) = opened.expect("an empty disk opens");
-        let shard = ShardId(0);
-        let rounds = |vote: Option<&_>| Rounds::new(NodeId(1), Timings::default(), vote);
-        let log = Log::open(wal.shard(shard), Recovered::default(), rounds, Box::new(|_| {}));
-        let log = log.expect("nothing is damaged");
-        let owner = Owner { cluster, shard };
-        let (snapshots, _) = Snapshots::open(disk, wal.shard(shard), owner).await.expect("no file");
-        let state = Rc::new(RefCell::new(State::new(shard)));
-        let progress = Progress::new(u64::MAX);
-        let machine = Machine::new(state, Rc::new(Deaf), snapshots, log.clone(), progress, None);
+        let (log, _, _, machine) = open().await;
         Ok(((), log, machine))
     }
 }
@@ -95,14 +96,37 @@ fn other_tasks_run_while_a_long_entry_is_applied_and_a_state_is_freed() {
         for command in &commands {
             state.apply(1, command, &mut Vec::new());
         }
-        let data = EntryData::from(Batch { wall_ms: 1, commands }.encode());
-        let log_id = LogId::new(LeaderId { term: 1, node_id: 1 }, 1);
-        let entry = Entry { log_id, payload: EntryPayload::Normal(data) };
         let turns = count_turns();
-        machine.apply(futures_util::stream::iter([Ok((entry, None))])).await.expect("sound");
+        apply(&mut machine, 1, commands).await;
         let applied = turns.get();
         assert!(applied >= 4, "{applied} turns while it was applied");
         free::<SimEnv>(state).await;
         assert!(turns.get() >= applied + 2, "{} turns in all", turns.get());
+    });
+}
+
+/// Applies the commands as the entry of this index.
+async fn apply(machine: &mut Machine<SimEnv>, index: u64, commands: Vec<Command>) {
+    let data = EntryData::from(Batch { wall_ms: 1, commands }.encode());
+    let log_id = LogId::new(LeaderId { term: 1, node_id: 1 }, index);
+    let entry = Entry { log_id, payload: EntryPayload::Normal(data) };
+    machine.apply(futures_util::stream::iter([Ok((entry, None))])).await.expect("sound");
+}
+
+#[test]
+fn lone_commands_never_pause_but_entries_without_a_gap_do() {
+    SimRt::with_config(1, WorldConfig::default()).block_on(async {
+        let ((), _log, mut machine) = Builder.build().await.expect("an empty disk opens");
+        let (turns, steps) = (count_turns(), STEPS_PER_TURN as u64);
+        for index in 1..=2 * steps {
+            give_way::<SimEnv>().await;
+            let lone = apply(&mut machine, index, vec![Command::HandOver]);
+            assert!(lone.now_or_never().is_some(), "entry {index} waited");
+        }
+        let before = turns.get();
+        for index in 2 * steps + 1..=5 * steps {
+            apply(&mut machine, index, vec![Command::HandOver]).await;
+        }
+        assert!(turns.get() > before);
     });
 }

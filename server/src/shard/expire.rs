@@ -10,9 +10,10 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use leasehold_core::Change;
 use leasehold_protocol::command::Command;
 use leasehold_protocol::error::{ErrorClass, ErrorCode};
-use leasehold_protocol::event::{EndReason, Event, EventKind};
+use leasehold_protocol::event::{EndReason, EventKind};
 use leasehold_protocol::ids::{LeaseId, Number, Token};
 use leasehold_protocol::outcome::Outcome;
 use openraft::AsyncRuntime;
@@ -197,10 +198,10 @@ impl<E: Env> Shard<E> {
     }
 
     /// Updates the lease table and the timing wheel from applied events.
-    pub(super) fn follow_leases(&self, events: &[Event]) {
+    pub(super) fn follow_leases(&self, events: &[Change]) {
         let leading = self.leading.get().is_some();
-        for event in events {
-            match &event.kind {
+        for event in events.iter().filter_map(Change::other) {
+            match event {
                 EventKind::LeaseEnded { lease, .. } => {
                     self.leases.borrow_mut().remove(*lease);
                     self.timers.borrow_mut().cancel(&TimerKind::Lease(*lease));

@@ -34,9 +34,8 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use leasehold_core::State;
+use leasehold_core::{Change, Changes, State};
 use leasehold_protocol::error::ErrorCode;
-use leasehold_protocol::event::Event;
 use leasehold_protocol::ids::{LeaseId, NodeId, ShardId};
 use leasehold_protocol::member::ShardProgress;
 use leasehold_protocol::request::Request;
@@ -290,10 +289,8 @@ impl<E: Env> Shard<E> {
         self.metrics.add(Counter::CommandsApplied, commands as u64);
     }
 
-    /// Handles the events of applied commands: answers waiters, updates the lease table and the
-    /// metrics.
-    pub fn applied(self: &Rc<Self>, events: &[Event]) {
-        count_events(&self.metrics, events, self.state.borrow().ended_holds());
+    /// Handles the events of one command: answers waiters, and updates the lease table and the quotas.
+    pub fn applied(self: &Rc<Self>, events: &[Change]) {
         let count = |outcome: &_, since| {
             count_wait(&self.metrics, outcome, self.clock.now().since(since));
         };
@@ -302,7 +299,12 @@ impl<E: Env> Shard<E> {
         }
         self.follow_leases(events);
         self.follow_usage(events);
-        if self.hub.borrow_mut().applied(&self.state.borrow(), events) {
+    }
+
+    /// Counts the events of several commands, and takes them for the watches.
+    pub fn keep(&self, changes: &mut Changes) {
+        count_events(&self.metrics, changes);
+        if self.hub.borrow_mut().applied(self.state.borrow().revision(), changes.list.drain(..)) {
             self.notify_watchers_after_replies.set(true);
         }
     }

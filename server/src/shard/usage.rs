@@ -3,9 +3,9 @@
 
 use std::rc::Rc;
 
+use leasehold_core::Change;
 use leasehold_protocol::command::Command;
 use leasehold_protocol::error::ErrorCode;
-use leasehold_protocol::event::{Event, EventKind};
 use leasehold_protocol::ids::LeaseId;
 use leasehold_protocol::reply::ErrorReply;
 use openraft::AsyncRuntime;
@@ -51,14 +51,14 @@ impl<E: Env> Shard<E> {
     }
 
     /// Follows what commands changed.
-    pub(super) fn follow_usage(self: &Rc<Self>, events: &[Event]) {
+    pub(super) fn follow_usage(self: &Rc<Self>, events: &[Change]) {
         if !self.usage.is_restricted() {
             return;
         }
         if self.usage.is_outdated() {
             return self.recount_usage();
         }
-        events.iter().filter_map(|event| user_of(&event.kind)).for_each(|id| self.count_usage(id));
+        events.iter().filter_map(|event| event.what.lease()).for_each(|id| self.count_usage(id));
     }
 
     fn count_usage(&self, lease: LeaseId) {
@@ -85,18 +85,5 @@ impl<E: Env> Shard<E> {
                 E::Rt::sleep(WALK_PAUSE).await;
             }
         });
-    }
-}
-
-/// Returns the lease that uses more or less of its identity's quotas after an event.
-const fn user_of(event: &EventKind) -> Option<LeaseId> {
-    match event {
-        EventKind::LeaseOpened { lease, .. }
-        | EventKind::LeaseEnded { lease, .. }
-        | EventKind::Granted { lease, .. }
-        | EventKind::Queued { lease, .. }
-        | EventKind::WaitEnded { lease, .. }
-        | EventKind::Ended { lease, .. } => Some(*lease),
-        _ => None,
     }
 }

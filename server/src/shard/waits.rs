@@ -7,9 +7,10 @@
 
 use std::collections::BTreeMap;
 
+use leasehold_core::Change;
 use leasehold_protocol::command::Caller;
 use leasehold_protocol::error::ErrorCode;
-use leasehold_protocol::event::{Event, EventKind};
+use leasehold_protocol::event::EventKind;
 use leasehold_protocol::ids::{LeaseId, NodeId, Number, Secret};
 use leasehold_protocol::outcome::Outcome;
 
@@ -95,12 +96,14 @@ impl Waits {
     /// Returns whether a wait has ended that is not registered here.
     pub(super) fn applied(
         &mut self,
-        events: &[Event],
+        events: &[Change],
         mut ended: impl FnMut(&Outcome, MonoTime),
     ) -> bool {
         let mut is_elsewhere = false;
         for event in events {
-            let EventKind::WaitEnded { lease, number, outcome, .. } = &event.kind else { continue };
+            let Some(EventKind::WaitEnded { lease, number, outcome, .. }) = event.other() else {
+                continue;
+            };
             match self.by_number.remove(&(*lease, *number)) {
                 Some(registered) => {
                     registered.to.outcome(*outcome, NodeId(0));
@@ -166,11 +169,14 @@ mod tests {
         Outcome::Queued { position: 0, revision: Revision(5) }
     }
 
-    fn ended() -> (Vec<Event>, Outcome) {
+    fn ended() -> (Vec<Change>, Outcome) {
         let outcome = Outcome::TimedOut { revision: Revision(6) };
         let key = b"k".to_vec();
         let kind = EventKind::WaitEnded { key, lease: LEASE, number: NUMBER, outcome };
-        (vec![Event { revision: Revision(6), kind }], outcome)
+        (
+            vec![Change { revision: Revision(6), what: kind.into(), label: None, value: None }],
+            outcome,
+        )
     }
 
     fn is_resync(reply: &Reply) -> bool {

@@ -1,21 +1,32 @@
 //! The last events of a shard, bounded in bytes. A watch that starts at a past position gets them
-//! first. Whole revisions are dropped, oldest first.
+//! first. They are kept in pieces of whole revisions, and the oldest piece is dropped as a whole.
 
 use std::collections::VecDeque;
-use std::rc::Rc;
 
+use leasehold_core::Change;
 use leasehold_protocol::ids::Revision;
 
-use super::stored::StoredEvent;
+use super::stored::{FIXED_COST, cost};
+
+/// A piece is complete with this many bytes of events, or in a short history with its share of them.
+const PIECE_BYTES: usize = 48 * 1024;
+const PIECES_MIN: usize = 64;
+
+/// The events of some revisions, at least one.
+#[derive(Debug)]
+struct Piece {
+    events: Vec<Change>,
+    bytes: usize,
+    last: Revision,
+}
 
 /// See the module.
 #[derive(Debug)]
 pub(super) struct History {
-    /// Allocated one by one, so that the deque itself stays small: it is copied when it grows.
-    events: VecDeque<Rc<StoredEvent>>,
+    pieces: VecDeque<Piece>,
     bytes: usize,
     bytes_max: usize,
-    /// All events above this revision are in `events`.
+    /// All events above this revision are in `pieces`.
     floor: Revision,
     /// The last applied revision.
     head: Revision,
@@ -24,7 +35,7 @@ pub(super) struct History {
 impl History {
     /// Creates the empty history of a state at `revision`.
     pub(super) fn new(bytes_max: usize, revision: Revision) -> Self {
-        Self { events: VecDeque::new(), bytes: 0, bytes_max, floor: revision, head: revision }
+        Self { pieces: VecDeque::new(), bytes: 0, bytes_max, floor: revision, head: revision }
     }
 
     pub(super) fn floor(&self) -> Revision {
@@ -36,7 +47,7 @@ impl History {
     }
 
     pub(super) fn len(&self) -> usize {
-        self.events.len()
+        self.pieces.iter().map(|piece| piece.events.len()).sum()
     }
 
     pub(super) fn bytes(&self) -> usize {
@@ -44,27 +55,29 @@ impl History {
     }
 
     /// Adds an event above all present ones.
-    pub(super) fn push(&mut self, event: Rc<StoredEvent>) {
+    #[inline]
+    pub(super) fn push(&mut self, event: Change) {
         debug_assert!(event.revision > self.head, "events of one step come before its end");
-        self.bytes += event.cost();
-        self.events.push_back(event);
+        let piece_bytes = PIECE_BYTES.min(self.bytes_max / PIECES_MIN);
+        let is_complete = |piece: &Piece| piece.bytes >= piece_bytes && piece.last < event.revision;
+        if self.pieces.back().is_none_or(is_complete) {
+            let events = Vec::with_capacity(piece_bytes / FIXED_COST + 2);
+            self.pieces.push_back(Piece { events, bytes: 0, last: event.revision });
+        }
+        let (piece, bytes) = (self.pieces.back_mut().expect("there is a piece"), cost(&event));
+        self.bytes += bytes;
+        piece.bytes += bytes;
+        piece.last = event.revision;
+        piece.events.push(event);
     }
 
     /// Marks all events up to `revision` as added, and drops the oldest ones if there are too many.
     pub(super) fn advance(&mut self, revision: Revision) {
         self.head = revision;
-        while self.bytes > self.bytes_max
-            && let Some(oldest) = self.events.front().map(|event| event.revision)
-        {
-            self.drop_revision(oldest);
+        while let Some(oldest) = self.pieces.pop_front_if(|_| self.bytes > self.bytes_max) {
+            self.bytes -= oldest.bytes;
+            self.floor = oldest.last;
         }
-    }
-
-    fn drop_revision(&mut self, revision: Revision) {
-        while let Some(event) = self.events.pop_front_if(|event| event.revision == revision) {
-            self.bytes -= event.cost();
-        }
-        self.floor = revision;
     }
 
     /// Starts again at `revision`, because events were skipped.
@@ -73,22 +86,23 @@ impl History {
     }
 
     /// Returns the events above a revision, which must not be below the floor.
-    pub(super) fn after(&self, revision: Revision) -> impl Iterator<Item = &Rc<StoredEvent>> {
+    pub(super) fn after(&self, revision: Revision) -> impl Iterator<Item = &Change> {
         assert!(revision >= self.floor, "the caller looked");
-        let from = self.events.partition_point(|event| event.revision <= revision);
-        self.events.range(from..)
+        let from = self.pieces.partition_point(|piece| piece.last <= revision);
+        let events = self.pieces.range(from..).flat_map(|piece| &piece.events);
+        events.skip_while(move |event| event.revision <= revision)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use leasehold_protocol::event::EventKind;
+    use leasehold_core::What;
 
     use super::*;
 
-    fn event(revision: u64) -> Rc<StoredEvent> {
-        let kind = EventKind::Vacant { key: vec![b'k'; 10] };
-        Rc::new(StoredEvent { revision: Revision(revision), kind, label: None, value: None })
+    fn event(revision: u64) -> Change {
+        let what = What::Vacant { key: [b'k'; 10].into() };
+        Change { revision: Revision(revision), what, label: None, value: None }
     }
 
     fn revisions(history: &History, after: u64) -> Vec<u64> {
@@ -96,8 +110,26 @@ mod tests {
     }
 
     #[test]
+    fn a_long_history_drops_little_at_a_time_and_splits_no_revision() {
+        let (each, bytes_max) = (3 * cost(&event(1)), 256 * 1024);
+        let mut history = History::new(bytes_max, Revision(0));
+        for revision in 1..=1_000 {
+            (0..3).for_each(|_| history.push(event(revision)));
+            history.advance(Revision(revision));
+            assert_eq!(history.bytes(), (revision - history.floor().0) as usize * each);
+            let least = if history.floor().0 > 0 { bytes_max * 31 / 32 } else { 0 };
+            assert!((least..=bytes_max).contains(&history.bytes()), "{}", history.bytes());
+        }
+        assert!(history.floor().0 > 0);
+        for after in history.floor().0..=1_000 {
+            let expected = (after + 1..=1_000).flat_map(|revision| [revision; 3]);
+            assert!(revisions(&history, after).into_iter().eq(expected), "after {after}");
+        }
+    }
+
+    #[test]
     fn whole_revisions_go_and_the_floor_says_so() {
-        let each = event(1).cost();
+        let each = cost(&event(1));
         let mut history = History::new(4 * each, Revision(10));
         assert!(revisions(&history, 10).is_empty());
         for (revision, count) in [(11, 2), (13, 1), (14, 1)] {

@@ -4,11 +4,9 @@
 //! bounded slice at a time, so that neither many watches nor a long catch-up blocks the core.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::rc::Rc;
 
-use leasehold_core::State;
+use leasehold_core::{Change, State};
 use leasehold_protocol::error::ErrorCode;
-use leasehold_protocol::event::{Event, EventKind};
 use leasehold_protocol::ids::{NodeId, Revision, ShardId};
 use leasehold_protocol::limits::WATCHES_MAX;
 use leasehold_protocol::reply::{KeyInfo, Reply};
@@ -17,7 +15,7 @@ use leasehold_protocol::watch::{WatchEnd, WatchEndReason, WatchEvents, WatchNoti
 use super::history::History;
 use super::index::{Index, Target};
 use super::sizes::Sizes;
-use super::stored::{StoredEvent, lease_of};
+use super::stored::{cost, to_wire};
 use super::views::Views;
 use crate::env::MonoTime;
 use crate::reply::ReplyTo;
@@ -124,24 +122,19 @@ impl Hub {
         (self.history.len(), self.history.bytes())
     }
 
-    /// Takes the events of one step of the log. Returns whether there is something new to send.
-    pub fn applied(&mut self, state: &State, events: &[Event]) -> bool {
+    /// Takes the events up to the revision `head`. Returns whether there is something new to send.
+    pub fn applied(&mut self, head: Revision, events: impl IntoIterator<Item = Change>) -> bool {
         let before = self.queue.len();
         for event in events {
-            let Some(key) = event.kind.key() else { continue };
-            let label = lease_of(&event.kind).and_then(|lease| state.label(lease));
-            let value = match event.kind {
-                EventKind::Granted { lease, token, .. } => state.held_value(key, lease, token),
-                _ => None,
-            };
-            let (revision, kind) = (event.revision, event.kind.clone());
-            let event = Rc::new(StoredEvent { revision, kind, label, value });
-            self.index.push(key, &event, self.sizes.pending, |target| {
-                self.queue.push_back(Due::Target(target, None));
-            });
+            let Some(key) = event.what.key() else { continue };
+            if !self.watches.is_empty() {
+                self.index.push(key, &event, self.sizes.pending, |target| {
+                    self.queue.push_back(Due::Target(target, None));
+                });
+            }
             self.history.push(event);
         }
-        self.history.advance(state.revision());
+        self.history.advance(head);
         self.queue.len() > before
     }
 
@@ -308,7 +301,7 @@ impl Hub {
             self.end(name, WatchEndReason::Continue);
             return 0;
         };
-        let bytes = events.iter().map(|event| event.cost()).sum();
+        let bytes = events.iter().map(cost).sum();
         let mut taken = true;
         if head > watch.sent {
             taken = send_events(self.shard, self.sizes, &watch.to, (events, head));
@@ -356,18 +349,18 @@ impl Hub {
         }
         let (mut found, mut bytes, mut position) = (Vec::new(), 0, head);
         for event in self.history.after(revision) {
-            if !event.kind.key().is_some_and(|key| watch.target.matches(key)) {
+            if !event.what.key().is_some_and(|key| watch.target.matches(key)) {
                 continue;
             }
             if bytes > self.sizes.replay
-                && let Some(last) = found.last().map(|last: &Rc<StoredEvent>| last.revision)
+                && let Some(last) = found.last().map(|last: &Change| last.revision)
                 && last < event.revision
             {
                 position = last;
                 break;
             }
-            bytes += event.cost();
-            found.push(Rc::clone(event));
+            bytes += cost(event);
+            found.push(event.clone());
         }
         if !send_events(self.shard, self.sizes, &watch.to, (&found, position)) {
             return self.drop_unbegun(name, WatchEndReason::TooSlow);
@@ -461,14 +454,14 @@ fn send_events(
     shard: ShardId,
     sizes: Sizes,
     to: &ReplyTo,
-    (events, end): (&[Rc<StoredEvent>], Revision),
+    (events, end): (&[Change], Revision),
 ) -> bool {
     let mut rest = events;
     loop {
         let mut bytes = 0;
-        let fits = |event: &&Rc<StoredEvent>| {
+        let fits = |event: &&Change| {
             let fits = bytes < sizes.frame;
-            bytes += event.cost();
+            bytes += cost(event);
             fits
         };
         let count = rest.iter().take_while(fits).count();
@@ -481,7 +474,7 @@ fn send_events(
             (Some(last), Some(_)) => (last.revision, false),
             _ => (end, false),
         };
-        let events = now.iter().map(|event| event.to_wire()).collect();
+        let events = now.iter().map(to_wire).collect();
         let frame = WatchEvents { shard, revision, events, more };
         if !to.offer(&Reply::WatchEvents(frame)) {
             return false;
@@ -495,7 +488,7 @@ fn send_events(
 
 /// Returns how many of the first `count` events to send so that no revision is split. If all of
 /// them belong to the revision that continues after them, returns `count`.
-fn whole_revisions(events: &[Rc<StoredEvent>], count: usize) -> usize {
+fn whole_revisions(events: &[Change], count: usize) -> usize {
     let Some(next) = events.get(count) else { return count };
     match events[..count].partition_point(|event| event.revision < next.revision) {
         0 => count,

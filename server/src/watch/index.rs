@@ -6,12 +6,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
-use std::rc::Rc;
 
+use leasehold_core::Change;
 use leasehold_protocol::ids::Revision;
 
 use super::WatchName;
-use super::stored::StoredEvent;
+use super::stored::cost;
 
 /// What is watched.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,7 +37,7 @@ impl Target {
 pub(super) struct Audience {
     watches: BTreeSet<WatchName>,
     /// Oldest first.
-    events: Vec<Rc<StoredEvent>>,
+    events: Vec<Change>,
     bytes: usize,
     /// Events up to this revision were dropped, because too many waited.
     lost: Option<Revision>,
@@ -47,13 +47,13 @@ pub(super) struct Audience {
 
 impl Audience {
     /// Adds an event. Returns whether the hub must be told.
-    fn push(&mut self, event: &Rc<StoredEvent>, bytes_max: usize) -> bool {
-        self.bytes += event.cost();
+    fn push(&mut self, event: &Change, bytes_max: usize) -> bool {
+        self.bytes += cost(event);
         if self.bytes > bytes_max {
             self.lost = Some(event.revision);
             (self.events, self.bytes) = (Vec::new(), 0);
         } else {
-            self.events.push(Rc::clone(event));
+            self.events.push(event.clone());
         }
         !std::mem::replace(&mut self.announced, true)
     }
@@ -65,7 +65,7 @@ impl Audience {
     }
 
     /// Returns the events after a position; `None` if some of them were dropped.
-    pub(super) fn after(&self, position: Revision) -> Option<&[Rc<StoredEvent>]> {
+    pub(super) fn after(&self, position: Revision) -> Option<&[Change]> {
         let from = self.events.partition_point(|event| event.revision <= position);
         (self.lost <= Some(position)).then_some(&self.events[from..])
     }
@@ -74,7 +74,7 @@ impl Audience {
     pub(super) fn all_have(&mut self, upto: Revision) -> bool {
         let newer = self.events.partition_point(|event| event.revision <= upto);
         self.events = self.events.split_off(newer);
-        self.bytes = self.events.iter().map(|event| event.cost()).sum();
+        self.bytes = self.events.iter().map(cost).sum();
         self.announced = !self.events.is_empty() || self.lost > Some(upto);
         self.announced
     }
@@ -140,7 +140,7 @@ impl Index {
     pub(super) fn push(
         &mut self,
         key: &[u8],
-        event: &Rc<StoredEvent>,
+        event: &Change,
         bytes_max: usize,
         mut first: impl FnMut(Target),
     ) {
@@ -180,9 +180,9 @@ mod tests {
         WatchName { core: 0, id }
     }
 
-    fn event(revision: u64) -> Rc<StoredEvent> {
-        let (revision, kind) = (Revision(revision), EventKind::QuarantineEnded);
-        Rc::new(StoredEvent { revision, kind, label: None, value: None })
+    fn event(revision: u64) -> Change {
+        let what = EventKind::QuarantineEnded.into();
+        Change { revision: Revision(revision), what, label: None, value: None }
     }
 
     /// The watches that get an event of `key`.

@@ -1,74 +1,33 @@
-//! An event as the hub keeps it: with the label and the value that are sent with it. Both are the
-//! state's own bytes and take no additional memory. Every event of the log is kept in this form, on
-//! every node, whether or not there are watches.
+//! What an event costs to keep, and how it is sent. Every event of a key is kept as `apply` has
+//! reported it, on every node, whether or not there are watches.
 
-use std::mem::size_of;
-use std::rc::Rc;
-
-use leasehold_protocol::event::EventKind;
-use leasehold_protocol::ids::{LeaseId, Revision};
+use leasehold_core::Change;
+use leasehold_protocol::event::{Event, EventKind};
 use leasehold_protocol::watch::WatchEvent;
 
-/// Memory that an event takes besides the bytes it carries: its own size and the allocator's share.
-const FIXED_COST: usize = size_of::<StoredEvent>() + 32;
+/// Memory that an event takes at most besides the bytes it carries, with the allocator's share.
+pub(super) const FIXED_COST: usize = size_of::<Change>() + size_of::<EventKind>() + 32;
 
-/// See the module.
-#[derive(Clone, Debug)]
-pub(super) struct StoredEvent {
-    pub(super) revision: Revision,
-    pub(super) kind: EventKind,
-    pub(super) label: Option<Rc<[u8]>>,
-    pub(super) value: Option<Rc<[u8]>>,
+/// Returns the most memory that the event takes, which is also roughly its size on the wire.
+#[inline]
+pub(super) fn cost(event: &Change) -> usize {
+    let carried = match event.other() {
+        Some(
+            EventKind::ForcedPending { who, why, .. } | EventKind::YieldAsked { who, why, .. },
+        ) => who.len() + why.len(),
+        Some(EventKind::LimitChanged { who, .. }) => who.len(),
+        Some(EventKind::ValueChanged { value, .. }) => value.len(),
+        Some(EventKind::Granted { slots, .. }) => slots.len(),
+        _ => 0,
+    };
+    let len = |bytes: Option<&[u8]>| bytes.map_or(0, <[u8]>::len);
+    let shared = len(event.what.key()) + len(event.label.as_deref()) + len(event.value.as_deref());
+    FIXED_COST + carried + shared
 }
 
-impl StoredEvent {
-    /// Returns the memory that the event takes, which is also roughly its size on the wire.
-    pub(super) fn cost(&self) -> usize {
-        let carried = match &self.kind {
-            EventKind::ForcedPending { who, why, .. } | EventKind::YieldAsked { who, why, .. } => {
-                who.len() + why.len()
-            }
-            EventKind::LimitChanged { who, .. } => who.len(),
-            EventKind::ValueChanged { value, .. } => value.len(),
-            EventKind::Granted { slots, .. } => slots.len(),
-            _ => 0,
-        };
-        let key = self.kind.key().map_or(0, <[u8]>::len);
-        let label = self.label.as_ref().map_or(0, |label| label.len());
-        let value = self.value.as_ref().map_or(0, |value| value.len());
-        FIXED_COST + key + carried + label + value
-    }
-
-    /// Converts the event to the form that clients get.
-    pub(super) fn to_wire(&self) -> WatchEvent {
-        let label = self.label.as_deref().unwrap_or_default();
-        WatchEvent {
-            revision: self.revision,
-            kind: self.kind.clone(),
-            label: String::from_utf8_lossy(label).into_owned(),
-            value: self.value.as_deref().unwrap_or_default().to_vec(),
-        }
-    }
-}
-
-/// Returns the lease whose label an event is sent with.
-pub(super) fn lease_of(kind: &EventKind) -> Option<LeaseId> {
-    match kind {
-        EventKind::LeaseOpened { lease, .. }
-        | EventKind::LeaseEnded { lease, .. }
-        | EventKind::Granted { lease, .. }
-        | EventKind::Queued { lease, .. }
-        | EventKind::WaitEnded { lease, .. }
-        | EventKind::Ended { lease, .. }
-        | EventKind::ForcedPending { lease, .. }
-        | EventKind::Converted { lease, .. }
-        | EventKind::ValueChanged { lease, .. }
-        | EventKind::YieldAsked { lease, .. } => Some(*lease),
-        EventKind::Vacant { .. }
-        | EventKind::LimitChanged { .. }
-        | EventKind::DelayBegan { .. }
-        | EventKind::DelayEnded { .. }
-        | EventKind::QuarantineBegan { .. }
-        | EventKind::QuarantineEnded => None,
-    }
+/// Converts the event to the form that clients get.
+pub(super) fn to_wire(event: &Change) -> WatchEvent {
+    let Event { revision, kind } = event.to_event();
+    let label = String::from_utf8_lossy(event.label.as_deref().unwrap_or_default()).into_owned();
+    WatchEvent { revision, kind, label, value: event.value.as_deref().unwrap_or_default().to_vec() }
 }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use leasehold_core::{Batch, State};
+use leasehold_core::{Batch, Change, Changes, State};
 use leasehold_protocol::command::Command;
 use leasehold_protocol::event::Event;
 use leasehold_protocol::ids::{ClusterId, DiskId, NodeId, Secret, ShardId};
@@ -49,10 +49,16 @@ pub struct Seen {
 }
 
 impl ApplySink for Seen {
-    fn applied(&self, state: &State, events: &[Event]) {
-        self.events.borrow_mut().extend_from_slice(events);
+    fn applied(&self, state: &State, events: &[Change]) {
+        self.events.borrow_mut().extend(events.iter().map(Change::to_event));
         if let Some(other) = &*self.other.borrow() {
             other.applied(state, events);
+        }
+    }
+
+    fn keep(&self, changes: &mut Changes) {
+        if let Some(other) = &*self.other.borrow() {
+            other.keep(changes);
         }
     }
 

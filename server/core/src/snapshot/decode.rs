@@ -352,7 +352,7 @@ impl Build {
             return Err("too many leases");
         }
         self.lease = item.lease;
-        let label = Blob::new(&item.label);
+        let label = self.state.shared_label(&item.label);
         let mut lease = Lease::new(item.ttl_ms, item.secret, label, item.own);
         lease.version = item.version;
         lease.memory.floor = item.floor;
@@ -381,7 +381,7 @@ impl Build {
         };
         let memory = &mut lease.memory;
         memory.kept += usize::from(item.keep && !item.late);
-        let table = if item.late { &mut memory.late } else { &mut memory.records };
+        let table = if item.late { &mut *memory.late } else { &mut memory.records };
         match table.insert(item.number.0, record) {
             None => Ok(()),
             Some(_) => Err("a record comes twice"),
@@ -458,8 +458,7 @@ impl Build {
             Some((_, Ordering::Less)) => return Err("a key out of order"),
             Some((_, Ordering::Greater)) | None => {
                 let key = key.to_key();
-                self.state.keys.insert(key.clone(), Rc::default());
-                self.state.names.insert(key.name().clone(), ());
+                self.state.keys.settle(key.clone(), Rc::default());
                 key
             }
         };

@@ -20,6 +20,7 @@ use super::{BLOCK_HEADER_LEN, CHUNK_LEN, MAGIC, SNAPSHOT_VERSION};
 use crate::blob::Key;
 use crate::cow::{IntoIter, Map};
 use crate::ends;
+use crate::keys;
 use crate::members::Members;
 use crate::memory::{Answer, Kind, Record};
 use crate::state::State;
@@ -35,7 +36,7 @@ pub struct Encoder {
     leases: IntoIter<LeaseId, Rc<Lease>>,
     memory: Option<MemoryLeft>,
     remaining: IntoIter<LeaseId, u32>,
-    keys: IntoIter<Key, Rc<KeyState>>,
+    keys: keys::Iter,
     key: Option<KeyLeft>,
     deferred: IntoIter<u64, Key>,
     ends: ends::Iter,
@@ -82,7 +83,7 @@ impl Encoder {
             leases: state.leases.clone().into_iter(),
             memory: None,
             remaining: state.remaining.0.clone().into_iter(),
-            keys: state.keys.clone().into_iter(),
+            keys: state.keys.iter(),
             key: None,
             deferred: state.deferred.iter(),
             ends: state.ends.iter(),
@@ -121,7 +122,7 @@ impl Encoder {
             self.memory = Some(MemoryLeft {
                 lease: id,
                 records: lease.memory.records.clone().into_iter(),
-                late: lease.memory.late.clone().into_iter(),
+                late: Map::clone(&lease.memory.late).into_iter(),
             });
             return Some(lease_item(id, &lease));
         }
@@ -135,8 +136,8 @@ impl Encoder {
             }
             let Some((key, entry)) = self.keys.next() else { break };
             let holds = entry.holds.clone().into_iter();
-            let queue = entry.queue.clone().into_iter();
-            let delayed = entry.delayed.clone().into_iter();
+            let queue = Map::clone(&entry.queue).into_iter();
+            let delayed = Map::clone(&entry.delayed).into_iter();
             let own = key_item(&key, &entry);
             self.key = Some(KeyLeft { key, own, delayed, holds, queue });
         }

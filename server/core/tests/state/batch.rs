@@ -1,6 +1,6 @@
 //! Tests the encoding of batches: round trip, and every kind of damage.
 
-use leasehold_core::{BATCH_VERSION, Batch, BatchWriter, DecodeError, GRANTS_MAX};
+use leasehold_core::{BATCH_VERSION, Batch, BatchView, BatchWriter, DecodeError, GRANTS_MAX};
 use leasehold_protocol::command::{Caller, Command, OwnLease, RemainingTime, Want};
 use leasehold_protocol::ids::{LeaseId, Mode, Number, Secret, Token};
 
@@ -79,7 +79,7 @@ fn comes_back_as_it_went() {
     let mut former = bytes.clone();
     former[0] = 1;
     assert_eq!(Batch::decode(&former), Ok(batch.clone()));
-    let limits = [&former, &bytes].map(|bytes| Batch::grants_max(bytes));
+    let limits = [&former, &bytes].map(|bytes| BatchView::of(bytes).expect("valid").grants_max);
     assert_eq!(limits, [usize::MAX, GRANTS_MAX]);
 
     let mut writer = BatchWriter::new(batch.wall_ms);

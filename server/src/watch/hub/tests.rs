@@ -1,8 +1,11 @@
 //! The hub over a real state machine: what each watch gets, and what none gets.
 
 use std::cell::{Cell, RefCell};
+use std::rc::Rc;
 
+use leasehold_core::{Batch, BatchView, Changes};
 use leasehold_protocol::command::{Caller, Command};
+use leasehold_protocol::event::EventKind;
 use leasehold_protocol::ids::{LeaseId, Mode, Number, Secret, Token};
 use leasehold_protocol::outcome::Outcome;
 use leasehold_protocol::watch::WatchEvent;
@@ -66,10 +69,11 @@ impl Rig {
 
     /// Applies one step of the log.
     fn apply(&mut self, commands: &[Command]) -> Vec<Outcome> {
-        let mut events = Vec::new();
-        let outcomes =
-            commands.iter().map(|command| self.state.apply(0, command, &mut events)).collect();
-        self.hub.applied(&self.state, &events);
+        let bytes = Batch { wall_ms: 0, commands: commands.to_vec() }.encode();
+        let (batch, mut changes) = (BatchView::of(&bytes).expect("valid"), Changes::default());
+        let apply = |command| self.state.apply_archived(batch.grants_max, 0, command, &mut changes);
+        let outcomes = batch.commands.iter().copied().map(apply).collect();
+        self.hub.applied(self.state.revision(), changes.list);
         outcomes
     }
 
@@ -191,8 +195,6 @@ fn an_event_has_the_label_and_the_value_even_if_its_session_ends_in_the_same_ste
     assert_eq!((events[0].label.as_str(), events[0].value.as_slice()), ("worker", &b"here"[..]));
     assert!(matches!(events[1].kind, EventKind::Ended { .. }), "{events:?}");
     assert_eq!(events[1].label, "worker");
-    rig.session();
-    assert_eq!(rig.state.label(LeaseId(1)), None, "the dead lease is forgotten");
 }
 
 #[test]

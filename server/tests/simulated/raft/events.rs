@@ -5,9 +5,8 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 use crate::raft_support::{Cluster, opening, run};
-use leasehold_core::{Batch, State};
+use leasehold_core::{Batch, Change, State, What};
 use leasehold_protocol::command::{Caller, Command};
-use leasehold_protocol::event::{Event, EventKind};
 use leasehold_protocol::ids::{Number, Secret, Token};
 use leasehold_protocol::outcome::Outcome;
 use leasehold_server::raft::ApplySink;
@@ -25,12 +24,11 @@ struct Witness {
 }
 
 impl ApplySink for Witness {
-    fn applied(&self, state: &State, events: &[Event]) {
+    fn applied(&self, state: &State, events: &[Change]) {
         for event in events {
             self.revisions.borrow_mut().push((event.revision.0, state.revision().0));
-            if let EventKind::Granted { key, lease, token, .. } = &event.kind {
-                let value = state.held_value(key, *lease, *token);
-                self.values.borrow_mut().push(value.map_or_else(Vec::new, |value| value.to_vec()));
+            if matches!(event.what, What::Locked { .. }) {
+                self.values.borrow_mut().push(event.value.as_deref().unwrap_or_default().to_vec());
             }
         }
     }
