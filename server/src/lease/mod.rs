@@ -7,5 +7,5 @@
 mod table;
 mod wheel;
 
-pub use table::{Due, LeaseTable};
+pub use table::{Block, Due, Extended, LeaseTable};
 pub use wheel::{CoreWheel, ShardTimers, Timer, TimerKind};

@@ -11,19 +11,36 @@
 //! - A lease is marked before a record of its remaining time is proposed, until the record is
 //!   applied or refused.
 
-use std::collections::BTreeMap;
+use std::ops::Bound;
 use std::time::Duration;
 
-use leasehold_core::RemainingTimes;
 use leasehold_core::lease::{NS_PER_MS, Stamp, Start, Term, record_at_ms};
+use leasehold_core::{Map, RemainingTimes};
 use leasehold_protocol::ids::LeaseId;
 
 use crate::env::SlowTime;
 
-/// What the shard must do about a lease whose wheel entry is due.
+/// Number of ids in a block.
+const BLOCK_LEN: u64 = 32;
+/// The wake-up of a lease that has none.
+const NEVER: SlowTime = SlowTime(u64::MAX);
+
+/// Leases with neighbouring ids, which share an entry of the wheel. They lie together in the table, so
+/// checking all of them costs little more than finding one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Block(u64);
+
+impl Block {
+    /// Returns the block of a lease.
+    pub const fn of(lease: LeaseId) -> Self {
+        Self(lease.0 / BLOCK_LEN)
+    }
+}
+
+/// What the shard must do about a lease whose wake-up is due.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Due {
-    /// Nothing to do before this time: put the entry back.
+    /// Nothing to do before this time: set its wake-up again.
     Later(SlowTime),
     /// The lease has been silent for long. Record its remaining TTL after a read-index round.
     Record,
@@ -33,12 +50,31 @@ pub enum Due {
     Proposed,
 }
 
-#[derive(Clone, Copy, Debug, Default)]
+/// What came of an attempt to restart a lease's TTL.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Extended {
+    /// It was restarted.
+    Yes,
+    /// It was restarted, but a record of its remaining time is proposed and may still be committed.
+    Recording,
+    /// It was not, because an expiry is proposed and its outcome is not known yet.
+    Expiring,
+}
+
+#[derive(Clone, Copy, Debug)]
 struct Entry {
     stamp: Option<Stamp>,
+    /// When the shard must look at the lease; `NEVER` while it is doing so.
+    wake_at: SlowTime,
     expiring: bool,
     /// The remaining time in a proposed record that may still be committed.
     recording_ms: Option<u32>,
+}
+
+impl Default for Entry {
+    fn default() -> Self {
+        Self { stamp: None, wake_at: NEVER, expiring: false, recording_ms: None }
+    }
 }
 
 /// The lease deadlines of one term.
@@ -49,7 +85,7 @@ pub struct LeaseTable {
     stalled_until: SlowTime,
     /// The records of former leaders, as they were at the start of the term.
     inherited: RemainingTimes,
-    entries: BTreeMap<LeaseId, Entry>,
+    entries: Map<LeaseId, Entry>,
 }
 
 impl Default for LeaseTable {
@@ -58,7 +94,7 @@ impl Default for LeaseTable {
             term: Term::begin(0),
             stalled_until: SlowTime(0),
             inherited: RemainingTimes::default(),
-            entries: BTreeMap::new(),
+            entries: Map::default(),
         }
     }
 }
@@ -69,26 +105,70 @@ impl LeaseTable {
     pub fn begin(&mut self, now: SlowTime, inherited: RemainingTimes) {
         self.term = Term::begin(now.0);
         self.inherited = inherited;
-        self.entries.clear();
+        self.entries = Map::default();
     }
 
     /// Ends the term.
     pub fn end(&mut self) {
         self.inherited = RemainingTimes::default();
-        self.entries.clear();
+        self.entries = Map::default();
     }
 
-    /// Restarts the TTL of a lease that was opened, or renewed in a read-index round, at `now`.
-    pub fn extend(&mut self, lease: LeaseId, now: SlowTime) {
+    /// Restarts the TTL of a lease that was opened, or renewed in a read-index round, at `now`. Puts
+    /// its wake-up off until it could have been silent for long.
+    pub fn extend(&mut self, lease: LeaseId, ttl_ms: u32, now: SlowTime) -> Extended {
         let stamp = self.term.stamp(now.0);
-        let entry = self.entries.entry(lease).or_default();
-        assert!(!entry.expiring, "a lease whose expiry is proposed is not renewed");
-        entry.stamp = Some(stamp);
+        let quiet_ms = u64::from(ttl_ms - record_at_ms(ttl_ms, None));
+        self.edit(lease, |entry| {
+            if entry.expiring {
+                return Extended::Expiring;
+            }
+            entry.stamp = Some(stamp);
+            entry.wake_at = entry.wake_at.max(SlowTime(now.0.saturating_add(quiet_ms * NS_PER_MS)));
+            if entry.recording_ms.is_some() { Extended::Recording } else { Extended::Yes }
+        })
     }
 
-    /// Removes a lease that has ended.
-    pub fn remove(&mut self, lease: LeaseId) {
-        self.entries.remove(&lease);
+    fn edit<R>(&mut self, lease: LeaseId, edit: impl FnOnce(&mut Entry) -> R) -> R {
+        if let Some(entry) = self.entries.get_mut(&lease) {
+            return edit(entry);
+        }
+        let mut entry = Entry::default();
+        let result = edit(&mut entry);
+        self.entries.insert(lease, entry);
+        result
+    }
+
+    /// Removes a lease that has ended. Returns whether it was the last of its block.
+    pub fn remove(&mut self, lease: LeaseId) -> bool {
+        self.entries.remove(&lease).is_some() && self.block(Block::of(lease)).next().is_none()
+    }
+
+    fn block(&self, block: Block) -> impl Iterator<Item = (&LeaseId, &Entry)> {
+        let from = self.entries.iter_from(Bound::Included(&LeaseId(block.0 * BLOCK_LEN)));
+        from.take_while(move |(lease, _)| Block::of(**lease) == block)
+    }
+
+    /// Sets a live lease's wake-up. The caller must see to it that its block is checked by then.
+    pub fn wake_at(&mut self, lease: LeaseId, at: SlowTime) {
+        self.edit(lease, |entry| entry.wake_at = at);
+    }
+
+    /// Returns the leases of a block whose wake-ups are due, and removes those. Also returns the earliest
+    /// of the other wake-ups.
+    pub fn wake(&mut self, block: Block, now: SlowTime) -> (Vec<LeaseId>, Option<SlowTime>) {
+        let (mut woken, mut next) = (Vec::new(), NEVER);
+        for (lease, entry) in self.block(block) {
+            if entry.wake_at <= now {
+                woken.push(*lease);
+            } else {
+                next = next.min(entry.wake_at);
+            }
+        }
+        for lease in &woken {
+            self.wake_at(*lease, NEVER);
+        }
+        (woken, (next < NEVER).then_some(next))
     }
 
     /// Extends deadlines by a time in which the leader could not serve, because its clients could
@@ -142,14 +222,9 @@ impl LeaseTable {
         }
     }
 
-    /// Returns whether an expiry of the lease is proposed and its outcome is not known yet.
-    pub fn is_expiring(&self, lease: LeaseId) -> bool {
-        self.entries.get(&lease).is_some_and(|entry| entry.expiring)
-    }
-
     /// Marks the lease before its expiry is proposed.
     pub fn mark_expiring(&mut self, lease: LeaseId) {
-        self.entries.entry(lease).or_default().expiring = true;
+        self.edit(lease, |entry| entry.expiring = true);
     }
 
     /// Removes the mark, because the proposal was definitely refused. The lease can be renewed
@@ -160,18 +235,13 @@ impl LeaseTable {
         }
     }
 
-    /// Returns whether a record of the lease's remaining time is proposed and may still be
-    /// committed.
-    pub fn is_recording(&self, lease: LeaseId) -> bool {
-        self.entries.get(&lease).is_some_and(|entry| entry.recording_ms.is_some())
-    }
-
     /// Marks the lease. Call it before proposing a record of this remaining time.
     pub fn mark_recording(&mut self, lease: LeaseId, remaining_ms: u32) {
-        let entry = self.entries.entry(lease).or_default();
-        assert!(!entry.expiring, "a lease whose expiry is proposed is not recorded");
-        assert!(entry.recording_ms.is_none(), "one record at a time");
-        entry.recording_ms = Some(remaining_ms);
+        self.edit(lease, |entry| {
+            assert!(!entry.expiring, "a lease whose expiry is proposed is not recorded");
+            assert!(entry.recording_ms.is_none(), "one record at a time");
+            entry.recording_ms = Some(remaining_ms);
+        });
     }
 
     /// Removes the mark. Call it when the record was applied or definitely refused.
@@ -230,7 +300,7 @@ mod tests {
     fn a_new_term_forgets_the_old_deadlines() {
         let mut table = LeaseTable::default();
         begin(&mut table, 1_000);
-        table.extend(LEASE, at_ms(1_500));
+        table.extend(LEASE, TTL_MS, at_ms(1_500));
         table.end();
         begin(&mut table, 9_000);
         assert_eq!(due(&table, Some(1), at_ms(13_999)), Due::Later(table.ends_at(LEASE, TTL_MS)));
@@ -242,7 +312,7 @@ mod tests {
         let mut table = LeaseTable::default();
         begin(&mut table, 0);
         let before = table.ends_at(LEASE, TTL_MS);
-        table.extend(LEASE, at_ms(2_000));
+        table.extend(LEASE, TTL_MS, at_ms(2_000));
         assert_eq!(due(&table, Some(1), before), Due::Later(table.ends_at(LEASE, TTL_MS)));
         assert_eq!(table.ends_at(LEASE, TTL_MS), before.after(Duration::from_secs(2)));
     }
@@ -252,9 +322,28 @@ mod tests {
         let mut table = LeaseTable::default();
         begin(&mut table, 0);
         table.mark_expiring(LEASE);
+        assert_eq!(table.extend(LEASE, TTL_MS, at_ms(59_000)), Extended::Expiring);
         assert_eq!(due(&table, None, at_ms(60_000)), Due::Proposed);
         table.clear_expiring(LEASE);
         assert_eq!(due(&table, None, at_ms(60_000)), Due::Now);
+    }
+
+    #[test]
+    fn a_block_wakes_each_of_its_leases_once_and_those_that_were_renewed_later() {
+        let mut table = LeaseTable::default();
+        begin(&mut table, 0);
+        let [renewed, silent, other] = [1, BLOCK_LEN - 1, BLOCK_LEN].map(LeaseId);
+        let block = Block::of(renewed);
+        for lease in [renewed, silent, other] {
+            table.wake_at(lease, at_ms(2_500));
+        }
+        table.extend(renewed, TTL_MS, at_ms(1_000));
+        assert_eq!(table.due(renewed, TTL_MS, None, at_ms(1_000)), Due::Later(at_ms(3_500)));
+        assert_eq!(table.wake(block, at_ms(2_499)), (vec![], Some(at_ms(2_500))));
+        assert_eq!(table.wake(block, at_ms(2_500)), (vec![silent], Some(at_ms(3_500))));
+        assert_eq!(table.wake(block, at_ms(9_000)), (vec![renewed], None));
+        assert_eq!([renewed, silent].map(|lease| table.remove(lease)), [false, true]);
+        assert_eq!(table.wake(Block::of(other), at_ms(9_000)), (vec![other], None));
     }
 
     #[test]
@@ -274,13 +363,13 @@ mod tests {
         assert_eq!(due(&table, None, at_ms(0)), Due::Later(at_ms(2_500)), "half of its TTL");
         assert_eq!(due(&table, None, at_ms(2_500)), Due::Record);
         table.mark_recording(LEASE, 2_500);
-        assert!(table.is_recording(LEASE));
+        assert_eq!(table.extend(LEASE, TTL_MS, at_ms(0)), Extended::Recording);
         assert_eq!(due(&table, None, at_ms(2_500)), Due::Later(at_ms(3_125)), "an eighth more");
         assert_eq!(due(&table, None, at_ms(3_125)), Due::Later(at_ms(3_750)), "the first is open");
         table.clear_recording(LEASE);
         assert_eq!(due(&table, None, at_ms(3_125)), Due::Record, "it was refused");
         assert_eq!(due(&table, Some(2_500), at_ms(3_125)), Due::Record, "it was applied");
-        table.extend(LEASE, at_ms(3_125));
+        table.extend(LEASE, TTL_MS, at_ms(3_125));
         assert_eq!(due(&table, Some(2_500), at_ms(3_125)), Due::Later(at_ms(5_625)), "half again");
     }
 

@@ -1,11 +1,11 @@
 //! The one timing wheel of a core, and each shard's entries in it.
 //!
-//! An entry is a wake-up, not a deadline, and a renewal does not change the wheel. When an entry is
-//! due, its shard checks the current deadline and, if that is later, puts the entry back. So a
-//! renewal costs one table write, and each lease about three wheel operations per TTL.
+//! An entry is a wake-up, not a deadline, and a renewal does not change the wheel. Leases with
+//! neighbouring ids share an entry. When it is due, their shard checks them and puts it back for the
+//! earliest of them. So a renewal costs one table write, and a small share of a wheel operation.
 //!
-//! Invariants: a shard has at most one entry per lease, wait and forced hold; when one of these
-//! ends, its entry is removed; a shard that this node does not lead has none.
+//! Invariants: a shard has at most one entry per block of leases, wait and forced hold; when one of
+//! these ends, its entry is removed; a shard that this node does not lead has none.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -14,14 +14,15 @@ use std::rc::Rc;
 use leasehold_core::wheel::{Handle, Wheel};
 use leasehold_protocol::ids::{LeaseId, Number, ShardId, Token};
 
+use super::table::Block;
 use crate::env::SlowTime;
 use crate::env::channels::Notify;
 
 /// The purpose of a wheel entry.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TimerKind {
-    /// A lease's deadline.
-    Lease(LeaseId),
+    /// The earliest wake-up among some leases.
+    Leases(Block),
     /// The wait limit of a queued acquire.
     Wait(LeaseId, Number),
     /// The last possible validity of a forced hold.
@@ -138,7 +139,7 @@ mod tests {
     fn a_shard_has_one_entry_per_thing_and_takes_them_along() {
         let wheel = CoreWheel::new(SlowTime(0));
         let mut timers = ShardTimers::new(ShardId(3), wheel.clone());
-        let lease = || TimerKind::Lease(LeaseId(1));
+        let lease = || TimerKind::Leases(Block::of(LeaseId(1)));
         let wait = TimerKind::Wait(LeaseId(1), Number(4));
         timers.set(SlowTime(1_000_000_000), lease());
         timers.set(SlowTime(9_000_000_000), lease());

@@ -21,7 +21,7 @@ use openraft::AsyncRuntime;
 use super::quarantine::Beginning;
 use super::{Shard, TIMEOUT_MS_DEFAULT};
 use crate::env::{Clock, Env, SlowTime, give_way};
-use crate::lease::{CoreWheel, Due, Timer, TimerKind};
+use crate::lease::{Block, CoreWheel, Due, Timer, TimerKind};
 use crate::raft::Leadership;
 
 /// If the loop is late by this much, the leader counts as having been stalled.
@@ -35,8 +35,8 @@ pub(super) const LOG_EVERY: Duration = Duration::from_mins(1);
 pub(super) const RETRY_AFTER: Duration = Duration::from_millis(100);
 /// Number of wheel entries that are removed in one turn, when this node no longer leads.
 const CLEAR_LEN: usize = 4096;
-/// Number of wheel entries that are handled in one turn.
-const DUE_LEN: usize = 512;
+/// Number of wheel entries that are handled in one turn. Each may be a block of leases.
+const DUE_LEN: usize = 64;
 /// Number of leases that one command expires or records, after one read-index round.
 const CHUNK_LEN: usize = 512;
 /// Number of leases, waits or keys that are handled in one turn at a take-over: some hundred
@@ -170,10 +170,24 @@ impl<E: Env> Shard<E> {
         self.set_timer(now.after(wait), TimerKind::Wait(lease, number));
     }
 
-    /// Creates the wheel entry of a live lease.
+    /// Sets the wake-up of a live lease.
     pub(super) fn set_lease(&self, lease: LeaseId) {
-        if let Some((_, Due::Record | Due::Now)) = self.look_at(lease) {
-            self.set_timer(self.clock.slow_now(), TimerKind::Lease(lease));
+        let now = self.clock.slow_now();
+        if let Some((_, Due::Record | Due::Now)) = self.look_at(lease, now) {
+            self.wake_lease(lease, now);
+        }
+    }
+
+    fn wake_lease(&self, lease: LeaseId, at: SlowTime) {
+        self.leases.borrow_mut().wake_at(lease, at);
+        self.wake_block(Block::of(lease), at);
+    }
+
+    /// Ensures that a block of leases is checked at this time, or earlier.
+    fn wake_block(&self, block: Block, at: SlowTime) {
+        let (mut timers, kind) = (self.timers.borrow_mut(), TimerKind::Leases(block));
+        if timers.when(&kind).is_none_or(|planned| planned > at) {
+            timers.set(at, kind);
         }
     }
 
@@ -203,14 +217,16 @@ impl<E: Env> Shard<E> {
         for event in events.iter().filter_map(Change::other) {
             match event {
                 EventKind::LeaseEnded { lease, .. } => {
-                    self.leases.borrow_mut().remove(*lease);
-                    self.timers.borrow_mut().cancel(&TimerKind::Lease(*lease));
+                    let was_last = self.leases.borrow_mut().remove(*lease);
+                    if was_last {
+                        self.timers.borrow_mut().cancel(&TimerKind::Leases(Block::of(*lease)));
+                    }
                 }
                 EventKind::WaitEnded { lease, number, .. } if leading => {
                     self.timers.borrow_mut().cancel(&TimerKind::Wait(*lease, *number));
                 }
-                EventKind::LeaseOpened { lease, .. } if leading => {
-                    self.leases.borrow_mut().extend(*lease, self.clock.slow_now());
+                EventKind::LeaseOpened { lease, ttl_ms } if leading => {
+                    self.leases.borrow_mut().extend(*lease, *ttl_ms, self.clock.slow_now());
                     self.set_lease(*lease);
                 }
                 EventKind::Queued { lease, number, wait_ms, .. }
@@ -252,14 +268,16 @@ impl<E: Env> Shard<E> {
     /// Handles wheel entries that are due.
     pub fn due(self: &Rc<Self>, timers: Vec<Timer>) {
         let Some(leadership) = self.leads() else { return };
-        let mut silent = Vec::new();
+        let (mut silent, now) = (Vec::new(), self.clock.slow_now());
         for timer in timers {
             self.timers.borrow_mut().fired(&timer.kind);
             match timer.kind {
-                TimerKind::Lease(lease) => {
-                    if let Some((_, Due::Record | Due::Now)) = self.look_at(lease) {
-                        silent.push(lease);
-                    }
+                TimerKind::Leases(block) => {
+                    let (woken, next) = self.leases.borrow_mut().wake(block, now);
+                    next.inspect(|at| self.wake_block(block, *at));
+                    silent.extend(woken.into_iter().filter(|lease| {
+                        matches!(self.look_at(*lease, now), Some((_, Due::Record | Due::Now)))
+                    }));
                 }
                 TimerKind::Wait(lease, number) if !self.still_waits(lease, number) => {}
                 TimerKind::Forced(_, token) if !self.still_forced(token) => {}
@@ -305,14 +323,14 @@ impl<E: Env> Shard<E> {
     }
 
     /// Returns a live lease's TTL and what to do about the lease now. If there is nothing to do,
-    /// puts its wheel entry back.
-    fn look_at(&self, lease: LeaseId) -> Option<(u32, Due)> {
+    /// sets its wake-up again.
+    fn look_at(&self, lease: LeaseId, now: SlowTime) -> Option<(u32, Due)> {
         let state = self.state.borrow();
         let ttl_ms = state.lease(lease)?.ttl_ms();
         let recorded_ms = state.remaining_times().get(lease);
-        let due = self.leases.borrow().due(lease, ttl_ms, recorded_ms, self.clock.slow_now());
+        let due = self.leases.borrow().due(lease, ttl_ms, recorded_ms, now);
         if let Due::Later(at) = due {
-            self.set_timer(at, TimerKind::Lease(lease));
+            self.wake_lease(lease, at);
         }
         Some((ttl_ms, due))
     }
@@ -335,7 +353,7 @@ impl<E: Env> Shard<E> {
             }
             let mut to_record = Vec::new();
             for &lease in chunk {
-                match self.look_at(lease) {
+                match self.look_at(lease, self.clock.slow_now()) {
                     Some((_, Due::Now | Due::Record)) if confirmed.is_err() => {
                         self.retry_lease(lease);
                     }
@@ -362,8 +380,9 @@ impl<E: Env> Shard<E> {
     }
 
     fn retry_lease(&self, lease: LeaseId) {
-        let at = self.clock.slow_now().after(RETRY_AFTER);
-        self.set_timer(at, TimerKind::Lease(lease));
+        if self.state.borrow().lease(lease).is_some() {
+            self.wake_lease(lease, self.clock.slow_now().after(RETRY_AFTER));
+        }
     }
 
     fn propose_timer(self: &Rc<Self>, leadership: Leadership, command: Command, kind: TimerKind) {

@@ -9,6 +9,7 @@
 
 use std::rc::Rc;
 
+use leasehold_core::LeaseView;
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{LeaseId, NodeId};
 use leasehold_protocol::limits::RENEW_BATCH_MAX;
@@ -17,7 +18,8 @@ use leasehold_protocol::request::{RenewItem, RenewRequest, Request};
 use openraft::AsyncRuntime;
 
 use super::{Origin, Shard};
-use crate::env::{Clock, Env, SlowTime};
+use crate::env::{Clock, Env};
+use crate::lease::Extended;
 use crate::raft::Leadership;
 use crate::reply::ReplyTo;
 
@@ -82,35 +84,32 @@ impl<E: Env> Shard<E> {
     fn extend(&self, items: &[RenewItem]) -> (RenewReply, Vec<LeaseId>) {
         let now = self.clock.slow_now();
         let mut recorded = Vec::new();
-        let results = items.iter().map(|item| self.extend_one(item, now, &mut recorded)).collect();
+        // One short loop after the other, in which the processor waits for the memory of several
+        // leases at once.
+        let state = self.state.borrow();
+        let found: Vec<_> = items.iter().map(|item| state.lease(item.lease)).collect();
+        let told = |(item, lease): (&RenewItem, Option<LeaseView<'_>>)| match lease
+            .filter(|lease| lease.has_secret(&item.secret))
+        {
+            Some(lease) => {
+                let (ttl_ms, version) = (lease.ttl_ms(), lease.version());
+                RenewResult { lease: item.lease, error: None, ttl_ms, version }
+            }
+            None => refused(item, ErrorCode::LEASE_DEAD),
+        };
+        let mut results: Vec<_> = items.iter().zip(found).map(told).collect();
+        let mut leases = self.leases.borrow_mut();
+        for (item, result) in items.iter().zip(&mut results).filter(|(_, it)| it.error.is_none()) {
+            match leases.extend(item.lease, result.ttl_ms, now) {
+                Extended::Expiring => *result = refused(item, ErrorCode::LEASE_EXPIRING),
+                Extended::Yes if state.remaining_times().get(item.lease).is_none() => {}
+                Extended::Yes | Extended::Recording => recorded.push(item.lease),
+            }
+        }
         (RenewReply { results, leader: NodeId(0) }, recorded)
     }
+}
 
-    fn extend_one(
-        &self,
-        item: &RenewItem,
-        now: SlowTime,
-        recorded: &mut Vec<LeaseId>,
-    ) -> RenewResult {
-        let refused = |error| RenewResult {
-            lease: item.lease,
-            error: Some(error),
-            ttl_ms: 0,
-            version: item.version,
-        };
-        let state = self.state.borrow();
-        let Some(lease) = state.lease_of(item.lease, &item.secret) else {
-            return refused(ErrorCode::LEASE_DEAD);
-        };
-        let mut leases = self.leases.borrow_mut();
-        if leases.is_expiring(item.lease) {
-            return refused(ErrorCode::LEASE_EXPIRING);
-        }
-        let ttl_ms = lease.ttl_ms();
-        leases.extend(item.lease, now);
-        if leases.is_recording(item.lease) || state.remaining_times().get(item.lease).is_some() {
-            recorded.push(item.lease);
-        }
-        RenewResult { lease: item.lease, error: None, ttl_ms, version: lease.version() }
-    }
+fn refused(item: &RenewItem, error: ErrorCode) -> RenewResult {
+    RenewResult { lease: item.lease, error: Some(error), ttl_ms: 0, version: item.version }
 }
