@@ -550,7 +550,8 @@ pub const KEYS: &[Key] = &[
         unit: "log entries",
         range: "10..=10000000",
         meaning: "Log entries between two snapshots of a shard. \
-            Fewer means a faster restart and more writing.",
+            Fewer means a faster restart and more writing. A state of 32 MiB or more gets this many \
+            for each 16 MiB of its size. A snapshot is also taken when the log has become long.",
         put: put!(process.snapshot_entries = |text| number(text, 10, 10_000_000)),
     },
     Key {

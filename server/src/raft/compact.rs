@@ -147,6 +147,7 @@ impl<E: Env> Compactor<E> {
         self.force_overdue();
         self.cut().await?;
         let published = self.snapshots.published.version();
+        self.snapshots.is_needed.set(true);
         self.raft.trigger().snapshot().await?;
         let taken = self.snapshots.published.since(published);
         if E::Rt::timeout(SNAPSHOT_TIMEOUT, taken).await.is_ok() {

@@ -30,6 +30,9 @@ use crate::env::{Env, give_way};
 pub(super) const STEPS_PER_TURN: usize = 4096;
 /// If there was nothing to apply for this long, other tasks have had their turn.
 const PAUSE_MIN: Duration = Duration::from_micros(50);
+/// A state of several times this size lets as many times more entries pass between two snapshots, so
+/// that what they cost for each entry does not grow with it.
+pub(super) const STATE_SIZE_PER_INTERVAL: usize = 16 * 1024 * 1024;
 
 /// Receives what happened to the state, in the same step in which it happened. Must not borrow the
 /// state mutably and should return quickly.
@@ -98,6 +101,8 @@ pub(crate) struct Machine<E: Env> {
     steps: usize,
     /// When `apply` last ran out of entries.
     paused: <E::Rt as AsyncRuntime>::Instant,
+    /// How often the number of entries has called for a snapshot since the last one.
+    intervals: usize,
 }
 
 impl<E: Env> Machine<E> {
@@ -124,6 +129,7 @@ impl<E: Env> Machine<E> {
             changes: Changes::default(),
             steps: 0,
             paused: <E::Rt as AsyncRuntime>::Instant::now(),
+            intervals: 0,
         };
         if let Some(Loaded { meta, state }) = loaded {
             this.replace(&meta, state);
@@ -234,7 +240,17 @@ impl<E: Env> RaftStateMachine<RaftTypes<E>> for Machine<E> {
         Ok(())
     }
 
+    async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<Builder<E>> {
+        self.intervals += 1;
+        let is_due = self.intervals >= self.state.borrow().size() / STATE_SIZE_PER_INTERVAL;
+        if self.snapshots.is_needed.take() || is_due || force {
+            return Some(self.get_snapshot_builder().await);
+        }
+        None
+    }
+
     async fn get_snapshot_builder(&mut self) -> Builder<E> {
+        self.intervals = 0;
         self.progress.since_snapshot.set(0);
         let meta =
             SnapshotMeta { last_log_id: self.applied, last_membership: self.membership.clone() };

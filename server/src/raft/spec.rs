@@ -95,7 +95,7 @@ pub struct GroupSpec {
     pub node: NodeId,
     /// Heartbeat and election times.
     pub timings: Timings,
-    /// Number of entries after which a snapshot is taken. Default 5,000.
+    /// Number of entries after which a snapshot is taken, for each 16 MiB of the state. Default 5,000.
     pub snapshot_entries: u64,
     /// Number of bytes of batches after which a snapshot is taken as well; then the log is purged
     /// regardless of `log_keep`. The log keeps about twice as many bytes in memory. Default 64 MiB.

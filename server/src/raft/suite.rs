@@ -12,7 +12,7 @@ use openraft::storage::RaftStateMachine as _;
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::{AsyncRuntime, EntryPayload, StorageError};
 
-use super::machine::{ApplySink, Machine, Progress, STEPS_PER_TURN, free};
+use super::machine::{ApplySink, Machine, Progress, STATE_SIZE_PER_INTERVAL, STEPS_PER_TURN, free};
 use super::rounds::Rounds;
 use super::snapshot::{Owner, Snapshots};
 use super::spec::Timings;
@@ -128,5 +128,24 @@ fn lone_commands_never_pause_but_entries_without_a_gap_do() {
             apply(&mut machine, index, vec![Command::HandOver]).await;
         }
         assert!(turns.get() > before);
+    });
+}
+
+#[test]
+fn a_large_state_lets_more_entries_pass_between_snapshots_unless_the_log_needs_one() {
+    SimRt::with_config(1, WorldConfig::default()).block_on(async {
+        let (_log, snapshots, state, mut machine) = open().await;
+        assert!(machine.try_create_snapshot_builder(false).await.is_some(), "the state is small");
+        let open = Command::Open { ttl_ms: 5_000, secret: Secret([1; 16]), label: vec![b'l'; 128] };
+        state.borrow_mut().apply(1, &Command::Begin { token_base: Token(1) }, &mut Vec::new());
+        while state.borrow().size() < 3 * STATE_SIZE_PER_INTERVAL {
+            state.borrow_mut().apply(1, &open, &mut Vec::new());
+        }
+        let mut taken = Vec::new();
+        for attempt in 0..7 {
+            snapshots.is_needed.set(attempt == 3);
+            taken.push(machine.try_create_snapshot_builder(false).await.is_some());
+        }
+        assert_eq!(taken, [false, false, true, true, false, false, true]);
     });
 }

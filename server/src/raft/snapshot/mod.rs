@@ -56,6 +56,8 @@ pub(crate) struct Snapshots<E: Env> {
     damaged: RefCell<Vec<Rc<str>>>,
     /// Whether the disk had no room for the latest snapshot.
     lacks_room: Cell<bool>,
+    /// Whether the next snapshot must not be put off, because the log has become long.
+    pub(crate) is_needed: Cell<bool>,
     /// Raised whenever a snapshot was published.
     pub(crate) published: Signal,
 }
@@ -74,8 +76,8 @@ impl<E: Env> Snapshots<E> {
         owner: Owner,
     ) -> io::Result<(Rc<Self>, Option<Loaded>)> {
         let names = names(&disk, owner).await?;
-        let (kept, damaged, lacks_room, published) = Default::default();
-        let this = Self { disk, wal, owner, kept, damaged, lacks_room, published };
+        let (kept, damaged, lacks_room, is_needed, published) = Default::default();
+        let this = Self { disk, wal, owner, kept, damaged, lacks_room, is_needed, published };
         let mut newest = None;
         for name in names.into_iter().rev() {
             let found = match newest {
@@ -190,6 +192,7 @@ impl<E: Env> Snapshots<E> {
             old.map(|(_, name)| name).collect()
         };
         self.lacks_room.set(false);
+        self.is_needed.set(false);
         self.published.raise();
         let damaged = self.damaged.take().into_iter().filter(|damaged| damaged != name);
         for name in old.into_iter().chain(damaged) {
