@@ -8,7 +8,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::sync::Notify;
 
 use super::dial::{self, Stream};
-use super::write::{self, Outlet};
+use super::write::{self, Outlet, Writers};
 use super::{Engine, shielded};
 use crate::core::{ConnId, Greeting};
 use crate::error::Failure;
@@ -60,11 +60,12 @@ async fn serve(engine: &Arc<Engine>, conn: ConnId, addr: &str) -> Failure {
     };
     let ended = match opened {
         Ok((Stream::Plain(stream), greeting)) => {
-            exchange(engine, conn, addr, stream.into_split(), greeting).await
+            exchange(engine, conn, addr, stream.into_split(), Writers::Any, greeting).await
         }
         #[cfg(feature = "tls")]
         Ok((Stream::Tls(stream), greeting)) => {
-            exchange(engine, conn, addr, tokio::io::split(stream), greeting).await
+            exchange(engine, conn, addr, tokio::io::split(stream), Writers::TaskOnly, greeting)
+                .await
         }
         Err(why) => return why,
     };
@@ -79,6 +80,7 @@ async fn exchange(
     conn: ConnId,
     addr: &str,
     (reader, writer): (impl AsyncRead + Unpin, impl AsyncWrite + Send + 'static),
+    writers: Writers,
     greeting: Option<Greeting>,
 ) -> io::Result<()> {
     engine.enter(|inner, now| {
@@ -91,7 +93,7 @@ async fn exchange(
     shielded(|| tracing::info!(addr, "connected"));
     tokio::select! {
         ended = read(engine, conn, reader) => ended,
-        ended = write::run(engine, conn, writer) => ended,
+        ended = write::run(engine, conn, writer, writers) => ended,
         never = dial::prefetch(engine) => never,
     }
 }

@@ -129,10 +129,11 @@ impl Engine {
             Err(panic) => (Err(panic), inner.break_down(), None),
         };
         drop(inner);
-        deliver(deliveries);
+        // First, because the program's wakers and its log subscriber may block.
         if let Some(outlet) = outlet {
             outlet.write_now(self);
         }
+        deliver(deliveries);
         result.unwrap_or_else(|panic| resume_unwind(panic))
     }
 
