@@ -90,6 +90,12 @@ impl Probe<Key> for KeyRef<'_> {
 }
 
 impl Key {
+    /// Returns one of many keys with the same hash.
+    #[cfg(test)]
+    pub(crate) fn colliding(number: usize) -> Self {
+        KeyRef { hash: 0, name: &number.to_be_bytes() }.to_key()
+    }
+
     pub(crate) fn hash(&self) -> u64 {
         self.hash
     }

@@ -6,7 +6,8 @@
 //! the old one, which is dropped as a whole. No search for a victim is needed.
 //!
 //! A generation is a list with a hash table of its places. It is small enough to be copied as a whole
-//! when a frozen view shares it, and to be searched as a whole if a client makes all hashes collide.
+//! when a frozen view shares it. A client can make hashes collide, so the table has only the first key
+//! with each hash, and a tree has the others.
 //!
 //! Invariants: each generation's sum is that of its ends' digests; the young one is never full.
 
@@ -21,7 +22,7 @@ use leasehold_protocol::limits::LAST_ENDS_MAX;
 use leasehold_protocol::reply::LastEnd;
 
 use crate::blob::{Blob, Key, KeyRef};
-use crate::cow::Probe;
+use crate::cow::{Map, Probe};
 use crate::digest;
 use crate::hash::Sum;
 use crate::state::{State, Step};
@@ -42,27 +43,42 @@ struct Generation {
     ends: Vec<(Key, End)>,
     /// Indexes into `ends`, by the hashes of the keys. Never iterated over.
     places: HashTable<usize>,
+    colliding: Map<Key, usize>,
     sum: Sum,
 }
 
 impl Generation {
     /// Stores an end. Returns false if it replaces another one of its key.
     fn put(&mut self, key: &Key, end: End) -> bool {
-        let Self { ends, places, sum } = self;
+        let (first, place) = self.find(key.into());
+        let Self { ends, places, colliding, sum } = self;
         sum.add(digest::end(key, &end));
-        if let Some(&place) = places.find(key.hash(), |place| ends[*place].0 == *key) {
+        if let Some(place) = place {
             sum.sub(digest::end(key, &ends[place].1));
             ends[place].1 = end;
             return false;
         }
-        places.insert_unique(key.hash(), ends.len(), |place| ends[*place].0.hash());
+        if first.is_some() {
+            colliding.insert(key.clone(), ends.len());
+        } else {
+            places.insert_unique(key.hash(), ends.len(), |place| ends[*place].0.hash());
+        }
         ends.push((key.clone(), end));
         true
     }
 
+    /// Returns the places of the first key with this one's hash, and of the key itself.
+    fn find(&self, key: KeyRef<'_>) -> (Option<usize>, Option<usize>) {
+        let has_its_hash = |place: &usize| self.ends[*place].0.hash() == key.hash();
+        let Some(&first) = self.places.find(key.hash(), has_its_hash) else { return (None, None) };
+        if key.cmp_with(&self.ends[first].0).is_eq() {
+            return (Some(first), Some(first));
+        }
+        (Some(first), self.colliding.get_entry(&key).map(|(_, place)| *place))
+    }
+
     fn get(&self, key: KeyRef<'_>) -> Option<&End> {
-        let is_its = |place: &usize| key.cmp_with(&self.ends[*place].0).is_eq();
-        self.places.find(key.hash(), is_its).map(|place| &self.ends[*place].1)
+        self.find(key).1.map(|place| &self.ends[place].1)
     }
 
     /// Iterates over the ends in the order of their keys.
@@ -75,6 +91,7 @@ impl Generation {
     fn clear(&mut self) {
         self.ends.clear();
         self.places.clear();
+        self.colliding = Map::default();
         self.sum = Sum::default();
     }
 }
@@ -186,6 +203,19 @@ mod tests {
 
     fn key(n: usize) -> Key {
         KeyRef::new(format!("key {n}").as_bytes()).to_key()
+    }
+
+    #[test]
+    fn keys_with_the_same_hash_have_their_own_ends_and_one_place_in_the_table() {
+        let mut generation = Generation::default();
+        for is_new in [true, false] {
+            for number in 0..100 {
+                assert_eq!(generation.put(&Key::colliding(number), end(number as u64)), is_new);
+            }
+        }
+        assert_eq!(generation.places.len(), 1);
+        let token = |number| generation.get((&Key::colliding(number)).into()).map(|end| end.token);
+        assert_eq!([0, 57, 100].map(token), [Some(Token(0)), Some(Token(57)), None]);
     }
 
     fn end(token: u64) -> End {

@@ -1,8 +1,8 @@
 //! The 64-bit hash behind the state digest and behind the fingerprints of remembered requests.
 //!
 //! Part of the replicated format: nodes compare digests and store fingerprints in snapshots, so a
-//! change here needs a new snapshot version. It does not resist deliberate collisions, but only a
-//! lease's own client could cause them, between its own requests.
+//! change here needs a new snapshot version. It does not resist deliberate collisions. Those of
+//! fingerprints concern only a lease's own requests, and the tables of keys expect them.
 
 const MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
 const START: u64 = 0xa076_1d64_78bd_642f;

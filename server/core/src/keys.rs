@@ -8,7 +8,8 @@
 //! Where a key is stored may differ between nodes, and no result depends on it: whatever is read from
 //! the hash table is sorted first.
 //!
-//! Invariants: a key is either recent or settled; `names` has exactly the settled ones.
+//! Invariants: a key is either recent or settled; `names` has exactly the settled ones. No two recent
+//! keys have the same hash, so a client that makes hashes collide causes no long comparisons.
 
 use alloc::boxed::Box;
 use alloc::rc::Rc;
@@ -22,8 +23,8 @@ use crate::blob::{Key, KeyRef, Name};
 use crate::cow::{Map, Probe};
 use crate::table::KeyState;
 
-/// Maximum number of recent keys. They are few enough to be copied when a frozen view shares them, to be
-/// searched for each page of a listing, and to be compared if a client makes all hashes collide.
+/// Maximum number of recent keys. They are few enough to be copied when a frozen view shares them, and
+/// to be searched for each page of a listing.
 const RECENT_MAX: usize = 512;
 
 /// The state is behind a pointer, so that copying a shared part of the table does not copy it.
@@ -68,6 +69,9 @@ impl Keys {
 
     /// Adds a key that is not in the table, with an empty state.
     pub(crate) fn add(&mut self, key: Key) {
+        if self.recent.find(key.hash(), |(other, _)| other.hash() == key.hash()).is_some() {
+            return self.settle(key, Rc::default());
+        }
         if self.recent.len() == RECENT_MAX {
             for (key, entry) in self.sorted_recent() {
                 self.settle(key, entry);
@@ -157,6 +161,19 @@ mod tests {
 
     fn key(n: usize) -> Key {
         KeyRef::new(format!("{}/{n}", n % 3).as_bytes()).to_key()
+    }
+
+    #[test]
+    fn only_one_of_the_keys_with_the_same_hash_is_recent() {
+        let model: BTreeSet<_> = (0..100).map(Key::colliding).collect();
+        let mut keys = Keys::default();
+        for key in &model {
+            keys.add(key.clone());
+        }
+        assert_eq!(keys.recent.len(), 1);
+        assert!(keys.iter().map(|(key, _)| key).eq(model.iter().cloned()));
+        assert!(model.iter().all(|key| keys.remove_if_vacant(key).is_some()));
+        assert_eq!(keys.len(), 0);
     }
 
     fn check(keys: &Keys, model: &BTreeSet<Key>) {
