@@ -61,6 +61,12 @@ impl History {
         let piece_bytes = PIECE_BYTES.min(self.bytes_max / PIECES_MIN);
         let is_complete = |piece: &Piece| piece.bytes >= piece_bytes && piece.last < event.revision;
         if self.pieces.back().is_none_or(is_complete) {
+            // Large events leave many places unused, which nothing counts.
+            let is_sparse =
+                |piece: &&mut Piece| piece.events.len() < piece.events.capacity() * 3 / 4;
+            if let Some(complete) = self.pieces.back_mut().filter(is_sparse) {
+                complete.events.shrink_to_fit();
+            }
             let events = Vec::with_capacity(piece_bytes / FIXED_COST + 2);
             self.pieces.push_back(Piece { events, bytes: 0, last: event.revision });
         }
