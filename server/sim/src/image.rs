@@ -14,9 +14,12 @@ use openraft_rt::AsyncRuntime;
 use crate::cluster::{Cluster, Death, Machine};
 use crate::coverage::Seen;
 
-/// Polling interval, far shorter than an election.
-const LOOK: Duration = Duration::from_millis(1);
-/// No node stands for election or consents to one while it has missed its leader for less.
+/// Polling interval, shorter than the three messages that come before a vote.
+const LOOK: Duration = Duration::from_micros(40);
+/// Time for which the machine is down.
+const DOWN: Duration = Duration::from_millis(2);
+/// No node stands for election or consents to one while it has missed its leader for less, unless it
+/// finds the leader gone.
 const SILENCE_MAX: Duration = Duration::from_millis(120);
 
 /// The state of a machine's disk.
@@ -45,9 +48,9 @@ pub(crate) async fn roll_back(cluster: Rc<Cluster>, machine: Rc<Machine>, spell:
         return;
     }
     cluster.timeline.note(format!("node {} goes back to its image", machine.node));
-    cluster.crash(&machine, Death::Killed, 2 * LOOK);
+    cluster.crash(&machine, Death::Killed, DOWN);
     machine.image.set(Image::Old);
-    SimRt::sleep(LOOK).await;
+    SimRt::sleep(DOWN / 2).await;
     for image in &images {
         image.set_config(cluster.params.disk);
     }
@@ -67,7 +70,7 @@ fn leaders(cluster: &Cluster, machine: &Machine) -> Option<Vec<(u64, u64)>> {
         let is_led = |other: &Rc<Machine>| {
             let hears = other.running().is_some_and(|node| {
                 let group = &node.shard(shard).group;
-                group.has_met_leader() && group.silent_for() < SILENCE_MAX
+                group.trusts_leader() && group.silent_for() < SILENCE_MAX
             });
             other.node == machine.node || hears && cluster.world.is_running(other.domain)
         };

@@ -288,6 +288,11 @@ impl<E: Env> Group<E> {
         self.rounds.has_met_leader()
     }
 
+    /// Returns whether there is a leader, possibly this node, that this node would not help to replace.
+    pub fn trusts_leader(&self) -> bool {
+        self.rounds.has_leader()
+    }
+
     /// Returns the leader to name to others; `None` if it shows no sign of a majority.
     pub fn known_leader(&self) -> Option<NodeId> {
         self.leader_hint().filter(|_| self.has_majority())
