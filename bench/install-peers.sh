@@ -5,7 +5,9 @@
 set -euo pipefail
 mkdir -p "$1"/{bin,apt/lists/partial} && cd "$1"
 
-echo 'deb http://deb.debian.org/debian sid main' >apt/sources.list
+# shellcheck disable=SC2016 # apt expands it
+mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Label: Debian' | sed -n 1p)
+echo "deb $mirror sid main" >apt/sources.list
 apt=(apt-get -qq -o "Dir::Etc::SourceList=$PWD/apt/sources.list" -o Dir::Etc::SourceParts=-
     -o "Dir::State::Lists=$PWD/apt/lists" -o "Dir::Cache=$PWD/apt")
 "${apt[@]}" update
