@@ -74,6 +74,10 @@ fn a_vote_and_a_tail_outlive_the_power_on_the_one_node_that_has_them() {
             cluster.world.revive(machine.domain);
             cluster.net.partition(&domains(&strong), &domains(&[away, &[weak]].concat()));
             cluster.start(weak).await.expect("a lost tail is no damage");
+            // Healing would deliver the entries that were on their way to the two.
+            for to in domains(away) {
+                cluster.net.lose_streams(cluster.machine(first.0).domain, to);
+            }
             cluster.net.heal_all();
             cluster.net.partition(&domains(&strong), &domains(&[away, &[weak]].concat()));
 
