@@ -25,37 +25,38 @@ const fn limit(cost: Cost, at_1: f64, at_256: f64) -> Limit {
 
 /// All limits, in the order of the table.
 pub const LIMITS: [Limit; 13] = [
-    // Seen in one run: 3.5 and 1.1; 1.1 and 0.024; 14 and 9.2. Where that is close to the figure on one
-    // thread, the limit is the same.
-    limit(Cost::ClientSystemCalls, 4.6, 1.4),
-    limit(Cost::ClientSwitches, 1.5, 0.05),
-    limit(Cost::ClientAllocations, 24.0, 12.0),
-    // Seen: 3.3 to 3.6, and 0.10 to 0.12. Under load many requests share a send, and how many varies:
-    // there it is nearly twice the figure.
-    limit(Cost::OneThreadSystemCalls, 4.6, 0.2),
-    // Seen: 1.05 to 1.16 (one wait for each answer), and 0.01.
+    // Seen in one run: 3.2 and 0.24; 1.0 and 0.037; 7.8 and 5.3. Under load, how many requests share
+    // a send varies: there the first two are twice the figure. Beside compilers the client checks
+    // slow nodes, which takes 5 more allocations.
+    limit(Cost::ClientSystemCalls, 4.6, 0.5),
+    limit(Cost::ClientSwitches, 1.5, 0.08),
+    limit(Cost::ClientAllocations, 16.0, 7.0),
+    // Seen: 3.1 to 3.6, and 0.10 to 0.13; the second as above.
+    limit(Cost::OneThreadSystemCalls, 4.6, 0.26),
+    // Seen: 1.03 to 1.16 (one wait for each answer), and 0.01.
     limit(Cost::OneThreadSwitches, 1.5, 0.05),
-    // Seen: 14 to 19, the higher ones beside compilers, when the client checks slow nodes; and 9.
-    limit(Cost::OneThreadAllocations, 24.0, 12.0),
+    // Seen in one run: 8.1, and 5.4.
+    limit(Cost::OneThreadAllocations, 16.0, 7.0),
     // Seen: 76 to 92, and 0.7 to 1.1; the second varies with the length of batches: twice the figure.
+    // On a slow machine no commit notice is held back, so the limits of a lone request allow them.
     limit(Cost::NodeSystemCalls, 115.0, 2.2),
-    // Seen: 16 to 18, and 0.10 to 0.20; the second as above.
+    // Seen: 15 to 18, and 0.10 to 0.20; the second as above.
     limit(Cost::NodeSwitches, 22.0, 0.4),
-    // Seen: 503 to 534, and 31.
-    limit(Cost::NodeAllocations, 670.0, 39.0),
+    // Seen in one run each: 256, or 288 with most notices; and 8.3, of which 3 depend on the batches.
+    limit(Cost::NodeAllocations, 360.0, 12.0),
     // Seen: 861 to 871, and 362. It hardly varies: a tenth above, and a fifth.
     limit(Cost::LogBytes, 960.0, 435.0),
-    // Seen: 1,062 to 1,086, and 388. A seventh above, and a fifth.
+    // Seen: 786, or up to 1,086 with all notices; and 389. A seventh above, and a fifth.
     limit(Cost::ReceivedBytes, 1_240.0, 465.0),
-    // Seen: 998 to 1,021, and 322. As above.
+    // Seen: 721, or up to 1,021; and 323. As above.
     limit(Cost::SentBytes, 1_170.0, 385.0),
     // Seen: 2.7 to 8.7, and 5.5 to 15.3: beside compilers both programs wait for a core, Leasehold more
     // often. Twice the highest, so only a coarse fault exceeds it.
     limit(Cost::ProbeRatio, 18.0, 32.0),
 ];
 
-/// The highest allowed figures of an idle node. Seen: 1.7 percent, and 104 context switches.
-pub const IDLE: Idle = Idle { core_percent: 4.0, switches: 140.0 };
+/// The highest allowed figures of an idle node. Seen: 1.1 percent, and 67 context switches.
+pub const IDLE: Idle = Idle { core_percent: 2.6, switches: 95.0 };
 
 /// Returns a line about idle nodes, and what is above its limit.
 pub fn check_idle(idle: &Idle) -> (String, Vec<String>) {
