@@ -3,7 +3,7 @@
 
 use std::fs::{self, File};
 use std::hint::spin_loop;
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
@@ -12,6 +12,7 @@ use std::thread::{available_parallelism, scope, sleep, yield_now};
 use std::time::Duration;
 
 use leasehold_harness::clock::Deadline;
+use leasehold_harness::ports;
 use leasehold_server::exit::Exit;
 use rustix::fs::{FlockOperation, flock};
 use rustix::process::{Pid, Signal, kill_process};
@@ -24,6 +25,13 @@ const BUSY_FOR: Duration = Duration::from_secs(8);
 
 /// A process that is killed and waited for at the end of its test, whatever happens.
 struct Guard(Child);
+
+impl Guard {
+    /// Returns the standard error of a process that has ended, unless a test has taken it.
+    fn said(&mut self) -> String {
+        self.0.stderr.take().map(|stderr| io::read_to_string(stderr).unwrap()).unwrap_or_default()
+    }
+}
 
 impl Drop for Guard {
     fn drop(&mut self) {
@@ -55,12 +63,8 @@ fn refused(args: &[&str], exit: Exit, parts: &[&str]) {
 
 /// Flags of a single node in `dir`, on ports that were free.
 fn flags(dir: &Path) -> Vec<String> {
-    let ports: Vec<_> = (0..3).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
-    let names = ["client-listen", "peer-listen", "admin-listen"];
-    let listens = names
-        .iter()
-        .zip(&ports)
-        .map(|(name, port)| format!("--{name}=127.0.0.1:{}", port.local_addr().unwrap().port()));
+    let listens = ["client-listen", "peer-listen", "admin-listen"]
+        .map(|name| format!("--{name}={}", ports::free(&mut Vec::new()).unwrap()));
     let dir = dir.join("data");
     let own =
         ["start".to_owned(), "--node-id=1".to_owned(), format!("--data-dir={}", dir.display())];
@@ -90,7 +94,7 @@ fn start(flags: &[String]) -> Guard {
     let admin = flags.iter().find_map(|flag| flag.strip_prefix("--admin-listen=")).unwrap();
     while !is_ready(admin) {
         let ended = process.0.try_wait().unwrap();
-        assert!(ended.is_none(), "ended before it was ready: {ended:?}");
+        assert!(ended.is_none(), "ended before it was ready: {ended:?}: {}", process.said());
         yield_now();
     }
     process
@@ -106,7 +110,7 @@ fn stop(mut process: Guard) {
         assert!(!limit.passed(), "it does not end");
         sleep(Duration::from_millis(1));
     };
-    assert_eq!(status.code(), Some(0));
+    assert_eq!(status.code(), Some(0), "{}", process.said());
 }
 
 #[test]
