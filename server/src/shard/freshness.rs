@@ -27,6 +27,10 @@ use crate::env::{Clock, Env, FastTime, MonoTime};
 pub(super) const PROBE: &[u8] = &[0xfe];
 /// The same, but `is_urgent` recognises it. Only for `follow_freshness`, which sends one at a time.
 pub(super) const URGENT_PROBE: &[u8] = &[0xff];
+/// The page limit in the probes of a node with watchers. All other probes have the limit 1.
+const LIMIT_IF_WATCHED: u32 = 2;
+/// How long after such a probe the leader tells its followers of every commit at once.
+const WATCHED_FOR: Duration = Duration::from_secs(1);
 /// Interval between questions to the leader, while anybody needs the answer.
 pub(super) const ASK_EVERY: Duration = Duration::from_millis(200);
 /// Interval after a question that got no answer.
@@ -53,6 +57,8 @@ pub(super) struct Freshness {
     known_fast: Cell<Option<FastTime>>,
     /// Time of the last stale read.
     read: Cell<Option<MonoTime>>,
+    /// When another node last told this one that it has watchers.
+    watched_elsewhere: Cell<Option<MonoTime>>,
     /// Notifies that `known` has changed.
     told: Notify,
 }
@@ -80,6 +86,21 @@ impl<E: Env> Shard<E> {
     fn reads_stale(&self) -> bool {
         let read = self.freshness.read.get();
         read.is_some_and(|at| self.clock.now().since(at) <= READ_LATELY)
+    }
+
+    /// Records whether a peer's request is the probe of a node with watchers.
+    pub(super) fn note_watchers(&self, request: &Request) {
+        if let Request::List(ListRequest { prefix, limit: LIMIT_IF_WATCHED, .. }) = request
+            && prefix == URGENT_PROBE
+        {
+            self.freshness.watched_elsewhere.set(Some(self.clock.now()));
+        }
+    }
+
+    /// Returns whether another node has recently had watchers.
+    pub(super) fn is_watched_elsewhere(&self) -> bool {
+        let told = self.freshness.watched_elsewhere.get();
+        told.is_some_and(|at| self.clock.now().since(at) <= WATCHED_FOR)
     }
 
     /// Waits briefly until the age is known again.
@@ -183,7 +204,7 @@ impl<E: Env> Shard<E> {
             shard: self.id,
             prefix: probe.to_vec(),
             after: Vec::new(),
-            limit: 1,
+            limit: if self.hub.borrow().is_empty() { 1 } else { LIMIT_IF_WATCHED },
             freshness: Wanted::Linearizable,
             timeout_ms,
         });

@@ -304,6 +304,9 @@ impl<E: Env> Shard<E> {
     /// Counts the events of several commands, and takes them for the watches.
     pub fn keep(&self, changes: &mut Changes) {
         count_events(&self.metrics, changes);
+        if !changes.list.is_empty() && self.is_watched_elsewhere() {
+            self.group.announce_commit();
+        }
         if self.hub.borrow_mut().applied(self.state.borrow().revision(), changes.list.drain(..)) {
             self.notify_watchers_after_replies.set(true);
         }

@@ -47,6 +47,9 @@ impl<E: Env> Shard<E> {
             }
             return to.error(ErrorCode::NOT_LEADER, self.leader());
         };
+        if origin == Origin::Peer {
+            self.note_watchers(&request);
+        }
         let Some(room) = self.room_for(&request) else { return self.busy(&to) };
         let shard = Rc::clone(self);
         let _detached = E::Rt::spawn(async move {

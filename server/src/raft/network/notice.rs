@@ -3,7 +3,7 @@
 //! Sent at once, they would double the messages of a commit and delay the client's reply. So a
 //! notice follows the replies. While entries come in quick succession it is held back, and the next
 //! entry carries the commit position instead. It is never held back if that commit ends the wait of
-//! another node's client. The leader does not know of other nodes' watchers, which get the delay.
+//! another node's client, or while another node has watchers (`shard::freshness`).
 
 use std::future::pending;
 use std::pin::Pin;

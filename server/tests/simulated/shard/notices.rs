@@ -1,6 +1,8 @@
 //! When followers learn of a commit.
 
+use leasehold_protocol::ids::Revision;
 use leasehold_server::raft::Timings;
+use leasehold_server::watch::{Start, Target, WatchName};
 
 use super::*;
 
@@ -74,5 +76,30 @@ fn a_waiter_at_a_follower_learns_of_its_grant_at_once() {
         send(&service, leader, opens(20).into_iter().chain([release(holder, 3, token)])).await;
         let is_granted = || matches!(waiting.last(), Some(Reply::Outcome(reply)) if matches!(reply.outcome, Outcome::Granted(_)));
         assert!(time_until(is_granted).await < 5 * HOP);
+    });
+}
+
+#[test]
+fn a_follower_learns_of_commits_at_once_as_long_as_it_has_a_watcher() {
+    run(1, async {
+        let (service, leader) = start().await;
+        let follower = leader % 3 + 1;
+        let lag_after_a_series = async || {
+            let holder = service.open(leader).await;
+            send(&service, leader, opens(20).into_iter().chain([acquire(holder, 1, TTL_MS)])).await;
+            let revision = |node| service.state(node).revision();
+            time_until(|| revision(follower) == revision(leader)).await
+        };
+        let (shard, name) = (service.shards[&follower].clone(), WatchName { core: 0, id: 1 });
+        let to = ReplyTo::new(Rc::new(Replies::default()), 1);
+        let watch = async move {
+            shard.watch(name, Target::Prefix(vec![]), Start::After(Revision(0)), &to);
+        };
+        drop(service.cluster.world.spawn_in(service.cluster.machine(follower).domain, watch));
+        sleep_ms(3_000).await;
+        assert!(lag_after_a_series().await < 5 * HOP);
+        service.shards[&follower].unwatch(name);
+        sleep_ms(3_000).await;
+        assert!(lag_after_a_series().await > 10 * HOP);
     });
 }
