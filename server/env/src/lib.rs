@@ -33,6 +33,12 @@ pub trait Env: Debug + Clone + Copy + Default + Ord + 'static {
     fn version_suffix() -> &'static str {
         ""
     }
+
+    /// Sleeps for `duration`, and may then wait for another timer of the core, for about 100 ms. For
+    /// regular chores, which are not worth waking an idle core.
+    fn doze(duration: Duration) -> impl Future<Output = ()> {
+        Self::Rt::sleep(duration)
+    }
 }
 
 /// Lets other tasks run, and the core look at its sockets and timers, in the middle of long work.

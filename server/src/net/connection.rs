@@ -333,7 +333,7 @@ impl Connections {
     pub async fn run_deadlines<E: Env>(self: Rc<Self>, clock: E::Clock) {
         loop {
             let planned = clock.now().after(SWEEP_EVERY);
-            E::Rt::sleep(SWEEP_EVERY).await;
+            E::doze(SWEEP_EVERY).await;
             let now = clock.now();
             if now.since(planned) > SWEEP_EVERY {
                 // This process was paused. What its clients sent meanwhile must be read first.

@@ -4,6 +4,7 @@ use std::fmt::Display;
 use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
+use std::time::Duration;
 
 use super::host::{Accepted, Directory, Disks, Host, Stream};
 use crate::access::{Access, Remote};
@@ -13,7 +14,7 @@ use crate::error::NodeError;
 use crate::exit::Exit;
 use crate::identity::{CoreDir, DataDir, FileError, Promise, RestorePlan};
 use crate::rt::clock::OsClock;
-use crate::rt::runtime::{Io, OsRt};
+use crate::rt::runtime::{Io, OsRt, Sleep};
 use crate::tls::{NodeNet, Reader, adopt};
 use crate::trace;
 
@@ -29,6 +30,10 @@ impl Env for Production {
 
     fn version_suffix() -> &'static str {
         if Io::current() == Io::Epoll { "+epoll" } else { "" }
+    }
+
+    fn doze(duration: Duration) -> impl Future<Output = ()> {
+        Sleep::without_alarm(duration)
     }
 }
 

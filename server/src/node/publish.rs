@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use hdrhistogram::Histogram;
 use leasehold_protocol::ids::NodeId;
-use openraft::AsyncRuntime;
 
 use crate::admin::{CoreHandle, Counter, Distribution, Gauge, Metrics, ShardReport};
 use crate::allocations;
@@ -58,7 +57,7 @@ pub(super) async fn run<E: Env>(
         metrics.follow(Counter::SentBytes, sent);
         metrics.follow(Counter::Allocations, allocations::of_thread());
         router.tell_cores();
-        E::Rt::sleep(EVERY).await;
+        E::doze(EVERY).await;
     }
 }
 

@@ -52,6 +52,8 @@ type Key = (u64, u64);
 #[derive(Default)]
 struct Timers {
     sleepers: RefCell<BTreeMap<Key, Waker>>,
+    /// Sleepers that get no alarm. The first alarm after their deadline wakes them.
+    dozers: RefCell<BTreeMap<Key, Waker>>,
     serial: Cell<u64>,
     /// The alarms with their deadlines, the earliest first.
     alarms: RefCell<Vec<(u64, Timer)>>,
@@ -85,7 +87,8 @@ impl Timers {
     fn fire(&self) {
         let now_ns = OsClock::now_ns();
         self.alarms.borrow_mut().retain(|(due_ns, _)| *due_ns > now_ns);
-        while let Some(waker) = self.pop_due(now_ns) {
+        let pop = |map| Self::pop_due(map, now_ns);
+        while let Some(waker) = pop(&self.sleepers).or_else(|| pop(&self.dozers)) {
             waker.wake();
         }
         for (due_ns, _) in self.sleepers.borrow().keys().take(DEADLINES_ARMED) {
@@ -94,8 +97,8 @@ impl Timers {
     }
 
     /// Ends its borrow before it returns: waking may drop a task, and its sleeps with it.
-    fn pop_due(&self, now_ns: u64) -> Option<Waker> {
-        let mut sleepers = self.sleepers.borrow_mut();
+    fn pop_due(sleepers: &RefCell<BTreeMap<Key, Waker>>, now_ns: u64) -> Option<Waker> {
+        let mut sleepers = sleepers.borrow_mut();
         let first = sleepers.first_entry().filter(|first| first.key().0 <= now_ns)?;
         Some(first.remove())
     }
@@ -173,13 +176,27 @@ pub(super) async fn drive_on_epoll<F: Future>(main: F) -> F::Output {
 pub struct Sleep {
     key: Key,
     is_registered: bool,
+    has_alarm: bool,
 }
 
 impl Sleep {
     pub(super) fn new(duration: Duration) -> Self {
         let duration_ns = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
         let serial = TIMERS.with(|timers| timers.serial.replace(timers.serial.get() + 1));
-        Self { key: (OsClock::now_ns().saturating_add(duration_ns), serial), is_registered: false }
+        let key = (OsClock::now_ns().saturating_add(duration_ns), serial);
+        Self { key, is_registered: false, has_alarm: true }
+    }
+
+    /// Returns a sleep that ends with the first other one after `duration`: on a core, at the latest
+    /// with its pulse.
+    pub fn without_alarm(duration: Duration) -> Self {
+        let mut sleep = Self::new(duration);
+        sleep.has_alarm = false;
+        sleep
+    }
+
+    fn map<'t>(&self, timers: &'t Timers) -> &'t RefCell<BTreeMap<Key, Waker>> {
+        if self.has_alarm { &timers.sleepers } else { &timers.dozers }
     }
 }
 
@@ -193,8 +210,10 @@ impl Future for Sleep {
         }
         self.is_registered = true;
         TIMERS.with(|timers| {
-            let _replaced = timers.sleepers.borrow_mut().insert(self.key, cx.waker().clone());
-            timers.set_alarm(due_ns, now_ns);
+            let _replaced = self.map(timers).borrow_mut().insert(self.key, cx.waker().clone());
+            if self.has_alarm {
+                timers.set_alarm(due_ns, now_ns);
+            }
         });
         Poll::Pending
     }
@@ -205,7 +224,8 @@ impl Drop for Sleep {
         if self.is_registered {
             // The waker is dropped after the borrow has ended. An error means that the thread is
             // ending and the map is gone.
-            let _removed = TIMERS.try_with(|timers| timers.sleepers.borrow_mut().remove(&self.key));
+            let _removed =
+                TIMERS.try_with(|timers| self.map(timers).borrow_mut().remove(&self.key));
         }
     }
 }
@@ -238,6 +258,19 @@ mod tests {
             assert_eq!(counts(), (1, alarms(1)));
             drop(sleep);
             assert_eq!(counts().0, 0);
+        });
+    }
+
+    #[test]
+    fn a_sleep_without_an_alarm_ends_with_the_next_one() {
+        OsRt::run(async {
+            let began = OsClock::now_ns();
+            let doze = OsRt::spawn(async {
+                Sleep::without_alarm(Duration::from_millis(100)).await;
+                OsClock::now_ns()
+            });
+            Sleep::new(Duration::from_millis(300)).await;
+            assert!(doze.await.unwrap() - began >= 300_000_000);
         });
     }
 

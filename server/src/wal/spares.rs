@@ -14,8 +14,6 @@ use std::io;
 use std::rc::Rc;
 use std::time::Duration;
 
-use openraft::AsyncRuntime;
-
 use super::error::Failure;
 use super::header::segment_name;
 use super::inner::Inner;
@@ -149,7 +147,7 @@ pub(crate) async fn get_room<E: Env>(inner: Rc<Inner<E>>) {
                 return;
             }
             inner.report_pins();
-            E::Rt::sleep(ASK_EVERY).await;
+            E::doze(ASK_EVERY).await;
             if inner.is_nearly_full() {
                 break;
             }

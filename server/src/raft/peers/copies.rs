@@ -36,7 +36,7 @@ impl<E: Env> Peers<E> {
     pub async fn run_comparisons(self: Rc<Self>) {
         // A removed node has nothing to compare.
         while self.outside.version() == 0 {
-            E::Rt::sleep(COMPARE_EVERY).await;
+            E::doze(COMPARE_EVERY).await;
             let known = self.connected.borrow_mut().known(self.clock.now());
             // Also with those to which this node has no connection yet: a copy may know only them.
             for node in self.others() {

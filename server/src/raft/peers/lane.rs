@@ -218,7 +218,7 @@ impl<E: Env> Peers<E> {
         loop {
             connection.answer_due().await;
             let before = self.clock.now();
-            E::Rt::sleep(WATCH_EVERY).await;
+            E::doze(WATCH_EVERY).await;
             let now = self.clock.now();
             if now.since(before) > 2 * WATCH_EVERY {
                 // This node itself was paused: what arrived meanwhile must be read before the peer
