@@ -55,8 +55,8 @@ pub const LIMITS: [Limit; 13] = [
     limit(Cost::ProbeRatio, 18.0, 32.0),
 ];
 
-/// The highest allowed figures of an idle node. Seen: 1.1 percent, and 67 context switches.
-pub const IDLE: Idle = Idle { core_percent: 2.6, switches: 95.0 };
+/// The highest allowed figures of an idle node. Seen: 1.1 percent, and 58 context switches.
+pub const IDLE: Idle = Idle { core_percent: 2.6, switches: 85.0 };
 
 /// Returns a line about idle nodes, and what is above its limit.
 pub fn check_idle(idle: &Idle) -> (String, Vec<String>) {
