@@ -90,7 +90,7 @@ extern "C" {
 #endif
 
 /* The version of this header. leasehold_version() returns that of the library. */
-#define LEASEHOLD_VERSION "0.1.0"
+#define LEASEHOLD_VERSION "0.2.0"
 #define LEASEHOLD_VERSION_MAJOR 0
 #define LEASEHOLD_VERSION_MINOR 1
 #define LEASEHOLD_VERSION_PATCH 0
@@ -376,7 +376,7 @@ int leasehold_fd(leasehold_client client);
 
 /* ---- Versions, messages, tests -------------------------------------------------------------- */
 
-/* Returns the version of the library, such as "0.1.0". */
+/* Returns the version of the library, such as "0.2.0". */
 const char *leasehold_version(void);
 
 /* Returns the name and the meaning of a code, such as "held: The key is held ...". Never NULL, and

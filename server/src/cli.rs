@@ -3,20 +3,23 @@
 
 pub mod cert;
 pub mod dev;
+pub mod init;
 mod restoring;
 
 use std::ffi::OsString;
 use std::fmt::Write as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::builder::{PathBufValueParser, TypedValueParser as _, ValueParser};
-use clap::{Arg, ArgAction, ArgMatches, value_parser};
+use clap::{Arg, ArgAction, ArgMatches, CommandFactory as _, FromArgMatches, value_parser};
 
-use crate::config::{Config, ConfigError, Fallback, KEYS, Key, Kind, Settings};
+use crate::config::{Config, ConfigError, Fallback, KEYS, Key, Kind, Problem, Settings};
 use crate::exit::Exit;
 use crate::restore;
 
 const AFTER_HELP: &str = "Keys, ranges and exit codes: docs/CONFIG.md.";
+/// What `doctor` reads if it is given no configuration.
+const SERVICE_CONFIG: &str = "/etc/leasehold/config.toml";
 
 /// What the command line requests.
 #[derive(Debug)]
@@ -31,6 +34,21 @@ pub enum Action {
     Dev(dev::Options),
     /// Make or show certificates.
     Cert(cert::Request),
+    /// Write the files of a new cluster.
+    Init(init::Init),
+    /// Add a tenant to them.
+    AddTenant(init::AddTenant),
+    /// Check this machine and the peers.
+    Doctor {
+        /// The configuration.
+        config: Box<Config>,
+        /// Its file, if it has one.
+        file: Option<PathBuf>,
+        /// Why a node would refuse it.
+        problems: Vec<Problem>,
+        /// Whether to print JSON.
+        json: bool,
+    },
 }
 
 /// Parses the command line and the configuration. On `Err`, everything that the user should read
@@ -45,6 +63,12 @@ pub fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Action, Exit> {
     let action = match verb {
         "dev" => return Ok(Action::Dev(dev_options(matches))),
         "cert" => return Ok(Action::Cert(cert::request(matches))),
+        "init" => return Ok(Action::Init(derived(matches))),
+        "tenant" => {
+            let (_, matches) = matches.subcommand().expect("a subcommand is required");
+            return Ok(Action::AddTenant(derived(matches)));
+        }
+        "doctor" => return doctor(matches),
         "restore" | "recover" => {
             let request = restoring::request(verb, matches);
             return checked(matches).map(|config| Action::Restore(request, config));
@@ -61,15 +85,36 @@ pub fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Action, Exit> {
 }
 
 fn checked(matches: &ArgMatches) -> Result<Box<Config>, Exit> {
-    config(matches).map(Box::new).map_err(|error| {
-        eprintln!("leaseholdd: {error}");
-        Exit::Usage
-    })
+    let config =
+        settings(matches, config_file(matches)).and_then(|settings| Config::resolve(&settings));
+    config.map(Box::new).map_err(|error| refused(&error))
 }
 
-fn config(matches: &ArgMatches) -> Result<Config, ConfigError> {
+fn doctor(matches: &ArgMatches) -> Result<Action, Exit> {
+    let default = (!matches.contains_id("data-dir")).then(|| Path::new(SERVICE_CONFIG));
+    let file = config_file(matches).or(default);
+    let examined = settings(matches, file).and_then(|settings| Config::examine(&settings));
+    let (config, problems) = examined.map_err(|error| refused(&error))?;
+    let (config, file) = (Box::new(config), file.map(Path::to_owned));
+    Ok(Action::Doctor { config, file, problems, json: matches.get_flag("json") })
+}
+
+fn config_file(matches: &ArgMatches) -> Option<&Path> {
+    matches.get_one::<PathBuf>("config").map(PathBuf::as_path)
+}
+
+fn refused(error: &ConfigError) -> Exit {
+    eprintln!("leaseholdd: {error}");
+    Exit::Usage
+}
+
+fn derived<T: FromArgMatches>(matches: &ArgMatches) -> T {
+    T::from_arg_matches(matches).expect("its own command has parsed them")
+}
+
+fn settings(matches: &ArgMatches, file: Option<&Path>) -> Result<Settings, ConfigError> {
     let mut settings = Settings::new();
-    if let Some(path) = matches.get_one::<PathBuf>("config") {
+    if let Some(path) = file {
         settings.add_file(path)?;
     }
     for key in KEYS {
@@ -77,7 +122,7 @@ fn config(matches: &ArgMatches) -> Result<Config, ConfigError> {
             settings.add_flag(key.name, text);
         }
     }
-    Config::resolve(&settings)
+    Ok(settings)
 }
 
 fn command() -> clap::Command {
@@ -91,16 +136,29 @@ fn command() -> clap::Command {
     let check = clap::Command::new("check-config")
         .about("Check the arguments of `start`: exit 0, or 2 with everything that is wrong")
         .args(config_args());
+    let doctor = clap::Command::new("doctor")
+        .about("Check this machine and the peers for a node: exit 0, or 16 if a check fails")
+        .before_help(format!("Without --config or --data-dir, it reads {SERVICE_CONFIG}."))
+        .arg(Arg::new("json").long("json").action(ArgAction::SetTrue).help("Print JSON"))
+        .args(config_args());
+    let tenant = clap::Command::new("tenant")
+        .about("Add a tenant to the files that `init` wrote")
+        .subcommand_required(true)
+        .arg_required_else_help(true)
+        .subcommand(init::AddTenant::command());
     clap::Command::new("leaseholdd")
         .about("Leasehold's server")
-        .version(env!("CARGO_PKG_VERSION"))
+        .version(leasehold_version::LONG)
         .after_help(AFTER_HELP)
         .subcommand_required(true)
         .arg_required_else_help(true)
         .subcommands(
             [
+                init::Init::command(),
+                tenant,
                 start,
                 check,
+                doctor,
                 dev_command(),
                 cert::command(),
                 restoring::restore(),
@@ -187,6 +245,12 @@ fn dev_options(matches: &ArgMatches) -> dev::Options {
         port: *matches.get_one("port").expect("it has a default"),
         secure: matches.get_flag("secure"),
     }
+}
+
+/// A path as a TOML string.
+fn quoted(path: &Path) -> Result<String, String> {
+    let text = path.to_str().ok_or_else(|| format!("{}: it is not UTF-8", path.display()))?;
+    Ok(toml::Value::from(text).to_string())
 }
 
 fn random<const N: usize>() -> [u8; N] {

@@ -9,6 +9,7 @@
 mod address;
 mod check;
 mod docs;
+mod host_name;
 mod keys;
 mod log_level;
 mod source;
@@ -18,7 +19,7 @@ mod tests;
 use std::collections::BTreeMap;
 use std::fmt::{self, Display};
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use leasehold_backup::Folder;
 use leasehold_input::show;
@@ -28,6 +29,7 @@ use crate::tls::{CredentialsError, Files, Mode, Tls};
 
 pub use self::address::HostPort;
 pub use self::docs::markdown;
+pub(crate) use self::host_name::names as names_host;
 pub(crate) use self::keys::name;
 pub use self::keys::{Fallback, KEYS, Key, Kind, Scope, find};
 pub use self::source::Settings;
@@ -185,6 +187,13 @@ impl Config {
     /// Parses and checks settings, and derives the values that depend on other keys. Reads the files
     /// with the secret and the keys for TLS to check them; touches nothing else.
     pub fn resolve(settings: &Settings) -> Result<Self, ConfigError> {
+        let (config, problems) = Self::examine(settings)?;
+        if problems.is_empty() { Ok(config) } else { Err(ConfigError::Problems(problems)) }
+    }
+
+    /// Like `resolve`, but fails only if a value cannot be parsed, and returns all other problems.
+    /// For `doctor`: no node may start with them.
+    pub(crate) fn examine(settings: &Settings) -> Result<(Self, Vec<Problem>), ConfigError> {
         let mut problems = settings.problems.clone();
         let mut config = Self::blank();
         for key in KEYS {
@@ -209,13 +218,21 @@ impl Config {
                 problems.push(Problem { key: key.name.to_owned(), what });
             }
         }
+        let is_wrong = |key| problems.iter().any(|problem| problem.key == key);
+        if !settings.values.contains_key("node-id")
+            && !is_wrong("node-id")
+            && let Err(what) = config.identify_by(&host_name::own())
+        {
+            problems.push(Problem { key: "node-id".to_owned(), what });
+        }
         // Relations are checked only if all values could be parsed, so that one error does not
         // cause others.
-        if problems.is_empty() {
-            config.complete();
-            problems = config.check();
+        if !problems.is_empty() {
+            return Err(ConfigError::Problems(problems));
         }
-        if problems.is_empty() { Ok(config) } else { Err(ConfigError::Problems(problems)) }
+        config.complete();
+        let problems = config.check();
+        Ok((config, problems))
     }
 
     /// Checks the settings of a node that founds a cluster, whatever `join` says.
@@ -284,6 +301,14 @@ impl Config {
         let tls = Tls::open(&files, &self.cluster.name, optional).map(Some);
         let problem = |error: CredentialsError| Problem { key: error.key.into(), what: error.what };
         tls.map_err(|errors| errors.into_iter().map(problem).collect())
+    }
+
+    /// Returns the files that a node reads besides its configuration.
+    pub fn files(&self) -> impl Iterator<Item = &Path> {
+        let (Cluster { secret_file, permissions, .. }, process) = (&self.cluster, &self.process);
+        let files =
+            [secret_file, permissions, &process.tls_ca, &process.tls_cert, &process.tls_key];
+        files.into_iter().filter_map(Option::as_deref)
     }
 
     /// Reads the permissions file.

@@ -42,6 +42,7 @@ exits! {
     ChildFailed = 13, "child_failed", "`leaseholdd dev`: a node of the local cluster could not start.";
     NodeRemoved = 14, "node_removed", "The node was removed from its cluster; its data directory cannot be used again.";
     BackupUnusable = 15, "backup_unusable", "The backup cannot be read or is damaged; what is wrong with it is named.";
+    ChecksFailed = 16, "checks_failed", "`leaseholdd doctor`: at least one check has failed.";
 }
 
 impl Exit {

@@ -6,6 +6,7 @@ pub mod allocations;
 pub mod cli;
 pub mod config;
 pub mod disk;
+pub mod doctor;
 pub mod error;
 pub mod exit;
 pub mod identity;

@@ -10,7 +10,7 @@ use leasehold_server::config::Config;
 use leasehold_server::error::NodeError;
 use leasehold_server::exit::Exit;
 use leasehold_server::shutdown::Shutdown;
-use leasehold_server::{node, restore, trace};
+use leasehold_server::{doctor, node, restore, trace};
 
 /// mimalloc, because most allocations of a request are small and freed on the same core within a
 /// millisecond.
@@ -27,7 +27,14 @@ fn main() -> ExitCode {
             Ok(()) => Ok(Exit::Ok),
             Err(error) => Ok(failed(error.exit(), &error)),
         },
-        Ok(Action::Cert(request)) => return cert(&request).into(),
+        Ok(Action::Cert(request)) => return print(cli::cert::run(&request)).into(),
+        Ok(Action::Init(request)) => return print(request.run()).into(),
+        Ok(Action::AddTenant(request)) => return print(request.run()).into(),
+        Ok(Action::Doctor { config, file, problems, json }) => {
+            let report = doctor::Report::of(&config, file.as_deref(), &problems);
+            print!("{}", if json { report.json() + "\n" } else { report.to_string() });
+            Ok(report.exit())
+        }
         Ok(Action::Dev(options)) => signals().map(|shutdown| cli::dev::run(&options, &shutdown)),
         Ok(Action::Start(config)) => signals().and_then(|shutdown| start(&config, shutdown)),
     };
@@ -49,8 +56,8 @@ fn check(config: &Config) -> Exit {
     Exit::Ok
 }
 
-fn cert(request: &cli::cert::Request) -> Exit {
-    match cli::cert::run(request) {
+fn print(result: Result<String, String>) -> Exit {
+    match result {
         Ok(text) => {
             print!("{text}");
             Exit::Ok

@@ -31,6 +31,20 @@ impl Group {
         Self::new(&setting("memory.limit_in_bytes"), &setting("memory.max"))
     }
 
+    /// Creates a group whose processes may use this share of one processor together, in periods of
+    /// 100 ms, as with a container's CPU limit.
+    pub fn with_cpu(percent: u32) -> io::Result<Self> {
+        let setting = |file| Setting { controller: "cpu", file, value: format!("{percent}000") };
+        Self::new(&setting("cpu.cfs_quota_us"), &setting("cpu.max"))
+    }
+
+    /// Returns in how many periods the group has used up its share of the processor.
+    pub fn throttled_periods(&self) -> io::Result<u64> {
+        let stat = fs::read_to_string(self.0.join("cpu.stat"))?;
+        let count = stat.lines().find_map(|line| line.strip_prefix("nr_throttled ")?.parse().ok());
+        count.ok_or_else(|| io::Error::other("cpu.stat has no nr_throttled"))
+    }
+
     /// Creates a group with a limit: `old` for the first version of control groups, `new` for the
     /// second.
     pub(crate) fn new(old: &Setting<'_>, new: &Setting<'_>) -> io::Result<Self> {

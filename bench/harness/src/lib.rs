@@ -9,6 +9,7 @@ pub mod cgroup;
 pub mod cluster;
 pub mod contention;
 pub mod deny;
+pub mod doctor;
 pub mod documents;
 pub mod finals;
 pub mod http;

@@ -5,6 +5,7 @@ use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
+use std::process::Command;
 
 use rustix::fs::{major, minor};
 
@@ -30,6 +31,12 @@ impl SlowDisk {
             value: format!("{device} wiops={writes_per_second}"),
         };
         Group::new(&old, &new).map(Self)
+    }
+
+    /// Returns a command that starts the same program in the group.
+    #[must_use]
+    pub fn start(&self, command: &Command) -> Command {
+        self.0.start(command)
     }
 
     /// Moves a process into the group.

@@ -58,7 +58,8 @@ const SLOW: Duration = Duration::from_millis(1500);
 
 /// Distributed locks and elections from the shell
 #[derive(Parser, Debug)]
-#[command(name = "leasehold", version, after_help = HELP, arg_required_else_help = true)]
+#[command(name = "leasehold", version = leasehold_version::LONG)]
+#[command(after_help = HELP, arg_required_else_help = true)]
 struct Args {
     #[command(flatten)]
     options: Options,

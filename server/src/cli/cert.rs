@@ -130,6 +130,18 @@ pub(super) fn create_ca(dir: &Path) -> Result<PathBuf, String> {
 
 /// The certificate serves for both sides: nodes connect to each other.
 pub(super) fn create_node(dir: &Path, cluster: &str) -> Result<PathBuf, String> {
+    issue_node(dir, dir, cluster)
+}
+
+/// Fails if no node would accept a certificate for a cluster of this name.
+pub(super) fn check_cluster_name(cluster: &str) -> Result<(), String> {
+    let [_, name] = node_names(cluster);
+    let wrong = format!("--cluster {cluster}: certificates cannot have the name {name}");
+    rustls::pki_types::DnsName::try_from(name).map(drop).map_err(|_| wrong)
+}
+
+/// Like `create_node`, with the CA of another directory.
+pub(super) fn issue_node(ca: &Path, dir: &Path, cluster: &str) -> Result<PathBuf, String> {
     let mut params = params("Leasehold node", LIFE);
     for name in node_names(cluster) {
         let name = name.try_into().map_err(|_| format!("{cluster:?} is not ASCII"))?;
@@ -137,23 +149,36 @@ pub(super) fn create_node(dir: &Path, cluster: &str) -> Result<PathBuf, String> 
     }
     params.extended_key_usages =
         vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-    create_signed(dir, NODE, &params)
+    create_signed(ca, dir, NODE, &params)
 }
 
 pub(super) fn create_client(dir: &Path, name: &str) -> Result<PathBuf, String> {
+    issue_client(dir, dir, name, name)
+}
+
+/// Like `create_client`, with the CA of another directory, into `FILE.pem` and `FILE-key.pem`.
+pub(super) fn issue_client(
+    ca: &Path,
+    dir: &Path,
+    file: &str,
+    name: &str,
+) -> Result<PathBuf, String> {
     let mut params = params("Leasehold client", LIFE);
     let uri =
         format!("leasehold:{name}").try_into().map_err(|_| format!("{name:?} is not ASCII"))?;
     params.subject_alt_names = vec![SanType::URI(uri)];
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-    create_signed(dir, name, &params)
+    create_signed(ca, dir, file, &params)
 }
 
 pub(super) fn create_secret(dir: &Path) -> Result<PathBuf, String> {
     let path = dir.join(SECRET);
-    let mut secret = super::hex(&super::random::<32>());
-    secret.push('\n');
-    write_new(&path, &secret, 0o600).map(|()| path)
+    write_new(&path, &random_secret(), 0o600).map(|()| path)
+}
+
+/// Returns a line of 256 random bits.
+pub(super) fn random_secret() -> String {
+    super::hex(&super::random::<32>()) + "\n"
 }
 
 /// P-256, because ring needs much less time for its signatures than for those of other curves.
@@ -173,8 +198,13 @@ fn params(name: &str, life: Duration) -> CertificateParams {
     params
 }
 
-fn create_signed(dir: &Path, name: &str, params: &CertificateParams) -> Result<PathBuf, String> {
-    let issuer = read_ca(dir)?;
+fn create_signed(
+    ca: &Path,
+    dir: &Path,
+    name: &str,
+    params: &CertificateParams,
+) -> Result<PathBuf, String> {
+    let issuer = read_ca(ca)?;
     let key = generate_key()?;
     let certificate = params.signed_by(&key, &issuer).map_err(|error| error.to_string())?;
     write_pair(dir, name, &certificate.pem(), &key)
@@ -222,7 +252,7 @@ fn exists(path: &Path) -> String {
 }
 
 /// Writes a file that does not exist, and makes its directory if that does not exist either.
-fn write_new(path: &Path, text: &str, mode: u32) -> Result<(), String> {
+pub(super) fn write_new(path: &Path, text: &str, mode: u32) -> Result<(), String> {
     let written = || {
         std::fs::create_dir_all(path.parent().unwrap_or(path))?;
         let file = OpenOptions::new().write(true).create_new(true).mode(mode).open(path);

@@ -28,6 +28,12 @@ impl HostPort {
         self.port
     }
 
+    /// Returns the same host with another port.
+    #[must_use]
+    pub fn with_port(&self, port: u16) -> Self {
+        Self { host: self.host.clone(), port }
+    }
+
     /// Returns whether this is `0.0.0.0` or `::`, which are valid to listen on but not to connect
     /// to.
     pub fn is_unspecified(&self) -> bool {

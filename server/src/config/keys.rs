@@ -334,11 +334,13 @@ pub const KEYS: &[Key] = &[
         scope: Scope::Process,
         kind: Kind::Number,
         placeholder: "N",
-        fallback: Fallback::Required,
+        fallback: Fallback::Unset("that of this machine's host name in `peers`; else required"),
         unit: "",
         range: "1..=9223372036854775807",
         meaning: "This node's number, one of those in `peers`. Never reused: a node whose data \
-            directory is lost comes back under a new number.",
+            directory is lost comes back under a new number. Without it, a node on the machine \
+            `lock-0` is the item of `peers` with the host `lock-0` or `lock-0.DOMAIN`, so that all \
+            nodes can have the same configuration.",
         put: put!(process.node_id = |text| number(text, 1, i64::MAX as u64).map(NodeId)),
     },
     Key {
@@ -388,7 +390,8 @@ pub const KEYS: &[Key] = &[
         unit: "",
         range: "HOST:PORT, port 1..=65535",
         meaning: "The address under which clients reach `client-listen`; sent to clients as a hint \
-            and to the other nodes. Required if `client-listen` is 0.0.0.0 or [::].",
+            and to the other nodes. Required if `client-listen` is 0.0.0.0 or [::], unless `node-id` \
+            is unset: then the node's host in `peers` is used.",
         put: put!(process.client_advertise = |text| text.parse().map(Some)),
     },
     Key {

@@ -261,6 +261,13 @@ impl DataDir {
         Self::load(path, lock, owner, config)
     }
 
+    /// Fails if the configured directory is another node's, or a removed one's. Takes no lock and
+    /// changes nothing.
+    pub fn check(config: &Config) -> Result<(), DataDirError> {
+        let path = &config.process.data_dir;
+        load_owner(path)?.map_or(Ok(()), |owner| check_owner(path, &owner, config))
+    }
+
     fn load(
         path: PathBuf,
         lock: File,
@@ -268,9 +275,6 @@ impl DataDir {
         config: &Config,
     ) -> Result<Self, DataDirError> {
         check_owner(&path, &owner, config)?;
-        if file::exists(&path.join(REMOVED))? {
-            return Err(DataDirError::Removed { path, node: owner.node });
-        }
         let promise = load_promise(&path)?;
         if promise.is_none() {
             for core in 0..owner.cores {
@@ -453,7 +457,11 @@ fn check_owner(path: &Path, owner: &Owner, config: &Config) -> Result<(), DataDi
     };
     foreign("cluster", &owner.cluster, &config.cluster.name)?;
     foreign("node-id", &owner.node, &config.process.node_id)?;
-    foreign("a core count of", &owner.cores, &config.process.cores)
+    foreign("a core count of", &owner.cores, &config.process.cores)?;
+    if file::exists(&path.join(REMOVED))? {
+        return Err(DataDirError::Removed { path: path.to_owned(), node: owner.node });
+    }
+    Ok(())
 }
 
 fn load_promise(dir: &Path) -> Result<Option<Promise>, FileError> {

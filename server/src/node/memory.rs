@@ -39,7 +39,7 @@ impl Shares {
 
 /// Returns how much memory this process may use, in bytes: all of the machine's, or less if a control
 /// group limits it.
-pub(super) fn available() -> u64 {
+pub(crate) fn available() -> u64 {
     let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     let limits = groups.lines().filter_map(|line| limit_of(Path::new("/sys/fs/cgroup"), line));
     limits.chain(machine()).min().unwrap_or(u64::MAX)

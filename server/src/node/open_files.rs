@@ -26,7 +26,7 @@ const HANDSHAKES_MAX: usize = 128;
 
 /// Raises the limit of open files as far as needed and allowed. Returns how many client connections
 /// fit, at most the configured number.
-pub(super) fn client_connections_max(config: &Config) -> Result<usize, NodeError> {
+pub(crate) fn client_connections_max(config: &Config) -> Result<usize, NodeError> {
     let configured = config.process.client_connections_max;
     let reserve = RESERVE + RESERVE_PER_CORE * u64::from(config.process.cores);
     let limit = raise_limit(reserve + configured as u64);

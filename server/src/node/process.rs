@@ -11,7 +11,7 @@ use super::linux::{Linux, die};
 use super::memory::{self, Shares};
 use super::setup::{Limits, Setup};
 use super::wiring::{ToCore, Wiring};
-use super::{backup, open_files, publish, run_core};
+use super::{backup, notify, open_files, publish, run_core};
 use crate::access::Access;
 use crate::admin::{self, Gauge, Metrics, Phase};
 use crate::config::Config;
@@ -45,6 +45,7 @@ pub fn run(config: &Config, shutdown: Shutdown, metrics: Arc<Metrics>) -> Result
     sigbus::install(i32::from(Exit::StorageFailed.code())).map_err(NodeError::internal)?;
     let core_dirs = (0..config.process.cores).map(|core| dir.core_dir(core));
     let core_dirs = core_dirs.collect::<Result<Vec<_>, _>>()?;
+    let is_member = dir.promise().is_some();
     // Core 0 keeps the directory, for the promise at the cluster's birth.
     let mut dir = Some(dir);
     let inputs = ports.into_iter().zip(core_dirs).map(|input| (input, dir.take())).collect();
@@ -67,6 +68,7 @@ pub fn run(config: &Config, shutdown: Shutdown, metrics: Arc<Metrics>) -> Result
     publish::watch_threads(executors.gauges().to_vec(), accepts, tls, Arc::clone(&metrics));
     let Setup { me, boot, .. } = &wiring.setup;
     tracing::info!(node = me.node.0, boot, disk = %me.disk, clients = %client_addr, "started");
+    notify::start(Arc::clone(&metrics), is_member);
     let stopper = std::thread::spawn(move || stop_on_request(&shutdown, &metrics, &first));
     for ended in executors.join() {
         ended.map_err(NodeError::internal)?;

@@ -23,7 +23,7 @@ use crate::wal::Wal;
 const EVERY: Duration = Duration::from_millis(250);
 
 /// How long before its end a certificate is worth a warning, once a day.
-const EXPIRES_SOON: Duration = Duration::from_hours(30 * 24);
+const EXPIRES_SOON: Duration = Duration::from_hours(Expiry::SOON_DAYS as u64 * 24);
 const WARN_AGAIN_AFTER: Duration = Duration::from_hours(24);
 
 /// A sync of the log that takes this long is worth a warning, once a minute.

@@ -66,6 +66,11 @@ pub struct Expiry {
     pub subject: String,
 }
 
+impl Expiry {
+    /// How many days before its end a certificate is worth a warning.
+    pub const SOON_DAYS: i64 = 30;
+}
+
 /// The names in a node's certificate: one for clients that do not know the cluster's name, and one for
 /// those that do and for the other nodes.
 pub fn node_names(cluster: &str) -> [String; 2] {

@@ -211,7 +211,7 @@ impl Net for NodeNet {
             Err(error) if hung_up(&error) => {
                 let text = "it ended the connection instead of answering the TLS handshake: does it \
                             use TLS?";
-                Err(io::Error::new(error.kind(), text))
+                Err(io::Error::new(io::ErrorKind::InvalidData, text))
             }
             dialled => dialled,
         }

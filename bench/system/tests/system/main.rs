@@ -11,6 +11,7 @@ mod members;
 mod memory;
 mod monitoring;
 mod progress;
+mod quota;
 mod recipes_leader;
 mod recipes_lock;
 mod recipes_machine;

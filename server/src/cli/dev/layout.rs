@@ -4,9 +4,9 @@ use std::fmt::Write as _;
 use std::fs;
 use std::net::TcpListener;
 use std::os::unix::fs::DirBuilderExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use super::super::{cert, hex, random};
+use super::super::{cert, hex, quoted, random};
 use super::Options;
 
 /// Ports of one node: clients, peers, operators.
@@ -150,12 +150,6 @@ impl Layout {
         }
         Ok(config)
     }
-}
-
-/// A path as a TOML string.
-fn quoted(path: &Path) -> Result<String, String> {
-    let text = path.to_str().ok_or_else(|| format!("{}: it is not UTF-8", path.display()))?;
-    Ok(toml::Value::from(text).to_string())
 }
 
 fn temporary() -> PathBuf {

@@ -56,6 +56,7 @@ fn refused(NotReached { reason, errors, .. }: NotReached) -> PeerError {
         }
         HandshakeError::NobodyListens(_)
         | HandshakeError::NotConnected(_)
+        | HandshakeError::Insecure(_)
         | HandshakeError::Broken(_)
         | HandshakeError::Malformed(_)
         | HandshakeError::RefusedByStranger { .. } => None,

@@ -14,7 +14,7 @@ use super::{HandshakeError, Known, Peers};
 use crate::env::{Env, Net};
 
 /// Longest time to connect to one IP address, including the handshake.
-pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Why there is no connection.
 pub(super) struct NotReached {

@@ -17,6 +17,8 @@
 //! Invariant: nothing that a side says is acted upon before it has proved the secret. Until then, a
 //! refusal from it only ends this connection and is logged.
 
+use std::io;
+
 use leasehold_protocol::codec::{self, Body};
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::frame::{self, Decoder, Header, MAGIC, VERSION_MAX, VERSION_MIN};
@@ -40,6 +42,9 @@ pub enum HandshakeError {
     /// No stream was opened, for another reason.
     #[error("{0}")]
     NotConnected(String),
+    /// The two sides did not agree on encryption.
+    #[error("{0}")]
+    Insecure(String),
     /// The stream ended or failed.
     #[error("the connection broke off in its handshake: {0}")]
     Broken(String),
@@ -70,6 +75,17 @@ pub enum HandshakeError {
         /// The error code.
         code: ErrorCode,
     },
+}
+
+impl From<io::Error> for HandshakeError {
+    /// Converts the error of `Net::connect`.
+    fn from(error: io::Error) -> Self {
+        match error.kind() {
+            io::ErrorKind::ConnectionRefused => Self::NobodyListens(error.to_string()),
+            io::ErrorKind::InvalidData => Self::Insecure(error.to_string()),
+            _ => Self::NotConnected(error.to_string()),
+        }
+    }
 }
 
 /// Decides whether to accept the other side's identity, before any proof is sent to it.
@@ -277,7 +293,8 @@ fn check_identity(me: &Identity, other: &PeerIdentity) -> Result<(), Refusal> {
         return Err(Refusal::new(ErrorCode::WRONG_CLUSTER, text));
     }
     if other.disk == DiskId::UNKNOWN || other.node == NodeId(0) {
-        return Err(Refusal::new(ErrorCode::MALFORMED, "a peer has a node id and a disk id"));
+        let text = "it lacks a node id or a disk id, as a check by `leaseholdd doctor` does";
+        return Err(Refusal::new(ErrorCode::MALFORMED, text));
     }
     if other.disk == me.disk {
         let text = format!("the data directory {} is this node's own: a copy of it", me.disk);

@@ -7,7 +7,6 @@
 //! request is sent.
 
 use std::cell::{Cell, RefCell};
-use std::io::ErrorKind;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -187,11 +186,7 @@ impl<E: Env> Peers<E> {
         class: Class,
         addr: &str,
     ) -> Result<(Rc<Connection>, Inbox<E>), HandshakeError> {
-        let connected = self.net.connect(addr).await;
-        let (mut reader, mut writer) = connected.map_err(|error| match error.kind() {
-            ErrorKind::ConnectionRefused => HandshakeError::NobodyListens(error.to_string()),
-            _ => HandshakeError::NotConnected(error.to_string()),
-        })?;
+        let (mut reader, mut writer) = self.net.connect(addr).await?;
         let me = self.identity.borrow().clone();
         let challenge = Self::challenge();
         let mut wire = Wire::new(&mut reader, &mut writer);

@@ -9,6 +9,7 @@
 mod ask;
 mod copies;
 mod dial;
+mod examine;
 mod gone;
 mod handshake;
 mod identity;
@@ -31,6 +32,8 @@ use leasehold_protocol::proof;
 use openraft::AsyncRuntime;
 use rand::Rng;
 
+pub use dial::CONNECT_TIMEOUT;
+pub use examine::examine;
 pub use handshake::HandshakeError;
 use handshake::Refusal;
 pub use identity::{Class, Identity, PeerInfo};
@@ -435,6 +438,7 @@ impl<E: Env> Peers<E> {
             }
             HandshakeError::NobodyListens(_)
             | HandshakeError::NotConnected(_)
+            | HandshakeError::Insecure(_)
             | HandshakeError::Broken(_) => return,
         };
         if matches!(error, HandshakeError::RefusedByPeer { code, .. }

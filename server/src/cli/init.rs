@@ -1,0 +1,153 @@
+//! `leaseholdd init` and `leaseholdd tenant add`: the files of a secure cluster.
+//!
+//! ```text
+//! DIR/ca/            the CA and its key, which no node needs
+//! DIR/nodes/HOST/    what belongs into /etc/leasehold on that host
+//! DIR/clients/NAME/  a client's credentials, and `env`, which tells a shell about them
+//! DIR/cluster.env    the lines that every client's `env` begins with
+//! ```
+//!
+//! Nothing is ever overwritten. A new tenant is appended to the nodes' permissions.
+
+mod client;
+mod nodes;
+
+use std::fs;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+
+use clap::Parser;
+
+use self::client::Credential;
+use self::nodes::Host;
+use super::{cert, path_parser};
+use crate::config;
+
+const CA: &str = "ca";
+const NODES: &str = "nodes";
+const CLIENTS: &str = "clients";
+const CLUSTER_ENV: &str = "cluster.env";
+const PERMISSIONS: &str = "permissions.toml";
+/// The client that may do everything.
+const OPERATOR: &str = "ops";
+
+/// Write the configuration, secret, certificates and permissions of a new cluster
+#[derive(Debug, Parser)]
+#[command(name = "init")]
+pub struct Init {
+    /// Names or IP addresses of the 1, 3 or 5 nodes. HOST:PORT uses that port and the next two,
+    /// instead of 7400 to 7402
+    #[arg(required = true, value_name = "HOST")]
+    hosts: Vec<String>,
+    /// The cluster's name
+    #[arg(long, value_name = "NAME", default_value = "leasehold", value_parser = name)]
+    cluster: String,
+    /// Where to write; it must be new or empty [default: the cluster's name]
+    #[arg(long, value_name = "DIR", value_parser = path_parser())]
+    dir: Option<PathBuf>,
+    /// A client that may lock the keys below NAME/; may be repeated
+    #[arg(long = "tenant", value_name = "NAME", value_parser = name)]
+    tenants: Vec<String>,
+    /// Let the nodes run from DIR itself, and not from /etc/leasehold and /var/lib/leasehold
+    #[arg(long)]
+    in_place: bool,
+    /// Write one directory for all nodes, which find their ids by their host names; for containers
+    #[arg(long, conflicts_with = "in_place")]
+    shared: bool,
+}
+
+/// Add a client that may lock the keys below NAME/ to the files that `init` wrote
+#[derive(Debug, Parser)]
+#[command(name = "add")]
+pub struct AddTenant {
+    /// The tenant's name
+    #[arg(value_parser = name)]
+    name: String,
+    /// The directory that `init` wrote
+    #[arg(long, value_name = "DIR", default_value = ".", value_parser = path_parser())]
+    dir: PathBuf,
+    /// Give it an access token instead of a certificate
+    #[arg(long)]
+    token: bool,
+}
+
+/// Parses a name that is also that of a directory.
+fn name(text: &str) -> Result<String, String> {
+    if text.starts_with(['.', '-']) {
+        return Err(format!("\"{text}\" begins with '.' or '-'"));
+    }
+    config::name(text)
+}
+
+impl Init {
+    /// Writes the files, and returns what to print.
+    pub fn run(&self) -> Result<String, String> {
+        let hosts = Host::parse_all(&self.hosts)?;
+        nodes::check(&hosts, self)?;
+        let mut clients = vec![OPERATOR];
+        for tenant in &self.tenants {
+            if clients.contains(&tenant.as_str()) {
+                return Err(format!("--tenant {tenant}: there is a client of that name already"));
+            }
+            clients.push(tenant);
+        }
+        let dir = self.dir.clone().unwrap_or_else(|| self.cluster.clone().into());
+        claim(&dir)?;
+        let written = self.write(&dir, &hosts);
+        written.map_err(|why| format!("{why}; {} is incomplete: remove it", dir.display()))
+    }
+
+    fn write(&self, dir: &Path, hosts: &[Host]) -> Result<String, String> {
+        cert::create_ca(&dir.join(CA))?;
+        let endpoints: Vec<_> = hosts.iter().map(|host| host.client().to_string()).collect();
+        let (endpoints, cluster) = (endpoints.join(","), &self.cluster);
+        let variables = format!(
+            "export LEASEHOLD_ENDPOINTS='{endpoints}'\nexport LEASEHOLD_CLUSTER={cluster}\n"
+        );
+        cert::write_new(&dir.join(CLUSTER_ENV), &variables, 0o644)?;
+        let mut permissions = client::create(dir, OPERATOR, Credential::Certificate)?;
+        permissions += "lock = [\"*\"]\nforce = [\"*\"]\nadmin = true\n";
+        for tenant in &self.tenants {
+            permissions += &client::create_tenant(dir, tenant, Credential::Certificate)?;
+        }
+        let mut lines = nodes::write(dir, hosts, self, &permissions)?;
+        let of_client = |name: &str, whose| (dir.join(CLIENTS).join(name).join("env"), whose);
+        lines.push(of_client(OPERATOR, "source it to use the cluster as its operator".to_owned()));
+        let keys = |tenant: &String| of_client(tenant, format!("source it to lock {tenant}/*"));
+        lines.extend(self.tenants.iter().map(keys));
+        lines.push((dir.join(CA), "keep it off the nodes: it signs new certificates".to_owned()));
+        let lines = lines.iter().map(|(path, what)| (path.display().to_string(), what));
+        let width = lines.clone().map(|(path, _)| path.len()).max().unwrap_or_default();
+        Ok(lines
+            .map(|(path, what)| format!("{path:width$}  {what}\n"))
+            .collect::<Vec<_>>()
+            .concat())
+    }
+}
+
+impl AddTenant {
+    /// Writes the files, and returns what to print.
+    pub fn run(&self) -> Result<String, String> {
+        let credential = if self.token { Credential::Token } else { Credential::Certificate };
+        client::add_tenant(&self.dir, &self.name, credential)
+    }
+}
+
+/// Makes the directory, which only its owner may enter, unless it exists and is empty.
+fn claim(dir: &Path) -> Result<(), String> {
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(at(dir))?;
+    if fs::read_dir(dir).map_err(at(dir))?.next().is_some() {
+        return Err(format!("{} is not empty; give another --dir", dir.display()));
+    }
+    set_mode(dir, 0o700)
+}
+
+/// Sets a mode, whatever the umask is.
+fn set_mode(path: &Path, mode: u32) -> Result<(), String> {
+    fs::set_permissions(path, std::os::unix::fs::PermissionsExt::from_mode(mode)).map_err(at(path))
+}
+
+/// Returns a function that names the path in an error.
+fn at(path: &Path) -> impl Fn(std::io::Error) -> String {
+    move |error| format!("{}: {error}", path.display())
+}

@@ -1,0 +1,128 @@
+//! Checks of the node's own addresses, of host names, and of each peer.
+
+use std::net::{SocketAddr, TcpListener};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use leasehold_dial::{Name, NameError};
+use leasehold_protocol::error::ErrorCode;
+use leasehold_protocol::ids::NodeId;
+use openraft::AsyncRuntime;
+
+use super::{Check, Finding, Level};
+use crate::config::{Config, HostPort};
+use crate::raft::peers::{CONNECT_TIMEOUT, HandshakeError, examine};
+use crate::rt::runtime::OsRt;
+use crate::tls::NodeNet;
+
+const NAMES: Check = Check("names");
+const PEERS: Check = Check("peers");
+
+const IF_REMOVED: &str = "if it was removed, update peers";
+
+/// Longer than a resolver waits for one dead name server.
+const LOOK_UP_WAIT: Duration = Duration::from_secs(7);
+
+pub(super) fn check(config: &Config) -> Vec<Finding> {
+    let mut findings = listening(config);
+    OsRt::run(async {
+        let (advertised, peers) = (config.client_advertise(), &config.cluster.peers);
+        let hosts = std::iter::once(("client-advertise".to_owned(), &advertised));
+        let hosts = hosts.chain(peers.iter().map(|(node, peer)| (format!("node {node}"), peer)));
+        let found = join_all(hosts.map(|(whose, host)| resolve(whose, host))).await;
+        let (names, addresses): (Vec<_>, Vec<_>) = found.into_iter().unzip();
+        findings.extend(names.into_iter().flatten());
+        findings.extend(ask_peers(config, &addresses[1..]).await);
+    });
+    findings
+}
+
+fn listening(config: &Config) -> Vec<Finding> {
+    let process = &config.process;
+    let mut own =
+        vec![("client-listen", process.client_listen), ("peer-listen", process.peer_listen)];
+    own.extend(process.admin_listen.map(|admin| ("admin-listen", admin)));
+    let unusable = own.into_iter().filter_map(|(key, address)| {
+        // Not its port, which a starting node may need at this moment.
+        let error = TcpListener::bind((address.ip(), 0)).err()?;
+        let remedy = "give an address of this machine, or 0.0.0.0";
+        Some(NAMES.failure(format_args!("{key}: {address}: {error}"), remedy))
+    });
+    unusable.collect()
+}
+
+/// Returns a finding if `host` is a name, and its addresses.
+async fn resolve(whose: String, host: &HostPort) -> (Option<Finding>, Vec<SocketAddr>) {
+    let text = host.to_string();
+    let Some(name) = Name::of(&text) else { return (None, text.parse().into_iter().collect()) };
+    let answer = OsRt::timeout(LOOK_UP_WAIT, name.addresses()).await;
+    let host = host.host();
+    match answer.unwrap_or(Err(NameError::Pending)) {
+        Ok(addresses) => {
+            let ips: Vec<_> = addresses.iter().map(|address| address.ip().to_string()).collect();
+            (Some(NAMES.ok(format_args!("{whose}: {host} is {}", ips.join(", ")))), addresses)
+        }
+        Err(error) => {
+            let remedy = "correct the name, or add it to DNS or to /etc/hosts";
+            (Some(NAMES.failure(format_args!("{whose}: {host}: {error}"), remedy)), Vec::new())
+        }
+    }
+}
+
+/// `addresses` has those of each peer, in the order of their ids.
+async fn ask_peers(config: &Config, addresses: &[Vec<SocketAddr>]) -> Vec<Finding> {
+    if config.cluster.peers.len() == 1 {
+        return vec![PEERS.ok("none: this is a single node")];
+    }
+    let (Ok(tls), Ok(Some(secret))) = (config.tls(), config.secret()) else {
+        let what = "they cannot be asked without the secret and the certificates";
+        return vec![PEERS.warning(what, "correct these first")];
+    };
+    let (net, secret) = (&NodeNet::new(tls), &secret);
+    let ask = async |(node, addresses): (&NodeId, &Vec<SocketAddr>)| {
+        let each = addresses.iter().map(|address| ask_peer(net, secret, *node, *address));
+        // A node need not listen on all addresses of its name. An answer says more than none.
+        let findings = join_all(each).await.into_iter();
+        let best = findings.min_by_key(|(answered, finding)| (!answered, finding.level));
+        best.map(|(_, finding)| finding)
+    };
+    let asked = join_all(config.cluster.peers.keys().zip(addresses).map(ask)).await;
+    asked.into_iter().flatten().collect()
+}
+
+/// Returns whether anything has answered, and the finding.
+async fn ask_peer(net: &NodeNet, secret: &[u8], node: NodeId, at: SocketAddr) -> (bool, Finding) {
+    let asked = OsRt::timeout(CONNECT_TIMEOUT, examine(net, secret, node, &at.to_string())).await;
+    let peer = format!("node {node} at {at}");
+    let reach =
+        format!("let firewalls pass TCP port {}, and start its machine; {IF_REMOVED}", at.port());
+    let failure = |why: &dyn std::fmt::Display, remedy: &str| {
+        PEERS.failure(format_args!("{peer}: {why}"), remedy)
+    };
+    let finding = match asked {
+        Err(_) => {
+            return (false, failure(&format_args!("no answer within {CONNECT_TIMEOUT:?}"), &reach));
+        }
+        Ok(Ok(())) => PEERS.ok(format_args!("{peer} answers, and has the same secret")),
+        Ok(Err(HandshakeError::NobodyListens(_))) => {
+            let remedy = &format!("start that node, or check its peer-listen; {IF_REMOVED}");
+            let warning = failure(&"nothing listens there", remedy);
+            return (false, Finding { level: Level::Warning, ..warning });
+        }
+        Ok(Err(HandshakeError::NotConnected(why))) => return (false, failure(&why, &reach)),
+        Ok(Err(HandshakeError::Insecure(why))) => {
+            failure(&why, "give all nodes the same tls setting, and certificates of one CA")
+        }
+        Ok(Err(
+            HandshakeError::RefusedByStranger { code: ErrorCode::AUTH_FAILED }
+            | HandshakeError::Refused { code: ErrorCode::AUTH_FAILED, .. },
+        )) => {
+            failure(&"it has another secret", "copy one secret-file to all nodes, and restart them")
+        }
+        Ok(Err(error)) => failure(
+            &error,
+            &format!("compare peers, cluster and tls with that node's; {IF_REMOVED}"),
+        ),
+    };
+    (true, finding)
+}
