@@ -29,7 +29,7 @@ EXTERNAL := network::tests:: syscalls::tests:: disk::a_full_ install:: python cp
 
 .PHONY: help build install install-programs demo dev test test-all test-epoll test-slow test-system \
 	test-external upgrade previous-release lint verify fix bench release peers compare costs torture sim mutants \
-	hostile s3 docs clean
+	hostile s3 docs clean dist test-dist
 
 help: ## Lists the targets.
 	@grep -E '^[a-z0-9-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 13
@@ -54,7 +54,20 @@ install-programs:
 	$(BUILT)/leasehold completions zsh > $(ROOT)/share/zsh/site-functions/_leasehold
 	$(BUILT)/leasehold completions fish > $(ROOT)/share/fish/vendor_completions.d/leasehold.fish
 	install -m 644 docs/monitoring/* $(ROOT)/share/leasehold
-	sed 's|/usr/local|$(PREFIX)|' docs/leaseholdd.service > $(ROOT)/lib/systemd/system/leaseholdd.service
+	sed 's|/usr/local|$(PREFIX)|' server/deploy/leaseholdd.service > $(ROOT)/lib/systemd/system/leaseholdd.service
+
+DIST_TOOLS := $(CURDIR)/target/tools/dist
+
+dist: $(DIST_TOOLS)/installed ## Builds archives, deb and rpm packages and the wheel into target/dist; needs Python.
+	PATH="$(DIST_TOOLS)/bin:$$PATH" server/deploy/dist.sh
+
+test-dist: dist ## Installs and uses them, in containers and from git, or ONLY=PATTERN; needs root and Debian.
+	$(DIST_TOOLS)/bin/python -m unittest discover -v -s server/deploy/tests $(if $(ONLY),-k $(ONLY))
+
+$(DIST_TOOLS)/installed: server/deploy/requirements.txt
+	python3 -m venv --clear $(@D)
+	$(@D)/bin/pip install --quiet --requirement $<
+	touch $@
 
 # These build only what they start.
 demo: ## Shows in under 30 s what Leasehold does, on a real three-node cluster.

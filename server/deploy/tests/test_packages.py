@@ -1,0 +1,101 @@
+"""The packages on fresh systems. Three containers with systemd are the hosts of docs/INSTALL.md."""
+
+import json
+
+from rig import BASE, DIST, Isolated, WithPodman, built, debian, run, until
+
+HOSTS = ["lock-a", "lock-b", "lock-c"]
+INSTALL = "apt-get install -y --reinstall /dist/leasehold_*.deb /dist/leasehold-server_*.deb"
+
+
+class Debs(WithPodman):
+    def on(self, host, script, **options):
+        return self.podman("exec", "--workdir=/shared", host, "bash", "-ec", script, **options)
+
+    def client(self, name, arguments, **options):
+        return self.on("lock-b", f". prod/clients/{name}/env; leasehold {arguments}", **options)
+
+    def boot(self, host):
+        # The unit's sandbox needs to mount, and its own filter of system calls is under test.
+        rights = ["--cap-add=SYS_ADMIN", "--security-opt=seccomp=unconfined", "--systemd=always"]
+        mounts = [f"--volume={DIST}:/dist:ro", f"--volume={self.home}/shared:/shared"]
+        names = [f"--name={host}", f"--hostname={host}", "--network=site"]
+        self.podman("run", "--detach", *rights, *mounts, *names, BASE, "/sbin/init")
+        state = "systemctl is-system-running"
+        until("it is up", lambda: self.on(host, state, code=None).strip() in {"running", "degraded"})
+
+    def token(self, tenant):
+        return int(self.client(tenant, f"lock {tenant}/job -- printenv LEASEHOLD_TOKEN"))
+
+    def wait_healthy(self):
+        return json.loads(self.client("ops", "status --wait-healthy --timeout 1m --json"))
+
+    def test_from_the_first_start_to_the_removal(self):
+        (self.home / "shared").mkdir()
+        self.podman("network", "create", "site")
+        for host in HOSTS:
+            self.boot(host)
+            self.on(host, INSTALL)
+        self.on("lock-a", f"leaseholdd init --cluster prod --tenant red {' '.join(HOSTS)}")
+        for host in HOSTS:
+            self.on(host, f"umask 077; cp --preserve=mode prod/nodes/{host}/* /etc/leasehold")
+            self.assertIn("nothing listens", self.on(host, "leaseholdd doctor"))
+            self.on(host, "systemctl enable --now leaseholdd")
+        self.assertEqual([node["io"] for node in self.wait_healthy()["nodes"]], ["uring"] * 3)
+        self.assertEqual(self.on("lock-c", "leaseholdd doctor").count("has the same secret"), 3)
+        first = self.token("red")
+
+        self.on("lock-a", "leaseholdd tenant add blue --dir prod")
+        for host in HOSTS:
+            self.on(host, f"cp prod/nodes/{host}/permissions.toml /etc/leasehold")
+            self.on(host, "systemctl reload leaseholdd")
+            until("it is read", lambda h=host: "reloaded" in self.on(h, "journalctl -u leaseholdd"))
+        self.token("blue")
+        self.assertIn("permission_denied", self.client("blue", "lock red/job -- true", code=None))
+
+        self.upgrade("lock-a")
+        self.remove_and_install("lock-c")
+        self.assertGreater(self.token("red"), first)
+        self.on("lock-a", "apt-get install -y /dist/libleasehold*.deb; ldconfig -p | grep libleasehold.so.0")
+        self.on("lock-a", "chgrp root /etc/leasehold/secret")
+        self.assertIn("cannot read it", self.on("lock-a", "leaseholdd doctor"))
+
+    def upgrade(self, host):
+        pid = "systemctl show --property MainPID leaseholdd"
+        before = self.on(host, pid)
+        self.assertIn("restart one node at a time", self.on(host, INSTALL))
+        self.assertEqual(self.on(host, pid), before)
+        self.on(host, "systemctl restart leaseholdd")
+        # The restart has waited for this.
+        probe = "exec 3<>/dev/tcp/127.0.0.1/7402; printf 'GET /readyz HTTP/1.0\\r\\n\\r\\n' >&3; cat <&3"
+        self.assertIn("200 OK", self.on(host, probe))
+
+    def remove_and_install(self, host):
+        kept = "cat /etc/leasehold/* /var/lib/leasehold/{owner,birth} | sha256sum"
+        before = self.on(host, f"set -o pipefail; {kept}")
+        self.on(host, "apt-get purge -y leasehold-server; test ! -e /usr/bin/leaseholdd")
+        self.on(host, "systemctl is-active leaseholdd", code=3)
+        self.assertEqual(self.on(host, kept), before)
+        self.on(host, f"{INSTALL}; systemctl enable --now leaseholdd")
+        self.wait_healthy()
+
+
+class Rpms(Isolated):
+    def test_they_install_take_a_lock_and_keep_the_data(self):
+        root = self.home / "root"
+        run("cp", "-a", debian(), root)
+        # Debian's own files are not in rpm's database.
+        rpm = ["rpm", "--root", root, "--nodeps"]
+        run(*rpm, "--install", *DIST.glob("*.rpm"))
+        self.assertIn("leasehold:", (root / "etc/passwd").read_text())
+        self.assertTrue((root / "usr/lib64/libleasehold.so").exists())
+        self.start_node(root / "usr/bin")
+        self.assertEqual(self.inside("chroot", root, "leasehold", "status").count("healthy,"), 1)
+        self.inside(root / "usr/bin/leasehold", "lock", "job", "--", "true")
+        kept = [root / "etc/leasehold/config.toml", root / "var/lib/leasehold/owner"]
+        for file in kept:
+            file.write_text("kept")
+        run(*rpm, "--upgrade", "--replacepkgs", built("leasehold-server-*.rpm"))
+        run(*rpm, "--erase", "leasehold-server")
+        self.assertFalse((root / "usr/bin/leaseholdd").exists())
+        self.assertEqual([file.read_text() for file in kept], ["kept", "kept"])
