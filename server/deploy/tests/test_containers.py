@@ -24,12 +24,12 @@ class Containers(WithPodman):
         self.assertIn(f" {self.image.split(':')[1]} ", self.podman("run", "--rm", self.image, "-V"))
         self.leaseholdd = self.unpack("leasehold") / "bin/leaseholdd"
 
-    def operator(self, network, arguments):
+    def operator(self, network, arguments, code=0):
         """Runs the command line in a container of its own."""
         options = [f"--network={network}", "--user=0", "--entrypoint=bash"]
         files = f"--volume={self.home}/leasehold/clients/ops:/ops:ro"
         script = f". /ops/env; leasehold {arguments}"
-        return self.podman("run", "--rm", *options, files, self.image, "-c", script)
+        return self.podman("run", "--rm", *options, files, self.image, "-c", script, code=code)
 
     def healthy(self, network):
         """Waits until all nodes are healthy. Returns what each uses, by its id."""
@@ -137,6 +137,7 @@ class Containers(WithPodman):
         self.mount_secret()
         self.start_pod(PODS[2])
         until("it lives", lambda: self.probe(PODS[2], "livenessProbe") == "200")
-        self.operator("pods", f"member replace 3 4 --peer {PODS[2]}.{DOMAIN}:7401")
+        replace = f"member replace 3 4 --peer {PODS[2]}.{DOMAIN}:7401"
+        until("it is found", lambda: "node_unreachable" not in self.operator("pods", replace, None))
         self.assertEqual(list(self.healthy("pods")), [1, 2, 4])
         self.assertGreater(self.token("pods"), first)
