@@ -92,7 +92,7 @@ extern "C" {
 /* The version of this header. leasehold_version() returns that of the library. */
 #define LEASEHOLD_VERSION "0.2.0"
 #define LEASEHOLD_VERSION_MAJOR 0
-#define LEASEHOLD_VERSION_MINOR 1
+#define LEASEHOLD_VERSION_MINOR 2
 #define LEASEHOLD_VERSION_PATCH 0
 
 /* No time limit. */

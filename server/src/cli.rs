@@ -93,6 +93,12 @@ fn checked(matches: &ArgMatches) -> Result<Box<Config>, Exit> {
 fn doctor(matches: &ArgMatches) -> Result<Action, Exit> {
     let default = (!matches.contains_id("data-dir")).then(|| Path::new(SERVICE_CONFIG));
     let file = config_file(matches).or(default);
+    if file == default && file.is_some_and(|file| file.try_exists().is_ok_and(|exists| !exists)) {
+        eprintln!(
+            "leaseholdd: there is no {SERVICE_CONFIG}; give --config, or see `leaseholdd init`"
+        );
+        return Err(Exit::Usage);
+    }
     let examined = settings(matches, file).and_then(|settings| Config::examine(&settings));
     let (config, problems) = examined.map_err(|error| refused(&error))?;
     let (config, file) = (Box::new(config), file.map(Path::to_owned));

@@ -36,14 +36,15 @@ class Debs(WithPodman):
         for host in HOSTS:
             self.boot(host)
             self.on(host, INSTALL)
-        self.on("lock-a", f"leaseholdd init --cluster prod --tenant red {' '.join(HOSTS)}")
+        self.on("lock-a", f"leaseholdd init --cluster prod --tenant red --tenant green {' '.join(HOSTS)}")
         for host in HOSTS:
             self.on(host, f"umask 077; cp --preserve=mode prod/nodes/{host}/* /etc/leasehold")
             self.assertIn("nothing listens", self.on(host, "leaseholdd doctor"))
             self.on(host, "systemctl enable --now leaseholdd")
+        first = self.token("red")
+        self.token("green")
         self.assertEqual([node["io"] for node in self.wait_healthy()["nodes"]], ["uring"] * 3)
         self.assertEqual(self.on("lock-c", "leaseholdd doctor").count("has the same secret"), 3)
-        first = self.token("red")
 
         self.on("lock-a", "leaseholdd tenant add blue --dir prod")
         for host in HOSTS:
@@ -58,7 +59,10 @@ class Debs(WithPodman):
         self.assertGreater(self.token("red"), first)
         self.on("lock-a", "apt-get install -y /dist/libleasehold*.deb; ldconfig -p | grep libleasehold.so.0")
         self.on("lock-a", "chgrp root /etc/leasehold/secret")
-        self.assertIn("cannot read it", self.on("lock-a", "leaseholdd doctor"))
+        self.assertIn("cannot read /etc/leasehold/secret", self.on("lock-a", "leaseholdd doctor", code=16))
+        self.on("lock-b", "echo '[' >>/etc/leasehold/permissions.toml")
+        self.on("lock-b", "systemctl reload leaseholdd", code=1)
+        self.on("lock-b", "systemctl is-active leaseholdd")
 
     def upgrade(self, host):
         pid = "systemctl show --property MainPID leaseholdd"

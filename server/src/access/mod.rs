@@ -215,7 +215,9 @@ impl Source {
             let credential = Credential::of(remote, token)?;
             match permissions.identity(&credential) {
                 Some(identity) => Ok((credential, Arc::clone(identity))),
-                None => Err(format!("{credential} is not in this node's permissions file")),
+                None => Err(format!(
+                    "{credential} is not in this node's permissions file, as it last read it"
+                )),
             }
         };
         // An editor may have added a byte order mark or a blank. The bytes as they are come first,

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
+use std::process::Command;
 
 use super::{CONFIG, Check, Finding};
 use crate::config::{Config, Problem};
@@ -24,29 +25,33 @@ const MEMORY_MIB_MIN: u64 = 512;
 const DAY_S: i64 = 24 * 3_600;
 
 /// root can read everything, and the service cannot. Its user is the data directory's owner.
-pub(super) fn readable_files(config: &Config, file: Option<&Path>) -> Vec<Finding> {
-    let service = fs::metadata(&config.process.data_dir).ok();
-    let is_root = rustix::process::geteuid().is_root();
-    let Some(service) = service.filter(|service| is_root && service.uid() != 0) else {
-        return Vec::new();
-    };
+pub(super) fn readable_files(config: &Config, file: Option<&Path>) -> Option<Finding> {
+    let service = fs::metadata(&config.process.data_dir).ok()?;
     let (user, group) = (service.uid(), service.gid());
+    if user == 0 || !rustix::process::geteuid().is_root() {
+        return None;
+    }
+    let groups = [groups_of(user), vec![group]].concat();
     let is_closed = |path: &Path| {
         fs::metadata(path).is_ok_and(|it| {
-            let shift = if it.uid() == user { 6 } else { 3 * u32::from(it.gid() == group) };
+            let shift =
+                if it.uid() == user { 6 } else { 3 * u32::from(groups.contains(&it.gid())) };
             (it.mode() >> shift) & if it.is_dir() { 1 } else { 4 } == 0
         })
     };
     let paths = config.files().chain(file).flat_map(Path::ancestors);
     let closed: BTreeSet<&Path> = paths.filter(|path| is_closed(path)).collect();
-    let finding = |path: &Path| {
-        let path = path.display();
-        CONFIG.warning(
-            format_args!("{path}: user {user}, who owns data-dir, cannot read it"),
-            format_args!("run `chgrp {group} {path}` and `chmod g+rX {path}`"),
-        )
-    };
-    closed.into_iter().map(finding).collect()
+    let closed: Vec<_> = closed.iter().map(|path| path.display().to_string()).collect();
+    let what = format!("user {user}, who owns data-dir, cannot read {}", closed.join(" "));
+    let remedy = format!("run `chgrp {group}` and `chmod g+rX` on these");
+    (!closed.is_empty()).then(|| CONFIG.failure(what, remedy))
+}
+
+/// Returns the groups of a user; none if they cannot be found out.
+fn groups_of(user: u32) -> Vec<u32> {
+    let listed = Command::new("id").arg("-G").arg(user.to_string()).output();
+    let listed = listed.map(|output| output.stdout).unwrap_or_default();
+    String::from_utf8_lossy(&listed).split_whitespace().flat_map(str::parse).collect()
 }
 
 pub(super) fn io(config: &Config) -> Finding {

@@ -119,10 +119,15 @@ async fn ask_peer(net: &NodeNet, secret: &[u8], node: NodeId, at: SocketAddr) ->
         )) => {
             failure(&"it has another secret", "copy one secret-file to all nodes, and restart them")
         }
-        Ok(Err(error)) => failure(
-            &error,
-            &format!("compare peers, cluster and tls with that node's; {IF_REMOVED}"),
-        ),
+        Ok(Err(HandshakeError::RefusedByPeer { code: ErrorCode::NO_SUCH_NODE, message })) => {
+            failure(
+                &message,
+                &format!("give that host its own files, with its own node-id; {IF_REMOVED}"),
+            )
+        }
+        Ok(Err(error)) => {
+            failure(&error, &format!("compare cluster and tls with that node's; {IF_REMOVED}"))
+        }
     };
     (true, finding)
 }

@@ -148,7 +148,7 @@ fn running_peers_are_checked_without_being_disturbed() {
     with(&["--tls=off".to_owned()]).has("peers", "failure", &["node 2 at", "tls_required"]);
     let [one, two, three] = [1, 2, 3].map(|id| cluster.addresses(id).peer);
     let swapped = with(&[format!("--peers=1={one},2={three},3={two}")]);
-    swapped.has("peers", "failure", &["node 2 was expected", "node 3 is here"]);
+    swapped.has("peers", "failure", &["node 2 was expected", "node 3 is here", "its own files"]);
     with(&["--node-id=2".to_owned()]).has("config", "failure", &["node-id 1", "node-id 2"]);
 
     assert_eq!(cluster.newest_term(), term);
