@@ -25,13 +25,13 @@ fn half_a_core_causes_no_election_under_load() {
         }
         let (target, term) = (Target::of(&cluster).expect("a leader"), cluster.newest_term());
         let plan = Plan {
-            mode: Mode::Closed { in_flight: 32 },
+            mode: Mode::Closed { in_flight: 256 },
             connections: 8,
-            keys: 64,
+            keys: 512,
             ttl_ms: 15_000,
             value_len: 0,
             warm_up_ms: 0,
-            run_ms: scaled(10_000, 120_000),
+            run_ms: scaled(10_000, 60_000),
         };
         let outcome = target.run(Client::Bare, plan, Keys::Distinct).expect("it runs");
         let throttled = groups.iter().map(|group| group.throttled_periods().expect("readable"));
