@@ -5,7 +5,7 @@
 //! decoded stops the group: another build wrote it, and a guess would let the replicas' states
 //! diverge.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::io;
 use std::rc::Rc;
 use std::time::Duration;
@@ -54,9 +54,7 @@ pub trait ApplySink: 'static {
 
 /// State shared between the group and its state machine.
 pub(crate) struct Progress {
-    /// Bytes of batches applied since the last snapshot was started.
-    since_snapshot: Cell<u64>,
-    /// Raised when `since_snapshot` reaches `snapshot_bytes`.
+    /// Raised when `snapshot_bytes` have been applied since the last snapshot was started.
     pub(crate) snapshot_due: Signal,
     snapshot_bytes: u64,
     /// Why an entry could not be decoded, once that has happened.
@@ -65,9 +63,8 @@ pub(crate) struct Progress {
 
 impl Progress {
     pub(crate) fn new(snapshot_bytes: u64) -> Rc<Self> {
-        let since_snapshot = Cell::new(0);
         let (snapshot_due, not_understood) = (Signal::default(), RefCell::default());
-        Rc::new(Self { since_snapshot, snapshot_due, snapshot_bytes, not_understood })
+        Rc::new(Self { snapshot_due, snapshot_bytes, not_understood })
     }
 
     /// Returns why an entry could not be decoded, if that has stopped the group.
@@ -75,10 +72,7 @@ impl Progress {
         self.not_understood.borrow().clone()
     }
 
-    fn applied(&self, bytes: usize) {
-        let before = self.since_snapshot.get();
-        let after = before + bytes as u64;
-        self.since_snapshot.set(after);
+    fn applied(&self, before: u64, after: u64) {
         if before < self.snapshot_bytes && self.snapshot_bytes <= after {
             self.snapshot_due.raise();
         }
@@ -144,7 +138,7 @@ impl<E: Env> Machine<E> {
         meta.last_log_id.iter().for_each(|last| self.rounds.applied(last));
         self.membership = meta.last_membership.clone();
         self.log.snapshot_membership(self.applied, &self.membership);
-        self.progress.since_snapshot.set(0);
+        self.snapshots.logged.set(0);
         self.sink.installed(&self.state.borrow());
     }
 
@@ -186,7 +180,9 @@ impl<E: Env> Machine<E> {
             self.sink.applied(&self.state.borrow(), events);
             self.steps += 1 + events.len();
         }
-        self.progress.applied(data.bytes().len());
+        let logged = &self.snapshots.logged;
+        let before = logged.replace(logged.get() + data.bytes().len() as u64);
+        self.progress.applied(before, logged.get());
         Ok(Applied(outcomes))
     }
 
@@ -251,7 +247,6 @@ impl<E: Env> RaftStateMachine<RaftTypes<E>> for Machine<E> {
 
     async fn get_snapshot_builder(&mut self) -> Builder<E> {
         self.intervals = 0;
-        self.progress.since_snapshot.set(0);
         let meta =
             SnapshotMeta { last_log_id: self.applied, last_membership: self.membership.clone() };
         Builder::new(self.snapshots.clone(), meta, &self.state.borrow())

@@ -6,6 +6,7 @@
 //! older one; it is never sent to other nodes.
 
 mod format;
+mod pace;
 mod receive;
 
 use std::cell::{Cell, RefCell};
@@ -15,6 +16,7 @@ use std::time::Duration;
 
 use leasehold_core::{State, snapshot};
 use leasehold_protocol::peer::SNAPSHOT_CHUNK_MAX;
+use openraft::Instant as _;
 use openraft::storage::RaftSnapshotBuilder;
 use openraft::type_config::TypeConfigExt;
 
@@ -58,6 +60,8 @@ pub(crate) struct Snapshots<E: Env> {
     lacks_room: Cell<bool>,
     /// Whether the next snapshot must not be put off, because the log has become long.
     pub(crate) is_needed: Cell<bool>,
+    /// Bytes of batches applied since the last snapshot was started.
+    pub(crate) logged: Cell<u64>,
     /// Raised whenever a snapshot was published.
     pub(crate) published: Signal,
 }
@@ -76,8 +80,9 @@ impl<E: Env> Snapshots<E> {
         owner: Owner,
     ) -> io::Result<(Rc<Self>, Option<Loaded>)> {
         let names = names(&disk, owner).await?;
-        let (kept, damaged, lacks_room, is_needed, published) = Default::default();
-        let this = Self { disk, wal, owner, kept, damaged, lacks_room, is_needed, published };
+        let (kept, damaged, lacks_room, is_needed, logged, published) = Default::default();
+        let this =
+            Self { disk, wal, owner, kept, damaged, lacks_room, is_needed, logged, published };
         let mut newest = None;
         for name in names.into_iter().rev() {
             let found = match newest {
@@ -287,6 +292,7 @@ pub(crate) struct Builder<E: Env> {
 
 impl<E: Env> Builder<E> {
     pub(crate) fn new(snapshots: Rc<Snapshots<E>>, meta: SnapshotMeta, state: &State) -> Self {
+        snapshots.logged.set(0);
         let encoder = snapshot::Encoder::new(state);
         Self { snapshots, meta, digest: state.digest(), encoder }
     }
@@ -325,10 +331,19 @@ impl<E: Env> Builder<E> {
         let mut draft = snapshots.draft(name).await?;
         let (mut writer, bytes) = FileWriter::new(snapshots.owner, &self.meta);
         draft.write(&bytes).await?;
+        let (mut written, mut began) = (0, RaftTypes::<E>::now());
         for chunk in self.encoder.by_ref() {
             draft.write(&writer.chunk(&chunk)).await?;
-            // Lets other tasks run, however fast the disk is.
-            give_way::<E>().await;
+            written += chunk.len() as u64;
+            let pause = pace::pause(began.elapsed(), written, snapshots.logged.get());
+            if pause.is_zero() || chunk.len() < snapshot::CHUNK_LEN || snapshots.wal.is_half_full()
+            {
+                // Lets other tasks run, however fast the disk is.
+                give_way::<E>().await;
+            } else {
+                RaftTypes::<E>::sleep(pause).await;
+            }
+            began = RaftTypes::<E>::now();
         }
         draft.write(&writer.finish(self.digest)).await?;
         draft.publish().await?;
