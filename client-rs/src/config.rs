@@ -86,7 +86,7 @@ impl Config {
     /// They mean the same as the methods `cluster`, `label`, `access_token_file`, `ca` and `certificate`.
     pub fn new(address: &str) -> Result<Self, Error> {
         let (endpoints, options) = address.split_once('?').unwrap_or((address, ""));
-        Self::with_endpoints(endpoints)?.with_options(options)
+        Self::with_endpoints(endpoints)?.with_options(options.split('&'))
     }
 
     fn with_endpoints(endpoints: &str) -> Result<Self, Error> {
@@ -107,10 +107,15 @@ impl Config {
         &self.endpoints
     }
 
-    fn with_options(mut self, options: &str) -> Result<Self, Error> {
+    /// Applies options as they stand in an address, `NAME=VALUE` each. For the C library.
+    #[doc(hidden)]
+    pub fn with_options<'a>(
+        mut self,
+        options: impl Iterator<Item = &'a str>,
+    ) -> Result<Self, Error> {
         #[cfg_attr(not(feature = "tls"), allow(unused_mut, reason = "they stay empty"))]
         let (mut cert, mut key) = (None, None);
-        for option in options.split('&').filter(|option| !option.is_empty()) {
+        for option in options.filter(|option| !option.is_empty()) {
             self = match option.split_once('=') {
                 Some(("cluster", name)) => self.cluster(name),
                 Some(("label", label)) => self.label(label),
@@ -135,7 +140,7 @@ impl Config {
         }
         self.tls.certificate = match (cert, key) {
             (Some(cert), Some(key)) => Some((cert, key)),
-            (None, None) => None,
+            (None, None) => self.tls.certificate,
             _ => return Err(invalid_config("the options cert and cert-key belong together")),
         };
         Ok(self)
@@ -195,7 +200,7 @@ impl Config {
     }
 
     /// What listings show for this client's sessions; at most 128 bytes. Default
-    /// `PROGRAM:PROCESS-ID`.
+    /// `PROGRAM@HOST:PROCESS-ID`.
     #[must_use]
     pub fn label(mut self, label: impl Into<String>) -> Self {
         self.label = label.into();
@@ -266,8 +271,23 @@ fn read_credential(path: &Path, what: &str) -> Result<Vec<u8>, Error> {
 fn default_label() -> String {
     let path = std::env::args_os().next().unwrap_or_default();
     let name = Path::new(&path).file_name().unwrap_or_default().to_string_lossy();
-    let name: String = name.chars().take(24).collect();
-    format!("{name}:{}", std::process::id())
+    format!("{}@{}:{}", cut(&name, 32), cut(&host_name(), 64), std::process::id())
+}
+
+/// Returns the characters that fit into `len` bytes.
+fn cut(text: &str, len: usize) -> String {
+    let fitting = text.char_indices().take_while(|(at, next)| at + next.len_utf8() <= len);
+    fitting.map(|(_, next)| next).collect()
+}
+
+#[cfg(unix)]
+fn host_name() -> String {
+    rustix::system::uname().nodename().to_string_lossy().into_owned()
+}
+
+#[cfg(not(unix))]
+fn host_name() -> String {
+    std::env::var("COMPUTERNAME").unwrap_or_default()
 }
 
 /// Parses a comma-separated list; see `Config::new`.
@@ -366,6 +386,14 @@ mod tests {
             format!("{config:?}")
         };
         assert_eq!(shown("one secret"), shown("another"));
+    }
+
+    #[test]
+    fn the_default_label_names_the_host_and_fits() {
+        let host = std::fs::read_to_string("/proc/sys/kernel/hostname").expect("Linux has it");
+        let label = default_label();
+        assert!(label.ends_with(&format!("@{}:{}", host.trim(), std::process::id())), "{label}");
+        assert_eq!(cut("aéé", 4), "aé");
     }
 
     #[test]

@@ -130,6 +130,12 @@ impl Error {
         self.0.limit
     }
 
+    /// Replaces its text.
+    pub(crate) fn with_message(mut self, message: impl AsRef<str>) -> Self {
+        self.0.message = printable(message.as_ref()).into_owned();
+        self
+    }
+
     /// Puts the name of what the error is about in front of its text.
     pub(crate) fn about(mut self, subject: &str) -> Self {
         self.0.message = format!("{}: {}", printable(subject), self.0.message);

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use futures_core::future::BoxFuture;
 use leasehold_protocol::error::ErrorCode;
-use leasehold_protocol::ids::{LeaseId, Revision, ShardId};
+use leasehold_protocol::ids::{LeaseId, Revision, ShardId, Token};
 use leasehold_protocol::limits::PAGE_LEN_MAX;
 use leasehold_protocol::reply::{KeysReply, Reply};
-use leasehold_protocol::request::{Freshness, GetRequest, ListRequest, Request};
+use leasehold_protocol::request::{CauseRequest, Freshness, GetRequest, ListRequest, Request};
 use leasehold_protocol::shard::{check_key, check_key_bound};
 
 pub use leasehold_protocol::event::EndReason;
@@ -54,6 +54,19 @@ impl Client {
     pub fn get(&self, key: impl Into<Vec<u8>>) -> GetKey {
         let (client, key) = (self.clone(), key.into());
         GetKey { client, key, holders_after: LeaseId(0), freshness: Freshness::Linearizable }
+    }
+
+    /// Returns how the process of a key's last hold ended, if `leasehold guard` has ended that hold.
+    /// `token` is that of `KeyInfo::last_end`. The cause is forgotten when the shard's leader changes.
+    pub async fn crash_of(&self, key: &str, token: Token) -> Result<Option<String>, Error> {
+        let shard = Some(self.shard_of(key.as_bytes()));
+        let request = CauseRequest { key: key.into(), token, timeout_ms: 0 };
+        match self.inner.call(shard, Request::Cause(request)).await {
+            Ok(Reply::Cause(reply)) => Ok(reply.cause),
+            Ok(_) => Err(unexpected_reply().into()),
+            Err(failure) if failure.code == ErrorCode::UNKNOWN_KIND => Ok(None),
+            Err(failure) => Err(failure.into()),
+        }
     }
 
     /// Lists the keys with a prefix that are held or waited for, in byte order. Await the result.

@@ -24,8 +24,8 @@
 //! ```
 //!
 //! The root has what most programs need. The rest is in modules: [`lock`] for shared locks,
-//! semaphores, several keys at once and queue positions, [`election`] and [`watch`], [`keys`] to see
-//! who holds what, and [`admin`] for operators. Every failure is an [`Error`].
+//! semaphores, several keys at once and queue positions, [`election`] and [`watch`], [`group`] to share
+//! partitions among workers, [`keys`] to see who holds what, and [`admin`] for operators. Every failure is an [`Error`].
 //!
 //! # What a holder may believe
 //!
@@ -46,7 +46,7 @@
 //! calls here hide the loss of connections, nodes and leaders until their deadline, and a request
 //! that waits for a lock keeps its place in the queue. A request that is
 //! [`patient`](lock::LockRequest::patient) also outlasts long outages, and pauses of its process.
-#![forbid(unsafe_code)]
+#![deny(unsafe_code)]
 
 pub mod admin;
 pub mod blocking;
@@ -59,9 +59,13 @@ pub mod election;
 mod engine;
 pub mod error;
 pub mod fence;
+pub mod group;
 pub mod keys;
 pub mod lock;
 pub mod metrics;
+#[cfg(target_os = "linux")]
+#[doc(hidden)]
+pub mod process_guard;
 #[cfg(feature = "sans-io")]
 #[doc(hidden)]
 pub mod sans_io;

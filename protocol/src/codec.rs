@@ -143,6 +143,8 @@ impl Request {
             Self::Watch(_) => kind::WATCH,
             Self::Unwatch(_) => kind::UNWATCH,
             Self::WhoAmI => kind::WHO_AM_I,
+            Self::Abandon(_) => kind::ABANDON,
+            Self::Cause(_) => kind::CAUSE,
             Self::Members(_) => kind::MEMBERS,
             Self::MemberChange(_) => kind::MEMBER_CHANGE,
             Self::GroupStep(_) => kind::GROUP_STEP,
@@ -178,6 +180,8 @@ impl Request {
             Self::GroupStep(body) => encode_into(body, out),
             Self::Backup(body) => encode_into(body, out),
             Self::Proved(body) => encode_into(body, out),
+            Self::Abandon(body) => encode_into(body, out),
+            Self::Cause(body) => encode_into(body, out),
             Self::Ping | Self::Challenge | Self::WhoAmI => {}
         }
     }
@@ -203,6 +207,8 @@ impl Request {
             kind::BACKUP => Self::Backup(body_of(kind, body)?),
             kind::CHALLENGE => empty_of(kind, body, Self::Challenge)?,
             kind::PROVED => Self::Proved(body_of(kind, body)?),
+            kind::ABANDON => Self::Abandon(body_of(kind, body)?),
+            kind::CAUSE => Self::Cause(body_of(kind, body)?),
             kind::PING => empty_of(kind, body, Self::Ping)?,
             kind::WHO_AM_I => empty_of(kind, body, Self::WhoAmI)?,
             _ => return Err(DecodeError::UnknownKind { kind }),
@@ -235,6 +241,8 @@ impl Request {
             | Self::Watch(_)
             | Self::Unwatch(_)
             | Self::WhoAmI
+            | Self::Abandon(_)
+            | Self::Cause(_)
             | Self::Backup(_)
             | Self::Status(_)
             | Self::Transfer(_)
@@ -276,6 +284,7 @@ impl Reply {
             Self::WatchEnd(_) => kind::WATCH_END,
             Self::Unwatched => kind::UNWATCHED,
             Self::Identity(_) => kind::IDENTITY,
+            Self::Cause(_) => kind::CAUSE_REPLY,
             Self::Members(_) => kind::MEMBERS_REPLY,
             Self::MemberChanged(_) => kind::MEMBER_CHANGED,
             Self::GroupStepped(_) => kind::GROUP_STEPPED,
@@ -308,6 +317,7 @@ impl Reply {
             Self::Backup(body) => encode_into(body, out),
             Self::Nonce(body) => encode_into(body, out),
             Self::Identity(body) => encode_into(body, out),
+            Self::Cause(body) => encode_into(body, out),
             Self::Error(body) => encode_into(body, out),
             Self::WatchEvents(body) => encode_into(body, out),
             Self::WatchState(body) => encode_into(body, out),
@@ -335,6 +345,7 @@ impl Reply {
             kind::BACKUP_PART => Self::Backup(body_of(kind, body)?),
             kind::NONCE => Self::Nonce(body_of(kind, body)?),
             kind::IDENTITY => Self::Identity(body_of(kind, body)?),
+            kind::CAUSE_REPLY => Self::Cause(body_of(kind, body)?),
             kind::PONG => empty_of(kind, body, Self::Pong)?,
             kind::WATCH_EVENTS => Self::WatchEvents(body_of(kind, body)?),
             kind::WATCH_STATE => Self::WatchState(body_of(kind, body)?),

@@ -77,6 +77,7 @@ const fn in_flight_max(request: &Request) -> usize {
     match request {
         Request::Renew(_)
         | Request::Unwatch(_)
+        | Request::Abandon(_)
         | Request::Command(CommandRequest {
             command:
                 Command::Cancel { .. }

@@ -28,6 +28,10 @@ pub const WATCH: u8 = 12;
 pub const UNWATCH: u8 = 13;
 /// Empty: asks who the node takes the client for.
 pub const WHO_AM_I: u8 = 14;
+/// An `AbandonRequest`.
+pub const ABANDON: u8 = 15;
+/// A `CauseRequest`.
+pub const CAUSE: u8 = 16;
 
 /// A `MembersRequest`.
 pub const MEMBERS: u8 = 20;
@@ -74,6 +78,8 @@ pub const WATCH_END: u8 = 143;
 pub const UNWATCHED: u8 = 144;
 /// An `IdentityReply`.
 pub const IDENTITY: u8 = 145;
+/// A `CauseReply`.
+pub const CAUSE_REPLY: u8 = 146;
 
 /// A `MembersReply`.
 pub const MEMBERS_REPLY: u8 = 150;
@@ -116,6 +122,8 @@ pub const fn name(kind: u8) -> &'static str {
         WATCH => "watch",
         UNWATCH => "unwatch",
         WHO_AM_I => "who_am_i",
+        ABANDON => "abandon",
+        CAUSE => "cause",
         MEMBERS => "members",
         MEMBER_CHANGE => "member_change",
         GROUP_STEP => "group_step",
@@ -138,6 +146,7 @@ pub const fn name(kind: u8) -> &'static str {
         WATCH_END => "watch_end",
         UNWATCHED => "unwatched",
         IDENTITY => "identity",
+        CAUSE_REPLY => "cause_reply",
         MEMBERS_REPLY => "members_reply",
         MEMBER_CHANGED => "member_changed",
         GROUP_STEPPED => "group_stepped",

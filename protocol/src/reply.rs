@@ -510,6 +510,13 @@ pub struct IdentityReply {
     pub admin: bool,
 }
 
+/// The answer to a `Cause`.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub struct CauseReply {
+    /// The cause that the `AbandonRequest` gave; `None` if the shard's leader knows of no such request.
+    pub cause: Option<String>,
+}
+
 /// Any answer of a node, named by its frame's kind.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
@@ -555,6 +562,8 @@ pub enum Reply {
     Unwatched,
     /// Kind 145: to `WhoAmI`.
     Identity(IdentityReply),
+    /// Kind 146.
+    Cause(CauseReply),
     /// Kind 255.
     Error(ErrorReply),
 }

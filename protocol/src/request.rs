@@ -5,7 +5,9 @@ use alloc::vec::Vec;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::command::Command;
-use crate::ids::{ClusterId, HoldSetVersion, LeaseId, NodeId, Number, RequestId, Secret, ShardId};
+use crate::ids::{
+    ClusterId, HoldSetVersion, LeaseId, NodeId, Number, RequestId, Secret, ShardId, Token,
+};
 use crate::member::{GroupStepRequest, MemberChangeRequest, MembersRequest};
 use crate::proof::{self, Proof};
 use crate::watch::{UnwatchRequest, WatchRequest};
@@ -143,6 +145,33 @@ pub struct ClaimRequest {
     pub timeout_ms: u32,
 }
 
+/// Ends a lease as if it had expired, because every process that knew its secret has ended. Answered
+/// like a `Close`.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub struct AbandonRequest {
+    /// The shard.
+    pub shard: ShardId,
+    /// The lease.
+    pub lease: LeaseId,
+    /// Its secret.
+    pub secret: Secret,
+    /// How the process ended, for people; at most `REASON_LEN_MAX` bytes of UTF-8.
+    pub cause: Vec<u8>,
+    /// See `CommandRequest::timeout_ms`.
+    pub timeout_ms: u32,
+}
+
+/// Asks whether the last hold of a key ended by an `AbandonRequest`.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub struct CauseRequest {
+    /// The key.
+    pub key: Vec<u8>,
+    /// The token of its last hold that ended.
+    pub token: Token,
+    /// See `CommandRequest::timeout_ms`.
+    pub timeout_ms: u32,
+}
+
 /// Asks for the cluster's state as the contacted node sees it. The node asks its peers for theirs.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StatusRequest {
@@ -240,6 +269,10 @@ pub enum Request {
     Unwatch(UnwatchRequest),
     /// Kind 14: an empty body.
     WhoAmI,
+    /// Kind 15.
+    Abandon(AbandonRequest),
+    /// Kind 16.
+    Cause(CauseRequest),
     /// Kind 20.
     Members(MembersRequest),
     /// Kind 21.
@@ -275,6 +308,8 @@ impl Request {
             | Self::Watch(_)
             | Self::Unwatch(_)
             | Self::WhoAmI
+            | Self::Abandon(_)
+            | Self::Cause(_)
             | Self::Members(_)
             | Self::GroupStep(_)
             | Self::Challenge

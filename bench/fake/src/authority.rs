@@ -256,6 +256,8 @@ impl Authority {
             Request::Challenge
             | Request::Proved(_)
             | Request::WhoAmI
+            | Request::Abandon(_)
+            | Request::Cause(_)
             | Request::Members(_)
             | Request::MemberChange(_)
             | Request::GroupStep(_) => error(ErrorCode::UNKNOWN_KIND),

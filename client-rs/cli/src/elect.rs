@@ -43,6 +43,7 @@ pub(super) async fn run(options: &Options, args: Args) -> Result<ExitCode, CliEr
         shared: false,
         permits: None,
         show_place: false,
+        min_hold: None,
         term: args.term,
         command: args.command,
     };

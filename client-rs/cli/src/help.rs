@@ -16,7 +16,18 @@ use super::{Args, hint};
 const GROUPS: [(&str, &[&str]); 3] = [
     (
         "Locks and elections",
-        &["lock", "elect", "get", "ls", "watch", "observe", "why", "request-release"],
+        &[
+            "lock",
+            "elect",
+            "guard",
+            "group",
+            "get",
+            "ls",
+            "watch",
+            "observe",
+            "why",
+            "request-release",
+        ],
     ),
     (
         "Operating a cluster",

@@ -7,6 +7,7 @@ use leasehold::keys::{Holder, KeyState};
 
 use super::exit::CliError;
 use super::get::age;
+use super::listing::Scope;
 use super::options::Options;
 use super::output::Table;
 use super::times::lasted;
@@ -14,7 +15,7 @@ use super::{hint, json, say};
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Args {
-    /// Prefix of the keys to list
+    /// Prefix of the keys to list; by default, all that this client may read
     #[arg(default_value = "")]
     prefix: String,
     /// Continue a listing: the last key that it showed
@@ -30,15 +31,14 @@ pub(super) struct Args {
 
 pub(super) async fn run(options: &Options, args: Args) -> Result<ExitCode, CliError> {
     let client = options.connect().await?;
-    let list = client.list(args.prefix).after(args.after).limit(args.limit as usize);
-    let page = if args.stale { list.stale() } else { list }.await?;
-    let keys = page.keys;
+    let scope = Scope::of(&client, &args.prefix).await;
+    let (keys, more) = scope.page(&client, &args.after, args.limit as usize, args.stale).await?;
     if options.json {
         say(&keys.iter().map(json::key).collect::<serde_json::Value>().to_string())?;
     } else {
         show(&keys)?;
     }
-    if let (true, Some(last)) = (page.more, keys.last()) {
+    if let (true, Some(last)) = (more, keys.last()) {
         hint(&format!("more keys follow: --after {}", last.info.key));
     }
     Ok(ExitCode::SUCCESS)

@@ -9,9 +9,12 @@ mod elect;
 mod exit;
 mod force_release;
 mod get;
+mod group;
+mod guard;
 mod health;
 mod help;
 mod json;
+mod listing;
 mod lock;
 mod ls;
 mod member;
@@ -74,6 +77,10 @@ enum Verb {
     Lock(lock::Args),
     /// Lead an election while a command runs or until a signal
     Elect(elect::Args),
+    /// Run a program, and free its locks at once if it crashes
+    Guard(guard::Args),
+    /// Share partitions among workers, and show who has which
+    Group(group::Args),
     /// Show who holds a key and who waits for it
     Get(get::Args),
     /// List the keys that are held or waited for
@@ -123,6 +130,7 @@ fn main() -> ExitCode {
     // The processes of `lock` that no user starts are no verbs.
     let inner = match arguments.next().as_deref().and_then(|name| name.to_str()) {
         Some(lock::KEEPER) => Some(single(lock::keep(arguments))),
+        Some(lock::RUNNER) => Some(single(lock::run_partition(arguments))),
         Some(lock::EXEC) => Some(lock::exec(arguments)),
         _ => None,
     };
@@ -142,6 +150,8 @@ fn run() -> (Result<ExitCode, CliError>, bool) {
     let ended = match args.verb {
         Verb::Lock(args) => single(lock::run(&options, args)),
         Verb::Elect(args) => single(elect::run(&options, args)),
+        Verb::Guard(args) => single(guard::run(&options, args)),
+        Verb::Group(args) => shared(group::run(&options, args)),
         Verb::Get(args) => asking(&options, get::run(&options, args)),
         Verb::Ls(args) => asking(&options, ls::run(&options, args)),
         Verb::Watch(args) => shared(watch::run(&options, args)),

@@ -9,6 +9,7 @@ use serde_json::Value;
 
 use super::exit::CliError;
 use super::get::age;
+use super::listing::Scope;
 use super::ls::table;
 use super::options::{Options, time};
 use super::output::{Screen, Table};
@@ -74,18 +75,18 @@ async fn look(client: &Client, args: &Args) -> Result<Seen, CliError> {
     let (mut held, mut waiting, mut staleness) = (0, 0, String::new());
     let mut longest = Vec::new();
     let mut after = String::new();
+    let scope = Scope::of(client, &args.prefix).await;
     loop {
-        let list = client.list(args.prefix.as_str()).after(after.as_str()).limit(PAGE_LEN);
-        let page = list.stale().await?;
-        let Some(last) = page.keys.last() else { break };
+        let (keys, more) = scope.page(client, &after, PAGE_LEN, true).await?;
+        let Some(last) = keys.last() else { break };
         after.clone_from(&last.info.key);
         staleness = age(last);
-        held += page.keys.iter().filter(|key| key.info.holders_total > 0).count();
-        waiting += page.keys.iter().map(|key| key.info.waiters_total as usize).sum::<usize>();
-        longest.extend(page.keys.into_iter().filter(|key| key.info.waiters_total > 0));
+        held += keys.iter().filter(|key| key.info.holders_total > 0).count();
+        waiting += keys.iter().map(|key| key.info.waiters_total as usize).sum::<usize>();
+        longest.extend(keys.into_iter().filter(|key| key.info.waiters_total > 0));
         longest.sort_by_key(|key| std::cmp::Reverse(key.info.waiters_total));
         longest.truncate(args.limit as usize);
-        if !page.more {
+        if !more {
             break;
         }
     }

@@ -183,9 +183,18 @@ impl Tree {
         self.excluded.push(child);
     }
 
-    /// Forgets an excluded child that the caller has reaped itself.
+    /// Stops excluding a child, for example because the caller has reaped it.
     pub(super) fn forget(&mut self, child: Pid) {
         self.excluded.retain(|excluded| *excluded != child);
+    }
+
+    /// Whether the kernel confirms that no descendant is left. Unlike `members`, it misses none.
+    pub(super) fn is_empty(&self) -> bool {
+        let are_excluded = |children: Vec<Pid>| {
+            !children.is_empty() && children.iter().all(|child| self.excluded.contains(child))
+        };
+        !has_child(WaitId::All)
+            || self.source == Source::Lists && are_excluded(listed_children(getpid()))
     }
 
     /// Whether it is in the process group in which the tree began.

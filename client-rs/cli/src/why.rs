@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use leasehold::keys::{Holder, KeyState, LastEnd};
 use leasehold::lock::Mode;
 use leasehold::watch::EndReason;
+use leasehold::{Client, Error};
 use serde_json::Value;
 
 use super::exit::CliError;
@@ -24,23 +25,40 @@ pub(super) struct Args {
 
 pub(super) async fn run(options: &Options, args: Args) -> Result<ExitCode, CliError> {
     let client = options.connect().await?;
-    let read = client.get(args.key).await?;
+    let (read, crash) = ask(&client, args.key).await?;
     if options.json {
-        say(&object(&read).to_string())?;
+        say(&object(&read, crash.as_deref()).to_string())?;
     } else {
-        sentences(&read).iter().try_for_each(|line| say(line))?;
+        sentences(&read, crash.as_deref()).iter().try_for_each(|line| say(line))?;
     }
     Ok(ExitCode::SUCCESS)
 }
 
+/// Reads a key, and how the process of its last hold ended if a guard has reported that.
+pub(super) async fn ask(
+    client: &Client,
+    key: impl Into<Vec<u8>>,
+) -> Result<(KeyState, Option<String>), Error> {
+    let read = client.get(key).await?;
+    let expired = read.info.last_end.as_ref().filter(|end| end.reason == EndReason::LeaseExpired);
+    let crash = match expired {
+        Some(end) => client.crash_of(&read.info.key, end.token).await.ok().flatten(),
+        None => None,
+    };
+    Ok((read, crash))
+}
+
 /// Returns the JSON of `get`, with the explanation added as `text`.
-pub(super) fn object(read: &KeyState) -> Value {
+pub(super) fn object(read: &KeyState, crash: Option<&str>) -> Value {
     let mut object = json::key(read);
-    object["text"] = sentences(read).join(" ").into();
+    object["text"] = sentences(read, crash).join(" ").into();
+    if let Some(crash) = crash {
+        object["last_end"]["crash"] = crash.into();
+    }
     object
 }
 
-fn sentences(read: &KeyState) -> Vec<String> {
+fn sentences(read: &KeyState, crash: Option<&str>) -> Vec<String> {
     let info = &read.info;
     let mut said = Vec::new();
     if info.limit > 0 {
@@ -65,7 +83,7 @@ fn sentences(read: &KeyState) -> Vec<String> {
             seconds(rest)
         ));
     }
-    said.extend(info.last_end.as_ref().map(ending));
+    said.extend(info.last_end.as_ref().map(|end| ending(end, crash)));
     said.push(match info.waiters.as_slice() {
         [] => "Nobody waits.".to_owned(),
         waiters => {
@@ -125,14 +143,15 @@ fn until(key: &str, holder: &Holder, rest_ms: u32) -> String {
     format!("If it is not renewed, its lease ends in {rest} at the earliest{delay}.")
 }
 
-fn ending(end: &LastEnd) -> String {
+fn ending(end: &LastEnd, crash: Option<&str>) -> String {
     let LastEnd { label, lease, token, .. } = end;
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    let how = match &end.reason {
-        EndReason::Forced { who, why } => {
+    let how = match (&end.reason, crash) {
+        (EndReason::Forced { who, why }, _) => {
             format!("was forced by {}: {}", text(who), text(why))
         }
-        reason => json::reason(reason).1.to_owned(),
+        (_, Some(crash)) => format!("was lost when its guarded process ended with {crash}"),
+        (reason, None) => json::reason(reason).1.to_owned(),
     };
     let at = utc(end.at_ms);
     format!(

@@ -32,7 +32,7 @@ use super::settle::{Adoption, OWN_GRANT, Versions};
 use super::{
     Core, Event, ExchangeId, Held, HoldChange, Key, LeaseKey, OPS_MAX, OpId, SessionId, Timer,
 };
-use crate::clock::BootTime;
+use crate::clock::{BootTime, margin};
 use crate::error::{Failure, unexpected_reply};
 
 /// The lease of an acquire that has none yet.
@@ -119,6 +119,8 @@ pub(crate) struct Op {
     /// Set when the hold is reported to its caller.
     pub(super) cell: Option<Arc<HoldCell>>,
     pub(super) release: Option<Release>,
+    /// Before this time, the hold is left to expire instead of being released.
+    pub(super) kept_until: BootTime,
     /// The requested changes that are not completed, in order. Only the first may have been sent.
     pub(super) changes: VecDeque<Change>,
 }
@@ -254,6 +256,7 @@ impl Core {
             grant: None,
             cell: None,
             release: None,
+            kept_until: BootTime(0),
             changes: VecDeque::new(),
         }
     }
@@ -604,6 +607,7 @@ impl Core {
         let ttl = Duration::from_millis(u64::from(own.ttl_ms));
         let mut lease = Lease::new(shard, None, own.secret, ttl);
         lease.id = Some(grant.lease);
+        lease.is_renewed = op.options.min_hold;
         lease.versions = Versions::of_own_lease();
         lease.kept_until = self.now.after(self.timing.call);
         self.leases.insert(key, lease);
@@ -620,6 +624,9 @@ impl Core {
         lease.verifying.remove(&id);
         let cell = HoldCell::new(Arc::clone(&lease.cell), granted, op.options.mode);
         op.cell = Some(Arc::clone(&cell));
+        if op.options.min_hold {
+            op.kept_until = self.now.after(lease.ttl + margin(lease.ttl));
+        }
         self.timers.cancel(Timer::Op(id));
         self.events.push_back(Event::Acquired { op: id, result: Ok(Held { cell }) });
         self.arm(holder);

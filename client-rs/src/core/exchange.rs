@@ -728,7 +728,12 @@ impl Core {
             Owner::Change(op) => self.change_answered(op, retried, result),
             Owner::Renew(group) => self.renew_answered(group, result, sent_at),
             Owner::Holds(lease) => self.holds_answered(lease, result, sent_at),
-            Owner::Close { session, .. } => self.close_answered(session, result),
+            Owner::Close { shard, lease, session, .. } => {
+                if result.is_ok() {
+                    self.report_lease(shard, lease, None);
+                }
+                self.close_answered(session, result);
+            }
             Owner::Call(call) => self.call_answered(call, retried, in_doubt, result),
             Owner::Watch(watch, shard) => self.watch_answered(watch, shard, result),
         }
@@ -833,6 +838,8 @@ fn with_timeout(request: &Request, timeout_ms: u32) -> Request {
         Request::Sessions(body) => body.timeout_ms = timeout_ms,
         Request::Holds(body) => body.timeout_ms = timeout_ms,
         Request::Claim(body) => body.timeout_ms = timeout_ms,
+        Request::Abandon(body) => body.timeout_ms = timeout_ms,
+        Request::Cause(body) => body.timeout_ms = timeout_ms,
         Request::Backup(body) => body.timeout_ms = timeout_ms,
         Request::Status(body) => body.timeout_ms = timeout_ms,
         Request::Transfer(body) => body.timeout_ms = timeout_ms,

@@ -43,7 +43,7 @@ impl Core {
     pub(crate) fn hand_over(&mut self, now: BootTime, id: OpId) -> Option<Passed> {
         self.tick(now);
         let op = self.ops.get(&id).filter(|op| op.release.is_none() && op.loss().is_none())?;
-        let lease = self.leases.get(&op.own_lease?)?;
+        let lease = self.leases.get(&op.own_lease?).filter(|_| !op.options.min_hold)?;
         let (cell, grant) = (Arc::clone(op.cell.as_ref()?), op.grant?);
         let passed = Passed {
             key: op.key.to_vec(),

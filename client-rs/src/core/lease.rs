@@ -39,6 +39,8 @@ pub(crate) struct Lease {
     pub(super) shard: ShardId,
     /// The session; `None` for a hold's own lease.
     pub(super) session: Option<SessionId>,
+    /// Whether it is renewed without a request.
+    pub(super) is_renewed: bool,
     /// `None` until the cluster has opened it.
     pub(super) id: Option<LeaseId>,
     pub(super) secret: Secret,
@@ -86,6 +88,7 @@ impl Lease {
         Self {
             shard,
             session,
+            is_renewed: session.is_some(),
             id: None,
             secret,
             ttl,
@@ -250,6 +253,8 @@ impl Core {
                 lease.id = Some(id);
                 // The opening counts as a renewal that was sent at the same time.
                 lease.cell.extend(Lease::validity(lease.ttl, sent_at));
+                let (shard, secret) = (lease.shard, lease.secret);
+                self.report_lease(shard, id, Some(secret));
                 let jitter = self.rng.jitter();
                 self.schedule_renewal(key, sent_at, jitter);
                 self.send_unsent(key);
@@ -366,6 +371,9 @@ impl Core {
         self.remove_lease(key);
         for op in pending {
             self.rehome_or_fail(op, cause);
+        }
+        if let (LossCause::LeaseDead, (Some(lease), ..)) = (cause, unread) {
+            self.report_lease(shard, lease, None);
         }
         // A lease that was merely late may still live and hold keys.
         let may_close = cause == LossCause::Expired && !is_left && !is_valid;

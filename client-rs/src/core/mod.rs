@@ -39,6 +39,7 @@ mod patience;
 mod probe;
 mod release;
 mod renew;
+mod reports;
 mod rng;
 mod route;
 mod session;
@@ -78,6 +79,7 @@ pub(crate) use self::options::{Further, Options, check_limit};
 use self::pace::Pace;
 pub(crate) use self::patience::Patience;
 use self::probe::{Search, is_hedged};
+pub(crate) use self::reports::LeaseReport;
 use self::rng::Rng;
 use self::route::Router;
 use self::session::Session;
@@ -262,6 +264,8 @@ pub(crate) struct Core {
     turns: VecDeque<(LeaseKey, Key)>,
     /// See `take_unconfirmed`.
     unconfirmed: Option<Failure>,
+    /// What a process guard has not been sent yet; `None` without one.
+    lease_reports: Option<Vec<LeaseReport>>,
     /// Renewals that were acknowledged.
     renewals_total: u64,
     last_id: u64,
@@ -301,6 +305,7 @@ impl Core {
             renewals: BTreeMap::new(),
             turns: VecDeque::new(),
             unconfirmed: None,
+            lease_reports: None,
             renewals_total: 0,
             last_id: 0,
             broken: false,

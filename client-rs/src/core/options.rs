@@ -30,6 +30,9 @@ pub(crate) struct Options {
     pub(crate) delay_ms: u64,
     /// Not sent to the cluster.
     pub(crate) patience: Patience,
+    /// Whether the hold's own lease is renewed, and left to expire if the hold ends within its first
+    /// TTL. Not sent to the cluster.
+    pub(crate) min_hold: bool,
 }
 
 impl Options {
@@ -40,6 +43,7 @@ impl Options {
         reentrant: false,
         delay_ms: 0,
         patience: Patience::None,
+        min_hold: false,
     };
 
     /// Checks the options like the cluster does, but with errors that name the given values.

@@ -60,6 +60,7 @@ pub(super) const fn is_hedged(request: &Request) -> bool {
             | Request::Sessions(_)
             | Request::Holds(_)
             | Request::Claim(_)
+            | Request::Abandon(_)
     )
 }
 

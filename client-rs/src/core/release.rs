@@ -99,6 +99,10 @@ impl Core {
         self.drop_changes(id, false);
         let Some(op) = self.ops.get_mut(&id).filter(|op| op.release.is_none()) else { return };
         assert!(op.grant.is_some(), "only a hold is released");
+        if self.now < op.kept_until {
+            self.events.extend(awaited.then_some(Event::Released { op: id, result: Ok(()) }));
+            return self.remove_op(id);
+        }
         op.release = Some(Release { exchange: None, awaited, by_acquire: false });
         let changing = op.is_changing();
         let (key, own, tokens) = (op.lease, op.own_lease, op.tokens());

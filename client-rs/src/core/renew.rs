@@ -35,10 +35,10 @@ pub(super) const fn risk_of(code: ErrorCode) -> RiskCause {
 }
 
 impl Core {
-    /// Schedules the next renewal. A hold's own lease is renewed only on request.
+    /// Schedules the next renewal. A hold's own lease is usually renewed only on request.
     pub(super) fn schedule_renewal(&mut self, key: LeaseKey, sent_at: BootTime, jitter: Jitter) {
         let Some(lease) = self.leases.get(&key) else { return };
-        if lease.session.is_some() {
+        if lease.is_renewed {
             self.set_renew_at(key, renewal_time(lease.ttl, sent_at, jitter).max(self.now));
         }
     }
@@ -115,7 +115,7 @@ impl Core {
             return self.end_lease(key, LossCause::Expired);
         }
         lease.cell.extend(until);
-        let quiet = if lease.session.is_some() { RiskCause::Late } else { RiskCause::NotRenewed };
+        let quiet = if lease.is_renewed { RiskCause::Late } else { RiskCause::NotRenewed };
         lease.cell.set_cause(quiet);
         if self.now >= lease.cell.valid_until() {
             return self.renew_soon(key);

@@ -41,6 +41,8 @@ use crate::core::watch::Item;
 use crate::core::{CallId, ConnId, Core, Event, Held, OpId, Output, SessionId, WatchId};
 use crate::error::{Error, Failure};
 use crate::metrics::{HoldLog, Metrics};
+#[cfg(target_os = "linux")]
+use crate::process_guard::Reporter;
 #[cfg(feature = "tls")]
 use crate::tls::Tls;
 
@@ -74,6 +76,9 @@ pub(crate) struct Engine {
     /// If connections are encrypted.
     #[cfg(feature = "tls")]
     tls: Option<Tls>,
+    /// If this process runs under `leasehold guard`.
+    #[cfg(target_os = "linux")]
+    reporter: Option<Reporter>,
 }
 
 impl Engine {
@@ -105,7 +110,13 @@ impl Engine {
             runtime: Handle::current(),
             #[cfg(feature = "tls")]
             tls: Tls::open(config)?,
+            #[cfg(target_os = "linux")]
+            reporter: Reporter::find(config),
         });
+        #[cfg(target_os = "linux")]
+        if engine.reporter.is_some() {
+            engine.lock().core.begin_lease_reports();
+        }
         engine.runtime.spawn(run_timer(End(Arc::clone(&engine)), alarm));
         Ok(engine)
     }
@@ -128,7 +139,13 @@ impl Engine {
             Ok((result, deliveries, outlet)) => (Ok(result), deliveries, outlet),
             Err(panic) => (Err(panic), inner.break_down(), None),
         };
+        #[cfg(target_os = "linux")]
+        let (reports, cluster) = (inner.core.take_lease_reports(), inner.core.cluster());
         drop(inner);
+        #[cfg(target_os = "linux")]
+        if let Some(reporter) = &self.reporter {
+            reporter.send(cluster, &reports);
+        }
         // First, because the program's wakers and its log subscriber may block.
         if let Some(outlet) = outlet {
             outlet.write_now(self);

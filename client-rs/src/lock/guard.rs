@@ -155,21 +155,22 @@ impl Guard {
 
     /// The slots of a semaphore that this hold's permits took, numbered from 0. What the semaphore
     /// protects is fenced slot by slot, by the highest token seen of each. Asks the cluster.
-    pub async fn slots(&self) -> Result<Vec<u32>, Error> {
-        Ok(self.all_slots().await?.remove(0))
-    }
-
-    /// The slots of each of several keys that were granted at once.
-    pub(super) async fn all_slots(&self) -> Result<Vec<Vec<u32>>, Error> {
-        Ok(self.held_keys().await?.iter().map(|held| slots_of(&held.slots)).collect())
+    pub fn slots(&self) -> impl Future<Output = Result<Vec<u32>, Error>> + Send + use<> {
+        let held = self.held_keys();
+        async move { Ok(slots_of(&held.await?[0].slots)) }
     }
 
     /// Asks the cluster for each key of this hold.
-    pub(super) async fn held_keys(&self) -> Result<Vec<HeldKey>, Error> {
-        match self.client.claim(self.op).await? {
-            Claimed::Holds(held) => Ok(vec![held]),
-            Claimed::HoldsAll(all) if !all.is_empty() => Ok(all),
-            _ => Err(Error::new(ErrorCode::NOT_OWNER, "the hold has ended")),
+    pub(super) fn held_keys(
+        &self,
+    ) -> impl Future<Output = Result<Vec<HeldKey>, Error>> + Send + use<> {
+        let (client, op) = (Arc::clone(&self.client), self.op);
+        async move {
+            match client.claim(op).await? {
+                Claimed::Holds(held) => Ok(vec![held]),
+                Claimed::HoldsAll(all) if !all.is_empty() => Ok(all),
+                _ => Err(Error::new(ErrorCode::NOT_OWNER, "the hold has ended")),
+            }
         }
     }
 

@@ -38,7 +38,7 @@ impl HoldMonitor {
     }
 
     /// See `Guard::floor`.
-    pub(super) fn floor(&self) -> Token {
+    pub fn floor(&self) -> Token {
         self.cell.floor()
     }
 

@@ -97,7 +97,19 @@ impl LockRequest {
     /// Gives the hold a lease of its own, which starts at the grant, outlives the session, and is
     /// renewed only by `Guard::renew`.
     pub const fn with_own_ttl(mut self, ttl: Duration) -> Self {
-        self.own_ttl = Some(ttl);
+        (self.own_ttl, self.options.min_hold) = (Some(ttl), false);
+        self
+    }
+
+    /// Keeps the key taken for at least this long after the grant, 1 s to 600 s, even if the guard is
+    /// released earlier or this process dies. So a short job that several machines start at about
+    /// the same time runs once.
+    ///
+    /// The hold gets a lease of its own with this TTL, which the library renews. A release within
+    /// the time returns at once and only stops the renewals: the key becomes free this long after
+    /// the last one. As with `with_own_ttl`, its value and mode cannot change.
+    pub const fn min_hold(mut self, time: Duration) -> Self {
+        (self.own_ttl, self.options.min_hold) = (Some(time), true);
         self
     }
 

@@ -19,6 +19,7 @@ use super::request::LockRequest;
 use crate::clock::BootTime;
 use crate::core::{Further, HoldState, LossCause};
 use crate::error::Error;
+use crate::keys::slots_of;
 use crate::session::Session;
 
 /// A request for several keys of one shard. Await it to acquire them: all keys are granted in one
@@ -174,13 +175,15 @@ impl MultiGuard {
     }
 
     /// The slots of each key in the order of the request, see `Guard::slots`; a lock has none.
-    pub async fn slots(&self) -> Result<Vec<Vec<u32>>, Error> {
-        self.guard.all_slots().await
+    pub fn slots(&self) -> impl Future<Output = Result<Vec<Vec<u32>>, Error>> + Send + use<> {
+        let held = self.guard.held_keys();
+        async move { Ok(held.await?.iter().map(|held| slots_of(&held.slots)).collect()) }
     }
 
     /// The floor of each key in the order of the request, see `Guard::floor`. Asks the cluster.
-    pub async fn floors(&self) -> Result<Vec<Token>, Error> {
-        Ok(self.guard.held_keys().await?.iter().map(|held| held.floor).collect())
+    pub fn floors(&self) -> impl Future<Output = Result<Vec<Token>, Error>> + Send + use<> {
+        let held = self.guard.held_keys();
+        async move { Ok(held.await?.iter().map(|held| held.floor).collect()) }
     }
 
     /// Requests to release each key, in the order of the request, see `Guard::release_requests`. All

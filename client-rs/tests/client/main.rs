@@ -2,7 +2,8 @@
 
 mod api;
 mod cluster;
-mod consumer;
+mod group;
+mod min_hold;
 mod package;
 mod run;
 

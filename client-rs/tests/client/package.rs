@@ -24,8 +24,10 @@ const NAMES: &[&str] = &[
     "Session",
     "Token",
 ];
-const MODULES: &[&str] =
-    &["admin", "blocking", "election", "error", "fence", "ids", "keys", "lock", "metrics", "watch"];
+const MODULES: &[&str] = &[
+    "admin", "blocking", "election", "error", "fence", "group", "ids", "keys", "lock", "metrics",
+    "watch",
+];
 
 #[test]
 fn the_root_has_these_names_and_no_others() {

@@ -17,15 +17,15 @@ use leasehold_protocol::member::{
 use leasehold_protocol::outcome::{Grant, Outcome};
 use leasehold_protocol::peer::MemberEntry;
 use leasehold_protocol::reply::{
-    BackupReply, BackupShard, ChallengeReply, ClaimReply, Claimed, Delay, ErrorReply, HeldKey,
-    Holder, HoldsReply, IdentityReply, KeyInfo, KeysReply, LastEnd, LeaderHint, NodeAddress,
-    NodeStatus, OutcomeReply, RenewReply, RenewResult, Reply, Role, ServerHello, SessionInfo,
-    SessionsReply, ShardStatus, StatusReply, Waiter, Waiting, YieldRequest,
+    BackupReply, BackupShard, CauseReply, ChallengeReply, ClaimReply, Claimed, Delay, ErrorReply,
+    HeldKey, Holder, HoldsReply, IdentityReply, KeyInfo, KeysReply, LastEnd, LeaderHint,
+    NodeAddress, NodeStatus, OutcomeReply, RenewReply, RenewResult, Reply, Role, ServerHello,
+    SessionInfo, SessionsReply, ShardStatus, StatusReply, Waiter, Waiting, YieldRequest,
 };
 use leasehold_protocol::request::{
-    BackupRequest, ClaimRequest, ClientHello, CommandRequest, Freshness, GetRequest, HoldsRequest,
-    ListRequest, ProvedRequest, RenewItem, RenewRequest, Request, SessionsRequest, StatusRequest,
-    TransferRequest,
+    AbandonRequest, BackupRequest, CauseRequest, ClaimRequest, ClientHello, CommandRequest,
+    Freshness, GetRequest, HoldsRequest, ListRequest, ProvedRequest, RenewItem, RenewRequest,
+    Request, SessionsRequest, StatusRequest, TransferRequest,
 };
 use leasehold_protocol::watch::{
     Cursor, UnwatchRequest, WatchEnd, WatchEndReason, WatchEvent, WatchEvents, WatchFrom,
@@ -350,6 +350,11 @@ fn get_request() -> GetRequest {
     }
 }
 
+fn abandon_request(shard: ShardId, timeout_ms: u32) -> AbandonRequest {
+    let cause = b"signal 9".to_vec();
+    AbandonRequest { shard, lease: LeaseId(7), secret: SECRET, cause, timeout_ms }
+}
+
 fn proved_request() -> ProvedRequest {
     let request = BackupRequest { shard: ShardId(3), ticket: 99, part: 2, timeout_ms: 5_000 };
     let request = Request::Backup(request);
@@ -396,6 +401,8 @@ pub fn requests() -> Vec<(&'static str, Request)> {
         ("backup", Request::Backup(BackupRequest { shard, ticket: 99, part: 2, timeout_ms })),
         ("challenge", Request::Challenge),
         ("who-am-i", Request::WhoAmI),
+        ("abandon", Request::Abandon(abandon_request(shard, timeout_ms))),
+        ("cause", Request::Cause(CauseRequest { key: b"a".to_vec(), token: Token(9), timeout_ms })),
         ("proved", Request::Proved(proved_request())),
         ("status", Request::Status(StatusRequest { timeout_ms })),
         ("transfer", Request::Transfer(TransferRequest { shard, to: NodeId(2), timeout_ms })),
@@ -736,6 +743,8 @@ pub fn replies() -> Vec<(&'static str, Reply)> {
         ("group-stepped", Reply::GroupStepped(members_reply().progress.remove(0))),
         ("nonce", Reply::Nonce(ChallengeReply { nonce: [7; 32] })),
         ("identity", Reply::Identity(identity_reply())),
+        ("cause-reply", Reply::Cause(CauseReply { cause: Some("signal 9".into()) })),
+        ("cause-reply-none", Reply::Cause(CauseReply { cause: None })),
         ("transferred", Reply::Transferred),
         ("pong", Reply::Pong),
         ("error", Reply::Error(error_reply())),

@@ -179,7 +179,7 @@ impl State {
     }
 
     /// Returns how the key's last hold ended, if that is still stored.
-    pub(crate) fn last_end(&self, key: &[u8]) -> Option<LastEnd> {
+    pub fn last_end(&self, key: &[u8]) -> Option<LastEnd> {
         let end = self.ends.get(&KeyRef::new(key))?;
         Some(LastEnd {
             lease: end.lease,

@@ -39,6 +39,7 @@ fn need(request: &Request) -> Need<'_> {
     match request {
         Request::Command(request) => need_of_command(&request.command),
         Request::Get(get) => Need::Key(Right::Read, &get.key),
+        Request::Cause(cause) => Need::Key(Right::Read, &cause.key),
         Request::List(list) => Need::Prefix(&list.prefix),
         Request::Watch(watch) if watch.prefix => Need::Prefix(&watch.key),
         Request::Watch(watch) => Need::Key(Right::Read, &watch.key),
@@ -51,7 +52,7 @@ fn need(request: &Request) -> Need<'_> {
         // proves the right to read that.
         Request::Renew(renew) => Need::Renewal(1 + renew.items.len() as u64 / 64),
         Request::Holds(_) => Need::Renewal(1),
-        Request::Unwatch(_) => Need::Release,
+        Request::Unwatch(_) | Request::Abandon(_) => Need::Release,
         // The same secret is needed here.
         Request::Claim(_)
         | Request::Hello(_)

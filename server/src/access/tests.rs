@@ -10,8 +10,9 @@ use leasehold_protocol::limits::LABEL_LEN_MAX;
 use leasehold_protocol::member::{MemberChange, MemberChangeRequest, MembersRequest};
 use leasehold_protocol::outcome::Outcome;
 use leasehold_protocol::request::{
-    BackupRequest, ClaimRequest, CommandRequest, Freshness, GetRequest, HoldsRequest, ListRequest,
-    RenewItem, RenewRequest, Request, SessionsRequest, StatusRequest, TransferRequest,
+    AbandonRequest, BackupRequest, CauseRequest, ClaimRequest, CommandRequest, Freshness,
+    GetRequest, HoldsRequest, ListRequest, RenewItem, RenewRequest, Request, SessionsRequest,
+    StatusRequest, TransferRequest,
 };
 use leasehold_protocol::watch::{UnwatchRequest, WatchFrom, WatchRequest};
 
@@ -135,6 +136,7 @@ fn demanding(key: &str) -> Vec<Request> {
         of(force_release(key)),
         of(Command::SetLimit { key: key_bytes, limit: 2, who }),
         get(key),
+        Request::Cause(CauseRequest { key: key.into(), token, timeout_ms }),
         list(key),
         watch(key, false),
         watch(key, true),
@@ -158,6 +160,7 @@ fn open_to_all() -> Vec<Request> {
         of(Command::ReleaseOwn { lease, secret, key, token }),
         of(Command::ReleaseAll { caller, acquire: Number(1) }),
         of(Command::Close { lease, secret }),
+        Request::Abandon(AbandonRequest { shard, lease, secret, cause: Vec::new(), timeout_ms }),
         Request::Renew(RenewRequest { shard, timeout_ms, items: Vec::new() }),
         Request::Holds(HoldsRequest { shard, lease, secret, timeout_ms }),
         Request::Claim(ClaimRequest { shard, lease, secret, number: Number(1), timeout_ms }),
@@ -192,10 +195,10 @@ fn each_right_allows_its_requests_alone() {
         let requests = demanding("k").into_iter().enumerate();
         requests.filter(|(_, request)| may(&principal, request)).map(|(at, _)| at).collect()
     };
-    assert_eq!(allowed("reader"), [8, 10], "get, and watch of the key alone");
-    assert_eq!(allowed("locker"), [0, 1, 2, 3, 4, 5, 8, 9, 10, 11]);
-    assert_eq!(allowed("forcer"), [6, 7, 8, 9, 10, 11]);
-    assert_eq!(allowed("admin"), [12, 13, 14, 15]);
+    assert_eq!(allowed("reader"), [8, 9, 11], "get, cause, and watch of the key alone");
+    assert_eq!(allowed("locker"), [0, 1, 2, 3, 4, 5, 8, 9, 10, 11, 12]);
+    assert_eq!(allowed("forcer"), [6, 7, 8, 9, 10, 11, 12]);
+    assert_eq!(allowed("admin"), [13, 14, 15, 16]);
 }
 
 #[test]

@@ -409,6 +409,8 @@ impl<E: Env> Router<E> {
             Request::Sessions(request) => Some(request.shard),
             Request::Holds(request) => Some(request.shard),
             Request::Claim(request) => Some(request.shard),
+            Request::Abandon(request) => Some(request.shard),
+            Request::Cause(request) => Some(shard_of(&request.key, self.shards_total)),
             Request::Backup(request) => Some(request.shard),
             Request::Transfer(request) => Some(request.shard),
             Request::Watch(request) => Some(request.shard),

@@ -10,6 +10,7 @@
 //! - Nothing that depends on the present (a renewal, a linearizable read, a dead lease) is answered
 //!   without a read-index round that began after the request was read from its socket.
 
+mod abandon;
 mod admission;
 mod backup;
 mod batch;
@@ -41,6 +42,7 @@ use leasehold_protocol::member::ShardProgress;
 use leasehold_protocol::request::Request;
 use openraft::AsyncRuntime;
 
+use self::abandon::Causes;
 use self::backup::Backups;
 use self::batch::{Pending, Slot};
 use self::count::{count_events, count_wait};
@@ -74,7 +76,7 @@ const RENEWALS_RESERVE: usize = UNDER_WAY_MAX / 4;
 pub const fn is_urgent(request: &Request) -> bool {
     match request {
         // A client accepts some renewals only after it has read what it holds.
-        Request::Renew(_) | Request::Holds(_) => true,
+        Request::Renew(_) | Request::Holds(_) | Request::Abandon(_) => true,
         // Without the answer, a follower sends its waiters and watchers away.
         Request::List(list) => matches!(list.prefix.as_slice(), freshness::URGENT_PROBE),
         Request::Command(request) => admission::frees(&request.command),
@@ -130,6 +132,7 @@ pub struct Shard<E: Env> {
     usage: Usage,
     waits: RefCell<Waits>,
     backups: RefCell<Backups>,
+    causes: RefCell<Causes>,
     pending: RefCell<Pending>,
     /// Slots of the proposals under way.
     proposed: RefCell<BTreeMap<u64, Vec<Slot>>>,
@@ -196,6 +199,7 @@ impl<E: Env> Shard<E> {
             usage: Usage::new(access),
             waits: RefCell::default(),
             backups: RefCell::default(),
+            causes: RefCell::default(),
             pending: RefCell::default(),
             proposed: RefCell::default(),
             next_proposal: Cell::new(0),
@@ -257,6 +261,8 @@ impl<E: Env> Shard<E> {
             | Request::Members(_) => {
                 self.read(request, to, origin);
             }
+            Request::Abandon(request) => self.abandon(request, to, origin),
+            Request::Cause(request) => self.cause(request, to, origin),
             Request::Transfer(request) => self.transfer(request, to, origin),
             Request::GroupStep(request) => self.group_step(request, to, origin),
             Request::Backup(request) => self.backup(request, to, origin),

@@ -120,7 +120,6 @@ async fn tenants() {
         &["get", "billing/run"][..],
         &["why", "billing/run"],
         &["ls", "billing/"],
-        &["ls"],
         &["lock", "billing/run", "--", "true"],
         &["force-release", "billing/run", "--reason", "x", "--token", "1"],
         // CVE-2017-5637, CVE-2025-58457: costly commands and backups were open to all.
@@ -131,6 +130,8 @@ async fn tenants() {
         let text = denied(&run(&cluster, "ci", args));
         assert!(text.contains("ci may not "), "{args:?}: {text}");
     }
+
+    assert_eq!(printed(&run(&cluster, "ci", &["ls"])), serde_json::json!([]), "its own keys alone");
 
     // The identity is in the replicated state: every node shows it.
     let read = client(&cluster, "ops").await.get("billing/run").stale().await.expect("it may read");

@@ -2,6 +2,7 @@
 //! systems. Where one is not installed, its test says `skipped`.
 
 mod checker;
+mod consumer;
 mod moving;
 mod page;
 mod postgresql;

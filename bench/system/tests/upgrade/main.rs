@@ -4,6 +4,7 @@
 //! Run it with `make upgrade`, which builds the release with `build-release.sh`.
 
 mod commands;
+mod guard;
 mod holds;
 mod load;
 mod rig;
@@ -29,6 +30,7 @@ fn nodes_are_upgraded_and_rolled_back_under_load() {
     for (from, to) in [(Version::Old, Version::New), (Version::New, Version::Old)] {
         commands::run_all(&mut rig, to);
         passed(&format!("{to:?} command line, {from:?} nodes"));
+        guard::crash(&mut rig, from);
         for node in 1..=3 {
             rig.replace(node, to);
             passed(&format!("node {node} from {from:?} to {to:?}"));

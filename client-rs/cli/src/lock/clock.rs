@@ -7,12 +7,13 @@
 use std::time::Duration;
 
 use rustix::time::{ClockId, clock_gettime};
+use serde::{Deserialize, Serialize};
 
 /// A reading that took longer was interrupted, and is repeated.
 const READING_MAX_NS: u64 = 100_000;
 
 /// See the module.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Moment {
     /// `CLOCK_BOOTTIME`.
     pub(super) corrected_ns: u64,

@@ -1,8 +1,8 @@
 //! The process that becomes the command. It is started before the lock is requested, while the
 //! keeper is still in the caller's process group and session, and waits at a gate for the grant.
 
-use std::ffi::OsString;
-use std::io::{ErrorKind, Read, Write};
+use std::ffi::{OsStr, OsString};
+use std::io::{self, ErrorKind, Read, Write};
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
@@ -86,6 +86,10 @@ pub(in super::super) fn exec(
         return Err(CliError::Usage("no command is given".to_owned()));
     };
     let error = hand_down(Command::new(&program).args(arguments).envs(environment)).exec();
+    Err(cannot_run(&program, &error))
+}
+
+pub(crate) fn cannot_run(program: &OsStr, error: &io::Error) -> CliError {
     let code = if error.kind() == ErrorKind::NotFound { NOT_FOUND } else { CANNOT_RUN };
-    Err(CliError::Command { code, text: format!("{}: {error}", program.display()) })
+    CliError::Command { code, text: format!("{}: {error}", program.display()) }
 }

@@ -162,6 +162,9 @@ async fn acquire_one(session: &Session, order: &Order) -> Result<Guard, Error> {
     if let Some(wait) = order.wait() {
         request = request.wait(wait);
     }
+    if let Some(time) = order.min_hold {
+        request = request.min_hold(time);
+    }
     request = match order.mode {
         OrderMode::Exclusive => request,
         OrderMode::Shared => request.shared(),

@@ -86,7 +86,7 @@ async fn hold(
     Ok(ExitCode::SUCCESS)
 }
 
-async fn give_up(error: &CliError) -> Result<ExitCode, CliError> {
+pub(super) async fn give_up(error: &CliError) -> Result<ExitCode, CliError> {
     say(&failed(error)).await?;
     Ok(ExitCode::SUCCESS)
 }
@@ -254,7 +254,7 @@ pub(in super::super) async fn next_release_request(
     std::future::pending().await
 }
 
-fn parse<T: DeserializeOwned>(line: std::io::Result<Option<String>>) -> Option<T> {
+pub(super) fn parse<T: DeserializeOwned>(line: std::io::Result<Option<String>>) -> Option<T> {
     serde_json::from_str(&line.ok()??).ok()
 }
 

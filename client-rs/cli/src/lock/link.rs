@@ -41,16 +41,21 @@ pub(super) fn itself(role: &str, descriptors: &[BorrowedFd<'_>]) -> Command {
     // This link leads to the running program also after its file was replaced or removed.
     let running = Path::new("/proc/self/exe");
     let mut command = Command::new(if running.exists() { running.as_os_str() } else { &name });
+    command.arg0(name).arg(role).args(descriptors.iter().map(|fd| fd.as_raw_fd().to_string()));
+    pass_on(&mut command, descriptors);
+    command
+}
+
+/// Lets a command inherit these descriptors, and the signals that this program's caller ignored.
+pub(crate) fn pass_on(command: &mut Command, descriptors: &[BorrowedFd<'_>]) {
     let numbers: Vec<RawFd> = descriptors.iter().map(AsRawFd::as_raw_fd).collect();
-    command.arg0(name).arg(role).args(numbers.iter().map(RawFd::to_string));
     let keep_open = move || {
         // SAFETY: the call takes plain numbers.
         let kept = numbers.iter().all(|fd| unsafe { libc::fcntl(*fd, libc::F_SETFD, 0) } == 0);
         if kept { Ok(()) } else { Err(io::Error::last_os_error()) }
     };
     // SAFETY: the closure only makes system calls, and allocates nothing.
-    unsafe { hand_down(&mut command).pre_exec(keep_open) };
-    command
+    unsafe { hand_down(command).pre_exec(keep_open) };
 }
 
 /// Starts a child, for which the caller's `Tree` waits.

@@ -21,7 +21,8 @@
 //! - The **witness** tells whether a signal has reached the command already (`witness`).
 //!
 //! So no single process that hangs or dies can keep the command running after the end of validity.
-//! The guide lists what is out of reach.
+//! The guide lists what is out of reach. The commands of a group are supervised in the same way
+//! (`partition`).
 
 mod clock;
 mod exec;
@@ -29,7 +30,9 @@ mod hold;
 mod keeper;
 #[allow(unsafe_code, reason = "an inherited descriptor is known only by its number")]
 mod link;
+mod partition;
 mod report;
+mod runner;
 mod supervisor;
 mod watch;
 mod witness;
@@ -41,8 +44,14 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-pub(super) use self::exec::exec;
+pub(super) use self::exec::{cannot_run, exec};
 pub(super) use self::keeper::{keep, next_release_request};
+pub(super) use self::link::pass_on;
+pub(super) use self::partition::Commands;
+pub(super) use self::report::note;
+pub(super) use self::runner::run_partition;
+pub(super) use self::watch::{SETTLE, WITNESS_PATIENCE, code, remove};
+pub(super) use self::witness::Witness;
 use super::exit::CliError;
 use super::options::{Options, label, time, ttl};
 use super::request_events::RequestEvents;
@@ -52,6 +61,8 @@ use super::waiting::{Place, Waiting};
 pub(super) const KEEPER: &str = "__keeper";
 /// First argument of the process that becomes the command.
 pub(super) const EXEC: &str = "__exec";
+/// First argument of the process that runs the command of a partition.
+pub(super) const RUNNER: &str = "__runner";
 
 /// What `lock --help` says besides its options.
 const HELP: &str = "The command finds in its environment:
@@ -62,8 +73,8 @@ const HELP: &str = "The command finds in its environment:
 
 With --also, LEASEHOLD_TOKENS and LEASEHOLD_FLOORS have a number per key.
 
-A job that runs on one machine only:
-  leasehold lock jobs/nightly --try -- ./nightly.sh
+A job that runs on one machine only, even if their clocks differ by minutes:
+  leasehold lock jobs/nightly --try --min-hold 5m -- ./nightly.sh
 
 One deployment at a time:
   leasehold lock deploy --wait 10m -- ./deploy.sh
@@ -101,6 +112,10 @@ pub(super) struct Args {
     /// Total number of permits of the semaphore, 1 to 1024; all its users must state the same
     #[arg(long, value_name = "M", requires = "permits")]
     of: Option<u32>,
+    /// Keep the key taken for at least this long after the grant, 1s to 10m, without waiting for that
+    /// time. It is the TTL too: if the command ends sooner, the lock is left to expire
+    #[arg(long, value_name = "TIME", value_parser = ttl, conflicts_with_all = ["ttl", "also"])]
+    min_hold: Option<Duration>,
     /// Deprecated: write a line to standard error for each position in the queue
     #[arg(long, hide = true)]
     show_place: bool,
@@ -183,6 +198,7 @@ pub(super) struct Job {
     pub(super) permits: Option<(u32, u32)>,
     /// Whether to write a line for each position in the queue, also without a terminal.
     pub(super) show_place: bool,
+    pub(super) min_hold: Option<Duration>,
     pub(super) term: Term,
     pub(super) command: Vec<OsString>,
 }
@@ -197,6 +213,7 @@ struct Order {
     each: bool,
     value: Option<String>,
     ttl_ms: u64,
+    min_hold: Option<Duration>,
     /// `None` waits without limit, 0 does not wait.
     wait_ms: Option<u64>,
     mode: OrderMode,
@@ -309,15 +326,15 @@ enum Reply {
 }
 
 pub(super) async fn run(options: &Options, args: Args) -> Result<ExitCode, CliError> {
-    let Args { key, also, each, term, value, shared, permits, of, show_place, command } = args;
-    let permits = permits.zip(of);
-    let job = Job { key, also, each, value, shared, permits, show_place, term, command };
+    let Args { key, also, each, term, value, shared, show_place, min_hold, command, .. } = args;
+    let permits = args.permits.zip(args.of);
+    let job = Job { key, also, each, value, shared, permits, show_place, min_hold, term, command };
     run_job(options, job).await
 }
 
 /// Runs a command under a hold.
 pub(super) async fn run_job(options: &Options, job: Job) -> Result<ExitCode, CliError> {
-    let (ttl, wait) = (job.term.ttl, job.term.wait());
+    let (ttl, wait) = (job.min_hold.unwrap_or(job.term.ttl), job.term.wait());
     let grace = job.term.grace.unwrap_or(ttl / 5);
     if grace < GRACE_MIN || grace > ttl / 2 {
         return Err(CliError::Usage(format!(
@@ -340,7 +357,9 @@ pub(super) async fn run_job(options: &Options, job: Job) -> Result<ExitCode, Cli
         also: job.also,
         each: job.each,
         value: job.value,
-        ttl_ms: ttl.as_millis() as u64,
+        // The session only waits if the hold has a lease of its own.
+        ttl_ms: job.term.ttl.as_millis() as u64,
+        min_hold: job.min_hold,
         wait_ms: wait.map(|wait| wait.as_millis() as u64),
         mode: match job.permits {
             Some((permits, limit)) => OrderMode::Permits { permits, limit },

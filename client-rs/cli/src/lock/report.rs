@@ -6,7 +6,7 @@ use super::super::exit::next_step;
 use super::super::hint;
 
 /// Writes `object` if `json` is set, and `text` otherwise.
-pub(super) fn note(json: bool, object: &Value, text: &str) {
+pub(crate) fn note(json: bool, object: &Value, text: &str) {
     hint(&if json { object.to_string() } else { format!("leasehold: {text}") });
 }
 

@@ -13,7 +13,7 @@ use std::ffi::CStr;
 use std::time::Duration;
 
 use rustix::process::{
-    Pid, Signal, WaitOptions, WaitStatus, kill_process, kill_process_group,
+    Pid, Signal, WaitOptions, WaitStatus, getpid, getsid, kill_process, kill_process_group,
     set_parent_process_death_signal, setsid, waitpid,
 };
 use tokio::signal::unix;
@@ -31,9 +31,9 @@ use super::{Ending, Launch, Word};
 const NAME: &CStr = c"lock-keeper";
 /// Time for a sender to signal one process after the other, and for a daemon that was started at
 /// the last moment to make its session.
-const SETTLE: Duration = Duration::from_millis(100);
+pub(crate) const SETTLE: Duration = Duration::from_millis(100);
 /// How long the witness may take to answer.
-const WITNESS_PATIENCE: Duration = Duration::from_secs(2);
+pub(crate) const WITNESS_PATIENCE: Duration = Duration::from_secs(2);
 /// A signal to the keeper belongs to one that the supervisor reports within this time.
 const SAME_SENDER: Duration = Duration::from_secs(5);
 /// Time between two looks at processes that may take their time to end.
@@ -108,8 +108,10 @@ impl Watch {
         let mut tree = Tree::new().map_err(CliError::Io)?;
         let (command, gate) = Gate::prepare(&launch.command)?;
         tree.set_root(command);
-        let witness = Witness::start(command).inspect(|witness| tree.exclude(witness.pid));
-        setsid().map_err(|error| CliError::Io(error.into()))?;
+        let witness = Witness::start(Some(command)).inspect(|witness| tree.exclude(witness.pid));
+        if getsid(None) != Ok(getpid()) {
+            setsid().map_err(|error| CliError::Io(error.into()))?;
+        }
         // A stopped keeper must go on when there is no supervisor to act in its place.
         let _ = set_parent_process_death_signal(Some(Signal::CONT));
         let _ = rustix::thread::set_name(NAME);
@@ -170,6 +172,11 @@ impl Watch {
     pub(super) fn ask_to_stop(&mut self) {
         self.was_asked_to_stop = true;
         self.signal(Signal::TERM, &[Part::Session, Part::Command], &[]);
+    }
+
+    /// Spares no daemons, however the command ends.
+    pub(super) const fn end_daemons_too(&mut self) {
+        self.was_asked_to_stop = true;
     }
 
     /// Continues a command that has stopped alone: it would keep the lock, and the terminal too.
@@ -409,14 +416,14 @@ fn after(time: Duration) -> u64 {
 }
 
 /// Kills and reaps an idle child. The first process of a container might never reap it.
-fn remove(child: Pid) {
+pub(crate) fn remove(child: Pid) {
     if kill_process(child, Signal::KILL).is_ok() {
         let _ = waitpid(Some(child), WaitOptions::empty());
     }
 }
 
 /// The command's own code, or 128 and the signal that ended it.
-fn code(status: WaitStatus) -> u8 {
+pub(crate) fn code(status: WaitStatus) -> u8 {
     let by_signal = status.terminating_signal().map(|signal| 128 + signal);
     status.exit_status().or(by_signal).map_or(FAILED, |code| code as u8)
 }

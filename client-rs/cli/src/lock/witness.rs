@@ -21,35 +21,37 @@ use super::super::signals::PASSED_ON;
 use super::link::{self, Input};
 
 /// Prints the number of each signal, and 0 for each line that it reads. Its input ends only if the
-/// keeper dies. It then kills the command's own group, in case the supervisor has died too.
+/// keeper dies. It then kills the command's own group, if one is named, in case the supervisor has died too.
 const SCRIPT: &str = r#"command=$1; shift; trap '' TSTP TTIN TTOU PIPE
 for n; do trap "echo $n; got=1" $n; done
 while got=; do if read -r line; then echo 0; elif [ -z "$got" ]; then break; fi; done
-kill -s KILL -- -$command"#;
+[ -z "$command" ] || kill -s KILL -- -$command"#;
 
 /// See the module.
 #[derive(Debug)]
-pub(super) struct Witness {
-    pub(super) pid: Pid,
+pub(crate) struct Witness {
+    pub(crate) pid: Pid,
     answers: Input,
     questions: OwnedWriteHalf,
     unanswered: u32,
 }
 
 impl Witness {
-    pub(super) fn start(command: Pid) -> Option<Self> {
+    pub(crate) fn start(command: Option<Pid>) -> Option<Self> {
         let (ours, theirs) = UnixStream::pair().ok()?;
         let (answers, questions) = link::split(ours).ok()?;
         let theirs = OwnedFd::from(theirs);
         let mut shell = Command::new("/bin/sh");
-        shell.args(["-c", SCRIPT, "lock-witness"]).arg(command.as_raw_pid().to_string());
+        shell
+            .args(["-c", SCRIPT, "lock-witness"])
+            .arg(command.map(|pid| pid.as_raw_pid().to_string()).unwrap_or_default());
         shell.args(PASSED_ON.map(|signal| signal.as_raw().to_string())).env_clear();
         shell.stdin(theirs.try_clone().ok()?).stdout(theirs).stderr(Stdio::null());
         Some(Self { pid: link::spawn(&mut shell).ok()?, answers, questions, unanswered: 0 })
     }
 
     /// Returns the signals since the last call, as far as they are told within `patience`.
-    pub(super) async fn ask(&mut self, patience: Duration) -> Vec<Signal> {
+    pub(crate) async fn ask(&mut self, patience: Duration) -> Vec<Signal> {
         let mut signals = Vec::new();
         let exchange = async {
             self.questions.write_all(b"\n").await.ok()?;

@@ -684,6 +684,7 @@ impl Sim {
             return Options { mode, limit: PERMITS, ..Options::PLAIN };
         }
         Options {
+            min_hold: false,
             mode: if self.chance(40) { Mode::SHARED } else { Mode::EXCLUSIVE },
             limit: 0,
             reentrant: self.chance(30),

@@ -101,6 +101,22 @@ async fn watch(client: &Client) -> Done {
     Ok(())
 }
 
+async fn process_batch(_: u32, _: Token) -> Result<(), leasehold::Error> {
+    pending().await
+}
+
+#[rustfmt::skip]
+#[expect(dead_code, reason = "it is there to be compiled")]
+async fn group(client: &Client, shutdown: impl Future<Output = ()>) -> Result<(), leasehold::Error> {
+    let group = client.group("orders", 256).ttl(Duration::from_secs(5));
+    group.run_until(shutdown, |partition| async move {
+        while !partition.is_stopping() {
+            process_batch(partition.number(), partition.token()).await?;
+        }
+        Ok(())                                                // after the last checkpoint: it moves now
+    }).await
+}
+
 /// Without indentation.
 fn lines(text: &str) -> String {
     text.lines().map(|line| line.trim().to_owned() + "\n").collect()

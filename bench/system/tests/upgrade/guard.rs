@@ -1,0 +1,39 @@
+//! Today's `guard` with nodes of either version.
+
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::process::Stdio;
+
+use leasehold_harness::cluster::PATIENCE;
+use leasehold_harness::process::Process;
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::json;
+
+use crate::rig::Rig;
+use crate::version::Version;
+
+/// Kills a guarded holder. Old nodes must leave its lock to the TTL. New ones must end it in a way that
+/// an old client understands.
+pub(crate) fn crash(rig: &mut Rig, nodes: Version) {
+    let key = format!("guarded/{nodes:?}");
+    let mut command = rig.command_line(Version::New);
+    let program = command.get_program().to_owned();
+    command.args(["guard", "--", "sh", "-c", "echo $$; exec \"$0\" pipe --ttl 10m"]).arg(program);
+    command.stdin(Stdio::piped()).stdout(Stdio::piped());
+    let mut guard = Process::spawn(command).expect("it starts");
+    let mut input = guard.child().stdin.take().expect("piped");
+    writeln!(input, "{}", json!({ "op": "acquire", "key": key })).expect("it reads");
+    let mut lines =
+        BufReader::new(guard.child().stdout.take().expect("piped")).lines().map_while(Result::ok);
+    let holder = lines.next().and_then(|pid| Pid::from_raw(pid.parse().ok()?)).expect("its id");
+    assert!(lines.any(|line| line.contains("\"token\"")), "the lock is granted");
+    kill_process(holder, Signal::KILL).expect("it runs");
+    assert_eq!(guard.wait(PATIENCE).expect("it ends").code(), Some(137));
+
+    for client in Version::BOTH {
+        let state = rig.pipe(client).done(json!({ "op": "why", "key": key }));
+        match nodes {
+            Version::Old => assert_eq!(state["holders_total"], 1, "{state}"),
+            Version::New => assert_eq!(state["last_end"]["reason"], "lease_expired", "{state}"),
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! The runner: a keeper without a client, for the command of one partition. Its worker tells it until
+//! when the command may run. So the command ends in time even if the worker hangs or dies.
+
+use std::ffi::OsString;
+use std::process::ExitCode;
+
+use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit, setsid};
+use serde::{Deserialize, Serialize};
+
+use super::super::exit::{CliError, LOST};
+use super::clock::Moment;
+use super::exec::Environment;
+use super::keeper::{give_up, parse};
+use super::link::{self, Input, Outbox, send};
+use super::supervisor::{now_ns, sleep};
+use super::watch::{Progress, Watch};
+use super::{Launch, Word};
+
+/// The first line from the worker.
+#[derive(Serialize, Deserialize, Debug)]
+pub(super) struct Start {
+    pub(super) launch: Launch,
+    pub(super) environment: Environment,
+    pub(super) until: Moment,
+    /// The limit of descriptors before the worker raised it.
+    pub(super) open_files: Option<u64>,
+}
+
+/// The further lines.
+#[derive(Serialize, Deserialize, Clone, Copy, Debug)]
+pub(super) enum Instruction {
+    /// The command may run until then.
+    Until(Moment),
+    /// Ask the command to end.
+    Stop,
+}
+
+/// The only argument names the socket that leads to the worker.
+pub(crate) async fn run_partition(
+    mut arguments: impl Iterator<Item = OsString>,
+) -> Result<ExitCode, CliError> {
+    let (mut input, output) =
+        link::split(link::inherited(&mut arguments)?).map_err(CliError::Io)?;
+    // Without a terminal, Ctrl-C reaches only the worker, which then hands its partitions over.
+    setsid().map_err(|error| CliError::Io(error.into()))?;
+    let Some(start) = parse::<Start>(input.next_line().await) else {
+        return Ok(ExitCode::SUCCESS);
+    };
+    let limit = Rlimit { current: start.open_files, ..getrlimit(Resource::Nofile) };
+    setrlimit(Resource::Nofile, limit).map_err(|error| CliError::Io(error.into()))?;
+    let outbox = Outbox::open(output);
+    let ended = match Watch::prepare(&start.launch).await {
+        Ok(mut watch) => {
+            send(&follow(&start, input, &mut watch).await);
+            watch.close().await;
+            Ok(ExitCode::SUCCESS)
+        }
+        Err(error) => give_up(&error).await,
+    };
+    outbox.close().await;
+    ended
+}
+
+/// Returns the last word, once the command's tree has ended.
+async fn follow(start: &Start, mut input: Input, watch: &mut Watch) -> Word {
+    // `None` once the worker has gone.
+    let mut until = Some(start.until);
+    let in_ns =
+        |until: Option<Moment>| until.map_or(0, |it| now_ns() + it.left().as_nanos() as u64);
+    watch.end_daemons_too();
+    if !watch.start(&start.environment, in_ns(until)) {
+        return Word::Ended { exit: LOST, out_of_reach: Vec::new() };
+    }
+    loop {
+        let pause = match watch.look(in_ns(until)).await {
+            Progress::Again(pause) if pause.is_zero() => continue,
+            Progress::Again(pause) => pause,
+            Progress::Ended(word) => return word,
+        };
+        tokio::select! {
+            line = input.next_line(), if until.is_some() => match parse(line) {
+                Some(Instruction::Until(later)) => until = Some(later),
+                Some(Instruction::Stop) => watch.report(Signal::TERM, false),
+                None => until = None,
+            },
+            () = watch.event() => {}
+            () = sleep(pause) => {}
+        }
+    }
+}

@@ -1,0 +1,82 @@
+//! `group run` and `group show`, and `lock --min-hold`.
+
+use leasehold_harness::process::Process;
+use rustix::process::Signal;
+
+use crate::real::{Real, kill};
+use crate::{PATIENCE, eventually, is_running, text};
+
+/// Names itself, its runner and a daemon in the file `NAME-PARTITION`. On TERM it writes a checkpoint.
+const SCRIPT: &str = r#"file=$0-$LEASEHOLD_PARTITION
+    trap 'echo $LEASEHOLD_TOKEN > $file.done; exit' TERM
+    setsid sleep 100 & echo $$ $PPID $! > $file.tmp; mv $file.tmp $file; wait"#;
+
+fn worker(real: &Real, name: &str, partitions: &str, ttl: &str) -> Process {
+    let mut command =
+        real.command(&["group", "run", "g", "--partitions", partitions, "--ttl", ttl]);
+    command.args(["--", "sh", "-c", SCRIPT, name]);
+    Process::spawn(command).expect("it starts")
+}
+
+fn assert_gone(pids: &[i32]) {
+    assert!(!is_running(pids[0]) && !is_running(pids[2]), "{pids:?} run beside their successor");
+}
+
+#[test]
+fn commands_follow_their_partitions() {
+    let real = Real::start();
+    let mut first = worker(&real, "a", "2", "15s");
+    let before = [real.pids("a-0"), real.pids("a-1")];
+    let _second = worker(&real, "b", "2", "15s");
+    real.pids("b-1");
+    assert_gone(&before[1]);
+    assert!(real.0.path().join("a-1.done").exists() && is_running(before[0][0]));
+    let shown = real.json(&["group", "show", "g"]);
+    assert_eq!(shown["workers"][1]["partitions"], serde_json::json!([1]), "{shown}");
+    assert_eq!(text(&real.run(&["group", "show", "g"]).stdout).lines().count(), 3);
+
+    let other = real.run(&["group", "run", "g", "--partitions", "3", "--", "true"]);
+    assert!(
+        text(&other.stderr).contains("has 2 partitions, but this worker states 3"),
+        "{other:?}"
+    );
+    first.signal(Signal::TERM).expect("it runs");
+    assert!(first.wait(PATIENCE).expect("it ends").success());
+    real.pids("b-0");
+    assert_gone(&before[0]);
+    assert!(real.0.path().join("a-0.done").exists());
+}
+
+#[test]
+fn a_command_ends_in_time_whichever_process_fails() {
+    for (of_worker, signal) in [(true, Signal::STOP), (true, Signal::KILL), (false, Signal::KILL)] {
+        let real = Real::start();
+        let mut first = worker(&real, "a", "1", "3s");
+        let pids = real.pids("a-0");
+        std::fs::remove_file(real.0.path().join("a-0")).expect("it was read");
+        let standby = of_worker.then(|| worker(&real, "a", "1", "3s"));
+        if of_worker {
+            first.signal(signal).expect("it runs")
+        } else {
+            kill(pids[1], signal)
+        }
+        let next = real.pids("a-0");
+        assert_gone(&pids);
+        drop(first);
+        drop(standby);
+        eventually("nothing is left", || !is_running(next[2]));
+    }
+}
+
+#[test]
+fn a_command_that_cannot_run_ends_the_worker() {
+    let output = Real::start().run(&["group", "run", "g", "--partitions", "2", "--", "/no/such"]);
+    assert_eq!(output.status.code(), Some(127), "{output:?}");
+}
+
+#[test]
+fn a_short_job_runs_once_and_does_not_wait() {
+    let real = Real::start();
+    let job = ["lock", "k", "--try", "--min-hold", "10m", "--", "true"];
+    assert_eq!([(); 3].map(|()| real.run(&job).status.code()), [0, 120, 120].map(Some));
+}

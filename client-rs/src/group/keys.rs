@@ -1,0 +1,104 @@
+//! The keys of a group. Workers of different releases share them, so they never change.
+//!
+//! | key below `NAME/{group}/` | held by |
+//! |---|---|
+//! | `0`, `1`, … | the owner of that partition |
+//! | `worker-ID` | one worker, while it is a member |
+//! | `size` | every member: a semaphore with as many permits as there are partitions |
+//!
+//! The tag puts all of them into one shard. So every worker sees their changes in the same order, and
+//! a worker is known by one lease.
+
+use leasehold_protocol::error::ErrorCode;
+use leasehold_protocol::shard::check_key;
+
+use crate::error::Error;
+
+const SIZE: &str = "size";
+const WORKER: &str = "worker-";
+
+/// What a key of a group stands for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Role {
+    Partition(u32),
+    Worker,
+    Size,
+}
+
+/// See the module.
+#[derive(Clone, Debug)]
+pub(super) struct Keys {
+    pub(super) prefix: String,
+}
+
+impl Keys {
+    pub(super) fn of(name: &str) -> Result<Self, Error> {
+        if name.is_empty() {
+            return Err(Error::new(ErrorCode::KEY_EMPTY, "the name of the group is empty"));
+        }
+        if name.split_once('{').is_some_and(|(_, rest)| rest.starts_with('}')) {
+            let text = "the name of a group cannot have an empty tag, {}";
+            return Err(Error::new(ErrorCode::BAD_COMBINATION, text));
+        }
+        let keys = Self { prefix: format!("{name}/{{group}}/") };
+        check_key(keys.worker(0).as_bytes()).map_err(|code| {
+            Error::new(code, format!("the name of the group has {} bytes, at most 480", name.len()))
+        })?;
+        Ok(keys)
+    }
+
+    pub(super) fn partition(&self, number: u32) -> String {
+        format!("{}{number}", self.prefix)
+    }
+
+    pub(super) fn worker(&self, id: u64) -> String {
+        format!("{}{WORKER}{id:016x}", self.prefix)
+    }
+
+    pub(super) fn size(&self) -> String {
+        format!("{}{SIZE}", self.prefix)
+    }
+
+    /// Returns `None` for keys that the group does not use.
+    pub(super) fn role(&self, key: &[u8]) -> Option<Role> {
+        let rest = str::from_utf8(key.strip_prefix(self.prefix.as_bytes())?).ok()?;
+        if rest == SIZE {
+            return Some(Role::Size);
+        }
+        if rest.strip_prefix(WORKER).is_some_and(|id| id.len() == 16) {
+            return Some(Role::Worker);
+        }
+        let is_plain = rest == "0" || !rest.starts_with(['0', '+']);
+        rest.parse().ok().filter(|_| is_plain).map(Role::Partition)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use leasehold_protocol::shard::shard_of;
+
+    use super::*;
+
+    #[test]
+    fn keys_are_fixed_and_share_a_shard() {
+        let keys = Keys::of("a/b").expect("valid");
+        let all = [keys.partition(10), keys.worker(255), keys.size()];
+        assert_eq!(
+            all,
+            ["10", "worker-00000000000000ff", "size"].map(|it| format!("a/b/{{group}}/{it}"))
+        );
+        let roles = all.map(|key| keys.role(key.as_bytes()));
+        assert_eq!(roles, [Role::Partition(10), Role::Worker, Role::Size].map(Some));
+        for other in ["010", "+1", "1/x", "worker-1", ""] {
+            assert_eq!(keys.role(format!("{}{other}", keys.prefix).as_bytes()), None, "{other}");
+        }
+        for name in ["a", "{a}", "a{", "a}", &"a".repeat(480)] {
+            let keys = Keys::of(name).expect("valid");
+            let shard = |key: String| shard_of(key.as_bytes(), 64);
+            assert!((0..64).all(|number| shard(keys.partition(number)) == shard(keys.size())));
+        }
+        for name in ["", "a{}", &"a".repeat(481)] {
+            assert!(Keys::of(name).is_err(), "{name}");
+        }
+    }
+}

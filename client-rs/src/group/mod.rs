@@ -1,0 +1,208 @@
+//! Partition groups: a fixed number of partitions, shared evenly among the workers that are alive.
+//!
+//! ```no_run
+//! # async fn example(client: leasehold::Client) -> Result<(), leasehold::Error> {
+//! let stop = std::future::pending(); // or a signal
+//! client.group("orders", 256).run_until(stop, |partition| async move {
+//!     while !partition.is_stopping() {
+//!         process_batch(partition.number(), partition.token()).await;
+//!     }
+//!     Ok(()) // after the last checkpoint: the partition moves now
+//! }).await
+//! # }
+//! # async fn process_batch(_: u32, _: leasehold::Token) {}
+//! ```
+//!
+//! Each partition is an ordinary lock, with a fencing token, so it never has two owners. The shares
+//! of the workers differ by at most one, and a worker that joins or leaves moves no more partitions
+//! than that needs. Workers beyond the number of partitions stand by.
+
+mod driver;
+mod keys;
+mod partition;
+mod plan;
+mod status;
+#[cfg(test)]
+mod tests;
+mod view;
+
+use std::panic::resume_unwind;
+use std::time::Duration;
+
+use leasehold_protocol::error::ErrorCode;
+use leasehold_protocol::limits::{LOCK_DELAY_MS_MAX, PERMITS_MAX};
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::JoinSet;
+
+use self::driver::Driver;
+pub use self::partition::{Partition, PartitionMonitor};
+pub use self::status::{GroupStatus, Owner};
+use crate::client::Client;
+use crate::error::Error;
+use crate::lock::millis;
+
+/// The TTL unless another is set.
+const TTL: Duration = Duration::from_secs(15);
+const GRACE_MIN: Duration = Duration::from_millis(100);
+const GRACE_MAX: Duration = Duration::from_secs(600);
+
+impl Client {
+    /// Begins to join the group with this name, which has 1 to 1,024 partitions. All its workers
+    /// must state the same number. Its locks are the keys that begin with `NAME/{group}/`.
+    pub fn group(&self, name: impl Into<String>, partitions: u32) -> Group {
+        let (client, name, lock_delay) = (self.clone(), name.into(), Duration::ZERO);
+        Group { client, name, partitions, ttl: TTL, grace: None, lock_delay }
+    }
+}
+
+/// A group, and the settings with which a worker joins it.
+#[derive(Clone, Debug)]
+#[must_use = "it does nothing until it is joined or run"]
+pub struct Group {
+    client: Client,
+    name: String,
+    partitions: u32,
+    ttl: Duration,
+    grace: Option<Duration>,
+    lock_delay: Duration,
+}
+
+impl Group {
+    /// For how long the partitions of a worker that died stay without an owner: 1 s to 600 s.
+    /// Default 15 s.
+    pub const fn ttl(mut self, ttl: Duration) -> Self {
+        self.ttl = ttl;
+        self
+    }
+
+    /// How long work may take to finish after it was asked to stop: 100 ms to 600 s. After that the
+    /// partition moves anyway. Default: the TTL.
+    pub const fn grace(mut self, grace: Duration) -> Self {
+        self.grace = Some(grace);
+        self
+    }
+
+    /// Sets a lock-delay for each partition, see `LockRequest::lock_delay`.
+    pub const fn lock_delay(mut self, delay: Duration) -> Self {
+        self.lock_delay = delay;
+        self
+    }
+
+    /// Joins the group, with a session of its own. Fails with `limit_mismatch` if its workers have
+    /// stated another number of partitions.
+    pub async fn join(self) -> Result<Worker, Error> {
+        let (out, partitions) = mpsc::channel(self.check()?);
+        let (stay, leave) = oneshot::channel();
+        let (ended, end) = oneshot::channel();
+        let driver = Driver::join(self, out).await?;
+        tokio::spawn(async move { ended.send(driver.run(leave).await) });
+        Ok(Worker { partitions, stay, end: Some(end) })
+    }
+
+    /// Joins the group, and runs `work` in a task of its own for each partition that this worker
+    /// gets. When `stop` resolves, it hands all partitions over and returns.
+    ///
+    /// The work should return soon after `Partition::is_stopping`. It is dropped where it waits if
+    /// the grace runs out or the partition is lost. Work that returns unasked is started again after
+    /// a second. If it fails, the worker leaves and returns that error.
+    pub async fn run_until<E, F>(
+        self,
+        stop: impl Future<Output = ()>,
+        mut work: impl FnMut(Partition) -> F,
+    ) -> Result<(), E>
+    where
+        F: Future<Output = Result<(), E>> + Send + 'static,
+        E: From<Error> + Send + 'static,
+    {
+        let mut worker = self.join().await?;
+        let (mut stop, mut tasks) = (std::pin::pin!(stop), JoinSet::new());
+        let first = loop {
+            tokio::select! {
+                () = &mut stop => break Ok(()),
+                next = worker.next() => match next {
+                    Some(Ok(partition)) => {
+                        tasks.spawn(while_owned(partition.monitor(), work(partition)));
+                    }
+                    end => break end.transpose().map(drop).map_err(E::from),
+                },
+                Some(done) = tasks.join_next() => match done {
+                    Ok(Err(error)) => break Err(error),
+                    Err(task) if task.is_panic() => resume_unwind(task.into_panic()),
+                    _ => {}
+                },
+            }
+        };
+        let left = worker.leave().await.map_err(E::from);
+        tasks.join_all().await.into_iter().fold(first, Result::and).and(left)
+    }
+
+    /// Returns the number of partitions if the settings are in range.
+    fn check(&self) -> Result<usize, Error> {
+        let partitions = self.partitions;
+        if !(1..=PERMITS_MAX).contains(&partitions) {
+            let text =
+                format!("{partitions} partitions are out of range: a group has 1 to {PERMITS_MAX}");
+            return Err(Error::new(ErrorCode::PERMITS_OUT_OF_RANGE, text));
+        }
+        if let Some(grace) = self.grace.filter(|it| !(GRACE_MIN..=GRACE_MAX).contains(it)) {
+            let ms = grace.as_millis();
+            let text = format!("a grace of {ms} ms is out of range: it is 100 to 600,000 ms");
+            return Err(Error::new(ErrorCode::DELAY_OUT_OF_RANGE, text));
+        }
+        if millis(self.lock_delay) > LOCK_DELAY_MS_MAX.into() {
+            return Err(ErrorCode::DELAY_OUT_OF_RANGE.into());
+        }
+        Ok(partitions as usize)
+    }
+}
+
+/// Runs work until it ends or its partition does, which is checked before each step.
+async fn while_owned<E>(
+    partition: PartitionMonitor,
+    work: impl Future<Output = Result<(), E>>,
+) -> Result<(), E> {
+    let mut work = std::pin::pin!(work);
+    let mut ended = std::pin::pin!(partition.ended());
+    tokio::select! {
+        biased;
+        () = &mut ended => Ok(()),
+        done = &mut work => done,
+    }
+}
+
+/// A member of a group. It outlasts outages, and joins again by itself if its session was lost.
+/// Dropping it leaves the group in the background.
+#[derive(Debug)]
+#[must_use = "dropping it leaves the group"]
+pub struct Worker {
+    partitions: mpsc::Receiver<Partition>,
+    /// The driver leaves when this is dropped.
+    stay: oneshot::Sender<()>,
+    /// `None` once the driver's result was returned.
+    end: Option<oneshot::Receiver<Result<(), Error>>>,
+}
+
+impl Worker {
+    /// Waits for the next partition that this worker gets. An error is the last item: the cluster
+    /// has refused something, and the worker has left. Dropping the future loses nothing.
+    pub async fn next(&mut self) -> Option<Result<Partition, Error>> {
+        while let Some(partition) = self.partitions.recv().await {
+            if !partition.is_stopping() {
+                return Some(Ok(partition));
+            }
+        }
+        let result = self.end.as_mut()?.await;
+        self.end = None;
+        result.ok()?.err().map(Err)
+    }
+
+    /// Leaves the group. Returns when each of its partitions was dropped, or had its grace.
+    pub async fn leave(self) -> Result<(), Error> {
+        let Self { partitions, stay, end } = self;
+        drop((stay, partitions));
+        match end {
+            Some(end) => end.await.unwrap_or(Ok(())),
+            None => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,183 @@
+//! One partition while a worker owns it.
+//!
+//! Invariant: the lock is not released within a time that `remaining` has promised, unless the
+//! `Partition` was dropped. That is why `remaining` is never longer than the grace.
+
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::Poll;
+use std::time::Duration;
+
+use leasehold_protocol::ids::Token;
+use tokio::sync::{Notify, mpsc, oneshot};
+
+use crate::clock::{BootTime, margin};
+use crate::error::Error;
+use crate::lock::{HoldMonitor, LockRequest};
+
+/// A partition that this worker owns. Dropping it releases the partition.
+#[derive(Debug)]
+#[must_use = "dropping it releases the partition"]
+pub struct Partition {
+    number: u32,
+    key: String,
+    monitor: PartitionMonitor,
+    _in_use: oneshot::Sender<()>,
+}
+
+impl Partition {
+    /// Its number, from 0 on.
+    pub const fn number(&self) -> u32 {
+        self.number
+    }
+
+    /// The key of its lock.
+    pub fn key(&self) -> &str {
+        &self.key
+    }
+
+    /// The fencing token, which is higher for each new owner. Pass it along with every write.
+    pub fn token(&self) -> Token {
+        self.monitor.hold.token()
+    }
+
+    /// For how long it is certainly this worker's, at most the grace; zero once it is not.
+    pub fn remaining(&self) -> Duration {
+        self.monitor.remaining()
+    }
+
+    /// Whether the work must end, because the partition moves or is lost. If `remaining` is not
+    /// zero, there is that much time for a last checkpoint.
+    pub fn is_stopping(&self) -> bool {
+        self.monitor.is_stopping()
+    }
+
+    /// Resolves when `is_stopping` becomes true.
+    pub async fn stopping(&self) {
+        self.monitor.stopping().await;
+    }
+
+    /// What is known about this partition, for other tasks. It keeps nothing alive.
+    pub fn monitor(&self) -> PartitionMonitor {
+        self.monitor.clone()
+    }
+}
+
+/// See `Partition::monitor`.
+#[derive(Clone, Debug)]
+pub struct PartitionMonitor {
+    hold: HoldMonitor,
+    grace: Duration,
+    notice: Arc<Notice>,
+}
+
+/// The request to stop.
+#[derive(Debug)]
+struct Notice {
+    /// The end of the grace; `BootTime::NEVER` before the request.
+    deadline: AtomicU64,
+    given: Notify,
+}
+
+impl PartitionMonitor {
+    /// The partition's lock. It counts as released after the grace has run out.
+    pub const fn hold(&self) -> &HoldMonitor {
+        &self.hold
+    }
+
+    /// See `Partition::remaining`.
+    pub fn remaining(&self) -> Duration {
+        let now = BootTime::now();
+        self.deadline().since(now).min(self.grace).min(self.hold.remaining())
+    }
+
+    /// See `Partition::is_stopping`.
+    pub fn is_stopping(&self) -> bool {
+        self.deadline() != BootTime::NEVER || self.hold.remaining().is_zero()
+    }
+
+    /// See `Partition::stopping`.
+    pub async fn stopping(&self) {
+        let given = self.notice.given.notified();
+        if !self.is_stopping() {
+            tokio::select! {
+                () = given => {}
+                _ = self.hold.ended() => {}
+            }
+        }
+    }
+
+    /// Resolves when the partition is no longer this worker's. Each poll compares with the clock.
+    pub async fn ended(&self) {
+        let mut released = pin!(self.hold.ended());
+        let ended = poll_fn(|context| {
+            if self.remaining().is_zero() {
+                Poll::Ready(None)
+            } else {
+                released.as_mut().poll(context)
+            }
+        });
+        ended.await;
+    }
+
+    fn deadline(&self) -> BootTime {
+        BootTime(self.notice.deadline.load(Ordering::SeqCst))
+    }
+
+    /// Asks the work to stop, and resolves when its grace is over.
+    async fn give_notice(&self) {
+        self.notice.deadline.store(BootTime::now().after(self.grace).0, Ordering::SeqCst);
+        self.notice.given.notify_waiters();
+        // Counted again, for a reader that has just missed the deadline.
+        let end = BootTime::now().after(self.grace + margin(self.grace));
+        while BootTime::now() < end {
+            tokio::time::sleep(end.since(BootTime::now())).await;
+        }
+    }
+}
+
+/// The claim of one partition, from the request to the release.
+pub(super) struct Tenure {
+    pub(super) number: u32,
+    pub(super) request: LockRequest,
+    pub(super) grace: Duration,
+    pub(super) out: mpsc::Sender<Partition>,
+    /// Resolves when the partition must be given up.
+    pub(super) stop: oneshot::Receiver<()>,
+}
+
+impl Tenure {
+    /// Returns whether the work has ended unasked.
+    pub(super) async fn run(self) -> Result<bool, Error> {
+        let Self { number, request, grace, out, mut stop } = self;
+        let guard = tokio::select! {
+            biased;
+            _ = &mut stop => return Ok(false),
+            granted = request => granted?,
+        };
+        let notice = Notice { deadline: AtomicU64::new(BootTime::NEVER.0), given: Notify::new() };
+        let monitor = PartitionMonitor { hold: guard.monitor(), grace, notice: Arc::new(notice) };
+        let (in_use, dropped) = oneshot::channel();
+        let key = guard.key().to_owned();
+        let partition = Partition { number, key, monitor: monitor.clone(), _in_use: in_use };
+        let used = async {
+            let _ = out.send(partition).await;
+            let _ = dropped.await;
+        };
+        let stopped = async {
+            let _ = stop.await;
+            monitor.give_notice().await;
+        };
+        tokio::select! {
+            () = used => {}
+            () = stopped => {}
+            _ = guard.ended() => {}
+        }
+        let is_unasked = !monitor.is_stopping();
+        // If this fails, the lock was lost, or the library keeps trying.
+        let _ = guard.release().await;
+        Ok(is_unasked)
+    }
+}

@@ -1,0 +1,73 @@
+//! Who has which partitions of a group.
+
+use std::collections::BTreeMap;
+
+use leasehold_protocol::ids::LeaseId;
+use leasehold_protocol::limits::PERMITS_MAX;
+
+use super::keys::{Keys, Role};
+use crate::client::Client;
+use crate::error::Error;
+
+/// Enough for the partitions, the members and those who stand by.
+const KEYS_MAX: usize = 8 * PERMITS_MAX as usize;
+
+/// A group at about one moment.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct GroupStatus {
+    /// The number of partitions; 0 if the group has no member.
+    pub partitions: u32,
+    /// Its members, and anybody else who holds a partition.
+    pub owners: Vec<Owner>,
+    /// The partitions that nobody holds.
+    pub unowned: Vec<u32>,
+    /// The number of workers that wait because each partition has a worker already.
+    pub standbys: u32,
+}
+
+/// A worker and its partitions.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Owner {
+    /// The label of its client.
+    pub label: String,
+    /// Its lease, which tells workers with the same label apart.
+    pub lease: LeaseId,
+    /// False if it is leaving, or has locked a partition without joining.
+    pub is_member: bool,
+    /// In ascending order.
+    pub partitions: Vec<u32>,
+}
+
+impl Client {
+    /// Reads who has which partitions of a group.
+    pub async fn group_status(&self, name: &str) -> Result<GroupStatus, Error> {
+        let keys = Keys::of(name)?;
+        let (mut status, mut owners) = (GroupStatus::default(), BTreeMap::new());
+        let page = self.list(keys.prefix.clone()).limit(KEYS_MAX).await?;
+        for info in page.keys.into_iter().map(|key| key.info) {
+            let Some(role) = keys.role(info.key.as_bytes()) else { continue };
+            if role == Role::Size {
+                (status.partitions, status.standbys) = (info.limit, info.waiters_total);
+                continue;
+            }
+            for holder in info.holders {
+                let (label, lease) = (holder.label, holder.lease);
+                let new = Owner { label, lease, is_member: false, partitions: Vec::new() };
+                let owner = owners.entry(lease).or_insert(new);
+                match role {
+                    Role::Partition(number) => owner.partitions.push(number),
+                    _ => owner.is_member = true,
+                }
+            }
+        }
+        status.owners = owners.into_values().collect();
+        status.owners.iter_mut().for_each(|owner| owner.partitions.sort_unstable());
+        let is_owned = |number: &u32| {
+            status.owners.iter().any(|owner| owner.partitions.binary_search(number).is_ok())
+        };
+        status.unowned = (0..status.partitions).filter(|number| !is_owned(number)).collect();
+        Ok(status)
+    }
+}

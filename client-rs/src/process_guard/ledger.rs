@@ -1,0 +1,154 @@
+//! The guard's end of the socket: the leases that were reported, and a connection to each cluster,
+//! which is made in advance.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::time::Duration;
+
+use leasehold_protocol::error::ErrorCode;
+use leasehold_protocol::ids::{LeaseId, Secret, ShardId};
+use leasehold_protocol::request::{AbandonRequest, Request};
+use rustix::net::{AddressFamily, SocketFlags, SocketType, socketpair, sockopt};
+use tokio::io::Interest;
+use tokio::net::UnixDatagram;
+use tokio::task::{JoinHandle, JoinSet};
+
+use super::message::{self, Destination, LEN_MAX};
+use super::reporter::identity;
+use crate::client::{Client, runtime_ended};
+use crate::error::{Error, ErrorKind};
+
+/// Maximum number of clusters and identities, and of the leases of each. Further ones expire.
+const DESTINATIONS_MAX: usize = 64;
+const LEASES_MAX: usize = 256 * 1024;
+/// Number of leases that are abandoned at the same time.
+const IN_FLIGHT: usize = 1024;
+/// Room for reports that the guard has not read yet. The kernel may allow less.
+const BUFFER_LEN: usize = 4 * 1024 * 1024;
+const CONNECT_AGAIN_AFTER: Duration = Duration::from_millis(200);
+
+/// See the module.
+pub struct Ledger {
+    /// Its type is `SEQPACKET`, which is read in the same way.
+    socket: UnixDatagram,
+    buffer: Vec<u8>,
+    accounts: BTreeMap<Destination, Account>,
+}
+
+/// The live leases of one destination.
+struct Account {
+    client: JoinHandle<Result<Client, Error>>,
+    leases: BTreeMap<(ShardId, LeaseId), Secret>,
+}
+
+impl Ledger {
+    /// Returns also the socket that the program must inherit, and the value of `VARIABLE` for it.
+    pub fn open() -> io::Result<(Self, OwnedFd, String)> {
+        let (family, flags) = (AddressFamily::UNIX, SocketFlags::CLOEXEC);
+        let (ours, theirs) = socketpair(family, SocketType::SEQPACKET, flags, None)?;
+        sockopt::set_socket_send_buffer_size(&theirs, BUFFER_LEN)?;
+        let identity = identity(&theirs).ok_or_else(io::Error::last_os_error)?;
+        let named = format!("{}:{identity}", theirs.as_raw_fd());
+        let ours = std::os::unix::net::UnixDatagram::from(ours);
+        ours.set_nonblocking(true)?;
+        let socket = UnixDatagram::from_std(ours)?;
+        Ok((Self { socket, buffer: vec![0; LEN_MAX], accounts: BTreeMap::new() }, theirs, named))
+    }
+
+    /// Collects reports. Returns once no process has the socket any more. May be cancelled and
+    /// called again.
+    pub async fn collect(&mut self) -> io::Result<()> {
+        loop {
+            let ready = self.socket.ready(Interest::READABLE).await?;
+            match self.socket.try_recv(&mut self.buffer) {
+                // An empty message has the same length as the end.
+                Ok(0) if ready.is_read_closed() => return Ok(()),
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                len => self.record(len?),
+            }
+        }
+    }
+
+    fn record(&mut self, len: usize) {
+        let Some((destination, reports)) = message::decode(&self.buffer[..len]) else { return };
+        if self.accounts.len() == DESTINATIONS_MAX && !self.accounts.contains_key(&destination) {
+            return;
+        }
+        let account = self.accounts.entry(destination).or_insert_with_key(|destination| Account {
+            client: tokio::spawn(connect(destination.clone())),
+            leases: BTreeMap::new(),
+        });
+        for report in reports {
+            let id = (report.shard, report.lease);
+            match report.secret {
+                Some(secret) if account.leases.len() < LEASES_MAX => {
+                    account.leases.insert(id, secret)
+                }
+                _ => account.leases.remove(&id),
+            };
+        }
+    }
+
+    /// Whether no reported lease is live.
+    pub fn is_empty(&self) -> bool {
+        self.accounts.values().all(|account| account.leases.is_empty())
+    }
+
+    /// Ends all live leases as lost, and returns the first error. Call it only after every process
+    /// that could report has ended, and `collect` has returned.
+    pub async fn abandon_all(self, cause: &str) -> Result<(), Error> {
+        let accounts = self.accounts.into_values().filter(|account| !account.leases.is_empty());
+        let all: JoinSet<_> = accounts.map(|account| account.abandon(cause.to_owned())).collect();
+        all.join_all().await.into_iter().collect()
+    }
+}
+
+impl Account {
+    async fn abandon(self, cause: String) -> Result<(), Error> {
+        let client = self.client.await.map_err(|_| runtime_ended())??;
+        let mut first = Ok(());
+        for leases in Vec::from_iter(self.leases).chunks(IN_FLIGHT) {
+            let one = |(id, secret): &(_, _)| abandon(client.clone(), *id, *secret, cause.clone());
+            let results = leases.iter().map(one).collect::<JoinSet<_>>().join_all().await;
+            first = results.into_iter().fold(first, Result::and);
+        }
+        first
+    }
+}
+
+/// Keeps trying while the cluster is unavailable.
+async fn connect(destination: Destination) -> Result<Client, Error> {
+    loop {
+        match Client::with_config(destination.config()?).await {
+            Ok(client) => {
+                // No lease has this id. The request only connects the client to the shard's leader.
+                for id in (0..client.shards()).map(|shard| (ShardId(shard), LeaseId(0))) {
+                    tokio::spawn(abandon(client.clone(), id, Secret::default(), String::new()));
+                }
+                return Ok(client);
+            }
+            Err(error) if matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Unknown) => {
+                tokio::time::sleep(CONNECT_AGAIN_AFTER).await;
+            }
+            Err(error) => return Err(error),
+        }
+    }
+}
+
+/// Succeeds also if the lease had ended before.
+async fn abandon(
+    client: Client,
+    (shard, lease): (ShardId, LeaseId),
+    secret: Secret,
+    cause: String,
+) -> Result<(), Error> {
+    let request = AbandonRequest { shard, lease, secret, cause: cause.into(), timeout_ms: 0 };
+    match client.inner.call(Some(shard), Request::Abandon(request)).await {
+        Ok(_) => Ok(()),
+        Err(failure) if failure.code == ErrorCode::UNKNOWN_KIND => {
+            Err(Error::new(failure.code, "a node of the cluster is older than version 0.2.0"))
+        }
+        Err(failure) => Err(failure.into()),
+    }
+}
