@@ -12,6 +12,9 @@ VERSION := $(shell sed -n 's/^.define LEASEHOLD_VERSION "\(.*\)"/\1/p' include/l
 SONAME := $(shell sed -n 's/^const SONAME.*"\(.*\)";/\1/p' build.rs)
 # Cargo's directory for the profile `dev` has another name.
 BUILT := $(CARGO_TARGET_DIR)/$(PROFILE:dev=debug)
+FILL_IN = sed -e 's|@PREFIX@|$(PREFIX)|' -e 's|@LIBDIR@|$(LIBDIR)|' -e 's|@INCLUDEDIR@|$(INCLUDEDIR)|' \
+	-e 's|@VERSION@|$(VERSION)|' -e 's|@SONAME@|$(SONAME)|' \
+	-e 's|@INCLUDE_FROM_LIB@|$(shell realpath -sm --relative-to=$(LIBDIR) $(INCLUDEDIR))|'
 
 .PHONY: build install python
 
@@ -19,14 +22,15 @@ build:
 	$(CARGO) build -p leasehold-c --lib --profile $(PROFILE)
 
 install: build
-	install -d $(DESTDIR)$(LIBDIR)/pkgconfig $(DESTDIR)$(INCLUDEDIR)
+	install -d $(DESTDIR)$(LIBDIR)/pkgconfig $(DESTDIR)$(LIBDIR)/cmake/leasehold $(DESTDIR)$(INCLUDEDIR)
 	install -m 755 $(BUILT)/libleasehold_c.so $(DESTDIR)$(LIBDIR)/libleasehold.so.$(VERSION)
 	ln -sf libleasehold.so.$(VERSION) $(DESTDIR)$(LIBDIR)/$(SONAME)
 	ln -sf $(SONAME) $(DESTDIR)$(LIBDIR)/libleasehold.so
 	install -m 644 $(BUILT)/libleasehold_c.a $(DESTDIR)$(LIBDIR)/libleasehold.a
-	install -m 644 include/leasehold.h $(DESTDIR)$(INCLUDEDIR)/leasehold.h
-	sed -e 's|@PREFIX@|$(PREFIX)|' -e 's|@LIBDIR@|$(LIBDIR)|' -e 's|@INCLUDEDIR@|$(INCLUDEDIR)|' \
-		-e 's|@VERSION@|$(VERSION)|' leasehold.pc.in > $(DESTDIR)$(LIBDIR)/pkgconfig/leasehold.pc
+	install -m 644 include/leasehold.h include/leasehold.hpp $(DESTDIR)$(INCLUDEDIR)
+	$(FILL_IN) leasehold.pc.in > $(DESTDIR)$(LIBDIR)/pkgconfig/leasehold.pc
+	for name in leasehold-config leasehold-config-version; do \
+		$(FILL_IN) cmake/$$name.cmake.in > $(DESTDIR)$(LIBDIR)/cmake/leasehold/$$name.cmake || exit; done
 # Without this, programs do not find a library that is new on this machine.
 	if [ -z "$(DESTDIR)" ] && [ "$$(id -u)" = 0 ]; then PATH="$$PATH:/usr/sbin:/sbin" ldconfig; fi
 

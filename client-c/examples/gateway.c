@@ -2,7 +2,8 @@
  *
  * Start any number of these. One of them leads and sends orders; the others are connected and wait.
  * When the leader dies, freezes or is cut off, the next one takes over when the lease has run out.
- * When the leader gets SIGTERM, the next one takes over within milliseconds.
+ * When the leader gets SIGTERM, or dies under `leasehold guard`, the next one takes over within
+ * milliseconds.
  *
  *     gateway CLUSTER-ADDRESS EXCHANGE-PORT NAME
  *
@@ -27,7 +28,9 @@
 #include <unistd.h>
 
 /* How fast a frozen leader is replaced. */
+#ifndef TTL_MS
 #define TTL_MS 2000
+#endif
 /* An order is on its way to the exchange within this time, or is not sent. */
 #define ORDER_NS 10000000
 /* How often a standby looks whether it should end. */

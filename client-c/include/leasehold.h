@@ -74,9 +74,11 @@
  * has no such limit. Programs that were built with an older 0.x header run with newer libraries of
  * the same soname.
  *
- * Not in this library, but in the Rust library and the command line: upgrades and downgrades,
- * locks of several keys at once, re-entry, hand-over to another process, requests to release,
- * slots of semaphores, and everything for operators.
+ * CRASHES. The locks of a program that dies pass on when their TTL is over. Start it as
+ * `leasehold guard -- PROGRAM`, and they pass on at once; the program needs no change.
+ *
+ * C++ programs can use the classes in leasehold.hpp. What operators do is not in this library, but
+ * in the Rust library and the command line.
  */
 #ifndef LEASEHOLD_H
 #define LEASEHOLD_H
@@ -107,6 +109,8 @@ typedef struct { uint64_t id; } leasehold_session;
 typedef struct { uint64_t id; } leasehold_lock;
 /* A subscription to changes that others make. */
 typedef struct { uint64_t id; } leasehold_watch;
+/* A worker's membership in a partition group. */
+typedef struct { uint64_t id; } leasehold_group;
 
 /* What went wrong. After a success `code` is 0, `applied` is 1 and `text` is empty. */
 typedef struct {
@@ -129,7 +133,8 @@ typedef struct {
  *     "10.0.0.1:7400,10.0.0.2:7400,[fd00::3]:7400?cluster=prod&label=gateway-1"
  *
  *     cluster   name or id of the only cluster to use; by default the one that the nodes belong to
- *     label     what others see as the holder, at most 128 bytes; by default PROGRAM:PROCESS-ID
+ *     label     what others see as the holder, at most 128 bytes; by default
+ *               PROGRAM@HOST:PROCESS-ID
  *     ca        encrypts connections; a file with the certificate of the cluster's CA (PEM)
  *     cert      a file with the client's certificate, by which the nodes know it (PEM)
  *     cert-key  a file with the certificate's private key (PEM)
@@ -141,6 +146,11 @@ typedef struct {
  * LEASEHOLD_NO_RESOURCES. */
 int leasehold_open(const char *address, int64_t timeout_ms, leasehold_client *client,
                    leasehold_error *error);
+
+/* The same with `count` further options, such as "ca=/srv/r&d/ca.pem", whose values may have any
+ * character. They replace those of the address. */
+int leasehold_open_with(const char *address, const char *const *settings, size_t count,
+                        int64_t timeout_ms, leasehold_client *client, leasehold_error *error);
 
 /* Gives back every lock of the client, ends its waits, watches and sessions, and waits until the
  * cluster has confirmed that, but no longer than `timeout_ms`. Calls of other threads that wait
@@ -180,10 +190,18 @@ typedef struct {
     void *user;            /* comes back in the events of this lock */
     uint64_t patient;      /* 1: outlasts outages and pauses, see WAITING above; 2: outlasts pauses
                             * only, and is like 0 in an outage */
+    uint32_t reentrant;    /* 1: if the session holds the key, enters that hold again under the same
+                            * token; the hold ends when each entry was released */
+    uint32_t release_requests; /* 1: reports LEASEHOLD_EVENT_RELEASE_REQUESTED */
+    int64_t own_ttl_ms;    /* gives the lock a lease of its own, 1,000 to 600,000, which outlives the
+                            * session and is renewed only by leasehold_renew */
+    int64_t min_hold_ms;   /* keeps the key taken for this long after the grant, 1,000 to 600,000,
+                            * even if it is released earlier or the program dies: for jobs that must
+                            * run once. It is the lock's TTL; an early release lets it expire */
 } leasehold_options;
 
 static inline leasehold_options leasehold_default_options(void) {
-    leasehold_options options = {sizeof(leasehold_options), 0, 0, 0, 0, NULL, 0, NULL, 0};
+    leasehold_options options = {sizeof(leasehold_options), 0, 0, 0, 0, NULL, 0, NULL, 0, 0, 0, 0, 0};
     return options;
 }
 
@@ -246,7 +264,7 @@ uint64_t leasehold_token(leasehold_lock lock);
 /* Returns the lowest token that a resource must still accept after it has seen the token of this
  * lock: the token itself for exclusive locks, and often a lower one for shared locks, so that their
  * holders do not shut each other out; see leasehold_fence_admit_shared. What a semaphore guards
- * cannot be protected like this; give its requests a lock_delay_ms. */
+ * is protected slot by slot; see leasehold_grant_of. */
 uint64_t leasehold_floor(leasehold_lock lock);
 
 /* Replaces the value of a lock that you hold, at most 4,096 bytes. With a timeout of 0 it
@@ -254,9 +272,122 @@ uint64_t leasehold_floor(leasehold_lock lock);
 int leasehold_set_value(leasehold_lock lock, const void *value, size_t value_len,
                         int64_t timeout_ms, leasehold_error *error);
 
+/* Makes a shared lock exclusive, under a new token. It never waits: if others hold the key too, it
+ * returns LEASEHOLD_UPGRADE_CONFLICT and the lock stays as it is. After LEASEHOLD_DEADLINE, or with a
+ * timeout of 0, the lock is exclusive only once leasehold_token has changed.
+ *
+ * This call, the next and leasehold_set_value are not possible for a partition, or for a lock with
+ * several keys or a lease of its own. */
+int leasehold_upgrade(leasehold_lock lock, int64_t timeout_ms, leasehold_error *error);
+
+/* Makes an exclusive lock shared, under the same token, and lets waiting readers in. It counts as
+ * shared from the start of this call. */
+int leasehold_downgrade(leasehold_lock lock, int64_t timeout_ms, leasehold_error *error);
+
+/* Reads how many requests are `ahead` of one that waits, and how many wait in all. Returns
+ * LEASEHOLD_NOT_QUEUED if it has not reached the cluster's queue yet, or has left it. */
+int leasehold_position(leasehold_lock lock, int64_t timeout_ms, uint32_t *ahead, uint32_t *waiters,
+                       leasehold_error *error);
+
+/* What was granted of one key. */
+typedef struct {
+    uint64_t token;
+    uint64_t floor;       /* see leasehold_floor */
+    size_t slots_len;     /* the number of permits; 0 for a lock */
+    uint16_t slots[1024]; /* which of a semaphore's permits these are, from 0 on. A resource keeps a
+                           * fence for each slot */
+} leasehold_grant;
+
+/* Asks the cluster about a lock that you hold. `index` selects one of several keys; otherwise it is
+ * 0. */
+int leasehold_grant_of(leasehold_lock lock, size_t index, int64_t timeout_ms,
+                       leasehold_grant *grant, leasehold_error *error);
+
+/* Asks the holder of `key` under `token` to release it within `within_ms`. `reason` has at most 256
+ * bytes. Nothing forces the holder to comply, and it hears this only with the option
+ * `release_requests`. Returns LEASEHOLD_NOT_OWNER if that hold has ended. */
+int leasehold_request_release(leasehold_client client, const char *key, uint64_t token,
+                              const char *reason, int64_t within_ms, int64_t timeout_ms,
+                              leasehold_error *error);
+
 /* AN ELECTION is a lock with a value. Candidates acquire the key of the election, each with its
  * own address as the value. The one that holds the lock leads; it resigns by releasing it, and the
  * next candidate leads at once. Everybody else follows with leasehold_observe. */
+
+/* ---- Several keys --------------------------------------------------------------------------- */
+
+/* One of several keys. With zeros after the key, it is held exclusively. */
+typedef struct {
+    const char *key;
+    uint32_t shared;   /* these three are as in leasehold_options */
+    uint32_t permits;
+    uint32_t limit;
+    uint32_t reserved; /* 0 */
+} leasehold_want;
+
+/* Acquires up to 64 keys in one step, or none of them, so that requests never deadlock. They must be
+ * in one shard, as keys with the same {tag} are: "{shop}/stock" and "{shop}/prices". The result is
+ * one lock, and key number i has the token leasehold_token(lock) + i.
+ *
+ * Of the options, only `patient`, `lock_delay_ms`, `value`, `user` and `release_requests` may be
+ * set. Further errors: LEASEHOLD_WRONG_SHARD, LEASEHOLD_DUPLICATE_KEY, LEASEHOLD_TOO_MANY_ITEMS. */
+int leasehold_acquire_all(leasehold_session session, const leasehold_want *wants, size_t count,
+                          int64_t wait_ms, const leasehold_options *options, leasehold_lock *lock,
+                          leasehold_error *error);
+
+/* The same without waiting, like leasehold_begin. */
+int leasehold_begin_all(leasehold_session session, const leasehold_want *wants, size_t count,
+                        int64_t wait_ms, const leasehold_options *options, leasehold_lock *lock,
+                        leasehold_error *error);
+
+/* Acquires keys of any shards exclusively, one after the other in byte order, and holds the first
+ * ones while it waits for the next. Writes `count` locks, in the order of `keys`. If one is not
+ * granted, the others are released. */
+int leasehold_acquire_each(leasehold_session session, const char *const *keys, size_t count,
+                           int64_t wait_ms, const leasehold_options *options, leasehold_lock *locks,
+                           leasehold_error *error);
+
+/* ---- Passing a lock to another process ------------------------------------------------------ */
+
+/* Renews the lease of a lock now. Only a lock with `own_ttl_ms` needs this. */
+int leasehold_renew(leasehold_lock lock, int64_t timeout_ms, leasehold_error *error);
+
+#define LEASEHOLD_HANDOVER_SIZE 1280
+
+/* Detaches a lock with `own_ttl_ms` without releasing it, and writes a line of text with which
+ * another process continues it under the same token. `size` is at least LEASEHOLD_HANDOVER_SIZE.
+ * Keep the text secret. The handle is invalid after a success. Does not block. */
+int leasehold_hand_over(leasehold_lock lock, char *text, size_t size, leasehold_error *error);
+
+/* Continues a lock from such a text. `user` comes back in its events. A failure does not release
+ * the lock. Errors: LEASEHOLD_LEASE_LOST if it has ended; LEASEHOLD_MALFORMED;
+ * LEASEHOLD_WRONG_CLUSTER. */
+int leasehold_take_over(leasehold_client client, const char *text, void *user, int64_t timeout_ms,
+                        leasehold_lock *lock, leasehold_error *error);
+
+/* ---- Partition groups ----------------------------------------------------------------------- */
+
+/* Joins the group `name`, whose 1 to 1,024 partitions are shared evenly among its workers. Each
+ * partition that this worker gets is a lock, which leasehold_dispatch reports:
+ *
+ *     LEASEHOLD_EVENT_PARTITION           start the work for `partition`, with `token`
+ *     LEASEHOLD_EVENT_RELEASE_REQUESTED   it moves: finish within `within_ms`, then release it
+ *     LEASEHOLD_EVENT_LOST                stop at once, and release it
+ *
+ * The partitions of a worker that died move after `ttl_ms`. `grace_ms` is the time to finish, 100 to
+ * 600,000, or 0 for the TTL; leasehold_remaining_ns never returns more. leasehold_release does not
+ * wait for the cluster here. A partition that you release unasked comes back after a second.
+ *
+ * The worker outlasts outages, and joins again if its lease has ended. Of the options, which may be
+ * NULL, only `user` and `lock_delay_ms` count. Returns LEASEHOLD_LIMIT_MISMATCH if the group's
+ * workers have stated another number of partitions. */
+int leasehold_join(leasehold_client client, const char *name, uint32_t partitions, int64_t ttl_ms,
+                   int64_t grace_ms, const leasehold_options *options, int64_t timeout_ms,
+                   leasehold_group *group, leasehold_error *error);
+
+/* Begins to hand all partitions over. Go on dispatching until LEASEHOLD_EVENT_LEFT. Does not block.
+ * leasehold_close leaves too, but gives the partitions back at once. */
+int leasehold_leave(leasehold_group group, leasehold_error *error);
 
 /* ---- For resources -------------------------------------------------------------------------- */
 
@@ -283,6 +414,55 @@ static inline bool leasehold_fence_admit_shared(uint64_t *fence, uint64_t token,
     return true;
 }
 
+/* ---- Reading keys --------------------------------------------------------------------------- */
+
+/* A holder or a waiter. */
+typedef struct {
+    uint64_t token;        /* 0 for a waiter */
+    const char *label;     /* of its client */
+    size_t label_len;
+    const char *value;
+    size_t value_len;
+    int64_t since_unix_ms; /* when it was granted, for display; 0 for a waiter */
+    int64_t remaining_ms;  /* until its lease may end; -1 for a waiter, and in a stale read */
+    uint32_t shared;
+    uint32_t permits;
+    uint64_t reserved[2];
+} leasehold_claim;
+
+/* A key at one moment. It and everything that it points to are valid until the handler returns. A
+ * byte 0 follows each text. New fields are only ever added at the end. */
+typedef struct {
+    const char *key;
+    size_t key_len;
+    const leasehold_claim *holders; /* at most 256 */
+    size_t holders_len;
+    const leasehold_claim *waiters; /* at most 256, the next in line first */
+    size_t waiters_len;
+    uint32_t holders_total;
+    uint32_t waiters_total;
+    uint32_t limit;                 /* the permits of a semaphore; 0 for a lock */
+    uint32_t delays;                /* lost holds whose lock-delay is not over */
+    int64_t age_ms;                 /* the greatest age of a stale read; -1 if it is unknown */
+    uint64_t last_token;            /* of the last hold that ended; 0 if none is remembered */
+    int32_t last_code;              /* 0 if that was released, else the reason */
+    uint32_t shard;
+} leasehold_key;
+
+/* Your function for keys. It runs on the calling thread, before the call returns. */
+typedef void (*leasehold_key_handler)(const leasehold_key *key, void *context);
+
+/* Calls `handler` once, also if the key is free. The read includes every change that was confirmed
+ * before the call. With a `stale` of 1 it comes from any node instead, and may lag behind. */
+int leasehold_get(leasehold_client client, const char *key, uint32_t stale, int64_t timeout_ms,
+                  leasehold_key_handler handler, void *context, leasehold_error *error);
+
+/* Calls `handler` for the keys that begin with `prefix` and are held or waited for, in byte order:
+ * for those above `after`, which may be NULL, and for at most `keys_max`, unless that is 0. */
+int leasehold_list(leasehold_client client, const char *prefix, const char *after, size_t keys_max,
+                   uint32_t stale, int64_t timeout_ms, leasehold_key_handler handler, void *context,
+                   leasehold_error *error);
+
 /* ---- Watching others ------------------------------------------------------------------------ */
 
 /* Reports who holds a key, or leads an election: first who does now, then each change, as
@@ -301,6 +481,11 @@ int leasehold_watch_prefix(leasehold_client client, const char *prefix,
                            const void *cursor, size_t cursor_len, void *user,
                            leasehold_watch *watch, leasehold_error *error);
 
+/* The same for exactly one key. */
+int leasehold_watch_key(leasehold_client client, const char *key, const void *cursor,
+                        size_t cursor_len, void *user, leasehold_watch *watch,
+                        leasehold_error *error);
+
 /* Ends a watch. None of its events is reported after this call, unless another thread is in the
  * middle of reporting one. */
 int leasehold_watch_end(leasehold_watch watch, leasehold_error *error);
@@ -315,13 +500,20 @@ enum {
                                           * its end is decided; `code` is the reason */
     LEASEHOLD_EVENT_SAFE = 4,            /* it was renewed after all */
     LEASEHOLD_EVENT_LOST = 5,            /* no longer yours: stop; `code` is the reason */
+    LEASEHOLD_EVENT_RELEASE_REQUESTED = 6, /* `label` asks you to release `key` within `within_ms`;
+                                          * `value` is the reason */
+    LEASEHOLD_EVENT_PARTITION = 7,       /* a new lock, for `partition` of a group */
+
+    /* Of a group: the worker has left, and its handle is invalid. If `code` is not 0, that is the
+     * reason, and `value` explains it. */
+    LEASEHOLD_EVENT_LEFT = 8,
 
     /* From leasehold_observe. */
     LEASEHOLD_EVENT_LEADER = 10,         /* who leads: `token`, `value` and `label` */
     LEASEHOLD_EVENT_NO_LEADER = 11,      /* nobody does */
     LEASEHOLD_EVENT_LEADER_UNKNOWN = 12, /* no node that can be reached knows */
 
-    /* From leasehold_watch_prefix. Keys belong to shards, and each shard has its own history. To
+    /* From leasehold_watch_prefix and _key. Keys belong to shards, each with its own history. To
      * keep a table of holders, store the shard with each entry. */
     LEASEHOLD_EVENT_RESET = 20,          /* forget the holders in `shard`: those of now follow */
     LEASEHOLD_EVENT_COMPLETE = 21,       /* these were all; changes in `shard` follow */
@@ -341,9 +533,9 @@ enum {
 typedef struct {
     int32_t kind;         /* LEASEHOLD_EVENT_... */
     int32_t code;         /* an error code, see leasehold_strerror */
-    uint64_t source;      /* the id of the lock or watch */
+    uint64_t source;      /* the id of the lock, watch or group */
     uint64_t token;
-    void *user;           /* what was given for the lock or watch */
+    void *user;           /* what was given for the lock, watch or group */
     const char *key;
     size_t key_len;
     const char *value;
@@ -354,6 +546,8 @@ typedef struct {
     size_t cursor_len;    /* at most 791 */
     uint32_t shard;
     uint32_t reserved;
+    int64_t within_ms;
+    uint64_t partition;   /* in every event of a partition's lock */
 } leasehold_event;
 
 /* Your function for events. It may call everything in this file except leasehold_dispatch for the
@@ -410,6 +604,7 @@ enum {
     LEASEHOLD_SESSION_CLOSED = 611,  /* this program closed the session */
     LEASEHOLD_RENEWAL_LATE = 612,    /* no renewal was acknowledged for half of the TTL */
     LEASEHOLD_LEASE_EXPIRING = 407,  /* the cluster is about to end the lease */
+    LEASEHOLD_GRACE_OVER = 613,      /* a partition was not released in time */
 
     /* Mistakes of the calling program. */
     LEASEHOLD_BAD_ARGUMENT = 600,    /* an argument is NULL or out of range */
@@ -425,6 +620,13 @@ enum {
     LEASEHOLD_PERMITS_OUT_OF_RANGE = 211,
     LEASEHOLD_DELAY_OUT_OF_RANGE = 212,
     LEASEHOLD_BAD_COMBINATION = 213, /* these options do not go together */
+    LEASEHOLD_LABEL_TOO_LONG = 205,  /* a reason has at most 256 bytes */
+    LEASEHOLD_WRONG_SHARD = 207,     /* the keys are in different shards */
+    LEASEHOLD_TOO_MANY_ITEMS = 208,
+    LEASEHOLD_DUPLICATE_KEY = 214,
+    LEASEHOLD_PAGE_OF_OTHER_QUERY = 233, /* `after` does not begin with the prefix */
+    LEASEHOLD_MALFORMED = 100,       /* not the text of leasehold_hand_over */
+    LEASEHOLD_HOLD_REENTERED = 321,  /* a lock with several entries keeps its mode */
     LEASEHOLD_CURSOR_MALFORMED = 230,
     LEASEHOLD_CURSOR_OF_OTHER_CLUSTER = 231,
     LEASEHOLD_CURSOR_FROM_FUTURE = 232,
@@ -447,6 +649,8 @@ enum {
     LEASEHOLD_CANCELLED = 316,       /* the request was withdrawn */
     LEASEHOLD_NOT_OWNER = 309,       /* the lock had been lost before */
     LEASEHOLD_PERMITS_ABOVE_LIMIT = 324, /* an operator made the semaphore smaller than that */
+    LEASEHOLD_UPGRADE_CONFLICT = 319, /* others hold the key too */
+    LEASEHOLD_NOT_QUEUED = 312,      /* the request is in no queue */
     LEASEHOLD_TOKENS_EXHAUSTED = 314,
 
     /* Limits. Try again later, or hold less. */

@@ -1,16 +1,14 @@
 //! The calls for locks: how they are asked for, read and given back.
 
-use std::ffi::{c_char, c_int, c_void};
+use std::ffi::{c_char, c_int};
 use std::sync::Arc;
 use std::time::Duration;
-
-use leasehold::error::ErrorCode;
-use leasehold_protocol::limits::VALUE_LEN_MAX;
 
 use crate::border::{self, ErrorReport, LockOptions, Out};
 use crate::error::Failure;
 use crate::handle::{self, Handle};
-use crate::lock::{Hold, Lock};
+use crate::hold::{Hold, Owned, Pending};
+use crate::lock::{Interest, Lock};
 use crate::options::{self, Limit};
 use crate::panic;
 use crate::session::Session;
@@ -32,8 +30,22 @@ fn begin(
     let session = handle::find(session)?;
     let client = &session.client;
     client.check()?;
-    let request = options::apply(session.api.lock(key), &options, wait)?;
-    Lock::new(client, key, options.user.expose_provenance(), request, is_awaited)
+    let interest = Interest::of(&options, is_awaited)?;
+    let mut request = options::apply(session.api.lock(key), &options, wait)?.begin();
+    let pending = Pending::sent(request.queue_positions(Duration::ZERO), request, Owned::One)?;
+    Lock::new(client, key, interest, pending)
+}
+
+/// Waits for a request whose handle the program does not know yet. After a failure nothing is left.
+pub(crate) fn granted(lock: &Arc<Lock>, limit: Limit) -> Result<Handle<Lock>, Failure> {
+    // It may have been granted and lost again.
+    lock.wait(limit).inspect_err(|_| discard(lock))?;
+    Ok(Handle::of(lock.id))
+}
+
+/// Releases a lock without waiting, unless that was done before.
+pub(crate) fn discard(lock: &Lock) {
+    let _ = handle::remove(Handle::of(lock.id)).map(|lock: Arc<Lock>| lock.release(NOW));
 }
 
 #[unsafe(no_mangle)]
@@ -47,12 +59,7 @@ extern "C" fn leasehold_acquire(
 ) -> c_int {
     border::call(error, || {
         let acquired = Out::new(lock, "lock")?;
-        let lock = begin(session, key, wait_ms, options, true)?;
-        lock.wait(Limit(None)).inspect_err(|_| {
-            // It may have been granted and lost again.
-            let _ = handle::remove(Handle::of(lock.id)).map(|lock: Arc<Lock>| lock.release(NOW));
-        })?;
-        acquired.write(Handle::of(lock.id));
+        acquired.write(granted(&begin(session, key, wait_ms, options, true)?, Limit(None))?);
         Ok(())
     })
 }
@@ -97,24 +104,6 @@ extern "C" fn leasehold_release(
     })
 }
 
-#[unsafe(no_mangle)]
-extern "C" fn leasehold_set_value(
-    lock: Handle<Lock>,
-    value: *const c_void,
-    value_len: usize,
-    timeout_ms: i64,
-    error: *mut ErrorReport,
-) -> c_int {
-    border::call(error, || {
-        let limit = Limit::from_ms(timeout_ms, "timeout_ms")?;
-        let size = (VALUE_LEN_MAX, ErrorCode::VALUE_TOO_LARGE);
-        let value = border::bytes(value, value_len, "value", size)?;
-        let lock = handle::find(lock)?;
-        lock.client.check()?;
-        lock.client.wait(limit, lock.set_value(value.to_vec())?)
-    })
-}
-
 /// Reads a granted lock without waiting for anything; 0 if there is none.
 fn read<T: Default>(lock: Handle<Lock>, read: impl FnOnce(&Lock, &Hold) -> T) -> T {
     let value = panic::caught(|| handle::peek(lock, |lock| Some(read(lock, lock.hold()?))));
@@ -124,17 +113,17 @@ fn read<T: Default>(lock: Handle<Lock>, read: impl FnOnce(&Lock, &Hold) -> T) ->
 #[unsafe(no_mangle)]
 extern "C" fn leasehold_remaining_ns(lock: Handle<Lock>) -> i64 {
     read(lock, |lock, hold| {
-        let remaining = hold.monitor.remaining().as_nanos() as i64;
+        let remaining = hold.remaining().as_nanos() as i64;
         if lock.client.is_broken() { 0 } else { remaining }
     })
 }
 
 #[unsafe(no_mangle)]
 extern "C" fn leasehold_token(lock: Handle<Lock>) -> u64 {
-    read(lock, |_, hold| hold.token.0)
+    read(lock, |_, hold| hold.monitor.token().0)
 }
 
 #[unsafe(no_mangle)]
 extern "C" fn leasehold_floor(lock: Handle<Lock>) -> u64 {
-    read(lock, |_, hold| hold.floor.0)
+    read(lock, |_, hold| hold.monitor.floor().0)
 }

@@ -9,6 +9,7 @@ use std::mem::MaybeUninit;
 use std::{ptr, slice};
 
 use leasehold::error::ErrorCode;
+use leasehold_protocol::limits::PERMITS_MAX;
 
 use crate::error::{self, Failure};
 use crate::panic;
@@ -40,7 +41,74 @@ pub(crate) struct LockOptions {
     pub(crate) value_len: usize,
     pub(crate) user: *mut c_void,
     pub(crate) patient: u64,
+    pub(crate) reentrant: u32,
+    pub(crate) release_requests: u32,
+    pub(crate) own_ttl_ms: i64,
+    pub(crate) min_hold_ms: i64,
 }
+
+/// `leasehold_want`.
+#[repr(C)]
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Want {
+    pub(crate) key: *const c_char,
+    pub(crate) shared: u32,
+    pub(crate) permits: u32,
+    pub(crate) limit: u32,
+    pub(crate) reserved: u32,
+}
+
+/// `leasehold_grant`.
+#[repr(C)]
+#[derive(Debug)]
+pub(crate) struct GrantReport {
+    pub(crate) token: u64,
+    pub(crate) floor: u64,
+    pub(crate) slots_len: usize,
+    pub(crate) slots: [u16; PERMITS_MAX as usize],
+}
+
+/// `leasehold_claim`.
+#[repr(C)]
+#[derive(Debug)]
+pub(crate) struct ClaimReport {
+    pub(crate) token: u64,
+    pub(crate) label: *const c_char,
+    pub(crate) label_len: usize,
+    pub(crate) value: *const c_char,
+    pub(crate) value_len: usize,
+    pub(crate) since_unix_ms: i64,
+    pub(crate) remaining_ms: i64,
+    pub(crate) shared: u32,
+    pub(crate) permits: u32,
+    pub(crate) reserved: [u64; 2],
+}
+
+/// `leasehold_key`.
+#[repr(C)]
+#[derive(Debug)]
+pub(crate) struct KeyReport {
+    pub(crate) key: *const c_char,
+    pub(crate) key_len: usize,
+    pub(crate) holders: *const ClaimReport,
+    pub(crate) holders_len: usize,
+    pub(crate) waiters: *const ClaimReport,
+    pub(crate) waiters_len: usize,
+    pub(crate) holders_total: u32,
+    pub(crate) waiters_total: u32,
+    pub(crate) limit: u32,
+    pub(crate) delays: u32,
+    pub(crate) age_ms: i64,
+    pub(crate) last_token: u64,
+    pub(crate) last_code: i32,
+    pub(crate) shard: u32,
+}
+
+/// `leasehold_key_handler`; `None` is NULL.
+pub(crate) type KeyHandler = Option<extern "C" fn(*const KeyReport, *mut c_void)>;
+
+/// An array of texts.
+pub(crate) type Texts = *const *const c_char;
 
 /// The largest `leasehold_options` that any version may have; a larger size is no size.
 const OPTIONS_SIZE_MAX: usize = 4096;
@@ -66,6 +134,8 @@ pub(crate) struct EventReport {
     pub(crate) cursor_len: usize,
     pub(crate) shard: u32,
     pub(crate) reserved: u32,
+    pub(crate) within_ms: i64,
+    pub(crate) partition: u64,
 }
 
 /// `leasehold_handler`; `None` is NULL.
@@ -113,6 +183,15 @@ impl<T> Out<T> {
         // SAFETY: it is not NULL, and the caller's contract says the rest, see the module.
         unsafe { self.0.write(value) }
     }
+
+    /// Writes to an array, for which the caller has stated at least this length.
+    pub(crate) fn write_all(self, values: &[T])
+    where
+        T: Copy,
+    {
+        // SAFETY: as above; the values are this library's, so the two do not overlap.
+        unsafe { self.0.copy_from_nonoverlapping(values.as_ptr(), values.len()) }
+    }
 }
 
 /// A text that ends with a byte 0.
@@ -124,22 +203,39 @@ pub(crate) fn text<'a>(pointer: *const c_char, name: &str) -> Result<&'a [u8], F
     Ok(unsafe { CStr::from_ptr(pointer) }.to_bytes())
 }
 
+/// Like `text`, but it must be UTF-8.
+pub(crate) fn utf8<'a>(pointer: *const c_char, name: &str) -> Result<&'a str, Failure> {
+    str::from_utf8(text(pointer, name)?)
+        .map_err(|_| Failure::new(error::BAD_ARGUMENT, format!("{name} is not UTF-8")))
+}
+
 /// Some bytes; NULL is allowed if there are none. A length above the limit is refused unread.
 pub(crate) fn bytes<'a>(
     pointer: *const c_void,
     len: usize,
     name: &str,
-    (len_max, too_long): (usize, ErrorCode),
+    limit: (usize, ErrorCode),
 ) -> Result<&'a [u8], Failure> {
+    items(pointer.cast(), len, name, limit)
+}
+
+/// Like `bytes`, for any array.
+pub(crate) fn items<'a, T>(
+    pointer: *const T,
+    len: usize,
+    name: &str,
+    (len_max, too_long): (usize, ErrorCode),
+) -> Result<&'a [T], Failure> {
     if len > len_max {
-        let text = format!("{name} has {len} bytes; at most {len_max} are allowed");
+        let unit = if size_of::<T>() == 1 { "bytes" } else { "items" };
+        let text = format!("{name} has {len} {unit}; at most {len_max} are allowed");
         return Err(Failure::new(too_long, text));
     }
     match (pointer.is_null(), len) {
         (_, 0) => Ok(&[]),
         (true, _) => Err(null(name)),
         // SAFETY: it is not NULL, and the caller's contract says the rest, see the module.
-        (false, _) => Ok(unsafe { slice::from_raw_parts(pointer.cast(), len) }),
+        (false, _) => Ok(unsafe { slice::from_raw_parts(pointer, len) }),
     }
 }
 
@@ -171,7 +267,7 @@ pub(crate) fn options(pointer: *const LockOptions) -> Result<LockOptions, Failur
     Ok(unsafe { known.assume_init() })
 }
 
-fn null(name: &str) -> Failure {
+pub(crate) fn null(name: &str) -> Failure {
     Failure::new(error::BAD_ARGUMENT, format!("{name} is NULL"))
 }
 
@@ -200,11 +296,21 @@ mod tests {
         let asserts = same_layout! {
             ErrorReport = "leasehold_error" { code applied holder retry_ms reserved text }
             LockOptions = "leasehold_options" {
-                size shared permits limit lock_delay_ms value value_len user
+                size shared permits limit lock_delay_ms value value_len user patient reentrant
+                release_requests own_ttl_ms min_hold_ms
+            }
+            Want = "leasehold_want" { key shared permits limit reserved }
+            GrantReport = "leasehold_grant" { token floor slots_len slots }
+            ClaimReport = "leasehold_claim" {
+                token label label_len value value_len since_unix_ms remaining_ms shared permits reserved
+            }
+            KeyReport = "leasehold_key" {
+                key key_len holders holders_len waiters waiters_len holders_total waiters_total limit
+                delays age_ms last_token last_code shard
             }
             EventReport = "leasehold_event" {
                 kind code source token user key key_len value value_len label label_len cursor
-                cursor_len shard reserved
+                cursor_len shard reserved within_ms partition
             }
         };
         let mut gcc = Command::new("gcc");

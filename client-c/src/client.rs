@@ -9,13 +9,13 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
-use leasehold::Guard;
 use leasehold::blocking::Worker;
 use leasehold::error::ErrorCode;
 
-use crate::border::{self, ErrorReport, Out};
+use crate::border::{self, ErrorReport, Out, Texts};
 use crate::error::{self, Failure};
 use crate::handle::{self, Handle, Kind, Object};
+use crate::hold::Owned;
 use crate::options::{self, Limit};
 use crate::queue::Events;
 use crate::{fork, panic};
@@ -23,6 +23,9 @@ use crate::{fork, panic};
 /// How long the thread goes on to give back what was not confirmed before `leasehold_close`
 /// returned.
 const LINGER: Duration = Duration::from_secs(1);
+
+/// More than there are settings.
+const SETTINGS_MAX: usize = 64;
 
 /// See the module.
 pub(crate) struct Client {
@@ -36,6 +39,13 @@ pub(crate) struct Client {
 }
 
 impl Client {
+    /// Returns the client of a handle, if calls may still use it.
+    pub(crate) fn usable(handle: Handle<Self>) -> Result<Arc<Self>, Failure> {
+        let client = handle::find(handle)?;
+        client.check()?;
+        Ok(client)
+    }
+
     /// Marks the client as broken, and ends its thread: nothing is renewed any more.
     pub(crate) fn fail(&self, panic: &str) {
         let _ = self.fault.set(panic.to_owned());
@@ -77,9 +87,20 @@ impl Client {
         limit: Limit,
         request: impl Future<Output = Result<(), leasehold::Error>> + Send + 'static,
     ) -> Result<(), Failure> {
+        match self.ask(limit, request) {
+            Err(failure) if failure.code == ErrorCode::DEADLINE && limit.is_zero() => Ok(()),
+            result => result,
+        }
+    }
+
+    /// Like `wait`, for a request with a result. If the limit passes first, that is dropped.
+    pub(crate) fn ask<T: Send + 'static>(
+        &self,
+        limit: Limit,
+        request: impl Future<Output = Result<T, leasehold::Error>> + Send + 'static,
+    ) -> Result<T, Failure> {
         match run(&self.worker, limit, request) {
             Ok(result) => result.map_err(|error| error::from_api(&error)),
-            Err(RecvTimeoutError::Timeout) if limit.is_zero() => Ok(()),
             Err(RecvTimeoutError::Timeout) => Err(Failure::of(ErrorCode::DEADLINE)),
             Err(RecvTimeoutError::Disconnected) => {
                 self.check().and(Err(Failure::of(error::LIBRARY_FAULT)))
@@ -192,9 +213,25 @@ extern "C" fn leasehold_open(
     client: *mut Handle<Client>,
     error: *mut ErrorReport,
 ) -> c_int {
+    leasehold_open_with(address, std::ptr::null(), 0, timeout_ms, client, error)
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn leasehold_open_with(
+    address: *const c_char,
+    settings: Texts,
+    count: usize,
+    timeout_ms: i64,
+    client: *mut Handle<Client>,
+    error: *mut ErrorReport,
+) -> c_int {
     border::call(error, || {
         let opened = Out::new(client, "client")?;
-        let config = options::address(border::text(address, "address")?)?;
+        let settings =
+            border::items(settings, count, "settings", (SETTINGS_MAX, error::BAD_ARGUMENT))?;
+        let settings = settings.iter().map(|setting| border::utf8(*setting, "a setting"));
+        let settings: Vec<&str> = settings.collect::<Result<_, _>>()?;
+        let config = options::address(border::text(address, "address")?, &settings)?;
         let limit = Limit::from_ms(timeout_ms, "timeout_ms")?;
         fork::prepare_for();
         panic::install_hook();
@@ -247,10 +284,11 @@ extern "C" fn leasehold_close(
 
 /// Ends an object of a client that is being closed, and wakes the threads that wait for it. Returns
 /// what it held.
-fn abandon(object: &Object) -> Option<Guard> {
+fn abandon(object: &Object) -> Option<Owned> {
     match object {
         Object::Lock(lock) => return lock.abandon(),
         Object::Watch(watch) => watch.stop(),
+        Object::Group(group) => group.leave(),
         Object::Client(_) | Object::Session(_) => {}
     }
     None
@@ -260,6 +298,7 @@ fn break_off(object: &Object) {
     match object {
         Object::Lock(lock) => lock.break_off(),
         Object::Watch(watch) => watch.break_off(),
+        Object::Group(group) => group.end(Err(Failure::of(error::LIBRARY_FAULT))),
         Object::Client(_) | Object::Session(_) => {}
     }
 }

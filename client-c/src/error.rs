@@ -10,6 +10,7 @@ use std::sync::OnceLock;
 use leasehold::LossCause;
 use leasehold::error::{ErrorClass, ErrorCode};
 use leasehold::lock::RiskCause;
+use leasehold::watch::EndReason;
 
 /// When to repeat a request that was refused for the moment.
 const RETRY_MS: i64 = 100;
@@ -36,6 +37,7 @@ codes! {
     EXPIRED = 610, "expired", "The lease ran out before a renewal was acknowledged.";
     SESSION_CLOSED = 611, "session_closed", "The session was closed.";
     RENEWAL_LATE = 612, "renewal_late", "No renewal was acknowledged for half of the TTL.";
+    GRACE_OVER = 613, "grace_over", "The partition was not released within its grace, and has moved.";
 }
 
 /// A call that failed.
@@ -93,6 +95,16 @@ pub(crate) fn of_loss(cause: LossCause) -> ErrorCode {
         LossCause::SessionClosed => SESSION_CLOSED,
         LossCause::ClientFailed => LIBRARY_FAULT,
         _ => EXPIRED,
+    }
+}
+
+/// The code of the end of somebody's hold; 0 if it was released.
+pub(crate) fn of_end(reason: &EndReason) -> u16 {
+    match reason {
+        EndReason::LeaseExpired => EXPIRED.0,
+        EndReason::SessionClosed => SESSION_CLOSED.0,
+        EndReason::Forced { .. } => ErrorCode::HOLD_FORCED.0,
+        _ => 0,
     }
 }
 

@@ -14,6 +14,9 @@ pub(crate) enum EventKind {
     AtRisk = 3,
     Safe = 4,
     Lost = 5,
+    ReleaseRequested = 6,
+    Partition = 7,
+    Left = 8,
     Leader = 10,
     NoLeader = 11,
     LeaderUnknown = 12,
@@ -38,7 +41,7 @@ impl Text {
         Self(text)
     }
 
-    fn parts(&self) -> (*const c_char, usize) {
+    pub(crate) fn parts(&self) -> (*const c_char, usize) {
         if self.0.is_empty() {
             (ptr::null(), 0)
         } else {
@@ -58,13 +61,26 @@ pub(crate) struct Event {
     pub(crate) value: Text,
     pub(crate) label: Text,
     pub(crate) cursor: Text,
+    pub(crate) within_ms: i64,
+    pub(crate) partition: u32,
 }
 
 impl Event {
     pub(crate) fn new(kind: EventKind) -> Self {
         let none = Text::default;
         let (key, value, label, cursor) = (none(), none(), none(), none());
-        Self { kind, code: 0, token: 0, shard: 0, key, value, label, cursor }
+        Self {
+            kind,
+            code: 0,
+            token: 0,
+            shard: 0,
+            key,
+            value,
+            label,
+            cursor,
+            within_ms: 0,
+            partition: 0,
+        }
     }
 
     /// The event as C sees it. It points into `self`.
@@ -89,6 +105,8 @@ impl Event {
             cursor_len,
             shard: self.shard,
             reserved: 0,
+            within_ms: self.within_ms,
+            partition: self.partition.into(),
         }
     }
 }

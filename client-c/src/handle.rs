@@ -12,6 +12,7 @@ use arc_swap::ArcSwapOption;
 
 use crate::client::Client;
 use crate::error::{self, Failure};
+use crate::group::Group;
 use crate::lock::Lock;
 use crate::session::Session;
 use crate::watch::Watch;
@@ -56,6 +57,7 @@ pub(crate) enum Object {
     Session(Arc<Session>),
     Lock(Arc<Lock>),
     Watch(Arc<Watch>),
+    Group(Arc<Group>),
 }
 
 impl Object {
@@ -65,6 +67,7 @@ impl Object {
             Self::Session(session) => &session.client,
             Self::Lock(lock) => &lock.client,
             Self::Watch(watch) => &watch.client,
+            Self::Group(group) => &group.client,
         }
     }
 }
@@ -98,6 +101,7 @@ kinds! {
     Session = 0x5, "session";
     Lock = 0x1, "lock";
     Watch = 0xa, "watch";
+    Group = 0x9, "group";
 }
 
 struct Entry {

@@ -12,16 +12,21 @@
 
 mod acquire;
 mod border;
+mod change;
 mod client;
 mod error;
 mod events;
 mod fork;
+mod group;
 mod handle;
+mod hold;
 mod lock;
 mod options;
 mod panic;
 mod queue;
+mod read;
 mod session;
+mod several;
 mod watch;
 
 use std::ffi::{CStr, c_char, c_int};

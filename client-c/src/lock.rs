@@ -4,25 +4,41 @@
 //! reports them as events unless a thread waits in `leasehold_await`. What the hot calls read
 //! (`hold`) is written once, at the grant, and needs no lock.
 
-use std::future::ready;
 use std::mem;
-use std::pin::Pin;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
-use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
+use leasehold::HoldState;
 use leasehold::error::ErrorCode;
-use leasehold::lock::{HoldMonitor, LockRequest};
-use leasehold::{Guard, HoldState, Token};
+use leasehold::group::PartitionMonitor;
+use leasehold::lock::{Handover, QueuePosition, QueuePositions, ReleaseRequests};
 use tokio::task::JoinHandle;
 
+use crate::border::LockOptions;
 use crate::client::Client;
 use crate::error::{self, Failure};
 use crate::events::{Event, EventKind, Text};
 use crate::handle::{self, Handle};
-use crate::options::Limit;
+use crate::hold::{BoxFuture, Hold, Owned, Pending};
+use crate::options::{self, Limit};
 use crate::queue::{Place, Source};
 
-type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+/// What the program wants to hear of a lock.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Interest {
+    pub(crate) user: usize,
+    pub(crate) release_requests: bool,
+    /// The outcome of the request is for the caller alone, and no event.
+    pub(crate) is_awaited: bool,
+}
+
+impl Interest {
+    pub(crate) fn of(options: &LockOptions, is_awaited: bool) -> Result<Self, Failure> {
+        let release_requests =
+            options::flag(options.release_requests, "options", "release_requests")?;
+        Ok(Self { user: options.user.expose_provenance(), release_requests, is_awaited })
+    }
+}
 
 /// See the module.
 pub(crate) struct Lock {
@@ -36,13 +52,6 @@ pub(crate) struct Lock {
     changed: Condvar,
 }
 
-/// What was granted. The library offers nothing that changes the token of a hold.
-pub(crate) struct Hold {
-    pub(crate) monitor: HoldMonitor,
-    pub(crate) token: Token,
-    pub(crate) floor: Token,
-}
-
 struct State {
     phase: Phase,
     /// Waits for the grant and its changes.
@@ -51,11 +60,13 @@ struct State {
     awaiting: usize,
     /// What the program was told last.
     told: Told,
+    /// The latest request to release each key, until it is reported.
+    asked: Vec<(String, Event)>,
 }
 
 enum Phase {
-    Waiting,
-    Held(Guard),
+    Waiting(Option<QueuePositions>),
+    Held(Owned),
     Failed(Failure),
     /// Released, withdrawn, or closed with its client.
     Over,
@@ -71,18 +82,16 @@ enum Told {
 }
 
 impl Lock {
-    /// Sends a request, makes its handle, and follows it. With `is_awaited` its outcome is for the
-    /// caller alone, and no event.
+    /// Makes the handle of a request, and follows it.
     pub(crate) fn new(
         client: &Arc<Client>,
         key: &[u8],
-        user: usize,
-        request: LockRequest,
-        is_awaited: bool,
+        interest: Interest,
+        pending: Pending,
     ) -> Result<Arc<Self>, Failure> {
-        let acquiring = send(request)?;
-        let awaiting = usize::from(is_awaited);
-        let state = State { phase: Phase::Waiting, task: None, awaiting, told: Told::Nothing };
+        let Interest { user, release_requests, is_awaited } = interest;
+        let (phase, awaiting) = (Phase::Waiting(pending.positions), usize::from(is_awaited));
+        let state = State { phase, task: None, awaiting, told: Told::Nothing, asked: Vec::new() };
         let lock = client.adopt(|id| Self {
             id,
             client: Arc::clone(client),
@@ -94,7 +103,8 @@ impl Lock {
             changed: Condvar::new(),
         })?;
         let mut state = lock.state();
-        state.task = Some(client.worker.runtime().spawn(follow(Arc::clone(&lock), acquiring)));
+        let following = follow(Arc::clone(&lock), pending.outcome, release_requests);
+        state.task = Some(client.worker.runtime().spawn(following));
         drop(state);
         Ok(lock)
     }
@@ -104,15 +114,50 @@ impl Lock {
         self.hold.get()
     }
 
-    /// Sends a new value, and returns what waits for the confirmation.
-    pub(crate) fn set_value(
+    /// Starts something that only a granted lock can do.
+    pub(crate) fn with_owned<T>(
         &self,
-        value: Vec<u8>,
-    ) -> Result<BoxFuture<Result<(), leasehold::Error>>, Failure> {
+        start: impl FnOnce(&Owned) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        self.client.check()?;
         match &self.state().phase {
-            Phase::Held(guard) => Ok(Box::pin(guard.set_value(value))),
-            _ => Err(Failure::new(ErrorCode::NOT_OWNER, "the lock is not granted")),
+            Phase::Held(owned) => start(owned),
+            _ => Err(not_granted()),
         }
+    }
+
+    /// Returns a read of the position in the queue; `None` if the request does not wait.
+    pub(crate) fn position(
+        &self,
+    ) -> Option<BoxFuture<Result<Option<QueuePosition>, leasehold::Error>>> {
+        let Phase::Waiting(Some(positions)) = &self.state().phase else { return None };
+        Some(Box::pin(positions.current()))
+    }
+
+    /// See `leasehold_hand_over`.
+    pub(crate) fn hand_over(self: &Arc<Self>) -> Result<Handover, Failure> {
+        self.with_owned(|owned| owned.one().map(drop))?;
+        let mut state = self.state();
+        let handed = match mem::replace(&mut state.phase, Phase::Over) {
+            Phase::Held(Owned::One(guard)) => {
+                guard.hand_over().map_err(|it| Phase::Held(Owned::One(it)))
+            }
+            other => Err(other),
+        };
+        let handover = handed.map_err(|phase| {
+            state.phase = phase;
+            match self.standing() {
+                (Told::Lost, code) => Failure::of(ErrorCode(code)),
+                _ => Failure::new(
+                    ErrorCode::BAD_COMBINATION,
+                    "only a lock with own_ttl_ms can be handed over",
+                ),
+            }
+        })?;
+        drop(state);
+        self.client.events.remove(&self.source());
+        let _ = handle::remove(Handle::<Self>::of(self.id));
+        Ok(handover)
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -128,7 +173,7 @@ impl Lock {
     }
 
     /// The client is being closed, and will give the hold back.
-    pub(crate) fn abandon(&self) -> Option<Guard> {
+    pub(crate) fn abandon(&self) -> Option<Owned> {
         let mut state = self.state();
         let phase = mem::replace(&mut state.phase, Phase::Over);
         if let Some(task) = state.task.take() {
@@ -136,13 +181,13 @@ impl Lock {
         }
         drop(state);
         self.changed.notify_all();
-        if let Phase::Held(guard) = phase { Some(guard) } else { None }
+        if let Phase::Held(owned) = phase { Some(owned) } else { None }
     }
 
     /// The client's thread has ended because of a fault.
     pub(crate) fn break_off(self: &Arc<Self>) {
         let mut state = self.state();
-        if matches!(state.phase, Phase::Waiting) {
+        if matches!(state.phase, Phase::Waiting(_)) {
             state.phase = Phase::Failed(Failure::of(error::LIBRARY_FAULT));
         }
         drop(state);
@@ -151,17 +196,16 @@ impl Lock {
     }
 
     /// Takes the outcome of the request. Returns false if nobody wants it any more.
-    fn settle(self: &Arc<Self>, outcome: Result<Guard, Failure>) -> bool {
+    fn settle(self: &Arc<Self>, outcome: Result<Owned, Failure>) -> bool {
         let mut state = self.state();
-        if !matches!(state.phase, Phase::Waiting) {
+        if !matches!(state.phase, Phase::Waiting(_)) {
             drop(state);
             return false; // and a guard that came is dropped, which gives the lock back
         }
         state.phase = match outcome {
-            Ok(guard) => {
-                let (monitor, token, floor) = (guard.monitor(), guard.token(), guard.floor());
-                let _ = self.hold.set(Hold { monitor, token, floor });
-                Phase::Held(guard)
+            Ok(owned) => {
+                let _ = self.hold.set(owned.hold());
+                Phase::Held(owned)
             }
             // After a fault that is the reason, whatever else went wrong.
             Err(failure) => Phase::Failed(self.client.check().err().unwrap_or(failure)),
@@ -183,25 +227,41 @@ impl Lock {
         }
         match hold.monitor.state() {
             HoldState::Lost(cause) => (Told::Lost, error::of_loss(cause).0),
+            _ if hold.partition.is_some() && hold.remaining().is_zero() => {
+                (Told::Lost, error::GRACE_OVER.0)
+            }
             HoldState::AtRisk { cause, .. } => (Told::AtRisk, error::of_risk(cause).0),
             _ => (Told::Held, 0),
         }
+    }
+
+    /// Notes a request to release a key within some time.
+    fn ask(self: &Arc<Self>, key: &str, within: Duration, event: Event) {
+        let event =
+            Event { key: Text::new(key.as_bytes()), within_ms: within.as_millis() as i64, ..event };
+        let mut state = self.state();
+        state.asked.retain(|(other, _)| other != key);
+        state.asked.push((key.to_owned(), event));
+        drop(state);
+        self.client.events.push(self.source());
     }
 
     /// What the program was not told yet.
     pub(crate) fn take_events(&self) -> Vec<Event> {
         let mut state = self.state();
         let mut events = Vec::new();
+        let partition = self.hold.get().and_then(|hold| Some(hold.partition.as_ref()?.0));
         match &state.phase {
             // Once: after that, the program may have freed what belongs to the request.
             Phase::Failed(failure) if state.told != Told::Lost => {
                 events.push((EventKind::Failed, failure.code.0));
                 state.told = Told::Lost;
             }
-            Phase::Waiting | Phase::Failed(_) | Phase::Over => return Vec::new(),
+            Phase::Waiting(_) | Phase::Failed(_) | Phase::Over => return Vec::new(),
             Phase::Held(_) => {
                 if state.told == Told::Nothing {
-                    events.push((EventKind::Granted, 0));
+                    events
+                        .push((partition.map_or(EventKind::Granted, |_| EventKind::Partition), 0));
                     state.told = Told::Held;
                 }
                 let (standing, code) = self.standing();
@@ -216,18 +276,21 @@ impl Lock {
                 }
             }
         }
+        let (mut asked, is_lost) = (mem::take(&mut state.asked), state.told == Told::Lost);
         drop(state);
-        let token = self.hold.get().map_or(0, |hold| hold.token.0);
+        asked.retain(|_| !is_lost);
+        let token = self.hold.get().map_or(0, |hold| hold.monitor.token().0);
         let event =
             |(kind, code)| Event { code, token, key: Text::new(&self.key), ..Event::new(kind) };
-        events.into_iter().map(event).collect()
+        let events = events.into_iter().map(event).chain(asked.into_iter().map(|(_, event)| event));
+        events.map(|event| Event { partition: partition.unwrap_or(0), ..event }).collect()
     }
 
     /// See `leasehold_await`.
     pub(crate) fn wait(self: &Arc<Self>, limit: Limit) -> Result<(), Failure> {
         let mut state = self.state();
         state.awaiting += 1;
-        let waits = |state: &mut State| matches!(state.phase, Phase::Waiting);
+        let waits = |state: &mut State| matches!(state.phase, Phase::Waiting(_));
         let mut state = match limit.0 {
             Some(limit) => {
                 let waited = self.changed.wait_timeout_while(state, limit, waits);
@@ -237,7 +300,7 @@ impl Lock {
         };
         state.awaiting -= 1;
         let failure = match &state.phase {
-            Phase::Waiting => return Err(Failure::of(error::PENDING)),
+            Phase::Waiting(_) => return Err(Failure::of(error::PENDING)),
             Phase::Over => {
                 let text = "another thread has released the lock meanwhile";
                 return Err(Failure::new(ErrorCode::CANCELLED, text));
@@ -273,10 +336,10 @@ impl Lock {
             return self.client.check();
         }
         match (phase, task) {
-            (Phase::Held(guard), _) if limit.is_zero() => drop(guard),
-            (Phase::Held(guard), _) => return self.client.wait_here(limit, guard.release()),
+            (Phase::Held(owned), _) if limit.is_zero() => drop(owned),
+            (Phase::Held(owned), _) => return self.client.wait_here(limit, owned.release()),
             (Phase::Failed(failure), _) => return Err(failure),
-            (Phase::Waiting, Some(task)) => {
+            (Phase::Waiting(_), Some(task)) => {
                 task.abort();
                 // When the task is gone, the request has been withdrawn.
                 return self.client.wait(limit, async {
@@ -284,29 +347,62 @@ impl Lock {
                     Ok::<(), leasehold::Error>(())
                 });
             }
-            (Phase::Waiting | Phase::Over, _) => {}
+            (Phase::Waiting(_) | Phase::Over, _) => {}
         }
         Ok(())
     }
 }
 
-/// Sends a request. What is refused at once, such as a key that is too long, is an error of the call.
-fn send(request: LockRequest) -> Result<BoxFuture<Result<Guard, leasehold::Error>>, Failure> {
-    let mut acquiring = request.begin();
-    match Pin::new(&mut acquiring).poll(&mut Context::from_waker(Waker::noop())) {
-        Poll::Pending => Ok(Box::pin(acquiring)),
-        Poll::Ready(Ok(guard)) => Ok(Box::pin(ready(Ok(guard)))),
-        Poll::Ready(Err(error)) => Err(error::from_api(&error)),
-    }
+fn not_granted() -> Failure {
+    Failure::new(ErrorCode::NOT_OWNER, "the lock is not granted")
 }
 
 /// Waits for the grant, and reports every change of the hold until it ends.
-async fn follow(lock: Arc<Lock>, acquiring: BoxFuture<Result<Guard, leasehold::Error>>) {
-    if !lock.settle(acquiring.await.map_err(|error| error::from_api(&error))) {
+async fn follow(
+    lock: Arc<Lock>,
+    outcome: BoxFuture<Result<Owned, leasehold::Error>>,
+    hears_requests: bool,
+) {
+    let outcome = outcome.await.map_err(|error| error::from_api(&error));
+    let requests = outcome.as_ref().ok().filter(|_| hears_requests).map(Owned::release_requests);
+    if !lock.settle(outcome) {
         return;
     }
-    let Some(mut changes) = lock.hold.get().map(|hold| hold.monitor.changes()) else { return };
+    let Some(hold) = lock.hold.get() else { return };
+    // These tasks end with the hold.
+    for (key, requests) in requests.unwrap_or_default() {
+        tokio::spawn(follow_requests(Arc::clone(&lock), key, requests));
+    }
+    if let Some((_, partition)) = &hold.partition {
+        tokio::spawn(follow_partition(Arc::clone(&lock), partition.clone()));
+    }
+    let mut changes = hold.monitor.changes();
     while changes.next().await.is_some() {
+        lock.client.events.push(lock.source());
+    }
+}
+
+async fn follow_requests(lock: Arc<Lock>, key: String, mut requests: ReleaseRequests) {
+    while let Some(Ok(request)) = requests.next().await {
+        let (label, value) = (Text::new(request.who.as_bytes()), Text::new(request.why.as_bytes()));
+        let token = requests.token().0;
+        lock.ask(
+            &key,
+            request.within,
+            Event { token, label, value, ..Event::new(EventKind::ReleaseRequested) },
+        );
+    }
+}
+
+async fn follow_partition(lock: Arc<Lock>, partition: PartitionMonitor) {
+    partition.stopping().await;
+    if !lock.is_over() {
+        let event =
+            Event { token: partition.hold().token().0, ..Event::new(EventKind::ReleaseRequested) };
+        lock.ask(&String::from_utf8_lossy(&lock.key), partition.remaining(), event);
+    }
+    partition.ended().await;
+    if !lock.is_over() {
         lock.client.events.push(lock.source());
     }
 }

@@ -41,11 +41,79 @@ impl Limit {
     }
 }
 
-/// Reads `HOST:PORT,HOST:PORT?name=value&name=value`.
-pub(crate) fn address(address: &[u8]) -> Result<Config, Failure> {
+/// Reads `HOST:PORT,HOST:PORT?name=value&name=value`, and further settings.
+pub(crate) fn address(address: &[u8], settings: &[&str]) -> Result<Config, Failure> {
     let address = std::str::from_utf8(address)
         .map_err(|_| Failure::new(error::BAD_ADDRESS, "it is not UTF-8"))?;
-    Config::new(address).map_err(|error| error::from_api(&error))
+    let config = Config::new(address).and_then(|it| it.with_options(settings.iter().copied()));
+    config.map_err(|error| error::from_api(&error))
+}
+
+/// How a key is to be held.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Wanted {
+    Exclusive,
+    Shared,
+    Permits(u32, u32),
+}
+
+impl Wanted {
+    /// `of` names the struct that has these fields.
+    pub(crate) fn read(shared: u32, permits: u32, limit: u32, of: &str) -> Result<Self, Failure> {
+        match (flag(shared, of, "shared")?, permits, limit) {
+            (false, 0, 0) => Ok(Self::Exclusive),
+            (true, 0, 0) => Ok(Self::Shared),
+            (false, ..) => Ok(Self::Permits(permits, limit)),
+            (true, ..) => {
+                let text = format!("{of}.shared does not go together with permits");
+                Err(Failure::new(ErrorCode::BAD_COMBINATION, text))
+            }
+        }
+    }
+}
+
+/// Reads a field that is 0 or 1.
+pub(crate) fn flag(value: u32, of: &str, name: &str) -> Result<bool, Failure> {
+    if value > 1 {
+        let text = format!("{of}.{name} is {value}; it must be 0 or 1");
+        return Err(Failure::new(error::BAD_ARGUMENT, text));
+    }
+    Ok(value == 1)
+}
+
+/// Reads a time whose upper limit the Rust library checks.
+pub(crate) fn time(ms: i64, name: &str, code: ErrorCode) -> Result<Duration, Failure> {
+    let time = u64::try_from(ms).map(Duration::from_millis);
+    time.map_err(|_| Failure::new(code, format!("{name} is {ms}; it must not be negative")))
+}
+
+impl LockOptions {
+    pub(crate) fn value(&self) -> Result<&[u8], Failure> {
+        let size = (VALUE_LEN_MAX, ErrorCode::VALUE_TOO_LARGE);
+        border::bytes(self.value, self.value_len, "options.value", size)
+    }
+
+    pub(crate) fn lock_delay(&self) -> Result<Duration, Failure> {
+        let ms = self.lock_delay_ms;
+        u64::try_from(ms).map(Duration::from_millis).map_err(|_| {
+            let text = format!("options.lock_delay_ms is {ms}; it must be 0 to 60,000");
+            Failure::new(ErrorCode::DELAY_OUT_OF_RANGE, text)
+        })
+    }
+
+    /// Returns whether a request for several keys is patient, and refuses what only one key can have.
+    pub(crate) fn check_for_several(&self) -> Result<bool, Failure> {
+        let modes = (self.shared, self.permits, self.limit, self.reentrant);
+        if modes != (0, 0, 0, 0)
+            || (self.own_ttl_ms, self.min_hold_ms) != (0, 0)
+            || self.patient > 1
+        {
+            let text = "with several keys, the options shared, permits, limit, reentrant, own_ttl_ms \
+                        and min_hold_ms must be 0, and patient 0 or 1";
+            return Err(Failure::new(ErrorCode::BAD_COMBINATION, text));
+        }
+        Ok(self.patient == 1)
+    }
 }
 
 /// Adds the options of a request, and how long it waits in the queue.
@@ -54,14 +122,7 @@ pub(crate) fn apply(
     options: &LockOptions,
     wait: Limit,
 ) -> Result<LockRequest, Failure> {
-    let LockOptions { shared, permits, limit, lock_delay_ms, value, value_len, .. } = *options;
-    let value = border::bytes(
-        value,
-        value_len,
-        "options.value",
-        (VALUE_LEN_MAX, ErrorCode::VALUE_TOO_LARGE),
-    )?;
-    request = request.value(value);
+    request = request.value(options.value()?);
     if let Some(wait) = wait.0 {
         request = request.wait(wait);
     }
@@ -74,22 +135,23 @@ pub(crate) fn apply(
             return Err(Failure::new(error::BAD_ARGUMENT, text));
         }
     };
-    request = match (shared, permits, limit) {
-        (0, 0, 0) => request,
-        (1, 0, 0) => request.shared(),
-        (0, ..) => request.permits(permits, limit),
-        (1, ..) => {
-            let text = "options.shared does not go together with permits";
+    request = match Wanted::read(options.shared, options.permits, options.limit, "options")? {
+        Wanted::Exclusive => request,
+        Wanted::Shared => request.shared(),
+        Wanted::Permits(permits, limit) => request.permits(permits, limit),
+    };
+    if flag(options.reentrant, "options", "reentrant")? {
+        request = request.reentrant();
+    }
+    let ttl = |ms, name| time(ms, name, ErrorCode::TTL_OUT_OF_RANGE);
+    request = match (options.own_ttl_ms, options.min_hold_ms) {
+        (0, 0) => request,
+        (ms, 0) => request.with_own_ttl(ttl(ms, "options.own_ttl_ms")?),
+        (0, ms) => request.min_hold(ttl(ms, "options.min_hold_ms")?),
+        _ => {
+            let text = "options.own_ttl_ms does not go together with min_hold_ms";
             return Err(Failure::new(ErrorCode::BAD_COMBINATION, text));
         }
-        _ => {
-            let text = format!("options.shared is {shared}; it must be 0 or 1");
-            return Err(Failure::new(error::BAD_ARGUMENT, text));
-        }
     };
-    let Ok(delay_ms) = u64::try_from(lock_delay_ms) else {
-        let text = format!("options.lock_delay_ms is {lock_delay_ms}; it must be 0 to 60,000");
-        return Err(Failure::new(ErrorCode::DELAY_OUT_OF_RANGE, text));
-    };
-    Ok(if delay_ms == 0 { request } else { request.lock_delay(Duration::from_millis(delay_ms)) })
+    Ok(request.lock_delay(options.lock_delay()?))
 }

@@ -18,6 +18,7 @@ use crate::client::Client;
 use crate::error::{self, Failure};
 use crate::events::{Event, EventKind};
 use crate::fork;
+use crate::group::Group;
 use crate::handle::{self, Handle};
 use crate::lock::Lock;
 use crate::options::Limit;
@@ -28,6 +29,7 @@ use crate::watch::Watch;
 pub(crate) enum Source {
     Lock(Arc<Lock>),
     Watch(Arc<Watch>),
+    Group(Arc<Group>),
 }
 
 /// Where a source stands in the queue; 0 for nowhere. Changed under the queue's lock only.
@@ -39,6 +41,7 @@ impl Source {
         match self {
             Self::Lock(lock) => &lock.place.0,
             Self::Watch(watch) => &watch.place.0,
+            Self::Group(group) => &group.place.0,
         }
     }
 
@@ -46,6 +49,7 @@ impl Source {
         match self {
             Self::Lock(lock) => lock.take_events(),
             Self::Watch(watch) => watch.take_events(),
+            Self::Group(group) => group.take_events(),
         }
     }
 
@@ -53,6 +57,7 @@ impl Source {
         match self {
             Self::Lock(lock) => event.report(lock.id, lock.user),
             Self::Watch(watch) => event.report(watch.id, watch.user),
+            Self::Group(group) => event.report(group.id, group.user),
         }
     }
 
@@ -61,6 +66,7 @@ impl Source {
         match self {
             Self::Lock(lock) => lock.is_over(),
             Self::Watch(watch) => watch.is_over(),
+            Self::Group(_) => false,
         }
     }
 }

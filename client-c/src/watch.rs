@@ -12,8 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use leasehold::election::{Observation, Observed};
 use leasehold::error::ErrorCode;
 use leasehold::watch::{
-    Cursor, EndReason, EventKind as Change, Watch as Items, WatchEvent, WatchFrom, WatchItem,
-    WatchTarget,
+    Cursor, EventKind as Change, Watch as Items, WatchEvent, WatchFrom, WatchItem, WatchTarget,
 };
 use leasehold_protocol::limits::CURSOR_LEN_MAX;
 use tokio::sync::Notify;
@@ -154,13 +153,7 @@ fn change(change: WatchEvent) -> Option<Event> {
         Change::Granted { key, token, .. } => (EventKind::Held, key, token, change.value, 0),
         Change::ValueChanged { key, token, value, .. } => (EventKind::Held, key, token, value, 0),
         Change::Ended { key, token, reason, .. } => {
-            let code = match reason {
-                EndReason::LeaseExpired => error::EXPIRED.0,
-                EndReason::SessionClosed => error::SESSION_CLOSED.0,
-                EndReason::Forced { .. } => ErrorCode::HOLD_FORCED.0,
-                _ => 0,
-            };
-            (EventKind::Ended, key, token, Vec::new(), code)
+            (EventKind::Ended, key, token, Vec::new(), error::of_end(&reason))
         }
         _ => return None,
     };
@@ -227,19 +220,46 @@ extern "C" fn leasehold_watch_prefix(
     border::call(error, || {
         let begun = Out::new(watch, "watch")?;
         let target = WatchTarget::prefix(border::text(prefix, "prefix")?);
-        let size = (CURSOR_LEN_MAX, ErrorCode::CURSOR_MALFORMED);
-        let from = match border::bytes(cursor, cursor_len, "cursor", size)? {
-            [] => WatchFrom::State,
-            cursor => WatchFrom::Cursor(
-                Cursor::from_bytes(cursor).map_err(|error| error::from_api(&error))?,
-            ),
-        };
-        let client = handle::find(client)?;
-        client.check()?;
-        let items = client.api.watch(target, from).map_err(|error| error::from_api(&error))?;
-        begun.write(start(&client, user, |watch| follow_keys(watch, items))?);
+        begun.write(watch_keys(client, target, (cursor, cursor_len), user)?);
         Ok(())
     })
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn leasehold_watch_key(
+    client: Handle<Client>,
+    key: *const c_char,
+    cursor: *const c_void,
+    cursor_len: usize,
+    user: *mut c_void,
+    watch: *mut Handle<Watch>,
+    error: *mut ErrorReport,
+) -> c_int {
+    border::call(error, || {
+        let begun = Out::new(watch, "watch")?;
+        let target = WatchTarget::key(border::text(key, "key")?);
+        begun.write(watch_keys(client, target, (cursor, cursor_len), user)?);
+        Ok(())
+    })
+}
+
+fn watch_keys(
+    client: Handle<Client>,
+    target: WatchTarget,
+    (cursor, cursor_len): (*const c_void, usize),
+    user: *mut c_void,
+) -> Result<Handle<Watch>, Failure> {
+    let size = (CURSOR_LEN_MAX, ErrorCode::CURSOR_MALFORMED);
+    let from = match border::bytes(cursor, cursor_len, "cursor", size)? {
+        [] => WatchFrom::State,
+        cursor => {
+            WatchFrom::Cursor(Cursor::from_bytes(cursor).map_err(|error| error::from_api(&error))?)
+        }
+    };
+    let client = handle::find(client)?;
+    client.check()?;
+    let items = client.api.watch(target, from).map_err(|error| error::from_api(&error))?;
+    start(&client, user, |watch| follow_keys(watch, items))
 }
 
 #[unsafe(no_mangle)]

@@ -95,7 +95,7 @@ packages() {
     package "$format" server leasehold-server usr/bin/leaseholdd usr/lib/systemd usr/share/leasehold
     package "$format" cli leasehold usr/bin/leasehold usr/share/{man,bash-completion,zsh,fish}
     package "$format" library "$3" "$lib/libleasehold.so.*"
-    package "$format" headers "$4" usr/include "$lib"/{libleasehold.so,libleasehold.a,pkgconfig}
+    package "$format" headers "$4" usr/include "$lib"/{libleasehold.so,libleasehold.a,pkgconfig,cmake}
 }
 
 build --profile shipped -p leasehold-server -p leasehold-cli --bins

@@ -11,29 +11,38 @@
 A lock is a lease: it is renewed in the background, and lost if this process, its machine or the
 network stops for too long. `async with` works too, and cancels the block when the lock is lost.
 
-All times are in seconds. Every object may be used by any thread. After a fork the parent keeps its
-locks, and the child opens a client of its own.
+All times are in seconds. Every object may be used by any thread, and under gevent by any
+greenlet. After a fork the parent keeps its locks, and the child opens a client of its own.
 """
 
-from ._client import Client, connect
+from ._client import Client, connect, connect_async
 from ._errors import Closed, Error, InvalidArgument, LockLost, TimedOut, Unavailable
+from ._group import Group, Partition
+from ._keys import Claim, Key
 from ._library import version
-from ._lock import Lock
+from ._lock import Lock, Position, ReleaseRequest
 from ._watch import Change, Leader, Stream
 
 __version__ = version()
 
 __all__ = [
     "Change",
+    "Claim",
     "Client",
     "Closed",
     "Error",
+    "Group",
     "InvalidArgument",
+    "Key",
     "Leader",
     "Lock",
     "LockLost",
+    "Partition",
+    "Position",
+    "ReleaseRequest",
     "Stream",
     "TimedOut",
     "Unavailable",
     "connect",
+    "connect_async",
 ]

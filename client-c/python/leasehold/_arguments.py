@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import threading
 
 from ._errors import InvalidArgument
 
@@ -47,3 +48,19 @@ def permits(count: int, limit: int) -> tuple[int, int]:
         allowed = f"count must be 1 to `of`, and `of` at most {_PERMITS_MAX}"
         raise InvalidArgument(f"{count} of {limit} permits: {allowed}", BAD_ARGUMENT)
     return count, limit
+
+
+def timeout(seconds: float | None) -> float | None:
+    """A time that Python itself waits for."""
+    if seconds is None:
+        return None
+    return min(milliseconds("timeout", seconds) / 1000, threading.TIMEOUT_MAX)
+
+
+def whole(name: str, number: int, least: int, most: int) -> int:
+    """A number that C would otherwise cut to its size."""
+    if isinstance(number, bool) or not isinstance(number, int):
+        raise TypeError(f"{name} must be int, not {type(number).__name__}")
+    if not least <= number <= most:
+        raise InvalidArgument(f"{name} is {number}; it must be {least} to {most}", BAD_ARGUMENT)
+    return number

@@ -1,54 +1,106 @@
-"""`Client`: a connection to a cluster, with one lease for all its locks."""
+"""`Client`: a connection to a cluster."""
 
 from __future__ import annotations
 
+import asyncio
 import atexit
+import builtins
 import contextlib
 import ctypes
+import functools
 import time
+from collections.abc import Callable, Sequence
+from concurrent.futures import Future
 from types import TracebackType
+from typing import Any
 
-from . import _arguments, _library, _waiting
+from . import _arguments, _keys, _library, _settings, _waiting
 from ._arguments import data, milliseconds, text
 from ._errors import Error
-from ._events import Dispatcher
-from ._lock import Lock
+from ._events import Dispatcher, Event
+from ._group import Group
+from ._keys import Key
+from ._library import FOREVER
+from ._lock import Lock, Notices, ReleaseRequest
+from ._sessions import Sessions
+from ._settings import File
 from ._watch import Change, Leader, Stream, change_of, leader_of
 
 # For how many seconds the end of the program waits for all clients that it has not closed.
 _EXIT_SECONDS = 2
+_PARTITIONS_MAX = 1024
+_NUMBER_MAX = 2**63 - 1
 
 _open: set[Client] = set()
 
 
-def connect(address: str, *, ttl: float = 10, timeout: float = 10) -> Client:
+def connect(
+    address: str | None = None,
+    *,
+    ttl: float = 10,
+    timeout: float = 10,
+    ca: File = None,
+    cert: File = None,
+    cert_key: File = None,
+    access_token_file: File = None,
+    cluster: str | None = None,
+    label: str | None = None,
+) -> Client:
     """Connects to a cluster and returns once a node has answered.
 
-    address: nodes as HOST:PORT, separated by commas; one that can be reached is enough. Options may
-        follow: `?cluster=NAME&label=WHO`
+    address: nodes as HOST:PORT, separated by commas; one that can be reached is enough. By default
+        LEASEHOLD_ENDPOINTS, or else 127.0.0.1:7400. Options may follow: `?cluster=NAME&label=WHO`
     ttl: how long locks stay taken after this process has died or is cut off, 1 to 600 seconds. A
         living process that is paused for longer loses its locks.
     timeout: for how many seconds to try
+    ca: encrypts connections; the file with the certificate of the cluster's CA
+    cert, cert_key: the files with this client's certificate and its key
+    access_token_file: the file with a token that identifies this client instead
+    cluster: name or id of the only cluster to use
+    label: what others see as the holder; by default PROGRAM@HOST:PROCESS-ID
 
-    In asyncio programs, call it as `await asyncio.to_thread(leasehold.connect, ...)`.
+    Unless the address names files, these default to the command line's variables: LEASEHOLD_CA,
+    LEASEHOLD_CERT, LEASEHOLD_CERT_KEY and LEASEHOLD_ACCESS_TOKEN_FILE. An empty string turns one
+    off. LEASEHOLD_CLUSTER applies to the nodes of LEASEHOLD_ENDPOINTS.
     """
-    arguments = text("address", address), milliseconds("ttl", ttl), milliseconds("timeout", timeout)
-    return _waiting.wait(lambda: Client(*arguments))
+    files = {"ca": ca, "cert": cert, "cert-key": cert_key, "access-token-file": access_token_file}
+    encoded, settings = _settings.resolve(address, {**files, "cluster": cluster, "label": label})
+    return Client(encoded, milliseconds("ttl", ttl), milliseconds("timeout", timeout), settings)
+
+
+async def connect_async(address: str | None = None, **options: Any) -> Client:
+    """Like `connect`, for asyncio: `async with await leasehold.connect_async() as client`."""
+    connecting = _waiting.start(lambda: connect(address, **options))
+    try:
+        return await asyncio.wrap_future(connecting)
+    except asyncio.CancelledError:
+        connecting.add_done_callback(_close_unwanted)
+        raise
+
+
+def _close_unwanted(connecting: Future[Client]) -> None:
+    if connecting.exception() is None:
+        connecting.result()._close(0)
 
 
 class Client:
-    """A connection to a cluster, from `connect`. Close it, or use it in a `with` block."""
+    """A connection to a cluster, from `connect`. Close it, or use it in a `with` block.
 
-    def __init__(self, address: bytes, ttl_ms: int, timeout_ms: int) -> None:
-        client, session = ctypes.c_uint64(), ctypes.c_uint64()
-        _library.open(address, timeout_ms, client)
+    Each method that waits for the cluster has a twin for asyncio, whose name ends in `_async`.
+    """
+
+    def __init__(
+        self, address: bytes, ttl_ms: int, timeout_ms: int, settings: Sequence[bytes] = ()
+    ) -> None:
+        client, array = ctypes.c_uint64(), (ctypes.c_char_p * len(settings))(*settings)
+        _waiting.wait(lambda: _library.open_with(address, array, len(array), timeout_ms, client))
         try:
-            _library.session_open(client, ttl_ms, session)
+            self._sessions = Sessions(client.value, ttl_ms)
             self._dispatcher = Dispatcher(client.value)
         except BaseException:
             _library.close(client, 0)
             raise
-        self._client, self._session = client.value, session.value
+        self._client, self._ttl_ms = client.value, ttl_ms
         _open.add(self)
 
     def lock(
@@ -60,6 +112,10 @@ class Client:
         shared: bool = False,
         value: str | bytes = b"",
         lock_delay: float = 0,
+        min_hold: float = 0,
+        on_risk: Callable[[Lock], object] | None = None,
+        on_lost: Callable[[Lock], object] | None = None,
+        on_release_request: Callable[[Lock, ReleaseRequest], object] | None = None,
     ) -> Lock:
         """A lock of a key, which has 1 to 512 bytes of UTF-8. Its `with` block waits for it.
 
@@ -71,15 +127,24 @@ class Client:
             if the cluster is still away at its end. Without `patient`, an outage raises Unavailable
             about 10 seconds after the call (with `wait`, after its end), or after the lease of a
             request in the queue has run out.
-        shared: any number of processes may hold the key at once, but nobody alone
+        shared: any number of processes, threads and tasks may hold the key at once, but nobody alone
         value: shown to those who look at the key, at most 4,096 bytes
         lock_delay: if the lock is lost, nobody gets it for this many seconds, at most 60: for
             resources that cannot check tokens
+        min_hold: keeps the key taken for this many seconds after the grant, 1 to 600, even if the
+            block ends sooner or the process dies: for jobs that must run once. It is the lock's TTL.
+        on_risk: called when the lock's renewal is overdue, or its end is decided
+        on_lost: called when the lock is lost
+        on_release_request: called when another client asks for the lock
 
-        The threads and tasks of a client get the key one after the other. So whoever asks for a key
-        that it holds already waits for itself.
+        Callbacks run in a thread of their own or, under asyncio, on the event loop.
+
+        The threads and tasks of a client get an exclusive lock one after the other. So whoever asks
+        for a key that it holds already waits for itself.
         """
-        return self._lock(key, wait, patient, value, lock_delay, shared=shared)
+        notices = Notices(on_risk, on_lost, on_release_request)
+        own = {"shared": bool(shared), "min_hold_ms": milliseconds("min_hold", min_hold)}
+        return self._lock(key, wait, patient, value, lock_delay, notices, **own)
 
     def permits(
         self,
@@ -91,14 +156,17 @@ class Client:
         patient: bool = False,
         value: str | bytes = b"",
         lock_delay: float = 0,
+        on_risk: Callable[[Lock], object] | None = None,
+        on_lost: Callable[[Lock], object] | None = None,
+        on_release_request: Callable[[Lock, ReleaseRequest], object] | None = None,
     ) -> Lock:
-        """A lock of a key, which has 1 to 512 bytes of UTF-8. The `with` block waits for it.
+        """`count` permits of a semaphore that has `of` of them. The `with` block waits for them.
 
-        A client has permits of a key only once: workers that share a semaphore need a client each.
-        The other arguments are those of `lock`.
+        Each thread and task counts as a holder. The other arguments are those of `lock`.
         """
         count, limit = _arguments.permits(count, of)
-        return self._lock(key, wait, patient, value, lock_delay, permits=count, limit=limit)
+        notices = Notices(on_risk, on_lost, on_release_request)
+        return self._lock(key, wait, patient, value, lock_delay, notices, permits=count, limit=limit)
 
     def lead(
         self,
@@ -107,37 +175,122 @@ class Client:
         *,
         wait: float | None = None,
         patient: bool = False,
+        on_risk: Callable[[Lock], object] | None = None,
+        on_lost: Callable[[Lock], object] | None = None,
+        on_release_request: Callable[[Lock, ReleaseRequest], object] | None = None,
     ) -> Lock:
         """A leadership: a lock whose `value`, such as an address, observers are told.
 
         The other arguments are those of `lock`. A standby should be `patient`.
         """
-        return self._lock(key, wait, patient, value, 0)
+        notices = Notices(on_risk, on_lost, on_release_request)
+        return self._lock(key, wait, patient, value, 0, notices)
 
-    def observe(self, key: str | bytes) -> Stream[Leader | None]:
+    def group(
+        self, name: str | bytes, partitions: int, *, grace: float = 0, lock_delay: float = 0
+    ) -> Group:
+        """A worker of a group whose 1 to 1,024 partitions are shared evenly. Call its `run`.
+
+        grace: for how many seconds work may go on after it was asked to stop, 0.1 to 600; by default
+            the client's `ttl`
+        lock_delay: as for `lock`
+
+        All workers must state the same number of partitions. A worker outlasts outages, and joins
+        again if its lease has ended.
+        """
+        count = _arguments.whole("partitions", partitions, 1, _PARTITIONS_MAX)
+        arguments = text("name", name), count, self._ttl_ms, milliseconds("grace", grace)
+        delay_ms = milliseconds("lock_delay", lock_delay)
+
+        def join(number: int, handle: ctypes.c_uint64) -> None:
+            size = ctypes.sizeof(_library.Options)
+            options = _library.Options(size=size, lock_delay_ms=delay_ms, user=number)
+            _library.join(self._client, *arguments, options, FOREVER, handle)
+
+        return Group(self._dispatcher, join)
+
+    def get(self, key: str | bytes, *, stale: bool = False) -> Key:
+        """Who holds a key, and who waits for it.
+
+        stale: read from any node, which may lag behind
+        """
+        return _waiting.wait(self._get(key, stale))[0]
+
+    async def get_async(self, key: str | bytes, *, stale: bool = False) -> Key:
+        """Like `get`."""
+        return (await _waiting.wait_async(self._get(key, stale)))[0]
+
+    def list(
+        self,
+        prefix: str | bytes = "",
+        *,
+        after: str | bytes = "",
+        limit: int | None = None,
+        stale: bool = False,
+    ) -> builtins.list[Key]:
+        """The keys with a prefix that are held or waited for, in byte order.
+
+        after, limit: only keys above this one, and at most so many
+        """
+        return _waiting.wait(self._list(prefix, after, limit, stale))
+
+    async def list_async(
+        self,
+        prefix: str | bytes = "",
+        *,
+        after: str | bytes = "",
+        limit: int | None = None,
+        stale: bool = False,
+    ) -> builtins.list[Key]:
+        """Like `list`."""
+        return await _waiting.wait_async(self._list(prefix, after, limit, stale))
+
+    def request_release(
+        self, key: str | bytes, token: int, reason: str = "", *, within: float = 10
+    ) -> None:
+        """Asks the holder with this token to release the key within so many seconds."""
+        _waiting.wait(self._request_release(key, token, reason, within))
+
+    async def request_release_async(
+        self, key: str | bytes, token: int, reason: str = "", *, within: float = 10
+    ) -> None:
+        """Like `request_release`."""
+        await _waiting.wait_async(self._request_release(key, token, reason, within))
+
+    def observe(
+        self, key: str | bytes, *, unknown: Any = None, timeout: float | None = None
+    ) -> Stream[Leader | None]:
         """Who leads an election, or holds a key: now, and at each change.
 
-        None while nobody leads, or while no node that can be reached knows who does. If changes
-        come fast, some are left out, but never the last.
+        None while nobody leads. If changes come fast, some are left out, but never the last.
+
+        unknown: what is reported while no node that can be reached knows who leads
+        timeout: TimedOut is raised if nothing is reported for so many seconds
         """
         encoded = text("key", key)
 
         def begin(_cursor: bytes, number: int, handle: ctypes.c_uint64) -> None:
             _library.observe(self._client, encoded, number, handle)
 
-        return Stream(self._dispatcher, begin, b"", leader_of)
+        def read(event: Event) -> Any:
+            return unknown if event.kind == _library.LEADER_UNKNOWN else leader_of(event)
 
-    def watch(self, prefix: str | bytes = "", *, cursor: bytes = b"") -> Stream[Change]:
+        return Stream(self._dispatcher, begin, b"", read, _arguments.timeout(timeout))
+
+    def watch(
+        self, prefix: str | bytes = "", *, cursor: bytes = b"", timeout: float | None = None
+    ) -> Stream[Change]:
         """Every grant and every end of a hold of the keys that begin with `prefix`.
 
         It begins with the present holders, or after the change that had this `cursor`.
+        `timeout` is that of `observe`.
         """
         encoded, start = text("prefix", prefix), data("cursor", cursor)
 
         def begin(cursor: bytes, number: int, handle: ctypes.c_uint64) -> None:
             _library.watch_prefix(self._client, encoded, cursor, len(cursor), number, handle)
 
-        return Stream(self._dispatcher, begin, start, change_of)
+        return Stream(self._dispatcher, begin, start, change_of, _arguments.timeout(timeout))
 
     def close(self, timeout: float = 5) -> None:
         """Gives back all locks, and waits until the cluster has confirmed that.
@@ -147,6 +300,17 @@ class Client:
         """
         limit = milliseconds("timeout", timeout)
         _waiting.wait(lambda: self._close(limit))
+        self._dispatcher.join()
+
+    async def close_async(self, timeout: float = 5) -> None:
+        """Like `close`."""
+        await _waiting.wait_async(lambda: self.close(timeout))
+
+    async def __aenter__(self) -> Client:
+        return self
+
+    async def __aexit__(self, *_exception: object) -> None:
+        await self.close_async()
 
     def __enter__(self) -> Client:
         return self
@@ -166,23 +330,40 @@ class Client:
         patient: bool,
         value: str | bytes,
         lock_delay: float,
-        shared: bool = False,
-        permits: int = 0,
-        limit: int = 0,
+        notices: Notices,
+        **further: int,
     ) -> Lock:
-        wait_ms = _library.FOREVER if wait is None else milliseconds("wait", wait)
+        wait_ms = FOREVER if wait is None else milliseconds("wait", wait)
         encoded = data("value", value)
         options = _library.Options(
             size=ctypes.sizeof(_library.Options),
-            shared=bool(shared),
-            permits=permits,
-            limit=limit,
             lock_delay_ms=milliseconds("lock_delay", lock_delay),
             value=encoded,
             value_len=len(encoded),
             patient=_library.PATIENT if patient else _library.OUTLASTS_PAUSES,
+            release_requests=notices.on_release_request is not None,
+            **further,
         )
-        return Lock(self._dispatcher, self._session, text("key", key), wait_ms, options)
+        return Lock(self._dispatcher, self._sessions, text("key", key), wait_ms, options, notices)
+
+    def _get(self, key: str | bytes, stale: bool) -> Callable[[], builtins.list[Key]]:
+        get = functools.partial(_library.get, self._client, text("key", key), bool(stale), FOREVER)
+        return lambda: _keys.collect(lambda handler: get(handler, None))
+
+    def _list(
+        self, prefix: str | bytes, after: str | bytes, limit: int | None, stale: bool
+    ) -> Callable[[], builtins.list[Key]]:
+        most = 0 if limit is None else _arguments.whole("limit", limit, 1, _NUMBER_MAX)
+        bounds = text("prefix", prefix), text("after", after), most
+        read = functools.partial(_library.list_keys, self._client, *bounds, bool(stale), FOREVER)
+        return lambda: _keys.collect(lambda handler: read(handler, None))
+
+    def _request_release(
+        self, key: str | bytes, token: int, reason: str, within: float
+    ) -> Callable[[], None]:
+        hold = text("key", key), _arguments.whole("token", token, 1, _NUMBER_MAX)
+        request = text("reason", reason), milliseconds("within", within)
+        return functools.partial(_library.request_release, self._client, *hold, *request, FOREVER)
 
     def _close(self, timeout_ms: int) -> None:
         _open.discard(self)
@@ -190,7 +371,6 @@ class Client:
         # the cluster does not answer.
         with contextlib.suppress(Error):
             _library.close(self._client, timeout_ms)
-        self._dispatcher.join()
 
 
 @atexit.register
@@ -198,3 +378,4 @@ def _close_all() -> None:
     end = time.monotonic() + _EXIT_SECONDS
     for client in list(_open):
         client._close(milliseconds("timeout", max(0, end - time.monotonic())))
+        client._dispatcher.join()

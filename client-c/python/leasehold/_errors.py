@@ -45,6 +45,10 @@ class Closed(Error):
     """The client was closed, or belongs to the parent of this process."""
 
 
+class Inherited(LockLost, Closed):
+    """The lock belongs to the parent of this process."""
+
+
 class InvalidArgument(Error, ValueError):
     """An argument is out of range; the text names it and the range."""
 
@@ -52,7 +56,7 @@ class InvalidArgument(Error, ValueError):
 # What the codes are called: `leasehold.h`.
 _CLASSES: list[tuple[type[Error], set[int]]] = [
     (TimedOut, {306, 307, 308, 317, 326}),
-    (LockLost, {300, 309, 320, 610, 611}),
+    (LockLost, {300, 309, 320, 610, 611, 613}),
     (Unavailable, {313, *range(400, 500)}),
     (Closed, {316, 602, 603}),
     (InvalidArgument, {600, 601, *range(200, 300)}),

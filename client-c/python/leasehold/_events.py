@@ -7,13 +7,13 @@ library calls back, and the event would be lost.
 from __future__ import annotations
 
 import asyncio
-import ctypes
 import itertools
+import os
 import threading
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from . import _library
+from . import _library, _waiting
 from ._errors import Error
 
 # The client is closed or broken; there are no further events.
@@ -33,6 +33,8 @@ class Event(NamedTuple):
     cursor: bytes = b""
     shard: int = 0
     error: Error | None = None
+    within_ms: int = 0
+    partition: int = 0
 
 
 Receiver = Callable[[Event], None]
@@ -65,6 +67,10 @@ class Dispatcher:
         self._numbers = itertools.count(1)
         self._receivers: dict[int, Receiver] = {}
         self._end: Event | None = None
+        self._process = os.getpid()
+        # Under gevent the thread is a greenlet, which must not wait inside the library. It waits for
+        # a copy of the descriptor, because closing the client closes the original.
+        self._descriptor = os.dup(_library.fd(client)) if _waiting.is_green() else None
         self._thread = threading.Thread(target=self._run, name="leasehold-events", daemon=True)
         self._thread.start()
 
@@ -82,14 +88,20 @@ class Dispatcher:
 
     def join(self) -> None:
         """Waits for the thread, which ends when the client has been closed."""
-        self._thread.join()
+        if self._process == os.getpid():
+            self._thread.join()
 
     def _run(self) -> None:
         handler = _library.Handler(self._receive)
         try:
-            while True:
+            while self._descriptor is None:
                 _library.dispatch(self._client, _library.FOREVER, handler, None)
+            while True:
+                _waiting.until_readable(self._descriptor)
+                _library.dispatch(self._client, 0, handler, None)
         except Error as error:
+            if self._descriptor is not None:
+                os.close(self._descriptor)
             self._end = Event(OVER, error.code, error=error)
             for receiver in list(self._receivers.values()):
                 receiver(self._end)
@@ -107,17 +119,15 @@ def _copy(report: _library.EventReport) -> Event:
         report.code,
         report.source,
         report.token,
-        _bytes(report.key, report.key_len),
-        _bytes(report.value, report.value_len),
-        _bytes(report.label, report.label_len),
-        _bytes(report.cursor, report.cursor_len),
+        _library.copy(report.key, report.key_len),
+        _library.copy(report.value, report.value_len),
+        _library.copy(report.label, report.label_len),
+        _library.copy(report.cursor, report.cursor_len),
         report.shard,
         _error_in(report),
+        report.within_ms,
+        report.partition,
     )
-
-
-def _bytes(start: int | None, length: int) -> bytes:
-    return b"" if start is None else ctypes.string_at(start, length)
 
 
 def _error_in(report: _library.EventReport) -> Error | None:

@@ -30,7 +30,8 @@ FOREVER = -1
 # Values of `Options.patient`.
 PATIENT, OUTLASTS_PAUSES = 1, 2
 
-GRANTED, FAILED, LOST = 1, 2, 5
+GRANTED, FAILED, AT_RISK, SAFE, LOST, RELEASE_REQUESTED = 1, 2, 3, 4, 5, 6
+PARTITION, LEFT = 7, 8
 LEADER, NO_LEADER, LEADER_UNKNOWN = 10, 11, 12
 RESET, COMPLETE, HELD, ENDED, STALE, FRESH = 20, 21, 22, 23, 24, 25
 WATCH_FAILED = 30
@@ -64,6 +65,10 @@ class Options(ctypes.Structure):
         ("value_len", c_size_t),
         ("user", c_size_t),
         ("patient", c_uint64),
+        ("reentrant", c_uint32),
+        ("release_requests", c_uint32),
+        ("own_ttl_ms", c_int64),
+        ("min_hold_ms", c_int64),
     ]
 
 
@@ -86,10 +91,62 @@ class EventReport(ctypes.Structure):
         ("cursor_len", c_size_t),
         ("shard", c_uint32),
         ("reserved", c_uint32),
+        ("within_ms", c_int64),
+        ("partition", c_uint64),
+    ]
+
+
+class GrantReport(ctypes.Structure):
+    """`leasehold_grant`"""
+
+    _fields_ = [
+        ("token", c_uint64),
+        ("floor", c_uint64),
+        ("slots_len", c_size_t),
+        ("slots", ctypes.c_uint16 * 1024),
+    ]
+
+
+class ClaimReport(ctypes.Structure):
+    """`leasehold_claim`"""
+
+    _fields_ = [
+        ("token", c_uint64),
+        ("label", c_void_p),
+        ("label_len", c_size_t),
+        ("value", c_void_p),
+        ("value_len", c_size_t),
+        ("since_unix_ms", c_int64),
+        ("remaining_ms", c_int64),
+        ("shared", c_uint32),
+        ("permits", c_uint32),
+        ("reserved", c_uint64 * 2),
+    ]
+
+
+class KeyReport(ctypes.Structure):
+    """`leasehold_key`"""
+
+    _fields_ = [
+        ("key", c_void_p),
+        ("key_len", c_size_t),
+        ("holders", POINTER(ClaimReport)),
+        ("holders_len", c_size_t),
+        ("waiters", POINTER(ClaimReport)),
+        ("waiters_len", c_size_t),
+        ("holders_total", c_uint32),
+        ("waiters_total", c_uint32),
+        ("limit", c_uint32),
+        ("delays", c_uint32),
+        ("age_ms", c_int64),
+        ("last_token", c_uint64),
+        ("last_code", c_int32),
+        ("shard", c_uint32),
     ]
 
 
 Handler = ctypes.CFUNCTYPE(None, POINTER(EventReport), c_void_p)
+KeyHandler = ctypes.CFUNCTYPE(None, POINTER(KeyReport), c_void_p)
 
 
 def _load() -> ctypes.CDLL:
@@ -131,22 +188,42 @@ def _error(report: ErrorReport) -> Error:
 
 _HANDLE, _RESULT = c_uint64, POINTER(c_uint64)
 
-open = _checked("open", c_char_p, c_int64, _RESULT)
+open_with = _checked("open_with", c_char_p, POINTER(c_char_p), c_size_t, c_int64, _RESULT)
 close = _checked("close", _HANDLE, c_int64)
 session_open = _checked("session_open", _HANDLE, c_int64, _RESULT)
+session_close = _checked("session_close", _HANDLE, c_int64)
 begin = _checked("begin", _HANDLE, c_char_p, c_int64, POINTER(Options), _RESULT)
 wait = _checked("await", _HANDLE, c_int64)
 release = _checked("release", _HANDLE, c_int64)
 set_value = _checked("set_value", _HANDLE, c_char_p, c_size_t, c_int64)
+position = _checked("position", _HANDLE, c_int64, POINTER(c_uint32), POINTER(c_uint32))
+grant_of = _checked("grant_of", _HANDLE, c_size_t, c_int64, POINTER(GrantReport))
+request_release = _checked(
+    "request_release", _HANDLE, c_char_p, c_uint64, c_char_p, c_int64, c_int64
+)
+get = _checked("get", _HANDLE, c_char_p, c_uint32, c_int64, KeyHandler, c_void_p)
+list_keys = _checked(
+    "list", _HANDLE, c_char_p, c_char_p, c_size_t, c_uint32, c_int64, KeyHandler, c_void_p
+)
+join = _checked(
+    "join", _HANDLE, c_char_p, c_uint32, c_int64, c_int64, POINTER(Options), c_int64, _RESULT
+)
+leave = _checked("leave", _HANDLE)
 observe = _checked("observe", _HANDLE, c_char_p, c_size_t, _RESULT)
 watch_prefix = _checked("watch_prefix", _HANDLE, c_char_p, c_char_p, c_size_t, c_size_t, _RESULT)
 watch_end = _checked("watch_end", _HANDLE)
 dispatch = _checked("dispatch", _HANDLE, c_int64, Handler, c_void_p)
 
 remaining_ns = _function("remaining_ns", c_int64, _HANDLE)
+fd = _function("fd", c_int, _HANDLE)
 floor = _function("floor", c_uint64, _HANDLE)
 _strerror = _function("strerror", c_char_p, c_int)
 _version = _function("version", c_char_p)
+
+
+def copy(start: int | None, length: int) -> bytes:
+    """Bytes that the library points to."""
+    return b"" if start is None else ctypes.string_at(start, length)
 
 
 def error_of(code: int) -> Error:

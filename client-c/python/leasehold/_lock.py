@@ -10,41 +10,77 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import ctypes
+import queue
 import threading
-from queue import SimpleQueue
+from collections.abc import Callable, Iterator
 from types import TracebackType
-from typing import Any
+from typing import Any, NamedTuple
 
 from . import _arguments, _library, _waiting
-from ._errors import Error, LockLost, Unavailable
+from ._errors import Error, Inherited, LockLost, Unavailable
 from ._events import OVER, Dispatcher, Event, Receiver, on_loop
+from ._sessions import Sessions
 
 # How long a release waits for the cluster's confirmation.
 _CONFIRMATION_MS = 5000
-_EXPIRED = 610
+_NOT_QUEUED, _BAD_HANDLE, _FORKED, _EXPIRED = 312, 602, 603, 610
+
+
+class Position(NamedTuple):
+    """Where a request waits."""
+
+    ahead: int
+    waiters: int  # in all
+
+
+class ReleaseRequest(NamedTuple):
+    """Another client's request to release a lock. Nothing enforces it."""
+
+    who: str
+    why: str
+    within: float  # seconds
+
+
+class Notices(NamedTuple):
+    """The callbacks of a lock; see `Client.lock`."""
+
+    on_risk: Callable[[Lock], object] | None = None
+    on_lost: Callable[[Lock], object] | None = None
+    on_release_request: Callable[[Lock, ReleaseRequest], object] | None = None
 
 
 class Lock:
     """A lock, from `Client.lock`, `Client.permits` or `Client.lead`. Use it in a `with` block.
 
+    key: its key
     token: the fencing token, which rises with each grant of the key. Pass it to what the lock
         protects: that must refuse tokens lower than the highest that it has seen.
     floor: for shared locks, what such a resource must remember instead of the token.
+    at_risk: whether it is still held, but its renewal is overdue or its end is decided
+
+    Each method that waits for the cluster has a twin for asyncio, whose name ends in `_async`.
     """
 
     def __init__(
         self,
         dispatcher: Dispatcher,
-        session: int,
+        sessions: Sessions,
         key: bytes,
         wait_ms: int,
         options: _library.Options,
+        notices: Notices,
     ) -> None:
+        self.key = key.decode(errors="replace")
         self.token = 0
         self.floor = 0
+        self.at_risk = False
         self._dispatcher = dispatcher
-        self._request = (session, key, wait_ms)
+        self._sessions = sessions
+        self._session = 0
+        self._key = key
+        self._wait_ms = wait_ms
         self._options = options
+        self._notices = notices
         self._handle = ctypes.c_uint64()
         self._in_use = threading.Lock()
         self._is_acquired = False
@@ -52,28 +88,49 @@ class Lock:
 
     def acquire(self) -> Lock:
         """Waits for the lock. Use `with` instead where you can: that also releases it."""
-        events: SimpleQueue[Event] = SimpleQueue()
-        self._occupy()
-        try:
-            self._begin(events.put)
-            self._take(events.get())
-            self._dispatcher.remove(self._options.user)
-        except BaseException:
-            self._withdraw()
-            raise
+        outcomes: queue.SimpleQueue[Event] = queue.SimpleQueue()
+
+        def receive(event: Event) -> None:
+            if event.kind in (_library.GRANTED, _library.FAILED, OVER):
+                outcomes.put(event)
+            self._notice(event, _in_thread)
+
+        with self._requesting():
+            self._begin(receive)
+            self._take(outcomes.get())
+        return self
+
+    async def acquire_async(self) -> Lock:
+        """Like `acquire`. Unlike in `async with`, the loss of the lock cancels nothing."""
+        loop = asyncio.get_running_loop()
+        outcome: asyncio.Future[Event] = loop.create_future()
+
+        def receive(event: Event) -> None:
+            if not outcome.done():
+                outcome.set_result(event)
+            elif event.source in (0, self._handle.value):
+                self._notice(event, loop.call_soon)
+                if self._block is not None and event.kind in (OVER, _library.LOST):
+                    self._block.cancel()
+
+        def ended() -> None:
+            if not self._is_acquired:
+                give_back(self._handle.value)
+
+        with self._requesting():
+            self._begin(on_loop(loop, receive, ended))
+            self._take(await outcome)
         return self
 
     def release(self) -> None:
         """Gives the lock back. Raises LockLost if it had been lost before."""
-        if not self._is_acquired:
-            raise RuntimeError("this Lock is not acquired")
-        handle = self._handle.value
-        try:
-            self._vacate()
+        with self._releasing() as handle:
             _waiting.wait(lambda: _release(handle))
-        except BaseException:
-            _give_back(handle)  # Ctrl-C may have come before the release began.
-            raise
+
+    async def release_async(self) -> None:
+        """Like `release`."""
+        with self._releasing() as handle:
+            await _waiting.wait_async(lambda: _release(handle))
 
     @property
     def remaining(self) -> float:
@@ -83,12 +140,31 @@ class Lock:
 
     def check(self) -> None:
         """Raises LockLost if the lock is lost. Costs a few microseconds."""
-        _check(self._handle.value)
+        check_handle(self._handle.value)
 
     def set_value(self, value: str | bytes) -> None:
         """Replaces the value that others see, at most 4,096 bytes."""
-        encoded, handle = _arguments.data("value", value), self._handle.value
-        _waiting.wait(lambda: _library.set_value(handle, encoded, len(encoded), _library.FOREVER))
+        _waiting.wait(lambda: self._set_value(value))
+
+    async def set_value_async(self, value: str | bytes) -> None:
+        """Like `set_value`."""
+        await _waiting.wait_async(lambda: self._set_value(value))
+
+    def slots(self) -> list[int]:
+        """Which of a semaphore's permits these are, from 0 on. A resource fences slot by slot."""
+        return _waiting.wait(self._slots)
+
+    async def slots_async(self) -> list[int]:
+        """Like `slots`."""
+        return await _waiting.wait_async(self._slots)
+
+    def position(self) -> Position | None:
+        """Where another thread or task waits for this Lock; None if it is not in the queue."""
+        return _waiting.wait(self._position)
+
+    async def position_async(self) -> Position | None:
+        """Like `position`."""
+        return await _waiting.wait_async(self._position)
 
     def __enter__(self) -> Lock:
         return self.acquire()
@@ -106,26 +182,7 @@ class Lock:
                 raise
 
     async def __aenter__(self) -> Lock:
-        loop = asyncio.get_running_loop()
-        outcome: asyncio.Future[Event] = loop.create_future()
-
-        def receive(event: Event) -> None:
-            if not outcome.done():
-                outcome.set_result(event)
-            elif self._block is not None and event.kind in (OVER, _library.LOST):
-                self._block.cancel()
-
-        def ended() -> None:
-            if not self._is_acquired:
-                _give_back(self._handle.value)
-
-        self._occupy()
-        try:
-            self._begin(on_loop(loop, receive, ended))
-            self._take(await outcome)
-        except BaseException:
-            self._withdraw()
-            raise
+        await self.acquire_async()
         self._block = _Block()
         return self
 
@@ -137,25 +194,77 @@ class Lock:
     ) -> None:
         block, self._block = self._block, None
         was_cancelled = block is not None and block.leave(error)
-        handle = self._handle.value
         try:
-            self._vacate()
-            await asyncio.wrap_future(_waiting.start(lambda: _release(handle)))
+            await self.release_async()
         except Error:
             if kind is None or was_cancelled:
                 raise
-        except BaseException:
-            _give_back(handle)  # There may have been no thread for the release.
-            raise
 
-    def _occupy(self) -> None:
+    def _set_value(self, value: str | bytes) -> None:
+        encoded = _arguments.data("value", value)
+        _library.set_value(self._handle, encoded, len(encoded), _library.FOREVER)
+
+    def _slots(self) -> list[int]:
+        grant = _library.GrantReport()
+        _library.grant_of(self._handle, 0, _library.FOREVER, grant)
+        return list(grant.slots[: grant.slots_len])
+
+    def _position(self) -> Position | None:
+        ahead, waiters = ctypes.c_uint32(), ctypes.c_uint32()
+        try:
+            _library.position(self._handle, _library.FOREVER, ahead, waiters)
+        except Error as error:
+            if error.code in (_NOT_QUEUED, _BAD_HANDLE):
+                return None
+            raise
+        return Position(ahead.value, waiters.value)
+
+    def _notice(self, event: Event, run: Callable[..., object]) -> None:
+        """Handles news of a held lock. `run` gets a callback and its arguments."""
+        on_risk, on_lost, on_release_request = self._notices
+        if event.kind in (_library.AT_RISK, _library.SAFE, _library.LOST):
+            self.at_risk = event.kind == _library.AT_RISK
+        if event.kind == _library.AT_RISK and on_risk is not None:
+            run(on_risk, self)
+        elif event.kind == _library.LOST and on_lost is not None:
+            run(on_lost, self)
+        elif event.kind == _library.RELEASE_REQUESTED and on_release_request is not None:
+            who, why = event.label.decode(errors="replace"), event.value.decode(errors="replace")
+            run(on_release_request, self, ReleaseRequest(who, why, event.within_ms / 1000))
+
+    @contextlib.contextmanager
+    def _requesting(self) -> Iterator[None]:
+        """If the block fails, gives back what was requested, whether or not it was granted."""
         if not self._in_use.acquire(blocking=False):
             raise RuntimeError("this Lock is in use; get another one from the client")
+        try:
+            yield
+        except BaseException:
+            give_back(self._handle.value)
+            self._return(self._vacate())
+            raise
+
+    @contextlib.contextmanager
+    def _releasing(self) -> Iterator[int]:
+        """Yields the handle that the block must release."""
+        if not self._is_acquired:
+            raise RuntimeError("this Lock is not acquired")
+        handle, session = self._handle.value, 0
+        try:
+            session = self._vacate()
+            yield handle
+        except BaseException:
+            give_back(handle)  # The release may not have begun: no thread, or Ctrl-C.
+            raise
+        finally:
+            self._return(session)
 
     def _begin(self, receiver: Receiver) -> None:
+        options = self._options
         self._handle.value = 0
-        self._options.user = self._dispatcher.add(receiver)
-        _library.begin(*self._request, self._options, self._handle)
+        options.user = self._dispatcher.add(receiver)
+        self._session = self._sessions.borrow(self._key, not (options.shared or options.permits))
+        _library.begin(self._session, self._key, self._wait_ms, options, self._handle)
 
     def _take(self, outcome: Event) -> None:
         """Reads the outcome of the request, and raises if it is not a lock that is held now."""
@@ -166,38 +275,50 @@ class Lock:
         self.floor = _library.floor(self._handle)
         self._is_acquired = True
 
-    def _withdraw(self) -> None:
-        """Gives back what was requested, whether or not it was granted."""
-        _give_back(self._handle.value)
-        self._vacate()
-
-    def _vacate(self) -> None:
-        """Makes this object free for another use."""
-        self._is_acquired = False
+    def _vacate(self) -> int:
+        """Makes this object free for another use, and returns its session, or 0."""
+        session, self._session = self._session, 0
+        self._is_acquired = self.at_risk = False
         self._dispatcher.remove(self._options.user)
         self._in_use.release()
+        return session
+
+    def _return(self, session: int) -> None:
+        if session:
+            self._sessions.give_back(self._key, session)
 
 
-def _check(handle: int) -> None:
+def _in_thread(callback: Callable[..., object], *arguments: object) -> None:
+    # No thread can be started while the program ends.
+    with contextlib.suppress(RuntimeError):
+        threading.Thread(target=callback, args=arguments, daemon=True).start()
+
+
+def check_handle(handle: int) -> None:
+    """Raises LockLost unless the lock is held."""
     if _library.remaining_ns(handle) > 0:
         return
     try:
         _library.wait(handle, 0)
     except Error as error:
-        raise LockLost(error.text, error.code) from None
+        raise _lost(error) from None
     raise _library.error_of(_EXPIRED)
 
 
-def _give_back(handle: int) -> None:
+def give_back(handle: int) -> None:
     """Releases without waiting, unless that was done before."""
     with contextlib.suppress(Error):
         _library.release(handle, 0)
 
 
+def _lost(error: Error) -> LockLost:
+    return (Inherited if error.code == _FORKED else LockLost)(error.text, error.code)
+
+
 def _release(handle: int) -> None:
     lost = None
     try:
-        _check(handle)
+        check_handle(handle)
     except LockLost as error:
         lost = error  # Says more than the release will.
     try:
@@ -205,7 +326,7 @@ def _release(handle: int) -> None:
     except Unavailable:
         pass  # The library keeps trying, and at worst the lease runs out.
     except Error as error:
-        lost = lost or LockLost(error.text, error.code)
+        lost = lost or _lost(error)
     if lost is not None:
         raise lost
 

@@ -1,12 +1,16 @@
-"""Lets Ctrl-C interrupt calls that wait inside the C library.
+"""Calls that wait inside the C library, made so that the program goes on meanwhile.
 
 Python handles signals on the main thread, and only while that runs Python code. So the main thread
-does not wait in C: another one does that for it.
+does not wait in C: another one does that for it. The same goes for the event loops of asyncio and
+gevent.
 """
 
 from __future__ import annotations
 
 import _thread
+import asyncio
+import importlib
+import sys
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
@@ -37,6 +41,8 @@ def start(
 
 def wait(call: Callable[[], Result]) -> Result:
     """Runs a call and waits for its result. If Ctrl-C ends the waiting, the call goes on."""
+    if is_green():
+        return _wait_green(call)
     if threading.current_thread() is threading.main_thread():
         # Unlike that of a future, its waiting can be interrupted at any moment.
         outcome: SimpleQueue[Future[Result]] = SimpleQueue()
@@ -46,3 +52,33 @@ def wait(call: Callable[[], Result]) -> Result:
             return call()
         return outcome.get().result()
     return call()
+
+
+async def wait_async(call: Callable[[], Result]) -> Result:
+    """Like `wait`. If the task is cancelled, the call goes on."""
+    return await asyncio.wrap_future(start(call))
+
+
+def is_green() -> bool:
+    """Whether gevent has replaced threads by greenlets."""
+    monkey = sys.modules.get("gevent.monkey")
+    return monkey is not None and bool(monkey.is_module_patched("threading"))
+
+
+def until_readable(descriptor: int) -> None:
+    """Lets other greenlets run until a descriptor can be read."""
+    importlib.import_module("gevent.socket").wait_read(descriptor)
+
+
+def _wait_green(call: Callable[[], Result]) -> Result:
+    def run() -> tuple[Any, Exception | None]:
+        try:
+            return call(), None
+        except Exception as error:  # gevent would print it.
+            return None, error
+
+    result: Result
+    result, error = importlib.import_module("gevent").get_hub().threadpool.apply(run)
+    if error is not None:
+        raise error
+    return result

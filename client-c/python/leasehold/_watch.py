@@ -6,19 +6,19 @@ import asyncio
 import contextlib
 import ctypes
 import os
+import queue
 from collections.abc import AsyncIterator, Callable, Iterator
-from queue import Empty, SimpleQueue
 from typing import Generic, NamedTuple, TypeVar
 
 from . import _library
-from ._errors import Closed, Error
+from ._errors import Closed, Error, TimedOut
 from ._events import Dispatcher, Event, on_loop
 
 # A loop that is this many events behind stops receiving, and continues where it stopped.
 _BACKLOG = 1000
 # Stands in a queue where that happened.
 _PAUSED = Event(-1)
-_FORKED = 603
+_TIMED_OUT, _FORKED = 317, 603
 
 
 class Leader(NamedTuple):
@@ -26,7 +26,7 @@ class Leader(NamedTuple):
 
     value: bytes  # what the leader has given for others to see, such as its address
     token: int
-    label: str  # of the leader's client; by default PROGRAM:PROCESS-ID
+    label: str  # of the leader's client; by default PROGRAM@HOST:PROCESS-ID
 
 
 class Change(NamedTuple):
@@ -85,8 +85,14 @@ class Stream(Generic[Item]):
     """What `Client.observe` and `Client.watch` return. Each loop over it begins a new watch."""
 
     def __init__(
-        self, dispatcher: Dispatcher, begin: Begin, cursor: bytes, read: Callable[[Event], Item]
+        self,
+        dispatcher: Dispatcher,
+        begin: Begin,
+        cursor: bytes,
+        read: Callable[[Event], Item],
+        timeout: float | None = None,
     ) -> None:
+        self._timeout = timeout
         self._dispatcher = dispatcher
         self._begin = begin
         self._cursor = cursor
@@ -99,7 +105,10 @@ class Stream(Generic[Item]):
             while True:
                 if os.getpid() != process:
                     raise Closed("this watch belongs to the parent process", _FORKED)
-                event = watch.events.get()
+                try:
+                    event = watch.events.get(timeout=self._timeout)
+                except queue.Empty:
+                    raise self._timed_out() from None
                 if watch.accept(event):
                     yield self._read(event)
         finally:
@@ -111,16 +120,20 @@ class Stream(Generic[Item]):
         watch = _Watch(self._dispatcher, self._begin, self._cursor, notify)
         try:
             while True:
-                try:
-                    event = watch.events.get_nowait()
-                except Empty:
+                while watch.events.empty():
                     arrived.clear()
-                    await arrived.wait()
-                    continue
+                    try:
+                        await asyncio.wait_for(arrived.wait(), self._timeout)
+                    except asyncio.TimeoutError:
+                        raise self._timed_out() from None
+                event = watch.events.get_nowait()
                 if watch.accept(event):
                     yield self._read(event)
         finally:
             watch.end()
+
+    def _timed_out(self) -> TimedOut:
+        return TimedOut(f"timed_out: nothing was reported for {self._timeout} seconds", _TIMED_OUT)
 
 
 class _Watch:
@@ -129,7 +142,7 @@ class _Watch:
     def __init__(
         self, dispatcher: Dispatcher, begin: Begin, cursor: bytes, notify: Callable[[], None]
     ) -> None:
-        self.events: SimpleQueue[Event] = SimpleQueue()
+        self.events: queue.SimpleQueue[Event] = queue.SimpleQueue()
         self._dispatcher = dispatcher
         self._begin = begin
         self._cursor = cursor

@@ -65,6 +65,7 @@ with client.lock("processes/fork") as lock:
     if child == 0:
         # The parent's objects say so instead of waiting for ever.
         fails(leasehold.LockLost, lock.check)
+        fails(leasehold.Closed, lock.check)
         fails(leasehold.Closed, client.lock("processes/fork").acquire)
         fails(leasehold.Closed, lambda: next(leaders))
         client.close()

@@ -19,13 +19,11 @@ const RECORD: &str = "tests/library/abi.txt";
 /// Codes that no call of the C library can return: of operators, of other requests, and those that
 /// the library handles itself.
 const NOT_FOR_C: &str = "
-    malformed frame_too_large bad_checksum unknown_kind handshake_expected auth_failed foreign_disk
-    proof_required unsupported_mode wrong_shard too_many_items internal_command no_such_node
-    duplicate_key page_of_other_query number_below_floor number_beyond_window
-    number_conflict not_queued already_begun upgrade_conflict hold_reentered not_in_use not_delayed
-    node_id_used member_change_under_way not_a_member last_voter too_many_members
-    member_change_over node_not_fresh no_majority_left node_unreachable resync node_removed
-    backup_gone label_too_long invalid_config
+    frame_too_large bad_checksum unknown_kind handshake_expected auth_failed foreign_disk
+    proof_required unsupported_mode internal_command no_such_node number_below_floor
+    number_beyond_window number_conflict already_begun not_in_use not_delayed node_id_used
+    member_change_under_way not_a_member last_voter too_many_members member_change_over
+    node_not_fresh no_majority_left node_unreachable resync node_removed backup_gone invalid_config
 ";
 
 fn header() -> String {
@@ -147,6 +145,11 @@ fn c_type(rust: &str) -> String {
         "c_char" => "char",
         "c_void" => "void",
         "i64" => "int64_t",
+        "u32" => "uint32_t",
+        "Texts" => "const char *const *",
+        "KeyHandler" => "leasehold_key_handler",
+        "Want" => "leasehold_want",
+        "GrantReport" => "leasehold_grant",
         "u64" => "uint64_t",
         "usize" => "size_t",
         "Handler" => "leasehold_handler",
@@ -222,9 +225,9 @@ fn nothing_that_older_programs_rely_on_has_changed() {
     }
     let now: BTreeSet<&str> = now.lines().collect();
     let recorded = fs::read_to_string(&record).expect("it is in the repository");
-    // These two structs may grow: the size of the first is a field of it, and the library makes the
-    // second.
-    let grows = ["leasehold_options ", "leasehold_event "];
+    // These structs may grow: the size of the first is a field of it, and the library makes the
+    // others.
+    let grows = ["leasehold_options ", "leasehold_event ", "leasehold_key "];
     let may_grow = |line: &&str| !grows.iter().any(|name| line.starts_with(name));
     let gone: Vec<&str> =
         recorded.lines().filter(may_grow).filter(|line| !now.contains(line)).collect();

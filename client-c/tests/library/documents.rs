@@ -40,6 +40,11 @@ fn c_programs_in_documents_run() {
 }
 
 #[test]
+fn cpp_programs_in_documents_run() {
+    run_all("cpp", |file| command(&build(file, Build::CppStatic)));
+}
+
+#[test]
 fn python_programs_in_documents_run() {
     if !is_installed("python3") {
         return;

@@ -5,6 +5,7 @@ mod abi;
 mod compat;
 mod documents;
 mod gateway;
+mod groups;
 mod programs;
 mod python;
 mod strangers;

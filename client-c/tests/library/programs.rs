@@ -2,7 +2,7 @@
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::PathBuf;
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 
 use leasehold_harness::cluster::{Cluster, Place, Spec};
 use leasehold_harness::network::{self, Host};
@@ -10,8 +10,8 @@ use leasehold_harness::process::{Process, beside_others};
 use rustix::process::Signal;
 
 use crate::support::{
-    Build, PATIENCE, build, command, is_installed, package_dir, pkg_config, run, run_to_end,
-    work_dir,
+    Build, PATIENCE, build, command, is_installed, lib_dir, package_dir, pkg_config, run,
+    run_to_end, work_dir,
 };
 
 fn source(name: &str) -> PathBuf {
@@ -35,7 +35,7 @@ fn run_all(build_as: Build, names: &[&str]) {
 
 #[test]
 fn c_programs_use_the_shared_library() {
-    run_all(Build::CShared, &["use", "misuse", "threads", "fork", "fault", "fence"]);
+    run_all(Build::CShared, &["use", "more", "misuse", "threads", "fork", "fault", "fence"]);
 }
 
 #[test]
@@ -48,7 +48,26 @@ fn cpp_programs_use_the_static_library() {
     if !is_installed("g++") {
         return;
     }
-    run_all(Build::CppStatic, &["use", "misuse", "threads", "fork", "fault", "fence"]);
+    run_all(Build::CppStatic, &["use", "more", "misuse", "threads", "fork", "fault", "fence"]);
+}
+
+#[test]
+fn cpp_programs_find_the_classes_with_cmake() {
+    if !is_installed("g++") || !is_installed("cmake") {
+        return;
+    }
+    let built = work_dir().join("cmake");
+    let mut cmake = Command::new("cmake");
+    cmake.env("CMAKE_PREFIX_PATH", lib_dir().join("..")).env_remove("MAKEFLAGS");
+    run(cmake.arg("-S").arg(package_dir().join("tests/cmake")).arg("-B").arg(&built));
+    run(Command::new("cmake").env_remove("MAKEFLAGS").arg("--build").arg(&built));
+    let _slot = beside_others();
+    let cluster = cluster();
+    for name in ["shared", "static"] {
+        let mut program = Command::new(built.join(name));
+        program.arg(cluster.endpoint_list());
+        run_to_end(program);
+    }
 }
 
 #[test]
@@ -57,7 +76,8 @@ fn memory_is_used_correctly() {
         return;
     }
     // After a fault the library keeps what it can no longer trust, so `fault` is not among these.
-    let programs = ["use", "misuse", "threads"].map(|name| build(&source(name), Build::CShared));
+    let programs =
+        ["use", "more", "misuse", "threads"].map(|name| build(&source(name), Build::CShared));
     let _slot = beside_others();
     let cluster = cluster();
     for program in programs {

@@ -9,7 +9,7 @@ use leasehold_harness::cluster::{Cluster, Spec};
 use leasehold_harness::process::{beside_others, binary};
 use leasehold_harness::skip;
 
-use crate::support::{is_installed, package_dir, run, run_to_end, work_dir};
+use crate::support::{command, is_installed, package_dir, run, run_to_end, work_dir};
 
 /// Installs the package as its README says, and returns the interpreter that has it.
 fn interpreter() -> Option<PathBuf> {
@@ -56,4 +56,57 @@ fn python_programs_use_the_package() {
         command.env("LEASEHOLD_NODE_PIDS", nodes.join(","));
         run_to_end(command);
     }
+}
+
+/// Returns a command for Debian's interpreter, which finds the package in the repository.
+fn system_python() -> Command {
+    let mut python = command(Path::new("/usr/bin/python3"));
+    python.arg("-B").env("PYTHONPATH", package_dir().join("python"));
+    python
+}
+
+#[test]
+fn python_programs_run_under_gevent() {
+    if !system_python().args(["-c", "import gevent"]).output().is_ok_and(|it| it.status.success()) {
+        return skip::missing("Python's module gevent (python3-gevent in Debian)");
+    }
+    let _slot = beside_others();
+    let cluster = Cluster::start(Spec::default()).expect("it starts");
+    for order in ["early", "late"] {
+        let mut python = system_python();
+        python.arg(package_dir().join("python/tests/with_gevent.py")).arg(order);
+        python.env("LEASEHOLD_ENDPOINTS", cluster.endpoint_list());
+        run_to_end(python);
+    }
+}
+
+#[test]
+fn python_programs_find_a_secure_cluster_by_variables_or_arguments() {
+    const PROGRAM: &str = r#"
+import os, pathlib, shutil, sys, leasehold
+def lock(*address, **files):
+    with leasehold.connect(*address, **files) as client, client.lock("k") as lock:
+        assert client.get("k").holders[0].token == lock.token
+lock()
+address = os.environ.pop("LEASEHOLD_ENDPOINTS")
+lock(address)
+try:
+    lock(address, ca="", cert="", cert_key="")
+    sys.exit("an empty argument turns the variable off")
+except leasehold.Error as error:
+    assert error.code == 120, error
+files = {name: os.environ.pop("LEASEHOLD_" + name.upper()) for name in ("ca", "cert", "cert_key")}
+files["ca"] = shutil.copy(files["ca"], pathlib.Path(sys.argv[1], "r&d ca.pem"))
+lock(address, **files)
+"#;
+    if !is_installed("python3") {
+        return;
+    }
+    let _slot = beside_others();
+    let cluster = Cluster::start(Spec::default().secure().expect("keys")).expect("it starts");
+    let command_line = cluster.command_line().expect("it is built");
+    let mut python = system_python();
+    python.envs(command_line.get_envs().filter_map(|(name, value)| Some((name, value?))));
+    python.args(["-c", PROGRAM]).arg(cluster.path());
+    run_to_end(python);
 }

@@ -1,0 +1,122 @@
+//! What stands behind a lock's handle: a request, and then a hold of one of three kinds.
+
+use std::future::ready;
+use std::pin::Pin;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use leasehold::error::ErrorCode;
+use leasehold::group::{Partition, PartitionMonitor};
+use leasehold::lock::{HoldMonitor, MultiGuard, QueuePositions, ReleaseRequests};
+use leasehold::{Error, Guard};
+
+use crate::error::{self, Failure};
+
+pub(crate) type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+
+/// A request that is under way.
+pub(crate) struct Pending {
+    pub(crate) outcome: BoxFuture<Result<Owned, Error>>,
+    pub(crate) positions: Option<QueuePositions>,
+}
+
+impl Pending {
+    /// Takes a request that was sent. What is refused at once, such as a key that is too long, is an
+    /// error of the call.
+    pub(crate) fn sent<T>(
+        positions: QueuePositions,
+        mut request: impl Future<Output = Result<T, Error>> + Send + Unpin + 'static,
+        own: fn(T) -> Owned,
+    ) -> Result<Self, Failure>
+    where
+        T: 'static,
+    {
+        match Pin::new(&mut request).poll(&mut Context::from_waker(Waker::noop())) {
+            Poll::Pending => {
+                let outcome = Box::pin(async move { request.await.map(own) });
+                Ok(Self { outcome, positions: Some(positions) })
+            }
+            Poll::Ready(Ok(granted)) => Ok(Self::granted(own(granted))),
+            Poll::Ready(Err(error)) => Err(error::from_api(&error)),
+        }
+    }
+
+    pub(crate) fn granted(owned: Owned) -> Self {
+        Self { outcome: Box::pin(ready(Ok(owned))), positions: None }
+    }
+}
+
+/// What was granted. Dropping it gives that back.
+pub(crate) enum Owned {
+    One(Guard),
+    Several(MultiGuard),
+    Partition(Partition),
+}
+
+impl Owned {
+    /// Returns the guard, for what only a lock of one key can do.
+    pub(crate) fn one(&self) -> Result<&Guard, Failure> {
+        let Self::One(guard) = self else {
+            let text = "this is not possible for a partition or a lock of several keys";
+            return Err(Failure::new(ErrorCode::BAD_COMBINATION, text));
+        };
+        Ok(guard)
+    }
+
+    pub(crate) fn hold(&self) -> Hold {
+        match self {
+            Self::One(guard) => Hold { monitor: guard.monitor(), partition: None },
+            Self::Several(guard) => Hold { monitor: guard.monitor(), partition: None },
+            Self::Partition(partition) => {
+                let monitor = partition.monitor();
+                Hold {
+                    monitor: monitor.hold().clone(),
+                    partition: Some((partition.number(), monitor)),
+                }
+            }
+        }
+    }
+
+    /// Returns each key with the requests to release it.
+    pub(crate) fn release_requests(&self) -> Vec<(String, ReleaseRequests)> {
+        // A watch is refused only if the client has failed, which loses the lock.
+        match self {
+            Self::One(guard) => {
+                Vec::from_iter(guard.release_requests().map(|it| (guard.key().to_owned(), it)))
+            }
+            Self::Several(guard) => {
+                let keys = guard.holds().into_iter().map(|(key, _)| key.to_owned());
+                keys.zip(guard.release_requests().unwrap_or_default()).collect()
+            }
+            Self::Partition(_) => Vec::new(),
+        }
+    }
+
+    /// Needs no runtime. A partition is released in the background.
+    pub(crate) async fn release(self) -> Result<(), Error> {
+        match self {
+            Self::One(guard) => guard.release().await,
+            Self::Several(guard) => guard.release().await,
+            Self::Partition(partition) if partition.remaining().is_zero() => {
+                Err(Error::new(ErrorCode::NOT_OWNER, "the partition had been lost before"))
+            }
+            Self::Partition(_) => Ok(()),
+        }
+    }
+}
+
+/// What the hot calls read. It takes no lock.
+pub(crate) struct Hold {
+    pub(crate) monitor: HoldMonitor,
+    /// With its number.
+    pub(crate) partition: Option<(u32, PartitionMonitor)>,
+}
+
+impl Hold {
+    pub(crate) fn remaining(&self) -> Duration {
+        match &self.partition {
+            Some((_, partition)) => partition.remaining(),
+            None => self.monitor.remaining(),
+        }
+    }
+}

@@ -1,0 +1,129 @@
+//! The calls for locks of several keys.
+
+use std::ffi::c_int;
+use std::sync::Arc;
+use std::time::Duration;
+
+use leasehold::error::ErrorCode;
+use leasehold_protocol::limits::{LEASE_CLAIMS_MAX, WANTS_MAX};
+
+use crate::acquire::{discard, granted};
+use crate::border::{self, ErrorReport, LockOptions, Out, Texts, Want};
+use crate::error::Failure;
+use crate::handle::{self, Handle};
+use crate::hold::{Owned, Pending};
+use crate::lock::{Interest, Lock};
+use crate::options::{Limit, Wanted};
+use crate::session::Session;
+
+/// See `leasehold_begin_all`.
+fn begin_all(
+    session: Handle<Session>,
+    (wants, count): (*const Want, usize),
+    wait_ms: i64,
+    options: *const LockOptions,
+    is_awaited: bool,
+) -> Result<Arc<Lock>, Failure> {
+    let wants = border::items(wants, count, "wants", (WANTS_MAX, ErrorCode::TOO_MANY_ITEMS))?;
+    let (wait, options) = (Limit::from_ms(wait_ms, "wait_ms")?, border::options(options)?);
+    let session = handle::find(session)?;
+    session.client.check()?;
+    let (mut request, mut first) = (session.api.lock_all::<&str>([]), None);
+    for want in wants {
+        let key = border::text(want.key, "want.key")?;
+        first.get_or_insert(key);
+        request = match Wanted::read(want.shared, want.permits, want.limit, "want")? {
+            Wanted::Exclusive => request.and_exclusive(key),
+            Wanted::Shared => request.and_shared(key),
+            Wanted::Permits(permits, limit) => request.and_permits(key, permits, limit),
+        };
+    }
+    if options.check_for_several()? {
+        request = request.patient();
+    }
+    if let Some(wait) = wait.0 {
+        request = request.wait(wait);
+    }
+    let interest = Interest::of(&options, is_awaited)?;
+    let mut request = request.value(options.value()?).lock_delay(options.lock_delay()?).begin();
+    let pending = Pending::sent(request.queue_positions(Duration::ZERO), request, Owned::Several)?;
+    Lock::new(&session.client, first.unwrap_or_default(), interest, pending)
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn leasehold_acquire_all(
+    session: Handle<Session>,
+    wants: *const Want,
+    count: usize,
+    wait_ms: i64,
+    options: *const LockOptions,
+    lock: *mut Handle<Lock>,
+    error: *mut ErrorReport,
+) -> c_int {
+    border::call(error, || {
+        let acquired = Out::new(lock, "lock")?;
+        let lock = begin_all(session, (wants, count), wait_ms, options, true)?;
+        acquired.write(granted(&lock, Limit(None))?);
+        Ok(())
+    })
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn leasehold_begin_all(
+    session: Handle<Session>,
+    wants: *const Want,
+    count: usize,
+    wait_ms: i64,
+    options: *const LockOptions,
+    lock: *mut Handle<Lock>,
+    error: *mut ErrorReport,
+) -> c_int {
+    border::call(error, || {
+        let begun = Out::new(lock, "lock")?;
+        begun.write(Handle::of(begin_all(session, (wants, count), wait_ms, options, false)?.id));
+        Ok(())
+    })
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn leasehold_acquire_each(
+    session: Handle<Session>,
+    keys: Texts,
+    count: usize,
+    wait_ms: i64,
+    options: *const LockOptions,
+    locks: *mut Handle<Lock>,
+    error: *mut ErrorReport,
+) -> c_int {
+    border::call(error, || {
+        let acquired = Out::new(locks, "locks")?;
+        let keys =
+            border::items(keys, count, "keys", (LEASE_CLAIMS_MAX, ErrorCode::TOO_MANY_ITEMS))?;
+        let keys: Vec<&[u8]> =
+            keys.iter().map(|key| border::text(*key, "a key")).collect::<Result<_, _>>()?;
+        let (wait, options) = (Limit::from_ms(wait_ms, "wait_ms")?, border::options(options)?);
+        let (session, interest) = (handle::find(session)?, Interest::of(&options, true)?);
+        session.client.check()?;
+        let mut request = session.api.lock_each(keys.iter().copied());
+        if options.check_for_several()? {
+            request = request.patient();
+        }
+        if let Some(wait) = wait.0 {
+            request = request.wait(wait);
+        }
+        let request = request.value(options.value()?).lock_delay(options.lock_delay()?);
+        let mut guards = session.client.ask(Limit(None), request.into_future())?;
+        guards
+            .sort_by_cached_key(|guard| keys.iter().position(|key| *key == guard.key().as_bytes()));
+        let mut made = Vec::new();
+        let handles = keys.iter().zip(guards).map(|(key, guard)| {
+            let lock =
+                Lock::new(&session.client, key, interest, Pending::granted(Owned::One(guard)))?;
+            made.push(Arc::clone(&lock));
+            granted(&lock, Limit(None))
+        });
+        let handles: Result<Vec<_>, _> = handles.collect();
+        acquired.write_all(&handles.inspect_err(|_| made.iter().for_each(|lock| discard(lock)))?);
+        Ok(())
+    })
+}
