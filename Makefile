@@ -28,7 +28,7 @@ EXTERNAL := network::tests:: syscalls::tests:: disk::a_full_ install:: python cp
 	memory_is_used_correctly the_manual_is_right a_program_loses_nothing like_flock:: containers::
 
 .PHONY: help build install install-programs demo dev test test-all test-epoll test-slow test-system \
-	test-external upgrade previous-release lint verify fix bench release peers compare costs torture sim mutants \
+	test-external upgrade previous-release lint verify fix bench release peers compare costs takeover torture sim mutants \
 	hostile s3 docs clean dist test-dist
 
 help: ## Lists the targets.
@@ -145,6 +145,12 @@ compare: release ## Runs Leasehold beside them, and updates docs/BENCHMARKS.md u
 
 costs: release ## Counts system calls, allocations and bytes per operation, and checks their limits.
 	target/release/bench costs
+
+takeover: release ## Measures the take-over by the C example under `leasehold guard`.
+	$(MAKE) -C client-c build PROFILE=capi
+	$(CC) -O2 -DTTL_MS=15000 -Iclient-c/include -o target/release/bench-gateway \
+		client-c/examples/gateway.c target/capi/libleasehold_c.a -lpthread -ldl -lm
+	target/release/bench takeover $(ARGS)
 
 torture: build ## Runs clusters under faults on a private network for T=15m, from SEED; needs root, ip and nft.
 	target/debug/torture --time $(T) $(if $(SEED),--seed $(SEED))

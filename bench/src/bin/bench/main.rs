@@ -6,6 +6,7 @@
 mod compare;
 mod failover;
 mod loads;
+mod moves;
 
 use std::fmt::{Display, Write as _};
 use std::io;
@@ -21,7 +22,8 @@ use leasehold_bench::failover::{Case, Storm};
 use leasehold_bench::growth::{Growth, holders};
 use leasehold_bench::load::{Client, Mode, Outcome};
 use leasehold_bench::page::Place;
-use leasehold_bench::{probe, watching};
+use leasehold_bench::stats::Summary;
+use leasehold_bench::{groups, probe, watching};
 use leasehold_check::history::History;
 use leasehold_check::{self as check, Needs, Verdict};
 use leasehold_harness::cluster::Spec;
@@ -208,6 +210,21 @@ enum Command {
         #[arg(long)]
         tls: bool,
     },
+    /// Measure the time from `kill -9` of a program under `leasehold guard` to its standby's lock.
+    Takeover {
+        /// Number of kills.
+        #[arg(long, default_value_t = 200, value_parser = value_parser!(u32).range(1..))]
+        rounds: u32,
+    },
+    /// Measure how partitions move when workers join, leave and crash.
+    Groups {
+        /// Number of joins and leaves.
+        #[arg(long, default_value_t = 25, value_parser = value_parser!(u32).range(1..))]
+        rounds: u32,
+    },
+    /// Be the worker that `groups` kills.
+    #[command(hide = true)]
+    Worker { endpoints: String },
     /// Kill the leader of many clients, which all turn to the other nodes. Exits with 1 if a session is
     /// lost, or if there is more than one election.
     Storm {
@@ -234,6 +251,8 @@ struct Report {
     /// Latencies while a follower's host is silent.
     silent_follower: Vec<leasehold_bench::failover::Beside>,
     storm: Option<Storm>,
+    takeover: Option<Summary>,
+    groups: Option<groups::Outcome>,
     watch: Vec<watching::Outcome>,
     missed_goals: Vec<String>,
     /// The tables, for the page.
@@ -277,7 +296,10 @@ fn measure_and_write(cli: &Cli, report: &mut Report) -> io::Result<()> {
 fn measure(cli: &Cli, report: &mut Report) -> io::Result<()> {
     let measures = !matches!(
         cli.command,
-        Command::Check { .. } | Command::ProbeNode(_) | Command::Hold { .. }
+        Command::Check { .. }
+            | Command::ProbeNode(_)
+            | Command::Hold { .. }
+            | Command::Worker { .. }
     );
     if cfg!(debug_assertions) && measures {
         println!("WARNING: this is a debug build; its figures mean nothing");
@@ -306,6 +328,9 @@ fn measure(cli: &Cli, report: &mut Report) -> io::Result<()> {
             }
             Ok(())
         }
+        Command::Takeover { rounds } => moves::run_takeover(spec(cli, false)?, rounds, report),
+        Command::Groups { rounds } => moves::run_groups(spec(cli, false)?, rounds, report),
+        Command::Worker { ref endpoints } => groups::work_until_killed(endpoints),
         Command::Storm { clients, tls } => failover::run_storm(spec(cli, tls)?, clients, report),
         Command::Watch { rate, watchers, matched, seconds, tls } => {
             let plan = watching::Plan {
