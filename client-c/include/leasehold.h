@@ -360,8 +360,8 @@ int leasehold_renew(leasehold_lock lock, int64_t timeout_ms, leasehold_error *er
 int leasehold_hand_over(leasehold_lock lock, char *text, size_t size, leasehold_error *error);
 
 /* Continues a lock from such a text. `user` comes back in its events. A failure does not release
- * the lock. Errors: LEASEHOLD_LEASE_LOST if it has ended; LEASEHOLD_MALFORMED;
- * LEASEHOLD_WRONG_CLUSTER. */
+ * the lock, unless the process has run out of handles or the client is being closed. Errors:
+ * LEASEHOLD_LEASE_LOST if it has ended; LEASEHOLD_MALFORMED; LEASEHOLD_WRONG_CLUSTER. */
 int leasehold_take_over(leasehold_client client, const char *text, void *user, int64_t timeout_ms,
                         leasehold_lock *lock, leasehold_error *error);
 

@@ -61,7 +61,8 @@ def connect(
 
     Unless the address names files, these default to the command line's variables: LEASEHOLD_CA,
     LEASEHOLD_CERT, LEASEHOLD_CERT_KEY and LEASEHOLD_ACCESS_TOKEN_FILE. An empty string turns one
-    off. LEASEHOLD_CLUSTER applies to the nodes of LEASEHOLD_ENDPOINTS.
+    off. The last three are left out if one of them is given, or `ca` for other nodes than those of
+    LEASEHOLD_ENDPOINTS. LEASEHOLD_CLUSTER applies to the nodes of LEASEHOLD_ENDPOINTS.
     """
     files = {"ca": ca, "cert": cert, "cert-key": cert_key, "access-token-file": access_token_file}
     encoded, settings = _settings.resolve(address, {**files, "cluster": cluster, "label": label})

@@ -29,8 +29,10 @@ def resolve(address: str | None, given: dict[str, File]) -> tuple[bytes, list[by
         inherited.add("cluster")
     if in_address.isdisjoint(_FILES):
         inherited.add("ca")
-        # A node refuses a client with two identities.
-        if all(given[name] is None for name in _IDENTITY):
+        # A node refuses a client with two identities, and another CA may mean another cluster.
+        if all(given[name] is None for name in _IDENTITY) and (
+            given["ca"] is None or address in (None, own)
+        ):
             inherited.update(_IDENTITY)
     settings = []
     for name, value in given.items():

@@ -25,7 +25,7 @@ const HELP: &str = "Each command finds in its environment:
   LEASEHOLD_TOKEN        fencing token, for everything that the command writes
 
 A command gets TERM when its partition moves. If it ends unasked, it starts again after a second.
-On TERM or INT, the worker hands its partitions over and exits.
+On TERM or INT, or if a command exits with 126 or 127, the worker hands its partitions over and exits.
 
 On each machine:
   leasehold group run orders --partitions 16 -- ./consume.sh";
@@ -137,7 +137,7 @@ async fn serve(
 
 /// Fails if another start of the command would be of no use.
 async fn run_one(commands: Rc<Commands>, partition: Partition, json: bool) -> Result<(), CliError> {
-    let (exit, number) = (commands.run(&partition).await?, partition.number());
+    let (exit, number) = (commands.run(&partition, json).await?, partition.number());
     let text = match exit {
         CANNOT_RUN | NOT_FOUND if !partition.is_stopping() => {
             let text = format!("partition {number}: the command cannot be run");

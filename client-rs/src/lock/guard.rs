@@ -156,19 +156,21 @@ impl Guard {
     /// The slots of a semaphore that this hold's permits took, numbered from 0. What the semaphore
     /// protects is fenced slot by slot, by the highest token seen of each. Asks the cluster.
     pub fn slots(&self) -> impl Future<Output = Result<Vec<u32>, Error>> + Send + use<> {
-        let held = self.held_keys();
+        let held = self.held_keys(1);
         async move { Ok(slots_of(&held.await?[0].slots)) }
     }
 
     /// Asks the cluster for each key of this hold.
     pub(super) fn held_keys(
         &self,
+        count: usize,
     ) -> impl Future<Output = Result<Vec<HeldKey>, Error>> + Send + use<> {
         let (client, op) = (Arc::clone(&self.client), self.op);
         async move {
             match client.claim(op).await? {
-                Claimed::Holds(held) => Ok(vec![held]),
-                Claimed::HoldsAll(all) if !all.is_empty() => Ok(all),
+                Claimed::Holds(held) if count == 1 => Ok(vec![held]),
+                // If one key was forced free, the answer has only the others.
+                Claimed::HoldsAll(all) if all.len() == count => Ok(all),
                 _ => Err(Error::new(ErrorCode::NOT_OWNER, "the hold has ended")),
             }
         }

@@ -176,13 +176,13 @@ impl MultiGuard {
 
     /// The slots of each key in the order of the request, see `Guard::slots`; a lock has none.
     pub fn slots(&self) -> impl Future<Output = Result<Vec<Vec<u32>>, Error>> + Send + use<> {
-        let held = self.guard.held_keys();
+        let held = self.guard.held_keys(self.keys.len());
         async move { Ok(held.await?.iter().map(|held| slots_of(&held.slots)).collect()) }
     }
 
     /// The floor of each key in the order of the request, see `Guard::floor`. Asks the cluster.
     pub fn floors(&self) -> impl Future<Output = Result<Vec<Token>, Error>> + Send + use<> {
-        let held = self.guard.held_keys();
+        let held = self.guard.held_keys(self.keys.len());
         async move { Ok(held.await?.iter().map(|held| held.floor).collect()) }
     }
 

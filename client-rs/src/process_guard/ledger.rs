@@ -64,6 +64,8 @@ impl Ledger {
             match self.socket.try_recv(&mut self.buffer) {
                 // An empty message has the same length as the end.
                 Ok(0) if ready.is_read_closed() => return Ok(()),
+                // Only the runtime can find out which it was.
+                Ok(0) => tokio::task::yield_now().await,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 len => self.record(len?),
             }
@@ -150,5 +152,19 @@ async fn abandon(
             Err(Error::new(failure.code, "a node of the cluster is older than version 0.2.0"))
         }
         Err(failure) => Err(failure.into()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_end_is_seen_right_after_a_last_report() {
+        let (mut ledger, theirs, _) = Ledger::open().unwrap();
+        rustix::io::write(&theirs, b"report").unwrap();
+        ledger.socket.readable().await.unwrap();
+        drop(theirs);
+        ledger.collect().await.unwrap();
     }
 }

@@ -22,7 +22,7 @@ use super::clock::Moment;
 use super::keeper::parse;
 use super::link::{self, Input};
 use super::runner::{Instruction, Start};
-use super::supervisor::{LOOK_AGAIN, kill_lead, sleep};
+use super::supervisor::{LOOK_AGAIN, kill_lead, note_out_of_reach, out_of_reach, sleep};
 use super::{Launch, RUNNER, Word};
 
 /// Runs one command for each partition.
@@ -58,7 +58,7 @@ impl Commands {
 
     /// Runs the command for as long as the partition is owned. Returns its exit code, or `LOST` if it
     /// had to be ended.
-    pub(crate) async fn run(&self, partition: &Partition) -> Result<u8, CliError> {
+    pub(crate) async fn run(&self, partition: &Partition, json: bool) -> Result<u8, CliError> {
         let (ours, theirs) = UnixStream::pair().map_err(CliError::Io)?;
         let (words, mut output) = link::split(ours).map_err(CliError::Io)?;
         let runner = link::spawn(link::itself(RUNNER, &[theirs.as_fd()]).stdin(Stdio::null()))?;
@@ -67,13 +67,16 @@ impl Commands {
         // A runner that has gone is found out by its closed output.
         let _ = output.write_all(line(&self.start(partition)).as_bytes()).await;
         match self.follow(partition, words, &output).await {
-            Some(Word::Ended { exit, .. }) => Ok(exit),
+            Some(Word::Ended { exit, out_of_reach }) => {
+                note_out_of_reach(json, &out_of_reach);
+                Ok(exit)
+            }
             Some(Word::Failed { error, .. }) => {
                 let text = error["message"].as_str().unwrap_or_default().to_owned();
                 Err(CliError::Command { code: FAILED, text })
             }
             _ => {
-                self.kill(runner).await;
+                note_out_of_reach(json, &self.kill(runner).await);
                 Ok(LOST)
             }
         }
@@ -126,9 +129,14 @@ impl Commands {
         }
     }
 
-    async fn kill(&self, runner: Pid) {
+    /// Returns the processes that are out of reach.
+    async fn kill(&self, runner: Pid) -> Vec<i32> {
         self.tree.borrow_mut().forget(runner);
-        while self.tree.borrow().kill(|_| true).iter().any(Member::is_in_reach) {
+        loop {
+            let rest = self.tree.borrow().kill(|_| true);
+            if !rest.iter().any(Member::is_in_reach) {
+                return out_of_reach(&rest);
+            }
             sleep(LOOK_AGAIN).await;
             self.reap();
         }

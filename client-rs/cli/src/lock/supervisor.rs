@@ -68,6 +68,14 @@ pub(super) fn out_of_reach(members: &[Member]) -> Vec<i32> {
     members.map(|member| member.pid.as_raw_pid()).collect()
 }
 
+pub(super) fn note_out_of_reach(json: bool, pids: &[i32]) {
+    if !pids.is_empty() {
+        let list = pids.iter().map(i32::to_string).collect::<Vec<_>>().join(" ");
+        let text = format!("not permitted to end these processes, which go on: {list}");
+        note(json, &json!({ "event": "out_of_reach", "pids": pids }), &text);
+    }
+}
+
 /// The keeper as the supervisor sees it.
 struct Keeper {
     /// `None` once it is reaped.
@@ -272,7 +280,7 @@ impl Running {
                 if self.exit.is_none() {
                     self.note_ending(Ending::Forced);
                 }
-                self.note_out_of_reach(&out_of_reach);
+                note_out_of_reach(self.json, &out_of_reach);
                 return self.exit.unwrap_or(LOST);
             }
             let is_term_due = left <= term_at
@@ -313,7 +321,7 @@ impl Running {
         let out_of_reach = self.keeper.kill_tree().await;
         let text = "the keeper has ended; the lock is not renewed any more: the command gets KILL";
         note(self.json, &json!({ "event": "keeper_gone", "message": text }), text);
-        self.note_out_of_reach(&out_of_reach);
+        note_out_of_reach(self.json, &out_of_reach);
         LOST
     }
 
@@ -337,14 +345,6 @@ impl Running {
         };
         let object = json!({ "event": "ending", "signal": name, "message": why });
         note(self.json, &object, &format!("{why}: the command gets {name}"));
-    }
-
-    fn note_out_of_reach(&self, pids: &[i32]) {
-        if !pids.is_empty() {
-            let list = pids.iter().map(i32::to_string).collect::<Vec<_>>().join(" ");
-            let text = format!("not permitted to end these processes, which go on: {list}");
-            note(self.json, &json!({ "event": "out_of_reach", "pids": pids }), &text);
-        }
     }
 
     /// Returns the exit code once the tree has ended.
@@ -376,7 +376,7 @@ impl Running {
                 note(self.json, &json!({ "event": "continued", "message": text }), text);
             }
             Word::Ended { exit, out_of_reach } => {
-                self.note_out_of_reach(&out_of_reach);
+                note_out_of_reach(self.json, &out_of_reach);
                 return Some(if self.ending == Ending::No { exit } else { LOST });
             }
             _ => {}
