@@ -3,7 +3,7 @@
 //! Each worker has a client of its own. A partition is without an owner from the end of one worker's
 //! work to the start of the next one's.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::io;
 use std::process::{Command, Stdio};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -93,8 +93,8 @@ pub fn work_until_killed(endpoints: &str) -> io::Result<()> {
 /// What the workers of this process do.
 #[derive(Default)]
 struct Board {
-    owners: HashMap<u32, usize>,
-    stopped_ns: HashMap<u32, u64>,
+    owners: BTreeMap<u32, usize>,
+    stopped_ns: BTreeMap<u32, u64>,
     gaps: Latencies,
     starts: usize,
     changed_ns: u64,

@@ -52,14 +52,15 @@ fn report(
     context: *mut c_void,
 ) {
     let (info, mut texts) = (&read.info, Pinned::default());
-    let holders = Vec::from_iter(info.holders.iter().map(|holder| ClaimReport {
+    let holders = info.holders.iter().map(|holder| ClaimReport {
         token: holder.token.0,
         since_unix_ms: holder.since_ms as i64,
         remaining_ms: holder.remaining_ms.map_or(-1, i64::from),
         ..texts.claim(&holder.label, &holder.value, holder.mode)
-    }));
-    let waiters =
-        Vec::from_iter(info.waiters.iter().map(|it| texts.claim(&it.label, &[], it.mode)));
+    });
+    let holders: Vec<_> = holders.collect();
+    let waiters: Vec<_> =
+        info.waiters.iter().map(|it| texts.claim(&it.label, &[], it.mode)).collect();
     let first = |all: &[ClaimReport]| all.first().map_or(ptr::null(), |_| all.as_ptr());
     let (key, key_len) = texts.add(info.key.as_bytes());
     let report = KeyReport {

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import os
-from typing import Optional, Union
+from typing import Union
 
 from ._arguments import text
 
 # `X | Y` cannot be evaluated before Python 3.10.
-File = Optional[Union[str, "os.PathLike[str]"]]
+File = Union[str, "os.PathLike[str]", None]
 
 _DEFAULT_ADDRESS = "127.0.0.1:7400"
 _IDENTITY = ("cert", "cert-key", "access-token-file")

@@ -25,7 +25,7 @@ class Threads(unittest.TestCase):
             return group, thread
 
         first, second = start("a"), start("b")
-        eventually("they share", lambda: sorted(list(owners.values())) == list("aaabbb"))
+        eventually("they share", lambda: sorted(owners.copy().values()) == list("aaabbb"))
         with self.assertRaisesRegex(leasehold.Error, "has 6 partitions, but this worker states 7"):
             client.group("groups/threads", 7).run(print)
         for (group, thread), rest in ((first, "bbbbbb"), (second, "")):

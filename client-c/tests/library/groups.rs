@@ -68,11 +68,12 @@ type Store = Arc<Mutex<Vec<Partition>>>;
 fn serve(mut stream: &TcpStream, worker: usize, store: &Store) -> io::Result<()> {
     for line in BufReader::new(stream).lines() {
         let line = line?;
-        let (verb, numbers) = line.split_once(' ').unwrap();
-        let numbers: Vec<u64> = numbers.split(' ').map(|it| it.parse().unwrap()).collect();
-        let partition = usize::try_from(numbers[0]).unwrap();
+        let (verb, numbers) = line.split_once(' ').expect("a verb");
+        let numbers: Vec<u64> =
+            numbers.split(' ').map(|it| it.parse().expect("a number")).collect();
+        let partition = usize::try_from(numbers[0]).expect("small");
         let answer =
-            store.lock().unwrap()[partition].answer(worker, verb, numbers[1], &numbers[2..]);
+            store.lock().expect("sound")[partition].answer(worker, verb, numbers[1], &numbers[2..]);
         stream.write_all(answer.as_bytes())?;
     }
     Ok(())
@@ -81,7 +82,7 @@ fn serve(mut stream: &TcpStream, worker: usize, store: &Store) -> io::Result<()>
 /// For each worker, the number of partitions in which it has stored the last record after `since`.
 fn shares(store: &Store, since: u64) -> Vec<usize> {
     let mut shares = BTreeMap::<usize, usize>::new();
-    for partition in store.lock().unwrap().iter().filter(|it| it.last.1 > since) {
+    for partition in store.lock().expect("sound").iter().filter(|it| it.last.1 > since) {
         *shares.entry(partition.last.0).or_default() += 1;
     }
     shares.into_values().collect()
@@ -94,7 +95,7 @@ fn rust_c_and_python_workers_share_a_stream_through_faults() {
     }
     let mut cluster = Cluster::start(Spec::with_default_timings()).unwrap();
     let store: Store = Arc::default();
-    store.lock().unwrap().resize_with(PARTITIONS, Partition::default);
+    store.lock().expect("sound").resize_with(PARTITIONS, Partition::default);
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let (port, served) = (listener.local_addr().unwrap().port(), Arc::clone(&store));
     thread::spawn(move || {
@@ -151,7 +152,7 @@ fn rust_c_and_python_workers_share_a_stream_through_faults() {
     settle();
 
     let (mut records, mut holds) = (0, 0);
-    for (number, partition) in store.lock().unwrap().iter().enumerate() {
+    for (number, partition) in store.lock().expect("sound").iter().enumerate() {
         let in_order = partition.records.iter().copied().eq(0..partition.records.len() as u64);
         assert!(in_order, "partition {number}: {:?}", partition.records);
         // In the order of the tokens, so this also shows that they rise.

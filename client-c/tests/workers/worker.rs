@@ -14,9 +14,9 @@ use tokio::signal::unix::{SignalKind, signal};
 type Store = Arc<Mutex<BufReader<TcpStream>>>;
 
 fn ask(store: &Store, line: &str) -> Option<u64> {
-    let (mut store, mut answer) = (store.lock().unwrap(), String::new());
-    store.get_mut().write_all(line.as_bytes()).unwrap();
-    store.read_line(&mut answer).unwrap();
+    let (mut store, mut answer) = (store.lock().expect("sound"), String::new());
+    store.get_mut().write_all(line.as_bytes()).expect("the store listens");
+    store.read_line(&mut answer).expect("the store answers");
     answer.trim().parse().ok()
 }
 
@@ -40,6 +40,6 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let store = Arc::new(Mutex::new(BufReader::new(store)));
     let group = Client::connect(&arguments[1]).await?.group("stream", 256);
     let (group, stop) =
-        (group.ttl(Duration::from_secs(3)), async { terminate.recv().await.unwrap() });
+        (group.ttl(Duration::from_secs(3)), async { terminate.recv().await.unwrap_or(()) });
     Ok(group.run_until(stop, |partition| work(partition, Arc::clone(&store))).await?)
 }

@@ -185,11 +185,15 @@ impl Driver {
                     if first {
                         self.view = View::new(self.group.partitions);
                     }
-                    keys.iter().for_each(|info| self.view.load(&self.keys, info));
+                    for info in &keys {
+                        self.view.load(&self.keys, info);
+                    }
                     self.is_view_whole = last;
                 }
                 WatchItem::Change { events, .. } => {
-                    events.iter().for_each(|event| self.view.apply(&self.keys, &event.kind));
+                    for event in &events {
+                        self.view.apply(&self.keys, &event.kind);
+                    }
                 }
                 _ => {}
             }

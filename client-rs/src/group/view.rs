@@ -68,7 +68,7 @@ impl View {
                     EventKind::WaitEnded { lease, .. } => line.waiters.retain(|it| it != lease),
                     EventKind::Granted { lease, .. } => line.holder = Some(*lease),
                     EventKind::Ended { lease, .. } if line.holder == Some(*lease) => {
-                        line.holder = None
+                        line.holder = None;
                     }
                     _ => {}
                 }

@@ -7,9 +7,9 @@ use crate::real::{Real, kill};
 use crate::{PATIENCE, eventually, is_running, text};
 
 /// Names itself, its runner and a daemon in the file `NAME-PARTITION`. On TERM it writes a checkpoint.
-const SCRIPT: &str = r#"file=$0-$LEASEHOLD_PARTITION
+const SCRIPT: &str = r"file=$0-$LEASEHOLD_PARTITION
     trap 'echo $LEASEHOLD_TOKEN > $file.done; exit' TERM
-    setsid sleep 100 & echo $$ $PPID $! > $file.tmp; mv $file.tmp $file; wait"#;
+    setsid sleep 100 & echo $$ $PPID $! > $file.tmp; mv $file.tmp $file; wait";
 
 fn worker(real: &Real, name: &str, partitions: &str, ttl: &str) -> Process {
     let mut command =
@@ -56,9 +56,9 @@ fn a_command_ends_in_time_whichever_process_fails() {
         std::fs::remove_file(real.0.path().join("a-0")).expect("it was read");
         let standby = of_worker.then(|| worker(&real, "a", "1", "3s"));
         if of_worker {
-            first.signal(signal).expect("it runs")
+            first.signal(signal).expect("it runs");
         } else {
-            kill(pids[1], signal)
+            kill(pids[1], signal);
         }
         let next = real.pids("a-0");
         assert_gone(&pids);

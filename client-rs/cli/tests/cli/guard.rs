@@ -112,9 +112,9 @@ fn the_exit_code_is_the_programs_and_a_signal_arrives_once() {
             .expect("it starts");
         let pid = real.pids(to)[0];
         if to == "guard" {
-            kill(pid, Signal::TERM)
+            kill(pid, Signal::TERM);
         } else {
-            guard.signal(Signal::TERM).expect("it runs")
+            guard.signal(Signal::TERM).expect("it runs");
         }
         assert_eq!(guard.wait(PATIENCE).expect("it ends").code(), Some(1), "{to}");
     }

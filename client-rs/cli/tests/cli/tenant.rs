@@ -22,7 +22,7 @@ fn a_plain_listing_shows_a_tenants_own_keys() {
     eventually("it is a tenant", || real.run(&["get", "c/1"]).status.code() == Some(123));
     let keys = |arguments: &[&str]| {
         let listed = real.json(arguments);
-        Vec::from_iter(listed.as_array().expect("a list").iter().map(|key| key["key"].clone()))
+        listed.as_array().expect("a list").iter().map(|key| key["key"].clone()).collect::<Vec<_>>()
     };
     assert_eq!(keys(&["ls"]), ["a/1", "a/2", "b", "d/1"]);
     assert_eq!(keys(&["ls", "--after", "a/1", "--limit", "2"]), ["a/2", "b"]);
