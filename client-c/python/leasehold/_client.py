@@ -231,6 +231,7 @@ class Client:
     ) -> builtins.list[Key]:
         """The keys with a prefix that are held or waited for, in byte order.
 
+        prefix: a tenant must name one that it may read
         after, limit: only keys above this one, and at most so many
         """
         return _waiting.wait(self._list(prefix, after, limit, stale))
