@@ -21,11 +21,12 @@ pub(crate) fn crash(rig: &mut Rig, nodes: Version) {
     command.stdin(Stdio::piped()).stdout(Stdio::piped());
     let mut guard = Process::spawn(command).expect("it starts");
     let mut input = guard.child().stdin.take().expect("piped");
-    writeln!(input, "{}", json!({ "op": "acquire", "key": key })).expect("it reads");
+    writeln!(input, "{}", json!({ "id": 1, "op": "acquire", "key": key })).expect("it reads");
     let mut lines =
         BufReader::new(guard.child().stdout.take().expect("piped")).lines().map_while(Result::ok);
     let holder = lines.next().and_then(|pid| Pid::from_raw(pid.parse().ok()?)).expect("its id");
-    assert!(lines.any(|line| line.contains("\"token\"")), "the lock is granted");
+    let reply = lines.find(|line| line.contains("\"ok\"")).expect("a reply");
+    assert!(reply.contains("\"token\""), "{reply}");
     kill_process(holder, Signal::KILL).expect("it runs");
     assert_eq!(guard.wait(PATIENCE).expect("it ends").code(), Some(137));
 
