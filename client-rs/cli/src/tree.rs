@@ -49,6 +49,11 @@ impl Group {
     }
 }
 
+/// Whether this process is the leader of its session.
+pub(super) fn leads_session() -> bool {
+    Group::of(getpid()).is_some_and(|own| own.session == getpid().as_raw_pid())
+}
+
 /// A descendant, as it was when it was found.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Member {

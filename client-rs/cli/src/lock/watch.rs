@@ -13,14 +13,14 @@ use std::ffi::CStr;
 use std::time::Duration;
 
 use rustix::process::{
-    Pid, Signal, WaitOptions, WaitStatus, getpid, getsid, kill_process, kill_process_group,
+    Pid, Signal, WaitOptions, WaitStatus, kill_process, kill_process_group,
     set_parent_process_death_signal, setsid, waitpid,
 };
 use tokio::signal::unix;
 
 use super::super::exit::{CliError, FAILED, LOST};
 use super::super::signals::{self, ENDING, PASSED_ON, Signals};
-use super::super::tree::{Member, Tree, awake};
+use super::super::tree::{Member, Tree, awake, leads_session};
 use super::exec::{Environment, Gate};
 use super::link::send;
 use super::supervisor::{LOOK, LOOK_AGAIN, kill_lead, left_until, now_ns, out_of_reach};
@@ -109,7 +109,7 @@ impl Watch {
         let (command, gate) = Gate::prepare(&launch.command)?;
         tree.set_root(command);
         let witness = Witness::start(Some(command)).inspect(|witness| tree.exclude(witness.pid));
-        if getsid(None) != Ok(getpid()) {
+        if !leads_session() {
             setsid().map_err(|error| CliError::Io(error.into()))?;
         }
         // A stopped keeper must go on when there is no supervisor to act in its place.
