@@ -182,8 +182,7 @@ fn the_command_line_shows_nothing_of_another_tenant() {
     }
     let backup = site.keys.path("backup").display().to_string();
     for args in [
-        &["ls"][..],
-        &["watch"],
+        &["watch"][..],
         &["sessions"],
         &["transfer-leader"],
         &["member", "remove", "1", "--yes"],
@@ -192,6 +191,8 @@ fn the_command_line_shows_nothing_of_another_tenant() {
         let (printed, done) = site.red(args);
         assert!(!done && printed.contains("permission_denied"), "{args:?}: {printed}");
     }
+    let (listed, done) = site.red(&["ls", "--json"]);
+    assert!(done && listed.trim() == "[]", "its own keys alone: {listed}");
     let open = [&["status", "--json"][..], &["member", "list", "--json"], &["whoami"]];
     let mut shown: Vec<String> = open.iter().map(|args| site.red(args).0).collect();
     for page in ["/metrics", "/readyz", "/livez"] {
