@@ -59,10 +59,10 @@ def connect(
     cluster: name or id of the only cluster to use
     label: what others see as the holder; by default PROGRAM@HOST:PROCESS-ID
 
-    Unless the address names files, these default to the command line's variables: LEASEHOLD_CA,
-    LEASEHOLD_CERT, LEASEHOLD_CERT_KEY and LEASEHOLD_ACCESS_TOKEN_FILE. An empty string turns one
-    off. The last three are left out if one of them is given, or `ca` for other nodes than those of
-    LEASEHOLD_ENDPOINTS. LEASEHOLD_CLUSTER applies to the nodes of LEASEHOLD_ENDPOINTS.
+    For the default address and that of LEASEHOLD_ENDPOINTS, these default to the command line's
+    variables: LEASEHOLD_CLUSTER and, unless the address names files, LEASEHOLD_CA, LEASEHOLD_CERT,
+    LEASEHOLD_CERT_KEY and LEASEHOLD_ACCESS_TOKEN_FILE. The last three are left out if one of them
+    is given. An empty string turns one off.
     """
     files = {"ca": ca, "cert": cert, "cert-key": cert_key, "access-token-file": access_token_file}
     encoded, settings = _settings.resolve(address, {**files, "cluster": cluster, "label": label})

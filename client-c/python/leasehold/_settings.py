@@ -25,15 +25,15 @@ def resolve(address: str | None, given: dict[str, File]) -> tuple[bytes, list[by
     options = encoded.partition(b"?")[2].split(b"&")
     in_address = {option.partition(b"=")[0].decode(errors="replace") for option in options}
     inherited: set[str] = set()
-    if address in (None, own) and "cluster" not in in_address:
-        inherited.add("cluster")
-    if in_address.isdisjoint(_FILES):
-        inherited.add("ca")
-        # A node refuses a client with two identities, and another CA may mean another cluster.
-        if all(given[name] is None for name in _IDENTITY) and (
-            given["ca"] is None or address in (None, own)
-        ):
-            inherited.update(_IDENTITY)
+    # The variables describe one cluster, and other nodes may belong to another.
+    if address in (None, own):
+        if "cluster" not in in_address:
+            inherited.add("cluster")
+        if in_address.isdisjoint(_FILES):
+            inherited.add("ca")
+            # A node refuses a client with two identities.
+            if all(given[name] is None for name in _IDENTITY):
+                inherited.update(_IDENTITY)
     settings = []
     for name, value in given.items():
         if value is None and name in inherited:

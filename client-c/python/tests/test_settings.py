@@ -19,7 +19,9 @@ class Settings(unittest.TestCase):
             (None, None, [b"ca=own.pem", b"access-token-file=token"]),
             (None, "new.pem", [b"ca=new.pem", b"access-token-file=token"]),
             ("other:1", "other.pem", [b"ca=other.pem"]),
-            ("other:1", "", []),
+            ("own:1", None, [b"ca=own.pem", b"access-token-file=token"]),
+            ("own:1", "", [b"access-token-file=token"]),
+            ("other:1", None, []),
         ]:
             given = {"ca": ca, "cert": None, "cert-key": None, "access-token-file": None}
             with mock.patch.dict(os.environ, VARIABLES, clear=True):
