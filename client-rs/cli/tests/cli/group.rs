@@ -25,7 +25,8 @@ fn assert_gone(pids: &[i32]) {
 #[test]
 fn commands_follow_their_partitions() {
     let real = Real::start();
-    let mut first = worker(&real, "a", "2", "15s");
+    // The TTL is also the grace, so TERM must come long before its end.
+    let mut first = worker(&real, "a", "2", "10m");
     let before = [real.pids("a-0"), real.pids("a-1")];
     let _second = worker(&real, "b", "2", "15s");
     real.pids("b-1");
