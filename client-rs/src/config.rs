@@ -228,6 +228,19 @@ impl Config {
         Ok(self)
     }
 
+    /// Identifies the client by this access token alone, in place of any token or certificate that
+    /// was set before. See `access_token_file`.
+    pub fn access_token(mut self, token: impl Into<Vec<u8>>) -> Result<Self, Error> {
+        let token = token.into();
+        if !(1..=AUTH_LEN_MAX).contains(&token.len()) {
+            let text =
+                format!("an access token has 1 to {AUTH_LEN_MAX} bytes, not {}", token.len());
+            return Err(invalid_config(text));
+        }
+        (self.credentials.token, self.tls.certificate) = (token, None);
+        Ok(self)
+    }
+
     pub(crate) const fn timing(&self) -> Timing {
         Timing {
             connect: self.connect_timeout,

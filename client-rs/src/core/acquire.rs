@@ -3,7 +3,7 @@
 //! A grant is reported at once if its version follows directly on the known one and the session's
 //! lease is still valid: then the hold cannot have ended, however long ago it was granted
 //! (docs/contributing/LEASES.md, "A grant after a wait"). Any other grant is reported when a
-//! renewal has shown that it is current.
+//! renewal has shown that it is current, unless it is to be detached (`handover`).
 //!
 //! An acquire whose wait is over, or whose caller no longer waits, is cancelled under the number
 //! that it reserved for that. The committed outcome counts. If nobody waits any more and the lock
@@ -98,6 +98,8 @@ pub(crate) struct Op {
     pub(super) value: Vec<u8>,
     pub(super) options: Options,
     pub(super) wait: Wait,
+    /// Nothing was sent for it before this time.
+    pub(super) begun: BootTime,
     pub(super) wait_until: BootTime,
     pub(super) deadline: BootTime,
     /// `None` until it is sent.
@@ -243,6 +245,7 @@ impl Core {
             value: request.value,
             options: request.options,
             wait,
+            begun: self.now,
             wait_until,
             deadline,
             number: None,
@@ -365,7 +368,7 @@ impl Core {
         if op.release.is_some() {
             return self.release_due(id);
         }
-        if op.lease == NO_LEASE {
+        if op.lease == NO_LEASE && op.session != NO_SESSION {
             return self.start_again(id);
         }
         if op.is_patient() {
@@ -586,7 +589,7 @@ impl Core {
             && !(late && entered_again)
         {
             self.report(id);
-        } else {
+        } else if !self.report_for_detaching(id) {
             self.renew_soon(holder);
         }
         self.line_moved(id);

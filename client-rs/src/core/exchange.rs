@@ -806,25 +806,27 @@ const fn is_retried_here(code: ErrorCode) -> bool {
     }
 }
 
-/// Corrects the reply to a repeated forced release, which has no number. If its token is no longer
-/// held, the attempt whose reply was lost has ended the hold, or the holder has. Either way the
-/// request has succeeded.
+/// Corrects the reply to a repeated command that ends a hold and has no number. If the hold is over,
+/// the attempt whose reply was lost has ended it, or something else has. Either way the request has
+/// succeeded.
 fn reread(request: &Request, reply: Reply) -> Reply {
-    let Request::Command(CommandRequest { command: Command::ForceRelease { token, .. }, .. }) =
-        request
+    let (
+        Request::Command(CommandRequest { command, .. }),
+        &Reply::Outcome(OutcomeReply { outcome: Outcome::Refused { code, revision, .. }, leader }),
+    ) = (request, &reply)
     else {
         return reply;
     };
-    match reply {
-        Reply::Outcome(OutcomeReply {
-            outcome: Outcome::Refused { code: ErrorCode::NOT_OWNER, revision, .. },
-            leader,
-        }) => {
-            let outcome = Outcome::Forced { token: *token, passed_on: true, revision };
-            Reply::Outcome(OutcomeReply { outcome, leader })
+    let outcome = match (command, code) {
+        (&Command::ForceRelease { token, .. }, ErrorCode::NOT_OWNER) => {
+            Outcome::Forced { token, passed_on: true, revision }
         }
-        reply => reply,
-    }
+        (Command::ReleaseOwn { .. } | Command::Close { .. }, ErrorCode::LEASE_DEAD) => {
+            Outcome::Closed { revision }
+        }
+        _ => return reply,
+    };
+    Reply::Outcome(OutcomeReply { outcome, leader })
 }
 
 /// Returns a call's request with the remaining time for this attempt.

@@ -4,8 +4,11 @@
 //! The cluster is not involved: any client that knows the lease's secret may renew the lease and
 //! release the hold by its token, so a release by both takes effect once. The client that takes
 //! over considers the hold valid only after one of its own renewals was acknowledged.
+//!
+//! The only hold of a session's lease can be detached in the same way, together with that lease.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use leasehold_protocol::command::OwnLease;
 use leasehold_protocol::error::ErrorCode;
@@ -15,8 +18,9 @@ use leasehold_protocol::outcome::Grant;
 use leasehold_protocol::shard::{check_key, check_mode};
 
 use super::acquire::{AcquireRequest, Wait, ttl};
+use super::lease::Lease;
 use super::settle::OWN_GRANT;
-use super::{Core, OPS_MAX, OpId, Options, SessionId};
+use super::{Core, LeaseKey, OPS_MAX, OpId, Options, SessionId};
 use crate::clock::BootTime;
 use crate::error::Failure;
 
@@ -38,12 +42,46 @@ pub(crate) struct Passed {
 }
 
 impl Core {
+    /// Reports a grant without a renewal if it is to be detached and half of its TTL is certainly
+    /// left. Its own lease began with the grant, and so after the acquire.
+    pub(super) fn report_for_detaching(&mut self, id: OpId) -> bool {
+        let op = &self.ops[&id];
+        let Some(own) = op.own_lease.filter(|_| op.options.detached) else { return false };
+        let lease = &self.leases[&own];
+        let is_recent = self.now.since(op.begun) < lease.ttl / 2;
+        if is_recent {
+            lease.cell.extend(Lease::validity(lease.ttl, op.begun));
+            self.report(id);
+        }
+        is_recent
+    }
+
     /// Detaches a hold without releasing it; returns `None` if it has no lease of its own or is
     /// over.
     pub(crate) fn hand_over(&mut self, now: BootTime, id: OpId) -> Option<Passed> {
         self.tick(now);
+        let op = self.ops.get(&id).filter(|op| !op.options.min_hold)?;
+        self.pass_on(id, op.own_lease?)
+    }
+
+    /// Detaches a hold with its session's lease; returns `None` if it is over, or if that lease has
+    /// another hold or acquire.
+    pub(crate) fn hand_over_with_lease(&mut self, now: BootTime, id: OpId) -> Option<Passed> {
+        self.tick(now);
+        let key = self.ops.get(&id).filter(|op| op.own.is_none())?.lease;
+        let lease = self.leases.get(&key)?;
+        let is_alone = lease.holds.iter().count() == 1 && lease.pending.is_empty();
+        let shard = (is_alone && lease.releasing.is_empty()).then_some(lease.shard)?;
+        let passed = self.pass_on(id, key)?;
+        self.remove_lease(key);
+        // A process guard must not end it with this process.
+        self.report_lease(shard, passed.lease, None);
+        Some(passed)
+    }
+
+    fn pass_on(&mut self, id: OpId, holder: LeaseKey) -> Option<Passed> {
         let op = self.ops.get(&id).filter(|op| op.release.is_none() && op.loss().is_none())?;
-        let lease = self.leases.get(&op.own_lease?).filter(|_| !op.options.min_hold)?;
+        let lease = self.leases.get(&holder)?;
         let (cell, grant) = (Arc::clone(op.cell.as_ref()?), op.grant?);
         let passed = Passed {
             key: op.key.to_vec(),
@@ -105,6 +143,8 @@ impl Core {
         let lease = self.leases.get_mut(&holder).expect("just made");
         lease.holds.insert((grant.token, id));
         lease.verifying.insert(id);
+        // The op's deadline comes first: without an answer, the hold is not known to be lost.
+        lease.kept_until = lease.kept_until.after(Duration::from_millis(1));
         self.arm_op(id);
         self.renew_soon(holder);
         self.arm(holder);

@@ -33,6 +33,8 @@ pub(crate) struct Options {
     /// Whether the hold's own lease is renewed, and left to expire if the hold ends within its first
     /// TTL. Not sent to the cluster.
     pub(crate) min_hold: bool,
+    /// Whether the hold is detached as soon as it is reported. Not sent to the cluster.
+    pub(crate) detached: bool,
 }
 
 impl Options {
@@ -44,6 +46,7 @@ impl Options {
         delay_ms: 0,
         patience: Patience::None,
         min_hold: false,
+        detached: false,
     };
 
     /// Checks the options like the cluster does, but with errors that name the given values.

@@ -20,10 +20,13 @@
 
 use std::time::Duration;
 
+use leasehold_protocol::command::Command;
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::ShardId;
 use leasehold_protocol::reply::Reply;
-use leasehold_protocol::request::{Freshness, GetRequest, ListRequest, RenewRequest, Request};
+use leasehold_protocol::request::{
+    CommandRequest, Freshness, GetRequest, ListRequest, RenewRequest, Request,
+};
 
 use super::conn::{InFlight, Lane};
 use super::exchange::{Exchange, State};
@@ -51,7 +54,7 @@ pub(super) struct Search {
     asked: usize,
 }
 
-/// Whether a request is a read with the same result at every node, which may be sent twice.
+/// Whether a request has the same result at every node, and may be sent twice.
 pub(super) const fn is_hedged(request: &Request) -> bool {
     matches!(
         request,
@@ -61,6 +64,12 @@ pub(super) const fn is_hedged(request: &Request) -> bool {
             | Request::Holds(_)
             | Request::Claim(_)
             | Request::Abandon(_)
+            | Request::Command(CommandRequest {
+                command: Command::ReleaseOwn { .. }
+                    | Command::Close { .. }
+                    | Command::SetValue { .. },
+                ..
+            })
     )
 }
 

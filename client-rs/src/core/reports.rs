@@ -11,7 +11,7 @@ use super::Core;
 pub(crate) struct LeaseReport {
     pub(crate) shard: ShardId,
     pub(crate) lease: LeaseId,
-    /// `None` if the lease has ended.
+    /// `None` if the lease has ended or was detached.
     pub(crate) secret: Option<Secret>,
 }
 

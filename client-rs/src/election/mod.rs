@@ -18,7 +18,7 @@ pub use self::observe::{Observation, Observed};
 use crate::client::Client;
 use crate::core::{HoldState, LossCause};
 use crate::error::Error;
-use crate::lock::{Acquiring, Guard, HoldMonitor, LockRequest, ReleaseRequests};
+use crate::lock::{Acquiring, Detached, Guard, HoldMonitor, LockRequest, ReleaseRequests};
 use crate::session::Session;
 use crate::watch::{WatchFrom, WatchTarget};
 
@@ -86,6 +86,19 @@ impl Election {
     /// candidate.
     pub fn campaign(&self, session: &Session, value: impl Into<Vec<u8>>) -> Campaign {
         Campaign { request: session.lock(self.name.clone()).value(value) }
+    }
+
+    /// Waits until this candidate is elected, for at most `wait`, and returns a leadership that
+    /// nothing renews by itself: see [`Detached`]. The candidate is [patient](Campaign::patient).
+    /// Dropping the future withdraws it.
+    pub async fn campaign_detached(
+        &self,
+        value: impl Into<Vec<u8>>,
+        ttl: Duration,
+        wait: Duration,
+    ) -> Result<Detached, Error> {
+        let campaign = self.campaign(&self.client.session(ttl)?, value);
+        Detached::of_session(campaign.patient().wait(wait).await?.guard)
     }
 
     /// Observes the leadership: first the present leader, then every change, including that there

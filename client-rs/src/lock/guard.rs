@@ -12,7 +12,8 @@ use super::handover::Handover;
 use super::monitor::HoldMonitor;
 use super::release_requests::{ReleaseRequests, Subject};
 use crate::client::{Client, ClientInner, runtime_ended};
-use crate::core::{Held, HoldState, Intent, Key, LossCause, OpId};
+use crate::clock::BootTime;
+use crate::core::{Core, Held, HoldState, Intent, Key, LossCause, OpId, Passed};
 use crate::error::{Error, Failure};
 use crate::keys::slots_of;
 use crate::session::SessionInner;
@@ -254,9 +255,16 @@ impl Guard {
     /// Lets another process continue the hold under the same token; nothing is released. Returns
     /// the guard if its session's lease carries it (see `LockRequest::with_own_ttl`), or if it was
     /// lost.
-    pub fn hand_over(mut self) -> Result<Handover, Self> {
+    pub fn hand_over(self) -> Result<Handover, Self> {
+        self.hand_over_by(Core::hand_over)
+    }
+
+    pub(super) fn hand_over_by(
+        mut self,
+        detach: fn(&mut Core, BootTime, OpId) -> Option<Passed>,
+    ) -> Result<Handover, Self> {
         let handed = self.client.engine.enter(|inner, now| {
-            let passed = inner.core.hand_over(now, self.op)?;
+            let passed = detach(&mut inner.core, now, self.op)?;
             let handover = Handover::new(inner.core.cluster(), passed);
             Some(handover)
         });

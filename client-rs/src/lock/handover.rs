@@ -3,7 +3,6 @@
 //! The text of a handover contains the lease's secret, with which any process can renew the hold
 //! and release it. `Debug` never shows the secret.
 
-use std::fmt;
 use std::str::FromStr;
 
 use leasehold_protocol::error::ErrorCode;
@@ -40,7 +39,7 @@ const FORM: &str = "leasehold-handover-1";
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Handover {
     cluster: ClusterId,
-    passed: Passed,
+    pub(super) passed: Passed,
 }
 
 impl Handover {
@@ -60,11 +59,26 @@ impl Handover {
 
     /// Returns the handover as one line of ASCII without spaces. It is secret; `parse` reads it.
     pub fn to_text(&self) -> String {
+        self.write(FORM)
+    }
+
+    pub(super) fn write(&self, form: &str) -> String {
         let Passed { key, mode, token, floor, number, lease, secret, ttl_ms } = &self.passed;
         let numbers = [lease.0, number.0, token.0, floor.0, u64::from(mode.0), u64::from(*ttl_ms)];
         let numbers = numbers.map(|number| number.to_string()).join(".");
         let bytes = [&self.cluster.0[..], &secret.0[..], key].map(hex).join(".");
-        seal(&format!("{FORM}.{numbers}.{bytes}"))
+        seal(&format!("{form}.{numbers}.{bytes}"))
+    }
+
+    /// Fails unless the hold belongs to this cluster.
+    pub(super) fn check_cluster(&self, here: ClusterId) -> Result<(), Failure> {
+        let cluster = self.cluster;
+        if here == cluster {
+            return Ok(());
+        }
+        let text =
+            format!("the hold belongs to cluster {cluster}, but this client uses cluster {here}");
+        Err(Failure::new(ErrorCode::WRONG_CLUSTER, text))
     }
 }
 
@@ -77,11 +91,18 @@ impl FromStr for Handover {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Self, Error> {
+        Self::read(FORM, text)
+    }
+}
+
+impl Handover {
+    pub(super) fn read(form: &str, text: &str) -> Result<Self, Error> {
         let text = text.trim();
         let sealed = text.rsplit_once('.').filter(|(said, _)| seal(said) == text);
         let (said, _) = sealed.ok_or_else(|| misread("its checksum does not match"))?;
-        let parts: Vec<&str> = said.split('.').collect();
-        let [FORM, lease, number, token, floor, mode, ttl_ms, cluster, secret, key] = parts[..]
+        let fields = said.strip_prefix(form).unwrap_or_default();
+        let parts: Vec<&str> = fields.split('.').collect();
+        let ["", lease, number, token, floor, mode, ttl_ms, cluster, secret, key] = parts[..]
         else {
             return Err(misread("its format is unknown to this version"));
         };
@@ -105,16 +126,10 @@ impl Client {
     /// with `wrong_cluster` if it belongs to another cluster. A failed call does not release the
     /// hold.
     pub async fn take_over(&self, handover: &Handover) -> Result<Guard, Error> {
-        let Handover { cluster, passed } = handover.clone();
+        let passed = handover.passed.clone();
         let key = passed.key.clone();
         let (op, answer) = self.inner.engine.enter(|inner, now| {
-            let here = inner.core.cluster();
-            if here != cluster {
-                let text = format!(
-                    "the hold belongs to cluster {cluster}, but this client uses cluster {here}"
-                );
-                return Err(Failure::new(ErrorCode::WRONG_CLUSTER, text));
-            }
+            handover.check_cluster(inner.core.cluster())?;
             let op = inner.core.take_over(now, passed);
             inner.await_acquire(op)
         })?;
@@ -126,13 +141,8 @@ impl Client {
 }
 
 fn hex(bytes: &[u8]) -> String {
-    use fmt::Write as _;
-    let mut text = String::with_capacity(bytes.len() * 2);
-    for byte in bytes {
-        // Writing to a `String` cannot fail.
-        let _ = write!(text, "{byte:02x}");
-    }
-    text
+    let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 0xf]);
+    digits.map(|digit| char::from(b"0123456789abcdef"[usize::from(digit)])).collect()
 }
 
 fn misread(why: &str) -> Error {

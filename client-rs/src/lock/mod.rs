@@ -7,9 +7,11 @@
 //! - several keys at once: `Session::lock_all`, or one after the other: `Session::lock_each`;
 //! - a place in the queue while waiting: [`Acquiring::queue_positions`];
 //! - what happens to a hold: [`HoldMonitor`], and [`ReleaseRequests`] by other clients;
-//! - a hold that goes on in another process: [`Handover`].
+//! - a hold that goes on in another process: [`Handover`];
+//! - a hold that any client renews and releases for its holder: [`Detached`].
 
 mod acquiring;
+mod detached;
 mod guard;
 mod handover;
 mod monitor;
@@ -23,6 +25,7 @@ use std::fmt;
 pub use leasehold_protocol::ids::Mode;
 
 pub use self::acquiring::Acquiring;
+pub use self::detached::Detached;
 pub use self::guard::Guard;
 pub use self::handover::Handover;
 pub use self::monitor::{HoldChanges, HoldMonitor};

@@ -7,6 +7,7 @@ use std::time::Duration;
 use leasehold_protocol::ids::{Mode, Token};
 
 use super::acquiring::Acquiring;
+use super::detached::Detached;
 use crate::client::random_secret;
 use crate::core::{AcquireRequest, Further, Options, Patience, Wait};
 use crate::error::{Error, Failure};
@@ -176,6 +177,13 @@ impl LockRequest {
         let guard = self.await?;
         let work = work(guard.token());
         guard.run(work).await
+    }
+
+    /// Acquires the lock with a lease of its own, for a holder that keeps only the result: see
+    /// [`Detached`]. Dropping the future cancels the request.
+    pub async fn detach(mut self, ttl: Duration) -> Result<Detached, Error> {
+        self.options.detached = true;
+        Detached::of_own_lease(self.with_own_ttl(ttl).await?)
     }
 
     /// Returns the request for the core, and its session.

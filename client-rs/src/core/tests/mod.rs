@@ -6,6 +6,7 @@ mod rig;
 mod cancels;
 mod changes;
 mod clusters;
+mod detached;
 mod groups;
 mod hedged;
 mod leases;

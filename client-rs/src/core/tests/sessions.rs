@@ -356,7 +356,8 @@ fn a_hold_that_is_taken_over_is_told_after_a_renewal_and_never_given_back_before
     rig.abandon(op);
     let op = rig.core.take_over(rig.now, passed).expect("room");
     rig.advance(ms(11_000));
-    assert!(rig.acquired(op).is_err(), "the cluster did not answer");
+    let failure = rig.acquired(op).expect_err("the cluster did not answer");
+    assert_eq!(failure.code, ErrorCode::DEADLINE, "the hold is not known to be lost");
     rig.advance(TTL);
     let given_back = |sent: &Sent| matches!(sent.request, Request::Command(_));
     assert!(!rig.sent.iter().any(given_back), "{:?}", rig.sent);

@@ -685,6 +685,7 @@ impl Sim {
         }
         Options {
             min_hold: false,
+            detached: false,
             mode: if self.chance(40) { Mode::SHARED } else { Mode::EXCLUSIVE },
             limit: 0,
             reentrant: self.chance(30),

@@ -1,0 +1,174 @@
+//! `Detached`: a hold that belongs to no client.
+
+use std::str::FromStr;
+use std::time::Duration;
+
+use leasehold_protocol::command::{Caller, Command};
+use leasehold_protocol::error::ErrorCode;
+use leasehold_protocol::ids::{Number, Token};
+use leasehold_protocol::reply::Reply;
+use leasehold_protocol::request::{HoldsRequest, Request};
+
+use super::{Guard, Handover};
+use crate::client::Client;
+use crate::clock::margin;
+use crate::core::{Core, Passed};
+use crate::error::{Error, unexpected_reply};
+
+/// First field of a leadership's text. That of a lock is a handover's.
+const LEADERSHIP_FORM: &str = "leasehold-leadership-1";
+/// Above every number that a session uses for its only acquire.
+const PROCLAIM_NUMBERS: u64 = 1 << 32;
+/// How often a value is sent that concurrent ones overtake.
+const PROCLAIM_ATTEMPTS: u32 = 8;
+
+/// A hold that belongs to no client, for services that lock on behalf of others and keep no state.
+///
+/// It comes from [`LockRequest::detach`](super::LockRequest::detach) or
+/// [`Election::campaign_detached`](crate::Election::campaign_detached). Any client of its cluster
+/// can renew and release it, so keep its text secret. Dropping it does nothing: the hold ends a TTL
+/// after its last renewal.
+///
+/// ```no_run
+/// # async fn example(session: leasehold::Session, other: leasehold::Client)
+/// # -> Result<(), leasehold::Error> {
+/// use std::time::Duration;
+///
+/// let text = session.lock("jobs/nightly").detach(Duration::from_secs(15)).await?.to_text();
+/// // ... in any process:
+/// let hold: leasehold::lock::Detached = text.parse()?;
+/// let valid_for = hold.renew(&other).await?;
+/// hold.release(&other).await?;
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Detached {
+    handover: Handover,
+    /// A leadership keeps the lease of its session, because only such a lease can change a value.
+    is_leadership: bool,
+}
+
+impl Detached {
+    pub(super) fn of_own_lease(guard: Guard) -> Result<Self, Error> {
+        Ok(Self { handover: guard.hand_over().map_err(|_| lost())?, is_leadership: false })
+    }
+
+    /// Detaches the only hold of a session.
+    pub(crate) fn of_session(guard: Guard) -> Result<Self, Error> {
+        let handover = guard.hand_over_by(Core::hand_over_with_lease).map_err(|_| lost())?;
+        Ok(Self { handover, is_leadership: true })
+    }
+
+    /// The key.
+    pub fn key(&self) -> &str {
+        self.handover.key()
+    }
+
+    /// See `Guard::token`.
+    pub const fn token(&self) -> Token {
+        self.handover.token()
+    }
+
+    /// See `Guard::floor`.
+    pub const fn floor(&self) -> Token {
+        self.handover.passed.floor
+    }
+
+    /// How long the hold is valid without a renewal, counted from any time **before it was
+    /// requested**. After a long wait that is over already: renew the hold before you rely on it.
+    pub fn valid_for(&self) -> Duration {
+        valid_for(&self.handover)
+    }
+
+    /// Returns the hold as one line of ASCII without spaces. It is secret; `parse` reads it.
+    pub fn to_text(&self) -> String {
+        if self.is_leadership {
+            self.handover.write(LEADERSHIP_FORM)
+        } else {
+            self.handover.to_text()
+        }
+    }
+
+    /// Renews the hold, and returns how long it is valid, counted from any time before this call.
+    /// Fails with `ErrorKind::Lost` if it has ended, or if an operator has forced its end.
+    pub async fn renew(&self, client: &Client) -> Result<Duration, Error> {
+        let guard = client.take_over(&self.handover).await.map_err(explain)?;
+        Ok(valid_for(&guard.hand_over().map_err(|_| lost())?))
+    }
+
+    /// Releases the hold. Fails with `ErrorKind::Lost` if it had ended before.
+    pub async fn release(&self, client: &Client) -> Result<(), Error> {
+        let &Passed { ref key, lease, secret, token, .. } = self.passed(client)?;
+        let command = if self.is_leadership {
+            Command::Close { lease, secret }
+        } else {
+            Command::ReleaseOwn { lease, secret, key: key.clone(), token }
+        };
+        client.command(key.clone(), command).await.map(drop).map_err(explain)
+    }
+
+    /// Replaces the value of a leadership, at most 4096 bytes. A lock keeps its value.
+    pub async fn proclaim(&self, client: &Client, value: &[u8]) -> Result<(), Error> {
+        if !self.is_leadership {
+            let text = "a lock keeps its value; only the leader of an election can proclaim one";
+            return Err(Error::new(ErrorCode::BAD_COMBINATION, text));
+        }
+        leasehold_protocol::shard::check_value(value)?;
+        for _ in 0..PROCLAIM_ATTEMPTS {
+            let overtaken = [ErrorCode::NUMBER_CONFLICT, ErrorCode::NUMBER_BELOW_FLOOR];
+            match self.set_value(client, value).await {
+                Err(error) if overtaken.contains(&error.code()) => {}
+                result => return result.map_err(explain),
+            }
+        }
+        let text = "other values of this leader are being proclaimed at the same time";
+        Err(Error::new(ErrorCode::OUTCOME_UNKNOWN, text))
+    }
+
+    /// No client remembers the lease's last command number, so the shard's revision stands in for it.
+    /// Each change raises the revision: a delayed command cannot overwrite a later one.
+    async fn set_value(&self, client: &Client, value: &[u8]) -> Result<(), Error> {
+        let &Passed { ref key, lease, secret, token, .. } = self.passed(client)?;
+        let shard = client.shard_of(key);
+        let read = Request::Holds(HoldsRequest { shard, lease, secret, timeout_ms: 0 });
+        let Reply::Holds(holds) = client.inner.call(Some(shard), read).await? else {
+            return Err(unexpected_reply().into());
+        };
+        let floor = Number(PROCLAIM_NUMBERS + holds.revision.0);
+        let caller = Caller { lease, secret, number: Number(floor.0 + 1), floor, acks: Vec::new() };
+        let command = Command::SetValue { caller, key: key.clone(), token, value: value.to_vec() };
+        client.command(key.clone(), command).await.map(drop)
+    }
+
+    fn passed(&self, client: &Client) -> Result<&Passed, Error> {
+        self.handover.check_cluster(client.inner.engine.enter(|inner, _| inner.core.cluster()))?;
+        Ok(&self.handover.passed)
+    }
+}
+
+impl FromStr for Detached {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<Self, Error> {
+        let is_leadership = text.trim_start().starts_with(LEADERSHIP_FORM);
+        let handover =
+            if is_leadership { Handover::read(LEADERSHIP_FORM, text) } else { text.parse() };
+        Ok(Self { handover: handover?, is_leadership })
+    }
+}
+
+fn valid_for(handover: &Handover) -> Duration {
+    let ttl = Duration::from_millis(handover.passed.ttl_ms.into());
+    ttl.saturating_sub(margin(ttl))
+}
+
+fn lost() -> Error {
+    let text = "the hold has ended: it has expired, or was released or forced free";
+    Error::new(ErrorCode::LEASE_DEAD, text)
+}
+
+/// Gives all ends of a hold the same error.
+fn explain(error: Error) -> Error {
+    if error.kind() == crate::ErrorKind::Lost { lost() } else { error }
+}
