@@ -22,10 +22,10 @@ TEST = RUST_TEST_THREADS=$${RUST_TEST_THREADS:-4} $(CARGO) test $(WORKSPACE) --n
 # `make test` leaves out the tests whose names contain one of these. They compute for long,
 SLOW := simulator core::tests::sim:: search:: wal::hostile:: images:: damage::every_class_of_byte \
 	raft::recipes:: raft::slow:: raft::pins:: shard::full:: acknowledged_writes_survive \
-	no_confirmation_outlives
+	no_confirmation_outlives native_and_grpc a_watcher_that_does_not_read
 # or they need root, or more than Rust, gcc and make.
 EXTERNAL := network::tests:: syscalls::tests:: disk::a_full_ install:: python cpp_programs \
-	memory_is_used_correctly the_manual_is_right a_program_loses_nothing like_flock:: containers::
+	memory_is_used_correctly the_manual_is_right a_program_loses_nothing like_flock:: containers:: foreign::
 
 .PHONY: help build install install-programs demo dev test test-all test-epoll test-slow test-system \
 	test-external upgrade previous-release lint verify fix bench release peers compare costs takeover torture sim mutants \
@@ -38,8 +38,9 @@ help: ## Lists the targets.
 build: ## Builds all programs, libraries and tests (debug).
 	$(CARGO) build $(WORKSPACE) --lib --bins --examples --tests
 
-install: ## Installs programs, manual, completions, a service and the C library below PREFIX=/usr/local.
+install: ## Installs programs, manual, completions, services and the C library below PREFIX=/usr/local.
 	$(CARGO) build --profile $(PROFILE) -p leasehold-server -p leasehold-cli --bins
+	$(CARGO) build --profile $(PROFILE) -p leasehold-grpc
 	$(MAKE) -C client-c install
 	$(MAKE) install-programs
 
@@ -48,13 +49,14 @@ install-programs:
 	install -d $(ROOT)/bin $(ROOT)/share/bash-completion/completions \
 		$(ROOT)/share/zsh/site-functions $(ROOT)/share/fish/vendor_completions.d $(ROOT)/share/leasehold \
 		$(ROOT)/lib/systemd/system
-	install -m 755 $(BUILT)/leasehold $(BUILT)/leaseholdd $(ROOT)/bin
+	install -m 755 $(BUILT)/leasehold $(BUILT)/leaseholdd $(BUILT)/leasehold-grpc $(ROOT)/bin
 	$(BUILT)/leasehold man $(ROOT)/share/man/man1
 	$(BUILT)/leasehold completions bash > $(ROOT)/share/bash-completion/completions/leasehold
 	$(BUILT)/leasehold completions zsh > $(ROOT)/share/zsh/site-functions/_leasehold
 	$(BUILT)/leasehold completions fish > $(ROOT)/share/fish/vendor_completions.d/leasehold.fish
-	install -m 644 docs/monitoring/* $(ROOT)/share/leasehold
-	sed 's|/usr/local|$(PREFIX)|' server/deploy/leaseholdd.service > $(ROOT)/lib/systemd/system/leaseholdd.service
+	install -m 644 docs/monitoring/* client-rs/grpc/leasehold.proto $(ROOT)/share/leasehold
+	for unit in leaseholdd.service leasehold-grpc.service; do \
+		sed 's|/usr/local|$(PREFIX)|' server/deploy/$$unit > $(ROOT)/lib/systemd/system/$$unit || exit; done
 
 DIST_TOOLS := $(CURDIR)/target/tools/dist
 
@@ -136,6 +138,7 @@ peers: ## Installs the newest etcd, ZooKeeper and Redis in PEERS=target/tools/pe
 	bench/install-peers.sh $(PEERS)
 
 compare: release ## Runs Leasehold beside them, and updates docs/BENCHMARKS.md unless ARGS selects a part; needs protoc.
+	$(CARGO) build --release -p leasehold-grpc
 	$(CARGO) build --release -p leasehold-bench --bin bench --features peers
 	$(MAKE) -C client-c build PROFILE=capi
 	$(CC) -O2 -Wall -Wextra -Iclient-c/include -o target/release/bench-c bench/src/load/cycles.c \

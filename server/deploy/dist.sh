@@ -36,7 +36,7 @@ split() {
 third_party() {
     local name version licence
     cargo tree --locked -e normal,no-proc-macro --prefix none --format '{p} {l}' \
-        -p leasehold-server -p leasehold-cli -p leasehold-c | sed '/^leasehold/d; /^$/d; s/ (\*)$//' | sort -u |
+        -p leasehold-server -p leasehold-cli -p leasehold-grpc -p leasehold-c | sed '/^leasehold/d; /^$/d; s/ (\*)$//' | sort -u |
         while read -r name version licence; do
             printf '\n==== %s %s: %s\n\n' "$name" "$version" "$licence"
             cat /dev/null "${CARGO_HOME:-$HOME/.cargo}"/registry/src/*/"$name-${version#v}"/{LICEN[CS]E,COPYING,NOTICE}* 2>/dev/null || true
@@ -92,19 +92,24 @@ packages() {
     staged_install client-c install DESTDIR="$all" PREFIX=/usr LIBDIR="/$lib"
     gzip -9n "$all"/usr/share/man/man1/*
     if [ "$format" = deb ]; then mv "$all"/usr/share/zsh/{site-functions,vendor-completions}; fi
-    package "$format" server leasehold-server usr/bin/leaseholdd usr/lib/systemd usr/share/leasehold
+    package "$format" server leasehold-server usr/bin/leaseholdd usr/lib/systemd/system/leaseholdd.service \
+        usr/share/leasehold/{alerts.yml,dashboard.json}
+    package "$format" grpc leasehold-grpc usr/bin/leasehold-grpc usr/lib/systemd/system/leasehold-grpc.service \
+        usr/share/leasehold/leasehold.proto
     package "$format" cli leasehold usr/bin/leasehold usr/share/{man,bash-completion,zsh,fish}
     package "$format" library "$3" "$lib/libleasehold.so.*"
     package "$format" headers "$4" usr/include "$lib"/{libleasehold.so,libleasehold.a,pkgconfig,cmake}
 }
 
 build --profile shipped -p leasehold-server -p leasehold-cli --bins
+build --profile shipped -p leasehold-grpc --bins
 build --profile shipped-capi -p leasehold-c --lib
 
 rm -rf "$stage" "$out"
 mkdir -p "$out" "$stage"/{built,debug}
 split shipped leaseholdd
 split shipped leasehold
+split shipped leasehold-grpc
 split shipped-capi libleasehold_c.so
 objcopy --strip-debug -R .llvmbc -R .llvmcmd "target/$triple/shipped-capi/libleasehold_c.a" "$stage/built/libleasehold_c.a"
 third_party | gzip -9n >"$stage/THIRD-PARTY.txt.gz"

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 const NOT_RUN: (&str, &str) = ("<!-- not run: ", " -->");
 
 /// Pages whose examples are files of their own, with tests of their own.
-pub const TESTED_ELSEWHERE: [&str; 2] = ["docs/FENCING.md", "docs/COMING_FROM.md"];
+pub const TESTED_ELSEWHERE: [&str; 3] = ["docs/FENCING.md", "docs/COMING_FROM.md", "docs/GRPC.md"];
 
 /// A document.
 #[derive(Clone, Debug)]

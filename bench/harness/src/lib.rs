@@ -12,6 +12,7 @@ pub mod deny;
 pub mod doctor;
 pub mod documents;
 pub mod finals;
+pub mod gateway;
 pub mod http;
 pub mod judge;
 pub mod keys;

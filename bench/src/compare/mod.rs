@@ -6,6 +6,8 @@
 
 mod case;
 #[cfg(feature = "peers")]
+mod grpc;
+#[cfg(feature = "peers")]
 mod peers;
 mod tables;
 
@@ -37,6 +39,8 @@ pub enum System {
     Epoll,
     /// Like `library`, with encryption, certificates and permissions.
     Encrypted,
+    /// Leasehold through one `leasehold-grpc`.
+    Grpc,
     /// The limit probe.
     Probe,
     /// etcd, with one transaction for a lock.
@@ -52,11 +56,12 @@ pub enum System {
 
 impl System {
     /// The systems of the main comparison.
-    pub const USUAL: [Self; 9] = [
+    pub const USUAL: [Self; 10] = [
         Self::Library,
         Self::OneThread,
         Self::C,
         Self::Bare,
+        Self::Grpc,
         Self::Probe,
         Self::Etcd,
         Self::EtcdLock,
@@ -73,6 +78,7 @@ impl System {
             Self::Bare => "Leasehold, bare connection",
             Self::Epoll => "Leasehold on epoll",
             Self::Encrypted => "Leasehold, encrypted",
+            Self::Grpc => "Leasehold, gRPC",
             Self::Probe => "limit probe",
             Self::Etcd => "etcd",
             Self::EtcdLock => "etcd, lock service",
@@ -87,7 +93,7 @@ impl System {
             #[cfg(feature = "peers")]
             Self::Etcd | Self::EtcdLock | Self::ZooKeeper | Self::Redis => peers::version(self),
             #[cfg(not(feature = "peers"))]
-            Self::Etcd | Self::EtcdLock | Self::ZooKeeper | Self::Redis => {
+            Self::Grpc | Self::Etcd | Self::EtcdLock | Self::ZooKeeper | Self::Redis => {
                 Err("this build has no clients of other systems: use `make compare`".to_owned())
             }
             Self::C if process::tool("bench-c").is_err() => {
@@ -120,6 +126,8 @@ impl System {
             Self::Encrypted => (spec.secure()?, Client::Library),
             Self::Probe => return Ok(Box::new(Probe::start()?)),
             #[cfg(feature = "peers")]
+            Self::Grpc => return grpc::start(spec),
+            #[cfg(feature = "peers")]
             peer => return peers::start(peer),
             #[cfg(not(feature = "peers"))]
             _ => return Err(io::ErrorKind::Unsupported.into()),
@@ -145,15 +153,19 @@ struct Leasehold {
 }
 
 impl Running for Leasehold {
-    /// An election counts as an error, although the libraries hide it.
     fn run(&self, keys: Keys, plan: Plan) -> io::Result<Outcome> {
-        let target = Target::of(&self.cluster)?;
-        let term = self.cluster.newest_term();
-        let mut outcome = target.run(self.client, plan, keys)?;
-        let elections = self.cluster.newest_term().saturating_sub(term);
-        outcome.errors.extend((elections > 0).then(|| ("election".to_owned(), elections)));
-        Ok(outcome)
+        load(&self.cluster, |target| target.run(self.client, plan, keys))
     }
+}
+
+/// Runs a load on a cluster. An election counts as an error, although the libraries hide it.
+fn load(cluster: &Cluster, run: impl Fn(Target) -> io::Result<Outcome>) -> io::Result<Outcome> {
+    let target = Target::of(cluster)?;
+    let term = cluster.newest_term();
+    let mut outcome = run(target)?;
+    let elections = cluster.newest_term().saturating_sub(term);
+    outcome.errors.extend((elections > 0).then(|| ("election".to_owned(), elections)));
+    Ok(outcome)
 }
 
 /// One case on one system in one round.

@@ -35,7 +35,7 @@ class Built(Isolated):
     def test_the_programs_are_small_name_their_commit_and_take_a_lock(self):
         self.assertLess(built("leasehold-[0-9]*.tar.gz").stat().st_size, 15_000_000)
         programs, debug = self.unpack("leasehold") / "bin", self.unpack("leasehold-debug")
-        for name in ["leasehold", "leaseholdd"]:
+        for name in ["leasehold", "leaseholdd", "leasehold-grpc"]:
             version = run(programs / name, "--version")
             commit = re.fullmatch(rf"{name} \d+\.\d+\.\d+ \(([0-9a-f]+)(-dirty)?\)\n", version)[1]
             run("git", "cat-file", "-e", commit, cwd=ROOT)

@@ -54,6 +54,7 @@ class Debs(WithPodman):
         self.token("blue")
         self.assertIn("permission_denied", self.client("blue", "lock red/job -- true", code=None))
 
+        self.run_gateway("lock-b")
         self.upgrade("lock-a")
         self.remove_and_install("lock-c")
         self.assertGreater(self.token("red"), first)
@@ -63,6 +64,18 @@ class Debs(WithPodman):
         self.on("lock-b", "echo '[' >>/etc/leasehold/permissions.toml")
         self.on("lock-b", "systemctl reload leaseholdd", code=1)
         self.on("lock-b", "systemctl is-active leaseholdd")
+
+    def run_gateway(self, host):
+        self.on(host, "apt-get install -y /dist/leasehold-grpc_*.deb; test -f /usr/share/leasehold/leasehold.proto")
+        self.on(host, "mkdir /etc/systemd/system/leasehold-grpc.service.d")
+        credential = r"printf '[Service]\nLoadCredential=ca:/etc/leasehold/ca.pem\n'"
+        self.on(host, f"{credential} >/etc/systemd/system/leasehold-grpc.service.d/ca.conf")
+        options = "--ca /run/credentials/leasehold-grpc.service/ca --listen localhost:7451"
+        self.on(host, f"echo 'OPTIONS=\"{options}\"' >/etc/default/leasehold-grpc")
+        self.on(host, "systemctl enable --now leasehold-grpc")
+        until("it listens", lambda: "on 127.0.0.1:7451" in self.on(host, "journalctl -u leasehold-grpc"))
+        self.on(host, "apt-get purge -y leasehold-grpc")
+        self.on(host, "systemctl is-active leasehold-grpc", code=3)
 
     def upgrade(self, host):
         pid = "systemctl show --property MainPID leaseholdd"

@@ -31,7 +31,7 @@ fn programs_and_what_belongs_to_them_are_installed() {
     let root = tempfile::tempdir().expect("a directory");
     install(root.path());
     let usr = root.path().join("usr");
-    for name in ["leasehold", "leaseholdd"] {
+    for name in ["leasehold", "leaseholdd", "leasehold-grpc"] {
         let output = Command::new(usr.join("bin").join(name)).arg("--version").output();
         assert!(text(&output.expect("it runs").stdout).starts_with(name));
     }
@@ -55,7 +55,7 @@ fn programs_and_what_belongs_to_them_are_installed() {
         let script = std::fs::read_to_string(usr.join("share").join(other)).expect("it is there");
         assert!(verbs.iter().all(|verb| script.contains(verb.as_str())), "{other}");
     }
-    for file in ["alerts.yml", "dashboard.json"] {
+    for file in ["alerts.yml", "dashboard.json", "leasehold.proto"] {
         assert!(usr.join("share/leasehold").join(file).exists(), "{file}");
     }
     let service = std::fs::read_to_string(usr.join("lib/systemd/system/leaseholdd.service"));

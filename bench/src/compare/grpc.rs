@@ -1,0 +1,63 @@
+//! Leasehold through one gateway, with the same gRPC library as etcd's client.
+
+use std::io;
+
+use leasehold_grpc::locks_client::LocksClient;
+use leasehold_grpc::{AcquireRequest, ReleaseRequest};
+use leasehold_harness::cluster::{Cluster, Spec};
+use leasehold_harness::gateway::Gateway;
+use tonic::transport::{Channel, Endpoint};
+
+use super::{Running, load};
+use crate::load::tasks::{self, Keys, Locker, Threads};
+use crate::load::{Outcome, Plan};
+
+struct Grpc {
+    gateway: Gateway,
+    cluster: Cluster,
+}
+
+pub(super) fn start(spec: Spec) -> io::Result<Box<dyn Running>> {
+    let cluster = Cluster::start(spec)?;
+    Ok(Box::new(Grpc { gateway: Gateway::start(&cluster, &[])?, cluster }))
+}
+
+impl Running for Grpc {
+    /// The gateway's processor time counts as the client's.
+    fn run(&self, keys: Keys, plan: Plan) -> io::Result<Outcome> {
+        let url = format!("http://{}", self.gateway.address);
+        let endpoint = Endpoint::from_shared(url).map_err(io::Error::other)?;
+        load(&self.cluster, |mut target| {
+            target.nodes.push(self.gateway.process.pid());
+            let mut outcome =
+                tasks::run(plan, keys, Threads::PerCore, &target.nodes, async || {
+                    let channel = endpoint.connect().await.map_err(|error| error.to_string())?;
+                    Ok(LocksClient::new(channel))
+                })?;
+            let used = &mut outcome.used;
+            used.client = used.nodes.pop().into_iter().chain([used.client]).sum();
+            Ok(outcome)
+        })
+    }
+}
+
+impl Locker for LocksClient<Channel> {
+    /// The handle.
+    type Hold = String;
+
+    async fn acquire(&self, key: &str) -> Result<String, String> {
+        let request = AcquireRequest { key: key.to_owned(), ..AcquireRequest::default() };
+        let granted = Self::acquire(&mut self.clone(), request).await;
+        Ok(granted.map_err(|status| status.message().to_owned())?.into_inner().handle)
+    }
+
+    async fn release(&self, handle: String) -> Result<(), String> {
+        let released = Self::release(&mut self.clone(), ReleaseRequest { handle }).await;
+        released.map(drop).map_err(|status| status.message().to_owned())
+    }
+
+    /// Each call is an owner of its own.
+    async fn rival(&self) -> Result<Self, String> {
+        Ok(self.clone())
+    }
+}

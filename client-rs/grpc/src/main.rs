@@ -1,0 +1,57 @@
+//! `leasehold-grpc`: serves `leasehold.proto` through the client library (docs/GRPC.md).
+//!
+//! Invariant: a granted lock belongs to its caller. Nothing here renews or releases it unasked, so
+//! the end of this process changes no lock.
+#![forbid(unsafe_code)]
+
+mod caller;
+mod messages;
+mod options;
+mod pool;
+mod server;
+mod service;
+mod status;
+mod streams;
+mod tls;
+
+use std::io;
+use std::process::ExitCode;
+use std::sync::Arc;
+
+use clap::Parser as _;
+use leasehold_input::show::printable;
+use tokio::net::TcpListener;
+
+use crate::options::Options;
+use crate::pool::Pool;
+use crate::server::Server;
+use crate::tls::Tls;
+
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+/// Exit code for settings that cannot be used, as for a node.
+const WRONG_SETTINGS: u8 = 2;
+
+#[tokio::main]
+async fn main() -> ExitCode {
+    let options = Options::parse();
+    tracing_subscriber::fmt().with_writer(io::stderr).with_target(false).init();
+    let Err((code, why)) = run(options).await else { return ExitCode::SUCCESS };
+    eprintln!("leasehold-grpc: {}", printable(&why));
+    code.into()
+}
+
+async fn run(options: Options) -> Result<(), (u8, String)> {
+    let wrong = |why| (WRONG_SETTINGS, why);
+    let cannot_listen = |error| format!("cannot listen on {}: {error}", options.listen);
+    let address = options.address().map_err(|error| wrong(cannot_listen(error)))?;
+    let needs_token = options.needs_token(address).map_err(wrong)?;
+    let tls = options.tls_cert.clone().zip(options.tls_key.clone());
+    let tls = tls.map(|(cert, key)| Tls::open(cert, key)).transpose().map_err(wrong)?;
+    let config = options.config().await.map_err(|error| wrong(error.message().to_owned()))?;
+    let listener = TcpListener::bind(address).await.map_err(|error| (1, cannot_listen(error)))?;
+    let pool = Arc::new(Pool::new(config, options.limits, needs_token));
+    let server = Server::new(listener, tls, pool).await;
+    server.run().await.map_err(|error| (1, error.to_string()))
+}

@@ -1,0 +1,167 @@
+//! Converts between the library's types and the messages of `leasehold.proto`.
+
+use std::time::Duration;
+
+use leasehold::Error;
+use leasehold::election::Observed;
+use leasehold::error::ErrorCode;
+use leasehold::keys::{self, EndReason, KeyInfo, slots_of};
+use leasehold::lock::{Detached, Mode};
+use leasehold::watch::{Cursor, EventKind, WatchEvent, WatchItem};
+use leasehold_grpc::event::{Kind as EventName, Reason};
+use leasehold_grpc::{self as v1, AcquireRequest, ObserveResponse, WatchResponse};
+
+use crate::caller::Kind;
+
+const DEFAULT_TTL: Duration = Duration::from_secs(15);
+
+type Time = Option<prost_types::Duration>;
+
+pub(crate) fn ttl(ttl: Time) -> Result<Duration, Error> {
+    duration("ttl", ttl, DEFAULT_TTL)
+}
+
+pub(crate) fn wait(wait: Time) -> Result<Duration, Error> {
+    duration("wait", wait, Duration::MAX)
+}
+
+/// prost's own conversion can overflow.
+fn duration(field: &str, time: Time, default: Duration) -> Result<Duration, Error> {
+    let Some(time) = time else { return Ok(default) };
+    let (Ok(seconds), Ok(nanos)) = (time.seconds.try_into(), time.nanos.try_into()) else {
+        return Err(Error::new(ErrorCode::MALFORMED, format!("{field} is negative")));
+    };
+    Ok(Duration::new(seconds, nanos))
+}
+
+pub(crate) fn kind(request: &AcquireRequest) -> Result<Kind, Error> {
+    let &AcquireRequest { mode, permits, limit, .. } = request;
+    match v1::Mode::try_from(mode) {
+        Ok(v1::Mode::Permits) => Ok(Kind::Permits { count: permits.max(1), limit }),
+        Ok(_) if (permits, limit) != (0, 0) => {
+            Err(Error::new(ErrorCode::BAD_COMBINATION, "permits and limit need MODE_PERMITS"))
+        }
+        Ok(v1::Mode::Exclusive) => Ok(Kind::Exclusive),
+        Ok(v1::Mode::Shared) => Ok(Kind::Shared),
+        Err(_) => Err(Error::new(ErrorCode::UNSUPPORTED_MODE, format!("there is no mode {mode}"))),
+    }
+}
+
+/// Reads a handle. The error never quotes it.
+pub(crate) fn handle(text: &str) -> Result<Detached, Error> {
+    let why = if text.is_empty() { "is missing" } else { "is not one that a gateway gave out" };
+    text.parse().map_err(|_| Error::new(ErrorCode::MALFORMED, format!("the handle {why}")))
+}
+
+/// Returns a validity for a caller's monotonic clock, which a time service may slow down by a tenth
+/// (docs/contributing/LEASES.md).
+pub(crate) fn valid_for(time: Duration) -> Time {
+    (time / 10 * 9).try_into().ok()
+}
+
+pub(crate) fn grant(hold: &Detached) -> v1::Grant {
+    let valid_for = valid_for(hold.valid_for());
+    v1::Grant { token: hold.token().0, floor: hold.floor().0, handle: hold.to_text(), valid_for }
+}
+
+pub(crate) fn key(info: KeyInfo) -> v1::Key {
+    let holder = |holder: keys::Holder| v1::Holder {
+        token: holder.token.0,
+        mode: mode(holder.mode).into(),
+        slots: slots_of(&holder.slots),
+        label: holder.label,
+        value: holder.value,
+    };
+    v1::Key {
+        key: info.key,
+        holders: info.holders.into_iter().map(holder).collect(),
+        holder_count: info.holders_total,
+        waiter_count: info.waiters_total,
+        limit: info.limit,
+    }
+}
+
+const fn mode(mode: Mode) -> v1::Mode {
+    match mode {
+        Mode::EXCLUSIVE => v1::Mode::Exclusive,
+        Mode::SHARED => v1::Mode::Shared,
+        _ => v1::Mode::Permits,
+    }
+}
+
+pub(crate) fn watched(item: WatchItem, cursor: Option<Cursor>, no_quorum: bool) -> WatchResponse {
+    let cursor = cursor.map(|cursor| cursor.to_string()).unwrap_or_default();
+    let progress = WatchResponse { cursor, no_quorum, ..WatchResponse::default() };
+    match item {
+        WatchItem::Change { shard, events, .. } => {
+            let events = events.into_iter().map(event).collect();
+            WatchResponse { shard: shard.0, events, ..progress }
+        }
+        WatchItem::State { shard, keys, first, last, .. } => {
+            let state = Some(v1::State { keys: keys.into_iter().map(key).collect(), first, last });
+            WatchResponse { shard: shard.0, state, ..progress }
+        }
+        _ => progress,
+    }
+}
+
+fn event(event: WatchEvent) -> v1::Event {
+    use EventKind as E;
+    let key = String::from_utf8_lossy(event.kind.key().unwrap_or_default()).into_owned();
+    let mut out = v1::Event { key, label: event.label, value: event.value, ..v1::Event::default() };
+    if let E::Granted { mode: of, .. }
+    | E::Queued { mode: of, .. }
+    | E::Converted { mode: of, .. } = event.kind
+    {
+        out.set_mode(mode(of));
+    }
+    let (kind, token) = match event.kind {
+        E::Granted { token, .. } => (EventName::Granted, token.0),
+        E::Ended { token, reason: why, .. } => {
+            out.set_reason(reason(&why));
+            (EventName::Ended, token.0)
+        }
+        E::ValueChanged { token, value, .. } => {
+            out.value = value;
+            (EventName::ValueChanged, token.0)
+        }
+        E::Queued { .. } => (EventName::Queued, 0),
+        E::WaitEnded { .. } => (EventName::WaitEnded, 0),
+        E::Vacant { .. } => (EventName::Vacant, 0),
+        E::ForcedPending { token, .. } => (EventName::ForcedPending, token.0),
+        E::Converted { token, .. } => (EventName::Converted, token.0),
+        E::LimitChanged { .. } => (EventName::LimitChanged, 0),
+        E::DelayBegan { token, .. } => (EventName::DelayBegan, token.0),
+        E::DelayEnded { token, .. } => (EventName::DelayEnded, token.0),
+        E::YieldAsked { token, .. } => (EventName::ReleaseRequested, token.0),
+        // These have no key, so no watch reports them.
+        E::LeaseOpened { .. }
+        | E::LeaseEnded { .. }
+        | E::QuarantineBegan { .. }
+        | E::QuarantineEnded => (EventName::Unspecified, 0),
+    };
+    v1::Event { kind: kind.into(), token, ..out }
+}
+
+const fn reason(reason: &EndReason) -> Reason {
+    match reason {
+        EndReason::Released
+        | EndReason::SessionClosed
+        | EndReason::Cancelled
+        | EndReason::TimedOut => Reason::Released,
+        EndReason::LeaseExpired => Reason::Expired,
+        EndReason::Forced { .. } => Reason::Forced,
+        EndReason::Upgraded => Reason::Upgraded,
+    }
+}
+
+pub(crate) fn observed(observed: Observed) -> ObserveResponse {
+    match observed {
+        Observed::Leader(leader) => {
+            let (token, label, value) = (leader.token.0, leader.label, leader.value);
+            let leader = Some(v1::Holder { token, label, value, ..v1::Holder::default() });
+            ObserveResponse { leader, no_quorum: false }
+        }
+        other => ObserveResponse { leader: None, no_quorum: other != Observed::Vacant },
+    }
+}

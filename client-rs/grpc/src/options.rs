@@ -1,0 +1,125 @@
+//! The command line, and what it allows.
+
+use std::io;
+use std::net::{SocketAddr, ToSocketAddrs as _};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{Args, Parser, value_parser};
+use leasehold::{Client, Config, Error, ErrorKind};
+
+/// Serves Leasehold's locks and elections over gRPC
+#[derive(Parser, Debug)]
+#[command(name = "leasehold-grpc", version = leasehold_version::LONG)]
+pub(crate) struct Options {
+    /// Address for callers; any but loopback needs --tls-cert or --insecure
+    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:7450")]
+    pub(crate) listen: String,
+    /// Encrypt callers' connections with this certificate chain; SIGHUP reads it again
+    #[arg(long, value_name = "FILE", requires = "tls_key")]
+    pub(crate) tls_cert: Option<PathBuf>,
+    /// The private key of --tls-cert
+    #[arg(long, value_name = "FILE", requires = "tls_cert")]
+    pub(crate) tls_key: Option<PathBuf>,
+    /// Accept callers without TLS or an access token on any address
+    #[arg(long)]
+    insecure: bool,
+    #[command(flatten)]
+    cluster: Cluster,
+    #[command(flatten)]
+    pub(crate) limits: Limits,
+}
+
+/// The gateway's own identity has no variables: callers must not inherit that of a shell.
+#[derive(Args, Debug)]
+#[command(next_help_heading = "The cluster")]
+struct Cluster {
+    /// Nodes, HOST:PORT, separated by commas
+    #[arg(long, value_name = "LIST", default_value = "127.0.0.1:7400")]
+    #[arg(env = "LEASEHOLD_ENDPOINTS", hide_env_values = true)]
+    endpoints: String,
+    /// The cluster's name or id
+    #[arg(long = "cluster", value_name = "NAME")]
+    #[arg(env = "LEASEHOLD_CLUSTER", hide_env_values = true)]
+    name: Option<String>,
+    /// Encrypt connections to nodes; accept those with a certificate of the CA in this file
+    #[arg(long, value_name = "FILE", env = "LEASEHOLD_CA", hide_env_values = true)]
+    ca: Option<PathBuf>,
+    /// A client certificate for callers that send no access token
+    #[arg(long, value_name = "FILE", requires = "cert_key")]
+    cert: Option<PathBuf>,
+    /// The private key of --cert
+    #[arg(long, value_name = "FILE", requires = "cert")]
+    cert_key: Option<PathBuf>,
+    /// An access token for callers that send none
+    #[arg(long, value_name = "FILE", conflicts_with = "cert")]
+    access_token_file: Option<PathBuf>,
+}
+
+/// What the gateway accepts at one time.
+#[derive(Args, Clone, Copy, Debug)]
+#[command(next_help_heading = "Limits")]
+pub(crate) struct Limits {
+    /// Callers' connections
+    #[arg(long = "max-connections", value_name = "N", default_value_t = 1024)]
+    #[arg(value_parser = value_parser!(u32).range(1..=1_000_000))]
+    pub(crate) connections: u32,
+    /// Access tokens in use; each has its own connections to the nodes
+    #[arg(long = "max-tokens", value_name = "N", default_value_t = 64)]
+    #[arg(value_parser = value_parser!(u32).range(1..=10_000))]
+    pub(crate) tokens: u32,
+    /// Acquire and Campaign calls in progress, for each access token
+    #[arg(long = "max-waiting", value_name = "N", default_value_t = 4096)]
+    #[arg(value_parser = value_parser!(u32).range(1..=4096))]
+    pub(crate) waiting: u32,
+    /// Watch and Observe streams, for each access token
+    #[arg(long = "max-streams", value_name = "N", default_value_t = 256)]
+    #[arg(value_parser = value_parser!(u32).range(1..=1024))]
+    pub(crate) streams: u32,
+}
+
+impl Options {
+    /// Returns the address to listen on. Of a name's addresses, one of IPv4 is preferred.
+    pub(crate) fn address(&self) -> io::Result<SocketAddr> {
+        let address = self.listen.to_socket_addrs()?.min_by_key(SocketAddr::is_ipv6);
+        address.ok_or_else(|| io::Error::other("the name has no address"))
+    }
+
+    /// Returns whether callers at this address must show a token that the cluster checks.
+    pub(crate) fn needs_token(&self, address: SocketAddr) -> Result<bool, String> {
+        if self.insecure || address.ip().to_canonical().is_loopback() {
+            return Ok(false);
+        }
+        let remedy = if self.tls_cert.is_none() {
+            "give --tls-cert and --tls-key"
+        } else if self.cluster.cert.is_some() || self.cluster.access_token_file.is_some() {
+            "each caller needs its own access token: leave out --cert and --access-token-file"
+        } else {
+            return Ok(true);
+        };
+        Err(format!("other machines can reach {address}, so {remedy}, or pass --insecure"))
+    }
+
+    /// Returns the settings of the client for callers without a token.
+    pub(crate) async fn config(&self) -> Result<Config, Error> {
+        let Cluster { endpoints, name, ca, cert, cert_key, access_token_file } = &self.cluster;
+        let mut config = Config::new(endpoints)?;
+        if let Some(name) = name {
+            config = config.cluster(name);
+        }
+        if let Some(ca) = ca {
+            config = config.ca(ca);
+        }
+        if let (Some(cert), Some(key)) = (cert, cert_key) {
+            config = config.certificate(cert, key);
+        }
+        if let Some(path) = access_token_file {
+            config = config.access_token_file(path)?;
+        }
+        // A client reads its files before its first wait. The cluster need not be up yet.
+        match tokio::time::timeout(Duration::ZERO, Client::with_config(config.clone())).await {
+            Ok(Err(error)) if error.kind() == ErrorKind::InvalidInput => Err(error),
+            _ => Ok(config),
+        }
+    }
+}

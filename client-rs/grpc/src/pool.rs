@@ -1,0 +1,191 @@
+//! One client of the cluster for each access token, so that nodes see each caller's own identity.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use leasehold::error::ErrorCode;
+use leasehold::{Client, Config, Error, ErrorKind};
+use lru::LruCache;
+use tokio::sync::{Semaphore, watch};
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+use tonic::metadata::MetadataMap;
+use tonic::{Code, Status};
+
+use crate::caller::Caller;
+use crate::options::Limits;
+use crate::status::{self, refusal};
+
+/// Clients that connect at the same time. Others wait for their turn.
+const CONNECTING_MAX: usize = 16;
+/// Time limit for that wait.
+const TURN_WAIT_MAX: Duration = Duration::from_secs(10);
+/// How long an unused client is kept: the longest TTL, so that a renewal finds it connected.
+const IDLE_MAX: Duration = Duration::from_mins(10);
+
+/// The callers by their token, which is empty for those without one, with the time of the last call.
+type Callers = LruCache<Vec<u8>, (Arc<Caller>, Instant)>;
+
+/// See the module.
+pub(crate) struct Pool {
+    config: Config,
+    pub(crate) limits: Limits,
+    needs_token: bool,
+    callers: Mutex<Callers>,
+    connecting: Semaphore,
+    stopping: watch::Sender<bool>,
+}
+
+impl Pool {
+    pub(crate) fn new(config: Config, limits: Limits, needs_token: bool) -> Self {
+        let (callers, connecting) = (LruCache::unbounded().into(), Semaphore::new(CONNECTING_MAX));
+        Self {
+            config,
+            limits,
+            needs_token,
+            callers,
+            connecting,
+            stopping: watch::Sender::new(false),
+        }
+    }
+
+    /// Returns the sender of a call. A token enters the pool only after a node has accepted it, so
+    /// invented ones displace nobody.
+    pub(crate) async fn caller(&self, metadata: &MetadataMap) -> Result<Arc<Caller>, Status> {
+        let token = token(metadata)?;
+        if let Some(caller) = find(&mut self.callers(), token) {
+            return Ok(caller);
+        }
+        let _turn = tokio::time::timeout(TURN_WAIT_MAX, self.connecting.acquire())
+            .await
+            .map_err(|_| refusal(ErrorCode::UNREACHABLE, "the gateway is still connecting"))?;
+        if let Some(caller) = find(&mut self.callers(), token) {
+            return Ok(caller);
+        }
+        let client = self.connect(token).await?;
+        let caller = Caller::new(client, self.limits, self.stopping.subscribe());
+        self.add(token, caller.map_err(status::of)?)
+    }
+
+    async fn connect(&self, token: &[u8]) -> Result<Client, Status> {
+        let unknown = |text: &str| refusal(ErrorCode::IDENTITY_REFUSED, text);
+        let no_token = || unknown("send an access token as `authorization: Bearer TOKEN`");
+        let config = match token {
+            [] if self.needs_token => return Err(no_token()),
+            [] => self.config.clone(),
+            _ => self.config.clone().access_token(token).map_err(|why| unknown(why.message()))?,
+        };
+        let client = Client::with_config(config).await.map_err(|error| match error.code() {
+            ErrorCode::IDENTITY_REFUSED if token.is_empty() => no_token(),
+            ErrorCode::IDENTITY_REFUSED => status::of(error),
+            _ => unconnected(&error),
+        })?;
+        if self.needs_token && client.who_am_i().await.map_err(status::of)?.name.is_empty() {
+            let text = "the nodes have no permissions file, so they cannot check access tokens";
+            return Err(unconnected(&Error::new(ErrorCode::INVALID_CONFIG, text)));
+        }
+        Ok(client)
+    }
+
+    /// Adds a caller, if need be in place of the one that has been idle for longest.
+    fn add(&self, token: &[u8], caller: Caller) -> Result<Arc<Caller>, Status> {
+        let mut callers = self.callers();
+        if let Some(first) = find(&mut callers, token) {
+            return Ok(first);
+        }
+        let most = self.limits.tokens;
+        if callers.len() >= most as usize && !drop_idle(&mut callers, Duration::ZERO) {
+            let text = format!("the gateway has calls of {most} access tokens (--max-tokens)");
+            return Err(refusal(ErrorCode::TOO_MANY_CONNECTIONS, text));
+        }
+        let caller = Arc::new(caller);
+        callers.put(token.to_vec(), (Arc::clone(&caller), Instant::now()));
+        Ok(caller)
+    }
+
+    /// Closes unused clients, whose connections and sessions count against their quotas.
+    pub(crate) fn sweep(&self) {
+        while drop_idle(&mut self.callers(), IDLE_MAX) {}
+    }
+
+    /// Ends all waits and streams.
+    pub(crate) fn stop(&self) {
+        self.stopping.send_replace(true);
+    }
+
+    /// Waits until the cluster has confirmed that the ended waits have left their queues.
+    pub(crate) async fn close(&self) {
+        let callers = std::mem::replace(&mut *self.callers(), LruCache::unbounded());
+        // Closing a client during a call could release the lock that the call renews.
+        let idle = callers.into_iter().filter_map(|(_, (caller, _))| Arc::into_inner(caller));
+        idle.map(|caller| caller.client.close()).collect::<JoinSet<_>>().join_all().await;
+    }
+
+    fn callers(&self) -> MutexGuard<'_, Callers> {
+        self.callers.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn find(callers: &mut Callers, token: &[u8]) -> Option<Arc<Caller>> {
+    let (caller, called) = callers.get_mut(token)?;
+    *called = Instant::now();
+    Some(Arc::clone(caller))
+}
+
+/// Removes one caller that has no call in progress and has begun none for this long.
+fn drop_idle(callers: &mut Callers, idle: Duration) -> bool {
+    let oldest = callers
+        .iter()
+        .rev()
+        .find(|(_, (caller, called))| Arc::strong_count(caller) == 1 && called.elapsed() >= idle);
+    oldest.map(|(token, _)| token.clone()).and_then(|token| callers.pop(&token)).is_some()
+}
+
+fn token(metadata: &MetadataMap) -> Result<&[u8], Status> {
+    let Some(value) = metadata.get("authorization") else { return Ok(&[]) };
+    match value.as_encoded_bytes().trim_ascii().split_at_checked(7) {
+        Some((scheme, token)) if scheme.eq_ignore_ascii_case(b"bearer ") => Ok(token.trim_ascii()),
+        _ => Err(refusal(ErrorCode::IDENTITY_REFUSED, "`authorization` must be `Bearer TOKEN`")),
+    }
+}
+
+/// Returns the status of a failure to connect, and logs it. The call itself was never sent.
+fn unconnected(error: &Error) -> Status {
+    let text = format!("the gateway cannot use its cluster: {}", error.message());
+    tracing::warn!("{text}");
+    match error.kind() {
+        ErrorKind::Unavailable => refusal(error.code(), text),
+        ErrorKind::Unknown => refusal(ErrorCode::UNREACHABLE, text),
+        _ => status::with_code(Code::FailedPrecondition, &Error::new(error.code(), text)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser as _;
+    use leasehold_harness::cluster::{Cluster, Spec, token_hash};
+
+    use super::*;
+    use crate::options::Options;
+
+    #[tokio::test]
+    async fn on_a_public_address_only_a_token_that_the_cluster_checks_is_accepted() {
+        let options = Options::parse_from(["gateway", "--tls-cert=a", "--tls-key=b"]);
+        let needs_token = options.needs_token(([0, 0, 0, 0], 7450).into()).expect("it has TLS");
+        let mut token = MetadataMap::new();
+        let secret = "s".repeat(32);
+        token.insert("authorization", format!("bearer  {secret}").parse().unwrap());
+        let known = format!("[known]\ntoken-sha256 = '{}'", token_hash(&secret));
+        for (permissions, expected) in
+            [(None, Err(Code::FailedPrecondition)), (Some(known), Ok(()))]
+        {
+            let cluster =
+                Cluster::start(Spec { nodes: 1, permissions, ..Spec::default() }).unwrap();
+            let pool = Pool::new(cluster.client_config(), options.limits, needs_token);
+            let code =
+                async |metadata| pool.caller(metadata).await.map(drop).map_err(|it| it.code());
+            assert_eq!(code(&token).await, expected);
+            assert_eq!(code(&MetadataMap::new()).await, Err(Code::Unauthenticated));
+        }
+    }
+}

@@ -1,0 +1,52 @@
+//! Errors of the library as gRPC statuses. `leasehold.proto` has the table.
+
+use leasehold::error::ErrorCode;
+use leasehold::{Error, ErrorKind};
+use tonic::metadata::MetadataValue;
+use tonic::{Code, Status};
+
+/// Returns the status of an error.
+#[expect(clippy::needless_pass_by_value, reason = "for map_err")]
+pub(crate) fn of(error: Error) -> Status {
+    with_code(code_of(&error), &error)
+}
+
+/// Returns the status of a refusal by the gateway itself.
+pub(crate) fn refusal(code: ErrorCode, text: impl Into<String>) -> Status {
+    of(Error::new(code, text))
+}
+
+/// Returns the status of an error that its code alone does not explain.
+pub(crate) fn with_code(code: Code, error: &Error) -> Status {
+    let mut status = Status::new(code, error.to_string());
+    let applied = if error.was_applied().is_some() { "no" } else { "unknown" };
+    for (name, value) in [("leasehold-code", error.code().name()), ("leasehold-applied", applied)] {
+        status.metadata_mut().insert(name, MetadataValue::from_static(value));
+    }
+    status
+}
+
+const fn code_of(error: &Error) -> Code {
+    match error.code() {
+        ErrorCode::MALFORMED => Code::InvalidArgument,
+        ErrorCode::IDENTITY_REFUSED => Code::Unauthenticated,
+        ErrorCode::PERMISSION_DENIED => Code::PermissionDenied,
+        ErrorCode::INTERNAL => Code::Internal,
+        // A wait has lost its place. A lock that has ended is `lease_dead`.
+        ErrorCode::LEASE_LOST => Code::Unavailable,
+        ErrorCode::QUOTA_REACHED
+        | ErrorCode::QUEUE_FULL
+        | ErrorCode::LEASES_FULL
+        | ErrorCode::LEASE_FULL
+        | ErrorCode::WATCHES_FULL
+        | ErrorCode::TOO_MANY_CONNECTIONS
+        | ErrorCode::TOO_MANY_IN_FLIGHT => Code::ResourceExhausted,
+        _ => match error.kind() {
+            ErrorKind::Held | ErrorKind::Delayed | ErrorKind::TimedOut => Code::Aborted,
+            ErrorKind::Lost => Code::NotFound,
+            ErrorKind::InvalidInput => Code::InvalidArgument,
+            ErrorKind::Unavailable | ErrorKind::Unknown => Code::Unavailable,
+            _ => Code::FailedPrecondition,
+        },
+    }
+}

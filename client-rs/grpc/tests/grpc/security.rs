@@ -1,0 +1,101 @@
+//! Identities, and the settings that the gateway refuses.
+
+use std::process::Command;
+
+use leasehold_grpc::{AcquireRequest, CampaignRequest, ListRequest, ObserveRequest};
+use leasehold_harness::cluster::{Cluster, Spec, token_hash};
+use leasehold_harness::gateway::Gateway;
+use leasehold_harness::keys::Keys;
+use leasehold_harness::process::binary;
+use tonic::Code;
+
+use crate::rig::{Caller, lock, refusal, try_lock};
+use crate::streams::{prefix, watch};
+
+pub(crate) const RED: &str = "the-access-token-of-the-red-tenant";
+const BLUE: &str = "the-access-token-of-the-blue-tenant";
+
+/// Starts an encrypted node with two tenants. Returns also the arguments that a gateway needs.
+pub(crate) fn tenants() -> (Cluster, Keys, String) {
+    let mut spec = Spec { nodes: 1, ..Spec::default() }.secure().expect("keys");
+    for (name, token) in [("red", RED), ("blue", BLUE)] {
+        let rules =
+            format!("\n[{name}]\nlock = ['{name}/*']\ntoken-sha256 = '{}'", token_hash(token));
+        spec.permissions.get_or_insert_default().push_str(&rules);
+    }
+    let keys = spec.keys.clone().expect("it is secure");
+    let ca = format!("--ca={}", keys.path("ca.pem").display());
+    (Cluster::start(spec).expect("a cluster"), keys, ca)
+}
+
+#[tokio::test]
+async fn each_caller_has_the_rights_of_its_token() {
+    let (cluster, _keys, ca) = tenants();
+    let gateway = Gateway::start(&cluster, &[&ca, "--max-tokens=2"]).expect("a gateway");
+    let nobody = Caller::at(gateway.address);
+    let (red, blue) = (nobody.with(RED), nobody.with(BLUE));
+    let request =
+        AcquireRequest { request_id: "an id that both tenants use".into(), ..lock("red/k") };
+    let grant = red.acquire(request.clone()).await.expect("its key");
+    assert!(red.get("red/k").await.unwrap().holders[0].label.starts_with("red/leasehold-grpc@"));
+    let campaign = CampaignRequest { name: "red/k".into(), ..CampaignRequest::default() };
+    let list = ListRequest { prefix: "red/".into(), ..ListRequest::default() };
+    let observed = blue.locks().observe(blue.signed(ObserveRequest { name: "red/k".into() })).await;
+    for refused in [
+        refusal(blue.acquire(request).await),
+        refusal(blue.get("red/k").await),
+        refusal(blue.locks().campaign(blue.signed(campaign)).await),
+        refusal(blue.locks().list(blue.signed(list)).await),
+        refusal(watch(&blue, prefix("red/")).await),
+        refusal(observed.expect("a stream").get_mut().message().await),
+    ] {
+        assert_eq!(refused, (Code::PermissionDenied, "permission_denied".to_owned()));
+    }
+    for stranger in [nobody.with("invented"), nobody.with("x".repeat(2_000).leak()), nobody] {
+        assert_eq!(refusal(stranger.get("red/k").await).0, Code::Unauthenticated);
+        assert_eq!(refusal(stranger.release(&grant.handle).await).0, Code::Unauthenticated);
+    }
+    blue.acquire(lock("blue/k")).await.expect("its key");
+    red.renew(&grant.handle).await.expect("still held");
+    assert!(cluster.log(1).lines().any(|line| line.contains("blue") && line.contains("red/k")));
+    assert!(!gateway.log().contains(RED) && !gateway.log().contains("invented"));
+}
+
+#[tokio::test]
+async fn the_identity_of_the_gateway_is_only_for_callers_without_a_token() {
+    let (cluster, keys, ca) = tenants();
+    let [_, (_, cert), (_, key)] = keys.variables();
+    let own = [&ca, "--cert", cert.to_str().unwrap(), "--cert-key", key.to_str().unwrap()];
+    let gateway = Gateway::start(&cluster, &own).expect("a gateway");
+    let caller = Caller::at(gateway.address);
+    assert_eq!(
+        refusal(caller.with(BLUE).acquire(try_lock("red/k")).await).0,
+        Code::PermissionDenied
+    );
+    assert_eq!(refusal(caller.with("invented").get("red/k").await).0, Code::Unauthenticated);
+    caller.acquire(try_lock("red/k")).await.expect("the certificate may lock all keys");
+
+    let plain = Gateway::start(&cluster, &[]).expect("a gateway");
+    let refused = Caller::at(plain.address).with(RED).get("red/k").await;
+    assert_eq!(refusal(refused), (Code::FailedPrecondition, "tls_required".to_owned()));
+}
+
+#[test]
+fn unsafe_or_unusable_settings_are_refused_at_the_start() {
+    for (arguments, text) in [
+        ("--listen 192.0.2.1:7450", "give --tls-cert and --tls-key, or pass --insecure"),
+        (
+            "--listen 192.0.2.1:7450 --tls-cert a --tls-key b --access-token-file c",
+            "its own access token",
+        ),
+        ("--listen 7450", "cannot listen on 7450"),
+        ("--tls-cert /no/cert --tls-key b", "/no/cert: No such file"),
+        ("--ca /no/ca", "/no/ca: No such file"),
+        ("--endpoints node", "endpoint \"node\""),
+    ] {
+        let mut gateway = Command::new(binary("leasehold-grpc").expect("built"));
+        let output = gateway.args(arguments.split(' ')).output().expect("it runs");
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.code() == Some(2) && said.contains(text), "{arguments}: {output:?}");
+    }
+}
