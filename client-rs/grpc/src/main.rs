@@ -4,12 +4,14 @@
 //! the end of this process changes no lock.
 #![forbid(unsafe_code)]
 
+mod admission;
 mod caller;
 mod messages;
 mod options;
 mod pool;
 mod server;
 mod service;
+mod sessions;
 mod status;
 mod streams;
 mod tls;
@@ -33,7 +35,8 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// Exit code for settings that cannot be used, as for a node.
 const WRONG_SETTINGS: u8 = 2;
 
-#[tokio::main]
+/// One thread sends the replies that are ready together. With several, each reply takes a system call.
+#[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
     let options = Options::parse();
     tracing_subscriber::fmt().with_writer(io::stderr).with_target(false).init();

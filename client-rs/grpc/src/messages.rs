@@ -17,12 +17,9 @@ const DEFAULT_TTL: Duration = Duration::from_secs(15);
 
 type Time = Option<prost_types::Duration>;
 
-pub(crate) fn ttl(ttl: Time) -> Result<Duration, Error> {
-    duration("ttl", ttl, DEFAULT_TTL)
-}
-
-pub(crate) fn wait(wait: Time) -> Result<Duration, Error> {
-    duration("wait", wait, Duration::MAX)
+/// Reads a request's TTL and wait.
+pub(crate) fn times(ttl: Time, wait: Time) -> Result<(Duration, Duration), Error> {
+    Ok((duration("ttl", ttl, DEFAULT_TTL)?, duration("wait", wait, Duration::MAX)?))
 }
 
 /// prost's own conversion can overflow.

@@ -9,7 +9,6 @@ use lru::LruCache;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
-use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
 
 use crate::caller::Caller;
@@ -49,25 +48,31 @@ impl Pool {
         }
     }
 
-    /// Returns the sender of a call. A token enters the pool only after a node has accepted it, so
-    /// invented ones displace nobody.
-    pub(crate) async fn caller(&self, metadata: &MetadataMap) -> Result<Arc<Caller>, Status> {
-        let token = token(metadata)?;
-        if let Some(caller) = find(&mut self.callers(), token) {
-            return Ok(caller);
-        }
-        let _turn = tokio::time::timeout(TURN_WAIT_MAX, self.connecting.acquire())
-            .await
-            .map_err(|_| refusal(ErrorCode::UNREACHABLE, "the gateway is still connecting"))?;
-        if let Some(caller) = find(&mut self.callers(), token) {
-            return Ok(caller);
-        }
-        let client = self.connect(token).await?;
-        let caller = Caller::new(client, self.limits, self.stopping.subscribe());
-        self.add(token, caller.map_err(status::of)?)
+    /// Returns the caller with this token, if it is in the pool.
+    pub(crate) fn find(&self, token: &[u8]) -> Option<Arc<Caller>> {
+        find(&mut self.callers(), token)
     }
 
-    async fn connect(&self, token: &[u8]) -> Result<Client, Status> {
+    /// Adds the caller with this token, in the turn of its connection. A token enters the pool only
+    /// after a node has accepted it, so invented ones displace nobody.
+    pub(crate) async fn connect(
+        &self,
+        token: &[u8],
+        connection: &tokio::sync::Mutex<()>,
+    ) -> Result<Arc<Caller>, Status> {
+        let turn = async { (connection.lock().await, self.connecting.acquire().await) };
+        let _turn = tokio::time::timeout(TURN_WAIT_MAX, turn)
+            .await
+            .map_err(|_| refusal(ErrorCode::UNREACHABLE, "the gateway is still connecting"))?;
+        if let Some(caller) = self.find(token) {
+            return Ok(caller);
+        }
+        let client = self.client(token).await?;
+        let caller = Caller::new(client, self.limits, self.stopping.subscribe());
+        self.add(token, caller)
+    }
+
+    async fn client(&self, token: &[u8]) -> Result<Client, Status> {
         let unknown = |text: &str| refusal(ErrorCode::IDENTITY_REFUSED, text);
         let no_token = || unknown("send an access token as `authorization: Bearer TOKEN`");
         let config = match token {
@@ -103,9 +108,11 @@ impl Pool {
         Ok(caller)
     }
 
-    /// Closes unused clients, whose connections and sessions count against their quotas.
+    /// Closes unused clients and sessions, which count against their quotas.
     pub(crate) fn sweep(&self) {
-        while drop_idle(&mut self.callers(), IDLE_MAX) {}
+        let mut callers = self.callers();
+        while drop_idle(&mut callers, IDLE_MAX) {}
+        callers.iter().for_each(|(_, (caller, _))| caller.sessions.sweep());
     }
 
     /// Ends all waits and streams.
@@ -141,14 +148,6 @@ fn drop_idle(callers: &mut Callers, idle: Duration) -> bool {
     oldest.map(|(token, _)| token.clone()).and_then(|token| callers.pop(&token)).is_some()
 }
 
-fn token(metadata: &MetadataMap) -> Result<&[u8], Status> {
-    let Some(value) = metadata.get("authorization") else { return Ok(&[]) };
-    match value.as_encoded_bytes().trim_ascii().split_at_checked(7) {
-        Some((scheme, token)) if scheme.eq_ignore_ascii_case(b"bearer ") => Ok(token.trim_ascii()),
-        _ => Err(refusal(ErrorCode::IDENTITY_REFUSED, "`authorization` must be `Bearer TOKEN`")),
-    }
-}
-
 /// Returns the status of a failure to connect, and logs it. The call itself was never sent.
 fn unconnected(error: &Error) -> Status {
     let text = format!("the gateway cannot use its cluster: {}", error.message());
@@ -172,20 +171,17 @@ mod tests {
     async fn on_a_public_address_only_a_token_that_the_cluster_checks_is_accepted() {
         let options = Options::parse_from(["gateway", "--tls-cert=a", "--tls-key=b"]);
         let needs_token = options.needs_token(([0, 0, 0, 0], 7450).into()).expect("it has TLS");
-        let mut token = MetadataMap::new();
-        let secret = "s".repeat(32);
-        token.insert("authorization", format!("bearer  {secret}").parse().unwrap());
-        let known = format!("[known]\ntoken-sha256 = '{}'", token_hash(&secret));
-        for (permissions, expected) in
-            [(None, Err(Code::FailedPrecondition)), (Some(known), Ok(()))]
+        let token = "s".repeat(32);
+        let known = format!("[known]\ntoken-sha256 = '{}'", token_hash(&token));
+        for (permissions, expected) in [(None, Some(Code::FailedPrecondition)), (Some(known), None)]
         {
             let cluster =
                 Cluster::start(Spec { nodes: 1, permissions, ..Spec::default() }).unwrap();
             let pool = Pool::new(cluster.client_config(), options.limits, needs_token);
-            let code =
-                async |metadata| pool.caller(metadata).await.map(drop).map_err(|it| it.code());
-            assert_eq!(code(&token).await, expected);
-            assert_eq!(code(&MetadataMap::new()).await, Err(Code::Unauthenticated));
+            let refusal =
+                async |token: &str| pool.client(token.as_bytes()).await.err().map(|it| it.code());
+            assert_eq!(refusal(&token).await, expected);
+            assert_eq!(refusal("").await, Some(Code::Unauthenticated));
         }
     }
 }

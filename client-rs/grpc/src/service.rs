@@ -19,31 +19,26 @@ use tokio_stream::{Stream, StreamExt as _};
 use tonic::{Request, Response, Status};
 
 use crate::caller::{Caller, Kind, Want};
-use crate::pool::Pool;
 use crate::streams::{self, Replies};
 use crate::{messages, status};
 
 const LIST_KEYS_DEFAULT: u32 = 100;
-const LIST_KEYS_MAX: u32 = 1_000;
+const LIST_KEYS_MAX: u32 = 256;
 /// gRPC clients refuse messages above 4 MiB by default. One key takes at most 1.1 MiB.
 const LIST_BYTES_MAX: usize = 3 << 20;
 
 type Reply<T> = Result<Response<T>, Status>;
 
 /// See the module.
-pub(crate) struct Service(pub(crate) Arc<Pool>);
+pub(crate) struct Service;
 
-impl Service {
-    /// Runs a call with the client of its sender.
-    async fn serve<M, T, F: Future<Output = Result<T, Error>>>(
-        &self,
-        request: Request<M>,
-        call: impl FnOnce(Arc<Caller>, M) -> F,
-    ) -> Reply<T> {
-        let caller = self.0.caller(request.metadata()).await?;
-        let call = call(caller, request.into_inner());
-        call.await.map(Response::new).map_err(status::of)
-    }
+/// Runs a call with the client of its sender.
+async fn serve<M, T, F: Future<Output = Result<T, Error>>>(
+    request: Request<M>,
+    call: impl FnOnce(Arc<Caller>, M) -> F,
+) -> Reply<T> {
+    let caller = request.extensions().get().cloned().expect("the call was admitted");
+    call(caller, request.into_inner()).await.map(Response::new).map_err(status::of)
 }
 
 #[tonic::async_trait]
@@ -52,26 +47,28 @@ impl Locks for Service {
     type ObserveStream = Replies<ObserveResponse>;
 
     async fn acquire(&self, request: Request<AcquireRequest>) -> Reply<Grant> {
-        self.serve(request, |caller, request| async move {
+        serve(request, |caller, request| async move {
             let kind = messages::kind(&request)?;
             let AcquireRequest { key, ttl, wait, value, request_id, .. } = request;
-            let want = Want { key, kind, ttl: messages::ttl(ttl)?, value };
-            Ok(messages::grant(&caller.grant(&want, messages::wait(wait)?, request_id).await?))
+            let (ttl, wait) = messages::times(ttl, wait)?;
+            let want = Want { key, kind, ttl, wait, value };
+            Ok(messages::grant(&caller.grant(&want, request_id).await?))
         })
         .await
     }
 
     async fn campaign(&self, request: Request<CampaignRequest>) -> Reply<Grant> {
-        self.serve(request, |caller, request| async move {
+        serve(request, |caller, request| async move {
             let CampaignRequest { name, ttl, wait, value, request_id } = request;
-            let want = Want { key: name, kind: Kind::Leadership, ttl: messages::ttl(ttl)?, value };
-            Ok(messages::grant(&caller.grant(&want, messages::wait(wait)?, request_id).await?))
+            let (ttl, wait) = messages::times(ttl, wait)?;
+            let want = Want { key: name, kind: Kind::Leadership, ttl, wait, value };
+            Ok(messages::grant(&caller.grant(&want, request_id).await?))
         })
         .await
     }
 
     async fn renew(&self, request: Request<RenewRequest>) -> Reply<RenewResponse> {
-        self.serve(request, |caller, request| async move {
+        serve(request, |caller, request| async move {
             let valid_for = messages::handle(&request.handle)?.renew(&caller.client).await?;
             Ok(RenewResponse { valid_for: messages::valid_for(valid_for) })
         })
@@ -79,7 +76,7 @@ impl Locks for Service {
     }
 
     async fn release(&self, request: Request<ReleaseRequest>) -> Reply<ReleaseResponse> {
-        self.serve(request, |caller, request| async move {
+        serve(request, |caller, request| async move {
             messages::handle(&request.handle)?.release(&caller.client).await?;
             Ok(ReleaseResponse {})
         })
@@ -87,7 +84,7 @@ impl Locks for Service {
     }
 
     async fn proclaim(&self, request: Request<ProclaimRequest>) -> Reply<ProclaimResponse> {
-        self.serve(request, |caller, request| async move {
+        serve(request, |caller, request| async move {
             messages::handle(&request.handle)?.proclaim(&caller.client, &request.value).await?;
             Ok(ProclaimResponse {})
         })
@@ -95,14 +92,14 @@ impl Locks for Service {
     }
 
     async fn get(&self, request: Request<GetRequest>) -> Reply<Key> {
-        self.serve(request, |caller, request| async move {
+        serve(request, |caller, request| async move {
             Ok(messages::key(caller.client.get(request.key).await?.info))
         })
         .await
     }
 
     async fn list(&self, request: Request<ListRequest>) -> Reply<ListResponse> {
-        self.serve(request, |caller, ListRequest { prefix, after, limit }| async move {
+        serve(request, |caller, ListRequest { prefix, after, limit }| async move {
             let limit = if limit == 0 { LIST_KEYS_DEFAULT } else { limit.min(LIST_KEYS_MAX) };
             let page = caller.client.list(prefix).after(after).limit(limit as usize).await?;
             let (found, mut bytes) = (page.keys.len(), 0);
@@ -117,7 +114,7 @@ impl Locks for Service {
     }
 
     async fn watch(&self, request: Request<WatchRequest>) -> Reply<Self::WatchStream> {
-        self.serve(request, |caller, request| async move {
+        serve(request, |caller, request| async move {
             let target = match request.target {
                 Some(Target::Key(key)) => WatchTarget::key(key),
                 Some(Target::Prefix(prefix)) => WatchTarget::prefix(prefix),
@@ -128,19 +125,16 @@ impl Locks for Service {
                 "" => WatchFrom::Now,
                 cursor => WatchFrom::Cursor(cursor.parse()?),
             };
-            streams::forward(caller, |caller| {
-                Ok(Watched { watch: caller.client.watch(target, from)?, no_quorum: false })
-            })
+            let watch = caller.client.watch(target, from)?;
+            Ok(streams::forward(caller, Watched { watch, no_quorum: false }))
         })
         .await
     }
 
     async fn observe(&self, request: Request<ObserveRequest>) -> Reply<Self::ObserveStream> {
-        self.serve(request, |caller, request| async move {
-            streams::forward(caller, |caller| {
-                let observation = caller.client.election(request.name).observe()?;
-                Ok(observation.map(|observed| observed.map(messages::observed)))
-            })
+        serve(request, |caller, request| async move {
+            let observation = caller.client.election(request.name).observe()?;
+            Ok(streams::forward(caller, observation.map(|item| item.map(messages::observed))))
         })
         .await
     }

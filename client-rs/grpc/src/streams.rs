@@ -19,16 +19,11 @@ const STALL_MAX: Duration = Duration::from_secs(10);
 
 pub(crate) type Replies<T> = ReceiverStream<Result<T, Status>>;
 
-/// Starts a task that forwards the items of a stream, which `open` begins if there is room for it.
-pub(crate) fn forward<T, S>(
+/// Starts a task that forwards the items of a stream.
+pub(crate) fn forward<T: Send + 'static>(
     caller: Arc<Caller>,
-    open: impl FnOnce(&Caller) -> Result<S, Error>,
-) -> Result<Replies<T>, Error>
-where
-    T: Send + 'static,
-    S: Stream<Item = Result<T, Error>> + Send + 'static,
-{
-    let (room, items) = (caller.stream()?, open(&caller)?);
+    items: impl Stream<Item = Result<T, Error>> + Send + 'static,
+) -> Replies<T> {
     let (sender, receiver) = mpsc::channel(1);
     tokio::spawn(async move {
         let error = tokio::select! {
@@ -36,14 +31,11 @@ where
             error = caller.stopped() => Some(error),
             () = sender.closed() => None,
         };
-        drop(caller);
         if let Some(error) = error {
             let _ = sender.send(Err(status::of(error))).await;
         }
-        // Unread messages take memory, so the stream counts until here.
-        drop(room);
     });
-    Ok(ReceiverStream::new(receiver))
+    ReceiverStream::new(receiver)
 }
 
 /// Returns the error that ends the stream, unless its reader has gone.

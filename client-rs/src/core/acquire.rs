@@ -406,6 +406,10 @@ impl Core {
             return match op.exchange {
                 // Every attempt was refused, so it was not applied.
                 exchange @ Some(_) => self.verdict(exchange),
+                // No node accepts the renewal of a hold that is being taken over.
+                None if op.session == NO_SESSION && self.router.all_refused(self.now).is_some() => {
+                    self.refusal()
+                }
                 None => Failure::of(ErrorCode::DEADLINE),
             };
         }

@@ -8,6 +8,7 @@ use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{Number, Token};
 use leasehold_protocol::reply::Reply;
 use leasehold_protocol::request::{HoldsRequest, Request};
+use leasehold_protocol::shard::check_value;
 
 use super::{Guard, Handover};
 use crate::client::Client;
@@ -19,8 +20,6 @@ use crate::error::{Error, unexpected_reply};
 const LEADERSHIP_FORM: &str = "leasehold-leadership-1";
 /// Above every number that a session uses for its only acquire.
 const PROCLAIM_NUMBERS: u64 = 1 << 32;
-/// How often a value is sent that concurrent ones overtake.
-const PROCLAIM_ATTEMPTS: u32 = 8;
 
 /// A hold that belongs to no client, for services that lock on behalf of others and keep no state.
 ///
@@ -97,7 +96,8 @@ impl Detached {
         Ok(valid_for(&guard.hand_over().map_err(|_| lost())?))
     }
 
-    /// Releases the hold. Fails with `ErrorKind::Lost` if it had ended before.
+    /// Releases the hold. Fails with `ErrorKind::Lost` if it had ended before the first attempt
+    /// and no second one was needed.
     pub async fn release(&self, client: &Client) -> Result<(), Error> {
         let &Passed { ref key, lease, secret, token, .. } = self.passed(client)?;
         let command = if self.is_leadership {
@@ -109,21 +109,22 @@ impl Detached {
     }
 
     /// Replaces the value of a leadership, at most 4096 bytes. A lock keeps its value.
+    ///
+    /// Of concurrent calls, some may fail with `ErrorKind::Unknown`. A call without a known outcome
+    /// may still take effect.
     pub async fn proclaim(&self, client: &Client, value: &[u8]) -> Result<(), Error> {
         if !self.is_leadership {
             let text = "a lock keeps its value; only the leader of an election can proclaim one";
             return Err(Error::new(ErrorCode::BAD_COMBINATION, text));
         }
-        leasehold_protocol::shard::check_value(value)?;
-        for _ in 0..PROCLAIM_ATTEMPTS {
-            let overtaken = [ErrorCode::NUMBER_CONFLICT, ErrorCode::NUMBER_BELOW_FLOOR];
-            match self.set_value(client, value).await {
-                Err(error) if overtaken.contains(&error.code()) => {}
-                result => return result.map_err(explain),
+        check_value(value)?;
+        self.set_value(client, value).await.map_err(|error| match error.code() {
+            // Another attempt could overwrite a later value.
+            ErrorCode::NUMBER_CONFLICT | ErrorCode::NUMBER_BELOW_FLOOR => {
+                Error::new(ErrorCode::OUTCOME_UNKNOWN, "another value was proclaimed meanwhile")
             }
-        }
-        let text = "other values of this leader are being proclaimed at the same time";
-        Err(Error::new(ErrorCode::OUTCOME_UNKNOWN, text))
+            _ => explain(error),
+        })
     }
 
     /// No client remembers the lease's last command number, so the shard's revision stands in for it.

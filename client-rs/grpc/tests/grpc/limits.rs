@@ -196,17 +196,17 @@ async fn a_watcher_that_does_not_read_takes_bounded_memory_and_is_told() {
 }
 
 #[tokio::test]
-async fn a_listing_fits_into_a_message_that_clients_accept() {
+async fn listings_fit_into_a_message_and_unread_ones_take_bounded_room() {
     let rig = Rig::start(&[]);
     let calls = (0..1_100).map(|number| {
-        let (caller, key) = (rig.caller.clone(), (number / 2).to_string());
+        let (caller, key) = (rig.caller.clone(), (number / 5).to_string());
         let request =
             AcquireRequest { mode: Mode::Shared.into(), value: vec![0; 4096], ..lock(&key) };
         async move { caller.acquire(request).await.expect("shared") }
     });
-    JoinSet::from_iter(calls).join_all().await;
-    let (mut request, mut pages) =
-        (ListRequest { limit: 1_000, ..ListRequest::default() }, Vec::new());
+    let grants = JoinSet::from_iter(calls).join_all().await;
+    let all = ListRequest { limit: 1_000, ..ListRequest::default() };
+    let (mut request, mut pages) = (all.clone(), Vec::new());
     loop {
         let page = rig.caller.locks().list(request.clone()).await.expect("it fits").into_inner();
         pages.push(page.keys.len());
@@ -215,5 +215,21 @@ async fn a_listing_fits_into_a_message_that_clients_accept() {
             break;
         }
     }
-    assert_eq!((pages.len(), pages.iter().sum()), (2, 550));
+    assert_eq!((pages.len(), pages.iter().sum()), (2, 220));
+
+    // As streams, the calls return before their replies are read.
+    let (mut raw, mut unread) = (Grpc::new(Caller::at(rig.gateway.address).channel), Vec::new());
+    for _ in 0..16 {
+        raw.ready().await.expect("connected");
+        let (path, codec) =
+            ("/leasehold.v1.Locks/List".parse().unwrap(), ProstCodec::<_, ()>::default());
+        unread.push(
+            raw.server_streaming(Request::new(all.clone()), path, codec).await.expect("room"),
+        );
+    }
+    assert_eq!(refusal(rig.caller.locks().list(all.clone()).await).0, Code::ResourceExhausted);
+    rig.caller.renew(&grants[0].handle).await.expect("renewals have their own room");
+    rig.caller.with("other").get("0").await.expect("so have other tokens");
+    drop(unread);
+    eventually("room", async || rig.caller.locks().list(all.clone()).await.is_ok()).await;
 }

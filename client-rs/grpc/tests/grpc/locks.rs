@@ -2,14 +2,18 @@
 
 use std::time::Duration;
 
+use hyper_util::client::legacy::Client;
+use hyper_util::rt::TokioExecutor;
 use leasehold::keys::EndReason;
+use leasehold_grpc::locks_client::LocksClient;
 use leasehold_grpc::{AcquireRequest, ListRequest, Mode};
 use leasehold_harness::cluster::{PATIENCE, Spec};
+use leasehold_harness::proxy::{Rules, Way};
 use rustix::process::Signal;
-use tokio::task::JoinSet;
+use tokio::time::timeout;
 use tonic::Code;
 
-use crate::rig::{Rig, duration, lock, millis, refusal, trailer, try_lock};
+use crate::rig::{Rig, duration, eventually, lock, millis, refusal, trailer, try_lock};
 
 const ID: &str = "7b0e7a52-6c1d-4a0c-9d0e-3f6c8f0a1b2c";
 
@@ -74,47 +78,43 @@ async fn a_call_that_gives_up_leaves_the_queue_and_keeps_no_lock() {
     let rig = Rig::start(&[]);
     let caller = &rig.caller;
     let holder = caller.acquire(lock("k")).await.expect("free");
-    // The first waits under the shared session, and the second under its own.
     for call in [caller.queue(lock("k"), 1).await, caller.queue(lock("k"), 2).await] {
         call.abort();
     }
     caller.until("k", |key| key.waiter_count == 0).await;
     let limited = caller.acquire(AcquireRequest { wait: millis(50), ..lock("k") }).await;
     assert_eq!(refusal(limited), (Code::Aborted, "timed_out".to_owned()));
+    // Like a paused caller, this client does not cancel the call at its deadline.
+    let plain = Client::builder(TokioExecutor::new()).http2_only(true).build_http();
+    let origin = format!("http://{}", rig.gateway.address).parse().unwrap();
     let mut late = caller.signed(lock("k"));
     late.set_timeout(Duration::from_millis(50));
-    caller.locks().acquire(late).await.expect_err("its deadline passes");
+    let late = timeout(PATIENCE, LocksClient::with_origin(plain, origin).acquire(late)).await;
+    assert_eq!(refusal(late.expect("it ends")), (Code::DeadlineExceeded, "deadline".to_owned()));
     caller.until("k", |key| key.waiter_count == 0).await;
     caller.release(&holder.handle).await.expect("held");
     caller.acquire(try_lock("k")).await.expect("free");
 }
 
 #[tokio::test]
-async fn a_call_that_is_cancelled_while_it_is_granted_gives_the_lock_back() {
-    let mut rig = Rig::start(&[]);
-    let caller = rig.caller.clone();
-    // Both keys have a waiter under the shared session, but only `own` keeps it.
-    let holders = [caller.acquire(lock("shared")).await, caller.acquire(lock("own")).await];
-    let calls = [caller.queue(lock("shared"), 1).await, caller.queue(lock("own"), 1).await];
-    let separate = caller.queue(lock("own"), 2).await;
-    calls[1].abort();
-    caller.until("own", |key| key.waiter_count == 1).await;
-    // The node reads the releases before the cancels.
-    rig.cluster.signal(1, Signal::STOP).expect("stopped");
-    let releases = JoinSet::from_iter(holders.map(|holder| {
-        let caller = caller.clone();
-        async move { caller.release(&holder.expect("free").handle).await }
-    }));
-    tokio::time::sleep(Duration::from_millis(100)).await;
-    calls[0].abort();
-    separate.abort();
-    // A refusal on the same connection shows that the gateway has seen the cancels.
-    caller.renew("").await.expect_err("no handle");
-    rig.cluster.signal(1, Signal::CONT).expect("continued");
-    assert!(releases.join_all().await.iter().all(Result::is_ok));
-    for key in ["shared", "own"] {
-        caller.until(key, |key| key.holder_count + key.waiter_count == 0).await;
-    }
+async fn a_lock_whose_grant_is_lost_is_given_back_when_its_call_is_cancelled() {
+    let rig = Rig::of(Spec { nodes: 1, proxied_clients: true, ..Spec::default() }, &[]);
+    let (caller, proxy) = (&rig.caller, rig.cluster.links().client(1).expect("a proxy"));
+    let direct = leasehold::Client::connect(&rig.cluster.addresses(1).client.to_string()).await;
+    let shared = AcquireRequest { mode: Mode::Shared.into(), ..lock("k") };
+    let holder = caller.acquire(lock("k")).await.expect("free");
+    let calls = [caller.queue(shared.clone(), 1).await, caller.queue(shared, 2).await];
+    // The grants are lost, and so are the first cancels.
+    proxy.set(Rules { to_client: Way::Hold, ..Rules::default() });
+    let _ = timeout(Duration::from_millis(200), caller.release(&holder.handle)).await;
+    let direct = direct.expect("connected");
+    eventually("grants", async || direct.get("k").await.unwrap().info.holders_total == 2).await;
+    proxy.set(Rules { refuse: true, to_server: Way::Drop, to_client: Way::Drop });
+    proxy.reset_all();
+    calls.iter().for_each(tokio::task::JoinHandle::abort);
+    tokio::time::sleep(Duration::from_millis(200)).await;
+    proxy.set(Rules::default());
+    caller.until("k", |key| key.holder_count + key.waiter_count == 0).await;
 }
 
 #[tokio::test]
@@ -191,7 +191,7 @@ async fn a_gateway_that_stops_ends_its_waits_and_no_lock() {
     let calls = [rig.caller.queue(lock("k"), 1).await, rig.caller.queue(lock("k"), 2).await];
     rig.gateway.process.signal(Signal::TERM).expect("it runs");
     for call in calls {
-        assert_eq!(refusal(call.await.unwrap()), (Code::Unavailable, "shutting_down".to_owned()));
+        assert_eq!(refusal(call.await.unwrap()), (Code::Unavailable, "outcome_unknown".to_owned()));
     }
     assert!(rig.gateway.process.wait(PATIENCE).expect("it ends").success());
     assert_eq!(other.get("k").await.unwrap().waiter_count, 0);

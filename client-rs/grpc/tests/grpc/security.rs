@@ -7,9 +7,10 @@ use leasehold_harness::cluster::{Cluster, Spec, token_hash};
 use leasehold_harness::gateway::Gateway;
 use leasehold_harness::keys::Keys;
 use leasehold_harness::process::binary;
+use rustix::process::Signal;
 use tonic::Code;
 
-use crate::rig::{Caller, lock, refusal, try_lock};
+use crate::rig::{Caller, eventually, lock, refusal, try_lock};
 use crate::streams::{prefix, watch};
 
 pub(crate) const RED: &str = "the-access-token-of-the-red-tenant";
@@ -30,7 +31,7 @@ pub(crate) fn tenants() -> (Cluster, Keys, String) {
 
 #[tokio::test]
 async fn each_caller_has_the_rights_of_its_token() {
-    let (cluster, _keys, ca) = tenants();
+    let (mut cluster, _keys, ca) = tenants();
     let gateway = Gateway::start(&cluster, &[&ca, "--max-tokens=2"]).expect("a gateway");
     let nobody = Caller::at(gateway.address);
     let (red, blue) = (nobody.with(RED), nobody.with(BLUE));
@@ -58,6 +59,10 @@ async fn each_caller_has_the_rights_of_its_token() {
     blue.acquire(lock("blue/k")).await.expect("its key");
     red.renew(&grant.handle).await.expect("still held");
     assert!(cluster.log(1).lines().any(|line| line.contains("blue") && line.contains("red/k")));
+    cluster.write_permissions("").expect("written");
+    cluster.signal(1, Signal::HUP).expect("it runs");
+    eventually("revoked", async || red.get("red/k").await.is_err()).await;
+    assert_eq!(refusal(red.renew(&grant.handle).await).0, Code::Unauthenticated);
     assert!(!gateway.log().contains(RED) && !gateway.log().contains("invented"));
 }
 

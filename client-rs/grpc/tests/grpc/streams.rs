@@ -132,20 +132,27 @@ async fn a_leader_proclaims_and_resigns_at_any_gateway() {
 }
 
 #[tokio::test]
-async fn concurrent_values_are_all_proclaimed_but_a_lock_keeps_its_own() {
+async fn concurrent_values_are_proclaimed_once_or_fail_and_a_lock_keeps_its_own() {
     let rig = Rig::start(&[]);
     let leader = rig.caller.locks().campaign(candidate("", 600_000)).await.unwrap().into_inner();
     let (mut stream, _) = watch(&rig.caller, prefix("e")).await.expect("a watch");
-    let values = ["1", "2", "3", "4"];
-    let calls =
-        values.map(|value| proclaim(rig.caller.clone(), leader.handle.clone(), value.into()));
+    let send = |value: &'static str| {
+        let call = proclaim(rig.caller.clone(), leader.handle.clone(), value.into());
+        async move { call.await.map(|()| value).map_err(|status| status.code()) }
+    };
+    let results = JoinSet::from_iter(["1", "2", "3", "4"].map(send)).join_all().await;
+    send("last").await.expect("it leads");
     let mut seen = Vec::new();
-    for result in JoinSet::from_iter(calls).join_all().await {
-        result.expect("it leads");
+    while seen.last().is_none_or(|value| value != "last") {
         seen.push(String::from_utf8(change(&mut stream).await.0.value).unwrap());
     }
-    seen.sort();
-    assert_eq!(seen, values);
+    assert!(results.iter().any(Result::is_ok));
+    for result in results {
+        match result {
+            Ok(value) => assert_eq!(seen.iter().filter(|it| *it == value).count(), 1, "{seen:?}"),
+            Err(code) => assert_eq!(code, Code::Unavailable),
+        }
+    }
     let grant = rig.caller.acquire(lock("k")).await.expect("free");
     let refused = proclaim(rig.caller.clone(), grant.handle, "v".into()).await;
     assert_eq!(refusal(refused), (Code::InvalidArgument, "bad_combination".to_owned()));
