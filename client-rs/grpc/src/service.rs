@@ -104,10 +104,11 @@ impl Locks for Service {
             let page = caller.client.list(prefix).after(after).limit(limit as usize).await?;
             let (found, mut bytes) = (page.keys.len(), 0);
             let keys = page.keys.into_iter().map(|state| messages::key(state.info));
-            let keys = Vec::from_iter(keys.take_while(|key| {
+            let fitting = keys.take_while(|key| {
                 bytes += key.encoded_len();
                 bytes <= LIST_BYTES_MAX
-            }));
+            });
+            let keys: Vec<Key> = fitting.collect();
             Ok(ListResponse { more: page.more || keys.len() < found, keys })
         })
         .await

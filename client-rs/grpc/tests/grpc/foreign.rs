@@ -80,7 +80,7 @@ async fn the_go_example_waits_renews_leads_and_stops_in_time() {
     rig.caller.release(&holder.handle).await.expect("held");
     let writes = |token| vec![format!("write with token {token}"); 4];
     let expected = [writes(holder.token + 1), writes(holder.token + 2)].concat();
-    assert_eq!(Vec::from_iter(lines), expected);
+    assert_eq!(lines.collect::<Vec<_>>(), expected);
     assert!(example.wait(PATIENCE).expect("it ends").success());
     assert_eq!(rig.caller.get("elections/scheduler").await.unwrap().holder_count, 0);
 

@@ -76,7 +76,7 @@ async fn oversized_and_malformed_messages_end_only_their_call() {
 
 /// Returns a handle with one field replaced, and the right checksum.
 fn forged(handle: &str, field: usize, text: &str) -> String {
-    let mut fields = Vec::from_iter(handle.split('.'));
+    let mut fields: Vec<_> = handle.split('.').collect();
     fields.pop();
     fields[field] = text;
     let said = fields.join(".");
@@ -180,7 +180,7 @@ async fn a_watcher_that_does_not_read_takes_bounded_memory_and_is_told() {
             }
         }
     });
-    JoinSet::from_iter(writers).join_all().await;
+    writers.collect::<JoinSet<_>>().join_all().await;
     rig.caller.acquire(lock("last")).await.expect("others are served");
     reader.await.expect("other streams go on");
     let grown = peak_memory(&rig) - before;
@@ -204,7 +204,7 @@ async fn listings_fit_into_a_message_and_unread_ones_take_bounded_room() {
             AcquireRequest { mode: Mode::Shared.into(), value: vec![0; 4096], ..lock(&key) };
         async move { caller.acquire(request).await.expect("shared") }
     });
-    let grants = JoinSet::from_iter(calls).join_all().await;
+    let grants = calls.collect::<JoinSet<_>>().join_all().await;
     let all = ListRequest { limit: 1_000, ..ListRequest::default() };
     let (mut request, mut pages) = (all.clone(), Vec::new());
     loop {

@@ -153,7 +153,7 @@ async fn shared_locks_and_permits_are_held_together_and_listed() {
     };
     let (first, second) = (list("").await, list("a/read").await);
     assert_eq!((first.more, first.keys[0].holders[1].mode()), (true, Mode::Shared));
-    let slots = Vec::from_iter(second.keys[0].holders.iter().map(|holder| holder.slots.clone()));
+    let slots: Vec<_> = second.keys[0].holders.iter().map(|it| it.slots.clone()).collect();
     assert_eq!((second.more, second.keys[0].limit, slots), (false, 3, vec![vec![0, 1], vec![2]]));
 }
 

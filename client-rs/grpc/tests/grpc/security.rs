@@ -10,7 +10,7 @@ use leasehold_harness::process::binary;
 use rustix::process::Signal;
 use tonic::Code;
 
-use crate::rig::{Caller, eventually, lock, refusal, try_lock};
+use crate::rig::{Caller, eventually, lock, millis, refusal, try_lock};
 use crate::streams::{prefix, watch};
 
 pub(crate) const RED: &str = "the-access-token-of-the-red-tenant";
@@ -20,8 +20,10 @@ const BLUE: &str = "the-access-token-of-the-blue-tenant";
 pub(crate) fn tenants() -> (Cluster, Keys, String) {
     let mut spec = Spec { nodes: 1, ..Spec::default() }.secure().expect("keys");
     for (name, token) in [("red", RED), ("blue", BLUE)] {
-        let rules =
-            format!("\n[{name}]\nlock = ['{name}/*']\ntoken-sha256 = '{}'", token_hash(token));
+        let rules = format!(
+            "\n[{name}]\nlock = ['{name}/*']\nlocks = 2\ntoken-sha256 = '{}'",
+            token_hash(token)
+        );
         spec.permissions.get_or_insert_default().push_str(&rules);
     }
     let keys = spec.keys.clone().expect("it is secure");
@@ -56,7 +58,10 @@ async fn each_caller_has_the_rights_of_its_token() {
         assert_eq!(refusal(stranger.get("red/k").await).0, Code::Unauthenticated);
         assert_eq!(refusal(stranger.release(&grant.handle).await).0, Code::Unauthenticated);
     }
-    blue.acquire(lock("blue/k")).await.expect("its key");
+    blue.acquire(lock("blue/1")).await.expect("its key");
+    blue.acquire(lock("blue/2")).await.expect("within its quota");
+    let third = blue.acquire(AcquireRequest { wait: millis(1_000), ..lock("blue/3") }).await;
+    assert_eq!(refusal(third), (Code::ResourceExhausted, "quota_reached".to_owned()));
     red.renew(&grant.handle).await.expect("still held");
     assert!(cluster.log(1).lines().any(|line| line.contains("blue") && line.contains("red/k")));
     cluster.write_permissions("").expect("written");

@@ -47,7 +47,7 @@ fn a_detached_lease_is_not_renewed_closed_or_left_to_a_guard() {
     let passed = rig.core.hand_over_with_lease(rig.now, op).expect("its only hold");
     let reports = rig.core.take_lease_reports();
     assert_eq!(
-        Vec::from_iter(reports.iter().map(|it| (it.lease, it.secret))),
+        reports.iter().map(|it| (it.lease, it.secret)).collect::<Vec<_>>(),
         [(passed.lease, None)]
     );
     rig.advance(TTL);
