@@ -120,6 +120,7 @@ pub(crate) fn duration(time: Option<prost_types::Duration>) -> Duration {
 }
 
 /// Returns the status code and our own.
+#[track_caller]
 pub(crate) fn refusal<T>(result: Result<T, Status>) -> (Code, String) {
     let status = result.err().expect("refused");
     (status.code(), trailer(&status, "leasehold-code").to_owned())

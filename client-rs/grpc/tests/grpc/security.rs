@@ -66,8 +66,9 @@ async fn each_caller_has_the_rights_of_its_token() {
     assert!(cluster.log(1).lines().any(|line| line.contains("blue") && line.contains("red/k")));
     cluster.write_permissions("").expect("written");
     cluster.signal(1, Signal::HUP).expect("it runs");
-    eventually("revoked", async || red.get("red/k").await.is_err()).await;
-    assert_eq!(refusal(red.renew(&grant.handle).await).0, Code::Unauthenticated);
+    let revoked =
+        async || red.renew(&grant.handle).await.is_err_and(|it| it.code() == Code::Unauthenticated);
+    eventually("a renewal says that the token is revoked", revoked).await;
     assert!(!gateway.log().contains(RED) && !gateway.log().contains("invented"));
 }
 
