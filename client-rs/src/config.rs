@@ -241,6 +241,13 @@ impl Config {
         Ok(self)
     }
 
+    /// Checks the settings and reads the files for encryption, without connecting.
+    pub fn check(&self) -> Result<(), Error> {
+        #[cfg(feature = "tls")]
+        crate::tls::Tls::open(self)?;
+        self.validate()
+    }
+
     pub(crate) const fn timing(&self) -> Timing {
         Timing {
             connect: self.connect_timeout,

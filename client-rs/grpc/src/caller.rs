@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use leasehold::error::ErrorCode;
-use leasehold::lock::Detached;
+use leasehold::lock::{Detached, LockRequest};
 use leasehold::{Client, Error};
 use lru::LruCache;
 use tokio::sync::{OnceCell, watch};
@@ -37,11 +37,19 @@ pub(crate) enum Kind {
     Leadership,
 }
 
+/// A lock or leadership that was granted.
+#[derive(Clone)]
+pub(crate) struct Granted {
+    pub(crate) hold: Detached,
+    /// The numbers of its permits.
+    pub(crate) slots: Vec<u32>,
+}
+
 /// The calls with one request id.
 struct Repeated {
     /// Hash of their `Want`.
     want: u64,
-    grant: OnceCell<Detached>,
+    grant: OnceCell<Granted>,
 }
 
 /// See the module.
@@ -62,7 +70,7 @@ impl Caller {
     }
 
     /// Waits for a lock or leadership. Dropping the future leaves the queue.
-    pub(crate) async fn grant(&self, want: &Want, id: String) -> Result<Detached, Error> {
+    pub(crate) async fn grant(&self, want: &Want, id: String) -> Result<Granted, Error> {
         let granted = async {
             if id.is_empty() {
                 self.acquire(want, want.wait).await
@@ -80,7 +88,7 @@ impl Caller {
 
     /// Calls with the same id take turns, until one of them is granted. They have the same wait, so
     /// each gets its turn in time.
-    async fn acquire_once(&self, want: &Want, id: String) -> Result<Detached, Error> {
+    async fn acquire_once(&self, want: &Want, id: String) -> Result<Granted, Error> {
         let (repeated, arrived, mut is_new) = (self.repeated(id, want)?, Instant::now(), false);
         let acquire = || {
             is_new = true;
@@ -90,7 +98,7 @@ impl Caller {
         let grant = repeated.grant.get_or_try_init(acquire).await?;
         if !is_new {
             // The grant may be older than this call, from whose start the caller counts.
-            grant.renew(&self.client).await?;
+            grant.hold.renew(&self.client).await?;
         }
         Ok(grant.clone())
     }
@@ -98,7 +106,7 @@ impl Caller {
     fn repeated(&self, id: String, want: &Want) -> Result<Arc<Repeated>, Error> {
         // Two processes that count their requests would be given the same lock.
         if !(16..=128).contains(&id.len()) {
-            let text = format!("request_id has {} bytes, not 16 to 128: use a UUID", id.len());
+            let text = format!("a request_id has 16 to 128 bytes, not {}: use a UUID", id.len());
             return Err(Error::new(ErrorCode::MALFORMED, text));
         }
         let want = self.hasher.hash_one(want);
@@ -112,20 +120,24 @@ impl Caller {
         Ok(Arc::clone(repeated))
     }
 
-    async fn acquire(&self, want: &Want, wait: Duration) -> Result<Detached, Error> {
+    async fn acquire(&self, want: &Want, wait: Duration) -> Result<Granted, Error> {
         let (key, value) = (want.key.as_str(), want.value.as_slice());
+        let without_slots = |hold| Granted { hold, slots: Vec::new() };
         if let Kind::Leadership = want.kind {
             let election = self.client.election(key);
-            return Box::pin(election.campaign_detached(value, want.ttl, wait)).await;
+            let campaign = Box::pin(election.campaign_detached(value, want.ttl, wait));
+            return campaign.await.map(without_slots);
         }
         let place = self.sessions.place(&self.client, key)?;
-        let request = place.session.lock(key);
+        let request = place.session.lock(key).value(value).patient().wait(wait);
         let request = match want.kind {
+            Kind::Permits { count, limit } => {
+                return Box::pin(permits(request.permits(count, limit), want.ttl)).await;
+            }
             Kind::Shared => request.shared(),
-            Kind::Permits { count, limit } => request.permits(count, limit),
             Kind::Exclusive | Kind::Leadership => request,
         };
-        request.value(value).patient().wait(wait).detach(want.ttl).await
+        request.detach(want.ttl).await.map(without_slots)
     }
 
     /// Resolves when the gateway stops, with the error for waits and streams.
@@ -133,4 +145,11 @@ impl Caller {
         let _ = self.stopping.clone().wait_for(|is_stopping| *is_stopping).await;
         Error::new(ErrorCode::SHUTTING_DOWN, "the gateway is stopping; call another one")
     }
+}
+/// Acquires permits and reads their slots. Until then, a guard gives them back if the call ends.
+async fn permits(request: LockRequest, ttl: Duration) -> Result<Granted, Error> {
+    let guard = request.with_own_ttl(ttl).await?;
+    let lost = || Error::new(ErrorCode::OUTCOME_UNKNOWN, "the permits could not be confirmed");
+    let slots = guard.slots().await.map_err(|_| lost())?;
+    Ok(Granted { hold: guard.hand_over().map_err(|_| lost())?.into(), slots })
 }

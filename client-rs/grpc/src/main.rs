@@ -48,13 +48,14 @@ async fn main() -> ExitCode {
 async fn run(options: Options) -> Result<(), (u8, String)> {
     let wrong = |why| (WRONG_SETTINGS, why);
     let cannot_listen = |error| format!("cannot listen on {}: {error}", options.listen);
-    let address = options.address().map_err(|error| wrong(cannot_listen(error)))?;
-    let needs_token = options.needs_token(address).map_err(wrong)?;
+    let address =
+        options.address().map_err(|error| wrong(cannot_listen(error) + "; expected HOST:PORT"))?;
+    let anonymous = options.anonymous(address).map_err(wrong)?;
     let tls = options.tls_cert.clone().zip(options.tls_key.clone());
     let tls = tls.map(|(cert, key)| Tls::open(cert, key)).transpose().map_err(wrong)?;
-    let config = options.config().await.map_err(|error| wrong(error.message().to_owned()))?;
+    let config = options.config().map_err(|error| wrong(error.message().to_owned()))?;
     let listener = TcpListener::bind(address).await.map_err(|error| (1, cannot_listen(error)))?;
-    let pool = Arc::new(Pool::new(config, options.limits, needs_token));
+    let pool = Arc::new(Pool::new(config, options.limits, anonymous));
     let server = Server::new(listener, tls, pool).await;
     server.run().await.map_err(|error| (1, error.to_string()))
 }

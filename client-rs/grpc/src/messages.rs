@@ -11,7 +11,7 @@ use leasehold::watch::{Cursor, EventKind, WatchEvent, WatchItem};
 use leasehold_grpc::event::{Kind as EventName, Reason};
 use leasehold_grpc::{self as v1, AcquireRequest, ObserveResponse, WatchResponse};
 
-use crate::caller::Kind;
+use crate::caller::{Granted, Kind};
 
 const DEFAULT_TTL: Duration = Duration::from_secs(15);
 
@@ -34,6 +34,9 @@ fn duration(field: &str, time: Time, default: Duration) -> Result<Duration, Erro
 pub(crate) fn kind(request: &AcquireRequest) -> Result<Kind, Error> {
     let &AcquireRequest { mode, permits, limit, .. } = request;
     match v1::Mode::try_from(mode) {
+        Ok(v1::Mode::Permits) if limit == 0 => {
+            Err(Error::new(ErrorCode::PERMITS_OUT_OF_RANGE, "MODE_PERMITS needs a limit"))
+        }
         Ok(v1::Mode::Permits) => Ok(Kind::Permits { count: permits.max(1), limit }),
         Ok(_) if (permits, limit) != (0, 0) => {
             Err(Error::new(ErrorCode::BAD_COMBINATION, "permits and limit need MODE_PERMITS"))
@@ -56,9 +59,9 @@ pub(crate) fn valid_for(time: Duration) -> Time {
     (time / 10 * 9).try_into().ok()
 }
 
-pub(crate) fn grant(hold: &Detached) -> v1::Grant {
-    let valid_for = valid_for(hold.valid_for());
-    v1::Grant { token: hold.token().0, floor: hold.floor().0, handle: hold.to_text(), valid_for }
+pub(crate) fn grant(Granted { hold, slots }: Granted) -> v1::Grant {
+    let (token, floor, valid_for) = (hold.token().0, hold.floor().0, valid_for(hold.valid_for()));
+    v1::Grant { token, floor, handle: hold.to_text(), valid_for, slots }
 }
 
 pub(crate) fn key(info: KeyInfo) -> v1::Key {
@@ -113,7 +116,10 @@ fn event(event: WatchEvent) -> v1::Event {
         out.set_mode(mode(of));
     }
     let (kind, token) = match event.kind {
-        E::Granted { token, .. } => (EventName::Granted, token.0),
+        E::Granted { token, slots, .. } => {
+            out.slots = slots_of(&slots);
+            (EventName::Granted, token.0)
+        }
         E::Ended { token, reason: why, .. } => {
             out.set_reason(reason(&why));
             (EventName::Ended, token.0)

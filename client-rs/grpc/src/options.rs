@@ -3,10 +3,9 @@
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::path::PathBuf;
-use std::time::Duration;
 
 use clap::{Args, Parser, value_parser};
-use leasehold::{Client, Config, Error, ErrorKind};
+use leasehold::{Config, Error};
 
 /// Serves Leasehold's locks and elections over gRPC
 #[derive(Parser, Debug)]
@@ -78,6 +77,17 @@ pub(crate) struct Limits {
     pub(crate) streams: u32,
 }
 
+/// Who the callers without an access token are.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Anonymous {
+    /// They have no identity, which nodes without permissions accept.
+    Nobody,
+    /// They have the gateway's own identity.
+    Gateway,
+    /// Every caller needs a token that the cluster checks.
+    Refused,
+}
+
 impl Options {
     /// Returns the address to listen on. Of a name's addresses, one of IPv4 is preferred.
     pub(crate) fn address(&self) -> io::Result<SocketAddr> {
@@ -85,23 +95,24 @@ impl Options {
         address.ok_or_else(|| io::Error::other("the name has no address"))
     }
 
-    /// Returns whether callers at this address must show a token that the cluster checks.
-    pub(crate) fn needs_token(&self, address: SocketAddr) -> Result<bool, String> {
+    /// Returns who the callers without a token are, if the gateway listens at this address.
+    pub(crate) fn anonymous(&self, address: SocketAddr) -> Result<Anonymous, String> {
+        let has_identity = self.cluster.cert.is_some() || self.cluster.access_token_file.is_some();
         if self.insecure || address.ip().to_canonical().is_loopback() {
-            return Ok(false);
+            return Ok(if has_identity { Anonymous::Gateway } else { Anonymous::Nobody });
         }
         let remedy = if self.tls_cert.is_none() {
             "give --tls-cert and --tls-key"
-        } else if self.cluster.cert.is_some() || self.cluster.access_token_file.is_some() {
+        } else if has_identity {
             "each caller needs its own access token: leave out --cert and --access-token-file"
         } else {
-            return Ok(true);
+            return Ok(Anonymous::Refused);
         };
         Err(format!("other machines can reach {address}, so {remedy}, or pass --insecure"))
     }
 
     /// Returns the settings of the client for callers without a token.
-    pub(crate) async fn config(&self) -> Result<Config, Error> {
+    pub(crate) fn config(&self) -> Result<Config, Error> {
         let Cluster { endpoints, name, ca, cert, cert_key, access_token_file } = &self.cluster;
         let mut config = Config::new(endpoints)?;
         if let Some(name) = name {
@@ -116,10 +127,6 @@ impl Options {
         if let Some(path) = access_token_file {
             config = config.access_token_file(path)?;
         }
-        // A client reads its files before its first wait. The cluster need not be up yet.
-        match tokio::time::timeout(Duration::ZERO, Client::with_config(config.clone())).await {
-            Ok(Err(error)) if error.kind() == ErrorKind::InvalidInput => Err(error),
-            _ => Ok(config),
-        }
+        config.check().map(|()| config)
     }
 }

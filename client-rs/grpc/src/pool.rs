@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use tonic::{Code, Status};
 
 use crate::caller::Caller;
-use crate::options::Limits;
+use crate::options::{Anonymous, Limits};
 use crate::status::{self, refusal};
 
 /// Clients that connect at the same time. Others wait for their turn.
@@ -29,23 +29,16 @@ type Callers = LruCache<Vec<u8>, (Arc<Caller>, Instant)>;
 pub(crate) struct Pool {
     config: Config,
     pub(crate) limits: Limits,
-    needs_token: bool,
+    anonymous: Anonymous,
     callers: Mutex<Callers>,
     connecting: Semaphore,
     stopping: watch::Sender<bool>,
 }
 
 impl Pool {
-    pub(crate) fn new(config: Config, limits: Limits, needs_token: bool) -> Self {
+    pub(crate) fn new(config: Config, limits: Limits, anonymous: Anonymous) -> Self {
         let (callers, connecting) = (LruCache::unbounded().into(), Semaphore::new(CONNECTING_MAX));
-        Self {
-            config,
-            limits,
-            needs_token,
-            callers,
-            connecting,
-            stopping: watch::Sender::new(false),
-        }
+        Self { config, limits, anonymous, callers, connecting, stopping: watch::Sender::new(false) }
     }
 
     /// Returns the caller with this token, if it is in the pool.
@@ -75,17 +68,20 @@ impl Pool {
     async fn client(&self, token: &[u8]) -> Result<Client, Status> {
         let unknown = |text: &str| refusal(ErrorCode::IDENTITY_REFUSED, text);
         let no_token = || unknown("send an access token as `authorization: Bearer TOKEN`");
+        let needs_token = self.anonymous == Anonymous::Refused;
         let config = match token {
-            [] if self.needs_token => return Err(no_token()),
+            [] if needs_token => return Err(no_token()),
             [] => self.config.clone(),
             _ => self.config.clone().access_token(token).map_err(|why| unknown(why.message()))?,
         };
         let client = Client::with_config(config).await.map_err(|error| match error.code() {
-            ErrorCode::IDENTITY_REFUSED if token.is_empty() => no_token(),
-            ErrorCode::IDENTITY_REFUSED => status::of(error),
+            ErrorCode::IDENTITY_REFUSED if !token.is_empty() => {
+                unknown(&format!("the cluster refuses this access token ({})", error.message()))
+            }
+            ErrorCode::IDENTITY_REFUSED if self.anonymous == Anonymous::Nobody => no_token(),
             _ => unconnected(&error),
         })?;
-        if self.needs_token && client.who_am_i().await.map_err(status::of)?.name.is_empty() {
+        if needs_token && client.who_am_i().await.map_err(status::of)?.name.is_empty() {
             let text = "the nodes have no permissions file, so they cannot check access tokens";
             return Err(unconnected(&Error::new(ErrorCode::INVALID_CONFIG, text)));
         }
@@ -170,14 +166,14 @@ mod tests {
     #[tokio::test]
     async fn on_a_public_address_only_a_token_that_the_cluster_checks_is_accepted() {
         let options = Options::parse_from(["gateway", "--tls-cert=a", "--tls-key=b"]);
-        let needs_token = options.needs_token(([0, 0, 0, 0], 7450).into()).expect("it has TLS");
+        let anonymous = options.anonymous(([0, 0, 0, 0], 7450).into()).expect("it has TLS");
         let token = "s".repeat(32);
         let known = format!("[known]\ntoken-sha256 = '{}'", token_hash(&token));
         for (permissions, expected) in [(None, Some(Code::FailedPrecondition)), (Some(known), None)]
         {
             let cluster =
                 Cluster::start(Spec { nodes: 1, permissions, ..Spec::default() }).unwrap();
-            let pool = Pool::new(cluster.client_config(), options.limits, needs_token);
+            let pool = Pool::new(cluster.client_config(), options.limits, anonymous);
             let refusal =
                 async |token: &str| pool.client(token.as_bytes()).await.err().map(|it| it.code());
             assert_eq!(refusal(&token).await, expected);

@@ -1,7 +1,10 @@
 //! The gateway's services, its connections and its signals.
 
-use std::io::{self, Cursor};
-use std::sync::Arc;
+use std::fmt::Display;
+use std::io::{self, Cursor, ErrorKind};
+use std::mem;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use hyper::server::conn::http2;
@@ -41,8 +44,25 @@ pub(crate) struct Server {
     admission: Arc<Admission>,
     room: Arc<Semaphore>,
     connections: GracefulShutdown,
-    /// Connections that were refused since the last warning.
-    refused: u64,
+    refusals: Refusals,
+}
+
+/// The connections that were refused since the last warning: how many, and why the last one was.
+#[derive(Clone, Default)]
+struct Refusals(Arc<Mutex<(u64, String)>>);
+
+impl Refusals {
+    fn add(&self, peer: SocketAddr, why: impl Display) {
+        let mut refusals = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        *refusals = (refusals.0 + 1, format!("{peer}: {why}"));
+    }
+
+    fn log(&self) {
+        let (count, last) = mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner));
+        if count > 0 {
+            tracing::warn!(count, "refused a connection from {last}");
+        }
+    }
 }
 
 impl Server {
@@ -65,7 +85,16 @@ impl Server {
         let admission = Arc::new(Admission::new(routes, Arc::clone(&pool)));
         let room = Arc::new(Semaphore::new(pool.limits.connections as usize));
         let connections = GracefulShutdown::new();
-        Self { listener, tls, pool, health, admission, room, connections, refused: 0 }
+        Self {
+            listener,
+            tls,
+            pool,
+            health,
+            admission,
+            room,
+            connections,
+            refusals: Refusals::default(),
+        }
     }
 
     /// Serves until SIGTERM or SIGINT.
@@ -76,17 +105,20 @@ impl Server {
         let mut interrupt = signal(SignalKind::interrupt())?;
         let mut hangup = signal(SignalKind::hangup())?;
         let mut tick = tokio::time::interval(Duration::from_secs(1));
-        tracing::info!("listening on {}", self.listener.local_addr()?);
+        tracing::info!(tls = self.tls.is_some(), "listening on {}", self.listener.local_addr()?);
         loop {
             tokio::select! {
                 accepted = self.listener.accept() => match accepted {
-                    Ok((stream, _)) => self.admit(stream),
+                    Ok((stream, peer)) => self.admit(stream, peer),
                     Err(error) => {
                         tracing::warn!("cannot accept a connection: {error}");
                         tokio::time::sleep(Duration::from_millis(100)).await;
                     }
                 },
-                _ = tick.tick() => self.tidy(),
+                _ = tick.tick() => {
+                    self.pool.sweep();
+                    self.refusals.log();
+                }
                 _ = hangup.recv() => self.tls.iter_mut().for_each(Tls::reload),
                 _ = terminate.recv() => break,
                 _ = interrupt.recv() => break,
@@ -96,31 +128,30 @@ impl Server {
         Ok(())
     }
 
-    fn admit(&mut self, stream: TcpStream) {
+    fn admit(&self, stream: TcpStream, peer: SocketAddr) {
         let Ok(room) = Arc::clone(&self.room).try_acquire_owned() else {
-            self.refused += 1;
-            return;
+            let most = self.pool.limits.connections;
+            return self.refusals.add(peer, format_args!("{most} are open (--max-connections)"));
         };
         let calls = Arc::new(Calls::new(Arc::clone(&self.admission)));
-        let watcher = self.connections.watcher();
+        let (watcher, refusals) = (self.connections.watcher(), self.refusals.clone());
         let acceptor = self.tls.as_ref().map(|tls| tls.acceptor.clone());
-        // How a connection fails is the business of its caller.
-        tokio::spawn(async move {
-            let _room = room;
+        let serving = async move {
             stream.set_nodelay(true)?;
             let Some(acceptor) = acceptor else { return serve(stream, calls, watcher).await };
-            serve(timeout(HANDSHAKE_MAX, acceptor.accept(stream)).await??, calls, watcher).await
+            let stream = timeout(HANDSHAKE_MAX, acceptor.accept(stream)).await?;
+            let about = |why: io::Error| io::Error::new(why.kind(), format!("TLS failed: {why}"));
+            serve(stream.map_err(about)?, calls, watcher).await
+        };
+        tokio::spawn(async move {
+            // Other errors only mean that the caller has gone.
+            if let Err(error) = serving.await
+                && error.kind() == ErrorKind::InvalidData
+            {
+                refusals.add(peer, error);
+            }
+            drop(room);
         });
-    }
-
-    fn tidy(&mut self) {
-        self.pool.sweep();
-        if let refused @ 1.. = std::mem::take(&mut self.refused) {
-            let most = self.pool.limits.connections;
-            tracing::warn!(
-                "{refused} connections were refused: {most} are open (--max-connections)"
-            );
-        }
     }
 
     async fn stop(self) {
@@ -142,6 +173,10 @@ async fn serve(
     // hyper would wait for the preface without a limit.
     let ((mut read, write), mut preface) = (tokio::io::split(stream), [0; 24]);
     timeout(HANDSHAKE_MAX, read.read_exact(&mut preface)).await??;
+    if !preface.starts_with(b"PRI * HTTP/2.0") {
+        let text = if preface[0] == 0x16 { "it uses TLS (--tls-cert)" } else { "it is not gRPC" };
+        return Err(io::Error::new(ErrorKind::InvalidData, text));
+    }
     let stream = TokioIo::new(tokio::io::join(Cursor::new(preface).chain(read), write));
     let connection = http2::Builder::new(TokioExecutor::new())
         .timer(TokioTimer::new())

@@ -52,7 +52,7 @@ impl Locks for Service {
             let AcquireRequest { key, ttl, wait, value, request_id, .. } = request;
             let (ttl, wait) = messages::times(ttl, wait)?;
             let want = Want { key, kind, ttl, wait, value };
-            Ok(messages::grant(&caller.grant(&want, request_id).await?))
+            Ok(messages::grant(caller.grant(&want, request_id).await?))
         })
         .await
     }
@@ -62,7 +62,7 @@ impl Locks for Service {
             let CampaignRequest { name, ttl, wait, value, request_id } = request;
             let (ttl, wait) = messages::times(ttl, wait)?;
             let want = Want { key: name, kind: Kind::Leadership, ttl, wait, value };
-            Ok(messages::grant(&caller.grant(&want, request_id).await?))
+            Ok(messages::grant(caller.grant(&want, request_id).await?))
         })
         .await
     }

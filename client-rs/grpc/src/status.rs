@@ -6,8 +6,11 @@ use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 
 /// Returns the status of an error.
-#[expect(clippy::needless_pass_by_value, reason = "for map_err")]
-pub(crate) fn of(error: Error) -> Status {
+pub(crate) fn of(mut error: Error) -> Status {
+    // The deadline is the library's, and not the caller's.
+    if error.code() == ErrorCode::DEADLINE {
+        error = Error::new(ErrorCode::DEADLINE, "the cluster did not answer in time");
+    }
     with_code(code_of(&error), &error)
 }
 

@@ -50,7 +50,7 @@ pub struct Detached {
 
 impl Detached {
     pub(super) fn of_own_lease(guard: Guard) -> Result<Self, Error> {
-        Ok(Self { handover: guard.hand_over().map_err(|_| lost())?, is_leadership: false })
+        guard.hand_over().map(Self::from).map_err(|_| lost())
     }
 
     /// Detaches the only hold of a session.
@@ -148,6 +148,12 @@ impl Detached {
     }
 }
 
+impl From<Handover> for Detached {
+    fn from(handover: Handover) -> Self {
+        Self { handover, is_leadership: false }
+    }
+}
+
 impl FromStr for Detached {
     type Err = Error;
 
@@ -165,7 +171,7 @@ fn valid_for(handover: &Handover) -> Duration {
 }
 
 fn lost() -> Error {
-    let text = "the hold has ended: it has expired, or was released or forced free";
+    let text = "the lock has expired, was released, or was ended by an operator";
     Error::new(ErrorCode::LEASE_DEAD, text)
 }
 

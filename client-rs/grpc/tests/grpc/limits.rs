@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use leasehold_grpc::{AcquireRequest, ListRequest, Mode, WatchRequest};
 use leasehold_harness::cluster::PATIENCE;
-use leasehold_harness::proxy::{Proxy, Rules, Way};
+use leasehold_harness::proxy::{Proxy, Rules};
 use tokio::task::JoinSet;
 use tonic::client::Grpc;
 use tonic::{Code, Request};
@@ -29,7 +29,7 @@ async fn a_wrong_field_is_named() {
         (AcquireRequest { wait: negative, ..lock("k") }, "wait is negative"),
         (AcquireRequest { mode: 9, ..lock("k") }, "no mode 9"),
         (AcquireRequest { limit: 3, ..lock("k") }, "need MODE_PERMITS"),
-        (AcquireRequest { mode: Mode::Permits.into(), ..lock("k") }, "1 of 0 permits"),
+        (AcquireRequest { mode: Mode::Permits.into(), ..lock("k") }, "needs a limit"),
         (AcquireRequest { request_id: "1".into(), ..lock("k") }, "use a UUID"),
     ] {
         let status = rig.caller.acquire(request).await.expect_err(text);
@@ -46,7 +46,7 @@ async fn a_wrong_field_is_named() {
 
 #[tokio::test]
 async fn oversized_and_malformed_messages_end_only_their_call() {
-    let rig = Rig::start(&[]);
+    let mut rig = Rig::start(&[]);
     let holder = rig.caller.acquire(lock("k")).await.expect("free");
     let waiter = rig.caller.queue(lock("k"), 1).await;
     let huge = rig.caller.acquire(AcquireRequest { value: vec![0; 50 << 20], ..lock("k") }).await;
@@ -70,6 +70,7 @@ async fn oversized_and_malformed_messages_end_only_their_call() {
             !end.await.unwrap().is_err_and(|error| error.kind() == std::io::ErrorKind::WouldBlock)
         );
     }
+    rig.gateway.wait_for("it is not gRPC").expect("it is logged");
     rig.caller.release(&holder.handle).await.expect("held");
     waiter.await.unwrap().expect("granted");
 }
@@ -151,7 +152,7 @@ async fn a_caller_that_falls_silent_leaves_the_queue() {
     let proxy = Proxy::start(rig.gateway.address).expect("a proxy");
     let silent = Caller::at(proxy.addr());
     let _waiter = silent.queue(lock("k"), 1).await;
-    proxy.set(Rules { to_server: Way::Hold, to_client: Way::Hold, ..Rules::default() });
+    proxy.set(Rules::SILENT);
     rig.caller.until("k", |key| key.waiter_count == 0).await;
 }
 

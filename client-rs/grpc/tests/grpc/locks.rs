@@ -100,16 +100,17 @@ async fn a_call_that_gives_up_leaves_the_queue_and_keeps_no_lock() {
 async fn a_lock_whose_grant_is_lost_is_given_back_when_its_call_is_cancelled() {
     let rig = Rig::of(Spec { nodes: 1, proxied_clients: true, ..Spec::default() }, &[]);
     let (caller, proxy) = (&rig.caller, rig.cluster.links().client(1).expect("a proxy"));
-    let direct = leasehold::Client::connect(&rig.cluster.addresses(1).client.to_string()).await;
     let shared = AcquireRequest { mode: Mode::Shared.into(), ..lock("k") };
     let holder = caller.acquire(lock("k")).await.expect("free");
     let calls = [caller.queue(shared.clone(), 1).await, caller.queue(shared, 2).await];
     // The grants are lost, and so are the first cancels.
-    proxy.set(Rules { to_client: Way::Hold, ..Rules::default() });
+    proxy.set(Rules { to_client: Way::Drop, ..Rules::default() });
     let _ = timeout(Duration::from_millis(200), caller.release(&holder.handle)).await;
-    let direct = direct.expect("connected");
-    eventually("grants", async || direct.get("k").await.unwrap().info.holders_total == 2).await;
-    proxy.set(Rules { refuse: true, to_server: Way::Drop, to_client: Way::Drop });
+    eventually("grants", async || {
+        rig.cluster.metric(1, "leasehold_grants_total", "").unwrap() > 2.0
+    })
+    .await;
+    proxy.set(Rules { refuse: true, ..proxy.rules() });
     proxy.reset_all();
     calls.iter().for_each(tokio::task::JoinHandle::abort);
     tokio::time::sleep(Duration::from_millis(200)).await;
@@ -146,7 +147,7 @@ async fn shared_locks_and_permits_are_held_together_and_listed() {
     };
     permits(2).await.expect("2 of 3");
     assert_eq!(refusal(permits(2).await).0, Code::Aborted);
-    permits(0).await.expect("one by default");
+    assert_eq!(permits(0).await.expect("one by default").slots, [2]);
     let list = async |after: &str| {
         let request = ListRequest { prefix: "a/".into(), after: after.into(), limit: 1 };
         caller.locks().list(request).await.expect("readable").into_inner()

@@ -36,6 +36,8 @@ async fn each_caller_has_the_rights_of_its_token() {
     let (mut cluster, _keys, ca) = tenants();
     let gateway = Gateway::start(&cluster, &[&ca, "--max-tokens=2"]).expect("a gateway");
     let nobody = Caller::at(gateway.address);
+    nobody.with(RED).get("red/k").await.expect("its key");
+    assert!(!cluster.log(1).contains("turned_away"), "the gateway's start is no refusal");
     let (red, blue) = (nobody.with(RED), nobody.with(BLUE));
     let request =
         AcquireRequest { request_id: "an id that both tenants use".into(), ..lock("red/k") };
@@ -85,6 +87,12 @@ async fn the_identity_of_the_gateway_is_only_for_callers_without_a_token() {
     );
     assert_eq!(refusal(caller.with("invented").get("red/k").await).0, Code::Unauthenticated);
     caller.acquire(try_lock("red/k")).await.expect("the certificate may lock all keys");
+
+    let unknown = cluster.secret_file().display().to_string();
+    let stranger =
+        Gateway::start(&cluster, &[&ca, "--access-token-file", &unknown]).expect("a gateway");
+    let refused = Caller::at(stranger.address).get("red/k").await;
+    assert_eq!(refusal(refused), (Code::FailedPrecondition, "identity_refused".to_owned()));
 
     let plain = Gateway::start(&cluster, &[]).expect("a gateway");
     let refused = Caller::at(plain.address).with(RED).get("red/k").await;

@@ -70,11 +70,24 @@ async fn a_watch_resumes_at_another_gateway_without_a_gap() {
         (Kind::Ended, Reason::Released, "jobs/a")
     );
 
-    let target = Some(Target::Key("unwatched".into()));
-    let request = WatchRequest { target, with_state: true, ..WatchRequest::default() };
-    let first =
-        next(other.locks().watch(request).await.expect("a watch").get_mut(), |_| true).await;
-    assert_eq!(first.state.expect("it comes first").keys[0].holder_count, 1);
+    for key in 0..20 {
+        other.acquire(lock(&format!("state/{key}"))).await.expect("free");
+    }
+    for (target, count) in
+        [(Target::Key("state/7".into()), 1), (Target::Prefix("state/".into()), 20)]
+    {
+        let request =
+            WatchRequest { target: Some(target), with_state: true, cursor: String::new() };
+        let (mut stream, mut keys) = (other.locks().watch(request).await.unwrap().into_inner(), 0);
+        loop {
+            let message = next(&mut stream, |_| true).await;
+            keys += message.state.map_or(0, |state| state.keys.len());
+            if !message.cursor.is_empty() {
+                break;
+            }
+        }
+        assert_eq!(keys, count, "the state is complete with the first cursor");
+    }
 }
 
 #[tokio::test]
