@@ -22,7 +22,9 @@ TEST = RUST_TEST_THREADS=$${RUST_TEST_THREADS:-4} $(CARGO) test $(WORKSPACE) --n
 # `make test` leaves out the tests whose names contain one of these. They compute for long,
 SLOW := simulator core::tests::sim:: search:: wal::hostile:: images:: damage::every_class_of_byte \
 	raft::recipes:: raft::slow:: raft::pins:: shard::full:: acknowledged_writes_survive \
-	no_confirmation_outlives native_and_grpc a_watcher_that_does_not_read
+	no_confirmation_outlives
+# or they keep a gateway and its cluster busy,
+GATEWAY := native_and_grpc a_watcher_that_does_not_read
 # or they need root, or more than Rust, gcc and make.
 EXTERNAL := network::tests:: syscalls::tests:: disk::a_full_ install:: python cpp_programs \
 	memory_is_used_correctly the_manual_is_right a_program_loses_nothing like_flock:: containers:: foreign::
@@ -81,7 +83,7 @@ dev: ## Starts a local three-node cluster; stop it with Ctrl-C.
 	target/debug/leaseholdd dev
 
 test: build ## Runs the quick tests, which need no root: under five minutes after the build.
-	$(TEST) -- $(addprefix --skip ,$(SLOW) $(EXTERNAL))
+	$(TEST) -- $(addprefix --skip ,$(SLOW) $(GATEWAY) $(EXTERNAL))
 	$(TEST) --test sim -- --no-kept --from 1000 --seeds 2
 
 test-all: ## Runs all tests. Some need root or further programs, and are skipped without them.
@@ -98,6 +100,7 @@ test-slow: build
 # With the release build: it is what users run, and unoptimised nodes would take most of the time.
 test-system: build release
 	LEASEHOLD_BIN_DIR=$(CURDIR)/target/release $(TEST) --test system
+	$(TEST) --test grpc -- $(GATEWAY)
 
 test-external: build
 	$(TEST) -- $(EXTERNAL)

@@ -146,6 +146,7 @@ impl Caller {
         Error::new(ErrorCode::SHUTTING_DOWN, "the gateway is stopping; call another one")
     }
 }
+
 /// Acquires permits and reads their slots. Until then, a guard gives them back if the call ends.
 async fn permits(request: LockRequest, ttl: Duration) -> Result<Granted, Error> {
     let guard = request.with_own_ttl(ttl).await?;

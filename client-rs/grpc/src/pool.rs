@@ -22,7 +22,7 @@ const TURN_WAIT_MAX: Duration = Duration::from_secs(10);
 /// How long an unused client is kept: the longest TTL, so that a renewal finds it connected.
 const IDLE_MAX: Duration = Duration::from_mins(10);
 
-/// The callers by their token, which is empty for those without one, with the time of the last call.
+/// The callers by their token, which is empty for those without one, with the time of their last use.
 type Callers = LruCache<Vec<u8>, (Arc<Caller>, Instant)>;
 
 /// See the module.
@@ -107,8 +107,13 @@ impl Pool {
     /// Closes unused clients and sessions, which count against their quotas.
     pub(crate) fn sweep(&self) {
         let mut callers = self.callers();
+        for (_, (caller, used)) in &mut *callers {
+            caller.sessions.sweep();
+            if Arc::strong_count(caller) > 1 {
+                *used = Instant::now();
+            }
+        }
         while drop_idle(&mut callers, IDLE_MAX) {}
-        callers.iter().for_each(|(_, (caller, _))| caller.sessions.sweep());
     }
 
     /// Ends all waits and streams.
@@ -130,17 +135,17 @@ impl Pool {
 }
 
 fn find(callers: &mut Callers, token: &[u8]) -> Option<Arc<Caller>> {
-    let (caller, called) = callers.get_mut(token)?;
-    *called = Instant::now();
+    let (caller, used) = callers.get_mut(token)?;
+    *used = Instant::now();
     Some(Arc::clone(caller))
 }
 
-/// Removes one caller that has no call in progress and has begun none for this long.
+/// Removes one caller that has had no call in progress for this long.
 fn drop_idle(callers: &mut Callers, idle: Duration) -> bool {
     let oldest = callers
         .iter()
         .rev()
-        .find(|(_, (caller, called))| Arc::strong_count(caller) == 1 && called.elapsed() >= idle);
+        .find(|(_, (caller, used))| Arc::strong_count(caller) == 1 && used.elapsed() >= idle);
     oldest.map(|(token, _)| token.clone()).and_then(|token| callers.pop(&token)).is_some()
 }
 

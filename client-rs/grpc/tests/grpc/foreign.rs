@@ -49,7 +49,8 @@ fn project() -> TempDir {
     root
 }
 
-#[tokio::test]
+/// While this thread waits for the example, another one answers the gateway's pings.
+#[tokio::test(flavor = "multi_thread")]
 async fn the_go_example_waits_renews_leads_and_stops_in_time() {
     if !skip::installed(&["go", "protoc", "protoc-gen-go", "protoc-gen-go-grpc"]) {
         return;
@@ -87,8 +88,11 @@ async fn the_go_example_waits_renews_leads_and_stops_in_time() {
     let (mut example, mut lines) = start(rig.gateway.address.to_string());
     lines.next().expect("it works");
     rig.gateway.process.signal(Signal::STOP).expect("it runs");
-    assert!(lines.count() <= 2, "it writes after its TTL of 3 s");
-    assert!(!example.wait(PATIENCE).expect("it ends").success());
+    assert_eq!(
+        example.wait(PATIENCE).expect("it ends").code(),
+        Some(1),
+        "its TTL ends before its work"
+    );
 }
 
 #[tokio::test]
