@@ -10,5 +10,11 @@ fn main() -> Result<(), Box<dyn Error>> {
     let files = protox::compile(["leasehold.proto"], ["."])?;
     let out = PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out.join("descriptors.bin"), files.encode_to_vec())?;
-    Ok(tonic_prost_build::configure().build_transport(false).compile_fds(files)?)
+    let common = tonic_prost_build::configure().build_transport(false);
+    common.clone().build_server(false).compile_fds(files.clone())?;
+    // The client keeps tonic's own codec, as in a user's program.
+    std::fs::create_dir_all(out.join("server"))?;
+    let server = common.build_client(false).out_dir(out.join("server"));
+    let server = server.extern_path(".leasehold.v1", "crate").codec_path("crate::codec::Small");
+    Ok(server.compile_fds(files)?)
 }

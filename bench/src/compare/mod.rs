@@ -56,12 +56,11 @@ pub enum System {
 
 impl System {
     /// The systems of the main comparison.
-    pub const USUAL: [Self; 10] = [
+    pub const USUAL: [Self; 9] = [
         Self::Library,
         Self::OneThread,
         Self::C,
         Self::Bare,
-        Self::Grpc,
         Self::Probe,
         Self::Etcd,
         Self::EtcdLock,

@@ -25,16 +25,16 @@ impl Comparison {
         (!outcomes.is_empty()).then(|| Spread::of(figures).median)
     }
 
-    fn ratios(&self) -> Table {
+    fn ratios(&self, ours: System) -> Table {
         let heading = |case: &Case| match case {
             Case::Alone => "1 in flight, p50",
             _ => case.name(),
         };
-        let headings = self.cases.iter().map(heading);
-        let mut table = Table::new(["Leasehold, as a multiple of"].into_iter().chain(headings));
-        for other in self.systems.iter().filter(|system| **system != System::Library) {
-            let ratio =
-                |case| Some(self.median(System::Library, case)? / self.median(*other, case)?);
+        let headings = self.cases.iter().map(|case| -> &str { heading(case) });
+        let corner = format!("{}, as a multiple of", ours.name());
+        let mut table = Table::new([&*corner].into_iter().chain(headings));
+        for other in self.systems.iter().filter(|system| **system != ours) {
+            let ratio = |case| Some(self.median(ours, case)? / self.median(*other, case)?);
             let cell = |case: &Case| ratio(*case).map(number).unwrap_or_default();
             table.row(other.name(), self.cases.iter().map(cell));
         }
@@ -64,8 +64,9 @@ impl Comparison {
 
 impl fmt::Display for Comparison {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.systems.len() > 1 && self.systems.contains(&System::Library) {
-            writeln!(f, "{}", self.ratios())?;
+        let ours = [System::Library, System::Grpc].into_iter().find(|it| self.systems.contains(it));
+        if let Some(ours) = ours.filter(|_| self.systems.len() > 1) {
+            writeln!(f, "{}", self.ratios(ours))?;
         }
         for case in &self.cases {
             writeln!(f, "{}", self.table(*case))?;

@@ -13,6 +13,7 @@ use hyper::body::{Bytes, Incoming};
 use hyper::{Request, Response};
 use leasehold::Error;
 use leasehold::error::ErrorCode;
+use leasehold_grpc::locks_server::LocksServer;
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
 use tonic::body::Body;
 use tonic::codegen::Service as _;
@@ -21,6 +22,7 @@ use tonic::{Code, Status};
 
 use crate::options::Limits;
 use crate::pool::Pool;
+use crate::service::Service;
 use crate::status;
 
 /// Calls of one token to `Renew`, `Release` and `Proclaim`.
@@ -75,6 +77,8 @@ impl Rooms {
 
 /// What all connections share.
 pub(crate) struct Admission {
+    locks: LocksServer<Service>,
+    /// All other services. `locks` is called directly, which saves the routing.
     routes: Routes,
     pool: Arc<Pool>,
     strangers: Room,
@@ -82,10 +86,16 @@ pub(crate) struct Admission {
 }
 
 impl Admission {
-    pub(crate) fn new(routes: Routes, pool: Arc<Pool>) -> Self {
+    pub(crate) fn new(locks: LocksServer<Service>, routes: Routes, pool: Arc<Pool>) -> Self {
         let busy = ErrorCode::TOO_MANY_IN_FLIGHT;
         let strangers = Room::new(STRANGERS_MAX, busy, "calls whose tokens are being checked");
-        Self { routes, pool, strangers, others: Room::new(OTHERS_MAX, busy, "calls of this kind") }
+        Self {
+            locks,
+            routes,
+            pool,
+            strangers,
+            others: Room::new(OTHERS_MAX, busy, "calls of this kind"),
+        }
     }
 }
 
@@ -129,7 +139,7 @@ impl Calls {
     }
 
     async fn admit(&self, mut request: Request<Incoming>) -> Result<Response<Body>, Status> {
-        let Admission { routes, pool, strangers, others } = &*self.shared;
+        let Admission { locks, routes, pool, strangers, others } = &*self.shared;
         let Some(method) = request.uri().path().strip_prefix("/leasehold.v1.Locks/") else {
             let room = (others.take(1)?, self.room.take(1)?);
             let Ok(response) = routes.clone().call(request).await;
@@ -151,7 +161,7 @@ impl Calls {
             _ => (upkeep.take(1)?, None),
         };
         request.extensions_mut().insert(Arc::clone(&caller));
-        let Ok(response) = routes.clone().call(request).await;
+        let Ok(response) = locks.clone().call(request).await;
         // While the call is open, the pool keeps its caller and so its room.
         Ok(keep_until_sent(response, (room, caller)))
     }

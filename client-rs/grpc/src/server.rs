@@ -76,13 +76,12 @@ impl Server {
         };
         let valid = "the descriptors were generated";
         let (v1, v1alpha) = (reflection().build_v1(), reflection().build_v1alpha());
-        let locks = LocksServer::new(Service);
-        let routes = Routes::new(locks.max_decoding_message_size(MESSAGE_LEN_MAX))
-            .add_service(health_service.max_decoding_message_size(MESSAGE_LEN_MAX))
+        let locks = LocksServer::new(Service).max_decoding_message_size(MESSAGE_LEN_MAX);
+        let routes = Routes::new(health_service.max_decoding_message_size(MESSAGE_LEN_MAX))
             .add_service(v1.expect(valid).max_decoding_message_size(MESSAGE_LEN_MAX))
             .add_service(v1alpha.expect(valid).max_decoding_message_size(MESSAGE_LEN_MAX))
             .prepare();
-        let admission = Arc::new(Admission::new(routes, Arc::clone(&pool)));
+        let admission = Arc::new(Admission::new(locks, routes, Arc::clone(&pool)));
         let room = Arc::new(Semaphore::new(pool.limits.connections as usize));
         let connections = GracefulShutdown::new();
         Self {
