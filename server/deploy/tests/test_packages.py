@@ -68,12 +68,14 @@ class Debs(WithPodman):
     def run_gateway(self, host):
         self.on(host, "apt-get install -y /dist/leasehold-grpc_*.deb; test -f /usr/share/leasehold/leasehold.proto")
         self.on(host, "mkdir /etc/systemd/system/leasehold-grpc.service.d")
-        credential = r"printf '[Service]\nLoadCredential=ca:/etc/leasehold/ca.pem\n'"
-        self.on(host, f"{credential} >/etc/systemd/system/leasehold-grpc.service.d/ca.conf")
-        options = "--ca /run/credentials/leasehold-grpc.service/ca --listen localhost:7451"
+        self.on(host, "groupadd keys; install -g keys -m 640 /etc/leasehold/ca.pem /etc/private.pem")
+        group = r"printf '[Service]\nSupplementaryGroups=keys\n'"
+        self.on(host, f"{group} >/etc/systemd/system/leasehold-grpc.service.d/keys.conf")
+        options = "--ca /etc/private.pem --listen localhost:7451"
         self.on(host, f"echo 'OPTIONS=\"{options}\"' >/etc/default/leasehold-grpc")
         self.on(host, "systemctl enable --now leasehold-grpc")
         until("it listens", lambda: "on 127.0.0.1:7451" in self.on(host, "journalctl -u leasehold-grpc"))
+        self.on(host, "systemctl reload leasehold-grpc; systemctl is-active leasehold-grpc")
         self.on(host, "apt-get purge -y leasehold-grpc")
         self.on(host, "systemctl is-active leasehold-grpc", code=3)
 
