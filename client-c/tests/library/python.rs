@@ -88,13 +88,16 @@ def lock(*address, **files):
     with leasehold.connect(*address, **files) as client, client.lock("k") as lock:
         assert client.get("k").holders[0].token == lock.token
 lock()
-address = os.environ.pop("LEASEHOLD_ENDPOINTS")
+address = os.environ["LEASEHOLD_ENDPOINTS"]
 lock(address)
-try:
-    lock(address, ca="", cert="", cert_key="")
-    sys.exit("an empty argument turns the variable off")
-except leasehold.Error as error:
-    assert error.code == 120, error
+def is_plain(**files):
+    try:
+        lock(address, **files)
+    except leasehold.Error as error:
+        return error.code == 120
+assert is_plain(ca="", cert="", cert_key=""), "an empty argument turns the variable off"
+del os.environ["LEASEHOLD_ENDPOINTS"]
+assert is_plain(), "the variables do not apply to other nodes"
 files = {name: os.environ.pop("LEASEHOLD_" + name.upper()) for name in ("ca", "cert", "cert_key")}
 files["ca"] = shutil.copy(files["ca"], pathlib.Path(sys.argv[1], "r&d ca.pem"))
 lock(address, **files)
