@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - A call keeps its room until its reply has left the process, so the room bounds the memory.
-//! - Renewals and releases share their room with no call of another kind or another access token.
+//! - Waits, streams, reads and other access tokens cannot take the room of renewals and releases.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -102,7 +102,8 @@ impl Admission {
 /// The calls of one connection.
 pub(crate) struct Calls {
     shared: Arc<Admission>,
-    /// For all but upkeep. A client that has reached `most` holds further calls back in silence.
+    /// For waits, streams and reads. It is below `most`, HTTP/2's limit of streams, at which a client
+    /// would hold back its renewals.
     room: Room,
     pub(crate) most: u32,
     /// One token is checked at a time, so that a connection with invented ones delays no other.

@@ -35,7 +35,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// Exit code for settings that cannot be used, as for a node.
 const WRONG_SETTINGS: u8 = 2;
 
-/// One thread sends the replies that are ready together. With several, each reply takes a system call.
+/// One thread sends the replies that are ready together. With several, most take a system call each.
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
     let options = Options::parse();

@@ -17,7 +17,7 @@ use leasehold_protocol::limits::PERMITS_MAX;
 use leasehold_protocol::outcome::Grant;
 use leasehold_protocol::shard::{check_key, check_mode};
 
-use super::acquire::{AcquireRequest, Wait, ttl};
+use super::acquire::{AcquireRequest, Op, Wait, ttl};
 use super::lease::Lease;
 use super::settle::OWN_GRANT;
 use super::{Core, LeaseKey, OPS_MAX, OpId, Options, SessionId};
@@ -39,6 +39,13 @@ pub(crate) struct Passed {
     pub(crate) lease: LeaseId,
     pub(crate) secret: Secret,
     pub(crate) ttl_ms: u32,
+}
+
+impl Op {
+    /// Whether its session's lease will be detached with it.
+    pub(super) const fn takes_its_lease(&self) -> bool {
+        self.options.detached && self.own.is_none()
+    }
 }
 
 impl Core {
@@ -71,11 +78,11 @@ impl Core {
         let key = self.ops.get(&id).filter(|op| op.own.is_none())?.lease;
         let lease = self.leases.get(&key)?;
         let is_alone = lease.holds.iter().count() == 1 && lease.pending.is_empty();
-        let shard = (is_alone && lease.releasing.is_empty()).then_some(lease.shard)?;
+        if !is_alone || !lease.releasing.is_empty() {
+            return None;
+        }
         let passed = self.pass_on(id, key)?;
         self.remove_lease(key);
-        // A process guard must not end it with this process.
-        self.report_lease(shard, passed.lease, None);
         Some(passed)
     }
 

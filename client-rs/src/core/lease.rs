@@ -254,7 +254,9 @@ impl Core {
                 // The opening counts as a renewal that was sent at the same time.
                 lease.cell.extend(Lease::validity(lease.ttl, sent_at));
                 let (shard, secret) = (lease.shard, lease.secret);
-                self.report_lease(shard, id, Some(secret));
+                if !lease.pending.iter().any(|op| self.ops[op].takes_its_lease()) {
+                    self.report_lease(shard, id, Some(secret));
+                }
                 let jitter = self.rng.jitter();
                 self.schedule_renewal(key, sent_at, jitter);
                 self.send_unsent(key);

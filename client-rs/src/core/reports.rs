@@ -1,6 +1,7 @@
 //! The beginnings and ends of sessions' leases, for a process guard.
 //!
-//! Invariant: a hold's own lease is never reported, because it may outlive this process (G1).
+//! Invariant: a lease that may outlive this process is never reported (G1): a hold's own, and one
+//! that is to be detached.
 
 use leasehold_protocol::ids::{LeaseId, Secret, ShardId};
 
@@ -11,7 +12,7 @@ use super::Core;
 pub(crate) struct LeaseReport {
     pub(crate) shard: ShardId,
     pub(crate) lease: LeaseId,
-    /// `None` if the lease has ended or was detached.
+    /// `None` if the lease has ended.
     pub(crate) secret: Option<Secret>,
 }
 

@@ -97,8 +97,8 @@ impl Election {
         ttl: Duration,
         wait: Duration,
     ) -> Result<Detached, Error> {
-        let campaign = self.campaign(&self.client.session(ttl)?, value);
-        Detached::of_session(campaign.patient().wait(wait).await?.guard)
+        let request = self.campaign(&self.client.session(ttl)?, value).request;
+        Detached::of_session(request.for_detaching().patient().wait(wait).await?)
     }
 
     /// Observes the leadership: first the present leader, then every change, including that there

@@ -96,8 +96,8 @@ impl Detached {
         Ok(valid_for(&guard.hand_over().map_err(|_| lost())?))
     }
 
-    /// Releases the hold. Fails with `ErrorKind::Lost` if it had ended before the first attempt
-    /// and no second one was needed.
+    /// Releases the hold. If it had ended before, this fails with `ErrorKind::Lost`, or succeeds if the
+    /// library had to repeat the request.
     pub async fn release(&self, client: &Client) -> Result<(), Error> {
         let &Passed { ref key, lease, secret, token, .. } = self.passed(client)?;
         let command = if self.is_leadership {

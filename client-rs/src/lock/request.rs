@@ -181,9 +181,13 @@ impl LockRequest {
 
     /// Acquires the lock with a lease of its own, for a holder that keeps only the result: see
     /// [`Detached`]. Dropping the future cancels the request.
-    pub async fn detach(mut self, ttl: Duration) -> Result<Detached, Error> {
+    pub async fn detach(self, ttl: Duration) -> Result<Detached, Error> {
+        Detached::of_own_lease(self.for_detaching().with_own_ttl(ttl).await?)
+    }
+
+    pub(crate) const fn for_detaching(mut self) -> Self {
         self.options.detached = true;
-        Detached::of_own_lease(self.with_own_ttl(ttl).await?)
+        self
     }
 
     /// Returns the request for the core, and its session.

@@ -42,14 +42,15 @@ fn a_grant_after_a_long_wait_is_confirmed_first() {
 
 #[test]
 fn a_detached_lease_is_not_renewed_closed_or_left_to_a_guard() {
-    let (mut rig, session, op, _) = Rig::with_hold();
+    let (mut rig, session) = Rig::with_session();
     rig.core.begin_lease_reports();
-    let passed = rig.core.hand_over_with_lease(rig.now, op).expect("its only hold");
-    let reports = rig.core.take_lease_reports();
-    assert_eq!(
-        reports.iter().map(|it| (it.lease, it.secret)).collect::<Vec<_>>(),
-        [(passed.lease, None)]
-    );
+    let options = Options { detached: true, ..Options::PLAIN };
+    let op = rig.acquire_as(session, "k", Wait::Unlimited, None, options);
+    rig.opened();
+    rig.grant_next(5, 0);
+    rig.acquired(op).expect("granted");
+    rig.core.hand_over_with_lease(rig.now, op).expect("its only hold");
+    assert_eq!(rig.core.take_lease_reports(), []);
     rig.advance(TTL);
     rig.close_session(session);
     assert!(rig.sent.is_empty(), "{:?}", rig.sent);
