@@ -3,6 +3,7 @@
 //! The text of a handover contains the lease's secret, with which any process can renew the hold
 //! and release it. `Debug` never shows the secret.
 
+use std::fmt::Write as _;
 use std::str::FromStr;
 
 use leasehold_protocol::error::ErrorCode;
@@ -16,6 +17,8 @@ use crate::error::{Error, Failure};
 
 /// First field of the text, with the version of its format.
 const FORM: &str = "leasehold-handover-1";
+/// Room for all fields but the key.
+const FIXED_LEN_MAX: usize = 208;
 
 /// A hold with a lease of its own that one process handed over, for another process to continue.
 ///
@@ -64,10 +67,13 @@ impl Handover {
 
     pub(super) fn write(&self, form: &str) -> String {
         let Passed { key, mode, token, floor, number, lease, secret, ttl_ms } = &self.passed;
-        let numbers = [lease.0, number.0, token.0, floor.0, u64::from(mode.0), u64::from(*ttl_ms)];
-        let numbers = numbers.map(|number| number.to_string()).join(".");
-        let bytes = [&self.cluster.0[..], &secret.0[..], key].map(hex).join(".");
-        seal(&format!("{form}.{numbers}.{bytes}"))
+        let [cluster, secret] = [self.cluster.0, secret.0].map(u128::from_be_bytes);
+        let [lease, number, token, floor] = [lease.0, number.0, token.0, floor.0];
+        let mut text = String::with_capacity(FIXED_LEN_MAX + 2 * key.len());
+        let _ = write!(text, "{form}.{lease}.{number}.{token}.{floor}.{}.{ttl_ms}", mode.0);
+        let _ = write!(text, ".{cluster:032x}.{secret:032x}.");
+        text.extend(hex(key));
+        seal(text)
     }
 
     /// Fails unless the hold belongs to this cluster.
@@ -83,8 +89,15 @@ impl Handover {
 }
 
 /// Appends a checksum, so that a truncated or changed text is rejected.
-fn seal(text: &str) -> String {
-    format!("{text}.{:08x}", crc32c::crc32c(text.as_bytes()))
+fn seal(mut text: String) -> String {
+    let sum = checksum(&text);
+    text.push('.');
+    text.extend(hex(&sum));
+    text
+}
+
+fn checksum(text: &str) -> [u8; 4] {
+    crc32c::crc32c(text.as_bytes()).to_be_bytes()
 }
 
 impl FromStr for Handover {
@@ -97,11 +110,12 @@ impl FromStr for Handover {
 
 impl Handover {
     pub(super) fn read(form: &str, text: &str) -> Result<Self, Error> {
-        let text = text.trim();
-        let sealed = text.rsplit_once('.').filter(|(said, _)| seal(said) == text);
+        let sealed = text.trim().rsplit_once('.');
+        let sealed = sealed.filter(|(said, sum)| hex(&checksum(said)).eq(sum.chars()));
         let (said, _) = sealed.ok_or_else(|| misread("its checksum does not match"))?;
         let fields = said.strip_prefix(form).unwrap_or_default();
-        let parts: Vec<&str> = fields.split('.').collect();
+        let mut parts = Vec::with_capacity(10);
+        parts.extend(fields.split('.'));
         let ["", lease, number, token, floor, mode, ttl_ms, cluster, secret, key] = parts[..]
         else {
             return Err(misread("its format is unknown to this version"));
@@ -140,9 +154,9 @@ impl Client {
     }
 }
 
-fn hex(bytes: &[u8]) -> String {
+fn hex(bytes: &[u8]) -> impl Iterator<Item = char> {
     let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 0xf]);
-    digits.map(|digit| char::from(b"0123456789abcdef"[usize::from(digit)])).collect()
+    digits.map(|digit| char::from(b"0123456789abcdef"[usize::from(digit)]))
 }
 
 fn misread(why: &str) -> Error {
@@ -154,9 +168,14 @@ fn int<T: FromStr>(what: &str, text: &str) -> Result<T, Error> {
 }
 
 fn bytes(what: &str, text: &str) -> Result<Vec<u8>, Error> {
-    let pair = |at: usize| text.get(at..at + 2).and_then(|two| u8::from_str_radix(two, 16).ok());
-    let bytes: Option<Vec<u8>> = (0..text.len()).step_by(2).map(pair).collect();
-    bytes.ok_or_else(|| misread(&format!("its {what} is not in hexadecimal")))
+    let mut bytes = Vec::with_capacity(text.len() / 2);
+    for pair in text.as_bytes().chunks(2) {
+        let digit = |at: usize| char::from(*pair.get(at)?).to_digit(16);
+        let wrong = || misread(&format!("its {what} is not in hexadecimal"));
+        let (high, low) = digit(0).zip(digit(1)).ok_or_else(wrong)?;
+        bytes.push((high << 4 | low) as u8);
+    }
+    Ok(bytes)
 }
 
 fn sixteen(what: &str, text: &str) -> Result<[u8; 16], Error> {
@@ -191,6 +210,15 @@ mod tests {
     }
 
     #[test]
+    fn a_text_of_release_36b3356_is_written_as_it_was_read() {
+        let text = "leasehold-handover-1.10.7.1152921504606847058.1152921504606847058.0.600000.\
+            54a40e867fef124e939df4b9ebd80dec.069899a7076c4caa57895aae720da9c4.\
+            6c6f672f68616e6465642d6f766572.7455a2bc";
+        let handover: Handover = text.parse().expect("valid");
+        assert_eq!((handover.key(), handover.to_text().as_str()), ("log/handed-over", text));
+    }
+
+    #[test]
     fn a_text_that_was_cut_or_changed_is_refused_with_what_is_wrong() {
         let text = handover().to_text();
         for changed in [
@@ -213,7 +241,7 @@ mod tests {
             (text.replacen("abab", "zzab", 1), "secret is not in hexadecimal"),
             (text[..text.len() - 1].to_owned(), "key is not in hexadecimal"),
         ] {
-            let error = seal(&bad).parse::<Handover>().expect_err("refused");
+            let error = seal(bad.clone()).parse::<Handover>().expect_err("refused");
             assert_eq!(error.code(), ErrorCode::MALFORMED);
             assert!(error.message().contains(why), "{bad}: {error}");
         }
