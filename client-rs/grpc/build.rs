@@ -14,7 +14,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     common.clone().build_server(false).compile_fds(files.clone())?;
     // The client keeps tonic's own codec, as in a user's program.
     std::fs::create_dir_all(out.join("server"))?;
-    let server = common.build_client(false).out_dir(out.join("server"));
+    let server = common.build_client(false).use_arc_self(true).out_dir(out.join("server"));
     let server = server.extern_path(".leasehold.v1", "crate").codec_path("crate::codec::Small");
     Ok(server.compile_fds(files)?)
 }

@@ -22,9 +22,10 @@ use tonic::{Code, Status};
 
 use crate::options::Limits;
 use crate::pool::Pool;
-use crate::service::Service;
 use crate::status;
 
+/// The longest valid request has less than 6 KiB.
+pub(crate) const MESSAGE_LEN_MAX: usize = 16 * 1024;
 /// Calls of one token to `Renew`, `Release` and `Proclaim`.
 const UPKEEP_MAX: u32 = 4096;
 /// Calls of one token to `Get`.
@@ -77,8 +78,7 @@ impl Rooms {
 
 /// What all connections share.
 pub(crate) struct Admission {
-    locks: LocksServer<Service>,
-    /// All other services. `locks` is called directly, which saves the routing.
+    /// All services but `Locks`.
     routes: Routes,
     pool: Arc<Pool>,
     strangers: Room,
@@ -86,16 +86,10 @@ pub(crate) struct Admission {
 }
 
 impl Admission {
-    pub(crate) fn new(locks: LocksServer<Service>, routes: Routes, pool: Arc<Pool>) -> Self {
+    pub(crate) fn new(routes: Routes, pool: Arc<Pool>) -> Self {
         let busy = ErrorCode::TOO_MANY_IN_FLIGHT;
         let strangers = Room::new(STRANGERS_MAX, busy, "calls whose tokens are being checked");
-        Self {
-            locks,
-            routes,
-            pool,
-            strangers,
-            others: Room::new(OTHERS_MAX, busy, "calls of this kind"),
-        }
+        Self { routes, pool, strangers, others: Room::new(OTHERS_MAX, busy, "calls of this kind") }
     }
 }
 
@@ -139,8 +133,8 @@ impl Calls {
         })
     }
 
-    async fn admit(&self, mut request: Request<Incoming>) -> Result<Response<Body>, Status> {
-        let Admission { locks, routes, pool, strangers, others } = &*self.shared;
+    async fn admit(&self, request: Request<Incoming>) -> Result<Response<Body>, Status> {
+        let Admission { routes, pool, strangers, others } = &*self.shared;
         let Some(method) = request.uri().path().strip_prefix("/leasehold.v1.Locks/") else {
             let room = (others.take(1)?, self.room.take(1)?);
             let Ok(response) = routes.clone().call(request).await;
@@ -161,8 +155,8 @@ impl Calls {
             "List" => (reads.take(READS_PER_LIST)?, Some(self.room.take(1)?)),
             _ => (upkeep.take(1)?, None),
         };
-        request.extensions_mut().insert(Arc::clone(&caller));
-        let Ok(response) = locks.clone().call(request).await;
+        let locks = LocksServer::from_arc(Arc::clone(&caller));
+        let Ok(response) = locks.max_decoding_message_size(MESSAGE_LEN_MAX).call(request).await;
         // While the call is open, the pool keeps its caller and so its room.
         Ok(keep_until_sent(response, (room, caller)))
     }

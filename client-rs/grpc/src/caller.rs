@@ -27,6 +27,8 @@ pub(crate) struct Want {
     pub(crate) ttl: Duration,
     pub(crate) wait: Duration,
     pub(crate) value: Vec<u8>,
+    /// The request id, or empty.
+    pub(crate) id: String,
 }
 
 #[derive(Clone, Copy, Debug, Hash)]
@@ -70,12 +72,12 @@ impl Caller {
     }
 
     /// Waits for a lock or leadership. Dropping the future leaves the queue.
-    pub(crate) async fn grant(&self, want: &Want, id: String) -> Result<Granted, Error> {
+    pub(crate) async fn grant(&self, want: &Want) -> Result<Granted, Error> {
         let granted = async {
-            if id.is_empty() {
-                self.acquire(want, want.wait).await
+            if want.id.is_empty() {
+                self.take(want, want.wait).await
             } else {
-                Box::pin(self.acquire_once(want, id)).await
+                Box::pin(self.take_once(want)).await
             }
         };
         tokio::select! {
@@ -88,12 +90,12 @@ impl Caller {
 
     /// Calls with the same id take turns, until one of them is granted. They have the same wait, so
     /// each gets its turn in time.
-    async fn acquire_once(&self, want: &Want, id: String) -> Result<Granted, Error> {
-        let (repeated, arrived, mut is_new) = (self.repeated(id, want)?, Instant::now(), false);
+    async fn take_once(&self, want: &Want) -> Result<Granted, Error> {
+        let (repeated, arrived, mut is_new) = (self.repeated(want)?, Instant::now(), false);
         let acquire = || {
             is_new = true;
             let rest = want.wait.saturating_sub(arrived.elapsed());
-            self.acquire(want, rest.max(want.wait.min(Duration::from_millis(1))))
+            self.take(want, rest.max(want.wait.min(Duration::from_millis(1))))
         };
         let grant = repeated.grant.get_or_try_init(acquire).await?;
         if !is_new {
@@ -103,7 +105,8 @@ impl Caller {
         Ok(grant.clone())
     }
 
-    fn repeated(&self, id: String, want: &Want) -> Result<Arc<Repeated>, Error> {
+    fn repeated(&self, want: &Want) -> Result<Arc<Repeated>, Error> {
+        let id = want.id.clone();
         // Two processes that count their requests would be given the same lock.
         if !(16..=128).contains(&id.len()) {
             let text = format!("a request_id has 16 to 128 bytes, not {}: use a UUID", id.len());
@@ -120,7 +123,7 @@ impl Caller {
         Ok(Arc::clone(repeated))
     }
 
-    async fn acquire(&self, want: &Want, wait: Duration) -> Result<Granted, Error> {
+    async fn take(&self, want: &Want, wait: Duration) -> Result<Granted, Error> {
         let (key, value) = (want.key.as_str(), want.value.as_slice());
         let without_slots = |hold| Granted { hold, slots: Vec::new() };
         if let Kind::Leadership = want.kind {

@@ -2,55 +2,68 @@
 
 use std::time::Duration;
 
-use leasehold::Error;
 use leasehold::election::Observed;
 use leasehold::error::ErrorCode;
 use leasehold::keys::{self, EndReason, KeyInfo, slots_of};
 use leasehold::lock::{Detached, Mode};
 use leasehold::watch::{Cursor, EventKind, WatchEvent, WatchItem};
 use leasehold_grpc::event::{Kind as EventName, Reason};
-use leasehold_grpc::{self as v1, AcquireRequest, ObserveResponse, WatchResponse};
+use leasehold_grpc::{self as v1, AcquireRequest, CampaignRequest, ObserveResponse, WatchResponse};
+use tonic::Status;
 
-use crate::caller::{Granted, Kind};
+use crate::caller::{Granted, Kind, Want};
+use crate::status::refusal;
 
 const DEFAULT_TTL: Duration = Duration::from_secs(15);
 
 type Time = Option<prost_types::Duration>;
 
-/// Reads a request's TTL and wait.
-pub(crate) fn times(ttl: Time, wait: Time) -> Result<(Duration, Duration), Error> {
+pub(crate) fn acquire(request: AcquireRequest) -> Result<Want, Status> {
+    let kind = kind(&request)?;
+    let AcquireRequest { key, ttl, wait, value, request_id: id, .. } = request;
+    let (ttl, wait) = times(ttl, wait)?;
+    Ok(Want { key, kind, ttl, wait, value, id })
+}
+
+pub(crate) fn campaign(request: CampaignRequest) -> Result<Want, Status> {
+    let CampaignRequest { name, ttl, wait, value, request_id: id } = request;
+    let (ttl, wait) = times(ttl, wait)?;
+    Ok(Want { key: name, kind: Kind::Leadership, ttl, wait, value, id })
+}
+
+fn times(ttl: Time, wait: Time) -> Result<(Duration, Duration), Status> {
     Ok((duration("ttl", ttl, DEFAULT_TTL)?, duration("wait", wait, Duration::MAX)?))
 }
 
 /// prost's own conversion can overflow.
-fn duration(field: &str, time: Time, default: Duration) -> Result<Duration, Error> {
+fn duration(field: &str, time: Time, default: Duration) -> Result<Duration, Status> {
     let Some(time) = time else { return Ok(default) };
     let (Ok(seconds), Ok(nanos)) = (time.seconds.try_into(), time.nanos.try_into()) else {
-        return Err(Error::new(ErrorCode::MALFORMED, format!("{field} is negative")));
+        return Err(refusal(ErrorCode::MALFORMED, format!("{field} is negative")));
     };
     Ok(Duration::new(seconds, nanos))
 }
 
-pub(crate) fn kind(request: &AcquireRequest) -> Result<Kind, Error> {
+fn kind(request: &AcquireRequest) -> Result<Kind, Status> {
     let &AcquireRequest { mode, permits, limit, .. } = request;
     match v1::Mode::try_from(mode) {
         Ok(v1::Mode::Permits) if limit == 0 => {
-            Err(Error::new(ErrorCode::PERMITS_OUT_OF_RANGE, "MODE_PERMITS needs a limit"))
+            Err(refusal(ErrorCode::PERMITS_OUT_OF_RANGE, "MODE_PERMITS needs a limit"))
         }
         Ok(v1::Mode::Permits) => Ok(Kind::Permits { count: permits.max(1), limit }),
         Ok(_) if (permits, limit) != (0, 0) => {
-            Err(Error::new(ErrorCode::BAD_COMBINATION, "permits and limit need MODE_PERMITS"))
+            Err(refusal(ErrorCode::BAD_COMBINATION, "permits and limit need MODE_PERMITS"))
         }
         Ok(v1::Mode::Exclusive) => Ok(Kind::Exclusive),
         Ok(v1::Mode::Shared) => Ok(Kind::Shared),
-        Err(_) => Err(Error::new(ErrorCode::UNSUPPORTED_MODE, format!("there is no mode {mode}"))),
+        Err(_) => Err(refusal(ErrorCode::UNSUPPORTED_MODE, format!("there is no mode {mode}"))),
     }
 }
 
 /// Reads a handle. The error never quotes it.
-pub(crate) fn handle(text: &str) -> Result<Detached, Error> {
+pub(crate) fn handle(text: &str) -> Result<Detached, Status> {
     let why = if text.is_empty() { "is missing" } else { "is not one that a gateway gave out" };
-    text.parse().map_err(|_| Error::new(ErrorCode::MALFORMED, format!("the handle {why}")))
+    text.parse().map_err(|_| refusal(ErrorCode::MALFORMED, format!("the handle {why}")))
 }
 
 /// Returns a validity for a caller's monotonic clock, which a time service may slow down by a tenth

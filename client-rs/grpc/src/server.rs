@@ -21,13 +21,11 @@ use tokio::time::timeout;
 use tonic::service::Routes;
 use tonic_health::server::HealthReporter;
 
-use crate::admission::{Admission, Calls};
+use crate::admission::{Admission, Calls, MESSAGE_LEN_MAX};
+use crate::caller::Caller;
 use crate::pool::Pool;
-use crate::service::Service;
 use crate::tls::Tls;
 
-/// The longest valid request has less than 6 KiB.
-const MESSAGE_LEN_MAX: usize = 16 * 1024;
 /// Time limit for the TLS handshake, and again for the HTTP/2 preface.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
 /// A silent caller gets a ping after this time, and as long to answer it. Then its waits end.
@@ -68,7 +66,7 @@ impl Refusals {
 impl Server {
     pub(crate) async fn new(listener: TcpListener, tls: Option<Tls>, pool: Arc<Pool>) -> Self {
         let (health, health_service) = tonic_health::server::health_reporter();
-        health.set_serving::<LocksServer<Service>>().await;
+        health.set_serving::<LocksServer<Caller>>().await;
         let reflection = || {
             tonic_reflection::server::Builder::configure()
                 .register_encoded_file_descriptor_set(leasehold_grpc::DESCRIPTORS)
@@ -76,12 +74,11 @@ impl Server {
         };
         let valid = "the descriptors were generated";
         let (v1, v1alpha) = (reflection().build_v1(), reflection().build_v1alpha());
-        let locks = LocksServer::new(Service).max_decoding_message_size(MESSAGE_LEN_MAX);
         let routes = Routes::new(health_service.max_decoding_message_size(MESSAGE_LEN_MAX))
             .add_service(v1.expect(valid).max_decoding_message_size(MESSAGE_LEN_MAX))
             .add_service(v1alpha.expect(valid).max_decoding_message_size(MESSAGE_LEN_MAX))
             .prepare();
-        let admission = Arc::new(Admission::new(locks, routes, Arc::clone(&pool)));
+        let admission = Arc::new(Admission::new(routes, Arc::clone(&pool)));
         let room = Arc::new(Semaphore::new(pool.limits.connections as usize));
         let connections = GracefulShutdown::new();
         Self {
@@ -156,7 +153,7 @@ impl Server {
     async fn stop(self) {
         tracing::info!("stopping; granted locks stay held");
         drop(self.listener);
-        self.health.set_not_serving::<LocksServer<Service>>().await;
+        self.health.set_not_serving::<LocksServer<Caller>>().await;
         self.health.set_service_status("", tonic_health::ServingStatus::NotServing).await;
         self.pool.stop();
         let _ = timeout(STOP_MAX, self.connections.shutdown()).await;

@@ -1,4 +1,4 @@
-//! The calls of `leasehold.v1.Locks`.
+//! The calls of `leasehold.v1.Locks`. Each runs with the client of its sender.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use prost::Message as _;
 use tokio_stream::{Stream, StreamExt as _};
 use tonic::{Request, Response, Status};
 
-use crate::caller::{Caller, Kind, Want};
+use crate::caller::Caller;
 use crate::streams::{self, Replies};
 use crate::{messages, status};
 
@@ -29,116 +29,89 @@ const LIST_BYTES_MAX: usize = 3 << 20;
 
 type Reply<T> = Result<Response<T>, Status>;
 
-/// See the module.
-pub(crate) struct Service;
-
-/// Runs a call with the client of its sender.
-async fn serve<M, T, F: Future<Output = Result<T, Error>>>(
-    request: Request<M>,
-    call: impl FnOnce(Arc<Caller>, M) -> F,
-) -> Reply<T> {
-    let caller = request.extensions().get().cloned().expect("the call was admitted");
-    call(caller, request.into_inner()).await.map(Response::new).map_err(status::of)
-}
-
 #[tonic::async_trait]
-impl Locks for Service {
+impl Locks for Caller {
     type WatchStream = Replies<WatchResponse>;
     type ObserveStream = Replies<ObserveResponse>;
 
-    async fn acquire(&self, request: Request<AcquireRequest>) -> Reply<Grant> {
-        serve(request, |caller, request| async move {
-            let kind = messages::kind(&request)?;
-            let AcquireRequest { key, ttl, wait, value, request_id, .. } = request;
-            let (ttl, wait) = messages::times(ttl, wait)?;
-            let want = Want { key, kind, ttl, wait, value };
-            Ok(messages::grant(caller.grant(&want, request_id).await?))
-        })
-        .await
+    async fn acquire(self: Arc<Self>, request: Request<AcquireRequest>) -> Reply<Grant> {
+        let want = messages::acquire(request.into_inner())?;
+        reply(self.grant(&want).await.map(messages::grant))
     }
 
-    async fn campaign(&self, request: Request<CampaignRequest>) -> Reply<Grant> {
-        serve(request, |caller, request| async move {
-            let CampaignRequest { name, ttl, wait, value, request_id } = request;
-            let (ttl, wait) = messages::times(ttl, wait)?;
-            let want = Want { key: name, kind: Kind::Leadership, ttl, wait, value };
-            Ok(messages::grant(caller.grant(&want, request_id).await?))
-        })
-        .await
+    async fn campaign(self: Arc<Self>, request: Request<CampaignRequest>) -> Reply<Grant> {
+        let want = messages::campaign(request.into_inner())?;
+        reply(self.grant(&want).await.map(messages::grant))
     }
 
-    async fn renew(&self, request: Request<RenewRequest>) -> Reply<RenewResponse> {
-        serve(request, |caller, request| async move {
-            let valid_for = messages::handle(&request.handle)?.renew(&caller.client).await?;
-            Ok(RenewResponse { valid_for: messages::valid_for(valid_for) })
-        })
-        .await
+    async fn renew(self: Arc<Self>, request: Request<RenewRequest>) -> Reply<RenewResponse> {
+        let hold = messages::handle(&request.into_inner().handle)?;
+        let valid_for = hold.renew(&self.client).await.map_err(status::of)?;
+        Ok(Response::new(RenewResponse { valid_for: messages::valid_for(valid_for) }))
     }
 
-    async fn release(&self, request: Request<ReleaseRequest>) -> Reply<ReleaseResponse> {
-        serve(request, |caller, request| async move {
-            messages::handle(&request.handle)?.release(&caller.client).await?;
-            Ok(ReleaseResponse {})
-        })
-        .await
+    async fn release(self: Arc<Self>, request: Request<ReleaseRequest>) -> Reply<ReleaseResponse> {
+        let hold = messages::handle(&request.into_inner().handle)?;
+        reply(hold.release(&self.client).await.map(|()| ReleaseResponse {}))
     }
 
-    async fn proclaim(&self, request: Request<ProclaimRequest>) -> Reply<ProclaimResponse> {
-        serve(request, |caller, request| async move {
-            messages::handle(&request.handle)?.proclaim(&caller.client, &request.value).await?;
-            Ok(ProclaimResponse {})
-        })
-        .await
+    async fn proclaim(
+        self: Arc<Self>,
+        request: Request<ProclaimRequest>,
+    ) -> Reply<ProclaimResponse> {
+        let ProclaimRequest { handle, value } = request.into_inner();
+        let hold = messages::handle(&handle)?;
+        reply(hold.proclaim(&self.client, &value).await.map(|()| ProclaimResponse {}))
     }
 
-    async fn get(&self, request: Request<GetRequest>) -> Reply<Key> {
-        serve(request, |caller, request| async move {
-            Ok(messages::key(caller.client.get(request.key).await?.info))
-        })
-        .await
+    async fn get(self: Arc<Self>, request: Request<GetRequest>) -> Reply<Key> {
+        let state = self.client.get(request.into_inner().key).await;
+        reply(state.map(|state| messages::key(state.info)))
     }
 
-    async fn list(&self, request: Request<ListRequest>) -> Reply<ListResponse> {
-        serve(request, |caller, ListRequest { prefix, after, limit }| async move {
-            let limit = if limit == 0 { LIST_KEYS_DEFAULT } else { limit.min(LIST_KEYS_MAX) };
-            let page = caller.client.list(prefix).after(after).limit(limit as usize).await?;
-            let (found, mut bytes) = (page.keys.len(), 0);
-            let keys = page.keys.into_iter().map(|state| messages::key(state.info));
-            let fitting = keys.take_while(|key| {
-                bytes += key.encoded_len();
-                bytes <= LIST_BYTES_MAX
-            });
-            let keys: Vec<Key> = fitting.collect();
-            Ok(ListResponse { more: page.more || keys.len() < found, keys })
-        })
-        .await
+    async fn list(self: Arc<Self>, request: Request<ListRequest>) -> Reply<ListResponse> {
+        let ListRequest { prefix, after, limit } = request.into_inner();
+        let limit = if limit == 0 { LIST_KEYS_DEFAULT } else { limit.min(LIST_KEYS_MAX) };
+        let page = self.client.list(prefix).after(after).limit(limit as usize);
+        let page = page.await.map_err(status::of)?;
+        let (found, mut bytes) = (page.keys.len(), 0);
+        let keys = page.keys.into_iter().map(|state| messages::key(state.info));
+        let fitting = keys.take_while(|key| {
+            bytes += key.encoded_len();
+            bytes <= LIST_BYTES_MAX
+        });
+        let keys: Vec<Key> = fitting.collect();
+        Ok(Response::new(ListResponse { more: page.more || keys.len() < found, keys }))
     }
 
-    async fn watch(&self, request: Request<WatchRequest>) -> Reply<Self::WatchStream> {
-        serve(request, |caller, request| async move {
-            let target = match request.target {
-                Some(Target::Key(key)) => WatchTarget::key(key),
-                Some(Target::Prefix(prefix)) => WatchTarget::prefix(prefix),
-                None => return Err(Error::new(ErrorCode::MALFORMED, "give a key or a prefix")),
-            };
-            let from = match request.cursor.as_str() {
-                "" if request.with_state => WatchFrom::State,
-                "" => WatchFrom::Now,
-                cursor => WatchFrom::Cursor(cursor.parse()?),
-            };
-            let watch = caller.client.watch(target, from)?;
-            Ok(streams::forward(caller, Watched { watch, no_quorum: false }))
-        })
-        .await
+    async fn watch(self: Arc<Self>, request: Request<WatchRequest>) -> Reply<Self::WatchStream> {
+        let request = request.into_inner();
+        let target = match request.target {
+            Some(Target::Key(key)) => WatchTarget::key(key),
+            Some(Target::Prefix(prefix)) => WatchTarget::prefix(prefix),
+            None => return Err(status::refusal(ErrorCode::MALFORMED, "give a key or a prefix")),
+        };
+        let from = match request.cursor.as_str() {
+            "" if request.with_state => WatchFrom::State,
+            "" => WatchFrom::Now,
+            cursor => WatchFrom::Cursor(cursor.parse().map_err(status::of)?),
+        };
+        let watch = self.client.watch(target, from);
+        reply(watch.map(|watch| streams::forward(self, Watched { watch, no_quorum: false })))
     }
 
-    async fn observe(&self, request: Request<ObserveRequest>) -> Reply<Self::ObserveStream> {
-        serve(request, |caller, request| async move {
-            let observation = caller.client.election(request.name).observe()?;
-            Ok(streams::forward(caller, observation.map(|item| item.map(messages::observed))))
-        })
-        .await
+    async fn observe(
+        self: Arc<Self>,
+        request: Request<ObserveRequest>,
+    ) -> Reply<Self::ObserveStream> {
+        let observation = self.client.election(request.into_inner().name).observe();
+        let items = observation.map_err(status::of)?.map(|item| item.map(messages::observed));
+        Ok(Response::new(streams::forward(self, items)))
     }
+}
+
+fn reply<T>(result: Result<T, Error>) -> Reply<T> {
+    result.map(Response::new).map_err(status::of)
 }
 
 /// The items of a watch, each with the position after it.
