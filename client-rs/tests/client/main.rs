@@ -2,6 +2,7 @@
 
 mod api;
 mod cluster;
+mod detached;
 mod group;
 mod min_hold;
 mod package;

@@ -9,7 +9,9 @@ use leasehold_harness::cluster::PATIENCE;
 use leasehold_harness::proxy::{Proxy, Rules};
 use tokio::task::JoinSet;
 use tonic::client::Grpc;
-use tonic::{Code, Request};
+use tonic::{Code, Request, Status};
+use tonic_health::pb::HealthCheckRequest;
+use tonic_health::pb::health_client::HealthClient;
 use tonic_prost::ProstCodec;
 
 use crate::rig::{Caller, Rig, eventually, lock, millis, refusal};
@@ -111,6 +113,14 @@ async fn invented_handles_change_nothing_and_no_handle_is_logged() {
     assert!(!rig.gateway.log().contains(secret) && !rig.cluster.log(1).contains(secret));
 }
 
+#[track_caller]
+fn is_full(status: &Status, text: &str) {
+    assert!(
+        status.code() == Code::ResourceExhausted && status.message().contains(text),
+        "{status}"
+    );
+}
+
 #[tokio::test]
 async fn each_limit_refuses_with_its_flag_and_gives_its_room_back() {
     let mut rig = Rig::start(&[
@@ -120,21 +130,15 @@ async fn each_limit_refuses_with_its_flag_and_gives_its_room_back() {
         "--max-connections=1",
     ]);
     let (caller, other) = (rig.caller.with("one"), rig.caller.with("two"));
-    let is_full = |status: tonic::Status, flag: &str| {
-        assert!(
-            status.code() == Code::ResourceExhausted && status.message().contains(flag),
-            "{status}"
-        );
-    };
     let holder = caller.acquire(lock("k")).await.expect("free");
     let waiters = [caller.queue(lock("k"), 1).await, caller.queue(lock("k"), 2).await];
     let stream = watch(&caller, prefix("")).await.expect("a watch");
-    is_full(caller.acquire(lock("free")).await.unwrap_err(), "--max-waiting");
-    is_full(watch(&caller, prefix("")).await.unwrap_err(), "--max-streams");
+    is_full(&caller.acquire(lock("free")).await.unwrap_err(), "--max-waiting");
+    is_full(&watch(&caller, prefix("")).await.unwrap_err(), "--max-streams");
     caller.renew(&holder.handle).await.expect("a renewal needs no room");
     other.acquire(lock("other")).await.expect("the limits are those of one token");
     let others = watch(&other, prefix("")).await.expect("a watch");
-    is_full(caller.with("three").get("k").await.unwrap_err(), "--max-tokens");
+    is_full(&caller.with("three").get("k").await.unwrap_err(), "--max-tokens");
     Caller::at(rig.gateway.address).get("k").await.expect_err("a second connection");
     rig.gateway.wait_for("--max-connections").expect("it is logged");
 
@@ -143,6 +147,43 @@ async fn each_limit_refuses_with_its_flag_and_gives_its_room_back() {
     eventually("room to wait", async || caller.acquire(lock("free")).await.is_ok()).await;
     eventually("room to watch", async || watch(&caller, prefix("")).await.is_ok()).await;
     eventually("room for a token", async || caller.with("three").get("k").await.is_ok()).await;
+}
+
+#[tokio::test]
+async fn health_checks_and_a_full_connection_leave_room_for_renewals() {
+    let rig = Rig::start(&["--max-waiting=1", "--max-streams=1"]);
+    let holder = rig.caller.acquire(lock("k")).await.expect("free");
+    let (mut health, mut open) = (HealthClient::new(rig.caller.channel.clone()), Vec::new());
+    for _ in 0..1_024 {
+        open.push(health.watch(HealthCheckRequest::default()).await.expect("room"));
+    }
+    is_full(&health.check(HealthCheckRequest::default()).await.unwrap_err(), "1024 calls");
+    let _waiter = rig.caller.queue(lock("k"), 1).await;
+    let _stream = watch(&rig.caller, prefix("")).await.expect("room");
+    is_full(&rig.caller.get("k").await.unwrap_err(), "1026 calls on one connection");
+    rig.caller.renew(&holder.handle).await.expect("renewals have their own room");
+    Caller::at(rig.gateway.address).get("k").await.expect("so have other connections");
+}
+
+#[tokio::test]
+async fn renewals_and_releases_that_are_never_completed_take_bounded_room() {
+    let rig = Rig::start(&[]);
+    let holder = rig.caller.acquire(lock("k")).await.expect("free");
+    let other = rig.caller.with("other").acquire(lock("other")).await.expect("free");
+    let calls = (0..=4_096).map(|_| {
+        let mut raw = Grpc::new(rig.caller.channel.clone());
+        async move {
+            raw.ready().await.expect("connected");
+            let path = "/leasehold.v1.Locks/Renew".parse().unwrap();
+            let endless = Request::new(tokio_stream::pending::<()>());
+            raw.client_streaming(endless, path, ProstCodec::<_, ()>::default()).await
+        }
+    });
+    let mut calls = calls.collect::<JoinSet<_>>();
+    let first = tokio::time::timeout(PATIENCE, calls.join_next()).await.expect("one is refused");
+    is_full(&first.unwrap().unwrap().unwrap_err(), "4096 renewals and releases");
+    is_full(&rig.caller.release(&holder.handle).await.unwrap_err(), "4096 renewals and releases");
+    rig.caller.with("other").renew(&other.handle).await.expect("other tokens have room");
 }
 
 #[tokio::test]

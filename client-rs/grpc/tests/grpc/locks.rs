@@ -185,6 +185,23 @@ async fn a_renewal_without_a_cluster_is_not_reported_as_a_loss() {
 }
 
 #[tokio::test]
+async fn calls_outlast_a_silent_leader() {
+    let mut rig = Rig::of(Spec::default(), &[]);
+    let leader = rig.cluster.wait_leader(0, PATIENCE).expect("elected");
+    let caller = &rig.caller;
+    let kept = caller.acquire(lock("kept")).await.expect("free");
+    let passed = caller.acquire(lock("passed")).await.expect("free");
+    let waiter = caller.queue(lock("passed"), 1).await;
+    rig.cluster.signal(leader, Signal::STOP).expect("it runs");
+    let (renewed, released) =
+        tokio::join!(caller.renew(&kept.handle), caller.release(&passed.handle));
+    renewed.expect("still held");
+    released.expect("released");
+    assert!(waiter.await.unwrap().expect("granted").token > passed.token);
+    assert_eq!(caller.get("kept").await.unwrap().holders[0].token, kept.token);
+}
+
+#[tokio::test]
 async fn a_gateway_that_stops_ends_its_waits_and_no_lock() {
     let mut rig = Rig::start(&[]);
     let (_second, other) = rig.another();
