@@ -101,7 +101,7 @@ pub(crate) struct Calls {
     room: Room,
     pub(crate) most: u32,
     /// One token is checked at a time, so that a connection with invented ones delays no other.
-    checking: Mutex<()>,
+    checking: Arc<Mutex<()>>,
 }
 
 impl Calls {
@@ -109,7 +109,7 @@ impl Calls {
         let limits = shared.pool.limits;
         let size = limits.waiting + limits.streams + READS_MAX;
         let room = Room::new(size, ErrorCode::TOO_MANY_IN_FLIGHT, "calls on one connection");
-        Self { shared, room, most: size + UPKEEP_MAX, checking: Mutex::new(()) }
+        Self { shared, room, most: size + UPKEEP_MAX, checking: Arc::default() }
     }
 
     /// Answers a call within its deadline. A caller that is paused cannot cancel it by itself.
@@ -145,7 +145,7 @@ impl Calls {
             caller
         } else {
             let _room = strangers.take(1)?;
-            Box::pin(pool.connect(token, &self.checking)).await?
+            Box::pin(Arc::clone(pool).connect(token.to_vec(), Arc::clone(&self.checking))).await?
         };
         let Rooms { waits, streams, reads, upkeep } = &caller.rooms;
         let room = match method {

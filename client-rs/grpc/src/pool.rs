@@ -31,13 +31,14 @@ pub(crate) struct Pool {
     pub(crate) limits: Limits,
     anonymous: Anonymous,
     callers: Mutex<Callers>,
-    connecting: Semaphore,
+    connecting: Arc<Semaphore>,
     stopping: watch::Sender<bool>,
 }
 
 impl Pool {
     pub(crate) fn new(config: Config, limits: Limits, anonymous: Anonymous) -> Self {
-        let (callers, connecting) = (LruCache::unbounded().into(), Semaphore::new(CONNECTING_MAX));
+        let callers = LruCache::unbounded().into();
+        let connecting = Semaphore::new(CONNECTING_MAX).into();
         Self { config, limits, anonymous, callers, connecting, stopping: watch::Sender::new(false) }
     }
 
@@ -49,20 +50,24 @@ impl Pool {
     /// Adds the caller with this token, in the turn of its connection. A token enters the pool only
     /// after a node has accepted it, so invented ones displace nobody.
     pub(crate) async fn connect(
-        &self,
-        token: &[u8],
-        connection: &tokio::sync::Mutex<()>,
+        self: Arc<Self>,
+        token: Vec<u8>,
+        connection: Arc<tokio::sync::Mutex<()>>,
     ) -> Result<Arc<Caller>, Status> {
-        let turn = async { (connection.lock().await, self.connecting.acquire().await) };
-        let _turn = tokio::time::timeout(TURN_WAIT_MAX, turn)
+        let all = Arc::clone(&self.connecting);
+        let turn = async { (connection.lock_owned().await, all.acquire_owned().await) };
+        let turn = tokio::time::timeout(TURN_WAIT_MAX, turn)
             .await
             .map_err(|_| refusal(ErrorCode::UNREACHABLE, "the gateway is still connecting"))?;
-        if let Some(caller) = self.find(token) {
+        if let Some(caller) = self.find(&token) {
             return Ok(caller);
         }
-        let client = self.client(token).await?;
-        let caller = Caller::new(client, self.limits, self.stopping.subscribe());
-        self.add(token, caller)
+        // It outlives the call, or else calls with short deadlines could never connect.
+        let connecting = tokio::spawn(async move {
+            let (_turn, client) = (turn, self.client(&token).await?);
+            self.add(&token, Caller::new(client, self.limits, self.stopping.subscribe()))
+        });
+        connecting.await.map_err(|error| refusal(ErrorCode::INTERNAL, error.to_string()))?
     }
 
     async fn client(&self, token: &[u8]) -> Result<Client, Status> {

@@ -202,6 +202,21 @@ async fn calls_outlast_a_silent_leader() {
 }
 
 #[tokio::test]
+async fn renewals_with_short_deadlines_get_past_a_silent_leader() {
+    let mut rig = Rig::of(Spec::default(), &[]);
+    let leader = rig.cluster.wait_leader(0, PATIENCE).expect("elected");
+    let grant = rig.caller.acquire(lock("k")).await.expect("free");
+    rig.caller.with("connected").renew(&grant.handle).await.expect("held");
+    rig.cluster.signal(leader, Signal::STOP).expect("it runs");
+    // A new token needs a new client, which waits 100 ms for the silent node.
+    for token in ["connected", "new"] {
+        let caller = rig.caller.with(token);
+        let renew = || timeout(Duration::from_millis(80), caller.renew(&grant.handle));
+        eventually(token, async || matches!(renew().await, Ok(Ok(_)))).await;
+    }
+}
+
+#[tokio::test]
 async fn a_gateway_that_stops_ends_its_waits_and_no_lock() {
     let mut rig = Rig::start(&[]);
     let (_second, other) = rig.another();
