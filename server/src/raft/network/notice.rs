@@ -16,11 +16,11 @@ use super::{C, Network};
 use crate::env::Env;
 
 /// An entry is quick if it follows the previous commit within this time.
-const QUICK: Duration = Duration::from_millis(1);
+const QUICK: Duration = Duration::from_millis(10);
 /// Number of consecutive quick entries after which notices are held back.
 const STREAK_MIN: u32 = 4;
 /// Longest time for which a notice is held back.
-const HOLD_MAX: Duration = Duration::from_millis(2);
+const HOLD_MAX: Duration = Duration::from_millis(10);
 
 /// The notices of one stream.
 pub(super) struct Notices<E: Env> {

@@ -26,7 +26,7 @@ fn acquire_own(lease: LeaseId, n: u64) -> Command {
     plain::acquire(Caller { floor, ..caller(lease, number) }, format!("aged/{n:03}"), vec![], 0)
 }
 
-async fn read_stale(service: &Service, node: u64) -> KeysReply {
+pub(super) async fn read_stale(service: &Service, node: u64) -> KeysReply {
     let replies = service.ask(node, list(b"aged/", b"", Freshness::Stale));
     match replies.reply("a page", |reply| matches!(reply, Reply::Keys(_))).await {
         Reply::Keys(page) => page,

@@ -55,14 +55,46 @@ fn only_the_last_commit_of_a_quick_series_reaches_followers_late() {
         send(&service, leader, opens(20)).await;
         assert_eq!(leases(leader % 3 + 1), 19, "entries carry the commit position");
         let late = lag().await;
-        assert!((10 * HOP..25 * HOP).contains(&late), "{late:?}");
+        assert!((90 * HOP..105 * HOP).contains(&late), "{late:?}");
         for _ in 0..20 {
-            sleep_ms(2).await;
+            sleep_ms(10).await;
             send(&service, leader, opens(1)).await;
             // One follower may still be syncing.
             assert!(lag().await < 5 * HOP);
         }
     });
+}
+
+#[test]
+fn entries_carry_the_commit_position_at_200_commits_a_second() {
+    run(1, async {
+        let (service, leader) = start().await;
+        let mut lagging = 0;
+        for _ in 0..20 {
+            send(&service, leader, opens(1)).await;
+            sleep_ms(4).await;
+            let leases = |node| service.state(node).leases_len();
+            lagging += leases(leader) - leases(leader % 3 + 1);
+        }
+        // The first commits begin the series, and a heartbeat may carry one.
+        assert!((15..=17).contains(&lagging), "{lagging}");
+    });
+}
+
+#[test]
+fn a_stale_read_knows_its_age_while_a_notice_is_held() {
+    for (seed, follower) in (1..=10).flat_map(|seed| [(seed, 0), (seed, 1)]) {
+        run(seed, async move {
+            let (service, leader) = start().await;
+            let follower = (leader + follower) % 3 + 1;
+            send(&service, leader, opens(20)).await;
+            sleep_ms(1).await;
+            assert_eq!(service.state(follower).leases_len(), 19, "INVALID: no notice is held");
+            let page = following::read_stale(&service, follower).await;
+            assert_eq!(page.revision, service.state(leader).revision());
+            assert!(page.age_ms.is_some_and(|age| age < 10), "{page:?}");
+        });
+    }
 }
 
 #[test]
