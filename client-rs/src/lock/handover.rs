@@ -168,14 +168,13 @@ fn int<T: FromStr>(what: &str, text: &str) -> Result<T, Error> {
 }
 
 fn bytes(what: &str, text: &str) -> Result<Vec<u8>, Error> {
-    let mut bytes = Vec::with_capacity(text.len() / 2);
-    for pair in text.as_bytes().chunks(2) {
-        let digit = |at: usize| char::from(*pair.get(at)?).to_digit(16);
-        let wrong = || misread(&format!("its {what} is not in hexadecimal"));
-        let (high, low) = digit(0).zip(digit(1)).ok_or_else(wrong)?;
-        bytes.push((high << 4 | low) as u8);
+    let (pairs, rest) = text.as_bytes().as_chunks();
+    if !rest.is_empty() || !text.bytes().all(|digit| digit.is_ascii_hexdigit()) {
+        return Err(misread(&format!("its {what} is not in hexadecimal")));
     }
-    Ok(bytes)
+    // Without a branch, which random digits would often mispredict.
+    let value = |digit: u8| (digit & 0xf) + 9 * (digit >> 6);
+    Ok(pairs.iter().map(|&[high, low]| value(high) << 4 | value(low)).collect())
 }
 
 fn sixteen(what: &str, text: &str) -> Result<[u8; 16], Error> {
