@@ -4,6 +4,7 @@
 //! Granted locks have leases of their own, and do not depend on them.
 
 use std::collections::BTreeSet;
+use std::hash::{BuildHasher as _, RandomState};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -17,25 +18,28 @@ const IDLE_MAX: Duration = Duration::from_secs(20);
 
 struct Shared {
     session: Session,
-    /// The keys that it waits for.
-    keys: BTreeSet<String>,
+    /// Hashes of the keys that it waits for. A collision only takes another session.
+    keys: BTreeSet<u64>,
     used: Instant,
 }
 
 /// See the module.
 #[derive(Default)]
-pub(crate) struct Sessions(Mutex<Vec<Shared>>);
+pub(crate) struct Sessions {
+    all: Mutex<Vec<Shared>>,
+    hasher: RandomState,
+}
 
 impl Sessions {
     /// Returns the first session that does not wait for this key.
-    pub(crate) fn place<'a>(&'a self, client: &Client, key: &'a str) -> Result<Place<'a>, Error> {
-        let mut all = self.all();
-        let index = all.iter().position(|it| !it.keys.contains(key)).unwrap_or(all.len());
+    pub(crate) fn place(&self, client: &Client, key: &str) -> Result<Place<'_>, Error> {
+        let (key, mut all) = (self.hasher.hash_one(key), self.all());
+        let index = all.iter().position(|it| !it.keys.contains(&key)).unwrap_or(all.len());
         if index == all.len() {
             let session = client.session(TTL)?;
             all.push(Shared { session, keys: BTreeSet::new(), used: Instant::now() });
         }
-        all[index].keys.insert(key.to_owned());
+        all[index].keys.insert(key);
         Ok(Place { session: all[index].session.clone(), sessions: self, index, key })
     }
 
@@ -47,7 +51,7 @@ impl Sessions {
     }
 
     fn all(&self) -> MutexGuard<'_, Vec<Shared>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.all.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -56,13 +60,13 @@ pub(crate) struct Place<'a> {
     pub(crate) session: Session,
     sessions: &'a Sessions,
     index: usize,
-    key: &'a str,
+    key: u64,
 }
 
 impl Drop for Place<'_> {
     fn drop(&mut self) {
         let shared = &mut self.sessions.all()[self.index];
-        shared.keys.remove(self.key);
+        shared.keys.remove(&self.key);
         shared.used = Instant::now();
     }
 }
