@@ -13,7 +13,6 @@ use hyper::body::{Bytes, Incoming};
 use hyper::{Request, Response};
 use leasehold::Error;
 use leasehold::error::ErrorCode;
-use leasehold_grpc::locks_server::LocksServer;
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
 use tonic::body::Body;
 use tonic::codegen::Service as _;
@@ -22,10 +21,8 @@ use tonic::{Code, Status};
 
 use crate::options::Limits;
 use crate::pool::Pool;
-use crate::status;
+use crate::{framing, service, status};
 
-/// The longest valid request has less than 6 KiB.
-pub(crate) const MESSAGE_LEN_MAX: usize = 16 * 1024;
 /// Calls of one token to `Renew`, `Release` and `Proclaim`.
 const UPKEEP_MAX: u32 = 4096;
 /// Calls of one token to `Get`.
@@ -113,9 +110,11 @@ impl Calls {
     }
 
     /// Answers a call within its deadline. A caller that is paused cannot cancel it by itself.
+    ///
+    /// The future would contain an unboxed request four times, and is copied when it is spawned.
     pub(crate) async fn answer(
         self: Arc<Self>,
-        request: Request<Incoming>,
+        request: Box<Request<Incoming>>,
     ) -> Result<Response<Body>, Infallible> {
         let limit = request.headers().get("grpc-timeout");
         let limit = limit.and_then(|limit| time_limit(limit.to_str().ok()?));
@@ -133,11 +132,12 @@ impl Calls {
         })
     }
 
-    async fn admit(&self, request: Request<Incoming>) -> Result<Response<Body>, Status> {
+    async fn admit(&self, request: Box<Request<Incoming>>) -> Result<Response<Body>, Status> {
         let Admission { routes, pool, strangers, others } = &*self.shared;
-        let Some(method) = request.uri().path().strip_prefix("/leasehold.v1.Locks/") else {
+        let uri = request.uri().clone();
+        let Some(method) = uri.path().strip_prefix("/leasehold.v1.Locks/") else {
             let room = (others.take(1)?, self.room.take(1)?);
-            let Ok(response) = routes.clone().call(request).await;
+            let Ok(response) = routes.clone().call(*request).await;
             return Ok(keep_until_sent(response, room));
         };
         let token = token(&request)?;
@@ -155,8 +155,9 @@ impl Calls {
             "List" => (reads.take(READS_PER_LIST)?, Some(self.room.take(1)?)),
             _ => (upkeep.take(1)?, None),
         };
-        let locks = LocksServer::from_arc(Arc::clone(&caller));
-        let Ok(response) = locks.max_decoding_message_size(MESSAGE_LEN_MAX).call(request).await;
+        framing::check_encoding(request.headers())?;
+        let body = { request }.into_body();
+        let response = service::call(&caller, method, body).await?;
         // While the call is open, the pool keeps its caller and so its room.
         Ok(keep_until_sent(response, (room, caller)))
     }

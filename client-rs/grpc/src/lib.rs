@@ -2,10 +2,7 @@
 //! benchmark use it.
 #![allow(missing_docs, unused_qualifications, clippy::pedantic, reason = "generated")]
 
-mod codec;
-
 tonic::include_proto!("leasehold.v1");
-tonic::include_proto!("server/leasehold.v1");
 
 /// The definitions with their comments, for reflection.
 pub const DESCRIPTORS: &[u8] = tonic::include_file_descriptor_set!("descriptors");

@@ -6,6 +6,7 @@
 
 mod admission;
 mod caller;
+mod framing;
 mod messages;
 mod options;
 mod pool;
@@ -15,6 +16,7 @@ mod sessions;
 mod status;
 mod streams;
 mod tls;
+mod transport;
 
 use std::io;
 use std::process::ExitCode;

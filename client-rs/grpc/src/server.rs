@@ -1,7 +1,7 @@
 //! The gateway's services, its connections and its signals.
 
 use std::fmt::Display;
-use std::io::{self, Cursor, ErrorKind};
+use std::io::{self, ErrorKind};
 use std::mem;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -9,22 +9,23 @@ use std::time::Duration;
 
 use hyper::server::conn::http2;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::{TokioExecutor, TokioTimer};
 use hyper_util::server::graceful::{GracefulShutdown, Watcher};
-use leasehold_grpc::locks_server::LocksServer;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tonic::service::Routes;
+use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 
-use crate::admission::{Admission, Calls, MESSAGE_LEN_MAX};
-use crate::caller::Caller;
+use crate::admission::{Admission, Calls};
+use crate::framing::MESSAGE_LEN_MAX;
 use crate::pool::Pool;
 use crate::tls::Tls;
+use crate::{service, transport};
 
 /// Time limit for the TLS handshake, and again for the HTTP/2 preface.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
@@ -66,7 +67,7 @@ impl Refusals {
 impl Server {
     pub(crate) async fn new(listener: TcpListener, tls: Option<Tls>, pool: Arc<Pool>) -> Self {
         let (health, health_service) = tonic_health::server::health_reporter();
-        health.set_serving::<LocksServer<Caller>>().await;
+        health.set_service_status(service::NAME, ServingStatus::Serving).await;
         let reflection = || {
             tonic_reflection::server::Builder::configure()
                 .register_encoded_file_descriptor_set(leasehold_grpc::DESCRIPTORS)
@@ -153,8 +154,8 @@ impl Server {
     async fn stop(self) {
         tracing::info!("stopping; granted locks stay held");
         drop(self.listener);
-        self.health.set_not_serving::<LocksServer<Caller>>().await;
-        self.health.set_service_status("", tonic_health::ServingStatus::NotServing).await;
+        self.health.set_service_status(service::NAME, ServingStatus::NotServing).await;
+        self.health.set_service_status("", ServingStatus::NotServing).await;
         self.pool.stop();
         let _ = timeout(STOP_MAX, self.connections.shutdown()).await;
         let _ = timeout(STOP_MAX, self.pool.close()).await;
@@ -166,14 +167,7 @@ async fn serve(
     calls: Arc<Calls>,
     watcher: Watcher,
 ) -> io::Result<()> {
-    // hyper would wait for the preface without a limit.
-    let ((mut read, write), mut preface) = (tokio::io::split(stream), [0; 24]);
-    timeout(HANDSHAKE_MAX, read.read_exact(&mut preface)).await??;
-    if !preface.starts_with(b"PRI * HTTP/2.0") {
-        let text = if preface[0] == 0x16 { "it uses TLS (--tls-cert)" } else { "it is not gRPC" };
-        return Err(io::Error::new(ErrorKind::InvalidData, text));
-    }
-    let stream = TokioIo::new(tokio::io::join(Cursor::new(preface).chain(read), write));
+    let stream = timeout(HANDSHAKE_MAX, transport::open(stream)).await??;
     let connection = http2::Builder::new(TokioExecutor::new())
         .timer(TokioTimer::new())
         .keep_alive_interval(PING_AFTER)
@@ -181,6 +175,9 @@ async fn serve(
         .max_concurrent_streams(calls.most)
         .max_pending_accept_reset_streams(calls.most as usize)
         .auto_date_header(false)
-        .serve_connection(stream, service_fn(move |request| Arc::clone(&calls).answer(request)));
+        .serve_connection(
+            stream,
+            service_fn(move |request| Arc::clone(&calls).answer(Box::new(request))),
+        );
     watcher.watch(connection).await.map_err(io::Error::other)
 }

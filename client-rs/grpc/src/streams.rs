@@ -17,13 +17,11 @@ use crate::status;
 /// How long a message waits for its reader. Meanwhile the library queues a bounded number of items.
 const STALL_MAX: Duration = Duration::from_secs(10);
 
-pub(crate) type Replies<T> = ReceiverStream<Result<T, Status>>;
-
 /// Starts a task that forwards the items of a stream.
 pub(crate) fn forward<T: Send + 'static>(
     caller: Arc<Caller>,
     items: impl Stream<Item = Result<T, Error>> + Send + 'static,
-) -> Replies<T> {
+) -> ReceiverStream<Result<T, Status>> {
     let (sender, receiver) = mpsc::channel(1);
     tokio::spawn(async move {
         let error = tokio::select! {

@@ -62,6 +62,27 @@ async fn oversized_and_malformed_messages_end_only_their_call() {
         raw.unary(Request::new(vec![0xff_u8]), path, ProstCodec::<_, ()>::default()).await;
     let malformed = malformed.expect_err("malformed");
     assert!(malformed.message().contains("AcquireRequest.key"), "{malformed}");
+    let mut compressed = Request::new(lock("other"));
+    compressed.metadata_mut().insert("grpc-encoding", "gzip".parse().unwrap());
+    for (method, request, text, accepted) in [
+        ("Acquire", compressed, "compressed", Some("identity")),
+        ("Steal", Request::new(lock("k")), "no such method", None),
+    ] {
+        raw.ready().await.expect("connected");
+        let path = format!("/leasehold.v1.Locks/{method}").parse().unwrap();
+        let status = raw.unary(request, path, ProstCodec::<_, ()>::default()).await.unwrap_err();
+        assert!(
+            status.code() == Code::Unimplemented && status.message().contains(text),
+            "{status}"
+        );
+        let encodings = status.metadata().get("grpc-accept-encoding");
+        assert_eq!(encodings.map(|it| it.to_str().unwrap()), accepted);
+    }
+    raw.ready().await.expect("connected");
+    let (path, nothing) = ("/leasehold.v1.Locks/Acquire".parse().unwrap(), tokio_stream::empty());
+    let empty = raw.client_streaming(Request::new(nothing), path, ProstCodec::<(), ()>::default());
+    let empty = empty.await.expect_err("no message");
+    assert!(empty.code() == Code::Internal && empty.message().contains("no message"), "{empty}");
     // Connections that do not speak HTTP/2, or say nothing, are closed.
     for bytes in [&b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n"[..], b"P"] {
         let mut stream = TcpStream::connect(rig.gateway.address).expect("it listens");
