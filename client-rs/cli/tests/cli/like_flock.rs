@@ -70,6 +70,17 @@ impl Shell {
         self.sees("\r\n").parse().expect("a number")
     }
 
+    /// Starts a job that takes the terminal for a group of its own, and waits for its prompt.
+    ///
+    /// Bash gives a new job the terminal twice: in the child and in the parent. A late parent would
+    /// take it from that group, so the job begins only when the parent sleeps.
+    fn starts_inner_shell(&mut self, job: &str) {
+        self.types(&format!("(echo forked; read; exec {job})\n")).sees("forked");
+        let outer = self.terminal.child.id().cast_signed();
+        eventually("the shell waits for its job", || state(outer) == Some('S'));
+        self.types("\n").sees("inner:");
+    }
+
     fn processes(&self) -> Vec<i32> {
         descendants(self.terminal.child.id().cast_signed())
     }
@@ -214,9 +225,9 @@ fn descriptors_and_ignored_signals_are_inherited() {
 #[test]
 fn an_interactive_shell_as_the_command_has_job_control() {
     under_both(|shell| {
-        shell.types("PS1='inner> ' $WRAP bash --norc --noediting -i\n").sees("inner> ");
+        shell.starts_inner_shell("env PS1=inner: $WRAP bash --norc --noediting -i");
         shell.types("sh -c 'echo runs; exec sleep 60'\n").sees("runs");
-        shell.types("\x03").sees("inner> ");
+        shell.types("\x03").sees("inner:");
         shell.types("exit 6\n").ends_with(6);
     });
 }
@@ -237,7 +248,7 @@ fn a_lost_lock_ends_a_stopped_job_and_gives_the_terminal_back() {
     assert!(shell.types("fg\n").ends_with(121).contains("the lock was lost"));
 
     let script = "PS1=inner: $WRAP bash --norc --noediting -i; echo asks; read x; echo got $x";
-    shell.types(&format!("sh -c '{script}'\n")).sees("inner:");
+    shell.starts_inner_shell(&format!("sh -c '{script}'"));
     exits(&shell.server, 0, &force);
     shell.sees("asks");
     assert_eq!(shell.types("it\n").ends_with(0).trim(), "got it");
