@@ -76,9 +76,14 @@ impl Shell {
     /// take it from that group, so the job begins only when the parent sleeps.
     fn starts_inner_shell(&mut self, job: &str) {
         self.types(&format!("(echo forked; read; exec {job})\n")).sees("forked");
-        let outer = self.terminal.child.id().cast_signed();
-        eventually("the shell waits for its job", || state(outer) == Some('S'));
+        wait_until_bash_sleeps(&self.terminal.child);
         self.types("\n").sees("inner:");
+    }
+
+    /// Types Ctrl-C.
+    fn interrupts(&mut self) -> &mut Self {
+        wait_until_bash_sleeps(&self.terminal.child);
+        self.types("\x03")
     }
 
     fn processes(&self) -> Vec<i32> {
@@ -92,6 +97,20 @@ impl Drop for Shell {
         let _ = self.terminal.child.kill();
         let _ = self.terminal.child.wait();
     }
+}
+
+fn is_named(pid: i32, wanted: &str) -> bool {
+    std::fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| name.trim_end() == wanted)
+}
+
+/// Waits for this bash and every one below it. A script that gets INT just as it begins to wait for
+/// a child can loop for ever in its signal handler.
+fn wait_until_bash_sleeps(bash: &Child) {
+    let root = bash.id().cast_signed();
+    eventually("every bash sleeps", || {
+        let all = descendants(root).into_iter().chain([root]);
+        all.filter(|pid| is_named(*pid, "bash")).all(|pid| state(pid) == Some('S'))
+    });
 }
 
 fn under_both(case: impl Fn(&mut Shell)) {
@@ -108,7 +127,11 @@ fn a_prompt_reads_the_terminal_while_the_input_is_piped() {
         shell.types(line).sees("asks");
         assert_eq!(shell.types("secret\n").ends_with(0).trim(), "secret data");
         shell.types(line).sees("asks");
-        shell.types("\x03").ends_with(130);
+        let job = shell.processes();
+        shell.interrupts();
+        // flock dies without waiting for its command, which could still read what is typed next.
+        eventually("the job has ended", || !job.iter().copied().any(is_running));
+        shell.ends_with(130);
     });
 }
 
@@ -130,7 +153,7 @@ fn ctrl_c_ends_a_calling_script_or_loop() {
             format!("for round in 1 2; do {run}; echo next; done\n"),
         ] {
             shell.types(&line).sees("runs");
-            assert!(!shell.types("\x03").ends_with(130).contains("next"));
+            assert!(!shell.interrupts().ends_with(130).contains("next"));
         }
     });
 }
@@ -145,12 +168,10 @@ fn ctrl_c_during_the_wait_ends_a_calling_script() {
             if shell.is_leasehold {
                 shell.server.waiters("k") == 1
             } else {
-                let name = |pid| std::fs::read_to_string(format!("/proc/{pid}/comm"));
-                let mut new = shell.processes().into_iter().skip(before);
-                new.any(|pid| name(pid).is_ok_and(|name| name == "flock\n"))
+                shell.processes().into_iter().skip(before).any(|pid| is_named(pid, "flock"))
             }
         });
-        let output = shell.types("\x03").types("echo over\n").sees("over");
+        let output = shell.interrupts().types("echo over\n").sees("over");
         assert!(!output.contains("next"), "{output:?}");
         assert_eq!(shell.server.waiters("k"), 0);
     });
@@ -159,13 +180,15 @@ fn ctrl_c_during_the_wait_ends_a_calling_script() {
 #[test]
 fn ctrl_z_stops_the_job_with_its_lock_and_fg_continues_it() {
     under_both(|shell| {
-        shell.types("$WRAP sh -c 'echo asks $$; read x; echo got $x; exit 4'\n").sees("asks ");
+        let script = "echo asks $$; read x <gate; read x; echo got $x; exit 4";
+        shell.types(&format!("mkfifo gate; $WRAP sh -c '{script}'\n")).sees("asks ");
         let command: i32 = shell.sees("\r\n").parse().expect("a number");
         assert!(shell.types("\x1a").sees(PROMPT).contains("Stopped"));
         eventually("the command is stopped", || state(command) == Some('T'));
         assert_eq!(shell.server.tokens("k").len(), usize::from(shell.is_leasehold));
-        // In the background, it stops again when it reads.
-        shell.types("bg; wait %1; jobs -l\n").sees("Stopped (tty input)");
+        // In the background, it stops again when it reads. It must not read before CONT has reached
+        // the wrapper too, or that would undo the wrapper's stop.
+        shell.types("bg; echo >gate; wait %1; jobs -l\n").sees("Stopped (tty input)");
         shell.sees(PROMPT);
         shell.types("fg\n");
         eventually("the command runs", || state(command) == Some('S'));
@@ -178,7 +201,7 @@ fn ctrl_z_stops_the_job_with_its_lock_and_fg_continues_it() {
 fn signals_for_the_whole_job_arrive_once() {
     type Sender = fn(&mut Shell, Pid);
     let senders: [(Sender, _); 3] = [
-        (|shell, _| _ = shell.types("\x03"), "got 2\r\n"),
+        (|shell, _| _ = shell.interrupts(), "got 2\r\n"),
         (|_, job| kill_process_group(job, Signal::TERM).expect("it runs"), "got 15\r\n"),
         (|_, job| kill_process_group(job, Signal::HUP).expect("it runs"), "got 1\r\n"),
     ];
@@ -227,7 +250,7 @@ fn an_interactive_shell_as_the_command_has_job_control() {
     under_both(|shell| {
         shell.starts_inner_shell("env PS1=inner: $WRAP bash --norc --noediting -i");
         shell.types("sh -c 'echo runs; exec sleep 60'\n").sees("runs");
-        shell.types("\x03").sees("inner:");
+        shell.interrupts().sees("inner:");
         shell.types("exit 6\n").ends_with(6);
     });
 }
@@ -274,6 +297,7 @@ fn int_for_its_group_ends_a_calling_script_without_a_terminal() {
         caller.args(["--default-signal=INT", "bash", "-c", "\"$@\"; exit 0", "bash"]).args(wrap);
         caller.args(["sh", "-c", "echo ready; exec sleep 60"]).current_dir(&dir);
         let mut job = Job::start(caller.env("LEASEHOLD_ENDPOINTS", server.endpoint()));
+        wait_until_bash_sleeps(&job.child);
         kill_process_group(Pid::from_child(&job.child), Signal::INT).expect("it runs");
         assert_eq!(job.child.wait().expect("it ends").signal(), Some(Signal::INT.as_raw()));
     }
