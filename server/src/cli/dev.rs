@@ -7,6 +7,7 @@
 
 mod cluster;
 mod layout;
+mod ports;
 
 use std::path::PathBuf;
 use std::time::Duration;

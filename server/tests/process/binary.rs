@@ -234,6 +234,7 @@ fn dev() -> Dev {
     let mut process = Guard(leaseholdd(&args).spawn().unwrap());
     let mut endpoints = String::new();
     BufReader::new(process.0.stdout.take().unwrap()).read_line(&mut endpoints).unwrap();
+    assert!(!endpoints.is_empty(), "it ended before it was ready: {}", process.said());
     Dev { process, endpoints, dir }
 }
 

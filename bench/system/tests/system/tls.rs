@@ -312,7 +312,7 @@ fn a_secure_local_cluster_is_one_command() {
     let _slot = process::beside_others();
     let mut command = Command::new(binary("leaseholdd").expect("it is built"));
     command.args(["dev", "--secure", "--nodes", "1", "--port", "0"]);
-    command.stdout(Stdio::piped()).stderr(Stdio::null());
+    command.stdout(Stdio::piped());
     let mut dev = Process::spawn(command).expect("it runs");
     let lines = BufReader::new(dev.child().stdout.take().expect("piped")).lines();
     let variables: Vec<(String, String)> = lines

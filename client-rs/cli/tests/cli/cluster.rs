@@ -39,7 +39,7 @@ fn status_tells_a_missing_node_from_a_missing_majority() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut command = Command::new(binary("leaseholdd").expect("built"));
     command.args(["dev", "--nodes", "3", "--port", "0", "--dir"]).arg(dir.path().join("cluster"));
-    command.stdout(Stdio::piped()).stderr(Stdio::null());
+    command.stdout(Stdio::piped());
     let mut dev = Process::spawn(command).expect("it starts");
     let mut lines = BufReader::new(dev.child().stdout.take().expect("piped")).lines();
     let mut setting = |name: &str| {

@@ -2,17 +2,15 @@
 
 use std::fmt::Write as _;
 use std::fs;
-use std::net::TcpListener;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 
 use super::super::{cert, hex, quoted, random};
 use super::Options;
+use super::ports::Ports;
 
 /// Ports of one node: clients, peers, operators.
 const PORTS: u16 = 3;
-/// Draws of a first port before giving up.
-const PORT_TRIES: u32 = 100;
 /// The cluster's name.
 const CLUSTER: &str = "dev";
 /// The client for whom there is a certificate.
@@ -39,6 +37,8 @@ pub(super) struct Layout {
     pub(super) nodes: Vec<Place>,
     temporary: bool,
     secure: bool,
+    /// Kept so that no other cluster takes them.
+    _ports: Ports,
 }
 
 impl Layout {
@@ -46,11 +46,7 @@ impl Layout {
     /// is used again, with its data and its secrets.
     pub(super) fn make(options: &Options) -> Result<Self, String> {
         let dir = options.dir.clone().unwrap_or_else(temporary);
-        let ports = ports(options)?;
-        // Otherwise the other program, if it is a cluster too, would be taken for this one.
-        if let Some(port) = ports.iter().find(|port| !is_free(**port)) {
-            return Err(format!("port {port} is in use; give another --port, or 0 for free ones"));
-        }
+        let ports = Ports::choose(options.port, options.nodes * PORTS)?;
         let named = |error| format!("{}: {error}", dir.display());
         fs::DirBuilder::new().recursive(true).mode(0o700).create(&dir).map_err(named)?;
         let dir = fs::canonicalize(&dir).map_err(named)?;
@@ -65,9 +61,9 @@ impl Layout {
                 admin: ports[2],
             }
         };
-        let nodes = ports.chunks_exact(PORTS.into()).enumerate().map(place).collect();
+        let nodes = ports.numbers.chunks_exact(PORTS.into()).enumerate().map(place).collect();
         let (temporary, secure) = (options.dir.is_none(), options.secure);
-        let layout = Self { dir, nodes, temporary, secure };
+        let layout = Self { dir, nodes, temporary, secure, _ports: ports };
         layout.write()?;
         Ok(layout)
     }
@@ -156,32 +152,6 @@ fn temporary() -> PathBuf {
     std::env::temp_dir().join(format!("leasehold-dev-{}", hex(&random::<8>())))
 }
 
-fn ports(options: &Options) -> Result<Vec<u16>, String> {
-    let count = options.nodes * PORTS;
-    if options.port != 0 {
-        return consecutive(options.port, count)
-            .ok_or_else(|| format!("--port {}: {count} ports do not fit", options.port));
-    }
-    (0..PORT_TRIES)
-        .filter_map(|_| consecutive(random_port(), count))
-        .find(|ports| ports.iter().all(|port| is_free(*port)))
-        .ok_or_else(|| format!("--port 0: found no {count} free ports"))
-}
-
-fn is_free(port: u16) -> bool {
-    TcpListener::bind(("127.0.0.1", port)).is_ok()
-}
-
-fn consecutive(first: u16, count: u16) -> Option<Vec<u16>> {
-    Some((first..=first.checked_add(count - 1)?).collect())
-}
-
-/// Below the range from which the kernel takes the ports of outgoing connections: one of those
-/// could otherwise take a port between the look and the node's start.
-fn random_port() -> u16 {
-    10_000 + u16::from_le_bytes(random()) % 20_000
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -219,20 +189,5 @@ mod tests {
         assert!(layout.dir.join("secret").exists());
         layout.clean();
         assert!(!layout.dir.exists());
-    }
-
-    #[test]
-    fn a_port_in_use_is_named() {
-        let other = TcpListener::bind("127.0.0.1:0").unwrap();
-        let port = other.local_addr().unwrap().port();
-        let error = Layout::make(&Options { nodes: 1, dir: None, port, secure: false });
-        assert!(error.unwrap_err().contains(&format!("port {port} is in use")));
-    }
-
-    #[test]
-    fn ports_are_consecutive_and_must_fit() {
-        let options = |port| Options { nodes: 3, dir: None, port, secure: false };
-        assert_eq!(ports(&options(7400)).unwrap(), (7400..=7408).collect::<Vec<_>>());
-        assert!(ports(&options(65528)).unwrap_err().contains("65528"));
     }
 }
