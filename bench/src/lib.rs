@@ -1,7 +1,6 @@
 //! Measures Leasehold from outside: load, costs per operation, failover, and other lock services
 //! for comparison.
 
-pub mod allocations;
 pub mod compare;
 pub mod costs;
 pub mod failover;

@@ -4,10 +4,12 @@
 //! Only this module reads the platform's clock. Everything else takes a `BootTime` as an argument,
 //! so that the core runs on virtual time in tests.
 
-#[cfg(target_os = "linux")]
-mod fast;
-
 use std::time::Duration;
+
+pub(crate) use leasehold_clock::sleep_for;
+
+#[cfg(target_os = "linux")]
+static CLOCK: leasehold_clock::FastClock = leasehold_clock::FastClock::new();
 
 /// A point on the clock. It means nothing to another process.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -20,13 +22,13 @@ impl BootTime {
     /// Returns the current time.
     #[cfg(target_os = "linux")]
     pub(crate) fn now() -> Self {
-        Self(fast::now_ns())
+        Self(CLOCK.now_ns(leasehold_clock::system_ns))
     }
 
     /// Returns a time of `CLOCK_BOOTTIME`, in nanoseconds, by which this one has been reached.
     #[cfg(target_os = "linux")]
     pub(crate) fn system_ns(self) -> u64 {
-        fast::to_boottime_ns(self.0)
+        CLOCK.to_boottime_ns(self.0)
     }
 
     /// Returns the current time. This platform's clock may stop while the machine is suspended: a
@@ -64,13 +66,6 @@ impl BootTime {
 /// of both clocks (G3).
 pub(crate) fn margin(ttl: Duration) -> Duration {
     (ttl / 200).max(Duration::from_millis(20))
-}
-
-/// Returns how long to sleep before the next look at the clock, in order to be at most 2 ms late
-/// when `left` has passed. Timers run on the system's clock, which a time service may slow down by a
-/// tenth.
-pub(crate) fn sleep_for(left: Duration) -> Duration {
-    if left <= Duration::from_millis(16) { left } else { left / 8 * 7 }
 }
 
 #[cfg(test)]

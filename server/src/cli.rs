@@ -7,11 +7,11 @@ pub mod init;
 mod restoring;
 
 use std::ffi::OsString;
-use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
 use clap::builder::{PathBufValueParser, TypedValueParser as _, ValueParser};
 use clap::{Arg, ArgAction, ArgMatches, CommandFactory as _, FromArgMatches, value_parser};
+use leasehold_input::show::hex;
 
 use crate::config::{Config, ConfigError, Fallback, KEYS, Key, Kind, Problem, Settings};
 use crate::exit::Exit;
@@ -263,13 +263,6 @@ fn random<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
     getrandom::fill(&mut bytes).expect("the kernel has random bytes");
     bytes
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::new(), |mut text, byte| {
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
 }
 
 /// Asks the kernel to kill this process when the thread that started it ends.

@@ -10,7 +10,6 @@ mod birth;
 mod data_dir;
 mod driver;
 mod file;
-mod former;
 mod notice;
 mod restore;
 

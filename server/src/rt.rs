@@ -4,7 +4,6 @@
 //! does not depend on Raft, locks or frames.
 
 pub mod barrier;
-pub mod blocking;
 pub mod clock;
 pub mod executor;
 pub mod file;

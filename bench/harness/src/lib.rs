@@ -7,6 +7,7 @@ pub mod actor;
 pub mod bare;
 pub mod cgroup;
 pub mod cluster;
+pub mod command;
 pub mod contention;
 pub mod deny;
 pub mod doctor;

@@ -1,9 +1,8 @@
 //! Compares a cluster with a row of the table of states in `docs/OPERATING.md`.
 
-use std::process::Output;
-
 use crate::clock::Deadline;
 use crate::cluster::{Cluster, PATIENCE};
+use crate::command::Printed as _;
 use crate::documents;
 use crate::process::POLL;
 
@@ -43,9 +42,9 @@ impl State {
 
     fn difference(&self, cluster: &Cluster, node: u64) -> Option<String> {
         let [status, code, ready, metric, lock, log] = &self.cells[..] else { unreachable!() };
-        let seen = command(cluster, &["status", "--timeout", "5s"]);
+        let seen = cluster.cli(&["status", "--timeout", "5s"]);
         let exit = seen.status.code().unwrap_or(-1).to_string();
-        check(status, &text(&seen))
+        check(status, &seen.text())
             .or_else(|| (*code != exit).then(|| format!("exit code {exit}, not {code}")))
             .or_else(|| check(ready, &readyz(cluster, node)))
             .or_else(|| check_metric(metric, cluster, node))
@@ -58,15 +57,6 @@ impl State {
     }
 }
 
-fn command(cluster: &Cluster, args: &[&str]) -> Output {
-    let mut command = cluster.command_line().expect("the command");
-    command.args(args).output().expect("it runs")
-}
-
-fn text(output: &Output) -> String {
-    String::from_utf8_lossy(&[&output.stdout[..], &output.stderr[..]].concat()).into_owned()
-}
-
 fn readyz(cluster: &Cluster, node: u64) -> String {
     match cluster.admin(node, "/readyz") {
         Ok((code, body)) => format!("{code} {}", body.trim_end().replace('\n', ", ")),
@@ -77,8 +67,8 @@ fn readyz(cluster: &Cluster, node: u64) -> String {
 /// Tries to get a lock: `granted`, or the error.
 fn new_lock(cluster: &Cluster) -> String {
     let args = ["--json", "--timeout", "5s", "lock", "a-new-lock", "--try", "--", "true"];
-    let output = command(cluster, &args);
-    if output.status.success() { "granted".to_owned() } else { text(&output) }
+    let output = cluster.cli(&args);
+    if output.status.success() { "granted".to_owned() } else { output.text() }
 }
 
 /// Compares a cell, with `…` for anything, with what was seen; returns the difference.

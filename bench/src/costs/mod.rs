@@ -14,7 +14,6 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use crate::allocations;
 use crate::load::tasks::Keys;
 use crate::load::{Client, Mode, Outcome, Plan, Target};
 use crate::probe::Probe;
@@ -22,6 +21,7 @@ use crate::stats::median_index;
 use crate::syscalls::SystemCalls;
 use crate::usage::Usage;
 use leasehold_harness::cluster::{Cluster, Spec};
+use leasehold_testkit::allocations;
 
 /// Rounds of the load, alternating with the probe's.
 const ROUNDS: usize = 5;

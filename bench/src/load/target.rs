@@ -29,7 +29,7 @@ pub struct Target {
     pub leader: SocketAddr,
     /// The configuration of the Rust library.
     pub config: Config,
-    /// The nodes' process ids, the leader's first. Empty if they are not known.
+    /// The nodes' process ids, the leader's first.
     pub nodes: Vec<u32>,
 }
 
@@ -43,12 +43,6 @@ impl Target {
             config: cluster.client_config(),
             nodes: ids.filter_map(|id| cluster.pid(id)).collect(),
         })
-    }
-
-    /// A cluster that another program has started.
-    pub fn at(leader: SocketAddr) -> io::Result<Self> {
-        let config = Config::new(&leader.to_string()).map_err(io::Error::other)?;
-        Ok(Self { leader, config, nodes: Vec::new() })
     }
 
     /// Runs a plan.

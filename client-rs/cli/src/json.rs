@@ -6,6 +6,7 @@ use leasehold::ids::{Revision, ShardId};
 use leasehold::keys::{Delay, Holder, KeyInfo, KeyState, LastEnd, Waiter, slots_of};
 use leasehold::lock::{Mode, QueuePosition};
 use leasehold::watch::{Cursor, EndReason, EventKind, Outcome, WatchEvent, WatchItem};
+use leasehold_input::show::hex;
 use serde_json::{Value, json};
 
 use super::health::{ROLLED_BACK, STUCK, has_mark};
@@ -34,14 +35,6 @@ pub(super) fn put_bytes(object: &mut Value, name: &str, bytes: &[u8]) {
         Ok(text) => object[name] = text.into(),
         Err(_) => object[format!("{name}_hex")] = hex(bytes).into(),
     }
-}
-
-fn hex(bytes: &[u8]) -> String {
-    use std::fmt::Write;
-    bytes.iter().fold(String::new(), |mut text, byte| {
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
 }
 
 fn holder(holder: &Holder) -> Value {

@@ -6,6 +6,7 @@
 use std::fmt::Write as _;
 use std::str::FromStr;
 
+use leasehold_input::show::hex;
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{ClusterId, LeaseId, Mode, Number, Secret, Token};
 
@@ -72,7 +73,7 @@ impl Handover {
         let mut text = String::with_capacity(FIXED_LEN_MAX + 2 * key.len());
         let _ = write!(text, "{form}.{lease}.{number}.{token}.{floor}.{}.{ttl_ms}", mode.0);
         let _ = write!(text, ".{cluster:032x}.{secret:032x}.");
-        text.extend(hex(key));
+        text.push_str(&hex(key));
         seal(text)
     }
 
@@ -92,7 +93,7 @@ impl Handover {
 fn seal(mut text: String) -> String {
     let sum = checksum(&text);
     text.push('.');
-    text.extend(hex(&sum));
+    text.push_str(&hex(&sum));
     text
 }
 
@@ -111,7 +112,7 @@ impl FromStr for Handover {
 impl Handover {
     pub(super) fn read(form: &str, text: &str) -> Result<Self, Error> {
         let sealed = text.trim().rsplit_once('.');
-        let sealed = sealed.filter(|(said, sum)| hex(&checksum(said)).eq(sum.chars()));
+        let sealed = sealed.filter(|(said, sum)| hex(&checksum(said)) == *sum);
         let (said, _) = sealed.ok_or_else(|| misread("its checksum does not match"))?;
         let fields = said.strip_prefix(form).unwrap_or_default();
         let mut parts = Vec::with_capacity(10);
@@ -152,11 +153,6 @@ impl Client {
         interest.settle();
         Ok(Guard::taken_over(&self.inner, op, key.into(), granted?))
     }
-}
-
-fn hex(bytes: &[u8]) -> impl Iterator<Item = char> {
-    let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 0xf]);
-    digits.map(|digit| char::from(b"0123456789abcdef"[usize::from(digit)]))
 }
 
 fn misread(why: &str) -> Error {

@@ -55,6 +55,12 @@ pub fn printable(line: &str) -> Cow<'_, str> {
     text.into()
 }
 
+/// Returns two lowercase hexadecimal digits for each byte.
+pub fn hex(bytes: &[u8]) -> String {
+    let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 0xf]);
+    digits.map(|digit| char::from(b"0123456789abcdef"[usize::from(digit)])).collect()
+}
+
 /// Makes one printable line of a message that may quote a value of any length. Leaves out the middle
 /// of a long one, because the rule that was broken follows the value.
 pub fn brief(message: &str) -> String {

@@ -7,66 +7,12 @@
 
 pub mod frames;
 
-use std::alloc::{GlobalAlloc, Layout, System};
-use std::cell::Cell;
 use std::fmt::Write as _;
+
+pub use crate::allocations::{Counting, Taken, taken_by};
 
 /// The inputs that once revealed a fault, for [`corpus`].
 pub const CORPUS: &str = include_str!("hostile/corpus.txt");
-
-/// Counts the bytes that the current thread has allocated. [`taken_by`] needs it as the program's
-/// global allocator.
-pub struct Counting;
-
-thread_local! {
-    static LIVE: Cell<isize> = const { Cell::new(0) };
-    static PEAK: Cell<isize> = const { Cell::new(0) };
-    static LARGEST: Cell<usize> = const { Cell::new(0) };
-}
-
-fn count(bytes: isize) {
-    let live = LIVE.get() + bytes;
-    LIVE.set(live);
-    PEAK.set(PEAK.get().max(live));
-}
-
-// SAFETY: every call is passed to the system's allocator unchanged; the counters are plain cells
-// of the thread, whose access neither allocates nor unwinds.
-unsafe impl GlobalAlloc for Counting {
-    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        count(layout.size() as isize);
-        LARGEST.set(LARGEST.get().max(layout.size()));
-        // SAFETY: the caller upholds the contract of `GlobalAlloc`, which is passed on unchanged.
-        unsafe { System.alloc(layout) }
-    }
-
-    unsafe fn dealloc(&self, ptr: *mut u8, layout: Layout) {
-        count(-(layout.size() as isize));
-        // SAFETY: the caller upholds the contract of `GlobalAlloc`, which is passed on unchanged.
-        unsafe { System.dealloc(ptr, layout) }
-    }
-}
-
-/// Memory that an action allocated.
-#[derive(Clone, Copy, Debug)]
-pub struct Taken {
-    /// Largest number of bytes allocated at a time, beyond those allocated before.
-    pub peak: usize,
-    /// The largest single allocation.
-    pub largest: usize,
-}
-
-/// Runs `action` on this thread and returns its result and the memory that it took.
-pub fn taken_by<T>(action: impl FnOnce() -> T) -> (T, Taken) {
-    drop(std::hint::black_box(Box::new(0_u8)));
-    assert!(LARGEST.get() > 0, "`Counting` is not the global allocator");
-    let before = LIVE.get();
-    PEAK.set(before);
-    LARGEST.set(0);
-    let result = action();
-    let peak = usize::try_from(PEAK.get() - before).expect("a peak is not below its start");
-    (result, Taken { peak, largest: LARGEST.get() })
-}
 
 /// A small generator (splitmix64): the same seed gives the same mutations everywhere.
 pub struct Random(pub u64);

@@ -27,20 +27,16 @@
 
 mod decode;
 mod encode;
-mod former;
 mod item;
 
 pub use decode::{Decoder, SnapshotError};
 pub use encode::Encoder;
 
-/// The format version that this build writes. It also reads the previous one.
+/// The format version that every release writes.
 pub const SNAPSHOT_VERSION: u32 = 3;
 /// A block's payload is complete once it has this many bytes, so a chunk exceeds this by at most
 /// one item.
 pub const CHUNK_LEN: usize = 64 * 1024;
-
-/// The previous format version.
-const FORMER_VERSION: u32 = 2;
 
 const MAGIC: [u8; 8] = *b"LHSNAP\r\n";
 const PRELUDE_LEN: usize = 12;

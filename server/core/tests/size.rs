@@ -2,44 +2,12 @@
 //! a limit, so content of no kind may take much more than it counts for. And how often the usual
 //! commands allocate.
 
-use std::alloc::{GlobalAlloc, Layout, System};
-use std::cell::Cell;
-
 use leasehold_core::{Batch, BatchView, Changes, State};
 use leasehold_protocol::command::{Caller, Command, OwnLease, Want};
 use leasehold_protocol::ids::{LeaseId, Mode, Number, Secret, ShardId, Token};
 use leasehold_protocol::limits::{KEY_LEN_MAX, LABEL_LEN_MAX, VALUE_LEN_MAX};
 use leasehold_protocol::outcome::Outcome;
-
-/// Counts the bytes that the current thread has allocated.
-struct Counting;
-
-thread_local! {
-    static LIVE: Cell<usize> = const { Cell::new(0) };
-    static BLOCKS: Cell<u64> = const { Cell::new(0) };
-}
-
-/// What the usual allocators take for a block: a header, and multiples of 16 bytes.
-fn taken(layout: Layout) -> usize {
-    (layout.size() + 8).next_multiple_of(16)
-}
-
-// SAFETY: every call is passed to the system's allocator unchanged; the counter is a plain cell of
-// the thread, whose access neither allocates nor unwinds.
-unsafe impl GlobalAlloc for Counting {
-    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        LIVE.set(LIVE.get().wrapping_add(taken(layout)));
-        BLOCKS.set(BLOCKS.get() + 1);
-        // SAFETY: the caller upholds the contract of `GlobalAlloc`, which is passed on unchanged.
-        unsafe { System.alloc(layout) }
-    }
-
-    unsafe fn dealloc(&self, ptr: *mut u8, layout: Layout) {
-        LIVE.set(LIVE.get().wrapping_sub(taken(layout)));
-        // SAFETY: the caller upholds the contract of `GlobalAlloc`, which is passed on unchanged.
-        unsafe { System.dealloc(ptr, layout) }
-    }
-}
+use leasehold_testkit::allocations::{self, Counting};
 
 #[global_allocator]
 static ALLOCATOR: Counting = Counting;
@@ -72,7 +40,7 @@ fn key(n: u64) -> Vec<u8> {
 /// Returns the size of a state after `COUNT` commands, and the memory that it takes.
 fn fill(command: impl Fn(u64) -> Command) -> (usize, usize) {
     let mut events = Vec::with_capacity(256);
-    let before = LIVE.get();
+    let before = allocations::footprint();
     let mut state = State::new(ShardId(0));
     state.apply(0, &Command::Begin { token_base: Token(1) }, &mut events);
     for n in 1..=COUNT {
@@ -80,7 +48,7 @@ fn fill(command: impl Fn(u64) -> Command) -> (usize, usize) {
         assert!(!matches!(outcome, Outcome::Refused { .. }), "command {n}: {outcome:?}");
         events.clear();
     }
-    (state.size(), LIVE.get() - before)
+    (state.size(), allocations::footprint().wrapping_sub(before))
 }
 
 /// As `fill`, after a session has been opened for every number.
@@ -176,13 +144,13 @@ fn a_lock_costs_little_more_than_two_allocations() {
     }
     let bytes = Batch { wall_ms: 1, commands }.encode();
     let (mut state, mut changes) = (State::new(ShardId(0)), Changes::default());
-    let before = BLOCKS.get();
+    let before = allocations::of_thread();
     let batch = BatchView::of(&bytes).expect("valid");
     for command in batch.commands {
         let outcome = state.apply_archived(batch.grants_max, 1, command, &mut changes);
         assert!(!matches!(outcome, Outcome::Refused { .. }), "{outcome:?}");
     }
-    let each = (BLOCKS.get() - before) as f64 / (ROUNDS * AT_ONCE) as f64;
+    let each = (allocations::of_thread() - before) as f64 / (ROUNDS * AT_ONCE) as f64;
     assert!(each < 2.5, "{each} allocations");
 }
 

@@ -7,14 +7,12 @@
 use std::future::Future;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
-use std::task::{Context, Poll, Waker};
 use std::thread;
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use rustix::process::getpid;
 use rustix::thread::{sched_getaffinity, sched_setaffinity};
+use tokio::sync::oneshot;
 
 type Job = Box<dyn FnOnce() + Send>;
 
@@ -22,12 +20,6 @@ type Job = Box<dyn FnOnce() + Send>;
 #[derive(Clone)]
 pub(super) struct Helper {
     jobs: Sender<Job>,
-}
-
-/// Passes a job's result from the thread to the caller.
-struct Slot<T> {
-    result: Option<io::Result<T>>,
-    waker: Option<Waker>,
 }
 
 impl Helper {
@@ -45,51 +37,18 @@ impl Helper {
     }
 
     /// Runs `work` on the thread. It is queued at once; dropping the future does not cancel it.
-    pub(super) fn run<T: Send + 'static>(
-        &self,
-        work: impl FnOnce() -> io::Result<T> + Send + 'static,
-    ) -> Answer<T> {
-        let slot = Arc::new(Mutex::new(Slot { result: None, waker: None }));
-        let answered = slot.clone();
-        let job = Box::new(move || {
-            // A panic must not leave the caller waiting for ever.
+    pub(super) fn run<T, F>(&self, work: F) -> impl Future<Output = io::Result<T>> + use<T, F>
+    where
+        T: Send + 'static,
+        F: FnOnce() -> io::Result<T> + Send + 'static,
+    {
+        let (sender, receiver) = oneshot::channel();
+        // A job that cannot be queued drops its sender, which the receiver reports.
+        let _ = self.jobs.send(Box::new(move || {
             let result = catch_unwind(AssertUnwindSafe(work));
-            answer(&answered, result.unwrap_or_else(|_| Err(io::Error::other("a job panicked"))));
-        });
-        if self.jobs.send(job).is_err() {
-            answer(&slot, Err(io::Error::other("the disk's thread has ended")));
-        }
-        Answer { slot }
-    }
-}
-
-/// Future for a job's result.
-#[must_use = "it says whether the job succeeded"]
-pub(super) struct Answer<T> {
-    slot: Arc<Mutex<Slot<T>>>,
-}
-
-impl<T> Future for Answer<T> {
-    type Output = io::Result<T>;
-
-    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<T>> {
-        let mut slot = self.slot.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(result) = slot.result.take() {
-            return Poll::Ready(result);
-        }
-        slot.waker = Some(context.waker().clone());
-        Poll::Pending
-    }
-}
-
-fn answer<T>(slot: &Mutex<Slot<T>>, result: io::Result<T>) {
-    let waker = {
-        let mut slot = slot.lock().unwrap_or_else(PoisonError::into_inner);
-        slot.result = Some(result);
-        slot.waker.take()
-    };
-    if let Some(waker) = waker {
-        waker.wake();
+            let _ = sender.send(result.unwrap_or_else(|_| Err(io::Error::other("a job panicked"))));
+        }));
+        async { receiver.await.map_err(|_| io::Error::other("the disk's thread has ended"))? }
     }
 }
 

@@ -34,7 +34,6 @@ use rustix::fs::FlockOperation;
 
 use super::birth::{BirthStore, Promise};
 use super::file::{self, FileError, FileKind};
-use super::former::FormerPromise;
 use super::restore::RestorePlan;
 use crate::config::Config;
 use crate::disk::linux::delete_drafts;
@@ -467,13 +466,8 @@ fn check_owner(path: &Path, owner: &Owner, config: &Config) -> Result<(), DataDi
 fn load_promise(dir: &Path) -> Result<Option<Promise>, FileError> {
     let path = dir.join(BIRTH);
     let Some(bytes) = file::read(&path)? else { return Ok(None) };
-    let promise = if file::claims(FileKind::BirthFormer, &bytes) {
-        let body = file::decode(&path, FileKind::BirthFormer, &bytes)?;
-        unpack(&path, rkyv::from_bytes::<FormerPromise, rancor::Error>(body))?.into()
-    } else {
-        let body = file::decode(&path, FileKind::Birth, &bytes)?;
-        unpack(&path, rkyv::from_bytes::<Promise, rancor::Error>(body))?
-    };
+    let body = file::decode(&path, FileKind::Birth, &bytes)?;
+    let promise = unpack(&path, rkyv::from_bytes::<Promise, rancor::Error>(body))?;
     if promise.record.is_well_formed() {
         Ok(Some(promise))
     } else {
@@ -721,30 +715,6 @@ mod tests {
         DataDir::create_restored(&config(root.path(), ("cluster", "red")), &plan()).unwrap_err();
         fs::remove_dir(blocked).unwrap();
         assert_eq!(open(root.path()).unwrap_err().exit(), Exit::DataDirUnusable);
-    }
-
-    #[test]
-    fn a_promise_of_the_former_format_is_read() {
-        use super::super::former::{FormerPromise, FormerRecord};
-        let root = tempfile::tempdir().unwrap();
-        let disk = open(root.path()).unwrap().owner().disk;
-        let promise = promise(disk);
-        let record = promise.record.clone();
-        let former = FormerPromise {
-            record: FormerRecord {
-                cluster: record.cluster,
-                name: record.name,
-                members: record.members,
-                shards: record.shards,
-                key_hash: record.key_hash,
-                token_base: record.token_base,
-            },
-            founded: promise.founded,
-        };
-        let body = rkyv::to_bytes::<rancor::Error>(&former).unwrap();
-        let bytes = file::encode(FileKind::BirthFormer, &body);
-        file::replace(root.path(), BIRTH, &bytes).unwrap();
-        assert_eq!(open(root.path()).unwrap().promise(), Some(&promise));
     }
 
     #[test]

@@ -30,8 +30,6 @@ const BODY_LEN_MAX: usize = 64 * 1024;
 pub(super) enum FileKind {
     Owner = 1,
     Boot = 2,
-    /// A birth record from before clusters could be restored: still read, never written.
-    BirthFormer = 3,
     Removed = 4,
     Restore = 5,
     Birth = 6,
@@ -117,11 +115,6 @@ pub(super) fn decode<'a>(
         return Err(damaged("it holds something else than its name says"));
     }
     Ok(body)
-}
-
-/// Returns whether the file claims to be of this kind; `decode` checks whether that is true.
-pub(super) fn claims(kind: FileKind, bytes: &[u8]) -> bool {
-    bytes.get(9) == Some(&(kind as u8))
 }
 
 /// Returns a file's bytes; `None` if it does not exist.

@@ -25,11 +25,11 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::errors::Fatal;
 
 use super::group::Engine;
-use super::signal::Signal;
 use super::snapshot::Snapshots;
 use super::storage::Log;
 use super::types::{RaftTypes, SnapshotMeta};
 use crate::env::Env;
+use crate::env::channels::Notify;
 
 /// Longest wait for a new snapshot before the log is cut. After that the cut is skipped, but the
 /// snapshot continues.
@@ -41,7 +41,7 @@ const SNAPSHOT_TIMEOUT: Duration = Duration::from_mins(1);
 pub(crate) struct Cuts {
     /// Entries up to this index are purged, even if a follower still needs them.
     upto: Cell<u64>,
-    forced: Signal,
+    forced: Notify,
     /// Followers that get or got a snapshot and have not caught up yet, each with the last index that
     /// it covers.
     restored: RefCell<BTreeMap<u64, u64>>,
@@ -76,7 +76,7 @@ impl Cuts {
 
     fn force(&self, upto: u64) {
         self.upto.set(self.upto.get().max(upto));
-        self.forced.raise();
+        self.forced.notify_all();
     }
 
     /// Returns how often a cut was forced. A stream remembers this number when it begins.

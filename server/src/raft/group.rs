@@ -30,12 +30,12 @@ use super::machine::{ApplySink, Machine, Progress};
 use super::network::Network;
 use super::peers::{Peers, RaftService};
 use super::rounds::Rounds;
-use super::signal::Signal;
 use super::snapshot::{Loaded, Owner, Receiving, Snapshots};
 use super::spec::{GroupSpec, SpecError, Timings};
 use super::storage::{Log, LogDamaged};
 use super::types::{EntryPrint, Leadership, LogId, Member, RaftTypes, Vote};
 use crate::env::Env;
+use crate::env::channels::Notify;
 use crate::wal::{Recovered, WalFailed, WalShard};
 
 pub use confirm::ConfirmError;
@@ -153,7 +153,7 @@ pub struct Group<E: Env> {
     compactor: Rc<Compactor<E>>,
     /// Why the group stopped by itself, if openraft does not know.
     broken: RefCell<Option<GroupFailed>>,
-    pub(super) stopped: Rc<Signal>,
+    pub(super) stopped: Rc<Notify>,
 }
 
 impl<E: Env> Group<E> {
@@ -410,7 +410,7 @@ impl<E: Env> Group<E> {
     /// Stops the group. Its open proposals end with `Unknown`.
     pub async fn shutdown(&self) {
         self.peers.unregister(self.spec.shard);
-        self.stopped.raise();
+        self.stopped.notify_all();
         if let Err(error) = self.raft.shutdown().await {
             tracing::warn!(shard = self.spec.shard.0, "openraft did not stop in order: {error}");
         }
@@ -439,7 +439,7 @@ impl<E: Env> Group<E> {
     }
 }
 
-pub(super) async fn until_stopped<E: Env>(stopped: Rc<Signal>, work: impl Future<Output = ()>) {
+pub(super) async fn until_stopped<E: Env>(stopped: Rc<Notify>, work: impl Future<Output = ()>) {
     match E::Rt::select2(stopped.since(0), work).await {
         Select2::First(()) | Select2::Second(()) => {}
     }

@@ -18,10 +18,10 @@ use openraft::Instant as _;
 use openraft::storage::{EntryResponder, RaftStateMachine};
 
 use super::rounds::Rounds;
-use super::signal::Signal;
 use super::snapshot::{Builder, Built, Loaded, SnapshotFile, Snapshots};
 use super::storage::Log;
 use super::types::{Applied, Entry, EntryData, LogId, RaftTypes, SnapshotMeta, StoredMembership};
+use crate::env::channels::Notify;
 use crate::env::{Env, give_way};
 
 /// Number of applied commands and their events after which other tasks get their turn. One command
@@ -55,7 +55,7 @@ pub trait ApplySink: 'static {
 /// State shared between the group and its state machine.
 pub(crate) struct Progress {
     /// Raised when `snapshot_bytes` have been applied since the last snapshot was started.
-    pub(crate) snapshot_due: Signal,
+    pub(crate) snapshot_due: Notify,
     snapshot_bytes: u64,
     /// Why an entry could not be decoded, once that has happened.
     not_understood: RefCell<Option<String>>,
@@ -63,7 +63,7 @@ pub(crate) struct Progress {
 
 impl Progress {
     pub(crate) fn new(snapshot_bytes: u64) -> Rc<Self> {
-        let (snapshot_due, not_understood) = (Signal::default(), RefCell::default());
+        let (snapshot_due, not_understood) = (Notify::default(), RefCell::default());
         Rc::new(Self { snapshot_due, snapshot_bytes, not_understood })
     }
 
@@ -74,7 +74,7 @@ impl Progress {
 
     fn applied(&self, before: u64, after: u64) {
         if before < self.snapshot_bytes && self.snapshot_bytes <= after {
-            self.snapshot_due.raise();
+            self.snapshot_due.notify_all();
         }
     }
 }

@@ -46,7 +46,6 @@ pub mod peers;
 mod remains;
 mod rounds;
 mod serving;
-mod signal;
 mod silence;
 mod snapshot;
 mod spec;

@@ -36,10 +36,10 @@ use std::time::Duration;
 
 use leasehold_protocol::ids::NodeId;
 
-use super::signal::Signal;
 use super::silence::Silence;
 use super::spec::Timings;
 use super::types::{LeaderId, Leadership, LogId, Vote};
+use crate::env::channels::Notify;
 
 /// With at most this many voters, a leader that reaches any other voter has a majority.
 const FEW_VOTERS: usize = 3;
@@ -49,8 +49,8 @@ pub(crate) struct Rounds {
     me: u64,
     timings: Timings,
     inner: RefCell<Inner>,
-    changed: Signal,
-    progress: Signal,
+    changed: Notify,
+    progress: Notify,
 }
 
 #[derive(Default)]
@@ -118,7 +118,7 @@ impl Rounds {
     pub(crate) fn new(me: NodeId, timings: Timings, recovered: Option<&Vote>) -> Rc<Self> {
         let asked = recovered.map(|vote| vote.leader_id);
         let inner = Inner { asked, silence: Silence::new(timings), ..Inner::default() };
-        let (changed, progress) = (Signal::default(), Signal::default());
+        let (changed, progress) = (Notify::default(), Notify::default());
         Rc::new(Self { me: me.0, timings, inner: RefCell::new(inner), changed, progress })
     }
 
@@ -151,8 +151,8 @@ impl Rounds {
         let woken = waiters.into_values().chain(inner.driver.take()).collect::<Vec<_>>();
         drop(inner);
         woken.into_iter().for_each(Waker::wake);
-        self.progress.raise();
-        self.changed.raise();
+        self.progress.notify_all();
+        self.changed.notify_all();
     }
 
     /// Records that the entry at `applied` was applied, by itself or as part of a snapshot.
@@ -164,9 +164,9 @@ impl Rounds {
             inner.standing = Standing::Leader;
         }
         drop(inner);
-        self.progress.raise();
+        self.progress.notify_all();
         if first {
-            self.changed.raise();
+            self.changed.notify_all();
         }
     }
 
@@ -192,7 +192,7 @@ impl Rounds {
     }
 
     /// Returns the signal that is raised when `leadership` or `has_majority` changes.
-    pub(crate) fn changed(&self) -> &Signal {
+    pub(crate) fn changed(&self) -> &Notify {
         &self.changed
     }
 
@@ -239,7 +239,7 @@ impl Rounds {
         let woken = std::mem::take(&mut inner.waiters);
         drop(inner);
         woken.into_values().for_each(Waker::wake);
-        self.changed.raise();
+        self.changed.notify_all();
         Some(has_majority)
     }
 

@@ -1,13 +1,11 @@
 //! The operating system's clocks. No other module of the server reads the time.
 
-mod bounds;
-
 use std::cell::RefCell;
 
+use leasehold_clock::{Bounds, system_ns};
 use openraft_rt::Instant as _;
 use rustix::time::{ClockId, clock_gettime};
 
-use self::bounds::Bounds;
 use crate::env::instant::{RtInstant, TimeSource};
 use crate::env::{Clock, FastTime, MonoTime, SlowTime};
 
@@ -26,11 +24,11 @@ impl Clock for OsClock {
     }
 
     fn slow_now(&self) -> SlowTime {
-        BOUNDS.with_borrow_mut(|bounds| bounds.now(read_ns)).0
+        SlowTime(BOUNDS.with_borrow_mut(|bounds| bounds.now(system_ns)).0)
     }
 
     fn fast_now(&self) -> FastTime {
-        BOUNDS.with_borrow_mut(|bounds| bounds.now(read_ns)).1
+        FastTime(BOUNDS.with_borrow_mut(|bounds| bounds.now(system_ns)).1)
     }
 
     fn wall_ms(&self) -> u64 {
@@ -42,14 +40,8 @@ impl Clock for OsClock {
 
 impl TimeSource for OsClock {
     fn now_ns() -> u64 {
-        read_ns(ClockId::Boottime)
+        system_ns(ClockId::Boottime)
     }
-}
-
-fn read_ns(id: ClockId) -> u64 {
-    let time = clock_gettime(id);
-    let seconds = u64::try_from(time.tv_sec).expect("time since boot is positive");
-    seconds * 1_000_000_000 + time.tv_nsec as u64
 }
 
 /// A point on `CLOCK_BOOTTIME`.

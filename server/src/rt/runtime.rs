@@ -22,7 +22,7 @@ use tokio::runtime::{Builder, LocalOptions, LocalRuntime};
 
 use super::clock::{OsInstant, time_left};
 pub use super::timers::Sleep;
-use super::{blocking, executor, timers};
+use super::{executor, timers};
 use crate::env::channels::{LocalMpsc, LocalOneshot, LocalWatch, Mutex, OneshotReceiver, oneshot};
 use crate::env::timeout::{Elapsed, Timeout};
 
@@ -178,14 +178,6 @@ impl AsyncRuntime for OsRt {
                 runtime.block_on(timers::drive_on_epoll(future))
             }
         }
-    }
-
-    fn spawn_blocking<F, T>(work: F) -> impl Future<Output = Result<T, io::Error>> + Send
-    where
-        F: FnOnce() -> T + Send + 'static,
-        T: Send + 'static,
-    {
-        blocking::run(work)
     }
 }
 

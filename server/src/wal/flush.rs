@@ -107,7 +107,7 @@ async fn sync_and_complete<E: Env>(
     for done in durable {
         done(Ok(()));
     }
-    inner.progress.notify();
+    inner.progress.notify_all();
     Ok(())
 }
 

@@ -13,9 +13,9 @@ use super::config::{WalConfig, WalIdentity};
 use super::error::{Failure, TornTail, WalFailed};
 use super::ledger::Ledger;
 use super::metrics::{Counters, WalMetrics};
-use super::signal::Signal;
 use super::spares::Spares;
 use super::staging::Staging;
+use crate::env::channels::Notify;
 use crate::env::{Disk, Env};
 
 /// Called with a shard that pins too many bytes, and their number.
@@ -38,12 +38,12 @@ pub(crate) struct Inner<E: Env> {
     pub(crate) closing: Cell<bool>,
     pub(crate) closed: Cell<bool>,
     /// Notifies the flush task that something was staged, or that the log is closing.
-    pub(crate) work: Signal,
+    pub(crate) work: Notify,
     /// Notifies waiting callers that something became durable or failed.
-    pub(crate) progress: Signal,
+    pub(crate) progress: Notify,
     /// Notifies the spares and deletion tasks, and the segment switch, that spares or deletable
     /// segments changed.
-    pub(crate) upkeep: Signal,
+    pub(crate) upkeep: Notify,
 }
 
 impl<E: Env> Inner<E> {
@@ -70,9 +70,9 @@ impl<E: Env> Inner<E> {
             on_pin: RefCell::new(None),
             closing: Cell::new(false),
             closed: Cell::new(false),
-            work: Signal::default(),
-            progress: Signal::default(),
-            upkeep: Signal::default(),
+            work: Notify::default(),
+            progress: Notify::default(),
+            upkeep: Notify::default(),
         }
     }
 
@@ -110,9 +110,9 @@ impl<E: Env> Inner<E> {
     }
 
     pub(crate) fn notify_all(&self) {
-        self.work.notify();
-        self.progress.notify();
-        self.upkeep.notify();
+        self.work.notify_all();
+        self.progress.notify_all();
+        self.upkeep.notify_all();
     }
 
     /// Waits until everything up to the ticket is durable.

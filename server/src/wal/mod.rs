@@ -33,7 +33,6 @@ mod record;
 mod recover;
 mod replay;
 mod scan;
-mod signal;
 mod spares;
 mod staging;
 mod survey;
@@ -163,7 +162,7 @@ impl<E: Env> Wal<E> {
     /// Makes everything durable, writes a seal, and closes the log. Later calls return `Closed`.
     pub async fn close(&self) -> Result<(), WalFailed> {
         self.inner.closing.set(true);
-        self.inner.work.notify();
+        self.inner.work.notify_all();
         let ended = || self.inner.closed.get() || self.inner.has_failed();
         self.inner.progress.until(ended).await;
         match self.inner.failure() {
@@ -225,7 +224,7 @@ impl<E: Env> WalShard<E> {
         });
         let ops = entries.collect::<Result<Vec<Op>, WalFailed>>()?;
         self.inner.staging.borrow_mut().append(self.shard, ops, Box::new(done))?;
-        self.inner.work.notify();
+        self.inner.work.notify_all();
         Ok(())
     }
 
@@ -264,7 +263,7 @@ impl<E: Env> WalShard<E> {
         staging.set_committed(self.shard, blob(committed));
         drop(staging);
         if first {
-            self.inner.work.notify();
+            self.inner.work.notify_all();
         }
         Ok(())
     }
@@ -282,7 +281,7 @@ impl<E: Env> WalShard<E> {
             staging.promote_committed();
             staging.issued()
         };
-        self.inner.work.notify();
+        self.inner.work.notify_all();
         self.inner.durable(ticket).await
     }
 
@@ -323,7 +322,7 @@ impl<E: Env> WalShard<E> {
     fn control(&self, op: Op) -> Result<u64, WalFailed> {
         self.refuse()?;
         let ticket = self.inner.staging.borrow_mut().control(self.shard, op)?;
-        self.inner.work.notify();
+        self.inner.work.notify_all();
         Ok(ticket)
     }
 

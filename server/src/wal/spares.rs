@@ -56,7 +56,7 @@ impl<E: Env> Inner<E> {
     /// Returns the next blank segment; waits until there is one.
     pub(crate) async fn take_spare(&self) -> Result<(u64, <E::Disk as Disk>::Segment), Failure> {
         self.spares.borrow_mut().demanded = true;
-        self.upkeep.notify();
+        self.upkeep.notify_all();
         let is_ready = || self.spares.borrow().ready.len() > FOR_NEXT_START;
         self.upkeep.until(|| self.has_failed() || is_ready()).await;
         if let Some(failure) = self.failure() {
@@ -66,7 +66,7 @@ impl<E: Env> Inner<E> {
         spares.demanded = false;
         let spare = spares.ready.pop_front().expect("waited for it");
         drop(spares);
-        self.upkeep.notify();
+        self.upkeep.notify_all();
         Ok(spare)
     }
 
@@ -133,7 +133,7 @@ pub(crate) async fn make_spares<E: Env>(inner: Rc<Inner<E>>) {
             }
         }
         drop(spares);
-        inner.upkeep.notify();
+        inner.upkeep.notify_all();
     }
 }
 
@@ -153,7 +153,7 @@ pub(crate) async fn get_room<E: Env>(inner: Rc<Inner<E>>) {
             }
         }
         inner.spares.borrow_mut().try_again = true;
-        inner.upkeep.notify();
+        inner.upkeep.notify_all();
     }
 }
 
@@ -170,6 +170,6 @@ pub(crate) async fn delete_segments<E: Env>(inner: Rc<Inner<E>>) {
         inner.ledger.borrow_mut().forget_segment(number);
         // There is room again, so creating a spare may succeed now.
         inner.spares.borrow_mut().disk_full = false;
-        inner.upkeep.notify();
+        inner.upkeep.notify_all();
     }
 }

@@ -116,7 +116,7 @@ impl<E: Env> Writer<E> {
         ledger.advance(self.offset, self.next_seq);
         drop(ledger);
         if needs_upkeep {
-            self.inner.upkeep.notify();
+            self.inner.upkeep.notify_all();
         }
         Ok(())
     }

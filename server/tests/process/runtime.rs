@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering;
 use std::thread;
 use std::time::Duration;
 
-use leasehold_server::rt::blocking;
+use leasehold_harness::command::{Printed as _, Run as _};
 use leasehold_server::rt::executor::{ExecutorConfig, ProbeError, probe, start};
 use leasehold_server::rt::inbox::inbox;
 use leasehold_server::rt::net::{Acceptor, Listener, adopt};
@@ -26,13 +26,12 @@ const STALL_EXIT_CODE: i32 = 71;
 fn run_child(name: &str) -> Output {
     let this = std::env::current_exe().expect("a test has a file");
     let name = format!("runtime::{name}");
-    let child = Command::new(this).args([&name, "--exact", "--ignored", "--nocapture"]).output();
-    child.expect("the test's own file runs")
+    Command::new(this).args([&name, "--exact", "--ignored", "--nocapture"]).run()
 }
 
 fn assert_passed(output: &Output) {
-    let text = String::from_utf8_lossy(&output.stdout);
-    let errors = String::from_utf8_lossy(&output.stderr);
+    let text = output.stdout();
+    let errors = output.stderr();
     assert!(output.status.success(), "{text}\n{errors}");
     assert!(text.contains("1 passed"), "the child's test exists: {text}");
 }
@@ -45,7 +44,7 @@ fn limit(resource: Resource, current: u64) {
 #[test]
 fn a_core_that_stands_still_ends_the_process() {
     let output = run_child("child_core_that_stands_still");
-    let errors = String::from_utf8_lossy(&output.stderr);
+    let errors = output.stderr();
     assert_eq!(output.status.code(), Some(STALL_EXIT_CODE), "{errors}");
     assert!(errors.contains("core 1 made no progress for 300ms"), "{errors}");
 }
@@ -161,7 +160,7 @@ fn child_with_many_connections() {
                 _ => drop(adopt(socket)),
             }
             // Not on this thread: the core closes a polled socket only in its next turn.
-            let end = blocking::run(move || client.read(&mut [0; 1])).await;
+            let end = OsRt::spawn_blocking(move || client.read(&mut [0; 1])).await;
             assert_eq!(end.expect("a thread").expect("an orderly end"), 0);
             if round == 100 {
                 before = open_descriptors();

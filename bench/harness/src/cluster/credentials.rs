@@ -3,11 +3,12 @@
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Output};
 
 use sha2::{Digest as _, Sha256};
 
 use super::Cluster;
+use crate::command::Run as _;
 
 /// The secret of every cluster started here. It can be public, because these clusters listen on
 /// this machine only.
@@ -39,6 +40,11 @@ impl Cluster {
             command.envs(keys.variables());
         }
         Ok(command)
+    }
+
+    /// Runs `leasehold` with these arguments against the cluster.
+    pub fn cli(&self, args: &[&str]) -> Output {
+        self.command_line().expect("the command line is built").args(args).run()
     }
 
     /// Returns a client configuration with an operator's rights.

@@ -53,8 +53,7 @@ pub(crate) fn run(
     })
 }
 
-/// Calls `work` with the cluster that was given, or with a new one. No load may cause an election in a
-/// new one.
+/// Calls `work` with a new cluster, in which no load may cause an election.
 fn with_target(
     cli: &Cli,
     tls: bool,
@@ -62,9 +61,6 @@ fn with_target(
     work: impl FnOnce(&Target, &mut Report) -> io::Result<()>,
 ) -> io::Result<()> {
     process::raise_open_files()?;
-    if let Some(addr) = cli.common.target {
-        return work(&Target::at(addr)?, report);
-    }
     let cluster = Cluster::start(spec(cli, tls)?)?;
     let (target, term) = (Target::of(&cluster)?, cluster.newest_term());
     println!(
@@ -85,7 +81,7 @@ fn plan(cli: &Cli, mode: Mode, sender: Sender, seconds: u64) -> Plan {
         connections: sender.connections.into(),
         keys: 8_192,
         ttl_ms: 60_000,
-        value_len: cli.common.value_len,
+        value_len: 0,
         warm_up_ms: cli.common.warm_up_s * 1_000,
         run_ms: seconds * 1_000,
     }

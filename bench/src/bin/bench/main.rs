@@ -15,7 +15,6 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Args, Parser, Subcommand, ValueEnum, value_parser};
-use leasehold_bench::allocations::Counting;
 use leasehold_bench::compare::{Case as LoadCase, Comparison, System};
 use leasehold_bench::costs::{Costs, Idle};
 use leasehold_bench::failover::{Case, Storm};
@@ -27,6 +26,7 @@ use leasehold_bench::{groups, probe, watching};
 use leasehold_check::history::History;
 use leasehold_check::{self as check, Needs, Verdict};
 use leasehold_harness::cluster::Spec;
+use leasehold_testkit::allocations::Counting;
 use serde::Serialize;
 
 /// The client library's allocations are one of the costs.
@@ -53,18 +53,9 @@ struct Common {
     /// Number of runs of `open`, `closed` and `watch`; the median is reported.
     #[arg(long, global = true, default_value_t = 3, value_parser = value_parser!(u16).range(1..))]
     runs: u16,
-    /// Client address of a running cluster's leader, to use instead of a new cluster.
-    #[arg(long, global = true)]
-    target: Option<SocketAddr>,
     /// Number of nodes of a new cluster. `failover` takes several.
     #[arg(long, global = true, default_value = "3", value_delimiter = ',', value_parser = value_parser!(u64).range(1..=7))]
     nodes: Vec<u64>,
-    /// Additional flags for the servers, as NAME=VALUE.
-    #[arg(long = "server-flag", global = true)]
-    server_flags: Vec<String>,
-    /// Length of each hold's value, in bytes.
-    #[arg(long, global = true, default_value_t = 0)]
-    value_len: usize,
     /// Duration of the load before anything is recorded, in seconds.
     #[arg(long, global = true, default_value_t = 2)]
     warm_up_s: u64,
@@ -165,7 +156,7 @@ enum Command {
         #[arg(long, default_value_t = 15)]
         seconds: u64,
         /// Use a new cluster with encryption, certificates and permissions.
-        #[arg(long, conflicts_with = "target")]
+        #[arg(long)]
         tls: bool,
     },
     /// Compare Leasehold with etcd, `ZooKeeper` and Redis, as far as they are installed, and with
@@ -376,10 +367,7 @@ fn show(report: &mut Report, markdown: &impl Display) {
 
 /// Returns a cluster for each number of nodes.
 fn specs(cli: &Cli, tls: bool) -> io::Result<Vec<Spec>> {
-    let spec = cli.common.server_flags.iter().fold(Spec::with_default_timings(), |spec, flag| {
-        let (name, value) = flag.split_once('=').unwrap_or((flag, "true"));
-        spec.flag(name, value)
-    });
+    let spec = Spec::with_default_timings();
     let spec = if tls { spec.secure()? } else { spec };
     Ok(cli.common.nodes.iter().map(|nodes| Spec { nodes: *nodes, ..spec.clone() }).collect())
 }

@@ -6,11 +6,9 @@
 
 use std::time::Duration;
 
-use rustix::time::{ClockId, clock_gettime};
+use leasehold_clock::{Reading, system_ns};
+use rustix::time::ClockId;
 use serde::{Deserialize, Serialize};
-
-/// A reading that took longer was interrupted, and is repeated.
-const READING_MAX_NS: u64 = 100_000;
 
 /// See the module.
 #[derive(Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,23 +21,12 @@ pub(super) struct Moment {
 
 impl Moment {
     pub(super) fn now() -> Self {
-        Self::read(|id| {
-            let time = clock_gettime(id);
-            time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
-        })
+        Self::read(system_ns)
     }
 
     fn read(read: impl Fn(ClockId) -> u64) -> Self {
-        let mut limit_ns = READING_MAX_NS;
-        loop {
-            let awake = read(ClockId::Monotonic);
-            let (boot, raw) = (read(ClockId::Boottime), read(ClockId::MonotonicRaw));
-            if read(ClockId::Monotonic).saturating_sub(awake) <= limit_ns {
-                return Self { corrected_ns: boot, uncorrected_ns: raw + boot - awake };
-            }
-            // The limit grows for machines on which every reading is slow.
-            limit_ns *= 2;
-        }
+        let reading = Reading::take(read);
+        Self { corrected_ns: reading.corrected_ns, uncorrected_ns: reading.uncorrected_ns() }
     }
 
     pub(super) fn after(self, duration: Duration) -> Self {

@@ -10,14 +10,11 @@ use leasehold_protocol::ids::LeaseId;
 use leasehold_protocol::limits::{LEASES_MAX, MEMBERS_EVER_MAX};
 use leasehold_protocol::member::MemberInfo;
 
-use super::former;
 use super::item::{
     DeferredItem, DelayedHoldItem, Header, HoldItem, Item, ItemKind, KeyItem, LastEndItem,
     LeaseItem, MembersItem, QuarantineItem, RecordItem, RemainingItem, WaiterItem,
 };
-use super::{
-    BLOCK_HEADER_LEN, BLOCK_LEN_MAX, FORMER_VERSION, MAGIC, PRELUDE_LEN, SNAPSHOT_VERSION,
-};
+use super::{BLOCK_HEADER_LEN, BLOCK_LEN_MAX, MAGIC, PRELUDE_LEN, SNAPSHOT_VERSION};
 use crate::blob::{Blob, Key, KeyRef};
 use crate::cow::Probe;
 use crate::digest;
@@ -37,9 +34,7 @@ pub enum SnapshotError {
     #[error("not a snapshot: it does not begin with the magic")]
     NotASnapshot,
     /// Unknown format version.
-    #[error(
-        "a snapshot of format version {0}; this build reads versions {FORMER_VERSION} and {SNAPSHOT_VERSION}"
-    )]
+    #[error("a snapshot of format version {0}; this build reads version {SNAPSHOT_VERSION}")]
     Version(u32),
     /// A block's stated length is above the limit.
     #[error("block {block}: a length of {len} bytes is above the limit of {BLOCK_LEN_MAX}")]
@@ -229,7 +224,7 @@ impl Decoder {
             return Err(SnapshotError::NotASnapshot);
         }
         let version = u32::from_le_bytes(version.try_into().expect("4 bytes follow the magic"));
-        if !(FORMER_VERSION..=SNAPSHOT_VERSION).contains(&version) {
+        if version != SNAPSHOT_VERSION {
             return Err(SnapshotError::Version(version));
         }
         self.version = version;
@@ -253,11 +248,7 @@ impl Decoder {
             let Some((len, rest)) = payload.split_first_chunk() else { return Err(malformed) };
             let len = u32::from_le_bytes(*len) as usize;
             let Some((archive, rest)) = rest.split_at_checked(len) else { return Err(malformed) };
-            let item = match self.version {
-                FORMER_VERSION => former::decode(archive),
-                _ => codec::decode(archive),
-            };
-            let item = item.map_err(|_| malformed)?;
+            let item = codec::decode(archive).map_err(|_| malformed)?;
             self.item(item)?;
             payload = rest;
         }

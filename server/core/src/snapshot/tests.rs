@@ -198,8 +198,10 @@ fn after_an_error_a_decoder_stays_with_it() {
 
 #[test]
 fn another_version_is_named() {
-    let prelude = [&MAGIC[..], &7_u32.to_le_bytes()].concat();
-    assert_eq!(decode([prelude]).err(), Some(SnapshotError::Version(7)));
+    for version in [2_u32, 7] {
+        let prelude = [&MAGIC[..], &version.to_le_bytes()].concat();
+        assert_eq!(decode([prelude]).err(), Some(SnapshotError::Version(version)));
+    }
 }
 
 #[test]
@@ -521,15 +523,4 @@ fn an_item_that_is_no_archive_is_refused() {
     for payload in [&[1, 2, 3][..], &[200, 0, 0, 0, 1], &[4, 0, 0, 0, 9, 9, 9, 9]] {
         assert_eq!(decode([block(payload)]).err(), Some(SnapshotError::Malformed { item: 0 }));
     }
-}
-
-/// Written by the build before acquires of several keys: holds of every mode, waiters, an own
-/// lease, a forced hold, an entry, a lock-delay, a request to yield, retry memory.
-#[test]
-fn a_snapshot_of_the_former_version_is_the_same_state() {
-    let copy = decode([include_bytes!("former.bin")]).expect("a good snapshot");
-    assert_eq!(copy.digest(), 0xd203_6fab_8b53_9e1d);
-    assert_eq!((copy.leases_len(), copy.keys_len()), (7, 5));
-    let again = decode(bytes_of(&copy)).expect("a good snapshot");
-    assert_eq!(again.digest(), copy.digest());
 }

@@ -21,8 +21,8 @@ use super::handshake::{self, Dial, Wire};
 use super::identity::Class;
 use super::link::{self, Connection, Inbox, Outbox};
 use super::{HandshakeError, Known, PeerError, Peers};
+use crate::env::channels::Notify;
 use crate::env::{Clock, Env, MonoTime, Net};
-use crate::raft::signal::Signal;
 
 /// How long callers wait for a name of which no address is known. A later answer serves the next
 /// attempt.
@@ -39,7 +39,7 @@ const WATCH_EVERY: Duration = Duration::from_millis(250);
 #[derive(Default)]
 pub(super) struct Lane {
     state: RefCell<State>,
-    changed: Signal,
+    changed: Notify,
     failures: Cell<u32>,
     connects: Cell<u64>,
 }
@@ -111,13 +111,13 @@ impl Lane {
         let wait = BACK_OFF_FIRST.saturating_mul(1 << doublings).min(BACK_OFF_LONGEST);
         let until = now.after(wait.mul_f64(0.5 + jitter / 2.0));
         self.state.replace(State::Waiting { until, reason });
-        self.changed.raise();
+        self.changed.notify_all();
     }
 
     fn connected(&self, connection: Rc<Connection>) {
         self.failures.set(0);
         self.state.replace(State::Live(connection));
-        self.changed.raise();
+        self.changed.notify_all();
     }
 }
 

@@ -23,9 +23,9 @@ use openraft::async_runtime::Select2;
 
 use super::PeerError;
 use super::identity::PeerInfo;
+use crate::env::channels::Notify;
 use crate::env::{ByteReader, ByteWriter, Clock, Env, MonoTime, Net, within};
 use crate::raft::rounds::Stamp;
-use crate::raft::signal::Signal;
 
 /// Number of waiting bytes from which on no further frame is accepted.
 pub(super) const QUEUED_BYTES_MAX: usize = 16 * 1024 * 1024;
@@ -57,8 +57,8 @@ pub(super) struct Outbox {
     /// The id of the probe that was answered last, and when.
     probed: Cell<(u64, MonoTime)>,
     /// Raised for the writing task alone.
-    pushed: Signal,
-    shut: Signal,
+    pushed: Notify,
+    shut: Notify,
 }
 
 struct Outgoing {
@@ -90,8 +90,8 @@ impl Outbox {
         self.closed.set(true);
         self.queue.take();
         self.queued_bytes.set(0);
-        self.pushed.raise();
-        self.shut.raise();
+        self.pushed.notify_all();
+        self.shut.notify_all();
     }
 
     pub(super) fn heard_at(&self, now: MonoTime) {
@@ -122,7 +122,7 @@ impl Outbox {
         frame::append(header, PEER_BODY_MAX, &mut bytes, write_body).map_err(|_| Shut::TooLarge)?;
         self.queued_bytes.set(self.queued_bytes.get() + bytes.len());
         self.queue.borrow_mut().push_back(Outgoing { id, bytes, stamp });
-        self.pushed.raise();
+        self.pushed.notify_all();
         Ok(())
     }
 
@@ -257,7 +257,7 @@ pub(crate) struct Connection {
     /// When the first request was queued after the last received data.
     asked: Cell<MonoTime>,
     /// Raised by each request.
-    requested: Signal,
+    requested: Notify,
 }
 
 #[derive(Default)]
@@ -269,7 +269,7 @@ struct Slot {
 impl Connection {
     pub(super) fn new(info: PeerInfo, outbox: Rc<Outbox>) -> Rc<Self> {
         let (pending, last_id, asked) = (RefCell::default(), Cell::new(0), Cell::default());
-        Rc::new(Self { info, outbox, pending, last_id, asked, requested: Signal::default() })
+        Rc::new(Self { info, outbox, pending, last_id, asked, requested: Notify::default() })
     }
 
     /// Returns whether three quarters of the room for requests are taken.
@@ -300,7 +300,7 @@ impl Connection {
             self.asked.set(now);
         }
         self.pending.borrow_mut().insert(id, Slot::default());
-        self.requested.raise();
+        self.requested.notify_all();
         Ok(Answer { connection: self.clone(), id })
     }
 

@@ -41,10 +41,10 @@ use identity::{Connected, Copied};
 use lane::Lane;
 pub(crate) use link::{Answer, Connection};
 
+use crate::env::channels::Notify;
 use crate::env::{Clock, Env, MonoTime};
 use crate::raft::message::RaftMessage;
 use crate::raft::rounds::Stamp;
-use crate::raft::signal::Signal;
 use crate::raft::types::Membership;
 
 /// Why a request to a peer got no answer.
@@ -168,11 +168,11 @@ pub struct Peers<E: Env> {
     /// Former members, which are refused.
     removed: RefCell<BTreeSet<NodeId>>,
     /// Raised when a peer refused this node as one that is no longer a member.
-    outside: Signal,
+    outside: Notify,
     /// Raised when this node has lost entries that it acknowledged.
-    rolled_back: Signal,
+    rolled_back: Notify,
     /// Accepted connections that have not proved the secret; raised to end one.
-    greeting: RefCell<Vec<Rc<Signal>>>,
+    greeting: RefCell<Vec<Rc<Notify>>>,
 }
 
 /// Minimum interval between two log lines about the same refusal of the same node.
@@ -197,8 +197,8 @@ impl<E: Env> Peers<E> {
             said: RefCell::default(),
             served: Cell::new(0),
             removed: RefCell::default(),
-            outside: Signal::default(),
-            rolled_back: Signal::default(),
+            outside: Notify::default(),
+            rolled_back: Notify::default(),
             greeting: RefCell::default(),
         })
     }
@@ -444,7 +444,7 @@ impl<E: Env> Peers<E> {
         if matches!(error, HandshakeError::RefusedByPeer { code, .. }
             if *code == ErrorCode::NODE_REMOVED)
         {
-            self.outside.raise();
+            self.outside.notify_all();
         }
         let now = self.clock.now();
         let known = self.book.borrow().contains_key(&node);

@@ -14,7 +14,7 @@ use crate::env::Env;
 impl<E: Env> Peers<E> {
     /// Withdraws this core from Raft for as long as the process lives.
     pub fn withdraw(&self) {
-        self.rolled_back.raise();
+        self.rolled_back.notify_all();
     }
 
     /// Returns whether this core has withdrawn.

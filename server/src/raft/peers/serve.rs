@@ -23,9 +23,9 @@ use super::handshake::{self, Wire};
 use super::identity::PeerInfo;
 use super::link::{self, Inbox, Outbox, Shut};
 use super::{HandshakeError, PeerAnswer, PeerService, Peers};
+use crate::env::channels::Notify;
 use crate::env::{ByteReader, Clock, Env, Net, within};
 use crate::raft::message::RaftMessage;
-use crate::raft::signal::Signal;
 
 /// Time limit for the handshake of an accepted connection.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -57,7 +57,7 @@ struct Greeted<E: Env> {
 #[derive(Default)]
 struct UnderWay {
     count: Cell<usize>,
-    fewer: Signal,
+    fewer: Notify,
 }
 
 impl<E: Env> Peers<E> {
@@ -96,12 +96,12 @@ impl<E: Env> Peers<E> {
         reader: <E::Net as Net>::Reader,
         writer: <E::Net as Net>::Writer,
     ) -> Option<Greeted<E>> {
-        let ended = Rc::new(Signal::default());
+        let ended = Rc::new(Notify::default());
         let present = self.greeting.borrow().len();
         if present >= GREETING_MAX {
             let any = E::Rt::thread_rng().next_u32() as usize % present;
             let crowded_out = self.greeting.borrow_mut().swap_remove(any);
-            crowded_out.raise();
+            crowded_out.notify_all();
         }
         self.greeting.borrow_mut().push(ended.clone());
         let greet = E::Rt::timeout(HANDSHAKE_TIMEOUT, self.greet(reader, writer));
@@ -272,7 +272,7 @@ impl<E: Env> Peers<E> {
         drop(E::Rt::spawn(async move {
             reply(&outbox, id, answer.await.and_then(|body| peers.fit(&outbox, kind, body)));
             under_way.count.set(under_way.count.get() - 1);
-            under_way.fewer.raise();
+            under_way.fewer.notify_all();
         }));
     }
 

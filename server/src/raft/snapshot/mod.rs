@@ -26,8 +26,8 @@ use format::{FileReader, FileWriter};
 pub(crate) use receive::{Received, Receiving};
 
 use super::convert;
-use super::signal::Signal;
 use super::types::{LeaderId, LogId, Member, RaftTypes, SnapshotMeta};
+use crate::env::channels::Notify;
 use crate::env::{Disk, Draft, Env, give_way};
 use crate::wal::WalShard;
 
@@ -63,7 +63,7 @@ pub(crate) struct Snapshots<E: Env> {
     /// Bytes of batches applied since the last snapshot was started.
     pub(crate) logged: Cell<u64>,
     /// Raised whenever a snapshot was published.
-    pub(crate) published: Signal,
+    pub(crate) published: Notify,
 }
 
 /// A snapshot's state, and what it covers.
@@ -198,7 +198,7 @@ impl<E: Env> Snapshots<E> {
         };
         self.lacks_room.set(false);
         self.is_needed.set(false);
-        self.published.raise();
+        self.published.notify_all();
         let damaged = self.damaged.take().into_iter().filter(|damaged| damaged != name);
         for name in old.into_iter().chain(damaged) {
             self.disk.remove(&name).await?;
