@@ -13,6 +13,8 @@ pub(crate) struct Addresses {
     working: Option<SocketAddr>,
     /// From where the peer itself last connected.
     seen: Option<SocketAddr>,
+    /// Whether `seen` has changed since that handshake.
+    has_moved: bool,
     /// Those whose last attempt failed, the latest last.
     failed: Vec<SocketAddr>,
 }
@@ -27,13 +29,20 @@ impl Addresses {
         self.answer = answer;
     }
 
-    pub(crate) const fn set_seen(&mut self, addr: SocketAddr) {
+    pub(crate) fn set_seen(&mut self, addr: SocketAddr) {
+        self.has_moved |= self.seen.is_some_and(|seen| seen != addr);
         self.seen = Some(addr);
     }
 
     pub(crate) fn succeeded(&mut self, addr: SocketAddr) {
         self.failed.retain(|failed| *failed != addr);
         self.working = Some(addr);
+        self.has_moved = false;
+    }
+
+    pub(crate) fn current(&self) -> Option<SocketAddr> {
+        let seen = self.seen.filter(|seen| self.answer.contains(seen));
+        self.working.filter(|_| !self.has_moved).or(seen)
     }
 
     pub(crate) fn failed(&mut self, addr: SocketAddr) {

@@ -107,6 +107,12 @@ impl Name {
         }
     }
 
+    /// Returns where the peer listens, if that is known: at the address that last worked, unless the
+    /// peer has moved since, or else at the address of its name from which it has connected.
+    pub fn current_address(&self) -> Option<SocketAddr> {
+        self.state().addresses.current()
+    }
+
     /// Returns why there is no recent answer, if a look-up was started.
     pub fn error(&self) -> Option<NameError> {
         let state = self.state();

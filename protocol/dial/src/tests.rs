@@ -193,3 +193,18 @@ fn literal_addresses_are_no_names() {
     Name::of("b.test:1").unwrap().seen_at(addr(1).ip());
     assert_eq!(Name::of("b.test:1").unwrap().state().addresses.next(&[], true), Some(addr(1)));
 }
+
+#[test]
+fn the_current_address_is_the_working_one_until_the_peer_moves() {
+    let rig = Rig::knowing(&[10, 1]);
+    // As behind NAT.
+    rig.name.seen_at(addr(11).ip());
+    assert_eq!(rig.name.current_address(), None);
+    assert_eq!(rig.dial().result, Ok(1));
+    rig.name.seen_at(addr(11).ip());
+    assert_eq!(rig.name.current_address(), Some(addr(1)));
+    rig.name.seen_at(addr(2).ip());
+    assert_eq!(rig.name.current_address(), None);
+    rig.answer(&[10, 2]);
+    assert_eq!(rig.name.current_address(), Some(addr(2)));
+}

@@ -160,7 +160,7 @@ fn leaders_are_replaced_and_locks_kept_without_dns() {
 }
 
 #[test]
-fn slow_look_ups_only_delay_the_first_connection() {
+fn late_answers_only_delay_the_first_connection() {
     let _slot = process::beside_others();
     let mut rig = Rig::prepare(Spec {
         permissions: Some(format!("[{CLIENT}]\nlock = [\"*\"]\nadmin = true")),
@@ -216,6 +216,28 @@ fn silent_and_foreign_addresses_do_not_hide_the_right_one() {
     rig.cluster.wait_ready(PATIENCE).expect("ready again");
     rig.cluster.kill(3).expect("killed");
     holder.goes_on();
+}
+
+#[test]
+fn unreachable_and_silent_addresses_do_not_hide_that_the_leader_is_gone() {
+    // The kernel rejects a link-local address without an interface, and sends nothing.
+    const UNREACHABLE: &str = "fe80::1";
+    let _slot = process::beside_others();
+    let mut rig = Rig::prepare(Spec::default());
+    let listen = |id| TcpListener::bind((SILENT, rig.ports(id)[1])).expect("free");
+    let _silent: Vec<_> = rig.cluster.ids().map(listen).collect();
+    rig.each_name(|names, name| names.set(name, &[UNREACHABLE, HOME, SILENT]));
+    rig.start();
+    // On a busy machine, a timeout may come before the evidence.
+    let is_noticed = (0..5).any(|_| {
+        let leader = rig.cluster.wait_leader(0, PATIENCE).expect("a leader");
+        rig.cluster.kill(leader).expect("killed");
+        rig.cluster.wait_ready(PATIENCE).expect("two nodes serve");
+        rig.spawn(leader, &[]);
+        rig.cluster.wait_ready(PATIENCE).expect("ready again");
+        rig.cluster.ids().any(|id| rig.cluster.log(id).contains("the leader's process is gone"))
+    });
+    assert!(is_noticed, "every failover waited for a timeout");
 }
 
 #[test]

@@ -12,7 +12,7 @@ use leasehold_protocol::ids::NodeId;
 use openraft::AsyncRuntime;
 
 use super::{Class, Known, PeerInfo, Peers};
-use crate::env::Env;
+use crate::env::{Env, Net as _};
 
 /// Pauses after attempts that show nothing, in milliseconds. A dying process may close its
 /// connections before its listener.
@@ -61,6 +61,9 @@ impl<E: Env> Peers<E> {
             if self.is_led_by(node) {
                 break;
             }
+            // The other addresses of its name may be unreachable or silent even while it lives.
+            let current = self.net.name(&addr).and_then(|name| name.current_address());
+            let addr = current.map_or_else(|| addr.clone(), |current| current.to_string());
             // Not on a lane, which may be in a pause, or not have noticed its own end yet.
             match self.dial(node, Class::Heartbeat, &addr, Duration::ZERO).await {
                 Ok((connection, _)) => {
