@@ -4,7 +4,7 @@
 //! DIR/ca/            the CA and its key, which no node needs
 //! DIR/nodes/HOST/    what belongs into /etc/leasehold on that host
 //! DIR/clients/NAME/  a client's credentials, and `env`, which tells a shell about them
-//! DIR/cluster.env    the lines that every client's `env` begins with
+//! DIR/cluster.env    the variables that every client's `env` begins with
 //! ```
 //!
 //! Nothing is ever overwritten. A new tenant is appended to the nodes' permissions.
@@ -101,8 +101,10 @@ impl Init {
         cert::create_ca(&dir.join(CA))?;
         let endpoints: Vec<_> = hosts.iter().map(|host| host.client().to_string()).collect();
         let (endpoints, cluster) = (endpoints.join(","), &self.cluster);
+        // systemd's `EnvironmentFile=` ignores lines that begin with `export`.
         let variables = format!(
-            "export LEASEHOLD_ENDPOINTS='{endpoints}'\nexport LEASEHOLD_CLUSTER={cluster}\n"
+            "LEASEHOLD_ENDPOINTS='{endpoints}'\nLEASEHOLD_CLUSTER={cluster}\n\
+             export LEASEHOLD_ENDPOINTS LEASEHOLD_CLUSTER\n"
         );
         cert::write_new(&dir.join(CLUSTER_ENV), &variables, 0o644)?;
         let mut permissions = client::create(dir, OPERATOR, Credential::Certificate)?;

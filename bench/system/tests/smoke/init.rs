@@ -155,3 +155,32 @@ fn hosts_that_cannot_form_a_cluster_are_refused_before_anything_is_written() {
         assert_eq!(fs::read_dir(home.path()).expect("readable").count(), 0, "{line}");
     }
 }
+
+#[test]
+fn the_variables_survive_other_line_ends_and_suit_systemd() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (home, dir) = (home.path(), home.path().join("prod"));
+    let variables = |shell: &str, name: &str| {
+        let mut command = Command::new(shell);
+        command.args(["-ec", ". ./env; env | grep ^LEASEHOLD_ | sort"]);
+        command.current_dir(dir.join("clients").join(name));
+        succeeds(command).replace(&format!("/clients/{name}/"), "/")
+    };
+    let save_with_crlf = |name: &str, mark: &str| {
+        let text = fs::read_to_string(dir.join(name)).expect("text");
+        let saved = mark.to_owned() + text.replace('\n', "\r\n").trim_end();
+        fs::write(dir.join(name), saved).expect("written");
+        text
+    };
+    succeeds(leaseholdd(home, "init a.example --cluster prod"));
+    let expected = variables("sh", "ops");
+    assert!(expected.contains("LEASEHOLD_ENDPOINTS=a.example:7400\n"), "{expected}");
+    save_with_crlf("clients/ops/env", "");
+    let common = save_with_crlf("cluster.env", "\u{feff}");
+    succeeds(leaseholdd(&dir, "tenant add red"));
+    for (shell, name) in [("sh", "ops"), ("bash", "ops"), ("sh", "red")] {
+        assert_eq!(variables(shell, name), expected, "{shell}, {name}");
+    }
+    // `EnvironmentFile=` takes only plain assignments.
+    assert!(common.starts_with("LEASEHOLD_ENDPOINTS='a.example:7400'\nLEASEHOLD_CLUSTER=prod\n"));
+}

@@ -30,7 +30,7 @@ pub(super) fn create(dir: &Path, name: &str, credential: Credential) -> Result<S
     if own.exists() {
         return Err(format!("{} exists; choose another name, or remove it", own.display()));
     }
-    let mut env = fs::read_to_string(&common).map_err(at(&common))? + OWN_DIR;
+    let mut env = read_text(&common)? + "\n" + OWN_DIR;
     let authority = fs::read_to_string(ca.join("ca.pem")).map_err(at(&ca.join("ca.pem")))?;
     let mut section =
         format!("[{}]\n", if name.contains('.') { format!("\"{name}\"") } else { name.into() });
@@ -51,8 +51,27 @@ pub(super) fn create(dir: &Path, name: &str, credential: Credential) -> Result<S
         let _ = writeln!(env, "export LEASEHOLD_{variable}=\"$leasehold_dir/{file}\"");
     }
     cert::write_new(&own.join("ca.pem"), &authority, 0o644)?;
-    cert::write_new(&own.join("env"), &(env + "unset leasehold_dir\n"), 0o644)?;
+    cert::write_new(&own.join("env"), &script(&(env + "unset leasehold_dir\n")), 0o644)?;
     Ok(section)
+}
+
+/// Reads a file that an editor may have saved in UTF-16, or with a byte order mark.
+fn read_text(path: &Path) -> Result<String, String> {
+    let bytes = fs::read(path).map_err(at(path))?;
+    let text = leasehold_input::text::to_utf8(&bytes);
+    let text = text.map_err(|why| format!("{}: {why}", path.display()))?;
+    Ok(String::from_utf8_lossy(&text).replace('\u{feff}', ""))
+}
+
+/// Makes a script of these lines that also works after it was saved with CRLF.
+fn script(lines: &str) -> String {
+    let mut script = "# Source this in a shell. Each final # hides a CRLF line end.\n".to_owned();
+    for line in lines.lines().filter(|line| !line.is_empty()) {
+        let export = if line.starts_with("LEASEHOLD_") { "export " } else { "" };
+        let comment = if line.ends_with('\\') { "" } else { " #" };
+        let _ = writeln!(script, "{export}{line}{comment}");
+    }
+    script
 }
 
 /// Writes a tenant's directory. Returns its section.
