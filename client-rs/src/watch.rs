@@ -104,8 +104,9 @@ pub enum WatchItem {
         events: Vec<WatchEvent>,
     },
     /// One page of a shard's state, because it was requested, or because of a **gap**: the changes
-    /// since the last item of this shard are no longer remembered. The pages of one state are in
-    /// the order of their keys; a watched key that is in none of them is vacant.
+    /// since the last item of this shard are no longer remembered, or one of them is too large to
+    /// send. The pages of one state are in the order of their keys; a watched key that is in none
+    /// of them is vacant.
     State {
         /// The shard.
         shard: ShardId,

@@ -8,6 +8,8 @@
 //! - Items of a shard ascend in revision; one revision is one item.
 //! - The queue is bounded: if the user does not take items, the feeds end at their nodes and resume
 //!   when there is room. Changes that the nodes no longer remember then are announced as a gap.
+//! - A step that repeatedly arrives only in part is announced as a gap too. Nodes before 0.3.0 cut
+//!   off every step above 4 MiB, and a slow link can cut off a smaller one.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::mem::size_of;
@@ -16,7 +18,7 @@ use std::time::Duration;
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::event::EventKind;
 use leasehold_protocol::ids::{Revision, ShardId};
-use leasehold_protocol::reply::{Holder, KeyInfo, Reply, Waiter};
+use leasehold_protocol::reply::{Holder, KeyInfo, Reply};
 use leasehold_protocol::request::Request;
 use leasehold_protocol::shard::{check_key, check_key_bound};
 use leasehold_protocol::watch::{
@@ -34,10 +36,15 @@ use crate::error::Failure;
 pub(crate) const WATCHES_MAX: usize = 1024;
 /// Approximate size of the queued items, in bytes, above which the feeds are ended.
 const QUEUE_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// Time without a reply from any node after which the user receives `NoQuorum`.
+/// Time without progress at any node after which the user receives `NoQuorum`.
 const SILENT_MAX: Duration = Duration::from_secs(5);
 /// Pause before a feed moves from a node that is not up to date to another.
 const MOVE_PAUSE: Duration = Duration::from_millis(200);
+/// Number of attempts that may end within the same step before a feed asks for a state instead.
+const CUTS_MAX: u32 = 3;
+/// Time after which stopped feeds resume as soon as the queue has any room. A node forgets a state
+/// whose next page is not requested for 10 s, and a slow user would start over forever.
+const RESUME_AFTER: Duration = Duration::from_secs(1);
 
 /// What to watch.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -85,10 +92,15 @@ fn event_bytes(event: &WatchEvent) -> usize {
     size_of::<WatchEvent>() + 64 + key + changed + event.value.len() + event.label.len()
 }
 
-fn info_bytes(info: &KeyInfo) -> usize {
-    let holders = info.holders.iter().map(|holder| size_of::<Holder>() + holder.value.len());
-    let waiters = info.waiters.len() * (size_of::<Waiter>() + 32);
-    size_of::<KeyInfo>() + 64 + holders.sum::<usize>() + waiters
+/// Returns the approximate memory use of a key.
+pub(crate) fn info_bytes(info: &KeyInfo) -> usize {
+    let holder = |holder: &Holder| {
+        let asked = holder.asked.as_ref().map_or(0, |asked| asked.who.len() + asked.why.len());
+        size_of::<Holder>() + holder.label.len() + holder.value.len() + holder.slots.len() + asked
+    };
+    let holders: usize = info.holders.iter().map(holder).sum();
+    let waiters: usize = info.waiters.iter().map(|it| size_of_val(it) + it.label.len()).sum();
+    size_of::<KeyInfo>() + 64 + info.key.len() + holders + waiters + size_of_val(&*info.delays)
 }
 
 /// One shard of a watch.
@@ -99,12 +111,41 @@ struct Feed {
     from: WatchFrom,
     /// Events of a revision that continues in the next frame, and the events before them.
     partial: Vec<WatchEvent>,
-    /// Time since which no attempt has had a reply; `None` once the current one has had its first.
+    /// Number of attempts that ended within a step since the position last advanced.
+    cuts: u32,
+    /// The step that was given up, until a state that includes the step begins.
+    skipped: Option<Revision>,
+    /// Time since which no attempt has made progress; `None` once the current one has.
     silent_since: Option<BootTime>,
     /// Whether items may be delayed, because a node reported that or because no node replies.
     uncertain: bool,
     /// Whether a node has ever served it.
     has_begun: bool,
+}
+
+impl Feed {
+    const fn new(from: WatchFrom, now: BootTime) -> Self {
+        Self {
+            exchange: None,
+            from,
+            partial: Vec::new(),
+            cuts: 0,
+            skipped: None,
+            silent_since: Some(now),
+            uncertain: false,
+            has_begun: false,
+        }
+    }
+
+    /// Discards what the last attempt has left incomplete.
+    fn interrupt(&mut self, now: BootTime) {
+        self.silent_since.get_or_insert(now);
+        let Some(event) = std::mem::take(&mut self.partial).pop() else { return };
+        self.cuts += 1;
+        if self.cuts >= CUTS_MAX {
+            (self.from, self.skipped, self.cuts) = (WatchFrom::State, Some(event.revision), 0);
+        }
+    }
 }
 
 /// See the module.
@@ -114,8 +155,8 @@ pub(crate) struct Watch {
     feeds: BTreeMap<ShardId, Feed>,
     queue: VecDeque<Item>,
     queue_bytes: usize,
-    /// Whether the feeds are stopped because the queue was full.
-    paused: bool,
+    /// Since when the feeds are stopped because the queue was full.
+    paused: Option<BootTime>,
     /// Whether the last notice to the user was `NoQuorum`.
     told_no_quorum: bool,
     failed: Option<Failure>,
@@ -124,7 +165,9 @@ pub(crate) struct Watch {
 impl Watch {
     /// Returns whether it continues from a position in the cluster's events.
     pub(super) fn has_position(&self) -> bool {
-        let begins = |feed: &Feed| matches!(feed.from, WatchFrom::Now | WatchFrom::State);
+        let begins = |feed: &Feed| {
+            feed.skipped.is_none() && matches!(feed.from, WatchFrom::Now | WatchFrom::State)
+        };
         self.failed.is_none() && !self.feeds.values().all(begins)
     }
 }
@@ -154,18 +197,11 @@ impl Core {
         }
         let mut feeds = BTreeMap::new();
         for shard in shards {
-            let from = self.first_from(shard, begin)?;
-            let (exchange, partial) = (None, Vec::new());
-            let silent_since = Some(self.now);
-            let (uncertain, has_begun) = (false, false);
-            feeds.insert(
-                shard,
-                Feed { exchange, from, partial, silent_since, uncertain, has_begun },
-            );
+            feeds.insert(shard, Feed::new(self.first_from(shard, begin)?, self.now));
         }
         let id = WatchId(self.fresh());
         let (queue, queue_bytes, failed) = (VecDeque::new(), 0, None);
-        let (paused, told_no_quorum) = (false, false);
+        let (paused, told_no_quorum) = (None, false);
         self.watches.insert(
             id,
             Watch { target, feeds, queue, queue_bytes, paused, told_no_quorum, failed },
@@ -217,8 +253,12 @@ impl Core {
             return watch.failed.clone().map(Err);
         };
         watch.queue_bytes -= item.bytes();
-        if watch.paused && watch.failed.is_none() && watch.queue_bytes < QUEUE_BYTES_MAX / 2 {
-            watch.paused = false;
+        let has_room = watch.paused.is_some_and(|since| {
+            let is_due = since.after(RESUME_AFTER) <= self.now;
+            watch.queue_bytes < if is_due { QUEUE_BYTES_MAX } else { QUEUE_BYTES_MAX / 2 }
+        });
+        if has_room && watch.failed.is_none() {
+            watch.paused = None;
             self.start_feeds(id);
         }
         Some(Ok(item))
@@ -241,8 +281,7 @@ impl Core {
         let now = self.now;
         if let Some(feed) = self.feed_of(id, shard) {
             feed.exchange = Some(exchange);
-            feed.silent_since.get_or_insert(now);
-            feed.partial.clear();
+            feed.interrupt(now);
         }
         self.begin_exchange(exchange);
     }
@@ -264,16 +303,18 @@ impl Core {
     pub(super) fn feed_detached(&mut self, id: WatchId, shard: ShardId) {
         let now = self.now;
         if let Some(feed) = self.feed_of(id, shard) {
-            feed.silent_since.get_or_insert(now);
-            feed.partial.clear();
+            feed.interrupt(now);
         }
     }
 
     fn stop_feeds(&mut self, id: WatchId) {
         let Some(watch) = self.watches.get_mut(&id) else { return };
         let feeds = watch.feeds.values_mut();
-        // Nothing is requested from here on, so time without a reply does not count.
-        let stopped = feeds.map(|feed| (feed.silent_since.take(), feed.exchange.take()).1);
+        // Nothing is requested from here on, so neither silence nor a part of a step counts.
+        let stopped = feeds.map(|feed| {
+            (feed.silent_since, feed.partial) = (None, Vec::new());
+            feed.exchange.take()
+        });
         let running: Vec<ExchangeId> = stopped.flatten().collect();
         for exchange in running {
             self.stop_feed(exchange);
@@ -329,8 +370,19 @@ impl Core {
         }
         found.settle_in(conn);
         self.timers.cancel(Timer::Exchange(exchange));
+        if let Reply::WatchState(state) = &reply
+            && self.rejects_state(id, shard, state)
+        {
+            self.stop_feed(exchange);
+            return self.rest_feed(id, shard, conn);
+        }
         if let Some(feed) = self.feed_of(id, shard) {
-            feed.silent_since = None;
+            if !matches!(
+                reply,
+                Reply::WatchEnd(_) | Reply::WatchEvents(WatchEvents { more: true, .. })
+            ) {
+                feed.silent_since = None;
+            }
             feed.has_begun = true;
         }
         match reply {
@@ -362,7 +414,7 @@ impl Core {
             return;
         }
         let events = std::mem::take(&mut feed.partial);
-        feed.from = from;
+        (feed.from, feed.cuts) = (from, 0);
         let last = events.last().map(|event| event.revision);
         for change in by_revision(events) {
             let revision = change[0].revision;
@@ -371,6 +423,24 @@ impl Core {
         if last != Some(told.revision) {
             self.push_item(id, Item::Progress { shard, revision: told.revision });
         }
+    }
+
+    /// Returns whether a page cannot replace a skipped step, and if so changes the feed's request.
+    ///
+    /// `State` may be answered with an older state that other readers share. `Page` begins a state
+    /// that is new enough, unless the node has one at exactly that revision, which `State` then finds.
+    fn rejects_state(&mut self, id: WatchId, shard: ShardId, state: &WatchState) -> bool {
+        let Some(watch) = self.watches.get_mut(&id) else { return false };
+        let Some(feed) = watch.feeds.get_mut(&shard) else { return false };
+        feed.skipped.take_if(|step| state.first && state.revision >= *step);
+        let Some(step) = feed.skipped else { return false };
+        feed.from = if state.first {
+            let cursor = Cursor::of(self.router.cluster, shard, step).encode();
+            WatchFrom::Page { cursor, after: watch.target.key.clone() }
+        } else {
+            WatchFrom::State
+        };
+        true
     }
 
     fn take_state(&mut self, id: WatchId, shard: ShardId, state: WatchState) {
@@ -405,8 +475,7 @@ impl Core {
         let now = self.now;
         if let Some(feed) = self.feed_of(id, shard) {
             feed.exchange = Some(exchange);
-            feed.silent_since.get_or_insert(now);
-            feed.partial.clear();
+            feed.interrupt(now);
         }
         self.set_state(exchange, State::Resting, self.now.after(MOVE_PAUSE));
     }
@@ -466,8 +535,8 @@ impl Core {
 
     fn pause_if_full(&mut self, id: WatchId) {
         let Some(watch) = self.watches.get_mut(&id) else { return };
-        if !watch.paused && watch.queue_bytes > QUEUE_BYTES_MAX {
-            watch.paused = true;
+        if watch.paused.is_none() && watch.queue_bytes > QUEUE_BYTES_MAX {
+            watch.paused = Some(self.now);
             self.stop_feeds(id);
         }
     }
@@ -480,7 +549,7 @@ impl Core {
         }
     }
 
-    /// Marks feeds as uncertain that have had no reply from any node for `SILENT_MAX`, just like
+    /// Marks feeds as uncertain that have made no progress at any node for `SILENT_MAX`, just like
     /// those whose node reports that it is not up to date.
     pub(super) fn watch_due(&mut self, id: WatchId) {
         let mut next = self.now.after(SILENT_MAX);

@@ -43,6 +43,8 @@ struct Watched {
 struct WatchSink {
     connection: Rc<Connection>,
     open: Cell<bool>,
+    /// Whether the last frame ended within a revision.
+    is_mid_step: Cell<bool>,
 }
 
 impl ReplySink for WatchSink {
@@ -58,8 +60,11 @@ impl ReplySink for WatchSink {
     }
 
     fn offer(&self, id: u64, reply: &Reply) -> bool {
-        let fits = self.connection.conn.borrow().output_len() < WATCH_OUTPUT_MAX;
+        // The client would discard a part of a step, so a step that has begun gets room to end.
+        let max = if self.is_mid_step.get() { 2 * WATCH_OUTPUT_MAX } else { WATCH_OUTPUT_MAX };
+        let fits = self.connection.conn.borrow().output_len() < max;
         if fits {
+            self.is_mid_step.set(matches!(reply, Reply::WatchEvents(frame) if frame.more));
             self.reply(id, reply);
         }
         fits
@@ -68,7 +73,11 @@ impl ReplySink for WatchSink {
 
 impl Connection {
     pub(super) fn watch(self: &Rc<Self>, id: u64, request: WatchRequest) {
-        let sink = Rc::new(WatchSink { connection: Rc::clone(self), open: Cell::new(true) });
+        let sink = Rc::new(WatchSink {
+            connection: Rc::clone(self),
+            open: Cell::new(true),
+            is_mid_step: Cell::new(false),
+        });
         let to = ReplyTo::new(Rc::clone(&sink) as Rc<dyn ReplySink>, id);
         let shard = request.shard;
         let seat = self.principal.borrow().as_ref().map(Principal::begin_watch).transpose();

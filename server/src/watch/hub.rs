@@ -15,7 +15,7 @@ use leasehold_protocol::watch::{WatchEnd, WatchEndReason, WatchEvents, WatchNoti
 use super::history::History;
 use super::index::{Index, Target};
 use super::sizes::Sizes;
-use super::stored::{cost, to_wire};
+use super::stored::{cost, to_wire, wire_len};
 use super::views::Views;
 use crate::env::MonoTime;
 use crate::reply::ReplyTo;
@@ -325,7 +325,7 @@ impl Hub {
             Start::After(revision) => self.begin_after(name, revision, state, now),
             Start::State => self.begin_state(name, Revision(0), state, now),
             Start::Page(revision, after) => match self.views.at(revision, now) {
-                Some(view) => self.send_page(name, &view, &after, now),
+                Some(view) => self.send_page(name, &view, &after, state, now),
                 // The local state is older than what another node has already reported to the
                 // client.
                 None if revision > self.history.head() => self.refuse_unbegun(name),
@@ -347,21 +347,10 @@ impl Hub {
         if revision < self.history.floor() {
             return self.begin_state(name, revision, state, now);
         }
-        let (mut found, mut bytes, mut position) = (Vec::new(), 0, head);
-        for event in self.history.after(revision) {
-            if !event.what.key().is_some_and(|key| watch.target.matches(key)) {
-                continue;
-            }
-            if bytes > self.sizes.replay
-                && let Some(last) = found.last().map(|last: &Change| last.revision)
-                && last < event.revision
-            {
-                position = last;
-                break;
-            }
-            bytes += cost(event);
-            found.push(event.clone());
-        }
+        let (found, position) = match replay(&self.history, &watch.target, revision, self.sizes) {
+            Replay::Events(found, position) => (found, position),
+            Replay::TooLarge(step) => return self.begin_state(name, step, state, now),
+        };
         if !send_events(self.shard, self.sizes, &watch.to, (&found, position)) {
             return self.drop_unbegun(name, WatchEndReason::TooSlow);
         }
@@ -410,12 +399,19 @@ impl Hub {
         self.sent_page(name, page, state, now);
     }
 
-    fn send_page(&mut self, name: WatchName, view: &State, after: &[u8], now: MonoTime) {
+    fn send_page(
+        &mut self,
+        name: WatchName,
+        view: &State,
+        after: &[u8],
+        state: &State,
+        now: MonoTime,
+    ) {
         let watch = self.watches.get_mut(&name).expect("the caller looked it up");
         let (keys, more) = page(view, &watch.target, after, self.sizes);
         let revision = view.revision();
         let page = WatchState { shard: self.shard, revision, first: false, keys, more };
-        self.sent_page(name, page, view, now);
+        self.sent_page(name, page, state, now);
     }
 
     /// Sends a page of the state. After the last page, the later events follow; before that, the
@@ -433,6 +429,34 @@ impl Hub {
         }
         self.begin_after(name, revision, state, now);
     }
+}
+
+/// What follows a position in the history.
+enum Replay {
+    /// The events of whole revisions, and the position after them.
+    Events(Vec<Change>, Revision),
+    /// A revision whose events exceed `Sizes::step`.
+    TooLarge(Revision),
+}
+
+/// Returns as many of a target's past events as one answer takes.
+fn replay(history: &History, target: &Target, after: Revision, sizes: Sizes) -> Replay {
+    let is_watched = |event: &&Change| event.what.key().is_some_and(|key| target.matches(key));
+    let (mut found, mut bytes, mut len) = (Vec::<Change>::new(), 0, 0);
+    for event in history.after(after).filter(is_watched) {
+        len += wire_len(event);
+        let begins_step = found.last().is_some_and(|last| last.revision < event.revision);
+        if len > sizes.step() || (begins_step && bytes > sizes.replay) {
+            found.truncate(found.partition_point(|earlier| earlier.revision < event.revision));
+            return match found.last().map(|last| last.revision) {
+                Some(position) => Replay::Events(found, position),
+                None => Replay::TooLarge(event.revision),
+            };
+        }
+        bytes += cost(event);
+        found.push(event.clone());
+    }
+    Replay::Events(found, history.head())
 }
 
 /// Returns the page of the watched keys that follows `after`, and whether there are more keys.

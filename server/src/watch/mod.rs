@@ -9,6 +9,8 @@
 //! - A watch gets its events in ascending order of revision, each once. No reported position lies
 //!   between two events of the same revision.
 //! - A watch gets every matching event after its position, or ends, or gets a state instead.
+//! - A client that asks again on an idle connection always advances: a step that is too large for a
+//!   connection is replaced by a state that includes the step.
 //! - A reported position (`WatchEvents::revision`) covers only events that were sent with it or
 //!   before it.
 //! - The cost of an event depends on the number of watches that match it, not on the number of

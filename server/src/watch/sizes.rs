@@ -1,7 +1,9 @@
 //! How much is kept for watches, and how much is sent at once. A server always uses `Sizes::of`;
 //! tests use smaller sizes, so that they reach every one of these limits.
 
-use leasehold_protocol::limits::{HISTORY_BYTES, HISTORY_SHARE_MIN, PAGE_LEN_MAX};
+use leasehold_protocol::limits::{
+    HISTORY_BYTES, HISTORY_SHARE_MIN, PAGE_LEN_MAX, WATCH_OUTPUT_MAX,
+};
 
 /// See the module. All fields but `page` are approximate numbers of bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,9 +30,21 @@ impl Sizes {
             history: (HISTORY_BYTES / shards_total.max(1) as usize).max(HISTORY_SHARE_MIN),
             frame: 128 * 1024,
             replay: 1024 * 1024,
-            pending: 2 * 1024 * 1024,
+            pending: WATCH_OUTPUT_MAX / 2,
             page: PAGE_LEN_MAX as usize,
             views: usize::MAX,
         }
+    }
+
+    /// Lowers the sizes for a core whose connections may buffer only so many bytes together.
+    #[must_use]
+    pub fn within(self, buffers: usize) -> Self {
+        Self { pending: self.pending.min(buffers / 8), ..self }
+    }
+
+    /// Returns the most bytes that the events of one revision may take on the wire. A watch gets a
+    /// state instead of a larger step.
+    pub(super) const fn step(&self) -> usize {
+        2 * self.pending
     }
 }

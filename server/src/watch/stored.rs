@@ -7,8 +7,10 @@ use leasehold_protocol::watch::WatchEvent;
 
 /// Memory that an event takes at most besides the bytes it carries, with the allocator's share.
 pub(super) const FIXED_COST: usize = size_of::<Change>() + size_of::<EventKind>() + 32;
+/// Length of an encoded `WatchEvent` besides the bytes it carries.
+const FIXED_WIRE_LEN: usize = 98;
 
-/// Returns the most memory that the event takes, which is also roughly its size on the wire.
+/// Returns the most memory that the event takes.
 #[inline]
 pub(super) fn cost(event: &Change) -> usize {
     let carried = match event.other() {
@@ -23,6 +25,11 @@ pub(super) fn cost(event: &Change) -> usize {
     let len = |bytes: Option<&[u8]>| bytes.map_or(0, <[u8]>::len);
     let shared = len(event.what.key()) + len(event.label.as_deref()) + len(event.value.as_deref());
     FIXED_COST + carried + shared
+}
+
+/// Returns about how many bytes the event takes in a frame.
+pub(super) fn wire_len(event: &Change) -> usize {
+    cost(event) - FIXED_COST + FIXED_WIRE_LEN
 }
 
 /// Converts the event to the form that clients get.

@@ -405,6 +405,34 @@ fn an_answer_ends_between_revisions_only() {
 }
 
 #[test]
+fn a_step_that_is_too_large_is_replaced_by_a_state_that_includes_it() {
+    let mut rig = Rig::with(Sizes { page: 1, ..Sizes::of(1).within(8_000) });
+    for keys in [0..2, 2..30] {
+        rig.session();
+        let acquires: Vec<_> = keys.map(|at| rig.acquire(&format!("k/{at}"))).collect();
+        rig.apply(&acquires);
+    }
+    // Freezes the state before the step.
+    rig.open(1, &prefix(""), Start::State);
+    rig.told();
+    let before = rig.state.revision().0;
+    rig.apply(&[Command::Close { lease: rig.lease, secret: SECRET }]);
+    let step = before + 1;
+    let mut answer = |target: Target, start| {
+        rig.open(2, &target, start);
+        rig.told().join(", ").replace("2: ", "")
+    };
+    let state = format!("state {step} k/0 true, Continue");
+    let last_page = answer(prefix(""), Start::Page(Revision(before), b"k/8".to_vec()));
+    assert_eq!(last_page, format!("state {before} k/9 false, {state}"));
+    let earlier = answer(prefix(""), Start::After(Revision(before - 1)));
+    assert_eq!(earlier, format!("[{before}] {before}, Continue"));
+    assert_eq!(answer(prefix(""), Start::After(Revision(before))), state);
+    let one_key = answer(key("k/9"), Start::After(Revision(before)));
+    assert_eq!(one_key, format!("[{step} {step}] {step}"), "only watched events count");
+}
+
+#[test]
 fn doubt_is_told_to_everybody_once_and_positions_to_the_idle() {
     let mut rig = Rig::new(HISTORY);
     rig.hub.set_quorum(true);
