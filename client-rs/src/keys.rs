@@ -1,5 +1,6 @@
 //! Reading keys: who holds them, and who waits.
 
+use std::collections::BTreeMap;
 use std::future::IntoFuture;
 use std::time::Duration;
 
@@ -15,6 +16,7 @@ pub use leasehold_protocol::event::EndReason;
 pub use leasehold_protocol::reply::{Delay, Holder, KeyInfo, LastEnd, Waiter, YieldRequest};
 
 use crate::client::Client;
+use crate::core::watch::info_bytes;
 use crate::error::{Error, unexpected_reply};
 
 /// Keys in a listing unless another limit is set.
@@ -72,7 +74,14 @@ impl Client {
     /// Lists the keys with a prefix that are held or waited for, in byte order. Await the result.
     pub fn list(&self, prefix: impl Into<Vec<u8>>) -> ListKeys {
         let (client, prefix, after) = (self.clone(), prefix.into(), Vec::new());
-        ListKeys { client, prefix, after, limit: LIMIT, freshness: Freshness::Linearizable }
+        ListKeys {
+            client,
+            prefix,
+            after,
+            limit: LIMIT,
+            max_bytes: usize::MAX,
+            freshness: Freshness::Linearizable,
+        }
     }
 }
 
@@ -126,6 +135,7 @@ pub struct ListKeys {
     prefix: Vec<u8>,
     after: Vec<u8>,
     limit: usize,
+    max_bytes: usize,
     freshness: Freshness,
 }
 
@@ -142,6 +152,13 @@ impl ListKeys {
         self
     }
 
+    /// Lists only as many keys as fit into about this much memory, and at least one. A key with many
+    /// holders and large values takes up to 1.3 MiB. By default only `limit` applies.
+    pub const fn max_bytes(mut self, bytes: usize) -> Self {
+        self.max_bytes = bytes;
+        self
+    }
+
     /// Reads the state of the contacted node, which may be stale: see `KeyState::age`.
     pub const fn stale(mut self) -> Self {
         self.freshness = Freshness::Stale;
@@ -150,34 +167,60 @@ impl ListKeys {
 
     async fn run(self) -> Result<KeyPage, Error> {
         check_page(&self.prefix, &self.after)?;
-        let (mut keys, mut more) = (Vec::new(), false);
+        let (mut lowest, mut more) = (LowestKeys::default(), false);
         for shard in (0..self.client.shards()).map(ShardId) {
-            let (found, more_in_shard) = self.shard(shard).await?;
-            keys.extend(found);
-            more |= more_in_shard;
+            more |= self.shard(shard, &mut lowest).await?;
         }
-        keys.sort_by(|a, b| a.info.key.cmp(&b.info.key));
-        more |= keys.len() > self.limit;
-        keys.truncate(self.limit);
-        Ok(KeyPage { keys, more })
+        more |= lowest.cutoff.is_some();
+        Ok(KeyPage { keys: lowest.keys.into_values().collect(), more })
     }
 
-    /// The first keys of a shard, and whether it has more.
-    async fn shard(&self, shard: ShardId) -> Result<(Vec<KeyState>, bool), Error> {
-        let (mut keys, mut after) = (Vec::new(), self.after.clone());
-        while keys.len() < self.limit {
-            let limit = (self.limit - keys.len()).min(PAGE_LEN_MAX as usize) as u32;
+    /// Reads a shard until its further keys cannot be in the listing. Returns whether it has more.
+    async fn shard(&self, shard: ShardId, lowest: &mut LowestKeys) -> Result<bool, Error> {
+        let (mut count, mut after) = (0, self.after.clone());
+        while count < self.limit && lowest.admits(&after) {
+            let limit = (self.limit - count).min(PAGE_LEN_MAX as usize) as u32;
             let (prefix, freshness) = (self.prefix.clone(), self.freshness);
             let request = ListRequest { shard, prefix, after, limit, freshness, timeout_ms: 0 };
             let page = read(&self.client, shard, Request::List(request)).await?;
-            let more = page.more;
-            keys.extend(states(page));
-            match keys.last() {
-                Some(last) if more => after = last.info.key.clone().into_bytes(),
-                _ => return Ok((keys, false)),
+            let next = page.keys.last().filter(|_| page.more).map(|last| last.key.clone());
+            count += page.keys.len();
+            for state in states(page) {
+                lowest.insert(state, self.limit, self.max_bytes);
             }
+            let Some(next) = next else { return Ok(false) };
+            after = next.into_bytes();
         }
-        Ok((keys, true))
+        Ok(true)
+    }
+}
+
+/// The lowest of the keys that were read so far, as many as fit into a listing.
+#[derive(Default)]
+struct LowestKeys {
+    keys: BTreeMap<String, KeyState>,
+    bytes: usize,
+    /// The lowest key that did not fit. A higher key would leave a hole, however small it is.
+    cutoff: Option<String>,
+}
+
+impl LowestKeys {
+    fn admits(&self, key: &[u8]) -> bool {
+        self.cutoff.as_ref().is_none_or(|cutoff| key < cutoff.as_bytes())
+    }
+
+    fn insert(&mut self, state: KeyState, limit: usize, max_bytes: usize) {
+        if !self.admits(state.info.key.as_bytes()) {
+            return;
+        }
+        self.bytes += info_bytes(&state.info);
+        self.keys.insert(state.info.key.clone(), state);
+        while (self.keys.len() > limit || (self.keys.len() > 1 && self.bytes > max_bytes))
+            && let Some((key, highest)) = self.keys.pop_last()
+        {
+            self.bytes -= info_bytes(&highest.info);
+            self.cutoff = Some(key);
+        }
     }
 }
 

@@ -1,9 +1,17 @@
 //! Listings for `ls` and `top`. Without a prefix, they show what the client may read.
 
 use std::collections::BTreeMap;
+use std::io::{ErrorKind, Write as _, stdout};
 
 use leasehold::keys::KeyState;
 use leasehold::{Client, Error};
+use leasehold_input::show::printable;
+
+use super::exit::CliError;
+use super::{json, say};
+
+/// Memory for one page of the keys with a prefix.
+const PAGE_BYTES_MAX: usize = 4 << 20;
 
 /// The keys that a listing covers.
 pub(super) struct Scope {
@@ -28,7 +36,8 @@ impl Scope {
         Self { prefixes, keys }
     }
 
-    /// Returns the first keys above `after`, and whether more follow.
+    /// Returns the first keys above `after`, and whether more follow. Of large keys it returns
+    /// fewer than `limit`.
     pub(super) async fn page(
         &self,
         client: &Client,
@@ -36,7 +45,9 @@ impl Scope {
         limit: usize,
         stale: bool,
     ) -> Result<(Vec<KeyState>, bool), Error> {
-        let (mut found, mut more) = (BTreeMap::new(), false);
+        let mut found = BTreeMap::new();
+        // The lowest key after which a prefix has unread keys.
+        let mut end: Option<String> = None;
         let is_single = self.prefixes.len() == 1 && self.keys.is_empty();
         for prefix in &self.prefixes {
             let after = match after {
@@ -44,9 +55,11 @@ impl Scope {
                 _ if after < prefix.as_str() => "",
                 _ => continue,
             };
-            let list = client.list(prefix.as_str()).after(after).limit(limit);
+            let list =
+                client.list(prefix.as_str()).after(after).limit(limit).max_bytes(PAGE_BYTES_MAX);
             let page = if stale { list.stale() } else { list }.await?;
-            more |= page.more;
+            let last = page.keys.last().filter(|_| page.more).map(|read| read.info.key.clone());
+            end = end.into_iter().chain(last).min();
             found.extend(page.keys.into_iter().map(|read| (read.info.key.clone(), read)));
         }
         for key in self.keys.iter().filter(|key| key.as_str() > after) {
@@ -56,7 +69,43 @@ impl Scope {
                 found.insert(key.clone(), read);
             }
         }
-        more |= found.len() > limit;
+        found.retain(|key, _| end.as_ref().is_none_or(|end| key <= end));
+        let more = end.is_some() || found.len() > limit;
         Ok((found.into_values().take(limit).collect(), more))
+    }
+}
+
+/// Drops what a table does not show of a key.
+pub(super) fn summary(mut read: KeyState) -> KeyState {
+    let info = &mut read.info;
+    info.holders.truncate(1);
+    info.holders.shrink_to_fit();
+    (info.waiters, info.delays) = (Vec::new(), Vec::new());
+    if let Some(first) = info.holders.first_mut() {
+        first.value = Vec::new();
+    }
+    read
+}
+
+/// Prints a JSON array on one line, key by key.
+#[derive(Default)]
+pub(super) struct JsonArray {
+    has_begun: bool,
+}
+
+impl JsonArray {
+    pub(super) fn print(&mut self, keys: &[KeyState]) -> Result<(), CliError> {
+        let written = keys.iter().try_for_each(|read| {
+            let separator = if std::mem::replace(&mut self.has_begun, true) { ',' } else { '[' };
+            write!(stdout(), "{separator}{}", printable(&json::key(read).to_string()))
+        });
+        match written {
+            Err(error) if error.kind() != ErrorKind::BrokenPipe => Err(CliError::Io(error)),
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) fn end(self) -> Result<(), CliError> {
+        say(if self.has_begun { "]" } else { "[]" })
     }
 }

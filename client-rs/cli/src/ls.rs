@@ -7,11 +7,11 @@ use leasehold::keys::{Holder, KeyState};
 
 use super::exit::CliError;
 use super::get::age;
-use super::listing::Scope;
+use super::listing::{JsonArray, Scope, summary};
 use super::options::Options;
 use super::output::Table;
 use super::times::lasted;
-use super::{hint, json, say};
+use super::{hint, say};
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Args {
@@ -32,14 +32,25 @@ pub(super) struct Args {
 pub(super) async fn run(options: &Options, args: Args) -> Result<ExitCode, CliError> {
     let client = options.connect().await?;
     let scope = Scope::of(&client, &args.prefix).await;
-    let (keys, more) = scope.page(&client, &args.after, args.limit as usize, args.stale).await?;
-    if options.json {
-        say(&keys.iter().map(json::key).collect::<serde_json::Value>().to_string())?;
-    } else {
-        show(&keys)?;
-    }
-    if let (true, Some(last)) = (more, keys.last()) {
-        hint(&format!("more keys follow: --after {}", last.info.key));
+    let (mut after, mut remaining) = (args.after, args.limit as usize);
+    let (mut array, mut rows) = (JsonArray::default(), Vec::new());
+    let more = loop {
+        let (keys, more) = scope.page(&client, &after, remaining, args.stale).await?;
+        let Some(last) = keys.last() else { break false };
+        after.clone_from(&last.info.key);
+        remaining -= keys.len();
+        if options.json {
+            array.print(&keys)?;
+        } else {
+            rows.extend(keys.into_iter().map(summary));
+        }
+        if !more || remaining == 0 {
+            break more;
+        }
+    };
+    if options.json { array.end() } else { show(&rows) }?;
+    if more {
+        hint(&format!("more keys follow: --after {after}"));
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -5,15 +5,14 @@ use std::time::Duration;
 
 use leasehold::Client;
 use leasehold::keys::KeyState;
-use serde_json::Value;
 
 use super::exit::CliError;
 use super::get::age;
-use super::listing::Scope;
+use super::listing::{JsonArray, Scope, summary};
 use super::ls::table;
 use super::options::{Options, time};
 use super::output::{Screen, Table};
-use super::{json, say};
+use super::say;
 
 /// Number of keys per request.
 const PAGE_LEN: usize = 1000;
@@ -36,9 +35,11 @@ pub(super) struct Args {
 
 pub(super) async fn run(options: &Options, args: Args) -> Result<ExitCode, CliError> {
     let client = options.connect().await?;
-    let mut seen = look(&client, &args).await?;
+    let mut seen = look(&client, &args, options.json).await?;
     if options.json {
-        say(&seen.longest.iter().map(json::key).collect::<Value>().to_string())?;
+        let mut array = JsonArray::default();
+        array.print(&seen.longest)?;
+        array.end()?;
         return Ok(ExitCode::SUCCESS);
     }
     let Some(screen) = Screen::new().filter(|_| !args.once) else {
@@ -49,7 +50,7 @@ pub(super) async fn run(options: &Options, args: Args) -> Result<ExitCode, CliEr
     loop {
         screen.show(&seen.summary, seen.table().as_ref())?;
         tokio::time::sleep(args.every).await;
-        match look(&client, &args).await {
+        match look(&client, &args, false).await {
             Ok(now) => seen = now,
             // What was seen last stays.
             Err(error) => seen.summary = error.to_string(),
@@ -71,7 +72,7 @@ impl Seen {
 }
 
 /// Reads the state of one node. That costs the leader nothing, and works without a majority.
-async fn look(client: &Client, args: &Args) -> Result<Seen, CliError> {
+async fn look(client: &Client, args: &Args, in_full: bool) -> Result<Seen, CliError> {
     let (mut held, mut waiting, mut staleness) = (0, 0, String::new());
     let mut longest = Vec::new();
     let mut after = String::new();
@@ -83,7 +84,8 @@ async fn look(client: &Client, args: &Args) -> Result<Seen, CliError> {
         staleness = age(last);
         held += keys.iter().filter(|key| key.info.holders_total > 0).count();
         waiting += keys.iter().map(|key| key.info.waiters_total as usize).sum::<usize>();
-        longest.extend(keys.into_iter().filter(|key| key.info.waiters_total > 0));
+        let contended = keys.into_iter().filter(|key| key.info.waiters_total > 0);
+        longest.extend(contended.map(|key| if in_full { key } else { summary(key) }));
         longest.sort_by_key(|key| std::cmp::Reverse(key.info.waiters_total));
         longest.truncate(args.limit as usize);
         if !more {

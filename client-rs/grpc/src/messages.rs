@@ -9,12 +9,15 @@ use leasehold::lock::{Detached, Mode};
 use leasehold::watch::{Cursor, EventKind, WatchEvent, WatchItem};
 use leasehold_grpc::event::{Kind as EventName, Reason};
 use leasehold_grpc::{self as v1, AcquireRequest, CampaignRequest, ObserveResponse, WatchResponse};
+use prost::Message as _;
 use tonic::Status;
 
 use crate::caller::{Granted, Kind, Want};
 use crate::status::refusal;
 
 const DEFAULT_TTL: Duration = Duration::from_secs(15);
+/// gRPC clients refuse messages above 4 MiB by default. The remainder is for the cursor.
+const EVENTS_BYTES_MAX: usize = (4 << 20) - 2048;
 
 type Time = Option<prost_types::Duration>;
 
@@ -102,20 +105,40 @@ const fn mode(mode: Mode) -> v1::Mode {
     }
 }
 
-pub(crate) fn watched(item: WatchItem, cursor: Option<Cursor>, no_quorum: bool) -> WatchResponse {
-    let cursor = cursor.map(|cursor| cursor.to_string()).unwrap_or_default();
-    let progress = WatchResponse { cursor, no_quorum, ..WatchResponse::default() };
+/// Returns the messages for an item: one, unless its events do not fit.
+pub(crate) fn watched(
+    item: WatchItem,
+    cursor: Option<Cursor>,
+    no_quorum: bool,
+) -> Vec<WatchResponse> {
+    let mut parts = Vec::new();
+    let mut message = WatchResponse { no_quorum, ..WatchResponse::default() };
     match item {
         WatchItem::Change { shard, events, .. } => {
-            let events = events.into_iter().map(event).collect();
-            WatchResponse { shard: shard.0, events, ..progress }
+            message.shard = shard.0;
+            let mut bytes = 0;
+            for event in events.into_iter().map(event) {
+                // A tag and a length precede each event.
+                let len = 3 + event.encoded_len();
+                if bytes + len > EVENTS_BYTES_MAX {
+                    let events = std::mem::take(&mut message.events);
+                    parts.push(WatchResponse { events, more: true, ..message.clone() });
+                    bytes = 0;
+                }
+                bytes += len;
+                message.events.push(event);
+            }
         }
         WatchItem::State { shard, keys, first, last, .. } => {
-            let state = Some(v1::State { keys: keys.into_iter().map(key).collect(), first, last });
-            WatchResponse { shard: shard.0, state, ..progress }
+            message.shard = shard.0;
+            message.state =
+                Some(v1::State { keys: keys.into_iter().map(key).collect(), first, last });
         }
-        _ => progress,
+        _ => {}
     }
+    message.cursor = cursor.map(|cursor| cursor.to_string()).unwrap_or_default();
+    parts.push(message);
+    parts
 }
 
 fn event(event: WatchEvent) -> v1::Event {

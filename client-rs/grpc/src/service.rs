@@ -2,7 +2,7 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use hyper::Response;
 use hyper::body::Incoming;
@@ -84,7 +84,9 @@ pub(crate) async fn call(
 async fn list(client: &Client, request: ListRequest) -> Result<ListResponse, Error> {
     let ListRequest { prefix, after, limit } = request;
     let limit = if limit == 0 { LIST_KEYS_DEFAULT } else { limit.min(LIST_KEYS_MAX) };
-    let page = client.list(prefix).after(after).limit(limit as usize).await?;
+    let page =
+        client.list(prefix).after(after).limit(limit as usize).max_bytes(LIST_BYTES_MAX).await?;
+    // Slots take more bytes in a message than in memory.
     let (found, mut bytes) = (page.keys.len(), 0);
     let keys = page.keys.into_iter().map(|state| messages::key(state.info));
     let fitting = keys.take_while(|key| {
@@ -106,24 +108,33 @@ fn watch(client: &Client, request: WatchRequest) -> Result<Watched, Error> {
         "" => WatchFrom::Now,
         cursor => WatchFrom::Cursor(cursor.parse()?),
     };
-    Ok(Watched { watch: client.watch(target, from)?, no_quorum: false })
+    Ok(Watched {
+        watch: client.watch(target, from)?,
+        no_quorum: false,
+        parts: Vec::new().into_iter(),
+    })
 }
 
 /// The items of a watch, each with the position after it.
 struct Watched {
     watch: Watch,
     no_quorum: bool,
+    /// The remaining messages of the last item.
+    parts: std::vec::IntoIter<WatchResponse>,
 }
 
 impl Stream for Watched {
     type Item = Result<WatchResponse, Error>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        Pin::new(&mut self.watch).poll_next(context).map_ok(|item| {
+        if self.parts.len() == 0
+            && let Some(item) = ready!(Pin::new(&mut self.watch).poll_next(context)?)
+        {
             if let WatchItem::NoQuorum | WatchItem::Quorum = item {
                 self.no_quorum = item == WatchItem::NoQuorum;
             }
-            messages::watched(item, self.watch.cursor(), self.no_quorum)
-        })
+            self.parts = messages::watched(item, self.watch.cursor(), self.no_quorum).into_iter();
+        }
+        Poll::Ready(self.parts.next().map(Ok))
     }
 }
