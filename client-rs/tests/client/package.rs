@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::process::Command;
 
+use leasehold_harness::command::Run as _;
 use serde_json::Value;
 
 const ROOT: &str = include_str!("../../src/lib.rs");
@@ -54,9 +55,7 @@ fn cargo(arguments: &[&str]) -> String {
         .args(arguments)
         .args(["--locked", "--offline"])
         .args(["--manifest-path", concat!(env!("CARGO_MANIFEST_DIR"), "/Cargo.toml")])
-        .output()
-        .expect("cargo runs");
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        .succeeds();
     String::from_utf8(output.stdout).expect("UTF-8")
 }
 

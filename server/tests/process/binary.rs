@@ -6,12 +6,13 @@ use std::hint::spin_loop;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::path::Path;
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{available_parallelism, scope, sleep, yield_now};
 use std::time::Duration;
 
 use leasehold_harness::clock::Deadline;
+use leasehold_harness::command::{Printed as _, Run as _};
 use leasehold_harness::ports;
 use leasehold_server::exit::Exit;
 use rustix::fs::{FlockOperation, flock};
@@ -47,14 +48,10 @@ fn leaseholdd(args: &[&str]) -> Command {
     command
 }
 
-fn run(args: &[&str]) -> Output {
-    leaseholdd(args).output().unwrap()
-}
-
 /// Asserts an exit code and that standard error has every part.
 fn refused(args: &[&str], exit: Exit, parts: &[&str]) {
-    let output = run(args);
-    let text = String::from_utf8_lossy(&output.stderr);
+    let output = leaseholdd(args).run();
+    let text = output.stderr();
     assert_eq!(output.status.code(), Some(exit.code().into()), "{args:?}: {text}");
     for part in parts {
         assert!(text.contains(part), "{args:?} does not say {part}: {text}");
@@ -127,7 +124,7 @@ fn a_wrong_configuration_exits_with_2_and_names_everything() {
     refused(&["start", "--config", file], Exit::Usage, &["shrads: no such key", file]);
     refused(&["check-config", "--config", file], Exit::Usage, &["shrads: no such key"]);
     fs::write(file, "node-id = 1\ndata-dir = \"d\"\n").unwrap();
-    assert_eq!(run(&["check-config", "--config", file]).status.code(), Some(0));
+    assert_eq!(leaseholdd(&["check-config", "--config", file]).run().status.code(), Some(0));
 }
 
 #[test]
@@ -178,7 +175,7 @@ fn the_reason_of_the_end_has_the_format_of_the_log() {
     let mut flags = flags(dir.path());
     stop(start(&flags));
     flags.extend(["--cluster=other".to_owned(), "--log-format=json".to_owned()]);
-    let text = String::from_utf8(run(&refs(&flags)).stderr).unwrap();
+    let text = leaseholdd(&refs(&flags)).run().stderr();
     let mut lines = text.lines().map(|line| serde_json::from_str(line).expect(line));
     let last: serde_json::Value = lines.next_back().expect("a line");
     assert_eq!(last["level"], "ERROR", "{last}");

@@ -11,6 +11,7 @@ use std::rc::Rc;
 
 use crate::wal_support;
 use crate::wal_support::{A, IDENTITY, payload};
+use leasehold_harness::command::{Printed as _, Run as _};
 use leasehold_harness::skip;
 use leasehold_server::disk::linux::LinuxDisk;
 use leasehold_server::disk::sigbus;
@@ -326,9 +327,8 @@ fn run_role(test: &str, dir: &Path) -> (Option<i32>, String) {
     } else {
         Command::new(&this)
     };
-    let output = command.args(args).env(ROLE, dir).output().unwrap();
-    let text = [output.stdout, output.stderr].concat();
-    let text = String::from_utf8_lossy(&text).into_owned();
+    let output = command.args(args).env(ROLE, dir).run();
+    let text = output.text();
     assert!(text.contains("running 1 test"), "there is no test {test}: {text}");
     (output.status.code(), text)
 }

@@ -17,6 +17,7 @@ use leasehold::{Client, Config, HoldState};
 use leasehold_harness::bare::until;
 use leasehold_harness::clock::Deadline;
 use leasehold_harness::cluster::{Cluster, PATIENCE, Spec, token_hash};
+use leasehold_harness::command::{Printed as _, Run as _};
 use leasehold_harness::keys::{CLIENT, Keys};
 use leasehold_harness::process::{self, POLL, binary};
 use leasehold_harness::wire::{Wire, refusal};
@@ -71,21 +72,20 @@ fn command(cluster: &Cluster, name: &str) -> Command {
 }
 
 fn run(cluster: &Cluster, name: &str, args: &[&str]) -> Output {
-    command(cluster, name).args(args).output().expect("it runs")
+    command(cluster, name).args(args).run()
 }
 
 /// The object that a command prints.
 fn printed(output: &Output) -> Value {
     assert!(output.status.success(), "{output:?}");
-    serde_json::from_slice(&output.stdout).expect("JSON")
+    output.json()
 }
 
 /// The text of a refusal for want of permission.
 fn denied(output: &Output) -> String {
     assert!(!output.status.success(), "{output:?}");
     // `lock` leaves standard output to its command.
-    let printed = [&output.stdout[..], &output.stderr].concat();
-    let text = String::from_utf8_lossy(&printed).into_owned();
+    let text = output.text();
     assert!(text.contains("permission_denied"), "{output:?}");
     text
 }
@@ -359,9 +359,7 @@ fn a_certificate_is_an_identity() {
     let (name, keys_of_nodes) = ("prod".to_owned(), Some(keys.clone()));
     let spec = Spec { name, permissions, keys: keys_of_nodes, ..Spec::default() };
     let cluster = Cluster::start(spec).expect("a cluster");
-    let run = |name: &str, args: &[&str]| {
-        with_certificate(&cluster, &keys, name).args(args).output().expect("it runs")
-    };
+    let run = |name: &str, args: &[&str]| with_certificate(&cluster, &keys, name).args(args).run();
 
     let me = printed(&run("billing", &["whoami"]));
     assert_eq!((&me["identity"], &me["lock"][0]), (&"billing".into(), &"billing/*".into()), "{me}");
@@ -376,8 +374,8 @@ fn a_certificate_is_an_identity() {
     assert!(text.contains("billing may not lock"), "{text}");
 
     let refused = |mut command: Command, why: &str| {
-        let output = command.arg("whoami").output().expect("it runs");
-        let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        let output = command.arg("whoami").run();
+        let text = output.text();
         assert!(!output.status.success() && text.contains(why), "{text}");
     };
     refused(

@@ -7,6 +7,7 @@ mod shell;
 use std::path::Path;
 use std::process::Command;
 
+use leasehold_harness::command::Run as _;
 use leasehold_harness::documents::{self, Block, Document, TESTED_ELSEWHERE};
 use leasehold_harness::process::tool;
 
@@ -103,7 +104,7 @@ fn every_result_of_the_benchmarks_names_a_command_that_exists() {
     assert!(commands.contains(&"compare"), "{commands:?}");
     let exists = |command: &str| {
         let mut bench = Command::new(tool("bench").expect("it is built"));
-        bench.args(command.split(' ')).arg("--help").output().expect("it runs").status.success()
+        bench.args(command.split(' ')).arg("--help").run().status.success()
     };
     assert!(!exists("compare --cases none"));
     for command in commands {

@@ -11,6 +11,7 @@ use std::process::{Command, Stdio};
 
 use leasehold_harness::bare::until;
 use leasehold_harness::cluster::{Cluster, Spec, token_hash};
+use leasehold_harness::command::{Printed as _, Run as _};
 use leasehold_harness::keys::Keys;
 use leasehold_harness::pipe::Pipe;
 use leasehold_harness::process::{self, binary};
@@ -21,10 +22,7 @@ const TOKEN: &str = "an access token of more than 32 bytes";
 /// Runs a command, which must end with `code`. Returns all that it printed.
 #[track_caller]
 fn exits(code: i32, command: &mut Command) -> String {
-    let output = command.stdin(Stdio::null()).output().unwrap();
-    let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-    assert_eq!(output.status.code(), Some(code), "{command:?}: {said:.2000}");
-    said
+    command.stdin(Stdio::null()).exits(code).text()
 }
 
 #[track_caller]
@@ -80,8 +78,8 @@ fn a_file_past_the_limit_is_refused_within_a_gigabyte_of_address_space() {
     }
     let mut command = Command::new(binary("leaseholdd").unwrap());
     command.args(["cert", "show", "/dev/stdin"]).stdin(Stdio::piped());
-    let drained = command.output().unwrap();
-    assert_has(&String::from_utf8_lossy(&drained.stderr), "the pipe is empty");
+    let drained = command.run();
+    assert_has(&drained.stderr(), "the pipe is empty");
 }
 
 #[test]
@@ -145,7 +143,7 @@ fn hidden_characters_reach_no_terminal_and_no_log() {
     }
     let requests = cluster.path().join("requests");
     fs::write(&requests, json!({ "id": 1, "op": "ls" }).to_string()).unwrap();
-    let replies = command(&["pipe"]).stdin(fs::File::open(requests).unwrap()).output().unwrap();
+    let replies = command(&["pipe"]).stdin(fs::File::open(requests).unwrap()).run();
     assert_escaped(&String::from_utf8(replies.stdout).unwrap());
 
     exits(0, &mut command(&["force-release", odd, "--reason", odd, "--now"]));

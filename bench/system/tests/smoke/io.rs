@@ -2,15 +2,15 @@
 
 use leasehold_harness::bare::{self, LIMIT, until};
 use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
+use leasehold_harness::command::Printed as _;
 use leasehold_harness::deny::deny_io_uring;
 use leasehold_harness::process;
 use serde_json::Value;
 
 /// Returns what a node uses, after checking that its status, its metric and its log agree.
 fn io_of(cluster: &Cluster, id: u64) -> String {
-    let mut status = cluster.command_line().expect("built");
-    let status = status.args(["status", "--json"]).output().expect("it runs");
-    let status: Value = serde_json::from_slice(&status.stdout).expect("JSON");
+    let status = cluster.cli(&["status", "--json"]);
+    let status: Value = status.json();
     let node = &status["nodes"][id as usize - 1];
     assert_eq!(node["version"], env!("CARGO_PKG_VERSION"), "{status}");
     let io = node["io"].as_str().expect("a name").to_owned();

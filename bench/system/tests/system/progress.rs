@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use leasehold_harness::bare::{calm, until};
 use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
+use leasehold_harness::command::Run as _;
 use leasehold_harness::process;
 use leasehold_harness::states::State;
 
@@ -14,7 +15,7 @@ use crate::monitoring::scrapes::{Scrapes, has_promtool};
 
 fn leasehold(cluster: &Cluster, line: &str) -> bool {
     let mut command = cluster.command_line().expect("the command");
-    command.args(line.split(' ')).output().expect("it runs").status.success()
+    command.args(line.split(' ')).run().status.success()
 }
 
 /// Returns a cluster, its leader and the two followers. These have connections for heartbeats to all

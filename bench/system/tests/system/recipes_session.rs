@@ -17,6 +17,7 @@ use leasehold_harness::contention::{Contention, Plan};
 use leasehold_harness::judge::judge;
 use leasehold_harness::process;
 use leasehold_harness::proxy::{Proxy, Rules, Way};
+use leasehold_harness::runtime::eventually;
 use leasehold_harness::wire::{Wire, refusal};
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{RequestId, Token};
@@ -26,15 +27,6 @@ use leasehold_protocol::reply::Reply;
 
 use leasehold_harness::bare;
 use leasehold_harness::runtime;
-
-/// Waits until `fits` returns true, without blocking the runtime's tasks.
-async fn eventually(what: &str, mut fits: impl FnMut() -> bool) {
-    let deadline = Deadline::after(PATIENCE);
-    while !fits() {
-        assert!(!deadline.passed(), "within {PATIENCE:?}: {what}");
-        tokio::time::sleep(process::POLL).await;
-    }
-}
 
 /// Returns the resident memory of a node, in KiB.
 fn resident_kib(cluster: &Cluster, id: u64) -> u64 {
@@ -294,7 +286,7 @@ fn clients_without_a_cluster_pause_between_attempts() {
         for id in cluster.ids() {
             cluster.spawn(id).expect("started again");
         }
-        eventually("everybody is back", || {
+        eventually("everybody is back", async || {
             guards.iter().all(|(_, _, guard)| guard.state() == HoldState::Held)
         })
         .await;
@@ -433,7 +425,8 @@ fn a_short_gap_keeps_a_hold_and_a_long_one_loses_it_once() {
         for _ in 0..scaled(1, 5) {
             let leader = cluster.wait_leader(0, PATIENCE).expect("a leader");
             cluster.kill(leader).expect("killed");
-            eventually("another leader", || cluster.leader(0).is_some_and(|id| id != leader)).await;
+            eventually("another leader", async || cluster.leader(0).is_some_and(|id| id != leader))
+                .await;
             guard.renew().await.expect("the new leader knows it");
             assert_eq!(hold.state(), HoldState::Held);
             cluster.revive(leader).expect("ready again");
@@ -537,12 +530,12 @@ fn calls_of_a_lost_session_end_with_it() {
             let sessions = bare::try_sessions(wire, LIMIT).unwrap_or_default();
             sessions.iter().map(|session| session.waits as usize).sum::<usize>()
         };
-        eventually("all calls wait", || waits(&mut wire) == CALLS).await;
+        eventually("all calls wait", async || waits(&mut wire) == CALLS).await;
         // A call that has not yet received `queued` could move to a new lease. The answer to this
         // read arrives after the calls' answers on the same connection.
         client.get("own").await.expect("an answer");
         cluster.links().set_clients(Rules::SILENT);
-        eventually("the session ends", || waits(&mut wire) == 0).await;
+        eventually("the session ends", async || waits(&mut wire) == 0).await;
         cluster.links().set_clients(Rules::default());
 
         let next = client.session(Duration::from_secs(10)).expect("in range");

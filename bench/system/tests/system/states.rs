@@ -5,6 +5,7 @@
 use std::process::Command;
 
 use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
+use leasehold_harness::command::Run as _;
 use leasehold_harness::process;
 
 use leasehold_harness::bare;
@@ -66,8 +67,7 @@ fn a_restored_cluster_says_for_how_long_it_waits() {
     let mut old = Cluster::start(Spec { nodes: 1, ..Spec::default() }).expect("a cluster");
     let backup = old.path().join("backup");
     let mut create = old.command_line().expect("the command");
-    let created = create.args(["backup", "create"]).arg(&backup).output().expect("it runs");
-    assert!(created.status.success(), "{created:?}");
+    create.args(["backup", "create"]).arg(&backup).succeeds();
     old.kill_all().expect("killed");
 
     let spec = Spec { name: "restored".into(), ..Spec::default() };
@@ -75,8 +75,7 @@ fn a_restored_cluster_says_for_how_long_it_waits() {
     let start = new.command(1).expect("a command");
     let mut restore = Command::new(start.get_program());
     restore.args(["restore", "--from"]).arg(&backup).args(start.get_args().skip(1));
-    let restored = restore.output().expect("it runs");
-    assert!(restored.status.success(), "{restored:?}");
+    restore.succeeds();
 
     let state = State::begin(&new, "was restored, and [waits](BACKUP.md#restoring)");
     for id in new.ids() {

@@ -10,6 +10,7 @@ use leasehold::error::ErrorCode;
 use leasehold::{Client, HoldState, Token};
 use leasehold_harness::clock::Deadline;
 use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
+use leasehold_harness::command::{Printed as _, Run as _};
 use leasehold_harness::process;
 use leasehold_harness::runtime;
 use leasehold_protocol::codec::{self, Body};
@@ -73,9 +74,8 @@ fn standing(cluster: &Cluster) -> String {
         .flat_map(|(id, node)| node.shards.into_iter().map(move |s| (id, s.term, s.role)))
         .collect();
     let mut command = cluster.command_line().expect("built");
-    let members = command.args(["member", "list", "--json"]).output().expect("it runs");
-    assert!(members.status.success(), "{members:?}");
-    format!("{leaders:?} {}", String::from_utf8_lossy(&members.stdout))
+    let members = command.args(["member", "list", "--json"]).succeeds();
+    format!("{leaders:?} {}", members.stdout())
 }
 
 /// A lock that an honest client holds during the attack.
@@ -241,9 +241,8 @@ fn operators_commands_need_the_cluster_secret() {
             let mut command = cluster.command_line().expect("built");
             command.env_remove("LEASEHOLD_SECRET_FILE").arg("--json").args(arguments);
             command.envs(secret.map(|path| ("LEASEHOLD_SECRET_FILE", path)));
-            let output = command.stdin(Stdio::null()).output().expect("it runs");
-            let text = String::from_utf8_lossy(&output.stderr).into_owned()
-                + &String::from_utf8_lossy(&output.stdout);
+            let output = command.stdin(Stdio::null()).run();
+            let text = output.stderr() + &output.stdout();
             assert_eq!(output.status.code(), Some(123), "{arguments:?}: {text}");
             assert!(text.contains(code), "{arguments:?}: {text}");
         }
@@ -251,6 +250,5 @@ fn operators_commands_need_the_cluster_secret() {
     assert!(!folder.path().join("backup").exists());
     bystander.was_not_disturbed(&mut cluster);
     let mut command = cluster.command_line().expect("built");
-    let moved = command.arg("transfer-leader").output().expect("it runs");
-    assert!(moved.status.success(), "{moved:?}");
+    command.arg("transfer-leader").succeeds();
 }

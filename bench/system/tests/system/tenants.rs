@@ -12,6 +12,7 @@ use std::time::Duration;
 use leasehold::Config;
 use leasehold::blocking::Client;
 use leasehold_harness::cluster::{Cluster, PATIENCE, Place, Spec, token_hash};
+use leasehold_harness::command::{Printed as _, Run as _};
 use leasehold_harness::documents;
 use leasehold_harness::keys::Keys;
 use leasehold_harness::network::{self, Host};
@@ -134,9 +135,8 @@ impl Site {
         command.env("LEASEHOLD_CA", self.keys.path("ca.pem"));
         command.env("LEASEHOLD_CERT", self.keys.path("red.pem"));
         command.env("LEASEHOLD_CERT_KEY", self.keys.path("red-key.pem"));
-        let output = command.args(args).output().expect("it runs");
-        let printed = [output.stdout, output.stderr].concat();
-        (String::from_utf8_lossy(&printed).into_owned(), output.status.success())
+        let output = command.args(args).run();
+        (output.text(), output.status.success())
     }
 }
 

@@ -16,6 +16,7 @@ use leasehold::{Config, Error, HoldState};
 use leasehold_bench::failover::run_storm;
 use leasehold_harness::bare::until;
 use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
+use leasehold_harness::command::{Printed as _, Run as _};
 use leasehold_harness::keys::Keys;
 use leasehold_harness::process::{self, Process, binary};
 use leasehold_harness::wire::Wire;
@@ -325,13 +326,13 @@ fn a_secure_local_cluster_is_one_command() {
         let mut command = Command::new(binary("leasehold").expect("it is built"));
         let variables = variables.iter().map(|(name, value)| (name, value));
         command.envs(variables).args(["--timeout", "2s", "lock", "a", "--", "true"]);
-        command.output().expect("it runs")
+        command.run()
     };
     assert!(run(&variables).status.success(), "{variables:?}");
     // Without the certificates.
     let refused = run(&variables[..2]);
     assert!(!refused.status.success());
-    let text = String::from_utf8_lossy(&refused.stderr).into_owned();
+    let text = refused.stderr();
     assert!(text.contains("accepts only TLS"), "{text}");
     dev.signal(Signal::TERM).expect("it runs");
     assert!(dev.wait(PATIENCE).expect("it stops").success());

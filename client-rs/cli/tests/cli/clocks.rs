@@ -7,6 +7,7 @@ use std::os::unix::fs::FileExt as _;
 use leasehold_harness::bare::{self, exclusive};
 use leasehold_harness::clock::now_ns;
 use leasehold_harness::cluster::{self, Cluster, Spec};
+use leasehold_harness::command::Run as _;
 use leasehold_harness::process::{Process, binary};
 use leasehold_protocol::outcome::Outcome;
 use leasehold_protocol::reply::Reply;
@@ -28,7 +29,7 @@ impl TimeService {
         let mut cc = Command::new("cc");
         cc.args(["-shared", "-fPIC", "-Wall", "-Werror", "-o"]).arg(dir.path().join("clocks.so"));
         cc.args([concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli/clocks.c"), "-ldl"]);
-        succeeds(&mut cc);
+        cc.succeeds();
         let mut setting = File::create(dir.path().join("setting")).expect("a file");
         setting.write_all(&[100 / times, 0]).expect("written");
         Self { dir, setting }
@@ -68,11 +69,6 @@ impl TimeService {
         cluster.wait_ready(cluster::PATIENCE).expect("ready");
         cluster
     }
-}
-
-fn succeeds(command: &mut Command) {
-    let output = command.output().expect("it runs");
-    assert!(output.status.success(), "{output:?}");
 }
 
 /// Returns the milliseconds that a machine whose corrected clock runs twice as fast has really seen.
@@ -168,13 +164,13 @@ fn a_leader_whose_clock_is_sped_up_keeps_the_whole_quarantine() {
     let service = TimeService::speeding_up(2);
     let mut cluster = service.cluster(1);
     let backup = cluster.path().join("backup");
-    succeeds(cluster.command_line().expect("built").args(["backup", "create"]).arg(&backup));
+    cluster.command_line().expect("built").args(["backup", "create"]).arg(&backup).succeeds();
     cluster.kill_all().expect("killed");
     remove_dir_all(cluster.data_dir(1)).expect("removed");
     let start = cluster.command(1).expect("a command");
     let mut restore = Command::new(start.get_program());
     restore.args(["restore", "--longest-ttl", "2s", "--from"]).arg(&backup);
-    succeeds(restore.args(start.get_args().skip(1)));
+    restore.args(start.get_args().skip(1)).succeeds();
 
     let began_ns = now_ns();
     service.start(&mut cluster);

@@ -5,33 +5,9 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use leasehold_harness::cluster::{Cluster, Spec};
+use leasehold_harness::command::{Printed as _, Run as _};
 use leasehold_harness::process::{Process, binary};
 use rustix::process::{Pid, Signal, kill_process};
-
-#[test]
-fn the_command_line_locks_over_a_real_cluster() {
-    let cluster = Cluster::start(Spec::default()).expect("a cluster");
-    let run = |arguments: &[&str]| {
-        Command::new(binary("leasehold").expect("built"))
-            .env("LEASEHOLD_ENDPOINTS", cluster.endpoint_list())
-            .args(arguments)
-            .output()
-            .expect("it runs")
-    };
-    let first = run(&["lock", "k", "--", "sh", "-c", "echo $LEASEHOLD_TOKEN; exit 3"]);
-    assert_eq!(first.status.code(), Some(3), "{first:?}");
-    let second = run(&["lock", "k", "--", "sh", "-c", "echo $LEASEHOLD_TOKEN"]);
-    let token = |output: &std::process::Output| {
-        String::from_utf8_lossy(&output.stdout).trim().parse::<u64>().expect("a token")
-    };
-    assert!(token(&second) > token(&first));
-    let status = run(&["status", "--json"]);
-    let status: serde_json::Value = serde_json::from_slice(&status.stdout).expect("JSON");
-    assert_eq!(status["nodes"].as_array().map(Vec::len), Some(3), "{status}");
-    let inside = run(&["lock", "k", "--", "true"]);
-    assert_eq!(inside.status.code(), Some(0), "{inside:?}");
-}
 
 #[test]
 fn status_tells_a_missing_node_from_a_missing_majority() {
@@ -51,8 +27,8 @@ fn status_tells_a_missing_node_from_a_missing_majority() {
     let status = |arguments: &[&str]| {
         let mut command = Command::new(binary("leasehold").expect("built"));
         command.env("LEASEHOLD_ENDPOINTS", &endpoints).arg("status").args(arguments);
-        let output = command.output().expect("it runs");
-        let first = String::from_utf8_lossy(&output.stdout).lines().next().unwrap_or("").to_owned();
+        let output = command.run();
+        let first = output.stdout().lines().next().unwrap_or("").to_owned();
         (output.status.code(), first)
     };
     let (code, said) = status(&["--wait-healthy", "--timeout", "1m"]);

@@ -1,6 +1,7 @@
 //! `lock` in namespaces: as the first process, and where `/proc` shows little or nothing. These
 //! tests need root.
 
+use leasehold_harness::command::Run as _;
 use leasehold_harness::skip::{installed, skipped};
 
 use super::tree::{Job, LONG, SHORT, SPECIMEN, descendants, send};
@@ -17,8 +18,7 @@ fn has_namespaces() -> bool {
         .args(["-mpf", "--mount-proc"])
         .args(AS_NOBODY.split(' '))
         .arg("true")
-        .output();
-    let output = output.expect("it runs");
+        .run();
     if !output.status.success() {
         skipped(&format!("no namespaces here: {}", text(&output.stderr)));
     }

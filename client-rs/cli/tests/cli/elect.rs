@@ -1,5 +1,7 @@
 //! `elect` and `observe`.
 
+use leasehold_harness::command::Run as _;
+
 use super::*;
 
 #[test]
@@ -29,8 +31,7 @@ fn elect_leads_until_a_signal_or_while_a_command_runs() {
 fn a_leader_that_cannot_say_so_resigns() {
     let server = TestServer::start();
     let full = std::fs::File::options().write(true).open("/dev/full").expect("it is there");
-    let output = program(&server).args(["elect", "e", "v"]).stdout(full).output();
-    let output = output.expect("it runs");
+    let output = program(&server).args(["elect", "e", "v"]).stdout(full).run();
     assert!(text(&output.stderr).contains("No space left"), "{output:?}");
     assert!(!output.status.success() && server.tokens("e").is_empty(), "{output:?}");
 }

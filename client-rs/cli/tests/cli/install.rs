@@ -3,6 +3,7 @@
 
 use std::path::Path;
 
+use leasehold_harness::command::Run as _;
 use leasehold_harness::process::binary;
 
 use super::*;
@@ -21,8 +22,7 @@ fn install(root: &Path) {
     make.arg("-C").arg(concat!(env!("CARGO_MANIFEST_DIR"), "/../..")).arg("install-programs");
     make.arg(format!("BUILT={}", built.display())).arg(format!("DESTDIR={}", root.display()));
     // The outer make's flags are not meant for this one.
-    let output = make.arg("PREFIX=/usr").env_remove("MAKEFLAGS").output().expect("make runs");
-    assert!(output.status.success(), "{output:?}");
+    make.arg("PREFIX=/usr").env_remove("MAKEFLAGS").succeeds();
 }
 
 #[test]
@@ -32,8 +32,8 @@ fn programs_and_what_belongs_to_them_are_installed() {
     install(root.path());
     let usr = root.path().join("usr");
     for name in ["leasehold", "leaseholdd", "leasehold-grpc"] {
-        let output = Command::new(usr.join("bin").join(name)).arg("--version").output();
-        assert!(text(&output.expect("it runs").stdout).starts_with(name));
+        let output = Command::new(usr.join("bin").join(name)).arg("--version").run();
+        assert!(text(&output.stdout).starts_with(name));
     }
 
     let verbs = verbs(&server);
@@ -49,8 +49,8 @@ fn programs_and_what_belongs_to_them_are_installed() {
     let bash = usr.join("share/bash-completion/completions/leasehold");
     let script = "source \"$0\"; COMP_WORDS=(leasehold \"$1\"); COMP_CWORD=1; \
                   _leasehold leasehold \"$1\" leasehold; echo \"${COMPREPLY[@]}\"";
-    let output = Command::new("bash").args(["-c", script]).arg(&bash).arg("loc").output();
-    assert_eq!(text(&output.expect("bash runs").stdout), "lock\n");
+    let output = Command::new("bash").args(["-c", script]).arg(&bash).arg("loc").run();
+    assert_eq!(text(&output.stdout), "lock\n");
     for other in ["zsh/site-functions/_leasehold", "fish/vendor_completions.d/leasehold.fish"] {
         let script = std::fs::read_to_string(usr.join("share").join(other)).expect("it is there");
         assert!(verbs.iter().all(|verb| script.contains(verb.as_str())), "{other}");
@@ -66,8 +66,7 @@ fn programs_and_what_belongs_to_them_are_installed() {
     let bin = usr.join("bin").display().to_string();
     std::fs::write(&unit, service.replace("/usr/bin", &bin)).expect("written");
     if leasehold_harness::skip::installed(&["systemd-analyze"]) {
-        let output = Command::new("systemd-analyze").arg("verify").arg(&unit).output();
-        let output = output.expect("it runs");
+        let output = Command::new("systemd-analyze").arg("verify").arg(&unit).run();
         assert!(output.status.success() && output.stderr.is_empty(), "{output:?}");
     }
 }

@@ -4,6 +4,7 @@ use std::os::unix::process::CommandExt;
 use std::process::ChildStdout;
 use std::sync::LazyLock;
 
+use leasehold_harness::command::Run as _;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{kill_process_group, setsid};
 
@@ -15,9 +16,7 @@ pub(super) static SPECIMEN: LazyLock<String> = LazyLock::new(|| {
     let path = concat!(env!("CARGO_TARGET_TMPDIR"), "/specimen");
     let fresh = format!("{path}.{}", std::process::id());
     let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli/specimen.c");
-    let output = Command::new("gcc").args(["-pthread", "-o", &fresh, source]).output();
-    let output = output.expect("gcc runs");
-    assert!(output.status.success(), "{output:?}");
+    Command::new("gcc").args(["-pthread", "-o", &fresh, source]).succeeds();
     std::fs::rename(fresh, path).expect("it can be moved");
     path.to_owned()
 });

@@ -1,5 +1,7 @@
 //! What all verbs share: help, bad input, safe output, and finding the cluster.
 
+use leasehold_harness::command::Run as _;
+
 use super::*;
 
 #[test]
@@ -121,7 +123,6 @@ fn a_cluster_can_be_selected_by_name() {
     let server = TestServer::start();
     let own = run(&server, &["--cluster", "test", "get", "k"]);
     assert_eq!(own.status.code(), Some(0), "{own:?}");
-    let other = program(&server).env("LEASEHOLD_CLUSTER", "other").args(["get", "k"]).output();
-    let other = other.expect("it runs");
+    let other = program(&server).env("LEASEHOLD_CLUSTER", "other").args(["get", "k"]).run();
     assert!(text(&other.stderr).contains("wrong_cluster"), "{other:?}");
 }

@@ -5,6 +5,7 @@
 use std::process::Stdio;
 
 use leasehold_harness::cluster::{Cluster, Spec};
+use leasehold_harness::command::{Printed as _, Run as _};
 use leasehold_harness::process;
 use leasehold_protocol::ids::{ClusterId, Revision, ShardId};
 use leasehold_protocol::limits::VALUE_LEN_MAX;
@@ -47,9 +48,8 @@ fn bad(
 fn run(cluster: &Cluster, args: &[String]) -> (Value, i32) {
     let mut command = cluster.command_line().expect("built");
     command.arg("--json").args(args);
-    let output = command.stdin(Stdio::null()).output().expect("it runs");
-    let said = [output.stdout, output.stderr].concat();
-    let last = String::from_utf8_lossy(&said).lines().last().unwrap_or_default().to_owned();
+    let output = command.stdin(Stdio::null()).run();
+    let last = output.text().lines().last().unwrap_or_default().to_owned();
     let object = serde_json::from_str(&last).unwrap_or_else(|_| panic!("{args:?}: {last:?}"));
     (object, output.status.code().unwrap_or(-1))
 }

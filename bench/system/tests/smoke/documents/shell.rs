@@ -12,6 +12,7 @@ use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
 use leasehold_harness::cluster::{Cluster, Spec};
+use leasehold_harness::command::{Printed as _, Run as _};
 use leasehold_harness::documents::Block;
 use leasehold_harness::keys::Keys;
 use leasehold_harness::process::{self, Process};
@@ -158,9 +159,8 @@ fn configurations_are_valid() {
     for block in super::blocks(&["toml"]).concat() {
         std::fs::write(&file, super::moved(&block.text, home.path())).expect("writable");
         let mut command = Command::new(process::binary("leaseholdd").expect("it is built"));
-        let output =
-            command.args(["check-config", "--config"]).arg(&file).output().expect("it runs");
-        let text = String::from_utf8_lossy(&output.stderr);
+        let output = command.args(["check-config", "--config"]).arg(&file).run();
+        let text = output.stderr();
         assert!(output.status.success(), "{}: {text}", block.place);
     }
 }

@@ -9,10 +9,11 @@ use std::time::Duration;
 use leasehold::fence::Fence;
 use leasehold::{Guard, Session, Token};
 use leasehold_harness::cluster::Cluster;
+use leasehold_harness::command::{Printed as _, Run as _};
 use leasehold_harness::process::beside_others;
 use leasehold_harness::{documents, runtime};
 
-use crate::fencing::support::{cluster, text};
+use crate::fencing::support::cluster;
 use crate::fencing::table::{self, Answer, Holder, Store};
 
 /// Takes a fence, a token and a floor. Prints the new fence, or fails.
@@ -64,12 +65,11 @@ fn the_c_header_fences() {
     fs::write(dir.path().join("admit.c"), C_PROGRAM).expect("writable");
     let mut compiler = Command::new("cc");
     compiler.args(["admit.c", "-o", "admit", "-I"]).arg(documents::root().join("client-c/include"));
-    let compiled = compiler.current_dir(&dir).output().expect("it runs");
-    assert!(compiled.status.success(), "{}", text(&compiled));
+    compiler.current_dir(&dir).succeeds();
     table::check(&mut Memory(BTreeMap::new(), |lowest: u64, Holder { token, floor }| {
         let mut admit = Command::new(dir.path().join("admit"));
-        let output = admit.args([lowest, token, floor].map(|it| it.to_string())).output();
-        text(&output.expect("it runs")).parse().ok()
+        let output = admit.args([lowest, token, floor].map(|it| it.to_string())).run();
+        output.text().parse().ok()
     }));
 }
 

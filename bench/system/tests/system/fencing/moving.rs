@@ -8,13 +8,14 @@ use std::time::Duration;
 
 use leasehold_harness::bare::until;
 use leasehold_harness::cluster::Cluster;
+use leasehold_harness::command::Printed as _;
 use leasehold_harness::documents::Block;
 use leasehold_harness::http;
 use leasehold_harness::process::beside_others;
 use leasehold_harness::skip;
 
 use crate::fencing::page;
-use crate::fencing::support::{Recipe, addresses, are_installed, cluster, redis, serve, text};
+use crate::fencing::support::{Recipe, addresses, are_installed, cluster, redis, serve};
 
 const PAGE: &str = "COMING_FROM.md";
 const PYTHON: &str = "/usr/bin/python3";
@@ -34,7 +35,7 @@ fn section(heading: &str) -> [Recipe; 2] {
 /// Runs a block and returns the token that it prints.
 fn token(cluster: &Cluster, recipe: &Recipe) -> u64 {
     let output = recipe.run(cluster);
-    let all = text(&output);
+    let all = output.text();
     assert!(output.status.success(), "{all}");
     let token = all.lines().find_map(|line| line.strip_prefix("token ")?.parse().ok());
     token.unwrap_or_else(|| panic!("no token: {all}"))
@@ -133,6 +134,6 @@ fn from_consul() {
     let [theirs, ours] = section("Consul");
     let theirs = theirs.setting("CONSUL_HTTP_ADDR", &http.to_string());
     // It listens before it has a leader.
-    until("Consul's lock", || text(&theirs.run(&cluster)).contains("held: true"));
+    until("Consul's lock", || theirs.run(&cluster).text().contains("held: true"));
     token(&cluster, &ours);
 }

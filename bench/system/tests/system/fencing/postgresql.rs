@@ -8,13 +8,14 @@ use std::time::Duration;
 
 use leasehold_harness::bare::until;
 use leasehold_harness::cluster::{Cluster, Spec};
+use leasehold_harness::command::Printed as _;
 use leasehold_harness::process::{Process, beside_others};
 use leasehold_harness::skip;
 use rustix::process::{Signal, geteuid};
 use tempfile::TempDir;
 
 use crate::fencing::page;
-use crate::fencing::support::{PausedWriter, Recipe, acquire, cluster, text};
+use crate::fencing::support::{PausedWriter, Recipe, acquire, cluster};
 use crate::fencing::table::{self, Answer, Holder, Store};
 use leasehold_harness::pipe::Pipe;
 
@@ -72,7 +73,7 @@ impl Postgres {
         let postgres = Self { server, programs, dir };
         until("PostgreSQL answers", || postgres.run("SELECT 1").status.success());
         let made = postgres.run(&file("postgresql.sql"));
-        assert!(made.status.success() && made.stderr.is_empty(), "{}", text(&made));
+        assert!(made.status.success() && made.stderr.is_empty(), "{}", made.text());
         Some(postgres)
     }
 
@@ -112,7 +113,7 @@ impl Postgres {
     /// Returns what a query gives.
     pub(crate) fn ask(&self, sql: &str) -> String {
         let output = self.run(sql);
-        assert!(output.stderr.is_empty(), "{sql}: {}", text(&output));
+        assert!(output.stderr.is_empty(), "{sql}: {}", output.text());
         String::from_utf8(output.stdout).expect("UTF-8").trim().to_owned()
     }
 }
@@ -170,7 +171,7 @@ fn no_paused_writer_changes_a_row_after_its_successor() {
         }
     });
     // ... and the paused ones once more, when all successors have written.
-    let refused = text(&postgres.run(&writes(late))).matches("is refused").count();
+    let refused = postgres.run(&writes(late)).text().matches("is refused").count();
     assert_eq!(refused, WRITERS);
     let (guarded, unguarded) = (harmed(&postgres, "accounts"), harmed(&postgres, "unguarded"));
     println!("{WRITERS} paused writers harmed {guarded} rows with the check, {unguarded} without");
@@ -200,7 +201,7 @@ impl Accounts {
         let sql = sql.replace("42", &item.to_string());
         let settings = format!("\\set QUIET off\n\\set token {token}\n\\set floor {floor}");
         let output = self.postgres.run(&format!("{settings}\n{sql}"));
-        match text(&output) {
+        match output.text() {
             all if all.contains("has passed on") || all.contains("UPDATE 0") => Ok(None),
             all if output.stderr.is_empty() => Ok(Some(all)),
             all => Err(all),
@@ -250,10 +251,10 @@ fn open_transactions_of_readers_keep_only_the_next_writer_waiting() {
         postgres.ask(&fence(11, 10));
         let mut open = postgres.pause_after(&begin(11));
         postgres.ask(&format!("{} {} COMMIT;", fence(12, 10), begin(12)));
-        let writer = text(&postgres.run(&fence(13, 13)));
+        let writer = postgres.run(&fence(13, 13)).text();
         assert!(writer.contains("lock timeout"), "{level}: {writer}");
         writeln!(open.stdin.take().expect("piped"), "COMMIT;").expect("it reads");
-        assert_eq!(text(&open.wait_with_output().expect("it ends")), "", "{level}");
+        assert_eq!(open.wait_with_output().expect("it ends").text(), "", "{level}");
         postgres.ask(&fence(13, 13));
     }
 }
@@ -267,6 +268,6 @@ fn an_open_transaction_does_not_keep_the_successor_waiting() {
     let mut paused = postgres.pause_after("BEGIN; SELECT fence('accounts/42', 41);");
     postgres.ask("SELECT fence('accounts/42', 42)");
     writeln!(paused.stdin.take().expect("piped"), "COMMIT;").expect("it reads");
-    let ended = text(&paused.wait_with_output().expect("it ends"));
+    let ended = paused.wait_with_output().expect("it ends").text();
     assert!(ended.contains("idle-in-transaction timeout"), "{ended}");
 }

@@ -9,10 +9,11 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 use leasehold_harness::bare::until;
+use leasehold_harness::command::{Printed as _, Run as _};
 use leasehold_harness::process::beside_others;
 
 use crate::fencing::page;
-use crate::fencing::support::{Recipe, addresses, are_installed, cluster, serve, text};
+use crate::fencing::support::{Recipe, addresses, are_installed, cluster, serve};
 use crate::fencing::table::{self, Answer, Holder, Store, answer};
 
 const CREDENTIALS: [(&str, &str); 2] =
@@ -82,8 +83,8 @@ fn a_file_fences() {
     Script::check(|item| script("file.sh", dir.path(), &format!("{shared}/{item}")));
     let recipe = Recipe::of("A file on a shared disk").with("/shared", shared);
     recipe.fences(&cluster(), "has passed on");
-    let show = script("file.sh", dir.path(), "plan").output().expect("it runs");
-    assert_eq!(text(&show), "water the plants\n");
+    let show = script("file.sh", dir.path(), "plan").run();
+    assert_eq!(show.text(), "water the plants\n");
 }
 
 #[test]
@@ -120,7 +121,7 @@ fn an_object_fences() {
         curl.args(["--fail", "-X", "PUT", "--aws-sigv4", "aws:amz:us-east-1:s3", "-d", body]);
         curl.args(["-H", "x-amz-content-sha256: UNSIGNED-PAYLOAD", "--user"]);
         curl.args([format!("{user}:{password}"), format!("{url}/{path}")]);
-        curl.output().expect("it runs").status.success()
+        curl.run().status.success()
     };
     until("a bucket", || put("bucket", ""));
     Script::check(|item| script("s3.sh", dir.path(), &format!("{url}/bucket/{item}")));
@@ -129,8 +130,8 @@ fn an_object_fences() {
     let recipe = Recipe::of("S3 and compatible stores").with("https://s3.example.com", &url);
     let recipe = CREDENTIALS.iter().fold(recipe, |recipe, (name, it)| recipe.setting(name, it));
     recipe.setting("AWS_SESSION_TOKEN", "").fences(&cluster(), "has passed on");
-    let show = script("s3.sh", dir.path(), &format!("{url}/bucket/today")).output();
-    assert_eq!(text(&show.expect("it runs")), "from before the recipe\ndone\n");
+    let show = script("s3.sh", dir.path(), &format!("{url}/bucket/today")).run();
+    assert_eq!(show.text(), "from before the recipe\ndone\n");
 }
 
 /// The store in the tests does without them.
@@ -146,8 +147,8 @@ fn requests_for_an_object_have_the_headers_that_amazon_requires() {
         lines.map_while(Result::ok).take_while(|line| !line.is_empty()).collect::<Vec<_>>()
     });
     let mut read = script("s3.sh", Path::new("/"), &url);
-    let output = read.env("AWS_SESSION_TOKEN", "a/b+c=").output().expect("it runs");
-    assert!(text(&output).contains("Empty reply"), "{}", text(&output));
+    let output = read.env("AWS_SESSION_TOKEN", "a/b+c=").run();
+    assert!(output.text().contains("Empty reply"), "{}", output.text());
     let head = store.join().expect("no panic").join("\n");
     // The hash is that of no bytes.
     for header in ["x-amz-security-token: a/b+c=", "x-amz-content-sha256: e3b0c44298fc1c14"] {

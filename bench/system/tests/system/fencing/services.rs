@@ -3,10 +3,11 @@
 use std::net::SocketAddr;
 use std::process::{Command, Output};
 
+use leasehold_harness::command::{Printed as _, Run as _};
 use leasehold_harness::process::beside_others;
 
 use crate::fencing::page;
-use crate::fencing::support::{Recipe, addresses, are_installed, cluster, redis, serve, text};
+use crate::fencing::support::{Recipe, addresses, are_installed, cluster, redis, serve};
 use crate::fencing::table::{self, Answer, Holder, Store, answer};
 
 /// The last two are longer than any token, so they would win a comparison by length.
@@ -19,7 +20,7 @@ impl Redis {
         let mut command = Command::new("redis-cli");
         command.args(["-e", "-p", &self.0.port().to_string(), "--eval"]);
         command.arg(page::recipes().join("redis.lua")).args([&item.to_string(), ","]);
-        command.args(arguments).output().expect("it runs")
+        command.args(arguments).run()
     }
 }
 
@@ -43,7 +44,7 @@ fn redis_fences() {
     let (_server, addr) = redis();
     table::check(&mut Redis(addr));
     for token in NO_TOKENS.into_iter().chain(["", "5:", "5:6"]) {
-        let refused = text(&Redis(addr).run(0, &[token, "1"]));
+        let refused = Redis(addr).run(0, &[token, "1"]).text();
         assert!(refused.contains("expected TOKEN or TOKEN:FLOOR"), "{token:?}: {refused}");
     }
     let recipe = Recipe::of("Redis").with("redis-cli", &format!("redis-cli -p {}", addr.port()));
@@ -56,7 +57,7 @@ impl Service {
     fn run(&self, item: usize, token: &str, options: &[&str]) -> Output {
         let mut curl = Command::new("curl");
         curl.args(["-sS", "--fail-with-body", "-H", &format!("Fencing-Token: {token}")]);
-        curl.args(options).arg(format!("http://{}/{item}", self.0)).output().expect("it runs")
+        curl.args(options).arg(format!("http://{}/{item}", self.0)).run()
     }
 }
 
@@ -85,7 +86,7 @@ fn the_service_fences_and_pays_once() {
     let _service = serve(service, addr);
     table::check(&mut Service(addr));
     for token in NO_TOKENS {
-        let refused = text(&Service(addr).run(0, token, &[]));
+        let refused = Service(addr).run(0, token, &[]).text();
         assert!(refused.contains("error: 400"), "{token:?}: {refused}");
     }
 
@@ -94,9 +95,9 @@ fn the_service_fences_and_pays_once() {
     at("Your own service").fences(&cluster, "refused: the lock has passed on");
     let pay = at("Mail, payments, and whatever else cannot check tokens");
     for answer in ["paid\n", "was paid before\n"] {
-        let output = text(&pay.run(&cluster));
+        let output = pay.run(&cluster).text();
         assert!(output.starts_with(answer), "{output}");
     }
-    let refused = text(&pay.with("Idempotency-Key", "Other").run(&cluster));
+    let refused = pay.with("Idempotency-Key", "Other").run(&cluster).text();
     assert!(refused.contains("error: 400"), "{refused}");
 }

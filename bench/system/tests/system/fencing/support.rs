@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use leasehold_harness::bare::until;
 use leasehold_harness::cluster::{Cluster, Spec};
+use leasehold_harness::command::{Printed as _, Run as _};
 use leasehold_harness::ports;
 use leasehold_harness::process::Process;
 pub(crate) use leasehold_harness::skip::installed as are_installed;
@@ -114,7 +115,7 @@ impl Recipe {
 
     /// Runs it as it stands in the document: under the lock, as soon as that is free.
     pub(crate) fn run(&self, cluster: &Cluster) -> Output {
-        self.shell(cluster, &self.text).output().expect("it runs")
+        self.shell(cluster, &self.text).run()
     }
 
     /// Runs only the command, as a client that still believes to hold the lock.
@@ -122,11 +123,7 @@ impl Recipe {
         let (_, command) = self.text.split_once(" -- ").expect("a command");
         let mut shell = self.shell(cluster, command);
         let token = token.to_string();
-        shell
-            .env("LEASEHOLD_TOKEN", &token)
-            .env("LEASEHOLD_FLOOR", &token)
-            .output()
-            .expect("it runs")
+        shell.env("LEASEHOLD_TOKEN", &token).env("LEASEHOLD_FLOOR", &token).run()
     }
 
     fn shell(&self, cluster: &Cluster, text: &str) -> Command {
@@ -145,14 +142,9 @@ impl Recipe {
     /// words. Returns the output of the first run.
     pub(crate) fn fences(&self, cluster: &Cluster, refusal: &str) -> String {
         let present = self.run(cluster);
-        assert!(present.status.success(), "the present holder: {}", text(&present));
+        assert!(present.status.success(), "the present holder: {}", present.text());
         let late = self.run_late(cluster, 1);
-        assert!(!late.status.success() && text(&late).contains(refusal), "{}", text(&late));
-        text(&present)
+        assert!(!late.status.success() && late.text().contains(refusal), "{}", late.text());
+        present.text()
     }
-}
-
-/// What a program has printed.
-pub(crate) fn text(output: &Output) -> String {
-    String::from_utf8_lossy(&[&output.stdout[..], &output.stderr[..]].concat()).into_owned()
 }

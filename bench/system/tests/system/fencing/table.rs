@@ -4,7 +4,8 @@ use std::fmt::{Debug, Write as _};
 use std::process::Output;
 
 use self::Step::{Begins, CannotRead, CannotWrite, Reads, Writes};
-use crate::fencing::support::text;
+
+use leasehold_harness::command::Printed as _;
 
 /// Somebody who holds the lock, or believes so.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -30,7 +31,7 @@ pub(crate) trait Store {
 
 /// Interprets the output of a program that prints a number, or nothing.
 pub(crate) fn answer(output: &Output) -> Answer<u32> {
-    let all = text(output);
+    let all = output.text();
     match all.trim() {
         _ if !output.status.success() && all.contains("has passed on") => Ok(None),
         _ if !output.status.success() => Err(all),

@@ -12,6 +12,7 @@ use leasehold::error::ErrorCode;
 use leasehold::{Client, Guard, Session};
 use leasehold_harness::clock::now_ns;
 use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
+use leasehold_harness::command::{Printed as _, Run as _};
 use leasehold_harness::pipe::Pipe;
 use leasehold_harness::process;
 use leasehold_harness::runtime;
@@ -46,25 +47,13 @@ pub(super) fn alone(test: impl Future<Output = ()>) {
     runtime::with_workers(2).block_on(test);
 }
 
-/// Runs a program until it exits.
-pub(super) fn output(mut command: Command) -> Output {
-    command.output().expect("it runs")
-}
-
 pub(super) fn expect(output: &Output, code: i32, words: &[&str]) -> String {
-    let text = [&output.stdout[..], &output.stderr[..]].concat();
-    let text = String::from_utf8_lossy(&text).into_owned();
+    let text = output.text();
     assert_eq!(output.status.code(), Some(code), "{text}");
     for word in words {
         assert!(text.contains(word), "{word:?} is missing in: {text}");
     }
     text
-}
-
-pub(super) fn cli(cluster: &Cluster, args: &[&str]) -> Output {
-    let mut command = cluster.command_line().expect("the command");
-    command.args(args);
-    output(command)
 }
 
 /// Sends requests to `leasehold pipe`, one after the other, and returns the answers in the same
@@ -99,7 +88,7 @@ pub(super) fn restoring(cluster: &Cluster, node: u64, verb: &str, further: &[&st
     let start = cluster.command(node).expect("a command");
     let mut command = Command::new(start.get_program());
     command.arg(verb).args(further).args(start.get_args().skip(1));
-    output(command)
+    command.run()
 }
 
 pub(super) fn session(client: &Client) -> Session {
@@ -228,9 +217,9 @@ async fn backup_and_restore() {
     let backup = old.path().join("backup");
     let before = done.load(Ordering::Relaxed);
     let name = backup.to_str().expect("a path");
-    expect(&cli(&old, &["backup", "create", name]), 0, &["written", "shard 1", "waiters: 1"]);
-    expect(&cli(&old, &["backup", "create", name]), USAGE, &["exists already"]);
-    expect(&cli(&old, &["backup", "verify", name]), 0, &["sound", "waiters: 1"]);
+    expect(&old.cli(&["backup", "create", name]), 0, &["written", "shard 1", "waiters: 1"]);
+    expect(&old.cli(&["backup", "create", name]), USAGE, &["exists already"]);
+    expect(&old.cli(&["backup", "verify", name]), 0, &["sound", "waiters: 1"]);
     back_up_by_pipe(&old, &format!("{name}-by-pipe"));
     while done.load(Ordering::Relaxed) < before + 10 {
         tokio::time::sleep(process::POLL).await;
@@ -252,7 +241,7 @@ async fn backup_and_restore() {
         expect(&restoring(&new, 1, "restore", &["--from", path]), BACKUP_UNUSABLE, &[word]);
         let mut verify = Command::new(process::binary("leasehold").expect("the command"));
         verify.args(["backup", "verify", path]);
-        expect(&output(verify), FAILED, &[word]);
+        expect(&verify.run(), FAILED, &[word]);
         assert!(!new.data_dir(1).exists(), "nothing is made of a damaged backup");
     };
     refuse("is damaged", &|bytes| bytes[middle] ^= 4);

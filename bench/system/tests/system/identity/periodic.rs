@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use leasehold_harness::bare::until;
 use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
+use leasehold_harness::command::Run as _;
 use leasehold_harness::process;
 use serde_json::Value;
 
@@ -40,7 +41,7 @@ impl Seen<'_> {
             self.begun.entry(path).or_insert_with_key(|path| {
                 let mut command = cluster.command_line().expect("the command");
                 command.args(["--json", "backup", "verify"]).arg(path);
-                let text = expect(&command.output().expect("it runs"), 0, &[]);
+                let text = expect(&command.run(), 0, &[]);
                 let contents: Value = serde_json::from_str(&text).expect("JSON");
                 contents["wall_ms"].as_u64().expect("a time") / 1_000
             });

@@ -10,7 +10,7 @@ use leasehold_harness::clock::Deadline;
 use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
 use leasehold_harness::process::POLL;
 
-use super::backup::{alone, cli, expect, restoring};
+use super::backup::{alone, expect, restoring};
 
 /// The longest TTL that the cluster allows, so that the restored one grants soon.
 const TTL: Duration = Duration::from_secs(5);
@@ -33,7 +33,7 @@ async fn follow() {
 
     let backup = cluster.path().join("backup");
     let backup = backup.to_str().expect("a path");
-    expect(&cli(&cluster, &["backup", "create", backup]), 0, &["written"]);
+    expect(&cluster.cli(&["backup", "create", backup]), 0, &["written"]);
     let old_id = cluster.status_of(1).expect("a status").cluster;
     cluster.kill_all().expect("killed");
     for id in cluster.ids() {

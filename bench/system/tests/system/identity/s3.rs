@@ -13,6 +13,7 @@ use hyper_util::server::conn::auto::Builder;
 use leasehold::{Client, Guard, Session};
 use leasehold_harness::bare::until;
 use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
+use leasehold_harness::command::Run as _;
 use s3s::access::S3Access;
 use s3s::auth::SimpleAuth;
 use s3s::dto::{CompleteMultipartUploadInput, UploadPartInput};
@@ -22,9 +23,7 @@ use s3s_fs::FileSystem;
 use serde_json::json;
 use tokio::net::TcpListener;
 
-use super::backup::{
-    FAILED, USAGE, alone, ask, damage, expect, output, replacement, restoring, session,
-};
+use super::backup::{FAILED, USAGE, alone, ask, damage, expect, replacement, restoring, session};
 use super::periodic::backups;
 
 const BUCKET: &str = "bucket";
@@ -151,7 +150,7 @@ impl Store {
 
     /// Runs a subcommand of `leasehold backup` with this store in its environment.
     fn run(&self, cluster: &Cluster, args: &[&str]) -> Output {
-        output(self.command(cluster, args))
+        self.command(cluster, args).run()
     }
 
     fn command(&self, cluster: &Cluster, args: &[&str]) -> Command {
@@ -343,7 +342,7 @@ fn refusals(store: &Store, cluster: &Cluster) {
     let changed = |name: &str, value: &str| {
         let mut command = store.command(cluster, &["verify", OBJECT]);
         command.env(name, value);
-        expect(&output(command), FAILED, &[OBJECT])
+        expect(&command.run(), FAILED, &[OBJECT])
     };
     changed("AWS_SECRET_ACCESS_KEY", "another");
     changed("AWS_ENDPOINT_URL", "http://127.0.0.1:1");

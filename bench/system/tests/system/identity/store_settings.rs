@@ -8,9 +8,10 @@ use std::sync::mpsc::{Receiver, channel};
 
 use leasehold_harness::bare::until;
 use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
+use leasehold_harness::command::Run as _;
 use leasehold_harness::process::{self, Process};
 
-use super::backup::{FAILED, USAGE, expect, output};
+use super::backup::{FAILED, USAGE, expect};
 
 const OBJECT: &str = "s3://backups/locks/monday";
 const NO_ROOTS: [(&str, &str); 2] = [("SSL_CERT_FILE", "/dev/null"), ("SSL_CERT_DIR", "")];
@@ -76,7 +77,7 @@ fn each_style_of_address_names_the_bucket_once() {
     ] {
         for name in ["AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_S3"] {
             let settings = [("AWS_VIRTUAL_HOSTED_STYLE_REQUEST", hosted), (name, endpoint)];
-            expect(&output(store.verify(&settings)), FAILED, &["not found"]);
+            expect(&store.verify(&settings).run(), FAILED, &["not found"]);
             assert_eq!(store.request(), format!("GET {bucket}/locks/monday HTTP/1.1"));
         }
     }
@@ -85,7 +86,7 @@ fn each_style_of_address_names_the_bucket_once() {
 #[test]
 fn a_store_without_tls_needs_no_ca_certificates() {
     let store = Store::start(0);
-    expect(&output(store.verify(&NO_ROOTS)), FAILED, &["not found"]);
+    expect(&store.verify(&NO_ROOTS).run(), FAILED, &["not found"]);
 }
 
 #[test]
@@ -102,7 +103,7 @@ fn unusable_settings_are_named_and_do_not_end_a_node() {
         (&[("AWS_REGION", "eu-west-1\n")], "AWS_REGION"),
     ];
     for (settings, cause) in cases {
-        expect(&output(store.verify(settings)), USAGE, &[OBJECT, cause]);
+        expect(&store.verify(settings).run(), USAGE, &[OBJECT, cause]);
     }
     for (settings, cause) in &cases[..2] {
         let spec = Spec { nodes: 1, ..Spec::default() }.flag("backup-to", "s3://backups/locks");
@@ -128,6 +129,6 @@ fn a_request_to_a_silent_store_is_repeated() {
     assert_eq!(verify.wait(PATIENCE).expect("it ends").code(), Some(FAILED));
 
     let store = Store::start(usize::MAX);
-    let gave_up = output(store.verify(&[("AWS_READ_TIMEOUT", "50ms")]));
+    let gave_up = store.verify(&[("AWS_READ_TIMEOUT", "50ms")]).run();
     expect(&gave_up, FAILED, &[OBJECT, "retries", "timed out"]);
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use leasehold::{Client, HoldState};
 use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
+use leasehold_harness::command::{Printed as _, Run as _};
 use leasehold_harness::process;
 use leasehold_harness::wire::Wire;
 
@@ -91,8 +92,8 @@ fn the_leader_is_removed_under_load() {
     let mut remove = cluster.command_line().expect("built");
     let list = ask.iter().map(|id| cluster.endpoint(*id).to_string()).collect::<Vec<_>>().join(",");
     remove.args(["--endpoints", &list, "member", "remove", &leader.to_string()]);
-    let output = remove.stdin(Stdio::null()).output().expect("it runs");
-    let said = String::from_utf8_lossy(&output.stdout);
+    let output = remove.stdin(Stdio::null()).run();
+    let said = output.stdout();
     assert!(said.contains("the cluster survives no failure of a node"), "{output:?}");
     rig::bury(&mut cluster, leader);
     load.goes_on();
@@ -126,7 +127,7 @@ fn a_node_that_moves_is_shown_where_it_is() {
     for arguments in [["status", "--json"], ["member", "list"]] {
         bare::until("the new address is shown", || {
             let mut command = cluster.command_line().expect("built");
-            let printed = command.args(arguments).output().expect("it runs").stdout;
+            let printed = command.args(arguments).run().stdout;
             String::from_utf8_lossy(&printed).contains(&moved)
         });
     }

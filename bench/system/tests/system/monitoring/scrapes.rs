@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::process::Command;
 
 use leasehold_harness::cluster::Cluster;
+use leasehold_harness::command::{Printed as _, Run as _};
 use leasehold_harness::documents;
 use serde_json::json;
 
@@ -28,9 +29,8 @@ pub(crate) fn promtool(arguments: &[&str], content: &str) -> Result<String, Stri
     let file = tempfile::NamedTempFile::new().expect("a file");
     std::fs::write(file.path(), content).expect("writable");
     let mut command = Command::new("promtool");
-    let output = command.args(arguments).arg(file.path()).output().expect("it runs");
-    let text = [output.stdout, output.stderr].concat();
-    let text = String::from_utf8_lossy(&text).into_owned();
+    let output = command.args(arguments).arg(file.path()).run();
+    let text = output.text();
     if output.status.success() { Ok(text) } else { Err(text) }
 }
 

@@ -71,6 +71,8 @@ impl Scene {
         let [at] = at.into_iter().collect::<Vec<_>>()[..] else {
             panic!("{name}: not woken together: {:?}", self.grants)
         };
+        let tokens = self.grants.values().map(|grant| grant.token);
+        assert!(tokens.is_sorted(), "{name}: not in the order of the queue: {:?}", self.grants);
         if self.cast.delay_ms == 0 {
             assert_eq!(at, end.revision, "{name}: not by the expiry");
         } else {

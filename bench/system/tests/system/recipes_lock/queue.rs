@@ -3,135 +3,19 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use leasehold_harness::clock::{Deadline, now_ns, to_ms};
-use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
+use leasehold_harness::clock::now_ns;
+use leasehold_harness::cluster::Cluster;
 use leasehold_harness::process;
 use leasehold_harness::wire::Wire;
 use leasehold_protocol::ids::Token;
 use leasehold_protocol::outcome::Outcome;
-use leasehold_protocol::reply::Reply;
 use leasehold_protocol::request::Request;
 
 use crate::recipes_lock::answers::{
     FOR_EVER, LONG_TTL_MS, enqueue, granted, line_up, next, nothing_more, open_many, renew_all,
     take,
 };
-use leasehold_harness::bare::{self, Lease, Patient as _, scaled};
-
-/// What one waiter of a key has received.
-#[derive(Debug, Default)]
-struct Waited {
-    /// The revision at which it was queued, unless it was granted at once.
-    queued: Option<u64>,
-    token: Option<Token>,
-}
-
-/// Number of keys held at a time.
-const KEYS: usize = 10;
-
-/// B33: a waiter behind a holder that stopped renewing is woken by the expiry, whichever node it is
-/// connected to.
-#[test]
-fn an_expiry_wakes_the_next_waiter_on_every_node() {
-    const WAITERS: usize = 9;
-    let rounds = scaled(2, 30);
-    let _slot = process::beside_others();
-    let (cluster, leader) = bare::with_leader(Spec::default());
-    let mut wires: Vec<Wire> =
-        cluster.ids().map(|id| bare::connect(cluster.addresses(id).client)).collect();
-    let mut wire = bare::connect(cluster.addresses(leader).client);
-    let leases: Vec<Lease> =
-        (0..WAITERS).map(|_| bare::open_lease(&mut wire, LONG_TTL_MS)).collect();
-    let (mut late_ms, mut woken) = (Vec::new(), [0; 3]);
-    for round in 0..rounds {
-        let keys = round * KEYS..(round + 1) * KEYS;
-        let waits = silent_holders(&mut wire, &mut wires, &leases, keys, &mut late_ms);
-        for (key, mut of_key) in waits {
-            // A request that was not queued arrived when the key was free.
-            of_key.sort_by_key(|(_, waited)| waited.queued.unwrap_or(u64::MAX));
-            let tokens: Vec<_> = of_key.iter().map(|(_, waited)| waited.token).collect();
-            assert!(tokens.is_sorted(), "not in the order of the queue: {tokens:?}");
-            woken[key % 3] += u32::from(of_key[0].1.queued.is_some());
-        }
-    }
-    late_ms.sort_by(f64::total_cmp);
-    let (median, longest) = (late_ms[late_ms.len() / 2], late_ms[late_ms.len() - 1]);
-    println!(
-        "{} expiries with {WAITERS} waiters each, {woken:?} wakings by node: the next was granted {median:.0} ms after \
-         the TTL, {longest:.0} ms at most",
-        rounds * KEYS
-    );
-    assert!(!woken.contains(&0), "INVALID: nobody waited at a node when a holder's time was over");
-}
-
-/// Acquires each key with a lease that is not renewed, queues all waiters for it, and passes the
-/// key on from one waiter to the next.
-fn silent_holders(
-    wire: &mut Wire,
-    wires: &mut [Wire],
-    leases: &[Lease],
-    keys: std::ops::Range<usize>,
-    late_ms: &mut Vec<f64>,
-) -> BTreeMap<usize, Vec<(usize, Waited)>> {
-    const TTL_MS: u32 = 1_500;
-    let mut held_ns = BTreeMap::new();
-    let mut asked = BTreeMap::new();
-    let mut waits = BTreeMap::<usize, Vec<(usize, Waited)>>::new();
-    for key in keys {
-        let (name, number) = (format!("silent/{key}"), 1 + 3 * key as u64);
-        let holder = bare::open_lease(wire, TTL_MS);
-        held_ns.insert(key, now_ns());
-        bare::grant(wire, &holder, 1, &name);
-        for (index, lease) in leases.iter().enumerate() {
-            // In every other round all waiters of a key use the same node, otherwise they are
-            // spread over the nodes.
-            let via = (key + key / KEYS % 2 * index) % wires.len();
-            let acquire = lease.acquire(number, &name, FOR_EVER);
-            let id = wires[via].send_patiently(&acquire);
-            asked.insert((via, id), (key, index, acquire));
-            waits.entry(key).or_default().push((index, Waited::default()));
-        }
-    }
-    let (mut left, deadline) = (leases.len() * waits.len(), Deadline::after(PATIENCE));
-    while left > 0 {
-        assert!(!deadline.passed(), "{left} of {waits:?} are not over");
-        for (via, wire) in wires.iter_mut().enumerate() {
-            let answer = wire.recv(Deadline::after(Duration::from_millis(2))).expect("connected");
-            let Some((id, reply)) = answer else { continue };
-            let (key, index, request) = asked.get(&(via, id)).cloned().expect("asked for");
-            let outcome = match reply {
-                Reply::Outcome(reply) => reply.outcome,
-                // The leader has changed, which can happen on a very busy machine. Retry, as any
-                // client does.
-                reply => {
-                    println!("asked again after {reply:?}");
-                    asked.insert((via, wire.send_patiently(&request)), (key, index, request));
-                    continue;
-                }
-            };
-            let of_key = waits.get_mut(&key).expect("asked for");
-            let first = of_key.iter().all(|(_, waited)| waited.token.is_none());
-            let waited = &mut of_key[index].1;
-            match outcome {
-                Outcome::Queued { revision, .. } => waited.queued = Some(revision.0),
-                Outcome::Released { .. } => left -= 1,
-                outcome => {
-                    let token = granted(outcome).token;
-                    waited.token = Some(token);
-                    if first {
-                        let since_ms = to_ms(now_ns() - held_ns[&key]);
-                        late_ms.push(since_ms - f64::from(TTL_MS));
-                    }
-                    let (name, number) = (format!("silent/{key}"), 3 + 3 * key as u64);
-                    let release = leases[index].release(number, &name, token);
-                    let id = wire.send_patiently(&release);
-                    asked.insert((via, id), (key, index, release));
-                }
-            }
-        }
-    }
-    waits
-}
+use leasehold_harness::bare::{self, Patient as _, scaled};
 
 /// Returns the user and system time that a node has used.
 fn cpu(cluster: &Cluster, id: u64) -> Duration {

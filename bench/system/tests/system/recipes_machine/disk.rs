@@ -8,6 +8,7 @@ use std::process::Command;
 
 use leasehold_harness::clock::Deadline;
 use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
+use leasehold_harness::command::{Printed as _, Run as _};
 use leasehold_harness::process::{self, POLL};
 use leasehold_harness::wire::Wire;
 use leasehold_protocol::command::Command as Asked;
@@ -195,8 +196,8 @@ fn other_file_systems_serve_or_are_refused_with_the_path() {
     let place = |arg: &&OsStr| !arg.to_string_lossy().starts_with("--data-dir");
     let mut command = Command::new(node.get_program());
     command.args(node.get_args().filter(place)).arg("--data-dir=/proc/1/task/d");
-    let output = command.output().expect("it ends by itself");
-    let said = String::from_utf8_lossy(&output.stderr);
+    let output = command.run();
+    let said = output.stderr();
     assert_eq!(output.status.code(), Some(DATA_DIR_UNUSABLE), "{said}");
     assert!(said.contains("/proc/1/task"), "{said}");
 }

@@ -4,6 +4,7 @@ use std::process::{Command, Output, Stdio};
 
 use leasehold_harness::clock::Deadline;
 use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
+use leasehold_harness::command::{Printed as _, Run as _};
 use leasehold_harness::deny::deny;
 use leasehold_harness::process::{self, POLL, binary};
 use leasehold_harness::worker::{Event, Order, Settings, Worker};
@@ -52,7 +53,7 @@ fn run(cluster: &Cluster, change: impl FnOnce(&mut Command)) -> Output {
 }
 
 fn refused(output: &Output, words: &[&str]) {
-    let said = String::from_utf8_lossy(&output.stderr);
+    let said = output.stderr();
     assert_eq!(output.status.code(), Some(IO_URING), "{} {said}", output.status);
     let last = said.lines().last().unwrap_or_default();
     assert!(words.iter().all(|word| last.contains(word)), "not {words:?}: {said}");
@@ -86,8 +87,7 @@ fn a_machine_without_io_uring_is_told_so_and_clients_work_there() {
     for call in [libc::SYS_io_uring_setup, libc::SYS_io_uring_enter] {
         deny(&mut command, call, libc::EPERM);
     }
-    let output = command.output().expect("it starts");
-    assert!(output.status.success(), "{output:?}");
+    command.succeeds();
 }
 
 /// Wraps a command in a limit on locked memory that also applies to processes of the superuser.

@@ -26,6 +26,15 @@ pub(super) fn casts(round: usize) -> Vec<Cast> {
     let name = |key: &str| format!("gone/{round}/{key}");
     let pool = |key: &str, count| permits(key, count, 4);
     let mut casts = Vec::new();
+    let key = name("writers");
+    casts.push(Cast {
+        name: "a writer before writers",
+        holders: vec![exclusive(&key)],
+        delay_ms: 0,
+        woken: vec![vec![exclusive(&key)]],
+        behind: vec![vec![exclusive(&key)]; 2],
+        key,
+    });
     let key = name("writer");
     casts.push(Cast {
         name: "a writer before readers",
