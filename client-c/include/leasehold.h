@@ -380,7 +380,8 @@ int leasehold_take_over(leasehold_client client, const char *text, void *user, i
  *
  * The worker outlasts outages, and joins again if its lease has ended. Of the options, which may be
  * NULL, only `user` and `lock_delay_ms` count. Returns LEASEHOLD_LIMIT_MISMATCH if the group's
- * workers have stated another number of partitions. */
+ * workers have stated another number of partitions, until the last of them has released its
+ * partitions. */
 int leasehold_join(leasehold_client client, const char *name, uint32_t partitions, int64_t ttl_ms,
                    int64_t grace_ms, const leasehold_options *options, int64_t timeout_ms,
                    leasehold_group *group, leasehold_error *error);

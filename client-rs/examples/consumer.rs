@@ -49,7 +49,16 @@ async fn main() -> Result<(), Failure> {
 
     let client = Client::connect(&endpoints).await?;
     let group = client.group("consumers", 16).ttl(Duration::from_secs(2));
-    group.run_until(terminated, |partition| consume(partition, Arc::clone(&database))).await
+    let work = |partition| consume(partition, Arc::clone(&database));
+    let on_error = |number, error| {
+        // This program does not reconnect, so only its supervisor can help then.
+        if database.is_closed() {
+            return Err(error);
+        }
+        eprintln!("partition {number} failed and will be restarted: {error}");
+        Ok(())
+    };
+    group.run_restarting(terminated, work, on_error).await
 }
 
 async fn consume(partition: Partition, database: Arc<Database>) -> Result<(), Failure> {

@@ -1,266 +1,221 @@
-//! The task behind a `Worker`: keeps it a member, follows the group, and starts and stops its claims.
+//! The task behind a `Worker`: connects a `Member` to the cluster, the clock and the program.
 
 use std::collections::BTreeMap;
-use std::pin::pin;
-use std::time::Duration;
 
-use futures_core::future::BoxFuture;
 use leasehold_protocol::error::ErrorCode;
-use leasehold_protocol::ids::{LeaseId, ShardId};
+use leasehold_protocol::ids::Token;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::sleep;
 
 use super::Group;
-use super::keys::Keys;
+use super::keys::{Keys, Role, count_value};
+use super::member::{Action, Member};
 use super::partition::{Partition, Tenure};
-use super::plan::{self, Me};
-use super::view::View;
 use crate::client::{random_secret, runtime_ended};
+use crate::clock::BootTime;
+use crate::core::{HoldState, LossCause};
 use crate::error::{Error, ErrorKind};
-use crate::lock::{LockAllRequest, MultiGuard};
+use crate::lock::{Guard, HoldMonitor, LockRequest};
 use crate::session::Session;
 use crate::watch::{Watch, WatchFrom, WatchItem, WatchTarget};
 
-/// Time between a change and the next plan, which covers all changes until then.
-const PLAN_AFTER: Duration = Duration::from_millis(10);
-/// Pause before a request that failed is made again, and before work that ended unasked starts again.
-const REST: Duration = Duration::from_secs(1);
-/// How long a worker that leaves goes on with partitions that nobody has claimed.
-const SUCCESSOR_WAIT: Duration = Duration::from_millis(500);
-
-/// A partition that this worker has claimed, or may not claim yet.
-enum Slot {
-    /// Dropping the sender gives it up.
-    Wanted(#[expect(dead_code, reason = "it is only dropped")] oneshot::Sender<()>),
-    /// Its work is being stopped, or it rests.
-    Ending,
-}
-
-/// How the task of a slot has ended.
-enum Ended {
-    Tenure(Result<bool, Error>),
-    Rest,
-}
-
-enum Membership {
-    Held(MultiGuard),
-    /// It stands by, or joins again.
-    Waiting(BoxFuture<'static, Result<MultiGuard, Error>>),
-    Left,
-}
-
-impl Membership {
-    /// Waits for the next change. Dropping the future loses nothing.
-    async fn advance(&mut self, request: &LockAllRequest) -> Result<(), Error> {
-        *self = match self {
-            Self::Held(guard) => {
-                guard.lost().await;
-                Self::waiting(request)
-            }
-            Self::Waiting(waiting) => Self::Held(waiting.await?),
-            Self::Left => std::future::pending().await,
-        };
-        Ok(())
-    }
-
-    fn waiting(request: &LockAllRequest) -> Self {
-        let request = request.clone().patient();
-        Self::Waiting(Box::pin(async move {
-            loop {
-                match request.clone().await {
-                    Err(error) if is_outage(&error) => sleep(REST).await,
-                    result => return result,
-                }
-            }
-        }))
-    }
+/// What the task of a lock tells the driver: each at most once, and the end last.
+enum Report {
+    Granted(Role, HoldMonitor),
+    Partition(Partition),
+    Forced(Token),
+    Ended(Role, Result<bool, Error>),
 }
 
 /// See the module.
 pub(super) struct Driver {
     group: Group,
     keys: Keys,
-    shard: ShardId,
+    id: u64,
     session: Session,
-    /// Makes this worker a member.
-    request: LockAllRequest,
-    membership: Membership,
+    member: Member,
     watch: Watch,
-    view: View,
-    /// False between the pages of a state.
-    is_view_whole: bool,
-    me: Me,
-    slots: BTreeMap<u32, Slot>,
-    tasks: JoinSet<(u32, Ended)>,
+    is_watching: bool,
+    /// The locks that `join` has taken, until the member asks for them.
+    initial: BTreeMap<Role, Guard>,
+    /// The last permit that was granted.
+    permit: Option<HoldMonitor>,
+    /// Dropping a sender gives that lock up.
+    wanted: BTreeMap<Role, oneshot::Sender<()>>,
+    tasks: JoinSet<()>,
+    reporter: mpsc::UnboundedSender<Report>,
+    reports: mpsc::UnboundedReceiver<Report>,
     out: mpsc::Sender<Partition>,
 }
 
 impl Driver {
     pub(super) async fn join(group: Group, out: mpsc::Sender<Partition>) -> Result<Self, Error> {
         let (client, keys) = (&group.client, Keys::of(&group.name)?);
-        let session = client.session(group.ttl)?;
-        let id = u128::from_le_bytes(random_secret()?.0) as u64;
-        let request = session.lock_all([keys.worker(id)]);
-        let request = request.and_permits(keys.size(), 1, group.partitions);
-        let membership = match request.clone().no_wait().await {
-            Ok(guard) => Membership::Held(guard),
-            Err(error) if error.kind() == ErrorKind::Held => Membership::waiting(&request),
-            Err(error) => return Err(explain(&group, error)),
-        };
-        let watch = client.watch(WatchTarget::prefix(keys.prefix.clone()), WatchFrom::State)?;
-        Ok(Self {
-            shard: client.shard_of(keys.size().as_bytes()),
-            view: View::new(group.partitions),
-            is_view_whole: false,
-            me: Me { lease: LeaseId(0), is_member: false },
-            slots: BTreeMap::new(),
+        let shard = client.shard_of(keys.size().as_bytes());
+        let (reporter, reports) = mpsc::unbounded_channel();
+        let mut driver = Self {
+            id: u128::from_le_bytes(random_secret()?.0) as u64,
+            session: client.session(group.ttl)?,
+            member: Member::new(keys.clone(), shard, group.partitions),
+            watch: client.watch(WatchTarget::prefix(keys.prefix.clone()), WatchFrom::State)?,
+            is_watching: true,
+            initial: BTreeMap::new(),
+            permit: None,
+            wanted: BTreeMap::new(),
             tasks: JoinSet::new(),
             group,
             keys,
-            session,
-            request,
-            membership,
-            watch,
+            reporter,
+            reports,
             out,
-        })
+        };
+        for role in [Role::Size, Role::Worker] {
+            let request = driver.request(role).no_wait();
+            match request.await {
+                Ok(guard) => drop(driver.initial.insert(role, guard)),
+                Err(error) if error.kind() == ErrorKind::Held => break,
+                Err(error) => return Err(explain(&driver.group, error)),
+            }
+        }
+        Ok(driver)
     }
 
     /// Runs until `leave` resolves or the cluster refuses something, and then hands everything over.
-    pub(super) async fn run(mut self, leave: oneshot::Receiver<()>) -> Result<(), Error> {
-        let result = tokio::select! {
-            biased;
-            _ = leave => Ok(()),
-            error = self.serve() => Err(explain(&self.group, error)),
+    pub(super) async fn run(mut self, mut leave: oneshot::Receiver<()>) -> Result<(), Error> {
+        let result = loop {
+            for action in self.member.decide(BootTime::now()) {
+                match action {
+                    Action::Acquire(role) => self.acquire(role),
+                    Action::GiveUp(role) => drop(self.wanted.remove(&role)),
+                }
+            }
+            if let Some(result) = self.member.outcome() {
+                break result.map_err(|error| explain(&self.group, error));
+            }
+            let pause = self.member.next_deadline().map(|at| at.since(BootTime::now()));
+            tokio::select! {
+                _ = &mut leave, if !leave.is_terminated() => self.member.leave(BootTime::now(), Ok(())),
+                item = self.watch.next(), if self.is_watching => self.follow(item),
+                Some(report) = self.reports.recv() => self.take(report),
+                Some(done) = self.tasks.join_next() => if let Err(task) = done {
+                    break Err(Error::new(ErrorCode::INTERNAL, task.to_string()));
+                },
+                () = sleep(pause.unwrap_or_default()), if pause.is_some() => {}
+            }
+            while let Ok(report) = self.reports.try_recv() {
+                self.take(report);
+            }
         };
-        self.leave().await;
         let closed = self.session.close().await;
         result.and(closed)
     }
 
-    async fn serve(&mut self) -> Error {
-        let mut plan_at = None;
-        loop {
-            let changed = tokio::select! {
-                item = self.watch.next() => self.follow(item),
-                advanced = self.membership.advance(&self.request) => advanced,
-                Some(Ok((number, ended))) = self.tasks.join_next() => self.end(number, ended),
-                () = sleep_until(plan_at.unwrap_or_else(Instant::now)), if plan_at.is_some() => {
-                    plan_at = None;
-                    self.claim();
-                    continue;
+    /// Passes on an item of the watch, and all that have arrived with it.
+    fn follow(&mut self, item: Option<Result<WatchItem, Error>>) {
+        let now = BootTime::now();
+        match item.unwrap_or_else(|| Err(runtime_ended().into())) {
+            Ok(item) => {
+                self.member.observe(now, &item);
+                while let Some(item) = self.watch.next_at_hand() {
+                    self.member.observe(now, &item);
+                }
+            }
+            Err(error) => {
+                self.is_watching = false;
+                self.member.leave(now, Err(error));
+            }
+        }
+    }
+
+    fn take(&mut self, report: Report) {
+        let now = BootTime::now();
+        match report {
+            Report::Granted(role, hold) => {
+                let token = hold.token();
+                if role == Role::Size {
+                    self.permit = Some(hold);
+                }
+                self.member.granted(now, role, token, self.is_pinned());
+            }
+            Report::Partition(partition) => {
+                let role = Role::Partition(partition.number());
+                if self.member.granted(now, role, partition.token(), self.is_pinned()) {
+                    self.tasks.spawn(deliver(partition, self.out.clone()));
+                }
+            }
+            Report::Forced(token) => self.member.forced(token, now.after(self.group.lock_delay)),
+            Report::Ended(role, result) => {
+                self.initial.clear();
+                self.wanted.remove(&role);
+                self.member.ended(now, role, result);
+            }
+        }
+    }
+
+    fn is_pinned(&self) -> bool {
+        self.permit.as_ref().is_some_and(|permit| !permit.remaining().is_zero())
+    }
+
+    fn request(&self, role: Role) -> LockRequest {
+        let Group { partitions, lock_delay, .. } = self.group;
+        let request = self.session.lock(self.keys.key(role, self.id));
+        match role {
+            Role::Partition(_) => request.value(count_value(partitions)).lock_delay(lock_delay),
+            Role::Worker => request.patient(),
+            Role::Size => request.permits(1, partitions).patient(),
+        }
+    }
+
+    /// Starts the task that requests a lock and keeps it.
+    fn acquire(&mut self, role: Role) {
+        let (request, reporter) = (self.request(role), self.reporter.clone());
+        let (initial, grace) =
+            (self.initial.remove(&role), self.group.grace.unwrap_or(self.group.ttl));
+        let (wanted, stop) = oneshot::channel();
+        self.wanted.insert(role, wanted);
+        self.tasks.spawn(async move {
+            let report = |report| drop(reporter.send(report));
+            let result = if let Role::Partition(number) = role {
+                let (out, mut granted) = mpsc::channel(1);
+                let relay = async {
+                    let partition: Partition = granted.recv().await?;
+                    let hold = partition.monitor().hold().clone();
+                    report(Report::Partition(partition));
+                    Some(hold)
+                };
+                let tenure = Tenure { number, request, grace, out, stop };
+                let (result, hold) = tokio::join!(tenure.run(), relay);
+                if let Some(hold) = hold
+                    && hold.state() == HoldState::Lost(LossCause::Forced)
+                {
+                    report(Report::Forced(hold.token()));
+                }
+                result
+            } else {
+                let hold = async {
+                    let guard = if let Some(guard) = initial { guard } else { request.await? };
+                    report(Report::Granted(role, guard.monitor()));
+                    guard.lost().await;
+                    Ok(false)
+                };
+                tokio::select! {
+                    result = hold => result,
+                    _ = stop => Ok(false),
                 }
             };
-            if let Err(error) = changed {
-                return error;
-            }
-            self.give_way();
-            plan_at.get_or_insert_with(|| Instant::now() + PLAN_AFTER);
-        }
-    }
-
-    async fn leave(&mut self) {
-        self.membership = Membership::Left;
-        let mut patience = pin!(sleep(SUCCESSOR_WAIT));
-        loop {
-            self.give_way();
-            if !self.slots.values().any(|slot| matches!(slot, Slot::Wanted(_))) {
-                break;
-            }
-            tokio::select! {
-                item = self.watch.next() => if self.follow(item).is_err() { break },
-                () = &mut patience => break,
-            }
-        }
-        self.slots.clear();
-        while self.tasks.join_next().await.is_some() {}
-    }
-
-    /// Applies an item of the watch, and all that have arrived with it.
-    fn follow(&mut self, item: Option<Result<WatchItem, Error>>) -> Result<(), Error> {
-        let mut next = Some(item.ok_or_else(runtime_ended)??);
-        while let Some(item) = next {
-            match item {
-                WatchItem::State { shard, keys, first, last, .. } if shard == self.shard => {
-                    if first {
-                        self.view = View::new(self.group.partitions);
-                    }
-                    for info in &keys {
-                        self.view.load(&self.keys, info);
-                    }
-                    self.is_view_whole = last;
-                }
-                WatchItem::Change { events, .. } => {
-                    for event in &events {
-                        self.view.apply(&self.keys, &event.kind);
-                    }
-                }
-                _ => {}
-            }
-            next = self.watch.next_at_hand();
-        }
-        Ok(())
-    }
-
-    /// Stops the claims that others have taken over.
-    fn give_way(&mut self) {
-        if !self.is_view_whole {
-            return;
-        }
-        let lease = match &self.membership {
-            Membership::Held(guard) => self.view.workers.get(&guard.monitor().token()).copied(),
-            _ => None,
-        };
-        self.me = Me { lease: lease.unwrap_or(self.me.lease), is_member: lease.is_some() };
-        for (number, slot) in &mut self.slots {
-            if plan::must_yield(&self.view, self.me, *number) {
-                *slot = Slot::Ending;
-            }
-        }
-    }
-
-    fn claim(&mut self) {
-        if !self.is_view_whole {
-            return;
-        }
-        let wanted = self.slots.iter().filter(|(_, slot)| matches!(slot, Slot::Wanted(_)));
-        for number in plan::claims(&self.view, self.me, wanted.map(|(number, _)| *number)) {
-            if self.slots.contains_key(&number) {
-                continue;
-            }
-            let request = self.session.lock(self.keys.partition(number));
-            let request = request.lock_delay(self.group.lock_delay);
-            let grace = self.group.grace.unwrap_or(self.group.ttl);
-            let (wanted, stop) = oneshot::channel();
-            let tenure = Tenure { number, request, grace, out: self.out.clone(), stop };
-            self.tasks.spawn(async move { (number, Ended::Tenure(tenure.run().await)) });
-            self.slots.insert(number, Slot::Wanted(wanted));
-        }
-    }
-
-    fn end(&mut self, number: u32, ended: Ended) -> Result<(), Error> {
-        self.slots.remove(&number);
-        let must_rest = match ended {
-            Ended::Rest => false,
-            Ended::Tenure(Ok(is_unasked)) => is_unasked,
-            // The membership is lost too, and nothing is claimed before it is back.
-            Ended::Tenure(Err(error)) if error.kind() == ErrorKind::Lost => false,
-            Ended::Tenure(Err(error)) if is_outage(&error) => true,
-            Ended::Tenure(Err(error)) => return Err(error),
-        };
-        if must_rest {
-            self.slots.insert(number, Slot::Ending);
-            self.tasks.spawn(async move {
-                sleep(REST).await;
-                (number, Ended::Rest)
-            });
-        }
-        Ok(())
+            report(Report::Ended(role, result));
+        });
     }
 }
 
-const fn is_outage(error: &Error) -> bool {
-    matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Unknown)
+/// Passes a partition to the program, unless it must stop before the channel has room.
+async fn deliver(partition: Partition, out: mpsc::Sender<Partition>) {
+    let monitor = partition.monitor();
+    tokio::select! {
+        _ = out.send(partition) => {}
+        () = monitor.stopping() => {}
+    }
 }
 
 /// Rewords the refusal of the group's semaphore.

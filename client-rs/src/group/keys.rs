@@ -2,9 +2,9 @@
 //!
 //! | key below `NAME/{group}/` | held by |
 //! |---|---|
-//! | `0`, `1`, … | the owner of that partition |
+//! | `0`, `1`, … | the owner of that partition, with the value `partitions=COUNT` (empty in 0.2.0) |
 //! | `worker-ID` | one worker, while it is a member |
-//! | `size` | every member: a semaphore with as many permits as there are partitions |
+//! | `size` | every member, and every worker that is still leaving: a semaphore with as many permits as there are partitions |
 //!
 //! The tag puts all of them into one shard. So every worker sees their changes in the same order, and
 //! a worker is known by one lease.
@@ -16,9 +16,20 @@ use crate::error::Error;
 
 const SIZE: &str = "size";
 const WORKER: &str = "worker-";
+const COUNT: &str = "partitions=";
+
+/// Returns the value with which a worker of this many partitions holds each of them.
+pub(super) fn count_value(partitions: u32) -> String {
+    format!("{COUNT}{partitions}")
+}
+
+/// Reads the result of `count_value`.
+pub(super) fn count_of(value: &[u8]) -> Option<usize> {
+    str::from_utf8(value).ok()?.strip_prefix(COUNT)?.parse().ok()
+}
 
 /// What a key of a group stands for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Role {
     Partition(u32),
     Worker,
@@ -59,6 +70,15 @@ impl Keys {
         format!("{}{SIZE}", self.prefix)
     }
 
+    /// Returns a key of the worker with this id.
+    pub(super) fn key(&self, role: Role, id: u64) -> String {
+        match role {
+            Role::Partition(number) => self.partition(number),
+            Role::Worker => self.worker(id),
+            Role::Size => self.size(),
+        }
+    }
+
     /// Returns `None` for keys that the group does not use.
     pub(super) fn role(&self, key: &[u8]) -> Option<Role> {
         let rest = str::from_utf8(key.strip_prefix(self.prefix.as_bytes())?).ok()?;
@@ -87,6 +107,7 @@ mod tests {
             all,
             ["10", "worker-00000000000000ff", "size"].map(|it| format!("a/b/{{group}}/{it}"))
         );
+        assert_eq!(count_value(12), "partitions=12");
         let roles = all.map(|key| keys.role(key.as_bytes()));
         assert_eq!(roles, [Role::Partition(10), Role::Worker, Role::Size].map(Some));
         for other in ["010", "+1", "1/x", "worker-1", ""] {

@@ -19,20 +19,20 @@
 
 mod driver;
 mod keys;
+mod member;
 mod partition;
 mod plan;
 mod status;
 #[cfg(test)]
 mod tests;
 mod view;
+mod work;
 
-use std::panic::resume_unwind;
 use std::time::Duration;
 
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::limits::{LOCK_DELAY_MS_MAX, PERMITS_MAX};
 use tokio::sync::{mpsc, oneshot};
-use tokio::task::JoinSet;
 
 use self::driver::Driver;
 pub use self::partition::{Partition, PartitionMonitor};
@@ -89,7 +89,8 @@ impl Group {
     }
 
     /// Joins the group, with a session of its own. Fails with `limit_mismatch` if its workers have
-    /// stated another number of partitions.
+    /// stated another number of partitions, until the last of them has released its partitions. After
+    /// that, the worker waits out any lock-delays that they have left.
     pub async fn join(self) -> Result<Worker, Error> {
         let (out, partitions) = mpsc::channel(self.check()?);
         let (stay, leave) = oneshot::channel();
@@ -104,36 +105,37 @@ impl Group {
     ///
     /// The work should return soon after `Partition::is_stopping`. It is dropped where it waits if
     /// the grace runs out or the partition is lost. Work that returns unasked is started again after
-    /// a second. If it fails, the worker leaves and returns that error.
+    /// a second. If it fails, the worker leaves and returns that error; see `run_restarting`.
     pub async fn run_until<E, F>(
         self,
         stop: impl Future<Output = ()>,
-        mut work: impl FnMut(Partition) -> F,
+        work: impl FnMut(Partition) -> F,
     ) -> Result<(), E>
     where
         F: Future<Output = Result<(), E>> + Send + 'static,
         E: From<Error> + Send + 'static,
     {
-        let mut worker = self.join().await?;
-        let (mut stop, mut tasks) = (std::pin::pin!(stop), JoinSet::new());
-        let first = loop {
-            tokio::select! {
-                () = &mut stop => break Ok(()),
-                next = worker.next() => match next {
-                    Some(Ok(partition)) => {
-                        tasks.spawn(while_owned(partition.monitor(), work(partition)));
-                    }
-                    end => break end.transpose().map(drop).map_err(E::from),
-                },
-                Some(done) = tasks.join_next() => match done {
-                    Ok(Err(error)) => break Err(error),
-                    Err(task) if task.is_panic() => resume_unwind(task.into_panic()),
-                    _ => {}
-                },
-            }
-        };
-        let left = worker.leave().await.map_err(E::from);
-        tasks.join_all().await.into_iter().fold(first, Result::and).and(left)
+        self.run_restarting(stop, work, |_, error| Err(error)).await
+    }
+
+    /// Like `run_until`, but passes each error of the work to `on_error`, with the partition's
+    /// number. If that returns `Ok`, the other partitions go on, and the work starts again under a
+    /// new token. If it returns an error, the worker leaves.
+    ///
+    /// The pause before a restart is 1 s, and doubles with each failure up to 30 s. It is 1 s again
+    /// after work has succeeded or has run for 30 s. A partition can move during its pause. A panic
+    /// ends the worker.
+    pub async fn run_restarting<E, F>(
+        self,
+        stop: impl Future<Output = ()>,
+        work: impl FnMut(Partition) -> F,
+        on_error: impl FnMut(u32, E) -> Result<(), E>,
+    ) -> Result<(), E>
+    where
+        F: Future<Output = Result<(), E>> + Send + 'static,
+        E: From<Error> + Send + 'static,
+    {
+        work::supervise(self.join().await?, stop, work, on_error).await
     }
 
     /// Returns the number of partitions if the settings are in range.
@@ -153,20 +155,6 @@ impl Group {
             return Err(ErrorCode::DELAY_OUT_OF_RANGE.into());
         }
         Ok(partitions as usize)
-    }
-}
-
-/// Runs work until it ends or its partition does, which is checked before each step.
-async fn while_owned<E>(
-    partition: PartitionMonitor,
-    work: impl Future<Output = Result<(), E>>,
-) -> Result<(), E> {
-    let mut work = std::pin::pin!(work);
-    let mut ended = std::pin::pin!(partition.ended());
-    tokio::select! {
-        biased;
-        () = &mut ended => Ok(()),
-        done = &mut work => done,
     }
 }
 

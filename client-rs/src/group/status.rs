@@ -16,7 +16,7 @@ const KEYS_MAX: usize = 8 * PERMITS_MAX as usize;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct GroupStatus {
-    /// The number of partitions; 0 if the group has no member.
+    /// The number of partitions; 0 if no worker pins it.
     pub partitions: u32,
     /// Its members, and anybody else who holds a partition.
     pub owners: Vec<Owner>,

@@ -1,12 +1,13 @@
 //! A group as one worker sees it through its watch.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use leasehold_protocol::event::EventKind;
 use leasehold_protocol::ids::{LeaseId, Token};
 use leasehold_protocol::reply::KeyInfo;
+use leasehold_protocol::watch::WatchEvent;
 
-use super::keys::{Keys, Role};
+use super::keys::{Keys, Role, count_of};
 
 /// Who holds a partition, and who waits for it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -27,16 +28,51 @@ impl Line {
 }
 
 /// See the module.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct View {
     /// The members by the tokens of their keys, so the oldest comes first.
     pub(super) workers: BTreeMap<Token, LeaseId>,
     pub(super) lines: Vec<Line>,
+    /// The number of workers that hold a permit.
+    permits: usize,
+    /// The number of workers that wait for a permit.
+    pub(super) standbys: usize,
+    /// The holds of partitions whose workers have stated another count.
+    foreign: BTreeSet<Token>,
+    /// The partitions in a lock-delay, also beyond the count, by the tokens of the lost holds.
+    pub(super) delays: BTreeSet<Token>,
 }
 
 impl View {
     pub(super) fn new(partitions: u32) -> Self {
-        Self { workers: BTreeMap::new(), lines: vec![Line::default(); partitions as usize] }
+        Self { lines: vec![Line::default(); partitions as usize], ..Self::default() }
+    }
+
+    /// Whether a worker with another count holds a partition.
+    pub(super) fn has_other_count(&self) -> bool {
+        !self.foreign.is_empty()
+    }
+
+    /// Whether a partition is in a lock-delay, and no member holds one that shows this count to be
+    /// in use already.
+    pub(super) fn has_delay_of_unknown_count(&self) -> bool {
+        let mut holders = self.lines.iter().filter_map(|line| line.holder);
+        !self.delays.is_empty()
+            && !holders.any(|holder| self.workers.values().any(|it| *it == holder))
+    }
+
+    /// Whether a standby may be about to become a member: all permits are taken, but not all by
+    /// members or by workers that are handing partitions over.
+    pub(super) fn expects_standby(&self) -> bool {
+        let holders = self.lines.iter().filter_map(|line| line.holder);
+        let active: BTreeSet<LeaseId> = holders.chain(self.workers.values().copied()).collect();
+        self.permits >= self.lines.len() && active.len() < self.lines.len()
+    }
+
+    fn note_count(&mut self, token: Token, value: &[u8]) {
+        if count_of(value).is_some_and(|count| count != self.lines.len()) {
+            self.foreign.insert(token);
+        }
     }
 
     /// Adds the present state of a key.
@@ -45,15 +81,24 @@ impl View {
         match keys.role(info.key.as_bytes()) {
             Some(Role::Worker) => self.workers.extend(holder.map(|it| (it.token, it.lease))),
             Some(Role::Partition(number)) => {
+                if let Some(holder) = holder {
+                    self.note_count(holder.token, &holder.value);
+                }
+                self.delays.extend(info.delays.first().map(|delay| delay.token));
                 let Some(line) = self.lines.get_mut(number as usize) else { return };
                 line.holder = holder.map(|holder| holder.lease);
                 line.waiters = info.waiters.iter().map(|waiter| waiter.lease).collect();
             }
-            Some(Role::Size) | None => {}
+            Some(Role::Size) => {
+                self.permits = info.holders_total as usize;
+                self.standbys = info.waiters_total as usize;
+            }
+            None => {}
         }
     }
 
-    pub(super) fn apply(&mut self, keys: &Keys, event: &EventKind) {
+    pub(super) fn apply(&mut self, keys: &Keys, event: &WatchEvent) {
+        let WatchEvent { kind: event, value, .. } = event;
         match (event.key().and_then(|key| keys.role(key)), event) {
             (Some(Role::Worker), EventKind::Granted { token, lease, .. }) => {
                 self.workers.insert(*token, *lease);
@@ -61,7 +106,22 @@ impl View {
             (Some(Role::Worker), EventKind::Ended { token, .. }) => {
                 self.workers.remove(token);
             }
+            (Some(Role::Size), EventKind::Granted { .. }) => self.permits += 1,
+            (Some(Role::Size), EventKind::Ended { .. }) => {
+                self.permits = self.permits.saturating_sub(1)
+            }
+            (Some(Role::Size), EventKind::Queued { .. }) => self.standbys += 1,
+            (Some(Role::Size), EventKind::WaitEnded { .. }) => {
+                self.standbys = self.standbys.saturating_sub(1)
+            }
             (Some(Role::Partition(number)), _) => {
+                match event {
+                    EventKind::Granted { token, .. } => self.note_count(*token, value),
+                    EventKind::Ended { token, .. } => _ = self.foreign.remove(token),
+                    EventKind::DelayBegan { token, .. } => _ = self.delays.insert(*token),
+                    EventKind::DelayEnded { token, .. } => _ = self.delays.remove(token),
+                    _ => {}
+                }
                 let Some(line) = self.lines.get_mut(number as usize) else { return };
                 match event {
                     EventKind::Queued { lease, .. } => line.waiters.push(*lease),

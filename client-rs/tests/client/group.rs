@@ -2,8 +2,11 @@
 
 use std::time::Duration;
 
+use leasehold::error::ErrorCode;
 use leasehold::group::{Partition, Worker};
+use leasehold::{Client, Error};
 use leasehold_harness::cluster::{Cluster, Spec};
+use tokio::time::{Instant, timeout};
 
 use crate::eventually;
 
@@ -12,7 +15,7 @@ fn cluster() -> Cluster {
 }
 
 async fn next(worker: &mut Worker) -> Partition {
-    let next = tokio::time::timeout(Duration::from_secs(20), worker.next()).await;
+    let next = timeout(Duration::from_secs(20), worker.next()).await;
     next.expect("one comes").expect("it is a member").expect("no error")
 }
 
@@ -79,4 +82,108 @@ async fn settings_out_of_range_are_named() {
         let error = group.join().await.expect_err(text);
         assert!(error.message().contains(text), "{error}");
     }
+}
+
+/// Frees the first hold of a key at once.
+async fn force(client: &Client, key: &str) {
+    let token = client.get(key).await.expect("readable").info.holders[0].token;
+    client.admin().force_release(key, token, "a test").immediately().await.expect("forced");
+}
+
+#[tokio::test]
+async fn the_count_is_pinned_until_the_last_partition_is_released() {
+    let cluster = cluster();
+    let client = cluster.client().await;
+    for (name, has_standby) in [("alone", false), ("standby", true)] {
+        let group = client.group(name, 1).grace(Duration::from_mins(1));
+        let mut worker = group.clone().join().await.expect("joined");
+        let draining = next(&mut worker).await;
+        let standby = if has_standby { Some(group.join().await.expect("joined")) } else { None };
+        let standbys = async || client.group_status(name).await.unwrap().standbys;
+        eventually("it waits", async || standbys().await == u32::from(has_standby)).await;
+        let leaving = tokio::spawn(worker.leave());
+        draining.stopping().await;
+        if let Some(standby) = standby {
+            standby.leave().await.expect("it has left");
+        }
+        let owners = async || client.group_status(name).await.unwrap().owners;
+        eventually("it is no member", async || !owners().await[0].is_member).await;
+        let error = client.group(name, 2).join().await.expect_err(name);
+        assert_eq!(error.code(), ErrorCode::LIMIT_MISMATCH);
+        drop(draining);
+        leaving.await.expect("no panic").expect("it has left");
+        drop(next(&mut client.group(name, 2).join().await.expect("it is free")).await);
+    }
+}
+
+#[tokio::test]
+async fn another_count_waits_for_the_holds_that_outlast_a_permit() {
+    let cluster = cluster();
+    let client = cluster.client().await;
+    // With this TTL, the worker does not notice in time that its permit is gone.
+    let group = client.group("g", 1).ttl(Duration::from_mins(10));
+    let mut old = group.join().await.expect("joined");
+    let partition = next(&mut old).await;
+    force(&client, "g/{group}/size").await;
+    let mut new = client.group("g", 4).join().await.expect("nothing pins the count");
+    let early = timeout(Duration::from_millis(500), new.next()).await;
+    assert!(early.is_err(), "two counts work side by side");
+    drop((old, partition));
+    drop(next(&mut new).await);
+}
+
+#[tokio::test]
+async fn slow_another_count_waits_for_the_lock_delays_of_a_dead_worker() {
+    let cluster = cluster();
+    let (client, key, time) = (cluster.client().await, "g/{group}/7", Duration::from_secs(2));
+    let session = client.session(Duration::from_secs(15)).expect("valid");
+    let _unrenewed = session.lock(key).lock_delay(time).detach(time).await.expect("free");
+    let info = async || client.get(key).await.expect("readable").info;
+    eventually("it expires", async || info().await.holders.is_empty()).await;
+    drop(next(&mut client.group("g", 2).join().await.expect("joined")).await);
+    assert_eq!(info().await.delays_total, 0);
+}
+
+#[tokio::test]
+async fn slow_a_worker_outlasts_each_of_its_locks_being_forced_free() {
+    let cluster = cluster();
+    let client = cluster.client().await;
+    let mut worker = client.group("g", 1).ttl(Duration::from_secs(3)).join().await.expect("joined");
+    let mut partition = next(&mut worker).await;
+    for key in ["0", "size", "worker-"] {
+        let page = client.list(format!("g/{{group}}/{key}")).await.expect("readable");
+        let info = &page.keys[0].info;
+        let forcing = client.admin().force_release(&*info.key, info.holders[0].token, "a test");
+        forcing.await.expect("forced");
+        partition.stopping().await;
+        drop(partition);
+        partition = next(&mut worker).await;
+    }
+}
+
+#[tokio::test]
+async fn slow_failing_work_is_restarted_after_growing_pauses() {
+    let cluster = cluster();
+    let (client, mut starts, mut failures) = (cluster.client().await, Vec::new(), Vec::new());
+    let work = |partition: Partition| {
+        starts.push(partition.number());
+        async move {
+            if partition.number() == 1 {
+                return Err(Error::new(ErrorCode::INTERNAL, "a bad record"));
+            }
+            partition.stopping().await;
+            Ok(())
+        }
+    };
+    let on_error = |number, error| {
+        assert_eq!(number, 1);
+        failures.push(Instant::now());
+        if failures.len() < 4 { Ok(()) } else { Err(error) }
+    };
+    let result = client.group("g", 2).run_restarting(std::future::pending(), work, on_error).await;
+    assert_eq!(result.expect_err("it gives up").message(), "a bad record");
+    starts.sort_unstable();
+    assert_eq!(starts, [0, 1, 1, 1, 1]);
+    assert!(failures[3] - failures[0] > Duration::from_secs(6), "pauses of 1, 2 and 4 s");
+    assert!(client.list("g/").await.expect("readable").keys.is_empty());
 }
