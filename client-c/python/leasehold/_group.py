@@ -8,12 +8,17 @@ import ctypes
 import functools
 import queue
 import threading
+import time
 from collections.abc import Awaitable, Callable, Iterator
 
 from . import _library, _waiting
 from ._errors import Error, LockLost, class_of
 from ._events import OVER, Dispatcher, Event, Receiver, on_loop
 from ._lock import check_handle, give_back
+
+# The pause before work that has failed starts again, in seconds.
+PAUSE_MIN = 1.0
+PAUSE_MAX = 30.0
 
 
 class Partition:
@@ -68,6 +73,7 @@ class Partition:
 
 # Calls `leasehold_join` for a receiver's number, and writes the handle.
 Join = Callable[[int, ctypes.c_uint64], None]
+OnError = Callable[[Partition, Exception], object]
 
 
 class Group:
@@ -82,19 +88,29 @@ class Group:
         self._is_leaving = False
         self._has_left = False
         self._errors: list[BaseException] = []
+        # For each partition whose last run has failed: when it failed, and the pause that follows.
+        self._failures: dict[int, tuple[float, float]] = {}
 
-    def run(self, work: Callable[[Partition], object]) -> None:
+    def run(self, work: Callable[[Partition], object], *, on_error: OnError | None = None) -> None:
         """Joins, and calls `work` in a thread of its own for each partition that this worker gets.
 
         The work should return soon after `partition.stopping`. If it returns unasked, it is called
         again after a second. After `leave`, Ctrl-C, or an exception of the work other than LockLost,
         all partitions are handed over, and `run` returns or raises that exception.
+
+        With `on_error`, work that raises an Exception is restarted instead, under a new token, and
+        the other partitions go on. `on_error(partition, error)` is called in the work's thread; if
+        it raises, the worker leaves. The pause before a restart is 1 s, and doubles with each
+        failure up to 30 s. It is 1 s again after work has returned or has run for 30 s.
         """
         events: queue.SimpleQueue[Event] = queue.SimpleQueue()
 
         def start(partition: Partition) -> None:
             with self._working(partition):
-                work(partition)
+                pause = self._pause(partition)
+                if pause <= 0 or not partition.wait(pause):
+                    with self._restarting(partition, on_error):
+                        work(partition)
 
         def serve() -> None:
             while not self._has_left:
@@ -109,15 +125,21 @@ class Group:
                 self.leave()
                 serve()
 
-    async def run_async(self, work: Callable[[Partition], Awaitable[object]]) -> None:
+    async def run_async(
+        self, work: Callable[[Partition], Awaitable[object]], *, on_error: OnError | None = None
+    ) -> None:
         """Like `run`, with a task for each partition, which is cancelled if the partition is lost
-        or its grace runs out. Cancelling `run_async` hands all partitions over first."""
+        or its grace runs out. Cancelling `run_async` hands all partitions over first. `on_error` is
+        a plain function here too."""
         events: asyncio.Queue[Event] = asyncio.Queue()
         tasks: dict[int, asyncio.Task[None]] = {}
 
         async def start(partition: Partition) -> None:
             with self._working(partition):
-                await work(partition)
+                pause = self._pause(partition)
+                if pause <= 0 or not await partition.wait_async(pause):
+                    with self._restarting(partition, on_error):
+                        await work(partition)
 
         def forget(handle: int, _task: asyncio.Task[None]) -> None:
             del tasks[handle]
@@ -181,6 +203,25 @@ class Group:
             self.leave()
         finally:
             self._release(partition._handle)
+
+    @contextlib.contextmanager
+    def _restarting(self, partition: Partition, on_error: OnError | None) -> Iterator[None]:
+        began = time.monotonic()
+        _, pause = self._failures.pop(partition.number, (0.0, 0.0))
+        try:
+            yield
+        except Exception as error:
+            if on_error is None or isinstance(error, LockLost):
+                raise
+            now = time.monotonic()
+            pause = min(2 * pause, PAUSE_MAX) if pause and now - began < PAUSE_MAX else PAUSE_MIN
+            self._failures[partition.number] = (now, pause)
+            on_error(partition, error)
+
+    def _pause(self, partition: Partition) -> float:
+        """Returns what remains of the pause after a failure; nothing if it is not positive."""
+        failure = self._failures.get(partition.number)
+        return sum(failure) - time.monotonic() if failure else 0
 
     def _release(self, handle: int) -> None:
         self._partitions.pop(handle, None)

@@ -2,6 +2,7 @@
 
 import asyncio
 import threading
+import time
 import unittest
 
 import leasehold
@@ -42,6 +43,35 @@ class Threads(unittest.TestCase):
 
 
 class Tasks(unittest.IsolatedAsyncioTestCase):
+    async def test_failing_work_is_restarted_after_growing_pauses(self):
+        client = enter(self, connect())
+
+        async def check(name, run):
+            starts, failures = [], []
+
+            def begin(partition):
+                starts.append(partition.number)
+                return 1 / partition.number
+
+            def on_error(partition, error):
+                failures.append((partition.number, time.monotonic()))
+                if len(failures) == 3:
+                    raise error
+
+            with self.assertRaises(ZeroDivisionError):
+                await run(client.group(name, 2), begin, on_error)
+            self.assertEqual(sorted(starts), [0, 0, 0, 1])
+            self.assertEqual([number for number, _ in failures], [0, 0, 0])
+            self.assertGreater(failures[2][1] - failures[0][1], 2.9)
+
+        def threads(group, begin, on_error):
+            return asyncio.to_thread(group.run, lambda p: begin(p) and p.wait(), on_error=on_error)
+
+        def tasks(group, begin, on_error):
+            return group.run_async(lambda p: begin(p) and p.wait_async(), on_error=on_error)
+
+        await asyncio.gather(check("groups/again/1", threads), check("groups/again/2", tasks))
+
     async def test_work_that_outlasts_its_grace_is_cancelled(self):
         client, started, ends = enter(self, connect()), asyncio.Queue(), {}
 
