@@ -18,6 +18,7 @@ use leasehold_server::{doctor, node, restore, trace};
 static ALLOCATOR: Counting<mimalloc::MiMalloc> = Counting(mimalloc::MiMalloc);
 
 fn main() -> ExitCode {
+    leasehold_log::install();
     // `signals` must be called before the first thread starts: threads inherit which signals are
     // blocked.
     let result = match cli::parse(std::env::args_os()) {
@@ -42,7 +43,7 @@ fn main() -> ExitCode {
 }
 
 fn failed(exit: Exit, why: &dyn Display) -> Exit {
-    eprint!("{}", trace::last_line(why));
+    trace::finish(why);
     exit
 }
 
@@ -70,7 +71,7 @@ fn print(result: Result<String, String>) -> Exit {
 }
 
 fn start(config: &Config, shutdown: Shutdown) -> Result<Exit, NodeError> {
-    let _log = trace::start(&config.process.log_level, config.process.log_format)
+    trace::start(&config.process.log_level, config.process.log_format)
         .map_err(NodeError::internal)?;
     config.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
     let metrics = Metrics::new(config.process.cores, config.cluster.shards);

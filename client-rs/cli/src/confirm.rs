@@ -3,7 +3,10 @@
 //! It is asked on a terminal. A script cannot answer, and whoever wrote it has decided already, so
 //! nothing is asked there.
 
-use std::io::{IsTerminal, Write, stderr, stdin};
+use std::io::{IsTerminal, stderr, stdin};
+use std::time::Duration;
+
+use leasehold_log::STDERR;
 
 use super::exit::CliError;
 use super::hint;
@@ -28,8 +31,8 @@ impl Confirm {
             return Ok(());
         }
         hint(consequence);
-        // Ignores errors: without the question, no answer will come either.
-        let _ = write!(stderr(), "Continue? [y/N] ");
+        STDERR.send("Continue? [y/N] ".to_owned());
+        STDERR.wait(Duration::MAX);
         let mut answer = String::new();
         stdin().read_line(&mut answer).map_err(CliError::Io)?;
         match answer.trim().to_ascii_lowercase().as_str() {

@@ -16,7 +16,7 @@ use super::options::{Options, label};
 use super::request_events::RequestEvents;
 use super::signals::{Signals, ended_by};
 use super::waiting::{POSITION_EVERY, Waiting, withdraw};
-use super::{beside, farewell, say};
+use super::{announce, beside, farewell, say};
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Args {
@@ -93,7 +93,7 @@ async fn lead(options: &Options, args: Args) -> Result<ExitCode, CliError> {
     end?;
     resignation?;
     let resigned = json!({ "event": "resigned", "name": name, "token": token });
-    tell(options.json, &resigned, &format!("resigned from {name}"))?;
+    tell(options.json, &resigned, &format!("resigned from {name}"));
     Ok(ExitCode::SUCCESS)
 }
 
@@ -113,7 +113,13 @@ async fn stay(
 ) -> Result<End, CliError> {
     let (name, token) = (leadership.key(), leadership.token().0);
     let elected = json!({ "event": "elected", "name": name, "token": token });
-    tell(json, &elected, &format!("leads {name} under token {token}"))?;
+    let line = if json { elected.to_string() } else { format!("leads {name} under token {token}") };
+    // This line is the result. A leader that can never deliver its token resigns.
+    if leasehold_log::STDOUT.has_room() {
+        say(&line)?;
+    } else {
+        announce(&line);
+    }
     let mut requests = on_request.map(|_| leadership.release_requests()).transpose()?;
     tokio::select! {
         () = follow(json, leadership) => return Ok(End::Lost),
@@ -121,7 +127,7 @@ async fn stay(
             let (who, why) = (request.who, request.why);
             let event = on_request.unwrap_or(RequestEvents::Current).requested();
             let object = json!({ "event": event, "who": who, "why": why });
-            tell(json, &object, &format!("{who} requests the release: {why}"))?;
+            tell(json, &object, &format!("{who} requests the release: {why}"));
         }
         _ = signals.next() => {}
     }
@@ -137,20 +143,20 @@ async fn follow(json: bool, leadership: &Guard) {
             HoldState::AtRisk { cause, remaining } => {
                 let (cause, left) = (cause.name(), remaining.as_millis() as u64);
                 let object = json!({ "event": "at_risk", "cause": cause, "remaining_ms": left });
-                let _ = tell(json, &object, &format!("at risk ({cause}); {left} ms left"));
+                tell(json, &object, &format!("at risk ({cause}); {left} ms left"));
             }
             HoldState::Lost(cause) => {
                 let object = json!({ "event": "lost", "cause": cause.name() });
-                let _ = tell(json, &object, &format!("lost ({})", cause.name()));
+                tell(json, &object, &format!("lost ({})", cause.name()));
                 return;
             }
             _ => {
-                let _ = tell(json, &json!({ "event": "held" }), "safe again");
+                tell(json, &json!({ "event": "held" }), "safe again");
             }
         }
     }
 }
 
-fn tell(json: bool, object: &serde_json::Value, text: &str) -> Result<(), CliError> {
-    if json { say(&object.to_string()) } else { say(text) }
+fn tell(json: bool, object: &serde_json::Value, text: &str) {
+    announce(&if json { object.to_string() } else { text.to_owned() });
 }

@@ -51,7 +51,7 @@ use tokio::runtime::Builder;
 
 use self::exit::{CliError, HELP};
 use self::options::Options;
-use self::output::{hint, say};
+use self::output::{announce, hint, say};
 use self::times::brief;
 
 /// How long a verb waits at its end for the cluster to confirm that nothing is left behind.
@@ -126,6 +126,7 @@ enum Verb {
 
 /// Parses the arguments, runs the verb, and turns its end into an exit code.
 fn main() -> ExitCode {
+    leasehold_log::install();
     let mut arguments = std::env::args_os().skip(1);
     // The processes of `lock` that no user starts are no verbs.
     let inner = match arguments.next().as_deref().and_then(|name| name.to_str()) {
@@ -139,6 +140,7 @@ fn main() -> ExitCode {
         report(&error, json);
         ExitCode::from(error.exit_code())
     });
+    leasehold_log::flush();
     signals::die_if_interrupted(code);
     code
 }
@@ -224,7 +226,7 @@ async fn farewell(client: Client) {
 /// mostly another that says what to do next.
 fn report(error: &CliError, json: bool) {
     if json {
-        let _ = say(&error.to_json().to_string());
+        announce(&error.to_json().to_string());
         return;
     }
     hint(&format!("leasehold: {error}"));

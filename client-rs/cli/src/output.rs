@@ -6,16 +6,26 @@
 
 use std::io::{IsTerminal, Stdout, Write, stderr, stdout};
 use std::os::fd::AsFd;
+use std::time::Duration;
 
 use leasehold_input::show::printable;
+use leasehold_log::{STDERR, STDOUT};
 use rustix::termios::tcgetwinsize;
 
 use super::exit::CliError;
 use super::tty;
 
-/// Writes a line to standard error. Ignores errors, because a reader may have gone away.
+/// How long other output waits for earlier diagnostics, so that a terminal shows both in order.
+const ORDER_WAIT: Duration = Duration::from_millis(100);
+
+/// Queues a line for standard error. It never blocks: a stalled reader costs lines instead.
 pub(super) fn hint(line: &str) {
-    let _ = writeln!(stderr(), "{}", printable(line));
+    leasehold_log::line(printable(line));
+}
+
+/// As `hint`, for a status line or an error on standard output.
+pub(super) fn announce(line: &str) {
+    STDOUT.send(format!("{}\n", printable(line)));
 }
 
 /// Writes a line to standard output. A reader that has gone is not an error of ours.
@@ -24,6 +34,7 @@ pub(super) fn say(line: &str) -> Result<(), CliError> {
 }
 
 fn print(line: &str) -> Result<(), CliError> {
+    STDERR.wait(ORDER_WAIT);
     let mut out = stdout().lock();
     match writeln!(out, "{line}").and_then(|()| out.flush()) {
         Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => Err(CliError::Io(error)),
@@ -124,6 +135,8 @@ impl Drop for LiveLine {
     fn drop(&mut self) {
         if self.is_shown {
             replace_line("");
+            // A late removal would erase the output of the command that starts next.
+            STDERR.wait(ORDER_WAIT);
         }
     }
 }
@@ -169,8 +182,7 @@ impl Screen {
 }
 
 fn replace_line(text: &str) {
-    // Ignores errors, because the terminal may have gone away.
-    let _ = write!(stderr(), "\r\u{1b}[K{text}");
+    STDERR.send(format!("\r\u{1b}[K{text}"));
 }
 
 #[cfg(test)]

@@ -18,7 +18,6 @@ mod streams;
 mod tls;
 mod transport;
 
-use std::io;
 use std::process::ExitCode;
 use std::sync::Arc;
 
@@ -41,9 +40,10 @@ const WRONG_SETTINGS: u8 = 2;
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
     let options = Options::parse();
-    tracing_subscriber::fmt().with_writer(io::stderr).with_target(false).init();
+    leasehold_log::install();
+    tracing_subscriber::fmt().with_writer(|| &*leasehold_log::STDERR).with_target(false).init();
     let Err((code, why)) = run(options).await else { return ExitCode::SUCCESS };
-    eprintln!("leasehold-grpc: {}", printable(&why));
+    leasehold_log::line(format_args!("leasehold-grpc: {}", printable(&why)));
     code.into()
 }
 

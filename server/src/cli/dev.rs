@@ -12,6 +12,8 @@ mod ports;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use leasehold_log::{STDOUT, line};
+
 use self::cluster::Cluster;
 use self::layout::Layout;
 use crate::exit::Exit;
@@ -38,7 +40,7 @@ pub fn run(options: &Options, shutdown: &Shutdown) -> Exit {
     match start(options, shutdown) {
         Ok(exit) => exit,
         Err((exit, what)) => {
-            eprintln!("leaseholdd dev: {what}");
+            line(format_args!("leaseholdd dev: {what}"));
             exit
         }
     }
@@ -53,7 +55,9 @@ fn start(options: &Options, shutdown: &Shutdown) -> Result<Exit, Failure> {
     cluster.stop();
     match &outcome {
         Ok(_) => layout.clean(),
-        Err(_) => eprintln!("leaseholdd dev: everything is kept in {}", layout.dir.display()),
+        Err(_) => {
+            line(format_args!("leaseholdd dev: everything is kept in {}", layout.dir.display()))
+        }
     }
     outcome
 }
@@ -72,12 +76,13 @@ fn supervise(layout: &Layout, cluster: &mut Cluster, shutdown: &Shutdown) -> Res
     // second.
     let variables = layout.variables().into_iter();
     let lines: Vec<_> = variables.map(|(name, value)| format!("{name}={value}\n")).collect();
-    print!("{}", lines.concat());
-    eprintln!("all nodes are ready; data and logs: {}", layout.dir.display());
+    STDOUT.send(lines.concat());
+    STDOUT.wait(LOOK);
+    line(format_args!("all nodes are ready; data and logs: {}", layout.dir.display()));
     while !shutdown.wait_timeout(LOOK) {
         for ended in cluster.ended() {
-            eprintln!("node {} ended: {}; {}", ended.node, ended.how, ended.last_line);
-            eprintln!("  to start it again: {}", layout.start_line(ended.node));
+            line(format_args!("node {} ended: {}; {}", ended.node, ended.how, ended.last_line));
+            line(format_args!("  to start it again: {}", layout.start_line(ended.node)));
         }
         if cluster.is_empty() {
             return Err((Exit::ChildFailed, "every node has ended".to_owned()));

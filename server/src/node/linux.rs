@@ -39,7 +39,7 @@ impl Env for Production {
 
 /// Ends the process at once and says why.
 pub(super) fn die(exit: Exit, why: impl Display) -> ! {
-    eprint!("{}", trace::last_line(why));
+    trace::finish(why);
     std::process::exit(i32::from(exit.code()))
 }
 

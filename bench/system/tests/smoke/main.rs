@@ -1,10 +1,12 @@
 //! Short tests of real clusters, which need neither root nor other programs. Part of `make test`.
 
 mod access;
+mod backup_files;
 mod bad_input;
 mod blocking;
 mod cores;
 mod demo;
+mod diagnostics;
 mod doctor;
 mod documents;
 mod init;

@@ -98,7 +98,10 @@ impl Cluster {
 
     fn kill(&mut self) {
         for running in &mut self.running {
-            eprintln!("leaseholdd dev: node {} is killed", running.place.node);
+            leasehold_log::line(format_args!(
+                "leaseholdd dev: node {} is killed",
+                running.place.node
+            ));
             // It may have exited meanwhile; in either case it has ended after `wait`.
             let _ = running.child.kill();
             let _ = running.child.wait();

@@ -104,7 +104,7 @@ impl Layout {
         if self.temporary
             && let Err(error) = fs::remove_dir_all(&self.dir)
         {
-            eprintln!("leaseholdd dev: {}: {error}", self.dir.display());
+            leasehold_log::line(format_args!("leaseholdd dev: {}: {error}", self.dir.display()));
         }
     }
 
