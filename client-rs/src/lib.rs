@@ -86,6 +86,8 @@ pub mod ids {
 pub use crate::client::Client;
 #[doc(inline)]
 pub use crate::config::Config;
+#[doc(inline)]
+pub use crate::core::lease_state::LeaseState;
 #[doc(hidden)]
 pub use crate::deprecated::*;
 #[doc(inline)]

@@ -1,5 +1,7 @@
 //! `Session`: what a client holds and waits under.
 
+mod lease_state;
+
 use std::sync::Arc;
 use std::time::Duration;
 

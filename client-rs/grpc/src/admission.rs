@@ -5,7 +5,8 @@
 //! - Waits, streams, reads and other access tokens cannot take the room of renewals and releases.
 
 use std::convert::Infallible;
-use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, PoisonError, Weak};
 use std::time::Duration;
 
 use http_body_util::BodyExt as _;
@@ -59,6 +60,8 @@ pub(crate) struct Rooms {
     streams: Room,
     reads: Room,
     upkeep: Room,
+    /// The place among `--max-tokens`, which the waits, streams and reads in progress share.
+    seat: std::sync::Mutex<Weak<OwnedSemaphorePermit>>,
 }
 
 impl Rooms {
@@ -69,7 +72,15 @@ impl Rooms {
             streams: Room::new(limits.streams, ErrorCode::WATCHES_FULL, "streams (--max-streams)"),
             reads: Room::new(READS_MAX, busy, "reads for one token"),
             upkeep: Room::new(UPKEEP_MAX, busy, "renewals and releases for one token"),
+            seat: Weak::new().into(),
         }
+    }
+
+    fn seat(&self, tokens: &Room) -> Result<Arc<OwnedSemaphorePermit>, Status> {
+        let mut seat = self.seat.lock().unwrap_or_else(PoisonError::into_inner);
+        let taken = seat.upgrade().map_or_else(|| tokens.take(1).map(Arc::new), Ok)?;
+        *seat = Arc::downgrade(&taken);
+        Ok(taken)
     }
 }
 
@@ -78,6 +89,7 @@ pub(crate) struct Admission {
     /// All services but `Locks`.
     routes: Routes,
     pool: Arc<Pool>,
+    tokens: Room,
     strangers: Room,
     others: Room,
 }
@@ -86,7 +98,10 @@ impl Admission {
     pub(crate) fn new(routes: Routes, pool: Arc<Pool>) -> Self {
         let busy = ErrorCode::TOO_MANY_IN_FLIGHT;
         let strangers = Room::new(STRANGERS_MAX, busy, "calls whose tokens are being checked");
-        Self { routes, pool, strangers, others: Room::new(OTHERS_MAX, busy, "calls of this kind") }
+        let others = Room::new(OTHERS_MAX, busy, "calls of this kind");
+        let what = "access tokens with calls in progress (--max-tokens)";
+        let tokens = Room::new(pool.limits.tokens, ErrorCode::TOO_MANY_CONNECTIONS, what);
+        Self { routes, pool, tokens, strangers, others }
     }
 }
 
@@ -133,7 +148,7 @@ impl Calls {
     }
 
     async fn admit(&self, request: Box<Request<Incoming>>) -> Result<Response<Body>, Status> {
-        let Admission { routes, pool, strangers, others } = &*self.shared;
+        let Admission { routes, pool, tokens, strangers, others } = &*self.shared;
         let uri = request.uri().clone();
         let Some(method) = uri.path().strip_prefix("/leasehold.v1.Locks/") else {
             let room = (others.take(1)?, self.room.take(1)?);
@@ -147,7 +162,7 @@ impl Calls {
             let _room = strangers.take(1)?;
             Box::pin(Arc::clone(pool).connect(token.to_vec(), Arc::clone(&self.checking))).await?
         };
-        let Rooms { waits, streams, reads, upkeep } = &caller.rooms;
+        let Rooms { waits, streams, reads, upkeep, .. } = &caller.rooms;
         let room = match method {
             "Acquire" | "Campaign" => (waits.take(1)?, Some(self.room.take(1)?)),
             "Watch" | "Observe" => (streams.take(1)?, Some(self.room.take(1)?)),
@@ -155,11 +170,15 @@ impl Calls {
             "List" => (reads.take(READS_PER_LIST)?, Some(self.room.take(1)?)),
             _ => (upkeep.take(1)?, None),
         };
+        let seat = room.1.is_some().then(|| caller.rooms.seat(tokens)).transpose()?;
         framing::check_encoding(request.headers())?;
         let body = { request }.into_body();
         let response = service::call(&caller, method, body).await?;
+        if matches!(method, "Acquire" | "Campaign" | "Renew") {
+            caller.has_locked.store(true, Ordering::Relaxed);
+        }
         // While the call is open, the pool keeps its caller and so its room.
-        Ok(keep_until_sent(response, (room, caller)))
+        Ok(keep_until_sent(response, (room, seat, caller)))
     }
 }
 

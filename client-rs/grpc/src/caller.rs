@@ -2,12 +2,13 @@
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::num::NonZeroUsize;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use leasehold::error::ErrorCode;
 use leasehold::lock::{Detached, LockRequest};
-use leasehold::{Client, Error};
+use leasehold::{Client, Error, Session};
 use lru::LruCache;
 use tokio::sync::{OnceCell, watch};
 use tokio::time::Instant;
@@ -59,6 +60,8 @@ pub(crate) struct Caller {
     pub(crate) client: Client,
     pub(crate) sessions: Sessions,
     pub(crate) rooms: Rooms,
+    /// Whether the token has acquired or renewed a lock here, so that more renewals may follow.
+    pub(crate) has_locked: AtomicBool,
     ids: Mutex<LruCache<String, Arc<Repeated>>>,
     hasher: RandomState,
     stopping: watch::Receiver<bool>,
@@ -68,7 +71,7 @@ impl Caller {
     pub(crate) fn new(client: Client, limits: Limits, stopping: watch::Receiver<bool>) -> Self {
         let (sessions, rooms) = (Sessions::default(), Rooms::new(limits));
         let (ids, hasher) = (LruCache::sparse(IDS_MAX).into(), RandomState::new());
-        Self { client, sessions, rooms, ids, hasher, stopping }
+        Self { client, sessions, rooms, has_locked: false.into(), ids, hasher, stopping }
     }
 
     /// Waits for a lock or leadership. Dropping the future leaves the queue.
@@ -94,8 +97,7 @@ impl Caller {
         let (repeated, arrived, mut is_new) = (self.repeated(want)?, Instant::now(), false);
         let acquire = || {
             is_new = true;
-            let rest = want.wait.saturating_sub(arrived.elapsed());
-            self.take(want, rest.max(want.wait.min(Duration::from_millis(1))))
+            self.take(want, remaining(want.wait, arrived))
         };
         let grant = repeated.grant.get_or_try_init(acquire).await?;
         if !is_new {
@@ -124,23 +126,22 @@ impl Caller {
     }
 
     async fn take(&self, want: &Want, wait: Duration) -> Result<Granted, Error> {
-        let (key, value) = (want.key.as_str(), want.value.as_slice());
-        let without_slots = |hold| Granted { hold, slots: Vec::new() };
+        let (key, arrived) = (want.key.as_str(), Instant::now());
         if let Kind::Leadership = want.kind {
-            let election = self.client.election(key);
-            let campaign = Box::pin(election.campaign_detached(value, want.ttl, wait));
+            Box::pin(self.sessions.make_room(self.client.shard_of(key.as_bytes()))).await;
+            let (election, wait) = (self.client.election(key), remaining(wait, arrived));
+            let campaign = Box::pin(election.campaign_detached(&*want.value, want.ttl, wait));
             return campaign.await.map(without_slots);
         }
-        let place = self.sessions.place(&self.client, key)?;
-        let request = place.session.lock(key).value(value).patient().wait(wait);
-        let request = match want.kind {
-            Kind::Permits { count, limit } => {
-                return Box::pin(permits(request.permits(count, limit), want.ttl)).await;
-            }
-            Kind::Shared => request.shared(),
-            Kind::Exclusive | Kind::Leadership => request,
-        };
-        request.detach(want.ttl).await.map(without_slots)
+        let (mut place, mut rest) = (self.sessions.place(&self.client, key)?, wait);
+        loop {
+            place = tokio::select! {
+                biased;
+                granted = acquire(&place.session, want, rest) => return granted,
+                replacement = place.replacement(!wait.is_zero()) => replacement,
+            };
+            rest = remaining(wait, arrived);
+        }
     }
 
     /// Resolves when the gateway stops, with the error for waits and streams.
@@ -148,6 +149,27 @@ impl Caller {
         let _ = self.stopping.clone().wait_for(|is_stopping| *is_stopping).await;
         Error::new(ErrorCode::SHUTTING_DOWN, "the gateway is stopping; call another one")
     }
+}
+
+/// Returns what is left of a wait. That is never zero by accident, which would mean a single try.
+fn remaining(wait: Duration, since: Instant) -> Duration {
+    wait.saturating_sub(since.elapsed()).max(wait.min(Duration::from_millis(1)))
+}
+
+const fn without_slots(hold: Detached) -> Granted {
+    Granted { hold, slots: Vec::new() }
+}
+
+async fn acquire(session: &Session, want: &Want, wait: Duration) -> Result<Granted, Error> {
+    let request = session.lock(&*want.key).value(&*want.value).patient().wait(wait);
+    let request = match want.kind {
+        Kind::Permits { count, limit } => {
+            return Box::pin(permits(request.permits(count, limit), want.ttl)).await;
+        }
+        Kind::Shared => request.shared(),
+        Kind::Exclusive | Kind::Leadership => request,
+    };
+    request.detach(want.ttl).await.map(without_slots)
 }
 
 /// Acquires permits and reads their slots. Until then, a guard gives them back if the call ends.

@@ -1,5 +1,7 @@
 //! One client of the cluster for each access token, so that nodes see each caller's own identity.
 
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -21,6 +23,8 @@ const CONNECTING_MAX: usize = 16;
 const TURN_WAIT_MAX: Duration = Duration::from_secs(10);
 /// How long an unused client is kept: the longest TTL, so that a renewal finds it connected.
 const IDLE_MAX: Duration = Duration::from_mins(10);
+/// Clients beyond `--max-tokens`, so that other tokens' calls cannot keep a renewal out.
+const RESERVE: usize = 256;
 
 /// The callers by their token, which is empty for those without one, with the time of their last use.
 type Callers = LruCache<Vec<u8>, (Arc<Caller>, Instant)>;
@@ -32,6 +36,8 @@ pub(crate) struct Pool {
     anonymous: Anonymous,
     callers: Mutex<Callers>,
     connecting: Arc<Semaphore>,
+    /// A token takes one turn at a time, however many connections send it.
+    turns: Mutex<BTreeMap<Vec<u8>, Arc<tokio::sync::Mutex<()>>>>,
     stopping: watch::Sender<bool>,
 }
 
@@ -39,7 +45,8 @@ impl Pool {
     pub(crate) fn new(config: Config, limits: Limits, anonymous: Anonymous) -> Self {
         let callers = LruCache::unbounded().into();
         let connecting = Semaphore::new(CONNECTING_MAX).into();
-        Self { config, limits, anonymous, callers, connecting, stopping: watch::Sender::new(false) }
+        let (turns, stopping) = (Mutex::default(), watch::Sender::new(false));
+        Self { config, limits, anonymous, callers, connecting, turns, stopping }
     }
 
     /// Returns the caller with this token, if it is in the pool.
@@ -55,7 +62,11 @@ impl Pool {
         connection: Arc<tokio::sync::Mutex<()>>,
     ) -> Result<Arc<Caller>, Status> {
         let all = Arc::clone(&self.connecting);
-        let turn = async { (connection.lock_owned().await, all.acquire_owned().await) };
+        let turn = async {
+            let connection = connection.lock_owned().await;
+            let own = Arc::clone(lock(&self.turns).entry(token.clone()).or_default());
+            (connection, own.lock_owned().await, all.acquire_owned().await)
+        };
         let turn = tokio::time::timeout(TURN_WAIT_MAX, turn)
             .await
             .map_err(|_| refusal(ErrorCode::UNREACHABLE, "the gateway is still connecting"))?;
@@ -79,7 +90,14 @@ impl Pool {
             [] => self.config.clone(),
             _ => self.config.clone().access_token(token).map_err(|why| unknown(why.message()))?,
         };
-        let client = Client::with_config(config).await.map_err(|error| match error.code() {
+        let mut connected = Client::with_config(config.clone()).await;
+        if let Err(refusal) = &connected
+            && refusal.code() == ErrorCode::QUOTA_REACHED
+            && self.give_way(refusal).await
+        {
+            connected = Client::with_config(config).await;
+        }
+        let client = connected.map_err(|error| match error.code() {
             ErrorCode::IDENTITY_REFUSED if !token.is_empty() => {
                 unknown(&format!("the cluster refuses this access token ({})", error.message()))
             }
@@ -93,15 +111,38 @@ impl Pool {
         Ok(client)
     }
 
-    /// Adds a caller, if need be in place of the one that has been idle for longest.
+    /// Closes the idle clients of the identity whose quota of connections a refusal names, such as
+    /// the client of a replaced token. Returns whether there were any.
+    async fn give_way(&self, refusal: &Error) -> bool {
+        let mut identities = JoinSet::new();
+        for (_, (caller, _)) in &*self.callers() {
+            let (client, caller) = (caller.client.clone(), Arc::downgrade(caller));
+            identities.spawn(async move { (caller, client.who_am_i().await) });
+        }
+        let mut has_closed = false;
+        for (caller, identity) in identities.join_all().await {
+            let Ok(identity) = identity else { continue };
+            let named = format!(" {} has as many connections", identity.name);
+            if format!(" {}", refusal.message()).contains(&named) {
+                let is_same = |it: &Caller| std::ptr::eq(it, caller.as_ptr());
+                has_closed |= drop_idle(&mut self.callers(), Duration::ZERO, is_same);
+            }
+        }
+        has_closed
+    }
+
+    /// Adds a caller, if need be in place of an idle one. Callers that may renew a lock go last.
     fn add(&self, token: &[u8], caller: Caller) -> Result<Arc<Caller>, Status> {
         let mut callers = self.callers();
         if let Some(first) = find(&mut callers, token) {
             return Ok(first);
         }
-        let most = self.limits.tokens;
-        if callers.len() >= most as usize && !drop_idle(&mut callers, Duration::ZERO) {
-            let text = format!("the gateway has calls of {most} access tokens (--max-tokens)");
+        let most = self.limits.tokens as usize;
+        if callers.len() >= most {
+            drop_idle(&mut callers, Duration::ZERO, |it| !it.has_locked.load(Ordering::Relaxed));
+        }
+        if callers.len() >= most + RESERVE && !drop_idle(&mut callers, Duration::ZERO, |_| true) {
+            let text = format!("the gateway has calls of over {most} access tokens (--max-tokens)");
             return Err(refusal(ErrorCode::TOO_MANY_CONNECTIONS, text));
         }
         let caller = Arc::new(caller);
@@ -118,7 +159,8 @@ impl Pool {
                 *used = Instant::now();
             }
         }
-        while drop_idle(&mut callers, IDLE_MAX) {}
+        while drop_idle(&mut callers, IDLE_MAX, |_| true) {}
+        lock(&self.turns).retain(|_, turn| Arc::strong_count(turn) > 1);
     }
 
     /// Ends all waits and streams.
@@ -135,8 +177,12 @@ impl Pool {
     }
 
     fn callers(&self) -> MutexGuard<'_, Callers> {
-        self.callers.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.callers)
     }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn find(callers: &mut Callers, token: &[u8]) -> Option<Arc<Caller>> {
@@ -145,12 +191,11 @@ fn find(callers: &mut Callers, token: &[u8]) -> Option<Arc<Caller>> {
     Some(Arc::clone(caller))
 }
 
-/// Removes one caller that has had no call in progress for this long.
-fn drop_idle(callers: &mut Callers, idle: Duration) -> bool {
-    let oldest = callers
-        .iter()
-        .rev()
-        .find(|(_, (caller, used))| Arc::strong_count(caller) == 1 && used.elapsed() >= idle);
+/// Removes the oldest fitting caller that has had no call in progress for this long.
+fn drop_idle(callers: &mut Callers, idle: Duration, fits: impl Fn(&Caller) -> bool) -> bool {
+    let oldest = callers.iter().rev().find(|(_, (caller, used))| {
+        Arc::strong_count(caller) == 1 && used.elapsed() >= idle && fits(caller)
+    });
     oldest.map(|(token, _)| token.clone()).and_then(|token| callers.pop(&token)).is_some()
 }
 

@@ -174,6 +174,9 @@ async fn serve(
         .keep_alive_timeout(PING_AFTER)
         .max_concurrent_streams(calls.most)
         .max_pending_accept_reset_streams(calls.most as usize)
+        // h2 counts the late body of a call that was answered early as an error, for the life of the
+        // connection. `transport` bounds the unsent resets instead.
+        .max_local_error_reset_streams(None)
         .auto_date_header(false)
         .serve_connection(
             stream,

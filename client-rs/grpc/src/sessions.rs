@@ -2,55 +2,103 @@
 //!
 //! A session has one place in a key's queue, so concurrent calls for a key take different sessions.
 //! Granted locks have leases of their own, and do not depend on them.
+//!
+//! Sessions count against a quota in each shard. So each session serves one shard, idle sessions are
+//! closed soon, and a call whose session is refused moves to an open one.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, RandomState};
+use std::ops::RangeInclusive;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use leasehold::{Client, Error, Session};
-use tokio::time::Instant;
+use leasehold::ids::ShardId;
+use leasehold::{Client, Error, LeaseState, Session};
+use tokio::time::{Instant, sleep, timeout};
 
 /// How long the waiters of a gateway that has died stay in their queues.
 const TTL: Duration = Duration::from_secs(5);
-/// How long an unused session is kept. Until then it repeats the cancels of calls that gave up.
-const IDLE_MAX: Duration = Duration::from_secs(20);
+/// How long an idle session is kept.
+const IDLE_MAX: Duration = Duration::from_secs(1);
+/// How long an unused session repeats the cancels of calls that gave up.
+const CANCELLING_MAX: Duration = Duration::from_secs(20);
+/// How long a candidate waits for the cluster to confirm the end of an idle session.
+const CLOSING_MAX: Duration = Duration::from_millis(250);
+/// A waiting call checks for a refusal at intervals that double from the first to the longest.
+const CHECK_FIRST: Duration = Duration::from_millis(20);
+const CHECK_LONGEST: Duration = Duration::from_secs(1);
+
+/// A session's shard, and its number there.
+type Id = (ShardId, u64);
+/// The time and the result of a search for the first open session.
+type Search = (Instant, Option<Id>);
+
+const fn ids_of(shard: ShardId) -> RangeInclusive<Id> {
+    (shard, 0)..=(shard, u64::MAX)
+}
 
 struct Shared {
     session: Session,
-    /// Hashes of the keys that it waits for. A collision only takes another session.
-    keys: BTreeSet<u64>,
+    /// The number of calls by the hash of their key. A collision only takes another session.
+    keys: BTreeMap<u64, u32>,
     used: Instant,
 }
 
 /// See the module.
 #[derive(Default)]
 pub(crate) struct Sessions {
-    all: Mutex<Vec<Shared>>,
+    all: Mutex<BTreeMap<Id, Shared>>,
+    /// The latest search of each shard, which thousands of refused calls may share.
+    open: Mutex<BTreeMap<ShardId, Search>>,
     hasher: RandomState,
 }
 
 impl Sessions {
     /// Returns the first session that does not wait for this key.
     pub(crate) fn place(&self, client: &Client, key: &str) -> Result<Place<'_>, Error> {
-        let (key, mut all) = (self.hasher.hash_one(key), self.all());
-        let index = all.iter().position(|it| !it.keys.contains(&key)).unwrap_or(all.len());
-        if index == all.len() {
-            let session = client.session(TTL)?;
-            all.push(Shared { session, keys: BTreeSet::new(), used: Instant::now() });
-        }
-        all[index].keys.insert(key);
-        Ok(Place { session: all[index].session.clone(), sessions: self, index, key })
-    }
-
-    /// Closes the unused sessions but the first.
-    pub(crate) fn sweep(&self) {
+        let (shard, key) = (client.shard_of(key.as_bytes()), self.hasher.hash_one(key));
         let mut all = self.all();
-        let last = all.iter().rposition(|it| !it.keys.is_empty() || it.used.elapsed() < IDLE_MAX);
-        all.truncate(last.unwrap_or(0) + 1);
+        let free = all.range_mut(ids_of(shard)).find(|(_, it)| !it.keys.contains_key(&key));
+        if let Some((id, shared)) = free {
+            return Ok(self.enter(*id, shared, key));
+        }
+        let id = (shard, all.range(ids_of(shard)).next_back().map_or(0, |(id, _)| id.1 + 1));
+        let new =
+            Shared { session: client.session(TTL)?, keys: BTreeMap::new(), used: Instant::now() };
+        Ok(self.enter(id, all.entry(id).or_insert(new), key))
     }
 
-    fn all(&self) -> MutexGuard<'_, Vec<Shared>> {
+    /// Closes an idle session, so that the quota has room for a candidate's.
+    pub(crate) async fn make_room(&self, shard: ShardId) {
+        let is_idle = |_: &Id, it: &mut Shared| {
+            it.keys.is_empty() && it.session.lease_state(shard) == LeaseState::Idle
+        };
+        let idle = self.all().extract_if(ids_of(shard), is_idle).next();
+        if let Some((_, idle)) = idle {
+            // The candidate's own request reports an outage.
+            let _ = timeout(CLOSING_MAX, idle.session.close()).await;
+        }
+    }
+
+    /// Closes the sessions that have been unused for a while.
+    pub(crate) fn sweep(&self) {
+        self.all().retain(|(shard, _), it| {
+            let unused = if it.keys.is_empty() { it.used.elapsed() } else { Duration::ZERO };
+            unused < IDLE_MAX
+                || unused < CANCELLING_MAX && it.session.lease_state(*shard) == LeaseState::Busy
+        });
+    }
+
+    fn enter(&self, id: Id, shared: &mut Shared, key: u64) -> Place<'_> {
+        *shared.keys.entry(key).or_default() += 1;
+        Place { session: shared.session.clone(), sessions: self, id, key }
+    }
+
+    fn open(&self) -> MutexGuard<'_, BTreeMap<ShardId, Search>> {
+        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn all(&self) -> MutexGuard<'_, BTreeMap<Id, Shared>> {
         self.all.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -59,37 +107,46 @@ impl Sessions {
 pub(crate) struct Place<'a> {
     pub(crate) session: Session,
     sessions: &'a Sessions,
-    index: usize,
+    id: Id,
     key: u64,
+}
+
+impl Place<'_> {
+    /// Resolves when a quota refuses this session and another one is open. A call that `may_wait`
+    /// can share that session with earlier calls for its key; the library serves them in order.
+    pub(crate) async fn replacement(&self, may_wait: bool) -> Self {
+        let (shard, mut pause) = (self.id.0, CHECK_FIRST);
+        loop {
+            sleep(pause).await;
+            pause = CHECK_LONGEST.min(2 * pause);
+            if self.session.lease_state(shard) != LeaseState::Refused {
+                continue;
+            }
+            let (mut all, mut open) = (self.sessions.all(), self.sessions.open());
+            let is_open = |it: &Shared| {
+                matches!(it.session.lease_state(shard), LeaseState::Busy | LeaseState::Idle)
+            };
+            if open.get(&shard).is_none_or(|(searched, _)| searched.elapsed() >= CHECK_FIRST) {
+                let first = all.range(ids_of(shard)).find(|(_, it)| is_open(it)).map(|(id, _)| *id);
+                open.insert(shard, (Instant::now(), first));
+            }
+            if let Some(id) = open[&shard].1
+                && let Some(shared) = all.get_mut(&id)
+                && (may_wait || !shared.keys.contains_key(&self.key))
+            {
+                return self.sessions.enter(id, shared, self.key);
+            }
+        }
+    }
 }
 
 impl Drop for Place<'_> {
     fn drop(&mut self) {
-        let shared = &mut self.sessions.all()[self.index];
-        shared.keys.remove(&self.key);
+        let mut all = self.sessions.all();
+        let shared = all.get_mut(&self.id).expect("a session with a place is kept");
+        if let Some(calls @ 2..) = shared.keys.remove(&self.key) {
+            shared.keys.insert(self.key, calls - 1);
+        }
         shared.used = Instant::now();
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use leasehold_harness::cluster::{Cluster, Spec};
-
-    use super::*;
-
-    #[tokio::test]
-    async fn a_session_is_closed_only_when_it_has_been_unused_for_a_while() {
-        let cluster = Cluster::start(Spec { nodes: 1, ..Spec::default() }).unwrap();
-        let (client, sessions) = (cluster.client().await, Sessions::default());
-        let places = ["a", "a", "b", "a"].map(|key| sessions.place(&client, key).unwrap());
-        assert_eq!(places.each_ref().map(|place| place.index), [0, 1, 0, 2]);
-        let count_after = |idle: Duration| {
-            sessions.all().iter_mut().for_each(|shared| shared.used -= idle);
-            sessions.sweep();
-            sessions.all().len()
-        };
-        assert_eq!(count_after(IDLE_MAX), 3);
-        drop(places);
-        assert_eq!([Duration::ZERO, IDLE_MAX].map(count_after), [3, 1]);
     }
 }

@@ -2,10 +2,13 @@
 
 use std::io::{self, Cursor, ErrorKind};
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use hyper_util::rt::TokioIo;
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, WriteHalf};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
+
+/// Bytes that are read from a caller that takes no replies. Each frame may cause another reply.
+const READ_AHEAD_MAX: usize = 256 * 1024;
 
 /// Waits for the HTTP/2 preface, which hyper would do without a time limit or a useful error.
 pub(crate) async fn open<S: AsyncRead + AsyncWrite>(
@@ -17,28 +20,67 @@ pub(crate) async fn open<S: AsyncRead + AsyncWrite>(
         let text = if preface[0] == 0x16 { "it uses TLS (--tls-cert)" } else { "it is not gRPC" };
         return Err(io::Error::new(ErrorKind::InvalidData, text));
     }
-    Ok(TokioIo::new(tokio::io::join(Cursor::new(preface).chain(read), Unvectored(write))))
+    let stream = tokio::io::join(Cursor::new(preface).chain(read), write);
+    Ok(TokioIo::new(Transport { stream, is_blocked: false, read_ahead: 0 }))
 }
 
-/// Hides vectored writes. With them, h2 takes a system call for each message of 256 bytes or more,
-/// such as the grant of a 40-byte key. Without them, messages below 1 KiB share one.
-struct Unvectored<S>(WriteHalf<S>);
+/// Stops reading while the caller does not read, and hides vectored writes. With them, h2 takes a
+/// system call for each message of 256 bytes or more, such as the grant of a 40-byte key. Without
+/// them, messages below 1 KiB share one.
+struct Transport<S> {
+    stream: S,
+    /// Whether the last write had to wait. h2 writes until that happens or nothing is left.
+    is_blocked: bool,
+    /// Bytes that were read since all replies were last sent.
+    read_ahead: usize,
+}
 
-impl<S: AsyncWrite> AsyncWrite for Unvectored<S> {
+impl<S> Transport<S> {
+    fn note<T>(&mut self, write: Poll<T>, context: &Context<'_>) -> Poll<T> {
+        if self.is_blocked && write.is_ready() {
+            // The same task reads, and may have been paused.
+            context.waker().wake_by_ref();
+        }
+        self.is_blocked = write.is_pending();
+        write
+    }
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for Transport<S> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        if !self.is_blocked {
+            self.read_ahead = 0;
+        } else if self.read_ahead >= READ_AHEAD_MAX {
+            return Poll::Pending;
+        }
+        let before = buffer.filled().len();
+        ready!(Pin::new(&mut self.stream).poll_read(context, buffer))?;
+        self.read_ahead += buffer.filled().len() - before;
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl<S: AsyncWrite + Unpin> AsyncWrite for Transport<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write(context, bytes)
+        let write = Pin::new(&mut self.stream).poll_write(context, bytes);
+        self.note(write, context)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_flush(context)
+        let flush = Pin::new(&mut self.stream).poll_flush(context);
+        self.note(flush, context)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_shutdown(context)
+        Pin::new(&mut self.stream).poll_shutdown(context)
     }
 }
 

@@ -49,11 +49,10 @@ fn project() -> TempDir {
     root
 }
 
-/// While this thread waits for the example, another one answers the gateway's pings.
-#[tokio::test(flavor = "multi_thread")]
-async fn the_go_example_waits_renews_leads_and_stops_in_time() {
+/// Builds the example as `src/example/example`, if the tools are installed.
+fn go_example() -> Option<TempDir> {
     if !skip::installed(&["go", "protoc", "protoc-gen-go", "protoc-gen-go-grpc"]) {
-        return;
+        return None;
     }
     let root = project();
     let dir = root.path().join("src/example");
@@ -64,7 +63,30 @@ async fn the_go_example_waits_renews_leads_and_stops_in_time() {
     let cache = Path::new(env!("CARGO_TARGET_TMPDIR")).join("go");
     let mut build = shell(&build, &dir);
     output(build.env("GO111MODULE", "off").env("GOPATH", path).env("GOCACHE", cache));
+    Some(root)
+}
 
+#[tokio::test]
+async fn slow_the_go_example_keeps_reconnecting_at_short_intervals() {
+    let Some(root) = go_example() else { return };
+    let broken = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let mut example = Command::new(root.path().join("src/example/example"));
+    example.arg(broken.local_addr().expect("bound").to_string()).stderr(Stdio::null());
+    let _example = Process::spawn(example).expect("it starts");
+    // With gRPC's default pauses, these attempts take five minutes.
+    for _ in 0..12 {
+        tokio::time::timeout(PATIENCE, broken.accept())
+            .await
+            .expect("an attempt")
+            .expect("accepted");
+    }
+}
+
+/// While this thread waits for the example, another one answers the gateway's pings.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_go_example_waits_renews_leads_and_stops_in_time() {
+    let Some(root) = go_example() else { return };
+    let dir = root.path().join("src/example");
     let mut rig = Rig::of(Spec::default(), &[]);
     let start = |address: String| {
         let mut example = Command::new(dir.join("example"));

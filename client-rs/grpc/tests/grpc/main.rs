@@ -1,9 +1,12 @@
 //! The gateway as a process, in front of real clusters.
 
+mod compat;
 mod contention;
 mod foreign;
 mod limits;
 mod locks;
 mod rig;
 mod security;
+mod starvation;
+mod slow_maxima;
 mod streams;
