@@ -206,6 +206,7 @@ class Client:
         def join(number: int, handle: ctypes.c_uint64) -> None:
             size = ctypes.sizeof(_library.Options)
             options = _library.Options(size=size, lock_delay_ms=delay_ms, user=number)
+            self._sessions.make_room()
             _library.join(self._client, *arguments, options, FOREVER, handle)
 
         return Group(self._dispatcher, join)

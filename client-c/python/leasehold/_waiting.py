@@ -71,14 +71,29 @@ def until_readable(descriptor: int) -> None:
 
 
 def _wait_green(call: Callable[[], Result]) -> Result:
-    def run() -> tuple[Any, Exception | None]:
-        try:
-            return call(), None
-        except Exception as error:  # gevent would print it.
-            return None, error
+    """Uses a real thread outside gevent's pool, which is small and also resolves host names."""
+    finished = importlib.import_module("gevent.event").Event()
+    watcher = importlib.import_module("gevent").get_hub().loop.async_()
+    results: list[Result] = []
+    errors: list[BaseException] = []
 
-    result: Result
-    result, error = importlib.import_module("gevent").get_hub().threadpool.apply(run)
-    if error is not None:
-        raise error
-    return result
+    def run() -> None:
+        try:
+            results.append(call())
+        except BaseException as error:
+            errors.append(error)
+        watcher.send()
+
+    def finish() -> None:  # Also runs if the waiting greenlet was killed.
+        watcher.close()
+        finished.set()
+
+    watcher.start(finish)
+    try:
+        sys.modules["gevent.monkey"].get_original("_thread", "start_new_thread")(run, ())
+    except RuntimeError:  # As in `wait`.
+        run()
+    finished.wait()
+    if errors:
+        raise errors.pop()
+    return results[0]

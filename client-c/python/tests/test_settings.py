@@ -26,3 +26,7 @@ class Settings(unittest.TestCase):
             given = {"ca": ca, "cert": None, "cert-key": None, "access-token-file": None}
             with mock.patch.dict(os.environ, VARIABLES, clear=True):
                 self.assertEqual(resolve(address, given)[1], expected)
+
+
+if __name__ == "__main__":
+    unittest.main()

@@ -2,6 +2,8 @@
 
 import importlib
 import os
+import signal
+import socket
 import sys
 
 import gevent
@@ -31,6 +33,22 @@ def own(partition):
     partition.wait()
 
 
+def resolve_during_an_outage(client):
+    """More calls wait for the cluster than gevent's pool has threads."""
+    nodes = [int(pid) for pid in os.environ["LEASEHOLD_NODE_PIDS"].split(",")]
+    for node in nodes:
+        os.kill(node, signal.SIGSTOP)
+    calls = [gevent.spawn(leasehold.connect, timeout=20) for _ in range(15)]
+    killed = gevent.spawn(client.get, "gevent/lock")
+    gevent.sleep(0.05)
+    killed.kill()
+    socket.getaddrinfo("localhost", 5432)
+    for node in nodes:
+        os.kill(node, signal.SIGCONT)
+    for call in calls:
+        call.get().close()
+
+
 ticks = gevent.spawn(lambda: [gevent.sleep(0.01) for _ in range(3)])
 try:
     leasehold.connect("127.0.0.1:1", timeout=1)
@@ -46,4 +64,5 @@ with leasehold.connect(os.environ["LEASEHOLD_ENDPOINTS"]) as client:
     group = client.group("gevent/group", 3)
     group.run(own)
     assert len(tokens) == 23
+    resolve_during_an_outage(client)
 leasehold.connect().lock("gevent/left").acquire()  # The end of the program closes it.

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use leasehold_harness::cluster::{Cluster, Spec};
+use leasehold_harness::cluster::{Cluster, Spec, token_hash};
 use leasehold_harness::process::{beside_others, binary};
 use leasehold_harness::skip;
 
@@ -33,13 +33,16 @@ fn interpreter() -> Option<PathBuf> {
     Some(environment.join("bin/python"))
 }
 
+fn node_pids(cluster: &Cluster) -> String {
+    let pids = cluster.ids().filter_map(|id| cluster.pid(id));
+    pids.map(|pid| pid.to_string()).collect::<Vec<_>>().join(",")
+}
+
 #[test]
 fn python_programs_use_the_package() {
     let Some(python) = interpreter() else { return };
     let _slot = beside_others();
     let cluster = Cluster::start(Spec::default()).expect("it starts");
-    let nodes: Vec<_> = cluster.ids().filter_map(|id| cluster.pid(id)).collect();
-    let nodes: Vec<_> = nodes.iter().map(ToString::to_string).collect();
     let leasehold = binary("leasehold").expect("it is built");
     let programs = leasehold.parent().expect("it is in a directory").to_owned();
     let path = env::var_os("PATH").unwrap_or_default();
@@ -53,7 +56,7 @@ fn python_programs_use_the_package() {
         let mut command = Command::new(&python);
         command.arg("-B").arg(test).env("PATH", &path);
         command.env("LEASEHOLD_ENDPOINTS", cluster.endpoint_list());
-        command.env("LEASEHOLD_NODE_PIDS", nodes.join(","));
+        command.env("LEASEHOLD_NODE_PIDS", node_pids(&cluster));
         run_to_end(command);
     }
 }
@@ -76,8 +79,28 @@ fn python_programs_run_under_gevent() {
         let mut python = system_python();
         python.arg(package_dir().join("python/tests/with_gevent.py")).arg(order);
         python.env("LEASEHOLD_ENDPOINTS", cluster.endpoint_list());
+        python.env("LEASEHOLD_NODE_PIDS", node_pids(&cluster));
         run_to_end(python);
     }
+}
+
+#[test]
+fn slow_python_programs_share_a_quota_of_two_sessions() {
+    const TOKEN: &str = "the-access-token-of-the-red-tenant";
+    if !is_installed("python3") {
+        return;
+    }
+    let rules =
+        format!("[red]\nlock = ['*']\nsessions = 2\ntoken-sha256 = '{}'", token_hash(TOKEN));
+    let spec = Spec { nodes: 1, shards: 1, permissions: Some(rules), ..Spec::default() };
+    let cluster = Cluster::start(spec).expect("it starts");
+    let token = cluster.path().join("token");
+    fs::write(&token, TOKEN).expect("written");
+    let mut python = system_python();
+    python.arg(package_dir().join("python/tests/with_quota.py"));
+    python.env("LEASEHOLD_ENDPOINTS", cluster.endpoint_list());
+    python.env("LEASEHOLD_ACCESS_TOKEN_FILE", token);
+    run_to_end(python);
 }
 
 #[test]
