@@ -1,5 +1,7 @@
 //! Watches: positions, gaps, moves to other nodes, and slow consumers (G6).
 
+mod progress;
+
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::event::EventKind;
 use leasehold_protocol::ids::{ClusterId, Revision, ShardId};
