@@ -1,6 +1,6 @@
-//! C and Python programs that were written against release 36b3356 run with today's library.
+//! C, C++ and Python programs that were written against a release run with today's library.
 //!
-//! The files in `golden/36b3356/` are frozen: the header, the example and the README programs as
+//! The files in `golden/RELEASE/` are frozen: the headers, the example and the README programs as
 //! released, and `api.c` and `api.py`, which name everything public. If one fails, the library has
 //! broken its users: restore what was removed, and do not edit the file.
 
@@ -10,13 +10,18 @@ use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use leasehold_harness::bare::until;
 use leasehold_harness::cluster::{Cluster, Spec};
 use leasehold_harness::process::{Process, beside_others};
 
-use crate::support::{PATIENCE, command, include_dir, lib_dir, package_dir, run, work_dir};
+use crate::support::{
+    PATIENCE, command, include_dir, is_installed, lib_dir, package_dir, run, work_dir,
+};
 
-fn golden() -> PathBuf {
-    package_dir().join("tests/library/golden/36b3356")
+const RELEASES: [&str; 2] = ["36b3356", "80800250"];
+
+fn golden(release: &str) -> PathBuf {
+    package_dir().join("tests/library/golden").join(release)
 }
 
 /// Returns a path for a file that a test generates.
@@ -27,10 +32,11 @@ fn scratch(name: &str) -> PathBuf {
 }
 
 /// Copies a frozen program, with the cluster's address in place of the default one.
-fn with_address(name: &str, cluster: &Cluster) -> PathBuf {
-    let text = fs::read_to_string(golden().join(name)).expect("text");
+fn with_address(file: &Path, cluster: &Cluster) -> PathBuf {
+    let name = file.file_name().expect("a file").to_string_lossy();
+    let text = fs::read_to_string(file).expect("text");
     assert!(text.contains("127.0.0.1:7400"), "{name} has no address");
-    let copy = scratch(name);
+    let copy = scratch(&name);
     fs::write(&copy, text.replace("127.0.0.1:7400", &cluster.endpoint_list())).expect("writable");
     copy
 }
@@ -38,8 +44,10 @@ fn with_address(name: &str, cluster: &Cluster) -> PathBuf {
 /// Compiles a program with the header in `headers`, and links it with today's library.
 fn build(source: &Path, headers: &Path, name: &str) -> PathBuf {
     let program = scratch(name);
-    let mut gcc = Command::new("gcc");
-    gcc.args(["-std=c11", "-D_GNU_SOURCE", "-Wall", "-Werror", "-Wno-deprecated-declarations"]);
+    let is_cpp = source.extension().is_some_and(|it| it == "cpp");
+    let (compiler, standard) = if is_cpp { ("g++", "-std=c++17") } else { ("gcc", "-std=c11") };
+    let mut gcc = Command::new(compiler);
+    gcc.args([standard, "-D_GNU_SOURCE", "-Wall", "-Werror", "-Wno-deprecated-declarations"]);
     gcc.arg("-I").arg(headers).arg(source).arg("-o").arg(&program);
     run(gcc.arg("-L").arg(lib_dir()).arg("-lleasehold"));
     program
@@ -47,18 +55,26 @@ fn build(source: &Path, headers: &Path, name: &str) -> PathBuf {
 
 #[test]
 fn the_header_and_the_library_have_every_released_name() {
-    let source = golden().join("api.c");
-    run(&mut command(&build(&source, &golden(), "api-released")));
-    run(&mut command(&build(&source, &include_dir(), "api-current")));
+    for release in RELEASES {
+        let source = golden(release).join("api.c");
+        run(&mut command(&build(&source, &golden(release), "api-released")));
+        run(&mut command(&build(&source, &include_dir(), "api-current")));
+    }
 }
 
 #[test]
 fn programs_built_with_the_released_header_run() {
-    let gateway = build(&golden().join("gateway.c"), &golden(), "gateway");
     let _slot = beside_others();
     let cluster = Cluster::start(Spec::default()).expect("it starts");
+    for release in RELEASES {
+        run_readme_and_example(release, &cluster);
+    }
+}
 
-    let readme = build(&with_address("readme.c", &cluster), &golden(), "readme");
+fn run_readme_and_example(release: &str, cluster: &Cluster) {
+    let gateway = build(&golden(release).join("gateway.c"), &golden(release), "gateway");
+    let readme = with_address(&golden(release).join("readme.c"), cluster);
+    let readme = build(&readme, &golden(release), "readme");
     let output = run(&mut command(&readme));
     assert!(output.stdout.starts_with(b"it is mine, token "), "{output:?}");
 
@@ -78,10 +94,49 @@ fn programs_built_with_the_released_header_run() {
     assert_eq!(gateway.wait(PATIENCE).expect("it ends").code(), Some(1));
 }
 
+#[test]
+fn a_released_worker_and_a_guarded_program_run() {
+    let golden = golden("80800250");
+    let _slot = beside_others();
+    let cluster = Cluster::start(Spec { nodes: 1, ..Spec::default() }).expect("it starts");
+    let built = |name| {
+        build(&with_address(&golden.join(name).with_extension("c"), &cluster), &golden, name)
+    };
+    let worker = built("readme_group");
+    // It leaves after a second, on a busy machine perhaps without a partition.
+    until("it gets a partition", || run(&mut command(&worker)).stdout.ends_with(b" is mine\n"));
+
+    let mut guard = cluster.command_line().expect("it is built");
+    guard.args(["guard", "--"]).arg(built("guarded")).env("LD_LIBRARY_PATH", lib_dir());
+    // The second run gets the lock only if the guard has freed it.
+    for _ in 0..2 {
+        assert_eq!(guard.status().expect("it runs").code(), Some(137));
+    }
+}
+
+#[test]
+fn released_cpp_programs_run_with_either_header() {
+    if !is_installed("g++") {
+        return;
+    }
+    let golden = golden("80800250");
+    let _slot = beside_others();
+    for headers in [&golden, &include_dir()] {
+        let cluster = Cluster::start(Spec { nodes: 1, ..Spec::default() }).expect("it starts");
+        for source in
+            [with_address(&golden.join("readme.cpp"), &cluster), golden.join("classes.cpp")]
+        {
+            run(command(&build(&source, headers, "cpp")).arg(cluster.endpoint_list()));
+        }
+    }
+}
+
 mod python {
     use std::process::Stdio;
 
-    use super::{Cluster, Path, Spec, beside_others, command, package_dir, with_address};
+    use super::{
+        Cluster, Path, RELEASES, Spec, beside_others, command, golden, package_dir, with_address,
+    };
     use crate::support::{is_installed, run_to_end};
 
     #[test]
@@ -91,18 +146,15 @@ mod python {
         }
         let _slot = beside_others();
         let cluster = Cluster::start(Spec::default()).expect("it starts");
-        for name in [
-            "api.py",
-            "readme.py",
-            "readme_asyncio.py",
-            "readme_election.py",
-            "readme_lock.py",
-            "readme_semaphore.py",
-        ] {
-            let mut python = command(Path::new("python3"));
-            python.arg("-B").arg(with_address(name, &cluster));
-            python.env("PYTHONPATH", package_dir().join("python")).stdout(Stdio::null());
-            run_to_end(python);
+        for release in RELEASES {
+            let files = std::fs::read_dir(golden(release)).expect("it was captured");
+            let files = files.map(|file| file.expect("readable").path());
+            for file in files.filter(|file| file.extension().is_some_and(|it| it == "py")) {
+                let mut python = command(Path::new("python3"));
+                python.arg("-B").arg(with_address(&file, &cluster));
+                python.env("PYTHONPATH", package_dir().join("python")).stdout(Stdio::null());
+                run_to_end(python);
+            }
         }
     }
 }

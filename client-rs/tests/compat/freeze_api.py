@@ -3,12 +3,12 @@
 Run it once for each release, and save the output as `golden/RELEASE/api.rs`:
 
     RUSTDOCFLAGS='-Z unstable-options --output-format json' \\
-        cargo +nightly doc --no-deps --lib -p leasehold -p leasehold-protocol
+        RUSTC_BOOTSTRAP=1 cargo doc --no-deps --lib -p leasehold -p leasehold-protocol
     python3 client-rs/tests/compat/freeze_api.py target/doc
 
 Each line uses one path, function, constant, field, variant or trait implementation. Types of
 `leasehold-protocol` are included as far as `leasehold` exposes them. rustdoc's JSON is unstable, so
-a newer nightly may need changes here.
+a newer compiler may need changes here.
 """
 
 import json
@@ -96,6 +96,9 @@ class Api:
         if kind == "function":
             self.add_call(item, path)
             return
+        if kind == "type_alias":
+            self.add_function("same", f"(value: {path}) -> {self.type(inner['type'])} {{ value }}")
+            return
         self.self_type = path
         exhaustive = "non_exhaustive" not in str(item["attrs"])
         if kind == "struct":
@@ -156,6 +159,9 @@ class Api:
             for parameter in function["generics"]["params"]
             if not parameter["kind"]["type"]["is_synthetic"]
         ]
+        predicates = [one["bound_predicate"] for one in function["generics"]["where_predicates"]]
+        clauses = [f"{self.type(one['type'])}: {self.bounds(one['bounds'])}" for one in predicates]
+        where = f" where {', '.join(clauses)}" if clauses else ""
         types = [self.type(type_) for _, type_ in inputs]
         call = f"{path}({', '.join(f'a{index}' for index in range(len(types)))})"
         borrows_self = inputs and inputs[0][0] == "self" and types[0].startswith("&")
@@ -175,7 +181,7 @@ class Api:
             generics.insert(0, "'a")
         parameters = ", ".join(f"a{index}: {type_}" for index, type_ in enumerate(types))
         generics = f"<{', '.join(generics)}>" if generics else ""
-        rest = f"{generics}({parameters}) -> {result} {{ {call} }}"
+        rest = f"{generics}({parameters}) -> {result}{where} {{ {call} }}"
         self.add_function(item["name"], rest, qualifier)
 
     def type(self, type_):
@@ -203,14 +209,19 @@ class Api:
         raise NotImplementedError(kind)
 
     def bounds(self, bounds):
-        return " + ".join(
-            bound.get("outlives") or self.path(bound["trait_bound"]["trait"]) for bound in bounds
-        )
+        return " + ".join(map(self.bound, bounds))
+
+    def bound(self, bound):
+        kind, inner = variant(bound)
+        if kind == "use":
+            return f"use<{', '.join(variant(captured)[1] for captured in inner)}>"
+        return inner if kind == "outlives" else self.path(inner["trait"])
 
     def path(self, path, constraints=()):
         definition = self.crate.paths[path["id"]]
         if definition in self.definitions:
-            name = self.expose(definition, definition)
+            # The crate's root has a hidden re-export of this private module.
+            name = self.expose(definition, definition.replace("::deprecated::", "::"))
         elif definition.startswith(("core::", "alloc::", "std::", "futures_core::stream")):
             name = "StdError" if definition == "core::error::Error" else definition.split("::")[-1]
         else:

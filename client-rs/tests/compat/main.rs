@@ -18,3 +18,8 @@ mod api_f5a26d6 {
 mod api_36b3356 {
     include!("golden/36b3356/api.rs");
 }
+
+#[allow(warnings, clippy::all, clippy::pedantic, reason = "frozen, and only compiled")]
+mod api_80800250 {
+    include!("golden/80800250/api.rs");
+}

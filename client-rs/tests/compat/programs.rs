@@ -76,6 +76,8 @@ program!(lock_f5a26d6, "golden/f5a26d6/lock.body.rs", test_std as std);
 program!(lock_36b3356, "golden/36b3356/lock.body.rs", test_std as std);
 program!(consumer_36b3356, "golden/36b3356/consumer.body.rs", test_std as std);
 program!(crate_readme_36b3356, "golden/36b3356/crate_readme.rs", test_leasehold as leasehold);
+program!(lock_80800250, "golden/80800250/lock.body.rs", test_std as std);
+program!(crate_readme_80800250, "golden/80800250/crate_readme.rs", test_leasehold as leasehold);
 
 #[allow(warnings, clippy::all, clippy::pedantic, reason = "frozen")]
 mod readme_f5a26d6 {
@@ -102,25 +104,62 @@ mod readme_f5a26d6 {
     }
 }
 
+/// Defines a module whose `run` calls the `lock` of a frozen README.
+macro_rules! readme {
+    ($name:ident, $file:literal) => {
+        #[allow(warnings, clippy::all, clippy::pedantic, reason = "frozen")]
+        mod $name {
+            use std::time::Duration;
+
+            use super::test_leasehold::{Client, Token};
+
+            include!($file);
+
+            struct Store;
+
+            impl Store {
+                async fn write(self, token: Token, value: &str) {
+                    println!("{value} with {token}");
+                }
+            }
+
+            #[tokio::main(flavor = "current_thread")]
+            pub(super) async fn run() {
+                lock(Store).await.expect("the lock succeeds");
+            }
+        }
+    };
+}
+
+readme!(readme_36b3356, "golden/36b3356/readme.rs");
+readme!(readme_80800250, "golden/80800250/readme.rs");
+
+#[allow(warnings, clippy::all, clippy::pedantic, reason = "frozen; running it needs a database")]
+mod consumer_80800250 {
+    include!("golden/80800250/consumer.body.rs");
+}
+
 #[allow(warnings, clippy::all, clippy::pedantic, reason = "frozen")]
-mod readme_36b3356 {
+mod group_80800250 {
     use std::time::Duration;
 
-    use super::test_leasehold::{Client, Token};
+    use leasehold::{Client, Error, Token};
 
-    include!("golden/36b3356/readme.rs");
+    include!("golden/80800250/group.rs");
 
-    struct Store;
+    static WORKED: tokio::sync::Notify = tokio::sync::Notify::const_new();
 
-    impl Store {
-        async fn write(self, token: Token, value: &str) {
-            println!("{value} with {token}");
-        }
+    async fn process_batch(number: u32, token: Token) -> Result<(), Error> {
+        println!("a batch of {number} with {token}");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+        WORKED.notify_one();
+        Ok(())
     }
 
     #[tokio::main(flavor = "current_thread")]
     pub(super) async fn run() {
-        lock(Store).await.expect("the lock succeeds");
+        let client = Client::connect(super::endpoints()).await.expect("the cluster answers");
+        group(&client, WORKED.notified()).await.expect("the worker succeeds");
     }
 }
 
@@ -147,6 +186,10 @@ fn programs_of_earlier_releases_run() {
         start(lock_36b3356::run, "lock/36b3356", "5 steps done"),
         start(readme_36b3356::run, "", "new balance with"),
         start(crate_readme_36b3356::run, "", "goes into every write"),
+        start(lock_80800250::run, "lock/80800250", "5 steps done"),
+        start(readme_80800250::run, "", "new balance with"),
+        start(crate_readme_80800250::run, "", "goes into every write"),
+        start(group_80800250::run, "", "a batch of"),
     ];
     for program in others {
         program.join().expect("the program succeeds");
@@ -169,7 +212,9 @@ fn programs_of_earlier_releases_run() {
 fn the_examples_that_run_are_the_released_ones() {
     let golden = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/compat/golden");
     let read = |file: String| std::fs::read_to_string(format!("{golden}/{file}")).expect("text");
-    for name in ["f5a26d6/lock", "36b3356/lock", "36b3356/consumer"] {
+    for name in
+        ["f5a26d6/lock", "36b3356/lock", "36b3356/consumer", "80800250/lock", "80800250/consumer"]
+    {
         let released = read(format!("{name}.rs"));
         let lines = released.split_inclusive('\n').skip_while(|line| line.starts_with("//!"));
         assert_eq!(lines.collect::<String>(), read(format!("{name}.body.rs")), "{name}");

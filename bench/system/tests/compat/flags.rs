@@ -12,6 +12,7 @@ fn subcommands_and_flags_remain() {
     let mut listing = Listing::default();
     add_command(&mut listing, "leasehold");
     add_command(&mut listing, "leaseholdd");
+    add_command(&mut listing, "leasehold-grpc");
     listing.check("flags");
 }
 

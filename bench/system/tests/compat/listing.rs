@@ -13,7 +13,7 @@ use serde_json::Value;
 use crate::run::Output;
 
 /// The releases whose interface was captured.
-pub(crate) const RELEASES: [&str; 1] = ["36b3356"];
+pub(crate) const RELEASES: [&str; 2] = ["36b3356", "80800250"];
 
 /// Names a directory to which the lists are written, instead of being compared.
 const CAPTURE_VAR: &str = "LEASEHOLD_CAPTURE_DIR";
@@ -78,12 +78,18 @@ impl Listing {
 
     /// Asserts that this list has every fact of each release's list of that name.
     pub(crate) fn check(&self, name: &str) {
+        self.check_since(RELEASES[0], name);
+    }
+
+    /// The same for a list that the releases before `first` do not have.
+    pub(crate) fn check_since(&self, first: &str, name: &str) {
+        let first = RELEASES.iter().position(|release| *release == first).expect("a release");
         let name = format!("{name}.txt");
         if let Some(dir) = std::env::var_os(CAPTURE_VAR) {
             let mut file = File::create_new(Path::new(&dir).join(name)).expect("a new file");
             return file.write_all(self.text().as_bytes()).expect("the list is written");
         }
-        for release in RELEASES {
+        for release in &RELEASES[first..] {
             let path = crate::golden().join(release).join("interface").join(&name);
             let frozen = fs::read_to_string(&path).expect("the release was captured");
             assert!(!frozen.is_empty(), "{} is empty", path.display());

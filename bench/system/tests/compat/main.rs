@@ -8,6 +8,7 @@ mod nodes;
 mod pipe_ops;
 mod run;
 mod stored;
+mod supervisors;
 
 use std::path::{Path, PathBuf};
 

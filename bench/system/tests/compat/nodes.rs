@@ -4,6 +4,7 @@ use std::fs;
 
 use leasehold_harness::bare::until;
 use leasehold_harness::cluster::{Cluster, PATIENCE, occupy};
+use leasehold_harness::ports;
 use leasehold_harness::process::beside_others;
 use serde_json::json;
 
@@ -12,8 +13,8 @@ use crate::listing::Listing;
 use crate::run::{program, run, start_cluster};
 use leasehold_harness::pipe::Pipe;
 
-/// Labels whose values depend on the build or the cluster, or may be tuned.
-const VARIABLE_LABELS: [&str; 5] = ["core", "le", "peer", "shard", "version"];
+/// Labels whose values depend on the build, the machine or the cluster, or may be tuned.
+const VARIABLE_LABELS: [&str; 6] = ["core", "io", "le", "peer", "shard", "version"];
 
 #[test]
 fn routes_and_metrics_remain() {
@@ -131,4 +132,19 @@ fn the_server_exits_as_before() {
     fs::write(cluster.data_dir(1).join("owner"), "damaged").expect("a file");
     add("a damaged data directory", start(&cluster));
     listing.check("server-exits");
+}
+
+#[test]
+fn the_doctor_reports_as_before() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    fs::write(dir.path().join("file"), "").expect("a file");
+    let mut doctor =
+        program("leaseholdd doctor --json --node-id 1 --data-dir file --admin-listen off");
+    for flag in ["--client-listen", "--peer-listen"] {
+        doctor.arg(flag).arg(ports::free(&mut Vec::new()).expect("a port").to_string());
+    }
+    doctor.current_dir(&dir);
+    let mut listing = Listing::default();
+    listing.add_output("doctor, with a file as its data directory", &run(doctor));
+    listing.check_since("80800250", "doctor");
 }

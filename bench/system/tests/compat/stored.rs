@@ -250,4 +250,5 @@ macro_rules! releases {
 releases! {
     release_f5a26d6 = "f5a26d6",
     release_36b3356 = "36b3356",
+    release_80800250 = "80800250",
 }
