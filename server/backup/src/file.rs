@@ -1,4 +1,4 @@
-//! A backup as a file: written under a temporary name, synced, read back, and then linked to its
+//! A backup as a file: written under a temporary name, synced, read back, and then given its
 //! final name, which must not exist yet. Slow operations run on blocking threads, because the
 //! runtime of the command line must keep renewing sessions.
 
@@ -8,6 +8,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use leasehold_core::backup::{Contents, Inspector};
+use rustix::fs::{CWD, RenameFlags, renameat_with};
 
 use super::place::Place;
 use super::{Draft, Error, at, unsound};
@@ -45,10 +46,24 @@ impl FileDraft {
         self.file.as_mut().expect("a draft is begun before it is written")
     }
 
-    fn link(&self) -> io::Result<()> {
-        std::fs::hard_link(&self.draft, &self.path)?;
+    /// NFS has only hard links, SMB and FAT have only the rename that does not replace, and many FUSE
+    /// file systems have neither. Only there can a file that appears at this moment be replaced.
+    fn give_name(&self) -> io::Result<()> {
+        if std::fs::hard_link(&self.draft, &self.path).is_err()
+            && renameat_with(CWD, &self.draft, CWD, &self.path, RenameFlags::NOREPLACE).is_err()
+        {
+            match self.path.symlink_metadata() {
+                Ok(_) => return Err(rustix::io::Errno::EXIST.into()),
+                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+                Err(_) => std::fs::rename(&self.draft, &self.path)?,
+            }
+        }
         let dir = self.path.parent().filter(|dir| *dir != Path::new(""));
-        File::open(dir.unwrap_or(Path::new(".")))?.sync_all()
+        match File::open(dir.unwrap_or(Path::new(".")))?.sync_all() {
+            // Not every file system can sync a directory.
+            Err(error) if error.kind() == io::ErrorKind::InvalidInput => Ok(()),
+            synced => synced,
+        }
     }
 }
 
@@ -76,7 +91,7 @@ impl Draft for FileDraft {
     }
 
     async fn publish(&mut self) -> Result<(), Error> {
-        self.link().map_err(at(&self.path))
+        self.give_name().map_err(at(&self.path))
     }
 
     async fn discard(&mut self) -> Result<(), Error> {
