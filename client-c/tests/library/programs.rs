@@ -61,9 +61,13 @@ fn cpp_programs_find_the_classes_with_cmake() {
     cmake.env("CMAKE_PREFIX_PATH", lib_dir().join("..")).env_remove("MAKEFLAGS");
     run(cmake.arg("-S").arg(package_dir().join("tests/cmake")).arg("-B").arg(&built));
     run(Command::new("cmake").env_remove("MAKEFLAGS").arg("--build").arg(&built));
+    let bundle = built.join("bundle");
+    let _ = std::fs::remove_dir_all(&bundle);
+    run(Command::new("cmake").arg("--install").arg(&built).arg("--prefix").arg(&bundle));
+    assert!(bundle.join("lib/libleasehold.so.0").is_file(), "the link leads to no library");
     let _slot = beside_others();
     let cluster = cluster();
-    for name in ["shared", "static"] {
+    for name in ["shared", "static", "standalone"] {
         let mut program = Command::new(built.join(name));
         program.arg(cluster.endpoint_list());
         run_to_end(program);
@@ -190,11 +194,13 @@ fn the_manual_is_right() {
     let code = code.join("\n").replace("127.0.0.1:7400", &cluster.endpoint_list());
     std::fs::create_dir_all(work_dir()).expect("writable");
     std::fs::write(work_dir().join("nightly.c"), code).expect("writable");
-    let mut cc = command("cc".as_ref());
-    cc.current_dir(work_dir()).args(["-o", "nightly", "nightly.c"]);
-    run(cc.args(pkg_config(&["--cflags", "--libs"])));
-    let output = run(command(&work_dir().join("nightly")).current_dir(work_dir()));
-    let output = String::from_utf8(output.stdout).expect("it prints text");
-    assert_eq!(output.lines().count(), 100, "{output}");
-    assert!(output.starts_with("record 0, token "), "{output}");
+    for linking in [&[][..], &["--static"]] {
+        let mut cc = command("cc".as_ref());
+        cc.current_dir(work_dir()).args(["-o", "nightly", "nightly.c"]);
+        run(cc.args(linking).args(pkg_config(&[linking, &["--cflags", "--libs"]].concat())));
+        let output = run(command(&work_dir().join("nightly")).current_dir(work_dir()));
+        let output = String::from_utf8(output.stdout).expect("it prints text");
+        assert_eq!(output.lines().count(), 100, "{output}");
+        assert!(output.starts_with("record 0, token "), "{output}");
+    }
 }

@@ -104,7 +104,7 @@ pub(crate) fn build(source: &Path, build: Build) -> PathBuf {
         }
         Build::CppStatic => {
             // As in Libs.private of leasehold.pc.
-            let system = ["-lgcc_s", "-lutil", "-lrt", "-lpthread", "-lm", "-ldl", "-lc"];
+            let system = ["-lutil", "-lrt", "-lpthread", "-lm", "-ldl", "-lc"];
             command.arg(lib_dir().join("libleasehold.a")).args(system);
         }
     }
