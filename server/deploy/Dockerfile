@@ -5,9 +5,14 @@ ARG BASE=debian:12-slim
 FROM $BASE AS archive
 ADD leasehold-[0-9]*-linux-*.tar.gz /archive/
 RUN mv /archive/* /programs
+# Backups to an HTTPS store need CA certificates: those of the base, or else Mozilla's (MPL-2.0).
+COPY ca-certificates.crt /mozilla.crt
+RUN mkdir /additions && if [ -z "$(ls /etc/ssl/certs 2>/dev/null)" ]; then \
+        install -D -m 644 /mozilla.crt /additions/ssl/certs/ca-certificates.crt; fi
 
 FROM $BASE
 COPY --from=archive /programs /usr/local
+COPY --from=archive /additions /etc
 # A new volume gets the owner of this directory.
 RUN install -d -m 700 -o 7400 -g 7400 /var/lib/leasehold
 USER 7400:7400

@@ -80,7 +80,7 @@ package() {
         (cd "$stage/$format" && cp -a --parents $pattern "$tree")
     done
     licences "$tree/usr/share/doc/$name"
-    cp "$deploy"/package/*.sh "$tree/.."
+    cp "$deploy"/package/*.sh "$deploy/needrestart.conf" "$tree/.."
     cat "$deploy/package/common.yaml" "$configuration" >"$tree/../nfpm.yaml"
     (cd "$tree/.." && NAME=$name ARCH=$machine nfpm package --packager "$format" --target "$out")
 }
@@ -119,7 +119,8 @@ packages deb "usr/lib/$machine-linux-gnu" libleasehold0 libleasehold-dev
 packages rpm usr/lib64 libleasehold libleasehold-devel
 MAKEFLAGS="-s CARGO=true BUILT=$stage/built" \
     python3 -m pip wheel --quiet --no-index --no-deps --no-cache-dir --wheel-dir "$out" client-c/python
-cp "$deploy"/{Dockerfile,compose.yaml,kubernetes.yaml,seccomp.json} "$out"
+cp "$deploy"/{Dockerfile,compose.yaml,kubernetes.yaml,rollout.sh,seccomp.json} "$out"
+install -m 644 "$(python3 -m certifi)" "$out/ca-certificates.crt"
 
 cd "$out"
 sums=$(sha256sum -- *)

@@ -3,6 +3,8 @@
 #   leaseholdd init --shared leasehold-{0,1,2}.leasehold.NAMESPACE.svc
 #   kubectl -n NAMESPACE create secret generic leasehold --from-file=leasehold/nodes/all
 #   kubectl -n NAMESPACE apply -f kubernetes.yaml
+#
+# A change of the image or of the secret takes effect with `./rollout.sh -n NAMESPACE`.
 apiVersion: v1
 kind: Service
 metadata:
@@ -34,8 +36,11 @@ spec:
   serviceName: leasehold
   # This number does not change the cluster's members; `leasehold member` does.
   replicas: 3
-  # A new cluster begins only when all its nodes run. Updates still replace one pod at a time.
+  # A new cluster begins only when all its nodes run.
   podManagementPolicy: Parallel
+  # A rolling update would ignore the budget, and stop a second pod while one is down. rollout.sh uses
+  # evictions instead. The null removes the setting from a StatefulSet that exists already.
+  updateStrategy: { type: OnDelete, rollingUpdate: null }
   minReadySeconds: 5
   selector:
     matchLabels: { app.kubernetes.io/name: leasehold }

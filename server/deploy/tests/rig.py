@@ -56,12 +56,13 @@ def built(pattern):
 
 @functools.cache
 def debian():
-    """Returns the root directory of a minimal Debian with systemd."""
-    root = ROOT / "target/tools/debian"
+    """Returns the root directory of a minimal Debian with systemd and needrestart."""
+    packages = ["systemd-sysv", "needrestart"]
+    root = ROOT / "target/tools" / "-".join(["debian", *packages])
     if not (root / "complete").exists():
         targets = ["apt-get", "indextargets", "--format", "$(REPO_URI)", "Label: Debian"]
         mirror = run(*targets).split()[0]
-        run("debootstrap", "--variant=minbase", "--include=systemd-sysv", "bookworm", root, mirror)
+        run("debootstrap", "--variant=minbase", f"--include={','.join(packages)}", "bookworm", root, mirror)
         (root / "complete").touch()
     return root
 

@@ -55,6 +55,15 @@ class Containers(WithPodman):
         self.healthy("leasehold_default")
         self.assertGreater(self.token("leasehold_default"), first)
 
+    def test_the_image_has_certificates_for_an_https_store(self):
+        store = ["ENDPOINT=https://127.0.0.1:1", "ACCESS_KEY_ID=test", "SECRET_ACCESS_KEY=test"]
+        options = ["--rm", "--network=none", "--read-only", "--entrypoint=leasehold"]
+        options += [f"--env=AWS_{setting}" for setting in store]
+        verify = [self.image, "backup", "verify", "s3://bucket/a.backup"]
+        self.assertIn("Connection refused", self.podman("run", *options, *verify, code=None))
+        hidden = "--volume=/dev/null:/etc/ssl/certs/ca-certificates.crt"
+        self.assertIn("no CA certificates", self.podman("run", *options, hidden, *verify, code=None))
+
     def mount_secret(self):
         """Lays out the secret as the kubelet does."""
         (volume,) = self.pod["volumes"]

@@ -17,7 +17,8 @@ class Debs(WithPodman):
 
     def boot(self, host):
         # The unit's sandbox needs to mount, and its own filter of system calls is under test.
-        rights = ["--cap-add=SYS_ADMIN", "--security-opt=seccomp=unconfined", "--systemd=always"]
+        # needrestart reads the memory maps of other users' processes.
+        rights = ["--cap-add=SYS_ADMIN,SYS_PTRACE", "--security-opt=seccomp=unconfined", "--systemd=always"]
         mounts = [f"--volume={DIST}:/dist:ro", f"--volume={self.home}/shared:/shared"]
         names = [f"--name={host}", f"--hostname={host}", "--network=site"]
         self.podman("run", "--detach", *rights, *mounts, *names, BASE, "/sbin/init")
@@ -76,13 +77,29 @@ class Debs(WithPodman):
         self.on(host, "systemctl enable --now leasehold-grpc")
         until("it listens", lambda: "on 127.0.0.1:7451" in self.on(host, "journalctl -u leasehold-grpc"))
         self.on(host, "systemctl reload leasehold-grpc; systemctl is-active leasehold-grpc")
+
+        # The node's own CA, and the cluster's variables as `init` wrote them.
+        options = "--ca /run/leasehold-grpc/ca.pem --listen localhost:7452"
+        self.on(host, f"(cat prod/cluster.env; echo 'OPTIONS=\"{options}\"') >/etc/default/leasehold-grpc")
+        self.on(host, "systemctl restart leasehold-grpc")
+        until("it listens", lambda: "on 127.0.0.1:7452" in self.on(host, "journalctl -u leasehold-grpc"))
+        variables = "cat /proc/$(systemctl show --value --property MainPID leasehold-grpc)/environ"
+        self.assertIn("LEASEHOLD_ENDPOINTS=lock-a:7400,", self.on(host, variables))
+
+        # As on a host without a node.
+        self.on(host, "mv /etc/leasehold/ca.pem /root; rm /etc/default/leasehold-grpc")
+        self.on(host, "systemctl restart leasehold-grpc; mv /root/ca.pem /etc/leasehold")
+        until("it listens", lambda: "on 127.0.0.1:7450" in self.on(host, "journalctl -u leasehold-grpc"))
         self.on(host, "apt-get purge -y leasehold-grpc")
         self.on(host, "systemctl is-active leasehold-grpc", code=3)
 
     def upgrade(self, host):
         pid = "systemctl show --property MainPID leaseholdd"
         before = self.on(host, pid)
-        self.assertIn("restart one node at a time", self.on(host, INSTALL))
+        # Ubuntu's mode: needrestart restarts every service whose files were replaced.
+        output = self.on(host, f"NEEDRESTART_MODE=a {INSTALL}", merged=True)
+        self.assertIn("restart one node at a time", output)
+        self.assertRegex(output, r"being deferred:\s+systemctl restart leaseholdd")
         self.assertEqual(self.on(host, pid), before)
         self.on(host, "systemctl restart leaseholdd")
         # The restart has waited for this.

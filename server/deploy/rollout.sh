@@ -1,0 +1,57 @@
+#!/usr/bin/env bash
+# Restarts the pods of kubernetes.yaml one at a time, with the current image and secret. The pods are
+# evicted, so the API server refuses every step that the disruption budget does not allow.
+#
+# Usage: [TIMEOUT=SECONDS] rollout.sh [OPTIONS OF KUBECTL, such as -n NAMESPACE]
+set -euo pipefail
+name=leasehold timeout=${TIMEOUT:-300}
+kubectl=(kubectl "$@")
+ready='{.status.conditions[?(@.type=="Ready")].status}'
+
+# get OBJECT TEMPLATE
+get() { "${kubectl[@]}" get "$1" -o "jsonpath=$2" "${@:3}"; }
+
+# retry FAILURE COMMAND...
+retry() {
+    local deadline=$((SECONDS + timeout)) output
+    until output=$("${@:2}" 2>&1); do
+        if ((SECONDS >= deadline)); then
+            echo "$0: stopped after $timeout s: $1${output:+: $output}" >&2
+            exit 1
+        fi
+        sleep 1
+    done
+}
+
+# evict POD UID: succeeds also if somebody else has replaced the pod.
+evict() {
+    local uid
+    uid=$(get "pod/$1" '{.metadata.uid}') || return
+    [ "$uid" != "$2" ] || "${kubectl[@]}" create --raw "/api/v1/namespaces/$namespace/pods/$1/eviction" -f - <<END
+{"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "$1"}, "deleteOptions": {"preconditions": {"uid": "$2"}}}
+END
+}
+
+# is_replaced POD UID
+is_replaced() {
+    local now
+    now=$(get "pod/$1" "{.metadata.uid} $ready") && [[ $now == *" True" && $now != "$2 "* ]]
+}
+
+# stays_ready POD UID: a budget does not know `minReadySeconds`.
+stays_ready() { is_replaced "$@" && sleep "${settle:-0}" && is_replaced "$@"; }
+
+# Without the budget every eviction would be allowed, so this must fail then.
+namespace=$(get poddisruptionbudget/$name '{.metadata.namespace}')
+settle=$(get statefulset/$name '{.spec.minReadySeconds}')
+# Pods that are not ready come first: the change may be their repair.
+pods=$(get pods "{range .items[*]}{.metadata.name} {.metadata.uid} $ready{\"\\n\"}{end}" \
+    --selector "app.kubernetes.io/name=$name,statefulset.kubernetes.io/pod-name" | sort -k 3,3 -k 1,1r)
+[ -n "$pods" ] || { echo "$0: $namespace has no pods of $name" >&2; exit 1; }
+
+while read -r -u 3 pod uid _; do
+    echo "restarting $pod"
+    retry "$pod may not be evicted" evict "$pod" "$uid"
+    retry "$pod is not ready; repair the cause, and run this again" stays_ready "$pod" "$uid"
+done 3<<<"$pods"
+echo "all pods are restarted and ready"
