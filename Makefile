@@ -10,7 +10,7 @@ PROFILE ?= release
 BUILT ?= target/$(PROFILE:dev=debug)
 ROOT := $(DESTDIR)$(PREFIX)
 PEERS ?= target/tools/peers
-RELEASE := 36b3356
+RELEASE := 80800250
 RELEASE_DIR := $(CURDIR)/target/releases/$(RELEASE)
 
 # `make test-all` builds with the feature that the tests of backups in an object store need.
@@ -25,6 +25,10 @@ SLOW := simulator core::tests::sim:: search:: wal::hostile:: images:: damage::ev
 	no_confirmation_outlives
 # or they keep a gateway and its cluster busy,
 GATEWAY := native_and_grpc a_watcher_that_does_not_read
+# or their function's or module's name begins with `slow_` (a filter cannot match only the start of a
+# test's path, so the outermost names come from the sources),
+MARKED = ::slow_ $(shell grep -rhoE --include='*.rs' '^(mod|fn|async fn) slow_\w+' bench client-* protocol server | \
+	sed -E 's/^mod (.*)/\1::/; s/.* //')
 # or they need root, or more than Rust, gcc and make.
 EXTERNAL := network::tests:: syscalls::tests:: disk::a_full_ install:: python cpp_programs \
 	memory_is_used_correctly the_manual_is_right a_program_loses_nothing like_flock:: containers:: foreign::
@@ -56,7 +60,8 @@ install-programs:
 	$(BUILT)/leasehold completions bash > $(ROOT)/share/bash-completion/completions/leasehold
 	$(BUILT)/leasehold completions zsh > $(ROOT)/share/zsh/site-functions/_leasehold
 	$(BUILT)/leasehold completions fish > $(ROOT)/share/fish/vendor_completions.d/leasehold.fish
-	install -m 644 docs/monitoring/* client-rs/grpc/leasehold.proto $(ROOT)/share/leasehold
+	install -m 644 docs/monitoring/* client-rs/grpc/leasehold.proto server/deploy/needrestart.conf \
+		$(ROOT)/share/leasehold
 	for unit in leaseholdd.service leasehold-grpc.service; do \
 		sed 's|/usr/local|$(PREFIX)|' server/deploy/$$unit > $(ROOT)/lib/systemd/system/$$unit || exit; done
 
@@ -83,7 +88,7 @@ dev: ## Starts a local three-node cluster; stop it with Ctrl-C.
 	target/debug/leaseholdd dev
 
 test: build ## Runs the quick tests, which need no root: under five minutes after the build.
-	$(TEST) -- $(addprefix --skip ,$(SLOW) $(GATEWAY) $(EXTERNAL))
+	$(TEST) -- $(addprefix --skip ,$(SLOW) $(GATEWAY) $(MARKED) $(EXTERNAL))
 	$(TEST) --test sim -- --no-kept --from 1000 --seeds 2
 
 test-all: ## Runs all tests. Some need root or further programs, and are skipped without them.
@@ -92,25 +97,26 @@ test-all: ## Runs all tests. Some need root or further programs, and are skipped
 # The tests of real nodes once more, on the path that containers take.
 test-epoll: build
 	target/debug/without-io-uring env $(TEST) --test smoke --test process --test wal -- \
-		$(addprefix --skip ,$(SLOW) $(EXTERNAL))
+		$(addprefix --skip ,$(SLOW) $(MARKED) $(EXTERNAL))
 
 test-slow: build
-	$(TEST) -- $(SLOW)
+	$(TEST) -- $(SLOW) $(addprefix --skip ,$(MARKED))
 
 # With the release build: it is what users run, and unoptimised nodes would take most of the time.
 test-system: build release
 	LEASEHOLD_BIN_DIR=$(CURDIR)/target/release $(TEST) --test system
 	$(TEST) --test grpc -- $(GATEWAY)
+	RUST_TEST_THREADS=1; $(TEST) --tests -- $(MARKED)
 
 test-external: build
-	$(TEST) -- $(EXTERNAL)
+	$(TEST) -- $(EXTERNAL) $(addprefix --skip ,$(MARKED))
 
-upgrade: previous-release ## Upgrades a cluster from release 36b3356 and back, under load.
+upgrade: previous-release ## Upgrades a cluster from RELEASE=80800250 and back, under load.
 	LEASEHOLD_RELEASE_DIR=$(RELEASE_DIR) $(TEST) --test upgrade -- --nocapture
 
-# In the release, the system tests' features belong to leasehold-bench.
+# In 36b3356, the system tests' features belong to leasehold-bench.
 previous-release: build
-	FEATURES=$(FEATURES:leasehold-system/%=leasehold-bench/%) \
+	FEATURES=$(if $(filter 36b3356%,$(RELEASE)),$(FEATURES:leasehold-system/%=leasehold-bench/%),$(FEATURES)) \
 		bench/system/tests/upgrade/build-release.sh $(RELEASE) $(RELEASE_DIR)
 
 lint: target/tools/python/installed ## Runs rustfmt, clippy, ruff and mypy on new files; needs Python.

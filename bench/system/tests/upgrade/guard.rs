@@ -1,4 +1,4 @@
-//! Today's `guard` with nodes of either version.
+//! `guard`, the guarded program and the nodes, in every combination of versions.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::Stdio;
@@ -11,12 +11,21 @@ use serde_json::json;
 use crate::rig::Rig;
 use crate::version::Version;
 
-/// Kills a guarded holder. Old nodes must leave its lock to the TTL. New ones must end it in a way that
-/// an old client understands.
-pub(crate) fn crash(rig: &mut Rig, nodes: Version) {
-    let key = format!("guarded/{nodes:?}");
-    let mut command = rig.command_line(Version::New);
-    let program = command.get_program().to_owned();
+pub(crate) fn crash_all(rig: &mut Rig, nodes: Version) {
+    let versions = || Version::BOTH.into_iter().filter(|version| version.has_supervisors());
+    for guard in versions() {
+        for program in versions() {
+            crash(rig, nodes, guard, program);
+        }
+    }
+}
+
+/// Kills a guarded holder. Nodes before 0.2.0 must leave its lock to the TTL. Later ones must end it in
+/// a way that an old client understands.
+fn crash(rig: &mut Rig, nodes: Version, guard: Version, program: Version) {
+    let key = format!("guarded/{nodes:?}/{guard:?}/{program:?}");
+    let mut command = rig.command_line(guard);
+    let program = program.programs().join("leasehold");
     command.args(["guard", "--", "sh", "-c", "echo $$; exec \"$0\" pipe --ttl 10m"]).arg(program);
     command.stdin(Stdio::piped()).stdout(Stdio::piped());
     let mut guard = Process::spawn(command).expect("it starts");
@@ -32,9 +41,10 @@ pub(crate) fn crash(rig: &mut Rig, nodes: Version) {
 
     for client in Version::BOTH {
         let state = rig.pipe(client).done(json!({ "op": "why", "key": key }));
-        match nodes {
-            Version::Old => assert_eq!(state["holders_total"], 1, "{state}"),
-            Version::New => assert_eq!(state["last_end"]["reason"], "lease_expired", "{state}"),
+        if nodes.has_supervisors() {
+            assert_eq!(state["last_end"]["reason"], "lease_expired", "{state}");
+        } else {
+            assert_eq!(state["holders_total"], 1, "{state}");
         }
     }
 }

@@ -4,6 +4,7 @@
 //! Run it with `make upgrade`, which builds the release with `build-release.sh`.
 
 mod commands;
+mod group;
 mod guard;
 mod holds;
 mod load;
@@ -11,6 +12,7 @@ mod rig;
 mod secrets;
 mod version;
 
+use group::Group;
 use holds::LongHolds;
 use load::Load;
 use rig::Rig;
@@ -20,17 +22,19 @@ use version::Version;
 fn nodes_are_upgraded_and_rolled_back_under_load() {
     let mut rig = Rig::start(Version::Old);
     let mut holds = LongHolds::take(&mut rig);
+    let group = Group::start(&mut rig);
     let load = Load::start(&mut rig);
     let mut passed = |step: &str| {
         load.assert_progress();
         holds.assert_unchanged();
+        group.assert_unchanged();
         println!("passed: {step}");
     };
 
     for (from, to) in [(Version::Old, Version::New), (Version::New, Version::Old)] {
         commands::run_all(&mut rig, to);
         passed(&format!("{to:?} command line, {from:?} nodes"));
-        guard::crash(&mut rig, from);
+        guard::crash_all(&mut rig, from);
         for node in 1..=3 {
             rig.replace(node, to);
             passed(&format!("node {node} from {from:?} to {to:?}"));
@@ -48,6 +52,7 @@ fn nodes_are_upgraded_and_rolled_back_under_load() {
         }
     }
 
+    group.hand_over(&mut rig);
     holds.pass_on();
     println!("{}", load.judge(&rig));
     rig.assert_no_panic();

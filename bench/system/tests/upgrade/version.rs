@@ -1,6 +1,7 @@
 //! The two versions, and where their programs are.
 
 use std::path::PathBuf;
+use std::process::Command;
 
 use leasehold_harness::process::binary;
 
@@ -17,6 +18,12 @@ pub(crate) enum Version {
 
 impl Version {
     pub(crate) const BOTH: [Self; 2] = [Self::Old, Self::New];
+
+    /// Whether this version has guards and groups, which came with 0.2.0.
+    pub(crate) fn has_supervisors(self) -> bool {
+        let output = Command::new(self.programs().join("leasehold")).arg("--version").output();
+        !output.expect("it runs").stdout.starts_with(b"leasehold 0.1.")
+    }
 
     /// Returns the directory of this version's programs.
     pub(crate) fn programs(self) -> PathBuf {
