@@ -108,11 +108,11 @@ impl View {
             }
             (Some(Role::Size), EventKind::Granted { .. }) => self.permits += 1,
             (Some(Role::Size), EventKind::Ended { .. }) => {
-                self.permits = self.permits.saturating_sub(1)
+                self.permits = self.permits.saturating_sub(1);
             }
             (Some(Role::Size), EventKind::Queued { .. }) => self.standbys += 1,
             (Some(Role::Size), EventKind::WaitEnded { .. }) => {
-                self.standbys = self.standbys.saturating_sub(1)
+                self.standbys = self.standbys.saturating_sub(1);
             }
             (Some(Role::Partition(number)), _) => {
                 match event {

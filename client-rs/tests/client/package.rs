@@ -21,6 +21,7 @@ const NAMES: &[&str] = &[
     "Guard",
     "HoldState",
     "Leadership",
+    "LeaseState",
     "LossCause",
     "Session",
     "Token",

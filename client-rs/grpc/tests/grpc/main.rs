@@ -7,6 +7,6 @@ mod limits;
 mod locks;
 mod rig;
 mod security;
-mod starvation;
 mod slow_maxima;
+mod starvation;
 mod streams;

@@ -86,7 +86,7 @@ impl Cluster {
                 self.timers.push((end, Command::EndDelay { key, token }));
             }
             EventKind::Granted { key, .. } => {
-                value = self.state.key_info(&key).holders.remove(0).value
+                value = self.state.key_info(&key).holders.remove(0).value;
             }
             _ => {}
         }
