@@ -197,7 +197,7 @@ typedef struct {
                             * session and is renewed only by leasehold_renew */
     int64_t min_hold_ms;   /* keeps the key taken for this long after the grant, 1,000 to 600,000,
                             * even if it is released earlier or the program dies: for jobs that must
-                            * run once. It is the lock's TTL; an early release lets it expire */
+                            * run once. It is the lock's TTL too */
 } leasehold_options;
 
 static inline leasehold_options leasehold_default_options(void) {

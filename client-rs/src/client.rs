@@ -219,6 +219,14 @@ impl Client {
         }
     }
 
+    /// Like `close`, for a program whose work was interrupted and has ended: its locks are *lost*, so
+    /// their lock-delays begin. `leasehold why` shows the first 64 characters of the cause.
+    pub async fn abandon(self, cause: &str) -> Result<(), Error> {
+        let cause: String = cause.chars().take(64).collect();
+        self.inner.engine.enter(|inner, now| inner.core.interrupt_all(now, &cause));
+        self.close().await
+    }
+
     /// Returns the label that the cluster records with this client's commands.
     pub(crate) fn label(&self) -> Vec<u8> {
         self.inner.config.label.clone().into_bytes()

@@ -144,6 +144,7 @@ impl Request {
             Self::Unwatch(_) => kind::UNWATCH,
             Self::WhoAmI => kind::WHO_AM_I,
             Self::Abandon(_) => kind::ABANDON,
+            Self::Shorten(_) => kind::SHORTEN,
             Self::Cause(_) => kind::CAUSE,
             Self::Members(_) => kind::MEMBERS,
             Self::MemberChange(_) => kind::MEMBER_CHANGE,
@@ -181,6 +182,7 @@ impl Request {
             Self::Backup(body) => encode_into(body, out),
             Self::Proved(body) => encode_into(body, out),
             Self::Abandon(body) => encode_into(body, out),
+            Self::Shorten(body) => encode_into(body, out),
             Self::Cause(body) => encode_into(body, out),
             Self::Ping | Self::Challenge | Self::WhoAmI => {}
         }
@@ -208,6 +210,7 @@ impl Request {
             kind::CHALLENGE => empty_of(kind, body, Self::Challenge)?,
             kind::PROVED => Self::Proved(body_of(kind, body)?),
             kind::ABANDON => Self::Abandon(body_of(kind, body)?),
+            kind::SHORTEN => Self::Shorten(body_of(kind, body)?),
             kind::CAUSE => Self::Cause(body_of(kind, body)?),
             kind::PING => empty_of(kind, body, Self::Ping)?,
             kind::WHO_AM_I => empty_of(kind, body, Self::WhoAmI)?,
@@ -242,6 +245,7 @@ impl Request {
             | Self::Unwatch(_)
             | Self::WhoAmI
             | Self::Abandon(_)
+            | Self::Shorten(_)
             | Self::Cause(_)
             | Self::Backup(_)
             | Self::Status(_)

@@ -78,6 +78,7 @@ const fn in_flight_max(request: &Request) -> usize {
         Request::Renew(_)
         | Request::Unwatch(_)
         | Request::Abandon(_)
+        | Request::Shorten(_)
         | Request::Command(CommandRequest {
             command:
                 Command::Cancel { .. }

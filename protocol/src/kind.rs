@@ -32,6 +32,8 @@ pub const WHO_AM_I: u8 = 14;
 pub const ABANDON: u8 = 15;
 /// A `CauseRequest`.
 pub const CAUSE: u8 = 16;
+/// A `ShortenRequest`.
+pub const SHORTEN: u8 = 17;
 
 /// A `MembersRequest`.
 pub const MEMBERS: u8 = 20;
@@ -124,6 +126,7 @@ pub const fn name(kind: u8) -> &'static str {
         WHO_AM_I => "who_am_i",
         ABANDON => "abandon",
         CAUSE => "cause",
+        SHORTEN => "shorten",
         MEMBERS => "members",
         MEMBER_CHANGE => "member_change",
         GROUP_STEP => "group_step",

@@ -161,6 +161,24 @@ pub struct AbandonRequest {
     pub timeout_ms: u32,
 }
 
+/// Brings the end of a lease forward, because no process relies on the lease any more. Answered by the
+/// outcome `Changed`, or refused with `lease_dead`.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ShortenRequest {
+    /// The shard.
+    pub shard: ShardId,
+    /// The lease.
+    pub lease: LeaseId,
+    /// Its secret.
+    pub secret: Secret,
+    /// The longest time that the lease lasts from now on, in milliseconds.
+    pub remaining_ms: u32,
+    /// Whether the lease is then closed, so that no lock-delay begins. Otherwise it expires.
+    pub close: bool,
+    /// See `CommandRequest::timeout_ms`.
+    pub timeout_ms: u32,
+}
+
 /// Asks whether the last hold of a key ended by an `AbandonRequest`.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct CauseRequest {
@@ -273,6 +291,8 @@ pub enum Request {
     Abandon(AbandonRequest),
     /// Kind 16.
     Cause(CauseRequest),
+    /// Kind 17.
+    Shorten(ShortenRequest),
     /// Kind 20.
     Members(MembersRequest),
     /// Kind 21.
@@ -309,6 +329,7 @@ impl Request {
             | Self::Unwatch(_)
             | Self::WhoAmI
             | Self::Abandon(_)
+            | Self::Shorten(_)
             | Self::Cause(_)
             | Self::Members(_)
             | Self::GroupStep(_)

@@ -257,6 +257,7 @@ impl Authority {
             | Request::Proved(_)
             | Request::WhoAmI
             | Request::Abandon(_)
+            | Request::Shorten(_)
             | Request::Cause(_)
             | Request::Members(_)
             | Request::MemberChange(_)

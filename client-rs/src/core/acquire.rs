@@ -28,11 +28,12 @@ use super::exchange::{Exchange, Owner, as_request};
 use super::handover::NO_SESSION;
 use super::lease::{Lease, refusal_of};
 use super::options::{Further, Options};
+use super::release::drift;
 use super::settle::{Adoption, OWN_GRANT, Versions};
 use super::{
     Core, Event, ExchangeId, Held, HoldChange, Key, LeaseKey, OPS_MAX, OpId, SessionId, Timer,
 };
-use crate::clock::{BootTime, margin};
+use crate::clock::BootTime;
 use crate::error::{Failure, unexpected_reply};
 
 /// The lease of an acquire that has none yet.
@@ -121,8 +122,10 @@ pub(crate) struct Op {
     /// Set when the hold is reported to its caller.
     pub(super) cell: Option<Arc<HoldCell>>,
     pub(super) release: Option<Release>,
-    /// Before this time, the hold is left to expire instead of being released.
+    /// The key stays taken until then: the end of a minimum hold, or of a lock-delay (`interrupted`).
     pub(super) kept_until: BootTime,
+    /// Whether the work under the hold was interrupted (`interrupted`).
+    pub(super) is_interrupted: bool,
     /// The requested changes that are not completed, in order. Only the first may have been sent.
     pub(super) changes: VecDeque<Change>,
 }
@@ -260,6 +263,7 @@ impl Core {
             cell: None,
             release: None,
             kept_until: BootTime(0),
+            is_interrupted: false,
             changes: VecDeque::new(),
         }
     }
@@ -632,7 +636,7 @@ impl Core {
         let cell = HoldCell::new(Arc::clone(&lease.cell), granted, op.options.mode);
         op.cell = Some(Arc::clone(&cell));
         if op.options.min_hold {
-            op.kept_until = self.now.after(lease.ttl + margin(lease.ttl));
+            op.kept_until = self.now.after(lease.ttl + drift(lease.ttl));
         }
         self.timers.cancel(Timer::Op(id));
         self.events.push_back(Event::Acquired { op: id, result: Ok(Held { cell }) });
@@ -671,9 +675,17 @@ impl Core {
             let failure = Failure::new(ErrorCode::LEASE_LOST, text);
             self.events.push_back(Event::Acquired { op: id, result: Err(failure) });
         }
+        if cause == LossCause::Forced
+            && op.needs_delay()
+            && let Some(lease) = op.held_by().and_then(|key| self.leases.get_mut(&key))
+        {
+            let until = self.now.after(Duration::from_millis(op.options.delay_ms));
+            lease.delayed_until = lease.delayed_until.max(until);
+        }
         let closed = cause == LossCause::SessionClosed && op.own_lease.is_some();
         if closed || cause == LossCause::Forced && !op.more.is_empty() {
             op.abandoned = true;
+            op.is_interrupted |= !closed && op.needs_delay();
             self.timers.cancel(Timer::Op(id));
             return self.start_release(id, false);
         }

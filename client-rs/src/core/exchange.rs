@@ -23,6 +23,7 @@ use leasehold_protocol::reply::{ErrorReply, LeaderHint, OutcomeReply, Reply};
 use leasehold_protocol::request::{CommandRequest, Request};
 
 use super::conn::{InFlight, Lane};
+use super::interrupted::LeaseEnd;
 use super::member::UnclearChange;
 use super::renew::risk_of;
 use super::rng::Backoff;
@@ -71,6 +72,7 @@ pub(super) enum Owner {
         lease: LeaseId,
         secret: Secret,
         session: Option<SessionId>,
+        end: LeaseEnd,
     },
     Call(CallId),
     Watch(WatchId, ShardId),
@@ -410,6 +412,9 @@ impl Core {
             Owner::Holds(lease) => self.build_holds(*lease, timeout_ms),
             // These are not sent again.
             Owner::Orphan { .. } => None,
+            Owner::Close { shard, lease, secret, end, .. } if *end != LeaseEnd::Close => {
+                Some(self.build_abandon((*shard, *lease, *secret), timeout_ms))
+            }
             Owner::Close { shard, lease, secret, .. } => {
                 let command = Command::Close { lease: *lease, secret: *secret };
                 Some(as_request(*shard, timeout_ms, command))
@@ -707,7 +712,10 @@ impl Core {
         self.timers.cancel(Timer::Exchange(id));
         let retried = exchange.attempts > 1;
         let in_doubt = exchange.uncertain.then_some(exchange.deadline);
-        if let (true, Err(failure)) = (exchange.owner.gives_back(), &result) {
+        // A lease that older nodes cannot abandon or shorten is closed or expires instead.
+        if let (true, Err(failure)) = (exchange.owner.gives_back(), &result)
+            && failure.code != ErrorCode::UNKNOWN_KIND
+        {
             self.unconfirmed.get_or_insert_with(|| failure.clone());
         }
         match exchange.owner {
@@ -728,6 +736,13 @@ impl Core {
             Owner::Change(op) => self.change_answered(op, retried, result),
             Owner::Renew(group) => self.renew_answered(group, result, sent_at),
             Owner::Holds(lease) => self.holds_answered(lease, result, sent_at),
+            Owner::Close { shard, lease, secret, session, end: LeaseEnd::AbandonOrClose }
+                if result
+                    .as_ref()
+                    .is_err_and(|failure| failure.code == ErrorCode::UNKNOWN_KIND) =>
+            {
+                self.start_close(shard, lease, secret, session, self.now.after(self.timing.call));
+            }
             Owner::Close { shard, lease, session, .. } => {
                 if result.is_ok() {
                     self.report_lease(shard, lease, None);
@@ -841,6 +856,7 @@ fn with_timeout(request: &Request, timeout_ms: u32) -> Request {
         Request::Holds(body) => body.timeout_ms = timeout_ms,
         Request::Claim(body) => body.timeout_ms = timeout_ms,
         Request::Abandon(body) => body.timeout_ms = timeout_ms,
+        Request::Shorten(body) => body.timeout_ms = timeout_ms,
         Request::Cause(body) => body.timeout_ms = timeout_ms,
         Request::Backup(body) => body.timeout_ms = timeout_ms,
         Request::Status(body) => body.timeout_ms = timeout_ms,

@@ -22,6 +22,7 @@ use super::cell::{LeaseCell, LossCause, RiskCause};
 use super::conn::Lane;
 use super::exchange::{Exchange, Owner, as_request};
 use super::handover::NO_SESSION;
+use super::interrupted::LeaseEnd;
 use super::line::Line;
 use super::numbers::Numbers;
 use super::settle::Versions;
@@ -75,6 +76,8 @@ pub(crate) struct Lease {
     pub(super) at_risk: bool,
     /// If it has no reported hold, it is not given up before this time.
     pub(super) kept_until: BootTime,
+    /// Until then, closing it could cut short the lock-delay of a hold that was forced to end.
+    pub(super) delayed_until: BootTime,
 }
 
 impl Lease {
@@ -109,6 +112,7 @@ impl Lease {
             group: None,
             at_risk: false,
             kept_until: BootTime(0),
+            delayed_until: BootTime(0),
         }
     }
 
@@ -363,7 +367,8 @@ impl Core {
             let told = op.cell.is_some();
             op.session == NO_SESSION || told && (op.own_lease.is_some() || op.options.delay_ms > 0)
         };
-        let is_left = holds.iter().any(|op| must_expire(&self.ops[op]));
+        let is_left = holds.iter().any(|op| must_expire(&self.ops[op]))
+            || self.end_of(&self.leases[&key]) == LeaseEnd::Abandon;
         for op in holds {
             self.lose_hold(op, cause);
         }

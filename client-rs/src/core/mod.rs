@@ -28,8 +28,10 @@ mod connect;
 mod exchange;
 mod group;
 mod handover;
+mod interrupted;
 mod key;
 mod lease;
+pub(crate) mod lease_state;
 mod line;
 mod member;
 mod numbers;
@@ -266,6 +268,8 @@ pub(crate) struct Core {
     unconfirmed: Option<Failure>,
     /// What a process guard has not been sent yet; `None` without one.
     lease_reports: Option<Vec<LeaseReport>>,
+    /// What interrupted the work under its holds, for people.
+    interruption: String,
     /// Renewals that were acknowledged.
     renewals_total: u64,
     last_id: u64,
@@ -306,6 +310,7 @@ impl Core {
             turns: VecDeque::new(),
             unconfirmed: None,
             lease_reports: None,
+            interruption: "interrupted work".to_owned(),
             renewals_total: 0,
             last_id: 0,
             broken: false,

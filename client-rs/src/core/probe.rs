@@ -64,6 +64,7 @@ pub(super) const fn is_hedged(request: &Request) -> bool {
             | Request::Holds(_)
             | Request::Claim(_)
             | Request::Abandon(_)
+            | Request::Shorten(_)
             | Request::Command(CommandRequest {
                 command: Command::ReleaseOwn { .. }
                     | Command::Close { .. }

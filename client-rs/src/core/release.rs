@@ -1,14 +1,16 @@
 //! Cancels and releases: each is sent with the number that its acquire reserved for it, and is
 //! retried until it is answered or the lease has ended.
 
+use std::time::Duration;
+
 use leasehold_protocol::command::Command;
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::Number;
 use leasehold_protocol::outcome::Outcome;
 use leasehold_protocol::reply::{OutcomeReply, Reply};
-use leasehold_protocol::request::Request;
+use leasehold_protocol::request::{Request, ShortenRequest};
 
-use super::acquire::{Cancel, Release};
+use super::acquire::{Cancel, Op, Release};
 use super::cell::LossCause;
 use super::conn::Lane;
 use super::exchange::{Exchange, Owner, as_request};
@@ -16,6 +18,21 @@ use super::lease::refusal_of;
 use super::{Core, Event, OpId, Timer};
 use crate::clock::BootTime;
 use crate::error::Failure;
+
+/// How long a release within a minimum hold waits for the cluster. Without an answer, the hold expires.
+const SHORTEN_WAIT: Duration = Duration::from_secs(1);
+
+/// Returns by how much two machines' clocks may disagree about this time.
+pub(super) fn drift(time: Duration) -> Duration {
+    time / 1000
+}
+
+impl Op {
+    /// Whether its release came within its minimum hold, and so only shortens its lease.
+    const fn is_released_early(&self) -> bool {
+        self.options.min_hold && self.kept_until.0 > 0
+    }
+}
 
 impl Core {
     /// Cancels an acquire that was sent. The body of a cancel must not change once it is sent, so a
@@ -99,9 +116,12 @@ impl Core {
         self.drop_changes(id, false);
         let Some(op) = self.ops.get_mut(&id).filter(|op| op.release.is_none()) else { return };
         assert!(op.grant.is_some(), "only a hold is released");
-        if self.now < op.kept_until {
-            self.events.extend(awaited.then_some(Event::Released { op: id, result: Ok(()) }));
-            return self.remove_op(id);
+        let is_early = self.now < op.kept_until;
+        if op.is_interrupted && op.own_lease.is_none() {
+            let delay = Duration::from_millis(op.options.delay_ms);
+            op.kept_until = self.now.after(delay + drift(delay));
+        } else if !is_early {
+            op.kept_until = BootTime(0);
         }
         op.release = Some(Release { exchange: None, awaited, by_acquire: false });
         let changing = op.is_changing();
@@ -120,7 +140,8 @@ impl Core {
             }
         }
         if awaited {
-            self.timers.set(Timer::Op(id), self.now.after(self.timing.call));
+            let wait = if is_early { SHORTEN_WAIT } else { self.timing.call };
+            self.timers.set(Timer::Op(id), self.now.after(wait));
         }
         // The release must name the hold's token, which a change in flight may replace. So it is
         // sent when that change has ended.
@@ -134,6 +155,9 @@ impl Core {
 
     pub(super) fn send_release(&mut self, id: OpId) {
         let Some(op) = self.ops.get(&id) else { return };
+        if op.own_lease.is_none() && self.now < op.kept_until {
+            return self.timers.set(Timer::Op(id), op.kept_until);
+        }
         let holder = op.held_by().expect("only a hold is released");
         let lease = self.leases.get(&holder).expect("a hold has a lease");
         // The hold's own lease outlives the session, but not its own TTL.
@@ -154,6 +178,22 @@ impl Core {
         let lease = self.leases.get_mut(&op.held_by()?)?;
         let token = op.grant.as_ref()?.token;
         let key = op.key.to_vec();
+        if op.is_released_early() {
+            // The leader adds the drift itself.
+            let remaining = op.kept_until.before(drift(lease.ttl)).since(self.now);
+            return Some(Request::Shorten(ShortenRequest {
+                shard: lease.shard,
+                lease: lease.id?,
+                secret: lease.secret,
+                remaining_ms: remaining.as_micros().div_ceil(1000) as u32,
+                close: op.needs_delay() && !op.is_interrupted,
+                timeout_ms: ms,
+            }));
+        }
+        if op.own_lease.is_some() && op.is_interrupted {
+            let lease = (lease.shard, lease.id?, lease.secret);
+            return Some(self.build_abandon(lease, ms));
+        }
         if op.own_lease.is_some() {
             let command =
                 Command::ReleaseOwn { lease: lease.id?, secret: lease.secret, key, token };
@@ -185,7 +225,7 @@ impl Core {
         let failure = match result {
             // `Changed`: a re-entrant hold has one entry less.
             Ok(Reply::Outcome(OutcomeReply {
-                outcome: Outcome::Released { .. } | Outcome::Changed { .. },
+                outcome: Outcome::Released { .. } | Outcome::Changed { .. } | Outcome::Closed { .. },
                 ..
             })) => return self.release_done(id, Ok(())),
             Ok(reply) => refusal_of(&reply),
@@ -214,6 +254,7 @@ impl Core {
     fn release_done(&mut self, id: OpId, result: Result<(), Failure>) {
         let Some(op) = self.ops.get(&id) else { return };
         let key = op.lease;
+        let result = if op.is_released_early() { Ok(()) } else { result };
         if op.release.is_some_and(|release| release.awaited) {
             self.events.push_back(Event::Released { op: id, result });
         }
@@ -221,13 +262,19 @@ impl Core {
         self.send_unsent(key);
     }
 
-    /// Ends the wait for a release that took too long. The release itself continues.
+    /// Sends a release that was held back, or ends the wait for a release that took too long. The
+    /// release itself continues.
     pub(super) fn release_due(&mut self, id: OpId) {
-        let exchange = self.ops[&id].release.and_then(|release| release.exchange);
-        let verdict = self.verdict(exchange);
+        let op = &self.ops[&id];
+        let exchange = op.release.and_then(|release| release.exchange);
+        if op.is_interrupted && exchange.is_none() && !op.is_changing() {
+            self.timers.set(Timer::Op(id), self.now.after(self.timing.call));
+            return self.send_release(id);
+        }
+        let result = if op.is_released_early() { Ok(()) } else { Err(self.verdict(exchange)) };
         let release = self.ops.get_mut(&id).and_then(|op| op.release.as_mut());
         if release.is_some_and(|release| std::mem::take(&mut release.awaited)) {
-            self.events.push_back(Event::Released { op: id, result: Err(verdict) });
+            self.events.push_back(Event::Released { op: id, result });
         }
     }
 

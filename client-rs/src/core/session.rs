@@ -13,6 +13,7 @@ use super::acquire::ttl;
 use super::cell::LossCause;
 use super::conn::Lane;
 use super::exchange::{Exchange, Owner};
+use super::interrupted::LeaseEnd;
 use super::lease::refusal_of;
 use super::{Core, Event, LeaseKey, SESSIONS_MAX, SessionId, Timer};
 use crate::clock::BootTime;
@@ -71,14 +72,15 @@ impl Core {
         for key in keys {
             let lease = &self.leases[&key];
             if let Some(id) = lease.id {
-                open.push((lease.shard, id, lease.secret));
+                open.push((lease.shard, id, lease.secret, self.end_of(lease)));
             }
             self.end_lease(key, LossCause::SessionClosed);
         }
         self.sessions.get_mut(&id).expect("still closing").closes = open.len();
         self.timers.set(Timer::Session(id), self.now.after(self.timing.call));
-        for (shard, lease, secret) in &open {
-            self.start_close(*shard, *lease, *secret, Some(id), longest);
+        for &(shard, lease, secret, end) in &open {
+            let owner = Owner::Close { shard, lease, secret, session: Some(id), end };
+            self.start(Exchange::new(owner, Some(shard), Lane::Lease, longest));
         }
         if open.is_empty() {
             self.session_gone(id, Ok(()));
@@ -126,7 +128,7 @@ impl Core {
         session: Option<SessionId>,
         deadline: BootTime,
     ) {
-        let owner = Owner::Close { shard, lease, secret, session };
+        let owner = Owner::Close { shard, lease, secret, session, end: LeaseEnd::Close };
         self.start(Exchange::new(owner, Some(shard), Lane::Lease, deadline));
     }
 

@@ -24,7 +24,8 @@ pub struct Partition {
     number: u32,
     key: String,
     monitor: PartitionMonitor,
-    _in_use: oneshot::Sender<()>,
+    /// Dropped when the work has ended. A message says that the work was interrupted.
+    in_use: Option<oneshot::Sender<()>>,
 }
 
 impl Partition {
@@ -62,6 +63,26 @@ impl Partition {
     /// What is known about this partition, for other tasks. It keeps nothing alive.
     pub fn monitor(&self) -> PartitionMonitor {
         self.monitor.clone()
+    }
+
+    /// Gives the partition up after its work was interrupted, so that the group's lock-delay follows.
+    /// A panic and the end of the grace have the same effect.
+    pub fn abandon(mut self) {
+        self.report_interruption();
+    }
+
+    fn report_interruption(&mut self) {
+        if let Some(in_use) = self.in_use.take() {
+            let _ = in_use.send(());
+        }
+    }
+}
+
+impl Drop for Partition {
+    fn drop(&mut self) {
+        if std::thread::panicking() || self.remaining().is_zero() {
+            self.report_interruption();
+        }
     }
 }
 
@@ -161,23 +182,25 @@ impl Tenure {
         let monitor = PartitionMonitor { hold: guard.monitor(), grace, notice: Arc::new(notice) };
         let (in_use, dropped) = oneshot::channel();
         let key = guard.key().to_owned();
-        let partition = Partition { number, key, monitor: monitor.clone(), _in_use: in_use };
+        let partition = Partition { number, key, monitor: monitor.clone(), in_use: Some(in_use) };
         let used = async {
             let _ = out.send(partition).await;
-            let _ = dropped.await;
+            dropped.await.is_ok()
         };
         let stopped = async {
             let _ = stop.await;
             monitor.give_notice().await;
         };
-        tokio::select! {
-            () = used => {}
-            () = stopped => {}
-            _ = guard.ended() => {}
-        }
+        let was_interrupted = tokio::select! {
+            biased;
+            was_interrupted = used => was_interrupted,
+            () = stopped => true,
+            _ = guard.ended() => true,
+        };
         let is_unasked = !monitor.is_stopping();
         // If this fails, the lock was lost, or the library keeps trying.
-        let _ = guard.release().await;
+        let _ =
+            if was_interrupted { guard.release_interrupted().await } else { guard.release().await };
         Ok(is_unasked)
     }
 }

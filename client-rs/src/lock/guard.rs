@@ -27,7 +27,8 @@ use crate::watch::{Watch, WatchFrom, WatchTarget};
 /// Dropping the guard releases the lock without waiting for the answer. If the runtime ends right
 /// afterwards, await `release` or `Client::close`: otherwise the release may not be sent, and the
 /// lock stays taken until the lease's TTL has passed. A guard that is leaked (`std::mem::forget`)
-/// keeps its session alive and renewed for as long as the client's runtime runs.
+/// keeps its session alive and renewed for as long as the client's runtime runs. If a panic drops
+/// the guard, the key stays taken for the lock-delay.
 #[derive(Debug)]
 #[must_use = "dropping the guard releases the lock"]
 pub struct Guard {
@@ -278,6 +279,13 @@ impl Guard {
         }
     }
 
+    /// Ends the hold as `release` does, but the key stays taken for the lock-delay, and the call takes
+    /// that long too.
+    pub(crate) async fn release_interrupted(self) -> Result<(), Error> {
+        self.client.engine.enter(|inner, _| inner.core.interrupt(self.op));
+        self.release().await
+    }
+
     /// Releases the lock and waits until the cluster has confirmed it. The hold ends with this call,
     /// whatever the answer is. If the deadline passes first, the library goes on releasing for as
     /// long as the lease lives.
@@ -300,6 +308,9 @@ impl Drop for Guard {
             return;
         }
         self.client.engine.enter(|inner, now| {
+            if std::thread::panicking() {
+                inner.core.interrupt(self.op);
+            }
             // It may have ended already; then there is nothing to release.
             let _: Result<(), Failure> = inner.core.release(now, self.op, false);
         });

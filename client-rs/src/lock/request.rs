@@ -107,8 +107,8 @@ impl LockRequest {
     /// the same time runs once.
     ///
     /// The hold gets a lease of its own with this TTL, which the library renews. A release within
-    /// the time returns at once and only stops the renewals: the key becomes free this long after
-    /// the last one. As with `with_own_ttl`, its value and mode cannot change.
+    /// the time does not wait for its end: the cluster frees the key then. As with `with_own_ttl`, the
+    /// hold's value and mode cannot change.
     pub const fn min_hold(mut self, time: Duration) -> Self {
         (self.own_ttl, self.options.min_hold) = (Some(time), true);
         self

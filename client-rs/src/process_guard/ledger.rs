@@ -4,19 +4,22 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
+use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{LeaseId, Secret, ShardId};
-use leasehold_protocol::request::{AbandonRequest, Request};
+use leasehold_protocol::reply::Reply;
+use leasehold_protocol::request::{AbandonRequest, HoldsRequest, Request};
 use rustix::net::{AddressFamily, SocketFlags, SocketType, socketpair, sockopt};
 use tokio::io::Interest;
 use tokio::net::UnixDatagram;
-use tokio::task::{JoinHandle, JoinSet};
+use tokio::sync::OnceCell;
+use tokio::task::JoinSet;
 
 use super::message::{self, Destination, LEN_MAX};
 use super::reporter::identity;
-use crate::client::{Client, runtime_ended};
+use crate::client::Client;
 use crate::error::{Error, ErrorKind};
 
 /// Maximum number of clusters and identities, and of the leases of each. Further ones expire.
@@ -38,8 +41,20 @@ pub struct Ledger {
 
 /// The live leases of one destination.
 struct Account {
-    client: JoinHandle<Result<Client, Error>>,
+    connection: Arc<Connection>,
     leases: BTreeMap<(ShardId, LeaseId), Secret>,
+}
+
+/// The client of one destination.
+struct Connection {
+    destination: Destination,
+    client: OnceCell<Client>,
+}
+
+impl Connection {
+    async fn client(&self) -> Result<&Client, Error> {
+        self.client.get_or_try_init(|| connect(&self.destination)).await
+    }
 }
 
 impl Ledger {
@@ -77,10 +92,7 @@ impl Ledger {
         if self.accounts.len() == DESTINATIONS_MAX && !self.accounts.contains_key(&destination) {
             return;
         }
-        let account = self.accounts.entry(destination).or_insert_with_key(|destination| Account {
-            client: tokio::spawn(connect(destination.clone())),
-            leases: BTreeMap::new(),
-        });
+        let account = self.accounts.entry(destination).or_insert_with_key(Account::new);
         for report in reports {
             let id = (report.shard, report.lease);
             match report.secret {
@@ -97,6 +109,26 @@ impl Ledger {
         self.accounts.values().all(|account| account.leases.is_empty())
     }
 
+    /// Asks the clusters whether a reported lease is still live, and forgets the leases that have
+    /// ended. A lease that neither holds nor waits for a key counts only if `count_idle` is set.
+    pub async fn has_live_lease(&mut self, count_idle: bool) -> Result<bool, Error> {
+        for account in self.accounts.values_mut() {
+            for ((shard, lease), secret) in account.leases.clone() {
+                let request = Request::Holds(HoldsRequest { shard, lease, secret, timeout_ms: 0 });
+                match account.connection.client().await?.inner.call(Some(shard), request).await {
+                    Ok(Reply::Holds(reply))
+                        if !count_idle && reply.holds.is_empty() && reply.waits.is_empty() => {}
+                    Ok(_) => return Ok(true),
+                    Err(failure) if failure.code == ErrorCode::LEASE_DEAD => {
+                        account.leases.remove(&(shard, lease));
+                    }
+                    Err(failure) => return Err(failure.into()),
+                }
+            }
+        }
+        Ok(false)
+    }
+
     /// Ends all live leases as lost, and returns the first error. Call it only after every process
     /// that could report has ended, and `collect` has returned.
     pub async fn abandon_all(self, cause: &str) -> Result<(), Error> {
@@ -107,8 +139,16 @@ impl Ledger {
 }
 
 impl Account {
+    fn new(destination: &Destination) -> Self {
+        let connection =
+            Arc::new(Connection { destination: destination.clone(), client: OnceCell::new() });
+        let in_advance = Arc::clone(&connection);
+        tokio::spawn(async move { in_advance.client().await.is_ok() });
+        Self { connection, leases: BTreeMap::new() }
+    }
+
     async fn abandon(self, cause: String) -> Result<(), Error> {
-        let client = self.client.await.map_err(|_| runtime_ended())??;
+        let client = self.connection.client().await?;
         let mut first = Ok(());
         for leases in Vec::from_iter(self.leases).chunks(IN_FLIGHT) {
             let one = |(id, secret): &(_, _)| abandon(client.clone(), *id, *secret, cause.clone());
@@ -120,7 +160,7 @@ impl Account {
 }
 
 /// Keeps trying while the cluster is unavailable.
-async fn connect(destination: Destination) -> Result<Client, Error> {
+async fn connect(destination: &Destination) -> Result<Client, Error> {
     loop {
         match Client::with_config(destination.config()?).await {
             Ok(client) => {

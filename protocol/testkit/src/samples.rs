@@ -25,7 +25,7 @@ use leasehold_protocol::reply::{
 use leasehold_protocol::request::{
     AbandonRequest, BackupRequest, CauseRequest, ClaimRequest, ClientHello, CommandRequest,
     Freshness, GetRequest, HoldsRequest, ListRequest, ProvedRequest, RenewItem, RenewRequest,
-    Request, SessionsRequest, StatusRequest, TransferRequest,
+    Request, SessionsRequest, ShortenRequest, StatusRequest, TransferRequest,
 };
 use leasehold_protocol::watch::{
     Cursor, UnwatchRequest, WatchEnd, WatchEndReason, WatchEvent, WatchEvents, WatchFrom,
@@ -355,6 +355,11 @@ fn abandon_request(shard: ShardId, timeout_ms: u32) -> AbandonRequest {
     AbandonRequest { shard, lease: LeaseId(7), secret: SECRET, cause, timeout_ms }
 }
 
+fn shorten_request(shard: ShardId, timeout_ms: u32) -> ShortenRequest {
+    let (lease, secret) = (LeaseId(7), SECRET);
+    ShortenRequest { shard, lease, secret, remaining_ms: 30_000, close: true, timeout_ms }
+}
+
 fn proved_request() -> ProvedRequest {
     let request = BackupRequest { shard: ShardId(3), ticket: 99, part: 2, timeout_ms: 5_000 };
     let request = Request::Backup(request);
@@ -403,6 +408,7 @@ pub fn requests() -> Vec<(&'static str, Request)> {
         ("who-am-i", Request::WhoAmI),
         ("abandon", Request::Abandon(abandon_request(shard, timeout_ms))),
         ("cause", Request::Cause(CauseRequest { key: b"a".to_vec(), token: Token(9), timeout_ms })),
+        ("shorten", Request::Shorten(shorten_request(shard, timeout_ms))),
         ("proved", Request::Proved(proved_request())),
         ("status", Request::Status(StatusRequest { timeout_ms })),
         ("transfer", Request::Transfer(TransferRequest { shard, to: NodeId(2), timeout_ms })),

@@ -7,7 +7,7 @@
 //!   the term. So a take-over costs O(1), and this leader's own records never shorten its
 //!   deadlines.
 //! - A lease's TTL is restarted only by its opening and by a renewal in a read-index round.
-//! - While an expiry is proposed, the lease is not renewed.
+//! - While an expiry is proposed, and once it was shortened, the lease is not renewed.
 //! - A lease is marked before a record of its remaining time is proposed, until the record is
 //!   applied or refused.
 
@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use leasehold_core::lease::{NS_PER_MS, Stamp, Start, Term, record_at_ms};
 use leasehold_core::{Map, RemainingTimes};
-use leasehold_protocol::ids::LeaseId;
+use leasehold_protocol::ids::{LeaseId, Secret};
 
 use crate::env::SlowTime;
 
@@ -57,7 +57,7 @@ pub enum Extended {
     Yes,
     /// It was restarted, but a record of its remaining time is proposed and may still be committed.
     Recording,
-    /// It was not, because an expiry is proposed and its outcome is not known yet.
+    /// It was not, because it was shortened, or an expiry is proposed whose outcome is not known yet.
     Expiring,
 }
 
@@ -86,6 +86,8 @@ pub struct LeaseTable {
     /// The records of former leaders, as they were at the start of the term.
     inherited: RemainingTimes,
     entries: Map<LeaseId, Entry>,
+    /// The leases that were shortened, with the secrets of those that are closed at their end.
+    shortened: Map<LeaseId, Option<Secret>>,
 }
 
 impl Default for LeaseTable {
@@ -95,6 +97,7 @@ impl Default for LeaseTable {
             stalled_until: SlowTime(0),
             inherited: RemainingTimes::default(),
             entries: Map::default(),
+            shortened: Map::default(),
         }
     }
 }
@@ -105,18 +108,23 @@ impl LeaseTable {
     pub fn begin(&mut self, now: SlowTime, inherited: RemainingTimes) {
         self.term = Term::begin(now.0);
         self.inherited = inherited;
+        self.shortened = Map::default();
         self.entries = Map::default();
     }
 
     /// Ends the term.
     pub fn end(&mut self) {
         self.inherited = RemainingTimes::default();
+        self.shortened = Map::default();
         self.entries = Map::default();
     }
 
     /// Restarts the TTL of a lease that was opened, or renewed in a read-index round, at `now`. Puts
     /// its wake-up off until it could have been silent for long.
     pub fn extend(&mut self, lease: LeaseId, ttl_ms: u32, now: SlowTime) -> Extended {
+        if self.shortened.get(&lease).is_some() {
+            return Extended::Expiring;
+        }
         let stamp = self.term.stamp(now.0);
         let quiet_ms = u64::from(ttl_ms - record_at_ms(ttl_ms, None));
         self.edit(lease, |entry| {
@@ -127,6 +135,30 @@ impl LeaseTable {
             entry.wake_at = entry.wake_at.max(SlowTime(now.0.saturating_add(quiet_ms * NS_PER_MS)));
             if entry.recording_ms.is_some() { Extended::Recording } else { Extended::Yes }
         })
+    }
+
+    /// Leaves a lease at most `remaining_ms`. With its secret in `close`, the lease is closed instead
+    /// of expired. Returns whether a record of its remaining time may be proposed now.
+    pub fn shorten(
+        &mut self,
+        lease: LeaseId,
+        ttl_ms: u32,
+        remaining_ms: u32,
+        close: Option<Secret>,
+        now: SlowTime,
+    ) -> bool {
+        let elapsed_ms = ttl_ms - remaining_ms.min(self.remaining_ms(lease, ttl_ms, now));
+        let stamp = self.term.stamp(now.0.saturating_sub(u64::from(elapsed_ms) * NS_PER_MS));
+        self.shortened.insert(lease, close);
+        self.edit(lease, |entry| {
+            entry.stamp = Some(stamp);
+            !entry.expiring && entry.recording_ms.is_none()
+        })
+    }
+
+    /// Returns the secret of a shortened lease that must be closed at its end.
+    pub fn closing_secret(&self, lease: LeaseId) -> Option<Secret> {
+        self.shortened.get(&lease).copied().flatten()
     }
 
     fn edit<R>(&mut self, lease: LeaseId, edit: impl FnOnce(&mut Entry) -> R) -> R {
@@ -141,6 +173,7 @@ impl LeaseTable {
 
     /// Removes a lease that has ended. Returns whether it was the last of its block.
     pub fn remove(&mut self, lease: LeaseId) -> bool {
+        self.shortened.remove(&lease);
         self.entries.remove(&lease).is_some() && self.block(Block::of(lease)).next().is_none()
     }
 
@@ -315,6 +348,17 @@ mod tests {
         table.extend(LEASE, TTL_MS, at_ms(2_000));
         assert_eq!(due(&table, Some(1), before), Due::Later(table.ends_at(LEASE, TTL_MS)));
         assert_eq!(table.ends_at(LEASE, TTL_MS), before.after(Duration::from_secs(2)));
+    }
+
+    #[test]
+    fn a_shortened_lease_is_extended_neither_by_a_late_renewal_nor_by_a_repeated_request() {
+        let mut table = LeaseTable::default();
+        begin(&mut table, 10_000);
+        assert!(table.shorten(LEASE, TTL_MS, 1_000, None, at_ms(11_000)));
+        assert_eq!(table.extend(LEASE, TTL_MS, at_ms(11_100)), Extended::Expiring);
+        table.mark_recording(LEASE, 1_000);
+        assert!(!table.shorten(LEASE, TTL_MS, u32::MAX, None, at_ms(11_200)));
+        assert_eq!(table.ends_at(LEASE, TTL_MS), at_ms(12_005));
     }
 
     #[test]

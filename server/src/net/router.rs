@@ -410,6 +410,7 @@ impl<E: Env> Router<E> {
             Request::Holds(request) => Some(request.shard),
             Request::Claim(request) => Some(request.shard),
             Request::Abandon(request) => Some(request.shard),
+            Request::Shorten(request) => Some(request.shard),
             Request::Cause(request) => Some(shard_of(&request.key, self.shards_total)),
             Request::Backup(request) => Some(request.shard),
             Request::Transfer(request) => Some(request.shard),

@@ -371,7 +371,10 @@ impl<E: Env> Shard<E> {
     fn propose_expiry(self: &Rc<Self>, leadership: Leadership, lease: LeaseId) {
         self.leases.borrow_mut().mark_expiring(lease);
         let shard = Rc::clone(self);
-        self.propose_internal(leadership, Command::Expire { lease }, move |outcome| {
+        let secret = self.leases.borrow().closing_secret(lease);
+        let end =
+            secret.map_or(Command::Expire { lease }, |secret| Command::Close { lease, secret });
+        self.propose_internal(leadership, end, move |outcome| {
             if definitely_refused(outcome.err()) && shard.leads() == Some(leadership) {
                 shard.leases.borrow_mut().clear_expiring(lease);
                 shard.retry_lease(lease);

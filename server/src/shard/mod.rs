@@ -26,6 +26,7 @@ mod quarantine;
 mod read;
 mod remaining;
 mod renew;
+mod shorten;
 mod usage;
 mod waits;
 mod watch;
@@ -76,7 +77,7 @@ const RENEWALS_RESERVE: usize = UNDER_WAY_MAX / 4;
 pub const fn is_urgent(request: &Request) -> bool {
     match request {
         // A client accepts some renewals only after it has read what it holds.
-        Request::Renew(_) | Request::Holds(_) | Request::Abandon(_) => true,
+        Request::Renew(_) | Request::Holds(_) | Request::Abandon(_) | Request::Shorten(_) => true,
         // Without the answer, a follower sends its waiters and watchers away.
         Request::List(list) => matches!(list.prefix.as_slice(), freshness::URGENT_PROBE),
         Request::Command(request) => admission::frees(&request.command),
@@ -262,6 +263,7 @@ impl<E: Env> Shard<E> {
                 self.read(request, to, origin);
             }
             Request::Abandon(request) => self.abandon(request, to, origin),
+            Request::Shorten(request) => self.shorten(request, to, origin),
             Request::Cause(request) => self.cause(request, to, origin),
             Request::Transfer(request) => self.transfer(request, to, origin),
             Request::GroupStep(request) => self.group_step(request, to, origin),

@@ -1,0 +1,53 @@
+//! Interrupted work is followed by its lock-delay, also if its session lives on.
+
+use std::time::Duration;
+
+use leasehold_harness::clock::Deadline;
+use leasehold_harness::cluster::{Cluster, Spec};
+
+const TTL: Duration = Duration::from_secs(60);
+const DELAY: Duration = Duration::from_secs(1);
+
+#[tokio::test]
+async fn a_panic_and_the_end_of_a_grace_keep_the_next_holder_waiting() {
+    let cluster = Cluster::start(Spec { nodes: 1, ..Spec::default() }).unwrap();
+    let client = cluster.client().await;
+    let (lasting, next) = (client.session(TTL).unwrap(), client.session(TTL).unwrap());
+    let kept = lasting.lock("kept").await.unwrap();
+    let guards = [
+        lasting.lock("lasting").lock_delay(DELAY).await.unwrap(),
+        client.session(TTL).unwrap().lock("dropped").lock_delay(DELAY).await.unwrap(),
+        lasting.lock("own").with_own_ttl(TTL).lock_delay(DELAY).await.unwrap(),
+    ];
+    let group = client.group("g", 1).grace(Duration::from_millis(100)).lock_delay(DELAY);
+    let mut worker = group.join().await.unwrap();
+    let stubborn = worker.next().await.unwrap().unwrap();
+
+    let earliest = Deadline::after(DELAY);
+    let work = tokio::spawn(async move {
+        let _guards = guards;
+        std::panic::resume_unwind(Box::new("the work fails"));
+    });
+    work.await.unwrap_err();
+    let take = async |key| {
+        drop(next.lock(key).wait(TTL / 2).await.unwrap());
+        assert!(earliest.passed(), "{key} was free too early");
+    };
+    tokio::join!(take("lasting"), take("dropped"), take("own"), take(stubborn.key()));
+    kept.release().await.expect("the session lives on");
+}
+
+#[tokio::test]
+async fn a_forced_hold_keeps_its_lock_delay_when_its_session_is_closed_after_the_loss() {
+    let cluster = Cluster::start(Spec { nodes: 1, ..Spec::default() }).unwrap();
+    let client = cluster.client().await;
+    let session = client.session(Duration::from_secs(3)).unwrap();
+    let guard = session.lock("k").lock_delay(TTL).await.unwrap();
+    let mut force = cluster.command_line().unwrap();
+    let output = force.args(["force-release", "k", "--yes", "--reason", "test"]).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    guard.lost().await;
+    session.close().await.unwrap();
+    crate::eventually("a delay", async || client.get("k").await.unwrap().info.delays.len() == 1)
+        .await;
+}
