@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use tokio::task::{JoinSet, LocalSet};
 
 use super::exit::{CANNOT_RUN, CliError, LOST, NOT_FOUND};
-use super::lock::{Commands, note};
+use super::lock::{Commands, Interruption, note};
 use super::options::{Options, time, ttl};
 use super::output::Table;
 use super::signals::{self, Signals};
@@ -24,11 +24,16 @@ const HELP: &str = "Each command finds in its environment:
   LEASEHOLD_KEY          the key of the partition's lock
   LEASEHOLD_TOKEN        fencing token, for everything that the command writes
 
-A command gets TERM when its partition moves. If it ends unasked, it starts again after a second.
+A command gets TERM when its partition moves, and KILL after the grace.
+If it ends unasked, it starts again after a second.
 On TERM or INT, or if a command exits with 126 or 127, the worker hands its partitions over and exits.
 
 On each machine:
   leasehold group run orders --partitions 16 -- ./consume.sh";
+
+/// The runners enforce `--grace`. The library gets its longest grace, so that it releases no partition
+/// before the command has ended, and only the lease limits a command's deadline.
+const LIBRARY_GRACE: Duration = Duration::from_mins(10);
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Args {
@@ -91,8 +96,10 @@ async fn work(options: &Options, args: RunArgs) -> Result<(), CliError> {
     let grace = args.grace.unwrap_or(args.ttl);
     let join = async {
         let group = options.connect().await?.group(&*args.name, args.partitions);
-        let group =
-            group.ttl(args.ttl).grace(grace).lock_delay(args.lock_delay.unwrap_or_default());
+        let group = group
+            .ttl(args.ttl)
+            .grace(LIBRARY_GRACE)
+            .lock_delay(args.lock_delay.unwrap_or_default());
         Ok::<_, CliError>(group.join().await?)
     };
     let worker = tokio::select! {
@@ -101,7 +108,7 @@ async fn work(options: &Options, args: RunArgs) -> Result<(), CliError> {
     };
     let environment =
         vec![("LEASEHOLD_GROUP", args.name), ("LEASEHOLD_PARTITIONS", args.partitions.to_string())];
-    let commands = Rc::new(Commands::new(args.command, environment, grace.min(args.ttl))?);
+    let commands = Rc::new(Commands::new(args.command, environment, args.ttl, grace)?);
     let reaping = async {
         while children.recv().await.is_some() {
             commands.reap();
@@ -137,15 +144,25 @@ async fn serve(
 
 /// Fails if another start of the command would be of no use.
 async fn run_one(commands: Rc<Commands>, partition: Partition, json: bool) -> Result<(), CliError> {
-    let (exit, number) = (commands.run(&partition, json).await?, partition.number());
-    let text = match exit {
-        CANNOT_RUN | NOT_FOUND if !partition.is_stopping() => {
+    let (exit, interruption) = commands.run(&partition, json).await?;
+    let (number, is_stopping) = (partition.number(), partition.is_stopping());
+    if interruption.is_some() {
+        partition.abandon();
+    }
+    let (exit, text) = match (exit, interruption) {
+        (CANNOT_RUN | NOT_FOUND, _) if !is_stopping => {
             let text = format!("partition {number}: the command cannot be run");
             return Err(CliError::Command { code: exit, text });
         }
-        LOST => "the partition was lost or its grace ran out, so the command was ended".to_owned(),
-        _ if partition.is_stopping() => return Ok(()),
-        _ => format!("the command has ended with code {exit}, and starts again"),
+        (_, Some(Interruption::Loss)) => {
+            (LOST, "the partition was lost, so the command was ended".to_owned())
+        }
+        (_, Some(Interruption::Grace)) => {
+            let text = "the grace ran out, so the remaining processes got KILL";
+            (if is_stopping { LOST } else { exit }, text.to_owned())
+        }
+        _ if is_stopping => return Ok(()),
+        _ => (exit, format!("the command has ended with code {exit}, and starts again")),
     };
     let object = json!({ "event": "ended", "partition": number, "exit": exit, "message": text });
     note(json, &object, &format!("partition {number}: {text}"));

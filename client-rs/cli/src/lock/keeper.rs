@@ -9,7 +9,7 @@ use rustix::process::Signal;
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
 
-use super::super::exit::{CliError, LOST};
+use super::super::exit::CliError;
 use super::super::farewell;
 use super::super::waiting::withdraw;
 use super::clock::Moment;
@@ -18,7 +18,7 @@ use super::hold::{acquire, connect};
 use super::link::{self, Deadline, Input, Outbox, send};
 use super::supervisor::{LOOK, sleep};
 use super::watch::{Progress, Watch};
-use super::{Order, Reply, Word};
+use super::{Interruption, Order, Reply, Word};
 
 /// Runs a command under a lock for the supervisor. The arguments name the socket that leads there,
 /// and the shared deadline.
@@ -80,7 +80,13 @@ async fn hold(
     let requests =
         if order.release_on_request.is_some() { hold.release_requests() } else { Vec::new() };
     let holding = Holding { seen, input, deadline, is_over: false };
-    holding.run(watch, &environment(&order, &grant), merge(requests)).await;
+    if let Some(interruption) =
+        holding.run(watch, &environment(&order, &grant), merge(requests)).await
+    {
+        // If this fails, the lease expires, with the same effect.
+        let _ = client.abandon(&interruption.cause()).await;
+        return Ok(ExitCode::SUCCESS);
+    }
     hold.release().await;
     let _ = session.close().await;
     Ok(ExitCode::SUCCESS)
@@ -131,24 +137,28 @@ struct Holding {
 }
 
 impl Holding {
-    /// Returns when the lock can be released.
+    /// Returns when the lock can be given up, with what interrupted the work, if anything.
     async fn run(
         mut self,
         watch: &mut Watch,
         environment: &Environment,
         mut asked: mpsc::Receiver<ReleaseRequest>,
-    ) {
+    ) -> Option<Interruption> {
         self.share_deadline();
         send(&Word::Held);
         if !self.wait_for_start().await {
-            return;
+            return None;
         }
         if !watch.start(environment, self.share_deadline()) {
-            return self.finish(&Word::Ended { exit: LOST, out_of_reach: Vec::new() });
+            return self.finish(&Word::NOT_STARTED);
         }
         loop {
+            while !self.is_over && link::has_line(&mut self.input) {
+                let line = self.input.next_line().await;
+                self.hear(parse(line), watch);
+            }
             let pause = match watch.look(self.share_deadline()).await {
-                Progress::Again(pause) => pause,
+                Progress::Again(pause) => pause.min(LOOK),
                 Progress::Ended(word) => return self.finish(&word),
             };
             if pause.is_zero() {
@@ -195,6 +205,7 @@ impl Holding {
                     watch.report(signal, was_typed);
                 }
             }
+            Some(Reply::SentTerm) => watch.note_term(),
             Some(Reply::Continue) => watch.keep_running(),
             Some(Reply::Start | Reply::Release) => {}
             None => self.is_over = true,
@@ -213,7 +224,7 @@ impl Holding {
         }
     }
 
-    fn finish(&mut self, ended: &Word) {
+    fn finish(&mut self, ended: &Word) -> Option<Interruption> {
         // The tree may have been killed before the news of the loss was read.
         let mut states = self.seen.holds.iter().map(HoldMonitor::state);
         let loss = states.find(|state| matches!(state, HoldState::Lost(_)));
@@ -222,6 +233,7 @@ impl Holding {
         }
         send(ended);
         self.deadline.lift();
+        if let Word::Ended { interruption, .. } = ended { *interruption } else { None }
     }
 }
 

@@ -13,7 +13,7 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use rustix::event::{EventfdFlags, eventfd};
-use rustix::io::{FdFlags, fcntl_setfd};
+use rustix::io::{FdFlags, fcntl_setfd, ioctl_fionread};
 use rustix::process::Pid;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::net::UnixStream;
@@ -89,6 +89,13 @@ pub(super) fn split(socket: impl Into<OwnedFd>) -> io::Result<(Input, OwnedWrite
     socket.set_nonblocking(true)?;
     let (input, output) = UnixStream::from_std(socket)?.into_split();
     Ok((BufReader::new(input).lines(), output))
+}
+
+/// Whether a line has arrived. The runtime may report an expired timer before it notices the line.
+pub(super) fn has_line(input: &mut Input) -> bool {
+    let reader = input.get_ref();
+    !reader.buffer().is_empty()
+        || ioctl_fionread(reader.get_ref().as_ref()).is_ok_and(|bytes| bytes > 0)
 }
 
 /// The end of validity, as the keeper shares it with the supervisor. Its time on each clock is a

@@ -24,6 +24,7 @@
 //! The guide lists what is out of reach. The commands of a group are supervised in the same way
 //! (`partition`).
 
+mod alarm;
 mod clock;
 mod exec;
 mod hold;
@@ -52,7 +53,7 @@ pub(super) use self::report::note;
 pub(super) use self::runner::run_partition;
 pub(super) use self::watch::{SETTLE, WITNESS_PATIENCE, code, remove};
 pub(super) use self::witness::Witness;
-use super::exit::CliError;
+use super::exit::{CliError, LOST};
 use super::options::{Options, label, time, ttl};
 use super::request_events::RequestEvents;
 use super::waiting::{Place, Waiting};
@@ -113,7 +114,7 @@ pub(super) struct Args {
     #[arg(long, value_name = "M", requires = "permits")]
     of: Option<u32>,
     /// Keep the key taken for at least this long after the grant, 1s to 10m, without waiting for that
-    /// time. It is the TTL too: if the command ends sooner, the lock is left to expire
+    /// time. It is the TTL too
     #[arg(long, value_name = "TIME", value_parser = ttl, conflicts_with_all = ["ttl", "also"])]
     min_hold: Option<Duration>,
     /// Deprecated: write a line to standard error for each position in the queue
@@ -259,7 +260,7 @@ enum Word {
     NoAnswer { why: String },
     /// Position of the waiting acquire.
     Place { place: Place },
-    /// The lock was granted.
+    /// The lock was granted. From a runner: the command was started.
     Held,
     /// Renewals are overdue, or the end of the hold is already decided.
     AtRisk { cause: String, remaining_ms: u64 },
@@ -280,7 +281,35 @@ enum Word {
     /// The caller's process group got INT.
     GroupInterrupted,
     /// The tree has ended, except for the processes that are out of reach.
-    Ended { exit: u8, out_of_reach: Vec<i32> },
+    Ended { exit: u8, out_of_reach: Vec<i32>, interruption: Option<Interruption> },
+}
+
+impl Word {
+    /// The lock was as good as lost before the command could start.
+    const NOT_STARTED: Self =
+        Self::Ended { exit: LOST, out_of_reach: Vec::new(), interruption: None };
+}
+
+/// Why work ended neither by itself nor by an orderly stop. Its lock then counts as lost.
+#[derive(Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Interruption {
+    /// The lock was lost or about to end, or the supervisor died.
+    Loss,
+    /// A signal ended the command, and it was no stop signal that `leasehold` passed on.
+    Signal(i32),
+    /// Processes were killed because they outlasted their grace.
+    Grace,
+}
+
+impl Interruption {
+    /// Returns the cause that `why` shows.
+    fn cause(self) -> String {
+        match self {
+            Self::Loss => format!("exit code {LOST}"),
+            Self::Signal(number) => format!("signal {number}"),
+            Self::Grace => "KILL after its grace".to_owned(),
+        }
+    }
 }
 
 /// How far the tree was ended for the sake of the lock.
@@ -297,7 +326,10 @@ enum Ending {
 #[derive(Serialize, Deserialize, Debug)]
 struct Launch {
     command: Vec<OsString>,
+    /// Time between TERM and KILL while the lock is valid.
     grace: Duration,
+    /// Time between TERM and the end of validity.
+    lead: Duration,
 }
 
 /// What was granted: numbers for the command's environment.
@@ -321,6 +353,8 @@ enum Reply {
     Signal { number: i32, was_typed: bool },
     /// The answer to `Stopped`: the supervisor is running, so no shell knows of a stopped job.
     Continue,
+    /// The supervisor has sent TERM to the tree, because the keeper was late.
+    SentTerm,
     /// Do not start the command: leave the queue, or release the lock.
     Release,
 }

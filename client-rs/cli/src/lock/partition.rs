@@ -1,20 +1,25 @@
 //! The worker's side of the commands of a group. Each command has a `runner`, and the worker is their
 //! supervisor: it kills the tree of a runner that dies or hangs.
 //!
-//! Invariant: `Commands::run` does not return before the command's tree has ended.
+//! Invariants:
+//! - `Commands::run` does not return before the command's tree has ended.
+//! - Starting commands never delays the news of a renewal to those that run.
 
 use std::cell::RefCell;
 use std::ffi::OsString;
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
+use std::pin::pin;
 use std::process::Stdio;
 use std::time::Duration;
 
-use leasehold::group::Partition;
+use leasehold::group::{Partition, PartitionMonitor};
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, setrlimit};
 use serde::Serialize;
 use tokio::io::AsyncWriteExt;
 use tokio::net::unix::OwnedWriteHalf;
+use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::task::JoinSet;
 
 use super::super::exit::{CliError, FAILED, LOST};
 use super::super::tree::{Member, Tree};
@@ -22,33 +27,46 @@ use super::clock::Moment;
 use super::keeper::parse;
 use super::link::{self, Input};
 use super::runner::{Instruction, Start};
-use super::supervisor::{LOOK_AGAIN, kill_lead, note_out_of_reach, out_of_reach, sleep};
-use super::{Launch, RUNNER, Word};
+use super::supervisor::{LOOK, LOOK_AGAIN, kill_lead, note_out_of_reach, out_of_reach, sleep};
+use super::{Interruption, Launch, RUNNER, Word};
+
+/// How long after the grace a runner may take to end its tree, before the worker does that itself.
+const RUNNER_PATIENCE: Duration = Duration::from_secs(5);
+
+/// A command's exit code, which is `LOST` if its partition was, and what interrupted its work.
+pub(crate) type CommandEnd = (u8, Option<Interruption>);
 
 /// Runs one command for each partition.
 pub(crate) struct Commands {
     command: Vec<OsString>,
     /// Variables that all commands get.
     environment: Vec<(&'static str, String)>,
+    ttl: Duration,
+    /// Time between TERM and KILL when a partition moves.
+    grace: Duration,
     /// Time between TERM and the end of validity.
     lead: Duration,
     open_files: Option<u64>,
+    /// One command at a time starts on each processor that the worker may use.
+    starts: Semaphore,
     /// Runners that do their job are excluded, so all that is in it must be killed.
     tree: RefCell<Tree>,
 }
 
 impl Commands {
-    /// `validity` is the longest time for which a partition is certain.
     pub(crate) fn new(
         command: Vec<OsString>,
         environment: Vec<(&'static str, String)>,
-        validity: Duration,
+        ttl: Duration,
+        grace: Duration,
     ) -> Result<Self, CliError> {
         // Each partition takes a descriptor. If the limit stays, starting a command names the error.
         let limit = getrlimit(Resource::Nofile);
         let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
         let tree = RefCell::new(Tree::new().map_err(CliError::Io)?);
-        Ok(Self { command, environment, lead: validity / 5, open_files: limit.current, tree })
+        let starts = Semaphore::new(std::thread::available_parallelism().map_or(1, usize::from));
+        let (lead, open_files) = (grace.min(ttl / 5), limit.current);
+        Ok(Self { command, environment, ttl, grace, lead, open_files, starts, tree })
     }
 
     /// Call it after each SIGCHLD.
@@ -56,9 +74,17 @@ impl Commands {
         while self.tree.borrow_mut().reap().is_some() {}
     }
 
-    /// Runs the command for as long as the partition is owned. Returns its exit code, or `LOST` if it
-    /// had to be ended.
-    pub(crate) async fn run(&self, partition: &Partition, json: bool) -> Result<u8, CliError> {
+    /// Runs the command for as long as the partition is owned.
+    pub(crate) async fn run(
+        &self,
+        partition: &Partition,
+        json: bool,
+    ) -> Result<CommandEnd, CliError> {
+        let turn = tokio::select! {
+            biased;
+            () = partition.stopping() => return Ok((LOST, None)),
+            turn = self.turn(partition) => turn,
+        };
         let (ours, theirs) = UnixStream::pair().map_err(CliError::Io)?;
         let (words, mut output) = link::split(ours).map_err(CliError::Io)?;
         let runner = link::spawn(link::itself(RUNNER, &[theirs.as_fd()]).stdin(Stdio::null()))?;
@@ -66,10 +92,12 @@ impl Commands {
         drop(theirs);
         // A runner that has gone is found out by its closed output.
         let _ = output.write_all(line(&self.start(partition)).as_bytes()).await;
-        match self.follow(partition, words, &output).await {
-            Some(Word::Ended { exit, out_of_reach }) => {
+        let mut instructing = JoinSet::new();
+        instructing.spawn(instruct(output, partition.monitor(), self.ttl / 16));
+        match self.follow(partition, words, turn).await {
+            Some(Word::Ended { exit, out_of_reach, interruption }) => {
                 note_out_of_reach(json, &out_of_reach);
-                Ok(exit)
+                Ok((exit, interruption))
             }
             Some(Word::Failed { error, .. }) => {
                 let text = error["message"].as_str().unwrap_or_default().to_owned();
@@ -77,9 +105,18 @@ impl Commands {
             }
             _ => {
                 note_out_of_reach(json, &self.kill(runner).await);
-                Ok(LOST)
+                Ok((LOST, Some(Interruption::Loss)))
             }
         }
+    }
+
+    /// Waits until another command may start. While a renewal is overdue, the worker takes on no more load.
+    async fn turn(&self, partition: &Partition) -> Option<SemaphorePermit<'_>> {
+        let turn = self.starts.acquire().await.ok();
+        while partition.remaining() < self.ttl / 2 {
+            sleep(LOOK).await;
+        }
+        turn
     }
 
     fn start(&self, partition: &Partition) -> Start {
@@ -90,9 +127,8 @@ impl Commands {
         ];
         let variables = self.environment.iter().cloned().chain(own);
         Start {
-            launch: Launch { command: self.command.clone(), grace: self.lead },
+            launch: Launch { command: self.command.clone(), grace: self.grace, lead: self.lead },
             environment: variables.map(|(name, value)| (name.to_owned(), value)).collect(),
-            until: Moment::now().after(partition.remaining()),
             open_files: self.open_files,
         }
     }
@@ -102,16 +138,15 @@ impl Commands {
         &self,
         partition: &Partition,
         mut words: Input,
-        output: &OwnedWriteHalf,
+        mut turn: Option<SemaphorePermit<'_>>,
     ) -> Option<Word> {
-        // Never waits: a runner that does not read must not keep the worker from its clock.
-        let say = |instruction| rustix::io::write(output.as_ref(), line(&instruction).as_bytes());
-        let (monitor, mut was_stopped) = (partition.monitor(), false);
+        let mut overdue = pin!(async {
+            partition.stopping().await;
+            tokio::time::sleep(self.grace + RUNNER_PATIENCE).await;
+        });
+        let monitor = partition.monitor();
         loop {
-            // In this order, a pause between the two makes the end earlier.
-            let (now, left) = (Moment::now(), partition.remaining());
-            let left_to_runner = left.checked_sub(kill_lead(self.lead) / 2)?;
-            let _ = say(Instruction::Until(now.after(left)));
+            let left_to_runner = partition.remaining().checked_sub(kill_lead(self.lead) / 2)?;
             tokio::select! {
                 biased;
                 line = words.next_line() => {
@@ -120,12 +155,11 @@ impl Commands {
                     }
                 }
                 () = monitor.ended() => {}
-                () = monitor.stopping(), if !was_stopped => {
-                    was_stopped = true;
-                    let _ = say(Instruction::Stop);
-                }
-                () = sleep(left_to_runner.min(self.lead / 2)) => {}
+                () = &mut overdue => return None,
+                () = sleep(left_to_runner.min(RUNNER_PATIENCE)) => {}
             }
+            // The command has started, or its runner hangs.
+            drop(turn.take());
         }
     }
 
@@ -139,6 +173,29 @@ impl Commands {
             }
             sleep(LOOK_AGAIN).await;
             self.reap();
+        }
+    }
+}
+
+/// Tells a runner of each renewal, and when its partition moves. Runs on the client's threads.
+async fn instruct(output: OwnedWriteHalf, partition: PartitionMonitor, period: Duration) {
+    // Never waits: a runner that does not read is killed by `Commands::follow`.
+    let say = |instruction| rustix::io::write(output.as_ref(), line(&instruction).as_bytes());
+    let (mut sent, mut was_stopped) = (Moment::now(), false);
+    loop {
+        // In this order, a pause between the two makes the end earlier.
+        let until = Moment::now().after(partition.remaining());
+        // Each line wakes the runner, so an unchanged deadline is not repeated.
+        if until.left().abs_diff(sent.left()) > LOOK_AGAIN && say(Instruction::Until(until)).is_ok()
+        {
+            sent = until;
+        }
+        tokio::select! {
+            () = partition.stopping(), if !was_stopped => {
+                was_stopped = true;
+                let _ = say(Instruction::Stop);
+            }
+            () = sleep(period) => {}
         }
     }
 }

@@ -4,15 +4,16 @@
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit, setsid};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit, setsid};
 use serde::{Deserialize, Serialize};
 
-use super::super::exit::{CliError, LOST};
+use super::super::exit::CliError;
+use super::alarm::Alarm;
 use super::clock::Moment;
 use super::exec::Environment;
 use super::keeper::{give_up, parse};
 use super::link::{self, Input, Outbox, send};
-use super::supervisor::{now_ns, sleep};
+use super::supervisor::now_ns;
 use super::watch::{Progress, Watch};
 use super::{Launch, Word};
 
@@ -21,7 +22,6 @@ use super::{Launch, Word};
 pub(super) struct Start {
     pub(super) launch: Launch,
     pub(super) environment: Environment,
-    pub(super) until: Moment,
     /// The limit of descriptors before the worker raised it.
     pub(super) open_files: Option<u64>,
 }
@@ -48,10 +48,11 @@ pub(crate) async fn run_partition(
     };
     let limit = Rlimit { current: start.open_files, ..getrlimit(Resource::Nofile) };
     setrlimit(Resource::Nofile, limit).map_err(|error| CliError::Io(error.into()))?;
+    let alarm = Alarm::new().map_err(CliError::Io)?;
     let outbox = Outbox::open(output);
     let ended = match Watch::prepare(&start.launch).await {
         Ok(mut watch) => {
-            send(&follow(&start, input, &mut watch).await);
+            send(&follow(&start, input, &mut watch, alarm).await);
             watch.close().await;
             Ok(ExitCode::SUCCESS)
         }
@@ -62,29 +63,49 @@ pub(crate) async fn run_partition(
 }
 
 /// Returns the last word, once the command's tree has ended.
-async fn follow(start: &Start, mut input: Input, watch: &mut Watch) -> Word {
+async fn follow(start: &Start, mut input: Input, watch: &mut Watch, mut alarm: Alarm) -> Word {
     // `None` once the worker has gone.
-    let mut until = Some(start.until);
-    let in_ns =
-        |until: Option<Moment>| until.map_or(0, |it| now_ns() + it.left().as_nanos() as u64);
+    let mut until = obey(parse(input.next_line().await), None, watch);
+    let mut is_started = false;
     watch.end_daemons_too();
-    if !watch.start(&start.environment, in_ns(until)) {
-        return Word::Ended { exit: LOST, out_of_reach: Vec::new() };
-    }
     loop {
-        let pause = match watch.look(in_ns(until)).await {
+        // A starved runner must not act on a deadline that its worker has extended meanwhile.
+        while until.is_some() && link::has_line(&mut input) {
+            until = obey(parse(input.next_line().await), until, watch);
+        }
+        let until_ns = until.map_or(0, |until| now_ns() + until.left().as_nanos() as u64);
+        if !is_started {
+            is_started = watch.start(&start.environment, until_ns);
+            if !is_started {
+                return Word::NOT_STARTED;
+            }
+            send(&Word::Held);
+            continue;
+        }
+        let pause = match watch.look(until_ns).await {
             Progress::Again(pause) if pause.is_zero() => continue,
             Progress::Again(pause) => pause,
             Progress::Ended(word) => return word,
         };
         tokio::select! {
-            line = input.next_line(), if until.is_some() => match parse(line) {
-                Some(Instruction::Until(later)) => until = Some(later),
-                Some(Instruction::Stop) => watch.report(Signal::TERM, false),
-                None => until = None,
-            },
+            line = input.next_line(), if until.is_some() => until = obey(parse(line), until, watch),
             () = watch.event() => {}
-            () = sleep(pause) => {}
+            () = alarm.sleep(pause) => {}
+        }
+    }
+}
+
+/// Returns the deadline after this instruction.
+fn obey(
+    instruction: Option<Instruction>,
+    until: Option<Moment>,
+    watch: &mut Watch,
+) -> Option<Moment> {
+    match instruction? {
+        Instruction::Until(later) => Some(later),
+        Instruction::Stop => {
+            watch.stop();
+            until
         }
     }
 }

@@ -25,7 +25,7 @@ use super::super::tty::Foreground;
 use super::super::waiting::{REFRESH_EVERY, Waiting};
 use super::link::{self, Deadline, Input};
 use super::report::{note, note_failure};
-use super::{Ending, KEEPER, Launch, Order, Reply, Word};
+use super::{Ending, Interruption, KEEPER, Launch, Order, Reply, Word};
 
 /// Longest time between two looks at the clock: a machine that slept past the end is noticed
 /// within this time after it wakes.
@@ -183,7 +183,8 @@ pub(super) async fn run(
 ) -> Result<ExitCode, CliError> {
     let json = order.options.json;
     let mut signals = Signals::of(&PASSED_ON)?;
-    let mut keeper = Keeper::start(order, &Launch { command: command.to_vec(), grace }).await?;
+    let mut keeper =
+        Keeper::start(order, &Launch { command: command.to_vec(), grace, lead: grace }).await?;
     let word = tokio::select! {
         biased;
         // Not granted yet. Leave the queue before ending.
@@ -327,6 +328,7 @@ impl Running {
 
     /// Sends the TERM that the keeper has failed to send.
     fn ask_to_end(&mut self) {
+        self.keeper.say(Reply::SentTerm);
         let mut members = self.keeper.tree.members();
         members.retain(|member| Some(member.pid) != self.keeper.pid);
         awake(&members, || self.keeper.tree.signal(&members, Signal::TERM));
@@ -375,7 +377,12 @@ impl Running {
                 let text = "a stopped command would keep the lock, so it goes on";
                 note(self.json, &json!({ "event": "continued", "message": text }), text);
             }
-            Word::Ended { exit, out_of_reach } => {
+            Word::Ended { exit, out_of_reach, interruption } => {
+                if interruption == Some(Interruption::Grace) {
+                    let text =
+                        "processes that the command left behind outlasted --grace, and got KILL";
+                    note(self.json, &json!({ "event": "killed", "message": text }), text);
+                }
                 note_out_of_reach(self.json, &out_of_reach);
                 return Some(if self.ending == Ending::No { exit } else { LOST });
             }

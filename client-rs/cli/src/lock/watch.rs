@@ -3,11 +3,13 @@
 //! | what happens | what follows |
 //! |---|---|
 //! | the supervisor gets a signal | it is passed on, except to those that have got it already |
-//! | the validity ends within the grace | TERM for the whole tree |
+//! | the validity is about to end | TERM for the whole tree |
+//! | a partition moves | TERM for the whole tree, and KILL after the grace |
 //! | the validity ends, or the supervisor dies | KILL for the whole tree |
 //! | the command ends | TERM for the rest, and KILL after the grace |
 //!
-//! Daemons are spared only if the command exits by itself, and nobody has asked it to stop.
+//! Daemons are spared only if the command exits by itself, and nobody has asked it to stop. Except for
+//! signals that are passed on, no process gets TERM twice.
 
 use std::ffi::CStr;
 use std::time::Duration;
@@ -25,7 +27,7 @@ use super::exec::{Environment, Gate};
 use super::link::send;
 use super::supervisor::{LOOK, LOOK_AGAIN, kill_lead, left_until, now_ns, out_of_reach};
 use super::witness::Witness;
-use super::{Ending, Launch, Word};
+use super::{Ending, Interruption, Launch, Word};
 
 /// The keeper's name. It survives `killall -KILL leasehold`, and cleans up.
 const NAME: &CStr = c"lock-keeper";
@@ -60,9 +62,7 @@ enum Phase {
         until_ns: u64,
     },
     /// What the command left behind has got TERM.
-    Sweeping {
-        kill_ns: u64,
-    },
+    Sweeping,
 }
 
 /// The result of a look at the tree.
@@ -74,6 +74,7 @@ pub(super) enum Progress {
 }
 
 /// See the module.
+#[expect(clippy::struct_excessive_bools, reason = "independent facts about the tree")]
 pub(super) struct Watch {
     tree: Tree,
     children: unix::Signal,
@@ -83,6 +84,13 @@ pub(super) struct Watch {
     status: Option<WaitStatus>,
     is_stopped: bool,
     grace: Duration,
+    lead: Duration,
+    /// Whether `stop` was called.
+    is_stopping: bool,
+    /// The end of the grace, once it has begun.
+    kill_ns: Option<u64>,
+    had_to_kill: bool,
+    spares_daemons: bool,
     phase: Phase,
     ending: Ending,
     was_asked_to_stop: bool,
@@ -123,6 +131,11 @@ impl Watch {
             status: None,
             is_stopped: false,
             grace: launch.grace,
+            lead: launch.lead,
+            is_stopping: false,
+            kill_ns: None,
+            had_to_kill: false,
+            spares_daemons: true,
             phase: Phase::Running,
             ending: Ending::No,
             was_asked_to_stop: false,
@@ -139,9 +152,10 @@ impl Watch {
         Ok(watch)
     }
 
-    /// Starts the command, unless the lock is as good as lost. Returns whether it did.
+    /// Starts the command, unless it must stop or the lock is as good as lost. Returns whether it did.
     pub(super) fn start(&mut self, environment: &Environment, until_ns: u64) -> bool {
-        let gate = self.gate.take_if(|_| left_until(until_ns) > kill_lead(self.grace));
+        let gate =
+            self.gate.take_if(|_| !self.is_stopping && left_until(until_ns) > kill_lead(self.lead));
         gate.map(|gate| gate.open(environment)).is_some()
     }
 
@@ -157,7 +171,7 @@ impl Watch {
     pub(super) fn report(&mut self, signal: Signal, was_typed: bool) {
         self.was_asked_to_stop |= ENDING.contains(&signal);
         // The sweep has dealt with all that arrived before it, and the rest is being ended anyway.
-        if matches!(self.phase, Phase::Sweeping { .. }) {
+        if matches!(self.phase, Phase::Sweeping) {
             return;
         }
         if was_typed && !self.witnessed.contains(&signal) {
@@ -171,12 +185,25 @@ impl Watch {
     /// Another client has requested the release.
     pub(super) fn ask_to_stop(&mut self) {
         self.was_asked_to_stop = true;
-        self.signal(Signal::TERM, &[Part::Session, Part::Command], &[]);
+        self.signal(Signal::TERM, &[Part::Session, Part::Command], &self.had_term.clone());
+    }
+
+    /// Ends the whole tree in order: TERM now, unless the witness shows that the tree has got it, and
+    /// KILL after the grace.
+    pub(super) fn stop(&mut self) {
+        self.is_stopping = true;
+        self.report(Signal::TERM, false);
+    }
+
+    /// The supervisor has sent TERM to the whole tree, because the lock was about to end.
+    pub(super) fn note_term(&mut self) {
+        self.had_term.push(Part::All);
+        self.ending = self.ending.max(Ending::Asked);
     }
 
     /// Spares no daemons, however the command ends.
     pub(super) const fn end_daemons_too(&mut self) {
-        self.was_asked_to_stop = true;
+        self.spares_daemons = false;
     }
 
     /// Continues a command that has stopped alone: it would keep the lock, and the terminal too.
@@ -190,16 +217,19 @@ impl Watch {
 
     /// Does what is due if the lock is valid until then.
     pub(super) async fn look(&mut self, until_ns: u64) -> Progress {
-        let (left, lead) = (left_until(until_ns), kill_lead(self.grace));
+        let (left, lead) = (left_until(until_ns), kill_lead(self.lead));
         // Before reaping: a command that is found dead now may have run until now.
-        if self.status.is_none() && left <= self.grace {
-            self.end(if left <= lead { Ending::Forced } else { Ending::Asked });
+        if self.status.is_none() && left <= lead {
+            self.end(Ending::Forced);
+        } else if self.status.is_none() && left <= self.lead && self.kill_ns.is_none() {
+            self.end(Ending::Asked);
         }
         self.reap();
-        if left <= lead || self.ending == Ending::Forced {
+        let grace_left = self.kill_ns.map_or(Duration::MAX, left_until);
+        if left <= lead || self.ending == Ending::Forced || grace_left.is_zero() {
             return self.kill();
         }
-        let next = if left > self.grace { self.grace } else { lead };
+        let next = if left > self.lead { self.lead } else { lead };
         let calm_ns = until_ns.saturating_sub(next.as_nanos() as u64);
         let patience = left_until(calm_ns).min(WITNESS_PATIENCE);
         if self.reported.first().is_some_and(|(_, due_ns)| *due_ns <= now_ns()) {
@@ -207,7 +237,7 @@ impl Watch {
             return Progress::Again(Duration::ZERO);
         }
         let pause = match self.phase {
-            Phase::Running => self.reported.first().map_or(LOOK, |(_, due_ns)| left_until(*due_ns)),
+            Phase::Running => self.reported.first().map_or(left, |(_, due_ns)| left_until(*due_ns)),
             Phase::Settling { until_ns } if now_ns() < until_ns && !self.rest(true).is_empty() => {
                 LOOK_AT_REST
             }
@@ -215,13 +245,14 @@ impl Watch {
                 self.sweep(patience).await;
                 Duration::ZERO
             }
-            Phase::Sweeping { kill_ns } if now_ns() >= kill_ns => return self.kill(),
-            Phase::Sweeping { .. } if self.rest(self.ends_daemons()).is_empty() => {
+            Phase::Sweeping if self.rest(self.ends_daemons()).is_empty() => {
                 return self.ended(&[]);
             }
-            Phase::Sweeping { .. } => LOOK_AT_REST,
+            // The last process of the whole tree is a child, whose end is an event.
+            Phase::Sweeping if self.ends_daemons() => left,
+            Phase::Sweeping => LOOK_AT_REST,
         };
-        Progress::Again(pause.min(left_until(calm_ns)))
+        Progress::Again(pause.min(grace_left).min(left_until(calm_ns)))
     }
 
     /// Ends the processes that were started for the command and are still idle.
@@ -266,7 +297,7 @@ impl Watch {
         self.ending = ending;
         send(&Word::Ending { ending });
         if ending == Ending::Asked {
-            self.signal(Signal::TERM, &[Part::All], &[]);
+            self.signal(Signal::TERM, &[Part::All], &self.had_term.clone());
         } else {
             // The quickest way to most processes. As the command is not reaped, the id is its own.
             let _ = kill_process_group(self.command, Signal::KILL);
@@ -313,8 +344,12 @@ impl Watch {
     }
 
     fn deliver(&mut self, signal: Signal) {
-        if self.witnessed.contains(&signal) {
-            let had = if self.has_received(signal) { Part::All } else { Part::Job };
+        let had = if self.has_received(signal) { Part::All } else { Part::Job };
+        if self.is_stopping && signal == Signal::TERM {
+            self.had_term.extend(self.witnessed.contains(&signal).then_some(had));
+            self.signal(signal, &[Part::All], &self.had_term.clone());
+            self.kill_ns.get_or_insert(after(self.grace));
+        } else if self.witnessed.contains(&signal) {
             self.signal(signal, &[Part::Command], &[had]);
         } else if ENDING.contains(&signal) {
             self.signal(signal, &[Part::Session, Part::Command], &[]);
@@ -372,12 +407,13 @@ impl Watch {
         self.reported.clear();
         let wanted = if self.ends_daemons() { Part::All } else { Part::Session };
         self.signal(Signal::TERM, &[wanted], &self.had_term.clone());
-        self.phase = Phase::Sweeping { kill_ns: after(self.grace) };
+        self.kill_ns.get_or_insert(after(self.grace));
+        self.phase = Phase::Sweeping;
     }
 
     fn ends_daemons(&self) -> bool {
         let has_exited = self.status.is_some_and(WaitStatus::exited);
-        !has_exited || self.was_asked_to_stop || self.ending != Ending::No
+        !self.spares_daemons || !has_exited || self.was_asked_to_stop || self.ending != Ending::No
     }
 
     fn rest(&self, with_daemons: bool) -> Vec<Member> {
@@ -397,6 +433,7 @@ impl Watch {
             rest = kill(&self.tree);
         }
         if rest.iter().any(Member::is_in_reach) {
+            self.had_to_kill = true;
             Progress::Again(LOOK_AGAIN)
         } else if self.status.is_none() {
             Progress::Again(LOOK)
@@ -407,7 +444,24 @@ impl Watch {
 
     fn ended(&self, rest: &[Member]) -> Progress {
         let exit = if self.ending == Ending::No { self.status.map_or(FAILED, code) } else { LOST };
-        Progress::Ended(Word::Ended { exit, out_of_reach: out_of_reach(rest) })
+        Progress::Ended(Word::Ended {
+            exit,
+            out_of_reach: out_of_reach(rest),
+            interruption: self.interruption(),
+        })
+    }
+
+    fn interruption(&self) -> Option<Interruption> {
+        if self.ending != Ending::No {
+            return Some(Interruption::Loss);
+        }
+        if self.had_to_kill {
+            let is_grace_over = self.kill_ns.is_some_and(|kill_ns| kill_ns <= now_ns());
+            return Some(if is_grace_over { Interruption::Grace } else { Interruption::Loss });
+        }
+        let signal = self.status?.terminating_signal()?;
+        let is_stop_signal = ENDING.iter().any(|ending| ending.as_raw() == signal);
+        (!(is_stop_signal && self.was_asked_to_stop)).then_some(Interruption::Signal(signal))
     }
 }
 

@@ -6,6 +6,7 @@ mod cluster;
 mod containers;
 mod deprecated;
 mod elect;
+mod endings;
 mod group;
 mod guard;
 mod inspect;
