@@ -35,14 +35,15 @@ fn nodes_are_upgraded_and_rolled_back_under_load() {
         commands::run_all(&mut rig, to);
         passed(&format!("{to:?} command line, {from:?} nodes"));
         guard::crash_all(&mut rig, from);
-        for node in 1..=3 {
+        // After a crash the higher id stands first, so node 1 must never have to win an election.
+        for node in [2, 1, 3] {
             rig.replace(node, to);
             passed(&format!("node {node} from {from:?} to {to:?}"));
 
             // Every majority that the only node of its version belongs to has both versions.
             let Some(single) = rig.only_node_of_its_version() else { continue };
             let version = rig.version(single);
-            let other = if single == 1 { 2 } else { 1 };
+            let other = if single == 2 { 3 } else { 2 };
             rig.transfer(other, single);
             passed(&format!("transfer to {version:?}"));
             rig.send_snapshot(single, other);
