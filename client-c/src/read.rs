@@ -103,6 +103,9 @@ extern "C" fn leasehold_get(
     })
 }
 
+/// How much of a listing is in memory at a time.
+const PAGE_BYTES_MAX: usize = 8 << 20;
+
 #[unsafe(no_mangle)]
 extern "C" fn leasehold_list(
     client: Handle<Client>,
@@ -120,14 +123,23 @@ extern "C" fn leasehold_list(
         let after = if after.is_null() { &[] } else { border::text(after, "after")? };
         let handler = handler.ok_or_else(|| border::null("handler"))?;
         let (limit, client) = (Limit::from_ms(timeout_ms, "timeout_ms")?, Client::usable(client)?);
-        let keys_max = if keys_max == 0 { usize::MAX } else { keys_max };
-        let list = client.api.list(prefix).after(after).limit(keys_max);
-        let list =
-            if options::flag(stale, "leasehold_list", "stale")? { list.stale() } else { list };
-        for read in client.ask(limit, list.into_future())?.keys {
-            report(&read, handler, context);
+        let mut keys_left = if keys_max == 0 { usize::MAX } else { keys_max };
+        let is_stale = options::flag(stale, "leasehold_list", "stale")?;
+        let mut after = after.to_vec();
+        loop {
+            let list =
+                client.api.list(prefix).after(after).limit(keys_left).max_bytes(PAGE_BYTES_MAX);
+            let list = if is_stale { list.stale() } else { list };
+            let mut page = client.ask(limit, list.into_future())?;
+            for read in &page.keys {
+                report(read, handler, context);
+            }
+            keys_left -= page.keys.len();
+            match page.keys.pop() {
+                Some(last) if page.more && keys_left > 0 => after = last.info.key.into_bytes(),
+                _ => return Ok(()),
+            }
         }
-        Ok(())
     })
 }
 

@@ -232,7 +232,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn slow_syncs_are_reported_once_a_minute_with_their_number() {
+    fn long_syncs_are_reported_once_a_minute_with_their_number() {
         let mut syncs = Histogram::new(2).expect("two digits");
         let (mut slow, began) = (SlowSyncs::default(), MonoTime(0));
         syncs.record(90_000).expect("in range");

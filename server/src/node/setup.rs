@@ -95,7 +95,10 @@ impl Limits {
             connections: limits_of_core(connections_max, cores, shares.buffers),
             wal: WalConfig { segment_len, ..WalConfig::default() }.with_memory(shares.log),
             state_size_max: shares.state as usize,
-            watch_sizes: Sizes { views: shares.state as usize, ..Sizes::of(shards) },
+            watch_sizes: Sizes {
+                views: shares.state as usize,
+                ..Sizes::of(shards).within(shares.buffers as usize)
+            },
         }
     }
 }

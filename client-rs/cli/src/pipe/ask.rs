@@ -17,6 +17,8 @@ use super::request::{Ask, ForceRelease, Ls, TransferLeader};
 
 /// Maximum number of keys or sessions in one reply.
 const PAGE_MAX: u32 = 1000;
+/// Maximum size of the keys in one reply. A full page of exclusive locks always fits.
+const PAGE_BYTES_MAX: usize = 8 << 20;
 
 pub(super) async fn answer(
     client: &Client,
@@ -79,6 +81,7 @@ fn page(limit: Option<NonZeroU32>) -> Result<usize, CliError> {
 
 async fn list(client: &Client, ls: &Ls) -> Result<Value, CliError> {
     let list = client.list(&*ls.prefix).after(&*ls.after).limit(page(ls.limit)?);
+    let list = list.max_bytes(PAGE_BYTES_MAX);
     let found = if ls.stale { list.stale() } else { list }.await?;
     let keys = found.keys.iter().map(json::key).collect::<Value>();
     Ok(json!({ "ok": true, "keys": keys, "more": found.more }))
