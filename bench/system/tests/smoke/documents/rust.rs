@@ -109,11 +109,14 @@ async fn process_batch(_: u32, _: Token) -> Result<(), leasehold::Error> {
 #[expect(dead_code, reason = "it is there to be compiled")]
 async fn group(client: &Client, shutdown: impl Future<Output = ()>) -> Result<(), leasehold::Error> {
     let group = client.group("orders", 256).ttl(Duration::from_secs(5));
-    group.run_until(shutdown, |partition| async move {
+    group.run_restarting(shutdown, |partition| async move {
         while !partition.is_stopping() {
             process_batch(partition.number(), partition.token()).await?;
         }
         Ok(())                                                // after the last checkpoint: it moves now
+    }, |number, error| {
+        eprintln!("partition {number}: {error}");
+        Ok(())                                                // the work starts again after a pause
     }).await
 }
 
