@@ -74,13 +74,17 @@ pub struct Used {
     pub client: Usage,
     /// The nodes, the leader first. Empty if their processes are not known.
     pub nodes: Vec<Usage>,
+    /// Steal time of an average core, in nanoseconds: how long the host kept this virtual machine
+    /// waiting.
+    pub steal_ns: u64,
 }
 
 impl Used {
     /// Reads the totals of these processes.
     pub fn of(client: u32, nodes: &[u32]) -> io::Result<Self> {
         let nodes = nodes.iter().copied().map(Usage::of).collect::<io::Result<_>>()?;
-        Ok(Self { client: Usage::of(client)?, nodes })
+        let steal_ns = steal_ns(&fs::read_to_string("/proc/stat")?).unwrap_or(0);
+        Ok(Self { client: Usage::of(client)?, nodes, steal_ns })
     }
 
     /// The same with the calling process as the client.
@@ -102,7 +106,8 @@ impl Sub for Used {
 
     fn sub(self, earlier: Self) -> Self {
         let nodes = self.nodes.into_iter().zip(earlier.nodes).map(|(now, then)| now - then);
-        Self { client: self.client - earlier.client, nodes: nodes.collect() }
+        let steal_ns = self.steal_ns.saturating_sub(earlier.steal_ns);
+        Self { client: self.client - earlier.client, nodes: nodes.collect(), steal_ns }
     }
 }
 
@@ -112,6 +117,13 @@ fn ticks(stat: &str) -> Option<(u64, u64)> {
     let (_, fields) = stat.rsplit_once(") ")?;
     let mut fields = fields.split(' ').skip(11).map(str::parse::<u64>);
     Some((fields.next()?.ok()?, fields.next()?.ok()?))
+}
+
+/// `/proc/stat` has a line with the sums of all cores, and then one for each core.
+fn steal_ns(stat: &str) -> Option<u64> {
+    let mut lines = stat.lines().filter(|line| line.starts_with("cpu"));
+    let ticks: u64 = lines.next()?.split_whitespace().nth(8)?.parse().ok()?;
+    (ticks * TICK_NS).checked_div(lines.count() as u64)
 }
 
 fn voluntary_switches(status: &str) -> Option<u64> {
@@ -135,7 +147,8 @@ mod tests {
     #[test]
     fn followers_count_with_their_average() {
         let usage = |user_ns| Usage { user_ns, system_ns: 1, waits: 0 };
-        let used = Used { client: usage(4), nodes: vec![usage(99), usage(9), usage(29)] };
+        let nodes = vec![usage(99), usage(9), usage(29)];
+        let used = Used { client: usage(4), nodes, steal_ns: 0 };
         assert_eq!(used.cpu_ns(), [100, 20, 5]);
         assert_eq!(Used { nodes: Vec::new(), ..used }.cpu_ns(), [0, 0, 5]);
     }

@@ -16,6 +16,7 @@ use serde::Serialize;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
+use crate::load::pace;
 use crate::stats::{Latencies, Summary};
 use leasehold_harness::clock::now_ns;
 
@@ -189,20 +190,16 @@ async fn change_all(
     let start = now_ns() + 1_000_000;
     let from = start + plan.warm_up_ms * 1_000_000;
     shared.from_ns.store(from, Ordering::Relaxed);
-    let step_ns = 1e9 / plan.changes_per_s;
-    let total = ((plan.warm_up_ms + plan.run_ms) as f64 / 1e3 * plan.changes_per_s) as u64;
+    let end = from + plan.run_ms * 1_000_000;
+    let mut schedule = pace::start(start..end, plan.changes_per_s, 1).remove(0);
     let mut made = Made { latencies: Latencies::default(), recorded: 0, failed: 0 };
     let mut under_way = JoinSet::new();
-    for number in 0..total {
-        let due = start + (number as f64 * step_ns) as u64;
+    for guard in guards.iter().cycle() {
+        let Some(due) = schedule.recv().await else { break };
         while let Some(done) = under_way.try_join_next() {
             made.take(done.map_err(io_error)?, from);
         }
-        let now = now_ns();
-        if due > now {
-            tokio::time::sleep(Duration::from_nanos(due - now)).await;
-        }
-        let change = guards[number as usize % guards.len()].set_value(due.to_le_bytes());
+        let change = guard.set_value(due.to_le_bytes());
         under_way.spawn(async move { (due, change.await.is_ok(), now_ns()) });
     }
     while let Some(done) = under_way.join_next().await {

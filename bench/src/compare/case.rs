@@ -4,7 +4,6 @@ use std::io;
 
 use serde::Serialize;
 
-use super::Running;
 use crate::load::tasks::Keys;
 use crate::load::{Mode, Outcome, Plan};
 
@@ -16,6 +15,8 @@ const SERVED_MIN: f64 = 0.97;
 const STEP: f64 = 1.25;
 /// The most steps that the sweep takes from its first rate.
 const STEPS_MAX: usize = 8;
+/// The offered rates of the latency curve, in operations per second.
+pub(super) const RATES: [f64; 7] = [1e3, 2e3, 5e3, 10e3, 20e3, 50e3, 100e3];
 
 /// A load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, clap::ValueEnum)]
@@ -24,6 +25,9 @@ pub enum Case {
     /// One cycle in progress.
     #[value(name = "1")]
     Alone,
+    /// An open loop on 8 connections, at 10,000 operations per second.
+    #[value(name = "10000")]
+    Steady,
     /// 256 cycles on 8 connections.
     #[value(name = "256-on-8")]
     FewConnections,
@@ -34,6 +38,8 @@ pub enum Case {
     OneKey,
     /// An open loop on 8 connections, at the highest rate with p99 under 20 ms.
     Sweep,
+    /// Open loops on 8 connections, at rising rates until one is not served.
+    Curve,
 }
 
 impl Case {
@@ -41,10 +47,12 @@ impl Case {
     pub const fn name(self) -> &'static str {
         match self {
             Self::Alone => "1 in flight",
+            Self::Steady => "10,000 operations/s offered",
             Self::FewConnections => "256 on 8 connections",
             Self::ManyConnections => "256 on 256 connections",
             Self::OneKey => "64 owners of one key",
             Self::Sweep => "highest rate with p99 under 20 ms",
+            Self::Curve => "operations/s offered",
         }
     }
 
@@ -52,7 +60,7 @@ impl Case {
     pub const fn plan(self, run_ms: u64) -> Plan {
         let (connections, in_flight) = match self {
             Self::Alone => (1, 1),
-            Self::FewConnections | Self::Sweep => (8, 32),
+            Self::Steady | Self::FewConnections | Self::Sweep | Self::Curve => (8, 32),
             Self::ManyConnections => (256, 1),
             Self::OneKey => (8, 8),
         };
@@ -68,19 +76,38 @@ impl Case {
         }
     }
 
-    pub(super) fn run(self, system: &dyn Running, run_ms: u64) -> io::Result<Outcome> {
-        let plan = self.plan(run_ms);
-        match self {
-            Self::OneKey => system.run(Keys::One, plan),
+    /// Returns one outcome, or one for each rate of the curve.
+    pub(super) fn run(
+        self,
+        load: impl Fn(Keys, Plan) -> io::Result<Outcome>,
+        run_ms: u64,
+    ) -> io::Result<Vec<Outcome>> {
+        let plan = self.plan(if self == Self::Curve { run_ms / 2 } else { run_ms });
+        let offer =
+            |ops_per_s| load(Keys::Distinct, Plan { mode: Mode::Open { ops_per_s }, ..plan });
+        Ok(match self {
+            Self::Steady => vec![offer(10_000.0)?],
+            Self::OneKey => vec![load(Keys::One, plan)?],
             Self::Sweep => {
-                let closed = system.run(Keys::Distinct, self.plan(run_ms / 4))?;
-                let offer = |ops_per_s| {
-                    system.run(Keys::Distinct, Plan { mode: Mode::Open { ops_per_s }, ..plan })
-                };
-                sweep((closed.ops_per_s / STEP).max(100.0), offer, is_sustained)
+                let closed = load(Keys::Distinct, self.plan(run_ms / 4))?;
+                vec![sweep((closed.ops_per_s / STEP).max(100.0), offer, is_sustained)?]
             }
-            _ => system.run(Keys::Distinct, plan),
-        }
+            Self::Curve => {
+                let mut outcomes = Vec::new();
+                for rate in RATES {
+                    if outcomes.last().is_none_or(is_served) {
+                        outcomes.push(offer(rate)?);
+                    }
+                }
+                outcomes
+            }
+            _ => vec![load(Keys::Distinct, plan)?],
+        })
+    }
+
+    /// Returns whether systems are compared by their p50, and not by their rate.
+    pub(super) const fn compares_latency(self) -> bool {
+        matches!(self, Self::Alone | Self::Steady)
     }
 
     /// Returns operations per second, or hand-overs of one key. A sweep that found no rate has 0.
@@ -93,11 +120,14 @@ impl Case {
     }
 }
 
+/// Returns false if an open loop fell behind. Its latencies then depend on the length of the run.
+pub(super) fn is_served(outcome: &Outcome) -> bool {
+    let Mode::Open { ops_per_s: offered } = outcome.plan.mode else { return true };
+    outcome.ops_per_s >= SERVED_MIN * offered
+}
+
 fn is_sustained(outcome: &Outcome) -> bool {
-    let Mode::Open { ops_per_s: offered } = outcome.plan.mode else { return false };
-    outcome.acquire.p99_us < P99_MAX_US
-        && outcome.ops_per_s >= SERVED_MIN * offered
-        && outcome.errors.is_empty()
+    outcome.acquire.p99_us < P99_MAX_US && is_served(outcome) && outcome.errors.is_empty()
 }
 
 /// Raises the rate while it passes, or lowers it until it does. Returns the outcome of the highest

@@ -11,8 +11,11 @@ mod grpc;
 mod peers;
 mod tables;
 
+use std::cell::Cell;
 use std::io;
+use std::path::PathBuf;
 
+use clap::{ValueEnum as _, value_parser};
 use serde::Serialize;
 
 use crate::load::tasks::Keys;
@@ -23,6 +26,32 @@ use leasehold_harness::process;
 
 pub use case::Case;
 
+/// What to compare, and for how long.
+#[derive(Clone, Debug, Serialize, clap::Args)]
+pub struct Options {
+    /// The systems to compare.
+    #[arg(long, value_enum, value_delimiter = ',', default_values_t = System::USUAL)]
+    pub systems: Vec<System>,
+    /// Add a row like `library` for another build of the nodes: the `leaseholdd` in this directory.
+    #[arg(long, value_name = "DIR")]
+    pub baseline: Option<PathBuf>,
+    /// The loads to run on them.
+    #[arg(long, value_enum, value_delimiter = ',', default_values_t = Case::value_variants().to_vec())]
+    cases: Vec<Case>,
+    /// Number of rounds; each measures all systems.
+    #[arg(long, default_value_t = 5, value_parser = value_parser!(u16).range(1..))]
+    rounds: u16,
+    /// Duration of each run, in seconds.
+    #[arg(long, default_value_t = 2, value_parser = value_parser!(u64).range(1..))]
+    seconds: u64,
+    /// Repeat a run whose steal time is above this percentage.
+    #[arg(long, default_value_t = 10)]
+    steal_max: u8,
+    /// The most repeats in all rounds together. After that, every run counts.
+    #[arg(long, default_value_t = 60)]
+    repeats_max: u32,
+}
+
 /// A system that is compared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, clap::ValueEnum)]
 #[serde(rename_all = "snake_case")]
@@ -31,14 +60,19 @@ pub enum System {
     Library,
     /// The same on a runtime of one thread.
     OneThread,
-    /// Leasehold's C library.
+    /// Leasehold's C library, with a thread for each cycle.
     C,
+    /// Leasehold's C library in an event loop.
+    CEvents,
     /// Leasehold without a client library.
     Bare,
     /// Like `library`, with nodes on epoll, as in a container.
     Epoll,
     /// Like `library`, with encryption, certificates and permissions.
     Encrypted,
+    /// Like `library`, with another build of the nodes.
+    #[value(skip)]
+    Baseline,
     /// Leasehold through one `leasehold-grpc`.
     Grpc,
     /// The limit probe.
@@ -56,10 +90,11 @@ pub enum System {
 
 impl System {
     /// The systems of the main comparison.
-    pub const USUAL: [Self; 9] = [
+    pub const USUAL: [Self; 10] = [
         Self::Library,
         Self::OneThread,
         Self::C,
+        Self::CEvents,
         Self::Bare,
         Self::Probe,
         Self::Etcd,
@@ -73,7 +108,9 @@ impl System {
         match self {
             Self::Library => "Leasehold",
             Self::OneThread => "Leasehold, one thread",
-            Self::C => "Leasehold, C",
+            Self::C => "Leasehold, C threads",
+            Self::CEvents => "Leasehold, C event loop",
+            Self::Baseline => "Leasehold, baseline",
             Self::Bare => "Leasehold, bare connection",
             Self::Epoll => "Leasehold on epoll",
             Self::Encrypted => "Leasehold, encrypted",
@@ -95,31 +132,39 @@ impl System {
             Self::Grpc | Self::Etcd | Self::EtcdLock | Self::ZooKeeper | Self::Redis => {
                 Err("this build has no clients of other systems: use `make compare`".to_owned())
             }
-            Self::C if process::tool("bench-c").is_err() => {
+            Self::C | Self::CEvents if process::tool("bench-c").is_err() => {
                 Err("bench-c is not built: use `make compare`".to_owned())
             }
             _ => Ok(format!("Leasehold {}", env!("CARGO_PKG_VERSION"))),
         }
     }
 
-    /// One key needs a queue. The sweep takes long, so each replicated service runs it only in the
-    /// way of its main row.
+    /// One key needs a queue and confirmed releases. Open loops take long, so each replicated
+    /// service runs them only in the way of its main row.
     const fn runs(self, case: Case) -> bool {
         match case {
-            Case::OneKey => !matches!(self, Self::Bare | Self::Probe | Self::Etcd | Self::Redis),
-            Case::Sweep => matches!(
+            Case::OneKey => {
+                !matches!(self, Self::CEvents | Self::Bare | Self::Probe | Self::Etcd | Self::Redis)
+            }
+            Case::Steady | Case::Sweep | Case::Curve => matches!(
                 self,
-                Self::Library | Self::Epoll | Self::Encrypted | Self::Etcd | Self::ZooKeeper
+                Self::Library
+                    | Self::Baseline
+                    | Self::Epoll
+                    | Self::Encrypted
+                    | Self::Etcd
+                    | Self::ZooKeeper
             ),
             _ => true,
         }
     }
 
-    fn start(self, spec: Spec) -> io::Result<Box<dyn Running>> {
+    fn start(self, spec: Spec, options: &Options) -> io::Result<Box<dyn Running>> {
         let (spec, client) = match self {
-            Self::Library => (spec, Client::Library),
+            Self::Library | Self::Baseline => (spec, Client::Library),
             Self::OneThread => (spec, Client::OneThread),
             Self::C => (spec, Client::C),
+            Self::CEvents => (spec, Client::CEvents),
             Self::Bare => (spec, Client::Bare),
             Self::Epoll => (spec.flag("io", "epoll"), Client::Library),
             Self::Encrypted => (spec.secure()?, Client::Library),
@@ -131,7 +176,13 @@ impl System {
             #[cfg(not(feature = "peers"))]
             _ => return Err(io::ErrorKind::Unsupported.into()),
         };
-        Ok(Box::new(Leasehold { cluster: Cluster::start(spec)?, client }))
+        let cluster = Cluster::start_with(spec, |cluster| {
+            if let (Self::Baseline, Some(dir)) = (self, &options.baseline) {
+                cluster.use_programs(dir);
+            }
+            Ok(())
+        })?;
+        Ok(Box::new(Leasehold { cluster, client }))
     }
 }
 
@@ -170,6 +221,8 @@ fn load(cluster: &Cluster, run: impl Fn(Target) -> io::Result<Outcome>) -> io::R
 /// One case on one system in one round.
 #[derive(Clone, Debug, Serialize)]
 pub struct Run {
+    /// The round, from 0 on.
+    round: u16,
     /// The system.
     pub system: System,
     /// The case.
@@ -181,41 +234,54 @@ pub struct Run {
 /// The results of all rounds. It is displayed as Markdown.
 #[derive(Clone, Debug, Serialize)]
 pub struct Comparison {
-    systems: Vec<System>,
-    cases: Vec<Case>,
+    options: Options,
+    /// Number of runs that were discarded because of their steal time.
+    repeats: u32,
     /// All runs, in their order.
     pub runs: Vec<Run>,
     /// The parts of the probe's latency with one request in flight, if it took part.
     parts: Option<Parts>,
 }
 
-/// Runs the cases on the systems, `rounds` times. `spec` is for Leasehold's clusters. Progress goes to
+/// Runs the cases on the systems. `spec` is for Leasehold's clusters. Progress goes to
 /// standard error.
-pub fn run(
-    spec: &Spec,
-    systems: Vec<System>,
-    cases: Vec<Case>,
-    rounds: usize,
-    run_ms: u64,
-) -> io::Result<Comparison> {
+pub fn run(spec: &Spec, options: Options) -> io::Result<Comparison> {
     process::raise_open_files()?;
-    let mut runs = Vec::new();
+    let Options { ref systems, ref cases, rounds, seconds, .. } = options;
+    let run_ms = seconds * 1_000;
+    let (mut runs, repeats) = (Vec::new(), Cell::new(0));
     for round in 0..rounds {
-        for system in systems.iter().copied().cycle().skip(round).take(systems.len()) {
+        for system in systems.iter().copied().cycle().skip(round.into()).take(systems.len()) {
             if !cases.iter().any(|case| system.runs(*case)) {
                 continue;
             }
             eprintln!("round {} of {rounds}: {}", round + 1, system.name());
-            let running = system.start(spec.clone())?;
+            let running = system.start(spec.clone(), &options)?;
+            let load = |keys, plan| loop {
+                let outcome = running.run(keys, plan)?;
+                let steal = outcome.steal_percent();
+                // A repeat must not hide errors.
+                let counts = steal <= options.steal_max.into() || !outcome.errors.is_empty();
+                if counts || repeats.get() == options.repeats_max {
+                    return Ok(outcome);
+                }
+                eprintln!("    steal time was {steal:.0} %: repeating the run");
+                repeats.set(repeats.get() + 1);
+            };
             for case in cases.iter().copied().filter(|case| system.runs(*case)) {
-                let outcome = case.run(&*running, run_ms).map_err(|error| {
+                let outcomes = case.run(load, run_ms).map_err(|error| {
                     io::Error::other(format!("{}, {}: {error}", system.name(), case.name()))
                 })?;
-                runs.push(Run { system, case, outcome });
+                runs.extend(outcomes.into_iter().map(|outcome| Run {
+                    round,
+                    system,
+                    case,
+                    outcome,
+                }));
             }
         }
     }
     let parts = || Probe::start()?.parts(Case::Alone.plan(run_ms));
     let parts = systems.contains(&System::Probe).then(parts).transpose()?;
-    Ok(Comparison { systems, cases, runs, parts })
+    Ok(Comparison { options, repeats: repeats.get(), runs, parts })
 }

@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 use std::fmt::{self, Write as _};
 
+use super::case::{RATES, is_served};
 use super::{Case, Comparison, System};
-use crate::load::Outcome;
+use crate::load::{Mode, Outcome};
 use crate::page::{Spread, Table, number};
 use crate::probe::Parts;
 use crate::stats::Errors;
@@ -15,28 +16,66 @@ impl Comparison {
         runs.map(|run| &run.outcome).collect()
     }
 
-    /// The figure that systems are compared by: latency for a lone request, else the rate.
-    fn median(&self, system: System, case: Case) -> Option<f64> {
+    /// The figure that systems are compared by: p50 in milliseconds, or the rate.
+    pub(super) fn median(&self, system: System, case: Case) -> Option<f64> {
         let outcomes = self.outcomes(system, case);
-        let figures = outcomes.iter().map(|outcome| match case {
-            Case::Alone => outcome.acquire.p50_us,
-            _ => case.per_second(outcome),
-        });
-        (!outcomes.is_empty()).then(|| Spread::of(figures).median)
+        if case.compares_latency() {
+            return self.latencies_ms(&outcomes).map(|[p50, _]| p50);
+        }
+        let rates = outcomes.iter().map(|outcome| case.per_second(outcome));
+        (!outcomes.is_empty()).then(|| Spread::of(rates).median)
+    }
+
+    /// The medians of p50 and p99, if the load was served in most rounds.
+    fn latencies_ms(&self, outcomes: &[&Outcome]) -> Option<[f64; 2]> {
+        let served = outcomes.iter().filter(|outcome| is_served(outcome)).count();
+        let ms = |us: fn(&&Outcome) -> f64| Spread::of(outcomes.iter().map(us)).median / 1e3;
+        (2 * served > self.options.rounds.into())
+            .then(|| [ms(|it| it.acquire.p50_us), ms(|it| it.acquire.p99_us)])
+    }
+
+    /// The same at one rate of the curve.
+    pub(super) fn curve_ms(&self, system: System, ops_per_s: f64) -> Option<[f64; 2]> {
+        let mut outcomes = self.outcomes(system, Case::Curve);
+        outcomes.retain(|outcome| outcome.plan.mode == Mode::Open { ops_per_s });
+        self.latencies_ms(&outcomes)
+    }
+
+    fn curve(&self) -> Table {
+        let rates = RATES.map(number);
+        let corner = "p50 / p99 in ms, by operations/s offered";
+        let mut table = Table::new([corner].into_iter().chain(rates.iter().map(String::as_str)));
+        for system in self.options.systems.iter().filter(|system| system.runs(Case::Curve)) {
+            let cell = |rate| Some(self.curve_ms(*system, rate)?.map(number).join(" / "));
+            table.row(system.name(), RATES.map(|rate| cell(rate).unwrap_or_default()));
+        }
+        table
+    }
+
+    fn steal(&self) -> String {
+        let highest = |round| {
+            let runs = self.runs.iter().filter(|run| run.round == round);
+            format!("{:.1}", runs.map(|run| run.outcome.steal_percent()).fold(0.0, f64::max))
+        };
+        format!(
+            "Highest steal time in each round: {} %. Runs repeated for more than {} %: {} of at most {}.",
+            (0..self.options.rounds).map(highest).collect::<Vec<_>>().join(", "),
+            self.options.steal_max,
+            self.repeats,
+            self.options.repeats_max,
+        )
     }
 
     fn ratios(&self, ours: System) -> Table {
-        let heading = |case: &Case| match case {
-            Case::Alone => "1 in flight, p50",
-            _ => case.name(),
-        };
-        let headings = self.cases.iter().map(|case| -> &str { heading(case) });
+        let cases = || self.options.cases.iter().filter(|case| **case != Case::Curve);
+        let suffix = |case: &Case| if case.compares_latency() { ", p50" } else { "" };
+        let headings: Vec<_> = cases().map(|case| [case.name(), suffix(case)].concat()).collect();
         let corner = format!("{}, as a multiple of", ours.name());
-        let mut table = Table::new([&*corner].into_iter().chain(headings));
-        for other in self.systems.iter().filter(|system| **system != ours) {
+        let mut table = Table::new([&corner].into_iter().chain(&headings).map(String::as_str));
+        for other in self.options.systems.iter().filter(|system| **system != ours) {
             let ratio = |case| Some(self.median(ours, case)? / self.median(*other, case)?);
             let cell = |case: &Case| ratio(*case).map(number).unwrap_or_default();
-            table.row(other.name(), self.cases.iter().map(cell));
+            table.row(other.name(), cases().map(cell));
         }
         table
     }
@@ -45,7 +84,7 @@ impl Comparison {
         let rate = if case == Case::OneKey { "hand-overs/s" } else { "operations/s" };
         let headings = ["p50, ms", "p99, ms", "leader, µs", "follower, µs", "client, µs"];
         let mut table = Table::new([case.name(), rate].into_iter().chain(headings));
-        for system in self.systems.iter().filter(|system| system.runs(case)) {
+        for system in self.options.systems.iter().filter(|system| system.runs(case)) {
             let outcomes = self.outcomes(*system, case);
             let of = |figure: &dyn Fn(&Outcome) -> f64| {
                 Spread::of(outcomes.iter().map(|outcome| figure(outcome)))
@@ -64,18 +103,21 @@ impl Comparison {
 
 impl fmt::Display for Comparison {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let ours = [System::Library, System::Grpc].into_iter().find(|it| self.systems.contains(it));
-        if let Some(ours) = ours.filter(|_| self.systems.len() > 1) {
+        let ours = [System::Library, System::Grpc]
+            .into_iter()
+            .find(|it| self.options.systems.contains(it));
+        if let Some(ours) = ours.filter(|_| self.options.systems.len() > 1) {
             writeln!(f, "{}", self.ratios(ours))?;
         }
-        for case in &self.cases {
-            writeln!(f, "{}", self.table(*case))?;
+        for case in &self.options.cases {
+            writeln!(f, "{}", if *case == Case::Curve { self.curve() } else { self.table(*case) })?;
         }
         if let Some(parts) = &self.parts {
             writeln!(f, "{}", disk_and_network(parts))?;
         }
+        writeln!(f, "{}\n", self.steal())?;
         let versions: BTreeSet<String> =
-            self.systems.iter().filter_map(|system| system.version().ok()).collect();
+            self.options.systems.iter().filter_map(|system| system.version().ok()).collect();
         writeln!(f, "Versions: {}.", Vec::from_iter(versions).join(", "))
     }
 }

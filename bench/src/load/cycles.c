@@ -1,6 +1,7 @@
-/* The closed loop through the C library: a thread for each cycle in progress. c.rs runs it.
+/* The closed loop through the C library, with a thread for each cycle in progress or with one
+ * event loop for all. c.rs runs it.
  *
- *     bench-c ADDRESS CONNECTIONS IN-FLIGHT KEYS TTL-MS WARM-UP-MS RUN-MS
+ *     bench-c ADDRESS CONNECTIONS IN-FLIGHT KEYS TTL-MS WARM-UP-MS RUN-MS threads|events
  *
  * IN-FLIGHT and KEYS are per connection. With 0 keys, all cycles compete for one key, each with a
  * session of its own. Prints one number on each line, in nanoseconds: at once the time at which the
@@ -11,17 +12,20 @@
 #include <pthread.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
+#include <sys/epoll.h>
 #include <time.h>
 
 struct cycle {
     pthread_t thread;
     leasehold_session session;
-    int connection, index;
-    int64_t *took_ns;
+    int connection, index, number;
+    char key[40];
+    int64_t since_ns, *took_ns;
     size_t len, capacity;
 };
 
-static int in_flight, keys;
+static int connections, in_flight, keys, ended;
 static int64_t from_ns, end_ns;
 
 static void require(bool holds, const char *failure) {
@@ -45,32 +49,87 @@ static void record(struct cycle *cycle, int64_t took_ns) {
     cycle->took_ns[cycle->len++] = took_ns;
 }
 
+/* Chooses the key of the next acquire, and starts its clock. */
+static const char *next_key(struct cycle *cycle) {
+    if (cycle->number >= keys) cycle->number = cycle->index;
+    if (keys > 0)
+        snprintf(cycle->key, sizeof cycle->key, "bench/%03d/%06d", cycle->connection, cycle->number);
+    cycle->number += in_flight;
+    cycle->since_ns = now_ns();
+    return cycle->key;
+}
+
+/* Releases a lock that was just granted. Returns false when the run is over. */
+static bool release(struct cycle *cycle, leasehold_lock lock, int64_t timeout_ms) {
+    leasehold_error error;
+    int64_t granted_ns = now_ns();
+    require(!leasehold_release(lock, timeout_ms, &error), error.text);
+    int64_t released_ns = now_ns();
+    if (released_ns >= from_ns && released_ns < end_ns) {
+        record(cycle, granted_ns - cycle->since_ns);
+        record(cycle, released_ns - granted_ns);
+    }
+    return released_ns < end_ns;
+}
+
 static void *repeat(void *argument) {
     struct cycle *cycle = argument;
-    char key[40] = "bench/contended";
     leasehold_lock lock;
     leasehold_error error;
-    int64_t released_ns = 0;
-    for (int number = cycle->index; released_ns < end_ns; number += in_flight) {
-        if (number >= keys) number = cycle->index;
-        if (keys > 0) snprintf(key, sizeof key, "bench/%03d/%06d", cycle->connection, number);
-        int64_t since_ns = now_ns();
+    do {
+        const char *key = next_key(cycle);
         require(!leasehold_acquire(cycle->session, key, LEASEHOLD_FOREVER, NULL, &lock, &error),
                 error.text);
-        int64_t granted_ns = now_ns();
-        require(!leasehold_release(lock, LEASEHOLD_FOREVER, &error), error.text);
-        released_ns = now_ns();
-        if (released_ns >= from_ns && released_ns < end_ns) {
-            record(cycle, granted_ns - since_ns);
-            record(cycle, released_ns - granted_ns);
-        }
-    }
+    } while (release(cycle, lock, LEASEHOLD_FOREVER));
     return NULL;
 }
 
+static void run_threads(struct cycle *cycles, int total) {
+    for (int n = 0; n < total; n++)
+        require(!pthread_create(&cycles[n].thread, NULL, repeat, &cycles[n]), "no thread");
+    for (int n = 0; n < total; n++) pthread_join(cycles[n].thread, NULL);
+}
+
+static void begin(struct cycle *cycle) {
+    leasehold_options options = {.size = sizeof options, .user = cycle};
+    leasehold_lock lock;
+    leasehold_error error;
+    const char *key = next_key(cycle);
+    require(!leasehold_begin(cycle->session, key, LEASEHOLD_FOREVER, &options, &lock, &error),
+            error.text);
+}
+
+/* No event confirms a release, so the cycle's next acquire overlaps with it. A lone cycle blocks
+ * instead, to keep one request in flight. */
+static void on_event(const leasehold_event *event, void *context) {
+    (void)context;
+    require(event->kind == LEASEHOLD_EVENT_GRANTED, leasehold_strerror(event->code));
+    int64_t timeout_ms = connections * in_flight == 1 ? LEASEHOLD_FOREVER : 0;
+    if (release(event->user, (leasehold_lock){event->source}, timeout_ms)) begin(event->user);
+    else ended++;
+}
+
+static void run_events(const leasehold_client *clients, struct cycle *cycles, int total) {
+    int epoll = epoll_create1(0);
+    for (int n = 0; n < connections; n++) {
+        struct epoll_event interest = {.events = EPOLLIN, .data.u64 = clients[n].id};
+        require(!epoll_ctl(epoll, EPOLL_CTL_ADD, leasehold_fd(clients[n]), &interest), "no epoll");
+    }
+    for (int n = 0; n < total; n++) begin(&cycles[n]);
+    while (ended < total) {
+        struct epoll_event ready[64];
+        leasehold_error error;
+        int count = epoll_wait(epoll, ready, 64, -1);
+        for (int n = 0; n < count; n++) {
+            leasehold_client client = {ready[n].data.u64};
+            require(!leasehold_dispatch(client, 0, on_event, NULL, &error), error.text);
+        }
+    }
+}
+
 int main(int argc, char **argv) {
-    require(argc == 8, "it takes seven arguments");
-    int connections = atoi(argv[2]);
+    require(argc == 9, "it takes eight arguments");
+    connections = atoi(argv[2]);
     in_flight = atoi(argv[3]);
     keys = atoi(argv[4]);
     int total = connections * in_flight;
@@ -87,16 +146,16 @@ int main(int argc, char **argv) {
             require(!leasehold_open(argv[1], LEASEHOLD_FOREVER, client, &error), error.text);
         if (index == 0 || keys == 0)
             require(!leasehold_session_open(*client, atoll(argv[5]), &session, &error), error.text);
-        cycles[n] = (struct cycle){.session = session, .connection = connection, .index = index};
+        cycles[n] = (struct cycle){.session = session, .connection = connection, .index = index,
+                                   .number = index, .key = "bench/contended"};
     }
 
     from_ns = now_ns() + atoll(argv[6]) * 1000000;
     end_ns = from_ns + atoll(argv[7]) * 1000000;
     printf("%" PRId64 "\n", from_ns);
     fflush(stdout);
-    for (int n = 0; n < total; n++)
-        require(!pthread_create(&cycles[n].thread, NULL, repeat, &cycles[n]), "no thread");
-    for (int n = 0; n < total; n++) pthread_join(cycles[n].thread, NULL);
+    if (strcmp(argv[8], "events") == 0) run_events(clients, cycles, total);
+    else run_threads(cycles, total);
 
     for (int n = 0; n < total; n++)
         for (size_t i = 0; i < cycles[n].len; i++) printf("%" PRId64 "\n", cycles[n].took_ns[i]);

@@ -12,6 +12,7 @@
 mod c;
 mod connection;
 mod library;
+pub(crate) mod pace;
 mod session;
 mod target;
 pub mod tasks;
@@ -107,6 +108,11 @@ impl Outcome {
             unfinished,
             used,
         }
+    }
+
+    /// Returns the share of the recorded part for which the host withheld the cores, in percent.
+    pub fn steal_percent(&self) -> f64 {
+        self.used.steal_ns as f64 / 1e4 / self.plan.run_ms as f64
     }
 
     /// Divides a total of the recorded part by the number of operations.

@@ -18,6 +18,8 @@ pub enum Client {
     OneThread,
     /// The C library, with a thread for each cycle. Closed loops only.
     C,
+    /// The C library, with one event loop for all cycles. Closed loops only.
+    CEvents,
     /// The protocol without a library, on one thread. Distinct keys only.
     Bare,
 }
@@ -50,7 +52,8 @@ impl Target {
         match (client, keys) {
             (Client::Library, _) => library::run(self, plan, keys, Threads::PerCore),
             (Client::OneThread, _) => library::run(self, plan, keys, Threads::One),
-            (Client::C, _) => c::run(self, plan, keys),
+            (Client::C, _) => c::run(self, plan, keys, "threads"),
+            (Client::CEvents, _) => c::run(self, plan, keys, "events"),
             (Client::Bare, Keys::Distinct) => run_bare(self.leader, plan, &self.nodes),
             (Client::Bare, Keys::One) => Err(io::Error::other("a bare connection cannot compete")),
         }

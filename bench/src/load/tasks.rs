@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use tokio::runtime::Builder;
 
+use super::pace::{self, Schedule};
 use super::{Mode, Outcome, Plan, Record};
 use crate::stats::Errors;
 use crate::usage::Used;
@@ -57,13 +58,6 @@ pub enum Threads {
     PerCore,
     /// Only the calling one.
     One,
-}
-
-/// When the cycles of a task are due in the open loop.
-#[derive(Clone, Copy, Debug)]
-struct Schedule {
-    due_ns: u64,
-    period_ns: u64,
 }
 
 /// What one task measured.
@@ -141,16 +135,14 @@ async fn measure<L: Locker>(
     let start_ns = now_ns();
     let from_ns = start_ns + plan.warm_up_ms * 1_000_000;
     let end_ns = from_ns + plan.run_ms * 1_000_000;
-    let count = cycles.len();
-    let schedule = |index: usize| {
-        let Mode::Open { ops_per_s } = plan.mode else { return None };
-        let time_ns = |cycles: usize| (cycles as f64 * 2e9 / ops_per_s) as u64;
-        Some(Schedule { due_ns: start_ns + time_ns(index), period_ns: time_ns(count) })
+    let schedules = match plan.mode {
+        Mode::Open { ops_per_s } => pace::start(start_ns..end_ns, ops_per_s / 2.0, cycles.len()),
+        Mode::Closed { .. } => Vec::new(),
     };
-    let start = |(index, (locker, keys))| {
-        tokio::spawn(repeat(locker, keys, from_ns..end_ns, schedule(index)))
-    };
-    let tasks: Vec<_> = cycles.into_iter().enumerate().map(start).collect();
+    let mut schedules = schedules.into_iter();
+    let start =
+        |(locker, keys)| tokio::spawn(repeat(locker, keys, from_ns..end_ns, schedules.next()));
+    let tasks: Vec<_> = cycles.into_iter().map(start).collect();
     tokio::time::sleep(time_until(from_ns)).await;
     let before = Used::own(nodes)?;
     tokio::time::sleep(time_until(end_ns)).await;
@@ -198,20 +190,13 @@ async fn repeat<L: Locker>(
     recorded_ns: Range<u64>,
     mut schedule: Option<Schedule>,
 ) -> Samples {
-    let end_ns = recorded_ns.end;
     let mut samples = Samples { recorded_ns, ..Samples::default() };
     for key in keys.iter().cycle() {
-        let mut since_ns = now_ns();
-        if let Some(Schedule { due_ns, period_ns }) = &mut schedule {
-            if *due_ns >= end_ns {
-                break;
-            }
-            if *due_ns > since_ns {
-                tokio::time::sleep(Duration::from_nanos(*due_ns - since_ns)).await;
-            }
-            since_ns = *due_ns;
-            *due_ns += *period_ns;
-        }
+        let since_ns = match &mut schedule {
+            Some(schedule) => schedule.recv().await,
+            None => Some(now_ns()),
+        };
+        let Some(since_ns) = since_ns else { break };
         let answer = locker.acquire(key).await;
         let mut goes_on = samples.note(since_ns, true, &answer);
         samples.unfinished += u64::from(!goes_on);
@@ -224,8 +209,10 @@ async fn repeat<L: Locker>(
             break;
         }
     }
-    if let Some(Schedule { due_ns, period_ns }) = schedule {
-        samples.unfinished += end_ns.saturating_sub(due_ns).div_ceil(period_ns);
+    while let Some(schedule) = &mut schedule
+        && schedule.recv().await.is_some()
+    {
+        samples.unfinished += 1;
     }
     samples
 }

@@ -24,7 +24,7 @@ use crate::load::{Mode, Outcome, Plan};
 use crate::stats::{Latencies, Summary};
 use leasehold_harness::clock::{Deadline, now_ns};
 use leasehold_harness::ports;
-use leasehold_harness::process::{POLL, Process, binary};
+use leasehold_harness::process::{POLL, Process, tool};
 
 /// Length of a request, in bytes: about that of an acquire.
 pub const REQUEST_LEN: usize = 128;
@@ -76,7 +76,7 @@ impl Probe {
         let mut processes = Vec::new();
         let mut start = |log: Option<&str>, followers: &[SocketAddr], follows: bool| {
             let addr = ports::free(&mut taken)?;
-            let mut command = Command::new(binary("bench")?);
+            let mut command = Command::new(tool("bench")?);
             command.args(["probe-node", "--listen"]).arg(addr.to_string());
             if let Some(log) = log {
                 command.arg("--log").arg(dir.path().join(log));

@@ -3,27 +3,25 @@
 
 use std::io;
 
-use leasehold_bench::compare::{self, Case, System};
+use leasehold_bench::compare::{self, Options, System};
 use leasehold_bench::costs::{Meter, limits};
 use leasehold_bench::growth;
 use leasehold_harness::cluster::Spec;
 
 use crate::{Report, goal, show};
 
-pub(crate) fn run(
-    spec: &Spec,
-    systems: &[System],
-    cases: &[Case],
-    rounds: u16,
-    seconds: u64,
-    report: &mut Report,
-) -> io::Result<()> {
-    let mut present = systems.to_vec();
-    present.retain(|system| {
+pub(crate) fn run(spec: &Spec, mut options: Options, report: &mut Report) -> io::Result<()> {
+    if let Some(dir) = &options.baseline {
+        if !dir.join("leaseholdd").is_file() {
+            return Err(io::Error::other(format!("there is no leaseholdd in {}", dir.display())));
+        }
+        options.systems.insert(1, System::Baseline);
+    }
+    options.systems.retain(|system| {
         let skip = |reason: &String| println!("{}: skipped, {reason}", system.name());
         system.version().inspect_err(skip).is_ok()
     });
-    let comparison = compare::run(spec, present, cases.to_vec(), rounds.into(), seconds * 1_000)?;
+    let comparison = compare::run(spec, options)?;
     show(report, &comparison);
     for run in &comparison.runs {
         let text = format!("{}, {}: no errors", run.system.name(), run.case.name());

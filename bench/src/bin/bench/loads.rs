@@ -118,11 +118,12 @@ fn run_load(
     let latencies = ["p50, ms", "p99, ms", "p999, ms", "worst, ms"];
     let cpu = ["leader, µs", "follower, µs", "client, µs"];
     let headings = ["load", "operations/s"].into_iter().chain(latencies).chain(cpu);
-    let mut table = Table::new(headings.chain(["errors"]));
+    let mut table = Table::new(headings.chain(["steal, %", "errors"]));
     let acquire = median.acquire;
     let ms = [acquire.p50_us, acquire.p99_us, acquire.p999_us, acquire.max_us].map(|us| us / 1e3);
     let figures = [median.ops_per_s].into_iter().chain(ms).chain(median.cpu_us());
-    table.row(what, figures.map(number).chain([errors.to_string()]));
+    table
+        .row(what, figures.map(number).chain([number(median.steal_percent()), errors.to_string()]));
     show(report, &table);
     report.loads.push(Load { median, runs });
     Ok(())
@@ -135,6 +136,7 @@ fn line(outcome: &Outcome) -> String {
         format!("{:.0} operations/s", outcome.ops_per_s),
         format!("acquire {}", outcome.acquire),
         format!("µs each: leader {leader}, follower {follower}, client {client} ({user} user)"),
+        format!("steal {:.1} %", outcome.steal_percent()),
     ];
     // In the closed loop something is always under way.
     if let Mode::Open { .. } = outcome.plan.mode

@@ -15,7 +15,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Args, Parser, Subcommand, ValueEnum, value_parser};
-use leasehold_bench::compare::{Case as LoadCase, Comparison, System};
+use leasehold_bench::compare::{Comparison, Options};
 use leasehold_bench::costs::{Costs, Idle};
 use leasehold_bench::failover::{Case, Storm};
 use leasehold_bench::growth::{Growth, holders};
@@ -161,20 +161,7 @@ enum Command {
     },
     /// Compare Leasehold with etcd, `ZooKeeper` and Redis, as far as they are installed, and with
     /// the limit probe, which replicates and syncs but does nothing else.
-    Compare {
-        /// The systems to compare.
-        #[arg(long, value_enum, value_delimiter = ',', default_values_t = System::USUAL)]
-        systems: Vec<System>,
-        /// The loads to run on them.
-        #[arg(long, value_enum, value_delimiter = ',', default_values_t = LoadCase::value_variants().to_vec())]
-        cases: Vec<LoadCase>,
-        /// Number of rounds; each measures all systems.
-        #[arg(long, default_value_t = 5, value_parser = value_parser!(u16).range(1..))]
-        rounds: u16,
-        /// Duration of each run, in seconds.
-        #[arg(long, default_value_t = 2, value_parser = value_parser!(u64).range(1..))]
-        seconds: u64,
-    },
+    Compare(Options),
     /// Count what an operation costs: system calls, context switches, allocations, bytes, and time
     /// as a multiple of the limit probe's. Exits with 1 if a limit is exceeded.
     Costs,
@@ -334,9 +321,7 @@ fn measure(cli: &Cli, report: &mut Report) -> io::Result<()> {
             };
             loads::run_watch(cli, plan, tls, report)
         }
-        Command::Compare { ref systems, ref cases, rounds, seconds } => {
-            compare::run(&spec(cli, false)?, systems, cases, rounds, seconds, report)
-        }
+        Command::Compare(ref options) => compare::run(&spec(cli, false)?, options.clone(), report),
         Command::Costs => compare::check_costs(report),
         Command::ProbeNode(ref options) => probe::node::run(options),
         Command::Check { ref file } => check_history(file, report),
