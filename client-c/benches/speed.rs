@@ -1,5 +1,6 @@
 //! What the C library costs: an acquire through it and through the Rust library, in alternating
-//! rounds against one cluster, and the time of `leasehold_remaining_ns`.
+//! rounds against one cluster, and the time of `leasehold_remaining_ns`. Then what kept locks cost in
+//! both libraries: a use, and the time until a contender has the lock.
 //!
 //! `cargo build --workspace --bins --release && cargo bench -p leasehold-c`
 
@@ -9,9 +10,13 @@ use std::time::Duration;
 
 use leasehold_harness::clock::now_ns;
 use leasehold_harness::cluster::{Cluster, Spec};
+use leasehold_harness::runtime::on_this_thread;
 
 const ROUNDS: usize = 5;
 const ACQUIRES: usize = 2_000;
+/// As in `kept.c`.
+const KEPT: usize = 1_000;
+const PASSES: usize = 2_000;
 
 fn output(command: &mut Command) -> String {
     let output = command.output().expect("it starts");
@@ -40,22 +45,68 @@ fn through_rust(endpoints: &str) -> u64 {
     })
 }
 
+/// The Rust twin of `kept.c`.
+async fn kept_in_rust(cluster: &Cluster) -> Result<(u64, u64), leasehold::Error> {
+    let (client, other) = (cluster.client().await, cluster.client().await);
+    let ttl = Duration::from_mins(1);
+    let (holder, contender) = (client.session(ttl)?, other.session(ttl)?);
+    let mut guards = Vec::new();
+    for n in 0..KEPT {
+        guards.push(holder.lock(format!("kept/{n}")).await?);
+        assert!(!guards[n].is_wanted());
+    }
+
+    let before = now_ns();
+    for guard in guards.iter().cycle().take(PASSES * KEPT) {
+        assert!(!guard.is_wanted() && !guard.remaining().is_zero() && guard.token().0 != 0);
+    }
+    let use_ns = (now_ns() - before) / (PASSES * KEPT) as u64;
+
+    let (mut took_ns, mut taken) = (Vec::new(), Vec::new());
+    for guard in guards {
+        let before = now_ns();
+        let next = contender.lock(guard.key()).begin();
+        guard.wanted().await?;
+        drop(guard);
+        taken.push(next.await?);
+        took_ns.push(now_ns() - before);
+    }
+    client.close().await?;
+    other.close().await?;
+    took_ns.sort_unstable();
+    Ok((use_ns, took_ns[KEPT / 2]))
+}
+
+fn kept_locks(cluster: &Cluster, root: &Path) {
+    println!("\nround      C use   Rust use  C contender  Rust contender");
+    for round in 1..=ROUNDS {
+        let mut c = Command::new(root.join("kept"));
+        let c = output(c.env("LD_LIBRARY_PATH", root.join("lib")).arg(cluster.endpoint_list()));
+        let (c_use, c_ns) = c.trim().split_once(' ').expect("two numbers");
+        let (rust_use, rust_ns) =
+            on_this_thread().block_on(kept_in_rust(cluster)).expect("it answers");
+        let (c_us, rust_us) = (c_ns.parse::<u64>().expect("a number") / 1000, rust_ns / 1000);
+        println!("{round:>5}  {c_use:>6} ns  {rust_use:>6} ns  {c_us:>8} us  {rust_us:>11} us");
+    }
+}
+
 fn main() {
     let package = Path::new(env!("CARGO_MANIFEST_DIR"));
     let root = Path::new(env!("CARGO_TARGET_TMPDIR")).join("speed");
     let mut make = Command::new("make");
     make.arg("-C").arg(package).args(["install", "PREFIX=/"]).env_remove("MAKEFLAGS");
     output(make.arg(format!("DESTDIR={}", root.display())));
-    let program = root.join("speed");
-    let mut cc = Command::new("cc");
-    cc.args(["-O2", "-std=c11", "-D_GNU_SOURCE", "-o"]).arg(&program);
-    cc.arg(package.join("benches/speed.c")).arg("-I").arg(root.join("include"));
-    output(cc.arg("-L").arg(root.join("lib")).arg("-lleasehold"));
+    for name in ["speed", "kept"] {
+        let mut cc = Command::new("cc");
+        cc.args(["-O2", "-std=c11", "-D_GNU_SOURCE", "-o"]).arg(root.join(name));
+        cc.arg(package.join(format!("benches/{name}.c"))).arg("-I").arg(root.join("include"));
+        output(cc.arg("-L").arg(root.join("lib")).arg("-lleasehold"));
+    }
 
     let cluster = Cluster::start(Spec::with_default_timings()).expect("it starts");
     println!("round  C acquire  Rust acquire  ratio  remaining_ns");
     for round in 1..=ROUNDS {
-        let mut c = Command::new(&program);
+        let mut c = Command::new(root.join("speed"));
         c.env("LD_LIBRARY_PATH", root.join("lib")).arg(cluster.endpoint_list());
         let c = output(c.arg(ACQUIRES.to_string()));
         let (c_ns, look_ns) = c.trim().split_once(' ').expect("two numbers");
@@ -64,4 +115,5 @@ fn main() {
         let ratio = c_us / rust_us;
         println!("{round:>5}  {c_us:>6.0} us  {rust_us:>9.0} us  {ratio:>5.2}  {look_ns:>9} ns");
     }
+    kept_locks(&cluster, &root);
 }

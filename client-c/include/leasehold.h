@@ -314,6 +314,27 @@ int leasehold_request_release(leasehold_client client, const char *key, uint64_t
  * own address as the value. The one that holds the lock leads; it resigns by releasing it, and the
  * next candidate leads at once. Everybody else follows with leasehold_observe. */
 
+/* ---- Keeping a lock until somebody wants it ------------------------------------------------- */
+
+/* Returns whether you should release a lock that you keep between uses: another request waits for
+ * one of its keys, or a client has asked for a release. A partition is wanted when it is to move.
+ *
+ * The first call after the grant begins to listen, which costs a watch of each key, and turns
+ * LEASEHOLD_EVENT_WANTED on. Later calls take no lock and make no system call. Waiters and requests
+ * that are already there count, and the listening outlasts failures of connections and nodes. A lock
+ * stays wanted even if the waiter gives up. A request with a `wait_ms` of 0 is not noticed. All
+ * holders of a shared lock or a semaphore hear of each waiter.
+ *
+ * It also becomes true if the lock has ended, or if a key cannot be watched, for example beyond 2,048
+ * keys of one client. It does not replace leasehold_remaining_ns. Before the grant it is false. */
+bool leasehold_wanted(leasehold_lock lock);
+
+/* Listens in the same way, and returns 0 when somebody wants the lock. LEASEHOLD_PENDING means that
+ * `timeout_ms` has passed and nobody does. Release the lock after any other error: the reason of its
+ * loss; LEASEHOLD_NOT_OWNER if it is not granted; LEASEHOLD_WATCHES_FULL or
+ * LEASEHOLD_PERMISSION_DENIED if a key cannot be watched. */
+int leasehold_await_wanted(leasehold_lock lock, int64_t timeout_ms, leasehold_error *error);
+
 /* ---- Several keys --------------------------------------------------------------------------- */
 
 /* One of several keys. With zeros after the key, it is held exclusively. */
@@ -505,6 +526,8 @@ enum {
     LEASEHOLD_EVENT_RELEASE_REQUESTED = 6, /* `label` asks you to release `key` within `within_ms`;
                                           * `value` is the reason */
     LEASEHOLD_EVENT_PARTITION = 7,       /* a new lock, for `partition` of a group */
+    LEASEHOLD_EVENT_WANTED = 9,          /* release it, see leasehold_wanted; comes once. If `code`
+                                          * is not 0, the listening has ended for that reason */
 
     /* Of a group: the worker has left, and its handle is invalid. If `code` is not 0, that is the
      * reason, and `value` explains it. */

@@ -96,6 +96,15 @@ public:
     std::chrono::nanoseconds remaining() const noexcept {
         return std::chrono::nanoseconds(leasehold_remaining_ns(handle()));
     }
+    // Whether a lock that is kept between uses should be released; see leasehold_wanted.
+    bool wanted() const noexcept { return leasehold_wanted(handle()); }
+    // Waits until somebody wants the lock. Returns false if the time has passed first.
+    bool wait_wanted(Limit timeout = {}) const {
+        leasehold_error error;
+        int code = leasehold_await_wanted(handle(), detail::ms(timeout), &error);
+        if (code != 0 && code != LEASEHOLD_PENDING) throw Error(error);
+        return code == 0;
+    }
     void set_value(std::string_view value, Limit timeout = {}) {
         call(leasehold_set_value, handle(), value.data(), value.size(), detail::ms(timeout));
     }

@@ -17,6 +17,7 @@ pub(crate) enum EventKind {
     ReleaseRequested = 6,
     Partition = 7,
     Left = 8,
+    Wanted = 9,
     Leader = 10,
     NoLeader = 11,
     LeaderUnknown = 12,

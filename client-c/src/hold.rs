@@ -92,6 +92,21 @@ impl Owned {
         }
     }
 
+    /// See `Guard::wanted`. A partition is wanted when its work is to stop.
+    pub(crate) fn wanted(&self) -> BoxFuture<Result<(), Error>> {
+        match self {
+            Self::One(guard) => Box::pin(guard.wanted()),
+            Self::Several(guard) => Box::pin(guard.wanted()),
+            Self::Partition(partition) => {
+                let monitor = partition.monitor();
+                Box::pin(async move {
+                    monitor.stopping().await;
+                    Ok(())
+                })
+            }
+        }
+    }
+
     /// Needs no runtime. A partition is released in the background.
     pub(crate) async fn release(self) -> Result<(), Error> {
         match self {

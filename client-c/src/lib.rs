@@ -27,6 +27,7 @@ mod queue;
 mod read;
 mod session;
 mod several;
+mod wanted;
 mod watch;
 
 use std::ffi::{CStr, c_char, c_int};

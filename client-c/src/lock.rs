@@ -22,6 +22,7 @@ use crate::handle::{self, Handle};
 use crate::hold::{BoxFuture, Hold, Owned, Pending};
 use crate::options::{self, Limit};
 use crate::queue::{Place, Source};
+use crate::wanted::Wanted;
 
 /// What the program wants to hear of a lock.
 #[derive(Clone, Copy, Debug)]
@@ -46,6 +47,7 @@ pub(crate) struct Lock {
     pub(crate) client: Arc<Client>,
     pub(crate) user: usize,
     pub(crate) place: Place,
+    pub(crate) wanted: Wanted,
     key: Vec<u8>,
     hold: OnceLock<Hold>,
     state: Mutex<State>,
@@ -62,6 +64,8 @@ struct State {
     told: Told,
     /// The latest request to release each key, until it is reported.
     asked: Vec<(String, Event)>,
+    /// The code of `LEASEHOLD_EVENT_WANTED`, until it is reported.
+    wanted: Option<u16>,
 }
 
 enum Phase {
@@ -91,12 +95,20 @@ impl Lock {
     ) -> Result<Arc<Self>, Failure> {
         let Interest { user, release_requests, is_awaited } = interest;
         let (phase, awaiting) = (Phase::Waiting(pending.positions), usize::from(is_awaited));
-        let state = State { phase, task: None, awaiting, told: Told::Nothing, asked: Vec::new() };
+        let state = State {
+            phase,
+            task: None,
+            awaiting,
+            told: Told::Nothing,
+            asked: Vec::new(),
+            wanted: None,
+        };
         let lock = client.adopt(|id| Self {
             id,
             client: Arc::clone(client),
             user,
             place: Place::default(),
+            wanted: Wanted::default(),
             key: key.to_vec(),
             hold: OnceLock::new(),
             state: Mutex::new(state),
@@ -274,6 +286,8 @@ impl Lock {
                     events.push((kind, code));
                     state.told = standing;
                 }
+                let wanted = state.wanted.take().filter(|_| standing != Told::Lost);
+                events.extend(wanted.map(|code| (EventKind::Wanted, code)));
             }
         }
         let (mut asked, is_lost) = (mem::take(&mut state.asked), state.told == Told::Lost);
@@ -286,25 +300,58 @@ impl Lock {
         events.map(|event| Event { partition: partition.unwrap_or(0), ..event }).collect()
     }
 
-    /// See `leasehold_await`.
-    pub(crate) fn wait(self: &Arc<Self>, limit: Limit) -> Result<(), Failure> {
-        let mut state = self.state();
-        state.awaiting += 1;
-        let waits = |state: &mut State| matches!(state.phase, Phase::Waiting(_));
-        let mut state = match limit.0 {
+    fn wait_while<'a>(
+        &self,
+        state: MutexGuard<'a, State>,
+        limit: Limit,
+        waits: impl FnMut(&mut State) -> bool,
+    ) -> MutexGuard<'a, State> {
+        match limit.0 {
             Some(limit) => {
                 let waited = self.changed.wait_timeout_while(state, limit, waits);
                 waited.unwrap_or_else(PoisonError::into_inner).0
             }
             None => self.changed.wait_while(state, waits).unwrap_or_else(PoisonError::into_inner),
-        };
+        }
+    }
+
+    /// Records that the lock is wanted, or why the listening has ended.
+    pub(crate) fn report_wanted(self: &Arc<Self>, outcome: Result<(), Failure>) {
+        let mut state = self.state();
+        state.wanted = Some(outcome.as_ref().map_or_else(|failure| failure.code.0, |()| 0));
+        let _ = self.wanted.outcome.set(outcome);
+        // Under the state's lock, so that a release leaves nothing in the queue.
+        if matches!(state.phase, Phase::Held(_)) {
+            self.client.events.push(self.source());
+        }
+        drop(state);
+        self.changed.notify_all();
+    }
+
+    /// See `leasehold_await_wanted`.
+    pub(crate) fn wait_wanted(&self, limit: Limit) -> Result<(), Failure> {
+        let state = self.wait_while(self.state(), limit, |state| {
+            let is_held = matches!(state.phase, Phase::Held(_)) && !self.client.is_broken();
+            is_held && self.wanted.outcome.get().is_none()
+        });
+        match (&state.phase, self.standing(), self.wanted.outcome.get()) {
+            (Phase::Over, ..) => Err(released_meanwhile()),
+            (_, (Told::Lost, code), _) => Err(Failure::of(ErrorCode(code))),
+            (.., Some(outcome)) => outcome.clone(),
+            (.., None) => Err(Failure::new(error::PENDING, "nobody wants the lock yet")),
+        }
+    }
+
+    /// See `leasehold_await`.
+    pub(crate) fn wait(self: &Arc<Self>, limit: Limit) -> Result<(), Failure> {
+        let mut state = self.state();
+        state.awaiting += 1;
+        let waits = |state: &mut State| matches!(state.phase, Phase::Waiting(_));
+        let mut state = self.wait_while(state, limit, waits);
         state.awaiting -= 1;
         let failure = match &state.phase {
             Phase::Waiting(_) => return Err(Failure::of(error::PENDING)),
-            Phase::Over => {
-                let text = "another thread has released the lock meanwhile";
-                return Err(Failure::new(ErrorCode::CANCELLED, text));
-            }
+            Phase::Over => return Err(released_meanwhile()),
             Phase::Failed(failure) => failure.clone(),
             Phase::Held(_) => {
                 if state.told == Told::Nothing {
@@ -351,6 +398,10 @@ impl Lock {
         }
         Ok(())
     }
+}
+
+fn released_meanwhile() -> Failure {
+    Failure::new(ErrorCode::CANCELLED, "another thread has released the lock meanwhile")
 }
 
 fn not_granted() -> Failure {

@@ -196,6 +196,18 @@ impl Guard {
         self.worker.0.runtime().block_on(lost)
     }
 
+    /// See `leasehold::Guard::is_wanted`.
+    pub fn is_wanted(&self) -> bool {
+        self.guard.is_wanted()
+    }
+
+    /// Waits until somebody wants the lock, at most this long; false if nobody does by then. See
+    /// `leasehold::Guard::wanted`.
+    pub fn wait_wanted(&self, limit: Duration) -> Result<bool, Error> {
+        let wanted = async { tokio::time::timeout(limit, self.guard.wanted()).await.ok() };
+        Ok(self.worker.0.runtime().block_on(wanted).transpose()?.is_some())
+    }
+
     /// Replaces the value. A leader proclaims something new with it.
     pub fn set_value(&self, value: impl Into<Vec<u8>>) -> Result<(), Error> {
         self.worker.0.runtime().block_on(self.guard.set_value(value))

@@ -179,12 +179,25 @@ impl Watch {
             WatchFrom::State => Begin::State,
             WatchFrom::Cursor(cursor) => Begin::Cursor(cursor.0),
         };
+        Self::open(client, target, &begin)
+    }
+
+    /// Watches a key for its holder, from the present state on.
+    pub(crate) fn of_kept_key(client: &Arc<ClientInner>, key: Vec<u8>) -> Result<Self, Error> {
+        Self::open(client, WatchTarget::key(key), &Begin::Kept)
+    }
+
+    pub(crate) const fn id(&self) -> WatchId {
+        self.id
+    }
+
+    fn open(client: &Arc<ClientInner>, target: WatchTarget, begin: &Begin) -> Result<Self, Error> {
         let (id, ready, cluster, shards) = client.engine.enter(|inner, now| {
-            let id = inner.core.watch(now, target.0, &begin)?;
+            let id = inner.core.watch(now, target.0, begin)?;
             let (cluster, shards) = (inner.core.cluster(), inner.core.watched_shards(id));
             Ok::<_, Failure>((id, inner.await_watch(id), cluster, shards))
         })?;
-        let position = |shard: &ShardId| match &begin {
+        let position = |shard: &ShardId| match begin {
             Begin::Cursor(cursor) => cursor.positions.get(shard).copied(),
             _ => None,
         };

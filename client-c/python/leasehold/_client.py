@@ -117,6 +117,7 @@ class Client:
         on_risk: Callable[[Lock], object] | None = None,
         on_lost: Callable[[Lock], object] | None = None,
         on_release_request: Callable[[Lock, ReleaseRequest], object] | None = None,
+        on_wanted: Callable[[Lock], object] | None = None,
     ) -> Lock:
         """A lock of a key, which has 1 to 512 bytes of UTF-8. Its `with` block waits for it.
 
@@ -137,13 +138,14 @@ class Client:
         on_risk: called when the lock's renewal is overdue, or its end is decided
         on_lost: called when the lock is lost
         on_release_request: called when another client asks for the lock
+        on_wanted: called once when `Lock.wanted` becomes true, unless the lock is lost
 
         Callbacks run in a thread of their own or, under asyncio, on the event loop.
 
         The threads and tasks of a client get an exclusive lock one after the other. So whoever asks
         for a key that it holds already waits for itself.
         """
-        notices = Notices(on_risk, on_lost, on_release_request)
+        notices = Notices(on_risk, on_lost, on_release_request, on_wanted)
         own = {"shared": bool(shared), "min_hold_ms": milliseconds("min_hold", min_hold)}
         return self._lock(key, wait, patient, value, lock_delay, notices, **own)
 
@@ -160,13 +162,14 @@ class Client:
         on_risk: Callable[[Lock], object] | None = None,
         on_lost: Callable[[Lock], object] | None = None,
         on_release_request: Callable[[Lock, ReleaseRequest], object] | None = None,
+        on_wanted: Callable[[Lock], object] | None = None,
     ) -> Lock:
         """`count` permits of a semaphore that has `of` of them. The `with` block waits for them.
 
         Each thread and task counts as a holder. The other arguments are those of `lock`.
         """
         count, limit = _arguments.permits(count, of)
-        notices = Notices(on_risk, on_lost, on_release_request)
+        notices = Notices(on_risk, on_lost, on_release_request, on_wanted)
         return self._lock(key, wait, patient, value, lock_delay, notices, permits=count, limit=limit)
 
     def lead(
@@ -179,12 +182,13 @@ class Client:
         on_risk: Callable[[Lock], object] | None = None,
         on_lost: Callable[[Lock], object] | None = None,
         on_release_request: Callable[[Lock, ReleaseRequest], object] | None = None,
+        on_wanted: Callable[[Lock], object] | None = None,
     ) -> Lock:
         """A leadership: a lock whose `value`, such as an address, observers are told.
 
         The other arguments are those of `lock`. A standby should be `patient`.
         """
-        notices = Notices(on_risk, on_lost, on_release_request)
+        notices = Notices(on_risk, on_lost, on_release_request, on_wanted)
         return self._lock(key, wait, patient, value, 0, notices)
 
     def group(

@@ -31,7 +31,7 @@ FOREVER = -1
 PATIENT, OUTLASTS_PAUSES = 1, 2
 
 GRANTED, FAILED, AT_RISK, SAFE, LOST, RELEASE_REQUESTED = 1, 2, 3, 4, 5, 6
-PARTITION, LEFT = 7, 8
+PARTITION, LEFT, WANTED = 7, 8, 9
 LEADER, NO_LEADER, LEADER_UNKNOWN = 10, 11, 12
 RESET, COMPLETE, HELD, ENDED, STALE, FRESH = 20, 21, 22, 23, 24, 25
 WATCH_FAILED = 30
@@ -194,6 +194,7 @@ session_open = _checked("session_open", _HANDLE, c_int64, _RESULT)
 session_close = _checked("session_close", _HANDLE, c_int64)
 begin = _checked("begin", _HANDLE, c_char_p, c_int64, POINTER(Options), _RESULT)
 wait = _checked("await", _HANDLE, c_int64)
+wait_wanted = _checked("await_wanted", _HANDLE, c_int64)
 release = _checked("release", _HANDLE, c_int64)
 set_value = _checked("set_value", _HANDLE, c_char_p, c_size_t, c_int64)
 position = _checked("position", _HANDLE, c_int64, POINTER(c_uint32), POINTER(c_uint32))
@@ -215,6 +216,7 @@ watch_end = _checked("watch_end", _HANDLE)
 dispatch = _checked("dispatch", _HANDLE, c_int64, Handler, c_void_p)
 
 remaining_ns = _function("remaining_ns", c_int64, _HANDLE)
+wanted = _function("wanted", ctypes.c_bool, _HANDLE)
 fd = _function("fd", c_int, _HANDLE)
 floor = _function("floor", c_uint64, _HANDLE)
 _strerror = _function("strerror", c_char_p, c_int)

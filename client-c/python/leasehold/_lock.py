@@ -24,7 +24,7 @@ from ._sessions import Loan, Sessions
 
 # How long a release waits for the cluster's confirmation.
 _CONFIRMATION_MS = 5000
-_NOT_QUEUED, _BAD_HANDLE, _FORKED, _EXPIRED = 312, 602, 603, 610
+_NOT_OWNER, _NOT_QUEUED, _BAD_HANDLE, _FORKED, _PENDING, _EXPIRED = 309, 312, 602, 603, 605, 610
 # The kind of the event that offers a request another session.
 _OFFER = -1
 # How long a request then waits for its position. If it was never sent, the answer is local.
@@ -52,6 +52,7 @@ class Notices(NamedTuple):
     on_risk: Callable[[Lock], object] | None = None
     on_lost: Callable[[Lock], object] | None = None
     on_release_request: Callable[[Lock, ReleaseRequest], object] | None = None
+    on_wanted: Callable[[Lock], object] | None = None
 
 
 class Lock:
@@ -91,6 +92,8 @@ class Lock:
         self._in_use = threading.Lock()
         self._is_acquired = False
         self._block: _Block | None = None
+        # Wake the threads and tasks in `wait_wanted`.
+        self._listeners: list[Callable[[], object]] = []
 
     def acquire(self) -> Lock:
         """Waits for the lock. Use `with` instead where you can: that also releases it."""
@@ -166,6 +169,38 @@ class Lock:
         """Raises LockLost if the lock is lost. Costs a few microseconds."""
         check_handle(self._handle.value)
 
+    @property
+    def wanted(self) -> bool:
+        """Whether a lock that is kept between uses should be released.
+
+        That is so once another request waits for the key, or a client has asked for a release; also
+        if the lock has ended or its key cannot be watched. The first use begins to listen, and soon
+        finds those who came earlier. Requests with `wait=0` are not noticed.
+        """
+        return bool(_library.wanted(self._handle))
+
+    def wait_wanted(self, timeout: float | None = None) -> bool:
+        """Waits until somebody wants the lock. Returns False if `timeout` seconds pass first.
+
+        Raises LockLost if the lock has ended, and another Error if its key cannot be watched.
+        """
+        seconds, handle = _seconds(timeout), self._handle.value
+        woken: queue.SimpleQueue[None] = queue.SimpleQueue()
+        with self._listening(lambda: woken.put(None)), contextlib.suppress(queue.Empty):
+            if not self._is_wanted(handle):
+                woken.get(timeout=seconds)
+        return self._is_wanted(handle)
+
+    async def wait_wanted_async(self, timeout: float | None = None) -> bool:
+        """Like `wait_wanted`."""
+        seconds, handle = _seconds(timeout), self._handle.value
+        woken = asyncio.Event()
+        wake = on_loop(asyncio.get_running_loop(), woken.set)
+        with self._listening(wake), contextlib.suppress(asyncio.TimeoutError):
+            if not self._is_wanted(handle):
+                await asyncio.wait_for(woken.wait(), seconds)
+        return self._is_wanted(handle)
+
     def set_value(self, value: str | bytes) -> None:
         """Replaces the value that others see, at most 4,096 bytes."""
         _waiting.wait(lambda: self._set_value(value))
@@ -224,6 +259,30 @@ class Lock:
             if kind is None or was_cancelled:
                 raise
 
+    @contextlib.contextmanager
+    def _listening(self, wake: Callable[[], object]) -> Iterator[None]:
+        self._listeners.append(wake)
+        try:
+            yield
+        finally:
+            self._listeners.remove(wake)
+
+    def _wake_listeners(self) -> None:
+        for wake in self._listeners.copy():
+            wake()
+
+    def _is_wanted(self, handle: int) -> bool:
+        if not self._is_acquired or handle != self._handle.value:
+            raise LockLost("this Lock is not acquired", _NOT_OWNER)
+        try:
+            _library.wait_wanted(handle, 0)
+        except Error as error:
+            if error.code == _PENDING:
+                return False
+            check_handle(handle)
+            raise
+        return True
+
     def _set_value(self, value: str | bytes) -> None:
         encoded = _arguments.data("value", value)
         _library.set_value(self._handle, encoded, len(encoded), _library.FOREVER)
@@ -245,13 +304,17 @@ class Lock:
 
     def _notice(self, event: Event, run: Callable[..., object]) -> None:
         """Handles news of a held lock. `run` gets a callback and its arguments."""
-        on_risk, on_lost, on_release_request = self._notices
+        on_risk, on_lost, on_release_request, on_wanted = self._notices
+        if event.kind in (_library.WANTED, _library.LOST, OVER):
+            self._wake_listeners()
         if event.kind in (_library.AT_RISK, _library.SAFE, _library.LOST):
             self.at_risk = event.kind == _library.AT_RISK
         if event.kind == _library.AT_RISK and on_risk is not None:
             run(on_risk, self)
         elif event.kind == _library.LOST and on_lost is not None:
             run(on_lost, self)
+        elif event.kind == _library.WANTED and on_wanted is not None:
+            run(on_wanted, self)
         elif event.kind == _library.RELEASE_REQUESTED and on_release_request is not None:
             who, why = event.label.decode(errors="replace"), event.value.decode(errors="replace")
             run(on_release_request, self, ReleaseRequest(who, why, event.within_ms / 1000))
@@ -325,11 +388,14 @@ class Lock:
         loan.is_granted = True
         self._sessions.decline(loan)
         self._is_acquired = True
+        if self._notices.on_wanted is not None:
+            _library.wanted(self._handle)  # Begins to listen.
 
     def _vacate(self) -> Loan | None:
         """Makes this object free for another use, and returns its loan."""
         loan, self._loan = self._loan, None
         self._is_acquired = self.at_risk = False
+        self._wake_listeners()
         self._dispatcher.remove(self._options.user)
         self._in_use.release()
         return loan
@@ -337,6 +403,12 @@ class Lock:
     def _return(self, loan: Loan | None) -> None:
         if loan is not None:
             self._sessions.give_back(loan)
+
+
+def _seconds(timeout: float | None) -> float | None:
+    if timeout is None:
+        return None
+    return min(_arguments.milliseconds("timeout", timeout) / 1000, threading.TIMEOUT_MAX / 2)
 
 
 def _in_thread(callback: Callable[..., object], *arguments: object) -> None:

@@ -25,6 +25,12 @@ int main(int, char **argv) {
             assert(first.token() == 0 && moved.remaining() > 0s);
             moved.set_value("value");
             assert(!other.try_lock("classes") && !other.try_lock("classes", 10ms));
+            leasehold::Lock kept = one.lock("classes/kept");
+            assert(!kept.wanted() && !kept.wait_wanted(10ms));
+            leasehold::call(leasehold_request_release, client.handle(), "classes/kept", kept.token(),
+                            "test", 0, LEASEHOLD_FOREVER);
+            assert(kept.wait_wanted() && kept.wanted());
+            assert(code_of([&] { first.wait_wanted(); }) == LEASEHOLD_BAD_HANDLE);
         }
         outlives = other.lock("classes", 60s);
         outlives = other.lock("classes/next");

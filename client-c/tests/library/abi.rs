@@ -141,6 +141,7 @@ fn c_type(rust: &str) -> String {
         return format!("leasehold_{}", kind.trim_end_matches('>').to_lowercase());
     }
     let name = match rust {
+        "bool" => "bool",
         "c_int" => "int",
         "c_char" => "char",
         "c_void" => "void",

@@ -2,6 +2,7 @@
 //! programs against a real cluster of three nodes.
 
 mod abi;
+mod accounts;
 mod compat;
 mod documents;
 mod gateway;

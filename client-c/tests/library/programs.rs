@@ -39,6 +39,11 @@ fn c_programs_use_the_shared_library() {
 }
 
 #[test]
+fn a_holder_learns_that_its_lock_is_wanted() {
+    run_all(Build::CShared, &["wanted"]);
+}
+
+#[test]
 fn a_program_that_was_built_earlier_still_runs() {
     run_all(Build::CShared, &["old"]);
 }

@@ -25,7 +25,7 @@ use leasehold_protocol::error::ErrorCode;
 
 use super::acquire::{Op, Wait};
 use super::lease::Lease;
-use super::{Core, Key, LeaseKey, OpId};
+use super::{Core, Event, Key, LeaseKey, OpId, WatchId};
 use crate::clock::BootTime;
 use crate::error::Failure;
 
@@ -36,6 +36,8 @@ pub(super) struct Line {
     ahead: Vec<OpId>,
     /// Acquires that wait for their turn. Ids ascend, so they are in order of arrival.
     waiting: BTreeSet<OpId>,
+    /// Watches to signal when the next acquire begins to wait; see `poll_line`.
+    listeners: Vec<WatchId>,
 }
 
 impl Lease {
@@ -110,12 +112,28 @@ impl Core {
         let op = self.ops.get_mut(&id).expect("the caller looked it up");
         let lease = self.leases.get_mut(&op.lease).expect("a pending op has a lease");
         for key in op.keys() {
-            lease.lines.entry(key.clone()).or_default().waiting.insert(id);
+            let line = lease.lines.entry(key.clone()).or_default();
+            line.waiting.insert(id);
+            self.events.extend(line.listeners.drain(..).map(|watch| Event::Watched { watch }));
         }
         if op.wait == Wait::Unlimited && lease.id.is_some() {
             op.deadline = BootTime::NEVER;
             self.arm_op(id);
         }
+    }
+
+    /// Returns whether an acquire of the same session waits for a key of this hold. The next one
+    /// that begins to wait causes an `Event::Watched` for `watch`.
+    pub(crate) fn poll_line(&mut self, hold: OpId, key: &[u8], watch: WatchId) -> bool {
+        let line = self.ops.get(&hold).and_then(|op| {
+            let key = op.keys().find(|own| ***own == *key)?;
+            self.leases.get_mut(&op.lease)?.lines.get_mut(key)
+        });
+        let Some(line) = line.filter(|line| line.ahead.contains(&hold)) else { return false };
+        line.listeners.retain(|other| *other != watch && self.watches.contains_key(other));
+        line.listeners.push(watch);
+        // A reentrant acquire waits only for the release of another entry.
+        line.waiting.iter().filter_map(|id| self.ops.get(id)).any(|op| !op.options.reentrant)
     }
 
     /// Whether it still waits for its turn.

@@ -34,6 +34,8 @@ use crate::error::Failure;
 
 /// Maximum number of watches of one client.
 pub(crate) const WATCHES_MAX: usize = 1024;
+/// Maximum number of further watches, for the keys of kept locks.
+const KEPT_MAX: usize = 2048;
 /// Approximate size of the queued items, in bytes, above which the feeds are ended.
 const QUEUE_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Time without progress at any node after which the user receives `NoQuorum`.
@@ -58,6 +60,8 @@ pub(crate) struct Target {
 pub(crate) enum Begin {
     Now,
     State,
+    /// Like `State`, for the key of a kept lock. Such watches have a limit of their own.
+    Kept,
     Cursor(Cursor),
 }
 
@@ -152,6 +156,8 @@ impl Feed {
 #[derive(Debug)]
 pub(crate) struct Watch {
     target: Target,
+    /// See `Begin::Kept`.
+    is_kept: bool,
     feeds: BTreeMap<ShardId, Feed>,
     queue: VecDeque<Item>,
     queue_bytes: usize,
@@ -181,8 +187,11 @@ impl Core {
         begin: &Begin,
     ) -> Result<WatchId, Failure> {
         self.admit(now)?;
-        if self.watches.len() >= WATCHES_MAX {
-            let text = format!("this client has {WATCHES_MAX} watches already");
+        let is_kept = *begin == Begin::Kept;
+        let (max, what) = if is_kept { (KEPT_MAX, "kept keys") } else { (WATCHES_MAX, "watches") };
+        let alike = self.watches.values().filter(|watch| watch.is_kept == is_kept);
+        if self.watches.len() >= max && alike.count() >= max {
+            let text = format!("this client has {max} {what} already");
             return Err(Failure::new(ErrorCode::WATCHES_FULL, text));
         }
         let shards = if target.prefix {
@@ -204,7 +213,7 @@ impl Core {
         let (paused, told_no_quorum) = (None, false);
         self.watches.insert(
             id,
-            Watch { target, feeds, queue, queue_bytes, paused, told_no_quorum, failed },
+            Watch { target, is_kept, feeds, queue, queue_bytes, paused, told_no_quorum, failed },
         );
         self.start_feeds(id);
         self.timers.set(Timer::Watch(id), self.now.after(SILENT_MAX));
@@ -219,7 +228,7 @@ impl Core {
     fn first_from(&self, shard: ShardId, begin: &Begin) -> Result<WatchFrom, Failure> {
         Ok(match begin {
             Begin::Now => WatchFrom::Now,
-            Begin::State => WatchFrom::State,
+            Begin::State | Begin::Kept => WatchFrom::State,
             Begin::Cursor(cursor) => {
                 let at = cursor.position(self.router.cluster, shard).map_err(Failure::of)?;
                 self.position_after(shard, at)

@@ -121,6 +121,11 @@ impl Engine {
         Ok(engine)
     }
 
+    /// The runtime on which the client's tasks run.
+    pub(crate) const fn runtime(&self) -> &Handle {
+        &self.runtime
+    }
+
     pub(super) fn lock(&self) -> MutexGuard<'_, Inner> {
         // `enter` has dealt with a panic before it released the lock.
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)

@@ -1,7 +1,7 @@
 //! `Guard`: a lock that is held, and what its holder may believe about it.
 
 use std::future::Future;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use leasehold_protocol::error::ErrorCode;
@@ -11,6 +11,7 @@ use leasehold_protocol::reply::{Claimed, HeldKey};
 use super::handover::Handover;
 use super::monitor::HoldMonitor;
 use super::release_requests::{ReleaseRequests, Subject};
+use super::wanted::Wanted;
 use crate::client::{Client, ClientInner, runtime_ended};
 use crate::clock::BootTime;
 use crate::core::{Core, Held, HoldState, Intent, Key, LossCause, OpId, Passed};
@@ -38,6 +39,8 @@ pub struct Guard {
     op: OpId,
     key: Key,
     monitor: HoldMonitor,
+    /// Set when the holder begins to listen for contenders.
+    wanted: OnceLock<Wanted>,
     released: bool,
 }
 
@@ -52,13 +55,21 @@ impl Guard {
         let monitor = HoldMonitor::new(held);
         let client = Arc::clone(&session.client);
         let session = (!own_lease).then_some(session);
-        Self { client, session, op, key, monitor, released: false }
+        Self { client, session, op, key, monitor, wanted: OnceLock::new(), released: false }
     }
 
     /// Creates the guard of a hold that was taken over from another client.
     pub(super) fn taken_over(client: &Arc<ClientInner>, op: OpId, key: Key, held: Held) -> Self {
         let monitor = HoldMonitor::new(held);
-        Self { client: Arc::clone(client), session: None, op, key, monitor, released: false }
+        Self {
+            client: Arc::clone(client),
+            session: None,
+            op,
+            key,
+            monitor,
+            wanted: OnceLock::new(),
+            released: false,
+        }
     }
 
     /// The key.
@@ -194,6 +205,39 @@ impl Guard {
         let watch = Watch::begin(&self.client, WatchTarget::key(key.clone()), WatchFrom::State)?;
         let client = Client { inner: Arc::clone(&self.client) };
         Ok(ReleaseRequests::new(client, watch, self.monitor(), Subject { key, part, lease }))
+    }
+
+    /// Resolves when somebody wants this lock: another request waits for the key, or a client has
+    /// asked for a release. So a program can keep a lock between uses, and pay for an acquire only
+    /// when the key changes hands.
+    ///
+    /// The first call of this method or of `is_wanted` begins to listen, which costs a watch of the
+    /// key. Waiters and requests that are already there count, and the listening outlasts failures
+    /// of connections and nodes. A lock stays wanted even if the waiter gives up. A request with
+    /// `no_wait` is not noticed. All holders of a shared lock or a semaphore hear of each waiter.
+    ///
+    /// Fails with the kind `Lost` if the hold has ended. Any other error means that the key cannot
+    /// be watched, for example beyond 2,048 keys of one client. Release the lock in every case.
+    ///
+    /// ```no_run
+    /// # async fn example(guard: leasehold::Guard) -> Result<(), leasehold::Error> {
+    /// guard.wanted().await?;
+    /// guard.release().await
+    /// # }
+    /// ```
+    pub fn wanted(&self) -> impl Future<Output = Result<(), Error>> + Send + use<> {
+        self.listen([&*self.key]).outcome(self.monitor())
+    }
+
+    /// Returns whether the lock should be released, because `wanted` has resolved or failed. After
+    /// the first call this costs a few nanoseconds. It does not replace the check of `remaining`.
+    pub fn is_wanted(&self) -> bool {
+        self.listen([&*self.key]).is_decided()
+    }
+
+    /// Begins to listen for contenders for the keys of this hold, unless that was done before.
+    pub(super) fn listen<'a>(&self, keys: impl IntoIterator<Item = &'a [u8]>) -> &Wanted {
+        self.wanted.get_or_init(|| Wanted::listen(&self.client, self.op, &self.monitor, keys))
     }
 
     /// Makes an exclusive hold shared: it goes on under its token, and waiting readers are let in.

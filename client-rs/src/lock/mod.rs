@@ -7,6 +7,7 @@
 //! - several keys at once: `Session::lock_all`, or one after the other: `Session::lock_each`;
 //! - a place in the queue while waiting: [`Acquiring::queue_positions`];
 //! - what happens to a hold: [`HoldMonitor`], and [`ReleaseRequests`] by other clients;
+//! - a lock that is kept until somebody wants it: [`Guard::wanted`];
 //! - a hold that goes on in another process: [`Handover`];
 //! - a hold that any client renews and releases for its holder: [`Detached`].
 
@@ -19,6 +20,7 @@ mod queue;
 mod release_requests;
 mod request;
 mod several;
+mod wanted;
 
 use std::fmt;
 

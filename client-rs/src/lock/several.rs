@@ -193,6 +193,16 @@ impl MultiGuard {
         keys.map(|(part, key)| self.guard.release_requests_for(key.clone(), part)).collect()
     }
 
+    /// Resolves when somebody wants any of the keys, see `Guard::wanted`.
+    pub fn wanted(&self) -> impl Future<Output = Result<(), Error>> + Send + use<> {
+        self.guard.listen(self.keys.iter().map(Vec::as_slice)).outcome(self.monitor())
+    }
+
+    /// See `Guard::is_wanted`.
+    pub fn is_wanted(&self) -> bool {
+        self.guard.listen(self.keys.iter().map(Vec::as_slice)).is_decided()
+    }
+
     /// See `Guard::state`.
     pub fn state(&self) -> HoldState {
         self.guard.state()

@@ -8,5 +8,6 @@ mod interrupted;
 mod min_hold;
 mod package;
 mod run;
+mod wanted;
 
 use leasehold_harness::runtime::eventually;

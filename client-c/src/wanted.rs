@@ -1,0 +1,65 @@
+//! The calls that tell a holder that somebody wants its lock.
+//!
+//! The first call starts a task on the client's thread, which stores the outcome in the lock and
+//! reports it as an event.
+
+use std::ffi::c_int;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use crate::border::{self, ErrorReport};
+use crate::error::{self, Failure};
+use crate::handle::{self, Handle};
+use crate::lock::Lock;
+use crate::options::Limit;
+use crate::panic;
+
+/// What a lock knows about its contenders. Reading takes no lock.
+#[derive(Default)]
+pub(crate) struct Wanted {
+    is_listening: AtomicBool,
+    /// `Ok` if the lock is wanted, or else why the listening has ended.
+    pub(crate) outcome: OnceLock<Result<(), Failure>>,
+}
+
+/// Starts the task, unless that was done before.
+fn listen(lock: &Arc<Lock>) -> Result<(), Failure> {
+    lock.with_owned(|owned| {
+        if !lock.wanted.is_listening.swap(true, Ordering::Relaxed) {
+            let (wanted, listener) = (owned.wanted(), Arc::clone(lock));
+            lock.client.worker.runtime().spawn(async move {
+                listener.report_wanted(wanted.await.map_err(|error| error::from_api(&error)));
+            });
+        }
+        Ok(())
+    })
+}
+
+/// Answers `leasehold_wanted`; `None` if the task has yet to be started.
+fn peek(lock: &Lock) -> Option<bool> {
+    if lock.wanted.is_listening.load(Ordering::Relaxed) {
+        Some(lock.wanted.outcome.get().is_some() || lock.client.is_broken())
+    } else {
+        lock.hold().is_none().then_some(false)
+    }
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn leasehold_wanted(lock: Handle<Lock>) -> bool {
+    let begin = || handle::find(lock).and_then(|lock| listen(&lock)).is_err();
+    panic::caught(|| handle::peek(lock, peek).flatten().unwrap_or_else(begin)).unwrap_or(true)
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn leasehold_await_wanted(
+    lock: Handle<Lock>,
+    timeout_ms: i64,
+    error: *mut ErrorReport,
+) -> c_int {
+    border::call(error, || {
+        let limit = Limit::from_ms(timeout_ms, "timeout_ms")?;
+        let lock = handle::find(lock)?;
+        listen(&lock)?;
+        lock.wait_wanted(limit)
+    })
+}

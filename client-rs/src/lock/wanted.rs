@@ -1,0 +1,188 @@
+//! Tells a holder that somebody wants its lock.
+//!
+//! A task for each key watches the key from its state on, so a waiter is found whether it came
+//! before the watch, after it, or during a gap. The first outcome of any task is final, and ends all
+//! of them.
+
+use std::future::{Future, poll_fn};
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
+
+use leasehold_protocol::error::ErrorCode;
+use leasehold_protocol::event::{EndReason, EventKind};
+use leasehold_protocol::ids::{LeaseId, Revision, Token};
+use leasehold_protocol::reply::KeyInfo;
+use tokio::sync::watch::{Receiver, Sender, channel};
+
+use super::monitor::HoldMonitor;
+use crate::client::{Client, ClientInner, runtime_ended};
+use crate::core::OpId;
+use crate::error::{Error, ErrorKind};
+use crate::keys::KeyState;
+use crate::watch::{Watch, WatchItem};
+
+/// Pause before a read is repeated that the cluster could not answer.
+const READ_PAUSE: Duration = Duration::from_millis(200);
+
+/// `Ok` if the lock is wanted; `None` while the tasks listen.
+type Outcome = Option<Result<(), Error>>;
+
+/// The guard's end of the tasks.
+#[derive(Debug)]
+pub(super) struct Wanted(Receiver<Outcome>);
+
+impl Wanted {
+    /// Starts a task for each key of a hold.
+    pub(super) fn listen<'a>(
+        client: &Arc<ClientInner>,
+        op: OpId,
+        hold: &HoldMonitor,
+        keys: impl IntoIterator<Item = &'a [u8]>,
+    ) -> Self {
+        let (sender, receiver) = channel(None);
+        for key in keys {
+            let client = Client { inner: Arc::clone(client) };
+            let runtime = client.inner.engine.runtime().clone();
+            let listener = Listener { client, op, key: key.to_vec(), token: hold.token() };
+            runtime.spawn(listener.run(hold.clone(), sender.clone()));
+        }
+        Self(receiver)
+    }
+
+    /// Returns whether there is an outcome, or no task is left. This is one atomic load.
+    pub(super) fn is_decided(&self) -> bool {
+        self.0.has_changed().unwrap_or(true)
+    }
+
+    /// Waits for the outcome. The hold's end takes precedence, and needs no task to be noticed.
+    pub(super) fn outcome(
+        &self,
+        hold: HoldMonitor,
+    ) -> impl Future<Output = Result<(), Error>> + Send + use<> {
+        let mut receiver = self.0.clone();
+        async move {
+            tokio::select! {
+                biased;
+                error = end_of(&hold) => Err(error),
+                outcome = receiver.wait_for(Option::is_some) => {
+                    let outcome = outcome.ok().and_then(|outcome| outcome.clone());
+                    outcome.unwrap_or_else(|| Err(runtime_ended().into()))
+                }
+            }
+        }
+    }
+}
+
+fn ended() -> Error {
+    Error::new(ErrorCode::NOT_OWNER, "the hold has ended")
+}
+
+async fn end_of(hold: &HoldMonitor) -> Error {
+    let lost = |cause| Error::new(ErrorCode::NOT_OWNER, format!("the lock was lost: {cause}"));
+    hold.ended().await.map_or_else(ended, lost)
+}
+
+/// Follows one key of a hold.
+struct Listener {
+    client: Client,
+    op: OpId,
+    key: Vec<u8>,
+    /// The hold's lowest token. Further keys and upgrades have higher ones, and earlier holds of the
+    /// same lease have lower ones.
+    token: Token,
+}
+
+impl Listener {
+    async fn run(self, hold: HoldMonitor, sender: Sender<Outcome>) {
+        let mut others = sender.subscribe();
+        let outcome = tokio::select! {
+            biased;
+            _ = others.wait_for(Option::is_some) => return,
+            error = end_of(&hold) => Err(error),
+            outcome = self.until_wanted() => outcome,
+        };
+        sender.send_modify(|first| {
+            first.get_or_insert(outcome);
+        });
+    }
+
+    async fn until_wanted(&self) -> Result<(), Error> {
+        let engine = &self.client.inner.engine;
+        let lease = engine.enter(|inner, _| inner.core.lease_of(self.op)).ok_or_else(ended)?;
+        let watch = Watch::of_kept_key(&self.client.inner, self.key.clone())?;
+        let id = watch.id();
+        // The cluster does not know who waits within the session. The core signals the watch when
+        // such a waiter comes, and that wakes this task.
+        let in_session = poll_fn(|_| {
+            let waits = engine.enter(|inner, _| inner.core.poll_line(self.op, &self.key, id));
+            if waits { Poll::Ready(()) } else { Poll::Pending }
+        });
+        tokio::select! {
+            // The line is checked last, because polling the watch consumes the signal.
+            biased;
+            outcome = self.follow(watch, lease) => outcome,
+            () = in_session => Ok(()),
+        }
+    }
+
+    async fn follow(&self, mut watch: Watch, lease: LeaseId) -> Result<(), Error> {
+        // Changes up to this revision were covered by a read.
+        let mut known = Revision(0);
+        while let Some(item) = watch.next().await {
+            let is_wanted = match item? {
+                WatchItem::State { keys, first: true, .. } => {
+                    if let Some(shown) = keys.first().and_then(|info| self.in_state(lease, info)) {
+                        shown
+                    } else {
+                        // A state shows only the first holders. It may also be older than the
+                        // grant, and then the holder itself can appear as a waiter.
+                        let read = self.read(lease).await?;
+                        known = read.revision;
+                        self.in_state(lease, &read.info).ok_or_else(ended)?
+                    }
+                }
+                WatchItem::Change { revision, events, .. } if revision > known => {
+                    let outcome = events.iter().find_map(|event| in_event(lease, &event.kind));
+                    outcome.transpose()?.is_some()
+                }
+                _ => false,
+            };
+            if is_wanted {
+                return Ok(());
+            }
+        }
+        Err(runtime_ended().into())
+    }
+
+    /// Returns whether the key is wanted; `None` if the hold is not among the holders shown.
+    fn in_state(&self, lease: LeaseId, info: &KeyInfo) -> Option<bool> {
+        let holder = info.holders.iter().find(|it| it.lease == lease && it.token >= self.token)?;
+        Some(info.waiters_total > 0 || holder.asked.is_some())
+    }
+
+    /// Reads the key from this holder on. Outlasts outages, as the watch does.
+    async fn read(&self, lease: LeaseId) -> Result<KeyState, Error> {
+        loop {
+            let read = self.client.get(self.key.clone()).holders_after(LeaseId(lease.0 - 1)).await;
+            match read.as_ref().map_err(Error::kind) {
+                Err(ErrorKind::Unavailable | ErrorKind::Unknown) => {}
+                _ => return read,
+            }
+            tokio::time::sleep(READ_PAUSE).await;
+        }
+    }
+}
+
+fn in_event(holder: LeaseId, event: &EventKind) -> Outcome {
+    match event {
+        EventKind::Queued { .. } => Some(Ok(())),
+        EventKind::YieldAsked { lease, .. } if *lease == holder => Some(Ok(())),
+        EventKind::Ended { lease, reason, .. }
+            if *lease == holder && *reason != EndReason::Upgraded =>
+        {
+            Some(Err(ended()))
+        }
+        _ => None,
+    }
+}
