@@ -11,7 +11,7 @@ use std::time::Duration;
 use clap::ValueEnum;
 use leasehold::{Client, Guard, HoldState, Session};
 use rustix::process::Signal;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use tokio::runtime::Runtime;
 
 use crate::stats::{Latencies, Summary};
@@ -38,7 +38,7 @@ const LONG_IN: u32 = 10;
 const SLOW_NS: u64 = 500_000_000;
 
 /// The leader's fault.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
 #[serde(rename_all = "snake_case")]
 pub enum Case {
     /// `kill -9`. The host resets the connections, so clients notice at once.
@@ -74,7 +74,7 @@ impl Case {
 }
 
 /// Results of all rounds of one case.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Outcome {
     /// The leader's fault.
     pub case: Case,

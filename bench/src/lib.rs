@@ -1,6 +1,7 @@
 //! Measures Leasehold from outside: load, costs per operation, failover, and other lock services
 //! for comparison.
 
+pub mod charts;
 pub mod compare;
 pub mod costs;
 pub mod failover;
@@ -10,7 +11,10 @@ pub mod load;
 pub mod page;
 pub mod probe;
 pub mod stats;
+mod svg;
 pub mod syscalls;
 pub mod takeover;
+pub mod timeline;
+pub mod train;
 pub mod usage;
 pub mod watching;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use hdrhistogram::Histogram;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 /// Longest latency that is distinguished, in nanoseconds; longer ones are recorded as this value.
 const LATENCY_NS_MAX: u64 = 600_000_000_000;
@@ -56,7 +56,7 @@ impl Latencies {
 }
 
 /// Latencies in microseconds.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Summary {
     /// Number of latencies.
     pub count: u64,

@@ -8,13 +8,13 @@ use std::iter::Sum;
 use std::ops::Sub;
 use std::path::Path;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 /// The unit of processor times in `/proc`: 10 ms on all processors for which Leasehold is built.
 const TICK_NS: u64 = 10_000_000;
 
 /// Totals of a process at one moment, or the difference between two moments.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Usage {
     /// Processor time in user mode, in nanoseconds. The kernel reports it in steps of 10 ms.
     pub user_ns: u64,
@@ -68,7 +68,7 @@ impl Sum for Usage {
 }
 
 /// What a client and the nodes that serve it have used.
-#[derive(Clone, Debug, Default, Serialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Used {
     /// The client.
     pub client: Usage,

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::load::tasks::Keys;
 use crate::load::{Mode, Outcome, Plan};
@@ -16,10 +16,10 @@ const STEP: f64 = 1.25;
 /// The most steps that the sweep takes from its first rate.
 const STEPS_MAX: usize = 8;
 /// The offered rates of the latency curve, in operations per second.
-pub(super) const RATES: [f64; 7] = [1e3, 2e3, 5e3, 10e3, 20e3, 50e3, 100e3];
+pub(crate) const RATES: [f64; 7] = [1e3, 2e3, 5e3, 10e3, 20e3, 50e3, 100e3];
 
 /// A load.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, clap::ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "snake_case")]
 pub enum Case {
     /// One cycle in progress.

@@ -16,7 +16,7 @@ use std::io;
 use std::path::PathBuf;
 
 use clap::{ValueEnum as _, value_parser};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::load::tasks::Keys;
 use crate::load::{Client, Outcome, Plan, Target};
@@ -25,9 +25,10 @@ use leasehold_harness::cluster::{Cluster, Spec};
 use leasehold_harness::process;
 
 pub use case::Case;
+pub(crate) use case::RATES;
 
 /// What to compare, and for how long.
-#[derive(Clone, Debug, Serialize, clap::Args)]
+#[derive(Clone, Debug, Serialize, Deserialize, clap::Args)]
 pub struct Options {
     /// The systems to compare.
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = System::USUAL)]
@@ -53,7 +54,7 @@ pub struct Options {
 }
 
 /// A system that is compared.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, clap::ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "snake_case")]
 pub enum System {
     /// Leasehold's Rust library in an ordinary tokio program.
@@ -219,7 +220,7 @@ fn load(cluster: &Cluster, run: impl Fn(Target) -> io::Result<Outcome>) -> io::R
 }
 
 /// One case on one system in one round.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Run {
     /// The round, from 0 on.
     round: u16,
@@ -232,7 +233,7 @@ pub struct Run {
 }
 
 /// The results of all rounds. It is displayed as Markdown.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Comparison {
     options: Options,
     /// Number of runs that were discarded because of their steal time.

@@ -17,7 +17,7 @@ impl Comparison {
     }
 
     /// The figure that systems are compared by: p50 in milliseconds, or the rate.
-    pub(super) fn median(&self, system: System, case: Case) -> Option<f64> {
+    pub(crate) fn median(&self, system: System, case: Case) -> Option<f64> {
         let outcomes = self.outcomes(system, case);
         if case.compares_latency() {
             return self.latencies_ms(&outcomes).map(|[p50, _]| p50);
@@ -35,7 +35,7 @@ impl Comparison {
     }
 
     /// The same at one rate of the curve.
-    pub(super) fn curve_ms(&self, system: System, ops_per_s: f64) -> Option<[f64; 2]> {
+    pub(crate) fn curve_ms(&self, system: System, ops_per_s: f64) -> Option<[f64; 2]> {
         let mut outcomes = self.outcomes(system, Case::Curve);
         outcomes.retain(|outcome| outcome.plan.mode == Mode::Open { ops_per_s });
         self.latencies_ms(&outcomes)

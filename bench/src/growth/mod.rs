@@ -88,7 +88,7 @@ fn snapshots(cluster: &Cluster) -> io::Result<Vec<u64>> {
 }
 
 /// Returns the highest value of a field in the processes' `/proc/PID/status`, in bytes.
-fn largest_memory(pids: &[u32], field: &str) -> io::Result<u64> {
+pub(crate) fn largest_memory(pids: &[u32], field: &str) -> io::Result<u64> {
     pids.iter().try_fold(0, |largest: u64, pid| {
         let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
         let value = status.lines().find_map(|line| line.strip_prefix(field)?.strip_suffix("kB"));

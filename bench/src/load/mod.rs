@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use rustix::event::epoll;
 use rustix::time::Timespec;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::stats::{Errors, Latencies, Summary};
 use crate::usage::Used;
@@ -37,7 +37,7 @@ pub use target::{Client, Target};
 const TURN_NS_MAX: u64 = 20_000_000;
 
 /// How requests are scheduled.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Mode {
     /// A fixed number of operations is due each second, evenly spaced, regardless of their outcome.
@@ -53,7 +53,7 @@ pub enum Mode {
 }
 
 /// Parameters of one run.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Plan {
     /// How requests are scheduled.
     pub mode: Mode,
@@ -74,7 +74,7 @@ pub struct Plan {
 }
 
 /// What a run measured.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Outcome {
     /// The plan.
     pub plan: Plan,

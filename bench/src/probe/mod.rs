@@ -50,7 +50,7 @@ pub struct Probe {
 }
 
 /// The parts of the probe's latency with one request in flight.
-#[derive(Clone, Copy, Debug, serde::Serialize)]
+#[derive(Clone, Copy, Debug, serde::Serialize, serde::Deserialize)]
 pub struct Parts {
     /// A plain `fdatasync` of one request.
     pub sync: Summary,

@@ -7,7 +7,7 @@ use leasehold_bench::load::tasks::Keys;
 use leasehold_bench::load::{Client, Mode, Outcome, Plan, Target};
 use leasehold_bench::page::{Spread, Table, number};
 use leasehold_bench::stats::median_index;
-use leasehold_bench::watching;
+use leasehold_bench::{timeline, watching};
 use leasehold_harness::cluster::Cluster;
 use leasehold_harness::process;
 use leasehold_protocol::limits::WINDOW;
@@ -31,8 +31,8 @@ pub(crate) fn smoke(cli: &Cli, open_s: u64, closed_s: u64, report: &mut Report) 
 pub(crate) fn overload(cli: &Cli, seconds: u64, report: &mut Report) -> io::Result<()> {
     let mode = Mode::Closed { in_flight: (WINDOW / 3) as usize };
     let sender = Sender { client: Client::Bare, ..Sender::USUAL };
-    with_target(cli, false, report, |target, report| {
-        run_load(target, plan(cli, mode, sender, seconds), sender, 1, report)
+    with_target(cli, false, report, |cluster, target, report| {
+        run_load(cluster, target, plan(cli, mode, sender, seconds), sender, 1, report)
     })
 }
 
@@ -43,10 +43,17 @@ pub(crate) fn run(
     seconds: u64,
     report: &mut Report,
 ) -> io::Result<()> {
-    with_target(cli, false, report, |target, report| {
+    with_target(cli, false, report, |cluster, target, report| {
         let start = || Holders::start(target.leader, sender.sessions);
         let holders = (sender.sessions > 0).then(start).transpose()?;
-        run_load(target, plan(cli, mode, sender, seconds), sender, cli.common.runs, report)?;
+        run_load(
+            cluster,
+            target,
+            plan(cli, mode, sender, seconds),
+            sender,
+            cli.common.runs,
+            report,
+        )?;
         let lost = holders.map_or(Ok(0), Holders::finish)?;
         goal(report, lost == 0, &format!("no session is lost ({lost} were)"));
         Ok(())
@@ -58,7 +65,7 @@ fn with_target(
     cli: &Cli,
     tls: bool,
     report: &mut Report,
-    work: impl FnOnce(&Target, &mut Report) -> io::Result<()>,
+    work: impl FnOnce(&Cluster, &Target, &mut Report) -> io::Result<()>,
 ) -> io::Result<()> {
     process::raise_open_files()?;
     let cluster = Cluster::start(spec(cli, tls)?)?;
@@ -68,7 +75,7 @@ fn with_target(
         cluster.path().display(),
         target.nodes
     );
-    work(&target, report)?;
+    work(&cluster, &target, report)?;
     let elections = cluster.newest_term().saturating_sub(term);
     show(report, &format!("Elections under this load: {elections}.\n"));
     goal(report, elections == 0, &format!("no election under load (there were {elections})"));
@@ -88,6 +95,7 @@ fn plan(cli: &Cli, mode: Mode, sender: Sender, seconds: u64) -> Plan {
 }
 
 fn run_load(
+    cluster: &Cluster,
     target: &Target,
     plan: Plan,
     sender: Sender,
@@ -101,12 +109,9 @@ fn run_load(
         }
     };
     let keys = if sender.one_key { Keys::One } else { Keys::Distinct };
-    let mut runs = Vec::new();
-    for _ in 0..count {
-        let outcome = target.run(sender.client, plan, keys)?;
-        println!("    {}", line(&outcome));
-        runs.push(outcome);
-    }
+    let run = |_| target.run(sender.client, plan, keys).inspect(|it| println!("    {}", line(it)));
+    let (runs, timeline): (Vec<_>, _) =
+        timeline::during(cluster, || (0..count).map(run).collect())?;
     let median = match plan.mode {
         Mode::Open { .. } => median_index(&runs, |run| run.acquire.p99_us),
         Mode::Closed { .. } => median_index(&runs, |run| run.ops_per_s),
@@ -125,7 +130,10 @@ fn run_load(
     table
         .row(what, figures.map(number).chain([number(median.steal_percent()), errors.to_string()]));
     show(report, &table);
-    report.loads.push(Load { median, runs });
+    if let Some(table) = timeline::table(&timeline) {
+        show(report, &table);
+    }
+    report.loads.push(Load { median, runs, timeline });
     Ok(())
 }
 
@@ -156,7 +164,7 @@ pub(crate) fn run_watch(
     tls: bool,
     report: &mut Report,
 ) -> io::Result<()> {
-    with_target(cli, tls, report, |target, report| {
+    with_target(cli, tls, report, |_, target, report| {
         for _ in 0..cli.common.runs {
             let outcome = watching::run(&target.config, plan)?;
             let made = outcome.changes_per_s;

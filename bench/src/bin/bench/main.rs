@@ -22,7 +22,7 @@ use leasehold_bench::growth::{Growth, holders};
 use leasehold_bench::load::{Client, Mode, Outcome};
 use leasehold_bench::page::Place;
 use leasehold_bench::stats::Summary;
-use leasehold_bench::{groups, probe, watching};
+use leasehold_bench::{charts, groups, probe, timeline, train, watching};
 use leasehold_check::history::History;
 use leasehold_check::{self as check, Needs, Verdict};
 use leasehold_harness::cluster::Spec;
@@ -47,7 +47,8 @@ struct Common {
     /// Write the results as JSON to this file.
     #[arg(long, global = true)]
     json: Option<PathBuf>,
-    /// Write the tables into this page, docs/BENCHMARKS.md, at the place of this command line.
+    /// Write the tables into this page, docs/BENCHMARKS.md, at the place of this command line, and
+    /// the charts into `images` beside it.
     #[arg(long, global = true)]
     page: Option<PathBuf>,
     /// Number of runs of `open`, `closed` and `watch`; the median is reported.
@@ -165,6 +166,16 @@ enum Command {
     /// Count what an operation costs: system calls, context switches, allocations, bytes, and time
     /// as a multiple of the limit probe's. Exits with 1 if a limit is exceeded.
     Costs,
+    /// Run a mix of loads on which instrumented nodes record their profile (`make shipped`).
+    Train,
+    /// Draw the charts again from saved results.
+    Draw {
+        /// What `--json` wrote for `compare` or `failover`.
+        file: PathBuf,
+        /// The directory for the charts.
+        #[arg(default_value = "docs/images")]
+        dir: PathBuf,
+    },
     /// Run a node of the limit probe.
     #[command(hide = true)]
     ProbeNode(probe::node::Options),
@@ -242,6 +253,7 @@ struct Report {
 struct Load {
     median: Outcome,
     runs: Vec<Outcome>,
+    timeline: Vec<timeline::Sample>,
 }
 
 fn main() -> ExitCode {
@@ -261,12 +273,18 @@ fn measure_and_write(cli: &Cli, report: &mut Report) -> io::Result<()> {
     let find = |page| Place::find(page, std::env::args().skip(1));
     let place = cli.common.page.clone().map(find).transpose()?;
     measure(cli, report)?;
+    let json = serde_json::to_string_pretty(report)?;
     if let Some(path) = &cli.common.json {
-        std::fs::write(path, serde_json::to_string_pretty(report)?)?;
+        std::fs::write(path, &json)?;
     }
     let mut results = report.markdown.clone();
     for goal in &report.missed_goals {
         let _ = writeln!(results, "Missed: {goal}.\n");
+    }
+    if let Some(page) = &cli.common.page {
+        for name in charts::draw(&json, &page.with_file_name("images"))? {
+            let _ = writeln!(results, "![Chart: {name}](images/{name}.svg)\n");
+        }
     }
     place.map_or(Ok(()), |place| place.write(&results))
 }
@@ -275,6 +293,7 @@ fn measure(cli: &Cli, report: &mut Report) -> io::Result<()> {
     let measures = !matches!(
         cli.command,
         Command::Check { .. }
+            | Command::Draw { .. }
             | Command::ProbeNode(_)
             | Command::Hold { .. }
             | Command::Worker { .. }
@@ -322,6 +341,12 @@ fn measure(cli: &Cli, report: &mut Report) -> io::Result<()> {
             loads::run_watch(cli, plan, tls, report)
         }
         Command::Compare(ref options) => compare::run(&spec(cli, false)?, options.clone(), report),
+        Command::Train => train::run(),
+        Command::Draw { ref file, ref dir } => {
+            let names = charts::draw(&std::fs::read_to_string(file)?, dir)?;
+            goal(report, !names.is_empty(), "the results are complete enough for a chart");
+            Ok(())
+        }
         Command::Costs => compare::check_costs(report),
         Command::ProbeNode(ref options) => probe::node::run(options),
         Command::Check { ref file } => check_history(file, report),

@@ -1,0 +1,66 @@
+//! Memory and snapshots of the nodes during a long load. Both are read from files, because queries
+//! would show in the highest latencies.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::time::Duration;
+
+use leasehold_harness::cluster::Cluster;
+use serde::Serialize;
+
+use crate::growth::largest_memory;
+use crate::page::{Table, number};
+
+/// The state of the nodes at the end of one second.
+#[derive(Clone, Copy, Debug, Serialize)]
+pub struct Sample {
+    resident: u64,
+    anonymous: u64,
+    /// Number of snapshots that node 1 has taken so far.
+    snapshots: usize,
+}
+
+/// Runs `load` on another thread, and takes a sample each second until it ends.
+pub fn during<T: Send>(
+    cluster: &Cluster,
+    load: impl FnOnce() -> io::Result<T> + Send,
+) -> io::Result<(T, Vec<Sample>)> {
+    let pids: Vec<u32> = cluster.ids().filter_map(|id| cluster.pid(id)).collect();
+    std::thread::scope(|scope| {
+        let load = scope.spawn(load);
+        let (mut samples, mut snapshots) = (Vec::new(), BTreeSet::new());
+        loop {
+            std::thread::sleep(Duration::from_secs(1));
+            if load.is_finished() {
+                return Ok((load.join().expect("the load does not panic")?, samples));
+            }
+            let files =
+                cluster.data_dir(1).join("core-0").read_dir()?.flatten().map(|file| file.path());
+            snapshots
+                .extend(files.filter(|path| path.extension().is_some_and(|end| end == "snap")));
+            samples.push(Sample {
+                resident: largest_memory(&pids, "VmRSS:")?,
+                anonymous: largest_memory(&pids, "RssAnon:")?,
+                snapshots: snapshots.len(),
+            });
+        }
+    })
+}
+
+/// Returns the highest values of each whole minute, if there is one.
+pub fn table(samples: &[Sample]) -> Option<Table> {
+    let mut table = Table::new([
+        "minute",
+        "largest node, MB",
+        "without the mapped log",
+        "snapshots of a node so far",
+    ]);
+    for (index, minute) in samples.chunks_exact(60).enumerate() {
+        let mb = |bytes: fn(&Sample) -> u64| {
+            number(minute.iter().map(bytes).fold(0, u64::max) as f64 / 1e6)
+        };
+        let cells = [mb(|it| it.resident), mb(|it| it.anonymous), minute[59].snapshots.to_string()];
+        table.row((index + 1).to_string(), cells);
+    }
+    (samples.len() >= 60).then_some(table)
+}
