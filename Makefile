@@ -35,7 +35,7 @@ EXTERNAL := network::tests:: syscalls::tests:: disk::a_full_ install:: python cp
 
 .PHONY: help build install install-programs demo dev test test-all test-epoll test-slow test-system \
 	test-external upgrade previous-release lint verify fix bench release peers compare costs takeover torture sim mutants \
-	hostile s3 docs clean dist test-dist
+	hostile s3 docs clean dist test-dist shipped bench-programs
 
 help: ## Lists the targets.
 	@grep -E '^[a-z0-9-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 13
@@ -69,6 +69,9 @@ DIST_TOOLS := $(CURDIR)/target/tools/dist
 
 dist: $(DIST_TOOLS)/installed ## Builds archives, deb and rpm packages and the wheel into target/dist; needs Python.
 	PATH="$(DIST_TOOLS)/bin:$$PATH" server/deploy/dist.sh
+
+shipped: $(DIST_TOOLS)/installed ## Builds only the leaseholdd of `make dist`, optimised with a profile, into target/nodes.
+	PATH="$(DIST_TOOLS)/bin:$$PATH" server/deploy/nodes.sh
 
 test-dist: dist ## Installs and uses them, in containers and from git, or ONLY=PATTERN; needs root and Debian.
 	$(DIST_TOOLS)/bin/python -m unittest discover -v -s server/deploy/tests $(if $(ONLY),-k $(ONLY))
@@ -146,12 +149,16 @@ release:
 peers: ## Installs the newest etcd, ZooKeeper and Redis in PEERS=target/tools/peers, for `make compare`.
 	bench/install-peers.sh $(PEERS)
 
-compare: release ## Runs Leasehold beside them, and updates docs/BENCHMARKS.md unless ARGS selects a part; needs protoc.
+# The clients of the comparison.
+bench-programs:
 	$(CARGO) build --release -p leasehold-grpc
 	$(CARGO) build --release -p leasehold-bench --bin bench --features peers
 	$(MAKE) -C client-c build PROFILE=capi
 	$(CC) -O2 -Wall -Wextra -Iclient-c/include -o target/release/bench-c bench/src/load/cycles.c \
 		target/capi/libleasehold_c.a -lpthread -ldl -lm
+
+compare: release ## Runs Leasehold beside them, and updates docs/BENCHMARKS.md unless ARGS selects a part; needs protoc.
+	$(MAKE) bench-programs
 	PATH="$(abspath $(PEERS))/bin:$$PATH" target/release/bench compare --json target/compare.json \
 		$(or $(ARGS),--page docs/BENCHMARKS.md)
 

@@ -5,23 +5,13 @@ set -euo pipefail
 shopt -s nullglob
 umask 022
 cd "$(dirname "$0")/../.."
-root=$PWD deploy=$PWD/server/deploy out=$PWD/target/dist/ stage=$PWD/target/dist-stage
+. server/deploy/build.sh
+out=$PWD/target/dist/ stage=$PWD/target/dist-stage
 
-GLIBC=2.28
-machine=$(uname -m)
-triple=$machine-unknown-linux-gnu
 VERSION=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml)
-LEASEHOLD_COMMIT=${LEASEHOLD_COMMIT:-$(git describe --always --dirty --exclude '*')}
-SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git log -1 --format=%ct)}
 MAINTAINER=${MAINTAINER:-Leasehold maintainers}
-export GLIBC VERSION LEASEHOLD_COMMIT SOURCE_DATE_EPOCH MAINTAINER
+export VERSION MAINTAINER
 suffix=$VERSION-linux-$machine
-
-build() {
-    local cargo_home=${CARGO_HOME:-$HOME/.cargo}
-    RUSTFLAGS="${RUSTFLAGS:-} --remap-path-prefix=$root=leasehold --remap-path-prefix=$cargo_home=cargo" \
-        cargo zigbuild --locked --target-dir target --target "$triple.$GLIBC" "$@"
-}
 
 # split PROFILE FILE: puts a stripped copy into the stage's `built`, and the symbols into `debug`.
 split() {
@@ -101,7 +91,8 @@ packages() {
     package "$format" headers "$4" usr/include "$lib"/{libleasehold.so,libleasehold.a,pkgconfig,cmake}
 }
 
-build --profile shipped -p leasehold-server -p leasehold-cli --bins
+"$deploy/nodes.sh"
+build --profile shipped -p leasehold-server -p leasehold-cli --bin leasehold
 build --profile shipped -p leasehold-grpc --bins
 build --profile shipped-capi -p leasehold-c --lib
 
