@@ -3,6 +3,10 @@
 //! A handle has its kind in the top 4 bits, then a generation of 40 bits that is used once, and a
 //! slot of 20 bits. So an old, invented or mixed-up handle finds another number in its slot, or
 //! none. Reading takes no lock; a reader keeps what it found alive while it uses it.
+//!
+//! In return, replacing a slot's cell visits every thread that has read any slot. So that happens
+//! once for each handle, when it is removed, and outside the table's lock: with hundreds of threads,
+//! they would all queue there.
 
 use std::cell::RefCell;
 use std::marker::PhantomData;
@@ -111,12 +115,13 @@ struct Entry {
     object: Object,
 }
 
-type Slot = ArcSwapOption<Entry>;
+/// A free slot has an empty cell, or none if it was never used.
+type Slot = ArcSwapOption<OnceLock<Entry>>;
 
 static CHUNKS: [OnceLock<Box<[Slot]>>; CHUNKS_MAX] = [const { OnceLock::new() }; CHUNKS_MAX];
 static FREE: Mutex<Free> = Mutex::new(Free { next: 0, released: Vec::new(), generation: 0 });
 
-/// Which slots are free. Its lock is held by everybody who changes a slot.
+/// Which slots are free. Its lock is held by everybody who fills a slot.
 struct Free {
     /// The first slot that was never used.
     next: usize,
@@ -149,8 +154,12 @@ fn slot(index: usize) -> Option<&'static Slot> {
     CHUNKS.get(chunk)?.get()?.get(index - first)
 }
 
+const fn index_of(id: u64) -> usize {
+    (id & ((1 << SLOT_BITS) - 1)) as usize
+}
+
 fn slot_of(id: u64) -> Option<&'static Slot> {
-    slot((id & ((1 << SLOT_BITS) - 1)) as usize)
+    slot(index_of(id))
 }
 
 impl Free {
@@ -183,14 +192,18 @@ pub(crate) fn insert<T: Kind>(make: impl FnOnce(u64) -> T) -> Result<Arc<T>, Fai
     let id = T::TAG << (GENERATION_BITS + SLOT_BITS) | generation << SLOT_BITS | index as u64;
     let object = Arc::new(make(id));
     let entry = Entry { id, process: fork::depth(), object: T::wrap(Arc::clone(&object)) };
-    slot(index).expect("just allocated").store(Some(Arc::new(entry)));
+    let slot = slot(index).expect("just allocated");
+    match &*slot.load() {
+        Some(cell) => assert!(cell.set(entry).is_ok(), "a free slot is empty"),
+        None => slot.store(Some(Arc::new(entry.into()))),
+    }
     Ok(object)
 }
 
 /// Calls `read` with the object of a handle, if there is one. Takes no lock.
 pub(crate) fn peek<T: Kind, R>(handle: Handle<T>, read: impl FnOnce(&T) -> R) -> Option<R> {
     let entry = slot_of(handle.id)?.load();
-    let entry = entry.as_deref().filter(|entry| entry.id == handle.id)?;
+    let entry = entry.as_deref()?.get().filter(|entry| entry.id == handle.id)?;
     (entry.process == fork::depth()).then_some(())?;
     T::find(&entry.object).map(|object| read(object))
 }
@@ -198,8 +211,8 @@ pub(crate) fn peek<T: Kind, R>(handle: Handle<T>, read: impl FnOnce(&T) -> R) ->
 /// The object of a handle, whatever its client's state is.
 pub(crate) fn find<T: Kind>(handle: Handle<T>) -> Result<Arc<T>, Failure> {
     let entry = slot_of(handle.id).and_then(ArcSwapOption::load_full);
-    let entry = entry.filter(|entry| entry.id == handle.id);
-    let found = entry.as_ref().and_then(|entry| Some((entry, T::find(&entry.object)?)));
+    let entry = entry.as_deref().and_then(OnceLock::get).filter(|entry| entry.id == handle.id);
+    let found = entry.and_then(|entry| Some((entry, T::find(&entry.object)?)));
     let Some((entry, object)) = found else { return Err(bad(handle)) };
     if entry.process != fork::depth() {
         return Err(Failure::of(error::FORKED));
@@ -210,40 +223,42 @@ pub(crate) fn find<T: Kind>(handle: Handle<T>) -> Result<Arc<T>, Failure> {
 
 /// Takes an object out of the table. Only one caller gets it.
 pub(crate) fn remove<T: Kind>(handle: Handle<T>) -> Result<Arc<T>, Failure> {
-    let mut free = free();
     let object = find(handle)?;
-    free.clear(handle.id);
-    Ok(object)
+    if clear(handle.id) { Ok(object) } else { Err(bad(handle)) }
 }
 
-impl Free {
-    fn clear(&mut self, id: u64) {
-        if let Some(slot) = slot_of(id) {
-            slot.store(None);
-            self.released.push((id & ((1 << SLOT_BITS) - 1)) as usize);
-        }
+/// Frees the slot of a handle. Returns false if another thread has done that.
+fn clear(id: u64) -> bool {
+    let Some(slot) = slot_of(id) else { return false };
+    let has_id = |cell: &Arc<OnceLock<Entry>>| cell.get().is_some_and(|entry| entry.id == id);
+    let Some(cell) = slot.load_full().filter(has_id) else { return false };
+    let before = slot.compare_and_swap(&cell, Some(Arc::default()));
+    let is_first = before.as_ref().is_some_and(|before| Arc::ptr_eq(before, &cell));
+    if is_first {
+        free().released.push(index_of(id));
     }
+    is_first
 }
 
 /// Everything that belongs to a client.
 pub(crate) fn all_of(client: &Client) -> Vec<Object> {
-    entries_of(client, &free()).iter().map(|entry| entry.object.clone()).collect()
+    objects_of(client, |_| true)
 }
 
 /// Takes everything out of the table that belongs to a client.
 pub(crate) fn remove_all_of(client: &Client) -> Vec<Object> {
-    let mut free = free();
-    let entries = entries_of(client, &free);
-    for entry in &entries {
-        free.clear(entry.id);
-    }
-    drop(free);
-    entries.iter().map(|entry| entry.object.clone()).collect()
+    objects_of(client, clear)
 }
 
-fn entries_of(client: &Client, free: &Free) -> Vec<Arc<Entry>> {
-    let entries = (0..free.next).filter_map(|index| slot(index)?.load_full());
-    entries.filter(|entry| entry.object.client().id == client.id).collect()
+/// Returns the objects of a client whose ids `take` accepts. Finds all that were inserted before.
+fn objects_of(client: &Client, take: impl Fn(u64) -> bool) -> Vec<Object> {
+    let used = free().next;
+    let object = |index| {
+        let cell = slot(index)?.load_full()?;
+        let entry = cell.get().filter(|entry| entry.object.client().id == client.id)?;
+        take(entry.id).then(|| entry.object.clone())
+    };
+    (0..used).filter_map(object).collect()
 }
 
 fn bad<T: Kind>(handle: Handle<T>) -> Failure {
