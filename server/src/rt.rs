@@ -5,9 +5,12 @@
 
 pub mod barrier;
 pub mod clock;
+mod driver;
 pub mod executor;
 pub mod file;
 pub mod inbox;
 pub mod net;
+mod ring;
 pub mod runtime;
 mod timers;
+mod wakers;

@@ -42,7 +42,7 @@ pub trait Env: Debug + Clone + Copy + Default + Ord + 'static {
 }
 
 /// Lets other tasks run, and the core look at its sockets and timers, in the middle of long work.
-/// openraft's `yield_now` does not: it sleeps so briefly that glommio's timer is over before it is set.
+/// openraft's `yield_now` does not: it sleeps so briefly that the timer is over before it is set.
 pub async fn give_way<E: Env>() {
     E::Rt::sleep(Duration::from_micros(100)).await;
 }

@@ -39,7 +39,7 @@ use crate::watch::WatchName;
 const READ_LEN: usize = 64 * 1024;
 /// Maximum number of bytes per read while the client sends little. Most clients are idle most of the
 /// time, and there may be many.
-const READ_LEN_IDLE: usize = 4 * 1024;
+const READ_LEN_IDLE: usize = 3 * 1024;
 /// A write that takes longer ends the connection.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval between checks of the connections' time limits.

@@ -213,7 +213,7 @@ impl<E: Env> RaftStateMachine<RaftTypes<E>> for Machine<E> {
     where
         S: Stream<Item = io::Result<EntryResponder<RaftTypes<E>>>> + Unpin,
     {
-        // The core submits a sync only when no task can run. The leader waits for a follower's sync,
+        // The core submits a sync only between its tasks. The leader waits for a follower's sync,
         // and not for what it applies.
         if self.log.has_started_large_sync() && self.rounds.leadership().is_none() {
             give_way::<E>().await;

@@ -1,7 +1,6 @@
 //! The cores: one executor each, on its own thread, supervised from outside.
 //!
-//! Every executor has a pulse: a task that ticks and measures the delay of its ticks. By ticking it
-//! also wakes an executor that glommio has parked with runnable tasks (see `pulse`). A watchdog
+//! Every executor has a pulse: a task that ticks and measures the delay of its ticks. A watchdog
 //! thread ends the process if a pulse stops: a server that cannot run its tasks must not look
 //! alive.
 

@@ -2,24 +2,24 @@
 
 use std::fs::File;
 use std::io;
-use std::os::fd::{FromRawFd as _, IntoRawFd as _};
+use std::os::fd::OwnedFd;
+use std::rc::Rc;
 
-use glommio::io::BufferedFile;
+use super::driver;
+use super::ring::Kind;
 
 /// An open file of a core that uses `io_uring`.
 #[derive(Debug)]
-pub struct UringFile(BufferedFile);
+pub struct UringFile(Rc<OwnedFd>);
 
 impl UringFile {
     /// Moves a file to the current core.
     pub fn adopt(file: File) -> Self {
-        // SAFETY: the descriptor was just released by its only owner, so the new owner may close
-        // it.
-        Self(unsafe { BufferedFile::from_raw_fd(file.into_raw_fd()) })
+        Self(Rc::new(file.into()))
     }
 
     /// Makes the file's data durable.
     pub async fn sync_data(&self) -> io::Result<()> {
-        self.0.fdatasync().await.map_err(io::Error::from)
+        driver::start(Kind::Sync, &self.0, Vec::new()).await.0.map(drop)
     }
 }

@@ -15,25 +15,21 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use glommio::{LocalExecutor, LocalExecutorBuilder, Placement, PoolPlacement};
 use openraft_rt::AsyncRuntime;
 use rustix::thread::{CpuSet, sched_setaffinity};
 use tokio::runtime::{Builder, LocalOptions, LocalRuntime};
 
 use super::clock::{OsInstant, time_left};
+use super::driver::{self, UringCore};
 pub use super::timers::Sleep;
 use super::{executor, timers};
 use crate::env::channels::{LocalMpsc, LocalOneshot, LocalWatch, Mutex, OneshotReceiver, oneshot};
 use crate::env::timeout::{Elapsed, Timeout};
 
-/// Memory registered with each ring. Nothing here does direct I/O through glommio, so this is the
-/// minimum that it accepts; the default of 10 MiB per ring exceeds the usual MEMLOCK limit.
-pub(super) const IO_MEMORY_BYTES: usize = 64 << 10;
-
 /// How a core waits for sockets, timers and the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Io {
-    /// `io_uring`, through glommio.
+    /// `io_uring`, below glommio's scheduler.
     Uring,
     /// epoll, through tokio; a thread syncs the log.
     Epoll,
@@ -62,26 +58,16 @@ impl Io {
 #[derive(Debug)]
 pub enum OsRt {
     /// On `io_uring`.
-    Uring(Box<LocalExecutor>),
+    Uring(Box<UringCore>),
     /// On epoll.
     Epoll(LocalRuntime),
-}
-
-/// Returns a builder with the settings that all cores use.
-pub(super) fn builder(placement: Placement) -> LocalExecutorBuilder {
-    // By default glommio's pool has the executor's placement, so it would use the very CPU that
-    // must not block. Nothing here uses the pool.
-    LocalExecutorBuilder::new(placement)
-        .io_memory(IO_MEMORY_BYTES)
-        .blocking_thread_pool_placement(PoolPlacement::Unbound(1))
 }
 
 impl OsRt {
     /// Creates the runtime of the current thread, and binds the thread to `cpu` if one is given.
     pub(super) fn open(io: Io, cpu: Option<usize>) -> io::Result<Self> {
         if io == Io::Uring {
-            let executor = builder(cpu.map_or(Placement::Unbound, Placement::Fixed)).make()?;
-            return Ok(Self::Uring(Box::new(executor)));
+            return Ok(Self::Uring(Box::new(UringCore::open(cpu, driver::PREEMPT_AFTER)?)));
         }
         if let Some(cpu) = cpu {
             let mut cpus = CpuSet::new();
@@ -129,9 +115,7 @@ impl AsyncRuntime for OsRt {
             drop(spawn_on_tokio(Box::pin(async move { drop(sender.send(future.await)) })));
             return JoinHandle::Epoll(output);
         }
-        let queue = glommio::executor().current_task_queue();
-        let task = glommio::spawn_local_into(future, queue).expect("the current queue exists");
-        JoinHandle::Uring(task.detach())
+        JoinHandle::Uring(driver::spawn(future))
     }
 
     fn sleep(duration: Duration) -> Sleep {
@@ -169,9 +153,9 @@ impl AsyncRuntime for OsRt {
         F: Future<Output = T>,
     {
         match self {
-            Self::Uring(executor) => {
+            Self::Uring(core) => {
                 IO.set(Io::Uring);
-                executor.run(timers::drive(future))
+                core.run(future)
             }
             Self::Epoll(runtime) => {
                 IO.set(Io::Epoll);
@@ -211,8 +195,8 @@ impl<T> fmt::Debug for JoinHandle<T> {
     }
 }
 
-/// Lets the core look at its sockets. glommio does that only when no task can run, so a task that works
-/// for long, or for many, must leave the run queue now and then.
+/// Lets the core look at its sockets. A task that works for long, or for many, must call this now and
+/// then.
 pub async fn breathe() {
     let (mut pause, mut sleep): (_, Option<Sleep>) = (Duration::from_micros(1), None);
     poll_fn(|cx| {

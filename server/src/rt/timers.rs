@@ -1,28 +1,16 @@
-//! The timers of one core: a sorted map of sleeping tasks, woken by a few of glommio's timers, or on
-//! epoll by one `timerfd`. tokio's timers would round every sleep up to a millisecond.
-//!
-//! No other module may use glommio's timers. In `glommio-ng` 0.12:
-//!
-//! - each poll of a pending timer registers it again;
-//! - each turn of the reactor scans all timers;
-//! - the 257th timer moves all of them to a timing wheel, which first steps through every
-//!   millisecond since the core started;
-//! - timers can no longer be cancelled after 2^32 of them.
-//!
-//! So only the two earliest deadlines get an *alarm*, a glommio timer. It is polled once, and
-//! normally runs to its end even if nobody waits for it any more. The second alarm wakes a core
-//! that glommio has parked by mistake just after the first (see `pulse`).
+//! The timers of one core: a sorted map of sleeping tasks. On `io_uring` the earliest deadline is the
+//! timeout of the driver's wait; on epoll it sets one `timerfd`. tokio's timers would round every sleep
+//! up to a millisecond, and glommio's do not run (decision 010).
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
-use std::future::{Future, poll_fn};
+use std::future::Future;
 use std::os::fd::OwnedFd;
 use std::pin::Pin;
 use std::rc::{Rc, Weak};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use glommio::timer::Timer;
 use rustix::time::{
     Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create,
     timerfd_settime,
@@ -33,14 +21,6 @@ use tokio::io::unix::AsyncFd;
 use crate::env::instant::TimeSource as _;
 use crate::rt::clock::OsClock;
 use crate::rt::runtime::spawn_on_tokio;
-
-/// Number of the earliest deadlines that have an alarm.
-const DEADLINES_ARMED: usize = 2;
-/// Maximum number of alarms, well below the 256 timers that glommio handles without its wheel.
-const ALARMS_MAX: usize = 32;
-/// Shortest and longest time until an alarm. A longer sleep takes several.
-const ALARM_MIN_NS: u64 = 1_000;
-const ALARM_MAX_NS: u64 = 60_000_000_000;
 
 thread_local! {
     static TIMERS: Timers = Timers::default();
@@ -55,11 +35,7 @@ struct Timers {
     /// Sleepers that get no alarm. The first alarm after their deadline wakes them.
     dozers: RefCell<BTreeMap<Key, Waker>>,
     serial: Cell<u64>,
-    /// The alarms with their deadlines, the earliest first.
-    alarms: RefCell<Vec<(u64, Timer)>>,
-    /// The task that the alarms wake.
-    driver: RefCell<Option<Waker>>,
-    /// On epoll: the only alarm.
+    /// The alarm on epoll.
     timerfd: RefCell<Weak<TimerFd>>,
 }
 
@@ -83,19 +59,6 @@ impl TimerFd {
 }
 
 impl Timers {
-    /// Wakes the sleepers that are due, and sets the alarms for the next ones.
-    fn fire(&self) {
-        let now_ns = OsClock::now_ns();
-        self.alarms.borrow_mut().retain(|(due_ns, _)| *due_ns > now_ns);
-        let pop = |map| Self::pop_due(map, now_ns);
-        while let Some(waker) = pop(&self.sleepers).or_else(|| pop(&self.dozers)) {
-            waker.wake();
-        }
-        for (due_ns, _) in self.sleepers.borrow().keys().take(DEADLINES_ARMED) {
-            self.set_alarm(*due_ns, now_ns);
-        }
-    }
-
     /// Ends its borrow before it returns: waking may drop a task, and its sleeps with it.
     fn pop_due(sleepers: &RefCell<BTreeMap<Key, Waker>>, now_ns: u64) -> Option<Waker> {
         let mut sleepers = sleepers.borrow_mut();
@@ -103,49 +66,29 @@ impl Timers {
         Some(first.remove())
     }
 
-    /// Sets an alarm for `due_ns`, unless there is one, or two earlier ones.
-    fn set_alarm(&self, due_ns: u64, now_ns: u64) {
-        let due_ns = due_ns.min(now_ns + ALARM_MAX_NS);
+    fn set_alarm(&self, due_ns: u64) {
         if let Some(timerfd) = self.timerfd.borrow().upgrade() {
-            return timerfd.set(due_ns);
-        }
-        let mut alarms = self.alarms.borrow_mut();
-        let place = alarms.binary_search_by_key(&due_ns, |(due_ns, _)| *due_ns);
-        let Err(place @ ..DEADLINES_ARMED) = place else { return };
-        // Without a driver, the next one sets the alarm when it starts.
-        let Some(driver) = &*self.driver.borrow() else { return };
-        alarms.truncate(ALARMS_MAX - 1);
-        let mut pause = Duration::from_nanos(due_ns.saturating_sub(now_ns).max(ALARM_MIN_NS));
-        loop {
-            let mut timer = Timer::new(pause);
-            if Pin::new(&mut timer).poll(&mut Context::from_waker(driver)).is_pending() {
-                return alarms.insert(place, (due_ns, timer));
-            }
-            // A timer that is over at its first poll wakes nobody.
-            pause = (pause * 2).min(Duration::from_micros(100));
+            timerfd.set(due_ns);
         }
     }
 }
 
-/// Runs an executor's main future. Sleeps on this thread end only while it runs.
-pub(super) async fn drive<F: Future>(main: F) -> F::Output {
-    let mut is_new = true;
-    let driver = poll_fn(move |cx| {
-        TIMERS.with(|timers| {
-            if std::mem::take(&mut is_new) {
-                // Those of an earlier driver would wake only that one.
-                timers.alarms.take();
-                timers.driver.replace(Some(cx.waker().clone()));
-            }
-            timers.fire();
-        });
-        Poll::<()>::Pending
+/// Wakes the sleepers that are due.
+pub(super) fn wake_due(now_ns: u64) {
+    TIMERS.with(|timers| {
+        let pop = |map| Timers::pop_due(map, now_ns);
+        while let Some(waker) = pop(&timers.sleepers).or_else(|| pop(&timers.dozers)) {
+            waker.wake();
+        }
     });
-    let _cancelled_on_drop = glommio::spawn_local(driver);
-    main.await
 }
 
-/// Like `drive`, on tokio's runtime.
+/// Returns the earliest deadline for which the core must wake; `u64::MAX` if there is none.
+pub(super) fn next_due() -> u64 {
+    TIMERS.with(|timers| timers.sleepers.borrow().keys().next().map_or(u64::MAX, |key| key.0))
+}
+
+/// Runs the main future of tokio's runtime. Sleeps on this thread end only while it runs.
 pub(super) async fn drive_on_epoll<F: Future>(main: F) -> F::Output {
     let flags = TimerfdFlags::CLOEXEC | TimerfdFlags::NONBLOCK;
     let fd = timerfd_create(TimerfdClockId::Boottime, flags).expect("a descriptor is free");
@@ -159,7 +102,8 @@ pub(super) async fn drive_on_epoll<F: Future>(main: F) -> F::Output {
     let driver = spawn_on_tokio(Box::pin(async move {
         loop {
             alarm.due_ns.set(u64::MAX);
-            TIMERS.with(Timers::fire);
+            wake_due(OsClock::now_ns());
+            alarm.set(next_due());
             // Every expiry is a new edge for epoll, so the descriptor is never read.
             let Ok(mut expired) = alarm.fd.readable().await else { return };
             expired.clear_ready();
@@ -212,7 +156,7 @@ impl Future for Sleep {
         TIMERS.with(|timers| {
             let _replaced = self.map(timers).borrow_mut().insert(self.key, cx.waker().clone());
             if self.has_alarm {
-                timers.set_alarm(due_ns, now_ns);
+                timers.set_alarm(due_ns);
             }
         });
         Poll::Pending
@@ -238,14 +182,8 @@ mod tests {
     use super::*;
     use crate::rt::runtime::{Io, OsRt};
 
-    /// Returns the numbers of sleepers and of alarms.
-    fn counts() -> (usize, usize) {
-        TIMERS.with(|timers| (timers.sleepers.borrow().len(), timers.alarms.borrow().len()))
-    }
-
-    /// Returns how many of glommio's timers are expected.
-    fn alarms(on_uring: usize) -> usize {
-        if Io::current() == Io::Uring { on_uring } else { 0 }
+    fn sleepers() -> usize {
+        TIMERS.with(|timers| timers.sleepers.borrow().len())
     }
 
     #[test]
@@ -255,9 +193,9 @@ mod tests {
             for _ in 0..1_000 {
                 assert!((&mut sleep).now_or_never().is_none());
             }
-            assert_eq!(counts(), (1, alarms(1)));
+            assert_eq!(sleepers(), 1);
             drop(sleep);
-            assert_eq!(counts().0, 0);
+            assert_eq!(sleepers(), 0);
         });
     }
 
@@ -271,30 +209,6 @@ mod tests {
             });
             Sleep::new(Duration::from_millis(300)).await;
             assert!(doze.await.unwrap() - began >= 300_000_000);
-        });
-    }
-
-    #[test]
-    fn the_two_earliest_deadlines_have_alarms() {
-        OsRt::run(async {
-            let lengths = [57, 58, 59, u64::MAX].map(Duration::from_secs);
-            let mut sleeps = lengths.map(Sleep::new);
-            for sleep in &mut sleeps {
-                assert!(sleep.now_or_never().is_none());
-            }
-            assert_eq!(counts(), (4, alarms(2)));
-        });
-    }
-
-    #[test]
-    fn ever_earlier_deadlines_do_not_pile_up_alarms() {
-        OsRt::run(async {
-            let lengths = (0..1_000).map(|step| Duration::from_millis(59_000 - 40 * step));
-            let mut sleeps: Vec<Sleep> = lengths.map(Sleep::new).collect();
-            for sleep in &mut sleeps {
-                assert!(sleep.now_or_never().is_none());
-            }
-            assert_eq!(counts(), (1_000, alarms(ALARMS_MAX)));
         });
     }
 
@@ -318,7 +232,7 @@ mod tests {
             for task in (0..1_000).map(sleeper).collect::<Vec<_>>() {
                 task.await.expect("it ends");
             }
-            assert_eq!((early.get(), counts().0), (0, 0));
+            assert_eq!((early.get(), sleepers()), (0, 0));
         });
     }
 

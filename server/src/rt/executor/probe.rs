@@ -2,22 +2,16 @@
 //! name the remedy.
 
 use std::io;
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 
-use super::super::runtime::IO_MEMORY_BYTES;
+use io_uring::{IoUring, Probe};
+
+use super::super::driver::IO_MEMORY_BYTES;
 
 /// Minimum for the limit of locked memory; glommio refuses to start below it.
 const MEMLOCK_MIN_BYTES: u64 = 512 << 10;
 
 /// Number of rings of one executor that register its I/O memory.
 const RINGS_PER_CORE: u64 = 3;
-
-/// `IORING_FEAT_RSRC_TAGS`, new in Linux 5.13. Older kernels lack operations that the server uses.
-const FEATURE_OF_5_13: u32 = 1 << 10;
-
-/// `struct io_uring_params` is 120 bytes; the features are its sixth word.
-const PARAMS_WORDS: usize = 30;
-const FEATURES_WORD: usize = 5;
 
 /// Why `io_uring` cannot be used, and what to do about it.
 #[derive(Debug, thiserror::Error)]
@@ -60,8 +54,9 @@ pub enum ProbeError {
 /// Checks that `io_uring` works for `cores` executors.
 pub fn probe(cores: usize) -> Result<(), ProbeError> {
     check_locked_memory(cores)?;
-    let features = setup_once().map_err(classify)?;
-    if features & FEATURE_OF_5_13 == 0 {
+    let ring = setup_once().map_err(classify)?;
+    // New in Linux 5.13. Older kernels lack operations that the server uses.
+    if !ring.params().is_feature_resource_tagging() {
         return Err(ProbeError::TooOld);
     }
     Ok(())
@@ -79,46 +74,13 @@ fn check_locked_memory(cores: usize) -> Result<(), ProbeError> {
     }
 }
 
-/// `IORING_UNREGISTER_BUFFERS`. For a new ring, which has no buffers, it fails with `ENXIO`.
-const UNREGISTER_BUFFERS: u32 = 1;
-
-/// Creates a ring of the smallest size, makes one call of each kind on it, closes it, and returns
-/// the kernel's feature bits. A policy may permit the first call and deny the others.
-fn setup_once() -> io::Result<u32> {
-    let mut params = [0_u32; PARAMS_WORDS];
-    // SAFETY: the kernel reads and writes 120 bytes of parameters, which is the size of `params`;
-    // they are aligned for their 32-bit words, and the kernel keeps no pointer to them.
-    let fd = unsafe { libc::syscall(libc::SYS_io_uring_setup, 1_u32, params.as_mut_ptr()) };
-    if fd < 0 {
-        return Err(io::Error::last_os_error());
-    }
-    // SAFETY: the call just returned this descriptor, and nothing else owns it.
-    let ring = unsafe { OwnedFd::from_raw_fd(fd as RawFd) };
-    enter_once(&ring)?;
-    register_once(&ring)?;
-    Ok(params[FEATURES_WORD])
-}
-
-/// Calls `io_uring_enter` with nothing to submit or to wait for.
-fn enter_once(ring: &OwnedFd) -> io::Result<()> {
-    let none = std::ptr::null::<libc::sigset_t>();
-    let (fd, zero) = (ring.as_raw_fd(), 0_u32);
-    // SAFETY: there is nothing to submit and no signal set, so the kernel accesses no memory.
-    match unsafe { libc::syscall(libc::SYS_io_uring_enter, fd, zero, zero, zero, none, 0_usize) } {
-        0 => Ok(()),
-        _ => Err(io::Error::last_os_error()),
-    }
-}
-
-/// Calls `io_uring_register` to remove buffers that were never registered.
-fn register_once(ring: &OwnedFd) -> io::Result<()> {
-    let none = std::ptr::null::<libc::c_void>();
-    let fd = ring.as_raw_fd();
-    // SAFETY: this operation takes no argument and accesses no memory.
-    let done =
-        unsafe { libc::syscall(libc::SYS_io_uring_register, fd, UNREGISTER_BUFFERS, none, 0_u32) };
-    let error = io::Error::last_os_error();
-    if done == 0 || error.raw_os_error() == Some(libc::ENXIO) { Ok(()) } else { Err(error) }
+/// Creates a ring of the smallest size, and makes one call of each kind on it. A policy may permit
+/// the first call and deny the others.
+fn setup_once() -> io::Result<IoUring> {
+    let ring = IoUring::new(1)?;
+    ring.submit()?;
+    ring.submitter().register_probe(&mut Probe::new())?;
+    Ok(ring)
 }
 
 fn classify(error: io::Error) -> ProbeError {
@@ -133,14 +95,6 @@ fn classify(error: io::Error) -> ProbeError {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_kernel_that_creates_a_ring_passes() {
-        match setup_once() {
-            Ok(features) => assert_ne!(features & FEATURE_OF_5_13, 0, "it is the features' word"),
-            Err(error) => println!("skipped: {}", classify(error)),
-        }
-    }
 
     #[test]
     fn every_refusal_names_its_remedy() {

@@ -1,28 +1,19 @@
-//! The pulse of a core: a task that ticks.
-//!
-//! It is necessary because glommio may park with runnable tasks. If its preemption timer (100
-//! ms) expires between being armed and the first look at the run queue, which happens if the thread
-//! is not scheduled for that long, `run_task_queues` reports that nothing ran, and the core sleeps
-//! until some other event. The tick is such an event. It limits the wrong sleep to one interval of
-//! the pulse: `REST_BUSY` on a core that was working, `REST_IDLE` on an idle one.
-//!
-//! The pulse alone is not enough: if its own timer has just fired, it waits in the same forgotten
-//! queue, and no event is left to wake the core. So it also gives its waker to the watchdog, which
-//! calls it from another thread when the ticks stop.
+//! The pulse of a core: a task that ticks, and measures how late its ticks are. When they stop, the
+//! watchdog wakes the core, which glommio may have parked by mistake (decision 005).
 //!
 //! An idle core ticks rarely, so that an idle server needs almost no processor time.
 
-use std::future::poll_fn;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::task::{Poll, Waker};
+use std::task::Waker;
 use std::time::Duration;
 
 use openraft_rt::AsyncRuntime;
 use rustix::time::{ClockId, clock_gettime};
 
 use super::super::clock::OsClock;
-use super::super::runtime::{Io, OsRt};
+use super::super::driver;
+use super::super::runtime::OsRt;
 use crate::env::Clock;
 
 /// Interval between the ticks of a busy core.
@@ -43,7 +34,7 @@ pub struct CoreGauges {
     beats: AtomicU64,
     longest_gap_ns: AtomicU64,
     kicks: AtomicU64,
-    /// Waker of the pulse while it runs. The core itself locks it only at its beginning and end.
+    /// Ends a wrong park. The core itself locks it only at its beginning and end.
     waker: Mutex<Option<Waker>>,
 }
 
@@ -65,7 +56,7 @@ impl CoreGauges {
         self.kicks.load(Ordering::Relaxed)
     }
 
-    /// Wakes the core from another thread, whatever it waits for.
+    /// Wakes the core from another thread, if glommio has parked it.
     pub(super) fn kick(&self) {
         let waker = self.waker.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(waker) = &*waker {
@@ -89,7 +80,7 @@ impl CoreGauges {
 }
 
 /// Marks the core as ended when dropped: missing ticks then no longer matter. Also drops the
-/// pulse's waker, which must not outlive the core.
+/// waker, which must not outlive the core.
 pub(super) struct Retiring {
     gauges: Arc<CoreGauges>,
 }
@@ -109,8 +100,7 @@ impl Drop for Retiring {
 
 /// Ticks for ever.
 pub(super) async fn run(gauges: Arc<CoreGauges>) {
-    let waker = poll_fn(|cx| Poll::Ready(cx.waker().clone())).await;
-    gauges.set_waker(Some(waker));
+    gauges.set_waker(driver::unparker());
     let clock = OsClock;
     let mut rest = REST_BUSY;
     let mut last = clock.now();
@@ -127,10 +117,6 @@ pub(super) async fn run(gauges: Arc<CoreGauges>) {
 
 /// Returns how long the core has worked since the last call.
 fn busy_time(cpu_time: &mut Duration) -> Duration {
-    if Io::current() == Io::Uring {
-        // Reading glommio's counters resets them, so this must be the only reader.
-        return glommio::executor().executor_stats().executor_runtime();
-    }
     let now = Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default();
     now.saturating_sub(std::mem::replace(cpu_time, now))
 }

@@ -3,17 +3,11 @@
 
 use std::cell::Cell;
 use std::future::poll_fn;
-use std::pin::pin;
 use std::rc::Rc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::task::{Context, Poll, Wake, Waker};
-use std::thread::ThreadId;
+use std::task::Poll;
 
-use glommio::Placement;
-
-use super::super::inbox::inbox;
-use super::super::runtime::builder;
-use super::super::timers;
+use super::super::driver::UringCore;
+use super::super::inbox::{Inbox, Post, inbox};
 use super::*;
 
 const CONFIG_EXIT_CODE: i32 = 70;
@@ -110,81 +104,64 @@ async fn give_way() {
     .await;
 }
 
-/// A waker that ignores calls from its own core: such a wake-up is lost, as in a run queue that
-/// glommio forgot.
-struct Deaf {
-    core: ThreadId,
-    task: Waker,
-    unheard: AtomicU64,
-}
-
-impl Wake for Deaf {
-    fn wake(self: Arc<Self>) {
-        self.wake_by_ref();
-    }
-
-    fn wake_by_ref(self: &Arc<Self>) {
-        if thread::current().id() == self.core {
-            self.unheard.fetch_add(1, Ordering::Relaxed);
-        } else {
-            self.task.wake_by_ref();
-        }
-    }
-}
-
-/// The core repeatedly sleeps without a timer while its pulse is due, which is the effect of a
-/// wrong park. So each beat is caused by the watchdog. Without its wake-up the core would sleep for
-/// ever, and the watchdog would end the test with its exit code.
 #[test]
-fn a_core_whose_pulse_hears_no_timer_is_kicked_for_each_beat() {
-    const BEATS: u64 = 4;
-    if !has_uring() {
-        return;
-    }
-    let executor = builder(Placement::Unbound).make().expect("io_uring is available");
-    let gauges = Arc::new(CoreGauges::default());
-    let limit = Duration::from_secs(10);
-    let watched = vec![Arc::clone(&gauges)];
-    let watchdog = Watchdog::start(watched, limit, CONFIG_EXIT_CODE).expect("a thread");
-    let unheard = executor.run(timers::drive(async {
-        let _retiring = pulse::Retiring::new(&gauges);
-        let task = poll_fn(|cx| Poll::Ready(cx.waker().clone())).await;
-        let core = thread::current().id();
-        let deaf = Arc::new(Deaf { core, task, unheard: AtomicU64::new(0) });
-        let waker = Waker::from(Arc::clone(&deaf));
-        let mut pulse = pin!(pulse::run(Arc::clone(&gauges)));
-        poll_fn(|_| {
-            let never = pulse.as_mut().poll(&mut Context::from_waker(&waker));
-            assert!(never.is_pending(), "the pulse ticks for ever");
-            if gauges.beats() < BEATS { Poll::Pending } else { Poll::Ready(()) }
-        })
-        .await;
-        deaf.unheard.load(Ordering::Relaxed)
-    }));
-    drop(watchdog);
-    assert!(unheard >= BEATS, "only {unheard} timers rang in vain");
-    assert!(gauges.kicks() >= BEATS, "{} kicks for {BEATS} beats", gauges.kicks());
+fn a_task_that_always_runs_starves_neither_timers_nor_other_threads() {
+    let (post, mut mailbox) = inbox(1);
+    OsRt::run(async {
+        let is_over = Rc::new(Cell::new(false));
+        let stop = Rc::clone(&is_over);
+        let busy = OsRt::spawn(async move {
+            while !is_over.get() {
+                give_way().await;
+            }
+        });
+        OsRt::sleep(Duration::from_millis(5)).await;
+        thread::spawn(move || post.try_send(7));
+        assert_eq!(mailbox.recv().await, Some(7));
+        stop.set(true);
+        busy.await.expect("it ends");
+    });
 }
 
-/// Runs a task that is always runnable, until it has had its turns or the watchdog had to wake the
+/// No pulse and no other timer could make up for a lost wake-up here.
+#[test]
+fn no_wake_up_between_two_cores_is_lost() {
+    let echo = |post: Post<u32>, mut mailbox: Inbox<u32>| async move {
+        for number in 0..20_000 {
+            post.try_send(number).expect("room: two in flight");
+            let late = OsRt::sleep(Duration::from_secs(30));
+            let answer = OsRt::select2(late, mailbox.recv()).await;
+            assert!(matches!(answer, openraft_rt::Select2::Second(Some(n)) if n == number));
+        }
+    };
+    let ((to_a, a), (to_b, b)) = (inbox(2), inbox(2));
+    let other = thread::spawn(move || OsRt::run(echo(to_a, b)));
+    OsRt::run(echo(to_b, a));
+    other.join().expect("it got every number");
+}
+
+/// Runs a task that another thread wakes, until it has had its turns or the watchdog had to wake the
 /// core. Returns the number of turns and of the watchdog's wake-ups.
 fn run_with_preempt_timer(timer: Duration) -> (u64, u64) {
-    const TURNS_MAX: u64 = 100_000;
-    let executor = builder(Placement::Unbound).preempt_timer(timer).make();
+    const TURNS_MAX: u64 = 10_000;
+    let executor = UringCore::open(None, timer);
     let gauges = Arc::new(CoreGauges::default());
     let watched = vec![Arc::clone(&gauges)];
     let limit = Duration::from_secs(10);
     let watchdog = Watchdog::start(watched, limit, CONFIG_EXIT_CODE).expect("a thread");
-    let turns = executor.expect("io_uring is available").run(timers::drive(async {
+    let turns = executor.expect("io_uring is available").run(async {
         let _retiring = pulse::Retiring::new(&gauges);
         drop(OsRt::spawn(pulse::run(Arc::clone(&gauges))));
+        let ((post, mut mailbox), (ask, asked)) = (inbox(1), bounded(1));
+        thread::spawn(move || asked.iter().try_for_each(|turn| post.try_send(turn)));
         let mut turns = 0;
         while gauges.kicks() == 0 && turns < TURNS_MAX {
-            give_way().await;
+            ask.send(turns).expect("the thread runs");
+            assert_eq!(mailbox.recv().await, Some(turns));
             turns += 1;
         }
         turns
-    }));
+    });
     drop(watchdog);
     (turns, gauges.kicks())
 }
@@ -196,7 +173,7 @@ fn run_with_preempt_timer(timer: Duration) -> (u64, u64) {
 /// exit code.
 ///
 /// The timer must not be far below 100 us: on a busy machine it would expire before *every* look at
-/// the queue, and no wake-up would help. The server's own timer is 100 ms.
+/// the queue, and no wake-up would help. The server's own timer is a minute.
 #[test]
 fn a_core_that_parks_with_work_to_do_is_woken() {
     if !has_uring() {

@@ -3,23 +3,23 @@
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
-use std::os::fd::{FromRawFd, IntoRawFd, OwnedFd};
+use std::net::{IpAddr, Shutdown, SocketAddr};
+use std::os::fd::OwnedFd;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use futures_util::{AsyncRead, AsyncWrite};
 use openraft_rt::AsyncRuntime;
+use socket2::SockRef;
 use tokio::io::{AsyncRead as _, AsyncWrite as _, ReadBuf};
 
 use super::super::runtime::{Io, OsRt, breathe};
+use super::uring::{self, Input};
 use crate::env::{ByteReader, ByteWriter, Net};
 
 /// Maximum number of consecutive reads that find data at once. Then the reader lets the core look
-/// at its other sockets: glommio polls sockets only when its run queue is empty, so a peer that
-/// sends faster than it is read would block all others.
+/// at its other sockets, or a peer that sends faster than it is read would block all others.
 const READS_AT_ONCE_MAX: u32 = 32;
 
 /// Number of bytes discarded at a time while a connection is finished.
@@ -54,17 +54,12 @@ impl Net for TcpNet {
 }
 
 async fn connect_one(addr: SocketAddr) -> io::Result<TcpStream> {
-    let (stream, ends) = if Io::current() == Io::Uring {
-        let stream = glommio::net::TcpStream::connect(addr).await?;
-        stream.set_nodelay(true)?;
-        let ends = (stream.local_addr()?, stream.peer_addr()?);
-        (TcpStream::Uring(stream), ends)
-    } else {
-        let stream = tokio::net::TcpStream::connect(addr).await?;
-        stream.set_nodelay(true)?;
-        let ends = (stream.local_addr()?, stream.peer_addr()?);
-        (TcpStream::Epoll(stream), ends)
+    let stream = match Io::current() {
+        Io::Uring => TcpStream::Uring(uring::connect(addr).await?),
+        Io::Epoll => TcpStream::on_epoll(tokio::net::TcpStream::connect(addr).await?),
     };
+    stream.with_socket(|socket| socket.set_tcp_nodelay(true))?;
+    let ends = stream.with_socket(|socket| Ok((socket.local_addr()?, socket.peer_addr()?)))?;
     // If no socket listens on a port, the kernel may choose it as this socket's own port and then
     // connect the socket to itself.
     if ends.0 == ends.1 {
@@ -80,61 +75,72 @@ pub fn adopt(fd: OwnedFd) -> (TcpReader, TcpWriter) {
         let adopted =
             stream.set_nonblocking(true).and_then(|()| tokio::net::TcpStream::from_std(stream));
         return halves(
-            adopted.map_or_else(|error| TcpStream::Lost(error.kind()), TcpStream::Epoll),
+            adopted.map_or_else(|error| TcpStream::Lost(error.kind()), TcpStream::on_epoll),
         );
     }
-    // SAFETY: the descriptor is open and owned by `fd`, which releases it here. From now on
-    // glommio's stream is its only owner and closes it.
-    halves(TcpStream::Uring(unsafe { glommio::net::TcpStream::from_raw_fd(fd.into_raw_fd()) }))
+    halves(TcpStream::Uring(Rc::new(fd)))
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 enum TcpStream {
-    Uring(glommio::net::TcpStream),
-    Epoll(tokio::net::TcpStream),
+    Uring(Rc<OwnedFd>),
+    Epoll(Rc<RefCell<tokio::net::TcpStream>>),
     /// epoll refused the socket, which is closed.
     Lost(io::ErrorKind),
 }
 
 impl TcpStream {
-    fn poll_read(&mut self, cx: &mut Context<'_>, buf: &mut [u8]) -> Poll<io::Result<usize>> {
+    fn on_epoll(stream: tokio::net::TcpStream) -> Self {
+        Self::Epoll(Rc::new(RefCell::new(stream)))
+    }
+
+    fn with_socket<T>(&self, call: impl FnOnce(SockRef<'_>) -> io::Result<T>) -> io::Result<T> {
         match self {
-            Self::Uring(stream) => Pin::new(stream).poll_read(cx, buf),
+            Self::Uring(fd) => call(fd.into()),
+            Self::Epoll(stream) => call((&*stream.borrow()).into()),
+            Self::Lost(kind) => Err((*kind).into()),
+        }
+    }
+
+    fn poll_read(
+        &self,
+        input: &mut Input,
+        cx: &mut Context<'_>,
+        buf: &mut [u8],
+    ) -> Poll<io::Result<usize>> {
+        match self {
+            Self::Uring(fd) => input.poll_read(fd, cx, buf),
             Self::Epoll(stream) => {
                 let mut buf = ReadBuf::new(buf);
-                Pin::new(stream).poll_read(cx, &mut buf).map_ok(|()| buf.filled().len())
+                let read = Pin::new(&mut *stream.borrow_mut()).poll_read(cx, &mut buf);
+                read.map_ok(|()| buf.filled().len())
             }
             Self::Lost(kind) => Poll::Ready(Err((*kind).into())),
         }
     }
 
-    fn poll_write(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    async fn write(&self, bytes: &[u8]) -> io::Result<usize> {
         match self {
-            Self::Uring(stream) => Pin::new(stream).poll_write(cx, bytes),
-            Self::Epoll(stream) => Pin::new(stream).poll_write(cx, bytes),
-            Self::Lost(kind) => Poll::Ready(Err((*kind).into())),
-        }
-    }
-
-    fn poll_close(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match self {
-            Self::Uring(stream) => Pin::new(stream).poll_close(cx),
-            Self::Epoll(stream) => Pin::new(stream).poll_shutdown(cx),
-            Self::Lost(kind) => Poll::Ready(Err((*kind).into())),
+            Self::Uring(fd) => uring::write(fd, bytes).await,
+            Self::Epoll(stream) => {
+                poll_fn(|cx| Pin::new(&mut *stream.borrow_mut()).poll_write(cx, bytes)).await
+            }
+            Self::Lost(kind) => Err((*kind).into()),
         }
     }
 }
 
 fn halves(stream: TcpStream) -> (TcpReader, TcpWriter) {
-    let stream = Rc::new(RefCell::new(stream));
-    let reader = TcpReader { stream: Rc::clone(&stream), ready_count: 0 };
+    let reader = TcpReader { stream: stream.clone(), input: Box::default(), ready_count: 0 };
     (reader, TcpWriter { stream })
 }
 
 /// The reading half.
 #[derive(Debug)]
 pub struct TcpReader {
-    stream: Rc<RefCell<TcpStream>>,
+    stream: TcpStream,
+    /// Boxed, because the futures of a connection have room for several readers.
+    input: Box<Input>,
     ready_count: u32,
 }
 
@@ -145,9 +151,9 @@ impl ByteReader for TcpReader {
             self.ready_count = 0;
             breathe().await;
         }
-        let Self { stream, ready_count } = self;
+        let Self { stream, input, ready_count } = self;
         poll_fn(|cx| {
-            let poll = stream.borrow_mut().poll_read(cx, buf);
+            let poll = stream.poll_read(input, cx, buf);
             *ready_count = if poll.is_ready() { *ready_count + 1 } else { 0 };
             if let Poll::Ready(Ok(len)) = poll {
                 RECEIVED.set(RECEIVED.get() + len as u64);
@@ -158,26 +164,20 @@ impl ByteReader for TcpReader {
     }
 
     fn remote_ip(&self) -> Option<IpAddr> {
-        let addr = match &*self.stream.borrow() {
-            TcpStream::Uring(stream) => stream.peer_addr().ok(),
-            TcpStream::Epoll(stream) => stream.peer_addr().ok(),
-            TcpStream::Lost(_) => None,
-        };
-        addr.map(|addr| addr.ip())
+        Some(self.stream.with_socket(|socket| socket.peer_addr()).ok()?.as_socket()?.ip())
     }
 }
 
 /// The writing half.
 #[derive(Debug)]
 pub struct TcpWriter {
-    stream: Rc<RefCell<TcpStream>>,
+    stream: TcpStream,
 }
 
 impl ByteWriter for TcpWriter {
     async fn write_all(&mut self, mut bytes: &[u8]) -> io::Result<()> {
         while !bytes.is_empty() {
-            let written = poll_fn(|cx| self.stream.borrow_mut().poll_write(cx, bytes));
-            match written.await? {
+            match self.stream.write(bytes).await? {
                 0 => return Err(io::ErrorKind::WriteZero.into()),
                 written => {
                     SENT.set(SENT.get() + written as u64);
@@ -193,7 +193,7 @@ impl ByteWriter for TcpWriter {
 /// would reset it, and the peer might never see the error that explains the end. So this closes the
 /// sending side and discards input until the peer closes too or `limit` has passed.
 pub(super) async fn finish(mut reader: TcpReader, writer: TcpWriter, limit: Duration) {
-    if poll_fn(|cx| writer.stream.borrow_mut().poll_close(cx)).await.is_err() {
+    if writer.stream.with_socket(|socket| socket.shutdown(Shutdown::Write)).is_err() {
         return;
     }
     let discard = async {

@@ -144,3 +144,28 @@ fn stopping_ends_an_accept_that_waits() {
     assert_eq!(counters.accepted.load(std::sync::atomic::Ordering::Relaxed), 1);
     OsRt::run(async { assert!(sockets.recv().await.is_none()) });
 }
+
+#[test]
+fn cancelled_reads_of_any_length_lose_nothing() {
+    use futures_util::FutureExt as _;
+    use rand::{RngExt as _, SeedableRng as _};
+
+    let (_acceptor, addr, mut sockets) = listening();
+    let mut rng = rand::rngs::StdRng::seed_from_u64(1);
+    OsRt::run(async {
+        let ((_, mut writer), (mut reader, _)) = joined(&addr, &mut sockets).await;
+        let lengths = [1, 100, 1_023, 1_024, 1_025, 4_096, 4_097, 10_000];
+        for round in 0..300 {
+            let sent: Vec<u8> = (0..lengths[round % 8]).map(|_| rng.random()).collect();
+            assert!(reader.read(&mut [0]).now_or_never().is_none());
+            writer.write_all(&sent).await.expect("open");
+            let mut received = Vec::new();
+            while received.len() < sent.len() {
+                let mut buf = vec![0; lengths[rng.random_range(0..8)]];
+                let len = reader.read(&mut buf).await.expect("open");
+                received.extend_from_slice(&buf[..len]);
+            }
+            assert!(received == sent, "round {round}");
+        }
+    });
+}

@@ -1,0 +1,149 @@
+//! A core on `io_uring`: glommio schedules its tasks, and one of them, the driver, turns its ring.
+//!
+//! The driver always goes to the back of the run queue. If no task was woken since its last turn,
+//! the queue is empty: it then submits and waits in one system call, until the next timer is due.
+//! So glommio's own reactor has nothing to do (decision 016).
+
+use std::cell::RefCell;
+use std::future::poll_fn;
+use std::os::fd::OwnedFd;
+use std::rc::{Rc, Weak};
+use std::task::{Poll, Waker};
+use std::time::Duration;
+use std::{fmt, io};
+
+use futures_util::FutureExt as _;
+use glommio::task::JoinHandle;
+use glommio::{LocalExecutor, LocalExecutorBuilder, Placement, PoolPlacement};
+use rustix::event::{EventfdFlags, eventfd};
+
+use super::clock::OsClock;
+use super::ring::{Kind, Operation, Ring};
+use super::timers;
+use super::wakers::Wakers;
+use crate::env::instant::TimeSource as _;
+
+/// Memory that glommio registers with each of its rings: the minimum that it accepts.
+pub(super) const IO_MEMORY_BYTES: usize = 64 << 10;
+/// Entries of glommio's rings, which carry only its preemption timers.
+const GLOMMIO_ENTRIES: usize = 16;
+/// Entries of the core's ring. Recent kernels count rings as locked memory.
+const RING_ENTRIES: u32 = 128;
+/// With one task queue there is nothing to preempt, and each expiry is a chance for glommio to park
+/// by mistake (decision 005).
+pub(super) const PREEMPT_AFTER: Duration = Duration::from_mins(1);
+/// While tasks keep waking each other, the ring and the timers get a turn after this time.
+const BUSY_TURN_NS: u64 = 400_000;
+
+thread_local! {
+    static CURRENT: RefCell<Weak<Driver>> = const { RefCell::new(Weak::new()) };
+}
+
+struct Driver {
+    ring: Ring,
+    wakers: Rc<Wakers>,
+    eventfd: Rc<OwnedFd>,
+    /// glommio's waker of the driver's task.
+    task: RefCell<Option<Waker>>,
+}
+
+/// See the module documentation.
+pub struct UringCore {
+    driver: Rc<Driver>,
+    executor: LocalExecutor,
+}
+
+impl UringCore {
+    pub(super) fn open(cpu: Option<usize>, preempt_after: Duration) -> io::Result<Self> {
+        // First, because glommio takes what is left of the locked memory, and can do without.
+        let ring = Ring::new(RING_ENTRIES)?;
+        let eventfd = Rc::new(eventfd(0, EventfdFlags::CLOEXEC)?);
+        let wakers = Wakers::new(eventfd.try_clone()?);
+        let executor = LocalExecutorBuilder::new(cpu.map_or(Placement::Unbound, Placement::Fixed))
+            .io_memory(IO_MEMORY_BYTES)
+            .ring_depth(GLOMMIO_ENTRIES)
+            .preempt_timer(preempt_after)
+            // The pool is unused, and must not be bound to the core's CPU.
+            .blocking_thread_pool_placement(PoolPlacement::Unbound(1))
+            .make()?;
+        let driver = Rc::new(Driver { ring, wakers, eventfd, task: RefCell::default() });
+        Ok(Self { driver, executor })
+    }
+
+    /// Runs `main` and the tasks that it spawns, until `main` ends.
+    pub(super) fn run<F: Future>(&self, main: F) -> F::Output {
+        let Self { driver, executor } = self;
+        CURRENT.set(Rc::downgrade(driver));
+        let main = Box::pin(driver.wakers.track(main));
+        let output = driver.wakers.enter(|| {
+            executor.run(async {
+                let _cancelled_on_drop = glommio::spawn_local(Rc::clone(driver).drive());
+                let output = main.await;
+                driver.task.take();
+                output
+            })
+        });
+        CURRENT.take();
+        // Sends the last bytes, and closes the sockets that were dropped.
+        driver.turn(Duration::ZERO, &mut Vec::new());
+        output
+    }
+}
+
+impl fmt::Debug for UringCore {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("UringCore").finish_non_exhaustive()
+    }
+}
+
+impl Driver {
+    async fn drive(self: Rc<Self>) {
+        self.task.replace(Some(poll_fn(|cx| Poll::Ready(cx.waker().clone())).await));
+        let listen = |buffer| self.ring.start(Kind::Read, &self.eventfd, buffer);
+        let mut remote_wake_up = listen(Vec::with_capacity(size_of::<u64>()));
+        let (mut ready, mut turned_ns) = (Vec::new(), OsClock::now_ns());
+        poll_fn(|cx| {
+            let (is_busy, now_ns) = (self.wakers.take_activity(), OsClock::now_ns());
+            if !is_busy || now_ns - turned_ns >= BUSY_TURN_NS {
+                let wait_ns = if is_busy { 0 } else { timers::next_due().saturating_sub(now_ns) };
+                self.turn(Duration::from_nanos(wait_ns).min(PREEMPT_AFTER), &mut ready);
+                if let Some((_, buffer)) = (&mut remote_wake_up).now_or_never() {
+                    remote_wake_up = listen(buffer);
+                }
+                // After the sockets: what arrived during a pause is read before a timeout ends.
+                turned_ns = OsClock::now_ns();
+                timers::wake_due(turned_ns);
+            }
+            cx.waker().wake_by_ref();
+            Poll::<()>::Pending
+        })
+        .await;
+    }
+
+    fn turn(&self, timeout: Duration, ready: &mut Vec<Waker>) {
+        self.ring.turn(timeout, ready);
+        ready.drain(..).for_each(Waker::wake);
+    }
+}
+
+fn current() -> Rc<Driver> {
+    CURRENT.with_borrow(Weak::upgrade).expect("the thread runs a core on io_uring")
+}
+
+/// Starts an operation in the current core's ring.
+pub(super) fn start(kind: Kind, fd: &Rc<OwnedFd>, buffer: Vec<u8>) -> Operation {
+    current().ring.start(kind, fd, buffer)
+}
+
+/// Schedules a task on the current core.
+pub(super) fn spawn<F: Future + 'static>(future: F) -> JoinHandle<F::Output> {
+    let queue = glommio::executor().current_task_queue();
+    let task = glommio::spawn_local_into(current().wakers.track(future), queue);
+    task.expect("the current queue exists").detach()
+}
+
+/// Returns a waker with which another thread can end a wrong park of the current core; `None` on
+/// epoll.
+pub(super) fn unparker() -> Option<Waker> {
+    CURRENT.with_borrow(Weak::upgrade)?.task.borrow().clone()
+}

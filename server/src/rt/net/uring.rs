@@ -1,0 +1,112 @@
+//! A TCP socket whose reads and writes wait in the core's ring.
+//!
+//! Short messages pass through small buffers that the ring can own, and share its system call. The
+//! bulk of a long message moves directly between the socket and the caller's buffer, without waiting.
+//! Nothing is received unless the caller reads, and a write ends only when the kernel has the bytes,
+//! so TCP's back-pressure works in both directions.
+
+use std::io::{self, ErrorKind};
+use std::net::SocketAddr;
+use std::os::fd::OwnedFd;
+use std::rc::Rc;
+use std::task::{Context, Poll, ready};
+
+use futures_util::FutureExt as _;
+use rustix::net::{RecvFlags, SendFlags, recv, send};
+use socket2::{Domain, SockRef, Socket, Type};
+
+use super::super::driver;
+use super::super::ring::{Kind, Operation};
+
+/// Size of the buffer that each connection has for receiving.
+const RECEIVE_LEN: usize = 1024;
+/// Maximum number of bytes that are copied for one send.
+const SEND_LEN: usize = 4096;
+
+pub(super) async fn connect(addr: SocketAddr) -> io::Result<Rc<OwnedFd>> {
+    let socket = Socket::new(Domain::for_address(addr), Type::STREAM.nonblocking(), None)?;
+    if let Err(error) = socket.connect(&addr.into())
+        && error.raw_os_error() != Some(libc::EINPROGRESS)
+    {
+        return Err(error);
+    }
+    // Some kernels fail the ring's operations on a non-blocking descriptor instead of waiting.
+    socket.set_nonblocking(false)?;
+    let fd = Rc::new(OwnedFd::from(socket));
+    driver::start(Kind::AwaitConnection, &fd, Vec::new()).await.0?;
+    SockRef::from(&fd).take_error()?.map_or(Ok(fd), Err)
+}
+
+fn is_transient(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted)
+}
+
+/// Writes the beginning of `bytes`, and returns its length.
+pub(super) async fn write(fd: &Rc<OwnedFd>, bytes: &[u8]) -> io::Result<usize> {
+    let mut sent = Err(ErrorKind::WouldBlock.into());
+    if bytes.len() > SEND_LEN {
+        sent = send(fd, bytes, SendFlags::DONTWAIT | SendFlags::NOSIGNAL).map_err(io::Error::from);
+    }
+    while sent.as_ref().is_err_and(is_transient) {
+        sent = driver::start(Kind::Send, fd, bytes[..bytes.len().min(SEND_LEN)].to_vec()).await.0;
+    }
+    sent
+}
+
+/// The state of a socket's reading half. It outlasts a read, so a cancelled read loses nothing.
+#[derive(Debug, Default)]
+pub(super) struct Input {
+    receiving: Option<Operation>,
+    buffer: Vec<u8>,
+    /// Number of the buffer's bytes that the caller has got.
+    consumed: usize,
+    /// The last receive filled its buffer, so the socket probably has more.
+    has_more: bool,
+    /// Reported after the bytes that preceded it.
+    error: Option<io::Error>,
+}
+
+impl Input {
+    pub(super) fn poll_read(
+        &mut self,
+        fd: &Rc<OwnedFd>,
+        cx: &mut Context<'_>,
+        into: &mut [u8],
+    ) -> Poll<io::Result<usize>> {
+        loop {
+            if let Some(receiving) = &mut self.receiving {
+                let (received, buffer) = ready!(receiving.poll_unpin(cx));
+                *self = Self { has_more: buffer.len() >= RECEIVE_LEN, buffer, ..Self::default() };
+                if let Ok(0) = received {
+                    return Poll::Ready(Ok(0));
+                }
+                self.error = received.err();
+            }
+            if let len @ 1.. = self.read_available(fd, into) {
+                return Poll::Ready(Ok(len));
+            }
+            if let Some(error) = self.error.take().filter(|error| !is_transient(error)) {
+                return Poll::Ready(Err(error));
+            }
+            let mut buffer = std::mem::take(&mut self.buffer);
+            buffer.clear();
+            buffer.reserve_exact(RECEIVE_LEN);
+            self.receiving = Some(driver::start(Kind::Receive, fd, buffer));
+        }
+    }
+
+    fn read_available(&mut self, fd: &OwnedFd, into: &mut [u8]) -> usize {
+        let unread = &self.buffer[self.consumed..];
+        let (head, rest) = into.split_at_mut(unread.len().min(into.len()));
+        head.copy_from_slice(&unread[..head.len()]);
+        self.consumed += head.len();
+        if rest.is_empty() || !self.has_more {
+            return head.len();
+        }
+        let received = recv(fd, &mut *rest, RecvFlags::DONTWAIT);
+        let len = received.map_or(0, |(len, _)| len);
+        self.error = received.err().map(io::Error::from);
+        self.has_more = len == rest.len();
+        head.len() + len
+    }
+}
