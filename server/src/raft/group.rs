@@ -407,6 +407,11 @@ impl<E: Env> Group<E> {
         self.shutdown().await;
     }
 
+    /// Waits for the end of the log's running sync, unless the disk is slow.
+    pub(crate) async fn await_quick_sync(&self) {
+        self.log.wal().await_quick_sync().await;
+    }
+
     /// Stops the group. Its open proposals end with `Unknown`.
     pub async fn shutdown(&self) {
         self.peers.unregister(self.spec.shard);

@@ -1,5 +1,5 @@
 //! Batches commands for the log: one Raft entry carries all commands that arrived while earlier
-//! proposals were in flight, up to a limit in number and bytes. There is no timer: a lone command
+//! proposals were in flight, up to a limit in number and bytes. A lone command
 //! is proposed at once.
 //!
 //! Invariant: each accepted command gets exactly one answer: its outcome, the error of a failed
@@ -24,6 +24,8 @@ use crate::shard::waits::Wait;
 
 /// Maximum number of commands in one entry.
 const BATCH_COMMANDS_MAX: usize = 1024;
+/// A batch of this many commands does not wait for more.
+const SMALL_BATCH_COMMANDS: usize = 64;
 /// Maximum number of proposals in flight.
 pub(super) const PROPOSALS_MAX: usize = 4;
 /// Maximum number of commands that wait for a proposal, and of their approximate bytes; beyond that
@@ -103,6 +105,11 @@ impl Pending {
     /// Returns whether no command is waiting.
     pub(super) fn is_empty(&self) -> bool {
         self.queue.is_empty()
+    }
+
+    /// Returns whether commands wait, but so few that their entry would cost more than they do.
+    pub(super) fn is_small(&self) -> bool {
+        (1..SMALL_BATCH_COMMANDS).contains(&self.queue.len())
     }
 
     /// Returns the next entry under `leadership`, of the commands that `has_room` admits; empty if

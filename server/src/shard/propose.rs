@@ -193,7 +193,18 @@ impl<E: Env> Shard<E> {
     pub async fn run_proposals(self: Rc<Self>) {
         loop {
             self.work.notified().await;
+            self.gather().await;
             self.propose_pending();
+        }
+    }
+
+    /// Lets a small batch grow until the running sync ends. Its entry could not be synced before
+    /// then, and each entry costs every node a message and a wake-up. Followers that have committed
+    /// everything are not kept waiting.
+    async fn gather(&self) {
+        let is_due = || self.proposed.borrow().is_empty() || !self.pending.borrow().is_small();
+        if !is_due() {
+            E::Rt::select2(self.group.await_quick_sync(), self.work.until(is_due)).await;
         }
     }
 

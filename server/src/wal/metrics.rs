@@ -41,6 +41,7 @@ pub struct WalMetrics {
 pub(crate) struct Counters {
     pub(crate) syncs: u64,
     pub(crate) sync_micros: Histogram<u64>,
+    pub(crate) last_sync: Duration,
     pub(crate) records: u64,
     pub(crate) stored_bytes: u64,
     pub(crate) seals: u64,
@@ -55,6 +56,7 @@ impl Counters {
         Self {
             syncs: 0,
             sync_micros: Histogram::new_with_max(SYNC_MICROS_MAX, 2).expect("constant bounds"),
+            last_sync: Duration::ZERO,
             records: 0,
             stored_bytes: 0,
             seals: 0,
@@ -67,6 +69,7 @@ impl Counters {
     /// Counts a completed sync of the bytes `from..to` of a segment.
     pub(crate) fn synced(&mut self, from: u64, to: u64, took: Duration) {
         self.syncs += 1;
+        self.last_sync = took;
         self.stored_bytes += to - from;
         let pages = to.div_ceil(HEADER_LEN) - from / HEADER_LEN;
         self.due_bytes += pages * HEADER_LEN;

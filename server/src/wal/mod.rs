@@ -42,6 +42,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use leasehold_protocol::ids::ShardId;
 use openraft::AsyncRuntime;
@@ -56,7 +57,7 @@ use self::record::Op;
 use self::recover::Opened;
 use self::replay::Replay;
 use self::survey::Survey;
-use crate::env::Env;
+use crate::env::{Env, within};
 
 /// The contents of the log for one shard, when it is opened.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -288,6 +289,16 @@ impl<E: Env> WalShard<E> {
     /// Returns whether everything of all shards is durable, apart from commit positions.
     pub fn is_idle(&self) -> bool {
         self.inner.staging.borrow().is_empty()
+    }
+
+    /// Waits for the end of the running sync, for at most 2 ms. Returns at once if there is none, or if
+    /// the previous sync took longer than that.
+    pub(crate) async fn await_quick_sync(&self) {
+        const QUICK: Duration = Duration::from_millis(2);
+        if !self.is_idle() && self.inner.counters.borrow().last_sync < QUICK {
+            let progress = &self.inner.progress;
+            within::<E, _>(QUICK, progress.since(progress.version())).await;
+        }
     }
 
     /// Returns whether the disk had no room when the next segment was created in advance.

@@ -12,6 +12,7 @@ mod delays;
 mod far;
 mod following;
 mod full;
+mod gathering;
 mod notices;
 mod remaining;
 
