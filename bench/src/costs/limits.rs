@@ -37,13 +37,13 @@ pub const LIMITS: [Limit; 13] = [
     limit(Cost::OneThreadSwitches, 1.5, 0.05),
     // Seen in one run: 8.1, and 5.4.
     limit(Cost::OneThreadAllocations, 16.0, 7.0),
-    // Seen: 76 to 92, and 0.7 to 1.1; the second varies with the length of batches: twice the figure.
+    // Seen on io_uring: 12, and 0.37; the second varies with the length of batches: twice the figure.
     // On a slow machine no commit notice is held back, so the limits of a lone request allow them.
-    limit(Cost::NodeSystemCalls, 115.0, 2.2),
+    limit(Cost::NodeSystemCalls, 22.0, 0.8),
     // Seen: 15 to 18, and 0.10 to 0.20; the second as above.
     limit(Cost::NodeSwitches, 22.0, 0.4),
-    // Seen in one run each: 256, or 288 with most notices; and 8.3, of which 3 depend on the batches.
-    limit(Cost::NodeAllocations, 360.0, 12.0),
+    // Seen in one run: 169, without notices; and 7.3, of which 3 depend on the batches.
+    limit(Cost::NodeAllocations, 260.0, 11.0),
     // Seen: 861 to 871, and 362. It hardly varies: a tenth above, and a fifth.
     limit(Cost::LogBytes, 960.0, 435.0),
     // Seen: 786, or up to 1,086 with all notices; and 389. A seventh above, and a fifth.
@@ -55,8 +55,8 @@ pub const LIMITS: [Limit; 13] = [
     limit(Cost::ProbeRatio, 18.0, 32.0),
 ];
 
-/// The highest allowed figures of an idle node. Seen: 1.1 percent, and 58 context switches.
-pub const IDLE: Idle = Idle { core_percent: 2.6, switches: 85.0 };
+/// The highest allowed figures of an idle node. Seen: 0.6 percent, and 59 context switches.
+pub const IDLE: Idle = Idle { core_percent: 1.6, switches: 85.0 };
 
 /// Returns a line about idle nodes, and what is above its limit.
 pub fn check_idle(idle: &Idle) -> (String, Vec<String>) {
