@@ -12,6 +12,7 @@ use super::host::{Accepted, Host};
 use super::open_files::Place;
 use super::setup::Setup;
 use crate::access::Access;
+use crate::env::give_way;
 use crate::net::{ClosedFront, Connections, Front, Guest};
 
 pub(super) struct Clients<H> {
@@ -33,6 +34,8 @@ impl<H: Host> Clients<H> {
         let (clients, guest) = (Rc::clone(self), self.connections.arrive::<H::Env>());
         drop(Rt::<H>::spawn(async move {
             clients.serve_one(guest, front, socket).await;
+            // The ring closes the descriptor in its next turn.
+            give_way::<H::Env>().await;
             drop(place);
         }));
     }

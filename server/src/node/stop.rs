@@ -20,7 +20,7 @@ use super::Rt;
 use super::core::Running;
 use super::host::Host;
 use super::wiring::ToCore;
-use crate::env::Env;
+use crate::env::{Env, give_way, within};
 use crate::error::NodeError;
 use crate::raft::TransferError;
 use crate::rt::inbox::Inbox;
@@ -32,6 +32,8 @@ use crate::trace;
 const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time limit for stopping openraft and sealing the log. A restart needs neither.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time limit for sending the last replies. A client that does not read must not delay the exit.
+const LAST_REPLIES_TIMEOUT: Duration = Duration::from_millis(20);
 
 impl<H: Host> Running<H> {
     /// Stops in order. Connections are still accepted meanwhile.
@@ -66,6 +68,12 @@ impl<H: Host> Running<H> {
             tracing::warn!("the disk is slow: the log is closed without a seal, which is safe");
             return Ok(());
         };
+        let last_replies = async {
+            while !self.connections().is_empty() {
+                give_way::<H::Env>().await;
+            }
+        };
+        within::<H::Env, _>(LAST_REPLIES_TIMEOUT, last_replies).await;
         closed.map_err(|error| NodeError::Storage(error.to_string()))
     }
 }
