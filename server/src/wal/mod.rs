@@ -291,13 +291,14 @@ impl<E: Env> WalShard<E> {
         self.inner.staging.borrow().is_empty()
     }
 
-    /// Waits for the end of the running sync, for at most 2 ms. Returns at once if there is none, or if
-    /// the previous sync took longer than that.
+    /// Waits for the end of the running sync, for at most 2 ms, unless the previous sync took longer.
+    /// Returns as soon as other records are staged, because their sync will follow without a pause.
     pub(crate) async fn await_quick_sync(&self) {
         const QUICK: Duration = Duration::from_millis(2);
-        if !self.is_idle() && self.inner.counters.borrow().last_sync < QUICK {
-            let progress = &self.inner.progress;
-            within::<E, _>(QUICK, progress.since(progress.version())).await;
+        let Inner { staging, counters, progress, work, .. } = &*self.inner;
+        if !self.is_idle() && counters.borrow().last_sync < QUICK {
+            let staged = work.until(|| staging.borrow().has_next_batch());
+            within::<E, _>(QUICK, E::Rt::select2(staged, progress.since(progress.version()))).await;
         }
     }
 

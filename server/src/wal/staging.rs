@@ -130,6 +130,11 @@ impl Staging {
         !self.committed.is_empty()
     }
 
+    /// Whether records wait behind the batch that is being flushed.
+    pub(crate) fn has_next_batch(&self) -> bool {
+        (1..self.queue.len()).contains(&self.in_flight)
+    }
+
     /// Queues the waiting commit positions.
     pub(crate) fn promote_committed(&mut self) {
         while let Some((shard, blob)) = self.committed.pop_first() {
