@@ -39,6 +39,8 @@ pub(crate) struct Session {
     pub(crate) number: Cell<u64>,
     /// The present holds, as far as the client knows.
     holds: RefCell<Vec<Rc<Held>>>,
+    /// Tokens that a reading has shown as forced. A hold is not in `holds` during its downgrade.
+    forced: RefCell<Vec<Token>>,
     /// Time at which the last acknowledged renewal (or open) was sent.
     renewed_ns: Cell<u64>,
     sure_until_ns: Cell<u64>,
@@ -69,6 +71,7 @@ impl Session {
             client: client.clone(),
             number: Cell::new(1),
             holds: RefCell::default(),
+            forced: RefCell::default(),
             renewed_ns: Cell::new(0),
             sure_until_ns: Cell::new(0),
             version: Cell::new(HoldSetVersion(0)),
@@ -168,6 +171,9 @@ impl Session {
     ) -> Rc<Held> {
         let sure_until_ns = if current { self.sure_until_ns.get() } else { 0 };
         let held = Held::new(self.client.id as u32, (key, token, mode), sure_until_ns);
+        if self.forced.borrow().contains(&token) {
+            held.end();
+        }
         self.holds.borrow_mut().push(held.clone());
         self.client.history.holds(&held);
         held
@@ -274,6 +280,7 @@ impl Session {
     /// Stops extending the holds that the lease no longer has or that are forced. The reply does
     /// not cover holds that were granted after the request; returns false if there are any.
     fn compare(&self, present: &[HeldKey], asked_ns: u64) -> bool {
+        self.forced.borrow_mut().extend(present.iter().filter(|it| it.forced).map(|it| it.token));
         let mut all = true;
         self.holds.borrow_mut().retain(|held| {
             let kept = present.iter().find(|other| other.token == held.token);
