@@ -22,7 +22,7 @@ TEST = RUST_TEST_THREADS=$${RUST_TEST_THREADS:-4} $(CARGO) test $(WORKSPACE) --n
 # `make test` leaves out the tests whose names contain one of these. They compute for long,
 SLOW := simulator core::tests::sim:: search:: wal::hostile:: images:: damage::every_class_of_byte \
 	raft::recipes:: raft::slow:: raft::pins:: shard::full:: acknowledged_writes_survive \
-	no_confirmation_outlives
+	no_confirmation_outlives model::the_state_machine shard::given_up:: shard::restored::
 # or they keep a gateway and its cluster busy,
 GATEWAY := native_and_grpc a_watcher_that_does_not_read
 # or their function's or module's name begins with `slow_` (a filter cannot match only the start of a
