@@ -5,9 +5,8 @@ CREATE TABLE IF NOT EXISTS fences (
     lowest   bigint NOT NULL    -- the lowest token that is still accepted
 );
 
--- Call this first in each transaction that a lock protects. For a client that comes too late it
--- fails, and the transaction with it. Later holders wait until the transaction ends, so none can
--- come between this check and the writes. For shared locks, also give the lock's floor.
+-- Aborts the transaction if the fencing token is stale. Later holders wait until the transaction
+-- ends, so none can come between this check and the writes. For shared locks, pass the token floor.
 CREATE OR REPLACE FUNCTION fence(name text, token bigint, floor bigint DEFAULT NULL) RETURNS void AS $$
 BEGIN
     floor := coalesce(floor, token);

@@ -1,9 +1,9 @@
 #!/bin/sh
-# Deploys a version of a service when all earlier deployments of it are over:
+# Deploys a version of a service once its earlier deployments have finished:
 #
 #     deploy.sh shop 1.4.2 ansible-playbook shop.yml
 #
-# Ends with the command's own exit code, or with 120 if it was not its turn within an hour.
+# Exits with the command's exit code, or with 120 after waiting for an hour.
 set -eu
 service=$1 version=$2
 shift 2

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Runs a command as soon as fewer than three of its kind run, on all machines together:
+# Runs a command as soon as a permit is free:
 #
 #     ls *.png | xargs -n 1 -P 8 worker.sh convert-image
 set -eu

@@ -9,7 +9,22 @@ use std::path::{Path, PathBuf};
 const NOT_RUN: (&str, &str) = ("<!-- not run: ", " -->");
 
 /// Pages whose examples are files of their own, with tests of their own.
-pub const TESTED_ELSEWHERE: [&str; 3] = ["docs/FENCING.md", "docs/COMING_FROM.md", "docs/GRPC.md"];
+pub const TESTED_ELSEWHERE: &[&str] = &[
+    "docs/start/migrating.md",
+    "docs/start/tutorial.md",
+    "docs/fencing/file.md",
+    "docs/fencing/postgresql.md",
+    "docs/fencing/redis.md",
+    "docs/fencing/s3.md",
+    "docs/fencing/your-service.md",
+    "docs/recipes/cron-job.md",
+    "docs/recipes/deployments.md",
+    "docs/recipes/hot-standby.md",
+    "docs/recipes/kept-locks.md",
+    "docs/recipes/limited-workers.md",
+    "docs/recipes/stream-consumer.md",
+    "docs/use/grpc.md",
+];
 
 /// A document.
 #[derive(Clone, Debug)]

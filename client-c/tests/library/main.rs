@@ -9,6 +9,7 @@ mod gateway;
 mod groups;
 mod programs;
 mod python;
+mod recipes;
 mod strangers;
 mod support;
 mod waiting;

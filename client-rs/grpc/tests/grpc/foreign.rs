@@ -1,4 +1,4 @@
-//! Clients that others wrote: grpc-go with the example of `docs/GRPC.md`, grpcio and `grpcurl`.
+//! Clients that others wrote: grpc-go with the example of `docs/use/grpc.md`, grpcio and `grpcurl`.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader};
@@ -21,7 +21,7 @@ const ADDRESS: &str = "127.0.0.1:7450";
 
 /// Returns the block of the page that begins like this.
 fn block(start: &str) -> String {
-    let path = "docs/GRPC.md".to_owned();
+    let path = "docs/use/grpc.md".to_owned();
     let text = fs::read_to_string(documents::root().join(&path)).expect("it is there");
     let mut blocks = Document { path, text }.blocks().into_iter();
     blocks.find(|block| block.text.starts_with(start)).expect("it is on the page").text

@@ -67,7 +67,7 @@ async fn lock(store: Store) -> Done {
 async fn election(client: &Client, session: Session) -> Done {
     let election = client.election("elections/eu");
     let leadership = election.campaign(&session, "10.0.0.7:8080").patient().await?;
-    leadership.proclaim("10.0.0.7:8081").await?;              // the new address, for all who observe
+    leadership.proclaim("10.0.0.7:8081").await?;              // publishes a new address
     let token = leadership.token();
     leadership.run(lead(token)).await?;                       // resigns at the end
     Ok(())
@@ -113,7 +113,7 @@ async fn group(client: &Client, shutdown: impl Future<Output = ()>) -> Result<()
         while !partition.is_stopping() {
             process_batch(partition.number(), partition.token()).await?;
         }
-        Ok(())                                                // after the last checkpoint: it moves now
+        Ok(())                                                // the partition can move now
     }, |number, error| {
         eprintln!("partition {number}: {error}");
         Ok(())                                                // the work starts again after a pause

@@ -7,15 +7,9 @@ use std::path::PathBuf;
 
 use leasehold_harness::documents::{self, Block, Document};
 
-/// The sections of `FENCING.md` that have a command.
-const WITH_COMMAND: [&str; 6] = [
-    "PostgreSQL",
-    "Redis",
-    "S3 and compatible stores",
-    "A file on a shared disk",
-    "Your own service",
-    "Mail, payments, and whatever else cannot check tokens",
-];
+/// The pages in `docs/fencing`, and how many commands of each the tests run.
+const PAGES: [(&str, usize); 5] =
+    [("postgresql", 1), ("redis", 1), ("s3", 1), ("file", 1), ("your-service", 2)];
 
 /// Returns the directory of the recipes.
 pub(crate) fn recipes() -> PathBuf {
@@ -44,6 +38,12 @@ pub(crate) fn command(name: &str, heading: &str) -> String {
     commands[0].text.clone()
 }
 
+/// Returns the commands of a page in `docs/fencing`.
+pub(crate) fn commands(page: &str) -> Vec<String> {
+    let blocks = document(&format!("fencing/{page}.md")).blocks().into_iter();
+    blocks.filter(|block| block.language == "sh").map(|block| block.text).collect()
+}
+
 /// The text without indentation and the marks of comments.
 fn plain(text: &str) -> String {
     let plain = |line: &str| {
@@ -58,15 +58,15 @@ fn plain(text: &str) -> String {
 fn the_code_in_the_page_is_what_is_tested() {
     let files = fs::read_dir(recipes()).expect("it is there");
     let files = files.map(|entry| entry.expect("readable").path());
+    let files = files.filter(|file| file.extension().is_some_and(|extension| extension != "md"));
     let clients = ["client-rs/src/fence.rs", "client-c/include/leasehold.h"];
     let files = files.chain(clients.map(|file| documents::root().join(file)));
     let tested: Vec<String> =
         files.map(|file| plain(&fs::read_to_string(file).expect("UTF-8"))).collect();
-    let blocks = document("FENCING.md").blocks();
-    let is_command = |block: &&Block| block.language == "sh";
-    assert_eq!(blocks.iter().filter(is_command).count(), WITH_COMMAND.len());
-    for heading in WITH_COMMAND {
-        command("FENCING.md", heading);
+    let mut blocks = Vec::new();
+    for (page, count) in PAGES {
+        assert_eq!(commands(page).len(), count, "{page}");
+        blocks.extend(document(&format!("fencing/{page}.md")).blocks());
     }
     let programs = blocks.iter().filter(|block| !["sh", "text"].contains(&&*block.language));
     let mut languages = BTreeSet::new();
