@@ -1,4 +1,4 @@
-//! `docs/COMING_FROM.md`: the commands for other lock services, on real servers of theirs, and those for
+//! `docs/start/migrating.md`: the commands for other lock services, on real servers of theirs, and those for
 //! Leasehold beside them. Leasehold's tokens must be the higher ones.
 
 use std::fs;
@@ -17,7 +17,7 @@ use leasehold_harness::skip;
 use crate::fencing::page;
 use crate::fencing::support::{Recipe, addresses, are_installed, cluster, redis, serve};
 
-const PAGE: &str = "COMING_FROM.md";
+const PAGE: &str = "start/migrating.md";
 const PYTHON: &str = "/usr/bin/python3";
 const ZOOKEEPER: &str = "/usr/share/zookeeper/bin/zkServer.sh";
 
@@ -71,7 +71,7 @@ fn from_etcd() {
     let cluster = cluster();
     compare(&cluster, &theirs, &ours);
     // Both locks at once, for the time of the move.
-    let both = Recipe::new(page::command(PAGE, "# Coming from etcd, ZooKeeper, Consul or Redis"));
+    let both = Recipe::new(page::command(PAGE, "# Migrating to Leasehold"));
     token(&cluster, &both.setting("ETCDCTL_ENDPOINTS", &endpoint));
 }
 
