@@ -1,4 +1,4 @@
-"""The packages on fresh systems. Three containers with systemd are the hosts of docs/INSTALL.md."""
+"""The packages on fresh systems. Three containers with systemd are the hosts of docs/operate/secure.md."""
 
 import json
 

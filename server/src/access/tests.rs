@@ -566,7 +566,7 @@ fn everything_wrong_in_a_file_is_named_with_its_line() {
 
 #[test]
 fn the_example_in_the_documents_is_right() {
-    let page = include_str!("../../../docs/SECURITY.md");
+    let page = include_str!("../../../docs/operate/access.md");
     let (_, example) = page.split_once("```toml\n").expect("it begins");
     let (example, _) = example.split_once("```").expect("it ends");
     assert!(may(&principal("ci", &file(example)), &of(acquire("deploy"))));

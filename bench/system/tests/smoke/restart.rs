@@ -50,7 +50,7 @@ impl Bench {
     }
 }
 
-/// As docs/OPERATING.md describes it.
+/// As docs/operate/rotate.md describes it.
 #[test]
 fn the_cluster_secret_is_replaced_and_no_lock_is_lost() {
     let _slot = process::beside_others();

@@ -1,5 +1,5 @@
 //! In each state of a cluster, the command line, `/readyz`, the metrics, clients and the log report
-//! what the table in `docs/OPERATING.md` says. Its last row, a full disk, is tested in
+//! what the table in `docs/operate/states.md` says. Its last row, a full disk, is tested in
 //! `recipes_machine`.
 
 use std::process::Command;
@@ -77,7 +77,7 @@ fn a_restored_cluster_says_for_how_long_it_waits() {
     restore.args(["restore", "--from"]).arg(&backup).args(start.get_args().skip(1));
     restore.succeeds();
 
-    let state = State::begin(&new, "was restored, and [waits](BACKUP.md#restoring)");
+    let state = State::begin(&new, "was just restored");
     for id in new.ids() {
         new.spawn(id).expect("started");
     }

@@ -19,7 +19,7 @@ use leasehold_harness::network::{self, Host};
 use leasehold_harness::process::{self, binary};
 use tempfile::TempDir;
 
-/// The name of the cluster in docs/OPERATING.md.
+/// The name of the cluster in docs/operate/secure.md.
 const CLUSTER: &str = "prod";
 const TTL: Duration = Duration::from_secs(10);
 
@@ -52,7 +52,7 @@ impl Tenant {
     }
 }
 
-/// The cluster of docs/OPERATING.md, each node on its own host, and the files of its directory
+/// The cluster of docs/operate/secure.md, each node on its own host, and the files of its directory
 /// /etc/leasehold.
 struct Site {
     cluster: Cluster,
@@ -87,11 +87,12 @@ impl Site {
         self.keys.path(&format!("node{id}.toml"))
     }
 
-    /// The configuration in docs/OPERATING.md for this node, with its directories and addresses in the
+    /// The configuration in docs/operate/secure.md for this node, with its directories and addresses in the
     /// test, and with the times of a busy machine.
     fn configuration(&self, id: u64) -> String {
         let pages = documents::all().expect("readable");
-        let page = pages.iter().find(|page| page.path == "docs/OPERATING.md").expect("it exists");
+        let page =
+            pages.iter().find(|page| page.path == "docs/operate/secure.md").expect("it exists");
         let mut blocks = page.blocks().into_iter();
         let example = blocks.find(|block| block.text.starts_with("node-id = 1\n"));
         let example = example.expect("the page shows the configuration of node 1").text;
