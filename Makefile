@@ -35,7 +35,7 @@ EXTERNAL := network::tests:: syscalls::tests:: disk::a_full_ install:: python cp
 
 .PHONY: help build install install-programs demo dev test test-all test-epoll test-slow test-system \
 	test-external upgrade previous-release lint verify fix bench release peers compare costs takeover torture sim mutants \
-	hostile s3 docs clean dist test-dist shipped bench-programs
+	hostile s3 docs api-docs clean dist test-dist shipped bench-programs
 
 help: ## Lists the targets.
 	@grep -E '^[a-z0-9-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 13
@@ -62,6 +62,7 @@ install-programs:
 	$(BUILT)/leasehold completions fish > $(ROOT)/share/fish/vendor_completions.d/leasehold.fish
 	install -m 644 docs/monitoring/* client-rs/grpc/leasehold.proto server/deploy/needrestart.conf \
 		$(ROOT)/share/leasehold
+	find docs -type f ! -path 'docs/book/*' ! -name '*.pyc' -exec install -D -m 644 {} $(ROOT)/share/doc/leasehold/{} ';'
 	for unit in leaseholdd.service leasehold-grpc.service; do \
 		sed 's|/usr/local|$(PREFIX)|' server/deploy/$$unit > $(ROOT)/lib/systemd/system/$$unit || exit; done
 
@@ -157,10 +158,10 @@ bench-programs:
 	$(CC) -O2 -Wall -Wextra -Iclient-c/include -o target/release/bench-c bench/src/load/cycles.c \
 		target/capi/libleasehold_c.a -lpthread -ldl -lm
 
-compare: release ## Runs Leasehold beside them, and updates docs/BENCHMARKS.md unless ARGS selects a part; needs protoc.
+compare: release ## Runs Leasehold beside them, and updates docs/reference/benchmarks.md unless ARGS selects a part; needs protoc.
 	$(MAKE) bench-programs
 	PATH="$(abspath $(PEERS))/bin:$$PATH" target/release/bench compare --json target/compare.json \
-		$(or $(ARGS),--page docs/BENCHMARKS.md)
+		$(or $(ARGS),--page docs/reference/benchmarks.md)
 
 costs: release ## Counts system calls, allocations and bytes per operation, and checks their limits.
 	target/release/bench costs
@@ -189,7 +190,13 @@ hostile: ## Mutates frames, logs and snapshots TIMES=10 times as often as the te
 s3: build ## Tests backups in an object store that runs here.
 	$(CARGO) test --workspace --features leasehold-system/s3 --test system -- s3::
 
-docs: ## Builds the API documentation.
+docs: export PATH := $(PATH):$(CURDIR)/target/tools/book/bin
+docs: ## Builds the manual as a book with search into target/book; needs mdBook and Python.
+	@command -v mdbook >/dev/null || { echo 'mdbook is missing. Install version 0.5, for example with' \
+		'`cargo install mdbook` or `micromamba create -p ./target/tools/book -c conda-forge mdbook`.' >&2; exit 1; }
+	mdbook build docs/book && echo 'Open target/book/index.html'
+
+api-docs: ## Builds the Rust API documentation into target/doc.
 	$(CARGO) doc --workspace --no-deps
 
 clean: ## Removes what was built.

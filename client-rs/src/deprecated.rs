@@ -1,7 +1,7 @@
 //! The API of release f5a26d6, on top of the current one.
 //!
-//! Everything here is exported from the crate's root. `docs/UPGRADING.md` lists the names that are
-//! missing because they have another meaning now.
+//! Everything here is exported from the crate's root. `docs/operate/upgrade.md` lists the names
+//! that are missing because they have another meaning now.
 #![allow(deprecated)]
 
 use std::fmt;

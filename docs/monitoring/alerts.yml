@@ -1,5 +1,5 @@
 # Alerts for Prometheus. The job of each cluster must have a name that begins with "leasehold".
-# The thresholds fit the default settings; docs/OPERATING.md says what to do about each alert.
+# The thresholds fit the default settings; docs/operate/monitor.md says what to do about each alert.
 groups:
   - name: leasehold
     rules:

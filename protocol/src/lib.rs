@@ -6,7 +6,7 @@
 //!
 //! Every body is an rkyv archive of flat types: explicit little-endian, 32-bit relative pointers,
 //! no alignment, no recursion. A body is validated (`bytecheck`) only after its length and its
-//! checksum were accepted. `docs/PROTOCOL.md` describes it byte by byte.
+//! checksum were accepted. `docs/reference/protocol.md` describes it byte by byte.
 #![no_std]
 #![forbid(unsafe_code)]
 

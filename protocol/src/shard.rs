@@ -2,7 +2,7 @@
 //! machine share these functions, so that they cannot disagree.
 //!
 //! The key hash is published and never changes within a cluster: its number travels in the
-//! server's hello, and `docs/PROTOCOL.md` lists test vectors.
+//! server's hello, and `docs/reference/protocol.md` lists test vectors.
 
 use alloc::vec::Vec;
 

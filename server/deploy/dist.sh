@@ -86,7 +86,7 @@ packages() {
         usr/share/leasehold/{alerts.yml,dashboard.json}
     package "$format" grpc leasehold-grpc usr/bin/leasehold-grpc usr/lib/systemd/system/leasehold-grpc.service \
         usr/share/leasehold/leasehold.proto
-    package "$format" cli leasehold usr/bin/leasehold usr/share/{man,bash-completion,zsh,fish}
+    package "$format" cli leasehold usr/bin/leasehold usr/share/{doc/leasehold,man,bash-completion,zsh,fish}
     package "$format" library "$3" "$lib/libleasehold.so.*"
     package "$format" headers "$4" usr/include "$lib"/{libleasehold.so,libleasehold.a,pkgconfig,cmake}
 }

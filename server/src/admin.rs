@@ -15,4 +15,4 @@ pub use self::health::{BEHIND_MAX, Health, Phase, ShardReport};
 pub use self::http::start;
 pub use self::metrics::{CoreHandle, CoreMetrics, Counter, Distribution, Gauge, Metrics, Spec};
 pub use self::peer_links::PeerLinks;
-pub(crate) use self::render::catalogue;
+pub use self::render::catalogue;

@@ -17,7 +17,8 @@ use crate::config::{Config, ConfigError, Fallback, KEYS, Key, Kind, Problem, Set
 use crate::exit::Exit;
 use crate::restore;
 
-const AFTER_HELP: &str = "Keys, ranges and exit codes: docs/CONFIG.md.";
+const AFTER_HELP: &str =
+    "For configuration keys and exit codes, see docs/reference/configuration.md.";
 /// What `doctor` reads if it is given no configuration.
 const SERVICE_CONFIG: &str = "/etc/leasehold/config.toml";
 
@@ -140,15 +141,15 @@ fn command() -> clap::Command {
             .help("End when this process ends; used by `dev`"),
     );
     let check = clap::Command::new("check-config")
-        .about("Check the arguments of `start`: exit 0, or 2 with everything that is wrong")
+        .about("Check a configuration, and exit with 2 if it has problems")
         .args(config_args());
     let doctor = clap::Command::new("doctor")
-        .about("Check this machine and the peers for a node: exit 0, or 16 if a check fails")
-        .before_help(format!("Without --config or --data-dir, it reads {SERVICE_CONFIG}."))
+        .about("Check this machine and its peers, and exit with 16 if a check fails")
+        .before_help(format!("Without --config or --data-dir, doctor reads {SERVICE_CONFIG}."))
         .arg(Arg::new("json").long("json").action(ArgAction::SetTrue).help("Print JSON"))
         .args(config_args());
     let tenant = clap::Command::new("tenant")
-        .about("Add a tenant to the files that `init` wrote")
+        .about("Add tenants to the files written by `init`")
         .subcommand_required(true)
         .arg_required_else_help(true)
         .subcommand(init::AddTenant::command());
@@ -179,7 +180,7 @@ fn config_args() -> Vec<Arg> {
         .long("config")
         .value_name("FILE")
         .value_parser(path_parser())
-        .help("A TOML file with the keys below; flags win over it");
+        .help("TOML file with the keys below; flags override the file");
     std::iter::once(config).chain(KEYS.iter().map(key_arg)).collect()
 }
 
@@ -189,8 +190,6 @@ fn path_parser() -> ValueParser {
 }
 
 fn key_arg(key: &'static Key) -> Arg {
-    let first = key.meaning.split_inclusive(['.', ':', ';']).next().unwrap_or_default();
-    let first = first.trim_end_matches(['.', ':', ';']);
     let fallback = match key.fallback {
         Fallback::Required => "required".to_owned(),
         Fallback::Unset(text) => format!("default: {text}"),
@@ -201,7 +200,7 @@ fn key_arg(key: &'static Key) -> Arg {
         .value_name(key.placeholder)
         .value_parser(ValueParser::string())
         .allow_negative_numbers(key.kind == Kind::Number)
-        .help(format!("{first} [{fallback}]"));
+        .help(format!("{} [{fallback}]", key.summary));
     match key.kind {
         Kind::Switch => arg.num_args(0..=1).default_missing_value("true"),
         _ => arg,
@@ -210,7 +209,7 @@ fn key_arg(key: &'static Key) -> Arg {
 
 fn dev_command() -> clap::Command {
     clap::Command::new("dev")
-        .about("Run a cluster on this machine, for trying things out; Ctrl-C ends it")
+        .about("Run a local cluster for development; stop it with Ctrl-C")
         .arg(
             Arg::new("nodes")
                 .long("nodes")
@@ -219,13 +218,9 @@ fn dev_command() -> clap::Command {
                 .value_parser(["1", "3", "5"])
                 .help("Number of nodes"),
         )
-        .arg(
-            Arg::new("dir")
-                .long("dir")
-                .value_name("DIR")
-                .value_parser(path_parser())
-                .help("Where to keep everything [default: a new directory, removed at the end]"),
-        )
+        .arg(Arg::new("dir").long("dir").value_name("DIR").value_parser(path_parser()).help(
+            "Directory for the data of all nodes [default: a new directory, removed at the end]",
+        ))
         .arg(
             Arg::new("port")
                 .long("port")
@@ -233,7 +228,7 @@ fn dev_command() -> clap::Command {
                 .default_value("7400")
                 .value_parser(value_parser!(u16))
                 .action(ArgAction::Set)
-                .help("The first of three ports per node; 0 takes any that are free"),
+                .help("First port to use (each node takes three); 0 picks free ports"),
         )
         .arg(
             Arg::new("secure")

@@ -8,7 +8,6 @@
 
 mod address;
 mod check;
-mod docs;
 mod host_name;
 mod keys;
 mod log_level;
@@ -28,7 +27,6 @@ use leasehold_protocol::ids::NodeId;
 use crate::tls::{CredentialsError, Files, Mode, Tls};
 
 pub use self::address::HostPort;
-pub use self::docs::markdown;
 pub(crate) use self::host_name::names as names_host;
 pub(crate) use self::keys::name;
 pub use self::keys::{Fallback, KEYS, Key, Kind, Scope, find};
@@ -47,7 +45,7 @@ pub struct Config {
 }
 
 /// Settings that are equal on every node. For meanings, ranges and dependencies see `KEYS` and
-/// docs/CONFIG.md.
+/// docs/reference/configuration.md.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cluster {
     /// Human-readable name of the cluster.
@@ -85,7 +83,8 @@ impl Cluster {
     }
 }
 
-/// Settings of one process. For meanings, ranges and dependencies see `KEYS` and docs/CONFIG.md.
+/// Settings of one process. For meanings, ranges and dependencies see `KEYS` and
+/// docs/reference/configuration.md.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Process {
     /// This node's id.

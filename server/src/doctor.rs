@@ -97,7 +97,7 @@ impl Report {
 }
 
 fn configuration(config: &Config, problems: &[&Problem]) -> Vec<Finding> {
-    let remedy = "correct it; docs/CONFIG.md explains the key";
+    let remedy = "correct it; docs/reference/configuration.md explains the key";
     let mut findings: Vec<_> = problems.iter().map(|it| CONFIG.failure(it, remedy)).collect();
     let remedy = "correct data-dir or the node's id, or start a new node on an empty directory";
     findings.extend(DataDir::check(config).err().map(|error| CONFIG.failure(error, remedy)));

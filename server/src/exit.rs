@@ -27,21 +27,21 @@ macro_rules! exits {
 }
 
 exits! {
-    Ok = 0, "ok", "Stopped as asked, leadership handed over.";
+    Ok = 0, "ok", "The node handed over its shards and stopped on request.";
     Usage = 2, "usage", "The command line or the configuration is wrong, or too few open files are allowed; standard error names every problem.";
     PortInUse = 3, "port_in_use", "An address to listen on cannot be bound.";
-    DataDirInUse = 4, "data_dir_in_use", "Another process uses the data directory; its pid is named.";
-    DataDirForeign = 5, "data_dir_foreign", "The data directory belongs to another cluster, node, core count or shard count; both values are named.";
-    DataDirUnusable = 6, "data_dir_unusable", "The data directory cannot be read or written, or a file of it is damaged or missing.";
-    IoUring = 7, "io_uring_unavailable", "`io` is `uring`, and the kernel refuses `io_uring`; the remedy is named.";
-    StorageFailed = 8, "storage_failed", "A write or sync failed; the node stopped at once and never retries one.";
+    DataDirInUse = 4, "data_dir_in_use", "Another process uses the data directory; the message gives its pid.";
+    DataDirForeign = 5, "data_dir_foreign", "The data directory belongs to another cluster, node, core count or shard count; the message gives both values.";
+    DataDirUnusable = 6, "data_dir_unusable", "The data directory cannot be read or written, or one of its files is damaged or missing.";
+    IoUring = 7, "io_uring_unavailable", "`io` is `uring`, and the kernel refuses `io_uring`; the message gives the remedy.";
+    StorageFailed = 8, "storage_failed", "A write or sync failed; the node stopped immediately instead of retrying.";
     Watchdog = 9, "watchdog", "An executor made no progress for `watchdog-ms`.";
     Clock = 10, "clock", "The wall clock is behind this build's date and no `token-floor` was given.";
-    Internal = 11, "internal", "A fault of the server.";
-    ForcedStop = 12, "forced_stop", "A second signal came before the orderly stop was finished.";
+    Internal = 11, "internal", "The server had an internal error.";
+    ForcedStop = 12, "forced_stop", "A second signal interrupted the graceful shutdown.";
     ChildFailed = 13, "child_failed", "`leaseholdd dev`: a node of the local cluster could not start.";
     NodeRemoved = 14, "node_removed", "The node was removed from its cluster; its data directory cannot be used again.";
-    BackupUnusable = 15, "backup_unusable", "The backup cannot be read or is damaged; what is wrong with it is named.";
+    BackupUnusable = 15, "backup_unusable", "The backup cannot be read or is damaged; the message gives the details.";
     ChecksFailed = 16, "checks_failed", "`leaseholdd doctor`: at least one check has failed.";
 }
 

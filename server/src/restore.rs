@@ -1,5 +1,5 @@
-//! Creates a new cluster in place of a lost one (docs/BACKUP.md): from a backup or, if the majority
-//! is lost, by force from the disk of one node.
+//! Creates a new cluster in place of a lost one (docs/operate/restore.md): from a backup or, if the
+//! majority is lost, by force from the disk of one node.
 //!
 //! Both determine how far the old cluster's counters had advanced. They store what the new
 //! cluster's birth takes over in a fresh data directory, that of its lowest node. Nothing else is

@@ -23,11 +23,11 @@ pub(super) struct Args {
 
 #[derive(clap::Subcommand, Debug)]
 enum Verb {
-    /// Write a backup of the running cluster; each shard is consistent in itself
+    /// Write a backup of the running cluster; it holds a consistent snapshot of each shard
     Create(PlaceArg),
     /// Check every byte of a backup and show its contents
     Verify(PlaceArg),
-    /// Copy a backup from an object store to a file and check it, to restore from it
+    /// Download a backup from an object store and verify it, ready for a restore
     Fetch(FetchArgs),
 }
 

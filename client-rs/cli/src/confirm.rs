@@ -14,7 +14,7 @@ use super::hint;
 /// Whether to ask; for the verbs that do.
 #[derive(clap::Args, Clone, Copy, Debug)]
 pub(super) struct Confirm {
-    /// Do not ask for confirmation; without a terminal, nothing is asked
+    /// Do not ask for confirmation, which is the default without a terminal
     #[arg(long, short)]
     yes: bool,
 }

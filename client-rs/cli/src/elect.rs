@@ -20,9 +20,9 @@ use super::{announce, beside, farewell, say};
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Args {
-    /// Name of the election, a key
+    /// Name of the election, which is also its key
     name: String,
-    /// Shown to everybody while this candidate leads, for example its address; at most 4096 bytes
+    /// Value that observers see while this candidate leads, such as its address; at most 4096 bytes
     value: String,
     #[command(flatten)]
     term: Term,

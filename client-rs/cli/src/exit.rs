@@ -4,12 +4,12 @@
 //! |---|---|
 //! | 0 | done; of `lock`: the command's own 0 |
 //! | 1 | `status`: a node is missing or far behind, but new locks are granted |
-//! | 2 | wrong arguments or input, or a question was answered with no; nothing was done |
+//! | 2 | invalid arguments or input, or a confirmation was declined; nothing was done |
 //! | 120 | the lock was not acquired: held by another, or the wait was over |
 //! | 121 | the lock was lost; the command was ended |
 //! | 122 | the cluster is not available: no node reached, no majority, overloaded |
 //! | 123 | the cluster refused the request |
-//! | 124 | the deadline passed and the outcome is not known |
+//! | 124 | the request timed out, and its outcome is unknown |
 //! | 125 | `leasehold` itself failed |
 //! | 126, 127 | `lock`: the command cannot be run, is not found |
 //! | 128+n | `lock`: the command was ended by signal n |
@@ -49,12 +49,12 @@ pub(super) const HELP: &str = "`leasehold COMMAND --help` explains a command.
 Exit codes:
   0      done (lock: the command's own 0)
   1      status: a node is missing or far behind, but new locks are granted
-  2      wrong arguments or input, or a question was answered with no
-  120    the lock was not acquired: another has it, or the wait was over
+  2      invalid arguments or input, or a confirmation was declined
+  120    the lock was not acquired: another client holds it, or the wait timed out
   121    the lock was lost; the command was ended
-  122    the cluster is not available: no node, no majority, overloaded
+  122    the cluster is not available: it is unreachable, has no quorum, or is overloaded
   123    the cluster refused the request
-  124    the deadline passed and the outcome is not known
+  124    the request timed out, and its outcome is unknown
   125    leasehold itself failed
   126    lock: the command cannot be run
   127    lock: the command is not found

@@ -20,11 +20,11 @@ pub(super) struct Args {
     /// Reason, recorded with the release
     #[arg(long)]
     reason: String,
-    /// Token of the hold to end; by default, the current hold is read, shown and ended
+    /// Fencing token of the hold to end; by default, the current holder's
     #[arg(long)]
     token: Option<u64>,
     /// Pass the key on at once; the holder may still believe that it holds the key, and only
-    /// resources that check tokens are safe
+    /// resources that check fencing tokens are safe
     #[arg(long)]
     now: bool,
     #[command(flatten)]

@@ -17,7 +17,7 @@ use super::{json, say};
 pub(super) struct Args {
     /// The key
     key: String,
-    /// Show holders with a lease above this one: the next page of a key with more than 256 holders
+    /// Continue after the holder with this lease, for a key with more than 256 holders
     #[arg(long, value_name = "LEASE", default_value_t = 0)]
     holders_after: u64,
     /// Read the contacted node's own state, which may be stale, and show its maximum age

@@ -17,15 +17,15 @@ use super::signals::{self, Signals};
 use super::{beside, hint, say};
 
 /// What `group run --help` says besides its options.
-const HELP: &str = "Each command finds in its environment:
-  LEASEHOLD_PARTITION    the number of its partition, from 0 on
+const HELP: &str = "Each command receives these environment variables:
+  LEASEHOLD_PARTITION    the number of its partition, starting at 0
   LEASEHOLD_PARTITIONS   the number of partitions
   LEASEHOLD_GROUP        the name of the group
   LEASEHOLD_KEY          the key of the partition's lock
   LEASEHOLD_TOKEN        fencing token, for everything that the command writes
 
-A command gets TERM when its partition moves, and KILL after the grace.
-If it ends unasked, it starts again after a second.
+A command gets TERM when its partition moves, and KILL after the grace period.
+A command that exits on its own is restarted after a second.
 On TERM or INT, or if a command exits with 126 or 127, the worker hands its partitions over and exits.
 
 On each machine:
@@ -57,13 +57,13 @@ enum Action {
 struct RunArgs {
     /// Name of the group
     name: String,
-    /// Number of partitions, 1 to 1024; all workers must state the same
+    /// Number of partitions, 1 to 1024; all workers must give the same number
     #[arg(long, value_name = "N")]
     partitions: u32,
-    /// Time for which the partitions of a dead worker have no owner, 1s to 10m
+    /// How long a dead worker's partitions stay without an owner, 1s to 10m
     #[arg(long, value_name = "TIME", default_value = "15s", value_parser = ttl)]
     ttl: Duration,
-    /// Time between TERM and KILL when a partition moves, 1s to 10m; by default the TTL
+    /// Grace period between TERM and KILL when a partition moves, 1s to 10m; by default the TTL
     #[arg(long, value_name = "TIME", value_parser = grace)]
     grace: Option<Duration>,
     /// If a partition is lost, grant it to no other worker for this long, at most 60s

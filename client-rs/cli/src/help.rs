@@ -57,7 +57,7 @@ pub(super) struct CompletionsArgs {
 
 #[derive(clap::Args, Debug)]
 pub(super) struct ManArgs {
-    /// Directory, for example /usr/local/share/man/man1; it is made if it does not exist
+    /// Directory, for example /usr/local/share/man/man1; it is created if necessary
     #[arg(value_name = "DIR")]
     dir: PathBuf,
 }

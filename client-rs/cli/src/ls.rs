@@ -15,10 +15,10 @@ use super::{hint, say};
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Args {
-    /// Prefix of the keys to list; by default, all that this client may read
+    /// Prefix of the keys to list; by default, all keys that this client may read
     #[arg(default_value = "")]
     prefix: String,
-    /// Continue a listing: the last key that it showed
+    /// Continue a listing after this key
     #[arg(long, value_name = "KEY", default_value = "")]
     after: String,
     /// Maximum number of keys

@@ -75,46 +75,46 @@ struct Args {
 enum Verb {
     /// Run a command under a lock
     Lock(lock::Args),
-    /// Lead an election while a command runs or until a signal
+    /// Campaign in an election, and run a command while elected
     Elect(elect::Args),
     /// Run a program, and free its locks at once if it crashes
     Guard(guard::Args),
-    /// Share partitions among workers, and show who has which
+    /// Share partitions among workers, or show their assignment
     Group(group::Args),
     /// Show who holds a key and who waits for it
     Get(get::Args),
-    /// List the keys that are held or waited for
+    /// List the keys that have holders or waiters
     Ls(ls::Args),
-    /// Follow the changes of a key, of keys with a prefix, or of all keys
+    /// Follow changes to one key, to the keys with a prefix, or to all keys
     Watch(watch::Args),
     /// Show who leads an election, now and at each change
     Observe(observe::Args),
-    /// Explain in sentences who holds a key, until when, and how its last hold ended
+    /// Explain who holds a key, until when, and how its last hold ended
     Why(why::Args),
     /// Ask the holder of a key to release it
     #[command(alias = "yield")]
     RequestRelease(request_release::Args),
-    /// Show whether the cluster is healthy, and its nodes
+    /// Show the health of the cluster and its nodes
     Status(status::Args),
-    /// Show the keys with the most waiting clients; on a terminal, keep the list up to date
+    /// Show the keys with the most waiters, with live updates on a terminal
     Top(top::Args),
     /// List the sessions of clients
     Sessions(sessions::Args),
     /// End another client's hold
     ForceRelease(force_release::Args),
-    /// Change the number of permits of a semaphore
+    /// Change the capacity of a semaphore
     SetLimit(set_limit::Args),
     /// Show, add, remove and replace nodes
     Member(member::Args),
-    /// Make and check backups
+    /// Create, verify and fetch backups
     Backup(backup::Args),
     /// Move the leadership of a shard to another node
     TransferLeader(transfer_leader::Args),
-    /// Spread the leaders of the shards evenly over the nodes
+    /// Spread the shard leaders evenly over the nodes
     SpreadLeaders,
     /// Check that a node answers
     Ping(ping::Args),
-    /// Show who the nodes take this client for, and what it may do
+    /// Show this client's identity and permissions
     Whoami,
     /// Serve a session over standard input and output, one JSON object per line
     Pipe(pipe::Args),

@@ -31,14 +31,14 @@ pub(super) struct Args {
 enum Verb {
     /// Show the members and the progress of a change
     List,
-    /// Add a node that waits with `join = true`
+    /// Add a node that was started with `join = true`
     Add {
         #[command(flatten)]
         new: New,
         #[command(flatten)]
         follow: Follow,
     },
-    /// Remove a member for good
+    /// Remove a member permanently
     Remove {
         /// Id of the node
         #[arg(value_parser = clap::value_parser!(u64).range(1..))]
@@ -48,7 +48,7 @@ enum Verb {
         #[command(flatten)]
         follow: Follow,
     },
-    /// Replace a member by a new node, even if the member's disk is lost
+    /// Replace a member with a new node, even if the member's disk is lost
     Replace {
         /// Id of the member to replace
         #[arg(value_parser = clap::value_parser!(u64).range(1..))]
@@ -60,7 +60,7 @@ enum Verb {
         #[command(flatten)]
         follow: Follow,
     },
-    /// Abort the change under way and restore the previous members
+    /// Abort the change in progress and restore the previous members
     Abort {
         #[command(flatten)]
         follow: Follow,
@@ -69,13 +69,13 @@ enum Verb {
 
 #[derive(clap::Args, Debug)]
 struct New {
-    /// Id of the new node, never used before
+    /// Id of the new node, which must never have been used in this cluster
     #[arg(value_parser = clap::value_parser!(u64).range(1..))]
     node: u64,
-    /// Address for its peers
+    /// Peer address of the new node
     #[arg(long, value_name = "HOST:PORT")]
     peer: String,
-    /// Address for its clients; by default, the one that the node advertises
+    /// Client address of the new node; by default, the address that it advertises
     #[arg(long, value_name = "HOST:PORT", default_value = "")]
     client: String,
 }

@@ -20,28 +20,28 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Args, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 #[command(next_help_heading = "Options of every command")]
 pub(super) struct Options {
-    /// Nodes, HOST:PORT, separated by commas; one that answers is enough
+    /// Comma-separated node addresses (HOST:PORT); one reachable node is enough
     #[arg(long, global = true, value_name = "LIST", default_value = DEFAULT_ENDPOINTS)]
     #[arg(env = "LEASEHOLD_ENDPOINTS", hide_env_values = true)]
     pub(super) endpoints: String,
-    /// The cluster to use, by name or id, if the endpoints may belong to several
+    /// Connect only to the cluster with this name or id
     #[arg(long, global = true, value_name = "NAME")]
     #[arg(env = "LEASEHOLD_CLUSTER", hide_env_values = true)]
     pub(super) cluster: Option<String>,
-    /// The file with the cluster secret; commands that change the cluster or others' locks need it
+    /// File with the cluster secret, for operator commands on a cluster without a permissions file
     #[arg(long, global = true, value_name = "FILE")]
     #[arg(env = "LEASEHOLD_SECRET_FILE", hide_env_values = true)]
     pub(super) secret_file: Option<PathBuf>,
     #[command(flatten)]
     pub(super) tls: TlsOptions,
-    /// The file with the access token that shows nodes with a permissions file who this is
+    /// File with the access token that identifies this client
     #[arg(long, global = true, value_name = "FILE")]
     #[arg(env = "LEASEHOLD_ACCESS_TOKEN_FILE", hide_env_values = true)]
     pub(super) access_token_file: Option<PathBuf>,
     /// Print JSON
     #[arg(long, global = true)]
     pub(super) json: bool,
-    /// Deadline of each request; by default 10s, or 1s if nobody listens at the endpoints
+    /// Timeout of each request; by default 10s, or 1s if nothing listens at the endpoints
     #[arg(long, global = true, value_name = "TIME", value_parser = time)]
     pub(super) timeout: Option<Duration>,
 }
@@ -49,7 +49,7 @@ pub(super) struct Options {
 /// Files for encrypted connections.
 #[derive(Args, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub(super) struct TlsOptions {
-    /// Encrypt connections; accept nodes with a certificate of the CA in this file
+    /// Use TLS, and verify the nodes against the CA in this file
     #[arg(
         long = "ca",
         global = true,
@@ -58,7 +58,7 @@ pub(super) struct TlsOptions {
         value_name = "FILE"
     )]
     ca: Option<PathBuf>,
-    /// The file with this client's certificate
+    /// File with this client's certificate
     #[arg(
         long = "cert",
         global = true,
@@ -68,7 +68,7 @@ pub(super) struct TlsOptions {
         requires = "cert_key"
     )]
     cert: Option<PathBuf>,
-    /// The file with the certificate's private key
+    /// File with the private key of --cert
     #[arg(
         long = "cert-key",
         global = true,

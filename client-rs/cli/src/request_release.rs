@@ -21,7 +21,7 @@ pub(super) struct Args {
     /// Time in which the holder should release the key; this is a request and is not enforced
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = time)]
     within: Duration,
-    /// Token of the hold that is meant; by default that of the present holder
+    /// Fencing token of the hold to release; by default, the current holder's
     #[arg(long)]
     token: Option<u64>,
 }

@@ -16,10 +16,10 @@ pub(super) struct Args {
     /// Maximum number of leases
     #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u32).range(1..))]
     limit: u32,
-    /// Continue a listing: the shard where it ended
+    /// Continue a listing in this shard
     #[arg(long, value_name = "N", default_value_t = 0)]
     shard: u32,
-    /// Continue a listing: the last lease that it showed
+    /// Continue a listing after this lease
     #[arg(long, value_name = "LEASE", default_value_t = 0)]
     after: u64,
 }

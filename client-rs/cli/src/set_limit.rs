@@ -12,8 +12,8 @@ use super::say;
 pub(super) struct Args {
     /// Key of a semaphore that is in use
     key: String,
-    /// New number of permits, 1 to 1024; existing holds keep theirs. Once the key is neither held
-    /// nor waited for, the next acquire sets the limit again
+    /// New capacity, 1 to 1024. Current holders keep their permits. Once the key has no holders or
+    /// waiters, the next acquire sets the capacity again
     permits: u32,
 }
 

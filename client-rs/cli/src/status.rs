@@ -20,14 +20,14 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 #[derive(clap::Args, Debug)]
 #[command(
     after_help = "The exit code is 0 if the cluster is healthy, 1 if a node is missing, stuck or far behind \
-but new locks are granted, and 122 if they are not: no node or no majority answers, the cluster is full, \
-or it was restored and still waits."
+but new locks are granted, and 122 if new locks are not granted: the cluster is unreachable, has \
+    no quorum, is full, or is waiting after a restore."
 )]
 pub(super) struct Args {
-    /// Show also what each node says of each shard
+    /// Also show each node's view of each shard
     #[arg(long)]
     shards: bool,
-    /// Wait until the cluster is healthy, at most for --timeout
+    /// Wait up to --timeout for the cluster to become healthy
     #[arg(long)]
     wait_healthy: bool,
 }

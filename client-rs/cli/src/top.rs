@@ -28,7 +28,7 @@ pub(super) struct Args {
     /// Time between updates
     #[arg(long, value_name = "TIME", default_value = "2s", value_parser = time)]
     every: Duration,
-    /// Print one table and exit, as without a terminal
+    /// Print one table and exit, which is the default without a terminal
     #[arg(long)]
     once: bool,
 }

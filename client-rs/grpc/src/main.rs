@@ -1,4 +1,4 @@
-//! `leasehold-grpc`: serves `leasehold.proto` through the client library (docs/GRPC.md).
+//! `leasehold-grpc`: serves `leasehold.proto` through the client library (docs/operate/gateway.md).
 //!
 //! Invariant: a granted lock belongs to its caller. Nothing here renews or releases it unasked, so
 //! the end of this process changes no lock.

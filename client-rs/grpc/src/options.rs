@@ -11,10 +11,10 @@ use leasehold::{Config, Error};
 #[derive(Parser, Debug)]
 #[command(name = "leasehold-grpc", version = leasehold_version::LONG)]
 pub(crate) struct Options {
-    /// Address for callers; any but loopback needs --tls-cert or --insecure
+    /// Address to listen on; an address other than loopback requires --tls-cert or --insecure
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:7450")]
     pub(crate) listen: String,
-    /// Encrypt callers' connections with this certificate chain; SIGHUP reads it again
+    /// Encrypt callers' connections with this certificate chain; SIGHUP reloads it
     #[arg(long, value_name = "FILE", requires = "tls_key")]
     pub(crate) tls_cert: Option<PathBuf>,
     /// The private key of --tls-cert
@@ -33,7 +33,7 @@ pub(crate) struct Options {
 #[derive(Args, Debug)]
 #[command(next_help_heading = "The cluster")]
 struct Cluster {
-    /// Nodes, HOST:PORT, separated by commas
+    /// Comma-separated node addresses (HOST:PORT)
     #[arg(long, value_name = "LIST", default_value = "127.0.0.1:7400")]
     #[arg(env = "LEASEHOLD_ENDPOINTS", hide_env_values = true)]
     endpoints: String,
@@ -41,7 +41,7 @@ struct Cluster {
     #[arg(long = "cluster", value_name = "NAME")]
     #[arg(env = "LEASEHOLD_CLUSTER", hide_env_values = true)]
     name: Option<String>,
-    /// Encrypt connections to nodes; accept those with a certificate of the CA in this file
+    /// Use TLS to the nodes, and verify them against the CA in this file
     #[arg(long, value_name = "FILE", env = "LEASEHOLD_CA", hide_env_values = true)]
     ca: Option<PathBuf>,
     /// A client certificate for callers that send no access token
@@ -59,19 +59,19 @@ struct Cluster {
 #[derive(Args, Clone, Copy, Debug)]
 #[command(next_help_heading = "Limits")]
 pub(crate) struct Limits {
-    /// Callers' connections
+    /// Maximum number of connections from callers
     #[arg(long = "max-connections", value_name = "N", default_value_t = 1024)]
     #[arg(value_parser = value_parser!(u32).range(1..=1_000_000))]
     pub(crate) connections: u32,
-    /// Access tokens in use; each has its own connections to the nodes
+    /// Maximum number of access tokens in use; each has its own connections to the nodes
     #[arg(long = "max-tokens", value_name = "N", default_value_t = 64)]
     #[arg(value_parser = value_parser!(u32).range(1..=10_000))]
     pub(crate) tokens: u32,
-    /// Acquire and Campaign calls in progress, for each access token
+    /// Maximum number of Acquire and Campaign calls in progress per access token
     #[arg(long = "max-waiting", value_name = "N", default_value_t = 4096)]
     #[arg(value_parser = value_parser!(u32).range(1..=4096))]
     pub(crate) waiting: u32,
-    /// Watch and Observe streams, for each access token
+    /// Maximum number of Watch and Observe streams per access token
     #[arg(long = "max-streams", value_name = "N", default_value_t = 256)]
     #[arg(value_parser = value_parser!(u32).range(1..=1024))]
     pub(crate) streams: u32,

@@ -4,7 +4,8 @@
 //! users: restore what was removed, and do not edit the file.
 //!
 //! Each `api.rs` names every public item of a release with its signature, as far as
-//! `docs/UPGRADING.md` does not list it as changed. `freeze_api.py` generates it for a new release.
+//! `docs/operate/upgrade.md` does not list it as changed. `freeze_api.py` generates it for a new
+//! release.
 
 mod deprecated;
 mod programs;

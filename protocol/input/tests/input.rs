@@ -32,8 +32,8 @@ fn the_limit_is_exact() {
     let len = file::LEN_MAX as usize;
     assert_eq!(read(vec![b'a'; len], file::read).unwrap().len(), len);
     assert!(read(vec![b'a'; len + 1], file::read).unwrap_err().contains("4 MiB"));
-    let page = include_str!("../../../docs/LIMITS.md");
-    assert!(page.contains(&format!("| {} MiB | refused", len >> 20)));
+    let page = include_str!("../../../docs/reference/limits.md");
+    assert!(page.contains(&format!("| {} MiB | Refused", len >> 20)));
 }
 
 #[test]

@@ -1,5 +1,5 @@
-//! `docs/PROTOCOL.md` agrees with the code: error codes, kinds, sizes, limits, key hashes and drawn
-//! frames are read from the page and compared.
+//! The protocol and limits pages agree with the code: kinds, sizes, limits, key hashes and drawn
+//! frames are read from the pages and compared.
 
 #![allow(clippy::unwrap_used, reason = "the helpers of a test are part of it")]
 
@@ -14,15 +14,16 @@ use leasehold_protocol::{
 };
 use rkyv::Archived;
 
-fn page() -> String {
-    let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../docs/PROTOCOL.md");
-    fs::read_to_string(path).unwrap()
+fn page(name: &str) -> String {
+    let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../docs/reference");
+    fs::read_to_string(folder.join(name)).unwrap()
 }
 
 /// Returns the rows of the table whose head is `head`, without backticks.
 fn table(head: &str) -> Vec<Vec<String>> {
-    let page = page();
-    let mut lines = page.lines().skip_while(|line| *line != head).skip(2).peekable();
+    let page = page("protocol.md");
+    let mut lines =
+        page.lines().skip_while(|line| !line.eq_ignore_ascii_case(head)).skip(2).peekable();
     assert!(lines.peek().is_some(), "no table {head}");
     lines
         .take_while(|line| line.starts_with('|'))
@@ -31,16 +32,6 @@ fn table(head: &str) -> Vec<Vec<String>> {
             cells.map(|cell| cell.trim().replace('`', "")).collect()
         })
         .collect()
-}
-
-#[test]
-fn the_error_table_is_that_of_the_code() {
-    let code = |code: &ErrorCode| {
-        let (name, class, text) = (code.name(), code.class().name(), code.text());
-        vec![code.0.to_string(), name.into(), class.into(), text.to_owned()]
-    };
-    let expected: Vec<Vec<String>> = ErrorCode::ALL.iter().map(code).collect();
-    assert_eq!(table("| code | name | class | meaning |"), expected);
 }
 
 #[test]
@@ -123,11 +114,23 @@ fn the_limits_are_those_of_the_code() {
         .collect();
     declared.sort_unstable();
     assert_eq!(declared, known.keys().collect::<Vec<_>>(), "every limit is in this test");
-    let said: BTreeMap<String, u64> = table("| limit | value | what happens beyond it |")
-        .iter()
-        .map(|row| (row[0].clone(), row[1].parse().unwrap()))
-        .collect();
+    let said: BTreeMap<String, u64> = page("limits.md").split('|').filter_map(limit).collect();
     assert_eq!(said, known);
+}
+
+/// Reads a cell such as `4 KiB<!--VALUE_LEN_MAX-->`. Sizes become bytes, and times milliseconds.
+fn limit(cell: &str) -> Option<(String, u64)> {
+    let (value, name) = cell.trim().strip_suffix("-->")?.split_once("<!--")?;
+    let (number, unit) = value.split_once(' ').unwrap_or((value, ""));
+    let factor = match unit {
+        "" | "bytes" => 1,
+        "KiB" => 1 << 10,
+        "MiB" => 1 << 20,
+        "s" => 1_000,
+        "min" => 60_000,
+        _ => panic!("unknown unit in {cell}"),
+    };
+    Some((name.to_owned(), number.replace(',', "").parse::<u64>().unwrap() * factor))
 }
 
 #[test]
@@ -149,7 +152,7 @@ fn the_key_hashes_are_those_of_the_code() {
 /// The blocks marked `bytes NAME` hold the golden frame NAME, at the offsets they say.
 #[test]
 fn the_drawn_frames_are_the_golden_ones() {
-    let page = page();
+    let page = page("protocol.md");
     let mut names = Vec::new();
     for block in page.split("\n```bytes ").skip(1) {
         let (name, rest) = block.split_once('\n').unwrap();

@@ -196,7 +196,7 @@ pub(super) struct ShardFamily {
 pub(super) const SHARD_FAMILIES: &[ShardFamily] = &[
     ShardFamily {
         name: "leasehold_shard_leader",
-        help: "The shard's leader as this node knows it; 0 if none with a majority is known.",
+        help: "Node id of the shard leader; 0 if this node knows no leader with a quorum.",
         scale: 1.0,
         value: |shard| shard.leader.load(Ordering::Relaxed),
     },
@@ -220,7 +220,7 @@ pub(super) const SHARD_FAMILIES: &[ShardFamily] = &[
     },
     ShardFamily {
         name: "leasehold_shard_behind_entries",
-        help: "Entries that this node knows of and has not applied yet. It need not have them.",
+        help: "Known log entries that this node has yet to receive or apply.",
         scale: 1.0,
         value: |shard| shard.behind.load(Ordering::Relaxed),
     },
@@ -232,13 +232,13 @@ pub(super) const SHARD_FAMILIES: &[ShardFamily] = &[
     },
     ShardFamily {
         name: "leasehold_shard_silence_seconds",
-        help: "Time since the shard's leader last showed a sign of a majority.",
+        help: "Time since the shard leader was last known to have a quorum.",
         scale: 1e-3,
         value: |shard| shard.silence_ms.load(Ordering::Relaxed),
     },
     ShardFamily {
         name: "leasehold_shard_quarantine_seconds",
-        help: "For how long no key is granted after a restore; 0 if there was none.",
+        help: "Time left until locks are granted after a restore; otherwise 0.",
         scale: 1e-3,
         value: |shard| shard.quarantine_ms.load(Ordering::Relaxed),
     },

@@ -69,7 +69,7 @@ table! {
         ErrorNotApplied "class=\"not_applied\"",
         ErrorUnknown "class=\"unknown\"",
     }
-    "leasehold_refusals_total", 1.0, "Commands that the state of the locks refused, by error code." {
+    "leasehold_refusals_total", 1.0, "Commands that the state machine refused, by error code." {
         RefusedHeld "code=\"held\"",
         RefusedAlreadyHeld "code=\"already_held\"",
         RefusedDelayed "code=\"delayed\"",
@@ -102,7 +102,7 @@ table! {
     "leasehold_batches_proposed_total", 1.0, "Batches of commands proposed as a leader." {
         BatchesProposed,
     }
-    "leasehold_commands_applied_total", 1.0, "Commands applied by this node, whoever led." {
+    "leasehold_commands_applied_total", 1.0, "Commands applied by this node, as leader or follower." {
         CommandsApplied,
     }
     "leasehold_forwarded_total", 1.0, "Requests passed on to a shard's leader on another node." {
@@ -115,15 +115,15 @@ table! {
         AcceptedClient "port=\"client\"",
         AcceptedPeer "port=\"peer\"",
     }
-    "leasehold_accept_errors_total", 1.0, "Failed accepts, as when file descriptors run out." {
+    "leasehold_accept_errors_total", 1.0, "Failed accepts, for example for lack of file descriptors." {
         AcceptErrors,
     }
     "leasehold_reload_errors_total", 1.0,
-    "Reloads by SIGHUP that failed, so that the node uses what it had before." {
+    "Failed reloads on SIGHUP; the node keeps its previous settings." {
         ReloadErrors,
     }
     "leasehold_backup_errors_total", 1.0,
-    "Periodic backups that this node could not make, and old ones that it could not delete." {
+    "Periodic backups that this node failed to write or to delete." {
         BackupErrors,
     }
     "leasehold_wal_syncs_total", 1.0, "Flushes of the write-ahead log." {
@@ -148,15 +148,15 @@ table! {
         ConnectionsClient "port=\"client\"",
         ConnectionsPeer "port=\"peer\"",
     }
-    "leasehold_connections_max", 1.0, "How many connections the core accepts." {
+    "leasehold_connections_max", 1.0, "Maximum number of connections that the core accepts." {
         ConnectionsClientMax "port=\"client\"",
     }
     "leasehold_certificate_expires_seconds", 1.0,
-    "When the first certificate of the node's chain expires, the CA's included, in seconds after 1970; 0 without TLS." {
+    "Earliest expiry in the node's certificate chain, including the CA, in Unix time; 0 without TLS." {
         CertificateExpires,
     }
     "leasehold_last_backup_seconds", 1.0,
-    "When the newest periodic backup that this node knows was made, in seconds after 1970; 0 for none." {
+    "Unix time of the newest periodic backup known to this node; 0 if there is none." {
         LastBackup,
     }
     "leasehold_leases", 1.0, "Live leases of the core's shards." {
@@ -181,14 +181,14 @@ table! {
         WalSegments,
     }
     "leasehold_wal_write_amplification", 0.001,
-    "Bytes written by the process per byte that the log had to write: near 1 is right, 8 is not." {
+    "Bytes written by the process per byte that the log had to write: a healthy value is close to 1." {
         WalWriteAmplification,
     }
     "leasehold_reactor_stall_max_seconds", 1e-9,
     "Longest time between two turns of the core's event loop since the start." {
         ReactorStallMax,
     }
-    "leasehold_io", 1.0, "1 for what the core uses to wait for sockets and the disk." {
+    "leasehold_io", 1.0, "1 for the I/O interface that the core uses." {
         IoUring "io=\"uring\"",
         IoEpoll "io=\"epoll\"",
     }
@@ -198,7 +198,7 @@ table! {
     /// Distributions. Durations are recorded in nanoseconds, those that may be hours in microseconds.
     Distribution;
     "leasehold_request_seconds", 1e-9,
-    "From reading a client's request to its first answer; waiting in a queue is not counted." {
+    "Time from reading a request to its first reply, excluding any wait for a lock." {
         TookOpen "kind=\"open\"",
         TookAcquire "kind=\"acquire\"",
         TookCancel "kind=\"cancel\"",
@@ -230,7 +230,7 @@ table! {
     "leasehold_confirm_seconds", 1e-9, "Duration of a read-index round; successful rounds only." {
         Confirm,
     }
-    "leasehold_batch_commands", 1.0, "Commands of a proposed batch." {
+    "leasehold_batch_commands", 1.0, "Number of commands in a proposed batch." {
         BatchCommands,
     }
     "leasehold_reactor_stall_seconds", 1e-9,

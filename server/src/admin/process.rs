@@ -22,7 +22,7 @@ pub(super) struct ProcessFamily {
 pub(super) const PROCESS_FAMILIES: &[ProcessFamily] = &[
     ProcessFamily {
         name: "process_start_time_seconds",
-        help: "When the process started, in seconds after 1970.",
+        help: "Start of the process in Unix time.",
         value: |_| {
             let read = |path| fs::read_to_string(path).ok();
             started_at(&read("/proc/self/stat")?, &read("/proc/stat")?)
@@ -46,12 +46,12 @@ pub(super) const PROCESS_FAMILIES: &[ProcessFamily] = &[
     },
     ProcessFamily {
         name: "leasehold_disk_free_bytes",
-        help: "Free space of the data directory's file system; of the fullest if it has several.",
+        help: "Free space on the data directory's file system (the fullest, if there are several).",
         value: |data_dir| disk(data_dir).map(|disk| disk.free),
     },
     ProcessFamily {
         name: "leasehold_disk_size_bytes",
-        help: "Size of that file system.",
+        help: "Size of the data directory's file system.",
         value: |data_dir| disk(data_dir).map(|disk| disk.size),
     },
 ];

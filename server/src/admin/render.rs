@@ -13,7 +13,7 @@ use super::process::PROCESS_FAMILIES;
 /// Number of samples kept for recent quantiles: one every 15 s covers the last minute.
 const SAMPLES_MAX: usize = 5;
 const BUILD_INFO: &str = "leasehold_build_info";
-const BUILD_INFO_HELP: &str = "Always 1; its label tells the version.";
+const BUILD_INFO_HELP: &str = "Always 1; the label gives the version.";
 const QUANTILES: [f64; 4] = [0.5, 0.99, 0.999, 1.0];
 /// Upper bounds of the histogram buckets, in the units shown.
 const BOUNDS_SECONDS: [f64; 17] = [
@@ -99,7 +99,7 @@ fn distributions(page: &mut String, metrics: &Metrics, recent: &Recent) {
 }
 
 /// Returns every metric as a row of a Markdown table.
-pub(crate) fn catalogue() -> String {
+pub fn catalogue() -> String {
     let mut rows = format!("| `{BUILD_INFO}` | gauge | version | {BUILD_INFO_HELP} |\n");
     let mut last = "";
     let table = |kind, table: &'static [Spec]| table.iter().map(move |spec| (kind, spec));
@@ -124,7 +124,7 @@ pub(crate) fn catalogue() -> String {
         let Spec { name, label, help, .. } = family[0];
         let label = label.split_once('=').map_or(String::new(), |(name, _)| format!("{name}, "));
         let _ = writeln!(rows, "| `{name}` | histogram | {label}le | {help} |");
-        let recent = "The same, last minute.";
+        let recent = "Quantiles of this histogram over the last minute.";
         let _ = writeln!(rows, "| `{name}_recent` | gauge | {label}quantile | {recent} |");
     }
     rows

@@ -59,7 +59,7 @@ pub(super) fn command() -> clap::Command {
         .value_name("DIR")
         .default_value(".")
         .value_parser(path_parser())
-        .help("Where the files are; made if it does not exist");
+        .help("Directory of the files; it is created if necessary");
     let cluster = Arg::new("cluster")
         .long("cluster")
         .value_name("NAME")
@@ -78,17 +78,17 @@ pub(super) fn command() -> clap::Command {
         .help("A file with certificates");
     let verb = |name: &'static str, about: &'static str| clap::Command::new(name).about(about);
     clap::Command::new("cert")
-        .about("Make certificates, keys and the cluster secret")
+        .about("Create certificates, keys and the cluster secret")
         .subcommand_required(true)
         .arg_required_else_help(true)
         .subcommands([
-            verb("create-ca", "Make a CA: ca.pem, and ca-key.pem, which stays off the nodes")
+            verb("create-ca", "Create a CA as ca.pem and ca-key.pem; keep the key off the nodes")
                 .arg(&dir),
-            verb("create-node", "Make node.pem and node-key.pem, which all nodes may share")
+            verb("create-node", "Create node.pem and node-key.pem, which all nodes may share")
                 .args([&dir, &cluster]),
-            verb("create-client", "Make NAME.pem and NAME-key.pem for a client")
+            verb("create-client", "Create NAME.pem and NAME-key.pem for a client")
                 .args([&dir, &client]),
-            verb("secret", "Make the file `secret`, the same for all nodes").arg(&dir),
+            verb("secret", "Create the file `secret`, which all nodes share").arg(&dir),
             verb("show", "Show names and dates of the certificates in a file").arg(file),
         ])
 }

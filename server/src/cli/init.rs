@@ -42,10 +42,10 @@ pub struct Init {
     /// The cluster's name
     #[arg(long, value_name = "NAME", default_value = "leasehold", value_parser = name)]
     cluster: String,
-    /// Where to write; it must be new or empty [default: the cluster's name]
+    /// Output directory, which must be new or empty [default: the cluster's name]
     #[arg(long, value_name = "DIR", value_parser = path_parser())]
     dir: Option<PathBuf>,
-    /// A client that may lock the keys below NAME/; may be repeated
+    /// Add a tenant that may lock the keys under NAME/; may be repeated
     #[arg(long = "tenant", value_name = "NAME", value_parser = name)]
     tenants: Vec<String>,
     /// Let the nodes run from DIR itself, and not from /etc/leasehold and /var/lib/leasehold
@@ -56,7 +56,7 @@ pub struct Init {
     shared: bool,
 }
 
-/// Add a client that may lock the keys below NAME/ to the files that `init` wrote
+/// Add a tenant that may lock the keys under NAME/
 #[derive(Debug, Parser)]
 #[command(name = "add")]
 pub struct AddTenant {
@@ -66,7 +66,7 @@ pub struct AddTenant {
     /// The directory that `init` wrote
     #[arg(long, value_name = "DIR", default_value = ".", value_parser = path_parser())]
     dir: PathBuf,
-    /// Give it an access token instead of a certificate
+    /// Give the tenant an access token instead of a certificate
     #[arg(long)]
     token: bool,
 }

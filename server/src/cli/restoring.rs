@@ -16,11 +16,9 @@ pub(super) fn restore() -> Command {
         .value_name("FILE")
         .required(true)
         .value_parser(path_parser())
-        .help("The backup, as `leasehold backup create` wrote it");
+        .help("Backup file to restore");
     Command::new("restore")
-        .about(
-            "Make the data directory of a new cluster's lowest node from a backup: docs/BACKUP.md",
-        )
+        .about("Restore a backup on the node with the lowest id; see docs/operate/restore.md")
         .arg(from)
         .args(waiting())
         .args(config_args())
@@ -33,15 +31,15 @@ pub(super) fn recover() -> Command {
         .value_name("DIR")
         .required(true)
         .value_parser(path_parser())
-        .help("The data directory of a node that survived; it is read and not changed");
+        .help("Data directory of a surviving node, which is left unchanged");
     let force = Arg::new("force-from-one-node")
         .long("force-from-one-node")
         .required(true)
         .action(ArgAction::SetTrue)
-        .help("I know that what the lost majority decided is lost, and that it never comes back");
+        .help("Confirm that the lost nodes will never return, and that changes stored only on them are lost");
     Command::new("recover")
         .about(
-            "Make a new cluster from one node when the majority is lost for good: docs/BACKUP.md",
+            "Rebuild a cluster from one node after losing the quorum; see docs/operate/restore.md",
         )
         .arg(force)
         .arg(from)
@@ -54,14 +52,18 @@ fn waiting() -> [Arg; 2] {
     [
         (
             "old-cluster-silent-for",
-            "How long the old cluster has answered nobody, as in 10m; shortens the wait by that",
+            "How long the old cluster has answered no client, such as 10m; shortens the wait for \
+                the first grant by that time",
         ),
         (
             "longest-ttl",
-            "Longest TTL that any client of the old cluster has used, as in 30s; the wait is only that long",
+            "Longest TTL that any client of the old cluster has used, such as 30s; shortens the \
+                wait for the first grant to that time",
         ),
     ]
-    .map(|(name, help)| Arg::new(name).long(name).value_name("TIME").value_parser(duration::parse).help(help))
+    .map(|(name, help)| {
+        Arg::new(name).long(name).value_name("TIME").value_parser(duration::parse).help(help)
+    })
 }
 
 /// Returns the request that the arguments describe.

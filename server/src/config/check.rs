@@ -214,7 +214,7 @@ impl Config {
         if let Some(address) = self.unrestricted().filter(|_| !self.process.insecure) {
             let what = format!(
                 "clients on other machines can reach {address}, and each may do everything. Either name \
-                 a permissions file (docs/SECURITY.md shows one), or let client-listen be on 127.0.0.1 \
+                 a permissions file (docs/operate/access.md shows one), or let client-listen be on 127.0.0.1 \
                  only, or accept the risk with insecure = true"
             );
             problems.push("permissions", what);

@@ -1,5 +1,5 @@
 //! The one table of configuration keys. The TOML file, the flags of the command line and
-//! `docs/CONFIG.md` are all made from it, so they cannot drift apart.
+//! `docs/reference/configuration.md` are all made from it, so they cannot drift apart.
 
 use std::path::PathBuf;
 use std::str::FromStr;
@@ -64,8 +64,10 @@ pub struct Key {
     pub unit: &'static str,
     /// The accepted values.
     pub range: &'static str,
-    /// What it means, and how it relates to other keys.
-    pub meaning: &'static str,
+    /// Its line in the help: plain text that stands alone, without a final full stop.
+    pub summary: &'static str,
+    /// What the manual adds to the summary, in Markdown.
+    pub details: &'static str,
     /// Parses a value into the configuration; the error says what is accepted.
     pub(super) put: fn(&mut Config, &str) -> Result<(), String>,
 }
@@ -157,10 +159,10 @@ pub const KEYS: &[Key] = &[
         fallback: Fallback::Value("leasehold"),
         unit: "",
         range: "1..=64 characters of a-z, A-Z, 0-9, '-', '_', '.'",
-        meaning: "The cluster's name, for people. Nodes of different names refuse each other and a \
-            data directory keeps its name, so that two clusters cannot mix by a wrong address. The \
-            identity that peers and clients check is a random cluster id, generated when the \
-            cluster is created.",
+        summary: "Name of the cluster",
+        details: "Nodes with different names refuse each other, and a data directory remembers its \
+            name, so a wrong address cannot mix two clusters. Nodes and clients also check a \
+            random cluster id, which is generated when the cluster is created.",
         put: put!(cluster.name = name),
     },
     Key {
@@ -168,13 +170,14 @@ pub const KEYS: &[Key] = &[
         scope: Scope::Cluster,
         kind: Kind::List,
         placeholder: "1=HOST:PORT,…",
-        fallback: Fallback::Unset("a cluster of this node alone"),
+        fallback: Fallback::Unset("a single-node cluster"),
         unit: "",
         range: "1, 3 or 5 items NODE=HOST:PORT; IPv6 addresses in brackets",
-        meaning: "Every node's peer address, this node's included. Names are \
-            resolved again at each connect. A new cluster consists of these nodes. Afterwards \
-            the list only tells a node where to look for the others: addresses may change, and \
-            `leasehold member` adds, removes and replaces nodes.",
+        summary: "Peer addresses of all nodes, including this node",
+        details: "A new cluster consists of these nodes. Afterwards, the list only tells a node \
+            where to find the others: addresses may change, and you [change the \
+            members](../operate/members.md) with `leasehold member`. Host names are resolved again \
+            for every connection.",
         put: put!(cluster.peers = parse_peers),
     },
     Key {
@@ -185,9 +188,10 @@ pub const KEYS: &[Key] = &[
         fallback: Fallback::Value("1"),
         unit: "",
         range: "1..=64",
-        meaning: "Number of Raft groups that share the key space. Fixed when the cluster is \
-            created. One is enough for most uses; each further shard has its own leader and costs \
-            timers when idle.",
+        summary: "Number of shards, the Raft groups among which the keys are divided",
+        details: "You cannot change the number after the cluster is created. One shard is enough \
+            for most uses. Each further shard has its own leader, and its timers use some \
+            processor time even when it is idle.",
         put: put!(cluster.shards = |text| number(text, 1, SHARDS_MAX)),
     },
     Key {
@@ -195,15 +199,13 @@ pub const KEYS: &[Key] = &[
         scope: Scope::Cluster,
         kind: Kind::Text,
         placeholder: "FILE",
-        fallback: Fallback::Unset(
-            "other nodes and operators' commands are refused; allowed for a single node only",
-        ),
+        fallback: Fallback::Unset("other nodes and operator commands are refused"),
         unit: "",
-        range: "a file with 16..=1024 bytes, blanks at its end not counted, at least 8 of them \
-            different; not readable by everybody",
-        meaning: "The cluster secret. Peers and operators prove that they know it, without sending it. \
-            The same bytes on every node; `leaseholdd cert secret` makes them. Required if `peers` \
-            names other nodes.",
+        range: "a file with 16..=1024 bytes, at least 8 of them distinct, not counting trailing \
+            whitespace; not world-readable",
+        summary: "File with the cluster secret, required for more than one node",
+        details: "Nodes and operators prove that they know the secret without sending it. Create \
+            the file with `leaseholdd cert secret`, and copy it to every node.",
         put: put!(cluster.secret_file = |text| path(text).map(Some)),
     },
     Key {
@@ -212,15 +214,15 @@ pub const KEYS: &[Key] = &[
         kind: Kind::Text,
         placeholder: "FILE",
         fallback: Fallback::Unset(
-            "every client may do everything, and operators prove the cluster secret",
+            "clients may use every key, and operators need the cluster secret",
         ),
         unit: "",
         range: "a readable permissions file",
-        meaning: "Who the clients are, and which keys each may read, lock and force; see \
-            [SECURITY.md](SECURITY.md). With it, every client must show an access token or a \
-            certificate. The same file on every node: `leasehold status --json` shows a digest of it, \
-            which depends on the cluster secret too, so that no client can test guesses of the \
-            others' rights.",
+        summary: "File that lists the clients and the keys that each may use",
+        details: "With a [permissions file](../operate/access.md), every client must present an \
+            access token or a certificate. Use the same file on every node, and compare the \
+            digests that `leasehold status --json` shows. The digest also depends on the cluster \
+            secret, so a client cannot use it to guess the rights of other clients.",
         put: put!(cluster.permissions = |text| path(text).map(Some)),
     },
     Key {
@@ -231,9 +233,10 @@ pub const KEYS: &[Key] = &[
         fallback: Fallback::Value("30"),
         unit: "milliseconds",
         range: "5..=1000",
-        meaning: "Time between two heartbeats of a leader. At most a third of `election-min-ms`, \
-            so that one lost heartbeat does not start an election. If it is at most a fifth of \
-            `election-max-ms`, a leader without new writes leaves out every second heartbeat.",
+        summary: "Interval between a shard leader's heartbeats",
+        details: "The interval must be at most a third of `election-min-ms`, so that one lost \
+            heartbeat does not start an election. If it is at most a fifth of `election-max-ms`, \
+            an idle leader skips every second heartbeat.",
         put: put!(cluster.heartbeat_ms = |text| number(text, 5, 1000)),
     },
     Key {
@@ -244,9 +247,10 @@ pub const KEYS: &[Key] = &[
         fallback: Fallback::Value("100"),
         unit: "milliseconds",
         range: "15..=2499",
-        meaning: "A node that has lost its leader waits for a random time before it stands for \
-            election, so that two rarely stand at once. This is the shortest such time. At least \
-            three times `heartbeat-ms` and below `election-max-ms`.",
+        summary: "Shortest wait before a node without a shard leader starts an election",
+        details: "Each node waits for a random time, so that two nodes rarely start an election \
+            together. The value must be at least three times `heartbeat-ms`, and less than \
+            `election-max-ms`.",
         put: put!(cluster.election_min_ms = |text| number(text, 15, 2499)),
     },
     Key {
@@ -257,11 +261,12 @@ pub const KEYS: &[Key] = &[
         fallback: Fallback::Value("150"),
         unit: "milliseconds",
         range: "16..=2500",
-        meaning: "The longest such random time, and the time without a heartbeat after which a \
-            leader counts as lost. On slow disks, links or machines, nodes wait longer by \
-            themselves, up to 1 s. On fast hardware a silent leader is replaced within about \
-            twice this time. (One whose process has died is replaced at once.) Leases must outlive \
-            that, so a TTL below twice this value, or below 1 s, is refused; 5 s are always allowed.",
+        summary: "Time without a heartbeat after which a shard leader counts as lost",
+        details: "This is also the longest random wait before an election, so on fast hardware a \
+            silent leader is replaced within about twice this time. A leader whose process has \
+            died is replaced immediately. On slow disks, networks or machines, nodes automatically \
+            wait longer, up to 1 s. Because leases must outlast a failover, nodes refuse a TTL \
+            below twice this value. A TTL of 5 s is always allowed.",
         put: put!(cluster.election_max_ms = |text| number(text, 16, 2500)),
     },
     Key {
@@ -272,12 +277,13 @@ pub const KEYS: &[Key] = &[
         fallback: Fallback::Value("600"),
         unit: "seconds",
         range: "5..=600",
-        meaning: "Longest TTL that a client may ask for. After a \
-            [restore](BACKUP.md#restoring), nothing is granted for this time, because clients of the \
-            lost cluster may rely on their locks for that long. So restore with the value of the lost \
-            cluster. Before you lower it, change the programs that ask for \
-            more: their sessions keep what they hold, but may get no further locks. Afterwards make a new \
-            backup, so that a restore knows of them. Below 15, clients that choose no TTL of their own may be refused.",
+        summary: "Longest TTL that a client may request",
+        details: "After a [restore](../operate/restore.md), no lock is granted for this long, \
+            because clients of the lost cluster may still rely on their locks. Always restore with \
+            the lost cluster's value. Before you lower the value, change the programs that request \
+            a longer TTL: their sessions keep their locks, but may be refused new ones. Then take \
+            a new backup, so that a restore knows about those sessions. A value below 15 may shut \
+            out clients that use their default TTL.",
         put: put!(cluster.ttl_max_s = |text| number(text, 5, u64::from(TTL_MS_MAX / 1_000))),
     },
     Key {
@@ -288,10 +294,11 @@ pub const KEYS: &[Key] = &[
         fallback: Fallback::Value("0"),
         unit: "",
         range: "0..=4611686018427387904 (2^62)",
-        meaning: "Fencing tokens start above it. Read only when the cluster is created; without \
-            it they start at the wall clock's Unix milliseconds times 1024, with it at the higher \
-            of both. Give it when a cluster replaces a lost one \
-            and the clock may be behind; with it, a clock before this build's date is accepted.",
+        summary: "Starting token: a new cluster's fencing tokens are all higher",
+        details: "The value is read only when the cluster is created. Fencing tokens start above \
+            this value or above the Unix time in milliseconds times 1024, whichever is higher. Set \
+            it when you replace a lost cluster and the clock may be behind. The node then also \
+            accepts a clock that is earlier than its build date.",
         put: put!(cluster.token_floor = |text| number(text, 0, 1 << 62)),
     },
     Key {
@@ -302,8 +309,9 @@ pub const KEYS: &[Key] = &[
         fallback: Fallback::Unset("no periodic backups"),
         unit: "",
         range: "a directory that exists, not below `data-dir`; or s3://BUCKET/PREFIX",
-        meaning: "Where the cluster keeps [periodic backups](BACKUP.md#periodic-backups) of itself. The \
-            leader of the first shard makes them, so let all nodes share the place.",
+        summary: "Directory or S3 location for periodic backups",
+        details: "The leader of the first shard writes the [backups](../operate/backup.md). Any \
+            node can become that leader, so choose a location that all nodes share.",
         put: put!(cluster.backup_to = folder),
     },
     Key {
@@ -314,7 +322,8 @@ pub const KEYS: &[Key] = &[
         fallback: Fallback::Value("3600"),
         unit: "seconds",
         range: "1..=2592000 (30 days)",
-        meaning: "Time between two periodic backups.",
+        summary: "Interval between periodic backups",
+        details: "It applies only if `backup-to` is set.",
         put: put!(cluster.backup_every_s = |text| number(text, 1, 30 * 24 * 3600)),
     },
     Key {
@@ -325,8 +334,8 @@ pub const KEYS: &[Key] = &[
         fallback: Fallback::Value("24"),
         unit: "",
         range: "1..=10000",
-        meaning: "Number of periodic backups that are kept. Older ones are deleted after a new one was \
-            written and checked.",
+        summary: "Number of periodic backups to keep",
+        details: "Older backups are deleted after a new backup has been written and verified.",
         put: put!(cluster.backup_keep = |text| number(text, 1, 10_000)),
     },
     Key {
@@ -334,13 +343,14 @@ pub const KEYS: &[Key] = &[
         scope: Scope::Process,
         kind: Kind::Number,
         placeholder: "N",
-        fallback: Fallback::Unset("that of this machine's host name in `peers`; else required"),
+        fallback: Fallback::Unset("the entry of `peers` with this machine's host name"),
         unit: "",
         range: "1..=9223372036854775807",
-        meaning: "This node's number, one of those in `peers`. Never reused: a node whose data \
-            directory is lost comes back under a new number. Without it, a node on the machine \
-            `lock-0` is the item of `peers` with the host `lock-0` or `lock-0.DOMAIN`, so that all \
-            nodes can have the same configuration.",
+        summary: "Id of this node in `peers`",
+        details: "An id is never reused: a node that loses its data directory returns under a new \
+            id. If you omit the id, a node on the machine `lock-0` takes the entry of `peers` \
+            whose host is `lock-0` or `lock-0.DOMAIN`, so all nodes can share one configuration. \
+            Without such an entry, the id is required.",
         put: put!(process.node_id = |text| number(text, 1, i64::MAX as u64).map(NodeId)),
     },
     Key {
@@ -351,10 +361,11 @@ pub const KEYS: &[Key] = &[
         fallback: Fallback::Value("false"),
         unit: "",
         range: "true or false",
-        meaning: "This node founds no cluster: with an empty data directory it asks the other nodes \
-            of `peers`, any of the cluster's, until `leasehold member add` or `member replace` \
-            admits it. `peers` may then have any number of items. Of no effect once the node \
-            belongs to a cluster, or if `restore` or `recover` has made its data directory.",
+        summary: "Join an existing cluster instead of creating one",
+        details: "A node with an empty data directory contacts the nodes in `peers` until \
+            `leasehold member add` or `member replace` admits it. In this case, `peers` may list \
+            any number of the cluster's nodes. The key has no effect once the node is a member, or \
+            if `restore` or `recover` created its data directory.",
         put: put!(process.join = switch),
     },
     Key {
@@ -364,9 +375,10 @@ pub const KEYS: &[Key] = &[
         placeholder: "DIR",
         fallback: Fallback::Required,
         unit: "",
-        range: "a directory on a local disk; made if it does not exist",
-        meaning: "Where this node keeps everything. It belongs to one node of one cluster and one \
-            core count, and one process at a time.",
+        range: "a directory on a local disk; created if necessary",
+        summary: "Directory in which this node stores its data",
+        details: "The directory is tied to one cluster, one node id and one value of `cores`. Only \
+            one process can use it at a time.",
         put: put!(process.data_dir = path),
     },
     Key {
@@ -377,8 +389,9 @@ pub const KEYS: &[Key] = &[
         fallback: Fallback::Value("127.0.0.1:7400"),
         unit: "",
         range: "IP:PORT, port 1..=65535",
-        meaning: "Where clients connect. Other machines can reach an address that is not loopback, so \
-            it needs `tls-cert` and `permissions`, or `insecure`.",
+        summary: "Address on which to listen for clients",
+        details: "An address other than loopback requires either `tls-cert` and `permissions`, or \
+            `insecure`.",
         put: put!(process.client_listen = parse_listen),
     },
     Key {
@@ -389,9 +402,10 @@ pub const KEYS: &[Key] = &[
         fallback: Fallback::Unset("`client-listen`"),
         unit: "",
         range: "HOST:PORT, port 1..=65535",
-        meaning: "The address under which clients reach `client-listen`; sent to clients as a hint \
-            and to the other nodes. Required if `client-listen` is 0.0.0.0 or [::], unless `node-id` \
-            is unset: then the node's host in `peers` is used.",
+        summary: "Address at which clients can reach this node",
+        details: "The node announces this address to clients and to the other nodes. You must set \
+            it if `client-listen` is `0.0.0.0` or `[::]`, unless you omit `node-id`, in which case \
+            the node uses its host from `peers`.",
         put: put!(process.client_advertise = |text| text.parse().map(Some)),
     },
     Key {
@@ -402,8 +416,8 @@ pub const KEYS: &[Key] = &[
         fallback: Fallback::Value("127.0.0.1:7401"),
         unit: "",
         range: "IP:PORT, port 1..=65535",
-        meaning: "Where the other nodes connect. An address that is not loopback needs `tls-cert`, or \
-            `insecure`.",
+        summary: "Address on which to listen for other nodes",
+        details: "An address other than loopback requires `tls-cert` or `insecure`.",
         put: put!(process.peer_listen = parse_listen),
     },
     Key {
@@ -414,8 +428,8 @@ pub const KEYS: &[Key] = &[
         fallback: Fallback::Unset("this node's address in `peers`, else `peer-listen`"),
         unit: "",
         range: "HOST:PORT, port 1..=65535",
-        meaning: "The address under which the other nodes reach `peer-listen`. Required if neither \
-            `peers` nor `peer-listen` names one.",
+        summary: "Address at which other nodes can reach this node",
+        details: "You must set it if neither `peers` nor `peer-listen` gives a specific address.",
         put: put!(process.peer_advertise = |text| text.parse().map(Some)),
     },
     Key {
@@ -426,8 +440,8 @@ pub const KEYS: &[Key] = &[
         fallback: Fallback::Value("127.0.0.1:7402"),
         unit: "",
         range: "IP:PORT, port 1..=65535, or `off`",
-        meaning: "HTTP for operators: /metrics, /livez, /readyz. Read-only and without \
-            authentication.",
+        summary: "Address on which to serve metrics and health checks over HTTP",
+        details: "The [routes](metrics.md) are read-only and have no authentication.",
         put: put!(
             process.admin_listen =
                 |text| { if text == "off" { Ok(None) } else { parse_listen(text).map(Some) } }
@@ -441,9 +455,10 @@ pub const KEYS: &[Key] = &[
         fallback: Fallback::Unset("on if `tls-cert` is given, otherwise off"),
         unit: "",
         range: "on, optional or off",
-        meaning: "Whether connections of clients and peers are encrypted (TLS 1.3). With `optional`, the \
-            node also accepts and makes connections without encryption. That is for the change-over of a \
-            running cluster: first every node to `optional`, then the clients, then every node to `on`.",
+        summary: "Whether to encrypt client and peer connections with TLS 1.3",
+        details: "With `optional`, the node also accepts and opens unencrypted connections. This \
+            lets you encrypt a running cluster: set every node to `optional`, switch the clients \
+            to TLS, and then set every node to `on`.",
         put: put!(process.tls = tls_mode),
     },
     Key {
@@ -454,8 +469,9 @@ pub const KEYS: &[Key] = &[
         fallback: Fallback::Unset("none; required with `tls-cert`"),
         unit: "",
         range: "a file with one or more certificates of CAs (PEM)",
-        meaning: "Clients and nodes must have certificates of one of these CAs. Use a CA of the cluster's \
-            own; `leaseholdd cert create-ca` makes one. SIGHUP reads this file and the next two again.",
+        summary: "File with the CAs that sign the certificates of nodes and clients",
+        details: "Use a CA that serves only this cluster; `leaseholdd cert create-ca` creates one. \
+            On SIGHUP, the node reloads `tls-ca`, `tls-cert` and `tls-key`.",
         put: put!(process.tls_ca = |text| path(text).map(Some)),
     },
     Key {
@@ -463,12 +479,13 @@ pub const KEYS: &[Key] = &[
         scope: Scope::Process,
         kind: Kind::Text,
         placeholder: "FILE",
-        fallback: Fallback::Unset("none: connections are not encrypted"),
+        fallback: Fallback::Unset("connections are not encrypted"),
         unit: "",
-        range: "a file with a certificate (PEM), followed by those between it and the CA",
-        meaning: "This node's certificate. It has the DNS names `node.leasehold` and \
-            `node.CLUSTER.leasehold`, not the node's address, and is valid for servers and clients; \
-            `leaseholdd cert create-node` makes one. Nodes may share it.",
+        range: "a file with a certificate (PEM), followed by any intermediate certificates",
+        summary: "File with this node's certificate",
+        details: "The certificate must be valid for both servers and clients. It carries the DNS \
+            names `node.leasehold` and `node.CLUSTER.leasehold` instead of the node's address, so \
+            all nodes may share it. Create it with `leaseholdd cert create-node`.",
         put: put!(process.tls_cert = |text| path(text).map(Some)),
     },
     Key {
@@ -478,8 +495,9 @@ pub const KEYS: &[Key] = &[
         placeholder: "FILE",
         fallback: Fallback::Unset("none; required with `tls-cert`"),
         unit: "",
-        range: "a file with a private key (PEM); not readable by everybody",
-        meaning: "The private key of `tls-cert`.",
+        range: "a file with a private key (PEM); not world-readable",
+        summary: "File with the private key of `tls-cert`",
+        details: "`leaseholdd cert create-node` writes the key next to the certificate.",
         put: put!(process.tls_key = |text| path(text).map(Some)),
     },
     Key {
@@ -490,9 +508,10 @@ pub const KEYS: &[Key] = &[
         fallback: Fallback::Value("false"),
         unit: "",
         range: "true or false",
-        meaning: "Accepts that other machines connect without encryption, or without `permissions`. For \
-            private networks and tests: whoever reaches the client port can take and read every lock, and \
-            whoever is between two nodes can change what they say.",
+        summary: "Let other machines connect without encryption or without `permissions`",
+        details: "Use this only on private networks and in tests. Anyone who can reach the client \
+            port can then take and read every lock, and anyone on the path between two nodes can \
+            alter their messages.",
         put: put!(process.insecure = switch),
     },
     Key {
@@ -503,8 +522,9 @@ pub const KEYS: &[Key] = &[
         fallback: Fallback::Value("1"),
         unit: "threads",
         range: "1..=64",
-        meaning: "Number of executors; shard s runs on core s modulo `cores`. Fixed when the data \
-            directory is made. More than `shards` only spreads connections.",
+        summary: "Number of executor threads",
+        details: "Shard number `s` runs on core `s` modulo `cores`, and cores without a shard only \
+            serve connections. You cannot change the number after the data directory is created.",
         put: put!(process.cores = |text| number(text, 1, 64)),
     },
     Key {
@@ -515,8 +535,9 @@ pub const KEYS: &[Key] = &[
         fallback: Fallback::Value("false"),
         unit: "",
         range: "true or false",
-        meaning: "Binds each executor to a CPU of its own, among those that the process may use. For \
-            machines that do nothing else; on shared or small ones it makes latency worse. `cores` must not exceed the CPUs then.",
+        summary: "Pin each executor thread to its own CPU",
+        details: "The process must be allowed to use at least `cores` CPUs. Pin threads only on \
+            dedicated machines: on shared or small machines, pinning increases latency.",
         put: put!(process.pin_cores = switch),
     },
     Key {
@@ -527,9 +548,10 @@ pub const KEYS: &[Key] = &[
         fallback: Fallback::Value("auto"),
         unit: "",
         range: "auto, uring or epoll",
-        meaning: "How the executors wait for sockets and the disk. `auto` uses `io_uring` where it \
-            works, and epoll where it is forbidden or too little memory may be locked. With `uring` \
-            the node exits there instead. The nodes of a cluster may differ.",
+        summary: "Kernel interface for network and disk I/O: auto, uring or epoll",
+        details: "`auto` uses `io_uring`, and falls back to epoll if `io_uring` is forbidden or \
+            the process may not lock enough memory. With `uring`, the node exits instead of \
+            falling back. The nodes of a cluster may use different interfaces.",
         put: put!(process.io = io),
     },
     Key {
@@ -540,8 +562,9 @@ pub const KEYS: &[Key] = &[
         fallback: Fallback::Value("16"),
         unit: "MiB",
         range: "8..=1024",
-        meaning: "Size of each segment file of the write-ahead log. Each core keeps at least three. \
-            On nodes with little memory they are smaller. An existing segment keeps its size.",
+        summary: "Size of each segment file of the write-ahead log",
+        details: "Each core keeps at least three segments. A node with little memory uses smaller \
+            segments, and existing segments keep their size.",
         put: put!(process.wal_segment_mib = |text| number(text, 8, 1024)),
     },
     Key {
@@ -552,9 +575,10 @@ pub const KEYS: &[Key] = &[
         fallback: Fallback::Value("10000"),
         unit: "log entries",
         range: "10..=10000000",
-        meaning: "Log entries between two snapshots of a shard. \
-            Fewer means a faster restart and more writing. A state of 32 MiB or more gets this many \
-            for each 16 MiB of its size. A snapshot is also taken when the log has become long.",
+        summary: "Number of log entries between two snapshots of a shard",
+        details: "A lower value makes restarts faster, but writes more to disk. For a state of 32 \
+            MiB or more, the interval is this many entries per 16 MiB of state. The node also \
+            takes a snapshot when its log grows large.",
         put: put!(process.snapshot_entries = |text| number(text, 10, 10_000_000)),
     },
     Key {
@@ -565,8 +589,9 @@ pub const KEYS: &[Key] = &[
         fallback: Fallback::Unset("twice `snapshot-entries`"),
         unit: "log entries",
         range: "20..=20000000, at least twice `snapshot-entries`",
-        meaning: "Log entries kept behind a snapshot. A node that was away for less catches up \
-            from the log; and a damaged newest snapshot can be replaced by the one before it.",
+        summary: "Number of log entries to keep from before the newest snapshot",
+        details: "A node that has missed fewer entries catches up from the log. These entries also \
+            let a node fall back to its previous snapshot if the newest snapshot is damaged.",
         put: put!(process.snapshot_keep_entries = |text| number(text, 20, 20_000_000).map(Some)),
     },
     Key {
@@ -579,12 +604,13 @@ pub const KEYS: &[Key] = &[
         ),
         unit: "MiB",
         range: "1..=1048576",
-        meaning: "Maximum size of a shard's state: sessions, locks, queues, values and remembered \
-            answers. Beyond it, the leader answers `busy` to everything that adds to the state; \
-            renewals, and whatever ends a lock, a wait or a session, are always accepted. Every node \
-            needs memory for the states of all shards, and twice that while it receives snapshots. \
-            So if the nodes' memory differs, set the smallest node's value on all of them. The \
-            metric `leasehold_state_bytes` shows the present size.",
+        summary: "Maximum size of a shard's state",
+        details: "The state consists of sessions, locks, queues, values and remembered results. At \
+            the limit, the shard leader answers `busy` to requests that would add to the state. It \
+            still accepts renewals, and requests that end a lock, a wait or a session. Every node \
+            needs memory for the states of all shards, and twice as much while it receives \
+            snapshots. If your nodes have different amounts of memory, set the smallest node's \
+            value on all of them. The metric `leasehold_state_bytes` shows the current size.",
         put: put!(process.state_max_mib = |text| number(text, 1, 1 << 20).map(Some)),
     },
     Key {
@@ -595,11 +621,11 @@ pub const KEYS: &[Key] = &[
         fallback: Fallback::Value("10000"),
         unit: "connections",
         range: "1..=1000000",
-        meaning: "Maximum number of client connections; further ones are refused with \
-            too_many_connections. A connection whose client has not said hello yet makes room for \
-            a new one. The node raises its limit of open files (`ulimit -n`) as far as \
-            allowed. If that is too low for all of them, it accepts fewer clients, so that its disk \
-            and its peers have enough files, and logs a warning.",
+        summary: "Maximum number of client connections",
+        details: "At the limit, the node closes a connection that has not sent its hello yet, or \
+            else refuses the new connection with `too_many_connections`. The node raises its limit \
+            on open files (`ulimit -n`) as far as it may. If that is not enough, it logs a warning \
+            and accepts fewer clients, to leave file descriptors for its disk and its peers.",
         put: put!(process.client_connections_max = |text| number(text, 1, 1_000_000)),
     },
     Key {
@@ -610,8 +636,8 @@ pub const KEYS: &[Key] = &[
         fallback: Fallback::Value("10000"),
         unit: "milliseconds",
         range: "1000..=600000",
-        meaning: "Longest time without progress of an executor. Then the process ends with the \
-            watchdog's exit code, so that the other nodes take over. More than twice \
+        summary: "Time after which a stalled executor thread makes the node exit",
+        details: "The other nodes then take over. The value must be more than twice \
             `election-max-ms`.",
         put: put!(process.watchdog_ms = |text| number(text, 1000, 600_000)),
     },
@@ -622,11 +648,12 @@ pub const KEYS: &[Key] = &[
         placeholder: "LEVEL",
         fallback: Fallback::Value("info"),
         unit: "",
-        range: "off, error, warn, info, debug, trace, or a filter as `info,openraft=debug`",
-        meaning: "How much is logged to standard error. The Raft engine (`openraft`) is held at \
-            `error` and the runtime (`glommio`) at `warn` unless a filter names them. `warning` means \
-            `warn`. A word that is neither a level nor a part of the server gets a warning, and the \
-            level is `info` unless the filter has another.",
+        range: "off, error, warn, info, debug, trace, or a filter such as `info,openraft=debug`",
+        summary: "How much to log to standard error",
+        details: "Unless a filter names them, the Raft library (`openraft`) logs at `error` and \
+            the runtime (`glommio`) at `warn`. You may write `warning` for `warn`. The node warns \
+            about a word that is neither a level nor a part of the server, and uses `info` unless \
+            the filter gives another level.",
         put: log_level::put,
     },
     Key {
@@ -637,7 +664,8 @@ pub const KEYS: &[Key] = &[
         fallback: Fallback::Value("text"),
         unit: "",
         range: "text or json",
-        meaning: "One line per event, as text or as a JSON object.",
+        summary: "Format of the log: text or json",
+        details: "Both formats write one line per event.",
         put: put!(process.log_format = log_format),
     },
 ];

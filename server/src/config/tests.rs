@@ -249,16 +249,6 @@ fn every_default_is_accepted_by_its_own_key() {
 }
 
 #[test]
-fn the_document_is_what_the_table_says() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/CONFIG.md");
-    if std::env::var_os("UPDATE").is_some() {
-        fs::write(path, markdown()).unwrap();
-    }
-    let page = fs::read_to_string(path).unwrap();
-    assert!(page == markdown(), "docs/CONFIG.md is stale: run the test with UPDATE=1");
-}
-
-#[test]
 fn a_node_that_founds_needs_an_odd_number_whatever_join_says() {
     let two = THREE.replace(", \"3=c:7401\"", "") + "join = true";
     let config = from_toml(&two, &[("insecure", "true")]).unwrap();

@@ -1,4 +1,4 @@
-//! The first command of a shard, and the quarantine after a restore (docs/BACKUP.md).
+//! The first command of a shard, and the quarantine after a restore (docs/operate/restore.md).
 //!
 //! The state stores that nothing may be granted, and for how long. Each leader waits that long from
 //! the start of its term, and then ends the quarantine by a command in the same term. Meanwhile it

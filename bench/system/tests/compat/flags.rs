@@ -109,7 +109,7 @@ fn configuration_keys_remain() {
 /// Covers the codes that `nodes` cannot provoke. The page is generated from the server's table.
 #[test]
 fn documented_exit_codes_of_the_server_remain() {
-    let page = include_str!("../../../../docs/CONFIG.md");
+    let page = include_str!("../../../../docs/reference/configuration.md");
     let mut listing = Listing::default();
     for row in page.lines() {
         if let ["", code, name, ..] = row.split('|').map(str::trim).collect::<Vec<_>>()[..]

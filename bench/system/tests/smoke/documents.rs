@@ -1,6 +1,8 @@
 //! The documents are right: their links lead somewhere, their commands do what they say, and their
 //! programs and configurations work. Programs in C and Python are tested with the C library.
 
+mod links;
+mod reference;
 mod rust;
 mod shell;
 
@@ -30,53 +32,6 @@ fn blocks(languages: &[&str]) -> Vec<Vec<Block>> {
 }
 
 #[test]
-fn links_lead_to_files_and_headings() {
-    let documents = documents();
-    let mut broken = Vec::new();
-    for document in &documents {
-        let dir = documents::root().join(&document.path);
-        let dir = dir.parent().expect("a file is in a directory");
-        for link in document.links().iter().filter(|link| !link.contains("://")) {
-            let (path, anchor) = link.split_once('#').unwrap_or((link, ""));
-            let target = if path.is_empty() {
-                documents::root().join(&document.path)
-            } else {
-                dir.join(path)
-            };
-            let same = |other: &&Document| {
-                let other = documents::root().join(&other.path).canonicalize();
-                other.ok() == target.canonicalize().ok()
-            };
-            let found = anchor.is_empty()
-                || documents.iter().find(same).is_some_and(|other| other.has_anchor(anchor));
-            if !target.exists() || !found {
-                broken.push(format!("{}: {link}", document.path));
-            }
-        }
-    }
-    assert!(broken.is_empty(), "{broken:#?}");
-}
-
-/// Comments, messages and scripts cite documents by their path from the root.
-#[test]
-fn every_document_that_is_cited_exists() {
-    let files = documents::files(&["rs", "h", "c", "toml", "md", "py"]).expect("readable");
-    let mut missing = Vec::new();
-    for file in files {
-        let text = std::fs::read_to_string(&file).expect("text");
-        let is_part = |letter: char| letter.is_alphanumeric() || "./_-".contains(letter);
-        let words = text.split(|letter| !is_part(letter));
-        let cited = words.filter(|word| word.starts_with("docs/") && word.contains(".md"));
-        for word in cited.map(|word| word.trim_end_matches('.')) {
-            if !documents::root().join(word).exists() {
-                missing.push(format!("{}: {word}", file.display()));
-            }
-        }
-    }
-    assert!(missing.is_empty(), "{missing:#?}");
-}
-
-#[test]
 fn every_block_is_run_or_says_why_not() {
     let blocks = documents().into_iter().flat_map(|document| {
         let others = TESTED_ELSEWHERE.contains(&document.path.as_str());
@@ -98,7 +53,8 @@ fn every_block_is_run_or_says_why_not() {
 
 #[test]
 fn every_result_of_the_benchmarks_names_a_command_that_exists() {
-    let page = std::fs::read_to_string(documents::root().join("docs/BENCHMARKS.md")).expect("text");
+    let page = std::fs::read_to_string(documents::root().join("docs/reference/benchmarks.md"))
+        .expect("text");
     let places = page.lines().filter_map(|line| line.strip_prefix("<!-- results: bench "));
     let commands: Vec<&str> = places.filter_map(|rest| rest.strip_suffix(" -->")).collect();
     assert!(commands.contains(&"compare"), "{commands:?}");

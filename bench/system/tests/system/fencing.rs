@@ -1,4 +1,4 @@
-//! The recipes of `docs/fencing` and `docs/COMING_FROM.md`, run word for word against the real
+//! The recipes of `docs/fencing` and `docs/start/migrating.md`, run word for word against the real
 //! systems. Where one is not installed, its test says `skipped`.
 
 mod checker;

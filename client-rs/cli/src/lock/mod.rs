@@ -66,15 +66,15 @@ pub(super) const EXEC: &str = "__exec";
 pub(super) const RUNNER: &str = "__runner";
 
 /// What `lock --help` says besides its options.
-const HELP: &str = "The command finds in its environment:
+const HELP: &str = "The command receives these environment variables:
   LEASEHOLD_KEY     the key
   LEASEHOLD_TOKEN   fencing token, for everything that the lock protects
-  LEASEHOLD_FLOOR   lowest token that is still valid beside this one
+  LEASEHOLD_FLOOR   token floor: the lowest fencing token that is still valid
   LEASEHOLD_SLOTS   with --permits, the slots that were taken
 
 With --also, LEASEHOLD_TOKENS and LEASEHOLD_FLOORS have a number per key.
 
-A job that runs on one machine only, even if their clocks differ by minutes:
+Run a job on only one of several machines, even if their clocks differ by minutes:
   leasehold lock jobs/nightly --try --min-hold 5m -- ./nightly.sh
 
 One deployment at a time:
@@ -96,25 +96,25 @@ pub(super) struct Args {
     /// Value attached to the hold, visible to every reader of the key
     #[arg(long)]
     value: Option<String>,
-    /// Also lock this key, in the same step as KEY; may be given several times. The keys must be in
-    /// the same shard, as keys with the same {tag} are
+    /// Also lock this key, atomically with the others; may be repeated. All keys must be in one
+    /// shard, so give them the same {tag}
     #[arg(long, value_name = "KEY", conflicts_with = "permits")]
     also: Vec<String>,
-    /// Lock the keys one at a time instead, from any shards; the first ones are held while waiting
-    /// for the next
+    /// Lock the keys one at a time, holding the earlier keys while waiting for the next. The keys
+    /// may be in different shards
     #[arg(long, requires = "also", conflicts_with = "shared")]
     each: bool,
-    /// Share the lock, or all of several, with other shared holders; excludes exclusive holders
+    /// Lock every key in shared mode, which keeps out only exclusive holders
     #[arg(long, conflicts_with = "permits")]
     shared: bool,
-    /// Number of permits of a semaphore to acquire; needs --of
+    /// Number of semaphore permits to acquire; requires --of
     #[arg(long, value_name = "N", requires = "of")]
     permits: Option<u32>,
-    /// Total number of permits of the semaphore, 1 to 1024; all its users must state the same
+    /// Capacity of the semaphore, 1 to 1024; all its clients must give the same number
     #[arg(long, value_name = "M", requires = "permits")]
     of: Option<u32>,
-    /// Keep the key taken for at least this long after the grant, 1s to 10m, without waiting for that
-    /// time. It is the TTL too
+    /// Minimum hold, 1s to 10m: the key stays locked this long after the grant, even if the command
+    /// exits sooner. Also sets the TTL
     #[arg(long, value_name = "TIME", value_parser = ttl, conflicts_with_all = ["ttl", "also"])]
     min_hold: Option<Duration>,
     /// Deprecated: write a line to standard error for each position in the queue
@@ -129,30 +129,31 @@ pub(super) struct Args {
 #[derive(clap::Args, Debug)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag of the command line")]
 pub(super) struct Term {
-    /// Time to live without a renewal, 1s to 10m
+    /// How long the lock lasts without a renewal, 1s to 10m
     #[arg(long, value_name = "TIME", default_value = "15s", value_parser = ttl)]
     ttl: Duration,
-    /// Maximum time to wait for the lock, also if the cluster does not answer, or `forever`. By
+    /// How long to wait for the lock, even through an outage: a time or `forever`. By
     /// default, wait until the lock is free, but fail if no node answers at the start
     #[arg(long, value_name = "TIME", value_parser = limit, conflicts_with = "try_once")]
     wait: Option<Duration>,
     /// Do not wait
     #[arg(long = "try")]
     try_once: bool,
-    /// Do not show who holds the lock while waiting; it is shown on a terminal, and with --json
+    /// Do not report the holder while waiting (reported by default on a terminal and with --json)
     #[arg(long, short)]
     quiet: bool,
     /// If the hold is lost, grant the key to no other client for this long, at most 60s
     #[arg(long, value_name = "TIME", value_parser = time)]
     lock_delay: Option<Duration>,
-    /// When another client requests the release (`leasehold request-release`), send TERM to the
-    /// command; without a command, release
+    /// Obey `leasehold request-release`: send TERM to the command, or release the lock if there is
+    /// no command
     #[arg(long)]
     release_on_request: bool,
     /// Deprecated: --release-on-request, with the JSON event `yield`
     #[arg(long, hide = true)]
     yields: bool,
-    /// Time between TERM for the command and the end of validity; by default a fifth of the TTL
+    /// Grace period: send TERM to the command this long before the lease runs out; by default a
+    /// fifth of the TTL
     #[arg(long, value_name = "TIME", value_parser = time)]
     grace: Option<Duration>,
 }

@@ -42,7 +42,7 @@ pub(crate) struct Commands {
     /// Variables that all commands get.
     environment: Vec<(&'static str, String)>,
     ttl: Duration,
-    /// Time between TERM and KILL when a partition moves.
+    /// Grace period between TERM and KILL when a partition moves.
     grace: Duration,
     /// Time between TERM and the end of validity.
     lead: Duration,

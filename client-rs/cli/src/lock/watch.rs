@@ -188,8 +188,8 @@ impl Watch {
         self.signal(Signal::TERM, &[Part::Session, Part::Command], &self.had_term.clone());
     }
 
-    /// Ends the whole tree in order: TERM now, unless the witness shows that the tree has got it, and
-    /// KILL after the grace.
+    /// Ends the whole tree in order: TERM now, unless the witness shows that the tree has got it,
+    /// and KILL after the grace period.
     pub(super) fn stop(&mut self) {
         self.is_stopping = true;
         self.report(Signal::TERM, false);

@@ -1,10 +1,11 @@
 //! `pipe`: one session over standard input and output, for scripts and for languages without a
 //! binding. A JSON object a line in each direction.
 //!
-//! The pipe's requests, replies, news and limits are described in `docs/PIPE.md`. Each request has
-//! an `id` and gets one reply with that `id` as soon as the result is known; a waiting acquire
-//! delays no other reply. A line without an `id` is news. At the end of input, waiting acquires are
-//! cancelled, all other requests are answered, and all holds are released. The exit code is then 0.
+//! The pipe's requests, replies, news and limits are described in `docs/reference/pipe.md`. Each
+//! request has an `id` and gets one reply with that `id` as soon as the result is known; a waiting
+//! acquire delays no other reply. A line without an `id` is news. At the end of input, waiting
+//! acquires are cancelled, all other requests are answered, and all holds are released. The exit
+//! code is then 0.
 //!
 //! Invariants: an operation's fields are read strictly; a hold's loss is told once; what is open or
 //! kept is bounded, and what goes beyond is answered and changes nothing.
@@ -25,10 +26,10 @@ use super::signals::{Signals, ended_by};
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Args {
-    /// Time to live of the session, 1s to 10m
+    /// TTL of the session, 1s to 10m
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = ttl)]
     ttl: Duration,
-    /// Shown in listings
+    /// Label that identifies the session in listings
     #[arg(long)]
     label: Option<String>,
 }

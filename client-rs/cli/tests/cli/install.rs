@@ -58,6 +58,7 @@ fn programs_and_what_belongs_to_them_are_installed() {
     for file in ["alerts.yml", "dashboard.json", "leasehold.proto"] {
         assert!(usr.join("share/leasehold").join(file).exists(), "{file}");
     }
+    assert!(usr.join("share/doc/leasehold/docs/reference/configuration.md").exists());
     let service = std::fs::read_to_string(usr.join("lib/systemd/system/leaseholdd.service"));
     let service = service.expect("it is there");
     assert!(service.contains("\nExecStart=/usr/bin/leaseholdd start "), "{service}");

@@ -5,6 +5,8 @@
 //! `$`, and the lines below are their output: `…` stands for any text, and on a line of its own for
 //! any number of lines.
 
+mod tutorial;
+
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::Path;
 use std::process::{ChildStdin, Command, Stdio};
@@ -125,10 +127,28 @@ fn commands(block: &Block) -> Vec<Shown> {
 }
 
 #[test]
-fn commands_do_what_the_documents_show() {
+fn commands_do_what_the_client_pages_show() {
+    run_pages(|place| place.starts_with("docs/use/"));
+}
+
+#[test]
+fn slow_commands_do_what_the_operating_pages_show() {
+    run_pages(|place| place.starts_with("docs/operate/"));
+}
+
+#[test]
+fn slow_commands_do_what_the_other_pages_show() {
+    run_pages(|place| !place.starts_with("docs/use/") && !place.starts_with("docs/operate/"));
+}
+
+/// Runs the commands of the selected pages, each page on a new cluster.
+fn run_pages(is_selected: fn(&str) -> bool) {
     let _slot = process::beside_others();
-    let cluster = Cluster::start(Spec::default()).expect("it starts");
-    for blocks in super::blocks(&["console", "sh"]) {
+    let mut pages = super::blocks(&["console", "sh"]);
+    pages.retain(|blocks| is_selected(&blocks[0].place));
+    assert!(!pages.is_empty(), "no selected page has commands");
+    for blocks in pages {
+        let cluster = Cluster::start(Spec::default()).expect("it starts");
         let home = tempfile::tempdir().expect("a directory");
         std::fs::create_dir(home.path().join("etc")).expect("writable");
         let mut shell = Shell::start(&cluster, home.path());

@@ -1,5 +1,6 @@
-//! Rules for each single step, derived from `docs/GUARANTEES.md` and checked on what can be read of
-//! the state before and after. They share nothing with the state machine or the naive model.
+//! Rules for each single step, derived from `docs/concepts/guarantees.md` and checked on what can
+//! be read of the state before and after. They share nothing with the state machine or the naive
+//! model.
 
 use std::collections::BTreeMap;
 
