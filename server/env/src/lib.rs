@@ -137,6 +137,16 @@ pub trait Disk: Clone + 'static {
     /// synced under a temporary name and renamed to `name`, and its directory is synced. All of
     /// this happens off the core's thread.
     async fn create_segment(&self, name: &str, len: u64) -> io::Result<()>;
+    /// Like `create_segment`, but a disk may write and sync the zeroes in pieces, so that other syncs
+    /// do not wait long. `next_end` gets the length so far, and returns where the next piece ends.
+    async fn create_segment_in_pieces(
+        &self,
+        name: &str,
+        len: u64,
+        _next_end: impl AsyncFn(u64) -> u64,
+    ) -> io::Result<()> {
+        self.create_segment(name, len).await
+    }
     /// Maps an existing segment for writing, with its pages resident in memory.
     async fn open_segment(&self, name: &str) -> io::Result<Self::Segment>;
     /// Starts a file that `Draft::publish` will name `name`, replacing an existing file of that

@@ -11,6 +11,7 @@
 use std::cell::{Cell, OnceCell};
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
+use std::ops::Range;
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -92,6 +93,23 @@ impl LinuxDisk {
         self.path(&format!("{name}.{number}{DRAFT_SUFFIX}"))
     }
 
+    /// Creates a file of `len` zeroes, and syncs it after each piece.
+    async fn create_zeroes(
+        &self,
+        path: PathBuf,
+        len: u64,
+        next_end: impl AsyncFn(u64) -> u64,
+    ) -> io::Result<()> {
+        let mut file = self.inner.helper.run(move || File::create_new(path)).await?;
+        let mut filled = 0;
+        while filled < len {
+            let end = next_end(filled).await.next_multiple_of(PAGE_LEN as u64).min(len);
+            file = self.inner.helper.run(move || fill_with_zeroes(file, filled..end)).await?;
+            filled = end;
+        }
+        Ok(())
+    }
+
     /// Runs `work` with the directory on the helper thread.
     async fn in_dir<T: Send + 'static>(
         &self,
@@ -143,9 +161,19 @@ impl Disk for LinuxDisk {
     }
 
     async fn create_segment(&self, name: &str, len: u64) -> io::Result<()> {
+        self.create_segment_in_pieces(name, len, async |_| len).await
+    }
+
+    async fn create_segment_in_pieces(
+        &self,
+        name: &str,
+        len: u64,
+        next_end: impl AsyncFn(u64) -> u64,
+    ) -> io::Result<()> {
         let (draft, path) = (self.draft_path(name), self.path(name));
+        let filled = self.create_zeroes(draft.clone(), len, next_end).await;
         self.in_dir(move |dir| {
-            let made = fill_with_zeroes(&draft, len).and_then(|()| publish(dir, &draft, &path));
+            let made = filled.and_then(|()| publish(dir, &draft, &path));
             // A full disk needs the space back. If the removal fails too, the next start deletes
             // the draft.
             made.inspect_err(|_| drop(fs::remove_file(&draft)))
@@ -203,16 +231,14 @@ fn publish(dir: &Path, from: &Path, to: &Path) -> io::Result<()> {
     sync_dir(dir)
 }
 
-fn fill_with_zeroes(path: &Path, len: u64) -> io::Result<()> {
-    let file = File::create_new(path)?;
+fn fill_with_zeroes(file: File, range: Range<u64>) -> io::Result<File> {
     let zeroes = [0; PAGE_LEN];
-    let mut offset = 0;
-    while offset < len {
-        let piece = (len - offset).min(PAGE_LEN as u64);
-        file.write_all_at(&zeroes[..piece as usize], offset)?;
-        offset += piece;
+    for offset in range.clone().step_by(PAGE_LEN) {
+        let len = (range.end - offset).min(PAGE_LEN as u64);
+        file.write_all_at(&zeroes[..len as usize], offset)?;
     }
-    file.sync_all()
+    file.sync_all()?;
+    Ok(file)
 }
 
 /// Reads up to `len` bytes from `offset`, bypassing the page cache if possible.

@@ -17,10 +17,17 @@ use std::time::Duration;
 use super::error::Failure;
 use super::header::segment_name;
 use super::inner::Inner;
-use crate::env::{Disk, Env};
+use crate::env::{Disk, Env, within};
 
 /// Number of blank segments that are left for the next start.
 const FOR_NEXT_START: usize = 1;
+/// A running log's spare is written in pieces of this many bytes, because commits wait behind each
+/// piece, and all nodes need a new spare at the same moment.
+const PIECE_LEN: u64 = 128 * 1024;
+/// Longest pause between two pieces.
+const PIECE_PAUSE: Duration = Duration::from_millis(20);
+/// A spare grows at least this many times as fast as the log, so it is ready in time.
+const SPARE_LEAD: u64 = 2;
 /// Interval between two requests for snapshots while the log is short of room.
 const ASK_EVERY: Duration = Duration::from_secs(2);
 /// Number of requests between two attempts to create a segment on a full disk. Each attempt takes the
@@ -39,12 +46,21 @@ pub(crate) struct Spares<S> {
     disk_full: bool,
     /// Whether to try again although the disk was full.
     try_again: bool,
+    /// Whether the next spare replaces one that the log has just taken, so that there is no hurry.
+    is_replacement: bool,
 }
 
 impl<S> Spares<S> {
     /// Creates the list. `ready` must be in ascending order, and `next_number` above all of them.
     pub(crate) fn new(ready: VecDeque<(u64, S)>, next_number: u64) -> Self {
-        Self { ready, next_number, demanded: false, disk_full: false, try_again: false }
+        Self {
+            ready,
+            next_number,
+            demanded: false,
+            disk_full: false,
+            try_again: false,
+            is_replacement: false,
+        }
     }
 
     pub(crate) fn is_disk_full(&self) -> bool {
@@ -64,6 +80,7 @@ impl<E: Env> Inner<E> {
         }
         let mut spares = self.spares.borrow_mut();
         spares.demanded = false;
+        spares.is_replacement = true;
         let spare = spares.ready.pop_front().expect("waited for it");
         drop(spares);
         self.upkeep.notify_all();
@@ -74,6 +91,26 @@ impl<E: Env> Inner<E> {
         let spares = self.spares.borrow();
         let short = spares.ready.len() < self.config.spare_segments + FOR_NEXT_START;
         short && (spares.demanded || !spares.disk_full || spares.try_again)
+    }
+
+    /// Creates a blank segment in pieces, between which commits get the disk, and maps it.
+    async fn make_segment_gradually(
+        &self,
+        number: u64,
+    ) -> io::Result<(u64, <E::Disk as Disk>::Segment)> {
+        let (name, len) = (segment_name(number), self.config.segment_len);
+        let stored_before = self.counters.borrow().stored_bytes;
+        let due = || {
+            let is_urgent = self.has_ended() || self.spares.borrow().demanded;
+            let stored = self.counters.borrow().stored_bytes - stored_before;
+            if is_urgent { len } else { stored * SPARE_LEAD }
+        };
+        let next_end = async |filled| {
+            within::<E, _>(PIECE_PAUSE, self.progress.until(|| due() >= filled)).await;
+            due().max(filled + PIECE_LEN)
+        };
+        self.disk.create_segment_in_pieces(&name, len, next_end).await?;
+        Ok((number, self.disk.open_segment(&name).await?))
     }
 
     fn has_ended(&self) -> bool {
@@ -99,14 +136,18 @@ pub(crate) async fn make_spares<E: Env>(inner: Rc<Inner<E>>) {
         if inner.has_ended() {
             return;
         }
-        let number = {
+        let (number, is_replacement) = {
             let mut spares = inner.spares.borrow_mut();
             spares.try_again = false;
-            spares.next_number
+            (spares.next_number, std::mem::take(&mut spares.is_replacement))
         };
         let segments = || inner.ledger.borrow().segments_len();
         let segments_before = segments();
-        let made = make_segment(&inner.disk, number, inner.config.segment_len).await;
+        let made = if is_replacement {
+            inner.make_segment_gradually(number).await
+        } else {
+            make_segment(&inner.disk, number, inner.config.segment_len).await
+        };
         let is_full = matches!(&made, Err(error) if error.kind() == io::ErrorKind::StorageFull);
         let deletable = || inner.ledger.borrow().deletable().is_some();
         if is_full && (deletable() || segments() < segments_before) {

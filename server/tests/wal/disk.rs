@@ -77,6 +77,24 @@ fn a_segment_is_really_written_and_published() {
 }
 
 #[test]
+fn a_segment_in_pieces_appears_only_whole_and_blocks_no_other_file() {
+    let dir = dir();
+    OsRt::run(async {
+        let disk = LinuxDisk::open(dir.path()).unwrap();
+        let lengths = std::cell::RefCell::new(Vec::new());
+        let next_end = async |filled| {
+            assert!(disk.list().await.unwrap().is_empty());
+            let draft = dir.path().join(&names(dir.path())[0]);
+            lengths.borrow_mut().push(fs::metadata(draft).unwrap().len());
+            filled + 5_000
+        };
+        disk.create_segment_in_pieces("blank", 20_480, next_end).await.unwrap();
+        assert_eq!(lengths.take(), [0, 8_192, 16_384]);
+        assert_eq!(disk.read("blank").await.unwrap(), vec![0; 20_480]);
+    });
+}
+
+#[test]
 fn what_is_stored_and_synced_is_in_the_file() {
     let dir = dir();
     OsRt::run(async {
