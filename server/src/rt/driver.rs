@@ -31,12 +31,15 @@ const GLOMMIO_ENTRIES: usize = 16;
 const RING_ENTRIES: u32 = 128;
 /// With one task queue there is nothing to preempt, and each expiry is a chance for glommio to park
 /// by mistake (decision 005).
-pub(super) const PREEMPT_AFTER: Duration = Duration::from_mins(1);
+const PREEMPT_AFTER: Duration = Duration::from_mins(1);
 /// While tasks keep waking each other, the ring and the timers get a turn after this time.
 const BUSY_TURN_NS: u64 = 400_000;
 
 thread_local! {
     static CURRENT: RefCell<Weak<Driver>> = const { RefCell::new(Weak::new()) };
+    /// Makes the driver leave the run queue once, so that glommio parks the core.
+    #[cfg(test)]
+    pub(super) static PARKS_ONCE: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
 }
 
 struct Driver {
@@ -54,7 +57,7 @@ pub struct UringCore {
 }
 
 impl UringCore {
-    pub(super) fn open(cpu: Option<usize>, preempt_after: Duration) -> io::Result<Self> {
+    pub(super) fn open(cpu: Option<usize>) -> io::Result<Self> {
         // First, because glommio takes what is left of the locked memory, and can do without.
         let ring = Ring::new(RING_ENTRIES)?;
         let eventfd = Rc::new(eventfd(0, EventfdFlags::CLOEXEC)?);
@@ -62,7 +65,7 @@ impl UringCore {
         let executor = LocalExecutorBuilder::new(cpu.map_or(Placement::Unbound, Placement::Fixed))
             .io_memory(IO_MEMORY_BYTES)
             .ring_depth(GLOMMIO_ENTRIES)
-            .preempt_timer(preempt_after)
+            .preempt_timer(PREEMPT_AFTER)
             // The pool is unused, and must not be bound to the core's CPU.
             .blocking_thread_pool_placement(PoolPlacement::Unbound(1))
             .make()?;
@@ -103,6 +106,10 @@ impl Driver {
         let mut remote_wake_up = listen(Vec::with_capacity(size_of::<u64>()));
         let (mut ready, mut turned_ns) = (Vec::new(), OsClock::now_ns());
         poll_fn(|cx| {
+            #[cfg(test)]
+            if PARKS_ONCE.take() {
+                return Poll::Pending;
+            }
             let (is_busy, now_ns) = (self.wakers.take_activity(), OsClock::now_ns());
             if !is_busy || now_ns - turned_ns >= BUSY_TURN_NS {
                 let wait_ns = if is_busy { 0 } else { timers::next_due().saturating_sub(now_ns) };

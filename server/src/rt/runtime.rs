@@ -67,7 +67,7 @@ impl OsRt {
     /// Creates the runtime of the current thread, and binds the thread to `cpu` if one is given.
     pub(super) fn open(io: Io, cpu: Option<usize>) -> io::Result<Self> {
         if io == Io::Uring {
-            return Ok(Self::Uring(Box::new(UringCore::open(cpu, driver::PREEMPT_AFTER)?)));
+            return Ok(Self::Uring(Box::new(UringCore::open(cpu)?)));
         }
         if let Some(cpu) = cpu {
             let mut cpus = CpuSet::new();

@@ -6,7 +6,6 @@ use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::Poll;
 
-use super::super::driver::UringCore;
 use super::super::inbox::{Inbox, Post, inbox};
 use super::*;
 
@@ -140,53 +139,29 @@ fn no_wake_up_between_two_cores_is_lost() {
     other.join().expect("it got every number");
 }
 
-/// Runs a task that another thread wakes, until it has had its turns or the watchdog had to wake the
-/// core. Returns the number of turns and of the watchdog's wake-ups.
-fn run_with_preempt_timer(timer: Duration) -> (u64, u64) {
-    const TURNS_MAX: u64 = 10_000;
-    let executor = UringCore::open(None, timer);
-    let gauges = Arc::new(CoreGauges::default());
-    let watched = vec![Arc::clone(&gauges)];
-    let limit = Duration::from_secs(10);
-    let watchdog = Watchdog::start(watched, limit, CONFIG_EXIT_CODE).expect("a thread");
-    let turns = executor.expect("io_uring is available").run(async {
-        let _retiring = pulse::Retiring::new(&gauges);
-        drop(OsRt::spawn(pulse::run(Arc::clone(&gauges))));
-        let ((post, mut mailbox), (ask, asked)) = (inbox(1), bounded(1));
-        thread::spawn(move || asked.iter().try_for_each(|turn| post.try_send(turn)));
-        let mut turns = 0;
-        while gauges.kicks() == 0 && turns < TURNS_MAX {
-            ask.send(turns).expect("the thread runs");
-            assert_eq!(mailbox.recv().await, Some(turns));
-            turns += 1;
-        }
-        turns
-    });
-    drop(watchdog);
-    (turns, gauges.kicks())
-}
-
-/// Makes glommio's fault more likely step by step: the shorter the preemption timer, the more often
-/// it has expired when the run queue is first examined, so that the core parks with runnable tasks.
-/// Without the watchdog's wake-up this run would sleep for ever, even with a pulse: sooner or later
-/// the pulse itself waits in the forgotten queue. The watchdog would then end the test with its
-/// exit code.
-///
-/// The timer must not be far below 100 us: on a busy machine it would expire before *every* look at
-/// the queue, and no wake-up would help. The server's own timer is a minute.
+/// A core whose driver is not scheduled parks in glommio's reactor, just as after glommio's fault.
+/// Only the watchdog can end that; if its wake-up fails, it ends the test with its exit code.
 #[test]
 fn a_core_that_parks_with_work_to_do_is_woken() {
     if !has_uring() {
         return;
     }
-    for micros in [400, 200, 100] {
-        let (turns, kicks) = run_with_preempt_timer(Duration::from_micros(micros));
-        println!("preempt timer {micros} us: {turns} turns, {kicks} kicks");
-        if kicks > 0 {
-            return;
+    let config = ExecutorConfig { io: Some(Io::Uring), ..config() };
+    let executors = start(&config, vec![()], |core, ()| async move {
+        while core.gauges.beats() == 0 {
+            OsRt::sleep(Duration::from_millis(1)).await;
         }
-    }
-    println!("the fault did not show on this machine");
+        let (post, mut mailbox) = inbox(1);
+        super::super::driver::PARKS_ONCE.set(true);
+        thread::spawn(move || post.try_send(7));
+        for _ in 0..2 {
+            OsRt::sleep(Duration::from_millis(5)).await;
+        }
+        (mailbox.recv().await, core.gauges)
+    });
+    let (received, gauges) = executors.expect("it starts").join().remove(0).expect("returned");
+    assert_eq!(received, Some(7));
+    assert!(gauges.kicks() > 0);
 }
 
 #[test]
