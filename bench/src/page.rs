@@ -1,4 +1,4 @@
-//! Results as Markdown, and their places in docs/BENCHMARKS.md.
+//! Results as Markdown, and their places in docs/reference/benchmarks.md.
 //!
 //! A place is marked with the command line that fills it, so no other measurement can end up there.
 
@@ -34,14 +34,13 @@ impl Place {
         Ok(place)
     }
 
-    /// Replaces the results, and adds when and where they were measured.
+    /// Replaces the results, and adds when and where they were measured, unless the page says
+    /// that further up.
     pub fn write(&self, results: &str) -> io::Result<()> {
         let (before, after) = self.text_around()?;
-        let (begin, conditions) = (&self.begin, conditions());
-        std::fs::write(
-            &self.page,
-            format!("{before}{begin}\n{results}{conditions}\n\n{END}{after}"),
-        )
+        let (begin, conditions) = (&self.begin, conditions() + "\n\n");
+        let conditions = if before.contains(&conditions) { "" } else { &conditions };
+        std::fs::write(&self.page, format!("{before}{begin}\n{results}{conditions}{END}{after}"))
     }
 
     fn text_around(&self) -> io::Result<(String, String)> {
@@ -196,5 +195,9 @@ mod tests {
         place.write("new\n\n").expect("written");
         let expected = format!("{first}{second}\nnew\n\n{}\n\n{END}rest\n", conditions());
         assert_eq!(std::fs::read_to_string(&page).expect("readable"), expected);
+        find("open").expect("a place").write("").expect("written");
+        place.write("").expect("written");
+        let text = std::fs::read_to_string(&page).expect("readable");
+        assert_eq!(text.matches(&conditions()).count(), 1);
     }
 }

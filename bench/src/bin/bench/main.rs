@@ -1,6 +1,6 @@
 //! `bench`: load, latency and failover of a real three-node cluster on this machine.
 //!
-//! docs/BENCHMARKS.md describes the commands. Build with `--release`: the servers are taken from the
+//! docs/reference/benchmarks.md describes the commands. Build with `--release`: the servers are taken from the
 //! directory of this executable, or from the one that `LEASEHOLD_BIN_DIR` names.
 
 mod compare;
@@ -47,8 +47,8 @@ struct Common {
     /// Write the results as JSON to this file.
     #[arg(long, global = true)]
     json: Option<PathBuf>,
-    /// Write the tables into this page, docs/BENCHMARKS.md, at the place of this command line, and
-    /// the charts into `images` beside it.
+    /// Write the tables into this page, docs/reference/benchmarks.md, at the place of this command
+    /// line, and the charts into `../images`.
     #[arg(long, global = true)]
     page: Option<PathBuf>,
     /// Number of runs of `open`, `closed` and `watch`; the median is reported.
@@ -282,9 +282,7 @@ fn measure_and_write(cli: &Cli, report: &mut Report) -> io::Result<()> {
         let _ = writeln!(results, "Missed: {goal}.\n");
     }
     if let Some(page) = &cli.common.page {
-        for name in charts::draw(&json, &page.with_file_name("images"))? {
-            let _ = writeln!(results, "![Chart: {name}](images/{name}.svg)\n");
-        }
+        charts::draw(&json, &page.with_file_name("../images"))?;
     }
     place.map_or(Ok(()), |place| place.write(&results))
 }
