@@ -18,6 +18,19 @@ use load::Load;
 use rig::Rig;
 use version::Version;
 
+/// Today's client shortens the lease of a minimum hold, which older nodes cannot do. With any nodes,
+/// the key must stay taken for that time, and then become free.
+fn keep_minimum_hold(rig: &mut Rig) {
+    let earliest = leasehold_harness::clock::Deadline::after(std::time::Duration::from_secs(3));
+    for option in ["--min-hold=3s", "--wait=30s"] {
+        let mut command = rig.command_line(Version::New);
+        let output = command.args(["lock", "minimum", option, "--", "true"]).output();
+        let output = output.expect("it starts");
+        assert!(output.status.success(), "{option}: {output:?}");
+    }
+    assert!(earliest.passed(), "the minimum hold ended early");
+}
+
 #[test]
 fn nodes_are_upgraded_and_rolled_back_under_load() {
     let mut rig = Rig::start(Version::Old);
@@ -35,6 +48,7 @@ fn nodes_are_upgraded_and_rolled_back_under_load() {
         commands::run_all(&mut rig, to);
         passed(&format!("{to:?} command line, {from:?} nodes"));
         guard::crash_all(&mut rig, from);
+        keep_minimum_hold(&mut rig);
         // After a crash the higher id stands first, so node 1 must never have to win an election.
         for node in [2, 1, 3] {
             rig.replace(node, to);
@@ -45,6 +59,7 @@ fn nodes_are_upgraded_and_rolled_back_under_load() {
             let version = rig.version(single);
             let other = if single == 2 { 3 } else { 2 };
             rig.transfer(other, single);
+            keep_minimum_hold(&mut rig);
             passed(&format!("transfer to {version:?}"));
             rig.send_snapshot(single, other);
             passed(&format!("snapshot from {version:?}"));
