@@ -51,6 +51,9 @@ pub struct Options {
     /// The most repeats in all rounds together. After that, every run counts.
     #[arg(long, default_value_t = 60)]
     repeats_max: u32,
+    /// Print only the table of ratios.
+    #[arg(long)]
+    ratios: bool,
 }
 
 /// A system that is compared.
@@ -91,12 +94,13 @@ pub enum System {
 
 impl System {
     /// The systems of the main comparison.
-    pub const USUAL: [Self; 10] = [
+    pub const USUAL: [Self; 11] = [
         Self::Library,
         Self::OneThread,
         Self::C,
         Self::CEvents,
         Self::Bare,
+        Self::Grpc,
         Self::Probe,
         Self::Etcd,
         Self::EtcdLock,

@@ -108,6 +108,9 @@ impl fmt::Display for Comparison {
             .find(|it| self.options.systems.contains(it));
         if let Some(ours) = ours.filter(|_| self.options.systems.len() > 1) {
             writeln!(f, "{}", self.ratios(ours))?;
+            if self.options.ratios {
+                return writeln!(f, "{}", self.steal());
+            }
         }
         for case in &self.options.cases {
             writeln!(f, "{}", if *case == Case::Curve { self.curve() } else { self.table(*case) })?;
