@@ -81,7 +81,8 @@ fn supervise(layout: &Layout, cluster: &mut Cluster, shutdown: &Shutdown) -> Res
     line(format_args!("all nodes are ready; data and logs: {}", layout.dir.display()));
     while !shutdown.wait_timeout(LOOK) {
         for ended in cluster.ended() {
-            line(format_args!("node {} ended: {}; {}", ended.node, ended.how, ended.last_line));
+            let (node, how, last) = (ended.node, ended.how, ended.last_line);
+            line(format_args!("node {node} ended: {how}; its last log line was: {last}"));
             line(format_args!("  to start it again: {}", layout.start_line(ended.node)));
         }
         if cluster.is_empty() {
