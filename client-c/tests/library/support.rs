@@ -96,8 +96,10 @@ pub(crate) fn compiler(build: Build) -> Command {
 pub(crate) fn build(source: &Path, build: Build) -> PathBuf {
     let name = source.file_stem().expect("a file").to_string_lossy();
     let program = work_dir().join(format!("{name}-{build:?}"));
+    // Another test may be building or running the same program.
+    let draft = program.with_extension(format!("{:?}", std::thread::current().id()));
     let mut command = compiler(build);
-    command.arg(source).args(["-x", "none", "-o"]).arg(&program);
+    command.arg(source).args(["-x", "none", "-o"]).arg(&draft);
     match build {
         Build::CShared => {
             command.arg("-L").arg(lib_dir()).arg("-lleasehold");
@@ -109,6 +111,7 @@ pub(crate) fn build(source: &Path, build: Build) -> PathBuf {
         }
     }
     run(&mut command);
+    std::fs::rename(draft, &program).expect("it was built");
     program
 }
 
