@@ -23,8 +23,10 @@ TEST = RUST_TEST_THREADS=$${RUST_TEST_THREADS:-4} $(CARGO) test $(WORKSPACE) --n
 SLOW := simulator core::tests::sim:: search:: wal::hostile:: images:: damage::every_class_of_byte \
 	raft::recipes:: raft::slow:: raft::pins:: shard::full:: acknowledged_writes_survive \
 	no_confirmation_outlives model::the_state_machine shard::given_up:: shard::restored::
-# or they keep a gateway and its cluster busy,
-GATEWAY := native_and_grpc a_watcher_that_does_not_read
+# or they keep a gateway busy or wait out long outages, but can run side by side,
+LONG := native_and_grpc a_watcher_that_does_not_read a_renewal_without_a_cluster waiters_outlast_the_loss \
+	a_wait_outlasts_an_outage_between a_command_that_the_keeper_killed running_peers_are_checked \
+	messages_are_short_whatever silent_and_foreign_addresses limits_hold_and_paused_waiters
 # or their function's or module's name begins with `slow_` (a filter cannot match only the start of a
 # test's path, so the outermost names come from the sources),
 MARKED = ::slow_ $(shell grep -rhoE --include='*.rs' '^(mod|fn|async fn) slow_\w+' bench client-* protocol server | \
@@ -92,7 +94,7 @@ dev: ## Starts a local three-node cluster; stop it with Ctrl-C.
 	target/debug/leaseholdd dev
 
 test: build ## Runs the quick tests, which need no root: under five minutes after the build.
-	$(TEST) -- $(addprefix --skip ,$(SLOW) $(GATEWAY) $(MARKED) $(EXTERNAL))
+	$(TEST) -- $(addprefix --skip ,$(SLOW) $(LONG) $(MARKED) $(EXTERNAL))
 	$(TEST) --test sim -- --no-kept --from 1000 --seeds 2
 
 test-all: ## Runs all tests. Some need root or further programs, and are skipped without them.
@@ -109,7 +111,7 @@ test-slow: build
 # With the release build: it is what users run, and unoptimised nodes would take most of the time.
 test-system: build release
 	LEASEHOLD_BIN_DIR=$(CURDIR)/target/release $(TEST) --test system
-	$(TEST) --test grpc -- $(GATEWAY)
+	$(TEST) --test grpc --test library --test cli --test smoke -- $(LONG) --skip python
 	RUST_TEST_THREADS=1; $(TEST) --tests -- $(MARKED)
 
 test-external: build
