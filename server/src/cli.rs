@@ -37,8 +37,12 @@ pub enum Action {
     Cert(cert::Request),
     /// Write the files of a new cluster.
     Init(init::Init),
-    /// Add a tenant to them.
-    AddTenant(init::AddTenant),
+    /// Change a tenant in them.
+    Tenant(init::Tenant),
+    /// Change a node in them.
+    Member(init::Member),
+    /// Replace the cluster secret in them.
+    Secret(init::Secret),
     /// Check this machine and the peers.
     Doctor {
         /// The configuration.
@@ -65,10 +69,9 @@ pub fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Action, Exit> {
         "dev" => return Ok(Action::Dev(dev_options(matches))),
         "cert" => return Ok(Action::Cert(cert::request(matches))),
         "init" => return Ok(Action::Init(derived(matches))),
-        "tenant" => {
-            let (_, matches) = matches.subcommand().expect("a subcommand is required");
-            return Ok(Action::AddTenant(derived(matches)));
-        }
+        "tenant" => return Ok(Action::Tenant(derived(matches))),
+        "node" => return Ok(Action::Member(derived(matches))),
+        "secret" => return Ok(Action::Secret(derived(matches))),
         "doctor" => return doctor(matches),
         "restore" | "recover" => {
             let request = restoring::request(verb, matches);
@@ -148,11 +151,6 @@ fn command() -> clap::Command {
         .before_help(format!("Without --config or --data-dir, doctor reads {SERVICE_CONFIG}."))
         .arg(Arg::new("json").long("json").action(ArgAction::SetTrue).help("Print JSON"))
         .args(config_args());
-    let tenant = clap::Command::new("tenant")
-        .about("Add tenants to the files written by `init`")
-        .subcommand_required(true)
-        .arg_required_else_help(true)
-        .subcommand(init::AddTenant::command());
     clap::Command::new("leaseholdd")
         .about("Leasehold's server")
         .version(leasehold_version::LONG)
@@ -162,7 +160,9 @@ fn command() -> clap::Command {
         .subcommands(
             [
                 init::Init::command(),
-                tenant,
+                init::Tenant::command(),
+                init::Member::command(),
+                init::Secret::command(),
                 start,
                 check,
                 doctor,

@@ -27,6 +27,7 @@ use leasehold_protocol::ids::NodeId;
 use crate::tls::{CredentialsError, Files, Mode, Tls};
 
 pub use self::address::HostPort;
+pub(crate) use self::address::parse_peers;
 pub(crate) use self::host_name::names as names_host;
 pub(crate) use self::keys::name;
 pub use self::keys::{Fallback, KEYS, Key, Kind, Scope, find};
@@ -34,6 +35,9 @@ pub use self::source::Settings;
 use crate::access::Access;
 use crate::rt::runtime::Io;
 use crate::trace::LogFormat;
+
+/// The file that a data directory has once its node belongs to a cluster.
+pub(crate) const BIRTH_FILE: &str = "birth";
 
 /// A checked configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -103,11 +107,16 @@ pub struct Process {
     peer_advertise: Option<HostPort>,
     /// Address of the HTTP endpoints for operators; `None` if there are none.
     pub admin_listen: Option<SocketAddr>,
+    /// See `Config::previous_secret`.
+    previous_secret_file: Option<PathBuf>,
     /// See `Config::tls_mode`.
     tls: Option<Mode>,
     tls_ca: Option<PathBuf>,
     tls_cert: Option<PathBuf>,
     tls_key: Option<PathBuf>,
+    tls_crl: Option<PathBuf>,
+    /// The configuration file, unless a flag overrides its `tls-crl`.
+    tls_crl_source: Option<PathBuf>,
     /// Whether the node may listen for unencrypted connections from other machines.
     pub insecure: bool,
     /// Number of executors.
@@ -230,6 +239,7 @@ impl Config {
             return Err(ConfigError::Problems(problems));
         }
         config.complete();
+        config.process.tls_crl_source = settings.file_for("tls-crl");
         let problems = config.check();
         Ok((config, problems))
     }
@@ -269,6 +279,14 @@ impl Config {
         })
     }
 
+    /// Returns the cluster secret that is being replaced, if any.
+    pub fn previous_secret(&self) -> Result<Option<Vec<u8>>, ConfigError> {
+        let read = self.process.previous_secret_file.as_deref().map(check::read_secret).transpose();
+        read.map_err(|what| {
+            ConfigError::Problems(vec![Problem { key: "previous-secret-file".to_owned(), what }])
+        })
+    }
+
     /// Returns whether connections are encrypted.
     pub fn tls_mode(&self) -> Mode {
         let has_certificate = self.process.tls_cert.is_some();
@@ -278,6 +296,23 @@ impl Config {
     /// Reads the keys for TLS; `None` if it is off.
     pub fn tls(&self) -> Result<Option<Tls>, ConfigError> {
         self.read_tls().map_err(ConfigError::Problems)
+    }
+
+    /// Returns `tls-crl` as the configuration file has it now, so that a cluster's first revocation
+    /// needs no restart.
+    pub fn reread_tls_crl(&self) -> Result<Option<PathBuf>, ConfigError> {
+        // A pipe cannot be read again.
+        let Some(file) = self.process.tls_crl_source.as_deref().filter(|it| it.is_file()) else {
+            return Ok(self.process.tls_crl.clone());
+        };
+        let mut settings = Settings::new();
+        settings.add_file(file)?;
+        match settings.values.get("tls-crl") {
+            Some(given) => Ok(Some(leasehold_input::file::expand(Path::new(&given.text)))),
+            None if settings.problems.is_empty() => Ok(None),
+            // The key may be misspelt.
+            None => Err(ConfigError::Problems(settings.problems)),
+        }
     }
 
     fn read_tls(&self) -> Result<Option<Tls>, Vec<Problem>> {
@@ -296,7 +331,8 @@ impl Config {
             return Err(missing);
         }
         let [ca, cert, key] = given.map(|(_, path)| path.clone().unwrap_or_default());
-        let (files, optional) = (Files { ca, cert, key }, mode == Mode::Optional);
+        let crl = self.process.tls_crl.clone();
+        let (files, optional) = (Files { ca, cert, key, crl }, mode == Mode::Optional);
         let tls = Tls::open(&files, &self.cluster.name, optional).map(Some);
         let problem = |error: CredentialsError| Problem { key: error.key.into(), what: error.what };
         tls.map_err(|errors| errors.into_iter().map(problem).collect())
@@ -307,7 +343,7 @@ impl Config {
         let (Cluster { secret_file, permissions, .. }, process) = (&self.cluster, &self.process);
         let files =
             [secret_file, permissions, &process.tls_ca, &process.tls_cert, &process.tls_key];
-        files.into_iter().filter_map(Option::as_deref)
+        files.into_iter().chain([&process.previous_secret_file, &process.tls_crl]).filter_map(Option::as_deref)
     }
 
     /// Reads the permissions file.
@@ -346,10 +382,13 @@ impl Config {
                 peer_listen: nowhere,
                 peer_advertise: None,
                 admin_listen: None,
+                previous_secret_file: None,
                 tls: None,
                 tls_ca: None,
                 tls_cert: None,
                 tls_key: None,
+                tls_crl: None,
+                tls_crl_source: None,
                 insecure: false,
                 cores: 0,
                 pin_cores: false,

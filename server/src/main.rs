@@ -30,7 +30,9 @@ fn main() -> ExitCode {
         },
         Ok(Action::Cert(request)) => return print(cli::cert::run(&request)).into(),
         Ok(Action::Init(request)) => return print(request.run()).into(),
-        Ok(Action::AddTenant(request)) => return print(request.run()).into(),
+        Ok(Action::Tenant(request)) => return print(request.run()).into(),
+        Ok(Action::Member(request)) => return print(request.run()).into(),
+        Ok(Action::Secret(request)) => return print(request.run()).into(),
         Ok(Action::Doctor { config, file, problems, json }) => {
             let report = doctor::Report::of(&config, file.as_deref(), &problems);
             print!("{}", if json { report.json() + "\n" } else { report.to_string() });

@@ -1,7 +1,10 @@
 //! `leaseholdd cert`: makes the certificates, keys and the secret of a cluster.
 //!
-//! A cluster has a CA of its own: public ones no longer issue certificates for clients. Nothing is ever
+//! A cluster has a CA of its own: public ones no longer issue certificates for clients. No key is ever
 //! overwritten, and keys are readable by their owner only. The CA's key is needed on no node.
+
+mod ledger;
+mod revoked;
 
 use std::fmt::Write as _;
 use std::fs::OpenOptions;
@@ -18,7 +21,10 @@ use rcgen::{
     Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, SanType,
 };
 use x509_parser::extensions::GeneralName;
+use x509_parser::time::ASN1Time;
 
+pub(super) use self::ledger::{Certificate, Ledger, adopt};
+pub(super) use self::revoked::Revoked;
 use super::path_parser;
 use crate::config;
 use crate::env::Clock;
@@ -35,6 +41,9 @@ const LIFE: Duration = Duration::from_hours(24 * 1825);
 
 const CA: &str = "ca";
 const NODE: &str = "node";
+pub(super) const GATEWAY: &str = "gateway";
+/// The file with the revocation list.
+pub(super) const CRL: &str = "crl.pem";
 /// The file with the cluster secret.
 pub(super) const SECRET: &str = "secret";
 
@@ -47,6 +56,10 @@ pub enum Request {
     Node(PathBuf, String),
     /// A certificate for the client of this name.
     Client(PathBuf, String),
+    /// A certificate for gateways on these hosts.
+    Gateway(PathBuf, Vec<String>),
+    /// A revocation list that also has the certificate with this file name or serial number.
+    Revoke(PathBuf, PathBuf),
     /// A cluster secret.
     Secret(PathBuf),
     /// The contents of a file.
@@ -76,6 +89,16 @@ pub(super) fn command() -> clap::Command {
         .required(true)
         .value_parser(path_parser())
         .help("A file with certificates");
+    let hosts = Arg::new("hosts")
+        .value_name("HOST")
+        .required(true)
+        .num_args(1..)
+        .value_parser(gateway_host)
+        .help("The names or IP addresses at which callers reach the gateway");
+    let revoke = [
+        dir.clone().help("The directory that `init` wrote, or that of a CA"),
+        file.clone().help("The certificate's file, or its serial number"),
+    ];
     let verb = |name: &'static str, about: &'static str| clap::Command::new(name).about(about);
     clap::Command::new("cert")
         .about("Create certificates, keys and the cluster secret")
@@ -88,6 +111,9 @@ pub(super) fn command() -> clap::Command {
                 .args([&dir, &cluster]),
             verb("create-client", "Create NAME.pem and NAME-key.pem for a client")
                 .args([&dir, &client]),
+            verb("create-gateway", "Create gateway.pem and gateway-key.pem for a gRPC gateway")
+                .args([&dir, &hosts]),
+            verb("revoke", "Add one certificate to the revocation list, crl.pem").args(revoke),
             verb("secret", "Create the file `secret`, which all nodes share").arg(&dir),
             verb("show", "Show names and dates of the certificates in a file").arg(file),
         ])
@@ -101,6 +127,11 @@ pub(super) fn request(matches: &ArgMatches) -> Request {
         "create-ca" => Request::Ca(path("dir")),
         "create-node" => Request::Node(path("dir"), text("cluster")),
         "create-client" => Request::Client(path("dir"), text("name")),
+        "create-gateway" => {
+            let hosts = matches.get_many::<String>("hosts").expect("they are given");
+            Request::Gateway(path("dir"), hosts.cloned().collect())
+        }
+        "revoke" => Request::Revoke(path("dir"), path("file")),
         "secret" => Request::Secret(path("dir")),
         _ => Request::Show(path("file")),
     }
@@ -112,6 +143,8 @@ pub fn run(request: &Request) -> Result<String, String> {
         Request::Ca(dir) => show(&create_ca(dir)?),
         Request::Node(dir, cluster) => show(&create_node(dir, cluster)?),
         Request::Client(dir, name) => show(&create_client(dir, name)?),
+        Request::Gateway(dir, hosts) => show(&create(dir, GATEWAY, || issue_gateway(dir, hosts))?),
+        Request::Revoke(dir, which) => super::init::revoke::named(dir, which),
         Request::Secret(dir) => create_secret(dir).map(|path| format!("{}\n", path.display())),
         Request::Show(file) => show(file),
     }
@@ -125,12 +158,18 @@ pub(super) fn create_ca(dir: &Path) -> Result<PathBuf, String> {
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     let key = generate_key()?;
     let certificate = params.self_signed(&key).map_err(|error| error.to_string())?;
-    write_pair(dir, CA, &certificate.pem(), &key)
+    let pair = Pair { certificate: certificate.pem(), key: key.serialize_pem() };
+    let path = pair.write(dir, CA)?;
+    ledger::record(dir, &pair.certificate)?;
+    if !dir.join(CRL).exists() {
+        write_new(&dir.join(CRL), &Revoked::new(&Ledger::read(dir)?).sign(dir)?, 0o644)?;
+    }
+    Ok(path)
 }
 
 /// The certificate serves for both sides: nodes connect to each other.
 pub(super) fn create_node(dir: &Path, cluster: &str) -> Result<PathBuf, String> {
-    issue_node(dir, dir, cluster)
+    create(dir, NODE, || issue_node(dir, cluster, None))
 }
 
 /// Fails if no node would accept a certificate for a cluster of this name.
@@ -140,35 +179,53 @@ pub(super) fn check_cluster_name(cluster: &str) -> Result<(), String> {
     rustls::pki_types::DnsName::try_from(name).map(drop).map_err(|_| wrong)
 }
 
-/// Like `create_node`, with the CA of another directory.
-pub(super) fn issue_node(ca: &Path, dir: &Path, cluster: &str) -> Result<PathBuf, String> {
-    let mut params = params("Leasehold node", LIFE);
+/// The id serves only to find a node's certificates in the ledger.
+fn node_subject(id: Option<u64>) -> String {
+    id.map_or_else(|| "Leasehold node".to_owned(), |id| format!("Leasehold node {id}"))
+}
+
+pub(super) fn issue_node(ca: &Path, cluster: &str, id: Option<u64>) -> Result<Pair, String> {
+    let mut params = params(&node_subject(id), LIFE);
     for name in node_names(cluster) {
         let name = name.try_into().map_err(|_| format!("{cluster:?} is not ASCII"))?;
         params.subject_alt_names.push(SanType::DnsName(name));
     }
     params.extended_key_usages =
         vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-    create_signed(ca, dir, NODE, &params)
+    issue(ca, &params)
 }
 
 pub(super) fn create_client(dir: &Path, name: &str) -> Result<PathBuf, String> {
-    issue_client(dir, dir, name, name)
+    create(dir, name, || issue_client(dir, name))
 }
 
-/// Like `create_client`, with the CA of another directory, into `FILE.pem` and `FILE-key.pem`.
-pub(super) fn issue_client(
-    ca: &Path,
-    dir: &Path,
-    file: &str,
-    name: &str,
-) -> Result<PathBuf, String> {
+pub(super) fn issue_client(ca: &Path, name: &str) -> Result<Pair, String> {
     let mut params = params("Leasehold client", LIFE);
     let uri =
         format!("leasehold:{name}").try_into().map_err(|_| format!("{name:?} is not ASCII"))?;
     params.subject_alt_names = vec![SanType::URI(uri)];
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-    create_signed(ca, dir, file, &params)
+    issue(ca, &params)
+}
+
+/// Parses a gateway's host. With a node's name, a gateway could pose as a node.
+pub(super) fn gateway_host(text: &str) -> Result<String, String> {
+    let host = text.trim_matches(['[', ']']).trim_end_matches('.').to_ascii_lowercase();
+    if rustls::pki_types::ServerName::try_from(host.as_str()).is_err() {
+        return Err("expected a host name or an IP address, without a port".to_owned());
+    }
+    if host.starts_with("node.") && host.rsplit('.').next() == Some("leasehold") {
+        return Err("that name is reserved for nodes".to_owned());
+    }
+    Ok(host)
+}
+
+pub(super) fn issue_gateway(ca: &Path, hosts: &[String]) -> Result<Pair, String> {
+    let mut params = params("Leasehold gateway", LIFE);
+    let named = CertificateParams::new(hosts).map_err(|error| error.to_string())?;
+    params.subject_alt_names = named.subject_alt_names;
+    params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+    issue(ca, &params)
 }
 
 pub(super) fn create_secret(dir: &Path) -> Result<PathBuf, String> {
@@ -186,8 +243,20 @@ fn generate_key() -> Result<KeyPair, String> {
     KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(|error| error.to_string())
 }
 
+pub(super) fn now() -> ASN1Time {
+    ASN1Time::new(rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(OsClock.wall_ms() / 1000))
+}
+
+/// Returns a time in RFC 3339 that separates the starts of the certificates issued so far from those
+/// of all later ones. Certificates count whole seconds, so this waits for the next second.
+pub(super) fn cut_off() -> String {
+    std::thread::sleep(Duration::from_millis(1001 - OsClock.wall_ms() % 1000));
+    let time = now().to_datetime() - CLOCK_MARGIN;
+    format!("{}T{:02}:{:02}:{:02}Z", time.date(), time.hour(), time.minute(), time.second())
+}
+
 fn params(name: &str, life: Duration) -> CertificateParams {
-    let now = rcgen::date_time_ymd(1970, 1, 1) + Duration::from_millis(OsClock.wall_ms());
+    let now = now().to_datetime();
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, name);
@@ -198,16 +267,25 @@ fn params(name: &str, life: Duration) -> CertificateParams {
     params
 }
 
-fn create_signed(
-    ca: &Path,
-    dir: &Path,
-    name: &str,
-    params: &CertificateParams,
-) -> Result<PathBuf, String> {
+/// Signs a certificate for a new key, and records the certificate before anybody can have it.
+fn issue(ca: &Path, params: &CertificateParams) -> Result<Pair, String> {
     let issuer = read_ca(ca)?;
     let key = generate_key()?;
-    let certificate = params.signed_by(&key, &issuer).map_err(|error| error.to_string())?;
-    write_pair(dir, name, &certificate.pem(), &key)
+    let certificate = params.signed_by(&key, &issuer).map_err(|error| error.to_string())?.pem();
+    ledger::record(ca, &certificate)?;
+    Ok(Pair { certificate, key: key.serialize_pem() })
+}
+
+/// Issues and writes a certificate, unless its files exist.
+fn create(
+    dir: &Path,
+    name: &str,
+    issue: impl FnOnce() -> Result<Pair, String>,
+) -> Result<PathBuf, String> {
+    match pair(dir, name).iter().find(|path| path.exists()) {
+        Some(path) => Err(exists(path)),
+        None => issue()?.write(dir, name),
+    }
 }
 
 fn read_ca(dir: &Path) -> Result<Issuer<'static, KeyPair>, String> {
@@ -236,15 +314,23 @@ fn pair(dir: &Path, name: &str) -> [PathBuf; 2] {
     [dir.join(format!("{name}.pem")), dir.join(format!("{name}-key.pem"))]
 }
 
-/// Returns the path of the certificate.
-fn write_pair(dir: &Path, name: &str, certificate: &str, key: &KeyPair) -> Result<PathBuf, String> {
-    let [certificate_path, key_path] = pair(dir, name);
-    if certificate_path.exists() {
-        return Err(exists(&certificate_path));
+/// A certificate and its key, in PEM format.
+pub(super) struct Pair {
+    pub(super) certificate: String,
+    pub(super) key: String,
+}
+
+impl Pair {
+    /// Writes `NAME.pem` and `NAME-key.pem`. Returns the path of the certificate.
+    pub(super) fn write(&self, dir: &Path, name: &str) -> Result<PathBuf, String> {
+        let [certificate_path, key_path] = pair(dir, name);
+        if certificate_path.exists() {
+            return Err(exists(&certificate_path));
+        }
+        write_new(&key_path, &self.key, 0o600)?;
+        write_new(&certificate_path, &self.certificate, 0o644)?;
+        Ok(certificate_path)
     }
-    write_new(&key_path, &key.serialize_pem(), 0o600)?;
-    write_new(&certificate_path, certificate, 0o644)?;
-    Ok(certificate_path)
 }
 
 fn exists(path: &Path) -> String {
@@ -289,6 +375,7 @@ fn show(path: &Path) -> Result<String, String> {
             let _ = writeln!(text, "  names:   {}", printable(&names.join(", ")));
         }
         let _ = writeln!(text, "  valid:   {} to {}", from.date(), to.date());
+        let _ = writeln!(text, "  serial:  {}", super::hex(&certificate.serial.to_bytes_be()));
         ends.push((to, subject));
     }
     if let Some((end, subject)) = ends.iter().min().filter(|_| ends.len() > 1) {
@@ -309,7 +396,7 @@ mod tests {
 
     fn files(dir: &Path) -> Files {
         let [cert, key] = pair(dir, NODE);
-        Files { ca: dir.join("ca.pem"), cert, key }
+        Files { ca: dir.join("ca.pem"), cert, key, crl: None }
     }
 
     #[test]

@@ -1,25 +1,37 @@
-//! `leaseholdd init` and `leaseholdd tenant add`: the files of a secure cluster.
+//! `leaseholdd init`: the files of a secure cluster, and the commands that change them later.
 //!
 //! ```text
-//! DIR/ca/            the CA and its key, which no node needs
+//! DIR/ca/            the CA, its key, its ledger and its revocation list
 //! DIR/nodes/HOST/    what belongs into /etc/leasehold on that host
 //! DIR/clients/NAME/  a client's credentials, and `env`, which tells a shell about them
 //! DIR/cluster.env    the variables that every client's `env` begins with
+//! DIR/gateway/       the gateways' certificate, on request
+//! DIR/removed/ID/    the files of a node that was removed
+//! DIR/last-node-id   the highest id so far, once the members have changed
 //! ```
-//!
-//! Nothing is ever overwritten. A new tenant is appended to the nodes' permissions.
 
 mod client;
+mod directory;
+mod edit;
+mod members;
+mod node;
 mod nodes;
+pub(super) mod revoke;
+mod secret;
+mod tenant;
 
 use std::fs;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
-use clap::Parser;
+use clap::{Args, Parser};
 
 use self::client::Credential;
+use self::directory::Directory;
+pub use self::members::{Member, Numbered};
 use self::nodes::Host;
+pub use self::secret::Secret;
+pub use self::tenant::{Named, Tenant};
 use super::{cert, path_parser};
 use crate::config;
 
@@ -27,6 +39,9 @@ const CA: &str = "ca";
 const NODES: &str = "nodes";
 const CLIENTS: &str = "clients";
 const CLUSTER_ENV: &str = "cluster.env";
+const CONFIG: &str = "config.toml";
+/// The directory of removed nodes, and the file that marks a removed node's directory.
+const REMOVED: &str = "removed";
 const PERMISSIONS: &str = "permissions.toml";
 /// The client that may do everything.
 const OPERATOR: &str = "ops";
@@ -48,6 +63,12 @@ pub struct Init {
     /// Add a tenant that may lock the keys under NAME/; may be repeated
     #[arg(long = "tenant", value_name = "NAME", value_parser = name)]
     tenants: Vec<String>,
+    /// Give the tenants access tokens instead of certificates
+    #[arg(long, requires = "tenants")]
+    token: bool,
+    /// Issue a certificate for gRPC gateways with this name or IP address; may be repeated
+    #[arg(long = "gateway", value_name = "HOST", value_parser = cert::gateway_host)]
+    gateways: Vec<String>,
     /// Let the nodes run from DIR itself, and not from /etc/leasehold and /var/lib/leasehold
     #[arg(long)]
     in_place: bool,
@@ -56,19 +77,12 @@ pub struct Init {
     shared: bool,
 }
 
-/// Add a tenant that may lock the keys under NAME/
-#[derive(Debug, Parser)]
-#[command(name = "add")]
-pub struct AddTenant {
-    /// The tenant's name
-    #[arg(value_parser = name)]
-    name: String,
+/// Where a cluster's files are.
+#[derive(Debug, Args)]
+pub struct Place {
     /// The directory that `init` wrote
     #[arg(long, value_name = "DIR", default_value = ".", value_parser = path_parser())]
     dir: PathBuf,
-    /// Give the tenant an access token instead of a certificate
-    #[arg(long)]
-    token: bool,
 }
 
 /// Parses a name that is also that of a directory.
@@ -107,16 +121,25 @@ impl Init {
              export LEASEHOLD_ENDPOINTS LEASEHOLD_CLUSTER\n"
         );
         cert::write_new(&dir.join(CLUSTER_ENV), &variables, 0o644)?;
-        let mut permissions = client::create(dir, OPERATOR, Credential::Certificate)?;
+        let mut clients = Directory::lock(dir)?;
+        let mut permissions = client::create(&mut clients, OPERATOR, Credential::Certificate)?;
         permissions += "lock = [\"*\"]\nforce = [\"*\"]\nadmin = true\n";
         for tenant in &self.tenants {
-            permissions += &client::create_tenant(dir, tenant, Credential::Certificate)?;
+            permissions +=
+                &client::create_tenant(&mut clients, tenant, Credential::new(self.token))?;
         }
+        clients.commit()?;
         let mut lines = nodes::write(dir, hosts, self, &permissions)?;
         let of_client = |name: &str, whose| (dir.join(CLIENTS).join(name).join("env"), whose);
         lines.push(of_client(OPERATOR, "source it to use the cluster as its operator".to_owned()));
         let keys = |tenant: &String| of_client(tenant, format!("source it to lock {tenant}/*"));
         lines.extend(self.tenants.iter().map(keys));
+        if !self.gateways.is_empty() {
+            let own = dir.join(cert::GATEWAY);
+            cert::issue_gateway(&dir.join(CA), &self.gateways)?.write(&own, cert::GATEWAY)?;
+            lines
+                .push((own, "give its files to leasehold-grpc as --tls-cert and --tls-key".into()));
+        }
         lines.push((dir.join(CA), "keep it off the nodes: it signs new certificates".to_owned()));
         let lines = lines.iter().map(|(path, what)| (path.display().to_string(), what));
         let width = lines.clone().map(|(path, _)| path.len()).max().unwrap_or_default();
@@ -124,14 +147,6 @@ impl Init {
             .map(|(path, what)| format!("{path:width$}  {what}\n"))
             .collect::<Vec<_>>()
             .concat())
-    }
-}
-
-impl AddTenant {
-    /// Writes the files, and returns what to print.
-    pub fn run(&self) -> Result<String, String> {
-        let credential = if self.token { Credential::Token } else { Credential::Certificate };
-        client::add_tenant(&self.dir, &self.name, credential)
     }
 }
 

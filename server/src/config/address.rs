@@ -78,7 +78,7 @@ pub(super) fn parse_listen(text: &str) -> Result<SocketAddr, String> {
 }
 
 /// Parses `1=HOST:PORT,2=HOST:PORT,…`, with the separators of `address::items`.
-pub(super) fn parse_peers(text: &str) -> Result<BTreeMap<NodeId, HostPort>, String> {
+pub(crate) fn parse_peers(text: &str) -> Result<BTreeMap<NodeId, HostPort>, String> {
     let text = text.trim();
     if text.is_empty() {
         return Err("the list is empty; leave the key out for a single node".to_owned());

@@ -19,7 +19,7 @@ pub(crate) fn leaseholdd(dir: &Path, line: &str) -> Command {
 }
 
 /// Returns the exit code, and all that was printed.
-fn ended(mut command: Command) -> (i32, String) {
+pub(crate) fn ended(mut command: Command) -> (i32, String) {
     let Output { status, stdout, stderr } = command.output().expect("it runs");
     (status.code().expect("no signal"), String::from_utf8([stdout, stderr].concat()).expect("text"))
 }
@@ -41,7 +41,7 @@ pub(crate) fn three_ports() -> u16 {
 }
 
 /// Runs the command line as the client of this directory, from a shell that has sourced `env`.
-fn client(shell: &str, dir: &Path, line: &str) -> (i32, String) {
+pub(crate) fn client(shell: &str, dir: &Path, line: &str) -> (i32, String) {
     let mut command = Command::new(shell);
     // Only bash and zsh tell a sourced file where it is.
     command.current_dir(if shell == "sh" { dir } else { Path::new("/") });
@@ -50,7 +50,7 @@ fn client(shell: &str, dir: &Path, line: &str) -> (i32, String) {
     ended(command)
 }
 
-fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+pub(crate) fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let entries = fs::read_dir(dir).expect("readable").map(|entry| entry.expect("readable").path());
     let of_entry = |path: PathBuf| match fs::read(&path) {
         Ok(bytes) => BTreeMap::from([(path, bytes)]),

@@ -1,15 +1,20 @@
 //! The directories of a cluster's clients, and their sections in the nodes' permissions.
 
 use std::fmt::Write as _;
-use std::fs::{self, OpenOptions};
-use std::io::Write as _;
-use std::path::{Path, PathBuf};
+use std::fs;
+use std::path::Path;
 
 use sha2::{Digest as _, Sha256};
 
-use super::{CA, CLIENTS, CLUSTER_ENV, NODES, PERMISSIONS, at};
-use crate::access;
+use super::directory::{Directory, entries};
+use super::{CA, CLIENTS, CLUSTER_ENV, at};
 use crate::cli::{cert, hex};
+use crate::config::HostPort;
+
+/// The key of an identity's access tokens in the permissions.
+pub(super) const TOKEN_HASHES: &str = "token-sha256";
+/// All that is written into a client's directory.
+pub(super) const FILES: [&str; 5] = ["env", "ca.pem", "client.pem", "client-key.pem", "token"];
 
 /// Finds the directory of the file that is sourced, so that it can be moved. A shell that does not
 /// tell the file's path uses the working directory.
@@ -24,35 +29,126 @@ pub(super) enum Credential {
     Token,
 }
 
-/// Writes a client's directory. Returns the beginning of its section in the permissions.
-pub(super) fn create(dir: &Path, name: &str, credential: Credential) -> Result<String, String> {
-    let (own, ca, common) = (dir.join(CLIENTS).join(name), dir.join(CA), dir.join(CLUSTER_ENV));
-    if own.exists() {
-        return Err(format!("{} exists; choose another name, or remove it", own.display()));
+impl Credential {
+    pub(super) fn new(is_token: bool) -> Self {
+        if is_token { Self::Token } else { Self::Certificate }
     }
-    let mut env = read_text(&common)? + "\n" + OWN_DIR;
-    let authority = fs::read_to_string(ca.join("ca.pem")).map_err(at(&ca.join("ca.pem")))?;
+
+    /// Returns the lines of `env` that name the credential's files.
+    fn exports(self) -> &'static [&'static str] {
+        match self {
+            Self::Certificate => &[
+                r#"export LEASEHOLD_CERT="$leasehold_dir/client.pem""#,
+                r#"export LEASEHOLD_CERT_KEY="$leasehold_dir/client-key.pem""#,
+            ],
+            Self::Token => &[r#"export LEASEHOLD_ACCESS_TOKEN_FILE="$leasehold_dir/token""#],
+        }
+    }
+}
+
+/// Writes a client's directory. Returns the beginning of its section in the permissions.
+pub(super) fn create(
+    dir: &mut Directory,
+    name: &str,
+    credential: Credential,
+) -> Result<String, String> {
     let mut section =
         format!("[{}]\n", if name.contains('.') { format!("\"{name}\"") } else { name.into() });
-    let files: &[(&str, &str)] = match credential {
+    if let Some(hash) = issue(dir, name, credential)? {
+        let _ = writeln!(section, "{TOKEN_HASHES} = \"{hash}\"");
+    }
+    Ok(section)
+}
+
+/// Gives a client a new credential, which its `env` then uses. Returns an access token's hash.
+pub(super) fn issue(
+    dir: &mut Directory,
+    name: &str,
+    credential: Credential,
+) -> Result<Option<String>, String> {
+    let (own, ca) = (dir.join(CLIENTS).join(name), dir.join(CA));
+    if own.join("env").exists() {
+        dir.edit(&own.join("env"), |env| with_credential(env, credential))?;
+    } else {
+        let (common, exports) =
+            (read_text(&dir.join(CLUSTER_ENV))?, credential.exports().join("\n"));
+        let env = format!(
+            "{common}\n{OWN_DIR}export LEASEHOLD_CA=\"$leasehold_dir/ca.pem\"\n{exports}\n\
+             unset leasehold_dir\n"
+        );
+        dir.put(own.join("env"), script(&env), 0o644);
+    }
+    if !own.join("ca.pem").exists() {
+        dir.put(own.join("ca.pem"), read_text(&ca.join("ca.pem"))?, 0o644);
+    }
+    match credential {
         Credential::Certificate => {
-            cert::issue_client(&ca, &own, "client", name)?;
-            &[("CA", "ca.pem"), ("CERT", "client.pem"), ("CERT_KEY", "client-key.pem")]
+            cert::adopt(&ca, &own.join("client.pem"))?;
+            let pair = cert::issue_client(&ca, name)?;
+            dir.put(own.join("client.pem"), pair.certificate, 0o644);
+            dir.put(own.join("client-key.pem"), pair.key, 0o600);
+            Ok(None)
         }
         Credential::Token => {
             let token = cert::random_secret();
-            cert::write_new(&own.join("token"), &token, 0o600)?;
-            let _ =
-                writeln!(section, "token-sha256 = \"{}\"", hex(&Sha256::digest(token.trim_end())));
-            &[("CA", "ca.pem"), ("ACCESS_TOKEN_FILE", "token")]
+            let hash = hash(&token);
+            dir.put(own.join("token"), token, 0o600);
+            Ok(Some(hash))
         }
-    };
-    for (variable, file) in files {
-        let _ = writeln!(env, "export LEASEHOLD_{variable}=\"$leasehold_dir/{file}\"");
     }
-    cert::write_new(&own.join("ca.pem"), &authority, 0o644)?;
-    cert::write_new(&own.join("env"), &script(&(env + "unset leasehold_dir\n")), 0o644)?;
-    Ok(section)
+}
+
+pub(super) fn hash(token: &str) -> String {
+    hex(&Sha256::digest(token.trim_end()))
+}
+
+/// Returns an `env` that names this kind of credential only, because nodes refuse clients with both.
+fn with_credential(env: &str, credential: Credential) -> Result<String, String> {
+    let names = |kind: Credential, line: &str| {
+        let variable = line.trim_start().split('=').next();
+        kind.exports().iter().any(|export| export.split('=').next() == variable)
+    };
+    let other = Credential::new(matches!(credential, Credential::Certificate));
+    let mut lines: Vec<_> = env.split_inclusive('\n').collect();
+    let exports = credential.exports().join(" #\n") + " #\n";
+    if !lines.iter().any(|line| names(credential, line)) {
+        let at = lines.iter().position(|line| names(other, line));
+        lines.insert(at.ok_or("it exports no credential; delete it to get a new one")?, &exports);
+    }
+    Ok(lines.into_iter().filter(|line| !names(other, line)).collect())
+}
+
+/// Removes and adds an address in `cluster.env` and in every client's `env`.
+pub(super) fn change_endpoints(
+    dir: &mut Directory,
+    old: Option<&HostPort>,
+    new: Option<&HostPort>,
+) -> Result<(), String> {
+    let (old, new) = (old.map(ToString::to_string), new.map(ToString::to_string));
+    let change = |line: &str| {
+        let (before, value) = line.split_once("LEASEHOLD_ENDPOINTS=")?;
+        let (list, after) = match value.chars().next()? {
+            quote @ ('\'' | '"') => value[1..].split_once(quote)?,
+            _ => value.split_at(value.find(char::is_whitespace).unwrap_or(value.len())),
+        };
+        // A comment, or a value that the shell computes.
+        if before.contains('#') || list.contains(['$', '`']) {
+            return None;
+        }
+        let (list, options) = list.split_at(list.find('?').unwrap_or(list.len()));
+        let mut items = leasehold_input::address::items(list);
+        items.retain(|item| ![old.as_deref(), new.as_deref(), Some("")].contains(&Some(*item)));
+        items.extend(new.as_deref());
+        Some(format!("{before}LEASEHOLD_ENDPOINTS='{}{options}'{after}", items.join(",")))
+    };
+    let clients = entries(&dir.join(CLIENTS)).into_iter().map(|own| own.join("env"));
+    for file in clients.chain([dir.join(CLUSTER_ENV)]).filter(|file| file.exists()) {
+        dir.edit(&file, |text| {
+            let lines = text.split_inclusive('\n');
+            Ok(lines.map(|line| change(line).unwrap_or_else(|| line.to_owned())).collect())
+        })?;
+    }
+    Ok(())
 }
 
 /// Reads a file that an editor may have saved in UTF-16, or with a byte order mark.
@@ -76,53 +172,9 @@ fn script(lines: &str) -> String {
 
 /// Writes a tenant's directory. Returns its section.
 pub(super) fn create_tenant(
-    dir: &Path,
+    dir: &mut Directory,
     name: &str,
     credential: Credential,
 ) -> Result<String, String> {
     Ok(format!("\n{}lock = [\"{name}/*\"]\n", create(dir, name, credential)?))
-}
-
-/// Adds a tenant to an existing directory. Returns what to print.
-pub(super) fn add_tenant(dir: &Path, name: &str, credential: Credential) -> Result<String, String> {
-    let files = permission_files(dir)?;
-    let mut appenders = Vec::new();
-    for file in &files {
-        let is_taken =
-            access::read(file)?.identity(&access::Credential::Name(name.into())).is_some();
-        if is_taken {
-            return Err(format!("{} has a section [{name}] already", file.display()));
-        }
-        // Nodes also read UTF-16, which the new lines would damage.
-        if !fs::read_to_string(file).is_ok_and(|text| !text.contains('\0')) {
-            return Err(format!("{}: save it as UTF-8 first", file.display()));
-        }
-        appenders.push(OpenOptions::new().append(true).open(file).map_err(at(file))?);
-    }
-    let section = create_tenant(dir, name, credential)?;
-    let env = dir.join(CLIENTS).join(name).join("env");
-    let mut text = format!("source {} to lock {name}/*\n", env.display());
-    text += "give each node its file, and reload it (`systemctl reload leaseholdd`, or SIGHUP):\n";
-    for (file, mut appender) in files.iter().zip(appenders) {
-        appender.write_all(section.as_bytes()).map_err(at(file))?;
-        let _ = writeln!(text, "  {}", file.display());
-    }
-    Ok(text)
-}
-
-fn permission_files(dir: &Path) -> Result<Vec<PathBuf>, String> {
-    let nodes = fs::read_dir(dir.join(NODES)).into_iter().flatten().flatten();
-    let files = nodes.map(|node| node.path().join(PERMISSIONS)).filter(|file| file.exists());
-    // They may have been replaced by links to one file.
-    let mut files: Vec<_> = files.collect();
-    files.sort();
-    let mut seen = std::collections::BTreeSet::new();
-    files.retain(|file| seen.insert(fs::canonicalize(file).ok()));
-    if files.is_empty() {
-        let dir = dir.display();
-        return Err(format!(
-            "{dir} has no {NODES}/*/{PERMISSIONS}; give the --dir that `init` wrote"
-        ));
-    }
-    Ok(files)
 }

@@ -1,5 +1,6 @@
 //! The nodes' directories of a new cluster.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -10,14 +11,14 @@ use super::{CA, Init, NODES, PERMISSIONS, at, set_mode};
 use crate::cli::{cert, quoted};
 use crate::config::{self, HostPort};
 
-const CONFIG_DIR: &str = "/etc/leasehold";
+pub(super) const CONFIG_DIR: &str = "/etc/leasehold";
 const DATA_DIR: &str = "/var/lib/leasehold";
 const FIRST_PORT: u16 = 7400;
 /// A node's ports: for clients, for peers, and for monitoring.
 const PORTS: u16 = 3;
 
 /// A node's host and its first port.
-pub(super) struct Host(HostPort);
+pub(super) struct Host(pub(super) HostPort);
 
 impl Host {
     /// Parses arguments, each of which may be a list.
@@ -26,7 +27,7 @@ impl Host {
         items.flat_map(str::split_whitespace).map(Self::parse).collect()
     }
 
-    fn parse(text: &str) -> Result<Self, String> {
+    pub(super) fn parse(text: &str) -> Result<Self, String> {
         let address: HostPort = match text.parse::<IpAddr>() {
             Ok(ip) => SocketAddr::new(ip, FIRST_PORT).into(),
             Err(_) if text.contains(':') && !text.ends_with(']') => text.parse()?,
@@ -45,6 +46,21 @@ impl Host {
         &self.0
     }
 
+    pub(super) fn peer(&self) -> HostPort {
+        self.0.with_port(self.0.port() + 1)
+    }
+
+    /// Returns the addresses to listen on, with their keys.
+    pub(super) fn listens(&self) -> [(&'static str, SocketAddr); 3] {
+        let (ip, port) = (self.listen_ip(), self.0.port());
+        let admin_ip = if ip.is_loopback() { ip } else { Ipv4Addr::LOCALHOST.into() };
+        [
+            ("client-listen", SocketAddr::new(ip, port)),
+            ("peer-listen", SocketAddr::new(ip, port + 1)),
+            ("admin-listen", SocketAddr::new(admin_ip, port + 2)),
+        ]
+    }
+
     fn is_on(&self, other: &Self) -> bool {
         self.0.host().eq_ignore_ascii_case(other.0.host())
     }
@@ -59,7 +75,7 @@ impl Host {
         }
     }
 
-    fn dir_name(&self) -> String {
+    pub(super) fn dir_name(&self) -> String {
         let (host, port) = (self.0.host(), self.0.port());
         if port == FIRST_PORT { host.to_owned() } else { format!("{host}-{port}") }
     }
@@ -72,6 +88,11 @@ pub(super) fn check(hosts: &[Host], init: &Init) -> Result<(), String> {
         return Err(format!("{count} hosts; a cluster has 1, 3 or 5 nodes"));
     }
     cert::check_cluster_name(&init.cluster)?;
+    check_hosts(hosts, init.in_place, init.shared)
+}
+
+/// Fails unless nodes on these hosts can run side by side, and reach each other.
+pub(super) fn check_hosts(hosts: &[Host], in_place: bool, shared: bool) -> Result<(), String> {
     for (index, host) in hosts.iter().enumerate() {
         let name = host.0.host();
         if host.listen_ip().is_loopback() != hosts[0].listen_ip().is_loopback() {
@@ -87,12 +108,12 @@ pub(super) fn check(hosts: &[Host], init: &Init) -> Result<(), String> {
                     other.0, host.0
                 ));
             }
-            if !init.in_place {
+            if !in_place {
                 return Err(format!("{name} has several nodes, which needs --in-place"));
             }
         }
         let own_entries = hosts.iter().filter(|other| config::names_host(other.0.host(), name));
-        if init.shared && (own_entries.count() != 1 || host.0.port() != hosts[0].0.port()) {
+        if shared && (own_entries.count() != 1 || host.0.port() != hosts[0].0.port()) {
             return Err(format!(
                 "--shared needs distinct host names and one port, unlike {}",
                 host.0
@@ -100,6 +121,11 @@ pub(super) fn check(hosts: &[Host], init: &Init) -> Result<(), String> {
         }
     }
     Ok(())
+}
+
+/// Returns the items of the key `peers`.
+pub(super) fn peer_list(peers: &BTreeMap<u64, HostPort>) -> Vec<String> {
+    peers.iter().map(|(id, address)| format!("{id}={address}")).collect()
 }
 
 /// Writes the directories. Returns each with what to do with it.
@@ -113,8 +139,11 @@ pub(super) fn write(
     for (index, host) in hosts.iter().enumerate().take(if init.shared { 1 } else { hosts.len() }) {
         let name = if init.shared { "all".to_owned() } else { host.dir_name() };
         let own = dir.join(NODES).join(name);
-        cert::issue_node(&dir.join(CA), &own, &init.cluster)?;
-        fs::copy(dir.join(CA).join("ca.pem"), own.join("ca.pem")).map_err(at(&own))?;
+        let id = (!init.shared).then_some(index as u64 + 1);
+        cert::issue_node(&dir.join(CA), &init.cluster, id)?.write(&own, "node")?;
+        for name in ["ca.pem", cert::CRL] {
+            fs::copy(dir.join(CA).join(name), own.join(name)).map_err(at(&own))?;
+        }
         let config = configuration(&own, hosts, index, init)?;
         let texts =
             [("config.toml", &*config), (cert::SECRET, &secret), (PERMISSIONS, permissions)];
@@ -143,22 +172,14 @@ fn configuration(own: &Path, hosts: &[Host], index: usize, init: &Init) -> Resul
     } else {
         (CONFIG_DIR.into(), DATA_DIR.into())
     };
-    let (host, port) = (&hosts[index], hosts[index].0.port());
-    let peer = |(index, host): (usize, &Host)| {
-        format!("\"{}={}\"", index + 1, host.0.with_port(host.0.port() + 1))
-    };
-    let peers: Vec<_> = hosts.iter().enumerate().map(peer).collect();
-    let listen = |ip: IpAddr, port| format!("\"{}\"", SocketAddr::new(ip, port));
-    let ip = host.listen_ip();
-    let admin_ip = if ip.is_loopback() { ip } else { Ipv4Addr::LOCALHOST.into() };
+    let host = &hosts[index];
+    let peers = peer_list(&(1..).zip(hosts.iter().map(Host::peer)).collect());
     let mut keys = vec![
         ("cluster", format!("\"{}\"", init.cluster)),
-        ("peers", format!("[{}]", peers.join(", "))),
+        ("peers", toml::Value::from(peers).to_string()),
         ("data-dir", quoted(&data)?),
-        ("client-listen", listen(ip, port)),
-        ("peer-listen", listen(ip, port + 1)),
-        ("admin-listen", listen(admin_ip, port + 2)),
     ];
+    keys.extend(host.listens().map(|(key, address)| (key, format!("\"{address}\""))));
     if !init.shared {
         keys.insert(0, ("node-id", (index + 1).to_string()));
         keys.push(("client-advertise", format!("\"{}\"", host.0)));
@@ -169,6 +190,7 @@ fn configuration(own: &Path, hosts: &[Host], index: usize, init: &Init) -> Resul
         ("tls-ca", "ca.pem"),
         ("tls-cert", "node.pem"),
         ("tls-key", "node-key.pem"),
+        ("tls-crl", cert::CRL),
     ] {
         keys.push((key, quoted(&files.join(name))?));
     }

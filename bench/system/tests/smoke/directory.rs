@@ -1,0 +1,261 @@
+//! `leaseholdd tenant`, `node` and `cert revoke` change the directory of `init`, and nodes accept the
+//! result.
+
+use std::fs::{self, File};
+use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::path::PathBuf;
+
+use leasehold_harness::bare::until;
+use leasehold_harness::process::{self, Process};
+use rustix::process::Signal;
+use tempfile::TempDir;
+
+use crate::init::{client, ended, files, leaseholdd, succeeds, three_ports};
+
+/// A directory that `init` wrote.
+struct Site(TempDir);
+
+impl Site {
+    fn new(arguments: &str) -> Self {
+        let site = Self(tempfile::tempdir().expect("a directory"));
+        site.run(&format!("init {arguments} --dir ."));
+        site
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.0.path().join(name)
+    }
+
+    fn run(&self, line: &str) -> String {
+        succeeds(leaseholdd(self.0.path(), line))
+    }
+
+    fn read(&self, name: &str) -> String {
+        fs::read_to_string(self.path(name)).expect("text")
+    }
+
+    #[track_caller]
+    fn has(&self, name: &str, part: &str) {
+        assert!(self.read(name).contains(part), "{name} lacks {part}: {}", self.read(name));
+    }
+
+    #[track_caller]
+    fn replace(&self, name: &str, old: &str, new: &str) {
+        self.has(name, old);
+        fs::write(self.path(name), self.read(name).replace(old, new)).expect("written");
+    }
+
+    /// Copies the present credentials of the tenant `ci`.
+    fn copy_ci(&self, to: &str) {
+        fs::create_dir(self.path(to)).expect("made");
+        for file in files(&self.path("clients/ci")).keys() {
+            fs::copy(file, self.path(to).join(file.file_name().expect("a name"))).expect("copied");
+        }
+    }
+
+    /// Removes what release 0.2.0 did not write.
+    fn make_old(&self, node: &str) {
+        for name in ["ca/ledger", "ca/crl.pem", &format!("{node}/crl.pem")] {
+            fs::remove_file(self.path(name)).expect("removed");
+        }
+        self.replace(&format!("{node}/config.toml"), "tls-crl", "# tls-crl");
+    }
+
+    fn start(&self, port: u16) -> Process {
+        let line = format!("start --config nodes/127.0.0.1-{port}/config.toml");
+        let mut node = leaseholdd(self.0.path(), &line);
+        node.stderr(File::create(self.path(&format!("{port}.log"))).expect("writable"));
+        Process::spawn(node).expect("it starts")
+    }
+
+    fn operate(&self, line: &str) {
+        until(line, || client("bash", &self.path("clients/ops"), line).0 == 0);
+    }
+
+    fn admits(&self, credentials: &str) {
+        until(credentials, || client("bash", &self.path(credentials), "whoami").0 == 0);
+    }
+
+    fn refuses(&self, credentials: &str, why: &str) {
+        until(&format!("{credentials} is refused: {why}"), || {
+            let (code, text) = client("bash", &self.path(credentials), "whoami");
+            code != 0 && text.contains(why)
+        });
+    }
+}
+
+/// Returns a directory with the tenant `ci` and one node, the node's directory and its port.
+fn one_node() -> (Site, String, u16) {
+    let port = three_ports();
+    let site = Site::new(&format!("127.0.0.1:{port} --in-place --tenant ci"));
+    (site, format!("nodes/127.0.0.1-{port}"), port)
+}
+
+#[test]
+fn slow_a_name_that_is_used_again_revives_no_certificate() {
+    let _slot = process::beside_others();
+    let (site, own, port) = one_node();
+    let mut node = site.start(port);
+    fs::rename(site.path("clients/ci"), site.path("leaked")).unwrap();
+    site.admits("leaked");
+    site.replace(&format!("{own}/permissions.toml"), "[ci]\nlock = [\"ci/*\"]\n", "");
+    assert!(site.run("tenant add ci --token").contains("revoked certificate"));
+    node.signal(Signal::HUP).unwrap();
+    site.admits("clients/ci");
+    site.refuses("leaked", "revoked");
+}
+
+#[test]
+fn slow_unrecorded_certificates_stay_out_too() {
+    let _slot = process::beside_others();
+    let (site, own, port) = one_node();
+    site.copy_ci("unrecorded");
+    site.run("tenant renew ci");
+    site.copy_ci("known");
+    site.make_old(&own);
+    site.run("tenant add other");
+    // Nodes of that release would refuse the key.
+    assert!(!site.read(&format!("{own}/permissions.toml")).contains("certificates-since"));
+    let mut node = site.start(port);
+    site.admits("unrecorded");
+    assert!(site.run("tenant remove ci").contains("0.3.0 or later"));
+    site.run("tenant add ci");
+    node.signal(Signal::HUP).unwrap();
+    site.refuses("unrecorded", "certificates-since");
+    site.refuses("known", "revoked");
+    site.admits("clients/ci");
+}
+
+#[test]
+fn slow_credentials_overlap_until_they_are_withdrawn() {
+    let _slot = process::beside_others();
+    let (site, _, port) = one_node();
+    let mut node = site.start(port);
+    site.admits("clients/ci");
+    let mut apply = |line: &str| {
+        site.run(line);
+        node.signal(Signal::HUP).unwrap();
+    };
+    site.copy_ci("first");
+    apply("tenant renew ci");
+    site.admits("first");
+    apply("cert revoke first/client.pem --dir ca");
+    site.refuses("first", "revoked");
+    site.admits("clients/ci");
+    site.copy_ci("second");
+
+    apply("tenant token ci");
+    site.copy_ci("old-token");
+    apply("tenant token ci");
+    for credentials in ["clients/ci", "old-token", "second"] {
+        site.admits(credentials);
+    }
+    apply("tenant token ci --finish");
+    site.refuses("old-token", "access token");
+    site.admits("clients/ci");
+
+    apply("tenant revoke ci");
+    site.refuses("clients/ci", "access token");
+    site.refuses("second", "revoked");
+    site.run("tenant renew ci");
+    site.admits("clients/ci");
+}
+
+#[test]
+fn slow_new_nodes_join_by_the_printed_steps_and_clients_find_them() {
+    let _slot = process::beside_others();
+    let (site, _, port) = one_node();
+    let first = site.start(port);
+    site.operate("status --wait-healthy");
+    let _others = [(); 2].map(|()| {
+        let port = three_ports();
+        let steps = site.run(&format!("node add 127.0.0.1:{port}"));
+        let node = site.start(port);
+        site.operate(steps.lines().find_map(|line| line.strip_prefix("  leasehold ")).unwrap());
+        node
+    });
+    site.run("node remove 1");
+    site.operate("member remove 1 --yes");
+    drop(first);
+    assert_eq!(client("bash", &site.path("clients/ci"), "lock ci/job -- true").0, 0);
+}
+
+#[test]
+fn members_change_and_edits_survive() {
+    let site = Site::new("a b c");
+    site.replace("nodes/a/config.toml", "node-id = 1", "node_id = 1 # mine\nshards = 2");
+    site.replace("nodes/a/config.toml", "\"2=b:7401\",", "\n\"2=b.lan:7401\", # rack 2\n");
+    site.replace("nodes/a/config.toml", "\n", "\r\n");
+    assert!(site.run("node add d").contains("member add 4 --peer d:7401"));
+    site.has("nodes/a/config.toml", "# rack 2\r\npeers = [\"1=a:7401\", \"2=b.lan:7401\",");
+    site.has("nodes/d/config.toml", "node_id = 4 # mine\r\nshards = 2");
+    let key = fs::metadata(site.path("nodes/d/node-key.pem")).unwrap();
+    assert_eq!(key.permissions().mode() & 0o777, 0o640);
+    site.run("node renew 4");
+    assert_eq!(site.run("node remove 4").matches("revoked certificate").count(), 2);
+    assert!(site.run("node add c --replace 3").contains("member replace 3 5 --peer c:7401"));
+    site.has("nodes/b/config.toml", "[\"1=a:7401\", \"2=b:7401\", \"5=c:7401\"]");
+    assert_eq!(site.read("nodes/c/crl.pem"), site.read("ca/crl.pem"));
+    assert_eq!(files(&site.path("nodes/c")).len(), files(&site.path("nodes/b")).len());
+    site.run("node remove 1");
+    for name in ["cluster.env", "clients/ops/env"] {
+        site.has(name, "LEASEHOLD_ENDPOINTS='b:7400,c:7400'");
+    }
+}
+
+#[test]
+fn a_shared_certificate_outlives_a_node() {
+    let site = Site::new("a b c --shared");
+    assert!(site.run("node add c --replace 3").contains("certificate of node 3 stays valid"));
+    site.has("nodes/all/config.toml", "\"2=b:7401\", \"4=c:7401\"]");
+    site.has("nodes/all/config.toml", "join = true");
+    assert!(site.run("node revoke 4").contains("nodes/all has a revoked certificate"));
+}
+
+#[test]
+fn links_and_comments_survive_and_a_lost_list_revives_nothing() {
+    let site = Site::new("a b c --tenant ci --tenant web.eu");
+    let (file, link) = ("nodes/a/permissions.toml", site.path("nodes/b/permissions.toml"));
+    fs::remove_file(&link).unwrap();
+    symlink(site.path(file), &link).unwrap();
+    site.replace(file, "[\"web.eu\"]", "# the shop\n[\"web.eu\"]");
+    site.run("tenant token web.eu");
+    let list = site.run("tenant list");
+    site.run(&format!("cert revoke {}", list.split_whitespace().nth(2).unwrap()));
+    fs::remove_file(site.path("ca/crl.pem")).unwrap();
+    assert!(!site.run("tenant remove ci").contains("revoked certificate"));
+    site.has(file, "admin = true\n\n# the shop\n[\"web.eu\"]\nlock = [\"web.eu/*\"]\ntoken-sha256");
+    assert!(link.is_symlink() && !site.path("clients/ci").exists());
+}
+
+#[test]
+fn init_issues_access_tokens_and_a_certificate_for_gateways() {
+    let site = Site::new("a --tenant ci --token --gateway grpc.example");
+    assert!(site.run("tenant list").starts_with("ci   access token"));
+    assert!(site.run("cert show gateway/gateway.pem").contains("names:   grpc.example\n"));
+}
+
+#[test]
+fn a_refused_command_changes_nothing() {
+    let site = Site::new("a b c --tenant ci");
+    site.run("cert create-ca --dir other");
+    site.run("cert create-client ci --dir other");
+    let refused = |line: &str, why: &str| {
+        let before = files(site.0.path());
+        let (code, text) = ended(leaseholdd(site.0.path(), line));
+        assert!(code == 2 && text.contains(why), "{line}: {text}");
+        assert!(files(site.0.path()) == before, "{line}");
+    };
+    refused("tenant renew nobody", "there is no tenant");
+    refused("tenant revoke nobody", "there is no tenant");
+    refused("tenant remove ops", "the only admin");
+    refused("tenant token ci --finish", "no new access token");
+    refused("node add b", "would share a port");
+    refused("node add d --id 3", "never reused");
+    refused("node remove 4", "there is no node 4");
+    refused("cert revoke other/ci.pem", "was not issued by");
+    refused("cert revoke ca/ca.pem", "was not issued by");
+    refused("cert create-gateway NODE.leasehold --dir ca", "reserved for nodes");
+    site.replace("nodes/c/crl.pem", "-----END", "");
+    refused("tenant revoke ci", "the list is damaged");
+}

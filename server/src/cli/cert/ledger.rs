@@ -1,0 +1,124 @@
+//! The file `ledger` beside a CA has a copy of each certificate that the CA has issued, so that a
+//! certificate can be revoked after its own file is gone. The ledger is only appended to.
+
+use std::fs::OpenOptions;
+use std::io::Write as _;
+use std::path::Path;
+
+use leasehold_input::pem;
+use rustls::pki_types::CertificateDer;
+use x509_parser::certificate::X509Certificate;
+use x509_parser::extensions::GeneralName;
+use x509_parser::time::ASN1Time;
+
+const LEDGER: &str = "ledger";
+
+/// A certificate that is known to be well-formed.
+#[derive(Clone, PartialEq, Eq)]
+pub(in crate::cli) struct Certificate(CertificateDer<'static>);
+
+impl Certificate {
+    /// Returns the certificates of a file; there is at least one.
+    pub(in crate::cli) fn read_all(path: &Path) -> Result<Vec<Self>, String> {
+        let read = pem::certificates(path).map_err(|why| format!("{}: {why}", path.display()))?;
+        for der in &read.found {
+            x509_parser::parse_x509_certificate(der)
+                .map_err(|error| format!("{}: it is damaged: {error}", path.display()))?;
+        }
+        Ok(read.found.into_iter().map(Self).collect())
+    }
+
+    /// Returns the first certificate of a file, if the file exists.
+    pub(in crate::cli) fn read(path: &Path) -> Result<Option<Self>, String> {
+        if path.exists() { Ok(Self::read_all(path)?.into_iter().next()) } else { Ok(None) }
+    }
+
+    pub(super) fn parsed(&self) -> X509Certificate<'_> {
+        x509_parser::parse_x509_certificate(&self.0).expect("it was parsed when it was read").1
+    }
+
+    pub(in crate::cli) fn serial(&self) -> String {
+        crate::cli::hex(&self.parsed().serial.to_bytes_be())
+    }
+
+    pub(in crate::cli) fn end(&self) -> ASN1Time {
+        self.parsed().validity().not_after
+    }
+
+    pub(in crate::cli) fn is_of_client(&self, name: &str) -> bool {
+        let (parsed, uri) = (self.parsed(), format!("leasehold:{name}"));
+        let names = parsed.subject_alternative_name().ok().flatten();
+        let mut names = names.iter().flat_map(|names| &names.value.general_names);
+        names.any(|name| matches!(name, GeneralName::URI(name) if *name == uri))
+    }
+
+    /// Without an id, tells whether this is a node's certificate that names no particular node.
+    pub(in crate::cli) fn is_of_node(&self, id: Option<u64>) -> bool {
+        self.parsed().subject().to_string() == format!("CN={}", super::node_subject(id))
+    }
+}
+
+/// A CA, and the certificates on its record.
+pub(in crate::cli) struct Ledger {
+    pub(in crate::cli) certificates: Vec<Certificate>,
+    pub(super) ca: Certificate,
+}
+
+impl Ledger {
+    pub(in crate::cli) fn read(dir: &Path) -> Result<Self, String> {
+        let ca = Certificate::read_all(&dir.join("ca.pem"))?.swap_remove(0);
+        let path = dir.join(LEDGER);
+        let certificates = if path.exists() { Certificate::read_all(&path)? } else { Vec::new() };
+        Ok(Self { certificates, ca })
+    }
+
+    /// Whether the ledger is as old as the CA. Releases before 0.3.0 kept no ledger.
+    pub(in crate::cli) fn is_complete(&self) -> bool {
+        self.certificates.contains(&self.ca)
+    }
+
+    /// Whether the CA has issued this certificate to somebody else.
+    pub(in crate::cli) fn has_issued(&self, certificate: &Certificate) -> bool {
+        let (ca, parsed) = (self.ca.parsed(), certificate.parsed());
+        *certificate != self.ca && parsed.verify_signature(Some(ca.public_key())).is_ok()
+    }
+
+    /// Returns the CA's certificates that are `wanted`, and the one in `file`, which may be
+    /// unrecorded.
+    pub(in crate::cli) fn find(
+        &self,
+        file: &Path,
+        wanted: impl Fn(&Certificate) -> bool,
+    ) -> Result<Vec<Certificate>, String> {
+        let mut found: Vec<_> = self.certificates.iter().filter(|it| wanted(it)).cloned().collect();
+        let unrecorded = Certificate::read(file)?.filter(|it| !found.contains(it));
+        found.extend(unrecorded);
+        found.retain(|it| self.has_issued(it));
+        Ok(found)
+    }
+}
+
+/// Adds a certificate in PEM format to the ledger of the CA in `dir`.
+pub(super) fn record(dir: &Path, certificate: &str) -> Result<(), String> {
+    let path = dir.join(LEDGER);
+    let append = || {
+        let mut file = OpenOptions::new().append(true).create(true).open(&path)?;
+        file.write_all(certificate.as_bytes())?;
+        file.sync_data()
+    };
+    append().map_err(|error| format!("{}: {error}", path.display()))
+}
+
+/// Records the certificate in a file that is about to be replaced, unless it is on record.
+pub(in crate::cli) fn adopt(dir: &Path, file: &Path) -> Result<(), String> {
+    const END: &str = "-----END CERTIFICATE-----";
+    // A damaged certificate must not prevent its own replacement.
+    let Ok(Some(certificate)) = Certificate::read(file) else { return Ok(()) };
+    if Ledger::read(dir)?.certificates.contains(&certificate) {
+        return Ok(());
+    }
+    // The file may have the private key too.
+    let text = std::fs::read_to_string(file).unwrap_or_default();
+    let block = text.find("-----BEGIN CERTIFICATE-----").and_then(|at| text[at..].split_once(END));
+    block.map_or(Ok(()), |(block, _)| record(dir, &format!("{block}{END}\n")))
+}

@@ -1,0 +1,292 @@
+//! `leaseholdd node`: adds and removes nodes, and replaces and revokes their certificates.
+//!
+//! These commands change only files. `leasehold member` changes the running cluster.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::fs;
+use std::path::PathBuf;
+
+use clap::{Args, Parser};
+use toml::Value;
+
+use super::directory::Directory;
+use super::node::Node;
+use super::nodes::{self, Host};
+use super::{CA, CLIENTS, CONFIG, NODES, Place, REMOVED, at, client, edit, revoke, set_mode};
+use crate::cli::cert::{self, Certificate, Ledger};
+use crate::config::{self, HostPort};
+
+/// The file with the highest id that a node has ever had.
+const LAST_ID: &str = "last-node-id";
+
+/// Manage nodes and their certificates in the files written by `init`
+#[derive(Debug, Parser)]
+#[command(name = "node")]
+pub enum Member {
+    /// Write a new node's files, and add its address to those of the nodes and clients
+    Add {
+        /// The node's name or IP address. HOST:PORT uses that port and the next two
+        host: String,
+        /// Also remove this node, which may be on the same host
+        #[arg(long, value_name = "ID")]
+        replace: Option<u64>,
+        /// The new node's id [default: the next unused one]
+        #[arg(long)]
+        id: Option<u32>,
+        /// The directory.
+        #[command(flatten)]
+        place: Place,
+    },
+    /// Remove a node's address from the files of the nodes and clients, and revoke its certificates
+    Remove(Numbered),
+    /// Issue a new certificate; earlier ones stay valid
+    Renew(Numbered),
+    /// Revoke all of a node's certificates
+    Revoke(Numbered),
+}
+
+/// A node in a directory.
+#[derive(Debug, Args)]
+pub struct Numbered {
+    /// The node's id
+    id: u64,
+    #[command(flatten)]
+    place: Place,
+}
+
+impl Member {
+    /// Changes the files, and returns what to print.
+    pub fn run(&self) -> Result<String, String> {
+        match self {
+            Self::Add { host, replace, id, place } => {
+                Cluster::open(place, *replace)?.add(&Host::parse(host)?, *id, *replace)
+            }
+            Self::Remove(Numbered { id, place }) => Cluster::open(place, Some(*id))?.remove(*id),
+            Self::Renew(Numbered { id, place }) => Cluster::open(place, Some(*id))?.renew(*id),
+            Self::Revoke(Numbered { id, place }) => Cluster::open(place, Some(*id))?.revoke(*id),
+        }
+    }
+}
+
+struct Cluster {
+    dir: Directory,
+    ca: PathBuf,
+    /// The nodes' directories before the change; at least one.
+    nodes: Vec<Node>,
+    /// The nodes that any configuration names.
+    peers: BTreeMap<u64, HostPort>,
+    last_id: u64,
+}
+
+impl Cluster {
+    /// Reads the directory, which must know the node `id`.
+    fn open(place: &Place, id: Option<u64>) -> Result<Self, String> {
+        let dir = Directory::open(&place.dir)?;
+        let nodes = Node::all(&dir)?;
+        let peers: BTreeMap<_, _> = nodes.iter().flat_map(|node| node.peers.clone()).collect();
+        if peers.is_empty() {
+            return Err(format!("no {CONFIG} in {} has peers", dir.join(NODES).display()));
+        }
+        if let Some(id) = id.filter(|id| !peers.contains_key(id)) {
+            let known = nodes::peer_list(&peers).join(", ");
+            return Err(format!("there is no node {id}; the nodes are {known}"));
+        }
+        let (mut last_id, file) = (peers.keys().copied().max().unwrap_or(0), dir.join(LAST_ID));
+        if file.exists() {
+            let recorded = dir.read(&file)?.trim().parse::<u64>();
+            last_id = last_id.max(recorded.map_err(|why| format!("{}: {why}", file.display()))?);
+        }
+        Ok(Self { ca: dir.join(CA), dir, nodes, peers, last_id })
+    }
+
+    /// Returns a node's own directory, or the one that all nodes share.
+    fn node(&self, id: u64) -> Option<&Node> {
+        let with = |id| self.nodes.iter().find(|node| node.id == id);
+        with(Some(id)).or_else(|| with(None))
+    }
+
+    /// Returns the address at which clients reach a node.
+    fn endpoint(&self, id: u64) -> HostPort {
+        let peer = &self.peers[&id];
+        let advertised = self.node(id).and_then(|node| node.text("client-advertise")?.parse().ok());
+        advertised.unwrap_or_else(|| peer.with_port(peer.port() - 1))
+    }
+
+    fn add(mut self, host: &Host, id: Option<u32>, old: Option<u64>) -> Result<String, String> {
+        let id = id.map_or(self.last_id.saturating_add(1), u64::from);
+        if id <= self.last_id {
+            return Err(format!(
+                "--id {id}: ids are never reused; give one above {}",
+                self.last_id
+            ));
+        }
+        let staying = self.nodes.iter().find(|node| old.is_none() || node.id != old);
+        let model = staying.filter(|_| old.is_none() || self.peers.len() > 1);
+        let model = model.ok_or("add the new node first, and then remove the only one")?.clone();
+        let others = self.peers.keys().filter(|other| Some(**other) != old);
+        let mut hosts: Vec<_> = others.map(|other| Host(self.endpoint(*other))).collect();
+        hosts.push(Host(host.client().clone()));
+        nodes::check_hosts(&hosts, model.is_in_place(), model.id.is_none())?;
+        let own = self.dir.join(NODES).join(host.dir_name());
+        if own.exists() && old.and_then(|old| self.movable(old)).as_ref() != Some(&own) {
+            let own = own.display();
+            return Err(format!("{own} exists; stop its node and delete it, or use another port"));
+        }
+        self.last_id = id;
+        let mut text = self.change_members(old, Some((id, host)))?;
+        let last_steps = self.last_steps();
+        let files = match model.id {
+            Some(_) => model.files_for(&self.dir, id, host)?,
+            None => BTreeMap::new(),
+        };
+        self.dir.commit()?;
+        if let Some(old) = old {
+            self.move_away(old)?;
+        }
+        for (name, content) in files {
+            self.dir.put(own.join(name), content, 0o640);
+        }
+        self.dir.commit()?;
+        if model.id.is_some() {
+            set_mode(&own, 0o750)?;
+        }
+        let (name, installed) = (host.client().host(), model.installed().display());
+        let how = match model.id {
+            None => format!("give the container {name} the new files of {}", model.dir.display()),
+            Some(_) if model.is_in_place() => {
+                format!("leaseholdd start --config {}", own.join(CONFIG).display())
+            }
+            Some(_) => format!("copy the files of {} to {installed} on {name}", own.display()),
+        };
+        let verb = old.map_or_else(|| "add".to_owned(), |old| format!("replace {old}"));
+        let _ = writeln!(text, "start node {id} with an empty data directory:\n  {how}");
+        let _ = writeln!(text, "admit it:\n  leasehold member {verb} {id} --peer {}", host.peer());
+        if let Some(old) = old.filter(|old| self.peers[old] != host.peer()) {
+            text += &self.stop_step(old);
+        }
+        Ok(text + &last_steps)
+    }
+
+    fn remove(mut self, id: u64) -> Result<String, String> {
+        if self.peers.len() == 1 || self.nodes.iter().all(|node| node.id == Some(id)) {
+            return Err(format!("node {id} is the only node"));
+        }
+        let (text, last_steps) = (self.change_members(Some(id), None)?, self.last_steps());
+        self.dir.commit()?;
+        self.move_away(id)?;
+        Ok(format!(
+            "{text}unless you have done so, remove the node from the cluster:\n  leasehold member \
+             remove {id}\n{}{last_steps}",
+            self.stop_step(id)
+        ))
+    }
+
+    /// Changes the files of the clients, and of the nodes that stay. Returns what to print.
+    fn change_members(
+        &mut self,
+        old: Option<u64>,
+        new: Option<(u64, &Host)>,
+    ) -> Result<String, String> {
+        self.dir.put(self.dir.join(LAST_ID), format!("{}\n", self.last_id), 0o644);
+        let mut in_use = Vec::new();
+        for node in &self.nodes {
+            if old.is_some() && node.id == old {
+                self.dir.put(node.dir.join(REMOVED), String::new(), 0o640);
+                continue;
+            }
+            in_use.extend(node.certificate()?);
+            let mut peers = self.peers.clone();
+            peers.extend(node.peers.clone());
+            peers.retain(|id, _| Some(*id) != old);
+            peers.extend(new.map(|(id, host)| (id, host.peer())));
+            self.dir.edit(&node.dir.join(CONFIG), |text| with_peers(text, node, &peers))?;
+        }
+        let gone = old.map(|old| self.endpoint(old));
+        client::change_endpoints(&mut self.dir, gone.as_ref(), new.map(|(_, host)| host.client()))?;
+        let Some(old) = old else { return Ok(String::new()) };
+        let mut certificates = self.certificates(old)?;
+        let is_shared = self.node(old).is_some_and(|node| node.id.is_none());
+        certificates.retain(|it| !is_shared && !in_use.contains(it));
+        if certificates.is_empty() || !revoke::has_list(&self.dir) {
+            return Ok(format!("the certificate of node {old} stays valid\n"));
+        }
+        revoke::publish(&mut self.dir, &self.ca, &certificates)
+    }
+
+    /// Returns a node's own directory, unless the node may be running from there.
+    fn movable(&self, id: u64) -> Option<PathBuf> {
+        let node = self.node(id).filter(|node| node.id.is_some() && !node.is_in_place())?;
+        Some(node.dir.clone())
+    }
+
+    fn move_away(&self, id: u64) -> Result<(), String> {
+        let Some(own) = self.movable(id) else { return Ok(()) };
+        let removed = self.dir.join(REMOVED);
+        fs::create_dir_all(&removed).map_err(at(&removed))?;
+        fs::rename(&own, removed.join(id.to_string())).map_err(at(&own))
+    }
+
+    fn stop_step(&self, id: u64) -> String {
+        let in_place = self.node(id).filter(|node| node.is_in_place());
+        let data =
+            in_place.map_or_else(|| "its data".to_owned(), |it| it.dir.display().to_string());
+        format!("when its clients have moved, stop node {id} and delete {data}\n")
+    }
+
+    fn last_steps(&self) -> String {
+        let (reload, clients) = (self.dir.reload_step(), self.dir.join(CLIENTS));
+        format!("{reload}give the clients the new addresses in {}/*/env\n", clients.display())
+    }
+
+    fn certificates(&self, id: u64) -> Result<Vec<Certificate>, String> {
+        let node = self.node(id);
+        let file = node.map(|node| node.dir.join("node.pem")).unwrap_or_default();
+        let id = node.map_or(Some(id), |node| node.id);
+        Ledger::read(&self.ca)?.find(&file, |it| it.is_of_node(id))
+    }
+
+    fn renew(mut self, id: u64) -> Result<String, String> {
+        let node = self.node(id).ok_or_else(|| format!("node {id} has no directory"))?.clone();
+        cert::adopt(&self.ca, &node.dir.join("node.pem"))?;
+        let pair = cert::issue_node(&self.ca, node.cluster(), node.id)?;
+        self.dir.put(node.dir.join("node.pem"), pair.certificate, 0o640);
+        self.dir.put(node.dir.join("node-key.pem"), pair.key, 0o640);
+        let text = self.dir.reload_step();
+        self.dir.commit().map(|()| text)
+    }
+
+    fn revoke(mut self, id: u64) -> Result<String, String> {
+        let certificates = self.certificates(id)?;
+        // A replaced certificate that names no node may have been this node's.
+        let in_use = self.nodes.iter().map(Node::certificate).collect::<Result<Vec<_>, _>>()?;
+        let is_replaced = |it: &Certificate| !in_use.iter().flatten().any(|used| used == it);
+        let ledger = Ledger::read(&self.ca)?;
+        if certificates.is_empty() {
+            let ca = self.ca.display();
+            return Err(format!("node {id} has no known certificate of the CA in {ca}"));
+        }
+        let mut text = revoke::publish(&mut self.dir, &self.ca, &certificates)?;
+        for it in ledger.certificates.iter().filter(|it| it.is_of_node(None) && is_replaced(it)) {
+            if ledger.has_issued(it) && !certificates.contains(it) {
+                let revoke = self.dir.command(&format!("cert revoke {}", it.serial()));
+                let _ = writeln!(text, "an earlier certificate may be this node's too: {revoke}");
+            }
+        }
+        text += &self.dir.reload_step();
+        self.dir.commit().map(|()| text)
+    }
+}
+
+/// Returns a node's configuration with these peers.
+fn with_peers(text: &str, node: &Node, peers: &BTreeMap<u64, HostPort>) -> Result<String, String> {
+    let list = nodes::peer_list(peers);
+    config::parse_peers(&list.join(","))?;
+    let text = edit::set(text, None, "peers", Some(list.into()))?;
+    // Without `join`, nodes before 0.3.0 refuse other numbers of peers.
+    let may_refuse = node.text("tls-crl").is_none() && !matches!(peers.len(), 3 | 5);
+    if peers.len() == 1 || node.id.is_none() || may_refuse {
+        return edit::set(&text, None, "join", (peers.len() > 1).then_some(Value::Boolean(true)));
+    }
+    Ok(text)
+}

@@ -1,0 +1,112 @@
+//! An existing node's directory, which is also the model for a new node's.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+
+use toml::{Table, Value};
+
+use super::directory::Directory;
+use super::nodes::{CONFIG_DIR, Host};
+use super::{CA, CONFIG, NODES, at, edit};
+use crate::cli::cert::{self, Certificate};
+use crate::config::{self, HostPort};
+
+#[derive(Clone)]
+pub(super) struct Node {
+    pub(super) dir: PathBuf,
+    /// `None` if all nodes share the directory.
+    pub(super) id: Option<u64>,
+    pub(super) peers: BTreeMap<u64, HostPort>,
+    config: Table,
+}
+
+impl Node {
+    pub(super) fn all(dir: &Directory) -> Result<Vec<Self>, String> {
+        let read = |own: PathBuf| {
+            let path = own.join(CONFIG);
+            Self::parse(own, &dir.read(&path)?).map_err(|why| format!("{}: {why}", path.display()))
+        };
+        dir.nodes().into_iter().map(read).collect()
+    }
+
+    fn parse(dir: PathBuf, text: &str) -> Result<Self, String> {
+        let keys = edit::parse(text)?.into_iter();
+        let config: Table = keys.map(|(key, value)| (key.replace('_', "-"), value)).collect();
+        let id = config.get("node-id").and_then(Value::as_integer).map(|id| id as u64);
+        let list = edit::strings(config.get("peers")).join(",");
+        let peers = if list.is_empty() { BTreeMap::new() } else { config::parse_peers(&list)? };
+        let peers = peers.into_iter().map(|(id, address)| (id.0, address)).collect();
+        Ok(Self { dir, id, peers, config })
+    }
+
+    pub(super) fn text(&self, key: &str) -> Option<&str> {
+        self.config.get(key)?.as_str()
+    }
+
+    pub(super) fn cluster(&self) -> &str {
+        self.text("cluster").unwrap_or("leasehold")
+    }
+
+    /// Returns the directory from which the running node reads its files.
+    pub(super) fn installed(&self) -> &Path {
+        let parent = self.text("tls-cert").and_then(|path| Path::new(path).parent());
+        parent.unwrap_or(Path::new(CONFIG_DIR))
+    }
+
+    pub(super) fn is_in_place(&self) -> bool {
+        self.installed().ends_with(Path::new(NODES).join(self.dir.file_name().unwrap_or_default()))
+    }
+
+    pub(super) fn certificate(&self) -> Result<Option<Certificate>, String> {
+        Certificate::read(&self.dir.join("node.pem"))
+    }
+
+    /// Returns the names and contents of the files for a new node with this node's settings.
+    pub(super) fn files_for(
+        &self,
+        dir: &Directory,
+        id: u64,
+        host: &Host,
+    ) -> Result<BTreeMap<PathBuf, String>, String> {
+        let mut keys = vec![
+            ("node-id", Some(Value::Integer(id as i64))),
+            ("join", Some(true.into())),
+            ("client-advertise", Some(host.client().to_string().into())),
+            ("peer-advertise", None),
+        ];
+        for (key, mut address) in host.listens() {
+            let own = self.text(key).and_then(|text| text.parse::<SocketAddr>().ok());
+            if let Some(own) = own.filter(|own| own.ip().is_unspecified() && address.is_ipv4()) {
+                address.set_ip(own.ip());
+            }
+            if self.text(key) != Some("off") {
+                keys.push((key, Some(address.to_string().into())));
+            }
+        }
+        let (nodes, mut files) = (dir.join(NODES), BTreeMap::new());
+        let new = nodes.canonicalize().map_err(at(&nodes))?.join(host.dir_name());
+        let path_of = |name: &Path| Some(Value::from(new.join(name).display().to_string()));
+        for (key, value) in &self.config {
+            let path = Path::new(value.as_str().unwrap_or_default());
+            let Some(name) = path.file_name().map(Path::new) else { continue };
+            if key != "tls-key" && self.dir.join(name).is_file() {
+                files.insert(name.to_owned(), dir.read(&self.dir.join(name))?);
+            }
+            if self.is_in_place() && path.parent() == Some(self.installed()) {
+                keys.push((key.as_str(), path_of(name)));
+            }
+        }
+        if self.is_in_place() {
+            keys.push(("data-dir", path_of(Path::new("data"))));
+        }
+        let mut config = dir.read(&self.dir.join(CONFIG))?;
+        for (key, value) in keys {
+            config = edit::set(&config, None, key, value)?;
+        }
+        let pair = cert::issue_node(&dir.join(CA), self.cluster(), Some(id))?;
+        let own = [(CONFIG, config), ("node.pem", pair.certificate), ("node-key.pem", pair.key)];
+        files.extend(own.map(|(name, text)| (PathBuf::from(name), text)));
+        Ok(files)
+    }
+}

@@ -1,0 +1,305 @@
+//! `leaseholdd tenant`: adds and removes tenants, and replaces and revokes their credentials.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::fs;
+use std::path::PathBuf;
+
+use clap::{Args, Parser};
+use toml::{Table, Value};
+
+use super::client::{self, Credential, TOKEN_HASHES};
+use super::directory::Directory;
+use super::{CA, CLIENTS, NODES, PERMISSIONS, Place, edit, name, revoke};
+use crate::access;
+use crate::cli::cert::{self, Certificate, Ledger, Revoked};
+
+const SINCE: &str = "certificates-since";
+
+/// Manage tenants and their credentials in the files written by `init`
+#[derive(Debug, Parser)]
+#[command(name = "tenant")]
+pub enum Tenant {
+    /// Add a tenant that may lock the keys under NAME/
+    Add {
+        /// The tenant.
+        #[command(flatten)]
+        tenant: Named,
+        /// Give the tenant an access token instead of a certificate
+        #[arg(long)]
+        token: bool,
+    },
+    /// List the tenants and their credentials
+    List(Place),
+    /// Issue a new certificate; earlier credentials stay valid
+    Renew(Named),
+    /// Issue a new access token; earlier ones stay valid until --finish
+    Token {
+        /// The tenant.
+        #[command(flatten)]
+        tenant: Named,
+        /// Withdraw all access tokens except the newest
+        #[arg(long)]
+        finish: bool,
+    },
+    /// Revoke all of a tenant's certificates and access tokens, and keep its permissions
+    Revoke(Named),
+    /// Revoke a tenant's credentials, and delete its permissions and files
+    Remove(Named),
+}
+
+/// A tenant in a directory.
+#[derive(Debug, Args)]
+pub struct Named {
+    /// The tenant's name
+    #[arg(value_parser = name)]
+    name: String,
+    #[command(flatten)]
+    place: Place,
+}
+
+impl Tenant {
+    /// Changes the files, and returns what to print.
+    pub fn run(&self) -> Result<String, String> {
+        match self {
+            Self::Add { tenant, token } => tenant.open()?.add(Credential::new(*token)),
+            Self::List(place) => list(&Directory::open(&place.dir)?),
+            Self::Renew(tenant) => tenant.open()?.renew(),
+            Self::Token { tenant, finish: false } => tenant.open()?.add_token(),
+            Self::Token { tenant, finish: true } => tenant.open()?.finish_token(),
+            Self::Revoke(tenant) => tenant.open()?.revoke(),
+            Self::Remove(tenant) => tenant.open()?.remove(),
+        }
+    }
+}
+
+impl Named {
+    fn open(&self) -> Result<Change<'_>, String> {
+        let dir = Directory::open(&self.place.dir)?;
+        let (own, ca) = (dir.join(CLIENTS).join(&self.name), dir.join(CA));
+        Ok(Change { name: &self.name, own, ca, files: permissions(&dir)?, dir })
+    }
+}
+
+/// A change of one tenant.
+struct Change<'a> {
+    dir: Directory,
+    name: &'a str,
+    own: PathBuf,
+    ca: PathBuf,
+    /// Each node's permissions before the change.
+    files: BTreeMap<PathBuf, Table>,
+}
+
+impl Change<'_> {
+    fn add(mut self, credential: Credential) -> Result<String, String> {
+        let name = self.name;
+        if let Some((file, _)) = self.files.iter().find(|(_, it)| it.contains_key(name)) {
+            return Err(format!(
+                "{} has a section [{name}] already; `tenant renew` and `tenant token` issue new \
+                 credentials",
+                file.display()
+            ));
+        }
+        if self.own.exists() {
+            let own = self.own.display();
+            return Err(format!("{own} exists; choose another name, or remove it"));
+        }
+        let (earlier, is_complete) = (self.certificates()?, Ledger::read(&self.ca)?.is_complete());
+        let (mut text, mut since) = (String::new(), String::new());
+        if !earlier.is_empty() {
+            text = revoke::publish(&mut self.dir, &self.ca, &earlier)?;
+        }
+        if !earlier.is_empty() || !is_complete && revoke::has_list(&self.dir) {
+            since = format!("{SINCE} = \"{}\"\n", cert::cut_off());
+        } else if !is_complete {
+            // The nodes may be too old for that key.
+            let revoke = self.dir.command(&format!("tenant revoke {name}"));
+            let _ = writeln!(text, "if this name had a certificate before, run {revoke} now");
+        }
+        let section = client::create_tenant(&mut self.dir, name, credential)?;
+        self.edit(|old, _| Ok(format!("{old}{section}{since}")))?;
+        let _ = writeln!(text, "source {} to lock {name}/*", self.own.join("env").display());
+        self.commit(&text, "")
+    }
+
+    fn renew(mut self) -> Result<String, String> {
+        self.check_exists()?;
+        client::issue(&mut self.dir, self.name, Credential::Certificate)?;
+        let own = self.own.display();
+        let text = format!("give {own} to the tenant; its env uses the new certificate\n");
+        self.commit(&text, "")
+    }
+
+    fn add_token(mut self) -> Result<String, String> {
+        self.check_exists()?;
+        let (name, mut overlaps) = (self.name, false);
+        let new = client::issue(&mut self.dir, name, Credential::Token)?;
+        self.edit(|old, table| {
+            let mut all = hashes(table, name);
+            overlaps |= !all.is_empty();
+            all.extend(new.as_deref());
+            edit::set(old, Some(name), TOKEN_HASHES, Some(all.into()))
+        })?;
+        let own = self.own.display();
+        let mut then =
+            format!("then give {own} to the tenant; its env uses the new access token\n");
+        if overlaps {
+            let finish = self.dir.command(&format!("tenant token {name} --finish"));
+            let _ = writeln!(then, "when nobody uses the old access token, run {finish}");
+        }
+        self.commit("", &then)
+    }
+
+    fn finish_token(mut self) -> Result<String, String> {
+        self.check_exists()?;
+        let name = self.name;
+        let own = fs::read_to_string(self.own.join("token")).ok().map(|it| client::hash(&it));
+        self.edit(|old, table| {
+            let is_own = |hash: &&str| own.as_ref().is_none_or(|it| it.eq_ignore_ascii_case(hash));
+            let newest = hashes(table, name).into_iter().rfind(is_own).ok_or_else(|| {
+                format!("[{name}] has no new access token; run this without --finish first")
+            })?;
+            edit::set(old, Some(name), TOKEN_HASHES, Some(newest.into()))
+        })?;
+        self.commit(&format!("{name} keeps only its newest access token\n"), "")
+    }
+
+    fn revoke(mut self) -> Result<String, String> {
+        let (name, text) = (self.name, self.revoke_certificates()?);
+        // Also covers the certificates that are not in the ledger.
+        let since = cert::cut_off();
+        self.edit(|old, table| {
+            if !table.contains_key(name) {
+                return Ok(old.to_owned());
+            }
+            let without_tokens = edit::set(old, Some(name), TOKEN_HASHES, None)?;
+            edit::set(&without_tokens, Some(name), SINCE, Some(since.as_str().into()))
+        })?;
+        let [renew, token] =
+            ["renew", "token"].map(|verb| self.dir.command(&format!("tenant {verb} {name}")));
+        self.commit(&text, &format!("for a new credential, run {renew} or {token}\n"))
+    }
+
+    fn remove(mut self) -> Result<String, String> {
+        let (name, text) = (self.name, self.revoke_certificates()?);
+        self.edit(|old, table| {
+            let admins = table.iter().filter(|(_, it)| it.get("admin") == Some(&Value::from(true)));
+            if admins.map(|(admin, _)| admin.as_str()).eq([name]) {
+                return Err(format!("[{name}] is the only admin; use `tenant revoke` instead"));
+            }
+            edit::remove_section(old, name)
+        })?;
+        let mut text = self.commit(&text, "")?;
+        for file in client::FILES {
+            let _ = fs::remove_file(self.own.join(file));
+        }
+        if fs::remove_dir(&self.own).is_err() && self.own.exists() {
+            let _ = writeln!(text, "delete what is left in {}", self.own.display());
+        }
+        Ok(text)
+    }
+
+    fn certificates(&self) -> Result<Vec<Certificate>, String> {
+        certificates(&self.dir, &Ledger::read(&self.ca)?, self.name)
+    }
+
+    fn revoke_certificates(&mut self) -> Result<String, String> {
+        let certificates = self.certificates()?;
+        if certificates.is_empty() {
+            self.check_exists()?;
+            if revoke::has_list(&self.dir) {
+                return Ok(String::new());
+            }
+        }
+        revoke::publish(&mut self.dir, &self.ca, &certificates)
+    }
+
+    fn check_exists(&self) -> Result<(), String> {
+        if self.files.values().any(|table| table.contains_key(self.name)) {
+            return Ok(());
+        }
+        Err(format!("there is no tenant {}; see {}", self.name, self.dir.command("tenant list")))
+    }
+
+    /// Changes every node's permissions, which `change` gets as text and parsed.
+    fn edit(
+        &mut self,
+        mut change: impl FnMut(&str, &Table) -> Result<String, String>,
+    ) -> Result<(), String> {
+        for (file, table) in &self.files {
+            self.dir.edit(file, |old| {
+                let new = change(old, table)?;
+                access::parse(&new).map_err(|problems| problems.join("; "))?;
+                Ok(new)
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Returns what to print, with the nodes' step between `before` and `after`.
+    fn commit(&mut self, before: &str, after: &str) -> Result<String, String> {
+        let text = format!("{before}{}{after}", self.dir.reload_step());
+        self.dir.commit().map(|()| text)
+    }
+}
+
+fn permissions(dir: &Directory) -> Result<BTreeMap<PathBuf, Table>, String> {
+    let mut files = BTreeMap::new();
+    for file in dir.nodes().iter().map(|node| node.join(PERMISSIONS)).filter(|it| it.exists()) {
+        access::read(&file)?;
+        let table = edit::parse(&dir.read(&file)?);
+        let table = table.map_err(|why| format!("{}: {why}", file.display()))?;
+        files.insert(file, table);
+    }
+    if files.is_empty() {
+        return Err(format!("{} has no */{PERMISSIONS}", dir.join(NODES).display()));
+    }
+    Ok(files)
+}
+
+fn hashes<'a>(permissions: &'a Table, name: &str) -> Vec<&'a str> {
+    edit::strings(permissions.get(name).and_then(|section| section.get(TOKEN_HASHES)))
+}
+
+fn certificates(dir: &Directory, ledger: &Ledger, name: &str) -> Result<Vec<Certificate>, String> {
+    let file = dir.join(CLIENTS).join(name).join("client.pem");
+    let mut found = ledger.find(&file, |it| it.is_of_client(name))?;
+    found.retain(|it| it.is_of_client(name));
+    Ok(found)
+}
+
+fn list(dir: &Directory) -> Result<String, String> {
+    let (mut files, ledger) = (permissions(dir)?, Ledger::read(&dir.join(CA))?);
+    let (first, table) = files.pop_first().expect("there is at least one file");
+    let mut revoked = Revoked::new(&ledger);
+    for place in dir.nodes().into_iter().chain([dir.join(CA)]) {
+        revoked.merge(&place)?;
+    }
+    let (width, mut text) = (table.keys().map(String::len).max().unwrap_or(0), String::new());
+    for name in table.keys() {
+        let describe = |it: &Certificate| {
+            let (serial, date) = (it.serial(), it.end().to_datetime().date());
+            if revoked.contains(it) {
+                return format!("certificate {serial}  revoked");
+            }
+            let verb = if it.end() < cert::now() { "expired" } else { "expires" };
+            format!("certificate {serial}  {verb} {date}")
+        };
+        let mut lines: Vec<_> = certificates(dir, &ledger, name)?.iter().map(describe).collect();
+        lines.extend(hashes(&table, name).iter().map(|hash| format!("access token {hash:.8}")));
+        if lines.is_empty() {
+            lines.push("no credential on record".to_owned());
+        }
+        for line in lines {
+            let _ = writeln!(text, "{name:width$}  {line}");
+        }
+    }
+    for (file, _) in files.iter().filter(|(_, other)| **other != table) {
+        let _ = writeln!(text, "warning: {} differs from {}", file.display(), first.display());
+    }
+    if !ledger.is_complete() {
+        text += "the CA is older than its ledger, so there may be further certificates\n";
+    }
+    Ok(text)
+}
