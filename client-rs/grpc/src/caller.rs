@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use crate::admission::Rooms;
 use crate::options::Limits;
-use crate::sessions::Sessions;
+use crate::sessions::{Sessions, labelled};
 
 /// Request ids that are remembered.
 const IDS_MAX: NonZeroUsize = NonZeroUsize::new(16_384).expect("above 0");
@@ -30,6 +30,8 @@ pub(crate) struct Want {
     pub(crate) value: Vec<u8>,
     /// The request id, or empty.
     pub(crate) id: String,
+    /// The caller's label, or empty for the gateway's.
+    pub(crate) label: String,
 }
 
 #[derive(Clone, Copy, Debug, Hash)]
@@ -130,10 +132,11 @@ impl Caller {
         if let Kind::Leadership = want.kind {
             Box::pin(self.sessions.make_room(self.client.shard_of(key.as_bytes()))).await;
             let (election, wait) = (self.client.election(key), remaining(wait, arrived));
-            let campaign = Box::pin(election.campaign_detached(&*want.value, want.ttl, wait));
+            let session = labelled(&self.client, &want.label).ttl(want.ttl);
+            let campaign = Box::pin(election.campaign_detached_with(session, &*want.value, wait));
             return campaign.await.map(without_slots);
         }
-        let (mut place, mut rest) = (self.sessions.place(&self.client, key)?, wait);
+        let (mut place, mut rest) = (self.sessions.place(&self.client, key, &want.label)?, wait);
         loop {
             place = tokio::select! {
                 biased;

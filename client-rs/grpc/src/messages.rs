@@ -23,15 +23,15 @@ type Time = Option<prost_types::Duration>;
 
 pub(crate) fn acquire(request: AcquireRequest) -> Result<Want, Status> {
     let kind = kind(&request)?;
-    let AcquireRequest { key, ttl, wait, value, request_id: id, .. } = request;
+    let AcquireRequest { key, ttl, wait, value, request_id: id, label, .. } = request;
     let (ttl, wait) = times(ttl, wait)?;
-    Ok(Want { key, kind, ttl, wait, value, id })
+    Ok(Want { key, kind, ttl, wait, value, id, label })
 }
 
 pub(crate) fn campaign(request: CampaignRequest) -> Result<Want, Status> {
-    let CampaignRequest { name, ttl, wait, value, request_id: id } = request;
+    let CampaignRequest { name, ttl, wait, value, request_id: id, label } = request;
     let (ttl, wait) = times(ttl, wait)?;
-    Ok(Want { key: name, kind: Kind::Leadership, ttl, wait, value, id })
+    Ok(Want { key: name, kind: Kind::Leadership, ttl, wait, value, id, label })
 }
 
 fn times(ttl: Time, wait: Time) -> Result<(Duration, Duration), Status> {

@@ -5,6 +5,8 @@
 //!
 //! Sessions count against a quota in each shard. So each session serves one shard, idle sessions are
 //! closed soon, and a call whose session is refused moves to an open one.
+//!
+//! A lock inherits the label of its session, so calls with different labels never share a session.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, RandomState};
@@ -13,6 +15,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use leasehold::ids::ShardId;
+use leasehold::lock::SessionBuilder;
 use leasehold::{Client, Error, LeaseState, Session};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -28,13 +31,21 @@ const CLOSING_MAX: Duration = Duration::from_millis(250);
 const CHECK_FIRST: Duration = Duration::from_millis(20);
 const CHECK_LONGEST: Duration = Duration::from_secs(1);
 
-/// A session's shard, and its number there.
-type Id = (ShardId, u64);
+/// A shard and the keyed hash of a label. The sessions of a class can replace each other.
+type Class = (ShardId, u64);
+/// A session's class, and its number there.
+type Id = (Class, u64);
 /// The time and the result of a search for the first open session.
 type Search = (Instant, Option<Id>);
 
-const fn ids_of(shard: ShardId) -> RangeInclusive<Id> {
-    (shard, 0)..=(shard, u64::MAX)
+const fn ids_of(class: Class) -> RangeInclusive<Id> {
+    (class, 0)..=(class, u64::MAX)
+}
+
+/// Begins a session with a caller's label, or with the gateway's if `label` is empty.
+pub(crate) fn labelled(client: &Client, label: &str) -> SessionBuilder {
+    let session = client.session_builder();
+    if label.is_empty() { session } else { session.label(label) }
 }
 
 struct Shared {
@@ -48,23 +59,29 @@ struct Shared {
 #[derive(Default)]
 pub(crate) struct Sessions {
     all: Mutex<BTreeMap<Id, Shared>>,
-    /// The latest search of each shard, which thousands of refused calls may share.
-    open: Mutex<BTreeMap<ShardId, Search>>,
+    /// The latest search of each class, which thousands of refused calls may share.
+    open: Mutex<BTreeMap<Class, Search>>,
     hasher: RandomState,
 }
 
 impl Sessions {
-    /// Returns the first session that does not wait for this key.
-    pub(crate) fn place(&self, client: &Client, key: &str) -> Result<Place<'_>, Error> {
+    /// Returns the first session with this label that does not wait for this key.
+    pub(crate) fn place(
+        &self,
+        client: &Client,
+        key: &str,
+        label: &str,
+    ) -> Result<Place<'_>, Error> {
         let (shard, key) = (client.shard_of(key.as_bytes()), self.hasher.hash_one(key));
+        let class = (shard, self.hasher.hash_one(label));
         let mut all = self.all();
-        let free = all.range_mut(ids_of(shard)).find(|(_, it)| !it.keys.contains_key(&key));
+        let free = all.range_mut(ids_of(class)).find(|(_, it)| !it.keys.contains_key(&key));
         if let Some((id, shared)) = free {
             return Ok(self.enter(*id, shared, key));
         }
-        let id = (shard, all.range(ids_of(shard)).next_back().map_or(0, |(id, _)| id.1 + 1));
-        let new =
-            Shared { session: client.session(TTL)?, keys: BTreeMap::new(), used: Instant::now() };
+        let id = (class, all.range(ids_of(class)).next_back().map_or(0, |(id, _)| id.1 + 1));
+        let session = labelled(client, label).ttl(TTL).open()?;
+        let new = Shared { session, keys: BTreeMap::new(), used: Instant::now() };
         Ok(self.enter(id, all.entry(id).or_insert(new), key))
     }
 
@@ -73,7 +90,8 @@ impl Sessions {
         let is_idle = |_: &Id, it: &mut Shared| {
             it.keys.is_empty() && it.session.lease_state(shard) == LeaseState::Idle
         };
-        let idle = self.all().extract_if(ids_of(shard), is_idle).next();
+        let of_shard = ((shard, 0), 0)..=((shard, u64::MAX), u64::MAX);
+        let idle = self.all().extract_if(of_shard, is_idle).next();
         if let Some((_, idle)) = idle {
             // The candidate's own request reports an outage.
             let _ = timeout(CLOSING_MAX, idle.session.close()).await;
@@ -82,7 +100,8 @@ impl Sessions {
 
     /// Closes the sessions that have been unused for a while.
     pub(crate) fn sweep(&self) {
-        self.all().retain(|(shard, _), it| {
+        self.open().clear();
+        self.all().retain(|((shard, _), _), it| {
             let unused = if it.keys.is_empty() { it.used.elapsed() } else { Duration::ZERO };
             unused < IDLE_MAX
                 || unused < CANCELLING_MAX && it.session.lease_state(*shard) == LeaseState::Busy
@@ -94,7 +113,7 @@ impl Sessions {
         Place { session: shared.session.clone(), sessions: self, id, key }
     }
 
-    fn open(&self) -> MutexGuard<'_, BTreeMap<ShardId, Search>> {
+    fn open(&self) -> MutexGuard<'_, BTreeMap<Class, Search>> {
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -115,7 +134,7 @@ impl Place<'_> {
     /// Resolves when a quota refuses this session and another one is open. A call that `may_wait`
     /// can share that session with earlier calls for its key; the library serves them in order.
     pub(crate) async fn replacement(&self, may_wait: bool) -> Self {
-        let (shard, mut pause) = (self.id.0, CHECK_FIRST);
+        let (class @ (shard, _), mut pause) = (self.id.0, CHECK_FIRST);
         loop {
             sleep(pause).await;
             pause = CHECK_LONGEST.min(2 * pause);
@@ -126,11 +145,11 @@ impl Place<'_> {
             let is_open = |it: &Shared| {
                 matches!(it.session.lease_state(shard), LeaseState::Busy | LeaseState::Idle)
             };
-            if open.get(&shard).is_none_or(|(searched, _)| searched.elapsed() >= CHECK_FIRST) {
-                let first = all.range(ids_of(shard)).find(|(_, it)| is_open(it)).map(|(id, _)| *id);
-                open.insert(shard, (Instant::now(), first));
+            if open.get(&class).is_none_or(|(searched, _)| searched.elapsed() >= CHECK_FIRST) {
+                let first = all.range(ids_of(class)).find(|(_, it)| is_open(it)).map(|(id, _)| *id);
+                open.insert(class, (Instant::now(), first));
             }
-            if let Some(id) = open[&shard].1
+            if let Some(id) = open[&class].1
                 && let Some(shared) = all.get_mut(&id)
                 && (may_wait || !shared.keys.contains_key(&self.key))
             {

@@ -19,7 +19,7 @@ use crate::client::Client;
 use crate::core::{HoldState, LossCause};
 use crate::error::Error;
 use crate::lock::{Acquiring, Detached, Guard, HoldMonitor, LockRequest, ReleaseRequests};
-use crate::session::Session;
+use crate::session::{Session, SessionBuilder};
 use crate::watch::{WatchFrom, WatchTarget};
 
 /// An election, named by a key.
@@ -97,7 +97,17 @@ impl Election {
         ttl: Duration,
         wait: Duration,
     ) -> Result<Detached, Error> {
-        let request = self.campaign(&self.client.session(ttl)?, value).request;
+        self.campaign_detached_with(self.client.session_builder().ttl(ttl), value, wait).await
+    }
+
+    /// Like [`campaign_detached`](Self::campaign_detached), with the TTL and the label of `session`.
+    pub async fn campaign_detached_with(
+        &self,
+        session: SessionBuilder,
+        value: impl Into<Vec<u8>>,
+        wait: Duration,
+    ) -> Result<Detached, Error> {
+        let request = self.campaign(&session.open()?, value).request;
         Detached::of_session(request.for_detaching().patient().wait(wait).await?)
     }
 

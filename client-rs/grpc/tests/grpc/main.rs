@@ -3,6 +3,7 @@
 mod compat;
 mod contention;
 mod foreign;
+mod labels;
 mod limits;
 mod locks;
 mod rig;

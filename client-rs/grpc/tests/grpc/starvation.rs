@@ -15,7 +15,7 @@ use crate::streams::{prefix, watch};
 
 const NEW_RED: &str = "the-next-access-token-of-the-red-tenant";
 
-fn tenant(quota: &str) -> (Rig, Caller) {
+pub(crate) fn tenant(quota: &str) -> (Rig, Caller) {
     let hashes = [RED, NEW_RED].map(token_hash);
     let permissions = Some(format!("[red]\nlock = ['*']\n{quota}\ntoken-sha256 = {hashes:?}"));
     let rig = Rig::of(Spec { nodes: 1, shards: 1, permissions, ..Spec::default() }, &[]);
