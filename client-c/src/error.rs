@@ -115,6 +115,8 @@ pub(crate) fn of_risk(cause: RiskCause) -> ErrorCode {
         RiskCause::NoQuorum => ErrorCode::NO_QUORUM,
         RiskCause::Expiring => ErrorCode::LEASE_EXPIRING,
         RiskCause::Forced => ErrorCode::HOLD_FORCED,
+        RiskCause::IdentityRefused => ErrorCode::IDENTITY_REFUSED,
+        RiskCause::CertificateRefused => ErrorCode::CERTIFICATE_REFUSED,
         _ => RENEWAL_LATE,
     }
 }

@@ -747,11 +747,14 @@ impl Core {
         let may_be_held = op.own.is_some() && op.number.is_some();
         let session = self.sessions.get(&op.session).is_some_and(|session| !session.closing);
         if !(fresh && !may_be_held && session && cause != LossCause::SessionClosed) {
-            let text = match cause {
-                LossCause::SessionClosed => "the session was closed",
-                _ => ErrorCode::LEASE_LOST.text(),
+            let failure = match (cause, self.router.credential_refusal()) {
+                (LossCause::SessionClosed, _) => {
+                    Failure::new(ErrorCode::LEASE_LOST, "the session was closed")
+                }
+                (LossCause::Expired, Some(refusal)) => refusal.clone(),
+                _ => Failure::of(ErrorCode::LEASE_LOST),
             };
-            return self.finish_op(id, Failure::new(ErrorCode::LEASE_LOST, text));
+            return self.finish_op(id, failure);
         }
         let was_sent = op.number.take().is_some();
         op.moves += u32::from(was_sent);

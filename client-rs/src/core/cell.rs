@@ -33,16 +33,22 @@ pub enum RiskCause {
     Forced,
     /// The hold has a lease of its own, which is renewed only when asked.
     NotRenewed,
+    /// The client's identity was removed, or its certificate or access token was revoked.
+    IdentityRefused,
+    /// The client's or the nodes' certificate is refused, for example because it has expired.
+    CertificateRefused,
 }
 
 impl RiskCause {
-    const ALL: [Self; 6] = [
+    const ALL: [Self; 8] = [
         Self::Late,
         Self::Unreachable,
         Self::NoQuorum,
         Self::Expiring,
         Self::Forced,
         Self::NotRenewed,
+        Self::IdentityRefused,
+        Self::CertificateRefused,
     ];
 
     /// Returns the name in JSON and documents.
@@ -54,7 +60,13 @@ impl RiskCause {
             Self::Expiring => "expiring",
             Self::Forced => "forced",
             Self::NotRenewed => "not_renewed",
+            Self::IdentityRefused => "identity_refused",
+            Self::CertificateRefused => "certificate_refused",
         }
+    }
+
+    pub(super) const fn is_refusal(self) -> bool {
+        matches!(self, Self::IdentityRefused | Self::CertificateRefused)
     }
 
     fn from_byte(byte: u8) -> Self {
@@ -173,7 +185,7 @@ impl LeaseCell {
     /// Whether a renewal has found the cluster unavailable, and none has succeeded since.
     pub(crate) fn is_cut_off(&self) -> bool {
         let cause = RiskCause::from_byte(self.cause.load(Ordering::Acquire));
-        matches!(cause, RiskCause::Unreachable | RiskCause::NoQuorum)
+        matches!(cause, RiskCause::Unreachable | RiskCause::NoQuorum) || cause.is_refusal()
     }
 
     /// Returns the time from which on a hold that is not renewed is at risk.

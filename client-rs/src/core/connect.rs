@@ -243,6 +243,7 @@ impl Core {
                 self.feed_detached(watch, shard);
             }
             self.note_risk(id, why.code);
+            self.note_refusal(id);
             self.set_state(id, State::Resting, self.now.after(pause));
         }
         self.plan_standby();

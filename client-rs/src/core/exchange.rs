@@ -323,7 +323,10 @@ impl Core {
                 let conn = self.connect_to(target, lane);
                 self.park(id, conn);
             }
-            (Choice::Rest(at), _) if at > self.now => self.set_state(id, State::Resting, at),
+            (Choice::Rest(at), _) if at > self.now => {
+                self.note_refusal(id);
+                self.set_state(id, State::Resting, at);
+            }
             (Choice::Rest(_), _) => {
                 let text = "all connections have as many requests open as they may";
                 self.not_sent(id, Failure::new(ErrorCode::BUSY, text));
@@ -780,6 +783,16 @@ impl Core {
         }
     }
 
+    /// Records refused credentials as the reason for a delay, whichever node has failed last.
+    pub(super) fn note_refusal(&mut self, id: ExchangeId) {
+        if let Some(refusal) = self.router.credential_refusal()
+            && let Some(exchange) = self.exchanges.get_mut(&id)
+        {
+            exchange.last = Some(refusal.clone());
+            self.note_risk(id, refusal.code);
+        }
+    }
+
     /// Remembers on the leases of a failed renewal why they are at risk.
     pub(super) fn note_risk(&self, id: ExchangeId, code: ErrorCode) {
         if let Some(Exchange { owner: Owner::Renew(group), .. }) = self.exchanges.get(&id)
@@ -857,6 +870,7 @@ fn with_timeout(request: &Request, timeout_ms: u32) -> Request {
         Request::Claim(body) => body.timeout_ms = timeout_ms,
         Request::Abandon(body) => body.timeout_ms = timeout_ms,
         Request::Shorten(body) => body.timeout_ms = timeout_ms,
+        Request::History(body) => body.timeout_ms = timeout_ms,
         Request::Cause(body) => body.timeout_ms = timeout_ms,
         Request::Backup(body) => body.timeout_ms = timeout_ms,
         Request::Status(body) => body.timeout_ms = timeout_ms,

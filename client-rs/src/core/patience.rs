@@ -123,7 +123,8 @@ impl Core {
             Failure::of(ErrorCode::TIMED_OUT)
         } else if op.number.is_none() && exchange.is_some() {
             // Only its lease was asked for, so the acquire had no effect.
-            let cause = last.filter(|last| last.class() == ErrorClass::Retryable).cloned();
+            let cause = last.filter(|last| last.class() == ErrorClass::Retryable);
+            let cause = self.router.credential_refusal().or(cause).cloned();
             cause.unwrap_or_else(|| Failure::unreachable("no node has answered within the limit"))
         } else {
             self.acquire_verdict(id)

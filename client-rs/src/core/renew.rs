@@ -30,6 +30,10 @@ pub(super) const fn risk_of(code: ErrorCode) -> RiskCause {
     match code {
         ErrorCode::UNREACHABLE => RiskCause::Unreachable,
         ErrorCode::LEASE_EXPIRING => RiskCause::Expiring,
+        ErrorCode::IDENTITY_REFUSED => RiskCause::IdentityRefused,
+        ErrorCode::CERTIFICATE_REFUSED | ErrorCode::CERTIFICATE_REQUIRED => {
+            RiskCause::CertificateRefused
+        }
         _ => RiskCause::NoQuorum,
     }
 }

@@ -14,6 +14,7 @@ use leasehold_protocol::ids::{ClusterId, NodeId, ShardId};
 use leasehold_protocol::reply::{LeaderHint, NodeAddress, ServerHello};
 
 use super::conn::{Conn, InFlight, Lane};
+use super::renew::risk_of;
 use super::rng::{Backoff, Rng};
 use super::{ConnId, ExchangeId};
 use crate::clock::BootTime;
@@ -558,12 +559,25 @@ impl Router {
     }
 
     /// Returns a refusal if every address has just refused the handshake for good, so that waiting
-    /// is pointless.
+    /// is pointless. Nodes that are down do not hide a `credential_refusal`.
     pub(crate) fn all_refused(&self, now: BootTime) -> Option<&Failure> {
         let mut known = self.targets.iter().filter(|target| !target.departed);
-        let refusal = |target: &Target| target.refusal.is_some() && now < target.not_before;
+        if known.clone().any(|target| now >= target.not_before) {
+            return None;
+        }
         let first = known.clone().find_map(|target| target.refusal.as_ref());
-        first.filter(|_| known.all(refusal))
+        let is_unanimous = known.all(|target| target.refusal.is_some());
+        first.filter(|_| is_unanimous).or_else(|| self.credential_refusal())
+    }
+
+    /// Returns the refusal of an identity or a certificate, if that was the last answer of at least
+    /// half of the addresses, and no node is connected.
+    pub(crate) fn credential_refusal(&self) -> Option<&Failure> {
+        let known = self.targets.iter().filter(|target| !target.departed);
+        let refusals = known.clone().filter_map(|target| target.refusal.as_ref());
+        let mut refusals = refusals.filter(|refusal| risk_of(refusal.code).is_refusal());
+        let is_shut_out = !self.is_connected() && 2 * refusals.clone().count() >= known.count();
+        refusals.next().filter(|_| is_shut_out)
     }
 }
 

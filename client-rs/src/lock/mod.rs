@@ -60,6 +60,8 @@ impl fmt::Display for RiskCause {
             Self::Expiring => "the cluster is about to end its lease",
             Self::Forced => "an operator forced its release",
             Self::NotRenewed => "its own lease is renewed only on request",
+            Self::IdentityRefused => "the nodes refuse this client's identity",
+            Self::CertificateRefused => "the client's or the nodes' certificate is refused",
         })
     }
 }
