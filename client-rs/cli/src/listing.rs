@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io::{ErrorKind, Write as _, stdout};
 
 use leasehold::keys::KeyState;
+use leasehold::watch::WatchTarget;
 use leasehold::{Client, Error};
 use leasehold_input::show::printable;
 
@@ -34,6 +35,12 @@ impl Scope {
             return Self { prefixes: vec![prefix.to_owned()], keys: Vec::new() };
         }
         Self { prefixes, keys }
+    }
+
+    /// Returns the watches that cover the scope. They may overlap.
+    pub(super) fn watch_targets(&self) -> impl Iterator<Item = WatchTarget> {
+        let prefixes = self.prefixes.iter().cloned().map(WatchTarget::prefix);
+        prefixes.chain(self.keys.iter().cloned().map(WatchTarget::key))
     }
 
     /// Returns the first keys above `after`, and whether more follow. Of large keys it returns

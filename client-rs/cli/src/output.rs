@@ -169,11 +169,13 @@ impl Screen {
         })
     }
 
-    /// Replaces everything by a line and a table, as far as there is room.
-    pub(super) fn show(&self, line: &str, table: Option<&Table>) -> Result<(), CliError> {
+    /// Replaces everything by a line and tables, which share the room equally.
+    pub(super) fn show(&self, line: &str, tables: &[Table]) -> Result<(), CliError> {
         let (rows, columns) = room(&self.0);
         let lines = [printable(line).into_owned()].into_iter();
-        let lines = lines.chain(table.map(Table::lines).unwrap_or_default()).take(rows);
+        let share = (rows / tables.len().max(1)).saturating_sub(1);
+        let part = |table: &Table| table.lines().into_iter().take(share).chain([String::new()]);
+        let lines = lines.chain(tables.iter().flat_map(part)).take(rows);
         let lines = lines.map(|line| cut(&line, columns) + "\u{1b}[K\r\n");
         let text: String = lines.collect();
         let mut out = self.0.lock();

@@ -1,10 +1,13 @@
-//! `top [PREFIX]`: the keys with the longest queues, again and again on a terminal.
+//! `top [PREFIX]`: the keys with the longest queues and the most grants, live on a terminal.
+
+mod rates;
 
 use std::process::ExitCode;
 use std::time::Duration;
 
 use leasehold::Client;
 use leasehold::keys::KeyState;
+use tokio::time::{Instant, sleep};
 
 use super::exit::CliError;
 use super::get::age;
@@ -17,45 +20,89 @@ use super::say;
 /// Number of keys per request.
 const PAGE_LEN: usize = 1000;
 
+#[derive(clap::ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
+enum Ranking {
+    Waiters,
+    Rate,
+}
+
 #[derive(clap::Args, Debug)]
 pub(super) struct Args {
     /// Show only keys with this prefix
     #[arg(default_value = "")]
     prefix: String,
+    /// Show only one ranking: by waiters (the default with `--json`), or by grants per second
+    #[arg(long, value_name = "RANKING")]
+    by: Option<Ranking>,
     /// Maximum number of keys to show
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..))]
     limit: u32,
     /// Time between updates
     #[arg(long, value_name = "TIME", default_value = "2s", value_parser = time)]
     every: Duration,
-    /// Print one table and exit, which is the default without a terminal
+    /// Print one update and exit, which is the default without a terminal
     #[arg(long)]
     once: bool,
 }
 
 pub(super) async fn run(options: &Options, args: Args) -> Result<ExitCode, CliError> {
     let client = options.connect().await?;
-    let mut seen = look(&client, &args, options.json).await?;
+    let scope = Scope::of(&client, &args.prefix).await;
+    if options.json && args.by == Some(Ranking::Rate) {
+        say(&rates::json(&rates::busiest(&client, &scope, &args).await?).to_string())?;
+        return Ok(ExitCode::SUCCESS);
+    }
     if options.json {
         let mut array = JsonArray::default();
-        array.print(&seen.longest)?;
+        array.print(&look(&client, &scope, &args, true).await?.longest)?;
         array.end()?;
         return Ok(ExitCode::SUCCESS);
     }
+    let (mut summary, mut tables) = update(&client, &scope, &args).await?;
     let Some(screen) = Screen::new().filter(|_| !args.once) else {
-        say(&seen.summary)?;
-        seen.table().map_or(Ok(()), |table| table.print())?;
+        say(&summary)?;
+        for (index, table) in tables.iter().enumerate() {
+            if index > 0 {
+                say("")?;
+            }
+            table.print()?;
+        }
         return Ok(ExitCode::SUCCESS);
     };
+    let mut began = Instant::now();
     loop {
-        screen.show(&seen.summary, seen.table().as_ref())?;
-        tokio::time::sleep(args.every).await;
-        match look(&client, &args, false).await {
-            Ok(now) => seen = now,
+        screen.show(&summary, &tables)?;
+        // However long an update takes, the nodes get a rest.
+        sleep(args.every.saturating_sub(began.elapsed()).max(args.every / 2)).await;
+        began = Instant::now();
+        match update(&client, &Scope::of(&client, &args.prefix).await, &args).await {
+            Ok(now) => (summary, tables) = now,
             // What was seen last stays.
-            Err(error) => seen.summary = error.to_string(),
+            Err(error) => summary = error.to_string(),
         }
     }
+}
+
+/// Returns the summary, and the rankings that are wanted and not empty.
+async fn update(
+    client: &Client,
+    scope: &Scope,
+    args: &Args,
+) -> Result<(String, Vec<Table>), CliError> {
+    let busiest = match args.by {
+        Some(Ranking::Waiters) => Ok(Vec::new()),
+        _ => rates::busiest(client, scope, args).await,
+    };
+    let Seen { mut summary, longest } = look(client, scope, args, false).await?;
+    let mut tables = Vec::new();
+    if args.by != Some(Ranking::Rate) && !longest.is_empty() {
+        tables.push(table(&longest));
+    }
+    match busiest {
+        Ok(busiest) => tables.extend((!busiest.is_empty()).then(|| rates::table(&busiest))),
+        Err(error) => summary = format!("{summary}; rates unknown ({})", error.code().name()),
+    }
+    Ok((summary, tables))
 }
 
 /// What one look at all keys has found.
@@ -65,18 +112,16 @@ struct Seen {
     longest: Vec<KeyState>,
 }
 
-impl Seen {
-    fn table(&self) -> Option<Table> {
-        (!self.longest.is_empty()).then(|| table(&self.longest))
-    }
-}
-
 /// Reads the state of one node. That costs the leader nothing, and works without a majority.
-async fn look(client: &Client, args: &Args, in_full: bool) -> Result<Seen, CliError> {
+async fn look(
+    client: &Client,
+    scope: &Scope,
+    args: &Args,
+    in_full: bool,
+) -> Result<Seen, CliError> {
     let (mut held, mut waiting, mut staleness) = (0, 0, String::new());
     let mut longest = Vec::new();
     let mut after = String::new();
-    let scope = Scope::of(client, &args.prefix).await;
     loop {
         let (keys, more) = scope.page(client, &after, PAGE_LEN, true).await?;
         let Some(last) = keys.last() else { break };
