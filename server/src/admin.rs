@@ -10,9 +10,13 @@ mod metrics;
 mod peer_links;
 mod process;
 mod render;
+mod tenants;
 
 pub use self::health::{BEHIND_MAX, Health, Phase, ShardReport};
 pub use self::http::start;
-pub use self::metrics::{CoreHandle, CoreMetrics, Counter, Distribution, Gauge, Metrics, Spec};
+pub use self::metrics::{
+    ByTenant, CoreHandle, CoreMetrics, Counter, Distribution, Gauge, Metrics, Spec,
+};
 pub use self::peer_links::PeerLinks;
 pub use self::render::catalogue;
+pub use self::tenants::TenantCells;

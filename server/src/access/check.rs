@@ -10,6 +10,7 @@ use leasehold_protocol::request::Request;
 use super::grants::{Identity, Right};
 use super::quota::REFILL_MS;
 use super::{Principal, Remote, audit, label};
+use crate::admin::ByTenant;
 
 /// What a request needs of its sender's identity.
 #[derive(Clone, Copy, Debug)]
@@ -43,6 +44,8 @@ fn need(request: &Request) -> Need<'_> {
         Request::List(list) => Need::Prefix(&list.prefix),
         Request::Watch(watch) if watch.prefix => Need::Prefix(&watch.key),
         Request::Watch(watch) => Need::Key(Right::Read, &watch.key),
+        Request::History(history) if history.prefix => Need::Prefix(&history.key),
+        Request::History(history) => Need::Key(Right::Read, &history.key),
         Request::Sessions(_) => Need::Admin("list sessions"),
         Request::Transfer(_) => Need::Admin("move leaders"),
         Request::MemberChange(_) => Need::Admin("change members"),
@@ -138,6 +141,7 @@ impl Principal {
 
     /// Checks a request before anything is done with it, and writes the sender's identity into it.
     pub fn permit(&self, remote: &Remote, request: &mut Request) -> Result<(), ErrorReply> {
+        self.identity.count(ByTenant::Requests, 1);
         let (need, name) = (need(request), &self.identity.name);
         if let Need::Internal = need {
             let code = ErrorCode::INTERNAL_COMMAND;

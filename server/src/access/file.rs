@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use leasehold_input::show;
 use leasehold_input::text::line_at;
@@ -12,6 +12,7 @@ use leasehold_protocol::limits::LABEL_LEN_MAX;
 use sha2::{Digest, Sha256};
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
+use toml::value::{Datetime, Offset};
 
 use super::grants::{Identity, Pattern, Quota, Right};
 use super::identify::{Credential, SPIFFE};
@@ -20,6 +21,7 @@ use super::quota::Allowance;
 /// Longest name of an identity, in bytes: it leaves room for the client's own label behind it.
 const NAME_LEN_MAX: usize = LABEL_LEN_MAX - 32;
 const TOKEN: &str = "token-sha256";
+const SINCE: &str = "certificates-since";
 const ADMIN: &str = "admin";
 const CONNECTIONS: &str = "connections";
 const WATCHES: &str = "watches";
@@ -143,7 +145,7 @@ impl Reader<'_> {
 
     fn identity(&mut self, name: &str, entry: &DeTable<'_>, permissions: &mut Permissions) {
         let (mut admin, mut grants, mut tokens) = (false, Vec::new(), Vec::new());
-        let mut quota = Quota::NONE;
+        let (mut quota, mut certificates_since) = (Quota::NONE, None);
         for (key, value) in entry {
             let at = value.span().start;
             let right = Right::ALL.into_iter().find(|right| right.name() == key.get_ref());
@@ -166,6 +168,13 @@ impl Reader<'_> {
                         ),
                     ),
                 },
+                (None, SINCE) => match unix_time(value.get_ref()) {
+                    Some(time) => certificates_since = Some(time),
+                    None => self.problem(
+                        at,
+                        format!("[{name}] {SINCE} is a time, as in \"2026-01-31T12:00:00Z\""),
+                    ),
+                },
                 (None, CONNECTIONS) => quota.connections = self.number(name, CONNECTIONS, value),
                 (None, WATCHES) => quota.watches = self.number(name, WATCHES, value),
                 (None, SESSIONS) => quota.sessions = self.number(name, SESSIONS, value),
@@ -175,14 +184,22 @@ impl Reader<'_> {
                     key.span().start,
                     format!(
                         "[{name}] has no key \"{}\"; there are read, lock, force, {ADMIN}, {TOKEN}, \
-                         {CONNECTIONS}, {WATCHES}, {SESSIONS}, {LOCKS}, {RATE}",
+                         {CONNECTIONS}, {WATCHES}, {SESSIONS}, {LOCKS}, {RATE}, {SINCE}",
                         key_name.escape_debug()
                     ),
                 ),
             }
         }
         let (grants, allowance) = (grants.into(), Allowance::new(quota.rate));
-        let identity = Identity { name: name.into(), admin, grants, quota, allowance };
+        let identity = Identity {
+            name: name.into(),
+            admin,
+            grants,
+            quota,
+            certificates_since,
+            allowance,
+            cells: OnceLock::new(),
+        };
         let identity = Arc::new(identity);
         for (at, hash) in tokens {
             if let Some(other) = permissions.tokens.insert(hash, Arc::clone(&identity)) {
@@ -223,6 +240,22 @@ impl Reader<'_> {
         }
         patterns
     }
+}
+
+/// Parses an RFC 3339 time, with or without quotes, into whole seconds after 1970.
+fn unix_time(value: &DeValue<'_>) -> Option<i64> {
+    let parsed = value.as_datetime().copied().or_else(|| value.as_str()?.parse().ok());
+    let Datetime { date: Some(date), time: Some(time), offset: Some(offset) } = parsed? else {
+        return None;
+    };
+    let ahead = match offset {
+        Offset::Z => 0,
+        Offset::Custom { minutes } => i64::from(minutes),
+    };
+    // The parser has checked that the day exists.
+    let midnight = rcgen::date_time_ymd(date.year.into(), date.month, date.day).unix_timestamp();
+    let minutes = 60 * i64::from(time.hour) + i64::from(time.minute) - ahead;
+    Some(midnight + 60 * minutes + i64::from(time.second))
 }
 
 /// The hashes of an identity's tokens: one, or two while one replaces the other.

@@ -2,8 +2,10 @@
 //! patterns, without allocation and without locks.
 
 use std::fmt;
+use std::sync::OnceLock;
 
 use super::quota::Allowance;
+use crate::admin::{ByTenant, TenantCells};
 
 /// What a pattern allows with the keys that it covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -83,7 +85,11 @@ pub struct Identity {
     pub grants: Box<[(Right, Pattern)]>,
     /// What it may use up.
     pub quota: Quota,
+    /// Its certificates are refused if their validity begins earlier, in seconds after 1970.
+    pub certificates_since: Option<i64>,
     pub(super) allowance: Allowance,
+    /// Looked up on first use, so that idle identities take no room in the metrics.
+    pub(super) cells: OnceLock<&'static TenantCells>,
 }
 
 impl PartialEq for Identity {
@@ -117,6 +123,11 @@ impl Quota {
 }
 
 impl Identity {
+    /// Adds to one of the identity's metrics.
+    pub fn count(&self, metric: ByTenant, delta: i64) {
+        self.cells.get_or_init(|| TenantCells::of(&self.name)).add(metric, delta);
+    }
+
     /// Whether a right on a key is granted.
     pub fn may(&self, right: Right, key: &[u8]) -> bool {
         self.granted(right).any(|pattern| pattern.covers_key(key))

@@ -34,7 +34,7 @@ pub use self::identify::{Credential, Remote};
 pub use self::quota::Seat;
 use self::quota::{REFILL_MS, Seats, Upkeep};
 pub use self::usage::{Resource, Usage};
-use crate::admin::{Counter, Metrics};
+use crate::admin::{ByTenant, Counter, Metrics};
 
 /// The permissions of this process, shared by its cores.
 #[derive(Clone, Debug, Default)]
@@ -79,7 +79,8 @@ impl Access {
     pub fn with(permissions: Permissions, path: &Path) -> Self {
         let permissions = Mutex::new(Arc::new(permissions));
         let (changes, period) = (AtomicU64::new(0), AtomicU64::new(0));
-        let (connections, watches) = (Seats::default(), Seats::default());
+        let connections = Seats::shown_as(ByTenant::Connections);
+        let watches = Seats::shown_as(ByTenant::Watches);
         let path = path.to_owned();
         let source = Source { path, permissions, changes, period, connections, watches };
         Self(Some(Arc::new(source)))
@@ -151,10 +152,19 @@ impl Access {
 
     /// Returns who a client is; `None` if this node does not ask.
     pub fn identify(&self, remote: &Remote, token: &[u8]) -> Result<Option<Principal>, ErrorReply> {
+        remote.check_certificate(None).map_err(|why| self.dismiss(None, remote, why))?;
         let Some(source) = &self.0 else { return Ok(None) };
         let principal = source.identify(remote, token)?;
         audit::connected(&principal, remote);
         Ok(Some(principal))
+    }
+
+    /// Records that a client's credential is no longer valid, and returns the error for the client.
+    pub fn dismiss(&self, identity: Option<&Identity>, remote: &Remote, why: String) -> ErrorReply {
+        if self.is_restricted() {
+            audit::turned_away(identity.map_or("", |it| &it.name), remote.address, &why);
+        }
+        ErrorReply::new(ErrorCode::IDENTITY_REFUSED, why)
     }
 
     /// Must be called if a client is refused before it can show who it is.
@@ -170,10 +180,20 @@ impl Principal {
     pub fn begin_watch(&self) -> Result<Seat, ErrorReply> {
         let max = self.identity.quota.watches;
         self.watches.take(&self.identity, 1, max).ok_or_else(|| {
+            self.identity.count(ByTenant::OverQuota, 1);
             let name = &self.identity.name;
             let text = format!("{name} has as many watches at this node as it may: {max}");
             ErrorReply::new(ErrorCode::WATCHES_FULL, text)
         })
+    }
+
+    /// Counts an error that the client gets, if its rights or quotas are the reason.
+    pub fn count_error(&self, code: ErrorCode) {
+        match code {
+            ErrorCode::PERMISSION_DENIED => self.identity.count(ByTenant::Denied, 1),
+            ErrorCode::QUOTA_REACHED => self.identity.count(ByTenant::OverQuota, 1),
+            _ => {}
+        }
     }
 
     /// Allows the connection further renewals and releases. Must be called twice a second.
@@ -224,8 +244,10 @@ impl Source {
         // because the permissions file may have the hash of those.
         let found = find(token).or_else(|why| find(&secret::visible(token).ok_or(why)?));
         let (credential, identity) = found.map_err(unknown)?;
+        remote.check_certificate(Some(&identity)).map_err(unknown)?;
         let max = identity.quota.connections;
         let Some(seat) = self.connections.take(&identity, 1, max) else {
+            identity.count(ByTenant::OverQuota, 1);
             let name = &identity.name;
             let text = format!("{name} has as many connections to this node as it may have: {max}");
             return Err(turn_away(name, ErrorCode::QUOTA_REACHED, text));

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::grants::Identity;
+use crate::admin::ByTenant;
 
 /// How often allowances are refilled, in milliseconds.
 pub(super) const REFILL_MS: u32 = 500;
@@ -17,7 +18,10 @@ pub(super) const REFILL_MS: u32 = 500;
 /// The seats that each identity has taken: with its connections, on all cores of this node, or with
 /// what it has in one shard.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Seats(Arc<Mutex<BTreeMap<Box<str>, u32>>>);
+pub(super) struct Seats {
+    taken: Arc<Mutex<BTreeMap<Box<str>, u32>>>,
+    gauge: Option<ByTenant>,
+}
 
 /// Places in an identity's quota, given back when dropped.
 #[derive(Debug)]
@@ -28,8 +32,19 @@ pub struct Seat {
 }
 
 impl Seats {
+    /// Seats whose number a gauge shows.
+    pub(super) fn shown_as(gauge: ByTenant) -> Self {
+        Self { taken: Arc::default(), gauge: Some(gauge) }
+    }
+
+    fn shift_gauge(&self, identity: &Identity, delta: i64) {
+        if let Some(gauge) = self.gauge {
+            identity.count(gauge, delta);
+        }
+    }
+
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Box<str>, u32>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.taken.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns how many seats the identity has.
@@ -45,6 +60,7 @@ impl Seats {
             None => all.entry(identity.name.clone()).or_default(),
         };
         *taken = taken.checked_add(count).filter(|taken| *taken <= max)?;
+        self.shift_gauge(identity, count.into());
         Some(Seat { seats: self.clone(), identity: Arc::clone(identity), count })
     }
 }
@@ -56,6 +72,7 @@ impl Seat {
             && let Some(taken) = self.seats.lock().get_mut(&self.identity.name)
         {
             *taken = *taken - self.count + count;
+            self.seats.shift_gauge(&self.identity, i64::from(count) - i64::from(self.count));
             self.count = count;
         }
     }

@@ -12,13 +12,15 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use leasehold_core::LeaseView;
+use leasehold_core::{Change, LeaseView, What};
 use leasehold_protocol::error::ErrorCode;
+use leasehold_protocol::event::{EndReason, EventKind};
 use leasehold_protocol::ids::LeaseId;
 use leasehold_protocol::reply::ErrorReply;
 
 use super::quota::{Seat, Seats};
 use super::{Access, Identity, Permissions};
+use crate::admin::ByTenant;
 
 /// Time after which a refused client may try again: it may have ended a session or released a lock.
 const RETRY_AFTER_MS: u32 = 1_000;
@@ -49,7 +51,7 @@ pub enum Resource {
     Locks(u32),
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Counts {
     used: Seats,
     /// By commands that are not answered yet.
@@ -67,7 +69,8 @@ struct Used {
 impl Usage {
     /// Judges by the permissions of `access`.
     pub fn new(access: Access) -> Self {
-        let (sessions, locks) = (Counts::default(), Counts::default());
+        let counts = |gauge| Counts { used: Seats::shown_as(gauge), asked: Seats::default() };
+        let (sessions, locks) = (counts(ByTenant::Sessions), counts(ByTenant::Locks));
         let permissions = RefCell::new((access.changes(), access.permissions()));
         let (begun, is_complete) = (Cell::new(0), Cell::new(false));
         Self {
@@ -147,6 +150,21 @@ impl Usage {
         let text = format!("{} {text} in this shard as it may: {max}", owner.name);
         let retry_after_ms = if room >= count { RETRY_SOON_MS } else { RETRY_AFTER_MS };
         refuse(ErrorCode::QUOTA_REACHED, text, retry_after_ms)
+    }
+
+    /// Counts a grant or an expired hold in the metrics of the holder's identity.
+    pub fn count_event(&self, event: &Change) {
+        let metric = match (&event.what, event.other()) {
+            (What::Locked { .. }, _) | (_, Some(EventKind::Granted { .. })) => ByTenant::Grants,
+            (_, Some(EventKind::Ended { reason: EndReason::LeaseExpired, .. })) => {
+                ByTenant::Expired
+            }
+            _ => return,
+        };
+        let label = event.label.as_deref().and_then(|label| std::str::from_utf8(label).ok());
+        if let Some(owner) = self.permissions.borrow().1.owner(label.unwrap_or_default()) {
+            owner.count(metric, 1);
+        }
     }
 
     /// Counts what a lease uses now; `None` if it has ended. Must be called for each lease that a

@@ -239,6 +239,38 @@ table! {
     }
 }
 
+table! {
+    /// What is counted for each identity. Names that end in `_total` are counters, the others gauges.
+    ByTenant;
+    "leasehold_tenant_requests_total", 1.0, "Requests that the tenant sent to this node." {
+        Requests,
+    }
+    "leasehold_tenant_denied_total", 1.0, "Requests answered with `permission_denied`." {
+        Denied,
+    }
+    "leasehold_tenant_over_quota_total", 1.0, "Requests and connections refused by a quota." {
+        OverQuota,
+    }
+    "leasehold_tenant_grants_total", 1.0, "Holds granted, as applied by this node." {
+        Grants,
+    }
+    "leasehold_tenant_expired_total", 1.0, "Holds whose lease expired, as applied by this node." {
+        Expired,
+    }
+    "leasehold_tenant_connections", 1.0, "Open connections to this node." {
+        Connections,
+    }
+    "leasehold_tenant_watches", 1.0, "Watches at this node." {
+        Watches,
+    }
+    "leasehold_tenant_sessions", 1.0, "Sessions, summed over all shards." {
+        Sessions,
+    }
+    "leasehold_tenant_locks", 1.0, "Keys held or waited for, summed over all shards." {
+        Locks,
+    }
+}
+
 /// All metrics of a process.
 #[derive(Debug)]
 pub struct Metrics {

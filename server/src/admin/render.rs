@@ -6,9 +6,9 @@ use std::path::Path;
 
 use super::health::SHARD_FAMILIES;
 use super::histogram::Counts;
-use super::metrics::{Counter, Distribution, Gauge, Metrics, Spec};
-use super::peer_links;
+use super::metrics::{ByTenant, Counter, Distribution, Gauge, Metrics, Spec};
 use super::process::PROCESS_FAMILIES;
+use super::{peer_links, tenants};
 
 /// Number of samples kept for recent quantiles: one every 15 s covers the last minute.
 const SAMPLES_MAX: usize = 5;
@@ -74,6 +74,12 @@ pub(super) fn page(metrics: &Metrics, recent: &Recent, data_dir: &Path) -> Strin
             let _ = writeln!(page, "{} {value}", family.name);
         }
     }
+    for (index, Spec { name, help, .. }) in ByTenant::TABLE.iter().enumerate() {
+        header(&mut page, name, help, tenants::kind(name));
+        for (tenant, value) in tenants::values(index) {
+            let _ = writeln!(page, "{name}{{tenant=\"{tenant}\"}} {value}");
+        }
+    }
     distributions(&mut page, metrics, recent);
     page
 }
@@ -119,6 +125,9 @@ pub fn catalogue() -> String {
     }
     for family in PROCESS_FAMILIES {
         let _ = writeln!(rows, "| `{}` | gauge | | {} |", family.name, family.help);
+    }
+    for Spec { name, help, .. } in ByTenant::TABLE {
+        let _ = writeln!(rows, "| `{name}` | {} | tenant | {help} |", tenants::kind(name));
     }
     for family in Distribution::TABLE.chunk_by(|one, other| one.name == other.name) {
         let Spec { name, label, help, .. } = family[0];

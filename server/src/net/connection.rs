@@ -122,6 +122,11 @@ pub(super) struct Connection {
 impl ReplySink for Connection {
     fn reply(&self, id: u64, reply: &Reply) {
         self.front.answered(reply);
+        if let Reply::Error(error) = reply
+            && let Some(principal) = &*self.principal.borrow()
+        {
+            principal.count_error(error.code);
+        }
         self.reserved.borrow_mut().remove(&id);
         let asked = self.asked.borrow_mut().remove(&id);
         if let Some(asked) = asked {
@@ -224,13 +229,24 @@ impl Connection {
         let Some(former) = self.principal.borrow().clone() else { return };
         let Some(present) = self.access.renew(&former) else {
             let text = format!("{} was taken out of the permissions file", former.credential);
-            let error = ErrorReply::new(ErrorCode::IDENTITY_REFUSED, text);
+            let error = self.access.dismiss(Some(&former.identity), &self.remote, text);
             return self.conn.borrow_mut().refuse(error);
         };
         let has_changed = present.identity != former.identity;
         self.principal.replace(Some(present));
         if has_changed {
             self.renew_watches();
+        }
+    }
+
+    /// Ends the connection if the client's certificate has been revoked.
+    fn review_certificate(&self) {
+        let principal = self.principal.borrow();
+        let identity = principal.as_ref().map(|principal| &*principal.identity);
+        if let Err(why) = self.remote.check_certificate(identity)
+            && !self.conn.borrow().is_over()
+        {
+            self.conn.borrow_mut().refuse(self.access.dismiss(identity, &self.remote, why));
         }
     }
 
@@ -270,15 +286,21 @@ pub struct Connections {
     accepted: Cell<u64>,
     news: Rc<News>,
     secret: Arc<[u8]>,
+    previous_secret: Option<Arc<[u8]>>,
     access: Access,
     /// Changes of the permissions that all connections follow.
     changes: Cell<u64>,
 }
 
 impl Connections {
-    /// Creates the list. Operators must prove that they know `secret`, unless `access` asks every client
-    /// who it is.
-    pub fn new(limits: ConnectionLimits, secret: Arc<[u8]>, access: Access) -> Rc<Self> {
+    /// Creates the list. Operators must prove that they know one of the secrets, unless `access` asks
+    /// every client who it is.
+    pub fn new(
+        limits: ConnectionLimits,
+        secret: Arc<[u8]>,
+        previous_secret: Option<Arc<[u8]>>,
+        access: Access,
+    ) -> Rc<Self> {
         Rc::new(Self {
             live: RefCell::default(),
             next: Cell::new(0),
@@ -289,6 +311,7 @@ impl Connections {
             accepted: Cell::new(0),
             news: Rc::default(),
             secret,
+            previous_secret,
             changes: Cell::new(0),
             access,
         })
@@ -351,6 +374,7 @@ impl Connections {
                 if changed {
                     connection.review();
                 }
+                connection.review_certificate();
                 if let Some(principal) = &*connection.principal.borrow() {
                     principal.refill();
                 }
@@ -389,7 +413,8 @@ impl Connections {
         let mut nonce = [0; 32];
         E::Rt::thread_rng().fill_bytes(&mut nonce);
         let mut conn = ServerConn::new(front.cluster(), clock.now().0)
-            .with_operators(Arc::clone(&self.secret), nonce);
+            .with_operators(Arc::clone(&self.secret), nonce)
+            .with_previous_secret(self.previous_secret.clone());
         if self.access.is_restricted() {
             conn = conn.without_proofs();
         }

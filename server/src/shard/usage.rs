@@ -55,6 +55,9 @@ impl<E: Env> Shard<E> {
         if !self.usage.is_restricted() {
             return;
         }
+        for event in events {
+            self.usage.count_event(event);
+        }
         if self.usage.is_outdated() {
             return self.recount_usage();
         }
