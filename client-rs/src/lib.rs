@@ -25,7 +25,8 @@
 //!
 //! The root has what most programs need. The rest is in modules: [`lock`] for shared locks,
 //! semaphores, several keys at once and queue positions, [`election`] and [`watch`], [`group`] to share
-//! partitions among workers, [`keys`] to see who holds what, and [`admin`] for operators. Every failure is an [`Error`].
+//! partitions among workers, [`keys`] to see who holds what, [`history`] to see who held it, and
+//! [`admin`] for operators. Every failure is an [`Error`].
 //!
 //! # What a holder may believe
 //!
@@ -60,6 +61,7 @@ mod engine;
 pub mod error;
 pub mod fence;
 pub mod group;
+pub mod history;
 pub mod keys;
 pub mod lock;
 pub mod metrics;

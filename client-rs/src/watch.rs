@@ -27,7 +27,7 @@ use crate::stream::impl_next;
 
 /// What to watch.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct WatchTarget(Target);
+pub struct WatchTarget(pub(crate) Target);
 
 impl WatchTarget {
     /// One key.
@@ -49,7 +49,7 @@ impl WatchTarget {
 /// A position in a cluster's changes, from which a watch can resume: later, on another machine, in
 /// another process. Its bytes and its text are opaque and safe to store.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Cursor(Positions);
+pub struct Cursor(pub(crate) Positions);
 
 impl Cursor {
     /// Reads the result of `to_bytes`.

@@ -145,6 +145,7 @@ impl Request {
             Self::WhoAmI => kind::WHO_AM_I,
             Self::Abandon(_) => kind::ABANDON,
             Self::Shorten(_) => kind::SHORTEN,
+            Self::History(_) => kind::HISTORY,
             Self::Cause(_) => kind::CAUSE,
             Self::Members(_) => kind::MEMBERS,
             Self::MemberChange(_) => kind::MEMBER_CHANGE,
@@ -183,6 +184,7 @@ impl Request {
             Self::Proved(body) => encode_into(body, out),
             Self::Abandon(body) => encode_into(body, out),
             Self::Shorten(body) => encode_into(body, out),
+            Self::History(body) => encode_into(body, out),
             Self::Cause(body) => encode_into(body, out),
             Self::Ping | Self::Challenge | Self::WhoAmI => {}
         }
@@ -211,6 +213,7 @@ impl Request {
             kind::PROVED => Self::Proved(body_of(kind, body)?),
             kind::ABANDON => Self::Abandon(body_of(kind, body)?),
             kind::SHORTEN => Self::Shorten(body_of(kind, body)?),
+            kind::HISTORY => Self::History(body_of(kind, body)?),
             kind::CAUSE => Self::Cause(body_of(kind, body)?),
             kind::PING => empty_of(kind, body, Self::Ping)?,
             kind::WHO_AM_I => empty_of(kind, body, Self::WhoAmI)?,
@@ -226,6 +229,7 @@ impl Request {
             Self::Hello(hello) => at_most("auth", hello.auth.len(), AUTH_LEN_MAX),
             Self::Renew(renew) => at_most("items", renew.items.len(), RENEW_BATCH_MAX),
             Self::List(list) => at_most("limit", list.limit as usize, page_max),
+            Self::History(history) => at_most("limit", history.limit as usize, page_max),
             Self::Sessions(sessions) => at_most("limit", sessions.limit as usize, page_max),
             Self::Command(request) => match &request.command {
                 Command::Acquire { caller, .. }
@@ -289,6 +293,7 @@ impl Reply {
             Self::Unwatched => kind::UNWATCHED,
             Self::Identity(_) => kind::IDENTITY,
             Self::Cause(_) => kind::CAUSE_REPLY,
+            Self::History(_) => kind::HISTORY_REPLY,
             Self::Members(_) => kind::MEMBERS_REPLY,
             Self::MemberChanged(_) => kind::MEMBER_CHANGED,
             Self::GroupStepped(_) => kind::GROUP_STEPPED,
@@ -321,6 +326,7 @@ impl Reply {
             Self::Backup(body) => encode_into(body, out),
             Self::Nonce(body) => encode_into(body, out),
             Self::Identity(body) => encode_into(body, out),
+            Self::History(body) => encode_into(body, out),
             Self::Cause(body) => encode_into(body, out),
             Self::Error(body) => encode_into(body, out),
             Self::WatchEvents(body) => encode_into(body, out),
@@ -350,6 +356,7 @@ impl Reply {
             kind::NONCE => Self::Nonce(body_of(kind, body)?),
             kind::IDENTITY => Self::Identity(body_of(kind, body)?),
             kind::CAUSE_REPLY => Self::Cause(body_of(kind, body)?),
+            kind::HISTORY_REPLY => Self::History(body_of(kind, body)?),
             kind::PONG => empty_of(kind, body, Self::Pong)?,
             kind::WATCH_EVENTS => Self::WatchEvents(body_of(kind, body)?),
             kind::WATCH_STATE => Self::WatchState(body_of(kind, body)?),

@@ -34,6 +34,8 @@ pub const ABANDON: u8 = 15;
 pub const CAUSE: u8 = 16;
 /// A `ShortenRequest`.
 pub const SHORTEN: u8 = 17;
+/// A `HistoryRequest`.
+pub const HISTORY: u8 = 18;
 
 /// A `MembersRequest`.
 pub const MEMBERS: u8 = 20;
@@ -82,6 +84,8 @@ pub const UNWATCHED: u8 = 144;
 pub const IDENTITY: u8 = 145;
 /// A `CauseReply`.
 pub const CAUSE_REPLY: u8 = 146;
+/// A `HistoryReply`.
+pub const HISTORY_REPLY: u8 = 147;
 
 /// A `MembersReply`.
 pub const MEMBERS_REPLY: u8 = 150;
@@ -127,6 +131,7 @@ pub const fn name(kind: u8) -> &'static str {
         ABANDON => "abandon",
         CAUSE => "cause",
         SHORTEN => "shorten",
+        HISTORY => "history",
         MEMBERS => "members",
         MEMBER_CHANGE => "member_change",
         GROUP_STEP => "group_step",
@@ -150,6 +155,7 @@ pub const fn name(kind: u8) -> &'static str {
         UNWATCHED => "unwatched",
         IDENTITY => "identity",
         CAUSE_REPLY => "cause_reply",
+        HISTORY_REPLY => "history_reply",
         MEMBERS_REPLY => "members_reply",
         MEMBER_CHANGED => "member_changed",
         GROUP_STEPPED => "group_stepped",

@@ -8,6 +8,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::error::ErrorCode;
 use crate::event::EndReason;
+use crate::history::HistoryReply;
 use crate::ids::{
     ClusterId, HoldSetVersion, LeaseId, Mode, NodeId, Number, Revision, ShardId, Token,
 };
@@ -564,6 +565,8 @@ pub enum Reply {
     Identity(IdentityReply),
     /// Kind 146.
     Cause(CauseReply),
+    /// Kind 147.
+    History(HistoryReply),
     /// Kind 255.
     Error(ErrorReply),
 }

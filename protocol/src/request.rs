@@ -5,6 +5,7 @@ use alloc::vec::Vec;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::command::Command;
+use crate::history::HistoryRequest;
 use crate::ids::{
     ClusterId, HoldSetVersion, LeaseId, NodeId, Number, RequestId, Secret, ShardId, Token,
 };
@@ -293,6 +294,8 @@ pub enum Request {
     Cause(CauseRequest),
     /// Kind 17.
     Shorten(ShortenRequest),
+    /// Kind 18.
+    History(HistoryRequest),
     /// Kind 20.
     Members(MembersRequest),
     /// Kind 21.
@@ -331,6 +334,7 @@ impl Request {
             | Self::Abandon(_)
             | Self::Shorten(_)
             | Self::Cause(_)
+            | Self::History(_)
             | Self::Members(_)
             | Self::GroupStep(_)
             | Self::Challenge

@@ -6,6 +6,7 @@ use std::rc::Rc;
 
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::NodeId;
+use leasehold_protocol::limits::{LABEL_LEN_MAX, REASON_LEN_MAX};
 use leasehold_protocol::outcome::Outcome;
 use leasehold_protocol::reply::{
     Claimed, ErrorReply, HeldKey, Holder, KeyInfo, OutcomeReply, Reply, Waiting,
@@ -119,6 +120,12 @@ pub(crate) fn size_of_reply(reply: &Reply) -> usize {
             Claimed::HoldsAll(all) => sum(all, held),
             Claimed::Holds(_) | Claimed::Over => 0,
         },
+        Reply::History(page) => {
+            // At most this much explains a loss.
+            let reason = |lost| if lost { LABEL_LEN_MAX + REASON_LEN_MAX } else { 0 };
+            sum(&page.holds, |hold| hold.key.len() + hold.label.len() + reason(hold.lost))
+                + sum(&page.waits, |_| 0)
+        }
         Reply::Backup(part) => part.bytes.len(),
         _ => 0,
     }

@@ -259,6 +259,7 @@ impl Authority {
             | Request::Abandon(_)
             | Request::Shorten(_)
             | Request::Cause(_)
+            | Request::History(_)
             | Request::Members(_)
             | Request::MemberChange(_)
             | Request::GroupStep(_) => error(ErrorCode::UNKNOWN_KIND),

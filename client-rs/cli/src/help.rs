@@ -26,6 +26,7 @@ const GROUPS: [(&str, &[&str]); 3] = [
             "watch",
             "observe",
             "why",
+            "history",
             "request-release",
         ],
     ),
@@ -34,6 +35,7 @@ const GROUPS: [(&str, &[&str]); 3] = [
         &[
             "status",
             "top",
+            "ui",
             "sessions",
             "force-release",
             "set-limit",

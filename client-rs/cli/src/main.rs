@@ -13,6 +13,7 @@ mod group;
 mod guard;
 mod health;
 mod help;
+mod history;
 mod json;
 mod listing;
 mod lock;
@@ -36,6 +37,7 @@ mod transfer_leader;
 #[allow(unsafe_code, reason = "two calls of the C library that have no safe form")]
 mod tree;
 mod tty;
+mod ui;
 mod waiting;
 mod watch;
 mod whoami;
@@ -91,13 +93,17 @@ enum Verb {
     Observe(observe::Args),
     /// Explain who holds a key, until when, and how its last hold ended
     Why(why::Args),
+    /// Show who held a key, when, and how each hold ended
+    History(history::Args),
     /// Ask the holder of a key to release it
     #[command(alias = "yield")]
     RequestRelease(request_release::Args),
     /// Show the health of the cluster and its nodes
     Status(status::Args),
-    /// Show the keys with the most waiters, with live updates on a terminal
+    /// Show the keys with the most waiters and grants, with live updates on a terminal
     Top(top::Args),
+    /// Serve a read-only web page with the nodes, the keys and their timelines
+    Ui(ui::Args),
     /// List the sessions of clients
     Sessions(sessions::Args),
     /// End another client's hold
@@ -159,9 +165,11 @@ fn run() -> (Result<ExitCode, CliError>, bool) {
         Verb::Watch(args) => shared(watch::run(&options, args)),
         Verb::Observe(args) => shared(observe::run(&options, args)),
         Verb::Why(args) => asking(&options, why::run(&options, args)),
+        Verb::History(args) => asking(&options, history::run(&options, args)),
         Verb::RequestRelease(args) => asking(&options, request_release::run(&options, args)),
         Verb::Status(args) => asking(&options, status::run(&options, &args)),
         Verb::Top(args) => shared(top::run(&options, args)),
+        Verb::Ui(args) => shared(ui::run(&options, args)),
         Verb::Sessions(args) => asking(&options, sessions::run(&options, args)),
         Verb::ForceRelease(args) => shared(force_release::run(&options, args)),
         Verb::SetLimit(args) => asking(&options, set_limit::run(&options, args)),

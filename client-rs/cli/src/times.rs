@@ -18,6 +18,19 @@ pub(super) fn lasted(since_ms: u64) -> String {
     brief(Duration::from_millis(now_ms.saturating_sub(since_ms)))
 }
 
+/// Parses a moment in the past, as in `10m` or `2026-01-31T10:15:00Z`. Returns how long ago it was.
+pub(super) fn ago(text: &str) -> Result<Duration, String> {
+    if !text.contains(':') {
+        return leasehold_input::duration::parse(text);
+    }
+    // What `utc` prints is accepted too.
+    let moment = DateTime::parse_from_rfc3339(&text.replace(" UTC", "Z"))
+        .map_err(|_| "write a time as in 10m or 2026-01-31T10:15:00Z")?;
+    let now_ms = wall_ms().map_err(|error| error.to_string())?;
+    let ago_ms = now_ms.checked_sub(moment.timestamp_millis().max(0) as u64);
+    ago_ms.map(Duration::from_millis).ok_or_else(|| "this time is in the future".to_owned())
+}
+
 /// A duration in its two largest units, as in `3m 12s`.
 pub(super) fn brief(time: Duration) -> String {
     let seconds = time.as_secs();

@@ -7,7 +7,8 @@ use leasehold::watch::{EndReason, EventKind, WatchEvent, WatchFrom, WatchItem, W
 
 use super::exit::CliError;
 use super::options::Options;
-use super::{json, say};
+use super::times::ago;
+use super::{hint, json, say};
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Args {
@@ -17,8 +18,8 @@ pub(super) struct Args {
     /// Watch all keys that begin with KEY
     #[arg(long)]
     prefix: bool,
-    /// Where to begin: `now`, `state` (the present state, then changes), or a cursor that an
-    /// earlier watch printed with `--json`
+    /// Where to begin: `now`, `state` (the present state, then changes), a time such as `10m` or
+    /// `2026-01-31T10:15:00Z`, or a cursor that an earlier watch printed with `--json`
     #[arg(long, value_name = "PLACE", default_value = "now")]
     from: String,
     /// Exit after this many changes
@@ -32,12 +33,26 @@ pub(super) async fn run(options: &Options, args: Args) -> Result<ExitCode, CliEr
     } else {
         WatchTarget::key(args.key)
     };
-    let from = place(&args.from)?;
+    let (from, mut time) = match (place(&args.from), ago(&args.from)) {
+        (Ok(from), _) => (from, None),
+        (_, Ok(time)) => (WatchFrom::Now, Some(time)),
+        (_, Err(why)) if args.from.contains(':') => {
+            return Err(CliError::Usage(format!("--from: {why}")));
+        }
+        (Err(error), _) => return Err(error.into()),
+    };
     let client = options.connect().await?;
+    let from = match time {
+        Some(time) => WatchFrom::Cursor(client.cursor_at(target.clone(), time).await?),
+        None => from,
+    };
     let mut watch = client.watch(target, from)?;
     let mut changes = 0;
     while args.limit.is_none_or(|limit| changes < limit) {
         let Some(item) = watch.next().await.transpose()? else { break };
+        if matches!(item, WatchItem::State { .. }) && time.take().is_some() {
+            hint("some changes are forgotten, so the state follows; try `leasehold history`");
+        }
         changes += u64::from(matches!(item, WatchItem::Change { .. }));
         if options.json {
             say(&json::watch_item(&item, watch.cursor().as_ref()).to_string())?;

@@ -3,13 +3,16 @@
 
 use std::process::ExitCode;
 
-use leasehold::keys::{Holder, KeyState, LastEnd};
+use leasehold::history::{History, PastHold};
+use leasehold::keys::{Holder, KeyState, LastEnd, Waiter};
 use leasehold::lock::Mode;
-use leasehold::watch::EndReason;
+use leasehold::watch::{EndReason, WatchTarget};
 use leasehold::{Client, Error};
+use leasehold_protocol::error::ErrorCode;
 use serde_json::Value;
 
 use super::exit::CliError;
+use super::history::{self, between};
 use super::options::Options;
 use super::times::utc;
 use super::{json, say};
@@ -25,41 +28,76 @@ pub(super) struct Args {
 
 pub(super) async fn run(options: &Options, args: Args) -> Result<ExitCode, CliError> {
     let client = options.connect().await?;
-    let (read, crash) = ask(&client, args.key).await?;
+    let facts = ask(&client, args.key).await?;
     if options.json {
-        say(&object(&read, crash.as_deref()).to_string())?;
+        say(&object(&facts).to_string())?;
     } else {
-        sentences(&read, crash.as_deref()).iter().try_for_each(|line| say(line))?;
+        sentences(&facts).iter().try_for_each(|line| say(line))?;
     }
     Ok(ExitCode::SUCCESS)
 }
 
-/// Reads a key, and how the process of its last hold ended if a guard has reported that.
-pub(super) async fn ask(
-    client: &Client,
-    key: impl Into<Vec<u8>>,
-) -> Result<(KeyState, Option<String>), Error> {
+/// What the cluster knows about a key.
+pub(super) struct Facts {
+    read: KeyState,
+    /// How the process of the last hold ended, if a process guard has reported that.
+    crash: Option<String>,
+    /// Whether the last hold ended with its minimum hold.
+    was_minimum_hold: bool,
+    /// Has the last loss. Empty if the nodes are too old.
+    past: History,
+}
+
+impl Facts {
+    fn waiting_since_ms(&self, waiter: &Waiter) -> Option<u64> {
+        let mut waits = self.past.waits.iter();
+        Some(waits.find(|it| (it.lease, it.number) == (waiter.lease, waiter.number))?.since_ms)
+    }
+}
+
+pub(super) async fn ask(client: &Client, key: impl Into<Vec<u8>>) -> Result<Facts, Error> {
     let read = client.get(key).await?;
-    let expired = read.info.last_end.as_ref().filter(|end| end.reason == EndReason::LeaseExpired);
-    let crash = match expired {
-        Some(end) => client.crash_of(&read.info.key, end.token).await.ok().flatten(),
-        None => None,
+    let latest = client.history(WatchTarget::key(read.info.key.as_str())).limit(1);
+    let past = match latest.clone().losses().await {
+        Err(error) if error.code() == ErrorCode::UNKNOWN_KIND => History::default(),
+        past => past?,
     };
-    Ok((read, crash))
+    let (mut crash, mut was_minimum_hold) = (None, false);
+    if let Some(end) = &read.info.last_end
+        && matches!(end.reason, EndReason::LeaseExpired | EndReason::SessionClosed)
+    {
+        match latest.await.unwrap_or_default().holds.pop().filter(|it| it.token == end.token) {
+            Some(hold) => (crash, was_minimum_hold) = (hold.cause, hold.minimum_hold),
+            None => crash = client.crash_of(&read.info.key, end.token).await.ok().flatten(),
+        }
+    }
+    Ok(Facts { read, crash, was_minimum_hold, past })
 }
 
 /// Returns the JSON of `get`, with the explanation added as `text`.
-pub(super) fn object(read: &KeyState, crash: Option<&str>) -> Value {
+pub(super) fn object(facts: &Facts) -> Value {
+    let Facts { read, past, .. } = facts;
     let mut object = json::key(read);
-    object["text"] = sentences(read, crash).join(" ").into();
-    if let Some(crash) = crash {
-        object["last_end"]["crash"] = crash.into();
+    object["text"] = sentences(facts).join(" ").into();
+    if let Some(crash) = &facts.crash {
+        object["last_end"]["crash"] = crash.as_str().into();
+    }
+    if let Some(loss) = past.holds.first() {
+        object["last_loss"] = history::past_hold(loss);
+    }
+    for (index, waiter) in read.info.waiters.iter().enumerate() {
+        object["waiters"][index]["since_ms"] = facts.waiting_since_ms(waiter).into();
+    }
+    for (index, holder) in read.info.holders.iter().enumerate() {
+        if past.minimum_holds.contains(&holder.token) {
+            object["holders"][index]["minimum_hold"] = true.into();
+        }
     }
     object
 }
 
-fn sentences(read: &KeyState, crash: Option<&str>) -> Vec<String> {
-    let info = &read.info;
+fn sentences(facts: &Facts) -> Vec<String> {
+    let (info, past) = (&facts.read.info, &facts.past);
     let mut said = Vec::new();
     if info.limit > 0 {
         said.push(format!(
@@ -70,7 +108,7 @@ fn sentences(read: &KeyState, crash: Option<&str>) -> Vec<String> {
     if info.holders.is_empty() {
         said.push(format!("Nobody holds {}.", info.key));
     }
-    said.extend(info.holders.iter().map(|holder| about(&info.key, holder)));
+    said.extend(info.holders.iter().map(|holder| about(&info.key, holder, past)));
     let more = info.holders_total as usize - info.holders.len();
     if more > 0 {
         said.push(format!("{more} more hold it."));
@@ -83,14 +121,18 @@ fn sentences(read: &KeyState, crash: Option<&str>) -> Vec<String> {
             seconds(rest)
         ));
     }
-    said.extend(info.last_end.as_ref().map(|end| ending(end, crash)));
+    said.extend(info.last_end.as_ref().map(|end| ending(end, facts)));
+    said.extend(last_loss(facts));
     said.push(match info.waiters.as_slice() {
         [] => "Nobody waits.".to_owned(),
         waiters => {
             let named = waiters.iter().take(WAITERS_SHOWN);
             let named: Vec<_> = named
                 .map(|waiter| {
-                    format!("{} (lease {}{})", waiter.label, waiter.lease, wish(waiter.mode))
+                    let waited = |since_ms| format!(" for {}", between(since_ms, past.now_ms));
+                    let waited = facts.waiting_since_ms(waiter).map(waited).unwrap_or_default();
+                    let Waiter { label, lease, mode, .. } = waiter;
+                    format!("{label} (lease {lease}{}){waited}", wish(*mode))
                 })
                 .collect();
             let more = info.waiters_total as usize - named.len();
@@ -101,7 +143,7 @@ fn sentences(read: &KeyState, crash: Option<&str>) -> Vec<String> {
     said
 }
 
-fn about(key: &str, holder: &Holder) -> String {
+fn about(key: &str, holder: &Holder, past: &History) -> String {
     let how = match holder.mode.permit_count() {
         Some(1) => "1 permit".to_owned(),
         Some(count) => format!("{count} permits"),
@@ -117,9 +159,14 @@ fn about(key: &str, holder: &Holder) -> String {
     let mut said = vec![format!(
         "{label} (lease {lease}) holds {how}, under token {token}, since {since}{entries}."
     )];
+    if past.minimum_holds.contains(token) && !holder.forced {
+        let rest = seconds(holder.remaining_ms.unwrap_or(0));
+        said.push(format!("It was released, but its minimum hold lasts another {rest}."));
+        return said.join(" ");
+    }
     said.extend(holder.remaining_ms.map(|rest| until(key, holder, rest)));
     if holder.own_lease {
-        said.push("It has a lease of its own, which is renewed only when asked.".to_owned());
+        said.push("It has a lease of its own, so it can outlast its program.".to_owned());
     }
     if let Some(asked) = &holder.asked {
         let within = seconds(asked.within_ms);
@@ -143,10 +190,26 @@ fn until(key: &str, holder: &Holder, rest_ms: u32) -> String {
     format!("If it is not renewed, its lease ends in {rest} at the earliest{delay}.")
 }
 
-fn ending(end: &LastEnd, crash: Option<&str>) -> String {
+/// Names the last loss, unless the sentence about the last hold has done that.
+fn last_loss(facts: &Facts) -> Option<String> {
+    let (loss, now_ms) = (facts.past.holds.first()?, facts.past.now_ms);
+    let PastHold { label, lease, token, reason, .. } = loss;
+    let last = facts.read.info.last_end.as_ref();
+    last.is_none_or(|end| end.token != *token || end.reason != *reason).then(|| {
+        let (ago, at) = (between(loss.ended_ms, now_ms), utc(loss.ended_ms));
+        let (lasted, how) = (between(loss.since_ms, loss.ended_ms), history::ending(loss));
+        format!(
+            "The last loss was {ago} ago, at {at}, when {label} (lease {lease}) had held it for \
+             {lasted} under token {token}: {how}."
+        )
+    })
+}
+
+fn ending(end: &LastEnd, facts: &Facts) -> String {
     let LastEnd { label, lease, token, .. } = end;
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    let how = match (&end.reason, crash) {
+    let how = match (&end.reason, &facts.crash) {
+        _ if facts.was_minimum_hold => "ended with its minimum hold".to_owned(),
         (EndReason::Forced { who, why }, _) => {
             format!("was forced by {}: {}", text(who), text(why))
         }

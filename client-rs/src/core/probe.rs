@@ -61,6 +61,7 @@ pub(super) const fn is_hedged(request: &Request) -> bool {
         Request::Get(GetRequest { freshness: Freshness::Linearizable, .. })
             | Request::List(ListRequest { freshness: Freshness::Linearizable, .. })
             | Request::Sessions(_)
+            | Request::History(_)
             | Request::Holds(_)
             | Request::Claim(_)
             | Request::Abandon(_)

@@ -83,6 +83,8 @@ struct Operators {
     must_prove: bool,
     /// The cluster secret. If it is empty, all operators' requests are refused.
     secret: Arc<[u8]>,
+    /// The secret that is being replaced.
+    previous: Option<Arc<[u8]>>,
     nonce: [u8; 32],
     /// Id of the last proved request. Ids must ascend, so that each proof counts only once.
     last: RequestId,
@@ -120,6 +122,7 @@ impl ServerConn {
             operators: Operators {
                 must_prove: true,
                 secret: Arc::from([]),
+                previous: None,
                 nonce: [0; 32],
                 last: RequestId(0),
             },
@@ -139,7 +142,14 @@ impl ServerConn {
     /// connection.
     #[must_use]
     pub fn with_operators(mut self, secret: Arc<[u8]>, nonce: [u8; 32]) -> Self {
-        self.operators = Operators { must_prove: true, secret, nonce, last: RequestId(0) };
+        self.operators = Operators { must_prove: true, secret, previous: None, nonce, last: RequestId(0) };
+        self
+    }
+
+    /// Also accepts proofs of a secret that is being replaced. Call it after `with_operators`.
+    #[must_use]
+    pub fn with_previous_secret(mut self, previous: Option<Arc<[u8]>>) -> Self {
+        self.operators.previous = previous;
         self
     }
 
@@ -385,11 +395,12 @@ impl ServerConn {
         id: RequestId,
         proved: &ProvedRequest,
     ) -> Result<Request, ErrorReply> {
-        let Operators { secret, nonce, last, .. } = &mut self.operators;
+        let Operators { secret, previous, nonce, last, .. } = &mut self.operators;
         if secret.is_empty() {
             return Err(self.proof_required());
         }
-        if id <= *last || !proved.is_right(secret, nonce, id) {
+        let proves = |secret: &[u8]| proved.is_right(secret, nonce, id);
+        if id <= *last || !(proves(secret) || previous.as_deref().is_some_and(proves)) {
             return Err(ErrorReply::new(ErrorCode::AUTH_FAILED, ErrorCode::AUTH_FAILED.text()));
         }
         *last = id;
@@ -539,6 +550,7 @@ const fn is_read(reply: &Reply) -> bool {
         reply,
         Reply::Keys(_)
             | Reply::Sessions(_)
+            | Reply::History(_)
             | Reply::Holds(_)
             | Reply::Claim(_)
             | Reply::Backup(_)

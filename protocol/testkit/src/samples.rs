@@ -5,6 +5,9 @@ use leasehold_protocol::command::{Caller, Command, OwnLease, RemainingTime, Want
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::event::{EndReason, EventKind};
 use leasehold_protocol::frame::{MAGIC, VERSION_MAX, VERSION_MIN};
+use leasehold_protocol::history::{
+    HistoryPosition, HistoryReply, HistoryRequest, PastHold, WaitStart,
+};
 use leasehold_protocol::ids::{
     ClusterId, DiskId, HoldSetVersion, LeaseId, Mode, NodeId, Number, RequestId, Revision, Secret,
     ShardId, Token,
@@ -360,6 +363,46 @@ fn shorten_request(shard: ShardId, timeout_ms: u32) -> ShortenRequest {
     ShortenRequest { shard, lease, secret, remaining_ms: 30_000, close: true, timeout_ms }
 }
 
+fn history_request() -> HistoryRequest {
+    HistoryRequest {
+        shard: ShardId(3),
+        prefix: true,
+        key: b"jobs/".to_vec(),
+        within_ms: 600_000,
+        losses_only: false,
+        before: history_reply().next,
+        limit: 100,
+        timeout_ms: 5_000,
+    }
+}
+
+fn history_reply() -> HistoryReply {
+    let crashed = PastHold {
+        key: "jobs/a".into(),
+        lease: LeaseId(7),
+        label: "worker@host:12".into(),
+        token: TOKEN,
+        mode: Mode::EXCLUSIVE,
+        since_ms: 3_000,
+        ended_ms: 4_000,
+        reason: EndReason::LeaseExpired,
+        lost: true,
+        minimum_hold: false,
+        cause: Some("signal 9".into()),
+    };
+    let kept = PastHold { lost: false, minimum_hold: true, cause: None, ..crashed.clone() };
+    HistoryReply {
+        now_ms: 6_000,
+        complete_since_ms: 2_000,
+        losses_since_ms: 1_000,
+        watch_after: Revision(5),
+        holds: vec![crashed, kept],
+        next: Some(HistoryPosition { revision: REVISION, index: 2 }),
+        waits: vec![WaitStart { lease: LeaseId(8), number: Number(40), since_ms: 5_000 }],
+        minimum_holds: vec![Token(9)],
+    }
+}
+
 fn proved_request() -> ProvedRequest {
     let request = BackupRequest { shard: ShardId(3), ticket: 99, part: 2, timeout_ms: 5_000 };
     let request = Request::Backup(request);
@@ -409,6 +452,7 @@ pub fn requests() -> Vec<(&'static str, Request)> {
         ("abandon", Request::Abandon(abandon_request(shard, timeout_ms))),
         ("cause", Request::Cause(CauseRequest { key: b"a".to_vec(), token: Token(9), timeout_ms })),
         ("shorten", Request::Shorten(shorten_request(shard, timeout_ms))),
+        ("history", Request::History(history_request())),
         ("proved", Request::Proved(proved_request())),
         ("status", Request::Status(StatusRequest { timeout_ms })),
         ("transfer", Request::Transfer(TransferRequest { shard, to: NodeId(2), timeout_ms })),
@@ -751,6 +795,7 @@ pub fn replies() -> Vec<(&'static str, Reply)> {
         ("identity", Reply::Identity(identity_reply())),
         ("cause-reply", Reply::Cause(CauseReply { cause: Some("signal 9".into()) })),
         ("cause-reply-none", Reply::Cause(CauseReply { cause: None })),
+        ("history-reply", Reply::History(history_reply())),
         ("transferred", Reply::Transferred),
         ("pong", Reply::Pong),
         ("error", Reply::Error(error_reply())),

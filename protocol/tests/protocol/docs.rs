@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::shard::{key_hash, shard_of};
 use leasehold_protocol::{
-    command, ids, kind, limits, member, outcome, peer, reply, request, watch,
+    command, history, ids, kind, limits, member, outcome, peer, reply, request, watch,
 };
 use rkyv::Archived;
 
@@ -80,6 +80,7 @@ fn the_sizes_of_types_are_those_of_the_code() {
         member::{MemberCommand, MembersRequest, MembersReply, MemberInfo, MemberOperation,
             ShardProgress, MemberChangeRequest, MemberChange, NewMember, MemberChangeReply,
             GroupStepRequest, GroupGoal};
+        history::{HistoryRequest, HistoryPosition, HistoryReply, PastHold, WaitStart};
         peer::{MemberEntry};
     }
     .into();

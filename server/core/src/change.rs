@@ -14,7 +14,7 @@ use leasehold_protocol::ids::{LeaseId, Mode, Revision, Token};
 pub struct Changes {
     /// The events, in order.
     pub list: Vec<Change>,
-    /// One for each event that ends a hold, in the same order. For metrics only.
+    /// One for each event that ends a hold, in the same order. For metrics and reports only.
     pub ended_holds: Vec<EndedHold>,
 }
 
@@ -27,8 +27,24 @@ impl Changes {
 }
 
 /// A hold that a command ended.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct EndedHold {
+    /// The revision of the end.
+    pub revision: Revision,
+    /// The key.
+    pub key: Rc<[u8]>,
+    /// The lease that held.
+    pub lease: LeaseId,
+    /// The lease's label; `None` if that is empty.
+    pub label: Option<Rc<[u8]>>,
+    /// The fencing token.
+    pub token: Token,
+    /// The hold's last mode.
+    pub mode: Mode,
+    /// The operator's order if there was one, and otherwise the reason of the event.
+    pub reason: EndReason,
+    /// The proposer's wall time of the grant, in Unix milliseconds.
+    pub since_ms: u64,
     /// How long it had lasted, in milliseconds of the proposers' wall clocks.
     pub lasted_ms: u64,
     /// Whether an operator had forced its end.

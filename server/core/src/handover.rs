@@ -287,12 +287,21 @@ impl State {
         holder: LeaseId,
         (reason, lost): (EndReason, bool),
     ) -> Hold {
-        self.raise(step);
+        let revision = self.raise(step);
         let entry = self.keys.entry_mut(key).expect("a held key is in the table");
         let hold = entry.holds.remove(&holder).expect("the caller knows the hold");
         entry.taken.give_back(hold.slots.as_slice());
         self.sum.sub(digest::hold(key, holder, &hold));
+        let label = self.label(step, holder).and_then(Blob::share);
         step.changes.ended_holds.push(EndedHold {
+            revision,
+            key: key.name().clone(),
+            lease: holder,
+            label,
+            token: hold.token,
+            mode: hold.mode,
+            reason: hold.forced.as_ref().map_or_else(|| reason.clone(), |order| order.reason()),
+            since_ms: hold.since_ms,
             lasted_ms: step.wall_ms.saturating_sub(hold.since_ms),
             forced: hold.forced.is_some(),
         });

@@ -407,6 +407,7 @@ impl<E: Env> Router<E> {
             Request::Get(request) => Some(shard_of(&request.key, self.shards_total)),
             Request::List(request) => Some(request.shard),
             Request::Sessions(request) => Some(request.shard),
+            Request::History(request) => Some(request.shard),
             Request::Holds(request) => Some(request.shard),
             Request::Claim(request) => Some(request.shard),
             Request::Abandon(request) => Some(request.shard),

@@ -117,6 +117,10 @@ impl<E: Env> ApplySink for ShardSink<E> {
         self.shard.get().inspect(|shard| shard.counted(commands));
     }
 
+    fn dated(&self, wall_ms: u64) {
+        self.shard.get().inspect(|shard| shard.dated(wall_ms));
+    }
+
     fn applied(&self, state: &State, events: &[Change]) {
         self.observer.as_ref().inspect(|observer| observer.applied(state, events));
         self.shard.get().inspect(|shard| shard.applied(events));

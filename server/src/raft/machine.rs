@@ -39,6 +39,8 @@ pub(super) const STATE_SIZE_PER_INTERVAL: usize = 16 * 1024 * 1024;
 pub trait ApplySink: 'static {
     /// Announces how many commands will be applied together, before `applied` is called for each.
     fn counted(&self, _commands: usize) {}
+    /// Announces the proposer's wall time of these commands, in Unix milliseconds.
+    fn dated(&self, _wall_ms: u64) {}
     /// Reports one applied command: `state` is the state right after it, and `events` are its own.
     fn applied(&self, state: &State, events: &[Change]);
     /// Offers the events that `applied` has reported since the last call, for what can follow the
@@ -165,6 +167,7 @@ impl<E: Env> Machine<E> {
             io::Error::new(io::ErrorKind::InvalidData, text)
         })?;
         self.sink.counted(batch.commands.len());
+        self.sink.dated(batch.wall_ms);
         let mut outcomes = Vec::with_capacity(batch.commands.len());
         for command in batch.commands {
             if self.steps >= STEPS_PER_TURN {

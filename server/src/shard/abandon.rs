@@ -36,7 +36,7 @@ impl Causes {
         self.0.push_back((lease, cause));
     }
 
-    fn get(&self, lease: LeaseId) -> Option<String> {
+    pub(super) fn get(&self, lease: LeaseId) -> Option<String> {
         self.0.iter().rev().find(|(of, _)| *of == lease).map(|(_, cause)| cause.clone())
     }
 }

@@ -217,6 +217,9 @@ impl<E: Env> Shard<E> {
         for event in events.iter().filter_map(Change::other) {
             match event {
                 EventKind::LeaseEnded { lease, .. } => {
+                    if self.leases.borrow().is_shortened(*lease) {
+                        self.past.borrow_mut().end_minimum_hold(*lease);
+                    }
                     let was_last = self.leases.borrow_mut().remove(*lease);
                     if was_last {
                         self.timers.borrow_mut().cancel(&TimerKind::Leases(Block::of(*lease)));

@@ -19,6 +19,7 @@ mod deferred;
 mod expire;
 mod forward;
 mod freshness;
+mod history;
 mod majority;
 mod member;
 mod propose;
@@ -60,7 +61,7 @@ use crate::lease::{CoreWheel, LeaseTable, ShardTimers};
 use crate::raft::{Group, Leadership, Peers};
 use crate::reply::ReplyTo;
 use crate::trace::Throttle;
-use crate::watch::{Hub, Sizes};
+use crate::watch::{Hub, Past, Sizes};
 
 /// Upper limit for the time that a request can ask to wait, in milliseconds.
 pub const TIMEOUT_MS_MAX: u32 = 60_000;
@@ -155,6 +156,7 @@ pub struct Shard<E: Env> {
     /// The leadership under which this node keeps the leases' deadlines.
     leading: Cell<Option<Leadership>>,
     hub: RefCell<Hub>,
+    past: RefCell<Past>,
     /// Wakes the task that sends events to watchers.
     watchers_due: Notify,
     /// Whether there are new events for watchers, to be sent after the command replies.
@@ -188,6 +190,7 @@ impl<E: Env> Shard<E> {
     ) -> Rc<Self> {
         let ShardCore { shards_total, clock, wheel, metrics, watch_sizes, access, .. } = core;
         let hub = RefCell::new(Hub::new(&state.borrow(), watch_sizes));
+        let past = RefCell::new(Past::new(watch_sizes, state.borrow().revision(), clock.wall_ms()));
         Rc::new(Self {
             id,
             group,
@@ -213,6 +216,7 @@ impl<E: Env> Shard<E> {
             read_bytes: Cell::new(0),
             leading: Cell::new(None),
             hub,
+            past,
             watchers_due: Notify::new(),
             notify_watchers_after_replies: Cell::new(false),
             watched: Notify::new(),
@@ -257,6 +261,7 @@ impl<E: Env> Shard<E> {
             Request::Get(_)
             | Request::List(_)
             | Request::Sessions(_)
+            | Request::History(_)
             | Request::Holds(_)
             | Request::Claim(_)
             | Request::Members(_) => {
@@ -315,6 +320,7 @@ impl<E: Env> Shard<E> {
         if !changes.list.is_empty() && self.is_watched_elsewhere() {
             self.group.announce_commit();
         }
+        self.past.borrow_mut().applied(changes);
         if self.hub.borrow_mut().applied(self.state.borrow().revision(), changes.list.drain(..)) {
             self.notify_watchers_after_replies.set(true);
         }
@@ -334,6 +340,7 @@ impl<E: Env> Shard<E> {
         self.metrics.count(Counter::SnapshotsInstalled);
         self.recount_usage();
         drop(E::Rt::spawn(self.resync_waits()));
+        self.past.borrow_mut().skipped(self.state.borrow().revision(), self.clock.wall_ms());
         self.hub.borrow_mut().installed(&self.state.borrow());
         self.watchers_due.notify_one();
     }

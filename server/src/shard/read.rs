@@ -33,6 +33,7 @@ impl<E: Env> Shard<E> {
             Request::Get(get) => (get.freshness, get.timeout_ms),
             Request::List(list) => (list.freshness, list.timeout_ms),
             Request::Sessions(sessions) => (Freshness::Linearizable, sessions.timeout_ms),
+            Request::History(history) => (Freshness::Linearizable, history.timeout_ms),
             Request::Holds(holds) => (Freshness::Linearizable, holds.timeout_ms),
             Request::Claim(claim) => (Freshness::Linearizable, claim.timeout_ms),
             Request::Members(members) => (Freshness::Linearizable, members.timeout_ms),
@@ -84,7 +85,9 @@ impl<E: Env> Shard<E> {
         let mut bytes = BYTES_PER_TURN / READS_PER_TURN;
         if to.takes_reads() {
             let reply = self.look(request, stale);
-            bytes = bytes.max(size_of_reply(&reply));
+            // A short answer about the past may have searched all of it.
+            let is_search = matches!(reply, Reply::History(_));
+            bytes = if is_search { BYTES_PER_TURN } else { bytes.max(size_of_reply(&reply)) };
             to.send(&reply);
         } else {
             self.busy(to);
@@ -133,6 +136,7 @@ impl<E: Env> Shard<E> {
                     state.lease_of(*lease, secret).and_then(|_| state.claim(*lease, *number));
                 claim.map_or_else(|| refusal(ErrorCode::LEASE_DEAD), Reply::Claim)
             }
+            Request::History(request) => Reply::History(self.history(request)),
             Request::Members(_) => Reply::Members(self.members_reply()),
             _ => refusal(ErrorCode::UNKNOWN_KIND),
         }

@@ -20,10 +20,13 @@
 mod history;
 mod hub;
 mod index;
+mod past;
 mod sizes;
 mod stored;
+mod times;
 mod views;
 
 pub use hub::{Hub, Start, WatchName};
 pub use index::Target;
+pub use past::Past;
 pub use sizes::Sizes;

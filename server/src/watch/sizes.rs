@@ -42,6 +42,11 @@ impl Sizes {
         Self { pending: self.pending.min(buffers / 8), ..self }
     }
 
+    /// Returns the memory for lost holds. Other past holds have as much again.
+    pub(super) const fn past(&self) -> usize {
+        self.history / 8
+    }
+
     /// Returns the most bytes that the events of one revision may take on the wire. A watch gets a
     /// state instead of a larger step.
     pub(super) const fn step(&self) -> usize {

@@ -1,0 +1,149 @@
+//! What `history`, `why` and `watch --from` know about the past.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use leasehold_fake::TestServer;
+use leasehold_harness::cluster::{Cluster, Spec};
+use leasehold_harness::pipe::Pipe;
+use rustix::process::Signal;
+use serde_json::{Value, json};
+
+use crate::real::{Real, kill};
+use crate::{PATIENCE, eventually, exits, run, text};
+
+#[track_caller]
+fn said(real: &Real, arguments: &[&str]) -> String {
+    let output = real.run(arguments);
+    assert!(output.status.success(), "{output:?}");
+    text(&output.stdout)
+}
+
+/// Returns one field of each hold.
+#[track_caller]
+fn column(history: &Value, field: &str) -> Vec<Value> {
+    let holds = history["holds"].as_array().unwrap_or_else(|| panic!("{history}"));
+    holds.iter().map(|hold| hold[field].clone()).collect()
+}
+
+fn acquire(key: &str) -> Value {
+    json!({ "op": "acquire", "key": key })
+}
+
+fn acquire_all(pipe: &mut Pipe, keys: impl Iterator<Item = String>) {
+    for chunk in keys.collect::<Vec<_>>().chunks(250) {
+        let ids: Vec<_> = chunk.iter().map(|key| pipe.send(acquire(key))).collect();
+        for id in ids {
+            assert_eq!(pipe.reply(id)["ok"], true);
+        }
+    }
+}
+
+#[test]
+fn slow_a_loss_outlasts_a_successor_much_traffic_and_the_leader() {
+    let mut real = Real(Cluster::start(Spec { shards: 4, ..Spec::default() }).unwrap());
+    let key = "{a}job";
+    let mut paused = real.pipe(&["pipe", "--ttl", "3s", "--label", "sleeper"]);
+    paused.done(acquire(key));
+    paused.signal(Signal::STOP);
+    said(&real, &["lock", key, "--", "true"]);
+    assert_eq!(column(&real.json(&["history", key]), "lost"), [true, false]);
+    // Long keys fill the shard's history sooner.
+    let mut busy = real.pipe(&["pipe", "--ttl", "10m"]);
+    acquire_all(&mut busy, (0..3000).map(|index| format!("{{a}}{index:0500}")));
+    busy.end();
+    eventually("all have ended", || real.json(&["ls", "--limit", "1"]) == json!([]));
+    let shard = real.json(&["get", key])["shard"].as_u64().unwrap() as u32;
+    let leader = real.0.wait_leader(shard, PATIENCE).unwrap();
+    real.0.kill(leader).unwrap();
+
+    let history = real.json(&["history", key, "--since", "10m"]);
+    assert_eq!(column(&history, "label"), ["sleeper"], "the successor is forgotten");
+    let loss = &history["holds"][0];
+    assert!(history["complete_since_ms"].as_u64() > loss["ended_ms"].as_u64(), "{history}");
+    assert!(history["losses_since_ms"].as_u64() < loss["ended_ms"].as_u64(), "{history}");
+    assert_eq!(&real.json(&["why", key])["last_loss"], loss);
+    let why = said(&real, &["why", key]);
+    assert!(why.contains("when sleeper (lease") && why.contains("its lease expired"), "{why}");
+}
+
+#[test]
+fn slow_pages_miss_no_hold_of_one_revision_and_a_restart_shortens_the_reach() {
+    let mut real = Real::start();
+    let script = "echo $$ > pids.tmp; mv pids.tmp pids; exec $LEASEHOLD pipe --ttl 10m";
+    let mut pipe = real.pipe(&["guard", "--", "sh", "-c", script]);
+    acquire_all(&mut pipe, (0..600).map(|index| format!("k/{index}")));
+    kill(real.pids("pids")[0], Signal::KILL);
+    eventually("all are lost", || real.json(&["ls"]) == json!([]));
+    let all = real.json(&["history", "k/", "--prefix", "--limit", "600"]);
+    assert_eq!(column(&all, "key").iter().map(Value::as_str).collect::<BTreeSet<_>>().len(), 600);
+    assert_eq!(column(&all, "crash"), ["signal 9"; 600]);
+    assert_eq!((&all["more"], &all["losses_since_ms"]), (&json!(false), &json!(0)));
+    assert_eq!(real.json(&["history", "--limit", "599"])["more"], true);
+
+    real.0.terminate(1, PATIENCE).unwrap();
+    real.0.start_all().unwrap();
+    let after = real.json(&["history", "--limit", "600"]);
+    let admits_gap = after["losses_since_ms"].as_u64() >= all["now_ms"].as_u64();
+    assert!(admits_gap || column(&after, "key").len() == 600, "{after}");
+}
+
+#[test]
+fn slow_a_minimum_hold_is_no_loss_and_times_select_holds_and_changes() {
+    let real = Real::start();
+    said(&real, &["lock", "long", "--min-hold", "5m", "--", "true"]);
+    let mut waiter = real.pipe(&["pipe", "--ttl", "10m"]);
+    waiter.send(acquire("long"));
+    eventually("it waits", || real.json(&["get", "long"])["waiters_total"] == 1);
+    said(&real, &["lock", "k", "--min-hold", "4s", "--", "true"]);
+    eventually("it has ended", || real.json(&["get", "k"])["holders_total"] == 0);
+    let history = real.json(&["history", "k"]);
+    assert_eq!(column(&history, "reason"), ["minimum_hold"]);
+    assert!(column(&real.json(&["history", "--losses"]), "key").is_empty());
+    assert!(said(&real, &["why", "k"]).contains("ended with its minimum hold"));
+    let why = real.json(&["why", "long"]);
+    let times = [&why["holders"][0], &why["waiters"][0], &history["holds"][0]];
+    assert!(times.map(|it| it["since_ms"].as_u64().unwrap()).is_sorted(), "{why}");
+    let why = why["text"].as_str().unwrap();
+    assert!(why.contains("its minimum hold lasts another") && why.contains(") for "), "{why}");
+
+    let first = |from| said(&real, &["watch", "k", "--limit", "1", "--from", from]);
+    assert!(first("10m").contains("granted"));
+    let ended_ms = history["holds"][0]["ended_ms"].as_i64().unwrap();
+    let between = chrono::DateTime::from_timestamp_millis(ended_ms - 2_500).unwrap().to_rfc3339();
+    assert!(first(&between).contains("ended"));
+    std::thread::sleep(Duration::from_millis(10));
+    assert_eq!(column(&real.json(&["history", "--since", "1ms"]), "key"), ["long"]);
+}
+
+#[test]
+fn slow_a_tenant_sees_only_the_past_of_its_keys() {
+    let mut spec = Spec { nodes: 1, ..Spec::default() }.secure().unwrap();
+    let all = spec.permissions.clone().unwrap();
+    spec.permissions = Some(format!("{all}\nforce = [\"*\"]"));
+    let mut real = Real(Cluster::start(spec).unwrap());
+    let keys = ["a/1", "b", "bb"];
+    let mut pipe = real.pipe(&["pipe", "--ttl", "10m"]);
+    acquire_all(&mut pipe, keys.into_iter().map(String::from));
+    for key in keys {
+        said(&real, &["force-release", key, "--reason", "stuck", "--now", "--yes"]);
+    }
+    real.0.write_permissions(&all.replace(r#"["*"]"#, r#"["a/*", "a/1", "b"]"#)).unwrap();
+    real.0.signal(1, Signal::HUP).unwrap();
+    eventually("it is a tenant", || real.run(&["get", "bb"]).status.code() == Some(123));
+    let history = real.json(&["history", "--losses"]);
+    assert_eq!(column(&history, "key"), ["a/1", "b"]);
+    assert_eq!(column(&history, "why"), ["stuck"; 2]);
+    assert_eq!(real.run(&["history", "--losses", "bb"]).status.code(), Some(123));
+    assert_eq!(real.run(&["history", "--losses", "b", "--prefix"]).status.code(), Some(123));
+}
+
+#[test]
+fn a_node_without_a_history_is_named_as_too_old() {
+    let server = TestServer::start();
+    for arguments in [&["history", "k"][..], &["watch", "k", "--from", "1m"]] {
+        let output = run(&server, arguments);
+        assert!(!output.status.success() && text(&output.stderr).contains("upgrade all nodes"));
+    }
+    exits(&server, 0, &["why", "k"]);
+}

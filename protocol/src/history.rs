@@ -1,0 +1,104 @@
+//! The recent past of a shard's keys, as its leader remembers it. All times are Unix milliseconds
+//! by the wall clocks of the shard's leaders, and are for display only.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use rkyv::{Archive, Deserialize, Serialize};
+
+use crate::event::EndReason;
+use crate::ids::{LeaseId, Mode, Number, Revision, ShardId, Token};
+
+/// Reads a page of the holds that have ended in one shard, linearizably.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub struct HistoryRequest {
+    /// The shard.
+    pub shard: ShardId,
+    /// Whether to read all keys that begin with `key`.
+    pub prefix: bool,
+    /// The key.
+    pub key: Vec<u8>,
+    /// Only holds that ended at most this many milliseconds ago.
+    pub within_ms: u64,
+    /// Only holds that were lost.
+    pub losses_only: bool,
+    /// `HistoryReply::next` of the previous page.
+    pub before: Option<HistoryPosition>,
+    /// Maximum number of holds in the page, `0..=PAGE_LEN_MAX`.
+    pub limit: u32,
+    /// See `CommandRequest::timeout_ms`.
+    pub timeout_ms: u32,
+}
+
+/// The place of a hold's end in the order of its shard, which is the same on every node.
+#[derive(
+    Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord,
+)]
+pub struct HistoryPosition {
+    /// The revision of the end.
+    pub revision: Revision,
+    /// Number of holds that the same revision ended earlier.
+    pub index: u32,
+}
+
+/// A hold that has ended.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
+pub struct PastHold {
+    /// The key.
+    pub key: String,
+    /// The lease that held.
+    pub lease: LeaseId,
+    /// The label of the session that acquired.
+    pub label: String,
+    /// The fencing token.
+    pub token: Token,
+    /// The hold's last mode.
+    pub mode: Mode,
+    /// The time of the grant, in Unix milliseconds.
+    pub since_ms: u64,
+    /// The time of the end, in Unix milliseconds.
+    pub ended_ms: u64,
+    /// Why the hold ended. `Forced` also if its holder released it after an operator's order.
+    pub reason: EndReason,
+    /// Whether the hold expired, was abandoned, or was forced to end.
+    pub lost: bool,
+    /// Whether the hold was released early, and ended with its minimum hold. Only the shard leader
+    /// of that time knows this; a later one may report a loss.
+    pub minimum_hold: bool,
+    /// Why the lease was abandoned, such as `signal 9`. Only the shard leader of that time knows this.
+    pub cause: Option<String>,
+}
+
+/// When a present waiter entered the queue.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
+pub struct WaitStart {
+    /// The waiting lease.
+    pub lease: LeaseId,
+    /// The acquire's number.
+    pub number: Number,
+    /// The time, in Unix milliseconds.
+    pub since_ms: u64,
+}
+
+/// The answer to a `History`.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub struct HistoryReply {
+    /// The time of the answer.
+    pub now_ms: u64,
+    /// The node remembers every hold that ended after this time; 0 if it has forgotten none.
+    pub complete_since_ms: u64,
+    /// The same for lost holds.
+    pub losses_since_ms: u64,
+    /// A watch after this revision gets the changes of the last `within_ms`.
+    pub watch_after: Revision,
+    /// The holds, the latest end first.
+    pub holds: Vec<PastHold>,
+    /// Where the next page begins, if there is one.
+    pub next: Option<HistoryPosition>,
+    /// For a single key: those of its first waiters whose arrival the node remembers.
+    pub waits: Vec<WaitStart>,
+    /// For a single key: the holds that were released, and last until their minimum hold ends.
+    pub minimum_holds: Vec<Token>,
+}

@@ -1,0 +1,213 @@
+//! The holds of a shard that have ended, bounded in bytes. Losses have their own memory, so that
+//! ordinary traffic cannot displace them. Every node derives both lists from what it applies,
+//! and also when revisions were made and when the present waits began.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use leasehold_core::{Change, Changes, EndedHold};
+use leasehold_protocol::event::{EndReason, EventKind};
+use leasehold_protocol::history::{HistoryPosition, HistoryRequest, PastHold, WaitStart};
+use leasehold_protocol::ids::{LeaseId, Number, Revision};
+
+use super::sizes::Sizes;
+use super::times::RevisionTimes;
+
+/// Memory of a record besides its texts, with unused places and the allocator's share.
+const FIXED_COST: usize = size_of::<Record>() * 5 / 4 + 48;
+/// A wait's share of `Past::bytes_max`. Its entry takes less than half of this.
+const WAIT_COST: usize = 128;
+
+struct Record {
+    hold: EndedHold,
+    /// See `HistoryPosition::index`.
+    index: u32,
+    minimum_hold: bool,
+}
+
+impl Record {
+    fn position(&self) -> HistoryPosition {
+        HistoryPosition { revision: self.hold.revision, index: self.index }
+    }
+
+    fn ended_ms(&self) -> u64 {
+        self.hold.since_ms + self.hold.lasted_ms
+    }
+
+    fn is_loss(&self) -> bool {
+        !self.minimum_hold
+            && matches!(self.hold.reason, EndReason::LeaseExpired | EndReason::Forced { .. })
+    }
+
+    fn label(&self) -> &[u8] {
+        self.hold.label.as_deref().unwrap_or_default()
+    }
+
+    fn cost(&self) -> usize {
+        let order = match &self.hold.reason {
+            EndReason::Forced { who, why } => who.len() + why.len(),
+            _ => 0,
+        };
+        FIXED_COST + self.hold.key.len() + self.label().len() + order
+    }
+
+    fn to_wire(&self) -> PastHold {
+        PastHold {
+            key: String::from_utf8_lossy(&self.hold.key).into_owned(),
+            lease: self.hold.lease,
+            label: String::from_utf8_lossy(self.label()).into_owned(),
+            token: self.hold.token,
+            mode: self.hold.mode,
+            since_ms: self.hold.since_ms,
+            ended_ms: self.ended_ms(),
+            reason: self.hold.reason.clone(),
+            lost: self.is_loss(),
+            minimum_hold: self.minimum_hold,
+            cause: None,
+        }
+    }
+}
+
+/// The latest records of one kind, the oldest first.
+#[derive(Default)]
+struct Ring {
+    records: VecDeque<Record>,
+    bytes: usize,
+    /// No hold that ended after this time is missing.
+    complete_since_ms: u64,
+}
+
+impl Ring {
+    fn push(&mut self, record: Record, bytes_max: usize) {
+        self.bytes += record.cost();
+        while let Some(oldest) = self.records.pop_front_if(|_| self.bytes > bytes_max) {
+            self.bytes -= oldest.cost();
+            self.complete_since_ms = self.complete_since_ms.max(oldest.ended_ms());
+        }
+        // Doubling could leave half of the memory unused.
+        if self.records.len() == self.records.capacity() {
+            self.records.reserve_exact(self.records.len() / 4 + 64);
+        }
+        self.records.push_back(record);
+    }
+
+    /// Returns the latest matching records: one more than the page takes, if there are so many.
+    fn find(&self, request: &HistoryRequest, since_ms: u64) -> Vec<&Record> {
+        let is_earlier = |record: &Record| request.before.is_none_or(|at| record.position() < at);
+        let matches = |record: &&Record| {
+            let (key, wanted) = (&*record.hold.key, request.key.as_slice());
+            record.ended_ms() >= since_ms
+                && if request.prefix { key.starts_with(wanted) } else { key == wanted }
+        };
+        let earlier = self.records.range(..self.records.partition_point(is_earlier));
+        earlier.rev().filter(matches).take(request.limit as usize + 1).collect()
+    }
+}
+
+/// See the module.
+#[derive(Default)]
+pub struct Past {
+    ordinary: Ring,
+    losses: Ring,
+    /// The limit of each ring.
+    bytes_max: usize,
+    last: HistoryPosition,
+    times: RevisionTimes,
+    /// The time of the entry that is being applied.
+    wall_ms: u64,
+    /// When the present waits began.
+    waits: BTreeMap<(LeaseId, Number), u64>,
+    /// The leases whose minimum holds end in the next call of `applied`.
+    minimum_holds: BTreeSet<LeaseId>,
+}
+
+impl Past {
+    /// Creates the empty past of a state at `head`.
+    pub fn new(sizes: Sizes, head: Revision, now_ms: u64) -> Self {
+        let mut past = Self { bytes_max: sizes.past(), ..Self::default() };
+        if head > Revision(0) {
+            past.skipped(head, now_ms);
+        }
+        past
+    }
+
+    /// Notes that holds and waits may have ended unseen, because the state came from the disk or from
+    /// a snapshot.
+    pub fn skipped(&mut self, head: Revision, now_ms: u64) {
+        (self.ordinary.complete_since_ms, self.losses.complete_since_ms) = (now_ms, now_ms);
+        self.waits.clear();
+        self.times = RevisionTimes::default();
+        self.times.mark(head, now_ms);
+    }
+
+    /// Notes the time of the entry that is applied after `head`.
+    pub fn dated(&mut self, head: Revision, wall_ms: u64) {
+        self.wall_ms = wall_ms;
+        self.times.mark(head, wall_ms);
+    }
+
+    /// Notes that a lease has just ended as its holder had asked, which is no loss.
+    pub fn end_minimum_hold(&mut self, lease: LeaseId) {
+        self.minimum_holds.insert(lease);
+    }
+
+    /// Takes the holds that some commands have ended, and follows their waits.
+    pub fn applied(&mut self, changes: &mut Changes) {
+        for event in changes.list.iter().filter_map(Change::other) {
+            let has_room = self.waits.len() < self.bytes_max / WAIT_COST;
+            match event {
+                EventKind::Queued { lease, number, .. } if has_room => {
+                    self.waits.insert((*lease, *number), self.wall_ms);
+                }
+                EventKind::WaitEnded { lease, number, .. } => {
+                    self.waits.remove(&(*lease, *number));
+                }
+                _ => {}
+            }
+        }
+        for hold in changes.ended_holds.drain(..) {
+            let index = if hold.revision == self.last.revision { self.last.index + 1 } else { 0 };
+            let minimum_hold = !hold.forced
+                && matches!(hold.reason, EndReason::LeaseExpired | EndReason::SessionClosed)
+                && self.minimum_holds.contains(&hold.lease);
+            let record = Record { hold, index, minimum_hold };
+            self.last = record.position();
+            let ring = if record.is_loss() { &mut self.losses } else { &mut self.ordinary };
+            ring.push(record, self.bytes_max);
+        }
+        self.minimum_holds.clear();
+    }
+
+    /// Returns when a present wait began, if that is known.
+    pub fn wait_start(&self, lease: LeaseId, number: Number) -> Option<WaitStart> {
+        Some(WaitStart { lease, number, since_ms: *self.waits.get(&(lease, number))? })
+    }
+
+    /// Returns the last revision that is known to be older than a time; 0 if there is none.
+    pub fn revision_before(&self, wall_ms: u64, head: Revision) -> Revision {
+        self.times.before(wall_ms, head)
+    }
+
+    /// Returns the times after which no hold is missing, and no loss.
+    pub fn reach_ms(&self) -> (u64, u64) {
+        let losses = self.losses.complete_since_ms;
+        (losses.max(self.ordinary.complete_since_ms), losses)
+    }
+
+    /// Returns a page of the holds that ended at `since_ms` or later, and where the next one begins.
+    pub fn page(
+        &self,
+        request: &HistoryRequest,
+        since_ms: u64,
+    ) -> (Vec<PastHold>, Option<HistoryPosition>) {
+        let mut found = self.losses.find(request, since_ms);
+        if !request.losses_only {
+            found.extend(self.ordinary.find(request, since_ms));
+        }
+        found.sort_by_key(|record| Reverse(record.position()));
+        let more = found.len() > request.limit as usize;
+        found.truncate(request.limit as usize);
+        let next = found.last().filter(|_| more).map(|record| record.position());
+        (found.into_iter().map(Record::to_wire).collect(), next)
+    }
+}
