@@ -1,4 +1,4 @@
-//! Certificates and private keys in PEM files.
+//! Certificates, private keys and revocation lists in PEM files.
 //!
 //! rustls finds a block only if its first line is exactly right, and skips all others in silence. So
 //! this module finds the blocks, and rustls decodes them. A block may be indented or quoted, follow
@@ -9,7 +9,7 @@
 use std::path::Path;
 
 use rustls_pki_types::pem::PemObject;
-use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use rustls_pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 
 const DASHES: &str = "-----";
 const CERTIFICATE: &str = "CERTIFICATE";
@@ -65,6 +65,24 @@ pub fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, String> {
         }
         None => Err(format!("the file has no private key in PEM format{}", advice(&bytes))),
     }
+}
+
+/// Reads all revocation lists of a file, which may also be in DER. No list is ever skipped, because
+/// the certificates in it would work again.
+pub fn revocation_lists(path: &Path) -> Result<Vec<CertificateRevocationListDer<'static>>, String> {
+    let bytes = crate::file::read_credentials(path)?;
+    if let [0x30, 0x81..=0x83, ..] = bytes[..] {
+        return Ok(vec![bytes.into()]);
+    }
+    let mut lists = blocks(&bytes);
+    lists.retain(|block| block.label == "X509 CRL");
+    if lists.is_empty() {
+        return Err(format!("the file has no revocation list{}", advice(&bytes)));
+    }
+    if let Some(Block { line, .. }) = lists.iter().find(|block| block.shape == Shape::NoBegin) {
+        return Err(format!("the revocation list that ends at line {line} has no BEGIN line"));
+    }
+    lists.iter().map(|block| block.decode("revocation list")).collect()
 }
 
 fn advice(bytes: &[u8]) -> &'static str {

@@ -2,14 +2,15 @@
 //! target `audit`. It begins with the permissions file: without one there is nobody to name. Grants
 //! are not in it, because the label of each lease has its owner's identity.
 //!
-//! Never writes a token, a secret, or the hash of one. Whoever connects or is refused again and again
-//! cannot fill the disk, or hide what others do: a few of its lines are written, the others counted.
+//! Never writes a token, a secret, or more than 32 bits of a token's hash. Whoever connects or is
+//! refused again and again cannot fill the disk, or hide what others do: a few of its lines are written,
+//! the others counted.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use super::{Principal, Remote};
+use super::{Credential, Principal, Remote};
 
 /// Lines of one event that an identity can cause between two calls of `next_period`. All clients that
 /// have shown none share theirs.
@@ -66,7 +67,13 @@ fn known(identity: &str) -> Option<&str> {
 pub(super) fn connected(principal: &Principal, remote: &Remote) {
     let identity = &*principal.identity.name;
     if events().count(CONNECTED, identity) {
-        tracing::info!(target: "audit", event = CONNECTED, identity, address = %remote.address);
+        let serial = remote.certificate.as_ref().map(|certificate| certificate.serial.as_str());
+        let start = match &principal.credential {
+            Credential::Token(hash) => hash.first_chunk().copied().map(u32::from_be_bytes),
+            Credential::Name(_) => None,
+        };
+        let (address, token_sha256) = (remote.address, start.map(|start| format!("{start:08x}")));
+        tracing::info!(target: "audit", event = CONNECTED, identity, %address, serial, token_sha256);
     }
 }
 

@@ -5,8 +5,12 @@
 
 use std::fmt;
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use sha2::{Digest, Sha256};
+
+use super::Identity;
+use crate::tls::Presented;
 
 /// Shortest access token in bytes. 32 characters of base64 cannot be guessed, even by somebody who
 /// has the permissions file.
@@ -26,12 +30,28 @@ pub struct Remote {
     pub encrypted: bool,
     /// The URI names of its certificate; `None` if it showed none.
     pub uri_names: Option<Vec<String>>,
+    /// That certificate, if TLS has checked one.
+    pub certificate: Option<Arc<Presented>>,
 }
 
 impl Remote {
     /// A connection without encryption.
     pub const fn plain(address: SocketAddr) -> Self {
-        Self { address, encrypted: false, uri_names: None }
+        Self { address, encrypted: false, uri_names: None, certificate: None }
+    }
+
+    /// Fails if its certificate is revoked, or is older than `identity` allows.
+    pub fn check_certificate(&self, identity: Option<&Identity>) -> Result<(), String> {
+        let Some(certificate) = &self.certificate else { return Ok(()) };
+        let since = identity.and_then(|identity| identity.certificates_since);
+        let why = if certificate.is_revoked() {
+            "revoked"
+        } else if since.is_some_and(|since| certificate.not_before < since) {
+            "revoked: it is older than its identity's certificates-since"
+        } else {
+            return Ok(());
+        };
+        Err(format!("the client's certificate (serial number {}) is {why}", certificate.serial))
     }
 
     /// Whether nobody else can read what is sent.

@@ -545,7 +545,7 @@ fn everything_wrong_in_a_file_is_named_with_its_line() {
     let found = problems(text);
     for part in [
         "line 1: lock stands outside of an identity",
-        "line 3: [ci] has no key \"lok\"; there are read, lock, force, admin, token-sha256, connections, watches, sessions, locks, rate",
+        "line 3: [ci] has no key \"lok\"; there are read, lock, force, admin, token-sha256, connections, watches, sessions, locks, rate, certificates-since",
         "line 10: [ci] rate is a whole number of 1..=1000000",
         // CVE-2023-3072: a rule without a name applied elsewhere.
         "line 4: [ci] lock is a list of patterns",

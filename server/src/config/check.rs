@@ -1,6 +1,7 @@
 //! Checks of relations between values; each problem names the rule that it breaks.
 
 use std::fmt::Display;
+use std::io::ErrorKind::PermissionDenied;
 use std::net::SocketAddr;
 use std::path::Path;
 
@@ -8,7 +9,7 @@ use leasehold_backup::Folder;
 use leasehold_input::{file, pem, secret, show};
 use leasehold_protocol::limits::TTL_MS_MIN;
 
-use super::{Config, ConfigError, Problem};
+use super::{BIRTH_FILE, Config, ConfigError, Problem};
 use crate::tls::{Mode, check_private};
 
 /// Allowed length of a cluster secret in bytes, without trailing whitespace.
@@ -62,6 +63,13 @@ impl Config {
                 "permissions: without them every client that {address} accepts may do everything"
             ));
         }
+        if self.process.previous_secret_file.is_some() {
+            warnings.push(
+                "previous-secret-file: the old secret is still accepted; once every node has the \
+                 new one, finish the replacement (docs/operate/rotate.md)"
+                    .to_owned(),
+            );
+        }
         // No error: the directory may be mounted later, and locks are more important.
         if let Some(Folder::Directory(path)) = &self.cluster.backup_to
             && !path.is_dir()
@@ -73,6 +81,11 @@ impl Config {
         }
         if let Some(problem) = self.cluster.backup_to.as_ref().and_then(Folder::store_problem) {
             warnings.push(format!("backup-to: {problem}; no backups can be made"));
+        }
+        if self.process.tls_crl.is_some()
+            && let Ok(Some(tls)) = self.read_tls()
+        {
+            warnings.extend(tls.warnings());
         }
         warnings.extend(self.doubts().iter().map(|doubt| show::brief(doubt)));
         warnings
@@ -136,19 +149,26 @@ impl Config {
     fn check_members(&self, problems: &mut Problems) {
         let peers = &self.cluster.peers;
         let join = self.process.join;
-        problems.unless(!join || peers.len() > 1, "join", || {
+        // A directory that this user may not enter can be a member's. No node starts on it anyway.
+        let is_member = self.process.data_dir.join(BIRTH_FILE).try_exists();
+        let is_member = is_member.unwrap_or_else(|error| error.kind() == PermissionDenied);
+        problems.unless(is_member || !join || peers.len() > 1, "join", || {
             "peers names no other node that could admit this one".to_owned()
         });
-        problems.unless(join || matches!(peers.len(), 1 | 3 | 5), "peers", || {
+        problems.unless(is_member || join || matches!(peers.len(), 1 | 3 | 5), "peers", || {
             format!(
-                "{} nodes; a cluster has 1, 3 or 5 (an even one survives no more failures)",
+                "{} nodes; a cluster has 1, 3 or 5 when it is founded, and data-dir belongs to none \
+                 yet. To add this node to a running cluster, set join = true",
                 peers.len()
             )
         });
         let node = self.process.node_id;
         problems.unless(peers.contains_key(&node), "node-id", || {
             let ids: Vec<_> = peers.keys().map(ToString::to_string).collect();
-            format!("{node} is not among the nodes of peers ({})", ids.join(", "))
+            format!(
+                "{node} is not among the nodes of peers ({}); a node must list itself",
+                ids.join(", ")
+            )
         });
         match &self.cluster.secret_file {
             None => problems.unless(peers.len() == 1, "secret-file", || {
@@ -158,6 +178,13 @@ impl Config {
                 if let Err(what) = read_secret(path) {
                     problems.push("secret-file", what);
                 }
+            }
+        }
+        if let Some(path) = &self.process.previous_secret_file {
+            if self.cluster.secret_file.is_none() {
+                problems.push("previous-secret-file", "needs secret-file".to_owned());
+            } else if let Err(what) = read_secret(path) {
+                problems.push("previous-secret-file", what);
             }
         }
     }

@@ -172,7 +172,7 @@ pub const KEYS: &[Key] = &[
         placeholder: "1=HOST:PORT,…",
         fallback: Fallback::Unset("a single-node cluster"),
         unit: "",
-        range: "1, 3 or 5 items NODE=HOST:PORT; IPv6 addresses in brackets",
+        range: "items NODE=HOST:PORT, 1, 3 or 5 for a new cluster; IPv6 addresses in brackets",
         summary: "Peer addresses of all nodes, including this node",
         details: "A new cluster consists of these nodes. Afterwards, the list only tells a node \
             where to find the others: addresses may change, and you [change the \
@@ -448,6 +448,19 @@ pub const KEYS: &[Key] = &[
         ),
     },
     Key {
+        name: "previous-secret-file",
+        scope: Scope::Process,
+        kind: Kind::Text,
+        placeholder: "FILE",
+        fallback: Fallback::Unset("only the secret in secret-file is accepted"),
+        unit: "",
+        range: "as for secret-file",
+        summary: "File with a cluster secret that is being replaced",
+        details: "The node still accepts this secret from peers and operators, so that you can \
+            [replace the secret](../operate/rotate.md) one node at a time.",
+        put: put!(process.previous_secret_file = |text| path(text).map(Some)),
+    },
+    Key {
         name: "tls",
         scope: Scope::Process,
         kind: Kind::Text,
@@ -499,6 +512,20 @@ pub const KEYS: &[Key] = &[
         summary: "File with the private key of `tls-cert`",
         details: "`leaseholdd cert create-node` writes the key next to the certificate.",
         put: put!(process.tls_key = |text| path(text).map(Some)),
+    },
+    Key {
+        name: "tls-crl",
+        scope: Scope::Process,
+        kind: Kind::Text,
+        placeholder: "FILE",
+        fallback: Fallback::Unset("no certificate is revoked"),
+        unit: "",
+        range: "a file with one or more certificate revocation lists (PEM or DER)",
+        summary: "File that lists the revoked certificates of clients and nodes",
+        details: "Each list must be signed by a CA in `tls-ca` or `tls-cert`. Delta and indirect \
+            lists are not supported. On SIGHUP, the node reloads both this key and the file, and \
+            closes the connections of revoked certificates.",
+        put: put!(process.tls_crl = |text| path(text).map(Some)),
     },
     Key {
         name: "insecure",

@@ -2,7 +2,7 @@
 //! that its value has the right type.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use leasehold_input::text::line_at;
 use toml::{Table, Value};
@@ -21,6 +21,7 @@ pub(super) struct Given {
 pub struct Settings {
     pub(super) values: BTreeMap<&'static str, Given>,
     pub(super) problems: Vec<Problem>,
+    file: Option<PathBuf>,
 }
 
 impl Settings {
@@ -38,6 +39,7 @@ impl Settings {
             path: path.to_owned(),
             why: syntax_error(&text, &error),
         })?;
+        self.file = Some(path.to_owned());
         let origin = format!("config file {}", path.display());
         for (name, value) in &table {
             // `node_id` is `node-id`, unless the file has both.
@@ -51,6 +53,12 @@ impl Settings {
     /// Adds the value of one flag.
     pub fn add_flag(&mut self, name: &str, text: &str) {
         self.add(name, Ok(text.to_owned()), &format!("flag --{name}"));
+    }
+
+    /// Returns the file that decides a key's value; `None` if a flag does.
+    pub(super) fn file_for(&self, name: &str) -> Option<PathBuf> {
+        let is_flag = self.values.get(name).is_some_and(|given| given.origin.starts_with("flag"));
+        self.file.clone().filter(|_| !is_flag)
     }
 
     fn add_toml(&mut self, name: &str, value: &Value, origin: &str) {

@@ -96,6 +96,7 @@ impl Host for Linux {
             address,
             encrypted: matches!(reader, Reader::Tls(_)),
             uri_names: reader.certificate().map(|names| names.uris.clone()),
+            certificate: self.net.presented(&reader),
         };
         Some(Accepted { stream: (reader, writer), remote, refusal })
     }

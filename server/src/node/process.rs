@@ -13,7 +13,7 @@ use super::setup::{Limits, Setup};
 use super::wiring::{ToCore, Wiring};
 use super::{backup, notify, open_files, publish, run_core};
 use crate::access::Access;
-use crate::admin::{self, Gauge, Metrics, Phase};
+use crate::admin::{self, Counter, Gauge, Metrics, Phase};
 use crate::config::Config;
 use crate::disk::sigbus;
 use crate::error::NodeError;
@@ -41,7 +41,13 @@ pub fn run(config: &Config, shutdown: Shutdown, metrics: Arc<Metrics>) -> Result
     }
     let (wiring, ports) = Wiring::new(setup(config, &dir, limits, Arc::clone(&metrics))?);
     let (wiring, tls) = (Arc::new(wiring), config.tls()?);
-    reload_on_request(tls.clone(), wiring.setup.access.clone(), shutdown.reload(), &metrics);
+    reload_on_request(
+        config,
+        tls.clone(),
+        wiring.setup.access.clone(),
+        shutdown.reload(),
+        &metrics,
+    );
     sigbus::install(i32::from(Exit::StorageFailed.code())).map_err(NodeError::internal)?;
     let core_dirs = (0..config.process.cores).map(|core| dir.core_dir(core));
     let core_dirs = core_dirs.collect::<Result<Vec<_>, _>>()?;
@@ -105,6 +111,7 @@ fn setup(
         boot: dir.boot(),
         nonce: dir.nonce(),
         secret: config.secret()?.unwrap_or_default().into(),
+        previous_secret: config.previous_secret()?.map(Arc::from),
         cores: process.cores as usize,
         timings: Timings {
             heartbeat: Duration::from_millis(cluster.heartbeat_ms),
@@ -143,10 +150,23 @@ fn stop_on_request(shutdown: &Shutdown, metrics: &Metrics, core: &Post<ToCore<Ow
     }
 }
 
-fn reload_on_request(tls: Option<Tls>, access: Access, reload: &Reload, metrics: &Arc<Metrics>) {
+fn reload_on_request(
+    config: &Config,
+    tls: Option<Tls>,
+    access: Access,
+    reload: &Reload,
+    metrics: &Arc<Metrics>,
+) {
     if let Some(tls) = tls {
-        let metrics = Arc::clone(metrics);
-        reload.add(move || tls.reload(&metrics));
+        let (config, metrics) = (config.clone(), Arc::clone(metrics));
+        reload.add(move || match config.reread_tls_crl() {
+            Ok(crl) => tls.with_crl(crl).reload(&metrics),
+            Err(error) => {
+                metrics.handle(0).count(Counter::ReloadErrors);
+                tracing::error!("tls-crl keeps the value that it had at startup: {error}");
+                tls.reload(&metrics);
+            }
+        });
     }
     let metrics = Arc::clone(metrics);
     reload.add(move || access.reload(&metrics));

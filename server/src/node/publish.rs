@@ -188,6 +188,8 @@ pub(super) fn watch_threads(
     std::thread::spawn(move || {
         let first = metrics.handle(0);
         let mut warned = None;
+        // The node has logged these at its start.
+        let mut of_lists = (OsClock.now(), tls.as_ref().map(Tls::warnings).unwrap_or_default());
         let mut longest = vec![Duration::ZERO; gauges.len()];
         loop {
             std::thread::sleep(Duration::from_secs(1));
@@ -195,6 +197,9 @@ pub(super) fn watch_threads(
             first.follow(Counter::AcceptErrors, failed(&accepts.client) + failed(&accepts.peer));
             let accepted = accepts.peer.accepted.load(Ordering::Relaxed);
             first.follow(Counter::AcceptedPeer, accepted);
+            if let Some(tls) = &tls {
+                warn_of_lists(tls.warnings(), &mut of_lists);
+            }
             let expiry = tls.as_ref().map(Tls::expiry);
             let expires = expiry.as_ref().map_or(0, |expiry| expiry.at);
             if let Some(expiry) = expiry {
@@ -210,6 +215,17 @@ pub(super) fn watch_threads(
             }
         }
     });
+}
+
+/// `warned` has the last warnings about revocation lists, and their time.
+fn warn_of_lists(warnings: Vec<String>, warned: &mut (MonoTime, Vec<String>)) {
+    let now = OsClock.now();
+    if warnings != warned.1 || now.since(warned.0) >= WARN_AGAIN_AFTER {
+        for warning in &warnings {
+            tracing::warn!("{warning}");
+        }
+        *warned = (now, warnings);
+    }
 }
 
 /// `warned` has the time of the last warning, and the certificate that it was about.

@@ -19,6 +19,9 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::TLS13;
 use rustls::{CertificateError, ClientConfig, Error, RootCertStore, ServerConfig};
 
+use super::revoked::Revocations;
+use super::verifier::PeerVerifier;
+
 /// Where a node's keys are, in PEM format.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Files {
@@ -28,6 +31,8 @@ pub struct Files {
     pub cert: PathBuf,
     /// The private key of the certificate.
     pub key: PathBuf,
+    /// The revocation lists of the CAs, which may also be in DER.
+    pub crl: Option<PathBuf>,
 }
 
 /// What is wrong with one of a node's keys.
@@ -53,6 +58,8 @@ pub(super) struct Credentials {
     pub(super) node: ServerName<'static>,
     /// The first end of a certificate in the chain.
     pub(super) expiry: Expiry,
+    /// The certificates that are refused although a trusted CA has signed them.
+    pub(super) revocations: Arc<Revocations>,
 }
 
 /// When a certificate expires, and which one it is.
@@ -117,15 +124,20 @@ impl Credentials {
             let checked = check_chain(chain, cluster, roots, &provider);
             problems.unless_ok(checked.map_err(|what| wrong("tls-cert", &files.cert, what)))
         });
+        let revocations = chain.as_ref().zip(cas.as_ref()).and_then(|(chain, cas)| {
+            problems.unless_ok(read_revocations(files, chain, cas)).map(Arc::new)
+        });
         let own = chain.zip(key).and_then(|(chain, key)| {
             let own = CertifiedKey::from_der(chain, key, &provider).map_err(|e| explain_key(&e));
             problems.unless_ok(own.map_err(|what| wrong("tls-key", &files.key, what)))
         });
-        let (Some(roots), Some(node), Some(own), Some(expiry)) = (roots, node, own, expiry) else {
+        let (Some(roots), Some(node), Some(own), Some(expiry), Some(revocations)) =
+            (roots, node, own, expiry, revocations)
+        else {
             return Err(problems.0);
         };
         let own = Arc::new(SingleCertAndKey::from(own));
-        let server = |verifier| {
+        let server = |verifier: Arc<dyn ClientCertVerifier>| {
             let builder = ServerConfig::builder_with_provider(Arc::clone(&provider));
             let mut config = builder
                 .with_protocol_versions(&[&TLS13])
@@ -148,9 +160,10 @@ impl Credentials {
             .with_client_cert_resolver(Arc::clone(&own) as _);
         dial.resumption = rustls::client::Resumption::disabled();
         dial.enable_sni = false;
-        // Clients without a certificate get a sentence instead of an alert.
-        let (clients, peers) = (server(verifier(true)), server(verifier(false)));
-        Ok(Self { clients, peers, dial: Arc::new(dial), node, expiry })
+        let peers = PeerVerifier { inner: verifier(false), revocations: Arc::clone(&revocations) };
+        // Clients without a certificate, or with a revoked one, get a sentence instead of an alert.
+        let (clients, peers) = (server(verifier(true)), server(Arc::new(peers)));
+        Ok(Self { clients, peers, dial: Arc::new(dial), node, expiry, revocations })
     }
 }
 
@@ -186,6 +199,23 @@ fn trust(cas: &[CertificateDer<'static>], path: &Path) -> Result<RootCertStore, 
         added.map_err(|error| wrong(format!("a certificate cannot be used: {error}")))?;
     }
     Ok(roots)
+}
+
+fn read_revocations(
+    files: &Files,
+    chain: &[CertificateDer<'static>],
+    cas: &[CertificateDer<'static>],
+) -> Result<Revocations, CredentialsError> {
+    let mut revocations = Revocations::new(cas.iter().chain(chain));
+    if let Some(path) = &files.crl {
+        revocations.read(path).map_err(|why| wrong("tls-crl", path, why))?;
+    }
+    if revocations.affect(chain) {
+        let what = "the certificate is revoked in tls-crl; `leaseholdd node renew ID` or \
+                    `leaseholdd cert create-node` makes a new one";
+        return Err(wrong("tls-cert", &files.cert, what));
+    }
+    Ok(revocations)
 }
 
 fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, CredentialsError> {

@@ -9,26 +9,33 @@
 //! accept connections without it, so that a running cluster can change over one node at a time.
 //!
 //! Invariants: new keys replace the old ones together or not at all; a connection keeps those with which
-//! it was made.
+//! it was made, but ends when the other side's certificate is revoked.
 
 mod credentials;
 mod net;
+mod presented;
+mod revoked;
 mod stream;
 mod turns;
+mod verifier;
 
 #[cfg(test)]
 mod tests;
 
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use rustls::pki_types::CertificateDer;
 use rustls::{AlertDescription, CertificateError, Error};
 
 use self::credentials::Credentials;
+use self::presented::InUse;
 use crate::admin::{Counter, Metrics};
 
 pub(crate) use self::credentials::check_private;
 pub use self::credentials::{CredentialsError, Expiry, Files, node_names};
 pub use self::net::{NodeNet, Reader, Writer, adopt};
+pub use self::presented::Presented;
 
 /// Whether connections are encrypted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,6 +55,7 @@ pub struct Tls {
     cluster: String,
     optional: bool,
     current: Arc<Mutex<Arc<Credentials>>>,
+    in_use: Arc<InUse>,
 }
 
 impl Tls {
@@ -59,17 +67,30 @@ impl Tls {
     ) -> Result<Self, Vec<CredentialsError>> {
         let credentials = Arc::new(Credentials::load(files, cluster)?);
         let (files, cluster) = (files.clone(), cluster.to_owned());
-        Ok(Self { files, cluster, optional, current: Arc::new(Mutex::new(credentials)) })
+        let current = Arc::new(Mutex::new(credentials));
+        Ok(Self { files, cluster, optional, current, in_use: Arc::default() })
+    }
+
+    /// Returns a handle to the same keys whose `reload` reads the revocation lists from `crl`.
+    #[must_use]
+    pub fn with_crl(&self, crl: Option<PathBuf>) -> Self {
+        Self { files: Files { crl, ..self.files.clone() }, ..self.clone() }
     }
 
     /// Reads the files again. Later handshakes use what they contain now; if they cannot be used, what
     /// was valid before.
     pub fn reload(&self, metrics: &Arc<Metrics>) {
-        match Credentials::load(&self.files, &self.cluster) {
+        let loaded = Credentials::load(&self.files, &self.cluster).and_then(|next| {
+            let checked = next.revocations.check_replaces(&self.current().revocations);
+            checked.map(|()| next).map_err(|what| vec![CredentialsError { key: "tls-crl", what }])
+        });
+        match loaded {
             Ok(credentials) => {
                 let credentials = Arc::new(credentials);
+                let revocations = Arc::clone(&credentials.revocations);
                 *self.current.lock().unwrap_or_else(PoisonError::into_inner) = credentials;
-                tracing::info!("the certificates were replaced");
+                self.in_use.review(&revocations);
+                tracing::info!(revoked = revocations.count(), "the certificates were replaced");
             }
             Err(problems) => {
                 metrics.handle(0).count(Counter::ReloadErrors);
@@ -82,6 +103,19 @@ impl Tls {
     /// When the first certificate of this node's chain expires, the CA's included.
     pub fn expiry(&self) -> Expiry {
         self.current().expiry.clone()
+    }
+
+    /// Returns a sentence for each CA whose revocation list is outdated or absent.
+    pub fn warnings(&self) -> Vec<String> {
+        self.current().revocations.warnings()
+    }
+
+    /// Checks the other side's certificates against the revocation lists, now and at every reload.
+    fn track(&self, chain: Vec<CertificateDer<'static>>) -> Arc<Presented> {
+        // In this order, a concurrent reload either finds the chain or has installed its lists.
+        let presented = self.in_use.add(chain);
+        presented.review(&self.current().revocations);
+        presented
     }
 
     fn current(&self) -> Arc<Credentials> {
@@ -103,12 +137,18 @@ fn explain(error: &Error) -> String {
         Error::InvalidCertificate(
             CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
         ) => "the other side's certificate is not that of a node of this cluster".to_owned(),
+        Error::InvalidCertificate(CertificateError::Revoked) => {
+            "the other side's certificate is listed in tls-crl".to_owned()
+        }
         Error::NoCertificatesPresented => "the other side has no certificate".to_owned(),
         Error::AlertReceived(AlertDescription::UnknownCA) => {
             format!("{refused}: it is not signed by a CA that the other side knows")
         }
         Error::AlertReceived(AlertDescription::CertificateExpired) => {
             format!("{refused}: it has expired")
+        }
+        Error::AlertReceived(AlertDescription::CertificateRevoked) => {
+            format!("{refused}: it is revoked")
         }
         Error::AlertReceived(AlertDescription::BadCertificate) => refused.to_owned(),
         error => format!("TLS: {error}"),

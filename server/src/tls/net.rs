@@ -26,7 +26,7 @@ use webpki::EndEntityCert;
 
 use super::stream::{self, Received, TlsReader, TlsWriter};
 use super::turns::{Stage, Turns};
-use super::{Tls, explain};
+use super::{Presented, Tls, explain};
 use crate::env::{ByteReader, ByteWriter, CertificateNames, Net};
 use crate::rt::net::{self, TcpNet, TcpReader, TcpWriter};
 use crate::rt::runtime::OsRt;
@@ -128,6 +128,12 @@ impl NodeNet {
         accepted.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
     }
 
+    /// Returns a client's certificate. The caller must refuse the client once it is revoked.
+    pub fn presented(&self, reader: &Reader) -> Option<Arc<Presented>> {
+        let Reader::Tls(reader) = reader else { return None };
+        reader.track(self.tls.as_ref()?)
+    }
+
     async fn greet_client(
         &self,
         tls: &Tls,
@@ -157,7 +163,8 @@ impl NodeNet {
         let keys = tls.current();
         // Peers go before new clients, whom this node cannot serve without them.
         let config = Arc::clone(&keys.peers);
-        let stream = self.shake_hands(config, tcp, received, Stage::Begun).await?;
+        let mut stream = self.shake_hands(config, tcp, received, Stage::Begun).await?;
+        stream::end_if_revoked(&mut stream.0, &mut stream.1, tls)?;
         // Clients have certificates of the same CA.
         if stream.0.with_certificate(|shown| is_node(shown, &keys.node)) == Some(true) {
             return Ok(encrypted(stream));
@@ -189,6 +196,7 @@ impl NodeNet {
         let (mut reader, mut writer) = stream::halves(session, tcp, Received::new());
         // As for accepted peers.
         stream::shake_hands(&mut reader, &mut writer, &self.turns, Stage::Begun).await?;
+        stream::end_if_revoked(&mut reader, &mut writer, tls)?;
         Ok(encrypted((reader, writer)))
     }
 }

@@ -11,12 +11,13 @@ use std::io::{self, Read, Write};
 use std::net::IpAddr;
 use std::ops::Range;
 use std::rc::Rc;
+use std::sync::Arc;
 
-use rustls::Connection;
 use rustls::pki_types::CertificateDer;
+use rustls::{CertificateError, Connection};
 
-use super::explain;
 use super::turns::{Stage, Turns};
+use super::{Presented, Tls, explain};
 use crate::env::{ByteReader, ByteWriter, CertificateNames};
 use crate::rt::net::{TcpReader, TcpWriter};
 
@@ -64,6 +65,7 @@ pub struct TlsReader {
     session: Rc<RefCell<Connection>>,
     received: Received,
     pub(super) names: Option<CertificateNames>,
+    peer: Peer,
 }
 
 /// The writing half.
@@ -71,6 +73,32 @@ pub struct TlsWriter {
     tcp: TcpWriter,
     session: Rc<RefCell<Connection>>,
     sealed: Vec<u8>,
+    peer: Peer,
+}
+
+/// The certificate of the node at the other side. `None` for a client, whose connection must still
+/// carry the reason for its end.
+struct Peer(Option<Arc<Presented>>);
+
+impl Peer {
+    fn check(&self) -> io::Result<()> {
+        if self.0.as_deref().is_some_and(Presented::is_revoked) {
+            let why = explain(&CertificateError::Revoked.into());
+            return Err(io::Error::new(io::ErrorKind::InvalidData, why));
+        }
+        Ok(())
+    }
+}
+
+/// Makes all reads and writes fail once the other side's certificate is revoked.
+pub(super) fn end_if_revoked(
+    reader: &mut TlsReader,
+    writer: &mut TlsWriter,
+    tls: &Tls,
+) -> io::Result<()> {
+    let presented = reader.track(tls);
+    (reader.peer, writer.peer) = (Peer(presented.clone()), Peer(presented));
+    reader.peer.check()
 }
 
 /// Makes the two halves of a stream whose handshake `shake_hands` has still to do.
@@ -80,8 +108,13 @@ pub(super) fn halves(
     received: Received,
 ) -> (TlsReader, TlsWriter) {
     let session = Rc::new(RefCell::new(session));
-    let writer = TlsWriter { tcp: tcp.1, session: Rc::clone(&session), sealed: Vec::new() };
-    (TlsReader { tcp: tcp.0, session, received, names: None }, writer)
+    let writer = TlsWriter {
+        tcp: tcp.1,
+        session: Rc::clone(&session),
+        sealed: Vec::new(),
+        peer: Peer(None),
+    };
+    (TlsReader { tcp: tcp.0, session, received, names: None, peer: Peer(None) }, writer)
 }
 
 /// Does the handshake. The caller limits the time. If this side refuses the other, it says why.
@@ -120,6 +153,11 @@ impl TlsReader {
         self.session.borrow().peer_certificates()?.first().map(look)
     }
 
+    /// See `Tls::track`.
+    pub(super) fn track(&self, tls: &Tls) -> Option<Arc<Presented>> {
+        self.session.borrow().peer_certificates().map(|chain| tls.track(chain.to_vec()))
+    }
+
     /// Gives the session received bytes, some thousand at most.
     fn process(&mut self) -> io::Result<()> {
         let mut session = self.session.borrow_mut();
@@ -156,6 +194,7 @@ impl ByteReader for TlsReader {
 
     async fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
         loop {
+            self.peer.check()?;
             if let Some(len) = self.take(buf)? {
                 return Ok(len);
             }
@@ -200,6 +239,7 @@ impl TlsWriter {
 impl ByteWriter for TlsWriter {
     async fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
         for piece in bytes.chunks(WRITE_LEN) {
+            self.peer.check()?;
             self.session.borrow_mut().writer().write_all(piece)?;
             self.flush().await?;
         }

@@ -81,7 +81,7 @@ impl Authority {
 
 fn files(dir: &Path, name: &str) -> Files {
     let file = |end| dir.join(format!("{name}{end}"));
-    Files { ca: dir.join("ca.pem"), cert: file(".pem"), key: file("-key.pem") }
+    Files { ca: dir.join("ca.pem"), cert: file(".pem"), key: file("-key.pem"), crl: None }
 }
 
 /// A listener whose sockets this core takes.
@@ -352,7 +352,7 @@ fn unusable_keys_are_refused_with_the_reason() {
     let keys = |files: &Files| -> Vec<_> {
         Tls::open(files, "prod", false).unwrap_err().iter().map(|error| error.key).collect()
     };
-    let nothing = Files { ca: missing(), cert: missing(), key: missing() };
+    let nothing = Files { ca: missing(), cert: missing(), key: missing(), crl: None };
     assert_eq!(keys(&nothing), ["tls-ca", "tls-cert", "tls-key"]);
     assert_eq!(keys(&Files { ca: missing(), ..other_key.clone() }), ["tls-ca", "tls-key"]);
     assert_eq!(keys(&Files { cert: ca.node("test").cert, ..other_key }), ["tls-cert", "tls-key"]);
