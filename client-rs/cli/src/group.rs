@@ -169,7 +169,7 @@ async fn run_one(commands: Rc<Commands>, partition: Partition, json: bool) -> Re
     Ok(())
 }
 
-fn object(status: &GroupStatus) -> Value {
+pub(super) fn object(status: &GroupStatus) -> Value {
     let worker = |owner: &Owner| {
         let Owner { label, lease, is_member, partitions, .. } = owner;
         json!({ "label": label, "lease": lease.0, "member": is_member, "partitions": partitions })
