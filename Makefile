@@ -125,12 +125,16 @@ previous-release: build
 	FEATURES=$(if $(filter 36b3356%,$(RELEASE)),$(FEATURES:leasehold-system/%=leasehold-bench/%),$(FEATURES)) \
 		bench/system/tests/upgrade/build-release.sh $(RELEASE) $(RELEASE_DIR)
 
-lint: target/tools/python/installed ## Runs rustfmt, clippy, ruff and mypy on new files; needs Python.
+lint: target/tools/python/installed target/tools/js/installed ## Lints new Rust, Python and JavaScript files; needs Python and npm.
 	target/tools/python/bin/python .ci/lint.py --features leasehold-system/s3
 
 target/tools/python/installed: .ci/requirements.txt
 	python3 -m venv --clear $(@D)
 	$(@D)/bin/pip install --quiet --requirement $<
+	touch $@
+
+target/tools/js/installed: .ci/npm-packages.txt
+	npm install --prefix $(@D) --save-exact --ignore-scripts --no-audit --no-fund $$(cat $<)
 	touch $@
 
 verify: lint test ## What must pass before a change is merged: lints, quick tests, API documentation.

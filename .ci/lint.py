@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Runs rustfmt, clippy, ruff and mypy on new files: those that release 36b3356 did not have.
+"""Runs rustfmt, clippy, ruff, mypy, ESLint and tsc on files that release 36b3356 did not have.
 
 A file that was only moved is not new. mypy checks source files only, not tests. Files in directories
 named `golden` are not linted, and must never change. Arguments are passed on to `cargo clippy`.
@@ -102,6 +102,23 @@ def mypy(files: list[Path]) -> bool:
     return python_tool(files, "mypy", *options)
 
 
+def node_tool(files: list[Path], name: str, *options: str) -> bool:
+    """Runs a tool that `make lint` has installed with npm on `files`."""
+    arguments = [f"target/tools/js/node_modules/.bin/{name}", *options, *map(str, files)]
+    return subprocess.run(arguments, check=False).returncode == 0
+
+
+def eslint(files: list[Path]) -> bool:
+    """Checks ESLint's recommended rules."""
+    return node_tool(files, "eslint", "--config", ".ci/eslint.config.cjs", "--max-warnings", "0")
+
+
+def tsc(files: list[Path]) -> bool:
+    """Checks the types in JSDoc comments."""
+    options = ["--allowJs", "--checkJs", "--strict", "--noEmit", "--target", "es2022"]
+    return node_tool(files, "tsc", *options)
+
+
 def main() -> int:
     """Runs all checks, even after one has failed."""
     os.chdir(ROOT)
@@ -113,8 +130,10 @@ def main() -> int:
     rust = [file for file in files if file.suffix == ".rs"]
     python = [file for file in files if file.suffix in {".py", ".pyi"}]
     typed = [file for file in python if "tests" not in file.parts]
+    scripts = [file for file in files if file.suffix == ".js"]
     status = int(not golden())
-    for check, inputs in [(rustfmt, rust), (ruff, python), (mypy, typed), (clippy, rust)]:
+    quick = [(rustfmt, rust), (ruff, python), (mypy, typed), (eslint, scripts), (tsc, scripts)]
+    for check, inputs in [*quick, (clippy, rust)]:
         passed = not inputs or check(inputs)
         print(
             f"{check.__name__}: {len(inputs)} new files, {'ok' if passed else 'FAILED'}", flush=True
