@@ -363,6 +363,11 @@ fn shorten_request(shard: ShardId, timeout_ms: u32) -> ShortenRequest {
     ShortenRequest { shard, lease, secret, remaining_ms: 30_000, close: true, timeout_ms }
 }
 
+fn group_step_request(shard: ShardId, timeout_ms: u32) -> GroupStepRequest {
+    let goal = GroupGoal::Voters(vec![member_entry()]);
+    GroupStepRequest { shard, version: 5, goal, timeout_ms }
+}
+
 fn history_request() -> HistoryRequest {
     HistoryRequest {
         shard: ShardId(3),
@@ -471,15 +476,7 @@ pub fn requests() -> Vec<(&'static str, Request)> {
                 timeout_ms,
             }),
         ),
-        (
-            "group-step",
-            Request::GroupStep(GroupStepRequest {
-                shard,
-                version: 5,
-                goal: GroupGoal::Voters(vec![member_entry()]),
-                timeout_ms,
-            }),
-        ),
+        ("group-step", Request::GroupStep(group_step_request(shard, timeout_ms))),
         ("ping", Request::Ping),
     ];
     all.extend(watches());
