@@ -5,17 +5,19 @@
 
 mod disk;
 mod machine;
+mod membership;
 mod network;
 
 use std::fmt::{self, Display};
 use std::path::Path;
 
 use leasehold_input::show::printable;
+use leasehold_protocol::ids::DiskId;
 use serde::Serialize;
 
 use crate::config::{Config, Problem};
 use crate::exit::Exit;
-use crate::identity::DataDir;
+use crate::identity::{DataDir, DataDirError};
 
 /// How bad a finding is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -73,14 +75,18 @@ impl Report {
     pub fn of(config: &Config, file: Option<&Path>, problems: &[Problem]) -> Self {
         let (of_tls, others): (Vec<_>, Vec<_>) =
             problems.iter().partition(|problem| problem.key.starts_with("tls-"));
-        let mut findings = configuration(config, &others);
+        let dir = DataDir::check(config);
+        let mut findings = configuration(config, &others, dir.as_ref().err());
         findings.extend(machine::readable_files(config, file));
         findings.push(machine::io(config));
         findings.extend(disk::check(config));
         findings.extend(machine::limits(config));
         findings.push(machine::clock(config));
         findings.extend(machine::certificates(config, &of_tls));
-        findings.extend(network::check(config));
+        let disk = dir.as_ref().map_or(DiskId::UNKNOWN, |dir| dir.disk);
+        let (of_network, verdict) = network::check(config, disk);
+        findings.extend(of_network);
+        findings.extend(dir.ok().and_then(|dir| membership::check(config, dir, verdict)));
         let level = findings.iter().map(|finding| finding.level).max().unwrap_or(Level::Ok);
         Self { level, findings }
     }
@@ -96,11 +102,19 @@ impl Report {
     }
 }
 
-fn configuration(config: &Config, problems: &[&Problem]) -> Vec<Finding> {
+fn configuration(
+    config: &Config,
+    problems: &[&Problem],
+    of_dir: Option<&DataDirError>,
+) -> Vec<Finding> {
     let remedy = "correct it; docs/reference/configuration.md explains the key";
     let mut findings: Vec<_> = problems.iter().map(|it| CONFIG.failure(it, remedy)).collect();
-    let remedy = "correct data-dir or the node's id, or start a new node on an empty directory";
-    findings.extend(DataDir::check(config).err().map(|error| CONFIG.failure(error, remedy)));
+    let remedy = match of_dir {
+        Some(DataDirError::Removed { .. }) => membership::after_removal(),
+        Some(DataDirError::LogMissing { .. }) => membership::after_loss(config),
+        _ => "correct data-dir or the node's id, or start a new node on an empty directory".into(),
+    };
+    findings.extend(of_dir.map(|error| CONFIG.failure(error, remedy)));
     let is_right = findings.is_empty();
     let remedy = "change it, unless it is intended";
     findings.extend(config.warnings().iter().map(|warning| CONFIG.warning(warning, remedy)));

@@ -14,7 +14,7 @@ mod notice;
 mod restore;
 
 pub use self::birth::{Birth, BirthError, BirthStore, Mint, Promise, Step};
-pub use self::data_dir::{CoreDir, DataDir, DataDirError, Owner, Remains};
+pub use self::data_dir::{CoreDir, DataDir, DataDirError, Inspected, Owner, Remains};
 pub use self::driver::{BirthTransport, found, join};
 pub use self::file::FileError;
 pub use self::notice::Notice;

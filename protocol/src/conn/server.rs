@@ -142,7 +142,8 @@ impl ServerConn {
     /// connection.
     #[must_use]
     pub fn with_operators(mut self, secret: Arc<[u8]>, nonce: [u8; 32]) -> Self {
-        self.operators = Operators { must_prove: true, secret, previous: None, nonce, last: RequestId(0) };
+        self.operators =
+            Operators { must_prove: true, secret, previous: None, nonce, last: RequestId(0) };
         self
     }
 

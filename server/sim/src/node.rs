@@ -253,6 +253,7 @@ fn setup(cluster: &Cluster, machine: &Machine) -> Setup {
         boot: machine.boots(),
         nonce: [machine.boots() as u8; 16],
         secret: SECRET.into(),
+        previous_secret: None,
         cores: params.cores,
         timings: Timings::default(),
         snapshot_entries: params.snapshot_entries,

@@ -1,17 +1,18 @@
 //! Checks of the node's own addresses, of host names, and of each peer.
 
+use std::cell::Cell;
 use std::net::{SocketAddr, TcpListener};
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use leasehold_dial::{Name, NameError};
 use leasehold_protocol::error::ErrorCode;
-use leasehold_protocol::ids::NodeId;
+use leasehold_protocol::ids::{DiskId, NodeId};
 use openraft::AsyncRuntime;
 
 use super::{Check, Finding, Level};
 use crate::config::{Config, HostPort};
-use crate::raft::peers::{CONNECT_TIMEOUT, HandshakeError, examine};
+use crate::raft::peers::{CONNECT_TIMEOUT, HandshakeError, Verdict, examine};
 use crate::rt::runtime::OsRt;
 use crate::tls::NodeNet;
 
@@ -23,8 +24,9 @@ const IF_REMOVED: &str = "if it was removed, update peers";
 /// Longer than a resolver waits for one dead name server.
 const LOOK_UP_WAIT: Duration = Duration::from_secs(7);
 
-pub(super) fn check(config: &Config) -> Vec<Finding> {
-    let mut findings = listening(config);
+/// Also returns the peers' verdict on this node with the data directory `disk`.
+pub(super) fn check(config: &Config, disk: DiskId) -> (Vec<Finding>, Option<Verdict>) {
+    let (mut findings, verdict) = (listening(config), Cell::new(None));
     OsRt::run(async {
         let (advertised, peers) = (config.client_advertise(), &config.cluster.peers);
         let hosts = std::iter::once(("client-advertise".to_owned(), &advertised));
@@ -32,9 +34,9 @@ pub(super) fn check(config: &Config) -> Vec<Finding> {
         let found = join_all(hosts.map(|(whose, host)| resolve(whose, host))).await;
         let (names, addresses): (Vec<_>, Vec<_>) = found.into_iter().unzip();
         findings.extend(names.into_iter().flatten());
-        findings.extend(ask_peers(config, &addresses[1..]).await);
+        findings.extend(ask_peers(config, &addresses[1..], disk, &verdict).await);
     });
-    findings
+    (findings, verdict.get())
 }
 
 fn listening(config: &Config) -> Vec<Finding> {
@@ -70,7 +72,12 @@ async fn resolve(whose: String, host: &HostPort) -> (Option<Finding>, Vec<Socket
 }
 
 /// `addresses` has those of each peer, in the order of their ids.
-async fn ask_peers(config: &Config, addresses: &[Vec<SocketAddr>]) -> Vec<Finding> {
+async fn ask_peers(
+    config: &Config,
+    addresses: &[Vec<SocketAddr>],
+    disk: DiskId,
+    verdict: &Cell<Option<Verdict>>,
+) -> Vec<Finding> {
     if config.cluster.peers.len() == 1 {
         return vec![PEERS.ok("none: this is a single node")];
     }
@@ -78,9 +85,10 @@ async fn ask_peers(config: &Config, addresses: &[Vec<SocketAddr>]) -> Vec<Findin
         let what = "they cannot be asked without the secret and the certificates";
         return vec![PEERS.warning(what, "correct these first")];
     };
-    let (net, secret) = (&NodeNet::new(tls), &secret);
+    let (net, previous) = (NodeNet::new(tls), config.previous_secret().ok().flatten());
+    let probe = &Probe { net, secret, previous, about: (config.process.node_id, disk), verdict };
     let ask = async |(node, addresses): (&NodeId, &Vec<SocketAddr>)| {
-        let each = addresses.iter().map(|address| ask_peer(net, secret, *node, *address));
+        let each = addresses.iter().map(|address| ask_peer(probe, *node, *address));
         // A node need not listen on all addresses of its name. An answer says more than none.
         let findings = join_all(each).await.into_iter();
         let best = findings.min_by_key(|(answered, finding)| (!answered, finding.level));
@@ -90,44 +98,94 @@ async fn ask_peers(config: &Config, addresses: &[Vec<SocketAddr>]) -> Vec<Findin
     asked.into_iter().flatten().collect()
 }
 
+/// Asks peers about this node.
+struct Probe<'a> {
+    net: NodeNet,
+    secret: Vec<u8>,
+    previous: Option<Vec<u8>>,
+    about: (NodeId, DiskId),
+    /// The weightiest verdict so far.
+    verdict: &'a Cell<Option<Verdict>>,
+}
+
+impl Probe<'_> {
+    /// Returns `None` if the peer is silent.
+    async fn ask(
+        &self,
+        secret: &[u8],
+        node: NodeId,
+        at: SocketAddr,
+    ) -> Option<Result<(), HandshakeError>> {
+        let at = at.to_string();
+        let asked = examine(&self.net, secret, node, &at, self.about);
+        let answer = OsRt::timeout(CONNECT_TIMEOUT, asked).await.ok()?;
+        Some(answer.map(|verdict| {
+            // A node's opinion of itself says nothing about the cluster's.
+            if node != self.about.0 {
+                self.verdict.set(self.verdict.get().max(Some(verdict)));
+            }
+        }))
+    }
+}
+
 /// Returns whether anything has answered, and the finding.
-async fn ask_peer(net: &NodeNet, secret: &[u8], node: NodeId, at: SocketAddr) -> (bool, Finding) {
-    let asked = OsRt::timeout(CONNECT_TIMEOUT, examine(net, secret, node, &at.to_string())).await;
+async fn ask_peer(probe: &Probe<'_>, node: NodeId, at: SocketAddr) -> (bool, Finding) {
+    let asked = probe.ask(&probe.secret, node, at).await;
     let peer = format!("node {node} at {at}");
+    if let (Some(Err(error)), Some(previous)) = (&asked, &probe.previous)
+        && error.is_other_secret()
+        && probe.ask(previous, node, at).await == Some(Ok(()))
+    {
+        let remedy = "restart it with the new secret before you finish the replacement";
+        return (true, PEERS.warning(format_args!("{peer} has only the previous secret"), remedy));
+    }
     let reach =
         format!("let firewalls pass TCP port {}, and start its machine; {IF_REMOVED}", at.port());
     let failure = |why: &dyn std::fmt::Display, remedy: &str| {
         PEERS.failure(format_args!("{peer}: {why}"), remedy)
     };
     let finding = match asked {
-        Err(_) => {
+        None => {
             return (false, failure(&format_args!("no answer within {CONNECT_TIMEOUT:?}"), &reach));
         }
-        Ok(Ok(())) => PEERS.ok(format_args!("{peer} answers, and has the same secret")),
-        Ok(Err(HandshakeError::NobodyListens(_))) => {
+        Some(Ok(())) => PEERS.ok(format_args!("{peer} answers, and has the same secret")),
+        Some(Err(HandshakeError::NobodyListens(_))) => {
             let remedy = &format!("start that node, or check its peer-listen; {IF_REMOVED}");
             let warning = failure(&"nothing listens there", remedy);
             return (false, Finding { level: Level::Warning, ..warning });
         }
-        Ok(Err(HandshakeError::NotConnected(why))) => return (false, failure(&why, &reach)),
-        Ok(Err(HandshakeError::Insecure(why))) => {
+        Some(Err(HandshakeError::NotConnected(why))) => return (false, failure(&why, &reach)),
+        // In TLS 1.3, the alert arrives after the connecting side has finished its handshake.
+        Some(Err(HandshakeError::Insecure(why) | HandshakeError::Broken(why)))
+            if why.ends_with("it is revoked") =>
+        {
+            failure(&why, &format!("unless this node was removed, {}", renew(probe.about.0)))
+        }
+        Some(Err(HandshakeError::Insecure(why))) if why.ends_with("listed in tls-crl") => {
+            failure(&why, &format!("{}; {IF_REMOVED}", renew(node)))
+        }
+        Some(Err(HandshakeError::Insecure(why))) => {
             failure(&why, "give all nodes the same tls setting, and certificates of one CA")
         }
-        Ok(Err(
+        Some(Err(
             HandshakeError::RefusedByStranger { code: ErrorCode::AUTH_FAILED }
             | HandshakeError::Refused { code: ErrorCode::AUTH_FAILED, .. },
         )) => {
             failure(&"it has another secret", "copy one secret-file to all nodes, and restart them")
         }
-        Ok(Err(HandshakeError::RefusedByPeer { code: ErrorCode::NO_SUCH_NODE, message })) => {
+        Some(Err(HandshakeError::RefusedByPeer { code: ErrorCode::NO_SUCH_NODE, message })) => {
             failure(
                 &message,
                 &format!("give that host its own files, with its own node-id; {IF_REMOVED}"),
             )
         }
-        Ok(Err(error)) => {
+        Some(Err(error)) => {
             failure(&error, &format!("compare cluster and tls with that node's; {IF_REMOVED}"))
         }
     };
     (true, finding)
+}
+
+fn renew(node: NodeId) -> String {
+    format!("run `leaseholdd node renew {node}`, and give node {node} its new certificate")
 }

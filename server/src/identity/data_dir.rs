@@ -41,7 +41,7 @@ use crate::exit::Exit;
 
 const OWNER: &str = "owner";
 const BOOT: &str = "boot";
-const BIRTH: &str = "birth";
+const BIRTH: &str = crate::config::BIRTH_FILE;
 const RESTORE: &str = "restore";
 const PID: &str = "pid";
 const REMOVED: &str = "removed";
@@ -153,6 +153,17 @@ impl DataDirError {
     }
 }
 
+/// What `DataDir::check` finds in a directory.
+#[derive(Clone, Copy, Debug)]
+pub struct Inspected {
+    /// The directory's identity; `DiskId::UNKNOWN` if no node has used it.
+    pub disk: DiskId,
+    /// Whether the node has founded or joined a cluster.
+    pub has_cluster: bool,
+    /// Whether the directory was found to be an old image.
+    pub is_rolled_back: bool,
+}
+
 /// An opened data directory. Dropping it releases the lock.
 #[derive(Debug)]
 pub struct DataDir {
@@ -260,11 +271,34 @@ impl DataDir {
         Self::load(path, lock, owner, config)
     }
 
-    /// Fails if the configured directory is another node's, or a removed one's. Takes no lock and
-    /// changes nothing.
-    pub fn check(config: &Config) -> Result<(), DataDirError> {
+    /// Fails if the configured directory is another node's or a removed one's, or has lost a log.
+    /// Takes no lock and changes nothing.
+    pub fn check(config: &Config) -> Result<Inspected, DataDirError> {
         let path = &config.process.data_dir;
-        load_owner(path)?.map_or(Ok(()), |owner| check_owner(path, &owner, config))
+        let Some(owner) = load_owner(path)? else {
+            return Ok(Inspected {
+                disk: DiskId::UNKNOWN,
+                has_cluster: false,
+                is_rolled_back: false,
+            });
+        };
+        check_owner(path, &owner, config)?;
+        for core in 0..owner.cores {
+            let has_log = file::exists(&path.join(begun(core)))?;
+            let dir = CoreDir { data_dir: path.clone(), core, has_log };
+            let is_empty = match fs::read_dir(dir.path()) {
+                Ok(mut entries) => entries.next().is_none(),
+                Err(error) => error.kind() == io::ErrorKind::NotFound,
+            };
+            if has_log && is_empty {
+                return Err(dir.log_missing());
+            }
+        }
+        Ok(Inspected {
+            disk: owner.disk,
+            has_cluster: load_promise(path)?.is_some(),
+            is_rolled_back: file::exists(&path.join(ROLLED_BACK))?,
+        })
     }
 
     fn load(

@@ -24,7 +24,9 @@ pub(super) struct Clients<H> {
 impl<H: Host> Clients<H> {
     pub(super) fn new(host: Rc<H>, setup: &Setup) -> Rc<Self> {
         let (secret, access) = (Arc::clone(&setup.secret), setup.access.clone());
-        let connections = Connections::new(setup.limits.connections, secret, access.clone());
+        let previous = setup.previous_secret.clone();
+        let connections =
+            Connections::new(setup.limits.connections, secret, previous, access.clone());
         // Now, because a node may wait long until it belongs to a cluster.
         drop(Rt::<H>::spawn(Rc::clone(&connections).run_deadlines::<H::Env>(host.clock())));
         Rc::new(Self { connections, host, access })

@@ -106,6 +106,7 @@ fn peers<H: Host>(host: &H, setup: &Setup, core: usize) -> Rc<Peers<H::Env>> {
         boot: setup.boot,
         nonce: setup.nonce,
         secret,
+        previous_secret: setup.previous_secret.as_deref().map(Rc::from),
         peer_addr: setup.me.peer_addr.clone(),
         client_addr: setup.me.client_addr.clone(),
     };

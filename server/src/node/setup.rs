@@ -36,6 +36,8 @@ pub struct Setup {
     pub nonce: [u8; 16],
     /// The cluster secret; empty for a single node without one.
     pub secret: Arc<[u8]>,
+    /// The secret that is being replaced, and is still accepted.
+    pub previous_secret: Option<Arc<[u8]>>,
     /// Number of cores.
     pub cores: usize,
     /// Heartbeat and election times.

@@ -201,6 +201,7 @@ impl Cluster {
             boot: machine.boot.get(),
             nonce: [machine.boot.get() as u8; 16],
             secret: SECRET.into(),
+            previous_secret: None,
             peer_addr: addr(node),
             client_addr: member(node).client_addr,
         }

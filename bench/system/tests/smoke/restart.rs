@@ -50,7 +50,7 @@ impl Bench {
     }
 }
 
-/// As docs/operate/rotate.md describes it.
+/// Without `previous-secret-file`, there is a short outage.
 #[test]
 fn the_cluster_secret_is_replaced_and_no_lock_is_lost() {
     let _slot = process::beside_others();

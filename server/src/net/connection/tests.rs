@@ -94,7 +94,7 @@ impl Port {
         let [clients, node] = [0, 0].map(|_| net.host(world.add_domain(Duration::ZERO, 0)));
         let listener = node.listen(ADDR).expect("free");
         let limits = ConnectionLimits { served: 2, refused: 1, buffers: buffers_max };
-        let connections = Connections::new(limits, Arc::from([]), Access::default());
+        let connections = Connections::new(limits, Arc::from([]), None, Access::default());
         Self { clients, listener, connections, front: Rc::default() }
     }
 

@@ -8,7 +8,7 @@ use leasehold_dial::Plan;
 use leasehold_protocol::ids::NodeId;
 use openraft::AsyncRuntime;
 
-use super::identity::Class;
+use super::identity::{Class, Identity};
 use super::link::{Connection, Inbox};
 use super::{HandshakeError, Known, Peers};
 use crate::env::{Env, Net};
@@ -45,8 +45,30 @@ impl<E: Env> Peers<E> {
         addr: &str,
         look_up: Duration,
     ) -> Result<(Rc<Connection>, Inbox<E>), NotReached> {
+        let Identity { secret, previous_secret, .. } = self.identity.borrow().clone();
+        let not_reached = match self.dial_with(&secret, node, class, addr, look_up).await {
+            Ok(made) => return Ok(made),
+            Err(not_reached) => not_reached,
+        };
+        match previous_secret {
+            Some(previous) if not_reached.errors.iter().any(HandshakeError::is_other_secret) => {
+                self.dial_with(&previous, node, class, addr, look_up).await
+            }
+            _ => Err(not_reached),
+        }
+    }
+
+    async fn dial_with(
+        &self,
+        secret: &Rc<[u8]>,
+        node: NodeId,
+        class: Class,
+        addr: &str,
+        look_up: Duration,
+    ) -> Result<(Rc<Connection>, Inbox<E>), NotReached> {
         let Some(name) = self.net.name(addr) else {
-            return match E::Rt::timeout(CONNECT_TIMEOUT, self.open(node, class, addr)).await {
+            let open = self.open(node, class, addr, secret);
+            return match E::Rt::timeout(CONNECT_TIMEOUT, open).await {
                 Ok(Ok(made)) => Ok(made),
                 Ok(Err(error)) => Err(NotReached::new(error.to_string(), vec![Some(error)])),
                 Err(_) => {
@@ -56,7 +78,8 @@ impl<E: Env> Peers<E> {
             };
         };
         let plan = Plan { look_up, connect: CONNECT_TIMEOUT, knows_peer: true };
-        let open = |at: SocketAddr| async move { self.open(node, class, &at.to_string()).await };
+        let open =
+            |at: SocketAddr| async move { self.open(node, class, &at.to_string(), secret).await };
         name.dial(plan, E::Rt::sleep, open).await.map_err(|unreached| {
             let reason = unreached.to_string();
             NotReached::new(

@@ -12,7 +12,8 @@
 //!
 //! A proof covers the complete messages of both sides, including both challenges and both
 //! identities. The connecting side proves first, so that a stranger who merely connects gets no
-//! proof against which to test guessed secrets.
+//! proof against which to test guessed secrets. While the secret is being replaced, the accepting
+//! side answers with whichever of its two secrets was proved.
 //!
 //! Invariant: nothing that a side says is acted upon before it has proved the secret. Until then, a
 //! refusal from it only ends this connection and is logged.
@@ -29,6 +30,7 @@ use leasehold_protocol::peer::{
 };
 use leasehold_protocol::proof::{self, Proof};
 
+use super::examine::DOCTOR;
 use super::identity::{Class, Identity, PeerInfo};
 use crate::env::{ByteReader, ByteWriter};
 
@@ -75,6 +77,13 @@ pub enum HandshakeError {
         /// The error code.
         code: ErrorCode,
     },
+}
+
+impl HandshakeError {
+    /// Returns whether the accepting side has refused this side's proof of the secret.
+    pub fn is_other_secret(&self) -> bool {
+        matches!(self, Self::RefusedByStranger { code: ErrorCode::AUTH_FAILED })
+    }
 }
 
 impl From<io::Error> for HandshakeError {
@@ -244,14 +253,18 @@ pub(super) async fn accept<R: ByteReader, W: ByteWriter>(
     let transcript = Transcript::new(&hello, &welcome);
     wire.send(peer::WELCOME, &welcome).await?;
     let proof: PeerProof = wire.receive(peer::PROOF).await?;
-    if let Err(refusal) = transcript.check(&me.secret, CONNECTING, None, &proof.proof) {
+    let check = |secret: &[u8]| transcript.check(secret, CONNECTING, None, &proof.proof);
+    let previous = me.previous_secret.as_deref().filter(|previous| check(previous).is_ok());
+    let secret = previous.unwrap_or(&me.secret);
+    if let Err(refusal) = check(secret) {
         return Err(wire.refuse(node, refusal).await);
     }
     let verdict = check_expected(hello.to, me.node)
+        .and_then(|()| if node == DOCTOR { judge(&hello.from) } else { Ok(()) })
         .and_then(|()| check_identity(me, &hello.from))
         .and_then(|()| judge(&hello.from));
     let refusal = verdict.err().map(|Refusal { code, message }| PeerRefusal { code, message });
-    let proof = transcript.prove(&me.secret, ACCEPTING, refusal.as_ref());
+    let proof = transcript.prove(secret, ACCEPTING, refusal.as_ref());
     wire.send(peer::READY, &PeerReady { proof, refusal: refusal.clone() }).await?;
     match refusal {
         None => Ok(info(me, hello.from, class)),
@@ -293,8 +306,7 @@ fn check_identity(me: &Identity, other: &PeerIdentity) -> Result<(), Refusal> {
         return Err(Refusal::new(ErrorCode::WRONG_CLUSTER, text));
     }
     if other.disk == DiskId::UNKNOWN || other.node == NodeId(0) {
-        let text = "it lacks a node id or a disk id, as a check by `leaseholdd doctor` does";
-        return Err(Refusal::new(ErrorCode::MALFORMED, text));
+        return Err(Refusal::new(ErrorCode::MALFORMED, "it lacks a node id or a disk id"));
     }
     if other.disk == me.disk {
         let text = format!("the data directory {} is this node's own: a copy of it", me.disk);

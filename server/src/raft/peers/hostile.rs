@@ -51,6 +51,7 @@ fn identity(node: u64, secret: &[u8]) -> Identity {
         boot: 1,
         nonce: [node as u8; 16],
         secret: secret.into(),
+        previous_secret: None,
         peer_addr: format!("node{node}:1"),
         client_addr: format!("client{node}:1"),
     }

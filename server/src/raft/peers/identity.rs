@@ -31,6 +31,8 @@ pub struct Identity {
     pub nonce: [u8; 16],
     /// The cluster secret. Both sides of a connection prove that they know it.
     pub secret: Rc<[u8]>,
+    /// The secret that is being replaced, for peers that do not have the new one yet.
+    pub previous_secret: Option<Rc<[u8]>>,
     /// The advertised peer address, `HOST:PORT`.
     pub peer_addr: String,
     /// The advertised client address, `HOST:PORT`.

@@ -185,9 +185,11 @@ impl<E: Env> Peers<E> {
         node: NodeId,
         class: Class,
         addr: &str,
+        secret: &Rc<[u8]>,
     ) -> Result<(Rc<Connection>, Inbox<E>), HandshakeError> {
         let (mut reader, mut writer) = self.net.connect(addr).await?;
-        let me = self.identity.borrow().clone();
+        let mut me = self.identity.borrow().clone();
+        me.secret = Rc::clone(secret);
         let challenge = Self::challenge();
         let mut wire = Wire::new(&mut reader, &mut writer);
         let dial = Dial { me: &me, to: node, class, shard: self.shard, challenge };

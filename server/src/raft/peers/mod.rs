@@ -33,7 +33,7 @@ use openraft::AsyncRuntime;
 use rand::Rng;
 
 pub use dial::CONNECT_TIMEOUT;
-pub use examine::examine;
+pub use examine::{Verdict, examine};
 pub use handshake::HandshakeError;
 use handshake::Refusal;
 pub use identity::{Class, Identity, PeerInfo};
@@ -390,6 +390,9 @@ impl<E: Env> Peers<E> {
 
     /// Decides whether to accept a node that has proved the secret.
     fn judge(&self, other: &PeerIdentity) -> Result<(), Refusal> {
+        if other.node == examine::DOCTOR {
+            return Err(self.answer_doctor(other));
+        }
         if self.removed.borrow().contains(&other.node) {
             let text = format!("node {} was removed from the cluster", other.node);
             return Err(Refusal::new(ErrorCode::NODE_REMOVED, text));

@@ -24,6 +24,7 @@ fn identity(node: u64) -> Identity {
         boot: 1,
         nonce: [1; 16],
         secret: b"secret".as_slice().into(),
+        previous_secret: None,
         peer_addr: "advertised:1".to_owned(),
         client_addr: "client:1".to_owned(),
     }

@@ -83,6 +83,7 @@ fn identity(node: u64) -> Identity {
         boot: 1,
         nonce: [node as u8; 16],
         secret: SECRET.into(),
+        previous_secret: None,
         peer_addr: addr(node),
         client_addr: format!("client{node}:1"),
     }

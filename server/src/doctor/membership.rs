@@ -1,0 +1,65 @@
+//! Whether the cluster accepts this node with its data directory.
+
+use super::{Check, Finding};
+use crate::config::Config;
+use crate::identity::Inspected;
+use crate::raft::peers::Verdict;
+
+const MEMBERSHIP: Check = Check("membership");
+
+const NEW_NODE: &str =
+    "start a node with a new id and an empty data directory (`leaseholdd node add`)";
+const PAGE: &str = "docs/operate/members.md";
+
+/// `verdict` is that of the peers, if any has answered. Finds nothing before a cluster is founded.
+pub(super) fn check(config: &Config, dir: Inspected, verdict: Option<Verdict>) -> Option<Finding> {
+    let (node, path) = (config.process.node_id, config.process.data_dir.display());
+    if dir.is_rolled_back && verdict != Some(Verdict::Removed) {
+        let what =
+            format!("{path} was rolled back: it lacks entries that node {node} acknowledged");
+        return Some(MEMBERSHIP.failure(what, replace(config)));
+    }
+    let add = format!("run `leasehold member add {node} --peer {}`", config.peer_advertise());
+    let unknown = format!("the peers' cluster does not know node {node}");
+    Some(match verdict? {
+        Verdict::NoCluster => return None,
+        Verdict::Member => MEMBERSHIP.ok(format_args!("node {node} is a member")),
+        Verdict::Untold => MEMBERSHIP.warning(
+            "peers older than 0.3.0 do not say whether they accept this node",
+            "look for foreign_disk and node_removed in this node's log",
+        ),
+        Verdict::Unknown if dir.has_cluster => {
+            MEMBERSHIP.warning(unknown, "compare peers with `leasehold member list`")
+        }
+        Verdict::Unknown if config.process.join => MEMBERSHIP
+            .warning(unknown, format_args!("start the node, and {add} or `member replace`")),
+        Verdict::Unknown => {
+            MEMBERSHIP.failure(unknown, format_args!("set join = true, start the node, and {add}"))
+        }
+        Verdict::OtherDisk => MEMBERSHIP.failure(
+            format_args!("{path} was wiped, or is not the data directory that node {node} had"),
+            after_loss(config),
+        ),
+        Verdict::Removed => MEMBERSHIP
+            .failure(format_args!("node {node} was removed from the cluster"), after_removal()),
+    })
+}
+
+/// Returns the remedy for a node whose data is missing.
+pub(super) fn after_loss(config: &Config) -> String {
+    let otherwise = match config.cluster.peers.len() {
+        1 => "restore a backup: docs/operate/restore.md".to_owned(),
+        _ => replace(config),
+    };
+    format!("check data-dir and its mount. If the data is lost, {otherwise}")
+}
+
+/// Returns the remedy for a removed node.
+pub(super) fn after_removal() -> String {
+    format!("stop it. To use this host again, {NEW_NODE}, and run `leasehold member add`: {PAGE}")
+}
+
+fn replace(config: &Config) -> String {
+    let (node, peer) = (config.process.node_id, config.peer_advertise());
+    format!("{NEW_NODE}, and run `leasehold member replace {node} NEW_ID --peer {peer}`: {PAGE}")
+}
