@@ -11,6 +11,7 @@ use leasehold::admin::{
 use leasehold::error::ErrorCode;
 use leasehold::ids::{NodeId, ShardId};
 use serde_json::{Value, json};
+use tokio::time::Instant;
 
 use super::confirm::Confirm;
 use super::exit::{CliError, code_of, error_json, is_refusal};
@@ -20,6 +21,8 @@ use super::say;
 
 /// Interval at which the operation's progress is polled.
 pub(super) const LOOK_EVERY: Duration = Duration::from_millis(200);
+/// How long to wait for a new node that may still be starting.
+const START_WAIT: Duration = Duration::from_secs(5);
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Args {
@@ -124,12 +127,27 @@ pub(super) async fn run(options: &Options, args: Args) -> Result<ExitCode, CliEr
         }
     };
     let wanted = Wanted::by(&change);
-    let operation = admin.change_members(change).await?;
+    let operation = begin(options, &admin, &change).await?;
     // Without a number the change is complete already.
     if follow.no_wait && operation != 0 {
         return begun(options, operation);
     }
     follow_up(options, &admin, operation, &wanted).await
+}
+
+/// Begins a change, and returns the operation's number.
+async fn begin(options: &Options, admin: &Admin, change: &MemberChange) -> Result<u64, Error> {
+    let deadline = Instant::now() + START_WAIT.min(options.timeout());
+    loop {
+        match admin.change_members(change.clone()).await {
+            Err(error)
+                if error.code() == ErrorCode::NODE_UNREACHABLE && Instant::now() < deadline =>
+            {
+                tokio::time::sleep(LOOK_EVERY).await;
+            }
+            result => return result,
+        }
+    }
 }
 
 /// The nodes that a change adds and removes; none if it is aborted.
