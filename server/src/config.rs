@@ -343,7 +343,10 @@ impl Config {
         let (Cluster { secret_file, permissions, .. }, process) = (&self.cluster, &self.process);
         let files =
             [secret_file, permissions, &process.tls_ca, &process.tls_cert, &process.tls_key];
-        files.into_iter().chain([&process.previous_secret_file, &process.tls_crl]).filter_map(Option::as_deref)
+        files
+            .into_iter()
+            .chain([&process.previous_secret_file, &process.tls_crl])
+            .filter_map(Option::as_deref)
     }
 
     /// Reads the permissions file.

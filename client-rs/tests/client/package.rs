@@ -27,8 +27,8 @@ const NAMES: &[&str] = &[
     "Token",
 ];
 const MODULES: &[&str] = &[
-    "admin", "blocking", "election", "error", "fence", "group", "ids", "keys", "lock", "metrics",
-    "watch",
+    "admin", "blocking", "election", "error", "fence", "group", "history", "ids", "keys", "lock",
+    "metrics", "watch",
 ];
 
 #[test]

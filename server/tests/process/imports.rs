@@ -4,8 +4,8 @@ use std::fs;
 use std::path::Path;
 
 /// Each module may use only those before it.
-const ORDER: &str = "env allocations exit reload shutdown trace reply lease wal rt disk admin access \
-                     tls config identity error raft watch shard member net node restore doctor cli";
+const ORDER: &str = "env allocations exit reload shutdown trace reply lease wal rt disk admin tls \
+                     access config identity error raft watch shard member net node restore doctor cli";
 
 fn check(path: &Path, allowed: &[&str]) {
     if path.is_dir() {
