@@ -193,9 +193,7 @@ fn a_forced_leader_that_campaigns_again_is_another_leader_to_all_observers() {
                             observation.next().await.expect("it goes on").expect("told")
                         {
                             told.push(leader);
-                            if told.len() == 1 {
-                                began.send(()).await.expect("the test waits");
-                            }
+                            began.send(()).await.expect("the test waits");
                         }
                     }
                     told
@@ -209,10 +207,10 @@ fn a_forced_leader_that_campaigns_again_is_another_leader_to_all_observers() {
             let leadership = election.campaign(&session, value).await.expect("elected");
             let token = leadership.token();
             tokens.push(token);
-            if round == 0 {
-                for _ in &observers {
-                    begun.recv().await.expect("all of them watch from the first leader on");
-                }
+            // An observer skips a leader whose end has already arrived.
+            for _ in &observers {
+                let seen = tokio::time::timeout(Duration::from_mins(1), begun.recv()).await;
+                seen.expect("each observer sees this leader");
             }
             if round < ROUNDS {
                 let forced = client.admin().force_release("e", token, "stuck").immediately().await;
