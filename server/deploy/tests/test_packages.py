@@ -119,7 +119,7 @@ class Debs(WithPodman):
 class Rpms(Isolated):
     def test_they_install_take_a_lock_and_keep_the_data(self):
         root = self.home / "root"
-        run("cp", "-a", debian(), root)
+        run("cp", "-aH", debian(), root)
         # Debian's own files are not in rpm's database.
         rpm = ["rpm", "--root", root, "--nodeps"]
         run(*rpm, "--install", *DIST.glob("*.rpm"))
