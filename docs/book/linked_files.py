@@ -44,7 +44,7 @@ def relink(page: Item, source: Path, added: dict[Path, Item]) -> None:
         if not target.exists():
             sys.stderr.write(f"{source}: the link to {link[1]} is broken\n")
             return link[0]
-        if DOCS not in target.parents or target.suffix not in (".md", ".svg"):
+        if DOCS not in target.parents or target.suffix not in (".md", ".svg", ".png"):
             name = str(target.relative_to(ROOT))
             path = f"files/{name.removesuffix('.md')}.md"
             if target not in added:
