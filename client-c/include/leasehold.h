@@ -249,6 +249,11 @@ int leasehold_await(leasehold_lock lock, int64_t timeout_ms, leasehold_error *er
  * points to only when leasehold_dispatch has returned there. */
 int leasehold_release(leasehold_lock lock, int64_t timeout_ms, leasehold_error *error);
 
+/* Call this instead of leasehold_release if the work under the lock was interrupted, and may still
+ * have requests in flight. The key stays taken for `lock_delay_ms`, as it does after a loss. Does not
+ * block. */
+int leasehold_abandon(leasehold_lock lock, leasehold_error *error);
+
 /* Returns for how many nanoseconds the lock is still yours if it is not renewed again, or 0 if it
  * is not. Call it before each action that the lock protects, and act only if the time is enough.
  *
@@ -406,6 +411,12 @@ int leasehold_take_over(leasehold_client client, const char *text, void *user, i
 int leasehold_join(leasehold_client client, const char *name, uint32_t partitions, int64_t ttl_ms,
                    int64_t grace_ms, const leasehold_options *options, int64_t timeout_ms,
                    leasehold_group *group, leasehold_error *error);
+
+/* Releases a partition whose work has failed. The partition comes back under a new token after a
+ * pause, unless it moves meanwhile. The pause is 1 second, and doubles with each failure up to 30
+ * seconds. It is 1 second again after a plain release, or after work that ran for 30 seconds. Does not
+ * block. Any other lock stays held, and the result is LEASEHOLD_BAD_COMBINATION. */
+int leasehold_restart(leasehold_lock partition, leasehold_error *error);
 
 /* Begins to hand all partitions over. Go on dispatching until LEASEHOLD_EVENT_LEFT. Does not block.
  * leasehold_close leaves too, but gives the partitions back at once. */

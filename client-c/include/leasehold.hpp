@@ -110,6 +110,8 @@ public:
     }
     // Waits for the confirmation, and throws if the lock had been lost.
     void release(Limit timeout = {}) { call(leasehold_release, detach(), detail::ms(timeout)); }
+    // Gives the lock up after interrupted work, so that its lock-delay follows.
+    void abandon() { call(leasehold_abandon, detach()); }
 };
 
 // Its destructor ends the session's locks, and does not wait.

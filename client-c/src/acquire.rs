@@ -4,6 +4,8 @@ use std::ffi::{c_char, c_int};
 use std::sync::Arc;
 use std::time::Duration;
 
+use leasehold::error::ErrorCode;
+
 use crate::border::{self, ErrorReport, LockOptions, Out};
 use crate::error::Failure;
 use crate::handle::{self, Handle};
@@ -101,6 +103,21 @@ extern "C" fn leasehold_release(
     border::call(error, || {
         let limit = Limit::from_ms(timeout_ms, "timeout_ms")?;
         handle::remove(lock)?.release(limit)
+    })
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn leasehold_abandon(lock: Handle<Lock>, error: *mut ErrorReport) -> c_int {
+    border::call(error, || handle::remove(lock)?.release_by(NOW, Owned::abandon))
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn leasehold_restart(lock: Handle<Lock>, error: *mut ErrorReport) -> c_int {
+    border::call(error, || {
+        if handle::find(lock)?.hold().is_none_or(|hold| hold.partition.is_none()) {
+            return Err(Failure::new(ErrorCode::BAD_COMBINATION, "the lock is not a partition"));
+        }
+        handle::remove(lock)?.release_by(NOW, Owned::restart)
     })
 }
 

@@ -107,6 +107,22 @@ impl Owned {
         }
     }
 
+    /// See `leasehold_abandon`.
+    pub(crate) fn abandon(self) {
+        match self {
+            Self::One(guard) => guard.abandon(),
+            Self::Several(guard) => guard.abandon(),
+            Self::Partition(partition) => partition.abandon(),
+        }
+    }
+
+    /// See `leasehold_restart`.
+    pub(crate) fn restart(self) {
+        if let Self::Partition(partition) = self {
+            partition.restart();
+        }
+    }
+
     /// Needs no runtime. A partition is released in the background.
     pub(crate) async fn release(self) -> Result<(), Error> {
         match self {

@@ -372,6 +372,15 @@ impl Lock {
 
     /// See `leasehold_release`. The handle is invalid already.
     pub(crate) fn release(self: &Arc<Self>, limit: Limit) -> Result<(), Failure> {
+        self.release_by(limit, drop)
+    }
+
+    /// Like `release`. If the call does not wait, `end` gives the hold back.
+    pub(crate) fn release_by(
+        self: &Arc<Self>,
+        limit: Limit,
+        end: fn(Owned),
+    ) -> Result<(), Failure> {
         let mut state = self.state();
         let phase = mem::replace(&mut state.phase, Phase::Over);
         let task = state.task.take();
@@ -383,7 +392,7 @@ impl Lock {
             return self.client.check();
         }
         match (phase, task) {
-            (Phase::Held(owned), _) if limit.is_zero() => drop(owned),
+            (Phase::Held(owned), _) if limit.is_zero() => end(owned),
             (Phase::Held(owned), _) => return self.client.wait_here(limit, owned.release()),
             (Phase::Failed(failure), _) => return Err(failure),
             (Phase::Waiting(_), Some(task)) => {

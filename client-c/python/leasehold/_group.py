@@ -8,17 +8,12 @@ import ctypes
 import functools
 import queue
 import threading
-import time
 from collections.abc import Awaitable, Callable, Iterator
 
 from . import _library, _waiting
 from ._errors import Error, LockLost, class_of
 from ._events import OVER, Dispatcher, Event, Receiver, on_loop
-from ._lock import check_handle, give_back
-
-# The pause before work that has failed starts again, in seconds.
-PAUSE_MIN = 1.0
-PAUSE_MAX = 30.0
+from ._lock import abandon, check_handle, give_back, is_interruption
 
 
 class Partition:
@@ -65,6 +60,11 @@ class Partition:
                 await asyncio.wait_for(self._stopped_async.wait(), timeout)
         return self.stopping
 
+    def abandon(self) -> None:
+        """Gives the partition up after its work was interrupted, so that the lock-delay follows."""
+        abandon(self._handle)
+        self._stopped.set()
+
     def _stop(self) -> None:
         self._stopped.set()
         if self._stopped_async is not None:
@@ -74,6 +74,18 @@ class Partition:
 # Calls `leasehold_join` for a receiver's number, and writes the handle.
 Join = Callable[[int, ctypes.c_uint64], None]
 OnError = Callable[[Partition, Exception], object]
+
+
+@contextlib.contextmanager
+def _restarting(partition: Partition, on_error: OnError | None) -> Iterator[None]:
+    try:
+        yield
+    except Exception as error:
+        if on_error is None or isinstance(error, LockLost):
+            raise
+        on_error(partition, error)
+        with contextlib.suppress(Error):
+            _library.restart(partition._handle)
 
 
 class Group:
@@ -88,8 +100,6 @@ class Group:
         self._is_leaving = False
         self._has_left = False
         self._errors: list[BaseException] = []
-        # For each partition whose last run has failed: when it failed, and the pause that follows.
-        self._failures: dict[int, tuple[float, float]] = {}
 
     def run(self, work: Callable[[Partition], object], *, on_error: OnError | None = None) -> None:
         """Joins, and calls `work` in a thread of its own for each partition that this worker gets.
@@ -106,11 +116,8 @@ class Group:
         events: queue.SimpleQueue[Event] = queue.SimpleQueue()
 
         def start(partition: Partition) -> None:
-            with self._working(partition):
-                pause = self._pause(partition)
-                if pause <= 0 or not partition.wait(pause):
-                    with self._restarting(partition, on_error):
-                        work(partition)
+            with self._working(partition), _restarting(partition, on_error):
+                work(partition)
 
         def serve() -> None:
             while not self._has_left:
@@ -135,11 +142,8 @@ class Group:
         tasks: dict[int, asyncio.Task[None]] = {}
 
         async def start(partition: Partition) -> None:
-            with self._working(partition):
-                pause = self._pause(partition)
-                if pause <= 0 or not await partition.wait_async(pause):
-                    with self._restarting(partition, on_error):
-                        await work(partition)
+            with self._working(partition), _restarting(partition, on_error):
+                await work(partition)
 
         def forget(handle: int, _task: asyncio.Task[None]) -> None:
             del tasks[handle]
@@ -163,7 +167,8 @@ class Group:
                 try:
                     await serve()
                 finally:
-                    for task in tasks.values():
+                    for handle, task in tasks.items():
+                        abandon(handle)
                         task.cancel()
 
     def leave(self) -> None:
@@ -196,32 +201,14 @@ class Group:
     def _working(self, partition: Partition) -> Iterator[None]:
         try:
             yield
-        except (LockLost, asyncio.CancelledError):
-            pass
         except BaseException as error:  # noqa: BLE001 (`run` raises it)
-            self._errors.append(error)
-            self.leave()
+            if is_interruption(error):
+                partition.abandon()
+            if not isinstance(error, (LockLost, asyncio.CancelledError)):
+                self._errors.append(error)
+                self.leave()
         finally:
             self._release(partition._handle)
-
-    @contextlib.contextmanager
-    def _restarting(self, partition: Partition, on_error: OnError | None) -> Iterator[None]:
-        began = time.monotonic()
-        _, pause = self._failures.pop(partition.number, (0.0, 0.0))
-        try:
-            yield
-        except Exception as error:
-            if on_error is None or isinstance(error, LockLost):
-                raise
-            now = time.monotonic()
-            pause = min(2 * pause, PAUSE_MAX) if pause and now - began < PAUSE_MAX else PAUSE_MIN
-            self._failures[partition.number] = (now, pause)
-            on_error(partition, error)
-
-    def _pause(self, partition: Partition) -> float:
-        """Returns what remains of the pause after a failure; nothing if it is not positive."""
-        failure = self._failures.get(partition.number)
-        return sum(failure) - time.monotonic() if failure else 0
 
     def _release(self, handle: int) -> None:
         self._partitions.pop(handle, None)

@@ -91,6 +91,7 @@ class Lock:
         self._handle = ctypes.c_uint64()
         self._in_use = threading.Lock()
         self._is_acquired = False
+        self._is_abandoned = False
         self._block: _Block | None = None
         # Wake the threads and tasks in `wait_wanted`.
         self._listeners: list[Callable[[], object]] = []
@@ -158,6 +159,15 @@ class Lock:
         """Like `release`."""
         with self._releasing() as handle:
             await _waiting.wait_async(lambda: _release(handle))
+
+    def abandon(self) -> None:
+        """Gives the lock up after its work was interrupted, so that its lock-delay follows.
+
+        A `with` block does this itself if its task is cancelled or its greenlet is killed.
+        """
+        with self._releasing() as handle:
+            self._is_abandoned = True
+            abandon(handle)
 
     @property
     def remaining(self) -> float:
@@ -235,7 +245,8 @@ class Lock:
         trace: TracebackType | None,
     ) -> None:
         try:
-            self.release()
+            if not self._abandons(error):
+                self.release()
         except Error:
             if kind is None:
                 raise
@@ -254,10 +265,17 @@ class Lock:
         block, self._block = self._block, None
         was_cancelled = block is not None and block.leave(error)
         try:
-            await self.release_async()
+            if not self._abandons(None if was_cancelled else error):
+                await self.release_async()
         except Error:
             if kind is None or was_cancelled:
                 raise
+
+    def _abandons(self, error: BaseException | None) -> bool:
+        """Abandons the lock if `error` has interrupted the block. Returns whether it is abandoned."""
+        if self._is_acquired and is_interruption(error):
+            self.abandon()
+        return self._is_abandoned
 
     @contextlib.contextmanager
     def _listening(self, wake: Callable[[], object]) -> Iterator[None]:
@@ -387,7 +405,7 @@ class Lock:
         self.floor = _library.floor(self._handle)
         loan.is_granted = True
         self._sessions.decline(loan)
-        self._is_acquired = True
+        self._is_acquired, self._is_abandoned = True, False
         if self._notices.on_wanted is not None:
             _library.wanted(self._handle)  # Begins to listen.
 
@@ -432,6 +450,18 @@ def give_back(handle: int) -> None:
     """Releases without waiting, unless that was done before."""
     with contextlib.suppress(Error):
         _library.release(handle, 0)
+
+
+def abandon(handle: int) -> None:
+    """Like `give_back`, for interrupted work."""
+    with contextlib.suppress(Error):
+        _library.abandon(handle)
+
+
+def is_interruption(error: BaseException | None) -> bool:
+    """Whether work that ends with `error` has neither ended by itself nor in an orderly stop."""
+    orderly = (Exception, SystemExit, KeyboardInterrupt, GeneratorExit)
+    return error is not None and not isinstance(error, orderly)
 
 
 def _lost(error: Error) -> LockLost:

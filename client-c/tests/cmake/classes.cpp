@@ -32,6 +32,7 @@ int main(int, char **argv) {
             assert(kept.wait_wanted() && kept.wanted());
             assert(code_of([&] { first.wait_wanted(); }) == LEASEHOLD_BAD_HANDLE);
         }
+        one.lock("classes", 60s).abandon();
         outlives = other.lock("classes", 60s);
         outlives = other.lock("classes/next");
         one.lock("classes", 60s).release();

@@ -44,6 +44,11 @@ fn a_holder_learns_that_its_lock_is_wanted() {
 }
 
 #[test]
+fn interrupted_work_delays_the_next_holder_and_failed_work_backs_off() {
+    run_all(Build::CShared, &["endings"]);
+}
+
+#[test]
 fn a_program_that_was_built_earlier_still_runs() {
     run_all(Build::CShared, &["old"]);
 }

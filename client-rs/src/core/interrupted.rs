@@ -31,7 +31,7 @@ impl Op {
 impl Core {
     /// Makes the coming release of a hold observe its lock-delay.
     pub(crate) fn interrupt(&mut self, id: OpId) {
-        if let Some(op) = self.ops.get_mut(&id) {
+        if let Some(op) = self.ops.get_mut(&id).filter(|op| op.release.is_none()) {
             op.is_interrupted |= op.needs_delay();
         }
     }

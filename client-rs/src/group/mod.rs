@@ -17,6 +17,7 @@
 //! of the workers differ by at most one, and a worker that joins or leaves moves no more partitions
 //! than that needs. Workers beyond the number of partitions stand by.
 
+mod backoff;
 mod driver;
 mod keys;
 mod member;
@@ -28,16 +29,21 @@ mod tests;
 mod view;
 mod work;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::limits::{LOCK_DELAY_MS_MAX, PERMITS_MAX};
 use tokio::sync::{mpsc, oneshot};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
 
+use self::backoff::Start;
 use self::driver::Driver;
 pub use self::partition::{Partition, PartitionMonitor};
 pub use self::status::{GroupStatus, Owner};
 use crate::client::Client;
+use crate::clock::BootTime;
 use crate::error::Error;
 use crate::lock::millis;
 
@@ -97,7 +103,13 @@ impl Group {
         let (ended, end) = oneshot::channel();
         let driver = Driver::join(self, out).await?;
         tokio::spawn(async move { ended.send(driver.run(leave).await) });
-        Ok(Worker { partitions, stay, end: Some(end) })
+        Ok(Worker {
+            partitions,
+            stay,
+            end: Some(end),
+            runs: BTreeMap::new(),
+            pausing: JoinSet::new(),
+        })
     }
 
     /// Joins the group, and runs `work` in a task of its own for each partition that this worker
@@ -106,6 +118,7 @@ impl Group {
     /// The work should return soon after `Partition::is_stopping`. It is dropped where it waits if
     /// the grace runs out or the partition is lost. Work that returns unasked is started again after
     /// a second. If it fails, the worker leaves and returns that error; see `run_restarting`.
+    /// Dropping this future interrupts the work, so the lock-delay follows.
     pub async fn run_until<E, F>(
         self,
         stop: impl Future<Output = ()>,
@@ -168,14 +181,25 @@ pub struct Worker {
     stay: oneshot::Sender<()>,
     /// `None` once the driver's result was returned.
     end: Option<oneshot::Receiver<Result<(), Error>>>,
+    /// The last run of each partition's work.
+    runs: BTreeMap<u32, (Start, PartitionMonitor)>,
+    /// Each task returns its partition after the pause, or releases it as soon as it must move.
+    pausing: JoinSet<Option<Partition>>,
 }
 
 impl Worker {
     /// Waits for the next partition that this worker gets. An error is the last item: the cluster
     /// has refused something, and the worker has left. Dropping the future loses nothing.
     pub async fn next(&mut self) -> Option<Result<Partition, Error>> {
-        while let Some(partition) = self.partitions.recv().await {
-            if !partition.is_stopping() {
+        loop {
+            let ready = tokio::select! {
+                Some(paused) = self.pausing.join_next() => paused.ok().flatten(),
+                granted = self.partitions.recv() => match granted {
+                    Some(partition) => self.pause_if_failed(partition),
+                    None => break,
+                },
+            };
+            if let Some(partition) = ready.filter(|it| !it.is_stopping()) {
                 return Some(Ok(partition));
             }
         }
@@ -184,10 +208,25 @@ impl Worker {
         result.ok()?.err().map(Err)
     }
 
+    /// Returns the partition if its work may start now.
+    fn pause_if_failed(&mut self, partition: Partition) -> Option<Partition> {
+        let (now, last) = (BootTime::now(), self.runs.get(&partition.number()));
+        let start =
+            Start::plan(now, last.and_then(|(start, run)| Some((*start, run.failed_at()?))));
+        self.runs.insert(partition.number(), (start, partition.monitor()));
+        if start.at <= now {
+            return Some(partition);
+        }
+        self.pausing.spawn(async move {
+            timeout(start.at.since(now), partition.stopping()).await.is_err().then_some(partition)
+        });
+        None
+    }
+
     /// Leaves the group. Returns when each of its partitions was dropped, or had its grace.
     pub async fn leave(self) -> Result<(), Error> {
-        let Self { partitions, stay, end } = self;
-        drop((stay, partitions));
+        let Self { partitions, stay, end, pausing, .. } = self;
+        drop((stay, partitions, pausing));
         match end {
             Some(end) => end.await.unwrap_or(Ok(())),
             None => Ok(()),

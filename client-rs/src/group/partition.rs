@@ -5,8 +5,8 @@
 
 use std::future::poll_fn;
 use std::pin::pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use tokio::sync::{Notify, mpsc, oneshot};
 
 use crate::clock::{BootTime, margin};
 use crate::error::Error;
-use crate::lock::{HoldMonitor, LockRequest};
+use crate::lock::{HoldMonitor, Interruption, LockRequest};
 
 /// A partition that this worker owns. Dropping it releases the partition.
 #[derive(Debug)]
@@ -24,8 +24,8 @@ pub struct Partition {
     number: u32,
     key: String,
     monitor: PartitionMonitor,
-    /// Dropped when the work has ended. A message says that the work was interrupted.
-    in_use: Option<oneshot::Sender<()>>,
+    /// Dropped when the work has ended.
+    _in_use: oneshot::Sender<()>,
 }
 
 impl Partition {
@@ -67,21 +67,21 @@ impl Partition {
 
     /// Gives the partition up after its work was interrupted, so that the group's lock-delay follows.
     /// A panic and the end of the grace have the same effect.
-    pub fn abandon(mut self) {
-        self.report_interruption();
+    pub fn abandon(self) {
+        self.monitor.interruption().report();
     }
 
-    fn report_interruption(&mut self) {
-        if let Some(in_use) = self.in_use.take() {
-            let _ = in_use.send(());
-        }
+    /// Releases the partition after its work has failed. `Worker::next` returns it again after a
+    /// pause; see `Group::run_restarting`.
+    pub fn restart(self) {
+        self.monitor.record_failure();
     }
 }
 
 impl Drop for Partition {
     fn drop(&mut self) {
         if std::thread::panicking() || self.remaining().is_zero() {
-            self.report_interruption();
+            self.monitor.interruption().report();
         }
     }
 }
@@ -94,12 +94,14 @@ pub struct PartitionMonitor {
     notice: Arc<Notice>,
 }
 
-/// The request to stop.
+/// The request to stop, and how the work has ended.
 #[derive(Debug)]
 struct Notice {
     /// The end of the grace; `BootTime::NEVER` before the request.
     deadline: AtomicU64,
     given: Notify,
+    interruption: Interruption,
+    failed_at: OnceLock<BootTime>,
 }
 
 impl PartitionMonitor {
@@ -143,6 +145,18 @@ impl PartitionMonitor {
         ended.await;
     }
 
+    pub(super) fn interruption(&self) -> &Interruption {
+        &self.notice.interruption
+    }
+
+    pub(super) fn record_failure(&self) {
+        self.notice.failed_at.get_or_init(BootTime::now);
+    }
+
+    pub(super) fn failed_at(&self) -> Option<BootTime> {
+        self.notice.failed_at.get().copied()
+    }
+
     fn deadline(&self) -> BootTime {
         BootTime(self.notice.deadline.load(Ordering::SeqCst))
     }
@@ -178,29 +192,33 @@ impl Tenure {
             _ = &mut stop => return Ok(false),
             granted = request => granted?,
         };
-        let notice = Notice { deadline: AtomicU64::new(BootTime::NEVER.0), given: Notify::new() };
+        let notice = Notice {
+            deadline: AtomicU64::new(BootTime::NEVER.0),
+            given: Notify::new(),
+            interruption: guard.interruption(),
+            failed_at: OnceLock::new(),
+        };
         let monitor = PartitionMonitor { hold: guard.monitor(), grace, notice: Arc::new(notice) };
         let (in_use, dropped) = oneshot::channel();
         let key = guard.key().to_owned();
-        let partition = Partition { number, key, monitor: monitor.clone(), in_use: Some(in_use) };
+        let partition = Partition { number, key, monitor: monitor.clone(), _in_use: in_use };
         let used = async {
             let _ = out.send(partition).await;
-            dropped.await.is_ok()
+            let _ = dropped.await;
         };
         let stopped = async {
             let _ = stop.await;
             monitor.give_notice().await;
         };
-        let was_interrupted = tokio::select! {
+        tokio::select! {
             biased;
-            was_interrupted = used => was_interrupted,
-            () = stopped => true,
-            _ = guard.ended() => true,
-        };
+            () = used => {}
+            () = stopped => monitor.interruption().report(),
+            _ = guard.ended() => monitor.interruption().report(),
+        }
         let is_unasked = !monitor.is_stopping();
         // If this fails, the lock was lost, or the library keeps trying.
-        let _ =
-            if was_interrupted { guard.release_interrupted().await } else { guard.release().await };
+        let _ = guard.release().await;
         Ok(is_unasked)
     }
 }

@@ -9,6 +9,7 @@ use leasehold_protocol::ids::{Mode, Token};
 use leasehold_protocol::reply::{Claimed, HeldKey};
 
 use super::handover::Handover;
+use super::interruption::Interruption;
 use super::monitor::HoldMonitor;
 use super::release_requests::{ReleaseRequests, Subject};
 use super::wanted::Wanted;
@@ -41,6 +42,8 @@ pub struct Guard {
     monitor: HoldMonitor,
     /// Set when the holder begins to listen for contenders.
     wanted: OnceLock<Wanted>,
+    /// Set by `run`, whose work is interrupted if the guard is dropped.
+    is_working: bool,
     released: bool,
 }
 
@@ -55,7 +58,16 @@ impl Guard {
         let monitor = HoldMonitor::new(held);
         let client = Arc::clone(&session.client);
         let session = (!own_lease).then_some(session);
-        Self { client, session, op, key, monitor, wanted: OnceLock::new(), released: false }
+        Self {
+            client,
+            session,
+            op,
+            key,
+            monitor,
+            wanted: OnceLock::new(),
+            is_working: false,
+            released: false,
+        }
     }
 
     /// Creates the guard of a hold that was taken over from another client.
@@ -68,6 +80,7 @@ impl Guard {
             key,
             monitor,
             wanted: OnceLock::new(),
+            is_working: false,
             released: false,
         }
     }
@@ -116,6 +129,8 @@ impl Guard {
     /// its text says so: do not repeat the work. To tell the cases apart in code, call `release`
     /// yourself. A lock with a TTL of its own is not renewed meanwhile.
     ///
+    /// Dropping this future interrupts the work, with the same effect as `abandon`.
+    ///
     /// ```no_run
     /// # async fn example(guard: leasehold::Guard) -> Result<(), leasehold::Error> {
     /// let token = guard.token();
@@ -125,7 +140,8 @@ impl Guard {
     /// # }
     /// # async fn write_report(_: leasehold::Token) -> u64 { 0 }
     /// ```
-    pub async fn run<T>(self, work: impl Future<Output = T>) -> Result<T, Error> {
+    pub async fn run<T>(mut self, work: impl Future<Output = T>) -> Result<T, Error> {
+        self.is_working = true;
         tokio::select! {
             biased;
             cause = self.ended() => Err(self.ended_early(cause)),
@@ -323,11 +339,14 @@ impl Guard {
         }
     }
 
-    /// Ends the hold as `release` does, but the key stays taken for the lock-delay, and the call takes
-    /// that long too.
-    pub(crate) async fn release_interrupted(self) -> Result<(), Error> {
-        self.client.engine.enter(|inner, _| inner.core.interrupt(self.op));
-        self.release().await
+    /// Gives the lock up after its work was interrupted, without waiting. The key stays taken for the
+    /// lock-delay, as it does after a loss.
+    pub fn abandon(self) {
+        self.interruption().report();
+    }
+
+    pub(crate) fn interruption(&self) -> Interruption {
+        Interruption::new(&self.client, self.op)
     }
 
     /// Releases the lock and waits until the cluster has confirmed it. The hold ends with this call,
@@ -352,7 +371,7 @@ impl Drop for Guard {
             return;
         }
         self.client.engine.enter(|inner, now| {
-            if std::thread::panicking() {
+            if self.is_working || std::thread::panicking() {
                 inner.core.interrupt(self.op);
             }
             // It may have ended already; then there is nothing to release.

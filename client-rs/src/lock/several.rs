@@ -228,6 +228,11 @@ impl MultiGuard {
         self.guard.run(work).await
     }
 
+    /// See `Guard::abandon`.
+    pub fn abandon(self) {
+        self.guard.abandon();
+    }
+
     /// Releases all keys in one step, see `Guard::release`.
     pub async fn release(self) -> Result<(), Error> {
         self.guard.release().await

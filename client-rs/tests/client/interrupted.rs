@@ -1,5 +1,6 @@
 //! Interrupted work is followed by its lock-delay, also if its session lives on.
 
+use std::future::pending;
 use std::time::Duration;
 
 use leasehold_harness::clock::Deadline;
@@ -50,4 +51,34 @@ async fn a_forced_hold_keeps_its_lock_delay_when_its_session_is_closed_after_the
     session.close().await.unwrap();
     crate::eventually("a delay", async || client.get("k").await.unwrap().info.delays.len() == 1)
         .await;
+}
+
+#[tokio::test]
+async fn work_that_is_dropped_unfinished_is_followed_by_its_lock_delay() {
+    let cluster = Cluster::start(Spec { nodes: 1, ..Spec::default() }).unwrap();
+    let client = cluster.client().await;
+    let lock = |key| client.session(TTL).unwrap().lock(key).lock_delay(TTL);
+    lock("finished").run(|_| async {}).await.unwrap();
+    let (started, mut keys) = tokio::sync::mpsc::unbounded_channel();
+    let locked = lock("unfinished").run(|_| {
+        started.send("unfinished".to_owned()).unwrap();
+        pending::<()>()
+    });
+    let grouped = client.group("g", 1).lock_delay(TTL).run_until(pending(), |partition| {
+        let started = started.clone();
+        async move {
+            started.send(partition.key().to_owned()).unwrap();
+            pending::<Result<(), leasehold::Error>>().await
+        }
+    });
+    let interrupted = tokio::select! {
+        ended = async { tokio::join!(locked, grouped) } => panic!("{ended:?}"),
+        both = async { [keys.recv().await.unwrap(), keys.recv().await.unwrap()] } => both,
+    };
+    client.clone().close().await.unwrap();
+    for key in interrupted {
+        crate::eventually(&key, async || client.get(&*key).await.unwrap().info.delays.len() == 1)
+            .await;
+    }
+    assert!(client.get("finished").await.unwrap().info.delays.is_empty());
 }
