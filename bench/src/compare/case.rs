@@ -43,6 +43,16 @@ pub enum Case {
 }
 
 impl Case {
+    /// All but `Steady`, which is a point of the curve.
+    pub(super) const USUAL: [Self; 6] = [
+        Self::Alone,
+        Self::FewConnections,
+        Self::ManyConnections,
+        Self::OneKey,
+        Self::Sweep,
+        Self::Curve,
+    ];
+
     /// Returns the name for tables.
     pub const fn name(self) -> &'static str {
         match self {

@@ -15,7 +15,7 @@ use std::cell::Cell;
 use std::io;
 use std::path::PathBuf;
 
-use clap::{ValueEnum as _, value_parser};
+use clap::value_parser;
 use serde::{Deserialize, Serialize};
 
 use crate::load::tasks::Keys;
@@ -37,7 +37,7 @@ pub struct Options {
     #[arg(long, value_name = "DIR")]
     pub baseline: Option<PathBuf>,
     /// The loads to run on them.
-    #[arg(long, value_enum, value_delimiter = ',', default_values_t = Case::value_variants().to_vec())]
+    #[arg(long, value_enum, value_delimiter = ',', default_values_t = Case::USUAL)]
     cases: Vec<Case>,
     /// Number of rounds; each measures all systems.
     #[arg(long, default_value_t = 5, value_parser = value_parser!(u16).range(1..))]

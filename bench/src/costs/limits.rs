@@ -88,7 +88,10 @@ pub fn check(at_1: &Costs, at_256: &Costs) -> (Table, Vec<String>) {
             }
         };
         let (one, many) = (cell(at_1, limit_1), cell(at_256, limit_256));
-        table.row(name, [one, number(limit_1), many, number(limit_256)]);
+        // This ratio only catches coarse faults. The comparison measures it properly.
+        if cost != Cost::ProbeRatio {
+            table.row(name, [one, number(limit_1), many, number(limit_256)]);
+        }
     }
     (table, exceeded)
 }
