@@ -87,7 +87,8 @@ impl ReadHistory {
         self
     }
 
-    /// Reads only holds that expired, were abandoned, or were forced to end.
+    /// Reads only holds that expired, were abandoned, or were forced to end, and those for which the
+    /// node cannot tell: see [`PastHold::lost`].
     pub const fn losses(mut self) -> Self {
         self.losses_only = true;
         self

@@ -20,7 +20,7 @@ pub struct HistoryRequest {
     pub key: Vec<u8>,
     /// Only holds that ended at most this many milliseconds ago.
     pub within_ms: u64,
-    /// Only holds that were lost.
+    /// Only holds that were lost, or may have been.
     pub losses_only: bool,
     /// `HistoryReply::next` of the previous page.
     pub before: Option<HistoryPosition>,
@@ -61,12 +61,12 @@ pub struct PastHold {
     pub ended_ms: u64,
     /// Why the hold ended. `Forced` also if its holder released it after an operator's order.
     pub reason: EndReason,
-    /// Whether the hold expired, was abandoned, or was forced to end.
+    /// Whether the hold expired, was abandoned, or was forced to end. If `reason` is `LeaseExpired`
+    /// and neither this nor `minimum_hold` is set, the node does not know why the lease ended.
     pub lost: bool,
-    /// Whether the hold was released early, and ended with its minimum hold. Only the shard leader
-    /// of that time knows this; a later one may report a loss.
+    /// Whether the hold was released early, and ended with its minimum hold.
     pub minimum_hold: bool,
-    /// Why the lease was abandoned, such as `signal 9`. Only the shard leader of that time knows this.
+    /// Why the lease was abandoned, such as `signal 9`.
     pub cause: Option<String>,
 }
 

@@ -124,7 +124,13 @@ pub(super) fn object(timeline: &Timeline) -> Value {
 }
 
 pub(super) fn past_hold(hold: &PastHold) -> Value {
-    let name = if hold.minimum_hold { "minimum_hold" } else { reason(&hold.reason).0 };
+    let name = if hold.minimum_hold {
+        "minimum_hold"
+    } else if is_unexplained(hold) {
+        "unknown"
+    } else {
+        reason(&hold.reason).0
+    };
     let mut object = json!({
         "key": hold.key,
         "lease": hold.lease.0,
@@ -146,11 +152,17 @@ pub(super) fn past_hold(hold: &PastHold) -> Value {
     object
 }
 
+/// Returns whether the node cannot tell an expiry from a crash or the end of a minimum hold.
+pub(super) fn is_unexplained(hold: &PastHold) -> bool {
+    hold.reason == EndReason::LeaseExpired && !hold.lost && !hold.minimum_hold
+}
+
 /// Says in a few words how a hold ended.
 pub(super) fn ending(hold: &PastHold) -> String {
     match &hold.cause {
         Some(cause) => format!("abandoned after {cause}"),
         None if hold.minimum_hold => "its minimum hold ended".to_owned(),
+        None if is_unexplained(hold) => "its lease ended for an unknown reason".to_owned(),
         None => hold.reason.to_string(),
     }
 }

@@ -19,7 +19,8 @@ pub(super) struct Args {
     #[arg(long)]
     prefix: bool,
     /// Where to begin: `now`, `state` (the present state, then changes), a time such as `10m` or
-    /// `2026-01-31T10:15:00Z`, or a cursor that an earlier watch printed with `--json`
+    /// `2026-01-31T10:15:00Z`, or a cursor that an earlier watch printed with `--json`. Changes carry no
+    /// times; `leasehold history` shows when holds began and ended
     #[arg(long, value_name = "PLACE", default_value = "now")]
     from: String,
     /// Exit after this many changes

@@ -44,6 +44,8 @@ pub(super) struct Facts {
     crash: Option<String>,
     /// Whether the last hold ended with its minimum hold.
     was_minimum_hold: bool,
+    /// Whether the history cannot tell why the lease of the last hold ended.
+    is_unexplained: bool,
     /// Has the last loss. Empty if the nodes are too old.
     past: History,
 }
@@ -62,16 +64,25 @@ pub(super) async fn ask(client: &Client, key: impl Into<Vec<u8>>) -> Result<Fact
         Err(error) if error.code() == ErrorCode::UNKNOWN_KIND => History::default(),
         past => past?,
     };
-    let (mut crash, mut was_minimum_hold) = (None, false);
+    let (mut crash, mut was_minimum_hold, mut is_unexplained) = (None, false, false);
     if let Some(end) = &read.info.last_end
         && matches!(end.reason, EndReason::LeaseExpired | EndReason::SessionClosed)
     {
-        match latest.await.unwrap_or_default().holds.pop().filter(|it| it.token == end.token) {
-            Some(hold) => (crash, was_minimum_hold) = (hold.cause, hold.minimum_hold),
-            None => crash = client.crash_of(&read.info.key, end.token).await.ok().flatten(),
+        let latest = latest.await.unwrap_or_default();
+        if let Some(hold) = latest.holds.iter().chain(&past.holds).find(|it| it.token == end.token)
+        {
+            (crash, was_minimum_hold) = (hold.cause.clone(), hold.minimum_hold);
+            is_unexplained = history::is_unexplained(hold);
+        } else {
+            crash = client.crash_of(&read.info.key, end.token).await.ok().flatten();
+            is_unexplained = past.now_ms > 0 && end.reason == EndReason::LeaseExpired;
+            // Any other expiry would still be among the losses.
+            was_minimum_hold = is_unexplained
+                && past.losses_since_ms < end.at_ms
+                && past.holds.iter().all(|loss| loss.ended_ms < end.at_ms);
         }
     }
-    Ok(Facts { read, crash, was_minimum_hold, past })
+    Ok(Facts { read, crash, was_minimum_hold, is_unexplained, past })
 }
 
 /// Returns the JSON of `get`, with the explanation added as `text`.
@@ -198,8 +209,9 @@ fn last_loss(facts: &Facts) -> Option<String> {
     last.is_none_or(|end| end.token != *token || end.reason != *reason).then(|| {
         let (ago, at) = (between(loss.ended_ms, now_ms), utc(loss.ended_ms));
         let (lasted, how) = (between(loss.since_ms, loss.ended_ms), history::ending(loss));
+        let what = if loss.lost { "loss" } else { "possible loss" };
         format!(
-            "The last loss was {ago} ago, at {at}, when {label} (lease {lease}) had held it for \
+            "The last {what} was {ago} ago, at {at}, when {label} (lease {lease}) had held it for \
              {lasted} under token {token}: {how}."
         )
     })
@@ -214,6 +226,7 @@ fn ending(end: &LastEnd, facts: &Facts) -> String {
             format!("was forced by {}: {}", text(who), text(why))
         }
         (_, Some(crash)) => format!("was lost when its guarded process ended with {crash}"),
+        _ if facts.is_unexplained => "ended with its lease, for an unknown reason".to_owned(),
         (reason, None) => json::reason(reason).1.to_owned(),
     };
     let at = utc(end.at_ms);

@@ -128,6 +128,7 @@ pub struct GroupStatus {
 }
 
 pub(super) type Engine<E> = Raft<RaftTypes<E>, Machine<E>>;
+type Listener = Box<dyn Fn(&[u8])>;
 
 /// One shard's group. See the module.
 pub struct Group<E: Env> {
@@ -154,6 +155,7 @@ pub struct Group<E: Env> {
     /// Why the group stopped by itself, if openraft does not know.
     broken: RefCell<Option<GroupFailed>>,
     pub(super) stopped: Rc<Notify>,
+    pub(super) listener: RefCell<Listener>,
 }
 
 impl<E: Env> Group<E> {
@@ -217,6 +219,7 @@ impl<E: Env> Group<E> {
             compactor,
             broken,
             stopped,
+            listener: RefCell::new(Box::new(|_| {})),
         });
         let service: Rc<dyn RaftService> = group.clone();
         group.peers.register(group.spec.shard, Rc::downgrade(&service));
@@ -224,6 +227,11 @@ impl<E: Env> Group<E> {
         group.start_ticks();
         group.start_snapshots();
         Ok(group)
+    }
+
+    /// Sets the function that gets the body of each `Notice` from another node.
+    pub fn on_notice(&self, listener: Listener) {
+        *self.listener.borrow_mut() = listener;
     }
 
     /// Returns the heartbeat and election times.

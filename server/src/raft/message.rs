@@ -5,8 +5,21 @@ use leasehold_protocol::ids::ShardId;
 use leasehold_protocol::peer::{
     self, AppendRequest, SnapshotBegin, SnapshotChunk, SnapshotEnd, TransferRequest, VoteRequest,
 };
+use rkyv::{Archive, Deserialize, Serialize};
 
-/// A request of one of the kinds for which `peer::is_raft` holds.
+/// The peer frame kind of a `Notice`. Its reply is empty; nodes before 0.3.0 answer `unknown_kind`.
+pub const NOTICE_KIND: u8 = 213;
+
+/// A message to the same shard on another node, which Raft only delivers.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug)]
+pub struct Notice {
+    /// The shard.
+    pub shard: ShardId,
+    /// See `Group::on_notice`.
+    pub body: Vec<u8>,
+}
+
+/// A notice, or a request of one of the kinds for which `peer::is_raft` holds.
 #[derive(Clone, Debug)]
 pub enum RaftMessage {
     /// Entries or a heartbeat.
@@ -23,6 +36,8 @@ pub enum RaftMessage {
     SnapshotChunk(SnapshotChunk),
     /// Its end.
     SnapshotEnd(SnapshotEnd),
+    /// For the shard above the group.
+    Notice(Notice),
 }
 
 impl RaftMessage {
@@ -36,6 +51,7 @@ impl RaftMessage {
             peer::SNAPSHOT_BEGIN => Self::SnapshotBegin(read(body)?),
             peer::SNAPSHOT_CHUNK => Self::SnapshotChunk(read(body)?),
             peer::SNAPSHOT_END => Self::SnapshotEnd(read(body)?),
+            NOTICE_KIND => Self::Notice(read(body)?),
             _ => return None,
         })
     }
@@ -48,6 +64,7 @@ impl RaftMessage {
             Self::SnapshotBegin(request) => request.shard,
             Self::SnapshotChunk(request) => request.shard,
             Self::SnapshotEnd(request) => request.shard,
+            Self::Notice(notice) => notice.shard,
         }
     }
 }

@@ -62,7 +62,7 @@ pub use group::{
 };
 pub use machine::ApplySink;
 pub use member::{GroupMembers, MemberError};
-pub use message::RaftMessage;
+pub use message::{NOTICE_KIND, Notice, RaftMessage};
 pub use peers::{Class, Identity, PeerAnswer, PeerError, PeerInfo, PeerService, Peers};
 pub use remains::{RemainsError, remains};
 pub use spec::{GroupSpec, SpecError, Timings};

@@ -52,6 +52,10 @@ impl<E: Env> RaftService for Group<E> {
             RaftMessage::SnapshotBegin(request) => encoded(self.snapshot_begin(request)),
             RaftMessage::SnapshotChunk(request) => encoded(self.snapshot_chunk(sender, request)),
             RaftMessage::SnapshotEnd(request) => encoded(self.snapshot_end(request)),
+            RaftMessage::Notice(notice) => {
+                self.listener.borrow()(&notice.body);
+                std::future::ready(Ok(Vec::new())).boxed_local()
+            }
         }
     }
 
@@ -85,7 +89,7 @@ impl<E: Env> Group<E> {
             RaftMessage::Transfer(request) => &request.from,
             RaftMessage::SnapshotBegin(request) => &request.vote,
             RaftMessage::SnapshotEnd(request) => &request.vote,
-            RaftMessage::SnapshotChunk(_) => return Ok(()),
+            RaftMessage::SnapshotChunk(_) | RaftMessage::Notice(_) => return Ok(()),
         };
         if vote.node != from.node() || !ballot_sane(vote) || !message_sane(message) {
             return Err(ErrorCode::MALFORMED);

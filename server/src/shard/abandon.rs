@@ -1,7 +1,7 @@
 //! Ends leases whose processes are known to have ended (G3, docs/contributing/LEASES.md).
 //!
 //! The log gets an ordinary `Expire`, which every release applies. The cause is only for people, and
-//! stays in the memory of the leader that heard it.
+//! stays in the memory of the nodes (`announce`).
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -20,6 +20,7 @@ use super::{Origin, Shard};
 use crate::env::Env;
 use crate::raft::Leadership;
 use crate::reply::ReplyTo;
+use crate::watch::Ending;
 
 /// Number of causes that a shard remembers.
 const CAUSES_MAX: usize = 4096;
@@ -29,7 +30,7 @@ const CAUSES_MAX: usize = 4096;
 pub(super) struct Causes(VecDeque<(LeaseId, String)>);
 
 impl Causes {
-    fn add(&mut self, lease: LeaseId, cause: String) {
+    pub(super) fn add(&mut self, lease: LeaseId, cause: String) {
         if self.0.len() == CAUSES_MAX {
             self.0.pop_front();
         }
@@ -87,13 +88,9 @@ impl<E: Env> Shard<E> {
     ) {
         let (shard, lease) = (Rc::clone(self), request.lease);
         let cause = String::from_utf8_lossy(&request.cause).into_owned();
+        self.announce(vec![(lease, Ending::Abandoned(cause))]);
         let done = move |outcome| match outcome {
-            Ok(outcome) => {
-                if matches!(outcome, Outcome::Closed { .. }) {
-                    shard.causes.borrow_mut().add(lease, cause);
-                }
-                to.outcome(outcome, NodeId(0));
-            }
+            Ok(outcome) => to.outcome(outcome, NodeId(0)),
             Err(code) => shard.fail(&to, code),
         };
         let recipient = Some(Recipient::Internal(Box::new(done)));

@@ -59,6 +59,7 @@ impl<E: Env> Shard<E> {
                 }
                 self.leading.set(None);
                 self.leases.borrow_mut().end();
+                self.inherited.take();
                 while !self.timers.borrow_mut().clear_some(CLEAR_LEN) {
                     give_way::<E>().await;
                 }
@@ -76,6 +77,7 @@ impl<E: Env> Shard<E> {
     fn take_over(self: &Rc<Self>, leadership: Leadership, beginning: Beginning) {
         // None of this leader's own commands is applied yet, because it proposes only from here on.
         let inherited = self.state.borrow().remaining_times().clone();
+        self.inherited.replace(inherited.clone());
         self.leases.borrow_mut().begin(self.clock.slow_now(), inherited);
         tracing::info!(shard = self.id.0, term = leadership.term, "leads");
         if !self.state.borrow().begun() {
@@ -217,9 +219,6 @@ impl<E: Env> Shard<E> {
         for event in events.iter().filter_map(Change::other) {
             match event {
                 EventKind::LeaseEnded { lease, .. } => {
-                    if self.leases.borrow().is_shortened(*lease) {
-                        self.past.borrow_mut().end_minimum_hold(*lease);
-                    }
                     let was_last = self.leases.borrow_mut().remove(*lease);
                     if was_last {
                         self.timers.borrow_mut().cancel(&TimerKind::Leases(Block::of(*lease)));
@@ -354,17 +353,21 @@ impl<E: Env> Shard<E> {
             if self.leads() != Some(leadership) {
                 return;
             }
-            let mut to_record = Vec::new();
+            let (mut to_record, mut endings) = (Vec::new(), Vec::new());
             for &lease in chunk {
                 match self.look_at(lease, self.clock.slow_now()) {
                     Some((_, Due::Now | Due::Record)) if confirmed.is_err() => {
                         self.retry_lease(lease);
                     }
-                    Some((_, Due::Now)) => self.propose_expiry(leadership, lease),
+                    Some((_, Due::Now)) => {
+                        endings.extend(self.ending_of(lease).map(|ending| (lease, ending)));
+                        self.propose_expiry(leadership, lease);
+                    }
                     Some((ttl_ms, Due::Record)) => to_record.push((lease, ttl_ms)),
                     Some((_, Due::Later(_) | Due::Proposed)) | None => {}
                 }
             }
+            self.announce(endings);
             if !to_record.is_empty() {
                 self.record_remaining(leadership, to_record);
             }

@@ -1,11 +1,10 @@
-//! Answers about the past: what every node remembers (`watch::Past`), together with what only the
-//! leader has heard.
+//! Answers about the past, from what every node remembers (`watch::Past`).
 
-use leasehold_protocol::event::EndReason;
 use leasehold_protocol::history::{HistoryReply, HistoryRequest};
 
 use super::Shard;
 use crate::env::{Clock, Env};
+use crate::watch::Ending;
 
 impl<E: Env> Shard<E> {
     /// Notes the proposer's wall time of the entry that is applied next.
@@ -16,15 +15,13 @@ impl<E: Env> Shard<E> {
     pub(super) fn history(&self, request: &HistoryRequest) -> HistoryReply {
         let (state, past, now_ms) = (self.state.borrow(), self.past.borrow(), self.clock.wall_ms());
         let since_ms = now_ms.saturating_sub(request.within_ms);
-        let (mut holds, next) = past.page(request, since_ms);
-        for hold in holds.iter_mut().filter(|hold| hold.reason == EndReason::LeaseExpired) {
-            hold.cause = self.causes.borrow().get(hold.lease);
-        }
+        let (holds, next) = past.page(request, since_ms);
         let (mut waits, mut minimum_holds) = (Vec::new(), Vec::new());
         if !request.prefix {
-            let (info, leases) = (state.key_info(&request.key), self.leases.borrow());
+            let info = state.key_info(&request.key);
             waits.extend(info.waiters.iter().filter_map(|it| past.wait_start(it.lease, it.number)));
-            let released = info.holders.iter().filter(|holder| leases.is_shortened(holder.lease));
+            let is_released = |lease| past.announced(lease) == Some(&Ending::MinimumHold);
+            let released = info.holders.iter().filter(|holder| is_released(holder.lease));
             minimum_holds.extend(released.map(|holder| holder.token));
         }
         let (complete_since_ms, losses_since_ms) = past.reach_ms();

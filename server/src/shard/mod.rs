@@ -12,6 +12,7 @@
 
 mod abandon;
 mod admission;
+mod announce;
 mod backup;
 mod batch;
 mod count;
@@ -37,7 +38,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use leasehold_core::{Change, Changes, State};
+use leasehold_core::{Change, Changes, RemainingTimes, State};
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{LeaseId, NodeId, ShardId};
 use leasehold_protocol::member::ShardProgress;
@@ -128,6 +129,8 @@ pub struct Shard<E: Env> {
     clock: E::Clock,
     timers: RefCell<ShardTimers>,
     leases: RefCell<LeaseTable>,
+    /// The records of remaining times when this leader took over.
+    inherited: RefCell<RemainingTimes>,
     /// Limits how many expired locks are logged.
     expiries: Throttle,
     /// Kept, like the deadlines, while this node leads.
@@ -191,7 +194,7 @@ impl<E: Env> Shard<E> {
         let ShardCore { shards_total, clock, wheel, metrics, watch_sizes, access, .. } = core;
         let hub = RefCell::new(Hub::new(&state.borrow(), watch_sizes));
         let past = RefCell::new(Past::new(watch_sizes, state.borrow().revision(), clock.wall_ms()));
-        Rc::new(Self {
+        let shard = Rc::new(Self {
             id,
             group,
             state,
@@ -199,6 +202,7 @@ impl<E: Env> Shard<E> {
             clock,
             timers: RefCell::new(ShardTimers::new(id, wheel)),
             leases: RefCell::default(),
+            inherited: RefCell::default(),
             expiries: Throttle::new(expire::LOG_EVERY),
             usage: Usage::new(access),
             waits: RefCell::default(),
@@ -229,7 +233,9 @@ impl<E: Env> Shard<E> {
             state_size_max: core.state_size_max,
             ttl_ms_max: core.ttl_ms_max,
             metrics,
-        })
+        });
+        shard.listen_for_endings();
+        shard
     }
 
     /// Returns this shard's id.

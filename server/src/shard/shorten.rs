@@ -14,6 +14,7 @@ use super::{Origin, Shard};
 use crate::env::{Clock, Env};
 use crate::raft::Leadership;
 use crate::reply::ReplyTo;
+use crate::watch::Ending;
 
 impl<E: Env> Shard<E> {
     pub(super) fn shorten(self: &Rc<Self>, request: ShortenRequest, to: ReplyTo, origin: Origin) {
@@ -41,6 +42,7 @@ impl<E: Env> Shard<E> {
         let Some(ttl_ms) = ttl_ms else {
             return Outcome::Refused { code: ErrorCode::LEASE_DEAD, token, revision };
         };
+        self.announce(vec![(lease, Ending::MinimumHold)]);
         let (now, close) = (self.clock.slow_now(), close.then_some(secret));
         let may_record = self.leases.borrow_mut().shorten(lease, ttl_ms, remaining_ms, close, now);
         if may_record {

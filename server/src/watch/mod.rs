@@ -17,6 +17,7 @@
 //!   other watches.
 //! - Everything is bounded: watches, history, frozen views, and what waits to be sent.
 
+mod endings;
 mod history;
 mod hub;
 mod index;
@@ -26,6 +27,7 @@ mod stored;
 mod times;
 mod views;
 
+pub(crate) use endings::Ending;
 pub use hub::{Hub, Start, WatchName};
 pub use index::Target;
 pub use past::Past;

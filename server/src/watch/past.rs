@@ -3,13 +3,14 @@
 //! and also when revisions were made and when the present waits began.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 use leasehold_core::{Change, Changes, EndedHold};
 use leasehold_protocol::event::{EndReason, EventKind};
 use leasehold_protocol::history::{HistoryPosition, HistoryRequest, PastHold, WaitStart};
 use leasehold_protocol::ids::{LeaseId, Number, Revision};
 
+use super::endings::{Announced, Ending};
 use super::sizes::Sizes;
 use super::times::RevisionTimes;
 
@@ -17,12 +18,15 @@ use super::times::RevisionTimes;
 const FIXED_COST: usize = size_of::<Record>() * 5 / 4 + 48;
 /// A wait's share of `Past::bytes_max`. Its entry takes less than half of this.
 const WAIT_COST: usize = 128;
+/// Number of the latest losses that a late announcement can still explain.
+const LATE_MAX: usize = 4096;
 
 struct Record {
     hold: EndedHold,
     /// See `HistoryPosition::index`.
     index: u32,
-    minimum_hold: bool,
+    /// Why its lease ended, if that ended the hold and this node was told.
+    ending: Option<Box<Ending>>,
 }
 
 impl Record {
@@ -34,8 +38,23 @@ impl Record {
         self.hold.since_ms + self.hold.lasted_ms
     }
 
-    fn is_loss(&self) -> bool {
-        !self.minimum_hold
+    fn is_minimum_hold(&self) -> bool {
+        self.ending.as_deref() == Some(&Ending::MinimumHold)
+    }
+
+    fn is_unexplained(&self) -> bool {
+        self.ending.is_none() && self.hold.reason == EndReason::LeaseExpired
+    }
+
+    fn cause(&self) -> Option<&String> {
+        match self.ending.as_deref()? {
+            Ending::Abandoned(cause) if self.hold.reason == EndReason::LeaseExpired => Some(cause),
+            _ => None,
+        }
+    }
+
+    fn may_be_loss(&self) -> bool {
+        !self.is_minimum_hold()
             && matches!(self.hold.reason, EndReason::LeaseExpired | EndReason::Forced { .. })
     }
 
@@ -44,11 +63,12 @@ impl Record {
     }
 
     fn cost(&self) -> usize {
-        let order = match &self.hold.reason {
+        let reason = match &self.hold.reason {
             EndReason::Forced { who, why } => who.len() + why.len(),
-            _ => 0,
+            _ if self.ending.is_none() => 0,
+            _ => size_of::<Ending>() + self.cause().map_or(0, String::len),
         };
-        FIXED_COST + self.hold.key.len() + self.label().len() + order
+        FIXED_COST + self.hold.key.len() + self.label().len() + reason
     }
 
     fn to_wire(&self) -> PastHold {
@@ -61,9 +81,9 @@ impl Record {
             since_ms: self.hold.since_ms,
             ended_ms: self.ended_ms(),
             reason: self.hold.reason.clone(),
-            lost: self.is_loss(),
-            minimum_hold: self.minimum_hold,
-            cause: None,
+            lost: self.may_be_loss() && !self.is_unexplained(),
+            minimum_hold: self.is_minimum_hold(),
+            cause: self.cause().cloned(),
         }
     }
 }
@@ -97,6 +117,7 @@ impl Ring {
         let matches = |record: &&Record| {
             let (key, wanted) = (&*record.hold.key, request.key.as_slice());
             record.ended_ms() >= since_ms
+                && (!request.losses_only || record.may_be_loss())
                 && if request.prefix { key.starts_with(wanted) } else { key == wanted }
         };
         let earlier = self.records.range(..self.records.partition_point(is_earlier));
@@ -117,8 +138,7 @@ pub struct Past {
     wall_ms: u64,
     /// When the present waits began.
     waits: BTreeMap<(LeaseId, Number), u64>,
-    /// The leases whose minimum holds end in the next call of `applied`.
-    minimum_holds: BTreeSet<LeaseId>,
+    announced: Announced,
 }
 
 impl Past {
@@ -146,13 +166,45 @@ impl Past {
         self.times.mark(head, wall_ms);
     }
 
-    /// Notes that a lease has just ended as its holder had asked, which is no loss.
-    pub fn end_minimum_hold(&mut self, lease: LeaseId) {
-        self.minimum_holds.insert(lease);
+    /// Notes why leases end. This node may have applied their ends already.
+    pub(crate) fn announce(
+        &mut self,
+        endings: Vec<(LeaseId, Ending)>,
+        is_live: impl Fn(LeaseId) -> bool,
+    ) {
+        let is_late = endings.iter().any(|(lease, _)| !is_live(*lease));
+        self.announced.add(endings, is_live);
+        if is_late {
+            let latest = self.losses.records.iter_mut().rev().take(LATE_MAX);
+            for record in latest.filter(|record| record.is_unexplained()) {
+                self.losses.bytes -= record.cost();
+                record.ending =
+                    self.announced.endings.get(&record.hold.lease).cloned().map(Box::new);
+                self.losses.bytes += record.cost();
+            }
+        }
+    }
+
+    /// Returns why a live lease will end, if that was announced.
+    pub(crate) fn announced(&self, lease: LeaseId) -> Option<&Ending> {
+        self.announced.endings.get(&lease)
     }
 
     /// Takes the holds that some commands have ended, and follows their waits.
     pub fn applied(&mut self, changes: &mut Changes) {
+        for hold in changes.ended_holds.drain(..) {
+            let index = if hold.revision == self.last.revision { self.last.index + 1 } else { 0 };
+            let ending = match hold.reason {
+                EndReason::LeaseExpired | EndReason::SessionClosed => {
+                    self.announced(hold.lease).cloned().map(Box::new)
+                }
+                _ => None,
+            };
+            let record = Record { hold, index, ending };
+            self.last = record.position();
+            let ring = if record.may_be_loss() { &mut self.losses } else { &mut self.ordinary };
+            ring.push(record, self.bytes_max);
+        }
         for event in changes.list.iter().filter_map(Change::other) {
             let has_room = self.waits.len() < self.bytes_max / WAIT_COST;
             match event {
@@ -162,20 +214,12 @@ impl Past {
                 EventKind::WaitEnded { lease, number, .. } => {
                     self.waits.remove(&(*lease, *number));
                 }
+                EventKind::LeaseEnded { lease, .. } => {
+                    self.announced.endings.remove(lease);
+                }
                 _ => {}
             }
         }
-        for hold in changes.ended_holds.drain(..) {
-            let index = if hold.revision == self.last.revision { self.last.index + 1 } else { 0 };
-            let minimum_hold = !hold.forced
-                && matches!(hold.reason, EndReason::LeaseExpired | EndReason::SessionClosed)
-                && self.minimum_holds.contains(&hold.lease);
-            let record = Record { hold, index, minimum_hold };
-            self.last = record.position();
-            let ring = if record.is_loss() { &mut self.losses } else { &mut self.ordinary };
-            ring.push(record, self.bytes_max);
-        }
-        self.minimum_holds.clear();
     }
 
     /// Returns when a present wait began, if that is known.

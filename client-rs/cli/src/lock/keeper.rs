@@ -79,12 +79,10 @@ async fn hold(
     let seen = Seen::new(hold.watches());
     let requests =
         if order.release_on_request.is_some() { hold.release_requests() } else { Vec::new() };
-    let holding = Holding { seen, input, deadline, is_over: false };
-    if let Some(interruption) =
-        holding.run(watch, &environment(&order, &grant), merge(requests)).await
-    {
+    let holding = Holding { seen, input, deadline, is_over: false, is_orphaned: false };
+    if let Some(cause) = holding.run(watch, &environment(&order, &grant), merge(requests)).await {
         // If this fails, the lease expires, with the same effect.
-        let _ = client.abandon(&interruption.cause()).await;
+        let _ = client.abandon(&cause).await;
         return Ok(ExitCode::SUCCESS);
     }
     hold.release().await;
@@ -134,6 +132,8 @@ struct Holding {
     deadline: Deadline,
     /// Whether the lock is lost or the supervisor has gone.
     is_over: bool,
+    /// Whether the supervisor has gone.
+    is_orphaned: bool,
 }
 
 impl Holding {
@@ -143,7 +143,7 @@ impl Holding {
         watch: &mut Watch,
         environment: &Environment,
         mut asked: mpsc::Receiver<ReleaseRequest>,
-    ) -> Option<Interruption> {
+    ) -> Option<String> {
         self.share_deadline();
         send(&Word::Held);
         if !self.wait_for_start().await {
@@ -208,7 +208,7 @@ impl Holding {
             Some(Reply::SentTerm) => watch.note_term(),
             Some(Reply::Continue) => watch.keep_running(),
             Some(Reply::Start | Reply::Release) => {}
-            None => self.is_over = true,
+            None => (self.is_over, self.is_orphaned) = (true, true),
         }
     }
 
@@ -224,7 +224,7 @@ impl Holding {
         }
     }
 
-    fn finish(&mut self, ended: &Word) -> Option<Interruption> {
+    fn finish(&mut self, ended: &Word) -> Option<String> {
         // The tree may have been killed before the news of the loss was read.
         let mut states = self.seen.holds.iter().map(HoldMonitor::state);
         let loss = states.find(|state| matches!(state, HoldState::Lost(_)));
@@ -233,7 +233,13 @@ impl Holding {
         }
         send(ended);
         self.deadline.lift();
-        if let Word::Ended { interruption, .. } = ended { *interruption } else { None }
+        let Word::Ended { interruption, .. } = ended else { return None };
+        Some(match (*interruption)? {
+            Interruption::Loss if self.is_orphaned => {
+                "the death of the leasehold command".to_owned()
+            }
+            other => other.cause(),
+        })
     }
 }
 

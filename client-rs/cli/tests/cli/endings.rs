@@ -59,6 +59,8 @@ fn only_interrupted_work_is_followed_by_a_lock_delay() {
     }
     assert!(ends_with_delay(&real, "other"));
     assert!(read(&real, "stubborn.log").contains("got KILL"));
+    let cause = &real.json(&["history", "orphaned"])["holds"][0]["crash"];
+    assert_eq!(cause, "the death of the leasehold command");
 }
 
 #[test]

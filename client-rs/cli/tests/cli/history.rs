@@ -43,6 +43,7 @@ fn acquire_all(pipe: &mut Pipe, keys: impl Iterator<Item = String>) {
 fn slow_a_loss_outlasts_a_successor_much_traffic_and_the_leader() {
     let mut real = Real(Cluster::start(Spec { shards: 4, ..Spec::default() }).unwrap());
     let key = "{a}job";
+    said(&real, &["lock", "{a}cron", "--min-hold", "3s", "--", "true"]);
     let mut paused = real.pipe(&["pipe", "--ttl", "3s", "--label", "sleeper"]);
     paused.done(acquire(key));
     paused.signal(Signal::STOP);
@@ -65,6 +66,38 @@ fn slow_a_loss_outlasts_a_successor_much_traffic_and_the_leader() {
     assert_eq!(&real.json(&["why", key])["last_loss"], loss);
     let why = said(&real, &["why", key]);
     assert!(why.contains("when sleeper (lease") && why.contains("its lease expired"), "{why}");
+    assert!(said(&real, &["why", "{a}cron"]).contains("ended with its minimum hold"));
+}
+
+#[test]
+fn slow_a_new_leader_knows_why_leases_ended_and_a_restarted_one_does_not_guess() {
+    let mut real = Real(Cluster::start(Spec::default()).unwrap());
+    let await_end =
+        |real: &Real, key| eventually(key, || real.json(&["get", key])["holders_total"] == 0);
+    said(&real, &["lock", "{a}long", "--min-hold", "5m", "--", "true"]);
+    real.run(&["lock", "{a}crash", "--", "sh", "-c", "kill -KILL $$"]);
+    said(&real, &["lock", "{a}cron", "--min-hold", "3s", "--", "true"]);
+    await_end(&real, "{a}cron");
+    let shard = real.json(&["get", "{a}cron"])["shard"].as_u64().unwrap() as u32;
+    let leader = real.0.wait_leader(shard, PATIENCE).unwrap();
+    real.0.kill(leader).unwrap();
+    assert_eq!(column(&real.json(&["history", "{a}cron"]), "reason"), ["minimum_hold"]);
+    assert_eq!(column(&real.json(&["history", "--losses"]), "crash"), ["signal 9"]);
+    assert_eq!(real.json(&["why", "{a}long"])["holders"][0]["minimum_hold"], true);
+
+    said(&real, &["lock", "{a}late", "--min-hold", "3s", "--", "true"]);
+    // This commit follows the record of the remaining time.
+    said(&real, &["lock", "{a}other", "--", "true"]);
+    for node in real.0.ids().filter(|node| *node != leader) {
+        real.0.kill(node).unwrap();
+    }
+    real.0.start_all().unwrap();
+    await_end(&real, "{a}late");
+    for key in ["{a}cron", "{a}late"] {
+        let why = said(&real, &["why", key]);
+        assert!(why.contains("for an unknown reason"), "{why}");
+        assert!(!said(&real, &["history", key]).contains("LOST"));
+    }
 }
 
 #[test]
