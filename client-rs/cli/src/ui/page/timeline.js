@@ -57,13 +57,14 @@ export function timeline(key, past, within) {
 }
 
 /**
- * Gives present holders and losses their own lanes first. Losses are drawn on top.
+ * Gives lanes to the first holder, then to losses, then to other holders. Losses are drawn on top.
  * @param {Bar[]} bars
  * @returns {[string, Bar[]][]}
  */
 function lanes(bars) {
   const ranked = ["bad", "good", "plain"].flatMap((tone) => bars.filter((bar) => bar.tone === tone));
-  const labels = [...new Set(ranked.map((bar) => bar.label))];
+  const holder = bars.filter((bar) => bar.tone === "good").slice(0, 1);
+  const labels = [...new Set([...holder, ...ranked].map((bar) => bar.label))];
   const others = new Set(labels.splice(LANES_MAX));
   ranked.reverse();
   /** @type {[string, Bar[]][]} */
