@@ -455,6 +455,17 @@ impl Core {
         self.start_cancel(id, true);
     }
 
+    /// Ends a queued acquire if the nodes refuse the client's credential. The cancel takes effect if
+    /// they accept the credential again before the lease expires.
+    pub(super) fn end_refused_wait(&mut self, id: OpId) {
+        if self.ops.get(&id).is_some_and(|op| op.waited && !op.abandoned && op.grant.is_none())
+            && self.router.all_refused(self.now).is_some()
+            && let Some(refusal) = self.router.credential_refusal().cloned()
+        {
+            self.give_up(id, Some(refusal));
+        }
+    }
+
     /// Records that the cluster has queued it.
     pub(super) fn acquire_queued(&mut self, id: OpId) {
         let Some(op) = self.ops.get_mut(&id) else { return };

@@ -282,6 +282,11 @@ impl Core {
 
     /// Sends the request, or determines what it must wait for.
     pub(super) fn dispatch(&mut self, id: ExchangeId, avoid: Option<usize>) {
+        if let Some(&Exchange { owner: Owner::Acquire(op), attempts: 1.., .. }) =
+            self.exchanges.get(&id)
+        {
+            self.end_refused_wait(op);
+        }
         let Some(exchange) = self.exchanges.get(&id) else { return };
         if self.now >= exchange.deadline {
             let verdict = exchange.verdict();

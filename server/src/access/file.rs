@@ -22,6 +22,9 @@ use super::quota::Allowance;
 const NAME_LEN_MAX: usize = LABEL_LEN_MAX - 32;
 const TOKEN: &str = "token-sha256";
 const SINCE: &str = "certificates-since";
+/// Begins a line that continues with an identity and its `certificates-since`. Nodes before 0.3.0
+/// refuse that key, but take this line for a comment.
+pub const SINCE_LINE: &str = "#!certificates-since ";
 const ADMIN: &str = "admin";
 const CONNECTIONS: &str = "connections";
 const WATCHES: &str = "watches";
@@ -68,7 +71,8 @@ impl Permissions {
 
 /// Parses the text of a permissions file; the error lists all problems.
 pub fn parse(text: &str) -> Result<Permissions, Vec<String>> {
-    let mut reader = Reader { text, problems: Vec::new() };
+    let mut reader = Reader { text, problems: Vec::new(), since: BTreeMap::new() };
+    reader.since_lines();
     let table = match DeTable::parse(text) {
         Ok(table) => table.into_inner(),
         Err(error) => {
@@ -112,9 +116,27 @@ struct Reader<'a> {
     text: &'a str,
     /// Each with its offset in the text.
     problems: Vec<(usize, String)>,
+    /// The latest time of each identity in a `SINCE_LINE`.
+    since: BTreeMap<&'a str, i64>,
 }
 
 impl Reader<'_> {
+    fn since_lines(&mut self) {
+        let (text, mut at) = (self.text, 0);
+        for line in text.split_inclusive('\n') {
+            if let Some(rest) = line.trim().strip_prefix(SINCE_LINE) {
+                let (name, time) = rest.split_once(' ').unwrap_or_default();
+                if let Some(time) = unix_time(&DeValue::String(time.trim().into())) {
+                    let latest = self.since.entry(name).or_insert(time);
+                    *latest = time.max(*latest);
+                } else {
+                    self.problem(at, format!("expected {SINCE_LINE}NAME 2026-01-31T12:00:00Z"));
+                }
+            }
+            at += line.len();
+        }
+    }
+
     fn problem(&mut self, at: usize, what: impl Display) {
         self.problems.push((at, what.to_string()));
     }
@@ -196,7 +218,7 @@ impl Reader<'_> {
             admin,
             grants,
             quota,
-            certificates_since,
+            certificates_since: certificates_since.max(self.since.get(name).copied()),
             allowance,
             cells: OnceLock::new(),
         };

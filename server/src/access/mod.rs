@@ -28,7 +28,7 @@ use leasehold_input::secret;
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::reply::{ErrorReply, IdentityReply};
 
-pub use self::file::{Permissions, parse};
+pub use self::file::{Permissions, SINCE_LINE, parse};
 pub use self::grants::{Identity, Right};
 pub use self::identify::{Credential, Remote};
 pub use self::quota::Seat;
@@ -164,7 +164,10 @@ impl Access {
         if self.is_restricted() {
             audit::turned_away(identity.map_or("", |it| &it.name), remote.address, &why);
         }
-        ErrorReply::new(ErrorCode::IDENTITY_REFUSED, why)
+        match remote.check_certificate(identity) {
+            Ok(()) => ErrorReply::new(ErrorCode::IDENTITY_REFUSED, why),
+            Err(_) => ErrorReply::new(ErrorCode::CERTIFICATE_REFUSED, why),
+        }
     }
 
     /// Must be called if a client is refused before it can show who it is.
@@ -244,7 +247,8 @@ impl Source {
         // because the permissions file may have the hash of those.
         let found = find(token).or_else(|why| find(&secret::visible(token).ok_or(why)?));
         let (credential, identity) = found.map_err(unknown)?;
-        remote.check_certificate(Some(&identity)).map_err(unknown)?;
+        let revoked = |why| turn_away("", ErrorCode::CERTIFICATE_REFUSED, why);
+        remote.check_certificate(Some(&identity)).map_err(revoked)?;
         let max = identity.quota.connections;
         let Some(seat) = self.connections.take(&identity, 1, max) else {
             identity.count(ByTenant::OverQuota, 1);

@@ -209,6 +209,7 @@ fn read_revocations(
     let mut revocations = Revocations::new(cas.iter().chain(chain));
     if let Some(path) = &files.crl {
         revocations.read(path).map_err(|why| wrong("tls-crl", path, why))?;
+        revocations.inherit(cas);
     }
     if revocations.affect(chain) {
         let what = "the certificate is revoked in tls-crl; `leaseholdd node renew ID` or \

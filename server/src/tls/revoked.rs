@@ -37,6 +37,8 @@ struct Revoked {
     /// The CA's name, for messages.
     subject: String,
     serials: BTreeSet<BigUint>,
+    /// The CA itself is revoked, and with it all that it has issued.
+    all: bool,
     /// `None` if the CA has no list.
     newest: Option<Edition>,
 }
@@ -50,6 +52,10 @@ struct Edition {
 }
 
 impl Authority {
+    fn of(ca: &X509Certificate<'_>) -> Self {
+        Self { name: ca.subject().as_raw().to_vec(), key: ca.public_key().raw.to_vec() }
+    }
+
     /// Returns whether `verify` accepts this CA's key.
     fn has_signed(&self, verify: impl FnOnce(&SubjectPublicKeyInfo<'_>) -> bool) -> bool {
         SubjectPublicKeyInfo::from_der(&self.key).is_ok_and(|(_, key)| verify(&key))
@@ -61,9 +67,11 @@ impl Revocations {
     pub(super) fn new<'a>(trusted: impl Iterator<Item = &'a CertificateDer<'static>>) -> Self {
         let parsed = trusted.filter_map(|der| parse_x509_certificate(der).ok());
         let cas = parsed.filter(|(_, it)| it.is_ca()).map(|(_, ca)| {
-            let (name, key) = (ca.subject().as_raw().to_vec(), ca.public_key().raw.to_vec());
             let subject = show::printable(&ca.subject().to_string()).into_owned();
-            (Authority { name, key }, Revoked { subject, serials: BTreeSet::new(), newest: None })
+            (
+                Authority::of(&ca),
+                Revoked { subject, serials: BTreeSet::new(), all: false, newest: None },
+            )
         });
         Self(cas.collect())
     }
@@ -95,7 +103,8 @@ impl Revocations {
         let Some((_, revoked)) = signer else {
             return Err(format!(
                 "the list of \"{issuer}\" is not signed by a CA of tls-ca; it is damaged, or \
-                 belongs to another cluster or a former CA"
+                 belongs to another cluster or a former CA; install the present CA's crl.pem, or \
+                 add the intermediate CA that signed the list to tls-ca"
             ));
         };
         let of_entries = list.iter_revoked_certificates().flat_map(RevokedCertificate::extensions);
@@ -116,6 +125,15 @@ impl Revocations {
         Ok(())
     }
 
+    /// Extends the revocation of a CA in `tls-ca` to its certificates, whose chains can omit that CA.
+    pub(super) fn inherit(&mut self, cas: &[CertificateDer<'_>]) {
+        let mut cas: Vec<_> = cas.iter().flat_map(|der| parse_x509_certificate(der)).collect();
+        while let Some(at) = cas.iter().position(|(_, ca)| self.has(ca)) {
+            let ca = Authority::of(&cas.swap_remove(at).1);
+            self.0.entry(ca).and_modify(|revoked| revoked.all = true);
+        }
+    }
+
     /// Returns the number of revoked certificates.
     pub(super) fn count(&self) -> usize {
         self.0.values().map(|revoked| revoked.serials.len()).sum()
@@ -131,7 +149,7 @@ impl Revocations {
         let name = certificate.issuer().as_raw();
         self.0.iter().any(|(ca, revoked)| {
             ca.name == name
-                && revoked.serials.contains(&certificate.serial)
+                && (revoked.all || revoked.serials.contains(&certificate.serial))
                 && ca.has_signed(|key| {
                     let verified = certificate.verify_signature(Some(key));
                     verified != Err(X509Error::SignatureVerificationError)

@@ -4,6 +4,7 @@
 use std::fs::{self, File};
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::PathBuf;
+use std::process::Command;
 
 use leasehold_harness::bare::until;
 use leasehold_harness::process::{self, Process};
@@ -58,7 +59,6 @@ impl Site {
         for name in ["ca/ledger", "ca/crl.pem", &format!("{node}/crl.pem")] {
             fs::remove_file(self.path(name)).expect("removed");
         }
-        self.replace(&format!("{node}/config.toml"), "tls-crl", "# tls-crl");
     }
 
     fn start(&self, port: u16) -> Process {
@@ -95,11 +95,15 @@ fn one_node() -> (Site, String, u16) {
 fn slow_a_name_that_is_used_again_revives_no_certificate() {
     let _slot = process::beside_others();
     let (site, own, port) = one_node();
+    site.make_old(&own);
     let mut node = site.start(port);
     fs::rename(site.path("clients/ci"), site.path("leaked")).unwrap();
     site.admits("leaked");
     site.replace(&format!("{own}/permissions.toml"), "[ci]\nlock = [\"ci/*\"]\n", "");
-    assert!(site.run("tenant add ci --token").contains("revoked certificate"));
+    site.run("tenant add ci --token");
+    // Nodes of that release would refuse these keys.
+    assert!(!site.read(&format!("{own}/permissions.toml")).contains("\ncertificates-since"));
+    assert!(!site.read(&format!("{own}/config.toml")).contains("tls-crl"));
     node.signal(Signal::HUP).unwrap();
     site.admits("clients/ci");
     site.refuses("leaked", "revoked");
@@ -113,9 +117,6 @@ fn slow_unrecorded_certificates_stay_out_too() {
     site.run("tenant renew ci");
     site.copy_ci("known");
     site.make_old(&own);
-    site.run("tenant add other");
-    // Nodes of that release would refuse the key.
-    assert!(!site.read(&format!("{own}/permissions.toml")).contains("certificates-since"));
     let mut node = site.start(port);
     site.admits("unrecorded");
     assert!(site.run("tenant remove ci").contains("0.3.0 or later"));
@@ -201,6 +202,33 @@ fn members_change_and_edits_survive() {
     for name in ["cluster.env", "clients/ops/env"] {
         site.has(name, "LEASEHOLD_ENDPOINTS='b:7400,c:7400'");
     }
+}
+
+#[test]
+fn a_replacement_gets_the_first_revocation_list() {
+    for host in ["c", "d"] {
+        let site = Site::new("a b c");
+        site.run(&format!("node add {host} --replace 3"));
+        site.has(&format!("nodes/{host}/config.toml"), "tls-crl");
+        assert_eq!(site.read(&format!("nodes/{host}/crl.pem")), site.read("ca/crl.pem"));
+    }
+}
+
+#[test]
+fn slow_a_read_only_ca_issues_with_a_warning() {
+    let site = Site::new("a --tenant ci");
+    fs::remove_dir_all(site.path("clients/ci")).unwrap();
+    site.replace("nodes/a/permissions.toml", "[ci]\nlock = [\"ci/*\"]\n", "");
+    fs::set_permissions(site.path("ca/ledger"), fs::Permissions::from_mode(0o444)).unwrap();
+    let mut add = Command::new("setpriv");
+    if rustix::process::geteuid().is_root() {
+        add.args(["--bounding-set=-dac_override", "--inh-caps=-dac_override"]);
+    }
+    add.arg(process::binary("leaseholdd").unwrap()).args(["tenant", "add", "ci"]);
+    add.current_dir(site.0.path());
+    let (code, text) = ended(add);
+    assert!(code == 0 && text.contains("is not recorded"), "{text}");
+    assert_eq!(site.run("tenant list").matches("revoked").count(), 1);
 }
 
 #[test]

@@ -28,10 +28,18 @@ struct Ca {
 
 impl Ca {
     fn new() -> Self {
+        Self::below(None)
+    }
+
+    /// An intermediate CA has the serial number `LEAKED`.
+    fn below(parent: Option<&Self>) -> Self {
         let (mut params, key) = (CertificateParams::default(), KeyPair::generate().expect("a key"));
         params.distinguished_name.push(DnType::CommonName, "ca");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let pem = params.self_signed(&key).expect("signed").pem();
+        params.serial_number = parent.map(|_| LEAKED.into());
+        let signed = parent
+            .map_or_else(|| params.self_signed(&key), |it| params.signed_by(&key, &it.issuer));
+        let pem = signed.expect("signed").pem();
         Self { issuer: Issuer::new(params, key), pem }
     }
 
@@ -189,6 +197,18 @@ fn a_bad_list_fails_the_configuration_check_and_an_outdated_one_warns() {
 }
 
 #[test]
+fn a_revoked_intermediate_ca_counts_although_the_chain_omits_it() {
+    let site = Site::new();
+    let intermediate = Ca::below(Some(&site.ca));
+    site.write("ca.pem", site.ca.pem.clone() + &intermediate.pem);
+    site.install("node", &intermediate.issue(NODE));
+    site.publish(site.ca.list(1, &[OTHER]) + &intermediate.list(1, &[]));
+    site.check(0);
+    site.publish(site.ca.list(2, &[LEAKED]));
+    assert_has(&site.check(2), "is revoked in tls-crl");
+}
+
+#[test]
 fn slow_only_a_newer_list_takes_a_revocation_back() {
     let (_slot, site) = (process::beside_others(), Site::new());
     site.publish(site.ca.list(2, &[LEAKED]));
@@ -218,9 +238,23 @@ fn slow_the_first_list_ends_an_open_connection_and_outlasts_a_change_of_ca() {
     let (_slot, site) = (process::beside_others(), Site::new());
     let mut cluster = site.start(1, Some("[tests]\nlock = ['*']".to_owned()));
     let _watch = site.watch(&cluster);
+    // The waiter's lease outlasts the test, so only the refusal can end the wait.
+    let lockers = [("6s", r#""holders_total":1"#), ("10m", r#""waiters_total":1"#)];
+    let lockers = lockers.map(|(ttl, state)| {
+        let (mut lock, log) = (site.client(&cluster, "leaked"), site.keys.path(ttl));
+        lock.args(["lock", "job", "--ttl", ttl, "--", "sleep", "600"]);
+        lock.stderr(fs::File::create(&log).expect("writable"));
+        let lock = Process::spawn(lock).expect("it starts");
+        let get = || site.client(&cluster, "tests").args(["get", "job", "--json"]).run();
+        until(state, || get().text().contains(state));
+        (lock, log)
+    });
     let list = site.ca.list(5, &[LEAKED]);
     site.publish(&list);
     reload(&mut cluster, 1, "(serial number 0abc) is revoked");
+    for (_, log) in &lockers {
+        until("it says why", || fs::read_to_string(log).unwrap().contains("certificate_refused"));
+    }
     site.assert_revoked(&cluster);
 
     let next = Ca::new();

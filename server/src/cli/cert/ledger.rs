@@ -2,6 +2,7 @@
 //! certificate can be revoked after its own file is gone. The ledger is only appended to.
 
 use std::fs::OpenOptions;
+use std::io::ErrorKind::{PermissionDenied, ReadOnlyFilesystem};
 use std::io::Write as _;
 use std::path::Path;
 
@@ -39,6 +40,10 @@ impl Certificate {
 
     pub(in crate::cli) fn serial(&self) -> String {
         crate::cli::hex(&self.parsed().serial.to_bytes_be())
+    }
+
+    pub(in crate::cli) fn start(&self) -> ASN1Time {
+        self.parsed().validity().not_before
     }
 
     pub(in crate::cli) fn end(&self) -> ASN1Time {
@@ -98,7 +103,7 @@ impl Ledger {
     }
 }
 
-/// Adds a certificate in PEM format to the ledger of the CA in `dir`.
+/// Adds a certificate in PEM format to the ledger of the CA in `dir`, or warns if it is read-only.
 pub(super) fn record(dir: &Path, certificate: &str) -> Result<(), String> {
     let path = dir.join(LEDGER);
     let append = || {
@@ -106,7 +111,17 @@ pub(super) fn record(dir: &Path, certificate: &str) -> Result<(), String> {
         file.write_all(certificate.as_bytes())?;
         file.sync_data()
     };
-    append().map_err(|error| format!("{}: {error}", path.display()))
+    match append() {
+        Err(error) if matches!(error.kind(), PermissionDenied | ReadOnlyFilesystem) => {
+            eprintln!(
+                "leaseholdd: warning: {}: {error}; the certificate is not recorded, so keep a copy \
+                 for `leaseholdd cert revoke`",
+                path.display()
+            );
+            Ok(())
+        }
+        result => result.map_err(|error| format!("{}: {error}", path.display())),
+    }
 }
 
 /// Records the certificate in a file that is about to be replaced, unless it is on record.

@@ -87,10 +87,14 @@ impl Node {
         let (nodes, mut files) = (dir.join(NODES), BTreeMap::new());
         let new = nodes.canonicalize().map_err(at(&nodes))?.join(host.dir_name());
         let path_of = |name: &Path| Some(Value::from(new.join(name).display().to_string()));
-        for (key, value) in &self.config {
+        // Revoking a replaced node's certificate may just have added `tls-crl`.
+        let mut config = dir.read(&self.dir.join(CONFIG))?;
+        let present = Self::parse(self.dir.clone(), &config)?;
+        for (key, value) in &present.config {
             let path = Path::new(value.as_str().unwrap_or_default());
             let Some(name) = path.file_name().map(Path::new) else { continue };
-            if key != "tls-key" && self.dir.join(name).is_file() {
+            let is_new = !self.config.contains_key(key) && key == "tls-crl";
+            if is_new || key != "tls-key" && self.dir.join(name).is_file() {
                 files.insert(name.to_owned(), dir.read(&self.dir.join(name))?);
             }
             if self.is_in_place() && path.parent() == Some(self.installed()) {
@@ -100,7 +104,6 @@ impl Node {
         if self.is_in_place() {
             keys.push(("data-dir", path_of(Path::new("data"))));
         }
-        let mut config = dir.read(&self.dir.join(CONFIG))?;
         for (key, value) in keys {
             config = edit::set(&config, None, key, value)?;
         }

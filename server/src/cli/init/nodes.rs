@@ -184,13 +184,13 @@ fn configuration(own: &Path, hosts: &[Host], index: usize, init: &Init) -> Resul
         keys.insert(0, ("node-id", (index + 1).to_string()));
         keys.push(("client-advertise", format!("\"{}\"", host.0)));
     }
+    // The first revocation adds `tls-crl`. Until then, the files suit older nodes and scripts.
     for (key, name) in [
         ("secret-file", cert::SECRET),
         ("permissions", PERMISSIONS),
         ("tls-ca", "ca.pem"),
         ("tls-cert", "node.pem"),
         ("tls-key", "node-key.pem"),
-        ("tls-crl", cert::CRL),
     ] {
         keys.push((key, quoted(&files.join(name))?));
     }

@@ -62,7 +62,7 @@ pub(super) fn publish(
     }
     let nodes = Node::all(dir)?;
     if nodes.iter().any(|node| node.text("tls-crl").is_none()) {
-        text += "upgrade every node to 0.3.0 or later first: older nodes refuse these files\n";
+        text += "every node must run 0.3.0 or later: older nodes refuse these files\n";
     }
     for node in &nodes {
         let config = node.dir.join(CONFIG);

@@ -105,21 +105,11 @@ impl Change<'_> {
             let own = self.own.display();
             return Err(format!("{own} exists; choose another name, or remove it"));
         }
-        let (earlier, is_complete) = (self.certificates()?, Ledger::read(&self.ca)?.is_complete());
-        let (mut text, mut since) = (String::new(), String::new());
-        if !earlier.is_empty() {
-            text = revoke::publish(&mut self.dir, &self.ca, &earlier)?;
-        }
-        if !earlier.is_empty() || !is_complete && revoke::has_list(&self.dir) {
-            since = format!("{SINCE} = \"{}\"\n", cert::cut_off());
-        } else if !is_complete {
-            // The nodes may be too old for that key.
-            let revoke = self.dir.command(&format!("tenant revoke {name}"));
-            let _ = writeln!(text, "if this name had a certificate before, run {revoke} now");
-        }
+        // The name may have had certificates, and even a new ledger may lack some.
+        let since = format!("{}{name} {}\n", access::SINCE_LINE, cert::cut_off());
         let section = client::create_tenant(&mut self.dir, name, credential)?;
         self.edit(|old, _| Ok(format!("{old}{section}{since}")))?;
-        let _ = writeln!(text, "source {} to lock {name}/*", self.own.join("env").display());
+        let text = format!("source {} to lock {name}/*\n", self.own.join("env").display());
         self.commit(&text, "")
     }
 
@@ -200,12 +190,8 @@ impl Change<'_> {
         Ok(text)
     }
 
-    fn certificates(&self) -> Result<Vec<Certificate>, String> {
-        certificates(&self.dir, &Ledger::read(&self.ca)?, self.name)
-    }
-
     fn revoke_certificates(&mut self) -> Result<String, String> {
-        let certificates = self.certificates()?;
+        let certificates = certificates(&self.dir, &Ledger::read(&self.ca)?, self.name)?;
         if certificates.is_empty() {
             self.check_exists()?;
             if revoke::has_list(&self.dir) {
@@ -277,10 +263,13 @@ fn list(dir: &Directory) -> Result<String, String> {
         revoked.merge(&place)?;
     }
     let (width, mut text) = (table.keys().map(String::len).max().unwrap_or(0), String::new());
+    let parsed = access::read(&first)?;
     for name in table.keys() {
+        let identity = parsed.identity(&access::Credential::Name(name.as_str().into()));
+        let since = identity.and_then(|it| it.certificates_since);
         let describe = |it: &Certificate| {
             let (serial, date) = (it.serial(), it.end().to_datetime().date());
-            if revoked.contains(it) {
+            if revoked.contains(it) || since.is_some_and(|since| it.start().timestamp() < since) {
                 return format!("certificate {serial}  revoked");
             }
             let verb = if it.end() < cert::now() { "expired" } else { "expires" };
