@@ -1,16 +1,17 @@
 //! Runs the program's work for each partition of a worker, and restarts work that has failed.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::panic::resume_unwind;
 
-use tokio::task::{Id, JoinSet};
+use leasehold_protocol::ids::Token;
+use tokio::task::JoinSet;
 
 use super::{Partition, PartitionMonitor, Worker};
 use crate::error::Error;
 
 /// The partitions whose tasks are running. Dropping the worker's future interrupts their work.
 #[derive(Default)]
-struct Unfinished(HashMap<Id, PartitionMonitor>);
+struct Unfinished(BTreeMap<Token, PartitionMonitor>);
 
 impl Drop for Unfinished {
     fn drop(&mut self) {
@@ -32,16 +33,16 @@ where
     E: From<Error> + Send + 'static,
 {
     let mut stop = std::pin::pin!(stop);
-    let mut running = JoinSet::<(u32, Result<(), E>)>::new();
+    let mut running = JoinSet::<(u32, Token, Result<(), E>)>::new();
     // Dropped before the tasks, which release the partitions.
     let mut unfinished = Unfinished::default();
     let mut result = loop {
         tokio::select! {
             biased;
             () = &mut stop => break Ok(()),
-            Some(done) = running.join_next_with_id() => match done {
-                Ok((task, (number, result))) => {
-                    unfinished.0.remove(&task);
+            Some(done) = running.join_next() => match done {
+                Ok((number, token, result)) => {
+                    unfinished.0.remove(&token);
                     if let Err(error) = result.or_else(|error| on_error(number, error)) {
                         break Err(error);
                     }
@@ -51,17 +52,17 @@ where
             },
             next = worker.next() => match next {
                 Some(Ok(partition)) => {
-                    let (number, monitor) = (partition.number(), partition.monitor());
-                    let run = while_owned(monitor.clone(), work(partition));
-                    let task = running.spawn(async move { (number, run.await) });
-                    unfinished.0.insert(task.id(), monitor);
+                    let (number, token) = (partition.number(), partition.token());
+                    unfinished.0.insert(token, partition.monitor());
+                    let run = while_owned(partition.monitor(), work(partition));
+                    running.spawn(async move { (number, token, run.await) });
                 }
                 end => break end.transpose().map(drop).map_err(E::from),
             },
         }
     };
     let left = worker.leave().await.map_err(E::from);
-    for (number, last) in running.join_all().await {
+    for (number, _, last) in running.join_all().await {
         result = result.and(last.or_else(|error| on_error(number, error)));
     }
     result.and(left)

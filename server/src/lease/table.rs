@@ -156,11 +156,6 @@ impl LeaseTable {
         })
     }
 
-    /// Returns whether the lease's holder has asked this leader to end it.
-    pub fn is_shortened(&self, lease: LeaseId) -> bool {
-        self.shortened.get(&lease).is_some()
-    }
-
     /// Returns the secret of a shortened lease that must be closed at its end.
     pub fn closing_secret(&self, lease: LeaseId) -> Option<Secret> {
         self.shortened.get(&lease).copied().flatten()
