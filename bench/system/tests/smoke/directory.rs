@@ -237,7 +237,11 @@ fn a_shared_certificate_outlives_a_node() {
     assert!(site.run("node add c --replace 3").contains("certificate of node 3 stays valid"));
     site.has("nodes/all/config.toml", "\"2=b:7401\", \"4=c:7401\"]");
     site.has("nodes/all/config.toml", "join = true");
-    assert!(site.run("node revoke 4").contains("nodes/all has a revoked certificate"));
+    let (code, refusal) = ended(leaseholdd(site.0.path(), "node revoke 4"));
+    assert!(code != 0 && refusal.contains("other nodes use the certificate"), "{refusal}");
+    let serial = refusal.split("cert revoke ").nth(1).unwrap().split_whitespace().next().unwrap();
+    let warning = site.run(&format!("cert revoke {serial}"));
+    assert!(warning.contains("nodes/all has a revoked certificate"), "{warning}");
 }
 
 #[test]

@@ -14,7 +14,7 @@ use super::directory::Directory;
 use super::node::Node;
 use super::nodes::{self, Host};
 use super::{CA, CLIENTS, CONFIG, NODES, Place, REMOVED, at, client, edit, revoke, set_mode};
-use crate::cli::cert::{self, Certificate, Ledger};
+use crate::cli::cert::{self, Certificate, Ledger, Revoked};
 use crate::config::{self, HostPort};
 
 /// The file with the highest id that a node has ever had.
@@ -266,9 +266,19 @@ impl Cluster {
             let ca = self.ca.display();
             return Err(format!("node {id} has no known certificate of the CA in {ca}"));
         }
+        let others = self.nodes.iter().zip(&in_use).filter(|(node, _)| node.id != Some(id));
+        if let Some(it) = others.flat_map(|(_, it)| it).find(|it| certificates.contains(it)) {
+            let revoke = self.dir.command(&format!("cert revoke {}", it.serial()));
+            return Err(format!(
+                "other nodes use the certificate of node {id} too; install new ones from `node \
+                 renew`, and then run {revoke}"
+            ));
+        }
         let mut text = revoke::publish(&mut self.dir, &self.ca, &certificates)?;
+        let mut revoked = Revoked::new(&ledger);
+        revoked.merge(&self.ca)?;
         for it in ledger.certificates.iter().filter(|it| it.is_of_node(None) && is_replaced(it)) {
-            if ledger.has_issued(it) && !certificates.contains(it) {
+            if ledger.has_issued(it) && !certificates.contains(it) && !revoked.contains(it) {
                 let revoke = self.dir.command(&format!("cert revoke {}", it.serial()));
                 let _ = writeln!(text, "an earlier certificate may be this node's too: {revoke}");
             }
