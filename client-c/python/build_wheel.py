@@ -54,6 +54,7 @@ def build_wheel(
     readme = (HERE / "README.md").read_text()
     files[f"{info}/METADATA"] = METADATA.format(version=version, readme=readme).encode()
     files[f"{info}/WHEEL"] = WHEEL.format(tag=tag).encode()
+    files[f"{info}/entry_points.txt"] = b"[pytest11]\nleasehold = leasehold._pytest\n"
     files[f"{info}/RECORD"] = record(files, f"{info}/RECORD")
     name = f"leasehold-{version}-{tag}.whl"
     with zipfile.ZipFile(Path(wheel_directory, name), "w", zipfile.ZIP_DEFLATED) as wheel:

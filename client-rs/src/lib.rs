@@ -73,6 +73,7 @@ pub mod process_guard;
 pub mod sans_io;
 mod session;
 mod stream;
+pub mod testing;
 #[cfg(feature = "tls")]
 mod tls;
 pub mod watch;

@@ -33,6 +33,8 @@ pub enum Action {
     Restore(restore::Request, Box<Config>),
     /// Run a cluster on this machine.
     Dev(dev::Options),
+    /// Run a node for a program's tests.
+    TestNode,
     /// Make or show certificates.
     Cert(cert::Request),
     /// Write the files of a new cluster.
@@ -67,6 +69,7 @@ pub fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Action, Exit> {
     let (verb, matches) = matches.subcommand().expect("a subcommand is required");
     let action = match verb {
         "dev" => return Ok(Action::Dev(dev_options(matches))),
+        "test-node" => return Ok(Action::TestNode),
         "cert" => return Ok(Action::Cert(cert::request(matches))),
         "init" => return Ok(Action::Init(derived(matches))),
         "tenant" => return Ok(Action::Tenant(derived(matches))),
@@ -167,6 +170,7 @@ fn command() -> clap::Command {
                 check,
                 doctor,
                 dev_command(),
+                dev::test_node::command(),
                 cert::command(),
                 restoring::restore(),
                 restoring::recover(),

@@ -24,6 +24,7 @@ pub const TESTED_ELSEWHERE: &[&str] = &[
     "docs/recipes/limited-workers.md",
     "docs/recipes/stream-consumer.md",
     "docs/use/grpc.md",
+    "docs/use/testing.md",
 ];
 
 /// A document.

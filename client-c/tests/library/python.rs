@@ -59,6 +59,23 @@ fn python_programs_use_the_package() {
         command.env("LEASEHOLD_NODE_PIDS", node_pids(&cluster));
         run_to_end(command);
     }
+    run_the_manuals_test(&python);
+}
+
+/// With Debian's pytest, which must find the fixture through the installed package.
+fn run_the_manuals_test(python: &Path) {
+    let debian = Path::new("/usr/lib/python3/dist-packages");
+    if !debian.join("pytest").exists() {
+        return skip::missing("pytest (python3-pytest in Debian)");
+    }
+    let page = include_str!("../../../docs/use/testing.md");
+    let block = page.split("```").find_map(|part| part.strip_prefix("python\n"));
+    let file = work_dir().join("test_job.py");
+    fs::write(&file, block.expect("the page has one")).expect("writable");
+    let mut pytest = Command::new(python);
+    pytest.args(["-B", "-m", "pytest", "-q", "-p", "no:cacheprovider"]).arg(file);
+    pytest.env("PYTHONPATH", debian).env("LEASEHOLDD", binary("leaseholdd").expect("it is built"));
+    run_to_end(pytest);
 }
 
 /// Returns a command for Debian's interpreter, which finds the package in the repository.

@@ -8,6 +8,7 @@ mod interrupted;
 mod min_hold;
 mod package;
 mod run;
+mod testing;
 mod wanted;
 
 use leasehold_harness::runtime::eventually;

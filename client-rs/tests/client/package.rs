@@ -28,7 +28,7 @@ const NAMES: &[&str] = &[
 ];
 const MODULES: &[&str] = &[
     "admin", "blocking", "election", "error", "fence", "group", "history", "ids", "keys", "lock",
-    "metrics", "watch",
+    "metrics", "testing", "watch",
 ];
 
 #[test]

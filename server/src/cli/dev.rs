@@ -8,6 +8,7 @@
 mod cluster;
 mod layout;
 mod ports;
+pub mod test_node;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -37,7 +38,11 @@ const LOOK: Duration = Duration::from_millis(100);
 
 /// Runs the cluster until a signal arrives or every node has exited.
 pub fn run(options: &Options, shutdown: &Shutdown) -> Exit {
-    match start(options, shutdown) {
+    run_with(options, shutdown, announce)
+}
+
+fn run_with(options: &Options, shutdown: &Shutdown, on_ready: impl FnOnce(&Layout)) -> Exit {
+    match start(options, shutdown, on_ready) {
         Ok(exit) => exit,
         Err((exit, what)) => {
             line(format_args!("leaseholdd dev: {what}"));
@@ -48,10 +53,14 @@ pub fn run(options: &Options, shutdown: &Shutdown) -> Exit {
 
 type Failure = (Exit, String);
 
-fn start(options: &Options, shutdown: &Shutdown) -> Result<Exit, Failure> {
+fn start(
+    options: &Options,
+    shutdown: &Shutdown,
+    on_ready: impl FnOnce(&Layout),
+) -> Result<Exit, Failure> {
     let layout = Layout::make(options).map_err(|what| (Exit::Usage, what))?;
     let mut cluster = Cluster::start(&layout)?;
-    let outcome = supervise(&layout, &mut cluster, shutdown);
+    let outcome = supervise(&layout, &mut cluster, shutdown, on_ready);
     cluster.stop();
     match &outcome {
         Ok(_) => layout.clean(),
@@ -62,7 +71,12 @@ fn start(options: &Options, shutdown: &Shutdown) -> Result<Exit, Failure> {
     outcome
 }
 
-fn supervise(layout: &Layout, cluster: &mut Cluster, shutdown: &Shutdown) -> Result<Exit, Failure> {
+fn supervise(
+    layout: &Layout,
+    cluster: &mut Cluster,
+    shutdown: &Shutdown,
+    on_ready: impl FnOnce(&Layout),
+) -> Result<Exit, Failure> {
     while !cluster.all_ready() {
         if let Some(ended) = cluster.ended().pop() {
             let what = format!("node {} ended: {}; {}", ended.node, ended.how, ended.last_line);
@@ -72,13 +86,7 @@ fn supervise(layout: &Layout, cluster: &mut Cluster, shutdown: &Shutdown) -> Res
             return Ok(Exit::Ok);
         }
     }
-    // Printed at once: a reader that only wants the first line may have closed the pipe before the
-    // second.
-    let variables = layout.variables().into_iter();
-    let lines: Vec<_> = variables.map(|(name, value)| format!("{name}={value}\n")).collect();
-    STDOUT.send(lines.concat());
-    STDOUT.wait(LOOK);
-    line(format_args!("all nodes are ready; data and logs: {}", layout.dir.display()));
+    on_ready(layout);
     while !shutdown.wait_timeout(LOOK) {
         for ended in cluster.ended() {
             let (node, how, last) = (ended.node, ended.how, ended.last_line);
@@ -90,4 +98,14 @@ fn supervise(layout: &Layout, cluster: &mut Cluster, shutdown: &Shutdown) -> Res
         }
     }
     Ok(Exit::Ok)
+}
+
+fn announce(layout: &Layout) {
+    // Printed at once: a reader that only wants the first line may have closed the pipe before the
+    // second.
+    let variables = layout.variables().into_iter();
+    let lines: Vec<_> = variables.map(|(name, value)| format!("{name}={value}\n")).collect();
+    STDOUT.send(lines.concat());
+    STDOUT.wait(LOOK);
+    line(format_args!("all nodes are ready; data and logs: {}", layout.dir.display()));
 }

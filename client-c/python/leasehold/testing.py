@@ -1,0 +1,81 @@
+"""A throw-away node for the tests of your own program. With pytest, use the fixture `leasehold_node`."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import subprocess
+import threading
+
+from . import _arguments
+from ._client import Client, connect
+
+__all__ = ["TestNode"]
+
+
+class TestNode:
+    """A real node on a free port. Use it in a `with` block.
+
+    It runs the program that the variable LEASEHOLDD names, or else the `leaseholdd` on the PATH. The
+    node stops and deletes its data at `close`, or when this process ends in any way.
+
+    address: for `leasehold.connect`
+    """
+
+    __test__ = False  # Despite its name, pytest must not collect it.
+
+    def __init__(self) -> None:
+        program = os.environ.get("LEASEHOLDD") or "leaseholdd"
+        try:
+            self._process = subprocess.Popen(
+                [program, "test-node"],
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                encoding="utf-8",
+            )
+        except FileNotFoundError:
+            raise FileNotFoundError(
+                f"{program} was not found. Install the leasehold-server package (see "
+                "docs/operate/install.md), or set LEASEHOLDD to the program's path"
+            ) from None
+        self._turn = threading.Lock()
+        with contextlib.ExitStack() as cleanup:
+            cleanup.enter_context(self._process)
+            # Closing the input is not enough, because forked children may have it open too.
+            cleanup.callback(self._process.terminate)
+            self.address = self._read_line()
+            self._cleanup = cleanup.pop_all()
+
+    def connect(self, ttl: float = 2) -> Client:
+        """Returns a new client, which is closed with the node. A short TTL shows a loss quickly."""
+        return self._cleanup.enter_context(connect(self.address, ttl=ttl))
+
+    def lose(self, key: str | bytes) -> None:
+        """Takes a key away from all its holders, which notice the loss at their next renewal.
+
+        Raises RuntimeError if nobody holds the key.
+        """
+        with self._turn:
+            print("lose", _arguments.data("key", key).hex(), file=self._process.stdin, flush=True)
+            answer = self._read_line()
+        if answer != "ok":
+            raise RuntimeError(answer)
+
+    def close(self) -> None:
+        """Closes the clients from `connect`, and stops the node."""
+        self._cleanup.close()
+
+    def __enter__(self) -> TestNode:  # noqa: PYI034 (`Self` needs Python 3.11)
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def _read_line(self) -> str:
+        assert self._process.stdout is not None
+        line: str = self._process.stdout.readline()
+        if not line:
+            raise RuntimeError(
+                "leaseholdd has exited; see its error output. A test node needs version 0.3.0 or newer"
+            )
+        return line.rstrip("\n")
