@@ -1,27 +1,26 @@
-//! Clients that others wrote: grpc-go with the example of `docs/use/grpc.md`, grpcio and `grpcurl`.
+//! Clients that others wrote: grpc-go under the Go library, grpcio and `grpcurl`.
+
+mod go;
 
 use std::fs;
-use std::io::{BufRead as _, BufReader};
 use std::path::Path;
-use std::process::{Command, Stdio};
-use std::time::Duration;
+use std::process::Command;
 
-use leasehold_harness::cluster::{PATIENCE, Spec};
+use leasehold_harness::cluster::Spec;
 use leasehold_harness::documents::{self, Document};
 use leasehold_harness::gateway::Gateway;
-use leasehold_harness::process::Process;
 use leasehold_harness::skip;
 use rustix::process::Signal;
 use tempfile::TempDir;
 
-use crate::rig::{Rig, lock};
+use crate::rig::Rig;
 use crate::security::{RED, tenants};
 
 const ADDRESS: &str = "127.0.0.1:7450";
 
-/// Returns the block of the page that begins like this.
-fn block(start: &str) -> String {
-    let path = "docs/use/grpc.md".to_owned();
+/// Returns the block of a page in `docs/use` that begins like this.
+fn block(page: &str, start: &str) -> String {
+    let path = format!("docs/use/{page}.md");
     let text = fs::read_to_string(documents::root().join(&path)).expect("it is there");
     let mut blocks = Document { path, text }.blocks().into_iter();
     blocks.find(|block| block.text.starts_with(start)).expect("it is on the page").text
@@ -49,74 +48,6 @@ fn project() -> TempDir {
     root
 }
 
-/// Builds the example as `src/example/example`, if the tools are installed.
-fn go_example() -> Option<TempDir> {
-    if !skip::installed(&["go", "protoc", "protoc-gen-go", "protoc-gen-go-grpc"]) {
-        return None;
-    }
-    let root = project();
-    let dir = root.path().join("src/example");
-    fs::write(dir.join("main.go"), block("package main")).expect("written");
-    let build = format!("{}test -z \"$(gofmt -l main.go)\"; go vet .; go build", block("protoc"));
-    // Debian's libraries are not modules.
-    let path = format!("{}:/usr/share/gocode", root.path().display());
-    let cache = Path::new(env!("CARGO_TARGET_TMPDIR")).join("go");
-    let mut build = shell(&build, &dir);
-    output(build.env("GO111MODULE", "off").env("GOPATH", path).env("GOCACHE", cache));
-    Some(root)
-}
-
-#[tokio::test]
-async fn slow_the_go_example_keeps_reconnecting_at_short_intervals() {
-    let Some(root) = go_example() else { return };
-    let broken = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
-    let mut example = Command::new(root.path().join("src/example/example"));
-    example.arg(broken.local_addr().expect("bound").to_string()).stderr(Stdio::null());
-    let _example = Process::spawn(example).expect("it starts");
-    // With gRPC's default pauses, these attempts take five minutes.
-    for _ in 0..12 {
-        tokio::time::timeout(PATIENCE, broken.accept())
-            .await
-            .expect("an attempt")
-            .expect("accepted");
-    }
-}
-
-/// While this thread waits for the example, another one answers the gateway's pings.
-#[tokio::test(flavor = "multi_thread")]
-async fn the_go_example_waits_renews_leads_and_stops_in_time() {
-    let Some(root) = go_example() else { return };
-    let dir = root.path().join("src/example");
-    let mut rig = Rig::of(Spec::default(), &[]);
-    let start = |address: String| {
-        let mut example = Command::new(dir.join("example"));
-        example.arg(address).stdout(Stdio::piped());
-        let mut process = Process::spawn(example).expect("it starts");
-        let lines = BufReader::new(process.child().stdout.take().expect("piped")).lines();
-        (process, lines.map(|line| line.expect("text")))
-    };
-    let holder = rig.caller.acquire(lock("jobs/nightly")).await.expect("free");
-    let (mut example, lines) = start(rig.gateway.address.to_string());
-    rig.caller.until("jobs/nightly", |key| key.waiter_count == 1).await;
-    // Longer than its TTL, so it must renew before it works.
-    tokio::time::sleep(Duration::from_secs(4)).await;
-    rig.caller.release(&holder.handle).await.expect("held");
-    let writes = |token| vec![format!("write with token {token}"); 4];
-    let expected = [writes(holder.token + 1), writes(holder.token + 2)].concat();
-    assert_eq!(lines.collect::<Vec<_>>(), expected);
-    assert!(example.wait(PATIENCE).expect("it ends").success());
-    assert_eq!(rig.caller.get("elections/scheduler").await.unwrap().holder_count, 0);
-
-    let (mut example, mut lines) = start(rig.gateway.address.to_string());
-    lines.next().expect("it works");
-    rig.gateway.process.signal(Signal::STOP).expect("it runs");
-    assert_eq!(
-        example.wait(PATIENCE).expect("it ends").code(),
-        Some(1),
-        "its TTL ends before its work"
-    );
-}
-
 #[tokio::test]
 async fn grpcurl_needs_no_file() {
     if !skip::installed(&["grpcurl"]) {
@@ -127,7 +58,7 @@ async fn grpcurl_needs_no_file() {
         let script = script.replace(ADDRESS, &rig.gateway.address.to_string());
         output(&mut shell(&script, rig.cluster.path()))
     };
-    let shown = run(&block("grpcurl"));
+    let shown = run(&block("grpc", "grpcurl"));
     assert!(
         shown.contains("Restarts the TTL") && shown.contains(r#""validFor": "13.432"#),
         "{shown}"

@@ -1,0 +1,142 @@
+package leasehold
+
+import (
+	"context"
+	"errors"
+	"net"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/resolver"
+	"google.golang.org/grpc/resolver/manual"
+
+	pb "leasehold/leaseholdv1"
+)
+
+func renewsAroundSilentGateway(t *testing.T, f *fake) {
+	lock := f.hold()
+	f.advance(validFor / 2)
+	silent := f.next("Renew")
+	Eventually(t, func() bool {
+		other := f.next("Renew")
+		if other.gateway != silent.gateway {
+			other.reply(renewed)
+		}
+		return other.gateway != silent.gateway
+	})
+	Eventually(t, func() bool { return lock.Remaining() == usable })
+	Receive(t, silent.Context().Done())
+}
+
+func TestRenewalMovesToAnotherGateway(t *testing.T) { renewsAroundSilentGateway(t, newFake(t, 2)) }
+
+func TestRenewalUsesEveryAddressOfAName(t *testing.T) {
+	renewsAroundSilentGateway(t, newFake(t, 2, func(c *Config) {
+		dns := manual.NewBuilderWithScheme("dns")
+		dns.InitialState(resolver.State{Addresses: []resolver.Address{{Addr: c.Gateways[0]}, {Addr: c.Gateways[1]}}})
+		c.Gateways, c.DialOptions = c.Gateways[:1], []grpc.DialOption{grpc.WithResolvers(dns)}
+	}))
+}
+
+func TestSlowRenewalStillCounts(t *testing.T) {
+	f := newFake(t, 1)
+	lock := f.hold()
+	f.advance(validFor / 2)
+	slow := f.next("Renew")
+	f.advance(2 * time.Second)
+	for i := 0; i < 3; i++ { // each attempt follows a fifteenth of the TTL after the last
+		f.next("Renew")
+	}
+	slow.reply(renewed)
+	Eventually(t, func() bool { return lock.Remaining() == usable-2*time.Second })
+}
+
+func TestReconnectBackoffStaysShort(t *testing.T) {
+	var dials atomic.Int32
+	f := newFake(t, 1, func(c *Config) {
+		c.TTL = time.Second
+		c.DialOptions = []grpc.DialOption{grpc.WithContextDialer(func(_ context.Context, address string) (net.Conn, error) {
+			if dials.Add(1) > 1 {
+				return nil, errors.New("the gateway is down")
+			}
+			return net.Dial("tcp", address)
+		})}
+	})
+	f.servers[0].Stop()
+	Eventually(t, func() bool { return dials.Load() > 25 }) // half an hour with gRPC's default
+}
+
+func TestNobodyListeningIsAnError(t *testing.T) {
+	f := newFake(t, 2)
+	f.retryTimeout = time.Second
+	var config Config
+	for i, server := range f.servers {
+		server.Stop()
+		config.Gateways = append(config.Gateways, f.gateways[i].address)
+	}
+	_, err := Connect(background, config)
+	for _, address := range config.Gateways {
+		Fails(t, err, "unreachable", address)
+	}
+	Is(t, f.Observe(background, "e", func(Observation) error { return nil }), ErrUnavailable)
+	Is(t, ErrorOf(f.Get(background, "k")), ErrUnavailable)
+	Equal(t, Fails(t, ErrorOf(f.Lock(background, "k")), "unreachable", "refused").OutcomeUnknown, false)
+}
+
+func TestWrongSettingsAreRefused(t *testing.T) {
+	for text, config := range map[string]Config{
+		"HOST:PORT": {Gateways: []string{"a:1,b:2"}},
+		"one line":  {AccessToken: "a\nb"},
+		"negative":  {RetryTimeout: -1},
+	} {
+		Fails(t, config.complete(), "invalid_config", text)
+	}
+	Fails(t, (&Config{TTL: 15}).complete(), "ttl_out_of_range", "15ns")
+}
+
+func TestOutcomeStaysUnknownAfterARefusedRetry(t *testing.T) {
+	f := newFake(t, 1)
+	err := Async(func() error { return ErrorOf(f.TryLock(background, "k")) })
+	f.next("Acquire").drop()
+	f.next("Acquire").refuse(codes.Aborted, "held")
+	Equal(t, Fails(t, Receive(t, err), "held", "").OutcomeUnknown, true)
+}
+
+func TestListReadsEveryPage(t *testing.T) {
+	f := newFake(t, 1)
+	keys := Async(func() []*Key { return Must(f.List(background, "")) })
+	pages := map[string]*pb.ListResponse{"": {Keys: []*Key{{Key: "a"}}, More: true}, "a": {Keys: []*Key{{Key: "b"}}}}
+	for r := new(pb.ListRequest); r.After == ""; {
+		f.next("List", r).reply(pages[r.After])
+	}
+	Equal(t, len(Receive(t, keys)), 2)
+}
+
+func TestCloseEndsCallsInFlight(t *testing.T) {
+	f := newFake(t, 1)
+	lock := f.hold()
+	calls := map[string]func() error{
+		"Acquire":  func() error { return ErrorOf(f.Lock(background, "k")) },
+		"Campaign": func() error { return ErrorOf(f.Campaign(background, "e", nil)) },
+		"List":     func() error { return ErrorOf(f.List(background, "")) },
+		"Watch":    func() error { return f.Watch(background, "k", "", nil) },
+		"Observe":  func() error { return f.Observe(background, "e", func(Observation) error { return f.Close() }) },
+	}
+	results, arrived := make(map[string]<-chan error), make(map[string]*call)
+	for name, run := range calls {
+		results[name], arrived[name] = Async(run), f.next(name)
+	}
+	f.advance(validFor / 2)
+	f.next("Renew")
+	arrived["Observe"].SendMsg(&pb.ObserveResponse{}) // its callback closes the client
+	for name, run := range calls {
+		Is(t, Receive(t, results[name]), ErrClosed)
+		Is(t, run(), ErrClosed)
+	}
+	Equal(t, f.releases.Load() > 0, true)
+	Is(t, lock.Context().Err(), context.Canceled)
+	Is(t, lock.Release(), ErrClosed)
+}

@@ -1,0 +1,16 @@
+package leasehold
+
+import (
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// uptime includes the time that the machine was suspended, unlike Go's monotonic clock.
+func uptime() time.Duration {
+	var now unix.Timespec
+	if err := unix.ClockGettime(unix.CLOCK_BOOTTIME, &now); err != nil {
+		panic("leasehold: cannot read CLOCK_BOOTTIME: " + err.Error())
+	}
+	return time.Duration(now.Nano())
+}

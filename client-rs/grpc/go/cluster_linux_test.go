@@ -1,0 +1,195 @@
+package leasehold_test
+
+import (
+	"bufio"
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	. "leasehold"
+	"leasehold/leaseholdtest"
+)
+
+var ctx = context.Background()
+
+func startNode(t *testing.T) *leaseholdtest.Node {
+	t.Parallel()
+	return leaseholdtest.Start(t)
+}
+
+func open(t *testing.T, config Config) *Client {
+	client := Must(Connect(ctx, config))
+	t.Cleanup(func() { client.Close() })
+	return client
+}
+
+// start runs a program until the test ends, and returns its output.
+func start(t *testing.T, cmd *exec.Cmd) *bufio.Reader {
+	output := Must(cmd.StdoutPipe())
+	cmd.Stderr, cmd.SysProcAttr = cmd.Stdout, &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	Is(t, cmd.Start(), nil)
+	t.Cleanup(func() { cmd.Process.Kill(); cmd.Wait() })
+	return bufio.NewReader(output)
+}
+
+func startGateway(t *testing.T, node *leaseholdtest.Node) (string, *os.Process) {
+	program := filepath.Join(filepath.Dir(os.Getenv("LEASEHOLDD")), "leasehold-grpc")
+	cmd := exec.Command(program, "--listen=127.0.0.1:0", "--endpoints="+node.Address())
+	_, rest, _ := strings.Cut(Must(start(t, cmd).ReadString('\n')), "listening on ")
+	return strings.Fields(rest)[0], cmd.Process
+}
+
+func awaitWaiters(t *testing.T, c *Client, key string, count uint32) {
+	t.Helper()
+	Eventually(t, func() bool { return Must(c.Get(ctx, key)).WaiterCount == count })
+}
+
+func TestFrozenGatewayCostsNoLockWaitOrStream(t *testing.T) {
+	node := startNode(t)
+	a, first := startGateway(t, node)
+	b, second := startGateway(t, node)
+	second.Signal(syscall.SIGSTOP) // so that everything begins at the first gateway
+	c := open(t, Config{Gateways: []string{a, b}, TTL: 8 * time.Second})
+	held, leader := Must(c.Lock(ctx, "k")), Must(c.Campaign(ctx, "e", nil))
+	waiter := Async(func() error { return ErrorOf(c.Lock(ctx, "k")) })
+	seen, _ := Collect(func(add func(Observation) error) error { return c.Observe(ctx, "e", add) })
+	updates, _ := Collect(func(add func(Update) error) error { return c.Watch(ctx, "quiet", "", add) })
+	Receive(t, seen)
+	Receive(t, updates)
+	awaitWaiters(t, c, "k", 1)
+	second.Signal(syscall.SIGCONT)
+	first.Signal(syscall.SIGSTOP)
+
+	Equal(t, Receive(t, seen), Observation{})
+	Eventually(t, func() bool { return Receive(t, seen).Leader.GetToken() == leader.Token() })
+	Eventually(t, func() bool { return Receive(t, updates).Stale })
+	Eventually(t, func() bool { return !Receive(t, updates).Stale })
+	Is(t, held.Release(), nil)
+	Is(t, Receive(t, waiter), nil)
+}
+
+func TestOverlappingRenewalsKeepTheLock(t *testing.T) {
+	address, gateway := startGateway(t, startNode(t))
+	c := open(t, Config{Gateways: []string{address}})
+	locks := []*Lock{Must(c.Lock(ctx, "k")), Must(c.Campaign(ctx, "e", nil)).Lock}
+	Eventually(t, func() bool { return locks[0].Remaining() < 9*time.Second })
+	gateway.Signal(syscall.SIGSTOP)
+	time.Sleep(3 * time.Second)
+	gateway.Signal(syscall.SIGCONT)
+	for _, lock := range locks {
+		Eventually(t, func() bool { return lock.Remaining() > 9*time.Second })
+		Is(t, lock.Release(), nil)
+	}
+}
+
+func TestLocksAndWaits(t *testing.T) {
+	c := open(t, Config{Gateways: startNode(t).Config().Gateways, Label: "checkout-7"})
+	lock := Must(c.Lock(ctx, "k", Value([]byte("v"))))
+	holder := Must(c.List(ctx, ""))[0].Holders[0]
+	Equal(t, holder.Label+" "+string(holder.Value), "checkout-7 v")
+	_, err := c.TryLock(ctx, "k")
+	Is(t, err, ErrHeld)
+	Equal(t, Fails(t, err, "held", "").OutcomeUnknown, false)
+
+	Eventually(t, func() bool { // on a busy machine, the deadline can beat the cluster's answer
+		short, cancel := context.WithTimeout(ctx, time.Second)
+		defer cancel()
+		_, err = c.Lock(short, "k")
+		Is(t, err, context.DeadlineExceeded)
+		Is(t, err, short.Err())
+		return !err.(*Error).OutcomeUnknown
+	})
+	wait, cancel := context.WithCancel(ctx)
+	waiter := Async(func() error { return ErrorOf(c.Lock(wait, "k")) })
+	awaitWaiters(t, c, "k", 1)
+	cancel()
+	Is(t, Receive(t, waiter), context.Canceled)
+	awaitWaiters(t, c, "k", 0)
+	Is(t, lock.Release(), nil)
+	Is(t, lock.Release(), nil)
+	Is(t, lock.Err(), ErrReleased)
+
+	reader := Must(c.Lock(ctx, "k", Shared()))
+	Equal(t, Must(c.TryLock(ctx, "k", Shared())).Floor(), reader.Token())
+	Equal(t, fmt.Sprint(Must(c.Lock(ctx, "s", Permits(2, 3))).Slots()), "[0 1]")
+	Is(t, ErrorOf(c.TryLock(ctx, "s", Permits(2, 3))), ErrHeld)
+	Fails(t, ErrorOf(c.Lock(ctx, "s", Permits(0, 3))), "permits_out_of_range", "")
+	Fails(t, ErrorOf(c.Lock(ctx, "")), "key_empty", "")
+	Fails(t, ErrorOf(c.Lock(ctx, "\xff")), "malformed", "UTF-8")
+	Equal(t, Fails(t, ErrorOf(c.Lock(ctx, "k", Value(make([]byte, 20000)))), "frame_too_large", "").OutcomeUnknown, false)
+}
+
+func TestElectionIsObservedAndWatched(t *testing.T) {
+	c := open(t, Config{Gateways: startNode(t).Config().Gateways})
+	leader := Must(c.Campaign(ctx, "e", []byte("old")))
+	var state Update
+	Is(t, c.Watch(ctx, "e", "", func(u Update) error { state = u; return io.EOF }), io.EOF)
+	Equal(t, state.Reset && state.Keys[0].Holders[0].Token == leader.Token(), true)
+	Is(t, leader.Proclaim(ctx, []byte("new")), nil)
+	seen, _ := Collect(func(add func(Observation) error) error { return c.Observe(ctx, "e", add) })
+	Eventually(t, func() bool { return string(Receive(t, seen).Leader.GetValue()) == "new" })
+	Is(t, leader.Release(), nil)
+	Eventually(t, func() bool { return Receive(t, seen).Vacant })
+	Is(t, leader.Proclaim(ctx, nil), ErrReleased)
+	updates, _ := Collect(func(add func(Update) error) error { return c.Watch(ctx, "e", state.Cursor, add) })
+	Eventually(t, func() bool {
+		events := Receive(t, updates).Events
+		return len(events) > 0 && string(events[0].Value) == "new"
+	})
+}
+
+func TestPausedProcessSeesTheLossAtOnce(t *testing.T) {
+	if gateway := os.Getenv("PAUSED_HOLDER_GATEWAY"); gateway != "" {
+		lock := Must(open(t, Config{Gateways: []string{gateway}, TTL: 2 * time.Second}).Lock(ctx, "k"))
+		fmt.Println("held")
+		os.Stdin.Read(make([]byte, 1))
+		fmt.Println(lock.Context().Err(), errors.Is(lock.Err(), ErrLost))
+		return
+	}
+	node := startNode(t)
+	cmd := exec.Command(os.Args[0], "-test.run="+t.Name())
+	cmd.Env = []string{"PAUSED_HOLDER_GATEWAY=" + node.Config().Gateways[0]}
+	input := Must(cmd.StdinPipe())
+	output := start(t, cmd)
+	Equal(t, Must(output.ReadString('\n')), "held\n")
+	cmd.Process.Signal(syscall.SIGSTOP)
+	Must(node.Client().Lock(ctx, "k"))
+	input.Close()
+	cmd.Process.Signal(syscall.SIGCONT)
+	Equal(t, Must(output.ReadString('\n')), "context canceled true\n")
+}
+
+// The gateways' certificates have different names, and the access token covers only "red/".
+func TestSecureGateways(t *testing.T) {
+	gateways := strings.Fields(os.Getenv("SECURE_GATEWAYS"))
+	if len(gateways) == 0 {
+		t.Skip("../tests/grpc/foreign/go.rs starts the secure cluster")
+	}
+	t.Parallel()
+	trusted := &tls.Config{RootCAs: x509.NewCertPool()}
+	trusted.RootCAs.AppendCertsFromPEM([]byte(os.Getenv("SECURE_CA")))
+	token := os.Getenv("SECURE_TOKEN") + "\n"
+	c := open(t, Config{Gateways: gateways, TLS: trusted, AccessToken: token, Label: "job"})
+	Must(c.Lock(ctx, "red/k"))
+	Equal(t, Must(c.List(ctx, "red/"))[0].Holders[0].Label, "red/job")
+	Fails(t, ErrorOf(c.Lock(ctx, "blue/k")), "permission_denied", "")
+	Fails(t, ErrorOf(c.List(ctx, "")), "permission_denied", "NAME/")
+	Fails(t, c.WatchPrefix(ctx, "", "", nil), "permission_denied", "NAME/")
+
+	_, err := Connect(ctx, Config{Gateways: gateways, TLS: trusted, AccessToken: "invented"})
+	refusals := strings.Count(Fails(t, err, "identity_refused", "").Message, "refuses this access token")
+	Equal(t, refusals, len(gateways)) // so TLS has succeeded with each gateway
+	_, err = Connect(ctx, Config{Gateways: gateways, TLS: &tls.Config{RootCAs: x509.NewCertPool()}})
+	Fails(t, err, "unreachable", "unknown authority")
+	Fails(t, ErrorOf(Connect(ctx, Config{Gateways: gateways})), "unreachable", "Config.TLS")
+}

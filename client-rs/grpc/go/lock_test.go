@@ -1,0 +1,156 @@
+package leasehold
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
+
+	pb "leasehold/leaseholdv1"
+)
+
+const usable = validFor * 19 / 20
+
+func TestValidityCountsFromTheSend(t *testing.T) {
+	f := newFake(t, 1)
+	lock, acquire := f.beginLock(background), f.next("Acquire")
+	f.advance(time.Second)
+	acquire.reply(granted)
+	Equal(t, Receive(t, lock).Remaining(), usable-time.Second)
+}
+
+func TestGrantAfterLongWaitIsRenewedFirst(t *testing.T) {
+	f := newFake(t, 1)
+	lock, acquire := f.beginLock(background), f.next("Acquire")
+	f.advance(time.Hour)
+	acquire.reply(granted)
+	renew := f.next("Renew")
+	f.advance(time.Second)
+	renew.reply(renewed)
+	Equal(t, Receive(t, lock).Remaining(), usable-time.Second)
+}
+
+func TestUnconfirmedGrantIsReleased(t *testing.T) {
+	f := newFake(t, 1)
+	ctx, cancel := context.WithCancel(background)
+	lock, acquire := f.beginLock(ctx), f.next("Acquire")
+	f.advance(time.Hour)
+	acquire.reply(granted)
+	f.next("Renew")
+	cancel()
+	Equal(t, Receive(t, lock), nil)
+	Eventually(t, func() bool { return f.releases.Load() > 0 })
+}
+
+func TestRequestIDIsKeptUntilItsGrantHasEnded(t *testing.T) {
+	f := newFake(t, 2)
+	ctx, cancel := context.WithTimeout(background, time.Hour)
+	defer cancel()
+	lock := f.beginLock(ctx)
+	var r [4]pb.AcquireRequest
+	first := f.next("Acquire", &r[0])
+	first.drop()
+	second := f.next("Acquire", &r[1])
+	Equal(t, second.gateway, first.gateway)
+	Equal(t, r[1].String(), r[0].String())
+	second.refuse(codes.NotFound, "lease_dead")
+	third := f.next("Acquire", &r[2])
+	f.advance(time.Minute)
+	third.reply(granted)
+	f.next("Renew").refuse(codes.NotFound, "lease_dead")
+	f.next("Acquire", &r[3]).reply(granted)
+	Equal(t, len(map[string]bool{r[1].RequestId: true, r[2].RequestId: true, r[3].RequestId: true}), 3)
+	Is(t, Receive(t, lock).Err(), nil)
+}
+
+func TestContextEndsBeforeTheValidity(t *testing.T) {
+	f := newFake(t, 1, func(c *Config) { c.TTL = 10 * time.Minute })
+	lock := f.hold()
+	derived, cancel := context.WithCancel(lock.Context())
+	defer cancel()
+	f.advance(validFor - 200*time.Millisecond) // as in a suspend, Go's timers see none of this
+	Receive(t, derived.Done())
+	Is(t, lock.Err(), ErrLost)
+	Is(t, lock.Release(), ErrLost)
+}
+
+func TestFirstCheckAfterPauseReportsTheLoss(t *testing.T) {
+	f := newFake(t, 1)
+	a, b, c := f.hold().Context(), f.hold().Context(), f.hold()
+	f.mu.Lock() // stops maintain
+	defer f.mu.Unlock()
+	f.advance(validFor)
+	Is(t, a.Err(), context.Canceled)
+	Receive(t, b.Done())
+	Equal(t, c.Remaining(), 0)
+}
+
+func TestLateRenewalDoesNotReviveTheLock(t *testing.T) {
+	f := newFake(t, 1)
+	lock := f.hold()
+	f.mu.Lock() // stops maintain, so that only the renewal can notice the expiry
+	defer f.mu.Unlock()
+	f.advance(validFor / 2)
+	done := Async(func() bool { lock.renew(); return true })
+	renew := f.next("Renew")
+	f.advance(validFor / 2)
+	renew.reply(renewed)
+	Receive(t, done)
+	Is(t, lock.Err(), ErrLost)
+}
+
+func TestLossNamesTheLastRefusal(t *testing.T) {
+	f := newFake(t, 1)
+	lock := f.hold()
+	f.advance(validFor / 2)
+	for i := 0; i < 3; i++ {
+		f.next("Renew").refuse(codes.Unauthenticated, "identity_refused")
+	}
+	Is(t, lock.Err(), nil)
+	f.advance(validFor)
+	Fails(t, lock.Err(), "lease_lost", "identity_refused")
+}
+
+func TestLockInheritsOnlyValuesFromTheWait(t *testing.T) {
+	type key struct{}
+	f := newFake(t, 1)
+	ctx, cancel := context.WithTimeout(context.WithValue(background, key{}, 1), time.Hour)
+	pending := f.beginLock(metadata.AppendToOutgoingContext(ctx, "authorization", "for another service"))
+	acquire := f.next("Acquire")
+	sent, _ := metadata.FromIncomingContext(acquire.Context())
+	acquire.reply(granted)
+	lock := Receive(t, pending)
+	cancel()
+	Equal(t, len(sent["authorization"]), 0)
+	_, hasDeadline := lock.Context().Deadline()
+	Equal(t, hasDeadline, false)
+	Equal(t, lock.Context().Value(key{}).(int), 1)
+	f.advance(validFor / 2)
+	f.next("Renew").reply(renewed)
+	Eventually(t, func() bool { return lock.Remaining() == usable })
+	Is(t, lock.Context().Err(), nil)
+}
+
+func TestProclaimIsRetriedOnlyIfNotApplied(t *testing.T) {
+	f := newFake(t, 1)
+	err := Async(func() error { return Must(f.Campaign(background, "e", nil)).Proclaim(background, nil) })
+	f.next("Campaign").reply(granted)
+	f.next("Proclaim").refuse(codes.Unavailable, "no_quorum")
+	f.next("Proclaim").drop()
+	Equal(t, Fails(t, Receive(t, err), "unreachable", "reset").OutcomeUnknown, true)
+}
+
+func TestSecretsAreNeverPrinted(t *testing.T) {
+	f := newFake(t, 1, func(c *Config) { c.AccessToken = handle })
+	lock := f.hold()
+	f.Close()
+	for _, value := range []any{lock, Leadership{lock}, struct{ l *Lock }{lock}, lock.Context(), lock.Err(), f.Client} {
+		for _, verb := range []string{"%v", "%+v", "%#v"} {
+			Equal(t, strings.Contains(fmt.Sprintf(verb, value), handle), false)
+		}
+	}
+}

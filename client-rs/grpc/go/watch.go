@@ -1,0 +1,134 @@
+package leasehold
+
+import (
+	"context"
+	"errors"
+
+	"google.golang.org/grpc"
+
+	pb "leasehold/leaseholdv1"
+)
+
+// An Update is one step of a watch. Apply Reset and Keys first, and then Events.
+type Update struct {
+	// Reset is true if Keys replaces everything that you know about the watched keys. That happens
+	// at the start of a watch without a cursor, and when the cluster cannot supply every change.
+	Reset bool
+	// Keys lists the watched keys that are in use, if Reset is true. All others are free.
+	Keys []*Key
+	// Events lists the changes, in order for each key. It is empty if only the cursor has moved.
+	Events []*Event
+	// Cursor is the position after this update, from which a later watch can resume.
+	Cursor string
+	// Stale is true while an outage may delay changes. Another update follows the outage.
+	Stale bool
+}
+
+// Watch calls f with the changes of a key after cursor. If cursor is empty, it begins with the
+// key's current state. It resumes by itself when a gateway fails, and repeats no event.
+//
+// Watch calls f on the caller's goroutine. It returns when ctx ends, f returns an error, the watch
+// is refused, or no gateway is reachable for the retry timeout. The result is never nil.
+func (c *Client) Watch(ctx context.Context, key, cursor string, f func(Update) error) error {
+	return c.watch(ctx, &pb.WatchRequest{Target: &pb.WatchRequest_Key{Key: key}, Cursor: cursor}, f)
+}
+
+// WatchPrefix is like [Client.Watch] for all keys with a prefix. As for [Client.List], the
+// client's permissions must cover the whole prefix.
+func (c *Client) WatchPrefix(ctx context.Context, prefix, cursor string, f func(Update) error) error {
+	request := &pb.WatchRequest{Target: &pb.WatchRequest_Prefix{Prefix: prefix}, Cursor: cursor}
+	return withPrefixHint(c.watch(ctx, request, f), prefix)
+}
+
+// maxPending bounds the messages that wait for a cursor, which a shard without quorum can delay.
+const maxPending = 1 << 16
+
+// errReopen asks follow for a new stream.
+var errReopen = errors.New("reopen the stream")
+
+// watch holds messages back until one has a cursor, because a resumed stream would repeat them.
+func (c *Client) watch(ctx context.Context, request *pb.WatchRequest, f func(Update) error) error {
+	var pending []*pb.WatchResponse
+	cursor, stale := request.Cursor, false // as last reported to f
+	receive := func(m *pb.WatchResponse) error {
+		if m.State != nil && request.Cursor != "" || len(pending) == maxPending {
+			// The caller cannot tell which keys one shard's state replaces, so fetch all shards.
+			request.Cursor = ""
+			return errReopen
+		}
+		pending = append(pending, m)
+		var update Update
+		if m.Cursor != "" {
+			update = merge(pending)
+			update.Reset = request.Cursor == ""
+			pending, cursor, request.Cursor = nil, m.Cursor, m.Cursor
+		} else if stale || !m.NoQuorum {
+			return nil
+		}
+		stale = m.NoQuorum
+		update.Cursor, update.Stale = cursor, stale
+		return f(update)
+	}
+	return follow(ctx, c, &pb.WatchResponse{NoQuorum: true}, receive,
+		func(ctx context.Context, g gateway) (grpc.ClientStream, error) {
+			pending = nil
+			return g.Watch(ctx, &pb.WatchRequest{Target: request.Target, Cursor: request.Cursor, WithState: true})
+		})
+}
+
+// merge joins messages. The first page of a shard's state supersedes that shard's earlier messages.
+func merge(messages []*pb.WatchResponse) (update Update) {
+	first := make(map[uint32]int)
+	for i, m := range messages {
+		if m.State.GetFirst() {
+			first[m.Shard] = i
+		}
+	}
+	for i, m := range messages {
+		if i >= first[m.Shard] {
+			update.Keys = append(update.Keys, m.State.GetKeys()...)
+			update.Events = append(update.Events, m.Events...)
+		}
+	}
+	return update
+}
+
+// follow passes a stream's messages to receive. When the stream breaks, follow passes the message
+// outage, and opens another stream.
+func follow[M any](parent context.Context, c *Client, outage *M, receive func(*M) error,
+	open func(context.Context, gateway) (grpc.ClientStream, error)) error {
+	ctx, cancel := c.untilClose(parent)
+	defer cancel()
+	var stop error // from receive
+	again := func(err *Error) bool {
+		if err.transient() && contextError(ctx) == nil && !c.isClosing() {
+			stop = receive(outage)
+		}
+		return err.transient() && stop == nil
+	}
+	attempt := func(g gateway) *Error {
+		ctx, cancel := context.WithCancel(withoutMetadata(ctx))
+		defer cancel()
+		stream, err := open(ctx, g)
+		if err != nil {
+			return g.translate(err, nil, false)
+		}
+		for stop == nil {
+			m := new(M)
+			if err := stream.RecvMsg(m); err != nil {
+				return g.translate(err, stream.Trailer(), true)
+			}
+			stop = receive(m)
+		}
+		return nil
+	}
+	for {
+		if err := c.retry(ctx, again, attempt); stop == nil {
+			return c.explain(parent, err)
+		}
+		if stop != errReopen {
+			return stop
+		}
+		stop = nil
+	}
+}
