@@ -17,6 +17,7 @@ pub mod gateway;
 pub mod http;
 pub mod judge;
 pub mod keys;
+pub mod languages;
 pub mod links;
 pub mod mounts;
 pub mod names;

@@ -1,4 +1,4 @@
-//! One group of 256 partitions, with workers in three languages that join, leave, freeze and are
+//! One group of 256 partitions, with workers in four languages that join, leave, freeze and are
 //! killed while the cluster's leaders fail. The long form runs for five minutes.
 //!
 //! The programs in `tests/workers` take the endpoints and the port of a fenced store. They send it
@@ -11,6 +11,7 @@
 use std::collections::BTreeMap;
 use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::net::{TcpListener, TcpStream};
+use std::process::Command;
 use std::sync::{Arc, Mutex};
 use std::thread::{self, sleep};
 use std::time::Duration;
@@ -18,6 +19,7 @@ use std::time::Duration;
 use leasehold_harness::bare::{scaled, until};
 use leasehold_harness::clock::{Deadline, now_ns};
 use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
+use leasehold_harness::languages::java;
 use leasehold_harness::process::{Process, tool};
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -27,12 +29,15 @@ use crate::support::{Build, build, command, is_installed, package_dir};
 
 const PARTITIONS: usize = 256;
 const WORKERS: usize = 8;
+const LANGUAGES: [&str; 4] = ["Rust", "C", "Python", "Java"];
 
 #[derive(Default)]
 struct Partition {
     fence: u64,
     records: Vec<u64>,
-    /// The connection and time of the last record.
+    /// The number of records from each language.
+    by_language: [usize; LANGUAGES.len()],
+    /// The worker and time of the last record.
     last: (usize, u64),
     /// By token: from when until when the library called the hold valid.
     valid: BTreeMap<u64, (u64, u64)>,
@@ -57,6 +62,7 @@ impl Partition {
         self.fence = token;
         if verb == "put" {
             self.records.push(rest[0]);
+            self.by_language[worker % LANGUAGES.len()] += 1;
             self.last = (worker, now_ns());
         }
         format!("{}\n", self.records.last().map_or(0, |last| last + 1))
@@ -88,39 +94,54 @@ fn shares(store: &Store, since: u64) -> Vec<usize> {
     shares.into_values().collect()
 }
 
-#[test]
-fn rust_c_and_python_workers_share_a_stream_through_faults() {
-    if !is_installed("python3") {
-        return;
-    }
-    let mut cluster = Cluster::start(Spec::with_default_timings()).unwrap();
-    let store: Store = Arc::default();
-    store.lock().expect("sound").resize_with(PARTITIONS, Partition::default);
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let (port, served) = (listener.local_addr().unwrap().port(), Arc::clone(&store));
+/// Serves one worker and its successors. Returns their port.
+fn listen(store: &Store, worker: usize) -> u16 {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let (port, store) = (listener.local_addr().expect("bound").port(), Arc::clone(store));
     thread::spawn(move || {
-        for (worker, stream) in listener.incoming().enumerate() {
-            let store = Arc::clone(&served);
+        for stream in listener.incoming() {
+            let store = Arc::clone(&store);
             thread::spawn(move || serve(&stream?, worker, &store));
         }
     });
+    port
+}
 
-    let (sources, endpoints) = (package_dir().join("tests/workers"), cluster.endpoint_list());
+/// Builds the workers. Returns a function that gives the command for a language.
+fn programs() -> impl Fn(&str) -> Command {
+    let sources = package_dir().join("tests/workers");
     let in_c = build(&sources.join("worker.c"), Build::CShared);
+    let in_java = java::build(&[sources.join("Worker.java")]);
+    move |language| match language {
+        "Rust" => command(&tool("examples/worker").expect("it is built")),
+        "C" => command(&in_c),
+        "Java" => in_java.command("Worker"),
+        _ => {
+            let mut python = command("python3".as_ref());
+            python.arg("-B").arg(sources.join("worker.py"));
+            python.env("PYTHONPATH", package_dir().join("python"));
+            python
+        }
+    }
+}
+
+#[test]
+fn rust_c_python_and_java_workers_share_a_stream_through_faults() {
+    if !(is_installed("python3") && java::installed()) {
+        return;
+    }
+    let program = programs();
+    let mut cluster = Cluster::start(Spec::with_default_timings()).unwrap();
+    let store: Store = Arc::default();
+    store.lock().expect("sound").resize_with(PARTITIONS, Partition::default);
+    let ports: Vec<u16> = (0..WORKERS).map(|place| listen(&store, place)).collect();
+    let endpoints = cluster.endpoint_list();
     let start = |place: usize| {
-        let mut worker = match place % 3 {
-            0 => command(&tool("examples/worker").unwrap()),
-            1 => command(&in_c),
-            _ => {
-                let mut python = command("python3".as_ref());
-                python.arg("-B").arg(sources.join("worker.py"));
-                python.env("PYTHONPATH", package_dir().join("python"));
-                python
-            }
-        };
-        worker.args([&endpoints, &port.to_string()]);
+        let mut worker = program(LANGUAGES[place % LANGUAGES.len()]);
+        worker.args([&endpoints, &ports[place].to_string()]);
         Process::spawn(worker).unwrap()
     };
+    // Every worker, and so every language, must store records in its share of the partitions.
     let settle = || {
         let since = now_ns();
         until("equal shares", || shares(&store, since) == [PARTITIONS / WORKERS; WORKERS]);
@@ -131,11 +152,13 @@ fn rust_c_and_python_workers_share_a_stream_through_faults() {
     let (mut random, mut faults) = (SmallRng::seed_from_u64(scaled(1, now_ns())), 0);
     let deadline = Deadline::after(Duration::from_secs(scaled(0, 300)));
     while faults < 4 || !deadline.passed() {
-        let place = random.random_range(0..WORKERS);
+        // Four faults reach every language, and twelve send every signal to every language.
+        let place = (faults + 1) % WORKERS;
         assert_eq!(workers[place].try_wait().unwrap(), None, "worker {place} has ended by itself");
         let signal = [Signal::TERM, Signal::KILL, Signal::STOP][faults % 3];
         workers[place].signal(signal).unwrap();
-        let leader = (faults % 2 == 1).then(|| cluster.wait_leader(0, PATIENCE).unwrap());
+        let leader = scaled(faults % 2 == 1, random.random())
+            .then(|| cluster.wait_leader(0, PATIENCE).unwrap());
         leader.inspect(|id| cluster.kill(*id).unwrap());
         // Shorter or longer than the TTL.
         sleep(Duration::from_millis(random.random_range(500..4_500)));
@@ -162,5 +185,9 @@ fn rust_c_and_python_workers_share_a_stream_through_faults() {
         holds += partition.valid.len();
     }
     println!("{faults} faults, {holds} holds, {records} records");
+    for (index, language) in LANGUAGES.iter().enumerate() {
+        let records: usize = store.lock().unwrap().iter().map(|it| it.by_language[index]).sum();
+        println!("{language}: {records} records");
+    }
     assert!(holds > PARTITIONS, "no partition has moved");
 }
