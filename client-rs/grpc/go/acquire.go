@@ -77,8 +77,7 @@ type ticket struct {
 	wait *durationpb.Duration
 }
 
-// newTicket lets the cluster end the wait just before the deadline. A cancelled call could cross
-// a grant, which would then block the key for a TTL.
+// newTicket lets the cluster end the wait just before the deadline, so that the outcome is known.
 func newTicket(ctx context.Context) ticket {
 	var id [16]byte
 	if _, err := rand.Read(id[:]); err != nil {
@@ -86,16 +85,20 @@ func newTicket(ctx context.Context) ticket {
 	}
 	t := ticket{id: hex.EncodeToString(id[:])}
 	if deadline, ok := ctx.Deadline(); ok {
-		if left := time.Until(deadline); 2*time.Millisecond < left && left < 24*time.Hour {
+		if left := time.Until(deadline); left < 2*time.Millisecond {
+			t.wait = durationpb.New(time.Millisecond) // zero would not wait at all
+		} else if left < 24*time.Hour {
 			t.wait = durationpb.New(left - least(left/10, 250*time.Millisecond))
 		}
 	}
 	return t
 }
 
+// A grantCall makes one call of Acquire or Campaign.
+type grantCall func(context.Context, gateway, ticket) (*pb.Grant, *Error)
+
 // acquire repeats a request until it has a grant that is known to be valid.
-func (c *Client) acquire(parent context.Context, key string,
-	request func(context.Context, gateway, ticket) (*pb.Grant, *Error)) (*Lock, *Error) {
+func (c *Client) acquire(parent context.Context, key string, request grantCall) (*Lock, *Error) {
 	if !c.ifOpen(func() { c.tasks.Add(1) }) {
 		return nil, closedError()
 	}
@@ -106,7 +109,7 @@ func (c *Client) acquire(parent context.Context, key string,
 	t := newTicket(ctx)
 	err := c.retry(ctx, (*Error).transient, func(g gateway) *Error {
 		sent := c.now()
-		grant, err := request(ctx, g, t)
+		grant, err := c.await(ctx, request, g, t)
 		if err == nil {
 			if lock, err = c.adopt(ctx, key, grant, newValidity(sent, grant.ValidFor)); err == nil {
 				return nil
@@ -124,6 +127,43 @@ func (c *Client) acquire(parent context.Context, key string,
 		err.kind = context.DeadlineExceeded
 	}
 	return lock, err
+}
+
+// linger is how long an abandoned call stays open after its start or its deadline.
+const linger = 500 * time.Millisecond
+
+// await makes a call, and returns when it ends or ctx does. A cancellation that crosses a grant
+// blocks the key for a TTL. So while an answer is imminent, an abandoned call stays open in the
+// background, and its grant is released.
+func (c *Client) await(ctx context.Context, request grantCall, g gateway, t ticket) (*pb.Grant, *Error) {
+	if err := ctx.Err(); err != nil {
+		return nil, newError(ErrUnavailable, "deadline", "%v", err)
+	}
+	open, cancel := context.WithCancel(valuesOnly{context.Background(), ctx})
+	results, began := make(chan result[*pb.Grant], 1), time.Now()
+	go func() {
+		defer cancel()
+		grant, err := request(open, g, t)
+		results <- result[*pb.Grant]{value: grant, err: err}
+	}()
+	select {
+	case r := <-results:
+		return r.value, r.err
+	case <-ctx.Done():
+	}
+	c.spawn(func() {
+		delay := linger
+		if ctx.Err() == context.Canceled {
+			delay -= time.Since(began)
+		}
+		defer time.AfterFunc(delay, cancel).Stop()
+		if r := <-results; r.err == nil {
+			c.release(r.value.Handle)
+		}
+	})
+	err := newError(ErrUnavailable, "deadline", "gateway %s: %v", g.address, ctx.Err())
+	err.OutcomeUnknown = true
+	return nil, err
 }
 
 // adopt turns a grant into a lock that the client renews. The wait counts against the grant's

@@ -46,6 +46,19 @@ func TestUnconfirmedGrantIsReleased(t *testing.T) {
 	Eventually(t, func() bool { return f.releases.Load() > 0 })
 }
 
+func TestGrantThatCrossesACancellationIsReleased(t *testing.T) {
+	f := newFake(t, 1)
+	Eventually(t, func() bool { // on a busy machine, a grant can come too late
+		ctx, cancel := context.WithCancel(background)
+		lock, acquire := f.beginLock(ctx), f.next("Acquire")
+		cancel()
+		Equal(t, Receive(t, lock), nil)
+		time.Sleep(linger / 10)
+		acquire.reply(granted)
+		return f.releases.Load() > 0
+	})
+}
+
 func TestRequestIDIsKeptUntilItsGrantHasEnded(t *testing.T) {
 	f := newFake(t, 2)
 	ctx, cancel := context.WithTimeout(background, time.Hour)
