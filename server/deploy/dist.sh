@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Builds archives, deb and rpm packages and the wheel into target/dist. `make dist` runs it, with the
-# tools of requirements.txt on the PATH.
+# Builds archives, deb and rpm packages, the wheel and the jars into target/dist. `make dist` runs it, with
+# the tools of requirements.txt on the PATH.
 set -euo pipefail
 shopt -s nullglob
 umask 022
@@ -91,6 +91,15 @@ packages() {
     package "$format" headers "$4" usr/include "$lib"/{libleasehold.so,libleasehold.a,pkgconfig,cmake}
 }
 
+jars() {
+    if make -s -C client-c/java jdk 2>/dev/null; then
+        make -s -C client-c/java dist OUT="$out" LIBRARY="$stage/built/libleasehold_c.so" \
+            NOTICES="$stage/THIRD-PARTY.txt.gz"
+    else
+        echo 'The Java library was left out. To build it, install JDK 22 or newer and set JAVA_HOME.' >&2
+    fi
+}
+
 "$deploy/nodes.sh"
 build --profile shipped -p leasehold-server -p leasehold-cli --bin leasehold
 build --profile shipped -p leasehold-grpc --bins
@@ -110,6 +119,7 @@ packages deb "usr/lib/$machine-linux-gnu" libleasehold0 libleasehold-dev
 packages rpm usr/lib64 libleasehold libleasehold-devel
 MAKEFLAGS="-s CARGO=true BUILT=$stage/built" \
     python3 -m pip wheel --quiet --no-index --no-deps --no-cache-dir --wheel-dir "$out" client-c/python
+jars
 cp "$deploy"/{Dockerfile,compose.yaml,kubernetes.yaml,rollout.sh,seccomp.json} "$out"
 install -m 644 "$(python3 -m certifi)" "$out/ca-certificates.crt"
 
