@@ -3,13 +3,19 @@
 //! both libraries: a use, and the time until a contender has the lock.
 //!
 //! `cargo build --workspace --bins --release && cargo bench -p leasehold-c`
+//!
+//! With `-- java`, it measures the Java library instead.
 
+mod java;
+
+use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::Path;
-use std::process::Command;
+use std::process::{ChildStdout, Command, Stdio};
 use std::time::Duration;
 
 use leasehold_harness::clock::now_ns;
 use leasehold_harness::cluster::{Cluster, Spec};
+use leasehold_harness::process::Process;
 use leasehold_harness::runtime::on_this_thread;
 
 const ROUNDS: usize = 5;
@@ -22,6 +28,46 @@ fn output(command: &mut Command) -> String {
     let output = command.output().expect("it starts");
     assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).expect("it prints text")
+}
+
+/// A running program of the benchmark.
+struct Program {
+    process: Process,
+    output: BufReader<ChildStdout>,
+}
+
+/// What `speed.c` or `Speed.java` measured in one round.
+struct Round {
+    acquire_us: f64,
+    check_ns: f64,
+}
+
+impl Program {
+    fn start(mut command: Command) -> Self {
+        command.stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut process = Process::spawn(command).expect("it starts");
+        let output = BufReader::new(process.child().stdout.take().expect("it is piped"));
+        Self { process, output }
+    }
+
+    fn in_c(cluster: &Cluster, root: &Path, acquires: usize) -> Self {
+        let mut c = Command::new(root.join("speed"));
+        c.env("LD_LIBRARY_PATH", root.join("lib"));
+        c.args([cluster.endpoint_list(), acquires.to_string()]);
+        Self::start(c)
+    }
+
+    fn line(&mut self) -> String {
+        (&mut self.output).lines().next().expect("it runs").expect("it prints text")
+    }
+
+    fn round(&mut self) -> Round {
+        writeln!(self.process.child().stdin.as_ref().expect("it is piped")).expect("it runs");
+        let line = self.line();
+        let (acquire_ns, check_ns) = line.split_once(' ').expect("two numbers");
+        let number = |text: &str| text.parse::<f64>().expect("a number");
+        Round { acquire_us: number(acquire_ns) / 1e3, check_ns: number(check_ns) }
+    }
 }
 
 /// The median of an acquire through the Rust library, on a runtime with one thread.
@@ -104,16 +150,16 @@ fn main() {
     }
 
     let cluster = Cluster::start(Spec::with_default_timings()).expect("it starts");
+    if std::env::args().any(|argument| argument == "java") {
+        return java::measure(&cluster, package, &root);
+    }
+    let mut c = Program::in_c(&cluster, &root, ACQUIRES);
     println!("round  C acquire  Rust acquire  ratio  remaining_ns");
     for round in 1..=ROUNDS {
-        let mut c = Command::new(root.join("speed"));
-        c.env("LD_LIBRARY_PATH", root.join("lib")).arg(cluster.endpoint_list());
-        let c = output(c.arg(ACQUIRES.to_string()));
-        let (c_ns, look_ns) = c.trim().split_once(' ').expect("two numbers");
-        let c_us = c_ns.parse::<f64>().expect("a number") / 1e3;
+        let Round { acquire_us: c_us, check_ns } = c.round();
         let rust_us = through_rust(&cluster.endpoint_list()) as f64 / 1e3;
         let ratio = c_us / rust_us;
-        println!("{round:>5}  {c_us:>6.0} us  {rust_us:>9.0} us  {ratio:>5.2}  {look_ns:>9} ns");
+        println!("{round:>5}  {c_us:>6.0} us  {rust_us:>9.0} us  {ratio:>5.2}  {check_ns:>9.1} ns");
     }
     kept_locks(&cluster, &root);
 }
