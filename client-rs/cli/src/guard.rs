@@ -28,7 +28,7 @@ use super::tree::{Group, Tree};
 
 /// What `guard --help` says besides its options.
 const HELP: &str =
-    "The program must use Leasehold's library for Rust, C or Python, which tells the guard how to
+    "The program must use Leasehold's library for Rust, C, Python or Java, which tells the guard how to
 reach the cluster. When the program and all its descendants have ended, their locks are lost
 at once, and not only after the TTL. The exit code is the program's. If descendants outlive
 the program, the guard waits for them only while there are locks left to free.
