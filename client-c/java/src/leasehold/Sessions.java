@@ -1,0 +1,197 @@
+package leasehold;
+
+import java.util.HashMap;
+import java.util.HashSet;
+import java.util.LinkedHashMap;
+import java.util.LinkedHashSet;
+import java.util.Map;
+import java.util.Objects;
+import java.util.SequencedSet;
+import java.util.Set;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.Executor;
+import java.util.concurrent.TimeUnit;
+import java.util.function.Consumer;
+
+/**
+ * Lends a client's sessions to its requests.
+ *
+ * <p>A session holds a key only once. So exclusive requests for a key share one session, where they
+ * queue in order, and each request for a shared lock or a semaphore gets a different session.
+ *
+ * <p>A quota may refuse a further session, and the C library then retries silently. So a returned
+ * session is first offered to the requests that may be stuck, and idle sessions are closed soon.
+ */
+final class Sessions {
+    /** Below the cluster's 4,096, to leave room for unconfirmed releases. */
+    private static final int KEYS_PER_SESSION = 4000;
+
+    private static final Executor SWEEPER =
+            CompletableFuture.delayedExecutor(1, TimeUnit.SECONDS, Thread::startVirtualThread);
+
+    /** A request's right to use a session. */
+    static final class Loan {
+        final long session;
+        private final String key;
+        /** Leads to {@code accept} or {@code decline}. Must not block. */
+        private final Consumer<Loan> onOffer;
+        private long offered;
+
+        private Loan(String key, long session, Consumer<Loan> onOffer) {
+            this.key = key;
+            this.session = session;
+            this.onOffer = onOffer;
+        }
+    }
+
+    /** The loans of one key. */
+    private static final class Usage {
+        final Map<Long, Integer> loansBySession = new HashMap<>();
+        /** Sessions under which the key was granted, so that no quota refuses them. */
+        final Set<Long> admitted = new HashSet<>();
+        final SequencedSet<Loan> possiblyStuck = new LinkedHashSet<>();
+        long exclusiveSession;
+    }
+
+    private final long client;
+    private final long ttlMillis;
+    private final LinkedHashMap<Long, Integer> keysBySession = new LinkedHashMap<>();
+    private final Map<String, Usage> usages = new HashMap<>();
+    private boolean keepsOldest = true;
+    private boolean isSweepScheduled;
+
+    Sessions(long client, long ttlMillis) {
+        this.client = client;
+        this.ttlMillis = ttlMillis;
+        open(); // Validates the TTL. A session counts against no quota until it is used.
+    }
+
+    synchronized Loan borrow(String key, boolean isExclusive, Consumer<Loan> onOffer) {
+        Usage usage = Objects.requireNonNullElseGet(usages.get(key), Usage::new);
+        long session = isExclusive ? chooseExclusive(usage) : chooseUnused(usage);
+        usages.put(key, usage);
+        if (usage.loansBySession.merge(session, 1, Integer::sum) == 1) {
+            keysBySession.merge(session, 1, Integer::sum);
+        }
+        var loan = new Loan(key, session, onOffer);
+        return isExclusive ? loan : track(loan);
+    }
+
+    /** Exchanges the loan of a withdrawn request for a loan of the offered session. */
+    synchronized Loan accept(Loan loan, Consumer<Loan> onOffer) {
+        free(loan.key, loan.session);
+        return track(new Loan(loan.key, loan.offered, onOffer));
+    }
+
+    /** Passes an offer on, if there is one. */
+    synchronized void decline(Loan loan) {
+        long offered = loan.offered;
+        loan.offered = 0;
+        if (offered != 0) {
+            passOn(loan.key, offered);
+        }
+    }
+
+    synchronized void granted(Loan loan) {
+        usages.get(loan.key).admitted.add(loan.session);
+        usages.get(loan.key).possiblyStuck.remove(loan);
+        decline(loan);
+    }
+
+    /** Ends the loan of a request that was released or withdrawn. */
+    synchronized void giveBack(Loan loan) {
+        usages.get(loan.key).possiblyStuck.remove(loan);
+        decline(loan);
+        passOn(loan.key, loan.session);
+    }
+
+    /** From now on, keeps no idle session, because a group needs a session of its own. */
+    synchronized void makeRoom() {
+        keepsOldest = false;
+        sweep();
+    }
+
+    private long chooseExclusive(Usage usage) {
+        if (!usage.loansBySession.containsKey(usage.exclusiveSession)) {
+            long session = findRoom(keysBySession.keySet(), Set.of());
+            usage.exclusiveSession = session == 0 ? open() : session;
+        }
+        return usage.exclusiveSession;
+    }
+
+    private long chooseUnused(Usage usage) {
+        Set<Long> used = usage.loansBySession.keySet();
+        if (used.size() == keysBySession.size()) {
+            return open();
+        }
+        long session = findRoom(usage.admitted, used);
+        if (session == 0) {
+            session = findRoom(keysBySession.keySet(), used);
+        }
+        return session == 0 ? open() : session;
+    }
+
+    private long findRoom(Set<Long> candidates, Set<Long> excluded) {
+        for (Long session : candidates) {
+            if (!excluded.contains(session) && keysBySession.get(session) < KEYS_PER_SESSION) {
+                return session;
+            }
+        }
+        return 0;
+    }
+
+    private long open() {
+        long session = Native.SESSION_OPEN.create(client, ttlMillis);
+        keysBySession.put(session, 0);
+        return session;
+    }
+
+    private Loan track(Loan loan) {
+        Usage usage = usages.get(loan.key);
+        if (!usage.admitted.contains(loan.session)) {
+            usage.possiblyStuck.add(loan);
+        }
+        return loan;
+    }
+
+    private void passOn(String key, long session) {
+        Usage usage = usages.get(key);
+        if (usage.possiblyStuck.isEmpty() || usage.loansBySession.get(session) > 1) {
+            free(key, session);
+        } else {
+            Loan next = usage.possiblyStuck.removeFirst();
+            next.offered = session;
+            next.onOffer.accept(next);
+        }
+    }
+
+    private void free(String key, long session) {
+        var loans = usages.get(key).loansBySession;
+        if (loans.merge(session, -1, Integer::sum) > 0) {
+            return;
+        }
+        loans.remove(session);
+        if (loans.isEmpty()) {
+            usages.remove(key);
+        }
+        keysBySession.merge(session, -1, Integer::sum);
+        if (!isSweepScheduled && isSpare(session)) {
+            isSweepScheduled = true;
+            SWEEPER.execute(this::sweep);
+        }
+    }
+
+    private boolean isSpare(long session) {
+        return keysBySession.get(session) == 0
+                && !(keepsOldest && session == keysBySession.firstEntry().getKey());
+    }
+
+    private synchronized void sweep() {
+        isSweepScheduled = false;
+        for (long session : keysBySession.keySet().stream().filter(this::isSpare).toList()) {
+            keysBySession.remove(session);
+            Native.SESSION_CLOSE.attempt(session, 0);
+        }
+        usages.values().forEach(usage -> usage.admitted.retainAll(keysBySession.keySet()));
+    }
+}

@@ -1,0 +1,159 @@
+package leasehold;
+
+import java.time.Duration;
+import java.util.Objects;
+import java.util.Optional;
+import java.util.concurrent.BlockingQueue;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.LinkedTransferQueue;
+import java.util.concurrent.TimeUnit;
+import java.util.concurrent.atomic.AtomicInteger;
+import java.util.function.Consumer;
+import java.util.function.Function;
+
+/**
+ * A subscription from {@link Client#watch} or {@link Client#observe}, which outlasts outages. If
+ * you fall behind, it pauses, and resumes when you catch up. Any thread may read or close it.
+ *
+ * @param <T> the type of its items
+ */
+public final class Watch<T> implements AutoCloseable {
+    static final int BACKLOG = 1000;
+
+    /** Starts the C library's watch, and returns its handle. */
+    interface Source {
+        long start(byte[] cursor, long receiver);
+    }
+
+    /** An item, with a cursor if the watch paused after it; or else the reason for the end. */
+    private record Entry<T>(T item, Bytes resumeAt, Failure failure) {}
+
+    final AtomicInteger backlog = new AtomicInteger();
+
+    private final BlockingQueue<Entry<T>> entries = new LinkedTransferQueue<>();
+    private final Dispatcher dispatcher;
+    private final Function<Event, T> decoder;
+    private final Source source;
+    private final long receiver;
+    private long handle;
+    private volatile boolean isClosed;
+
+    Watch(Dispatcher dispatcher, Bytes cursor, Function<Event, T> decoder, Source source) {
+        this.dispatcher = dispatcher;
+        this.decoder = decoder;
+        this.source = source;
+        receiver = dispatcher.add(this::receive);
+        try {
+            start(cursor);
+        } catch (Throwable e) {
+            dispatcher.remove(receiver);
+            throw e;
+        }
+    }
+
+    /**
+     * {@return the next item, after waiting as long as it takes}
+     * @throws ClosedException if the watch or its client is closed
+     * @throws InterruptedException if the thread is interrupted, which loses no item
+     */
+    public T take() throws InterruptedException {
+        return unwrap(entries.take());
+    }
+
+    /**
+     * {@return the next item, or nothing if the timeout passes first}
+     * @param timeout how long to wait
+     * @throws ClosedException if the watch or its client is closed
+     * @throws InterruptedException if the thread is interrupted, which loses no item
+     */
+    public Optional<T> poll(Duration timeout) throws InterruptedException {
+        long millis = Arguments.millis("timeout", timeout);
+        return Optional.ofNullable(entries.poll(millis, TimeUnit.MILLISECONDS)).map(this::unwrap);
+    }
+
+    /**
+     * Passes each item to an action, in order, on a new virtual thread.
+     *
+     * @param action consumes the items
+     * @return a future that completes when you close the watch, or fails if the watch or the action
+     *     fails; cancelling it closes the watch
+     */
+    public CompletableFuture<Void> forEachAsync(Consumer<? super T> action) {
+        Objects.requireNonNull(action, "action");
+        var future = AsyncCall.run(() -> {
+            try {
+                while (true) {
+                    action.accept(take());
+                }
+            } catch (ClosedException e) {
+                if (!isClosed) {
+                    throw e;
+                }
+            }
+        });
+        future.whenComplete((_, _) -> close());
+        return future;
+    }
+
+    /** Ends the watch, and wakes the threads that wait for it. Does not block. */
+    @Override
+    public synchronized void close() {
+        if (!isClosed) {
+            isClosed = true;
+            dispatcher.remove(receiver);
+            Native.WATCH_END.attempt(handle);
+            fail(Failure.closed("watch"));
+        }
+    }
+
+    static Leadership leadership(Event event) {
+        return switch (event.kind()) {
+            case Event.LEADER -> new Leadership.Leader(event.value(), event.token(), event.label());
+            case Event.NO_LEADER -> new Leadership.Vacant();
+            case Event.LEADER_UNKNOWN -> new Leadership.Unknown();
+            default -> null;
+        };
+    }
+
+    private synchronized void start(Bytes cursor) {
+        if (!isClosed) {
+            handle = source.start(cursor.array, receiver);
+        }
+    }
+
+    private void fail(Failure failure) {
+        entries.add(new Entry<>(null, null, failure));
+    }
+
+    private void receive(Event event) {
+        T item = decoder.apply(event);
+        if (item != null) {
+            // An election needs no cursor, because it resumes with the current leader.
+            boolean canResume = event.cursor().array.length > 0 || item instanceof Leadership;
+            boolean pauses = backlog.incrementAndGet() >= BACKLOG && canResume;
+            if (pauses) {
+                Native.WATCH_END.attempt(event.source());
+            }
+            entries.add(new Entry<>(item, pauses ? event.cursor() : null, null));
+        } else if (event.kind() == Event.WATCH_FAILED || event.kind() == Event.SHUTDOWN) {
+            fail(event.failure());
+        }
+    }
+
+    private T unwrap(Entry<T> entry) {
+        if (entry.failure != null || isClosed) {
+            entries.add(entry); // Wakes the next reader too.
+            throw (isClosed ? Failure.closed("watch") : entry.failure).toException();
+        }
+        dispatcher.checkRunning();
+        backlog.decrementAndGet();
+        if (entry.resumeAt != null) {
+            try {
+                start(entry.resumeAt);
+            } catch (LeaseholdException e) {
+                fail(new Failure(e.code(), e.getMessage()));
+            }
+        }
+        return entry.item;
+    }
+}

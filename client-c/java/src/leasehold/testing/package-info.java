@@ -1,0 +1,2 @@
+/** Support for testing your own code against a real node. */
+package leasehold.testing;

@@ -1,0 +1,154 @@
+//! The Java library as a jar: its own tests, its examples, and the programs in the manual.
+
+use std::fs;
+use std::process::Command;
+use std::sync::{Arc, Mutex, Weak};
+
+use leasehold_harness::cluster::{Cluster, Spec, token_hash};
+use leasehold_harness::command::{Printed as _, Run as _};
+use leasehold_harness::documents;
+use leasehold_harness::languages::java::{self, Program};
+use leasehold_harness::process::{beside_others, binary};
+
+use crate::support::{package_dir, run_to_end, skipped, work_dir};
+
+/// Compiles the tests and examples once for all tests that overlap. Returns `None` without a JDK.
+fn classes() -> Option<Arc<Program>> {
+    static SHARED: Mutex<Weak<Program>> = Mutex::new(Weak::new());
+    java::installed().then_some(())?;
+    let mut shared = SHARED.lock().expect("the tests compile");
+    let classes = shared.upgrade().unwrap_or_else(|| {
+        let dirs = ["java/tests/leasehold", "java/examples"].map(|dir| package_dir().join(dir));
+        let files = dirs.iter().flat_map(|dir| fs::read_dir(dir).expect("it exists"));
+        Arc::new(java::build(&files.map(|file| file.expect("readable").path()).collect::<Vec<_>>()))
+    });
+    *shared = Arc::downgrade(&classes);
+    Some(classes)
+}
+
+/// Returns the path of an empty directory.
+fn empty_dir(name: &str) -> String {
+    let dir = work_dir().join("java").join(name);
+    let _ = fs::remove_dir_all(&dir);
+    fs::create_dir_all(&dir).expect("writable");
+    dir.display().to_string()
+}
+
+fn run_suites(suites: &[&str]) {
+    let Some(classes) = classes() else { return };
+    let _slot = beside_others();
+    let mut jvm = classes.jvm();
+    jvm.args(["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"]);
+    jvm.arg("-Djdk.virtualThreadScheduler.parallelism=2");
+    jvm.arg(format!("-Djava.io.tmpdir={}", empty_dir(suites[0])));
+    jvm.arg(format!("-Dheader={}/include/leasehold.h", package_dir().display()));
+    jvm.arg(format!("-Dcli={}", binary("leasehold").expect("it is built").display()));
+    jvm.env("LEASEHOLDD", binary("leaseholdd").expect("it is built"));
+    jvm.arg("leasehold.Suite").args(suites);
+    run_to_end(jvm);
+}
+
+#[test]
+fn locks_watches_and_groups_work() {
+    run_suites(&["HeaderTest", "LockTest", "WatchTest", "GroupTest"]);
+}
+
+#[test]
+fn interrupts_and_cancellations_leak_nothing() {
+    run_suites(&["ThreadTest"]);
+}
+
+#[test]
+fn crowds_of_virtual_threads_wait() {
+    run_suites(&["CrowdTest"]);
+}
+
+#[test]
+fn examples_shutdown_hooks_and_the_guard_work() {
+    run_suites(&["ProcessTest"]);
+}
+
+#[test]
+fn threads_share_a_quota_of_two_sessions() {
+    const TOKEN: &str = "the-access-token-of-the-red-tenant";
+    let Some(classes) = classes() else { return };
+    let _slot = beside_others();
+    let rules =
+        format!("[red]\nlock = ['*']\nsessions = 2\ntoken-sha256 = '{}'", token_hash(TOKEN));
+    let spec = Spec { nodes: 1, shards: 1, permissions: Some(rules), ..Spec::default() };
+    let cluster = Cluster::start(spec).expect("it starts");
+    let token = cluster.path().join("r&d token");
+    fs::write(&token, TOKEN).expect("written");
+    let mut jvm = classes.command("leasehold.Programs");
+    jvm.arg("quota").env("LEASEHOLD_ENDPOINTS", cluster.endpoint_list());
+    jvm.env("LEASEHOLD_ACCESS_TOKEN_FILE", token);
+    run_to_end(jvm);
+}
+
+#[test]
+fn documents_run_against_a_secure_cluster() {
+    if !java::installed() {
+        return;
+    }
+    let _slot = beside_others();
+    let spec = Spec { nodes: 1, ..Spec::default() }.secure().expect("keys");
+    let cluster = Cluster::start(spec).expect("it starts");
+    let (mut names, mut sources) = (Vec::new(), Vec::new());
+    let blocks = documents::all().expect("readable").into_iter().flat_map(|page| page.blocks());
+    for block in blocks.filter(|block| block.language == "java" && block.not_run.is_none()) {
+        let name = block.text.split_whitespace().skip_while(|word| *word != "class").nth(1);
+        let name = name.unwrap_or_else(|| panic!("{}: no class", block.place));
+        // Blocks may use the same class name.
+        let package = format!("block{}", names.len());
+        println!("{package}: {}", block.place);
+        let source = format!("{}/{name}.java", empty_dir(&package));
+        let text = block.text.replace("127.0.0.1:7400", &cluster.endpoint_list());
+        fs::write(&source, format!("package {package}; {text}")).expect("writable");
+        sources.push(source.into());
+        names.push(format!("{package}.{name}"));
+    }
+    let programs = java::build(&sources);
+    let command_line = cluster.command_line().expect("it is built");
+    for name in names {
+        let mut jvm = programs.command(&name);
+        jvm.envs(command_line.get_envs().filter_map(|(name, value)| Some((name, value?))));
+        jvm.env("LEASEHOLDD", binary("leaseholdd").expect("it is built"));
+        run_to_end(jvm);
+    }
+}
+
+#[test]
+fn setup_errors_name_the_remedy_and_leave_no_files() {
+    let Some(classes) = classes() else { return };
+    let _slot = beside_others();
+    let cluster = Cluster::start(Spec { nodes: 1, ..Spec::default() }).expect("it starts");
+    let dir = empty_dir("unpacked");
+    let program = |property: &str, name: &str| {
+        let mut jvm = classes.jvm();
+        jvm.args([property, "leasehold.Programs", name]);
+        jvm.env("LEASEHOLD_ENDPOINTS", cluster.endpoint_list());
+        jvm.env("LEASEHOLDD", format!("{dir}/missing"));
+        jvm
+    };
+    let temporary = format!("-Djava.io.tmpdir={dir}");
+    for (property, name, remedy) in [
+        (temporary.clone(), "node", "Install the leasehold-server package"),
+        (format!("{temporary}/missing"), "lock", "a writable directory"),
+        (format!("-Dleasehold.library={dir}/missing"), "lock", "Check the system property"),
+    ] {
+        let error = program(&property, name).exits(1).stderr();
+        assert!(error.contains(remedy), "{error}");
+    }
+    assert_eq!(fs::read_dir(&dir).expect("readable").count(), 0);
+
+    let script = r#"mount -t tmpfs -o noexec none "$0" || exit; "$@"; ls -A "$0""#;
+    let jvm = program(&temporary, "lock");
+    let mut unshare = Command::new("unshare");
+    unshare.args(["-Urm", "sh", "-c", script, &dir]).arg(jvm.get_program()).args(jvm.get_args());
+    let output = unshare.env("LEASEHOLD_ENDPOINTS", cluster.endpoint_list()).run();
+    if !output.status.success() {
+        return skipped("no mount namespace for a noexec directory");
+    }
+    assert!(output.stderr().contains("not mounted noexec"), "{}", output.text());
+    assert_eq!(output.stdout(), "");
+}
