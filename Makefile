@@ -33,7 +33,7 @@ MARKED = ::slow_ $(shell grep -rhoE --include='*.rs' '^(mod|fn|async fn) slow_\w
 	sed -E 's/^mod (.*)/\1::/; s/.* //')
 # or they need root, or more than Rust, gcc and make.
 EXTERNAL := network::tests:: syscalls::tests:: disk::a_full_ install:: python cpp_programs \
-	memory_is_used_correctly the_manual_is_right a_program_loses_nothing like_flock:: containers:: foreign::
+	memory_is_used_correctly the_manual_is_right a_program_loses_nothing like_flock:: containers:: foreign:: java::
 
 .PHONY: help build install install-programs demo dev test test-all test-epoll test-slow test-system \
 	test-external upgrade previous-release lint verify fix bench release peers compare costs takeover torture sim mutants \
@@ -70,7 +70,7 @@ install-programs:
 
 DIST_TOOLS := $(CURDIR)/target/tools/dist
 
-dist: $(DIST_TOOLS)/installed ## Builds archives, deb and rpm packages and the wheel into target/dist; needs Python.
+dist: $(DIST_TOOLS)/installed ## Builds archives, deb and rpm packages, the wheel and the jar into target/dist; needs Python.
 	PATH="$(DIST_TOOLS)/bin:$$PATH" server/deploy/dist.sh
 
 shipped: $(DIST_TOOLS)/installed ## Builds only the leaseholdd of `make dist`, optimised with a profile, into target/nodes.
@@ -125,8 +125,10 @@ previous-release: build
 	FEATURES=$(if $(filter 36b3356%,$(RELEASE)),$(FEATURES:leasehold-system/%=leasehold-bench/%),$(FEATURES)) \
 		bench/system/tests/upgrade/build-release.sh $(RELEASE) $(RELEASE_DIR)
 
-lint: target/tools/python/installed target/tools/js/installed ## Lints new Rust, Python and JavaScript files; needs Python and npm.
+lint: target/tools/python/installed target/tools/js/installed ## Lints new files in all languages; needs Python, npm, a JDK and Go.
 	target/tools/python/bin/python .ci/lint.py --features leasehold-system/s3
+	$(MAKE) -C client-c/java lint
+	$(MAKE) -C client-rs/grpc/go lint
 
 target/tools/python/installed: .ci/requirements.txt
 	python3 -m venv --clear $(@D)

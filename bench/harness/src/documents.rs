@@ -23,6 +23,7 @@ pub const TESTED_ELSEWHERE: &[&str] = &[
     "docs/recipes/kept-locks.md",
     "docs/recipes/limited-workers.md",
     "docs/recipes/stream-consumer.md",
+    "docs/use/go.md",
     "docs/use/grpc.md",
     "docs/use/testing.md",
 ];
