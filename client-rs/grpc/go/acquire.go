@@ -4,8 +4,10 @@ import (
 	"context"
 	"crypto/rand"
 	"encoding/hex"
+	"errors"
 	"time"
 
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	pb "leasehold/leaseholdv1"
@@ -21,12 +23,9 @@ func Shared() LockOption {
 
 // Permits asks for count permits of a semaphore that has capacity permits, at most 1024. All
 // callers must state the same capacity.
-func Permits(count, capacity int) LockOption {
+func Permits(count, capacity uint32) LockOption {
 	return LockOption{func(r *pb.AcquireRequest) {
-		r.Mode, r.Permits, r.Limit = pb.Mode_MODE_PERMITS, 0, 0
-		if 0 < count && count <= capacity && capacity == int(int32(capacity)) {
-			r.Permits, r.Limit = uint32(count), uint32(capacity)
-		}
+		r.Mode, r.Permits, r.Limit = pb.Mode_MODE_PERMITS, count, capacity
 	}}
 }
 
@@ -40,150 +39,139 @@ func Value(value []byte) LockOption {
 //
 // The context limits only the wait. The client renews the lock until you call [Lock.Release].
 func (c *Client) Lock(ctx context.Context, key string, options ...LockOption) (*Lock, error) {
-	lock, err := c.lock(ctx, key, false, options)
-	return lock, c.explain(ctx, err).orNil()
+	return c.acquire(ctx, sendAcquire, &pb.AcquireRequest{Key: key}, options...)
 }
 
 // TryLock is like [Client.Lock], but fails with [ErrHeld] instead of joining the queue.
 func (c *Client) TryLock(ctx context.Context, key string, options ...LockOption) (*Lock, error) {
-	limited, cancel := context.WithTimeout(ctx, c.retryTimeout)
-	defer cancel()
-	lock, err := c.lock(limited, key, true, options)
-	return lock, c.explain(ctx, err).orNil()
+	request := &pb.AcquireRequest{Key: key, Wait: durationpb.New(0)}
+	return c.acquire(ctx, sendAcquire, request, options...)
 }
 
-func (c *Client) lock(ctx context.Context, key string, try bool, options []LockOption) (*Lock, *Error) {
-	r := &pb.AcquireRequest{Key: key, Ttl: durationpb.New(c.ttl), Label: c.label}
+// A sender makes one call of Acquire or Campaign.
+type sender func(context.Context, gateway, *pb.AcquireRequest) (*pb.Grant, error)
+
+func sendAcquire(ctx context.Context, g gateway, r *pb.AcquireRequest) (*pb.Grant, error) {
+	return invoke(ctx, g, g.Acquire, r)
+}
+
+// acquire repeats a request until it has a grant that is known to be valid.
+func (c *Client) acquire(ctx context.Context, send sender, template *pb.AcquireRequest,
+	options ...LockOption) (lock *Lock, err error) {
 	for _, option := range options {
 		if option.apply != nil {
-			option.apply(r)
+			option.apply(template)
 		}
 	}
-	if r.Mode == pb.Mode_MODE_PERMITS && r.Permits == 0 {
-		return nil, newError(nil, "permits_out_of_range", "Permits needs 1 <= count <= capacity <= 1024")
+	if template.Mode == pb.Mode_MODE_PERMITS && template.Permits == 0 { // a gateway would grant 1
+		return nil, newError(nil, "permits_out_of_range", "Permits needs a count of at least 1")
 	}
-	return c.acquire(ctx, key, func(ctx context.Context, g gateway, t ticket) (*pb.Grant, *Error) {
-		r.RequestId, r.Wait = t.id, t.wait
-		if try {
-			r.Wait = durationpb.New(0)
+	request, patient := c.newRequest(ctx, template), template.Wait == nil
+	err = c.retry(ctx, patient, func(g gateway) (err error) {
+		var e *Error
+		if lock, err = c.await(ctx, g, send, request); !errors.As(err, &e) {
+			return err
 		}
-		return invoke(ctx, g, pb.LocksClient.Acquire, r)
+		switch {
+		case e.kind == ErrLost: // a gateway would repeat the lost grant for this id
+			request, e.kind = c.newRequest(ctx, template), ErrUnavailable
+		case e.Code == "timed_out" && request.Wait.AsDuration() > 0:
+			<-ctx.Done() // callers expect ctx.Err() to agree with the error
+			e.kind = ctx.Err()
+		default:
+			e.askAgain = e.sent && !e.answered
+		}
+		return e
 	})
+	return lock, err
 }
 
-// A ticket holds the fields that must stay the same for a gateway to recognise a retry.
-type ticket struct {
-	id   string
-	wait *durationpb.Duration
-}
-
-// newTicket lets the cluster end the wait just before the deadline, so that the outcome is known.
-func newTicket(ctx context.Context) ticket {
+// newRequest returns a request with a new id. A gateway recognises a retry only if no field has
+// changed. The cluster ends the wait just before the deadline, so that the outcome is known.
+func (c *Client) newRequest(ctx context.Context, template *pb.AcquireRequest) *pb.AcquireRequest {
 	var id [16]byte
 	if _, err := rand.Read(id[:]); err != nil {
 		panic(err) // as rand.Read itself does since Go 1.24
 	}
-	t := ticket{id: hex.EncodeToString(id[:])}
-	if deadline, ok := ctx.Deadline(); ok {
-		if left := time.Until(deadline); left < 2*time.Millisecond {
-			t.wait = durationpb.New(time.Millisecond) // zero would not wait at all
-		} else if left < 24*time.Hour {
-			t.wait = durationpb.New(left - least(left/10, 250*time.Millisecond))
-		}
+	r := proto.Clone(template).(*pb.AcquireRequest)
+	r.RequestId = hex.EncodeToString(id[:])
+	r.Ttl, r.Label = durationpb.New(c.config.TTL), c.config.Label
+	deadline, _ := ctx.Deadline() // without one, left is negative
+	if left := time.Until(deadline); r.Wait == nil && 2*time.Millisecond < left && left < 24*time.Hour {
+		r.Wait = durationpb.New(left - least(left/10, 250*time.Millisecond))
 	}
-	return t
-}
-
-// A grantCall makes one call of Acquire or Campaign.
-type grantCall func(context.Context, gateway, ticket) (*pb.Grant, *Error)
-
-// acquire repeats a request until it has a grant that is known to be valid.
-func (c *Client) acquire(parent context.Context, key string, request grantCall) (*Lock, *Error) {
-	if !c.ifOpen(func() { c.tasks.Add(1) }) {
-		return nil, closedError()
-	}
-	defer c.tasks.Done()
-	ctx, cancel := c.untilClose(parent)
-	defer cancel()
-	var lock *Lock
-	t := newTicket(ctx)
-	err := c.retry(ctx, (*Error).transient, func(g gateway) *Error {
-		sent := c.now()
-		grant, err := c.await(ctx, request, g, t)
-		if err == nil {
-			if lock, err = c.adopt(ctx, key, grant, newValidity(sent, grant.ValidFor)); err == nil {
-				return nil
-			}
-			c.spawn(func() { c.release(grant.Handle) })
-			err.sent, err.OutcomeUnknown = true, true
-		}
-		if grant != nil || err.kind == ErrLost { // the ticket's grant is gone, so queue again
-			t, err.kind = newTicket(ctx), ErrUnavailable
-		}
-		return err
-	})
-	if err != nil && err.Code == "timed_out" && t.wait != nil {
-		<-ctx.Done() // callers expect ctx.Err() to agree with the error
-		err.kind = context.DeadlineExceeded
-	}
-	return lock, err
+	return r
 }
 
 // linger is how long an abandoned call stays open after its start or its deadline.
 const linger = 500 * time.Millisecond
 
-// await makes a call, and returns when it ends or ctx does. A cancellation that crosses a grant
-// blocks the key for a TTL. So while an answer is imminent, an abandoned call stays open in the
-// background, and its grant is released.
-func (c *Client) await(ctx context.Context, request grantCall, g gateway, t ticket) (*pb.Grant, *Error) {
-	if err := ctx.Err(); err != nil {
-		return nil, newError(ErrUnavailable, "deadline", "%v", err)
+// await makes one attempt, on a goroutine that looks after the grant until it is released or lost.
+// ErrLost means that any grant of this request has ended or is being released.
+//
+// A cancellation that crosses a grant would block the key for a TTL. So while an answer is
+// imminent, an abandoned call stays open in the background.
+func (c *Client) await(ctx context.Context, g gateway, send sender,
+	r *pb.AcquireRequest) (*Lock, error) {
+	if !c.addTask() {
+		return nil, newError(ErrClosed, "cancelled", "the client is closed")
 	}
-	open, cancel := context.WithCancel(valuesOnly{context.Background(), ctx})
-	results, began := make(chan result[*pb.Grant], 1), time.Now()
+	waiting, stopWaiting := c.supervise(ctx, g, r.Key)
+	defer stopWaiting()
+	call, hangUp := context.WithCancel(valuesOnly{context.Background(), ctx})
+	granted, failed, began := make(chan *Lock), make(chan error, 1), time.Now()
 	go func() {
-		defer cancel()
-		grant, err := request(open, g, t)
-		results <- result[*pb.Grant]{value: grant, err: err}
+		defer c.tasks.Done()
+		defer hangUp()
+		lock, err := c.obtain(call, g, send, r)
+		if err != nil {
+			failed <- err
+			return
+		}
+		select {
+		case granted <- lock:
+			lock.keep()
+		case <-waiting.Done():
+			lock.Release()
+		}
 	}()
+	var err error
 	select {
-	case r := <-results:
-		return r.value, r.err
-	case <-ctx.Done():
+	case lock := <-granted:
+		return lock, nil
+	case err = <-failed:
+		return nil, err
+	case <-waiting.Done():
+		err = g.abandoned(ErrLost, "deadline", "the wait ended without an answer")
+	case <-c.open.Done():
+		err = g.abandoned(ErrClosed, "cancelled", "the client is closed")
 	}
-	c.spawn(func() {
-		delay := linger
-		if ctx.Err() == context.Canceled {
-			delay -= time.Since(began)
-		}
-		defer time.AfterFunc(delay, cancel).Stop()
-		if r := <-results; r.err == nil {
-			c.release(r.value.Handle)
-		}
-	})
-	err := newError(ErrUnavailable, "deadline", "gateway %s: %v", g.address, ctx.Err())
-	err.OutcomeUnknown = true
+	if ctx.Err() == context.DeadlineExceeded {
+		began = time.Now()
+	}
+	time.AfterFunc(linger-time.Since(began), hangUp)
 	return nil, err
 }
 
-// adopt turns a grant into a lock that the client renews. The wait counts against the grant's
-// validity, so a grant that took long is renewed first.
-func (c *Client) adopt(ctx context.Context, key string, grant *pb.Grant, v validity) (*Lock, *Error) {
-	if c.now() >= v.renewAt {
-		limited, cancel := context.WithTimeout(ctx, c.ttl)
-		defer cancel()
-		var err *Error
-		if v, err = c.renew(limited, grant.Handle, func(*Error) {}); err != nil {
-			return nil, err
-		}
+// obtain turns a request into a valid lock. The wait counts against the grant's validity, so a
+// grant that took long is renewed first.
+func (c *Client) obtain(ctx context.Context, g gateway, send sender,
+	r *pb.AcquireRequest) (*Lock, error) {
+	sent := c.now()
+	grant, err := send(ctx, g, r)
+	if err != nil {
+		return nil, err
 	}
-	l := &Lock{client: c, key: key, grant: func() *pb.Grant { return grant }, validity: v}
+	l := &Lock{client: c, key: r.Key, grant: func() *pb.Grant { return grant }}
 	l.ctx, l.cancel = withCancelCause(valuesOnly{context.Background(), ctx})
-	if l.Err() != nil {
-		return nil, newError(ErrUnavailable, "deadline", "the grant was confirmed too late for its TTL")
+	if l.validity = newValidity(sent, grant.ValidFor); c.now() >= l.validity.renewAt {
+		limited, cancel := context.WithTimeout(ctx, c.config.TTL)
+		defer cancel()
+		l.validity, err = l.renew(limited)
 	}
-	if !c.ifOpen(func() { c.locks[l] = struct{}{} }) {
-		return nil, closedError()
+	if err != nil || l.Err() != nil {
+		l.Release()
+		return nil, g.abandoned(ErrLost, "deadline", "the grant was not confirmed within its TTL")
 	}
 	return l, nil
 }

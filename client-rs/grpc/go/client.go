@@ -16,7 +16,6 @@ import (
 	"context"
 	"crypto/tls"
 	"fmt"
-	"net"
 	"os"
 	"path/filepath"
 	"strings"
@@ -25,6 +24,8 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
+
+	pb "leasehold/leaseholdv1"
 )
 
 // Config holds the settings of a [Client]. The zero value connects to a gateway on this machine.
@@ -41,14 +42,14 @@ type Config struct {
 	Label string
 	// TTL is how long a lock lasts without a renewal: 1 s to 10 min. The default is 15 s.
 	TTL time.Duration
-	// RetryTimeout is how long waits and watches go on while no gateway is reachable. It also
-	// limits the duration of every other call. The default is 30 s.
+	// RetryTimeout is how long a call is retried before it fails with [ErrUnavailable]. For waits
+	// and watches, it counts only while no gateway is reachable. The default is 30 s.
 	RetryTimeout time.Duration
 	// DialOptions are applied after the client's own options, for example to add tracing.
 	DialOptions []grpc.DialOption
 }
 
-// complete fills in the defaults and validates the result.
+// complete fills in the defaults, and checks the settings that a connection depends on.
 func (c *Config) complete() error {
 	if len(c.Gateways) == 0 {
 		c.Gateways = []string{"127.0.0.1:7450"}
@@ -64,19 +65,11 @@ func (c *Config) complete() error {
 	if c.RetryTimeout == 0 {
 		c.RetryTimeout = 30 * time.Second
 	}
-	c.AccessToken = strings.TrimSpace(c.AccessToken)
-	switch {
-	case c.TTL < time.Second || c.TTL > 10*time.Minute:
+	if c.TTL < time.Second || c.TTL > 10*time.Minute {
 		return newError(nil, "ttl_out_of_range", "the TTL must be 1s to 10m, not %v", c.TTL)
-	case c.RetryTimeout < 0:
-		return newError(nil, "invalid_config", "RetryTimeout is negative")
-	case strings.IndexFunc(c.AccessToken, func(r rune) bool { return r < ' ' || r > '~' }) >= 0:
-		return newError(nil, "invalid_config", "the access token must be one line of ASCII")
 	}
-	for _, address := range c.Gateways {
-		if _, _, err := net.SplitHostPort(address); err != nil || strings.Contains(address, "/") {
-			return newError(nil, "invalid_config", "the gateway %q is not HOST:PORT", address)
-		}
+	if c.AccessToken = strings.TrimSpace(c.AccessToken); strings.Contains(c.AccessToken, "\n") {
+		return newError(nil, "invalid_config", "the access token must be one line")
 	}
 	return nil
 }
@@ -84,21 +77,16 @@ func (c *Config) complete() error {
 // A Client acquires and renews locks. It is safe for concurrent use, and its goroutines exclude
 // each other just as separate processes do.
 type Client struct {
-	label        string
-	ttl          time.Duration
-	retryTimeout time.Duration
-	now          func() time.Duration // a clock that runs during suspend
-	gateways     []gateway
-	preferred    atomic.Int32 // index of the gateway to try first
+	config    Config
+	now       func() time.Duration // a clock that runs during suspend
+	gateways  []gateway
+	preferred atomic.Int32 // index of the gateway to try first
+	locks     sync.Map     // its keys are the held locks
 
-	closing    chan struct{}   // closed, under mu, when Close begins
-	connected  context.Context // cancelled when Close ends
-	disconnect context.CancelFunc
-	tasks      sync.WaitGroup // work that must end before the connections close
-	closeOnce  sync.Once
-
-	mu    sync.Mutex
-	locks map[*Lock]struct{}
+	mu         sync.Mutex      // keeps a task from starting while Close begins
+	open       context.Context // cancelled when Close begins
+	beginClose context.CancelFunc
+	tasks      sync.WaitGroup // goroutines that may have a lock to release
 }
 
 // Connect returns a client as soon as one gateway has reached the cluster with the client's
@@ -112,124 +100,63 @@ func connect(ctx context.Context, config Config, now func() time.Duration) (*Cli
 	if err := config.complete(); err != nil {
 		return nil, err
 	}
-	c := &Client{
-		label:        config.Label,
-		ttl:          config.TTL,
-		retryTimeout: config.RetryTimeout,
-		now:          now,
-		closing:      make(chan struct{}),
-		locks:        make(map[*Lock]struct{}),
-	}
-	c.connected, c.disconnect = context.WithCancel(context.Background())
-	err := c.dial(config)
+	c := &Client{config: config, now: now}
+	c.config.AccessToken = "" // somebody may print the client
+	c.open, c.beginClose = context.WithCancel(context.Background())
+	err := c.dial(config.AccessToken)
 	if err == nil {
 		err = c.probe(ctx)
 	}
 	if err != nil {
 		c.Close()
-		if config.TLS == nil && err.transient() && !err.answered && !strings.Contains(err.Message, "dial") {
-			err.Message += "; if the gateway uses TLS, set Config.TLS"
-		}
 		return nil, err
 	}
-	c.spawn(c.maintain)
+	go c.poll()
 	return c, nil
 }
 
-// Close ends the calls in progress with [ErrClosed], cancels the context of every held lock, and
-// releases those locks. Stop the work that they protect first. A lock that cannot be released
-// within 5 s is left to expire. Close may be called repeatedly, and always returns nil.
+// poll tells the locks the time. A timer would fire late by the length of a suspend, and a ticker
+// for each lock would be expensive with thousands of locks.
+func (c *Client) poll() {
+	for sleep(c.open, least(c.config.TTL/50, 100*time.Millisecond)) {
+		now := c.now()
+		c.locks.Range(func(lock, _ any) bool {
+			lock.(*Lock).tick(now)
+			return true
+		})
+	}
+}
+
+// Close cancels the context of every held lock, releases those locks, and ends the calls in
+// progress with [ErrClosed]. Stop the work that the locks protect first. A lock that cannot be
+// released within 5 s is left to expire. Close may be called repeatedly, and always returns nil.
 func (c *Client) Close() error {
-	c.closeOnce.Do(func() {
-		c.mu.Lock()
-		close(c.closing)
-		for lock := range c.locks {
-			lock := lock
-			lock.end(closedError())
-			c.spawn(func() { lock.Release() })
-		}
-		c.mu.Unlock()
-		c.tasks.Wait()
-		c.disconnect()
-		for _, g := range c.gateways {
-			g.conn.Close()
-		}
-	})
+	c.mu.Lock()
+	c.beginClose()
+	c.mu.Unlock()
+	c.tasks.Wait()
+	for _, g := range c.gateways {
+		g.conn.Close()
+	}
 	return nil
 }
 
-func (c *Client) isClosing() bool {
-	select {
-	case <-c.closing:
-		return true
-	default:
-		return false
-	}
-}
-
-// ifOpen calls f with mu held, unless Close has begun. It reports whether it called f.
-func (c *Client) ifOpen(f func()) bool {
+// addTask makes Close wait for a call of tasks.Done. It returns false if Close has begun.
+func (c *Client) addTask() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.isClosing() {
+	if c.open.Err() != nil {
 		return false
 	}
-	f()
+	c.tasks.Add(1)
 	return true
 }
 
-// spawn starts a goroutine that Close waits for. Close must be unable to finish in the meantime.
-func (c *Client) spawn(task func()) {
-	c.tasks.Add(1)
-	go func() {
-		defer c.tasks.Done()
-		task()
-	}()
-}
-
-// untilClose returns a context that is also cancelled when Close begins.
-func (c *Client) untilClose(ctx context.Context) (context.Context, context.CancelFunc) {
-	ctx, cancel := context.WithCancel(ctx)
-	if c.isClosing() {
-		cancel()
-	}
-	go func() {
-		select {
-		case <-c.closing:
-			cancel()
-		case <-ctx.Done():
-		}
-	}()
-	return ctx, cancel
-}
-
-// limit is like untilClose, and also applies the retry timeout.
-func (c *Client) limit(ctx context.Context) (context.Context, context.CancelFunc) {
-	ctx, cancel := context.WithTimeout(ctx, c.retryTimeout)
-	ctx, _ = c.untilClose(ctx) // cancelled with its parent
-	return ctx, cancel
-}
-
-// maintain starts the renewals that are due, and ends the locks that were not renewed in time.
-// It polls the clock, because a timer would fire late by the length of a suspend.
-func (c *Client) maintain() {
-	ticker := time.NewTicker(least(c.ttl/50, 100*time.Millisecond))
-	defer ticker.Stop()
-	for {
-		select {
-		case <-c.closing:
-			return
-		case <-ticker.C:
-		}
-		c.ifOpen(func() {
-			now := c.now()
-			for lock := range c.locks {
-				if lost := lock.tick(now); lost {
-					delete(c.locks, lock)
-				}
-			}
-		})
-	}
+// Get reads a key, including every change that was acknowledged before the call.
+func (c *Client) Get(ctx context.Context, key string) (*Key, error) {
+	return hedge(ctx, c, func(ctx context.Context, g gateway) (*Key, error) {
+		return invoke(ctx, g, g.Get, &pb.GetRequest{Key: key})
+	})
 }
 
 // least stands in for min, which needs Go 1.21.

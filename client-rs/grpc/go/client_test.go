@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -54,6 +55,30 @@ func TestSlowRenewalStillCounts(t *testing.T) {
 	Eventually(t, func() bool { return lock.Remaining() == usable-2*time.Second })
 }
 
+func TestRenewalDoesNotQueueBehindOldFailures(t *testing.T) {
+	f := newFake(t, 1)
+	lock := f.hold()
+	f.advance(validFor / 2)
+	var calls [8]*call
+	for i := range calls {
+		calls[i] = f.next("Renew")
+	}
+	for _, c := range calls {
+		c.drop()
+	}
+	f.next("Renew").reply(renewed)
+	further := 0
+	Eventually(t, func() bool {
+		select {
+		case <-f.calls["Renew"]:
+			further++
+		default:
+		}
+		return lock.Remaining() == usable
+	})
+	Equal(t, further < 5, true)
+}
+
 func TestReconnectBackoffStaysShort(t *testing.T) {
 	var dials atomic.Int32
 	f := newFake(t, 1, func(c *Config) {
@@ -71,7 +96,7 @@ func TestReconnectBackoffStaysShort(t *testing.T) {
 
 func TestNobodyListeningIsAnError(t *testing.T) {
 	f := newFake(t, 2)
-	f.retryTimeout = time.Second
+	f.config.RetryTimeout = time.Second
 	var config Config
 	for i, server := range f.servers {
 		server.Stop()
@@ -87,13 +112,9 @@ func TestNobodyListeningIsAnError(t *testing.T) {
 }
 
 func TestWrongSettingsAreRefused(t *testing.T) {
-	for text, config := range map[string]Config{
-		"HOST:PORT": {Gateways: []string{"a:1,b:2"}},
-		"one line":  {AccessToken: "a\nb"},
-		"negative":  {RetryTimeout: -1},
-	} {
-		Fails(t, config.complete(), "invalid_config", text)
-	}
+	twoInOne := Config{Gateways: []string{"127.0.0.1:1,127.0.0.1:2"}}
+	Equal(t, strings.Contains(ErrorOf(Connect(background, twoInOne)).Error(), "too many colons"), true)
+	Fails(t, (&Config{AccessToken: "a\nb"}).complete(), "invalid_config", "one line")
 	Fails(t, (&Config{TTL: 15}).complete(), "ttl_out_of_range", "15ns")
 }
 
@@ -105,14 +126,43 @@ func TestOutcomeStaysUnknownAfterARefusedRetry(t *testing.T) {
 	Equal(t, Fails(t, Receive(t, err), "held", "").OutcomeUnknown, true)
 }
 
-func TestListReadsEveryPage(t *testing.T) {
+func TestOnlyWaitsOutlastTheRetryTimeout(t *testing.T) {
 	f := newFake(t, 1)
-	keys := Async(func() []*Key { return Must(f.List(background, "")) })
-	pages := map[string]*pb.ListResponse{"": {Keys: []*Key{{Key: "a"}}, More: true}, "a": {Keys: []*Key{{Key: "b"}}}}
-	for r := new(pb.ListRequest); r.After == ""; {
-		f.next("List", r).reply(pages[r.After])
+	f.config.RetryTimeout = time.Second
+	for _, c := range []struct {
+		lock func(context.Context, string, ...LockOption) (*Lock, error)
+		want error
+	}{{f.TryLock, ErrUnavailable}, {f.Lock, nil}} {
+		err, acquire := Async(func() error { return ErrorOf(c.lock(background, "k")) }), f.next("Acquire")
+		time.Sleep(f.config.RetryTimeout)
+		acquire.refuse(codes.Unavailable, "no_quorum")
+		if c.want == nil {
+			f.next("Acquire").reply(granted)
+		}
+		Is(t, Receive(t, err), c.want)
 	}
-	Equal(t, len(Receive(t, keys)), 2)
+}
+
+func TestWaitMovesOnlyIfItsGatewayAloneIsCutOff(t *testing.T) {
+	f := newFake(t, 2)
+	var before, after pb.AcquireRequest
+	lock, first := f.beginLock(background), f.next("Acquire", &before)
+	// The checks of the own and the other gateway alternate. The first outage ends for both.
+	for _, works := range []bool{false, true, true, false, false, false, true, false} {
+		check := f.next("Get")
+		Is(t, first.Context().Err(), nil)
+		if works {
+			check.reply(&Key{})
+		} else {
+			check.refuse(codes.Unavailable, "no_quorum")
+		}
+	}
+	second := f.next("Acquire", &after)
+	Equal(t, second.gateway, 1-first.gateway)
+	Equal(t, after.RequestId != before.RequestId, true) // a grant for the old id would be released
+	Receive(t, first.Context().Done())
+	second.reply(granted)
+	Is(t, Receive(t, lock).Err(), nil)
 }
 
 func TestCloseEndsCallsInFlight(t *testing.T) {
@@ -121,7 +171,7 @@ func TestCloseEndsCallsInFlight(t *testing.T) {
 	calls := map[string]func() error{
 		"Acquire":  func() error { return ErrorOf(f.Lock(background, "k")) },
 		"Campaign": func() error { return ErrorOf(f.Campaign(background, "e", nil)) },
-		"List":     func() error { return ErrorOf(f.List(background, "")) },
+		"Get":      func() error { return ErrorOf(f.Get(background, "k")) },
 		"Watch":    func() error { return f.Watch(background, "k", "", nil) },
 		"Observe":  func() error { return f.Observe(background, "e", func(Observation) error { return f.Close() }) },
 	}

@@ -1,4 +1,4 @@
-//go:build !linux && !darwin && !windows
+//go:build !linux && !darwin
 
 package leasehold
 
@@ -6,5 +6,6 @@ import "time"
 
 var origin = time.Now()
 
-// uptime falls back on Go's monotonic clock, which may stop while the machine is suspended.
+// uptime uses Go's monotonic clock. On Windows that is the interrupt time, which includes sleep.
+// On other systems it may stop while the machine is suspended.
 func uptime() time.Duration { return time.Since(origin) }

@@ -78,10 +78,38 @@ func TestFrozenGatewayCostsNoLockWaitOrStream(t *testing.T) {
 	Is(t, Receive(t, waiter), nil)
 }
 
+// With a single gateway, only the keepalive can notice.
+func TestStreamNoticesThatItsOnlyGatewayIsFrozen(t *testing.T) {
+	address, gateway := startGateway(t, startNode(t))
+	c := open(t, Config{Gateways: []string{address}})
+	seen, _ := Collect(func(add func(Observation) error) error { return c.Observe(ctx, "e", add) })
+	Eventually(t, func() bool { return Receive(t, seen).Vacant })
+	gateway.Signal(syscall.SIGSTOP)
+	Equal(t, Receive(t, seen), Observation{})
+	gateway.Signal(syscall.SIGCONT)
+	Equal(t, Receive(t, seen).Vacant, true)
+}
+
+// Each gateway has its own node, so that one of them can lose its cluster. Only cursors and handles
+// would tell the two clusters apart.
+func TestWaitAndStreamLeaveAGatewayThatIsCutOff(t *testing.T) {
+	doomed, healthy := startNode(t), leaseholdtest.Start(t)
+	a, _ := startGateway(t, doomed)
+	b, second := startGateway(t, healthy)
+	second.Signal(syscall.SIGSTOP) // so that everything begins at the first gateway
+	c := open(t, Config{Gateways: []string{a, b}})
+	doomed.Close()
+	waiter := Async(func() error { return ErrorOf(c.Campaign(ctx, "e", nil)) })
+	updates, _ := Collect(func(add func(Update) error) error { return c.WatchPrefix(ctx, "", "", add) })
+	second.Signal(syscall.SIGCONT)
+	Is(t, Receive(t, waiter), nil)
+	Eventually(t, func() bool { return Receive(t, updates).Reset })
+}
+
 func TestOverlappingRenewalsKeepTheLock(t *testing.T) {
 	address, gateway := startGateway(t, startNode(t))
 	c := open(t, Config{Gateways: []string{address}})
-	locks := []*Lock{Must(c.Lock(ctx, "k")), Must(c.Campaign(ctx, "e", nil)).Lock}
+	locks := []*Lock{Must(c.Lock(ctx, "k")), Must(c.Campaign(ctx, "e", nil))}
 	Eventually(t, func() bool { return locks[0].Remaining() < 9*time.Second })
 	gateway.Signal(syscall.SIGSTOP)
 	time.Sleep(3 * time.Second)
@@ -92,10 +120,20 @@ func TestOverlappingRenewalsKeepTheLock(t *testing.T) {
 	}
 }
 
+func TestReleaseReportsALossThatNoRenewalHasSeen(t *testing.T) {
+	node := startNode(t)
+	c := open(t, Config{Gateways: node.Config().Gateways, TTL: 10 * time.Minute})
+	Eventually(t, func() bool { // on a busy machine, attempts can overlap
+		lock := Must(c.Lock(ctx, "k"))
+		node.Lose("k")
+		return errors.Is(lock.Release(), ErrLost)
+	})
+}
+
 func TestLocksAndWaits(t *testing.T) {
 	c := open(t, Config{Gateways: startNode(t).Config().Gateways, Label: "checkout-7"})
 	lock := Must(c.Lock(ctx, "k", Value([]byte("v"))))
-	holder := Must(c.List(ctx, ""))[0].Holders[0]
+	holder := Must(c.Get(ctx, "k")).Holders[0]
 	Equal(t, holder.Label+" "+string(holder.Value), "checkout-7 v")
 	_, err := c.TryLock(ctx, "k")
 	Is(t, err, ErrHeld)
@@ -124,6 +162,7 @@ func TestLocksAndWaits(t *testing.T) {
 	Equal(t, fmt.Sprint(Must(c.Lock(ctx, "s", Permits(2, 3))).Slots()), "[0 1]")
 	Is(t, ErrorOf(c.TryLock(ctx, "s", Permits(2, 3))), ErrHeld)
 	Fails(t, ErrorOf(c.Lock(ctx, "s", Permits(0, 3))), "permits_out_of_range", "")
+	Fails(t, ErrorOf(c.Lock(ctx, "s", Permits(4, 3))), "permits_out_of_range", "")
 	Fails(t, ErrorOf(c.Lock(ctx, "")), "key_empty", "")
 	Fails(t, ErrorOf(c.Lock(ctx, "\xff")), "malformed", "UTF-8")
 	Equal(t, Fails(t, ErrorOf(c.Lock(ctx, "k", Value(make([]byte, 20000)))), "frame_too_large", "").OutcomeUnknown, false)
@@ -135,12 +174,11 @@ func TestElectionIsObservedAndWatched(t *testing.T) {
 	var state Update
 	Is(t, c.Watch(ctx, "e", "", func(u Update) error { state = u; return io.EOF }), io.EOF)
 	Equal(t, state.Reset && state.Keys[0].Holders[0].Token == leader.Token(), true)
-	Is(t, leader.Proclaim(ctx, []byte("new")), nil)
 	seen, _ := Collect(func(add func(Observation) error) error { return c.Observe(ctx, "e", add) })
-	Eventually(t, func() bool { return string(Receive(t, seen).Leader.GetValue()) == "new" })
+	Eventually(t, func() bool { return string(Receive(t, seen).Leader.GetValue()) == "old" })
 	Is(t, leader.Release(), nil)
 	Eventually(t, func() bool { return Receive(t, seen).Vacant })
-	Is(t, leader.Proclaim(ctx, nil), ErrReleased)
+	Must(c.Campaign(ctx, "e", []byte("new")))
 	updates, _ := Collect(func(add func(Update) error) error { return c.Watch(ctx, "e", state.Cursor, add) })
 	Eventually(t, func() bool {
 		events := Receive(t, updates).Events
@@ -181,9 +219,8 @@ func TestSecureGateways(t *testing.T) {
 	token := os.Getenv("SECURE_TOKEN") + "\n"
 	c := open(t, Config{Gateways: gateways, TLS: trusted, AccessToken: token, Label: "job"})
 	Must(c.Lock(ctx, "red/k"))
-	Equal(t, Must(c.List(ctx, "red/"))[0].Holders[0].Label, "red/job")
+	Equal(t, Must(c.Get(ctx, "red/k")).Holders[0].Label, "red/job")
 	Fails(t, ErrorOf(c.Lock(ctx, "blue/k")), "permission_denied", "")
-	Fails(t, ErrorOf(c.List(ctx, "")), "permission_denied", "NAME/")
 	Fails(t, c.WatchPrefix(ctx, "", "", nil), "permission_denied", "NAME/")
 
 	_, err := Connect(ctx, Config{Gateways: gateways, TLS: trusted, AccessToken: "invented"})

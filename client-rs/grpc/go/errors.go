@@ -8,13 +8,10 @@ import (
 	"strings"
 	"time"
 
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/connectivity"
 	"google.golang.org/grpc/metadata"
-	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
-
-	pb "leasehold/leaseholdv1"
 )
 
 // Test for these conditions with [errors.Is].
@@ -42,9 +39,9 @@ type Error struct {
 	OutcomeUnknown bool
 
 	kind     error
-	status   codes.Code
 	sent     bool // the request was handed to a connection
 	answered bool // the error comes from a gateway rather than from gRPC
+	askAgain bool // the gateway may have a grant whose reply was lost, which no other can repeat
 }
 
 // Error returns the message and the code.
@@ -57,55 +54,51 @@ func newError(kind error, code, format string, args ...any) *Error {
 	return &Error{Code: code, Message: fmt.Sprintf(format, args...), kind: kind}
 }
 
-func closedError() *Error { return newError(ErrClosed, "cancelled", "the client is closed") }
-
-func (e *Error) transient() bool { return e.kind == ErrUnavailable }
-
-// orNil avoids a non-nil error that holds a nil pointer.
-func (e *Error) orNil() error {
-	if e == nil {
-		return nil
+// blame attributes unavailability to ctx if that has ended. The message keeps the last failure.
+func (e *Error) blame(ctx context.Context) error {
+	if e.kind == ErrUnavailable && ended(ctx) {
+		e.kind, e.Code = ctx.Err(), "deadline"
+		if e.kind == context.Canceled {
+			e.Code = "cancelled"
+		}
 	}
 	return e
 }
 
-// A method is a unary method of the service, such as pb.LocksClient.Get.
-type method[Q, R any] func(pb.LocksClient, context.Context, Q, ...grpc.CallOption) (R, error)
-
-// invoke makes one call at one gateway.
-func invoke[Q, R any](ctx context.Context, g gateway, m method[Q, R], request Q) (R, *Error) {
-	var trailer metadata.MD
-	var remote peer.Peer
-	reply, err := m(g, withoutMetadata(ctx), request, grpc.Trailer(&trailer), grpc.Peer(&remote))
-	if err != nil {
-		return reply, g.translate(err, trailer, remote.Addr != nil)
+func ended(ctx context.Context) bool {
+	if deadline, ok := ctx.Deadline(); ok && time.Until(deadline) <= 0 {
+		<-ctx.Done() // gRPC can notice a deadline before the context does
 	}
-	return reply, nil
+	return ctx.Err() != nil
 }
 
-// withoutMetadata keeps credentials that are meant for other services from reaching a gateway.
-func withoutMetadata(ctx context.Context) context.Context {
-	return metadata.NewOutgoingContext(ctx, nil)
+// abandoned returns the error for a request that the client no longer waits for.
+func (g gateway) abandoned(kind error, code, why string) error {
+	e := newError(kind, code, "gateway %s: %s", g.address, why)
+	e.sent, e.OutcomeUnknown = true, true
+	return e
 }
 
 // translate converts the error of a gRPC call.
-func (g gateway) translate(err error, trailer metadata.MD, sent bool) *Error {
+func (g gateway) translate(err error, trailer metadata.MD, sent bool) error {
 	s := status.Convert(err)
 	e := newError(nil, "internal", "gateway %s: %s", g.address, s.Message())
-	e.status, e.sent, e.OutcomeUnknown = s.Code(), sent, sent
+	e.sent, e.OutcomeUnknown = sent, sent
 	switch {
-	case e.status == codes.Aborted:
+	case g.conn.GetState() == connectivity.Shutdown:
+		e.kind, e.Code, e.Message = ErrClosed, "cancelled", "the client is closed"
+	case s.Code() == codes.Aborted:
 		e.kind = ErrHeld
-	case e.status == codes.NotFound:
+	case s.Code() == codes.NotFound:
 		e.kind = ErrLost
-	case e.status == codes.DeadlineExceeded:
+	case s.Code() == codes.DeadlineExceeded:
 		e.kind, e.Code = ErrUnavailable, "deadline"
-	case e.status == codes.Unavailable, e.status == codes.Canceled, err == io.EOF,
-		e.status == codes.Internal && strings.Contains(s.Message(), "RST_STREAM"): // from a proxy
+	case s.Code() == codes.Unavailable, s.Code() == codes.Canceled, err == io.EOF,
+		s.Code() == codes.Internal && strings.Contains(s.Message(), "RST_STREAM"): // from a proxy
 		e.kind, e.Code = ErrUnavailable, "unreachable"
-	case e.status == codes.Internal && strings.Contains(s.Message(), "invalid UTF-8"):
+	case s.Code() == codes.Internal && strings.Contains(s.Message(), "invalid UTF-8"):
 		e.Code, e.OutcomeUnknown = "malformed", false
-	case e.status == codes.OutOfRange:
+	case s.Code() == codes.OutOfRange:
 		e.Code, e.OutcomeUnknown = "frame_too_large", false
 	}
 	if code := trailer.Get("leasehold-code"); len(code) > 0 {
@@ -117,30 +110,4 @@ func (g gateway) translate(err error, trailer metadata.MD, sent bool) *Error {
 		e.kind = ErrUnavailable
 	}
 	return e
-}
-
-// explain attributes a transient failure to Close or to the caller's context, if either of them
-// cut the retries short. The message keeps the last failure.
-func (c *Client) explain(ctx context.Context, e *Error) *Error {
-	if e == nil || !e.transient() {
-		return e
-	}
-	switch err := contextError(ctx); {
-	case c.isClosing():
-		closed := closedError()
-		closed.OutcomeUnknown = e.OutcomeUnknown
-		return closed
-	case err == context.Canceled:
-		e.kind, e.Code = context.Canceled, "cancelled"
-	case err != nil:
-		e.kind, e.Code = err, "deadline"
-	}
-	return e
-}
-
-func contextError(ctx context.Context) error {
-	if deadline, ok := ctx.Deadline(); ok && time.Until(deadline) <= 0 {
-		<-ctx.Done() // gRPC can notice a deadline before the context does
-	}
-	return ctx.Err()
 }

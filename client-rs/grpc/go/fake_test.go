@@ -60,6 +60,8 @@ type fake struct {
 	calls    map[string]chan *call
 	servers  []*grpc.Server
 	releases atomic.Int32
+
+	manualRelease atomic.Bool // whether the test answers releases
 }
 
 // A call waits at a fake gateway for the test's answer.
@@ -72,7 +74,7 @@ type call struct {
 func newFake(t *testing.T, gateways int, changes ...func(*Config)) *fake {
 	t.Parallel()
 	f := &fake{t: t, calls: make(map[string]chan *call)}
-	for _, name := range []string{"Acquire", "Campaign", "Renew", "Proclaim", "List", "Watch", "Observe"} {
+	for _, name := range []string{"Acquire", "Campaign", "Renew", "Get", "Release", "Watch", "Observe"} {
 		f.calls[name] = make(chan *call)
 	}
 	config := Config{TTL: 10 * time.Second}
@@ -97,14 +99,16 @@ func newFake(t *testing.T, gateways int, changes ...func(*Config)) *fake {
 func (f *fake) handler(gateway int) grpc.StreamHandler {
 	return func(_ any, stream grpc.ServerStream) error {
 		name, _ := grpc.MethodFromServerStream(stream)
-		switch name = path.Base(name); name {
-		case "Get":
-			return status.Error(codes.InvalidArgument, "the key is empty")
-		case "Release":
+		c := &call{stream, gateway, make(chan error, 1)}
+		var get pb.GetRequest
+		switch name = path.Base(name); {
+		case name == "Get" && stream.RecvMsg(&get) == nil && get.Key == "":
+			c.refuse(codes.InvalidArgument, "key_empty")
+			return <-c.done
+		case name == "Release" && !f.manualRelease.Load():
 			f.releases.Add(1)
 			return stream.SendMsg(&pb.ReleaseResponse{})
 		}
-		c := &call{stream, gateway, make(chan error, 1)}
 		for calls := f.calls[name]; ; calls = nil {
 			select {
 			case calls <- c:
@@ -140,6 +144,12 @@ func (f *fake) hold() *Lock {
 	lock := f.beginLock(background)
 	f.next("Acquire").reply(granted)
 	return Receive(f.t, lock)
+}
+
+// holdUnattended returns a lock that the client does not poll.
+func (f *fake) holdUnattended() *Lock {
+	send := func(context.Context, gateway, *pb.AcquireRequest) (*pb.Grant, error) { return granted, nil }
+	return Must(f.obtain(background, f.gateways[0], send, &pb.AcquireRequest{Key: "k"}))
 }
 
 func (c *call) reply(m proto.Message) { c.done <- c.SendMsg(m) }

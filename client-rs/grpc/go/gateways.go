@@ -2,15 +2,16 @@ package leasehold
 
 import (
 	"context"
+	"errors"
 	"strings"
 	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/connectivity"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/keepalive"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/peer"
 
 	pb "leasehold/leaseholdv1"
 )
@@ -18,7 +19,8 @@ import (
 const (
 	pingAfter     = 10 * time.Second // the shortest interval that grpc-go allows
 	answerTimeout = 5 * time.Second  // for a ping, a handshake or a release
-	firstPause    = 50 * time.Millisecond
+	checkAfter    = 5 * time.Second  // between checks of the gateway of a wait or a stream
+	checkTimeout  = 3 * time.Second
 )
 
 // Each gateway has its own channel, so that the client decides where an attempt goes, and TLS
@@ -27,6 +29,7 @@ type gateway struct {
 	pb.LocksClient
 	conn    *grpc.ClientConn
 	address string
+	index   int32
 }
 
 // bearer sends an access token with every call.
@@ -38,21 +41,17 @@ func (b bearer) GetRequestMetadata(context.Context, ...string) (map[string]strin
 
 func (bearer) RequireTransportSecurity() bool { return false }
 
-// longestPause limits the time between attempts to connect or call. gRPC's default backoff grows
-// to two minutes, which would outlast a lock.
-func (c *Client) longestPause() time.Duration { return least(c.ttl/15, time.Second) }
-
 // dial uses Dial and WithInsecure because their successors are missing from Debian 12's grpc-go.
-func (c *Client) dial(config Config) *Error {
+func (c *Client) dial(accessToken string) error {
 	security := grpc.WithInsecure()
-	if config.TLS != nil {
-		security = grpc.WithTransportCredentials(credentials.NewTLS(config.TLS))
+	if c.config.TLS != nil {
+		security = grpc.WithTransportCredentials(credentials.NewTLS(c.config.TLS))
 	}
-	pauses := backoff.DefaultConfig
-	pauses.BaseDelay, pauses.MaxDelay = firstPause, c.longestPause()
+	reconnect := grpc.ConnectParams{Backoff: backoff.DefaultConfig, MinConnectTimeout: answerTimeout}
+	reconnect.Backoff.BaseDelay, reconnect.Backoff.MaxDelay = firstPause, c.longestPause()
 	options := []grpc.DialOption{
 		security,
-		grpc.WithConnectParams(grpc.ConnectParams{Backoff: pauses, MinConnectTimeout: answerTimeout}),
+		grpc.WithConnectParams(reconnect),
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{
 			Time: pingAfter, Timeout: answerTimeout, PermitWithoutStream: true,
 		}),
@@ -60,143 +59,89 @@ func (c *Client) dial(config Config) *Error {
 		grpc.WithDefaultServiceConfig(`{"loadBalancingConfig": [{"round_robin": {}}]}`),
 		grpc.WithDisableServiceConfig(),
 	}
-	if config.AccessToken != "" {
-		options = append(options, grpc.WithPerRPCCredentials(bearer(config.AccessToken)))
+	if accessToken != "" {
+		options = append(options, grpc.WithPerRPCCredentials(bearer(accessToken)))
 	}
-	options = append(options, config.DialOptions...)
-	for _, address := range config.Gateways {
-		conn, err := grpc.Dial("dns:///"+address, options...)
+	for i, address := range c.config.Gateways {
+		conn, err := grpc.Dial("dns:///"+address, append(options, c.config.DialOptions...)...)
 		if err != nil {
 			return newError(err, "invalid_config", "gateway %s: %v", address, err)
 		}
-		c.gateways = append(c.gateways, gateway{pb.NewLocksClient(conn), conn, address})
+		c.gateways = append(c.gateways, gateway{pb.NewLocksClient(conn), conn, address, int32(i)})
 	}
 	return nil
 }
 
 // probe waits for the first gateway that works. A gateway connects to the cluster as the caller
-// before it reads a request, so a complaint about an empty request proves that the path is open.
-func (c *Client) probe(ctx context.Context) *Error {
-	limited, cancel := context.WithTimeout(ctx, c.retryTimeout)
-	defer cancel()
-	results := make(chan result[*pb.Key], len(c.gateways))
-	for i := range c.gateways {
-		go func(i int) {
-			key, err := invoke(limited, c.gateways[i], pb.LocksClient.Get, &pb.GetRequest{})
-			results <- result[*pb.Key]{i, key, err}
-		}(i)
+// before it reads a request, so a complaint about an empty key proves that the path is open.
+func (c *Client) probe(ctx context.Context) error {
+	errs, done := make([]error, len(c.gateways)), make(chan int32, len(c.gateways))
+	for _, g := range c.gateways {
+		go func(g gateway) {
+			errs[g.index] = g.check(ctx, "", c.config.RetryTimeout)
+			done <- g.index
+		}(g)
 	}
-	var failure *Error
-	var messages []string
+	var e, failure *Error
+	var reasons []string
 	for range c.gateways {
-		r := <-results
-		if r.err == nil || r.err.status == codes.InvalidArgument {
-			c.preferred.Store(int32(r.gateway))
+		if i := <-done; !errors.As(errs[i], &e) || e.Code == "key_empty" {
+			c.preferred.Store(i)
 			return nil
 		}
-		if failure == nil || !r.err.transient() {
-			failure = r.err
+		if failure == nil || e.kind != ErrUnavailable {
+			failure = e
 		}
-		messages = append(messages, r.err.Message)
+		reasons = append(reasons, e.Message)
 	}
-	failure.Message, failure.OutcomeUnknown = "cannot connect: "+strings.Join(messages, "; "), false
-	return c.explain(ctx, failure)
-}
-
-// pick returns the first gateway from start on whose connection is not known to be down.
-func (c *Client) pick(start int) int {
-	for offset := range c.gateways {
-		i := (start + offset) % len(c.gateways)
-		if s := c.gateways[i].conn.GetState(); s == connectivity.Ready || s == connectivity.Idle {
-			return i
-		}
+	if c.config.TLS == nil && !failure.answered && !strings.Contains(failure.Message, "dial") {
+		reasons = append(reasons, "if the gateway uses TLS, set Config.TLS")
 	}
-	return start % len(c.gateways)
+	failure.Message, failure.OutcomeUnknown = "cannot connect: "+strings.Join(reasons, "; "), false
+	return failure.blame(ctx)
 }
 
-// retry makes one attempt at a time. It stops when an attempt succeeds, again rejects a failure,
-// ctx ends, or no gateway has been reached for the retry timeout.
-func (c *Client) retry(ctx context.Context, again func(*Error) bool, attempt func(gateway) *Error) *Error {
-	next, pause, reached, unknown := int(c.preferred.Load()), firstPause, time.Now(), false
-	for {
-		i, began := c.pick(next), time.Now()
-		err := attempt(c.gateways[i])
-		if err == nil {
-			return nil
-		}
-		unknown = unknown || err.OutcomeUnknown
-		err.OutcomeUnknown = unknown
-		if !again(err) || ctx.Err() == context.Canceled {
-			return err
-		}
-		if err.sent {
-			reached = time.Now()
-			if reached.Sub(began) > pingAfter {
-				pause = firstPause
-			}
-		}
-		next = (i + 1) % len(c.gateways)
-		c.preferred.CompareAndSwap(int32(i), int32(next))
-		if pause == firstPause && err.sent && !err.answered {
-			next = i // only this gateway can repeat a grant whose reply was lost
-		}
-		if time.Since(reached) > c.retryTimeout {
-			return err
-		}
-		select {
-		case <-ctx.Done():
-			return err
-		case <-time.After(pause):
-			pause = least(2*pause, c.longestPause())
-		}
-	}
-}
-
-type result[T any] struct {
-	gateway int
-	value   T
-	err     *Error
-}
-
-// hedge makes a repeatable call at one gateway after another, until an attempt succeeds, again
-// rejects a failure, or ctx ends. Earlier attempts keep running, because a frozen gateway cannot
-// be told from a slow network.
-func hedge[T any](ctx context.Context, c *Client, again func(*Error) bool,
-	attempt func(context.Context, gateway) (T, *Error)) (T, *Error) {
+// supervise returns a context that is also cancelled if g is cut off from the cluster, which the
+// gateway would simply wait out. A move costs a waiter its place in the queue, so g must fail to
+// read the key both before and after another gateway has read it.
+func (c *Client) supervise(ctx context.Context, g gateway, key string) (context.Context, func()) {
 	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	ticker := time.NewTicker(c.longestPause())
-	defer ticker.Stop()
-	results, first, started := make(chan result[T]), c.pick(int(c.preferred.Load())), 0
-	start := func() {
-		go func(i int) {
-			value, err := attempt(ctx, c.gateways[i])
-			select {
-			case results <- result[T]{i, value, err}:
-			case <-ctx.Done():
-			}
-		}((first + started) % len(c.gateways))
-		started++
-	}
-	last := result[T]{err: newError(ErrUnavailable, "deadline", "no gateway answered")}
-	start()
-	for {
-		select {
-		case <-ctx.Done():
-			last.err.OutcomeUnknown = true
-			return last.value, last.err
-		case <-ticker.C:
-			start()
-		case last = <-results:
-			if last.err == nil {
-				c.preferred.Store(int32(last.gateway))
-			}
-			if last.err == nil || !again(last.err) {
-				return last.value, last.err
-			}
-			if started < len(c.gateways) {
-				start()
+	down := func(g gateway) bool { return errors.Is(g.check(ctx, key, checkTimeout), ErrUnavailable) }
+	go func() {
+		for len(c.gateways) > 1 && sleep(ctx, checkAfter) {
+			for other := c.after(g); other != g && down(g); other = c.after(other) {
+				if other.check(ctx, key, checkTimeout) == nil && down(g) {
+					cancel()
+				}
 			}
 		}
+	}()
+	return ctx, cancel
+}
+
+func (c *Client) after(g gateway) gateway { return c.gateways[int(g.index+1)%len(c.gateways)] }
+
+// check reads a key, only to see whether that works.
+func (g gateway) check(ctx context.Context, key string, timeout time.Duration) error {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	_, err := invoke(ctx, g, g.Get, &pb.GetRequest{Key: key})
+	return err
+}
+
+// invoke makes one call of a gateway's unary method.
+func invoke[Q, R any](ctx context.Context, g gateway,
+	method func(context.Context, Q, ...grpc.CallOption) (R, error), request Q) (R, error) {
+	var trailer metadata.MD
+	var remote peer.Peer
+	reply, err := method(withoutMetadata(ctx), request, grpc.Trailer(&trailer), grpc.Peer(&remote))
+	if err != nil {
+		return reply, g.translate(err, trailer, remote.Addr != nil)
 	}
+	return reply, nil
+}
+
+// withoutMetadata keeps credentials that are meant for other services from reaching a gateway.
+func withoutMetadata(ctx context.Context) context.Context {
+	return metadata.NewOutgoingContext(ctx, nil)
 }

@@ -2,9 +2,9 @@ package leasehold
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"google.golang.org/protobuf/types/known/durationpb"
@@ -12,7 +12,7 @@ import (
 	pb "leasehold/leaseholdv1"
 )
 
-// A Lock is a granted lock, or granted permits of a semaphore. It is safe for concurrent use.
+// A Lock is a granted lock, a leadership or a semaphore's permits. It is safe for concurrent use.
 // Once it has ended, it never becomes valid again.
 type Lock struct {
 	client *Client
@@ -22,20 +22,20 @@ type Lock struct {
 	cancel func(cause error)
 
 	releaseOnce sync.Once
-	releaseErr  *Error
+	releaseErr  error
 
-	mu       sync.Mutex // acquired after Client.mu
+	mu       sync.Mutex
 	validity validity
 	renewing bool
-	failure  *Error // the latest failure of the renewal in progress
-	cause    *Error // why the lock has ended
+	failure  string // the latest failure since the last renewal, as the end of a message
+	cause    error  // why the lock has ended
 }
 
 // A validity holds two times on the client's clock.
 type validity struct{ renewAt, endAt time.Duration }
 
 // newValidity counts from before the request was sent. It ends a twentieth early, which is more
-// than two ticks of Client.maintain, so the context is cancelled while the lock is still valid.
+// than two ticks of Client.poll, so the context is cancelled while the lock is still valid.
 func newValidity(sent time.Duration, validFor *durationpb.Duration) validity {
 	d := validFor.AsDuration()
 	return validity{renewAt: sent + d/3, endAt: sent + d - d/20}
@@ -55,7 +55,9 @@ func (l *Lock) Floor() uint64 { return l.grant().Floor }
 func (l *Lock) Slots() []uint32 { return append([]uint32(nil), l.grant().Slots...) }
 
 // String returns the key and the fencing token.
-func (l *Lock) String() string { return fmt.Sprintf("lock %q with fencing token %d", l.key, l.Token()) }
+func (l *Lock) String() string {
+	return fmt.Sprintf("lock %q with fencing token %d", l.key, l.Token())
+}
 
 // Context returns a context that is cancelled when the lock is released or lost, and before its
 // validity runs out. Its cause (see [context.Cause]) is the result of [Lock.Err]. It has the
@@ -63,14 +65,14 @@ func (l *Lock) String() string { return fmt.Sprintf("lock %q with fencing token 
 //
 // Its methods read the clock, so they report a loss immediately after a pause or a suspend.
 // A context derived from it can take another 100 ms.
-func (l *Lock) Context() context.Context { return lockContext{l} }
+func (l *Lock) Context() context.Context { return lockContext{l.ctx, l} }
 
 // Err returns nil while the lock is valid. After that, the error matches [ErrLost], [ErrReleased]
 // or [ErrClosed].
 func (l *Lock) Err() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.checkLocked(l.client.now()).orNil()
+	return l.checkLocked(l.client.now())
 }
 
 // Remaining returns how long the lock stays valid without another renewal, or 0 if it has ended.
@@ -91,17 +93,28 @@ func (l *Lock) Remaining() time.Duration {
 func (l *Lock) Release() error {
 	l.releaseOnce.Do(func() {
 		cause := l.end(newError(ErrReleased, "not_owner", "%v was released", l))
-		l.releaseErr = l.client.release(l.grant().Handle) // even a lost lock may still block its key
-		if cause.kind != ErrReleased {
+		l.releaseErr = l.release() // even a lost lock may still block its key
+		if !errors.Is(cause, ErrReleased) {
 			l.releaseErr = cause
 		}
-		l.client.ifOpen(func() { delete(l.client.locks, l) })
 	})
-	return l.releaseErr.orNil()
+	return l.releaseErr
+}
+
+func (l *Lock) release() error {
+	ctx, cancel := context.WithTimeout(context.Background(), least(l.client.config.TTL, answerTimeout))
+	defer cancel()
+	_, err := hedge(ctx, l.client, func(ctx context.Context, g gateway) (any, error) {
+		return invoke(ctx, g, g.Release, &pb.ReleaseRequest{Handle: l.grant().Handle})
+	})
+	if e, ok := err.(*Error); ok && e.kind == ErrLost && e.OutcomeUnknown {
+		return nil // an earlier attempt may have released the lock
+	}
+	return err
 }
 
 // end ends the lock unless it has ended before, and returns the first cause.
-func (l *Lock) end(cause *Error) *Error {
+func (l *Lock) end(cause error) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.checkLocked(l.client.now()) == nil {
@@ -112,75 +125,64 @@ func (l *Lock) end(cause *Error) *Error {
 }
 
 // checkLocked ends the lock if its time is up, and returns why the lock has ended, or nil.
-func (l *Lock) checkLocked(now time.Duration) *Error {
+func (l *Lock) checkLocked(now time.Duration) error {
 	if l.cause == nil && now >= l.validity.endAt {
-		l.cause = newError(ErrLost, "lease_lost", "%v was lost: it was not renewed in time", l)
-		if f := l.failure; f != nil {
-			l.cause.Message += fmt.Sprintf(": %s: %s", f.Code, f.Message)
-		}
+		l.cause = newError(ErrLost, "lease_lost", "%v was not renewed in time%s", l, l.failure)
 		l.cancel(l.cause)
 	}
 	return l.cause
 }
 
-// tick starts a renewal if one is due.
-func (l *Lock) tick(now time.Duration) (lost bool) {
+// keep has the client renew the lock until the lock ends or the client is closed.
+func (l *Lock) keep() {
+	l.client.locks.Store(l, nil)
+	defer l.client.locks.Delete(l)
+	select {
+	case <-l.ctx.Done():
+	case <-l.client.open.Done():
+		l.end(newError(ErrClosed, "cancelled", "the client is closed"))
+	}
+	// Close waits for this release. A lost lock stays taken, so that its work has time to stop.
+	if !errors.Is(l.Err(), ErrLost) {
+		l.Release()
+	}
+}
+
+// tick ends the lock if its time is up, or starts a renewal if one is due.
+func (l *Lock) tick(now time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if cause := l.checkLocked(now); cause != nil {
-		return cause.kind == ErrLost
-	}
-	if now >= l.validity.renewAt && !l.renewing {
+	if l.checkLocked(now) == nil && now >= l.validity.renewAt && !l.renewing {
 		l.renewing = true
-		l.client.spawn(l.renew)
+		go l.extend()
 	}
-	return false
 }
 
-func (l *Lock) renew() {
-	v, err := l.client.renew(l.ctx, l.grant().Handle, func(failure *Error) {
-		l.mu.Lock()
-		defer l.mu.Unlock()
-		l.failure = failure
-	})
-	if err != nil {
-		l.end(newError(ErrLost, err.Code, "%v was lost: %s", l, err.Message))
-		return
+// extend renews the lock. An answer that comes after the end of the validity does not revive it.
+func (l *Lock) extend() {
+	v, err := l.renew(l.ctx)
+	if e, ok := err.(*Error); ok && e.kind == ErrLost {
+		l.end(newError(ErrLost, e.Code, "%v was lost: %s", l, e.Message))
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.checkLocked(l.client.now()) == nil {
-		l.validity, l.renewing, l.failure = v, false, nil
+	l.renewing = false
+	if err == nil && l.checkLocked(l.client.now()) == nil {
+		l.validity, l.failure = v, ""
 	}
 }
 
-// renew keeps trying until ctx ends or the cluster says that the lock has ended. No other refusal
-// shortens the validity, and another gateway may still accept the call.
-func (c *Client) renew(ctx context.Context, handle string, report func(*Error)) (validity, *Error) {
-	again := func(err *Error) bool {
-		report(err)
-		return err.kind != ErrLost
-	}
-	return hedge(ctx, c, again, func(ctx context.Context, g gateway) (validity, *Error) {
-		sent := c.now()
-		reply, err := invoke(ctx, g, pb.LocksClient.Renew, &pb.RenewRequest{Handle: handle})
+// renew asks for a new validity. It retries every refusal except a loss, because another gateway
+// may still accept the call.
+func (l *Lock) renew(ctx context.Context) (validity, error) {
+	return hedge(ctx, l.client, func(ctx context.Context, g gateway) (validity, error) {
+		sent := l.client.now()
+		reply, err := invoke(ctx, g, g.Renew, &pb.RenewRequest{Handle: l.grant().Handle})
+		if e, ok := err.(*Error); ok && e.kind != ErrLost && ctx.Err() == nil {
+			l.mu.Lock()
+			defer l.mu.Unlock()
+			l.failure, e.kind = fmt.Sprintf(": %s: %s", e.Code, e.Message), ErrUnavailable
+		}
 		return newValidity(sent, reply.GetValidFor()), err
 	})
-}
-
-func (c *Client) release(handle string) *Error {
-	ctx, cancel := context.WithTimeout(c.connected, least(least(c.ttl, c.retryTimeout), answerTimeout))
-	defer cancel()
-	var attempts atomic.Int32
-	_, err := hedge(ctx, c, (*Error).transient, func(ctx context.Context, g gateway) (any, *Error) {
-		attempts.Add(1)
-		return invoke(ctx, g, pb.LocksClient.Release, &pb.ReleaseRequest{Handle: handle})
-	})
-	if err != nil && attempts.Load() > 1 { // another attempt may have released the lock
-		if err.kind == ErrLost {
-			return nil
-		}
-		err.OutcomeUnknown = true
-	}
-	return err
 }

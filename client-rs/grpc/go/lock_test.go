@@ -2,6 +2,7 @@ package leasehold
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 	"testing"
@@ -93,9 +94,7 @@ func TestContextEndsBeforeTheValidity(t *testing.T) {
 
 func TestFirstCheckAfterPauseReportsTheLoss(t *testing.T) {
 	f := newFake(t, 1)
-	a, b, c := f.hold().Context(), f.hold().Context(), f.hold()
-	f.mu.Lock() // stops maintain
-	defer f.mu.Unlock()
+	a, b, c := f.holdUnattended().Context(), f.holdUnattended().Context(), f.holdUnattended()
 	f.advance(validFor)
 	Is(t, a.Err(), context.Canceled)
 	Receive(t, b.Done())
@@ -104,11 +103,9 @@ func TestFirstCheckAfterPauseReportsTheLoss(t *testing.T) {
 
 func TestLateRenewalDoesNotReviveTheLock(t *testing.T) {
 	f := newFake(t, 1)
-	lock := f.hold()
-	f.mu.Lock() // stops maintain, so that only the renewal can notice the expiry
-	defer f.mu.Unlock()
+	lock := f.holdUnattended()
 	f.advance(validFor / 2)
-	done := Async(func() bool { lock.renew(); return true })
+	done := Async(func() bool { lock.extend(); return true })
 	renew := f.next("Renew")
 	f.advance(validFor / 2)
 	renew.reply(renewed)
@@ -148,22 +145,58 @@ func TestLockInheritsOnlyValuesFromTheWait(t *testing.T) {
 	Is(t, lock.Context().Err(), nil)
 }
 
-func TestProclaimIsRetriedOnlyIfNotApplied(t *testing.T) {
-	f := newFake(t, 1)
-	err := Async(func() error { return Must(f.Campaign(background, "e", nil)).Proclaim(background, nil) })
-	f.next("Campaign").reply(granted)
-	f.next("Proclaim").refuse(codes.Unavailable, "no_quorum")
-	f.next("Proclaim").drop()
-	Equal(t, Fails(t, Receive(t, err), "unreachable", "reset").OutcomeUnknown, true)
-}
-
 func TestSecretsAreNeverPrinted(t *testing.T) {
 	f := newFake(t, 1, func(c *Config) { c.AccessToken = handle })
 	lock := f.hold()
 	f.Close()
-	for _, value := range []any{lock, Leadership{lock}, struct{ l *Lock }{lock}, lock.Context(), lock.Err(), f.Client} {
+	for _, value := range []any{lock, struct{ *Lock }{lock}, struct{ l *Lock }{lock}, lock.Context(), lock.Err(), f.Client} {
 		for _, verb := range []string{"%v", "%+v", "%#v"} {
 			Equal(t, strings.Contains(fmt.Sprintf(verb, value), handle), false)
 		}
+	}
+}
+
+func TestRenewalsOutlastTheRetryTimeout(t *testing.T) {
+	f := newFake(t, 1)
+	f.config.RetryTimeout = time.Nanosecond
+	lock := f.hold()
+	f.advance(validFor / 2)
+	f.next("Renew").drop()
+	f.next("Renew").drop()
+	f.next("Renew").reply(renewed)
+	Eventually(t, func() bool { return lock.Remaining() == usable })
+}
+
+func TestLostLockStaysTakenWhileItsWorkStops(t *testing.T) {
+	f := newFake(t, 1)
+	lock := f.hold()
+	f.advance(usable)
+	Is(t, lock.Err(), ErrLost)
+	f.Close()
+	Equal(t, f.releases.Load(), 0)
+	Is(t, lock.Release(), ErrLost)
+}
+
+func TestReleaseReportsALossUnlessItMayHaveCausedIt(t *testing.T) {
+	for want, fail := range map[error]func(*call){
+		nil:     (*call).drop,
+		ErrLost: func(c *call) { c.refuse(codes.Unavailable, "no_quorum") },
+	} {
+		want, fail := want, fail
+		t.Run(fmt.Sprint(want), func(t *testing.T) {
+			f := newFake(t, 1)
+			f.manualRelease.Store(true)
+			Eventually(t, func() bool { // on a busy machine, attempts can overlap
+				result := Async(f.hold().Release)
+				for answer := fail; ; answer = func(c *call) { c.refuse(codes.NotFound, "lease_dead") } {
+					select {
+					case c := <-f.calls["Release"]:
+						answer(c)
+					case err := <-result:
+						return errors.Is(err, want)
+					}
+				}
+			})
+		})
 	}
 }

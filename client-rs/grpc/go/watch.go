@@ -9,6 +9,15 @@ import (
 	pb "leasehold/leaseholdv1"
 )
 
+type (
+	// A Key is the state of a key at one moment.
+	Key = pb.Key
+	// A Holder describes a granted lock: its fencing token, label and value.
+	Holder = pb.Holder
+	// An Event is a change of a key. Package leaseholdv1 defines the kinds of events.
+	Event = pb.Event
+)
+
 // An Update is one step of a watch. Apply Reset and Keys first, and then Events.
 type Update struct {
 	// Reset is true if Keys replaces everything that you know about the watched keys. That happens
@@ -30,24 +39,31 @@ type Update struct {
 // Watch calls f on the caller's goroutine. It returns when ctx ends, f returns an error, the watch
 // is refused, or no gateway is reachable for the retry timeout. The result is never nil.
 func (c *Client) Watch(ctx context.Context, key, cursor string, f func(Update) error) error {
-	return c.watch(ctx, &pb.WatchRequest{Target: &pb.WatchRequest_Key{Key: key}, Cursor: cursor}, f)
+	request := &pb.WatchRequest{Target: &pb.WatchRequest_Key{Key: key}, Cursor: cursor}
+	return c.watch(ctx, key, request, f)
 }
 
-// WatchPrefix is like [Client.Watch] for all keys with a prefix. As for [Client.List], the
-// client's permissions must cover the whole prefix.
+// WatchPrefix is like [Client.Watch] for all keys with a prefix. Without a cursor, its first update
+// with Reset lists those keys. The client's permissions must cover the whole prefix: a tenant
+// passes "NAME/" rather than "".
 func (c *Client) WatchPrefix(ctx context.Context, prefix, cursor string, f func(Update) error) error {
 	request := &pb.WatchRequest{Target: &pb.WatchRequest_Prefix{Prefix: prefix}, Cursor: cursor}
-	return withPrefixHint(c.watch(ctx, request, f), prefix)
+	err := c.watch(ctx, prefix+"-", request, f) // any watched key serves to check a gateway
+	if e, ok := err.(*Error); ok && e.Code == "permission_denied" && prefix == "" {
+		return newError(nil, e.Code, `%s; a tenant must pass its own prefix, as in "NAME/"`, e.Message)
+	}
+	return err
 }
 
 // maxPending bounds the messages that wait for a cursor, which a shard without quorum can delay.
 const maxPending = 1 << 16
 
-// errReopen asks follow for a new stream.
+// errReopen asks for a new stream.
 var errReopen = errors.New("reopen the stream")
 
 // watch holds messages back until one has a cursor, because a resumed stream would repeat them.
-func (c *Client) watch(ctx context.Context, request *pb.WatchRequest, f func(Update) error) error {
+func (c *Client) watch(ctx context.Context, key string, request *pb.WatchRequest,
+	f func(Update) error) error {
 	var pending []*pb.WatchResponse
 	cursor, stale := request.Cursor, false // as last reported to f
 	receive := func(m *pb.WatchResponse) error {
@@ -69,11 +85,16 @@ func (c *Client) watch(ctx context.Context, request *pb.WatchRequest, f func(Upd
 		update.Cursor, update.Stale = cursor, stale
 		return f(update)
 	}
-	return follow(ctx, c, &pb.WatchResponse{NoQuorum: true}, receive,
-		func(ctx context.Context, g gateway) (grpc.ClientStream, error) {
-			pending = nil
-			return g.Watch(ctx, &pb.WatchRequest{Target: request.Target, Cursor: request.Cursor, WithState: true})
-		})
+	open := func(ctx context.Context, g gateway) (grpc.ClientStream, error) {
+		pending = nil
+		r := &pb.WatchRequest{Target: request.Target, Cursor: request.Cursor, WithState: true}
+		return g.Watch(ctx, r)
+	}
+	for {
+		if err := follow(ctx, c, key, &pb.WatchResponse{NoQuorum: true}, receive, open); err != errReopen {
+			return err
+		}
+	}
 }
 
 // merge joins messages. The first page of a shard's state supersedes that shard's earlier messages.
@@ -95,21 +116,13 @@ func merge(messages []*pb.WatchResponse) (update Update) {
 
 // follow passes a stream's messages to receive. When the stream breaks, follow passes the message
 // outage, and opens another stream.
-func follow[M any](parent context.Context, c *Client, outage *M, receive func(*M) error,
+func follow[M any](ctx context.Context, c *Client, key string, outage *M, receive func(*M) error,
 	open func(context.Context, gateway) (grpc.ClientStream, error)) error {
-	ctx, cancel := c.untilClose(parent)
-	defer cancel()
-	var stop error // from receive
-	again := func(err *Error) bool {
-		if err.transient() && contextError(ctx) == nil && !c.isClosing() {
-			stop = receive(outage)
-		}
-		return err.transient() && stop == nil
-	}
-	attempt := func(g gateway) *Error {
-		ctx, cancel := context.WithCancel(withoutMetadata(ctx))
+	var stop error // from receive; retry must not take it for a failure of the stream
+	read := func(g gateway) error {
+		ctx, cancel := c.supervise(ctx, g, key)
 		defer cancel()
-		stream, err := open(ctx, g)
+		stream, err := open(withoutMetadata(ctx), g)
 		if err != nil {
 			return g.translate(err, nil, false)
 		}
@@ -122,13 +135,17 @@ func follow[M any](parent context.Context, c *Client, outage *M, receive func(*M
 		}
 		return nil
 	}
-	for {
-		if err := c.retry(ctx, again, attempt); stop == nil {
-			return c.explain(parent, err)
+	err := c.retry(ctx, true, func(g gateway) error {
+		err := read(g)
+		if errors.Is(err, ErrUnavailable) && !ended(ctx) {
+			if stop = receive(outage); stop != nil {
+				return nil
+			}
 		}
-		if stop != errReopen {
-			return stop
-		}
-		stop = nil
+		return err
+	})
+	if stop != nil {
+		return stop
 	}
+	return err
 }
