@@ -1,5 +1,7 @@
 package leasehold;
 
+import static java.nio.charset.StandardCharsets.UTF_8;
+
 import java.time.Duration;
 import java.util.Objects;
 
@@ -10,21 +12,11 @@ final class Arguments {
 
     private Arguments() {}
 
-    /** Rejects a string that UTF-8 cannot represent. */
-    static String unicode(String name, String text) {
-        Objects.requireNonNull(text, name);
-        for (int i = 0; i < text.length(); i = text.offsetByCodePoints(i, 1)) {
-            if (Character.getType(text.codePointAt(i)) == Character.SURROGATE) {
-                throw new IllegalArgumentException(name + " has a lone surrogate at index " + i);
-            }
-        }
-        return text;
-    }
-
-    /** Also rejects a string that C would cut short. */
+    /** Rejects a string that C would cut short, or that UTF-8 cannot represent. */
     static String text(String name, String text) {
-        if (unicode(name, text).indexOf(0) >= 0) {
-            throw new IllegalArgumentException(name + " has a NUL character");
+        Objects.requireNonNull(text, name);
+        if (text.indexOf(0) >= 0 || !new String(text.getBytes(UTF_8), UTF_8).equals(text)) {
+            throw new IllegalArgumentException(name + " has a NUL character or a lone surrogate");
         }
         return text;
     }

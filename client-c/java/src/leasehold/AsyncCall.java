@@ -2,8 +2,8 @@ package leasehold;
 
 import java.util.concurrent.Callable;
 import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.Future;
-import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.concurrent.atomic.AtomicReference;
+import java.util.function.BooleanSupplier;
 import java.util.function.Consumer;
 
 /**
@@ -13,22 +13,12 @@ import java.util.function.Consumer;
  * the lock that arrives later. Such a stage therefore cancels the call.
  */
 final class AsyncCall<T> extends CompletableFuture<T> {
-    /** A blocking method without a result. */
-    interface Action {
-        void run() throws Exception;
-    }
+    private final AsyncCall<?> origin;
+    /** Whoever takes the origin's thread out decides whether the result is delivered. */
+    private final AtomicReference<Thread> undecided = new AtomicReference<>();
 
-    private final Future<?> origin;
-
-    private AsyncCall(Future<?> origin) {
-        this.origin = origin;
-    }
-
-    static CompletableFuture<Void> run(Action action) {
-        return supply(() -> {
-            action.run();
-            return null;
-        });
+    private AsyncCall(AsyncCall<?> origin) {
+        this.origin = origin == null ? this : origin;
     }
 
     static <T> CompletableFuture<T> supply(Callable<T> call) {
@@ -38,51 +28,54 @@ final class AsyncCall<T> extends CompletableFuture<T> {
     /** If somebody else completes the future first, interrupts the call and discards its result. */
     static <T> CompletableFuture<T> supply(Callable<T> call, Consumer<T> discard) {
         var future = new AsyncCall<T>(null);
-        var hasReturned = new AtomicBoolean();
-        Thread thread = Thread.ofVirtual().name("leasehold-async").start(() -> {
-            try {
-                T result = call.call();
-                hasReturned.set(true);
-                if (!future.complete(result)) {
-                    discard.accept(result);
-                }
-            } catch (Throwable e) {
-                hasReturned.set(true);
-                future.completeExceptionally(e);
-            }
-        });
-        future.whenComplete((_, _) -> {
-            if (!hasReturned.get()) {
-                thread.interrupt();
-            }
-        });
+        Thread thread = Thread.ofVirtual().unstarted(() -> future.run(call, discard));
+        future.undecided.set(thread);
+        thread.start();
         return future;
     }
 
     @Override
     public <U> CompletableFuture<U> newIncompleteFuture() {
-        return new AsyncCall<>(origin == null ? this : origin);
+        return new AsyncCall<>(origin);
     }
 
     @Override
     public boolean cancel(boolean mayInterruptIfRunning) {
-        return cancelOriginIf(super.cancel(mayInterruptIfRunning));
+        return preempt(() -> super.cancel(mayInterruptIfRunning));
     }
 
     @Override
     public boolean complete(T value) {
-        return cancelOriginIf(super.complete(value));
+        return preempt(() -> super.complete(value));
     }
 
     @Override
     public boolean completeExceptionally(Throwable failure) {
-        return cancelOriginIf(super.completeExceptionally(failure));
+        return preempt(() -> super.completeExceptionally(failure));
     }
 
-    private boolean cancelOriginIf(boolean hasCompleted) {
-        if (hasCompleted && origin != null) {
-            origin.cancel(true);
+    private void run(Callable<T> call, Consumer<T> discard) {
+        try {
+            T result = call.call();
+            if (undecided.getAndSet(null) == null || !super.complete(result)) {
+                discard.accept(result);
+            }
+        } catch (Throwable e) {
+            if (undecided.getAndSet(null) != null) {
+                super.completeExceptionally(e);
+            }
         }
+    }
+
+    /** Stops the call first, because the completion runs dependent stages, which may block. */
+    private boolean preempt(BooleanSupplier completion) {
+        Thread thread = isDone() ? null : origin.undecided.getAndSet(null);
+        if (thread == null) {
+            return completion.getAsBoolean();
+        }
+        thread.interrupt();
+        boolean hasCompleted = completion.getAsBoolean();
+        origin.cancel(false);
         return hasCompleted;
     }
 }

@@ -3,9 +3,7 @@ package leasehold;
 import static java.lang.foreign.ValueLayout.JAVA_INT;
 
 import java.lang.foreign.Arena;
-import java.time.Duration;
 import java.util.concurrent.CompletableFuture;
-import java.util.function.Consumer;
 
 /** A request for a lock under one session, from {@code leasehold_begin} until it is freed. */
 final class Attempt {
@@ -16,26 +14,42 @@ final class Attempt {
     private static final int POSITION_READS = 3;
     private static final Failure STUCK = new Failure(Failure.NOT_QUEUED, "needs another session");
 
-    final Client client;
-    final Hold hold = new Hold();
-
+    private final Client client;
     private final LockRequest request;
     private final long startNanos;
     /** Null for a grant. */
     private final CompletableFuture<Failure> outcome = new CompletableFuture<>();
     private final CompletableFuture<Lock> acquired = new CompletableFuture<>();
+    /** Created before the wait, because linking it would delay the first grant. */
+    private final Runnable cleanUp = this::free;
+    private final long receiver;
     private Sessions.Loan loan;
-    private long receiver;
+    private volatile long handle;
 
-    private Attempt(LockRequest request, long startNanos) {
+    /** Sends a request without blocking. The caller must then call {@link #await}. */
+    Attempt(LockRequest request) {
+        this(request, System.nanoTime(), null);
+    }
+
+    private Attempt(LockRequest request, long startNanos, Sessions.Loan stuck) {
         this.client = request.client;
         this.request = request;
         this.startNanos = startNanos;
-    }
-
-    /** Sends a request without blocking. The caller must then call {@link #await}. */
-    static Attempt begin(LockRequest request) {
-        return new Attempt(request, System.nanoTime()).send(null);
+        receiver = client.dispatcher.add(this::receive);
+        try (var arena = Arena.ofConfined()) {
+            loan = stuck == null
+                    ? client.sessions.borrow(request.key, request.isExclusive(), this::offer)
+                    : client.sessions.accept(stuck, this::offer);
+            long wait = request.waitMillis;
+            if (wait > 0) {
+                wait = Math.max(1, wait - (System.nanoTime() - startNanos) / 1_000_000);
+            }
+            var options = request.encode(arena, receiver).memory();
+            handle = Native.BEGIN.create(loan.session, request.key, wait, options);
+        } catch (Throwable e) {
+            withdraw();
+            throw e;
+        }
     }
 
     /** Returns a lock that is held now. After an exception, nothing is held or queued. */
@@ -53,62 +67,42 @@ final class Attempt {
     }
 
     /** Leaves the queue, or releases a grant that came first. Does not block. */
-    void withdraw() {
+    private void withdraw() {
         outcome.cancel(false);
-        Native.RELEASE.attempt(hold.handle, 0);
+        Native.RELEASE.attempt(handle, 0);
         free();
     }
 
     /** Cleans up after the handle was released. */
-    void free() {
+    private void free() {
         client.dispatcher.remove(receiver);
         if (loan != null) {
             client.sessions.giveBack(loan);
         }
     }
 
-    private Attempt send(Sessions.Loan stuck) {
-        try (var arena = Arena.ofConfined()) {
-            receiver = client.dispatcher.add(this::receive);
-            loan = stuck == null
-                    ? client.sessions.borrow(request.key, request.isExclusive(), this::offer)
-                    : client.sessions.accept(stuck, this::offer);
-            long wait = request.options.waitMillis;
-            if (wait > 0) {
-                wait = Math.max(1, wait - (System.nanoTime() - startNanos) / 1_000_000);
-            }
-            var options = request.encode(arena, receiver).memory();
-            hold.handle = Native.BEGIN.create(loan.session, request.key, wait, options);
-            return this;
-        } catch (Throwable e) {
-            withdraw();
-            throw e;
-        }
-    }
-
     private Attempt retry() {
-        var next = new Attempt(request, startNanos);
-        if (outcome.getNow(null) != STUCK) {
-            withdraw();
-            return next.send(null);
+        Sessions.Loan stuck = null;
+        if (outcome.getNow(null) == STUCK) {
+            stuck = loan;
+            loan = null; // The next attempt exchanges it for the offered session.
         }
-        Native.RELEASE.attempt(hold.handle, 0);
-        client.dispatcher.remove(receiver);
-        return next.send(loan);
+        withdraw();
+        return new Attempt(request, startNanos, stuck);
     }
 
     /** Returns false if the request must be repeated. */
     private boolean awaitGrant() throws InterruptedException {
         Failure failure = awaitOutcome();
         client.dispatcher.checkRunning();
-        long token = Native.token(hold.handle);
+        long token = Native.token(handle);
         if (token == 0 && failure == STUCK) {
             return false;
         }
         if (token == 0 && failure != null) {
             throw failure.toException();
         }
-        var lock = new Lock(this, request.key, token, Native.floor(hold.handle));
+        var lock = new Lock(client, handle, request.key, token, cleanUp);
         if (!lock.isHeld()) {
             return false; // The process was paused between the grant and now.
         }
@@ -118,7 +112,7 @@ final class Attempt {
 
     private Failure awaitOutcome() throws InterruptedException {
         if (!Thread.currentThread().isVirtual()) {
-            Failure failure = Native.AWAIT.attempt(hold.handle, DIRECT_WAIT_MILLIS);
+            Failure failure = Native.AWAIT.attempt(handle, DIRECT_WAIT_MILLIS);
             // A bad handle means that the dispatcher has taken the failure.
             if (failure == null
                     || failure.code() != Failure.PENDING && failure.code() != Failure.BAD_HANDLE) {
@@ -130,22 +124,12 @@ final class Attempt {
     }
 
     private void receive(Event event) {
-        hold.receive(event);
-        switch (event.kind()) {
-            case Event.GRANTED, Event.FAILED, Event.SHUTDOWN -> outcome.complete(event.failure());
-            case Event.AT_RISK -> callBack(request.options.onRisk);
-            case Event.RELEASE_REQUESTED -> {
-                var asked = new ReleaseRequest(event.label(), event.value().toString(),
-                        Duration.ofMillis(event.withinMillis()));
-                callBack(lock -> request.options.onReleaseRequest.accept(lock, asked));
-            }
-            default -> {}
+        int kind = event.kind();
+        if (kind == Event.GRANTED || kind == Event.FAILED || kind == Event.SHUTDOWN) {
+            outcome.complete(event.failure());
         }
-    }
-
-    private void callBack(Consumer<? super Lock> callback) {
-        if (callback != null) {
-            acquired.thenAccept(lock -> Threads.callBack(() -> callback.accept(lock)));
+        if (kind != Event.GRANTED) {
+            acquired.thenAccept(lock -> lock.receive(event));
         }
     }
 
@@ -163,7 +147,7 @@ final class Attempt {
             var unused = arena.allocate(JAVA_INT);
             int misses = 0;
             while (misses < POSITION_READS && !outcome.isDone()) {
-                var failure = Native.POSITION.attempt(hold.handle, POSITION_MILLIS, unused, unused);
+                var failure = Native.POSITION.attempt(handle, POSITION_MILLIS, unused, unused);
                 switch (failure == null ? 0 : failure.code()) {
                     case Failure.NOT_QUEUED, Failure.BAD_HANDLE -> misses++;
                     case Failure.DEADLINE -> misses = 0;

@@ -14,8 +14,8 @@ import java.util.Optional;
  * @param code the error code that says why a hold ended, or 0 if it was released
  * @param cursor where a later watch can continue; if it is empty, keep the previous cursor
  */
-public record Change(Kind kind, String key, long token, Bytes value, String label, int shard,
-        int code, Optional<Bytes> cursor) {
+public record Change(Kind kind, String key, long token, String value, String label, int shard,
+        int code, Optional<String> cursor) {
     /** What happened. */
     public enum Kind {
         /** The key is held, or its hold has a new value. */
@@ -45,6 +45,6 @@ public record Change(Kind kind, String key, long token, Bytes value, String labe
         };
         return kind == null ? null : new Change(kind, event.key(), event.token(), event.value(),
                 event.label(), event.shard(), event.failure() == null ? 0 : event.failure().code(),
-                Optional.of(event.cursor()).filter(cursor -> cursor.array.length > 0));
+                Optional.of(event.cursor()).filter(cursor -> !cursor.isEmpty()));
     }
 }

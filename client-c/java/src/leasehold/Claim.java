@@ -15,12 +15,12 @@ import java.util.Optional;
  * @param since the time of the grant, for display only; empty for a waiter
  * @param remaining the time until its lease may end; empty for a waiter
  */
-public record Claim(String label, long token, Bytes value, boolean shared, int permits,
+public record Claim(String label, long token, String value, boolean shared, int permits,
         Optional<Instant> since, Optional<Duration> remaining) {
     static Claim read(Struct claim) {
         long since = claim.getLong("since_unix_ms");
         long remaining = claim.getLong("remaining_ms");
-        return new Claim(claim.getString("label"), claim.getLong("token"), claim.getBytes("value"),
+        return new Claim(claim.getString("label"), claim.getLong("token"), claim.getString("value"),
                 claim.getInt("shared") != 0, claim.getInt("permits"),
                 since == 0 ? Optional.empty() : Optional.of(Instant.ofEpochMilli(since)),
                 remaining < 0 ? Optional.empty() : Optional.of(Duration.ofMillis(remaining)));

@@ -3,11 +3,11 @@ package leasehold;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
+import java.util.Map;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Executor;
 import java.util.concurrent.RejectedExecutionException;
 import java.util.concurrent.TimeUnit;
-import java.util.concurrent.locks.ReentrantLock;
 import java.util.function.Supplier;
 
 /**
@@ -37,7 +37,7 @@ public final class Client implements AutoCloseable {
     final Executor probes = Threads.queued("leasehold-probe", 8);
     private final Executor calls = Threads.queued("leasehold-call", 32);
     private final Executor releases = Threads.direct("leasehold-release", 64);
-    private final ReentrantLock closing = new ReentrantLock();
+    private final Object closing = new Object();
 
     Client(long handle, long ttlMillis) {
         this.handle = handle;
@@ -116,7 +116,7 @@ public final class Client implements AutoCloseable {
      * @throws InterruptedException if the thread is interrupted, which withdraws the candidate
      */
     public Lock lead(String key, String value) throws InterruptedException {
-        return request(key).value(Bytes.of(value)).acquire();
+        return request(key).value(value).acquire();
     }
 
     /**
@@ -124,7 +124,7 @@ public final class Client implements AutoCloseable {
      * @param key the key to lock
      */
     public LockRequest request(String key) {
-        return new LockRequest(this, key);
+        return new LockRequest(this, Arguments.text("key", key), Native.FOREVER, "", Map.of());
     }
 
     /**
@@ -144,7 +144,7 @@ public final class Client implements AutoCloseable {
      */
     public Watch<Leadership> observe(String key) {
         Arguments.text("key", key);
-        return new Watch<>(dispatcher, Bytes.EMPTY, Watch::leadership,
+        return new Watch<>(dispatcher, "", Watch::leadership,
                 (_, receiver) -> Native.OBSERVE.create(handle, key, receiver));
     }
 
@@ -153,7 +153,7 @@ public final class Client implements AutoCloseable {
      * @param prefix selects the keys
      */
     public Watch<Change> watch(String prefix) {
-        return watch(prefix, Bytes.EMPTY);
+        return watch(prefix, "");
     }
 
     /**
@@ -163,7 +163,7 @@ public final class Client implements AutoCloseable {
      * @param prefix selects the keys
      * @param cursor the {@link Change#cursor} of that change, from any process
      */
-    public Watch<Change> watch(String prefix, Bytes cursor) {
+    public Watch<Change> watch(String prefix, String cursor) {
         Arguments.text("prefix", prefix);
         return new Watch<>(dispatcher, cursor, Change::of, (from, receiver) ->
                 Native.WATCH_PREFIX.create(handle, prefix, from, from.length, receiver));
@@ -192,72 +192,16 @@ public final class Client implements AutoCloseable {
      * @throws InterruptedException if the thread is interrupted
      */
     public List<Key> list(String prefix) throws InterruptedException {
-        return list(prefix, "", Integer.MAX_VALUE);
-    }
-
-    /**
-     * {@return one page of {@link #list(String)}}
-     * @param prefix selects the keys
-     * @param after the last key of the previous page, or an empty string
-     * @param limit the most keys to return
-     * @throws InterruptedException if the thread is interrupted
-     */
-    public List<Key> list(String prefix, String after, int limit) throws InterruptedException {
-        return read(Native.LIST, handle, Arguments.text("prefix", prefix),
-                Arguments.text("after", after), Arguments.positive("limit", limit), 0,
+        return read(Native.LIST, handle, Arguments.text("prefix", prefix), "", 0, 0,
                 Native.FOREVER);
     }
 
     /**
-     * {@return a future for {@link #list(String)}}
+     * {@return a future for {@link #list}}
      * @param prefix selects the keys
      */
     public CompletableFuture<List<Key>> listAsync(String prefix) {
         return AsyncCall.supply(() -> list(prefix));
-    }
-
-    /**
-     * {@return a future for {@link #list(String, String, int)}}
-     * @param prefix selects the keys
-     * @param after the last key of the previous page, or an empty string
-     * @param limit the most keys to return
-     */
-    public CompletableFuture<List<Key>> listAsync(String prefix, String after, int limit) {
-        return AsyncCall.supply(() -> list(prefix, after, limit));
-    }
-
-    /**
-     * Asks a holder to release its lock. Nothing forces the holder to comply.
-     *
-     * @param key the lock's key
-     * @param token the holder's fencing token
-     * @param reason at most 256 bytes
-     * @param within how soon the holder should release the lock
-     * @return false if that hold has already ended
-     * @throws InterruptedException if the thread is interrupted; the holder may still be asked
-     */
-    public boolean requestRelease(String key, long token, String reason, Duration within)
-            throws InterruptedException {
-        try {
-            send(Native.REQUEST_RELEASE, handle, Arguments.text("key", key), token,
-                    Arguments.text("reason", reason), Arguments.millis("within", within),
-                    Native.FOREVER);
-            return true;
-        } catch (LockLostException _) {
-            return false;
-        }
-    }
-
-    /**
-     * {@return a future for {@link #requestRelease}}
-     * @param key the lock's key
-     * @param token the holder's fencing token
-     * @param reason at most 256 bytes
-     * @param within how soon the holder should release the lock
-     */
-    public CompletableFuture<Boolean> requestReleaseAsync(
-            String key, long token, String reason, Duration within) {
-        return AsyncCall.supply(() -> requestRelease(key, token, reason, within));
     }
 
     /**
@@ -269,20 +213,13 @@ public final class Client implements AutoCloseable {
      */
     @Override
     public void close() {
-        // A second caller waits too: it may be the shutdown hook that keeps the JVM alive.
-        closing.lock();
-        try {
-            dispatcher.stop(Failure.closed("client"));
-            Threads.callUninterruptibly(
-                    Threads.LIFECYCLE, () -> Native.CLOSE.attempt(handle, CONFIRMATION_MILLIS));
-        } finally {
-            closing.unlock();
-        }
-    }
-
-    /** {@return a future for {@link #close}} The client closes even if you cancel the future. */
-    public CompletableFuture<Void> closeAsync() {
-        return AsyncCall.run(this::close);
+        dispatcher.stop(Failure.closed("client"));
+        Threads.callUninterruptibly(Threads.LIFECYCLE, () -> {
+            // A second caller waits too: it may be the shutdown hook that keeps the JVM alive.
+            synchronized (closing) {
+                return Native.CLOSE.attempt(handle, CONFIRMATION_MILLIS);
+            }
+        });
     }
 
     /** Releases a lock, and waits for the confirmation if a thread is available for that. */
@@ -297,21 +234,20 @@ public final class Client implements AutoCloseable {
 
     /** Makes a blocking C call. In an outage, queued calls fail together instead of in turn. */
     <T> T call(Supplier<T> call) throws InterruptedException {
+        Threads.checkInterrupt();
         long queuedAt = System.nanoTime();
-        return Threads.call(calls, () -> {
+        var result = CompletableFuture.supplyAsync(() -> {
             dispatcher.checkRunning();
             if (System.nanoTime() - queuedAt > QUEUE_NANOS) {
                 throw new Failure(Failure.BUSY, "busy: earlier calls still wait for the cluster")
                         .toException();
             }
             return call.get();
-        }, _ -> {});
-    }
-
-    void send(Native function, Object... arguments) throws InterruptedException {
-        Failure failure = call(() -> function.attempt(arguments));
-        if (failure != null) {
-            throw failure.toException();
+        }, calls);
+        try {
+            return Threads.await(result);
+        } finally {
+            result.cancel(false); // After an interrupt, a call that is still queued is skipped.
         }
     }
 

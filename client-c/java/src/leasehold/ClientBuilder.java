@@ -24,6 +24,7 @@ import java.util.stream.Stream;
  * token. An empty string or path turns a variable off.
  */
 public final class ClientBuilder {
+    private static final String LOCAL_NODE = "127.0.0.1:7400";
     private static final List<String> IDENTITY = List.of("cert", "cert-key", "access-token-file");
 
     private final Map<String, String> settings = new HashMap<>();
@@ -126,17 +127,20 @@ public final class ClientBuilder {
      * @throws InterruptedException if the thread is interrupted
      */
     public Client connect() throws InterruptedException {
-        return resolve(System.getenv()).connect();
+        Threads.checkInterrupt();
+        var resolved = resolve(System.getenv());
+        var client = CompletableFuture.supplyAsync(() -> open(resolved), Threads.LIFECYCLE);
+        try {
+            return Threads.await(client);
+        } catch (InterruptedException e) {
+            client.thenAcceptAsync(Client::close, Threads.LIFECYCLE);
+            throw e;
+        }
     }
 
-    /** {@return a future for {@link #connect}} */
-    public CompletableFuture<Client> connectAsync() {
-        return AsyncCall.supply(resolve(System.getenv())::connect, Client::close);
-    }
-
-    Resolved resolve(Map<String, String> environment) {
+    /** Returns the settings with the environment applied. */
+    Map<String, String> resolve(Map<String, String> environment) {
         String endpoints = environment.getOrDefault("LEASEHOLD_ENDPOINTS", "");
-        String fallback = endpoints.isEmpty() ? "127.0.0.1:7400" : endpoints;
         var all = new HashMap<>(settings);
         // The variables describe one cluster, and other nodes may belong to another.
         if (address == null || address.equals(endpoints)) {
@@ -146,7 +150,7 @@ public final class ClientBuilder {
             }
         }
         all.values().removeIf(String::isEmpty);
-        return new Resolved(address == null ? fallback : address, all, ttlMillis, timeoutMillis);
+        return all;
     }
 
     private List<String> inheritedSettings(String endpoints) {
@@ -171,24 +175,18 @@ public final class ClientBuilder {
         return this;
     }
 
-    /** A snapshot of the builder, with the environment applied. */
-    record Resolved(
-            String address, Map<String, String> settings, long ttlMillis, long timeoutMillis) {
-        Client connect() throws InterruptedException {
-            return Threads.call(Threads.LIFECYCLE, this::open, Client::closeAsync);
-        }
-
-        private Client open() {
-            try (var arena = Arena.ofConfined()) {
-                var array = arena.allocate(ADDRESS, settings.size());
-                int count = 0;
-                for (var setting : settings.entrySet()) {
-                    var text = arena.allocateFrom(setting.getKey() + "=" + setting.getValue());
-                    array.setAtIndex(ADDRESS, count++, text);
-                }
-                long handle = Native.OPEN_WITH.create(address, array, count, timeoutMillis);
-                return new Client(handle, ttlMillis);
+    private Client open(Map<String, String> resolved) {
+        String endpoints = System.getenv().getOrDefault("LEASEHOLD_ENDPOINTS", "");
+        String nodes = address != null ? address : endpoints.isEmpty() ? LOCAL_NODE : endpoints;
+        try (var arena = Arena.ofConfined()) {
+            var array = arena.allocate(ADDRESS, resolved.size());
+            int count = 0;
+            for (var setting : resolved.entrySet()) {
+                var text = arena.allocateFrom(setting.getKey() + "=" + setting.getValue());
+                array.setAtIndex(ADDRESS, count++, text);
             }
+            long handle = Native.OPEN_WITH.create(nodes, array, count, timeoutMillis);
+            return new Client(handle, ttlMillis);
         }
     }
 }

@@ -1,5 +1,6 @@
 package leasehold;
 
+import java.lang.foreign.Arena;
 import java.util.Map;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.atomic.AtomicLong;
@@ -24,12 +25,10 @@ final class Dispatcher {
 
     /** Returns the receiver's id, which the C library takes as {@code user}. */
     long add(Consumer<Event> receiver) {
+        checkRunning();
         long id = lastId.incrementAndGet();
         receivers.put(id, receiver);
-        if (stopped.get() != null) {
-            remove(id);
-            checkRunning();
-        }
+        checkRunning(); // A concurrent stop may have missed the receiver.
         return id;
     }
 
@@ -53,6 +52,7 @@ final class Dispatcher {
 
     private void run(long client, Upcall upcall) {
         try {
+            warmUp();
             while (stopped.get() == null) {
                 upcall.passTo(Native.DISPATCH, client, Native.FOREVER);
             }
@@ -62,6 +62,16 @@ final class Dispatcher {
             // The event that was dropped may have been a loss.
             stop(new Failure(Failure.LIBRARY_FAULT, "library_fault: close this client: " + e));
         }
+    }
+
+    /** The JVM links code at its first use, which would add milliseconds to a standby's grant. */
+    private static void warmUp() {
+        try (var arena = Arena.ofConfined()) {
+            Struct event = Struct.Layout.EVENT.allocate(arena);
+            long address = event.memory().address();
+            Event.read(Struct.Layout.EVENT.at(address).set("key", address).set("key_len", 1));
+        }
+        new Lock(null, 0, "", Native.token(0), null).isHeld();
     }
 
     private void deliver(Struct event) {

@@ -1,7 +1,7 @@
 package leasehold;
 
 /** An error of the C library. It becomes an exception on the thread that throws it. */
-record Failure(int code, String text, int applied, long holder, long retryMillis) {
+record Failure(int code, String text, int applied) {
     static final int LEASE_DEAD = 300, HELD = 306, ALREADY_HELD = 307, ALREADY_QUEUED = 308,
             NOT_OWNER = 309, NOT_QUEUED = 312, LEASE_LOST = 313, CANCELLED = 316, TIMED_OUT = 317,
             HOLD_FORCED = 320, DELAYED = 326, BUSY = 402, DEADLINE = 408, BAD_ARGUMENT = 600,
@@ -9,7 +9,7 @@ record Failure(int code, String text, int applied, long holder, long retryMillis
             SESSION_CLOSED = 611, GRACE_OVER = 613;
 
     Failure(int code, String text) {
-        this(code, text, 0, 0, -1);
+        this(code, text, 0);
     }
 
     static Failure of(int code) {

@@ -5,7 +5,6 @@ import java.time.Duration;
 import java.util.Map;
 import java.util.Objects;
 import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.CompletionException;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.TimeUnit;
@@ -13,6 +12,7 @@ import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicReference;
 import java.util.concurrent.locks.LockSupport;
 import java.util.function.BiConsumer;
+import java.util.function.Consumer;
 
 /**
  * A worker of a partition group, from {@link Client#group}. Set its options, and then run it once.
@@ -57,7 +57,6 @@ public final class Group implements AutoCloseable {
      * @return this worker
      */
     public Group grace(Duration grace) {
-        checkNew(hasStarted.get());
         graceMillis = Arguments.millis("grace", grace);
         return this;
     }
@@ -69,7 +68,6 @@ public final class Group implements AutoCloseable {
      * @return this worker
      */
     public Group lockDelay(Duration delay) {
-        checkNew(hasStarted.get());
         lockDelayMillis = Arguments.millis("delay", delay);
         return this;
     }
@@ -82,7 +80,6 @@ public final class Group implements AutoCloseable {
      * @return this worker
      */
     public Group onError(BiConsumer<? super Partition, ? super Exception> handler) {
-        checkNew(hasStarted.get());
         onError = Objects.requireNonNull(handler, "handler");
         return this;
     }
@@ -94,10 +91,11 @@ public final class Group implements AutoCloseable {
      * <p>The work should return soon after {@link Partition#isStopping}. If it returns unasked, it
      * runs again after a second. If its partition is lost or its grace period ends, the work is
      * interrupted and no longer waited for, and its exception is ignored. Work that ends with any
-     * other interrupt {@linkplain Partition#abandon abandons} its partition.
+     * other interrupt, or with an {@link Error}, {@linkplain Hold#abandon abandons} its partition.
      *
      * @param work what to do for one partition
-     * @throws ExecutionException after leaving, if work failed without an {@link #onError} handler
+     * @throws ExecutionException after leaving, if work threw an {@link Error}, or an exception
+     *     that no {@link #onError} handler took
      * @throws InterruptedException after leaving, if this thread was interrupted
      * @throws IllegalStateException if this worker has been run before
      */
@@ -105,38 +103,22 @@ public final class Group implements AutoCloseable {
             throws ExecutionException, InterruptedException {
         Objects.requireNonNull(work, "work");
         Threads.checkInterrupt();
-        checkNew(hasStarted.getAndSet(true));
         ClassLoader loader = Thread.currentThread().getContextClassLoader();
-        long receiver = 0;
+        if (hasStarted.getAndSet(true)) {
+            throw new IllegalStateException("this worker has been run; get a new one");
+        }
         try {
-            long id = client.dispatcher.add(event -> receive(event, work, loader));
-            receiver = id;
-            Threads.LIFECYCLE.execute(() -> join(id));
+            Threads.LIFECYCLE.execute(() -> join(event -> receive(event, work, loader)));
             Threads.await(left);
         } catch (InterruptedException e) {
             close();
             throw e;
         } finally {
             left.complete(null);
-            client.dispatcher.remove(receiver);
         }
         if (workFailure.get() != null) {
             throw workFailure.get();
         }
-    }
-
-    /**
-     * {@return a future for {@link #run}} Cancelling it makes the worker leave.
-     * @param work what to do for one partition
-     */
-    public CompletableFuture<Void> runAsync(Work<? super Partition, Exception> work) {
-        return AsyncCall.run(() -> {
-            try {
-                run(work);
-            } catch (ExecutionException e) {
-                throw new CompletionException(e.getMessage(), e.getCause());
-            }
-        });
     }
 
     /** Starts handing all partitions over. Does not block, and may be called from any thread. */
@@ -148,7 +130,8 @@ public final class Group implements AutoCloseable {
     /**
      * Leaves the group, and waits until all partitions are handed over, even if the thread is
      * interrupted. This suits a shutdown hook. The work itself should call {@link #leave} instead,
-     * because it would wait here for its own grace period.
+     * because it would wait here for its own grace period. If a partition is abandoned meanwhile,
+     * the worker also waits out the lock-delay.
      */
     @Override
     public void close() {
@@ -158,14 +141,10 @@ public final class Group implements AutoCloseable {
         }
     }
 
-    private static void checkNew(boolean hasStarted) {
-        if (hasStarted) {
-            throw new IllegalStateException("this worker has been run; get a new one");
-        }
-    }
-
-    private void join(long receiver) {
+    private void join(Consumer<Event> onEvent) {
         try (var arena = Arena.ofConfined()) {
+            long receiver = client.dispatcher.add(onEvent);
+            left.whenComplete((_, _) -> client.dispatcher.remove(receiver));
             var options = Struct.options(arena, receiver).set("lock_delay_ms", lockDelayMillis);
             client.sessions.makeRoom();
             while (handle == 0 && !isLeaving) {
@@ -189,7 +168,7 @@ public final class Group implements AutoCloseable {
     private void receive(Event event, Work<? super Partition, ?> work, ClassLoader loader) {
         switch (event.kind()) {
             case Event.PARTITION -> {
-                var partition = new Partition(event);
+                var partition = new Partition(event, () -> partitions.remove(event.source()));
                 partitions.put(event.source(), partition);
                 Thread thread = Threads.daemons("leasehold-" + name + "-" + partition.number())
                         .newThread(() -> serve(partition, work));
@@ -200,7 +179,7 @@ public final class Group implements AutoCloseable {
                 // The loss of a partition whose work is still running may be reported too late.
                 Failure failure = event.failure();
                 Failure loss = failure == null ? Failure.of(Failure.GRACE_OVER) : failure;
-                partitions.values().forEach(partition -> partition.hold.end(loss));
+                partitions.values().forEach(partition -> partition.end(loss));
                 if (failure == null) {
                     left.complete(null);
                 } else {
@@ -208,27 +187,29 @@ public final class Group implements AutoCloseable {
                 }
             }
             default -> {
-                Partition partition = partitions.get(event.source());
-                if (partition != null) {
-                    partition.hold.receive(event);
+                if (partitions.get(event.source()) instanceof Partition partition) {
+                    partition.receive(event);
                 }
             }
         }
     }
 
     private void serve(Partition partition, Work<? super Partition, ?> work) {
-        Hold hold = partition.hold;
         try {
-            hold.interruptOnLoss();
+            partition.addWorker();
             runOrRestart(partition, work);
         } catch (Throwable e) {
             String message = "the work for partition " + partition.number() + " failed";
             workFailure.compareAndSet(null, new ExecutionException(message, e));
             leave();
+            if (Hold.wasCutShort(e)) {
+                partition.abandon();
+            }
         } finally {
-            hold.close();
-            partitions.remove(hold.handle);
-            Native.RELEASE.attempt(hold.handle, 0);
+            if (partition.markClosed()) {
+                Native.RELEASE.attempt(partition.handle, 0);
+                partition.cleanUp.run();
+            }
         }
     }
 
@@ -238,15 +219,13 @@ public final class Group implements AutoCloseable {
             partition.check();
             work.run(partition);
         } catch (Exception e) {
-            Failure reason = partition.hold.endReason();
-            boolean isLost = reason != null && reason != Hold.RELEASED;
-            if (isLost || Hold.isInterruption(e)) {
+            if (partition.isLost() || Hold.wasCutShort(e)) {
                 partition.abandon();
             } else if (onError == null) {
                 throw e;
             } else {
                 onError.accept(partition, e);
-                Native.RESTART.attempt(partition.hold.handle);
+                Native.RESTART.attempt(partition.handle);
             }
         }
     }

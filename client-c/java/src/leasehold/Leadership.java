@@ -9,7 +9,7 @@ public sealed interface Leadership {
      * @param token its fencing token
      * @param label the label of its client
      */
-    record Leader(Bytes value, long token, String label) implements Leadership {}
+    record Leader(String value, long token, String label) implements Leadership {}
 
     /** Nobody leads. */
     record Vacant() implements Leadership {}

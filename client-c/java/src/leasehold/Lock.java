@@ -3,7 +3,6 @@ package leasehold;
 import static java.lang.foreign.ValueLayout.JAVA_SHORT;
 
 import java.lang.foreign.Arena;
-import java.time.Duration;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
 import java.util.function.Supplier;
@@ -19,32 +18,14 @@ import java.util.stream.IntStream;
  * <p>Any thread may use and close a lock. Locks are not reentrant: a thread that asks for a key
  * that it already holds waits for itself.
  */
-public final class Lock implements AutoCloseable {
-    private final Attempt attempt;
-    private final Hold hold;
-    private final String key;
-    private final long token;
+public final class Lock extends Hold implements AutoCloseable {
+    private final Client client;
     private final long floor;
 
-    Lock(Attempt attempt, String key, long token, long floor) {
-        this.attempt = attempt;
-        this.hold = attempt.hold;
-        this.key = key;
-        this.token = token;
-        this.floor = floor;
-    }
-
-    /** {@return the key} */
-    public String key() {
-        return key;
-    }
-
-    /**
-     * {@return the fencing token, which rises with each grant of the key} The protected resource
-     * must refuse a fencing token that is lower than the highest that it has seen.
-     */
-    public long token() {
-        return token;
+    Lock(Client client, long handle, String key, long token, Runnable cleanUp) {
+        super(handle, key, token, cleanUp);
+        this.client = client;
+        this.floor = Native.floor(handle);
     }
 
     /** {@return the token floor} For a shared lock, a resource remembers this number instead. */
@@ -52,38 +33,10 @@ public final class Lock implements AutoCloseable {
         return floor;
     }
 
-    /** {@return whether the lock is still held} This reads the clock, and allocates nothing. */
-    public boolean isHeld() {
-        return hold.remainingNanos() > 0;
-    }
-
-    /**
-     * Checks that the lock is still held, as cheaply as {@link #isHeld}.
-     *
-     * @throws LockLostException if the lock is lost or closed
-     */
-    public void check() {
-        hold.check();
-    }
-
-    /** {@return how long the lock stays held without another renewal, or zero if it has ended} */
-    public Duration remaining() {
-        return Duration.ofNanos(hold.remainingNanos());
-    }
-
-    /** {@return {@link #remaining} in nanoseconds, without allocating} */
-    public long remainingNanos() {
-        return hold.remainingNanos();
-    }
-
-    /** {@return whether the lock is held, but its renewal is overdue or its end is decided} */
-    public boolean isAtRisk() {
-        return hold.isAtRisk && isHeld();
-    }
-
     /**
      * Runs work on this thread, interrupts it if the lock is lost, and closes the lock afterwards.
-     * If anything else interrupts the work, the lock is {@linkplain #abandon abandoned}.
+     * If anything else interrupts the work, or it throws an {@link Error}, the lock is {@linkplain
+     * #abandon abandoned}.
      *
      * @param <X> the work's checked exception
      * @param work what to do under the lock
@@ -97,15 +50,15 @@ public final class Lock implements AutoCloseable {
             try {
                 check();
                 work.run(this);
-            } catch (Exception e) {
-                Failure reason = hold.endReason();
-                if (reason != null || Hold.isInterruption(e)) {
+            } catch (Throwable e) {
+                boolean wasLost = isLost();
+                if (wasLost || wasCutShort(e)) {
                     abandon();
                 }
-                if (reason == null || reason == Hold.RELEASED || e instanceof LockLostException) {
+                if (!wasLost || e instanceof Error || e instanceof LockLostException) {
                     throw e;
                 }
-                var lost = new LockLostException(reason);
+                var lost = new LockLostException(ended.join());
                 lost.addSuppressed(e);
                 throw lost;
             }
@@ -119,7 +72,7 @@ public final class Lock implements AutoCloseable {
      * @return this lock
      */
     public Lock interruptOnLoss() {
-        hold.interruptOnLoss();
+        addWorker();
         return this;
     }
 
@@ -128,7 +81,7 @@ public final class Lock implements AutoCloseable {
      * platform thread, and is cancelled if you close the lock first.
      */
     public CompletableFuture<LockLostException> whenLost() {
-        return notification(hold.ended, () -> new LockLostException(hold.ended.join()));
+        return notification(ended, () -> new LockLostException(ended.join()));
     }
 
     /**
@@ -138,56 +91,17 @@ public final class Lock implements AutoCloseable {
      * Requests that do not wait go unnoticed.
      */
     public boolean isWanted() {
-        return hold.wanted.isDone() || Native.wanted(hold.handle);
-    }
-
-    /**
-     * Waits until the lock {@linkplain #isWanted is wanted}.
-     *
-     * @param timeout how long to wait
-     * @return false if the timeout passed first
-     * @throws LockLostException if the lock is lost or closed
-     * @throws LeaseholdException if the key cannot be watched
-     * @throws InterruptedException if the thread is interrupted
-     */
-    public boolean awaitWanted(Duration timeout) throws InterruptedException {
-        Native.wanted(hold.handle); // Starts listening.
-        hold.awaitWanted(timeout);
-        Failure failure = Native.AWAIT_WANTED.attempt(hold.handle, 0);
-        check();
-        if (failure != null && failure.code() != Failure.PENDING) {
-            throw failure.toException();
-        }
-        return isWanted();
+        return wanted.isDone() || Native.wanted(handle);
     }
 
     /**
      * {@return a new future that completes with this lock when {@link #isWanted} becomes true} It
-     * completes on a platform thread, and is cancelled if you close the lock first.
+     * completes on a platform thread, and is cancelled if you close the lock first. The lock keeps
+     * each future until then, so reuse one future if you wait in a loop.
      */
     public CompletableFuture<Lock> whenWanted() {
-        Native.wanted(hold.handle); // Starts listening.
-        return notification(hold.wanted, () -> this);
-    }
-
-    /**
-     * Replaces the value that others see.
-     *
-     * @param value at most 4,096 bytes
-     * @throws InterruptedException if the thread is interrupted; the value may still change
-     */
-    public void setValue(Bytes value) throws InterruptedException {
-        byte[] bytes = value.array;
-        check();
-        attempt.client.send(Native.SET_VALUE, hold.handle, bytes, bytes.length, Native.FOREVER);
-    }
-
-    /**
-     * {@return a future for {@link #setValue}} Calls that overlap may take effect in any order.
-     * @param value at most 4,096 bytes
-     */
-    public CompletableFuture<Void> setValueAsync(Bytes value) {
-        return AsyncCall.run(() -> setValue(value));
+        Native.wanted(handle); // Starts listening.
+        return notification(wanted, () -> this);
     }
 
     /**
@@ -196,31 +110,15 @@ public final class Lock implements AutoCloseable {
      */
     public List<Integer> slots() throws InterruptedException {
         check();
-        return attempt.client.call(() -> {
+        return client.call(() -> {
             try (var arena = Arena.ofConfined()) {
                 Struct grant = Struct.Layout.GRANT.allocate(arena);
-                Native.GRANT_OF.call(hold.handle, 0, Native.FOREVER, grant.memory());
+                Native.GRANT_OF.call(handle, 0, Native.FOREVER, grant.memory());
                 var slots = grant.memory().asSlice(grant.offset("slots"));
                 return IntStream.range(0, (int) grant.getLong("slots_len"))
                         .mapToObj(i -> (int) slots.getAtIndex(JAVA_SHORT, i)).toList();
             }
         });
-    }
-
-    /** {@return a future for {@link #slots}} */
-    public CompletableFuture<List<Integer>> slotsAsync() {
-        return AsyncCall.supply(this::slots);
-    }
-
-    /**
-     * Closes the lock after interrupted work, which may still have requests in flight. The key
-     * stays taken for its {@linkplain LockRequest#lockDelay lock-delay}. Does not block.
-     */
-    public void abandon() {
-        if (hold.close()) {
-            Native.ABANDON.attempt(hold.handle);
-            attempt.free();
-        }
     }
 
     /**
@@ -233,48 +131,41 @@ public final class Lock implements AutoCloseable {
      */
     @Override
     public void close() {
-        if (hold.close()) {
+        if (markClosed()) {
             release();
         }
     }
 
     /** {@return a future for {@link #close}} The lock ends now, even if you cancel the future. */
     public CompletableFuture<Void> closeAsync() {
-        return hold.close()
-                ? AsyncCall.run(this::release) : CompletableFuture.completedFuture(null);
-    }
-
-    @Override
-    public String toString() {
-        return "Lock[key=" + key + ", token=" + token + "]";
+        return markClosed()
+                ? AsyncCall.supply(this::release) : CompletableFuture.completedFuture(null);
     }
 
     /** Releases a lock that never reached the user. */
     void discard() {
-        if (hold.close()) {
-            attempt.withdraw();
-        }
+        Native.RELEASE.attempt(handle, 0);
+        cleanUp.run();
     }
 
-    private void release() {
-        Failure reason = hold.ended.join();
-        if (reason != Hold.RELEASED) {
-            Native.ABANDON.attempt(hold.handle);
-            attempt.free();
-            throw new LockLostException(reason);
+    private Void release() {
+        boolean wasLost = isLost();
+        Failure failure = wasLost ? Native.ABANDON.attempt(handle) : client.release(handle);
+        cleanUp.run();
+        if (wasLost) {
+            throw new LockLostException(ended.join());
         }
-        Failure failure = attempt.client.release(hold.handle);
-        attempt.free();
         // After other failures the C library keeps trying, and at worst the lease runs out.
         if (failure != null && failure.toException() instanceof LockLostException lost) {
             throw lost;
         }
+        return null;
     }
 
     private <T> CompletableFuture<T> notification(CompletableFuture<?> signal, Supplier<T> value) {
         var future = new CompletableFuture<T>();
         signal.thenRun(() -> {
-            if (hold.ended.getNow(null) == Hold.RELEASED) {
+            if (ended.getNow(null) == RELEASED) {
                 Thread.startVirtualThread(() -> future.cancel(false));
             } else {
                 Threads.callBack(() -> future.complete(value.get()));

@@ -1,14 +1,11 @@
 package leasehold;
 
-import static java.lang.foreign.ValueLayout.JAVA_BYTE;
-
 import java.lang.foreign.Arena;
 import java.time.Duration;
-import java.util.Objects;
+import java.util.HashMap;
+import java.util.Map;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
-import java.util.function.BiConsumer;
-import java.util.function.Consumer;
 
 /**
  * A request for a lock with options, from {@link Client#request}. A request is immutable: each
@@ -21,41 +18,20 @@ import java.util.function.Consumer;
  * }
  */
 public final class LockRequest {
-    private static final int PATIENT = 1, OUTLASTS_PAUSES = 2;
-
-    /** Changed only before the request that owns it is constructed. */
-    static final class Options implements Cloneable {
-        long waitMillis = Native.FOREVER;
-        int patience = PATIENT;
-        boolean isShared;
-        int permits;
-        int capacity;
-        Bytes value = Bytes.EMPTY;
-        long lockDelayMillis;
-        long minHoldMillis;
-        Consumer<? super Lock> onRisk;
-        BiConsumer<? super Lock, ? super ReleaseRequest> onReleaseRequest;
-
-        Options copy() {
-            try {
-                return (Options) clone();
-            } catch (CloneNotSupportedException e) {
-                throw new AssertionError(e);
-            }
-        }
-    }
-
     final Client client;
     final String key;
-    final Options options;
+    final long waitMillis;
 
-    LockRequest(Client client, String key) {
-        this(client, Arguments.text("key", key), new Options());
-    }
+    private final String value;
+    /** The numeric fields of {@code leasehold_options} that are set. */
+    private final Map<String, Long> options;
 
-    private LockRequest(Client client, String key, Options options) {
+    LockRequest(
+            Client client, String key, long waitMillis, String value, Map<String, Long> options) {
         this.client = client;
         this.key = key;
+        this.waitMillis = waitMillis;
+        this.value = value;
         this.options = options;
     }
 
@@ -67,21 +43,12 @@ public final class LockRequest {
      *     seconds to fail during an outage
      */
     public LockRequest timeout(Duration timeout) {
-        return with(copy -> copy.waitMillis = Arguments.millis("timeout", timeout));
-    }
-
-    /**
-     * {@return a request that does not wait through outages} It throws {@link UnavailableException}
-     * if the cluster does not answer for about 10 seconds (counted from the end of the timeout, if
-     * there is one), or if its lease runs out during an outage.
-     */
-    public LockRequest failOnOutage() {
-        return with(copy -> copy.patience = OUTLASTS_PAUSES);
+        return new LockRequest(client, key, Arguments.millis("timeout", timeout), value, options);
     }
 
     /** {@return a request for a shared lock} Shared holders exclude only exclusive holders. */
     public LockRequest shared() {
-        return with(copy -> copy.isShared = true);
+        return with("shared", 1);
     }
 
     /**
@@ -90,18 +57,16 @@ public final class LockRequest {
      * @param capacity how many permits exist, at most 1,024; all requests must agree on it
      */
     public LockRequest permits(int count, int capacity) {
-        return with(copy -> {
-            copy.permits = Arguments.positive("count", count);
-            copy.capacity = Arguments.positive("capacity", capacity);
-        });
+        return with("permits", Arguments.positive("count", count))
+                .with("limit", Arguments.positive("capacity", capacity));
     }
 
     /**
      * {@return a request with a value that others can read and observe}
-     * @param value at most 4,096 bytes, such as the address of an elected leader
+     * @param value at most 4,096 bytes in UTF-8, such as the address of an elected leader
      */
-    public LockRequest value(Bytes value) {
-        return with(copy -> copy.value = Objects.requireNonNull(value, "value"));
+    public LockRequest value(String value) {
+        return new LockRequest(client, key, waitMillis, Arguments.text("value", value), options);
     }
 
     /**
@@ -109,7 +74,7 @@ public final class LockRequest {
      * @param delay how long nobody gets the lock after it is lost or abandoned, at most a minute
      */
     public LockRequest lockDelay(Duration delay) {
-        return with(copy -> copy.lockDelayMillis = Arguments.millis("delay", delay));
+        return with("lock_delay_ms", Arguments.millis("delay", delay));
     }
 
     /**
@@ -118,25 +83,7 @@ public final class LockRequest {
      *     the process dies, from 1 second to 10 minutes; it is also the lock's TTL
      */
     public LockRequest minHold(Duration duration) {
-        return with(copy -> copy.minHoldMillis = Arguments.millis("duration", duration));
-    }
-
-    /**
-     * {@return a request that reports each time the lock becomes at risk}
-     * @param callback runs on a separate platform thread
-     * @see Lock#isAtRisk
-     */
-    public LockRequest onRisk(Consumer<? super Lock> callback) {
-        return with(copy -> copy.onRisk = Objects.requireNonNull(callback, "callback"));
-    }
-
-    /**
-     * {@return a request that reports when another client asks for the lock}
-     * @param callback runs on a separate platform thread
-     * @see Client#requestRelease
-     */
-    public LockRequest onReleaseRequest(BiConsumer<? super Lock, ? super ReleaseRequest> callback) {
-        return with(copy -> copy.onReleaseRequest = Objects.requireNonNull(callback, "callback"));
+        return with("min_hold_ms", Arguments.millis("duration", duration));
     }
 
     /**
@@ -149,7 +96,7 @@ public final class LockRequest {
      */
     public Lock acquire() throws InterruptedException {
         Threads.checkInterrupt();
-        return Attempt.begin(this).await();
+        return new Attempt(this).await();
     }
 
     /**
@@ -159,7 +106,7 @@ public final class LockRequest {
      * @throws InterruptedException if the thread is interrupted
      */
     public Optional<Lock> tryAcquire() throws InterruptedException {
-        var limited = options.waitMillis == Native.FOREVER ? timeout(Duration.ZERO) : this;
+        var limited = waitMillis == Native.FOREVER ? timeout(Duration.ZERO) : this;
         try {
             return Optional.of(limited.acquire());
         } catch (TimedOutException _) {
@@ -177,32 +124,26 @@ public final class LockRequest {
      */
     public CompletableFuture<Lock> acquireAsync() {
         try {
-            return AsyncCall.supply(Attempt.begin(this)::await, Lock::discard);
+            return AsyncCall.supply(new Attempt(this)::await, Lock::discard);
         } catch (LeaseholdException | IllegalArgumentException e) {
             return CompletableFuture.failedFuture(e);
         }
     }
 
     boolean isExclusive() {
-        return !options.isShared && options.permits == 0;
+        return !options.containsKey("shared") && !options.containsKey("permits");
     }
 
     Struct encode(Arena arena, long receiver) {
-        return Struct.options(arena, receiver)
-                .set("patient", options.patience)
-                .set("shared", options.isShared ? 1 : 0)
-                .set("permits", options.permits)
-                .set("limit", options.capacity)
-                .set("value", arena.allocateFrom(JAVA_BYTE, options.value.array).address())
-                .set("value_len", options.value.array.length)
-                .set("lock_delay_ms", options.lockDelayMillis)
-                .set("min_hold_ms", options.minHoldMillis)
-                .set("release_requests", options.onReleaseRequest == null ? 0 : 1);
+        Struct struct = Struct.options(arena, receiver).set("patient", 1);
+        options.forEach(struct::set);
+        var text = arena.allocateFrom(value);
+        return struct.set("value", text.address()).set("value_len", text.byteSize() - 1);
     }
 
-    private LockRequest with(Consumer<Options> change) {
-        Options copy = options.copy();
-        change.accept(copy);
-        return new LockRequest(client, key, copy);
+    private LockRequest with(String option, long number) {
+        var changed = new HashMap<>(options);
+        changed.put(option, number);
+        return new LockRequest(client, key, waitMillis, value, changed);
     }
 }

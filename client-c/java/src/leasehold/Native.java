@@ -13,6 +13,8 @@ import java.lang.foreign.MemoryLayout;
 import java.lang.foreign.MemorySegment;
 import java.lang.foreign.SymbolLookup;
 import java.lang.invoke.MethodHandle;
+import java.lang.invoke.MethodHandles;
+import java.lang.invoke.MethodType;
 import java.util.Arrays;
 import java.util.List;
 import java.util.Locale;
@@ -32,14 +34,11 @@ enum Native {
     SESSION_CLOSE(JAVA_LONG, JAVA_LONG),
     BEGIN(JAVA_LONG, ADDRESS, JAVA_LONG, ADDRESS, ADDRESS),
     AWAIT(JAVA_LONG, JAVA_LONG),
-    AWAIT_WANTED(JAVA_LONG, JAVA_LONG),
     RELEASE(JAVA_LONG, JAVA_LONG),
     ABANDON(JAVA_LONG),
     RESTART(JAVA_LONG),
-    SET_VALUE(JAVA_LONG, ADDRESS, JAVA_LONG, JAVA_LONG),
     POSITION(JAVA_LONG, JAVA_LONG, ADDRESS, ADDRESS),
     GRANT_OF(JAVA_LONG, JAVA_LONG, JAVA_LONG, ADDRESS),
-    REQUEST_RELEASE(JAVA_LONG, ADDRESS, JAVA_LONG, ADDRESS, JAVA_LONG, JAVA_LONG),
     GET(JAVA_LONG, ADDRESS, JAVA_INT, JAVA_LONG, ADDRESS, ADDRESS),
     LIST(JAVA_LONG, ADDRESS, ADDRESS, JAVA_LONG, JAVA_INT, JAVA_LONG, ADDRESS, ADDRESS),
     JOIN(JAVA_LONG, ADDRESS, JAVA_INT, JAVA_LONG, JAVA_LONG, ADDRESS, JAVA_LONG, ADDRESS),
@@ -52,11 +51,11 @@ enum Native {
     static final long FOREVER = -1;
 
     private static final SymbolLookup LIBRARY = Library.load();
-    private static final MethodHandle REMAINING = link("remaining_ns", JAVA_LONG, JAVA_LONG);
-    private static final MethodHandle TOKEN = link("token", JAVA_LONG, JAVA_LONG);
-    private static final MethodHandle FLOOR = link("floor", JAVA_LONG, JAVA_LONG);
-    private static final MethodHandle WANTED = link("wanted", JAVA_BOOLEAN, JAVA_LONG);
-    private static final MethodHandle STRERROR = link("strerror", ADDRESS, JAVA_INT);
+    private static final MethodHandle REMAINING = linkGetter("remaining_ns", JAVA_LONG, JAVA_LONG);
+    private static final MethodHandle TOKEN = linkGetter("token", JAVA_LONG, JAVA_LONG);
+    private static final MethodHandle FLOOR = linkGetter("floor", JAVA_LONG, JAVA_LONG);
+    private static final MethodHandle WANTED = linkGetter("wanted", JAVA_BOOLEAN, JAVA_LONG);
+    private static final MethodHandle STRERROR = linkGetter("strerror", JAVA_LONG, JAVA_INT);
     private static final List<MethodHandle> FUNCTIONS =
             Stream.of(values()).map(Native::link).toList();
 
@@ -83,7 +82,7 @@ enum Native {
                 return null;
             }
             return new Failure(code, error.memory().getString(error.offset("text")),
-                    error.getInt("applied"), error.getLong("holder"), error.getLong("retry_ms"));
+                    error.getInt("applied"));
         } catch (Throwable e) {
             throw Threads.unchecked(e);
         }
@@ -119,20 +118,12 @@ enum Native {
     }
 
     static boolean wanted(long lock) {
-        try {
-            return (boolean) WANTED.invokeExact(lock);
-        } catch (Throwable e) {
-            throw Threads.unchecked(e);
-        }
+        return read(WANTED, lock) != 0;
     }
 
     static String strerror(int code) {
-        try {
-            var text = (MemorySegment) STRERROR.invokeExact(code);
-            return text.reinterpret(Integer.MAX_VALUE).getString(0);
-        } catch (Throwable e) {
-            throw Threads.unchecked(e);
-        }
+        var text = MemorySegment.ofAddress(read(STRERROR, code));
+        return text.reinterpret(Integer.MAX_VALUE).getString(0);
     }
 
     static <T> T[] append(T[] array, T last) {
@@ -141,12 +132,18 @@ enum Native {
         return longer;
     }
 
-    private static long read(MethodHandle function, long lock) {
+    private static long read(MethodHandle getter, long argument) {
         try {
-            return (long) function.invokeExact(lock);
+            return (long) getter.invokeExact(argument);
         } catch (Throwable e) {
             throw Threads.unchecked(e);
         }
+    }
+
+    /** Links a function that cannot fail, for {@link #read}, which allocates nothing. */
+    private static MethodHandle linkGetter(String name, MemoryLayout result, MemoryLayout input) {
+        var type = MethodType.methodType(long.class, long.class);
+        return MethodHandles.explicitCastArguments(link(name, result, input), type);
     }
 
     private MethodHandle link() {

@@ -4,12 +4,11 @@ import java.util.HashMap;
 import java.util.HashSet;
 import java.util.LinkedHashMap;
 import java.util.LinkedHashSet;
+import java.util.List;
 import java.util.Map;
-import java.util.Objects;
 import java.util.SequencedSet;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.Executor;
 import java.util.concurrent.TimeUnit;
 import java.util.function.Consumer;
 
@@ -23,11 +22,8 @@ import java.util.function.Consumer;
  * session is first offered to the requests that may be stuck, and idle sessions are closed soon.
  */
 final class Sessions {
-    /** Below the cluster's 4,096, to leave room for unconfirmed releases. */
-    private static final int KEYS_PER_SESSION = 4000;
-
-    private static final Executor SWEEPER =
-            CompletableFuture.delayedExecutor(1, TimeUnit.SECONDS, Thread::startVirtualThread);
+    /** Below the cluster's 4,096 keys per session, to leave room for unconfirmed releases. */
+    private static final int MAX_KEYS = 4000;
 
     /** A request's right to use a session. */
     static final class Loan {
@@ -67,9 +63,12 @@ final class Sessions {
     }
 
     synchronized Loan borrow(String key, boolean isExclusive, Consumer<Loan> onOffer) {
-        Usage usage = Objects.requireNonNullElseGet(usages.get(key), Usage::new);
-        long session = isExclusive ? chooseExclusive(usage) : chooseUnused(usage);
-        usages.put(key, usage);
+        Usage usage = usages.computeIfAbsent(key, _ -> new Usage());
+        Set<Long> used = usage.loansBySession.keySet();
+        if (isExclusive && !used.contains(usage.exclusiveSession)) {
+            usage.exclusiveSession = choose(usage, Set.of());
+        }
+        long session = isExclusive ? usage.exclusiveSession : choose(usage, used);
         if (usage.loansBySession.merge(session, 1, Integer::sum) == 1) {
             keysBySession.merge(session, 1, Integer::sum);
         }
@@ -111,33 +110,18 @@ final class Sessions {
         sweep();
     }
 
-    private long chooseExclusive(Usage usage) {
-        if (!usage.loansBySession.containsKey(usage.exclusiveSession)) {
-            long session = findRoom(keysBySession.keySet(), Set.of());
-            usage.exclusiveSession = session == 0 ? open() : session;
-        }
-        return usage.exclusiveSession;
-    }
-
-    private long chooseUnused(Usage usage) {
-        Set<Long> used = usage.loansBySession.keySet();
-        if (used.size() == keysBySession.size()) {
-            return open();
-        }
-        long session = findRoom(usage.admitted, used);
-        if (session == 0) {
-            session = findRoom(keysBySession.keySet(), used);
-        }
-        return session == 0 ? open() : session;
-    }
-
-    private long findRoom(Set<Long> candidates, Set<Long> excluded) {
-        for (Long session : candidates) {
-            if (!excluded.contains(session) && keysBySession.get(session) < KEYS_PER_SESSION) {
-                return session;
+    /** Returns a session with room for another key, preferably one that is admitted. */
+    private long choose(Usage usage, Set<Long> excluded) {
+        if (excluded.size() < keysBySession.size()) {
+            for (var candidates : List.of(usage.admitted, keysBySession.keySet())) {
+                for (Long session : candidates) {
+                    if (!excluded.contains(session) && keysBySession.get(session) < MAX_KEYS) {
+                        return session;
+                    }
+                }
             }
         }
-        return 0;
+        return open();
     }
 
     private long open() {
@@ -177,7 +161,8 @@ final class Sessions {
         keysBySession.merge(session, -1, Integer::sum);
         if (!isSweepScheduled && isSpare(session)) {
             isSweepScheduled = true;
-            SWEEPER.execute(this::sweep);
+            CompletableFuture.delayedExecutor(1, TimeUnit.SECONDS, Thread::startVirtualThread)
+                    .execute(this::sweep);
         }
     }
 

@@ -4,6 +4,7 @@ import static java.lang.foreign.ValueLayout.ADDRESS;
 import static java.lang.foreign.ValueLayout.JAVA_BYTE;
 import static java.lang.foreign.ValueLayout.JAVA_INT;
 import static java.lang.foreign.ValueLayout.JAVA_LONG;
+import static java.nio.charset.StandardCharsets.UTF_8;
 
 import java.lang.foreign.Arena;
 import java.lang.foreign.MemorySegment;
@@ -68,14 +69,14 @@ record Struct(Layout layout, MemorySegment memory) {
     }
 
     /** Copies the bytes that a field points to. The next field has their length. */
-    Bytes getBytes(String name) {
+    byte[] getBytes(String name) {
         long length = memory.get(JAVA_LONG, offset(name) + Long.BYTES);
         var bytes = memory.get(ADDRESS, offset(name));
-        return length == 0 ? Bytes.EMPTY : new Bytes(bytes.reinterpret(length).toArray(JAVA_BYTE));
+        return length == 0 ? new byte[0] : bytes.reinterpret(length).toArray(JAVA_BYTE);
     }
 
     String getString(String name) {
-        return getBytes(name).toString();
+        return new String(getBytes(name), UTF_8);
     }
 
     Struct set(String name, long value) {

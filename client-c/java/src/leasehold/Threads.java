@@ -1,6 +1,5 @@
 package leasehold;
 
-import java.util.concurrent.CancellationException;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
 import java.util.concurrent.ExecutionException;
@@ -11,8 +10,6 @@ import java.util.concurrent.SynchronousQueue;
 import java.util.concurrent.ThreadFactory;
 import java.util.concurrent.ThreadPoolExecutor;
 import java.util.concurrent.TimeUnit;
-import java.util.concurrent.atomic.AtomicBoolean;
-import java.util.function.Consumer;
 import java.util.function.Supplier;
 
 /**
@@ -55,26 +52,6 @@ final class Threads {
             CALLBACKS.getThreadFactory().newThread(callback).start();
         } else {
             CALLBACKS.execute(callback);
-        }
-    }
-
-    /** Waits for a call. After an interrupt, the call is skipped or its result is discarded. */
-    static <T> T call(Executor pool, Supplier<T> call, Consumer<T> discard)
-            throws InterruptedException {
-        checkInterrupt();
-        var isCancelled = new AtomicBoolean();
-        var result = CompletableFuture.supplyAsync(() -> {
-            if (isCancelled.get()) {
-                throw new CancellationException();
-            }
-            return call.get();
-        }, pool);
-        try {
-            return await(result);
-        } catch (InterruptedException e) {
-            isCancelled.set(true);
-            result.thenAccept(discard);
-            throw e;
         }
     }
 

@@ -1,14 +1,12 @@
 package leasehold;
 
 import java.time.Duration;
-import java.util.Objects;
+import java.util.HexFormat;
 import java.util.Optional;
 import java.util.concurrent.BlockingQueue;
-import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.LinkedTransferQueue;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicInteger;
-import java.util.function.Consumer;
 import java.util.function.Function;
 
 /**
@@ -26,7 +24,7 @@ public final class Watch<T> implements AutoCloseable {
     }
 
     /** An item, with a cursor if the watch paused after it; or else the reason for the end. */
-    private record Entry<T>(T item, Bytes resumeAt, Failure failure) {}
+    private record Entry<T>(T item, String resumeAt, Failure failure) {}
 
     final AtomicInteger backlog = new AtomicInteger();
 
@@ -38,7 +36,7 @@ public final class Watch<T> implements AutoCloseable {
     private long handle;
     private volatile boolean isClosed;
 
-    Watch(Dispatcher dispatcher, Bytes cursor, Function<Event, T> decoder, Source source) {
+    Watch(Dispatcher dispatcher, String cursor, Function<Event, T> decoder, Source source) {
         this.dispatcher = dispatcher;
         this.decoder = decoder;
         this.source = source;
@@ -71,30 +69,6 @@ public final class Watch<T> implements AutoCloseable {
         return Optional.ofNullable(entries.poll(millis, TimeUnit.MILLISECONDS)).map(this::unwrap);
     }
 
-    /**
-     * Passes each item to an action, in order, on a new virtual thread.
-     *
-     * @param action consumes the items
-     * @return a future that completes when you close the watch, or fails if the watch or the action
-     *     fails; cancelling it closes the watch
-     */
-    public CompletableFuture<Void> forEachAsync(Consumer<? super T> action) {
-        Objects.requireNonNull(action, "action");
-        var future = AsyncCall.run(() -> {
-            try {
-                while (true) {
-                    action.accept(take());
-                }
-            } catch (ClosedException e) {
-                if (!isClosed) {
-                    throw e;
-                }
-            }
-        });
-        future.whenComplete((_, _) -> close());
-        return future;
-    }
-
     /** Ends the watch, and wakes the threads that wait for it. Does not block. */
     @Override
     public synchronized void close() {
@@ -115,9 +89,9 @@ public final class Watch<T> implements AutoCloseable {
         };
     }
 
-    private synchronized void start(Bytes cursor) {
+    private synchronized void start(String cursor) {
         if (!isClosed) {
-            handle = source.start(cursor.array, receiver);
+            handle = source.start(HexFormat.of().parseHex(cursor), receiver);
         }
     }
 
@@ -129,7 +103,7 @@ public final class Watch<T> implements AutoCloseable {
         T item = decoder.apply(event);
         if (item != null) {
             // An election needs no cursor, because it resumes with the current leader.
-            boolean canResume = event.cursor().array.length > 0 || item instanceof Leadership;
+            boolean canResume = !event.cursor().isEmpty() || item instanceof Leadership;
             boolean pauses = backlog.incrementAndGet() >= BACKLOG && canResume;
             if (pauses) {
                 Native.WATCH_END.attempt(event.source());

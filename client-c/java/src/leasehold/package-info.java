@@ -14,6 +14,7 @@
  * <p>Failures are {@link LeaseholdException}s. A null argument causes a {@link
  * NullPointerException}, and any other invalid argument an {@link IllegalArgumentException}. Keys
  * have 1 to 512 bytes in UTF-8, without NUL. Durations are rounded up to whole milliseconds, and
- * must not be negative.
+ * must not be negative. Values are text: if another client has stored bytes that are not UTF-8,
+ * you read replacement characters.
  */
 package leasehold;

@@ -21,13 +21,10 @@ final class GroupTest extends Suite {
             check(partition.awaitStopping(PATIENCE) && partition.remaining().isPositive());
             owners.remove(partition.number());
         };
-        var first = start(() -> {
-            client.group(key, 4).run(work.apply("first"));
-            return true;
-        });
+        var first = start(client.group(key, 4), work.apply("first"));
         eventually(() -> owners.size() == 4);
         var group = other.group(key, 4);
-        var second = group.runAsync(work.apply("second"));
+        var second = start(group, work.apply("second"));
         eventually(() -> Collections.frequency(owners.values(), "second") == 2);
         first.thread().interrupt();
         fails(InterruptedException.class, first::get);
@@ -35,7 +32,7 @@ final class GroupTest extends Suite {
         eventually(() -> owners.size() == 4);
         group.close();
         equal(Map.of(), owners);
-        await(second);
+        second.get();
         fails(IllegalStateException.class, () -> group.run(_ -> {}));
     }
 
@@ -46,9 +43,19 @@ final class GroupTest extends Suite {
         })).getCause());
     }
 
+    public void waitsOutTheLockDelayAfterAnError() throws Exception {
+        var failedAt = new CompletableFuture<Long>();
+        var group = client.group(key, 1).lockDelay(Duration.ofSeconds(1)).onError((_, _) -> {});
+        fails(ExecutionException.class, () -> group.run(_ -> {
+            failedAt.complete(System.nanoTime());
+            throw new StackOverflowError();
+        }));
+        check(System.nanoTime() - await(failedAt) > TimeUnit.MILLISECONDS.toNanos(900));
+    }
+
     public void restartsFailedWorkWithGrowingPauses() throws Exception {
         var failures = new LinkedBlockingQueue<Long>();
-        client.group(key, 1).onError((_, _) -> failures.add(System.nanoTime())).runAsync(_ -> {
+        start(client.group(key, 1).onError((_, _) -> failures.add(System.nanoTime())), _ -> {
             throw new IOException();
         });
         failures.take();

@@ -8,21 +8,20 @@ import java.util.HashMap;
 import java.util.HashSet;
 import java.util.List;
 import java.util.Map;
-import java.util.OptionalLong;
 import java.util.Set;
 import java.util.concurrent.CancellationException;
-import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.TimeUnit;
+import java.util.concurrent.TimeoutException;
 import java.util.function.Function;
 
 /** Locks, their options, and their arguments. */
 final class LockTest extends Suite {
     public void excludesOthersUntilClosed() throws Exception {
         Lock first = client.lock(key);
-        check(first.isHeld() && first.remaining().isPositive() && !first.isAtRisk());
+        check(first.isHeld() && first.remaining().isPositive());
         equal(first.token(), first.floor());
         var refusal = fails(TimedOutException.class, () -> other.lock(key, Duration.ZERO));
         equal(Failure.HELD, refusal.code());
-        equal(OptionalLong.of(first.token()), refusal.holder());
         equal(LeaseholdException.Applied.NO, refusal.applied());
         check(start(client.request(key)::tryAcquire).get().isEmpty());
         var lost = first.whenLost();
@@ -42,39 +41,45 @@ final class LockTest extends Suite {
 
         var two = client.request(key + "/pool").permits(2, 4);
         var slots = new HashSet<>(two.acquire().slots());
-        slots.addAll(await(two.acquire().slotsAsync()));
+        slots.addAll(start(two.acquire()::slots).get());
         equal(Set.of(0, 1, 2, 3), slots);
         check(two.tryAcquire().isEmpty());
         equal(4, other.get(key + "/pool").capacity());
     }
 
     public void readsKeysAndValues() throws Exception {
-        var binary = Bytes.of(new byte[] {0, -1, 7});
         Lock lock = client.lead(key + "/🔒", "é");
         client.lock(key + "/a");
-        equal("é", other.get(lock.key()).holders().getFirst().value().toString());
-        await(lock.setValueAsync(binary));
         Claim claim = await(other.getAsync(lock.key())).holders().getFirst();
-        equal(List.of("tester", lock.token(), binary),
+        equal(List.of("tester", lock.token(), "é"),
                 List.of(claim.label(), claim.token(), claim.value()));
         check(claim.since().isPresent() && claim.remaining().isPresent());
         equal(2, other.list(key).size());
-        equal(1, other.list(key, "", 1).size());
-        equal(lock.key(), other.list(key, key + "/a", 1).getFirst().key());
+        equal(lock.key(), await(other.listAsync(key)).getLast().key());
     }
 
-    public void reportsWaitersAndReleaseRequests() throws Exception {
-        var asked = new CompletableFuture<ReleaseRequest>();
-        Lock lock = client.request(key).onReleaseRequest((_, it) -> asked.complete(it)).acquire();
-        check(!lock.awaitWanted(Duration.ofMillis(20)));
+    public void reportsWaiters() throws Exception {
+        Lock lock = client.lock(key);
         var wanted = lock.whenWanted();
+        fails(TimeoutException.class, () -> wanted.get(20, TimeUnit.MILLISECONDS));
         var waiter = other.lockAsync(key);
-        check(await(wanted).isWanted() && lock.awaitWanted(Duration.ZERO));
-        check(other.requestRelease(key, lock.token(), "deploy", Duration.ofMinutes(1)));
-        equal("deploy", await(asked).reason());
+        check(await(wanted).isWanted());
         lock.close();
-        await(waiter);
-        check(!other.requestRelease(key, lock.token(), "late", Duration.ofMinutes(1)));
+        check(await(waiter).isHeld());
+    }
+
+    public void delaysTheKeyAfterAnErrorOrAWrappedInterrupt() throws Exception {
+        var delayed = client.request(key).shared().lockDelay(Duration.ofMinutes(1));
+        Lock first = delayed.acquire();
+        Lock second = delayed.acquire();
+        fails(StackOverflowError.class, () -> first.run(_ -> {
+            throw new StackOverflowError();
+        }));
+        fails(IOException.class, () -> second.run(_ -> {
+            throw new IOException(new IllegalStateException(new InterruptedException()));
+        }));
+        client.close();
+        equal(2, other.get(key).delays());
     }
 
     public void keepsTheKeyAfterInterruptedWorkOrMinimumHold() throws Exception {
@@ -98,7 +103,7 @@ final class LockTest extends Suite {
         }
         Duration huge = Duration.ofSeconds(Long.MAX_VALUE, 999_999_999);
         var request = client.request(key);
-        List.<AsyncCall.Action>of(
+        List.<Action>of(
                 () -> request.timeout(Duration.ofMillis(-1)),
                 () -> request.lockDelay(huge).acquire(),
                 () -> request.minHold(Duration.ofNanos(1)).acquire(),
@@ -106,7 +111,8 @@ final class LockTest extends Suite {
                 () -> request.permits(1, 65_537).acquire(),
                 () -> request.permits(1, 2).shared().acquire(),
                 () -> client.lead(key, "x".repeat(4097)),
-                () -> client.watch(key, Bytes.of("nonsense")),
+                () -> client.watch(key, "nonsense"),
+                () -> client.watch(key, "0123"),
                 () -> client.group(key, 1025).run(_ -> {}),
                 () -> Client.connect(""),
                 () -> connect(601))
@@ -115,7 +121,7 @@ final class LockTest extends Suite {
 
         Lock lock = client.lock(key, huge);
         var waiter = other.request(key).timeout(huge).acquireAsync();
-        check(lock.awaitWanted(huge));
+        check(await(lock.whenWanted()).isHeld());
         var late = fails(TimedOutException.class, () -> client.lock(key, Duration.ofNanos(1)));
         equal(Failure.TIMED_OUT, late.code());
         lock.close();
@@ -129,7 +135,7 @@ final class LockTest extends Suite {
         for (var waiter : waiters) {
             awaitParked(waiter);
         }
-        await(client.closeAsync());
+        Thread.startVirtualThread(client::close).join();
         waiters.forEach(waiter -> fails(ClosedException.class, waiter::get));
         equal(Failure.SESSION_CLOSED, await(lock.whenLost()).code());
         fails(LockLostException.class, lock::slots);
@@ -162,7 +168,7 @@ final class LockTest extends Suite {
     public void appliesVariablesOnlyToTheirCluster() {
         var variables = new HashMap<>(Map.of("LEASEHOLD_ENDPOINTS", "a:1", "LEASEHOLD_CA", "ca",
                 "LEASEHOLD_CERT_KEY", "key"));
-        Function<ClientBuilder, Object> settings = it -> it.resolve(variables).settings();
+        Function<ClientBuilder, Object> settings = it -> it.resolve(variables);
         equal(Map.of("ca", "ca", "cert-key", "key"), settings.apply(Client.builder()));
         equal(Map.of(), settings.apply(Client.builder().address("b:1")));
         equal(Map.of("cert-key", "key"), settings.apply(Client.builder().ca(Path.of(""))));

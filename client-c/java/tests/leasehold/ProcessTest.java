@@ -49,7 +49,7 @@ final class ProcessTest extends Suite {
     public void standbyTakesOverAndStandsByAfterALoss() throws Exception {
         Lock leadership = client.lock("gateway/leader");
         try (var standby = java(GUARD, "HotStandby", "b")) {
-            check(leadership.awaitWanted(PATIENCE));
+            check(await(leadership.whenWanted()).isHeld());
             leadership.close();
             standby.awaitLine("order 0");
             node.lose(leadership.key());

@@ -47,7 +47,7 @@ final class Programs {
         // Idle sessions give way to another client, and to a group.
         try (var other = Client.connect(); var _ = other.lock("other", Suite.PATIENCE)) {
             var group = client.group("group", 1);
-            Suite.await(group.runAsync(_ -> group.leave()));
+            Suite.start(group, _ -> group.leave()).get();
         }
     }
 }

@@ -29,6 +29,10 @@ abstract class Suite {
     /** A key and prefix that no other test uses. */
     String key;
 
+    interface Action {
+        void run() throws Exception;
+    }
+
     /** A call on another thread. */
     record Task<T>(Thread thread, FutureTask<T> future) {
         T get() throws Exception {
@@ -97,6 +101,13 @@ abstract class Suite {
         return start(Thread.ofVirtual(), call);
     }
 
+    static Task<?> start(Group group, Work<Partition, Exception> work) {
+        return start(() -> {
+            group.run(work);
+            return null;
+        });
+    }
+
     static <T> T await(Future<T> future) throws Exception {
         return future.get(PATIENCE.toSeconds(), TimeUnit.SECONDS);
     }
@@ -125,7 +136,7 @@ abstract class Suite {
         }
     }
 
-    static <X extends Throwable> X fails(Class<X> expected, AsyncCall.Action action) {
+    static <X extends Throwable> X fails(Class<X> expected, Action action) {
         try {
             action.run();
         } catch (Throwable e) {

@@ -32,6 +32,18 @@ final class ThreadTest extends Suite {
         }
     }
 
+    public void leaksNoGrantWhileAStageHandlesItsCancellation() throws Exception {
+        Lock blocker = other.lock(key);
+        var future = client.lockAsync(key);
+        var stage = future.thenAccept(Lock::close);
+        awaitWaiters(1);
+        var handled = stage.handle((_, _) -> {
+            blocker.close();
+            return other.lockAsync(key).join();
+        });
+        check(stage.cancel(true) && future.isCancelled() && await(handled).isHeld());
+    }
+
     public void leaksNoGrantThatRacesWithCancellation() throws Exception {
         for (int round = 0; round < 100; round++) {
             var request = round % 3 == 0 ? client.request(key).shared() : client.request(key);
@@ -103,6 +115,18 @@ final class ThreadTest extends Suite {
         }
     }
 
+    public void interruptsWorkWhoseLostLockAnotherThreadCloses() throws Exception {
+        for (int round = 0; round < 20; round++) {
+            Lock lock = client.lock(key + round);
+            var worker = start(() -> fails(LockLostException.class,
+                    () -> lock.run(_ -> new CountDownLatch(1).await())));
+            awaitParked(worker);
+            lock.end(Failure.of(Failure.EXPIRED));
+            lock.abandon();
+            worker.get();
+        }
+    }
+
     public void servesOthersWhileUserCodeBlocks() throws Exception {
         var blocked = new CountDownLatch(2);
         var gate = new CompletableFuture<Void>();
@@ -121,29 +145,26 @@ final class ThreadTest extends Suite {
     }
 
     public void keepsCarriersAndReleasesMovingInAnOutage() throws Exception {
-        var holds = new ArrayList<Attempt>();
         var locks = new ArrayList<Lock>();
         for (int i = 0; i < 100; i++) {
-            holds.add(Attempt.begin(client.request(key + i)));
-            locks.add(holds.getLast().await());
+            locks.add(client.lock(key + i));
         }
-        var atRisk = new CompletableFuture<Lock>();
-        node.client().request(key).onRisk(atRisk::complete).acquire();
+        Lock expiring = node.client().lock(key);
         CompletableFuture<Lock> waiter;
         signalNode("STOP");
         try {
             waiter = node.client().lockAsync(key);
-            await(atRisk);
+            eventually(() -> expiring.remaining().toMillis() < 1000);
             var reads = Stream.generate(() -> start(() -> client.get(key))).limit(200).toList();
             for (var read : reads) {
                 awaitParked(read);
             }
             locks.forEach(Lock::closeAsync);
-            eventually(() -> holds.stream().allMatch(it -> Native.token(it.hold.handle) == 0));
+            eventually(() -> locks.stream().allMatch(it -> Native.token(it.handle) == 0));
             // No read has given up yet, so the releases did not wait for one.
             reads.forEach(read -> read.thread().interrupt());
             reads.forEach(read -> fails(InterruptedException.class, read::get));
-            equal(Failure.EXPIRED, await(await(atRisk).whenLost()).code());
+            equal(Failure.EXPIRED, await(expiring.whenLost()).code());
         } finally {
             signalNode("CONT");
         }
@@ -158,7 +179,7 @@ final class ThreadTest extends Suite {
         }
     }
 
-    private static void withBusyCarriers(AsyncCall.Action action) throws Exception {
+    private static void withBusyCarriers(Action action) throws Exception {
         int carriers = Integer.getInteger("jdk.virtualThreadScheduler.parallelism");
         var spinning = new CountDownLatch(carriers);
         var isDone = new AtomicBoolean();

@@ -4,23 +4,22 @@ import java.time.Duration;
 import java.util.Comparator;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.LinkedBlockingQueue;
 import java.util.stream.IntStream;
 
 /** Watches and elections. */
 final class WatchTest extends Suite {
     public void observesAnElection() throws Exception {
-        var seen = new LinkedBlockingQueue<Leadership>();
         var watch = other.observe(key);
         equal(new Leadership.Vacant(), watch.take());
         check(watch.poll(Duration.ofNanos(1)).isEmpty());
-        var done = watch.forEachAsync(seen::add);
         try (var lock = client.lead(key, "a:1")) {
-            equal(new Leadership.Leader(Bytes.of("a:1"), lock.token(), "tester"), seen.take());
+            equal(new Leadership.Leader("a:1", lock.token(), "tester"), watch.take());
         }
-        equal(new Leadership.Vacant(), seen.take());
+        equal(new Leadership.Vacant(), watch.take());
+        var reader = start(watch::take);
+        awaitParked(reader);
         watch.close();
-        await(done);
+        fails(ClosedException.class, reader::get);
         fails(ClosedException.class, watch::take);
     }
 
