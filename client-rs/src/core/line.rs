@@ -36,6 +36,8 @@ pub(super) struct Line {
     ahead: Vec<OpId>,
     /// Acquires that wait for their turn. Ids ascend, so they are in order of arrival.
     waiting: BTreeSet<OpId>,
+    /// Those of `waiting` that need not be first, because they enter a hold or are refused.
+    urgent: BTreeSet<OpId>,
     /// Watches to signal when the next acquire begins to wait; see `poll_line`.
     listeners: Vec<WatchId>,
 }
@@ -45,6 +47,7 @@ impl Lease {
     pub(super) fn go_ahead(&mut self, key: &Key, id: OpId) {
         let line = self.lines.entry(key.clone()).or_default();
         line.waiting.remove(&id);
+        line.urgent.remove(&id);
         line.ahead.push(id);
     }
 }
@@ -114,6 +117,9 @@ impl Core {
         for key in op.keys() {
             let line = lease.lines.entry(key.clone()).or_default();
             line.waiting.insert(id);
+            if op.options.reentrant || op.tries_once() || op.has_waited_enough() {
+                line.urgent.insert(id);
+            }
             self.events.extend(line.listeners.drain(..).map(|watch| Event::Watched { watch }));
         }
         if op.wait == Wait::Unlimited && lease.id.is_some() {
@@ -177,6 +183,7 @@ impl Core {
             line.ahead.retain(|ahead| *ahead != id);
             let was_first = line.waiting.first() == Some(&id);
             line.waiting.remove(&id);
+            line.urgent.remove(&id);
             if line.ahead.is_empty() && line.waiting.is_empty() {
                 entry.remove();
             } else if was_first || line.ahead.len() < before {
@@ -215,10 +222,8 @@ impl Core {
     /// refused.
     fn candidates(&self, lease: LeaseKey, key: &Key) -> Vec<OpId> {
         let line = self.leases.get(&lease).and_then(|lease| lease.lines.get(key));
-        let waiting = line.into_iter().flat_map(|line| &line.waiting).copied();
-        let in_haste = |op: &Op| op.options.reentrant || op.tries_once() || op.has_waited_enough();
-        let fits =
-            |(at, id): &(usize, OpId)| *at == 0 || self.ops.get(id).is_some_and(|op| in_haste(op));
-        waiting.enumerate().filter(fits).map(|(_, id)| id).collect()
+        let Some(line) = line else { return Vec::new() };
+        let first = line.waiting.first().filter(|first| !line.urgent.contains(first));
+        first.into_iter().chain(&line.urgent).copied().collect()
     }
 }
