@@ -43,10 +43,14 @@ staged_install() {
     make -s -C "$1" "${@:2}" CARGO=true BUILT="$stage/built"
 }
 
+compress() {
+    python3 -c 'import deflate, sys; sys.stdout.buffer.write(deflate.gzip_compress(sys.stdin.buffer.read(), 12))'
+}
+
 # archive NAME DIR
 archive() {
     tar -C "$2" --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$SOURCE_DATE_EPOCH" \
-        --transform "s,^\.,$1-$suffix,S" -c . | gzip -9n >"$out$1-$suffix.tar.gz"
+        --transform "s,^\.,$1-$suffix,S" -c . | compress >"$out$1-$suffix.tar.gz"
 }
 
 archives() {
