@@ -3,9 +3,10 @@
 use std::path::Path;
 use std::process::Command;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use leasehold_harness::bare::{connect, key, until};
+use leasehold_harness::clock::now_ns;
 use leasehold_harness::cluster::{Cluster, PATIENCE};
 use leasehold_harness::languages::java::tool;
 use rustix::event::{PollFd, PollFlags, poll};
@@ -74,13 +75,13 @@ fn kill_holders(cluster: &Cluster, start: impl Fn() -> Program) {
         until("the standby waits", || key(&mut wire, "standby").waiters_total == 1);
         thread::sleep(SETTLE);
 
-        let killed = Instant::now();
+        let killed = now_ns();
         pidfd_send_signal(&jvm, Signal::KILL).expect("the holder runs");
         poll(&mut [PollFd::new(&jvm, PollFlags::IN)], None).expect("the holder exits");
-        let exited = Instant::now();
+        let exited = now_ns();
         line = standby.line();
-        from_kill.push(killed.elapsed().as_secs_f64() * 1e3);
-        from_exit.push(exited.elapsed().as_secs_f64() * 1e3);
+        from_kill.push(Duration::from_nanos(now_ns() - killed).as_secs_f64() * 1e3);
+        from_exit.push(Duration::from_nanos(now_ns() - exited).as_secs_f64() * 1e3);
 
         holder.process.wait(PATIENCE).expect("the guard exits");
         holder = standby;
