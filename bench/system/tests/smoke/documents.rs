@@ -14,8 +14,20 @@ use leasehold_harness::documents::{self, Block, Document, TESTED_ELSEWHERE};
 use leasehold_harness::process::tool;
 
 /// Languages of blocks that some test runs, or that cannot be run.
-const LANGUAGES: [&str; 11] =
-    ["console", "sh", "toml", "rust", "rust,no_run", "c", "cpp", "python", "yaml", "text", ""];
+const LANGUAGES: [&str; 12] = [
+    "console",
+    "sh",
+    "toml",
+    "rust",
+    "rust,no_run",
+    "c",
+    "cpp",
+    "python",
+    "java",
+    "yaml",
+    "text",
+    "",
+];
 
 fn documents() -> Vec<Document> {
     documents::all().expect("they can be read")
