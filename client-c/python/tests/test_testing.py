@@ -12,9 +12,10 @@ from leasehold.testing import TestNode
 
 KILLED = """
 import os, leasehold.testing
+os.setpgid(0, 0)
 node = leasehold.testing.TestNode()
 assert os.listdir(os.environ["TMPDIR"])
-os.kill(os.getpid(), 9)
+os.killpg(os.getpid(), 9)
 """
 
 

@@ -22,6 +22,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+	"unicode/utf8"
 
 	"google.golang.org/grpc"
 
@@ -67,6 +68,9 @@ func (c *Config) complete() error {
 	}
 	if c.TTL < time.Second || c.TTL > 10*time.Minute {
 		return newError(nil, "ttl_out_of_range", "the TTL must be 1s to 10m, not %v", c.TTL)
+	}
+	if len(c.Label) > 128 || !utf8.ValidString(c.Label) {
+		return newError(nil, "label_too_long", "the label must be at most 128 bytes of UTF-8")
 	}
 	if c.AccessToken = strings.TrimSpace(c.AccessToken); strings.Contains(c.AccessToken, "\n") {
 		return newError(nil, "invalid_config", "the access token must be one line")

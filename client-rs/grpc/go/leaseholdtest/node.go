@@ -46,8 +46,8 @@ func Start(t testing.TB) *Node {
 	}
 	server, err := exec.LookPath(server)
 	if err != nil {
-		t.Fatal("leaseholdd was not found. Install the leasehold-server package " +
-			"(see docs/operate/install.md), or set LEASEHOLDD to the program's path")
+		t.Fatalf("%v. Install the leasehold-server package "+
+			"(see docs/operate/install.md), or set LEASEHOLDD to the program's path", err)
 	}
 	gateway, err := exec.LookPath(filepath.Dir(server) + "/leasehold-grpc")
 	if err != nil {

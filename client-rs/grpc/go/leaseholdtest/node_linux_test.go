@@ -51,6 +51,7 @@ func TestMistakesFailTheTest(t *testing.T) {
 	for want, output := range map[string]string{
 		`cannot lose "free"`:           failingChild(t),
 		"Install the leasehold-server": failingChild(t, "LEASEHOLDD=", "PATH="),
+		"/no/such/program":             failingChild(t, "LEASEHOLDD=/no/such/program"),
 	} {
 		if !strings.Contains(output, want) {
 			t.Errorf("got %s, want %s", output, want)

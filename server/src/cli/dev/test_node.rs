@@ -2,7 +2,7 @@
 //!
 //! The node lives as long as this process's standard input, so it also ends when the test is killed.
 
-use std::io::{self, BufRead as _, Read as _, Write as _};
+use std::io::{self, BufRead as _, IsTerminal as _, Read as _, Write as _};
 use std::net::TcpStream;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -35,6 +35,11 @@ pub(in crate::cli) fn command() -> clap::Command {
 
 /// Runs the node until the input ends or a signal arrives.
 pub fn run(shutdown: &Shutdown) -> Exit {
+    if !io::stdin().is_terminal() {
+        // Test runners kill whole process groups, and the node must outlive that to delete its data.
+        // This fails only if the node already leads a group.
+        let _ = rustix::process::setsid();
+    }
     let options = Options { nodes: 1, dir: None, port: 0, secure: false };
     super::run_with(&options, shutdown, |layout: &Layout| {
         let node = Node { address: layout.endpoints(), secret: layout.dir.join(cert::SECRET) };

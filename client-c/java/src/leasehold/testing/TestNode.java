@@ -51,7 +51,7 @@ public final class TestNode implements AutoCloseable {
             process = new ProcessBuilder(program.isEmpty() ? "leaseholdd" : program, "test-node")
                     .redirectError(ProcessBuilder.Redirect.INHERIT).start();
         } catch (IOException e) {
-            throw new IOException("leaseholdd was not found. Install the leasehold-server package "
+            throw new IOException(e.getMessage() + ". Install the leasehold-server package "
                     + "(see docs/operate/install.md), or set LEASEHOLDD to the program's path", e);
         }
         try {
