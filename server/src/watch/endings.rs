@@ -36,3 +36,25 @@ impl Announced {
         self.endings.extend(new);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use leasehold_protocol::codec;
+    use leasehold_protocol::ids::ShardId;
+
+    use super::*;
+    use crate::raft::Notice;
+
+    #[test]
+    fn a_notice_of_endings_has_the_golden_bytes() {
+        let endings = vec![
+            (LeaseId(7), Ending::Silence),
+            (LeaseId(8), Ending::MinimumHold),
+            (LeaseId(9), Ending::Abandoned("signal 9".to_owned())),
+            (LeaseId(10), Ending::Abandoned("interrupted work".to_owned())),
+        ];
+        let notice = Notice { shard: ShardId(3), body: codec::encode(&endings) };
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/src/watch/golden/notice-of-endings.bin");
+        assert_eq!(codec::encode(&notice), std::fs::read(path).unwrap());
+    }
+}

@@ -255,3 +255,42 @@ impl Past {
         (found.into_iter().map(Record::to_wire).collect(), next)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use leasehold_protocol::ids::{Mode, Token};
+
+    use super::*;
+
+    fn expired(lease: u64) -> EndedHold {
+        EndedHold {
+            revision: Revision(lease),
+            key: b"k"[..].into(),
+            lease: LeaseId(lease),
+            label: None,
+            token: Token(lease),
+            mode: Mode::EXCLUSIVE,
+            reason: EndReason::LeaseExpired,
+            since_ms: 0,
+            lasted_ms: 1,
+            forced: false,
+        }
+    }
+
+    #[test]
+    fn a_late_notice_explains_the_expiries_that_it_names() {
+        let mut past = Past::new(Sizes::of(1), Revision(0), 0);
+        past.applied(&mut Changes {
+            list: Vec::new(),
+            ended_holds: (1..=4).map(expired).collect(),
+        });
+        let endings = [Ending::Silence, Ending::MinimumHold, Ending::Abandoned("signal 9".into())];
+        past.announce((1..).map(LeaseId).zip(endings).collect(), |_| false);
+
+        let holds = past.losses.records.iter().map(Record::to_wire);
+        let seen: Vec<_> = holds.map(|hold| (hold.lost, hold.minimum_hold, hold.cause)).collect();
+        let crash = (true, false, Some("signal 9".to_owned()));
+        assert_eq!(seen, [(true, false, None), (false, true, None), crash, (false, false, None)]);
+        assert_eq!(past.losses.bytes, past.losses.records.iter().map(Record::cost).sum::<usize>());
+    }
+}
