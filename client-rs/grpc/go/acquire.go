@@ -63,8 +63,9 @@ func (c *Client) acquire(ctx context.Context, send sender, template *pb.AcquireR
 			option.apply(template)
 		}
 	}
-	if template.Mode == pb.Mode_MODE_PERMITS && template.Permits == 0 { // a gateway would grant 1
-		return nil, newError(nil, "permits_out_of_range", "Permits needs a count of at least 1")
+	// For a count of 0, a gateway would grant one permit.
+	if template.Mode == pb.Mode_MODE_PERMITS && (template.Permits == 0 || template.Limit == 0) {
+		return nil, newError(nil, "permits_out_of_range", "the count and the capacity must be at least 1")
 	}
 	request, patient := c.newRequest(ctx, template), template.Wait == nil
 	err = c.retry(ctx, patient, func(g gateway) (err error) {

@@ -162,6 +162,7 @@ func TestLocksAndWaits(t *testing.T) {
 	Equal(t, fmt.Sprint(Must(c.Lock(ctx, "s", Permits(2, 3))).Slots()), "[0 1]")
 	Is(t, ErrorOf(c.TryLock(ctx, "s", Permits(2, 3))), ErrHeld)
 	Fails(t, ErrorOf(c.Lock(ctx, "s", Permits(0, 3))), "permits_out_of_range", "")
+	Fails(t, ErrorOf(c.Lock(ctx, "s", Permits(1, 0))), "permits_out_of_range", "capacity")
 	Fails(t, ErrorOf(c.Lock(ctx, "s", Permits(4, 3))), "permits_out_of_range", "")
 	Fails(t, ErrorOf(c.Lock(ctx, "")), "key_empty", "")
 	Fails(t, ErrorOf(c.Lock(ctx, "\xff")), "malformed", "UTF-8")
