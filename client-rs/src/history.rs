@@ -44,7 +44,7 @@ pub struct History {
     pub losses_since_ms: u64,
     /// For a single key: since when its first 256 waiters have waited, as far as that is known.
     pub waits: Vec<WaitStart>,
-    /// For a single key: the present holds that were released, and last until their minimum hold ends.
+    /// For a single key: the present holds that were given up, and last until their minimum hold ends.
     pub minimum_holds: Vec<Token>,
 }
 

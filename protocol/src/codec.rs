@@ -145,6 +145,7 @@ impl Request {
             Self::WhoAmI => kind::WHO_AM_I,
             Self::Abandon(_) => kind::ABANDON,
             Self::Shorten(_) => kind::SHORTEN,
+            Self::AbandonLater(_) => kind::ABANDON_LATER,
             Self::History(_) => kind::HISTORY,
             Self::Cause(_) => kind::CAUSE,
             Self::Members(_) => kind::MEMBERS,
@@ -184,6 +185,7 @@ impl Request {
             Self::Proved(body) => encode_into(body, out),
             Self::Abandon(body) => encode_into(body, out),
             Self::Shorten(body) => encode_into(body, out),
+            Self::AbandonLater(body) => encode_into(body, out),
             Self::History(body) => encode_into(body, out),
             Self::Cause(body) => encode_into(body, out),
             Self::Ping | Self::Challenge | Self::WhoAmI => {}
@@ -213,6 +215,7 @@ impl Request {
             kind::PROVED => Self::Proved(body_of(kind, body)?),
             kind::ABANDON => Self::Abandon(body_of(kind, body)?),
             kind::SHORTEN => Self::Shorten(body_of(kind, body)?),
+            kind::ABANDON_LATER => Self::AbandonLater(body_of(kind, body)?),
             kind::HISTORY => Self::History(body_of(kind, body)?),
             kind::CAUSE => Self::Cause(body_of(kind, body)?),
             kind::PING => empty_of(kind, body, Self::Ping)?,
@@ -250,6 +253,7 @@ impl Request {
             | Self::WhoAmI
             | Self::Abandon(_)
             | Self::Shorten(_)
+            | Self::AbandonLater(_)
             | Self::Cause(_)
             | Self::Backup(_)
             | Self::Status(_)

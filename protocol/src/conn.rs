@@ -79,6 +79,7 @@ const fn in_flight_max(request: &Request) -> usize {
         | Request::Unwatch(_)
         | Request::Abandon(_)
         | Request::Shorten(_)
+        | Request::AbandonLater(_)
         | Request::Command(CommandRequest {
             command:
                 Command::Cancel { .. }

@@ -99,6 +99,6 @@ pub struct HistoryReply {
     pub next: Option<HistoryPosition>,
     /// For a single key: those of its first waiters whose arrival the node remembers.
     pub waits: Vec<WaitStart>,
-    /// For a single key: the holds that were released, and last until their minimum hold ends.
+    /// For a single key: the holds that were given up, and last until their minimum hold ends.
     pub minimum_holds: Vec<Token>,
 }

@@ -36,6 +36,8 @@ pub const CAUSE: u8 = 16;
 pub const SHORTEN: u8 = 17;
 /// A `HistoryRequest`.
 pub const HISTORY: u8 = 18;
+/// An `AbandonLaterRequest`.
+pub const ABANDON_LATER: u8 = 19;
 
 /// A `MembersRequest`.
 pub const MEMBERS: u8 = 20;
@@ -132,6 +134,7 @@ pub const fn name(kind: u8) -> &'static str {
         CAUSE => "cause",
         SHORTEN => "shorten",
         HISTORY => "history",
+        ABANDON_LATER => "abandon_later",
         MEMBERS => "members",
         MEMBER_CHANGE => "member_change",
         GROUP_STEP => "group_step",

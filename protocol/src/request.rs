@@ -180,6 +180,15 @@ pub struct ShortenRequest {
     pub timeout_ms: u32,
 }
 
+/// Abandons a lease at the end of its minimum hold. Answered like a `ShortenRequest`.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub struct AbandonLaterRequest {
+    /// The lease, and why it is abandoned.
+    pub abandon: AbandonRequest,
+    /// See `ShortenRequest::remaining_ms`.
+    pub remaining_ms: u32,
+}
+
 /// Asks whether the last hold of a key ended by an `AbandonRequest`.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct CauseRequest {
@@ -296,6 +305,8 @@ pub enum Request {
     Shorten(ShortenRequest),
     /// Kind 18.
     History(HistoryRequest),
+    /// Kind 19.
+    AbandonLater(AbandonLaterRequest),
     /// Kind 20.
     Members(MembersRequest),
     /// Kind 21.
@@ -333,6 +344,7 @@ impl Request {
             | Self::WhoAmI
             | Self::Abandon(_)
             | Self::Shorten(_)
+            | Self::AbandonLater(_)
             | Self::Cause(_)
             | Self::History(_)
             | Self::Members(_)

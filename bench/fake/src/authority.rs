@@ -258,6 +258,7 @@ impl Authority {
             | Request::WhoAmI
             | Request::Abandon(_)
             | Request::Shorten(_)
+            | Request::AbandonLater(_)
             | Request::Cause(_)
             | Request::History(_)
             | Request::Members(_)

@@ -172,7 +172,7 @@ fn about(key: &str, holder: &Holder, past: &History) -> String {
     )];
     if past.minimum_holds.contains(token) && !holder.forced {
         let rest = seconds(holder.remaining_ms.unwrap_or(0));
-        said.push(format!("It was released, but its minimum hold lasts another {rest}."));
+        said.push(format!("Its work has ended, but its minimum hold lasts another {rest}."));
         return said.join(" ");
     }
     said.extend(holder.remaining_ms.map(|rest| until(key, holder, rest)));

@@ -421,7 +421,7 @@ impl Core {
             // These are not sent again.
             Owner::Orphan { .. } => None,
             Owner::Close { shard, lease, secret, end, .. } if *end != LeaseEnd::Close => {
-                Some(self.build_abandon((*shard, *lease, *secret), timeout_ms))
+                Some(Request::Abandon(self.build_abandon((*shard, *lease, *secret), timeout_ms)))
             }
             Owner::Close { shard, lease, secret, .. } => {
                 let command = Command::Close { lease: *lease, secret: *secret };
@@ -875,6 +875,7 @@ fn with_timeout(request: &Request, timeout_ms: u32) -> Request {
         Request::Claim(body) => body.timeout_ms = timeout_ms,
         Request::Abandon(body) => body.timeout_ms = timeout_ms,
         Request::Shorten(body) => body.timeout_ms = timeout_ms,
+        Request::AbandonLater(body) => body.abandon.timeout_ms = timeout_ms,
         Request::History(body) => body.timeout_ms = timeout_ms,
         Request::Cause(body) => body.timeout_ms = timeout_ms,
         Request::Backup(body) => body.timeout_ms = timeout_ms,

@@ -5,7 +5,7 @@
 //! the client itself holds the release back for the lock-delay (`release`).
 
 use leasehold_protocol::ids::{LeaseId, Secret, ShardId};
-use leasehold_protocol::request::{AbandonRequest, Request};
+use leasehold_protocol::request::AbandonRequest;
 
 use super::acquire::Op;
 use super::lease::Lease;
@@ -60,8 +60,8 @@ impl Core {
         &self,
         (shard, lease, secret): (ShardId, LeaseId, Secret),
         timeout_ms: u32,
-    ) -> Request {
+    ) -> AbandonRequest {
         let cause = self.interruption.clone().into_bytes();
-        Request::Abandon(AbandonRequest { shard, lease, secret, cause, timeout_ms })
+        AbandonRequest { shard, lease, secret, cause, timeout_ms }
     }
 }

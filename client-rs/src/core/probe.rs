@@ -66,6 +66,7 @@ pub(super) const fn is_hedged(request: &Request) -> bool {
             | Request::Claim(_)
             | Request::Abandon(_)
             | Request::Shorten(_)
+            | Request::AbandonLater(_)
             | Request::Command(CommandRequest {
                 command: Command::ReleaseOwn { .. }
                     | Command::Close { .. }

@@ -8,7 +8,7 @@ use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::Number;
 use leasehold_protocol::outcome::Outcome;
 use leasehold_protocol::reply::{OutcomeReply, Reply};
-use leasehold_protocol::request::{Request, ShortenRequest};
+use leasehold_protocol::request::{AbandonLaterRequest, Request, ShortenRequest};
 
 use super::acquire::{Cancel, Op, Release};
 use super::cell::LossCause;
@@ -178,21 +178,29 @@ impl Core {
         let lease = self.leases.get_mut(&op.held_by()?)?;
         let token = op.grant.as_ref()?.token;
         let key = op.key.to_vec();
-        if op.is_released_early() {
-            // The leader adds the drift itself.
-            let remaining = op.kept_until.before(drift(lease.ttl)).since(self.now);
+        // The leader adds the drift itself.
+        let remaining_ms = op.is_released_early().then(|| {
+            op.kept_until.before(drift(lease.ttl)).since(self.now).as_micros().div_ceil(1000) as u32
+        });
+        if op.own_lease.is_some() && op.is_interrupted {
+            let lease = (lease.shard, lease.id?, lease.secret);
+            let abandon = self.build_abandon(lease, ms);
+            return Some(match remaining_ms {
+                Some(remaining_ms) => {
+                    Request::AbandonLater(AbandonLaterRequest { abandon, remaining_ms })
+                }
+                None => Request::Abandon(abandon),
+            });
+        }
+        if let Some(remaining_ms) = remaining_ms {
             return Some(Request::Shorten(ShortenRequest {
                 shard: lease.shard,
                 lease: lease.id?,
                 secret: lease.secret,
-                remaining_ms: remaining.as_micros().div_ceil(1000) as u32,
-                close: op.needs_delay() && !op.is_interrupted,
+                remaining_ms,
+                close: op.needs_delay(),
                 timeout_ms: ms,
             }));
-        }
-        if op.own_lease.is_some() && op.is_interrupted {
-            let lease = (lease.shard, lease.id?, lease.secret);
-            return Some(self.build_abandon(lease, ms));
         }
         if op.own_lease.is_some() {
             let command =

@@ -26,9 +26,9 @@ use leasehold_protocol::reply::{
     SessionInfo, SessionsReply, ShardStatus, StatusReply, Waiter, Waiting, YieldRequest,
 };
 use leasehold_protocol::request::{
-    AbandonRequest, BackupRequest, CauseRequest, ClaimRequest, ClientHello, CommandRequest,
-    Freshness, GetRequest, HoldsRequest, ListRequest, ProvedRequest, RenewItem, RenewRequest,
-    Request, SessionsRequest, ShortenRequest, StatusRequest, TransferRequest,
+    AbandonLaterRequest, AbandonRequest, BackupRequest, CauseRequest, ClaimRequest, ClientHello,
+    CommandRequest, Freshness, GetRequest, HoldsRequest, ListRequest, ProvedRequest, RenewItem,
+    RenewRequest, Request, SessionsRequest, ShortenRequest, StatusRequest, TransferRequest,
 };
 use leasehold_protocol::watch::{
     Cursor, UnwatchRequest, WatchEnd, WatchEndReason, WatchEvent, WatchEvents, WatchFrom,
@@ -358,6 +358,10 @@ fn abandon_request(shard: ShardId, timeout_ms: u32) -> AbandonRequest {
     AbandonRequest { shard, lease: LeaseId(7), secret: SECRET, cause, timeout_ms }
 }
 
+fn abandon_later_request(shard: ShardId, timeout_ms: u32) -> AbandonLaterRequest {
+    AbandonLaterRequest { abandon: abandon_request(shard, timeout_ms), remaining_ms: 30_000 }
+}
+
 fn shorten_request(shard: ShardId, timeout_ms: u32) -> ShortenRequest {
     let (lease, secret) = (LeaseId(7), SECRET);
     ShortenRequest { shard, lease, secret, remaining_ms: 30_000, close: true, timeout_ms }
@@ -457,6 +461,7 @@ pub fn requests() -> Vec<(&'static str, Request)> {
         ("abandon", Request::Abandon(abandon_request(shard, timeout_ms))),
         ("cause", Request::Cause(CauseRequest { key: b"a".to_vec(), token: Token(9), timeout_ms })),
         ("shorten", Request::Shorten(shorten_request(shard, timeout_ms))),
+        ("abandon-later", Request::AbandonLater(abandon_later_request(shard, timeout_ms))),
         ("history", Request::History(history_request())),
         ("proved", Request::Proved(proved_request())),
         ("status", Request::Status(StatusRequest { timeout_ms })),

@@ -70,7 +70,7 @@ fn the_sizes_of_types_are_those_of_the_code() {
         outcome::{Outcome};
         request::{ClientHello, CommandRequest, RenewRequest, RenewItem, GetRequest, ListRequest,
             SessionsRequest, HoldsRequest, ClaimRequest, BackupRequest, StatusRequest, TransferRequest,
-            ProvedRequest, AbandonRequest, CauseRequest, ShortenRequest};
+            ProvedRequest, AbandonRequest, CauseRequest, ShortenRequest, AbandonLaterRequest};
         reply::{ServerHello, NodeAddress, LeaderHint, OutcomeReply, RenewReply, RenewResult,
             KeysReply, KeyInfo, LastEnd, Holder, Waiter, Delay, YieldRequest, ClaimReply, Claimed, Waiting, SessionsReply, SessionInfo, HoldsReply, HeldKey,
             StatusReply, NodeStatus, ShardStatus, BackupReply, BackupShard, ChallengeReply,

@@ -55,7 +55,10 @@ fn need(request: &Request) -> Need<'_> {
         // proves the right to read that.
         Request::Renew(renew) => Need::Renewal(1 + renew.items.len() as u64 / 64),
         Request::Holds(_) => Need::Renewal(1),
-        Request::Unwatch(_) | Request::Abandon(_) | Request::Shorten(_) => Need::Release,
+        Request::Unwatch(_)
+        | Request::Abandon(_)
+        | Request::Shorten(_)
+        | Request::AbandonLater(_) => Need::Release,
         // The same secret is needed here.
         Request::Claim(_)
         | Request::Hello(_)

@@ -20,9 +20,10 @@ impl<E: Env> Shard<E> {
         if !request.prefix {
             let info = state.key_info(&request.key);
             waits.extend(info.waiters.iter().filter_map(|it| past.wait_start(it.lease, it.number)));
-            let is_released = |lease| past.announced(lease) == Some(&Ending::MinimumHold);
-            let released = info.holders.iter().filter(|holder| is_released(holder.lease));
-            minimum_holds.extend(released.map(|holder| holder.token));
+            let is_given_up =
+                |lease| past.announced(lease).is_some_and(|it| *it != Ending::Silence);
+            let kept = info.holders.iter().filter(|it| it.own_lease && is_given_up(it.lease));
+            minimum_holds.extend(kept.map(|holder| holder.token));
         }
         let (complete_since_ms, losses_since_ms) = past.reach_ms();
         let watch_after = past.revision_before(since_ms, state.revision());

@@ -79,7 +79,11 @@ const RENEWALS_RESERVE: usize = UNDER_WAY_MAX / 4;
 pub const fn is_urgent(request: &Request) -> bool {
     match request {
         // A client accepts some renewals only after it has read what it holds.
-        Request::Renew(_) | Request::Holds(_) | Request::Abandon(_) | Request::Shorten(_) => true,
+        Request::Renew(_)
+        | Request::Holds(_)
+        | Request::Abandon(_)
+        | Request::Shorten(_)
+        | Request::AbandonLater(_) => true,
         // Without the answer, a follower sends its waiters and watchers away.
         Request::List(list) => matches!(list.prefix.as_slice(), freshness::URGENT_PROBE),
         Request::Command(request) => admission::frees(&request.command),
@@ -275,6 +279,7 @@ impl<E: Env> Shard<E> {
             }
             Request::Abandon(request) => self.abandon(request, to, origin),
             Request::Shorten(request) => self.shorten(request, to, origin),
+            Request::AbandonLater(request) => self.abandon_later(request, to, origin),
             Request::Cause(request) => self.cause(request, to, origin),
             Request::Transfer(request) => self.transfer(request, to, origin),
             Request::GroupStep(request) => self.group_step(request, to, origin),

@@ -150,6 +150,29 @@ fn slow_a_minimum_hold_is_no_loss_and_times_select_holds_and_changes() {
 }
 
 #[test]
+fn slow_a_crash_within_a_minimum_hold_is_a_loss_and_keeps_the_key_taken() {
+    let mut real = Real(Cluster::start(Spec::default()).unwrap());
+    for (key, time, script) in [
+        ("{a}long", "5m", "kill -KILL $$"),
+        ("{a}crashed", "3s", "kill -KILL $$"),
+        ("{a}failed", "3s", "exit 1"),
+    ] {
+        real.run(&["lock", key, "--min-hold", time, "--", "sh", "-c", script]);
+    }
+    let shard = real.json(&["get", "{a}long"])["shard"].as_u64().unwrap() as u32;
+    let leader = real.0.wait_leader(shard, PATIENCE).unwrap();
+    real.0.kill(leader).unwrap();
+    for key in ["{a}crashed", "{a}failed"] {
+        eventually(key, || real.json(&["get", key])["holders_total"] == 0);
+    }
+    let losses = real.json(&["history", "--losses"]);
+    assert_eq!(column(&losses, "key"), ["{a}crashed"]);
+    assert_eq!(column(&losses, "crash"), ["signal 9"]);
+    assert!(said(&real, &["why", "{a}crashed"]).contains("signal 9"));
+    assert_eq!(real.json(&["why", "{a}long"])["holders"][0]["minimum_hold"], true);
+}
+
+#[test]
 fn slow_a_tenant_sees_only_the_past_of_its_keys() {
     let mut spec = Spec { nodes: 1, ..Spec::default() }.secure().unwrap();
     let all = spec.permissions.clone().unwrap();
