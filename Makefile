@@ -22,11 +22,13 @@ TEST = RUST_TEST_THREADS=$${RUST_TEST_THREADS:-4} $(CARGO) test $(WORKSPACE) --n
 # `make test` leaves out the tests whose names contain one of these. They compute for long,
 SLOW := simulator core::tests::sim:: search:: wal::hostile:: images:: damage::every_class_of_byte \
 	raft::recipes:: raft::slow:: raft::pins:: shard::full:: acknowledged_writes_survive \
-	no_confirmation_outlives model::the_state_machine shard::given_up:: shard::restored::
+	no_confirmation_outlives model::the_state_machine shard::given_up:: shard::restored:: \
+	raft::gone:: raft::confirm:: raft::progress::
 # or they keep a gateway busy or wait out long outages, but can run side by side,
 LONG := native_and_grpc a_watcher_that_does_not_read a_renewal_without_a_cluster waiters_outlast_the_loss \
 	a_wait_outlasts_an_outage_between a_command_that_the_keeper_killed running_peers_are_checked \
-	messages_are_short_whatever silent_and_foreign_addresses limits_hold_and_paused_waiters
+	messages_are_short_whatever silent_and_foreign_addresses limits_hold_and_paused_waiters \
+	errors_say_when_the_name the_observer_of_the_guide a_caller_that_falls_silent
 # or their function's or module's name begins with `slow_` (a filter cannot match only the start of a
 # test's path, so the outermost names come from the sources),
 MARKED = ::slow_ $(shell grep -rhoE --include='*.rs' '^(mod|fn|async fn) slow_\w+' bench client-* protocol server | \
@@ -126,7 +128,7 @@ previous-release: build
 		bench/system/tests/upgrade/build-release.sh $(RELEASE) $(RELEASE_DIR)
 
 lint: target/tools/python/installed target/tools/js/installed ## Lints new files in all languages; needs Python, npm, a JDK and Go.
-	target/tools/python/bin/python .ci/lint.py --features leasehold-system/s3
+	target/tools/python/bin/python .ci/lint.py --features leasehold-system/s3 $(ARGS)
 	$(MAKE) -C client-c/java lint
 	$(MAKE) -C client-rs/grpc/go lint
 
