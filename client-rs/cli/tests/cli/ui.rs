@@ -26,8 +26,12 @@ struct Ui {
 }
 
 impl Ui {
-    fn start(mut command: Command) -> Self {
-        command.args(["ui", "--json"]).stdout(Stdio::piped());
+    fn start(command: Command) -> Self {
+        Self::start_with(command, &[])
+    }
+
+    fn start_with(mut command: Command, arguments: &[&str]) -> Self {
+        command.args(["ui", "--json"]).args(arguments).stdout(Stdio::piped());
         let mut process = Process::spawn(command).expect("it starts");
         let line = json_lines(process.child().stdout.take().expect("a pipe"))();
         let url = line["url"].as_str().unwrap_or_else(|| panic!("{line}")).to_owned();
@@ -157,6 +161,25 @@ fn slow_a_browser_shows_an_incident() {
     ui.process.signal(Signal::INT).expect("it runs");
     assert!(ui.process.wait(PATIENCE).expect("it ends").success());
     browser.sees("#alert", "leasehold ui does not answer");
+}
+
+#[test]
+fn slow_a_browser_keeps_the_holder_in_view_despite_many_losses_and_a_long_name() {
+    let Some(browser) = Browser::start() else { return };
+    let (real, key) = (Real::start(), "W".repeat(500));
+    // Each command has its own label.
+    for _ in 0..13 {
+        real.run(&["lock", &key, "--", "sh", "-c", "kill -9 $$"]);
+    }
+    let mut holder = real.pipe(&["pipe", "--label", "survivor", "--ttl", "10m"]);
+    holder.done(json!({ "op": "acquire", "key": key }));
+    let ui = Ui::start_with(real.command(&[]), &[&key]);
+    browser.open(&ui.url);
+    browser.click("#keys a", &key);
+    browser.sees(".timeline > span", "2 others");
+    browser.sees(".timeline > span", "survivor");
+    browser.sees("#identity", &key);
+    assert_eq!(browser.horizontal_overflow(), 0);
 }
 
 #[test]

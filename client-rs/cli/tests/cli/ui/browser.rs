@@ -93,6 +93,11 @@ impl Browser {
         self.with(selector, "", "return all.length")
     }
 
+    /// Returns by how many pixels the page is wider than the window.
+    pub(super) fn horizontal_overflow(&self) -> Value {
+        self.with("html", "", "return all[0].scrollWidth - all[0].clientWidth")
+    }
+
     /// Waits for an element with this text.
     pub(super) fn sees(&self, selector: &str, text: &str) {
         self.when_found(selector, text, "");
