@@ -137,6 +137,8 @@ impl<E: Env> Shard<E> {
                 claim.map_or_else(|| refusal(ErrorCode::LEASE_DEAD), Reply::Claim)
             }
             Request::History(request) => Reply::History(self.history(request)),
+            // A new cluster writes its member table shortly after the first election.
+            Request::Members(_) if state.members().version() == 0 => refusal(ErrorCode::NOT_READY),
             Request::Members(_) => Reply::Members(self.members_reply()),
             _ => refusal(ErrorCode::UNKNOWN_KIND),
         }

@@ -10,8 +10,8 @@ use leasehold_protocol::birth::{BirthAnswer, BirthMember, BirthRecord, Plan};
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{ClusterId, NodeId};
 use leasehold_protocol::member::{
-    GroupGoal, GroupStepRequest, MemberChange, MemberChangeRequest, MemberPhase, NewMember,
-    ShardProgress, Standing,
+    GroupGoal, GroupStepRequest, MemberChange, MemberChangeRequest, MemberPhase, MembersRequest,
+    NewMember, ShardProgress, Standing,
 };
 use leasehold_protocol::peer::{MemberEntry, PING};
 use leasehold_protocol::reply::Reply;
@@ -268,6 +268,21 @@ fn an_address_that_was_refused_is_not_remembered() {
         world.cluster.open_lease(1).await;
         until("the new node is replicated to", || world.follows(4, first)).await;
         assert_eq!(world.cluster.leader().await, leadership, "INVALID: another leader");
+    });
+}
+
+#[test]
+fn the_members_are_not_listed_as_empty_before_there_is_a_table() {
+    run(1, async {
+        let world = World::formed(false, None).await;
+        world.cluster.open_lease(1).await;
+        sleep_ms(1_000).await;
+        for node in 1..=3 {
+            let list =
+                world.submit(node, Request::Members(MembersRequest { timeout_ms: TIMEOUT_MS }));
+            list.reply("it is answered", |_| true).await;
+            assert_eq!(list.error(), Some(ErrorCode::NOT_READY));
+        }
     });
 }
 

@@ -37,11 +37,8 @@ fn add(cluster: &Cluster, node: u64, at: u64) -> String {
 fn a_node_that_is_configured_otherwise_or_belongs_elsewhere_is_not_fresh() {
     let _slot = process::beside_others();
     let mut cluster = Cluster::start(Spec { nodes: 1, ..Spec::default() }).expect("a cluster");
-    let mut before = serde_json::Value::Null;
-    bare::until("the member table is there", || {
-        before = rig::done(&cluster, &[1], &["member", "list"]);
-        rig::standing(&before, "voter") == [1]
-    });
+    let before = rig::done(&cluster, &[1], &["member", "list"]);
+    assert_eq!(rig::standing(&before, "voter"), [1]);
     let name = start(&mut cluster, |_, _| vec!["--cluster=other".to_owned()]);
     let shards = start(&mut cluster, |_, _| vec!["--shards=2".to_owned()]);
     // This node has founded its own cluster.

@@ -65,12 +65,8 @@ fn a_node_that_cannot_be_reached_costs_no_majority() {
 fn what_must_not_be_is_refused_and_changes_nothing() {
     let _slot = process::beside_others();
     let mut cluster = Cluster::start(Spec::default()).expect("a cluster");
-    // The first leader writes the member table shortly after the nodes are ready.
-    let mut before = Value::Null;
-    bare::until("the member table is there", || {
-        before = rig::done(&cluster, &[1, 2, 3], &["member", "list"]);
-        rig::standing(&before, "voter") == [1, 2, 3]
-    });
+    let before = rig::done(&cluster, &[1, 2, 3], &["member", "list"]);
+    assert_eq!(rig::standing(&before, "voter"), [1, 2, 3]);
     let peer = |cluster: &Cluster, node: u64| cluster.addresses(node).peer.to_string();
     let all = [1, 2, 3];
     let three = peer(&cluster, 3);

@@ -104,7 +104,7 @@ fn founders(wire: &mut Wire) -> Vec<MemberEntry> {
     let mut founders = Vec::new();
     bare::until("the member table is there", || {
         let reply = bare::call(wire, &Request::Members(MembersRequest { timeout_ms: 1_000 }));
-        let Reply::Members(reply) = reply else { panic!("no member table: {reply:?}") };
+        let Reply::Members(reply) = reply else { return false };
         founders = reply.members.into_iter().map(|member| member.entry).collect();
         !founders.is_empty()
     });
