@@ -54,7 +54,7 @@ func TestGrantThatCrossesACancellationIsReleased(t *testing.T) {
 		lock, acquire := f.beginLock(ctx), f.next("Acquire")
 		cancel()
 		Equal(t, Receive(t, lock), nil)
-		time.Sleep(linger / 10)
+		time.Sleep(50 * time.Millisecond)
 		acquire.reply(granted)
 		return f.releases.Load() > 0
 	})
