@@ -1,8 +1,10 @@
 # Checks the Go library without a network, against Debian's packages, which are not modules.
+# Needs Go 1.22 or newer: in target/tools/go, or on the PATH.
 TARGET := $(abspath ../../../target)
 OUT ?= $(TARGET)/tmp/go-library
 LIBRARIES ?= /usr/share/gocode
 PACKAGES := leasehold leasehold/leaseholdtest
+export PATH := $(TARGET)/tools/go/bin:$(PATH)
 export GO111MODULE := off
 export GOPATH := $(OUT):$(LIBRARIES)
 export GOCACHE ?= $(TARGET)/tmp/go
@@ -21,7 +23,7 @@ cross:
 
 # Needs leaseholdd and leasehold-grpc from `cargo build`. The tests mostly wait, so many run at once.
 test: gopath
-	go test -race -vet=off -count=1 -parallel=16 -timeout=5m $(TESTFLAGS) $(PACKAGES)
+	CGO_ENABLED=1 CC=$(CC) go test -race -vet=off -count=1 -parallel=16 -timeout=5m $(TESTFLAGS) $(PACKAGES)
 
 generate:
 	protoc -I.. --go_out=. --go-grpc_out=. leasehold.proto

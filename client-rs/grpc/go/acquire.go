@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"encoding/hex"
 	"errors"
+	"sync"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -39,25 +40,17 @@ func Value(value []byte) LockOption {
 //
 // The context limits only the wait. The client renews the lock until you call [Lock.Release].
 func (c *Client) Lock(ctx context.Context, key string, options ...LockOption) (*Lock, error) {
-	return c.acquire(ctx, sendAcquire, &pb.AcquireRequest{Key: key}, options...)
+	return c.acquire(ctx, &pb.AcquireRequest{Key: key}, options)
 }
 
 // TryLock is like [Client.Lock], but fails with [ErrHeld] instead of joining the queue.
 func (c *Client) TryLock(ctx context.Context, key string, options ...LockOption) (*Lock, error) {
-	request := &pb.AcquireRequest{Key: key, Wait: durationpb.New(0)}
-	return c.acquire(ctx, sendAcquire, request, options...)
-}
-
-// A sender makes one call of Acquire or Campaign.
-type sender func(context.Context, gateway, *pb.AcquireRequest) (*pb.Grant, error)
-
-func sendAcquire(ctx context.Context, g gateway, r *pb.AcquireRequest) (*pb.Grant, error) {
-	return invoke(ctx, g, g.Acquire, r)
+	return c.acquire(ctx, &pb.AcquireRequest{Key: key, Wait: durationpb.New(0)}, options)
 }
 
 // acquire repeats a request until it has a grant that is known to be valid.
-func (c *Client) acquire(ctx context.Context, send sender, template *pb.AcquireRequest,
-	options ...LockOption) (lock *Lock, err error) {
+func (c *Client) acquire(ctx context.Context, template *pb.AcquireRequest,
+	options []LockOption) (lock *Lock, err error) {
 	for _, option := range options {
 		if option.apply != nil {
 			option.apply(template)
@@ -70,7 +63,7 @@ func (c *Client) acquire(ctx context.Context, send sender, template *pb.AcquireR
 	request, patient := c.newRequest(ctx, template), template.Wait == nil
 	err = c.retry(ctx, patient, func(g gateway) (err error) {
 		var e *Error
-		if lock, err = c.await(ctx, g, send, request); !errors.As(err, &e) {
+		if lock, err = c.await(ctx, g, request); !errors.As(err, &e) {
 			return err
 		}
 		switch {
@@ -99,7 +92,7 @@ func (c *Client) newRequest(ctx context.Context, template *pb.AcquireRequest) *p
 	r.Ttl, r.Label = durationpb.New(c.config.TTL), c.config.Label
 	deadline, _ := ctx.Deadline() // without one, left is negative
 	if left := time.Until(deadline); r.Wait == nil && 2*time.Millisecond < left && left < 24*time.Hour {
-		r.Wait = durationpb.New(left - least(left/10, 250*time.Millisecond))
+		r.Wait = durationpb.New(left - min(left/10, 250*time.Millisecond))
 	}
 	return r
 }
@@ -112,19 +105,18 @@ const linger = 500 * time.Millisecond
 //
 // A cancellation that crosses a grant would block the key for a TTL. So while an answer is
 // imminent, an abandoned call stays open in the background.
-func (c *Client) await(ctx context.Context, g gateway, send sender,
-	r *pb.AcquireRequest) (*Lock, error) {
-	if !c.addTask() {
+func (c *Client) await(ctx context.Context, g gateway, r *pb.AcquireRequest) (*Lock, error) {
+	if c.open.Err() != nil || !c.tasks.TryRLock() {
 		return nil, newError(ErrClosed, "cancelled", "the client is closed")
 	}
 	waiting, stopWaiting := c.supervise(ctx, g, r.Key)
 	defer stopWaiting()
-	call, hangUp := context.WithCancel(valuesOnly{context.Background(), ctx})
+	call, hangUp := context.WithCancel(context.WithoutCancel(ctx))
 	granted, failed, began := make(chan *Lock), make(chan error, 1), time.Now()
 	go func() {
-		defer c.tasks.Done()
+		defer c.tasks.RUnlock()
 		defer hangUp()
-		lock, err := c.obtain(call, g, send, r)
+		lock, err := c.obtain(call, g, r)
 		if err != nil {
 			failed <- err
 			return
@@ -156,21 +148,22 @@ func (c *Client) await(ctx context.Context, g gateway, send sender,
 
 // obtain turns a request into a valid lock. The wait counts against the grant's validity, so a
 // grant that took long is renewed first.
-func (c *Client) obtain(ctx context.Context, g gateway, send sender,
-	r *pb.AcquireRequest) (*Lock, error) {
+func (c *Client) obtain(ctx context.Context, g gateway, r *pb.AcquireRequest) (*Lock, error) {
 	sent := c.now()
-	grant, err := send(ctx, g, r)
+	grant, err := invoke(ctx, g, g.Acquire, r)
 	if err != nil {
 		return nil, err
 	}
 	l := &Lock{client: c, key: r.Key, grant: func() *pb.Grant { return grant }}
-	l.ctx, l.cancel = withCancelCause(valuesOnly{context.Background(), ctx})
-	if l.validity = newValidity(sent, grant.ValidFor); c.now() >= l.validity.renewAt {
-		limited, cancel := context.WithTimeout(ctx, c.config.TTL)
-		defer cancel()
-		l.validity, err = l.renew(limited)
+	l.ctx, l.cancel = context.WithCancelCause(context.WithoutCancel(ctx))
+	l.releaseOnce = sync.OnceValue(l.release)
+	l.validity.Store(newValidity(sent, grant.ValidFor))
+	limited, cancel := context.WithTimeout(ctx, c.config.TTL)
+	defer cancel()
+	if l.isDue(c.now()) {
+		l.renew(limited)
 	}
-	if err != nil || l.Err() != nil {
+	if l.Err() != nil {
 		l.Release()
 		return nil, g.abandoned(ErrLost, "deadline", "the grant was not confirmed within its TTL")
 	}

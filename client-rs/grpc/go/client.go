@@ -13,6 +13,7 @@
 package leasehold
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"fmt"
@@ -58,14 +59,10 @@ func (c *Config) complete() error {
 	if c.Label == "" {
 		host, _ := os.Hostname()
 		label := fmt.Sprintf("%.48s@%.64s:%d", filepath.Base(os.Args[0]), host, os.Getpid())
-		c.Label = strings.ToValidUTF8(label[:least(len(label), 128)], "")
+		c.Label = strings.ToValidUTF8(label[:min(len(label), 128)], "")
 	}
-	if c.TTL == 0 {
-		c.TTL = 15 * time.Second
-	}
-	if c.RetryTimeout == 0 {
-		c.RetryTimeout = 30 * time.Second
-	}
+	c.TTL = cmp.Or(c.TTL, 15*time.Second)
+	c.RetryTimeout = cmp.Or(c.RetryTimeout, 30*time.Second)
 	if c.TTL < time.Second || c.TTL > 10*time.Minute {
 		return newError(nil, "ttl_out_of_range", "the TTL must be 1s to 10m, not %v", c.TTL)
 	}
@@ -87,10 +84,9 @@ type Client struct {
 	preferred atomic.Int32 // index of the gateway to try first
 	locks     sync.Map     // its keys are the held locks
 
-	mu         sync.Mutex      // keeps a task from starting while Close begins
 	open       context.Context // cancelled when Close begins
 	beginClose context.CancelFunc
-	tasks      sync.WaitGroup // goroutines that may have a lock to release
+	tasks      sync.RWMutex // read-locked by each goroutine that may have a lock to release
 }
 
 // Connect returns a client as soon as one gateway has reached the cluster with the client's
@@ -122,7 +118,7 @@ func connect(ctx context.Context, config Config, now func() time.Duration) (*Cli
 // poll tells the locks the time. A timer would fire late by the length of a suspend, and a ticker
 // for each lock would be expensive with thousands of locks.
 func (c *Client) poll() {
-	for sleep(c.open, least(c.config.TTL/50, 100*time.Millisecond)) {
+	for sleep(c.open, min(c.config.TTL/50, 100*time.Millisecond)) {
 		now := c.now()
 		c.locks.Range(func(lock, _ any) bool {
 			lock.(*Lock).tick(now)
@@ -135,38 +131,26 @@ func (c *Client) poll() {
 // progress with [ErrClosed]. Stop the work that the locks protect first. A lock that cannot be
 // released within 5 s is left to expire. Close may be called repeatedly, and always returns nil.
 func (c *Client) Close() error {
-	c.mu.Lock()
 	c.beginClose()
-	c.mu.Unlock()
-	c.tasks.Wait()
+	c.tasks.Lock()
+	defer c.tasks.Unlock()
 	for _, g := range c.gateways {
 		g.conn.Close()
 	}
 	return nil
 }
 
-// addTask makes Close wait for a call of tasks.Done. It returns false if Close has begun.
-func (c *Client) addTask() bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.open.Err() != nil {
-		return false
-	}
-	c.tasks.Add(1)
-	return true
+// String returns the client's label and gateways.
+func (c *Client) String() string {
+	return fmt.Sprintf("client %q of %q", c.config.Label, c.config.Gateways)
 }
+
+// GoString is like String, so that %#v reads no field that another goroutine changes.
+func (c *Client) GoString() string { return c.String() }
 
 // Get reads a key, including every change that was acknowledged before the call.
 func (c *Client) Get(ctx context.Context, key string) (*Key, error) {
 	return hedge(ctx, c, func(ctx context.Context, g gateway) (*Key, error) {
 		return invoke(ctx, g, g.Get, &pb.GetRequest{Key: key})
 	})
-}
-
-// least stands in for min, which needs Go 1.21.
-func least[T int | time.Duration](a, b T) T {
-	if a < b {
-		return a
-	}
-	return b
 }

@@ -173,11 +173,10 @@ func TestCloseEndsCallsInFlight(t *testing.T) {
 	f := newFake(t, 1)
 	lock := f.hold()
 	calls := map[string]func() error{
-		"Acquire":  func() error { return ErrorOf(f.Lock(background, "k")) },
-		"Campaign": func() error { return ErrorOf(f.Campaign(background, "e", nil)) },
-		"Get":      func() error { return ErrorOf(f.Get(background, "k")) },
-		"Watch":    func() error { return f.Watch(background, "k", "", nil) },
-		"Observe":  func() error { return f.Observe(background, "e", func(Observation) error { return f.Close() }) },
+		"Acquire": func() error { return ErrorOf(f.Lock(background, "k")) },
+		"Get":     func() error { return ErrorOf(f.Get(background, "k")) },
+		"Watch":   func() error { return f.Watch(background, "k", "", nil) },
+		"Observe": func() error { return f.Observe(background, "e", func(Observation) error { return f.Close() }) },
 	}
 	results, arrived := make(map[string]<-chan error), make(map[string]*call)
 	for name, run := range calls {

@@ -11,7 +11,7 @@ type lockContext struct {
 }
 
 func (c lockContext) checked() context.Context {
-	_ = c.lock.Err()
+	c.lock.Remaining()
 	return c.Context
 }
 
@@ -19,11 +19,3 @@ func (c lockContext) Done() <-chan struct{} { return c.checked().Done() }
 func (c lockContext) Err() error            { return c.checked().Err() }
 func (c lockContext) Value(key any) any     { return c.checked().Value(key) }
 func (c lockContext) String() string        { return "context of " + c.lock.String() }
-
-// valuesOnly stands in for context.WithoutCancel, which needs Go 1.21.
-type valuesOnly struct {
-	context.Context
-	values context.Context
-}
-
-func (c valuesOnly) Value(key any) any { return c.values.Value(key) }

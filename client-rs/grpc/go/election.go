@@ -12,13 +12,7 @@ import (
 // Campaign waits until this candidate wins the election, in the same way as [Client.Lock].
 // Observers then see value, which has up to 4096 bytes. Release the lock to resign.
 func (c *Client) Campaign(ctx context.Context, name string, value []byte) (*Lock, error) {
-	return c.acquire(ctx, sendCampaign, &pb.AcquireRequest{Key: name, Value: value})
-}
-
-func sendCampaign(ctx context.Context, g gateway, r *pb.AcquireRequest) (*pb.Grant, error) {
-	return invoke(ctx, g, g.Campaign, &pb.CampaignRequest{
-		Name: r.Key, Value: r.Value, Ttl: r.Ttl, Label: r.Label, RequestId: r.RequestId, Wait: r.Wait,
-	})
+	return c.Lock(ctx, name, Value(value))
 }
 
 // An Observation is the state of an election. If Leader is nil and Vacant is false, the state is

@@ -74,7 +74,7 @@ type call struct {
 func newFake(t *testing.T, gateways int, changes ...func(*Config)) *fake {
 	t.Parallel()
 	f := &fake{t: t, calls: make(map[string]chan *call)}
-	for _, name := range []string{"Acquire", "Campaign", "Renew", "Get", "Release", "Watch", "Observe"} {
+	for _, name := range []string{"Acquire", "Renew", "Get", "Release", "Watch", "Observe"} {
 		f.calls[name] = make(chan *call)
 	}
 	config := Config{TTL: 10 * time.Second}
@@ -148,8 +148,9 @@ func (f *fake) hold() *Lock {
 
 // holdUnattended returns a lock that the client does not poll.
 func (f *fake) holdUnattended() *Lock {
-	send := func(context.Context, gateway, *pb.AcquireRequest) (*pb.Grant, error) { return granted, nil }
-	return Must(f.obtain(background, f.gateways[0], send, &pb.AcquireRequest{Key: "k"}))
+	lock := Async(func() *Lock { return Must(f.obtain(background, f.gateways[0], &pb.AcquireRequest{Key: "k"})) })
+	f.next("Acquire").reply(granted)
+	return Receive(f.t, lock)
 }
 
 func (c *call) reply(m proto.Message) { c.done <- c.SendMsg(m) }

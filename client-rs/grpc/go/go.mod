@@ -1,6 +1,6 @@
 module leasehold
 
-go 1.19
+go 1.22
 
 require (
 	golang.org/x/sys v0.21.0

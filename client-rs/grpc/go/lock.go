@@ -4,7 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/protobuf/types/known/durationpb"
@@ -15,30 +15,27 @@ import (
 // A Lock is a granted lock, a leadership or a semaphore's permits. It is safe for concurrent use.
 // Once it has ended, it never becomes valid again.
 type Lock struct {
-	client *Client
-	key    string
-	grant  func() *pb.Grant // a function, so that no logger can reach the secret handle
-	ctx    context.Context
-	cancel func(cause error)
-
-	releaseOnce sync.Once
-	releaseErr  error
-
-	mu       sync.Mutex
-	validity validity
-	renewing bool
-	failure  string // the latest failure since the last renewal, as the end of a message
-	cause    error  // why the lock has ended
+	client      *Client
+	key         string
+	grant       func() *pb.Grant // a function, so that no logger can reach the secret handle
+	ctx         context.Context  // its cause is why the lock has ended
+	cancel      context.CancelCauseFunc
+	releaseOnce func() error
+	validity    atomic.Pointer[validity]
+	renewing    atomic.Bool
 }
 
-// A validity holds two times on the client's clock.
-type validity struct{ renewAt, endAt time.Duration }
+// A validity comes from a grant or a renewal. Its times are on the client's clock.
+type validity struct {
+	renewAt, endAt time.Duration
+	failure        atomic.Value // why the latest attempt to renew it failed, as a string
+}
 
 // newValidity counts from before the request was sent. It ends a twentieth early, which is more
 // than two ticks of Client.poll, so the context is cancelled while the lock is still valid.
-func newValidity(sent time.Duration, validFor *durationpb.Duration) validity {
+func newValidity(sent time.Duration, validFor *durationpb.Duration) *validity {
 	d := validFor.AsDuration()
-	return validity{renewAt: sent + d/3, endAt: sent + d - d/20}
+	return &validity{renewAt: sent + d/3, endAt: sent + d - d/20}
 }
 
 // Key returns the lock's key.
@@ -59,6 +56,9 @@ func (l *Lock) String() string {
 	return fmt.Sprintf("lock %q with fencing token %d", l.key, l.Token())
 }
 
+// GoString is like String, so that %#v reads no field that a renewal changes.
+func (l *Lock) GoString() string { return l.String() }
+
 // Context returns a context that is cancelled when the lock is released or lost, and before its
 // validity runs out. Its cause (see [context.Cause]) is the result of [Lock.Err]. It has the
 // values of the context that acquired the lock, but not its deadline or cancellation.
@@ -70,19 +70,21 @@ func (l *Lock) Context() context.Context { return lockContext{l.ctx, l} }
 // Err returns nil while the lock is valid. After that, the error matches [ErrLost], [ErrReleased]
 // or [ErrClosed].
 func (l *Lock) Err() error {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.checkLocked(l.client.now())
+	l.Remaining() // ends the lock if its time is up
+	return context.Cause(l.ctx)
 }
 
 // Remaining returns how long the lock stays valid without another renewal, or 0 if it has ended.
 func (l *Lock) Remaining() time.Duration {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if now := l.client.now(); l.checkLocked(now) == nil {
-		return l.validity.endAt - now
+	now, v := l.client.now(), l.validity.Load()
+	if l.ctx.Err() != nil {
+		return 0
 	}
-	return 0
+	if now >= v.endAt {
+		failure, _ := v.failure.Load().(string)
+		l.cancel(newError(ErrLost, "lease_lost", "%v was not renewed in time%s", l, failure))
+	}
+	return max(v.endAt-now, 0)
 }
 
 // Release cancels the lock's context, and then passes the lock to the next waiter. Stop the work
@@ -90,47 +92,30 @@ func (l *Lock) Remaining() time.Duration {
 //
 // The error matches [ErrLost] or [ErrClosed] if the lock had already ended. Further calls return
 // the same result.
-func (l *Lock) Release() error {
-	l.releaseOnce.Do(func() {
-		cause := l.end(newError(ErrReleased, "not_owner", "%v was released", l))
-		l.releaseErr = l.release() // even a lost lock may still block its key
-		if !errors.Is(cause, ErrReleased) {
-			l.releaseErr = cause
-		}
-	})
-	return l.releaseErr
-}
+func (l *Lock) Release() error { return l.releaseOnce() }
 
+// release also asks the cluster to release a lost lock, which may still block its key.
 func (l *Lock) release() error {
-	ctx, cancel := context.WithTimeout(context.Background(), least(l.client.config.TTL, answerTimeout))
+	l.end(newError(ErrReleased, "not_owner", "%v was released", l))
+	ctx, cancel := context.WithTimeout(context.Background(), min(l.client.config.TTL, answerTimeout))
 	defer cancel()
 	_, err := hedge(ctx, l.client, func(ctx context.Context, g gateway) (any, error) {
 		return invoke(ctx, g, g.Release, &pb.ReleaseRequest{Handle: l.grant().Handle})
 	})
+	if cause := l.Err(); !errors.Is(cause, ErrReleased) {
+		return cause
+	}
 	if e, ok := err.(*Error); ok && e.kind == ErrLost && e.OutcomeUnknown {
 		return nil // an earlier attempt may have released the lock
 	}
 	return err
 }
 
-// end ends the lock unless it has ended before, and returns the first cause.
-func (l *Lock) end(cause error) error {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.checkLocked(l.client.now()) == nil {
-		l.cause = cause
+// end ends the lock, unless it has ended before or its time is up.
+func (l *Lock) end(cause error) {
+	if l.Remaining() > 0 {
 		l.cancel(cause)
 	}
-	return l.cause
-}
-
-// checkLocked ends the lock if its time is up, and returns why the lock has ended, or nil.
-func (l *Lock) checkLocked(now time.Duration) error {
-	if l.cause == nil && now >= l.validity.endAt {
-		l.cause = newError(ErrLost, "lease_lost", "%v was not renewed in time%s", l, l.failure)
-		l.cancel(l.cause)
-	}
-	return l.cause
 }
 
 // keep has the client renew the lock until the lock ends or the client is closed.
@@ -150,39 +135,30 @@ func (l *Lock) keep() {
 
 // tick ends the lock if its time is up, or starts a renewal if one is due.
 func (l *Lock) tick(now time.Duration) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.checkLocked(now) == nil && now >= l.validity.renewAt && !l.renewing {
-		l.renewing = true
-		go l.extend()
+	if l.isDue(now) && l.Remaining() > 0 && l.renewing.CompareAndSwap(false, true) {
+		go l.renew(l.ctx)
 	}
 }
 
-// extend renews the lock. An answer that comes after the end of the validity does not revive it.
-func (l *Lock) extend() {
-	v, err := l.renew(l.ctx)
-	if e, ok := err.(*Error); ok && e.kind == ErrLost {
-		l.end(newError(ErrLost, e.Code, "%v was lost: %s", l, e.Message))
-	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.renewing = false
-	if err == nil && l.checkLocked(l.client.now()) == nil {
-		l.validity, l.failure = v, ""
-	}
-}
+func (l *Lock) isDue(now time.Duration) bool { return now >= l.validity.Load().renewAt }
 
-// renew asks for a new validity. It retries every refusal except a loss, because another gateway
-// may still accept the call.
-func (l *Lock) renew(ctx context.Context) (validity, error) {
-	return hedge(ctx, l.client, func(ctx context.Context, g gateway) (validity, error) {
+// renew replaces the validity, which cannot revive a cancelled context. It retries every refusal
+// except a loss, because another gateway may still accept the call.
+func (l *Lock) renew(ctx context.Context) {
+	defer l.renewing.Store(false)
+	old := l.validity.Load()
+	v, err := hedge(ctx, l.client, func(ctx context.Context, g gateway) (*validity, error) {
 		sent := l.client.now()
 		reply, err := invoke(ctx, g, g.Renew, &pb.RenewRequest{Handle: l.grant().Handle})
-		if e, ok := err.(*Error); ok && e.kind != ErrLost && ctx.Err() == nil {
-			l.mu.Lock()
-			defer l.mu.Unlock()
-			l.failure, e.kind = fmt.Sprintf(": %s: %s", e.Code, e.Message), ErrUnavailable
+		if e, ok := err.(*Error); ok && e.kind == ErrLost {
+			l.cancel(newError(ErrLost, e.Code, "%v was lost: %s", l, e.Message))
+		} else if ok && ctx.Err() == nil {
+			old.failure.Store(fmt.Sprintf(": %s: %s", e.Code, e.Message))
+			e.kind = ErrUnavailable
 		}
 		return newValidity(sent, reply.GetValidFor()), err
 	})
+	if err == nil {
+		l.validity.Store(v)
+	}
 }

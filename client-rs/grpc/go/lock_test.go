@@ -101,16 +101,18 @@ func TestFirstCheckAfterPauseReportsTheLoss(t *testing.T) {
 	Equal(t, c.Remaining(), 0)
 }
 
-func TestLateRenewalDoesNotReviveTheLock(t *testing.T) {
+func TestRenewalDoesNotUndoAReportedLoss(t *testing.T) {
 	f := newFake(t, 1)
 	lock := f.holdUnattended()
 	f.advance(validFor / 2)
-	done := Async(func() bool { lock.extend(); return true })
+	done := Async(func() bool { lock.renew(background); return true })
 	renew := f.next("Renew")
 	f.advance(validFor / 2)
+	Is(t, lock.Err(), ErrLost)
 	renew.reply(renewed)
 	Receive(t, done)
 	Is(t, lock.Err(), ErrLost)
+	Equal(t, lock.Remaining(), 0)
 }
 
 func TestLossNamesTheLastRefusal(t *testing.T) {
@@ -153,6 +155,16 @@ func TestSecretsAreNeverPrinted(t *testing.T) {
 		for _, verb := range []string{"%v", "%+v", "%#v"} {
 			Equal(t, strings.Contains(fmt.Sprintf(verb, value), handle), false)
 		}
+	}
+}
+
+// Without these methods, fmt would read fields that other goroutines change.
+func TestPrintingReadsOnlyConstantFields(t *testing.T) {
+	f := newFake(t, 1, func(c *Config) { c.Label = "job" })
+	lock := f.hold()
+	for _, verb := range []string{"%v", "%+v", "%#v", "%s"} {
+		Equal(t, fmt.Sprintf(verb, lock), `lock "k" with fencing token 7`)
+		Equal(t, fmt.Sprintf(verb, f.Client), `client "job" of ["`+f.gateways[0].address+`"]`)
 	}
 }
 
@@ -199,4 +211,20 @@ func TestReleaseReportsALossUnlessItMayHaveCausedIt(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestCauseReachesDerivedContexts(t *testing.T) {
+	f := newFake(t, 1)
+	lost, released := f.hold().Context(), f.hold()
+	derived, cancel := context.WithTimeout(lost, time.Hour)
+	defer cancel()
+	Is(t, context.Cause(lost), nil)
+	released.Release()
+	f.advance(validFor)
+	Is(t, context.Cause(lost), ErrLost)
+	Is(t, context.Cause(derived), ErrLost)
+	Is(t, context.Cause(released.Context()), ErrReleased)
+	late, cancel := context.WithCancel(lost)
+	defer cancel()
+	Is(t, context.Cause(late), ErrLost)
 }

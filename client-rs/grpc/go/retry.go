@@ -11,14 +11,14 @@ const firstPause = 50 * time.Millisecond
 
 // longestPause limits the time between attempts to connect or call. gRPC's default backoff grows
 // to two minutes, which would outlast a lock.
-func (c *Client) longestPause() time.Duration { return least(c.config.TTL/15, time.Second) }
+func (c *Client) longestPause() time.Duration { return min(c.config.TTL/15, time.Second) }
 
 // retry makes an attempt at one gateway after another, while they fail with ErrUnavailable. For a
 // patient call, the retry timeout restarts whenever a gateway is reached.
 func (c *Client) retry(ctx context.Context, patient bool, attempt func(gateway) error) error {
 	g, since, stay := c.gateways[c.preferred.Load()], time.Now(), false
 	e := newError(ErrUnavailable, "deadline", "the request was not sent")
-	for pause := firstPause; ctx.Err() == nil; pause = least(2*pause, c.longestPause()) {
+	for pause := firstPause; ctx.Err() == nil; pause = min(2*pause, c.longestPause()) {
 		began, unknown := time.Now(), e.OutcomeUnknown
 		if err := attempt(g); !errors.As(err, &e) {
 			return err

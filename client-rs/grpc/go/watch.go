@@ -1,6 +1,7 @@
 package leasehold
 
 import (
+	"cmp"
 	"context"
 	"errors"
 
@@ -144,8 +145,5 @@ func follow[M any](ctx context.Context, c *Client, key string, outage *M, receiv
 		}
 		return err
 	})
-	if stop != nil {
-		return stop
-	}
-	return err
+	return cmp.Or(stop, err)
 }

@@ -1,26 +1,42 @@
 //! Programs that use the Go library. They are built without a network, against Debian's packages.
 
-use std::fs;
+use std::ffi::OsString;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::{env, fs};
 
 use tempfile::TempDir;
 
 use super::{output_dir, scratch_dir};
-use crate::command::Run as _;
+use crate::command::{Printed as _, Run as _};
 use crate::documents::root;
 use crate::skip;
 
 const DEBIAN_GOPATH: &str = "/usr/share/gocode";
+/// The oldest minor version of Go that the library supports.
+const MINOR: u32 = 22;
 
-/// Returns whether Go and grpc-go are installed. If not, reports the calling test as skipped.
+/// Returns whether a recent Go and grpc-go are installed. If not, reports the calling test as skipped.
 pub fn installed() -> bool {
     let has_grpc = Path::new(DEBIAN_GOPATH).join("src/google.golang.org/grpc").is_dir();
     if !has_grpc {
         skip::missing("golang-google-grpc-dev");
     }
-    has_grpc && skip::installed(&["go", "gofmt"])
+    let version = Command::new("go").env("PATH", path()).arg("version").output().ok();
+    let minor = version.and_then(|it| it.stdout().split(['.', ' ']).nth(3)?.parse::<u32>().ok());
+    let is_recent = minor >= Some(MINOR);
+    if !is_recent {
+        skip::missing(&format!("Go 1.{MINOR} or later"));
+    }
+    has_grpc && is_recent
+}
+
+/// Returns a `PATH` that prefers the Go in `target/tools/go`.
+pub fn path() -> OsString {
+    let mut path = root().join("target/tools/go/bin:").into_os_string();
+    path.extend(env::var_os("PATH"));
+    path
 }
 
 /// An executable, which is deleted when this value is dropped.
@@ -29,7 +45,8 @@ pub struct Program(TempDir);
 
 /// Builds the source files of a `main` package, which must pass `gofmt` and `go vet`.
 pub fn build(sources: &[PathBuf]) -> Program {
-    let unformatted = Command::new("gofmt").arg("-l").args(sources).succeeds().stdout;
+    let unformatted =
+        Command::new("gofmt").env("PATH", path()).arg("-l").args(sources).succeeds().stdout;
     assert!(unformatted.is_empty(), "run gofmt on {sources:?}");
     let dir = scratch_dir(&output_dir("gopath"));
     go().arg("vet").args(sources).succeeds();
@@ -58,7 +75,7 @@ fn go() -> Command {
         .and_then(|()| fs::rename(draft, link))
         .expect("target is writable");
     let mut go = Command::new("go");
-    go.env("GO111MODULE", "off").env("GOCACHE", output_dir("go"));
+    go.env("PATH", path()).env("GO111MODULE", "off").env("GOCACHE", output_dir("go"));
     go.env("GOPATH", format!("{}:{DEBIAN_GOPATH}", gopath.display()));
     go
 }

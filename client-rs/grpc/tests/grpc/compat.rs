@@ -89,6 +89,7 @@ async fn released_handles_and_cursors_are_accepted() {
 mod foreign {
     use std::process::Command;
 
+    use leasehold_harness::languages::go;
     use leasehold_harness::skip;
 
     use super::{Cluster, GOLDEN, Gateway, Path, Spec, fs};
@@ -102,14 +103,15 @@ mod foreign {
         let mut shell = Command::new("bash");
         shell.args(["-ec", script]).current_dir(dir).env("GATEWAY", gateway.address.to_string());
         shell.env("GOCACHE", Path::new(env!("CARGO_TARGET_TMPDIR")).join("go")).env("TOKEN", RED);
-        let output = shell.output().expect("it starts");
+        let output = shell.env("PATH", go::path()).output().expect("it starts");
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         String::from_utf8(output.stdout).expect("text")
     }
 
     #[test]
     fn the_released_go_example_runs() {
-        if !skip::installed(&["go", "protoc", "protoc-gen-go", "protoc-gen-go-grpc"]) {
+        if !go::installed() || !skip::installed(&["protoc", "protoc-gen-go", "protoc-gen-go-grpc"])
+        {
             return;
         }
         let root = tempfile::tempdir().expect("a directory");
