@@ -150,6 +150,12 @@ public:
         call(leasehold_session_open, handle(), ttl.count(), &session);
         return Session(session);
     }
+    // For threads that take the same shared lock or semaphore: see leasehold_pool_open.
+    Session pool(std::chrono::milliseconds ttl) {
+        leasehold_session session;
+        call(leasehold_pool_open, handle(), ttl.count(), &session);
+        return Session(session);
+    }
     void close(Limit timeout = {}) { call(leasehold_close, detach(), detail::ms(timeout)); }
 
 private:

@@ -9,11 +9,11 @@ use leasehold::error::ErrorCode;
 use crate::border::{self, ErrorReport, LockOptions, Out};
 use crate::error::Failure;
 use crate::handle::{self, Handle};
-use crate::hold::{Hold, Owned, Pending};
+use crate::hold::{Hold, Owned, Pending, share};
 use crate::lock::{Interest, Lock};
 use crate::options::{self, Limit};
-use crate::panic;
-use crate::session::Session;
+use crate::session::{Kind, Session};
+use crate::{panic, pooled};
 
 /// Does not wait.
 const NOW: Limit = Limit(Some(Duration::ZERO));
@@ -33,8 +33,13 @@ fn begin(
     let client = &session.client;
     client.check()?;
     let interest = Interest::of(&options, is_awaited)?;
-    let mut request = options::apply(session.api.lock(key), &options, wait)?.begin();
-    let pending = Pending::sent(request.queue_positions(Duration::ZERO), request, Owned::One)?;
+    let pending = match &session.kind {
+        Kind::Single(api) => {
+            let mut request = options::apply(api.lock(key), &options, wait)?.begin();
+            Pending::sent(share(request.queue_positions(Duration::ZERO)), request, Owned::unpooled)?
+        }
+        Kind::Pool(pool) => pooled::begin(pool, key, &options, wait)?,
+    };
     Lock::new(client, key, interest, pending)
 }
 

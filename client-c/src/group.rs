@@ -16,6 +16,7 @@ use crate::hold::{Owned, Pending};
 use crate::lock::{Interest, Lock};
 use crate::options::{self, Limit};
 use crate::queue::{Place, Source};
+use crate::session;
 
 /// See the module.
 pub(crate) struct Group {
@@ -99,6 +100,7 @@ extern "C" fn leasehold_join(
         let settings =
             client.api.group(name, partitions).ttl(ttl).lock_delay(options.lock_delay()?);
         let settings = if grace.is_zero() { settings } else { settings.grace(grace) };
+        session::make_room(&client);
         let worker = client.ask(limit, settings.join())?;
         let group = client.adopt(|id| Group {
             id,

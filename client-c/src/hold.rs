@@ -2,6 +2,7 @@
 
 use std::future::ready;
 use std::pin::Pin;
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
@@ -11,20 +12,28 @@ use leasehold::lock::{HoldMonitor, MultiGuard, QueuePositions, ReleaseRequests};
 use leasehold::{Error, Guard};
 
 use crate::error::{self, Failure};
+use crate::pool::Loan;
 
 pub(crate) type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+
+/// Reads where a request waits. A pool replaces the reader if it moves the request.
+pub(crate) type Positions = Arc<Mutex<QueuePositions>>;
+
+pub(crate) fn share(positions: QueuePositions) -> Positions {
+    Arc::new(Mutex::new(positions))
+}
 
 /// A request that is under way.
 pub(crate) struct Pending {
     pub(crate) outcome: BoxFuture<Result<Owned, Error>>,
-    pub(crate) positions: Option<QueuePositions>,
+    pub(crate) positions: Option<Positions>,
 }
 
 impl Pending {
     /// Takes a request that was sent. What is refused at once, such as a key that is too long, is an
     /// error of the call.
     pub(crate) fn sent<T>(
-        positions: QueuePositions,
+        positions: Positions,
         mut request: impl Future<Output = Result<T, Error>> + Send + Unpin + 'static,
         own: fn(T) -> Owned,
     ) -> Result<Self, Failure>
@@ -48,15 +57,20 @@ impl Pending {
 
 /// What was granted. Dropping it gives that back.
 pub(crate) enum Owned {
-    One(Guard),
+    /// With its session, if that came from a pool.
+    One(Guard, Option<Loan>),
     Several(MultiGuard),
     Partition(Partition),
 }
 
 impl Owned {
+    pub(crate) const fn unpooled(guard: Guard) -> Self {
+        Self::One(guard, None)
+    }
+
     /// Returns the guard, for what only a lock of one key can do.
     pub(crate) fn one(&self) -> Result<&Guard, Failure> {
-        let Self::One(guard) = self else {
+        let Self::One(guard, _) = self else {
             let text = "this is not possible for a partition or a lock of several keys";
             return Err(Failure::new(ErrorCode::BAD_COMBINATION, text));
         };
@@ -65,7 +79,7 @@ impl Owned {
 
     pub(crate) fn hold(&self) -> Hold {
         match self {
-            Self::One(guard) => Hold { monitor: guard.monitor(), partition: None },
+            Self::One(guard, _) => Hold { monitor: guard.monitor(), partition: None },
             Self::Several(guard) => Hold { monitor: guard.monitor(), partition: None },
             Self::Partition(partition) => {
                 let monitor = partition.monitor();
@@ -81,7 +95,7 @@ impl Owned {
     pub(crate) fn release_requests(&self) -> Vec<(String, ReleaseRequests)> {
         // A watch is refused only if the client has failed, which loses the lock.
         match self {
-            Self::One(guard) => {
+            Self::One(guard, _) => {
                 Vec::from_iter(guard.release_requests().map(|it| (guard.key().to_owned(), it)))
             }
             Self::Several(guard) => {
@@ -95,7 +109,7 @@ impl Owned {
     /// See `Guard::wanted`. A partition is wanted when its work is to stop.
     pub(crate) fn wanted(&self) -> BoxFuture<Result<(), Error>> {
         match self {
-            Self::One(guard) => Box::pin(guard.wanted()),
+            Self::One(guard, _) => Box::pin(guard.wanted()),
             Self::Several(guard) => Box::pin(guard.wanted()),
             Self::Partition(partition) => {
                 let monitor = partition.monitor();
@@ -110,7 +124,13 @@ impl Owned {
     /// See `leasehold_abandon`.
     pub(crate) fn abandon(self) {
         match self {
-            Self::One(guard) => guard.abandon(),
+            Self::One(guard, loan) => {
+                let is_held = !guard.remaining().is_zero();
+                guard.abandon();
+                if let Some(loan) = loan.filter(|_| is_held) {
+                    loan.return_after_lock_delay();
+                }
+            }
             Self::Several(guard) => guard.abandon(),
             Self::Partition(partition) => partition.abandon(),
         }
@@ -126,7 +146,7 @@ impl Owned {
     /// Needs no runtime. A partition is released in the background.
     pub(crate) async fn release(self) -> Result<(), Error> {
         match self {
-            Self::One(guard) => guard.release().await,
+            Self::One(guard, _loan) => guard.release().await,
             Self::Several(guard) => guard.release().await,
             Self::Partition(partition) if partition.remaining().is_zero() => {
                 Err(Error::new(ErrorCode::NOT_OWNER, "the partition had been lost before"))

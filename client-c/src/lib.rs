@@ -23,6 +23,8 @@ mod hold;
 mod lock;
 mod options;
 mod panic;
+mod pool;
+mod pooled;
 mod queue;
 mod read;
 mod session;

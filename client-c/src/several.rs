@@ -11,7 +11,7 @@ use crate::acquire::{discard, granted};
 use crate::border::{self, ErrorReport, LockOptions, Out, Texts, Want};
 use crate::error::Failure;
 use crate::handle::{self, Handle};
-use crate::hold::{Owned, Pending};
+use crate::hold::{Owned, Pending, share};
 use crate::lock::{Interest, Lock};
 use crate::options::{Limit, Wanted};
 use crate::session::Session;
@@ -28,7 +28,7 @@ fn begin_all(
     let (wait, options) = (Limit::from_ms(wait_ms, "wait_ms")?, border::options(options)?);
     let session = handle::find(session)?;
     session.client.check()?;
-    let (mut request, mut first) = (session.api.lock_all::<&str>([]), None);
+    let (mut request, mut first) = (session.single()?.lock_all::<&str>([]), None);
     for want in wants {
         let key = border::text(want.key, "want.key")?;
         first.get_or_insert(key);
@@ -46,7 +46,8 @@ fn begin_all(
     }
     let interest = Interest::of(&options, is_awaited)?;
     let mut request = request.value(options.value()?).lock_delay(options.lock_delay()?).begin();
-    let pending = Pending::sent(request.queue_positions(Duration::ZERO), request, Owned::Several)?;
+    let pending =
+        Pending::sent(share(request.queue_positions(Duration::ZERO)), request, Owned::Several)?;
     Lock::new(&session.client, first.unwrap_or_default(), interest, pending)
 }
 
@@ -104,7 +105,7 @@ extern "C" fn leasehold_acquire_each(
         let (wait, options) = (Limit::from_ms(wait_ms, "wait_ms")?, border::options(options)?);
         let (session, interest) = (handle::find(session)?, Interest::of(&options, true)?);
         session.client.check()?;
-        let mut request = session.api.lock_each(keys.iter().copied());
+        let mut request = session.single()?.lock_each(keys.iter().copied());
         if options.check_for_several()? {
             request = request.patient();
         }
@@ -117,8 +118,12 @@ extern "C" fn leasehold_acquire_each(
             .sort_by_cached_key(|guard| keys.iter().position(|key| *key == guard.key().as_bytes()));
         let mut made = Vec::new();
         let handles = keys.iter().zip(guards).map(|(key, guard)| {
-            let lock =
-                Lock::new(&session.client, key, interest, Pending::granted(Owned::One(guard)))?;
+            let lock = Lock::new(
+                &session.client,
+                key,
+                interest,
+                Pending::granted(Owned::unpooled(guard)),
+            )?;
             made.push(Arc::clone(&lock));
             granted(&lock, Limit(None))
         });

@@ -28,7 +28,7 @@ const TTL: Duration = Duration::from_secs(15);
 #[derive(Clone, Debug)]
 #[must_use = "a session ends when it is dropped"]
 pub struct Session {
-    inner: Arc<SessionInner>,
+    pub(crate) inner: Arc<SessionInner>,
 }
 
 #[derive(Debug)]

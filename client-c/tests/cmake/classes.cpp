@@ -32,6 +32,13 @@ int main(int, char **argv) {
             assert(kept.wait_wanted() && kept.wanted());
             assert(code_of([&] { first.wait_wanted(); }) == LEASEHOLD_BAD_HANDLE);
         }
+        {
+            leasehold::Session pool = client.pool(600s);
+            leasehold_options options = leasehold_default_options();
+            options.shared = 1;
+            leasehold::Lock reader = pool.lock("classes/shared", 60s, options);
+            assert(pool.try_lock("classes/shared", 0s, options));
+        }
         one.lock("classes", 60s).abandon();
         outlives = other.lock("classes", 60s);
         outlives = other.lock("classes/next");

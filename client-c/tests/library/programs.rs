@@ -49,6 +49,11 @@ fn interrupted_work_delays_the_next_holder_and_failed_work_backs_off() {
 }
 
 #[test]
+fn a_pool_gives_each_shared_request_a_session() {
+    run_all(Build::CShared, &["pool"]);
+}
+
+#[test]
 fn a_program_that_was_built_earlier_still_runs() {
     run_all(Build::CShared, &["old"]);
 }
@@ -90,8 +95,8 @@ fn memory_is_used_correctly() {
         return;
     }
     // After a fault the library keeps what it can no longer trust, so `fault` is not among these.
-    let programs =
-        ["use", "more", "misuse", "threads"].map(|name| build(&source(name), Build::CShared));
+    let programs = ["use", "more", "misuse", "threads", "pool"]
+        .map(|name| build(&source(name), Build::CShared));
     let _slot = beside_others();
     let cluster = cluster();
     for program in programs {

@@ -11,7 +11,7 @@ use super::detached::Detached;
 use crate::client::random_secret;
 use crate::core::{AcquireRequest, Further, Options, Patience, Wait};
 use crate::error::{Error, Failure};
-use crate::session::SessionInner;
+use crate::session::{Session, SessionInner};
 
 /// A request for a lock. Await it to acquire the lock.
 ///
@@ -80,6 +80,13 @@ impl LockRequest {
     #[doc(hidden)]
     pub const fn outlast_pauses(mut self) -> Self {
         self.options.patience = Patience::Pauses;
+        self
+    }
+
+    /// Moves the request to another session of the same client, for the C library's pool.
+    #[doc(hidden)]
+    pub fn under(mut self, session: &Session) -> Self {
+        self.session = Arc::clone(&session.inner);
         self
     }
 
