@@ -22,7 +22,6 @@ from ._group import Group
 from ._keys import Key
 from ._library import FOREVER
 from ._lock import Lock, Notices, ReleaseRequest
-from ._sessions import Sessions
 from ._settings import File
 from ._watch import Change, Leader, Stream, change_of, leader_of
 
@@ -95,13 +94,14 @@ class Client:
     ) -> None:
         client, array = ctypes.c_uint64(), (ctypes.c_char_p * len(settings))(*settings)
         _waiting.wait(lambda: _library.open_with(address, array, len(array), timeout_ms, client))
+        pool = ctypes.c_uint64()
         try:
-            self._sessions = Sessions(client.value, ttl_ms)
+            _library.pool_open(client, ttl_ms, pool)
             self._dispatcher = Dispatcher(client.value)
         except BaseException:
             _library.close(client, 0)
             raise
-        self._client, self._ttl_ms = client.value, ttl_ms
+        self._client, self._pool, self._ttl_ms = client.value, pool.value, ttl_ms
         _open.add(self)
 
     def lock(
@@ -210,7 +210,6 @@ class Client:
         def join(number: int, handle: ctypes.c_uint64) -> None:
             size = ctypes.sizeof(_library.Options)
             options = _library.Options(size=size, lock_delay_ms=delay_ms, user=number)
-            self._sessions.make_room()
             _library.join(self._client, *arguments, options, FOREVER, handle)
 
         return Group(self._dispatcher, join)
@@ -351,7 +350,7 @@ class Client:
             release_requests=notices.on_release_request is not None,
             **further,
         )
-        return Lock(self._dispatcher, self._sessions, text("key", key), wait_ms, options, notices)
+        return Lock(self._dispatcher, self._pool, text("key", key), wait_ms, options, notices)
 
     def _get(self, key: str | bytes, stale: bool) -> Callable[[], builtins.list[Key]]:
         get = functools.partial(_library.get, self._client, text("key", key), bool(stale), FOREVER)

@@ -12,7 +12,6 @@ import contextlib
 import ctypes
 import queue
 import threading
-import time
 from collections.abc import Callable, Iterator
 from types import TracebackType
 from typing import Any, NamedTuple
@@ -20,15 +19,10 @@ from typing import Any, NamedTuple
 from . import _arguments, _library, _waiting
 from ._errors import Error, Inherited, LockLost, Unavailable
 from ._events import OVER, Dispatcher, Event, Receiver, on_loop
-from ._sessions import Loan, Sessions
 
 # How long a release waits for the cluster's confirmation.
 _CONFIRMATION_MS = 5000
 _NOT_OWNER, _NOT_QUEUED, _BAD_HANDLE, _FORKED, _PENDING, _EXPIRED = 309, 312, 602, 603, 605, 610
-# The kind of the event that offers a request another session.
-_OFFER = -1
-# How long a request then waits for its position. If it was never sent, the answer is local.
-_POSITION_MS = 1000
 
 
 class Position(NamedTuple):
@@ -70,7 +64,7 @@ class Lock:
     def __init__(
         self,
         dispatcher: Dispatcher,
-        sessions: Sessions,
+        pool: int,
         key: bytes,
         wait_ms: int,
         options: _library.Options,
@@ -81,9 +75,7 @@ class Lock:
         self.floor = 0
         self.at_risk = False
         self._dispatcher = dispatcher
-        self._sessions = sessions
-        self._loan: Loan | None = None
-        self._begun = 0.0
+        self._pool = pool
         self._key = key
         self._wait_ms = wait_ms
         self._options = options
@@ -101,35 +93,23 @@ class Lock:
         outcomes: queue.SimpleQueue[Event] = queue.SimpleQueue()
 
         def receive(event: Event) -> None:
-            if event.kind in (_library.GRANTED, _library.FAILED, OVER, _OFFER):
+            if event.kind in (_library.GRANTED, _library.FAILED, OVER):
                 outcomes.put(event)
             self._notice(event, _in_thread)
 
         with self._requesting():
-            loan = self._begin(receive)
-            while not self._is_outcome(event := outcomes.get()):
-                if event.kind == _OFFER:
-                    self._answer_offer(loan, _waiting.wait(self._is_unsent))
-            self._take(loan, event)
+            self._begin(receive)
+            self._take(outcomes.get())
         return self
 
     async def acquire_async(self) -> Lock:
         """Like `acquire`. Unlike in `async with`, the loss of the lock cancels nothing."""
         loop = asyncio.get_running_loop()
-        # An asyncio.Queue would raise if its task is destroyed after the loop was closed.
-        events: list[Event] = []
-        arrived, is_decided = asyncio.Event(), False
-
-        async def next_event() -> Event:
-            if not events:
-                arrived.clear()
-                await arrived.wait()
-            return events.pop(0)
+        outcome: asyncio.Future[Event] = loop.create_future()
 
         def receive(event: Event) -> None:
-            if not is_decided:
-                events.append(event)
-                arrived.set()
+            if not outcome.done():
+                outcome.set_result(event)
             elif event.source in (0, self._handle.value):
                 self._notice(event, loop.call_soon)
                 if self._block is not None and event.kind in (OVER, _library.LOST):
@@ -140,14 +120,8 @@ class Lock:
                 give_back(self._handle.value)
 
         with self._requesting():
-            loan = self._begin(on_loop(loop, receive, ended))
-            while not self._is_outcome(event := await next_event()):
-                if event.kind == _OFFER:
-                    self._answer_offer(loan, await _waiting.wait_async(self._is_unsent))
-            is_decided = True
-            while events:
-                receive(events.pop(0))
-            self._take(loan, event)
+            self._begin(on_loop(loop, receive, ended))
+            self._take(await outcome)
         return self
 
     def release(self) -> None:
@@ -310,10 +284,10 @@ class Lock:
         _library.grant_of(self._handle, 0, _library.FOREVER, grant)
         return list(grant.slots[: grant.slots_len])
 
-    def _position(self, timeout_ms: int = _library.FOREVER) -> Position | None:
+    def _position(self) -> Position | None:
         ahead, waiters = ctypes.c_uint32(), ctypes.c_uint32()
         try:
-            _library.position(self._handle, timeout_ms, ahead, waiters)
+            _library.position(self._handle, _library.FOREVER, ahead, waiters)
         except Error as error:
             if error.code in (_NOT_QUEUED, _BAD_HANDLE):
                 return None
@@ -346,7 +320,7 @@ class Lock:
             yield
         except BaseException:
             give_back(self._handle.value)
-            self._return(self._vacate())
+            self._vacate()
             raise
 
     @contextlib.contextmanager
@@ -354,73 +328,37 @@ class Lock:
         """Yields the handle that the block must release."""
         if not self._is_acquired:
             raise RuntimeError("this Lock is not acquired")
-        handle, loan = self._handle.value, None
+        handle = self._handle.value
         try:
-            loan = self._vacate()
+            self._vacate()
             yield handle
         except BaseException:
             give_back(handle)  # The release may not have begun: no thread, or Ctrl-C.
             raise
-        finally:
-            self._return(loan)
 
-    def _begin(self, receiver: Receiver) -> Loan:
+    def _begin(self, receiver: Receiver) -> None:
         options = self._options
         self._handle.value = 0
         options.user = self._dispatcher.add(receiver)
-        is_exclusive = not (options.shared or options.permits)
-        self._loan = self._sessions.borrow(self._key, is_exclusive, lambda: receiver(Event(_OFFER)))
-        self._begun = time.monotonic()
-        _library.begin(self._loan.session, self._key, self._wait_ms, options, self._handle)
-        return self._loan
+        _library.begin(self._pool, self._key, self._wait_ms, options, self._handle)
 
-    def _is_outcome(self, event: Event) -> bool:
-        return event.kind != _OFFER and event.source in (0, self._handle.value)
-
-    def _is_unsent(self) -> bool:
-        try:
-            # A grant on its way has no position either. Further round trips let it arrive.
-            return all(self._position(_POSITION_MS) is None for _ in range(3))
-        except Error:
-            return False
-
-    def _answer_offer(self, loan: Loan, is_unsent: bool) -> None:
-        """Repeats the request under the offered session, unless it is queued or granted."""
-        if not is_unsent or self.remaining > 0:
-            self._sessions.decline(loan)
-            return
-        give_back(self._handle.value)
-        self._sessions.accept(loan)
-        wait_ms = self._wait_ms
-        if wait_ms > 0:
-            wait_ms = max(1, wait_ms - int((time.monotonic() - self._begun) * 1000))
-        _library.begin(loan.session, self._key, wait_ms, self._options, self._handle)
-
-    def _take(self, loan: Loan, outcome: Event) -> None:
+    def _take(self, outcome: Event) -> None:
         """Reads the outcome of the request, and raises if it is not a lock that is held now."""
         if outcome.error is not None:
             raise outcome.error
         self.check()
         self.token = outcome.token
         self.floor = _library.floor(self._handle)
-        loan.is_granted = True
-        self._sessions.decline(loan)
         self._is_acquired, self._is_abandoned = True, False
         if self._notices.on_wanted is not None:
             _library.wanted(self._handle)  # Begins to listen.
 
-    def _vacate(self) -> Loan | None:
-        """Makes this object free for another use, and returns its loan."""
-        loan, self._loan = self._loan, None
+    def _vacate(self) -> None:
+        """Makes this object free for another use."""
         self._is_acquired = self.at_risk = False
         self._wake_listeners()
         self._dispatcher.remove(self._options.user)
         self._in_use.release()
-        return loan
-
-    def _return(self, loan: Loan | None) -> None:
-        if loan is not None:
-            self._sessions.give_back(loan)
 
 
 def _seconds(timeout: float | None) -> float | None:

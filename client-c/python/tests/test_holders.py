@@ -96,7 +96,6 @@ class Tasks(unittest.IsolatedAsyncioTestCase):
             ]
             for at_once, request in requests:
                 self.assertEqual(await self.most_inside(request, at_once), at_once)
-            self.assertLessEqual(len(client._sessions._requests), 16)
 
     async def most_inside(self, request, expected):
         inside, most, full = 0, 0, asyncio.Event()

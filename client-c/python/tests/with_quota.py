@@ -37,6 +37,25 @@ class Quota(unittest.TestCase):
 
         self.assertEqual(len(set(asyncio.run(work_together()))), 40)
 
+    def test_a_request_that_changes_its_session_keeps_its_deadline_and_reports_its_position(self):
+        first, refused = (self.client.permits("moved", of=1, wait=6) for _ in range(2))
+        first.acquire()
+        with ThreadPoolExecutor() as pool:
+            began = time.monotonic()
+            granted = pool.submit(self.client.permits("moved", of=1).acquire)
+            while self.client.get("moved").waiters_total == 0:
+                time.sleep(0.01)
+            timed_out = pool.submit(refused.acquire)
+            time.sleep(4)
+            self.assertIsNone(refused.position())
+            first.release()
+            granted.result(PATIENCE)
+            while (position := refused.position()) is None and not timed_out.done():
+                time.sleep(0.01)
+            self.assertEqual(position, (0, 1))
+            self.assertRaises(leasehold.TimedOut, timed_out.result, PATIENCE)
+            self.assertLess(time.monotonic() - began, 4 + 6)
+
     def test_idle_sessions_give_way_to_another_client_and_to_a_group(self):
         for reader in self.readers:
             reader.release()

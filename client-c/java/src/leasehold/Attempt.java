@@ -1,18 +1,12 @@
 package leasehold;
 
-import static java.lang.foreign.ValueLayout.JAVA_INT;
-
 import java.lang.foreign.Arena;
 import java.util.concurrent.CompletableFuture;
 
-/** A request for a lock under one session, from {@code leasehold_begin} until it is freed. */
+/** A request for a lock, from {@code leasehold_begin} until its handle is released. */
 final class Attempt {
     /** A platform thread first waits this long in C, which saves the hop through the dispatcher. */
     private static final long DIRECT_WAIT_MILLIS = 10;
-    private static final long POSITION_MILLIS = 1000;
-    /** A grant in transit has no position either. Further round trips let it arrive. */
-    private static final int POSITION_READS = 3;
-    private static final Failure STUCK = new Failure(Failure.NOT_QUEUED, "needs another session");
 
     private final Client client;
     private final LockRequest request;
@@ -21,93 +15,59 @@ final class Attempt {
     private final CompletableFuture<Failure> outcome = new CompletableFuture<>();
     private final CompletableFuture<Lock> acquired = new CompletableFuture<>();
     /** Created before the wait, because linking it would delay the first grant. */
-    private final Runnable cleanUp = this::free;
+    private final Runnable cleanUp = this::stopReceiving;
     private final long receiver;
-    private Sessions.Loan loan;
-    private volatile long handle;
+    private final long handle;
 
     /** Sends a request without blocking. The caller must then call {@link #await}. */
-    Attempt(LockRequest request) {
-        this(request, System.nanoTime(), null);
-    }
-
-    private Attempt(LockRequest request, long startNanos, Sessions.Loan stuck) {
+    Attempt(LockRequest request, long startNanos) {
         this.client = request.client;
         this.request = request;
         this.startNanos = startNanos;
         receiver = client.dispatcher.add(this::receive);
         try (var arena = Arena.ofConfined()) {
-            loan = stuck == null
-                    ? client.sessions.borrow(request.key, request.isExclusive(), this::offer)
-                    : client.sessions.accept(stuck, this::offer);
             long wait = request.waitMillis;
             if (wait > 0) {
                 wait = Math.max(1, wait - (System.nanoTime() - startNanos) / 1_000_000);
             }
             var options = request.encode(arena, receiver).memory();
-            handle = Native.BEGIN.create(loan.session, request.key, wait, options);
+            handle = Native.BEGIN.create(client.pool, request.key, wait, options);
         } catch (Throwable e) {
-            withdraw();
+            stopReceiving();
             throw e;
         }
     }
 
     /** Returns a lock that is held now. After an exception, nothing is held or queued. */
     Lock await() throws InterruptedException {
-        for (Attempt attempt = this; ; attempt = attempt.retry()) {
-            try {
-                if (attempt.awaitGrant()) {
-                    return attempt.acquired.join();
-                }
-            } catch (Throwable e) {
-                attempt.withdraw();
-                throw e;
+        try {
+            Failure failure = awaitOutcome();
+            client.dispatcher.checkRunning();
+            long token = Native.token(handle);
+            if (token == 0 && failure != null) {
+                throw failure.toException();
             }
+            var lock = new Lock(client, handle, request.key, token, cleanUp);
+            if (lock.isHeld()) {
+                acquired.complete(lock);
+                return lock;
+            }
+        } catch (Throwable e) {
+            withdraw();
+            throw e;
         }
+        withdraw(); // The process was paused between the grant and now.
+        return new Attempt(request, startNanos).await();
     }
 
     /** Leaves the queue, or releases a grant that came first. Does not block. */
     private void withdraw() {
-        outcome.cancel(false);
         Native.RELEASE.attempt(handle, 0);
-        free();
+        stopReceiving();
     }
 
-    /** Cleans up after the handle was released. */
-    private void free() {
+    private void stopReceiving() {
         client.dispatcher.remove(receiver);
-        if (loan != null) {
-            client.sessions.giveBack(loan);
-        }
-    }
-
-    private Attempt retry() {
-        Sessions.Loan stuck = null;
-        if (outcome.getNow(null) == STUCK) {
-            stuck = loan;
-            loan = null; // The next attempt exchanges it for the offered session.
-        }
-        withdraw();
-        return new Attempt(request, startNanos, stuck);
-    }
-
-    /** Returns false if the request must be repeated. */
-    private boolean awaitGrant() throws InterruptedException {
-        Failure failure = awaitOutcome();
-        client.dispatcher.checkRunning();
-        long token = Native.token(handle);
-        if (token == 0 && failure == STUCK) {
-            return false;
-        }
-        if (token == 0 && failure != null) {
-            throw failure.toException();
-        }
-        var lock = new Lock(client, handle, request.key, token, cleanUp);
-        if (!lock.isHeld()) {
-            return false; // The process was paused between the grant and now.
-        }
-        client.sessions.granted(loan);
-        return acquired.complete(lock);
     }
 
     private Failure awaitOutcome() throws InterruptedException {
@@ -116,7 +76,6 @@ final class Attempt {
             // A bad handle means that the dispatcher has taken the failure.
             if (failure == null
                     || failure.code() != Failure.PENDING && failure.code() != Failure.BAD_HANDLE) {
-                outcome.complete(failure);
                 return failure;
             }
         }
@@ -130,33 +89,6 @@ final class Attempt {
         }
         if (kind != Event.GRANTED) {
             acquired.thenAccept(lock -> lock.receive(event));
-        }
-    }
-
-    /** Moves to the offered session, unless that would give up a place in the cluster's queue. */
-    private void offer(Sessions.Loan offer) {
-        client.probes.execute(() -> {
-            if (!(isUnsent() && outcome.complete(STUCK))) {
-                client.sessions.decline(offer);
-            }
-        });
-    }
-
-    private boolean isUnsent() {
-        try (var arena = Arena.ofConfined()) {
-            var unused = arena.allocate(JAVA_INT);
-            int misses = 0;
-            while (misses < POSITION_READS && !outcome.isDone()) {
-                var failure = Native.POSITION.attempt(handle, POSITION_MILLIS, unused, unused);
-                switch (failure == null ? 0 : failure.code()) {
-                    case Failure.NOT_QUEUED, Failure.BAD_HANDLE -> misses++;
-                    case Failure.DEADLINE -> misses = 0;
-                    default -> {
-                        return false;
-                    }
-                }
-            }
-            return misses == POSITION_READS;
         }
     }
 }

@@ -30,11 +30,10 @@ public final class Client implements AutoCloseable {
 
     final long handle;
     final long ttlMillis;
-    final Sessions sessions;
+    final long pool;
     final Dispatcher dispatcher;
 
-    // Separate pools, so that blocked reads delay neither waits nor releases.
-    final Executor probes = Threads.queued("leasehold-probe", 8);
+    // Separate executors, so that blocked reads delay no release.
     private final Executor calls = Threads.queued("leasehold-call", 32);
     private final Executor releases = Threads.direct("leasehold-release", 64);
     private final Object closing = new Object();
@@ -43,7 +42,7 @@ public final class Client implements AutoCloseable {
         this.handle = handle;
         this.ttlMillis = ttlMillis;
         try {
-            sessions = new Sessions(handle, ttlMillis);
+            pool = Native.POOL_OPEN.create(handle, ttlMillis);
             dispatcher = new Dispatcher(handle);
         } catch (Throwable e) {
             Native.CLOSE.attempt(handle, 0);

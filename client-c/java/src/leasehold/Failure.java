@@ -3,8 +3,8 @@ package leasehold;
 /** An error of the C library. It becomes an exception on the thread that throws it. */
 record Failure(int code, String text, int applied) {
     static final int LEASE_DEAD = 300, HELD = 306, ALREADY_HELD = 307, ALREADY_QUEUED = 308,
-            NOT_OWNER = 309, NOT_QUEUED = 312, LEASE_LOST = 313, CANCELLED = 316, TIMED_OUT = 317,
-            HOLD_FORCED = 320, DELAYED = 326, BUSY = 402, DEADLINE = 408, BAD_ARGUMENT = 600,
+            NOT_OWNER = 309, LEASE_LOST = 313, CANCELLED = 316, TIMED_OUT = 317,
+            HOLD_FORCED = 320, DELAYED = 326, BUSY = 402, BAD_ARGUMENT = 600,
             BAD_ADDRESS = 601, BAD_HANDLE = 602, PENDING = 605, LIBRARY_FAULT = 608, EXPIRED = 610,
             SESSION_CLOSED = 611, GRACE_OVER = 613;
 

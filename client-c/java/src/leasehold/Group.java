@@ -146,7 +146,6 @@ public final class Group implements AutoCloseable {
             long receiver = client.dispatcher.add(onEvent);
             left.whenComplete((_, _) -> client.dispatcher.remove(receiver));
             var options = Struct.options(arena, receiver).set("lock_delay_ms", lockDelayMillis);
-            client.sessions.makeRoom();
             while (handle == 0 && !isLeaving) {
                 try {
                     handle = Native.JOIN.create(client.handle, name, count, client.ttlMillis,

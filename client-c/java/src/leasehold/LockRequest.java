@@ -96,7 +96,7 @@ public final class LockRequest {
      */
     public Lock acquire() throws InterruptedException {
         Threads.checkInterrupt();
-        return new Attempt(this).await();
+        return new Attempt(this, System.nanoTime()).await();
     }
 
     /**
@@ -124,14 +124,10 @@ public final class LockRequest {
      */
     public CompletableFuture<Lock> acquireAsync() {
         try {
-            return AsyncCall.supply(new Attempt(this)::await, Lock::discard);
+            return AsyncCall.supply(new Attempt(this, System.nanoTime())::await, Lock::discard);
         } catch (LeaseholdException | IllegalArgumentException e) {
             return CompletableFuture.failedFuture(e);
         }
-    }
-
-    boolean isExclusive() {
-        return !options.containsKey("shared") && !options.containsKey("permits");
     }
 
     Struct encode(Arena arena, long receiver) {
