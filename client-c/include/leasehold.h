@@ -172,11 +172,12 @@ int leasehold_session_open(leasehold_client client, int64_t ttl_ms, leasehold_se
 /* Makes a pool of sessions, which you use and close like one session. Choose it if several threads
  * take the same shared lock or semaphore: under one session, they would wait for each other.
  *
- * Each such request gets a session that does not have the key yet, and the pool opens more as needed.
- * If a quota refuses one, the request takes the next session that gives the key back. Exclusive
- * requests for a key share a session, and get the key in order. A pool is not limited to 4,096 keys.
+ * Each such request gets a session that does not hold or wait for the key, and the pool opens more
+ * sessions as needed. If a quota refuses a new session, the request moves to the next session that
+ * releases the key. Exclusive requests for a key share a session, and get the key in order. A pool
+ * is not limited to 4,096 keys.
  *
- * Idle sessions are closed within a second, except the oldest; after leasehold_join, that one too.
+ * Idle sessions are closed within a second. The oldest stays open, unless the client joins a group.
  * Requests that are reentrant or have several keys get LEASEHOLD_BAD_COMBINATION. Does not block. */
 int leasehold_pool_open(leasehold_client client, int64_t ttl_ms, leasehold_session *session,
                         leasehold_error *error);

@@ -16,7 +16,7 @@ use crate::pool::Loan;
 
 pub(crate) type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
-/// Reads where a request waits. A pool replaces the reader if it moves the request.
+/// Reads a request's position in the queue. A pool replaces the reader if it moves the request.
 pub(crate) type Positions = Arc<Mutex<QueuePositions>>;
 
 pub(crate) fn share(positions: QueuePositions) -> Positions {
@@ -57,7 +57,7 @@ impl Pending {
 
 /// What was granted. Dropping it gives that back.
 pub(crate) enum Owned {
-    /// With its session, if that came from a pool.
+    /// A lock, and the loan of its session if the session came from a pool.
     One(Guard, Option<Loan>),
     Several(MultiGuard),
     Partition(Partition),

@@ -4,7 +4,7 @@
 //! wait in order, and each request for a shared lock or a semaphore gets a different session.
 //!
 //! A quota may refuse a further session. So a returned session is first offered to the requests
-//! whose own is not open, and idle sessions are closed soon.
+//! whose sessions are not open, and idle sessions are closed soon.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -19,12 +19,12 @@ use tokio::sync::oneshot;
 use crate::client::Client;
 use crate::error::{self, Failure};
 
-/// The most keys of a session. It leaves room for releases that are not confirmed yet.
+/// The maximum number of keys per session, with room for releases that are not confirmed yet.
 const KEYS_MAX: usize = LEASE_CLAIMS_MAX - 96;
 /// The longest time for which a spare session stays open.
 const IDLE_MAX: Duration = Duration::from_secs(1);
 
-/// Identifies a session or a loan. Later ones have higher numbers.
+/// Identifies a session or a loan. Numbers only grow.
 type Number = u64;
 
 /// See the module.
@@ -56,10 +56,11 @@ struct Member {
 struct Usage {
     /// How many loans each session has.
     loans: BTreeMap<Number, usize>,
+    /// The session of the latest exclusive request.
     exclusive: Number,
     /// Returned sessions that were open, so that no quota refuses them.
     returned: BTreeSet<Number>,
-    /// The loans that may need another session, and where each takes an offer.
+    /// The loans that may need another session, each with the channel for an offer.
     takers: BTreeMap<Number, (Session, oneshot::Sender<Loan>)>,
 }
 
@@ -245,7 +246,7 @@ impl Loan {
         is_open(&self.session, self.shard())
     }
 
-    /// Returns the session after the lock-delay. Until then, a request under it could only wait.
+    /// Returns the session after the lock-delay. Until then, the session still holds the key.
     pub(crate) fn return_after_lock_delay(self) {
         if !self.lock_delay.is_zero() {
             self.pool.runtime.clone().spawn(async move {

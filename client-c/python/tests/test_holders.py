@@ -97,6 +97,12 @@ class Tasks(unittest.IsolatedAsyncioTestCase):
             for at_once, request in requests:
                 self.assertEqual(await self.most_inside(request, at_once), at_once)
 
+    async def test_a_client_holds_more_keys_of_one_shard_than_a_session_can(self):
+        async with await leasehold.connect_async(ADDRESS) as client:
+            locks = [client.lock(f"{{many}}/{n}", wait=PATIENCE) for n in range(4200)]
+            await asyncio.gather(*(lock.acquire_async() for lock in locks))
+            self.assertTrue(all(lock.remaining > 0 for lock in locks))
+
     async def most_inside(self, request, expected):
         inside, most, full = 0, 0, asyncio.Event()
 

@@ -41,12 +41,14 @@ static void an_abandoned_lock_blocks_only_its_own_permit(leasehold_session pool)
     OK(leasehold_release(next, LEASEHOLD_FOREVER, &error));
 }
 
-static void exclusive_requests_are_served_in_order(leasehold_session pool) {
-    leasehold_lock locks[5];
+static void exclusive_requests_share_a_session_in_order(leasehold_session pool) {
+    leasehold_lock locks[5], refused;
     for (int n = 0; n < 5; n++)
         OK(leasehold_begin(pool, "pool/exclusive", LEASEHOLD_FOREVER, NULL, &locks[n], &error));
     for (int n = 0; n < 5; n++) {
         OK(leasehold_await(locks[n], LEASEHOLD_FOREVER, &error));
+        FAILS(LEASEHOLD_ALREADY_HELD,
+              leasehold_acquire(pool, "pool/exclusive", 0, NULL, &refused, &error));
         OK(leasehold_release(locks[n], LEASEHOLD_FOREVER, &error));
     }
 }
@@ -72,7 +74,7 @@ int main(int argc, char **argv) {
     OK(leasehold_pool_open(client, 60000, &pool, &error));
     requests_share_a_semaphore(pool);
     an_abandoned_lock_blocks_only_its_own_permit(pool);
-    exclusive_requests_are_served_in_order(pool);
+    exclusive_requests_share_a_session_in_order(pool);
     wrong_requests_are_refused(client, pool);
 
     leasehold_options options = leasehold_default_options();
