@@ -240,7 +240,10 @@ int leasehold_acquire(leasehold_session session, const char *key, int64_t wait_m
 /* Asks for a lock as leasehold_acquire does, and returns at once. The outcome is reported once: by
  * leasehold_await, or else as LEASEHOLD_EVENT_GRANTED or LEASEHOLD_EVENT_FAILED. A request that
  * failed is over with that report, and its handle is invalid. Until your handler returns from
- * LEASEHOLD_EVENT_FAILED, leasehold_await still gives the whole error. */
+ * LEASEHOLD_EVENT_FAILED, leasehold_await still gives the whole error.
+ *
+ * The call itself fails only if the library refuses the request without asking the cluster, as for
+ * a bad argument or LEASEHOLD_ALREADY_HELD. */
 int leasehold_begin(leasehold_session session, const char *key, int64_t wait_ms,
                     const leasehold_options *options, leasehold_lock *lock, leasehold_error *error);
 

@@ -9,7 +9,7 @@ use leasehold::error::ErrorCode;
 use crate::border::{self, ErrorReport, LockOptions, Out};
 use crate::error::Failure;
 use crate::handle::{self, Handle};
-use crate::hold::{Hold, Owned, Pending, share};
+use crate::hold::{Hold, Owned, Pending, check_refusal, share};
 use crate::lock::{Interest, Lock};
 use crate::options::{self, Limit};
 use crate::session::{Kind, Session};
@@ -36,7 +36,9 @@ fn begin(
     let pending = match &session.kind {
         Kind::Single(api) => {
             let mut request = options::apply(api.lock(key), &options, wait)?.begin();
-            Pending::sent(share(request.queue_positions(Duration::ZERO)), request, Owned::unpooled)?
+            check_refusal(request.refusal())?;
+            let positions = share(request.queue_positions(Duration::ZERO));
+            Pending::sent(positions, async { request.await.map(Owned::unpooled) })
         }
         Kind::Pool(pool) => pooled::begin(pool, key, &options, wait)?,
     };

@@ -3,7 +3,6 @@
 use std::future::ready;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
-use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use leasehold::error::ErrorCode;
@@ -23,6 +22,12 @@ pub(crate) fn share(positions: QueuePositions) -> Positions {
     Arc::new(Mutex::new(positions))
 }
 
+/// Makes a refusal that needed no answer from the cluster, such as that of a key that is too long,
+/// an error of the call. Every other outcome is reported through the request's handle.
+pub(crate) fn check_refusal(refusal: Option<&Error>) -> Result<(), Failure> {
+    refusal.map(error::from_api).map_or(Ok(()), Err)
+}
+
 /// A request that is under way.
 pub(crate) struct Pending {
     pub(crate) outcome: BoxFuture<Result<Owned, Error>>,
@@ -30,24 +35,11 @@ pub(crate) struct Pending {
 }
 
 impl Pending {
-    /// Takes a request that was sent. What is refused at once, such as a key that is too long, is an
-    /// error of the call.
-    pub(crate) fn sent<T>(
+    pub(crate) fn sent(
         positions: Positions,
-        mut request: impl Future<Output = Result<T, Error>> + Send + Unpin + 'static,
-        own: fn(T) -> Owned,
-    ) -> Result<Self, Failure>
-    where
-        T: 'static,
-    {
-        match Pin::new(&mut request).poll(&mut Context::from_waker(Waker::noop())) {
-            Poll::Pending => {
-                let outcome = Box::pin(async move { request.await.map(own) });
-                Ok(Self { outcome, positions: Some(positions) })
-            }
-            Poll::Ready(Ok(granted)) => Ok(Self::granted(own(granted))),
-            Poll::Ready(Err(error)) => Err(error::from_api(&error)),
-        }
+        outcome: impl Future<Output = Result<Owned, Error>> + Send + 'static,
+    ) -> Self {
+        Self { outcome: Box::pin(outcome), positions: Some(positions) }
     }
 
     pub(crate) fn granted(owned: Owned) -> Self {

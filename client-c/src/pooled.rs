@@ -1,6 +1,5 @@
 //! A request under a session from a pool.
 
-use std::convert::identity;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
@@ -10,7 +9,7 @@ use tokio::time::Instant;
 
 use crate::border::LockOptions;
 use crate::error::Failure;
-use crate::hold::{Owned, Pending, Positions, share};
+use crate::hold::{Owned, Pending, Positions, check_refusal, share};
 use crate::options::{self, Limit};
 use crate::pool::{Loan, Offer, Pool};
 
@@ -46,6 +45,7 @@ pub(crate) fn begin(
     let request = options::apply(loan.session.lock(key), options, wait)?;
     let movable = offer.map(|offer| (offer, request.clone()));
     let mut acquiring = request.begin();
+    check_refusal(acquiring.refusal())?;
     let positions = share(acquiring.queue_positions(Duration::ZERO));
     let movable = movable.map(|(offer, request)| Move {
         offer,
@@ -54,7 +54,7 @@ pub(crate) fn begin(
         began: Instant::now(),
         positions: Arc::clone(&positions),
     });
-    Pending::sent(positions, Box::pin(outcome(Sent { acquiring, loan }, movable)), identity)
+    Ok(Pending::sent(positions, outcome(Sent { acquiring, loan }, movable)))
 }
 
 /// Waits for the grant, and takes an offered session unless the request has reached the cluster.

@@ -11,7 +11,7 @@ use crate::acquire::{discard, granted};
 use crate::border::{self, ErrorReport, LockOptions, Out, Texts, Want};
 use crate::error::Failure;
 use crate::handle::{self, Handle};
-use crate::hold::{Owned, Pending, share};
+use crate::hold::{Owned, Pending, check_refusal, share};
 use crate::lock::{Interest, Lock};
 use crate::options::{Limit, Wanted};
 use crate::session::Session;
@@ -46,8 +46,9 @@ fn begin_all(
     }
     let interest = Interest::of(&options, is_awaited)?;
     let mut request = request.value(options.value()?).lock_delay(options.lock_delay()?).begin();
-    let pending =
-        Pending::sent(share(request.queue_positions(Duration::ZERO)), request, Owned::Several)?;
+    check_refusal(request.refusal())?;
+    let positions = share(request.queue_positions(Duration::ZERO));
+    let pending = Pending::sent(positions, async { request.await.map(Owned::Several) });
     Lock::new(&session.client, first.unwrap_or_default(), interest, pending)
 }
 

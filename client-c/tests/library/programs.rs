@@ -54,6 +54,11 @@ fn a_pool_gives_each_shared_request_a_session() {
 }
 
 #[test]
+fn a_refusal_that_overtakes_its_call_is_still_an_event() {
+    run_all(Build::CShared, &["preempted"]);
+}
+
+#[test]
 fn a_program_that_was_built_earlier_still_runs() {
     run_all(Build::CShared, &["old"]);
 }

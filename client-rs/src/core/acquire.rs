@@ -430,6 +430,11 @@ impl Core {
         Failure::new(ErrorCode::BUSY, text)
     }
 
+    /// Returns whether an acquire is under way or holds its lock.
+    pub(crate) fn has_op(&self, id: OpId) -> bool {
+        self.ops.contains_key(&id)
+    }
+
     /// Cancels an acquire whose caller has dropped the future.
     pub(crate) fn abandon(&mut self, now: BootTime, id: OpId) {
         self.tick(now);

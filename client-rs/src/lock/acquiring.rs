@@ -71,6 +71,13 @@ impl Acquiring {
         QueuePositions::new(self.sent(), every)
     }
 
+    /// Returns the error if `begin` has refused the request without asking the cluster. Unlike a
+    /// poll, this does not depend on how fast the cluster answers. For the C library.
+    #[doc(hidden)]
+    pub const fn refusal(&self) -> Option<&Error> {
+        if let State::Ended(Err(error)) = &self.0 { Some(error) } else { None }
+    }
+
     /// Identifies the request, from when it is sent until it is answered.
     pub(crate) fn sent(&self) -> Option<(Arc<ClientInner>, OpId)> {
         match &self.0 {
@@ -90,10 +97,13 @@ impl Sent {
     fn new(request: LockRequest) -> Result<Self, Failure> {
         let (session, acquire) = request.into_core()?;
         let (key, own_lease) = (acquire.key.clone(), acquire.own.is_some());
-        let (op, answer) = session.client.engine.enter(|inner, now| {
+        let (op, mut answer, is_refused) = session.client.engine.enter(|inner, now| {
             let op = inner.core.acquire(now, acquire);
-            inner.await_acquire(op)
+            inner.await_acquire(op).map(|(op, answer)| (op, answer, !inner.core.has_op(op)))
         })?;
+        if is_refused {
+            return Err(answer.try_recv().ok().and_then(Result::err).unwrap_or_else(runtime_ended));
+        }
         let interest = Interest::new(&session.client, op);
         Ok(Self { interest, session, key, own_lease, answer })
     }

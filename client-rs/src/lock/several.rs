@@ -142,6 +142,12 @@ impl AcquiringAll {
     pub fn queue_positions(&mut self, every: Duration) -> QueuePositions {
         self.acquiring.queue_positions(every)
     }
+
+    /// See `Acquiring::refusal`.
+    #[doc(hidden)]
+    pub const fn refusal(&self) -> Option<&Error> {
+        self.acquiring.refusal()
+    }
 }
 
 impl Future for AcquiringAll {
