@@ -18,7 +18,7 @@ lint: gopath
 
 # Checks the clocks of the other systems. Their files stand alone, so grpc-go need not be compiled.
 cross:
-	GOOS=darwin go vet clock_darwin.go
+	GOOS=darwin go vet clock_unix.go clock_darwin.go
 	GOOS=windows go vet clock_other.go
 
 # Needs leaseholdd and leasehold-grpc from `cargo build`. The tests mostly wait, so many run at once.

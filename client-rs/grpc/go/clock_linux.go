@@ -1,16 +1,5 @@
 package leasehold
 
-import (
-	"time"
+import "golang.org/x/sys/unix"
 
-	"golang.org/x/sys/unix"
-)
-
-// uptime includes the time that the machine was suspended, unlike Go's monotonic clock.
-func uptime() time.Duration {
-	var now unix.Timespec
-	if err := unix.ClockGettime(unix.CLOCK_BOOTTIME, &now); err != nil {
-		panic("leasehold: cannot read CLOCK_BOOTTIME: " + err.Error())
-	}
-	return time.Duration(now.Nano())
-}
+const clockID, clockName = unix.CLOCK_BOOTTIME, "CLOCK_BOOTTIME"

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"slices"
 
 	"google.golang.org/grpc"
 
@@ -73,10 +74,17 @@ func (c *Client) watch(ctx context.Context, key string, request *pb.WatchRequest
 			request.Cursor = ""
 			return errReopen
 		}
+		if m.State.GetFirst() { // it supersedes the shard's earlier messages
+			sameShard := func(p *pb.WatchResponse) bool { return p.Shard == m.Shard }
+			pending = slices.DeleteFunc(pending, sameShard)
+		}
 		pending = append(pending, m)
 		var update Update
 		if m.Cursor != "" {
-			update = merge(pending)
+			for _, p := range pending {
+				update.Keys = append(update.Keys, p.State.GetKeys()...)
+				update.Events = append(update.Events, p.Events...)
+			}
 			update.Reset = request.Cursor == ""
 			pending, cursor, request.Cursor = nil, m.Cursor, m.Cursor
 		} else if stale || !m.NoQuorum {
@@ -96,23 +104,6 @@ func (c *Client) watch(ctx context.Context, key string, request *pb.WatchRequest
 			return err
 		}
 	}
-}
-
-// merge joins messages. The first page of a shard's state supersedes that shard's earlier messages.
-func merge(messages []*pb.WatchResponse) (update Update) {
-	first := make(map[uint32]int)
-	for i, m := range messages {
-		if m.State.GetFirst() {
-			first[m.Shard] = i
-		}
-	}
-	for i, m := range messages {
-		if i >= first[m.Shard] {
-			update.Keys = append(update.Keys, m.State.GetKeys()...)
-			update.Events = append(update.Events, m.Events...)
-		}
-	}
-	return update
 }
 
 // follow passes a stream's messages to receive. When the stream breaks, follow passes the message
