@@ -1,6 +1,7 @@
 package leasehold
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/hex"
@@ -70,8 +71,11 @@ func (c *Client) acquire(ctx context.Context, template *pb.AcquireRequest,
 		case e.kind == ErrLost: // a gateway would repeat the lost grant for this id
 			request, e.kind = c.newRequest(ctx, template), ErrUnavailable
 		case e.Code == "timed_out" && request.Wait.AsDuration() > 0:
-			<-ctx.Done() // callers expect ctx.Err() to agree with the error
-			e.kind = ctx.Err()
+			// Callers expect ctx.Err() to agree with the error. After a suspend, time may be left.
+			if sleep(ctx, 2*maxLead) {
+				request = c.newRequest(ctx, template)
+			}
+			e.kind = cmp.Or(ctx.Err(), ErrUnavailable)
 		default:
 			e.askAgain = e.sent && !e.answered
 		}
@@ -79,6 +83,9 @@ func (c *Client) acquire(ctx context.Context, template *pb.AcquireRequest,
 	})
 	return lock, err
 }
+
+// maxLead limits how long before a deadline the cluster ends a wait.
+const maxLead = 250 * time.Millisecond
 
 // newRequest returns a request with a new id. A gateway recognises a retry only if no field has
 // changed. The cluster ends the wait just before the deadline, so that the outcome is known.
@@ -92,7 +99,7 @@ func (c *Client) newRequest(ctx context.Context, template *pb.AcquireRequest) *p
 	r.Ttl, r.Label = durationpb.New(c.config.TTL), c.config.Label
 	deadline, _ := ctx.Deadline() // without one, left is negative
 	if left := time.Until(deadline); r.Wait == nil && 2*time.Millisecond < left && left < 24*time.Hour {
-		r.Wait = durationpb.New(left - min(left/10, 250*time.Millisecond))
+		r.Wait = durationpb.New(left - min(left/10, maxLead))
 	}
 	return r
 }
@@ -163,9 +170,9 @@ func (c *Client) obtain(ctx context.Context, g gateway, r *pb.AcquireRequest) (*
 	if l.isDue(c.now()) {
 		l.renew(limited)
 	}
-	if l.Err() != nil {
+	if loss, ok := l.Err().(*Error); ok {
 		l.Release()
-		return nil, g.abandoned(ErrLost, "deadline", "the grant was not confirmed within its TTL")
+		return nil, g.abandoned(ErrLost, "deadline", "the grant was not confirmed: "+loss.Message)
 	}
 	return l, nil
 }

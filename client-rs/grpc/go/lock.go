@@ -107,6 +107,8 @@ func (l *Lock) release() error {
 	}
 	if e, ok := err.(*Error); ok && e.kind == ErrLost && e.OutcomeUnknown {
 		return nil // an earlier attempt may have released the lock
+	} else if ok && e.kind == context.DeadlineExceeded {
+		e.kind = ErrUnavailable // the caller has set no deadline
 	}
 	return err
 }

@@ -17,13 +17,18 @@ func (c *Client) longestPause() time.Duration { return min(c.config.TTL/15, time
 // patient call, the retry timeout restarts whenever a gateway is reached.
 func (c *Client) retry(ctx context.Context, patient bool, attempt func(gateway) error) error {
 	g, since, stay := c.gateways[c.preferred.Load()], time.Now(), false
-	e := newError(ErrUnavailable, "deadline", "the request was not sent")
+	e, refusal := newError(ErrUnavailable, "deadline", "the request was not sent"), ""
 	for pause := firstPause; ctx.Err() == nil; pause = min(2*pause, c.longestPause()) {
 		began, unknown := time.Now(), e.OutcomeUnknown
 		if err := attempt(g); !errors.As(err, &e) {
 			return err
 		}
 		e.OutcomeUnknown = e.OutcomeUnknown || unknown
+		if e.answered {
+			refusal = "; an earlier attempt was refused with " + e.Code
+		} else if e.Code == "deadline" {
+			e.Message += refusal
+		}
 		if e.kind != ErrUnavailable || ctx.Err() == context.Canceled {
 			break
 		}
@@ -81,12 +86,8 @@ func hedge[T any](ctx context.Context, c *Client,
 
 // sleep returns false if ctx ends first.
 func sleep(ctx context.Context, d time.Duration) bool {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return true
-	case <-ctx.Done():
-		return false
-	}
+	timer, cancel := context.WithTimeout(ctx, d)
+	defer cancel()
+	<-timer.Done()
+	return ctx.Err() == nil
 }
