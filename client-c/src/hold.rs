@@ -22,8 +22,8 @@ pub(crate) fn share(positions: QueuePositions) -> Positions {
     Arc::new(Mutex::new(positions))
 }
 
-/// Makes a refusal that needed no answer from the cluster, such as that of a key that is too long,
-/// an error of the call. Every other outcome is reported through the request's handle.
+/// Fails if the client has refused a request without asking the cluster, for example because its key
+/// is too long. Every other outcome is reported through the request's handle.
 pub(crate) fn check_refusal(refusal: Option<&Error>) -> Result<(), Failure> {
     refusal.map(error::from_api).map_or(Ok(()), Err)
 }

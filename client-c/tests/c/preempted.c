@@ -7,7 +7,7 @@
 
 static _Thread_local int must_pause;
 
-/* Replaces the C library's function. Pauses once, if this thread has asked for that. */
+/* Replaces libc's function. Pauses once, if this thread has asked for that. */
 ssize_t send(int socket, const void *bytes, size_t len, int flags) {
     ssize_t sent = sendto(socket, bytes, len, flags, NULL, 0);
     if (must_pause) {
@@ -19,17 +19,19 @@ ssize_t send(int socket, const void *bytes, size_t len, int flags) {
 }
 
 static int begin_one(leasehold_session session, leasehold_lock *lock) {
-    return leasehold_begin(session, "preempted", 0, NULL, lock, &error);
+    return leasehold_begin(session, "{preempted}/key", 0, NULL, lock, &error);
 }
 
 static int begin_all(leasehold_session session, leasehold_lock *lock) {
-    const leasehold_want want = {.key = "preempted"};
+    const leasehold_want want = {.key = "{preempted}/key"};
     return leasehold_begin_all(session, &want, 1, 0, NULL, lock, &error);
 }
 
 /* Repeats the request until this thread has sent it, because the library's thread sends some. */
 static void a_refusal_is_an_event(leasehold_client client, leasehold_session session,
                                   int (*begin)(leasehold_session, leasehold_lock *)) {
+    /* Opens the session first, so that the pause follows the request itself. */
+    OK(leasehold_release(lock_of(session, "{preempted}/other"), LEASEHOLD_FOREVER, &error));
     for (must_pause = 1; must_pause;) {
         leasehold_lock lock;
         heard all;
@@ -46,7 +48,7 @@ int main(int argc, char **argv) {
     leasehold_session holder = session_of(client, 10000), rival = session_of(client, 10000), pool;
     OK(leasehold_pool_open(client, 10000, &pool, &error));
     leasehold_lock lock;
-    lock_of(holder, "preempted");
+    lock_of(holder, "{preempted}/key");
 
     a_refusal_is_an_event(client, rival, begin_one);
     a_refusal_is_an_event(client, rival, begin_all);

@@ -74,7 +74,7 @@ func (c *Client) watch(ctx context.Context, key string, request *pb.WatchRequest
 			request.Cursor = ""
 			return errReopen
 		}
-		if m.State.GetFirst() { // it supersedes the shard's earlier messages
+		if m.State.GetFirst() { // a new state supersedes the shard's earlier messages
 			sameShard := func(p *pb.WatchResponse) bool { return p.Shard == m.Shard }
 			pending = slices.DeleteFunc(pending, sameShard)
 		}
