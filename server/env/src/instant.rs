@@ -42,6 +42,16 @@ where
         let nanos = i64::try_from(S::now_ns()).expect("a clock runs for less than 292 years");
         Self { nanos, source: PhantomData }
     }
+
+    fn checked_add(&self, duration: Duration) -> Option<Self> {
+        let nanos = self.nanos.checked_add_unsigned(duration.as_nanos().try_into().ok()?)?;
+        Some(Self { nanos, ..*self })
+    }
+
+    fn checked_sub(&self, duration: Duration) -> Option<Self> {
+        let nanos = self.nanos.checked_sub_unsigned(duration.as_nanos().try_into().ok()?)?;
+        Some(Self { nanos, ..*self })
+    }
 }
 
 fn signed(duration: Duration) -> i64 {

@@ -162,8 +162,8 @@ pub(super) fn members(membership: &Membership) -> Members {
     }
 }
 
-/// Returns `None` if a voter is missing among the nodes, or if there are more than two sets of
-/// voters.
+/// Returns `None` if a voter is missing among the nodes, if a set of voters is empty, or if there
+/// are more than two sets.
 pub(super) fn membership(members: Members) -> Option<Membership> {
     let nodes: BTreeMap<u64, Member> = members
         .nodes
@@ -175,7 +175,7 @@ pub(super) fn membership(members: Members) -> Option<Membership> {
         .collect();
     let configs: Vec<BTreeSet<u64>> =
         members.configs.into_iter().map(|set| set.into_iter().collect()).collect();
-    if configs.len() > 2 {
+    if configs.len() > 2 || configs.iter().any(BTreeSet::is_empty) {
         return None;
     }
     Membership::new(configs, nodes).ok()
@@ -276,6 +276,8 @@ mod tests {
         let mut members = members(&membership());
         members.configs.push(vec![1]);
         assert_eq!(membership_of(members.clone()), None, "three sets of voters");
+        members.configs = vec![vec![1], vec![]];
+        assert_eq!(membership_of(members.clone()), None, "an empty set of voters");
         members.configs = vec![vec![1, 9]];
         assert_eq!(membership_of(members), None, "a voter that is no node");
     }

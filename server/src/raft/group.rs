@@ -85,7 +85,7 @@ pub enum InitError {
     /// This node is not among the members.
     #[error("this node is not among the members")]
     NotMember,
-    /// openraft stopped.
+    /// openraft stopped, or refused the members.
     #[error("the engine: {0}")]
     Engine(String),
 }
@@ -155,6 +155,8 @@ pub struct Group<E: Env> {
     /// Why the group stopped by itself, if openraft does not know.
     broken: RefCell<Option<GroupFailed>>,
     pub(super) stopped: Rc<Notify>,
+    /// Raised when openraft has stopped.
+    ended: Rc<Notify>,
     pub(super) listener: RefCell<Listener>,
 }
 
@@ -219,10 +221,12 @@ impl<E: Env> Group<E> {
             compactor,
             broken,
             stopped,
+            ended: Rc::default(),
             listener: RefCell::new(Box::new(|_| {})),
         });
         let service: Rc<dyn RaftService> = group.clone();
         group.peers.register(group.spec.shard, Rc::downgrade(&service));
+        group.start_observer();
         group.start_rounds();
         group.start_ticks();
         group.start_snapshots();
@@ -246,7 +250,7 @@ impl<E: Env> Group<E> {
             Ok(()) => Ok(true),
             Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(false),
             Err(RaftError::APIError(InitializeError::NotInMembers(_))) => Err(InitError::NotMember),
-            Err(RaftError::Fatal(error)) => Err(InitError::Engine(error.to_string())),
+            Err(error) => Err(InitError::Engine(error.to_string())),
         }
     }
 
@@ -260,18 +264,25 @@ impl<E: Env> Group<E> {
     pub fn leadership_changed(&self) -> impl Future<Output = ()> + 'static {
         let rounds = self.rounds.clone();
         let version = rounds.changed().version();
+        async move { rounds.changed().since(version).await }
+    }
+
+    /// Starts the task that reports openraft's changes of leader, and its end. Only this task waits
+    /// for openraft's metrics, which change with every frame that a follower receives.
+    fn start_observer(&self) {
+        let (rounds, ended) = (self.rounds.clone(), self.ended.clone());
         let mut metrics = self.raft.server_metrics();
-        metrics.borrow_and_update();
-        async move {
-            let changed = rounds.changed().since(version);
-            let engine = async {
-                if metrics.changed().await.is_err() {
-                    // openraft stopped: this group's leadership will not change any more.
-                    std::future::pending::<()>().await;
+        drop(E::Rt::spawn(async move {
+            let mut known = None;
+            while metrics.changed().await.is_ok() {
+                let latest = metrics.borrow_and_update();
+                let leader = (latest.vote, latest.state, latest.current_leader);
+                if known.replace(leader) != Some(leader) {
+                    rounds.changed().notify_all();
                 }
-            };
-            E::Rt::select2(changed, engine).await;
-        }
+            }
+            ended.notify_all();
+        }));
     }
 
     /// Returns the approximate time within which a silent leader would be replaced now. It is
@@ -390,10 +401,7 @@ impl<E: Env> Group<E> {
     /// Resolves with the reason when the group has stopped: the node must then exit. Resolves after
     /// `shutdown` too.
     pub async fn failed(&self) -> GroupFailed {
-        // All channels of openraft close when it ends. This one changes least often, only at
-        // elections.
-        let mut end = self.raft.server_metrics();
-        while end.changed().await.is_ok() {}
+        self.ended.since(0).await;
         if let Some(failed) = self.broken.borrow().clone() {
             return failed;
         }

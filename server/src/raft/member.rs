@@ -3,7 +3,7 @@
 //!
 //! Makes no decisions: `shard::member` determines which nodes vote, and when. A change is made only
 //! under the given leadership, and only if the membership is still the one that the caller saw. If
-//! a change was interrupted between its two steps, the next one completes it.
+//! a change was interrupted between its two steps, the next one must complete or undo it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -120,14 +120,18 @@ impl<E: Env> Group<E> {
         self.change(leadership, seen, ChangeMembers::RemoveNodes(nodes), true).await
     }
 
-    /// Makes exactly these nodes the voters, through a joint membership. Former voters that are not
-    /// among them are no longer members.
+    /// Makes exactly these nodes the voters, through a joint membership unless every old majority
+    /// overlaps every new one. Former voters that are not among them are no longer members.
     pub async fn set_voters(
         &self,
         leadership: Leadership,
         seen: &GroupMembers,
         voters: &BTreeSet<NodeId>,
     ) -> Result<(), MemberError> {
+        // openraft would add a third set of voters, which no node accepts in its log.
+        if seen.voters.len() > 1 && !seen.voters.contains(voters) {
+            return Err(MemberError::Again("another change of voters is unfinished".to_owned()));
+        }
         let voters = voters.iter().map(|node| node.0).collect();
         self.change(leadership, seen, ChangeMembers::ReplaceAllVoters(voters), false).await
     }

@@ -28,7 +28,7 @@ use leasehold_protocol::peer::{
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderError,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderError,
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{AsyncRuntime, async_runtime::Select2};
@@ -223,16 +223,14 @@ impl<E: Env> RaftNetworkV2<C<E>> for Client<E> {
         &mut self,
         rpc: AppendEntriesRequest<C<E>>,
         option: RPCOption,
-    ) -> Rpc<AppendEntriesResponse<C<E>>, E> {
-        let ask = async { self.append(rpc).await?.result().await };
-        let answer = E::Rt::timeout(option.hard_ttl(), ask).await;
-        answer.unwrap_or_else(|_| Err(rpc_error(&PeerError::TimedOut))).map(Into::into)
+    ) -> Rpc<AppendResult<C<E>>, E> {
+        self.append_within(rpc, option.hard_ttl()).await
     }
 
     fn stream_append<S>(
         &mut self,
         mut input: S,
-        _option: RPCOption,
+        option: RPCOption,
     ) -> LocalBoxFuture<'_, Rpc<Responses<'_, E>, E>>
     where
         S: Stream<Item = AppendEntriesRequest<C<E>>> + Unpin + 'static,
@@ -246,7 +244,7 @@ impl<E: Env> RaftNetworkV2<C<E>> for Client<E> {
             };
             let client = self.clone();
             if self.class == Class::Heartbeat {
-                let answer = async move { client.append(first).await?.result().await };
+                let answer = async move { client.append_within(first, option.hard_ttl()).await };
                 return Ok(stream::once(answer).boxed_local());
             }
             Pipeline::begin(client, first, input, cuts).await
@@ -263,7 +261,7 @@ impl<E: Env> RaftNetworkV2<C<E>> for Client<E> {
             shard: self.network.shard,
             vote: convert::ballot(&rpc.vote),
             last: rpc.last_log_id.as_ref().map(convert::position),
-            transfer: rpc.leadership_transfer,
+            transfer: rpc.leadership_transfer_from.is_some(),
         };
         let answer: VoteAnswer = self
             .call(Class::Heartbeat, peer::VOTE, &request, option.hard_ttl())

@@ -6,8 +6,7 @@
 //! number that is current when it is **handed to the kernel**, and only the accepting reply to that
 //! very frame credits (follower, number). A number is confirmed once a quorum of the present voters,
 //! both sets of a joint configuration, is credited with it or with a later one. Nothing here reads
-//! a clock, and openraft's own bookkeeping of acknowledgements is not used, because it can credit
-//! the answer to an earlier request to a later one.
+//! a clock.
 //!
 //! A confirmed number also means that everything any node may have reported to a client before is
 //! applied here. Followers learn only from this leader's frames what is committed, so it is enough
@@ -191,7 +190,7 @@ impl Rounds {
         woken.into_iter().for_each(Waker::wake);
     }
 
-    /// Returns the signal that is raised when `leadership` or `has_majority` changes.
+    /// Returns the signal that is raised when the leader or `has_majority` changes.
     pub(crate) fn changed(&self) -> &Notify {
         &self.changed
     }
@@ -200,6 +199,11 @@ impl Rounds {
     pub(crate) fn leadership(&self) -> Option<Leadership> {
         let inner = self.inner.borrow();
         inner.asked.filter(|_| inner.is_established()).map(|leader| Leadership::of(&leader))
+    }
+
+    /// Resolves once this node no longer leads as `leader`.
+    pub(crate) async fn ended(self: Rc<Self>, leader: LeaderId) {
+        self.changed.until(|| !self.inner.borrow().leads_as(&leader)).await;
     }
 
     /// Records a frame from the leader with this `vote`.

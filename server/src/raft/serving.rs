@@ -19,8 +19,7 @@ use leasehold_protocol::peer::{
 use openraft::AsyncRuntime;
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderError, TransferLeaderRequest,
-    VoteResponse,
+    AppendEntriesRequest, AppendError, TransferLeaderError, TransferLeaderRequest, VoteResponse,
 };
 
 use super::checks::{ballot_sane, message_sane};
@@ -108,7 +107,6 @@ impl<E: Env> Group<E> {
         }
         let _syncing = self.rounds.syncing();
         let previous = request.previous.as_ref().map(convert::log_id);
-        let last = request.entries.last().map_or(request.previous, |last| Some(last.position));
         let entries: Option<Vec<Entry>> = request.entries.into_iter().map(convert::entry).collect();
         let rpc = AppendEntriesRequest::<RaftTypes<E>> {
             vote: convert::vote(&request.vote),
@@ -117,27 +115,21 @@ impl<E: Env> Group<E> {
             leader_commit: request.committed.as_ref().map(convert::log_id),
         };
         Ok(match self.raft.append_entries(rpc).await.map_err(stopped)? {
-            AppendEntriesResponse::Success => AppendAnswer::Accepted,
-            AppendEntriesResponse::PartialSuccess(upto) if upto.is_none() && last.is_none() => {
-                AppendAnswer::Accepted
-            }
-            AppendEntriesResponse::PartialSuccess(upto) => {
-                AppendAnswer::Partly(upto.as_ref().map(convert::position))
-            }
-            AppendEntriesResponse::Conflict => AppendAnswer::Conflict,
-            AppendEntriesResponse::HigherVote(vote) => {
-                AppendAnswer::HigherVote(convert::ballot(&vote))
-            }
+            Ok(_) => AppendAnswer::Accepted,
+            Err(AppendError::Conflict { .. }) => AppendAnswer::Conflict,
+            Err(AppendError::HigherVote(vote)) => AppendAnswer::HigherVote(convert::ballot(&vote)),
         })
     }
 
     async fn vote(self: Rc<Self>, request: VoteRequest) -> Answer<VoteAnswer> {
+        let own_vote = self.own_vote().await?;
+        let may_replace_leader = request.transfer || !self.rounds.has_leader();
         let rpc = openraft::raft::VoteRequest::<RaftTypes<E>> {
             vote: convert::vote(&request.vote),
             last_log_id: request.last.as_ref().map(convert::log_id),
-            // openraft refuses to vote for several seconds after the last frame from a leader. With
-            // this flag it does not, as when the leader itself hands over.
-            leadership_transfer: request.transfer || !self.rounds.has_leader(),
+            // openraft refuses to vote for several seconds after a restart or a leader's last frame,
+            // unless that leader hands over.
+            leadership_transfer_from: may_replace_leader.then_some(own_vote),
         };
         let VoteResponse { vote, vote_granted, last_log_id } =
             self.raft.vote(rpc).await.map_err(stopped)?;
@@ -236,8 +228,7 @@ impl<E: Env> Group<E> {
     }
 
     async fn snapshot_end(self: Rc<Self>, request: SnapshotEnd) -> Answer<SnapshotAnswer> {
-        // openraft counts a snapshot as committed before it is durable. A second copy must not be
-        // acknowledged meanwhile.
+        // One snapshot at a time: each needs memory for a whole state.
         if self.installing.replace(true) {
             return Err(ErrorCode::BUSY);
         }
@@ -265,13 +256,7 @@ impl<E: Env> Group<E> {
         if last.leader_id > vote.leader_id {
             return Err(ErrorCode::MALFORMED);
         }
-        if Some(last) <= committed {
-            // The leader takes this answer to mean that the entries are on this node's disk. They
-            // may have been committed by the other nodes alone.
-            self.log.wal().flush().await.map_err(|_| ErrorCode::STORAGE_FAILED)?;
-            return Ok(SnapshotAnswer::Done(convert::ballot(&own_vote)));
-        }
-        if committed.is_some_and(|committed| last.index <= committed.index) {
+        if committed.is_some_and(|committed| last > committed && last.index <= committed.index) {
             tracing::error!(
                 shard = self.spec.shard.0,
                 "the leader's snapshot up to {last} contradicts what is committed here"

@@ -4,10 +4,10 @@
 //! was suspended, or got no processor, does not mistake its own pause for silence of the others.
 //!
 //! How much silence is normal depends on the hardware. A leader sends a heartbeat only when the
-//! previous one was answered, which takes a round trip and, during writes, a sync of the follower's
-//! disk. So the gaps between heartbeats show what to expect: one and a half times the second-longest
-//! recent gap is allowed, and never less than the configured time. A single long gap shows nothing:
-//! after a network fault, the leader may need that long to connect again.
+//! previous one was answered, which takes a round trip. So the gaps between heartbeats show what to
+//! expect: one and a half times the second-longest recent gap is allowed, and never less than the
+//! configured time. A single long gap shows nothing: after a network fault, the leader may need that
+//! long to connect again. Heartbeats wait for no sync, so slow disks only make elections longer.
 //!
 //! No grant, renewal or read depends on this. It decides when votes are asked for, which leader is
 //! named, and which requests are refused at once because nobody can answer them.

@@ -142,13 +142,12 @@ impl GroupSpec {
             heartbeat_interval: ms(HEARTBEAT_TIMEOUT),
             election_timeout_min: ms(VOTE_TIMEOUT),
             election_timeout_max: ms(LEASE),
-            // The commit position is saved lazily, so a restarted leader must be elected again.
+            // A restarted leader would start an election without a pre-vote, and depose its successor.
             enable_leader_restore: Some(false),
             snapshot_policy: SnapshotPolicy::LogsSinceLast(snapshot_entries),
             // Only the compactor purges the log. It may purge more than `log_keep` allows, and
             // openraft does not support a smaller request afterwards.
             max_in_snapshot_log_to_keep: u64::MAX,
-            replication_lag_threshold: log_keep,
             install_snapshot_timeout: 60_000,
             ..Config::default()
         };

@@ -36,21 +36,23 @@ pub struct EntryPrint {
 }
 
 /// What an entry carries.
-pub type Payload = EntryPayload<EntryData, u64, Member>;
+pub type Payload = EntryPayload<EntryData, Membership>;
 /// One entry of a group's log.
 pub type Entry = openraft::impls::Entry<LeaderId, Payload>;
 /// The members of a group, with two sets of voters while a change is in progress.
 pub type Membership = openraft::Membership<u64, Member>;
 /// A membership and where in the log it was written.
-pub type StoredMembership = openraft::StoredMembership<LeaderId, u64, Member>;
+pub type StoredMembership = openraft::StoredMembership<LeaderId, Membership>;
 /// What a snapshot covers.
-pub type SnapshotMeta = openraft::storage::SnapshotMeta<LeaderId, u64, Member>;
+pub type SnapshotMeta = openraft::storage::SnapshotMeta<LeaderId, Membership>;
 
 impl<E: Env> RaftTypeConfig for RaftTypes<E> {
     type D = EntryData;
     type R = Applied;
     type NodeId = u64;
     type Node = Member;
+    type Membership = Membership;
+    type MembershipEdit = openraft::ChangeMembers<u64, Member>;
     type Term = u64;
     type LeaderId = LeaderId;
     type Vote = Vote;

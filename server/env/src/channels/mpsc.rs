@@ -8,6 +8,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::fmt;
 use std::future::{Future, poll_fn};
+use std::ops::RangeInclusive;
 use std::rc::{Rc, Weak};
 use std::task::{Context, Poll, Waker};
 
@@ -26,6 +27,10 @@ impl Mpsc for LocalMpsc {
 
     fn channel<T>(buffer: usize) -> (Sender<T>, Receiver<T>) {
         channel(buffer)
+    }
+
+    fn buffer_size_range() -> RangeInclusive<usize> {
+        1..=usize::MAX
     }
 }
 

@@ -3,13 +3,14 @@
 
 use std::time::Duration;
 
+use leasehold_protocol::ids::NodeId;
 use leasehold_protocol::reply::Role;
 
 use super::Group;
 use crate::env::Env;
 
-/// Time after which a follower is stuck if it has applied none of the entries that it knows to be
-/// committed.
+/// Time after which a node is stuck if it has applied none of the entries that it waits for. A leader
+/// has no other sign of followers whose disks hang, because they still answer heartbeats.
 const STUCK_AFTER: Duration = Duration::from_secs(5);
 
 /// For how long a group has stayed where it is, although there are further entries.
@@ -23,10 +24,8 @@ pub(super) struct Standstill {
 impl<E: Env> Group<E> {
     /// Returns whether this node leads and cannot commit, or follows and makes no progress.
     pub fn is_stuck(&self) -> bool {
-        if self.raft.is_leader() {
-            return self.network.followers.borrow().is_stuck();
-        }
-        self.standstill.get().ticks >= self.spec.timings.ticks(STUCK_AFTER)
+        self.raft.is_leader() && self.network.followers.borrow().is_stuck()
+            || self.standstill.get().ticks >= self.spec.timings.ticks(STUCK_AFTER)
     }
 
     /// Returns whether this leader sends no heartbeats for now, so that another one can be elected.
@@ -40,6 +39,15 @@ impl<E: Env> Group<E> {
         self.standstill.take();
     }
 
+    /// Returns whether too many followers lack all of this leader's last `entries` for a commit.
+    fn followers_lack(&self, entries: u64) -> bool {
+        let has_some = |node: &&NodeId| {
+            **node == self.spec.node || self.lag_of(**node).is_some_and(|lag| lag < entries)
+        };
+        let voters = self.membership().voters;
+        voters.iter().any(|set| 2 * set.iter().filter(has_some).count() <= set.len())
+    }
+
     /// Call it once per heartbeat interval.
     pub(crate) fn watch_progress(&self) {
         let (status, before, was_stuck) = (self.status(), self.standstill.get(), self.is_stuck());
@@ -50,7 +58,8 @@ impl<E: Env> Group<E> {
         let is_led = leads || status.role != Role::Candidate && self.has_majority();
         let stands = at == before.at && !self.installing.get();
         let waits = stands && status.applied_index < goal && is_led;
-        let ticks = if waits { before.ticks.saturating_add(1) } else { 0 };
+        let counts = waits && (!leads || self.has_majority() && self.followers_lack(status.behind));
+        let ticks = if counts { before.ticks.saturating_add(1) } else { 0 };
         self.standstill.set(Standstill { at, ticks });
         let mut followers = self.network.followers.borrow_mut();
         if leads {
@@ -62,6 +71,9 @@ impl<E: Env> Group<E> {
         drop(followers);
         let shard = self.spec.shard.0;
         match (was_stuck, self.is_stuck()) {
+            (false, true) if leads && !self.gives_way() => {
+                tracing::warn!(shard, "cannot commit, since followers store no entries");
+            }
             (false, true) if leads => {
                 tracing::warn!(shard, "cannot commit, since entries reach no majority: gives way");
             }

@@ -1,13 +1,14 @@
 //! One append request and its answer, and what that answer shows about the follower.
 
 use std::rc::Rc;
+use std::time::Duration;
 
 use leasehold_protocol::codec;
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::peer::{self, AppendAnswer, AppendRequest};
 use openraft::AsyncRuntime;
 use openraft::errors::RPCError;
-use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
 
 use super::{C, Client, Rpc, SNAPSHOT_STEP_TIMEOUT, rpc_error};
 use crate::env::Env;
@@ -72,8 +73,17 @@ impl<E: Env> Client<E> {
     pub(super) async fn check_memory(&self, vote: Vote) -> Rpc<(), E> {
         let prev_log_id @ Some(_) = self.acknowledged(&vote) else { return Ok(()) };
         let rpc = AppendEntriesRequest { vote, prev_log_id, entries: vec![], leader_commit: None };
-        let ask = async { self.append(rpc).await?.result().await.map(drop) };
-        let answer = E::Rt::timeout(SNAPSHOT_STEP_TIMEOUT, ask).await;
+        self.append_within(rpc, SNAPSHOT_STEP_TIMEOUT).await.map(drop)
+    }
+
+    /// Sends one request and waits for its answer. openraft itself would wait for ever.
+    pub(super) async fn append_within(
+        &self,
+        rpc: AppendEntriesRequest<C<E>>,
+        timeout: Duration,
+    ) -> Rpc<AppendResult<C<E>>, E> {
+        let ask = async { self.append(rpc).await?.result().await };
+        let answer = E::Rt::timeout(timeout, ask).await;
         answer.unwrap_or_else(|_| Err(rpc_error(&PeerError::TimedOut)))
     }
 
@@ -116,7 +126,7 @@ fn bytes_of(entry: &peer::LogEntry) -> usize {
 impl<E: Env> Sent<E> {
     /// Converts the answer for openraft. If the follower accepted, the frame's round is credited to
     /// it first. Dropping the future loses nothing.
-    pub(super) async fn result(&mut self) -> Rpc<StreamAppendResult<C<E>>, E> {
+    pub(super) async fn result(&mut self) -> Rpc<AppendResult<C<E>>, E> {
         let answer = (&mut self.answer).await.and_then(|answer| {
             self.checked(codec::decode(&answer).map_err(|_| PeerError::Malformed)?)
         });
@@ -130,7 +140,7 @@ impl<E: Env> Sent<E> {
     }
 
     /// Fails if this cannot be an answer to this request.
-    fn checked(&self, answer: AppendAnswer) -> Result<StreamAppendResult<C<E>>, PeerError> {
+    fn checked(&self, answer: AppendAnswer) -> Result<AppendResult<C<E>>, PeerError> {
         let possible = match answer {
             AppendAnswer::Accepted => Some(Ok(self.last)),
             AppendAnswer::Partly(position) => {
@@ -142,7 +152,7 @@ impl<E: Env> Sent<E> {
             AppendAnswer::HigherVote(ballot) => {
                 let vote = convert::vote(&ballot);
                 let possible = ballot_sane(&ballot) && vote > self.vote;
-                possible.then_some(Err(StreamAppendError::HigherVote(vote)))
+                possible.then_some(Err(AppendError::HigherVote(vote)))
             }
             AppendAnswer::Conflict => match self.previous {
                 // Nothing comes before the first entry, so nothing can conflict with it.
@@ -150,7 +160,8 @@ impl<E: Env> Sent<E> {
                 Some(previous) if Some(previous) <= self.acknowledged => {
                     return Err(self.refuse_rolled_back());
                 }
-                Some(previous) => Some(Err(StreamAppendError::Conflict(previous))),
+                // The wire format has no hints, so openraft bisects the log.
+                Some(previous) => Some(Err(AppendError::Conflict { log_id: previous, hint: None })),
             },
         };
         possible.ok_or(PeerError::Malformed)

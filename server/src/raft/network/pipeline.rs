@@ -8,7 +8,7 @@ use futures_util::stream::{self, LocalBoxStream, Stream, StreamExt};
 use openraft::AsyncRuntime;
 use openraft::async_runtime::Select4;
 use openraft::errors::{RPCError, Unreachable};
-use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
+use openraft::raft::{AppendEntriesRequest, AppendResult};
 
 use super::append::Sent;
 use super::notice::Notices;
@@ -26,7 +26,7 @@ const PIPELINE_BYTES_MAX: usize = 4 * 1024 * 1024;
 #[error("the follower is too slow for the log: it gets a snapshot")]
 struct Overtaken;
 
-pub(super) type Responses<'s, E> = LocalBoxStream<'s, Rpc<StreamAppendResult<C<E>>, E>>;
+pub(super) type Responses<'s, E> = LocalBoxStream<'s, Rpc<AppendResult<C<E>>, E>>;
 
 /// A pipelined stream, with its unanswered requests, oldest first.
 pub(super) struct Pipeline<E: Env, S> {
@@ -51,10 +51,12 @@ where
         cuts: u64,
     ) -> Rpc<Responses<'static, E>, E> {
         let (under_way, notices) = (VecDeque::new(), Notices::new());
+        // openraft reads a closed stream to its end, however long a follower takes to answer.
+        let deposed = client.network.rounds.clone().ended(first.vote.leader_id);
         let mut pipeline = Self { client, input, input_ended: false, under_way, notices, cuts };
         pipeline.send(Some(first)).await?;
         let next = |pipeline: Option<Self>| async move { pipeline?.next().await };
-        Ok(stream::unfold(Some(pipeline), next).boxed_local())
+        Ok(stream::unfold(Some(pipeline), next).take_until(deposed).boxed_local())
     }
 
     fn has_room(&self) -> bool {
@@ -80,7 +82,7 @@ where
     }
 
     /// Returns the next answer in order. Meanwhile sends the requests that arrive.
-    async fn next(mut self) -> Option<(Rpc<StreamAppendResult<C<E>>, E>, Option<Self>)> {
+    async fn next(mut self) -> Option<(Rpc<AppendResult<C<E>>, E>, Option<Self>)> {
         loop {
             if self.input_ended && self.under_way.is_empty() {
                 return None;
@@ -144,7 +146,7 @@ where
 }
 
 enum Step<E: Env> {
-    Answered(Rpc<StreamAppendResult<C<E>>, E>),
+    Answered(Rpc<AppendResult<C<E>>, E>),
     Input(Option<AppendEntriesRequest<C<E>>>),
     NoticeDue,
     /// The log was purged by force.

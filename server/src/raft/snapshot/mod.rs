@@ -26,7 +26,7 @@ use format::{FileReader, FileWriter};
 pub(crate) use receive::{Received, Receiving};
 
 use super::convert;
-use super::types::{LeaderId, LogId, Member, RaftTypes, SnapshotMeta};
+use super::types::{LeaderId, LogId, Membership, RaftTypes, SnapshotMeta};
 use crate::env::channels::Notify;
 use crate::env::{Disk, Draft, Env, give_way};
 use crate::wal::WalShard;
@@ -354,7 +354,7 @@ impl<E: Env> Builder<E> {
 }
 
 /// A snapshot, and what it covers.
-pub(crate) type Built<E> = openraft::storage::Snapshot<LeaderId, u64, Member, SnapshotFile<E>>;
+pub(crate) type Built<E> = openraft::storage::Snapshot<LeaderId, Membership, SnapshotFile<E>>;
 
 /// Decodes a state from verified pieces.
 struct StateReader {
