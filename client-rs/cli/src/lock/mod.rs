@@ -21,8 +21,8 @@
 //! - The **witness** tells whether a signal has reached the command already (`witness`).
 //!
 //! So no single process that hangs or dies can keep the command running after the end of validity.
-//! The guide lists what is out of reach. The commands of a group are supervised in the same way
-//! (`partition`).
+//! docs/reference/supervision.md lists what is out of reach. The commands of a group are supervised
+//! in the same way (`partition`).
 
 mod alarm;
 mod clock;
