@@ -51,7 +51,7 @@ pub struct Options {
     /// The most repeats in all rounds together. After that, every run counts.
     #[arg(long, default_value_t = 60)]
     repeats_max: u32,
-    /// Print only the table of ratios.
+    /// Print each system's speed relative to Leasehold, instead of the measured figures.
     #[arg(long)]
     ratios: bool,
 }

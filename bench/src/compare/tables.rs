@@ -1,4 +1,4 @@
-//! A comparison as Markdown: Leasehold relative to the others, then a table for each case.
+//! A comparison as Markdown: a table for each case, or one table of relative speeds.
 
 use std::collections::BTreeSet;
 use std::fmt::{self, Write as _};
@@ -53,27 +53,22 @@ impl Comparison {
     }
 
     fn steal(&self) -> String {
-        let highest = |round| {
-            let runs = self.runs.iter().filter(|run| run.round == round);
-            format!("{:.1}", runs.map(|run| run.outcome.steal_percent()).fold(0.0, f64::max))
-        };
-        format!(
-            "Highest steal time in each round: {} %. Runs repeated for more than {} %: {} of at most {}.",
-            (0..self.options.rounds).map(highest).collect::<Vec<_>>().join(", "),
-            self.options.steal_max,
-            self.repeats,
-            self.options.repeats_max,
-        )
+        let highest = self.runs.iter().map(|run| run.outcome.steal_percent()).fold(0.0, f64::max);
+        format!("Steal time: at most {highest:.1} %.")
     }
 
+    /// The speed of each other system relative to `ours`. Higher is faster in every column.
     fn ratios(&self, ours: System) -> Table {
         let cases = || self.options.cases.iter().filter(|case| **case != Case::Curve);
-        let suffix = |case: &Case| if case.compares_latency() { ", p50" } else { "" };
+        let suffix = |case: &Case| if case.compares_latency() { ", by p50" } else { "" };
         let headings: Vec<_> = cases().map(|case| [case.name(), suffix(case)].concat()).collect();
-        let corner = format!("{}, as a multiple of", ours.name());
+        let corner = format!("speed relative to {}", ours.name());
         let mut table = Table::new([&corner].into_iter().chain(&headings).map(String::as_str));
         for other in self.options.systems.iter().filter(|system| **system != ours) {
-            let ratio = |case| Some(self.median(ours, case)? / self.median(*other, case)?);
+            let ratio = |case: Case| {
+                let (base, figure) = (self.median(ours, case)?, self.median(*other, case)?);
+                Some(if case.compares_latency() { base / figure } else { figure / base })
+            };
             let cell = |case: &Case| ratio(*case).map(number).unwrap_or_default();
             table.row(other.name(), cases().map(cell));
         }
@@ -106,11 +101,8 @@ impl fmt::Display for Comparison {
         let ours = [System::Library, System::Grpc]
             .into_iter()
             .find(|it| self.options.systems.contains(it));
-        if let Some(ours) = ours.filter(|_| self.options.systems.len() > 1) {
-            writeln!(f, "{}", self.ratios(ours))?;
-            if self.options.ratios {
-                return writeln!(f, "{}", self.steal());
-            }
+        if let Some(ours) = ours.filter(|_| self.options.ratios && self.options.systems.len() > 1) {
+            return writeln!(f, "{}\n{}", self.ratios(ours), self.steal());
         }
         for case in &self.options.cases {
             writeln!(f, "{}", if *case == Case::Curve { self.curve() } else { self.table(*case) })?;

@@ -112,13 +112,20 @@ pub fn table(sizes: &[usize], rounds: &[Growth]) -> Table {
     };
     let headings: Vec<String> = sizes.iter().map(|size| thousands(*size as u64)).collect();
     let mut table = Table::new(["sessions"].into_iter().chain(headings.iter().map(String::as_str)));
-    let rate: Figure = |it| it.closed.ops_per_s;
-    table.row("256 on 8 connections, operations/s", spreads(rate));
-    let relative = medians(rate).map(|median| number(median / of(sizes[0], rate).median));
-    table.row("relative to the first column", relative);
+    // Other commands report the speed of an empty cluster. Here it is only the base of the ratios.
+    let compare = |table: &mut Table, name: &str, short_name: &str, figure: Figure| {
+        let cell = |size: &usize| match size {
+            0 if sizes.len() > 1 => "–".to_owned(),
+            _ => of(*size, figure).to_string(),
+        };
+        table.row(name, sizes.iter().map(cell));
+        let ratios = medians(figure).map(|median| number(median / of(sizes[0], figure).median));
+        table.row(format!("{short_name} relative to the first column"), ratios);
+    };
+    compare(&mut table, "256 on 8 connections, operations/s", "rate", |it| it.closed.ops_per_s);
     table.row("10,000 operations/s offered: served", spreads(|it| it.open.ops_per_s));
-    table.row("their p50, ms", spreads(|it| it.open.acquire.p50_us / 1e3));
-    table.row("their p99, ms", spreads(|it| it.open.acquire.p99_us / 1e3));
+    compare(&mut table, "their p50, ms", "p50", |it| it.open.acquire.p50_us / 1e3);
+    compare(&mut table, "their p99, ms", "p99", |it| it.open.acquire.p99_us / 1e3);
     table.row("memory of the largest node, MB", spreads(|it| it.resident as f64 / 1e6));
     table.row("bytes for a session with its lock", per_session(|it| it.resident as f64));
     table.row("the same without the mapped log", per_session(|it| it.anonymous as f64));
