@@ -64,6 +64,17 @@ async fn lock(store: Store) -> Done {
 
 #[rustfmt::skip]
 #[expect(dead_code, reason = "it is there to be compiled")]
+async fn secure() -> Result<(), leasehold::Error> {
+    let config = leasehold::Config::new("lock-a:7400,lock-b:7400,lock-c:7400")?
+        .cluster("prod")
+        .ca("ca.pem")
+        .certificate("client.pem", "client-key.pem");
+    let client = Client::with_config(config).await?;
+    client.close().await
+}
+
+#[rustfmt::skip]
+#[expect(dead_code, reason = "it is there to be compiled")]
 async fn election(client: &Client, session: Session) -> Done {
     let election = client.election("elections/eu");
     let leadership = election.campaign(&session, "10.0.0.7:8080").patient().await?;
