@@ -19,7 +19,7 @@ FILL_IN = sed -e 's|@PREFIX@|$(PREFIX)|' -e 's|@LIBDIR@|$(LIBDIR)|' -e 's|@INCLU
 .PHONY: build install python
 
 build:
-	$(CARGO) build -p leasehold-c --lib --profile $(PROFILE)
+	$(CARGO) build --locked -p leasehold-c --lib --profile $(PROFILE)
 
 install: build
 	install -d $(DESTDIR)$(LIBDIR)/pkgconfig $(DESTDIR)$(LIBDIR)/cmake/leasehold $(DESTDIR)$(INCLUDEDIR)
