@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Runs rustfmt, clippy, ruff, mypy, ESLint and tsc on files that release 36b3356 did not have.
+"""Runs the linters on files that release 36b3356 did not have, and on everything in `.ci`.
 
 A file that was only moved is not new. mypy checks source files only, not tests. Files in directories
 named `golden` are not linted, and must never change. Arguments are passed on to `cargo clippy`.
@@ -7,6 +7,8 @@ named `golden` are not linted, and must never change. Arguments are passed on to
 
 import json
 import os
+import re
+import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -27,8 +29,8 @@ def new_files() -> list[Path]:
     """Returns the new files of the working tree, committed or not."""
     added = git("diff", "-z", "--name-only", "--find-renames", "-l0", "--diff-filter=A", BASE, "--")
     untracked = git("ls-files", "-z", "--others", "--exclude-standard")
-    paths = map(Path, sorted(added + untracked))
-    return [path for path in paths if "golden" not in path.parts]
+    paths = map(Path, sorted({*added, *untracked, *git("ls-files", "-z", ".ci")}))
+    return [path for path in paths if "golden" not in path.parts and path.is_file()]
 
 
 def rustfmt(files: list[Path]) -> bool:
@@ -58,7 +60,7 @@ def clippy(files: list[Path]) -> bool:
 
 def clippy_targets(files: list[Path], targets: str) -> bool:
     """Fails on warnings in `files`, and on compile errors anywhere."""
-    command = ["cargo", "clippy", "--workspace", targets, *sys.argv[1:]]
+    command = ["cargo", "clippy", "--locked", "--workspace", targets, *sys.argv[1:]]
     command += ["--message-format=json", "--", "--cap-lints=warn"]
     result = subprocess.run(command, stdout=subprocess.PIPE, text=True, check=False)
     findings: set[str] = set()
@@ -119,10 +121,34 @@ def tsc(files: list[Path]) -> bool:
     return node_tool(files, "tsc", *options)
 
 
+def is_shell(file: Path) -> bool:
+    """Recognises a shell script by its suffix or its first line."""
+    return file.suffix == ".sh" or bool(re.match(rb"#!.*\b(ba|da)?sh\b", file.read_bytes()))
+
+
+def installed_tool(files: list[Path], name: str, *options: str) -> bool:
+    """Runs a tool from the PATH on `files`."""
+    if not shutil.which(name):
+        print(f"{name} is missing: put it on the PATH, or run .ci/install")
+        return False
+    return subprocess.run([name, *options, *map(str, files)], check=False).returncode == 0
+
+
+def shellcheck(files: list[Path]) -> bool:
+    """Checks ShellCheck's default rules."""
+    return installed_tool(files, "shellcheck", "--external-sources")
+
+
+def actionlint(files: list[Path]) -> bool:
+    """Checks GitHub workflows and the scripts in them."""
+    return installed_tool(files, "actionlint")
+
+
 def main() -> int:
     """Runs all checks, even after one has failed."""
     os.chdir(ROOT)
     os.environ["MYPYPATH"] = "client-c/python"
+    os.environ["PATH"] = f"{ROOT}/target/tools/lint/bin:{os.environ['PATH']}"
     try:
         files = new_files()
     except subprocess.CalledProcessError:
@@ -131,9 +157,11 @@ def main() -> int:
     python = [file for file in files if file.suffix in {".py", ".pyi"}]
     typed = [file for file in python if "tests" not in file.parts]
     scripts = [file for file in files if file.suffix == ".js"]
+    shell = [file for file in files if is_shell(file)]
+    workflows = [file for file in files if file.match(".github/workflows/*.y*ml")]
     status = int(not golden())
     quick = [(rustfmt, rust), (ruff, python), (mypy, typed), (eslint, scripts), (tsc, scripts)]
-    for check, inputs in [*quick, (clippy, rust)]:
+    for check, inputs in [*quick, (shellcheck, shell), (actionlint, workflows), (clippy, rust)]:
         passed = not inputs or check(inputs)
         print(
             f"{check.__name__}: {len(inputs)} new files, {'ok' if passed else 'FAILED'}", flush=True

@@ -1,0 +1,43 @@
+# Runs each stage of .ci/run as a job. The extended stage runs weekly, or by hand.
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+  schedule:
+    - cron: "17 3 * * 1"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  stage:
+    name: ${{ matrix.stage }}
+    strategy:
+      fail-fast: false
+      matrix:
+        stage: >-
+          ${{ fromJSON((github.event_name == 'push' || github.event_name == 'pull_request')
+          && '["lint", "quick", "slow", "upgrade", "costs"]' || '["extended"]') }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: ${{ matrix.stage == 'extended' && 360 || 90 }}
+    container:
+      image: rust:1.95-bookworm
+      # The tests use io_uring, namespaces and loop devices, and expect orphans to be reaped.
+      options: --privileged --init
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0 # the linters and the upgrade tests read earlier releases
+          persist-credentials: false
+      - uses: actions/setup-node@v5
+        with:
+          node-version: 22
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - run: git config --system --add safe.directory '*'
+      - run: rustup component add clippy rustfmt
+      - run: .ci/run ${{ matrix.stage }}
