@@ -41,7 +41,7 @@ func (b bearer) GetRequestMetadata(context.Context, ...string) (map[string]strin
 
 func (bearer) RequireTransportSecurity() bool { return false }
 
-// dial uses Dial and WithInsecure because their successors are missing from Debian 12's grpc-go.
+// dial uses the deprecated Dial and WithInsecure, which grpc-go supports throughout 1.x.
 func (c *Client) dial(accessToken string) error {
 	security := grpc.WithInsecure()
 	if c.config.TLS != nil {

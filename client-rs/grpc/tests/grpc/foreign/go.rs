@@ -1,10 +1,9 @@
 //! The Go library: its own tests, its generated code, and its examples in the manual.
 
 use std::fs;
-use std::path::Path;
 use std::process::Command;
 
-use leasehold_harness::command::Run as _;
+use leasehold_harness::command::{Printed as _, Run as _};
 use leasehold_harness::gateway::Gateway;
 use leasehold_harness::languages::go;
 use leasehold_harness::process::binary;
@@ -16,24 +15,36 @@ use crate::security::{RED, tenants};
 
 const LIBRARY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/go");
 
-/// Returns a command that runs Go tests under the race detector, with `gopath` as their workspace.
-fn make_test(gopath: &Path) -> Command {
-    binary("leasehold-grpc").expect("built");
+fn make(target: &str) -> Command {
     let mut make = Command::new("make");
-    make.args(["-C", LIBRARY, "test"]).env("OUT", gopath);
-    make.env("LEASEHOLDD", binary("leaseholdd").expect("built"));
+    make.args(["-C", LIBRARY, target]);
     make
 }
 
-/// One run covers both, so that grpc-go is compiled for the race detector only once.
 #[test]
 fn the_tests_of_the_library_and_of_the_manual_pass() {
-    if !go::installed() {
-        return;
+    if go::installed() {
+        run_tests("test");
     }
-    let root = project();
-    fs::write(root.path().join("src/example/job_test.go"), block("testing", "package "))
-        .expect("written");
+}
+
+#[test]
+fn the_tests_pass_with_the_newest_grpc_go_and_the_race_detector() {
+    let download = make("download-newest").run();
+    if download.status.success() {
+        run_tests("test-newest");
+    } else {
+        let reason = download.stderr().trim().replace('\n', "; ");
+        skip::missing(&format!("the newest grpc-go ({reason})"));
+    }
+}
+
+/// Runs the tests of the library and of the manual with this target of the library's Makefile.
+fn run_tests(target: &str) {
+    binary("leasehold-grpc").expect("built");
+    let root = tempfile::tempdir().expect("a directory");
+    let example = root.path().join("job_test.go");
+    fs::write(&example, block("testing", "package ")).expect("written");
     let (cluster, _keys, ca) = tenants();
     let (mut trusted, mut addresses) = (String::new(), Vec::new());
     let _gateways = ["localhost", "127.0.0.1"].map(|host| {
@@ -46,11 +57,15 @@ fn the_tests_of_the_library_and_of_the_manual_pass() {
         addresses.push(format!("{host}:{}", gateway.address.port()));
         gateway
     });
-    let mut make = make_test(root.path());
-    make.env("SECURE_GATEWAYS", addresses.join(" ")).env("SECURE_CA", trusted);
-    let report = make.env("SECURE_TOKEN", RED).arg("TESTFLAGS=-v example").succeeds().stdout;
-    let report = String::from_utf8_lossy(&report);
-    assert!(!report.contains("SKIP") && !report.contains("no tests to run"), "{report}");
+    for packages in ["./...".to_owned(), example.display().to_string()] {
+        let mut make = make(target);
+        make.arg("TESTFLAGS=-v").arg(format!("PACKAGES={packages}"));
+        make.env("LEASEHOLDD", binary("leaseholdd").expect("built"));
+        make.env("SECURE_GATEWAYS", addresses.join(" ")).env("SECURE_CA", &trusted);
+        let report = make.env("SECURE_TOKEN", RED).succeeds().stdout();
+        assert!(report.contains("--- PASS"), "{report}");
+        assert!(!report.contains("SKIP") && !report.contains("no tests to run"), "{report}");
+    }
 }
 
 #[tokio::test]
