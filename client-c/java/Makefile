@@ -2,7 +2,7 @@
 #
 #   make jar    builds OUT/leasehold.jar, with the C library inside
 #   make dist   builds the jar, sources, Javadoc and POM into OUT, under the names that Maven expects
-#   make lint   compiles every Java file of the repository, and checks the library's documentation
+#   make lint   compiles every Java file that is not frozen, and checks the library's documentation
 #
 # LIBRARY=FILE packs that C library instead of building one. NOTICES=FILE adds a file to the licences.
 
@@ -58,7 +58,7 @@ dist: jar
 lint: jdk
 	$(STAGE)
 	$(JAVAC) -Xlint:all -Werror -Xdoclint:all/protected -d "$$stage/library" $(SOURCES)
-	programs=$$(git ls-files --cached --others --exclude-standard ':/*.java' ':!src')
+	programs=$$(git ls-files --cached --others --exclude-standard ':/*.java' ':!src' ':/!*/golden/*')
 	for directory in $$(dirname $$programs | sort -u); do
 		$(JAVAC) -Xlint:all -Werror -cp "$$stage/library" -d "$$stage/programs" $$directory/*.java
 	done

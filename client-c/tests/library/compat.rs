@@ -1,10 +1,10 @@
-//! C, C++ and Python programs that were written against a release run with today's library.
+//! C, C++, Python and Java programs that were written against a release run with today's library.
 //!
 //! The files in `golden/RELEASE/` are frozen: the headers, the example and the README programs as
-//! released, and `api.c` and `api.py`, which name everything public. If one fails, the library has
-//! broken its users: restore what was removed, and do not edit the file.
+//! released, and `api.c`, `api.py` and `java-api.txt`, which name everything public. If one fails,
+//! the library has broken its users: restore what was removed, and do not edit the file.
 
-use std::fs;
+use std::fs::{self, File};
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
@@ -18,10 +18,16 @@ use crate::support::{
     PATIENCE, command, include_dir, is_installed, lib_dir, package_dir, run, work_dir,
 };
 
-const RELEASES: [&str; 2] = ["36b3356", "80800250"];
+const RELEASES: [&str; 3] = ["36b3356", "80800250", "647c72dd"];
 
 fn golden(release: &str) -> PathBuf {
     package_dir().join("tests/library/golden").join(release)
+}
+
+/// Returns a release's file. One that has not changed is frozen only with an earlier release.
+fn frozen(release: &str, name: &str) -> PathBuf {
+    let releases = RELEASES.into_iter().rev().skip_while(|other| *other != release);
+    releases.map(|it| golden(it).join(name)).find(|file| file.exists()).expect("it was captured")
 }
 
 /// Returns a path for a file that a test generates.
@@ -72,11 +78,11 @@ fn programs_built_with_the_released_header_run() {
 }
 
 fn run_readme_and_example(release: &str, cluster: &Cluster) {
-    let gateway = build(&golden(release).join("gateway.c"), &golden(release), "gateway");
-    let readme = with_address(&golden(release).join("readme.c"), cluster);
+    let gateway = build(&frozen(release, "gateway.c"), &golden(release), "gateway");
+    let readme = with_address(&frozen(release, "readme.c"), cluster);
     let readme = build(&readme, &golden(release), "readme");
     let output = run(&mut command(&readme));
-    assert!(output.stdout.starts_with(b"it is mine, token "), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stdout).contains(" token "), "{output:?}");
 
     let exchange = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port is free");
     let port = exchange.local_addr().expect("it listens").port();
@@ -115,21 +121,41 @@ fn a_released_worker_and_a_guarded_program_run() {
 }
 
 #[test]
+fn a_released_program_keeps_its_lock_between_orders() {
+    let golden = golden("647c72dd");
+    let accounts = build(&golden.join("accounts.c"), &golden, "accounts");
+    let _slot = beside_others();
+    let cluster = Cluster::start(Spec { nodes: 1, ..Spec::default() }).expect("it starts");
+    fs::write(scratch("orders"), "7\n7\n").expect("writable");
+    let orders = File::open(scratch("orders")).expect("readable");
+    let output = run(command(&accounts).arg(cluster.endpoint_list()).stdin(orders));
+    let (first, second) = output.stdout.split_at(output.stdout.len() / 2);
+    assert!(first.starts_with(b"account 7, token ") && first == second, "{output:?}");
+}
+
+#[test]
 fn released_cpp_programs_run_with_either_header() {
     if !is_installed("g++") {
         return;
     }
-    let golden = golden("80800250");
     let _slot = beside_others();
-    for headers in [&golden, &include_dir()] {
+    for release in &RELEASES[1..] {
+        run_cpp_programs(release);
+    }
+}
+
+fn run_cpp_programs(release: &str) {
+    for headers in [&golden(release), &include_dir()] {
         let cluster = Cluster::start(Spec { nodes: 1, ..Spec::default() }).expect("it starts");
         for source in
-            [with_address(&golden.join("readme.cpp"), &cluster), golden.join("classes.cpp")]
+            [with_address(&frozen(release, "readme.cpp"), &cluster), frozen(release, "classes.cpp")]
         {
             run(command(&build(&source, headers, "cpp")).arg(cluster.endpoint_list()));
         }
     }
 }
+
+mod java;
 
 mod python {
     use std::process::Stdio;

@@ -24,3 +24,8 @@ mod api_36b3356 {
 mod api_80800250 {
     include!("golden/80800250/api.rs");
 }
+
+#[allow(warnings, clippy::all, clippy::pedantic, reason = "frozen, and only compiled")]
+mod api_647c72dd {
+    include!("golden/647c72dd/api.rs");
+}

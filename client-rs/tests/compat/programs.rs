@@ -78,6 +78,7 @@ program!(consumer_36b3356, "golden/36b3356/consumer.body.rs", test_std as std);
 program!(crate_readme_36b3356, "golden/36b3356/crate_readme.rs", test_leasehold as leasehold);
 program!(lock_80800250, "golden/80800250/lock.body.rs", test_std as std);
 program!(crate_readme_80800250, "golden/80800250/crate_readme.rs", test_leasehold as leasehold);
+program!(crate_readme_647c72dd, "golden/647c72dd/crate_readme.rs", test_leasehold as leasehold);
 
 #[allow(warnings, clippy::all, clippy::pedantic, reason = "frozen")]
 mod readme_f5a26d6 {
@@ -139,29 +140,59 @@ mod consumer_80800250 {
     include!("golden/80800250/consumer.body.rs");
 }
 
-#[allow(warnings, clippy::all, clippy::pedantic, reason = "frozen")]
-mod group_80800250 {
-    use std::time::Duration;
+#[allow(warnings, clippy::all, clippy::pedantic, reason = "frozen; running it needs a database")]
+mod consumer_647c72dd {
+    include!("golden/647c72dd/consumer.body.rs");
+}
 
-    use leasehold::{Client, Error, Token};
+#[allow(warnings, clippy::all, clippy::pedantic, reason = "frozen; it reads standard input")]
+mod accounts_647c72dd {
+    include!("golden/647c72dd/accounts.body.rs");
 
-    include!("golden/80800250/group.rs");
-
-    static WORKED: tokio::sync::Notify = tokio::sync::Notify::const_new();
-
-    async fn process_batch(number: u32, token: Token) -> Result<(), Error> {
-        println!("a batch of {number} with {token}");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-        WORKED.notify_one();
-        Ok(())
-    }
-
+    /// Books one order. It stands in for `main`.
     #[tokio::main(flavor = "current_thread")]
     pub(super) async fn run() {
         let client = Client::connect(super::endpoints()).await.expect("the cluster answers");
-        group(&client, WORKED.notified()).await.expect("the worker succeeds");
+        let session = client.session(Duration::from_secs(15)).expect("a valid TTL");
+        let (sender, orders) = channel(1);
+        sender.send(Order).await.expect("there is room");
+        drop(sender);
+        serve(session, 7, orders).await.expect("the order is booked");
     }
 }
+
+/// Defines a module whose `run` calls the `group` of a frozen guide.
+macro_rules! group {
+    ($name:ident, $file:literal) => {
+        #[allow(warnings, clippy::all, clippy::pedantic, reason = "frozen")]
+        mod $name {
+            use std::time::Duration;
+
+            use leasehold::{Client, Error, Token};
+
+            include!($file);
+
+            static WORKED: tokio::sync::Notify = tokio::sync::Notify::const_new();
+
+            async fn process_batch(number: u32, token: Token) -> Result<(), Error> {
+                println!("a batch of {number} with {token}");
+                tokio::time::sleep(Duration::from_millis(50)).await;
+                WORKED.notify_one();
+                Ok(())
+            }
+
+            #[tokio::main(flavor = "current_thread")]
+            pub(super) async fn run() {
+                let client =
+                    Client::connect(super::endpoints()).await.expect("the cluster answers");
+                group(&client, WORKED.notified()).await.expect("the worker succeeds");
+            }
+        }
+    };
+}
+
+group!(group_80800250, "golden/80800250/group.rs");
+group!(group_647c72dd, "golden/647c72dd/group.rs");
 
 /// Starts a program, whose last line of output must contain `last_line`.
 fn start(program: fn(), argument: &str, last_line: &'static str) -> thread::JoinHandle<()> {
@@ -190,6 +221,9 @@ fn programs_of_earlier_releases_run() {
         start(readme_80800250::run, "", "new balance with"),
         start(crate_readme_80800250::run, "", "goes into every write"),
         start(group_80800250::run, "", "a batch of"),
+        start(crate_readme_647c72dd::run, "", "with every write"),
+        start(group_647c72dd::run, "", "a batch of"),
+        start(accounts_647c72dd::run, "", "account 7, token"),
     ];
     for program in others {
         program.join().expect("the program succeeds");
@@ -212,9 +246,15 @@ fn programs_of_earlier_releases_run() {
 fn the_examples_that_run_are_the_released_ones() {
     let golden = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/compat/golden");
     let read = |file: String| std::fs::read_to_string(format!("{golden}/{file}")).expect("text");
-    for name in
-        ["f5a26d6/lock", "36b3356/lock", "36b3356/consumer", "80800250/lock", "80800250/consumer"]
-    {
+    for name in [
+        "f5a26d6/lock",
+        "36b3356/lock",
+        "36b3356/consumer",
+        "80800250/lock",
+        "80800250/consumer",
+        "647c72dd/accounts",
+        "647c72dd/consumer",
+    ] {
         let released = read(format!("{name}.rs"));
         let lines = released.split_inclusive('\n').skip_while(|line| line.starts_with("//!"));
         assert_eq!(lines.collect::<String>(), read(format!("{name}.body.rs")), "{name}");

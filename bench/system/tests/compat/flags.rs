@@ -96,6 +96,8 @@ fn configuration_keys_remain() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let keys = Keys::create(dir.path(), "golden").expect("certificates");
     keys.make(&["secret"]).expect("a secret");
+    fs::rename(keys.path("secret"), keys.path("previous-secret")).expect("a file");
+    keys.make(&["secret"]).expect("another secret");
     fs::write(dir.path().join("permissions.toml"), "[ops]\nadmin = true\n").expect("a file");
     fs::create_dir(dir.path().join("backups")).expect("a directory");
     for release in RELEASES {

@@ -13,7 +13,12 @@ use serde_json::Value;
 use crate::run::Output;
 
 /// The releases whose interface was captured.
-pub(crate) const RELEASES: [&str; 2] = ["36b3356", "80800250"];
+pub(crate) const RELEASES: [&str; 3] = ["36b3356", "80800250", "647c72dd"];
+
+/// Returns `first` and all later releases.
+pub(crate) fn releases_since(first: &str) -> &'static [&'static str] {
+    &RELEASES[RELEASES.iter().position(|release| *release == first).expect("a release")..]
+}
 
 /// Names a directory to which the lists are written, instead of being compared.
 const CAPTURE_VAR: &str = "LEASEHOLD_CAPTURE_DIR";
@@ -83,14 +88,17 @@ impl Listing {
 
     /// The same for a list that the releases before `first` do not have.
     pub(crate) fn check_since(&self, first: &str, name: &str) {
-        let first = RELEASES.iter().position(|release| *release == first).expect("a release");
         let name = format!("{name}.txt");
         if let Some(dir) = std::env::var_os(CAPTURE_VAR) {
             let mut file = File::create_new(Path::new(&dir).join(name)).expect("a new file");
             return file.write_all(self.text().as_bytes()).expect("the list is written");
         }
-        for release in &RELEASES[first..] {
+        for release in releases_since(first) {
             let path = crate::golden().join(release).join("interface").join(&name);
+            // A list is not frozen again if it is the same as in the previous release.
+            if *release != first && !path.exists() {
+                continue;
+            }
             let frozen = fs::read_to_string(&path).expect("the release was captured");
             assert!(!frozen.is_empty(), "{} is empty", path.display());
             let missing = self.missing(&frozen).text();

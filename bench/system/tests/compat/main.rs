@@ -2,7 +2,9 @@
 //! below `golden` were captured from those releases: see `bench/tests/compat/README.md`.
 
 mod commands;
+mod directories;
 mod flags;
+mod incidents;
 mod listing;
 mod nodes;
 mod pipe_ops;

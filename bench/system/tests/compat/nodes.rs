@@ -3,14 +3,14 @@
 use std::fs;
 
 use leasehold_harness::bare::until;
-use leasehold_harness::cluster::{Cluster, PATIENCE, occupy};
+use leasehold_harness::cluster::{Cluster, PATIENCE, Spec, occupy, token_hash};
 use leasehold_harness::ports;
 use leasehold_harness::process::beside_others;
 use serde_json::json;
 
 use crate::commands::{add_commands, leasehold};
 use crate::listing::Listing;
-use crate::run::{program, run, start_cluster};
+use crate::run::{program, run, spec, start_cluster};
 use leasehold_harness::pipe::Pipe;
 
 /// Labels whose values depend on the build, the machine or the cluster, or may be tuned.
@@ -39,6 +39,35 @@ fn routes_and_metrics_remain() {
     until("node 1 is not ready", || cluster.admin(1, "/readyz").is_ok_and(|page| page.0 != 200));
     add_health(&mut listing, &cluster, "without a majority");
     listing.check("health");
+}
+
+#[test]
+fn metrics_and_refusals_of_tenants_remain() {
+    const TOKEN: &str = "the-access-token-of-the-red-tenant";
+    let _slot = beside_others();
+    let rules = format!("[red]\nlock = ['red/*']\ntoken-sha256 = '{}'", token_hash(TOKEN));
+    let cluster = Cluster::start(Spec { permissions: Some(rules), ..spec(1) }).expect("a cluster");
+    fs::write(cluster.path().join("red"), TOKEN).expect("a file");
+    fs::write(cluster.path().join("stranger"), TOKEN.to_uppercase()).expect("a file");
+    let mut listing = Listing::default();
+    for (who, args) in [
+        ("red", "whoami"),
+        ("red", "lock red/job -- true"),
+        ("red", "history blue/job"),
+        ("stranger", "get red/job"),
+    ] {
+        let mut command = leasehold(&cluster, args);
+        command.env_remove("LEASEHOLD_SECRET_FILE").env("LEASEHOLD_ACCESS_TOKEN_FILE", who);
+        listing.add_output(&format!("{args}, as {who}"), &run(command));
+    }
+    until("metrics", || {
+        let published = |name| cluster.metric(1, name, "red").is_ok_and(|value| value > 0.0);
+        published("leasehold_tenant_grants_total") && published("leasehold_tenant_denied_total")
+    });
+    let (_, page) = cluster.admin(1, "/metrics").expect("a page");
+    let lines = page.split_inclusive('\n').filter(|line| line.contains("leasehold_tenant_"));
+    add_metrics(&mut listing, &lines.collect::<String>());
+    listing.check_since("647c72dd", "tenants");
 }
 
 fn add_health(listing: &mut Listing, cluster: &Cluster, state: &str) {

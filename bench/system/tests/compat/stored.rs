@@ -251,4 +251,5 @@ releases! {
     release_f5a26d6 = "f5a26d6",
     release_36b3356 = "36b3356",
     release_80800250 = "80800250",
+    release_647c72dd = "647c72dd",
 }

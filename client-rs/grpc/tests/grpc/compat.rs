@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::Write as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use leasehold_grpc::watch_request::Target;
 use leasehold_grpc::{ProclaimRequest, WatchRequest};
@@ -13,7 +13,15 @@ use leasehold_harness::gateway::Gateway;
 
 use crate::rig::Caller;
 
-const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/grpc/golden/80800250");
+const RELEASES: [&str; 2] = ["80800250", "647c72dd"];
+
+fn golden(release: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/grpc/golden").join(release)
+}
+
+fn read(release: &str, name: &str) -> String {
+    fs::read_to_string(golden(release).join(name)).expect("the release was captured")
+}
 
 /// Returns each statement of a `.proto` file, after the blocks that enclose it.
 fn statements(proto: &str) -> BTreeSet<String> {
@@ -33,34 +41,42 @@ fn statements(proto: &str) -> BTreeSet<String> {
 
 #[test]
 fn every_released_definition_remains() {
-    let released = statements(include_str!("golden/80800250/leasehold.proto"));
-    assert!(released.contains("message Event {enum Kind {KIND_ENDED = 2;"), "{released:?}");
-    let missing = &released - &statements(include_str!("../../leasehold.proto"));
-    assert!(missing.is_empty(), "{missing:#?}");
+    for release in RELEASES {
+        let released = statements(&read(release, "leasehold.proto"));
+        assert!(released.contains("message Event {enum Kind {KIND_ENDED = 2;"), "{released:?}");
+        let missing = &released - &statements(include_str!("../../leasehold.proto"));
+        assert!(missing.is_empty(), "{release}: {missing:#?}");
+    }
 }
 
 /// Returns the name and the value of each captured line of this kind.
-fn captured(kind: &str) -> Vec<(&'static str, &'static str)> {
-    let lines = include_str!("golden/80800250/stored/state.txt").lines();
-    lines.filter_map(|line| line.strip_prefix(kind)?.trim().split_once(' ')).collect()
+fn captured<'a>(state: &'a str, kind: &str) -> Vec<(&'a str, &'a str)> {
+    state.lines().filter_map(|line| line.strip_prefix(kind)?.trim().split_once(' ')).collect()
 }
 
 #[tokio::test]
 async fn released_handles_and_cursors_are_accepted() {
+    for release in RELEASES {
+        use_handles_and_cursor(release).await;
+    }
+}
+
+async fn use_handles_and_cursor(release: &str) {
+    let state = read(release, "stored/state.txt");
     let spec = Spec { name: "golden".into(), nodes: 1, shards: 2, ..Spec::default() };
     let cluster = Cluster::start_with(spec.flag("wal-segment-mib", 8), |cluster| {
-        for (name, len) in captured("file") {
+        for (name, len) in captured(&state, "file") {
             let path = cluster.path().join(name);
             fs::create_dir_all(path.parent().expect("a data directory"))?;
             let mut file = File::create(path)?;
-            file.write_all(&fs::read(Path::new(GOLDEN).join("stored").join(name))?)?;
+            file.write_all(&fs::read(golden(release).join("stored").join(name))?)?;
             file.set_len(len.parse().expect("a length"))?;
         }
         Ok(())
     });
     let cluster = cluster.expect("the node starts");
     let gateway = Gateway::start(&cluster, &[]).expect("a gateway");
-    let (caller, handles) = (Caller::at(gateway.address), captured("handle"));
+    let (caller, handles) = (Caller::at(gateway.address), captured(&state, "handle"));
 
     let (election, leader) = handles[3];
     let request = ProclaimRequest { handle: leader.into(), value: b"new".to_vec() };
@@ -72,7 +88,7 @@ async fn released_handles_and_cursors_are_accepted() {
         assert_eq!(caller.get(key).await.expect("readable").holder_count, 0, "{key}");
     }
 
-    let (prefix, cursor) = captured("cursor")[0];
+    let (prefix, cursor) = captured(&state, "cursor")[0];
     let target = Some(Target::Prefix(prefix.into()));
     let request = WatchRequest { target, cursor: cursor.into(), ..WatchRequest::default() };
     let mut watch = caller.locks().watch(request).await.expect("it resumes").into_inner();
@@ -89,20 +105,21 @@ async fn released_handles_and_cursors_are_accepted() {
 mod foreign {
     use std::process::Command;
 
+    use leasehold_harness::command::{Printed as _, Run as _};
     use leasehold_harness::languages::go;
     use leasehold_harness::skip;
 
-    use super::{Cluster, GOLDEN, Gateway, Path, Spec, fs};
+    use super::{Cluster, Gateway, Path, Spec, fs, golden, read};
     use crate::security::{RED, tenants};
 
     /// Runs a script beside copies of the released files, and returns its output.
     fn run(script: &str, dir: &Path, gateway: &Gateway) -> String {
         for name in ["leasehold.proto", "main.go", "client.py"] {
-            fs::copy(Path::new(GOLDEN).join(name), dir.join(name)).expect("copied");
+            fs::copy(golden("80800250").join(name), dir.join(name)).expect("copied");
         }
         let mut shell = Command::new("bash");
         shell.args(["-ec", script]).current_dir(dir).env("GATEWAY", gateway.address.to_string());
-        shell.env("GOCACHE", Path::new(env!("CARGO_TARGET_TMPDIR")).join("go")).env("TOKEN", RED);
+        shell.env("LIBRARY", concat!(env!("CARGO_MANIFEST_DIR"), "/go")).env("TOKEN", RED);
         let output = shell.env("PATH", go::path()).output().expect("it starts");
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         String::from_utf8(output.stdout).expect("text")
@@ -120,9 +137,27 @@ mod foreign {
         let cluster = Cluster::start(Spec { nodes: 1, ..Spec::default() }).expect("a cluster");
         let gateway = Gateway::start(&cluster, &[]).expect("a gateway");
         let script = "protoc --go_out=. --go-grpc_out=. leasehold.proto
-            GO111MODULE=off GOPATH=${PWD%/src/example}:/usr/share/gocode go build
+            cp \"$LIBRARY\"/go.{mod,sum} . && go mod edit -module=example
+            CGO_ENABLED=0 go build
             timeout 5m ./example $GATEWAY";
         assert_eq!(run(script, &dir, &gateway).matches("write with token").count(), 8);
+    }
+
+    #[test]
+    fn a_released_program_finds_every_name_of_the_go_library() {
+        if !go::installed() {
+            return;
+        }
+        let cluster = Cluster::start(Spec { nodes: 1, ..Spec::default() }).expect("a cluster");
+        let gateway = Gateway::start(&cluster, &[]).expect("a gateway");
+        let sources = ["api.go", "readme.go"].map(|name| {
+            let (copy, address) = (cluster.path().join(name), gateway.address.to_string());
+            let text = read("647c72dd", name).replace("127.0.0.1:7450", &address);
+            fs::write(&copy, text).expect("written");
+            copy
+        });
+        let printed = go::build(&sources).command().succeeds().stdout();
+        assert_eq!(printed.matches("fencing token").count(), 3, "{printed}");
     }
 
     #[test]
