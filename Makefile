@@ -10,7 +10,7 @@ PROFILE ?= release
 BUILT ?= target/$(PROFILE:dev=debug)
 ROOT := $(DESTDIR)$(PREFIX)
 PEERS ?= target/tools/peers
-RELEASE := 80800250
+RELEASE := 647c72dd
 RELEASE_DIR := $(CURDIR)/target/releases/$(RELEASE)
 
 # `make test-all` builds with the feature that the tests of backups in an object store need.
@@ -119,7 +119,7 @@ test-system: build release
 test-external: build
 	$(TEST) -- $(EXTERNAL) $(addprefix --skip ,$(MARKED))
 
-upgrade: previous-release ## Upgrades a cluster from RELEASE=80800250 and back, under load.
+upgrade: previous-release ## Upgrades a cluster from RELEASE=647c72dd and back, under load.
 	LEASEHOLD_RELEASE_DIR=$(RELEASE_DIR) $(TEST) --test upgrade -- --nocapture
 
 # In 36b3356, the system tests' features belong to leasehold-bench.

@@ -68,7 +68,7 @@ spec:
         seccompProfile: { type: RuntimeDefault }
       containers:
         - name: leaseholdd
-          image: leasehold:0.3.0
+          image: leasehold:0.4.0
           args: [start, --config=/etc/leasehold/config.toml, "--admin-listen=0.0.0.0:7402"]
           ports:
             - { name: client, containerPort: 7400 }
