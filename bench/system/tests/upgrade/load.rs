@@ -60,8 +60,15 @@ impl Load {
         assert_eq!(self.contention.lost(), 0, "lost sessions");
     }
 
+    /// Waits for as many grants as the checkers need, which a short run may not have had yet.
+    pub(crate) fn await_enough(&self) {
+        while self.contention.grants() < 300 {
+            self.assert_progress();
+        }
+    }
+
     /// Ends the load, asserts that no request has failed, and returns the checkers' reports.
-    pub(crate) fn judge(self, rig: &Rig) -> String {
+    pub(crate) fn judge(self, rig: &Rig, faults: Vec<(FaultKind, u64)>) -> String {
         for worker in self.workers {
             worker.stop.store(true, Ordering::Relaxed);
             worker.thread.join().expect("no request of a pipe fails");
@@ -78,12 +85,7 @@ impl Load {
             acked: 300,
             ordered: 100,
             nodes: 3,
-            faults: vec![
-                (FaultKind::Terminated, 10),
-                (FaultKind::LeaderMoved, 4),
-                (FaultKind::SnapshotInstalled, 4),
-                (FaultKind::LeaderKilled, 4),
-            ],
+            faults,
             ..Needs::default()
         };
         judge(&rig.recorder, &needs).unwrap_or_else(|report| panic!("\n{report}"))

@@ -8,12 +8,15 @@ mod group;
 mod guard;
 mod holds;
 mod load;
+mod members;
 mod rig;
 mod secrets;
 mod version;
 
 use group::Group;
 use holds::LongHolds;
+use leasehold_check::history::FaultKind;
+use leasehold_harness::cluster::Spec;
 use load::Load;
 use rig::Rig;
 use version::Version;
@@ -33,7 +36,7 @@ fn keep_minimum_hold(rig: &mut Rig) {
 
 #[test]
 fn nodes_are_upgraded_and_rolled_back_under_load() {
-    let mut rig = Rig::start(Version::Old);
+    let mut rig = Rig::start(Version::Old, Spec::with_default_timings());
     let mut holds = LongHolds::take(&mut rig);
     let group = Group::start(&mut rig);
     let load = Load::start(&mut rig);
@@ -70,6 +73,12 @@ fn nodes_are_upgraded_and_rolled_back_under_load() {
 
     group.hand_over(&mut rig);
     holds.pass_on();
-    println!("{}", load.judge(&rig));
+    let faults = vec![
+        (FaultKind::Terminated, 10),
+        (FaultKind::LeaderMoved, 4),
+        (FaultKind::SnapshotInstalled, 4),
+        (FaultKind::LeaderKilled, 4),
+    ];
+    println!("{}", load.judge(&rig, faults));
     rig.assert_no_panic();
 }

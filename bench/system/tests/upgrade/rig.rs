@@ -4,19 +4,21 @@
 //! a step is repeated until it has provably happened as planned, and fails if it never does.
 
 use std::collections::BTreeMap;
-use std::process::Command;
+use std::process::{Command, Stdio};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use leasehold_check::history::{FaultKind, Recorder};
 use leasehold_harness::bare::until;
 use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
-use leasehold_harness::process::POLL;
+use leasehold_harness::command::{Printed as _, Run as _};
+use leasehold_harness::process::{POLL, Process};
 use leasehold_protocol::reply::ShardStatus;
 
 use crate::version::Version;
 use leasehold_harness::pipe::Pipe;
 
 /// Attempts at a step that only an unplanned election can spoil.
-const ATTEMPTS: usize = 5;
+pub(crate) const ATTEMPTS: usize = 5;
 /// Attempts at an election, which either of two nodes may win.
 const ELECTIONS: usize = 40;
 
@@ -24,19 +26,23 @@ pub(crate) struct Rig {
     pub(crate) cluster: Cluster,
     pub(crate) recorder: Recorder,
     versions: BTreeMap<u64, Version>,
+    /// Rigs take turns, because the load of one would cause elections in another.
+    _turn: MutexGuard<'static, ()>,
 }
 
 impl Rig {
-    pub(crate) fn start(version: Version) -> Self {
+    pub(crate) fn start(version: Version, spec: Spec) -> Self {
+        static TURN: Mutex<()> = Mutex::new(());
+        let turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
         let programs = version.programs();
-        let spec = Spec::with_default_timings().flag("snapshot-entries", 50);
+        let spec = spec.flag("snapshot-entries", 50);
         let cluster = Cluster::start_with(spec, |cluster| {
             cluster.use_programs(&programs);
             Ok(())
         });
         let cluster = cluster.expect("a cluster");
         let versions = cluster.ids().map(|node| (node, version)).collect();
-        Self { cluster, recorder: Recorder::new(), versions }
+        Self { cluster, recorder: Recorder::new(), versions, _turn: turn }
     }
 
     pub(crate) fn version(&self, node: u64) -> Version {
@@ -115,6 +121,50 @@ impl Rig {
         });
     }
 
+    /// Starts a node that waits for admission, and returns its id.
+    pub(crate) fn start_joining(&mut self, version: Version) -> u64 {
+        let node = self.cluster.add_joining().expect("ports");
+        self.versions.insert(node, version);
+        self.cluster.use_programs(&version.programs());
+        self.cluster.spawn(node).expect("it starts");
+        until("the node waits for admission", || {
+            self.cluster.admin(node, "/readyz").is_ok_and(|page| page.1.contains("admission"))
+        });
+        node
+    }
+
+    /// Removes `old` and admits `new` in one operation, with the command line of `operator`.
+    pub(crate) fn change_members(&mut self, operator: Version, old: Option<u64>, new: Option<u64>) {
+        let joining =
+            new.map(|node| format!("{node} --peer {}", self.cluster.addresses(node).peer));
+        let args = match (old, joining) {
+            (None, joining) => format!("member add {}", joining.expect("a change")),
+            (Some(old), None) => format!("member remove {old}"),
+            (Some(old), Some(joining)) => {
+                self.recorder.fault(FaultKind::Replaced, old);
+                format!("member replace {old} {joining}")
+            }
+        };
+        let mut command = self.command_line(operator);
+        command.args(args.split(' ')).stdin(Stdio::null());
+        let status = Process::spawn(command).and_then(|mut change| change.wait(2 * PATIENCE));
+        assert!(status.expect(&args).success(), "{args}: {:?}", self.versions);
+        if let Some(old) = old {
+            let mark = self.cluster.data_dir(old).join("removed");
+            until("the node knows of its removal", || mark.exists());
+            self.cluster.kill(old).expect("it ends");
+            self.assert_no_panic();
+            self.cluster.forget(old);
+            self.versions.remove(&old);
+        }
+        self.cluster.wait_ready(PATIENCE).expect("all members are ready");
+        let table =
+            self.command_line(operator).args(["--json", "member", "list"]).succeeds().json();
+        let members = table["members"].as_array().expect("a list").iter();
+        let voters = members.filter(|it| it["standing"] == "voter").map(|it| it["node"].as_u64());
+        assert!(voters.eq(self.cluster.ids().map(Some)), "after {args}: {table}");
+    }
+
     pub(crate) fn assert_no_panic(&self) {
         for node in self.cluster.ids() {
             let log = self.cluster.log(node);
@@ -122,7 +172,12 @@ impl Rig {
         }
     }
 
-    fn repeat(&mut self, attempts: usize, what: &str, mut step: impl FnMut(&mut Self) -> bool) {
+    pub(crate) fn repeat(
+        &mut self,
+        attempts: usize,
+        what: &str,
+        mut step: impl FnMut(&mut Self) -> bool,
+    ) {
         let happened = (0..attempts).any(|_| step(self));
         assert!(happened, "{what} did not happen in {attempts} attempts: {:?}", self.versions);
     }
@@ -145,7 +200,7 @@ impl Rig {
     }
 
     /// Moves the leadership to a node, and returns its term.
-    fn make_leader(&mut self, node: u64) -> u64 {
+    pub(crate) fn make_leader(&mut self, node: u64) -> u64 {
         for _ in 0..ATTEMPTS {
             match self.leadership() {
                 (leader, term) if leader == node => return term,
@@ -164,7 +219,7 @@ impl Rig {
     }
 
     /// Waits for a leader, and returns it with its term.
-    fn leadership(&self) -> (u64, u64) {
+    pub(crate) fn leadership(&self) -> (u64, u64) {
         let leader = self.cluster.wait_leader(0, PATIENCE).expect("a leader");
         (leader, self.status(leader).term)
     }
