@@ -92,7 +92,7 @@ impl<E: Env> Network<E> {
     }
 
     fn client(&self, target: u64, member: &Member, class: Class) -> Client<E> {
-        Client { network: self.clone(), target, disk: member.disk, class }
+        Client { network: self.clone(), target, disk: member.disk, class, has_failed: false }
     }
 }
 
@@ -118,6 +118,8 @@ pub(crate) struct Client<E: Env> {
     target: u64,
     disk: DiskId,
     class: Class,
+    /// Whether the last stream of entries ended with an error.
+    has_failed: bool,
 }
 
 impl<E: Env> Clone for Client<E> {
@@ -247,7 +249,14 @@ impl<E: Env> RaftNetworkV2<C<E>> for Client<E> {
                 let answer = async move { client.append_within(first, option.hard_ttl()).await };
                 return Ok(stream::once(answer).boxed_local());
             }
-            Pipeline::begin(client, first, input, cuts).await
+            // openraft follows a failed stream with a commit notice, and purges no entry of that
+            // stream until the notice is answered. Heartbeats carry the commit position too.
+            if std::mem::take(&mut self.has_failed) && first.entries.is_empty() {
+                return Err(rpc_error(&PeerError::Closed));
+            }
+            let answers = Pipeline::begin(client, first, input, cuts).await;
+            self.has_failed = answers.is_err();
+            Ok(answers?.inspect(|answer| self.has_failed = answer.is_err()).boxed_local())
         }
         .boxed_local()
     }

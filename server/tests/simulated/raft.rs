@@ -1,5 +1,6 @@
 //! Raft groups on simulated nodes.
 
+mod assumptions;
 mod cluster;
 mod confirm;
 mod elections;

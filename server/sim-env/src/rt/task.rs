@@ -49,6 +49,11 @@ impl ReadyList {
     pub(super) fn take(&self, index: usize) -> TaskId {
         self.tasks.lock().expect("one thread").swap_remove(index)
     }
+
+    /// Removes the task that was woken first.
+    pub(super) fn take_first(&self) -> TaskId {
+        self.tasks.lock().expect("one thread").remove(0)
+    }
 }
 
 /// Puts its task on the ready list when woken.

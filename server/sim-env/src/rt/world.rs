@@ -52,6 +52,7 @@ struct Inner {
     next_id: Cell<u64>,
     current_domain: Cell<DomainId>,
     ready: ReadyList,
+    runs_in_order: Cell<bool>,
     timers: Timers,
     tasks: RefCell<BTreeMap<TaskId, Task>>,
     domains: RefCell<Vec<Domain>>,
@@ -76,6 +77,7 @@ impl SimWorld {
             next_id: Cell::new(1),
             current_domain: Cell::new(DomainId::ROOT),
             ready: ReadyList::default(),
+            runs_in_order: Cell::new(false),
             timers: Timers::default(),
             tasks: RefCell::new(BTreeMap::new()),
             domains: RefCell::new(vec![root]),
@@ -96,6 +98,16 @@ impl SimWorld {
     /// Returns the number of polls so far.
     pub fn polls(&self) -> u64 {
         self.inner.polls.get()
+    }
+
+    /// From now on, runs tasks in the order in which they are woken, as the real runtimes do.
+    pub fn run_in_order(&self) {
+        self.inner.runs_in_order.set(true);
+    }
+
+    /// Returns the number of a domain's tasks that have not ended.
+    pub fn tasks(&self, domain: DomainId) -> usize {
+        self.inner.tasks.borrow().values().filter(|task| task.domain == domain).count()
     }
 
     /// Returns a digest of everything that has happened: every poll with its time, and all values
@@ -343,6 +355,9 @@ impl SimWorld {
         let count = self.inner.ready.len();
         if count == 0 {
             return None;
+        }
+        if self.inner.runs_in_order.get() {
+            return Some(self.inner.ready.take_first());
         }
         let index = if count == 1 { 0 } else { self.inner.rng.below(count as u64) as usize };
         Some(self.inner.ready.take(index))

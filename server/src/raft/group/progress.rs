@@ -62,20 +62,22 @@ impl<E: Env> Group<E> {
         let ticks = if counts { before.ticks.saturating_add(1) } else { 0 };
         self.standstill.set(Standstill { at, ticks });
         let mut followers = self.network.followers.borrow_mut();
+        let gave_way = followers.is_stuck();
         if leads {
             let membership = self.log.membership();
             followers.tick(waits, self.has_majority(), membership.membership().get_joint_config());
         } else {
             followers.forget();
         }
+        let starts_to_give_way = followers.is_stuck() && !gave_way;
         drop(followers);
         let shard = self.spec.shard.0;
         match (was_stuck, self.is_stuck()) {
-            (false, true) if leads && !self.gives_way() => {
-                tracing::warn!(shard, "cannot commit, since followers store no entries");
+            _ if starts_to_give_way => {
+                tracing::warn!(shard, "cannot commit, since entries reach no majority: gives way");
             }
             (false, true) if leads => {
-                tracing::warn!(shard, "cannot commit, since entries reach no majority: gives way");
+                tracing::warn!(shard, "cannot commit, since followers store no entries");
             }
             (false, true) => {
                 let lacking = status.behind;

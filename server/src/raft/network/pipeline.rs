@@ -7,7 +7,7 @@ use std::future::pending;
 use futures_util::stream::{self, LocalBoxStream, Stream, StreamExt};
 use openraft::AsyncRuntime;
 use openraft::async_runtime::Select4;
-use openraft::errors::{RPCError, Unreachable};
+use openraft::errors::{NetworkError, RPCError};
 use openraft::raft::{AppendEntriesRequest, AppendResult};
 
 use super::append::Sent;
@@ -99,7 +99,8 @@ where
                         peer = target,
                         "{Overtaken}"
                     );
-                    Err(RPCError::Unreachable(Unreachable::new(&Overtaken)))
+                    // After `Unreachable`, openraft would keep the log during its back-off.
+                    Err(RPCError::Network(NetworkError::new(&Overtaken)))
                 }
                 Step::Cut => Ok(()),
                 Step::Input(Some(rpc)) => {

@@ -122,11 +122,9 @@ fn answers_from_before_the_election_confirm_nothing() {
     }
 }
 
-/// The same where nothing is sent behind the last entry, which is what moves the engine's own stamp.
-/// The first old answer commits that entry, and the engine tells the other follower so in a request
-/// without entries, made after the election. It ends at the same entry, so the engine takes that
-/// follower's old answer for an answer to it too, and has a quorum for a moment at which another
-/// node led.
+/// The same where nothing is sent behind the last entry. The first old answer commits that entry, and
+/// openraft tells the other follower so in a request without entries, made after the election. That
+/// request ends at the same entry, but the follower's old answer must not count for it.
 #[test]
 fn an_early_answer_does_not_count_for_a_later_empty_request() {
     for seed in 0..20 {

@@ -102,6 +102,7 @@ fn watchers_hear_that_their_node_is_cut_off_and_that_it_is_not_any_more() {
 fn who_asked_is_answered_before_who_watches_is_told() {
     run(73, async {
         let service = Service::start(1, |_| {}).await;
+        service.cluster.world.run_in_order();
         let lease = service.open(1).await;
         let all = Replies::default();
         let to = || ReplyTo::new(Rc::new(all.clone()), 1);

@@ -394,7 +394,10 @@ fn a_node_that_is_not_there_gets_no_vote() {
 fn a_change_that_stopped_half_way_is_taken_up() {
     run(94, async {
         let mut world = World::new().await;
-        world.begin(&MemberChange::Add(new_member(4))).await;
+        // Only a replacement has two steps.
+        let (leader, _) = world.cluster.leader().await;
+        let old = leader % 3 + 1;
+        world.begin(&MemberChange::Replace { old: NodeId(old), new: new_member(4) }).await;
         // With this delay a step takes long enough to be observed, but a heartbeat is still
         // answered before the next one.
         let slow = Duration::from_millis(10);
@@ -402,7 +405,6 @@ fn a_change_that_stopped_half_way_is_taken_up() {
         for (from, to) in domains.clone().flat_map(|a| domains.clone().map(move |b| (a, b))) {
             world.cluster.net.set_delay(from, to, slow, slow);
         }
-        let (leader, _) = world.cluster.leader().await;
         let others = || (1..=3).filter(|node| *node != leader);
         let is_half = |node| world.nodes[&node].0.group().membership().voters.len() == 2;
         until("the others have the first step", || others().all(is_half)).await;
@@ -410,8 +412,9 @@ fn a_change_that_stopped_half_way_is_taken_up() {
         let halves =
             others().filter(|node| world.nodes[node].0.group().membership().voters.len() == 2);
         assert_eq!(halves.count(), 2, "INVALID: the second step was taken");
-        let voters = (1..=4).map(NodeId).collect();
-        until("it is over", || others().chain([4]).all(|node| world.is_over(node, &voters))).await;
+        let voters = (1..=4).filter(|node| *node != old).map(NodeId).collect();
+        let running = [old % 3 + 1, 4];
+        until("it is over", || running.iter().all(|node| world.is_over(*node, &voters))).await;
     });
 }
 

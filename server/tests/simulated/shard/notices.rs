@@ -69,6 +69,8 @@ fn only_the_last_commit_of_a_quick_series_reaches_followers_late() {
 fn entries_carry_the_commit_position_at_200_commits_a_second() {
     run(1, async {
         let (service, leader) = start().await;
+        // The entries that founded the group must not count towards the series.
+        sleep_ms(20).await;
         let mut lagging = 0;
         for _ in 0..20 {
             send(&service, leader, opens(1)).await;
