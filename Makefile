@@ -16,41 +16,24 @@ RELEASE_DIR := $(CURDIR)/target/releases/$(RELEASE)
 # `make test-all` builds with the feature that the tests of backups in an object store need.
 FEATURES ?=
 WORKSPACE = --workspace $(if $(FEATURES),--features $(FEATURES))
-# Most tests of real clusters wait more than they compute, so more of them run than there are cores.
-TEST = RUST_TEST_THREADS=$${RUST_TEST_THREADS:-4} $(CARGO) test $(WORKSPACE) --no-fail-fast
+TEST = $(CARGO) test --locked $(WORKSPACE) --no-fail-fast
+# $(call tier,NAME) runs the tests that are marked `#[ignore = "NAME"]`.
+tier = $(TEST) --tests --config 'target."cfg(unix)".runner = ["$(CURDIR)/.ci/tier", "$(1)"]'
 
-# `make test` leaves out the tests whose names contain one of these. They compute for long,
-SLOW := simulator core::tests::sim:: search:: wal::hostile:: images:: damage::every_class_of_byte \
-	raft::recipes:: raft::slow:: raft::pins:: shard::full:: acknowledged_writes_survive \
-	no_confirmation_outlives model::the_state_machine shard::given_up:: shard::restored:: \
-	raft::gone:: raft::confirm:: raft::progress::
-# or they keep a gateway busy or wait out long outages, but can run side by side,
-LONG := native_and_grpc a_watcher_that_does_not_read a_renewal_without_a_cluster waiters_outlast_the_loss \
-	a_wait_outlasts_an_outage_between a_command_that_the_keeper_killed running_peers_are_checked \
-	messages_are_short_whatever silent_and_foreign_addresses limits_hold_and_paused_waiters \
-	errors_say_when_the_name the_observer_of_the_guide a_caller_that_falls_silent
-# or their function's or module's name begins with `slow_` (a filter cannot match only the start of a
-# test's path, so the outermost names come from the sources),
-MARKED = ::slow_ $(shell grep -rhoE --include='*.rs' '^(mod|fn|async fn) slow_\w+' bench client-* protocol server | \
-	sed -E 's/^mod (.*)/\1::/; s/.* //')
-# or they need root, or more than Rust, gcc and make.
-EXTERNAL := network::tests:: syscalls::tests:: disk::a_full_ install:: python cpp_programs \
-	memory_is_used_correctly the_manual_is_right a_program_loses_nothing like_flock:: containers:: foreign:: java::
-
-.PHONY: help build install install-programs demo dev test test-all test-epoll test-slow test-system \
-	test-external upgrade previous-release lint verify fix bench release peers compare costs takeover torture sim mutants \
-	hostile s3 docs api-docs clean dist test-dist shipped bench-programs
+.PHONY: help build install install-programs demo dev test test-all test-epoll test-compute test-slow test-system \
+	test-external test-alone optimised upgrade previous-release lint deny advisories oldest-rust verify fix bench release \
+	peers compare costs takeover torture sim mutants hostile s3 docs api-docs clean dist test-dist shipped bench-programs
 
 help: ## Lists the targets.
-	@grep -E '^[a-z0-9-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 13
+	@grep -E '^[a-z0-9-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 15
 
 # With the tests, so that `cargo test` finds everything built with the same features.
 build: ## Builds all programs, libraries and tests (debug).
-	$(CARGO) build $(WORKSPACE) --lib --bins --examples --tests
+	$(CARGO) build --locked $(WORKSPACE) --lib --bins --examples --tests
 
 install: ## Installs programs, manual, completions, services and the C library below PREFIX=/usr/local.
-	$(CARGO) build --profile $(PROFILE) -p leasehold-server -p leasehold-cli --bins
-	$(CARGO) build --profile $(PROFILE) -p leasehold-grpc
+	$(CARGO) build --locked --profile $(PROFILE) -p leasehold-server -p leasehold-cli --bins
+	$(CARGO) build --locked --profile $(PROFILE) -p leasehold-grpc
 	$(MAKE) -C client-c install
 	$(MAKE) install-programs
 
@@ -88,36 +71,45 @@ $(DIST_TOOLS)/installed: server/deploy/requirements.txt
 
 # These build only what they start.
 demo: ## Shows in under 30 s what Leasehold does, on a real three-node cluster.
-	$(CARGO) build -p leasehold-server -p leasehold-cli -p leasehold-tools --bin leaseholdd --bin demo
+	$(CARGO) build --locked -p leasehold-server -p leasehold-cli -p leasehold-tools --bin leaseholdd --bin demo
 	target/debug/demo
 
 dev: ## Starts a local three-node cluster; stop it with Ctrl-C.
-	$(CARGO) build -p leasehold-server -p leasehold-cli --bin leaseholdd --bin leasehold
+	$(CARGO) build --locked -p leasehold-server -p leasehold-cli --bin leaseholdd --bin leasehold
 	target/debug/leaseholdd dev
 
-test: build ## Runs the quick tests, which need no root: under five minutes after the build.
-	$(TEST) -- $(addprefix --skip ,$(SLOW) $(LONG) $(MARKED) $(EXTERNAL))
-	$(TEST) --test sim -- --no-kept --from 1000 --seeds 2
+test: build ## Runs the quick tests, which need no root.
+	$(TEST)
 
 test-all: ## Runs all tests. Some need root or further programs, and are skipped without them.
-	$(MAKE) -k test test-epoll test-slow test-system test-external upgrade FEATURES=leasehold-system/s3
+	$(MAKE) -k test test-epoll test-compute test-system test-slow test-external test-alone upgrade \
+		FEATURES=leasehold-system/s3
 
-# The tests of real nodes once more, on the path that containers take.
-test-epoll: build
-	target/debug/without-io-uring env $(TEST) --test smoke --test process --test wal -- \
-		$(addprefix --skip ,$(SLOW) $(MARKED) $(EXTERNAL))
+test-epoll: build ## Repeats the quick tests of real nodes without io_uring, as in a container.
+	target/debug/without-io-uring $(TEST) --test smoke --test process --test wal
 
-test-slow: build
-	$(TEST) -- $(SLOW) $(addprefix --skip ,$(MARKED))
+test-compute: build ## Runs the long searches and simulations.
+	$(call tier,compute)
+	$(TEST) --test sim -- --ignored
 
-# With the release build: it is what users run, and unoptimised nodes would take most of the time.
-test-system: build release
-	LEASEHOLD_BIN_DIR=$(CURDIR)/target/release $(TEST) --test system
-	$(TEST) --test grpc --test library --test cli --test smoke -- $(LONG) --skip python
-	RUST_TEST_THREADS=1; $(TEST) --tests -- $(MARKED)
+test-slow: optimised ## Runs the tests that mostly wait.
+	$(OPTIMISED) $(call tier,slow)
 
-test-external: build
-	$(TEST) -- $(EXTERNAL) $(addprefix --skip ,$(MARKED))
+test-external: optimised ## Runs the tests that need root, or more than Rust, gcc and make.
+	$(OPTIMISED) $(call tier,external)
+
+test-alone: optimised ## Runs the tests that need the whole machine, one at a time.
+	$(OPTIMISED) $(call tier,alone) -- --test-threads 1
+
+# The harness limits how many run at once. Those that need the whole machine wait until the end, each in a thread.
+test-system: optimised ## Runs real clusters under load and faults, and beside other systems.
+	$(OPTIMISED) $(TEST) --test system -- --test-threads 80
+
+# Unoptimised nodes would take most of those tests' time. `make release` builds no gateway.
+OPTIMISED = LEASEHOLD_BIN_DIR=$(CURDIR)/target/optimised
+optimised: build release
+	mkdir -p target/optimised
+	ln -sf -t target/optimised ../release/leaseholdd ../release/leasehold ../debug/leasehold-grpc
 
 upgrade: previous-release ## Upgrades a cluster from RELEASE=647c72dd and back, under load.
 	LEASEHOLD_RELEASE_DIR=$(RELEASE_DIR) $(TEST) --test upgrade -- --nocapture
@@ -141,29 +133,44 @@ target/tools/js/installed: .ci/npm-packages.txt
 	npm install --prefix $(@D) --save-exact --ignore-scripts --no-audit --no-fund $$(cat $<)
 	touch $@
 
-verify: lint test ## What must pass before a change is merged: lints, quick tests, API documentation.
-	RUSTDOCFLAGS='-D warnings' $(CARGO) doc --workspace --no-deps
+DENY = PATH="$(CURDIR)/target/tools/lint/bin:$$PATH" cargo-deny --locked check
+
+deny: ## Checks the licences and sources of all crates; needs cargo-deny.
+	$(DENY) licenses sources
+
+advisories: ## Looks for known vulnerabilities in crates and Go modules; needs cargo-deny, Go and the internet.
+	$(DENY) advisories; crates=$$?; $(MAKE) -C client-rs/grpc/go advisories && exit $$crates
+
+OLDEST_RUST := $(shell sed -n 's/^rust-version = "\(.*\)"/\1/p' client-rs/Cargo.toml)
+OLDEST_BIN := $(wildcard $(CURDIR)/target/tools/rust-$(OLDEST_RUST)/bin)
+OLDEST_CRATES = $(shell git grep -l '^rust-version = "$(OLDEST_RUST)"' '*/Cargo.toml' | xargs grep -hm1 '^name' | cut -d'"' -f2)
+
+oldest-rust: ## Checks the Rust library with the oldest Rust that it supports, from target/tools or rustup.
+	$(if $(OLDEST_BIN),PATH="$(OLDEST_BIN):$$PATH",rustup run --install $(OLDEST_RUST)) \
+		cargo check --locked --all-features --target-dir target/oldest-rust $(addprefix -p ,$(OLDEST_CRATES))
+
+verify: lint test api-docs ## What must pass before a change is merged: lints, quick tests, API documentation.
 
 fix: ## Formats, and applies what clippy can mend by itself.
-	$(CARGO) clippy --workspace --all-targets --fix --allow-dirty --allow-staged
+	$(CARGO) clippy --locked --workspace --all-targets --fix --allow-dirty --allow-staged
 	$(CARGO) fmt --all
 
 bench: ## Measures load, latency and failover of a release build.
-	$(CARGO) build --workspace --bins --release
+	$(CARGO) build --locked --workspace --bins --release
 	target/release/bench smoke --json target/bench.json
 
 # The programs that measurements and the system tests need.
 release:
-	$(CARGO) build --release -p leasehold-server -p leasehold-cli -p leasehold-bench \
+	$(CARGO) build --locked --release -p leasehold-server -p leasehold-cli -p leasehold-bench \
 		--bin leaseholdd --bin leasehold --bin bench
 
-peers: ## Installs the newest etcd, ZooKeeper and Redis in PEERS=target/tools/peers, for `make compare`.
+peers: ## Builds the newest etcd, and unpacks ZooKeeper and Redis, in PEERS=target/tools/peers for `make compare`; needs Go.
 	bench/install-peers.sh $(PEERS)
 
 # The clients of the comparison.
 bench-programs:
-	$(CARGO) build --release -p leasehold-grpc
-	$(CARGO) build --release -p leasehold-bench --bin bench --features peers
+	$(CARGO) build --locked --release -p leasehold-grpc
+	$(CARGO) build --locked --release -p leasehold-bench --bin bench --features peers
 	$(MAKE) -C client-c build PROFILE=capi
 	$(CC) -O2 -Wall -Wextra -Iclient-c/include -o target/release/bench-c bench/src/load/cycles.c \
 		target/capi/libleasehold_c.a -lpthread -ldl -lm
@@ -186,7 +193,7 @@ torture: build ## Runs clusters under faults on a private network for T=15m, fro
 	target/debug/torture --time $(T) $(if $(SEED),--seed $(SEED))
 
 sim: ## Runs N=40 simulated clusters from seed FROM=0 on, or the one of SEED.
-	$(CARGO) test --profile sim -p leasehold-sim --test sim -- \
+	$(CARGO) test --locked --profile sim -p leasehold-sim --test sim -- \
 		$(if $(SEED),--seed $(SEED),--from $(FROM) --seeds $(N))
 
 mutants: build ## Applies faulty patches, one at a time, or ONLY=a,b; a test must notice each.
@@ -194,11 +201,11 @@ mutants: build ## Applies faulty patches, one at a time, or ONLY=a,b; a test mus
 
 hostile: ## Mutates frames, logs and snapshots TIMES=10 times as often as the tests do, from SEED=1.
 	HOSTILE_TIMES=$(TIMES) HOSTILE_SEED=$(or $(SEED),1) WAL_IMAGES_TIMES=$(TIMES) \
-		$(CARGO) test --workspace --lib --test protocol --test state --test wal -- \
-		hostile images:: --nocapture
+		$(CARGO) test --locked --workspace --lib --test protocol --test state --test wal -- \
+		hostile images:: --include-ignored --nocapture
 
 s3: build ## Tests backups in an object store that runs here.
-	$(CARGO) test --workspace --features leasehold-system/s3 --test system -- s3::
+	$(CARGO) test --locked --workspace --features leasehold-system/s3 --test system -- s3::
 
 docs: export PATH := $(PATH):$(CURDIR)/target/tools/book/bin
 docs: ## Builds the manual as a book with search into target/book; needs mdBook and Python.
@@ -207,7 +214,7 @@ docs: ## Builds the manual as a book with search into target/book; needs mdBook 
 	mdbook build docs/book && echo 'Open target/book/index.html'
 
 api-docs: ## Builds the Rust API documentation into target/doc.
-	$(CARGO) doc --workspace --no-deps
+	RUSTDOCFLAGS='-D warnings' $(CARGO) doc --locked --workspace --no-deps
 
 clean: ## Removes what was built.
 	$(CARGO) clean

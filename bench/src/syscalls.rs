@@ -104,6 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "external"]
     fn calls_of_old_and_new_threads_are_counted() {
         let calls = match SystemCalls::of(&[std::process::id()]) {
             Ok(calls) => calls,

@@ -12,6 +12,9 @@ fn main() -> ExitCode {
     match std::env::args().nth(1).as_deref() {
         Some("child-that-stops") => child(true),
         Some("child-that-hangs") => child(false),
+        _ if std::env::args().any(|flag| flag == "--list" || flag == "--ignored") => {
+            ExitCode::SUCCESS
+        }
         _ => {
             other_signals_do_nothing_and_one_request_stops_in_order(Signal::TERM);
             other_signals_do_nothing_and_one_request_stops_in_order(Signal::INT);

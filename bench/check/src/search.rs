@@ -135,6 +135,7 @@ fn verdict(ops: &[Op]) -> Verdict {
 }
 
 #[test]
+#[ignore = "compute"]
 fn true_histories_are_never_accused() {
     let mut rng = SmallRng::seed_from_u64(1);
     for number in 0..HISTORIES {

@@ -272,6 +272,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "external"]
     fn faults_stop_what_they_name_and_nothing_else() {
         if !available() {
             return;
@@ -297,6 +298,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "external"]
     fn a_way_is_cut_in_one_direction() {
         if !available() {
             return;

@@ -8,6 +8,7 @@ use std::io;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus};
+use std::sync::Once;
 use std::time::Duration;
 
 use rustix::process::{
@@ -16,6 +17,7 @@ use rustix::process::{
 };
 
 use crate::clock::Deadline;
+use crate::documents::root;
 pub use crate::slots::{alone, beside_others};
 
 /// Environment variable that names the directory of the binaries under test. Without it, the
@@ -36,13 +38,33 @@ pub fn raise_open_files() -> io::Result<()> {
 pub fn binary(name: &str) -> io::Result<PathBuf> {
     match std::env::var_os(BIN_DIR_VAR) {
         Some(dir) => built(Path::new(&dir), name),
-        None => tool(name),
+        None => built(&target_dir()?, name),
     }
 }
 
 /// Returns the path of a program that was built with the running one, whatever is under test.
 pub fn tool(name: &str) -> io::Result<PathBuf> {
+    static BUILD: Once = Once::new();
+    BUILD.call_once(finish_build);
     built(&target_dir()?, name)
+}
+
+/// Builds what plain `cargo test` leaves out: the C library and the tools. `make` has built them.
+fn finish_build() {
+    let is_set = |name| std::env::var_os(name).is_some();
+    if is_set("CARGO") && !is_set("MAKELEVEL") && cfg!(debug_assertions) {
+        let mut make = Command::new("make");
+        // Build scripts that read the variables of the test's package would run again.
+        let of_package =
+            |name: &String| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");
+        for name in
+            std::env::vars_os().filter_map(|(name, _)| name.into_string().ok()).filter(of_package)
+        {
+            make.env_remove(name);
+        }
+        let output = make.arg("-C").arg(root()).arg("build").output().expect("make is installed");
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    }
 }
 
 fn built(dir: &Path, name: &str) -> io::Result<PathBuf> {

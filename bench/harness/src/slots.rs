@@ -6,8 +6,6 @@ use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 /// of 8 MiB of locked memory, which all processes of a user share.
 const SLOTS: usize = 3;
 
-/// Held while a test waits for slots, so that later tests cannot take them first.
-static QUEUE: Mutex<()> = Mutex::new(());
 static FREE: Mutex<usize> = Mutex::new(SLOTS);
 static FREED: Condvar = Condvar::new();
 
@@ -22,13 +20,12 @@ pub fn beside_others() -> Slots {
 }
 
 /// Waits until the calling test has the machine to itself: it causes a heavy load, or depends on
-/// short delays.
+/// short delays. Other tests may overtake it, so that no slot stays empty meanwhile.
 pub fn alone() -> Slots {
     take(SLOTS)
 }
 
 fn take(count: usize) -> Slots {
-    let _first_in_line = lock(&QUEUE);
     let free = FREED.wait_while(lock(&FREE), |free| *free < count);
     *free.unwrap_or_else(PoisonError::into_inner) -= count;
     Slots(count)

@@ -177,6 +177,7 @@ fn the_header_and_the_rust_code_declare_the_same_functions() {
 }
 
 #[test]
+#[ignore = "external"]
 fn cpp_programs_see_the_same_functions() {
     if is_installed("g++") {
         compile_declarations(Build::CppStatic);

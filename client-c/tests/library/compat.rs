@@ -134,6 +134,7 @@ fn a_released_program_keeps_its_lock_between_orders() {
 }
 
 #[test]
+#[ignore = "external"]
 fn released_cpp_programs_run_with_either_header() {
     if !is_installed("g++") {
         return;
@@ -166,6 +167,7 @@ mod python {
     use crate::support::{is_installed, run_to_end};
 
     #[test]
+    #[ignore = "external"]
     fn released_programs_run_and_find_every_name() {
         if !is_installed("python3") {
             return;

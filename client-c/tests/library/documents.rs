@@ -25,7 +25,9 @@ fn run_all(language: &str, run: impl Fn(&std::path::Path) -> Command) {
     let _slot = beside_others();
     let cluster = Cluster::start(Spec::default()).expect("it starts");
     fs::create_dir_all(work_dir()).expect("writable");
-    for (block, number) in blocks(language).into_iter().zip(1..) {
+    let blocks = blocks(language);
+    assert!(!blocks.is_empty(), "no document has an example in {language}");
+    for (block, number) in blocks.into_iter().zip(1..) {
         let file = work_dir().join(format!("document{number}.{language}"));
         let text = block.text.replace("127.0.0.1:7400", &cluster.endpoint_list());
         fs::write(&file, text).expect("writable");
@@ -40,11 +42,13 @@ fn c_programs_in_documents_run() {
 }
 
 #[test]
+#[ignore = "external"]
 fn cpp_programs_in_documents_run() {
     run_all("cpp", |file| command(&build(file, Build::CppStatic)));
 }
 
 #[test]
+#[ignore = "external"]
 fn python_programs_in_documents_run() {
     if !is_installed("python3") {
         return;

@@ -126,6 +126,7 @@ fn programs() -> impl Fn(&str) -> Command {
 }
 
 #[test]
+#[ignore = "external"]
 fn rust_c_python_and_java_workers_share_a_stream_through_faults() {
     if !(is_installed("python3") && java::installed()) {
         return;

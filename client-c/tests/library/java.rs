@@ -49,26 +49,31 @@ fn run_suites(suites: &[&str]) {
 }
 
 #[test]
+#[ignore = "external"]
 fn locks_watches_and_groups_work() {
     run_suites(&["HeaderTest", "LockTest", "WatchTest", "GroupTest"]);
 }
 
 #[test]
+#[ignore = "external"]
 fn interrupts_and_cancellations_leak_nothing() {
     run_suites(&["ThreadTest"]);
 }
 
 #[test]
+#[ignore = "external"]
 fn crowds_of_virtual_threads_wait() {
     run_suites(&["CrowdTest"]);
 }
 
 #[test]
+#[ignore = "external"]
 fn examples_shutdown_hooks_and_the_guard_work() {
     run_suites(&["ProcessTest"]);
 }
 
 #[test]
+#[ignore = "external"]
 fn threads_share_a_quota_of_two_sessions() {
     const TOKEN: &str = "the-access-token-of-the-red-tenant";
     let Some(classes) = classes() else { return };
@@ -86,6 +91,7 @@ fn threads_share_a_quota_of_two_sessions() {
 }
 
 #[test]
+#[ignore = "external"]
 fn documents_run_against_a_secure_cluster() {
     if !java::installed() {
         return;
@@ -107,6 +113,7 @@ fn documents_run_against_a_secure_cluster() {
         sources.push(source.into());
         names.push(format!("{package}.{name}"));
     }
+    assert!(!names.is_empty(), "no document has an example in Java");
     let programs = java::build(&sources);
     let command_line = cluster.command_line().expect("it is built");
     for name in names {
@@ -118,6 +125,7 @@ fn documents_run_against_a_secure_cluster() {
 }
 
 #[test]
+#[ignore = "external"]
 fn setup_errors_name_the_remedy_and_leave_no_files() {
     let Some(classes) = classes() else { return };
     let _slot = beside_others();

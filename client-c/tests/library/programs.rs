@@ -64,6 +64,7 @@ fn a_program_that_was_built_earlier_still_runs() {
 }
 
 #[test]
+#[ignore = "external"]
 fn cpp_programs_use_the_static_library() {
     if !is_installed("g++") {
         return;
@@ -72,6 +73,7 @@ fn cpp_programs_use_the_static_library() {
 }
 
 #[test]
+#[ignore = "external"]
 fn cpp_programs_find_the_classes_with_cmake() {
     if !is_installed("g++") || !is_installed("cmake") {
         return;
@@ -95,6 +97,7 @@ fn cpp_programs_find_the_classes_with_cmake() {
 }
 
 #[test]
+#[ignore = "external"]
 fn memory_is_used_correctly() {
     if !is_installed("valgrind") {
         return;
@@ -160,6 +163,7 @@ enum Fault {
 
 /// The guarantee that clients follow the majority (G10) holds through this library too.
 #[test]
+#[ignore = "external"]
 fn a_program_loses_nothing_however_the_leader_fails() {
     if !network::available() {
         return;
@@ -201,6 +205,7 @@ fn a_program_loses_nothing_however_the_leader_fails() {
 /// The first thing that a newcomer does: the program of the manual, built with the line that the
 /// manual gives.
 #[test]
+#[ignore = "external"]
 fn the_manual_is_right() {
     if !is_installed("pkg-config") {
         return;

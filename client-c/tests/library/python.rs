@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use leasehold_harness::cluster::{Cluster, Spec, token_hash};
-use leasehold_harness::process::{beside_others, binary};
+use leasehold_harness::process::{beside_others, binary, tool};
 use leasehold_harness::skip;
 
 use crate::support::{command, is_installed, package_dir, run, run_to_end, work_dir};
@@ -29,6 +29,9 @@ fn interpreter() -> Option<PathBuf> {
     pip.arg(package_dir().join("python"));
     // The outer make's flags and job server are not meant for the one that pip runs.
     pip.env_remove("MAKEFLAGS").env("CARGO_TARGET_DIR", target).env("PROFILE", "dev");
+    // Packs the library of `make build`. `make test-dist` lets pip compile one.
+    pip.env("CARGO", "true");
+    tool("libleasehold_c.so").expect("it is built");
     run(&mut pip);
     Some(environment.join("bin/python"))
 }
@@ -39,6 +42,7 @@ fn node_pids(cluster: &Cluster) -> String {
 }
 
 #[test]
+#[ignore = "external"]
 fn python_programs_use_the_package() {
     let Some(python) = interpreter() else { return };
     let _slot = beside_others();
@@ -49,12 +53,12 @@ fn python_programs_use_the_package() {
     let path = env::join_paths([programs].into_iter().chain(env::split_paths(&path)));
     let path = path.expect("no directory has a colon in its name");
     let tests = fs::read_dir(package_dir().join("python/tests")).expect("it exists");
-    for test in tests.map(|entry| entry.expect("readable").path()) {
-        if !test.file_name().is_some_and(|name| name.to_string_lossy().starts_with("test_")) {
-            continue;
-        }
+    let mut tests: Vec<_> = tests.map(|entry| entry.expect("readable")).collect();
+    tests.retain(|test| test.file_name().to_string_lossy().starts_with("test_"));
+    assert!(!tests.is_empty(), "the package has no tests");
+    for test in tests {
         let mut command = Command::new(&python);
-        command.arg("-B").arg(test).env("PATH", &path);
+        command.arg("-B").arg(test.path()).env("PATH", &path);
         command.env("LEASEHOLD_ENDPOINTS", cluster.endpoint_list());
         command.env("LEASEHOLD_NODE_PIDS", node_pids(&cluster));
         run_to_end(command);
@@ -86,6 +90,7 @@ fn system_python() -> Command {
 }
 
 #[test]
+#[ignore = "external"]
 fn python_programs_run_under_gevent() {
     if !system_python().args(["-c", "import gevent"]).output().is_ok_and(|it| it.status.success()) {
         return skip::missing("Python's module gevent (python3-gevent in Debian)");
@@ -102,6 +107,7 @@ fn python_programs_run_under_gevent() {
 }
 
 #[test]
+#[ignore = "external"]
 fn slow_python_programs_share_a_quota_of_two_sessions() {
     const TOKEN: &str = "the-access-token-of-the-red-tenant";
     if !is_installed("python3") {
@@ -121,6 +127,7 @@ fn slow_python_programs_share_a_quota_of_two_sessions() {
 }
 
 #[test]
+#[ignore = "external"]
 fn python_programs_find_a_secure_cluster_by_variables_or_arguments() {
     const PROGRAM: &str = r#"
 import os, pathlib, shutil, sys, leasehold

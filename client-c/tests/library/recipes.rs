@@ -109,6 +109,7 @@ fn pages_quote_tested_files() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn slow_the_standby_takes_over_after_a_crash_and_a_pause() {
     if !is_installed("pkg-config") {
         return;
@@ -135,6 +136,7 @@ fn slow_the_standby_takes_over_after_a_crash_and_a_pause() {
 }
 
 #[test]
+#[ignore = "external"]
 fn slow_python_consumers_store_each_record_once() {
     if !is_installed("python3") {
         return;

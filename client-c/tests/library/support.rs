@@ -5,7 +5,7 @@ use std::process::{Command, Output};
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use leasehold_harness::process::Process;
+use leasehold_harness::process::{Process, tool};
 use leasehold_harness::skip;
 pub(crate) use leasehold_harness::skip::skipped;
 
@@ -48,11 +48,12 @@ pub(crate) fn is_installed(program: &str) -> bool {
 pub(crate) fn installed() -> &'static Path {
     static INSTALLED: OnceLock<PathBuf> = OnceLock::new();
     INSTALLED.get_or_init(|| {
+        tool("libleasehold_c.so").expect("it is built");
         let root = work_dir().join("root");
         let target = Path::new(env!("CARGO_TARGET_TMPDIR")).parent().expect("target/tmp");
         let mut make = Command::new("make");
         // The library comes from `make build`, like the server. Building it alone would select other
-        // features, and compile its dependencies again. The test of the Python package does that.
+        // features, and compile its dependencies again.
         make.arg("-C").arg(package_dir()).args(["install", "PROFILE=dev", "CARGO=true"]);
         make.arg(format!("PREFIX={PREFIX}")).arg(format!("DESTDIR={}", root.display()));
         // The outer make's flags and job server are not meant for this one.

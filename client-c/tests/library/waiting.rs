@@ -191,21 +191,25 @@ fn in_an_outage(languages: &'static [Language], dead: &[u64]) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn limits_hold_and_paused_waiters_queue_again() {
     on_a_healthy_cluster(WITHOUT_PYTHON, &PAUSED_IMPATIENT);
 }
 
 #[test]
+#[ignore = "slow"]
 fn waiters_outlast_the_loss_of_the_majority() {
     in_an_outage(WITHOUT_PYTHON, &[1, 2]);
 }
 
 #[test]
+#[ignore = "slow"]
 fn waiters_outlast_the_loss_of_all_nodes() {
     in_an_outage(WITHOUT_PYTHON, &[1, 2, 3]);
 }
 
 #[test]
+#[ignore = "external"]
 fn limits_hold_and_paused_waiters_queue_again_in_python() {
     if is_installed("python3") {
         on_a_healthy_cluster(&[Language::Python], &PAUSED_BY_DEFAULT);
@@ -213,6 +217,7 @@ fn limits_hold_and_paused_waiters_queue_again_in_python() {
 }
 
 #[test]
+#[ignore = "external"]
 fn waiters_outlast_the_loss_of_the_majority_in_python() {
     if is_installed("python3") {
         in_an_outage(&[Language::Python], &[1, 2]);

@@ -133,6 +133,7 @@ async fn another_count_waits_for_the_holds_that_outlast_a_permit() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn slow_another_count_waits_for_the_lock_delays_of_a_dead_worker() {
     let cluster = cluster();
     let (client, key, time) = (cluster.client().await, "g/{group}/7", Duration::from_secs(2));
@@ -145,6 +146,7 @@ async fn slow_another_count_waits_for_the_lock_delays_of_a_dead_worker() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn slow_a_worker_outlasts_each_of_its_locks_being_forced_free() {
     let cluster = cluster();
     let client = cluster.client().await;
@@ -162,6 +164,7 @@ async fn slow_a_worker_outlasts_each_of_its_locks_being_forced_free() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn slow_failing_work_is_restarted_after_growing_pauses() {
     let cluster = cluster();
     let (client, mut starts, mut failures) = (cluster.client().await, Vec::new(), Vec::new());

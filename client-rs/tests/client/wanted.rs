@@ -180,6 +180,7 @@ fn a_thread_waits_until_its_lock_is_wanted() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn slow_a_lagging_node_does_not_show_the_holder_its_own_wait() {
     let cluster = Cluster::start(Spec { proxied_peers: true, ..Spec::default() }).unwrap();
     let leader = cluster.wait_leader(0, PATIENCE).unwrap();
@@ -208,6 +209,7 @@ async fn slow_a_lagging_node_does_not_show_the_holder_its_own_wait() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn slow_a_thousand_kept_locks_outlast_failures() {
     let spec = Spec { shards: 2, proxied_clients: true, ..Spec::default() };
     let mut cluster = Cluster::start(spec).unwrap();
@@ -245,6 +247,7 @@ async fn slow_a_thousand_kept_locks_outlast_failures() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn slow_kept_locks_have_a_limit_apart_from_other_watches() {
     let cluster = one_node();
     let client = cluster.client().await;

@@ -53,6 +53,12 @@ use crate::many::Seeds;
 /// The name by which the filters of `cargo test` select or skip this program.
 const NAME: &str = "simulator";
 
+/// The seeds of plain `cargo test`.
+const QUICK: Seeds = Seeds { from: 1000, count: 2, with_kept: false };
+/// Any of these flags selects the default seeds in place of `QUICK`.
+const FULL_RUN_FLAGS: [&str; 5] =
+    ["--ignored", "--include-ignored", "--seeds", "--from", "--no-kept"];
+
 enum Task {
     One(u64),
     Many(Seeds),
@@ -62,7 +68,8 @@ enum Task {
 /// Reads the arguments, which may include those of the usual test harness.
 fn task() -> Task {
     let mut arguments = std::env::args().skip(1);
-    let mut seeds = Seeds::default();
+    let has_options = std::env::args().any(|flag| FULL_RUN_FLAGS.contains(&flag.as_str()));
+    let mut seeds = if has_options { Seeds::default() } else { QUICK };
     let (mut filters, mut is_skipped) = (Vec::new(), false);
     while let Some(argument) = arguments.next() {
         let mut number = || {

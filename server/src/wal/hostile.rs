@@ -151,6 +151,7 @@ fn check_scan(found: &Result<Scan, Damage>, forged: bool, written: &[Record]) ->
 }
 
 #[test]
+#[ignore = "compute"]
 fn mutated_segments_are_cut_or_refused_and_nothing_is_invented() {
     let written = records();
     let here: Vec<Vec<u8>> = written.iter().map(|record| stored(record, SALT)).collect();
@@ -347,6 +348,7 @@ impl Files {
 /// Whatever the files of a log contain under correct checksums, the log is refused with a reason or
 /// opens. If it opens, it is the same when it is opened again.
 #[test]
+#[ignore = "compute"]
 fn a_log_that_lies_is_refused_or_opens_to_the_same_twice() {
     let (disk, mut random) = (log(), Random::of_test(9));
     let files = Files::of(&disk);

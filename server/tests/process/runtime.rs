@@ -50,7 +50,7 @@ fn a_core_that_stands_still_ends_the_process() {
 }
 
 #[test]
-#[ignore = "run by its parent"]
+#[ignore = "manual: run by its parent"]
 fn child_core_that_stands_still() {
     let config = ExecutorConfig {
         stall_limit: Duration::from_millis(300),
@@ -71,7 +71,7 @@ fn too_little_lockable_memory_is_refused_with_both_numbers() {
 }
 
 #[test]
-#[ignore = "run by its parent"]
+#[ignore = "manual: run by its parent"]
 fn child_with_little_lockable_memory() {
     limit(Resource::Memlock, 100_000);
     let error = probe(1).expect_err("too little");
@@ -90,7 +90,7 @@ fn running_out_of_descriptors_delays_connections_and_loses_none() {
 }
 
 #[test]
-#[ignore = "run by its parent"]
+#[ignore = "manual: run by its parent"]
 fn child_without_descriptors() {
     let listener = Listener::bind("127.0.0.1:0").expect("a free port");
     let addr = listener.local_addr().expect("bound");
@@ -134,7 +134,7 @@ fn connections_leave_no_descriptors_behind() {
 }
 
 #[test]
-#[ignore = "run by its parent"]
+#[ignore = "manual: run by its parent"]
 fn child_with_many_connections() {
     let listener = Listener::bind("127.0.0.1:0").expect("a free port");
     let addr = listener.local_addr().expect("bound");
@@ -176,7 +176,7 @@ fn cpu() -> Duration {
 }
 
 #[test]
-#[ignore = "a measurement of 20 s"]
+#[ignore = "manual: a measurement of 20 s"]
 fn idle_cost() {
     let executors = start(&ExecutorConfig::new(STALL_EXIT_CODE), vec![()], |core, ()| async move {
         OsRt::sleep(Duration::from_secs(1)).await;

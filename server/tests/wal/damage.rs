@@ -153,6 +153,7 @@ fn flip(disk: &SimDisk, history: &History, part: &Parts, newest: bool, offset: u
 /// changed. In the last flush without a seal, the log is cut there, and that is reported. In a
 /// closed log that flush is the seal itself.
 #[test]
+#[ignore = "compute"]
 fn every_class_of_byte_is_refused_harmless_or_cut_and_reported() {
     for close in [true, false] {
         let (disk, history) = long_log(close);

@@ -284,6 +284,7 @@ fn a_map_that_loses_its_file_ends_the_process_with_its_code() {
 /// Uses a file system of 1 MiB, mounted in the mount namespace of a child process. Where that is
 /// not allowed, the test says so and is skipped.
 #[test]
+#[ignore = "external"]
 fn a_full_file_system_is_an_error_and_what_was_made_before_still_works() {
     let name = "a_full_file_system_is_an_error_and_what_was_made_before_still_works";
     if let Some(dir) = role() {
@@ -335,7 +336,7 @@ fn role() -> Option<PathBuf> {
 fn run_role(test: &str, dir: &Path) -> (Option<i32>, String) {
     let this = std::env::current_exe().unwrap();
     let test = format!("disk::{test}");
-    let args = ["--exact", &test, "--nocapture"];
+    let args = ["--include-ignored", "--exact", &test, "--nocapture"];
     let can_unshare =
         Command::new("unshare").args(["-m", "true"]).status().is_ok_and(|status| status.success());
     let mut command = if can_unshare {

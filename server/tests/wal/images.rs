@@ -327,6 +327,7 @@ fn append(shard: wal_support::ShardId, index: u64, len: usize) -> Call {
 
 /// Many small records share a page, and a page is torn into sectors.
 #[test]
+#[ignore = "compute"]
 fn small_records_torn_by_sector() {
     let mut calls = vec![Call::Vote { shard: A, vote: 1 }];
     calls.extend((1..=6).map(|index| append(A, index, 300)));
@@ -344,6 +345,7 @@ fn small_records_torn_by_sector() {
 
 /// Records are longer than a page, so a torn one may have its head without its end, or the reverse.
 #[test]
+#[ignore = "compute"]
 fn long_records_torn_by_page_across_segments() {
     let mut calls = Vec::new();
     for index in 1..=14 {
@@ -362,6 +364,7 @@ fn long_records_torn_by_page_across_segments() {
 /// Every segment is dead when the next one is started. What idle shards wrote there must outlive
 /// it: votes, purge points and snapshot marks.
 #[test]
+#[ignore = "compute"]
 fn what_quiet_shards_said_outlives_the_segments() {
     let mut calls = vec![
         Call::Vote { shard: B, vote: 77 },
@@ -385,6 +388,7 @@ fn what_quiet_shards_said_outlives_the_segments() {
 
 /// The same with a continuous stream of votes.
 #[test]
+#[ignore = "compute"]
 fn dead_segments_go_only_when_the_next_opening_is_durable() {
     let mut calls = Vec::new();
     for index in 1..=20 {
@@ -396,6 +400,7 @@ fn dead_segments_go_only_when_the_next_opening_is_durable() {
 }
 
 #[test]
+#[ignore = "compute"]
 fn random_histories() {
     let mut checked = Checked::default();
     for seed in 0..24 * times() {

@@ -173,6 +173,7 @@ fn check_all(broken: OwnedFd, is_pipe: bool) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn slow_a_full_pipe_costs_only_messages() {
     let (_reader, mut writer) = io::pipe().unwrap();
     ioctl_fionbio(&writer, true).unwrap();
@@ -182,12 +183,14 @@ fn slow_a_full_pipe_costs_only_messages() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn slow_a_closed_pipe_costs_only_messages() {
     let (_, writer) = io::pipe().unwrap();
     check_all(writer.into(), true);
 }
 
 #[test]
+#[ignore = "slow"]
 fn slow_a_full_disk_costs_only_messages() {
     check_all(File::options().write(true).open("/dev/full").unwrap().into(), false);
 }

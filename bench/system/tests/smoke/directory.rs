@@ -92,6 +92,7 @@ fn one_node() -> (Site, String, u16) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn slow_a_name_that_is_used_again_revives_no_certificate() {
     let _slot = process::beside_others();
     let (site, own, port) = one_node();
@@ -110,6 +111,7 @@ fn slow_a_name_that_is_used_again_revives_no_certificate() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn slow_unrecorded_certificates_stay_out_too() {
     let _slot = process::beside_others();
     let (site, own, port) = one_node();
@@ -128,6 +130,7 @@ fn slow_unrecorded_certificates_stay_out_too() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn slow_credentials_overlap_until_they_are_withdrawn() {
     let _slot = process::beside_others();
     let (site, _, port) = one_node();
@@ -163,6 +166,7 @@ fn slow_credentials_overlap_until_they_are_withdrawn() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn slow_new_nodes_join_by_the_printed_steps_and_clients_find_them() {
     let _slot = process::beside_others();
     let (site, _, port) = one_node();
@@ -215,6 +219,7 @@ fn a_replacement_gets_the_first_revocation_list() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn slow_a_read_only_ca_issues_with_a_warning() {
     let site = Site::new("a --tenant ci");
     fs::remove_dir_all(site.path("clients/ci")).unwrap();

@@ -125,6 +125,7 @@ fn peers_that_are_unresolvable_silent_or_not_started_are_told_apart() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn running_peers_are_checked_without_being_disturbed() {
     let _slot = process::beside_others();
     let spec = leasehold_harness::bare::calm().secure().expect("keys");

@@ -40,7 +40,9 @@ fn blocks(languages: &[&str]) -> Vec<Vec<Block>> {
     let runnable =
         |block: &Block| block.not_run.is_none() && languages.contains(&block.language.as_str());
     let blocks = own.map(|document| document.blocks().into_iter().filter(runnable).collect());
-    blocks.filter(|blocks: &Vec<Block>| !blocks.is_empty()).collect()
+    let pages: Vec<_> = blocks.filter(|blocks: &Vec<Block>| !blocks.is_empty()).collect();
+    assert!(!pages.is_empty(), "no document has an example in {languages:?}");
+    pages
 }
 
 #[test]

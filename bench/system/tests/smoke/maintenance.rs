@@ -147,6 +147,7 @@ impl Site {
 }
 
 #[test]
+#[ignore = "slow"]
 fn slow_credentials_and_members_change_under_load() {
     let _slot = process::beside_others();
     let mut site = Site::new();
@@ -204,6 +205,7 @@ fn slow_credentials_and_members_change_under_load() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn slow_the_doctor_fails_for_a_revoked_node() {
     let _slot = process::beside_others();
     let mut site = Site::new();

@@ -183,6 +183,7 @@ fn late_answers_only_delay_the_first_connection() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn silent_and_foreign_addresses_do_not_hide_the_right_one() {
     let _slot = process::beside_others();
     let mut rig = Rig::prepare(Spec::default());
@@ -259,6 +260,7 @@ fn names_that_move_are_followed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn errors_say_when_the_name_is_the_cause() {
     let _slot = process::beside_others();
     let mut rig = Rig::prepare(Spec::default());

@@ -209,6 +209,7 @@ fn a_revoked_intermediate_ca_counts_although_the_chain_omits_it() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn slow_only_a_newer_list_takes_a_revocation_back() {
     let (_slot, site) = (process::beside_others(), Site::new());
     site.publish(site.ca.list(2, &[LEAKED]));
@@ -234,6 +235,7 @@ fn slow_only_a_newer_list_takes_a_revocation_back() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn slow_the_first_list_ends_an_open_connection_and_outlasts_a_change_of_ca() {
     let (_slot, site) = (process::beside_others(), Site::new());
     let mut cluster = site.start(1, Some("[tests]\nlock = ['*']".to_owned()));
@@ -275,6 +277,7 @@ fn slow_the_first_list_ends_an_open_connection_and_outlasts_a_change_of_ca() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn slow_a_revoked_node_is_cut_off_until_it_has_a_new_certificate() {
     let (_slot, site) = (process::beside_others(), Site::new());
     let mut cluster = site.start(3, None);
@@ -307,6 +310,7 @@ fn slow_a_revoked_node_is_cut_off_until_it_has_a_new_certificate() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn slow_certificates_since_refuses_older_certificates_but_no_access_token() {
     const TOKEN: &str = "an access token that is long enough";
     let (_slot, site, hash) = (process::beside_others(), Site::new(), token_hash(TOKEN));

@@ -11,6 +11,7 @@ use leasehold_harness::process;
 use crate::init::{ended, files, leaseholdd, succeeds};
 
 #[test]
+#[ignore = "slow"]
 fn slow_both_secrets_are_accepted_until_the_old_one_is_withdrawn() {
     let _slot = process::beside_others();
     let mut cluster = Cluster::start(Spec::default().flag("wal-segment-mib", 8)).unwrap();

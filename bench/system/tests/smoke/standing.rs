@@ -24,6 +24,7 @@ fn operator(cluster: &Cluster, line: &str) -> Command {
 }
 
 #[test]
+#[ignore = "slow"]
 fn slow_a_removed_node_fails_and_the_others_restart_without_it() {
     let _slot = process::beside_others();
     let mut cluster = Cluster::start(Spec::default().flag("wal-segment-mib", 8)).unwrap();
@@ -42,6 +43,7 @@ fn slow_a_removed_node_fails_and_the_others_restart_without_it() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn slow_a_wiped_node_fails_and_its_successor_may_start_late() {
     let _slot = process::beside_others();
     let mut cluster = Cluster::start(Spec::default().flag("wal-segment-mib", 8)).unwrap();
@@ -73,6 +75,7 @@ fn slow_a_wiped_node_fails_and_its_successor_may_start_late() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn slow_a_rolled_back_node_fails() {
     let _slot = process::beside_others();
     let mut cluster = Cluster::start(calm().flag("wal-segment-mib", 8)).unwrap();

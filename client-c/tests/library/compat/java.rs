@@ -35,6 +35,7 @@ fn declarations(text: &str) -> BTreeSet<(&str, &str)> {
 }
 
 #[test]
+#[ignore = "external"]
 fn the_jar_has_every_released_declaration() {
     if !java::installed() {
         return;
@@ -51,6 +52,7 @@ fn the_jar_has_every_released_declaration() {
 }
 
 #[test]
+#[ignore = "external"]
 fn released_programs_run() {
     if !java::installed() {
         return;

@@ -117,6 +117,7 @@ fn handovers(history: &History) -> BTreeMap<(&'static str, &'static str), u64> {
 }
 
 #[test]
+#[ignore = "external"]
 fn rust_java_and_go_exclude_each_other_under_faults() {
     let Some(programs) = Programs::build() else { return };
     let (servers, recorder) = (Servers::start(Spec::default()), Recorder::new());

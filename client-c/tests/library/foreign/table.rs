@@ -50,6 +50,7 @@ fn assert_unharmed(scene: &Scene, users: &[User]) {
 }
 
 #[test]
+#[ignore = "external"]
 fn locks_and_waits_survive_a_killed_leader() {
     let Some(mut scene) = Scene::new(Spec::default()) else { return };
     let users = scene.users(FAILOVER_TTL);
@@ -58,6 +59,7 @@ fn locks_and_waits_survive_a_killed_leader() {
 }
 
 #[test]
+#[ignore = "external"]
 fn locks_and_waits_survive_a_frozen_leader() {
     let Some(mut scene) = Scene::new(Spec::default()) else { return };
     let users = scene.users(FAILOVER_TTL);
@@ -66,6 +68,7 @@ fn locks_and_waits_survive_a_frozen_leader() {
 }
 
 #[test]
+#[ignore = "external"]
 fn locks_and_waits_survive_a_frozen_gateway_and_leader() {
     let Some(mut scene) = Scene::new(Spec::default()) else { return };
     // Go has to begin at the gateway that will freeze.
@@ -78,6 +81,7 @@ fn locks_and_waits_survive_a_frozen_gateway_and_leader() {
 }
 
 #[test]
+#[ignore = "external"]
 fn an_outage_stops_the_work_but_not_the_wait() {
     let Some(mut scene) = Scene::new(one_node()) else { return };
     let users = scene.users(SHORT_TTL);
@@ -95,6 +99,7 @@ fn an_outage_stops_the_work_but_not_the_wait() {
 }
 
 #[test]
+#[ignore = "external"]
 fn a_paused_holder_sees_the_loss_at_its_first_check() {
     let Some(mut scene) = Scene::new(one_node()) else { return };
     let users = scene.users(SHORT_TTL);
@@ -114,6 +119,7 @@ fn a_paused_holder_sees_the_loss_at_its_first_check() {
 }
 
 #[test]
+#[ignore = "external"]
 fn a_cancelled_wait_leaves_the_queue() {
     let Some(scene) = Scene::new(one_node()) else { return };
     for user in scene.users(LONG_TTL) {
@@ -128,6 +134,7 @@ fn a_cancelled_wait_leaves_the_queue() {
 }
 
 #[test]
+#[ignore = "external"]
 fn a_wait_longer_than_the_ttl_keeps_its_place_and_gets_a_valid_lock() {
     let Some(scene) = Scene::new(one_node()) else { return };
     let users = scene.users(SHORT_TTL);
@@ -153,6 +160,7 @@ fn a_wait_longer_than_the_ttl_keeps_its_place_and_gets_a_valid_lock() {
 }
 
 #[test]
+#[ignore = "external"]
 fn a_refused_identity_is_not_mistaken_for_an_outage() {
     const KNOWN: &str = "the-access-token-of-the-jobs-tenant";
     let mut spec = one_node().secure().unwrap();
@@ -193,6 +201,7 @@ fn close_all(users: &[User]) {
 }
 
 #[test]
+#[ignore = "external"]
 fn close_ends_the_calls_in_flight_and_leaves_nothing_behind() {
     let Some(scene) = Scene::new(one_node()) else { return };
     let users = scene.users(LONG_TTL);
@@ -204,6 +213,7 @@ fn close_ends_the_calls_in_flight_and_leaves_nothing_behind() {
 }
 
 #[test]
+#[ignore = "external"]
 fn close_ends_the_calls_in_flight_during_an_outage() {
     let Some(mut scene) = Scene::new(one_node()) else { return };
     let users = scene.users(LONG_TTL);

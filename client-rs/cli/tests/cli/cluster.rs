@@ -10,6 +10,7 @@ use leasehold_harness::process::{Process, binary};
 use rustix::process::{Pid, Signal, kill_process};
 
 #[test]
+#[ignore = "slow"]
 fn status_tells_a_missing_node_from_a_missing_majority() {
     // With `leaseholdd dev`, which must leave the other nodes running when one of them ends.
     let dir = tempfile::tempdir().expect("a directory");

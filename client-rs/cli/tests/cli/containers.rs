@@ -34,6 +34,7 @@ fn unshared(server: &TestServer, flags: &[&str], script: &str) -> Command {
 }
 
 #[test]
+#[ignore = "external"]
 fn the_first_process_of_a_container_passes_on_signals_and_reaps() {
     if !has_namespaces() {
         return;
@@ -56,6 +57,7 @@ fn the_first_process_of_a_container_passes_on_signals_and_reaps() {
 }
 
 #[test]
+#[ignore = "external"]
 fn the_tree_ends_where_proc_is_missing_or_hides_processes() {
     if !has_namespaces() {
         return;
@@ -87,6 +89,7 @@ fn the_tree_ends_where_proc_is_missing_or_hides_processes() {
 }
 
 #[test]
+#[ignore = "external"]
 fn a_process_that_may_not_be_signalled_is_named() {
     if !has_namespaces() {
         return;

@@ -64,6 +64,7 @@ fn only_interrupted_work_is_followed_by_a_lock_delay() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn slow_a_lock_delay_follows_an_outage_that_the_lease_survives() {
     let mut real = Real::start();
     let script = "trap 'echo 1 > term; sleep 0.5; exit' TERM; ANNOUNCE; sleep 100 & wait";
@@ -77,6 +78,7 @@ fn slow_a_lock_delay_follows_an_outage_that_the_lease_survives() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn slow_a_lock_delay_protects_the_other_keys_when_one_is_forced_free() {
     let real = Real::start();
     let arguments = "lock {t}a --also {t}b --ttl 6s --lock-delay 60s";
@@ -106,6 +108,7 @@ fn a_partition_gets_one_term_and_after_the_grace_a_kill_and_a_lock_delay() {
 
 /// The grace is so long that only a TERM at its start lets the test end.
 #[test]
+#[ignore = "slow"]
 fn slow_a_program_below_a_script_gets_term_at_once_and_the_whole_grace() {
     let real = Real::start();
     let script = "(trap 'sleep 3; echo 1 > checkpoint; exit' TERM; ANNOUNCE; sleep 100 & wait); :";
@@ -119,6 +122,7 @@ fn slow_a_program_below_a_script_gets_term_at_once_and_the_whole_grace() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn slow_a_minimum_hold_counts_from_the_grant_also_under_a_new_leader() {
     let mut real = Real(Cluster::start(Spec::default()).unwrap());
     let remaining_ms = |real: &Real, key| {
@@ -142,6 +146,7 @@ fn slow_a_minimum_hold_counts_from_the_grant_also_under_a_new_leader() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn slow_a_guard_names_what_it_waits_for_and_exits_when_the_locks_have_expired() {
     let real = Real::start();
     let script = r#"sleep 100 & echo $$ $! > pids; mkfifo input; exec 0<> input
@@ -159,6 +164,7 @@ fn slow_a_guard_names_what_it_waits_for_and_exits_when_the_locks_have_expired() 
 }
 
 #[test]
+#[ignore = "alone"]
 fn slow_a_starved_worker_starts_each_command_once() {
     let _alone = alone();
     let quota = match Group::with_cpu(25) {

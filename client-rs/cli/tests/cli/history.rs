@@ -40,6 +40,7 @@ fn acquire_all(pipe: &mut Pipe, keys: impl Iterator<Item = String>) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn slow_a_loss_outlasts_a_successor_much_traffic_and_the_leader() {
     let mut real = Real(Cluster::start(Spec { shards: 4, ..Spec::default() }).unwrap());
     let key = "{a}job";
@@ -70,6 +71,7 @@ fn slow_a_loss_outlasts_a_successor_much_traffic_and_the_leader() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn slow_a_new_leader_knows_why_leases_ended_and_a_restarted_one_does_not_guess() {
     let mut real = Real(Cluster::start(Spec::default()).unwrap());
     let await_end =
@@ -101,6 +103,7 @@ fn slow_a_new_leader_knows_why_leases_ended_and_a_restarted_one_does_not_guess()
 }
 
 #[test]
+#[ignore = "slow"]
 fn slow_pages_miss_no_hold_of_one_revision_and_a_restart_shortens_the_reach() {
     let mut real = Real::start();
     let script = "echo $$ > pids.tmp; mv pids.tmp pids; exec $LEASEHOLD pipe --ttl 10m";
@@ -122,6 +125,7 @@ fn slow_pages_miss_no_hold_of_one_revision_and_a_restart_shortens_the_reach() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn slow_a_minimum_hold_is_no_loss_and_times_select_holds_and_changes() {
     let real = Real::start();
     said(&real, &["lock", "long", "--min-hold", "5m", "--", "true"]);
@@ -150,6 +154,7 @@ fn slow_a_minimum_hold_is_no_loss_and_times_select_holds_and_changes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn slow_a_crash_within_a_minimum_hold_is_a_loss_and_keeps_the_key_taken() {
     let mut real = Real(Cluster::start(Spec::default()).unwrap());
     for (key, time, script) in [
@@ -173,6 +178,7 @@ fn slow_a_crash_within_a_minimum_hold_is_a_loss_and_keeps_the_key_taken() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn slow_a_tenant_sees_only_the_past_of_its_keys() {
     let mut spec = Spec { nodes: 1, ..Spec::default() }.secure().unwrap();
     let all = spec.permissions.clone().unwrap();

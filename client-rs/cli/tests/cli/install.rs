@@ -26,6 +26,7 @@ fn install(root: &Path) {
 }
 
 #[test]
+#[ignore = "external"]
 fn programs_and_what_belongs_to_them_are_installed() {
     let server = TestServer::start();
     let root = tempfile::tempdir().expect("a directory");

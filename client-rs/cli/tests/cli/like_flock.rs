@@ -121,6 +121,7 @@ fn under_both(case: impl Fn(&mut Shell)) {
 }
 
 #[test]
+#[ignore = "external"]
 fn a_prompt_reads_the_terminal_while_the_input_is_piped() {
     under_both(|shell| {
         let line = "echo data | $WRAP sh -c 'echo asks; read x </dev/tty; read y; echo $x $y'\n";
@@ -136,6 +137,7 @@ fn a_prompt_reads_the_terminal_while_the_input_is_piped() {
 }
 
 #[test]
+#[ignore = "external"]
 fn a_pager_gets_its_keys() {
     under_both(|shell| {
         shell.types("$WRAP seq 1000000 | less\n").sees("\n23\r");
@@ -145,6 +147,7 @@ fn a_pager_gets_its_keys() {
 }
 
 #[test]
+#[ignore = "external"]
 fn ctrl_c_ends_a_calling_script_or_loop() {
     under_both(|shell| {
         let run = "$WRAP sh -c \"echo runs; exec sleep 60\"";
@@ -159,6 +162,7 @@ fn ctrl_c_ends_a_calling_script_or_loop() {
 }
 
 #[test]
+#[ignore = "external"]
 fn ctrl_c_during_the_wait_ends_a_calling_script() {
     under_both(|shell| {
         shell.types("$WRAP sh -c 'echo holds; exec sleep 60' &\n").sees("holds");
@@ -178,6 +182,7 @@ fn ctrl_c_during_the_wait_ends_a_calling_script() {
 }
 
 #[test]
+#[ignore = "external"]
 fn ctrl_z_stops_the_job_with_its_lock_and_fg_continues_it() {
     under_both(|shell| {
         let script = "echo asks $$; read x <gate; read x; echo got $x; exit 4";
@@ -198,6 +203,7 @@ fn ctrl_z_stops_the_job_with_its_lock_and_fg_continues_it() {
 }
 
 #[test]
+#[ignore = "external"]
 fn signals_for_the_whole_job_arrive_once() {
     type Sender = fn(&mut Shell, Pid);
     let senders: [(Sender, _); 3] = [
@@ -219,6 +225,7 @@ fn signals_for_the_whole_job_arrive_once() {
 }
 
 #[test]
+#[ignore = "external"]
 fn a_closed_terminal_ends_the_command() {
     under_both(|shell| {
         shell.types("$WRAP sh -c 'echo runs $$; exec sleep 60'\n").sees("runs ");
@@ -231,6 +238,7 @@ fn a_closed_terminal_ends_the_command() {
 }
 
 #[test]
+#[ignore = "external"]
 fn descriptors_and_ignored_signals_are_inherited() {
     under_both(|shell| {
         let show = "grep -E 'SigIgn|SigBlk' /proc/self/status";
@@ -246,6 +254,7 @@ fn descriptors_and_ignored_signals_are_inherited() {
 }
 
 #[test]
+#[ignore = "external"]
 fn an_interactive_shell_as_the_command_has_job_control() {
     under_both(|shell| {
         shell.starts_inner_shell("env PS1=inner: $WRAP bash --norc --noediting -i");
@@ -256,6 +265,7 @@ fn an_interactive_shell_as_the_command_has_job_control() {
 }
 
 #[test]
+#[ignore = "external"]
 fn a_lost_lock_ends_a_stopped_job_and_gives_the_terminal_back() {
     if !installed(&["bash"]) {
         return;
@@ -278,6 +288,7 @@ fn a_lost_lock_ends_a_stopped_job_and_gives_the_terminal_back() {
 }
 
 #[test]
+#[ignore = "external"]
 fn a_command_that_stops_alone_goes_on() {
     if installed(&["bash"]) {
         let mut shell = Shell::start(true);
@@ -287,6 +298,7 @@ fn a_command_that_stops_alone_goes_on() {
 }
 
 #[test]
+#[ignore = "external"]
 fn int_for_its_group_ends_a_calling_script_without_a_terminal() {
     if !installed(&["bash", "flock"]) {
         return;

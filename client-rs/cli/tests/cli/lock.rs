@@ -103,6 +103,7 @@ fn keys_are_locked_again_if_one_is_lost_while_another_is_waited_for() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_wait_outlasts_an_outage_between_the_grant_and_the_reading_of_its_slots_or_floors() {
     for mode in [&["--permits", "1", "--of", "2"][..], &["--also", "j"]] {
         let server = TestServer::start();

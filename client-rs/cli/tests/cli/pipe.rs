@@ -235,6 +235,7 @@ fn pipe_hands_a_hold_over_and_another_goes_on_with_it() {
 
 /// The replies are far more than the pipe and the kernel buffer; the requests are not.
 #[test]
+#[ignore = "slow"]
 fn pipe_releases_at_the_end_of_its_input_while_its_output_is_blocked() {
     const MALFORMED: usize = 10_000;
     let server = TestServer::start();

@@ -8,6 +8,7 @@ use crate::eventually;
 use crate::real::Real;
 
 #[test]
+#[ignore = "slow"]
 fn slow_a_removed_identity_is_named_even_while_a_node_is_down() {
     let mut real =
         Real(Cluster::start(Spec::default().secure().expect("keys")).expect("a cluster"));

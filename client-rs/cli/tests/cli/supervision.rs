@@ -101,6 +101,7 @@ fn a_forced_release_at_once_kills_the_command_at_once() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_command_that_the_keeper_killed_was_lost_whenever_its_supervisor_learns_of_it() {
     let server = TestServer::start();
     for round in 0..4 {

@@ -34,6 +34,7 @@ fn reaches(real: &Real, tenant: &str, values: &[(&str, i64)]) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn slow_each_tenant_is_counted_separately_and_across_a_reload() {
     let mut real = start(["red", "blue"].map(section).concat());
     let [mut red, mut blue] = [("red", "10m"), ("blue", "3s")].map(|(name, ttl)| {
@@ -63,6 +64,7 @@ fn slow_each_tenant_is_counted_separately_and_across_a_reload() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn slow_tenants_beyond_the_limit_share_one_series() {
     let names: Vec<_> = (0..300).map(|number| format!("t{number}")).collect();
     let real = start(names.iter().map(|name| section(name)).collect());

@@ -7,6 +7,7 @@ use crate::real::Real;
 use crate::{eventually, text};
 
 #[test]
+#[ignore = "slow"]
 fn slow_top_ranks_a_tenants_keys_by_their_grants() {
     let mut spec = Spec { nodes: 1, shards: 2, ..Spec::default() }.secure().expect("keys");
     // Two patterns cover the hot key.

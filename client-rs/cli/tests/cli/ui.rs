@@ -71,6 +71,7 @@ fn a_request_needs_the_secret_and_a_loopback_host() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn slow_blocked_output_prevents_neither_serving_nor_stopping() {
     let server = TestServer::start();
     let (mut output, _reader) = UnixStream::pair().expect("sockets");
@@ -92,6 +93,7 @@ fn slow_blocked_output_prevents_neither_serving_nor_stopping() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn slow_a_tenant_sees_only_its_keys_and_losses() {
     let spec = Spec { nodes: 1, ..Spec::default() }.secure().expect("keys");
     let all = spec.permissions.clone().expect("it has some");
@@ -117,6 +119,7 @@ fn slow_a_tenant_sees_only_its_keys_and_losses() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn slow_a_browser_shows_an_incident() {
     const MARKUP: &str = "<script>alert(1)</script><img src=x>&#%+";
     let Some(browser) = Browser::start() else { return };
@@ -164,6 +167,7 @@ fn slow_a_browser_shows_an_incident() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn slow_a_browser_keeps_the_holder_in_view_despite_many_losses_and_a_long_name() {
     let Some(browser) = Browser::start() else { return };
     let (real, key) = (Real::start(), "W".repeat(500));
@@ -183,6 +187,7 @@ fn slow_a_browser_keeps_the_holder_in_view_despite_many_losses_and_a_long_name()
 }
 
 #[test]
+#[ignore = "slow"]
 fn slow_a_browser_searches_50_000_keys() {
     let Some(browser) = Browser::start() else { return };
     let (cluster, _, mut wire) = bare::at_leader(Spec { nodes: 1, ..bare::calm() });

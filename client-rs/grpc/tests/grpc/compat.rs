@@ -126,6 +126,7 @@ mod foreign {
     }
 
     #[test]
+    #[ignore = "external"]
     fn the_released_go_example_runs() {
         if !go::installed() || !skip::installed(&["protoc", "protoc-gen-go", "protoc-gen-go-grpc"])
         {
@@ -144,6 +145,7 @@ mod foreign {
     }
 
     #[test]
+    #[ignore = "external"]
     fn a_released_program_finds_every_name_of_the_go_library() {
         if !go::installed() {
             return;
@@ -161,6 +163,7 @@ mod foreign {
     }
 
     #[test]
+    #[ignore = "external"]
     fn the_released_python_client_runs() {
         if !skip::installed(&["protoc", "grpc_python_plugin"]) {
             return;

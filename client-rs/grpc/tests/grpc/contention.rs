@@ -155,6 +155,7 @@ fn add_places(history: &mut History, places: &Places) -> u64 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn native_and_grpc_clients_exclude_each_other_under_faults() {
     let mut cluster = Cluster::start(Spec::default()).expect("a cluster");
     let mut gateways = [(); 2].map(|()| Gateway::start(&cluster, &[]).expect("a gateway"));

@@ -49,6 +49,7 @@ fn project() -> TempDir {
 }
 
 #[tokio::test]
+#[ignore = "external"]
 async fn grpcurl_needs_no_file() {
     if !skip::installed(&["grpcurl"]) {
         return;
@@ -69,6 +70,7 @@ async fn grpcurl_needs_no_file() {
 }
 
 #[test]
+#[ignore = "external"]
 fn python_calls_everything_with_tls_and_a_token() {
     if !skip::installed(&["protoc", "grpc_python_plugin"]) {
         return;

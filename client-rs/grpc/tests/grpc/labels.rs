@@ -40,6 +40,7 @@ async fn listings_name_holders_waiters_and_leaders() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn slow_a_quota_gives_no_caller_the_label_of_another() {
     let (rig, red) = tenant("sessions = 1");
     let grant = red.acquire(lock_as("first", "busy")).await.expect("free");

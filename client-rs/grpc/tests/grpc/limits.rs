@@ -208,6 +208,7 @@ async fn renewals_and_releases_that_are_never_completed_take_bounded_room() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_caller_that_falls_silent_leaves_the_queue() {
     let rig = Rig::start(&[]);
     rig.caller.acquire(lock("k")).await.expect("free");
@@ -226,6 +227,7 @@ fn peak_memory(rig: &Rig) -> u64 {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_watcher_that_does_not_read_takes_bounded_memory_and_is_told() {
     const CHANGES: u64 = 16_000;
     let rig = Rig::start(&[]);
@@ -259,6 +261,7 @@ async fn a_watcher_that_does_not_read_takes_bounded_memory_and_is_told() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn listings_fit_into_a_message_and_unread_ones_take_bounded_room() {
     let rig = Rig::start(&[]);
     let calls = (0..1_100).map(|number| {

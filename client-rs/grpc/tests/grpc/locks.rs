@@ -171,6 +171,7 @@ async fn a_forced_lock_is_not_renewed() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_renewal_without_a_cluster_is_not_reported_as_a_loss() {
     let mut rig = Rig::start(&[]);
     let grant = rig.caller.acquire(lock("k")).await.expect("free");

@@ -52,6 +52,7 @@ async fn an_idle_session_gives_way_to_another_program_and_to_a_candidate() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn slow_the_idle_connections_of_a_replaced_token_give_way() {
     let (_rig, red) = tenant("connections = 2");
     let grant = red.acquire(lock("k")).await.expect("free");
@@ -141,6 +142,7 @@ async fn bodies_that_arrive_after_their_deadline_leave_the_connection_open() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn slow_a_caller_that_reads_no_resets_is_not_read_either() {
     let rig = Rig::start(&[]);
     let mut caller = LateCaller::connect(&rig);

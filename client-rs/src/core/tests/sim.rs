@@ -778,6 +778,7 @@ impl Sim {
 }
 
 #[test]
+#[ignore = "compute"]
 fn nobody_believes_wrongly_and_nothing_is_left_behind() {
     let seeds = std::env::var("LEASEHOLD_SIM_SEEDS").ok();
     let seeds = seeds.map_or(6, |text| text.parse().expect("a number of seeds"));

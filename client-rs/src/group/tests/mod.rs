@@ -48,6 +48,7 @@ fn no_item_has_two_owners_and_the_group_heals() {
 }
 
 #[test]
+#[ignore = "compute"]
 fn slow_no_item_has_two_owners_in_further_seeds() {
     seeds(30..600).for_each(|seed| drop(run_with_faults(seed)));
 }

@@ -123,6 +123,7 @@ fn claims_without_bytes_are_refused() {
 
 /// The log has its own checksums; here a changed byte must only not cause a panic.
 #[test]
+#[ignore = "compute"]
 fn a_changed_byte_gives_an_error_or_another_batch() {
     let bytes = Batch { wall_ms: 5, commands: commands() }.encode();
     let mut malformed = 0;

@@ -207,6 +207,7 @@ const fn snapshot_bound(len: usize) -> usize {
 }
 
 #[test]
+#[ignore = "compute"]
 fn no_mutated_snapshot_becomes_another_state() {
     let state = state();
     let whole: Vec<u8> = Encoder::new(&state).flatten().collect();

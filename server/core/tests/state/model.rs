@@ -301,6 +301,7 @@ fn run_case(ops: &[Op], coverage: &RefCell<Coverage>) -> Result<(), TestCaseErro
 }
 
 #[test]
+#[ignore = "compute"]
 fn the_state_machine_agrees_with_the_naive_model() {
     let number = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
     let cases = number("MODEL_CASES").map_or(CASES, |cases| cases as u32);

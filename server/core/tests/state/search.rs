@@ -171,16 +171,19 @@ fn run(profile: &Profile) {
 }
 
 #[test]
+#[ignore = "compute"]
 fn the_whole_alphabet() {
     run(&WHOLE);
 }
 
 #[test]
+#[ignore = "compute"]
 fn queues_and_hand_overs() {
     run(&QUEUES);
 }
 
 #[test]
+#[ignore = "compute"]
 fn memory_and_floors() {
     run(&MEMORY);
 }

@@ -48,7 +48,7 @@ fn messages_hop_between_cores_and_replies_come_back() {
 
 /// Returns false where the tests of glommio's own faults cannot run.
 fn has_uring() -> bool {
-    probe(1).inspect_err(|error| println!("skipped: {error}")).is_ok()
+    probe(1).inspect_err(|error| leasehold_harness::skip::skipped(&error.to_string())).is_ok()
 }
 
 #[test]

@@ -12,7 +12,9 @@ use super::*;
 const BUFFER_LEN: usize = 20_000;
 
 fn small_ring() -> Option<Ring> {
-    Ring::new(2).inspect_err(|error| println!("skipped: no io_uring: {error}")).ok()
+    Ring::new(2)
+        .inspect_err(|error| leasehold_harness::skip::skipped(&format!("no io_uring: {error}")))
+        .ok()
 }
 
 fn socket_pair() -> (Rc<OwnedFd>, UnixStream) {

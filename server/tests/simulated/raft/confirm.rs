@@ -86,6 +86,7 @@ async fn never_confirmed(
 /// Requests are accepted, their answers are held back, another leader is elected, and then the old
 /// answers arrive at the old leader, which hears nothing else.
 #[test]
+#[ignore = "compute"]
 fn answers_from_before_the_election_confirm_nothing() {
     for seed in 0..20 {
         run(100 + seed, async {
@@ -126,6 +127,7 @@ fn answers_from_before_the_election_confirm_nothing() {
 /// openraft tells the other follower so in a request without entries, made after the election. That
 /// request ends at the same entry, but the follower's old answer must not count for it.
 #[test]
+#[ignore = "compute"]
 fn an_early_answer_does_not_count_for_a_later_empty_request() {
     for seed in 0..20 {
         run(200 + seed, async {
@@ -290,6 +292,7 @@ async fn trouble(cluster: &Cluster, world: &SimWorld, rounds: u64) {
 }
 
 #[test]
+#[ignore = "compute"]
 fn no_confirmation_outlives_its_leadership_under_faults() {
     let mut confirmations = 0;
     let mut leaderships = 0;
@@ -315,6 +318,7 @@ fn no_confirmation_outlives_its_leadership_under_faults() {
 
 /// The follower's established connections accept and ignore what is sent, and new connects hang.
 #[test]
+#[ignore = "compute"]
 fn nobody_waits_for_a_silent_follower() {
     run(4, async {
         let (cluster, leader, leadership) = Cluster::of_three().await;

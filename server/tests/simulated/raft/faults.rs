@@ -58,6 +58,7 @@ fn a_wiped_voter_does_not_vote() {
 
 /// In the end every node has every acknowledged write.
 #[test]
+#[ignore = "compute"]
 fn acknowledged_writes_survive_power_cuts() {
     let mut acknowledged = 0;
     for seed in 0..3 {
@@ -210,6 +211,7 @@ fn a_failing_disk_ends_leadership_and_the_others_go_on() {
 }
 
 #[test]
+#[ignore = "compute"]
 fn a_disk_that_fails_under_an_arriving_snapshot_stops_the_node() {
     run(4, async {
         // Node 3 takes no snapshots of its own.

@@ -82,6 +82,7 @@ fn on_clusters(test: impl AsyncFn(Led, u64) + Copy + 'static) {
 }
 
 #[test]
+#[ignore = "compute"]
 fn a_killed_leader_is_replaced_at_once() {
     on_clusters(async |led, seed| {
         led.cluster.kill(led.leader);
@@ -90,6 +91,7 @@ fn a_killed_leader_is_replaced_at_once() {
 }
 
 #[test]
+#[ignore = "compute"]
 fn followers_may_find_it_out_in_any_order() {
     on_clusters(async |led, seed| {
         for follower in &led.followers {
@@ -101,6 +103,7 @@ fn followers_may_find_it_out_in_any_order() {
 }
 
 #[test]
+#[ignore = "compute"]
 fn followers_with_shorter_logs_delay_nothing() {
     on_clusters(async |led, seed| {
         let mut behind = led.followers.clone();
@@ -122,6 +125,7 @@ fn followers_with_shorter_logs_delay_nothing() {
 }
 
 #[test]
+#[ignore = "compute"]
 fn a_dying_process_may_close_its_listener_last() {
     on_clusters(async |led, seed| {
         led.cluster.kill(led.leader);
@@ -139,6 +143,7 @@ fn a_dying_process_may_close_its_listener_last() {
 }
 
 #[test]
+#[ignore = "compute"]
 fn a_leader_that_is_back_before_anybody_looks_is_replaced_at_once() {
     on_clusters(async |led, seed| {
         for follower in &led.followers {
@@ -152,6 +157,7 @@ fn a_leader_that_is_back_before_anybody_looks_is_replaced_at_once() {
 }
 
 #[test]
+#[ignore = "compute"]
 fn a_silent_host_gets_its_time() {
     on_clusters(async |led, seed| {
         led.cluster.net.power_off(led.domain(led.leader));
@@ -163,6 +169,7 @@ fn a_silent_host_gets_its_time() {
 
 /// Nodes of release 36b3356 behave like these, too.
 #[test]
+#[ignore = "compute"]
 fn followers_without_evidence_of_their_own_wait_for_the_silence() {
     on_clusters(async |led, seed| {
         for follower in led.followers.iter().take(led.followers.len() / 2) {
@@ -175,6 +182,7 @@ fn followers_without_evidence_of_their_own_wait_for_the_silence() {
 }
 
 #[test]
+#[ignore = "compute"]
 fn resets_unseat_nobody() {
     on_clusters(async |led, _| {
         for secret in 1..4 {
@@ -187,6 +195,7 @@ fn resets_unseat_nobody() {
 }
 
 #[test]
+#[ignore = "compute"]
 fn a_minority_that_is_refused_unseats_nobody() {
     on_clusters(async |led, _| {
         led.cluster.net.refuse(led.domain(led.leader), true);
@@ -202,6 +211,7 @@ fn a_minority_that_is_refused_unseats_nobody() {
 
 /// The evidence is false, and the former leader hears of no election.
 #[test]
+#[ignore = "compute"]
 fn a_living_leader_that_a_majority_takes_for_gone_confirms_nothing_more() {
     on_clusters(async |led, seed| {
         led.cluster.net.refuse(led.domain(led.leader), true);

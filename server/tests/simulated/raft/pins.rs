@@ -57,6 +57,7 @@ async fn write_segments(cluster: &Cluster, leader: u64, segments: u64) -> usize 
 
 /// The follower is alive and answers heartbeats, but its link is slower than the rate of writes.
 #[test]
+#[ignore = "compute"]
 fn a_slow_follower_does_not_hold_the_leaders_log() {
     run(1, async {
         let cluster = Cluster { wal: small_wal(), ..Cluster::new(3) };
@@ -83,6 +84,7 @@ fn a_slow_follower_does_not_hold_the_leaders_log() {
 /// one that is sent must still be there when it has arrived; otherwise the follower would need another
 /// one, for as long as others write.
 #[test]
+#[ignore = "compute"]
 fn a_follower_catches_up_although_newer_snapshots_are_taken_meanwhile() {
     run(5, async {
         let cluster = Cluster::with_short_logs().await;
@@ -134,6 +136,7 @@ async fn idle_shard(cluster: &Cluster, node: u64) -> Rc<Group<SimEnv>> {
 
 /// An idle shard with a few old entries shares the log with a shard that writes.
 #[test]
+#[ignore = "compute"]
 fn an_idle_shard_does_not_hold_the_log_of_a_busy_one() {
     run(2, async {
         let cluster = Cluster { wal: small_wal(), ..Cluster::new(1) };

@@ -10,6 +10,7 @@ use openraft::AsyncRuntime;
 use crate::raft_support::{Cluster, opening, run, sleep_ms, until};
 
 #[test]
+#[ignore = "compute"]
 fn a_leader_whose_entries_stop_reaching_a_majority_gives_way() {
     run(1, async {
         let cluster = Cluster::formed(5).await;
@@ -61,6 +62,7 @@ fn a_leader_with_a_slow_disk_and_a_dead_follower_stays() {
 
 /// With many entries, the leader's log no longer has what the follower lacks.
 #[test]
+#[ignore = "compute"]
 fn a_follower_on_an_old_image_neither_catches_up_nor_votes() {
     for (seed, meanwhile) in (0..10).zip([0, 150].into_iter().cycle()) {
         run(seed, async move {

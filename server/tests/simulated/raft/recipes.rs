@@ -44,6 +44,7 @@ async fn write(
 /// depends on what that one node has on its disk: nothing acknowledged is lost, and no term has two
 /// leaders.
 #[test]
+#[ignore = "compute"]
 fn a_vote_and_a_tail_outlive_the_power_on_the_one_node_that_has_them() {
     for seed in 0..8 {
         run(300 + seed, async {
@@ -105,6 +106,7 @@ fn a_vote_and_a_tail_outlive_the_power_on_the_one_node_that_has_them() {
 /// logs beyond that point. After it returns, it receives a snapshot over entries that conflict with
 /// it, and loses power before, during or after the installation.
 #[test]
+#[ignore = "compute"]
 fn a_snapshot_over_a_conflicting_log_survives_the_power_at_any_moment() {
     const ROUNDS: u64 = 16;
     let (mut before, mut after) = (0, 0);

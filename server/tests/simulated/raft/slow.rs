@@ -46,6 +46,7 @@ async fn serves(cluster: &Cluster, within: Duration, what: &str) -> Leadership {
 }
 
 #[test]
+#[ignore = "compute"]
 fn a_group_is_formed_and_led_steadily_on_slow_hardware() {
     for (seed, hardware) in (0..).zip(SLOW) {
         run(seed, async move {
@@ -65,6 +66,7 @@ fn a_group_is_formed_and_led_steadily_on_slow_hardware() {
 }
 
 #[test]
+#[ignore = "compute"]
 fn a_killed_leader_is_replaced_soon_on_slow_hardware() {
     let mut elections = 0;
     for seed in 0..20 {
@@ -93,6 +95,7 @@ fn a_killed_leader_is_replaced_soon_on_slow_hardware() {
 
 /// All disks become slow at once while the group works.
 #[test]
+#[ignore = "compute"]
 fn a_leader_outlives_that_its_hardware_becomes_slow() {
     for (seed, hardware) in (200..).zip(SLOW) {
         run(seed, async move {
@@ -111,6 +114,7 @@ fn a_leader_outlives_that_its_hardware_becomes_slow() {
 
 /// In the end a round trip takes longer than any configured time allows.
 #[test]
+#[ignore = "compute"]
 fn the_allowed_silence_grows_with_the_round_trip() {
     run(300, async {
         let cluster = Cluster::formed(3).await;

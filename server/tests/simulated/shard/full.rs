@@ -43,6 +43,7 @@ impl Service {
 }
 
 #[test]
+#[ignore = "compute"]
 fn a_full_state_still_takes_releases_renewals_and_expiries() {
     run(1, async {
         let (service, leader) = Service::of_three().await;
@@ -80,6 +81,7 @@ fn a_full_state_still_takes_releases_renewals_and_expiries() {
 
 /// The log has room for 2 MiB, and nothing but the lack of it gets the log shortened.
 #[test]
+#[ignore = "compute"]
 fn writers_wait_until_a_full_log_is_shortened() {
     run(2, async {
         let wal = WalConfig { segments_max: 8, ..wal_config() };
@@ -130,6 +132,7 @@ async fn refusal_on_a_full_disk(service: &Service, lease: LeaseId, token: Token)
 
 /// Others have room, and lead as soon as it ends.
 #[test]
+#[ignore = "compute"]
 fn a_leader_on_a_full_disk_refuses_nothing() {
     run(4, async {
         let (service, leader) = Service::of_three().await;
@@ -157,6 +160,7 @@ fn a_single_node_on_a_full_disk_still_takes_releases() {
 /// nodes end, and serve again once they are started again, though nobody made room. By then, writes
 /// come no faster than snapshots can free space for them.
 #[test]
+#[ignore = "compute"]
 fn a_cluster_whose_disks_filled_up_together_serves_again() {
     run(6, async {
         let (service, leader) = Service::of_three().await;
@@ -215,11 +219,13 @@ impl ReplySink for Answered {
 /// One round confirms many reads at once. Renewals find room beside them, and other tasks run
 /// between them.
 #[test]
+#[ignore = "compute"]
 fn a_crowd_of_reads_holds_nobody_up() {
     reads_give_way(Freshness::Linearizable);
 }
 
 #[test]
+#[ignore = "compute"]
 fn a_crowd_of_stale_reads_holds_nobody_up() {
     reads_give_way(Freshness::Stale);
 }
@@ -259,6 +265,7 @@ fn reads_give_way(freshness: Freshness) {
 }
 
 #[test]
+#[ignore = "compute"]
 fn a_follower_forwards_renewals_and_releases_beside_a_crowd_of_reads() {
     // More than a connection to the leader carries at a time.
     const READS: usize = 5_000;

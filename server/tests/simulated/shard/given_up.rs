@@ -159,6 +159,7 @@ fn a_shard_is_not_put_back_to_voters_without_a_majority() {
 }
 
 #[test]
+#[ignore = "compute"]
 fn an_operation_is_given_up_in_the_vote_whoever_dies() {
     let (mut in_vote, mut changed) = (0, 0);
     for seed in 0..2 * SEEDS {

@@ -419,6 +419,7 @@ fn a_change_that_stopped_half_way_is_taken_up() {
 }
 
 #[test]
+#[ignore = "compute"]
 fn an_operation_is_carried_out_whoever_drives_it_and_dies() {
     let mut killed_under_way = 0;
     for seed in 0..SEEDS {

@@ -84,6 +84,7 @@ fn entries_carry_the_commit_position_at_200_commits_a_second() {
 }
 
 #[test]
+#[ignore = "compute"]
 fn a_stale_read_knows_its_age_while_a_notice_is_held() {
     for (seed, follower) in (1..=10).flat_map(|seed| [(seed, 0), (seed, 1)]) {
         run(seed, async move {

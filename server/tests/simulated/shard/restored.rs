@@ -78,6 +78,7 @@ fn nothing_is_granted_before_the_old_leases_are_over() {
 
 /// The remaining time is recorded every ten seconds.
 #[test]
+#[ignore = "compute"]
 fn a_new_leader_waits_no_longer_than_was_left() {
     run(63, async {
         let wait_ms = 40_000;
@@ -140,6 +141,7 @@ async fn fill(service: &Service, leader: u64, batches: u32) {
 }
 
 #[test]
+#[ignore = "compute"]
 fn a_backup_is_the_state_of_one_moment_whatever_comes_after() {
     run(62, async {
         let (service, leader) = Service::of_three().await;

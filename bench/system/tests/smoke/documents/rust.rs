@@ -159,6 +159,7 @@ async fn printed(lines: &[&str]) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_observer_of_the_guide_follows_an_election() {
     let _slot = process::beside_others();
     let cluster = Cluster::start(Spec::default()).expect("it starts");

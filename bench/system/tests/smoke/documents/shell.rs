@@ -132,11 +132,13 @@ fn commands_do_what_the_client_pages_show() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn slow_commands_do_what_the_operating_pages_show() {
     run_pages(|place| place.starts_with("docs/operate/"));
 }
 
 #[test]
+#[ignore = "slow"]
 fn slow_commands_do_what_the_other_pages_show() {
     run_pages(|place| !place.starts_with("docs/use/") && !place.starts_with("docs/operate/"));
 }

@@ -50,6 +50,7 @@ fn a_refusal_names_the_cause_and_nothing_else() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn messages_are_short_whatever_a_file_has() {
     let long = "a".repeat(900_000);
     let many: Vec<_> = (0..20_000).map(|number| format!("k{number} = 1")).collect();

@@ -40,6 +40,7 @@ pub(crate) fn run(tree: &Path, target: &Path, program: &Program, name: &str) -> 
     let output = File::create(&log)?;
     let mut command = Command::new(executable);
     command
+        .arg("--include-ignored")
         .args(&program.arguments)
         .current_dir(&dir)
         .env("CARGO_MANIFEST_DIR", &dir)

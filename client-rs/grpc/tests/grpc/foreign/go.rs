@@ -22,6 +22,7 @@ fn make(target: &str) -> Command {
 }
 
 #[test]
+#[ignore = "external"]
 fn the_tests_of_the_library_and_of_the_manual_pass() {
     if go::installed() {
         run_tests("test");
@@ -29,6 +30,7 @@ fn the_tests_of_the_library_and_of_the_manual_pass() {
 }
 
 #[test]
+#[ignore = "external"]
 fn the_tests_pass_with_the_newest_grpc_go_and_the_race_detector() {
     let download = make("download-newest").run();
     if download.status.success() {
@@ -69,6 +71,7 @@ fn run_tests(target: &str) {
 }
 
 #[tokio::test]
+#[ignore = "external"]
 async fn the_example_works_and_releases_its_lock() {
     if !go::installed() {
         return;
@@ -83,6 +86,7 @@ async fn the_example_works_and_releases_its_lock() {
 }
 
 #[test]
+#[ignore = "external"]
 fn the_generated_code_is_current() {
     if !skip::installed(&["protoc", "protoc-gen-go", "protoc-gen-go-grpc"]) {
         return;

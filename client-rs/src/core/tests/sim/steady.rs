@@ -96,6 +96,7 @@ impl Sim {
 }
 
 #[test]
+#[ignore = "compute"]
 fn while_one_node_at_a_time_fails_clients_notice_a_moment() {
     let seeds = std::env::var("LEASEHOLD_SIM_SEEDS").ok();
     let seeds = seeds.map_or(10, |text| text.parse().expect("a number of seeds"));

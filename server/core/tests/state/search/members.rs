@@ -208,6 +208,7 @@ fn search(founders: u64, depth: usize) -> BTreeMap<String, u64> {
 }
 
 #[test]
+#[ignore = "compute"]
 fn the_member_table() {
     for founders in [1, 2, 3] {
         let seen = search(founders, DEPTH);

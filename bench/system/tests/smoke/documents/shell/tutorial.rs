@@ -51,6 +51,7 @@ fn silent(command: &str) -> Shown {
 }
 
 #[test]
+#[ignore = "slow"]
 fn slow_the_tutorial_survives_a_killed_holder_and_a_killed_leader() {
     let _slot = process::beside_others();
     let clone = tempfile::tempdir().expect("a directory");

@@ -355,21 +355,25 @@ fn re_entry() {
 }
 
 #[test]
+#[ignore = "compute"]
 fn lock_delays() {
     search(&DELAY);
 }
 
 #[test]
+#[ignore = "compute"]
 fn several_keys_at_once() {
     search(&SEVERAL);
 }
 
 #[test]
+#[ignore = "compute"]
 fn memory_of_readers_and_writers() {
     search(&LATE);
 }
 
 #[test]
+#[ignore = "compute"]
 fn memory_of_several_keys() {
     search(&LATE_SEVERAL);
 }
