@@ -19,14 +19,14 @@ const MINOR: u32 = 22;
 /// Returns whether a recent Go is installed and can get grpc-go. If not, reports the calling test as
 /// skipped.
 pub fn installed() -> bool {
+    // Tests that start together would otherwise each compile grpc-go.
+    static BUILT: OnceLock<Result<(), String>> = OnceLock::new();
     let version = Command::new("go").env("PATH", path()).arg("version").output().ok();
     let minor = version.and_then(|it| it.stdout().split(['.', ' ']).nth(3)?.parse::<u32>().ok());
     if minor < Some(MINOR) {
         skip::missing(&format!("Go 1.{MINOR} or later"));
         return false;
     }
-    // Tests that start together would otherwise each compile grpc-go.
-    static BUILT: OnceLock<Result<(), String>> = OnceLock::new();
     let built = BUILT.get_or_init(|| {
         let download = go().args(["mod", "download"]).run();
         if !download.status.success() {
