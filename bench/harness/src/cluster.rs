@@ -21,10 +21,12 @@ use std::time::Duration;
 use tempfile::TempDir;
 
 use crate::links::Links;
+use crate::loop_disk::LoopDisk;
 use crate::network::{Host, Inside, Network};
 use crate::ports;
 use crate::process::{Process, binary};
 use crate::proxy::Proxy;
+use crate::sickness::{Patient, Sick, Sickness};
 use credentials::write_permissions;
 
 pub use credentials::token_hash;
@@ -71,6 +73,7 @@ pub struct Cluster {
     last_id: u64,
     links: Links,
     network: Option<Network>,
+    disks: BTreeMap<u64, LoopDisk>,
     keep: bool,
     /// The directory of the programs, if they are not the ones under test.
     programs: Option<PathBuf>,
@@ -125,7 +128,18 @@ impl Cluster {
         let links = links(&spec, &nodes)?;
         let last_id = spec.nodes;
         let dir = Some(dir);
-        Ok(Self { spec, dir, path, nodes, last_id, links, network, keep: false, programs: None })
+        let (disks, keep, programs) = (BTreeMap::new(), false, None);
+        let mut cluster =
+            Self { spec, dir, path, nodes, last_id, links, network, disks, keep, programs };
+        cluster.ids().try_for_each(|id| cluster.mount_disk(id))?;
+        Ok(cluster)
+    }
+
+    fn mount_disk(&mut self, id: u64) -> io::Result<()> {
+        if self.spec.loop_disks {
+            self.disks.insert(id, LoopDisk::mount(&self.data_dir(id))?);
+        }
+        Ok(())
     }
 
     /// From now on, starts nodes and the command line from this directory. Running ones stay.
@@ -162,6 +176,7 @@ impl Cluster {
         if let Some(network) = &mut self.network {
             network.add(Host::Node(id))?;
         }
+        self.mount_disk(id)?;
         let addresses = addresses(id, self.network.is_some(), &mut taken)?;
         let others = self.nodes.iter().map(|(id, node)| (*id, node.addresses.peer));
         let peers = others.chain([(id, addresses.peer)]).collect();
@@ -172,6 +187,7 @@ impl Cluster {
     /// Forgets a removed node, which must not be running.
     pub fn forget(&mut self, id: u64) {
         self.nodes.remove(&id);
+        self.disks.remove(&id);
         if let Some(network) = &mut self.network {
             network.remove(Host::Node(id));
         }
@@ -201,6 +217,15 @@ impl Cluster {
     /// Returns the network. Panics unless the spec placed the nodes on hosts.
     pub fn network(&self) -> &Network {
         self.network.as_ref().expect("the cluster runs on hosts of its own")
+    }
+
+    /// Makes a running node sick until the result is dropped. Sicknesses of links need
+    /// [`Place::Routed`], and a hung disk needs [`Spec::loop_disks`].
+    pub fn sicken(&self, id: u64, sickness: Sickness) -> io::Result<Sick> {
+        let pid =
+            self.pid(id).ok_or_else(|| io::Error::other(format!("node {id} does not run")))?;
+        let (network, host) = (self.network.as_ref(), Host::Node(id));
+        sickness.inflict(&Patient { network, host, pid, data_dir: self.data_dir(id) })
     }
 
     /// Moves the calling thread to a node's host, if it has one. From there the node can be reached
@@ -244,6 +269,7 @@ impl Drop for Cluster {
         for node in self.nodes.values_mut() {
             node.process = None;
         }
+        self.disks.clear();
         if (self.keep || std::thread::panicking())
             && let Some(dir) = self.dir.take()
         {
@@ -253,10 +279,15 @@ impl Drop for Cluster {
 }
 
 fn network(spec: &Spec) -> io::Result<Option<Network>> {
-    let Place::Hosts { clients } = spec.place else { return Ok(None) };
+    let (Place::Hosts { clients } | Place::Routed { clients, .. }) = spec.place else {
+        return Ok(None);
+    };
     assert!(!spec.proxied_clients && !spec.proxied_peers, "proxies are for loopback only");
-    let nodes = (1..=spec.nodes).map(Host::Node);
-    Network::new(nodes.chain((1..=clients).map(Host::Client))).map(Some)
+    let hosts = (1..=spec.nodes).map(Host::Node).chain((1..=clients).map(Host::Client));
+    match spec.place {
+        Place::Routed { layout, .. } => Network::routed(hosts, layout).map(Some),
+        _ => Network::new(hosts).map(Some),
+    }
 }
 
 /// Returns new addresses for a node: on its own host, or on loopback ports that are not in `taken`.

@@ -1,10 +1,15 @@
 //! A private network of hosts on one switch, for tests in which a host vanishes or links drop
-//! packets. Each host is a network namespace; the switch is a bridge in one more namespace.
+//! packets. Each host is a network namespace; the switch is a bridge in one more namespace. For
+//! delay and loss, a router in this process takes the place of the bridge.
 //!
 //! A fault drops packets silently: nobody receives a reset or an ICMP error. The machine's own
 //! network is not affected. Invariant: nothing is left behind, even if this process is killed. The
 //! namespaces have no names, so the kernel removes each with its links and rules when its last
 //! process has ended and its last open file is closed.
+
+mod layout;
+mod model;
+mod router;
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -13,10 +18,16 @@ use std::marker::PhantomData;
 use std::net::Ipv4Addr;
 use std::os::fd::{AsFd as _, AsRawFd as _};
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
 use rustix::thread::{LinkNameSpaceType, UnshareFlags, move_into_link_name_space, unshare_unsafe};
 
 use crate::skip;
+use router::Router;
+
+pub use layout::Layout;
+pub use model::{Hosts, Impairment};
+pub use router::Impaired;
 
 /// What `ip` and `nft` print if the kernel lacks or forbids bridges, veth pairs or packet filters.
 const KERNEL_REFUSALS: [&str; 4] =
@@ -62,18 +73,35 @@ impl Host {
 /// A switch and its hosts. Faults last until `heal`.
 #[derive(Debug)]
 pub struct Network {
-    switch: Namespace,
+    switch: Switch,
     hosts: BTreeMap<Host, Namespace>,
+}
+
+#[derive(Debug)]
+enum Switch {
+    Bridge(Namespace),
+    Router(Router),
 }
 
 impl Network {
     /// Needs root, and the programs `ip` and `nft`.
     pub fn new(hosts: impl IntoIterator<Item = Host>) -> io::Result<Self> {
-        let mut network = Self { switch: Namespace::create()?, hosts: BTreeMap::new() };
-        network.at_switch(|| {
+        let bridge = Namespace::create()?;
+        bridge.run(|| {
             ip("link add switch type bridge\nlink set switch up\n")?;
             nft(RULES)
         })?;
+        Self::with_switch(Switch::Bridge(bridge), hosts)
+    }
+
+    /// Creates a network whose links have the delays of a layout, and can be impaired. Needs root,
+    /// TUN devices and the program `ip`.
+    pub fn routed(hosts: impl IntoIterator<Item = Host>, layout: Layout) -> io::Result<Self> {
+        Self::with_switch(Switch::Router(Router::start(layout)?), hosts)
+    }
+
+    fn with_switch(switch: Switch, hosts: impl IntoIterator<Item = Host>) -> io::Result<Self> {
+        let mut network = Self { switch, hosts: BTreeMap::new() };
         for host in hosts {
             network.add(host)?;
         }
@@ -83,14 +111,21 @@ impl Network {
     /// Adds a host.
     pub fn add(&mut self, host: Host) -> io::Result<()> {
         let namespace = Namespace::create()?;
-        let port = host.port();
-        let file = format!("/proc/{}/fd/{}", std::process::id(), namespace.0.as_raw_fd());
-        self.at_switch(|| {
-            ip(&format!(
-                "link add {port} type veth peer name eth0 netns {file}\n\
-                 link set {port} master switch up\n"
-            ))
-        })?;
+        match &self.switch {
+            Switch::Bridge(bridge) => bridge.run(|| {
+                let port = host.port();
+                let file = format!("/proc/{}/fd/{}", std::process::id(), namespace.0.as_raw_fd());
+                ip(&format!(
+                    "link add {port} type veth peer name eth0 netns {file}\n\
+                     link set {port} master switch up\n"
+                ))
+            })?,
+            Switch::Router(router) => namespace.run(|| {
+                router.connect(host)?;
+                // With the default of 500 packets, a burst could be lost on a healthy link.
+                ip("link set eth0 txqueuelen 10000\n")
+            })?,
+        }
         let inside = namespace.enter()?;
         ip(&format!("link set lo up\naddr add {}/16 dev eth0\nlink set eth0 up\n", host.ip()))?;
         drop(inside);
@@ -100,6 +135,9 @@ impl Network {
 
     /// Removes a host for good.
     pub fn remove(&mut self, host: Host) {
+        if let Switch::Router(router) = &self.switch {
+            router.disconnect(host);
+        }
         self.hosts.remove(&host);
     }
 
@@ -111,7 +149,15 @@ impl Network {
 
     /// Makes the host vanish from the network.
     pub fn unplug(&self, host: Host) -> io::Result<()> {
-        self.at_switch(|| ip(&format!("link set {} down\n", host.port())))
+        match &self.switch {
+            Switch::Bridge(bridge) => {
+                bridge.run(|| ip(&format!("link set {} down\n", host.port())))
+            }
+            Switch::Router(router) => {
+                router.model().unplugged.insert(host);
+                Ok(())
+            }
+        }
     }
 
     /// Cuts a node off from all other nodes, in both directions.
@@ -137,27 +183,70 @@ impl Network {
     }
 
     fn cut(&self, ways: &[(Host, Host)]) -> io::Result<()> {
-        let ways: Vec<_> =
-            ways.iter().map(|(from, to)| format!("{} . {}", from.ip(), to.ip())).collect();
-        self.at_switch(|| {
-            nft(&format!("add element bridge faults cuts {{ {} }}\n", ways.join(", ")))
-        })
+        match &self.switch {
+            Switch::Bridge(bridge) => bridge.run(|| {
+                let ways: Vec<_> =
+                    ways.iter().map(|(from, to)| format!("{} . {}", from.ip(), to.ip())).collect();
+                nft(&format!("add element bridge faults cuts {{ {} }}\n", ways.join(", ")))
+            }),
+            Switch::Router(router) => {
+                router.model().cuts.extend(ways);
+                Ok(())
+            }
+        }
     }
 
-    /// Ends all faults.
+    /// Ends all cuts, and plugs all hosts in again. Impairments last until they are dropped.
     pub fn heal(&self) -> io::Result<()> {
-        let up = |host: &Host| format!("link set {} up\n", host.port());
-        let links: String = self.hosts.keys().map(up).collect();
-        self.at_switch(|| {
-            ip(&links)?;
-            nft("flush set bridge faults cuts\n")
+        match &self.switch {
+            Switch::Bridge(bridge) => bridge.run(|| {
+                let up = |host: &Host| format!("link set {} up\n", host.port());
+                ip(&self.hosts.keys().map(up).collect::<String>())?;
+                nft("flush set bridge faults cuts\n")
+            }),
+            Switch::Router(router) => {
+                let mut model = router.model();
+                model.cuts.clear();
+                model.unplugged.clear();
+                Ok(())
+            }
+        }
+    }
+
+    /// Impairs what `from` sends to `to` until the result is dropped. Needs a routed network.
+    pub fn impair(&self, from: Hosts, to: Hosts, impairment: Impairment) -> io::Result<Impaired> {
+        Ok(self.router()?.impair(from, to, impairment))
+    }
+
+    /// Gives `host` the position of `other` in the layout, with no delay between the two. Needs a
+    /// routed network.
+    pub fn place_beside(&self, host: Host, other: Host) -> io::Result<()> {
+        self.router()?.model().beside.insert(host, other);
+        Ok(())
+    }
+
+    /// Returns the round trip that is configured between two hosts, without jitter and queues.
+    pub fn round_trip(&self, a: Host, b: Host) -> Duration {
+        self.router().map_or(Duration::ZERO, |router| {
+            let model = router.model();
+            model.delay(a, b) + model.delay(b, a)
         })
     }
 
-    fn at_switch(&self, work: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
-        let _inside = self.switch.enter()?;
-        work()
+    fn router(&self) -> io::Result<&Router> {
+        match &self.switch {
+            Switch::Router(router) => Ok(router),
+            Switch::Bridge(_) => Err(io::Error::other("delay and loss need a routed network")),
+        }
     }
+}
+
+/// Whether tests can create routed networks on this machine. If not, says why.
+pub fn routed_available() -> bool {
+    skip::installed(&["ip"])
+        && Network::routed([Host::Node(1)], Layout::LAN)
+            .inspect_err(|error| skip::unavailable("network namespaces with TUN devices", error))
+            .is_ok()
 }
 
 /// Whether tests can create networks on this machine. If not, says why.
@@ -208,6 +297,11 @@ impl Namespace {
         Ok(Inside { before, thread: PhantomData })
     }
 
+    fn run(&self, work: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        let _inside = self.enter()?;
+        work()
+    }
+
     fn take_thread(&self) -> io::Result<()> {
         Ok(move_into_link_name_space(self.0.as_fd(), Some(LinkNameSpaceType::Network))?)
     }
@@ -252,7 +346,6 @@ fn run(program: &str, args: &[&str], input: &str) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use std::net::{SocketAddr, TcpListener, TcpStream};
-    use std::time::Duration;
 
     use super::*;
 
@@ -274,14 +367,19 @@ mod tests {
     #[test]
     #[ignore = "external"]
     fn faults_stop_what_they_name_and_nothing_else() {
-        if !available() {
-            return;
+        if available() {
+            check_faults(&Network::new([A, B, C]).expect("a network"));
         }
-        let network = Network::new([A, B, C]).expect("a network");
-        let _listeners = [A, B, C].map(|host| listen(&network, host));
+        if routed_available() {
+            check_faults(&Network::routed([A, B, C], Layout::Zones).expect("a network"));
+        }
+    }
+
+    fn check_faults(network: &Network) {
+        let _listeners = [A, B, C].map(|host| listen(network, host));
         // The kernel may take a second to use a link again.
-        let open = |from, to| reaches(&network, from, to, Duration::from_secs(30));
-        let cut = |from, to| !reaches(&network, from, to, Duration::from_millis(500));
+        let open = |from, to| reaches(network, from, to, Duration::from_secs(30));
+        let cut = |from, to| !reaches(network, from, to, Duration::from_millis(500));
         assert!(open(A, B) && open(B, A) && open(C, A));
 
         network.cut_from_peers(1).expect("cut");
@@ -300,11 +398,16 @@ mod tests {
     #[test]
     #[ignore = "external"]
     fn a_way_is_cut_in_one_direction() {
-        if !available() {
-            return;
+        if available() {
+            check_one_way(&Network::new([A, B]).expect("a network"));
         }
-        let network = Network::new([A, B]).expect("a network");
-        let listener = listen(&network, B);
+        if routed_available() {
+            check_one_way(&Network::routed([A, B], Layout::LAN).expect("a network"));
+        }
+    }
+
+    fn check_one_way(network: &Network) {
+        let listener = listen(network, B);
         let inside = network.enter(A).expect("entered");
         let mut stream = TcpStream::connect((B.ip(), 1)).expect("connected");
         drop(inside);

@@ -3,6 +3,7 @@
 use std::io;
 
 use crate::keys::{CLIENT, Keys};
+use crate::network::Layout;
 
 /// Where a cluster's nodes run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -14,6 +15,13 @@ pub enum Place {
     Hosts {
         /// Number of hosts for clients.
         clients: u8,
+    },
+    /// The same on a routed network, whose links have delays and can be impaired.
+    Routed {
+        /// Number of hosts for clients.
+        clients: u8,
+        /// The round trips between the hosts.
+        layout: Layout,
     },
 }
 
@@ -35,6 +43,8 @@ pub struct Spec {
     pub proxied_peers: bool,
     /// Where the nodes run. Proxies work on loopback only.
     pub place: Place,
+    /// Each data directory is a [`LoopDisk`](crate::loop_disk::LoopDisk), so that it can hang.
+    pub loop_disks: bool,
     /// With keys, all connections are encrypted.
     pub keys: Option<Keys>,
     /// The permissions file, without the rig's own identity; `None` if there is none.
@@ -52,6 +62,7 @@ impl Default for Spec {
             proxied_clients: false,
             proxied_peers: false,
             place: Place::Loopback,
+            loop_disks: false,
             keys: None,
             permissions: None,
         };
