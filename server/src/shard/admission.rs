@@ -66,8 +66,8 @@ impl<E: Env> Shard<E> {
         self.room_in_state() != Room::Enough
     }
 
-    /// Returns how much this shard may take in now. Up to `PROPOSALS_MAX` batches more can be under
-    /// way, which are small beside the limits.
+    /// Returns how much this shard may take in now. Up to `PROPOSALS_MAX` full batches more can be
+    /// under way, which are small beside the limits.
     pub(super) fn room_in_state(&self) -> Room {
         let is_log_nearly_full = self.group.is_log_nearly_full();
         Room::of(&self.state.borrow(), self.state_size_max, is_log_nearly_full)

@@ -6,6 +6,7 @@
 //! proposal, or an error at its deadline.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use leasehold_core::BatchWriter;
 use leasehold_protocol::command::{Command, RemainingTime, Want};
@@ -26,8 +27,14 @@ use crate::shard::waits::Wait;
 const BATCH_COMMANDS_MAX: usize = 1024;
 /// A batch of this many commands does not wait for more.
 const SMALL_BATCH_COMMANDS: usize = 64;
-/// Maximum number of proposals in flight.
+/// Number of proposals that may be in flight at any pace. All proposals in flight together have at
+/// most the bytes of this many full batches.
 pub(super) const PROPOSALS_MAX: usize = 4;
+/// Interval between further proposals. Over a long link, the first ones leave together, and later
+/// commands would wait for their return.
+const PROPOSAL_INTERVAL: Duration = Duration::from_millis(3);
+/// Maximum number of proposals in flight at that pace.
+const PACED_PROPOSALS_MAX: usize = 32;
 /// Maximum number of commands that wait for a proposal, and of their approximate bytes; beyond that
 /// the answer is `busy`.
 const PENDING_MAX: usize = 64 * 1024;
@@ -38,6 +45,16 @@ const RESERVE_BYTES: usize = PENDING_BYTES_MAX / 4;
 
 /// The longest command that passes the input checks fits into an entry with room to spare.
 const _: () = assert!(4 * leasehold_protocol::limits::VALUE_LEN_MAX < BATCH_LEN_MAX);
+
+/// Returns whether another proposal may join `count` in flight, which have `bytes` together.
+pub(super) fn may_propose(
+    count: usize,
+    bytes: usize,
+    since_last: impl FnOnce() -> Duration,
+) -> bool {
+    let has_room = count < PACED_PROPOSALS_MAX && bytes <= (PROPOSALS_MAX - 1) * BATCH_LEN_MAX;
+    has_room && (count < PROPOSALS_MAX || since_last() >= PROPOSAL_INTERVAL)
+}
 
 /// Who receives a command's result.
 pub(super) enum Recipient {
@@ -259,6 +276,14 @@ mod tests {
             commands += EntryBatch::decode(&bytes).unwrap().commands.len();
         }
         assert_eq!((commands, pending.bytes), (200, 0));
+    }
+
+    #[test]
+    fn further_proposals_are_paced_and_add_no_bytes() {
+        let may = |count, bytes, ms| may_propose(count, bytes, || Duration::from_millis(ms));
+        assert!(may(3, 3 * BATCH_LEN_MAX, 0));
+        assert!(!may(4, 100, 2) && may(4, 100, 3) && may(31, 100, 3));
+        assert!(!may(32, 100, 50) && !may(4, 3 * BATCH_LEN_MAX + 1, 50));
     }
 
     #[test]

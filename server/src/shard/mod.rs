@@ -145,6 +145,9 @@ pub struct Shard<E: Env> {
     pending: RefCell<Pending>,
     /// Slots of the proposals under way.
     proposed: RefCell<BTreeMap<u64, Vec<Slot>>>,
+    /// The bytes of these proposals, and when the last one was made.
+    proposed_bytes: Cell<usize>,
+    proposed_at: Cell<MonoTime>,
     next_proposal: Cell<u64>,
     /// The sessions that have made room in a full state, with the proposals that use it.
     offsets: RefCell<BTreeMap<LeaseId, u64>>,
@@ -214,6 +217,8 @@ impl<E: Env> Shard<E> {
             causes: RefCell::default(),
             pending: RefCell::default(),
             proposed: RefCell::default(),
+            proposed_bytes: Cell::new(0),
+            proposed_at: Cell::default(),
             next_proposal: Cell::new(0),
             offsets: RefCell::default(),
             work: Notify::new(),

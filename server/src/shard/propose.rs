@@ -17,7 +17,7 @@ use leasehold_protocol::shard::{
 };
 use openraft::AsyncRuntime;
 
-use super::batch::{Batch, PROPOSALS_MAX, Recipient, Slot};
+use super::batch::{Batch, Recipient, Slot, may_propose};
 use super::{Origin, Shard};
 use crate::admin::{Counter, Distribution};
 use crate::env::{Clock, Env};
@@ -209,7 +209,8 @@ impl<E: Env> Shard<E> {
     }
 
     fn propose_pending(self: &Rc<Self>) {
-        while self.proposed.borrow().len() < PROPOSALS_MAX {
+        let since_last = || self.clock.now().since(self.proposed_at.get());
+        while may_propose(self.proposed.borrow().len(), self.proposed_bytes.get(), since_last) {
             if self.pending.borrow().is_empty() {
                 return;
             }
@@ -241,10 +242,14 @@ impl<E: Env> Shard<E> {
         self.next_proposal.set(proposal + 1);
         self.proposed.borrow_mut().insert(proposal, slots);
         let entry = EntryData::from(writer.finish());
+        let bytes = entry.bytes().len();
+        self.proposed_bytes.update(|sum| sum + bytes);
+        self.proposed_at.set(began);
         let shard = Rc::clone(self);
         let _detached = E::Rt::spawn(async move {
             let outcome = shard.group.propose(leadership, entry).await;
             let slots = shard.proposed.borrow_mut().remove(&proposal).unwrap_or_default();
+            shard.proposed_bytes.update(|sum| sum - bytes);
             shard.work.notify_one();
             if outcome.is_ok() {
                 let took = shard.clock.now().since(began);
