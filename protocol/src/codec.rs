@@ -143,6 +143,7 @@ impl Request {
             Self::Watch(_) => kind::WATCH,
             Self::Unwatch(_) => kind::UNWATCH,
             Self::WhoAmI => kind::WHO_AM_I,
+            Self::Health => kind::HEALTH,
             Self::Abandon(_) => kind::ABANDON,
             Self::Shorten(_) => kind::SHORTEN,
             Self::AbandonLater(_) => kind::ABANDON_LATER,
@@ -188,7 +189,7 @@ impl Request {
             Self::AbandonLater(body) => encode_into(body, out),
             Self::History(body) => encode_into(body, out),
             Self::Cause(body) => encode_into(body, out),
-            Self::Ping | Self::Challenge | Self::WhoAmI => {}
+            Self::Ping | Self::Challenge | Self::WhoAmI | Self::Health => {}
         }
     }
 
@@ -220,6 +221,7 @@ impl Request {
             kind::CAUSE => Self::Cause(body_of(kind, body)?),
             kind::PING => empty_of(kind, body, Self::Ping)?,
             kind::WHO_AM_I => empty_of(kind, body, Self::WhoAmI)?,
+            kind::HEALTH => empty_of(kind, body, Self::Health)?,
             _ => return Err(DecodeError::UnknownKind { kind }),
         };
         request.check_counts()?;
@@ -251,6 +253,7 @@ impl Request {
             | Self::Watch(_)
             | Self::Unwatch(_)
             | Self::WhoAmI
+            | Self::Health
             | Self::Abandon(_)
             | Self::Shorten(_)
             | Self::AbandonLater(_)
@@ -298,6 +301,7 @@ impl Reply {
             Self::Identity(_) => kind::IDENTITY,
             Self::Cause(_) => kind::CAUSE_REPLY,
             Self::History(_) => kind::HISTORY_REPLY,
+            Self::Health(_) => kind::HEALTH_REPLY,
             Self::Members(_) => kind::MEMBERS_REPLY,
             Self::MemberChanged(_) => kind::MEMBER_CHANGED,
             Self::GroupStepped(_) => kind::GROUP_STEPPED,
@@ -330,6 +334,7 @@ impl Reply {
             Self::Backup(body) => encode_into(body, out),
             Self::Nonce(body) => encode_into(body, out),
             Self::Identity(body) => encode_into(body, out),
+            Self::Health(body) => encode_into(body, out),
             Self::History(body) => encode_into(body, out),
             Self::Cause(body) => encode_into(body, out),
             Self::Error(body) => encode_into(body, out),
@@ -361,6 +366,7 @@ impl Reply {
             kind::IDENTITY => Self::Identity(body_of(kind, body)?),
             kind::CAUSE_REPLY => Self::Cause(body_of(kind, body)?),
             kind::HISTORY_REPLY => Self::History(body_of(kind, body)?),
+            kind::HEALTH_REPLY => Self::Health(body_of(kind, body)?),
             kind::PONG => empty_of(kind, body, Self::Pong)?,
             kind::WATCH_EVENTS => Self::WatchEvents(body_of(kind, body)?),
             kind::WATCH_STATE => Self::WatchState(body_of(kind, body)?),

@@ -45,6 +45,8 @@ pub const MEMBERS: u8 = 20;
 pub const MEMBER_CHANGE: u8 = 21;
 /// A `GroupStepRequest`; from a node to another only.
 pub const GROUP_STEP: u8 = 22;
+/// Empty: asks for the health of the cluster.
+pub const HEALTH: u8 = 23;
 /// A `BackupRequest`.
 pub const BACKUP: u8 = 25;
 /// Empty: requests the nonce for proofs on this connection.
@@ -95,6 +97,8 @@ pub const MEMBERS_REPLY: u8 = 150;
 pub const MEMBER_CHANGED: u8 = 151;
 /// A `ShardProgress`.
 pub const GROUP_STEPPED: u8 = 152;
+/// A `HealthReply`.
+pub const HEALTH_REPLY: u8 = 153;
 /// A `BackupReply`.
 pub const BACKUP_PART: u8 = 155;
 /// A `ChallengeReply`.
@@ -138,6 +142,7 @@ pub const fn name(kind: u8) -> &'static str {
         MEMBERS => "members",
         MEMBER_CHANGE => "member_change",
         GROUP_STEP => "group_step",
+        HEALTH => "health",
         BACKUP => "backup",
         CHALLENGE => "challenge",
         PROVED => "proved",
@@ -162,6 +167,7 @@ pub const fn name(kind: u8) -> &'static str {
         MEMBERS_REPLY => "members_reply",
         MEMBER_CHANGED => "member_changed",
         GROUP_STEPPED => "group_stepped",
+        HEALTH_REPLY => "health_reply",
         BACKUP_PART => "backup_part",
         NONCE => "nonce",
         ERROR => "error",

@@ -22,6 +22,7 @@ pub mod conn;
 pub mod error;
 pub mod event;
 pub mod frame;
+pub mod health;
 pub mod history;
 pub mod ids;
 pub mod kind;

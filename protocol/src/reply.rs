@@ -8,6 +8,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::error::ErrorCode;
 use crate::event::EndReason;
+use crate::health::HealthReply;
 use crate::history::HistoryReply;
 use crate::ids::{
     ClusterId, HoldSetVersion, LeaseId, Mode, NodeId, Number, Revision, ShardId, Token,
@@ -567,6 +568,8 @@ pub enum Reply {
     Cause(CauseReply),
     /// Kind 147.
     History(HistoryReply),
+    /// Kind 153: to `Health`.
+    Health(HealthReply),
     /// Kind 255.
     Error(ErrorReply),
 }

@@ -313,6 +313,8 @@ pub enum Request {
     MemberChange(MemberChangeRequest),
     /// Kind 22.
     GroupStep(GroupStepRequest),
+    /// Kind 23: an empty body.
+    Health,
     /// Kind 25.
     Backup(BackupRequest),
     /// Kind 26: an empty body.
@@ -342,6 +344,7 @@ impl Request {
             | Self::Watch(_)
             | Self::Unwatch(_)
             | Self::WhoAmI
+            | Self::Health
             | Self::Abandon(_)
             | Self::Shorten(_)
             | Self::AbandonLater(_)

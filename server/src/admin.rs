@@ -3,6 +3,7 @@
 //! Owns the table of metrics, the cells that cores write, and the one thread that reads them. It
 //! never takes a lock that a core could wait for, and nothing here is on the path of a request.
 
+mod diagnosis;
 mod health;
 mod histogram;
 mod http;
@@ -12,6 +13,7 @@ mod process;
 mod render;
 mod tenants;
 
+pub use self::diagnosis::{Diagnosis, Published, SYNC_HANGS_MS, VitalCells, Vitals};
 pub use self::health::{BEHIND_MAX, Health, Phase, ShardReport};
 pub use self::http::start;
 pub use self::metrics::{

@@ -29,8 +29,8 @@ use crate::tls::{CredentialsError, Files, Mode, Tls};
 pub use self::address::HostPort;
 pub(crate) use self::address::parse_peers;
 pub(crate) use self::host_name::names as names_host;
-pub(crate) use self::keys::name;
 pub use self::keys::{Fallback, KEYS, Key, Kind, Scope, find};
+pub(crate) use self::keys::{leader_priority, name};
 pub use self::source::Settings;
 use crate::access::Access;
 use crate::rt::runtime::Io;
@@ -68,6 +68,8 @@ pub struct Cluster {
     pub election_min_ms: u64,
     /// Maximum election timeout, in milliseconds.
     pub election_max_ms: u64,
+    /// Whether a leader hands over by itself, to a faster or preferred node.
+    pub auto_transfer: bool,
     /// Longest TTL that a client may ask for, in seconds.
     pub ttl_max_s: u64,
     /// Value above which tokens start at the cluster's birth; 0 for none.
@@ -95,6 +97,10 @@ pub struct Process {
     pub node_id: NodeId,
     /// Whether this node waits until an existing cluster admits it, instead of founding one.
     pub join: bool,
+    /// This node's zone; empty if it has none.
+    pub zone: String,
+    /// How much this node is preferred as a leader.
+    pub leader_priority: u32,
     /// The data directory.
     pub data_dir: PathBuf,
     /// Address on which clients connect.
@@ -370,6 +376,7 @@ impl Config {
                 heartbeat_ms: 0,
                 election_min_ms: 0,
                 election_max_ms: 0,
+                auto_transfer: false,
                 ttl_max_s: 0,
                 token_floor: 0,
                 backup_to: None,
@@ -379,6 +386,8 @@ impl Config {
             process: Process {
                 node_id: NodeId(0),
                 join: false,
+                zone: String::new(),
+                leader_priority: 0,
                 data_dir: PathBuf::new(),
                 client_listen: nowhere,
                 client_advertise: None,

@@ -4,6 +4,7 @@
 //! the node's ports, and leaves no file behind.
 
 mod disk;
+mod health;
 mod machine;
 mod membership;
 mod network;

@@ -9,6 +9,7 @@ pub mod disk;
 pub mod doctor;
 pub mod error;
 pub mod exit;
+pub mod health;
 pub mod identity;
 pub mod lease;
 pub mod member;

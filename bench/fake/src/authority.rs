@@ -256,6 +256,7 @@ impl Authority {
             Request::Challenge
             | Request::Proved(_)
             | Request::WhoAmI
+            | Request::Health
             | Request::Abandon(_)
             | Request::Shorten(_)
             | Request::AbandonLater(_)

@@ -8,7 +8,9 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use leasehold::Client;
-use leasehold::admin::{ClusterStatus, NodeStatus, Role, ShardStatus};
+use leasehold::admin::{
+    ClusterHealth, ClusterStatus, NodeHealth, NodeStatus, Problem, Role, ShardStatus,
+};
 use leasehold::ids::{NodeId, ShardId};
 
 use super::exit::CliError;
@@ -24,7 +26,7 @@ const BEHIND_MAX: u64 = 1_000;
 pub(super) enum Health {
     /// All nodes take part in all their shards.
     Healthy,
-    /// Every shard has a leader with a majority, but some node is missing.
+    /// Every shard has a leader with a majority, but some node or link is missing or sick.
     Degraded,
     /// Some shard has no room for new locks.
     Full,
@@ -58,6 +60,8 @@ pub(super) enum NodeState {
     Behind,
     /// It leads and cannot commit, or follows and makes no progress.
     Stuck,
+    /// It takes part, but its disk, its network or its pauses are a problem.
+    Sick,
     /// It has lost entries, and takes no part any more.
     RolledBack,
     Unreachable,
@@ -79,32 +83,65 @@ impl NodeState {
             Self::NoLeader => "no leader",
             Self::Behind => "behind",
             Self::Stuck => "stuck",
+            Self::Sick => "sick",
             Self::RolledBack => "rolled back",
             Self::Unreachable => "unreachable",
         }
     }
 }
 
+/// What the nodes report.
+#[derive(Debug)]
+pub(super) struct Reported {
+    pub(super) status: ClusterStatus,
+    /// `None` if only nodes before 0.4.0 answer.
+    pub(super) health: Option<ClusterHealth>,
+}
+
+impl Reported {
+    async fn by(client: &Client) -> Result<Self, CliError> {
+        let admin = client.admin();
+        let (status, health) = tokio::join!(admin.status(), admin.health());
+        Ok(Self { status: status?, health: health.ok() })
+    }
+
+    /// Returns what a node has measured.
+    pub(super) fn measured(&self, node: NodeId) -> Option<&NodeHealth> {
+        self.health.as_ref()?.nodes.iter().find(|report| report.node == node)
+    }
+
+    pub(super) fn problems(&self) -> &[Problem] {
+        self.health.as_ref().map_or(&[], |health| &health.problems)
+    }
+
+    /// Returns whether nothing is overdue that may turn out to be a problem.
+    pub(super) fn is_confirmed(&self) -> bool {
+        self.health.as_ref().is_none_or(|health| health.is_confirmed)
+    }
+}
+
 /// The cluster's status, from every node that can be reached.
-pub(super) async fn read(client: &Client, options: &Options) -> Result<ClusterStatus, CliError> {
-    let mut status = client.admin().status().await?;
-    let missing = status.nodes.iter().filter(|node| !node.reachable);
-    let missing: Vec<_> = missing.map(|node| node.client_addr.clone()).collect();
-    let asked: Vec<_> = missing
-        .into_iter()
-        .map(|addr| {
-            let options = options.for_node(&addr);
-            tokio::spawn(tokio::time::timeout(DIRECT_MAX, async move {
-                options.connect().await.ok()?.admin().status().await.ok()
-            }))
-        })
-        .collect();
+pub(super) async fn read(client: &Client, options: &Options) -> Result<Reported, CliError> {
+    let mut reported = Reported::by(client).await?;
+    let knows_more = |node: &&NodeStatus| {
+        let is_old = ["0.1.", "0.2.", "0.3."].iter().any(|old| node.version.starts_with(old));
+        !node.reachable || reported.health.is_none() && !is_old
+    };
+    let ask = |node: &NodeStatus| {
+        let options = options.for_node(&node.client_addr);
+        tokio::spawn(tokio::time::timeout(DIRECT_MAX, async move {
+            Reported::by(&options.connect().await.ok()?).await.ok()
+        }))
+    };
+    let asked: Vec<_> = reported.status.nodes.iter().filter(knows_more).map(ask).collect();
     for answer in asked {
         if let Ok(Ok(Some(seen))) = answer.await {
-            merge(&mut status, seen);
+            merge(&mut reported.status, seen.status);
+            let both = [seen.health, reported.health].into_iter().flatten();
+            reported.health = both.max_by_key(|health| health.nodes.len());
         }
     }
-    Ok(status)
+    Ok(reported)
 }
 
 /// Adds the nodes that another node reaches.
@@ -126,15 +163,29 @@ pub(super) struct Verdict {
     pub(super) leaders: BTreeMap<ShardId, NodeId>,
     /// For how long some shard grants nothing after a restore.
     quarantine: Duration,
+    /// The first problem that makes the cluster unhealthy.
+    problem: Option<String>,
+    /// How many more nodes may fail without the loss of the quorum.
+    pub(super) may_fail: usize,
 }
 
 impl Verdict {
-    pub(super) fn of(status: &ClusterStatus) -> Self {
+    pub(super) fn of(reported: &Reported) -> Self {
+        let status = &reported.status;
         let shards = (0..status.shards).map(ShardId);
         let led: BTreeMap<_, _> =
             shards.filter_map(|shard| Some((shard, led(status, shard)?))).collect();
-        let nodes: BTreeMap<_, _> =
+        let mut nodes: BTreeMap<_, _> =
             status.nodes.iter().map(|node| (node.node, state(node, &led))).collect();
+        let may_fail =
+            if led.len() < status.shards as usize { 0 } else { may_fail(reported, &nodes) };
+        let mut problems = reported.problems().iter().filter(|problem| problem.degrades);
+        for (node, state) in nodes.iter_mut().filter(|(_, state)| **state == NodeState::Healthy) {
+            if problems.clone().any(|problem| problem.nodes == [*node]) {
+                *state = NodeState::Sick;
+            }
+        }
+        let problem = problems.next().map(|problem| problem.text.clone());
         let quarantine_ms = led.values().map(|part| part.quarantine_ms).max().unwrap_or(0);
         let quarantine = Duration::from_millis(quarantine_ms.into());
         let health = if led.len() < status.shards as usize {
@@ -143,13 +194,13 @@ impl Verdict {
             Health::Quarantined
         } else if led.values().any(|part| part.is_full) {
             Health::Full
-        } else if nodes.values().all(|state| *state == NodeState::Healthy) {
+        } else if problem.is_none() && nodes.values().all(|state| *state == NodeState::Healthy) {
             Health::Healthy
         } else {
             Health::Degraded
         };
         let leaders = led.into_iter().map(|(shard, part)| (shard, part.leader)).collect();
-        Self { health, nodes, leaders, quarantine }
+        Self { health, nodes, leaders, quarantine, problem, may_fail }
     }
 
     /// The judgement in one line.
@@ -168,6 +219,8 @@ impl Verdict {
             text = format!("RESTORED: nothing is granted for {}; {text}", brief(self.quarantine));
         } else if self.health == Health::Full {
             text = format!("FULL: new locks are refused; {text}");
+        } else if let Some(problem) = self.problem.as_ref().filter(|_| healthy == of) {
+            text = format!("DEGRADED: {problem}; {text}");
         }
         text + &self.problems(&[
             NodeState::Unreachable,
@@ -175,8 +228,15 @@ impl Verdict {
             NodeState::Behind,
             NodeState::NotVoting,
             NodeState::Stuck,
+            NodeState::Sick,
             NodeState::RolledBack,
         ])
+    }
+
+    /// Says how many more nodes may fail.
+    pub(super) fn tolerance(&self) -> String {
+        let noun = if self.may_fail == 1 { "node" } else { "nodes" };
+        format!("{} more {noun} may fail", self.may_fail)
     }
 
     /// Names the nodes in these states.
@@ -203,6 +263,14 @@ impl Verdict {
         let verb = if leaders.len() == 1 { "leads" } else { "lead" };
         format!("{} {verb}", list(&leaders))
     }
+}
+
+/// The nodes know of links and disks, but only their `states` are current, and cover older nodes.
+fn may_fail(reported: &Reported, states: &BTreeMap<NodeId, NodeState>) -> usize {
+    let count = |state| states.values().filter(|other| **other == state).count();
+    let voters = states.len() - count(NodeState::NotVoting);
+    let by_states = count(NodeState::Healthy).saturating_sub(voters / 2 + 1);
+    reported.health.as_ref().map_or(by_states, |health| by_states.min(health.may_fail as usize))
 }
 
 /// `node 1`, `nodes 1, 2`.
@@ -283,8 +351,36 @@ mod tests {
 
     fn verdict(nodes: [NodeStatus; 3]) -> (Health, String) {
         let status = ClusterStatus { cluster: ClusterId([1; 16]), shards: 1, nodes: nodes.into() };
-        let verdict = Verdict::of(&status);
+        let verdict = Verdict::of(&Reported { status, health: None });
         (verdict.health, verdict.sentence())
+    }
+
+    #[test]
+    fn a_problem_degrades_the_cluster_unless_it_is_only_a_warning() {
+        let with = |nodes: &[u64], degrades, may_fail| {
+            let (kind, text) = ("kind".to_owned(), "something is wrong".to_owned());
+            let problem = Problem {
+                kind,
+                nodes: nodes.iter().copied().map(NodeId).collect(),
+                degrades,
+                text,
+            };
+            let health = Some(ClusterHealth {
+                may_fail,
+                problems: vec![problem],
+                ..ClusterHealth::default()
+            });
+            let nodes = [1, 2, 3].map(|id| node(id, Some((3, 1)))).into();
+            let status = ClusterStatus { cluster: ClusterId([1; 16]), shards: 1, nodes };
+            let verdict = Verdict::of(&Reported { status, health });
+            (verdict.health, verdict.sentence(), verdict.may_fail)
+        };
+        let all = "3 of 3 nodes healthy, node 1 leads";
+        assert_eq!(with(&[2], false, 1), (Health::Healthy, all.to_owned(), 1));
+        let sick = "2 of 3 nodes healthy, node 1 leads; sick: node 2".to_owned();
+        assert_eq!(with(&[2], true, 1), (Health::Degraded, sick, 1));
+        let link = format!("DEGRADED: something is wrong; {all}");
+        assert_eq!(with(&[2, 3], true, 0), (Health::Degraded, link, 0));
     }
 
     #[test]
@@ -352,11 +448,14 @@ mod tests {
             nodes,
         };
         let mut status = of(vec![node(1, Some((3, 0))), node(2, None), node(3, None)]);
-        assert_eq!(Verdict::of(&status).health, Health::NoMajority);
-        assert_eq!(Verdict::of(&status).nodes[&NodeId(1)], NodeState::NoLeader);
+        let judge = |status: &ClusterStatus| {
+            Verdict::of(&Reported { status: status.clone(), health: None })
+        };
+        assert_eq!(judge(&status).health, Health::NoMajority);
+        assert_eq!(judge(&status).nodes[&NodeId(1)], NodeState::NoLeader);
         let others = vec![node(1, None), node(2, Some((4, 2))), node(3, Some((4, 2)))];
         merge(&mut status, of(others));
-        assert_eq!(Verdict::of(&status).health, Health::Degraded);
-        assert_eq!(Verdict::of(&status).nodes[&NodeId(1)], NodeState::NoLeader);
+        assert_eq!(judge(&status).health, Health::Degraded);
+        assert_eq!(judge(&status).nodes[&NodeId(1)], NodeState::NoLeader);
     }
 }

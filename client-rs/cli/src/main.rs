@@ -15,6 +15,7 @@ mod health;
 mod help;
 mod history;
 mod json;
+mod links;
 mod listing;
 mod lock;
 mod ls;

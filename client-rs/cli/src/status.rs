@@ -1,25 +1,25 @@
-//! `status [--shards] [--wait-healthy]`.
+//! `status [--shards] [--links] [--wait-healthy]`.
 
 use std::process::ExitCode;
 use std::time::Duration;
 
 use leasehold::Client;
-use leasehold::admin::{ClusterStatus, NodeStatus, Role, ShardStatus};
+use leasehold::admin::{ClusterStatus, NodeStatus, Problem, Role, ShardStatus};
 use leasehold::ids::NodeId;
 use serde_json::{Value, json};
 
 use super::exit::{CliError, DEGRADED, UNAVAILABLE};
-use super::health::{self, Health, Verdict};
+use super::health::{self, Health, Reported, Verdict};
 use super::options::Options;
-use super::output::{Style, Table, say_styled};
-use super::{json, say};
+use super::output::{Style, Table, hint, say_styled};
+use super::{json, links, say};
 
 /// Pause between two queries of `--wait-healthy`.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
 #[derive(clap::Args, Debug)]
 #[command(
-    after_help = "The exit code is 0 if the cluster is healthy, 1 if a node is missing, stuck or far behind \
+    after_help = "The exit code is 0 if the cluster is healthy, 1 if a node or a link is missing or sick \
 but new locks are granted, and 122 if new locks are not granted: the cluster is unreachable, has \
     no quorum, is full, or is waiting after a restore."
 )]
@@ -27,41 +27,52 @@ pub(super) struct Args {
     /// Also show each node's view of each shard
     #[arg(long)]
     shards: bool,
-    /// Wait up to --timeout for the cluster to become healthy
+    /// Also show the round trip and the packet loss of each link between nodes
+    #[arg(long)]
+    links: bool,
+    /// Wait up to --timeout until all nodes are healthy and reach each other
     #[arg(long)]
     wait_healthy: bool,
 }
 
 pub(super) async fn run(options: &Options, args: &Args) -> Result<ExitCode, CliError> {
-    let status =
+    let reported =
         if args.wait_healthy { wait_healthy(options).await? } else { look(options).await? };
-    let verdict = Verdict::of(&status);
+    let verdict = Verdict::of(&reported);
     if options.json {
-        say(&object(&status).to_string())?;
+        say(&object(&reported).to_string())?;
     } else {
-        show(&status, &verdict)?;
+        show(&reported, &verdict)?;
         if args.shards {
-            show_shards(&status)?;
+            show_shards(&reported.status)?;
+        }
+        if args.links {
+            links::show(reported.health.as_ref())?;
         }
     }
     Ok(match verdict.health {
+        Health::Healthy if args.wait_healthy && !reported.is_confirmed() => {
+            hint("not confirmed: a node is not ready, or an answer or a sync is overdue");
+            ExitCode::from(DEGRADED)
+        }
         Health::Healthy => ExitCode::SUCCESS,
         Health::Degraded => ExitCode::from(DEGRADED),
         Health::Full | Health::Quarantined | Health::NoMajority => ExitCode::from(UNAVAILABLE),
     })
 }
 
-async fn look(options: &Options) -> Result<ClusterStatus, CliError> {
+async fn look(options: &Options) -> Result<Reported, CliError> {
     health::read(&options.connect().await?, options).await
 }
 
 /// Looks until the cluster is healthy. When the time is over, returns what was seen last.
-async fn wait_healthy(options: &Options) -> Result<ClusterStatus, CliError> {
+async fn wait_healthy(options: &Options) -> Result<Reported, CliError> {
     let mut last = None;
     let looks = async {
         loop {
             let seen = look(options).await;
-            if seen.as_ref().is_ok_and(|seen| Verdict::of(seen).health == Health::Healthy) {
+            let is_healthy = |seen: &Reported| Verdict::of(seen).health == Health::Healthy;
+            if seen.as_ref().is_ok_and(|seen| is_healthy(seen) && seen.is_confirmed()) {
                 return seen;
             }
             last = Some(seen);
@@ -78,26 +89,43 @@ async fn wait_healthy(options: &Options) -> Result<ClusterStatus, CliError> {
     }
 }
 
-fn show(status: &ClusterStatus, verdict: &Verdict) -> Result<(), CliError> {
+fn show(reported: &Reported, verdict: &Verdict) -> Result<(), CliError> {
+    let status = &reported.status;
     let style = match verdict.health {
         Health::Healthy => Style::Green,
         Health::Degraded | Health::Full | Health::Quarantined => Style::Yellow,
         Health::NoMajority => Style::Red,
     };
     say_styled(style, &verdict.sentence())?;
+    for problem in reported.problems() {
+        say(&format!(
+            "{}: {}",
+            if problem.degrades { "problem" } else { "warning" },
+            problem.text
+        ))?;
+    }
+    say(&verdict.tolerance())?;
     say(&format!("cluster {}, shards: {}", status.cluster, status.shards))?;
-    let mut table = Table::new(&["NODE", "CLIENTS", "STATE", "LEADS", "VERSION", "IO"]);
+    let mut reports = reported.health.iter().flat_map(|health| &health.nodes);
+    let has_zones = reports.any(|report| !report.zone.is_empty() || report.leader_priority > 0);
+    let head = ["NODE", "CLIENTS", "STATE", "LEADS", "VERSION", "IO", "ZONE", "PRIORITY"];
+    let columns = if has_zones { head.len() } else { head.len() - 2 };
+    let mut table = Table::new(&head[..columns]);
     for part @ NodeStatus { node, client_addr, .. } in &status.nodes {
         let state = verdict.nodes[node].name();
         let (version, io) = json::version_and_io(part);
-        table.row([
+        let measured = reported.measured(*node);
+        let row = [
             node.to_string(),
             client_addr.clone(),
             state.to_owned(),
             led(verdict, *node),
             version.to_owned(),
             io.unwrap_or_default().to_owned(),
-        ]);
+            measured.map(|it| it.zone.clone()).unwrap_or_default(),
+            measured.map(|it| it.leader_priority.to_string()).unwrap_or_default(),
+        ];
+        table.row(row.into_iter().take(columns));
     }
     table.print()
 }
@@ -142,11 +170,24 @@ pub(super) async fn read_object(client: &Client, options: &Options) -> Result<Va
     Ok(object(&health::read(client, options).await?))
 }
 
-fn object(status: &ClusterStatus) -> Value {
+fn object(reported: &Reported) -> Value {
+    let (status, verdict) = (&reported.status, Verdict::of(reported));
+    let node = |node: &NodeStatus| {
+        let mut object = json::node(node);
+        links::add_to(&mut object, reported.measured(node.node));
+        object
+    };
     json!({
         "cluster_id": status.cluster.to_string(),
-        "health": Verdict::of(status).health.name(),
+        "health": verdict.health.name(),
+        "may_fail": verdict.may_fail,
+        "problems": reported.problems().iter().map(problem).collect::<Value>(),
         "shards": status.shards,
-        "nodes": status.nodes.iter().map(json::node).collect::<Vec<_>>(),
+        "nodes": status.nodes.iter().map(node).collect::<Vec<_>>(),
     })
+}
+
+pub(super) fn problem(Problem { kind, nodes, degrades, text }: &Problem) -> Value {
+    let nodes: Vec<_> = nodes.iter().map(|node| node.0).collect();
+    json!({ "kind": kind, "nodes": nodes, "degrades": degrades, "text": text })
 }

@@ -1,8 +1,8 @@
 //! What operators do: look at the cluster, change it, and end holds of others.
 //!
 //! Where nodes have a permissions file, it says who may do what. Elsewhere everything here but
-//! `status`, `sessions` and `members` needs the cluster secret, see `Config::secret_file`. What
-//! changes a hold is recorded with the client's label.
+//! `status`, `health`, `sessions` and `members` needs the cluster secret, see `Config::secret_file`.
+//! What changes a hold is recorded with the client's label.
 
 mod backup;
 mod members;
@@ -18,6 +18,9 @@ use leasehold_protocol::reply::{Reply, SessionsReply};
 use leasehold_protocol::request::{Request, SessionsRequest, StatusRequest, TransferRequest};
 use leasehold_protocol::shard::check_reason;
 
+pub use leasehold_protocol::health::{
+    HealthReply as ClusterHealth, LinkHealth, Measurement, NodeHealth, Problem,
+};
 pub use leasehold_protocol::member::{
     MemberChange, MemberInfo, MemberOperation, MemberPhase, MembersReply as Members, NewMember,
     ShardProgress, Standing,
@@ -55,6 +58,15 @@ impl Admin {
         let request = Request::Status(StatusRequest { timeout_ms: 0 });
         match self.client.inner.call(None, request).await? {
             Reply::Status(reply) => Ok(reply),
+            _ => Err(unexpected_reply().into()),
+        }
+    }
+
+    /// The sick nodes and links that one node knows of, and how many more nodes may fail. A node
+    /// before 0.4.0 refuses this with `unknown_kind`.
+    pub async fn health(&self) -> Result<ClusterHealth, Error> {
+        match self.client.inner.call(None, Request::Health).await? {
+            Reply::Health(reply) => Ok(reply),
             _ => Err(unexpected_reply().into()),
         }
     }

@@ -890,6 +890,7 @@ fn with_timeout(request: &Request, timeout_ms: u32) -> Request {
         | Request::Proved(_)
         | Request::Watch(_)
         | Request::Unwatch(_)
+        | Request::Health
         | Request::WhoAmI => {}
     }
     request

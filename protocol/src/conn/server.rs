@@ -552,6 +552,7 @@ const fn is_read(reply: &Reply) -> bool {
         Reply::Keys(_)
             | Reply::Sessions(_)
             | Reply::History(_)
+            | Reply::Health(_)
             | Reply::Holds(_)
             | Reply::Claim(_)
             | Reply::Backup(_)

@@ -5,6 +5,7 @@ use leasehold_protocol::command::{Caller, Command, OwnLease, RemainingTime, Want
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::event::{EndReason, EventKind};
 use leasehold_protocol::frame::{MAGIC, VERSION_MAX, VERSION_MIN};
+use leasehold_protocol::health::{HealthReply, LinkHealth, Measurement, NodeHealth, Problem};
 use leasehold_protocol::history::{
     HistoryPosition, HistoryReply, HistoryRequest, PastHold, WaitStart,
 };
@@ -458,6 +459,7 @@ pub fn requests() -> Vec<(&'static str, Request)> {
         ("backup", Request::Backup(BackupRequest { shard, ticket: 99, part: 2, timeout_ms })),
         ("challenge", Request::Challenge),
         ("who-am-i", Request::WhoAmI),
+        ("health", Request::Health),
         ("abandon", Request::Abandon(abandon_request(shard, timeout_ms))),
         ("cause", Request::Cause(CauseRequest { key: b"a".to_vec(), token: Token(9), timeout_ms })),
         ("shorten", Request::Shorten(shorten_request(shard, timeout_ms))),
@@ -671,6 +673,36 @@ fn claim_reply(claim: Claimed) -> Reply {
     Reply::Claim(ClaimReply { revision: REVISION, claim })
 }
 
+fn health_reply() -> HealthReply {
+    let measured = |latest| Measurement { latest, typical: latest + 1 };
+    let link = LinkHealth {
+        peer: NodeId(3),
+        round_trip_us: measured(1_100),
+        baseline_us: Some(900),
+        loss_permille: measured(20),
+        silent_ms: 4_000,
+    };
+    let node = NodeHealth {
+        node: NodeId(2),
+        age_ms: 250,
+        uptime_ms: 60_000,
+        zone: "east".into(),
+        leader_priority: 7,
+        is_ready: true,
+        pause_us: measured(30),
+        sync_us: measured(500),
+        unfinished_sync_ms: 2,
+        links: vec![link],
+    };
+    let problem = Problem {
+        kind: "broken_link".into(),
+        nodes: vec![NodeId(2), NodeId(3)],
+        degrades: true,
+        text: "the link between nodes 2 and 3 is broken".into(),
+    };
+    HealthReply { may_fail: 1, is_confirmed: false, problems: vec![problem], nodes: vec![node] }
+}
+
 fn identity_reply() -> IdentityReply {
     IdentityReply {
         name: "billing".into(),
@@ -798,6 +830,7 @@ pub fn replies() -> Vec<(&'static str, Reply)> {
         ("cause-reply", Reply::Cause(CauseReply { cause: Some("signal 9".into()) })),
         ("cause-reply-none", Reply::Cause(CauseReply { cause: None })),
         ("history-reply", Reply::History(history_reply())),
+        ("health-reply", Reply::Health(health_reply())),
         ("transferred", Reply::Transferred),
         ("pong", Reply::Pong),
         ("error", Reply::Error(error_reply())),

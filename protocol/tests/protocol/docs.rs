@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::shard::{key_hash, shard_of};
 use leasehold_protocol::{
-    command, history, ids, kind, limits, member, outcome, peer, reply, request, watch,
+    command, health, history, ids, kind, limits, member, outcome, peer, reply, request, watch,
 };
 use rkyv::Archived;
 
@@ -81,6 +81,7 @@ fn the_sizes_of_types_are_those_of_the_code() {
             ShardProgress, MemberChangeRequest, MemberChange, NewMember, MemberChangeReply,
             GroupStepRequest, GroupGoal};
         history::{HistoryRequest, HistoryPosition, HistoryReply, PastHold, WaitStart};
+        health::{HealthReply, Problem, NodeHealth, LinkHealth, Measurement};
         peer::{MemberEntry};
     }
     .into();

@@ -253,4 +253,18 @@ pub struct CertificateNames {
 pub trait ByteWriter: 'static {
     /// Hands all of `bytes` to the transport.
     fn write_all(&mut self, bytes: &[u8]) -> impl Future<Output = io::Result<()>>;
+
+    /// Returns the packets of this stream so far; zeroes if the transport does not count them.
+    fn packets(&self) -> Packets {
+        Packets::default()
+    }
+}
+
+/// Numbers of packets with data. Both may wrap around.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Packets {
+    /// All that were sent, including retransmissions.
+    pub sent: u32,
+    /// Those that were sent again, unless the receiver has reported a duplicate.
+    pub lost: u32,
 }

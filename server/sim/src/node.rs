@@ -18,6 +18,7 @@ use leasehold_server::access::{self, Access, Remote};
 use leasehold_server::admin::Metrics;
 use leasehold_server::error::NodeError;
 use leasehold_server::exit::Exit;
+use leasehold_server::health::Profile;
 use leasehold_server::identity::{BirthError, BirthStore, FileError, Promise, RestorePlan};
 use leasehold_server::net::{Connections, NodeFront};
 use leasehold_server::node::{
@@ -243,6 +244,7 @@ fn setup(cluster: &Cluster, machine: &Machine) -> Setup {
     }
     let permissions = || access::parse(PERMISSIONS).expect("they are well-formed");
     let access = params.restricted.then(|| Access::with(permissions(), Path::new("")));
+    let leader_priority = if machine.node.is_multiple_of(2) { params.even_priority } else { 0 };
     Setup {
         me,
         peers: nodes.iter().map(|node| (*node, peer_addr(node.0))).collect(),
@@ -256,6 +258,7 @@ fn setup(cluster: &Cluster, machine: &Machine) -> Setup {
         previous_secret: None,
         cores: params.cores,
         timings: Timings::default(),
+        profile: Profile { zone: String::new(), leader_priority, auto_transfer: true },
         snapshot_entries: params.snapshot_entries,
         log_keep: 2 * params.snapshot_entries,
         ttl_ms_max: TTL_MS_MAX,

@@ -46,6 +46,8 @@ pub(crate) struct Params {
     pub(crate) operates: bool,
     /// Backups are taken, and in the end another cluster is born from the last one.
     pub(crate) backs_up: bool,
+    /// The leader priority of the nodes with even ids. The others have 0.
+    pub(crate) even_priority: u32,
     /// Far ahead of the clock in some runs, as an operator may have stated.
     pub(crate) token_base: u64,
     pub(crate) world: WorldConfig,
@@ -87,6 +89,7 @@ impl Params {
             watch_sizes: draw_watch_sizes(rng),
             operates: rng.chance(600),
             backs_up: rng.chance(500),
+            even_priority: u32::from(seed % 4 == 1),
             token_base: if rng.chance(300) { 1 << 55 } else { 1 << 20 },
             world: WorldConfig { poll_cost_max: micros(0, 15), timer_slack_max: micros(0, 1_500) },
             net: SimNetConfig {

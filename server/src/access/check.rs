@@ -63,6 +63,7 @@ fn need(request: &Request) -> Need<'_> {
         Request::Claim(_)
         | Request::Hello(_)
         | Request::Status(_)
+        | Request::Health
         | Request::Members(_)
         | Request::WhoAmI
         | Request::Ping

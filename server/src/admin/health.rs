@@ -6,9 +6,13 @@
 
 use std::fmt::Write;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering};
+use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use leasehold_protocol::ids::NodeId;
+
+use super::diagnosis::{Diagnosis, Published, VitalCells, Vitals};
+use crate::env::MonoTime;
 
 /// Number of samples without a new report after which a shard counts as stalled.
 const SILENT_SAMPLES_MAX: u32 = 3;
@@ -83,12 +87,50 @@ struct Shard {
 pub struct Health {
     phase: AtomicU8,
     shards: Box<[Shard]>,
+    vitals: Box<[VitalCells]>,
+    /// Cores only try this lock, so they never wait for it.
+    published: RwLock<Option<Arc<Published>>>,
 }
 
 impl Health {
-    pub(super) fn new(shards: u32) -> Self {
+    pub(super) fn new(cores: u32, shards: u32) -> Self {
         let shards = (0..shards).map(|_| Shard::default()).collect();
-        Self { phase: AtomicU8::new(Phase::Starting as u8), shards }
+        let vitals = (0..cores).map(|_| VitalCells::default()).collect();
+        let phase = AtomicU8::new(Phase::Starting as u8);
+        Self { phase, shards, vitals, published: RwLock::default() }
+    }
+
+    /// Returns the cells in which a core stores what it has measured of itself.
+    pub fn vitals(&self, core: usize) -> &VitalCells {
+        &self.vitals[core]
+    }
+
+    /// Returns the highest value of each kind among the cores.
+    pub fn worst_vitals(&self, now: MonoTime) -> Vitals {
+        let worse = |one: Vitals, other: Vitals| Vitals {
+            pause: one.pause.max(other.pause),
+            sync: one.sync.max(other.sync),
+            unfinished_sync: one.unfinished_sync.max(other.unfinished_sync),
+        };
+        self.vitals.iter().map(|cells| cells.get(now)).fold(Vitals::default(), worse)
+    }
+
+    /// Replaces the diagnosis, unless another thread reads it at this very moment.
+    pub fn publish(&self, node: NodeId, at: MonoTime, diagnosis: Diagnosis) {
+        let new = Some(Arc::new(Published { node, at, diagnosis }));
+        if let Ok(mut published) = self.published.try_write() {
+            *published = new;
+        }
+    }
+
+    /// Returns the diagnosis for a core; `None` before the first one, or while it is replaced.
+    pub fn published(&self) -> Option<Arc<Published>> {
+        self.published.try_read().ok()?.clone()
+    }
+
+    /// Returns the diagnosis for the admin thread, which may wait.
+    pub(super) fn wait_for_published(&self) -> Option<Arc<Published>> {
+        self.published.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Sets what the node is doing.
@@ -153,6 +195,9 @@ impl Health {
             Phase::RolledBack => "has lost entries; replace this node\n",
         };
         let mut reasons = phase.to_owned();
+        if self.vitals.iter().any(VitalCells::disk_hangs) {
+            reasons += "its disk hangs\n";
+        }
         for (number, shard) in self.shards.iter().enumerate() {
             if let Some(reason) = shard.unready() {
                 let _ = writeln!(reasons, "shard {number}: {reason}");
@@ -298,7 +343,7 @@ mod tests {
     };
 
     fn health(report: &ShardReport) -> Health {
-        let health = Health::new(2);
+        let health = Health::new(1, 2);
         health.enter(Phase::Running);
         health.report(0, &GOOD);
         health.report(1, report);
@@ -316,7 +361,7 @@ mod tests {
             assert_eq!(health(&report).unready(), reason);
         }
         assert_eq!(
-            Health::new(1).unready(),
+            Health::new(1, 1).unready(),
             "starting\nshard 0: not recovered yet\n",
             "a fresh node is not ready"
         );

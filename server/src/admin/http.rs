@@ -1,6 +1,5 @@
-//! Read-only HTTP endpoints for operators: `/metrics`, `/livez` and `/readyz`. They run on a thread
-//! of their own with a tokio runtime, which shares only atomic cells with the cores, so neither can
-//! make the other wait. The number of connections and their idle time are limited.
+//! Read-only HTTP endpoints for operators: `/metrics`, `/livez`, `/readyz` and `/stopz`. They run on
+//! a thread of their own with a tokio runtime, for which no core ever waits. The number of connections and their idle time are limited.
 
 use std::io;
 use std::net::{SocketAddr, TcpListener};
@@ -68,6 +67,7 @@ async fn serve(listener: TcpListener, shared: Arc<Shared>) -> io::Result<()> {
         .route("/metrics", get(metrics))
         .route("/livez", get(livez))
         .route("/readyz", get(readyz))
+        .route("/stopz", get(stopz))
         .with_state(shared);
     axum::serve(Limited { listener, open: Arc::new(()) }, router).await
 }
@@ -108,6 +108,19 @@ async fn readyz(State(shared): State<Arc<Shared>>) -> (StatusCode, String) {
     } else {
         (StatusCode::SERVICE_UNAVAILABLE, reasons)
     }
+}
+
+/// Answers whether the other nodes would keep the quorum if this one stopped.
+async fn stopz(State(shared): State<Arc<Shared>>) -> (StatusCode, String) {
+    let health = shared.metrics.health();
+    let published = health.wait_for_published();
+    let is_needed = published.as_ref().is_none_or(|published| !published.diagnosis.may_stop);
+    if !is_needed || !health.unready().is_empty() {
+        return (StatusCode::OK, "may stop\n".to_owned());
+    }
+    let problems = published.iter().flat_map(|published| &published.diagnosis.reply.problems);
+    let first = "the quorum needs this node\n".to_owned();
+    (StatusCode::SERVICE_UNAVAILABLE, problems.fold(first, |text, it| text + &it.text + "\n"))
 }
 
 /// Accepts at most `CONNECTIONS_MAX` connections at a time. Every open connection holds a clone of

@@ -99,6 +99,13 @@ table! {
     "Elections and transfers that gave a shard a leader, as seen by this node." {
         LeaderChanges,
     }
+    "leasehold_leader_moves_total", 1.0,
+    "Leaderships that this node transferred by itself, by reason." {
+        MovedForNetwork "reason=\"network\"",
+        MovedForPauses "reason=\"pauses\"",
+        MovedForDisk "reason=\"disk\"",
+        MovedForPriority "reason=\"priority\"",
+    }
     "leasehold_batches_proposed_total", 1.0, "Batches of commands proposed as a leader." {
         BatchesProposed,
     }
@@ -282,8 +289,9 @@ impl Metrics {
     /// Creates the cells for this number of cores and shards.
     pub fn new(cores: u32, shards: u32) -> Arc<Self> {
         assert!(cores > 0, "a node has a core");
+        let health = Health::new(cores, shards);
         let cores = (0..cores).map(|_| CoreMetrics::new()).collect();
-        Arc::new(Self { cores, health: Health::new(shards) })
+        Arc::new(Self { cores, health })
     }
 
     /// Returns the cells of one core, which that core keeps.

@@ -8,7 +8,7 @@ use super::health::SHARD_FAMILIES;
 use super::histogram::Counts;
 use super::metrics::{ByTenant, Counter, Distribution, Gauge, Metrics, Spec};
 use super::process::PROCESS_FAMILIES;
-use super::{peer_links, tenants};
+use super::{diagnosis, peer_links, tenants};
 
 /// Number of samples kept for recent quantiles: one every 15 s covers the last minute.
 const SAMPLES_MAX: usize = 5;
@@ -61,6 +61,13 @@ pub(super) fn page(metrics: &Metrics, recent: &Recent, data_dir: &Path) -> Strin
     });
     header(&mut page, peer_links::NAME, peer_links::HELP, "gauge");
     peer_links::render(&mut page, metrics);
+    let published = metrics.health().wait_for_published();
+    for family in diagnosis::FAMILIES {
+        header(&mut page, family.name, family.help, "gauge");
+        if let Some(published) = &published {
+            family.render(&mut page, published);
+        }
+    }
     for family in SHARD_FAMILIES {
         let name = family.name;
         header(&mut page, name, family.help, "gauge");
@@ -120,6 +127,10 @@ pub fn catalogue() -> String {
         }
     }
     let _ = writeln!(rows, "| `{}` | gauge | peer | {} |", peer_links::NAME, peer_links::HELP);
+    for diagnosis::Family { name, labels, help, .. } in diagnosis::FAMILIES {
+        let labels = format!(" {labels} ").replace("  ", " ");
+        let _ = writeln!(rows, "| `{name}` | gauge |{labels}| {help} |");
+    }
     for family in SHARD_FAMILIES {
         let _ = writeln!(rows, "| `{}` | gauge | shard | {} |", family.name, family.help);
     }

@@ -75,6 +75,14 @@ pub struct Init {
     /// Write one directory for all nodes, which find their ids by their host names; for containers
     #[arg(long, conflicts_with = "in_place")]
     shared: bool,
+    /// The zones of the hosts, in the same order, such as a,a,b,b,c
+    #[arg(long, value_name = "NAMES", value_delimiter = ',', conflicts_with = "shared")]
+    #[arg(value_parser = |text: &str| config::name(text.trim()))]
+    zones: Vec<String>,
+    /// The leader priorities of the hosts, in the same order, such as 1,1,0,0,0; the highest leads
+    #[arg(long, value_name = "NUMBERS", value_delimiter = ',', conflicts_with = "shared")]
+    #[arg(value_parser = |text: &str| config::leader_priority(text.trim()))]
+    leader_priorities: Vec<u32>,
 }
 
 /// Where a cluster's files are.

@@ -102,6 +102,11 @@ pub(crate) fn name(text: &str) -> Result<String, String> {
     }
 }
 
+/// Parses a leader priority.
+pub(crate) fn leader_priority(text: &str) -> Result<u32, String> {
+    number(text, 0, 1000)
+}
+
 fn path(text: &str) -> Result<PathBuf, String> {
     if text.is_empty() { Err("the path is empty".to_owned()) } else { Ok(expand(text.as_ref())) }
 }
@@ -270,6 +275,20 @@ pub const KEYS: &[Key] = &[
         put: put!(cluster.election_max_ms = |text| number(text, 16, 2500)),
     },
     Key {
+        name: "auto-transfer",
+        scope: Scope::Cluster,
+        kind: Kind::Switch,
+        placeholder: "BOOL",
+        fallback: Fallback::Value("true"),
+        unit: "",
+        range: "true or false",
+        summary: "Let a shard leader hand over by itself to a faster or preferred node",
+        details: "With `false`, a [sick leader](../operate/sick-nodes.md) keeps leading until you \
+            run `leasehold transfer-leader`, and `leader-priority` has no effect. Nodes still \
+            report problems, and still replace a leader that fails.",
+        put: put!(cluster.auto_transfer = switch),
+    },
+    Key {
         name: "ttl-max-s",
         scope: Scope::Cluster,
         kind: Kind::Number,
@@ -367,6 +386,34 @@ pub const KEYS: &[Key] = &[
             any number of the cluster's nodes. The key has no effect once the node is a member, or \
             if `restore` or `recover` created its data directory.",
         put: put!(process.join = switch),
+    },
+    Key {
+        name: "zone",
+        scope: Scope::Process,
+        kind: Kind::Text,
+        placeholder: "NAME",
+        fallback: Fallback::Unset("no zone"),
+        unit: "",
+        range: "up to 64 characters of a-z, A-Z, 0-9, '-', '_', '.'",
+        summary: "Availability zone, rack or site of this node",
+        details: "`leasehold status` and `leaseholdd doctor` warn if losing one \
+            [zone](../operate/zones.md) would lose the quorum. An empty name means no zone.",
+        put: put!(
+            process.zone = |text| if text.is_empty() { Ok(String::new()) } else { name(text) }
+        ),
+    },
+    Key {
+        name: "leader-priority",
+        scope: Scope::Process,
+        kind: Kind::Number,
+        placeholder: "N",
+        fallback: Fallback::Value("0"),
+        unit: "",
+        range: "0..=1000",
+        summary: "Preference for this node as a shard leader; the highest value wins",
+        details: "Leadership moves to the healthy node with the highest priority. Give the nodes \
+            [beside your clients](../operate/zones.md) a higher value than the others.",
+        put: put!(process.leader_priority = leader_priority),
     },
     Key {
         name: "data-dir",

@@ -22,6 +22,8 @@ const SYNC_SLOW: Duration = Duration::from_millis(10);
 /// Syncs are measured so often, or for so long.
 const SYNCS: usize = 31;
 const SYNCS_TIME: Duration = Duration::from_secs(2);
+/// Longest wait for that measurement.
+const SYNCS_TIMEOUT: Duration = Duration::from_secs(6);
 
 pub(super) fn check(config: &Config) -> Vec<Finding> {
     let dir = std::path::absolute(&config.process.data_dir).unwrap_or_default();
@@ -33,7 +35,13 @@ pub(super) fn check(config: &Config) -> Vec<Finding> {
     };
     let file_system = file_system(dir, config.process.cores);
     let mut findings = file_system.unwrap_or_else(|error| vec![unusable(FILE_SYSTEM, error)]);
-    findings.push(median_sync(dir).map_or_else(|error| unusable(SYNC, error), judge_sync));
+    findings.push(match median_sync_in_time(dir) {
+        Some(median) => median.map_or_else(|error| unusable(SYNC, error), judge_sync),
+        None => SYNC.warning(
+            format_args!("the disk hangs or is very slow: syncs did not end in {SYNCS_TIMEOUT:?}"),
+            "repair the disk, or find what keeps it busy",
+        ),
+    });
     findings
 }
 
@@ -71,6 +79,15 @@ fn kind(magic: u32) -> (&'static str, Option<&'static str>) {
         0x6969 => ("NFS", untested),
         0x6573_5546 => ("FUSE", untested),
         _ => ("a file system of another kind", untested),
+    }
+}
+
+/// Measures on a thread of its own, so that a hung disk does not hold up the other checks.
+fn median_sync_in_time(dir: &Path) -> Option<io::Result<Duration>> {
+    let (owned, (sender, result)) = (dir.to_owned(), std::sync::mpsc::channel());
+    match std::thread::Builder::new().spawn(move || sender.send(median_sync(&owned))) {
+        Ok(_detached) => result.recv_timeout(SYNCS_TIMEOUT).ok(),
+        Err(_) => Some(median_sync(dir)),
     }
 }
 

@@ -7,12 +7,13 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use leasehold_dial::{Name, NameError};
 use leasehold_protocol::error::ErrorCode;
+use leasehold_protocol::health::HealthReply;
 use leasehold_protocol::ids::{DiskId, NodeId};
 use openraft::AsyncRuntime;
 
-use super::{Check, Finding, Level};
+use super::{Check, Finding, Level, health};
 use crate::config::{Config, HostPort};
-use crate::raft::peers::{CONNECT_TIMEOUT, HandshakeError, Verdict, examine};
+use crate::raft::peers::{CONNECT_TIMEOUT, HandshakeError, Verdict, examine, examine_health};
 use crate::rt::runtime::OsRt;
 use crate::tls::NodeNet;
 
@@ -95,7 +96,12 @@ async fn ask_peers(
         best.map(|(_, finding)| finding)
     };
     let asked = join_all(config.cluster.peers.keys().zip(addresses).map(ask)).await;
-    asked.into_iter().flatten().collect()
+    let peers = config.cluster.peers.keys().zip(addresses);
+    let each = peers.flat_map(|(node, all)| all.iter().map(|at| probe.ask_health(*node, *at)));
+    // A node that is cut off knows less than the others.
+    let known = join_all(each).await.into_iter().flatten();
+    let best = known.max_by_key(|health| (health.may_fail, health.problems.len()));
+    asked.into_iter().flatten().chain(best.iter().flat_map(health::check)).collect()
 }
 
 /// Asks peers about this node.
@@ -109,6 +115,12 @@ struct Probe<'a> {
 }
 
 impl Probe<'_> {
+    async fn ask_health(&self, node: NodeId, at: SocketAddr) -> Option<HealthReply> {
+        let at = at.to_string();
+        let asked = examine_health(&self.net, &self.secret, node, &at);
+        OsRt::timeout(CONNECT_TIMEOUT, asked).await.ok()?
+    }
+
     /// Returns `None` if the peer is silent.
     async fn ask(
         &self,

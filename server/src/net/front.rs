@@ -108,6 +108,10 @@ impl<E: Env> Front for NodeFront<E> {
         match request {
             Request::GroupStep(_) => to.error(ErrorCode::INTERNAL_COMMAND, NodeId(0)),
             Request::Status(request) => self.router.status(request, to, Origin::Client),
+            Request::Health => match self.metrics.health().published() {
+                Some(published) => to.send(&Reply::Health(published.diagnosis.reply.clone())),
+                None => to.error(ErrorCode::BUSY, NodeId(0)),
+            },
             request => self.router.route(request, to, Origin::Client),
         }
     }

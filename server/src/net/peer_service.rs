@@ -1,5 +1,5 @@
 //! Answers what peers request besides Raft: messages of the cluster's birth, forwarded requests,
-//! and Raft messages for shards of other cores.
+//! health reports, and Raft messages for shards of other cores.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -8,6 +8,7 @@ use futures_util::FutureExt;
 use leasehold_protocol::birth::{BirthMember, KIND_JOIN};
 use leasehold_protocol::codec::DecodeError;
 use leasehold_protocol::error::ErrorCode;
+use leasehold_protocol::health::HealthReply;
 use leasehold_protocol::ids::NodeId;
 use leasehold_protocol::peer;
 use leasehold_protocol::request::Request;
@@ -15,7 +16,9 @@ use rkyv::rancor;
 
 use super::backlog;
 use super::router::Router;
-use crate::env::Env;
+use crate::admin::CoreHandle;
+use crate::env::{Clock as _, Env};
+use crate::health::{self, REPORTS_KIND};
 use crate::raft::{PeerAnswer, PeerInfo, PeerService, RaftMessage};
 use crate::reply::OneReply;
 use crate::shard::{FORWARD_KIND, Origin};
@@ -32,12 +35,18 @@ pub struct CoreService<E: Env> {
     /// Set on core 0 only.
     birth: Option<Rc<dyn BirthService>>,
     router: RefCell<Option<Rc<Router<E>>>>,
+    metrics: CoreHandle,
+    clock: E::Clock,
 }
 
 impl<E: Env> CoreService<E> {
     /// Creates a service that handles only the birth until `open` is called.
-    pub fn new(birth: Option<Rc<dyn BirthService>>) -> Rc<Self> {
-        Rc::new(Self { birth, router: RefCell::default() })
+    pub fn new(
+        birth: Option<Rc<dyn BirthService>>,
+        metrics: CoreHandle,
+        clock: E::Clock,
+    ) -> Rc<Self> {
+        Rc::new(Self { birth, router: RefCell::default(), metrics, clock })
     }
 
     /// Accepts forwarded requests from now on, because the shards are running.
@@ -73,6 +82,10 @@ impl<E: Env> PeerService for CoreService<E> {
         if peer::is_birth(kind) {
             return futures_util::future::ready(self.birth(kind, body)).boxed_local();
         }
+        if kind == REPORTS_KIND {
+            let reports = health::answer_peer(self.metrics.health(), self.clock.now());
+            return futures_util::future::ready(reports).boxed_local();
+        }
         if kind != FORWARD_KIND {
             return futures_util::future::ready(Err(ErrorCode::UNKNOWN_KIND)).boxed_local();
         }
@@ -94,6 +107,10 @@ impl<E: Env> PeerService for CoreService<E> {
 
     fn gone(&self, node: NodeId) {
         self.router.borrow().iter().for_each(|router| router.tell_gone(node));
+    }
+
+    fn health(&self) -> Option<HealthReply> {
+        Some(self.metrics.health().published()?.diagnosis.reply.clone())
     }
 }
 

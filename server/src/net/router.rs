@@ -422,6 +422,7 @@ impl<E: Env> Router<E> {
             Request::Members(_) | Request::MemberChange(_) => Some(ShardId(0)),
             Request::Hello(_)
             | Request::Status(_)
+            | Request::Health
             | Request::Ping
             | Request::Challenge
             | Request::Proved(_)

@@ -25,6 +25,7 @@ use crate::admin::Phase;
 use crate::env::{Clock, Env, give_way};
 use crate::error::NodeError;
 use crate::exit::Exit;
+use crate::health::Monitor;
 use crate::lease::CoreWheel;
 use crate::net::{
     BirthService, ClosedFront, Connections, CoreService, Front, Hop, NodeFront, Router,
@@ -49,7 +50,9 @@ pub async fn run_core<H: Host>(
     let (host, setup) = (Rc::new(host), &wiring.setup);
     let peers = peers(&*host, setup, core);
     let founding = directory.map(|dir| Founding::new(Rc::clone(&host), setup, dir)).transpose()?;
-    let service = CoreService::new(founding.clone().map(|birth| birth as Rc<dyn BirthService>));
+    let metrics = setup.metrics.handle(core as u32);
+    let birth = founding.clone().map(|birth| birth as Rc<dyn BirthService>);
+    let service = CoreService::new(birth, metrics.clone(), host.clock());
     peers.set_service(Rc::clone(&service) as _);
     let clients = Clients::new(Rc::clone(&host), setup);
     let base = Base { host, wiring: Arc::clone(&wiring), peers, clients, founding };
@@ -73,7 +76,6 @@ pub async fn run_core<H: Host>(
     );
     router.set_access(setup.access.clone());
     service.open(Rc::clone(&router));
-    let metrics = setup.metrics.handle(core as u32);
     let front = NodeFront::new(Rc::clone(&router), Rc::clone(&record), metrics, host.clock());
     let running =
         Running { wal, shards, front, base, router, turns_clients_away: Cell::new(false) };
@@ -221,6 +223,16 @@ impl<H: Host> Running<H> {
             self.wal.clone(),
             host.clock(),
         )));
+        let monitor = Monitor {
+            core: self.router.core(),
+            profile: wiring.setup.profile.clone(),
+            groups: self.shards.iter().map(|shard| Rc::clone(shard.group())).collect(),
+            peers: Rc::clone(&self.base.peers),
+            wal: self.wal.clone(),
+            metrics: wiring.setup.metrics.handle(self.router.core() as u32),
+            clock: host.clock(),
+        };
+        drop(Rt::<H>::spawn(monitor.run()));
         let shards = self.shards.clone();
         self.wal.on_pin(move |pinning, _bytes| {
             let pinning = shards.iter().find(|shard| shard.id() == pinning);

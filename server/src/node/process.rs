@@ -18,6 +18,7 @@ use crate::config::Config;
 use crate::disk::sigbus;
 use crate::error::NodeError;
 use crate::exit::Exit;
+use crate::health::Profile;
 use crate::identity::{DataDir, DataDirError};
 use crate::raft::Timings;
 use crate::reload::Reload;
@@ -117,6 +118,11 @@ fn setup(
             heartbeat: Duration::from_millis(cluster.heartbeat_ms),
             election_min: Duration::from_millis(cluster.election_min_ms),
             election_max: Duration::from_millis(cluster.election_max_ms),
+        },
+        profile: Profile {
+            zone: process.zone.clone(),
+            leader_priority: process.leader_priority,
+            auto_transfer: cluster.auto_transfer,
         },
         snapshot_entries: process.snapshot_entries,
         log_keep: config.snapshot_keep_entries(),

@@ -10,6 +10,7 @@ use super::memory::Shares;
 use super::open_files::limits_of_core;
 use crate::access::Access;
 use crate::admin::Metrics;
+use crate::health::Profile;
 use crate::net::ConnectionLimits;
 use crate::raft::{GroupSpec, Timings};
 use crate::wal::WalConfig;
@@ -42,6 +43,8 @@ pub struct Setup {
     pub cores: usize,
     /// Heartbeat and election times.
     pub timings: Timings,
+    /// Its zone, and how it takes part in the placement of leaders.
+    pub profile: Profile,
     /// Number of applied entries between two snapshots of a shard.
     pub snapshot_entries: u64,
     /// Number of entries that are kept although a snapshot covers them.

@@ -29,6 +29,7 @@ use super::followers::Followers;
 use super::machine::{ApplySink, Machine, Progress};
 use super::network::Network;
 use super::peers::{Peers, RaftService};
+use super::placement::Placement;
 use super::rounds::Rounds;
 use super::snapshot::{Loaded, Owner, Receiving, Snapshots};
 use super::spec::{GroupSpec, SpecError, Timings};
@@ -151,6 +152,9 @@ pub struct Group<E: Env> {
     pub(super) heard_at: Cell<Option<<E::Rt as AsyncRuntime>::Instant>>,
     progress: Rc<Progress>,
     standstill: Cell<Standstill>,
+    pub(super) placement: RefCell<Placement>,
+    /// Whether a transfer that `placement` has asked for is in progress.
+    is_moving: Cell<bool>,
     compactor: Rc<Compactor<E>>,
     /// Why the group stopped by itself, if openraft does not know.
     broken: RefCell<Option<GroupFailed>>,
@@ -203,6 +207,7 @@ impl<E: Env> Group<E> {
         let compactor =
             Compactor::new(raft.clone(), snapshots.clone(), log.clone(), cuts, spec.log_keep);
         let (stopped, receiving, broken) = (Rc::default(), RefCell::default(), RefCell::default());
+        let placement = RefCell::new(Placement::new(spec.node, spec.timings.margin()));
         let group = Rc::new(Self {
             spec,
             raft,
@@ -218,6 +223,8 @@ impl<E: Env> Group<E> {
             heard_at: Cell::new(None),
             progress,
             standstill: Cell::default(),
+            placement,
+            is_moving: Cell::new(false),
             compactor,
             broken,
             stopped,
@@ -426,6 +433,14 @@ impl<E: Env> Group<E> {
     /// Waits for the end of the log's running sync, unless the disk is slow.
     pub(crate) async fn await_quick_sync(&self) {
         self.log.wal().await_quick_sync().await;
+    }
+
+    /// Causes a small write to the log, which shows whether the disk works.
+    pub fn touch_log(&self) {
+        if let Some(committed) = self.log.committed().filter(|_| !self.log.wal().is_disk_full()) {
+            // If the log has failed, `failed` reports it.
+            let _failed = self.log.wal().committed(&super::convert::log_id_record(&committed));
+        }
     }
 
     /// Stops the group. Its open proposals end with `Unknown`.

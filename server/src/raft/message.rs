@@ -7,6 +7,8 @@ use leasehold_protocol::peer::{
 };
 use rkyv::{Archive, Deserialize, Serialize};
 
+use super::placement::{Motive, Moves};
+
 /// The peer frame kind of a `Notice`. Its reply is empty; nodes before 0.3.0 answer `unknown_kind`.
 pub const NOTICE_KIND: u8 = 213;
 
@@ -19,7 +21,19 @@ pub struct Notice {
     pub body: Vec<u8>,
 }
 
-/// A notice, or a request of one of the kinds for which `peer::is_raft` holds.
+/// The peer frame kind of a `Succession`. Its reply is empty; nodes before 0.4.0 answer
+/// `unknown_kind`.
+pub(super) const SUCCESSION_KIND: u8 = 215;
+
+/// Tells a node why the leadership is about to be transferred to it.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug)]
+pub struct Succession {
+    pub(super) shard: ShardId,
+    pub(super) motive: Motive,
+    pub(super) moves: Moves,
+}
+
+/// A notice, a succession, or a request of one of the kinds for which `peer::is_raft` holds.
 #[derive(Clone, Debug)]
 pub enum RaftMessage {
     /// Entries or a heartbeat.
@@ -38,6 +52,8 @@ pub enum RaftMessage {
     SnapshotEnd(SnapshotEnd),
     /// For the shard above the group.
     Notice(Notice),
+    /// Precedes a transfer.
+    Succession(Succession),
 }
 
 impl RaftMessage {
@@ -52,6 +68,7 @@ impl RaftMessage {
             peer::SNAPSHOT_CHUNK => Self::SnapshotChunk(read(body)?),
             peer::SNAPSHOT_END => Self::SnapshotEnd(read(body)?),
             NOTICE_KIND => Self::Notice(read(body)?),
+            SUCCESSION_KIND => Self::Succession(read(body)?),
             _ => return None,
         })
     }
@@ -65,6 +82,7 @@ impl RaftMessage {
             Self::SnapshotChunk(request) => request.shard,
             Self::SnapshotEnd(request) => request.shard,
             Self::Notice(notice) => notice.shard,
+            Self::Succession(succession) => succession.shard,
         }
     }
 }

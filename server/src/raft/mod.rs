@@ -20,7 +20,7 @@
 //!
 //! The parts: `group` is the interface for a shard; `storage` is the log over the WAL, `machine`
 //! the state machine over `leasehold_core`, and `snapshot` their files; `compact` purges the log;
-//! `spread` moves a new group's leadership; `network` sends openraft's messages, and `serving`
+//! `spread` moves a new group's leadership, and `placement` a slow leader's; `network` sends openraft's messages, and `serving`
 //! answers those of peers; `peers` are the connections; `convert` encodes openraft's types;
 //! `checks` validates the messages of peers. Everything is generic in `E: Env`, so production and
 //! the simulator run the same code.
@@ -41,6 +41,7 @@ mod member;
 mod message;
 mod network;
 pub mod peers;
+mod placement;
 mod remains;
 mod rounds;
 mod serving;
@@ -62,6 +63,7 @@ pub use machine::ApplySink;
 pub use member::{GroupMembers, MemberError};
 pub use message::{NOTICE_KIND, Notice, RaftMessage};
 pub use peers::{Class, Identity, PeerAnswer, PeerError, PeerInfo, PeerService, Peers};
+pub use placement::{Cause, Motive, Voter, is_clearly_slower};
 pub use remains::{RemainsError, remains};
 pub use spec::{GroupSpec, SpecError, Timings};
 pub use spread::first_leader;

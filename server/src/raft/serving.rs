@@ -51,6 +51,10 @@ impl<E: Env> RaftService for Group<E> {
             RaftMessage::SnapshotBegin(request) => encoded(self.snapshot_begin(request)),
             RaftMessage::SnapshotChunk(request) => encoded(self.snapshot_chunk(sender, request)),
             RaftMessage::SnapshotEnd(request) => encoded(self.snapshot_end(request)),
+            RaftMessage::Succession(succession) => {
+                self.placement.borrow_mut().take_over(succession.motive, succession.moves);
+                std::future::ready(Ok(Vec::new())).boxed_local()
+            }
             RaftMessage::Notice(notice) => {
                 self.listener.borrow()(&notice.body);
                 std::future::ready(Ok(Vec::new())).boxed_local()
@@ -88,7 +92,9 @@ impl<E: Env> Group<E> {
             RaftMessage::Transfer(request) => &request.from,
             RaftMessage::SnapshotBegin(request) => &request.vote,
             RaftMessage::SnapshotEnd(request) => &request.vote,
-            RaftMessage::SnapshotChunk(_) | RaftMessage::Notice(_) => return Ok(()),
+            RaftMessage::SnapshotChunk(_) | RaftMessage::Notice(_) | RaftMessage::Succession(_) => {
+                return Ok(());
+            }
         };
         if vote.node != from.node() || !ballot_sane(vote) || !message_sane(message) {
             return Err(ErrorCode::MALFORMED);

@@ -27,6 +27,11 @@ impl Timings {
         2 * self.election_max
     }
 
+    /// Returns the difference in commit time that healthy nodes may have, as in different zones.
+    pub fn margin(&self) -> Duration {
+        (self.heartbeat / 5).max(Duration::from_millis(6))
+    }
+
     /// Returns the number of heartbeat intervals in `time`, rounded up.
     pub(super) fn ticks(&self, time: Duration) -> u32 {
         time.as_nanos().div_ceil(self.heartbeat.as_nanos()) as u32

@@ -291,6 +291,7 @@ impl<E: Env> Shard<E> {
             Request::Backup(request) => self.backup(request, to, origin),
             Request::Hello(_)
             | Request::Status(_)
+            | Request::Health
             | Request::MemberChange(_)
             | Request::Challenge
             | Request::Proved(_)

@@ -20,7 +20,7 @@ use openraft::AsyncRuntime;
 
 use super::{Origin, Shard, is_urgent};
 use crate::env::{Clock, Env, give_way};
-use crate::raft::TransferError;
+use crate::raft::{Motive, TransferError};
 use crate::reply::{ReplyTo, size_of_reply};
 
 /// Other tasks get their turn after so many reads, or after replies of so many bytes.
@@ -182,7 +182,7 @@ impl<E: Env> Shard<E> {
             if target == Some(shard.leader()) {
                 return to.send(&Reply::Transferred);
             }
-            let moved = shard.group.transfer(target);
+            let moved = shard.group.transfer_for(Some(Motive::Operator), target);
             match E::Rt::timeout(Self::timeout(request.timeout_ms), moved).await {
                 Ok(Ok(_)) => to.send(&Reply::Transferred),
                 Ok(Err(TransferError::NoSuchVoter)) => {

@@ -97,6 +97,13 @@ impl ByteWriter for Writer {
             Self::Tls(tls) => tls.write_all(bytes).await,
         }
     }
+
+    fn packets(&self) -> crate::env::Packets {
+        match self {
+            Self::Plain(tcp) => tcp.packets(),
+            Self::Tls(tls) => tls.packets(),
+        }
+    }
 }
 
 /// See the module. Clones belong to the same core.

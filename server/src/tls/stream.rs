@@ -245,4 +245,8 @@ impl ByteWriter for TlsWriter {
         }
         Ok(())
     }
+
+    fn packets(&self) -> crate::env::Packets {
+        self.tcp.packets()
+    }
 }

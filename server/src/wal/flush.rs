@@ -31,7 +31,10 @@ pub(crate) async fn run<E: Env>(inner: Rc<Inner<E>>, mut writer: Writer<E>) {
         if inner.has_failed() {
             return;
         }
-        if let Err(failure) = flush(&inner, &mut writer, work).await {
+        inner.flushing_since.set(Some(openraft::Instant::now()));
+        let flushed = flush(&inner, &mut writer, work).await;
+        inner.flushing_since.set(None);
+        if let Err(failure) = flushed {
             inner.fail(failure);
             return;
         }

@@ -6,8 +6,10 @@
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use leasehold_protocol::ids::ShardId;
+use openraft::{AsyncRuntime, Instant as _};
 
 use super::config::{WalConfig, WalIdentity};
 use super::error::{Failure, TornTail, WalFailed};
@@ -31,6 +33,8 @@ pub(crate) struct Inner<E: Env> {
     pub(crate) ledger: RefCell<Ledger>,
     pub(crate) spares: RefCell<Spares<<E::Disk as Disk>::Segment>>,
     pub(crate) counters: RefCell<Counters>,
+    /// When the running flush began.
+    pub(crate) flushing_since: Cell<Option<<E::Rt as AsyncRuntime>::Instant>>,
     /// The part that was cut off when the log was opened.
     pub(crate) torn_tail: Option<TornTail>,
     failure: RefCell<Option<Arc<Failure>>>,
@@ -66,6 +70,7 @@ impl<E: Env> Inner<E> {
             ledger: RefCell::new(ledger),
             spares: RefCell::new(spares),
             torn_tail: None,
+            flushing_since: Cell::new(None),
             failure: RefCell::new(None),
             on_pin: RefCell::new(None),
             closing: Cell::new(false),
@@ -187,6 +192,11 @@ impl<E: Env> Inner<E> {
                 on_pin(shard, bytes);
             }
         }
+    }
+
+    /// Returns for how long the running flush has lasted; zero if there is none.
+    pub(crate) fn unfinished_sync(&self) -> Duration {
+        self.flushing_since.get().map_or(Duration::ZERO, |since| since.elapsed())
     }
 
     pub(crate) fn metrics(&self) -> WalMetrics {

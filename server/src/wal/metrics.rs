@@ -42,6 +42,8 @@ pub(crate) struct Counters {
     pub(crate) syncs: u64,
     pub(crate) sync_micros: Histogram<u64>,
     pub(crate) last_sync: Duration,
+    /// The number and the total duration of the syncs since they were last taken.
+    pub(crate) recent_syncs: (u32, Duration),
     pub(crate) records: u64,
     pub(crate) stored_bytes: u64,
     pub(crate) seals: u64,
@@ -57,6 +59,7 @@ impl Counters {
             syncs: 0,
             sync_micros: Histogram::new_with_max(SYNC_MICROS_MAX, 2).expect("constant bounds"),
             last_sync: Duration::ZERO,
+            recent_syncs: (0, Duration::ZERO),
             records: 0,
             stored_bytes: 0,
             seals: 0,
@@ -70,6 +73,7 @@ impl Counters {
     pub(crate) fn synced(&mut self, from: u64, to: u64, took: Duration) {
         self.syncs += 1;
         self.last_sync = took;
+        self.recent_syncs = (self.recent_syncs.0.wrapping_add(1), self.recent_syncs.1 + took);
         self.stored_bytes += to - from;
         let pages = to.div_ceil(HEADER_LEN) - from / HEADER_LEN;
         self.due_bytes += pages * HEADER_LEN;

@@ -160,6 +160,13 @@ impl<E: Env> Wal<E> {
         self.inner.metrics()
     }
 
+    /// Returns the mean duration of the syncs since the last call, if there were any, and the age of
+    /// the unfinished one.
+    pub fn take_sync_times(&self) -> (Option<Duration>, Duration) {
+        let (count, sum) = std::mem::take(&mut self.inner.counters.borrow_mut().recent_syncs);
+        (sum.checked_div(count), self.inner.unfinished_sync())
+    }
+
     /// Makes everything durable, writes a seal, and closes the log. Later calls return `Closed`.
     pub async fn close(&self) -> Result<(), WalFailed> {
         self.inner.closing.set(true);
@@ -289,6 +296,11 @@ impl<E: Env> WalShard<E> {
     /// Returns whether everything of all shards is durable, apart from commit positions.
     pub fn is_idle(&self) -> bool {
         self.inner.staging.borrow().is_empty()
+    }
+
+    /// Returns the age of the unfinished sync; zero if there is none.
+    pub fn unfinished_sync(&self) -> Duration {
+        self.inner.unfinished_sync()
     }
 
     /// Waits for the end of the running sync, for at most 2 ms, unless the previous sync took longer.

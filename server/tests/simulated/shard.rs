@@ -86,7 +86,7 @@ pub(crate) fn start_shard(
     seen.other.replace(Some(Rc::new(sink)));
     let (shards, founders, hops) = (vec![shard.clone()], BTreeMap::new(), Rc::new(NoHops));
     let router = Router::new((0, 1), (CLUSTER, 1), shards, peers.clone(), founders, hops, 0);
-    let service = CoreService::new(birth);
+    let service = CoreService::new(birth, Metrics::new(1, 1).handle(0), SimClock);
     service.open(router.clone());
     peers.set_service(service);
     start_shards(std::slice::from_ref(&shard), beginning, wheel, SimClock);

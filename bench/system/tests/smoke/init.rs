@@ -184,3 +184,25 @@ fn the_variables_survive_other_line_ends_and_suit_systemd() {
     // `EnvironmentFile=` takes only plain assignments.
     assert!(common.starts_with("LEASEHOLD_ENDPOINTS='a.example:7400'\nLEASEHOLD_CLUSTER=prod\n"));
 }
+
+#[test]
+fn zones_and_priorities_go_to_their_nodes_and_are_not_inherited() {
+    let home = tempfile::tempdir().expect("a directory");
+    let run = |line: &str| ended(leaseholdd(home.path(), line));
+    let (code, text) = run("init h1 h2 h3 --zones a,b");
+    assert!(
+        code != 0 && text.contains("--zones needs one value for each host: 3, not 2"),
+        "{text}"
+    );
+    assert_eq!(run("init h1 h2 h3 --zones a,b,c --leader-priorities 7,0,0").0, 0);
+    assert!(run("node add h4 --dir leasehold").1.contains("it has no zone"));
+    assert_eq!(run("node add h5 --dir leasehold --zone b --leader-priority 2").0, 0);
+    let keys = ["h1", "h3", "h4", "h5"].map(|host| {
+        let path = home.path().join("leasehold/nodes").join(host).join("config.toml");
+        let text = fs::read_to_string(path).expect("readable");
+        let is_meant = |line: &&str| line.starts_with("zone") || line.starts_with("leader-");
+        text.lines().filter(is_meant).collect::<Vec<_>>().join(", ")
+    });
+    let with = |zone, priority| format!("zone = \"{zone}\", leader-priority = {priority}");
+    assert_eq!(keys, [with("a", 7), with("c", 0), String::new(), with("b", 2)]);
+}

@@ -64,14 +64,15 @@ impl Api {
     }
 
     async fn status(&self) -> Result<Value, CliError> {
-        let status = health::read(&self.client, &self.options).await?;
+        let reported = health::read(&self.client, &self.options).await?;
         let identity = self.client.who_am_i().await.map(|it| it.name).unwrap_or_default();
-        let verdict = Verdict::of(&status);
+        let (status, verdict) = (&reported.status, Verdict::of(&reported));
         let node = |node: &NodeStatus| {
             json!({
                 "id": node.node.0,
                 "address": node.client_addr,
                 "version": json::version_and_io(node).0,
+                "zone": reported.measured(node.node).map_or("", |it| &it.zone),
                 "state": verdict.nodes[&node.node].name(),
                 "leads": verdict.leaders.values().filter(|leader| **leader == node.node).count(),
             })
@@ -82,6 +83,8 @@ impl Api {
             "prefix": self.prefix,
             "health": verdict.health.name(),
             "summary": verdict.sentence(),
+            "tolerance": verdict.tolerance(),
+            "problems": reported.problems().iter().map(|it| it.text.as_str()).collect::<Value>(),
             "nodes": status.nodes.iter().map(node).collect::<Value>(),
         }))
     }

@@ -34,6 +34,9 @@ pub enum Member {
         /// The new node's id [default: the next unused one]
         #[arg(long)]
         id: Option<u32>,
+        /// The node's zone and leader priority.
+        #[command(flatten)]
+        profile: Profile,
         /// The directory.
         #[command(flatten)]
         place: Place,
@@ -44,6 +47,17 @@ pub enum Member {
     Renew(Numbered),
     /// Revoke all of a node's certificates
     Revoke(Numbered),
+}
+
+/// The settings that a new node does not take from the others.
+#[derive(Debug, Args)]
+pub struct Profile {
+    /// The new node's zone
+    #[arg(long, value_name = "NAME", value_parser = config::name)]
+    pub(super) zone: Option<String>,
+    /// The new node's leader priority
+    #[arg(long, value_name = "N", value_parser = config::leader_priority)]
+    pub(super) leader_priority: Option<u32>,
 }
 
 /// A node in a directory.
@@ -59,8 +73,8 @@ impl Member {
     /// Changes the files, and returns what to print.
     pub fn run(&self) -> Result<String, String> {
         match self {
-            Self::Add { host, replace, id, place } => {
-                Cluster::open(place, *replace)?.add(&Host::parse(host)?, *id, *replace)
+            Self::Add { host, replace, id, profile, place } => {
+                Cluster::open(place, *replace)?.add(&Host::parse(host)?, *id, *replace, profile)
             }
             Self::Remove(Numbered { id, place }) => Cluster::open(place, Some(*id))?.remove(*id),
             Self::Renew(Numbered { id, place }) => Cluster::open(place, Some(*id))?.renew(*id),
@@ -113,7 +127,13 @@ impl Cluster {
         advertised.unwrap_or_else(|| peer.with_port(peer.port() - 1))
     }
 
-    fn add(mut self, host: &Host, id: Option<u32>, old: Option<u64>) -> Result<String, String> {
+    fn add(
+        mut self,
+        host: &Host,
+        id: Option<u32>,
+        old: Option<u64>,
+        profile: &Profile,
+    ) -> Result<String, String> {
         let id = id.map_or(self.last_id.saturating_add(1), u64::from);
         if id <= self.last_id {
             return Err(format!(
@@ -124,6 +144,11 @@ impl Cluster {
         let staying = self.nodes.iter().find(|node| old.is_none() || node.id != old);
         let model = staying.filter(|_| old.is_none() || self.peers.len() > 1);
         let model = model.ok_or("add the new node first, and then remove the only one")?.clone();
+        if model.id.is_none() && (profile.zone.is_some() || profile.leader_priority.is_some()) {
+            return Err("all nodes share one configuration; give --zone and --leader-priority to \
+                 `leaseholdd start` instead"
+                .to_owned());
+        }
         let others = self.peers.keys().filter(|other| Some(**other) != old);
         let mut hosts: Vec<_> = others.map(|other| Host(self.endpoint(*other))).collect();
         hosts.push(Host(host.client().clone()));
@@ -137,7 +162,7 @@ impl Cluster {
         let mut text = self.change_members(old, Some((id, host)))?;
         let last_steps = self.last_steps();
         let files = match model.id {
-            Some(_) => model.files_for(&self.dir, id, host)?,
+            Some(_) => model.files_for(&self.dir, id, host, profile)?,
             None => BTreeMap::new(),
         };
         self.dir.commit()?;
@@ -159,6 +184,14 @@ impl Cluster {
             }
             Some(_) => format!("copy the files of {} to {installed} on {name}", own.display()),
         };
+        if model.id.is_some() && model.text("zone").is_some() && profile.zone.is_none() {
+            let config = own.join(CONFIG);
+            let _ = writeln!(
+                text,
+                "unlike other nodes, it has no zone; set one in {}",
+                config.display()
+            );
+        }
         let verb = old.map_or_else(|| "add".to_owned(), |old| format!("replace {old}"));
         let _ = writeln!(text, "start node {id} with an empty data directory:\n  {how}");
         let _ = writeln!(text, "admit it:\n  leasehold member {verb} {id} --peer {}", host.peer());

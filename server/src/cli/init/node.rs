@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use toml::{Table, Value};
 
 use super::directory::Directory;
+use super::members::Profile;
 use super::nodes::{CONFIG_DIR, Host};
 use super::{CA, CONFIG, NODES, at, edit};
 use crate::cli::cert::{self, Certificate};
@@ -68,12 +69,15 @@ impl Node {
         dir: &Directory,
         id: u64,
         host: &Host,
+        profile: &Profile,
     ) -> Result<BTreeMap<PathBuf, String>, String> {
         let mut keys = vec![
             ("node-id", Some(Value::Integer(id as i64))),
             ("join", Some(true.into())),
             ("client-advertise", Some(host.client().to_string().into())),
             ("peer-advertise", None),
+            ("zone", profile.zone.clone().map(Value::from)),
+            ("leader-priority", profile.leader_priority.map(Value::from)),
         ];
         for (key, mut address) in host.listens() {
             let own = self.text(key).and_then(|text| text.parse::<SocketAddr>().ok());

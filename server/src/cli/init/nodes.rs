@@ -87,6 +87,11 @@ pub(super) fn check(hosts: &[Host], init: &Init) -> Result<(), String> {
         let count = hosts.len();
         return Err(format!("{count} hosts; a cluster has 1, 3 or 5 nodes"));
     }
+    let lists =
+        [("--zones", init.zones.len()), ("--leader-priorities", init.leader_priorities.len())];
+    if let Some((flag, count)) = lists.iter().find(|(_, count)| ![0, hosts.len()].contains(count)) {
+        return Err(format!("{flag} needs one value for each host: {}, not {count}", hosts.len()));
+    }
     cert::check_cluster_name(&init.cluster)?;
     check_hosts(hosts, init.in_place, init.shared)
 }
@@ -184,6 +189,8 @@ fn configuration(own: &Path, hosts: &[Host], index: usize, init: &Init) -> Resul
         keys.insert(0, ("node-id", (index + 1).to_string()));
         keys.push(("client-advertise", format!("\"{}\"", host.0)));
     }
+    keys.extend(init.zones.get(index).map(|zone| ("zone", format!("\"{zone}\""))));
+    keys.extend(init.leader_priorities.get(index).map(|it| ("leader-priority", it.to_string())));
     // The first revocation adds `tls-crl`. Until then, the files suit older nodes and scripts.
     for (key, name) in [
         ("secret-file", cert::SECRET),

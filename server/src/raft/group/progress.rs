@@ -39,10 +39,13 @@ impl<E: Env> Group<E> {
         self.standstill.take();
     }
 
-    /// Returns whether too many followers lack all of this leader's last `entries` for a commit.
+    /// Returns whether too many voters lack all of this leader's last `entries` for a commit.
     fn followers_lack(&self, entries: u64) -> bool {
         let has_some = |node: &&NodeId| {
-            **node == self.spec.node || self.lag_of(**node).is_some_and(|lag| lag < entries)
+            if **node == self.spec.node {
+                return self.log.wal().unfinished_sync() < STUCK_AFTER;
+            }
+            self.lag_of(**node).is_some_and(|lag| lag < entries)
         };
         let voters = self.membership().voters;
         voters.iter().any(|set| 2 * set.iter().filter(has_some).count() <= set.len())

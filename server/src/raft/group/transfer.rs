@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use leasehold_protocol::codec;
 use leasehold_protocol::ids::NodeId;
 use leasehold_protocol::peer;
 use openraft::AsyncRuntime;
@@ -12,7 +13,9 @@ use openraft::async_runtime::WatchReceiver;
 
 use super::Group;
 use crate::env::Env;
+use crate::raft::message::{SUCCESSION_KIND, Succession};
 use crate::raft::peers::Class;
+use crate::raft::placement::{Cause, Motive, Voter};
 use crate::raft::types::LogId;
 
 /// How much longer than usual a transfer of the leadership may take on slow disks, which sync
@@ -47,11 +50,52 @@ impl<E: Env> Group<E> {
     /// Transfers the leadership to `to`, or to the most up-to-date voter that answers, and waits
     /// until another node leads. Meanwhile writes are refused.
     pub async fn transfer(&self, to: Option<NodeId>) -> Result<NodeId, TransferError> {
+        self.transfer_for(None, to).await
+    }
+
+    /// Records the predicted commit times of a round that has lasted for `elapsed`. Returns the node
+    /// to which this one should hand over now, with `move_to`.
+    pub fn place(&self, elapsed: Duration, voters: Vec<Voter>) -> Option<(NodeId, Motive)> {
+        let mut placement = self.placement.borrow_mut();
+        placement.observe(elapsed, voters);
+        let may_move = self.leadership().is_some() && self.has_majority() && !self.is_moving.get();
+        may_move.then(|| placement.decide())?
+    }
+
+    /// Carries out what `place` has decided, and logs it. Returns whether another node leads now.
+    pub async fn move_to(&self, (to, motive): (NodeId, Motive), cause: Cause) -> bool {
+        self.is_moving.set(true);
+        let moved = self.transfer_for(Some(motive), Some(to)).await;
+        self.is_moving.set(false);
+        let (shard, reason) = (self.spec.shard.0, cause.name());
+        match (&moved, motive) {
+            (Ok(NodeId(to)), Motive::Slowness) => {
+                tracing::warn!(shard, to, reason, "moved the leadership to a faster node");
+            }
+            (Ok(NodeId(to)), _) => {
+                tracing::info!(shard, to, reason, "moved the leadership to a preferred node");
+            }
+            (Err(error), _) => {
+                tracing::warn!(shard, to = to.0, reason, "could not move the leadership: {error}");
+            }
+        }
+        moved.is_ok()
+    }
+
+    /// Like `transfer`, and tells the successor the motive.
+    pub async fn transfer_for(
+        &self,
+        motive: Option<Motive>,
+        to: Option<NodeId>,
+    ) -> Result<NodeId, TransferError> {
         if !self.raft.is_leader() {
             return Err(TransferError::NotLeader { hint: self.leader_hint() });
         }
         let patience = self.failover();
         let to = self.first_that_answers(self.transfer_targets(to)?, patience).await?;
+        if let Some(motive) = motive {
+            self.announce_succession(to, motive).await;
+        }
         let moved = self.raft.trigger().transfer_leader(to.0).await;
         moved.map_err(|_| TransferError::Stopped)?;
         let other = async {
@@ -66,6 +110,16 @@ impl<E: Env> Group<E> {
         };
         let waited = E::Rt::timeout(2 * patience + SLOW_ELECTION, other).await;
         waited.map_err(|_| TransferError::TimedOut)
+    }
+
+    /// The message needs no answer, because the transfer follows it on the same connection.
+    async fn announce_succession(&self, to: NodeId, motive: Motive) {
+        let moves = self.placement.borrow_mut().hand_over(motive);
+        let succession = Succession { shard: self.spec.shard, motive, moves };
+        if let Ok(connection) = self.peers.connection_to(to, None, Class::Heartbeat).await {
+            let write = |out: &mut Vec<u8>| codec::encode_into(&succession, out);
+            let _no_answer_needed = self.peers.queue(&connection, SUCCESSION_KIND, None, write);
+        }
     }
 
     /// Returns the most up-to-date of `targets` that answers. All are asked at once, and a silent

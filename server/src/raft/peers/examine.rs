@@ -2,9 +2,13 @@
 //!
 //! The handshake is made without a node id. A peer refuses that, but only after both sides have
 //! proved the secret, and it remembers nothing. To ask about a node, `doctor` sends that node's disk
-//! id, and its node id in place of the boot number. The text of the refusal is the answer.
+//! id, and its node id in place of the boot number. The text of the refusal is the answer. To ask
+//! about the health of the cluster, it sends `HEALTH` as its client address.
 
+use data_encoding::BASE64;
+use leasehold_protocol::codec;
 use leasehold_protocol::error::ErrorCode;
+use leasehold_protocol::health::HealthReply;
 use leasehold_protocol::ids::{ClusterId, DiskId, NodeId, ShardId};
 use leasehold_protocol::peer::PeerIdentity;
 
@@ -14,6 +18,10 @@ use crate::env::{Env, Net};
 
 /// The node id in the handshake of `doctor`.
 pub(super) const DOCTOR: NodeId = NodeId(0);
+/// The question about the cluster's health. The answer is this text, then a `HealthReply` in Base64.
+const HEALTH: &str = "health:";
+/// Number of problems that fit into a frame of the handshake.
+const PROBLEMS_MAX: usize = 16;
 
 /// What a peer knows about a node and its data directory. A later variant outweighs an earlier one,
 /// which may come from a peer that lags behind.
@@ -54,6 +62,14 @@ impl Verdict {
 
 impl<E: Env> Peers<E> {
     pub(super) fn answer_doctor(&self, asked: &PeerIdentity) -> Refusal {
+        if asked.client_addr == HEALTH
+            && let Some(mut health) = self.service.borrow().as_ref().and_then(|it| it.health())
+        {
+            health.nodes.clear();
+            health.problems.truncate(PROBLEMS_MAX);
+            let text = HEALTH.to_owned() + &BASE64.encode(&codec::encode(&health));
+            return Refusal::new(ErrorCode::MALFORMED, text);
+        }
         let node = NodeId(asked.boot);
         let verdict = match self.book.borrow().get(&node).and_then(|known| known.disk) {
             _ if self.removed.borrow().contains(&node) => Verdict::Removed,
@@ -66,6 +82,11 @@ impl<E: Env> Peers<E> {
     }
 }
 
+/// Returns whether the text of a refusal is the answer to the question about the cluster's health.
+pub(super) fn is_health(text: &str) -> bool {
+    text.starts_with(HEALTH)
+}
+
 /// Succeeds if `node` answers at `addr`, which is not a name, and has the same secret. Returns its
 /// verdict on the node `about` with the data directory `disk`.
 pub async fn examine(
@@ -73,8 +94,30 @@ pub async fn examine(
     secret: &[u8],
     node: NodeId,
     addr: &str,
-    (about, disk): (NodeId, DiskId),
+    about: (NodeId, DiskId),
 ) -> Result<Verdict, HandshakeError> {
+    Ok(Verdict::of(&ask(net, secret, (node, addr), about, "").await?))
+}
+
+/// Returns the problems that `node` knows of; `None` if it does not say, as before 0.4.0.
+pub async fn examine_health(
+    net: &impl Net,
+    secret: &[u8],
+    node: NodeId,
+    addr: &str,
+) -> Option<HealthReply> {
+    let text = ask(net, secret, (node, addr), (DOCTOR, DiskId::UNKNOWN), HEALTH).await.ok()?;
+    codec::decode(&BASE64.decode(text.strip_prefix(HEALTH)?.as_bytes()).ok()?).ok()
+}
+
+/// Returns the text with which the peer refuses the handshake.
+async fn ask(
+    net: &impl Net,
+    secret: &[u8],
+    (node, addr): (NodeId, &str),
+    (about, disk): (NodeId, DiskId),
+    question: &str,
+) -> Result<String, HandshakeError> {
     let (mut reader, mut writer) = net.connect(addr).await?;
     let me = Identity {
         cluster: ClusterId::UNKNOWN,
@@ -85,15 +128,13 @@ pub async fn examine(
         secret: secret.into(),
         previous_secret: None,
         peer_addr: String::new(),
-        client_addr: String::new(),
+        client_addr: question.to_owned(),
     };
     let (class, challenge) = (Class::Forward, rand::random());
     let dial = Dial { me: &me, to: node, class, shard: ShardId(0), challenge };
     match handshake::dial(&mut Wire::new(&mut reader, &mut writer), dial, &|_| Ok(())).await {
-        Ok(_) => Ok(Verdict::Untold),
-        Err(HandshakeError::RefusedByPeer { code: ErrorCode::MALFORMED, message }) => {
-            Ok(Verdict::of(&message))
-        }
+        Ok(_) => Ok(String::new()),
+        Err(HandshakeError::RefusedByPeer { code: ErrorCode::MALFORMED, message }) => Ok(message),
         Err(error) => Err(error),
     }
 }

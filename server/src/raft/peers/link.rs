@@ -24,7 +24,7 @@ use openraft::async_runtime::Select2;
 use super::PeerError;
 use super::identity::PeerInfo;
 use crate::env::channels::Notify;
-use crate::env::{ByteReader, ByteWriter, Clock, Env, MonoTime, Net, within};
+use crate::env::{ByteReader, ByteWriter, Clock, Env, MonoTime, Net, Packets, within};
 use crate::raft::rounds::Stamp;
 
 /// Number of waiting bytes from which on no further frame is accepted.
@@ -56,6 +56,10 @@ pub(super) struct Outbox {
     heard: Cell<MonoTime>,
     /// The id of the probe that was answered last, and when.
     probed: Cell<(u64, MonoTime)>,
+    /// Whether the next write is to count the packets.
+    counts_packets: Cell<bool>,
+    /// The packets at the last count, and those of them that were taken.
+    packets: Cell<(Packets, Packets)>,
     /// Raised for the writing task alone.
     pushed: Notify,
     shut: Notify,
@@ -153,6 +157,20 @@ impl Outbox {
         self.probed.get().1
     }
 
+    /// Has the packets counted at the next write.
+    pub(super) fn count_packets(&self) {
+        self.counts_packets.set(true);
+    }
+
+    /// Returns the packets that were counted since the last call.
+    pub(super) fn take_packets(&self) -> Packets {
+        let (counted, taken) = self.packets.get();
+        // The count of losses falls when a retransmission turns out to be needless.
+        let lost = counted.lost.wrapping_sub(taken.lost).cast_signed().max(0).cast_unsigned();
+        self.packets.set((counted, Packets { lost: taken.lost.wrapping_add(lost), ..counted }));
+        Packets { sent: counted.sent.wrapping_sub(taken.sent), lost }
+    }
+
     /// Answers a `ping`.
     pub(super) fn pong(&self, id: u64) {
         let _full_or_closed = self.push(peer::REPLY, id, None, |_| {});
@@ -207,6 +225,9 @@ pub(super) async fn write_loop<E: Env>(
         if !matches!(written, Some(Ok(()))) {
             outbox.close();
             return;
+        }
+        if outbox.counts_packets.take() {
+            outbox.packets.set((writer.packets(), outbox.packets.get().1));
         }
         if bytes.capacity() > 2 * WRITE_LEN {
             bytes = Vec::new();

@@ -9,6 +9,7 @@
 mod ask;
 mod copies;
 mod dial;
+mod echo;
 mod examine;
 mod gone;
 mod handshake;
@@ -26,6 +27,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 use leasehold_protocol::error::ErrorCode;
+use leasehold_protocol::health::HealthReply;
 use leasehold_protocol::ids::{ClusterId, DiskId, NodeId, ShardId};
 use leasehold_protocol::peer::PeerIdentity;
 use leasehold_protocol::proof;
@@ -33,7 +35,8 @@ use openraft::AsyncRuntime;
 use rand::Rng;
 
 pub use dial::CONNECT_TIMEOUT;
-pub use examine::{Verdict, examine};
+pub use echo::Echo;
+pub use examine::{Verdict, examine, examine_health};
 pub use handshake::HandshakeError;
 use handshake::Refusal;
 pub use identity::{Class, Identity, PeerInfo};
@@ -120,6 +123,11 @@ pub trait PeerService {
 
     /// Tells the other cores that the process of a node is gone, after its messages.
     fn gone(&self, _node: NodeId) {}
+
+    /// Returns the health of the cluster for `doctor`, if this node knows it.
+    fn health(&self) -> Option<HealthReply> {
+        None
+    }
 }
 
 /// A group answers Raft's requests.
@@ -373,7 +381,7 @@ impl<E: Env> Peers<E> {
     }
 
     /// Returns the other members; before the membership is known, all nodes with an address.
-    fn others(&self) -> Vec<NodeId> {
+    pub fn others(&self) -> Vec<NodeId> {
         let mut others = self.members.borrow().clone();
         if others.is_empty() {
             others.extend(self.book.borrow().keys());
@@ -433,6 +441,8 @@ impl<E: Env> Peers<E> {
     /// lines: all unknown node ids count as one, and so do all codes of unproved refusals.
     fn report(&self, node: NodeId, error: &HandshakeError) {
         let code = match error {
+            // The text of this refusal is the answer to a question, and no fault.
+            HandshakeError::Refused { message, .. } if examine::is_health(message) => return,
             HandshakeError::Refused { code, .. } | HandshakeError::RefusedByPeer { code, .. } => {
                 *code
             }

@@ -25,8 +25,7 @@ use super::link::{self, Inbox, Outbox, Shut};
 use super::{HandshakeError, PeerAnswer, PeerService, Peers};
 use crate::env::channels::Notify;
 use crate::env::{ByteReader, Clock, Env, Net, within};
-use crate::raft::NOTICE_KIND;
-use crate::raft::message::RaftMessage;
+use crate::raft::message::{NOTICE_KIND, RaftMessage, SUCCESSION_KIND};
 
 /// Time limit for the handshake of an accepted connection.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -297,7 +296,7 @@ impl<E: Env> Peers<E> {
         if !from.joined && !peer::is_birth(kind) {
             return Err(ErrorCode::NOT_READY);
         }
-        if peer::is_raft(kind) || kind == NOTICE_KIND {
+        if peer::is_raft(kind) || kind == NOTICE_KIND || kind == SUCCESSION_KIND {
             let message = RaftMessage::decode(kind, body).ok_or(ErrorCode::MALFORMED)?;
             return self.deliver(from, message);
         }

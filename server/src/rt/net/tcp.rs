@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::io;
 use std::net::{IpAddr, Shutdown, SocketAddr};
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll};
@@ -16,7 +16,7 @@ use tokio::io::{AsyncRead as _, AsyncWrite as _, ReadBuf};
 
 use super::super::runtime::{Io, OsRt, breathe};
 use super::uring::{self, Input};
-use crate::env::{ByteReader, ByteWriter, Net};
+use crate::env::{ByteReader, ByteWriter, Net, Packets};
 
 /// Maximum number of consecutive reads that find data at once. Then the reader lets the core look
 /// at its other sockets, or a peer that sends faster than it is read would block all others.
@@ -186,6 +186,28 @@ impl ByteWriter for TcpWriter {
             }
         }
         Ok(())
+    }
+
+    fn packets(&self) -> Packets {
+        let counted = |info: libc::tcp_info| Packets {
+            sent: info.tcpi_data_segs_out,
+            lost: info.tcpi_total_retrans.wrapping_sub(info.tcpi_dsack_dups),
+        };
+        self.stream.with_socket(|socket| tcp_info(&socket)).map(counted).unwrap_or_default()
+    }
+}
+
+#[expect(unsafe_code, reason = "neither rustix nor socket2 reads this option")]
+fn tcp_info(socket: &SockRef<'_>) -> io::Result<libc::tcp_info> {
+    let mut info = std::mem::MaybeUninit::<libc::tcp_info>::zeroed();
+    let (fd, mut len) = (socket.as_raw_fd(), size_of::<libc::tcp_info>() as libc::socklen_t);
+    // SAFETY: the kernel writes at most `len` bytes, and any bytes are valid for a struct of integers.
+    unsafe {
+        let to = info.as_mut_ptr().cast();
+        match libc::getsockopt(fd, libc::IPPROTO_TCP, libc::TCP_INFO, to, &raw mut len) {
+            0 => Ok(info.assume_init()),
+            _ => Err(io::Error::last_os_error()),
+        }
     }
 }
 

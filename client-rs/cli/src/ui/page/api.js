@@ -3,9 +3,9 @@
 /**
  * @typedef {number | string} Token A string if it has more than 53 bits.
  * @typedef {{now_ms: number, age_ms?: number | null}} Answer `age_ms` is null if a node cannot tell.
- * @typedef {{id: number, address: string, version: string, state: string, leads: number}} Member
+ * @typedef {{id: number, address: string, version: string, zone: string, state: string, leads: number}} Member
  * @typedef {Answer & {cluster: string, identity: string, prefix: string, health: string, summary: string,
- *   nodes: Member[]}} Status
+ *   tolerance: string, problems: string[], nodes: Member[]}} Status
  * @typedef {{key: string, label: string | null, since_ms: number | null, holders: number, waiters: number,
  *   delays: number}} Row
  * @typedef {Answer & {total: number, matches: number, waiters: number, page: number, pages: number,

@@ -49,13 +49,15 @@ const end = (hold) => badge(hold.lost ? "bad" : "plain", ending(hold));
 export function nodes(status) {
   const [tone, name] = HEALTH[status.health] ?? ["warn", status.health];
   return [
-    h("div", { class: `card verdict ${tone}` }, heading(h("h3", {}, name)), status.summary),
-    ...status.nodes.map(({ id, state, address, version, leads }) => h("div", { class: "card" },
+    h("div", { class: `card verdict ${tone}` }, heading(h("h3", {}, name)), status.summary,
+      ...status.problems.filter((text) => !status.summary.includes(text)).map((text) => h("div", {}, text)),
+      h("div", { class: "muted" }, status.tolerance)),
+    ...status.nodes.map(({ id, state, address, version, zone, leads }) => h("div", { class: "card" },
       heading(
         h("h3", {}, `Node ${id}`),
         leads > 0 && h("span", { class: "muted" }, `leads ${count(leads, "shard")}`),
         badge(state === "healthy" ? "good" : state === "unreachable" ? "bad" : "warn", state)),
-      h("span", { class: "muted" }, address, version && ` · ${version}`))),
+      h("span", { class: "muted" }, address, version && ` · ${version}`, zone && ` · zone ${zone}`))),
   ];
 }
 

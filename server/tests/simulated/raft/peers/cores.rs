@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use leasehold_protocol::ids::ShardId;
 use leasehold_protocol::peer::{AppendRequest, Ballot, EntryBody, LogEntry, Position};
+use leasehold_server::admin::Metrics;
 use leasehold_server::allocations::{self, Counting};
 use leasehold_server::net::{CoreService, Hop, Hops, Router};
 use leasehold_server::raft::{PeerAnswer, RaftMessage};
@@ -44,7 +45,8 @@ impl PeerService for Group {
 
 /// Starts node 2 with two cores. Core 0 accepts its peers.
 fn start_two_cores(net: &SimNet) {
-    let (cores, service) = (Rc::new(Cores::default()), CoreService::new(None));
+    let service = CoreService::new(None, Metrics::new(1, 1).handle(0), SimClock);
+    let cores = Rc::new(Cores::default());
     let router = |(core, listen): (usize, String)| {
         let peers = start(net, identity(2), &listen).peers;
         Router::new((core, 2), (CLUSTER, 2), Vec::new(), peers, BTreeMap::new(), cores.clone(), 0)

@@ -1,0 +1,21 @@
+//! How the cluster is doing: its links, its disks, and the pauses of its nodes.
+//!
+//! A `Monitor` on each core measures in rounds of about a quarter of a second. The one on core 0 also
+//! probes the links to all peers (`link`), and exchanges reports with them. From these `reports`
+//! follow the problems that operators see (`diagnosis`), and the commit times by which a leader
+//! decides to move (`raft::Placement`).
+//!
+//! Unfinished work counts with its age. No guarantee depends on this module.
+
+mod diagnosis;
+mod link;
+mod monitor;
+mod reports;
+mod series;
+
+pub use monitor::{Monitor, Profile, answer_peer};
+
+/// The peer frame kind that asks for all reports that a node has. The request is empty, and the
+/// reply is a list of `NodeHealth`. Nodes before 0.4.0 answer `unknown_kind`, which serves to time
+/// the link just as well.
+pub const REPORTS_KIND: u8 = 214;

@@ -1,0 +1,259 @@
+//! The task of a core that measures, exchanges reports, and lets its shards' leaders move.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use leasehold_protocol::codec;
+use leasehold_protocol::error::ErrorCode;
+use leasehold_protocol::health::{NodeHealth, Problem};
+use leasehold_protocol::ids::NodeId;
+use leasehold_protocol::peer;
+use openraft::AsyncRuntime;
+use rand::RngExt as _;
+
+use super::REPORTS_KIND;
+use super::diagnosis::diagnose;
+use super::link::{Link, SUSPECT_ROUNDS};
+use super::reports::{REPORT_AGE_MS_MAX, Reports};
+use super::series::{Series, micros, millis};
+use crate::admin::{CoreHandle, Counter, Health, Vitals};
+use crate::env::{Clock, Env, MonoTime};
+use crate::raft::{Cause, Group, Motive, Peers};
+use crate::wal::Wal;
+
+/// Range of a round's length. It varies, so that no periodic pause stays between two rounds.
+const ROUND: std::ops::Range<Duration> = Duration::from_millis(200)..Duration::from_millis(300);
+/// Interval between two samples while something is suspect.
+const SUSPECT_STEP: Duration = Duration::from_millis(25);
+/// Time without a sync after which the log is written, because only a write shows a hung disk.
+const TOUCH_LOG_AFTER: Duration = Duration::from_secs(2);
+
+/// What a node's configuration says about its place in the cluster.
+#[derive(Clone, Debug, Default)]
+pub struct Profile {
+    /// Its zone; empty if it has none.
+    pub zone: String,
+    /// Its leader priority.
+    pub leader_priority: u32,
+    /// Whether it transfers its leaderships by itself.
+    pub auto_transfer: bool,
+}
+
+/// The monitor of one core.
+pub struct Monitor<E: Env> {
+    /// The number of the core.
+    pub core: usize,
+    /// The node's settings.
+    pub profile: Profile,
+    /// The core's groups. Core 0 has that of shard 0 first.
+    pub groups: Vec<Rc<Group<E>>>,
+    /// The core's connections.
+    pub peers: Rc<Peers<E>>,
+    /// The core's log.
+    pub wal: Wal<E>,
+    /// The core's metrics, and the node's health.
+    pub metrics: CoreHandle,
+    /// Time.
+    pub clock: E::Clock,
+}
+
+/// What core 0 keeps from round to round.
+#[derive(Default)]
+struct Knowledge {
+    links: BTreeMap<NodeId, Link>,
+    /// The other nodes' reports, each with the time at which it had its `age_ms`.
+    reports: BTreeMap<NodeId, (MonoTime, NodeHealth)>,
+    pauses: Series,
+    syncs: Series,
+    problems: Vec<Problem>,
+}
+
+impl<E: Env> Monitor<E> {
+    /// Measures as long as the core runs. Runs as one task.
+    pub async fn run(self) {
+        let Some(first) = self.groups.first() else { return };
+        let (margin, started) = (first.timings().margin(), self.clock.now());
+        let known = Rc::<RefCell<Knowledge>>::default();
+        let (mut synced_at, mut entries, mut suspect_rounds) = (started, 0, SUSPECT_ROUNDS);
+        loop {
+            // Waking up is most of what an idle node does, so its rounds are longer.
+            let is_idle = std::mem::replace(&mut entries, self.entries()) == entries;
+            let length = E::Rt::thread_rng().random_range(ROUND);
+            let length = if is_idle && suspect_rounds == 0 { 2 * length } else { length };
+            let began = self.clock.now();
+            self.metrics.health().vitals(self.core).expect_at(began.after(length));
+            let pause = self.sample(&known, length, suspect_rounds > 0).await;
+            let now = self.clock.now();
+            let (mean_sync, unfinished_sync) = self.wal.take_sync_times();
+            if mean_sync.is_some() || !unfinished_sync.is_zero() {
+                synced_at = now;
+            } else if now.since(synced_at) >= TOUCH_LOG_AFTER {
+                first.touch_log();
+            }
+            let sync = mean_sync.unwrap_or_default().max(unfinished_sync);
+            self.metrics.health().vitals(self.core).set(Vitals { pause, sync, unfinished_sync });
+            if self.core == 0 {
+                self.publish(&mut known.borrow_mut(), now.since(started), margin);
+            }
+            self.place_leaders(now.since(began));
+            let is_suspect =
+                pause > margin / 2 || known.borrow().links.values().any(Link::is_suspect);
+            suspect_rounds =
+                if is_suspect { SUSPECT_ROUNDS } else { suspect_rounds.saturating_sub(1) };
+        }
+    }
+
+    fn entries(&self) -> u64 {
+        self.groups.iter().map(|group| group.status().last_index).sum()
+    }
+
+    /// Sends the probes of a round. Returns how long work had to wait for this core on average.
+    async fn sample(
+        &self,
+        known: &Rc<RefCell<Knowledge>>,
+        length: Duration,
+        is_suspect: bool,
+    ) -> Duration {
+        let step = if is_suspect { SUSPECT_STEP } else { length };
+        let (began, mut kind, mut waited) = (self.clock.now(), REPORTS_KIND, 0.0);
+        loop {
+            if self.core == 0 {
+                self.probe(known, std::mem::replace(&mut kind, peer::PING));
+            }
+            let due = self.clock.now().after(step);
+            E::Rt::sleep(step).await;
+            let now = self.clock.now();
+            // A late sample stands for its step, and for the samples that the pause has left out.
+            let late = now.since(due).as_secs_f64();
+            waited += late * (step.as_secs_f64() + late / 2.0);
+            if now.since(began) + step / 2 >= length {
+                return Duration::from_secs_f64(waited / now.since(began).as_secs_f64());
+            }
+        }
+    }
+
+    /// Asks all peers for their reports, or pings those whose links are suspect.
+    fn probe(&self, known: &Rc<RefCell<Knowledge>>, kind: u8) {
+        let (others, sent_at) = (self.peers.others(), self.clock.now());
+        let links = &mut known.borrow_mut().links;
+        links.retain(|node, _| others.contains(node));
+        for node in others {
+            let link = links.entry(node).or_default();
+            if kind == peer::PING && !link.is_suspect() {
+                continue;
+            }
+            link.sent(sent_at);
+            let (peers, known, clock) = (self.peers.clone(), known.clone(), self.clock.clone());
+            drop(E::Rt::spawn(async move {
+                let Some(echo) = peers.echo(node, kind).await else { return };
+                let mut known = known.borrow_mut();
+                if let Some(link) = known.links.get_mut(&node) {
+                    link.answered(sent_at, echo.round_trip, echo.packets);
+                }
+                if kind == REPORTS_KIND {
+                    known.learn(&echo.body, echo.round_trip, clock.now());
+                }
+            }));
+        }
+    }
+
+    /// Makes this node's report, and the diagnosis of the cluster.
+    fn publish(&self, known: &mut Knowledge, uptime: Duration, margin: Duration) {
+        let (me, now, health) = (self.peers.node(), self.clock.now(), self.metrics.health());
+        let Vitals { pause, sync, unfinished_sync } = health.worst_vitals(now);
+        let links = known.links.iter_mut().map(|(peer, link)| link.end_round(*peer, now, margin));
+        let mut nodes = vec![NodeHealth {
+            node: me,
+            age_ms: 0,
+            uptime_ms: millis(uptime),
+            zone: self.profile.zone.clone(),
+            leader_priority: self.profile.leader_priority,
+            is_ready: health.unready().is_empty(),
+            pause_us: known.pauses.push(micros(pause)),
+            sync_us: known.syncs.push(micros(sync)),
+            unfinished_sync_ms: millis(unfinished_sync),
+            links: links.collect(),
+        }];
+        let others = known.reports.values().map(|(at, report)| aged(report, now.since(*at)));
+        nodes.extend(others.filter(|report| {
+            report.age_ms < REPORT_AGE_MS_MAX && known.links.contains_key(&report.node)
+        }));
+        nodes.sort_by_key(|report| report.node);
+        let diagnosis = diagnose(me, nodes, &self.groups[0].membership().voters, margin);
+        log_changes(&known.problems, &diagnosis.reply.problems);
+        known.problems.clone_from(&diagnosis.reply.problems);
+        health.publish(me, now, diagnosis);
+    }
+
+    /// Gives each group the predicted commit times of a round, and counts the moves that follow.
+    fn place_leaders(&self, elapsed: Duration) {
+        let Some(published) = self.metrics.health().published() else { return };
+        let (reports, me) = (Reports(&published.diagnosis.reply.nodes), self.peers.node());
+        for group in self.groups.iter().filter(|_| self.profile.auto_transfer) {
+            let [voters] = &group.membership().voters[..] else { continue };
+            let Some(decision) = group.place(elapsed, reports.voters(voters, me)) else { continue };
+            let is_slow = decision.1 == Motive::Slowness;
+            let cause = if is_slow { reports.cause(me, voters) } else { Cause::Priority };
+            let (group, metrics) = (group.clone(), self.metrics.clone());
+            drop(E::Rt::spawn(async move {
+                if group.move_to(decision, cause).await {
+                    metrics.count(counter(cause));
+                }
+            }));
+        }
+    }
+}
+
+impl Knowledge {
+    /// Keeps the reports in a peer's answer that are newer than the known ones.
+    fn learn(&mut self, answer: &[u8], round_trip: Duration, now: MonoTime) {
+        let reports: Vec<NodeHealth> = codec::decode(answer).unwrap_or_default();
+        for report in reports.iter().filter(|report| self.links.contains_key(&report.node)) {
+            let report = aged(report, round_trip);
+            let known = self.reports.get(&report.node);
+            let age_ms =
+                known.map(|(at, known)| known.age_ms.saturating_add(millis(now.since(*at))));
+            if age_ms.is_none_or(|age_ms| report.age_ms <= age_ms) {
+                self.reports.insert(report.node, (now, report));
+            }
+        }
+    }
+}
+
+/// Answers a peer's request of `REPORTS_KIND`.
+pub fn answer_peer(health: &Health, now: MonoTime) -> Result<Vec<u8>, ErrorCode> {
+    let published = health.published().ok_or(ErrorCode::BUSY)?;
+    let reports = published.diagnosis.reply.nodes.iter();
+    let reports: Vec<_> = reports.map(|report| aged(report, now.since(published.at))).collect();
+    Ok(codec::encode(&reports))
+}
+
+/// Rounds up, so that a report that circulates cannot stay young.
+fn aged(report: &NodeHealth, by: Duration) -> NodeHealth {
+    let age_ms = report.age_ms.saturating_add(millis(by)).saturating_add(1);
+    NodeHealth { age_ms, ..report.clone() }
+}
+
+fn log_changes(before: &[Problem], now: &[Problem]) {
+    let is_among = |problem: &Problem, others: &[Problem]| {
+        others.iter().any(|other| (&other.kind, &other.nodes) == (&problem.kind, &problem.nodes))
+    };
+    for problem in now.iter().filter(|problem| problem.degrades && !is_among(problem, before)) {
+        tracing::warn!(problem = problem.kind, "{}", problem.text);
+    }
+    for problem in before.iter().filter(|problem| problem.degrades && !is_among(problem, now)) {
+        let nodes: Vec<_> = problem.nodes.iter().map(|node| node.0).collect();
+        tracing::info!(problem = problem.kind, ?nodes, "the problem is no longer seen");
+    }
+}
+
+const fn counter(cause: Cause) -> Counter {
+    match cause {
+        Cause::Network => Counter::MovedForNetwork,
+        Cause::Pauses => Counter::MovedForPauses,
+        Cause::Disk => Counter::MovedForDisk,
+        Cause::Priority => Counter::MovedForPriority,
+    }
+}

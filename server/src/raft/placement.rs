@@ -1,0 +1,286 @@
+//! Decides when a shard's leader hands over to another voter, and to which one. Does no I/O and reads
+//! no clock (docs/contributing/decisions/020-leaders-move-by-predicted-commit-time.md).
+//!
+//! Every node gets the predicted commit time of each voter a few times a second. A leader moves if
+//! its own time is clearly and lastingly longer than another voter's, or if a voter with a higher
+//! priority has been healthy for a while. Each move lengthens the wait before the next one, and a
+//! move that did not help lengthens it greatly. The count of moves travels with the leadership.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use leasehold_protocol::ids::NodeId;
+use rkyv::{Archive, Deserialize, Serialize};
+
+/// Number of rounds that are remembered.
+const ROUNDS: usize = 32;
+/// A node is lastingly slow if it was slow in so many of so many rounds: nearly always for two
+/// seconds, or half of the time for eight.
+const LASTING: [(usize, usize); 2] = [(8, 10), (16, ROUNDS)];
+/// A node stops being healthy when it was slow in so many of so many rounds.
+const UNHEALTHY: (usize, usize) = (3, 8);
+/// Number of a successor's worst rounds that are ignored.
+const OUTLIERS: usize = 4;
+/// Number of rounds after a move that show whether it has helped.
+const TRIAL_ROUNDS: usize = 8;
+/// The wait after a move, by the number of recent moves that did not help.
+const BACK_OFF: [Duration; 4] =
+    [Duration::ZERO, Duration::from_secs(30), Duration::from_mins(15), Duration::from_hours(1)];
+/// Time for which a preferred node must have been healthy, if it has not been sick before.
+const RETURN_AFTER: Duration = Duration::from_secs(8);
+/// Moves are forgotten this long after their wait has ended.
+const FORGET_AFTER: Duration = Duration::from_mins(10);
+/// Time for which an operator's choice of the leader stands.
+const OPERATOR_HOLD: Duration = Duration::from_mins(5);
+
+/// Returns whether `time` exceeds `other` by half, and by a `margin` for healthy differences.
+pub fn is_clearly_slower(time: Duration, other: Duration, margin: Duration) -> bool {
+    time > other.saturating_add(other / 2).saturating_add(margin)
+}
+
+/// A voter that could lead.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Voter {
+    /// The node.
+    pub node: NodeId,
+    /// Its leader priority.
+    pub priority: u32,
+    /// How long a commit would take if it led.
+    pub commit_time: Duration,
+}
+
+/// Why a leader hands over by itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cause {
+    /// Its links are slow or lossy.
+    Network,
+    /// It often does not run.
+    Pauses,
+    /// Its disk hangs or is very slow.
+    Disk,
+    /// Another node is preferred.
+    Priority,
+}
+
+impl Cause {
+    /// Returns its name in the log, which is also its label in the metrics.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Network => "network",
+            Self::Pauses => "pauses",
+            Self::Disk => "disk",
+            Self::Priority => "priority",
+        }
+    }
+}
+
+/// Why the leadership is transferred.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Motive {
+    /// An operator has asked for it.
+    Operator,
+    /// The leader is slow.
+    Slowness,
+    /// The successor has a higher priority.
+    Priority,
+}
+
+/// A shard's recent moves away from slow leaders.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Moves {
+    count: u32,
+    /// Those that did not help, or of which that is not known yet.
+    futile: u32,
+    since_last_ms: u64,
+}
+
+impl Moves {
+    fn since_last(self) -> Duration {
+        Duration::from_millis(self.since_last_ms)
+    }
+
+    /// Returns the time after the last move in which there is no other.
+    fn back_off(self) -> Duration {
+        let for_futile = BACK_OFF[(self.futile as usize).min(BACK_OFF.len() - 1)];
+        for_futile.max(Duration::from_millis(250 << self.count.min(14)))
+    }
+
+    /// Returns the time for which a preferred node must have been healthy.
+    fn return_after(self) -> Duration {
+        RETURN_AFTER * 4_u32.pow(self.count.saturating_sub(1).min(4))
+    }
+
+    fn pass(&mut self, elapsed: Duration) {
+        self.since_last_ms = self.since_last_ms.saturating_add(elapsed.as_millis() as u64);
+        if self.since_last() >= self.back_off().max(self.return_after()) + FORGET_AFTER {
+            (self.count, self.futile) = (0, 0);
+        }
+    }
+}
+
+/// The placement of one shard's leader, as one node sees it.
+#[derive(Debug)]
+pub(crate) struct Placement {
+    me: NodeId,
+    margin: Duration,
+    /// The voters that could lead in each round, the latest round first.
+    rounds: VecDeque<Vec<Voter>>,
+    healthy_for: BTreeMap<NodeId, Duration>,
+    moves: Moves,
+    /// After a move to this node: the commit time that it promised, and the rounds since then.
+    trial: Option<(Duration, usize)>,
+    /// How much longer an operator's choice of this node stands.
+    operator_hold: Duration,
+    /// Whether this node has been slow ever since that choice.
+    was_chosen_slow: bool,
+}
+
+impl Placement {
+    /// `margin` is that of `is_clearly_slower`.
+    pub(crate) fn new(me: NodeId, margin: Duration) -> Self {
+        Self {
+            me,
+            margin,
+            rounds: VecDeque::new(),
+            healthy_for: BTreeMap::new(),
+            moves: Moves { since_last_ms: u64::MAX, ..Moves::default() },
+            trial: None,
+            operator_hold: Duration::ZERO,
+            was_chosen_slow: false,
+        }
+    }
+
+    /// Records a round that has lasted for `elapsed`.
+    pub(crate) fn observe(&mut self, elapsed: Duration, voters: Vec<Voter>) {
+        let nodes: Vec<_> = voters.iter().map(|voter| voter.node).collect();
+        self.rounds.truncate(ROUNDS - 1);
+        self.rounds.push_front(voters);
+        let healthy = nodes.into_iter().filter(|node| !self.is_unhealthy(*node));
+        let longer = |node| (node, self.healthy_for(node) + elapsed);
+        self.healthy_for = healthy.map(longer).collect();
+        self.moves.pass(elapsed);
+        self.operator_hold = self.operator_hold.saturating_sub(elapsed);
+        self.was_chosen_slow &=
+            !self.operator_hold.is_zero() && self.slow_rounds(self.me, TRIAL_ROUNDS) > 0;
+        self.judge_trial();
+    }
+
+    /// Returns the node to which this one hands over now, if it leads.
+    pub(crate) fn decide(&self) -> Option<(NodeId, Motive)> {
+        let may_move = self.moves.since_last() >= self.moves.back_off();
+        let mut recent = self.rounds.iter().take(TRIAL_ROUNDS);
+        let cannot_lead = recent.all(|round| time_of(round, self.me).is_none());
+        if (may_move && !self.was_chosen_slow || cannot_lead)
+            && let Some(successor) = self.faster_voter()
+        {
+            return Some((successor, Motive::Slowness));
+        }
+        let preferred = self.preferred_voter().filter(|_| may_move && self.operator_hold.is_zero());
+        preferred.map(|successor| (successor, Motive::Priority))
+    }
+
+    /// Records that this node starts a transfer, and returns the moves for its successor.
+    pub(crate) fn hand_over(&mut self, motive: Motive) -> Moves {
+        if motive == Motive::Slowness {
+            let Moves { count, futile, .. } = self.moves;
+            let (count, futile) = (count.saturating_add(1), futile.saturating_add(1));
+            self.moves = Moves { count, futile, since_last_ms: 0 };
+        }
+        // If the transfer fails, the next attempt to return must wait again.
+        self.healthy_for.clear();
+        (self.trial, self.operator_hold) = (None, Duration::ZERO);
+        self.moves
+    }
+
+    /// Records that the leader transfers to this node.
+    pub(crate) fn take_over(&mut self, motive: Motive, moves: Moves) {
+        let is_chosen = motive == Motive::Operator;
+        self.moves = moves;
+        self.operator_hold = if is_chosen { OPERATOR_HOLD } else { Duration::ZERO };
+        self.was_chosen_slow = is_chosen && self.slow_rounds(self.me, 2) > 0;
+        let promised = self.dependable_time(self.me).filter(|_| motive == Motive::Slowness);
+        self.trial = promised.map(|promised| (promised, 0));
+    }
+
+    /// A move has helped if this node stays about as fast as it was before it led. Overload does
+    /// not pass that test, because it follows the leader.
+    fn judge_trial(&mut self) {
+        let Some((promised, rounds)) = &mut self.trial else { return };
+        *rounds += 1;
+        if *rounds < TRIAL_ROUNDS {
+            return;
+        }
+        let times = self.rounds.iter().take(TRIAL_ROUNDS).filter_map(|it| time_of(it, self.me));
+        let kept = times.filter(|time| !is_clearly_slower(*time, *promised, self.margin / 3));
+        if kept.count() >= TRIAL_ROUNDS - UNHEALTHY.0 {
+            self.moves.futile = self.moves.futile.saturating_sub(1);
+        }
+        self.trial = None;
+    }
+
+    /// Returns the best of the voters that are lastingly faster than this node.
+    fn faster_voter(&self) -> Option<NodeId> {
+        let faster = self.rounds.front()?.iter().filter_map(|voter| {
+            let dependable = self.dependable_time(voter.node)?;
+            let is_faster = |round: &&Vec<Voter>| {
+                let own = time_of(round, self.me).unwrap_or(Duration::MAX);
+                time_of(round, voter.node)
+                    .is_some_and(|time| is_clearly_slower(own, time.max(dependable), self.margin))
+            };
+            let count = |rounds| self.rounds.iter().take(rounds).filter(is_faster).count();
+            let lasts = LASTING.iter().any(|(needed, rounds)| count(*rounds) >= *needed);
+            (lasts && count(1) == 1).then_some(Voter { commit_time: dependable, ..*voter })
+        });
+        let mut faster: Vec<_> = faster.collect();
+        let fastest = faster.iter().map(|voter| voter.commit_time).min()?;
+        faster.retain(|voter| !is_clearly_slower(voter.commit_time, fastest, self.margin));
+        best(faster.iter())
+    }
+
+    /// Returns the best of the healthy voters with a higher priority. This node must be healthy
+    /// too, or an overload would move back and forth.
+    fn preferred_voter(&self) -> Option<NodeId> {
+        let round = self.rounds.front()?;
+        let own = round.iter().find(|voter| voter.node == self.me)?;
+        let is_healthy = |voter: &Voter| self.healthy_for(voter.node) >= self.moves.return_after();
+        let preferred = round.iter().filter(|it| it.priority > own.priority && is_healthy(it));
+        best(preferred).filter(|_| is_healthy(own))
+    }
+
+    /// Returns a commit time that the node has rarely exceeded.
+    fn dependable_time(&self, node: NodeId) -> Option<Duration> {
+        let mut times: Vec<_> = self.rounds.iter().filter_map(|it| time_of(it, node)).collect();
+        times.sort_unstable();
+        times.iter().rev().nth(OUTLIERS).copied()
+    }
+
+    fn healthy_for(&self, node: NodeId) -> Duration {
+        self.healthy_for.get(&node).copied().unwrap_or_default()
+    }
+
+    fn is_unhealthy(&self, node: NodeId) -> bool {
+        self.slow_rounds(node, UNHEALTHY.1) >= UNHEALTHY.0
+    }
+
+    /// Returns in how many of the last `rounds` the node was clearly slower than another one.
+    fn slow_rounds(&self, node: NodeId, rounds: usize) -> usize {
+        let is_slow = |round: &&Vec<Voter>| {
+            let time = time_of(round, node).unwrap_or_default();
+            round.iter().any(|other| is_clearly_slower(time, other.commit_time, self.margin))
+        };
+        self.rounds.iter().take(rounds).filter(is_slow).count()
+    }
+}
+
+fn time_of(round: &[Voter], node: NodeId) -> Option<Duration> {
+    round.iter().find(|voter| voter.node == node).map(|voter| voter.commit_time)
+}
+
+/// Returns the fastest of the voters with the highest priority.
+fn best<'a>(voters: impl Iterator<Item = &'a Voter>) -> Option<NodeId> {
+    let rank = |voter: &&Voter| (std::cmp::Reverse(voter.priority), voter.commit_time);
+    voters.min_by_key(rank).map(|voter| voter.node)
+}
+
+#[cfg(test)]
+mod tests;
