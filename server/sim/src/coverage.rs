@@ -71,6 +71,10 @@ seen! {
     DiedInStart,
     /// Leadership moved to another node on request.
     Transferred,
+    /// A sick leader handed over by itself.
+    SickLeaderMoved,
+    /// All leaders stayed during a harmless slowness.
+    LeaderStayed,
     /// Bytes of an abandoned connection reached a node later.
     LateBytes,
     /// A renewal's acknowledgement was compared with the newest leader's own deadline.

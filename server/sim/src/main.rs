@@ -40,6 +40,7 @@ mod reach;
 mod restore;
 mod run;
 mod session;
+mod sickness;
 mod tables;
 mod timeline;
 mod user;

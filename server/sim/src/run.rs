@@ -25,7 +25,7 @@ use crate::node::{Hosted, Node};
 use crate::operator::Operator;
 use crate::params::{Hardware, Params};
 use crate::restore::restore;
-use crate::wake;
+use crate::{sickness, wake};
 
 /// Within this, after all faults are taken back, everything must work again.
 const HEAL_LIMIT: Duration = Duration::from_mins(1);
@@ -52,6 +52,7 @@ pub(crate) fn run_seed(seed: u64) -> ExitCode {
         let logs = Rc::new(Logs::default());
         drop(SimRt::spawn(logs::watch(cluster.clone(), logs.clone())));
         let crowd = Crowd::start(&cluster, swarm.clocks_lie);
+        sickness::episode(&cluster, seed).await;
         first_silence(&cluster, &crowd.domains).await;
         let operators = start_operators(&cluster);
         let keeper = operators.keeper.clone();
