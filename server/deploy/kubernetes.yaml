@@ -57,6 +57,13 @@ spec:
             - topologyKey: kubernetes.io/hostname
               labelSelector:
                 matchLabels: { app.kubernetes.io/name: leasehold }
+      # As few pods in each zone as possible. With DoNotSchedule, every machine needs a zone.
+      topologySpreadConstraints:
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: { app.kubernetes.io/name: leasehold }
       securityContext:
         runAsNonRoot: true
         runAsUser: 7400
@@ -69,7 +76,12 @@ spec:
       containers:
         - name: leaseholdd
           image: leasehold:0.4.0
-          args: [start, --config=/etc/leasehold/config.toml, "--admin-listen=0.0.0.0:7402"]
+          args: [start, --config=/etc/leasehold/config.toml, "--admin-listen=0.0.0.0:7402", "--zone=$(ZONE)"]
+          env:
+            # Empty unless Kubernetes copies this label from the machine to the pod.
+            - name: ZONE
+              valueFrom:
+                fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" }
           ports:
             - { name: client, containerPort: 7400 }
             - { name: peer, containerPort: 7401 }

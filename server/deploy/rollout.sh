@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
 # Restarts the pods of kubernetes.yaml one at a time, with the current image and secret. The pods are
-# evicted, so the API server refuses every step that the disruption budget does not allow.
+# evicted, so the API server refuses every step that the disruption budget does not allow. A pod also
+# stays while its /stopz says that the quorum needs it, as when two other pods cannot reach each other.
 #
-# Usage: [TIMEOUT=SECONDS] rollout.sh [OPTIONS OF KUBECTL, such as -n NAMESPACE]
+# Usage: [TIMEOUT=SECONDS] [SKIP_STOPZ=1] rollout.sh [OPTIONS OF KUBECTL, such as -n NAMESPACE]
 set -euo pipefail
 name=leasehold timeout=${TIMEOUT:-300}
 kubectl=(kubectl "$@")
@@ -23,11 +24,22 @@ retry() {
     done
 }
 
+# may_stop POD: a pod that is not ready is not needed, and one before 0.4.0 has no /stopz.
+may_stop() {
+    local state answer
+    state=$(get "pod/$1" "$ready") || return
+    [[ $state = True && -z ${SKIP_STOPZ:-} ]] || return 0
+    answer=$("${kubectl[@]}" get --raw "/api/v1/namespaces/$namespace/pods/$1:7402/proxy/stopz" 2>&1) ||
+        [[ $answer == *"(NotFound)"* ]] || { echo "/stopz: $answer"; return 1; }
+}
+
 # evict POD UID: succeeds also if somebody else has replaced the pod.
 evict() {
     local uid
     uid=$(get "pod/$1" '{.metadata.uid}') || return
-    [ "$uid" != "$2" ] || "${kubectl[@]}" create --raw "/api/v1/namespaces/$namespace/pods/$1/eviction" -f - <<END
+    [ "$uid" = "$2" ] || return 0
+    may_stop "$1" || return
+    "${kubectl[@]}" create --raw "/api/v1/namespaces/$namespace/pods/$1/eviction" -f - <<END
 {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "$1"}, "deleteOptions": {"preconditions": {"uid": "$2"}}}
 END
 }

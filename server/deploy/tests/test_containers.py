@@ -96,7 +96,7 @@ class Containers(WithPodman):
             f"--memory={self.container['resources']['limits']['memory'].removesuffix('i')}",
             *["--read-only-tmpfs=false", "--security-opt=no-new-privileges", *options],
             *(f"--volume={mount}" for mount in mounts),
-            *[self.image, *self.container["args"]],
+            *[self.image, *(it.replace("$(ZONE)", "") for it in self.container["args"])],
         )
 
     def delete_pod(self, name):

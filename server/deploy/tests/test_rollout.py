@@ -3,11 +3,23 @@
 import json
 import shutil
 import subprocess
+import sys
 
 from rig import DIST, ROOT, Isolated, until
 
 PODS = ["leasehold-0", "leasehold-1", "leasehold-2"]
 SERVER = "https://127.0.0.1:6443"
+# The address of all pods. The API server connects to no pod on a loopback address.
+POD_IP = "192.0.2.1"
+# Plays the pods' port 7402, and answers with the code in the file `stopz`. Nodes of 0.3.0 answer 404.
+PORT = f"""
+import http.server, pathlib
+class Handler(http.server.BaseHTTPRequestHandler):
+    def do_GET(self):
+        self.send_response(int(pathlib.Path("stopz").read_text()) if self.path == "/stopz" else 500)
+        self.end_headers()
+http.server.HTTPServer(("{POD_IP}", 7402), Handler).serve_forever()
+"""
 
 
 class Rollout(Isolated):
@@ -37,6 +49,10 @@ class Rollout(Isolated):
             " --leader-elect=false --secure-port=0"
         )
         self.kubectl("create namespace locks")
+        self.inside("ip", "address", "add", POD_IP, "dev", "lo")
+        (self.home / "stopz").write_text("404")
+        (self.home / "port.py").write_text(PORT)
+        self.serve(f"{sys.executable} port.py")
 
     def serve(self, line):
         options = {"cwd": self.home, "env": self.environment, "stderr": subprocess.DEVNULL}
@@ -57,6 +73,7 @@ class Rollout(Isolated):
 
     def report(self, pod, ready):
         status = {"phase": "Running", "conditions": [{"type": "Ready", "status": str(ready)}]}
+        status |= {"podIP": POD_IP, "podIPs": [{"ip": POD_IP}]}
         self.kubectl(f"patch pod {pod} --subresource=status -p", json.dumps({"status": status}))
 
     def wait_for_budget(self, healthy):
@@ -112,6 +129,12 @@ class Rollout(Isolated):
         order = [PODS[1], PODS[2], PODS[0]]
         self.assertEqual(self.roll_out(60, lambda pod: self.report(pod, True)), (0, order))
         self.assertEqual({pod["spec"]["containers"][0]["image"] for pod in self.pods().values()}, {"right"})
+
+        self.wait_for_budget(3)
+        (self.home / "stopz").write_text("503")
+        self.assertEqual(self.roll_out(5, lambda pod: self.report(pod, True)), (1, []))
+        (self.home / "stopz").write_text("200")
+        self.assertEqual(self.roll_out(60, lambda pod: self.report(pod, True)), (0, PODS[::-1]))
 
         self.kubectl("delete pdb/leasehold")
         self.assertEqual(self.roll_out(5, lambda pod: self.report(pod, True)), (1, []))
