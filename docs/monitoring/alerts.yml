@@ -38,6 +38,15 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot commit, or makes no progress"
 
+      # Every node reports the problems of the whole cluster.
+      - alert: LeaseholdSick
+        expr: max by (job, kind, nodes) (leasehold_problem{kind!="zone_risk"}) > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.job }} has the problem {{ $labels.kind }} at nodes {{ $labels.nodes }}"
+
       - alert: LeaseholdLeaderChanges
         expr: max by (job, shard) (changes(leasehold_shard_term[10m])) > 4
         labels:

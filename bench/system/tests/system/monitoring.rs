@@ -302,6 +302,8 @@ fn dashboard_and_alerts_use_metrics_that_exist() {
     let (_, page) = cluster.admin(1, "/metrics").expect("a page");
     // This cluster has no tenants, so their metrics are declared but have no samples.
     let page = page.replace("# TYPE leasehold_tenant_", "leasehold_tenant_");
+    // Nor has it problems.
+    let page = page.replace("# TYPE leasehold_problem", "leasehold_problem");
     let samples = page.lines().filter(|line| !line.starts_with('#'));
     let shown: BTreeSet<&str> = samples.filter_map(|line| line.split(['{', ' ']).next()).collect();
     let text = queries().join("\n") + &read("docs/monitoring/alerts.yml");
