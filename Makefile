@@ -10,6 +10,7 @@ PROFILE ?= release
 BUILT ?= target/$(PROFILE:dev=debug)
 ROOT := $(DESTDIR)$(PREFIX)
 PEERS ?= target/tools/peers
+COMMA := ,
 RELEASE := 647c72dd
 RELEASE_DIR := $(CURDIR)/target/releases/$(RELEASE)
 
@@ -22,7 +23,8 @@ tier = $(TEST) --tests --config 'target."cfg(unix)".runner = ["$(CURDIR)/.ci/tie
 
 .PHONY: help build install install-programs demo dev test test-all test-epoll test-compute test-slow test-system \
 	test-external test-alone optimised upgrade previous-release lint deny advisories oldest-rust verify fix bench release \
-	peers compare costs takeover torture sim mutants hostile s3 docs api-docs clean dist test-dist shipped bench-programs
+	peers compare sick network costs takeover torture sim mutants hostile s3 docs api-docs clean dist test-dist shipped bench-programs \
+	bench-peers
 
 help: ## Lists the targets.
 	@grep -E '^[a-z0-9-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 15
@@ -168,9 +170,11 @@ peers: ## Builds the newest etcd, and unpacks ZooKeeper and Redis, in PEERS=targ
 	bench/install-peers.sh $(PEERS)
 
 # The clients of the comparison.
-bench-programs:
-	$(CARGO) build --locked --release -p leasehold-grpc
+bench-peers:
 	$(CARGO) build --locked --release -p leasehold-bench --bin bench --features peers
+
+bench-programs: bench-peers
+	$(CARGO) build --locked --release -p leasehold-grpc
 	$(MAKE) -C client-c build PROFILE=capi
 	$(CC) -O2 -Wall -Wextra -Iclient-c/include -o target/release/bench-c bench/src/load/cycles.c \
 		target/capi/libleasehold_c.a -lpthread -ldl -lm
@@ -179,6 +183,15 @@ compare: release ## Runs Leasehold beside them, and updates docs/reference/bench
 	$(MAKE) bench-programs
 	PATH="$(abspath $(PEERS))/bin:$$PATH" target/release/bench compare --json target/compare.json \
 		$(or $(ARGS),--page docs/reference/benchmarks.md)
+
+sick: release ## Measures latency under each sickness of the leader beside etcd, and updates that page unless ARGS is set; needs root.
+	$(MAKE) bench-peers
+	PATH="$(abspath $(PEERS))/bin:$$PATH" target/release/bench sick --json target/sick.json \
+		$(or $(ARGS),--nodes 3$(COMMA)5 --page docs/reference/benchmarks.md)
+
+network: release ## Measures latency on links with delay and in three zones beside etcd, with ARGS; needs root.
+	$(MAKE) bench-peers
+	PATH="$(abspath $(PEERS))/bin:$$PATH" target/release/bench network --json target/network.json $(ARGS)
 
 costs: release ## Counts system calls, allocations and bytes per operation, and checks their limits.
 	target/release/bench costs
@@ -189,7 +202,7 @@ takeover: release ## Measures the take-over by the C example under `leasehold gu
 		client-c/examples/gateway.c target/capi/libleasehold_c.a -lpthread -ldl -lm
 	target/release/bench takeover $(ARGS)
 
-torture: build ## Runs clusters under faults on a private network for T=15m, from SEED; needs root, ip and nft.
+torture: build ## Runs clusters under faults on a private network for T=15m, from SEED; needs root and ip.
 	target/debug/torture --time $(T) $(if $(SEED),--seed $(SEED))
 
 sim: ## Runs N=40 simulated clusters from seed FROM=0 on, or the one of SEED.

@@ -1,5 +1,7 @@
 //! The manual's charts, drawn from the results as `bench --json` saves them.
 
+mod sickness;
+
 use std::io;
 use std::path::Path;
 
@@ -8,6 +10,7 @@ use serde::Deserialize;
 
 use crate::compare::{Case, Comparison, RATES, System};
 use crate::failover;
+use crate::network::sick;
 use crate::svg::{BLUE, Bar, GREEN, GREY, ORANGE, ROW, Svg, WIDTH};
 
 /// The replicated systems.
@@ -22,6 +25,8 @@ const SYSTEMS: [(System, &str); 4] = [
 struct Results {
     comparison: Option<Comparison>,
     failover: Vec<(u64, Vec<failover::Outcome>)>,
+    #[serde(default)]
+    sick: Vec<sick::Outcome>,
 }
 
 /// Writes the charts for which the results are complete into `dir`, and returns their names.
@@ -32,6 +37,8 @@ pub fn draw(json: &str, dir: &Path) -> io::Result<Vec<&'static str>> {
         ("latency", results.comparison.as_ref().and_then(latency)),
         ("comparison", results.comparison.as_ref().and_then(comparison)),
         ("failover", results.failover.first().and_then(|(_, outcomes)| failover(outcomes))),
+        ("sick-3", sickness::draw(&results.sick, 3)),
+        ("sick-5", sickness::draw(&results.sick, 5)),
     ] {
         let Some(chart) = chart else { continue };
         std::fs::create_dir_all(dir)?;

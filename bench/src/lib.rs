@@ -8,6 +8,7 @@ pub mod failover;
 pub mod groups;
 pub mod growth;
 pub mod load;
+pub mod network;
 pub mod page;
 pub mod probe;
 pub mod stats;

@@ -48,6 +48,15 @@ impl Svg {
         );
     }
 
+    pub(crate) fn polyline(&mut self, points: impl Iterator<Item = Point>, colour: &str) {
+        let points: Vec<String> = points.map(|(x, y)| format!("{x:.1},{y:.1}")).collect();
+        let _ = writeln!(
+            self.elements,
+            r#"<polyline points="{}" fill="none" stroke="{colour}" stroke-width="2"/>"#,
+            points.join(" ")
+        );
+    }
+
     pub(crate) fn dot(&mut self, (x, y): Point, colour: &str) {
         let _ =
             writeln!(self.elements, r#"<circle cx="{x:.1}" cy="{y:.1}" r="3.5" fill="{colour}"/>"#);

@@ -9,10 +9,24 @@ const ANSWER_LEN_MAX: u64 = 4 * 1024 * 1024;
 
 /// Fetches a page and returns its status code and body.
 pub fn get(addr: SocketAddr, path: &str, limit: Duration) -> io::Result<(u16, String)> {
+    request(addr, path, "1.1", limit)
+}
+
+/// The same in HTTP/1.0, for servers that would otherwise send a long page in chunks.
+pub fn get_unchunked(addr: SocketAddr, path: &str, limit: Duration) -> io::Result<(u16, String)> {
+    request(addr, path, "1.0", limit)
+}
+
+fn request(
+    addr: SocketAddr,
+    path: &str,
+    version: &str,
+    limit: Duration,
+) -> io::Result<(u16, String)> {
     let mut stream = TcpStream::connect_timeout(&addr, limit)?;
     stream.set_read_timeout(Some(limit))?;
     stream.set_write_timeout(Some(limit))?;
-    write!(stream, "GET {path} HTTP/1.1\r\nHost: {addr}\r\nConnection: close\r\n\r\n")?;
+    write!(stream, "GET {path} HTTP/{version}\r\nHost: {addr}\r\nConnection: close\r\n\r\n")?;
     let mut answer = String::new();
     stream.take(ANSWER_LEN_MAX).read_to_string(&mut answer)?;
     parse(&answer).ok_or_else(|| {

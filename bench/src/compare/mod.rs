@@ -8,7 +8,7 @@ mod case;
 #[cfg(feature = "peers")]
 mod grpc;
 #[cfg(feature = "peers")]
-mod peers;
+pub(crate) mod peers;
 mod tables;
 
 use std::cell::Cell;

@@ -10,14 +10,14 @@ use super::{Outcome, Plan, Target};
 
 /// A client and one of its sessions.
 #[derive(Clone)]
-struct Owner {
-    client: Client,
+pub(crate) struct Owner {
+    pub(crate) client: Client,
     session: Session,
     ttl: Duration,
 }
 
 impl Owner {
-    fn new(client: Client, ttl: Duration) -> Result<Self, String> {
+    pub(crate) fn new(client: Client, ttl: Duration) -> Result<Self, String> {
         let session = client.session(ttl).map_err(|error| error.to_string())?;
         Ok(Self { client, session, ttl })
     }

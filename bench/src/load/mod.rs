@@ -11,11 +11,12 @@
 
 mod c;
 mod connection;
-mod library;
+pub(crate) mod library;
 pub(crate) mod pace;
 mod session;
 mod target;
 pub mod tasks;
+pub(crate) mod trace;
 
 use std::io;
 use std::net::SocketAddr;

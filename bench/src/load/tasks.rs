@@ -17,9 +17,9 @@ use leasehold_harness::clock::now_ns;
 
 /// Number of errors of one kind after which a task ends, because the run measures only errors.
 const ERRORS_MAX: u64 = 1_000;
-/// The open loop has so many tasks that each begins a cycle about this often, in seconds. A cycle that
+/// The open loop has so many tasks that each begins a cycle about this often. A cycle that
 /// takes longer delays the task's next one, whose latency still counts from the time it was due.
-const PERIOD_S: f64 = 0.1;
+pub(crate) const PERIOD: Duration = Duration::from_millis(100);
 
 /// An owner of locks in some lock service, as far as the load needs it. Clones are the same owner
 /// on the same connection.
@@ -109,6 +109,18 @@ pub fn run<L: Locker>(
     nodes: &[u32],
     connect: impl AsyncFn() -> Result<L, String>,
 ) -> io::Result<Outcome> {
+    run_with_period(plan, PERIOD, keys, threads, nodes, connect)
+}
+
+/// The same for a service whose cycles may take longer than `PERIOD`.
+pub(crate) fn run_with_period<L: Locker>(
+    plan: Plan,
+    period: Duration,
+    keys: Keys,
+    threads: Threads,
+    nodes: &[u32],
+    connect: impl AsyncFn() -> Result<L, String>,
+) -> io::Result<Outcome> {
     let mut runtime = match threads {
         Threads::PerCore => Builder::new_multi_thread(),
         Threads::One => Builder::new_current_thread(),
@@ -118,7 +130,7 @@ pub fn run<L: Locker>(
         for _ in 0..plan.connections {
             lockers.push(connect().await.map_err(io::Error::other)?);
         }
-        let cycles = cycles(plan, keys, &lockers).await.map_err(io::Error::other)?;
+        let cycles = cycles(plan, period, keys, &lockers).await.map_err(io::Error::other)?;
         let outcome = measure(plan, nodes, cycles).await?;
         for locker in lockers {
             locker.close().await.map_err(io::Error::other)?;
@@ -159,13 +171,14 @@ async fn measure<L: Locker>(
 /// Returns the owner and the keys of each task. Neighbours are on different connections.
 async fn cycles<L: Locker>(
     plan: Plan,
+    period: Duration,
     keys: Keys,
     lockers: &[L],
 ) -> Result<Vec<(L, Vec<String>)>, String> {
     let in_flight = match plan.mode {
         Mode::Closed { in_flight } => in_flight,
         Mode::Open { ops_per_s } => {
-            (ops_per_s / 2.0 * PERIOD_S / lockers.len() as f64).ceil() as usize
+            (ops_per_s / 2.0 * period.as_secs_f64() / lockers.len() as f64).ceil() as usize
         }
     };
     let mut cycles = Vec::with_capacity(lockers.len() * in_flight);
@@ -217,7 +230,7 @@ async fn repeat<L: Locker>(
     samples
 }
 
-pub(super) fn time_until(ns: u64) -> Duration {
+pub(crate) fn time_until(ns: u64) -> Duration {
     Duration::from_nanos(ns.saturating_sub(now_ns()))
 }
 

@@ -7,6 +7,7 @@ mod compare;
 mod failover;
 mod loads;
 mod moves;
+mod network;
 
 use std::fmt::{Display, Write as _};
 use std::io;
@@ -20,6 +21,7 @@ use leasehold_bench::costs::{Costs, Idle};
 use leasehold_bench::failover::{Case, Storm};
 use leasehold_bench::growth::{Growth, holders};
 use leasehold_bench::load::{Client, Mode, Outcome};
+use leasehold_bench::network::{latency, sick};
 use leasehold_bench::page::Place;
 use leasehold_bench::stats::Summary;
 use leasehold_bench::{charts, groups, probe, timeline, train, watching};
@@ -54,7 +56,7 @@ struct Common {
     /// Number of runs of `open`, `closed` and `watch`; the median is reported.
     #[arg(long, global = true, default_value_t = 3, value_parser = value_parser!(u16).range(1..))]
     runs: u16,
-    /// Number of nodes of a new cluster. `failover` takes several.
+    /// Number of nodes of a new cluster. `failover`, `sick` and `network` take several.
     #[arg(long, global = true, default_value = "3", value_delimiter = ',', value_parser = value_parser!(u64).range(1..=7))]
     nodes: Vec<u64>,
     /// Duration of the load before anything is recorded, in seconds.
@@ -163,6 +165,12 @@ enum Command {
     /// Compare Leasehold with etcd, `ZooKeeper` and Redis, as far as they are installed, and with
     /// the limit probe, which replicates and syncs but does nothing else.
     Compare(Options),
+    /// Measure latency while the leader is slow but alive, beside etcd. Needs root and `ip`. Exits
+    /// with 1 if a request to Leasehold fails, or if it loses a lock.
+    Sick(sick::Options),
+    /// Measure latency and count leader changes on links with delay, beside etcd. Needs root and
+    /// `ip`. Exits with 1 if a request to Leasehold fails, or if it loses a lock.
+    Network(latency::Options),
     /// Count what an operation costs: system calls, context switches, allocations, bytes, and time
     /// as a multiple of the limit probe's. Exits with 1 if a limit is exceeded.
     Costs,
@@ -170,7 +178,7 @@ enum Command {
     Train,
     /// Draw the charts again from saved results.
     Draw {
-        /// What `--json` wrote for `compare` or `failover`.
+        /// What `--json` wrote for `compare`, `failover` or `sick`.
         file: PathBuf,
         /// The directory for the charts.
         #[arg(default_value = "docs/images")]
@@ -239,6 +247,8 @@ struct Report {
     failover: Vec<(u64, Vec<leasehold_bench::failover::Outcome>)>,
     /// Latencies while a follower's host is silent.
     silent_follower: Vec<leasehold_bench::failover::Beside>,
+    sick: Vec<sick::Outcome>,
+    network: Vec<latency::Outcome>,
     storm: Option<Storm>,
     takeover: Option<Summary>,
     groups: Option<groups::Outcome>,
@@ -339,6 +349,8 @@ fn measure(cli: &Cli, report: &mut Report) -> io::Result<()> {
             loads::run_watch(cli, plan, tls, report)
         }
         Command::Compare(ref options) => compare::run(&spec(cli, false)?, options.clone(), report),
+        Command::Sick(ref options) => network::run_sick(&cli.common, options.clone(), report),
+        Command::Network(ref options) => network::run_latency(&cli.common, options.clone(), report),
         Command::Train => train::run(),
         Command::Draw { ref file, ref dir } => {
             let names = charts::draw(&std::fs::read_to_string(file)?, dir)?;

@@ -3,6 +3,7 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::path::Path;
 use std::time::Duration;
 
 use etcd_client::{Client, Compare, CompareOp, LockOptions, PutOptions, Txn, TxnOp};
@@ -14,10 +15,10 @@ use crate::load::{Outcome, Plan};
 use leasehold_harness::process::Process;
 use leasehold_harness::{http, ports, runtime};
 
-pub(super) const PROGRAM: &str = "etcd";
+pub(crate) const PROGRAM: &str = "etcd";
 
 /// TTL of the leases, in seconds. No run lasts that long, so nothing renews them.
-const TTL_S: i64 = 600;
+const TTL_S: i64 = 86_400;
 
 struct Etcd {
     lock_service: bool,
@@ -32,27 +33,37 @@ pub(super) fn start(lock_service: bool) -> io::Result<Box<dyn Running>> {
     let mut addresses = || Ok::<_, io::Error>((ports::free(&mut taken)?, ports::free(&mut taken)?));
     let nodes: Vec<(SocketAddr, SocketAddr)> =
         (0..3).map(|_| addresses()).collect::<io::Result<_>>()?;
-    let members: Vec<String> =
-        nodes.iter().enumerate().map(|(id, (_, peer))| format!("n{id}=http://{peer}")).collect();
     let mut processes = Vec::new();
-    for (id, (client, peer)) in nodes.iter().enumerate() {
+    for (id, (client, _)) in nodes.iter().enumerate() {
         let node = dir.path().join(format!("node{id}"));
         std::fs::create_dir(&node)?;
-        let mut command = command(PROGRAM)?;
-        command.arg(format!("--name=n{id}")).arg("--data-dir=data");
-        command.arg(format!("--listen-client-urls=http://{client}"));
-        command.arg(format!("--advertise-client-urls=http://{client}"));
-        command.arg(format!("--listen-peer-urls=http://{peer}"));
-        command.arg(format!("--initial-advertise-peer-urls=http://{peer}"));
-        command.arg(format!("--initial-cluster={}", members.join(",")));
-        processes.push((*client, spawn(command, &node)?));
+        processes.push((*client, start_node(&nodes, id, &node)?));
     }
-    wait_ready(PROGRAM, || {
-        nodes.iter().all(|(client, _)| {
-            matches!(http::get(*client, "/health", Duration::from_secs(1)), Ok((200, _)))
-        })
-    })?;
+    wait_ready(PROGRAM, || nodes.iter().all(|(client, _)| is_healthy(*client)))?;
     Ok(Box::new(Etcd { lock_service, nodes: processes, _dir: dir }))
+}
+
+/// Starts one of `nodes`, which are addresses for clients and for peers. Its data is in `dir/data`.
+pub(crate) fn start_node(
+    nodes: &[(SocketAddr, SocketAddr)],
+    id: usize,
+    dir: &Path,
+) -> io::Result<Process> {
+    let members: Vec<String> =
+        nodes.iter().enumerate().map(|(id, (_, peer))| format!("n{id}=http://{peer}")).collect();
+    let (client, peer) = nodes[id];
+    let mut command = command(PROGRAM)?;
+    command.arg(format!("--name=n{id}")).arg("--data-dir=data");
+    command.arg(format!("--listen-client-urls=http://{client}"));
+    command.arg(format!("--advertise-client-urls=http://{client}"));
+    command.arg(format!("--listen-peer-urls=http://{peer}"));
+    command.arg(format!("--initial-advertise-peer-urls=http://{peer}"));
+    command.arg(format!("--initial-cluster={}", members.join(",")));
+    spawn(command, dir)
+}
+
+pub(crate) fn is_healthy(addr: SocketAddr) -> bool {
+    matches!(http::get(addr, "/health", Duration::from_secs(1)), Ok((200, _)))
 }
 
 impl Running for Etcd {
@@ -66,7 +77,7 @@ impl Running for Etcd {
     }
 }
 
-async fn leads(addr: SocketAddr) -> Result<bool, etcd_client::Error> {
+pub(crate) async fn leads(addr: SocketAddr) -> Result<bool, etcd_client::Error> {
     let mut client = Client::connect([addr.to_string()], None).await?;
     let status = client.status().await?;
     Ok(status.header().is_some_and(|header| header.member_id() == status.leader()))
@@ -74,14 +85,14 @@ async fn leads(addr: SocketAddr) -> Result<bool, etcd_client::Error> {
 
 /// A client with a lease.
 #[derive(Clone)]
-struct Owner {
-    client: Client,
-    lease: i64,
-    lock_service: bool,
+pub(crate) struct Owner {
+    pub(crate) client: Client,
+    pub(crate) lease: i64,
+    pub(crate) lock_service: bool,
 }
 
 impl Owner {
-    async fn new(client: Client, lock_service: bool) -> Result<Self, String> {
+    pub(crate) async fn new(client: Client, lock_service: bool) -> Result<Self, String> {
         let lease = client.lease_client().grant(TTL_S, None).await.map_err(name)?.id();
         Ok(Self { client, lease, lock_service })
     }
@@ -117,6 +128,6 @@ impl Locker for Owner {
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "for map_err")]
-fn name(error: etcd_client::Error) -> String {
+pub(crate) fn name(error: etcd_client::Error) -> String {
     error.to_string()
 }

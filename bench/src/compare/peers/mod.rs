@@ -3,7 +3,7 @@
 //! Each is used in its fastest way, with its default settings and its data on the same disk. Clients
 //! connect to the leader, as Leasehold's do. What differs from that is said where it is done.
 
-mod etcd;
+pub(crate) mod etcd;
 mod redis;
 mod zookeeper;
 
@@ -81,7 +81,7 @@ fn leader_first(
 }
 
 /// Waits until a system says that it is ready.
-fn wait_ready(name: &str, ready: impl Fn() -> bool) -> io::Result<()> {
+pub(crate) fn wait_ready(name: &str, ready: impl Fn() -> bool) -> io::Result<()> {
     let deadline = Deadline::after(START_LIMIT);
     while !ready() {
         if deadline.passed() {

@@ -1,0 +1,175 @@
+//! etcd on a routed network.
+
+use std::io;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use etcd_client::{Client, LeaseKeepAliveStream, LeaseKeeper, ResponseHeader};
+use leasehold_harness::clock::Deadline;
+use leasehold_harness::cluster::PATIENCE;
+use leasehold_harness::loop_disk::LoopDisk;
+use leasehold_harness::network::{Host, Network};
+use leasehold_harness::process::Process;
+use leasehold_harness::sickness::{Patient, Sick, Sickness};
+use leasehold_harness::{http, runtime};
+use tempfile::TempDir;
+use tokio::task::JoinHandle;
+use tokio::time::{sleep, timeout};
+
+use super::{CLIENT, Holder, Service, Setup};
+use crate::compare::peers::etcd::{Owner, PROGRAM, is_healthy, leads, name, start_node};
+use crate::compare::peers::wait_ready;
+use crate::load::tasks::Locker as _;
+
+const CLIENT_PORT: u16 = 2379;
+const PEER_PORT: u16 = 2380;
+/// The pause before a broken stream of renewals is opened again, as in etcd's own client.
+const RECONNECT_PAUSE: Duration = Duration::from_millis(500);
+
+/// The fields are dropped in this order.
+pub(super) struct Etcd {
+    processes: Vec<Process>,
+    disks: Vec<LoopDisk>,
+    network: Network,
+    dir: TempDir,
+}
+
+fn address(id: u64, port: u16) -> SocketAddr {
+    (Host::Node(id).ip(), port).into()
+}
+
+impl Etcd {
+    fn node_dir(&self, id: u64) -> PathBuf {
+        self.dir.path().join(format!("node{id}"))
+    }
+
+    /// Runs `work` on a node's own host, with the node's address for clients.
+    fn at<T>(&self, id: u64, work: impl FnOnce(SocketAddr) -> T) -> io::Result<T> {
+        let _inside = self.network.enter(Host::Node(id))?;
+        Ok(work(address(id, CLIENT_PORT)))
+    }
+
+    /// Makes node 1 the leader, as in a new Leasehold cluster: in zones, its position matters.
+    fn move_leader_to_first(&self) -> io::Result<()> {
+        let leader = self.leader()?;
+        if leader == 1 {
+            return Ok(());
+        }
+        let moved = self.at(leader, |leader| {
+            runtime::on_this_thread().block_on(async {
+                let mut first =
+                    Client::connect([address(1, CLIENT_PORT).to_string()], None).await?;
+                let id = first.status().await?.header().map_or(0, ResponseHeader::member_id);
+                Client::connect([leader.to_string()], None).await?.move_leader(id).await
+            })
+        })?;
+        moved.map_err(io::Error::other)?;
+        wait_ready(PROGRAM, || self.leader().is_ok_and(|leader| leader == 1))
+    }
+}
+
+impl Service for Etcd {
+    type Client = Owner;
+
+    fn start(setup: Setup) -> io::Result<Self> {
+        let ids = || 1..=setup.nodes;
+        let mut etcd = Self {
+            processes: Vec::new(),
+            disks: Vec::new(),
+            network: Network::routed(ids().map(Host::Node).chain([CLIENT]), setup.layout)?,
+            dir: tempfile::Builder::new().prefix("leasehold-etcd-").tempdir()?,
+        };
+        let nodes: Vec<_> =
+            ids().map(|id| (address(id, CLIENT_PORT), address(id, PEER_PORT))).collect();
+        for (index, id) in ids().enumerate() {
+            let dir = etcd.node_dir(id);
+            std::fs::create_dir(&dir)?;
+            if setup.loop_disks {
+                etcd.disks.push(LoopDisk::mount(&dir.join("data"))?);
+            }
+            let process = etcd.at(id, |_| start_node(&nodes, index, &dir))??;
+            etcd.processes.push(process);
+        }
+        wait_ready(PROGRAM, || ids().all(|id| etcd.at(id, is_healthy).unwrap_or(false)))?;
+        etcd.move_leader_to_first()?;
+        Ok(etcd)
+    }
+
+    fn network(&self) -> &Network {
+        &self.network
+    }
+
+    fn pids(&self) -> Vec<u32> {
+        self.processes.iter().map(Process::pid).collect()
+    }
+
+    fn sicken(&self, id: u64, sickness: Sickness) -> io::Result<Sick> {
+        sickness.inflict(&Patient {
+            network: Some(&self.network),
+            host: Host::Node(id),
+            pid: self.processes[id as usize - 1].pid(),
+            data_dir: self.node_dir(id).join("data"),
+        })
+    }
+
+    fn leader(&self) -> io::Result<u64> {
+        let leads = |addr| runtime::on_this_thread().block_on(leads(addr)).unwrap_or(false);
+        let mut ids = 1..=self.processes.len() as u64;
+        ids.find(|id| self.at(*id, leads).unwrap_or(false))
+            .ok_or_else(|| io::Error::other("no node leads"))
+    }
+
+    fn leader_changes(&self, id: u64) -> io::Result<u64> {
+        let (_, page) =
+            self.at(id, |addr| http::get_unchunked(addr, "/metrics", PATIENCE / 10))??;
+        let name = "etcd_server_leader_changes_seen_total ";
+        let count = page.lines().find_map(|line| line.strip_prefix(name)?.parse().ok());
+        count.ok_or_else(|| io::Error::other(format!("etcd has no metric {name}")))
+    }
+
+    async fn connect(&self, leader: u64) -> Result<Owner, String> {
+        let client = Client::connect([address(leader, CLIENT_PORT).to_string()], None).await;
+        Owner::new(client.map_err(name)?, false).await
+    }
+}
+
+impl Holder for Owner {
+    /// Renews like etcd's own client: three times per TTL, until none is confirmed for a whole TTL.
+    async fn hold(&self, key: &str, ttl: Duration) -> Result<JoinHandle<()>, String> {
+        let granted = self.client.lease_client().grant(ttl.as_secs() as i64, None).await;
+        let owner = Self { lease: granted.map_err(name)?.id(), ..self.clone() };
+        owner.acquire(key).await?;
+        Ok(tokio::spawn(async move {
+            let mut stream = None;
+            loop {
+                let valid = Deadline::after(ttl);
+                sleep(ttl / 3).await;
+                if timeout(valid.left(), renew(&owner, &mut stream)).await != Ok(true) {
+                    break;
+                }
+            }
+        }))
+    }
+}
+
+/// Tries until etcd answers, and returns whether the lease still exists.
+async fn renew(owner: &Owner, stream: &mut Option<(LeaseKeeper, LeaseKeepAliveStream)>) -> bool {
+    loop {
+        if let Some((keeper, answers)) = stream {
+            if keeper.keep_alive().await.is_ok()
+                && let Ok(Some(answer)) = answers.message().await
+            {
+                return answer.ttl() > 0;
+            }
+            *stream = None;
+        } else {
+            // Opening the stream renews the lease.
+            *stream = owner.client.lease_client().keep_alive(owner.lease).await.ok();
+            if stream.is_some() {
+                return true;
+            }
+        }
+        sleep(RECONNECT_PAUSE).await;
+    }
+}
