@@ -40,6 +40,7 @@ const fn name(kind: FaultKind) -> &'static str {
         FaultKind::Replaced => "replaced",
         FaultKind::BackedUp => "backed_up",
         FaultKind::LeaderMoved => "leader_moved",
+        FaultKind::Sickened => "sickened",
         FaultKind::Healed => "healed",
         FaultKind::Disturbed => "disturbed",
     }

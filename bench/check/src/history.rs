@@ -377,6 +377,8 @@ pub enum FaultKind {
     BackedUp,
     /// An operator moved the leadership.
     LeaderMoved,
+    /// A node became slow, but stayed alive.
+    Sickened,
     /// All links were restored.
     Healed,
     /// Any other event that may briefly cost a leader its role or a client its connections.

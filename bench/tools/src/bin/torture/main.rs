@@ -1,7 +1,7 @@
 //! `torture` runs real clusters, first of three and then of five nodes, under load from the Rust
 //! library, the command line and clients that speak the bare protocol. Meanwhile nodes are killed,
-//! stopped and frozen, hosts vanish, links are cut, members are replaced, backups are made and
-//! leaders are moved. All checkers judge what the clients observed.
+//! stopped and frozen, hosts vanish, links are cut, members are replaced, backups are made,
+//! leaders are moved and nodes fall sick. All checkers judge what the clients observed.
 //!
 //! Exits with 1 if a guarantee was violated, and with 2 if the run proves nothing: some kind of
 //! fault or effect did not occur, or the network could not be created.
@@ -12,6 +12,7 @@ use std::time::Duration;
 use clap::Parser;
 use leasehold_check::Verdict;
 use leasehold_harness::random;
+use leasehold_harness::sickness::Sickness;
 
 mod commands;
 mod harm;
@@ -19,7 +20,7 @@ mod operator;
 mod run;
 
 #[derive(Parser)]
-#[command(about = "Runs real Leasehold clusters under faults. Needs root, ip and nft")]
+#[command(about = "Runs real Leasehold clusters under faults. Needs root and ip")]
 struct Cli {
     /// Total duration, such as 90s or 15m. The run takes longer if not every fault has occurred by then.
     #[arg(long, default_value = "15m", value_parser = time)]
@@ -45,9 +46,14 @@ fn main() -> ExitCode {
     let cli = Cli::parse();
     let seed = cli.seed.unwrap_or_else(|| u64::from(u32::from_le_bytes(random::bytes())));
     println!("seed {seed}");
+    let mut sicknesses = Sickness::ALL.to_vec();
+    sicknesses.retain(|sickness| {
+        let skip = |error: &_| println!("skipped: {}: {error}", sickness.name());
+        sickness.probe().inspect_err(skip).is_ok()
+    });
     let mut worst = Verdict::Ok;
     for nodes in [3, 5] {
-        match run::run(nodes, cli.time / 2, seed) {
+        match run::run(nodes, cli.time / 2, seed, &sicknesses) {
             Ok(verdict) => worst = worst.max(verdict),
             Err(error) => {
                 println!("{nodes} nodes: the run could not be completed: {error}");

@@ -12,7 +12,8 @@ use leasehold_check::{Needs, Verdict};
 use leasehold_harness::clock::{Deadline, now_ns};
 use leasehold_harness::cluster::{Cluster, PATIENCE, Place, Spec};
 use leasehold_harness::contention::{Contention, Plan};
-use leasehold_harness::network::{Host, Inside};
+use leasehold_harness::network::{Host, Inside, Layout};
+use leasehold_harness::sickness::Sickness;
 use leasehold_harness::{finals, judge};
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom as _;
@@ -50,6 +51,8 @@ enum Step {
         harm: Harm,
         leader: bool,
     },
+    /// Makes a node sick, usually the leader.
+    Sicken(Sickness),
     Replace,
     BackUp,
     MoveLeader,
@@ -59,6 +62,8 @@ struct Torment {
     nodes: u64,
     began_ns: u64,
     rng: SmallRng,
+    /// Those that this machine can cause.
+    sicknesses: Vec<Sickness>,
     recorder: Recorder,
     bare: Contention,
     library: Contention,
@@ -70,16 +75,22 @@ struct Torment {
 }
 
 /// Runs one cluster under faults for some time.
-pub(crate) fn run(nodes: u64, length: Duration, seed: u64) -> io::Result<Verdict> {
-    let mut torment = Torment::start(nodes, seed)?;
+pub(crate) fn run(
+    nodes: u64,
+    length: Duration,
+    seed: u64,
+    sicknesses: &[Sickness],
+) -> io::Result<Verdict> {
+    let mut torment = Torment::start(nodes, seed, sicknesses)?;
     let result = torment.go_on(Deadline::after(length));
     torment.end(result.err())
 }
 
 impl Torment {
-    fn start(nodes: u64, seed: u64) -> io::Result<Self> {
-        let spec = Spec { nodes, place: Place::Hosts { clients: 3 }, ..Spec::default() };
-        let cluster = Cluster::start(spec)?;
+    fn start(nodes: u64, seed: u64, sicknesses: &[Sickness]) -> io::Result<Self> {
+        let place = Place::Routed { clients: 3, layout: Layout::Zones };
+        let loop_disks = sicknesses.iter().any(|sickness| sickness.needs_loop_disk());
+        let cluster = Cluster::start(Spec { nodes, place, loop_disks, ..Spec::default() })?;
         let (recorder, endpoints) = (Recorder::new(), cluster.endpoints());
         let plan = Plan {
             clients: CLIENTS,
@@ -108,6 +119,7 @@ impl Torment {
             nodes,
             began_ns,
             rng,
+            sicknesses: sicknesses.to_vec(),
             recorder,
             bare,
             library,
@@ -131,6 +143,7 @@ impl Torment {
                 let rest = if matches!(step, Step::Replace) { RECOVERY } else { SETTLING };
                 match step {
                     Step::Harm { harm, leader } => self.harm(harm, leader)?,
+                    Step::Sicken(sickness) => self.sicken(sickness)?,
                     Step::Replace => self.replace()?,
                     Step::BackUp => {
                         self.note(FaultKind::BackedUp, 0, "a backup is made");
@@ -159,13 +172,20 @@ impl Torment {
         }
     }
 
-    /// Every step once, in random order.
+    /// Every step once, in random order. If steps run slowly, the sicknesses come last: each would
+    /// need a long rest before G10 is judged again.
     fn steps(&mut self) -> Vec<Step> {
         let harms = Harm::ALL.into_iter();
         let harms = harms.flat_map(|harm| [true, false].map(|leader| Step::Harm { harm, leader }));
-        let mut steps: Vec<Step> =
-            harms.chain([Step::Replace, Step::BackUp, Step::MoveLeader]).collect();
+        let sicknesses = self.sicknesses.iter().copied().map(Step::Sicken);
+        let mut steps: Vec<Step> = harms
+            .chain(sicknesses)
+            .chain([Step::Replace, Step::BackUp, Step::MoveLeader])
+            .collect();
         steps.shuffle(&mut self.rng);
+        if self.slow {
+            steps.sort_by_key(|step| matches!(step, Step::Sicken(_)));
+        }
         steps
     }
 
@@ -196,6 +216,26 @@ impl Torment {
         for (harm, id) in harmed {
             harm.undo(&mut self.cluster, id)?;
         }
+        self.recorder.fault(FaultKind::Healed, 0);
+        self.reach(&[]);
+        Ok(())
+    }
+
+    /// Makes a node sick, in four cases of five the leader, for long enough that it may hand over.
+    fn sicken(&mut self, sickness: Sickness) -> io::Result<()> {
+        let leads = self.cluster.wait_leader(0, PATIENCE)?;
+        let others: Vec<u64> = self.cluster.ids().filter(|id| *id != leads).collect();
+        let other = others[self.rng.random_range(0..others.len())];
+        let (id, leader) =
+            if self.rng.random_ratio(4, 5) { (leads, ", the leader") } else { (other, "") };
+        let lasts_ms = self.rng.random_range(4_000..8_000);
+        let text = format!("node {id}{leader}: sick ({}) for {lasts_ms} ms", sickness.name());
+        self.note(FaultKind::Sickened, id, &text);
+        // G10 sets no time limits while a node is slow.
+        self.recorder.push(Record::Reach(Reach { at_ns: now_ns(), ..Reach::default() }));
+        let sick = self.cluster.sicken(id, sickness)?;
+        std::thread::sleep(Duration::from_millis(lasts_ms));
+        drop(sick);
         self.recorder.fault(FaultKind::Healed, 0);
         self.reach(&[]);
         Ok(())
@@ -264,7 +304,8 @@ impl Torment {
         self.bare.end();
         self.library.end();
 
-        let (mut verdict, report) = judge::verdict(&self.recorder, &needs(self.nodes));
+        let needs = needs(self.nodes, self.sicknesses.len() as u64);
+        let (mut verdict, report) = judge::verdict(&self.recorder, &needs);
         let [bare, library, commands] = grants;
         println!(
             "{} nodes: {bare} grants to bare clients, {library} to the library, {commands} to the \
@@ -287,7 +328,7 @@ impl Torment {
     }
 }
 
-fn needs(nodes: u64) -> Needs {
+fn needs(nodes: u64, sicknesses: u64) -> Needs {
     Needs {
         handovers: 100,
         tokens: 100,
@@ -316,6 +357,7 @@ fn needs(nodes: u64) -> Needs {
             (FaultKind::Replaced, 1),
             (FaultKind::BackedUp, 1),
             (FaultKind::LeaderMoved, 1),
+            (FaultKind::Sickened, sicknesses),
         ],
         ..Needs::default()
     }
