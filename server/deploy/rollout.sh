@@ -30,7 +30,7 @@ may_stop() {
     state=$(get "pod/$1" "$ready") || return
     [[ $state = True && -z ${SKIP_STOPZ:-} ]] || return 0
     answer=$("${kubectl[@]}" get --raw "/api/v1/namespaces/$namespace/pods/$1:7402/proxy/stopz" 2>&1) ||
-        [[ $answer == *"(NotFound)"* ]] || { echo "/stopz: $answer"; return 1; }
+        [[ $answer == *"(NotFound)"* ]] || { echo "its /stopz does not agree; see leasehold status: $answer"; return 1; }
 }
 
 # evict POD UID: succeeds also if somebody else has replaced the pod.

@@ -10,6 +10,7 @@
 mod diagnosis;
 mod link;
 mod monitor;
+mod problem_log;
 mod reports;
 mod series;
 

@@ -16,7 +16,7 @@ use crate::raft::is_clearly_slower;
 /// Number of rounds with many probes after a sign of trouble.
 pub(super) const SUSPECT_ROUNDS: u32 = 4;
 /// A link with this many unanswered probes gets only one in each round.
-const UNANSWERED_MAX: usize = 16;
+const UNANSWERED_MAX: usize = 4;
 /// Losses are a share of at least this many packets.
 const PACKETS_MIN: u32 = 10;
 /// The baseline rises by one part in this many in each round, so a lasting change becomes normal.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use leasehold_protocol::codec;
 use leasehold_protocol::error::ErrorCode;
-use leasehold_protocol::health::{NodeHealth, Problem};
+use leasehold_protocol::health::NodeHealth;
 use leasehold_protocol::ids::NodeId;
 use leasehold_protocol::peer;
 use openraft::AsyncRuntime;
@@ -16,6 +16,7 @@ use rand::RngExt as _;
 use super::REPORTS_KIND;
 use super::diagnosis::diagnose;
 use super::link::{Link, SUSPECT_ROUNDS};
+use super::problem_log::ProblemLog;
 use super::reports::{REPORT_AGE_MS_MAX, Reports};
 use super::series::{Series, micros, millis};
 use crate::admin::{CoreHandle, Counter, Health, Vitals};
@@ -67,7 +68,7 @@ struct Knowledge {
     reports: BTreeMap<NodeId, (MonoTime, NodeHealth)>,
     pauses: Series,
     syncs: Series,
-    problems: Vec<Problem>,
+    log: ProblemLog,
 }
 
 impl<E: Env> Monitor<E> {
@@ -182,8 +183,7 @@ impl<E: Env> Monitor<E> {
         }));
         nodes.sort_by_key(|report| report.node);
         let diagnosis = diagnose(me, nodes, &self.groups[0].membership().voters, margin);
-        log_changes(&known.problems, &diagnosis.reply.problems);
-        known.problems.clone_from(&diagnosis.reply.problems);
+        known.log.update(&diagnosis.reply.problems, now);
         health.publish(me, now, diagnosis);
     }
 
@@ -234,19 +234,6 @@ pub fn answer_peer(health: &Health, now: MonoTime) -> Result<Vec<u8>, ErrorCode>
 fn aged(report: &NodeHealth, by: Duration) -> NodeHealth {
     let age_ms = report.age_ms.saturating_add(millis(by)).saturating_add(1);
     NodeHealth { age_ms, ..report.clone() }
-}
-
-fn log_changes(before: &[Problem], now: &[Problem]) {
-    let is_among = |problem: &Problem, others: &[Problem]| {
-        others.iter().any(|other| (&other.kind, &other.nodes) == (&problem.kind, &problem.nodes))
-    };
-    for problem in now.iter().filter(|problem| problem.degrades && !is_among(problem, before)) {
-        tracing::warn!(problem = problem.kind, "{}", problem.text);
-    }
-    for problem in before.iter().filter(|problem| problem.degrades && !is_among(problem, now)) {
-        let nodes: Vec<_> = problem.nodes.iter().map(|node| node.0).collect();
-        tracing::info!(problem = problem.kind, ?nodes, "the problem is no longer seen");
-    }
 }
 
 const fn counter(cause: Cause) -> Counter {

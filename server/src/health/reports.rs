@@ -13,6 +13,8 @@ use crate::raft::{Cause, Voter};
 /// Age from which a report is dropped, in milliseconds. The report of a dead node must be gone before
 /// the links to that node count as broken.
 pub(super) const REPORT_AGE_MS_MAX: u32 = 2_500;
+/// Time without an answer from which the other end's view of a link counts too, in milliseconds.
+const SILENT_MS: u32 = 200;
 /// What a lost packet costs a client with Linux's default retransmission timeout.
 const RETRANSMISSION: Duration = Duration::from_millis(200);
 /// A leader commits without its own disk. But with syncs of this length, its log backs up.
@@ -72,10 +74,12 @@ impl<'a> Reports<'a> {
             if *voter == leader.node {
                 return Some(sync);
             }
-            let round_trip =
-                from_micros(self.link(leader.node, *voter).next()?.round_trip_us.latest);
-            let loss =
-                self.link(leader.node, *voter).map(|link| link.loss_permille.latest).max()?;
+            let ends = || self.link(leader.node, *voter);
+            // The last report of a leader that has died does not show that.
+            let silent = ends().filter(|link| link.silent_ms >= SILENT_MS);
+            let round_trip_us = ends().take(1).chain(silent).map(|link| link.round_trip_us.latest);
+            let round_trip = from_micros(round_trip_us.max()?);
+            let loss = ends().map(|link| link.loss_permille.latest).max()?;
             Some(round_trip + RETRANSMISSION * loss / 1000 + sync)
         };
         let mut times: Vec<_> = voters.iter().filter_map(stored).collect();
@@ -171,6 +175,15 @@ mod tests {
         assert_eq!(times(&reports, 3)[0], (1, 2_000_000));
         reports[0].unfinished_sync_ms = SYNC_HANGS_MS;
         assert_eq!(times(&reports, 3), [(2, 1_500), (3, 1_500)]);
+    }
+
+    #[test]
+    fn a_dead_node_is_slow_although_its_last_report_is_good() {
+        let mut reports = healthy(3);
+        for link in reports[..2].iter_mut().map(|report| &mut report.links[1]) {
+            (link.silent_ms, link.round_trip_us) = (900, steady(900_000));
+        }
+        assert_eq!(times(&reports, 3), [(1, 1_500), (2, 1_500), (3, 900_500)]);
     }
 
     #[test]

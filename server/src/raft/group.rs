@@ -150,6 +150,8 @@ pub struct Group<E: Env> {
     pub(super) committed: Cell<u64>,
     /// When the last frame of a leader arrived.
     pub(super) heard_at: Cell<Option<<E::Rt as AsyncRuntime>::Instant>>,
+    /// The newest leader from which a frame has arrived. openraft follows it only after a sync.
+    pub(super) newest_leader: Cell<Option<Leadership>>,
     progress: Rc<Progress>,
     standstill: Cell<Standstill>,
     pub(super) placement: RefCell<Placement>,
@@ -221,6 +223,7 @@ impl<E: Env> Group<E> {
             lacks_room_to_receive: Cell::new(false),
             committed: Cell::new(0),
             heard_at: Cell::new(None),
+            newest_leader: Cell::new(None),
             progress,
             standstill: Cell::default(),
             placement,
@@ -331,9 +334,16 @@ impl<E: Env> Group<E> {
     }
 
     /// Returns the last known leader, whether or not it still has a majority. May be this node
-    /// before `leadership` says so.
+    /// before `leadership` says so. `None` while this node's disk keeps it from following a newer one.
     pub fn leader_hint(&self) -> Option<NodeId> {
-        self.raft.metrics().borrow_watched().current_leader.map(NodeId)
+        let leader = self.raft.metrics().borrow_watched().current_leader.map(NodeId);
+        leader.filter(|_| self.unfollowed_leader().is_none())
+    }
+
+    /// Returns a leader of a term that openraft has not reached yet.
+    fn unfollowed_leader(&self) -> Option<NodeId> {
+        let term = self.raft.metrics().borrow_watched().current_term;
+        self.newest_leader.get().filter(|newest| newest.term > term).map(|newest| newest.node)
     }
 
     /// Returns whether this node, as the leader, must refuse what adds to the state until snapshots

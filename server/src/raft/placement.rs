@@ -21,6 +21,8 @@ const LASTING: [(usize, usize); 2] = [(8, 10), (16, ROUNDS)];
 const UNHEALTHY: (usize, usize) = (3, 8);
 /// Number of a successor's worst rounds that are ignored.
 const OUTLIERS: usize = 4;
+/// A successor must have been able to lead in one of so many last rounds.
+const PRESENT_ROUNDS: usize = 3;
 /// Number of rounds after a move that show whether it has helped.
 const TRIAL_ROUNDS: usize = 8;
 /// The wait after a move, by the number of recent moves that did not help.
@@ -202,6 +204,11 @@ impl Placement {
         self.trial = promised.map(|promised| (promised, 0));
     }
 
+    /// Returns whether a slow leader has just announced its transfer to this node.
+    pub(crate) const fn replaces_slow_leader(&self) -> bool {
+        self.trial.is_some()
+    }
+
     /// A move has helped if this node stays about as fast as it was before it led. Overload does
     /// not pass that test, because it follows the leader.
     fn judge_trial(&mut self) {
@@ -220,12 +227,13 @@ impl Placement {
 
     /// Returns the best of the voters that are lastingly faster than this node.
     fn faster_voter(&self) -> Option<NodeId> {
-        let faster = self.rounds.front()?.iter().filter_map(|voter| {
+        let faster = self.rounds.iter().take(PRESENT_ROUNDS).flatten().filter_map(|voter| {
             let dependable = self.dependable_time(voter.node)?;
             let is_faster = |round: &&Vec<Voter>| {
                 let own = time_of(round, self.me).unwrap_or(Duration::MAX);
-                time_of(round, voter.node)
-                    .is_some_and(|time| is_clearly_slower(own, time.max(dependable), self.margin))
+                // A very slow leader misses reports, and makes its followers unready at times.
+                let other = time_of(round, voter.node).unwrap_or_default().max(dependable);
+                is_clearly_slower(own, other, self.margin)
             };
             let count = |rounds| self.rounds.iter().take(rounds).filter(is_faster).count();
             let lasts = LASTING.iter().any(|(needed, rounds)| count(*rounds) >= *needed);

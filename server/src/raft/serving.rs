@@ -28,7 +28,7 @@ use super::group::Group;
 use super::message::RaftMessage;
 use super::peers::{PeerInfo, RaftService};
 use super::snapshot::{Built, LoadError, Receiving, SnapshotFile, TRY_AGAIN_AFTER};
-use super::types::{Entry, LogId, RaftTypes, Vote};
+use super::types::{Entry, Leadership, LogId, RaftTypes, Vote};
 use crate::env::Env;
 
 type Answer<T> = Result<T, ErrorCode>;
@@ -105,6 +105,11 @@ impl<E: Env> Group<E> {
     async fn append(self: Rc<Self>, request: AppendRequest) -> Answer<AppendAnswer> {
         self.rounds.heard(&convert::vote(&request.vote));
         self.heard_at.set(Some(openraft::Instant::now()));
+        let (term, node) = (request.vote.term, request.vote.node);
+        if self.newest_leader.get().is_none_or(|newest| newest.term < term) {
+            self.newest_leader.set(Some(Leadership { term, node }));
+            self.rounds.changed().notify_all();
+        }
         let committed = request.committed.as_ref().map_or(0, |committed| committed.index);
         self.committed.set(committed.max(self.committed.get()));
         // The leader sends them again after a pause, in which a snapshot shortens the log.
@@ -159,9 +164,22 @@ impl<E: Env> Group<E> {
 
     async fn take_over(self: Rc<Self>, request: TransferRequest) -> Answer<TransferAnswer> {
         let last = request.last.as_ref().map(convert::log_id);
-        let rpc = TransferLeaderRequest::new(convert::vote(&request.from), request.to.0, last);
+        let take_over = |last| {
+            let rpc = TransferLeaderRequest::new(convert::vote(&request.from), request.to.0, last);
+            self.raft.handle_transfer_leader(rpc)
+        };
+        // A slow leader's last entries may take seconds to arrive. The other voters can elect this
+        // node without them, unless they have them.
+        let answer = if self.placement.borrow().replaces_slow_leader() {
+            match E::Rt::timeout(self.spec.timings.election_max, take_over(last)).await {
+                Ok(answer) => answer,
+                Err(_) => take_over(None).await,
+            }
+        } else {
+            take_over(last).await
+        };
         let position = |id: &Option<LogId>| id.as_ref().map(convert::position);
-        Ok(match self.raft.handle_transfer_leader(rpc).await.map_err(stopped)? {
+        Ok(match answer.map_err(stopped)? {
             Ok(()) => TransferAnswer::Taken,
             Err(TransferLeaderError::VoteChanged { expected, actual }) => {
                 let (expected, actual) = (convert::ballot(&expected), convert::ballot(&actual));

@@ -18,6 +18,7 @@ mod recipes_machine;
 mod recipes_session;
 mod recipes_time;
 mod shutdown;
+mod sick;
 mod slow;
 mod states;
 mod strangers;

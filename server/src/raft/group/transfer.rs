@@ -92,17 +92,24 @@ impl<E: Env> Group<E> {
             return Err(TransferError::NotLeader { hint: self.leader_hint() });
         }
         let patience = self.failover();
-        let to = self.first_that_answers(self.transfer_targets(to)?, patience).await?;
+        let targets = self.transfer_targets(to)?;
+        let to = match motive {
+            // A congested link may let no answer through in time. If the target never hears of the
+            // transfer, the end of the heartbeats causes an election.
+            Some(Motive::Slowness) => targets[0].0,
+            _ => self.first_that_answers(targets, patience).await?,
+        };
         if let Some(motive) = motive {
-            self.announce_succession(to, motive).await;
+            let _not_connected =
+                E::Rt::timeout(patience, self.announce_succession(to, motive)).await;
         }
         let moved = self.raft.trigger().transfer_leader(to.0).await;
         moved.map_err(|_| TransferError::Stopped)?;
         let other = async {
             loop {
                 let changed = self.leadership_changed();
-                if let Some(leader) = self.leader_hint().filter(|leader| *leader != self.spec.node)
-                {
+                let leader = self.leader_hint().or_else(|| self.unfollowed_leader());
+                if let Some(leader) = leader.filter(|leader| *leader != self.spec.node) {
                     return leader;
                 }
                 changed.await;

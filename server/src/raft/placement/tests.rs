@@ -66,6 +66,12 @@ fn a_slow_leader_hands_over_once_to_the_fastest_voter() {
 }
 
 #[test]
+fn a_leader_that_misses_some_reports_still_hands_over_in_time() {
+    let congested = |round, _| if round % 2 == 0 { [500, 1, 3] } else { [500, UNFIT, UNFIT] };
+    assert_eq!(Shard::new([0; 3]).run(3, congested), [(2, 1)]);
+}
+
+#[test]
 fn nothing_else_moves_it() {
     let mut shard = Shard::new([0; 3]);
     assert_eq!(shard.run(600, |_, _| [6, 1, 1]), [], "a distant zone");
