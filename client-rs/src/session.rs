@@ -67,6 +67,9 @@ impl Session {
     ///
     /// From this call on nothing renews the session, whatever the answer is: what it holds is free
     /// after its TTL at the latest.
+    ///
+    /// If all its guards are being released, you need not wait for that first. Awaited together, the
+    /// releases and the close take the time of one request.
     pub fn close(self) -> impl Future<Output = Result<(), Error>> + Send + 'static {
         let id = self.inner.id;
         let answer = self.inner.client.engine.enter(|inner, now| {

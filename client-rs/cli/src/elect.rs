@@ -88,8 +88,7 @@ async fn lead(options: &Options, args: Args) -> Result<ExitCode, CliError> {
         return Ok(ExitCode::from(LOST));
     }
     // Also after an error: otherwise nobody else could lead until the TTL is over.
-    let resignation = leadership.release().await;
-    farewell(client).await;
+    let (resignation, ()) = tokio::join!(biased; leadership.release(), farewell(client));
     end?;
     resignation?;
     let resigned = json!({ "event": "resigned", "name": name, "token": token });

@@ -292,6 +292,13 @@ impl Core {
             let verdict = exchange.verdict();
             return self.finish(id, Err(verdict), self.now);
         }
+        // A close must not overtake the releases of its lease.
+        if let Owner::Close { session: Some(session), shard, .. } = exchange.owner
+            && self.releasing_lease(session, shard).is_some()
+        {
+            let pause = self.retry_pause(QUICK_RETRIES);
+            return self.set_state(id, State::Resting, self.now.after(pause));
+        }
         // Requests about a live lease continue for as long as it may live. An acquire that was
         // never sent has no effect to wait for.
         let may_end = match exchange.owner {

@@ -22,6 +22,7 @@
 mod acquire;
 mod cell;
 mod change;
+mod closing;
 mod cluster;
 mod conn;
 mod connect;

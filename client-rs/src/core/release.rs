@@ -252,7 +252,7 @@ impl Core {
         };
         // The hold is over. If an earlier attempt may have released it, the release counts as
         // successful.
-        let done = over && retried && (own.is_some() || !dead);
+        let done = over && retried && (own.is_some() || !dead || self.is_closing(key));
         self.release_done(id, if done { Ok(()) } else { Err(failure) });
         if dead && own.is_none() {
             self.end_lease(key, LossCause::LeaseDead);
@@ -268,6 +268,7 @@ impl Core {
         }
         self.remove_op(id);
         self.send_unsent(key);
+        self.end_if_closing(key);
     }
 
     /// Sends a release that was held back, or ends the wait for a release that took too long. The

@@ -74,13 +74,22 @@ impl Core {
             if let Some(id) = lease.id {
                 open.push((lease.shard, id, lease.secret, self.end_of(lease)));
             }
-            self.end_lease(key, LossCause::SessionClosed);
+            if self.only_awaits_releases(lease) {
+                self.leave_group(key);
+            } else {
+                self.end_lease(key, LossCause::SessionClosed);
+            }
         }
         self.sessions.get_mut(&id).expect("still closing").closes = open.len();
         self.timers.set(Timer::Session(id), self.now.after(self.timing.call));
         for &(shard, lease, secret, end) in &open {
             let owner = Owner::Close { shard, lease, secret, session: Some(id), end };
-            self.start(Exchange::new(owner, Some(shard), Lane::Lease, longest));
+            let close =
+                self.enter_exchange(Exchange::new(owner, Some(shard), Lane::Lease, longest));
+            match self.releasing_lease(id, shard).and_then(|lease| self.conn_of_releases(lease)) {
+                Some(conn) => self.send(close, conn),
+                None => self.begin_exchange(close),
+            }
         }
         if open.is_empty() {
             self.session_gone(id, Ok(()));

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use leasehold::error::ErrorCode;
 use leasehold::lock::{HoldMonitor, LockAllRequest, MultiGuard, QueuePositions, ReleaseRequests};
 use leasehold::{Client, Error, ErrorKind, Guard, Session};
@@ -87,11 +88,7 @@ impl Hold {
         match self {
             Self::One(guard) => drop(guard.release().await),
             Self::Several(guard) => drop(guard.release().await),
-            Self::Each(guards) => {
-                for guard in guards {
-                    let _ = guard.release().await;
-                }
-            }
+            Self::Each(guards) => drop(join_all(guards.into_iter().map(Guard::release)).await),
         }
     }
 }

@@ -85,8 +85,8 @@ async fn hold(
         let _ = client.abandon(&cause).await;
         return Ok(ExitCode::SUCCESS);
     }
-    hold.release().await;
-    let _ = session.close().await;
+    // The release is sent first, so that the hold ends as released.
+    let _ = tokio::join!(biased; hold.release(), async { session.close().await });
     Ok(ExitCode::SUCCESS)
 }
 

@@ -17,6 +17,7 @@ mod lock;
 mod pipe;
 mod real;
 mod refused;
+mod round_trips;
 mod supervision;
 mod tenant;
 mod tenant_metrics;

@@ -5,6 +5,7 @@ mod rig;
 
 mod cancels;
 mod changes;
+mod closing;
 mod clusters;
 mod detached;
 mod groups;
