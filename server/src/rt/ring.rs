@@ -27,10 +27,11 @@ pub(super) enum Kind {
     Receive,
     /// The same for an eventfd.
     Read,
-    /// Sends the buffer's contents, or their beginning.
+    /// Sends the buffer's contents, or their beginning. Fails if the socket has no room: a send that
+    /// waited for a half-closed socket would occupy a kernel thread.
     Send,
-    /// Waits until a socket is connected or has failed.
-    AwaitConnection,
+    /// Waits until a socket is writable, has failed or is half-closed. The result is the events of `poll`.
+    AwaitWritable,
     /// `fdatasync`.
     Sync,
 }
@@ -78,8 +79,10 @@ impl Ring {
         let entry = match kind {
             Kind::Receive => opcode::Recv::new(raw, bytes, room).build(),
             Kind::Read => opcode::Read::new(raw, bytes, room).build(),
-            Kind::Send => opcode::Send::new(raw, bytes, len).flags(libc::MSG_NOSIGNAL).build(),
-            Kind::AwaitConnection => opcode::PollAdd::new(raw, libc::POLLOUT as u32).build(),
+            Kind::Send => opcode::Send::new(raw, bytes, len)
+                .flags(libc::MSG_NOSIGNAL | libc::MSG_DONTWAIT)
+                .build(),
+            Kind::AwaitWritable => opcode::PollAdd::new(raw, libc::POLLOUT as u32).build(),
             Kind::Sync => opcode::Fsync::new(raw).flags(FsyncFlags::DATASYNC).build(),
         };
         let mut queues = self.0.borrow_mut();

@@ -169,3 +169,47 @@ fn cancelled_reads_of_any_length_lose_nothing() {
         }
     });
 }
+
+/// Returns the number of kernel threads that work for the calling thread's rings.
+fn ring_workers() -> usize {
+    let name = format!("iou-wrk-{}\n", rustix::thread::gettid().as_raw_pid());
+    let threads = std::fs::read_dir("/proc/self/task").expect("Linux has it").flatten();
+    let names = threads.flat_map(|thread| std::fs::read_to_string(thread.path().join("comm")));
+    names.filter(|comm| *comm == name).count()
+}
+
+#[test]
+fn writes_to_half_closed_slow_readers_occupy_no_threads() {
+    use std::net::{Shutdown, TcpStream};
+
+    const SENT_LEN: usize = 1 << 20;
+    let (_acceptor, addr, mut sockets) = listening();
+    OsRt::run(async {
+        let mut connections = Vec::new();
+        // Short writes go through the ring, and long ones do not.
+        for write_len in [1 << 10, 1 << 16].repeat(4) {
+            let client = TcpStream::connect(&addr).expect("listening");
+            client.shutdown(Shutdown::Write).expect("connected");
+            let socket = sockets.recv().await.expect("accepted");
+            rustix::net::sockopt::set_socket_send_buffer_size(&socket, 1 << 16).expect("a socket");
+            let (_, mut writer) = adopt(socket);
+            let writing = OsRt::spawn(async move {
+                for bytes in vec![7; SENT_LEN].chunks(write_len) {
+                    writer.write_all(bytes).await.expect("open");
+                }
+            });
+            connections.push((client, writing));
+        }
+        let mut sent = 0;
+        while std::mem::replace(&mut sent, traffic().1) != sent || sent == 0 {
+            OsRt::sleep(Duration::from_millis(100)).await;
+        }
+        assert!(sent < 8 * SENT_LEN as u64 / 2, "the writers have stalled");
+        assert_eq!(ring_workers(), 0);
+        for (client, writing) in connections {
+            let (mut reader, _) = adopt(client.into());
+            assert!(read_to_end(&mut reader).await == vec![7; SENT_LEN]);
+            writing.await.expect("ran");
+        }
+    });
+}

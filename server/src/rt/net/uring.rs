@@ -10,18 +10,24 @@ use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 use std::rc::Rc;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use openraft_rt::AsyncRuntime as _;
 use rustix::net::{RecvFlags, SendFlags, recv, send};
 use socket2::{Domain, SockRef, Socket, Type};
 
 use super::super::driver;
 use super::super::ring::{Kind, Operation};
+use super::super::runtime::OsRt;
 
 /// Size of the buffer that each connection has for receiving.
 const RECEIVE_LEN: usize = 1024;
 /// Maximum number of bytes that are copied for one send.
 const SEND_LEN: usize = 4096;
+/// First and longest pause between attempts to write to a full, half-closed socket.
+const PAUSE_MIN: Duration = Duration::from_millis(1);
+const PAUSE_MAX: Duration = Duration::from_millis(250);
 
 pub(super) async fn connect(addr: SocketAddr) -> io::Result<Rc<OwnedFd>> {
     let socket = Socket::new(Domain::for_address(addr), Type::STREAM.nonblocking(), None)?;
@@ -33,7 +39,7 @@ pub(super) async fn connect(addr: SocketAddr) -> io::Result<Rc<OwnedFd>> {
     // Some kernels fail the ring's operations on a non-blocking descriptor instead of waiting.
     socket.set_nonblocking(false)?;
     let fd = Rc::new(OwnedFd::from(socket));
-    driver::start(Kind::AwaitConnection, &fd, Vec::new()).await.0?;
+    driver::start(Kind::AwaitWritable, &fd, Vec::new()).await.0?;
     SockRef::from(&fd).take_error()?.map_or(Ok(fd), Err)
 }
 
@@ -43,14 +49,23 @@ fn is_transient(error: &io::Error) -> bool {
 
 /// Writes the beginning of `bytes`, and returns its length.
 pub(super) async fn write(fd: &Rc<OwnedFd>, bytes: &[u8]) -> io::Result<usize> {
-    let mut sent = Err(ErrorKind::WouldBlock.into());
-    if bytes.len() > SEND_LEN {
-        sent = send(fd, bytes, SendFlags::DONTWAIT | SendFlags::NOSIGNAL).map_err(io::Error::from);
+    let mut pause = PAUSE_MIN;
+    loop {
+        let sent = if bytes.len() > SEND_LEN {
+            send(fd, bytes, SendFlags::DONTWAIT | SendFlags::NOSIGNAL).map_err(io::Error::from)
+        } else {
+            driver::start(Kind::Send, fd, bytes.to_vec()).await.0
+        };
+        if !sent.as_ref().is_err_and(is_transient) {
+            return sent;
+        }
+        let events = driver::start(Kind::AwaitWritable, fd, Vec::new()).await.0?;
+        // Every poll in a ring ends at once if the other end has closed its sending side.
+        if events & libc::POLLOUT as usize == 0 {
+            OsRt::sleep(pause).await;
+            pause = (pause * 2).min(PAUSE_MAX);
+        }
     }
-    while sent.as_ref().is_err_and(is_transient) {
-        sent = driver::start(Kind::Send, fd, bytes[..bytes.len().min(SEND_LEN)].to_vec()).await.0;
-    }
-    sent
 }
 
 /// The state of a socket's reading half. It outlasts a read, so a cancelled read loses nothing.

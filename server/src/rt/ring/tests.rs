@@ -48,8 +48,11 @@ impl Stream {
         let Some((sent, buffer)) = self.sending.get_or_insert_with(start).now_or_never() else {
             return false;
         };
-        let sent = sent.expect("the stream is open");
         self.sending = None;
+        if sent.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock) {
+            return false;
+        }
+        let sent = sent.expect("the stream is open");
         self.sent += sent;
         sent < buffer.len()
     }
