@@ -43,6 +43,7 @@ exits! {
     NodeRemoved = 14, "node_removed", "The node was removed from its cluster; its data directory cannot be used again.";
     BackupUnusable = 15, "backup_unusable", "The backup cannot be read or is damaged; the message gives the details.";
     ChecksFailed = 16, "checks_failed", "`leaseholdd doctor`: at least one check has failed.";
+    ThreadLimit = 17, "thread_limit", "A thread cannot be started; the message names the limits to raise.";
 }
 
 impl Exit {

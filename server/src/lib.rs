@@ -22,6 +22,7 @@ pub mod restore;
 pub mod rt;
 pub mod shard;
 pub mod shutdown;
+pub mod threads;
 pub mod tls;
 pub mod trace;
 pub mod wal;

@@ -10,7 +10,7 @@ use leasehold_server::config::Config;
 use leasehold_server::error::NodeError;
 use leasehold_server::exit::Exit;
 use leasehold_server::shutdown::Shutdown;
-use leasehold_server::{doctor, node, restore, trace};
+use leasehold_server::{doctor, node, restore, threads, trace};
 
 /// mimalloc, because most allocations of a request are small and freed on the same core within a
 /// millisecond.
@@ -19,6 +19,7 @@ static ALLOCATOR: Counting<mimalloc::MiMalloc> = Counting(mimalloc::MiMalloc);
 
 fn main() -> ExitCode {
     leasehold_log::install();
+    threads::install_panic_hook();
     // `signals` must be called before the first thread starts: threads inherit which signals are
     // blocked.
     let result = match cli::parse(std::env::args_os()) {

@@ -61,7 +61,7 @@ impl Shutdown {
             // SAFETY: `_exit` has no precondition.
             unsafe { libc::_exit(i32::from(Exit::ForcedStop.code())) };
         };
-        std::thread::Builder::new().name("signals".to_owned()).spawn(wait)?;
+        crate::threads::spawn("signals", wait);
         Ok(shutdown)
     }
 

@@ -56,7 +56,7 @@ pub fn start(
             tracing::error!("admin-listen {bound}: {error}");
         }
     };
-    std::thread::Builder::new().name("admin".to_owned()).spawn(serve)?;
+    crate::threads::spawn("admin", serve);
     Ok(bound)
 }
 

@@ -7,7 +7,6 @@
 use std::future::Future;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::thread;
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use rustix::process::getpid;
@@ -24,7 +23,7 @@ pub(super) struct Helper {
 
 impl Helper {
     /// Starts the thread.
-    pub(super) fn start() -> io::Result<Self> {
+    pub(super) fn start() -> Self {
         let (jobs, queue): (Sender<Job>, Receiver<Job>) = unbounded();
         let work = move || {
             // Not only on the CPU of a pinned core. If this fails, it merely competes with that core.
@@ -32,8 +31,8 @@ impl Helper {
                 sched_getaffinity(Some(getpid())).and_then(|cpus| sched_setaffinity(None, &cpus));
             queue.iter().for_each(|job| job());
         };
-        thread::Builder::new().name("disk".into()).spawn(work)?;
-        Ok(Self { jobs })
+        crate::threads::spawn("disk", work);
+        Self { jobs }
     }
 
     /// Runs `work` on the thread. It is queued at once; dropping the future does not cancel it.
@@ -63,7 +62,7 @@ mod tests {
     /// A slow disk delays its jobs, but refuses none: a refused one would count as a broken disk.
     #[test]
     fn any_number_of_jobs_waits_behind_a_slow_one() {
-        let helper = Helper::start().unwrap();
+        let helper = Helper::start();
         let (release, released) = mpsc::channel();
         let slow = helper.run(move || released.recv().map_err(io::Error::other));
         let waiting: Vec<_> = (0..10_000).map(|job| helper.run(move || Ok(job))).collect();

@@ -56,7 +56,7 @@ impl LinuxDisk {
         delete_drafts(dir)?;
         let inner = Inner {
             dir: dir.into(),
-            helper: Helper::start()?,
+            helper: Helper::start(),
             syncer: OnceCell::new(),
             maps: overwrites_in_place(dir)?,
             direct: Arc::new(AtomicBool::new(true)),
@@ -75,12 +75,8 @@ impl LinuxDisk {
         if self.inner.maps { "mmap" } else { "pwrite" }
     }
 
-    fn syncer(&self) -> io::Result<Helper> {
-        if let Some(syncer) = self.inner.syncer.get() {
-            return Ok(syncer.clone());
-        }
-        let started = Helper::start()?;
-        Ok(self.inner.syncer.get_or_init(|| started).clone())
+    fn syncer(&self) -> Helper {
+        self.inner.syncer.get_or_init(Helper::start).clone()
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -185,7 +181,7 @@ impl Disk for LinuxDisk {
         let path = self.path(name);
         let maps = self.inner.maps;
         let opened = self.inner.helper.run(move || Opened::new(&path, maps)).await?;
-        LinuxSegment::new(opened, || self.syncer())
+        Ok(LinuxSegment::new(opened, || self.syncer()))
     }
 
     async fn draft(&self, name: &str) -> io::Result<LinuxDraft> {

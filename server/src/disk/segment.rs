@@ -85,16 +85,13 @@ enum Syncer {
 
 impl LinuxSegment {
     /// Calls `thread` if the segment needs a thread for its syncs.
-    pub(super) fn new(
-        Opened { file, len, map }: Opened,
-        thread: impl FnOnce() -> io::Result<Helper>,
-    ) -> io::Result<Self> {
+    pub(super) fn new(Opened { file, len, map }: Opened, thread: impl FnOnce() -> Helper) -> Self {
         let syncer = if map.is_some() && Io::current() == Io::Uring {
             Syncer::Uring(UringFile::adopt(file))
         } else {
-            Syncer::Thread(thread()?, Arc::new(file))
+            Syncer::Thread(thread(), Arc::new(file))
         };
-        Ok(Self { len, map, unwritten: RefCell::default(), syncer })
+        Self { len, map, unwritten: RefCell::default(), syncer }
     }
 }
 

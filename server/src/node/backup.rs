@@ -8,7 +8,6 @@
 use std::cell::Cell;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
-use std::thread;
 use std::time::Duration;
 
 use leasehold_backup::{Error, Folder, Series, Source};
@@ -71,7 +70,7 @@ pub(super) fn start(
         let _ = rustix::process::setpriority_process(None, NICENESS);
         runtime.block_on(periodic.run());
     };
-    thread::Builder::new().name("backup".to_owned()).spawn(run).map_err(NodeError::internal)?;
+    crate::threads::spawn("backup", run);
     Ok(())
 }
 

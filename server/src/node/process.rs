@@ -67,8 +67,8 @@ pub fn run(config: &Config, shutdown: Shutdown, metrics: Arc<Metrics>) -> Result
         }
     };
     let executors = executor::start(&executors(config), inputs, main).map_err(start_error)?;
-    let clients = accept(clients, "client", &wiring, Wiring::accept_client)?;
-    let peers = accept(peers, "peer", &wiring, Wiring::accept_peer)?;
+    let clients = accept(clients, "client", &wiring, Wiring::accept_client);
+    let peers = accept(peers, "peer", &wiring, Wiring::accept_peer);
     let accepts = publish::Accepts { client: clients.counters(), peer: peers.counters() };
     let first = wiring.posts[0].clone();
     backup::start(config, first.clone(), &metrics)?;
@@ -212,8 +212,7 @@ fn accept(
     name: &str,
     wiring: &Arc<Wiring<OwnedFd>>,
     deliver: fn(&Wiring<OwnedFd>, OwnedFd),
-) -> Result<Acceptor, NodeError> {
+) -> Acceptor {
     let wiring = Arc::clone(wiring);
     Acceptor::start(listener, name, move |socket, _from| deliver(&wiring, socket))
-        .map_err(NodeError::internal)
 }

@@ -11,7 +11,7 @@ mod watchdog;
 use std::future::Future;
 use std::io;
 use std::sync::Arc;
-use std::thread::{self, JoinHandle};
+use std::thread::JoinHandle;
 use std::time::Duration;
 
 use crossbeam_channel::bounded;
@@ -76,9 +76,6 @@ pub enum StartError {
     /// This machine does not permit `io_uring`.
     #[error(transparent)]
     Probe(#[from] ProbeError),
-    /// A thread could not be started.
-    #[error("cannot start a thread: {0}")]
-    Thread(#[from] io::Error),
     /// An executor could not be started.
     #[error("cannot start core {core}: {reason}")]
     Executor {
@@ -139,14 +136,14 @@ where
                 body(core, input).await
             }))
         };
-        cores.push(thread::Builder::new().name(format!("core-{id}")).spawn(run)?);
+        cores.push(crate::threads::spawn(format!("core-{id}"), run));
         let started = started.recv().unwrap_or_else(|_| Err(io::Error::other("it ended at once")));
         started.map_err(|reason| match reason.kind() {
             io::ErrorKind::OutOfMemory if demands_uring => ProbeError::OutOfMemory.into(),
             _ => StartError::Executor { core: id, reason },
         })?;
     }
-    let watchdog = Watchdog::start(gauges.clone(), config.stall_limit, config.stall_exit_code)?;
+    let watchdog = Watchdog::start(gauges.clone(), config.stall_limit, config.stall_exit_code);
     Ok(Executors { cores, gauges, watchdog })
 }
 

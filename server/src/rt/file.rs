@@ -20,6 +20,12 @@ impl UringFile {
 
     /// Makes the file's data durable.
     pub async fn sync_data(&self) -> io::Result<()> {
-        driver::start(Kind::Sync, &self.0, Vec::new()).await.0.map(drop)
+        match driver::start(Kind::Sync, &self.0, Vec::new()).await.0 {
+            // We never cancel a sync. The kernel does if it cannot start a thread for it.
+            Err(error) if error.raw_os_error() == Some(libc::ECANCELED) => {
+                crate::threads::exit_at_limit("io_uring has no worker for a sync")
+            }
+            synced => synced.map(drop),
+        }
     }
 }

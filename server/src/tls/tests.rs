@@ -97,7 +97,7 @@ impl Port {
         let addr = listener.local_addr().unwrap().to_string();
         let (post, sockets) = inbox(16);
         let deliver = move |socket, _| drop(post.try_send(socket));
-        Self { _acceptor: Acceptor::start(listener, "test", deliver).unwrap(), addr, sockets }
+        Self { _acceptor: Acceptor::start(listener, "test", deliver), addr, sockets }
     }
 
     /// Accepts a peer.

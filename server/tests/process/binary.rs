@@ -305,3 +305,47 @@ fn a_dev_cluster_keeps_its_leader_beside_busy_programs() {
     assert!(elections <= 1, "{elections} elections in {BUSY_FOR:?}");
     stop(dev.process);
 }
+
+/// Starts a node that may have `limit` threads. Returns false if it says that they are too few.
+fn runs_with_threads(limit: u32, io: &str) -> bool {
+    let dir = tempfile::tempdir().unwrap();
+    let flags = flags(dir.path());
+    let admin = flags.iter().find_map(|flag| flag.strip_prefix("--admin-listen=")).unwrap();
+    // The limit counts all threads of a real user, and does not bind root or its capabilities.
+    let user = 3_000_000 + std::process::id();
+    let mut command = Command::new("setpriv");
+    command.args([&format!("--ruid={user}"), "--bounding-set=-all", "--inh-caps=-all"]);
+    command.args(["prlimit", &format!("--nproc={limit}"), env!("CARGO_BIN_EXE_leaseholdd")]);
+    command.args(&flags).args([&format!("--io={io}"), "--wal-segment-mib=8"]);
+    let mut process = Guard(command.stderr(Stdio::piped()).spawn().unwrap());
+    let (deadline, mut is_stopping) = (Deadline::after(STOP_LIMIT), false);
+    let status = loop {
+        if let Some(status) = process.0.try_wait().unwrap() {
+            break status;
+        }
+        if !is_stopping && is_ready(admin) {
+            is_stopping = true;
+            kill_process(Pid::from_child(&process.0), Signal::TERM).unwrap();
+        }
+        assert!(!deadline.passed(), "{io}, {limit} threads: it hangs");
+        sleep(Duration::from_millis(5));
+    };
+    let said = process.said();
+    let names_limit = said.contains(&format!("`ulimit -u` (now {limit})"));
+    let is_refused = status.code() == Some(Exit::ThreadLimit.code().into()) && names_limit;
+    assert!(status.success() || is_refused, "{io}, {limit} threads: {status}: {said}");
+    assert!(!said.contains("panicked"), "{said}");
+    status.success()
+}
+
+#[test]
+#[ignore = "external"]
+fn every_limit_of_threads_that_is_too_low_is_named() {
+    if !leasehold_harness::skip::installed(&["setpriv", "prlimit"]) {
+        return;
+    }
+    for io in ["auto", "epoll"] {
+        let needed = (1..40).find(|limit| runs_with_threads(*limit, io));
+        assert!(needed.is_some_and(|needed| needed > 8), "{io}: {needed:?}");
+    }
+}

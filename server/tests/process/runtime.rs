@@ -96,7 +96,7 @@ fn child_without_descriptors() {
     let addr = listener.local_addr().expect("bound");
     let (accepted, sockets) = crossbeam_channel::bounded::<OwnedFd>(8);
     let deliver = move |fd, _| accepted.send(fd).expect("the test receives");
-    let acceptor = Acceptor::start(listener, "test", deliver).expect("a thread");
+    let acceptor = Acceptor::start(listener, "test", deliver);
     let counters = acceptor.counters();
     // The clients' descriptors are reserved first, then all others are used up.
     let [first, second] = [client_socket(), client_socket()];
@@ -141,7 +141,7 @@ fn child_with_many_connections() {
     let (post, mut sockets) = inbox::<OwnedFd>(1);
     // Sockets that find the mailbox full are dropped, which closes them.
     let deliver = move |fd, _| drop(post.try_send(fd));
-    let acceptor = Acceptor::start(listener, "test", deliver).expect("a thread");
+    let acceptor = Acceptor::start(listener, "test", deliver);
     OsRt::run(async move {
         let mut before = 0;
         for round in 0..2_000 {

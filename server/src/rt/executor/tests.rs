@@ -5,6 +5,7 @@ use std::cell::Cell;
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::Poll;
+use std::thread;
 
 use super::super::inbox::{Inbox, Post, inbox};
 use super::*;

@@ -15,6 +15,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use super::super::clock::OsClock;
 use super::pulse::CoreGauges;
 use crate::env::Clock;
+use crate::threads;
 use crate::trace;
 
 /// Interval between checks. It is longer than the pulse's longest interval, so that an idle core is
@@ -32,11 +33,7 @@ pub(super) struct Watchdog {
 }
 
 impl Watchdog {
-    pub(super) fn start(
-        cores: Vec<Arc<CoreGauges>>,
-        limit: Duration,
-        exit_code: i32,
-    ) -> io::Result<Self> {
+    pub(super) fn start(cores: Vec<Arc<CoreGauges>>, limit: Duration, exit_code: i32) -> Self {
         let stopping = Arc::new(AtomicBool::new(false));
         let body = {
             let stopping = Arc::clone(&stopping);
@@ -46,8 +43,7 @@ impl Watchdog {
                 }
             }
         };
-        let thread = thread::Builder::new().name("watchdog".into()).spawn(body)?;
-        Ok(Self { stopping, thread: Some(thread) })
+        Self { stopping, thread: Some(threads::spawn("watchdog", body)) }
     }
 }
 

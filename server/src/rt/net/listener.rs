@@ -124,7 +124,7 @@ struct Shared {
 impl Acceptor {
     /// Accepts connections on a new thread and passes each socket to `deliver`, which must not
     /// block. A socket that `deliver` drops is closed.
-    pub fn start<F>(listener: Listener, name: &str, deliver: F) -> io::Result<Self>
+    pub fn start<F>(listener: Listener, name: &str, deliver: F) -> Self
     where
         F: FnMut(OwnedFd, SocketAddr) + Send + 'static,
     {
@@ -137,8 +137,7 @@ impl Acceptor {
             let shared = Arc::clone(&shared);
             move || accept_until_stopped(&shared, deliver)
         };
-        let thread = thread::Builder::new().name(format!("accept-{name}")).spawn(body)?;
-        Ok(Self { shared, thread: Some(thread) })
+        Self { shared, thread: Some(crate::threads::spawn(format!("accept-{name}"), body)) }
     }
 
     /// Returns the counters, which outlive the thread.

@@ -17,7 +17,7 @@ fn listening() -> (Acceptor, String, Inbox<OwnedFd>) {
     let addr = listener.local_addr().expect("bound").to_string();
     let (post, sockets) = inbox(16);
     let deliver = move |fd, _peer| drop(post.try_send(fd));
-    (Acceptor::start(listener, "test", deliver).expect("a thread"), addr, sockets)
+    (Acceptor::start(listener, "test", deliver), addr, sockets)
 }
 
 type Halves = (TcpReader, TcpWriter);
