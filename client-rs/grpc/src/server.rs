@@ -11,6 +11,7 @@ use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use hyper_util::server::graceful::{GracefulShutdown, Watcher};
+use leasehold_dial::{Link, shorten_retransmission_timeout};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
@@ -66,6 +67,7 @@ impl Refusals {
 
 impl Server {
     pub(crate) async fn new(listener: TcpListener, tls: Option<Tls>, pool: Arc<Pool>) -> Self {
+        shorten_retransmission_timeout(&listener, Link::Client);
         let (health, health_service) = tonic_health::server::health_reporter();
         health.set_service_status(service::NAME, ServingStatus::Serving).await;
         let reflection = || {

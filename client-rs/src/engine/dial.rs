@@ -7,9 +7,9 @@ use std::net::SocketAddr;
 use std::time::Duration;
 use std::{fmt, io};
 
-use leasehold_dial::{Name, Plan};
+use leasehold_dial::{Link, Name, Plan, shorten_retransmission_timeout};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::net::TcpStream;
+use tokio::net::{TcpSocket, TcpStream};
 
 use super::Engine;
 use crate::clock::BootTime;
@@ -31,7 +31,9 @@ pub(super) enum Stream {
 
 /// Opens a stream, encrypted if the client is configured so.
 pub(super) async fn open(engine: &Engine, addr: SocketAddr) -> io::Result<Stream> {
-    let stream = TcpStream::connect(addr).await?;
+    let socket = if addr.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    shorten_retransmission_timeout(&socket, Link::Client);
+    let stream = socket.connect(addr).await?;
     stream.set_nodelay(true)?;
     #[cfg(feature = "tls")]
     if let Some(tls) = &engine.tls {

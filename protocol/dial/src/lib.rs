@@ -7,14 +7,16 @@
 //! - A caller that can recognise its peer never waits for a look-up while an untried address is
 //!   known.
 //! - An address counts as working only after the caller's own handshake has succeeded.
-#![forbid(unsafe_code)]
+#![deny(unsafe_code)]
 
 mod addresses;
 mod name;
 mod race;
+mod retransmission;
 mod table;
 #[cfg(test)]
 mod tests;
 
 pub use name::{Name, NameError};
 pub use race::{Plan, Unreached};
+pub use retransmission::{Link, shorten_retransmission_timeout};

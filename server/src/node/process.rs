@@ -4,6 +4,7 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Duration;
 
+use leasehold_dial::Link;
 use leasehold_protocol::birth::{BirthMember, Plan};
 use leasehold_protocol::shard::KEY_HASH;
 
@@ -34,8 +35,8 @@ pub fn run(config: &Config, shutdown: Shutdown, metrics: Arc<Metrics>) -> Result
     let limits = limits(config)?;
     let dir = DataDir::open(config)?;
     let client_addr = config.process.client_listen.to_string();
-    let clients = listen("client-listen", &client_addr)?;
-    let peers = listen("peer-listen", &config.process.peer_listen.to_string())?;
+    let clients = listen("client-listen", &client_addr, Link::Client)?;
+    let peers = listen("peer-listen", &config.process.peer_listen.to_string(), Link::Peer)?;
     if let Some(address) = config.process.admin_listen {
         admin::start(address, Arc::clone(&metrics), config.process.data_dir.clone())
             .map_err(|source| NodeError::Listen { key: "admin-listen", address, source })?;
@@ -196,8 +197,8 @@ fn start_error(error: StartError) -> NodeError {
     }
 }
 
-fn listen(key: &'static str, address: &str) -> Result<Listener, NodeError> {
-    Listener::bind(address).map_err(|error| {
+fn listen(key: &'static str, address: &str, link: Link) -> Result<Listener, NodeError> {
+    Listener::bind(address, link).map_err(|error| {
         let source = match error {
             ListenError::InUse { .. } => std::io::ErrorKind::AddrInUse.into(),
             ListenError::Unresolved { reason, .. } | ListenError::Failed { reason, .. } => reason,

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join;
+use leasehold_dial::Link;
 use leasehold_protocol::error::ErrorCode;
 use leasehold_testkit::hostile::{Random, times};
 use openraft_rt::AsyncRuntime;
@@ -93,7 +94,7 @@ struct Port {
 
 impl Port {
     fn open() -> Self {
-        let listener = Listener::bind("127.0.0.1:0").unwrap();
+        let listener = Listener::bind("127.0.0.1:0", Link::Peer).unwrap();
         let addr = listener.local_addr().unwrap().to_string();
         let (post, sockets) = inbox(16);
         let deliver = move |socket, _| drop(post.try_send(socket));

@@ -12,6 +12,7 @@ use std::sync::atomic::Ordering;
 use std::thread;
 use std::time::Duration;
 
+use leasehold_dial::Link;
 use leasehold_harness::command::{Printed as _, Run as _};
 use leasehold_server::rt::executor::{ExecutorConfig, ProbeError, probe, start};
 use leasehold_server::rt::inbox::inbox;
@@ -92,7 +93,7 @@ fn running_out_of_descriptors_delays_connections_and_loses_none() {
 #[test]
 #[ignore = "manual: run by its parent"]
 fn child_without_descriptors() {
-    let listener = Listener::bind("127.0.0.1:0").expect("a free port");
+    let listener = Listener::bind("127.0.0.1:0", Link::Peer).expect("a free port");
     let addr = listener.local_addr().expect("bound");
     let (accepted, sockets) = crossbeam_channel::bounded::<OwnedFd>(8);
     let deliver = move |fd, _| accepted.send(fd).expect("the test receives");
@@ -136,7 +137,7 @@ fn connections_leave_no_descriptors_behind() {
 #[test]
 #[ignore = "manual: run by its parent"]
 fn child_with_many_connections() {
-    let listener = Listener::bind("127.0.0.1:0").expect("a free port");
+    let listener = Listener::bind("127.0.0.1:0", Link::Peer).expect("a free port");
     let addr = listener.local_addr().expect("bound");
     let (post, mut sockets) = inbox::<OwnedFd>(1);
     // Sockets that find the mailbox full are dropped, which closes them.

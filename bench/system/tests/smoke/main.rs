@@ -19,6 +19,7 @@ mod names;
 mod notify;
 mod probe;
 mod restart;
+mod retransmission;
 mod revocation;
 mod secret;
 mod snapshot;

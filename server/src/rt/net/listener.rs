@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use leasehold_dial::{Link, shorten_retransmission_timeout};
 use socket2::{Domain, Protocol, Socket, Type};
 
 use super::super::clock::OsClock;
@@ -65,13 +66,13 @@ pub struct Listener {
 impl Listener {
     /// Listens on `HOST:PORT`, on the first address of the name that is available. Blocks during
     /// the name look-up: call it at startup, not on a core.
-    pub fn bind(addr: &str) -> Result<Self, ListenError> {
+    pub fn bind(addr: &str, link: Link) -> Result<Self, ListenError> {
         let named = || addr.to_owned();
         let unresolved = |reason| ListenError::Unresolved { addr: named(), reason };
         let candidates = addr.to_socket_addrs().map_err(unresolved)?;
         let mut last = io::Error::from(io::ErrorKind::AddrNotAvailable);
         for candidate in candidates {
-            match bind_one(candidate) {
+            match bind_one(candidate, link) {
                 Ok(socket) => return Ok(Self { socket }),
                 Err(error) => last = error,
             }
@@ -88,11 +89,12 @@ impl Listener {
     }
 }
 
-fn bind_one(addr: SocketAddr) -> io::Result<TcpListener> {
+fn bind_one(addr: SocketAddr, link: Link) -> io::Result<TcpListener> {
     let socket = Socket::new(Domain::for_address(addr), Type::STREAM, Some(Protocol::TCP))?;
     // Allows a restart while old connections are still in TIME_WAIT. Unlike SO_REUSEPORT this does
     // not let two active listeners share the port.
     socket.set_reuse_address(true)?;
+    shorten_retransmission_timeout(&socket, link);
     socket.bind(&addr.into())?;
     socket.listen(BACKLOG_LEN)?;
     Ok(socket.into())

@@ -10,9 +10,11 @@ use std::rc::Rc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use leasehold_dial::{Link, shorten_retransmission_timeout};
 use openraft_rt::AsyncRuntime;
-use socket2::SockRef;
+use socket2::{Domain, SockRef, Socket, Type};
 use tokio::io::{AsyncRead as _, AsyncWrite as _, ReadBuf};
+use tokio::net::TcpSocket;
 
 use super::super::runtime::{Io, OsRt, breathe};
 use super::uring::{self, Input};
@@ -54,9 +56,13 @@ impl Net for TcpNet {
 }
 
 async fn connect_one(addr: SocketAddr) -> io::Result<TcpStream> {
+    let socket = Socket::new(Domain::for_address(addr), Type::STREAM.nonblocking(), None)?;
+    shorten_retransmission_timeout(&socket, Link::Peer);
     let stream = match Io::current() {
-        Io::Uring => TcpStream::Uring(uring::connect(addr).await?),
-        Io::Epoll => TcpStream::on_epoll(tokio::net::TcpStream::connect(addr).await?),
+        Io::Uring => TcpStream::Uring(uring::connect(socket, addr).await?),
+        Io::Epoll => {
+            TcpStream::on_epoll(TcpSocket::from_std_stream(socket.into()).connect(addr).await?)
+        }
     };
     stream.with_socket(|socket| socket.set_tcp_nodelay(true))?;
     let ends = stream.with_socket(|socket| Ok((socket.local_addr()?, socket.peer_addr()?)))?;

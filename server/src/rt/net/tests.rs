@@ -4,6 +4,7 @@ use std::io::ErrorKind;
 use std::os::fd::OwnedFd;
 use std::time::Duration;
 
+use leasehold_dial::Link;
 use openraft_rt::AsyncRuntime;
 
 use super::super::inbox::{Inbox, inbox};
@@ -13,7 +14,7 @@ use crate::env::{ByteReader, ByteWriter, Net};
 
 /// Returns a listener on loopback that delivers its sockets to the inbox.
 fn listening() -> (Acceptor, String, Inbox<OwnedFd>) {
-    let listener = Listener::bind("127.0.0.1:0").expect("a free port");
+    let listener = Listener::bind("127.0.0.1:0", Link::Peer).expect("a free port");
     let addr = listener.local_addr().expect("bound").to_string();
     let (post, sockets) = inbox(16);
     let deliver = move |fd, _peer| drop(post.try_send(fd));
@@ -88,7 +89,7 @@ fn a_refused_connect_says_so() {
 #[test]
 fn a_second_listener_on_the_port_is_refused_and_a_restart_is_not() {
     let (acceptor, addr, mut sockets) = listening();
-    let again = Listener::bind(&addr).expect_err("in use");
+    let again = Listener::bind(&addr, Link::Peer).expect_err("in use");
     assert!(matches!(again, ListenError::InUse { .. }), "{again}");
     assert!(again.to_string().contains(&addr));
     OsRt::run(async {
@@ -98,8 +99,8 @@ fn a_second_listener_on_the_port_is_refused_and_a_restart_is_not() {
         drop(ours);
     });
     acceptor.stop();
-    Listener::bind(&addr).expect("free at once");
-    assert!(matches!(Listener::bind("nonsense"), Err(ListenError::Unresolved { .. })));
+    Listener::bind(&addr, Link::Peer).expect("free at once");
+    assert!(matches!(Listener::bind("nonsense", Link::Peer), Err(ListenError::Unresolved { .. })));
 }
 
 #[test]

@@ -15,7 +15,7 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use openraft_rt::AsyncRuntime as _;
 use rustix::net::{RecvFlags, SendFlags, recv, send};
-use socket2::{Domain, SockRef, Socket, Type};
+use socket2::{SockRef, Socket};
 
 use super::super::driver;
 use super::super::ring::{Kind, Operation};
@@ -29,8 +29,8 @@ const SEND_LEN: usize = 4096;
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 const PAUSE_MAX: Duration = Duration::from_millis(250);
 
-pub(super) async fn connect(addr: SocketAddr) -> io::Result<Rc<OwnedFd>> {
-    let socket = Socket::new(Domain::for_address(addr), Type::STREAM.nonblocking(), None)?;
+/// Connects a non-blocking socket.
+pub(super) async fn connect(socket: Socket, addr: SocketAddr) -> io::Result<Rc<OwnedFd>> {
     if let Err(error) = socket.connect(&addr.into())
         && error.raw_os_error() != Some(libc::EINPROGRESS)
     {

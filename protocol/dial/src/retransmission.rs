@@ -1,0 +1,29 @@
+//! Shortens TCP's minimum retransmission timeout, by default 200 ms, on Linux 6.15 and later.
+//!
+//! The timeout must exceed the time for which the other end delays an acknowledgement, or the last
+//! message before each pause is sent twice. Linux delays by 40 ms unless it is told otherwise.
+
+use std::os::fd::AsFd;
+
+#[cfg(target_os = "linux")]
+mod linux;
+
+/// What a socket connects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Link {
+    /// Two nodes: 5 ms. Both ends normally set this, and so acknowledge in time.
+    Peer,
+    /// A client and a node or gateway: 50 ms, because the other end may be any program on any kernel.
+    Client,
+}
+
+/// Shortens a socket's timeout and its delay of acknowledgements, if the kernel allows it.
+///
+/// Call it before `connect`, or on a listener: later the timeout shrinks only over many round trips.
+/// Accepted sockets inherit the setting. It does not change when a connection gives up.
+pub fn shorten_retransmission_timeout(socket: &impl AsFd, link: Link) {
+    #[cfg(target_os = "linux")]
+    linux::shorten(socket.as_fd(), link);
+    #[cfg(not(target_os = "linux"))]
+    let _ = (socket, link);
+}
