@@ -9,6 +9,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/peer"
@@ -41,16 +42,16 @@ func (b bearer) GetRequestMetadata(context.Context, ...string) (map[string]strin
 
 func (bearer) RequireTransportSecurity() bool { return false }
 
-// dial uses the deprecated Dial and WithInsecure, which grpc-go supports throughout 1.x.
+// dial uses the deprecated Dial, which grpc-go supports throughout 1.x.
 func (c *Client) dial(accessToken string) error {
-	security := grpc.WithInsecure()
+	security := insecure.NewCredentials()
 	if c.config.TLS != nil {
-		security = grpc.WithTransportCredentials(credentials.NewTLS(c.config.TLS))
+		security = credentials.NewTLS(c.config.TLS)
 	}
 	reconnect := grpc.ConnectParams{Backoff: backoff.DefaultConfig, MinConnectTimeout: answerTimeout}
 	reconnect.Backoff.BaseDelay, reconnect.Backoff.MaxDelay = firstPause, c.longestPause()
 	options := []grpc.DialOption{
-		security,
+		grpc.WithTransportCredentials(withShortRetransmission(security)),
 		grpc.WithConnectParams(reconnect),
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{
 			Time: pingAfter, Timeout: answerTimeout, PermitWithoutStream: true,
