@@ -32,7 +32,7 @@ pub(super) enum Stream {
 /// Opens a stream, encrypted if the client is configured so.
 pub(super) async fn open(engine: &Engine, addr: SocketAddr) -> io::Result<Stream> {
     let socket = if addr.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-    shorten_retransmission_timeout(&socket, Link::Client);
+    shorten_retransmission_timeout(&socket, Link::ToNode);
     let stream = socket.connect(addr).await?;
     stream.set_nodelay(true)?;
     #[cfg(feature = "tls")]

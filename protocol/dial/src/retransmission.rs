@@ -13,7 +13,10 @@ mod linux;
 pub enum Link {
     /// Two nodes: 5 ms. Both ends normally set this, and so acknowledge in time.
     Peer,
-    /// A client and a node or gateway: 50 ms, because the other end may be any program on any kernel.
+    /// A client's own end: 5 ms. It sends only requests, and each reply is an acknowledgement too.
+    ToNode,
+    /// A node's or gateway's end towards a client: 50 ms, because the client may be any program on
+    /// any kernel.
     Client,
 }
 

@@ -43,6 +43,11 @@ impl Link {
         self.suspect_rounds > 0 && self.unanswered.len() < UNANSWERED_MAX
     }
 
+    /// Gives the link many probes for a while.
+    pub(super) fn suspect(&mut self) {
+        self.suspect_rounds = SUSPECT_ROUNDS;
+    }
+
     pub(super) fn sent(&mut self, now: MonoTime) {
         if self.unanswered.len() < UNANSWERED_MAX {
             self.unanswered.push_back(now);

@@ -182,6 +182,10 @@ impl<E: Env> Monitor<E> {
             report.age_ms < REPORT_AGE_MS_MAX && known.links.contains_key(&report.node)
         }));
         nodes.sort_by_key(|report| report.node);
+        // A link with fewer probes than a lossy one would look better than it is.
+        if nodes.iter().flat_map(|report| &report.links).any(|it| it.loss_permille.latest > 0) {
+            known.links.values_mut().for_each(Link::suspect);
+        }
         let diagnosis = diagnose(me, nodes, &self.groups[0].membership().voters, margin);
         known.log.update(&diagnosis.reply.problems, now);
         health.publish(me, now, diagnosis);

@@ -200,7 +200,7 @@ impl Placement {
         self.moves = moves;
         self.operator_hold = if is_chosen { OPERATOR_HOLD } else { Duration::ZERO };
         self.was_chosen_slow = is_chosen && self.slow_rounds(self.me, 2) > 0;
-        let promised = self.dependable_time(self.me).filter(|_| motive == Motive::Slowness);
+        let promised = self.times(self.me).filter(|_| motive == Motive::Slowness).map(|it| it.1);
         self.trial = promised.map(|promised| (promised, 0));
     }
 
@@ -255,11 +255,18 @@ impl Placement {
         best(preferred).filter(|_| is_healthy(own))
     }
 
-    /// Returns a commit time that the node has rarely exceeded.
-    fn dependable_time(&self, node: NodeId) -> Option<Duration> {
+    /// Returns the node's shortest commit time, and one that it has rarely exceeded.
+    fn times(&self, node: NodeId) -> Option<(Duration, Duration)> {
         let mut times: Vec<_> = self.rounds.iter().filter_map(|it| time_of(it, node)).collect();
         times.sort_unstable();
-        times.iter().rev().nth(OUTLIERS).copied()
+        Some((*times.first()?, *times.iter().rev().nth(OUTLIERS)?))
+    }
+
+    /// Returns the commit time to expect of the node as a leader. An erratic node gets a surcharge,
+    /// because a leader's traffic suffers more from losses and pauses than a follower's probes.
+    fn dependable_time(&self, node: NodeId) -> Option<Duration> {
+        let (low, high) = self.times(node)?;
+        Some(high + 3 * high.saturating_sub(low + self.margin / 2))
     }
 
     fn healthy_for(&self, node: NodeId) -> Duration {

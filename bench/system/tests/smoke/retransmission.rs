@@ -45,7 +45,7 @@ fn timeouts_ms(descriptors: Vec<OwnedFd>, ports: &[u16]) -> Vec<i32> {
 }
 
 #[test]
-fn sockets_between_nodes_wait_5_ms_and_those_of_clients_50() {
+fn only_replies_to_clients_wait_50_ms_and_all_else_5() {
     let untuned = timeout_ms(&TcpListener::bind("127.0.0.1:0").expect("a free port"));
     if untuned.is_none_or(|untuned| untuned < 200) {
         return skip::skipped("the kernel lacks TCP_RTO_MIN_US, or has another default");
@@ -66,7 +66,7 @@ fn sockets_between_nodes_wait_5_ms_and_those_of_clients_50() {
     let gateways = vec![gateway.address.port()];
     // The kernel rounds up to its ticks, of which it demands two.
     let mut cases =
-        vec![(client.pid(), &clients, 50..=54), (gateway.process.pid(), &gateways, 50..=54)];
+        vec![(client.pid(), &clients, 5..=20), (gateway.process.pid(), &gateways, 50..=54)];
     for pid in cluster.ids().filter_map(|id| cluster.pid(id)) {
         cases.extend([(pid, &peers, 5..=20), (pid, &clients, 50..=54)]);
     }

@@ -17,7 +17,7 @@ const ALWAYS_ACCEPTED_US: c_int = 20_000;
 
 pub(super) fn shorten(socket: BorrowedFd<'_>, link: Link) {
     let timeout_us = match link {
-        Link::Peer => SHORT_US,
+        Link::Peer | Link::ToNode => SHORT_US,
         Link::Client => ABOVE_DEFAULT_ACK_DELAY_US,
     };
     // An operator may have chosen less, with the sysctl `net.ipv4.tcp_rto_min_us`.

@@ -86,6 +86,17 @@ fn nothing_else_moves_it() {
 }
 
 #[test]
+fn equal_losses_move_nothing_although_the_leader_feels_them_most() {
+    let lossy = |round: u64, leader: usize| {
+        let follower = |node: usize| [2, 45, 20, 30, 10][(round as usize + node) % 5];
+        std::array::from_fn(|node| if node == leader { 150 } else { follower(node) })
+    };
+    let mut shard = Shard::new([0; 3]);
+    assert_eq!(shard.run(8, |_, _| [45; 3]), []);
+    assert_eq!(shard.run(600, lossy), []);
+}
+
+#[test]
 fn one_sickness_after_another_is_followed_at_once() {
     let mut shard = Shard::new([0; 3]);
     for _ in 0..4 {
