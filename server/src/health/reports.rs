@@ -19,6 +19,8 @@ const SILENT_MS: u32 = 200;
 const RETRANSMISSION: Duration = Duration::from_millis(200);
 /// A leader commits without its own disk. But with syncs of this length, its log backs up.
 const LEADER_SYNC_MAX: Duration = Duration::from_secs(1);
+/// The typical pause up to which a node is merely busy.
+const HARMLESS_PAUSE: Duration = Duration::from_millis(3);
 
 #[derive(Clone, Copy)]
 pub(super) struct Reports<'a>(pub(super) &'a [NodeHealth]);
@@ -40,10 +42,14 @@ impl<'a> Reports<'a> {
     pub(super) fn voters(self, voters: &BTreeSet<NodeId>, me: NodeId) -> Vec<Voter> {
         let reports = voters.iter().filter_map(|node| self.node(*node));
         let voter = |report: &NodeHealth| {
+            // If all nodes pause, chance decides whose probes fall between the pauses. A successor
+            // that pauses therefore gets a surcharge.
+            let pause = from_micros(report.pause_us.typical).saturating_sub(HARMLESS_PAUSE);
+            let surcharge = if report.node == me { Duration::ZERO } else { 4 * pause };
             Some(Voter {
                 node: report.node,
                 priority: report.leader_priority,
-                commit_time: self.commit_time(report, voters)?,
+                commit_time: self.commit_time(report, voters)? + surcharge,
             })
         };
         let fit = reports.filter(|report| (report.is_ready || report.node == me) && !hangs(report));
@@ -175,6 +181,13 @@ mod tests {
         assert_eq!(times(&reports, 3)[0], (1, 2_000_000));
         reports[0].unfinished_sync_ms = SYNC_HANGS_MS;
         assert_eq!(times(&reports, 3), [(2, 1_500), (3, 1_500)]);
+    }
+
+    #[test]
+    fn a_node_that_pauses_is_no_better_than_a_leader_that_pauses() {
+        let mut reports = healthy(3);
+        reports.iter_mut().for_each(|report| report.pause_us = steady(43_000));
+        assert_eq!(times(&reports, 3), [(1, 44_500), (2, 204_500), (3, 204_500)]);
     }
 
     #[test]

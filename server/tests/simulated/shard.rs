@@ -227,11 +227,11 @@ impl Service {
     /// More commands, one after the other, than may be proposed at a time; the answer to the last.
     async fn last_of_a_crowd(&self, node: u64, timeout_ms: u32) -> Option<ErrorCode> {
         let mut last = Replies::default();
-        for _ in 0..8 {
+        for _ in 0..34 {
             let command = Command::Open { ttl_ms: TTL_MS, secret: SECRET, label: vec![] };
             let request = CommandRequest { shard: SHARD, timeout_ms, command };
             last = self.ask(node, Request::Command(request));
-            sleep_ms(5).await;
+            sleep_ms(3).await;
         }
         last.reply("an error", |reply| matches!(reply, Reply::Error(_))).await;
         last.error()
