@@ -186,7 +186,9 @@ mod tests {
     #[test]
     fn a_node_that_pauses_is_no_better_than_a_leader_that_pauses() {
         let mut reports = healthy(3);
-        reports.iter_mut().for_each(|report| report.pause_us = steady(43_000));
+        for report in &mut reports {
+            report.pause_us = steady(43_000);
+        }
         assert_eq!(times(&reports, 3), [(1, 44_500), (2, 204_500), (3, 204_500)]);
     }
 
