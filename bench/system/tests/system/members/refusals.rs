@@ -11,8 +11,6 @@ use leasehold_protocol::member::{GroupGoal, GroupStepRequest, MemberCommand};
 use leasehold_protocol::request::Request;
 use leasehold_protocol::watch::{WatchFrom, WatchRequest};
 
-use serde_json::Value;
-
 use super::rig;
 use leasehold_harness::bare;
 
