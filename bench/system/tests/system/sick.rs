@@ -179,6 +179,6 @@ fn leadership_returns_to_the_preferred_node_and_a_vital_zone_is_named() {
     cluster.terminate(3, PATIENCE).expect("it ends");
     start(&mut cluster, 3, "c", 5);
     until("it leads again", || cluster.leader(0) == Some(3));
-    let node = &status(&cluster)["nodes"][2];
-    assert_eq!((&node["zone"], &node["leader_priority"]), (&json!("c"), &json!(5)));
+    until("its new zone is shown", || status(&cluster)["nodes"][2]["zone"] == "c");
+    assert_eq!(status(&cluster)["nodes"][2]["leader_priority"], 5);
 }
