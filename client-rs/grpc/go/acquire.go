@@ -3,125 +3,133 @@ package leasehold
 import (
 	"cmp"
 	"context"
-	"crypto/rand"
-	"encoding/hex"
 	"errors"
-	"sync"
 	"time"
-
-	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/types/known/durationpb"
-
-	pb "leasehold/leaseholdv1"
 )
-
-// A LockOption changes what [Client.Lock] or [Client.TryLock] asks for.
-type LockOption struct{ apply func(*pb.AcquireRequest) }
-
-// Shared asks for a lock that admits other shared holders, but no exclusive one.
-func Shared() LockOption {
-	return LockOption{func(r *pb.AcquireRequest) { r.Mode = pb.Mode_MODE_SHARED }}
-}
-
-// Permits asks for count permits of a semaphore that has capacity permits, at most 1024. All
-// callers must state the same capacity.
-func Permits(count, capacity uint32) LockOption {
-	return LockOption{func(r *pb.AcquireRequest) {
-		r.Mode, r.Permits, r.Limit = pb.Mode_MODE_PERMITS, count, capacity
-	}}
-}
-
-// Value attaches up to 4096 bytes that readers of the key see, such as the holder's address.
-func Value(value []byte) LockOption {
-	return LockOption{func(r *pb.AcquireRequest) { r.Value = value }}
-}
 
 // Lock waits in the key's queue until it gets the lock or ctx ends. The wait continues through
 // outages of the cluster. Locks are exclusive by default, and are not reentrant.
 //
-// The context limits only the wait. The client renews the lock until you call [Lock.Release].
+// The context limits only the wait. The client renews the lock until you call [Lock.Release]. If
+// the wait ends first, the client withdraws the request in the background; Close waits for that.
 func (c *Client) Lock(ctx context.Context, key string, options ...LockOption) (*Lock, error) {
-	return c.acquire(ctx, &pb.AcquireRequest{Key: key}, options)
+	return c.acquire(ctx, &want{key: key, ttl: c.config.TTL}, options)
 }
 
 // TryLock is like [Client.Lock], but fails with [ErrHeld] instead of joining the queue.
 func (c *Client) TryLock(ctx context.Context, key string, options ...LockOption) (*Lock, error) {
-	return c.acquire(ctx, &pb.AcquireRequest{Key: key, Wait: durationpb.New(0)}, options)
+	return c.acquire(ctx, &want{key: key, ttl: c.config.TTL, isTry: true}, options)
 }
 
 // acquire repeats a request until it has a grant that is known to be valid.
-func (c *Client) acquire(ctx context.Context, template *pb.AcquireRequest,
-	options []LockOption) (lock *Lock, err error) {
-	for _, option := range options {
-		if option.apply != nil {
-			option.apply(template)
-		}
+func (c *Client) acquire(ctx context.Context, w *want, options []LockOption) (lock *Lock, err error) {
+	if err := w.apply(options); err != nil {
+		return nil, err
 	}
-	// For a count of 0, a gateway would grant one permit.
-	if template.Mode == pb.Mode_MODE_PERMITS && (template.Permits == 0 || template.Limit == 0) {
-		return nil, newError(nil, "permits_out_of_range", "the count and the capacity must be at least 1")
+	if !c.beginTask() {
+		return nil, errClosed()
 	}
-	request, patient := c.newRequest(ctx, template), template.Wait == nil
-	err = c.retry(ctx, patient, func(g gateway) (err error) {
-		var e *Error
-		if lock, err = c.await(ctx, g, request); !errors.As(err, &e) {
-			return err
-		}
-		switch {
-		case e.kind == ErrLost: // a gateway would repeat the lost grant for this id
-			request, e.kind = c.newRequest(ctx, template), ErrUnavailable
-		case e.Code == "timed_out" && request.Wait.AsDuration() > 0:
-			// Callers expect ctx.Err() to agree with the error. After a suspend, time may be left.
-			if sleep(ctx, 2*maxLead) {
-				request = c.newRequest(ctx, template)
-			}
-			e.kind = cmp.Or(ctx.Err(), ErrUnavailable)
-		default:
-			e.askAgain = e.sent && !e.answered
-		}
-		return e
+	defer c.tasks.Done()
+	c.pace.fit(w.ttl, w.progressTimeout)
+	waiting, stopWaiting := context.WithCancel(ctx)
+	defer stopWaiting()
+	defer context.AfterFunc(c.open, stopWaiting)()
+
+	a := &acquisition{client: c, request: c.newRequest(ctx, w)}
+	err = c.retry(waiting, !w.isTry, func(g *gateway) (err error) {
+		lock, err = a.attempt(waiting, g)
+		return err
 	})
-	return lock, err
+	if err == nil {
+		return lock, nil
+	}
+	a.settle()
+	if e := err.(*Error); e.kind == context.Canceled && ctx.Err() == nil {
+		e.kind, e.Message = ErrClosed, errClosed().Message
+	}
+	return nil, err
 }
 
-// maxLead limits how long before a deadline the cluster ends a wait.
-const maxLead = 250 * time.Millisecond
-
-// newRequest returns a request with a new id. A gateway recognises a retry only if no field has
-// changed. The cluster ends the wait just before the deadline, so that the outcome is known.
-func (c *Client) newRequest(ctx context.Context, template *pb.AcquireRequest) *pb.AcquireRequest {
-	var id [16]byte
-	if _, err := rand.Read(id[:]); err != nil {
-		panic(err) // as rand.Read itself does since Go 1.24
-	}
-	r := proto.Clone(template).(*pb.AcquireRequest)
-	r.RequestId = hex.EncodeToString(id[:])
-	r.Ttl, r.Label = durationpb.New(c.config.TTL), c.config.Label
-	deadline, _ := ctx.Deadline() // without one, left is negative
-	if left := time.Until(deadline); r.Wait == nil && 2*time.Millisecond < left && left < 24*time.Hour {
-		r.Wait = durationpb.New(left - min(left/10, maxLead))
-	}
-	return r
+// An acquisition is the state of one call of acquire.
+type acquisition struct {
+	client  *Client
+	request request
+	// doubtful is where the request may have a grant whose reply was lost, or nil. Its channel is
+	// kept open until done is called.
+	doubtful *gateway
+	done     func()
 }
 
-// linger is how long an abandoned call stays open after its start or its deadline.
+// attempt sends the request to g. Its error says whether the caller should make another.
+func (a *acquisition) attempt(ctx context.Context, g *gateway) (*Lock, error) {
+	if a.doubtful != nil && a.doubtful.route != g.route {
+		a.restart(ctx) // g cannot repeat that grant, and would queue the request behind it
+	}
+	lock, err := a.await(ctx, g)
+	var e *Error
+	if !errors.As(err, &e) {
+		a.forget()
+		return lock, err
+	}
+	switch {
+	case e.kind == ErrLost: // a gateway would repeat the lost grant for this id
+		a.restart(ctx)
+		e.kind = ErrUnavailable
+	case e.Code == "timed_out" && a.request.wait.AsDuration() > 0:
+		// Callers expect ctx.Err() to agree with the error. After a suspend, time may be left.
+		if sleep(ctx, 2*maxLead) {
+			a.restart(ctx)
+		}
+		e.kind = cmp.Or(ctx.Err(), ErrUnavailable)
+	case e.OutcomeUnknown:
+		e.askAgain = e.reached && !e.answered
+		if a.doubtful == nil {
+			a.doubtful, a.done = g, g.use()
+		}
+	}
+	return nil, e
+}
+
+// restart gives the request up for one with a new id.
+func (a *acquisition) restart(ctx context.Context) {
+	a.settle()
+	a.request = a.client.newRequest(ctx, a.request.want)
+}
+
+// settle withdraws the request in the background if it is in doubt.
+func (a *acquisition) settle() {
+	g, r, done := a.doubtful, a.request, a.done
+	if g == nil {
+		return
+	}
+	a.doubtful = nil
+	a.client.spawn(func() {
+		defer done()
+		a.client.withdraw(g, r)
+	})
+}
+
+// forget ends the doubt without a withdrawal, because the request's grant is in use.
+func (a *acquisition) forget() {
+	if a.doubtful != nil {
+		a.doubtful = nil
+		a.done()
+	}
+}
+
+// linger is how long an abandoned call stays open after its start or its deadline, if it cannot be
+// withdrawn. Its answer is imminent then, and may be a grant.
 const linger = 500 * time.Millisecond
 
-// await makes one attempt, on a goroutine that looks after the grant until it is released or lost.
-// ErrLost means that any grant of this request has ended or is being released.
-//
-// A cancellation that crosses a grant would block the key for a TTL. So while an answer is
-// imminent, an abandoned call stays open in the background.
-func (c *Client) await(ctx context.Context, g gateway, r *pb.AcquireRequest) (*Lock, error) {
-	if c.open.Err() != nil || !c.tasks.TryRLock() {
-		return nil, newError(ErrClosed, "cancelled", "the client is closed")
-	}
-	waiting, stopWaiting := c.supervise(ctx, g, r.Key)
+// await makes the call, on a goroutine that looks after the grant until it is released or lost.
+// ErrLost means that any grant of this request has ended or is being given back.
+func (a *acquisition) await(ctx context.Context, g *gateway) (*Lock, error) {
+	c, r := a.client, a.request
+	waiting, stopWaiting := c.supervise(ctx, g, r.key)
 	defer stopWaiting()
 	call, hangUp := context.WithCancel(context.WithoutCancel(ctx))
 	granted, failed, began := make(chan *Lock), make(chan error, 1), time.Now()
-	go func() {
-		defer c.tasks.RUnlock()
+	c.spawn(func() {
 		defer hangUp()
 		lock, err := c.obtain(call, g, r)
 		if err != nil {
@@ -132,47 +140,57 @@ func (c *Client) await(ctx context.Context, g gateway, r *pb.AcquireRequest) (*L
 		case granted <- lock:
 			lock.keep()
 		case <-waiting.Done():
-			lock.Release()
+			lock.discard()
 		}
-	}()
-	var err error
+	})
 	select {
 	case lock := <-granted:
 		return lock, nil
-	case err = <-failed:
+	case err := <-failed:
 		return nil, err
 	case <-waiting.Done():
-		err = g.abandoned(ErrLost, "deadline", "the wait ended without an answer")
-	case <-c.open.Done():
-		err = g.abandoned(ErrClosed, "cancelled", "the client is closed")
 	}
 	if ctx.Err() == context.DeadlineExceeded {
 		began = time.Now()
 	}
-	time.AfterFunc(linger-time.Since(began), hangUp)
-	return nil, err
+	if a.doubtful == g {
+		a.forget()
+	}
+	c.spawn(func() {
+		defer hangUp()
+		if !c.withdraw(g, r) {
+			sleep(call, linger-time.Since(began))
+		}
+	})
+	return nil, g.abandoned(ErrLost, "deadline", "the wait ended without an answer")
 }
 
 // obtain turns a request into a valid lock. The wait counts against the grant's validity, so a
 // grant that took long is renewed first.
-func (c *Client) obtain(ctx context.Context, g gateway, r *pb.AcquireRequest) (*Lock, error) {
+func (c *Client) obtain(ctx context.Context, g *gateway, r request) (*Lock, error) {
 	sent := c.now()
-	grant, err := invoke(ctx, g, g.Acquire, r)
+	grant, err := r.send(ctx, g)
 	if err != nil {
 		return nil, err
 	}
-	l := &Lock{client: c, key: r.Key, grant: func() *pb.Grant { return grant }}
-	l.ctx, l.cancel = context.WithCancelCause(context.WithoutCancel(ctx))
-	l.releaseOnce = sync.OnceValue(l.release)
-	l.validity.Store(newValidity(sent, grant.ValidFor))
-	limited, cancel := context.WithTimeout(ctx, c.config.TTL)
+	if grant.ValidFor == nil {
+		return nil, g.stranger("a grant without a validity")
+	}
+	l := newLock(ctx, c, r.want, grant, sent)
+	if r.lockDelay > 0 && grant.LockDelay == nil {
+		l.discard()
+		return nil, newError(nil, "unsupported_version",
+			"gateway %v ignores lock-delays: upgrade it to 0.4.0 or later", g.route)
+	}
+	limited, cancel := context.WithTimeout(ctx, r.ttl)
 	defer cancel()
 	if l.isDue(c.now()) {
-		l.renew(limited)
+		l.renew(limited, func() bool { return true })
 	}
 	if loss, ok := l.Err().(*Error); ok {
-		l.Release()
+		l.discard()
 		return nil, g.abandoned(ErrLost, "deadline", "the grant was not confirmed: "+loss.Message)
 	}
+	l.Progress()
 	return l, nil
 }

@@ -1,14 +1,11 @@
 // Package leasehold provides distributed locks, semaphores and elections. It reaches a Leasehold
 // cluster through one or more leasehold-grpc gateways.
 //
-//	lock, err := client.Lock(ctx, "jobs/nightly")
-//	if err != nil {
-//		return err
-//	}
-//	defer lock.Release()
-//	return work(lock.Context(), lock.Token())
+//	err := client.Run(ctx, "jobs/nightly", func(ctx context.Context, lock *leasehold.Lock) error {
+//		return work(ctx, lock.Token())
+//	})
 //
-// The client renews the lock, and cancels the lock's context if it cannot. A paused process can
+// The client renews the lock, and cancels the work's context if it cannot. A paused process can
 // still act too late, so send the fencing token with every write.
 package leasehold
 
@@ -21,7 +18,6 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"time"
 	"unicode/utf8"
 
@@ -33,6 +29,7 @@ import (
 // Config holds the settings of a [Client]. The zero value connects to a gateway on this machine.
 type Config struct {
 	// Gateways lists gateways of one cluster, each as HOST:PORT. The default is 127.0.0.1:7450.
+	// The client uses every address of a host, and follows its changes.
 	Gateways []string
 	// TLS encrypts the connections, unless it is nil. If its ServerName is empty, each gateway's
 	// certificate must match that gateway's host.
@@ -78,15 +75,16 @@ func (c *Config) complete() error {
 // A Client acquires and renews locks. It is safe for concurrent use, and its goroutines exclude
 // each other just as separate processes do.
 type Client struct {
-	config    Config
-	now       func() time.Duration // a clock that runs during suspend
-	gateways  []gateway
-	preferred atomic.Int32 // index of the gateway to try first
-	locks     sync.Map     // its keys are the held locks
+	config   Config
+	now      func() time.Duration // a clock that runs during suspend
+	pace     *pace
+	gateways *gateways
+	locks    sync.Map // its keys are the held locks
 
 	open       context.Context // cancelled when Close begins
 	beginClose context.CancelFunc
-	tasks      sync.RWMutex // read-locked by each goroutine that may have a lock to release
+	tasks      sync.WaitGroup // the goroutines that may have something to give back
+	admission  sync.Mutex     // keeps the first task from beginning during Close
 }
 
 // Connect returns a client as soon as one gateway has reached the cluster with the client's
@@ -100,14 +98,15 @@ func connect(ctx context.Context, config Config, now func() time.Duration) (*Cli
 	if err := config.complete(); err != nil {
 		return nil, err
 	}
-	c := &Client{config: config, now: now}
+	pace := newPace(config.TTL)
+	gateways, err := openGateways(config, pace)
+	if err != nil {
+		return nil, err
+	}
+	c := &Client{config: config, now: now, pace: pace, gateways: gateways}
 	c.config.AccessToken = "" // somebody may print the client
 	c.open, c.beginClose = context.WithCancel(context.Background())
-	err := c.dial(config.AccessToken)
-	if err == nil {
-		err = c.probe(ctx)
-	}
-	if err != nil {
+	if err := c.probe(ctx); err != nil {
 		c.Close()
 		return nil, err
 	}
@@ -118,7 +117,7 @@ func connect(ctx context.Context, config Config, now func() time.Duration) (*Cli
 // poll tells the locks the time. A timer would fire late by the length of a suspend, and a ticker
 // for each lock would be expensive with thousands of locks.
 func (c *Client) poll() {
-	for sleep(c.open, min(c.config.TTL/50, 100*time.Millisecond)) {
+	for sleep(c.open, c.pace.pollInterval()) {
 		now := c.now()
 		c.locks.Range(func(lock, _ any) bool {
 			lock.(*Lock).tick(now)
@@ -131,13 +130,32 @@ func (c *Client) poll() {
 // progress with [ErrClosed]. Stop the work that the locks protect first. A lock that cannot be
 // released within 5 s is left to expire. Close may be called repeatedly, and always returns nil.
 func (c *Client) Close() error {
+	c.admission.Lock()
 	c.beginClose()
-	c.tasks.Lock()
-	defer c.tasks.Unlock()
-	for _, g := range c.gateways {
-		g.conn.Close()
-	}
+	c.admission.Unlock()
+	c.tasks.Wait()
+	c.gateways.close()
 	return nil
+}
+
+// beginTask makes Close wait for tasks.Done. It returns false if Close has begun.
+func (c *Client) beginTask() bool {
+	c.admission.Lock()
+	defer c.admission.Unlock()
+	if c.open.Err() != nil {
+		return false
+	}
+	c.tasks.Add(1)
+	return true
+}
+
+// spawn runs f as a task. The caller must be one.
+func (c *Client) spawn(f func()) {
+	c.tasks.Add(1)
+	go func() {
+		defer c.tasks.Done()
+		f()
+	}()
 }
 
 // String returns the client's label and gateways.
@@ -150,7 +168,7 @@ func (c *Client) GoString() string { return c.String() }
 
 // Get reads a key, including every change that was acknowledged before the call.
 func (c *Client) Get(ctx context.Context, key string) (*Key, error) {
-	return hedge(ctx, c, func(ctx context.Context, g gateway) (*Key, error) {
+	return hedge(ctx, c, func(ctx context.Context, g *gateway) (*Key, error) {
 		return invoke(ctx, g, g.Get, &pb.GetRequest{Key: key})
 	})
 }

@@ -34,7 +34,7 @@ func renewsAroundSilentGateway(t *testing.T, f *fake) {
 
 func TestRenewalMovesToAnotherGateway(t *testing.T) { renewsAroundSilentGateway(t, newFake(t, 2)) }
 
-func TestRenewalUsesEveryAddressOfAName(t *testing.T) {
+func TestResolverAmongTheDialOptionsIsUsed(t *testing.T) {
 	renewsAroundSilentGateway(t, newFake(t, 2, func(c *Config) {
 		dns := manual.NewBuilderWithScheme("dns")
 		dns.InitialState(resolver.State{Addresses: []resolver.Address{{Addr: c.Gateways[0]}, {Addr: c.Gateways[1]}}})
@@ -97,11 +97,10 @@ func TestReconnectBackoffStaysShort(t *testing.T) {
 func TestNobodyListeningIsAnError(t *testing.T) {
 	f := newFake(t, 2)
 	f.config.RetryTimeout = time.Second
-	var config Config
-	for i, server := range f.servers {
+	for _, server := range f.servers {
 		server.Stop()
-		config.Gateways = append(config.Gateways, f.gateways[i].address)
 	}
+	config := Config{Gateways: f.config.Gateways}
 	_, err := Connect(background, config)
 	for _, address := range config.Gateways {
 		Fails(t, err, "unreachable", address)
@@ -151,14 +150,22 @@ func TestWaitMovesOnlyIfItsGatewayAloneIsCutOff(t *testing.T) {
 	f := newFake(t, 2)
 	var before, after pb.AcquireRequest
 	lock, first := f.beginLock(background), f.next("Acquire", &before)
-	// The checks of the own and the other gateway alternate. The first outage ends for both.
-	for _, works := range []bool{false, true, true, false, false, false, true, false} {
-		check := f.next("Get")
+	answer := func(check *call, works bool) {
 		Is(t, first.Context().Err(), nil)
 		if works {
 			check.reply(&Key{})
 		} else {
 			check.refuse(codes.Unavailable, "no_quorum")
+		}
+	}
+	for _, round := range []struct{ otherWorks, recovers bool }{{true, true}, {false, false}, {true, false}} {
+		answer(f.next("Get"), false)
+		// These go to the other gateway, and to a new connection to the own one.
+		for _, check := range []*call{f.next("Get"), f.next("Get")} {
+			answer(check, round.otherWorks && check.gateway != first.gateway)
+		}
+		if round.otherWorks {
+			answer(f.next("Get"), round.recovers)
 		}
 	}
 	second := f.next("Acquire", &after)

@@ -7,11 +7,24 @@ import "context"
 // inherit the cause and need no goroutine.
 type lockContext struct {
 	context.Context
-	lock *Lock
+	cancel context.CancelCauseFunc
+	lock   *Lock
+}
+
+// within returns a context that ends with ctx or with the lock.
+func (l *Lock) within(ctx context.Context) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	stop := context.AfterFunc(l.ctx, func() { cancel(l.Err()) })
+	return lockContext{ctx, cancel, l}, func() {
+		stop()
+		cancel(nil)
+	}
 }
 
 func (c lockContext) checked() context.Context {
-	c.lock.Remaining()
+	if c.lock.Remaining() == 0 {
+		c.cancel(c.lock.Err())
+	}
 	return c.Context
 }
 

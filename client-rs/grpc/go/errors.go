@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/connectivity"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 )
@@ -20,7 +19,7 @@ var (
 	ErrHeld = errors.New("leasehold: the lock is taken")
 	// ErrLost means that a lock has ended or could not be renewed in time. Stop its work.
 	ErrLost = errors.New("leasehold: the lock was lost")
-	// ErrReleased means that Release was called.
+	// ErrReleased means that Release or Abandon was called.
 	ErrReleased = errors.New("leasehold: the lock was released")
 	// ErrClosed means that Close was called.
 	ErrClosed = errors.New("leasehold: the client is closed")
@@ -35,13 +34,17 @@ type Error struct {
 	// Message describes the failure. Its wording may change.
 	Message string
 	// OutcomeUnknown is true if the request may have taken effect, and false if it did not.
-	// A lock that was granted without the caller's knowledge expires after its TTL.
+	// A lock that was granted without the caller's knowledge is given back, or expires.
 	OutcomeUnknown bool
 
 	kind     error
-	sent     bool // the request was handed to a connection
+	status   codes.Code
+	reached  bool // the request was handed to a connection that may lead to a gateway
 	answered bool // the error comes from a gateway rather than from gRPC
 	askAgain bool // the gateway may have a grant whose reply was lost, which no other can repeat
+	wasSlow  bool // the attempt has taken long enough, so the next needs no pause
+
+	needsDelay bool // as the cause of a lock's end: its work was interrupted, and it has a lock-delay
 }
 
 // Error returns the message and the code.
@@ -72,24 +75,38 @@ func ended(ctx context.Context) bool {
 	return ctx.Err() != nil
 }
 
+func errClosed() *Error { return newError(ErrClosed, "cancelled", "the client is closed") }
+
 // abandoned returns the error for a request that the client no longer waits for.
-func (g gateway) abandoned(kind error, code, why string) error {
-	e := newError(kind, code, "gateway %s: %s", g.address, why)
-	e.sent, e.OutcomeUnknown = true, true
+func (g *gateway) abandoned(kind error, code, why string) *Error {
+	e := newError(kind, code, "gateway %v: %s", g.route, why)
+	e.reached, e.OutcomeUnknown = true, true
+	return e
+}
+
+func (g *gateway) unanswered() *Error {
+	e := g.abandoned(ErrUnavailable, "deadline", "no answer")
+	e.wasSlow = true
+	return e
+}
+
+// stranger returns the error for a reply that no gateway would give. The address may have passed to
+// another service, so the reply says nothing about the lock.
+func (g *gateway) stranger(reply string) *Error {
+	e := newError(ErrUnavailable, "unreachable", "gateway %v: unexpected reply: %s", g.route, reply)
+	e.OutcomeUnknown = true // a proxy may have passed the request on
 	return e
 }
 
 // translate converts the error of a gRPC call.
-func (g gateway) translate(err error, trailer metadata.MD, sent bool) error {
-	s := status.Convert(err)
-	e := newError(nil, "internal", "gateway %s: %s", g.address, s.Message())
-	e.sent, e.OutcomeUnknown = sent, sent
+func (g *gateway) translate(err error, trailer metadata.MD, sent bool) error {
+	s, code := status.Convert(err), trailer.Get("leasehold-code")
+	e := newError(nil, "internal", "gateway %v: %s", g.route, s.Message())
+	e.reached, e.OutcomeUnknown, e.answered = sent, sent, len(code) > 0
 	switch {
-	case g.conn.GetState() == connectivity.Shutdown:
-		e.kind, e.Code, e.Message = ErrClosed, "cancelled", "the client is closed"
-	case s.Code() == codes.Aborted:
+	case s.Code() == codes.Aborted && e.answered:
 		e.kind = ErrHeld
-	case s.Code() == codes.NotFound:
+	case s.Code() == codes.NotFound && e.answered:
 		e.kind = ErrLost
 	case s.Code() == codes.DeadlineExceeded:
 		e.kind, e.Code = ErrUnavailable, "deadline"
@@ -100,9 +117,12 @@ func (g gateway) translate(err error, trailer metadata.MD, sent bool) error {
 		e.Code, e.OutcomeUnknown = "malformed", false
 	case s.Code() == codes.OutOfRange:
 		e.Code, e.OutcomeUnknown = "frame_too_large", false
+	case sent && !e.answered && s.Code() != codes.ResourceExhausted: // gRPC's limit on a message
+		e = g.stranger(s.Message())
 	}
-	if code := trailer.Get("leasehold-code"); len(code) > 0 {
-		e.Code, e.answered = code[0], true
+	e.status = s.Code()
+	if e.answered {
+		e.Code = code[0]
 		e.Message = strings.Replace(e.Message, ": "+e.Code+": ", ": ", 1)
 		e.OutcomeUnknown = strings.Join(trailer.Get("leasehold-applied"), "") != "no"
 	}
@@ -110,4 +130,18 @@ func (g gateway) translate(err error, trailer metadata.MD, sent bool) error {
 		e.kind = ErrUnavailable
 	}
 	return e
+}
+
+// isUnimplemented reports whether a gateway is too old for the method that was called.
+func isUnimplemented(err error) bool {
+	e, ok := err.(*Error)
+	return ok && e.status == codes.Unimplemented
+}
+
+// otherClusterIsUnavailable makes a call with a handle move on from a gateway of another cluster.
+func otherClusterIsUnavailable(err error) error {
+	if e, ok := err.(*Error); ok && e.Code == "wrong_cluster" {
+		e.kind = ErrUnavailable
+	}
+	return err
 }

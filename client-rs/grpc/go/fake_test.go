@@ -33,6 +33,8 @@ var (
 	background = context.Background()
 	granted    = &pb.Grant{Token: 7, Handle: handle, ValidFor: durationpb.New(validFor)}
 	renewed    = &pb.RenewResponse{ValidFor: durationpb.New(validFor)}
+
+	unimplemented = status.Error(codes.Unimplemented, "no such method")
 )
 
 // TestMain fails if any test leaves a goroutine of this module or of gRPC behind.
@@ -62,6 +64,7 @@ type fake struct {
 	releases atomic.Int32
 
 	manualRelease atomic.Bool // whether the test answers releases
+	canWithdraw   atomic.Bool // whether the test answers withdrawals, which are otherwise unknown
 }
 
 // A call waits at a fake gateway for the test's answer.
@@ -74,8 +77,9 @@ type call struct {
 func newFake(t *testing.T, gateways int, changes ...func(*Config)) *fake {
 	t.Parallel()
 	f := &fake{t: t, calls: make(map[string]chan *call)}
-	for _, name := range []string{"Acquire", "Renew", "Get", "Release", "Watch", "Observe"} {
-		f.calls[name] = make(chan *call)
+	methods := pb.File_leasehold_proto.Services().ByName("Locks").Methods()
+	for i := range methods.Len() {
+		f.calls[string(methods.Get(i).Name())] = make(chan *call)
 	}
 	config := Config{TTL: 10 * time.Second}
 	for i := 0; i < gateways; i++ {
@@ -90,7 +94,7 @@ func newFake(t *testing.T, gateways int, changes ...func(*Config)) *fake {
 	}
 	f.Client = Must(connect(background, config, func() time.Duration { return time.Duration(f.clock.Load()) }))
 	t.Cleanup(func() { f.Close() })
-	for _, g := range f.gateways {
+	for _, g := range f.gateways.all() {
 		g.Get(background, &pb.GetRequest{}, grpc.WaitForReady(true))
 	}
 	return f
@@ -108,6 +112,8 @@ func (f *fake) handler(gateway int) grpc.StreamHandler {
 		case name == "Release" && !f.manualRelease.Load():
 			f.releases.Add(1)
 			return stream.SendMsg(&pb.ReleaseResponse{})
+		case name == "Withdraw" && !f.canWithdraw.Load():
+			return unimplemented
 		}
 		for calls := f.calls[name]; ; calls = nil {
 			select {
@@ -133,22 +139,23 @@ func (f *fake) next(name string, request ...proto.Message) *call {
 	return c
 }
 
-func (f *fake) beginLock(ctx context.Context) <-chan *Lock {
+func (f *fake) beginLock(ctx context.Context, options ...LockOption) <-chan *Lock {
 	return Async(func() *Lock {
-		lock, _ := f.Lock(ctx, "k")
+		lock, _ := f.Lock(ctx, "k", options...)
 		return lock
 	})
 }
 
-func (f *fake) hold() *Lock {
-	lock := f.beginLock(background)
+func (f *fake) hold(options ...LockOption) *Lock {
+	lock := f.beginLock(background, options...)
 	f.next("Acquire").reply(granted)
 	return Receive(f.t, lock)
 }
 
 // holdUnattended returns a lock that the client does not poll.
 func (f *fake) holdUnattended() *Lock {
-	lock := Async(func() *Lock { return Must(f.obtain(background, f.gateways[0], &pb.AcquireRequest{Key: "k"})) })
+	r := request{want: &want{key: "k", ttl: f.config.TTL}}
+	lock := Async(func() *Lock { return Must(f.obtain(background, f.gateways.first(), r)) })
 	f.next("Acquire").reply(granted)
 	return Receive(f.t, lock)
 }

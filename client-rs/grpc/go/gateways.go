@@ -2,147 +2,229 @@ package leasehold
 
 import (
 	"context"
-	"errors"
-	"strings"
+	"slices"
+	"sync"
 	"time"
 
-	"google.golang.org/grpc"
-	"google.golang.org/grpc/backoff"
-	"google.golang.org/grpc/credentials"
-	"google.golang.org/grpc/credentials/insecure"
-	"google.golang.org/grpc/keepalive"
-	"google.golang.org/grpc/metadata"
-	"google.golang.org/grpc/peer"
-
-	pb "leasehold/leaseholdv1"
+	"google.golang.org/grpc/connectivity"
 )
 
-const (
-	pingAfter     = 10 * time.Second // the shortest interval that grpc-go allows
-	answerTimeout = 5 * time.Second  // for a ping, a handshake or a release
-	checkAfter    = 5 * time.Second  // between checks of the gateway of a wait or a stream
-	checkTimeout  = 3 * time.Second
-)
+// maxRetired bounds the replaced channels to one address that are still open.
+const maxRetired = 64
 
-// Each gateway has its own channel, so that the client decides where an attempt goes, and TLS
-// verifies each gateway under its own name.
-type gateway struct {
-	pb.LocksClient
-	conn    *grpc.ClientConn
-	address string
-	index   int32
+// gateways keeps one channel to each address of each name.
+//
+// Nothing that may still work is given up. A failed look-up changes nothing, an address that has
+// left its name stays until its connection fails, and a replaced channel stays until its calls end.
+type gateways struct {
+	names []*name
+	dial  func(route) (*gateway, error)
+	pace  *pace
+	open  context.Context
+	stop  context.CancelFunc
+
+	mu        sync.Mutex
+	current   []*gateway // never empty
+	retired   []*gateway
+	preferred route // to try first
+	answers   map[*name]answer
 }
 
-// bearer sends an access token with every call.
-type bearer string
-
-func (b bearer) GetRequestMetadata(context.Context, ...string) (map[string]string, error) {
-	return map[string]string{"authorization": "Bearer " + string(b)}, nil
+// An answer holds the addresses of a name.
+type answer struct {
+	addresses []string
+	asked     time.Time
 }
 
-func (bearer) RequireTransportSecurity() bool { return false }
-
-// dial uses the deprecated Dial, which grpc-go supports throughout 1.x.
-func (c *Client) dial(accessToken string) error {
-	security := insecure.NewCredentials()
-	if c.config.TLS != nil {
-		security = credentials.NewTLS(c.config.TLS)
-	}
-	reconnect := grpc.ConnectParams{Backoff: backoff.DefaultConfig, MinConnectTimeout: answerTimeout}
-	reconnect.Backoff.BaseDelay, reconnect.Backoff.MaxDelay = firstPause, c.longestPause()
-	options := []grpc.DialOption{
-		grpc.WithTransportCredentials(withShortRetransmission(security)),
-		grpc.WithConnectParams(reconnect),
-		grpc.WithKeepaliveParams(keepalive.ClientParameters{
-			Time: pingAfter, Timeout: answerTimeout, PermitWithoutStream: true,
-		}),
-		// This policy uses every address of a name, and reconnects without waiting for a call.
-		grpc.WithDefaultServiceConfig(`{"loadBalancingConfig": [{"round_robin": {}}]}`),
-		grpc.WithDisableServiceConfig(),
-	}
-	if accessToken != "" {
-		options = append(options, grpc.WithPerRPCCredentials(bearer(accessToken)))
-	}
-	for i, address := range c.config.Gateways {
-		conn, err := grpc.Dial("dns:///"+address, append(options, c.config.DialOptions...)...)
-		if err != nil {
-			return newError(err, "invalid_config", "gateway %s: %v", address, err)
+// openGateways begins with a channel to each name itself, which serves until a look-up succeeds.
+func openGateways(config Config, pace *pace) (*gateways, error) {
+	s := &gateways{dial: dialer(config, pace), pace: pace, answers: make(map[*name]answer)}
+	s.open, s.stop = context.WithCancel(context.Background())
+	for _, text := range config.Gateways {
+		if err := s.addName(text); err != nil {
+			s.close()
+			return nil, newError(err, "invalid_config", "gateway %s: %v", text, err)
 		}
-		c.gateways = append(c.gateways, gateway{pb.NewLocksClient(conn), conn, address, int32(i)})
 	}
+	go s.maintain()
+	return s, nil
+}
+
+func (s *gateways) addName(text string) error {
+	n, err := parseName(text)
+	if err != nil {
+		return err
+	}
+	g, err := s.dial(route{n, n.hostPort()})
+	if err != nil {
+		return err
+	}
+	s.names, s.current = append(s.names, n), append(s.current, g)
 	return nil
 }
 
-// probe waits for the first gateway that works. A gateway connects to the cluster as the caller
-// before it reads a request, so a complaint about an empty key proves that the path is open.
-func (c *Client) probe(ctx context.Context) error {
-	errs, done := make([]error, len(c.gateways)), make(chan int32, len(c.gateways))
-	for _, g := range c.gateways {
-		go func(g gateway) {
-			errs[g.index] = g.check(ctx, "", c.config.RetryTimeout)
-			done <- g.index
-		}(g)
+func (s *gateways) close() {
+	s.mu.Lock()
+	s.stop()
+	all := slices.Concat(s.current, s.retired)
+	s.mu.Unlock()
+	for _, g := range all {
+		g.conn.Close()
 	}
-	var e, failure *Error
-	var reasons []string
-	for range c.gateways {
-		if i := <-done; !errors.As(errs[i], &e) || e.Code == "key_empty" {
-			c.preferred.Store(i)
-			return nil
-		}
-		if failure == nil || e.kind != ErrUnavailable {
-			failure = e
-		}
-		reasons = append(reasons, e.Message)
-	}
-	if c.config.TLS == nil && !failure.answered && !strings.Contains(failure.Message, "dial") {
-		reasons = append(reasons, "if the gateway uses TLS, set Config.TLS")
-	}
-	failure.Message, failure.OutcomeUnknown = "cannot connect: "+strings.Join(reasons, "; "), false
-	return failure.blame(ctx)
 }
 
-// supervise returns a context that is also cancelled if g is cut off from the cluster, which the
-// gateway would simply wait out. A move costs a waiter its place in the queue, so g must fail to
-// read the key both before and after another gateway has read it.
-func (c *Client) supervise(ctx context.Context, g gateway, key string) (context.Context, func()) {
-	ctx, cancel := context.WithCancel(ctx)
-	down := func(g gateway) bool { return errors.Is(g.check(ctx, key, checkTimeout), ErrUnavailable) }
-	go func() {
-		for len(c.gateways) > 1 && sleep(ctx, checkAfter) {
-			for other := c.after(g); other != g && down(g); other = c.after(other) {
-				if other.check(ctx, key, checkTimeout) == nil && down(g) {
-					cancel()
-				}
+// all returns the current channels.
+func (s *gateways) all() []*gateway {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.Clone(s.current)
+}
+
+// first returns the gateway at which a call begins.
+func (s *gateways) first() *gateway {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.current[max(s.index(s.preferred), 0)]
+}
+
+// next notes that a call has failed at g, and returns the gateway for its next attempt.
+func (s *gateways) next(g *gateway, stay bool) *gateway {
+	g.name.suspect.Store(true)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	i := s.index(g.route)
+	next := s.current[(i+1)%len(s.current)]
+	if s.preferred == g.route {
+		s.preferred = next.route
+	}
+	if stay && i >= 0 {
+		return s.current[i]
+	}
+	return next
+}
+
+// prefer makes further calls begin at g, even if it was replaced while it was slow.
+func (s *gateways) prefer(g *gateway) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.preferred = g.route
+	if i, j := s.index(g.route), slices.Index(s.retired, g); i >= 0 && j >= 0 {
+		s.current[i], s.retired[j] = g, s.current[i]
+	}
+}
+
+// replace opens another connection to g's address, where a load balancer may pick another gateway.
+func (s *gateways) replace(g *gateway) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	i := slices.Index(s.current, g)
+	if i < 0 || !s.isListed(g.route) || time.Since(g.opened) < s.pace.patience(g) {
+		return
+	}
+	if s.countRetired(g.route) >= maxRetired {
+		return
+	}
+	if fresh := s.connect(g.route); fresh != nil {
+		s.current[i], s.retired = fresh, append(s.retired, g)
+	}
+}
+
+// maintain looks each name up three times per TTL, and after each pause while it has trouble.
+func (s *gateways) maintain() {
+	asked := make(map[*name]time.Time)
+	for running := true; running; running = sleep(s.open, s.pace.longestPause()) {
+		for _, n := range s.names {
+			now := time.Now()
+			isDue := now.Sub(asked[n]) >= s.pace.shortestTTL()/3
+			if n.needsLookUps() && (n.suspect.Swap(false) || isDue || s.isAnyDown(n)) {
+				asked[n] = now
+				go n.lookUp(s.open, 8*s.pace.longestPause(), func(addresses []string) {
+					s.update(n, answer{addresses, now})
+				})
 			}
 		}
-	}()
-	return ctx, cancel
-}
-
-func (c *Client) after(g gateway) gateway { return c.gateways[int(g.index+1)%len(c.gateways)] }
-
-// check reads a key, only to see whether that works.
-func (g gateway) check(ctx context.Context, key string, timeout time.Duration) error {
-	ctx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
-	_, err := invoke(ctx, g, g.Get, &pb.GetRequest{Key: key})
-	return err
-}
-
-// invoke makes one call of a gateway's unary method.
-func invoke[Q, R any](ctx context.Context, g gateway,
-	method func(context.Context, Q, ...grpc.CallOption) (R, error), request Q) (R, error) {
-	var trailer metadata.MD
-	var remote peer.Peer
-	reply, err := method(withoutMetadata(ctx), request, grpc.Trailer(&trailer), grpc.Peer(&remote))
-	if err != nil {
-		return reply, g.translate(err, trailer, remote.Addr != nil)
+		s.closeUnused()
 	}
-	return reply, nil
 }
 
-// withoutMetadata keeps credentials that are meant for other services from reaching a gateway.
-func withoutMetadata(ctx context.Context) context.Context {
-	return metadata.NewOutgoingContext(ctx, nil)
+func (s *gateways) isAnyDown(n *name) bool {
+	return slices.ContainsFunc(s.all(), func(g *gateway) bool { return g.name == n && !g.isConnected() })
+}
+
+// update connects to a name's new addresses, and retires the former ones that do not work.
+func (s *gateways) update(n *name, a answer) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if a.asked.Before(s.answers[n].asked) {
+		return
+	}
+	for _, address := range a.addresses {
+		if r := (route{n, address}); s.index(r) < 0 {
+			g := s.connect(r)
+			if g == nil {
+				return
+			}
+			s.current = append(s.current, g)
+		}
+	}
+	s.answers[n] = a
+	if !s.isListed(s.preferred) { // its address may soon belong to something else
+		works := func(g *gateway) bool { return s.isListed(g.route) && g.isConnected() }
+		if i := slices.IndexFunc(s.current, works); i >= 0 {
+			s.preferred = s.current[i].route
+		}
+	}
+	s.current = slices.DeleteFunc(s.current, func(g *gateway) bool {
+		state := g.conn.GetState()
+		if s.isListed(g.route) || state == connectivity.Ready || state == connectivity.Connecting {
+			return false
+		}
+		s.retired = append(s.retired, g)
+		return true
+	})
+}
+
+func (s *gateways) closeUnused() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.retired = slices.DeleteFunc(s.retired, func(g *gateway) bool {
+		if g.calls.Load() > 0 {
+			return false
+		}
+		go g.conn.Close() // can block for seconds
+		return true
+	})
+}
+
+// The remaining methods need the mutex.
+
+// connect returns nil after close. Wrong options have already failed in addName.
+func (s *gateways) connect(r route) *gateway {
+	if s.open.Err() != nil {
+		return nil
+	}
+	g, err := s.dial(r)
+	if err != nil {
+		return nil
+	}
+	g.conn.Connect()
+	return g
+}
+
+func (s *gateways) index(r route) int {
+	return slices.IndexFunc(s.current, func(g *gateway) bool { return g.route == r })
+}
+
+func (s *gateways) isListed(r route) bool {
+	a, isKnown := s.answers[r.name]
+	return !isKnown || slices.Contains(a.addresses, r.address)
+}
+
+func (s *gateways) countRetired(r route) (count int) {
+	for _, g := range s.retired {
+		if g.route == r {
+			count++
+		}
+	}
+	return count
 }

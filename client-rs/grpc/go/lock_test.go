@@ -105,7 +105,7 @@ func TestRenewalDoesNotUndoAReportedLoss(t *testing.T) {
 	f := newFake(t, 1)
 	lock := f.holdUnattended()
 	f.advance(validFor / 2)
-	done := Async(func() bool { lock.renew(background); return true })
+	done := Async(func() bool { lock.renew(background, lock.hasProgress); return true })
 	renew := f.next("Renew")
 	f.advance(validFor / 2)
 	Is(t, lock.Err(), ErrLost)
@@ -164,7 +164,7 @@ func TestPrintingReadsOnlyConstantFields(t *testing.T) {
 	lock := f.hold()
 	for _, verb := range []string{"%v", "%+v", "%#v", "%s"} {
 		Equal(t, fmt.Sprintf(verb, lock), `lock "k" with fencing token 7`)
-		Equal(t, fmt.Sprintf(verb, f.Client), `client "job" of ["`+f.gateways[0].address+`"]`)
+		Equal(t, fmt.Sprintf(verb, f.Client), `client "job" of ["`+f.config.Gateways[0]+`"]`)
 	}
 }
 

@@ -94,7 +94,7 @@ func (c *Client) watch(ctx context.Context, key string, request *pb.WatchRequest
 		update.Cursor, update.Stale = cursor, stale
 		return f(update)
 	}
-	open := func(ctx context.Context, g gateway) (grpc.ClientStream, error) {
+	open := func(ctx context.Context, g *gateway) (grpc.ClientStream, error) {
 		pending = nil
 		r := &pb.WatchRequest{Target: request.Target, Cursor: request.Cursor, WithState: true}
 		return g.Watch(ctx, r)
@@ -109,9 +109,10 @@ func (c *Client) watch(ctx context.Context, key string, request *pb.WatchRequest
 // follow passes a stream's messages to receive. When the stream breaks, follow passes the message
 // outage, and opens another stream.
 func follow[M any](ctx context.Context, c *Client, key string, outage *M, receive func(*M) error,
-	open func(context.Context, gateway) (grpc.ClientStream, error)) error {
+	open func(context.Context, *gateway) (grpc.ClientStream, error)) error {
 	var stop error // from receive; retry must not take it for a failure of the stream
-	read := func(g gateway) error {
+	read := func(g *gateway) error {
+		defer g.use()()
 		ctx, cancel := c.supervise(ctx, g, key)
 		defer cancel()
 		stream, err := open(withoutMetadata(ctx), g)
@@ -127,9 +128,9 @@ func follow[M any](ctx context.Context, c *Client, key string, outage *M, receiv
 		}
 		return nil
 	}
-	err := c.retry(ctx, true, func(g gateway) error {
+	err := c.retry(ctx, true, func(g *gateway) error {
 		err := read(g)
-		if errors.Is(err, ErrUnavailable) && !ended(ctx) {
+		if errors.Is(err, ErrUnavailable) && !ended(ctx) && c.gateways.open.Err() == nil {
 			if stop = receive(outage); stop != nil {
 				return nil
 			}

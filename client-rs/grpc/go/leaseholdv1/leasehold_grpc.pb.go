@@ -21,13 +21,21 @@ type LocksClient interface {
 	// with native clients. The wait continues while a quota is reached, and through outages of a
 	// cluster that the gateway has reached before. A call that is cancelled or passes its deadline
 	// leaves the queue. If a grant's reply is lost or crosses the cancel, the lock stays taken for
-	// its TTL.
+	// its TTL, unless you call Withdraw.
 	Acquire(ctx context.Context, in *AcquireRequest, opts ...grpc.CallOption) (*Grant, error)
+	// Takes back the Acquire or Campaign with a request id: ends its wait, releases its grant, or
+	// refuses it if it arrives later. That call fails with CANCELLED. Call the gateway that got the
+	// request, and only if you will not use its grant. It may be repeated. Since 0.4.0.
+	Withdraw(ctx context.Context, in *WithdrawRequest, opts ...grpc.CallOption) (*WithdrawResponse, error)
 	// Restarts the TTL of a lock or leadership. It may be repeated.
 	Renew(ctx context.Context, in *RenewRequest, opts ...grpc.CallOption) (*RenewResponse, error)
 	// Ends a lock or leadership; the next waiter gets it in the same step. Stop your work first.
 	// A repeated call does no harm, and may fail with NOT_FOUND.
 	Release(ctx context.Context, in *ReleaseRequest, opts ...grpc.CallOption) (*ReleaseResponse, error)
+	// Ends a lock after a delay, or when its TTL is over if that is sooner. Do not renew it afterwards.
+	// For a job that must run once, acquire with the minimum hold as the TTL, and pass what is left
+	// of that time here. It may be repeated. Since 0.4.0.
+	ReleaseLater(ctx context.Context, in *ReleaseLaterRequest, opts ...grpc.CallOption) (*ReleaseResponse, error)
 	// Reads a key, including every change that was acknowledged before the call.
 	Get(ctx context.Context, in *GetRequest, opts ...grpc.CallOption) (*Key, error)
 	// Lists the keys that are held or waited for, in byte order.
@@ -61,6 +69,15 @@ func (c *locksClient) Acquire(ctx context.Context, in *AcquireRequest, opts ...g
 	return out, nil
 }
 
+func (c *locksClient) Withdraw(ctx context.Context, in *WithdrawRequest, opts ...grpc.CallOption) (*WithdrawResponse, error) {
+	out := new(WithdrawResponse)
+	err := c.cc.Invoke(ctx, "/leasehold.v1.Locks/Withdraw", in, out, opts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *locksClient) Renew(ctx context.Context, in *RenewRequest, opts ...grpc.CallOption) (*RenewResponse, error) {
 	out := new(RenewResponse)
 	err := c.cc.Invoke(ctx, "/leasehold.v1.Locks/Renew", in, out, opts...)
@@ -73,6 +90,15 @@ func (c *locksClient) Renew(ctx context.Context, in *RenewRequest, opts ...grpc.
 func (c *locksClient) Release(ctx context.Context, in *ReleaseRequest, opts ...grpc.CallOption) (*ReleaseResponse, error) {
 	out := new(ReleaseResponse)
 	err := c.cc.Invoke(ctx, "/leasehold.v1.Locks/Release", in, out, opts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *locksClient) ReleaseLater(ctx context.Context, in *ReleaseLaterRequest, opts ...grpc.CallOption) (*ReleaseResponse, error) {
+	out := new(ReleaseResponse)
+	err := c.cc.Invoke(ctx, "/leasehold.v1.Locks/ReleaseLater", in, out, opts...)
 	if err != nil {
 		return nil, err
 	}
@@ -187,13 +213,21 @@ type LocksServer interface {
 	// with native clients. The wait continues while a quota is reached, and through outages of a
 	// cluster that the gateway has reached before. A call that is cancelled or passes its deadline
 	// leaves the queue. If a grant's reply is lost or crosses the cancel, the lock stays taken for
-	// its TTL.
+	// its TTL, unless you call Withdraw.
 	Acquire(context.Context, *AcquireRequest) (*Grant, error)
+	// Takes back the Acquire or Campaign with a request id: ends its wait, releases its grant, or
+	// refuses it if it arrives later. That call fails with CANCELLED. Call the gateway that got the
+	// request, and only if you will not use its grant. It may be repeated. Since 0.4.0.
+	Withdraw(context.Context, *WithdrawRequest) (*WithdrawResponse, error)
 	// Restarts the TTL of a lock or leadership. It may be repeated.
 	Renew(context.Context, *RenewRequest) (*RenewResponse, error)
 	// Ends a lock or leadership; the next waiter gets it in the same step. Stop your work first.
 	// A repeated call does no harm, and may fail with NOT_FOUND.
 	Release(context.Context, *ReleaseRequest) (*ReleaseResponse, error)
+	// Ends a lock after a delay, or when its TTL is over if that is sooner. Do not renew it afterwards.
+	// For a job that must run once, acquire with the minimum hold as the TTL, and pass what is left
+	// of that time here. It may be repeated. Since 0.4.0.
+	ReleaseLater(context.Context, *ReleaseLaterRequest) (*ReleaseResponse, error)
 	// Reads a key, including every change that was acknowledged before the call.
 	Get(context.Context, *GetRequest) (*Key, error)
 	// Lists the keys that are held or waited for, in byte order.
@@ -218,11 +252,17 @@ type UnimplementedLocksServer struct {
 func (UnimplementedLocksServer) Acquire(context.Context, *AcquireRequest) (*Grant, error) {
 	return nil, status.Errorf(codes.Unimplemented, "method Acquire not implemented")
 }
+func (UnimplementedLocksServer) Withdraw(context.Context, *WithdrawRequest) (*WithdrawResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method Withdraw not implemented")
+}
 func (UnimplementedLocksServer) Renew(context.Context, *RenewRequest) (*RenewResponse, error) {
 	return nil, status.Errorf(codes.Unimplemented, "method Renew not implemented")
 }
 func (UnimplementedLocksServer) Release(context.Context, *ReleaseRequest) (*ReleaseResponse, error) {
 	return nil, status.Errorf(codes.Unimplemented, "method Release not implemented")
+}
+func (UnimplementedLocksServer) ReleaseLater(context.Context, *ReleaseLaterRequest) (*ReleaseResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method ReleaseLater not implemented")
 }
 func (UnimplementedLocksServer) Get(context.Context, *GetRequest) (*Key, error) {
 	return nil, status.Errorf(codes.Unimplemented, "method Get not implemented")
@@ -273,6 +313,24 @@ func _Locks_Acquire_Handler(srv interface{}, ctx context.Context, dec func(inter
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Locks_Withdraw_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(WithdrawRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(LocksServer).Withdraw(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: "/leasehold.v1.Locks/Withdraw",
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(LocksServer).Withdraw(ctx, req.(*WithdrawRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Locks_Renew_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(RenewRequest)
 	if err := dec(in); err != nil {
@@ -305,6 +363,24 @@ func _Locks_Release_Handler(srv interface{}, ctx context.Context, dec func(inter
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(LocksServer).Release(ctx, req.(*ReleaseRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Locks_ReleaseLater_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ReleaseLaterRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(LocksServer).ReleaseLater(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: "/leasehold.v1.Locks/ReleaseLater",
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(LocksServer).ReleaseLater(ctx, req.(*ReleaseLaterRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -432,12 +508,20 @@ var _Locks_serviceDesc = grpc.ServiceDesc{
 			Handler:    _Locks_Acquire_Handler,
 		},
 		{
+			MethodName: "Withdraw",
+			Handler:    _Locks_Withdraw_Handler,
+		},
+		{
 			MethodName: "Renew",
 			Handler:    _Locks_Renew_Handler,
 		},
 		{
 			MethodName: "Release",
 			Handler:    _Locks_Release_Handler,
+		},
+		{
+			MethodName: "ReleaseLater",
+			Handler:    _Locks_ReleaseLater_Handler,
 		},
 		{
 			MethodName: "Get",

@@ -1,0 +1,107 @@
+package leasehold
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+)
+
+// probe waits for the first gateway that works. A gateway connects to the cluster as the caller
+// before it reads a request, so a complaint about an empty key proves that the path is open.
+func (c *Client) probe(ctx context.Context) error {
+	deadline := time.Now().Add(c.config.RetryTimeout)
+	var winner sync.Once
+	check := func(g *gateway) []*Error {
+		var e *Error
+		if errors.As(g.check(ctx, "", time.Until(deadline)), &e) && e.Code != "key_empty" {
+			return []*Error{e}
+		}
+		winner.Do(func() { c.gateways.prefer(g) })
+		return nil
+	}
+	failures := race(c.gateways.names, func(n *name) []*Error {
+		if !n.awaitLookUp(ctx, deadline) {
+			return []*Error{newError(ErrUnavailable, "deadline", "gateway %s: no answer from DNS", n.text)}
+		}
+		return race(slices.DeleteFunc(c.gateways.all(), func(g *gateway) bool { return g.name != n }), check)
+	})
+	if failures == nil {
+		return nil
+	}
+	return c.explain(failures).blame(ctx)
+}
+
+// race tries all items at once. It returns nil as soon as one has no failures, or else all failures.
+func race[T any](items []T, try func(T) []*Error) (all []*Error) {
+	results := make(chan []*Error, len(items))
+	for _, item := range items {
+		go func() { results <- try(item) }()
+	}
+	for range items {
+		failures := <-results
+		if failures == nil {
+			return nil
+		}
+		all = append(all, failures...)
+	}
+	return all
+}
+
+// explain merges the failures of a probe, and names the usual mistakes.
+func (c *Client) explain(failures []*Error) *Error {
+	var reasons []string
+	failure, isPuzzling := failures[0], false
+	for _, e := range failures {
+		if e.kind != ErrUnavailable {
+			failure = e
+		}
+		reasons = append(reasons, e.Message)
+		isPuzzling = isPuzzling || !e.answered && !strings.Contains(e.Message, "dial") &&
+			!strings.Contains(e.Message, "DNS")
+	}
+	if isPuzzling && !failure.answered {
+		reasons = append(reasons, "the address must be that of a gateway (leasehold-grpc), not of a node")
+		if c.config.TLS == nil {
+			reasons = append(reasons, "if the gateway uses TLS, set Config.TLS")
+		}
+	}
+	failure.Message, failure.OutcomeUnknown = "cannot connect: "+strings.Join(reasons, "; "), false
+	return failure
+}
+
+// supervise returns a context that is also cancelled if g is frozen or cut off from the cluster,
+// which the gateway would simply wait out. A move costs a waiter its place in the queue, so g must
+// fail to read the key both before and after another gateway or connection has read it.
+func (c *Client) supervise(ctx context.Context, g *gateway, key string) (context.Context, func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	interval, timeout := min(c.config.TTL, 5*time.Second), min(c.config.TTL, 3*time.Second)
+	isDown := func() bool {
+		e, failed := g.check(ctx, key, timeout).(*Error)
+		return failed && e.kind == ErrUnavailable && e.Code != "too_many_in_flight" && ctx.Err() == nil
+	}
+	read := func(other *gateway) []*Error {
+		if e, failed := other.check(ctx, key, timeout).(*Error); failed {
+			c.gateways.replace(other)
+			return []*Error{e}
+		}
+		c.gateways.prefer(other)
+		return nil
+	}
+	go func() {
+		for sleep(ctx, interval) {
+			if !isDown() {
+				continue
+			}
+			g.name.suspect.Store(true)
+			c.gateways.replace(g)
+			others := slices.DeleteFunc(c.gateways.all(), func(other *gateway) bool { return other == g })
+			if len(others) > 0 && race(others, read) == nil && isDown() {
+				cancel()
+			}
+		}
+	}()
+	return ctx, cancel
+}
