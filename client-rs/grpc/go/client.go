@@ -91,7 +91,7 @@ type Client struct {
 // identity. It tries each gateway once, and reports every failure if none succeeds. The context
 // limits only this call.
 func Connect(ctx context.Context, config Config) (*Client, error) {
-	return connect(ctx, config, uptime)
+	return connect(ctx, config, systemClock.now)
 }
 
 func connect(ctx context.Context, config Config, now func() time.Duration) (*Client, error) {

@@ -28,7 +28,9 @@ func startNode(t *testing.T) *leaseholdtest.Node {
 }
 
 func open(t *testing.T, config Config) *Client {
-	client := Must(Connect(ctx, config))
+	t.Helper()
+	client, err := Connect(ctx, config)
+	Is(t, err, nil)
 	t.Cleanup(func() { client.Close() })
 	return client
 }
@@ -230,4 +232,54 @@ func TestSecureGateways(t *testing.T) {
 	_, err = Connect(ctx, Config{Gateways: gateways, TLS: &tls.Config{RootCAs: x509.NewCertPool()}})
 	Fails(t, err, "unreachable", "unknown authority")
 	Fails(t, ErrorOf(Connect(ctx, Config{Gateways: gateways})), "unreachable", "Config.TLS")
+}
+
+func TestLeaderChangesItsValue(t *testing.T) {
+	c := open(t, Config{Gateways: startNode(t).Config().Gateways})
+	leader := Must(c.Campaign(ctx, "e", []byte("old")))
+	Is(t, leader.Proclaim(ctx, []byte("\xffnew")), nil)
+	Fails(t, leader.Proclaim(ctx, make([]byte, 4097)), "value_too_large", "")
+	holder := Must(c.Get(ctx, "e")).Holders[0]
+	Equal(t, string(holder.Value), "\xffnew")
+	Equal(t, holder.Token, leader.Token())
+	Is(t, leader.Release(), nil)
+	Is(t, leader.Proclaim(ctx, nil), ErrReleased)
+}
+
+func TestStuckLeaderIsReplaced(t *testing.T) {
+	c := open(t, Config{Gateways: startNode(t).Config().Gateways, TTL: 3 * time.Second})
+	stuck := Must(c.Lock(ctx, "e", Candidate(nil), WithProgressTimeout(100*time.Millisecond)))
+	Is(t, Receive(t, Async(func() error { return ErrorOf(c.Campaign(ctx, "e", nil)) })), nil)
+	Is(t, stuck.Err(), ErrLost)
+}
+
+func TestKeyStaysTakenForItsMinimumHoldOrLockDelay(t *testing.T) {
+	const taken = 3 * time.Second
+	interrupt := func(c *Client, options ...LockOption) {
+		working, cancel := context.WithCancel(ctx)
+		c.Run(working, "k", func(context.Context, *Lock) error { cancel(); return nil }, options...)
+	}
+	for name, use := range map[string]func(*Client){
+		"minimum hold":       func(c *Client) { Must(c.Lock(ctx, "k", MinHold(taken))).Release() },
+		"interrupted work":   func(c *Client) { interrupt(c, LockDelay(taken)) },
+		"interrupted leader": func(c *Client) { interrupt(c, LockDelay(taken), Candidate(nil)) },
+		"loss": func(c *Client) {
+			lock := Must(c.Lock(ctx, "k", MinHold(time.Second), LockDelay(taken), WithProgressTimeout(100*time.Millisecond)))
+			<-lock.Context().Done()
+			lock.Release()
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			c, began := open(t, Config{Gateways: startNode(t).Config().Gateways, TTL: longTTL}), time.Now()
+			use(c)
+			Is(t, Receive(t, Async(func() error { return ErrorOf(c.Lock(ctx, "k")) })), nil)
+			Equal(t, time.Since(began) >= taken, true)
+		})
+	}
+}
+
+func TestNoLockDelayFollowsFinishedWork(t *testing.T) {
+	c := open(t, Config{Gateways: startNode(t).Config().Gateways})
+	Equal(t, c.Run(ctx, "k", func(context.Context, *Lock) error { return io.EOF }, LockDelay(time.Minute)), io.EOF)
+	Is(t, ErrorOf(c.TryLock(ctx, "k")), nil)
 }

@@ -37,9 +37,13 @@ var (
 	unimplemented = status.Error(codes.Unimplemented, "no such method")
 )
 
+// AtExit stops the servers that all tests share.
+var AtExit = func() {}
+
 // TestMain fails if any test leaves a goroutine of this module or of gRPC behind.
 func TestMain(m *testing.M) {
 	code := m.Run()
+	AtExit()
 	stacks := make([]byte, 1<<20)
 	for began := time.Now(); code == 0; time.Sleep(10 * time.Millisecond) {
 		_, others, _ := strings.Cut(string(stacks[:runtime.Stack(stacks, true)]), "\n\n")

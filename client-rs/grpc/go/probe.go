@@ -3,6 +3,7 @@ package leasehold
 import (
 	"context"
 	"errors"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -50,6 +51,9 @@ func race[T any](items []T, try func(T) []*Error) (all []*Error) {
 	return all
 }
 
+// plainCause matches the failures that need no advice.
+var plainCause = regexp.MustCompile(`dialing|from DNS|x509:`)
+
 // explain merges the failures of a probe, and names the usual mistakes.
 func (c *Client) explain(failures []*Error) *Error {
 	var reasons []string
@@ -59,8 +63,7 @@ func (c *Client) explain(failures []*Error) *Error {
 			failure = e
 		}
 		reasons = append(reasons, e.Message)
-		isPuzzling = isPuzzling || !e.answered && !strings.Contains(e.Message, "dial") &&
-			!strings.Contains(e.Message, "DNS")
+		isPuzzling = isPuzzling || !e.answered && !plainCause.MatchString(e.Message)
 	}
 	if isPuzzling && !failure.answered {
 		reasons = append(reasons, "the address must be that of a gateway (leasehold-grpc), not of a node")

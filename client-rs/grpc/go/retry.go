@@ -68,8 +68,8 @@ func hedge[T any](ctx context.Context, c *Client,
 		}
 	}
 	err = c.retry(ctx, false, func(g *gateway) (err error) {
-		// A round of all gateways takes at most four pauses, however many are frozen.
-		share := 4 * c.pace.longestPause() / time.Duration(len(c.gateways.all()))
+		// A round of all gateways takes at most two pauses, however many are frozen.
+		share := 2 * c.pace.longestPause() / time.Duration(len(c.gateways.all()))
 		slow := time.NewTimer(min(c.pace.patience(g), share))
 		defer slow.Stop()
 		go run(g)
