@@ -1,7 +1,7 @@
 /* A trading gateway with a hot standby.
  *
  * Start any number of these. One of them leads and sends orders; the others are connected and wait.
- * When the leader dies, freezes or is cut off, the next one takes over when the lease has run out.
+ * When the leader dies, hangs or is cut off, the next one takes over when the lease has run out.
  * When the leader gets SIGTERM, or dies under `leasehold guard`, the next one takes over within
  * milliseconds.
  *
@@ -37,6 +37,8 @@
 #define LOOK_MS 100
 /* An exchange that does not answer for so long is gone. */
 #define ANSWER_S 1
+/* A leader that finishes no order for so long is stuck. */
+#define PROGRESS_MS 1500
 
 static volatile sig_atomic_t stopping;
 
@@ -116,6 +118,7 @@ static answer lead(leasehold_lock leadership, exchange to, const char *name) {
         printf("%s leads from order %lu on, token %llu\n", name, number, (unsigned long long)token);
     while (got == ACCEPTED && !stopping && leasehold_remaining_ns(leadership) > ORDER_NS) {
         got = order(to, token, number++);
+        leasehold_progress(leadership);
         pause_ms(1);
     }
     return got;
@@ -132,6 +135,7 @@ static int campaign(leasehold_session session, exchange to, const char *name) {
     options.value = name;
     options.value_len = strlen(name);
     options.patient = 1; /* A standby stays one through outages and pauses. */
+    options.progress_timeout_ms = PROGRESS_MS;
     if (leasehold_begin(session, "gateways/eu", LEASEHOLD_FOREVER, &options, &leadership, &error)) {
         fprintf(stderr, "%s\n", error.text);
         pause_ms(LOOK_MS);

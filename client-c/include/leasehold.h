@@ -152,6 +152,22 @@ int leasehold_open(const char *address, int64_t timeout_ms, leasehold_client *cl
 int leasehold_open_with(const char *address, const char *const *settings, size_t count,
                         int64_t timeout_ms, leasehold_client *client, leasehold_error *error);
 
+/* The same, with defaults from the command line's variables, which `leaseholdd init` writes into a
+ * file named `env`. If `address` is NULL, it is LEASEHOLD_ENDPOINTS, or else 127.0.0.1:7400.
+ *
+ * LEASEHOLD_CLUSTER, LEASEHOLD_CA, LEASEHOLD_CERT, LEASEHOLD_CERT_KEY and LEASEHOLD_ACCESS_TOKEN_FILE
+ * describe that cluster, so they do not apply to another address. Files in the address replace all
+ * files of the variables, and a certificate or token in `settings` replaces the last three. A
+ * setting with an empty value, such as "ca=", turns its variable off. */
+int leasehold_open_env(const char *address, const char *const *settings, size_t count,
+                       int64_t timeout_ms, leasehold_client *client, leasehold_error *error);
+
+/* For runtimes that can stand still, as a garbage collector makes them. After the first call, the
+ * client works only for `for_ms` after each call, at least 100. Then it behaves like a paused
+ * process until the next call, or until it is closed: it renews nothing and reads no answers. Does
+ * not block. */
+int leasehold_keep_alive(leasehold_client client, int64_t for_ms, leasehold_error *error);
+
 /* Gives back every lock of the client, ends its waits, watches and sessions, and waits until the
  * cluster has confirmed that, but no longer than `timeout_ms`. Calls of other threads that wait
  * for something of this client return LEASEHOLD_BAD_HANDLE or LEASEHOLD_CANCELLED. All handles of
@@ -172,12 +188,11 @@ int leasehold_session_open(leasehold_client client, int64_t ttl_ms, leasehold_se
 /* Makes a pool of sessions, which you use and close like one session. Choose it if several threads
  * take the same shared lock or semaphore: under one session, they would wait for each other.
  *
- * Each such request gets a session that does not hold or wait for the key, and the pool opens more
- * sessions as needed. If a quota refuses a new session, the request moves to the next session that
- * releases the key. Exclusive requests for a key share a session, and get the key in order. A pool
- * is not limited to 4,096 keys.
+ * The pool opens sessions as needed, and closes idle ones within two seconds, except the oldest. If a
+ * quota refuses a session, requests take turns with the open ones. Exclusive requests get a key in
+ * order, and no later request of the pool overtakes them; only the first that waits is in the
+ * cluster's queue. A pool is not limited to 4,096 keys.
  *
- * Idle sessions are closed within a second. The oldest stays open, unless the client joins a group.
  * Requests that are reentrant or have several keys get LEASEHOLD_BAD_COMBINATION. Does not block. */
 int leasehold_pool_open(leasehold_client client, int64_t ttl_ms, leasehold_session *session,
                         leasehold_error *error);
@@ -211,10 +226,12 @@ typedef struct {
     int64_t min_hold_ms;   /* keeps the key taken for this long after the grant, 1,000 to 600,000,
                             * even if it is released earlier or the program dies: for jobs that must
                             * run once. It is the lock's TTL too */
+    int64_t progress_timeout_ms; /* the lock is renewed only if leasehold_progress was called within
+                            * this time, at least 100 */
 } leasehold_options;
 
 static inline leasehold_options leasehold_default_options(void) {
-    leasehold_options options = {sizeof(leasehold_options), 0, 0, 0, 0, NULL, 0, NULL, 0, 0, 0, 0, 0};
+    leasehold_options options = {sizeof(options), 0, 0, 0, 0, NULL, 0, NULL, 0, 0, 0, 0, 0, 0};
     return options;
 }
 
@@ -277,6 +294,13 @@ int leasehold_abandon(leasehold_lock lock, leasehold_error *error);
  * machine was suspended. It takes no lock and makes no system call: it costs tens of
  * nanoseconds. */
 int64_t leasehold_remaining_ns(leasehold_lock lock);
+
+/* Reports that the work under a lock with `progress_timeout_ms` is not stuck. The grant counts as the
+ * first report. Without reports the renewals stop, so the lock passes on within that timeout plus its
+ * TTL; a report before its loss resumes them. The session's other locks may be lost with it, except
+ * in a pool. For any other lock or handle this does nothing. It takes no lock and makes no system
+ * call. */
+void leasehold_progress(leasehold_lock lock);
 
 /* Returns the lock's fencing token, see TOKENS above; 0 if the lock is not granted or was
  * released. */
@@ -371,8 +395,9 @@ typedef struct {
  * in one shard, as keys with the same {tag} are: "{shop}/stock" and "{shop}/prices". The result is
  * one lock, and key number i has the token leasehold_token(lock) + i.
  *
- * Of the options, only `patient`, `lock_delay_ms`, `value`, `user` and `release_requests` may be
- * set. Further errors: LEASEHOLD_WRONG_SHARD, LEASEHOLD_DUPLICATE_KEY, LEASEHOLD_TOO_MANY_ITEMS. */
+ * Of the options, only `patient`, `lock_delay_ms`, `progress_timeout_ms`, `value`, `user` and
+ * `release_requests` may be set. Further errors: LEASEHOLD_WRONG_SHARD, LEASEHOLD_DUPLICATE_KEY,
+ * LEASEHOLD_TOO_MANY_ITEMS. */
 int leasehold_acquire_all(leasehold_session session, const leasehold_want *wants, size_t count,
                           int64_t wait_ms, const leasehold_options *options, leasehold_lock *lock,
                           leasehold_error *error);
@@ -384,7 +409,7 @@ int leasehold_begin_all(leasehold_session session, const leasehold_want *wants, 
 
 /* Acquires keys of any shards exclusively, one after the other in byte order, and holds the first
  * ones while it waits for the next. Writes `count` locks, in the order of `keys`. If one is not
- * granted, the others are released. */
+ * granted, the others are released. They cannot have a progress timeout. */
 int leasehold_acquire_each(leasehold_session session, const char *const *keys, size_t count,
                            int64_t wait_ms, const leasehold_options *options, leasehold_lock *locks,
                            leasehold_error *error);
@@ -421,12 +446,19 @@ int leasehold_take_over(leasehold_client client, const char *text, void *user, i
  * wait for the cluster here. A partition that you release unasked comes back after a second.
  *
  * The worker outlasts outages, and joins again if its lease has ended. Of the options, which may be
- * NULL, only `user` and `lock_delay_ms` count. Returns LEASEHOLD_LIMIT_MISMATCH if the group's
- * workers have stated another number of partitions, until the last of them has released its
- * partitions. */
+ * NULL, only `user`, `lock_delay_ms` and `progress_timeout_ms` count. One stuck partition costs the
+ * worker all of them, and it joins again when that one is released. Returns LEASEHOLD_LIMIT_MISMATCH
+ * if the group's workers have stated another number of partitions, until the last of them has
+ * released its partitions. */
 int leasehold_join(leasehold_client client, const char *name, uint32_t partitions, int64_t ttl_ms,
                    int64_t grace_ms, const leasehold_options *options, int64_t timeout_ms,
                    leasehold_group *group, leasehold_error *error);
+
+/* The same without waiting: the worker joins in the background, and outlasts outages while it does.
+ * If the cluster refuses it, LEASEHOLD_EVENT_LEFT has the reason. */
+int leasehold_begin_join(leasehold_client client, const char *name, uint32_t partitions,
+                         int64_t ttl_ms, int64_t grace_ms, const leasehold_options *options,
+                         leasehold_group *group, leasehold_error *error);
 
 /* Releases a partition whose work has failed. The partition comes back under a new token after a
  * pause, unless it moves meanwhile. The pause is 1 second, and doubles with each failure up to 30
@@ -657,6 +689,7 @@ enum {
     LEASEHOLD_RENEWAL_LATE = 612,    /* no renewal was acknowledged for half of the TTL */
     LEASEHOLD_LEASE_EXPIRING = 407,  /* the cluster is about to end the lease */
     LEASEHOLD_GRACE_OVER = 613,      /* a partition was not released in time */
+    LEASEHOLD_NO_PROGRESS = 614,     /* leasehold_progress was not called in time */
 
     /* Mistakes of the calling program. */
     LEASEHOLD_BAD_ARGUMENT = 600,    /* an argument is NULL or out of range */

@@ -96,6 +96,8 @@ public:
     std::chrono::nanoseconds remaining() const noexcept {
         return std::chrono::nanoseconds(leasehold_remaining_ns(handle()));
     }
+    // Reports that the work is not stuck; see leasehold_progress.
+    void progress() const noexcept { leasehold_progress(handle()); }
     // Whether a lock that is kept between uses should be released; see leasehold_wanted.
     bool wanted() const noexcept { return leasehold_wanted(handle()); }
     // Waits until somebody wants the lock. Returns false if the time has passed first.

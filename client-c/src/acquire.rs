@@ -9,11 +9,11 @@ use leasehold::error::ErrorCode;
 use crate::border::{self, ErrorReport, LockOptions, Out};
 use crate::error::Failure;
 use crate::handle::{self, Handle};
-use crate::hold::{Hold, Owned, Pending, check_refusal, share};
+use crate::hold::{Hold, Owned, Pending, check_refusal};
 use crate::lock::{Interest, Lock};
 use crate::options::{self, Limit};
-use crate::session::{Kind, Session};
-use crate::{panic, pooled};
+use crate::panic;
+use crate::session::Session;
 
 /// Does not wait.
 const NOW: Limit = Limit(Some(Duration::ZERO));
@@ -33,15 +33,10 @@ fn begin(
     let client = &session.client;
     client.check()?;
     let interest = Interest::of(&options, is_awaited)?;
-    let pending = match &session.kind {
-        Kind::Single(api) => {
-            let mut request = options::apply(api.lock(key), &options, wait)?.begin();
-            check_refusal(request.refusal())?;
-            let positions = share(request.queue_positions(Duration::ZERO));
-            Pending::sent(positions, async { request.await.map(Owned::unpooled) })
-        }
-        Kind::Pool(pool) => pooled::begin(pool, key, &options, wait)?,
-    };
+    let mut request = options::apply(session.api.lock(key), &options, wait)?.begin();
+    check_refusal(request.refusal())?;
+    let positions = request.queue_positions(Duration::ZERO);
+    let pending = Pending::sent(positions, async { request.await.map(Owned::One) });
     Lock::new(client, key, interest, pending)
 }
 
@@ -140,6 +135,11 @@ extern "C" fn leasehold_remaining_ns(lock: Handle<Lock>) -> i64 {
         let remaining = hold.remaining().as_nanos() as i64;
         if lock.client.is_broken() { 0 } else { remaining }
     })
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn leasehold_progress(lock: Handle<Lock>) {
+    read(lock, |_, hold| hold.monitor.progress());
 }
 
 #[unsafe(no_mangle)]

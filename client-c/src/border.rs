@@ -45,6 +45,7 @@ pub(crate) struct LockOptions {
     pub(crate) release_requests: u32,
     pub(crate) own_ttl_ms: i64,
     pub(crate) min_hold_ms: i64,
+    pub(crate) progress_timeout_ms: i64,
 }
 
 /// `leasehold_want`.

@@ -119,7 +119,7 @@ extern "C" fn leasehold_take_over(
         let user = user.expose_provenance();
         let interest = Interest { user, release_requests: false, is_awaited: true };
         let lock =
-            Lock::new(&client, key.as_bytes(), interest, Pending::granted(Owned::unpooled(guard)))?;
+            Lock::new(&client, key.as_bytes(), interest, Pending::granted(Owned::One(guard)))?;
         taken.write(granted(&lock, Limit(None))?);
         Ok(())
     })

@@ -9,6 +9,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
+use leasehold::Config;
 use leasehold::blocking::Worker;
 use leasehold::error::ErrorCode;
 
@@ -16,6 +17,7 @@ use crate::border::{self, ErrorReport, Out, Texts};
 use crate::error::{self, Failure};
 use crate::handle::{self, Handle, Kind, Object};
 use crate::hold::Owned;
+use crate::keep_alive::KeepAlive;
 use crate::options::{self, Limit};
 use crate::queue::Events;
 use crate::{fork, panic};
@@ -33,6 +35,7 @@ pub(crate) struct Client {
     pub(crate) api: leasehold::Client,
     pub(crate) worker: Worker,
     pub(crate) events: Events,
+    pub(crate) keep_alive: Arc<KeepAlive>,
     closed: AtomicBool,
     /// What a panic of this library said.
     fault: OnceLock<String>,
@@ -49,6 +52,7 @@ impl Client {
     /// Marks the client as broken, and ends its thread: nothing is renewed any more.
     pub(crate) fn fail(&self, panic: &str) {
         let _ = self.fault.set(panic.to_owned());
+        self.keep_alive.end();
         self.worker.stop(Duration::ZERO);
     }
 
@@ -170,10 +174,7 @@ fn start_worker() -> Result<Worker, Failure> {
 }
 
 /// Connects on a new thread, which ends if that fails.
-fn connect(
-    config: leasehold::Config,
-    limit: Limit,
-) -> Result<(leasehold::Client, Worker), Failure> {
+fn connect(config: Config, limit: Limit) -> Result<(leasehold::Client, Worker), Failure> {
     let worker = start_worker()?;
     // The Rust library gets the limit, because it knows why no node has answered.
     let passed = async move {
@@ -225,13 +226,42 @@ extern "C" fn leasehold_open_with(
     client: *mut Handle<Client>,
     error: *mut ErrorReport,
 ) -> c_int {
+    open((settings, count), timeout_ms, client, error, |settings| {
+        Config::new(options::address(address)?)
+            .and_then(|it| it.with_options(settings.iter().copied()))
+            .map_err(|error| error::from_api(&error))
+    })
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn leasehold_open_env(
+    address: *const c_char,
+    settings: Texts,
+    count: usize,
+    timeout_ms: i64,
+    client: *mut Handle<Client>,
+    error: *mut ErrorReport,
+) -> c_int {
+    open((settings, count), timeout_ms, client, error, |settings| {
+        let address = (!address.is_null()).then(|| options::address(address)).transpose()?;
+        Config::from_env_with(address, settings).map_err(|error| error::from_api(&error))
+    })
+}
+
+fn open(
+    (settings, count): (Texts, usize),
+    timeout_ms: i64,
+    client: *mut Handle<Client>,
+    error: *mut ErrorReport,
+    configure: impl FnOnce(&[&str]) -> Result<Config, Failure>,
+) -> c_int {
     border::call(error, || {
         let opened = Out::new(client, "client")?;
         let settings =
             border::items(settings, count, "settings", (SETTINGS_MAX, error::BAD_ARGUMENT))?;
         let settings = settings.iter().map(|setting| border::utf8(*setting, "a setting"));
         let settings: Vec<&str> = settings.collect::<Result<_, _>>()?;
-        let config = options::address(border::text(address, "address")?, &settings)?;
+        let config = configure(&settings)?;
         let limit = Limit::from_ms(timeout_ms, "timeout_ms")?;
         fork::prepare_for();
         panic::install_hook();
@@ -239,7 +269,7 @@ extern "C" fn leasehold_open_with(
         let (api, worker) = connect(config, limit)?;
         let client = handle::insert(|id| {
             let (closed, fault) = (AtomicBool::new(false), OnceLock::new());
-            Client { id, api, worker, events, closed, fault }
+            Client { id, api, worker, events, keep_alive: Arc::default(), closed, fault }
         })?;
         let (id, sentinel) = (client.id, Sentinel(Arc::downgrade(&client)));
         client.worker.runtime().spawn(async move {
@@ -262,6 +292,7 @@ extern "C" fn leasehold_close(
         let limit = Limit::from_ms(timeout_ms, "timeout_ms")?;
         let client = handle::remove(client)?;
         client.closed.store(true, Ordering::SeqCst);
+        client.keep_alive.end();
         let objects = handle::remove_all_of(&client);
         // Released all at once by `close`, not one by one.
         let holds: Vec<_> = objects.iter().filter_map(abandon).collect();

@@ -38,6 +38,7 @@ codes! {
     SESSION_CLOSED = 611, "session_closed", "The session was closed.";
     RENEWAL_LATE = 612, "renewal_late", "No renewal was acknowledged for half of the TTL.";
     GRACE_OVER = 613, "grace_over", "The partition was not released within its grace, and has moved.";
+    NO_PROGRESS = 614, "no_progress", "No progress was reported in time, so the lock is not renewed.";
 }
 
 /// A call that failed.
@@ -117,6 +118,7 @@ pub(crate) fn of_risk(cause: RiskCause) -> ErrorCode {
         RiskCause::Forced => ErrorCode::HOLD_FORCED,
         RiskCause::IdentityRefused => ErrorCode::IDENTITY_REFUSED,
         RiskCause::CertificateRefused => ErrorCode::CERTIFICATE_REFUSED,
+        RiskCause::NoProgress => NO_PROGRESS,
         _ => RENEWAL_LATE,
     }
 }

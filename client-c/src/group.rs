@@ -16,7 +16,6 @@ use crate::hold::{Owned, Pending};
 use crate::lock::{Interest, Lock};
 use crate::options::{self, Limit};
 use crate::queue::{Place, Source};
-use crate::session;
 
 /// See the module.
 pub(crate) struct Group {
@@ -78,6 +77,51 @@ async fn follow(group: Arc<Group>, mut worker: Worker) {
     group.end(served.and(left));
 }
 
+/// The arguments that describe a worker.
+#[derive(Clone, Copy)]
+struct Settings {
+    name: *const c_char,
+    partitions: u32,
+    ttl_ms: i64,
+    grace_ms: i64,
+    options: *const LockOptions,
+}
+
+/// Without a limit, the worker joins in the background.
+fn join(
+    client: Handle<Client>,
+    Settings { name, partitions, ttl_ms, grace_ms, options }: Settings,
+    limit: Option<Limit>,
+    group: *mut Handle<Group>,
+) -> Result<(), Failure> {
+    let (joined, name) = (Out::new(group, "group")?, border::utf8(name, "name")?);
+    let options = border::options(options)?;
+    let ttl = options::time(ttl_ms, "ttl_ms", ErrorCode::TTL_OUT_OF_RANGE)?;
+    let grace = options::time(grace_ms, "grace_ms", ErrorCode::DELAY_OUT_OF_RANGE)?;
+    let client = Client::usable(client)?;
+    let mut api = client.api.group(name, partitions).ttl(ttl).lock_delay(options.lock_delay()?);
+    if !grace.is_zero() {
+        api = api.grace(grace);
+    }
+    if let Some(timeout) = options.progress_timeout()? {
+        api = api.progress_timeout(timeout);
+    }
+    let api = if limit.is_some() { api } else { api.patient() };
+    let worker = client.ask(limit.unwrap_or(Limit(None)), api.join())?;
+    let group = client.adopt(|id| Group {
+        id,
+        client: Arc::clone(&client),
+        user: options.user.expose_provenance(),
+        place: Place::default(),
+        name: Text::new(name.as_bytes()),
+        leaves: Notify::new(),
+        left: Mutex::default(),
+    })?;
+    joined.write(Handle::of(group.id));
+    client.worker.runtime().spawn(follow(group, worker));
+    Ok(())
+}
+
 #[unsafe(no_mangle)]
 extern "C" fn leasehold_join(
     client: Handle<Client>,
@@ -90,31 +134,25 @@ extern "C" fn leasehold_join(
     group: *mut Handle<Group>,
     error: *mut ErrorReport,
 ) -> c_int {
+    let settings = Settings { name, partitions, ttl_ms, grace_ms, options };
     border::call(error, || {
-        let (joined, name) = (Out::new(group, "group")?, border::utf8(name, "name")?);
-        let (limit, options) =
-            (Limit::from_ms(timeout_ms, "timeout_ms")?, border::options(options)?);
-        let ttl = options::time(ttl_ms, "ttl_ms", ErrorCode::TTL_OUT_OF_RANGE)?;
-        let grace = options::time(grace_ms, "grace_ms", ErrorCode::DELAY_OUT_OF_RANGE)?;
-        let client = Client::usable(client)?;
-        let settings =
-            client.api.group(name, partitions).ttl(ttl).lock_delay(options.lock_delay()?);
-        let settings = if grace.is_zero() { settings } else { settings.grace(grace) };
-        session::make_room(&client);
-        let worker = client.ask(limit, settings.join())?;
-        let group = client.adopt(|id| Group {
-            id,
-            client: Arc::clone(&client),
-            user: options.user.expose_provenance(),
-            place: Place::default(),
-            name: Text::new(name.as_bytes()),
-            leaves: Notify::new(),
-            left: Mutex::default(),
-        })?;
-        joined.write(Handle::of(group.id));
-        client.worker.runtime().spawn(follow(group, worker));
-        Ok(())
+        join(client, settings, Some(Limit::from_ms(timeout_ms, "timeout_ms")?), group)
     })
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn leasehold_begin_join(
+    client: Handle<Client>,
+    name: *const c_char,
+    partitions: u32,
+    ttl_ms: i64,
+    grace_ms: i64,
+    options: *const LockOptions,
+    group: *mut Handle<Group>,
+    error: *mut ErrorReport,
+) -> c_int {
+    let settings = Settings { name, partitions, ttl_ms, grace_ms, options };
+    border::call(error, || join(client, settings, None, group))
 }
 
 #[unsafe(no_mangle)]

@@ -2,7 +2,6 @@
 
 use std::future::ready;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use leasehold::error::ErrorCode;
@@ -11,16 +10,8 @@ use leasehold::lock::{HoldMonitor, MultiGuard, QueuePositions, ReleaseRequests};
 use leasehold::{Error, Guard};
 
 use crate::error::{self, Failure};
-use crate::pool::Loan;
 
 pub(crate) type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
-
-/// Reads a request's position in the queue. A pool replaces the reader if it moves the request.
-pub(crate) type Positions = Arc<Mutex<QueuePositions>>;
-
-pub(crate) fn share(positions: QueuePositions) -> Positions {
-    Arc::new(Mutex::new(positions))
-}
 
 /// Fails if the client has refused a request without asking the cluster, for example because its key
 /// is too long. Every other outcome is reported through the request's handle.
@@ -31,12 +22,12 @@ pub(crate) fn check_refusal(refusal: Option<&Error>) -> Result<(), Failure> {
 /// A request that is under way.
 pub(crate) struct Pending {
     pub(crate) outcome: BoxFuture<Result<Owned, Error>>,
-    pub(crate) positions: Option<Positions>,
+    pub(crate) positions: Option<QueuePositions>,
 }
 
 impl Pending {
     pub(crate) fn sent(
-        positions: Positions,
+        positions: QueuePositions,
         outcome: impl Future<Output = Result<Owned, Error>> + Send + 'static,
     ) -> Self {
         Self { outcome: Box::pin(outcome), positions: Some(positions) }
@@ -49,20 +40,15 @@ impl Pending {
 
 /// What was granted. Dropping it gives that back.
 pub(crate) enum Owned {
-    /// A lock, and the loan of its session if the session came from a pool.
-    One(Guard, Option<Loan>),
+    One(Guard),
     Several(MultiGuard),
     Partition(Partition),
 }
 
 impl Owned {
-    pub(crate) const fn unpooled(guard: Guard) -> Self {
-        Self::One(guard, None)
-    }
-
     /// Returns the guard, for what only a lock of one key can do.
     pub(crate) fn one(&self) -> Result<&Guard, Failure> {
-        let Self::One(guard, _) = self else {
+        let Self::One(guard) = self else {
             let text = "this is not possible for a partition or a lock of several keys";
             return Err(Failure::new(ErrorCode::BAD_COMBINATION, text));
         };
@@ -71,7 +57,7 @@ impl Owned {
 
     pub(crate) fn hold(&self) -> Hold {
         match self {
-            Self::One(guard, _) => Hold { monitor: guard.monitor(), partition: None },
+            Self::One(guard) => Hold { monitor: guard.monitor(), partition: None },
             Self::Several(guard) => Hold { monitor: guard.monitor(), partition: None },
             Self::Partition(partition) => {
                 let monitor = partition.monitor();
@@ -87,7 +73,7 @@ impl Owned {
     pub(crate) fn release_requests(&self) -> Vec<(String, ReleaseRequests)> {
         // A watch is refused only if the client has failed, which loses the lock.
         match self {
-            Self::One(guard, _) => {
+            Self::One(guard) => {
                 Vec::from_iter(guard.release_requests().map(|it| (guard.key().to_owned(), it)))
             }
             Self::Several(guard) => {
@@ -101,7 +87,7 @@ impl Owned {
     /// See `Guard::wanted`. A partition is wanted when its work is to stop.
     pub(crate) fn wanted(&self) -> BoxFuture<Result<(), Error>> {
         match self {
-            Self::One(guard, _) => Box::pin(guard.wanted()),
+            Self::One(guard) => Box::pin(guard.wanted()),
             Self::Several(guard) => Box::pin(guard.wanted()),
             Self::Partition(partition) => {
                 let monitor = partition.monitor();
@@ -116,13 +102,7 @@ impl Owned {
     /// See `leasehold_abandon`.
     pub(crate) fn abandon(self) {
         match self {
-            Self::One(guard, loan) => {
-                let is_held = !guard.remaining().is_zero();
-                guard.abandon();
-                if let Some(loan) = loan.filter(|_| is_held) {
-                    loan.return_after_lock_delay();
-                }
-            }
+            Self::One(guard) => guard.abandon(),
             Self::Several(guard) => guard.abandon(),
             Self::Partition(partition) => partition.abandon(),
         }
@@ -138,7 +118,7 @@ impl Owned {
     /// Needs no runtime. A partition is released in the background.
     pub(crate) async fn release(self) -> Result<(), Error> {
         match self {
-            Self::One(guard, _loan) => guard.release().await,
+            Self::One(guard) => guard.release().await,
             Self::Several(guard) => guard.release().await,
             Self::Partition(partition) if partition.remaining().is_zero() => {
                 Err(Error::new(ErrorCode::NOT_OWNER, "the partition had been lost before"))

@@ -11,7 +11,7 @@ use std::time::Duration;
 use leasehold::HoldState;
 use leasehold::error::ErrorCode;
 use leasehold::group::PartitionMonitor;
-use leasehold::lock::{Handover, QueuePosition, ReleaseRequests};
+use leasehold::lock::{Handover, QueuePosition, QueuePositions, ReleaseRequests};
 use tokio::task::JoinHandle;
 
 use crate::border::LockOptions;
@@ -19,7 +19,7 @@ use crate::client::Client;
 use crate::error::{self, Failure};
 use crate::events::{Event, EventKind, Text};
 use crate::handle::{self, Handle};
-use crate::hold::{BoxFuture, Hold, Owned, Pending, Positions};
+use crate::hold::{BoxFuture, Hold, Owned, Pending};
 use crate::options::{self, Limit};
 use crate::queue::{Place, Source};
 use crate::wanted::Wanted;
@@ -69,7 +69,7 @@ struct State {
 }
 
 enum Phase {
-    Waiting(Option<Positions>),
+    Waiting(Option<QueuePositions>),
     Held(Owned),
     Failed(Failure),
     /// Released, withdrawn, or closed with its client.
@@ -143,7 +143,7 @@ impl Lock {
         &self,
     ) -> Option<BoxFuture<Result<Option<QueuePosition>, leasehold::Error>>> {
         let Phase::Waiting(Some(positions)) = &self.state().phase else { return None };
-        Some(Box::pin(positions.lock().unwrap_or_else(PoisonError::into_inner).current()))
+        Some(Box::pin(positions.current()))
     }
 
     /// See `leasehold_hand_over`.
@@ -151,8 +151,8 @@ impl Lock {
         self.with_owned(|owned| owned.one().map(drop))?;
         let mut state = self.state();
         let handed = match mem::replace(&mut state.phase, Phase::Over) {
-            Phase::Held(Owned::One(guard, loan)) => {
-                guard.hand_over().map_err(|it| Phase::Held(Owned::One(it, loan)))
+            Phase::Held(Owned::One(guard)) => {
+                guard.hand_over().map_err(|it| Phase::Held(Owned::One(it)))
             }
             other => Err(other),
         };

@@ -1,9 +1,9 @@
 //! Arguments that need reading: addresses with options, time limits, and the options of a request.
 
+use std::ffi::c_char;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
 
-use leasehold::Config;
 use leasehold::error::ErrorCode;
 use leasehold::lock::LockRequest;
 use leasehold_protocol::limits::VALUE_LEN_MAX;
@@ -41,12 +41,9 @@ impl Limit {
     }
 }
 
-/// Reads `HOST:PORT,HOST:PORT?name=value&name=value`, and further settings.
-pub(crate) fn address(address: &[u8], settings: &[&str]) -> Result<Config, Failure> {
-    let address = std::str::from_utf8(address)
-        .map_err(|_| Failure::new(error::BAD_ADDRESS, "it is not UTF-8"))?;
-    let config = Config::new(address).and_then(|it| it.with_options(settings.iter().copied()));
-    config.map_err(|error| error::from_api(&error))
+pub(crate) fn address<'a>(address: *const c_char) -> Result<&'a str, Failure> {
+    let address = std::str::from_utf8(border::text(address, "address")?);
+    address.map_err(|_| Failure::new(error::BAD_ADDRESS, "it is not UTF-8"))
 }
 
 /// How a key is to be held.
@@ -101,6 +98,12 @@ impl LockOptions {
         })
     }
 
+    pub(crate) fn progress_timeout(&self) -> Result<Option<Duration>, Failure> {
+        let name = "options.progress_timeout_ms";
+        let timeout = time(self.progress_timeout_ms, name, ErrorCode::DELAY_OUT_OF_RANGE)?;
+        Ok(Some(timeout).filter(|timeout| !timeout.is_zero()))
+    }
+
     /// Returns whether a request for several keys is patient, and refuses what only one key can have.
     pub(crate) fn check_for_several(&self) -> Result<bool, Failure> {
         let modes = (self.shared, self.permits, self.limit, self.reentrant);
@@ -153,5 +156,8 @@ pub(crate) fn apply(
             return Err(Failure::new(ErrorCode::BAD_COMBINATION, text));
         }
     };
+    if let Some(timeout) = options.progress_timeout()? {
+        request = request.progress_timeout(timeout);
+    }
     Ok(request.lock_delay(options.lock_delay()?))
 }

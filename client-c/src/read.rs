@@ -181,7 +181,7 @@ fn read_grant(
                 async move { Ok((token, floors.await?[index], slots.await?.swap_remove(index))) },
             )
         }
-        Owned::One(guard, _) if index == 0 => {
+        Owned::One(guard) if index == 0 => {
             let slots = guard.slots();
             Box::pin(async move { Ok((token, floor, slots.await?)) })
         }

@@ -11,7 +11,7 @@ use crate::acquire::{discard, granted};
 use crate::border::{self, ErrorReport, LockOptions, Out, Texts, Want};
 use crate::error::Failure;
 use crate::handle::{self, Handle};
-use crate::hold::{Owned, Pending, check_refusal, share};
+use crate::hold::{Owned, Pending, check_refusal};
 use crate::lock::{Interest, Lock};
 use crate::options::{Limit, Wanted};
 use crate::session::Session;
@@ -44,10 +44,13 @@ fn begin_all(
     if let Some(wait) = wait.0 {
         request = request.wait(wait);
     }
+    if let Some(timeout) = options.progress_timeout()? {
+        request = request.progress_timeout(timeout);
+    }
     let interest = Interest::of(&options, is_awaited)?;
     let mut request = request.value(options.value()?).lock_delay(options.lock_delay()?).begin();
     check_refusal(request.refusal())?;
-    let positions = share(request.queue_positions(Duration::ZERO));
+    let positions = request.queue_positions(Duration::ZERO);
     let pending = Pending::sent(positions, async { request.await.map(Owned::Several) });
     Lock::new(&session.client, first.unwrap_or_default(), interest, pending)
 }
@@ -106,6 +109,10 @@ extern "C" fn leasehold_acquire_each(
         let (wait, options) = (Limit::from_ms(wait_ms, "wait_ms")?, border::options(options)?);
         let (session, interest) = (handle::find(session)?, Interest::of(&options, true)?);
         session.client.check()?;
+        if options.progress_timeout()?.is_some() {
+            let text = "leasehold_acquire_each has no progress timeout: use leasehold_acquire_all";
+            return Err(Failure::new(ErrorCode::BAD_COMBINATION, text));
+        }
         let mut request = session.single()?.lock_each(keys.iter().copied());
         if options.check_for_several()? {
             request = request.patient();
@@ -119,12 +126,8 @@ extern "C" fn leasehold_acquire_each(
             .sort_by_cached_key(|guard| keys.iter().position(|key| *key == guard.key().as_bytes()));
         let mut made = Vec::new();
         let handles = keys.iter().zip(guards).map(|(key, guard)| {
-            let lock = Lock::new(
-                &session.client,
-                key,
-                interest,
-                Pending::granted(Owned::unpooled(guard)),
-            )?;
+            let lock =
+                Lock::new(&session.client, key, interest, Pending::granted(Owned::One(guard)))?;
             made.push(Arc::clone(&lock));
             granted(&lock, Limit(None))
         });

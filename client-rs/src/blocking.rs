@@ -79,6 +79,11 @@ impl Client {
         Ok(Session { session: self.client.session(ttl)?, worker: Arc::clone(&self.worker) })
     }
 
+    /// See `leasehold::Client::pool`.
+    pub fn pool(&self, ttl: Duration) -> Result<Session, Error> {
+        Ok(Session { session: self.client.pool(ttl)?, worker: Arc::clone(&self.worker) })
+    }
+
     /// Reads who leads an election, or holds a lock; `None` if nobody does.
     pub fn leader(&self, name: impl Into<Vec<u8>>) -> Result<Option<Leader>, Error> {
         self.worker.0.runtime().block_on(self.client.election(name).leader())
@@ -147,6 +152,12 @@ impl LockRequest {
         self.with(|request| request.value(value))
     }
 
+    /// Renews the lock only while its holder calls [`Guard::progress`] at least this often: see
+    /// `leasehold::lock::LockRequest::progress_timeout`.
+    pub fn progress_timeout(self, timeout: Duration) -> Self {
+        self.with(|request| request.progress_timeout(timeout))
+    }
+
     /// Sets any other option of the async request, for example
     /// `session.lock("k").with(|request| request.shared())`.
     pub fn with(
@@ -187,6 +198,11 @@ impl Guard {
     /// Held, at risk, or lost, at this call.
     pub fn state(&self) -> HoldState {
         self.guard.state()
+    }
+
+    /// Reports that the work is not stuck: see [`LockRequest::progress_timeout`].
+    pub fn progress(&self) {
+        self.guard.progress();
     }
 
     /// Waits until the lock is lost, at most this long; `None` if it is still held then.

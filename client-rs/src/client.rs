@@ -118,6 +118,27 @@ impl Client {
         self.session_builder().ttl(ttl).open()
     }
 
+    /// Opens a pool of sessions, which you use and close like one session. Choose it if several tasks
+    /// take the same shared lock or semaphore: under one session, they would wait for each other.
+    ///
+    /// ```no_run
+    /// # async fn example(client: leasehold::Client) -> Result<(), leasehold::Error> {
+    /// let pool = client.pool(std::time::Duration::from_secs(15))?;
+    /// let first = pool.lock("exports").permits(1, 8).await?;
+    /// let second = pool.lock("exports").permits(1, 8).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// The pool opens sessions as needed, and closes idle ones within two seconds, except the oldest. If
+    /// a quota refuses a session, requests take turns with the open ones. Exclusive requests get a key in
+    /// order, and no later request of the pool overtakes them; only the first that waits is in the
+    /// cluster's queue. A pool is not limited to 4,096 keys. It refuses reentrant requests and
+    /// `lock_all` of several keys.
+    pub fn pool(&self, ttl: Duration) -> Result<Session, Error> {
+        self.session_builder().ttl(ttl).open_pool()
+    }
+
     /// Begins a session with further settings.
     pub fn session_builder(&self) -> SessionBuilder {
         SessionBuilder::new(&self.inner)
@@ -237,6 +258,11 @@ impl Client {
         check_key(&key)?;
         let shard = self.shard_of(&key);
         let request = Request::Command(CommandRequest { shard, timeout_ms: 0, command });
+        self.outcome(shard, request).await
+    }
+
+    /// Sends a request that has an outcome, and may be repeated without harm.
+    pub(crate) async fn outcome(&self, shard: ShardId, request: Request) -> Result<Outcome, Error> {
         match self.inner.call(Some(shard), request).await? {
             Reply::Outcome(OutcomeReply {
                 outcome: Outcome::Refused { code, token, .. }, ..

@@ -31,9 +31,16 @@ impl BootTime {
         CLOCK.to_boottime_ns(self.0)
     }
 
+    /// Returns the current time. Unlike `Instant`, this clock counts sleep on Apple's systems.
+    #[cfg(target_vendor = "apple")]
+    pub(crate) fn now() -> Self {
+        let time = rustix::time::clock_gettime(rustix::time::ClockId::Monotonic);
+        Self(time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64)
+    }
+
     /// Returns the current time. This platform's clock may stop while the machine is suspended: a
     /// hold can then look valid for as long as the machine slept.
-    #[cfg(not(target_os = "linux"))]
+    #[cfg(not(any(target_os = "linux", target_vendor = "apple")))]
     #[allow(clippy::disallowed_methods, reason = "this is the clock")]
     pub(crate) fn now() -> Self {
         static START: std::sync::OnceLock<std::time::Instant> = std::sync::OnceLock::new();

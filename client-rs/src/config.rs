@@ -1,6 +1,8 @@
 //! Settings of a client, and the parsing of endpoint lists. Everything is checked at once, before
 //! anything is sent.
 
+mod environment;
+
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::client::{ClientInner, random_secret, runtime_ended};
-use crate::core::SessionId;
+use crate::core::{PoolKind, SessionId};
 use crate::error::Error;
 use crate::lock::{LockAllRequest, LockEachRequest, LockRequest, millis};
 
@@ -24,7 +24,7 @@ const TTL: Duration = Duration::from_secs(15);
 /// A session holds a key only once. If several of its tasks wait for the same key, they get it one
 /// after the other, in the order of their calls; one that does not wait is refused with
 /// `already_held`. So a task that waits for a key that it already holds waits for itself, as with
-/// any mutex: see `LockRequest::reentrant`.
+/// any mutex: see `LockRequest::reentrant`. Tasks that share a key need a [pool](crate::Client::pool).
 #[derive(Clone, Debug)]
 #[must_use = "a session ends when it is dropped"]
 pub struct Session {
@@ -72,14 +72,17 @@ impl Session {
     /// releases and the close take the time of one request.
     pub fn close(self) -> impl Future<Output = Result<(), Error>> + Send + 'static {
         let id = self.inner.id;
-        let answer = self.inner.client.engine.enter(|inner, now| {
-            let answer = inner.await_close(id);
+        let answers = self.inner.client.engine.enter(|inner, now| {
+            let sessions = inner.core.members_of(id).into_iter().chain([id]);
+            let answers: Vec<_> = sessions.map(|id| inner.await_close(id)).collect();
             inner.core.close_session(now, id);
-            answer
+            answers
         });
         async move {
             let _session = self;
-            answer.await.unwrap_or_else(|_| Err(runtime_ended()))?;
+            for answer in answers {
+                answer.await.unwrap_or_else(|_| Err(runtime_ended()))?;
+            }
             Ok(())
         }
     }
@@ -121,5 +124,22 @@ impl SessionBuilder {
             .engine
             .enter(|inner, now| inner.core.open_session(now, millis(ttl), label, secret))?;
         Ok(Session { inner: Arc::new(SessionInner { client, id }) })
+    }
+
+    /// Opens a pool of such sessions: see [`Client::pool`](crate::Client::pool).
+    pub fn open_pool(self) -> Result<Session, Error> {
+        self.open_as(PoolKind::Program)
+    }
+
+    /// Opens a pool in which each request has its own place in the queue, and no idle session is kept.
+    #[doc(hidden)]
+    pub fn open_gateway_pool(self) -> Result<Session, Error> {
+        self.open_as(PoolKind::Gateway)
+    }
+
+    fn open_as(self, kind: PoolKind) -> Result<Session, Error> {
+        let pool = self.open()?;
+        pool.inner.client.engine.enter(|inner, _| inner.core.make_pool(pool.inner.id, kind));
+        Ok(pool)
     }
 }

@@ -3,9 +3,14 @@
 from __future__ import annotations
 
 import math
+import os
 import threading
+from typing import Union
 
 from ._errors import InvalidArgument
+
+# `X | Y` cannot be evaluated before Python 3.10.
+File = Union[str, "os.PathLike[str]", None]
 
 BAD_ARGUMENT = 600
 _PERMITS_MAX = 1024
@@ -28,6 +33,11 @@ def text(name: str, value: str | bytes) -> bytes:
     if b"\0" in encoded:
         raise InvalidArgument(f"{name} has a NUL character: {value!r}", BAD_ARGUMENT)
     return encoded
+
+
+def settings(given: dict[str, File]) -> list[bytes]:
+    """The settings for `leasehold_open_env` whose values are not None."""
+    return [text(name, f"{name}={os.fspath(it)}") for name, it in given.items() if it is not None]
 
 
 def milliseconds(name: str, seconds: float) -> int:

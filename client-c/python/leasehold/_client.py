@@ -14,15 +14,14 @@ from concurrent.futures import Future
 from types import TracebackType
 from typing import Any
 
-from . import _arguments, _keys, _library, _settings, _waiting
-from ._arguments import data, milliseconds, text
+from . import _arguments, _keys, _library, _waiting
+from ._arguments import File, data, milliseconds, text
 from ._errors import Error
 from ._events import Dispatcher, Event
 from ._group import Group
 from ._keys import Key
 from ._library import FOREVER
 from ._lock import Lock, Notices, ReleaseRequest
-from ._settings import File
 from ._watch import Change, Leader, Stream, change_of, leader_of
 
 # For how many seconds the end of the program waits for all clients that it has not closed.
@@ -64,7 +63,8 @@ def connect(
     is given. An empty string turns one off.
     """
     files = {"ca": ca, "cert": cert, "cert-key": cert_key, "access-token-file": access_token_file}
-    encoded, settings = _settings.resolve(address, {**files, "cluster": cluster, "label": label})
+    encoded = None if address is None else text("address", address)
+    settings = _arguments.settings({**files, "cluster": cluster, "label": label})
     return Client(encoded, milliseconds("ttl", ttl), milliseconds("timeout", timeout), settings)
 
 
@@ -83,6 +83,15 @@ def _close_unwanted(connecting: Future[Client]) -> None:
         connecting.result()._close(0)
 
 
+def _options(lock_delay: float, progress_timeout: float, **further: object) -> _library.Options:
+    return _library.Options(
+        size=ctypes.sizeof(_library.Options),
+        lock_delay_ms=milliseconds("lock_delay", lock_delay),
+        progress_timeout_ms=milliseconds("progress_timeout", progress_timeout),
+        **further,
+    )
+
+
 class Client:
     """A connection to a cluster, from `connect`. Close it, or use it in a `with` block.
 
@@ -90,10 +99,10 @@ class Client:
     """
 
     def __init__(
-        self, address: bytes, ttl_ms: int, timeout_ms: int, settings: Sequence[bytes] = ()
+        self, address: bytes | None, ttl_ms: int, timeout_ms: int, settings: Sequence[bytes] = ()
     ) -> None:
         client, array = ctypes.c_uint64(), (ctypes.c_char_p * len(settings))(*settings)
-        _waiting.wait(lambda: _library.open_with(address, array, len(array), timeout_ms, client))
+        _waiting.wait(lambda: _library.open_env(address, array, len(array), timeout_ms, client))
         pool = ctypes.c_uint64()
         try:
             _library.pool_open(client, ttl_ms, pool)
@@ -114,6 +123,7 @@ class Client:
         value: str | bytes = b"",
         lock_delay: float = 0,
         min_hold: float = 0,
+        progress_timeout: float = 0,
         on_risk: Callable[[Lock], object] | None = None,
         on_lost: Callable[[Lock], object] | None = None,
         on_release_request: Callable[[Lock, ReleaseRequest], object] | None = None,
@@ -135,6 +145,8 @@ class Client:
             resources that cannot check tokens
         min_hold: keeps the key taken for this many seconds after the grant, 1 to 600, even if the
             block ends sooner or the process dies: for jobs that must run once. It is the lock's TTL.
+        progress_timeout: renews the lock only while `Lock.progress` is called at least this often, in
+            seconds from 0.1 on. So a holder that is stuck loses it within this time plus the `ttl`.
         on_risk: called when the lock's renewal is overdue, or its end is decided
         on_lost: called when the lock is lost
         on_release_request: called when another client asks for the lock
@@ -147,7 +159,7 @@ class Client:
         """
         notices = Notices(on_risk, on_lost, on_release_request, on_wanted)
         own = {"shared": bool(shared), "min_hold_ms": milliseconds("min_hold", min_hold)}
-        return self._lock(key, wait, patient, value, lock_delay, notices, **own)
+        return self._lock(key, wait, patient, value, lock_delay, progress_timeout, notices, **own)
 
     def permits(
         self,
@@ -159,6 +171,7 @@ class Client:
         patient: bool = False,
         value: str | bytes = b"",
         lock_delay: float = 0,
+        progress_timeout: float = 0,
         on_risk: Callable[[Lock], object] | None = None,
         on_lost: Callable[[Lock], object] | None = None,
         on_release_request: Callable[[Lock, ReleaseRequest], object] | None = None,
@@ -170,7 +183,8 @@ class Client:
         """
         count, limit = _arguments.permits(count, of)
         notices = Notices(on_risk, on_lost, on_release_request, on_wanted)
-        return self._lock(key, wait, patient, value, lock_delay, notices, permits=count, limit=limit)
+        own = {"permits": count, "limit": limit}
+        return self._lock(key, wait, patient, value, lock_delay, progress_timeout, notices, **own)
 
     def lead(
         self,
@@ -179,6 +193,7 @@ class Client:
         *,
         wait: float | None = None,
         patient: bool = False,
+        progress_timeout: float = 0,
         on_risk: Callable[[Lock], object] | None = None,
         on_lost: Callable[[Lock], object] | None = None,
         on_release_request: Callable[[Lock, ReleaseRequest], object] | None = None,
@@ -189,28 +204,35 @@ class Client:
         The other arguments are those of `lock`. A standby should be `patient`.
         """
         notices = Notices(on_risk, on_lost, on_release_request, on_wanted)
-        return self._lock(key, wait, patient, value, 0, notices)
+        return self._lock(key, wait, patient, value, 0, progress_timeout, notices)
 
     def group(
-        self, name: str | bytes, partitions: int, *, grace: float = 0, lock_delay: float = 0
+        self,
+        name: str | bytes,
+        partitions: int,
+        *,
+        grace: float = 0,
+        lock_delay: float = 0,
+        progress_timeout: float = 0,
     ) -> Group:
         """A worker of a group whose 1 to 1,024 partitions are shared evenly. Call its `run`.
 
         grace: for how many seconds work may go on after it was asked to stop, 0.1 to 600; by default
             the client's `ttl`
         lock_delay: as for `lock`
+        progress_timeout: as for `lock`, with `Partition.progress`. One stuck partition costs the
+            worker all of them, until that work has ended.
 
         All workers must state the same number of partitions. A worker outlasts outages, and joins
         again if its lease has ended.
         """
         count = _arguments.whole("partitions", partitions, 1, _PARTITIONS_MAX)
         arguments = text("name", name), count, self._ttl_ms, milliseconds("grace", grace)
-        delay_ms = milliseconds("lock_delay", lock_delay)
+        options = _options(lock_delay, progress_timeout)
 
         def join(number: int, handle: ctypes.c_uint64) -> None:
-            size = ctypes.sizeof(_library.Options)
-            options = _library.Options(size=size, lock_delay_ms=delay_ms, user=number)
-            _library.join(self._client, *arguments, options, FOREVER, handle)
+            options.user = number
+            _library.begin_join(self._client, *arguments, options, handle)
 
         return Group(self._dispatcher, join)
 
@@ -336,14 +358,15 @@ class Client:
         patient: bool,
         value: str | bytes,
         lock_delay: float,
+        progress_timeout: float,
         notices: Notices,
         **further: int,
     ) -> Lock:
         wait_ms = FOREVER if wait is None else milliseconds("wait", wait)
         encoded = data("value", value)
-        options = _library.Options(
-            size=ctypes.sizeof(_library.Options),
-            lock_delay_ms=milliseconds("lock_delay", lock_delay),
+        options = _options(
+            lock_delay,
+            progress_timeout,
             value=encoded,
             value_len=len(encoded),
             patient=_library.PATIENT if patient else _library.OUTLASTS_PAUSES,

@@ -10,7 +10,7 @@ import queue
 import threading
 from collections.abc import Awaitable, Callable, Iterator
 
-from . import _library, _waiting
+from . import _library
 from ._errors import Error, LockLost, class_of
 from ._events import OVER, Dispatcher, Event, Receiver, on_loop
 from ._lock import abandon, check_handle, give_back, is_interruption
@@ -47,6 +47,10 @@ class Partition:
         """Raises LockLost if it is no longer this worker's. The work may let that through."""
         check_handle(self._handle)
 
+    def progress(self) -> None:
+        """Reports that the work is not stuck; see `progress_timeout` of `Client.group`."""
+        _library.progress(self._handle)
+
     def wait(self, timeout: float | None = None) -> bool:
         """Sleeps until `stopping`, or for `timeout` seconds. Returns `stopping`."""
         self._stopped.wait(timeout)
@@ -71,7 +75,7 @@ class Partition:
             self._stopped_async.set()
 
 
-# Calls `leasehold_join` for a receiver's number, and writes the handle.
+# Calls `leasehold_begin_join` for a receiver's number, and writes the handle.
 Join = Callable[[int, ctypes.c_uint64], None]
 OnError = Callable[[Partition, Exception], object]
 
@@ -125,7 +129,7 @@ class Group:
                     threading.Thread(target=start, args=[partition], daemon=True).start()
 
         with self._receiving(events.put):
-            _waiting.wait(self._begin)
+            self._begin()
             try:
                 serve()
             finally:
@@ -159,7 +163,7 @@ class Group:
                     tasks[event.source].cancel()
 
         with self._receiving(on_loop(asyncio.get_running_loop(), events.put_nowait, self.leave)):
-            await _waiting.wait_async(self._begin)
+            self._begin()
             try:
                 await serve()
             finally:

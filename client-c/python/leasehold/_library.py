@@ -69,6 +69,7 @@ class Options(ctypes.Structure):
         ("release_requests", c_uint32),
         ("own_ttl_ms", c_int64),
         ("min_hold_ms", c_int64),
+        ("progress_timeout_ms", c_int64),
     ]
 
 
@@ -188,7 +189,7 @@ def _error(report: ErrorReport) -> Error:
 
 _HANDLE, _RESULT = c_uint64, POINTER(c_uint64)
 
-open_with = _checked("open_with", c_char_p, POINTER(c_char_p), c_size_t, c_int64, _RESULT)
+open_env = _checked("open_env", c_char_p, POINTER(c_char_p), c_size_t, c_int64, _RESULT)
 close = _checked("close", _HANDLE, c_int64)
 pool_open = _checked("pool_open", _HANDLE, c_int64, _RESULT)
 begin = _checked("begin", _HANDLE, c_char_p, c_int64, POINTER(Options), _RESULT)
@@ -207,8 +208,8 @@ get = _checked("get", _HANDLE, c_char_p, c_uint32, c_int64, KeyHandler, c_void_p
 list_keys = _checked(
     "list", _HANDLE, c_char_p, c_char_p, c_size_t, c_uint32, c_int64, KeyHandler, c_void_p
 )
-join = _checked(
-    "join", _HANDLE, c_char_p, c_uint32, c_int64, c_int64, POINTER(Options), c_int64, _RESULT
+begin_join = _checked(
+    "begin_join", _HANDLE, c_char_p, c_uint32, c_int64, c_int64, POINTER(Options), _RESULT
 )
 leave = _checked("leave", _HANDLE)
 observe = _checked("observe", _HANDLE, c_char_p, c_size_t, _RESULT)
@@ -217,6 +218,7 @@ watch_end = _checked("watch_end", _HANDLE)
 dispatch = _checked("dispatch", _HANDLE, c_int64, Handler, c_void_p)
 
 remaining_ns = _function("remaining_ns", c_int64, _HANDLE)
+progress = _function("progress", None, _HANDLE)
 wanted = _function("wanted", ctypes.c_bool, _HANDLE)
 fd = _function("fd", c_int, _HANDLE)
 floor = _function("floor", c_uint64, _HANDLE)

@@ -153,6 +153,10 @@ class Lock:
         """Raises LockLost if the lock is lost. Costs a few microseconds."""
         check_handle(self._handle.value)
 
+    def progress(self) -> None:
+        """Reports that the work is not stuck; see `progress_timeout` of `Client.lock`."""
+        _library.progress(self._handle)
+
     @property
     def wanted(self) -> bool:
         """Whether a lock that is kept between uses should be released.

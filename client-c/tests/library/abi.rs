@@ -116,7 +116,7 @@ fn declarations() -> String {
         for part in source.split("extern \"C\" fn leasehold_").skip(1) {
             let signature = part.split_once(" {\n").expect("a body").0;
             let (name, rest) = signature.split_once('(').expect("arguments");
-            let (arguments, result) = rest.rsplit_once(") -> ").expect("a result");
+            let (arguments, result) = rest.rsplit_once(") -> ").unwrap_or_else(|| (rest.trim_end_matches(')'), "c_void"));
             let arguments: Vec<String> = arguments
                 .split(',')
                 .filter_map(|argument| Some(c_type(argument.split_once(": ")?.1)))

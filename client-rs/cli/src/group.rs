@@ -25,7 +25,7 @@ const HELP: &str = "Each command receives these environment variables:
   LEASEHOLD_TOKEN        fencing token, for everything that the command writes
 
 A command gets TERM when its partition moves, and KILL after the grace period.
-A command that exits on its own is restarted after a second.
+A command that exits on its own is restarted after a second, or later with --backoff.
 On TERM or INT, or if a command exits with 126 or 127, the worker hands its partitions over and exits.
 
 On each machine:
@@ -69,6 +69,9 @@ struct RunArgs {
     /// If a partition is lost, grant it to no other worker for this long, at most 60s
     #[arg(long, value_name = "TIME", value_parser = time)]
     lock_delay: Option<Duration>,
+    /// After a command fails, double the pause before each restart, from 1s up to 30s
+    #[arg(long)]
+    backoff: bool,
     /// Command and its arguments, passed on unchanged
     #[arg(last = true, required = true, value_name = "CMD")]
     command: Vec<OsString>,
@@ -114,7 +117,7 @@ async fn work(options: &Options, args: RunArgs) -> Result<(), CliError> {
             commands.reap();
         }
     };
-    beside(serve(worker, &commands, signals, options.json), reaping).await
+    beside(serve(worker, &commands, signals, args.backoff, options.json), reaping).await
 }
 
 /// Starts commands until a signal or an error, and then hands all partitions over.
@@ -122,6 +125,7 @@ async fn serve(
     mut worker: Worker,
     commands: &Rc<Commands>,
     mut signals: Signals,
+    backs_off: bool,
     json: bool,
 ) -> Result<(), CliError> {
     let mut running = JoinSet::new();
@@ -130,7 +134,7 @@ async fn serve(
             _ = signals.next() => break Ok(()),
             next = worker.next() => match next {
                 Some(Ok(partition)) => {
-                    running.spawn_local(run_one(Rc::clone(commands), partition, json));
+                    running.spawn_local(run_one(Rc::clone(commands), partition, backs_off, json));
                 }
                 end => break end.transpose().map(drop).map_err(CliError::from),
             },
@@ -143,11 +147,18 @@ async fn serve(
 }
 
 /// Fails if another start of the command would be of no use.
-async fn run_one(commands: Rc<Commands>, partition: Partition, json: bool) -> Result<(), CliError> {
+async fn run_one(
+    commands: Rc<Commands>,
+    partition: Partition,
+    backs_off: bool,
+    json: bool,
+) -> Result<(), CliError> {
     let (exit, interruption) = commands.run(&partition, json).await?;
     let (number, is_stopping) = (partition.number(), partition.is_stopping());
     if interruption.is_some() {
         partition.abandon();
+    } else if backs_off && exit != 0 && !is_stopping {
+        partition.restart();
     }
     let (exit, text) = match (exit, interruption) {
         (CANNOT_RUN | NOT_FOUND, _) if !is_stopping => {

@@ -24,7 +24,7 @@ use crate::options::Limits;
 use crate::pool::Pool;
 use crate::{framing, service, status};
 
-/// Calls of one token to `Renew`, `Release` and `Proclaim`.
+/// Calls of one token to `Renew`, `Proclaim`, `Withdraw`, and the releases.
 const UPKEEP_MAX: u32 = 4096;
 /// Calls of one token to `Get`.
 const READS_MAX: u32 = 1024;

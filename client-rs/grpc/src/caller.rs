@@ -1,24 +1,21 @@
 //! What the calls with one access token share: a client, its sessions, and the latest request ids.
 
-use std::hash::{BuildHasher as _, RandomState};
-use std::num::NonZeroUsize;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use leasehold::error::ErrorCode;
-use leasehold::lock::{Detached, LockRequest};
-use leasehold::{Client, Error, Session};
-use lru::LruCache;
-use tokio::sync::{OnceCell, watch};
+use leasehold::lock::{Detached, LockRequest, SessionBuilder};
+use leasehold::{Client, Error, ErrorKind, Session};
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::admission::Rooms;
 use crate::options::Limits;
-use crate::sessions::{Sessions, labelled};
+use crate::repeats::Repeats;
 
-/// Request ids that are remembered.
-const IDS_MAX: NonZeroUsize = NonZeroUsize::new(16_384).expect("above 0");
+/// How long the waiters of a gateway that has died stay in their queues. Granted locks have leases of
+/// their own.
+const WAITERS_TTL: Duration = Duration::from_secs(5);
 
 /// What an `Acquire` or `Campaign` asks for.
 #[derive(Debug, Hash)]
@@ -27,6 +24,7 @@ pub(crate) struct Want {
     pub(crate) kind: Kind,
     pub(crate) ttl: Duration,
     pub(crate) wait: Duration,
+    pub(crate) lock_delay: Duration,
     pub(crate) value: Vec<u8>,
     /// The request id, or empty.
     pub(crate) id: String,
@@ -50,30 +48,26 @@ pub(crate) struct Granted {
     pub(crate) slots: Vec<u32>,
 }
 
-/// The calls with one request id.
-struct Repeated {
-    /// Hash of their `Want`.
-    want: u64,
-    grant: OnceCell<Granted>,
-}
-
 /// See the module.
 pub(crate) struct Caller {
     pub(crate) client: Client,
-    pub(crate) sessions: Sessions,
+    sessions: Session,
     pub(crate) rooms: Rooms,
     /// Whether the token has acquired or renewed a lock here, so that more renewals may follow.
     pub(crate) has_locked: AtomicBool,
-    ids: Mutex<LruCache<String, Arc<Repeated>>>,
-    hasher: RandomState,
+    repeats: Repeats,
     stopping: watch::Receiver<bool>,
 }
 
 impl Caller {
-    pub(crate) fn new(client: Client, limits: Limits, stopping: watch::Receiver<bool>) -> Self {
-        let (sessions, rooms) = (Sessions::default(), Rooms::new(limits));
-        let (ids, hasher) = (LruCache::sparse(IDS_MAX).into(), RandomState::new());
-        Self { client, sessions, rooms, has_locked: false.into(), ids, hasher, stopping }
+    pub(crate) fn new(
+        client: Client,
+        limits: Limits,
+        stopping: watch::Receiver<bool>,
+    ) -> Result<Self, Error> {
+        let sessions = client.session_builder().ttl(WAITERS_TTL).open_gateway_pool()?;
+        let (rooms, repeats) = (Rooms::new(limits), Repeats::new());
+        Ok(Self { client, sessions, rooms, has_locked: false.into(), repeats, stopping })
     }
 
     /// Waits for a lock or leadership. Dropping the future leaves the queue.
@@ -96,12 +90,23 @@ impl Caller {
     /// Calls with the same id take turns, until one of them is granted. They have the same wait, so
     /// each gets its turn in time.
     async fn take_once(&self, want: &Want) -> Result<Granted, Error> {
-        let (repeated, arrived, mut is_new) = (self.repeated(want)?, Instant::now(), false);
+        let (repeated, arrived, mut is_new) = (self.repeats.of(want)?, Instant::now(), false);
         let acquire = || {
             is_new = true;
             self.take(want, remaining(want.wait, arrived))
         };
-        let grant = repeated.grant.get_or_try_init(acquire).await?;
+        let withdrawn = || Error::new(ErrorCode::CANCELLED, "the request was withdrawn");
+        let grant = tokio::select! {
+            biased;
+            () = repeated.withdrawn.wait() => return Err(withdrawn()),
+            grant = repeated.grant.get_or_try_init(acquire) => grant?,
+        };
+        self.repeats.refresh(&want.id, &repeated);
+        if repeated.withdrawn.initialized() {
+            // The withdrawal may have missed the grant.
+            self.give_back(grant).await?;
+            return Err(withdrawn());
+        }
         if !is_new {
             // The grant may be older than this call, from whose start the caller counts.
             grant.hold.renew(&self.client).await?;
@@ -109,42 +114,46 @@ impl Caller {
         Ok(grant.clone())
     }
 
-    fn repeated(&self, want: &Want) -> Result<Arc<Repeated>, Error> {
-        let id = want.id.clone();
-        // Two processes that count their requests would be given the same lock.
-        if !(16..=128).contains(&id.len()) {
-            let text = format!("a request_id has 16 to 128 bytes, not {}: use a UUID", id.len());
-            return Err(Error::new(ErrorCode::MALFORMED, text));
+    /// Ends the calls with a request id, and releases their grant.
+    pub(crate) async fn withdraw(&self, id: &str) -> Result<(), Error> {
+        let repeated = self.repeats.of_id(id)?;
+        let _ = repeated.withdrawn.set(());
+        match repeated.grant.get() {
+            Some(grant) => self.give_back(grant).await,
+            None => Ok(()),
         }
-        let want = self.hasher.hash_one(want);
-        let mut ids = self.ids.lock().unwrap_or_else(PoisonError::into_inner);
-        let repeated =
-            ids.get_or_insert(id, || Arc::new(Repeated { want, grant: OnceCell::new() }));
-        if repeated.want != want {
-            let text = "this request_id was used for another request";
-            return Err(Error::new(ErrorCode::NUMBER_CONFLICT, text));
+    }
+
+    /// Releases a grant that nobody will use, even if the call is cancelled meanwhile.
+    async fn give_back(&self, grant: &Granted) -> Result<(), Error> {
+        let (hold, client) = (grant.hold.clone(), self.client.clone());
+        match tokio::spawn(async move { hold.release(&client).await }).await {
+            Ok(Err(error)) if error.kind() != ErrorKind::Lost => Err(error),
+            Ok(_) => Ok(()),
+            Err(task) => Err(Error::new(ErrorCode::INTERNAL, task.to_string())),
         }
-        Ok(Arc::clone(repeated))
     }
 
     async fn take(&self, want: &Want, wait: Duration) -> Result<Granted, Error> {
-        let (key, arrived) = (want.key.as_str(), Instant::now());
-        if let Kind::Leadership = want.kind {
-            Box::pin(self.sessions.make_room(self.client.shard_of(key.as_bytes()))).await;
-            let (election, wait) = (self.client.election(key), remaining(wait, arrived));
-            let session = labelled(&self.client, &want.label).ttl(want.ttl);
-            let campaign = Box::pin(election.campaign_detached_with(session, &*want.value, wait));
-            return campaign.await.map(without_slots);
-        }
-        let (mut place, mut rest) = (self.sessions.place(&self.client, key, &want.label)?, wait);
-        loop {
-            place = tokio::select! {
-                biased;
-                granted = acquire(&place.session, want, rest) => return granted,
-                replacement = place.replacement(!wait.is_zero()) => replacement,
-            };
-            rest = remaining(wait, arrived);
-        }
+        let label = Some(&*want.label).filter(|label| !label.is_empty());
+        let request = || {
+            let request = self.sessions.lock(&*want.key).value(&*want.value).patient().wait(wait);
+            label.into_iter().fold(request.lock_delay(want.lock_delay), LockRequest::label)
+        };
+        let hold = match want.kind {
+            Kind::Exclusive => request().detach(want.ttl).await?,
+            Kind::Shared => request().shared().detach(want.ttl).await?,
+            Kind::Permits { count, limit } => {
+                return Box::pin(permits(request().permits(count, limit), want.ttl)).await;
+            }
+            Kind::Leadership => {
+                let session = self.client.session_builder().ttl(want.ttl);
+                let session = label.into_iter().fold(session, SessionBuilder::label).open()?;
+                let campaign = self.client.election(&*want.key).campaign(&session, &*want.value);
+                Box::pin(campaign.patient().wait(wait).lock_delay(want.lock_delay).detach()).await?
+            }
+        };
+        Ok(Granted { hold, slots: Vec::new() })
     }
 
     /// Resolves when the gateway stops, with the error for waits and streams.
@@ -157,22 +166,6 @@ impl Caller {
 /// Returns what is left of a wait. That is never zero by accident, which would mean a single try.
 fn remaining(wait: Duration, since: Instant) -> Duration {
     wait.saturating_sub(since.elapsed()).max(wait.min(Duration::from_millis(1)))
-}
-
-const fn without_slots(hold: Detached) -> Granted {
-    Granted { hold, slots: Vec::new() }
-}
-
-async fn acquire(session: &Session, want: &Want, wait: Duration) -> Result<Granted, Error> {
-    let request = session.lock(&*want.key).value(&*want.value).patient().wait(wait);
-    let request = match want.kind {
-        Kind::Permits { count, limit } => {
-            return Box::pin(permits(request.permits(count, limit), want.ttl)).await;
-        }
-        Kind::Shared => request.shared(),
-        Kind::Exclusive | Kind::Leadership => request,
-    };
-    request.detach(want.ttl).await.map(without_slots)
 }
 
 /// Acquires permits and reads their slots. Until then, a guard gives them back if the call ends.

@@ -23,23 +23,24 @@ type Time = Option<prost_types::Duration>;
 
 pub(crate) fn acquire(request: AcquireRequest) -> Result<Want, Status> {
     let kind = kind(&request)?;
-    let AcquireRequest { key, ttl, wait, value, request_id: id, label, .. } = request;
-    let (ttl, wait) = times(ttl, wait)?;
-    Ok(Want { key, kind, ttl, wait, value, id, label })
+    let AcquireRequest { key, ttl, wait, value, request_id: id, label, lock_delay, .. } = request;
+    let (ttl, wait, lock_delay) = times(ttl, wait, lock_delay)?;
+    Ok(Want { key, kind, ttl, wait, lock_delay, value, id, label })
 }
 
 pub(crate) fn campaign(request: CampaignRequest) -> Result<Want, Status> {
-    let CampaignRequest { name, ttl, wait, value, request_id: id, label } = request;
-    let (ttl, wait) = times(ttl, wait)?;
-    Ok(Want { key: name, kind: Kind::Leadership, ttl, wait, value, id, label })
+    let CampaignRequest { name, ttl, wait, value, request_id: id, label, lock_delay } = request;
+    let (ttl, wait, lock_delay) = times(ttl, wait, lock_delay)?;
+    Ok(Want { key: name, kind: Kind::Leadership, ttl, wait, lock_delay, value, id, label })
 }
 
-fn times(ttl: Time, wait: Time) -> Result<(Duration, Duration), Status> {
-    Ok((duration("ttl", ttl, DEFAULT_TTL)?, duration("wait", wait, Duration::MAX)?))
+fn times(ttl: Time, wait: Time, delay: Time) -> Result<(Duration, Duration, Duration), Status> {
+    let (ttl, wait) = (duration("ttl", ttl, DEFAULT_TTL)?, duration("wait", wait, Duration::MAX)?);
+    Ok((ttl, wait, duration("lock_delay", delay, Duration::ZERO)?))
 }
 
 /// prost's own conversion can overflow.
-fn duration(field: &str, time: Time, default: Duration) -> Result<Duration, Status> {
+pub(crate) fn duration(field: &str, time: Time, default: Duration) -> Result<Duration, Status> {
     let Some(time) = time else { return Ok(default) };
     let (Ok(seconds), Ok(nanos)) = (time.seconds.try_into(), time.nanos.try_into()) else {
         return Err(refusal(ErrorCode::MALFORMED, format!("{field} is negative")));
@@ -75,9 +76,10 @@ pub(crate) fn valid_for(time: Duration) -> Time {
     (time / 10 * 9).try_into().ok()
 }
 
-pub(crate) fn grant(Granted { hold, slots }: Granted) -> v1::Grant {
+pub(crate) fn grant(want: &Want, Granted { hold, slots }: Granted) -> v1::Grant {
+    let lock_delay = want.lock_delay.try_into().ok().filter(|_| !want.lock_delay.is_zero());
     let (token, floor, valid_for) = (hold.token().0, hold.floor().0, valid_for(hold.valid_for()));
-    v1::Grant { token, floor, handle: hold.to_text(), valid_for, slots }
+    v1::Grant { token, floor, handle: hold.to_text(), valid_for, slots, lock_delay }
 }
 
 pub(crate) fn key(info: KeyInfo) -> v1::Key {

@@ -76,7 +76,8 @@ impl Pool {
         // It outlives the call, or else calls with short deadlines could never connect.
         let connecting = tokio::spawn(async move {
             let (_turn, client) = (turn, self.client(&token).await?);
-            self.add(&token, Caller::new(client, self.limits, self.stopping.subscribe()))
+            let caller = Caller::new(client, self.limits, self.stopping.subscribe());
+            self.add(&token, caller.map_err(status::of)?)
         });
         connecting.await.map_err(|error| refusal(ErrorCode::INTERNAL, error.to_string()))?
     }
@@ -150,11 +151,10 @@ impl Pool {
         Ok(caller)
     }
 
-    /// Closes unused clients and sessions, which count against their quotas.
+    /// Closes unused clients, which count against their quotas.
     pub(crate) fn sweep(&self) {
         let mut callers = self.callers();
         for (_, (caller, used)) in &mut *callers {
-            caller.sessions.sweep();
             if Arc::strong_count(caller) > 1 {
                 *used = Instant::now();
             }

@@ -3,6 +3,7 @@
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use hyper::Response;
 use hyper::body::Incoming;
@@ -12,7 +13,8 @@ use leasehold::{Client, Error};
 use leasehold_grpc::watch_request::Target;
 use leasehold_grpc::{
     GetRequest, ListRequest, ListResponse, ObserveRequest, ProclaimRequest, ProclaimResponse,
-    ReleaseRequest, ReleaseResponse, RenewRequest, RenewResponse, WatchRequest, WatchResponse,
+    ReleaseLaterRequest, ReleaseRequest, ReleaseResponse, RenewRequest, RenewResponse,
+    WatchRequest, WatchResponse, WithdrawRequest, WithdrawResponse,
 };
 use prost::Message as _;
 use tokio_stream::{Stream, StreamExt as _};
@@ -41,11 +43,15 @@ pub(crate) async fn call(
     let response = match method {
         "Acquire" => {
             let want = messages::acquire(read(body).await?)?;
-            caller.grant(&want).await.map(messages::grant).map(one)
+            caller.grant(&want).await.map(|granted| one(messages::grant(&want, granted)))
         }
         "Campaign" => {
             let want = messages::campaign(read(body).await?)?;
-            caller.grant(&want).await.map(messages::grant).map(one)
+            caller.grant(&want).await.map(|granted| one(messages::grant(&want, granted)))
+        }
+        "Withdraw" => {
+            let WithdrawRequest { request_id } = read(body).await?;
+            caller.withdraw(&request_id).await.map(|()| one(WithdrawResponse {}))
         }
         "Renew" => {
             let RenewRequest { handle } = read(body).await?;
@@ -55,6 +61,12 @@ pub(crate) async fn call(
         "Release" => {
             let ReleaseRequest { handle } = read(body).await?;
             messages::handle(&handle)?.release(client).await.map(|()| one(ReleaseResponse {}))
+        }
+        "ReleaseLater" => {
+            let ReleaseLaterRequest { handle, delay } = read(body).await?;
+            let delay = messages::duration("delay", delay, Duration::ZERO)?;
+            let hold = messages::handle(&handle)?;
+            hold.release_after(client, delay).await.map(|()| one(ReleaseResponse {}))
         }
         "Proclaim" => {
             let ProclaimRequest { handle, value } = read(body).await?;

@@ -34,6 +34,7 @@ const fn code_of(error: &Error) -> Code {
         ErrorCode::MALFORMED => Code::InvalidArgument,
         ErrorCode::IDENTITY_REFUSED => Code::Unauthenticated,
         ErrorCode::PERMISSION_DENIED => Code::PermissionDenied,
+        ErrorCode::CANCELLED => Code::Cancelled,
         ErrorCode::INTERNAL => Code::Internal,
         // A wait has lost its place. A lock that has ended is `lease_dead`.
         ErrorCode::LEASE_LOST => Code::Unavailable,

@@ -289,6 +289,7 @@ impl Core {
         self.ops.get_mut(&id).expect("the caller made it").lease = key;
         self.line_up(id);
         self.arm_op(id);
+        self.pooled_op_entered(id);
     }
 
     /// Returns the reason why nothing can be opened at all.
@@ -310,6 +311,7 @@ impl Core {
         if let Some(op) = self.ops.get_mut(&id) {
             op.exchange = Some(exchange);
         }
+        self.pooled_op_changed(id);
     }
 
     /// Sends what had to wait for the lease or for room in its window.
@@ -650,12 +652,17 @@ impl Core {
         let lease = self.leases.get_mut(&holder).expect("a hold has a lease");
         lease.verifying.remove(&id);
         let cell = HoldCell::new(Arc::clone(&lease.cell), granted, op.options.mode);
+        let cell = Arc::new(cell.with_progress_timeout(op.options.progress_timeout, self.now));
+        if op.options.progress_timeout.is_some() {
+            lease.watched.insert(id);
+        }
         op.cell = Some(Arc::clone(&cell));
         if op.options.min_hold {
             op.kept_until = self.now.after(lease.ttl + drift(lease.ttl));
         }
         self.timers.cancel(Timer::Op(id));
         self.events.push_back(Event::Acquired { op: id, result: Ok(Held { cell }) });
+        self.pooled_op_changed(id);
         self.arm(holder);
     }
 
@@ -746,6 +753,7 @@ impl Core {
             self.remove_lease(own);
         }
         self.leave_lines(id, &op);
+        self.pooled_op_removed(id, &op);
         self.forget_if_unused(op.lease);
         self.arm(op.lease);
     }
@@ -788,6 +796,7 @@ fn check_request(request: &AcquireRequest) -> Result<Option<OwnLease>, Failure> 
     check_key(&request.key).map_err(Failure::of)?;
     check_value(&request.value).map_err(Failure::of)?;
     request.options.check(&request.key, &request.more, request.own.is_some())?;
+    request.options.check_progress_timeout(request.own.is_some())?;
     request.own.map(|(ttl_ms, secret)| Ok(OwnLease { ttl_ms: ttl(ttl_ms)?, secret })).transpose()
 }
 

@@ -37,10 +37,12 @@ pub enum RiskCause {
     IdentityRefused,
     /// The client's or the nodes' certificate is refused, for example because it has expired.
     CertificateRefused,
+    /// No progress was reported in time for this hold, or for another one of its session.
+    NoProgress,
 }
 
 impl RiskCause {
-    const ALL: [Self; 8] = [
+    const ALL: [Self; 9] = [
         Self::Late,
         Self::Unreachable,
         Self::NoQuorum,
@@ -49,6 +51,7 @@ impl RiskCause {
         Self::NotRenewed,
         Self::IdentityRefused,
         Self::CertificateRefused,
+        Self::NoProgress,
     ];
 
     /// Returns the name in JSON and documents.
@@ -62,6 +65,7 @@ impl RiskCause {
             Self::NotRenewed => "not_renewed",
             Self::IdentityRefused => "identity_refused",
             Self::CertificateRefused => "certificate_refused",
+            Self::NoProgress => "no_progress",
         }
     }
 
@@ -207,16 +211,15 @@ pub(crate) struct HoldCell {
     /// Number of changes that were announced.
     changes: AtomicU32,
     changed: Notify,
+    progress_timeout: Option<Duration>,
+    /// When the work counts as stuck, unless it reports progress.
+    stuck_at: AtomicU64,
 }
 
 impl HoldCell {
     /// Creates the cell of a hold with this token, floor and mode.
-    pub(crate) fn new(
-        lease: Arc<LeaseCell>,
-        (token, floor): (Token, Token),
-        mode: Mode,
-    ) -> Arc<Self> {
-        Arc::new(Self {
+    pub(crate) fn new(lease: Arc<LeaseCell>, (token, floor): (Token, Token), mode: Mode) -> Self {
+        Self {
             lease,
             cap: AtomicU64::new(u64::MAX),
             ended: AtomicU8::new(LIVE),
@@ -225,7 +228,31 @@ impl HoldCell {
             mode: AtomicU32::new(mode.0),
             changes: AtomicU32::new(0),
             changed: Notify::new(),
-        })
+            progress_timeout: None,
+            stuck_at: AtomicU64::new(BootTime::NEVER.0),
+        }
+    }
+
+    /// Sets the progress timeout, which begins now.
+    pub(super) fn with_progress_timeout(
+        mut self,
+        timeout: Option<Duration>,
+        now: BootTime,
+    ) -> Self {
+        self.progress_timeout = timeout;
+        self.progress(now);
+        self
+    }
+
+    /// Records that the work is not stuck at this time.
+    pub(crate) fn progress(&self, at: BootTime) {
+        if let Some(timeout) = self.progress_timeout {
+            self.stuck_at.store(at.after(timeout).0, Ordering::Relaxed);
+        }
+    }
+
+    pub(crate) fn is_stuck(&self, now: BootTime) -> bool {
+        now.0 >= self.stuck_at.load(Ordering::Relaxed)
     }
 
     pub(crate) fn token(&self) -> Token {
@@ -338,7 +365,7 @@ mod tests {
 
     const TTL: Duration = Duration::from_secs(10);
 
-    fn held_until(seconds: u64) -> (Arc<LeaseCell>, Arc<HoldCell>) {
+    fn held_until(seconds: u64) -> (Arc<LeaseCell>, HoldCell) {
         let lease = LeaseCell::new(TTL, RiskCause::Late);
         lease.extend(BootTime(seconds * 1_000_000_000));
         let granted = (Token(5), Token(5));

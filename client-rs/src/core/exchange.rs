@@ -663,6 +663,9 @@ impl Core {
             _ => self.retry_pause(failures),
         };
         let pause = pause.max(Duration::from_millis(u64::from(error.retry_after_ms)));
+        if let (ErrorCode::QUOTA_REACHED, Some(shard)) = (code, shard) {
+            self.quota_reached(shard);
+        }
         if keeps_out(code) {
             self.acquire_kept_out(id, pause);
         }

@@ -142,8 +142,8 @@ impl Core {
     /// was paused.
     pub(super) fn group_due(&mut self, id: GroupId) {
         let is_due = self.groups[&id].renew_at <= self.now;
-        let renewal = is_due.then(|| self.prepare_renewal(id));
-        let group = self.groups.get_mut(&id).expect("looked up above");
+        let renewal = if is_due { self.prepare_renewal(id) } else { None };
+        let Some(group) = self.groups.get_mut(&id) else { return };
         if group.watched_at <= self.now {
             group.watched_at = BootTime::NEVER;
             self.timers.set(Timer::Group(id), group.renew_at);
@@ -158,7 +158,8 @@ impl Core {
     }
 
     /// Adds the exchange that renews a group, after merging into it those that are nearly due.
-    pub(super) fn prepare_renewal(&mut self, id: GroupId) -> ExchangeId {
+    /// Leases that are stuck leave the group, and may end it.
+    pub(super) fn prepare_renewal(&mut self, id: GroupId) -> Option<ExchangeId> {
         let mut group = self.take_group(id).expect("the caller has found it");
         let (shard, soon) = (group.shard, self.now.after(group.members[0].ttl / 16));
         while let Some((_, &next)) =
@@ -168,6 +169,11 @@ impl Core {
             let merged = self.take_group(next).expect("just found");
             merged.members.iter().for_each(|member| member.cell.set_calm(false));
             group.members.extend(merged.members);
+        }
+        let is_stuck = |member: &mut Member| !member.cell.is_calm() && self.is_stuck(member.key);
+        for Member { key, .. } in group.members.extract_if(.., is_stuck).collect::<Vec<_>>() {
+            self.leases.get_mut(&key).expect("a member is a live lease").group = None;
+            self.hold_renewal_back(key);
         }
         group.members.sort_unstable_by_key(|member| member.id);
         for member in group.members.iter_mut().filter(|member| !member.cell.is_calm()) {
@@ -180,13 +186,13 @@ impl Core {
                 self.timers.cancel(Timer::Lease(member.key));
             }
         }
-        let ttl = group.members.iter().map(|member| member.ttl).min().expect("not empty");
+        let ttl = group.members.iter().map(|member| member.ttl).min()?;
         let patience = (ttl / 6).max(Duration::from_millis(100));
         let renew = Exchange::new(Owner::Renew(id), Some(shard), Lane::Lease, self.now.after(ttl));
         let renewal = self.enter_exchange(renew.patience(patience));
         (group.renew_at, group.renewing) = (BootTime::NEVER, Some(renewal));
         self.put_group(id, group);
-        renewal
+        Some(renewal)
     }
 
     pub(super) fn build_renew(&self, id: GroupId, timeout_ms: u32) -> Option<Request> {

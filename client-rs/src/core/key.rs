@@ -6,7 +6,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 /// The bytes of a key, which need not be valid yet. Clones share them, and they are hashed once.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Key {
     hash: u64,
     bytes: Arc<[u8]>,

@@ -57,6 +57,8 @@ pub(crate) struct Lease {
     /// Those of the reported holds that were upgraded, but whose new token is not reported yet, for
     /// the same reason.
     pub(super) confirming: SortedSet<OpId>,
+    /// Those of the reported holds that have a progress timeout.
+    pub(super) watched: SortedSet<OpId>,
     /// Acquires without a result.
     pub(super) pending: SortedSet<OpId>,
     /// Those of the pending acquires that were not sent yet, in the order of the calls.
@@ -101,6 +103,7 @@ impl Lease {
             holds: SortedSet::new(),
             verifying: SortedSet::new(),
             confirming: SortedSet::new(),
+            watched: SortedSet::new(),
             pending: SortedSet::new(),
             unsent: VecDeque::new(),
             releasing: SortedSet::new(),
@@ -133,7 +136,7 @@ impl Lease {
     pub(super) fn may_be_calm(&self) -> bool {
         let is_awaited = self.has_unreported() || !self.asks.is_empty();
         let is_safe = !self.at_risk && self.capped.is_empty() && self.versions.is_current();
-        self.session.is_some() && is_safe && !is_awaited
+        self.session.is_some() && is_safe && !is_awaited && self.watched.is_empty()
     }
 
     /// Returns when a hold becomes at risk or ends, or the lease is given up, unless it is renewed.
@@ -164,6 +167,7 @@ impl Lease {
         for token in tokens {
             self.holds.remove(&(token, op));
         }
+        self.watched.remove(&op);
     }
 
     /// Returns the sender information for a command with this number.

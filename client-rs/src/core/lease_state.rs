@@ -3,6 +3,7 @@
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::ShardId;
 
+use super::lease::Lease;
 use super::{Core, SessionId};
 
 /// The state of a session's lease in one shard. Open leases count against the quota `sessions`.
@@ -22,9 +23,11 @@ pub enum LeaseState {
 impl Core {
     pub(crate) fn lease_state(&self, session: SessionId, shard: ShardId) -> LeaseState {
         let key = self.sessions.get(&session).and_then(|session| session.leases.get(&shard));
-        let Some(lease) = key.and_then(|key| self.leases.get(key)) else {
-            return LeaseState::Unopened;
-        };
+        let lease = key.and_then(|key| self.leases.get(key));
+        lease.map_or(LeaseState::Unopened, |lease| self.state_of(lease))
+    }
+
+    pub(super) fn state_of(&self, lease: &Lease) -> LeaseState {
         let is_unused =
             lease.pending.is_empty() && lease.holds.is_empty() && lease.releasing.is_empty();
         let refusal = lease.opening.and_then(|id| self.exchanges.get(&id)?.last.as_ref());

@@ -33,9 +33,9 @@ use crate::error::Failure;
 #[derive(Debug, Default)]
 pub(super) struct Line {
     /// Acquires that had their turn, until they and their holds are over.
-    ahead: Vec<OpId>,
+    pub(super) ahead: Vec<OpId>,
     /// Acquires that wait for their turn. Ids ascend, so they are in order of arrival.
-    waiting: BTreeSet<OpId>,
+    pub(super) waiting: BTreeSet<OpId>,
     /// Those of `waiting` that need not be first, because they enter a hold or are refused.
     urgent: BTreeSet<OpId>,
     /// Watches to signal when the next acquire begins to wait; see `poll_line`.

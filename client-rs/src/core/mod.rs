@@ -39,7 +39,9 @@ mod numbers;
 mod options;
 mod pace;
 mod patience;
+mod pool;
 mod probe;
+mod progress;
 mod release;
 mod renew;
 mod reports;
@@ -81,6 +83,8 @@ use self::member::UnclearChange;
 pub(crate) use self::options::{Further, Options, check_limit};
 use self::pace::Pace;
 pub(crate) use self::patience::Patience;
+pub(crate) use self::pool::PoolKind;
+use self::pool::Pools;
 use self::probe::{Search, is_hedged};
 pub(crate) use self::reports::LeaseReport;
 use self::rng::Rng;
@@ -120,6 +124,8 @@ ids! {
     LeaseKey
     /// Leases that are renewed together.
     GroupId
+    /// Sessions of a pool that can replace each other.
+    ClassId
     /// See the module.
     ExchangeId
     /// See the module.
@@ -203,6 +209,7 @@ enum Timer {
     Exchange(ExchangeId),
     Conn(ConnId),
     Session(SessionId),
+    Class(ClassId),
     Call(CallId),
     Watch(WatchId),
     Search(ShardId),
@@ -255,6 +262,7 @@ pub(crate) struct Core {
     risk_until: BootTime,
     exchanges: Table<ExchangeId, Exchange>,
     sessions: Table<SessionId, Session>,
+    pools: Pools,
     leases: Leases,
     groups: Table<GroupId, Group>,
     /// Boxed, because a client may have many.
@@ -302,6 +310,7 @@ impl Core {
             risk_until: BootTime(0),
             exchanges: Table::new(),
             sessions: Table::new(),
+            pools: Pools::new(),
             leases: Leases::new(),
             groups: Table::new(),
             ops: Table::new(),
@@ -341,6 +350,7 @@ impl Core {
                 Timer::Exchange(exchange) => self.exchange_due(exchange),
                 Timer::Conn(conn) => self.conn_due(conn),
                 Timer::Session(session) => self.session_due(session),
+                Timer::Class(class) => self.class_due(class),
                 Timer::Call(call) => self.ask_due(call),
                 Timer::Watch(watch) => self.watch_due(watch),
                 Timer::Search(shard) => self.search_due(shard),
@@ -437,6 +447,7 @@ impl Core {
         assert!(self.leases.is_empty(), "{:?}", self.leases);
         assert!(self.groups.is_empty(), "{:?}", self.groups);
         assert!(self.sessions.is_empty(), "{:?}", self.sessions);
+        assert!(self.pools.is_empty(), "{:?}", self.pools);
         assert!(self.exchanges.is_empty(), "{:?}", self.exchanges);
         assert!(self.watches.is_empty(), "{:?}", self.watches);
         assert!(self.calls.is_empty() && self.renewals.is_empty() && self.turns.is_empty());

@@ -1,5 +1,7 @@
 //! Options of an acquire beside its key, and their encoding in a command.
 
+use std::time::Duration;
+
 use leasehold_protocol::command::{Caller, Command, OwnLease, Want};
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{Mode, Token};
@@ -35,6 +37,8 @@ pub(crate) struct Options {
     pub(crate) min_hold: bool,
     /// Whether the hold is detached as soon as it is reported. Not sent to the cluster.
     pub(crate) detached: bool,
+    /// See `progress`. Not sent to the cluster.
+    pub(crate) progress_timeout: Option<Duration>,
 }
 
 impl Options {
@@ -47,6 +51,7 @@ impl Options {
         patience: Patience::None,
         min_hold: false,
         detached: false,
+        progress_timeout: None,
     };
 
     /// Checks the options like the cluster does, but with errors that name the given values.

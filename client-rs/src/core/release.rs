@@ -53,6 +53,7 @@ impl Core {
         if let Some(op) = self.ops.get_mut(&id) {
             op.cancel = Some(Cancel { exchange, ..cancel });
         }
+        self.pooled_op_changed(id);
     }
 
     pub(super) fn build_cancel(&mut self, id: OpId, ms: u32) -> Option<Request> {
@@ -150,6 +151,7 @@ impl Core {
         } else {
             self.send_release(id);
         }
+        self.pooled_op_changed(id);
         self.arm(holder);
     }
 

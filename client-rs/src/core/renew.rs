@@ -54,8 +54,9 @@ impl Core {
         }
         self.set_renew_at(key, self.now);
         if let Some(group) = self.leases.get(&key).and_then(|lease| lease.group) {
-            let renewal = self.prepare_renewal(group);
-            self.begin_exchange(renewal);
+            if let Some(renewal) = self.prepare_renewal(group) {
+                self.begin_exchange(renewal);
+            }
             self.arm(key);
         }
     }

@@ -15,7 +15,7 @@ use super::conn::Lane;
 use super::exchange::{Exchange, Owner};
 use super::interrupted::LeaseEnd;
 use super::lease::refusal_of;
-use super::{Core, Event, LeaseKey, SESSIONS_MAX, SessionId, Timer};
+use super::{ClassId, Core, Event, LeaseKey, PoolKind, SESSIONS_MAX, SessionId, Timer};
 use crate::clock::BootTime;
 use crate::error::Failure;
 
@@ -26,9 +26,19 @@ pub(crate) struct Session {
     pub(super) label: String,
     pub(super) secret: Secret,
     pub(super) leases: BTreeMap<ShardId, LeaseKey>,
+    pub(super) role: Role,
     pub(super) closing: bool,
     /// Closes without an answer.
     closes: usize,
+}
+
+/// A session's part in a pool.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Role {
+    Single,
+    /// It has no leases; its members have them.
+    Pool(PoolKind),
+    Member(ClassId),
 }
 
 impl Core {
@@ -42,6 +52,16 @@ impl Core {
     ) -> Result<SessionId, Failure> {
         self.admit(now)?;
         let ttl = Duration::from_millis(u64::from(ttl(ttl_ms)?));
+        self.add_session(ttl, label, secret, Role::Single)
+    }
+
+    pub(super) fn add_session(
+        &mut self,
+        ttl: Duration,
+        label: String,
+        secret: Secret,
+        role: Role,
+    ) -> Result<SessionId, Failure> {
         check_label(label.as_bytes()).map_err(Failure::of)?;
         if self.sessions.len() >= SESSIONS_MAX {
             let text = format!("this client has {SESSIONS_MAX} sessions already");
@@ -49,7 +69,7 @@ impl Core {
         }
         let id = SessionId(self.fresh());
         let leases = BTreeMap::new();
-        let session = Session { ttl, label, secret, leases, closing: false, closes: 0 };
+        let session = Session { ttl, label, secret, leases, role, closing: false, closes: 0 };
         self.sessions.insert(id, session);
         Ok(id)
     }
@@ -59,6 +79,11 @@ impl Core {
     /// renewed any more.
     pub(crate) fn close_session(&mut self, now: BootTime, id: SessionId) {
         self.tick(now);
+        self.close_members(id);
+        self.end_session(id);
+    }
+
+    pub(super) fn end_session(&mut self, id: SessionId) {
         let Some(session) = self.sessions.get_mut(&id) else {
             let result = if self.broken { Err(Self::failure()) } else { Ok(()) };
             return self.events.push_back(Event::Closed { session: id, result });

@@ -107,8 +107,7 @@ impl Election {
         value: impl Into<Vec<u8>>,
         wait: Duration,
     ) -> Result<Detached, Error> {
-        let request = self.campaign(&session.open()?, value).request;
-        Detached::of_session(request.for_detaching().patient().wait(wait).await?)
+        self.campaign(&session.open()?, value).patient().wait(wait).detach().await
     }
 
     /// Observes the leadership: first the present leader, then every change, including that there
@@ -169,11 +168,23 @@ impl Campaign {
         self
     }
 
+    /// Replaces this leader if it is stuck: see `LockRequest::progress_timeout`.
+    pub fn progress_timeout(mut self, timeout: Duration) -> Self {
+        self.request = self.request.progress_timeout(timeout);
+        self
+    }
+
     /// Waits until the candidate is elected, runs the work with the token of its leadership, and
     /// resigns. If the leadership is lost meanwhile, the work is dropped where it waits, and the
     /// error is of the kind `Lost`. See `Guard::run`.
     pub async fn run<F: Future>(self, work: impl FnOnce(Token) -> F) -> Result<F::Output, Error> {
         self.request.run(work).await
+    }
+
+    /// Detaches the leadership with its session's lease, which must have nothing else. For the gateway.
+    #[doc(hidden)]
+    pub async fn detach(self) -> Result<Detached, Error> {
+        Detached::of_session(self.request.for_detaching().await?)
     }
 }
 
@@ -227,6 +238,11 @@ impl Leadership {
     /// See `Guard::remaining`.
     pub fn remaining(&self) -> Duration {
         self.guard.remaining()
+    }
+
+    /// See `Guard::progress`.
+    pub fn progress(&self) {
+        self.guard.progress();
     }
 
     /// See `Guard::lost`.

@@ -70,6 +70,9 @@ impl Driver {
             reports,
             out,
         };
+        if driver.group.is_patient {
+            return Ok(driver);
+        }
         for role in [Role::Size, Role::Worker] {
             let request = driver.request(role).no_wait();
             match request.await {
@@ -158,10 +161,13 @@ impl Driver {
     }
 
     fn request(&self, role: Role) -> LockRequest {
-        let Group { partitions, lock_delay, .. } = self.group;
+        let Group { partitions, lock_delay, progress_timeout, .. } = self.group;
         let request = self.session.lock(self.keys.key(role, self.id));
         match role {
-            Role::Partition(_) => request.value(count_value(partitions)).lock_delay(lock_delay),
+            Role::Partition(_) => {
+                let request = request.value(count_value(partitions)).lock_delay(lock_delay);
+                progress_timeout.into_iter().fold(request, LockRequest::progress_timeout)
+            }
             Role::Worker => request.patient(),
             Role::Size => request.permits(1, partitions).patient(),
         }
@@ -174,6 +180,7 @@ impl Driver {
             (self.initial.remove(&role), self.group.grace.unwrap_or(self.group.ttl));
         let (wanted, stop) = oneshot::channel();
         self.wanted.insert(role, wanted);
+        let worker = self.out.clone();
         self.tasks.spawn(async move {
             let report = |report| drop(reporter.send(report));
             let result = if let Role::Partition(number) = role {
@@ -184,7 +191,7 @@ impl Driver {
                     report(Report::Partition(partition));
                     Some(hold)
                 };
-                let tenure = Tenure { number, request, grace, out, stop };
+                let tenure = Tenure { number, request, grace, out, stop, worker };
                 let (result, hold) = tokio::join!(tenure.run(), relay);
                 if let Some(hold) = hold
                     && hold.state() == HoldState::Lost(LossCause::Forced)

@@ -44,6 +44,7 @@ pub use self::partition::{Partition, PartitionMonitor};
 pub use self::status::{GroupStatus, Owner};
 use crate::client::Client;
 use crate::clock::BootTime;
+use crate::core::Options;
 use crate::error::Error;
 use crate::lock::millis;
 
@@ -57,7 +58,17 @@ impl Client {
     /// must state the same number. Its locks are the keys that begin with `NAME/{group}/`.
     pub fn group(&self, name: impl Into<String>, partitions: u32) -> Group {
         let (client, name, lock_delay) = (self.clone(), name.into(), Duration::ZERO);
-        Group { client, name, partitions, ttl: TTL, grace: None, lock_delay }
+        let (grace, progress_timeout) = (None, None);
+        Group {
+            client,
+            name,
+            partitions,
+            ttl: TTL,
+            grace,
+            lock_delay,
+            progress_timeout,
+            is_patient: false,
+        }
     }
 }
 
@@ -71,6 +82,8 @@ pub struct Group {
     ttl: Duration,
     grace: Option<Duration>,
     lock_delay: Duration,
+    progress_timeout: Option<Duration>,
+    is_patient: bool,
 }
 
 impl Group {
@@ -91,6 +104,20 @@ impl Group {
     /// Sets a lock-delay for each partition, see `LockRequest::lock_delay`.
     pub const fn lock_delay(mut self, delay: Duration) -> Self {
         self.lock_delay = delay;
+        self
+    }
+
+    /// Gives all partitions up if the work for one does not call `Partition::progress` this often: see
+    /// `LockRequest::progress_timeout`. The worker joins again when that work has ended.
+    pub const fn progress_timeout(mut self, timeout: Duration) -> Self {
+        self.progress_timeout = Some(timeout);
+        self
+    }
+
+    /// Joins in the background, however long the cluster is unavailable. `join` then returns at once,
+    /// and `Worker::next` returns the cluster's refusals.
+    pub const fn patient(mut self) -> Self {
+        self.is_patient = true;
         self
     }
 
@@ -167,6 +194,8 @@ impl Group {
         if millis(self.lock_delay) > LOCK_DELAY_MS_MAX.into() {
             return Err(ErrorCode::DELAY_OUT_OF_RANGE.into());
         }
+        let options = Options { progress_timeout: self.progress_timeout, ..Options::PLAIN };
+        options.check_progress_timeout(false)?;
         Ok(partitions as usize)
     }
 }
@@ -217,6 +246,7 @@ impl Worker {
         if start.at <= now {
             return Some(partition);
         }
+        partition.monitor().hold().progress_at(start.at);
         self.pausing.spawn(async move {
             timeout(start.at.since(now), partition.stopping()).await.is_err().then_some(partition)
         });

@@ -49,6 +49,11 @@ impl Partition {
         self.monitor.remaining()
     }
 
+    /// Reports that the work is not stuck: see `Group::progress_timeout`.
+    pub fn progress(&self) {
+        self.monitor.hold.progress();
+    }
+
     /// Whether the work must end, because the partition moves or is lost. If `remaining` is not
     /// zero, there is that much time for a last checkpoint.
     pub fn is_stopping(&self) -> bool {
@@ -181,12 +186,14 @@ pub(super) struct Tenure {
     pub(super) out: mpsc::Sender<Partition>,
     /// Resolves when the partition must be given up.
     pub(super) stop: oneshot::Receiver<()>,
+    /// Closed when the worker leaves.
+    pub(super) worker: mpsc::Sender<Partition>,
 }
 
 impl Tenure {
     /// Returns whether the work has ended unasked.
     pub(super) async fn run(self) -> Result<bool, Error> {
-        let Self { number, request, grace, out, mut stop } = self;
+        let Self { number, request, grace, out, mut stop, worker } = self;
         let guard = tokio::select! {
             biased;
             _ = &mut stop => return Ok(false),
@@ -202,19 +209,28 @@ impl Tenure {
         let (in_use, dropped) = oneshot::channel();
         let key = guard.key().to_owned();
         let partition = Partition { number, key, monitor: monitor.clone(), _in_use: in_use };
-        let used = async {
+        let mut used = pin!(async {
             let _ = out.send(partition).await;
             let _ = dropped.await;
-        };
+        });
         let stopped = async {
             let _ = stop.await;
             monitor.give_notice().await;
         };
         tokio::select! {
             biased;
-            () = used => {}
+            () = &mut used => {}
             () = stopped => monitor.interruption().report(),
-            _ = guard.ended() => monitor.interruption().report(),
+            _ = guard.ended() => {
+                monitor.interruption().report();
+                // Until this claim ends, the worker does not join again and takes no partitions.
+                if monitor.hold.is_stuck() {
+                    tokio::select! {
+                        () = used => {}
+                        () = worker.closed() => {}
+                    }
+                }
+            }
         }
         let is_unasked = !monitor.is_stopping();
         // If this fails, the lock was lost, or the library keeps trying.

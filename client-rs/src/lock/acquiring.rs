@@ -94,10 +94,12 @@ impl State {
 }
 
 impl Sent {
-    fn new(request: LockRequest) -> Result<Self, Failure> {
-        let (session, acquire) = request.into_core()?;
+    fn new(mut request: LockRequest) -> Result<Self, Failure> {
+        let label = request.label.take();
+        let (session, mut acquire) = request.into_core()?;
         let (key, own_lease) = (acquire.key.clone(), acquire.own.is_some());
         let (op, mut answer, is_refused) = session.client.engine.enter(|inner, now| {
+            acquire.session = inner.core.lend(now, &acquire, label)?;
             let op = inner.core.acquire(now, acquire);
             inner.await_acquire(op).map(|(op, answer)| (op, answer, !inner.core.has_op(op)))
         })?;

@@ -7,7 +7,7 @@ use leasehold_protocol::command::{Caller, Command};
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{Number, Token};
 use leasehold_protocol::reply::Reply;
-use leasehold_protocol::request::{HoldsRequest, Request};
+use leasehold_protocol::request::{HoldsRequest, Request, ShortenRequest};
 use leasehold_protocol::shard::check_value;
 
 use super::{Guard, Handover};
@@ -106,6 +106,17 @@ impl Detached {
             Command::ReleaseOwn { lease, secret, key: key.clone(), token }
         };
         client.command(key.clone(), command).await.map(drop).map_err(explain)
+    }
+
+    /// Releases the hold after a delay, or when its TTL is over if that is sooner. The cluster does
+    /// that, so this returns at once. Do not renew the hold afterwards.
+    pub async fn release_after(&self, client: &Client, delay: Duration) -> Result<(), Error> {
+        let &Passed { ref key, lease, secret, ttl_ms, .. } = self.passed(client)?;
+        let (shard, timeout_ms) = (client.shard_of(key), 0);
+        let remaining_ms = delay.as_micros().div_ceil(1000).min(ttl_ms.into()) as u32;
+        let request =
+            ShortenRequest { shard, lease, secret, remaining_ms, close: true, timeout_ms };
+        client.outcome(shard, Request::Shorten(request)).await.map(drop).map_err(explain)
     }
 
     /// Replaces the value of a leadership, at most 4096 bytes. A lock keeps its value.

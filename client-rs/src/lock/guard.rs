@@ -119,6 +119,12 @@ impl Guard {
         self.monitor.state()
     }
 
+    /// Reports that the work is not stuck: see `LockRequest::progress_timeout`. It takes no lock and
+    /// makes no system call. Work in `run` can report through a `monitor`.
+    pub fn progress(&self) {
+        self.monitor.progress();
+    }
+
     /// Runs some work for as long as the lock is held, then releases the lock.
     ///
     /// If the hold ends first, for whatever reason, the work is dropped where it waits, and the

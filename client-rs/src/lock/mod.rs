@@ -4,6 +4,7 @@
 //! releases it when it is dropped. What else there is:
 //!
 //! - shared locks, semaphores, re-entry, a lock-delay and a value are options of a [`LockRequest`];
+//! - a stuck holder that gives its lock up: [`LockRequest::progress_timeout`];
 //! - several keys at once: `Session::lock_all`, or one after the other: `Session::lock_each`;
 //! - a place in the queue while waiting: [`Acquiring::queue_positions`];
 //! - what happens to a hold: [`HoldMonitor`], and [`ReleaseRequests`] by other clients;
@@ -64,6 +65,7 @@ impl fmt::Display for RiskCause {
             Self::NotRenewed => "its own lease is renewed only on request",
             Self::IdentityRefused => "the nodes refuse this client's identity",
             Self::CertificateRefused => "the client's or the nodes' certificate is refused",
+            Self::NoProgress => "no progress was reported in time",
         })
     }
 }

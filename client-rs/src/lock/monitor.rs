@@ -57,6 +57,19 @@ impl HoldMonitor {
         self.cell.state(BootTime::now())
     }
 
+    /// See `Guard::progress`.
+    pub fn progress(&self) {
+        self.progress_at(BootTime::now());
+    }
+
+    pub(crate) fn progress_at(&self, time: BootTime) {
+        self.cell.progress(time);
+    }
+
+    pub(crate) fn is_stuck(&self) -> bool {
+        self.cell.is_stuck(BootTime::now())
+    }
+
     /// See `Guard::lost`.
     pub fn lost(&self) -> impl Future<Output = LossCause> + Send + 'static {
         let ended = self.ended();

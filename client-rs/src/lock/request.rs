@@ -11,7 +11,7 @@ use super::detached::Detached;
 use crate::client::random_secret;
 use crate::core::{AcquireRequest, Further, Options, Patience, Wait};
 use crate::error::{Error, Failure};
-use crate::session::{Session, SessionInner};
+use crate::session::SessionInner;
 
 /// A request for a lock. Await it to acquire the lock.
 ///
@@ -41,6 +41,7 @@ pub struct LockRequest {
     options: Options,
     /// Further keys, of the same shard.
     more: Vec<Further>,
+    pub(super) label: Option<String>,
 }
 
 impl LockRequest {
@@ -53,6 +54,7 @@ impl LockRequest {
             own_ttl: None,
             options: Options::PLAIN,
             more: Vec::new(),
+            label: None,
         }
     }
 
@@ -83,10 +85,10 @@ impl LockRequest {
         self
     }
 
-    /// Moves the request to another session of the same client, for the C library's pool.
+    /// Replaces the label of a pool, for the gateway's callers.
     #[doc(hidden)]
-    pub fn under(mut self, session: &Session) -> Self {
-        self.session = Arc::clone(&session.inner);
+    pub fn label(mut self, label: impl Into<String>) -> Self {
+        self.label = Some(label.into());
         self
     }
 
@@ -151,6 +153,18 @@ impl LockRequest {
     /// release.
     pub fn lock_delay(mut self, delay: Duration) -> Self {
         self.options.delay_ms = millis(delay);
+        self
+    }
+
+    /// Renews the lock only while its holder calls [`Guard::progress`](super::Guard::progress) at least
+    /// this often; the minimum is 100 ms. So the lock of a program that is deadlocked passes on within
+    /// this time plus the TTL. The grant counts as the first report, and a report before the loss
+    /// resumes the renewals.
+    ///
+    /// The session's other locks may be lost with it, unless the session is a
+    /// [pool](crate::Client::pool).
+    pub const fn progress_timeout(mut self, timeout: Duration) -> Self {
+        self.options.progress_timeout = Some(timeout);
         self
     }
 

@@ -36,12 +36,20 @@ pub struct LockAllRequest {
     patient: bool,
     value: Vec<u8>,
     delay: Duration,
+    progress_timeout: Option<Duration>,
 }
 
 impl LockAllRequest {
     pub(crate) const fn new(session: Session) -> Self {
-        let delay = Duration::ZERO;
-        Self { session, wants: Vec::new(), wait: None, patient: false, value: Vec::new(), delay }
+        Self {
+            session,
+            wants: Vec::new(),
+            wait: None,
+            patient: false,
+            value: Vec::new(),
+            delay: Duration::ZERO,
+            progress_timeout: None,
+        }
     }
 
     fn and(mut self, key: impl Into<Vec<u8>>, mode: Mode, limit: u32) -> Self {
@@ -93,6 +101,12 @@ impl LockAllRequest {
         self
     }
 
+    /// See `LockRequest::progress_timeout`.
+    pub const fn progress_timeout(mut self, timeout: Duration) -> Self {
+        self.progress_timeout = Some(timeout);
+        self
+    }
+
     /// Sends the request now, see `LockRequest::begin`.
     pub fn begin(self) -> AcquiringAll {
         let mut all = self.into_future();
@@ -112,6 +126,9 @@ impl IntoFuture for LockAllRequest {
         let keys = self.wants.iter().map(|want| want.key.to_vec()).collect();
         let first = self.wants.remove(0);
         let mut request = self.session.lock(&*first.key).value(self.value).lock_delay(self.delay);
+        if let Some(timeout) = self.progress_timeout {
+            request = request.progress_timeout(timeout);
+        }
         request.want(first.mode, first.limit, self.wants);
         AcquiringAll { acquiring: waiting(request, self.wait, self.patient).into_future(), keys }
     }
@@ -217,6 +234,11 @@ impl MultiGuard {
     /// See `Guard::remaining`.
     pub fn remaining(&self) -> Duration {
         self.guard.remaining()
+    }
+
+    /// See `Guard::progress`.
+    pub fn progress(&self) {
+        self.guard.progress();
     }
 
     /// See `Guard::lost`.

@@ -2,6 +2,7 @@
 
 mod compat;
 mod contention;
+mod endings;
 mod foreign;
 mod labels;
 mod limits;

@@ -14,6 +14,8 @@ mod leases;
 mod lines;
 mod members;
 mod patience;
+mod pools;
+mod progress;
 mod retries;
 mod sessions;
 mod sim;

@@ -27,7 +27,7 @@ use self::steady::Steady;
 use super::super::rng::Rng;
 use super::super::{
     AcquireRequest, CallId, ConnId, Core, Event, Held, HoldChange, Intent, OpId, Options, Output,
-    Patience, SessionId, Timing, Wait,
+    Patience, PoolKind, SessionId, Timing, Wait,
 };
 use super::rig::{frame, further, ms, requests, wire_decoder};
 use crate::clock::BootTime;
@@ -39,6 +39,9 @@ const CLIENTS: usize = 4;
 const LOCKS: u64 = 3;
 const PERMITS: u32 = 3;
 const TTL_MS: u64 = 3_000;
+/// Which clients use a pool in stormy runs. A quota refuses their sessions now and then.
+const POOLS: [Option<PoolKind>; CLIENTS] =
+    [None, None, Some(PoolKind::Program), Some(PoolKind::Gateway)];
 
 /// What happened how often; a run that never met its subject proves nothing.
 #[derive(Debug, Default)]
@@ -333,6 +336,7 @@ impl Sim {
                         | ErrorCode::ALREADY_QUEUED
                         | ErrorCode::HOLD_FORCED
                         | ErrorCode::DELAYED
+                        | ErrorCode::QUOTA_REACHED
                         | ErrorCode::BUSY
                         | ErrorCode::UNREACHABLE
                         | ErrorCode::NO_QUORUM => {}
@@ -491,8 +495,12 @@ impl Sim {
             return self.at(delay, Step::Replied { client, conn, id, reply });
         }
         let trouble = self.is_stormy();
+        let opens =
+            matches!(request, Request::Command(it) if matches!(it.command, Command::Open { .. }));
         let code = if trouble && !self.quorum {
             Some(ErrorCode::NO_QUORUM)
+        } else if trouble && opens && self.pool_of(client).is_some() && self.chance(40) {
+            Some(ErrorCode::QUOTA_REACHED)
         } else if trouble && self.chance(2) {
             Some(ErrorCode::OUTCOME_UNKNOWN)
         } else {
@@ -625,7 +633,8 @@ impl Sim {
         if self.clients[client].core.shards() == 0 || self.clients[client].asked.len() > 3 {
             return;
         }
-        let (keys, options) = if self.chance(15) {
+        let is_pooled = self.pool_of(client).is_some();
+        let (keys, mut options) = if !is_pooled && self.chance(15) {
             let first = self.rng.below(LOCKS);
             (vec![first, (first + 1) % LOCKS], Options::PLAIN)
         } else {
@@ -640,7 +649,13 @@ impl Sim {
         let own = (!options.reentrant && keys.len() == 1 && self.chance(15))
             .then(|| (TTL_MS, Secret([100 + client as u8; 16])));
         self.seen.own += u64::from(own.is_some());
+        options.reentrant &= !is_pooled;
+        options.progress_timeout = (own.is_none() && self.chance(10)).then_some(ms(100));
         self.acquire(client, keys, options, wait, own);
+    }
+
+    fn pool_of(&self, client: usize) -> Option<PoolKind> {
+        POOLS[client].filter(|_| self.steady.is_none())
     }
 
     fn acquire(
@@ -651,11 +666,13 @@ impl Sim {
         wait: Wait,
         own: Option<(u64, Secret)>,
     ) {
-        let now = self.now;
+        let (now, pool) = (self.now, self.pool_of(client));
         let mine = &mut self.clients[client];
         let session = *mine.session.get_or_insert_with(|| {
             let secret = Secret([client as u8; 16]);
-            mine.core.open_session(now, TTL_MS, label(client), secret).expect("in range")
+            let id = mine.core.open_session(now, TTL_MS, label(client), secret).expect("in range");
+            pool.inspect(|kind| mine.core.make_pool(id, *kind));
+            id
         });
         let due = match wait {
             Wait::For(wait) if options.patience == Patience::Full => now.after(wait),
@@ -671,7 +688,14 @@ impl Sim {
             own,
             options,
         };
-        let op = self.clients[client].core.acquire(now, request).expect("accepted");
+        let session = match mine.core.lend(now, &request, None) {
+            Ok(session) => session,
+            Err(failure) => {
+                assert_eq!(failure.code, ErrorCode::HELD);
+                return self.after(client, |_| {});
+            }
+        };
+        let op = mine.core.acquire(now, AcquireRequest { session, ..request }).expect("accepted");
         self.clients[client]
             .asked
             .insert(op, Asked { keys, options, at: now, due, waits: wait != Wait::Try });
@@ -684,6 +708,7 @@ impl Sim {
             return Options { mode, limit: PERMITS, ..Options::PLAIN };
         }
         Options {
+            progress_timeout: None,
             min_hold: false,
             detached: false,
             mode: if self.chance(40) { Mode::SHARED } else { Mode::EXCLUSIVE },

@@ -1,0 +1,358 @@
+//! Pools: sessions that lend further sessions, their *members*, to their acquires.
+//!
+//! A session has one place in a key's queue, or one hold. So an acquire gets a member that does not
+//! have its key, unless it must wait behind a writer of the same pool (`lobby`). Members count against
+//! a quota in each shard, so each serves one shard, and idle ones are closed soon.
+//!
+//! Nothing is moved or closed while another acquire is being handled: changes are noted, and the
+//! timer of their class acts on them.
+
+mod lobby;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use leasehold_protocol::error::ErrorCode;
+use leasehold_protocol::ids::ShardId;
+use leasehold_protocol::limits::LEASE_CLAIMS_MAX;
+
+use super::acquire::{AcquireRequest, Op};
+use super::lease::Lease;
+use super::session::Role;
+use super::{ClassId, Core, Key, OpId, SessionId, Table, Timer};
+use crate::LeaseState;
+use crate::clock::BootTime;
+use crate::error::Failure;
+
+/// The maximum number of keys per member, with room for releases that are not confirmed yet.
+const KEYS_MAX: usize = LEASE_CLAIMS_MAX - 96;
+/// How long a spare member stays open.
+const IDLE: Duration = Duration::from_secs(1);
+
+/// Whom a pool serves.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PoolKind {
+    /// One program. Its writers wait for each other, and its oldest members stay open.
+    Program,
+    /// Many callers, each of which needs its own place in the queue.
+    Gateway,
+}
+
+/// What the members of a class have in common.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Traits {
+    pool: SessionId,
+    shard: ShardId,
+    /// Replaces the pool's label.
+    label: Option<String>,
+    /// The only key. A lock with a progress timeout can end its lease, so it shares that with no other.
+    key: Option<Vec<u8>>,
+}
+
+/// Members that can replace each other.
+#[derive(Debug)]
+struct Class {
+    traits: Traits,
+    kind: PoolKind,
+    /// With the time of their last use.
+    members: BTreeMap<SessionId, BootTime>,
+    usages: BTreeMap<Key, Usage>,
+    /// The keys whose acquires may have to move.
+    changed: BTreeSet<Key>,
+    /// Whether a quota has just refused a request in this shard.
+    is_refused: bool,
+    /// Until then, acquires move only to members that are open.
+    crowded_until: Option<BootTime>,
+    sweep_at: BootTime,
+}
+
+/// The acquires and holds of one key in a class.
+#[derive(Debug, Default)]
+struct Usage {
+    ops: BTreeSet<OpId>,
+    lobby: Option<SessionId>,
+    /// The members before this one have the key, or are in `unsure`. So a crowd needs no long search.
+    searched: Option<SessionId>,
+    unsure: BTreeSet<SessionId>,
+}
+
+/// The classes of all pools of a client.
+#[derive(Debug)]
+pub(super) struct Pools {
+    ids: BTreeMap<Traits, ClassId>,
+    classes: Table<ClassId, Class>,
+}
+
+impl Pools {
+    pub(super) fn new() -> Self {
+        Self { ids: BTreeMap::new(), classes: Table::new() }
+    }
+
+    #[cfg(test)]
+    pub(super) fn is_empty(&self) -> bool {
+        self.ids.is_empty() && self.classes.is_empty()
+    }
+
+    fn class(&mut self, id: ClassId) -> &mut Class {
+        self.classes.get_mut(&id).expect("a class lives as long as its members")
+    }
+
+    fn usage(&mut self, class: ClassId, key: &Key) -> &mut Usage {
+        self.class(class).usages.entry(key.clone()).or_default()
+    }
+}
+
+impl Class {
+    /// Returns the members that are closed when they are idle.
+    fn spare_members(&self) -> impl Iterator<Item = (&SessionId, &BootTime)> {
+        let keeps_oldest = self.kind == PoolKind::Program && self.traits.key.is_none();
+        self.members.iter().skip(usize::from(keeps_oldest && !self.is_refused))
+    }
+}
+
+impl Op {
+    /// Returns whether its session is one answer away from being rid of it.
+    fn is_about_to_end(&self, now: BootTime) -> bool {
+        self.is_leaving() && (self.kept_until <= now || self.own.is_some())
+    }
+}
+
+impl Core {
+    /// Makes a pool of a session that has not been used.
+    pub(crate) fn make_pool(&mut self, id: SessionId, kind: PoolKind) {
+        if let Some(session) = self.sessions.get_mut(&id) {
+            session.role = Role::Pool(kind);
+        }
+    }
+
+    /// Returns the session under which to make a request: a member if it names a pool.
+    pub(crate) fn lend(
+        &mut self,
+        now: BootTime,
+        request: &AcquireRequest,
+        label: Option<String>,
+    ) -> Result<SessionId, Failure> {
+        self.admit(now)?;
+        let pool = request.session;
+        let Some(&Role::Pool(kind)) = self.sessions.get(&pool).map(|session| &session.role) else {
+            return Ok(pool);
+        };
+        if request.options.reentrant || !request.more.is_empty() {
+            let text =
+                "a pool takes no reentrant request, and none for several keys: use a session";
+            return Err(Failure::new(ErrorCode::BAD_COMBINATION, text));
+        }
+        let is_alone = request.options.progress_timeout.is_some() && request.own.is_none();
+        let key = is_alone.then(|| request.key.to_vec());
+        let class =
+            self.class_of(Traits { pool, shard: self.shard_of(&request.key)?, label, key }, kind);
+        let member = self.member_for(class, request);
+        self.plan_sweep(class);
+        member
+    }
+
+    /// Returns the members of a pool; none for another session.
+    pub(crate) fn members_of(&self, pool: SessionId) -> Vec<SessionId> {
+        let classes = self.classes_of(pool).into_iter().map(|id| &self.pools.classes[&id]);
+        classes.flat_map(|class| class.members.keys().copied()).collect()
+    }
+
+    pub(super) fn close_members(&mut self, pool: SessionId) {
+        let members = self.members_of(pool);
+        for class in self.classes_of(pool) {
+            self.remove_class(class);
+        }
+        for member in members {
+            self.close_member(member);
+        }
+    }
+
+    /// Notes that an acquire has lined up under a session.
+    pub(super) fn pooled_op_entered(&mut self, id: OpId) {
+        let Some(op) = self.ops.get(&id) else { return };
+        let Some(class) = self.class_of_op(op) else { return };
+        self.pools.class(class).members.insert(op.session, self.now);
+        self.pools.usage(class, &op.key).ops.insert(id);
+        self.open_lobby(class, id);
+    }
+
+    /// Notes that an acquire was sent or reported, or is being given back.
+    pub(super) fn pooled_op_changed(&mut self, id: OpId) {
+        let Some(op) = self.ops.get(&id) else { return };
+        let Some(class) = self.class_of_op(op) else { return };
+        // A hold with a lease of its own needs no member any more.
+        let ended = (op.own_lease.is_some() && op.cell.is_some()).then_some(id);
+        self.note_change(class, op.session, op.key.clone(), ended);
+    }
+
+    pub(super) fn pooled_op_removed(&mut self, id: OpId, op: &Op) {
+        if let Some(class) = self.class_of_op(op) {
+            self.note_change(class, op.session, op.key.clone(), Some(id));
+        }
+    }
+
+    /// Notes that a quota has refused any request of this client, for which pools may have to make room.
+    pub(super) fn quota_reached(&mut self, shard: ShardId) {
+        for id in self.pools.classes.ids(|class| class.traits.shard == shard) {
+            self.pools.class(id).is_refused = true;
+            self.timers.set(Timer::Class(id), self.now);
+        }
+    }
+
+    pub(super) fn class_due(&mut self, id: ClassId) {
+        let now = self.now;
+        let class = self.pools.class(id);
+        let is_refused = class.is_refused;
+        let may_grow_again = class.crowded_until.take_if(|until| *until <= now).is_some();
+        if is_refused {
+            class.crowded_until = Some(now.after(lobby::CROWDED));
+        }
+        let mut changed = std::mem::take(&mut class.changed);
+        if is_refused || may_grow_again {
+            changed = class.usages.keys().cloned().collect();
+        }
+        for key in changed {
+            if is_refused {
+                self.gather_refused(id, &key);
+            }
+            self.empty_lobby(id, &key);
+        }
+        if is_refused || self.pools.class(id).sweep_at <= now {
+            self.sweep(id);
+        }
+        if self.pools.class(id).members.is_empty() {
+            return self.remove_class(id);
+        }
+        self.plan_sweep(id);
+    }
+
+    fn note_change(&mut self, id: ClassId, member: SessionId, key: Key, ended: Option<OpId>) {
+        let may_move = self.may_leave_lobby(&self.pools.classes[&id], &key);
+        let class = self.pools.class(id);
+        class.members.insert(member, self.now);
+        let Some(usage) = class.usages.get_mut(&key) else { return };
+        usage.unsure.insert(member);
+        if ended.is_some_and(|op| usage.ops.remove(&op)) && usage.ops.is_empty() {
+            class.usages.remove(&key);
+        } else if may_move {
+            class.changed.insert(key);
+            self.timers.set(Timer::Class(id), self.now);
+        }
+    }
+
+    fn plan_sweep(&mut self, id: ClassId) {
+        let class = self.pools.class(id);
+        if class.members.is_empty() || class.spare_members().next().is_some() {
+            class.sweep_at = class.sweep_at.min(self.now.after(IDLE));
+        }
+        let later = class.sweep_at.min(class.crowded_until.unwrap_or(BootTime::NEVER));
+        let is_due = class.is_refused || !class.changed.is_empty();
+        self.timers.set(Timer::Class(id), if is_due { self.now } else { later });
+    }
+
+    /// Closes the spare members that have been idle for a while, or at once if a quota needs room.
+    fn sweep(&mut self, id: ClassId) {
+        let class = &self.pools.classes[&id];
+        // An acquire that has just lost its lease is about to start again under the same member.
+        let idle_for = if class.is_refused { Duration::from_nanos(1) } else { IDLE };
+        let unchanged =
+            class.spare_members().filter(|(_, used)| self.now.since(**used) >= idle_for);
+        let mut idle: BTreeSet<SessionId> = unchanged.map(|(member, _)| *member).collect();
+        idle.retain(|it| self.lease_state(*it, class.traits.shard) != LeaseState::Busy);
+        if !idle.is_empty() {
+            for op in class.usages.values().flat_map(|usage| &usage.ops) {
+                idle.remove(&self.ops[op].session);
+            }
+        }
+        let class = self.pools.class(id);
+        (class.sweep_at, class.is_refused) = (BootTime::NEVER, false);
+        for member in idle {
+            self.pools.class(id).members.remove(&member);
+            self.close_member(member);
+        }
+    }
+
+    /// Returns a member that does not have the key, which may be a new one.
+    fn free_member(&mut self, id: ClassId, key: &Key) -> Result<SessionId, Failure> {
+        let class = &self.pools.classes[&id];
+        let is_free = |member: &SessionId| self.is_free(class, *member, key);
+        let usage = class.usages.get(key);
+        let unsure = usage.and_then(|usage| usage.unsure.iter().copied().find(is_free));
+        let from = usage.and_then(|usage| usage.searched).unwrap_or(SessionId(0));
+        let found = unsure.or_else(|| class.members.range(from..).map(|(id, _)| *id).find(is_free));
+        let member = found.map_or_else(|| self.add_member(id), Ok)?;
+        if let Some(usage) = self.pools.class(id).usages.get_mut(key) {
+            match unsure {
+                Some(member) => usage.unsure = usage.unsure.split_off(&member),
+                None => (usage.searched, usage.unsure) = (Some(member), BTreeSet::new()),
+            }
+        }
+        Ok(member)
+    }
+
+    /// Returns whether a member could send an acquire of the key now, or after one round trip.
+    fn is_free(&self, class: &Class, member: SessionId, key: &Key) -> bool {
+        let Some(lease) = self.lease_of_member(class, member) else {
+            return class.members.contains_key(&member);
+        };
+        let Some(line) = lease.lines.get(key) else { return lease.lines.len() < KEYS_MAX };
+        line.waiting.is_empty()
+            && line.ahead.iter().all(|op| self.ops[op].is_about_to_end(self.now))
+    }
+
+    fn lease_of_member(&self, class: &Class, member: SessionId) -> Option<&Lease> {
+        let key = self.sessions.get(&member)?.leases.get(&class.traits.shard)?;
+        Some(&self.leases[key])
+    }
+
+    fn add_member(&mut self, id: ClassId) -> Result<SessionId, Failure> {
+        let traits = &self.pools.classes[&id].traits;
+        let pool = &self.sessions[&traits.pool];
+        let label = traits.label.as_ref().unwrap_or(&pool.label).clone();
+        let member = self.add_session(pool.ttl, label, pool.secret, Role::Member(id))?;
+        self.pools.class(id).members.insert(member, self.now);
+        Ok(member)
+    }
+
+    fn close_member(&mut self, member: SessionId) {
+        self.sessions.get_mut(&member).expect("only its pool closes it").role = Role::Single;
+        self.end_session(member);
+    }
+
+    fn class_of(&mut self, traits: Traits, kind: PoolKind) -> ClassId {
+        if let Some(id) = self.pools.ids.get(&traits) {
+            return *id;
+        }
+        let id = ClassId(self.fresh());
+        self.pools.ids.insert(traits.clone(), id);
+        let class = Class {
+            traits,
+            kind,
+            members: BTreeMap::new(),
+            usages: BTreeMap::new(),
+            changed: BTreeSet::new(),
+            is_refused: false,
+            crowded_until: None,
+            sweep_at: BootTime::NEVER,
+        };
+        self.pools.classes.insert(id, class);
+        id
+    }
+
+    fn class_of_op(&self, op: &Op) -> Option<ClassId> {
+        let Role::Member(class) = self.sessions.get(&op.session)?.role else { return None };
+        self.pools.classes.contains_key(&class).then_some(class)
+    }
+
+    fn classes_of(&self, pool: SessionId) -> Vec<ClassId> {
+        let first = Traits { pool, shard: ShardId(0), label: None, key: None };
+        let classes = self.pools.ids.range(first..).take_while(|(traits, _)| traits.pool == pool);
+        classes.map(|(_, id)| *id).collect()
+    }
+
+    fn remove_class(&mut self, id: ClassId) {
+        let class = self.pools.classes.remove(&id).expect("the caller has found it");
+        self.pools.ids.remove(&class.traits);
+        self.timers.cancel(Timer::Class(id));
+    }
+}

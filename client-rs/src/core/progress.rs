@@ -1,0 +1,49 @@
+//! Progress timeouts: a lease is not renewed while the work under one of its holds is stuck.
+//!
+//! Nothing else changes. The holds stay valid until the lease runs out, and a report of progress before
+//! that resumes the renewals.
+
+use std::time::Duration;
+
+use leasehold_protocol::error::ErrorCode;
+
+use super::cell::RiskCause;
+use super::{Core, LeaseKey, Options};
+use crate::error::Failure;
+
+const TIMEOUT_MIN: Duration = Duration::from_millis(100);
+/// How often a renewal that is held back looks for a report. A report itself wakes nobody.
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
+
+impl Options {
+    pub(crate) fn check_progress_timeout(&self, has_own_lease: bool) -> Result<(), Failure> {
+        let Some(timeout) = self.progress_timeout else { return Ok(()) };
+        if timeout < TIMEOUT_MIN {
+            let ms = timeout.as_millis();
+            let text =
+                format!("a progress timeout of {ms} ms is out of range: it is at least 100 ms");
+            return Err(Failure::new(ErrorCode::DELAY_OUT_OF_RANGE, text));
+        }
+        if has_own_lease && !self.min_hold {
+            let text =
+                "a lock with its own TTL is renewed only on request, and has no progress timeout";
+            return Err(Failure::new(ErrorCode::BAD_COMBINATION, text));
+        }
+        Ok(())
+    }
+}
+
+impl Core {
+    pub(super) fn is_stuck(&self, key: LeaseKey) -> bool {
+        let mut cells =
+            self.leases[&key].watched.iter().filter_map(|op| self.ops[op].cell.as_ref());
+        cells.any(|cell| cell.is_stuck(self.now))
+    }
+
+    /// Puts off the renewal of a lease that is stuck, and in no group.
+    pub(super) fn hold_renewal_back(&mut self, key: LeaseKey) {
+        self.leases[&key].cell.set_cause(RiskCause::NoProgress);
+        self.set_renew_at(key, self.now.after(CHECK_INTERVAL));
+        self.arm(key);
+    }
+}
