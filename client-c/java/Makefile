@@ -1,71 +1,71 @@
-# The Java library. Needs JDK 22 or newer: in target/tools/jdk, in JAVA_HOME or on the PATH.
+# Runs Maven for the Java library. Needs Maven, a C compiler, and JDK 17 or newer: in target/tools/jdk, in
+# JAVA_HOME or on the PATH.
 #
 #   make jar    builds OUT/leasehold.jar, with the C library inside
 #   make dist   builds the jar, sources, Javadoc and POM into OUT, under the names that Maven expects
+#   make test   runs the JUnit tests against the debug build of `make build`; TESTS=PATTERN selects some
 #   make lint   compiles every Java file that is not frozen, and checks the library's documentation
 #
-# LIBRARY=FILE packs that C library instead of building one. NOTICES=FILE adds a file to the licences.
+# JDK=DIRECTORY selects a JDK. LIBRARY=FILE packs that C library instead of building one. NOTICES=FILE adds a
+# file to the licences. SHIM=FILE also puts the JNI shim there.
 
 ROOT := ../..
 PROFILE ?= capi
 CARGO_TARGET_DIR ?= $(ROOT)/target
 OUT ?= $(CARGO_TARGET_DIR)/java
+PROGRAMS ?= $(CARGO_TARGET_DIR)/debug
 JDK ?= $(or $(wildcard $(ROOT)/target/tools/jdk),$(JAVA_HOME))
-# The time of all files in a jar, so that equal builds are equal files.
-DATE := 2000-01-01T00:00:00Z
 
-VERSION := $(shell sed -n 's/^.define LEASEHOLD_VERSION "\(.*\)"/\1/p' ../include/leasehold.h)
-SOURCES := $(sort $(shell find src -name '*.java'))
-LICENCES := $(ROOT)/LICENSE-APACHE $(ROOT)/LICENSE-MIT
-RELEASE := 22
-BIN := $(if $(JDK),$(JDK)/bin/)
-JAVAC := "$(BIN)javac" --release $(RELEASE)
-JAR := "$(BIN)jar" --create --date $(DATE)
-# Newer JDKs add 4 MB of fonts to the Javadoc, and older ones do not know the option.
-NO_FONTS = $(findstring --no-fonts,$(shell "$(BIN)javadoc" --help))
-# Begins a recipe that needs a temporary directory.
-STAGE := stage=$$(mktemp -d); trap 'rm -rf "$$stage"' EXIT
+RELEASE := 17
+JAVAC := "$(if $(JDK),$(JDK)/bin/)javac" --release $(RELEASE)
+PACKED = $(or $(LIBRARY),$(CARGO_TARGET_DIR)/$(PROFILE:dev=debug)/libleasehold_c.so)
+# Begins a recipe. Each build has its own directory, so that several can run at once.
+STAGE := umask 022; stage=$$(mktemp -d); trap 'rm -rf "$$stage"' EXIT
+MAVEN = $(if $(JDK),JAVA_HOME="$(abspath $(JDK))") MAVEN_OPTS="-XX:TieredStopAtLevel=1 -XX:+UseSerialGC $$MAVEN_OPTS" \
+	mvn --batch-mode --no-transfer-progress -Doutput="$$stage" -Dlibrary="$(abspath $(PACKED))" \
+	$(if $(NOTICES),-Dnotices="$(abspath $(NOTICES))")
+KEEP_SHIM = $(if $(SHIM),install -D "$$stage"/classes/leasehold/native/*/libleasehold_jni.so "$(SHIM)")
 
+SHELL := bash
 .ONESHELL:
-.SHELLFLAGS := -ec
+.SHELLFLAGS := -o pipefail -ec
 .SILENT:
-.PHONY: jar dist lint jdk library
+.PHONY: jar dist test lint jdk library
 
 jar: jdk $(if $(LIBRARY),,library)
 	$(STAGE)
-	$(JAVAC) -g -parameters --module-version $(VERSION) -d "$$stage" $(SOURCES)
-	install -D "$(or $(LIBRARY),$(CARGO_TARGET_DIR)/$(PROFILE:dev=debug)/libleasehold_c.so)" \
-		"$$stage/leasehold/native/linux-$$(uname -m)/libleasehold.so"
-	install -D -t "$$stage/META-INF" $(LICENCES) $(NOTICES)
-	mkdir -p "$$stage/META-INF/maven/leasehold/leasehold" "$(OUT)"
-	sed 's/@VERSION@/$(VERSION)/' pom.xml.in > "$$stage/META-INF/maven/leasehold/leasehold/pom.xml"
-	$(JAR) --file "$(OUT)/leasehold.jar" -C "$$stage" .
+	$(MAVEN) --quiet -Dmaven.test.skip package
+	install -D -m 644 "$$stage"/leasehold-*.jar "$(OUT)/leasehold.jar"
+	$(KEEP_SHIM)
 
-dist: jar
+dist: jdk $(if $(LIBRARY),,library)
 	$(STAGE)
-	name="$(OUT)/leasehold-$(VERSION)"
-	mv "$(OUT)/leasehold.jar" "$$name.jar"
-	sed 's/@VERSION@/$(VERSION)/' pom.xml.in > "$$name.pom"
-	cp -R src "$$stage/sources"
-	"$(BIN)javadoc" -locale en --release $(RELEASE) -quiet -notimestamp -Xdoclint:none $(NO_FONTS) \
-		-windowtitle 'Leasehold $(VERSION)' -d "$$stage/javadoc" $(SOURCES)
-	for part in sources javadoc; do
-		install -D -t "$$stage/$$part/META-INF" $(LICENCES)
-		$(JAR) --file "$$name-$$part.jar" -C "$$stage/$$part" .
-	done
+	$(MAVEN) --quiet -Dmaven.test.skip -Pdist package
+	install -D -m 644 -t "$(OUT)" "$$stage"/leasehold-*.jar
+	install -m 644 pom.xml "$(OUT)/$$(basename "$$stage"/leasehold-*[0-9].jar .jar).pom"
+	$(KEEP_SHIM)
+
+# The JVM only prints what -Xcheck:jni finds.
+test: PROFILE := dev
+test: jdk
+	$(STAGE)
+	$(MAVEN) -Dprograms="$(abspath $(PROGRAMS))" $(if $(TESTS),'-Dit.test=$(TESTS)') verify 2>&1 | tee "$$stage/log"
+	! grep -E '^(WARNING in native method|WARNING: JNI|Warning: )' "$$stage/log"
 
 # The programs are compiled by directory, because classes in different directories may share a name.
+lint: LIBRARY := /dev/null
 lint: jdk
 	$(STAGE)
-	$(JAVAC) -Xlint:all -Werror -Xdoclint:all/protected -d "$$stage/library" $(SOURCES)
-	programs=$$(git ls-files --cached --others --exclude-standard ':/*.java' ':!src' ':/!*/golden/*')
+	$(MAVEN) --quiet -Plint test-compile
+	programs=$$(git ls-files --cached --others --exclude-standard ':/*.java' ':!.' ':/!*/golden/*')
 	for directory in $$(dirname $$programs | sort -u); do
-		$(JAVAC) -Xlint:all -Werror -cp "$$stage/library" -d "$$stage/programs" $$directory/*.java
+		$(JAVAC) -Xlint:all -Werror -cp "$$stage/classes" -d "$$stage/programs" $$directory/*.java
 	done
 
 jdk:
 	$(JAVAC) --version > /dev/null 2>&1 ||
 		{ echo 'JDK $(RELEASE) or newer was not found. Install one, and set JAVA_HOME to its directory.' >&2; exit 1; }
+	hash mvn 2> /dev/null || { echo 'Maven was not found. Install it.' >&2; exit 1; }
 
 library: jdk
 	$(MAKE) -C .. build PROFILE=$(PROFILE)

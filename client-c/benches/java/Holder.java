@@ -4,7 +4,8 @@ import leasehold.Client;
 final class Holder {
     public static void main(String[] args) throws Exception {
         long pid = ProcessHandle.current().pid();
-        try (var client = Client.connect(); var _ = client.lock("standby")) {
+        try (var client = Client.connect()) {
+            client.lock("standby");
             System.out.println(pid);
             System.in.read();
         }

@@ -31,12 +31,15 @@ pub(crate) fn measure(cluster: &Cluster, package: &Path, root: &Path) {
     output(tool("javac").args(["-cp", &class_path, "-d"]).arg(root).args(sources));
 
     let options = ["--enable-native-access=ALL-UNNAMED", "-XX:-UsePerfData", "-cp", &class_path];
-    let in_java = |thread| {
+    let in_java = |kind: &[&str]| {
         let mut java = tool("java");
-        java.args(options).args(["Speed", &cluster.endpoint_list(), &ACQUIRES.to_string(), thread]);
+        java.args(options).args(["Speed", &cluster.endpoint_list(), &ACQUIRES.to_string()]);
+        java.args(kind);
         Program::start(java)
     };
-    compare([Program::in_c(cluster, root, ACQUIRES), in_java("platform"), in_java("virtual")]);
+    let in_c = Program::in_c(cluster, root, ACQUIRES);
+    compare([in_c, in_java(&["platform"]), in_java(&["virtual"])]);
+    time_progress(in_java(&["platform", "progress"]));
     kill_holders(cluster, || {
         let mut guard = cluster.command_line().expect("it is built");
         guard.args(["guard", "--"]).arg(tool("java").get_program()).args(options).arg("Holder");
@@ -60,6 +63,12 @@ fn compare(mut programs: [Program; 3]) {
         row("ratio to C", own.iter().zip(&rounds[0]).map(|(own, c)| own.acquire_us / c.acquire_us));
         row("validity check, ns", own.iter().map(|round| round.check_ns));
     }
+}
+
+fn time_progress(mut program: Program) {
+    let rounds: Vec<_> = (0..WARM_UP_ROUNDS + ROUNDS).map(|_| program.round().check_ns).collect();
+    heading("Java, progress timeout");
+    row("report of progress, ns", rounds.into_iter().skip(WARM_UP_ROUNDS));
 }
 
 /// Kills one holder after the other, each time with another JVM waiting for the lock.

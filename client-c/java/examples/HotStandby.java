@@ -16,10 +16,13 @@ final class HotStandby {
     public static void main(String[] args) throws InterruptedException {
         String name = args.length > 0 ? args[0] : "unnamed";
         try (var client = Client.builder().ttl(Duration.ofSeconds(5)).connect()) {
+            // A leader that is deadlocked stops reporting progress, and the standby takes over.
+            var candidate = client.request("gateway/leader").value(name)
+                    .progressTimeout(Duration.ofSeconds(5));
             while (true) {
                 System.out.println(name + " stands by");
                 try {
-                    client.lead("gateway/leader", name).run(HotStandby::serve);
+                    candidate.acquire().run(HotStandby::serve);
                 } catch (LockLostException e) {
                     System.out.println(name + " no longer leads: " + e.getMessage());
                 }
@@ -33,7 +36,8 @@ final class HotStandby {
             leadership.check();
             // Send the fencing token along, so that the receiver can refuse a former leader.
             System.out.println("order " + order + " with fencing token " + leadership.token());
-            Thread.sleep(Duration.ofSeconds(1));
+            leadership.progress();
+            Thread.sleep(1000);
         }
     }
 }

@@ -47,8 +47,8 @@ final class PartitionConsumer {
      */
     private static OptionalLong advance(Path checkpoint, long token, int records)
             throws IOException {
-        try (var file = new RandomAccessFile(checkpoint.toFile(), "rwd");
-                var _ = file.getChannel().lock()) {
+        try (var file = new RandomAccessFile(checkpoint.toFile(), "rwd")) {
+            file.getChannel().lock(); // Closing the file unlocks it.
             boolean isNew = file.length() == 0;
             if (!isNew && token < file.readLong()) {
                 return OptionalLong.empty();

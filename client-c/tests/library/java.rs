@@ -1,8 +1,8 @@
-//! The Java library as a jar: its own tests, its examples, and the programs in the manual.
+//! The Java library as a jar: its JUnit tests, its setup, and the programs in the manual.
 
 use std::fs;
 use std::process::Command;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Mutex, PoisonError};
 
 use leasehold_harness::cluster::{Cluster, Spec, token_hash};
 use leasehold_harness::command::{Printed as _, Run as _};
@@ -10,20 +10,12 @@ use leasehold_harness::documents;
 use leasehold_harness::languages::java::{self, Program};
 use leasehold_harness::process::{beside_others, binary};
 
-use crate::support::{package_dir, run_to_end, skipped, work_dir};
+use crate::support::{package_dir, run, run_to_end, skipped, work_dir};
 
-/// Compiles the tests and examples once for all tests that overlap. Returns `None` without a JDK.
-fn classes() -> Option<Arc<Program>> {
-    static SHARED: Mutex<Weak<Program>> = Mutex::new(Weak::new());
-    java::installed().then_some(())?;
-    let mut shared = SHARED.lock().expect("the tests compile");
-    let classes = shared.upgrade().unwrap_or_else(|| {
-        let dirs = ["java/tests/leasehold", "java/examples"].map(|dir| package_dir().join(dir));
-        let files = dirs.iter().flat_map(|dir| fs::read_dir(dir).expect("it exists"));
-        Arc::new(java::build(&files.map(|file| file.expect("readable").path()).collect::<Vec<_>>()))
-    });
-    *shared = Arc::downgrade(&classes);
-    Some(classes)
+/// Compiles the programs of the JUnit tests. Returns `None` without a JDK.
+fn classes() -> Option<Program> {
+    let source = package_dir().join("java/src/test/java/programs/Programs.java");
+    java::installed().then(|| java::build(&[source]))
 }
 
 /// Returns the path of an empty directory.
@@ -34,42 +26,29 @@ fn empty_dir(name: &str) -> String {
     dir.display().to_string()
 }
 
-fn run_suites(suites: &[&str]) {
-    let Some(classes) = classes() else { return };
+fn run_junit(release: u32) {
+    // Maven's downloads into its local repository must not overlap.
+    static MAVEN: Mutex<()> = Mutex::new(());
+    let Some(home) = java::installed().then(|| java::home(release)).flatten() else { return };
+    java::jar();
+    let _turn = MAVEN.lock().unwrap_or_else(PoisonError::into_inner);
     let _slot = beside_others();
-    let mut jvm = classes.jvm();
-    jvm.args(["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"]);
-    jvm.arg("-Djdk.virtualThreadScheduler.parallelism=2");
-    jvm.arg(format!("-Djava.io.tmpdir={}", empty_dir(suites[0])));
-    jvm.arg(format!("-Dheader={}/include/leasehold.h", package_dir().display()));
-    jvm.arg(format!("-Dcli={}", binary("leasehold").expect("it is built").display()));
-    jvm.env("LEASEHOLDD", binary("leaseholdd").expect("it is built"));
-    jvm.arg("leasehold.Suite").args(suites);
-    run_to_end(jvm);
+    let server = binary("leaseholdd").expect("it is built");
+    let mut make = java::make("test", empty_dir(&format!("junit-{release}")).as_ref());
+    make.arg(format!("PROGRAMS={}", server.parent().expect("it is a file").display()));
+    run(make.arg(format!("JDK={}", home.display())));
 }
 
 #[test]
 #[ignore = "external"]
-fn locks_watches_and_groups_work() {
-    run_suites(&["HeaderTest", "LockTest", "WatchTest", "GroupTest"]);
+fn junit_tests_pass_on_the_oldest_jdk() {
+    run_junit(java::RELEASE);
 }
 
 #[test]
 #[ignore = "external"]
-fn interrupts_and_cancellations_leak_nothing() {
-    run_suites(&["ThreadTest"]);
-}
-
-#[test]
-#[ignore = "external"]
-fn crowds_of_virtual_threads_wait() {
-    run_suites(&["CrowdTest"]);
-}
-
-#[test]
-#[ignore = "external"]
-fn examples_shutdown_hooks_and_the_guard_work() {
-    run_suites(&["ProcessTest"]);
+fn junit_tests_pass_on_jdk_25() {
+    run_junit(25);
 }
 
 #[test]
@@ -84,7 +63,7 @@ fn threads_share_a_quota_of_two_sessions() {
     let cluster = Cluster::start(spec).expect("it starts");
     let token = cluster.path().join("r&d token");
     fs::write(&token, TOKEN).expect("written");
-    let mut jvm = classes.command("leasehold.Programs");
+    let mut jvm = classes.command("programs.Programs");
     jvm.arg("quota").env("LEASEHOLD_ENDPOINTS", cluster.endpoint_list());
     jvm.env("LEASEHOLD_ACCESS_TOKEN_FILE", token);
     run_to_end(jvm);
@@ -133,7 +112,7 @@ fn setup_errors_name_the_remedy_and_leave_no_files() {
     let dir = empty_dir("unpacked");
     let program = |property: &str, name: &str| {
         let mut jvm = classes.jvm();
-        jvm.args([property, "leasehold.Programs", name]);
+        jvm.args([property, "programs.Programs", name]);
         jvm.env("LEASEHOLD_ENDPOINTS", cluster.endpoint_list());
         jvm.env("LEASEHOLDD", format!("{dir}/missing"));
         jvm

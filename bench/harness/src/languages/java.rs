@@ -1,7 +1,7 @@
 //! The JDK, the library's jar, and programs that use the jar.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Output};
 use std::sync::OnceLock;
 use std::{env, fs};
 
@@ -13,41 +13,73 @@ use crate::documents::root;
 use crate::{process, skip};
 
 /// The oldest release of Java that the library supports.
-const RELEASE: u32 = 22;
+pub const RELEASE: u32 = 17;
 
-/// Returns whether a recent JDK is installed. If not, reports the calling test as skipped.
+/// Returns whether Maven and a recent JDK are installed. If not, reports the calling test as skipped.
 pub fn installed() -> bool {
-    let version = tool("javac").arg("--version").output().ok().and_then(|output| {
-        output.stdout().split([' ', '.', '-', '\n']).nth(1)?.parse::<u32>().ok()
-    });
-    let is_recent = version >= Some(RELEASE);
+    installed_from(RELEASE)
+}
+
+/// Like [`installed`], for programs that need a later release.
+pub fn installed_from(release: u32) -> bool {
+    let version = tool("javac").arg("--version").output().ok().and_then(|it| release_of(&it));
+    let is_recent = version >= Some(release);
     if !is_recent {
-        skip::missing(&format!("JDK {RELEASE} or later"));
+        skip::missing(&format!("JDK {release} or later"));
     }
-    is_recent
+    is_recent && skip::installed(&["mvn"])
+}
+
+/// Returns the directory of the JDK of exactly one release, from `target/tools/jdk`, `JAVA_HOME`
+/// or `/usr/lib/jvm`. If there is none, reports the calling test as skipped.
+pub fn home(release: u32) -> Option<PathBuf> {
+    let system = fs::read_dir("/usr/lib/jvm").into_iter().flatten().flatten().map(|it| it.path());
+    let is_wanted = |home: &PathBuf| {
+        let javac = Command::new(home.join("bin/javac")).arg("--version").output();
+        javac.is_ok_and(|output| release_of(&output) == Some(release))
+    };
+    let found = preferred_homes().chain(system).find(is_wanted);
+    if found.is_none() {
+        skip::missing(&format!("JDK {release}"));
+    }
+    found
+}
+
+fn preferred_homes() -> impl Iterator<Item = PathBuf> {
+    [root().join("target/tools/jdk")].into_iter().chain(env::var_os("JAVA_HOME").map(Into::into))
+}
+
+/// Reads the output of `javac --version`.
+fn release_of(output: &Output) -> Option<u32> {
+    output.stdout().split([' ', '.', '-', '\n']).nth(1)?.parse().ok()
 }
 
 /// Returns a program of the JDK, from `target/tools/jdk`, `JAVA_HOME` or the `PATH`.
 pub fn tool(name: &str) -> Command {
-    let homes = [Some(root().join("target/tools/jdk")), env::var_os("JAVA_HOME").map(Into::into)];
-    let mut paths = homes.into_iter().flatten().map(|home| home.join("bin").join(name));
+    let mut paths = preferred_homes().map(|home| home.join("bin").join(name));
     Command::new(paths.find(|path| path.is_file()).unwrap_or_else(|| name.into()))
 }
 
-/// Builds the jar once, with the native library that was built with the running program.
+/// Returns a command for a target of the library's Makefile, with the native library that was built
+/// with the running program. The command needs the directory until it has ended.
+pub fn make(target: &str, scratch: &Path) -> Command {
+    // Every JVM unpacks the library, and most of a debug build is debug information.
+    let stripped = scratch.join("stripped.so");
+    let built = process::tool("libleasehold_c.so").expect("the C library is built");
+    Command::new("strip").arg("-o").arg(&stripped).arg(built).succeeds();
+    let mut make = Command::new("make");
+    make.arg("-C").arg(root().join("client-c/java")).arg(target).env_remove("MAKEFLAGS");
+    make.arg(format!("LIBRARY={}", stripped.display()));
+    make
+}
+
+/// Builds the jar once.
 pub fn jar() -> &'static Path {
     static JAR: OnceLock<PathBuf> = OnceLock::new();
     JAR.get_or_init(|| {
         let dir = output_dir("java");
         let draft = scratch_dir(&dir);
-        // Every JVM unpacks the library, and most of a debug build is debug information.
-        let stripped = draft.path().join("stripped.so");
-        let built = process::tool("libleasehold_c.so").expect("the C library is built");
-        Command::new("strip").arg("-o").arg(&stripped).arg(built).succeeds();
-        let mut make = Command::new("make");
-        make.arg("-C").arg(root().join("client-c/java")).arg("jar").env_remove("MAKEFLAGS");
-        make.arg(format!("OUT={}", draft.path().display()));
-        make.arg(format!("LIBRARY={}", stripped.display())).succeeds();
+        make("jar", draft.path()).arg(format!("OUT={}", draft.path().display())).succeeds();
         // Another test program may be using the previous jar.
         let jar = dir.join("leasehold.jar");
         fs::rename(draft.path().join("leasehold.jar"), &jar).expect("make has built the jar");

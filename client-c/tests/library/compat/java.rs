@@ -13,6 +13,8 @@ use super::{golden, scratch};
 use crate::support::run_to_end;
 
 const RELEASE: &str = "647c72dd";
+/// What the programs were written for.
+const RELEASE_OF_JAVA: u32 = 22;
 /// The manual's programs, which end by themselves.
 const PROGRAMS: [&str; 4] = ["Nightly", "Scheduler", "Export", "JobTest"];
 /// The examples, which run forever, and what they print when they work.
@@ -54,7 +56,7 @@ fn the_jar_has_every_released_declaration() {
 #[test]
 #[ignore = "external"]
 fn released_programs_run() {
-    if !java::installed() {
+    if !java::installed_from(RELEASE_OF_JAVA) {
         return;
     }
     // `java::build` would refuse a program that uses a deprecated name.

@@ -1,0 +1,190 @@
+package leasehold;
+
+import java.time.Duration;
+import java.util.concurrent.atomic.AtomicInteger;
+import leasehold.Tasks.Task;
+
+/**
+ * What a {@link Lock} and a {@link Partition} have in common: a key that is held under a fencing
+ * token, until it is given up or lost. Any thread may use a hold.
+ */
+public abstract sealed class Hold permits Lock, Partition {
+    /** In place of an error code: the program has given the hold up. */
+    static final int RELEASED = -1;
+
+    /** Causes can form a cycle. */
+    private static final int CAUSES_MAX = 100;
+
+    // A hold is allocated before its grant, so that neither the grant nor the loss needs heap.
+    volatile long handle;
+    volatile long token;
+    /** Runs after the handle was released. */
+    final Runnable cleanUp;
+
+    private final String key;
+    /** Why the hold has ended, or 0. */
+    private final AtomicInteger reason = new AtomicInteger();
+    private final Workers workers = new Workers();
+    private final Task interruption = new Task(workers::interrupt);
+    private final Courier interrupts;
+    private volatile boolean isAtRisk;
+
+    Hold(Dispatcher dispatcher, String key, Runnable cleanUp) {
+        this.interrupts = dispatcher.interrupts;
+        this.key = key;
+        this.cleanUp = cleanUp;
+    }
+
+    /** {@return the key} */
+    public String key() {
+        return key;
+    }
+
+    /**
+     * {@return the fencing token, which rises with each grant of the key} The protected resource
+     * must refuse a fencing token that is lower than the highest that it has seen.
+     */
+    public long token() {
+        return token;
+    }
+
+    /** {@return whether the key is still held} This reads the clock, and allocates nothing. */
+    public boolean isHeld() {
+        return remainingNanos() > 0;
+    }
+
+    /**
+     * Checks that the key is still held, as cheaply as {@link #isHeld}.
+     *
+     * @throws LockLostException if the hold was lost or given up
+     */
+    public void check() {
+        if (!isHeld()) {
+            throw lost();
+        }
+    }
+
+    /** {@return how long the hold lasts without another renewal, or zero if it has ended} */
+    public Duration remaining() {
+        return Duration.ofNanos(remainingNanos());
+    }
+
+    /** {@return {@link #remaining} in nanoseconds, without allocating} */
+    public long remainingNanos() {
+        return hasEnded() ? 0 : Native.remainingNanos(handle);
+    }
+
+    /**
+     * {@return whether the key is still held, but may soon be lost} That is so while no renewal has
+     * been acknowledged for half of the TTL, and once the cluster has decided to end the hold. It is
+     * a good time to finish the current step, and to begin no long one.
+     */
+    public boolean isAtRisk() {
+        return isAtRisk && isHeld();
+    }
+
+    /**
+     * Reports that the work is not stuck. Call this from the work itself if you have set a
+     * {@linkplain LockRequest#progressTimeout progress timeout}; otherwise it does nothing. It is as
+     * cheap as {@link #isHeld}.
+     */
+    public void progress() {
+        Native.progress(handle);
+    }
+
+    /**
+     * Gives the hold up after interrupted work, which may still have requests in flight. The key
+     * stays taken for its {@linkplain LockRequest#lockDelay lock-delay}, and reads can list the
+     * hold for that long. Does not block.
+     */
+    public void abandon() {
+        if (markClosed()) {
+            Native.abandon(handle);
+            cleanUp.run();
+        }
+    }
+
+    @Override
+    public String toString() {
+        return getClass().getSimpleName() + "[key=" + key + ", token=" + token + "]";
+    }
+
+    /** Called when the hold is wanted, and when it has ended. Must not allocate, like the next. */
+    abstract void onWanted();
+
+    void onRisk(boolean isAtRisk) {}
+
+    void onEnd() {}
+
+    void receive(Event event) {
+        switch (event.kind) {
+            case Event.AT_RISK, Event.SAFE -> {
+                isAtRisk = event.kind == Event.AT_RISK;
+                onRisk(isAtRisk);
+            }
+            case Event.WANTED, Event.RELEASE_REQUESTED -> onWanted();
+            case Event.LOST, Event.SHUTDOWN -> end(event.code);
+            default -> {}
+        }
+    }
+
+    boolean hasEnded() {
+        return reason.get() != 0;
+    }
+
+    boolean isLost() {
+        return !isHeld() && endReason() != RELEASED;
+    }
+
+    /** Returns why a hold that is not held has ended. The clock can tell before the dispatcher. */
+    int endReason() {
+        if (!hasEnded()) {
+            int code = Native.lossCode(handle);
+            end(code == 0 ? ErrorCode.EXPIRED : code);
+        }
+        return reason.get();
+    }
+
+    LockLostException lost() {
+        return new LockLostException(Failure.ofEnd(endReason()), key);
+    }
+
+    /** Takes an error code or {@link #RELEASED}. Only the first call counts. */
+    void end(int code) {
+        if (reason.compareAndSet(0, code == ErrorCode.BAD_HANDLE ? ErrorCode.SESSION_CLOSED : code)) {
+            if (code != RELEASED && !workers.isEmpty()) {
+                interrupts.submit(interruption);
+            }
+            onEnd();
+            onWanted();
+        }
+    }
+
+    /** Arranges for a loss to interrupt the calling thread. */
+    void addWorker() {
+        workers.addCurrentThread();
+        if (hasEnded() && isLost()) {
+            workers.interrupt();
+        }
+    }
+
+    /** Ends the hold and its interrupts. Returns true once: that caller must free the handle. */
+    boolean markClosed() {
+        if (!isLost()) {
+            end(RELEASED);
+        }
+        return workers.close(isLost());
+    }
+
+    /** Returns whether work that threw this on the current thread had no orderly end. */
+    static boolean wasCutShort(Throwable thrown) {
+        Throwable cause = thrown;
+        for (int depth = 0; cause != null && depth < CAUSES_MAX; depth++) {
+            if (cause instanceof InterruptedException) {
+                return true;
+            }
+            cause = cause.getCause();
+        }
+        return thrown instanceof Error || Thread.currentThread().isInterrupted();
+    }
+}

@@ -1,0 +1,291 @@
+package leasehold;
+
+import java.nio.CharBuffer;
+import java.util.List;
+import java.util.Objects;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.RejectedExecutionException;
+import java.util.function.Supplier;
+
+/**
+ * A granted lock, permits of a semaphore, or the leadership of an election.
+ *
+ * <p>The client renews the lock until you close it, even if you drop every reference to it. A long
+ * pause or outage can still take the lock away, so {@linkplain #check check} it before each step,
+ * and send its {@linkplain #token fencing token} with every write.
+ *
+ * <p>Any thread may use and close a lock. Locks are not reentrant: a thread that asks for a key
+ * that it already holds waits for itself.
+ */
+public final class Lock extends Hold implements AutoCloseable {
+    volatile long floor;
+
+    private final Client client;
+    private final Signal ended;
+    private final Signal wanted;
+    private final Signal atRisk;
+    private volatile boolean isWanted;
+
+    Lock(Client client, String key, Runnable cleanUp) {
+        super(client.dispatcher, key, cleanUp);
+        this.client = client;
+        ended = new Signal(client.dispatcher.callbacks);
+        wanted = new Signal(client.dispatcher.callbacks);
+        atRisk = new Signal(client.dispatcher.callbacks);
+    }
+
+    /** {@return the token floor} For a shared lock, a resource remembers this number instead. */
+    public long floor() {
+        return floor;
+    }
+
+    /**
+     * Runs work on this thread, interrupts it if the lock is lost, and closes the lock afterwards.
+     * If anything else interrupts the work, or it throws an {@link Error}, the lock is {@linkplain
+     * #abandon abandoned}.
+     *
+     * @param <X> the work's checked exception
+     * @param work what to do under the lock
+     * @throws LockLostException if the lock was lost; an exception of the work is then suppressed
+     * @throws InterruptedException if the work was interrupted while the lock was held
+     * @throws X if the work failed while the lock was held
+     */
+    public <X extends Exception> void run(Work<? super Lock, X> work)
+            throws X, InterruptedException {
+        perform(work, null);
+    }
+
+    /**
+     * Like {@link #run}, for work that has a result. If the lock was lost, the result is dropped.
+     *
+     * @param <R> the type of the result
+     * @param <X> the work's checked exception
+     * @param work what to compute under the lock
+     * @return the work's result
+     * @throws LockLostException if the lock was lost; an exception of the work is then suppressed
+     * @throws InterruptedException if the work was interrupted while the lock was held
+     * @throws X if the work failed while the lock was held
+     */
+    public <R, X extends Exception> R call(Computation<R, X> work) throws X, InterruptedException {
+        return perform(null, work);
+    }
+
+    /**
+     * Interrupts the calling thread if the lock is lost, but never after the lock is closed. If the
+     * loss has interrupted this thread, closing the lock on it clears its interrupt status.
+     *
+     * <p>Unlike {@link #run}, try-with-resources then throws what the work has thrown, such as an
+     * {@link InterruptedException}. The {@link LockLostException} is only suppressed by it.
+     *
+     * @return this lock
+     */
+    public Lock interruptOnLoss() {
+        addWorker();
+        return this;
+    }
+
+    /**
+     * {@return a new future that completes with the reason when the lock is lost} It completes on a
+     * platform thread, and is cancelled if you close the lock first.
+     */
+    public CompletableFuture<LockLostException> whenLost() {
+        var lost = new LockLostException(new Failure(0, "the lock was lost"), key());
+        return notification(ended, () -> {
+            lost.explainLoss(endReason());
+            return lost;
+        });
+    }
+
+    /**
+     * {@return a new future that completes with this lock when it {@linkplain #isAtRisk is at risk}
+     * or lost} It completes on a platform thread, and is cancelled if you close the lock first. A
+     * lock can become safe again; a future from then on waits for the next risk.
+     */
+    public CompletableFuture<Lock> whenAtRisk() {
+        return notification(atRisk, () -> this);
+    }
+
+    /**
+     * {@return whether you should close a lock that you keep between uses} That is so once another
+     * request waits for the key or a client asks for a release, and also if the lock has ended or
+     * its key cannot be watched. The first call starts listening, and soon finds earlier waiters.
+     * Requests that do not wait go unnoticed.
+     */
+    public boolean isWanted() {
+        return isWanted || Native.wanted(handle);
+    }
+
+    /**
+     * {@return a new future that completes with this lock when {@link #isWanted} becomes true} It
+     * completes on a platform thread, and is cancelled if you close the lock first. The lock keeps
+     * each future until then, so reuse one future if you wait in a loop.
+     */
+    public CompletableFuture<Lock> whenWanted() {
+        Native.wanted(handle); // Starts listening.
+        return notification(wanted, () -> this);
+    }
+
+    /**
+     * {@return which of a semaphore's permits these are, from 0 on} A resource fences each slot.
+     * @throws InterruptedException if the thread is interrupted
+     */
+    public List<Integer> slots() throws InterruptedException {
+        check();
+        char[] slots = client.call(() -> Native.slots(handle, Text.encode(key())));
+        return CharBuffer.wrap(slots).chars().boxed().toList();
+    }
+
+    /**
+     * Replaces the value that others read and observe, and waits for the cluster's confirmation. The
+     * fencing token stays the same.
+     *
+     * @param value at most 4,096 bytes in UTF-8
+     * @throws LockLostException if the lock was lost or closed
+     * @throws InterruptedException if the thread is interrupted; the value may still change
+     */
+    public void setValue(String value) throws InterruptedException {
+        setValue(Arguments.encoded("value", value));
+    }
+
+    /**
+     * Like {@link #setValue(String)}, for any bytes.
+     *
+     * @param value at most 4,096 bytes
+     * @throws LockLostException if the lock was lost or closed
+     * @throws InterruptedException if the thread is interrupted; the value may still change
+     */
+    public void setValue(byte[] value) throws InterruptedException {
+        byte[] copy = Objects.requireNonNull(value, "value").clone();
+        check();
+        try {
+            client.call(() -> {
+                Native.setValue(handle, Text.encode(key()), copy);
+                return null;
+            });
+        } catch (LeaseholdException e) {
+            check(); // The end of the lock explains any failure.
+            throw e;
+        }
+    }
+
+    /**
+     * Releases the lock, even if the thread is interrupted. Further calls do nothing.
+     *
+     * <p>This waits up to 5 seconds for the cluster's confirmation, and then leaves the release to
+     * the background. A virtual thread does not wait if 64 others of this client already do.
+     *
+     * @throws LockLostException if the lock had been lost, so that somebody else may have held it
+     */
+    @Override
+    public void close() {
+        if (markClosed()) {
+            finish(isLost() ? Native.abandon(handle) : client.release(handle));
+        }
+    }
+
+    /**
+     * {@return a future for {@link #close}} The lock ends now, even if you cancel the future. The
+     * future does not wait for the confirmation if 64 others of this client already do.
+     */
+    public CompletableFuture<Void> closeAsync() {
+        if (!markClosed()) {
+            return CompletableFuture.completedFuture(null);
+        }
+        try {
+            var future = new AsyncCall<Void>();
+            client.releases.execute(future.completedBy(
+                    () -> release(Client.CONFIRMATION_MILLIS), client.dispatcher.callbacks));
+            return future;
+        } catch (RejectedExecutionException | VirtualMachineError e) {
+            try {
+                return CompletableFuture.completedFuture(release(0));
+            } catch (LockLostException lost) {
+                return CompletableFuture.failedFuture(lost);
+            }
+        }
+    }
+
+    /** Leaves the queue, or releases a lock that never reached the user. Does not block. */
+    void discard() {
+        Native.release(handle, 0);
+        cleanUp.run();
+    }
+
+    @Override
+    void onWanted() {
+        isWanted = true;
+        wanted.fire();
+    }
+
+    @Override
+    void onRisk(boolean isAtRisk) {
+        if (!isAtRisk) {
+            atRisk.reset();
+        }
+        // Another thread may have ended the lock just before the reset.
+        if (isAtRisk || hasEnded()) {
+            atRisk.fire();
+        }
+    }
+
+    @Override
+    void onEnd() {
+        ended.fire();
+        atRisk.fire();
+    }
+
+    /** Takes one kind of work. Wrapping it in the other could run out of heap, and leak the lock. */
+    private <R, X extends Exception> R perform(Work<? super Lock, X> work,
+            Computation<R, X> computation) throws X, InterruptedException {
+        try (Lock lock = this) {
+            try {
+                lock.interruptOnLoss().check();
+                if (computation != null) {
+                    return computation.compute(lock);
+                }
+                work.run(lock);
+                return null;
+            } catch (Throwable e) {
+                boolean wasLost = isLost();
+                if (wasLost || wasCutShort(e)) {
+                    abandon();
+                }
+                if (!wasLost || e instanceof Error || e instanceof LockLostException) {
+                    throw e;
+                }
+                LockLostException lost = lost();
+                lost.addSuppressed(e);
+                throw lost;
+            }
+        }
+    }
+
+    private Void release(long timeoutMillis) {
+        finish(isLost() ? Native.abandon(handle) : Native.release(handle, timeoutMillis));
+        return null;
+    }
+
+    /** Takes the result of the release. */
+    private void finish(int code) {
+        cleanUp.run();
+        if (isLost()) {
+            throw lost();
+        }
+        // After other failures the C library keeps trying, and at worst the lease runs out.
+        if (Failure.isLoss(code)) {
+            throw Failure.of(code).toException(key());
+        }
+    }
+
+    private <T> CompletableFuture<T> notification(Signal signal, Supplier<T> value) {
+        var future = new CompletableFuture<T>();
+        signal.then(() -> {
+            if (hasEnded() && !isLost()) {
+                future.cancel(false);
+            } else {
+                future.complete(value.get());
+            }
+        });
+        return future;
+    }
+}

@@ -1,0 +1,35 @@
+package leasehold;
+
+import leasehold.Tasks.Task;
+
+/** Something that happens to a lock, and the actions that wait for it. Firing needs no heap. */
+final class Signal {
+    private final Tasks waiting = new Tasks();
+    private final Courier courier;
+
+    Signal(Courier courier) {
+        this.courier = courier;
+    }
+
+    /** Has the courier run an action when the signal fires, or now if it has fired. */
+    void then(Runnable action) {
+        var task = new Task(action);
+        if (!waiting.add(task)) {
+            courier.submit(task);
+        }
+    }
+
+    void fire() {
+        Task task = waiting.seal();
+        while (task != null) {
+            Task next = task.next;
+            courier.submit(task);
+            task = next;
+        }
+    }
+
+    /** Lets further actions wait for the next firing. */
+    void reset() {
+        waiting.unseal();
+    }
+}
