@@ -1,4 +1,4 @@
-//! Rust, Java and Go compete for the same keys while shard leaders, gateways and the contenders
+//! All libraries compete for the same keys while shard leaders, gateways and the contenders
 //! themselves are killed and frozen. `LEASEHOLD_LONG=1` runs it for five minutes.
 
 mod contenders;
@@ -16,30 +16,25 @@ use leasehold_harness::contention::{Contention, Plan};
 use leasehold_harness::judge::judge;
 use rustix::process::Signal;
 
-use self::contenders::{Contenders, KEYS, TTL};
-use super::driver::{Language, Programs, REPLY_LIMIT};
+use self::contenders::{Contenders, FIRST_NUMBER, Hold, KEYS, TTL};
+use super::driver::{Language, REPLY_LIMIT};
 use super::servers::Servers;
-
-/// Client numbers in the history: bare protocol clients begin at 0, and the libraries at these.
-const RUST: u32 = 100;
-const JAVA: u32 = 200;
-const GO: u32 = 300;
 
 /// How many grants show that clients are at work.
 const PROGRESS: u64 = 20;
 
 struct Contest {
-    native: Contention,
-    foreign: [Contenders; 2],
+    bare: Contention,
+    libraries: Vec<Contenders>,
     recorder: Recorder,
     servers: Servers,
 }
 
 impl Contest {
     fn await_progress(&mut self) {
-        let before = self.foreign.each_mut().map(Contenders::grants);
-        assert!(self.native.progress(PROGRESS, REPLY_LIMIT), "Rust gets no locks");
-        for (contenders, before) in self.foreign.iter_mut().zip(before) {
+        let before: Vec<_> = self.libraries.iter().map(Contenders::grants).collect();
+        assert!(self.bare.progress(PROGRESS, REPLY_LIMIT), "bare clients get no locks");
+        for (contenders, before) in self.libraries.iter().zip(before) {
             let what = format!("{:?} gets locks", contenders.language());
             until_within(REPLY_LIMIT, &what, || contenders.grants() >= before + PROGRESS);
         }
@@ -70,6 +65,10 @@ impl Contest {
         }
     }
 
+    fn roll_gateways(&mut self) {
+        self.servers.roll_gateways();
+    }
+
     /// The gateway wakes up with grants that have expired in the meantime.
     fn freeze_gateway(&mut self) {
         self.servers.signal_gateway(0, Signal::STOP);
@@ -79,32 +78,35 @@ impl Contest {
 
     fn freeze_contenders(&mut self) {
         self.recorder.fault(FaultKind::ClientStopped, 0);
-        self.foreign.iter_mut().for_each(Contenders::freeze_while_holding);
+        let holds = self.hold_one_key_each();
+        let paused: Vec<_> = self.libraries.iter().map(|it| it.driver().pause()).collect();
         sleep(TTL * 3 / 2);
-        self.foreign.iter_mut().for_each(Contenders::resume);
+        drop(paused);
+        self.libraries.iter().zip(holds).for_each(|(contenders, hold)| contenders.finish(&hold));
     }
 
     fn kill_contenders(&mut self) {
         self.recorder.fault(FaultKind::ClientKilled, 0);
-        for contenders in &mut self.foreign {
-            contenders.freeze_while_holding();
-            contenders.restart();
+        self.hold_one_key_each();
+        self.libraries.iter_mut().for_each(Contenders::kill);
+        for contenders in &mut self.libraries {
+            let successor = Contenders::start(contenders.language(), &self.servers, &self.recorder);
+            *contenders = successor.expect("it has started before");
         }
+    }
+
+    fn hold_one_key_each(&self) -> Vec<Hold> {
+        self.libraries.iter().map(Contenders::hold_own_key).collect()
     }
 }
 
 /// Counts how often a key passed from one library to another.
-fn handovers(history: &History) -> BTreeMap<(&'static str, &'static str), u64> {
+fn handovers(history: &History) -> BTreeMap<(Language, Language), u64> {
     let mut grants = BTreeMap::new();
     for op in history.ops() {
         if let Outcome::Granted { token, .. } = op.outcome {
-            let library = match op.client {
-                ..RUST => None,
-                RUST..JAVA => Some("Rust"),
-                JAVA..GO => Some("Java"),
-                GO.. => Some("Go"),
-            };
-            grants.insert((&op.key, token), library);
+            let library = op.client.checked_sub(FIRST_NUMBER);
+            grants.insert((&op.key, token), library.map(|it| Language::LIBRARIES[it as usize]));
         }
     }
     let mut counts = BTreeMap::new();
@@ -118,19 +120,14 @@ fn handovers(history: &History) -> BTreeMap<(&'static str, &'static str), u64> {
 
 #[test]
 #[ignore = "external"]
-fn rust_java_and_go_exclude_each_other_under_faults() {
-    let Some(programs) = Programs::build() else { return };
+fn all_libraries_exclude_each_other_under_faults() {
     let (servers, recorder) = (Servers::start(Spec::default()), Recorder::new());
-    let foreign = [(Language::Java, JAVA), (Language::Go, GO)].map(|(language, number)| {
-        Contenders::start(&programs, language, servers.addresses(language), number, &recorder)
-    });
+    let start = |language: &Language| Contenders::start(*language, &servers, &recorder);
+    let libraries = Language::LIBRARIES.iter().filter_map(start).collect();
     // Only bare protocol clients see revisions, which the checkers of order need.
     let plan = Plan { clients: 2, keys: KEYS, ttl_ms: 30_000, ..Plan::default() };
-    let endpoints = servers.cluster.endpoints();
-    let mut native = Contention::start(&endpoints, &recorder, &plan);
-    let plan = Plan { clients: 3, first_client: RUST, ..plan };
-    native.add_library_clients(&endpoints, &recorder, &plan);
-    let mut contest = Contest { native, foreign, recorder, servers };
+    let bare = Contention::start(&servers.cluster.endpoints(), &recorder, &plan);
+    let mut contest = Contest { bare, libraries, recorder, servers };
     contest.await_progress();
 
     let (end, mut rounds) = (Deadline::after(Duration::from_secs(scaled(0, 300))), 0);
@@ -139,6 +136,7 @@ fn rust_java_and_go_exclude_each_other_under_faults() {
             Contest::kill_leader,
             Contest::kill_gateways,
             Contest::freeze_gateway,
+            Contest::roll_gateways,
             Contest::freeze_contenders,
             Contest::freeze_leader,
             Contest::kill_contenders,
@@ -149,12 +147,13 @@ fn rust_java_and_go_exclude_each_other_under_faults() {
         rounds += 1;
     }
 
-    let Contest { native, mut foreign, recorder, servers } = contest;
-    foreign.iter_mut().for_each(Contenders::kill);
-    native.finish(&servers.cluster, &recorder, Duration::ZERO);
+    let Contest { bare, mut libraries, recorder, servers } = contest;
+    libraries.iter_mut().for_each(Contenders::kill);
+    bare.finish(&servers.cluster, &recorder, Duration::ZERO);
     let needs = Needs { handovers: 500, tokens: 500, expiries: 2, nodes: 3, ..Needs::default() };
     let report = judge(&recorder, &needs).unwrap_or_else(|report| panic!("{report}"));
     let handovers = handovers(&recorder.history());
     println!("{rounds} rounds of all faults; handovers: {handovers:?}\n{report}");
-    assert_eq!(handovers.len(), 6, "each library must have followed both others");
+    let pairs = libraries.len() * (libraries.len() - 1);
+    assert_eq!(handovers.len(), pairs, "each library must have followed every other");
 }

@@ -1,5 +1,6 @@
 //! A cluster with two gateways in front of it.
 
+use leasehold_harness::bare::until;
 use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
 use leasehold_harness::gateway::Gateway;
 use rustix::process::Signal;
@@ -7,7 +8,7 @@ use rustix::process::Signal;
 use super::driver::Language;
 
 pub(super) struct Servers {
-    pub(super) gateways: [Gateway; 2],
+    gateways: [Gateway; 2],
     pub(super) cluster: Cluster,
 }
 
@@ -22,8 +23,8 @@ impl Servers {
     /// Returns the addresses that a language's library connects to, separated by commas.
     pub(super) fn addresses(&self, language: Language) -> String {
         match language {
-            Language::Python | Language::Java => self.cluster.endpoint_list(),
             Language::Go => self.gateways.each_ref().map(|it| it.address.to_string()).join(","),
+            _ => self.cluster.endpoint_list(),
         }
     }
 
@@ -41,10 +42,36 @@ impl Servers {
         }
     }
 
-    /// Replaces a killed gateway of an unencrypted cluster.
+    /// Waits for the end of an unencrypted cluster's gateway, and starts another in its place.
     pub(super) fn revive_gateway(&mut self, index: usize) {
         let gateway = &mut self.gateways[index];
-        gateway.process.wait(PATIENCE).expect("it was killed");
+        gateway.process.wait(PATIENCE).expect("it ends");
         *gateway = Gateway::start_at(gateway.address, &self.cluster, &[]).expect("a gateway");
+    }
+
+    /// Stops each gateway in turn, and starts its successor at once.
+    pub(super) fn roll_gateways(&mut self) {
+        for index in 0..self.gateways.len() {
+            self.signal_gateway(index, Signal::TERM);
+            self.revive_gateway(index);
+        }
+    }
+
+    /// Replaces each node in turn by one with other addresses.
+    pub(super) fn roll_nodes(&mut self) {
+        let cluster = &mut self.cluster;
+        for old in cluster.ids() {
+            let new = cluster.add_joining().expect("free ports");
+            cluster.spawn(new).expect("it starts");
+            let waits = || cluster.admin(new, "/readyz").is_ok_and(|it| it.1.contains("admission"));
+            until("the node waits for admission", waits);
+            let change =
+                format!("member replace {old} {new} --peer {}", cluster.addresses(new).peer);
+            let output = cluster.cli(&change.split(' ').collect::<Vec<_>>());
+            assert!(output.status.success(), "{change}: {output:?}");
+            cluster.kill(old).expect("it ends");
+            cluster.forget(old);
+            cluster.wait_ready(PATIENCE).expect("all members are ready");
+        }
     }
 }
