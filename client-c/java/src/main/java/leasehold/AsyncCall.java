@@ -39,10 +39,6 @@ final class AsyncCall<T> extends CompletableFuture<T> {
         }
     }
 
-    boolean isPreempted() {
-        return state.get() == PREEMPTED;
-    }
-
     /** Returns whether the future has this result. Like the next method, it can be repeated. */
     boolean deliver(T result) {
         if (answer()) {
@@ -96,6 +92,10 @@ final class AsyncCall<T> extends CompletableFuture<T> {
         } else {
             fail(thrown);
         }
+    }
+
+    private boolean isPreempted() {
+        return state.get() == PREEMPTED;
     }
 
     private boolean answer() {

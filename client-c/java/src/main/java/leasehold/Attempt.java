@@ -2,6 +2,7 @@ package leasehold;
 
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CountDownLatch;
+import leasehold.Tasks.Task;
 
 /**
  * A request for a lock, from {@code leasehold_begin} until its handle is released. All that a grant
@@ -19,14 +20,17 @@ final class Attempt {
     // The same moment, for a thread and for a future.
     private final CountDownLatch decided = new CountDownLatch(1);
     private final Signal onDecision;
+    private final Task wakeUp = new Task(this::wake);
+    private final boolean isForVirtualThread;
     /** Why the request has failed, or null. */
     private volatile Throwable failure;
     private boolean isGranted;
 
-    private Attempt(LockRequest request, long startNanos) {
+    private Attempt(LockRequest request, long startNanos, boolean isForVirtualThread) {
         this.request = request;
         this.dispatcher = request.client.dispatcher;
         this.startNanos = startNanos;
+        this.isForVirtualThread = isForVirtualThread;
         id = dispatcher.newId();
         lock = new Lock(request.client, request.key, () -> dispatcher.remove(id));
         onDecision = new Signal(dispatcher.callbacks);
@@ -36,7 +40,7 @@ final class Attempt {
     static Lock acquire(LockRequest request) throws InterruptedException {
         long startNanos = System.nanoTime();
         while (true) {
-            var attempt = new Attempt(request, startNanos);
+            var attempt = new Attempt(request, startNanos, Threads.isVirtual());
             boolean isHeld = false;
             try {
                 attempt.send();
@@ -55,7 +59,7 @@ final class Attempt {
 
     static CompletableFuture<Lock> acquireAsync(LockRequest request) {
         var future = new AsyncCall<Lock>();
-        new Attempt(request, System.nanoTime()).sendFor(future);
+        new Attempt(request, System.nanoTime(), false).sendFor(future);
         return future;
     }
 
@@ -76,7 +80,7 @@ final class Attempt {
     }
 
     private void awaitDecision() throws InterruptedException {
-        if (Threads.isVirtual() || !readDecision(lock.handle, DIRECT_WAIT_MILLIS)) {
+        if (isForVirtualThread || !readDecision(lock.handle, DIRECT_WAIT_MILLIS)) {
             decided.await();
         }
     }
@@ -108,7 +112,7 @@ final class Attempt {
             isGranted = isGranted || takeGrant();
             if (!isGranted && !future.isDone()) {
                 lock.discard();
-                new Attempt(request, startNanos).sendFor(future);
+                new Attempt(request, startNanos, false).sendFor(future);
                 return;
             }
         } catch (Throwable e) {
@@ -127,10 +131,27 @@ final class Attempt {
             readDecision(event.source.value, 0);
         }
         lock.receive(event);
-        if (event.kind == Event.GRANTED || event.kind == Event.FAILED
-                || event.kind == Event.SHUTDOWN) {
+        boolean isAnswer = event.kind == Event.GRANTED || event.kind == Event.FAILED;
+        if (isAnswer && wakingMayBlock()) {
+            dispatcher.callbacks.submit(wakeUp);
+        } else if (isAnswer || event.kind == Event.SHUTDOWN) {
             onDecision.fire();
+            wake();
+        }
+    }
+
+    /** The JVM needs heap to wake a virtual thread, and may wait for it. A new request just had some. */
+    private boolean wakingMayBlock() {
+        return isForVirtualThread && System.nanoTime() - startNanos > DIRECT_WAIT_MILLIS * 1_000_000;
+    }
+
+    private void wake() {
+        try {
             decided.countDown();
+        } catch (VirtualMachineError e) {
+            // Java 21 gives up instead, so the thread may never take its grant.
+            lock.end(ErrorCode.NO_RESOURCES);
+            lock.discard();
         }
     }
 }

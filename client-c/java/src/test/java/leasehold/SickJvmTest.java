@@ -13,6 +13,8 @@ import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.locks.LockSupport;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.condition.EnabledForJreRange;
+import org.junit.jupiter.api.condition.JRE;
 import org.junit.jupiter.api.parallel.Execution;
 import org.junit.jupiter.api.parallel.ExecutionMode;
 import org.junit.jupiter.params.ParameterizedTest;
@@ -51,6 +53,20 @@ final class SickJvmTest extends Fixture {
             assertEquals("HELD ENDED", child.awaitLine(""));
             assertEquals("code " + ErrorCode.HOLD_FORCED, child.awaitLine(""));
             assertEquals(0, child.process().waitFor());
+        }
+    }
+
+    @Test
+    @EnabledForJreRange(min = JRE.JAVA_21)
+    void aVirtualThreadWithoutHeapDelaysNoInterruptAndKeepsNoKey() throws Exception {
+        Lock blocker = other.lock(key + "/thread");
+        try (var child = starved("heap", "virtual")) {
+            awaitWaiters(blocker.key(), 1);
+            starve(child);
+            blocker.close();
+            node.lose(key + "/held");
+            assertEquals("heard true", child.awaitLine("heard"));
+            other.lock(blocker.key(), TAKEOVER);
         }
     }
 

@@ -7,6 +7,7 @@ import java.nio.file.Path;
 import java.time.Duration;
 import java.util.concurrent.Callable;
 import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.FutureTask;
 import java.util.concurrent.locks.LockSupport;
 import java.util.function.BooleanSupplier;
 import leasehold.Change;
@@ -16,7 +17,8 @@ import leasehold.Watch;
 
 /**
  * Waits for a report while it has no heap, or cannot start threads.
- * Usage: {@code Starved heap|threads grant|loss|group KEY}. A line of input begins the shortage.
+ * Usage: {@code Starved heap|threads grant|loss|virtual|group KEY}. A line of input begins the
+ * shortage.
  */
 final class Starved {
     private static final long PATIENCE_NANOS = 30_000_000_000L;
@@ -33,6 +35,7 @@ final class Starved {
             switch (args[1]) {
                 case "grant" -> awaitGrants(client, args[2]);
                 case "loss" -> awaitLoss(client, args[2]);
+                case "virtual" -> awaitLossBesideAVirtualThread(client, args[2]);
                 default -> awaitLeaving(client, args[2]);
             }
         }
@@ -59,18 +62,29 @@ final class Starved {
                 LockSupport.park();
             }
         });
-        awaitParked(start(() -> {
-            lock.run(held -> {
-                while (!Thread.currentThread().isInterrupted()) {
-                    LockSupport.park();
-                }
-                hasHeard = true;
-            });
-            return null;
-        }));
+        workUntilInterrupted(lock);
         starveUntil(() -> hasHeard && lost.isDone());
         System.out.println(nextOfAKey(watch) + " " + nextOfAKey(watch));
         System.out.println("code " + lost.getNow(null).code());
+    }
+
+    private static void awaitLossBesideAVirtualThread(Client client, String key) throws Exception {
+        var waiter = new FutureTask<>(() -> client.lock(key + "/thread").call(Lock::token));
+        var startVirtualThread = Thread.class.getMethod("startVirtualThread", Runnable.class);
+        awaitParked((Thread) startVirtualThread.invoke(null, waiter));
+        workUntilInterrupted(client.lock(key + "/held"));
+        starveUntil(() -> hasHeard);
+        System.in.read();
+    }
+
+    private static void workUntilInterrupted(Lock lock) throws InterruptedException {
+        awaitParked(start(() -> lock.call(held -> {
+            while (!Thread.currentThread().isInterrupted()) {
+                LockSupport.park();
+            }
+            hasHeard = true;
+            return null;
+        })));
     }
 
     private static void awaitLeaving(Client client, String name) throws Exception {
