@@ -13,13 +13,19 @@ MAINTAINER=${MAINTAINER:-Leasehold maintainers}
 export VERSION MAINTAINER
 suffix=$VERSION-linux-$machine
 
+# check_glibc FILE: fails if the file needs a glibc above the floor.
+check_glibc() {
+    local needed
+    needed=$( (objdump -T "$1" | grep -oP 'GLIBC_\K[0-9.]+' || true; echo $GLIBC) | sort -V | tail -n 1)
+    [ "$needed" = $GLIBC ] || { echo "$1 needs glibc $needed" >&2; exit 1; }
+}
+
 # split PROFILE FILE: puts a stripped copy into the stage's `built`, and the symbols into `debug`.
 split() {
-    local from=target/$triple/$1/$2 debug=$stage/debug/${2/_c.so/.so}.debug needed
+    local from=target/$triple/$1/$2 debug=$stage/debug/${2/_c.so/.so}.debug
     objcopy --only-keep-debug --compress-debug-sections "$from" "$debug"
     objcopy --strip-all --add-gnu-debuglink="$debug" "$from" "$stage/built/$2"
-    needed=$( (objdump -T "$from" | grep -oP 'GLIBC_\K[0-9.]+'; echo $GLIBC) | sort -V | tail -n 1)
-    [ "$needed" = $GLIBC ] || { echo "$2 needs glibc $needed" >&2; exit 1; }
+    check_glibc "$from"
 }
 
 # Prints the licences of the crates that are linked in.
@@ -43,6 +49,11 @@ staged_install() {
     make -s -C "$1" "${@:2}" CARGO=true BUILT="$stage/built"
 }
 
+# install_shim DIR: adds Java's JNI shim to the C library, if the jar was built.
+install_shim() {
+    if [ -e "$stage/built/libleasehold_jni.so" ]; then install -t "$1" "$stage/built/libleasehold_jni.so"; fi
+}
+
 compress() {
     python3 -c 'import deflate, sys; sys.stdout.buffer.write(deflate.gzip_compress(sys.stdin.buffer.read(), 12))'
 }
@@ -57,6 +68,7 @@ archives() {
     local programs=$stage/programs/usr/local library=$stage/library/usr/local
     staged_install . install-programs DESTDIR="$stage/programs" PREFIX=/usr/local
     staged_install client-c install DESTDIR="$stage/library" PREFIX=/usr/local
+    install_shim "$library/lib"
     licences "$programs/share/doc/leasehold"
     licences "$library/share/doc/libleasehold"
     archive leasehold "$programs"
@@ -84,6 +96,7 @@ packages() {
     local format=$1 lib=$2 all=$stage/$1
     staged_install . install-programs DESTDIR="$all" PREFIX=/usr
     staged_install client-c install DESTDIR="$all" PREFIX=/usr LIBDIR="/$lib"
+    install_shim "$all/$lib"
     gzip -9n "$all"/usr/share/man/man1/*
     if [ "$format" = deb ]; then mv "$all"/usr/share/zsh/{site-functions,vendor-completions}; fi
     package "$format" server leasehold-server usr/bin/leaseholdd usr/lib/systemd/system/leaseholdd.service \
@@ -91,16 +104,17 @@ packages() {
     package "$format" grpc leasehold-grpc usr/bin/leasehold-grpc usr/lib/systemd/system/leasehold-grpc.service \
         usr/share/leasehold/leasehold.proto
     package "$format" cli leasehold usr/bin/leasehold usr/share/{doc/leasehold,man,bash-completion,zsh,fish}
-    package "$format" library "$3" "$lib/libleasehold.so.*"
+    package "$format" library "$3" "$lib/libleasehold.so.* $lib/libleasehold_jni*"
     package "$format" headers "$4" usr/include "$lib"/{libleasehold.so,libleasehold.a,pkgconfig,cmake}
 }
 
 jars() {
     if make -s -C client-c/java jdk 2>/dev/null; then
         make -s -C client-c/java dist OUT="$out" LIBRARY="$stage/built/libleasehold_c.so" \
-            NOTICES="$stage/THIRD-PARTY.txt.gz"
+            NOTICES="$stage/THIRD-PARTY.txt.gz" SHIM="$stage/built/libleasehold_jni.so"
+        check_glibc "$stage/built/libleasehold_jni.so"
     else
-        echo 'The Java library was left out. To build it, install JDK 22 or newer and set JAVA_HOME.' >&2
+        echo 'The Java library was left out. To build it, install Maven and JDK 17 or newer, and set JAVA_HOME.' >&2
     fi
 }
 
@@ -118,12 +132,12 @@ split shipped-capi libleasehold_c.so
 objcopy --strip-debug -R .llvmbc -R .llvmcmd "target/$triple/shipped-capi/libleasehold_c.a" "$stage/built/libleasehold_c.a"
 third_party | gzip -9n >"$stage/THIRD-PARTY.txt.gz"
 
+jars
 archives
 packages deb "usr/lib/$machine-linux-gnu" libleasehold0 libleasehold-dev
 packages rpm usr/lib64 libleasehold libleasehold-devel
 MAKEFLAGS="-s CARGO=true BUILT=$stage/built" \
     python3 -m pip wheel --quiet --no-index --no-deps --no-cache-dir --wheel-dir "$out" client-c/python
-jars
 cp "$deploy"/{Dockerfile,compose.yaml,kubernetes.yaml,rollout.sh,seccomp.json} "$out"
 install -m 644 "$(python3 -m certifi)" "$out/ca-certificates.crt"
 

@@ -29,7 +29,7 @@ def example():
 class Java(Isolated):
     def setUp(self):
         if "was not found" in run("make", "-C", PACKAGE, "jdk", code=None):
-            self.skipTest("JDK 22 or newer is missing")
+            self.skipTest("Maven or JDK 17 or newer is missing")
         super().setUp()
         self.jar = shutil.copy(built(JAR), self.home)
         self.environment = {"PATH": "/usr/bin"}
@@ -53,9 +53,16 @@ class Java(Isolated):
         self.inside(tool("javac"), "-p", self.jar, "-d", "job", "module-info.java", "Nightly.java")
         self.assert_takes_a_lock("--enable-native-access=leasehold", "-p", f"{self.jar}:job", "-m", "job/job.Nightly")
 
+    def test_a_jar_for_another_machine_uses_the_installed_libraries(self):
+        (self.home / "Nightly.java").write_text(example())
+        self.environment["LD_LIBRARY_PATH"] = str(self.unpack("libleasehold") / "lib")
+        self.assert_takes_a_lock(
+            "--enable-native-access=ALL-UNNAMED", "-Dos.arch=another", "-cp", self.jar, "Nightly.java"
+        )
+
     def test_the_jars_are_complete(self):
         for pattern, expected in [
-            (JAR, {NATIVE, "module-info.class", "META-INF/THIRD-PARTY.txt.gz"}),
+            (JAR, {NATIVE, NATIVE.replace(".so", "_jni.so"), "module-info.class", "META-INF/THIRD-PARTY.txt.gz"}),
             ("*-sources.jar", {"module-info.java", "leasehold/Client.java"}),
             ("*-javadoc.jar", {"index.html", "leasehold/leasehold/Client.html"}),
         ]:
