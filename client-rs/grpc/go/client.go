@@ -79,7 +79,8 @@ type Client struct {
 	now      func() time.Duration // a clock that runs during suspend
 	pace     *pace
 	gateways *gateways
-	locks    sync.Map // its keys are the held locks
+	scouts   chan struct{} // has an element for each, see maxScouts
+	locks    sync.Map      // its keys are the held locks
 
 	open       context.Context // cancelled when Close begins
 	beginClose context.CancelFunc
@@ -104,6 +105,7 @@ func connect(ctx context.Context, config Config, now func() time.Duration) (*Cli
 		return nil, err
 	}
 	c := &Client{config: config, now: now, pace: pace, gateways: gateways}
+	c.scouts = make(chan struct{}, maxScouts)
 	c.config.AccessToken = "" // somebody may print the client
 	c.open, c.beginClose = context.WithCancel(context.Background())
 	if err := c.probe(ctx); err != nil {
@@ -127,8 +129,9 @@ func (c *Client) poll() {
 }
 
 // Close cancels the context of every held lock, releases those locks, and ends the calls in
-// progress with [ErrClosed]. Stop the work that the locks protect first. A lock that cannot be
-// released within 5 s is left to expire. Close may be called repeatedly, and always returns nil.
+// progress with [ErrClosed]. Stop the work that the locks protect first; a lock whose [Client.Run]
+// has not returned is abandoned. A lock that cannot be released within 5 s is left to expire.
+// Close may be called repeatedly, and always returns nil.
 func (c *Client) Close() error {
 	c.admission.Lock()
 	c.beginClose()

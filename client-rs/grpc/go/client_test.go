@@ -200,3 +200,17 @@ func TestCloseEndsCallsInFlight(t *testing.T) {
 	Is(t, lock.Context().Err(), context.Canceled)
 	Is(t, lock.Release(), ErrClosed)
 }
+
+func TestOnlyAFewSlowRenewalsAreRepeatedAtOnce(t *testing.T) {
+	f := newFake(t, 1)
+	const locks = 10 * maxScouts
+	for range locks {
+		f.hold()
+	}
+	began := time.Now()
+	f.advance(validFor / 2)
+	for range 2 * locks {
+		f.next("Renew")
+	}
+	Equal(t, time.Since(began) > 2*f.pace.longestPause(), true)
+}

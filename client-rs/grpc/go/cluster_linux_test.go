@@ -255,24 +255,26 @@ func TestStuckLeaderIsReplaced(t *testing.T) {
 
 func TestKeyStaysTakenForItsMinimumHoldOrLockDelay(t *testing.T) {
 	const taken = 3 * time.Second
-	interrupt := func(c *Client, options ...LockOption) {
+	gateways := startNode(t).Config().Gateways
+	interrupt := func(c *Client, key string, options ...LockOption) {
 		working, cancel := context.WithCancel(ctx)
-		c.Run(working, "k", func(context.Context, *Lock) error { cancel(); return nil }, options...)
+		c.Run(working, key, func(context.Context, *Lock) error { cancel(); return nil }, options...)
 	}
-	for name, use := range map[string]func(*Client){
-		"minimum hold":       func(c *Client) { Must(c.Lock(ctx, "k", MinHold(taken))).Release() },
-		"interrupted work":   func(c *Client) { interrupt(c, LockDelay(taken)) },
-		"interrupted leader": func(c *Client) { interrupt(c, LockDelay(taken), Candidate(nil)) },
-		"loss": func(c *Client) {
-			lock := Must(c.Lock(ctx, "k", MinHold(time.Second), LockDelay(taken), WithProgressTimeout(100*time.Millisecond)))
+	for key, use := range map[string]func(*Client, string){
+		"minimum hold":       func(c *Client, key string) { Must(c.Lock(ctx, key, MinHold(taken))).Release() },
+		"interrupted work":   func(c *Client, key string) { interrupt(c, key, LockDelay(taken)) },
+		"interrupted leader": func(c *Client, key string) { interrupt(c, key, LockDelay(taken), Candidate(nil)) },
+		"loss": func(c *Client, key string) {
+			lock := Must(c.Lock(ctx, key, MinHold(time.Second), LockDelay(taken), WithProgressTimeout(100*time.Millisecond)))
 			<-lock.Context().Done()
 			lock.Release()
 		},
 	} {
-		t.Run(name, func(t *testing.T) {
-			c, began := open(t, Config{Gateways: startNode(t).Config().Gateways, TTL: longTTL}), time.Now()
-			use(c)
-			Is(t, Receive(t, Async(func() error { return ErrorOf(c.Lock(ctx, "k")) })), nil)
+		t.Run(key, func(t *testing.T) {
+			t.Parallel()
+			c, began := open(t, Config{Gateways: gateways, TTL: longTTL}), time.Now()
+			use(c, key)
+			Is(t, Receive(t, Async(func() error { return ErrorOf(c.Lock(ctx, key)) })), nil)
 			Equal(t, time.Since(began) >= taken, true)
 		})
 	}

@@ -44,7 +44,7 @@ type Error struct {
 	askAgain bool // the gateway may have a grant whose reply was lost, which no other can repeat
 	wasSlow  bool // the attempt has taken long enough, so the next needs no pause
 
-	needsDelay bool // as the cause of a lock's end: its work was interrupted, and it has a lock-delay
+	interrupts bool // as the cause of a lock's end: its work may have writes in flight
 }
 
 // Error returns the message and the code.

@@ -164,6 +164,19 @@ func (f *fake) holdUnattended() *Lock {
 	return Receive(f.t, lock)
 }
 
+// renewUntil answers renewals, of which the client may have given some up.
+func (f *fake) renewUntil(done func() bool) {
+	f.t.Helper()
+	Eventually(f.t, func() bool {
+		select {
+		case renew := <-f.calls["Renew"]:
+			renew.reply(renewed)
+		default:
+		}
+		return done()
+	})
+}
+
 func (c *call) reply(m proto.Message) { c.done <- c.SendMsg(m) }
 
 // drop ends the call with an error that does not come from a gateway.

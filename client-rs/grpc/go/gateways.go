@@ -26,7 +26,9 @@ type gateways struct {
 	mu        sync.Mutex
 	current   []*gateway // never empty
 	retired   []*gateway
-	preferred route // to try first
+	preferred route    // to try first
+	proven    *gateway // the last one to have worked
+	provenAt  time.Time
 	answers   map[*name]answer
 }
 
@@ -107,10 +109,20 @@ func (s *gateways) next(g *gateway, stay bool) *gateway {
 func (s *gateways) prefer(g *gateway) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.preferred = g.route
+	s.preferred, s.proven, s.provenAt = g.route, g, time.Now()
 	if i, j := s.index(g.route), slices.Index(s.retired, g); i >= 0 && j >= 0 {
 		s.current[i], s.retired[j] = g, s.current[i]
 	}
+}
+
+// provenSince returns a gateway that has worked since then, or nil.
+func (s *gateways) provenSince(then time.Time) *gateway {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.provenAt.Before(then) {
+		return nil
+	}
+	return s.proven
 }
 
 // replace opens another connection to g's address, where a load balancer may pick another gateway.

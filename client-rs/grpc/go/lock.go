@@ -24,7 +24,7 @@ type Lock struct {
 	reported atomic.Int64 // when Progress was last called, as the time since began
 	began    time.Time
 
-	keepUntil   time.Duration // the end of the minimum hold, on the client's clock
+	minHoldEnd  time.Duration // on the client's clock
 	releaseOnce func() error
 	isWorking   atomic.Bool   // Run has begun its work
 	proclaiming chan struct{} // full during Proclaim
@@ -41,7 +41,7 @@ func newLock(ctx context.Context, c *Client, w *want, grant *pb.Grant, sent time
 	l.releaseOnce, l.proclaiming = sync.OnceValue(l.release), make(chan struct{}, 1)
 	l.validity.Store(l.newValidity(sent, grant.ValidFor))
 	if w.hasMinHold {
-		l.keepUntil = c.now() + w.ttl
+		l.minHoldEnd = c.now() + w.ttl
 	}
 	return l
 }

@@ -175,8 +175,7 @@ func TestRenewalsOutlastTheRetryTimeout(t *testing.T) {
 	f.advance(validFor / 2)
 	f.next("Renew").drop()
 	f.next("Renew").drop()
-	f.next("Renew").reply(renewed)
-	Eventually(t, func() bool { return lock.Remaining() == usable })
+	f.renewUntil(func() bool { return lock.Remaining() == usable })
 }
 
 func TestLostLockStaysTakenWhileItsWorkStops(t *testing.T) {

@@ -26,19 +26,24 @@ import (
 	pb "leasehold/leaseholdv1"
 )
 
-var ttl = flag.Duration("ttl", 5*time.Second, "the TTL while gateways move; less needs an idle machine")
+var ttl = flag.Duration("ttl", 6*time.Second, "the TTL while gateways move; less needs an idle machine")
 
-// hold takes a lock at the site. The result checks that it outlasts another TTL.
+// hold takes locks at the site. The result checks that they outlast another TTL.
 func (s *site) hold(config Config) (isKept func()) {
 	config.Gateways, config.TTL = append(config.Gateways, s.address()), *ttl
 	c := open(s.t, config)
-	lock := Must(c.Lock(ctx, s.host))
+	var locks [6]*Lock // more than there are scouts
+	for i := range locks {
+		locks[i] = Must(c.Lock(ctx, fmt.Sprint(s.host, i)))
+	}
 	return func() {
 		s.t.Helper()
 		time.Sleep(*ttl)
-		Is(s.t, lock.Err(), nil)
-		Is(s.t, lock.Release(), nil)
-		Is(s.t, Must(c.TryLock(ctx, s.host)).Release(), nil)
+		for _, lock := range locks {
+			Is(s.t, lock.Err(), nil)
+			Is(s.t, lock.Release(), nil)
+		}
+		Is(s.t, Must(c.TryLock(ctx, locks[0].Key())).Release(), nil)
 	}
 }
 
@@ -100,7 +105,7 @@ var moves = map[string]func(*site){
 		old := s.begin()
 		isKept := s.hold(Config{})
 		s.answer(record{delay: 4 * time.Second}, s.start()) // the resolver gives up after 5 s
-		time.Sleep(*ttl/2 + 5*time.Second)
+		time.Sleep(*ttl/3 + 5*time.Second)
 		old.stop()
 		isKept()
 	},
@@ -230,8 +235,9 @@ func certify(host string) (server, client *tls.Config) {
 	return &tls.Config{Certificates: []tls.Certificate{certificate}, NextProtos: []string{"h2"}}, client
 }
 
+// It runs alone, because dozens of nodes that start at once can stall the machine for a TTL.
 func TestLockIsKeptWhileAnyGatewayCanBeReached(t *testing.T) {
-	gateway := startNode(t).Config().Gateways[0]
+	gateway := leaseholdtest.Start(t).Config().Gateways[0]
 	for name, move := range moves {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

@@ -101,14 +101,7 @@ func TestLockIsAtRiskUntilItIsRenewed(t *testing.T) {
 		Receive(t, notice)
 		Receive(t, lock.WhenAtRisk())
 		Equal(t, lock.AtRisk(), true)
-		Eventually(t, func() bool {
-			select {
-			case renew := <-f.calls["Renew"]:
-				renew.reply(renewed)
-			default:
-			}
-			return !lock.AtRisk()
-		})
+		f.renewUntil(func() bool { return !lock.AtRisk() })
 		f.advance(lock.Remaining() - usable) // back to when that renewal was sent
 	}
 	f.advance(validFor)
@@ -145,7 +138,7 @@ func TestGatewayThatIgnoresTheLockDelayIsAnError(t *testing.T) {
 	Equal(t, f.releases.Load() > 0, true)
 }
 
-// These ends leave the key to the cluster, which applies the delay.
+// The lock expires before such a long delay is over, so the cluster applies it.
 func TestInterruptedWorkIsNotReleasedWithinItsLockDelay(t *testing.T) {
 	type interruption struct {
 		cause func(*fake, context.CancelFunc)
@@ -183,6 +176,18 @@ func TestInterruptedWorkIsNotReleasedWithinItsLockDelay(t *testing.T) {
 			Equal(t, f.releases.Load(), 0)
 		})
 	}
+}
+
+func TestAbandonedLockIsReleasedAfterAShortLockDelay(t *testing.T) {
+	f := newFake(t, 1)
+	lock := f.beginLock(background, LockDelay(time.Second))
+	f.next("Acquire").reply(grantedWithDelay(time.Second))
+	result := Async(Receive(t, lock).Abandon)
+	var later pb.ReleaseLaterRequest
+	f.next("ReleaseLater", &later).reply(&pb.ReleaseResponse{})
+	Is(t, Receive(t, result), nil)
+	Equal(t, later.Delay.AsDuration(), time.Second)
+	Equal(t, f.releases.Load(), 0)
 }
 
 func TestRunHoldsTheLockUntilItsWorkReturns(t *testing.T) {

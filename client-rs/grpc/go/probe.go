@@ -74,37 +74,3 @@ func (c *Client) explain(failures []*Error) *Error {
 	failure.Message, failure.OutcomeUnknown = "cannot connect: "+strings.Join(reasons, "; "), false
 	return failure
 }
-
-// supervise returns a context that is also cancelled if g is frozen or cut off from the cluster,
-// which the gateway would simply wait out. A move costs a waiter its place in the queue, so g must
-// fail to read the key both before and after another gateway or connection has read it.
-func (c *Client) supervise(ctx context.Context, g *gateway, key string) (context.Context, func()) {
-	ctx, cancel := context.WithCancel(ctx)
-	interval, timeout := min(c.config.TTL, 5*time.Second), min(c.config.TTL, 3*time.Second)
-	isDown := func() bool {
-		e, failed := g.check(ctx, key, timeout).(*Error)
-		return failed && e.kind == ErrUnavailable && e.Code != "too_many_in_flight" && ctx.Err() == nil
-	}
-	read := func(other *gateway) []*Error {
-		if e, failed := other.check(ctx, key, timeout).(*Error); failed {
-			c.gateways.replace(other)
-			return []*Error{e}
-		}
-		c.gateways.prefer(other)
-		return nil
-	}
-	go func() {
-		for sleep(ctx, interval) {
-			if !isDown() {
-				continue
-			}
-			g.name.suspect.Store(true)
-			c.gateways.replace(g)
-			others := slices.DeleteFunc(c.gateways.all(), func(other *gateway) bool { return other == g })
-			if len(others) > 0 && race(others, read) == nil && isDown() {
-				cancel()
-			}
-		}
-	}()
-	return ctx, cancel
-}

@@ -3,6 +3,7 @@ package leasehold
 import (
 	"context"
 	"errors"
+	"time"
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
@@ -18,25 +19,30 @@ import (
 func (l *Lock) Release() error { return l.releaseOnce() }
 
 // Abandon gives the lock up after its work was interrupted, and may have writes in flight. The key
-// stays taken for the [LockDelay]. Without one, Abandon is the same as [Lock.Release].
+// stays taken for at least the [LockDelay]. Otherwise Abandon is the same as [Lock.Release].
 func (l *Lock) Abandon() error {
-	if l.want.lockDelay > 0 {
-		abandoned := newError(ErrReleased, "not_owner", "%v was abandoned", l)
-		abandoned.needsDelay = true
-		l.end(abandoned)
-	}
+	abandoned := newError(ErrReleased, "not_owner", "%v was abandoned", l)
+	abandoned.interrupts = true
+	l.end(abandoned)
 	return l.Release()
 }
 
-// release also asks the cluster to release a lost lock, which may still block its key, unless that
-// would skip its lock-delay.
+// release also asks the cluster to release a lost lock, which may still block its key.
 func (l *Lock) release() error {
 	l.end(newError(ErrReleased, "not_owner", "%v was released", l))
-	cause := l.Err().(*Error)
-	var err error
-	if l.want.lockDelay == 0 || cause.kind != ErrLost && !cause.needsDelay {
-		err = l.giveBack()
+	cause, keepUntil := l.Err().(*Error), l.minHoldEnd
+	if delay := l.want.lockDelay; delay > 0 && (cause.interrupts || cause.kind == ErrLost) {
+		delayEnd := l.client.now() + delay
+		if cause.kind == ErrLost || delayEnd > l.validity.Load().endAt {
+			return unlessReleased(cause, nil) // the lock expires, and the cluster applies the delay
+		}
+		keepUntil = max(keepUntil, delayEnd)
 	}
+	return unlessReleased(cause, l.giveBack(keepUntil))
+}
+
+// unlessReleased returns the cause of a lock's end, or for a release, how that went.
+func unlessReleased(cause *Error, err error) error {
 	if cause.kind != ErrReleased {
 		return cause
 	}
@@ -49,28 +55,25 @@ func (l *Lock) release() error {
 }
 
 // discard gives back a lock that no caller has seen, so that no minimum hold or lock-delay applies.
-func (l *Lock) discard() {
-	l.keepUntil = 0
-	l.giveBack()
-}
+func (l *Lock) discard() { l.giveBack(0) }
 
-// giveBack asks the cluster to end the lock, but not before the end of its minimum hold.
-func (l *Lock) giveBack() error {
+// giveBack asks the cluster to end the lock at this time, or now if that has passed.
+func (l *Lock) giveBack(at time.Duration) error {
 	ctx, cancel := context.WithTimeout(context.Background(), min(l.want.ttl, answerTimeout))
 	defer cancel()
 	_, err := hedge(ctx, l.client, func(ctx context.Context, g *gateway) (any, error) {
-		return nil, otherClusterIsUnavailable(l.sendRelease(ctx, g))
+		return nil, otherClusterIsUnavailable(l.sendRelease(ctx, g, at-l.client.now()))
 	})
 	return err
 }
 
-func (l *Lock) sendRelease(ctx context.Context, g *gateway) error {
-	handle, left := l.grant().Handle, l.keepUntil-l.client.now()
-	if left <= 0 {
-		_, err := invoke(ctx, g, g.Release, &pb.ReleaseRequest{Handle: handle})
+func (l *Lock) sendRelease(ctx context.Context, g *gateway, delay time.Duration) error {
+	if delay <= 0 {
+		_, err := invoke(ctx, g, g.Release, &pb.ReleaseRequest{Handle: l.grant().Handle})
 		return err
 	}
-	_, err := invoke(ctx, g, g.ReleaseLater, &pb.ReleaseLaterRequest{Handle: handle, Delay: durationpb.New(left)})
+	request := &pb.ReleaseLaterRequest{Handle: l.grant().Handle, Delay: durationpb.New(delay)}
+	_, err := invoke(ctx, g, g.ReleaseLater, request)
 	if isUnimplemented(err) {
 		return nil // the lock expires, which takes at least as long
 	}
@@ -85,17 +88,11 @@ func (l *Lock) keep() {
 	case <-l.ctx.Done():
 	case <-l.client.open.Done():
 		closed := errClosed()
-		closed.needsDelay = l.want.lockDelay > 0 && l.isWorking.Load()
+		closed.interrupts = l.isWorking.Load()
 		l.end(closed)
 	}
-	switch cause := l.Err().(*Error); {
-	case errors.Is(cause, ErrLost): // it stays taken, so that its work has time to stop
-	case cause.needsDelay:
-		// If the lock expires first or the client is closed, the cluster applies the delay.
-		if sleep(l.client.open, l.want.lockDelay) {
-			l.giveBack()
-		}
-	default:
-		l.Release() // Close waits for this
+	// Close waits for this release. A lost lock stays taken, so that its work has time to stop.
+	if !errors.Is(l.Err(), ErrLost) {
+		l.Release()
 	}
 }

@@ -8,7 +8,7 @@ import (
 // Run waits for a lock like [Client.Lock], calls work, and releases the lock when work returns.
 //
 // The context of work ends with ctx or with the lock. If ctx ends, the lock is still renewed until
-// work returns. If the context ends before that, or work panics, the lock is abandoned: see
+// work returns. Work that was interrupted in this way, or that panics, has its lock abandoned: see
 // [Lock.Abandon].
 //
 // Run returns the error of work, joined with that of the release. So it matches [ErrLost] if the

@@ -63,6 +63,7 @@ func TestSharedEndLeavesNoKeyTaken(t *testing.T) {
 
 // Each end comes after the key was granted, and the grant's reply was dropped.
 func TestLostGrantIsWithdrawn(t *testing.T) {
+	node := startNode(t)
 	for name, end := range map[string]func(*Client, context.CancelFunc, *pod){
 		"cancel":   func(_ *Client, cancel context.CancelFunc, _ *pod) { cancel() },
 		"close":    func(c *Client, _ context.CancelFunc, _ *pod) { c.Close() },
@@ -73,26 +74,26 @@ func TestLostGrantIsWithdrawn(t *testing.T) {
 			cancel()
 		},
 	} {
-		for kind, wait := range map[string]func(context.Context, *Client) error{
-			"lock":     func(ctx context.Context, c *Client) error { return ErrorOf(c.Lock(ctx, "k")) },
-			"campaign": func(ctx context.Context, c *Client) error { return ErrorOf(c.Campaign(ctx, "k", nil)) },
+		for kind, wait := range map[string]func(context.Context, *Client, string) error{
+			"lock":     func(ctx context.Context, c *Client, key string) error { return ErrorOf(c.Lock(ctx, key)) },
+			"campaign": func(ctx context.Context, c *Client, key string) error { return ErrorOf(c.Campaign(ctx, key, nil)) },
 		} {
 			t.Run(kind+"/"+name, func(t *testing.T) {
-				node := startNode(t)
+				t.Parallel()
 				s := newSite(t, node.Config().Gateways[0])
 				p := s.begin()
 				c := open(t, Config{Gateways: []string{s.address()}, TTL: longTTL})
 				p.each(func(_ net.Conn, l *link) { l.replies.isShut.Store(true) })
-				waiting, cancel := context.WithTimeout(ctx, 4*time.Second)
+				waiting, cancel := context.WithTimeout(ctx, 8*time.Second)
 				defer cancel()
-				err := Async(func() error { return wait(waiting, c) })
-				awaitHolders(t, node.Client(), "k", 1)
+				err := Async(func() error { return wait(waiting, c, t.Name()) })
+				awaitHolders(t, node.Client(), t.Name(), 1)
 				end(c, cancel, p)
 				Equal(t, Receive(t, err).(*Error).OutcomeUnknown, true)
 				if name == "cancel while the connection is down" {
 					p.passTo(s.gateway)
 				}
-				awaitHolders(t, node.Client(), "k", 0)
+				awaitHolders(t, node.Client(), t.Name(), 0)
 			})
 		}
 	}

@@ -1,13 +1,15 @@
 //! The Go library: its own tests, its generated code, and its examples in the manual.
 
 use std::fs;
-use std::process::Command;
+use std::process::{Command, Stdio};
 
+use leasehold_harness::cluster::PATIENCE;
 use leasehold_harness::command::{Printed as _, Run as _};
 use leasehold_harness::gateway::Gateway;
 use leasehold_harness::languages::go;
-use leasehold_harness::process::binary;
+use leasehold_harness::process::{Process, binary};
 use leasehold_harness::skip;
+use rustix::process::Signal;
 
 use super::{ADDRESS, block, output, project, shell};
 use crate::rig::Rig;
@@ -77,12 +79,35 @@ async fn the_example_works_and_releases_its_lock() {
         return;
     }
     let rig = Rig::start(&[]);
-    let source = rig.cluster.path().join("main.go");
-    let text = block("go", "package main").replace(ADDRESS, &rig.gateway.address.to_string());
-    fs::write(&source, text).expect("written");
-    let printed = output(&mut go::build(&[source]).command());
+    let printed = output(&mut example(&rig, "package main").command());
     assert_eq!(printed.matches("fencing token").count(), 3, "{printed}");
     assert_eq!(rig.caller.get("jobs/nightly").await.unwrap().holder_count, 0);
+}
+
+#[tokio::test]
+#[ignore = "external"]
+async fn the_example_of_a_leader_proclaims_and_resigns() {
+    if !go::installed() {
+        return;
+    }
+    let rig = Rig::start(&[]);
+    let program = example(&rig, "// Command scheduler");
+    let mut command = program.command();
+    command.stdout(Stdio::null());
+    let mut leader = Process::spawn(command).expect("it starts");
+    let key = "elections/scheduler";
+    rig.caller.until(key, |key| key.holders.iter().any(|it| it.value == b"ready")).await;
+    leader.signal(Signal::INT).expect("it runs");
+    assert!(leader.wait(PATIENCE).expect("it ends").success());
+    assert_eq!(rig.caller.get(key).await.unwrap().holder_count, 0);
+}
+
+/// Builds the manual's program that begins like this, for the rig's gateway.
+fn example(rig: &Rig, start: &str) -> go::Program {
+    let source = rig.cluster.path().join("main.go");
+    let text = block("go", start).replace(ADDRESS, &rig.gateway.address.to_string());
+    fs::write(&source, text).expect("written");
+    go::build(&[source])
 }
 
 #[test]
