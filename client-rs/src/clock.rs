@@ -31,10 +31,14 @@ impl BootTime {
         CLOCK.to_boottime_ns(self.0)
     }
 
-    /// Returns the current time. Unlike `Instant`, this clock counts sleep on Apple's systems.
+    /// Returns the current time. Unlike `Instant`, this clock counts sleep, and no time service slows it.
     #[cfg(target_vendor = "apple")]
+    #[expect(unsafe_code, reason = "rustix lacks this clock")]
     pub(crate) fn now() -> Self {
-        let time = rustix::time::clock_gettime(rustix::time::ClockId::Monotonic);
+        let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+        // SAFETY: the pointer is valid for the call.
+        let code = unsafe { libc::clock_gettime(libc::CLOCK_MONOTONIC_RAW, &raw mut time) };
+        assert_eq!(code, 0, "the system has a monotonic clock");
         Self(time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64)
     }
 

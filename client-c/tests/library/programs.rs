@@ -49,6 +49,12 @@ fn interrupted_work_delays_the_next_holder_and_failed_work_backs_off() {
 }
 
 #[test]
+#[ignore = "slow"]
+fn a_client_that_is_not_kept_alive_stands_still() {
+    run_all(Build::CShared, &["stuck"]);
+}
+
+#[test]
 fn a_pool_gives_each_shared_request_a_session() {
     run_all(Build::CShared, &["pool"]);
 }

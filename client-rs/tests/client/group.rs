@@ -190,3 +190,29 @@ async fn slow_failing_work_is_restarted_after_growing_pauses() {
     assert!(failures[3] - failures[0] > Duration::from_secs(6), "pauses of 1, 2 and 4 s");
     assert!(client.list("g/").await.expect("readable").keys.is_empty());
 }
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn a_stuck_worker_loses_its_partitions_and_joins_again_when_its_work_has_ended() {
+    let cluster = cluster();
+    let group = cluster.client().await.group("g", 2).ttl(Duration::from_secs(3));
+    let watched = group.clone().progress_timeout(Duration::from_millis(100));
+    let mut worker = watched.join().await.expect("joined");
+    let stuck = [next(&mut worker).await, next(&mut worker).await];
+    stuck[0].monitor().ended().await;
+    assert!(timeout(Duration::from_secs(2), worker.next()).await.is_err(), "it takes no partition");
+    let mut other = group.join().await.expect("joined");
+    let taken = [next(&mut other).await, next(&mut other).await];
+    drop(stuck);
+    eventually("it gets its share", async || taken.iter().any(Partition::is_stopping)).await;
+}
+
+#[tokio::test]
+async fn a_patient_worker_reports_a_refusal_as_its_last_item() {
+    let cluster = cluster();
+    let client = cluster.client().await;
+    let _first = client.group("g", 2).join().await.expect("joined");
+    let mut worker = client.group("g", 3).patient().join().await.expect("it asks nobody");
+    let error = worker.next().await.expect("an item").expect_err("another size");
+    assert_eq!(error.message(), "the group g has 2 partitions, but this worker states 3");
+}

@@ -76,6 +76,20 @@ fn a_command_that_cannot_run_ends_the_worker() {
 }
 
 #[test]
+fn a_failing_command_backs_off_on_request() {
+    let real = Real::start();
+    let mut command = real.command(&["group", "run", "g", "--partitions", "1", "--backoff", "--"]);
+    command.args(["sh", "-c", "date +%s%3N >> starts; exit 1"]);
+    let _worker = Process::spawn(command).expect("it starts");
+    let starts = || -> Vec<u64> {
+        let lines = std::fs::read_to_string(real.0.path().join("starts")).unwrap_or_default();
+        lines.lines().map(|line| line.parse().expect("a time")).collect()
+    };
+    eventually("it starts three times", || starts().len() >= 3);
+    assert!(starts()[2] - starts()[1] >= 2_000, "{:?}", starts());
+}
+
+#[test]
 fn a_short_job_runs_once_and_does_not_wait() {
     let real = Real::start();
     let job = ["lock", "k", "--try", "--min-hold", "10m", "--", "true"];
