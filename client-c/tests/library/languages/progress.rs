@@ -1,7 +1,8 @@
 //! A holder with a progress timeout keeps its lock only while it reports progress.
 
 use std::sync::Arc;
-use std::thread::sleep;
+use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
+use std::thread::{self, sleep};
 use std::time::Duration;
 
 use leasehold_harness::clock::Deadline;
@@ -15,7 +16,9 @@ const SLACK: Duration = Duration::from_secs(2);
 
 /// A leader, and a standby with the same settings.
 struct Pair {
-    leader: Call,
+    leader: Arc<Call>,
+    /// The leader reports progress until this is dropped.
+    alive: Option<Sender<()>>,
     work: Call,
     standby: Call,
     /// A request that came after the standby's, except in a group.
@@ -34,21 +37,27 @@ impl Pair {
                 _ => client.lock(&key, &options),
             }
         };
-        let leader = stand();
+        let leader = Arc::new(stand());
         leader.number();
+        let alive = Some(report_progress(Arc::clone(&leader)));
         let (work, standby) = (leader.ask("work"), stand());
         let later = (way != "group").then(|| {
             scene.rival.await_waiters(&key, 1);
             scene.connect(driver, LONG_TTL, "").lock(&key, "")
         });
-        Self { leader, work, standby, later }
+        Self { leader, alive, work, standby, later }
     }
 }
 
-fn report(pairs: &[Pair]) {
-    for pair in pairs {
-        pair.leader.ask("progress").gives(&["ok"]);
-    }
+/// Uses a thread for each leader, so that a slow program delays no other program's reports.
+fn report_progress(leader: Arc<Call>) -> Sender<()> {
+    let (alive, deadlock) = channel();
+    thread::spawn(move || {
+        while deadlock.recv_timeout(TIMEOUT / 10) == Err(RecvTimeoutError::Timeout) {
+            leader.ask("progress").reply();
+        }
+    });
+    alive
 }
 
 #[test]
@@ -58,23 +67,20 @@ fn a_deadlocked_leader_is_replaced_within_its_timeout_and_ttl() {
     let mut pairs = Vec::new();
     for driver in &scene.drivers {
         let ways = driver.language.ways().iter().filter(|way| **way != "blocking");
-        for way in ways.chain((driver.language != Language::Go).then_some(&"group")) {
-            pairs.push(Pair::new(&scene, driver, way));
-            report(&pairs);
-        }
+        let ways = ways.chain((driver.language != Language::Go).then_some(&"group"));
+        pairs.extend(ways.map(|way| Pair::new(&scene, driver, way)));
     }
-    let deadlock = Deadline::after(TIMEOUT + SHORT_TTL);
-    while !deadlock.passed() {
-        sleep(TIMEOUT / 10);
-        report(&pairs);
-    }
-
-    let replaced = Deadline::after(TIMEOUT + SHORT_TTL + SLACK);
+    sleep(TIMEOUT + SHORT_TTL);
     for Pair { leader, work, standby, .. } in &pairs {
         assert!(leader.ask("check").number() > 0, "{leader}");
         work.assert_pending();
         standby.assert_pending();
     }
+
+    for pair in &mut pairs {
+        pair.alive.take();
+    }
+    let replaced = Deadline::after(TIMEOUT + SHORT_TTL + SLACK);
     for Pair { leader, standby, later, .. } in &pairs {
         assert!(standby.reply_within(replaced.left()).is_some(), "{leader}, and {standby}");
         assert!(standby.number() > leader.number(), "{standby}");
