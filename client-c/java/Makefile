@@ -50,7 +50,7 @@ test: PROFILE := dev
 test: jdk
 	$(STAGE)
 	$(MAVEN) -Dprograms="$(abspath $(PROGRAMS))" $(if $(TESTS),'-Dit.test=$(TESTS)') verify 2>&1 | tee "$$stage/log"
-	! grep -E '^(WARNING in native method|WARNING: JNI|Warning: )' "$$stage/log"
+	! grep -E 'WARNING in native method|WARNING: JNI|Warning: ' "$$stage/log"
 
 # The programs are compiled by directory, because classes in different directories may share a name.
 lint: LIBRARY := /dev/null

@@ -140,7 +140,10 @@ final class Attempt {
         }
     }
 
-    /** The JVM needs heap to wake a virtual thread, and may wait for it. A new request just had some. */
+    /**
+     * The JVM needs heap to wake a virtual thread, and may wait until it has some. For a request that
+     * was allocated a moment ago, saving the hop through a courier is worth that risk.
+     */
     private boolean wakingMayBlock() {
         return isForVirtualThread && System.nanoTime() - startNanos > DIRECT_WAIT_MILLIS * 1_000_000;
     }

@@ -6,8 +6,8 @@ import java.util.List;
  * The state of a key at one moment.
  *
  * @param key the key
- * @param holders at most 256 holders; an {@linkplain Hold#abandon abandoned} lock stays among them
- *     until its lease has ended
+ * @param holders at most 256 holders; an {@linkplain Hold#abandon abandoned} lock can stay among
+ *     them for its lock-delay
  * @param waiters at most 256 waiters, the next in line first
  * @param holdersTotal the number of all holders
  * @param waitersTotal the number of all waiters; one client's exclusive requests queue inside that

@@ -137,7 +137,7 @@ public final class Lock extends Hold implements AutoCloseable {
 
     /**
      * Replaces the value that others read and observe, and waits for the cluster's confirmation. The
-     * fencing token stays the same.
+     * fencing token stays the same. A lock with a minimum hold cannot change its value.
      *
      * @param value at most 4,096 bytes in UTF-8
      * @throws LockLostException if the lock was lost or closed

@@ -38,6 +38,8 @@ public final class Watch<T> implements AutoCloseable {
     private final String key;
     private final Id receiver;
     private final Task resumption = new Task(this::resume);
+    /** Keeps that task from being submitted twice. */
+    private final AtomicInteger resumptions = new AtomicInteger();
     /** The last cursor among the entries. */
     private volatile String lastCursor;
     private long handle;
@@ -102,16 +104,25 @@ public final class Watch<T> implements AutoCloseable {
 
     private synchronized void start() {
         if (!isClosed) {
+            Native.endWatch(handle);
             handle = source.start(HexFormat.of().parseHex(lastCursor), receiver.value);
         }
     }
 
-    private void resume() {
-        try {
-            start();
-        } catch (LeaseholdException e) {
-            fail(Failure.of(e.code()));
+    private void scheduleResumption() {
+        if (resumptions.getAndIncrement() == 0) {
+            dispatcher.callbacks.submit(resumption);
         }
+    }
+
+    private void resume() {
+        do {
+            try {
+                start();
+            } catch (LeaseholdException e) {
+                fail(Failure.of(e.code()));
+            }
+        } while (resumptions.decrementAndGet() > 0);
     }
 
     private void fail(Failure failure) {
@@ -128,7 +139,7 @@ public final class Watch<T> implements AutoCloseable {
         } catch (VirtualMachineError e) {
             // Waiting here for heap would hold up the events of locks.
             Native.endWatch(event.source.value);
-            dispatcher.callbacks.submit(resumption);
+            scheduleResumption();
         }
     }
 
@@ -165,7 +176,7 @@ public final class Watch<T> implements AutoCloseable {
         backlog.decrementAndGet();
         if (entry.resumeAt != null) {
             lastCursor = entry.resumeAt;
-            dispatcher.callbacks.submit(resumption);
+            scheduleResumption();
         }
         return entry.item;
     }

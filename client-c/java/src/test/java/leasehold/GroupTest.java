@@ -55,7 +55,8 @@ final class GroupTest extends Fixture {
             partition.awaitStopping(PATIENCE);
         });
         working.await();
-        var refusal = assertThrows(LeaseholdException.class, () -> client.group(key, 2).run(partition -> {}));
+        var refusal = assertThrows(LeaseholdException.class,
+                () -> client.group(key, 2).run(partition -> {}));
         assertEquals(ErrorCode.LIMIT_MISMATCH, refusal.code());
         assertEquals(Optional.of(key), refusal.key());
     }
@@ -63,7 +64,8 @@ final class GroupTest extends Fixture {
     @Test
     void leavesWhenWorkFails() {
         var cause = new IOException();
-        assertEquals(cause, assertThrows(ExecutionException.class, () -> client.group(key, 2).run(partition -> {
+        assertEquals(cause,
+                assertThrows(ExecutionException.class, () -> client.group(key, 2).run(partition -> {
             throw cause;
         })).getCause());
     }
@@ -82,7 +84,8 @@ final class GroupTest extends Fixture {
     @Test
     void restartsFailedWorkWithGrowingPauses() throws Exception {
         var failures = new LinkedBlockingQueue<Long>();
-        start(client.group(key, 1).onError((partition, e) -> failures.add(System.nanoTime())), partition -> {
+        start(client.group(key, 1)
+                .onError((partition, e) -> failures.add(System.nanoTime())), partition -> {
             throw new IOException();
         });
         failures.take();
