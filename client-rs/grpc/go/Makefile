@@ -5,7 +5,7 @@ GO ?= $(or $(wildcard $(TARGET)/tools/go/bin/go),go)
 NEWEST_GO ?= $(or $(wildcard $(TARGET)/tools/go-newest/bin/go),go)
 PACKAGES := ./...
 # The tests mostly wait, so many run at once.
-TEST = -vet=off -count=1 -parallel=48 -timeout=5m $(TESTFLAGS) $(PACKAGES)
+TEST = -vet=off -count=1 -parallel=24 -timeout=5m $(TESTFLAGS) $(PACKAGES)
 # As in bench/harness/src/languages/go.rs, so that both use one build of grpc-go.
 export CGO_ENABLED := 0
 export LEASEHOLDD ?= $(TARGET)/debug/leaseholdd

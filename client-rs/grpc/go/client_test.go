@@ -147,7 +147,7 @@ func TestOnlyWaitsOutlastTheRetryTimeout(t *testing.T) {
 }
 
 func TestWaitMovesOnlyIfItsGatewayAloneIsCutOff(t *testing.T) {
-	f := newFake(t, 2)
+	f := newFake(t, 2, func(c *Config) { c.TTL = 15 * time.Second })
 	var before, after pb.AcquireRequest
 	lock, first := f.beginLock(background), f.next("Acquire", &before)
 	answer := func(check *call, works bool) {

@@ -21,8 +21,8 @@ func hedge[T any](ctx context.Context, c *Client,
 	h := hedger{client: c, failures: make(chan error, 1)}
 	defer h.stopScouting()
 	var success atomic.Pointer[T]
-	run := func(g *gateway) {
-		defer g.use()()
+	run := func(g *gateway, done func()) {
+		defer done()
 		value, err := attempt(ctx, g)
 		if err == nil {
 			success.Store(&value)
@@ -36,7 +36,7 @@ func hedge[T any](ctx context.Context, c *Client,
 		}
 	}
 	err = c.retry(ctx, false, func(g *gateway) error {
-		go run(g)
+		go run(g, g.use())
 		err := h.await(ctx, g)
 		if errors.Is(err, ErrUnavailable) && ctx.Err() == nil {
 			c.gateways.replace(g)

@@ -90,6 +90,9 @@ func (l *Lock) Remaining() time.Duration {
 	}
 	if now >= v.endAt {
 		failure, _ := v.failure.Load().(string)
+		if !l.hasProgress() {
+			failure = fmt.Sprintf(": no progress was reported within %v%s", l.want.progressTimeout, failure)
+		}
 		l.cancel(newError(ErrLost, "lease_lost", "%v was not renewed in time%s", l, failure))
 	}
 	return max(v.endAt-now, 0)

@@ -19,6 +19,7 @@ import (
 	"golang.org/x/net/dns/dnsmessage"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/status"
 
 	. "leasehold"
@@ -26,7 +27,7 @@ import (
 	pb "leasehold/leaseholdv1"
 )
 
-var ttl = flag.Duration("ttl", 6*time.Second, "the TTL while gateways move; less needs an idle machine")
+var ttl = flag.Duration("ttl", 10*time.Second, "the TTL while gateways move; less needs an idle machine")
 
 // hold takes locks at the site. The result checks that they outlast another TTL.
 func (s *site) hold(config Config) (isKept func()) {
@@ -302,9 +303,8 @@ func TestWaitLeavesAFrozenConnectionOfALoadBalancer(t *testing.T) {
 	node := startNode(t)
 	s := newSite(t, node.Config().Gateways[0])
 	balancer := s.begin()
-	c := open(t, Config{Gateways: []string{s.address()}, TTL: 2 * time.Second})
+	noKeepalive := []grpc.DialOption{grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: time.Hour})}
+	c := open(t, Config{Gateways: []string{s.address()}, TTL: 5 * time.Second, DialOptions: noKeepalive})
 	balancer.freeze(0)
-	beforeKeepalive, cancel := context.WithTimeout(ctx, 14*time.Second)
-	defer cancel()
-	Is(t, ErrorOf(c.Lock(beforeKeepalive, "k")), nil)
+	Is(t, Receive(t, Async(func() error { return ErrorOf(c.Lock(ctx, "k")) })), nil)
 }

@@ -15,7 +15,7 @@ import (
 // A validity comes from a grant or a renewal. Its times are on the client's clock.
 type validity struct {
 	renewAt, riskAt, endAt time.Duration
-	failure                atomic.Value // why it has not been renewed, as a string
+	failure                atomic.Value // why the latest attempt to renew it failed, as a string
 }
 
 // newValidity counts from before the request was sent. It ends a twentieth early, which is more
@@ -34,11 +34,7 @@ func (l *Lock) Progress() { l.reported.Store(int64(time.Since(l.began))) }
 // hasProgress reports whether the holder has earned a renewal.
 func (l *Lock) hasProgress() bool {
 	timeout := l.want.progressTimeout
-	if timeout == 0 || time.Since(l.began)-time.Duration(l.reported.Load()) <= timeout {
-		return true
-	}
-	l.validity.Load().failure.Store(fmt.Sprintf(": no progress was reported within %v", timeout))
-	return false
+	return timeout == 0 || time.Since(l.began)-time.Duration(l.reported.Load()) <= timeout
 }
 
 // tick ends the lock if its time is up, or starts a renewal if one is due.

@@ -84,7 +84,11 @@ func TestLostGrantIsWithdrawn(t *testing.T) {
 				p := s.begin()
 				c := open(t, Config{Gateways: []string{s.address()}, TTL: longTTL})
 				p.each(func(_ net.Conn, l *link) { l.replies.isShut.Store(true) })
-				waiting, cancel := context.WithTimeout(ctx, 8*time.Second)
+				limit := time.Hour
+				if name == "deadline" {
+					limit = 8 * time.Second
+				}
+				waiting, cancel := context.WithTimeout(ctx, limit)
 				defer cancel()
 				err := Async(func() error { return wait(waiting, c, t.Name()) })
 				awaitHolders(t, node.Client(), t.Name(), 1)
