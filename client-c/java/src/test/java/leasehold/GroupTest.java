@@ -64,10 +64,11 @@ final class GroupTest extends Fixture {
     @Test
     void leavesWhenWorkFails() {
         var cause = new IOException();
-        assertEquals(cause,
-                assertThrows(ExecutionException.class, () -> client.group(key, 2).run(partition -> {
+        var group = client.group(key, 2);
+        var failure = assertThrows(ExecutionException.class, () -> group.run(partition -> {
             throw cause;
-        })).getCause());
+        }));
+        assertEquals(cause, failure.getCause());
     }
 
     @Test
@@ -84,8 +85,8 @@ final class GroupTest extends Fixture {
     @Test
     void restartsFailedWorkWithGrowingPauses() throws Exception {
         var failures = new LinkedBlockingQueue<Long>();
-        start(client.group(key, 1)
-                .onError((partition, e) -> failures.add(System.nanoTime())), partition -> {
+        var group = client.group(key, 1).onError((partition, e) -> failures.add(System.nanoTime()));
+        start(group, partition -> {
             throw new IOException();
         });
         failures.take();

@@ -43,8 +43,8 @@ final class WatchTest extends Fixture {
             Change held = null;
             for (Lock lock : locks) {
                 held = nextOfAKey(watch);
-                assertEquals(List.of(Change.Kind.HELD,
-                        lock.token()), List.of(held.kind(), held.token()));
+                assertEquals(List.of(Change.Kind.HELD, lock.token()),
+                        List.of(held.kind(), held.token()));
             }
             Change ended = nextOfAKey(watch);
             assertEquals(Change.Kind.ENDED, ended.kind());
