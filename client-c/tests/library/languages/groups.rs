@@ -6,13 +6,13 @@ use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle, sleep};
 use std::time::Duration;
 
-use leasehold_harness::bare::{scaled, until};
+use leasehold_harness::bare::{scaled, until_within};
 use leasehold_harness::clock::{Deadline, now_ns};
 use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use super::driver::{Call, Driver, ENDED, Language};
+use super::driver::{Call, Driver, ENDED, Language, REPLY_LIMIT};
 use super::scene::{SHORT_TTL, Scene, one_node};
 
 const PARTITIONS: usize = 256;
@@ -119,7 +119,7 @@ impl Worker {
 /// Waits until every worker, and so every language, stores records in its share of the partitions.
 fn await_equal_shares(store: &Store, workers: usize) {
     let since = now_ns();
-    until("equal shares", || {
+    until_within(REPLY_LIMIT, "equal shares", || {
         let mut shares = vec![0; workers];
         let latest = store.iter().map(|it| it.lock().expect("sound").last);
         latest.filter(|(_, at)| *at > since).for_each(|(place, _)| shares[place] += 1);
