@@ -58,6 +58,21 @@ pub enum Action {
     },
 }
 
+/// Why a command that writes files has failed.
+#[derive(Debug)]
+pub struct Failure {
+    /// The exit code.
+    pub exit: Exit,
+    /// The message.
+    pub why: String,
+}
+
+impl From<String> for Failure {
+    fn from(why: String) -> Self {
+        Self { exit: Exit::Usage, why }
+    }
+}
+
 /// Parses the command line and the configuration. On `Err`, everything that the user should read
 /// has already been printed.
 pub fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Action, Exit> {

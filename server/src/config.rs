@@ -27,11 +27,12 @@ use leasehold_protocol::ids::NodeId;
 use crate::tls::{CredentialsError, Files, Mode, Tls};
 
 pub use self::address::HostPort;
-pub(crate) use self::address::parse_peers;
+pub(crate) use self::address::{parse_listen, parse_peers};
 pub(crate) use self::host_name::names as names_host;
 pub use self::keys::{Fallback, KEYS, Key, Kind, Scope, find};
 pub(crate) use self::keys::{leader_priority, name};
 pub use self::source::Settings;
+pub(crate) use self::source::check_type;
 use crate::access::Access;
 use crate::rt::runtime::Io;
 use crate::trace::LogFormat;

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use leasehold_server::admin::Metrics;
 use leasehold_server::allocations::Counting;
-use leasehold_server::cli::{self, Action};
+use leasehold_server::cli::{self, Action, Failure};
 use leasehold_server::config::Config;
 use leasehold_server::error::NodeError;
 use leasehold_server::exit::Exit;
@@ -61,15 +61,15 @@ fn check(config: &Config) -> Exit {
     Exit::Ok
 }
 
-fn print(result: Result<String, String>) -> Exit {
-    match result {
+fn print(result: Result<String, impl Into<Failure>>) -> Exit {
+    match result.map_err(Into::into) {
         Ok(text) => {
             print!("{text}");
             Exit::Ok
         }
-        Err(what) => {
-            eprintln!("leaseholdd: {what}");
-            Exit::Usage
+        Err(Failure { exit, why }) => {
+            eprintln!("leaseholdd: {}", why.trim_end());
+            exit
         }
     }
 }

@@ -5,27 +5,27 @@
 
 mod ledger;
 mod revoked;
+mod show;
 
-use std::fmt::Write as _;
 use std::fs::OpenOptions;
 use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use clap::{Arg, ArgMatches};
+use clap::{Arg, ArgMatches, Args as _};
 use leasehold_input::pem;
-use leasehold_input::show::printable;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, SanType,
 };
-use x509_parser::extensions::GeneralName;
 use x509_parser::time::ASN1Time;
 
 pub(super) use self::ledger::{Certificate, Ledger, adopt};
 pub(super) use self::revoked::Revoked;
-use super::path_parser;
+use self::show::show;
+use super::init::Applying;
+use super::{Failure, path_parser};
 use crate::config;
 use crate::env::Clock;
 use crate::rt::clock::OsClock;
@@ -59,7 +59,7 @@ pub enum Request {
     /// A certificate for gateways on these hosts.
     Gateway(PathBuf, Vec<String>),
     /// A revocation list that also has the certificate with this file name or serial number.
-    Revoke(PathBuf, PathBuf),
+    Revoke(PathBuf, PathBuf, Applying),
     /// A cluster secret.
     Secret(PathBuf),
     /// The contents of a file.
@@ -88,7 +88,7 @@ pub(super) fn command() -> clap::Command {
         .value_name("FILE")
         .required(true)
         .value_parser(path_parser())
-        .help("A file with certificates");
+        .help("A file with certificates or revocation lists");
     let hosts = Arg::new("hosts")
         .value_name("HOST")
         .required(true)
@@ -113,9 +113,10 @@ pub(super) fn command() -> clap::Command {
                 .args([&dir, &client]),
             verb("create-gateway", "Create gateway.pem and gateway-key.pem for a gRPC gateway")
                 .args([&dir, &hosts]),
-            verb("revoke", "Add one certificate to the revocation list, crl.pem").args(revoke),
+            Applying::augment_args(clap::Command::new("revoke").args(revoke))
+                .about("Add one certificate to the revocation list, crl.pem"),
             verb("secret", "Create the file `secret`, which all nodes share").arg(&dir),
-            verb("show", "Show names and dates of the certificates in a file").arg(file),
+            verb("show", "Describe the certificates or revocation lists in a file").arg(file),
         ])
 }
 
@@ -131,23 +132,26 @@ pub(super) fn request(matches: &ArgMatches) -> Request {
             let hosts = matches.get_many::<String>("hosts").expect("they are given");
             Request::Gateway(path("dir"), hosts.cloned().collect())
         }
-        "revoke" => Request::Revoke(path("dir"), path("file")),
+        "revoke" => Request::Revoke(path("dir"), path("file"), super::derived(matches)),
         "secret" => Request::Secret(path("dir")),
         _ => Request::Show(path("file")),
     }
 }
 
 /// Returns what to print.
-pub fn run(request: &Request) -> Result<String, String> {
-    match request {
+pub fn run(request: &Request) -> Result<String, Failure> {
+    let text = match request {
         Request::Ca(dir) => show(&create_ca(dir)?),
         Request::Node(dir, cluster) => show(&create_node(dir, cluster)?),
         Request::Client(dir, name) => show(&create_client(dir, name)?),
         Request::Gateway(dir, hosts) => show(&create(dir, GATEWAY, || issue_gateway(dir, hosts))?),
-        Request::Revoke(dir, which) => super::init::revoke::named(dir, which),
+        Request::Revoke(dir, which, applying) => {
+            return super::init::revoke::named(dir, which, applying);
+        }
         Request::Secret(dir) => create_secret(dir).map(|path| format!("{}\n", path.display())),
         Request::Show(file) => show(file),
-    }
+    };
+    Ok(text?)
 }
 
 pub(super) fn create_ca(dir: &Path) -> Result<PathBuf, String> {
@@ -348,43 +352,6 @@ pub(super) fn write_new(path: &Path, text: &str, mode: u32) -> Result<(), String
         std::io::ErrorKind::AlreadyExists => exists(path),
         _ => format!("{}: {error}", path.display()),
     })
-}
-
-/// Describes the certificates in a file.
-fn show(path: &Path) -> Result<String, String> {
-    let mut text = format!("{}\n", path.display());
-    let read = pem::certificates(path).map_err(|why| format!("{}: {why}", path.display()))?;
-    let mut ends = Vec::new();
-    for der in &read.found {
-        let parsed = x509_parser::parse_x509_certificate(der);
-        let (_, certificate) =
-            parsed.map_err(|error| format!("{}: it is damaged: {error}", path.display()))?;
-        let names = certificate.subject_alternative_name().ok().flatten();
-        let names = names.iter().flat_map(|names| &names.value.general_names);
-        let names: Vec<_> = names
-            .filter_map(|name| match name {
-                GeneralName::DNSName(name) | GeneralName::URI(name) => Some(*name),
-                _ => None,
-            })
-            .collect();
-        let validity = certificate.validity();
-        let (from, to) = (validity.not_before.to_datetime(), validity.not_after.to_datetime());
-        let subject = printable(&certificate.subject().to_string()).into_owned();
-        let _ = writeln!(text, "  subject: {subject}");
-        if !names.is_empty() {
-            let _ = writeln!(text, "  names:   {}", printable(&names.join(", ")));
-        }
-        let _ = writeln!(text, "  valid:   {} to {}", from.date(), to.date());
-        let _ = writeln!(text, "  serial:  {}", super::hex(&certificate.serial.to_bytes_be()));
-        ends.push((to, subject));
-    }
-    if let Some((end, subject)) = ends.iter().min().filter(|_| ends.len() > 1) {
-        let _ = writeln!(text, "first to expire: {subject}, on {}", end.date());
-    }
-    if let Some(doubt) = read.doubt {
-        let _ = writeln!(text, "warning: {doubt}");
-    }
-    Ok(text)
 }
 
 #[cfg(test)]

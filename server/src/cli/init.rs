@@ -8,14 +8,17 @@
 //! DIR/gateway/       the gateways' certificate, on request
 //! DIR/removed/ID/    the files of a node that was removed
 //! DIR/last-node-id   the highest id so far, once the members have changed
+//! DIR/policy-edition the edition of the cluster's policy, once one has been applied from here
 //! ```
 
 mod client;
 mod directory;
 mod edit;
+mod inherit;
 mod members;
 mod node;
 mod nodes;
+mod policy;
 pub(super) mod revoke;
 mod secret;
 mod tenant;
@@ -30,6 +33,7 @@ use self::client::Credential;
 use self::directory::Directory;
 pub use self::members::{Member, Numbered};
 use self::nodes::Host;
+pub use self::policy::{Apply, Applying};
 pub use self::secret::Secret;
 pub use self::tenant::{Named, Tenant};
 use super::{cert, path_parser};

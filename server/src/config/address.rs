@@ -68,7 +68,7 @@ impl FromStr for HostPort {
 }
 
 /// Parses an address to listen on: `IP:PORT`, or `localhost:PORT`, which means 127.0.0.1.
-pub(super) fn parse_listen(text: &str) -> Result<SocketAddr, String> {
+pub(crate) fn parse_listen(text: &str) -> Result<SocketAddr, String> {
     let item: HostPort = text.parse()?;
     let host = if item.host() == "localhost" { "127.0.0.1" } else { item.host() };
     let ip = host

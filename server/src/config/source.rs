@@ -102,6 +102,12 @@ fn similar(name: &str) -> Option<&'static str> {
     distances.min().filter(|(distance, key)| *distance <= key.len() / 3).map(|(_, key)| key)
 }
 
+/// Fails if a node would refuse the type of a known key's value.
+pub(crate) fn check_type(name: &str, value: &Value) -> Result<(), String> {
+    let checked = find(name).map_or(Ok(()), |key| as_text(value, key).map(drop));
+    checked.map_err(|why| format!("{name}: {why}"))
+}
+
 fn as_text(value: &Value, key: &Key) -> Result<String, String> {
     match (key.kind, value) {
         (Kind::Number, Value::Integer(number)) => Ok(number.to_string()),

@@ -7,8 +7,6 @@ use crate::raft::peers::Verdict;
 
 const MEMBERSHIP: Check = Check("membership");
 
-const NEW_NODE: &str =
-    "start a node with a new id and an empty data directory (`leaseholdd node add`)";
 const PAGE: &str = "docs/operate/members.md";
 
 /// `verdict` is that of the peers, if any has answered. Finds nothing before a cluster is founded.
@@ -56,10 +54,16 @@ pub(super) fn after_loss(config: &Config) -> String {
 
 /// Returns the remedy for a removed node.
 pub(super) fn after_removal() -> String {
-    format!("stop it. To use this host again, {NEW_NODE}, and run `leasehold member add`: {PAGE}")
+    let start = new_node("node add HOST");
+    format!("stop it. To use this host again, {start}, and run `leasehold member add`: {PAGE}")
 }
 
 fn replace(config: &Config) -> String {
     let (node, peer) = (config.process.node_id, config.peer_advertise());
-    format!("{NEW_NODE}, and run `leasehold member replace {node} NEW_ID --peer {peer}`: {PAGE}")
+    let start = new_node(&format!("node add HOST --replace {node}"));
+    format!("{start}, and run `leasehold member replace {node} NEW_ID --peer {peer}`: {PAGE}")
+}
+
+fn new_node(command: &str) -> String {
+    format!("start a node with a new id and an empty data directory (`leaseholdd {command}`)")
 }

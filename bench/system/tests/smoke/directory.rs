@@ -59,6 +59,14 @@ impl Site {
         for name in ["ca/ledger", "ca/crl.pem", &format!("{node}/crl.pem")] {
             fs::remove_file(self.path(name)).expect("removed");
         }
+        self.remove_key(node, "tls-crl");
+    }
+
+    fn remove_key(&self, node: &str, key: &str) {
+        let (file, start) = (format!("{node}/config.toml"), format!("{key} = "));
+        let text = self.read(&file);
+        let line = text.split_inclusive('\n').find(|line| line.starts_with(&start));
+        self.replace(&file, line.expect("the key is set"), "");
     }
 
     fn start(&self, port: u16) -> Process {
@@ -191,7 +199,9 @@ fn members_change_and_edits_survive() {
     site.replace("nodes/a/config.toml", "node-id = 1", "node_id = 1 # mine\nshards = 2");
     site.replace("nodes/a/config.toml", "\"2=b:7401\",", "\n\"2=b.lan:7401\", # rack 2\n");
     site.replace("nodes/a/config.toml", "\n", "\r\n");
-    assert!(site.run("node add d").contains("member add 4 --peer d:7401"));
+    let steps = site.run("node add d");
+    assert!(steps.contains("member add 4 --peer d:7401"), "{steps}");
+    assert!(steps.contains("keep that file and change only: peers\n"), "{steps}");
     site.has("nodes/a/config.toml", "# rack 2\r\npeers = [\"1=a:7401\", \"2=b.lan:7401\",");
     site.has("nodes/d/config.toml", "node_id = 4 # mine\r\nshards = 2");
     let key = fs::metadata(site.path("nodes/d/node-key.pem")).unwrap();
@@ -209,9 +219,71 @@ fn members_change_and_edits_survive() {
 }
 
 #[test]
+fn a_new_node_inherits_settings_or_the_operator_is_told() {
+    let site = Site::new("10.0.0.1 10.0.0.2 10.0.0.3 --zones x,y,z");
+    site.replace("nodes/10.0.0.1/config.toml", "0.0.0.0:", "10.0.0.1:");
+    site.replace("nodes/10.0.0.1/config.toml", "127.0.0.1:7402", "10.0.0.1:9100");
+    site.remove_key("nodes/10.0.0.1", "node-id");
+    assert!(!site.run("node add 10.0.0.4 --zone x").contains("check ./nodes"));
+    site.has("nodes/10.0.0.4/config.toml", "peer-listen = \"10.0.0.4:7401\"");
+    site.has("nodes/10.0.0.4/config.toml", "admin-listen = \"10.0.0.4:9100\"");
+    let steps = site.run("node add e");
+    assert!(steps.contains("client-listen is 0.0.0.0:7400, because 10.0.0.1:7400"), "{steps}");
+
+    site.replace("nodes/10.0.0.3/config.toml", "0.0.0.0:7401\"", "192.168.0.3:7401\"\ncores = 4");
+    site.run("node add 10.0.0.3 --replace 3");
+    for line in ["node-id = 6", "peer-listen = \"192.168.0.3:7401\"", "cores = 4", "zone = \"z\""] {
+        site.has("nodes/10.0.0.3/config.toml", line);
+    }
+}
+
+#[test]
+fn lines_may_end_with_a_carriage_return_and_no_edit_loses_a_cut_off() {
+    const CUT_OFF: &str = "#!certificates-since web 2020-01-01T00:00:00Z\n";
+    let site = Site::new("a --tenant ci --tenant web");
+    site.replace("nodes/a/permissions.toml", "[ci]\n", &format!("[ci]\n{CUT_OFF}"));
+    for file in ["nodes/a/config.toml", "nodes/a/permissions.toml", "cluster.env"] {
+        site.replace(file, "\n", "\r");
+    }
+    for line in ["tenant remove ci", "tenant add shop", "node add b"] {
+        site.run(line);
+    }
+    site.has("nodes/b/permissions.toml", CUT_OFF);
+    site.has("nodes/b/config.toml", "\nnode-id = 2\n");
+    site.has("clients/shop/env", "='a:7400,b:7400' #\nexport LEASEHOLD_CLUSTER=leasehold #\n");
+}
+
+#[test]
+fn the_commands_say_which_credentials_count() {
+    let site = Site::new("a --tenant ci --gateway grpc.example");
+    let current = || {
+        let list = site.run("tenant list");
+        let mut lines = list.lines().filter(|it| it.starts_with("ci") && it.ends_with("current"));
+        let line = lines.next().unwrap().to_owned();
+        assert_eq!(lines.next(), None, "{list}");
+        line
+    };
+    let serial = current().split_whitespace().nth(2).unwrap().to_owned();
+    let revoke = format!("cert revoke {serial}");
+    assert!(site.run("tenant renew ci").contains(&revoke));
+    assert!(!current().contains(&serial));
+    site.run("tenant token ci");
+    assert!(current().contains("access token"));
+    assert!(site.run("tenant token ci --finish").contains(&revoke));
+    site.run(&revoke);
+    assert!(!site.run("tenant renew ci").contains(&revoke));
+    assert!(site.run("cert show ca/crl.pem").contains(&format!("revoked: {serial} on ")));
+    assert!(site.run("cert revoke gateway/gateway.pem").contains("do not read the list"));
+}
+
+#[test]
 fn a_replacement_gets_the_first_revocation_list() {
     for host in ["c", "d"] {
         let site = Site::new("a b c");
+        for node in ["nodes/a", "nodes/b", "nodes/c"] {
+            site.has(&format!("{node}/config.toml"), "tls-crl = \"/etc/leasehold/crl.pem\"");
+            site.remove_key(node, "tls-crl");
+        }
         site.run(&format!("node add {host} --replace 3"));
         site.has(&format!("nodes/{host}/config.toml"), "tls-crl");
         assert_eq!(site.read(&format!("nodes/{host}/crl.pem")), site.read("ca/crl.pem"));
@@ -287,12 +359,18 @@ fn a_refused_command_changes_nothing() {
     refused("tenant revoke nobody", "there is no tenant");
     refused("tenant remove ops", "the only admin");
     refused("tenant token ci --finish", "no new access token");
-    refused("node add b", "would share a port");
+    refused("node add b", "give --replace 2");
     refused("node add d --id 3", "never reused");
     refused("node remove 4", "there is no node 4");
     refused("cert revoke other/ci.pem", "was not issued by");
     refused("cert revoke ca/ca.pem", "was not issued by");
     refused("cert create-gateway NODE.leasehold --dir ca", "reserved for nodes");
+    refused("cert revoke other/ci.pem --dir other --apply", "needs the directory that `init`");
     site.replace("nodes/c/crl.pem", "-----END", "");
     refused("tenant revoke ci", "the list is damaged");
+    refused("cert show nodes/c/crl.pem", "is it cut off?");
+    site.replace("nodes/a/config.toml", "node-id = 1", "node-id = \"1\"");
+    refused("node add d", "node-id: expected a whole number");
+    site.replace("nodes/c/permissions.toml", "ci/*", "other/*");
+    refused("tenant apply", "differ; choose one");
 }

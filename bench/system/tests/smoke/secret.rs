@@ -78,6 +78,7 @@ fn the_steps_of_a_replacement_keep_their_order() {
     assert!(read("d/config.toml").contains("\"/etc/leasehold/previous-secret\""));
     run("secret replace --finish");
     assert!(!read("d/config.toml").contains("previous-secret"));
+    assert!(!files(home).values().any(|bytes| bytes == old.as_bytes()), "the old secret is gone");
     fs::write(home.join("nodes/b/secret"), old).unwrap();
     refused("secret replace", "differs");
 }

@@ -57,6 +57,13 @@ impl Certificate {
         names.any(|name| matches!(name, GeneralName::URI(name) if *name == uri))
     }
 
+    /// Whether this is only a server's certificate, such as a gateway's. No node ever sees one.
+    pub(in crate::cli) fn is_of_gateway(&self) -> bool {
+        let parsed = self.parsed();
+        let usage = parsed.extended_key_usage().ok().flatten();
+        usage.is_some_and(|usage| !usage.value.client_auth && !usage.value.any)
+    }
+
     /// Without an id, tells whether this is a node's certificate that names no particular node.
     pub(in crate::cli) fn is_of_node(&self, id: Option<u64>) -> bool {
         self.parsed().subject().to_string() == format!("CN={}", super::node_subject(id))

@@ -7,7 +7,7 @@ use std::path::Path;
 use sha2::{Digest as _, Sha256};
 
 use super::directory::{Directory, entries};
-use super::{CA, CLIENTS, CLUSTER_ENV, at};
+use super::{CA, CLIENTS, CLUSTER_ENV, at, edit};
 use crate::cli::{cert, hex};
 use crate::config::HostPort;
 
@@ -32,6 +32,16 @@ pub(super) enum Credential {
 impl Credential {
     pub(super) fn new(is_token: bool) -> Self {
         if is_token { Self::Token } else { Self::Certificate }
+    }
+
+    /// Whether the `env` in a client's directory uses this kind of credential.
+    pub(super) fn is_used_in(self, own: &Path) -> bool {
+        read_text(&own.join("env")).is_ok_and(|env| env.lines().any(|line| self.is_set_by(line)))
+    }
+
+    fn is_set_by(self, line: &str) -> bool {
+        let variable = line.trim_start().split('=').next();
+        self.exports().iter().any(|export| export.split('=').next() == variable)
     }
 
     /// Returns the lines of `env` that name the credential's files.
@@ -98,24 +108,25 @@ pub(super) fn issue(
     }
 }
 
-pub(super) fn hash(token: &str) -> String {
+/// Returns the hash of the access token in a client's directory.
+pub(super) fn token_hash(own: &Path) -> Option<String> {
+    fs::read_to_string(own.join("token")).ok().map(|token| hash(&token))
+}
+
+fn hash(token: &str) -> String {
     hex(&Sha256::digest(token.trim_end()))
 }
 
 /// Returns an `env` that names this kind of credential only, because nodes refuse clients with both.
 fn with_credential(env: &str, credential: Credential) -> Result<String, String> {
-    let names = |kind: Credential, line: &str| {
-        let variable = line.trim_start().split('=').next();
-        kind.exports().iter().any(|export| export.split('=').next() == variable)
-    };
     let other = Credential::new(matches!(credential, Credential::Certificate));
     let mut lines: Vec<_> = env.split_inclusive('\n').collect();
     let exports = credential.exports().join(" #\n") + " #\n";
-    if !lines.iter().any(|line| names(credential, line)) {
-        let at = lines.iter().position(|line| names(other, line));
+    if !lines.iter().any(|line| credential.is_set_by(line)) {
+        let at = lines.iter().position(|line| other.is_set_by(line));
         lines.insert(at.ok_or("it exports no credential; delete it to get a new one")?, &exports);
     }
-    Ok(lines.into_iter().filter(|line| !names(other, line)).collect())
+    Ok(lines.into_iter().filter(|line| !other.is_set_by(line)).collect())
 }
 
 /// Removes and adds an address in `cluster.env` and in every client's `env`.
@@ -151,12 +162,12 @@ pub(super) fn change_endpoints(
     Ok(())
 }
 
-/// Reads a file that an editor may have saved in UTF-16, or with a byte order mark.
+/// Reads a file that an editor may have saved in UTF-16, with a byte order mark or other line ends.
 fn read_text(path: &Path) -> Result<String, String> {
     let bytes = fs::read(path).map_err(at(path))?;
     let text = leasehold_input::text::to_utf8(&bytes);
     let text = text.map_err(|why| format!("{}: {why}", path.display()))?;
-    Ok(String::from_utf8_lossy(&text).replace('\u{feff}', ""))
+    Ok(edit::line_feeds(&String::from_utf8_lossy(&text)).replace('\u{feff}', ""))
 }
 
 /// Makes a script of these lines that also works after it was saved with CRLF.

@@ -1,9 +1,10 @@
 //! Changes the directory that `init` wrote. A command collects its changes and commits them at the
 //! end, so a command that is refused changes nothing. Each file is replaced atomically.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::fs::{self, File};
+use std::io::ErrorKind::{DirectoryNotEmpty, NotFound};
 use std::io::{self, Write as _};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
@@ -11,13 +12,16 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{FlockOperation, flock};
 use tempfile::{NamedTempFile, TempPath};
 
-use super::{CONFIG, NODES, PERMISSIONS, REMOVED, at};
+use super::{CONFIG, NODES, PERMISSIONS, REMOVED, at, edit};
+
+/// The new text of each file, and its mode if the file is new.
+pub(super) type Changes = BTreeMap<PathBuf, (String, u32)>;
 
 /// A directory that no other command changes meanwhile.
 pub(super) struct Directory {
     root: PathBuf,
-    /// The new text of each file, and its mode if the file is new.
-    changes: BTreeMap<PathBuf, (String, u32)>,
+    changes: Changes,
+    deletions: Vec<PathBuf>,
     _lock: File,
 }
 
@@ -36,7 +40,12 @@ impl Directory {
         let lock = File::open(root).map_err(at(root))?;
         // Some network file systems cannot lock a directory.
         let _ = flock(&lock, FlockOperation::LockExclusive);
-        Ok(Self { root: root.to_owned(), changes: BTreeMap::new(), _lock: lock })
+        Ok(Self {
+            root: root.to_owned(),
+            changes: Changes::new(),
+            deletions: Vec::new(),
+            _lock: lock,
+        })
     }
 
     pub(super) fn join(&self, name: &str) -> PathBuf {
@@ -48,6 +57,11 @@ impl Directory {
         let mut nodes = nodes(&self.root);
         nodes.retain(|node| !self.changes.contains_key(&node.join(REMOVED)));
         nodes
+    }
+
+    /// Returns the nodes' existing files of this name.
+    pub(super) fn copies(&self, name: &str) -> Vec<PathBuf> {
+        self.nodes().iter().map(|node| node.join(name)).filter(|copy| copy.exists()).collect()
     }
 
     /// Returns a command line for this directory.
@@ -71,13 +85,32 @@ impl Directory {
         self.changes.insert(path, (text, mode));
     }
 
+    /// Deletes a file, or a directory if it is empty by then.
+    pub(super) fn delete(&mut self, path: PathBuf) {
+        self.deletions.push(path);
+    }
+
+    pub(super) fn is_changed(&self, path: &Path) -> bool {
+        self.changes.contains_key(path)
+    }
+
+    /// Takes the changes below a directory out of the next commit.
+    pub(super) fn withhold(&mut self, below: &Path) -> Changes {
+        self.changes.extract_if(.., |path, _| path.starts_with(below)).collect()
+    }
+
+    pub(super) fn resume(&mut self, withheld: Changes) {
+        self.changes.extend(withheld);
+    }
+
+    /// Changes a file's text, whose lines `change` sees with LF at their ends.
     pub(super) fn edit(
         &mut self,
         path: &Path,
         change: impl FnOnce(&str) -> Result<String, String>,
     ) -> Result<(), String> {
         let old = self.read(path)?;
-        let new = change(&old).map_err(|why| format!("{}: {why}", path.display()))?;
+        let new = edit::lines(&old, change).map_err(|why| format!("{}: {why}", path.display()))?;
         if new != old {
             self.put(path.to_owned(), new, 0o640);
         }
@@ -97,8 +130,25 @@ impl Directory {
         }
         format!(
             "give each node its files, and reload it (`systemctl reload leaseholdd`, or \
-             SIGHUP):\n{files}"
+             SIGHUP):\n{files}{}check with `leasehold status` that no node differs\n",
+            self.own_settings_step()
         )
+    }
+
+    /// Warns that a changed configuration would overwrite settings that exist only on the nodes.
+    pub(super) fn own_settings_step(&self) -> String {
+        let mut keys = BTreeSet::new();
+        for file in self.copies(CONFIG) {
+            let [old, new] = [fs::read_to_string(&file).ok(), self.read(&file).ok()]
+                .map(|text| text.and_then(|text| edit::parse(&text).ok()).unwrap_or_default());
+            let all = old.keys().chain(new.keys());
+            keys.extend(all.filter(|key| old.get(*key) != new.get(*key)).cloned());
+        }
+        if keys.is_empty() {
+            return String::new();
+        }
+        let keys = Vec::from_iter(keys).join(", ");
+        format!("if you have edited {CONFIG} on a node, keep that file and change only: {keys}\n")
     }
 
     /// Writes all files under temporary names, and then renames them.
@@ -114,6 +164,16 @@ impl Directory {
         staged.sort_by_key(|(_, path)| path.ends_with(CONFIG));
         for (file, path) in staged {
             file.persist(&path).map_err(io::Error::from).map_err(at(&path))?;
+        }
+        for path in self.deletions.drain(..) {
+            let deleted =
+                if path.is_dir() { fs::remove_dir(&path) } else { fs::remove_file(&path) };
+            match deleted {
+                Err(error) if !matches!(error.kind(), NotFound | DirectoryNotEmpty) => {
+                    eprintln!("leaseholdd: warning: cannot delete {}: {error}", path.display());
+                }
+                _ => {}
+            }
         }
         Ok(())
     }

@@ -1,6 +1,6 @@
 //! `leaseholdd node`: adds and removes nodes, and replaces and revokes their certificates.
 //!
-//! These commands change only files. `leasehold member` changes the running cluster.
+//! These commands change the members only in the files. `leasehold member` changes the running cluster.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -11,9 +11,14 @@ use clap::{Args, Parser};
 use toml::Value;
 
 use super::directory::Directory;
+use super::inherit::Differences;
 use super::node::Node;
 use super::nodes::{self, Host};
-use super::{CA, CLIENTS, CONFIG, NODES, Place, REMOVED, at, client, edit, revoke, set_mode};
+use super::{
+    Applying, CA, CLIENTS, CONFIG, NODES, Place, REMOVED, at, client, edit, policy, revoke,
+    set_mode,
+};
+use crate::cli::Failure;
 use crate::cli::cert::{self, Certificate, Ledger, Revoked};
 use crate::config::{self, HostPort};
 
@@ -46,7 +51,14 @@ pub enum Member {
     /// Issue a new certificate; earlier ones stay valid
     Renew(Numbered),
     /// Revoke all of a node's certificates
-    Revoke(Numbered),
+    Revoke {
+        /// The node.
+        #[command(flatten)]
+        node: Numbered,
+        /// How the change reaches the cluster.
+        #[command(flatten)]
+        applying: Applying,
+    },
 }
 
 /// The settings that a new node does not take from the others.
@@ -54,10 +66,10 @@ pub enum Member {
 pub struct Profile {
     /// The new node's zone
     #[arg(long, value_name = "NAME", value_parser = config::name)]
-    pub(super) zone: Option<String>,
+    zone: Option<String>,
     /// The new node's leader priority
     #[arg(long, value_name = "N", value_parser = config::leader_priority)]
-    pub(super) leader_priority: Option<u32>,
+    leader_priority: Option<u32>,
 }
 
 /// A node in a directory.
@@ -71,15 +83,20 @@ pub struct Numbered {
 
 impl Member {
     /// Changes the files, and returns what to print.
-    pub fn run(&self) -> Result<String, String> {
-        match self {
+    pub fn run(&self) -> Result<String, Failure> {
+        let text = match self {
             Self::Add { host, replace, id, profile, place } => {
                 Cluster::open(place, *replace)?.add(&Host::parse(host)?, *id, *replace, profile)
             }
             Self::Remove(Numbered { id, place }) => Cluster::open(place, Some(*id))?.remove(*id),
             Self::Renew(Numbered { id, place }) => Cluster::open(place, Some(*id))?.renew(*id),
-            Self::Revoke(Numbered { id, place }) => Cluster::open(place, Some(*id))?.revoke(*id),
-        }
+            Self::Revoke { node: Numbered { id, place }, applying } => {
+                let mut cluster = Cluster::open(place, Some(*id))?;
+                let text = cluster.revoke(*id)?;
+                return applying.deliver(&mut cluster.dir, &text, "");
+            }
+        };
+        Ok(text?)
     }
 }
 
@@ -149,10 +166,7 @@ impl Cluster {
                  `leaseholdd start` instead"
                 .to_owned());
         }
-        let others = self.peers.keys().filter(|other| Some(**other) != old);
-        let mut hosts: Vec<_> = others.map(|other| Host(self.endpoint(*other))).collect();
-        hosts.push(Host(host.client().clone()));
-        nodes::check_hosts(&hosts, model.is_in_place(), model.id.is_none())?;
+        self.check_host(host, old, &model)?;
         let own = self.dir.join(NODES).join(host.dir_name());
         if own.exists() && old.and_then(|old| self.movable(old)).as_ref() != Some(&own) {
             let own = own.display();
@@ -161,10 +175,14 @@ impl Cluster {
         self.last_id = id;
         let mut text = self.change_members(old, Some((id, host)))?;
         let last_steps = self.last_steps();
-        let files = match model.id {
-            Some(_) => model.files_for(&self.dir, id, host, profile)?,
-            None => BTreeMap::new(),
-        };
+        let mut files = BTreeMap::new();
+        if model.id.is_some() {
+            let differences = self.differences(&model, host, old, profile);
+            files = model.files_for(&self.dir, id, host, &differences)?;
+            for note in differences.notes {
+                let _ = writeln!(text, "check {}: {note}", own.join(CONFIG).display());
+            }
+        }
         self.dir.commit()?;
         if let Some(old) = old {
             self.move_away(old)?;
@@ -184,14 +202,6 @@ impl Cluster {
             }
             Some(_) => format!("copy the files of {} to {installed} on {name}", own.display()),
         };
-        if model.id.is_some() && model.text("zone").is_some() && profile.zone.is_none() {
-            let config = own.join(CONFIG);
-            let _ = writeln!(
-                text,
-                "unlike other nodes, it has no zone; set one in {}",
-                config.display()
-            );
-        }
         let verb = old.map_or_else(|| "add".to_owned(), |old| format!("replace {old}"));
         let _ = writeln!(text, "start node {id} with an empty data directory:\n  {how}");
         let _ = writeln!(text, "admit it:\n  leasehold member {verb} {id} --peer {}", host.peer());
@@ -199,6 +209,47 @@ impl Cluster {
             text += &self.stop_step(old);
         }
         Ok(text + &last_steps)
+    }
+
+    /// Fails unless a node on `host` can run beside those that stay.
+    fn check_host(&self, host: &Host, old: Option<u64>, model: &Node) -> Result<(), String> {
+        let mut hosts = Vec::new();
+        for id in self.peers.keys().filter(|id| Some(**id) != old) {
+            let other = Host(self.endpoint(*id));
+            if other.shares_port_with(host) {
+                return Err(format!(
+                    "{} would share a port with node {id} at {}; to replace that node, give \
+                     --replace {id}",
+                    host.0, other.0
+                ));
+            }
+            hosts.push(other);
+        }
+        hosts.push(Host(host.client().clone()));
+        nodes::check_hosts(&hosts, model.is_in_place(), model.id.is_none())
+    }
+
+    /// Returns the settings that a new node on `host` does not take from its model.
+    fn differences(
+        &self,
+        model: &Node,
+        host: &Host,
+        old: Option<u64>,
+        profile: &Profile,
+    ) -> Differences {
+        let former = old.filter(|old| self.endpoint(*old) == *host.client());
+        let former = former.and_then(|old| self.node(old)).filter(|node| !node.is_in_place());
+        let origin = model.id.filter(|id| self.peers.contains_key(id)).map(|id| self.endpoint(id));
+        let origin = Host(origin.unwrap_or_else(|| host.client().clone()));
+        let mut differences = former
+            .map_or_else(|| Differences::on_host(model, &origin, host), Differences::in_place_of);
+        let keys = &mut differences.keys;
+        keys.extend(profile.zone.clone().map(|zone| ("zone", Some(zone.into()))));
+        keys.extend(profile.leader_priority.map(|it| ("leader-priority", Some(it.into()))));
+        if model.text("zone").is_some() && keys["zone"].is_none() {
+            differences.notes.push("unlike other nodes, it has no zone".to_owned());
+        }
+        differences
     }
 
     fn remove(mut self, id: u64) -> Result<String, String> {
@@ -244,7 +295,8 @@ impl Cluster {
         if certificates.is_empty() || !revoke::has_list(&self.dir) {
             return Ok(format!("the certificate of node {old} stays valid\n"));
         }
-        revoke::publish(&mut self.dir, &self.ca, &certificates)
+        let text = revoke::publish(&mut self.dir, &self.ca, &certificates)?;
+        Ok(text + &revoke::enable(&mut self.dir)?)
     }
 
     /// Returns a node's own directory, unless the node may be running from there.
@@ -268,8 +320,12 @@ impl Cluster {
     }
 
     fn last_steps(&self) -> String {
-        let (reload, clients) = (self.dir.reload_step(), self.dir.join(CLIENTS));
-        format!("{reload}give the clients the new addresses in {}/*/env\n", clients.display())
+        let (mut text, clients) = (self.dir.reload_step(), self.dir.join(CLIENTS));
+        if policy::is_carried(&self.dir) && self.dir.is_changed(&self.ca.join(cert::CRL)) {
+            let apply = self.dir.command("tenant apply");
+            let _ = writeln!(text, "add the revocation to the cluster's policy: {apply}");
+        }
+        format!("{text}give the clients the new addresses in {}/*/env\n", clients.display())
     }
 
     fn certificates(&self, id: u64) -> Result<Vec<Certificate>, String> {
@@ -282,14 +338,20 @@ impl Cluster {
     fn renew(mut self, id: u64) -> Result<String, String> {
         let node = self.node(id).ok_or_else(|| format!("node {id} has no directory"))?.clone();
         cert::adopt(&self.ca, &node.dir.join("node.pem"))?;
+        let mut superseded = self.certificates(id).unwrap_or_default();
+        for other in self.nodes.iter().filter(|other| other.dir != node.dir) {
+            let in_use = other.certificate().ok().flatten();
+            superseded.retain(|it| Some(it) != in_use.as_ref());
+        }
         let pair = cert::issue_node(&self.ca, node.cluster(), node.id)?;
         self.dir.put(node.dir.join("node.pem"), pair.certificate, 0o640);
         self.dir.put(node.dir.join("node-key.pem"), pair.key, 0o640);
-        let text = self.dir.reload_step();
+        let text = self.dir.reload_step() + &revoke::last_step(&self.dir, &superseded, "then");
         self.dir.commit().map(|()| text)
     }
 
-    fn revoke(mut self, id: u64) -> Result<String, String> {
+    /// Adds a node's certificates to the list. Returns what to print.
+    fn revoke(&mut self, id: u64) -> Result<String, String> {
         let certificates = self.certificates(id)?;
         // A replaced certificate that names no node may have been this node's.
         let in_use = self.nodes.iter().map(Node::certificate).collect::<Result<Vec<_>, _>>()?;
@@ -316,8 +378,7 @@ impl Cluster {
                 let _ = writeln!(text, "an earlier certificate may be this node's too: {revoke}");
             }
         }
-        text += &self.dir.reload_step();
-        self.dir.commit().map(|()| text)
+        Ok(text)
     }
 }
 

@@ -1,14 +1,13 @@
 //! An existing node's directory, which is also the model for a new node's.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use toml::{Table, Value};
 
 use super::directory::Directory;
-use super::members::Profile;
-use super::nodes::{CONFIG_DIR, Host};
+use super::inherit::Differences;
+use super::nodes::{CONFIG_DIR, Host, SHARED};
 use super::{CA, CONFIG, NODES, at, edit};
 use crate::cli::cert::{self, Certificate};
 use crate::config::{self, HostPort};
@@ -34,15 +33,26 @@ impl Node {
     fn parse(dir: PathBuf, text: &str) -> Result<Self, String> {
         let keys = edit::parse(text)?.into_iter();
         let config: Table = keys.map(|(key, value)| (key.replace('_', "-"), value)).collect();
-        let id = config.get("node-id").and_then(Value::as_integer).map(|id| id as u64);
+        config.iter().try_for_each(|(key, value)| config::check_type(key, value))?;
         let list = edit::strings(config.get("peers")).join(",");
         let peers = if list.is_empty() { BTreeMap::new() } else { config::parse_peers(&list)? };
-        let peers = peers.into_iter().map(|(id, address)| (id.0, address)).collect();
+        let peers: BTreeMap<_, _> = peers.into_iter().map(|(id, peer)| (id.0, peer)).collect();
+        let id = match config.get("node-id").and_then(Value::as_integer) {
+            Some(id @ 1..) => Some(id.unsigned_abs()),
+            Some(id) => return Err(format!("node-id: {id} is less than 1")),
+            None if dir.ends_with(SHARED) => None,
+            // The node finds its id by its host's name, after which its directory is named.
+            None => peers.iter().find(|(_, peer)| dir.ends_with(peer.host())).map(|(id, _)| *id),
+        };
         Ok(Self { dir, id, peers, config })
     }
 
+    pub(super) fn value(&self, key: &str) -> Option<&Value> {
+        self.config.get(key)
+    }
+
     pub(super) fn text(&self, key: &str) -> Option<&str> {
-        self.config.get(key)?.as_str()
+        self.value(key)?.as_str()
     }
 
     pub(super) fn cluster(&self) -> &str {
@@ -69,30 +79,15 @@ impl Node {
         dir: &Directory,
         id: u64,
         host: &Host,
-        profile: &Profile,
+        differences: &Differences,
     ) -> Result<BTreeMap<PathBuf, String>, String> {
-        let mut keys = vec![
-            ("node-id", Some(Value::Integer(id as i64))),
-            ("join", Some(true.into())),
-            ("client-advertise", Some(host.client().to_string().into())),
-            ("peer-advertise", None),
-            ("zone", profile.zone.clone().map(Value::from)),
-            ("leader-priority", profile.leader_priority.map(Value::from)),
-        ];
-        for (key, mut address) in host.listens() {
-            let own = self.text(key).and_then(|text| text.parse::<SocketAddr>().ok());
-            if let Some(own) = own.filter(|own| own.ip().is_unspecified() && address.is_ipv4()) {
-                address.set_ip(own.ip());
-            }
-            if self.text(key) != Some("off") {
-                keys.push((key, Some(address.to_string().into())));
-            }
-        }
+        let mut keys: Vec<(&str, _)> = differences.keys.clone().into_iter().collect();
+        keys.extend([("node-id", Some(Value::Integer(id as i64))), ("join", Some(true.into()))]);
         let (nodes, mut files) = (dir.join(NODES), BTreeMap::new());
         let new = nodes.canonicalize().map_err(at(&nodes))?.join(host.dir_name());
         let path_of = |name: &Path| Some(Value::from(new.join(name).display().to_string()));
         // Revoking a replaced node's certificate may just have added `tls-crl`.
-        let mut config = dir.read(&self.dir.join(CONFIG))?;
+        let config = dir.read(&self.dir.join(CONFIG))?;
         let present = Self::parse(self.dir.clone(), &config)?;
         for (key, value) in &present.config {
             let path = Path::new(value.as_str().unwrap_or_default());
@@ -108,9 +103,10 @@ impl Node {
         if self.is_in_place() {
             keys.push(("data-dir", path_of(Path::new("data"))));
         }
-        for (key, value) in keys {
-            config = edit::set(&config, None, key, value)?;
-        }
+        let config = edit::lines(&config, |old| {
+            let set = |text: String, (key, value)| edit::set(&text, None, key, value);
+            keys.into_iter().try_fold(old.to_owned(), set)
+        })?;
         let pair = cert::issue_node(&dir.join(CA), self.cluster(), Some(id))?;
         let own = [(CONFIG, config), ("node.pem", pair.certificate), ("node-key.pem", pair.key)];
         files.extend(own.map(|(name, text)| (PathBuf::from(name), text)));

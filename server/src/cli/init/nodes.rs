@@ -12,7 +12,14 @@ use crate::cli::{cert, quoted};
 use crate::config::{self, HostPort};
 
 pub(super) const CONFIG_DIR: &str = "/etc/leasehold";
+/// The name of the directory that all nodes share, if they do.
+pub(super) const SHARED: &str = "all";
 const DATA_DIR: &str = "/var/lib/leasehold";
+const CONFIG_HEADER: &str = "\
+# Edit this file in the directory that `leaseholdd init` wrote, and copy it to its node from there.
+# Changes that you make only on the node are lost at the next copy.
+# `leaseholdd start --help` lists all keys.
+";
 const FIRST_PORT: u16 = 7400;
 /// A node's ports: for clients, for peers, and for monitoring.
 const PORTS: u16 = 3;
@@ -65,6 +72,10 @@ impl Host {
         self.0.host().eq_ignore_ascii_case(other.0.host())
     }
 
+    pub(super) fn shares_port_with(&self, other: &Self) -> bool {
+        self.is_on(other) && self.0.port().abs_diff(other.0.port()) < PORTS
+    }
+
     /// Returns the address to listen on. A machine need not have the one under which it is reached.
     fn listen_ip(&self) -> IpAddr {
         match self.0.host().parse() {
@@ -107,7 +118,7 @@ pub(super) fn check_hosts(hosts: &[Host], in_place: bool, shared: bool) -> Resul
             ));
         }
         for other in hosts[..index].iter().filter(|other| host.is_on(other)) {
-            if host.0.port().abs_diff(other.0.port()) < PORTS {
+            if host.shares_port_with(other) {
                 return Err(format!(
                     "{} and {} would share a port; each needs three",
                     other.0, host.0
@@ -142,7 +153,7 @@ pub(super) fn write(
 ) -> Result<Vec<(PathBuf, String)>, String> {
     let (secret, mut lines) = (cert::random_secret(), Vec::new());
     for (index, host) in hosts.iter().enumerate().take(if init.shared { 1 } else { hosts.len() }) {
-        let name = if init.shared { "all".to_owned() } else { host.dir_name() };
+        let name = if init.shared { SHARED.to_owned() } else { host.dir_name() };
         let own = dir.join(NODES).join(name);
         let id = (!init.shared).then_some(index as u64 + 1);
         cert::issue_node(&dir.join(CA), &init.cluster, id)?.write(&own, "node")?;
@@ -191,16 +202,16 @@ fn configuration(own: &Path, hosts: &[Host], index: usize, init: &Init) -> Resul
     }
     keys.extend(init.zones.get(index).map(|zone| ("zone", format!("\"{zone}\""))));
     keys.extend(init.leader_priorities.get(index).map(|it| ("leader-priority", it.to_string())));
-    // The first revocation adds `tls-crl`. Until then, the files suit older nodes and scripts.
     for (key, name) in [
         ("secret-file", cert::SECRET),
         ("permissions", PERMISSIONS),
         ("tls-ca", "ca.pem"),
         ("tls-cert", "node.pem"),
         ("tls-key", "node-key.pem"),
+        ("tls-crl", cert::CRL),
     ] {
         keys.push((key, quoted(&files.join(name))?));
     }
     let lines: Vec<_> = keys.iter().map(|(key, value)| format!("{key} = {value}\n")).collect();
-    Ok(format!("# `leaseholdd start --help` lists all keys.\n{}", lines.concat()))
+    Ok(format!("{CONFIG_HEADER}{}", lines.concat()))
 }

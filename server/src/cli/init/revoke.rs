@@ -3,18 +3,24 @@
 use std::fmt::Write as _;
 use std::path::Path;
 
+use super::client::Credential;
 use super::directory::{self, Directory};
 use super::node::Node;
-use super::{CA, CONFIG, edit};
-use crate::cli::cert::{CRL, Certificate, Ledger, Revoked};
+use super::{Applying, CA, CLIENTS, CONFIG, edit};
+use crate::cli::Failure;
+use crate::cli::cert::{self, CRL, Certificate, Ledger, Revoked};
 
 /// Whether the directory has a revocation list. If not, its nodes may be too old to read one.
 pub(super) fn has_list(dir: &Directory) -> bool {
-    dir.nodes().iter().any(|node| node.join(CRL).exists())
+    !dir.copies(CRL).is_empty()
 }
 
 /// `leaseholdd cert revoke`. `root` is the directory of `init`, or that of a CA.
-pub(in crate::cli) fn named(root: &Path, file_or_serial: &Path) -> Result<String, String> {
+pub(in crate::cli) fn named(
+    root: &Path,
+    file_or_serial: &Path,
+    applying: &Applying,
+) -> Result<String, Failure> {
     let is_of_init = |root: &Path| !directory::nodes(root).is_empty();
     let full = root.canonicalize().unwrap_or_default();
     let root = full.parent().filter(|up| full.ends_with(CA) && is_of_init(up)).unwrap_or(root);
@@ -28,14 +34,69 @@ pub(in crate::cli) fn named(root: &Path, file_or_serial: &Path) -> Result<String
         .or_else(|| ledger.certificates.iter().find(has_serial).cloned())
         .ok_or_else(|| format!("{name} is neither a file nor a serial number in the ledger"))?;
     if !ledger.has_issued(&certificate) {
-        return Err(format!("{name} was not issued by the CA in {}", ca.display()));
+        return Err(format!("{name} was not issued by the CA in {}", ca.display()).into());
     }
-    let mut text = publish(&mut dir, &ca, &[certificate])? + &dir.reload_step();
-    if !is_of_init(root) {
-        let list = ca.join(CRL);
-        let _ = writeln!(text, "give each node {} as its tls-crl, and reload it", list.display());
+    let (list, advice) = (ca.join(CRL), advice(&dir, &certificate));
+    let list = list.display();
+    if !is_of_init(root) && applying.is_immediate(&dir) {
+        return Err(format!(
+            "--apply needs the directory that `init` wrote; leave it out, and give {list} to \
+             `leasehold policy apply --crl`"
+        )
+        .into());
     }
-    dir.commit().map(|()| text)
+    let text = publish(&mut dir, &ca, &[certificate])?;
+    if is_of_init(root) {
+        return applying.deliver(&mut dir, &text, &advice);
+    }
+    dir.commit()?;
+    Ok(format!(
+        "{text}give {list} to `leasehold policy apply --crl`, or to each node as its tls-crl, and \
+         reload it\n{advice}"
+    ))
+}
+
+/// Returns what else to do when this certificate is revoked.
+fn advice(dir: &Directory, certificate: &Certificate) -> String {
+    if certificate.is_of_gateway() {
+        return format!(
+            "warning: this is a gateway's certificate, and its callers do not read the list: they \
+             accept it until {}, unless you replace the CA (docs/operate/rotate.md)\n",
+            certificate.end().to_datetime().date()
+        );
+    }
+    let mut text = String::new();
+    for own in directory::entries(&dir.join(CLIENTS)) {
+        let present = Certificate::read(&own.join("client.pem")).ok().flatten();
+        if present.as_ref() == Some(certificate) && Credential::Certificate.is_used_in(&own) {
+            let name = own.file_name().unwrap_or_default().display();
+            let (own, renew) = (own.display(), dir.command(&format!("tenant renew {name}")));
+            let _ = writeln!(text, "{own} has this certificate; {renew} issues a new one");
+        }
+    }
+    text
+}
+
+/// Returns what the directory's CA has revoked, according to any copy of its list.
+pub(super) fn on_record(dir: &Directory, ledger: &Ledger) -> Result<Revoked, String> {
+    let mut revoked = Revoked::new(ledger);
+    for place in dir.nodes().into_iter().chain([dir.join(CA)]) {
+        revoked.merge(&place)?;
+    }
+    Ok(revoked)
+}
+
+/// Returns the step that revokes those of the superseded certificates that are still valid.
+pub(super) fn last_step(dir: &Directory, superseded: &[Certificate], when: &str) -> String {
+    // A damaged list must not prevent a renewal.
+    let revoked = Ledger::read(&dir.join(CA)).and_then(|ledger| on_record(dir, &ledger)).ok();
+    let is_revoked = |it: &Certificate| revoked.as_ref().is_some_and(|list| list.contains(it));
+    let mut text = String::new();
+    for valid in superseded.iter().filter(|it| !is_revoked(it) && it.end() >= cert::now()) {
+        let revoke = dir.command(&format!("cert revoke {}", valid.serial()));
+        let _ = writeln!(text, "{when}, revoke the earlier certificate: {revoke}");
+    }
+    text
 }
 
 /// Adds certificates to the list of the CA in `ca`. Returns what to print.
@@ -51,7 +112,9 @@ pub(super) fn publish(
         copies.push((node.join(CRL), revoked.merge(&node)?, 0o640));
     }
     for certificate in certificates {
-        if !revoked.contains(certificate) {
+        if revoked.contains(certificate) {
+            let _ = writeln!(text, "certificate {} was revoked before", certificate.serial());
+        } else {
             revoked.add(certificate);
             let _ = writeln!(text, "revoked certificate {}", certificate.serial());
         }
@@ -59,6 +122,23 @@ pub(super) fn publish(
     let list = revoked.sign(ca)?;
     for (path, others, mode) in copies {
         dir.put(path, format!("{list}{others}"), mode);
+    }
+    for node in Node::all(dir)? {
+        if node.certificate()?.is_some_and(|own| revoked.contains(&own)) {
+            let id = node.id.or_else(|| node.peers.keys().next().copied()).unwrap_or(1);
+            let (own, renew) = (node.dir.display(), dir.command(&format!("node renew {id}")));
+            let _ = writeln!(text, "{own} has a revoked certificate; {renew} issues a new one");
+        }
+    }
+    Ok(text)
+}
+
+/// Makes the nodes read a list that has changed, for which `init` before 0.4.0 set no `tls-crl`.
+/// Returns what to print.
+pub(super) fn enable(dir: &mut Directory) -> Result<String, String> {
+    let mut text = String::new();
+    if !dir.is_changed(&dir.join(CA).join(CRL)) {
+        return Ok(text);
     }
     let nodes = Node::all(dir)?;
     if nodes.iter().any(|node| node.text("tls-crl").is_none()) {
@@ -75,11 +155,6 @@ pub(super) fn publish(
                 let _ = writeln!(text, "install {CRL} as {path}, as {} says", config.display());
             }
             Some(_) => {}
-        }
-        if node.certificate()?.is_some_and(|own| revoked.contains(&own)) {
-            let id = node.id.or_else(|| node.peers.keys().next().copied()).unwrap_or(1);
-            let (own, renew) = (node.dir.display(), dir.command(&format!("node renew {id}")));
-            let _ = writeln!(text, "{own} has a revoked certificate; {renew} issues a new one");
         }
     }
     Ok(text)

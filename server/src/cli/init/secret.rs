@@ -45,21 +45,29 @@ impl Secret {
         let (first, last) = (dir.command("secret replace"), dir.command("secret replace --finish"));
         match (*finish, is_under_way) {
             (false, false) => {
-                begin(&mut dir, &nodes)?;
-                let restart = restart_step(&nodes, &[PREVIOUS, SECRET, CONFIG]);
+                keep_as_previous(&mut dir, &nodes)?;
+                let restart = restart_step(&dir, &[PREVIOUS, SECRET, CONFIG]);
+                // Committed first, so that an interruption cannot lose the secret in use.
+                dir.commit()?;
+                let new = cert::random_secret();
+                for node in &nodes {
+                    dir.put(node.dir.join(SECRET), new.clone(), 0o640);
+                }
+                dir.commit()?;
                 Ok(format!(
                     "every node must run 0.3.0 or later\n{restart}when all have restarted, give \
                      the new secret to operators who use --secret-file, and run {last}\n"
                 ))
             }
             (true, true) => {
-                // The file stays, in case some node turns out to lack the new secret.
                 for node in &nodes {
                     let config = node.dir.join(CONFIG);
                     dir.edit(&config, |old| edit::set(old, None, PREVIOUS_KEY, None))?;
+                    dir.delete(node.dir.join(PREVIOUS));
                 }
+                let restart = restart_step(&dir, &[CONFIG]);
                 dir.commit()?;
-                Ok(restart_step(&nodes, &[CONFIG]))
+                Ok(format!("{restart}then delete {PREVIOUS} on each node\n"))
             }
             (false, true) => Err(format!(
                 "the secret is being replaced already; when every node runs with the new one, run \
@@ -94,7 +102,7 @@ fn installed(node: &Node) -> &Path {
     Path::new(node.text("secret-file").unwrap_or_default())
 }
 
-fn begin(dir: &mut Directory, nodes: &[Node]) -> Result<(), String> {
+fn keep_as_previous(dir: &mut Directory, nodes: &[Node]) -> Result<(), String> {
     for node in nodes {
         let path = node.dir.join(SECRET);
         let old = fs::read_to_string(&path);
@@ -104,21 +112,15 @@ fn begin(dir: &mut Directory, nodes: &[Node]) -> Result<(), String> {
         let config = node.dir.join(CONFIG);
         dir.edit(&config, |old| edit::set(old, None, PREVIOUS_KEY, Some(value.into())))?;
     }
-    // Committed first, so that an interruption cannot lose the secret that the nodes use.
-    dir.commit()?;
-    let new = cert::random_secret();
-    for node in nodes {
-        dir.put(node.dir.join(SECRET), new.clone(), 0o640);
-    }
-    dir.commit()
+    Ok(())
 }
 
-fn restart_step(nodes: &[Node], files: &[&str]) -> String {
+fn restart_step(dir: &Directory, files: &[&str]) -> String {
     let mut text = "one node at a time, give it its files, restart it, and run `leasehold status \
                     --wait-healthy`:\n"
         .to_owned();
-    for path in nodes.iter().flat_map(|node| files.iter().map(move |file| node.dir.join(file))) {
+    for path in dir.nodes().iter().flat_map(|node| files.iter().map(move |file| node.join(file))) {
         let _ = writeln!(text, "  {}", path.display());
     }
-    text
+    text + &dir.own_settings_step()
 }

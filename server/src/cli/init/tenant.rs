@@ -2,17 +2,17 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
-use std::fs;
 use std::path::PathBuf;
 
 use clap::{Args, Parser};
 use toml::{Table, Value};
 
 use super::client::{self, Credential, TOKEN_HASHES};
-use super::directory::Directory;
-use super::{CA, CLIENTS, NODES, PERMISSIONS, Place, edit, name, revoke};
+use super::directory::{Directory, entries};
+use super::{Apply, Applying, CA, CLIENTS, NODES, PERMISSIONS, Place, edit, name, revoke};
 use crate::access;
-use crate::cli::cert::{self, Certificate, Ledger, Revoked};
+use crate::cli::Failure;
+use crate::cli::cert::{self, Certificate, Ledger};
 
 const SINCE: &str = "certificates-since";
 
@@ -28,7 +28,12 @@ pub enum Tenant {
         /// Give the tenant an access token instead of a certificate
         #[arg(long)]
         token: bool,
+        /// How the change reaches the cluster.
+        #[command(flatten)]
+        applying: Applying,
     },
+    /// Make the directory's permissions and revocation list the running cluster's policy
+    Apply(Apply),
     /// List the tenants and their credentials
     List(Place),
     /// Issue a new certificate; earlier credentials stay valid
@@ -41,11 +46,28 @@ pub enum Tenant {
         /// Withdraw all access tokens except the newest
         #[arg(long)]
         finish: bool,
+        /// How the change reaches the cluster.
+        #[command(flatten)]
+        applying: Applying,
     },
     /// Revoke all of a tenant's certificates and access tokens, and keep its permissions
-    Revoke(Named),
+    Revoke {
+        /// The tenant.
+        #[command(flatten)]
+        tenant: Named,
+        /// How the change reaches the cluster.
+        #[command(flatten)]
+        applying: Applying,
+    },
     /// Revoke a tenant's credentials, and delete its permissions and files
-    Remove(Named),
+    Remove {
+        /// The tenant.
+        #[command(flatten)]
+        tenant: Named,
+        /// How the change reaches the cluster.
+        #[command(flatten)]
+        applying: Applying,
+    },
 }
 
 /// A tenant in a directory.
@@ -60,15 +82,18 @@ pub struct Named {
 
 impl Tenant {
     /// Changes the files, and returns what to print.
-    pub fn run(&self) -> Result<String, String> {
+    pub fn run(&self) -> Result<String, Failure> {
         match self {
-            Self::Add { tenant, token } => tenant.open()?.add(Credential::new(*token)),
-            Self::List(place) => list(&Directory::open(&place.dir)?),
-            Self::Renew(tenant) => tenant.open()?.renew(),
-            Self::Token { tenant, finish: false } => tenant.open()?.add_token(),
-            Self::Token { tenant, finish: true } => tenant.open()?.finish_token(),
-            Self::Revoke(tenant) => tenant.open()?.revoke(),
-            Self::Remove(tenant) => tenant.open()?.remove(),
+            Self::Add { tenant, token, applying } => {
+                tenant.open()?.add(Credential::new(*token), applying)
+            }
+            Self::Apply(apply) => apply.run(),
+            Self::List(place) => Ok(list(&Directory::open(&place.dir)?)?),
+            Self::Renew(tenant) => Ok(tenant.open()?.renew()?),
+            Self::Token { tenant, finish: false, applying } => tenant.open()?.add_token(applying),
+            Self::Token { tenant, finish: true, applying } => tenant.open()?.finish_token(applying),
+            Self::Revoke { tenant, applying } => tenant.open()?.revoke(applying),
+            Self::Remove { tenant, applying } => tenant.open()?.remove(applying),
         }
     }
 }
@@ -92,36 +117,38 @@ struct Change<'a> {
 }
 
 impl Change<'_> {
-    fn add(mut self, credential: Credential) -> Result<String, String> {
+    fn add(mut self, credential: Credential, applying: &Applying) -> Result<String, Failure> {
         let name = self.name;
         if let Some((file, _)) = self.files.iter().find(|(_, it)| it.contains_key(name)) {
             return Err(format!(
                 "{} has a section [{name}] already; `tenant renew` and `tenant token` issue new \
                  credentials",
                 file.display()
-            ));
+            )
+            .into());
         }
         if self.own.exists() {
             let own = self.own.display();
-            return Err(format!("{own} exists; choose another name, or remove it"));
+            return Err(format!("{own} exists; choose another name, or remove it").into());
         }
         // The name may have had certificates, and even a new ledger may lack some.
         let since = format!("{}{name} {}\n", access::SINCE_LINE, cert::cut_off());
         let section = client::create_tenant(&mut self.dir, name, credential)?;
         self.edit(|old, _| Ok(format!("{old}{section}{since}")))?;
         let text = format!("source {} to lock {name}/*\n", self.own.join("env").display());
-        self.commit(&text, "")
+        applying.deliver(&mut self.dir, "", &text)
     }
 
     fn renew(mut self) -> Result<String, String> {
         self.check_exists()?;
+        let last = self.revoke_step("when every client has it");
         client::issue(&mut self.dir, self.name, Credential::Certificate)?;
         let own = self.own.display();
-        let text = format!("give {own} to the tenant; its env uses the new certificate\n");
-        self.commit(&text, "")
+        let text = format!("give {own} to the tenant; its env uses the new certificate\n{last}");
+        self.dir.commit().map(|()| text)
     }
 
-    fn add_token(mut self) -> Result<String, String> {
+    fn add_token(mut self, applying: &Applying) -> Result<String, Failure> {
         self.check_exists()?;
         let (name, mut overlaps) = (self.name, false);
         let new = client::issue(&mut self.dir, name, Credential::Token)?;
@@ -136,15 +163,17 @@ impl Change<'_> {
             format!("then give {own} to the tenant; its env uses the new access token\n");
         if overlaps {
             let finish = self.dir.command(&format!("tenant token {name} --finish"));
-            let _ = writeln!(then, "when nobody uses the old access token, run {finish}");
+            let _ = writeln!(then, "when every client has it, run {finish}");
+            then += "`leasehold credentials` shows who is still connected with an earlier one\n";
         }
-        self.commit("", &then)
+        then += &self.revoke_step("when every client has it");
+        applying.deliver(&mut self.dir, "", &then)
     }
 
-    fn finish_token(mut self) -> Result<String, String> {
+    fn finish_token(mut self, applying: &Applying) -> Result<String, Failure> {
         self.check_exists()?;
         let name = self.name;
-        let own = fs::read_to_string(self.own.join("token")).ok().map(|it| client::hash(&it));
+        let own = client::token_hash(&self.own);
         self.edit(|old, table| {
             let is_own = |hash: &&str| own.as_ref().is_none_or(|it| it.eq_ignore_ascii_case(hash));
             let newest = hashes(table, name).into_iter().rfind(is_own).ok_or_else(|| {
@@ -152,10 +181,15 @@ impl Change<'_> {
             })?;
             edit::set(old, Some(name), TOKEN_HASHES, Some(newest.into()))
         })?;
-        self.commit(&format!("{name} keeps only its newest access token\n"), "")
+        let mut then = format!("`leasehold credentials` shows what {name} is connected with\n");
+        if Credential::Token.is_used_in(&self.own) {
+            then += &self.revoke_step("if the tenant's files have leaked");
+        }
+        let text = format!("{name} keeps only its newest access token\n");
+        applying.deliver(&mut self.dir, &text, &then)
     }
 
-    fn revoke(mut self) -> Result<String, String> {
+    fn revoke(mut self, applying: &Applying) -> Result<String, Failure> {
         let (name, text) = (self.name, self.revoke_certificates()?);
         // Also covers the certificates that are not in the ledger.
         let since = cert::cut_off();
@@ -163,15 +197,23 @@ impl Change<'_> {
             if !table.contains_key(name) {
                 return Ok(old.to_owned());
             }
-            let without_tokens = edit::set(old, Some(name), TOKEN_HASHES, None)?;
-            edit::set(&without_tokens, Some(name), SINCE, Some(since.as_str().into()))
+            let with_since = edit::set(old, Some(name), SINCE, Some(since.as_str().into()))?;
+            edit::set(&with_since, Some(name), TOKEN_HASHES, None)
         })?;
         let [renew, token] =
             ["renew", "token"].map(|verb| self.dir.command(&format!("tenant {verb} {name}")));
-        self.commit(&text, &format!("for a new credential, run {renew} or {token}\n"))
+        if applying.is_immediate(&self.dir) {
+            let then = format!("for a new credential, run {renew} or {token}\n");
+            return applying.deliver(&mut self.dir, &text, &then);
+        }
+        let first = format!(
+            "{text}to spare the rightful holders, first run {renew} or {token}, and give them the \
+             new files\n"
+        );
+        applying.deliver(&mut self.dir, &first, "")
     }
 
-    fn remove(mut self) -> Result<String, String> {
+    fn remove(mut self, applying: &Applying) -> Result<String, Failure> {
         let (name, text) = (self.name, self.revoke_certificates()?);
         self.edit(|old, table| {
             let admins = table.iter().filter(|(_, it)| it.get("admin") == Some(&Value::from(true)));
@@ -180,14 +222,15 @@ impl Change<'_> {
             }
             edit::remove_section(old, name)
         })?;
-        let mut text = self.commit(&text, "")?;
-        for file in client::FILES {
-            let _ = fs::remove_file(self.own.join(file));
+        let files = client::FILES.map(|file| self.own.join(file));
+        let mut then = String::new();
+        if entries(&self.own).iter().any(|entry| !files.contains(entry)) {
+            let _ = writeln!(then, "delete what is left in {}", self.own.display());
         }
-        if fs::remove_dir(&self.own).is_err() && self.own.exists() {
-            let _ = writeln!(text, "delete what is left in {}", self.own.display());
+        for path in files.into_iter().chain([self.own]) {
+            self.dir.delete(path);
         }
-        Ok(text)
+        applying.deliver(&mut self.dir, &text, &then)
     }
 
     fn revoke_certificates(&mut self) -> Result<String, String> {
@@ -199,6 +242,13 @@ impl Change<'_> {
             }
         }
         revoke::publish(&mut self.dir, &self.ca, &certificates)
+    }
+
+    /// Returns the step that revokes the tenant's certificates so far.
+    fn revoke_step(&self, when: &str) -> String {
+        // A damaged certificate must not prevent its own replacement.
+        let all = Ledger::read(&self.ca).and_then(|it| certificates(&self.dir, &it, self.name));
+        revoke::last_step(&self.dir, &all.unwrap_or_default(), when)
     }
 
     fn check_exists(&self) -> Result<(), String> {
@@ -215,24 +265,28 @@ impl Change<'_> {
     ) -> Result<(), String> {
         for (file, table) in &self.files {
             self.dir.edit(file, |old| {
-                let new = change(old, table)?;
+                let new = with_cut_offs(change(old, table)?, old);
                 access::parse(&new).map_err(|problems| problems.join("; "))?;
                 Ok(new)
             })?;
         }
         Ok(())
     }
+}
 
-    /// Returns what to print, with the nodes' step between `before` and `after`.
-    fn commit(&mut self, before: &str, after: &str) -> Result<String, String> {
-        let text = format!("{before}{}{after}", self.dir.reload_step());
-        self.dir.commit().map(|()| text)
+/// Adds the lines `#!certificates-since` that an edit has taken for comments of what it removed.
+fn with_cut_offs(mut new: String, old: &str) -> String {
+    for line in old.lines().map(str::trim).filter(|line| line.starts_with(access::SINCE_LINE)) {
+        if !new.lines().any(|kept| kept.trim() == line) {
+            let _ = writeln!(new, "\n{line}");
+        }
     }
+    new
 }
 
 fn permissions(dir: &Directory) -> Result<BTreeMap<PathBuf, Table>, String> {
     let mut files = BTreeMap::new();
-    for file in dir.nodes().iter().map(|node| node.join(PERMISSIONS)).filter(|it| it.exists()) {
+    for file in dir.copies(PERMISSIONS) {
         access::read(&file)?;
         let table = edit::parse(&dir.read(&file)?);
         let table = table.map_err(|why| format!("{}: {why}", file.display()))?;
@@ -258,25 +312,32 @@ fn certificates(dir: &Directory, ledger: &Ledger, name: &str) -> Result<Vec<Cert
 fn list(dir: &Directory) -> Result<String, String> {
     let (mut files, ledger) = (permissions(dir)?, Ledger::read(&dir.join(CA))?);
     let (first, table) = files.pop_first().expect("there is at least one file");
-    let mut revoked = Revoked::new(&ledger);
-    for place in dir.nodes().into_iter().chain([dir.join(CA)]) {
-        revoked.merge(&place)?;
-    }
+    let revoked = revoke::on_record(dir, &ledger)?;
     let (width, mut text) = (table.keys().map(String::len).max().unwrap_or(0), String::new());
     let parsed = access::read(&first)?;
     for name in table.keys() {
         let identity = parsed.identity(&access::Credential::Name(name.as_str().into()));
         let since = identity.and_then(|it| it.certificates_since);
+        let own = dir.join(CLIENTS).join(name);
+        let mark = |kind: Credential, is_own| {
+            if is_own && kind.is_used_in(&own) { "  current" } else { "" }
+        };
+        let (certificate, token) =
+            (Certificate::read(&own.join("client.pem"))?, client::token_hash(&own));
         let describe = |it: &Certificate| {
             let (serial, date) = (it.serial(), it.end().to_datetime().date());
+            let mark = mark(Credential::Certificate, Some(it) == certificate.as_ref());
             if revoked.contains(it) || since.is_some_and(|since| it.start().timestamp() < since) {
-                return format!("certificate {serial}  revoked");
+                return format!("certificate {serial}  revoked{mark}");
             }
             let verb = if it.end() < cert::now() { "expired" } else { "expires" };
-            format!("certificate {serial}  {verb} {date}")
+            format!("certificate {serial}  {verb} {date}{mark}")
         };
         let mut lines: Vec<_> = certificates(dir, &ledger, name)?.iter().map(describe).collect();
-        lines.extend(hashes(&table, name).iter().map(|hash| format!("access token {hash:.8}")));
+        for hash in hashes(&table, name) {
+            let is_own = token.as_ref().is_some_and(|own| own.eq_ignore_ascii_case(hash));
+            lines.push(format!("access token {hash:.8}{}", mark(Credential::Token, is_own)));
+        }
         if lines.is_empty() {
             lines.push("no credential on record".to_owned());
         }
