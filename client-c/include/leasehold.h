@@ -140,6 +140,9 @@ typedef struct {
  *     cert-key  a file with the certificate's private key (PEM)
  *     access-token-file   the file with the token that shows the nodes who this is, where they ask
  *
+ * The client follows changes of these files within seconds, and keeps its locks. While a file is
+ * damaged, or the nodes refuse its new content, the client goes on with the old one.
+ *
  * Errors: LEASEHOLD_BAD_ADDRESS; LEASEHOLD_UNREACHABLE if no node answered in time;
  * LEASEHOLD_WRONG_CLUSTER; LEASEHOLD_IDENTITY_REFUSED; LEASEHOLD_TLS_REQUIRED;
  * LEASEHOLD_CERTIFICATE_REQUIRED; LEASEHOLD_CERTIFICATE_REFUSED; LEASEHOLD_UNSUPPORTED_VERSION;

@@ -203,6 +203,14 @@ impl Client {
         }
     }
 
+    /// Resolves when the nodes have refused this client's credential, or with `None` when the client
+    /// has ended. The future does not keep it alive. For the gateway.
+    #[doc(hidden)]
+    pub fn refused(&self) -> impl Future<Output = Option<Error>> + Send + use<> {
+        let mut refusal = self.inner.engine.refusal.subscribe();
+        async move { refusal.wait_for(Option::is_some).await.ok()?.clone().map(Error::from) }
+    }
+
     /// Counters since the client was created, for the metrics of a service.
     pub fn metrics(&self) -> Metrics {
         Metrics::read(&self.inner.engine)

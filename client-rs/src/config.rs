@@ -7,7 +7,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use leasehold_input::{address, secret, show};
+use leasehold_input::{address, file, secret, show};
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::limits::{AUTH_LEN_MAX, LABEL_LEN_MAX};
 
@@ -25,6 +25,10 @@ const OPTIONS: &str = if cfg!(feature = "tls") {
 };
 
 /// Settings of a `Client`. Every field has a default that fits most uses.
+///
+/// A client follows the files with its credentials. Within a few seconds of a change, it moves its
+/// connections to the new ones, and keeps its locks and its places in queues. While a file cannot be
+/// used, or the nodes refuse its new content, the client goes on with the old one.
 #[derive(Clone, Debug)]
 pub struct Config {
     pub(crate) endpoints: Vec<String>,
@@ -34,21 +38,28 @@ pub struct Config {
     pub(crate) call_timeout: Duration,
     pub(crate) label: String,
     pub(crate) credentials: Credentials,
+    pub(crate) credential_files: CredentialFiles,
     pub(crate) tls: TlsFiles,
+}
+
+/// The files of the `Credentials`, as far as they can be read again.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct CredentialFiles {
+    pub(crate) secret: Option<PathBuf>,
+    pub(crate) token: Option<PathBuf>,
 }
 
 /// The files for encrypted connections, in PEM format.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct TlsFiles {
     /// The certificates of the CAs whose nodes are accepted.
-    #[cfg_attr(not(feature = "tls"), allow(dead_code, reason = "it stays empty"))]
     pub(crate) ca: Option<PathBuf>,
     /// The client's own certificate, and its key.
     pub(crate) certificate: Option<(PathBuf, PathBuf)>,
 }
 
 /// What the client knows and others must not. Each is empty if it was not given.
-#[derive(Clone, Default)]
+#[derive(Clone, Default, PartialEq, Eq)]
 pub(crate) struct Credentials {
     /// The cluster secret, which operators' requests prove.
     pub(crate) secret: Vec<u8>,
@@ -100,6 +111,7 @@ impl Config {
             call_timeout: Duration::from_secs(10),
             label: default_label(),
             credentials: Credentials::default(),
+            credential_files: CredentialFiles::default(),
             tls: TlsFiles::default(),
         })
     }
@@ -158,7 +170,6 @@ impl Config {
     }
 
     /// The files with the client's certificate and its key (PEM), by which the nodes know the client.
-    /// They are read again for each new connection, so that they can be renewed.
     #[cfg(feature = "tls")]
     #[must_use]
     pub fn certificate(mut self, cert: impl Into<PathBuf>, key: impl Into<PathBuf>) -> Self {
@@ -213,20 +224,16 @@ impl Config {
     /// requests: changes of members, limits and leaders, forced releases, and backups. The secret
     /// itself is never sent.
     pub fn secret_file(mut self, path: impl AsRef<Path>) -> Result<Self, Error> {
-        self.credentials.secret = read_credential(path.as_ref(), "the cluster secret")?;
+        self.credentials.secret = read_secret(path.as_ref())?;
+        self.credential_files.secret = lasting(path.as_ref());
         Ok(self)
     }
 
     /// The file with the access token that shows nodes who this client is. Needed where the nodes
     /// have a permissions file. The token is sent over encrypted connections, or within one machine.
     pub fn access_token_file(mut self, path: impl AsRef<Path>) -> Result<Self, Error> {
-        let token = read_credential(path.as_ref(), "the access token")?;
-        if token.len() > AUTH_LEN_MAX {
-            let (path, len) = (path.as_ref().display(), token.len());
-            let text = format!("the access token {path}: {len} bytes, at most {AUTH_LEN_MAX}");
-            return Err(invalid_config(text));
-        }
-        self.credentials.token = token;
+        self.credentials.token = read_token(path.as_ref())?;
+        self.credential_files.token = lasting(path.as_ref());
         Ok(self)
     }
 
@@ -239,7 +246,8 @@ impl Config {
                 format!("an access token has 1 to {AUTH_LEN_MAX} bytes, not {}", token.len());
             return Err(invalid_config(text));
         }
-        (self.credentials.token, self.tls.certificate) = (token, None);
+        self.credentials.token = token;
+        (self.credential_files.token, self.tls.certificate) = (None, None);
         Ok(self)
     }
 
@@ -278,6 +286,32 @@ impl Config {
         }
         Ok(())
     }
+}
+
+/// Returns a path that keeps its meaning if the program changes its working directory.
+pub(crate) fn anchored(path: &Path) -> PathBuf {
+    std::path::absolute(file::expand(path)).unwrap_or_else(|_| path.to_owned())
+}
+
+/// Returns the path by which a file is read again. A pipe gives its content once, and the number of a
+/// descriptor may pass to another file.
+fn lasting(path: &Path) -> Option<PathBuf> {
+    let is_descriptor = ["/dev/fd", "/dev/stdin", "/proc"].iter().any(|it| path.starts_with(it));
+    Some(anchored(path)).filter(|path| !is_descriptor && path.is_file())
+}
+
+pub(crate) fn read_secret(path: &Path) -> Result<Vec<u8>, Error> {
+    read_credential(path, "the cluster secret")
+}
+
+pub(crate) fn read_token(path: &Path) -> Result<Vec<u8>, Error> {
+    let token = read_credential(path, "the access token")?;
+    if token.len() > AUTH_LEN_MAX {
+        let (path, len) = (path.display(), token.len());
+        let text = format!("the access token {path}: {len} bytes, at most {AUTH_LEN_MAX}");
+        return Err(invalid_config(text));
+    }
+    Ok(token)
 }
 
 /// Reads a file that holds one secret, without blanks at its end.
@@ -397,6 +431,19 @@ mod tests {
             let error = Config::new("a:1?ca=/c&cert=/d").expect_err("half of it");
             assert!(error.message().contains("belong together"), "{error}");
         }
+    }
+
+    #[test]
+    fn only_a_token_from_an_ordinary_file_is_read_again() {
+        assert!(lasting("Cargo.toml".as_ref()).is_some_and(|path| path.is_absolute()));
+        assert_eq!(
+            ["/dev/null", "/proc/self/exe"].map(|path| lasting(path.as_ref())),
+            [None, None]
+        );
+        let file = tempfile::NamedTempFile::new().expect("made");
+        std::fs::write(&file, "the gateway's").expect("written");
+        let own = Config::new("a:1").and_then(|it| it.access_token_file(&file)).expect("valid");
+        assert_eq!(own.access_token("a caller's").expect("valid").credential_files.token, None);
     }
 
     /// CVE-2026-24308: a client logged its configuration with the secrets.

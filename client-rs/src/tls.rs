@@ -1,12 +1,10 @@
 //! TLS for the connections of a client: TLS 1.3 only, without resumption.
 //!
-//! A node's certificate names its role and its cluster, not its address, so any address will do. The
-//! files are read again for each connection: renewed certificates need no restart. Until a new one is
-//! complete, the client goes on with the old one.
+//! A node's certificate names its role and its cluster, not its address, so any address will do.
 
 use std::io;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use leasehold_input::pem;
 use leasehold_protocol::error::ErrorCode;
@@ -21,37 +19,71 @@ use tokio_rustls::rustls::{
     AlertDescription, CertificateError, ClientConfig, Error as TlsError, RootCertStore,
 };
 
-use crate::config::{Config, TlsFiles};
+use crate::config::{Config, TlsFiles, anchored};
 use crate::error::{Error, Failure, invalid_config};
 
 /// Number of digits of a cluster's id.
 const ID_LEN: usize = 32;
 
 /// See the module.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Tls {
     files: TlsFiles,
     node: ServerName<'static>,
-    current: Mutex<Arc<ClientConfig>>,
+    certificates: Certificates,
+    config: Arc<ClientConfig>,
+}
+
+/// The content of the files, except the key: that changes only with its certificate.
+#[derive(Clone, Debug, PartialEq)]
+struct Certificates {
+    roots: Vec<CertificateDer<'static>>,
+    own: Vec<CertificateDer<'static>>,
+    /// Warnings about what was skipped.
+    doubts: Vec<String>,
+}
+
+impl PartialEq for Tls {
+    fn eq(&self, other: &Self) -> bool {
+        self.certificates == other.certificates
+    }
 }
 
 impl Tls {
     /// Reads the files; `None` if the client uses no TLS.
     pub(crate) fn open(config: &Config) -> Result<Option<Self>, Error> {
-        let files = config.tls.clone();
+        let files = &config.tls;
         if files.ca.is_none() && files.certificate.is_none() {
             return Ok(None);
         }
-        let current = load(&files).map_err(invalid_config)?;
+        let certificates = read(files).map_err(invalid_config)?;
         let name = node_name(config.cluster.as_deref());
+        let config = load(files, &certificates).map_err(invalid_config)?;
         let node = ServerName::try_from(name.clone())
             .map_err(|_| invalid_config(format!("no certificate can have the name {name:?}")))?;
-        Ok(Some(Self { files, node, current: Mutex::new(Arc::new(current)) }))
+        let own = files.certificate.as_ref().map(|(cert, key)| (anchored(cert), anchored(key)));
+        let files = TlsFiles { ca: files.ca.as_deref().map(anchored), certificate: own };
+        Ok(Some(Self { files, node, certificates, config }))
+    }
+
+    /// Reads the files again. If they cannot be used together, nothing changes.
+    pub(crate) fn reread(&mut self) -> Result<(), String> {
+        let new = read(&self.files)?;
+        if (&new.roots, &new.own) != (&self.certificates.roots, &self.certificates.own) {
+            self.config = load(&self.files, &new)?;
+            self.certificates = new;
+        }
+        Ok(())
+    }
+
+    /// The certificates of the CAs.
+    pub(crate) fn roots(&self) -> &[CertificateDer<'static>] {
+        &self.certificates.roots
     }
 
     /// Does the client's side of the handshake.
     pub(crate) async fn connect(&self, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
-        let connector = TlsConnector::from(self.config());
+        let connector = TlsConnector::from(Arc::clone(&self.config));
         connector.connect(self.node.clone(), stream).await.map_err(|error| match error.kind() {
             // A node that uses TLS says why it refuses a client.
             io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset => {
@@ -61,15 +93,6 @@ impl Tls {
             }
             _ => error,
         })
-    }
-
-    fn config(&self) -> Arc<ClientConfig> {
-        let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
-        match load(&self.files) {
-            Ok(config) => *current = Arc::new(config),
-            Err(error) => tracing::warn!("the client goes on with its old certificates: {error}"),
-        }
-        Arc::clone(&current)
     }
 }
 
@@ -83,13 +106,29 @@ fn node_name(cluster: Option<&str>) -> String {
     }
 }
 
-fn load(files: &TlsFiles) -> Result<ClientConfig, String> {
-    let ca = files.ca.as_deref().ok_or(
-        "a client's certificate needs that of the nodes' CA as well: --ca FILE, or ca=FILE",
-    )?;
-    let mut roots = RootCertStore::empty();
-    for certificate in certificates(ca)? {
-        let added = roots.add(certificate);
+fn ca_of(files: &TlsFiles) -> Result<&Path, &'static str> {
+    let needed =
+        "a client's certificate needs that of the nodes' CA as well: --ca FILE, or ca=FILE";
+    files.ca.as_deref().ok_or(needed)
+}
+
+fn read(files: &TlsFiles) -> Result<Certificates, String> {
+    let mut doubts = Vec::new();
+    let mut read = |path: &Path| {
+        let about = |text| format!("{}: {text}", path.display());
+        let read = pem::certificates(path).map_err(about)?;
+        doubts.extend(read.doubt.map(about));
+        Ok::<_, String>(read.found)
+    };
+    let roots = read(ca_of(files)?)?;
+    let own = files.certificate.as_ref().map(|(certificate, _)| read(certificate)).transpose()?;
+    Ok(Certificates { roots, own: own.unwrap_or_default(), doubts })
+}
+
+fn load(files: &TlsFiles, certificates: &Certificates) -> Result<Arc<ClientConfig>, String> {
+    let (ca, mut roots) = (ca_of(files)?, RootCertStore::empty());
+    for certificate in &certificates.roots {
+        let added = roots.add(certificate.clone());
         added.map_err(|error| format!("{}: it cannot be used: {error}", ca.display()))?;
     }
     // rustls advises against ring, which has no post-quantum key exchange. Others need a C library.
@@ -104,7 +143,7 @@ fn load(files: &TlsFiles) -> Result<ClientConfig, String> {
         Some((certificate, key)) => {
             let wrong = |what: &str| format!("{}: {what}", key.display());
             let parsed = pem::private_key(key).map_err(|why| wrong(&why))?;
-            let chain = certificates(certificate)?;
+            let chain = certificates.own.clone();
             builder.with_client_auth_cert(chain, parsed).map_err(|error| match error {
                 TlsError::InconsistentKeys(_) => {
                     wrong(&format!("it is not the key of {}", certificate.display()))
@@ -115,15 +154,8 @@ fn load(files: &TlsFiles) -> Result<ClientConfig, String> {
     };
     config.resumption = Resumption::disabled();
     config.enable_sni = false;
-    Ok(config)
-}
-
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
-    let read = pem::certificates(path).map_err(|why| format!("{}: {why}", path.display()))?;
-    if let Some(doubt) = read.doubt {
-        tracing::warn!("{}: {doubt}", path.display());
-    }
-    Ok(read.found)
+    certificates.doubts.iter().for_each(|doubt| tracing::warn!("{doubt}"));
+    Ok(Arc::new(config))
 }
 
 /// Why a connection ended, in words that tell what to do.

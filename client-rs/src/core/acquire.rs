@@ -466,8 +466,7 @@ impl Core {
     /// they accept the credential again before the lease expires.
     pub(super) fn end_refused_wait(&mut self, id: OpId) {
         if self.ops.get(&id).is_some_and(|op| op.waited && !op.abandoned && op.grant.is_none())
-            && self.router.all_refused(self.now).is_some()
-            && let Some(refusal) = self.router.credential_refusal().cloned()
+            && let Some(refusal) = self.shut_out().cloned()
         {
             self.give_up(id, Some(refusal));
         }
@@ -519,6 +518,13 @@ impl Core {
             Ok(reply) => Err(refusal_of(&reply)),
             Err(failure) => Err(failure),
         };
+        let is_cancelled = matches!(
+            outcome,
+            Ok(Outcome::Cancelled { .. } | Outcome::Refused { code: ErrorCode::CANCELLED, .. })
+        );
+        if is_cancelled && op.cancel.is_none() && op.grant.is_none() {
+            return self.queue_again(id);
+        }
         let refusal = match &outcome {
             Ok(Outcome::Refused { code, token, .. }) => Some(op.options.refusal(*code, *token)),
             Ok(_) => None,
@@ -535,6 +541,18 @@ impl Core {
             return self.start_cancel(id, false);
         }
         self.take_outcome(id, retried, outcome);
+    }
+
+    /// Sends an acquire under a new number, because a node has cancelled it in this client's name. Nodes
+    /// do that to the waits of a credential that they no longer accept.
+    fn queue_again(&mut self, id: OpId) {
+        let op = self.ops.get_mut(&id).expect("the caller looked it up");
+        let (key, number) = (op.lease, op.number.take().expect("it was sent"));
+        let lease = self.leases.get_mut(&key).expect("a pending op has a lease");
+        lease.numbers.settle(number, true);
+        lease.numbers.settle(Number(number.0 + 1), true);
+        self.try_send(id);
+        self.send_unsent(key);
     }
 
     /// The final outcome of an acquire, from its own reply or from its cancel's.

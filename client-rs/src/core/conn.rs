@@ -108,6 +108,11 @@ impl Conn {
         self.parked.is_empty() && !self.in_flight.any(|what| *what != InFlight::Ignored)
     }
 
+    /// Whether a request on it has not had its first answer.
+    pub(super) fn has_unanswered(&self) -> bool {
+        self.in_flight.any(|what| matches!(what, InFlight::Exchange { answered: false, .. }))
+    }
+
     /// The exchanges with a request on it, in the order of the requests.
     pub(super) fn open_exchanges(&self) -> Vec<ExchangeId> {
         let ids = self.in_flight.ids(|what| what.exchange().is_some());

@@ -18,6 +18,7 @@ use super::exchange::State;
 use super::route::Choice;
 use super::{ConnId, Core, ExchangeId, Output, Timer};
 use crate::clock::BootTime;
+use crate::config::Credentials;
 use crate::error::Failure;
 
 /// How long a client keeps only one connected node before it connects to a second one.
@@ -32,11 +33,19 @@ pub(crate) struct Greeting {
     pub(crate) answer: ClientEvent,
 }
 
+impl Greeting {
+    /// Why the node has not answered with its hello.
+    pub(crate) fn failure(&self) -> Option<Failure> {
+        let ClientEvent::Closed(reason) = &self.answer else { return None };
+        Some(Failure::new(code_of(reason), reason.to_string()))
+    }
+}
+
 impl Core {
     /// Starts the handshake, because the byte stream is open.
     pub(crate) fn conn_up(&mut self, now: BootTime, conn: ConnId) {
         self.tick(now);
-        let wire = self.new_wire(self.now);
+        let wire = self.new_wire(self.now, &self.credentials);
         let Some(link) = self.router.conn(conn) else {
             return self.outputs.push_back(Output::Close { conn });
         };
@@ -46,10 +55,10 @@ impl Core {
     }
 
     /// Returns the protocol state of a new connection, whose output is the hello.
-    pub(crate) fn new_wire(&self, now: BootTime) -> ClientConn {
-        let wire = ClientConn::new(self.cluster_to_name(), self.credentials.token.clone(), now.0);
+    pub(crate) fn new_wire(&self, now: BootTime, credentials: &Credentials) -> ClientConn {
+        let wire = ClientConn::new(self.cluster_to_name(), credentials.token.clone(), now.0);
         let mut wire = wire.expect("the token's length was checked");
-        wire.prove(&self.credentials.secret);
+        wire.prove(&credentials.secret);
         wire
     }
 
@@ -85,11 +94,6 @@ impl Core {
     /// Why the last connection to this address ended, in a text that names the address.
     pub(crate) fn last_failure(&self, addr: &str) -> Option<&str> {
         self.router.last_failure(addr)
-    }
-
-    /// Whether the hello has a secret in it, so that nobody else may read it.
-    pub(crate) const fn sends_token(&self) -> bool {
-        !self.credentials.token.is_empty()
     }
 
     /// Handles the failure or the end of the byte stream.
@@ -305,11 +309,17 @@ impl Core {
 
     /// Opens a connection.
     pub(super) fn connect_to(&mut self, target: usize, lane: Lane) -> ConnId {
+        let (conn, addr) = self.enter_conn(target, lane);
+        self.outputs.push_back(Output::Connect { conn, addr });
+        conn
+    }
+
+    /// Adds a connection that is being set up, and returns also its address.
+    pub(super) fn enter_conn(&mut self, target: usize, lane: Lane) -> (ConnId, String) {
         let conn = ConnId(self.fresh());
         let addr = self.router.open(conn, target, lane, self.now);
         self.timers.set(Timer::Conn(conn), self.now.after(self.timing.connect));
-        self.outputs.push_back(Output::Connect { conn, addr });
-        conn
+        (conn, addr)
     }
 
     /// Opens a connection for later requests, except soon after the loss of a node.

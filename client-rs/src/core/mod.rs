@@ -46,6 +46,7 @@ mod release;
 mod renew;
 mod reports;
 mod rng;
+mod rotation;
 mod route;
 mod session;
 mod settle;
@@ -214,6 +215,7 @@ enum Timer {
     Watch(WatchId),
     Search(ShardId),
     Standby,
+    Retired,
     Connecting,
 }
 
@@ -355,6 +357,7 @@ impl Core {
                 Timer::Watch(watch) => self.watch_due(watch),
                 Timer::Search(shard) => self.search_due(shard),
                 Timer::Standby => self.standby_due(),
+                Timer::Retired => self.retired_due(),
                 Timer::Connecting => self.connecting_due(),
             }
         }

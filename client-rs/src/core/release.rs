@@ -66,7 +66,12 @@ impl Core {
 
     pub(super) fn cancel_answered(&mut self, id: OpId, result: Result<Reply, Failure>) {
         let Some(op) = self.ops.get_mut(&id) else { return };
-        op.cancel = None;
+        let could_release = op.cancel.take().is_some_and(|cancel| cancel.release_if_granted);
+        let is_conflict = |reply: &Reply| refusal_of(reply).code == ErrorCode::NUMBER_CONFLICT;
+        // A node has used the number for a cancel that releases nothing (`queue_again`).
+        if could_release && op.grant.is_none() && result.as_ref().is_ok_and(is_conflict) {
+            return self.start_cancel(id, false);
+        }
         let key = op.lease;
         let number = Number(op.number.expect("it was sent").0 + 1);
         if let Some(lease) = self.leases.get_mut(&key) {

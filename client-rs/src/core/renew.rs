@@ -38,6 +38,13 @@ pub(super) const fn risk_of(code: ErrorCode) -> RiskCause {
     }
 }
 
+impl Failure {
+    /// Whether another access token, certificate or CA could help.
+    pub(crate) const fn refuses_credential(&self) -> bool {
+        risk_of(self.code).is_refusal()
+    }
+}
+
 impl Core {
     /// Schedules the next renewal. A hold's own lease is usually renewed only on request.
     pub(super) fn schedule_renewal(&mut self, key: LeaseKey, sent_at: BootTime, jitter: Jitter) {

@@ -14,7 +14,6 @@ use leasehold_protocol::ids::{ClusterId, NodeId, ShardId};
 use leasehold_protocol::reply::{LeaderHint, NodeAddress, ServerHello};
 
 use super::conn::{Conn, InFlight, Lane};
-use super::renew::risk_of;
 use super::rng::{Backoff, Rng};
 use super::{ConnId, ExchangeId};
 use crate::clock::BootTime;
@@ -520,6 +519,9 @@ impl Router {
         rng: &mut Rng,
     ) -> Vec<ExchangeId> {
         let Some(conn) = self.conns.remove(&id) else { return Vec::new() };
+        if self.is_retired(id, &conn) {
+            return conn.open_exchanges();
+        }
         let is_connected = conn.welcomed || self.is_connected();
         if why.code == ErrorCode::WRONG_CLUSTER && !is_connected {
             self.refused_at.get_or_insert(now);
@@ -541,6 +543,31 @@ impl Router {
             }
         }
         lost.into_iter().collect()
+    }
+
+    /// Retires a connection: it stays open, but is not chosen any more. Returns its free place.
+    pub(crate) fn vacate(&mut self, id: ConnId) -> Option<(usize, Lane)> {
+        let conn = self.conns.get(&id)?;
+        self.targets[conn.target].conns[conn.lane as usize].take_if(|present| *present == id)?;
+        Some((conn.target, conn.lane))
+    }
+
+    pub(crate) fn retired(&self) -> Vec<ConnId> {
+        let retired = self.conns.iter().filter(|(id, conn)| self.is_retired(**id, conn));
+        retired.map(|(id, _)| *id).collect()
+    }
+
+    fn is_retired(&self, id: ConnId, conn: &Conn) -> bool {
+        self.targets[conn.target].conns[conn.lane as usize] != Some(id)
+    }
+
+    /// Ends the pauses of the addresses that have refused the client's former credentials.
+    pub(crate) fn forget_credential_refusals(&mut self) {
+        for target in &mut self.targets {
+            if target.refusal.take_if(|refusal| refusal.refuses_credential()).is_some() {
+                (target.failures, target.not_before) = (0, BootTime(0));
+            }
+        }
     }
 
     /// An address whose node is no longer a member: it rests, and leads nothing.
@@ -575,7 +602,7 @@ impl Router {
     pub(crate) fn credential_refusal(&self) -> Option<&Failure> {
         let known = self.targets.iter().filter(|target| !target.departed);
         let refusals = known.clone().filter_map(|target| target.refusal.as_ref());
-        let mut refusals = refusals.filter(|refusal| risk_of(refusal.code).is_refusal());
+        let mut refusals = refusals.filter(|refusal| refusal.refuses_credential());
         let is_shut_out = !self.is_connected() && 2 * refusals.clone().count() >= known.count();
         refusals.next().filter(|_| is_shut_out)
     }

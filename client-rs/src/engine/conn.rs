@@ -1,20 +1,31 @@
 //! One connection: a task that reads and writes a socket at the same time.
 
 use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use leasehold_dial::Name;
+use leasehold_protocol::error::ErrorCode;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
 
-use super::dial::{self, Stream};
+use super::dial::{self, Greeted, Stream};
+use super::keyring::Keys;
 use super::write::{self, Outlet, Writers};
-use super::{Engine, shielded};
+use super::{Engine, Inner, shielded};
 use crate::core::{ConnId, Greeting};
 use crate::error::Failure;
 
 /// Number of bytes read at a time.
 const READ_LEN: usize = 32 * 1024;
+/// How long a connection outlasts a change of the keys, whose files may still be being written. The
+/// pause doubles with each refusal of the new keys.
+const REPLACE_AFTER: Duration = Duration::from_millis(500);
+const REPLACE_PAUSE_MAX: Duration = Duration::from_secs(16);
+/// Time limit for the handshake with new keys. Many clients may get theirs at once.
+const REPLACE_WAIT: Duration = Duration::from_secs(10);
 
 /// The driver's handle of a connection's task.
 #[derive(Debug, Default)]
@@ -30,44 +41,138 @@ impl Link {
     }
 }
 
-/// Connects and serves a connection until it ends.
-pub(super) async fn run(engine: Arc<Engine>, conn: ConnId, addr: String) {
+/// Starts the task of a connection, which connects first unless a node has been `greeted`.
+pub(super) fn start(
+    engine: &Arc<Engine>,
+    inner: &mut Inner,
+    conn: ConnId,
+    addr: String,
+    greeted: Option<Greeted>,
+) {
+    inner.links.insert(conn, Link::default());
+    engine.runtime.spawn(run(Arc::clone(engine), conn, addr, greeted.map(Box::new)));
+}
+
+async fn run(engine: Arc<Engine>, conn: ConnId, addr: String, greeted: Option<Box<Greeted>>) {
     let Some(closed) = engine.lock().links.get(&conn).map(|link| Arc::clone(&link.closed)) else {
         return;
     };
     let why = tokio::select! {
-        why = serve(&engine, conn, &addr) => why,
+        why = serve(&engine, conn, &addr, greeted) => why,
         () = closed.notified() => {
             engine.enter(|inner, _| inner.counters.disconnects += 1);
             return shielded(|| tracing::info!(addr, "closed the connection"));
         }
     };
-    engine.enter(|inner, now| {
+    let refusal = engine.enter(|inner, now| {
         inner.counters.disconnects += 1;
         inner.links.remove(&conn);
         inner.core.conn_down(now, conn, &why);
+        inner.core.shut_out().cloned()
     });
-    shielded(|| tracing::info!(addr, why = why.message, "disconnected"));
+    if refusal.is_some() {
+        engine.refusal.send_replace(refusal);
+    }
+    shielded(|| match why.code {
+        // Every attempt ends like this, and the program gets the reason as an error.
+        ErrorCode::IDENTITY_REFUSED => tracing::debug!(addr, why = why.message, "refused"),
+        _ => tracing::info!(addr, why = why.message, "disconnected"),
+    });
 }
 
 /// Returns why the connection has ended.
-async fn serve(engine: &Arc<Engine>, conn: ConnId, addr: &str) -> Failure {
-    let opened = if let Some(name) = Name::of(addr) {
-        dial::dial(engine, conn, &name).await.map(|(stream, greeting)| (stream, Some(greeting)))
-    } else {
-        let opened = dial::open(engine, addr.parse().expect("it is no name")).await;
-        opened.map(|stream| (stream, None)).map_err(|error| dial::explain(&error))
+async fn serve(
+    engine: &Arc<Engine>,
+    conn: ConnId,
+    addr: &str,
+    greeted: Option<Box<Greeted>>,
+) -> Failure {
+    if let Some(greeted) = greeted {
+        return serve_greeted(engine, conn, addr, *greeted).await;
+    }
+    engine.keyring.refresh().await;
+    let literal = || addr.parse().expect("it is no name");
+    let greeted = match Name::of(addr) {
+        Some(name) => dial::dial(engine, conn, &name).await,
+        // There are no keys to choose from, so the core can make the handshake.
+        None if engine.keyring.is_empty() => {
+            return match dial::open(&engine.keyring.newest(), literal()).await {
+                Ok(stream) => serve_stream(engine, conn, addr, stream, None).await,
+                Err(error) => dial::explain(&error),
+            };
+        }
+        None => dial::reach(engine, literal()).await,
     };
-    let ended = match opened {
-        Ok((Stream::Plain(stream), greeting)) => {
+    match greeted {
+        Ok(greeted) => serve_greeted(engine, conn, addr, greeted).await,
+        Err(why) => why,
+    }
+}
+
+async fn serve_greeted(
+    engine: &Arc<Engine>,
+    conn: ConnId,
+    addr: &str,
+    greeted: Greeted,
+) -> Failure {
+    let Greeted { stream, greeting, at, keys } = greeted;
+    let replace = async {
+        let successor = Box::pin(successor(engine, at, &keys)).await;
+        engine.enter(|inner, now| {
+            if let Some(new) = inner.core.replace_conn(now, conn) {
+                start(engine, inner, new, addr.to_owned(), successor);
+            }
+        });
+        std::future::pending().await
+    };
+    tokio::select! {
+        biased;
+        why = serve_stream(engine, conn, addr, stream, Some(greeting)) => why,
+        never = replace => never,
+    }
+}
+
+/// Waits until the files have other keys, and the node accepts them. Returns the new stream; `None`
+/// if the client's quota has no room for it beside the old one.
+async fn successor(engine: &Engine, at: SocketAddr, old: &Keys) -> Option<Greeted> {
+    let mut pause = REPLACE_AFTER;
+    loop {
+        engine.keyring.outdates(old).await;
+        sleep(pause).await;
+        pause = (2 * pause).min(REPLACE_PAUSE_MAX);
+        engine.keyring.refresh().await;
+        let keys = engine.keyring.newest();
+        if *keys == *old {
+            pause = REPLACE_AFTER;
+            continue;
+        }
+        let reached = timeout(REPLACE_WAIT, dial::reach_with(engine, at, keys)).await;
+        let Ok(Ok(greeted)) = reached else { continue };
+        if engine.lock().core.would_accept(&greeted.greeting) {
+            return Some(greeted);
+        }
+        if greeted.greeting.failure().is_some_and(|why| why.code == ErrorCode::QUOTA_REACHED) {
+            return None;
+        }
+    }
+}
+
+async fn serve_stream(
+    engine: &Arc<Engine>,
+    conn: ConnId,
+    addr: &str,
+    stream: Stream,
+    greeting: Option<Greeting>,
+) -> Failure {
+    let ended = match stream {
+        Stream::Plain(stream) => {
             exchange(engine, conn, addr, stream.into_split(), Writers::Any, greeting).await
         }
         #[cfg(feature = "tls")]
-        Ok((Stream::Tls(stream), greeting)) => {
+        Stream::Tls(stream) => {
             exchange(engine, conn, addr, tokio::io::split(stream), Writers::TaskOnly, greeting)
                 .await
         }
-        Err(why) => return why,
     };
     match ended {
         Ok(()) => Failure::unreachable("the node closed the connection"),

@@ -4,6 +4,7 @@
 //! another cluster can win. The core sees only one of them.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 
@@ -12,6 +13,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
 
 use super::Engine;
+use super::keyring::Keys;
 use crate::clock::BootTime;
 use crate::core::{ConnId, Greeting};
 use crate::error::Failure;
@@ -29,17 +31,26 @@ pub(super) enum Stream {
     Tls(Box<tokio_rustls::client::TlsStream<TcpStream>>),
 }
 
+/// A stream on which a node has answered the hello.
+pub(super) struct Greeted {
+    pub(super) stream: Stream,
+    pub(super) greeting: Greeting,
+    pub(super) at: SocketAddr,
+    pub(super) keys: Arc<Keys>,
+}
+
 /// Opens a stream, encrypted if the client is configured so.
-pub(super) async fn open(engine: &Engine, addr: SocketAddr) -> io::Result<Stream> {
+pub(super) async fn open(keys: &Keys, addr: SocketAddr) -> io::Result<Stream> {
     let socket = if addr.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
     shorten_retransmission_timeout(&socket, Link::ToNode);
     let stream = socket.connect(addr).await?;
     stream.set_nodelay(true)?;
     #[cfg(feature = "tls")]
-    if let Some(tls) = &engine.tls {
+    if let Some(tls) = &keys.tls {
         return Ok(Stream::Tls(Box::new(tls.connect(stream).await?)));
     }
-    if engine.lock().core.sends_token() && !stream.peer_addr()?.ip().to_canonical().is_loopback() {
+    let sends_token = !keys.credentials.token.is_empty();
+    if sends_token && !stream.peer_addr()?.ip().to_canonical().is_loopback() {
         let text = "an access token is not sent to another machine without encryption";
         return Err(io::Error::new(io::ErrorKind::PermissionDenied, text));
     }
@@ -57,7 +68,7 @@ pub(super) fn explain(error: &io::Error) -> Failure {
 /// Why one address of a name is not used.
 enum Miss {
     /// It answered, but not as a node that the client may use.
-    Refused(Box<(Stream, Greeting)>),
+    Refused(Box<Greeted>),
     Failed(Failure),
 }
 
@@ -72,11 +83,7 @@ impl fmt::Display for Miss {
 
 /// Returns a stream to a node of the client's cluster, with its first answer. If there is none, it
 /// returns a stream on which the handshake was refused: the core decides what follows from that.
-pub(super) async fn dial(
-    engine: &Engine,
-    conn: ConnId,
-    name: &Name,
-) -> Result<(Stream, Greeting), Failure> {
+pub(super) async fn dial(engine: &Engine, conn: ConnId, name: &Name) -> Result<Greeted, Failure> {
     let plan = {
         let core = &mut engine.lock().core;
         let connect = core.hand_over_connect_limit(conn);
@@ -98,29 +105,55 @@ pub(super) async fn dial(
     Err(failure)
 }
 
-async fn attempt(engine: &Engine, addr: SocketAddr) -> Result<(Stream, Greeting), Miss> {
-    let failed = |error| Miss::Failed(explain(&error));
-    let mut stream = open(engine, addr).await.map_err(failed)?;
-    let greeting = match &mut stream {
-        Stream::Plain(stream) => greet(engine, stream).await,
-        #[cfg(feature = "tls")]
-        Stream::Tls(stream) => greet(engine, stream).await,
-    };
-    let greeting = greeting.map_err(failed)?;
-    if engine.lock().core.would_accept(&greeting) {
-        Ok((stream, greeting))
+async fn attempt(engine: &Engine, addr: SocketAddr) -> Result<Greeted, Miss> {
+    let greeted = reach(engine, addr).await.map_err(Miss::Failed)?;
+    if engine.lock().core.would_accept(&greeted.greeting) {
+        Ok(greeted)
     } else {
-        Err(Miss::Refused(Box::new((stream, greeting))))
+        Err(Miss::Refused(Box::new(greeted)))
     }
+}
+
+/// Greets a node with the newest keys, or with those in reserve if it refuses them.
+pub(super) async fn reach(engine: &Engine, addr: SocketAddr) -> Result<Greeted, Failure> {
+    let newest = engine.keyring.newest();
+    let first = reach_with(engine, addr, Arc::clone(&newest)).await;
+    let is_refused = first.as_ref().is_err_and(Failure::refuses_credential);
+    match engine.keyring.reserve_for(&newest) {
+        Some(reserve) if is_refused => reach_with(engine, addr, reserve).await,
+        _ => first,
+    }
+}
+
+/// Greets a node. A refusal of the keys is an error; other refusals are left to the core.
+pub(super) async fn reach_with(
+    engine: &Engine,
+    at: SocketAddr,
+    keys: Arc<Keys>,
+) -> Result<Greeted, Failure> {
+    let mut stream = open(&keys, at).await.map_err(|error| explain(&error))?;
+    let greeting = match &mut stream {
+        Stream::Plain(stream) => greet(engine, &keys, stream).await,
+        #[cfg(feature = "tls")]
+        Stream::Tls(stream) => greet(engine, &keys, stream).await,
+    };
+    let greeting = greeting.map_err(|error| explain(&error))?;
+    match greeting.failure() {
+        Some(refusal) if refusal.refuses_credential() => return Err(refusal),
+        Some(_) => {}
+        None => engine.keyring.accepted(&keys),
+    }
+    Ok(Greeted { stream, greeting, at, keys })
 }
 
 /// Sends the hello, and reads until it is answered.
 async fn greet(
     engine: &Engine,
+    keys: &Keys,
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
 ) -> io::Result<Greeting> {
     let sent_at = BootTime::now();
-    let mut wire = engine.lock().core.new_wire(sent_at);
+    let mut wire = engine.lock().core.new_wire(sent_at, &keys.credentials);
     stream.write_all(&wire.take_output(Vec::new())).await?;
     stream.flush().await?;
     let mut buffer = vec![0; HELLO_READ_LEN];

@@ -17,6 +17,7 @@ mod alarm;
 pub(crate) mod completions;
 mod conn;
 pub(crate) mod dial;
+mod keyring;
 pub(crate) mod worker;
 mod write;
 
@@ -28,11 +29,12 @@ use std::time::Duration;
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::reply::Reply;
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::{Notify, oneshot, watch};
 
 use self::alarm::Alarm;
 use self::completions::{Answer, Completion, Completions, Delivery, Waiter};
 use self::conn::Link;
+use self::keyring::{Keyring, follow_files};
 use self::write::{Burst, Outlet};
 use crate::client::runtime_ended;
 use crate::clock::{BootTime, sleep_for};
@@ -43,8 +45,6 @@ use crate::error::{Error, Failure};
 use crate::metrics::{HoldLog, Metrics};
 #[cfg(target_os = "linux")]
 use crate::process_guard::Reporter;
-#[cfg(feature = "tls")]
-use crate::tls::Tls;
 
 /// How long the tasks continue after the last handle was dropped, to release what is still held.
 const GOODBYE: Duration = Duration::from_secs(1);
@@ -73,9 +73,9 @@ pub(crate) struct Engine {
     inner: Mutex<Inner>,
     timer: Notify,
     runtime: Handle,
-    /// If connections are encrypted.
-    #[cfg(feature = "tls")]
-    tls: Option<Tls>,
+    keyring: Keyring,
+    /// Set when the nodes first refuse the client's credential.
+    pub(crate) refusal: watch::Sender<Option<Failure>>,
     /// If this process runs under `leasehold guard`.
     #[cfg(target_os = "linux")]
     reporter: Option<Reporter>,
@@ -108,8 +108,8 @@ impl Engine {
             inner: Mutex::new(inner),
             timer: Notify::new(),
             runtime: Handle::current(),
-            #[cfg(feature = "tls")]
-            tls: Tls::open(config)?,
+            keyring: Keyring::open(config)?,
+            refusal: watch::Sender::new(None),
             #[cfg(target_os = "linux")]
             reporter: Reporter::find(config),
         });
@@ -117,7 +117,14 @@ impl Engine {
         if engine.reporter.is_some() {
             engine.lock().core.begin_lease_reports();
         }
-        engine.runtime.spawn(run_timer(End(Arc::clone(&engine)), alarm));
+        let end = End(Arc::clone(&engine));
+        engine.runtime.spawn(async move {
+            tokio::select! {
+                biased;
+                () = run_timer(end.engine(), alarm) => {}
+                never = follow_files(end.engine()) => never,
+            }
+        });
         Ok(engine)
     }
 
@@ -165,10 +172,7 @@ impl Engine {
         let mut at_once = None;
         while let Some(output) = inner.core.poll_output() {
             match output {
-                Output::Connect { conn, addr } => {
-                    inner.links.insert(conn, Link::default());
-                    self.runtime.spawn(conn::run(Arc::clone(self), conn, addr));
-                }
+                Output::Connect { conn, addr } => conn::start(self, inner, conn, addr, None),
                 Output::Write { conn } => {
                     let Some(link) = inner.links.get(&conn) else { continue };
                     if inner.burst.is_on(now) {
@@ -345,6 +349,12 @@ fn deliver(all: Vec<Delivery>) {
 /// ran: without it no answer comes any more.
 struct End(Arc<Engine>);
 
+impl End {
+    const fn engine(&self) -> &Arc<Engine> {
+        &self.0
+    }
+}
+
 impl Drop for End {
     fn drop(&mut self) {
         let mut inner = self.0.lock();
@@ -356,8 +366,7 @@ impl Drop for End {
 }
 
 /// Calls the core when something is due.
-async fn run_timer(end: End, alarm: Alarm) {
-    let engine = &end.0;
+async fn run_timer(engine: &Arc<Engine>, alarm: Alarm) {
     loop {
         engine.enter(|inner, now| inner.core.tick(now));
         let next = {

@@ -23,7 +23,8 @@ pub(super) const REPORTS_MAX: usize = 512;
 pub(super) const LEN_MAX: usize = 64 * 1024;
 
 /// How to reach a cluster as a certain client: the cluster's name or id, its endpoints, the paths of
-/// CA, certificate and key, and the access token. What is not used is empty.
+/// CA, certificate and key, and the access token. What is not used is empty. Without a certificate, the
+/// place of the key may have the token's file, which guards before 0.4.0 ignore.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Destination([Vec<u8>; 6]);
 
@@ -40,7 +41,7 @@ impl Destination {
             config.endpoints.join(",").into_bytes(),
             path(config.tls.ca.as_ref()),
             path(certificate.map(|(cert, _)| cert)),
-            path(certificate.map(|(_, key)| key)),
+            path(certificate.map(|(_, key)| key).or(config.credential_files.token.as_ref())),
             config.credentials.token.clone(),
         ])
     }
@@ -52,6 +53,7 @@ impl Destination {
         let mut config = config.cluster(String::from_utf8_lossy(cluster));
         (config.tls.ca, config.tls.certificate) = (path(ca), path(cert).zip(path(key)));
         config.credentials.token.clone_from(token);
+        config.credential_files.token = path(key).filter(|_| cert.is_empty());
         Ok(config)
     }
 }
@@ -98,6 +100,17 @@ fn take<const N: usize>(rest: &mut &[u8]) -> Option<[u8; N]> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_guard_follows_the_file_of_the_token() {
+        let mut config = Config::new("a:1").expect("valid");
+        config.credential_files.token = Some("/token".into());
+        let guards = Destination::of(&config).config().expect("valid");
+        assert_eq!(
+            (guards.credential_files.token, guards.tls.certificate),
+            (Some("/token".into()), None)
+        );
+    }
 
     #[test]
     fn a_message_has_fixed_bytes_and_none_of_its_parts_is_another() {

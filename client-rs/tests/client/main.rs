@@ -7,6 +7,7 @@ mod group;
 mod interrupted;
 mod min_hold;
 mod package;
+mod rotation;
 mod run;
 mod testing;
 mod wanted;

@@ -17,6 +17,7 @@ mod patience;
 mod pools;
 mod progress;
 mod retries;
+mod rotation;
 mod sessions;
 mod sim;
 mod versions;

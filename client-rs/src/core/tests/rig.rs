@@ -88,6 +88,8 @@ pub(super) enum Node {
     Up(u64),
     /// It refuses the connection.
     Down,
+    /// It refuses the client's access token.
+    Refusing,
     /// It never answers.
     Black,
     /// It belongs to another cluster.
@@ -264,6 +266,10 @@ impl Rig {
                     }
                     Node::Down => {
                         self.core.conn_down(self.now, conn, &Failure::unreachable("refused"));
+                    }
+                    Node::Refusing => {
+                        let refusal = Failure::of(ErrorCode::IDENTITY_REFUSED);
+                        self.core.conn_down(self.now, conn, &refusal);
                     }
                     Node::Black => {}
                 }

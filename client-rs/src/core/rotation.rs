@@ -1,0 +1,58 @@
+//! A change of the client's credentials.
+//!
+//! A connection keeps the credentials that it was opened with, so the driver replaces it. The old
+//! one is *retired*: it gets no further requests, and is closed when those under way are answered. Its
+//! waits and watches then continue elsewhere as after any loss of a connection, so they keep their
+//! places and positions.
+
+use std::time::Duration;
+
+use super::exchange::{Exchange, State};
+use super::{ConnId, Core, Timer};
+use crate::clock::BootTime;
+use crate::config::Credentials;
+use crate::error::Failure;
+
+/// How often retired connections are checked. They count against the client's quota.
+const CHECK_EVERY: Duration = Duration::from_millis(10);
+
+impl Core {
+    /// Handles a change of any credential: nodes that have refused the client are asked again at once.
+    pub(crate) fn credentials_changed(&mut self, now: BootTime, credentials: Credentials) {
+        self.tick(now);
+        self.credentials = credentials;
+        self.router.forget_credential_refusals();
+        let is_kept_out = |exchange: &Exchange| {
+            exchange.state == State::Resting
+                && exchange.last.as_ref().is_some_and(Failure::refuses_credential)
+        };
+        for id in self.exchanges.ids(is_kept_out) {
+            self.set_state(id, State::Resting, self.now);
+        }
+    }
+
+    /// Retires a connection, and returns its successor, which the driver must open. `None` if the
+    /// connection has ended.
+    pub(crate) fn replace_conn(&mut self, now: BootTime, old: ConnId) -> Option<ConnId> {
+        self.tick(now);
+        let (target, lane) = self.router.vacate(old)?;
+        let (new, _) = self.enter_conn(target, lane);
+        self.retired_due();
+        Some(new)
+    }
+
+    pub(super) fn retired_due(&mut self) {
+        for conn in self.router.retired() {
+            if self.router.conn(conn).is_some_and(|link| link.has_unanswered()) {
+                self.timers.set(Timer::Retired, self.now.after(CHECK_EVERY));
+            } else {
+                self.close_conn(conn, &Failure::unreachable("the connection was replaced"));
+            }
+        }
+    }
+
+    /// Returns the refusal of the client's credential, if no node is left to ask.
+    pub(crate) fn shut_out(&self) -> Option<&Failure> {
+        self.router.all_refused(self.now).and_then(|_| self.router.credential_refusal())
+    }
+}
