@@ -173,7 +173,12 @@ impl Calls {
         let seat = room.1.is_some().then(|| caller.rooms.seat(tokens)).transpose()?;
         framing::check_encoding(request.headers())?;
         let body = { request }.into_body();
-        let response = service::call(&caller, method, body).await?;
+        let response = tokio::select! {
+            biased;
+            response = service::call(&caller, method, body) => response?,
+            // The library would keep trying a renewal, in the hope of a new credential.
+            Some(refusal) = caller.client.refused() => return Err(status::of(refusal)),
+        };
         if matches!(method, "Acquire" | "Campaign" | "Renew") {
             caller.has_locked.store(true, Ordering::Relaxed);
         }

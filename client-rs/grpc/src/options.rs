@@ -14,7 +14,7 @@ pub(crate) struct Options {
     /// Address to listen on; an address other than loopback requires --tls-cert or --insecure
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:7450")]
     pub(crate) listen: String,
-    /// Encrypt callers' connections with this certificate chain; SIGHUP reloads it
+    /// Encrypt callers' connections with this certificate chain
     #[arg(long, value_name = "FILE", requires = "tls_key")]
     pub(crate) tls_cert: Option<PathBuf>,
     /// The private key of --tls-cert

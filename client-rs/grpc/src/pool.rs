@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use leasehold::error::ErrorCode;
 use leasehold::{Client, Config, Error, ErrorKind};
+use leasehold_input::show::printable;
 use lru::LruCache;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
@@ -77,9 +78,28 @@ impl Pool {
         let connecting = tokio::spawn(async move {
             let (_turn, client) = (turn, self.client(&token).await?);
             let caller = Caller::new(client, self.limits, self.stopping.subscribe());
-            self.add(&token, caller.map_err(status::of)?)
+            let caller = self.add(&token, caller.map_err(status::of)?)?;
+            tokio::spawn(self.drop_if_refused(token, &caller));
+            Ok(caller)
         });
         connecting.await.map_err(|error| refusal(ErrorCode::INTERNAL, error.to_string()))?
+    }
+
+    /// Removes a caller when the nodes refuse its credential, which its client would keep trying.
+    fn drop_if_refused(
+        self: Arc<Self>,
+        token: Vec<u8>,
+        caller: &Arc<Caller>,
+    ) -> impl Future<Output = ()> + use<> {
+        let (refused, caller) = (caller.client.refused(), Arc::downgrade(caller));
+        async move {
+            let Some(refusal) = refused.await else { return };
+            let mut callers = self.callers();
+            if callers.peek(&token).is_some_and(|(it, _)| Arc::as_ptr(it) == caller.as_ptr()) {
+                callers.pop(&token);
+                tracing::warn!("dropped a caller's client: {}", printable(refusal.message()));
+            }
+        }
     }
 
     async fn client(&self, token: &[u8]) -> Result<Client, Status> {

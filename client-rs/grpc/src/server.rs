@@ -38,7 +38,7 @@ const STOP_MAX: Duration = Duration::from_secs(2);
 /// See the module.
 pub(crate) struct Server {
     listener: TcpListener,
-    tls: Option<Tls>,
+    tls: Option<Arc<Tls>>,
     pool: Arc<Pool>,
     health: HealthReporter,
     admission: Arc<Admission>,
@@ -66,7 +66,7 @@ impl Refusals {
 }
 
 impl Server {
-    pub(crate) async fn new(listener: TcpListener, tls: Option<Tls>, pool: Arc<Pool>) -> Self {
+    pub(crate) async fn new(listener: TcpListener, tls: Option<Arc<Tls>>, pool: Arc<Pool>) -> Self {
         shorten_retransmission_timeout(&listener, Link::Client);
         let (health, health_service) = tonic_health::server::health_reporter();
         health.set_service_status(service::NAME, ServingStatus::Serving).await;
@@ -97,7 +97,7 @@ impl Server {
     }
 
     /// Serves until SIGTERM or SIGINT.
-    pub(crate) async fn run(mut self) -> io::Result<()> {
+    pub(crate) async fn run(self) -> io::Result<()> {
         let maximum = getrlimit(Resource::Nofile).maximum;
         let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
         let mut terminate = signal(SignalKind::terminate())?;
@@ -118,7 +118,7 @@ impl Server {
                     self.pool.sweep();
                     self.refusals.log();
                 }
-                _ = hangup.recv() => self.tls.iter_mut().for_each(Tls::reload),
+                _ = hangup.recv() => self.tls.iter().for_each(|tls| tls.reload()),
                 _ = terminate.recv() => break,
                 _ = interrupt.recv() => break,
             }
@@ -134,11 +134,11 @@ impl Server {
         };
         let calls = Arc::new(Calls::new(Arc::clone(&self.admission)));
         let (watcher, refusals) = (self.connections.watcher(), self.refusals.clone());
-        let acceptor = self.tls.as_ref().map(|tls| tls.acceptor.clone());
+        let tls = self.tls.clone();
         let serving = async move {
             stream.set_nodelay(true)?;
-            let Some(acceptor) = acceptor else { return serve(stream, calls, watcher).await };
-            let stream = timeout(HANDSHAKE_MAX, acceptor.accept(stream)).await?;
+            let Some(tls) = tls else { return serve(stream, calls, watcher).await };
+            let stream = timeout(HANDSHAKE_MAX, tls.acceptor().await.accept(stream)).await?;
             let about = |why: io::Error| io::Error::new(why.kind(), format!("TLS failed: {why}"));
             serve(stream.map_err(about)?, calls, watcher).await
         };

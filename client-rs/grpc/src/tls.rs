@@ -3,44 +3,84 @@
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use leasehold_input::pem;
 use leasehold_input::show::printable;
+use tokio::sync::{Mutex, watch};
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::version::TLS13;
 use tokio_rustls::rustls::{Error, ServerConfig};
 
-/// The gateway's certificate, and the files that it was read from.
+/// How long a connection waits for the files before it gets the certificate that was read last.
+const READ_WAIT: Duration = Duration::from_millis(250);
+
+/// The gateway's certificate, and the files that it is read from.
 pub(crate) struct Tls {
     cert: PathBuf,
     key: PathBuf,
-    pub(crate) acceptor: TlsAcceptor,
+    acceptor: watch::Sender<TlsAcceptor>,
+    /// Locked while the files are read. It has the last failure, so that each is logged once.
+    reading: Arc<Mutex<Option<String>>>,
 }
 
 impl Tls {
-    pub(crate) fn open(cert: PathBuf, key: PathBuf) -> Result<Self, String> {
-        Ok(Self { acceptor: load(&cert, &key)?, cert, key })
+    pub(crate) fn open(cert: PathBuf, key: PathBuf) -> Result<Arc<Self>, String> {
+        let (acceptor, doubt) = load(&cert, &key)?;
+        if let Some(doubt) = doubt {
+            tracing::warn!("{}", printable(&doubt));
+        }
+        let (acceptor, reading) = (watch::Sender::new(acceptor), Arc::default());
+        Ok(Arc::new(Self { cert, key, acceptor, reading }))
     }
 
-    /// Reads the files again. If they cannot be used, the old certificate stays.
-    pub(crate) fn reload(&mut self) {
-        match load(&self.cert, &self.key) {
-            Ok(acceptor) => {
-                self.acceptor = acceptor;
-                tracing::info!("the certificate was read again");
-            }
-            Err(why) => tracing::warn!("the old certificate stays in use: {}", printable(&why)),
+    /// Returns the certificate for a new connection. If the files cannot be used, the old one stays.
+    pub(crate) async fn acceptor(self: Arc<Self>) -> TlsAcceptor {
+        // A crowd of connections needs no more than one reader.
+        if let Ok(mut logged) = Arc::clone(&self.reading).try_lock_owned() {
+            let tls = Arc::clone(&self);
+            spawn_blocking(move || {
+                let failure = tls.read().err();
+                if let Some(why) = failure.as_ref().filter(|_| failure != *logged) {
+                    warn_of(why);
+                }
+                *logged = failure;
+            });
         }
+        drop(timeout(READ_WAIT, self.reading.lock()).await);
+        self.acceptor.borrow().clone()
+    }
+
+    /// Reads the files now, and logs the result.
+    pub(crate) fn reload(&self) {
+        match self.read() {
+            Ok(None) => tracing::info!("the certificate was read again"),
+            Ok(Some(doubt)) => {
+                tracing::warn!("the certificate was read again; {}", printable(&doubt))
+            }
+            Err(why) => warn_of(&why),
+        }
+    }
+
+    fn read(&self) -> Result<Option<String>, String> {
+        let (acceptor, doubt) = load(&self.cert, &self.key)?;
+        self.acceptor.send_replace(acceptor);
+        Ok(doubt)
     }
 }
 
-fn load(cert: &Path, key: &Path) -> Result<TlsAcceptor, String> {
+fn warn_of(failure: &str) {
+    tracing::warn!("the old certificate stays in use: {}", printable(failure));
+}
+
+/// Returns also a warning about the certificate's file.
+fn load(cert: &Path, key: &Path) -> Result<(TlsAcceptor, Option<String>), String> {
     let about = |path: &Path, why: &dyn Display| format!("{}: {why}", path.display());
     let chain = pem::certificates(cert).map_err(|why| about(cert, &why))?;
-    if let Some(doubt) = chain.doubt {
-        tracing::warn!("{}", printable(&about(cert, &doubt)));
-    }
+    let doubt = chain.doubt.map(|doubt| about(cert, &doubt));
     let private = pem::private_key(key).map_err(|why| about(key, &why))?;
     #[allow(deprecated, reason = "the other providers need a C library")]
     let provider = Arc::new(ring::default_provider());
@@ -54,5 +94,5 @@ fn load(cert: &Path, key: &Path) -> Result<TlsAcceptor, String> {
             error => about(key, &error),
         })?;
     config.alpn_protocols = vec![b"h2".to_vec()];
-    Ok(TlsAcceptor::from(Arc::new(config)))
+    Ok((TlsAcceptor::from(Arc::new(config)), doubt))
 }

@@ -94,9 +94,9 @@ fn python_calls_everything_with_tls_and_a_token() {
     let mut gateway = Gateway::start(&cluster, &tls).expect("a gateway");
     // The client trusts only the new certificate.
     certify();
-    gateway.process.signal(Signal::HUP).expect("it runs");
-    gateway.wait_for("read again").expect("it is logged");
     let mut python = Command::new("/usr/bin/python3");
     python.args(["-c", include_str!("client.py"), &gateway.address.to_string(), RED]);
     assert_eq!(output(python.current_dir(&dir)), "done\n");
+    gateway.process.signal(Signal::HUP).expect("it runs");
+    gateway.wait_for("read again").expect("it is logged");
 }

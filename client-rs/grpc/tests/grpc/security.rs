@@ -1,8 +1,9 @@
 //! Identities, and the settings that the gateway refuses.
 
 use std::process::Command;
+use std::time::Duration;
 
-use leasehold_grpc::{AcquireRequest, CampaignRequest, ListRequest, ObserveRequest};
+use leasehold_grpc::{AcquireRequest, CampaignRequest, ListRequest, ObserveRequest, RenewRequest};
 use leasehold_harness::cluster::{Cluster, Spec, token_hash};
 use leasehold_harness::gateway::Gateway;
 use leasehold_harness::keys::Keys;
@@ -72,6 +73,31 @@ async fn each_caller_has_the_rights_of_its_token() {
         async || red.renew(&grant.handle).await.is_err_and(|it| it.code() == Code::Unauthenticated);
     eventually("a renewal says that the token is revoked", revoked).await;
     assert!(!gateway.log().contains(RED) && !gateway.log().contains("invented"));
+}
+
+#[tokio::test]
+async fn a_revoked_token_ends_its_calls_and_its_client() {
+    let (mut cluster, _keys, ca) = tenants();
+    let own = cluster.path().join("token");
+    std::fs::write(&own, BLUE).expect("written");
+    let arguments = [&ca, "--access-token-file", own.to_str().unwrap()];
+    let mut gateway = Gateway::start(&cluster, &arguments).expect("a gateway");
+    let red = Caller::at(gateway.address).with(RED);
+    let grant = red.acquire(lock("red/k")).await.expect("its key");
+    let wait = red.queue(lock("red/k"), 1).await;
+
+    // The gateway's own token stays valid, and may take the same key.
+    let rules = format!("[blue]\nlock = ['red/*']\ntoken-sha256 = '{}'", token_hash(BLUE));
+    cluster.write_permissions(&rules).expect("written");
+    cluster.signal(1, Signal::HUP).expect("it runs");
+    let revoked = (Code::Unauthenticated, "identity_refused".to_owned());
+    assert_eq!(refusal(wait.await.expect("it ends")), revoked);
+    let mut renewal = red.signed(RenewRequest { handle: grant.handle });
+    // The library itself would give up after 10 s.
+    renewal.set_timeout(Duration::from_secs(8));
+    assert_eq!(refusal(red.locks().renew(renewal).await), revoked);
+    gateway.wait_for("dropped a caller's client").expect("it is logged");
+    assert_eq!(gateway.log().matches("access token").count(), 1, "{}", gateway.log());
 }
 
 #[tokio::test]
