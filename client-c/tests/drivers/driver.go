@@ -95,9 +95,7 @@ func perform(ctx context.Context, id, verb, target string, o options) (any, erro
 
 func connect(ctx context.Context, addresses string, o options) (*leasehold.Client, error) {
 	config := leasehold.Config{Gateways: strings.Split(addresses, ","), TTL: o.duration("ttl")}
-	if file := o["access-token-file"]; file != "" {
-		config.AccessToken = string(must(os.ReadFile(file)))
-	}
+	config.AccessTokenFile = o["access-token-file"]
 	return leasehold.Connect(ctx, config)
 }
 

@@ -37,6 +37,9 @@ type Config struct {
 	// AccessToken identifies the client. Surrounding white space is ignored. Without TLS, the
 	// access token is sent unencrypted.
 	AccessToken string
+	// AccessTokenFile names a file with the access token, in place of AccessToken. The client
+	// follows changes of the file, so it keeps its locks when the token is rotated.
+	AccessTokenFile string
 	// Label names this process in listings, in up to 128 bytes. The default is PROGRAM@HOST:PID.
 	Label string
 	// TTL is how long a lock lasts without a renewal: 1 s to 10 min. The default is 15 s.
@@ -69,6 +72,9 @@ func (c *Config) complete() error {
 	if c.AccessToken = strings.TrimSpace(c.AccessToken); strings.Contains(c.AccessToken, "\n") {
 		return newError(nil, "invalid_config", "the access token must be one line")
 	}
+	if c.AccessToken != "" && c.AccessTokenFile != "" {
+		return newError(nil, "invalid_config", "set only one of AccessToken and AccessTokenFile")
+	}
 	return nil
 }
 
@@ -99,8 +105,12 @@ func connect(ctx context.Context, config Config, now func() time.Duration) (*Cli
 	if err := config.complete(); err != nil {
 		return nil, err
 	}
+	token, err := newAccessToken(config)
+	if err != nil {
+		return nil, err
+	}
 	pace := newPace(config.TTL)
-	gateways, err := openGateways(config, pace)
+	gateways, err := openGateways(config, pace, token)
 	if err != nil {
 		return nil, err
 	}
@@ -113,6 +123,9 @@ func connect(ctx context.Context, config Config, now func() time.Duration) (*Cli
 		return nil, err
 	}
 	go c.poll()
+	if token.file != "" {
+		go c.followTokenFile(token)
+	}
 	return c, nil
 }
 

@@ -44,21 +44,13 @@ type gateway struct {
 	route
 	pb.LocksClient
 	conn   *grpc.ClientConn
+	token  *accessToken
 	opened time.Time
 	calls  atomic.Int32 // in progress
 }
 
-// bearer sends an access token with every call.
-type bearer string
-
-func (b bearer) GetRequestMetadata(context.Context, ...string) (map[string]string, error) {
-	return map[string]string{"authorization": "Bearer " + string(b)}, nil
-}
-
-func (bearer) RequireTransportSecurity() bool { return false }
-
 // dialer returns a function that makes a channel, which connects when it is first used.
-func dialer(config Config, pace *pace) func(route) (*gateway, error) {
+func dialer(config Config, pace *pace, token *accessToken) func(route) (*gateway, error) {
 	security := insecure.NewCredentials()
 	if config.TLS != nil {
 		security = credentials.NewTLS(config.TLS)
@@ -77,8 +69,8 @@ func dialer(config Config, pace *pace) func(route) (*gateway, error) {
 			grpc.WithDisableServiceConfig(),
 			grpc.WithIdleTimeout(0),
 		}
-		if config.AccessToken != "" {
-			options = append(options, grpc.WithPerRPCCredentials(bearer(config.AccessToken)))
+		if token.of(context.Background()) != "" {
+			options = append(options, grpc.WithPerRPCCredentials(token))
 		}
 		if !r.name.proxied {
 			options = append(options, grpc.WithNoProxy()) // older versions would decide by the address
@@ -91,7 +83,8 @@ func dialer(config Config, pace *pace) func(route) (*gateway, error) {
 		if err != nil {
 			return nil, err
 		}
-		return &gateway{route: r, LocksClient: pb.NewLocksClient(conn), conn: conn, opened: time.Now()}, nil
+		locks := pb.NewLocksClient(conn)
+		return &gateway{route: r, LocksClient: locks, conn: conn, token: token, opened: time.Now()}, nil
 	}
 }
 
@@ -117,9 +110,10 @@ func invoke[Q, R any](ctx context.Context, g *gateway,
 	defer g.use()()
 	var trailer metadata.MD
 	var remote peer.Peer
+	token := g.token.of(ctx)
 	reply, err := method(withoutMetadata(ctx), request, grpc.Trailer(&trailer), grpc.Peer(&remote))
 	if err != nil {
-		return reply, g.translate(err, trailer, remote.Addr != nil)
+		return reply, g.token.retryWithNew(token, g.translate(err, trailer, remote.Addr != nil))
 	}
 	return reply, nil
 }

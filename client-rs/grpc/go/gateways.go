@@ -39,8 +39,8 @@ type answer struct {
 }
 
 // openGateways begins with a channel to each name itself, which serves until a look-up succeeds.
-func openGateways(config Config, pace *pace) (*gateways, error) {
-	s := &gateways{dial: dialer(config, pace), pace: pace, answers: make(map[*name]answer)}
+func openGateways(config Config, pace *pace, token *accessToken) (*gateways, error) {
+	s := &gateways{dial: dialer(config, pace, token), pace: pace, answers: make(map[*name]answer)}
 	s.open, s.stop = context.WithCancel(context.Background())
 	for _, text := range config.Gateways {
 		if err := s.addName(text); err != nil {

@@ -115,6 +115,7 @@ func follow[M any](ctx context.Context, c *Client, key string, outage *M, receiv
 		defer g.use()()
 		ctx, cancel := c.supervise(ctx, g, key)
 		defer cancel()
+		token := g.token.of(ctx)
 		stream, err := open(withoutMetadata(ctx), g)
 		if err != nil {
 			return g.translate(err, nil, false)
@@ -122,7 +123,7 @@ func follow[M any](ctx context.Context, c *Client, key string, outage *M, receiv
 		for stop == nil {
 			m := new(M)
 			if err := stream.RecvMsg(m); err != nil {
-				return g.translate(err, stream.Trailer(), true)
+				return g.token.retryWithNew(token, g.translate(err, stream.Trailer(), true))
 			}
 			stop = receive(m)
 		}
