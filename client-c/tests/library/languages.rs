@@ -9,6 +9,7 @@
 //! | | All nodes freeze | The lock is lost for good; the wait is granted afterwards |
 //! | | The holder is paused | Its first check finds the loss; the wait is granted afterwards |
 //! | | The identity is refused | The lock is lost; the wait fails with the reason |
+//! | | The access token is rotated | Locks and waits survive |
 //! | `endings` | A wait is cancelled | It leaves the queue |
 //! | | Holders release while their waiters are cancelled | All keys become free |
 //! | | The client is closed, also in an outage | Its calls end, and it leaves nothing behind |

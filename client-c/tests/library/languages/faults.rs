@@ -1,10 +1,13 @@
 //! What becomes of a lock and a wait when the servers or the program fail.
 
 use std::fs;
+use std::process::Stdio;
 use std::thread::sleep;
 use std::time::Duration;
 
+use leasehold_harness::bare::until;
 use leasehold_harness::cluster::{PATIENCE, Spec, token_hash};
+use leasehold_harness::process::Process;
 use rustix::process::Signal;
 
 use super::scene::{SHORT_TTL, Scene, User, one_node};
@@ -129,4 +132,45 @@ fn a_refused_identity_is_not_mistaken_for_an_outage() {
         user.work.gives(&["lost"]);
         user.wait.gives(&["identity_refused"]);
     }
+}
+
+#[test]
+#[ignore = "external"]
+fn locks_and_waits_survive_the_rotation_of_their_access_token() {
+    const OLD: &str = "the-old-access-token-of-the-jobs-tenant";
+    const NEW: &str = "the-new-access-token-of-the-jobs-tenant";
+    let mut spec = Spec::default().secure().unwrap();
+    let (keys, others) = (spec.keys.clone().unwrap(), spec.permissions.clone().unwrap());
+    let permissions = |tokens: &[&str]| {
+        let hashes: Vec<_> = tokens.iter().map(|token| token_hash(token)).collect();
+        format!("{others}\n[jobs]\nlock = ['jobs/*']\ntoken-sha256 = {hashes:?}")
+    };
+    let allow = |servers: &mut Servers, tokens: &[&str]| {
+        servers.cluster.write_permissions(&permissions(tokens)).unwrap();
+        servers.signal_nodes(Signal::HUP);
+    };
+    spec.permissions = Some(permissions(&[OLD]));
+    let (file, ca) = (keys.path("token"), keys.path("ca.pem"));
+    fs::write(&file, OLD).unwrap();
+    let mut scene = Scene::new(spec);
+    let files = format!("access-token-file={} ca={}", file.display(), ca.display());
+    let users = scene.users(FAILOVER_TTL, &files);
+    let mut shell = scene.servers.cluster.command_line().unwrap();
+    shell.env_remove("LEASEHOLD_CERT").env_remove("LEASEHOLD_CERT_KEY");
+    shell.env("LEASEHOLD_ACCESS_TOKEN_FILE", &file).stdin(Stdio::piped());
+    shell.args(["lock", "--ttl", "10s", "jobs/shell", "--", "cat"]);
+    let mut shell = Process::spawn(shell).unwrap();
+    until("the shell has its lock", || scene.rival.holder("jobs/shell").is_some());
+
+    // Nobody gets the time to notice the new file before the old token is gone.
+    allow(&mut scene.servers, &[OLD, NEW]);
+    fs::write(&file, NEW).unwrap();
+    allow(&mut scene.servers, &[NEW]);
+    sleep(FAILOVER_TTL);
+    for user in users {
+        user.take_over(&scene.rival);
+        user.assert_holds(&scene.rival);
+    }
+    drop(shell.child().stdin.take());
+    assert!(shell.wait(PATIENCE).unwrap().success());
 }
