@@ -216,6 +216,11 @@ impl Client {
         Metrics::read(&self.inner.engine)
     }
 
+    /// The cluster's name, as its nodes are configured.
+    pub fn cluster_name(&self) -> String {
+        self.inner.engine.enter(|inner, _| inner.core.cluster_name().to_owned())
+    }
+
     /// The number of shards, fixed for the cluster's life.
     pub fn shards(&self) -> u32 {
         self.inner.shards

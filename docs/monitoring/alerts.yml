@@ -40,12 +40,38 @@ groups:
 
       # Every node reports the problems of the whole cluster.
       - alert: LeaseholdSick
-        expr: max by (job, kind, nodes) (leasehold_problem{kind!="zone_risk"}) > 0
+        expr: |
+          max by (job, kind, nodes) (
+            leasehold_problem{kind!~"zone_risk|incomplete_reload|(older|newer|different)_.*"}
+          ) > 0
         for: 1m
         labels:
           severity: warning
         annotations:
           summary: "{{ $labels.job }} has the problem {{ $labels.kind }} at nodes {{ $labels.nodes }}"
+
+      - alert: LeaseholdAccessDiffers
+        expr: |
+          max by (job, kind, nodes) (
+            leasehold_problem{kind=~"(older|newer|different)_(permissions|policy|tls_crl)"}
+          ) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "the nodes of {{ $labels.job }} admit different clients: {{ $labels.kind }} at nodes {{ $labels.nodes }}"
+
+      # A rolling restart has time to end.
+      - alert: LeaseholdSettingsDiffer
+        expr: |
+          max by (job, kind, nodes) (
+            leasehold_problem{kind=~"incomplete_reload|(older|newer|different)_.*", kind!~".*_(permissions|policy|tls_crl)"}
+          ) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "a change of {{ $labels.job }} is unfinished: {{ $labels.kind }} at nodes {{ $labels.nodes }}"
 
       - alert: LeaseholdLeaderChanges
         expr: max by (job, shard) (changes(leasehold_shard_term[10m])) > 4
@@ -78,7 +104,7 @@ groups:
       - alert: LeaseholdExpiries
         expr: |
           max by (job) (
-            sum by (job, instance) (increase(leasehold_releases_total{reason="lease_expired"}[15m])) > 10
+            sum by (job, instance) (increase(leasehold_expired_holds_total[15m])) > 10
           ) / max by (job) (
             sum by (job, instance) (increase(leasehold_releases_total[15m]))
           ) > 0.1

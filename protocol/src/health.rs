@@ -29,12 +29,20 @@ pub struct HealthReply {
 pub struct Problem {
     /// A name for programs, such as `hung_disk`. Later releases may add names.
     pub kind: String,
-    /// The sick node, the two ends of a link, or the nodes of a zone.
+    /// The sick node, the two ends of a link, the nodes of a zone, or the nodes that differ.
     pub nodes: Vec<NodeId>,
     /// Whether it makes the cluster unhealthy. Otherwise it is only a warning.
     pub degrades: bool,
     /// A description for people.
     pub text: String,
+}
+
+impl Problem {
+    /// Returns whether `nodes` differ from the other nodes in a setting. The kind is then `older_`,
+    /// `newer_` or `different_`, followed by the setting's name.
+    pub fn is_difference(&self) -> bool {
+        ["older_", "newer_", "different_"].iter().any(|start| self.kind.starts_with(start))
+    }
 }
 
 /// What a node has measured.

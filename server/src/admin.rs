@@ -11,6 +11,7 @@ mod metrics;
 mod peer_links;
 mod process;
 mod render;
+mod settings;
 mod tenants;
 
 pub use self::diagnosis::{Diagnosis, Published, SYNC_HANGS_MS, VitalCells, Vitals};
@@ -21,4 +22,5 @@ pub use self::metrics::{
 };
 pub use self::peer_links::PeerLinks;
 pub use self::render::catalogue;
+pub use self::settings::{ActiveSettings, Setting};
 pub use self::tenants::TenantCells;

@@ -11,6 +11,7 @@ mod check;
 mod host_name;
 mod keys;
 mod log_level;
+mod reread;
 mod source;
 #[cfg(test)]
 mod tests;
@@ -31,6 +32,7 @@ pub(crate) use self::address::{parse_listen, parse_peers};
 pub(crate) use self::host_name::names as names_host;
 pub use self::keys::{Fallback, KEYS, Key, Kind, Scope, find};
 pub(crate) use self::keys::{leader_priority, name};
+pub use self::reread::Reread;
 pub use self::source::Settings;
 pub(crate) use self::source::check_type;
 use crate::access::Access;
@@ -47,6 +49,8 @@ pub struct Config {
     pub cluster: Cluster,
     /// Settings of this process alone.
     pub process: Process,
+    /// The values as they were given.
+    pub(crate) source: Settings,
 }
 
 /// Settings that are equal on every node. For meanings, ranges and dependencies see `KEYS` and
@@ -115,15 +119,13 @@ pub struct Process {
     /// Address of the HTTP endpoints for operators; `None` if there are none.
     pub admin_listen: Option<SocketAddr>,
     /// See `Config::previous_secret`.
-    previous_secret_file: Option<PathBuf>,
+    pub(crate) previous_secret_file: Option<PathBuf>,
     /// See `Config::tls_mode`.
     tls: Option<Mode>,
-    tls_ca: Option<PathBuf>,
+    pub(crate) tls_ca: Option<PathBuf>,
     tls_cert: Option<PathBuf>,
     tls_key: Option<PathBuf>,
     tls_crl: Option<PathBuf>,
-    /// The configuration file, unless a flag overrides its `tls-crl`.
-    tls_crl_source: Option<PathBuf>,
     /// Whether the node may listen for unencrypted connections from other machines.
     pub insecure: bool,
     /// Number of executors.
@@ -246,7 +248,7 @@ impl Config {
             return Err(ConfigError::Problems(problems));
         }
         config.complete();
-        config.process.tls_crl_source = settings.file_for("tls-crl");
+        config.source = settings.clone();
         let problems = config.check();
         Ok((config, problems))
     }
@@ -303,23 +305,6 @@ impl Config {
     /// Reads the keys for TLS; `None` if it is off.
     pub fn tls(&self) -> Result<Option<Tls>, ConfigError> {
         self.read_tls().map_err(ConfigError::Problems)
-    }
-
-    /// Returns `tls-crl` as the configuration file has it now, so that a cluster's first revocation
-    /// needs no restart.
-    pub fn reread_tls_crl(&self) -> Result<Option<PathBuf>, ConfigError> {
-        // A pipe cannot be read again.
-        let Some(file) = self.process.tls_crl_source.as_deref().filter(|it| it.is_file()) else {
-            return Ok(self.process.tls_crl.clone());
-        };
-        let mut settings = Settings::new();
-        settings.add_file(file)?;
-        match settings.values.get("tls-crl") {
-            Some(given) => Ok(Some(leasehold_input::file::expand(Path::new(&given.text)))),
-            None if settings.problems.is_empty() => Ok(None),
-            // The key may be misspelt.
-            None => Err(ConfigError::Problems(settings.problems)),
-        }
     }
 
     fn read_tls(&self) -> Result<Option<Tls>, Vec<Problem>> {
@@ -401,7 +386,6 @@ impl Config {
                 tls_cert: None,
                 tls_key: None,
                 tls_crl: None,
-                tls_crl_source: None,
                 insecure: false,
                 cores: 0,
                 pin_cores: false,
@@ -416,6 +400,7 @@ impl Config {
                 log_level_doubt: None,
                 log_format: LogFormat::Text,
             },
+            source: Settings::new(),
         }
     }
 

@@ -8,6 +8,7 @@ mod health;
 mod machine;
 mod membership;
 mod network;
+mod running;
 
 use std::fmt::{self, Display};
 use std::path::Path;
@@ -16,6 +17,7 @@ use leasehold_input::show::printable;
 use leasehold_protocol::ids::DiskId;
 use serde::Serialize;
 
+pub use self::running::older_list;
 use crate::config::{Config, Problem};
 use crate::exit::Exit;
 use crate::identity::{DataDir, DataDirError};
@@ -84,6 +86,8 @@ impl Report {
         findings.extend(machine::limits(config));
         findings.push(machine::clock(config));
         findings.extend(machine::certificates(config, &of_tls));
+        let remedy = "install the CA's newest list";
+        findings.extend(older_list(config).map(|what| CONFIG.warning(what, remedy)));
         let disk = dir.as_ref().map_or(DiskId::UNKNOWN, |dir| dir.disk);
         let (of_network, verdict) = network::check(config, disk);
         findings.extend(of_network);

@@ -3,10 +3,11 @@
 //! A `Monitor` on each core measures in rounds of about a quarter of a second. The one on core 0 also
 //! probes the links to all peers (`link`), and exchanges reports with them. From these `reports`
 //! follow the problems that operators see (`diagnosis`), and the commit times by which a leader
-//! decides to move (`raft::Placement`).
+//! decides to move (`raft::Placement`). The nodes also compare their settings (`agreement`).
 //!
 //! Unfinished work counts with its age. No guarantee depends on this module.
 
+mod agreement;
 mod diagnosis;
 mod link;
 mod monitor;
@@ -17,6 +18,6 @@ mod series;
 pub use monitor::{Monitor, Profile, answer_peer};
 
 /// The peer frame kind that asks for all reports that a node has. The request is empty, and the
-/// reply is a list of `NodeHealth`. Nodes before 0.4.0 answer `unknown_kind`, which serves to time
-/// the link just as well.
+/// reply is a list of `NodeHealth`, with the node's own `ActiveSettings`. Nodes before 0.4.0 answer
+/// `unknown_kind`, which serves to time the link just as well.
 pub const REPORTS_KIND: u8 = 214;

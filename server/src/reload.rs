@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 
-type Action = Box<dyn Fn() + Send>;
+type Action = Box<dyn FnMut() + Send>;
 
 /// The actions, in the order in which they were added. Clones share them.
 #[derive(Clone, Default)]
@@ -11,13 +11,17 @@ pub struct Reload(Arc<Mutex<Vec<Action>>>);
 
 impl Reload {
     /// Runs `action` at each SIGHUP, on a thread that may block. It reports its own errors.
-    pub fn add(&self, action: impl Fn() + Send + 'static) {
+    pub fn add(&self, action: impl FnMut() + Send + 'static) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).push(Box::new(action));
     }
 
     /// Runs all actions.
     pub(crate) fn run(&self) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).iter().for_each(|action| action());
+        self.0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .iter_mut()
+            .for_each(|action| action());
     }
 }
 

@@ -239,7 +239,7 @@ fn report(old: &Contents, plan: &RestorePlan, config: &Config) -> String {
     let leases: u64 = shards.iter().map(|shard| shard.about.leases).sum();
     let holds: usize = shards.iter().map(|shard| shard.holds).sum();
     let waiters: usize = shards.iter().map(|shard| shard.waiters).sum();
-    let Config { cluster, process } = config;
+    let Config { cluster, process, .. } = config;
     let quarantine_s = plan.restored.quarantine_ms.div_ceil(1_000);
     let _ = writeln!(
         text,

@@ -64,8 +64,20 @@ pub(super) enum NodeState {
     Sick,
     /// It has lost entries, and takes no part any more.
     RolledBack,
+    /// It takes part, but admits other clients than the other nodes do.
+    Differs,
+    /// It runs on a data directory that the cluster does not know.
+    Wiped,
+    /// It runs with a revoked certificate.
+    Revoked,
+    /// It runs, but has another secret or fails the TLS handshake.
+    Refused,
     Unreachable,
 }
+
+/// The states of nodes that run, but take no part until an operator acts.
+const SHUT_OUT: [NodeState; 4] =
+    [NodeState::RolledBack, NodeState::Wiped, NodeState::Revoked, NodeState::Refused];
 
 /// Marks that follow the version in a node's status.
 pub(super) const STUCK: &str = "stuck";
@@ -85,7 +97,23 @@ impl NodeState {
             Self::Stuck => "stuck",
             Self::Sick => "sick",
             Self::RolledBack => "rolled back",
+            Self::Differs => "differs",
+            Self::Wiped => "wiped",
+            Self::Revoked => "revoked",
+            Self::Refused => "refused",
             Self::Unreachable => "unreachable",
+        }
+    }
+
+    /// Returns the state of a node that a degrading problem names.
+    fn with(self, problem: &Problem) -> Self {
+        match (self, problem.kind.as_str()) {
+            (Self::Healthy, _) if problem.is_difference() => Self::Differs,
+            (Self::Healthy, _) if problem.nodes.len() == 1 => Self::Sick,
+            (Self::Unreachable | Self::NoLeader, "wiped_node") => Self::Wiped,
+            (Self::Unreachable | Self::NoLeader, "revoked_node") => Self::Revoked,
+            (Self::Unreachable | Self::NoLeader, "refused_node") => Self::Refused,
+            _ => self,
         }
     }
 }
@@ -93,6 +121,8 @@ impl NodeState {
 /// What the nodes report.
 #[derive(Debug)]
 pub(super) struct Reported {
+    /// The cluster's name.
+    pub(super) name: String,
     pub(super) status: ClusterStatus,
     /// `None` if only nodes before 0.4.0 answer.
     pub(super) health: Option<ClusterHealth>,
@@ -102,7 +132,7 @@ impl Reported {
     async fn by(client: &Client) -> Result<Self, CliError> {
         let admin = client.admin();
         let (status, health) = tokio::join!(admin.status(), admin.health());
-        Ok(Self { status: status?, health: health.ok() })
+        Ok(Self { name: client.cluster_name(), status: status?, health: health.ok() })
     }
 
     /// Returns what a node has measured.
@@ -112,6 +142,14 @@ impl Reported {
 
     pub(super) fn problems(&self) -> &[Problem] {
         self.health.as_ref().map_or(&[], |health| &health.problems)
+    }
+
+    /// Turns the differences between the nodes' settings into warnings.
+    pub(super) fn tolerate_differences(mut self) -> Self {
+        for problem in self.health.iter_mut().flat_map(|health| &mut health.problems) {
+            problem.degrades &= !problem.is_difference();
+        }
+        self
     }
 
     /// Returns whether nothing is overdue that may turn out to be a problem.
@@ -180,10 +218,9 @@ impl Verdict {
         let may_fail =
             if led.len() < status.shards as usize { 0 } else { may_fail(reported, &nodes) };
         let mut problems = reported.problems().iter().filter(|problem| problem.degrades);
-        for (node, state) in nodes.iter_mut().filter(|(_, state)| **state == NodeState::Healthy) {
-            if problems.clone().any(|problem| problem.nodes == [*node]) {
-                *state = NodeState::Sick;
-            }
+        for (node, state) in &mut nodes {
+            let own = problems.clone().filter(|problem| problem.nodes.contains(node));
+            *state = own.fold(*state, NodeState::with);
         }
         let problem = problems.next().map(|problem| problem.text.clone());
         let quarantine_ms = led.values().map(|part| part.quarantine_ms).max().unwrap_or(0);
@@ -209,10 +246,10 @@ impl Verdict {
         let healthy = with(NodeState::Healthy).len();
         if self.health == Health::NoMajority {
             let answering = of - with(NodeState::Unreachable).len();
-            let voting = answering - with(NodeState::RolledBack).len();
+            let voting = answering - SHUT_OUT.map(|state| with(state).len()).iter().sum::<usize>();
             let what = if voting > of / 2 { "NO LEADER YET" } else { "NO MAJORITY" };
             let text = format!("{what}: {answering} of {of} nodes answer; nothing is granted");
-            return text + &self.problems(&[NodeState::Stuck, NodeState::RolledBack]);
+            return text + &self.problems(&[NodeState::Stuck]) + &self.problems(&SHUT_OUT);
         }
         let mut text = format!("{healthy} of {of} nodes healthy, {}", self.led_by());
         if self.health == Health::Quarantined {
@@ -222,15 +259,16 @@ impl Verdict {
         } else if let Some(problem) = self.problem.as_ref().filter(|_| healthy == of) {
             text = format!("DEGRADED: {problem}; {text}");
         }
-        text + &self.problems(&[
+        text += &self.problems(&[
             NodeState::Unreachable,
             NodeState::NoLeader,
             NodeState::Behind,
             NodeState::NotVoting,
             NodeState::Stuck,
             NodeState::Sick,
-            NodeState::RolledBack,
-        ])
+            NodeState::Differs,
+        ]);
+        text + &self.problems(&SHUT_OUT)
     }
 
     /// Says how many more nodes may fail.
@@ -244,7 +282,8 @@ impl Verdict {
         let mut text = String::new();
         for state in states {
             let those = self.with(*state);
-            let advice = if *state == NodeState::RolledBack { ", to be replaced" } else { "" };
+            let is_lost = matches!(state, NodeState::RolledBack | NodeState::Wiped);
+            let advice = if is_lost { ", to be replaced" } else { "" };
             if !those.is_empty() {
                 // Writing to a `String` cannot fail.
                 let _ = write!(text, "; {}{advice}: {}", state.name(), list(&those));
@@ -351,7 +390,7 @@ mod tests {
 
     fn verdict(nodes: [NodeStatus; 3]) -> (Health, String) {
         let status = ClusterStatus { cluster: ClusterId([1; 16]), shards: 1, nodes: nodes.into() };
-        let verdict = Verdict::of(&Reported { status, health: None });
+        let verdict = Verdict::of(&Reported { name: String::new(), status, health: None });
         (verdict.health, verdict.sentence())
     }
 
@@ -372,7 +411,7 @@ mod tests {
             });
             let nodes = [1, 2, 3].map(|id| node(id, Some((3, 1)))).into();
             let status = ClusterStatus { cluster: ClusterId([1; 16]), shards: 1, nodes };
-            let verdict = Verdict::of(&Reported { status, health });
+            let verdict = Verdict::of(&Reported { name: String::new(), status, health });
             (verdict.health, verdict.sentence(), verdict.may_fail)
         };
         let all = "3 of 3 nodes healthy, node 1 leads";
@@ -449,7 +488,7 @@ mod tests {
         };
         let mut status = of(vec![node(1, Some((3, 0))), node(2, None), node(3, None)]);
         let judge = |status: &ClusterStatus| {
-            Verdict::of(&Reported { status: status.clone(), health: None })
+            Verdict::of(&Reported { name: String::new(), status: status.clone(), health: None })
         };
         assert_eq!(judge(&status).health, Health::NoMajority);
         assert_eq!(judge(&status).nodes[&NodeId(1)], NodeState::NoLeader);

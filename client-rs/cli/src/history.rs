@@ -47,10 +47,19 @@ pub(super) struct Timeline {
     more_present: bool,
 }
 
+impl Timeline {
+    const fn is_empty(&self) -> bool {
+        self.past.holds.is_empty() && self.present.is_empty()
+    }
+}
+
 pub(super) async fn run(options: &Options, args: Args) -> Result<ExitCode, CliError> {
     let client = options.connect().await?;
     let timeline = ask(&client, &args).await?;
     if options.json { say(&object(&timeline).to_string()) } else { show(&timeline) }?;
+    if timeline.is_empty() && !options.json && !args.prefix && !args.key.is_empty() {
+        hint("only this very key was searched: add --prefix for all keys that begin with it");
+    }
     Ok(ExitCode::SUCCESS)
 }
 
@@ -174,18 +183,35 @@ pub(super) fn between(from_ms: u64, to_ms: u64) -> String {
 
 fn show(timeline: &Timeline) -> Result<(), CliError> {
     let Timeline { past, present, more_present } = timeline;
-    let mut table = Table::new(&["GRANTED", "KEY", "HELD BY", "TOKEN", "FOR", "END"]);
+    let mut table = Table::new(&["GRANTED", "ENDED", "KEY", "HELD BY", "TOKEN", "FOR", "END"]);
     for hold in past.holds.iter().rev() {
         let PastHold { key, label, token, since_ms, .. } = hold;
         let end = if hold.lost { format!("LOST: {}", ending(hold)) } else { ending(hold) };
-        let lasted = between(*since_ms, hold.ended_ms);
-        table.row([utc(*since_ms), key.clone(), label.clone(), token.to_string(), lasted, end]);
+        let (lasted, ended) = (between(*since_ms, hold.ended_ms), utc(hold.ended_ms));
+        table.row([
+            utc(*since_ms),
+            ended,
+            key.clone(),
+            label.clone(),
+            token.to_string(),
+            lasted,
+            end,
+        ]);
     }
     for (key, Holder { label, token, since_ms, .. }) in present {
         let (lasted, end) = (between(*since_ms, past.now_ms), "still held".to_owned());
-        table.row([utc(*since_ms), key.clone(), label.clone(), token.to_string(), lasted, end]);
+        let ended = "-".to_owned();
+        table.row([
+            utc(*since_ms),
+            ended,
+            key.clone(),
+            label.clone(),
+            token.to_string(),
+            lasted,
+            end,
+        ]);
     }
-    if past.holds.is_empty() && present.is_empty() {
+    if timeline.is_empty() {
         say("No such hold is remembered.")?;
     } else {
         table.print()?;

@@ -20,8 +20,8 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 #[derive(clap::Args, Debug)]
 #[command(
     after_help = "The exit code is 0 if the cluster is healthy, 1 if a node or a link is missing or sick \
-but new locks are granted, and 122 if new locks are not granted: the cluster is unreachable, has \
-    no quorum, is full, or is waiting after a restore."
+    or the nodes admit different clients, and 122 if new locks are not granted: the cluster is \
+    unreachable, has no quorum, is full, or is waiting after a restore."
 )]
 pub(super) struct Args {
     /// Also show each node's view of each shard
@@ -30,7 +30,7 @@ pub(super) struct Args {
     /// Also show the round trip and the packet loss of each link between nodes
     #[arg(long)]
     links: bool,
-    /// Wait up to --timeout until all nodes are healthy and reach each other
+    /// Wait up to --timeout until all nodes are healthy and reach each other, even if their settings differ
     #[arg(long)]
     wait_healthy: bool,
 }
@@ -67,10 +67,12 @@ async fn look(options: &Options) -> Result<Reported, CliError> {
 
 /// Looks until the cluster is healthy. When the time is over, returns what was seen last.
 async fn wait_healthy(options: &Options) -> Result<Reported, CliError> {
+    // This is the gate of a rolling restart, in which the nodes differ until the last one has restarted.
+    let look = async || look(options).await.map(Reported::tolerate_differences);
     let mut last = None;
     let looks = async {
         loop {
-            let seen = look(options).await;
+            let seen = look().await;
             let is_healthy = |seen: &Reported| Verdict::of(seen).health == Health::Healthy;
             if seen.as_ref().is_ok_and(|seen| is_healthy(seen) && seen.is_confirmed()) {
                 return seen;
@@ -84,7 +86,7 @@ async fn wait_healthy(options: &Options) -> Result<Reported, CliError> {
         // Nothing was seen yet: this look has the same deadline and says why.
         Err(_) => match last {
             Some(seen) => seen,
-            None => look(options).await,
+            None => look().await,
         },
     }
 }
@@ -105,7 +107,7 @@ fn show(reported: &Reported, verdict: &Verdict) -> Result<(), CliError> {
         ))?;
     }
     say(&verdict.tolerance())?;
-    say(&format!("cluster {}, shards: {}", status.cluster, status.shards))?;
+    say(&format!("cluster {} ({}), shards: {}", reported.name, status.cluster, status.shards))?;
     let mut reports = reported.health.iter().flat_map(|health| &health.nodes);
     let has_zones = reports.any(|report| !report.zone.is_empty() || report.leader_priority > 0);
     let head = ["NODE", "CLIENTS", "STATE", "LEADS", "VERSION", "IO", "ZONE", "PRIORITY"];
@@ -179,6 +181,7 @@ fn object(reported: &Reported) -> Value {
     };
     json!({
         "cluster_id": status.cluster.to_string(),
+        "cluster_name": reported.name,
         "health": verdict.health.name(),
         "may_fail": verdict.may_fail,
         "problems": reported.problems().iter().map(problem).collect::<Value>(),

@@ -427,6 +427,10 @@ impl Core {
         self.router.cluster
     }
 
+    pub(crate) fn cluster_name(&self) -> &str {
+        &self.router.cluster_name
+    }
+
     /// Returns the members that a node has named last.
     pub(crate) fn nodes(&self) -> Vec<(NodeId, String)> {
         self.router.nodes()

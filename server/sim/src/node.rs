@@ -255,6 +255,7 @@ fn setup(cluster: &Cluster, machine: &Machine) -> Setup {
         boot: machine.boots(),
         nonce: [machine.boots() as u8; 16],
         secret: SECRET.into(),
+        peer_secret: SECRET.into(),
         previous_secret: None,
         cores: params.cores,
         timings: Timings::default(),

@@ -106,8 +106,9 @@ pub(super) fn administered(identity: &str, remote: &Remote, what: &str) {
 }
 
 /// The permissions file was read again.
-pub(super) fn reloaded(digest: u64) {
-    tracing::info!(target: "audit", event = "reloaded", permissions = format!("{digest:016x}"));
+pub(super) fn reloaded(digest: u64, sealed: u64) {
+    let (permissions, status_digest) = (format!("{digest:016x}"), format!("{sealed:016x}"));
+    tracing::info!(target: "audit", event = "reloaded", permissions, status_digest);
 }
 
 #[cfg(test)]

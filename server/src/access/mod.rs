@@ -86,21 +86,24 @@ impl Access {
         Self(Some(Arc::new(source)))
     }
 
-    /// Reads the permissions file again. If it cannot be used, the former permissions stay.
-    pub fn reload(&self, metrics: &Arc<Metrics>) {
-        let Some(source) = &self.0 else { return };
+    /// Reads the permissions file again. If it cannot be used, the former permissions stay, and
+    /// the result is false. `seal` turns a digest into the one that `status` shows.
+    pub fn reload(&self, metrics: &Arc<Metrics>, seal: impl Fn(u64) -> u64) -> bool {
+        let Some(source) = &self.0 else { return true };
         match read(&source.path) {
             Ok(permissions) => {
                 let digest = permissions.digest();
                 *source.lock() = Arc::new(permissions);
                 source.changes.fetch_add(1, Ordering::SeqCst);
-                audit::reloaded(digest);
+                audit::reloaded(digest, seal(digest));
+                true
             }
             Err(error) => {
                 metrics.handle(0).count(Counter::ReloadErrors);
                 tracing::error!(
                     "the permissions file cannot be used, and nothing changes: {error}"
                 );
+                false
             }
         }
     }

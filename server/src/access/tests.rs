@@ -337,7 +337,7 @@ fn a_new_rate_also_limits_the_releases_of_present_connections() {
     let access = Access::open(Some(&path)).expect("a right file");
     let former = access.identify(&local(), TOKEN.as_bytes()).expect("known").expect("asked");
     write("rate = 3");
-    access.reload(&Metrics::new(1, 1));
+    access.reload(&Metrics::new(1, 1), |digest| digest);
     let present = access.renew(&former).expect("it is still known");
     let mut release = of(Command::Close { lease: LeaseId(1), secret: SECRET });
     let mut sent = |who: &Principal| {

@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use leasehold_core::{Change, LeaseView, What};
 use leasehold_protocol::error::ErrorCode;
-use leasehold_protocol::event::{EndReason, EventKind};
+use leasehold_protocol::event::EventKind;
 use leasehold_protocol::ids::LeaseId;
 use leasehold_protocol::reply::ErrorReply;
 
@@ -152,17 +152,19 @@ impl Usage {
         refuse(ErrorCode::QUOTA_REACHED, text, retry_after_ms)
     }
 
-    /// Counts a grant or an expired hold in the metrics of the holder's identity.
+    /// Counts a grant in the metrics of the holder's identity.
     pub fn count_event(&self, event: &Change) {
-        let metric = match (&event.what, event.other()) {
-            (What::Locked { .. }, _) | (_, Some(EventKind::Granted { .. })) => ByTenant::Grants,
-            (_, Some(EventKind::Ended { reason: EndReason::LeaseExpired, .. })) => {
-                ByTenant::Expired
-            }
-            _ => return,
-        };
-        let label = event.label.as_deref().and_then(|label| std::str::from_utf8(label).ok());
-        if let Some(owner) = self.permissions.borrow().1.owner(label.unwrap_or_default()) {
+        if let (What::Locked { .. }, _) | (_, Some(EventKind::Granted { .. })) =
+            (&event.what, event.other())
+        {
+            self.count(event.label.as_deref().unwrap_or_default(), ByTenant::Grants);
+        }
+    }
+
+    /// Adds one to a metric of the identity in front of a label.
+    pub fn count(&self, label: &[u8], metric: ByTenant) {
+        let label = std::str::from_utf8(label).unwrap_or_default();
+        if let Some(owner) = self.permissions.borrow().1.owner(label) {
             owner.count(metric, 1);
         }
     }

@@ -12,6 +12,7 @@ use std::time::Duration;
 use leasehold_protocol::ids::NodeId;
 
 use super::diagnosis::{Diagnosis, Published, VitalCells, Vitals};
+use super::settings::ActiveSettings;
 use crate::env::MonoTime;
 
 /// Number of samples without a new report after which a shard counts as stalled.
@@ -90,6 +91,8 @@ pub struct Health {
     vitals: Box<[VitalCells]>,
     /// Cores only try this lock, so they never wait for it.
     published: RwLock<Option<Arc<Published>>>,
+    /// Cores only try this lock too.
+    settings: RwLock<Arc<ActiveSettings>>,
 }
 
 impl Health {
@@ -97,7 +100,7 @@ impl Health {
         let shards = (0..shards).map(|_| Shard::default()).collect();
         let vitals = (0..cores).map(|_| VitalCells::default()).collect();
         let phase = AtomicU8::new(Phase::Starting as u8);
-        Self { phase, shards, vitals, published: RwLock::default() }
+        Self { phase, shards, vitals, published: RwLock::default(), settings: RwLock::default() }
     }
 
     /// Returns the cells in which a core stores what it has measured of itself.
@@ -131,6 +134,16 @@ impl Health {
     /// Returns the diagnosis for the admin thread, which may wait.
     pub(super) fn wait_for_published(&self) -> Option<Arc<Published>> {
         self.published.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Replaces what the node runs with. Not for cores, because it may wait.
+    pub fn set_settings(&self, settings: ActiveSettings) {
+        *self.settings.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(settings);
+    }
+
+    /// Returns what the node runs with; `None` while that is replaced.
+    pub fn settings(&self) -> Option<Arc<ActiveSettings>> {
+        self.settings.try_read().ok().map(|settings| Arc::clone(&settings))
     }
 
     /// Sets what the node is doing.

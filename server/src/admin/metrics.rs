@@ -95,6 +95,10 @@ table! {
     "leasehold_lease_expiries_total", 1.0, "Leases that expired, as applied by this node." {
         Expiries,
     }
+    "leasehold_expired_holds_total", 1.0,
+    "Holds whose holder fell silent or crashed. The end of a minimum hold does not count." {
+        ExpiredHolds,
+    }
     "leasehold_leader_changes_total", 1.0,
     "Elections and transfers that gave a shard a leader, as seen by this node." {
         LeaderChanges,
@@ -261,7 +265,7 @@ table! {
     "leasehold_tenant_grants_total", 1.0, "Holds granted, as applied by this node." {
         Grants,
     }
-    "leasehold_tenant_expired_total", 1.0, "Holds whose lease expired, as applied by this node." {
+    "leasehold_tenant_expired_total", 1.0, "Holds whose holder fell silent or crashed." {
         Expired,
     }
     "leasehold_tenant_connections", 1.0, "Open connections to this node." {

@@ -7,13 +7,19 @@ use std::path::{Path, PathBuf};
 use leasehold_input::text::line_at;
 use toml::{Table, Value};
 
-use super::{ConfigError, KEYS, Key, Kind, Problem, find};
+use super::{ConfigError, Fallback, KEYS, Key, Kind, Problem, find};
 
 /// A value as it was written, and where.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Given {
     pub(super) text: String,
     pub(super) origin: String,
+}
+
+impl Given {
+    fn is_flag(&self) -> bool {
+        self.origin.starts_with("flag")
+    }
 }
 
 /// Values collected so far; a later one replaces an earlier one of the same key.
@@ -56,9 +62,30 @@ impl Settings {
     }
 
     /// Returns the file that decides a key's value; `None` if a flag does.
-    pub(super) fn file_for(&self, name: &str) -> Option<PathBuf> {
-        let is_flag = self.values.get(name).is_some_and(|given| given.origin.starts_with("flag"));
-        self.file.clone().filter(|_| !is_flag)
+    pub(crate) fn file_for(&self, name: &str) -> Option<&Path> {
+        let is_flag = self.values.get(name).is_some_and(Given::is_flag);
+        self.file.as_deref().filter(|_| !is_flag)
+    }
+
+    /// Returns a key's value as it was written, or else its default.
+    pub(crate) fn text(&self, name: &str) -> Option<&str> {
+        match (self.values.get(name), find(name)?.fallback) {
+            (Some(given), _) => Some(&given.text),
+            (None, Fallback::Value(value)) => Some(value),
+            (None, Fallback::Required | Fallback::Unset(_)) => None,
+        }
+    }
+
+    /// Returns the same flags over what the file has now.
+    pub(super) fn reread(&self) -> Result<Self, ConfigError> {
+        // A pipe cannot be read again.
+        let Some(file) = self.file.as_deref().filter(|file| file.is_file()) else {
+            return Ok(self.clone());
+        };
+        let mut now = Self::new();
+        now.add_file(file)?;
+        now.values.extend(self.values.clone().into_iter().filter(|(_, given)| given.is_flag()));
+        Ok(now)
     }
 
     fn add_toml(&mut self, name: &str, value: &Value, origin: &str) {

@@ -1,4 +1,4 @@
-//! The problems that the running nodes know of: sick nodes and links, and zones that the quorum needs.
+//! The problems that the running nodes know of: sick nodes and links, differences, and vital zones.
 
 use leasehold_protocol::health::{HealthReply, Problem};
 
@@ -25,6 +25,9 @@ fn remedy(problem: &Problem) -> &'static str {
         "pauses" => "give that node more processor time, and remove its CPU limit",
         "broken_link" => "let firewalls pass the peer port both ways, before you restart any node",
         "zone_risk" => "keep a majority of working nodes outside each zone: docs/operate/zones.md",
+        "wiped_node" | "revoked_node" | "refused_node" => "run `leaseholdd doctor` on that node",
+        "incomplete_reload" => "read that node's log, and reload or restart it",
+        _ if problem.is_difference() => "give all nodes the same files, and reload or restart them",
         _ => "check that network; `leasehold status --links` shows every link",
     }
 }

@@ -79,12 +79,10 @@ async fn ask_peers(
     disk: DiskId,
     verdict: &Cell<Option<Verdict>>,
 ) -> Vec<Finding> {
-    if config.cluster.peers.len() == 1 {
-        return vec![PEERS.ok("none: this is a single node")];
-    }
+    let single = (config.cluster.peers.len() == 1).then(|| PEERS.ok("none: this is a single node"));
     let (Ok(tls), Ok(Some(secret))) = (config.tls(), config.secret()) else {
         let what = "they cannot be asked without the secret and the certificates";
-        return vec![PEERS.warning(what, "correct these first")];
+        return vec![single.unwrap_or_else(|| PEERS.warning(what, "correct these first"))];
     };
     let (net, previous) = (NodeNet::new(tls), config.previous_secret().ok().flatten());
     let probe = &Probe { net, secret, previous, about: (config.process.node_id, disk), verdict };
@@ -95,7 +93,10 @@ async fn ask_peers(
         let best = findings.min_by_key(|(answered, finding)| (!answered, finding.level));
         best.map(|(_, finding)| finding)
     };
-    let asked = join_all(config.cluster.peers.keys().zip(addresses).map(ask)).await;
+    let asked = match single {
+        Some(finding) => vec![Some(finding)],
+        None => join_all(config.cluster.peers.keys().zip(addresses).map(ask)).await,
+    };
     let peers = config.cluster.peers.keys().zip(addresses);
     let each = peers.flat_map(|(node, all)| all.iter().map(|at| probe.ask_health(*node, *at)));
     // A node that is cut off knows less than the others.

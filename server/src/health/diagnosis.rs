@@ -13,6 +13,7 @@ use super::reports::{REPORT_AGE_MS_MAX, Reports, hangs};
 use super::series::from_micros;
 use crate::admin::Diagnosis;
 use crate::raft::is_clearly_slower;
+use crate::raft::peers::Rejection;
 
 /// Time without an answer after which a link is broken, in milliseconds.
 const BROKEN_MS: u32 = 3_000;
@@ -47,6 +48,19 @@ pub(super) fn diagnose(
     let may_stop = !working.contains(&me) || all.len() == 1 || survives(&confirmed, &[me]);
     let (may_fail, is_confirmed) = (may_fail(&working, &quorums), confirmed.contains(&all));
     Diagnosis { may_stop, reply: HealthReply { may_fail, is_confirmed, problems, nodes } }
+}
+
+/// Describes a peer that fails the handshake. If the secrets or the CAs differ, each side could blame
+/// the other, so only a node that `is_ready`, and thus belongs to the majority, does.
+pub(super) fn refusal(node: NodeId, rejection: Rejection, is_ready: bool) -> Option<Problem> {
+    let (kind, why) = match rejection {
+        Rejection::ForeignDisk => ("wiped_node", "its data directory was wiped, or is not its own"),
+        Rejection::Revoked => ("revoked_node", "its certificate is revoked"),
+        Rejection::OtherSecret if is_ready => ("refused_node", "it has another cluster secret"),
+        Rejection::Tls if is_ready => ("refused_node", "the TLS handshake with it fails"),
+        Rejection::OtherSecret | Rejection::Tls => return None,
+    };
+    Some(problem(kind, &[node], format!("node {node} runs, but {why}")))
 }
 
 struct Cluster<'a> {

@@ -3,23 +3,25 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_protocol::codec;
 use leasehold_protocol::error::ErrorCode;
-use leasehold_protocol::health::NodeHealth;
+use leasehold_protocol::health::{NodeHealth, Problem};
 use leasehold_protocol::ids::NodeId;
 use leasehold_protocol::peer;
 use openraft::AsyncRuntime;
 use rand::RngExt as _;
 
 use super::REPORTS_KIND;
-use super::diagnosis::diagnose;
+use super::agreement::Agreement;
+use super::diagnosis::{diagnose, refusal};
 use super::link::{Link, SUSPECT_ROUNDS};
 use super::problem_log::ProblemLog;
 use super::reports::{REPORT_AGE_MS_MAX, Reports};
 use super::series::{Series, micros, millis};
-use crate::admin::{CoreHandle, Counter, Health, Vitals};
+use crate::admin::{ActiveSettings, CoreHandle, Counter, Health, Vitals};
 use crate::env::{Clock, Env, MonoTime};
 use crate::raft::{Cause, Group, Motive, Peers};
 use crate::wal::Wal;
@@ -66,6 +68,7 @@ struct Knowledge {
     links: BTreeMap<NodeId, Link>,
     /// The other nodes' reports, each with the time at which it had its `age_ms`.
     reports: BTreeMap<NodeId, (MonoTime, NodeHealth)>,
+    agreement: Agreement,
     pauses: Series,
     syncs: Series,
     log: ProblemLog,
@@ -154,7 +157,7 @@ impl<E: Env> Monitor<E> {
                     link.answered(sent_at, echo.round_trip, echo.packets);
                 }
                 if kind == REPORTS_KIND {
-                    known.learn(&echo.body, echo.round_trip, clock.now());
+                    known.learn(node, &echo.body, echo.round_trip, clock.now());
                 }
             }));
         }
@@ -186,9 +189,22 @@ impl<E: Env> Monitor<E> {
         if nodes.iter().flat_map(|report| &report.links).any(|it| it.loss_permille.latest > 0) {
             known.links.values_mut().for_each(Link::suspect);
         }
-        let diagnosis = diagnose(me, nodes, &self.groups[0].membership().voters, margin);
+        let mut diagnosis = diagnose(me, nodes, &self.groups[0].membership().voters, margin);
+        if let Some(settings) = health.settings() {
+            known.agreement.learn(me, settings, now);
+        }
+        let problems = &mut diagnosis.reply.problems;
+        problems.extend(self.refusals().chain(known.agreement.problems(now)));
+        problems.sort_by_key(|problem| !problem.degrades);
         known.log.update(&diagnosis.reply.problems, now);
         health.publish(me, now, diagnosis);
+    }
+
+    /// Returns a problem for each peer that runs, but fails the handshake.
+    fn refusals(&self) -> impl Iterator<Item = Problem> {
+        let is_ready = self.metrics.health().unready().is_empty();
+        let of = move |node| refusal(node, self.peers.rejection(node)?, is_ready);
+        self.peers.others().into_iter().filter_map(of)
     }
 
     /// Gives each group the predicted commit times of a round, and counts the moves that follow.
@@ -211,9 +227,11 @@ impl<E: Env> Monitor<E> {
 }
 
 impl Knowledge {
-    /// Keeps the reports in a peer's answer that are newer than the known ones.
-    fn learn(&mut self, answer: &[u8], round_trip: Duration, now: MonoTime) {
-        let reports: Vec<NodeHealth> = codec::decode(answer).unwrap_or_default();
+    /// Keeps a peer's settings, and the reports in its answer that are newer than the known ones.
+    fn learn(&mut self, peer: NodeId, answer: &[u8], round_trip: Duration, now: MonoTime) {
+        let answer = codec::decode::<(Vec<NodeHealth>, ActiveSettings)>(answer);
+        let Ok((reports, settings)) = answer else { return };
+        self.agreement.learn(peer, Arc::new(settings), now);
         for report in reports.iter().filter(|report| self.links.contains_key(&report.node)) {
             let report = aged(report, round_trip);
             let known = self.reports.get(&report.node);
@@ -228,10 +246,10 @@ impl Knowledge {
 
 /// Answers a peer's request of `REPORTS_KIND`.
 pub fn answer_peer(health: &Health, now: MonoTime) -> Result<Vec<u8>, ErrorCode> {
-    let published = health.published().ok_or(ErrorCode::BUSY)?;
+    let (published, settings) = health.published().zip(health.settings()).ok_or(ErrorCode::BUSY)?;
     let reports = published.diagnosis.reply.nodes.iter();
     let reports: Vec<_> = reports.map(|report| aged(report, now.since(published.at))).collect();
-    Ok(codec::encode(&reports))
+    Ok(codec::encode(&(reports, ActiveSettings::clone(&settings))))
 }
 
 /// Rounds up, so that a report that circulates cannot stay young.

@@ -16,7 +16,7 @@ use rkyv::rancor;
 
 use super::backlog;
 use super::router::Router;
-use crate::admin::CoreHandle;
+use crate::admin::{CoreHandle, Setting};
 use crate::env::{Clock as _, Env};
 use crate::health::{self, REPORTS_KIND};
 use crate::raft::{PeerAnswer, PeerInfo, PeerService, RaftMessage};
@@ -111,6 +111,10 @@ impl<E: Env> PeerService for CoreService<E> {
 
     fn health(&self) -> Option<HealthReply> {
         Some(self.metrics.health().published()?.diagnosis.reply.clone())
+    }
+
+    fn settings(&self) -> Vec<Setting> {
+        self.metrics.health().settings().map(|it| it.shared.clone()).unwrap_or_default()
     }
 }
 

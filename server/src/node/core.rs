@@ -11,7 +11,6 @@ use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{ClusterId, ShardId};
 use openraft::AsyncRuntime;
 use openraft::async_runtime::Select2;
-use rand::RngExt as _;
 
 use super::backup::Answer;
 use super::birth::Founding;
@@ -96,18 +95,13 @@ pub async fn run_core<H: Host>(
 }
 
 fn peers<H: Host>(host: &H, setup: &Setup, core: usize) -> Rc<Peers<H::Env>> {
-    // A single node without a configured secret has no peers, so it uses one that nobody knows.
-    let secret = match &*setup.secret {
-        [] => Rt::<H>::thread_rng().random::<[u8; 32]>().into(),
-        configured => configured.into(),
-    };
     let identity = Identity {
         cluster: ClusterId::UNKNOWN,
         node: setup.me.node,
         disk: setup.me.disk,
         boot: setup.boot,
         nonce: setup.nonce,
-        secret,
+        secret: Rc::from(&*setup.peer_secret),
         previous_secret: setup.previous_secret.as_deref().map(Rc::from),
         peer_addr: setup.me.peer_addr.clone(),
         client_addr: setup.me.client_addr.clone(),

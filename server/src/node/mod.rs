@@ -17,6 +17,8 @@ mod notify;
 mod open_files;
 mod process;
 mod publish;
+mod reloader;
+pub(crate) mod settings;
 mod setup;
 mod shards;
 mod stop;

@@ -10,11 +10,11 @@ use leasehold_protocol::shard::KEY_HASH;
 
 use super::linux::{Linux, die};
 use super::memory::{self, Shares};
+use super::reloader::Reloader;
 use super::setup::{Limits, Setup};
 use super::wiring::{ToCore, Wiring};
 use super::{backup, notify, open_files, publish, run_core};
-use crate::access::Access;
-use crate::admin::{self, Counter, Gauge, Metrics, Phase};
+use crate::admin::{self, Gauge, Metrics, Phase};
 use crate::config::Config;
 use crate::disk::sigbus;
 use crate::error::NodeError;
@@ -22,13 +22,12 @@ use crate::exit::Exit;
 use crate::health::Profile;
 use crate::identity::{DataDir, DataDirError};
 use crate::raft::Timings;
-use crate::reload::Reload;
 use crate::rt::executor::{self, Core, CorePlacement, ExecutorConfig, StartError};
 use crate::rt::inbox::{Post, PostError};
 use crate::rt::net::{Acceptor, ListenError, Listener};
 use crate::rt::runtime::Io;
 use crate::shutdown::Shutdown;
-use crate::tls::{NodeNet, Tls};
+use crate::tls::NodeNet;
 
 /// Runs a node until it is asked to stop.
 pub fn run(config: &Config, shutdown: Shutdown, metrics: Arc<Metrics>) -> Result<(), NodeError> {
@@ -43,13 +42,8 @@ pub fn run(config: &Config, shutdown: Shutdown, metrics: Arc<Metrics>) -> Result
     }
     let (wiring, ports) = Wiring::new(setup(config, &dir, limits, Arc::clone(&metrics))?);
     let (wiring, tls) = (Arc::new(wiring), config.tls()?);
-    reload_on_request(
-        config,
-        tls.clone(),
-        wiring.setup.access.clone(),
-        shutdown.reload(),
-        &metrics,
-    );
+    let mut reloader = Reloader::new(config, &wiring.setup, tls.clone());
+    shutdown.reload().add(move || reloader.reload());
     sigbus::install(i32::from(Exit::StorageFailed.code())).map_err(NodeError::internal)?;
     let core_dirs = (0..config.process.cores).map(|core| dir.core_dir(core));
     let core_dirs = core_dirs.collect::<Result<Vec<_>, _>>()?;
@@ -92,7 +86,8 @@ fn setup(
     limits: Limits,
     metrics: Arc<Metrics>,
 ) -> Result<Setup, NodeError> {
-    let Config { cluster, process } = config;
+    let Config { cluster, process, .. } = config;
+    let secret = config.secret()?.map(Arc::<[u8]>::from);
     Ok(Setup {
         me: BirthMember {
             node: dir.owner().node,
@@ -112,7 +107,8 @@ fn setup(
         token_floor: cluster.token_floor,
         boot: dir.boot(),
         nonce: dir.nonce(),
-        secret: config.secret()?.unwrap_or_default().into(),
+        secret: secret.clone().unwrap_or_default(),
+        peer_secret: secret.unwrap_or_else(|| rand::random::<[u8; 32]>().into()),
         previous_secret: config.previous_secret()?.map(Arc::from),
         cores: process.cores as usize,
         timings: Timings {
@@ -136,7 +132,7 @@ fn setup(
 
 /// Divides the open files and the memory that the node may use.
 fn limits(config: &Config) -> Result<Limits, NodeError> {
-    let Config { cluster, process } = config;
+    let Config { cluster, process, .. } = config;
     let connections_max = open_files::client_connections_max(config)?;
     let memory = memory::available();
     let mut shares = Shares::of(memory, cluster.shards, process.cores);
@@ -155,28 +151,6 @@ fn stop_on_request(shutdown: &Shutdown, metrics: &Metrics, core: &Post<ToCore<Ow
     while let Err(PostError::Full(_)) = core.try_send(ToCore::Stop) {
         std::thread::sleep(Duration::from_millis(1));
     }
-}
-
-fn reload_on_request(
-    config: &Config,
-    tls: Option<Tls>,
-    access: Access,
-    reload: &Reload,
-    metrics: &Arc<Metrics>,
-) {
-    if let Some(tls) = tls {
-        let (config, metrics) = (config.clone(), Arc::clone(metrics));
-        reload.add(move || match config.reread_tls_crl() {
-            Ok(crl) => tls.with_crl(crl).reload(&metrics),
-            Err(error) => {
-                metrics.handle(0).count(Counter::ReloadErrors);
-                tracing::error!("tls-crl keeps the value that it had at startup: {error}");
-                tls.reload(&metrics);
-            }
-        });
-    }
-    let metrics = Arc::clone(metrics);
-    reload.add(move || access.reload(&metrics));
 }
 
 fn executors(config: &Config) -> ExecutorConfig {

@@ -37,6 +37,8 @@ pub struct Setup {
     pub nonce: [u8; 16],
     /// The cluster secret; empty for a single node without one.
     pub secret: Arc<[u8]>,
+    /// The same for peers. A single node without a secret has one that nobody knows.
+    pub peer_secret: Arc<[u8]>,
     /// The secret that is being replaced, and is still accepted.
     pub previous_secret: Option<Arc<[u8]>>,
     /// Number of cores.

@@ -8,6 +8,7 @@ use leasehold_protocol::ids::LeaseId;
 use openraft::AsyncRuntime;
 
 use super::{Shard, TIMEOUT_MS_DEFAULT, UNDER_WAY_MAX};
+use crate::admin::{ByTenant, Counter};
 use crate::env::Env;
 use crate::raft::{Class, NOTICE_KIND, Notice};
 use crate::watch::Ending;
@@ -57,6 +58,13 @@ impl<E: Env> Shard<E> {
             }
         }
         let state = self.state.borrow();
-        self.past.borrow_mut().announce(endings, |lease| state.lease(lease).is_some());
+        let is_live = |lease| state.lease(lease).is_some();
+        self.past.borrow_mut().announce(endings, is_live, |label| self.count_expired(label));
+    }
+
+    /// Counts a hold of this label whose holder fell silent or crashed.
+    pub(super) fn count_expired(&self, label: &[u8]) {
+        self.metrics.count(Counter::ExpiredHolds);
+        self.usage.count(label, ByTenant::Expired);
     }
 }

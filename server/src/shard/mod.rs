@@ -26,6 +26,7 @@ mod member;
 mod propose;
 mod quarantine;
 mod read;
+mod recall;
 mod remaining;
 mod renew;
 mod shorten;
@@ -167,6 +168,8 @@ pub struct Shard<E: Env> {
     leading: Cell<Option<Leadership>>,
     hub: RefCell<Hub>,
     past: RefCell<Past>,
+    /// Signalled when a snapshot has left a gap in `past`.
+    past_skipped: Notify,
     /// Wakes the task that sends events to watchers.
     watchers_due: Notify,
     /// Whether there are new events for watchers, to be sent after the command replies.
@@ -230,6 +233,7 @@ impl<E: Env> Shard<E> {
             leading: Cell::new(None),
             hub,
             past,
+            past_skipped: Notify::new(),
             watchers_due: Notify::new(),
             notify_watchers_after_replies: Cell::new(false),
             watched: Notify::new(),
@@ -337,7 +341,7 @@ impl<E: Env> Shard<E> {
         if !changes.list.is_empty() && self.is_watched_elsewhere() {
             self.group.announce_commit();
         }
-        self.past.borrow_mut().applied(changes);
+        self.past.borrow_mut().applied(changes, |label| self.count_expired(label));
         if self.hub.borrow_mut().applied(self.state.borrow().revision(), changes.list.drain(..)) {
             self.notify_watchers_after_replies.set(true);
         }
@@ -358,6 +362,7 @@ impl<E: Env> Shard<E> {
         self.recount_usage();
         drop(E::Rt::spawn(self.resync_waits()));
         self.past.borrow_mut().skipped(self.state.borrow().revision(), self.clock.wall_ms());
+        self.past_skipped.notify_all();
         self.hub.borrow_mut().installed(&self.state.borrow());
         self.watchers_due.notify_one();
     }

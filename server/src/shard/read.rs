@@ -18,6 +18,7 @@ use leasehold_protocol::request::{
 use leasehold_protocol::shard::check_key;
 use openraft::AsyncRuntime;
 
+use super::recall::is_recall;
 use super::{Origin, Shard, is_urgent};
 use crate::env::{Clock, Env, give_way};
 use crate::raft::{Motive, TransferError};
@@ -41,6 +42,9 @@ impl<E: Env> Shard<E> {
         };
         if freshness == Freshness::Stale {
             return self.read_stale(request, to);
+        }
+        if origin == Origin::Peer && is_recall(&request) {
+            return self.answer_recall(request, to);
         }
         let Some(leadership) = self.leads() else {
             if let Some(leader) = self.elsewhere(origin) {
@@ -78,7 +82,7 @@ impl<E: Env> Shard<E> {
 
     /// Answers a read after those before it. Thousands may be ready at once, so other tasks run in
     /// between.
-    async fn answer_in_turn(&self, request: &Request, to: &ReplyTo, stale: bool) {
+    pub(super) async fn answer_in_turn(&self, request: &Request, to: &ReplyTo, stale: bool) {
         let line = if is_urgent(request) { &self.urgent_reads } else { &self.reads };
         let _turn = line.acquire().await;
         // Even the shortest read counts as its share of a turn.

@@ -36,6 +36,7 @@ pub(crate) use self::credentials::check_private;
 pub use self::credentials::{CredentialsError, Expiry, Files, node_names};
 pub use self::net::{NodeNet, Reader, Writer, adopt};
 pub use self::presented::Presented;
+pub use self::revoked::ListSummary;
 
 /// Whether connections are encrypted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,8 +79,8 @@ impl Tls {
     }
 
     /// Reads the files again. Later handshakes use what they contain now; if they cannot be used, what
-    /// was valid before.
-    pub fn reload(&self, metrics: &Arc<Metrics>) {
+    /// was valid before. Returns why they cannot be used, which is logged already.
+    pub fn reload(&self, metrics: &Arc<Metrics>) -> Option<String> {
         let loaded = Credentials::load(&self.files, &self.cluster).and_then(|next| {
             let checked = next.revocations.check_replaces(&self.current().revocations);
             checked.map(|()| next).map_err(|what| vec![CredentialsError { key: "tls-crl", what }])
@@ -91,11 +92,14 @@ impl Tls {
                 *self.current.lock().unwrap_or_else(PoisonError::into_inner) = credentials;
                 self.in_use.review(&revocations);
                 tracing::info!(revoked = revocations.count(), "the certificates were replaced");
+                None
             }
             Err(problems) => {
                 metrics.handle(0).count(Counter::ReloadErrors);
                 let problems: Vec<_> = problems.iter().map(ToString::to_string).collect();
-                tracing::error!("the certificates were not replaced: {}", problems.join("; "));
+                let why = format!("the certificates were not replaced: {}", problems.join("; "));
+                tracing::error!("{why}");
+                Some(why)
             }
         }
     }
@@ -103,6 +107,11 @@ impl Tls {
     /// When the first certificate of this node's chain expires, the CA's included.
     pub fn expiry(&self) -> Expiry {
         self.current().expiry.clone()
+    }
+
+    /// Returns what nodes compare of the revocation lists in use.
+    pub fn lists(&self) -> ListSummary {
+        self.current().revocations.summary()
     }
 
     /// Returns a sentence for each CA whose revocation list is outdated or absent.

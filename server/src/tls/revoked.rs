@@ -11,6 +11,7 @@ use std::path::Path;
 
 use leasehold_input::{pem, show};
 use rustls::pki_types::CertificateDer;
+use sha2::{Digest as _, Sha256};
 use x509_parser::error::X509Error;
 use x509_parser::num_bigint::BigUint;
 use x509_parser::oid_registry::OID_X509_EXT_ISSUER_DISTRIBUTION_POINT;
@@ -23,6 +24,17 @@ use x509_parser::{parse_x509_certificate, parse_x509_crl};
 /// What each trusted CA has revoked.
 #[derive(Debug)]
 pub(super) struct Revocations(BTreeMap<Authority, Revoked>);
+
+/// What nodes compare of their revocation lists.
+#[derive(Clone, Copy, Debug)]
+pub struct ListSummary {
+    /// Number of revoked certificates.
+    pub count: usize,
+    /// Equal if the same certificates are revoked.
+    pub digest: u64,
+    /// The sum of the lists' numbers, and the latest time of issue; `None` without a list.
+    pub version: Option<(u64, u64)>,
+}
 
 /// A CA, in DER. Its successor may have the same name, and use the same serial numbers.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -137,6 +149,24 @@ impl Revocations {
     /// Returns the number of revoked certificates.
     pub(super) fn count(&self) -> usize {
         self.0.values().map(|revoked| revoked.serials.len()).sum()
+    }
+
+    pub(super) fn summary(&self) -> ListSummary {
+        let (mut hash, mut version) = (Sha256::new(), None);
+        for (ca, revoked) in &self.0 {
+            for serial in &revoked.serials {
+                hash.update(&ca.key);
+                hash.update(serial.to_bytes_be());
+            }
+            if let Some(Edition { number, issued, .. }) = &revoked.newest {
+                let (sum, latest): (u64, u64) = version.unwrap_or_default();
+                let number = number.as_ref().map_or(0, |it| it.try_into().unwrap_or(u64::MAX));
+                let issued = issued.timestamp().max(0).cast_unsigned();
+                version = Some((sum.saturating_add(number), latest.max(issued)));
+            }
+        }
+        let digest = u64::from_be_bytes(*hash.finalize().first_chunk().expect("it is longer"));
+        ListSummary { count: self.count(), digest, version }
     }
 
     /// Returns whether a certificate of the chain is revoked. One that cannot be parsed might be.

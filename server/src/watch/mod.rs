@@ -31,4 +31,5 @@ pub(crate) use endings::Ending;
 pub use hub::{Hub, Start, WatchName};
 pub use index::Target;
 pub use past::Past;
+pub(crate) use past::Recalled;
 pub use sizes::Sizes;

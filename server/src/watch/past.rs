@@ -2,6 +2,8 @@
 //! ordinary traffic cannot displace them. Every node derives both lists from what it applies,
 //! and also when revisions were made and when the present waits began.
 
+mod recalled;
+
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 
@@ -10,6 +12,7 @@ use leasehold_protocol::event::{EndReason, EventKind};
 use leasehold_protocol::history::{HistoryPosition, HistoryRequest, PastHold, WaitStart};
 use leasehold_protocol::ids::{LeaseId, Number, Revision};
 
+pub(crate) use self::recalled::Recalled;
 use super::endings::{Announced, Ending};
 use super::sizes::Sizes;
 use super::times::RevisionTimes;
@@ -44,6 +47,11 @@ impl Record {
 
     fn is_unexplained(&self) -> bool {
         self.ending.is_none() && self.hold.reason == EndReason::LeaseExpired
+    }
+
+    /// Returns whether the holder is known to have fallen silent or crashed.
+    fn has_expired(&self) -> bool {
+        self.hold.reason == EndReason::LeaseExpired && self.ending.is_some() && self.may_be_loss()
     }
 
     fn cause(&self) -> Option<&String> {
@@ -133,6 +141,8 @@ pub struct Past {
     /// The limit of each ring.
     bytes_max: usize,
     last: HistoryPosition,
+    /// The revision up to which this node may have missed the ends of holds.
+    skipped: Revision,
     times: RevisionTimes,
     /// The time of the entry that is being applied.
     wall_ms: u64,
@@ -155,6 +165,7 @@ impl Past {
     /// a snapshot.
     pub fn skipped(&mut self, head: Revision, now_ms: u64) {
         (self.ordinary.complete_since_ms, self.losses.complete_since_ms) = (now_ms, now_ms);
+        self.skipped = head;
         self.waits.clear();
         self.times = RevisionTimes::default();
         self.times.mark(head, now_ms);
@@ -166,11 +177,13 @@ impl Past {
         self.times.mark(head, wall_ms);
     }
 
-    /// Notes why leases end. This node may have applied their ends already.
+    /// Notes why leases end. This node may have applied their ends already. `expired` is as for
+    /// `applied`.
     pub(crate) fn announce(
         &mut self,
         endings: Vec<(LeaseId, Ending)>,
         is_live: impl Fn(LeaseId) -> bool,
+        expired: impl Fn(&[u8]),
     ) {
         let is_late = endings.iter().any(|(lease, _)| !is_live(*lease));
         self.announced.add(endings, is_live);
@@ -181,6 +194,9 @@ impl Past {
                 record.ending =
                     self.announced.endings.get(&record.hold.lease).cloned().map(Box::new);
                 self.losses.bytes += record.cost();
+                if record.has_expired() {
+                    expired(record.label());
+                }
             }
         }
     }
@@ -190,8 +206,9 @@ impl Past {
         self.announced.endings.get(&lease)
     }
 
-    /// Takes the holds that some commands have ended, and follows their waits.
-    pub fn applied(&mut self, changes: &mut Changes) {
+    /// Takes the holds that some commands have ended, and follows their waits. Calls `expired` with the
+    /// label of each hold whose holder is known to have fallen silent or crashed.
+    pub fn applied(&mut self, changes: &mut Changes, expired: impl Fn(&[u8])) {
         for hold in changes.ended_holds.drain(..) {
             let index = if hold.revision == self.last.revision { self.last.index + 1 } else { 0 };
             let ending = match hold.reason {
@@ -202,6 +219,9 @@ impl Past {
             };
             let record = Record { hold, index, ending };
             self.last = record.position();
+            if record.has_expired() {
+                expired(record.label());
+            }
             let ring = if record.may_be_loss() { &mut self.losses } else { &mut self.ordinary };
             ring.push(record, self.bytes_max);
         }
@@ -262,7 +282,7 @@ mod tests {
 
     use super::*;
 
-    fn expired(lease: u64) -> EndedHold {
+    pub(super) fn expired(lease: u64) -> EndedHold {
         EndedHold {
             revision: Revision(lease),
             key: b"k"[..].into(),
@@ -280,12 +300,13 @@ mod tests {
     #[test]
     fn a_late_notice_explains_the_expiries_that_it_names() {
         let mut past = Past::new(Sizes::of(1), Revision(0), 0);
-        past.applied(&mut Changes {
-            list: Vec::new(),
-            ended_holds: (1..=4).map(expired).collect(),
-        });
+        let counted = std::cell::Cell::new(0);
+        let count = |_: &[u8]| counted.set(counted.get() + 1);
+        let ended_holds = (1..=4).map(expired).collect();
+        past.applied(&mut Changes { list: Vec::new(), ended_holds }, count);
         let endings = [Ending::Silence, Ending::MinimumHold, Ending::Abandoned("signal 9".into())];
-        past.announce((1..).map(LeaseId).zip(endings).collect(), |_| false);
+        past.announce((1..).map(LeaseId).zip(endings).collect(), |_| false, count);
+        assert_eq!(counted.get(), 2);
 
         let holds = past.losses.records.iter().map(Record::to_wire);
         let seen: Vec<_> = holds.map(|hold| (hold.lost, hold.minimum_hold, hold.cause)).collect();

@@ -1,5 +1,7 @@
 //! Nodes refuse revoked certificates, also on open connections, and no bad list lets them back in.
 
+mod agreement;
+
 use std::fs;
 use std::path::PathBuf;
 use std::process::{Command, Output};
@@ -302,6 +304,7 @@ fn slow_a_revoked_node_is_cut_off_until_it_has_a_new_certificate() {
     // An idle link ends with its next ping.
     until("node 3 has no links", || links(&cluster) == [false; 4]);
     until("node 3 knows why", || cluster.log(3).contains("this node's certificate: it is revoked"));
+    agreement::status_says(&cluster, 1, "revoked: node 3");
     site.client(&cluster, "tests").args(["lock", "job", "--", "true"]).succeeds();
     assert_eq!(links(&cluster), [false; 4]);
     reload(&mut cluster, 3, "were replaced");

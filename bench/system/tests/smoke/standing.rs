@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use leasehold_harness::bare::{calm, until};
 use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
+use leasehold_harness::command::Printed as _;
 use leasehold_harness::doctor::{self, Report};
 use leasehold_harness::process;
 
@@ -59,6 +60,8 @@ fn slow_a_wiped_node_fails_and_its_successor_may_start_late() {
     fails(&cluster, "membership", "was wiped");
     cluster.spawn(3).unwrap();
     until("it is refused", || cluster.log(3).contains("foreign_disk"));
+    let status = || cluster.cli(&["status"]).text();
+    until("status knows it", || status().contains("wiped, to be replaced: node 3"));
     fails(&cluster, "membership", "was wiped");
     cluster.kill(3).unwrap();
 

@@ -48,6 +48,7 @@ fn each_alert_fires_in_its_fault() {
         "LeaseholdFull",
         "LeaseholdCertificate",
         "LeaseholdBackups",
+        "LeaseholdAccessDiffers",
     ];
     scrapes.check(&quiet.map(|alert| (alert, false)));
 
@@ -88,8 +89,9 @@ fn holders_fall_silent(cluster: &Cluster, scrapes: &mut Scrapes) {
         bare::grant(&mut wire, &lease, 1, &format!("silent/{holder}"));
     }
     let expired = |id| {
-        cluster.metric(id, "leasehold_releases_total", "lease_expired").expect("a page")
-            >= f64::from(HOLDERS)
+        [("leasehold_releases_total", "lease_expired"), ("leasehold_expired_holds_total", "")]
+            .map(|(name, label)| cluster.metric(id, name, label).expect("a page") as u32)
+            == [HOLDERS; 2]
     };
     until("all locks expire", || cluster.ids().all(expired));
     let leases = || cluster.metric(1, "leasehold_lease_expiries_total", "").expect("a page");
@@ -207,6 +209,28 @@ fn a_certificate_that_expires_soon_raises_an_alert() {
         scrapes.take(&cluster, 1);
         scrapes.check(&[("LeaseholdCertificate", fires)]);
     }
+}
+
+#[test]
+fn nodes_that_differ_raise_alerts() {
+    let _slot = process::beside_others();
+    if !has_promtool() {
+        return;
+    }
+    let spec = Spec { permissions: Some("[old]".to_owned()), ..Spec::default() };
+    let mut cluster = Cluster::start(spec).expect("a cluster");
+    cluster.write_permissions("[new]").expect("written");
+    cluster.terminate(3, PATIENCE).expect("it ends");
+    let mut changed = cluster.command(3).expect("a command");
+    changed.arg("--backup-keep=7");
+    cluster.spawn_as(3, changed).expect("it starts");
+    let named = r#"kind="newer_permissions",nodes="3""#;
+    until("it is named", || cluster.metric(1, "leasehold_problem", named).expect("a page") > 0.0);
+    let mut scrapes = Scrapes::default();
+    scrapes.take(&cluster, MINUTE);
+    scrapes.check(&[("LeaseholdAccessDiffers", true), ("LeaseholdSettingsDiffer", false)]);
+    scrapes.take(&cluster, 15 * MINUTE);
+    scrapes.check(&[("LeaseholdSettingsDiffer", true)]);
 }
 
 #[test]

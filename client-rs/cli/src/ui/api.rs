@@ -78,7 +78,8 @@ impl Api {
             })
         };
         Ok(json!({
-            "cluster": status.cluster.to_string(),
+            "cluster": reported.name,
+            "cluster_id": status.cluster.to_string(),
             "identity": identity,
             "prefix": self.prefix,
             "health": verdict.health.name(),

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Incoming;
-use hyper::header::{CONTENT_TYPE, HOST, HeaderValue};
+use hyper::header::{CONTENT_TYPE, HOST, HeaderValue, LOCATION};
 use hyper::http::uri::Authority;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -91,11 +91,18 @@ async fn connection(site: Rc<Site>, stream: TcpStream) {
 impl Site {
     async fn respond(&self, request: Request<Incoming>) -> Response<String> {
         let (head, body) = request.into_parts();
-        let path = head.uri.path().strip_prefix('/').and_then(|path| path.split_once('/'));
-        let (secret, name) = path.unwrap_or_default();
+        let path = head.uri.path().strip_prefix('/').unwrap_or_default();
+        let (secret, name) = path.split_once('/').unwrap_or((path, ""));
         if !self.is_secret(secret) || !head.headers.get(HOST).is_some_and(is_loopback) {
             let text = "Open the complete URL that `leasehold ui` has printed.\n";
             return response(StatusCode::FORBIDDEN, TEXT, text);
+        }
+        if path == secret {
+            // The page names its files relative to the last slash.
+            let mut moved = response(StatusCode::TEMPORARY_REDIRECT, TEXT, "");
+            let location = format!("/{secret}/").try_into().expect("the secret is ASCII");
+            moved.headers_mut().insert(LOCATION, location);
+            return moved;
         }
         match (head.method.as_str(), FILES.into_iter().find(|file| file.0 == name)) {
             ("GET" | "HEAD", Some((_, media, content))) => response(StatusCode::OK, media, content),

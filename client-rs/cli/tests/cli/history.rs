@@ -104,6 +104,37 @@ fn slow_a_new_leader_knows_why_leases_ended_and_a_restarted_one_does_not_guess()
 
 #[test]
 #[ignore = "slow"]
+fn slow_losses_and_their_reasons_outlive_a_rolling_restart() {
+    // Without snapshots, a restarted node replays the ends of the holds, but not their reasons.
+    for snapshot_entries in [10, 10_000] {
+        let spec = Spec { shards: 2, ..Spec::default() }.flag("snapshot-entries", snapshot_entries);
+        let mut real = Real(Cluster::start(spec.flag("cores", 2)).unwrap());
+        said(&real, &["lock", "cron", "--min-hold", "1s", "--", "true"]);
+        let script = "echo $$ > pids.tmp; mv pids.tmp pids; exec $LEASEHOLD pipe --ttl 10m";
+        let mut pipe = real.pipe(&["guard", "--", "sh", "-c", script]);
+        acquire_all(&mut pipe, (0..300).map(|index| format!("{{a}}{index}")));
+        kill(real.pids("pids")[0], Signal::KILL);
+        eventually("all have ended", || real.json(&["ls"]) == json!([]));
+        for _ in 0..10 {
+            said(&real, &["lock", "{a}0", "--", "true"]);
+        }
+        for node in real.0.ids() {
+            real.0.terminate(node, PATIENCE).unwrap();
+            real.0.revive(node).unwrap();
+            said(&real, &["status", "--wait-healthy", "--timeout", "1m"]);
+        }
+        eventually("all losses are known", || {
+            let losses = real.json(&["history", "--losses", "--limit", "999"]);
+            column(&losses, "crash") == ["signal 9"; 300] && losses["losses_since_ms"] == 0
+        });
+        assert!(said(&real, &["why", "cron"]).contains("ended with its minimum hold"));
+        assert!(said(&real, &["history", "{a}0"]).contains("ENDED"));
+        assert!(text(&real.run(&["history", "{a}"]).stderr).contains("--prefix"));
+    }
+}
+
+#[test]
+#[ignore = "slow"]
 fn slow_pages_miss_no_hold_of_one_revision_and_a_restart_shortens_the_reach() {
     let mut real = Real::start();
     let script = "echo $$ > pids.tmp; mv pids.tmp pids; exec $LEASEHOLD pipe --ttl 10m";

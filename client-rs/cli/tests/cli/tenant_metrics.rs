@@ -43,6 +43,9 @@ fn slow_each_tenant_is_counted_separately_and_across_a_reload() {
     });
     blue.done(json!({ "op": "acquire", "key": "blue/1" }));
     blue.signal(Signal::KILL);
+    let cron = ["lock", "red/cron", "--min-hold", "1s", "--access-token-file", "red", "--", "true"];
+    assert!(real.run(&cron).status.success());
+    reaches(&real, "red", &[("locks", 0)]);
     red.send(json!({ "op": "watch", "key": "red/1" }));
     red.done(json!({ "op": "acquire", "key": "red/1" }));
     red.done(json!({ "op": "acquire", "key": "red/2" }));
@@ -59,7 +62,7 @@ fn slow_each_tenant_is_counted_separately_and_across_a_reload() {
 
     reaches(&real, "blue", &[("expired_total", 1), ("grants_total", 1), ("denied_total", 0)]);
     reaches(&real, "blue", &[("locks", 0), ("sessions", 0), ("connections", 0)]);
-    reaches(&real, "red", &[("expired_total", 0), ("grants_total", 2), ("denied_total", 1)]);
+    reaches(&real, "red", &[("expired_total", 0), ("grants_total", 3), ("denied_total", 1)]);
     reaches(&real, "red", &[("locks", 2), ("sessions", 1), ("watches", 1)]);
 }
 

@@ -65,6 +65,8 @@ fn a_request_needs_the_secret_and_a_loopback_host() {
     for wrong in ["", "/", &root[..32], &format!("{root}0"), &format!("/{}", other.secret)] {
         assert_eq!(codes(&ui.addr, wrong), [403; 2], "{wrong}");
     }
+    let unfinished = |root: &str| http(&ui.addr, &ui.addr, &format!("GET {root}"), "").unwrap().0;
+    assert_eq!([unfinished(&root), unfinished(&root[..32])], [307, 403]);
     assert_eq!(ui.ask(&json!({ "view": "force_release" })).0, 400);
     assert!(text(&exits(&server, 2, &["ui", "--port", port]).stderr).contains("--port"));
     exits(&server, 2, &["ui", &"x".repeat(600)]);
@@ -127,8 +129,9 @@ fn slow_a_browser_shows_an_incident() {
     let mut ui = Ui::start(real.command(&[]));
     browser.open(&format!("http://{}/", ui.addr));
     browser.sees("body", "Open the complete URL");
-    browser.open(&ui.url);
+    browser.open(ui.url.trim_end_matches('/'));
     browser.sees("#status", "3 of 3 nodes healthy");
+    browser.sees("#identity", "cluster bench");
 
     let mut holder = real.pipe(&["pipe", "--label", "victim", "--ttl", "4s"]);
     let mut waiter = real.pipe(&["pipe", "--label", MARKUP, "--ttl", "10m"]);
@@ -143,6 +146,7 @@ fn slow_a_browser_shows_an_incident() {
     browser.sees(".timeline .bad", "victim");
     browser.sees(".timeline .bad", "lease expired");
     browser.sees(".timeline .good", MARKUP);
+    browser.sees(".timeline > :first-child", "victim");
     browser.click("#detail a", "Recent losses");
     browser.sees("#detail tr:has(a)", "victim");
 
@@ -158,6 +162,7 @@ fn slow_a_browser_shows_an_incident() {
     }
     browser.sees("#status", "No quorum");
     browser.sees("#keys.stale", MARKUP);
+    browser.sees("#alert", "at least as new as");
     browser.sees("#detail", "The history is not available");
     real.0.revive(1).expect("it starts");
     browser.sees("#freshness", "Live");
@@ -175,15 +180,17 @@ fn slow_a_browser_keeps_the_holder_in_view_despite_many_losses_and_a_long_name()
     for _ in 0..13 {
         real.run(&["lock", &key, "--", "sh", "-c", "kill -9 $$"]);
     }
-    let mut holder = real.pipe(&["pipe", "--label", "survivor", "--ttl", "10m"]);
+    let label = "billing/invoicer@invoicer-7d9f8b6c5d-x2k4p:survivor";
+    let mut holder = real.pipe(&["pipe", "--label", label, "--ttl", "10m"]);
     holder.done(json!({ "op": "acquire", "key": key }));
     let ui = Ui::start_with(real.command(&[]), &[&key]);
     browser.open(&ui.url);
     browser.click("#keys a", &key);
     browser.sees(".timeline > span", "2 others");
-    browser.sees(".timeline > span", "survivor");
+    browser.sees(".timeline > span > :last-child", "x2k4p:survivor");
+    assert_eq!(browser.horizontal_overflow(".timeline > span"), 0);
     browser.sees("#identity", &key);
-    assert_eq!(browser.horizontal_overflow(), 0);
+    assert_eq!(browser.horizontal_overflow("html"), 0);
 }
 
 #[test]

@@ -3,25 +3,28 @@
 //! The handshake is made without a node id. A peer refuses that, but only after both sides have
 //! proved the secret, and it remembers nothing. To ask about a node, `doctor` sends that node's disk
 //! id, and its node id in place of the boot number. The text of the refusal is the answer. To ask
-//! about the health of the cluster, it sends `HEALTH` as its client address.
+//! about the health of the cluster, it sends `HEALTH` as its client address, and likewise `TLS`.
 
 use data_encoding::BASE64;
-use leasehold_protocol::codec;
+use leasehold_protocol::codec::{self, Body};
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::health::HealthReply;
 use leasehold_protocol::ids::{ClusterId, DiskId, NodeId, ShardId};
-use leasehold_protocol::peer::PeerIdentity;
+use leasehold_protocol::peer::{HANDSHAKE_BODY_MAX, PeerIdentity};
 
 use super::handshake::{self, Dial, Refusal, Wire};
 use super::{Class, HandshakeError, Identity, Peers};
+use crate::admin::Setting;
 use crate::env::{Env, Net};
 
 /// The node id in the handshake of `doctor`.
 pub(super) const DOCTOR: NodeId = NodeId(0);
 /// The question about the cluster's health. The answer is this text, then a `HealthReply` in Base64.
 const HEALTH: &str = "health:";
-/// Number of problems that fit into a frame of the handshake.
-const PROBLEMS_MAX: usize = 16;
+/// The question about the node's CAs and revocation lists. The answer has a list of `Setting`.
+const TLS: &str = "tls:";
+/// Length of an answer that fits into a frame of the handshake, in bytes.
+const ANSWER_LEN_MAX: usize = HANDSHAKE_BODY_MAX - 128;
 
 /// What a peer knows about a node and its data directory. A later variant outweighs an earlier one,
 /// which may come from a peer that lags behind.
@@ -62,12 +65,7 @@ impl Verdict {
 
 impl<E: Env> Peers<E> {
     pub(super) fn answer_doctor(&self, asked: &PeerIdentity) -> Refusal {
-        if asked.client_addr == HEALTH
-            && let Some(mut health) = self.service.borrow().as_ref().and_then(|it| it.health())
-        {
-            health.nodes.clear();
-            health.problems.truncate(PROBLEMS_MAX);
-            let text = HEALTH.to_owned() + &BASE64.encode(&codec::encode(&health));
+        if let Some(text) = self.answer_question(&asked.client_addr) {
             return Refusal::new(ErrorCode::MALFORMED, text);
         }
         let node = NodeId(asked.boot);
@@ -80,11 +78,34 @@ impl<E: Env> Peers<E> {
         };
         Refusal::new(ErrorCode::MALFORMED, verdict.text())
     }
+
+    fn answer_question(&self, question: &str) -> Option<String> {
+        let service = self.service.borrow().clone()?;
+        match question {
+            HEALTH => {
+                let mut health = HealthReply { nodes: Vec::new(), ..service.health()? };
+                while answer(HEALTH, &health).len() > ANSWER_LEN_MAX {
+                    health.problems.pop();
+                }
+                Some(answer(HEALTH, &health))
+            }
+            TLS => {
+                let mut settings = service.settings();
+                settings.retain(|setting| setting.name.starts_with("tls-"));
+                Some(answer(TLS, &settings))
+            }
+            _ => None,
+        }
+    }
 }
 
-/// Returns whether the text of a refusal is the answer to the question about the cluster's health.
-pub(super) fn is_health(text: &str) -> bool {
-    text.starts_with(HEALTH)
+fn answer(question: &str, body: &impl Body) -> String {
+    question.to_owned() + &BASE64.encode(&codec::encode(body))
+}
+
+/// Returns whether the text of a refusal is the answer to `HEALTH` or `TLS`.
+pub(super) fn is_answer(text: &str) -> bool {
+    text.starts_with(HEALTH) || text.starts_with(TLS)
 }
 
 /// Succeeds if `node` answers at `addr`, which is not a name, and has the same secret. Returns its
@@ -106,8 +127,27 @@ pub async fn examine_health(
     node: NodeId,
     addr: &str,
 ) -> Option<HealthReply> {
-    let text = ask(net, secret, (node, addr), (DOCTOR, DiskId::UNKNOWN), HEALTH).await.ok()?;
-    codec::decode(&BASE64.decode(text.strip_prefix(HEALTH)?.as_bytes()).ok()?).ok()
+    inquire(net, secret, (node, addr), HEALTH).await
+}
+
+/// Returns the CAs and revocation lists that `node` runs with; `None` if it does not say.
+pub async fn examine_tls(
+    net: &impl Net,
+    secret: &[u8],
+    node: NodeId,
+    addr: &str,
+) -> Option<Vec<Setting>> {
+    inquire(net, secret, (node, addr), TLS).await
+}
+
+async fn inquire<T: Body>(
+    net: &impl Net,
+    secret: &[u8],
+    peer: (NodeId, &str),
+    question: &str,
+) -> Option<T> {
+    let text = ask(net, secret, peer, (DOCTOR, DiskId::UNKNOWN), question).await.ok()?;
+    codec::decode(&BASE64.decode(text.strip_prefix(question)?.as_bytes()).ok()?).ok()
 }
 
 /// Returns the text with which the peer refuses the handshake.

@@ -20,7 +20,7 @@ use super::dial::NotReached;
 use super::handshake::{self, Dial, Wire};
 use super::identity::Class;
 use super::link::{self, Connection, Inbox, Outbox};
-use super::{HandshakeError, Known, PeerError, Peers};
+use super::{HandshakeError, Known, PeerError, Peers, Rejection};
 use crate::env::channels::Notify;
 use crate::env::{Clock, Env, MonoTime, Net};
 
@@ -42,6 +42,8 @@ pub(super) struct Lane {
     changed: Notify,
     failures: Cell<u32>,
     connects: Cell<u64>,
+    /// Of the last attempt, and how many attempts in a row have ended so.
+    rejection: Cell<(Option<Rejection>, u32)>,
 }
 
 #[derive(Default)]
@@ -59,6 +61,18 @@ enum State {
 impl Lane {
     pub(super) fn connects(&self) -> u64 {
         self.connects.get()
+    }
+
+    /// A single attempt does not count, because a node that stops also breaks off its handshakes.
+    pub(super) fn rejection(&self) -> Option<Rejection> {
+        let (rejection, times) = self.rejection.get();
+        rejection.filter(|_| times > 1)
+    }
+
+    fn attempted(&self, rejection: Option<Rejection>) {
+        let (last, times) = self.rejection.get();
+        self.rejection
+            .set((rejection, if rejection == last { times.saturating_add(1) } else { 1 }));
     }
 
     pub(super) fn is_live(&self) -> bool {
@@ -157,6 +171,7 @@ impl<E: Env> Peers<E> {
                 if lane.failures.get() > 0 {
                     tracing::info!(peer = node.0, lane = class.name(), "reached again");
                 }
+                lane.attempted(None);
                 lane.connected(connection.clone());
                 let answers = read_answers(&connection, inbox);
                 E::Rt::select2(answers, self.watch(&connection)).await;
@@ -167,6 +182,7 @@ impl<E: Env> Peers<E> {
                 for error in &errors {
                     self.report(node, error);
                 }
+                lane.attempted(errors.iter().find_map(Rejection::of));
                 format!("{addr}: {reason}")
             }
         };

@@ -16,6 +16,7 @@ mod handshake;
 mod identity;
 mod lane;
 mod link;
+mod rejection;
 mod rolled_back;
 mod serve;
 
@@ -36,14 +37,16 @@ use rand::Rng;
 
 pub use dial::CONNECT_TIMEOUT;
 pub use echo::Echo;
-pub use examine::{Verdict, examine, examine_health};
+pub use examine::{Verdict, examine, examine_health, examine_tls};
 pub use handshake::HandshakeError;
 use handshake::Refusal;
 pub use identity::{Class, Identity, PeerInfo};
 use identity::{Connected, Copied};
 use lane::Lane;
 pub(crate) use link::{Answer, Connection};
+pub use rejection::Rejection;
 
+use crate::admin::Setting;
 use crate::env::channels::Notify;
 use crate::env::{Clock, Env, MonoTime};
 use crate::raft::message::RaftMessage;
@@ -128,6 +131,19 @@ pub trait PeerService {
     fn health(&self) -> Option<HealthReply> {
         None
     }
+
+    /// Returns the settings that this node runs with, for `doctor` and `check-config`.
+    fn settings(&self) -> Vec<Setting> {
+        Vec::new()
+    }
+}
+
+/// Returns what clients may see of a digest, that of a state or of the permissions. Nodes show the same
+/// for the same, but only who knows the cluster secret can test guesses against it, such as who waits
+/// for which key.
+pub fn seal(secret: &[u8], digest: u64) -> u64 {
+    let proof = proof::prove(secret, "digest", &[&digest.to_le_bytes()]);
+    u64::from_le_bytes(*proof.first_chunk().expect("it is longer"))
 }
 
 /// A group answers Raft's requests.
@@ -216,16 +232,10 @@ impl<E: Env> Peers<E> {
         self.identity.borrow().node
     }
 
-    /// Returns what clients may see of a digest, that of a state or of the permissions. Nodes show the same
-    /// for the same, but only who knows the cluster secret can test guesses against it, such as who waits
-    /// for which key. A single node without a secret has nothing to compare, and shows 0.
+    /// Applies `seal` with this node's secret; 0 without one.
     pub fn seal(&self, digest: u64) -> u64 {
-        let identity = self.identity.borrow();
-        if identity.secret.is_empty() {
-            return 0;
-        }
-        let proof = proof::prove(&identity.secret, "digest", &[&digest.to_le_bytes()]);
-        u64::from_le_bytes(*proof.first_chunk().expect("it is longer"))
+        let secret = &self.identity.borrow().secret;
+        if secret.is_empty() { 0 } else { seal(secret, digest) }
     }
 
     /// Sets the cluster to which this node now belongs. Earlier connections are closed and made
@@ -442,7 +452,7 @@ impl<E: Env> Peers<E> {
     fn report(&self, node: NodeId, error: &HandshakeError) {
         let code = match error {
             // The text of this refusal is the answer to a question, and no fault.
-            HandshakeError::Refused { message, .. } if examine::is_health(message) => return,
+            HandshakeError::Refused { message, .. } if examine::is_answer(message) => return,
             HandshakeError::Refused { code, .. } | HandshakeError::RefusedByPeer { code, .. } => {
                 *code
             }

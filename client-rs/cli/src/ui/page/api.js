@@ -4,8 +4,8 @@
  * @typedef {number | string} Token A string if it has more than 53 bits.
  * @typedef {{now_ms: number, age_ms?: number | null}} Answer `age_ms` is null if a node cannot tell.
  * @typedef {{id: number, address: string, version: string, zone: string, state: string, leads: number}} Member
- * @typedef {Answer & {cluster: string, identity: string, prefix: string, health: string, summary: string,
- *   tolerance: string, problems: string[], nodes: Member[]}} Status
+ * @typedef {Answer & {cluster: string, cluster_id: string, identity: string, prefix: string, health: string,
+ *   summary: string, tolerance: string, problems: string[], nodes: Member[]}} Status
  * @typedef {{key: string, label: string | null, since_ms: number | null, holders: number, waiters: number,
  *   delays: number}} Row
  * @typedef {Answer & {total: number, matches: number, waiters: number, page: number, pages: number,
@@ -34,7 +34,7 @@ export class Feed {
   error = "";
   /** Whether the part shows an answer. */
   hasData = false;
-  /** When that answer was current, by the browser's clock; null if a node cannot tell. */
+  /** A time by the browser's clock that this answer is at least as new as; null if a node cannot tell. */
   currentAt = /** @type {number | null} */ (null);
   #polling = new AbortController();
 

@@ -27,15 +27,21 @@ function showFreshness() {
   render(byId("freshness"), [stale.length ? badge("warn", "Stale") : status.hasData && badge("good", "● Live")]);
   render(byId("alert"), stale.length === 0 ? [] : [
     h("strong", {}, "The grey parts are stale. "),
-    oldest ? `They were current at ${clock(oldest, Date.now())} UTC. ` : "A node cannot tell how old its data is. ",
+    oldest
+      ? `They are at least as new as ${clock(oldest, Date.now())} UTC. `
+      : "A node cannot tell how old its data is. ",
     stale.find((feed) => feed.error)?.error,
   ]);
 }
 
 /** @param {Status} answer */
 function showStatus(answer) {
-  const { cluster, identity, prefix } = answer;
-  render(byId("identity"), [`cluster ${cluster}`, identity && ` · as ${identity}`, prefix && ` · prefix ${prefix}`]);
+  const { cluster, cluster_id, identity, prefix } = answer;
+  render(byId("identity"), [
+    h("span", { title: cluster_id }, `cluster ${cluster}`),
+    identity && ` · as ${identity}`,
+    prefix && ` · prefix ${prefix}`,
+  ]);
   render(status.element, views.nodes(answer));
 }
 

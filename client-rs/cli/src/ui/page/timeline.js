@@ -10,6 +10,8 @@ export const ALL = Number.MAX_SAFE_INTEGER;
 const DAY = 86400e3;
 /** Further labels share one lane. */
 const LANES_MAX = 12;
+/** Characters at the end of a label that stay visible: there the labels of replicas differ. */
+const LABEL_END = 16;
 /** The distances between ticks, in milliseconds. */
 const STEPS = [1, 2, 5, 15, 30, 60, 120, 300, 900, 1800, 3600, 7200, 21600].map((seconds) => seconds * 1000);
 
@@ -57,7 +59,8 @@ export function timeline(key, past, within) {
 }
 
 /**
- * Gives lanes to the first holder, then to losses, then to other holders. Losses are drawn on top.
+ * Gives lanes to the first holder, then to losses, then to other holders. Losses are drawn on top, and
+ * the lanes are in the order of their first grants.
  * @param {Bar[]} bars
  * @returns {[string, Bar[]][]}
  */
@@ -68,9 +71,22 @@ function lanes(bars) {
   const others = new Set(labels.splice(LANES_MAX));
   ranked.reverse();
   /** @type {[string, Bar[]][]} */
-  const all = labels.sort().map((label) => [label, ranked.filter((bar) => bar.label === label)]);
+  const all = labels.map((label) => [label, ranked.filter((bar) => bar.label === label)]);
+  /** @type {(own: Bar[]) => number} */
+  const first = (own) => Math.min(...own.map((bar) => bar.from));
+  all.sort(([, left], [, right]) => first(left) - first(right));
   if (others.size) all.push([count(others.size, "other"), ranked.filter((bar) => others.has(bar.label))]);
   return all;
+}
+
+/**
+ * Creates a label that loses its middle if it is too long.
+ * @param {string} label
+ */
+function shortened(label) {
+  const letters = [...label];
+  const end = letters.splice(-LABEL_END).join("");
+  return h("span", { title: label }, h("span", {}, letters.join("")), h("span", {}, end));
 }
 
 /**
@@ -94,7 +110,7 @@ function chart(bars, start, now, completeSince) {
     tone === "bad" && h("circle", { cx: x(to), cy: 13, r: 7 }));
   return h("div", { class: "timeline", role: "img", "aria-label": "A chart of the holds in the tables below" },
     ...lanes(bars).flatMap(([label, own]) => [
-      h("span", { title: label }, label),
+      shortened(label),
       h("svg", {},
         h("rect", { class: "unknown", width: x(completeSince), height: "100%" }),
         ...ticks.map((ms) => h("line", { x1: x(ms), x2: x(ms), y2: "100%" })),

@@ -18,6 +18,9 @@ const HEALTH = {
   no_majority: ["bad", "No quorum"],
 };
 
+/** The states of nodes that take no part. */
+const ABSENT = new Set(["unreachable", "rolled back", "wiped", "revoked", "refused"]);
+
 /** @type {(route: Record<string, string>) => string} */
 export const href = (route) => `#${new URLSearchParams(route)}`;
 
@@ -56,7 +59,7 @@ export function nodes(status) {
       heading(
         h("h3", {}, `Node ${id}`),
         leads > 0 && h("span", { class: "muted" }, `leads ${count(leads, "shard")}`),
-        badge(state === "healthy" ? "good" : state === "unreachable" ? "bad" : "warn", state)),
+        badge(state === "healthy" ? "good" : ABSENT.has(state) ? "bad" : "warn", state)),
       h("span", { class: "muted" }, address, version && ` · ${version}`, zone && ` · zone ${zone}`))),
   ];
 }

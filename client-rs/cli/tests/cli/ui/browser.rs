@@ -93,9 +93,13 @@ impl Browser {
         self.with(selector, "", "return all.length")
     }
 
-    /// Returns by how many pixels the page is wider than the window.
-    pub(super) fn horizontal_overflow(&self) -> Value {
-        self.with("html", "", "return all[0].scrollWidth - all[0].clientWidth")
+    /// Returns by how many pixels the content of these elements is too wide, at most.
+    pub(super) fn horizontal_overflow(&self, selector: &str) -> Value {
+        self.with(
+            selector,
+            "",
+            "return Math.max(...all.map(it => it.scrollWidth - it.clientWidth))",
+        )
     }
 
     /// Waits for an element with this text.

@@ -1,0 +1,111 @@
+//! `status` and `doctor` name a node that differs from the others, and what a reload could not apply.
+
+use std::fs;
+use std::process::Command;
+
+use leasehold_harness::bare::until;
+use leasehold_harness::cluster::{Cluster, PATIENCE};
+use leasehold_harness::command::{Printed as _, Run as _};
+use leasehold_harness::doctor::{self, Report};
+use leasehold_harness::process;
+use serde_json::Value;
+
+use super::{Ca, LEAKED, Site, assert_has, reload};
+
+const PERMISSIONS: &str = "[tests]\nlock = ['*']";
+
+/// Waits until `status` prints this text and exits with this code.
+pub(super) fn status_says(cluster: &Cluster, code: i32, text: &str) {
+    until(text, || {
+        let status = cluster.cli(&["status"]);
+        status.status.code() == Some(code) && status.text().contains(text)
+    });
+}
+
+fn passes_the_gate(cluster: &Cluster) -> String {
+    let status = cluster.cli(&["status", "--wait-healthy", "--timeout", "1m"]);
+    assert!(status.status.success(), "{status:?}");
+    status.text()
+}
+
+fn doctor_warns(cluster: &Cluster, id: u64, check: &str, what: &str) {
+    let doctor = doctor::instead_of(&cluster.command(id).expect("a command"), &[]);
+    Report::of(doctor).has(check, "warning", &[what]);
+}
+
+fn check_config(cluster: &Cluster, id: u64) -> Command {
+    let start = cluster.command(id).expect("a command");
+    let mut check = Command::new(start.get_program());
+    check.arg("check-config").args(start.get_args().skip(1));
+    check
+}
+
+#[test]
+#[ignore = "slow"]
+fn slow_a_node_that_misses_a_revocation_is_named() {
+    let (_slot, site) = (process::beside_others(), Site::new());
+    let mut cluster = site.start(3, Some(PERMISSIONS.to_owned()));
+    site.publish(site.ca.list(2, &[LEAKED]));
+    for id in [1, 2] {
+        reload(&mut cluster, id, "were replaced");
+    }
+    let no_list = "tls-crl: older on node 3 (none), newer on nodes 1, 2 (1 revoked certificate)";
+    status_says(&cluster, 1, no_list);
+    status_says(&cluster, 1, "differs: node 3");
+    cluster.ids().for_each(|id| doctor_warns(&cluster, id, "health", no_list));
+    assert_has(&passes_the_gate(&cluster), no_list);
+
+    cluster.write_permissions(&format!("{PERMISSIONS}\nadmin = true")).unwrap();
+    site.write("ca.pem", site.ca.pem.clone() + &Ca::new().pem);
+    reload(&mut cluster, 3, "status_digest");
+    status_says(&cluster, 1, "problem: the nodes differ in permissions: newer on node 3, older");
+    status_says(&cluster, 1, "warning: the nodes differ in tls-ca: newer on node 3 (2 CAs)");
+    let status: Value = serde_json::from_slice(&cluster.cli(&["status", "--json"]).stdout).unwrap();
+    assert_has(
+        &cluster.log(3),
+        &format!("\"status_digest\":{}", status["nodes"][2]["permissions"]),
+    );
+    for id in [1, 2] {
+        reload(&mut cluster, id, "status_digest");
+    }
+    status_says(&cluster, 0, "leads\n1 more node may fail\ncluster bench (");
+
+    check_config(&cluster, 1).succeeds();
+    site.publish(site.ca.list(1, &[]));
+    assert_has(&check_config(&cluster, 1).exits(2).text(), "older than the one that node 1 runs");
+    doctor_warns(&cluster, 1, "config", "older than the one that node 1 runs");
+    reload(&mut cluster, 1, "were not replaced");
+    status_says(&cluster, 0, "node 1 was incomplete: the certificates were not replaced: tls-crl");
+}
+
+#[test]
+#[ignore = "slow"]
+fn slow_a_rolling_change_goes_on_and_a_reload_names_what_needs_a_restart() {
+    let (_slot, site) = (process::beside_others(), Site::new());
+    let mut cluster = site.start(3, None);
+    let (secret, previous) = (cluster.secret_file(), site.keys.path("previous"));
+    fs::copy(&secret, &previous).unwrap();
+    fs::write(&secret, "another secret, made later").unwrap();
+    let overlap = format!("previous-secret-file = '{}'", previous.display());
+    site.write("config.toml", format!("ttl-max-s = 60\n{overlap}"));
+    reload(&mut cluster, 2, "change of previous-secret-file, secret-file, ttl-max-s");
+    cluster.terminate(1, PATIENCE).unwrap();
+    cluster.revive(1).unwrap();
+    passes_the_gate(&cluster);
+    for difference in [
+        "in secret-file: newer on node 1, older on nodes 2, 3",
+        "in previous-secret-file: newer on node 1, older on nodes 2, 3 (none)",
+        "in ttl-max-s: newer on node 1 (60), older on nodes 2, 3 (600)",
+    ] {
+        status_says(&cluster, 0, difference);
+    }
+
+    site.write("config.toml", "ttl-max-s = 60");
+    let pending = "change of previous-secret-file, so the previous secret is still accepted";
+    reload(&mut cluster, 1, pending);
+    status_says(&cluster, 0, pending);
+    doctor_warns(&cluster, 1, "health", pending);
+    cluster.terminate(1, PATIENCE).unwrap();
+    cluster.spawn(1).unwrap();
+    status_says(&cluster, 1, "node 1 runs, but it has another cluster secret");
+}

@@ -1,0 +1,115 @@
+//! Reads the node's files again at SIGHUP, and publishes what the node runs with afterwards.
+//!
+//! Invariant: every change in these files is either applied, or reported in the log and to the cluster.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use leasehold_input::show;
+
+use super::settings;
+use super::setup::Setup;
+use crate::access::Access;
+use crate::admin::{ActiveSettings, Counter, Metrics, Setting};
+use crate::config::Config;
+use crate::raft::peers::seal;
+use crate::tls::Tls;
+
+/// See the module.
+pub(super) struct Reloader {
+    config: Config,
+    tls: Option<Tls>,
+    access: Access,
+    metrics: Arc<Metrics>,
+    secret: Arc<[u8]>,
+    previous_secret: Option<Arc<[u8]>>,
+    /// What the node runs with, by name.
+    active: BTreeMap<String, Setting>,
+}
+
+impl Reloader {
+    /// Publishes the settings with which the node starts.
+    pub(super) fn new(config: &Config, setup: &Setup, tls: Option<Tls>) -> Self {
+        let mut reloader = Self {
+            config: config.clone(),
+            tls,
+            access: setup.access.clone(),
+            metrics: Arc::clone(&setup.metrics),
+            secret: Arc::clone(&setup.peer_secret),
+            previous_secret: setup.previous_secret.clone(),
+            active: BTreeMap::new(),
+        };
+        reloader.note(settings::fixed(
+            config,
+            &setup.peer_secret,
+            setup.previous_secret.as_deref(),
+        ));
+        reloader.note([settings::permissions(config, &setup.access)]);
+        reloader.note_tls();
+        reloader.publish(Vec::new());
+        reloader
+    }
+
+    /// Applies what it can. Every client can read what it publishes, so only the log has details of
+    /// the configuration and the permissions.
+    pub(super) fn reload(&mut self) {
+        let (mut now, mut unapplied) = (self.config.reread(), Vec::new());
+        if let Some(error) = now.error {
+            self.metrics.handle(0).count(Counter::ReloadErrors);
+            tracing::error!("the configuration file cannot be used: {error}");
+            unapplied.push("the configuration file cannot be used".to_owned());
+        }
+        now.need_restart.extend(self.changed_secrets());
+        unapplied.extend(self.await_restart(now.need_restart));
+        match self.tls.as_ref().and_then(|tls| tls.with_crl(now.tls_crl).reload(&self.metrics)) {
+            Some(why) => unapplied.push(show::brief(&why)),
+            None => self.note_tls(),
+        }
+        if self.access.reload(&self.metrics, |digest| seal(&self.secret, digest)) {
+            self.note([settings::permissions(&self.config, &self.access)]);
+        } else {
+            unapplied.push("the permissions file cannot be used".to_owned());
+        }
+        self.publish(unapplied);
+    }
+
+    /// Returns the keys of the files that no longer have the secrets in use.
+    fn changed_secrets(&self) -> impl Iterator<Item = &'static str> {
+        let config = &self.config;
+        let secrets = [
+            ("secret-file", config.secret(), Some(&*self.secret)),
+            ("previous-secret-file", config.previous_secret(), self.previous_secret.as_deref()),
+        ];
+        secrets.into_iter().filter_map(|(key, now, in_use)| match now {
+            Ok(None) => None,
+            Ok(now) => (now.as_deref() != in_use).then_some(key),
+            Err(_) => Some(key),
+        })
+    }
+
+    /// Logs and returns a sentence about changed keys, if there are any.
+    fn await_restart(&self, mut keys: Vec<&str>) -> Option<String> {
+        keys.sort_unstable();
+        keys.dedup();
+        let accepts_old = self.previous_secret.is_some() && keys.contains(&"previous-secret-file");
+        let until = if accepts_old { ", so the previous secret is still accepted" } else { "" };
+        let text = format!("only a restart applies the change of {}{until}", keys.join(", "));
+        (!keys.is_empty()).then_some(text).inspect(|text| tracing::warn!("{text}"))
+    }
+
+    fn note_tls(&mut self) {
+        let Some(revocations) = self.tls.as_ref().map(settings::revocations) else { return };
+        self.note(settings::authorities(&self.config).into_iter().chain([revocations]));
+    }
+
+    fn note(&mut self, settings: impl IntoIterator<Item = Setting>) {
+        for setting in settings {
+            self.active.insert(setting.name.clone(), setting);
+        }
+    }
+
+    fn publish(&self, unapplied: Vec<String>) {
+        let shared = self.active.values().cloned().collect();
+        self.metrics.health().set_settings(ActiveSettings { shared, unapplied });
+    }
+}
