@@ -20,8 +20,9 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 #[derive(clap::Args, Debug)]
 #[command(
     after_help = "The exit code is 0 if the cluster is healthy, 1 if a node or a link is missing or sick \
-    or the nodes admit different clients, and 122 if new locks are not granted: the cluster is \
-    unreachable, has no quorum, is full, or is waiting after a restore."
+    but new locks are granted, and 122 if new locks are not granted: the cluster is unreachable, has \
+    no quorum, is full, or is waiting after a restore.\n\n\
+    Without --wait-healthy, the exit code is also 1 if the nodes admit different clients."
 )]
 pub(super) struct Args {
     /// Also show each node's view of each shard
@@ -30,7 +31,7 @@ pub(super) struct Args {
     /// Also show the round trip and the packet loss of each link between nodes
     #[arg(long)]
     links: bool,
-    /// Wait up to --timeout until all nodes are healthy and reach each other, even if their settings differ
+    /// Wait up to --timeout until all nodes are healthy and reach each other
     #[arg(long)]
     wait_healthy: bool,
 }

@@ -225,9 +225,8 @@ pub const KEYS: &[Key] = &[
         range: "a readable permissions file",
         summary: "File that lists the clients and the keys that each may use",
         details: "With a [permissions file](../operate/access.md), every client must present an \
-            access token or a certificate. Use the same file on every node, and compare the \
-            digests that `leasehold status --json` shows. The digest also depends on the cluster \
-            secret, so a client cannot use it to guess the rights of other clients.",
+            access token or a certificate. Use the same file on every node. `leasehold status` \
+            names a [node that differs](../operate/differences.md).",
         put: put!(cluster.permissions = |text| path(text).map(Some)),
     },
     Key {
