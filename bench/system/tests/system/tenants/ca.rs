@@ -134,6 +134,7 @@ fn a_new_ca_costs_no_lock() {
     }
     step(&mut site, &load);
     fs::write(&ca, new).expect("writable");
+    fs::copy(site.keys.path("new/crl.pem"), site.keys.path("crl.pem")).expect("writable");
     step(&mut site, &load);
 
     // All connections are made anew, also those between the nodes, which relied on the old CA.
