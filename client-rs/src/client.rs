@@ -358,7 +358,7 @@ pub(crate) fn runtime_ended() -> Failure {
     Failure::new(ErrorCode::DEADLINE, "the runtime of this client has ended")
 }
 
-fn random<const N: usize>() -> Result<[u8; N], Failure> {
+pub(crate) fn random<const N: usize>() -> Result<[u8; N], Failure> {
     let mut bytes = [0; N];
     getrandom::fill(&mut bytes).map_err(|error| {
         Failure::new(ErrorCode::INTERNAL, format!("the system gives no random bytes: {error}"))

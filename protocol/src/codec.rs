@@ -155,6 +155,7 @@ impl Request {
             Self::Backup(_) => kind::BACKUP,
             Self::Challenge => kind::CHALLENGE,
             Self::Proved(_) => kind::PROVED,
+            Self::Access(_) => kind::ACCESS,
         }
     }
 
@@ -184,6 +185,7 @@ impl Request {
             Self::GroupStep(body) => encode_into(body, out),
             Self::Backup(body) => encode_into(body, out),
             Self::Proved(body) => encode_into(body, out),
+            Self::Access(body) => encode_into(body, out),
             Self::Abandon(body) => encode_into(body, out),
             Self::Shorten(body) => encode_into(body, out),
             Self::AbandonLater(body) => encode_into(body, out),
@@ -214,6 +216,7 @@ impl Request {
             kind::BACKUP => Self::Backup(body_of(kind, body)?),
             kind::CHALLENGE => empty_of(kind, body, Self::Challenge)?,
             kind::PROVED => Self::Proved(body_of(kind, body)?),
+            kind::ACCESS => Self::Access(body_of(kind, body)?),
             kind::ABANDON => Self::Abandon(body_of(kind, body)?),
             kind::SHORTEN => Self::Shorten(body_of(kind, body)?),
             kind::ABANDON_LATER => Self::AbandonLater(body_of(kind, body)?),
@@ -266,6 +269,7 @@ impl Request {
             | Self::GroupStep(_)
             | Self::Challenge
             | Self::Proved(_)
+            | Self::Access(_)
             | Self::Ping => Ok(()),
         }
     }
@@ -307,6 +311,7 @@ impl Reply {
             Self::GroupStepped(_) => kind::GROUP_STEPPED,
             Self::Backup(_) => kind::BACKUP_PART,
             Self::Nonce(_) => kind::NONCE,
+            Self::Access(_) => kind::ACCESS_REPLY,
             Self::Error(_) => kind::ERROR,
         }
     }
@@ -333,6 +338,7 @@ impl Reply {
             Self::GroupStepped(body) => encode_into(body, out),
             Self::Backup(body) => encode_into(body, out),
             Self::Nonce(body) => encode_into(body, out),
+            Self::Access(body) => encode_into(body, out),
             Self::Identity(body) => encode_into(body, out),
             Self::Health(body) => encode_into(body, out),
             Self::History(body) => encode_into(body, out),
@@ -363,6 +369,7 @@ impl Reply {
             kind::GROUP_STEPPED => Self::GroupStepped(body_of(kind, body)?),
             kind::BACKUP_PART => Self::Backup(body_of(kind, body)?),
             kind::NONCE => Self::Nonce(body_of(kind, body)?),
+            kind::ACCESS_REPLY => Self::Access(body_of(kind, body)?),
             kind::IDENTITY => Self::Identity(body_of(kind, body)?),
             kind::CAUSE_REPLY => Self::Cause(body_of(kind, body)?),
             kind::HISTORY_REPLY => Self::History(body_of(kind, body)?),

@@ -9,6 +9,7 @@ use alloc::vec::Vec;
 
 use rkyv::{Archive, Deserialize, Serialize};
 
+use crate::access::PolicyCommand;
 use crate::ids::{LeaseId, Mode, Number, Secret, Token};
 use crate::member::MemberCommand;
 
@@ -291,6 +292,8 @@ pub enum Command {
     },
     /// The leader continues hand-overs that were too long for one command.
     HandOver,
+    /// Changes the access policy, in shard 0, or fences a shard (`Fence`). Proposed by leaders only.
+    Policy(PolicyCommand),
 }
 
 impl Command {

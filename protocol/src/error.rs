@@ -143,6 +143,7 @@ codes! {
     NODE_NOT_FRESH = 346, "node_not_fresh", NotApplied, "The node to be added has a data directory that was used, or another number of shards, cluster name or node id.";
     NO_MAJORITY_LEFT = 347, "no_majority_left", NotApplied, "Too few of the remaining voters answer to form a quorum.";
     NODE_UNREACHABLE = 348, "node_unreachable", NotApplied, "The node to be added does not answer; nothing was changed.";
+    POLICY_REFUSED = 350, "policy_refused", NotApplied, "The access policy is invalid, outdated or unsafe; nothing was changed.";
 
     NOT_LEADER = 400, "not_leader", Retryable, "The node does not lead the shard.";
     NO_QUORUM = 401, "no_quorum", Retryable, "No majority of the shard's nodes can be reached.";

@@ -53,6 +53,8 @@ pub const BACKUP: u8 = 25;
 pub const CHALLENGE: u8 = 26;
 /// A `ProvedRequest`.
 pub const PROVED: u8 = 27;
+/// An `AccessRequest`.
+pub const ACCESS: u8 = 28;
 
 /// A `ServerHello`.
 pub const SERVER_HELLO: u8 = 129;
@@ -103,6 +105,8 @@ pub const HEALTH_REPLY: u8 = 153;
 pub const BACKUP_PART: u8 = 155;
 /// A `ChallengeReply`.
 pub const NONCE: u8 = 156;
+/// An `AccessReply`.
+pub const ACCESS_REPLY: u8 = 157;
 
 /// Lowest kind that peers use between each other.
 pub const PEER_MIN: u8 = 192;
@@ -146,6 +150,7 @@ pub const fn name(kind: u8) -> &'static str {
         BACKUP => "backup",
         CHALLENGE => "challenge",
         PROVED => "proved",
+        ACCESS => "access",
         SERVER_HELLO => "server_hello",
         OUTCOME => "outcome",
         RENEWED => "renewed",
@@ -170,6 +175,7 @@ pub const fn name(kind: u8) -> &'static str {
         HEALTH_REPLY => "health_reply",
         BACKUP_PART => "backup_part",
         NONCE => "nonce",
+        ACCESS_REPLY => "access_reply",
         ERROR => "error",
         PEER_MIN..=PEER_MAX => "peer",
         _ => "unknown",

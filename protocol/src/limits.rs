@@ -41,6 +41,14 @@ pub const LEASES_MAX: usize = 1_000_000;
 pub const MEMBERS_MAX: usize = 5;
 /// Maximum number of nodes over a cluster's lifetime.
 pub const MEMBERS_EVER_MAX: usize = 1000;
+/// Maximum length of an access policy, as it is uploaded and as it is stored, in bytes.
+pub const POLICY_LEN_MAX: usize = 4 * 1024 * 1024;
+/// Maximum length of the permissions in it, in bytes.
+pub const PERMISSIONS_LEN_MAX: usize = 1024 * 1024;
+/// Maximum length of a part of a policy in a request or a command, in bytes.
+pub const POLICY_PART_LEN_MAX: usize = 48 * 1024;
+/// Maximum number of credentials in a listing.
+pub const CREDENTIALS_LISTED_MAX: usize = 10_000;
 /// Maximum number of waiters of one key.
 pub const QUEUE_LEN_MAX: usize = 100_000;
 /// Maximum number of results that one command acknowledges.

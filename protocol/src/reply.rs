@@ -6,6 +6,7 @@ use core::fmt;
 
 use rkyv::{Archive, Deserialize, Serialize};
 
+use crate::access::AccessReply;
 use crate::error::ErrorCode;
 use crate::event::EndReason;
 use crate::health::HealthReply;
@@ -570,6 +571,8 @@ pub enum Reply {
     History(HistoryReply),
     /// Kind 153: to `Health`.
     Health(HealthReply),
+    /// Kind 157.
+    Access(AccessReply),
     /// Kind 255.
     Error(ErrorReply),
 }

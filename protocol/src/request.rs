@@ -4,6 +4,7 @@ use alloc::vec::Vec;
 
 use rkyv::{Archive, Deserialize, Serialize};
 
+use crate::access::{AccessAction, AccessRequest};
 use crate::command::Command;
 use crate::history::HistoryRequest;
 use crate::ids::{
@@ -321,14 +322,25 @@ pub enum Request {
     Challenge,
     /// Kind 27.
     Proved(ProvedRequest),
+    /// Kind 28.
+    Access(AccessRequest),
 }
 
 impl Request {
+    /// Whether only nodes may send the request.
+    pub const fn is_internal(&self) -> bool {
+        matches!(
+            self,
+            Self::GroupStep(_)
+                | Self::Access(AccessRequest { action: AccessAction::Internal(_), .. })
+        )
+    }
+
     /// Whether the request changes what belongs to all clients, or reads all of it. Its sender must
     /// prove the cluster secret, or be permitted to do this where nodes have a permissions file.
     pub const fn is_operator(&self) -> bool {
         match self {
-            Self::Transfer(_) | Self::MemberChange(_) | Self::Backup(_) => true,
+            Self::Transfer(_) | Self::MemberChange(_) | Self::Backup(_) | Self::Access(_) => true,
             Self::Command(request) => {
                 matches!(request.command, Command::ForceRelease { .. } | Command::SetLimit { .. })
             }

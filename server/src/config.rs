@@ -120,6 +120,8 @@ pub struct Process {
     pub admin_listen: Option<SocketAddr>,
     /// See `Config::previous_secret`.
     pub(crate) previous_secret_file: Option<PathBuf>,
+    /// The file with an access token that is always an administrator's.
+    pub(crate) rescue_token_file: Option<PathBuf>,
     /// See `Config::tls_mode`.
     tls: Option<Mode>,
     pub(crate) tls_ca: Option<PathBuf>,
@@ -337,15 +339,21 @@ impl Config {
             [secret_file, permissions, &process.tls_ca, &process.tls_cert, &process.tls_key];
         files
             .into_iter()
-            .chain([&process.previous_secret_file, &process.tls_crl])
+            .chain([&process.previous_secret_file, &process.rescue_token_file, &process.tls_crl])
             .filter_map(Option::as_deref)
     }
 
-    /// Reads the permissions file.
+    /// Reads the permissions file, and the rescue token.
     pub fn access(&self) -> Result<Access, ConfigError> {
-        Access::open(self.cluster.permissions.as_deref()).map_err(|what| {
-            ConfigError::Problems(vec![Problem { key: "permissions".to_owned(), what }])
-        })
+        let wrong =
+            |key: &str, what| ConfigError::Problems(vec![Problem { key: key.into(), what }]);
+        let access = Access::open(self.cluster.permissions.as_deref());
+        let access = access.map_err(|what| wrong("permissions", what))?;
+        if let Some(path) = &self.process.rescue_token_file {
+            let admitted = check::read_secret(path).and_then(|token| access.admit_rescuer(&token));
+            admitted.map_err(|what| wrong("rescue-token-file", what))?;
+        }
+        Ok(access)
     }
 
     /// Returns the initial values for `resolve`, which replaces every field whose key is given or
@@ -381,6 +389,7 @@ impl Config {
                 peer_advertise: None,
                 admin_listen: None,
                 previous_secret_file: None,
+                rescue_token_file: None,
                 tls: None,
                 tls_ca: None,
                 tls_cert: None,

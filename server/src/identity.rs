@@ -11,6 +11,7 @@ mod data_dir;
 mod driver;
 mod file;
 mod notice;
+mod policy;
 mod restore;
 
 pub use self::birth::{Birth, BirthError, BirthStore, Mint, Promise, Step};
@@ -18,6 +19,7 @@ pub use self::data_dir::{CoreDir, DataDir, DataDirError, Inspected, Owner, Remai
 pub use self::driver::{BirthTransport, found, join};
 pub use self::file::FileError;
 pub use self::notice::Notice;
+pub use self::policy::{load_policy, store_policy};
 pub use self::restore::{Exhausted, RestorePlan, quarantine_ms};
 
 /// The date of this build, in Unix milliseconds: no cluster is born under an earlier clock.

@@ -15,6 +15,7 @@ pub mod lease;
 pub mod member;
 pub mod net;
 pub mod node;
+pub mod policy;
 pub mod raft;
 pub mod reload;
 pub mod reply;

@@ -4,6 +4,7 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
+use leasehold_protocol::access::AccessReply;
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::NodeId;
 use leasehold_protocol::limits::{LABEL_LEN_MAX, REASON_LEN_MAX};
@@ -12,6 +13,7 @@ use leasehold_protocol::reply::{
     Claimed, ErrorReply, HeldKey, Holder, KeyInfo, OutcomeReply, Reply, Waiting,
 };
 
+use crate::access::Pass;
 use crate::env::channels::{OneshotReceiver, OneshotSender, oneshot};
 
 /// Receives replies. A reply to a request that is no longer open is dropped.
@@ -30,6 +32,11 @@ pub trait ReplySink {
     /// Returns false if the reply to a read would only be dropped or replaced by `busy`.
     fn takes_reads(&self) -> bool {
         true
+    }
+
+    /// Returns how the sender of the requests was admitted; `None` if it is this node itself.
+    fn pass(&self) -> Option<Pass> {
+        None
     }
 }
 
@@ -61,6 +68,11 @@ impl ReplyTo {
         self.sink.takes_reads()
     }
 
+    /// Returns how the sender of the request was admitted; `None` if it is this node itself.
+    pub fn pass(&self) -> Option<Pass> {
+        self.sink.pass()
+    }
+
     /// Sends a command's outcome.
     pub fn outcome(&self, outcome: Outcome, leader: NodeId) {
         self.send(&Reply::Outcome(OutcomeReply { outcome, leader }));
@@ -78,22 +90,34 @@ pub fn error(code: ErrorCode, message: String, leader: NodeId, retry_after_ms: u
 }
 
 /// Passes one reply to a waiting task.
-pub(crate) struct OneReply(RefCell<Option<OneshotSender<Reply>>>);
+pub(crate) struct OneReply {
+    sender: RefCell<Option<OneshotSender<Reply>>>,
+    pass: Option<Pass>,
+}
 
 impl OneReply {
     /// Returns an address for one reply, and the receiver of that reply.
     pub(crate) fn pair() -> (ReplyTo, OneshotReceiver<Reply>) {
+        Self::pair_with(None)
+    }
+
+    /// Like `pair`, for a request that another node has forwarded.
+    pub(crate) fn pair_with(pass: Option<Pass>) -> (ReplyTo, OneshotReceiver<Reply>) {
         let (sender, receiver) = oneshot();
-        (ReplyTo::new(Rc::new(Self(RefCell::new(Some(sender)))), 0), receiver)
+        (ReplyTo::new(Rc::new(Self { sender: RefCell::new(Some(sender)), pass }), 0), receiver)
     }
 }
 
 impl ReplySink for OneReply {
     fn reply(&self, _id: u64, reply: &Reply) {
-        if let Some(sender) = self.0.borrow_mut().take() {
+        if let Some(sender) = self.sender.borrow_mut().take() {
             // The waiting task may have ended.
             let _ = sender.send(reply.clone());
         }
+    }
+
+    fn pass(&self) -> Option<Pass> {
+        self.pass.clone()
     }
 }
 
@@ -127,6 +151,10 @@ pub(crate) fn size_of_reply(reply: &Reply) -> usize {
                 + sum(&page.waits, |_| 0)
         }
         Reply::Backup(part) => part.bytes.len(),
+        Reply::Access(AccessReply::Policy(policy)) => policy.permissions.len(),
+        Reply::Access(AccessReply::Credentials(list)) => {
+            sum(&list.credentials, |it| it.identity.len() + it.name.len())
+        }
         _ => 0,
     }
 }

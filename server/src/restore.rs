@@ -2,8 +2,8 @@
 //! majority is lost, by force from the disk of one node.
 //!
 //! Both determine how far the old cluster's counters had advanced. They store what the new
-//! cluster's birth takes over in a fresh data directory, that of its lowest node. Nothing else is
-//! taken over: leases, holds and queues end. Nothing is written before everything that can be
+//! cluster's birth takes over in a fresh data directory, that of its lowest node. Besides the
+//! access policy, nothing else is taken over: leases, holds and queues end. Nothing is written before everything that can be
 //! checked has been checked, and the old cluster's files are never changed.
 
 mod survivor;
@@ -29,6 +29,8 @@ use crate::rt::clock::OsClock;
 
 /// Number of bytes of a backup that are read at once.
 const READ_LEN: usize = 256 * 1024;
+/// Shortest quarantine of a cluster with an access policy, in which the policy reaches all nodes.
+const POLICY_WAIT_MS: u32 = 5_000;
 
 /// The source of a restore.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -168,9 +170,20 @@ pub fn run(request: &Request, config: &Config) -> Result<(), RestoreError> {
     let silent_ms = u64::try_from(request.silent_for.as_millis()).unwrap_or(u64::MAX);
     let ttl_ms_max = config.cluster.ttl_ms_max();
     let wait_ms = quarantine_ms(longest_ttl_ms(request, &old, ttl_ms_max)?, silent_ms);
-    let plan = RestorePlan::new(&old, wall_ms, wait_ms)?;
-    DataDir::create_restored(config, &plan)?;
+    let policy = old.policy.as_ref().filter(|_| config.cluster.permissions.is_some());
+    let plan = RestorePlan::new(&old, wall_ms, wait_ms.max(policy.map_or(0, |_| POLICY_WAIT_MS)))?;
+    DataDir::create_restored(config, &plan, policy.map(|policy| &policy.bytes[..]))?;
     print!("{}", report(&old, &plan, config));
+    match (old.policy.as_ref().map(|policy| policy.edition), policy) {
+        (Some(edition), Some(_)) => println!(
+            "edition {edition} of the access policy is restored: if you have applied a later one, \
+             apply it again, because its revocations are missing"
+        ),
+        (Some(edition), None) => println!(
+            "edition {edition} of the access policy is NOT restored, because `permissions` is not set"
+        ),
+        (None, _) => {}
+    }
     if wait_ms > 0 && request.longest_ttl.is_none() {
         print!("{}", advice(&old));
     }

@@ -257,6 +257,7 @@ impl Authority {
             | Request::Proved(_)
             | Request::WhoAmI
             | Request::Health
+            | Request::Access(_)
             | Request::Abandon(_)
             | Request::Shorten(_)
             | Request::AbandonLater(_)

@@ -24,6 +24,7 @@ const NOT_FOR_C: &str = "
     number_beyond_window number_conflict already_begun not_in_use not_delayed node_id_used
     member_change_under_way not_a_member last_voter too_many_members member_change_over
     node_not_fresh no_majority_left node_unreachable resync node_removed backup_gone invalid_config
+    policy_refused
 ";
 
 fn header() -> String {
@@ -116,7 +117,8 @@ fn declarations() -> String {
         for part in source.split("extern \"C\" fn leasehold_").skip(1) {
             let signature = part.split_once(" {\n").expect("a body").0;
             let (name, rest) = signature.split_once('(').expect("arguments");
-            let (arguments, result) = rest.rsplit_once(") -> ").unwrap_or_else(|| (rest.trim_end_matches(')'), "c_void"));
+            let (arguments, result) =
+                rest.rsplit_once(") -> ").unwrap_or_else(|| (rest.trim_end_matches(')'), "c_void"));
             let arguments: Vec<String> = arguments
                 .split(',')
                 .filter_map(|argument| Some(c_type(argument.split_once(": ")?.1)))

@@ -125,7 +125,7 @@ impl From<Error> for CliError {
 }
 
 /// Returns a backup's contents as JSON.
-fn object(Contents { header, shards }: &Contents) -> Value {
+fn object(Contents { header, shards, policy }: &Contents) -> Value {
     let shard = |shard: &ShardContents| {
         json!({
             "shard": shard.about.shard.0,
@@ -140,6 +140,7 @@ fn object(Contents { header, shards }: &Contents) -> Value {
         "ok": true,
         "cluster_id": header.cluster.to_string(),
         "wall_ms": header.wall_ms,
+        "policy_edition": policy.as_ref().map(|policy| policy.edition),
         "shards": shards.iter().map(shard).collect::<Vec<_>>(),
     })
 }
@@ -150,13 +151,16 @@ fn tell(
     place: &Place,
     contents: &Contents,
 ) -> Result<ExitCode, CliError> {
-    let Contents { header, shards } = contents;
+    let Contents { header, shards, policy } = contents;
     if options.json {
         say(&object(contents).to_string())?;
         return Ok(ExitCode::SUCCESS);
     }
     let (cluster, count, wall_ms) = (header.cluster, header.shards, header.wall_ms);
     say(&format!("{place}: {what}; cluster {cluster}, shards: {count}, started {}", utc(wall_ms)))?;
+    if let Some(policy) = policy {
+        say(&format!("  access policy: edition {}", policy.edition))?;
+    }
     for shard in shards {
         let (about, holds, waiters) = (&shard.about, shard.holds, shard.waiters);
         say(&format!(

@@ -5,7 +5,9 @@
 mod backup;
 mod confirm;
 mod connect;
+mod credentials;
 mod elect;
+mod end_sessions;
 mod exit;
 mod force_release;
 mod get;
@@ -25,6 +27,7 @@ mod options;
 mod output;
 mod ping;
 mod pipe;
+mod policy;
 mod request_events;
 mod request_release;
 mod sessions;
@@ -109,10 +112,16 @@ enum Verb {
     Sessions(sessions::Args),
     /// End another client's hold
     ForceRelease(force_release::Args),
+    /// End all sessions of an identity
+    EndSessions(end_sessions::Args),
     /// Change the capacity of a semaphore
     SetLimit(set_limit::Args),
     /// Show, add, remove and replace nodes
     Member(member::Args),
+    /// Show and change the permissions and revocations of all nodes
+    Policy(policy::Args),
+    /// List the certificates and access tokens in use
+    Credentials,
     /// Create, verify and fetch backups
     Backup(backup::Args),
     /// Move the leadership of a shard to another node
@@ -173,8 +182,11 @@ fn run() -> (Result<ExitCode, CliError>, bool) {
         Verb::Ui(args) => shared(ui::run(&options, args)),
         Verb::Sessions(args) => asking(&options, sessions::run(&options, args)),
         Verb::ForceRelease(args) => shared(force_release::run(&options, args)),
+        Verb::EndSessions(args) => shared(end_sessions::run(&options, args)),
         Verb::SetLimit(args) => asking(&options, set_limit::run(&options, args)),
         Verb::Member(args) => shared(member::run(&options, args)),
+        Verb::Policy(args) => shared(policy::run(&options, args)),
+        Verb::Credentials => asking(&options, credentials::run(&options)),
         Verb::Backup(args) => shared(backup::run(&options, args)),
         Verb::TransferLeader(args) => asking(&options, transfer_leader::run(&options, args)),
         Verb::SpreadLeaders => asking(&options, member::spread_leaders(&options)),

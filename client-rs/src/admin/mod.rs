@@ -4,6 +4,7 @@
 //! `status`, `health`, `sessions` and `members` needs the cluster secret, see `Config::secret_file`.
 //! What changes a hold is recorded with the client's label.
 
+mod access;
 mod backup;
 mod members;
 
@@ -18,6 +19,9 @@ use leasehold_protocol::reply::{Reply, SessionsReply};
 use leasehold_protocol::request::{Request, SessionsRequest, StatusRequest, TransferRequest};
 use leasehold_protocol::shard::check_reason;
 
+pub use leasehold_protocol::access::{
+    Applied as PolicyApplied, CredentialUse, CredentialsInUse, EndedSessions, PolicyStatus,
+};
 pub use leasehold_protocol::health::{
     HealthReply as ClusterHealth, LinkHealth, Measurement, NodeHealth, Problem,
 };
@@ -31,6 +35,7 @@ pub use leasehold_protocol::reply::{
     SessionInfo, ShardStatus, StatusReply as ClusterStatus,
 };
 
+pub use self::access::{ApplyPolicy, EndSessions};
 pub use self::members::LeadersMoved;
 use crate::client::Client;
 use crate::core::check_limit;

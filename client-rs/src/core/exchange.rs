@@ -894,6 +894,7 @@ fn with_timeout(request: &Request, timeout_ms: u32) -> Request {
         Request::Members(body) => body.timeout_ms = timeout_ms,
         Request::MemberChange(body) => body.timeout_ms = timeout_ms,
         Request::GroupStep(body) => body.timeout_ms = timeout_ms,
+        Request::Access(body) => body.timeout_ms = timeout_ms,
         Request::Hello(_)
         | Request::Ping
         | Request::Challenge

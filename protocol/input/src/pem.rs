@@ -67,7 +67,7 @@ pub fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, String> {
     }
 }
 
-/// Reads all revocation lists of a file, which may also be in DER. No list is ever skipped, because
+/// Reads all revocation lists of a file, which may also be in DER or in bare base64. No list is ever skipped, because
 /// the certificates in it would work again.
 pub fn revocation_lists(path: &Path) -> Result<Vec<CertificateRevocationListDer<'static>>, String> {
     let bytes = crate::file::read_credentials(path)?;
@@ -75,6 +75,11 @@ pub fn revocation_lists(path: &Path) -> Result<Vec<CertificateRevocationListDer<
         return Ok(vec![bytes.into()]);
     }
     let mut lists = blocks(&bytes);
+    if lists.is_empty() && bytes.starts_with(b"MI") {
+        // cfssl writes base64 without the lines of PEM.
+        let body = String::from_utf8_lossy(&bytes).into_owned();
+        lists.push(Block { body, ..Block::new(1, "X509 CRL", Shape::Whole) });
+    }
     lists.retain(|block| block.label == "X509 CRL");
     if lists.is_empty() {
         return Err(format!("the file has no revocation list{}", advice(&bytes)));

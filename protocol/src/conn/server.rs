@@ -13,6 +13,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use super::{CloseReason, Counters, NS_PER_MS, in_flight_max, swap_output};
+use crate::access::AccessReply;
 use crate::codec::DecodeError;
 use crate::error::ErrorCode;
 use crate::frame::{Decoder, EncodeError, FrameError, MAGIC, VERSION_MAX, VERSION_MIN};
@@ -553,6 +554,7 @@ const fn is_read(reply: &Reply) -> bool {
             | Reply::Sessions(_)
             | Reply::History(_)
             | Reply::Health(_)
+            | Reply::Access(AccessReply::Policy(_) | AccessReply::Credentials(_))
             | Reply::Holds(_)
             | Reply::Claim(_)
             | Reply::Backup(_)

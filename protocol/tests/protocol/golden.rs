@@ -137,6 +137,7 @@ fn command_index(command: &Command) -> usize {
         Command::ForgetRemaining { .. } => 22,
         Command::ShortenQuarantine { .. } => 23,
         Command::HandOver => 24,
+        Command::Policy(_) => 25,
     }
 }
 
@@ -177,7 +178,7 @@ fn every_kind_command_and_outcome_has_an_example() {
             _ => None,
         })
         .collect();
-    assert_eq!(commands, (0..=24).collect());
+    assert_eq!(commands, (0..=25).collect());
     let outcomes: BTreeSet<usize> = replies()
         .iter()
         .filter_map(|(_, reply)| match reply {

@@ -1,7 +1,7 @@
 //! Checking a backup: reads it to the end, rebuilds and checks every shard's state, and keeps what
 //! a restore needs.
 //!
-//! A restored cluster takes over only the counters. Leases, holds and queues end with the old
+//! A restored cluster takes over only the counters and the access policy. Leases, holds and queues end with the old
 //! cluster, whose clients cannot know of the new one. So no state has to be distributed over
 //! another number of shards; the states only show what the backup contained.
 
@@ -48,6 +48,17 @@ pub struct Contents {
     pub header: BackupHeader,
     /// Every shard, ascending.
     pub shards: Vec<ShardContents>,
+    /// The access policy, if the cluster had one.
+    pub policy: Option<PolicyContents>,
+}
+
+/// The access policy in a backup.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PolicyContents {
+    /// Its edition.
+    pub edition: u64,
+    /// Its bytes.
+    pub bytes: Vec<u8>,
 }
 
 /// One shard of a backup.
@@ -69,6 +80,7 @@ pub struct ShardContents {
 pub struct Inspector {
     reader: BackupReader,
     shards: Vec<ShardContents>,
+    policy: Option<PolicyContents>,
     open: Option<(BackupShard, Decoder)>,
 }
 
@@ -80,7 +92,7 @@ impl Inspector {
 
     /// Reads the next bytes. After an error the inspector must not be used any more.
     pub fn feed(&mut self, bytes: &[u8]) -> Result<(), Unsound> {
-        let Self { reader, shards, open } = self;
+        let Self { reader, shards, policy, open } = self;
         reader.feed(bytes, |found| match found {
             Found::Header(_) => Ok(()),
             Found::Shard(about) => {
@@ -102,6 +114,7 @@ impl Inspector {
                     return Err(Unsound::OtherState { shard, what });
                 }
                 shards.push(found);
+                *policy = policy.take().or_else(|| state.policy_contents());
                 Ok(())
             }
         })
@@ -110,7 +123,7 @@ impl Inspector {
     /// Completes the check after all bytes were fed.
     pub fn finish(self) -> Result<Contents, Unsound> {
         let header = self.reader.finish()?;
-        Ok(Contents { header, shards: self.shards })
+        Ok(Contents { header, shards: self.shards, policy: self.policy })
     }
 }
 
@@ -126,6 +139,12 @@ impl State {
         // long as it waits.
         let ttl_ms_max = ttl_ms_max.max(self.quarantine_ms());
         ShardContents { about: self.about(), holds, waiters, ttl_ms_max }
+    }
+
+    /// Returns the access policy, which only shard 0 has.
+    pub fn policy_contents(&self) -> Option<PolicyContents> {
+        let edition = self.policy.edition();
+        (edition > 0).then(|| PolicyContents { edition, bytes: self.policy.bytes() })
     }
 
     /// Returns the head under which a backup stores this state.

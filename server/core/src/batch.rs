@@ -16,6 +16,8 @@ use crate::deferred::GRANTS_MAX;
 
 /// The format that `Batch::encode` writes.
 pub const BATCH_VERSION: u8 = 2;
+/// The same bytes, in a batch that has a `Command::Policy`.
+const POLICY_VERSION: u8 = 3;
 /// The same bytes, but a command of such a batch grants any number of holds.
 const UNLIMITED_VERSION: u8 = 1;
 
@@ -46,7 +48,7 @@ pub struct BatchView<'a> {
 #[non_exhaustive]
 pub enum DecodeError {
     /// Unknown format version: the batch was written by a newer build.
-    #[error("a batch of format version {0}; this build reads versions up to {BATCH_VERSION}")]
+    #[error("a batch of format version {0}; this build reads versions up to {POLICY_VERSION}")]
     Version(u8),
     /// The bytes end too early or continue after the last command.
     #[error("a batch whose length does not fit its content")]
@@ -77,7 +79,7 @@ impl<'a> BatchView<'a> {
     pub fn of(bytes: &'a [u8]) -> Result<Self, DecodeError> {
         let grants_max = match bytes.first() {
             Some(&UNLIMITED_VERSION) => usize::MAX,
-            Some(&BATCH_VERSION) => GRANTS_MAX,
+            Some(&(BATCH_VERSION | POLICY_VERSION)) => GRANTS_MAX,
             Some(&version) => return Err(DecodeError::Version(version)),
             None => return Err(DecodeError::Length),
         };
@@ -127,6 +129,9 @@ impl BatchWriter {
 
     /// Appends a command.
     pub fn push(&mut self, command: &Command) {
+        if let Command::Policy(_) = command {
+            self.bytes[0] = POLICY_VERSION;
+        }
         let start = self.bytes.len();
         self.bytes.extend_from_slice(&[0; 4]);
         codec::encode_into(command, &mut self.bytes);

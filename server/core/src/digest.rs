@@ -48,6 +48,7 @@ pub(crate) fn whole(state: &State, items: Sum) -> u64 {
         0 => mix,
         quarantine_ms => mix.word(QUARANTINE).word(quarantine_ms.into()),
     };
+    let mix = if state.policy.is_unused() { mix } else { mix.word(state.policy.print()) };
     match state.members.print() {
         0 => mix.done(),
         print => mix.word(print).done(),

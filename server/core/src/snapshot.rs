@@ -32,8 +32,10 @@ mod item;
 pub use decode::{Decoder, SnapshotError};
 pub use encode::Encoder;
 
-/// The format version that every release writes.
+/// The format version of a state without an access policy or its fence.
 pub const SNAPSHOT_VERSION: u32 = 3;
+/// The same format, with the items of a policy.
+const POLICY_VERSION: u32 = 4;
 /// A block's payload is complete once it has this many bytes, so a chunk exceeds this by at most
 /// one item.
 pub const CHUNK_LEN: usize = 64 * 1024;

@@ -35,6 +35,7 @@ use crate::ends::Ends;
 use crate::hash::Sum;
 use crate::keys::Keys;
 use crate::members::Members;
+use crate::policy::Policy;
 use crate::quarantine::Bases;
 use crate::remaining::RemainingTimes;
 use crate::table::Leases;
@@ -79,6 +80,8 @@ pub struct State {
     pub(crate) waiters: usize,
     /// The member table, and this shard's fence.
     pub(crate) members: Rc<Members>,
+    /// The access policy, and this shard's fence for it.
+    pub(crate) policy: Rc<Policy>,
 }
 
 /// One command on its way through `apply`.
@@ -116,6 +119,7 @@ impl State {
             holds: 0,
             waiters: 0,
             members: Rc::default(),
+            policy: Rc::default(),
         }
     }
 
@@ -224,6 +228,7 @@ impl State {
             }
             C::Member(command) => self.member(step, &native(command)),
             C::HandOver => self.continue_hand_over(step),
+            C::Policy(command) => self.change_policy(step, &native(command)),
         }
     }
 

@@ -60,6 +60,11 @@ impl<'a> LeaseView<'a> {
         same_secret(&self.lease.secret, secret)
     }
 
+    /// Returns the secret, with which a leader can act for a client that was shut out.
+    pub fn secret(&self) -> Secret {
+        self.lease.secret
+    }
+
     /// Returns the hold-set version.
     pub fn version(&self) -> HoldSetVersion {
         HoldSetVersion(self.lease.version)

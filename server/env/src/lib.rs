@@ -39,6 +39,14 @@ pub trait Env: Debug + Clone + Copy + Default + Ord + 'static {
     fn doze(duration: Duration) -> impl Future<Output = ()> {
         Self::Rt::sleep(duration)
     }
+
+    /// Does rare work that is too long for a core, and returns its result. In production another thread
+    /// does it.
+    fn offload<T: Send + 'static>(
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> impl Future<Output = T> {
+        async move { work() }
+    }
 }
 
 /// Lets other tasks run, and the core look at its sockets and timers, in the middle of long work.

@@ -24,6 +24,7 @@ use leasehold_server::net::{Connections, NodeFront};
 use leasehold_server::node::{
     Accepted, Directory, Disks, Host, Limits, Running, Setup, Shares, Stream, Wiring, run_core,
 };
+use leasehold_server::policy::Enforcer;
 use leasehold_server::raft::{ApplySink, Group, Timings};
 use leasehold_server::shard::Shard;
 use leasehold_server::wal::Wal;
@@ -244,6 +245,7 @@ fn setup(cluster: &Cluster, machine: &Machine) -> Setup {
     }
     let permissions = || access::parse(PERMISSIONS).expect("they are well-formed");
     let access = params.restricted.then(|| Access::with(permissions(), Path::new("")));
+    let access = access.unwrap_or_default();
     let leader_priority = if machine.node.is_multiple_of(2) { params.even_priority } else { 0 };
     Setup {
         me,
@@ -264,7 +266,8 @@ fn setup(cluster: &Cluster, machine: &Machine) -> Setup {
         log_keep: 2 * params.snapshot_entries,
         ttl_ms_max: TTL_MS_MAX,
         limits: limits(params),
-        access: access.unwrap_or_default(),
+        enforcer: Enforcer::new(access.clone()),
+        access,
         metrics: Metrics::new(params.cores as u32, params.shards),
     }
 }

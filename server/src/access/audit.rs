@@ -68,20 +68,21 @@ pub(super) fn connected(principal: &Principal, remote: &Remote) {
     let identity = &*principal.identity.name;
     if events().count(CONNECTED, identity) {
         let serial = remote.certificate.as_ref().map(|certificate| certificate.serial.as_str());
-        let start = match &principal.credential {
-            Credential::Token(hash) => hash.first_chunk().copied().map(u32::from_be_bytes),
-            Credential::Name(_) => None,
-        };
-        let (address, token_sha256) = (remote.address, start.map(|start| format!("{start:08x}")));
+        let (address, token_sha256) = (remote.address, principal.credential.token_digits());
         tracing::info!(target: "audit", event = CONNECTED, identity, %address, serial, token_sha256);
     }
 }
 
 /// A client was turned away. `identity` is "" if it has shown none that is known.
-pub(super) fn turned_away(identity: &str, address: SocketAddr, why: &str) {
+pub(super) fn turned_away(
+    identity: &str,
+    shown: Option<&Credential>,
+    address: SocketAddr,
+    why: &str,
+) {
     if events().count(TURNED_AWAY, identity) {
-        let identity = known(identity);
-        tracing::warn!(target: "audit", event = TURNED_AWAY, identity, %address, why);
+        let (identity, token_sha256) = (known(identity), shown.and_then(Credential::token_digits));
+        tracing::warn!(target: "audit", event = TURNED_AWAY, identity, %address, token_sha256, why);
     }
 }
 
@@ -109,6 +110,11 @@ pub(super) fn administered(identity: &str, remote: &Remote, what: &str) {
 pub(super) fn reloaded(digest: u64, sealed: u64) {
     let (permissions, status_digest) = (format!("{digest:016x}"), format!("{sealed:016x}"));
     tracing::info!(target: "audit", event = "reloaded", permissions, status_digest);
+}
+
+/// An edition of the cluster's policy took effect.
+pub(super) fn policy_enforced(edition: u64, digest: u64) {
+    tracing::info!(target: "audit", event = "policy", edition, permissions = format!("{digest:016x}"));
 }
 
 #[cfg(test)]

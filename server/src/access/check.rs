@@ -1,6 +1,7 @@
 //! What each kind of request needs. One match over all kinds and one over all commands, without a
 //! wildcard: whoever adds a kind must decide here, or the server does not compile.
 
+use leasehold_protocol::access::{AccessAction, AccessRequest, Author};
 use leasehold_protocol::command::{Command, Want};
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::limits::KEY_LEN_MAX;
@@ -9,7 +10,7 @@ use leasehold_protocol::request::Request;
 
 use super::grants::{Identity, Right};
 use super::quota::REFILL_MS;
-use super::{Principal, Remote, audit, label};
+use super::{Credential, Principal, Remote, audit, label};
 use crate::admin::ByTenant;
 
 /// What a request needs of its sender's identity.
@@ -50,6 +51,14 @@ fn need(request: &Request) -> Need<'_> {
         Request::Transfer(_) => Need::Admin("move leaders"),
         Request::MemberChange(_) => Need::Admin("change members"),
         Request::Backup(_) => Need::Admin("make backups"),
+        Request::Access(request) => match request.action {
+            AccessAction::Show { .. } => Need::Admin("read the policy"),
+            AccessAction::Upload { .. } => Need::Admin("upload a policy"),
+            AccessAction::Apply(_) => Need::Admin("apply a policy"),
+            AccessAction::Credentials => Need::Admin("list credentials"),
+            AccessAction::EndSessions(_) => Need::Admin("end sessions"),
+            AccessAction::Internal(_) => Need::Internal,
+        },
         Request::GroupStep(_) => Need::Internal,
         // A client that missed an answer asks what it holds before its renewals count. The lease's secret
         // proves the right to read that.
@@ -100,7 +109,8 @@ fn need_of_command(command: &Command) -> Need<'_> {
         | Command::ForgetRemaining { .. }
         | Command::ShortenQuarantine { .. }
         | Command::HandOver
-        | Command::Member(_) => Need::Internal,
+        | Command::Member(_)
+        | Command::Policy(_) => Need::Internal,
     }
 }
 
@@ -162,14 +172,43 @@ impl Principal {
         }
         match need {
             Need::Key(Right::Force, key) => audit::forced(name, remote, cut(key)),
-            // A backup has many parts; one line is enough.
-            Need::Admin(what) if !matches!(&*request, Request::Backup(part) if part.ticket != 0) => {
-                audit::administered(name, remote, what);
+            Need::Admin(what) if !is_continuation(request) => {
+                audit::administered(name, remote, what)
             }
             _ => {}
         }
         label::sign(name, request);
+        if let Request::Access(AccessRequest { action: AccessAction::Apply(apply), .. }) = request {
+            apply.author = self.as_author(remote);
+        }
         Ok(())
+    }
+
+    fn as_author(&self, remote: &Remote) -> Author {
+        Author {
+            name: self.identity.name.to_string(),
+            token_sha256: match self.credential {
+                Credential::Token(hash) => Some(hash),
+                Credential::Name(_) => None,
+            },
+            chain: remote.certificate.as_ref().map(|it| it.chain()).unwrap_or_default(),
+            is_rescuer: self.is_rescuer,
+        }
+    }
+}
+
+/// Returns whether an administrator's request is one of many, for which one line of the audit trail is
+/// enough.
+const fn is_continuation(request: &Request) -> bool {
+    match request {
+        Request::Backup(part) => part.ticket != 0,
+        Request::Access(request) => match &request.action {
+            AccessAction::Show { with_permissions } => !*with_permissions,
+            AccessAction::Upload { .. } => true,
+            AccessAction::EndSessions(end) => end.shard.0 != 0 || end.after.0 != 0,
+            _ => false,
+        },
+        _ => false,
     }
 }
 

@@ -52,6 +52,21 @@ impl Permissions {
         }
     }
 
+    /// Returns the identity with this name.
+    pub fn named(&self, name: &str) -> Option<&Identity> {
+        self.identities.get(name).map(Arc::as_ref)
+    }
+
+    /// Returns all identities, by name.
+    pub fn identities(&self) -> impl Iterator<Item = &Identity> {
+        self.identities.values().map(Arc::as_ref)
+    }
+
+    /// Returns the hashes of all access tokens, each with its identity.
+    pub fn tokens(&self) -> impl Iterator<Item = ([u8; 32], &Identity)> {
+        self.tokens.iter().map(|(hash, identity)| (*hash, &**identity))
+    }
+
     /// Returns the identity in front of a lease's label.
     pub fn owner(&self, label: &str) -> Option<&Arc<Identity>> {
         // No name continues another one, so at most one of them fits.

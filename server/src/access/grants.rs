@@ -79,7 +79,7 @@ impl fmt::Display for Pattern {
 pub struct Identity {
     /// Its name.
     pub name: Box<str>,
-    /// May change members and leaders, list sessions, and make backups.
+    /// May change members and leaders, list and end sessions, make backups, and change the policy.
     pub admin: bool,
     /// Its rights on keys.
     pub grants: Box<[(Right, Pattern)]>,
@@ -97,6 +97,22 @@ impl PartialEq for Identity {
     fn eq(&self, other: &Self) -> bool {
         let rules = |of: &Self| (of.admin, of.quota);
         self.name == other.name && self.grants == other.grants && rules(self) == rules(other)
+    }
+}
+
+impl fmt::Display for Identity {
+    /// Lists its rights and quotas.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Quota { connections, watches, sessions, locks, rate } = self.quota;
+        let names = ["connections", "watches", "sessions", "locks", "rate"];
+        let quotas = names.into_iter().zip([connections, watches, sessions, locks, rate]);
+        let quotas =
+            quotas.filter(|(_, max)| *max != NONE).map(|(name, max)| format!("{name} {max}"));
+        let rights =
+            self.grants.iter().map(|(right, pattern)| format!("{} {pattern}", right.name()));
+        let all: Vec<_> =
+            rights.chain(self.admin.then(|| "admin".to_owned())).chain(quotas).collect();
+        if all.is_empty() { f.write_str("no rights") } else { f.write_str(&all.join(", ")) }
     }
 }
 

@@ -86,13 +86,26 @@ impl Credential {
                                                       the node's own machine"
                     .to_owned())
             }
-            (None, token) if token.len() < TOKEN_LEN_MIN => {
-                let len = token.len();
-                Err(format!("the access token has {len} bytes; {TOKEN_LEN_MIN} are the least"))
-            }
-            (None, token) => Ok(Self::Token(Sha256::digest(token).into())),
+            (None, token) => hash_of(token).map(Self::Token),
         }
     }
+
+    /// Returns the first 8 digits of an access token's hash, by which people tell tokens apart.
+    pub fn token_digits(&self) -> Option<String> {
+        match self {
+            Self::Token(hash) => Some(data_encoding::HEXLOWER.encode(&hash[..4])),
+            Self::Name(_) => None,
+        }
+    }
+}
+
+/// Returns the SHA-256 of an access token that is long enough.
+pub(super) fn hash_of(token: &[u8]) -> Result<[u8; 32], String> {
+    let len = token.len();
+    if len < TOKEN_LEN_MIN {
+        return Err(format!("the access token has {len} bytes; {TOKEN_LEN_MIN} are the least"));
+    }
+    Ok(Sha256::digest(token).into())
 }
 
 /// The identity in a certificate's URI names.

@@ -2,18 +2,25 @@
 //! `who` of its requests to holders and operators' commands. Both are replicated, so every node,
 //! listing and watch shows the same, and no client can claim another's name.
 
+use leasehold_protocol::access::{AccessAction, AccessRequest};
 use leasehold_protocol::command::Command;
 use leasehold_protocol::limits::LABEL_LEN_MAX;
-use leasehold_protocol::request::Request;
+use leasehold_protocol::request::{CommandRequest, Request};
 
 /// Puts `identity/` in front of the client's own words.
 pub(super) fn sign(identity: &str, request: &mut Request) {
-    let Request::Command(request) = request else { return };
-    match &mut request.command {
-        Command::Open { label: text, .. }
-        | Command::ForceRelease { who: text, .. }
-        | Command::SetLimit { who: text, .. }
-        | Command::AskYield { who: text, .. } => put_before(identity, text),
+    match request {
+        Request::Command(CommandRequest {
+            command:
+                Command::Open { label: text, .. }
+                | Command::ForceRelease { who: text, .. }
+                | Command::SetLimit { who: text, .. }
+                | Command::AskYield { who: text, .. },
+            ..
+        }) => put_before(identity, text),
+        Request::Access(AccessRequest { action: AccessAction::EndSessions(end), .. }) => {
+            put_before(identity, &mut end.who);
+        }
         _ => {}
     }
 }

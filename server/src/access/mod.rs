@@ -3,6 +3,7 @@
 //! The permissions file names identities and gives each its rights, as patterns of keys. A client
 //! shows its identity once, in its hello; every request of its connection is then checked here,
 //! before anything is proposed or forwarded. Without a permissions file nobody is asked.
+//! Once the cluster has a policy, its permissions replace those of the file.
 //!
 //! Rights are never checked in `apply`: nodes read the file at different moments, and replicas that
 //! decide differently are no replicas. Invariants: what no rule allows is refused, and giving back
@@ -13,7 +14,9 @@ mod check;
 mod file;
 mod grants;
 mod identify;
+mod in_use;
 mod label;
+mod pass;
 mod quota;
 #[cfg(test)]
 mod tests;
@@ -22,7 +25,7 @@ mod usage;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use leasehold_input::secret;
 use leasehold_protocol::error::ErrorCode;
@@ -31,6 +34,8 @@ use leasehold_protocol::reply::{ErrorReply, IdentityReply};
 pub use self::file::{Permissions, SINCE_LINE, parse};
 pub use self::grants::{Identity, Right};
 pub use self::identify::{Credential, Remote};
+pub use self::in_use::{InUse, Presence, merge as merge_credentials};
+pub use self::pass::{Pass, Shown};
 pub use self::quota::Seat;
 use self::quota::{REFILL_MS, Seats, Upkeep};
 pub use self::usage::{Resource, Usage};
@@ -38,15 +43,23 @@ use crate::admin::{ByTenant, Counter, Metrics};
 
 /// The permissions of this process, shared by its cores.
 #[derive(Clone, Debug, Default)]
-pub struct Access(Option<Arc<Source>>);
+pub struct Access {
+    /// `None` if this node asks nobody.
+    source: Option<Arc<Source>>,
+    /// Rises after each change of the permissions or the revoked certificates.
+    changes: Arc<AtomicU64>,
+    in_use: Arc<InUse>,
+}
 
 #[derive(Debug)]
 struct Source {
     path: PathBuf,
     /// Read once per connection, never per request.
     permissions: Mutex<Arc<Permissions>>,
-    /// Rises after each change of the permissions.
-    changes: AtomicU64,
+    /// The edition of the policy that they belong to; 0 while they are the file's.
+    edition: AtomicU64,
+    /// The administrator whom this node admits whatever the permissions say.
+    rescue: OnceLock<Permissions>,
     /// The number of the present period.
     period: AtomicU64,
     connections: Seats,
@@ -60,6 +73,8 @@ pub struct Principal {
     pub credential: Credential,
     /// What that means in the present permissions file.
     pub identity: Arc<Identity>,
+    /// Whether it showed the node's rescue token.
+    is_rescuer: bool,
     /// Those of all its connections.
     watches: Seats,
     upkeep: Arc<Upkeep>,
@@ -78,23 +93,74 @@ impl Access {
     /// Access by `permissions`, which `reload` reads again from `path`.
     pub fn with(permissions: Permissions, path: &Path) -> Self {
         let permissions = Mutex::new(Arc::new(permissions));
-        let (changes, period) = (AtomicU64::new(0), AtomicU64::new(0));
+        let (edition, period, rescue) = (AtomicU64::new(0), AtomicU64::new(0), OnceLock::new());
         let connections = Seats::shown_as(ByTenant::Connections);
         let watches = Seats::shown_as(ByTenant::Watches);
         let path = path.to_owned();
-        let source = Source { path, permissions, changes, period, connections, watches };
-        Self(Some(Arc::new(source)))
+        let source = Source { path, permissions, edition, rescue, period, connections, watches };
+        Self { source: Some(Arc::new(source)), ..Self::default() }
+    }
+
+    /// Admits whoever shows this access token as the administrator `rescue`.
+    pub fn admit_rescuer(&self, token: &[u8]) -> Result<(), String> {
+        let source = self.source.as_ref().ok_or("it needs `permissions`")?;
+        let hash = data_encoding::HEXLOWER.encode(&identify::hash_of(token)?);
+        let text = format!("[rescue]\nadmin = true\ntoken-sha256 = '{hash}'");
+        source.rescue.get_or_init(|| parse(&text).expect("it is well-formed"));
+        Ok(())
+    }
+
+    /// Replaces the permissions with those of the cluster's policy, for good. Returns false if this
+    /// node has no permissions.
+    pub fn enforce(&self, edition: u64, permissions: Permissions) -> bool {
+        let Some(source) = &self.source else { return false };
+        audit::policy_enforced(edition, permissions.digest());
+        let mut present = source.lock();
+        *present = Arc::new(permissions);
+        source.edition.store(edition, Ordering::SeqCst);
+        self.changes.fetch_add(1, Ordering::SeqCst);
+        true
+    }
+
+    /// Returns the edition of the policy that is enforced; 0 while the node uses its files. What is
+    /// checked after this call is checked against this edition or a later one.
+    pub fn edition(&self) -> u64 {
+        self.source.as_ref().map_or(0, |source| source.edition.load(Ordering::SeqCst))
+    }
+
+    /// Returns the credentials that clients have used lately.
+    pub const fn in_use(&self) -> &Arc<InUse> {
+        &self.in_use
+    }
+
+    /// Returns whether a client that has shown this would still be admitted.
+    pub fn admits(&self, Shown { credential, remote }: &Shown) -> bool {
+        let Some((source, credential)) = self.source.as_ref().zip(credential.as_ref()) else {
+            return remote.check_certificate(None).is_ok();
+        };
+        source.identity(credential).is_some_and(|it| remote.check_certificate(Some(&it)).is_ok())
     }
 
     /// Reads the permissions file again. If it cannot be used, the former permissions stay, and
     /// the result is false. `seal` turns a digest into the one that `status` shows.
     pub fn reload(&self, metrics: &Arc<Metrics>, seal: impl Fn(u64) -> u64) -> bool {
-        let Some(source) = &self.0 else { return true };
+        // The revocation lists have just been read again.
+        self.changes.fetch_add(1, Ordering::SeqCst);
+        let Some(source) = &self.source else { return true };
         match read(&source.path) {
             Ok(permissions) => {
-                let digest = permissions.digest();
-                *source.lock() = Arc::new(permissions);
-                source.changes.fetch_add(1, Ordering::SeqCst);
+                let (digest, mut present) = (permissions.digest(), source.lock());
+                if self.edition() > 0 {
+                    if digest != present.digest() {
+                        tracing::warn!(
+                            "the permissions file differs from the cluster's policy, and is ignored; \
+                             `leasehold policy apply` changes the policy"
+                        );
+                    }
+                    return true;
+                }
+                *present = Arc::new(permissions);
+                self.changes.fetch_add(1, Ordering::SeqCst);
                 audit::reloaded(digest, seal(digest));
                 true
             }
@@ -111,7 +177,8 @@ impl Access {
     /// Must be called at least twice a second by some core: renews the clients' allowances and that of
     /// the audit trail. `now_ns` is the time of a monotonic clock.
     pub fn refill(&self, now_ns: u64) {
-        let Some(source) = &self.0 else { return };
+        self.in_use.set_time(now_ns / 1_000_000_000);
+        let Some(source) = &self.source else { return };
         let period = now_ns / (u64::from(REFILL_MS) * 1_000_000);
         let times = period.saturating_sub(source.period.fetch_max(period, Ordering::SeqCst));
         if times > 0 {
@@ -120,32 +187,32 @@ impl Access {
         }
     }
 
-    /// Returns how often the permissions changed so far.
+    /// Returns how often the permissions or the revoked certificates may have changed so far.
     pub fn changes(&self) -> u64 {
-        self.0.as_ref().map_or(0, |source| source.changes.load(Ordering::SeqCst))
+        self.changes.load(Ordering::SeqCst)
     }
 
-    fn permissions(&self) -> Arc<Permissions> {
-        self.0.as_ref().map(|source| source.permissions()).unwrap_or_default()
+    /// Returns the present permissions.
+    pub fn permissions(&self) -> Arc<Permissions> {
+        self.source.as_ref().map(|source| source.permissions()).unwrap_or_default()
     }
 
     /// Returns the same client under the present permissions; `None` if they do not know it.
     pub fn renew(&self, principal: &Principal) -> Option<Principal> {
-        let permissions = self.0.as_ref()?.permissions();
-        let identity = permissions.identity(&principal.credential)?;
+        let identity = self.source.as_ref()?.identity(&principal.credential)?;
         // A client whose token now stands for another identity connects again as that one.
         let is_same = identity.name == principal.identity.name;
         let mut present = principal.clone();
         if identity.quota.rate != principal.identity.quota.rate {
             present.upkeep = Arc::new(Upkeep::beside(identity.quota.rate));
         }
-        present.identity = Arc::clone(identity);
+        present.identity = identity;
         is_same.then_some(present)
     }
 
     /// Whether clients must show who they are.
     pub fn is_restricted(&self) -> bool {
-        self.0.is_some()
+        self.source.is_some()
     }
 
     /// Returns the digest of the present permissions file, to compare nodes; 0 without one.
@@ -156,16 +223,23 @@ impl Access {
     /// Returns who a client is; `None` if this node does not ask.
     pub fn identify(&self, remote: &Remote, token: &[u8]) -> Result<Option<Principal>, ErrorReply> {
         remote.check_certificate(None).map_err(|why| self.dismiss(None, remote, why))?;
-        let Some(source) = &self.0 else { return Ok(None) };
+        let Some(source) = &self.source else { return Ok(None) };
         let principal = source.identify(remote, token)?;
         audit::connected(&principal, remote);
         Ok(Some(principal))
     }
 
     /// Records that a client's credential is no longer valid, and returns the error for the client.
-    pub fn dismiss(&self, identity: Option<&Identity>, remote: &Remote, why: String) -> ErrorReply {
+    pub fn dismiss(&self, client: Option<&Principal>, remote: &Remote, why: String) -> ErrorReply {
+        let identity = client.map(|client| &*client.identity);
         if self.is_restricted() {
-            audit::turned_away(identity.map_or("", |it| &it.name), remote.address, &why);
+            let credential = client.map(|client| &client.credential);
+            audit::turned_away(
+                identity.map_or("", |it| &it.name),
+                credential,
+                remote.address,
+                &why,
+            );
         }
         match remote.check_certificate(identity) {
             Ok(()) => ErrorReply::new(ErrorCode::IDENTITY_REFUSED, why),
@@ -176,7 +250,7 @@ impl Access {
     /// Must be called if a client is refused before it can show who it is.
     pub fn turned_away(&self, address: SocketAddr, why: &str) {
         if self.is_restricted() {
-            audit::turned_away("", address, why);
+            audit::turned_away("", None, address, why);
         }
     }
 }
@@ -230,20 +304,32 @@ impl Source {
         self.permissions.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn rescuer(&self, credential: &Credential) -> Option<&Arc<Identity>> {
+        let is_token = matches!(credential, Credential::Token(_));
+        self.rescue.get().filter(|_| is_token)?.identity(credential)
+    }
+
+    fn identity(&self, credential: &Credential) -> Option<Arc<Identity>> {
+        self.rescuer(credential).or(self.lock().identity(credential)).cloned()
+    }
+
     fn identify(&self, remote: &Remote, token: &[u8]) -> Result<Principal, ErrorReply> {
         let turn_away = |identity: &str, code, why: String| {
-            audit::turned_away(identity, remote.address, &why);
+            let credential = Credential::of(remote, token).ok();
+            audit::turned_away(identity, credential.as_ref(), remote.address, &why);
             ErrorReply::new(code, why)
         };
         let unknown = |why| turn_away("", ErrorCode::IDENTITY_REFUSED, why);
-        let permissions = self.permissions();
         let find = |token: &[u8]| {
             let credential = Credential::of(remote, token)?;
-            match permissions.identity(&credential) {
-                Some(identity) => Ok((credential, Arc::clone(identity))),
-                None => Err(format!(
+            match (self.identity(&credential), self.edition.load(Ordering::SeqCst)) {
+                (Some(identity), _) => Ok((credential, identity)),
+                (None, 0) => Err(format!(
                     "{credential} is not in this node's permissions file, as it last read it"
                 )),
+                (None, edition) => {
+                    Err(format!("{credential} is not in edition {edition} of the access policy"))
+                }
             }
         };
         // An editor may have added a byte order mark or a blank. The bytes as they are come first,
@@ -261,7 +347,8 @@ impl Source {
         };
         let (watches, upkeep) = (self.watches.clone(), Upkeep::beside(identity.quota.rate));
         let (upkeep, seat) = (Arc::new(upkeep), Arc::new(seat));
-        Ok(Principal { credential, identity, watches, upkeep, _seat: seat })
+        let is_rescuer = self.rescuer(&credential).is_some();
+        Ok(Principal { credential, identity, is_rescuer, watches, upkeep, _seat: seat })
     }
 }
 

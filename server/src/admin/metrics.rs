@@ -166,6 +166,10 @@ table! {
     "Earliest expiry in the node's certificate chain, including the CA, in Unix time; 0 without TLS." {
         CertificateExpires,
     }
+    "leasehold_client_certificate_expires_seconds", 1.0,
+    "Earliest expiry among the long-lived certificates that clients have used at this node in the last hour, in Unix time; 0 if there is none." {
+        ClientCertificateExpires,
+    }
     "leasehold_last_backup_seconds", 1.0,
     "Unix time of the newest periodic backup known to this node; 0 if there is none." {
         LastBackup,

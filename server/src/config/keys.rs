@@ -507,6 +507,19 @@ pub const KEYS: &[Key] = &[
         put: put!(process.previous_secret_file = |text| path(text).map(Some)),
     },
     Key {
+        name: "rescue-token-file",
+        scope: Scope::Process,
+        kind: Kind::Text,
+        placeholder: "FILE",
+        fallback: Fallback::Unset("only the permissions decide who is admitted"),
+        unit: "",
+        range: "as for secret-file, with at least 32 bytes",
+        summary: "File with an access token that this node accepts as an administrator's",
+        details: "Use this to [get back in](../operate/access.md#get-back-in) if no administrator's \
+            credential is left, and remove it afterwards.",
+        put: put!(process.rescue_token_file = |text| path(text).map(Some)),
+    },
+    Key {
         name: "tls",
         scope: Scope::Process,
         kind: Kind::Text,

@@ -7,6 +7,7 @@
 //! DIR/boot       raised by every start
 //! DIR/birth      the record of the cluster's birth that this node promised itself to
 //! DIR/restore    what the cluster's birth takes over from an older cluster, if anything
+//! DIR/policy     a copy of the cluster's access policy, if it has one
 //! DIR/removed    the node was removed from its cluster: the directory is of no use any more
 //! DIR/rolled-back   the directory is an old image: the node takes no part in Raft any more
 //! DIR/core-N/    the log and snapshots of core N
@@ -34,6 +35,7 @@ use rustix::fs::FlockOperation;
 
 use super::birth::{BirthStore, Promise};
 use super::file::{self, FileError, FileKind};
+use super::policy::{POLICY, store_policy};
 use super::restore::RestorePlan;
 use crate::config::Config;
 use crate::disk::linux::delete_drafts;
@@ -48,7 +50,7 @@ const REMOVED: &str = "removed";
 const ROLLED_BACK: &str = "rolled-back";
 
 /// The files that a restore may leave if it is interrupted before the directory has an owner.
-const LEFT_BY_RESTORE: [&str; 4] = [PID, RESTORE, "restore.new", "owner.new"];
+const LEFT_BY_RESTORE: [&str; 6] = [PID, RESTORE, "restore.new", POLICY, "policy.new", "owner.new"];
 
 /// The identity of a data directory; never rewritten.
 #[derive(rkyv::Archive, rkyv::Serialize, rkyv::Deserialize, Clone, Debug, PartialEq, Eq)]
@@ -323,7 +325,11 @@ impl DataDir {
 
     /// Creates the configured directory for a cluster that takes over from an older one. It must be
     /// empty or not exist; files left by an interrupted restore are replaced.
-    pub fn create_restored(config: &Config, plan: &RestorePlan) -> Result<Self, DataDirError> {
+    pub fn create_restored(
+        config: &Config,
+        plan: &RestorePlan,
+        policy: Option<&[u8]>,
+    ) -> Result<Self, DataDirError> {
         let path = config.process.data_dir.clone();
         Self::check_empty(&path)?;
         make(&path)?;
@@ -333,6 +339,12 @@ impl DataDir {
         // Written before the owner, so that an interrupted restore does not look like a fresh node.
         let body = rkyv::to_bytes::<rancor::Error>(plan).expect("a plan is plain data");
         file::replace(&path, RESTORE, &file::encode(FileKind::Restore, &body))?;
+        let left = path.join(POLICY);
+        if let Some(policy) = policy {
+            store_policy(&path, policy)?;
+        } else if file::exists(&left)? {
+            fs::remove_file(&left).map_err(FileError::io(&left))?;
+        }
         let owner = claim(&path, config)?;
         Self::load(path, lock, owner, config)
     }
@@ -731,9 +743,12 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         fs::create_dir(root.path().join("lost+found")).unwrap();
         let config = config(root.path(), ("cluster", "red"));
-        assert_eq!(DataDir::create_restored(&config, &plan()).unwrap().restore(), Some(&plan()));
+        assert_eq!(
+            DataDir::create_restored(&config, &plan(), None).unwrap().restore(),
+            Some(&plan())
+        );
         assert_eq!(DataDir::open(&config).unwrap().restore(), Some(&plan()));
-        let error = DataDir::create_restored(&config, &plan()).unwrap_err();
+        let error = DataDir::create_restored(&config, &plan(), None).unwrap_err();
         assert_eq!(error.exit(), Exit::DataDirForeign);
         assert!(error.to_string().contains("is not empty"), "{error}");
         fs::remove_file(root.path().join(OWNER)).unwrap();
@@ -746,7 +761,8 @@ mod tests {
         // A directory of this name keeps the owner from being written.
         let blocked = root.path().join("owner.new");
         fs::create_dir(&blocked).unwrap();
-        DataDir::create_restored(&config(root.path(), ("cluster", "red")), &plan()).unwrap_err();
+        DataDir::create_restored(&config(root.path(), ("cluster", "red")), &plan(), None)
+            .unwrap_err();
         fs::remove_dir(blocked).unwrap();
         assert_eq!(open(root.path()).unwrap_err().exit(), Exit::DataDirUnusable);
     }
@@ -813,14 +829,14 @@ mod tests {
     fn an_interrupted_restore_is_no_fresh_directory_and_can_be_made_again() {
         let root = tempfile::tempdir().unwrap();
         let config = config(root.path(), ("cluster", "red"));
-        drop(DataDir::create_restored(&config, &plan()).unwrap());
+        drop(DataDir::create_restored(&config, &plan(), None).unwrap());
         for later in [OWNER, BOOT] {
             fs::remove_file(root.path().join(later)).unwrap();
         }
         fs::write(root.path().join("owner.new"), "half").unwrap();
         assert_eq!(open(root.path()).unwrap_err().exit(), Exit::DataDirUnusable);
         let again = RestorePlan { token_floor: 7, ..plan() };
-        drop(DataDir::create_restored(&config, &again).unwrap());
+        drop(DataDir::create_restored(&config, &again, None).unwrap());
         assert_eq!(open(root.path()).unwrap().restore(), Some(&again));
     }
 }

@@ -21,8 +21,8 @@ use std::path::{Path, PathBuf};
 const MAGIC: &[u8; 8] = b"LEASEHLD";
 const VERSION: u8 = 1;
 const HEADER_LEN: usize = 20;
-/// Longest body; far above any that is written.
-const BODY_LEN_MAX: usize = 64 * 1024;
+/// Longest body, which only a policy comes near.
+const BODY_LEN_MAX: usize = leasehold_protocol::limits::POLICY_LEN_MAX;
 
 /// The kind of content. It is stored in the file, so that swapped files are noticed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,6 +35,7 @@ pub(super) enum FileKind {
     Birth = 6,
     LogBegun = 7,
     RolledBack = 8,
+    Policy = 9,
 }
 
 /// Why a file of the data directory cannot be used.
@@ -76,7 +77,7 @@ impl FileError {
 
 /// Returns the whole file for a body.
 pub(super) fn encode(kind: FileKind, body: &[u8]) -> Vec<u8> {
-    assert!(body.len() <= BODY_LEN_MAX, "identity bodies are small by construction");
+    assert!(body.len() <= BODY_LEN_MAX, "bodies are limited by construction");
     let mut bytes = Vec::with_capacity(HEADER_LEN + body.len());
     bytes.extend_from_slice(MAGIC);
     bytes.extend_from_slice(&[VERSION, kind as u8, 0, 0]);

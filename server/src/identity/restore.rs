@@ -98,7 +98,7 @@ mod tests {
         let cluster = ClusterId([3; 16]);
         // Its clock was wrong. That does not matter.
         let header = BackupHeader { cluster, wall_ms: 2 * NOW_MS, shards: 2, key_hash: 1 };
-        Contents { header, shards: shards.to_vec() }
+        Contents { header, shards: shards.to_vec(), policy: None }
     }
 
     #[test]

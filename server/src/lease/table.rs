@@ -156,6 +156,11 @@ impl LeaseTable {
         })
     }
 
+    /// Refuses all further renewals of a lease in this term, and leaves its deadline as it is.
+    pub fn stop_renewals(&mut self, lease: LeaseId) {
+        self.shortened.insert(lease, self.closing_secret(lease));
+    }
+
     /// Returns the secret of a shortened lease that must be closed at its end.
     pub fn closing_secret(&self, lease: LeaseId) -> Option<Secret> {
         self.shortened.get(&lease).copied().flatten()

@@ -4,6 +4,7 @@
 //! writing task runs after the tasks that produced them. A connection never makes others wait: it
 //! stops reading when its client does not take its replies, and ends when a write takes too long.
 
+mod admission;
 mod buffers;
 
 use std::cell::{Cell, RefCell};
@@ -22,12 +23,13 @@ use leasehold_protocol::watch::WatchRequest;
 use openraft::AsyncRuntime;
 use rand::Rng;
 
+use self::admission::Admission;
 use self::buffers::Buffers;
 use super::backlog::{Backlog, Reservation};
 use super::guests::{Guest, Guests};
 use super::news::News;
 use super::watching::Watching;
-use crate::access::{Access, Principal, Remote};
+use crate::access::{Access, Pass, Principal, Remote};
 use crate::admin::Distribution;
 use crate::env::channels::Notify;
 use crate::env::{ByteReader, ByteWriter, Clock, Env, MonoTime, Net, within};
@@ -92,6 +94,7 @@ pub(super) struct Connection {
     remote: Remote,
     /// Who the client is, if this node asks. Set before the first request is read.
     pub(super) principal: RefCell<Option<Principal>>,
+    admission: Admission,
     /// Its watches.
     pub(super) watching: Watching,
     news: Rc<News>,
@@ -141,6 +144,10 @@ impl ReplySink for Connection {
         let conn = self.conn.borrow();
         !conn.is_over() && conn.output_len() < OUTPUT_LEN_MAX
     }
+
+    fn pass(&self) -> Option<Pass> {
+        Some(self.admission.pass())
+    }
 }
 
 impl Connection {
@@ -152,6 +159,7 @@ impl Connection {
 
     /// Handles all pending events. If the connection has ended, logs why.
     fn turn(self: &Rc<Self>) {
+        self.follow_access();
         loop {
             let event = self.conn.borrow_mut().poll_event();
             match event {
@@ -200,8 +208,7 @@ impl Connection {
     fn greet(&self, client: &ClientHello) {
         let answer = self.front.hello().map_err(|code| ErrorReply::new(code, code.text()));
         let known = answer.and_then(|hello| {
-            let principal = self.access.identify(&self.remote, &client.auth)?;
-            self.principal.replace(principal);
+            self.admit(&client.auth)?;
             Ok(hello)
         });
         let mut conn = self.conn.borrow_mut();
@@ -220,33 +227,6 @@ impl Connection {
         match &*self.principal.borrow() {
             Some(principal) => principal.permit(&self.remote, request),
             None => Ok(()),
-        }
-    }
-
-    /// The permissions changed. A client that they do not know any more has to go; the others send
-    /// their watches again, which are then checked like new ones.
-    fn review(&self) {
-        let Some(former) = self.principal.borrow().clone() else { return };
-        let Some(present) = self.access.renew(&former) else {
-            let text = format!("{} was taken out of the permissions file", former.credential);
-            let error = self.access.dismiss(Some(&former.identity), &self.remote, text);
-            return self.conn.borrow_mut().refuse(error);
-        };
-        let has_changed = present.identity != former.identity;
-        self.principal.replace(Some(present));
-        if has_changed {
-            self.renew_watches();
-        }
-    }
-
-    /// Ends the connection if the client's certificate has been revoked.
-    fn review_certificate(&self) {
-        let principal = self.principal.borrow();
-        let identity = principal.as_ref().map(|principal| &*principal.identity);
-        if let Err(why) = self.remote.check_certificate(identity)
-            && !self.conn.borrow().is_over()
-        {
-            self.conn.borrow_mut().refuse(self.access.dismiss(identity, &self.remote, why));
         }
     }
 
@@ -288,8 +268,6 @@ pub struct Connections {
     secret: Arc<[u8]>,
     previous_secret: Option<Arc<[u8]>>,
     access: Access,
-    /// Changes of the permissions that all connections follow.
-    changes: Cell<u64>,
 }
 
 impl Connections {
@@ -312,7 +290,6 @@ impl Connections {
             news: Rc::default(),
             secret,
             previous_secret,
-            changes: Cell::new(0),
             access,
         })
     }
@@ -368,13 +345,7 @@ impl Connections {
             // Clients that are refused have fronts without a hello.
             let hello = live.iter().rev().find_map(|connection| connection.front.hello().ok());
             self.access.refill(now_ns);
-            let changes = self.access.changes();
-            let changed = self.changes.replace(changes) != changes;
             for connection in live {
-                if changed {
-                    connection.review();
-                }
-                connection.review_certificate();
                 if let Some(principal) = &*connection.principal.borrow() {
                     principal.refill();
                 }
@@ -425,6 +396,7 @@ impl Connections {
             access: self.access.clone(),
             remote,
             principal: RefCell::default(),
+            admission: Admission::default(),
             watching: Watching::default(),
             news: Rc::clone(&self.news),
             told: Cell::new(0),
@@ -465,6 +437,7 @@ impl Connections {
         // Acquires that still wait keep the connection in memory, but neither its places nor what it was
         // to send.
         connection.principal.take();
+        connection.admission.leave();
         connection.guest.leaves();
         connection.asked.take();
         connection.conn.borrow_mut().discard();

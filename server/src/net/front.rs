@@ -106,7 +106,7 @@ impl<E: Env> Front for NodeFront<E> {
             return to.error(ErrorCode::NODE_REMOVED, NodeId(0));
         }
         match request {
-            Request::GroupStep(_) => to.error(ErrorCode::INTERNAL_COMMAND, NodeId(0)),
+            request if request.is_internal() => to.error(ErrorCode::INTERNAL_COMMAND, NodeId(0)),
             Request::Status(request) => self.router.status(request, to, Origin::Client),
             Request::Health => match self.metrics.health().published() {
                 Some(published) => to.send(&Reply::Health(published.diagnosis.reply.clone())),

@@ -16,12 +16,13 @@ use rkyv::rancor;
 
 use super::backlog;
 use super::router::Router;
+use crate::access::Pass;
 use crate::admin::{CoreHandle, Setting};
 use crate::env::{Clock as _, Env};
 use crate::health::{self, REPORTS_KIND};
 use crate::raft::{PeerAnswer, PeerInfo, PeerService, RaftMessage};
 use crate::reply::OneReply;
-use crate::shard::{FORWARD_KIND, Origin};
+use crate::shard::{FORWARD_KIND, Origin, split_edition};
 
 /// Answers the messages that nodes exchange before they form a cluster. An implementation ends the
 /// process if its own promise may be lost, so the only errors are codes for the peer.
@@ -89,8 +90,8 @@ impl<E: Env> PeerService for CoreService<E> {
         if kind != FORWARD_KIND {
             return futures_util::future::ready(Err(ErrorCode::UNKNOWN_KIND)).boxed_local();
         }
-        let (router, body) = (self.router(), body.to_vec());
-        async move { forwarded(&router?, &body).await }.boxed_local()
+        let (router, via, body) = (self.router(), from.node(), body.to_vec());
+        async move { forwarded(&router?, via, &body).await }.boxed_local()
     }
 
     fn may_queue(&self, kind: u8, answer: &[u8], queued: usize, max: usize) -> bool {
@@ -120,9 +121,14 @@ impl<E: Env> PeerService for CoreService<E> {
 
 /// Handles the body of one forwarded request: its kind, then its own body. The end of a wait is not
 /// reported here, because the forwarding node sees it in its own `apply`.
-async fn forwarded<E: Env>(router: &Rc<Router<E>>, body: &[u8]) -> Result<Vec<u8>, ErrorCode> {
+async fn forwarded<E: Env>(
+    router: &Rc<Router<E>>,
+    via: NodeId,
+    body: &[u8],
+) -> Result<Vec<u8>, ErrorCode> {
+    let (edition, body) = split_edition(body);
     let (kind, body) = body.split_first().ok_or(ErrorCode::MALFORMED)?;
-    let (to, answer) = OneReply::pair();
+    let (to, answer) = OneReply::pair_with(Some(Pass { edition, via, shown: None }));
     match Request::decode(*kind, body).map_err(DecodeError::code)? {
         Request::Status(request) => router.status(request, to, Origin::Peer),
         request => router.route(request, to, Origin::Peer),

@@ -11,6 +11,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use leasehold_protocol::access::{AccessAction, InternalAction};
 use leasehold_protocol::birth::BirthRecord;
 use leasehold_protocol::command::Command;
 use leasehold_protocol::error::ErrorCode;
@@ -23,10 +24,11 @@ use openraft::AsyncRuntime;
 
 use super::backlog::Reservation;
 use super::lanes::Lanes;
-use crate::access::Access;
+use crate::access::{Access, Pass};
 use crate::env::Env;
 use crate::env::channels::{OneshotSender, oneshot};
 use crate::member::Membership;
+use crate::policy::Steward;
 use crate::raft::{Member, PeerInfo, Peers, RaftMessage};
 use crate::reply::{ReplySink, ReplyTo};
 use crate::shard::{Origin, Shard, is_urgent};
@@ -50,8 +52,8 @@ pub enum Hop {
         id: u64,
         /// Where the request came from.
         origin: Origin,
-        /// The request.
-        request: Box<Request>,
+        /// The request, and how its sender was admitted.
+        request: Box<(Request, Option<Pass>)>,
     },
     /// The answer to a `Request`.
     Reply {
@@ -122,6 +124,8 @@ pub struct Router<E: Env> {
     reported_members: RefCell<BTreeMap<NodeId, String>>,
     /// Set on the core of shard 0 only.
     membership: RefCell<Option<Rc<Membership<E>>>>,
+    /// Set on the core of shard 0 only.
+    steward: RefCell<Option<Rc<Steward<E>>>>,
     /// For the digest of the permissions file in the node's status.
     pub(super) access: RefCell<Access>,
     /// Each status that is being collected for a client holds a reference.
@@ -154,6 +158,7 @@ impl<E: Env> Router<E> {
             reported_leaders: RefCell::default(),
             reported_members: RefCell::new(founders),
             membership: RefCell::default(),
+            steward: RefCell::default(),
             access: RefCell::default(),
             statuses: Rc::new(()),
         })
@@ -170,15 +175,24 @@ impl<E: Env> Router<E> {
         shard: Rc<Shard<E>>,
         record: Rc<BirthRecord>,
     ) -> Rc<Membership<E>> {
+        let membership = Membership::new(shard, self.own_route(), Rc::clone(self.peers()), record);
+        self.membership.replace(Some(Rc::clone(&membership)));
+        membership
+    }
+
+    /// Passes requests about the access policy to `steward` from now on.
+    pub fn set_steward(&self, steward: Rc<Steward<E>>) {
+        self.steward.replace(Some(steward));
+    }
+
+    /// Returns a function that sends a request of this node itself to the leader of its shard.
+    pub fn own_route(self: &Rc<Self>) -> impl Fn(Request, ReplyTo) + use<E> {
         let router = Rc::downgrade(self);
-        let route = move |request, to| {
+        move |request, to| {
             if let Some(router) = router.upgrade() {
                 router.route(request, to, Origin::Client);
             }
-        };
-        let membership = Membership::new(shard, route, Rc::clone(self.peers()), record);
-        self.membership.replace(Some(Rc::clone(&membership)));
-        membership
+        }
     }
 
     /// Returns the membership, which is set on the core of shard 0 only.
@@ -237,7 +251,18 @@ impl<E: Env> Router<E> {
         if shard.0 >= self.shards_total {
             return to.error(ErrorCode::WRONG_SHARD, NodeId(0));
         }
-        match (self.shards.get(&shard), request) {
+        let here = self.shards.get(&shard);
+        if let Some(refusal) = here.and_then(|it| it.fenced(&to)).filter(|_| !request.is_internal())
+        {
+            return to.send(&refusal);
+        }
+        match (here, request) {
+            (Some(_), Request::Access(request)) if shard_of_action(&request.action).is_none() => {
+                match &*self.steward.borrow() {
+                    Some(steward) => steward.handle(request, to, origin),
+                    None => to.error(ErrorCode::NOT_READY, NodeId(0)),
+                }
+            }
             (Some(_), Request::MemberChange(request)) => match &*self.membership.borrow() {
                 Some(membership) => membership.change(request, to, origin),
                 None => to.error(ErrorCode::NOT_READY, NodeId(0)),
@@ -253,7 +278,8 @@ impl<E: Env> Router<E> {
         let id = self.next_hop.get();
         self.next_hop.set(id + 1);
         let urgent = is_urgent(&request);
-        let hop = Hop::Request { from: self.core, id, origin, request: Box::new(request) };
+        let hop =
+            Hop::Request { from: self.core, id, origin, request: Box::new((request, to.pass())) };
         let sent = if urgent {
             self.lanes.send_urgent::<E>(core, hop)
         } else {
@@ -297,8 +323,9 @@ impl<E: Env> Router<E> {
     pub fn hopped(self: &Rc<Self>, hop: Hop) {
         match hop {
             Hop::Request { from, id, origin, request } => {
-                let to = self.answer_to(from, id);
-                match *request {
+                let (request, pass) = *request;
+                let to = self.answer_to(from, id, pass);
+                match request {
                     Request::Status(request) => self.status(request, to, origin),
                     Request::Watch(request) => {
                         self.open_watch(WatchName { core: from, id }, request, &to);
@@ -344,8 +371,8 @@ impl<E: Env> Router<E> {
     }
 
     /// Returns the address for answers to another core's request.
-    pub fn answer_to(&self, core: usize, id: u64) -> ReplyTo {
-        let sink = HopSink::<E> { core, lanes: Rc::clone(&self.lanes), env: PhantomData };
+    pub fn answer_to(&self, core: usize, id: u64, pass: Option<Pass>) -> ReplyTo {
+        let sink = HopSink::<E> { core, lanes: Rc::clone(&self.lanes), pass, env: PhantomData };
         ReplyTo::new(Rc::new(sink), id)
     }
 
@@ -418,7 +445,10 @@ impl<E: Env> Router<E> {
             Request::Transfer(request) => Some(request.shard),
             Request::Watch(request) => Some(request.shard),
             Request::GroupStep(request) => Some(request.shard),
-            // Shard 0 holds the member table.
+            // Shard 0 holds the access policy and the member table.
+            Request::Access(request) => {
+                Some(shard_of_action(&request.action).unwrap_or(ShardId(0)))
+            }
             Request::Members(_) | Request::MemberChange(_) => Some(ShardId(0)),
             Request::Hello(_)
             | Request::Status(_)
@@ -432,9 +462,21 @@ impl<E: Env> Router<E> {
     }
 }
 
+/// Returns the shard whose leader carries an action out; `None` if the steward does.
+const fn shard_of_action(action: &AccessAction) -> Option<ShardId> {
+    match action {
+        AccessAction::EndSessions(end) => Some(end.shard),
+        AccessAction::Internal(
+            InternalAction::Propose { shard, .. } | InternalAction::DropWaits { shard, .. },
+        ) => Some(*shard),
+        _ => None,
+    }
+}
+
 struct HopSink<E> {
     core: usize,
     lanes: Rc<Lanes>,
+    pass: Option<Pass>,
     env: PhantomData<E>,
 }
 
@@ -457,5 +499,9 @@ impl<E: Env> ReplySink for HopSink<E> {
 
     fn offer(&self, id: u64, reply: &Reply) -> bool {
         self.lanes.has_room(self.core) && self.try_send(id, reply)
+    }
+
+    fn pass(&self) -> Option<Pass> {
+        self.pass.clone()
     }
 }

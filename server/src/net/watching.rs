@@ -176,6 +176,9 @@ impl<E: Env> Router<E> {
         let Some(shard) = self.shards.get(&request.shard) else {
             return to.error(ErrorCode::WRONG_SHARD, NodeId(0));
         };
+        if let Some(refusal) = shard.fenced(to) {
+            return to.send(&refusal);
+        }
         match self.understand(request) {
             Ok((target, start)) => shard.watch(name, target, start, to),
             Err(code) => to.error(code, NodeId(0)),

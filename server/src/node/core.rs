@@ -29,6 +29,7 @@ use crate::lease::CoreWheel;
 use crate::net::{
     BirthService, ClosedFront, Connections, CoreService, Front, Hop, NodeFront, Router,
 };
+use crate::policy::{Steward, Surroundings};
 use crate::raft::{GroupFailed, Identity, Member, Peers, first_leader};
 use crate::reply::ReplyTo;
 use crate::rt::inbox::Inbox;
@@ -83,6 +84,7 @@ pub async fn run_core<H: Host>(
         running.initialise(&record).await?;
     }
     running.start_membership(&record);
+    running.start_steward(&record);
     if core == 0 {
         setup.metrics.health().enter(Phase::Running);
     }
@@ -257,6 +259,22 @@ impl<H: Host> Running<H> {
                 cores.post_all::<H::Env>(0, || ToCore::RolledBack).await;
             }));
         }
+    }
+
+    /// On the core of shard 0, starts the tasks that follow the access policy.
+    fn start_steward(&self, record: &BirthRecord) {
+        let Some(shard) = self.shards.iter().find(|shard| shard.id() == ShardId(0)) else { return };
+        let Base { host, wiring, peers, .. } = &self.base;
+        self.router.set_steward(Steward::start(Surroundings {
+            shard: Rc::clone(shard),
+            route: Box::new(self.router.own_route()),
+            peers: Rc::clone(peers),
+            shards: record.shards,
+            is_restored: record.restored.is_some(),
+            enforcer: wiring.setup.enforcer.clone(),
+            metrics: wiring.setup.metrics.handle(self.router.core() as u32),
+            clock: host.clock(),
+        }));
     }
 
     /// Handles the news that the data directory is an old image. It is marked as such, because later

@@ -4,7 +4,11 @@ use std::fmt::Display;
 use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
+use std::sync::mpsc;
+use std::thread;
 use std::time::Duration;
+
+use openraft::AsyncRuntime as _;
 
 use super::host::{Accepted, Directory, Disks, Host, Stream};
 use crate::access::{Access, Remote};
@@ -34,6 +38,20 @@ impl Env for Production {
 
     fn doze(duration: Duration) -> impl Future<Output = ()> {
         Sleep::without_alarm(duration)
+    }
+
+    async fn offload<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+        let (sender, receiver) = mpsc::channel::<Box<dyn FnOnce() -> T + Send>>();
+        let run = move || receiver.recv().expect("the work follows")();
+        // A stalled core is better than a node that ends for lack of a thread.
+        let Ok(thread) = thread::Builder::new().name("offload".to_owned()).spawn(run) else {
+            return work();
+        };
+        sender.send(Box::new(work)).expect("the thread waits for it");
+        while !thread.is_finished() {
+            OsRt::sleep(Duration::from_millis(1)).await;
+        }
+        thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     }
 }
 

@@ -21,13 +21,14 @@ use crate::error::NodeError;
 use crate::exit::Exit;
 use crate::health::Profile;
 use crate::identity::{DataDir, DataDirError};
+use crate::policy::Enforcer;
 use crate::raft::Timings;
 use crate::rt::executor::{self, Core, CorePlacement, ExecutorConfig, StartError};
 use crate::rt::inbox::{Post, PostError};
 use crate::rt::net::{Acceptor, ListenError, Listener};
 use crate::rt::runtime::Io;
 use crate::shutdown::Shutdown;
-use crate::tls::NodeNet;
+use crate::tls::{NodeNet, Tls};
 
 /// Runs a node until it is asked to stop.
 pub fn run(config: &Config, shutdown: Shutdown, metrics: Arc<Metrics>) -> Result<(), NodeError> {
@@ -40,8 +41,10 @@ pub fn run(config: &Config, shutdown: Shutdown, metrics: Arc<Metrics>) -> Result
         admin::start(address, Arc::clone(&metrics), config.process.data_dir.clone())
             .map_err(|source| NodeError::Listen { key: "admin-listen", address, source })?;
     }
-    let (wiring, ports) = Wiring::new(setup(config, &dir, limits, Arc::clone(&metrics))?);
-    let (wiring, tls) = (Arc::new(wiring), config.tls()?);
+    let tls = config.tls()?;
+    let (wiring, ports) =
+        Wiring::new(setup(config, &dir, tls.clone(), limits, Arc::clone(&metrics))?);
+    let wiring = Arc::new(wiring);
     let mut reloader = Reloader::new(config, &wiring.setup, tls.clone());
     shutdown.reload().add(move || reloader.reload());
     sigbus::install(i32::from(Exit::StorageFailed.code())).map_err(NodeError::internal)?;
@@ -83,11 +86,20 @@ pub fn run(config: &Config, shutdown: Shutdown, metrics: Arc<Metrics>) -> Result
 fn setup(
     config: &Config,
     dir: &DataDir,
+    tls: Option<Tls>,
     limits: Limits,
     metrics: Arc<Metrics>,
 ) -> Result<Setup, NodeError> {
     let Config { cluster, process, .. } = config;
     let secret = config.secret()?.map(Arc::<[u8]>::from);
+    let access = config.access()?;
+    let enforcer =
+        Enforcer::open(access.clone(), tls, &process.data_dir).map_err(NodeError::Damaged)?;
+    if process.rescue_token_file.is_some() {
+        tracing::warn!(
+            "the token in rescue-token-file is an administrator's; remove the key after use"
+        );
+    }
     Ok(Setup {
         me: BirthMember {
             node: dir.owner().node,
@@ -125,7 +137,8 @@ fn setup(
         log_keep: config.snapshot_keep_entries(),
         ttl_ms_max: cluster.ttl_ms_max(),
         limits,
-        access: config.access()?,
+        access,
+        enforcer,
         metrics,
     })
 }

@@ -12,6 +12,7 @@ use crate::access::Access;
 use crate::admin::Metrics;
 use crate::health::Profile;
 use crate::net::ConnectionLimits;
+use crate::policy::Enforcer;
 use crate::raft::{GroupSpec, Timings};
 use crate::wal::WalConfig;
 use crate::watch::Sizes;
@@ -57,6 +58,8 @@ pub struct Setup {
     pub limits: Limits,
     /// Who clients are, and what they may do.
     pub access: Access,
+    /// Puts the cluster's policy into effect.
+    pub enforcer: Enforcer,
     /// The metrics of this process.
     pub metrics: Arc<Metrics>,
 }

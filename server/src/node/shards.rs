@@ -16,7 +16,7 @@ use crate::env::Env;
 use crate::error::NodeError;
 use crate::lease::CoreWheel;
 use crate::raft::{ApplySink, Group, Peers};
-use crate::shard::{Beginning, Shard, ShardCore, run_wheel};
+use crate::shard::{Beginning, Shard, ShardCore, run_evictions, run_wheel};
 use crate::wal::{Wal, WalConfig, WalError, WalIdentity};
 
 type Shards<E> = Vec<Rc<Shard<E>>>;
@@ -92,6 +92,7 @@ pub fn start_shards<E: Env>(
         drop(E::Rt::spawn(Rc::clone(shard).run_freshness()));
         drop(E::Rt::spawn(Rc::clone(shard).run_recall()));
     }
+    drop(E::Rt::spawn(run_evictions(shards.to_vec())));
     drop(E::Rt::spawn(run_wheel(wheel, shards.to_vec(), clock)));
 }
 

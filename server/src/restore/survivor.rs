@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use leasehold_core::backup::{Contents, ShardContents};
+use leasehold_core::backup::{Contents, PolicyContents, ShardContents};
 use leasehold_protocol::backup::BackupHeader;
 use leasehold_protocol::ids::{ClusterId, ShardId};
 
@@ -16,6 +16,9 @@ use crate::raft;
 use crate::rt::clock::OsClock;
 use crate::rt::executor::{self, ExecutorConfig};
 use crate::wal::{Wal, WalIdentity};
+
+/// What a shard contains.
+type Found = (ShardContents, Option<PolicyContents>);
 
 /// One core's part of the directory.
 struct Input {
@@ -56,16 +59,15 @@ pub(super) fn read(path: &Path) -> Result<Contents, RestoreError> {
         let core = core.map_err(|error| failed("of a core".to_owned(), error.to_string()))?;
         found.extend(core.map_err(|(shard, reason)| failed(shard, reason))?);
     }
-    found.sort_by_key(|shard: &ShardContents| shard.about.shard);
+    found.sort_by_key(|(shard, _): &Found| shard.about.shard);
+    let policy = found.iter_mut().find_map(|(_, policy)| policy.take());
+    let shards = found.into_iter().map(|(shard, _)| shard).collect();
     let (wall_ms, key_hash) = (OsClock.wall_ms(), record.key_hash);
     let header = BackupHeader { cluster, wall_ms, shards: record.shards, key_hash };
-    Ok(Contents { header, shards: found })
+    Ok(Contents { header, shards, policy })
 }
 
-async fn read_core(
-    input: Input,
-    cluster: ClusterId,
-) -> Result<Vec<ShardContents>, (String, String)> {
+async fn read_core(input: Input, cluster: ClusterId) -> Result<Vec<Found>, (String, String)> {
     let Input { dir, identity, shards } = input;
     let of_core = |error: &dyn ToString| (format!("of core {}", identity.core), error.to_string());
     let disk = LinuxDisk::open(&dir).map_err(|error| of_core(&error))?;
@@ -76,7 +78,7 @@ async fn read_core(
         let log = logs.remove(&shard).unwrap_or_default();
         let state = raft::remains::<Production>(&disk, cluster, shard, log).await;
         let state = state.map_err(|error| (shard.to_string(), error.to_string()))?;
-        found.push(state.contents());
+        found.push((state.contents(), state.policy_contents()));
     }
     Ok(found)
 }

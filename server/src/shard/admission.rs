@@ -125,7 +125,8 @@ pub(super) const fn frees(command: &Command) -> bool {
         | Command::HandOver
         | Command::RecordRemaining { .. }
         | Command::ForgetRemaining { .. }
-        | Command::Member(_) => true,
+        | Command::Member(_)
+        | Command::Policy(_) => true,
         Command::Open { .. }
         | Command::Acquire { .. }
         | Command::AcquireAll { .. }

@@ -9,6 +9,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use leasehold_core::BatchWriter;
+use leasehold_protocol::access::PolicyCommand;
 use leasehold_protocol::command::{Command, RemainingTime, Want};
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::LeaseId;
@@ -207,6 +208,7 @@ fn size_of_command(command: &Command) -> usize {
             | Command::AskYield { key, who, why, .. } => key.len() + who.len() + why.len(),
             Command::Open { label, .. } => label.len(),
             Command::Member(command) => size_of_member(command),
+            Command::Policy(PolicyCommand::Part { bytes, .. }) => bytes.len(),
             Command::RecordRemaining { leases } => leases.len() * size_of::<RemainingTime>(),
             Command::ForgetRemaining { leases } => leases.len() * size_of::<LeaseId>(),
             Command::Close { .. }
@@ -215,6 +217,7 @@ fn size_of_command(command: &Command) -> usize {
             | Command::EndQuarantine
             | Command::ShortenQuarantine { .. }
             | Command::HandOver
+            | Command::Policy(_)
             | Command::Expire { .. }
             | Command::TimeOut { .. } => 0,
         }

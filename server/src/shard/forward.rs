@@ -15,7 +15,7 @@ use leasehold_protocol::request::{CommandRequest, Request};
 use openraft::AsyncRuntime;
 use openraft::async_runtime::Select2;
 
-use super::batch::Slot;
+use super::batch::{Recipient, Slot};
 use super::{Shard, is_urgent};
 use crate::admin::Counter;
 use crate::env::{Clock, Env};
@@ -24,11 +24,27 @@ use crate::reply::ReplyTo;
 
 /// The peer frame kind of a forwarded request: its body is the request's kind, then its body.
 pub const FORWARD_KIND: u8 = 212;
+/// In a cluster with an access policy, this byte comes first, followed by the edition under which the
+/// client was admitted. No request has this kind.
+const EDITION_MARK: u8 = 0;
 
 /// How long to wait for answers that a replaced leader may still send.
 const LAST_WORDS: Duration = Duration::from_millis(50);
 
+/// Splits the body of a forwarded request into the edition of the policy and the rest.
+pub fn split_edition(body: &[u8]) -> (u64, &[u8]) {
+    match body.strip_prefix(&[EDITION_MARK]).and_then(<[u8]>::split_first_chunk) {
+        Some((edition, rest)) => (u64::from_le_bytes(*edition), rest),
+        None => (0, body),
+    }
+}
+
 impl<E: Env> Shard<E> {
+    /// Returns the edition of the policy under which a request was just admitted.
+    fn edition_of(&self, to: &ReplyTo) -> u64 {
+        to.pass().map_or_else(|| self.access.edition(), |pass| pass.edition)
+    }
+
     /// Sends a command to the leader and answers its slot.
     pub(super) fn forward_command(
         self: &Rc<Self>,
@@ -38,10 +54,14 @@ impl<E: Env> Shard<E> {
     ) {
         let request = Request::Command(request);
         let Some(room) = self.room_for(&request) else { return self.refuse(slot, ErrorCode::BUSY) };
+        let edition = match &slot.recipient {
+            Some(Recipient::Request { to, .. }) => self.edition_of(to),
+            _ => self.access.edition(),
+        };
         let shard = Rc::clone(self);
         let _detached = E::Rt::spawn(async move {
             let timeout = slot.deadline.since(shard.clock.now());
-            match shard.ask(leader, &request, timeout).await {
+            match shard.ask(leader, &request, edition, timeout).await {
                 Ok(Reply::Outcome(reply)) => shard.finish(slot, reply.outcome, leader),
                 Ok(Reply::Error(reply)) => shard.refuse_with(slot, reply),
                 Ok(_) => shard.refuse(slot, ErrorCode::INTERNAL),
@@ -60,9 +80,9 @@ impl<E: Env> Shard<E> {
         to: ReplyTo,
     ) {
         let Some(room) = self.room_for(&request) else { return self.busy(&to) };
-        let shard = Rc::clone(self);
+        let (shard, edition) = (Rc::clone(self), self.edition_of(&to));
         let _detached = E::Rt::spawn(async move {
-            match shard.ask(leader, &request, Self::timeout(timeout_ms)).await {
+            match shard.ask(leader, &request, edition, Self::timeout(timeout_ms)).await {
                 Ok(Reply::Renewed(mut reply)) => {
                     reply.leader = leader;
                     to.send(&Reply::Renewed(reply));
@@ -78,6 +98,7 @@ impl<E: Env> Shard<E> {
         &self,
         leader: NodeId,
         request: &Request,
+        edition: u64,
         timeout: Duration,
     ) -> Result<Reply, ErrorCode> {
         self.metrics.count(Counter::Forwarded);
@@ -88,7 +109,10 @@ impl<E: Env> Shard<E> {
                 return Err(PeerError::Busy);
             }
             let answer = {
-                let mut body = vec![request.kind()];
+                let mut body = match edition {
+                    0 => vec![request.kind()],
+                    _ => [&[EDITION_MARK][..], &edition.to_le_bytes(), &[request.kind()]].concat(),
+                };
                 request.encode_body(&mut body);
                 let write = |out: &mut Vec<u8>| out.extend_from_slice(&body);
                 self.peers.queue(&connection, FORWARD_KIND, None, write)?

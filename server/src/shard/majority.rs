@@ -60,7 +60,7 @@ impl<E: Env> Shard<E> {
 
     /// Runs a read-index round for requests, under this leadership. Fails with `no_quorum` as soon
     /// as there is no majority.
-    pub(super) async fn barrier(
+    pub(crate) async fn barrier(
         &self,
         leadership: Leadership,
         timeout_ms: u32,

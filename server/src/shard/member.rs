@@ -25,7 +25,6 @@ use openraft::AsyncRuntime;
 
 use super::{Origin, Shard};
 use crate::env::Env;
-use crate::env::channels::oneshot;
 use crate::raft::{GroupMembers, Leadership, Member, MemberError};
 use crate::reply::ReplyTo;
 
@@ -102,12 +101,7 @@ impl<E: Env> Shard<E> {
         leadership: Leadership,
         command: MemberCommand,
     ) -> Result<Outcome, ErrorCode> {
-        let (sender, outcome) = oneshot();
-        self.propose_internal(leadership, Command::Member(command), move |outcome| {
-            // The waiting task may have ended.
-            let _ = sender.send(outcome);
-        });
-        outcome.await.unwrap_or(Err(ErrorCode::OUTCOME_UNKNOWN))
+        Ok(self.propose_all(leadership, vec![Command::Member(command)]).await?[0])
     }
 
     /// Stores the progress that the operation's driver last saw, to report it on request.

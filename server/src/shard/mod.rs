@@ -17,12 +17,14 @@ mod backup;
 mod batch;
 mod count;
 mod deferred;
+mod evict;
 mod expire;
 mod forward;
 mod freshness;
 mod history;
 mod majority;
 mod member;
+mod policy;
 mod propose;
 mod quarantine;
 mod read;
@@ -50,8 +52,9 @@ use self::abandon::Causes;
 use self::backup::Backups;
 use self::batch::{Pending, Slot};
 use self::count::{count_events, count_wait};
+pub use self::evict::{EVICTION_TIME, run_evictions};
 pub use self::expire::run_wheel;
-pub use self::forward::FORWARD_KIND;
+pub use self::forward::{FORWARD_KIND, split_edition};
 use self::freshness::Freshness;
 pub use self::quarantine::Beginning;
 use self::waits::Waits;
@@ -138,6 +141,7 @@ pub struct Shard<E: Env> {
     inherited: RefCell<RemainingTimes>,
     /// Limits how many expired locks are logged.
     expiries: Throttle,
+    access: Access,
     /// Kept, like the deadlines, while this node leads.
     usage: Usage,
     waits: RefCell<Waits>,
@@ -214,7 +218,8 @@ impl<E: Env> Shard<E> {
             leases: RefCell::default(),
             inherited: RefCell::default(),
             expiries: Throttle::new(expire::LOG_EVERY),
-            usage: Usage::new(access),
+            usage: Usage::new(access.clone()),
+            access,
             waits: RefCell::default(),
             backups: RefCell::default(),
             causes: RefCell::default(),
@@ -293,6 +298,7 @@ impl<E: Env> Shard<E> {
             Request::Transfer(request) => self.transfer(request, to, origin),
             Request::GroupStep(request) => self.group_step(request, to, origin),
             Request::Backup(request) => self.backup(request, to, origin),
+            Request::Access(request) => self.access_request(request, to, origin),
             Request::Hello(_)
             | Request::Status(_)
             | Request::Health

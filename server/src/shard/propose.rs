@@ -43,20 +43,21 @@ impl<E: Env> Shard<E> {
             Ok(seat) => seat,
             Err(refusal) => return to.send(&Reply::Error(refusal)),
         };
-        let wait = match (&request.command, origin) {
-            (
-                Command::Acquire { caller, wait_ms, .. }
-                | Command::AcquireAll { caller, wait_ms, .. },
-                Origin::Client,
-            ) if *wait_ms > 0 && !self.is_strange(caller) => {
-                let wait = self.waits.borrow_mut().register(caller, to.clone(), self.clock.now());
+        let mut wait = None;
+        if let Command::Acquire { caller, wait_ms: 1.., .. }
+        | Command::AcquireAll { caller, wait_ms: 1.., .. } = &request.command
+            && !self.is_strange(caller)
+        {
+            if origin == Origin::Client {
+                wait = self.waits.borrow_mut().register(caller, to.clone(), self.clock.now());
                 if wait.is_none() {
                     return self.busy(&to);
                 }
-                wait
             }
-            _ => None,
-        };
+            if let Some(leadership) = self.leads() {
+                self.note_resent(leadership, caller, &to);
+            }
+        }
         let deadline = self.deadline(request.timeout_ms);
         let recipient = Some(Recipient::Request { to, wait });
         let slot = Slot { recipient, under: None, deadline, seat };
@@ -148,7 +149,8 @@ impl<E: Env> Shard<E> {
             | Command::EndForced { .. }
             | Command::EndDelay { .. }
             | Command::TimeOut { .. }
-            | Command::Member(_) => return Err(ErrorCode::INTERNAL_COMMAND),
+            | Command::Member(_)
+            | Command::Policy(_) => return Err(ErrorCode::INTERNAL_COMMAND),
         };
         check_key(key)?;
         check_shard(self.id, key, self.shards_total)

@@ -6,6 +6,7 @@
 //! secret.
 
 use std::collections::BTreeMap;
+use std::ops::Bound;
 
 use leasehold_core::Change;
 use leasehold_protocol::command::Caller;
@@ -15,10 +16,14 @@ use leasehold_protocol::ids::{LeaseId, NodeId, Number, Secret};
 use leasehold_protocol::outcome::Outcome;
 
 use crate::env::MonoTime;
+use crate::raft::Leadership;
 use crate::reply::ReplyTo;
 
 /// Maximum number of registered waits of a shard on one node; beyond that the answer is `busy`.
 const WAITS_MAX: usize = 500_000;
+
+/// A lease, and the number of its acquire.
+pub(super) type WaitName = (LeaseId, Number);
 
 /// Identifies one registration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,8 +38,10 @@ pub(super) struct Wait {
 /// The registered waits.
 #[derive(Default)]
 pub(super) struct Waits {
-    by_number: BTreeMap<(LeaseId, Number), Registered>,
+    by_number: BTreeMap<WaitName, Registered>,
     generation: u64,
+    /// The waits that were sent again while this node led, each with the last node that did so.
+    pub(super) resent: BTreeMap<WaitName, (Leadership, NodeId)>,
 }
 
 struct Registered {
@@ -104,6 +111,7 @@ impl Waits {
             let Some(EventKind::WaitEnded { lease, number, outcome, .. }) = event.other() else {
                 continue;
             };
+            self.resent.remove(&(*lease, *number));
             match self.by_number.remove(&(*lease, *number)) {
                 Some(registered) => {
                     registered.to.outcome(*outcome, NodeId(0));
@@ -115,8 +123,23 @@ impl Waits {
         is_elsewhere
     }
 
+    /// Examines `len` waits after `after`. Returns those whose clients are `wanted`, and the last one if
+    /// more may follow.
+    pub(super) fn find(
+        &self,
+        after: Option<WaitName>,
+        len: usize,
+        wanted: impl Fn(&ReplyTo) -> bool,
+    ) -> (Vec<WaitName>, Option<WaitName>) {
+        let from = after.map_or(Bound::Unbounded, Bound::Excluded);
+        let page = self.by_number.range((from, Bound::Unbounded)).take(len);
+        let found = page.clone().filter(|(_, it)| wanted(&it.to)).map(|(name, _)| *name);
+        (found.collect(), page.clone().nth(len - 1).map(|(name, _)| *name))
+    }
+
     /// Removes all waiters. The caller must answer them with `resync`.
     pub(super) fn take_all(&mut self) -> impl Iterator<Item = ReplyTo> + use<> {
+        self.resent.clear();
         std::mem::take(&mut self.by_number).into_values().map(|registered| registered.to)
     }
 }

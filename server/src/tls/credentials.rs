@@ -19,6 +19,7 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::TLS13;
 use rustls::{CertificateError, ClientConfig, Error, RootCertStore, ServerConfig};
 
+use super::Current;
 use super::revoked::Revocations;
 use super::verifier::PeerVerifier;
 
@@ -60,6 +61,10 @@ pub(super) struct Credentials {
     pub(super) expiry: Expiry,
     /// The certificates that are refused although a trusted CA has signed them.
     pub(super) revocations: Arc<Revocations>,
+    /// The certificates of `tls-ca`.
+    pub(super) cas: Vec<CertificateDer<'static>>,
+    /// The certificates of `tls-cert`.
+    pub(super) chain: Vec<CertificateDer<'static>>,
 }
 
 /// When a certificate expires, and which one it is.
@@ -104,7 +109,12 @@ fn first_expiry(
 
 impl Credentials {
     /// Reads and checks the files. The error names everything that is wrong with any of them.
-    pub(super) fn load(files: &Files, cluster: &str) -> Result<Self, Vec<CredentialsError>> {
+    /// Peers are also checked against the revocations of `policy`.
+    pub(super) fn load(
+        files: &Files,
+        cluster: &str,
+        policy: &Current<Revocations>,
+    ) -> Result<Self, Vec<CredentialsError>> {
         // rustls advises against ring, which has no post-quantum key exchange. Others need a C library.
         #[allow(deprecated)]
         let provider = Arc::new(ring::default_provider());
@@ -127,7 +137,7 @@ impl Credentials {
         let revocations = chain.as_ref().zip(cas.as_ref()).and_then(|(chain, cas)| {
             problems.unless_ok(read_revocations(files, chain, cas)).map(Arc::new)
         });
-        let own = chain.zip(key).and_then(|(chain, key)| {
+        let own = chain.clone().zip(key).and_then(|(chain, key)| {
             let own = CertifiedKey::from_der(chain, key, &provider).map_err(|e| explain_key(&e));
             problems.unless_ok(own.map_err(|what| wrong("tls-key", &files.key, what)))
         });
@@ -160,10 +170,15 @@ impl Credentials {
             .with_client_cert_resolver(Arc::clone(&own) as _);
         dial.resumption = rustls::client::Resumption::disabled();
         dial.enable_sni = false;
-        let peers = PeerVerifier { inner: verifier(false), revocations: Arc::clone(&revocations) };
+        let peers = PeerVerifier {
+            inner: verifier(false),
+            files: Arc::clone(&revocations),
+            policy: policy.clone(),
+        };
         // Clients without a certificate, or with a revoked one, get a sentence instead of an alert.
         let (clients, peers) = (server(verifier(true)), server(Arc::new(peers)));
-        Ok(Self { clients, peers, dial: Arc::new(dial), node, expiry, revocations })
+        let (cas, chain) = (cas.unwrap_or_default(), chain.unwrap_or_default());
+        Ok(Self { clients, peers, dial: Arc::new(dial), node, expiry, revocations, cas, chain })
     }
 }
 
@@ -208,7 +223,8 @@ fn read_revocations(
 ) -> Result<Revocations, CredentialsError> {
     let mut revocations = Revocations::new(cas.iter().chain(chain));
     if let Some(path) = &files.crl {
-        revocations.read(path).map_err(|why| wrong("tls-crl", path, why))?;
+        let read = pem::revocation_lists(path).and_then(|lists| revocations.read(&lists));
+        read.map_err(|why| wrong("tls-crl", path, why))?;
         revocations.inherit(cas);
     }
     if revocations.affect(chain) {

@@ -36,7 +36,7 @@ pub(crate) use self::credentials::check_private;
 pub use self::credentials::{CredentialsError, Expiry, Files, node_names};
 pub use self::net::{NodeNet, Reader, Writer, adopt};
 pub use self::presented::Presented;
-pub use self::revoked::ListSummary;
+pub use self::revoked::{ListSummary, Revocations, RevokedBy};
 
 /// Whether connections are encrypted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,8 +55,37 @@ pub struct Tls {
     files: Files,
     cluster: String,
     optional: bool,
-    current: Arc<Mutex<Arc<Credentials>>>,
+    current: Current<Credentials>,
+    /// What the cluster's policy has revoked. It counts in addition to `tls-crl`.
+    policy: Current<Revocations>,
     in_use: Arc<InUse>,
+}
+
+/// A value that all threads share, and that is only ever replaced.
+#[derive(Debug)]
+struct Current<T>(Arc<Mutex<Arc<T>>>);
+
+impl<T> Current<T> {
+    fn new(value: T) -> Self {
+        Self(Arc::new(Mutex::new(Arc::new(value))))
+    }
+
+    fn get(&self) -> Arc<T> {
+        // A poisoned lock holds a whole `Arc` all the same.
+        Arc::clone(&self.0.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Returns the former value, which takes too long to free for a core to wait.
+    fn replace(&self, value: T) -> Arc<T> {
+        let mut current = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        std::mem::replace(&mut current, Arc::new(value))
+    }
+}
+
+impl<T> Clone for Current<T> {
+    fn clone(&self) -> Self {
+        Self(Arc::clone(&self.0))
+    }
 }
 
 impl Tls {
@@ -66,10 +95,10 @@ impl Tls {
         cluster: &str,
         optional: bool,
     ) -> Result<Self, Vec<CredentialsError>> {
-        let credentials = Arc::new(Credentials::load(files, cluster)?);
+        let policy = Current::new(Revocations::default());
+        let current = Current::new(Credentials::load(files, cluster, &policy)?);
         let (files, cluster) = (files.clone(), cluster.to_owned());
-        let current = Arc::new(Mutex::new(credentials));
-        Ok(Self { files, cluster, optional, current, in_use: Arc::default() })
+        Ok(Self { files, cluster, optional, current, policy, in_use: Arc::default() })
     }
 
     /// Returns a handle to the same keys whose `reload` reads the revocation lists from `crl`.
@@ -81,15 +110,14 @@ impl Tls {
     /// Reads the files again. Later handshakes use what they contain now; if they cannot be used, what
     /// was valid before. Returns why they cannot be used, which is logged already.
     pub fn reload(&self, metrics: &Arc<Metrics>) -> Option<String> {
-        let loaded = Credentials::load(&self.files, &self.cluster).and_then(|next| {
+        let loaded = Credentials::load(&self.files, &self.cluster, &self.policy).and_then(|next| {
             let checked = next.revocations.check_replaces(&self.current().revocations);
             checked.map(|()| next).map_err(|what| vec![CredentialsError { key: "tls-crl", what }])
         });
         match loaded {
             Ok(credentials) => {
-                let credentials = Arc::new(credentials);
                 let revocations = Arc::clone(&credentials.revocations);
-                *self.current.lock().unwrap_or_else(PoisonError::into_inner) = credentials;
+                self.current.replace(credentials);
                 self.in_use.review(&revocations);
                 tracing::info!(revoked = revocations.count(), "the certificates were replaced");
                 None
@@ -102,6 +130,31 @@ impl Tls {
                 Some(why)
             }
         }
+    }
+
+    /// Refuses the certificates that the cluster's policy has revoked, also on open connections.
+    pub fn enforce(&self, revoked: &[RevokedBy]) {
+        self.policy.replace(Revocations::import(revoked));
+        self.in_use.review(&self.policy.get());
+    }
+
+    /// Returns what `tls-crl` has revoked.
+    pub fn revoked_by_files(&self) -> Vec<RevokedBy> {
+        self.current().revocations.export()
+    }
+
+    /// Returns what lists in DER revoke. Fails unless this node's CAs have signed them.
+    pub fn read_lists(&self, lists: &[Vec<u8>]) -> Result<Vec<RevokedBy>, String> {
+        let Credentials { cas, chain, .. } = &*self.current();
+        let mut revocations = Revocations::new(cas.iter().chain(chain));
+        revocations.read(lists)?;
+        revocations.inherit(cas);
+        Ok(revocations.export())
+    }
+
+    /// Returns this node's certificates in DER.
+    pub fn chain(&self) -> Vec<Vec<u8>> {
+        self.current().chain.iter().map(|der| der.to_vec()).collect()
     }
 
     /// When the first certificate of this node's chain expires, the CA's included.
@@ -124,12 +177,12 @@ impl Tls {
         // In this order, a concurrent reload either finds the chain or has installed its lists.
         let presented = self.in_use.add(chain);
         presented.review(&self.current().revocations);
+        presented.review(&self.policy.get());
         presented
     }
 
     fn current(&self) -> Arc<Credentials> {
-        // A poisoned lock holds a whole `Arc` all the same.
-        Arc::clone(&self.current.lock().unwrap_or_else(PoisonError::into_inner))
+        self.current.get()
     }
 }
 
@@ -147,7 +200,8 @@ fn explain(error: &Error) -> String {
             CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
         ) => "the other side's certificate is not that of a node of this cluster".to_owned(),
         Error::InvalidCertificate(CertificateError::Revoked) => {
-            "the other side's certificate is listed in tls-crl".to_owned()
+            "the other side's certificate is listed in tls-crl or in the cluster's policy"
+                .to_owned()
         }
         Error::NoCertificatesPresented => "the other side has no certificate".to_owned(),
         Error::AlertReceived(AlertDescription::UnknownCA) => {

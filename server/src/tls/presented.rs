@@ -16,18 +16,47 @@ pub struct Presented {
     pub serial: String,
     /// The start of its validity, in seconds after 1970.
     pub not_before: i64,
+    /// The first end of a validity in its chain, in seconds after 1970.
+    pub not_after: i64,
     chain: Vec<CertificateDer<'static>>,
     revoked: AtomicBool,
 }
 
 impl Presented {
+    fn new(chain: Vec<CertificateDer<'static>>) -> Self {
+        let parse = |der| x509_parser::parse_x509_certificate(der).ok().map(|(_, it)| it);
+        let parsed: Vec<_> = chain.iter().map_while(|der| parse(der)).collect();
+        let (serial, not_before) = parsed.first().map_or((String::new(), i64::MIN), |it| {
+            let digits = 2 * it.serial.to_bytes_be().len();
+            (format!("{:0digits$x}", it.serial), it.validity().not_before.timestamp())
+        });
+        let ends = parsed.into_iter().map(|it| it.validity().not_after.timestamp());
+        let not_after = ends.min().unwrap_or(i64::MAX);
+        Self { serial, not_before, not_after, chain, revoked: false.into() }
+    }
+
+    /// Reads certificates in DER that another node has passed on.
+    pub fn of(chain: &[Vec<u8>]) -> Self {
+        Self::new(chain.iter().cloned().map(CertificateDer::from).collect())
+    }
+
+    /// Returns the certificates in DER.
+    pub fn chain(&self) -> Vec<Vec<u8>> {
+        self.chain.iter().map(|der| der.to_vec()).collect()
+    }
+
+    /// Returns whether these revocations name it, or a certificate between it and the CA.
+    pub fn is_among(&self, revocations: &Revocations) -> bool {
+        revocations.affect(&self.chain)
+    }
+
     /// Returns whether a revocation list has named it, or a certificate between it and the CA.
     pub fn is_revoked(&self) -> bool {
         self.revoked.load(Ordering::Relaxed)
     }
 
     pub(super) fn review(&self, revocations: &Revocations) {
-        self.revoked.fetch_or(revocations.affect(&self.chain), Ordering::Relaxed);
+        self.revoked.fetch_or(self.is_among(revocations), Ordering::Relaxed);
     }
 }
 
@@ -38,12 +67,7 @@ pub(super) struct InUse(Mutex<Vec<Weak<Presented>>>);
 impl InUse {
     /// Includes a chain in every `review` until the result is dropped.
     pub(super) fn add(&self, chain: Vec<CertificateDer<'static>>) -> Arc<Presented> {
-        let parsed = chain.first().and_then(|der| x509_parser::parse_x509_certificate(der).ok());
-        let (serial, not_before) = parsed.map_or((String::new(), i64::MIN), |(_, it)| {
-            let digits = 2 * it.serial.to_bytes_be().len();
-            (format!("{:0digits$x}", it.serial), it.validity().not_before.timestamp())
-        });
-        let presented = Arc::new(Presented { serial, not_before, chain, revoked: false.into() });
+        let presented = Arc::new(Presented::new(chain));
         let mut all = self.lock();
         if all.len() == all.capacity() {
             all.retain(|known| known.strong_count() > 0);

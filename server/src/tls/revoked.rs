@@ -1,20 +1,20 @@
-//! Certificate revocation lists, read from the file of `tls-crl`.
+//! Revoked certificates: those in the lists of `tls-crl`, and those of the cluster's policy.
 //!
 //! rustls can check lists too. But it verifies a list's signature only during handshakes, so a foreign
 //! list would lock everybody out, and it rejects the version 1 lists that openssl writes by default.
 //!
 //! Invariants: every list in use is signed by a trusted CA; a list stays in force after its next update
-//! was due; while the node runs, only a newer list of the same CA takes a revocation back.
+//! was due; while the node runs, only a newer list of the same CA and scope takes a revocation back.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use leasehold_input::{pem, show};
+use leasehold_input::show;
 use rustls::pki_types::CertificateDer;
 use sha2::{Digest as _, Sha256};
 use x509_parser::error::X509Error;
 use x509_parser::num_bigint::BigUint;
-use x509_parser::oid_registry::OID_X509_EXT_ISSUER_DISTRIBUTION_POINT;
+use x509_parser::oid_registry::{OID_PKCS1_RSASSAPSS, OID_X509_EXT_ISSUER_DISTRIBUTION_POINT};
 use x509_parser::prelude::{
     ASN1Time, CertificateRevocationList, FromDer as _, RevokedCertificate, SubjectPublicKeyInfo,
     X509Certificate,
@@ -22,8 +22,8 @@ use x509_parser::prelude::{
 use x509_parser::{parse_x509_certificate, parse_x509_crl};
 
 /// What each trusted CA has revoked.
-#[derive(Debug)]
-pub(super) struct Revocations(BTreeMap<Authority, Revoked>);
+#[derive(Debug, Default)]
+pub struct Revocations(BTreeMap<Authority, Revoked>);
 
 /// What nodes compare of their revocation lists.
 #[derive(Clone, Copy, Debug)]
@@ -37,22 +37,48 @@ pub struct ListSummary {
 }
 
 /// A CA, in DER. Its successor may have the same name, and use the same serial numbers.
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Authority {
+#[derive(
+    rkyv::Archive, rkyv::Serialize, rkyv::Deserialize, Clone, Debug, PartialEq, Eq, PartialOrd, Ord,
+)]
+pub struct Authority {
     name: Vec<u8>,
     key: Vec<u8>,
 }
 
+/// What one CA has revoked, as a policy stores it.
+#[derive(rkyv::Archive, rkyv::Serialize, rkyv::Deserialize, Clone, Debug, PartialEq, Eq)]
+pub struct RevokedBy {
+    /// The CA.
+    pub authority: Authority,
+    /// The serial numbers, big-endian, in the order of their bytes.
+    pub serials: Vec<Vec<u8>>,
+    /// Whether the CA itself is revoked, and with it all that it has issued.
+    pub all: bool,
+}
+
+/// The certificates that a list is about: its issuing distribution point in DER, or empty for all of a
+/// CA's. Only lists of one scope can be compared.
+type Scope = Arc<[u8]>;
+
 /// The lists of one CA, taken together.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Revoked {
     /// The CA's name, for messages.
     subject: String,
-    serials: BTreeSet<BigUint>,
+    /// The CA's certificate.
+    certificate: Vec<u8>,
+    /// Each with the scope of a list that has it.
+    serials: BTreeMap<BigUint, Scope>,
     /// The CA itself is revoked, and with it all that it has issued.
     all: bool,
-    /// `None` if the CA has no list.
-    newest: Option<Edition>,
+    /// The newest list of each scope.
+    editions: BTreeMap<Scope, Edition>,
+}
+
+impl Revoked {
+    fn newest(&self) -> Option<&Edition> {
+        self.editions.values().max()
+    }
 }
 
 /// Orders the lists of one CA from old to new.
@@ -77,21 +103,45 @@ impl Authority {
 impl Revocations {
     /// Nothing is revoked yet. The CAs among the `trusted` certificates may sign lists.
     pub(super) fn new<'a>(trusted: impl Iterator<Item = &'a CertificateDer<'static>>) -> Self {
-        let parsed = trusted.filter_map(|der| parse_x509_certificate(der).ok());
-        let cas = parsed.filter(|(_, it)| it.is_ca()).map(|(_, ca)| {
+        let cas = trusted.filter_map(|der| {
+            let (_, ca) = parse_x509_certificate(der).ok().filter(|(_, it)| it.is_ca())?;
             let subject = show::printable(&ca.subject().to_string()).into_owned();
-            (
+            Some((
                 Authority::of(&ca),
-                Revoked { subject, serials: BTreeSet::new(), all: false, newest: None },
-            )
+                Revoked { subject, certificate: der.to_vec(), ..Revoked::default() },
+            ))
         });
         Self(cas.collect())
     }
 
-    /// Adds all lists of a file.
-    pub(super) fn read(&mut self, path: &Path) -> Result<(), String> {
-        for der in pem::revocation_lists(path)? {
-            let mut rest: &[u8] = &der;
+    /// Combines what policies store.
+    pub fn import<'a>(stored: impl IntoIterator<Item = &'a RevokedBy>) -> Self {
+        let (mut all, scope) = (Self::default(), Scope::default());
+        for ca in stored {
+            let revoked = all.0.entry(ca.authority.clone()).or_default();
+            let serials = ca.serials.iter().map(|serial| BigUint::from_bytes_be(serial));
+            revoked.serials.extend(serials.map(|serial| (serial, Arc::clone(&scope))));
+            revoked.all |= ca.all;
+        }
+        all
+    }
+
+    /// Returns what a policy stores.
+    pub fn export(&self) -> Vec<RevokedBy> {
+        let in_use =
+            self.0.iter().filter(|(_, revoked)| revoked.all || !revoked.serials.is_empty());
+        let stored = in_use.map(|(authority, revoked)| {
+            let mut serials: Vec<_> = revoked.serials.keys().map(BigUint::to_bytes_be).collect();
+            serials.sort_unstable();
+            RevokedBy { authority: authority.clone(), serials, all: revoked.all }
+        });
+        stored.collect()
+    }
+
+    /// Adds lists in DER. Each item may be several lists in a row.
+    pub(super) fn read(&mut self, lists: &[impl AsRef<[u8]>]) -> Result<(), String> {
+        for der in lists {
+            let mut rest = der.as_ref();
             loop {
                 let (after, list) = parse_x509_crl(rest)
                     .map_err(|_| "the file is damaged, or is not a revocation list")?;
@@ -108,16 +158,12 @@ impl Revocations {
     fn add(&mut self, list: &CertificateRevocationList<'_>) -> Result<(), String> {
         let issuer = list.issuer().to_string();
         let issuer = show::printable(&issuer);
-        let signer = self.0.iter_mut().find(|(ca, _)| {
-            ca.name == list.issuer().as_raw()
-                && ca.has_signed(|key| list.verify_signature(key).is_ok())
-        });
-        let Some((_, revoked)) = signer else {
-            return Err(format!(
-                "the list of \"{issuer}\" is not signed by a CA of tls-ca; it is damaged, or \
-                 belongs to another cluster or a former CA; install the present CA's crl.pem, or \
-                 add the intermediate CA that signed the list to tls-ca"
-            ));
+        // The key decides, because some tools encode the CA's name differently than the CA does.
+        let signers = self.0.iter_mut();
+        let signers =
+            signers.filter(|(ca, _)| ca.has_signed(|key| list.verify_signature(key).is_ok()));
+        let Some((_, revoked)) = signers.min_by_key(|(_, ca)| ca.subject != issuer) else {
+            return Err(self.explain_unsigned(list, &issuer));
         };
         let of_entries = list.iter_revoked_certificates().flat_map(RevokedCertificate::extensions);
         let mut extensions = list.extensions().iter().chain(of_entries);
@@ -127,14 +173,38 @@ impl Revocations {
                  complete list, not a delta or an indirect list"
             ));
         }
-        revoked.serials.extend(list.iter_revoked_certificates().map(|it| it.serial().clone()));
+        let point =
+            list.extensions().iter().find(|it| it.oid == OID_X509_EXT_ISSUER_DISTRIBUTION_POINT);
+        let scope = point.map(|point| Scope::from(point.value)).unwrap_or_default();
+        let serials = list.iter_revoked_certificates().map(|it| it.serial().clone());
+        revoked.serials.extend(serials.map(|serial| (serial, Arc::clone(&scope))));
         let edition = Edition {
             number: list.crl_number().cloned(),
             issued: list.last_update(),
             next_update: list.next_update(),
         };
-        revoked.newest = revoked.newest.take().max(Some(edition));
+        if revoked.editions.get(&scope).is_none_or(|known| *known < edition) {
+            revoked.editions.insert(scope, edition);
+        }
         Ok(())
+    }
+
+    fn explain_unsigned(&self, list: &CertificateRevocationList<'_>, issuer: &str) -> String {
+        let is_pss = list.signature_algorithm.algorithm == OID_PKCS1_RSASSAPSS;
+        let is_unsupported = |key: &SubjectPublicKeyInfo<'_>| {
+            is_pss || list.verify_signature(key) == Err(X509Error::SignatureUnsupportedAlgorithm)
+        };
+        if self.0.iter().any(|(ca, it)| it.subject == issuer && ca.has_signed(is_unsupported)) {
+            return format!(
+                "the signature of the list of \"{issuer}\" cannot be verified; have the CA sign it \
+                 with SHA-256 or SHA-384, and for RSA-PSS with a salt as long as the digest"
+            );
+        }
+        format!(
+            "the list of \"{issuer}\" is not signed by a CA of tls-ca; if an intermediate CA has \
+             signed it, add that CA to tls-ca; otherwise the list is damaged, or belongs to another \
+             cluster or a former CA, so install the present CA's crl.pem"
+        )
     }
 
     /// Extends the revocation of a CA in `tls-ca` to its certificates, whose chains can omit that CA.
@@ -154,11 +224,11 @@ impl Revocations {
     pub(super) fn summary(&self) -> ListSummary {
         let (mut hash, mut version) = (Sha256::new(), None);
         for (ca, revoked) in &self.0 {
-            for serial in &revoked.serials {
+            for serial in revoked.serials.keys() {
                 hash.update(&ca.key);
                 hash.update(serial.to_bytes_be());
             }
-            if let Some(Edition { number, issued, .. }) = &revoked.newest {
+            if let Some(Edition { number, issued, .. }) = revoked.newest() {
                 let (sum, latest): (u64, u64) = version.unwrap_or_default();
                 let number = number.as_ref().map_or(0, |it| it.try_into().unwrap_or(u64::MAX));
                 let issued = issued.timestamp().max(0).cast_unsigned();
@@ -179,7 +249,7 @@ impl Revocations {
         let name = certificate.issuer().as_raw();
         self.0.iter().any(|(ca, revoked)| {
             ca.name == name
-                && (revoked.all || revoked.serials.contains(&certificate.serial))
+                && (revoked.all || revoked.serials.contains_key(&certificate.serial))
                 && ca.has_signed(|key| {
                     let verified = certificate.verify_signature(Some(key));
                     verified != Err(X509Error::SignatureVerificationError)
@@ -187,26 +257,58 @@ impl Revocations {
         })
     }
 
-    /// Fails if a certificate would be accepted again because its CA's list is older or is gone.
+    /// Fails if a certificate would be accepted again because its list is older or is gone.
     pub(super) fn check_replaces(&self, former: &Self) -> Result<(), String> {
         for (ca, now) in &self.0 {
             let Some(before) = former.0.get(ca) else { continue };
-            if now.newest <= before.newest && !now.serials.is_superset(&before.serials) {
-                let state = if now.newest.is_some() { "older than the one in use" } else { "gone" };
+            let dropped =
+                before.serials.iter().filter(|(serial, _)| !now.serials.contains_key(serial));
+            let mut lists = dropped.map(|(_, it)| (now.editions.get(it), before.editions.get(it)));
+            let state = match lists.find(|(now, before)| now <= before) {
+                None => continue,
+                Some((Some(_), _)) => "older than the one in use",
+                Some((None, _)) if now.editions.is_empty() => "gone",
+                Some((None, _)) => "about other certificates than the one in use",
+            };
+            return Err(format!(
+                "the list of \"{}\" is {state}, so revoked certificates would work again; \
+                 install the CA's newest list",
+                now.subject
+            ));
+        }
+        self.check_intermediates(former)
+    }
+
+    /// Fails if an intermediate CA with revocations has left the files, but clients can still present
+    /// it, because a trusted CA has signed it.
+    fn check_intermediates(&self, former: &Self) -> Result<(), String> {
+        let mut trusted: Vec<_> =
+            self.0.iter().filter(|(_, it)| !it.all).map(|(ca, _)| ca).collect();
+        let mut gone: Vec<_> = former.0.iter().filter(|(ca, _)| !self.0.contains_key(ca)).collect();
+        let is_signed = |der: &[u8], trusted: &[&Authority]| {
+            parse_x509_certificate(der).is_ok_and(|(_, it)| {
+                let signs = |key: &SubjectPublicKeyInfo<'_>| it.verify_signature(Some(key)).is_ok();
+                !self.has(&it) && trusted.iter().any(|ca| ca.has_signed(signs))
+            })
+        };
+        while let Some(at) = gone.iter().position(|(_, it)| is_signed(&it.certificate, &trusted)) {
+            let (ca, revoked) = gone.swap_remove(at);
+            if !revoked.serials.is_empty() {
                 return Err(format!(
-                    "the list of \"{}\" is {state}, so revoked certificates would work again; \
-                     install the CA's newest list",
-                    now.subject
+                    "the certificates that \"{}\" has revoked would work again, because a trusted CA \
+                     has signed it; add it to tls-ca and keep its list, or have it revoked",
+                    revoked.subject
                 ));
             }
+            trusted.push(ca);
         }
         Ok(())
     }
 
     /// Returns a sentence for each CA whose list is outdated or absent.
     pub(super) fn warnings(&self) -> Vec<String> {
-        let has_lists = self.0.values().any(|revoked| revoked.newest.is_some());
-        let warning = |Revoked { subject, newest, .. }: &Revoked| match newest {
+        let has_lists = self.0.values().any(|revoked| revoked.newest().is_some());
+        let warning = |revoked @ Revoked { subject, .. }: &Revoked| match revoked.newest() {
             None if has_lists => Some(format!(
                 "tls-crl: the file has no list of \"{subject}\", so all certificates of that CA \
                  are accepted"

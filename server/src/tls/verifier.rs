@@ -7,13 +7,15 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
+use super::Current;
 use super::revoked::Revocations;
 
 /// Requires a certificate that `inner` accepts and that is not revoked.
 #[derive(Debug)]
 pub(super) struct PeerVerifier {
     pub(super) inner: Arc<dyn ClientCertVerifier>,
-    pub(super) revocations: Arc<Revocations>,
+    pub(super) files: Arc<Revocations>,
+    pub(super) policy: Current<Revocations>,
 }
 
 impl ClientCertVerifier for PeerVerifier {
@@ -25,7 +27,8 @@ impl ClientCertVerifier for PeerVerifier {
     ) -> Result<ClientCertVerified, Error> {
         let verified = self.inner.verify_client_cert(end_entity, intermediates, now)?;
         let own = std::slice::from_ref(end_entity);
-        if self.revocations.affect(own) || self.revocations.affect(intermediates) {
+        let affect = |all: &Revocations| all.affect(own) || all.affect(intermediates);
+        if affect(&self.files) || affect(&self.policy.get()) {
             return Err(CertificateError::Revoked.into());
         }
         Ok(verified)

@@ -12,15 +12,18 @@ use leasehold_protocol::member::MemberInfo;
 
 use super::item::{
     DeferredItem, DelayedHoldItem, Header, HoldItem, Item, ItemKind, KeyItem, LastEndItem,
-    LeaseItem, MembersItem, QuarantineItem, RecordItem, RemainingItem, WaiterItem,
+    LeaseItem, MembersItem, PolicyItem, QuarantineItem, RecordItem, RemainingItem, WaiterItem,
 };
-use super::{BLOCK_HEADER_LEN, BLOCK_LEN_MAX, MAGIC, PRELUDE_LEN, SNAPSHOT_VERSION};
+use super::{
+    BLOCK_HEADER_LEN, BLOCK_LEN_MAX, MAGIC, POLICY_VERSION, PRELUDE_LEN, SNAPSHOT_VERSION,
+};
 use crate::blob::{Blob, Key, KeyRef};
 use crate::cow::Probe;
 use crate::digest;
 use crate::invariants::Checker;
 use crate::members::Members;
 use crate::memory::{Answer, Kind, Record};
+use crate::policy::Pieces;
 use crate::state::{CLAIMS_MAX, State};
 use crate::table::{
     self, Asked, Claim, ClaimId, DelayedHold, Forced, Hold, KeyState, Lease, Waiter,
@@ -34,7 +37,9 @@ pub enum SnapshotError {
     #[error("not a snapshot: it does not begin with the magic")]
     NotASnapshot,
     /// Unknown format version.
-    #[error("a snapshot of format version {0}; this build reads version {SNAPSHOT_VERSION}")]
+    #[error(
+        "a snapshot of format version {0}; this build reads {SNAPSHOT_VERSION} and {POLICY_VERSION}"
+    )]
     Version(u32),
     /// A block's stated length is above the limit.
     #[error("block {block}: a length of {len} bytes is above the limit of {BLOCK_LEN_MAX}")]
@@ -224,7 +229,7 @@ impl Decoder {
             return Err(SnapshotError::NotASnapshot);
         }
         let version = u32::from_le_bytes(version.try_into().expect("4 bytes follow the magic"));
-        if version != SNAPSHOT_VERSION {
+        if !matches!(version, SNAPSHOT_VERSION | POLICY_VERSION) {
             return Err(SnapshotError::Version(version));
         }
         self.version = version;
@@ -286,10 +291,21 @@ impl Decoder {
             (build, Item::Members(item)) => build.members(&item),
             (build, Item::Member(info)) => build.member(info),
             (build, Item::Quarantine(item)) => build.quarantine(item),
+            (build, Item::Policy(item)) => build.policy(item),
+            (build, Item::PolicyPiece(piece)) => {
+                append(&mut Rc::make_mut(&mut build.state.policy).content, &piece)
+            }
+            (build, Item::DraftPiece(piece)) => {
+                append(&mut Rc::make_mut(&mut build.state.policy).draft, &piece)
+            }
             (_, Item::Header(_) | Item::End(_)) => unreachable!("handled above"),
         }
         .map_err(wrong)
     }
+}
+
+fn append(pieces: &mut Pieces, piece: &[u8]) -> Result<(), &'static str> {
+    if pieces.append(piece) { Ok(()) } else { Err("too long a policy") }
 }
 
 impl Build {
@@ -322,6 +338,15 @@ impl Build {
             return Err("too many members");
         }
         members.nodes.insert(info.entry.node, info);
+        Ok(())
+    }
+
+    fn policy(&mut self, item: PolicyItem) -> Result<(), &'static str> {
+        let policy = Rc::make_mut(&mut self.state.policy);
+        if !policy.is_unused() {
+            return Err("a second policy");
+        }
+        (policy.edition, policy.fence, policy.draft_id) = (item.edition, item.fence, item.draft_id);
         Ok(())
     }
 

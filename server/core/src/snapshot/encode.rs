@@ -13,16 +13,17 @@ use leasehold_protocol::member::MemberInfo;
 
 use super::item::{
     AskedItem, DeferredItem, DelayedHoldItem, End, ForcedItem, Header, HoldItem, Item, ItemKind,
-    KeyItem, LastEndItem, LeaseItem, MembersItem, QuarantineItem, RecordItem, RemainingItem,
-    WaiterItem,
+    KeyItem, LastEndItem, LeaseItem, MembersItem, PolicyItem, QuarantineItem, RecordItem,
+    RemainingItem, WaiterItem,
 };
-use super::{BLOCK_HEADER_LEN, CHUNK_LEN, MAGIC, SNAPSHOT_VERSION};
+use super::{BLOCK_HEADER_LEN, CHUNK_LEN, MAGIC, POLICY_VERSION, SNAPSHOT_VERSION};
 use crate::blob::Key;
 use crate::cow::{IntoIter, Map};
 use crate::ends;
 use crate::keys;
 use crate::members::Members;
 use crate::memory::{Answer, Kind, Record};
+use crate::policy::Policy;
 use crate::state::State;
 use crate::table::{self, DelayedHold, Hold, KeyState, Lease, Waiter};
 
@@ -42,6 +43,9 @@ pub struct Encoder {
     ends: ends::Iter,
     members: Option<Rc<Members>>,
     nodes: vec::IntoIter<MemberInfo>,
+    policy: Option<Rc<Policy>>,
+    /// Number of the policy's items that are written.
+    policy_items: usize,
     ended: bool,
     checksum: u32,
     items: u64,
@@ -89,6 +93,8 @@ impl Encoder {
             ends: state.ends.iter(),
             members: (*state.members != Members::default()).then(|| Rc::clone(&state.members)),
             nodes: Vec::new().into_iter(),
+            policy: (!state.policy.is_unused()).then(|| Rc::clone(&state.policy)),
+            policy_items: 0,
             ended: false,
             checksum: 0,
             items: 0,
@@ -156,6 +162,10 @@ impl Encoder {
         if let Some(info) = self.nodes.next() {
             return Some(Item::Member(info));
         }
+        if let Some(item) = self.policy.as_ref().and_then(|it| policy_item(it, self.policy_items)) {
+            self.policy_items += 1;
+            return Some(item);
+        }
         if self.ended {
             return None;
         }
@@ -201,7 +211,8 @@ impl Iterator for Encoder {
         if !self.begun {
             self.begun = true;
             chunk.extend_from_slice(&MAGIC);
-            chunk.extend_from_slice(&SNAPSHOT_VERSION.to_le_bytes());
+            let version = if self.policy.is_some() { POLICY_VERSION } else { SNAPSHOT_VERSION };
+            chunk.extend_from_slice(&version.to_le_bytes());
         }
         let head = chunk.len();
         chunk.extend_from_slice(&[0; BLOCK_HEADER_LEN]);
@@ -235,6 +246,17 @@ fn append(chunk: &mut Vec<u8>, item: &Item) {
     codec::encode_into(item, chunk);
     let len = (chunk.len() - at - 4) as u32;
     chunk[at..at + 4].copy_from_slice(&len.to_le_bytes());
+}
+
+fn policy_item(policy: &Policy, index: usize) -> Option<Item> {
+    let Policy { edition, fence, ref content, draft_id, ref draft } = *policy;
+    let Some(index) = index.checked_sub(1) else {
+        return Some(Item::Policy(PolicyItem { edition, fence, draft_id }));
+    };
+    match content.list.get(index) {
+        Some(piece) => Some(Item::PolicyPiece(piece.to_vec())),
+        None => Some(Item::DraftPiece(draft.list.get(index - content.list.len())?.to_vec())),
+    }
 }
 
 fn lease_item(id: LeaseId, lease: &Lease) -> Item {

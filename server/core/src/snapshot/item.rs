@@ -12,7 +12,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 /// In this order: header; each lease followed by its records, ascending; remaining TTLs of silent
 /// leases, ascending; each key that has any data, followed by its holds in lock-delay, holds and
 /// waiters, ascending; the keys whose hand-over is deferred, by turn; the last ends by revision and
-/// token; the member table; end.
+/// token; the member table; the access policy; end.
 #[derive(Archive, Serialize, Deserialize)]
 pub(super) enum Item {
     Header(Header),
@@ -32,6 +32,19 @@ pub(super) enum Item {
     Quarantine(QuarantineItem),
     Remaining(RemainingItem),
     Deferred(DeferredItem),
+    /// From version 4: first this...
+    Policy(PolicyItem),
+    /// ...then the pieces of the policy...
+    PolicyPiece(Vec<u8>),
+    /// ...and those of its draft.
+    DraftPiece(Vec<u8>),
+}
+
+#[derive(Archive, Serialize, Deserialize, Clone, Copy)]
+pub(super) struct PolicyItem {
+    pub(super) edition: u64,
+    pub(super) fence: u64,
+    pub(super) draft_id: u64,
 }
 
 #[derive(Archive, Serialize, Deserialize)]

@@ -78,6 +78,7 @@ pub(crate) fn command_name(command: &Command) -> &'static str {
         Command::SetLimit { .. } => "set_limit",
         Command::EndDelay { .. } => "end_delay",
         Command::Member(_) => "member",
+        Command::Policy(_) => "policy",
         Command::SetValue { .. } => "set_value",
         Command::AskYield { .. } => "ask_yield",
         Command::BeginRestored { .. } => "begin_restored",

@@ -379,6 +379,7 @@ impl Model {
             Command::HandOver => self.continue_hand_over(run),
             Command::SetLimit { key, limit, who } => self.set_limit(run, key, *limit, who),
             Command::EndDelay { key, token } => self.end_delay(run, key, *token),
+            Command::Policy(_) => unreachable!("it concerns no lock, and is never drawn"),
             Command::Member(command) => {
                 let (version, operation) =
                     self.members.apply(command).map_err(|code| (code, Token(0)))?;

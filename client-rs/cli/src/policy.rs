@@ -1,0 +1,223 @@
+//! `policy apply` and `policy show`: the permissions and revocations that the cluster carries.
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::Subcommand;
+use leasehold::Error;
+use leasehold::admin::{Admin, ApplyPolicy, PolicyStatus};
+use leasehold::error::ErrorCode;
+use leasehold_input::{pem, toml};
+use serde_json::{Value, json};
+
+use super::exit::{CliError, FAILED, UNKNOWN};
+use super::member::LOOK_EVERY;
+use super::options::Options;
+use super::say;
+use super::times::utc;
+
+/// How long a policy may take to come into force, in addition to `--timeout`.
+const IN_FORCE_WITHIN: Duration = Duration::from_secs(10);
+
+#[derive(clap::Args, Debug)]
+pub(super) struct Args {
+    #[command(subcommand)]
+    verb: Verb,
+}
+
+#[derive(Subcommand, Debug)]
+enum Verb {
+    /// Check permissions and revocations, show what changes, and enforce them on all nodes
+    Apply(Apply),
+    /// Show the edition of the policy, and the nodes that enforce it
+    Show {
+        /// Print only the permissions, as a file
+        #[arg(long)]
+        permissions: bool,
+    },
+}
+
+#[derive(clap::Args, Debug)]
+struct Apply {
+    /// Permissions file
+    #[arg(long, value_name = "FILE")]
+    permissions: PathBuf,
+    /// File with certificate revocation lists; earlier revocations stay in force
+    #[arg(long, value_name = "FILE")]
+    crl: Option<PathBuf>,
+    /// File that records the edition on which the other files are based, so that they cannot undo a
+    /// later change; it is created and updated
+    #[arg(long, value_name = "FILE")]
+    edition_file: Option<PathBuf>,
+    /// Replace only this edition, whatever the edition file says
+    #[arg(long, value_name = "EDITION")]
+    replace: Option<u64>,
+    /// Only check the policy, and show what would change
+    #[arg(long)]
+    dry_run: bool,
+    /// Let revoked credentials work again if the files no longer revoke them
+    #[arg(long)]
+    allow_revival: bool,
+    /// Assume that the nodes which are down run 0.4.0 or later
+    #[arg(long)]
+    assume_upgraded: bool,
+}
+
+pub(super) async fn run(options: &Options, args: Args) -> Result<ExitCode, CliError> {
+    let done = match args.verb {
+        Verb::Apply(args) => apply(options, &args).await,
+        Verb::Show { permissions } => show(options, permissions).await,
+    };
+    done.map(|()| ExitCode::SUCCESS).map_err(name_old_nodes)
+}
+
+/// Explains the refusal of a node that does not know requests about access.
+pub(super) fn name_old_nodes(error: CliError) -> CliError {
+    match error {
+        CliError::Failed(error) if error.code() == ErrorCode::UNKNOWN_KIND => {
+            Error::new(error.code(), "a node runs a release before 0.4.0; upgrade it first").into()
+        }
+        error => error,
+    }
+}
+
+async fn show(options: &Options, with_permissions: bool) -> Result<(), CliError> {
+    let policy = options.connect().await?.admin().policy(with_permissions).await?;
+    if options.json {
+        let mut object = object(&policy);
+        if with_permissions {
+            object["permissions"] = policy.permissions.into();
+        }
+        say(&object.to_string())
+    } else if policy.edition == 0 {
+        let text = "the cluster has no policy: each node uses its own files";
+        if with_permissions { Err(CliError::Usage(text.to_owned())) } else { say(text) }
+    } else if with_permissions {
+        policy.permissions.lines().try_for_each(|line| say(&line.replace('\t', " ")))
+    } else {
+        let PolicyStatus { edition, author, applied_ms, revoked_certificates: revoked, .. } =
+            &policy;
+        let at = utc(*applied_ms);
+        say(&format!(
+            "edition {edition}, applied by {author} at {at}; revoked certificates: {revoked}"
+        ))?;
+        tell_nodes(&policy)
+    }
+}
+
+async fn apply(options: &Options, args: &Apply) -> Result<(), CliError> {
+    let request = read(args)?;
+    let admin = options.connect().await?.admin();
+    let applied = request(&admin).await?;
+    let (edition, has_changed) = (applied.edition, applied.edition != applied.replaced);
+    if let Some(file) = args.edition_file.as_deref().filter(|_| !args.dry_run) {
+        write_edition(file, edition)?;
+    }
+    if !options.json {
+        applied.changes.iter().try_for_each(|change| say(change))?;
+        say(&match (has_changed, args.dry_run) {
+            (false, _) => format!("nothing changes: the cluster keeps edition {edition}"),
+            (true, false) => format!("edition {edition} of the access policy is applied"),
+            (true, true) => format!("this would be edition {edition}; nothing was changed"),
+        })?;
+    }
+    let limit = options.timeout().saturating_add(IN_FORCE_WITHIN);
+    let policy = if args.dry_run { None } else { Some(await_force(&admin, edition, limit).await?) };
+    if !options.json {
+        return policy.as_ref().map_or(Ok(()), tell_nodes);
+    }
+    let mut object =
+        policy.as_ref().map_or_else(|| json!({ "ok": true, "edition": edition }), object);
+    (object["changed"], object["changes"]) = (has_changed.into(), applied.changes.into());
+    say(&object.to_string())
+}
+
+/// Reads all files, so that a mistake in them is reported before anything is sent.
+fn read(args: &Apply) -> Result<impl FnOnce(&Admin) -> ApplyPolicy, CliError> {
+    let permissions = toml::read(&args.permissions).map_err(wrong(&args.permissions))?;
+    let lists = args.crl.as_deref().map(|file| pem::revocation_lists(file).map_err(wrong(file)));
+    let lists = lists.transpose()?.unwrap_or_default();
+    let replaces = match (args.replace, &args.edition_file) {
+        (None, Some(file)) => Some(read_edition(file).map_err(wrong(file))?),
+        (given, _) => given,
+    };
+    Ok(move |admin: &Admin| {
+        let request = admin.apply_policy(permissions).dry_run(args.dry_run);
+        let request =
+            request.allow_revival(args.allow_revival).assume_upgraded(args.assume_upgraded);
+        let request = lists.iter().fold(request, |request, list| request.revoking(&**list));
+        replaces.into_iter().fold(request, ApplyPolicy::replacing)
+    })
+}
+
+fn wrong(file: &Path) -> impl FnOnce(String) -> CliError {
+    move |why| CliError::Usage(format!("{}: {why}", file.display()))
+}
+
+fn read_edition(file: &Path) -> Result<u64, String> {
+    if file.metadata().is_err_and(|error| error.kind() == ErrorKind::NotFound) {
+        return Ok(0);
+    }
+    let text = toml::read(file)?;
+    let number = text.trim_start_matches('\u{feff}').trim().parse();
+    number.map_err(|_| "it must contain the number of an edition, and nothing else".to_owned())
+}
+
+fn write_edition(file: &Path, edition: u64) -> Result<(), CliError> {
+    std::fs::write(file, format!("{edition}\n")).map_err(|error| {
+        let text = format!("edition {edition} is applied, but {}: {error}", file.display());
+        CliError::Command { code: FAILED, text }
+    })
+}
+
+/// Waits until no node can serve a client under an earlier edition.
+async fn await_force(
+    admin: &Admin,
+    edition: u64,
+    limit: Duration,
+) -> Result<PolicyStatus, CliError> {
+    let in_force = async {
+        loop {
+            match admin.policy(false).await {
+                Ok(policy) if policy.is_in_force => return policy,
+                _ => tokio::time::sleep(LOOK_EVERY).await,
+            }
+        }
+    };
+    tokio::time::timeout(limit, in_force).await.map_err(|_| {
+        let text = format!(
+            "edition {edition} is stored, but not in force in every shard yet; the cluster \
+             continues by itself: see `leasehold policy show` and `leasehold status`"
+        );
+        CliError::Command { code: UNKNOWN, text }
+    })
+}
+
+fn tell_nodes(policy: &PolicyStatus) -> Result<(), CliError> {
+    let until = if policy.is_in_force { "; it serves no lock until it has caught up" } else { "" };
+    for (node, edition) in &policy.nodes {
+        say(&match edition {
+            Some(edition) if *edition >= policy.edition => format!("node {node} enforces it"),
+            Some(0) => format!("node {node} does not enforce a policy yet{until}"),
+            Some(edition) => format!("node {node} still has edition {edition}{until}"),
+            None => format!("node {node} does not answer{until}"),
+        })?;
+    }
+    if policy.is_in_force { Ok(()) } else { say("it is not in force in every shard yet") }
+}
+
+fn object(policy: &PolicyStatus) -> Value {
+    let nodes =
+        policy.nodes.iter().map(|(node, edition)| json!({ "node": node.0, "edition": edition }));
+    json!({
+        "ok": true,
+        "edition": policy.edition,
+        "author": policy.author,
+        "applied_ms": policy.applied_ms,
+        "revoked_certificates": policy.revoked_certificates,
+        "in_force": policy.is_in_force,
+        "nodes": nodes.collect::<Vec<_>>(),
+    })
+}

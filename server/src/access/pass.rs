@@ -1,0 +1,28 @@
+//! Under what terms a client was admitted. Its requests carry that along, so that a shard's leader can
+//! refuse those of a node with an old policy, and a wait can be ended when its credential is revoked.
+
+use std::sync::Arc;
+
+use leasehold_protocol::ids::NodeId;
+
+use super::{Credential, Remote};
+
+/// See the module.
+#[derive(Clone, Debug, Default)]
+pub struct Pass {
+    /// The edition of the policy; 0 for a node's own files.
+    pub edition: u64,
+    /// The node that has forwarded the request; 0 for a client of this node.
+    pub via: NodeId,
+    /// What a client of this node has shown, if anything.
+    pub shown: Option<Arc<Shown>>,
+}
+
+/// What a client has shown of itself.
+#[derive(Debug)]
+pub struct Shown {
+    /// `None` if this node has no permissions.
+    pub credential: Option<Credential>,
+    /// Its connection, with its certificate.
+    pub remote: Remote,
+}

@@ -1,0 +1,20 @@
+//! The data directory's copy of the cluster's access policy. With it, a node enforces the policy from
+//! its start, before it has applied the log. A restore uses it to hand the policy to the new cluster.
+
+use std::path::Path;
+
+use super::file::{self, FileError, FileKind};
+
+pub(super) const POLICY: &str = "policy";
+
+/// Returns what `store_policy` has last stored, if anything.
+pub fn load_policy(data_dir: &Path) -> Result<Option<Vec<u8>>, FileError> {
+    let path = data_dir.join(POLICY);
+    let Some(bytes) = file::read(&path)? else { return Ok(None) };
+    Ok(Some(file::decode(&path, FileKind::Policy, &bytes)?.to_vec()))
+}
+
+/// Replaces the copy durably.
+pub fn store_policy(data_dir: &Path, policy: &[u8]) -> Result<(), FileError> {
+    file::replace(data_dir, POLICY, &file::encode(FileKind::Policy, policy))
+}

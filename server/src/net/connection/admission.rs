@@ -1,0 +1,95 @@
+//! Admits a connection's client, and checks it again after each change of access.
+
+use std::cell::{Cell, OnceCell};
+use std::sync::Arc;
+
+use leasehold_protocol::reply::ErrorReply;
+
+use super::Connection;
+use crate::access::{Credential, Pass, Presence, Shown};
+
+/// The terms under which a connection is served.
+#[derive(Default)]
+pub(super) struct Admission {
+    /// The last change of access that the client was checked against.
+    change: Cell<Option<u64>>,
+    /// The edition of the policy at that time.
+    edition: Cell<u64>,
+    /// It outlasts the connection, as its waits do.
+    shown: OnceCell<Arc<Shown>>,
+    presence: Cell<Option<Presence>>,
+}
+
+impl Admission {
+    pub(super) fn pass(&self) -> Pass {
+        Pass { edition: self.edition.get(), shown: self.shown.get().cloned(), ..Pass::default() }
+    }
+
+    /// Notes the end of the connection.
+    pub(super) fn leave(&self) {
+        self.presence.take();
+    }
+}
+
+impl Connection {
+    /// Finds out who the client is.
+    pub(super) fn admit(&self, token: &[u8]) -> Result<(), ErrorReply> {
+        let principal = self.access.identify(&self.remote, token)?;
+        let credential = principal.as_ref().map(|principal| principal.credential.clone());
+        if credential.is_some() || self.remote.certificate.is_some() {
+            let shown = Shown { credential, remote: self.remote.clone() };
+            let name = match (&principal, Credential::of(&self.remote, &[])) {
+                (Some(principal), _) => principal.identity.name.clone(),
+                (None, Ok(Credential::Name(name))) => name,
+                (None, _) => Box::default(),
+            };
+            self.admission.presence.set(self.access.in_use().enter(&name, &shown));
+            self.admission.shown.get_or_init(|| Arc::new(shown));
+        }
+        self.principal.replace(principal);
+        Ok(())
+    }
+
+    /// Checks the client again if access has changed. Called before its requests are read.
+    pub(super) fn follow_access(&self) {
+        let change = Some(self.access.changes());
+        if self.admission.change.replace(change) != change {
+            let edition = self.access.edition();
+            if self.admission.shown.get().is_some() {
+                self.review_identity();
+                self.review_certificate();
+            }
+            if !self.conn.borrow().is_over() {
+                self.admission.edition.set(edition);
+            }
+        }
+    }
+
+    /// A client that the permissions do not know any more has to go; the others send their watches
+    /// again, which are then checked like new ones.
+    fn review_identity(&self) {
+        let Some(former) = self.principal.borrow().clone() else { return };
+        let Some(present) = self.access.renew(&former) else {
+            let text = format!("{} was taken out of the permissions file", former.credential);
+            let error = self.access.dismiss(Some(&former), &self.remote, text);
+            return self.conn.borrow_mut().refuse(error);
+        };
+        let has_changed = present.identity != former.identity;
+        self.principal.replace(Some(present));
+        if has_changed {
+            self.renew_watches();
+        }
+    }
+
+    /// Ends the connection if the client's certificate has been revoked.
+    fn review_certificate(&self) {
+        let principal = self.principal.borrow();
+        let identity = principal.as_ref().map(|principal| &*principal.identity);
+        if let Err(why) = self.remote.check_certificate(identity)
+            && !self.conn.borrow().is_over()
+        {
+            let error = self.access.dismiss(principal.as_ref(), &self.remote, why);
+            self.conn.borrow_mut().refuse(error);
+        }
+    }
+}

@@ -1,0 +1,167 @@
+//! The access policy that the cluster carries in the log of shard 0: permissions and revoked
+//! certificates, in numbered editions.
+//!
+//! Each node has one `Steward`, on the core of shard 0. On every node it has each edition enforced that
+//! the node applies (`enforcer`). At the leader it checks proposals (`revise`), writes them to the log,
+//! and then fences all shards, so that they refuse the clients of nodes that lag (`change`). Until the
+//! first edition, nodes use their own files.
+//!
+//! Invariants: a node's edition only rises; no revocation is taken back unless the administrator
+//! allows that; long work on a policy never runs on a core.
+
+mod change;
+mod document;
+mod enforcer;
+mod nodes;
+mod revise;
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::time::Duration;
+
+use leasehold_protocol::access::{AccessAction, AccessReply, AccessRequest, InternalAction};
+use leasehold_protocol::error::ErrorCode;
+use leasehold_protocol::ids::NodeId;
+use leasehold_protocol::reply::{ErrorReply, Reply};
+use leasehold_protocol::request::Request;
+use openraft::AsyncRuntime;
+
+use self::change::Uploads;
+pub use self::enforcer::Enforcer;
+use crate::admin::{CoreHandle, Gauge};
+use crate::env::Env;
+use crate::env::channels::Semaphore;
+use crate::raft::Peers;
+use crate::reply::ReplyTo;
+use crate::shard::{Origin, Shard};
+
+/// Interval between two checks of the state.
+const LOOK_EVERY: Duration = Duration::from_millis(250);
+/// Number of such checks between two reviews of the credentials in use.
+const LOOKS_PER_REVIEW: usize = 8;
+
+/// What a steward works with.
+pub struct Surroundings<E: Env> {
+    /// Shard 0 of this node.
+    pub shard: Rc<Shard<E>>,
+    /// Sends a request to the leader of its shard.
+    pub route: Box<dyn Fn(Request, ReplyTo)>,
+    /// The other nodes.
+    pub peers: Rc<Peers<E>>,
+    /// Number of shards.
+    pub shards: u32,
+    /// Whether the cluster was restored, so that a node may have a policy that the log lacks.
+    pub is_restored: bool,
+    /// Enforces the policy at this node.
+    pub enforcer: Enforcer,
+    /// The metrics of the core.
+    pub metrics: CoreHandle,
+    /// Time.
+    pub clock: E::Clock,
+}
+
+/// See the module.
+pub struct Steward<E: Env> {
+    node: Surroundings<E>,
+    /// The last edition that was given to the enforcer.
+    followed: Cell<u64>,
+    /// Held meanwhile.
+    following: Semaphore,
+    /// Held while a proposal is checked and stored.
+    changing: Semaphore,
+    uploads: RefCell<Uploads>,
+    /// The last edition with which this node has fenced all shards.
+    in_force: Cell<u64>,
+    /// The nodes that were seen to run a release that knows policies.
+    upgraded: RefCell<BTreeSet<NodeId>>,
+}
+
+impl<E: Env> Steward<E> {
+    /// Creates the steward, and starts its tasks.
+    pub fn start(node: Surroundings<E>) -> Rc<Self> {
+        let steward = Rc::new(Self {
+            followed: Cell::new(node.enforcer.policy().edition),
+            node,
+            following: Semaphore::new(1),
+            changing: Semaphore::new(1),
+            uploads: RefCell::default(),
+            in_force: Cell::new(0),
+            upgraded: RefCell::default(),
+        });
+        drop(E::Rt::spawn(Rc::clone(&steward).run_enforcement()));
+        drop(E::Rt::spawn(Rc::clone(&steward).run_completion()));
+        steward
+    }
+
+    /// Answers a request that concerns no particular shard.
+    pub fn handle(self: &Rc<Self>, request: AccessRequest, to: ReplyTo, origin: Origin) {
+        let is_for_any_node =
+            matches!(request.action, AccessAction::Credentials | AccessAction::Internal(_));
+        if !is_for_any_node && self.node.shard.leading().is_none() {
+            let timeout_ms = request.timeout_ms;
+            return self.node.shard.pass_on(Request::Access(request), timeout_ms, to, origin);
+        }
+        let steward = Rc::clone(self);
+        let _detached = E::Rt::spawn(async move {
+            to.send(&steward.answer(request).await.map_or_else(Reply::Error, Reply::Access));
+        });
+    }
+
+    async fn answer(&self, request: AccessRequest) -> Result<AccessReply, ErrorReply> {
+        match request.action {
+            AccessAction::Show { with_permissions } => {
+                self.show(with_permissions, request.timeout_ms).await
+            }
+            AccessAction::Upload { upload, offset, bytes } => {
+                self.uploads.borrow_mut().add(upload, offset, &bytes)
+            }
+            AccessAction::Apply(apply) => self.apply(apply, request.timeout_ms).await,
+            AccessAction::Credentials => Ok(AccessReply::Credentials(self.credentials().await)),
+            AccessAction::Internal(InternalAction::Describe { with_credentials }) => {
+                Ok(AccessReply::Node(self.node.enforcer.describe(with_credentials)))
+            }
+            AccessAction::Internal(_) | AccessAction::EndSessions(_) => {
+                Err(error_of(ErrorCode::WRONG_SHARD))
+            }
+        }
+    }
+
+    /// Returns the edition that this node has applied.
+    fn applied_edition(&self) -> u64 {
+        self.node.shard.state().borrow().policy().edition()
+    }
+
+    /// Follows the policy and the credentials in use as long as the node runs.
+    async fn run_enforcement(self: Rc<Self>) {
+        loop {
+            let expiry = self.node.enforcer.access().in_use().review();
+            self.node.metrics.set(Gauge::ClientCertificateExpires, expiry.unwrap_or(0));
+            for _ in 0..LOOKS_PER_REVIEW {
+                self.follow().await;
+                self.note_upgraded();
+                E::doze(LOOK_EVERY).await;
+            }
+        }
+    }
+
+    /// Returns once the edition that this node has applied is enforced.
+    async fn follow(&self) {
+        let _turn = self.following.acquire().await;
+        let edition = self.applied_edition();
+        if edition > self.followed.get() {
+            let bytes = self.node.shard.state().borrow().policy().bytes();
+            let enforcer = self.node.enforcer.clone();
+            E::offload(move || enforcer.adopt(&bytes)).await;
+            self.followed.set(edition);
+        }
+    }
+}
+
+fn error_of(code: ErrorCode) -> ErrorReply {
+    ErrorReply::new(code, code.text())
+}
+
+fn refusal(why: String) -> ErrorReply {
+    ErrorReply::new(ErrorCode::POLICY_REFUSED, why)
+}

@@ -1,0 +1,107 @@
+//! Asks the members what they enforce, and which credentials their clients use.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use leasehold_protocol::access::{
+    AccessAction, AccessReply, AccessRequest, CredentialsInUse, InternalAction, NodeAccess,
+};
+use leasehold_protocol::error::ErrorCode;
+use leasehold_protocol::ids::NodeId;
+use leasehold_protocol::reply::Reply;
+use leasehold_protocol::request::Request;
+
+use super::Steward;
+use crate::access::merge_credentials;
+use crate::env::Env;
+use crate::raft::{Class, PeerError};
+use crate::shard::FORWARD_KIND;
+
+/// A peer that does not answer within this time counts as down.
+const PEER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A member of the cluster.
+#[derive(Clone, Debug)]
+pub(super) struct Member {
+    pub(super) node: NodeId,
+    pub(super) votes: bool,
+    pub(super) answer: Answer,
+}
+
+/// What a member says of itself.
+#[derive(Clone, Debug)]
+pub(super) enum Answer {
+    Node(NodeAccess),
+    /// It runs a release before 0.4.0.
+    TooOld,
+    /// It does not answer.
+    None {
+        /// Whether it was last seen with a release that knows policies.
+        is_upgraded: bool,
+    },
+}
+
+impl Member {
+    pub(super) const fn access(&self) -> Option<&NodeAccess> {
+        match &self.answer {
+            Answer::Node(access) => Some(access),
+            Answer::TooOld | Answer::None { .. } => None,
+        }
+    }
+}
+
+impl<E: Env> Steward<E> {
+    /// Asks all members, this node included.
+    pub(super) async fn members(&self, with_credentials: bool) -> Vec<Member> {
+        let members = &self.node.shard.group().membership();
+        let ask = |&node: &NodeId| async move {
+            Member {
+                node,
+                votes: members.votes(node),
+                answer: self.ask(node, with_credentials).await,
+            }
+        };
+        join_all(members.nodes.keys().map(ask)).await
+    }
+
+    async fn ask(&self, node: NodeId, with_credentials: bool) -> Answer {
+        if node == self.node.peers.node() {
+            return Answer::Node(self.node.enforcer.describe(with_credentials));
+        }
+        let action = AccessAction::Internal(InternalAction::Describe { with_credentials });
+        let request = Request::Access(AccessRequest { timeout_ms: 0, action });
+        let mut body = vec![request.kind()];
+        request.encode_body(&mut body);
+        let answer =
+            self.node.peers.call(node, Class::Forward, FORWARD_KIND, &body, PEER_TIMEOUT).await;
+        if let Err(PeerError::Refused { code: ErrorCode::UNKNOWN_KIND, .. }) = answer {
+            self.upgraded.borrow_mut().remove(&node);
+            return Answer::TooOld;
+        }
+        let reply = answer.ok().and_then(|bytes| Reply::decode(*bytes.first()?, &bytes[1..]).ok());
+        match reply {
+            Some(Reply::Access(AccessReply::Node(access))) => Answer::Node(access),
+            _ => Answer::None { is_upgraded: self.upgraded.borrow().contains(&node) },
+        }
+    }
+
+    /// Remembers the nodes that report their health, which releases without policies never do.
+    pub(super) fn note_upgraded(&self) {
+        if let Some(published) = self.node.metrics.health().published() {
+            let reports = published.diagnosis.reply.nodes.iter();
+            self.upgraded.borrow_mut().extend(reports.map(|report| report.node));
+        }
+    }
+
+    /// Returns the credentials in use at all members.
+    pub(super) async fn credentials(&self) -> CredentialsInUse {
+        let (mut lists, mut unanswered) = (Vec::new(), Vec::new());
+        for member in self.members(true).await {
+            match member.answer {
+                Answer::Node(access) => lists.push(access.credentials),
+                Answer::TooOld | Answer::None { .. } => unanswered.push(member.node),
+            }
+        }
+        CredentialsInUse { unanswered, ..E::offload(move || merge_credentials(lists)).await }
+    }
+}

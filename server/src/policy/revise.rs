@@ -1,0 +1,329 @@
+//! Decides whether a proposal may become the next edition, and describes the difference. No I/O.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use leasehold_protocol::access::{Apply, Proposal};
+use leasehold_protocol::codec;
+use leasehold_protocol::limits::{PERMISSIONS_LEN_MAX, POLICY_LEN_MAX};
+
+use super::document::Policy;
+use super::enforcer::Enforcer;
+use super::nodes::{Answer, Member};
+use crate::access::{self, Credential, Identity, Permissions};
+use crate::tls::{Presented, Revocations, RevokedBy, Tls};
+
+/// Maximum number of lines in a difference.
+const CHANGES_MAX: usize = 1000;
+/// Up to this many certificates are named in a line.
+const NAMED_MAX: usize = 3;
+
+/// The circumstances of a proposal.
+pub(super) struct Change {
+    /// The present policy, which `enforcer` enforces.
+    pub(super) base: Arc<Policy>,
+    pub(super) apply: Apply,
+    pub(super) members: Vec<Member>,
+    pub(super) enforcer: Enforcer,
+    pub(super) now_ms: u64,
+}
+
+/// An accepted proposal.
+#[derive(Debug)]
+pub(super) struct Revision {
+    /// The next edition; `None` if it would equal the present one.
+    pub(super) bytes: Option<Vec<u8>>,
+    pub(super) changes: Vec<String>,
+}
+
+/// What a proposal changes.
+#[derive(Default)]
+struct Difference {
+    changes: Vec<String>,
+    /// Those of them that take a revocation back.
+    revivals: Vec<String>,
+}
+
+impl Difference {
+    fn revive(&mut self, line: String) {
+        self.changes.push(line.clone());
+        self.revivals.push(line);
+    }
+}
+
+impl Change {
+    /// Returns the next edition, or why the proposal is refused.
+    pub(super) fn revise(&self, proposal: &[u8]) -> Result<Revision, String> {
+        self.check_members()?;
+        let proposal: Proposal = codec::decode(proposal).map_err(|error| error.to_string())?;
+        let (former, next) = (self.enforcer.access().permissions(), parse(&proposal.permissions)?);
+        let mut difference = Difference::default();
+        let policy = Policy {
+            edition: self.base.edition + 1,
+            upload: self.apply.upload,
+            author: self.apply.author.name.clone(),
+            applied_ms: self.now_ms,
+            removed_identities: self.compare_identities(&former, &next, &mut difference),
+            withdrawn_tokens: self.compare_tokens(&former, &next, &mut difference),
+            revoked: self.compare_certificates(&proposal.revocation_lists, &mut difference)?,
+            permissions: proposal.permissions,
+        };
+        let is_same =
+            policy.permissions == self.base.permissions && policy.revoked == self.base.revoked;
+        if is_same {
+            return Ok(Revision { bytes: None, changes: difference.changes });
+        }
+        self.check_basis(&difference)?;
+        let revocations = Revocations::import(&policy.revoked);
+        self.check_author(&next, &revocations)?;
+        self.check_quorum(&revocations, &mut difference)?;
+        let bytes = policy.encode();
+        if bytes.len() > POLICY_LEN_MAX {
+            return Err(too_large());
+        }
+        Ok(Revision { bytes: Some(bytes), changes: shortened(difference.changes, CHANGES_MAX) })
+    }
+
+    /// Every member must be able to read and enforce a policy.
+    fn check_members(&self) -> Result<(), String> {
+        let is_first = self.base.edition == 0;
+        for Member { node, answer, .. } in &self.members {
+            return Err(match answer {
+                Answer::TooOld => {
+                    format!("node {node} runs a release before 0.4.0; upgrade it first")
+                }
+                Answer::None { is_upgraded: false } if is_first && !self.apply.assumes_upgraded => {
+                    format!(
+                        "node {node} does not answer, and a release before 0.4.0 could not read the \
+                         policy; if the node was upgraded, add --assume-upgraded"
+                    )
+                }
+                Answer::Node(access) if is_first && !access.is_restricted => {
+                    format!(
+                        "node {node} has no permissions file; configure one on every node first"
+                    )
+                }
+                _ => continue,
+            });
+        }
+        Ok(())
+    }
+
+    /// A proposal from old files must not undo what has happened since.
+    fn check_basis(&self, difference: &Difference) -> Result<(), String> {
+        let Policy { edition, author, .. } = &*self.base;
+        if let Some(replaces) = self.apply.replaces.filter(|replaces| replaces != edition) {
+            let by = if *edition == 0 { String::new() } else { format!(", applied by {author}") };
+            return Err(format!(
+                "these files are based on edition {replaces}, but the cluster has edition \
+                 {edition}{by}; compare them with `leasehold policy show --permissions`, and then \
+                 add --replace {edition}"
+            ));
+        }
+        if !difference.revivals.is_empty() && !self.apply.allows_revival {
+            let revivals = shortened(difference.revivals.clone(), NAMED_MAX).join("; ");
+            return Err(format!(
+                "revoked credentials would work again ({revivals}); use the newest files, or add \
+                 --allow-revival"
+            ));
+        }
+        Ok(())
+    }
+
+    fn check_author(&self, next: &Permissions, revocations: &Revocations) -> Result<(), String> {
+        let author = &self.apply.author;
+        if author.is_rescuer {
+            let has_admin = next.identities().any(|identity| identity.admin);
+            return if has_admin { Ok(()) } else { Err("no identity has admin = true".to_owned()) };
+        }
+        let by_name = || Credential::Name(author.name.as_str().into());
+        let certificate = (!author.chain.is_empty()).then(|| Presented::of(&author.chain));
+        let is_valid = |identity: &Identity| {
+            certificate
+                .as_ref()
+                .is_none_or(|it| !it.is_among(revocations) && it.not_before >= since(identity))
+        };
+        let why = match next.identity(&author.token_sha256.map_or_else(by_name, Credential::Token))
+        {
+            Some(identity) if !identity.admin => "lose the admin right",
+            Some(identity) if is_valid(identity) => return Ok(()),
+            _ => "lose the credential that applies it",
+        };
+        Err(format!(
+            "{} would {why}; apply it with the credential of an administrator who remains",
+            author.name
+        ))
+    }
+
+    fn check_quorum(
+        &self,
+        revocations: &Revocations,
+        difference: &mut Difference,
+    ) -> Result<(), String> {
+        let is_revoked = |member: &&Member| {
+            member.access().is_some_and(|node| Presented::of(&node.chain).is_among(revocations))
+        };
+        let (revoked, others): (Vec<_>, Vec<_>) = self.members.iter().partition(is_revoked);
+        let voters = self.members.iter().filter(|member| member.votes).count();
+        let left = others.iter().filter(|member| member.votes && member.access().is_some()).count();
+        let nodes: Vec<_> = revoked.iter().map(|member| format!("node {}", member.node)).collect();
+        if !nodes.is_empty() && left <= voters / 2 {
+            return Err(format!(
+                "it revokes the certificate of {}, which leaves {left} of {voters} voters: no \
+                 quorum; install new certificates first",
+                nodes.join(", ")
+            ));
+        }
+        difference.changes.extend(nodes.iter().map(|node| format!("- {node} is cut off")));
+        Ok(())
+    }
+
+    /// Returns the identities that are gone.
+    fn compare_identities(
+        &self,
+        former: &Permissions,
+        next: &Permissions,
+        difference: &mut Difference,
+    ) -> Vec<(String, i64)> {
+        let mut removed: BTreeMap<_, _> = self.base.removed_identities.iter().cloned().collect();
+        for gone in former.identities().filter(|it| next.named(&it.name).is_none()) {
+            difference.changes.push(format!("- {}: the identity is removed", gone.name));
+            removed.insert(gone.name.to_string(), since(gone) + 1);
+        }
+        for identity in next.identities() {
+            let (name, before) = (&identity.name, former.named(&identity.name));
+            match before {
+                None => difference.changes.push(format!("+ {name}: {identity}")),
+                Some(before) if before != identity => {
+                    difference.changes.push(format!("~ {name}: {identity} (before: {before})"));
+                }
+                Some(_) => {}
+            }
+            let earliest = removed.remove(&**name).or(before.map(since)).unwrap_or(i64::MIN);
+            if since(identity) < earliest {
+                let line = format!(
+                    "+ {name}: earlier certificates, for lack of a later certificates-since"
+                );
+                difference.revive(line);
+            } else if before.is_some() && since(identity) > earliest {
+                difference.changes.push(format!("- {name}: all earlier certificates"));
+            }
+        }
+        removed.into_iter().collect()
+    }
+
+    /// Returns the access tokens that are withdrawn.
+    fn compare_tokens(
+        &self,
+        former: &Permissions,
+        next: &Permissions,
+        difference: &mut Difference,
+    ) -> Vec<[u8; 32]> {
+        let describe = |hash: [u8; 32], identity: &Identity| {
+            let digits = Credential::Token(hash).token_digits().unwrap_or_default();
+            format!("{}: access token {digits}", identity.name)
+        };
+        let has = |permissions: &Permissions, hash, identity: &Identity| {
+            permissions
+                .identity(&Credential::Token(hash))
+                .is_some_and(|it| it.name == identity.name)
+        };
+        let mut withdrawn: BTreeSet<_> = self.base.withdrawn_tokens.iter().copied().collect();
+        for (hash, identity) in next.tokens().filter(|(hash, it)| !has(former, *hash, it)) {
+            let line = format!("+ {}", describe(hash, identity));
+            if withdrawn.remove(&hash) {
+                difference.revive(line);
+            } else {
+                difference.changes.push(line);
+            }
+        }
+        for (hash, identity) in former.tokens().filter(|(hash, it)| !has(next, *hash, it)) {
+            difference.changes.push(format!("- {}", describe(hash, identity)));
+            withdrawn.extend(next.identity(&Credential::Token(hash)).is_none().then_some(hash));
+        }
+        withdrawn.into_iter().collect()
+    }
+
+    /// Returns the certificates that are revoked. Those that the lists lack stay so, because the lists
+    /// may be old, partial or of a new CA.
+    fn compare_certificates(
+        &self,
+        lists: &[Vec<u8>],
+        difference: &mut Difference,
+    ) -> Result<Vec<RevokedBy>, String> {
+        let tls = self.enforcer.tls();
+        let former = match self.base.edition {
+            0 => tls.map(Tls::revoked_by_files).unwrap_or_default(),
+            _ => self.base.revoked.clone(),
+        };
+        if lists.is_empty() {
+            return Ok(former);
+        }
+        let listed = tls.ok_or("revocation lists need nodes with TLS")?.read_lists(lists)?;
+        if let Some(added) = describe_missing(&listed, &former) {
+            difference.changes.push(format!("- {added}"));
+        }
+        let lacking = describe_missing(&former, &listed);
+        if self.apply.allows_revival {
+            difference.changes.extend(lacking.map(|lacking| format!("+ {lacking}")));
+            return Ok(listed);
+        }
+        let kept =
+            lacking.map(|lacking| format!("= {lacking}: not in the list, but still revoked"));
+        difference.changes.extend(kept);
+        Ok(Revocations::import(former.iter().chain(&listed)).export())
+    }
+}
+
+fn parse(permissions: &str) -> Result<Permissions, String> {
+    if permissions.len() > PERMISSIONS_LEN_MAX {
+        let mib = PERMISSIONS_LEN_MAX >> 20;
+        return Err(format!("the permissions are larger than the limit of {mib} MiB"));
+    }
+    if permissions.contains("PRIVATE KEY-----") {
+        return Err(
+            "the permissions contain a private key, which must not enter the log".to_owned()
+        );
+    }
+    access::parse(permissions)
+        .map_err(|problems| format!("the permissions: {}", problems.join("; ")))
+}
+
+/// Returns the time before which an identity's certificates are refused.
+fn since(identity: &Identity) -> i64 {
+    identity.certificates_since.unwrap_or(i64::MIN)
+}
+
+/// Describes the certificates that are among `these`, but not among `others`.
+fn describe_missing(these: &[RevokedBy], others: &[RevokedBy]) -> Option<String> {
+    let missing = these.iter().flat_map(|ca| {
+        let other = others.iter().find(|other| other.authority == ca.authority);
+        let known = other.map_or(&[][..], |other| &other.serials);
+        ca.serials.iter().filter(move |serial| known.binary_search(serial).is_err())
+    });
+    let missing: Vec<_> = missing.collect();
+    let hex = |serial: &&Vec<u8>| data_encoding::HEXLOWER.encode(serial);
+    match missing.len() {
+        0 => None,
+        1..=NAMED_MAX => {
+            Some(format!("certificate {}", missing.iter().map(hex).collect::<Vec<_>>().join(", ")))
+        }
+        count => Some(format!("{count} certificates")),
+    }
+}
+
+fn shortened(mut lines: Vec<String>, len_max: usize) -> Vec<String> {
+    if let Some(more @ 1..) = lines.len().checked_sub(len_max) {
+        lines.truncate(len_max);
+        lines.push(format!("and {more} more"));
+    }
+    lines
+}
+
+pub(super) fn too_large() -> String {
+    format!(
+        "the policy is larger than the limit of {} MiB; to forget expired certificates, apply a list \
+         without them with --allow-revival",
+        POLICY_LEN_MAX >> 20
+    )
+}

@@ -1,0 +1,177 @@
+//! Removes what a client that was shut out has left in the shard: its waits, and on an operator's
+//! request its sessions.
+//!
+//! Neither takes a key from a holder who may still use it. A wait is only cancelled, never released
+//! after its grant, and holds end as with `ForceRelease`.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use leasehold_core::State;
+use leasehold_protocol::access::{
+    AccessAction, AccessReply, AccessRequest, EndSessions, EndedSessions, InternalAction,
+};
+use leasehold_protocol::command::{Caller, Command};
+use leasehold_protocol::error::{ErrorClass, ErrorCode};
+use leasehold_protocol::ids::{LeaseId, NodeId, Number};
+use leasehold_protocol::outcome::Outcome;
+use leasehold_protocol::reply::Reply;
+use leasehold_protocol::shard::{check_label, check_reason};
+use openraft::AsyncRuntime;
+
+use super::{Origin, Shard};
+use crate::access::Access;
+use crate::env::{Env, give_way};
+use crate::raft::Leadership;
+use crate::reply::{OneReply, ReplyTo};
+
+/// Interval between two checks for a change of access.
+const LOOK_EVERY: Duration = Duration::from_millis(250);
+/// Time in which a client that was dismissed can come back with a new credential, and so keep its
+/// places in queues.
+const GRACE: Duration = Duration::from_secs(1);
+/// Time after a change of access by which a healthy node has removed the waits.
+pub const EVICTION_TIME: Duration = Duration::from_millis(1500);
+/// Number of waits or leases that are handled in one step.
+const STEP_LEN: usize = 1024;
+
+/// After each change of access, has the waits cancelled that this node's clients have sent with a
+/// credential that is no longer valid. Runs as one task per core.
+pub async fn run_evictions<E: Env>(shards: Vec<Rc<Shard<E>>>) {
+    let Some(access) = shards.first().map(|shard| shard.access.clone()) else { return };
+    let mut handled = access.changes();
+    loop {
+        E::doze(LOOK_EVERY).await;
+        let changes = access.changes();
+        if changes != handled {
+            E::Rt::sleep(GRACE).await;
+            let done = join_all(shards.iter().map(|shard| shard.evict_waits(&access))).await;
+            if !done.contains(&false) {
+                handled = changes;
+            }
+        }
+    }
+}
+
+impl<E: Env> Shard<E> {
+    /// Returns false if this must be tried again.
+    async fn evict_waits(self: &Rc<Self>, access: &Access) -> bool {
+        let is_revoked = |to: &ReplyTo| {
+            to.pass().and_then(|pass| pass.shown).is_some_and(|shown| !access.admits(&shown))
+        };
+        let mut after = None;
+        loop {
+            let (waits, last) = self.waits.borrow().find(after, STEP_LEN, is_revoked);
+            if waits.is_empty() {
+                give_way::<E>().await;
+            } else if !self.ask_to_drop(waits).await {
+                return false;
+            }
+            if last.is_none() {
+                return true;
+            }
+            after = last;
+        }
+    }
+
+    async fn ask_to_drop(self: &Rc<Self>, waits: Vec<(LeaseId, Number)>) -> bool {
+        let action = AccessAction::Internal(InternalAction::DropWaits { shard: self.id, waits });
+        let (to, answer) = OneReply::pair();
+        self.access_request(AccessRequest { timeout_ms: 0, action }, to, Origin::Client);
+        match answer.await {
+            // A leader before 0.4.0 does not know the request.
+            Ok(Reply::Error(error)) => error.code.class() == ErrorClass::NotApplied,
+            answer => answer.is_ok(),
+        }
+    }
+
+    /// Notes through which node a waiting acquire is sent again. From then on that node judges its
+    /// credential, which may be a new one.
+    pub(super) fn note_resent(&self, leadership: Leadership, caller: &Caller, to: &ReplyTo) {
+        if is_queued(&self.state.borrow(), caller.lease, caller.number) {
+            let via = to.pass().unwrap_or_default().via;
+            self.waits.borrow_mut().resent.insert((caller.lease, caller.number), (leadership, via));
+        }
+    }
+
+    /// Cancels waits at the request of the node `via`, unless another node has taken them over.
+    pub(super) async fn drop_waits(
+        self: &Rc<Self>,
+        leadership: Leadership,
+        waits: &[(LeaseId, Number)],
+        via: NodeId,
+    ) -> Result<AccessReply, ErrorCode> {
+        let has_moved = |wait| {
+            let resent = self.waits.borrow().resent.get(wait).copied();
+            resent.is_some_and(|(under, node)| under == leadership && node != via)
+        };
+        let waits = waits.iter().filter(|wait| !has_moved(*wait));
+        let cancels =
+            waits.filter_map(|&(lease, number)| cancel(&self.state.borrow(), lease, number));
+        self.propose_all(leadership, cancels.collect()).await?;
+        Ok(AccessReply::Done)
+    }
+
+    /// Ends the next leases of an identity: they are not renewed any more, their waits are cancelled,
+    /// and their holds are forced to end.
+    pub(super) async fn end_sessions(
+        self: &Rc<Self>,
+        leadership: Leadership,
+        end: &EndSessions,
+    ) -> Result<AccessReply, ErrorCode> {
+        check_label(&end.who).and(check_reason(&end.why))?;
+        let (mut ended, mut commands, mut last) = (EndedSessions::default(), Vec::new(), None);
+        for (examined, (lease, _)) in self.state.borrow().leases_after(end.after).enumerate() {
+            self.end_lease(lease, end, &mut ended, &mut commands);
+            if examined.max(commands.len()) >= STEP_LEN {
+                last = Some(lease);
+                break;
+            }
+        }
+        // Otherwise a key could be passed on to a waiter of the same identity.
+        commands.sort_by_key(|command| !matches!(command, Command::Cancel { .. }));
+        self.propose_all(leadership, commands).await?;
+        Ok(AccessReply::Ended { ended, last })
+    }
+
+    /// If the lease belongs to the identity, stops its renewals, and adds what ends it.
+    fn end_lease(
+        &self,
+        lease: LeaseId,
+        end: &EndSessions,
+        ended: &mut EndedSessions,
+        commands: &mut Vec<Command>,
+    ) {
+        let state = self.state.borrow();
+        let rest = state.lease(lease).and_then(|it| it.label().strip_prefix(end.identity.as_str()));
+        let is_its = rest.is_some_and(|rest| rest.starts_with('/'));
+        let Some(claims) = is_its.then(|| state.holds(lease)).flatten() else { return };
+        self.leases.borrow_mut().stop_renewals(lease);
+        ended.leases += 1;
+        ended.holds += claims.holds.len() as u64;
+        ended.waits += claims.waits.len() as u64;
+        if !claims.holds.is_empty() && !end.now {
+            let left = self.lease_left(lease).unwrap_or_default();
+            ended.longest_ms = ended.longest_ms.max(left.as_millis() as u32);
+        }
+        commands.extend(claims.waits.iter().filter_map(|number| cancel(&state, lease, *number)));
+        commands.extend(claims.holds.into_iter().map(|held| {
+            let (who, why) = (end.who.clone(), end.why.clone());
+            Command::ForceRelease { key: held.key, token: held.token, who, why, now: end.now }
+        }));
+        commands.extend(end.now.then_some(Command::Expire { lease }));
+    }
+}
+
+fn is_queued(state: &State, lease: LeaseId, number: Number) -> bool {
+    matches!(state.wait_result(lease, number), Some(Outcome::Queued { .. }))
+}
+
+/// Returns the cancel that the client of a waiting acquire could send itself.
+fn cancel(state: &State, lease: LeaseId, acquire: Number) -> Option<Command> {
+    let secret = state.lease(lease).filter(|_| is_queued(state, lease, acquire))?.secret();
+    let (number, floor) = (Number(acquire.0 + 1), Number(0));
+    let caller = Caller { lease, secret, number, floor, acks: Vec::new() };
+    Some(Command::Cancel { caller, release_if_granted: false })
+}
