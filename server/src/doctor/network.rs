@@ -174,7 +174,7 @@ async fn ask_peer(probe: &Probe<'_>, node: NodeId, at: SocketAddr) -> (bool, Fin
         {
             failure(&why, &format!("unless this node was removed, {}", renew(probe.about.0)))
         }
-        Some(Err(HandshakeError::Insecure(why))) if why.ends_with("listed in tls-crl") => {
+        Some(Err(HandshakeError::Insecure(why))) if why.contains("listed in tls-crl") => {
             failure(&why, &format!("{}; {IF_REMOVED}", renew(node)))
         }
         Some(Err(HandshakeError::Insecure(why))) => {

@@ -14,7 +14,7 @@ use crate::tls::NodeNet;
 /// the node does not answer, has no secret, or trusts other CAs.
 pub fn older_list(config: &Config) -> Option<String> {
     let (tls, secret) = (config.tls().ok()??, config.secret().ok()??);
-    let (list, authorities) = (settings::revocations(&tls), settings::authorities(config)?);
+    let (list, authorities) = (settings::revocations(&tls, false), settings::authorities(config)?);
     let (node, address) = (config.process.node_id, own_address(config).to_string());
     let active = OsRt::run(async {
         let net = NodeNet::new(Some(tls));

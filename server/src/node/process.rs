@@ -45,8 +45,7 @@ pub fn run(config: &Config, shutdown: Shutdown, metrics: Arc<Metrics>) -> Result
     let (wiring, ports) =
         Wiring::new(setup(config, &dir, tls.clone(), limits, Arc::clone(&metrics))?);
     let wiring = Arc::new(wiring);
-    let mut reloader = Reloader::new(config, &wiring.setup, tls.clone());
-    shutdown.reload().add(move || reloader.reload());
+    Reloader::start(config, &wiring.setup, tls.clone(), shutdown.reload());
     sigbus::install(i32::from(Exit::StorageFailed.code())).map_err(NodeError::internal)?;
     let core_dirs = (0..config.process.cores).map(|core| dir.core_dir(core));
     let core_dirs = core_dirs.collect::<Result<Vec<_>, _>>()?;

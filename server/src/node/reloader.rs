@@ -3,17 +3,22 @@
 //! Invariant: every change in these files is either applied, or reported in the log and to the cluster.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use leasehold_input::show;
 
 use super::settings;
 use super::setup::Setup;
-use crate::access::Access;
+use crate::access::{self, Access};
 use crate::admin::{ActiveSettings, Counter, Metrics, Setting};
 use crate::config::Config;
+use crate::env::Clock as _;
 use crate::raft::peers::seal;
+use crate::reload::Reload;
+use crate::rt::clock::OsClock;
 use crate::tls::Tls;
+
+const FILE_IGNORED: &str = "the access policy overrides the changed permissions file";
 
 /// See the module.
 pub(super) struct Reloader {
@@ -25,11 +30,25 @@ pub(super) struct Reloader {
     previous_secret: Option<Arc<[u8]>>,
     /// What the node runs with, by name.
     active: BTreeMap<String, Setting>,
+    /// What the last reload could not apply.
+    unapplied: Vec<String>,
+    /// Since when this process has enforced the present policy, in Unix milliseconds.
+    policy_since_ms: u64,
 }
 
 impl Reloader {
-    /// Publishes the settings with which the node starts.
-    pub(super) fn new(config: &Config, setup: &Setup, tls: Option<Tls>) -> Self {
+    /// Publishes the settings with which the node starts, and follows reloads and the policy.
+    pub(super) fn start(config: &Config, setup: &Setup, tls: Option<Tls>, signal: &Reload) {
+        let shared = Arc::new(Mutex::new(Self::new(config, setup, tls)));
+        let action = |run: fn(&mut Self)| {
+            let shared = Arc::clone(&shared);
+            move || run(&mut shared.lock().unwrap_or_else(PoisonError::into_inner))
+        };
+        signal.add(action(Self::reload));
+        setup.enforcer.on_change(action(Self::follow_policy));
+    }
+
+    fn new(config: &Config, setup: &Setup, tls: Option<Tls>) -> Self {
         let mut reloader = Self {
             config: config.clone(),
             tls,
@@ -38,6 +57,8 @@ impl Reloader {
             secret: Arc::clone(&setup.peer_secret),
             previous_secret: setup.previous_secret.clone(),
             active: BTreeMap::new(),
+            unapplied: Vec::new(),
+            policy_since_ms: 0,
         };
         reloader.note(settings::fixed(
             config,
@@ -45,14 +66,20 @@ impl Reloader {
             setup.previous_secret.as_deref(),
         ));
         reloader.note([settings::permissions(config, &setup.access)]);
-        reloader.note_tls();
-        reloader.publish(Vec::new());
+        reloader.note_authorities();
+        reloader.follow_policy();
         reloader
+    }
+
+    fn follow_policy(&mut self) {
+        self.policy_since_ms = OsClock.wall_ms();
+        self.unapplied.retain(|change| change != FILE_IGNORED);
+        self.publish();
     }
 
     /// Applies what it can. Every client can read what it publishes, so only the log has details of
     /// the configuration and the permissions.
-    pub(super) fn reload(&mut self) {
+    fn reload(&mut self) {
         let (mut now, mut unapplied) = (self.config.reread(), Vec::new());
         if let Some(error) = now.error {
             self.metrics.handle(0).count(Counter::ReloadErrors);
@@ -63,14 +90,25 @@ impl Reloader {
         unapplied.extend(self.await_restart(now.need_restart));
         match self.tls.as_ref().and_then(|tls| tls.with_crl(now.tls_crl).reload(&self.metrics)) {
             Some(why) => unapplied.push(show::brief(&why)),
-            None => self.note_tls(),
+            None => self.note_authorities(),
         }
         if self.access.reload(&self.metrics, |digest| seal(&self.secret, digest)) {
             self.note([settings::permissions(&self.config, &self.access)]);
         } else {
             unapplied.push("the permissions file cannot be used".to_owned());
         }
-        self.publish(unapplied);
+        unapplied.extend(self.ignores_new_permissions().then(|| FILE_IGNORED.to_owned()));
+        self.unapplied = unapplied;
+        self.publish();
+    }
+
+    /// A file that is merely older than the policy is no change.
+    fn ignores_new_permissions(&self) -> bool {
+        self.config.cluster.permissions.as_deref().is_some_and(|file| {
+            self.access.edition() > 0
+                && settings::modified_ms(file) > self.policy_since_ms
+                && access::read(file).is_ok_and(|read| read.digest() != self.access.digest())
+        })
     }
 
     /// Returns the keys of the files that no longer have the secrets in use.
@@ -97,9 +135,8 @@ impl Reloader {
         (!keys.is_empty()).then_some(text).inspect(|text| tracing::warn!("{text}"))
     }
 
-    fn note_tls(&mut self) {
-        let Some(revocations) = self.tls.as_ref().map(settings::revocations) else { return };
-        self.note(settings::authorities(&self.config).into_iter().chain([revocations]));
+    fn note_authorities(&mut self) {
+        self.note(self.tls.as_ref().and_then(|_| settings::authorities(&self.config)));
     }
 
     fn note(&mut self, settings: impl IntoIterator<Item = Setting>) {
@@ -108,8 +145,14 @@ impl Reloader {
         }
     }
 
-    fn publish(&self, unapplied: Vec<String>) {
-        let shared = self.active.values().cloned().collect();
+    fn publish(&mut self) {
+        let edition = self.access.edition();
+        self.note([settings::policy(edition)]);
+        self.note(self.tls.as_ref().map(|tls| settings::revocations(tls, edition > 0)));
+        if edition > 0 {
+            self.active.remove("permissions");
+        }
+        let (shared, unapplied) = (self.active.values().cloned().collect(), self.unapplied.clone());
         self.metrics.health().set_settings(ActiveSettings { shared, unapplied });
     }
 }

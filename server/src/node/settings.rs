@@ -40,6 +40,7 @@ pub(super) fn fixed(config: &Config, secret: &[u8], previous: Option<&[u8]>) -> 
     vec![
         Setting { digest: seal(secret, 0), ..dated("secret-file", secret_ms) },
         hidden("previous-secret-file", previous.map(|previous| seal(previous, 0))),
+        hidden("rescue-token-file", config.process.rescue_token_file.as_ref().map(|_| 1)),
         plain("tls", &tls),
         plain("heartbeat-ms", &cluster.heartbeat_ms),
         plain("election-min-ms", &cluster.election_min_ms),
@@ -61,6 +62,13 @@ pub(super) fn permissions(config: &Config, access: &Access) -> Setting {
     Setting { digest: access.digest(), guards_access: true, ..setting }
 }
 
+/// Describes the cluster's policy; the edition 0 is none.
+pub(super) fn policy(edition: u64) -> Setting {
+    let shown = if edition == 0 { NONE.to_owned() } else { format!("edition {edition}") };
+    let none = dated("policy", 0);
+    Setting { digest: edition, version: (edition, 0), shown, guards_access: true, ..none }
+}
+
 /// Describes the trusted CAs, in any order, as their file has them now.
 pub(crate) fn authorities(config: &Config) -> Option<Setting> {
     let file = config.process.tls_ca.as_deref()?;
@@ -75,11 +83,14 @@ pub(crate) fn authorities(config: &Config) -> Option<Setting> {
     })
 }
 
-/// Describes the revocation lists in use.
-pub(crate) fn revocations(tls: &Tls) -> Setting {
+/// Describes the revocation lists in use. With a policy, only what they add to it counts.
+pub(crate) fn revocations(tls: &Tls, has_policy: bool) -> Setting {
     let (lists, none) = (tls.lists(), dated("tls-crl", 0));
-    let Some(version) = lists.version else { return Setting { shown: NONE.to_owned(), ..none } };
-    let shown = count(lists.count, "revoked certificate");
+    let Some(version) = lists.version.filter(|_| lists.count > 0 || !has_policy) else {
+        return Setting { shown: NONE.to_owned(), ..none };
+    };
+    let beyond = if has_policy { " beyond the policy" } else { "" };
+    let shown = count(lists.count, "revoked certificate") + beyond;
     Setting { digest: lists.digest, version, shown, guards_access: lists.count > 0, ..none }
 }
 
@@ -89,7 +100,7 @@ fn dated(name: &str, time_ms: u64) -> Setting {
     Setting { name, digest: 0, version: (0, time_ms), shown, guards_access: false }
 }
 
-fn modified_ms(file: &Path) -> u64 {
+pub(super) fn modified_ms(file: &Path) -> u64 {
     let modified = file.metadata().and_then(|metadata| metadata.modified()).ok();
     modified.and_then(|at| at.duration_since(UNIX_EPOCH).ok()).map_or(0, |it| it.as_millis() as u64)
 }

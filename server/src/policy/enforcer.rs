@@ -9,6 +9,7 @@ use leasehold_protocol::access::{CredentialsInUse, NodeAccess};
 use super::document::Policy;
 use crate::access::{self, Access};
 use crate::identity::{load_policy, store_policy};
+use crate::reload::Reload;
 use crate::tls::Tls;
 
 /// See the module.
@@ -18,12 +19,19 @@ pub struct Enforcer {
     tls: Option<Tls>,
     data_dir: Option<PathBuf>,
     policy: Arc<Mutex<Arc<Policy>>>,
+    on_change: Reload,
 }
 
 impl Enforcer {
     /// Creates the enforcer of a node that has neither TLS nor files.
     pub fn new(access: Access) -> Self {
-        Self { access, tls: None, data_dir: None, policy: Arc::default() }
+        Self {
+            access,
+            tls: None,
+            data_dir: None,
+            policy: Arc::default(),
+            on_change: Reload::default(),
+        }
     }
 
     /// Creates an enforcer, which at once enforces the policy in the data directory, if there is one.
@@ -35,6 +43,11 @@ impl Enforcer {
             })?;
         }
         Ok(enforcer)
+    }
+
+    /// Runs `action` whenever a new edition is enforced, on a thread that may block.
+    pub fn on_change(&self, action: impl FnMut() + Send + 'static) {
+        self.on_change.add(action);
     }
 
     /// Enforces a policy of the log, and stores it. If it cannot be enforced, the fences of the shards
@@ -67,6 +80,7 @@ impl Enforcer {
             );
         }
         *self.policy.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(policy);
+        self.on_change.run();
         Ok(())
     }
 

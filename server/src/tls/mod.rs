@@ -162,9 +162,9 @@ impl Tls {
         self.current().expiry.clone()
     }
 
-    /// Returns what nodes compare of the revocation lists in use.
+    /// Returns what the lists of `tls-crl` revoke beyond the policy, for the comparison of nodes.
     pub fn lists(&self) -> ListSummary {
-        self.current().revocations.summary()
+        self.current().revocations.summary(&self.policy.get())
     }
 
     /// Returns a sentence for each CA whose revocation list is outdated or absent.

@@ -221,10 +221,14 @@ impl Revocations {
         self.0.values().map(|revoked| revoked.serials.len()).sum()
     }
 
-    pub(super) fn summary(&self) -> ListSummary {
-        let (mut hash, mut version) = (Sha256::new(), None);
+    /// Leaves out the certificates that `policy` revokes too.
+    pub(super) fn summary(&self, policy: &Self) -> ListSummary {
+        let (mut hash, mut count, mut version) = (Sha256::new(), 0, None);
         for (ca, revoked) in &self.0 {
-            for serial in revoked.serials.keys() {
+            let covered = policy.0.get(ca).map(|it| &it.serials);
+            let is_own = |serial: &&BigUint| covered.is_none_or(|it| !it.contains_key(*serial));
+            for serial in revoked.serials.keys().filter(is_own) {
+                count += 1;
                 hash.update(&ca.key);
                 hash.update(serial.to_bytes_be());
             }
@@ -236,7 +240,7 @@ impl Revocations {
             }
         }
         let digest = u64::from_be_bytes(*hash.finalize().first_chunk().expect("it is longer"));
-        ListSummary { count: self.count(), digest, version }
+        ListSummary { count, digest, version }
     }
 
     /// Returns whether a certificate of the chain is revoked. One that cannot be parsed might be.

@@ -25,7 +25,7 @@ impl Rejection {
             HandshakeError::Refused { code: ErrorCode::FOREIGN_DISK, .. } => {
                 Some(Self::ForeignDisk)
             }
-            HandshakeError::Insecure(why) if why.ends_with("listed in tls-crl") => {
+            HandshakeError::Insecure(why) if why.contains("listed in tls-crl") => {
                 Some(Self::Revoked)
             }
             HandshakeError::Insecure(_)

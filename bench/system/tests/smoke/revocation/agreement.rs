@@ -80,6 +80,28 @@ fn slow_a_node_that_misses_a_revocation_is_named() {
 
 #[test]
 #[ignore = "slow"]
+fn slow_a_policy_settles_the_differences_that_it_covers() {
+    let (_slot, site) = (process::beside_others(), Site::new());
+    let admin = format!("{PERMISSIONS}\nadmin = true");
+    let mut cluster = site.start(3, Some(admin.clone()));
+    cluster.write_permissions(&format!("{admin}\n[other]")).unwrap();
+    site.publish(site.ca.list(1, &[LEAKED]));
+    reload(&mut cluster, 1, "status_digest");
+    status_says(&cluster, 1, "differs: node 1");
+    let mut apply = site.client(&cluster, "tests");
+    apply.args(["policy", "apply", "--crl"]).arg(site.keys.path("crl"));
+    apply.arg("--permissions").arg(cluster.path().join("permissions.toml")).succeeds();
+    status_says(&cluster, 0, "leads\n1 more node may fail");
+
+    cluster.write_permissions(&admin).unwrap();
+    site.publish(site.ca.list(2, &[LEAKED, LEAKED + 1]));
+    reload(&mut cluster, 2, "is ignored");
+    status_says(&cluster, 1, "newer on node 2 (1 revoked certificate beyond the policy)");
+    status_says(&cluster, 1, "node 2 was incomplete: the access policy overrides");
+}
+
+#[test]
+#[ignore = "slow"]
 fn slow_a_rolling_change_goes_on_and_a_reload_names_what_needs_a_restart() {
     let (_slot, site) = (process::beside_others(), Site::new());
     let mut cluster = site.start(3, None);
