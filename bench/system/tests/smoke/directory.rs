@@ -175,6 +175,42 @@ fn slow_credentials_overlap_until_they_are_withdrawn() {
 
 #[test]
 #[ignore = "slow"]
+fn slow_once_a_policy_is_applied_no_change_needs_a_reload() {
+    let _slot = process::beside_others();
+    let (site, own, port) = one_node();
+    let _node = site.start(port);
+    site.operate("status --wait-healthy");
+    site.copy_ci("certificate");
+    site.run("tenant token ci --apply");
+    site.copy_ci("old-token");
+    site.admits("old-token");
+    for line in ["tenant token ops", "tenant token ops", "tenant token ci"] {
+        site.run(line);
+    }
+    site.run("tenant token ci --finish");
+    site.refuses("old-token", "access token");
+    site.admits("clients/ci");
+
+    let edition = site.read("policy-edition");
+    assert!(site.run("tenant add web --no-apply").contains("until you run"));
+    site.replace(&format!("{own}/permissions.toml"), "web/*", "shop/*");
+    assert_eq!(site.read("policy-edition"), edition);
+    fs::rename(site.path("clients/ops"), site.path("admin")).unwrap();
+    let mut revoke = leaseholdd(site.0.path(), "cert revoke certificate/client.pem");
+    revoke.env_remove("LEASEHOLD_ENDPOINTS");
+    let (code, text) = ended(revoke);
+    assert!(code == 18 && text.contains("run `leaseholdd tenant apply --dir .`"), "{text}");
+    site.admits("certificate");
+    let mut retry = Command::new("bash");
+    retry.args(["-c", r#". admin/env && "$0" tenant apply"#]).current_dir(site.0.path());
+    retry.arg(process::binary("leaseholdd").unwrap());
+    succeeds(retry);
+    site.refuses("certificate", "revoked");
+    assert_eq!(client("bash", &site.path("clients/web"), "lock shop/job -- true").0, 0);
+}
+
+#[test]
+#[ignore = "slow"]
 fn slow_new_nodes_join_by_the_printed_steps_and_clients_find_them() {
     let _slot = process::beside_others();
     let (site, _, port) = one_node();

@@ -346,7 +346,8 @@ impl Cluster {
         let pair = cert::issue_node(&self.ca, node.cluster(), node.id)?;
         self.dir.put(node.dir.join("node.pem"), pair.certificate, 0o640);
         self.dir.put(node.dir.join("node-key.pem"), pair.key, 0o640);
-        let text = self.dir.reload_step() + &revoke::last_step(&self.dir, &superseded, "then");
+        let text =
+            self.dir.reload_step() + &revoke::last_step(&self.dir, &superseded, "afterwards");
         self.dir.commit().map(|()| text)
     }
 

@@ -93,7 +93,10 @@ impl Applying {
             let notes = revoke::enable(dir)?;
             match dir.reload_step() {
                 none if none.is_empty() => none,
-                copy => format!("{notes}{copy}or, instead of copying, run {apply}\n"),
+                copy => format!(
+                    "{notes}{copy}or copy nothing, and let the cluster carry its policy from now \
+                     on: {apply}\n"
+                ),
             }
         };
         dir.commit()?;
@@ -185,8 +188,8 @@ impl Call {
             shell.env("LEASEHOLD_CLUSTER", nodes[0].cluster()).args(["-c", r#"exec "$0" "$@""#]);
         } else {
             return Err(format!(
-                "without {CLIENTS}/{OPERATOR}/env, set LEASEHOLD_ENDPOINTS and an administrator's \
-                 credentials"
+                "LEASEHOLD_ENDPOINTS is not set; set it and an administrator's credentials, which \
+                 stand in for {CLIENTS}/{OPERATOR}/env"
             ));
         }
         let beside = env::current_exe().ok().map(|server| server.with_file_name(PROGRAM));
