@@ -302,7 +302,8 @@ impl Core {
     pub(super) fn try_send(&mut self, id: OpId) {
         let key = self.ops[&id].lease;
         let lease = self.leases.get_mut(&key).expect("a pending op has a lease");
-        let number = lease.id.and_then(|_| lease.numbers.take());
+        let is_open = lease.id.is_some() && lease.evicted_at.is_none();
+        let number = is_open.then(|| lease.numbers.take()).flatten();
         let Some(number) = number else { return lease.unsent.push_back(id) };
         self.ops.get_mut(&id).expect("looked up above").number = Some(number);
         let shard = lease.shard;
@@ -402,6 +403,9 @@ impl Core {
             self.start_cancel(id, false);
         } else if self.waits_in_line(id) {
             self.line_up(id);
+        } else if self.ops[&id].waited {
+            // It has left the queue, and was not sent again yet.
+            self.finish_op(id, Failure::of(ErrorCode::TIMED_OUT));
         }
     }
 
@@ -544,15 +548,17 @@ impl Core {
     }
 
     /// Sends an acquire under a new number, because a node has cancelled it in this client's name. Nodes
-    /// do that to the waits of a credential that they no longer accept.
+    /// do that to the waits of a credential that they no longer accept, and of a session that an operator
+    /// has ended. A renewal tells these apart.
     fn queue_again(&mut self, id: OpId) {
         let op = self.ops.get_mut(&id).expect("the caller looked it up");
         let (key, number) = (op.lease, op.number.take().expect("it was sent"));
         let lease = self.leases.get_mut(&key).expect("a pending op has a lease");
         lease.numbers.settle(number, true);
         lease.numbers.settle(Number(number.0 + 1), true);
+        lease.evicted_at = Some(self.now);
         self.try_send(id);
-        self.send_unsent(key);
+        self.renew_soon(key);
     }
 
     /// The final outcome of an acquire, from its own reply or from its cancel's.

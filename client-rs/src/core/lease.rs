@@ -63,6 +63,8 @@ pub(crate) struct Lease {
     pub(super) pending: SortedSet<OpId>,
     /// Those of the pending acquires that were not sent yet, in the order of the calls.
     pub(super) unsent: VecDeque<OpId>,
+    /// When a node cancelled one of its waits. No acquire is sent until a later renewal has succeeded.
+    pub(super) evicted_at: Option<BootTime>,
     /// Releases without an answer.
     pub(super) releasing: SortedSet<OpId>,
     /// The keys that its session acquires or holds.
@@ -106,6 +108,7 @@ impl Lease {
             watched: SortedSet::new(),
             pending: SortedSet::new(),
             unsent: VecDeque::new(),
+            evicted_at: None,
             releasing: SortedSet::new(),
             lines: Table::new(),
             capped: BTreeSet::new(),
@@ -134,7 +137,8 @@ impl Lease {
 
     /// Returns whether a renewal at the known version would only extend its validity.
     pub(super) fn may_be_calm(&self) -> bool {
-        let is_awaited = self.has_unreported() || !self.asks.is_empty();
+        let is_awaited =
+            self.has_unreported() || !self.asks.is_empty() || self.evicted_at.is_some();
         let is_safe = !self.at_risk && self.capped.is_empty() && self.versions.is_current();
         self.session.is_some() && is_safe && !is_awaited && self.watched.is_empty()
     }

@@ -115,6 +115,12 @@ impl Core {
             Judgement::Known => self.extend(key, until, result.version),
             Judgement::Other => self.park_renewal(key, result.version, sent_at),
         }
+        let Some(lease) = self.leases.get_mut(&key) else { return };
+        if lease.evicted_at.take_if(|at| *at <= sent_at).is_some() {
+            self.send_unsent(key);
+        } else if lease.evicted_at.is_some() {
+            self.renew_soon(key);
+        }
     }
 
     /// Extends a lease's validity and reports what was waiting for that.

@@ -53,13 +53,29 @@ fn a_wait_that_a_node_has_cancelled_queues_again_under_a_new_number() {
     for wait in [Wait::Unlimited, Wait::For(ms(60_000))] {
         let (mut rig, _, op, first) = Rig::waiting(wait);
         rig.outcome(&first, CANCELLED);
+        rig.renew_next(0);
         let second = rig.take_acquire();
         assert_eq!(second.caller().number, Number(4));
         assert_eq!(second.caller().acks, [Number(1), Number(2)], "the node's cancel is forgotten");
         // The node's cancel may also overtake the acquire.
         rig.refuse(&second, ErrorCode::CANCELLED);
+        rig.renew_next(0);
         rig.grant_next(5, 0);
         rig.acquired(op).expect("granted");
+    }
+}
+
+#[test]
+fn a_wait_of_a_session_that_an_operator_has_ended_stays_out_of_the_queue() {
+    let limited = (Wait::For(ms(1_000)), ErrorCode::TIMED_OUT);
+    for (wait, end) in [(Wait::Unlimited, ErrorCode::LEASE_LOST), limited] {
+        let (mut rig, _, op, first) = Rig::waiting(wait);
+        rig.outcome(&first, CANCELLED);
+        let renewal = rig.take_renew();
+        rig.not_renewed(&renewal, ErrorCode::LEASE_EXPIRING);
+        rig.advance(3 * TTL);
+        assert!(!rig.has_sent(|command| matches!(command, Command::Acquire { .. })));
+        assert_eq!(rig.acquired(op).expect_err("it ends").code, end);
     }
 }
 
