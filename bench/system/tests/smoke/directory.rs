@@ -259,10 +259,11 @@ fn a_new_node_inherits_settings_or_the_operator_is_told() {
     let site = Site::new("10.0.0.1 10.0.0.2 10.0.0.3 --zones x,y,z");
     site.replace("nodes/10.0.0.1/config.toml", "0.0.0.0:", "10.0.0.1:");
     site.replace("nodes/10.0.0.1/config.toml", "127.0.0.1:7402", "10.0.0.1:9100");
-    site.remove_key("nodes/10.0.0.1", "node-id");
+    site.replace("nodes/10.0.0.1/config.toml", "node-id = 1", "rescue-token-file = 'rescue'");
     assert!(!site.run("node add 10.0.0.4 --zone x").contains("check ./nodes"));
     site.has("nodes/10.0.0.4/config.toml", "peer-listen = \"10.0.0.4:7401\"");
     site.has("nodes/10.0.0.4/config.toml", "admin-listen = \"10.0.0.4:9100\"");
+    assert!(!site.read("nodes/10.0.0.4/config.toml").contains("rescue"));
     let steps = site.run("node add e");
     assert!(steps.contains("client-listen is 0.0.0.0:7400, because 10.0.0.1:7400"), "{steps}");
 

@@ -12,6 +12,9 @@ use super::{CA, CONFIG, NODES, at, edit};
 use crate::cli::cert::{self, Certificate};
 use crate::config::{self, HostPort};
 
+/// This key opens one node in an emergency, so no other node inherits it.
+const RESCUE_TOKEN: &str = "rescue-token-file";
+
 #[derive(Clone)]
 pub(super) struct Node {
     pub(super) dir: PathBuf,
@@ -83,6 +86,7 @@ impl Node {
     ) -> Result<BTreeMap<PathBuf, String>, String> {
         let mut keys: Vec<(&str, _)> = differences.keys.clone().into_iter().collect();
         keys.extend([("node-id", Some(Value::Integer(id as i64))), ("join", Some(true.into()))]);
+        keys.push((RESCUE_TOKEN, None));
         let (nodes, mut files) = (dir.join(NODES), BTreeMap::new());
         let new = nodes.canonicalize().map_err(at(&nodes))?.join(host.dir_name());
         let path_of = |name: &Path| Some(Value::from(new.join(name).display().to_string()));
@@ -93,7 +97,10 @@ impl Node {
             let path = Path::new(value.as_str().unwrap_or_default());
             let Some(name) = path.file_name().map(Path::new) else { continue };
             let is_new = !self.config.contains_key(key) && key == "tls-crl";
-            if is_new || key != "tls-key" && self.dir.join(name).is_file() {
+            if is_new
+                || !["tls-key", RESCUE_TOKEN].contains(&key.as_str())
+                    && self.dir.join(name).is_file()
+            {
                 files.insert(name.to_owned(), dir.read(&self.dir.join(name))?);
             }
             if self.is_in_place() && path.parent() == Some(self.installed()) {
