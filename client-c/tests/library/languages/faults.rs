@@ -143,16 +143,20 @@ fn locks_and_waits_survive_the_rotation_of_their_access_token() {
     let (keys, others) = (spec.keys.clone().unwrap(), spec.permissions.clone().unwrap());
     let permissions = |tokens: &[&str]| {
         let hashes: Vec<_> = tokens.iter().map(|token| token_hash(token)).collect();
-        format!("{others}\n[jobs]\nlock = ['jobs/*']\ntoken-sha256 = {hashes:?}")
+        format!("{others}\nadmin = true\n[jobs]\nlock = ['jobs/*']\ntoken-sha256 = {hashes:?}")
     };
-    let allow = |servers: &mut Servers, tokens: &[&str]| {
-        servers.cluster.write_permissions(&permissions(tokens)).unwrap();
-        servers.signal_nodes(Signal::HUP);
+    let allow = |servers: &Servers, tokens: &[&str]| {
+        let (policy, edition) = (keys.path("policy.toml"), keys.path("edition"));
+        fs::write(&policy, permissions(tokens)).unwrap();
+        let mut apply = servers.cluster.command_line().unwrap();
+        apply.args(["policy", "apply", "--permissions"]).arg(policy);
+        let output = apply.arg("--edition-file").arg(edition).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
     };
     spec.permissions = Some(permissions(&[OLD]));
     let (file, ca) = (keys.path("token"), keys.path("ca.pem"));
     fs::write(&file, OLD).unwrap();
-    let mut scene = Scene::new(spec);
+    let scene = Scene::new(spec);
     let files = format!("access-token-file={} ca={}", file.display(), ca.display());
     let users = scene.users(FAILOVER_TTL, &files);
     let mut shell = scene.servers.cluster.command_line().unwrap();
@@ -162,10 +166,10 @@ fn locks_and_waits_survive_the_rotation_of_their_access_token() {
     let mut shell = Process::spawn(shell).unwrap();
     until("the shell has its lock", || scene.rival.holder("jobs/shell").is_some());
 
-    // Nobody gets the time to notice the new file before the old token is gone.
-    allow(&mut scene.servers, &[OLD, NEW]);
+    // The old token goes before most clients have noticed the new file.
+    allow(&scene.servers, &[OLD, NEW]);
     fs::write(&file, NEW).unwrap();
-    allow(&mut scene.servers, &[NEW]);
+    allow(&scene.servers, &[NEW]);
     sleep(FAILOVER_TTL);
     for user in users {
         user.take_over(&scene.rival);
