@@ -8,6 +8,7 @@ TIMES ?= 10
 PREFIX ?= /usr/local
 PROFILE ?= release
 BUILT ?= target/$(PROFILE:dev=debug)
+CLI = $(BUILT)/leasehold
 ROOT := $(DESTDIR)$(PREFIX)
 PEERS ?= target/tools/peers
 COMMA := ,
@@ -39,16 +40,16 @@ install: ## Installs programs, manual, completions, services and the C library b
 	$(MAKE) -C client-c install
 	$(MAKE) install-programs
 
-# Without building. BUILT is where the programs are.
+# Without building. BUILT is where the programs are, and CLI a `leasehold` that runs on this machine.
 install-programs:
 	install -d $(ROOT)/bin $(ROOT)/share/bash-completion/completions \
 		$(ROOT)/share/zsh/site-functions $(ROOT)/share/fish/vendor_completions.d $(ROOT)/share/leasehold \
 		$(ROOT)/lib/systemd/system
 	install -m 755 $(BUILT)/leasehold $(BUILT)/leaseholdd $(BUILT)/leasehold-grpc $(ROOT)/bin
-	$(BUILT)/leasehold man $(ROOT)/share/man/man1
-	$(BUILT)/leasehold completions bash > $(ROOT)/share/bash-completion/completions/leasehold
-	$(BUILT)/leasehold completions zsh > $(ROOT)/share/zsh/site-functions/_leasehold
-	$(BUILT)/leasehold completions fish > $(ROOT)/share/fish/vendor_completions.d/leasehold.fish
+	$(CLI) man $(ROOT)/share/man/man1
+	$(CLI) completions bash > $(ROOT)/share/bash-completion/completions/leasehold
+	$(CLI) completions zsh > $(ROOT)/share/zsh/site-functions/_leasehold
+	$(CLI) completions fish > $(ROOT)/share/fish/vendor_completions.d/leasehold.fish
 	install -m 644 docs/monitoring/* client-rs/grpc/leasehold.proto server/deploy/needrestart.conf \
 		$(ROOT)/share/leasehold
 	find docs -type f ! -path 'docs/book/*' ! -name '*.pyc' -exec install -D -m 644 {} $(ROOT)/share/doc/leasehold/{} ';'
@@ -57,7 +58,7 @@ install-programs:
 
 DIST_TOOLS := $(CURDIR)/target/tools/dist
 
-dist: $(DIST_TOOLS)/installed ## Builds archives, deb and rpm packages, the wheel and the jar into target/dist; needs Python.
+dist: $(DIST_TOOLS)/installed ## Builds archives, deb and rpm packages, the wheel and the jar into target/dist, also for TARGET=aarch64; needs Python.
 	PATH="$(DIST_TOOLS)/bin:$$PATH" server/deploy/dist.sh
 
 shipped: $(DIST_TOOLS)/installed ## Builds only the leaseholdd of `make dist`, optimised with a profile, into target/nodes.
@@ -125,6 +126,7 @@ lint: target/tools/python/installed target/tools/js/installed ## Lints new files
 	target/tools/python/bin/python .ci/lint.py --features leasehold-system/s3 $(ARGS)
 	$(MAKE) -C client-c/java lint
 	$(MAKE) -C client-rs/grpc/go lint
+	$(MAKE) -C bench/porcupine lint
 
 target/tools/python/installed: .ci/requirements.txt
 	python3 -m venv --clear $(@D)
