@@ -3,11 +3,13 @@
 #
 #   make jar    builds OUT/leasehold.jar, with the C library inside
 #   make dist   builds the jar, sources, Javadoc and POM into OUT, under the names that Maven expects
+#   make native puts LIBRARY and a shim for another MACHINE, such as aarch64, into the directory NATIVE
 #   make test   runs the JUnit tests against the debug build of `make build`; TESTS=PATTERN selects some
 #   make lint   compiles every Java file that is not frozen, and checks the library's documentation
 #
 # JDK=DIRECTORY selects a JDK. LIBRARY=FILE packs that C library instead of building one. NOTICES=FILE adds a
-# file to the licences. SHIM=FILE also puts the JNI shim there.
+# file to the licences. SHIM=FILE also puts the JNI shim there. With NATIVE=DIRECTORY, `make dist` adds
+# the libraries in it to the jar.
 
 ROOT := ../..
 PROFILE ?= capi
@@ -24,13 +26,15 @@ STAGE := umask 022; stage=$$(mktemp -d); trap 'rm -rf "$$stage"' EXIT
 MAVEN = $(if $(JDK),JAVA_HOME="$(abspath $(JDK))") MAVEN_OPTS="-XX:TieredStopAtLevel=1 -XX:+UseSerialGC $$MAVEN_OPTS" \
 	mvn --batch-mode --no-transfer-progress -Doutput="$$stage" -Dlibrary="$(abspath $(PACKED))" \
 	$(if $(NOTICES),-Dnotices="$(abspath $(NOTICES))")
-KEEP_SHIM = $(if $(SHIM),install -D "$$stage"/classes/leasehold/native/*/libleasehold_jni.so "$(SHIM)")
+MACHINE := $(shell uname -m)
+STAGED_NATIVE := "$$stage"/classes/leasehold/native
+KEEP_SHIM = $(if $(SHIM),install -D $(STAGED_NATIVE)/linux-$(MACHINE)/libleasehold_jni.so "$(SHIM)")
 
 SHELL := bash
 .ONESHELL:
 .SHELLFLAGS := -o pipefail -ec
 .SILENT:
-.PHONY: jar dist test lint jdk library
+.PHONY: jar dist native test lint jdk library
 
 jar: jdk $(if $(LIBRARY),,library)
 	$(STAGE)
@@ -40,9 +44,17 @@ jar: jdk $(if $(LIBRARY),,library)
 
 dist: jdk $(if $(LIBRARY),,library)
 	$(STAGE)
+	$(if $(NATIVE),mkdir -p $(STAGED_NATIVE); cp -r "$(NATIVE)"/. $(STAGED_NATIVE))
 	$(MAVEN) --quiet -Dmaven.test.skip -Pdist package
 	install -D -m 644 -t "$(OUT)" "$$stage"/leasehold-*.jar
 	install -m 644 pom.xml "$(OUT)/$$(basename "$$stage"/leasehold-*[0-9].jar .jar).pom"
+	$(KEEP_SHIM)
+
+native: jdk
+	: "$(or $(and $(LIBRARY),$(NATIVE)),$(error Set LIBRARY and NATIVE))"
+	$(STAGE)
+	$(MAVEN) --quiet -Dmachine=$(MACHINE) -Dcc=$(MACHINE)-linux-gnu-gcc process-classes
+	cp -rT $(STAGED_NATIVE) "$(NATIVE)"
 	$(KEEP_SHIM)
 
 # The JVM only prints what -Xcheck:jni finds.

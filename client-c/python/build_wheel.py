@@ -18,6 +18,8 @@ from pathlib import Path
 HERE = Path(__file__).resolve().parent
 C_PACKAGE = HERE.parent
 LICENSES = ["LICENSE-MIT", "LICENSE-APACHE"]
+# The architectures that `make dist` can build for on another machine, by their numbers in ELF.
+MACHINES = {62: "x86_64", 183: "aarch64"}
 
 METADATA = """\
 Metadata-Version: 2.1
@@ -79,7 +81,8 @@ def build_library() -> tuple[str, bytes]:
 def platform_of(library: bytes) -> str:
     """The systems on which the library runs: those with the glibc that it needs, or a newer one."""
     needed = max(int(minor) for minor in re.findall(rb"GLIBC_2\.(\d+)\0", library))
-    return f"manylinux_2_{needed}_{platform.machine()}"
+    machine = MACHINES.get(int.from_bytes(library[18:20], "little"), platform.machine())
+    return f"manylinux_2_{needed}_{machine}"
 
 
 def record(files: dict[str, bytes], own_path: str) -> bytes:

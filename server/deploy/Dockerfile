@@ -4,7 +4,7 @@ ARG BASE=debian:12-slim
 
 FROM $BASE AS archive
 ADD leasehold-[0-9]*-linux-*.tar.gz /archive/
-RUN mv /archive/* /programs
+RUN mv /archive/*-"$(uname -m)" /programs
 # Backups to an HTTPS store need CA certificates: those of the base, or else Mozilla's (MPL-2.0).
 COPY ca-certificates.crt /mozilla.crt
 RUN mkdir /additions && if [ -z "$(ls /etc/ssl/certs 2>/dev/null)" ]; then \

@@ -3,11 +3,17 @@
 root=$PWD deploy=$PWD/server/deploy
 
 GLIBC=2.28
-machine=$(uname -m)
-triple=$machine-unknown-linux-gnu
+host=$(uname -m)
 LEASEHOLD_COMMIT=${LEASEHOLD_COMMIT:-$(git describe --always --dirty --exclude '*')}
 SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git log -1 --format=%ct)}
 export GLIBC LEASEHOLD_COMMIT SOURCE_DATE_EPOCH
+
+# aim_at MACHINE: selects the architecture to build for. `tools` is the prefix of its gcc and binutils.
+aim_at() {
+    machine=$1 triple=$1-unknown-linux-gnu tools=$1-linux-gnu-
+    if [ "$machine" = "$host" ]; then tools=''; fi
+}
+aim_at "$host"
 
 build() {
     local cargo_home=${CARGO_HOME:-$HOME/.cargo}

@@ -1,37 +1,89 @@
 #!/usr/bin/env bash
 # Builds archives, deb and rpm packages, the wheel and the jars into target/dist. `make dist` runs it, with
 # the tools of requirements.txt on the PATH.
+#
+#   TARGET=MACHINE  also builds for aarch64 or x86_64, and puts the libraries of both machines into the jar
 set -euo pipefail
 shopt -s nullglob
 umask 022
 cd "$(dirname "$0")/../.."
 . server/deploy/build.sh
-out=$PWD/target/dist/ stage=$PWD/target/dist-stage
+out=$PWD/target/dist/ stages=$PWD/target/dist-stage
+notices=$stages/THIRD-PARTY.txt.gz
 
 VERSION=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml)
 MAINTAINER=${MAINTAINER:-Leasehold maintainers}
 export VERSION MAINTAINER
-suffix=$VERSION-linux-$machine
+
+# The other machine comes first, so that a missing toolchain is noticed at once.
+machines=("$host")
+case ${TARGET:-$host} in
+"$host" | "$host-unknown-linux-gnu") ;;
+aarch64 | aarch64-unknown-linux-gnu | x86_64 | x86_64-unknown-linux-gnu) machines=("${TARGET%%-*}" "$host") ;;
+*) echo "TARGET is '$TARGET'; it must be aarch64 or x86_64." >&2 && exit 2 ;;
+esac
+
+# for_each_machine FUNCTION
+for_each_machine() {
+    local each
+    for each in "${machines[@]}"; do
+        aim_at "$each"
+        stage=$stages/$machine suffix=$VERSION-linux-$machine
+        "$1"
+    done
+}
+
+compile() {
+    if [ "$machine" = "$host" ]; then
+        "$deploy/nodes.sh"
+    else
+        hash "$tools"{gcc,objcopy} || { echo "Install them; on Debian: gcc-${machine/_/-}-linux-gnu" >&2; exit 1; }
+        # Without a profile, because the instrumented nodes could not run here.
+        build --profile shipped -p leasehold-server -p leasehold-cli --bin leaseholdd
+    fi
+    build --profile shipped -p leasehold-server -p leasehold-cli --bin leasehold
+    build --profile shipped -p leasehold-grpc --bins
+    build --profile shipped-capi -p leasehold-c --lib
+}
 
 # check_glibc FILE: fails if the file needs a glibc above the floor.
 check_glibc() {
     local needed
-    needed=$( (objdump -T "$1" | grep -oP 'GLIBC_\K[0-9.]+' || true; echo $GLIBC) | sort -V | tail -n 1)
+    needed=$( ("${tools}objdump" -T "$1" | grep -oP 'GLIBC_\K[0-9.]+' || true; echo $GLIBC) | sort -V | tail -n 1)
     [ "$needed" = $GLIBC ] || { echo "$1 needs glibc $needed" >&2; exit 1; }
+}
+
+# check_pages FILE: fails if the file could not be loaded with the largest pages of Arm, which have 64 KiB.
+check_pages() {
+    local alignment
+    [ "$machine" = aarch64 ] || return 0
+    alignment=$(readelf -lW "$1" | awk '$1 == "LOAD" { print $NF }' | sort -g | head -n 1)
+    ((alignment >= 65536)) || { echo "$1 is aligned for pages of only $((alignment)) bytes" >&2; exit 1; }
 }
 
 # split PROFILE FILE: puts a stripped copy into the stage's `built`, and the symbols into `debug`.
 split() {
     local from=target/$triple/$1/$2 debug=$stage/debug/${2/_c.so/.so}.debug
-    objcopy --only-keep-debug --compress-debug-sections "$from" "$debug"
-    objcopy --strip-all --add-gnu-debuglink="$debug" "$from" "$stage/built/$2"
+    "${tools}objcopy" --only-keep-debug --compress-debug-sections "$from" "$debug"
+    "${tools}objcopy" --strip-all --add-gnu-debuglink="$debug" "$from" "$stage/built/$2"
     check_glibc "$from"
+    check_pages "$from"
+}
+
+strip_all() {
+    mkdir -p "$stage"/{built,debug}
+    split shipped leaseholdd
+    split shipped leasehold
+    split shipped leasehold-grpc
+    split shipped-capi libleasehold_c.so
+    "${tools}objcopy" --strip-debug -R .llvmbc -R .llvmcmd "target/$triple/shipped-capi/libleasehold_c.a" \
+        "$stage/built/libleasehold_c.a"
 }
 
 # Prints the licences of the crates that are linked in.
 third_party() {
-    local name version licence
-    cargo tree --locked -e normal,no-proc-macro --prefix none --format '{p} {l}' \
+    local name version licence targets=("${machines[@]/%/-unknown-linux-gnu}")
+    cargo tree --locked -e normal,no-proc-macro --prefix none --format '{p} {l}' "${targets[@]/#/--target=}" \
         -p leasehold-server -p leasehold-cli -p leasehold-grpc -p leasehold-c | sed '/^leasehold/d; /^$/d; s/ (\*)$//' | sort -u |
         while read -r name version licence; do
             printf '\n==== %s %s: %s\n\n' "$name" "$version" "$licence"
@@ -41,12 +93,12 @@ third_party() {
 
 # licences DIR
 licences() {
-    install -D -m 644 -t "$1" LICENSE-APACHE LICENSE-MIT "$stage/THIRD-PARTY.txt.gz"
+    install -D -m 644 -t "$1" LICENSE-APACHE LICENSE-MIT "$notices"
 }
 
 # staged_install DIRECTORY TARGET VARIABLE...: runs a Makefile's installation on the stripped files.
 staged_install() {
-    make -s -C "$1" "${@:2}" CARGO=true BUILT="$stage/built"
+    make -s -C "$1" "${@:2}" CARGO=true BUILT="$stage/built" CLI="$stages/$host/built/leasehold"
 }
 
 # install_shim DIR: adds Java's JNI shim to the C library, if the jar was built.
@@ -108,36 +160,39 @@ packages() {
     package "$format" headers "$4" usr/include "$lib"/{libleasehold.so,libleasehold.a,pkgconfig,cmake}
 }
 
+# The other machine only leaves its libraries for the jar, which this one then builds.
 jars() {
-    if make -s -C client-c/java jdk 2>/dev/null; then
-        make -s -C client-c/java dist OUT="$out" LIBRARY="$stage/built/libleasehold_c.so" \
-            NOTICES="$stage/THIRD-PARTY.txt.gz" SHIM="$stage/built/libleasehold_jni.so"
-        check_glibc "$stage/built/libleasehold_jni.so"
-    else
+    if ! make -s -C client-c/java jdk 2>/dev/null; then
         echo 'The Java library was left out. To build it, install Maven and JDK 17 or newer, and set JAVA_HOME.' >&2
+        return
     fi
+    local shim=$stage/built/libleasehold_jni.so
+    local inputs=(LIBRARY="$stage/built/libleasehold_c.so" SHIM="$shim" NATIVE="$stages/native")
+    if [ "$machine" = "$host" ]; then
+        make -s -C client-c/java dist OUT="$out" NOTICES="$notices" "${inputs[@]}"
+    else
+        make -s -C client-c/java native MACHINE="$machine" "${inputs[@]}"
+    fi
+    check_glibc "$shim"
+    check_pages "$shim"
 }
 
-"$deploy/nodes.sh"
-build --profile shipped -p leasehold-server -p leasehold-cli --bin leasehold
-build --profile shipped -p leasehold-grpc --bins
-build --profile shipped-capi -p leasehold-c --lib
+pack() {
+    archives
+    packages deb "usr/lib/$machine-linux-gnu" libleasehold0 libleasehold-dev
+    packages rpm usr/lib64 libleasehold libleasehold-devel
+    MAKEFLAGS="-s CARGO=true BUILT=$stage/built" \
+        python3 -m pip wheel --quiet --no-index --no-deps --no-cache-dir --wheel-dir "$out" client-c/python
+}
 
-rm -rf "$stage" "$out"
-mkdir -p "$out" "$stage"/{built,debug}
-split shipped leaseholdd
-split shipped leasehold
-split shipped leasehold-grpc
-split shipped-capi libleasehold_c.so
-objcopy --strip-debug -R .llvmbc -R .llvmcmd "target/$triple/shipped-capi/libleasehold_c.a" "$stage/built/libleasehold_c.a"
-third_party | gzip -9n >"$stage/THIRD-PARTY.txt.gz"
+for_each_machine compile
 
-jars
-archives
-packages deb "usr/lib/$machine-linux-gnu" libleasehold0 libleasehold-dev
-packages rpm usr/lib64 libleasehold libleasehold-devel
-MAKEFLAGS="-s CARGO=true BUILT=$stage/built" \
-    python3 -m pip wheel --quiet --no-index --no-deps --no-cache-dir --wheel-dir "$out" client-c/python
+rm -rf "$stages" "$out"
+mkdir -p "$out" "$stages/native"
+third_party | gzip -9n >"$notices"
+for_each_machine strip_all
+for_each_machine jars
+for_each_machine pack
 cp "$deploy"/{Dockerfile,compose.yaml,kubernetes.yaml,rollout.sh,seccomp.json} "$out"
 install -m 644 "$(python3 -m certifi)" "$out/ca-certificates.crt"
 
