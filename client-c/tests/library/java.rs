@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::process::Command;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use leasehold_harness::cluster::{Cluster, Spec, token_hash};
 use leasehold_harness::command::{Printed as _, Run as _};
@@ -19,19 +19,23 @@ fn classes() -> Option<Program> {
 }
 
 /// Returns the path of an empty directory.
-fn empty_dir(name: &str) -> String {
+pub(crate) fn empty_dir(name: &str) -> String {
     let dir = work_dir().join("java").join(name);
     let _ = fs::remove_dir_all(&dir);
     fs::create_dir_all(&dir).expect("writable");
     dir.display().to_string()
 }
 
-fn run_junit(release: u32) {
-    // Maven's downloads into its local repository must not overlap.
+/// Maven's downloads into its local repository must not overlap.
+pub(crate) fn maven_turn() -> MutexGuard<'static, ()> {
     static MAVEN: Mutex<()> = Mutex::new(());
+    MAVEN.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn run_junit(release: u32) {
     let Some(home) = java::installed().then(|| java::home(release)).flatten() else { return };
     java::jar();
-    let _turn = MAVEN.lock().unwrap_or_else(PoisonError::into_inner);
+    let _turn = maven_turn();
     let _slot = beside_others();
     let server = binary("leaseholdd").expect("it is built");
     let mut make = java::make("test", empty_dir(&format!("junit-{release}")).as_ref());

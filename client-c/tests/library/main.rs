@@ -7,6 +7,7 @@ mod compat;
 mod documents;
 mod gateway;
 mod java;
+mod kafka;
 mod languages;
 mod programs;
 mod python;
