@@ -146,6 +146,13 @@ groups:
         annotations:
           summary: "the certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
 
+      - alert: LeaseholdClientCertificate
+        expr: min by (job) (leasehold_client_certificate_expires_seconds != 0) - time() < 14 * 86400
+        labels:
+          severity: warning
+        annotations:
+          summary: "the certificate of a client of {{ $labels.job }} expires in {{ $value | humanizeDuration }}"
+
       # Only the leader of the first shard makes backups and knows the newest one.
       - alert: LeaseholdBackups
         expr: |

@@ -15,6 +15,9 @@ use crate::ids::{ClusterId, DiskId, NodeId};
 pub const KIND_QUERY: u8 = 208;
 /// Kind of a `BirthAnswer`, the reply to a query.
 pub const KIND_ANSWER: u8 = 209;
+/// Kind of the question whether a peer can read an access policy. Both bodies are empty. A release
+/// before 0.4.0 refuses it, and lets only the kinds of a birth reach a node that is no member yet.
+pub const KIND_KNOWS_POLICIES: u8 = KIND_ANSWER;
 /// Kind of a `BirthPropose`.
 pub const KIND_PROPOSE: u8 = 210;
 /// Kind of a `BirthReply`, the reply to a proposal.

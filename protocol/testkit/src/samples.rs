@@ -1,6 +1,8 @@
 //! One example of every message: each request and reply kind,
 //! each command and each outcome, with every optional part both present and absent.
 
+mod access;
+
 use leasehold_protocol::command::{Caller, Command, OwnLease, RemainingTime, Want};
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::event::{EndReason, EventKind};
@@ -486,6 +488,7 @@ pub fn requests() -> Vec<(&'static str, Request)> {
         ("group-step", Request::GroupStep(group_step_request(shard, timeout_ms))),
         ("ping", Request::Ping),
     ];
+    all.extend(access::requests());
     all.extend(watches());
     all.extend(commands());
     all
@@ -835,6 +838,7 @@ pub fn replies() -> Vec<(&'static str, Reply)> {
         ("pong", Reply::Pong),
         ("error", Reply::Error(error_reply())),
     ];
+    all.extend(access::replies());
     all.extend(outcomes());
     all.extend(watch_replies());
     all

@@ -56,7 +56,11 @@ fn settle(client: &mut ClientConn, server: &mut ServerConn) -> (Requests, Replie
 fn operators() -> Vec<Request> {
     let all = requests().into_iter().map(|(_, request)| request);
     let found: Vec<_> = all.filter(Request::is_operator).collect();
-    assert_eq!(found.len(), 5, "transfer, members, backup, forced release, limit: {found:?}");
+    assert_eq!(
+        found.len(),
+        13,
+        "transfer, members, backup, forced release, limit, access: {found:?}"
+    );
     found
 }
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use leasehold_env::Env;
 use openraft_rt::AsyncRuntime;
+use rand::Rng as _;
 
 use crate::disk::SimDisk;
 use crate::net::SimHost;
@@ -22,6 +23,12 @@ impl Env for SimEnv {
     type Clock = SimClock;
     type Disk = SimDisk;
     type Net = SimHost;
+
+    /// The other thread may be starved, so the work takes up to half a second.
+    async fn offload<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+        sleep_ms(SimRt::thread_rng().next_u64() % 500).await;
+        work()
+    }
 }
 
 /// Runs `test` in its own simulated world. Tasks that still run at its end are dropped, as by

@@ -158,6 +158,10 @@ seen! {
     TwoCores,
     /// A run with permissions.
     Permissions,
+    /// A change of the policy came into force.
+    PolicyInForce,
+    /// A node with an old policy admitted a revoked client, whose request a shard refused.
+    LaggingNodeFenced,
     /// A run in which every sync took 100 ms.
     SlowDisks,
     /// A run in which every round trip took 120 ms.

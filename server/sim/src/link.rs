@@ -16,7 +16,7 @@ use leasehold_sim_env::net::{SimHost, SimReader, SimWriter};
 use leasehold_sim_env::rt::{SimClock, SimRt};
 use openraft_rt::AsyncRuntime;
 
-use crate::node::{CLUSTER, SECRET, client_addr};
+use crate::node::{CLUSTER, SECRET, TOKEN, client_addr};
 
 /// Maximum number of answers to one request: `Queued`, then the end of the wait.
 const ANSWERS_MAX: usize = 4;
@@ -53,13 +53,30 @@ impl Link {
 
     /// Like `open`, for any cluster.
     pub(crate) async fn open_to(host: &SimHost, cluster: ClusterId, node: u64) -> Option<Self> {
-        SimRt::timeout(CONNECT_LIMIT, Self::connect(host, cluster, node)).await.ok().flatten()
+        Self::open_as(host, cluster, node, TOKEN.into()).await
     }
 
-    async fn connect(host: &SimHost, cluster: ClusterId, node: u64) -> Option<Self> {
+    /// Like `open_to`, with another access token.
+    pub(crate) async fn open_as(
+        host: &SimHost,
+        cluster: ClusterId,
+        node: u64,
+        token: Vec<u8>,
+    ) -> Option<Self> {
+        SimRt::timeout(CONNECT_LIMIT, Self::connect(host, cluster, node, token))
+            .await
+            .ok()
+            .flatten()
+    }
+
+    async fn connect(
+        host: &SimHost,
+        cluster: ClusterId,
+        node: u64,
+        token: Vec<u8>,
+    ) -> Option<Self> {
         let (reader, writer) = host.connect(&client_addr(node)).await.ok()?;
-        let mut conn =
-            ClientConn::new(cluster, Vec::new(), SimClock.now().0).expect("a hello fits");
+        let mut conn = ClientConn::new(cluster, token, SimClock.now().0).expect("a hello fits");
         conn.prove(SECRET);
         let shared = Rc::new(Shared {
             conn: RefCell::new(conn),

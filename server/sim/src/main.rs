@@ -38,6 +38,7 @@ mod params;
 mod proof;
 mod reach;
 mod restore;
+mod revoker;
 mod run;
 mod session;
 mod sickness;

@@ -37,11 +37,12 @@ use crate::cluster::{Cluster, Death, Machine};
 use crate::coverage::Seen;
 use crate::image::{self, Image};
 use crate::params::Params;
+use crate::revoker;
 
 pub(crate) const CLUSTER: ClusterId = ClusterId([1; 16]);
 
-/// The identity in every client's certificate, in runs with permissions.
-const PERMISSIONS: &str = "[sim]\nlock = ['*']\nforce = ['*']\nadmin = true";
+/// The access token of every client but the thief. Its identity is `sim`, in runs with permissions.
+pub(crate) const TOKEN: &str = "the access token of all simulated clients";
 
 /// Returns a label as its client gave it, without the identity that a node may have put before it.
 pub(crate) fn own_words(label: &str) -> &str {
@@ -243,7 +244,7 @@ fn setup(cluster: &Cluster, machine: &Machine) -> Setup {
         nodes.push(me.node);
         nodes.sort();
     }
-    let permissions = || access::parse(PERMISSIONS).expect("they are well-formed");
+    let permissions = || access::parse(&revoker::permissions(0)).expect("they are well-formed");
     let access = params.restricted.then(|| Access::with(permissions(), Path::new("")));
     let access = access.unwrap_or_default();
     let leader_priority = if machine.node.is_multiple_of(2) { params.even_priority } else { 0 };
@@ -343,10 +344,7 @@ impl Host for SimCore {
     }
 
     async fn accept_client(&self, stream: Self::Socket) -> Option<Accepted<SimEnv>> {
-        let mut remote = Remote::plain(([127, 0, 0, 1], 1).into());
-        if self.process.cluster.params.restricted {
-            (remote.encrypted, remote.uri_names) = (true, Some(vec!["leasehold:sim".to_owned()]));
-        }
+        let remote = Remote::plain(([127, 0, 0, 1], 1).into());
         Some(Accepted { stream, remote, refusal: None })
     }
 

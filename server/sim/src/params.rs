@@ -27,7 +27,7 @@ pub(crate) struct Params {
     pub(crate) shards: u32,
     /// Cores of every node: 1 or 2.
     pub(crate) cores: usize,
-    /// Nodes have a permissions file, and clients a certificate.
+    /// Nodes have a permissions file, and the cluster's policy is changed.
     pub(crate) restricted: bool,
     /// How long faults happen.
     pub(crate) storm: Duration,

@@ -25,6 +25,7 @@ use crate::node::{Hosted, Node};
 use crate::operator::Operator;
 use crate::params::{Hardware, Params};
 use crate::restore::restore;
+use crate::revoker::Revoker;
 use crate::{sickness, wake};
 
 /// Within this, after all faults are taken back, everything must work again.
@@ -39,6 +40,7 @@ type Working = (Rc<Operator>, JoinHandle<()>);
 struct Operators {
     operator: Option<Working>,
     keeper: Option<Rc<Keeper>>,
+    revoker: Option<(Rc<Revoker>, JoinHandle<()>)>,
 }
 
 pub(crate) fn run_seed(seed: u64) -> ExitCode {
@@ -58,7 +60,7 @@ pub(crate) fn run_seed(seed: u64) -> ExitCode {
         let keeper = operators.keeper.clone();
         storm(&cluster, &crowd.domains, &swarm).await;
         crowd.history.fault(FaultKind::Healed, 0);
-        heal(&cluster, &crowd, operators.operator).await;
+        heal(&cluster, &crowd, operators).await;
         logs.look(&cluster);
         cluster.coverage.add(Figure::CommittedEntries, logs.committed());
         cluster.coverage.add(Seen::MajorityCompared, logs.majorities());
@@ -83,11 +85,11 @@ fn start_operators(cluster: &Rc<Cluster>) -> Operators {
     if let Some(keeper) = &keeper {
         drop(SimRt::spawn(keeper.clone().run()));
     }
-    Operators { operator, keeper }
+    Operators { operator, keeper, revoker: params.restricted.then(|| Revoker::start(cluster)) }
 }
 
 /// G8: without faults the cluster serves, all clients come to their end and all nodes agree.
-async fn heal(cluster: &Rc<Cluster>, crowd: &Crowd, operator: Option<Working>) {
+async fn heal(cluster: &Rc<Cluster>, crowd: &Crowd, operators: Operators) {
     crowd.calm.set(true);
     let healed = async {
         for shard in judge::used_shards(cluster) {
@@ -97,8 +99,12 @@ async fn heal(cluster: &Rc<Cluster>, crowd: &Crowd, operator: Option<Working>) {
             }
         }
         cluster.timeline.note("every shard served since the storm".to_owned());
-        if let Some((operator, task)) = operator {
+        if let Some((operator, task)) = operators.operator {
             settle(cluster, &operator, task).await;
+        }
+        if let Some((revoker, task)) = operators.revoker {
+            revoker.stop();
+            task.await.expect("the harness lives");
         }
         bridge::serve(cluster, &crowd.history).await;
         crowd.leave().await;

@@ -132,7 +132,8 @@ impl User {
 /// A configuration with the library's default time-outs.
 fn config(known: &BTreeSet<u64>) -> Config {
     let endpoints: Vec<_> = known.iter().map(|node| client_addr(*node)).collect();
-    Config::new(&endpoints.join(",")).expect("nodes have addresses")
+    let config = Config::new(&endpoints.join(",")).expect("nodes have addresses");
+    config.access_token(crate::node::TOKEN).expect("it is short")
 }
 
 impl Program {

@@ -86,8 +86,15 @@ impl Credential {
                                                       the node's own machine"
                     .to_owned())
             }
-            (None, token) => hash_of(token).map(Self::Token),
+            (None, token) => {
+                check_length(token).map(|()| Self::Token(Sha256::digest(token).into()))
+            }
         }
+    }
+
+    /// Returns what a permissions file says of an access token.
+    pub fn hash_text(token: &[u8]) -> String {
+        data_encoding::HEXLOWER.encode(&Sha256::digest(token))
     }
 
     /// Returns the first 8 digits of an access token's hash, by which people tell tokens apart.
@@ -99,13 +106,13 @@ impl Credential {
     }
 }
 
-/// Returns the SHA-256 of an access token that is long enough.
-pub(super) fn hash_of(token: &[u8]) -> Result<[u8; 32], String> {
+/// Fails if an access token could be guessed.
+pub(super) fn check_length(token: &[u8]) -> Result<(), String> {
     let len = token.len();
     if len < TOKEN_LEN_MIN {
         return Err(format!("the access token has {len} bytes; {TOKEN_LEN_MIN} are the least"));
     }
-    Ok(Sha256::digest(token).into())
+    Ok(())
 }
 
 /// The identity in a certificate's URI names.

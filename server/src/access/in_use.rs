@@ -31,6 +31,8 @@ pub struct InUse {
 
 #[derive(Debug)]
 struct Entry {
+    /// What its first connection has shown.
+    shown: Arc<Shown>,
     /// A certificate's validity, in Unix seconds.
     validity: Option<(i64, i64)>,
     connections: u32,
@@ -44,14 +46,14 @@ pub struct Presence(Arc<InUse>, Name);
 
 impl InUse {
     /// Counts a connection that was admitted with this credential.
-    pub fn enter(self: &Arc<Self>, identity: &str, shown: &Shown) -> Option<Presence> {
+    pub fn enter(self: &Arc<Self>, identity: &str, shown: &Arc<Shown>) -> Option<Presence> {
         let certificate = shown.remote.certificate.as_ref();
         let serial = certificate.map(|certificate| certificate.serial.clone());
         let name =
             serial.or_else(|| shown.credential.as_ref().and_then(Credential::token_digits))?;
         let name = (identity.to_owned(), name);
         let validity = certificate.map(|it| (it.not_before, it.not_after));
-        let new = Entry { validity, connections: 0, left_s: 0 };
+        let new = Entry { shown: Arc::clone(shown), validity, connections: 0, left_s: 0 };
         self.lock().entry(name.clone()).or_insert(new).connections += 1;
         Some(Presence(Arc::clone(self), name))
     }
@@ -60,12 +62,13 @@ impl InUse {
         self.now_s.fetch_max(now_s, Ordering::Relaxed);
     }
 
-    /// Forgets the credentials that are no longer listed. Returns the first expiry among the
-    /// certificates that somebody must renew, in Unix seconds.
-    pub fn review(&self) -> Option<i64> {
+    /// Forgets the credentials that have been idle for long, or are no longer valid. Returns the first
+    /// expiry among the certificates that somebody must renew, in Unix seconds.
+    pub fn review(&self, is_valid: impl Fn(&Shown) -> bool) -> Option<i64> {
         let mut entries = self.lock();
         let is_crowded = entries.len() > CREDENTIALS_LISTED_MAX;
-        entries.retain(|_, it| it.connections > 0 || (!is_crowded && self.idle_s(it) < LISTED_S));
+        let is_recent = |entry: &Entry| !is_crowded && self.idle_s(entry) < LISTED_S;
+        entries.retain(|_, it| it.connections > 0 || (is_recent(it) && is_valid(&it.shown)));
         let watched = entries.values().filter(|entry| self.idle_s(entry) < WATCHED_S);
         let validities = watched.filter_map(|entry| entry.validity);
         validities.filter(|(from, to)| to.saturating_sub(*from) > LONG_LIFE_S).map(|it| it.1).min()
@@ -132,13 +135,17 @@ mod tests {
     use super::*;
     use crate::access::Remote;
 
+    fn token() -> Arc<Shown> {
+        let remote = Remote::plain(([127, 0, 0, 1], 1).into());
+        Arc::new(Shown { credential: Some(Credential::Token([0xab; 32])), remote })
+    }
+
     #[test]
     fn a_token_is_listed_for_a_day_after_its_last_connection() {
         let in_use = Arc::new(InUse::default());
-        let remote = Remote::plain(([127, 0, 0, 1], 1).into());
-        let shown = Shown { credential: Some(Credential::Token([0xab; 32])), remote };
+        let shown = token();
         let seen = || {
-            in_use.review();
+            in_use.review(|_| true);
             let list = in_use.list().credentials.into_iter();
             list.map(|it| (it.name, it.connections, it.idle_s)).collect::<Vec<_>>()
         };
@@ -163,9 +170,9 @@ mod tests {
             ("replaced", (long_ago, 5), 0),
             ("due", (long_ago, 9000), 1),
         ] {
-            let entry = Entry { validity: Some(validity), connections, left_s: 0 };
+            let entry = Entry { shown: token(), validity: Some(validity), connections, left_s: 0 };
             in_use.lock().insert((String::new(), name.to_owned()), entry);
         }
-        assert_eq!(in_use.review(), Some(9000));
+        assert_eq!(in_use.review(|_| true), Some(9000));
     }
 }

@@ -104,7 +104,8 @@ impl Access {
     /// Admits whoever shows this access token as the administrator `rescue`.
     pub fn admit_rescuer(&self, token: &[u8]) -> Result<(), String> {
         let source = self.source.as_ref().ok_or("it needs `permissions`")?;
-        let hash = data_encoding::HEXLOWER.encode(&identify::hash_of(token)?);
+        identify::check_length(token)?;
+        let hash = Credential::hash_text(token);
         let text = format!("[rescue]\nadmin = true\ntoken-sha256 = '{hash}'");
         source.rescue.get_or_init(|| parse(&text).expect("it is well-formed"));
         Ok(())

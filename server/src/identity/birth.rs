@@ -18,8 +18,8 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use leasehold_protocol::birth::{
-    BirthAnswer, BirthMember, BirthPropose, BirthRecord, BirthReply, JoinAnswer, KIND_PROPOSE,
-    KIND_QUERY, Plan,
+    BirthAnswer, BirthMember, BirthPropose, BirthRecord, BirthReply, JoinAnswer,
+    KIND_KNOWS_POLICIES, KIND_PROPOSE, KIND_QUERY, Plan,
 };
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{ClusterId, NodeId};
@@ -354,6 +354,9 @@ impl Birth {
     ) -> Result<Result<Vec<u8>, ErrorCode>, BirthError> {
         if kind == KIND_QUERY {
             return Ok(Ok(pack(&self.answer())));
+        }
+        if kind == KIND_KNOWS_POLICIES {
+            return Ok(Ok(Vec::new()));
         }
         if kind != KIND_PROPOSE {
             return Ok(Err(ErrorCode::UNKNOWN_KIND));

@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use leasehold_protocol::birth::{BirthAnswer, KIND_QUERY};
+use leasehold_protocol::birth::{BirthAnswer, KIND_KNOWS_POLICIES, KIND_QUERY};
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::NodeId;
 use leasehold_protocol::member::{
@@ -104,6 +104,7 @@ impl<E: Env> Membership<E> {
         let answer = rkyv::from_bytes::<BirthAnswer, rancor::Error>(&body);
         let answer = answer.map_err(|_| Refusal::from(ErrorCode::MALFORMED))?;
         self.check_fresh(node, &answer)?;
+        self.check_release(node, &peer_addr).await?;
         let told = answer.member.client_addr;
         let client_addr = if client_addr.is_empty() { told } else { client_addr };
         Ok(MemberEntry { node, disk: answer.member.disk, peer_addr, client_addr })
@@ -126,6 +127,21 @@ impl<E: Env> Membership<E> {
                 let text = format!("node id {node} is or was a member's: it is never used again");
                 Err(Refusal(ErrorCode::NODE_ID_USED, text))
             }
+        }
+    }
+
+    /// Refuses a node that could not read the access policy.
+    async fn check_release(&self, node: NodeId, peer_addr: &str) -> Result<(), Refusal> {
+        if self.shard.state().borrow().policy().edition() == 0 {
+            return Ok(());
+        }
+        match self.peers.ask_at(node, peer_addr, KIND_KNOWS_POLICIES, &[], ASK_TIMEOUT).await {
+            Err(PeerError::Refused { code: ErrorCode::UNKNOWN_KIND, .. }) => {
+                let text =
+                    format!("node {node} runs a release before 0.4.0, without access policies");
+                Err(Refusal(ErrorCode::NODE_NOT_FRESH, text))
+            }
+            answer => answer.map(drop).map_err(|error| not_met(node, peer_addr, &error)),
         }
     }
 

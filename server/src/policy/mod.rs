@@ -135,7 +135,8 @@ impl<E: Env> Steward<E> {
     /// Follows the policy and the credentials in use as long as the node runs.
     async fn run_enforcement(self: Rc<Self>) {
         loop {
-            let expiry = self.node.enforcer.access().in_use().review();
+            let access = self.node.enforcer.access();
+            let expiry = access.in_use().review(|shown| access.admits(shown));
             self.node.metrics.set(Gauge::ClientCertificateExpires, expiry.unwrap_or(0));
             for _ in 0..LOOKS_PER_REVIEW {
                 self.follow().await;

@@ -113,11 +113,15 @@ impl Change {
     fn check_basis(&self, difference: &Difference) -> Result<(), String> {
         let Policy { edition, author, .. } = &*self.base;
         if let Some(replaces) = self.apply.replaces.filter(|replaces| replaces != edition) {
-            let by = if *edition == 0 { String::new() } else { format!(", applied by {author}") };
+            let has = match edition {
+                0 => "the cluster has no policy".to_owned(),
+                _ => format!("the cluster has edition {edition}, applied by {author}"),
+            };
+            let based =
+                if replaces == 0 { "no edition".to_owned() } else { format!("edition {replaces}") };
             return Err(format!(
-                "these files are based on edition {replaces}, but the cluster has edition \
-                 {edition}{by}; compare them with `leasehold policy show --permissions`, and then \
-                 add --replace {edition}"
+                "these files are based on {based}, but {has}; compare them with `leasehold policy \
+                 show --permissions`, and then add --replace {edition}"
             ));
         }
         if !difference.revivals.is_empty() && !self.apply.allows_revival {
@@ -206,7 +210,7 @@ impl Change {
                 );
                 difference.revive(line);
             } else if before.is_some() && since(identity) > earliest {
-                difference.changes.push(format!("- {name}: all earlier certificates"));
+                difference.changes.push(format!("- {name}: all earlier certificates are revoked"));
             }
         }
         removed.into_iter().collect()
@@ -238,7 +242,7 @@ impl Change {
             }
         }
         for (hash, identity) in former.tokens().filter(|(hash, it)| !has(next, *hash, it)) {
-            difference.changes.push(format!("- {}", describe(hash, identity)));
+            difference.changes.push(format!("- {} is withdrawn", describe(hash, identity)));
             withdrawn.extend(next.identity(&Credential::Token(hash)).is_none().then_some(hash));
         }
         withdrawn.into_iter().collect()
@@ -261,11 +265,11 @@ impl Change {
         }
         let listed = tls.ok_or("revocation lists need nodes with TLS")?.read_lists(lists)?;
         if let Some(added) = describe_missing(&listed, &former) {
-            difference.changes.push(format!("- {added}"));
+            difference.changes.push(format!("- {added}: revoked"));
         }
         let lacking = describe_missing(&former, &listed);
         if self.apply.allows_revival {
-            difference.changes.extend(lacking.map(|lacking| format!("+ {lacking}")));
+            difference.changes.extend(lacking.map(|lacking| format!("+ {lacking}: valid again")));
             return Ok(listed);
         }
         let kept =

@@ -1,6 +1,8 @@
 //! Nodes refuse revoked certificates, also on open connections, and no bad list lets them back in.
 
 mod agreement;
+mod lists;
+mod policy;
 
 use std::fs;
 use std::path::PathBuf;
@@ -57,25 +59,28 @@ impl Ca {
     }
 
     fn list_until(&self, year: i32, number: u64, serials: &[u64]) -> CertificateRevocationList {
-        let entry = |serial: &u64| RevokedCertParams {
-            serial_number: (*serial).into(),
-            revocation_time: date_time_ymd(2020, 1, 1),
-            reason_code: None,
-            invalidity_date: None,
-        };
-        let params = CertificateRevocationListParams {
-            this_update: date_time_ymd(2020, 1, 1),
-            next_update: date_time_ymd(year, 1, 1),
-            crl_number: number.into(),
-            issuing_distribution_point: None,
-            revoked_certs: serials.iter().map(entry).collect(),
-            key_identifier_method: KeyIdMethod::Sha256,
-        };
-        params.signed_by(&self.issuer).expect("signed")
+        list_params(year, number, serials).signed_by(&self.issuer).expect("signed")
     }
 
     fn list(&self, number: u64, serials: &[u64]) -> String {
         self.list_until(2999, number, serials).pem().expect("encoded")
+    }
+}
+
+fn list_params(year: i32, number: u64, serials: &[u64]) -> CertificateRevocationListParams {
+    let entry = |serial: &u64| RevokedCertParams {
+        serial_number: (*serial).into(),
+        revocation_time: date_time_ymd(2020, 1, 1),
+        reason_code: None,
+        invalidity_date: None,
+    };
+    CertificateRevocationListParams {
+        this_update: date_time_ymd(2020, 1, 1),
+        next_update: date_time_ymd(year, 1, 1),
+        crl_number: number.into(),
+        issuing_distribution_point: None,
+        revoked_certs: serials.iter().map(entry).collect(),
+        key_identifier_method: KeyIdMethod::Sha256,
     }
 }
 
@@ -260,6 +265,8 @@ fn slow_the_first_list_ends_an_open_connection_and_outlasts_a_change_of_ca() {
         until("it says why", || fs::read_to_string(log).unwrap().contains("certificate_refused"));
     }
     site.assert_revoked(&cluster);
+    let get = || site.client(&cluster, "tests").args(["get", "job", "--json"]).run().text();
+    until("nobody holds the key or waits", || get().contains(r#""holders_total":0"#));
 
     let next = Ca::new();
     site.write("ca.pem", site.ca.pem.clone() + &next.pem);

@@ -47,6 +47,7 @@ fn each_alert_fires_in_its_fault() {
         "LeaseholdConnections",
         "LeaseholdFull",
         "LeaseholdCertificate",
+        "LeaseholdClientCertificate",
         "LeaseholdBackups",
         "LeaseholdAccessDiffers",
     ];
@@ -201,13 +202,17 @@ fn a_certificate_that_expires_soon_raises_an_alert() {
     }
     let keys = Some(Keys::temporary("bench").expect("keys"));
     let cluster = Cluster::start(Spec { nodes: 1, keys, ..Spec::default() }).expect("a cluster");
-    let expires =
-        || cluster.metric(1, "leasehold_certificate_expires_seconds", "").expect("a page");
-    until("it is known", || expires() > 0.0);
-    for (days_before, fires) in [(15.0, false), (13.0, true), (-1.0, true)] {
-        let mut scrapes = Scrapes::at(expires() - days_before * DAY_S);
-        scrapes.take(&cluster, 1);
-        scrapes.check(&[("LeaseholdCertificate", fires)]);
+    for (alert, metric) in [
+        ("LeaseholdCertificate", "leasehold_certificate_expires_seconds"),
+        ("LeaseholdClientCertificate", "leasehold_client_certificate_expires_seconds"),
+    ] {
+        let expires = || cluster.metric(1, metric, "").expect("a page");
+        until("it is known", || expires() > 0.0);
+        for (days_before, fires) in [(15.0, false), (13.0, true), (-1.0, true)] {
+            let mut scrapes = Scrapes::at(expires() - days_before * DAY_S);
+            scrapes.take(&cluster, 1);
+            scrapes.check(&[(alert, fires)]);
+        }
     }
 }
 

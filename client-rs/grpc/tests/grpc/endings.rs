@@ -55,7 +55,8 @@ async fn a_lock_delay_follows_the_loss_of_a_lock_or_leadership() {
     let rig = Rig::start(&[]);
     let (ttl, lock_delay) = (millis(2_000), millis(60_000));
     let held = rig.caller.acquire(AcquireRequest { ttl, lock_delay, ..lock("lock") }).await;
-    let campaign = CampaignRequest { name: "election".into(), ttl, lock_delay, ..Default::default() };
+    let campaign =
+        CampaignRequest { name: "election".into(), ttl, lock_delay, ..Default::default() };
     let leads = rig.caller.locks().campaign(campaign).await.expect("elected").into_inner();
     assert_eq!((held.expect("free").lock_delay, leads.lock_delay), (lock_delay, lock_delay));
     for key in ["lock", "election"] {

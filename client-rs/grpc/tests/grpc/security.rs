@@ -4,7 +4,9 @@ use std::process::Command;
 use std::time::Duration;
 
 use leasehold_grpc::{AcquireRequest, CampaignRequest, ListRequest, ObserveRequest, RenewRequest};
+use leasehold_harness::bare::until;
 use leasehold_harness::cluster::{Cluster, Spec, token_hash};
+use leasehold_harness::command::{Printed as _, Run as _};
 use leasehold_harness::gateway::Gateway;
 use leasehold_harness::keys::Keys;
 use leasehold_harness::process::binary;
@@ -96,6 +98,10 @@ async fn a_revoked_token_ends_its_calls_and_its_client() {
     // The library itself would give up after 10 s.
     renewal.set_timeout(Duration::from_secs(8));
     assert_eq!(refusal(red.locks().renew(renewal).await), revoked);
+    let mut get = cluster.command_line().expect("it is built");
+    get.env_remove("LEASEHOLD_CERT").env_remove("LEASEHOLD_CERT_KEY");
+    get.args(["get", "red/k", "--json", "--access-token-file"]).arg(&own);
+    until("the wait has left the queue", || get.run().text().contains(r#""waiters_total":0"#));
     gateway.wait_for("dropped a caller's client").expect("it is logged");
     assert_eq!(gateway.log().matches("access token").count(), 1, "{}", gateway.log());
 }

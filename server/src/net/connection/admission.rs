@@ -37,14 +37,14 @@ impl Connection {
         let principal = self.access.identify(&self.remote, token)?;
         let credential = principal.as_ref().map(|principal| principal.credential.clone());
         if credential.is_some() || self.remote.certificate.is_some() {
-            let shown = Shown { credential, remote: self.remote.clone() };
+            let shown = Arc::new(Shown { credential, remote: self.remote.clone() });
             let name = match (&principal, Credential::of(&self.remote, &[])) {
                 (Some(principal), _) => principal.identity.name.clone(),
                 (None, Ok(Credential::Name(name))) => name,
                 (None, _) => Box::default(),
             };
             self.admission.presence.set(self.access.in_use().enter(&name, &shown));
-            self.admission.shown.get_or_init(|| Arc::new(shown));
+            self.admission.shown.get_or_init(|| shown);
         }
         self.principal.replace(principal);
         Ok(())
