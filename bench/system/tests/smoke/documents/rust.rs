@@ -119,7 +119,7 @@ async fn process_batch(_: u32, _: Token) -> Result<(), leasehold::Error> {
 #[rustfmt::skip]
 #[expect(dead_code, reason = "it is there to be compiled")]
 async fn group(client: &Client, shutdown: impl Future<Output = ()>) -> Result<(), leasehold::Error> {
-    let group = client.group("orders", 256).ttl(Duration::from_secs(5));
+    let group = client.group("orders", 256).ttl(Duration::from_secs(5)).patient();
     group.run_restarting(shutdown, |partition| async move {
         while !partition.is_stopping() {
             process_batch(partition.number(), partition.token()).await?;
