@@ -2,9 +2,11 @@
 # JAVA_HOME or on the PATH.
 #
 #   make jar    builds OUT/leasehold.jar, with the C library inside
-#   make dist   builds the jar, sources, Javadoc and POM into OUT, under the names that Maven expects
+#   make dist   builds the jar, sources, Javadoc and POM into OUT, under the names that Maven expects, and
+#               a Maven repository with the library and its adapters into REPOSITORY=OUT/maven
 #   make native puts LIBRARY and a shim for another MACHINE, such as aarch64, into the directory NATIVE
 #   make test   runs the JUnit tests against the debug build of `make build`; TESTS=PATTERN selects some
+#   make test-adapters  does the same for the adapters to Spring Integration and ShedLock
 #   make lint   compiles every Java file that is not frozen, and checks the library's documentation
 #
 # JDK=DIRECTORY selects a JDK. LIBRARY=FILE packs that C library instead of building one. NOTICES=FILE adds a
@@ -15,6 +17,7 @@ ROOT := ../..
 PROFILE ?= capi
 CARGO_TARGET_DIR ?= $(ROOT)/target
 OUT ?= $(CARGO_TARGET_DIR)/java
+REPOSITORY ?= $(OUT)/maven
 PROGRAMS ?= $(CARGO_TARGET_DIR)/debug
 JDK ?= $(or $(wildcard $(ROOT)/target/tools/jdk),$(JAVA_HOME))
 
@@ -34,7 +37,7 @@ SHELL := bash
 .ONESHELL:
 .SHELLFLAGS := -o pipefail -ec
 .SILENT:
-.PHONY: jar dist native test lint jdk library
+.PHONY: jar dist native test test-adapters lint jdk library
 
 jar: jdk $(if $(LIBRARY),,library)
 	$(STAGE)
@@ -45,9 +48,14 @@ jar: jdk $(if $(LIBRARY),,library)
 dist: jdk $(if $(LIBRARY),,library)
 	$(STAGE)
 	$(if $(NATIVE),mkdir -p $(STAGED_NATIVE); cp -r "$(NATIVE)"/. $(STAGED_NATIVE))
-	$(MAVEN) --quiet -Dmaven.test.skip -Pdist package
+	$(MAVEN) --quiet -Dmaven.test.skip -Pdist --file adapters --projects '!tests' package
 	install -D -m 644 -t "$(OUT)" "$$stage"/leasehold-*.jar
 	install -m 644 pom.xml "$(OUT)/$$(basename "$$stage"/leasehold-*[0-9].jar .jar).pom"
+	./publish.sh "$(REPOSITORY)" pom.xml "$$stage"/leasehold-*.jar
+	./publish.sh "$(REPOSITORY)" adapters/pom.xml
+	for adapter in shedlock spring-integration; do
+		./publish.sh "$(REPOSITORY)" adapters/$$adapter/pom.xml "$$stage"/leasehold-$$adapter/*.jar
+	done
 	$(KEEP_SHIM)
 
 native: jdk
@@ -64,11 +72,16 @@ test: jdk
 	$(MAVEN) -Dprograms="$(abspath $(PROGRAMS))" $(if $(TESTS),'-Dit.test=$(TESTS)') verify 2>&1 | tee "$$stage/log"
 	! grep -E 'WARNING in native method|WARNING: JNI|Warning: ' "$$stage/log"
 
+test-adapters: PROFILE := dev
+test-adapters: jdk
+	$(STAGE)
+	$(MAVEN) -Dprograms="$(abspath $(PROGRAMS))" $(if $(TESTS),'-Dtest=$(TESTS)') --file adapters package
+
 # The programs are compiled by directory, because classes in different directories may share a name.
 lint: LIBRARY := /dev/null
 lint: jdk
 	$(STAGE)
-	$(MAVEN) --quiet -Plint test-compile
+	$(MAVEN) --quiet -Plint --file adapters test-compile
 	programs=$$(git ls-files --cached --others --exclude-standard ':/*.java' ':!.' ':/!*/golden/*')
 	for directory in $$(dirname $$programs | sort -u); do
 		$(JAVAC) -Xlint:all -Werror -cp "$$stage/classes" -d "$$stage/programs" $$directory/*.java

@@ -1,0 +1,2 @@
+/** Locks for ShedLock. Start at {@link leasehold.shedlock.LeaseholdLockProvider}. */
+package leasehold.shedlock;

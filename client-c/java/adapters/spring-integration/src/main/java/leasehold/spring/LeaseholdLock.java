@@ -1,0 +1,188 @@
+package leasehold.spring;
+
+import java.time.Duration;
+import java.util.ConcurrentModificationException;
+import java.util.Optional;
+import java.util.concurrent.TimeUnit;
+import java.util.concurrent.locks.Condition;
+import leasehold.LeaseholdException;
+import leasehold.Lock;
+import leasehold.LockLostException;
+import leasehold.LockRequest;
+import leasehold.spring.Entries.Entry;
+import org.springframework.dao.CannotAcquireLockException;
+import org.springframework.integration.support.locks.DistributedLock;
+
+/**
+ * A reentrant lock that belongs to the thread that has locked it.
+ *
+ * <p>A lost lock cannot be re-entered: {@code tryLock} returns false, and {@code lock} throws. That
+ * is how Spring's {@code LockRegistryLeaderInitiator} learns of a loss. Failures to lock are {@link
+ * CannotAcquireLockException}s, as in Spring's own registries.
+ */
+public final class LeaseholdLock implements DistributedLock {
+    private interface Attempt {
+        boolean run() throws InterruptedException;
+    }
+
+    private interface Acquisition {
+        Optional<Lock> run() throws InterruptedException;
+    }
+
+    private final LeaseholdLockRegistry registry;
+    private final String key;
+    private final LockRequest request;
+
+    LeaseholdLock(LeaseholdLockRegistry registry, String key, LockRequest request) {
+        this.registry = registry;
+        this.key = key;
+        this.request = request;
+    }
+
+    /**
+     * {@return the calling thread's hold, which has the fencing token and reports a loss} Other
+     * threads may use it too. Do not close it; call {@link #unlock}.
+     *
+     * @throws IllegalMonitorStateException if the thread has not locked this lock
+     */
+    public Lock hold() {
+        return ownEntry().hold;
+    }
+
+    /** Waits as long as it takes, even through outages. */
+    @Override
+    public void lock() {
+        uninterruptibly(() -> {
+            lockInterruptibly();
+            return true;
+        });
+    }
+
+    /** The same as {@link #lock()}. All locks have the client's TTL, and are renewed. */
+    @Override
+    public void lock(Duration ttl) {
+        lock();
+    }
+
+    @Override
+    public void lockInterruptibly() throws InterruptedException {
+        if (!enter(() -> Optional.of(request.acquire()))) {
+            throw new CannotAcquireLockException("cannot re-enter \"" + key + "\": it was lost");
+        }
+    }
+
+    @Override
+    public boolean tryLock() {
+        return uninterruptibly(() -> tryLock(0, TimeUnit.NANOSECONDS));
+    }
+
+    @Override
+    public boolean tryLock(long time, TimeUnit unit) throws InterruptedException {
+        Duration timeout = Duration.ofNanos(Math.max(0, unit.toNanos(time)));
+        if (enter(request.timeout(timeout)::tryAcquire)) {
+            return true;
+        }
+        Entry lost = registry.entries.get(key);
+        if (lost != null) {
+            revoke(lost);
+        }
+        return false;
+    }
+
+    /** The same as {@link #tryLock(long, TimeUnit)}. All locks have the client's TTL. */
+    @Override
+    public boolean tryLock(Duration waitTime, Duration ttl) throws InterruptedException {
+        return tryLock(TimeUnit.NANOSECONDS.convert(waitTime), TimeUnit.NANOSECONDS);
+    }
+
+    /**
+     * Leaves the lock, and releases it if this was the thread's outermost entry.
+     *
+     * @throws ConcurrentModificationException from the outermost entry, if the lock had been lost
+     * @throws IllegalMonitorStateException if the thread has not locked this lock
+     */
+    @Override
+    public void unlock() {
+        Entry entry = ownEntry();
+        if (--entry.depth > 0) {
+            return;
+        }
+        registry.entries.remove(key);
+        try {
+            if (entry.isRevoked) {
+                entry.hold.check();
+            }
+            registry.release(entry.hold);
+        } catch (LockLostException e) {
+            throw new ConcurrentModificationException(
+                    "the lock \"" + key + "\" was lost, so others may have held it meanwhile", e);
+        }
+    }
+
+    @Override
+    public Condition newCondition() {
+        throw new UnsupportedOperationException("a distributed lock has no conditions");
+    }
+
+    @Override
+    public String toString() {
+        return "LeaseholdLock[key=" + key + "]";
+    }
+
+    /** Returns false if the key is taken, or if the thread has lost it. */
+    private boolean enter(Acquisition acquisition) throws InterruptedException {
+        if (Thread.interrupted()) {
+            throw new InterruptedException();
+        }
+        Entry entry = registry.entries.get(key);
+        if (entry != null && !entry.isRevoked) {
+            boolean isHeld = entry.hold.isHeld();
+            if (isHeld) {
+                entry.depth++;
+            }
+            return isHeld;
+        }
+        try {
+            Optional<Lock> hold = acquisition.run();
+            hold.map(registry::register).ifPresent(registry.entries::add);
+            return hold.isPresent();
+        } catch (LeaseholdException e) {
+            throw new CannotAcquireLockException(e.getMessage(), e);
+        }
+    }
+
+    /** Spring's initiator never unlocks after a failed re-entry, so this frees the lost hold. */
+    private void revoke(Entry lost) {
+        lost.isRevoked = true;
+        try {
+            registry.release(lost.hold);
+        } catch (LockLostException expected) {
+            // The caller reports it.
+        }
+    }
+
+    private Entry ownEntry() {
+        Entry entry = registry.entries.get(key);
+        if (entry == null) {
+            throw new IllegalMonitorStateException("this thread does not hold \"" + key + "\"");
+        }
+        return entry;
+    }
+
+    private static boolean uninterruptibly(Attempt attempt) {
+        boolean wasInterrupted = false;
+        try {
+            while (true) {
+                try {
+                    return attempt.run();
+                } catch (InterruptedException e) {
+                    wasInterrupted = true;
+                }
+            }
+        } finally {
+            if (wasInterrupted) {
+                Thread.currentThread().interrupt();
+            }
+        }
+    }
+}

@@ -1,0 +1,86 @@
+package leasehold.adapters;
+
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import java.util.concurrent.BlockingQueue;
+import java.util.concurrent.LinkedBlockingQueue;
+import leasehold.spring.LeaseholdLeaderInitiator;
+import leasehold.spring.LeaseholdLockRegistry;
+import leasehold.spring.Term;
+import leasehold.testing.TestNode;
+import org.junit.jupiter.api.Test;
+import org.springframework.integration.leader.AbstractCandidate;
+import org.springframework.integration.leader.Context;
+
+class LeaderInitiatorTest extends Fixture {
+    /** Leads inside {@code onGranted}, as Spring allows. */
+    private final class Busy extends AbstractCandidate {
+        final BlockingQueue<Term> terms = new LinkedBlockingQueue<>();
+        final BlockingQueue<String> revocations = new LinkedBlockingQueue<>();
+
+        @Override
+        public void onGranted(Context context) throws InterruptedException {
+            terms.add((Term) context);
+            Thread.sleep(LONG.toMillis());
+        }
+
+        @Override
+        public void onRevoked(Context context) {
+            try {
+                revocations.add(isTaken(getRole()) ? "before the release" : "without the lock");
+            } catch (InterruptedException e) {
+                revocations.add("interrupted");
+            }
+        }
+    }
+
+    private final Busy candidate = new Busy();
+
+    @Test
+    void aLeaderIsRevokedBeforeItGivesItsLockUp() throws Exception {
+        try (var registry = new LeaseholdLockRegistry(settings(node), prefix)) {
+            var initiator = new LeaseholdLeaderInitiator(registry, candidate);
+            Context context = initiator.getContext();
+            initiator.start();
+            Term first = candidate.terms.take();
+            assertEquals(candidate.getId(), observer.get(prefix + "leader").holders().get(0).value());
+            context.yield();
+            assertEquals("before the release", candidate.revocations.take());
+            assertTrue(candidate.terms.take().token() > first.token());
+            assertTrue(context.isLeader());
+            assertFalse(first.isLeader());
+            initiator.stop();
+            assertEquals("before the release", candidate.revocations.poll());
+            assertFalse(context.isLeader() || isTaken("leader"));
+        }
+    }
+
+    @Test
+    void aStoppedCandidateLeavesTheQueue() throws Exception {
+        observer.lock(prefix + "leader");
+        try (var registry = new LeaseholdLockRegistry(settings(node), prefix)) {
+            var initiator = new LeaseholdLeaderInitiator(registry, candidate);
+            initiator.start();
+            eventually(() -> observer.get(prefix + "leader").waitersTotal() == 1);
+            initiator.stop();
+            eventually(() -> observer.get(prefix + "leader").waitersTotal() == 0);
+            assertTrue(candidate.terms.isEmpty() && candidate.revocations.isEmpty());
+        }
+    }
+
+    @Test
+    void anOutageInterruptsAndRevokesTheLeader() throws Exception {
+        var doomed = TestNode.start();
+        try (var registry = new LeaseholdLockRegistry(settings(doomed), prefix)) {
+            var initiator = new LeaseholdLeaderInitiator(registry, candidate);
+            initiator.start();
+            Term term = candidate.terms.take();
+            doomed.close();
+            assertEquals("without the lock", candidate.revocations.take());
+            assertFalse(term.isLeader());
+            initiator.stop();
+        }
+    }
+}
