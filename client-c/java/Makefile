@@ -75,7 +75,7 @@ test: jdk
 test-adapters: PROFILE := dev
 test-adapters: jdk
 	$(STAGE)
-	$(MAVEN) -Dprograms="$(abspath $(PROGRAMS))" $(if $(TESTS),'-Dtest=$(TESTS)') --file adapters package
+	$(MAVEN) -Dprograms="$(abspath $(PROGRAMS))" $(if $(TESTS),'-Dtest=$(TESTS)') --file adapters test
 
 # The programs are compiled by directory, because classes in different directories may share a name.
 lint: LIBRARY := /dev/null

@@ -169,7 +169,8 @@ jars() {
     local shim=$stage/built/libleasehold_jni.so
     local inputs=(LIBRARY="$stage/built/libleasehold_c.so" SHIM="$shim" NATIVE="$stages/native")
     if [ "$machine" = "$host" ]; then
-        make -s -C client-c/java dist OUT="$out" NOTICES="$notices" "${inputs[@]}"
+        make -s -C client-c/java dist OUT="$out" REPOSITORY="$stages/maven" NOTICES="$notices" "${inputs[@]}"
+        suffix=$VERSION archive leasehold-maven "$stages/maven"
     else
         make -s -C client-c/java native MACHINE="$machine" "${inputs[@]}"
     fi

@@ -32,13 +32,13 @@ pub(crate) fn maven_turn() -> MutexGuard<'static, ()> {
     MAVEN.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn run_junit(release: u32) {
+fn run_junit(target: &str, release: u32) {
     let Some(home) = java::installed().then(|| java::home(release)).flatten() else { return };
     java::jar();
     let _turn = maven_turn();
     let _slot = beside_others();
     let server = binary("leaseholdd").expect("it is built");
-    let mut make = java::make("test", empty_dir(&format!("junit-{release}")).as_ref());
+    let mut make = java::make(target, empty_dir(&format!("{target}-{release}")).as_ref());
     make.arg(format!("PROGRAMS={}", server.parent().expect("it is a file").display()));
     run(make.arg(format!("JDK={}", home.display())));
 }
@@ -46,13 +46,19 @@ fn run_junit(release: u32) {
 #[test]
 #[ignore = "external"]
 fn junit_tests_pass_on_the_oldest_jdk() {
-    run_junit(java::RELEASE);
+    run_junit("test", java::RELEASE);
 }
 
 #[test]
 #[ignore = "external"]
 fn junit_tests_pass_on_jdk_25() {
-    run_junit(25);
+    run_junit("test", 25);
+}
+
+#[test]
+#[ignore = "external"]
+fn the_adapters_work_in_spring_boot() {
+    run_junit("test-adapters", java::RELEASE);
 }
 
 #[test]

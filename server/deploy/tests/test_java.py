@@ -1,17 +1,44 @@
-"""The jars and the POM, used outside the checkout."""
+"""The jars, the POM and the Maven repository, used outside the checkout."""
 
 import os
 import re
 import shutil
+import subprocess
 import zipfile
 from pathlib import Path
 
-from rig import DIST, ROOT, Isolated, built, run
+from rig import DIST, ROOT, Isolated, built, run, until
 
 PACKAGE = ROOT / "client-c/java"
 JAR = "leasehold-*[0-9].jar"
 NATIVE = f"leasehold/native/linux-{os.uname().machine}/libleasehold.so"
 PRINTED = r"\A(record \d, fencing token \d+\n){3}\Z"
+PROJECT = """<project>
+  <modelVersion>4.0.0</modelVersion>
+  <parent>
+    <groupId>org.springframework.boot</groupId>
+    <artifactId>spring-boot-starter-parent</artifactId>
+    <version>{spring-boot}</version>
+  </parent>
+  <artifactId>billing</artifactId>
+  {repositories}
+  <dependencies>
+    <dependency><groupId>org.springframework.boot</groupId><artifactId>spring-boot-starter</artifactId></dependency>
+    <dependency>
+      <groupId>net.javacrumbs.shedlock</groupId>
+      <artifactId>shedlock-spring</artifactId>
+      <version>{shedlock}</version>
+    </dependency>
+    {dependencies}
+  </dependencies>
+  <build><finalName>billing</finalName></build>
+</project>"""
+APPLICATION = """@org.springframework.boot.autoconfigure.SpringBootApplication
+class Billing {
+    public static void main(String[] args) {
+        org.springframework.boot.SpringApplication.run(Billing.class, args);
+    }
+}"""
 
 
 def tool(name):
@@ -24,6 +51,25 @@ def tool(name):
 def example():
     """Returns the program of the library's README."""
     return re.search(r"```java\n(.*?)```", (PACKAGE / "README.md").read_text(), re.DOTALL)[1]
+
+
+def blocks(language, *pages):
+    """Returns the code blocks of pages of the manual."""
+    text = "".join((ROOT / "docs" / page).read_text() for page in pages)
+    return re.findall(rf"```{language}\n(.*?)```", text, re.DOTALL)
+
+
+def write_spring_project(home, repository):
+    """Puts the manual's examples for the adapters into one Spring Boot project."""
+    pages = ["use/shedlock.md", "use/spring-integration.md"]
+    parts = dict(re.findall(r"<([\w-]+)\.version>(.*?)<", (PACKAGE / "adapters/pom.xml").read_text()))
+    parts["repositories"] = blocks("xml", "operate/install.md")[0].replace("/srv/maven", str(repository))
+    parts["dependencies"] = "".join(blocks("xml", *pages))
+    (home / "pom.xml").write_text(PROJECT.format_map(parts))
+    sources = home / "src/main/java/billing"
+    sources.mkdir(parents=True)
+    for number, source in enumerate([APPLICATION, *blocks("java", *pages)]):
+        (sources / f"Part{number}.java").write_text(f"package billing;\n{source}")
 
 
 class Java(Isolated):
@@ -60,6 +106,19 @@ class Java(Isolated):
             "--enable-native-access=ALL-UNNAMED", "-Dos.arch=another", "-cp", self.jar, "Nightly.java"
         )
 
+    def test_a_spring_boot_application_builds_from_the_repository(self):
+        write_spring_project(self.home, self.unpack("leasehold-maven"))
+        # A shared local repository could hold an earlier build of this version.
+        options = ["--batch-mode", "--strict-checksums", f"-Dmaven.repo.local={self.home}/m2"]
+        run("mvn", *options, "package", "spring-boot:repackage", cwd=self.home)
+        self.start_node(self.unpack("leasehold") / "bin")
+        log = self.home / "log"
+        with log.open("w") as output:
+            jar = self.home / "target/billing.jar"
+            self.start(*self.enter, tool("java"), "-jar", jar, stdout=output, stderr=subprocess.STDOUT)
+        for work in ["reporting", "sending", "leading"]:
+            until(work, lambda work=work: f"{work} with fencing token" in log.read_text())
+
     def test_the_jars_are_complete(self):
         for pattern, expected in [
             (JAR, {NATIVE, NATIVE.replace(".so", "_jni.so"), "module-info.class", "META-INF/THIRD-PARTY.txt.gz"}),
@@ -79,6 +138,8 @@ class Java(Isolated):
             f"NOTICES={library}/share/doc/libleasehold/THIRD-PARTY.txt.gz",
         ]
         run("make", "-C", PACKAGE, "dist", f"OUT={again}", *inputs, env={**os.environ, "TZ": "JST-9"}, umask=0o077)
-        self.assertEqual(len(list(again.iterdir())), 4)
-        for path in again.iterdir():
+        run("diff", "--recursive", again / "maven", self.unpack("leasehold-maven"))
+        files = list(again.glob("leasehold-*"))
+        self.assertEqual(len(files), 4)
+        for path in files:
             run("cmp", path, DIST / path.name)

@@ -14,7 +14,7 @@ use leasehold_harness::documents::{self, Block, Document, TESTED_ELSEWHERE};
 use leasehold_harness::process::tool;
 
 /// Languages of blocks that some test runs, or that cannot be run.
-const LANGUAGES: [&str; 12] = [
+const LANGUAGES: [&str; 13] = [
     "console",
     "sh",
     "toml",
@@ -24,6 +24,7 @@ const LANGUAGES: [&str; 12] = [
     "cpp",
     "python",
     "java",
+    "xml",
     "yaml",
     "text",
     "",

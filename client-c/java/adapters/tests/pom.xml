@@ -12,6 +12,7 @@
   <name>Tests of Leasehold's adapters</name>
 
   <properties>
+    <moduleName>leasehold.adapters</moduleName>
     <programs>${root}/target/debug</programs>
   </properties>
 
