@@ -57,8 +57,7 @@ final class PauseBenchmark {
                 // The crash comes at any time between two heartbeats or renewals.
                 Thread.sleep(ThreadLocalRandom.current().nextLong(2000, 5000));
                 long token = leader.token();
-                long crash = System.nanoTime();
-                leader.kill();
+                long crash = leader.kill();
                 long pauseNanos = pipeline.awaitTokenAbove(token) - crash;
                 assertTrue(pauseNanos > 0, "the standby had taken over before the crash");
                 pipeline.finish(0);

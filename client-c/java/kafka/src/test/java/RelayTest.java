@@ -33,7 +33,7 @@ final class RelayTest {
     @TempDir Path directory;
     @AutoClose Node node;
     @AutoClose Broker broker;
-    @AutoClose Pipeline pipeline;
+    Pipeline pipeline;
 
     @BeforeEach
     void start() throws Exception {
@@ -46,16 +46,19 @@ final class RelayTest {
     }
 
     @AfterEach
-    void stopWorkers() throws IOException {
+    void stop() throws IOException {
         for (Worker worker : workers.values()) {
             worker.close();
+        }
+        if (pipeline != null) {
+            pipeline.close();
         }
     }
 
     @Test
     void eachRecordIsWrittenOnceAndInOrder() throws Exception {
-        pause(TXN_OFFSET_COMMIT);
         cutFromLeasehold();
+        pause(TXN_OFFSET_COMMIT);
         cutFromKafka(FETCH);
         kill(END_TXN);
         letFormerLeaderInitialiseLast();
@@ -140,6 +143,7 @@ final class RelayTest {
     }
 
     private void restartWorker(String name) throws IOException {
+        workers.get(name).kill();
         workers.remove(name).close();
         startWorker(name);
     }

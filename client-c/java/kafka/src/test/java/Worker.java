@@ -1,4 +1,5 @@
 import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.io.IOException;
 import java.lang.management.ManagementFactory;
@@ -6,8 +7,10 @@ import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.ArrayList;
 import java.util.List;
+import java.util.Optional;
 import java.util.concurrent.TimeUnit;
 import java.util.regex.Pattern;
+import java.util.stream.Stream;
 
 /** A relay in a JVM of its own. What it has printed is shown when it is closed. */
 final class Worker implements AutoCloseable {
@@ -53,25 +56,33 @@ final class Worker implements AutoCloseable {
         });
     }
 
-    void kill() {
-        jvm().destroyForcibly();
+    /** Returns the time of the kill, by System.nanoTime. */
+    long kill() {
+        ProcessHandle jvm = jvm().orElseThrow();
+        long now = System.nanoTime();
+        assertTrue(jvm.destroyForcibly());
+        return now;
     }
 
     void signal(String name) throws IOException, InterruptedException {
-        var kill = new ProcessBuilder("sh", "-c", "kill -" + name + " " + jvm().pid());
+        var kill = new ProcessBuilder("sh", "-c", "kill -" + name + " " + jvm().orElseThrow().pid());
         assertEquals(0, kill.start().waitFor());
     }
 
+    /** Kills the JVM, and lets a process guard report that. */
     @Override
     public void close() throws IOException {
-        kill();
+        jvm().ifPresent(ProcessHandle::destroyForcibly);
         toLeasehold.mend();
-        process.onExit().completeOnTimeout(process, 10, TimeUnit.SECONDS).join().destroyForcibly();
+        process.onExit().completeOnTimeout(process, 10, TimeUnit.SECONDS).join();
+        process.descendants().forEach(ProcessHandle::destroyForcibly);
+        process.destroyForcibly();
         toLeasehold.close();
         System.out.print(Files.readString(log));
     }
 
-    private ProcessHandle jvm() {
-        return process.children().findAny().orElse(process.toHandle());
+    private Optional<ProcessHandle> jvm() {
+        return Stream.concat(Stream.of(process.toHandle()), process.descendants())
+                .filter(it -> it.info().command().orElse("").endsWith("/java")).findAny();
     }
 }
