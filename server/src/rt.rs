@@ -10,6 +10,7 @@ pub mod executor;
 pub mod file;
 pub mod inbox;
 pub mod net;
+pub(crate) mod page;
 mod ring;
 pub mod runtime;
 mod timers;

@@ -59,9 +59,9 @@ mod tests {
         let mut command = Command::new("mkdir");
         let dir = tempfile::tempdir().expect("a directory");
         command.arg(dir.path().join("made"));
-        for call in [libc::SYS_mkdir, libc::SYS_mkdirat] {
-            deny(&mut command, call, libc::EROFS);
-        }
+        #[cfg(target_arch = "x86_64")]
+        deny(&mut command, libc::SYS_mkdir, libc::EROFS);
+        deny(&mut command, libc::SYS_mkdirat, libc::EROFS);
         let output = command.output().expect("it starts");
         let text = String::from_utf8_lossy(&output.stderr);
         assert!(!output.status.success() && text.contains("Read-only"), "{text}");

@@ -171,6 +171,8 @@ pub trait Disk: Clone + 'static {
     /// Returns how many bytes this process has caused the block layer to write; `None` where that
     /// is not counted.
     fn written_bytes(&self) -> Option<u64>;
+    /// Returns the length of a page. A sync writes the whole page if any of its bytes was stored.
+    fn page_len(&self) -> u64;
 }
 
 /// An open segment. `store` must not be called while a `sync` is in flight.

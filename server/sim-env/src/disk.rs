@@ -26,7 +26,7 @@ pub use crash::{Tear, Unsynced};
 pub use faults::Io;
 
 use self::faults::Faults;
-use self::file::File;
+use self::file::{File, PAGE_LEN};
 use crate::rt::{SimRng, SimRt};
 use leasehold_env::{Disk, Draft, Segment};
 
@@ -66,6 +66,7 @@ struct Inner {
     observer: RefCell<Option<Observer>>,
     store_observer: RefCell<Option<Observer>>,
     written_bytes: Cell<u64>,
+    page_len: Cell<usize>,
     refusals: Cell<u64>,
     /// Number of crashes. Handles from an earlier power cycle are dead.
     power_cycle: Cell<u64>,
@@ -95,6 +96,7 @@ impl SimDisk {
             observer: RefCell::default(),
             store_observer: RefCell::default(),
             written_bytes: Cell::new(0),
+            page_len: Cell::new(PAGE_LEN),
             refusals: Cell::new(0),
             power_cycle: Cell::new(0),
         };
@@ -104,6 +106,12 @@ impl SimDisk {
     /// Changes how the disk behaves from now on.
     pub fn set_config(&self, config: SimDiskConfig) {
         self.inner.config.set(config);
+    }
+
+    /// Makes syncs write larger pages, as on some Arm machines. A crash still tears them.
+    pub fn set_page_len(&self, len: usize) {
+        assert!(len.is_multiple_of(PAGE_LEN), "pages of {len} bytes");
+        self.inner.page_len.set(len);
     }
 
     /// Makes the `nth` operation of its kind from now on fail (0 is the next one).
@@ -204,7 +212,7 @@ impl SimDisk {
         if self.inner.power_cycle.get() != power_cycle {
             return Err(power_lost());
         }
-        let written = file.borrow_mut().end_sync(struck.is_ok());
+        let written = file.borrow_mut().end_sync(struck.is_ok(), self.inner.page_len.get());
         self.inner.written_bytes.set(self.inner.written_bytes.get() + written);
         self.tell_observer();
         struck
@@ -302,6 +310,10 @@ impl Disk for SimDisk {
 
     fn written_bytes(&self) -> Option<u64> {
         Some(self.inner.written_bytes.get())
+    }
+
+    fn page_len(&self) -> u64 {
+        self.inner.page_len.get() as u64
     }
 }
 

@@ -23,11 +23,13 @@ use rustix::fs::{Advice as FileAdvice, fadvise};
 use super::helper::Helper;
 use super::segment::{LinuxSegment, Opened, overwrites_in_place};
 use crate::env::{Disk, Draft};
+use crate::rt::page::{PAGE_LEN_MAX, PAGE_LEN_MIN, page_len};
 
-/// Size of the writes that zero-fill files and of cached reads, and alignment of direct reads.
-pub(super) const PAGE_LEN: usize = 4096;
+/// Alignment of direct reads. A device or a file system may demand that of its blocks, which can be
+/// as large as the largest page.
+const ALIGNMENT: usize = PAGE_LEN_MAX;
 /// Size of one direct read.
-const READ_LEN: usize = 256 * 1024;
+const READ_LEN: usize = 4 * ALIGNMENT;
 /// Suffix of the name of an unpublished file.
 const DRAFT_SUFFIX: &str = ".tmp";
 
@@ -99,7 +101,7 @@ impl LinuxDisk {
         let mut file = self.inner.helper.run(move || File::create_new(path)).await?;
         let mut filled = 0;
         while filled < len {
-            let end = next_end(filled).await.next_multiple_of(PAGE_LEN as u64).min(len);
+            let end = next_end(filled).await.next_multiple_of(PAGE_LEN_MIN as u64).min(len);
             file = self.inner.helper.run(move || fill_with_zeroes(file, filled..end)).await?;
             filled = end;
         }
@@ -216,6 +218,10 @@ impl Disk for LinuxDisk {
         let line = counters.lines().find_map(|line| line.strip_prefix("write_bytes:"))?;
         line.trim().parse().ok()
     }
+
+    fn page_len(&self) -> u64 {
+        page_len() as u64
+    }
 }
 
 fn sync_dir(dir: &Path) -> io::Result<()> {
@@ -228,9 +234,9 @@ fn publish(dir: &Path, from: &Path, to: &Path) -> io::Result<()> {
 }
 
 fn fill_with_zeroes(file: File, range: Range<u64>) -> io::Result<File> {
-    let zeroes = [0; PAGE_LEN];
-    for offset in range.clone().step_by(PAGE_LEN) {
-        let len = (range.end - offset).min(PAGE_LEN as u64);
+    let zeroes = [0; PAGE_LEN_MIN];
+    for offset in range.clone().step_by(PAGE_LEN_MIN) {
+        let len = (range.end - offset).min(PAGE_LEN_MIN as u64);
         file.write_all_at(&zeroes[..len as usize], offset)?;
     }
     file.sync_all()?;
@@ -253,10 +259,10 @@ fn read(path: &Path, offset: u64, len: usize, direct: &AtomicBool) -> io::Result
 
 fn read_directly(path: &Path, offset: u64, len: usize) -> io::Result<Vec<u8>> {
     let file = OpenOptions::new().read(true).custom_flags(libc::O_DIRECT).open(path)?;
-    let mut memory = vec![0; READ_LEN + PAGE_LEN];
-    let aligned = memory.as_ptr().align_offset(PAGE_LEN);
+    let mut memory = vec![0; READ_LEN + ALIGNMENT];
+    let aligned = memory.as_ptr().align_offset(ALIGNMENT);
     let buffer = &mut memory[aligned..aligned + READ_LEN];
-    let skipped = (offset % PAGE_LEN as u64) as usize;
+    let skipped = (offset % ALIGNMENT as u64) as usize;
     let mut bytes =
         read_pieces(&file, buffer, offset - skipped as u64, len.saturating_add(skipped))?;
     bytes.drain(..skipped.min(bytes.len()));
@@ -266,7 +272,7 @@ fn read_directly(path: &Path, offset: u64, len: usize) -> io::Result<Vec<u8>> {
 fn read_cached(path: &Path, offset: u64, len: usize) -> io::Result<Vec<u8>> {
     let file = File::open(path)?;
     fadvise(&file, 0, None, FileAdvice::Random)?;
-    read_pieces(&file, &mut [0; PAGE_LEN], offset, len)
+    read_pieces(&file, &mut [0; PAGE_LEN_MIN], offset, len)
 }
 
 /// Reads up to `len` bytes from `offset`, one buffer at a time.
@@ -277,7 +283,7 @@ fn read_pieces(file: &File, buffer: &mut [u8], offset: u64, len: usize) -> io::R
         bytes.extend_from_slice(&buffer[..got]);
         // A read that ends within a page has reached the end of the file. Another read at such an
         // unaligned offset would be refused in direct mode.
-        if got == 0 || got % PAGE_LEN != 0 {
+        if got == 0 || got % PAGE_LEN_MIN != 0 {
             break;
         }
     }

@@ -16,9 +16,9 @@ use memmap2::{Advice, MmapMut, MmapOptions};
 use rustix::fs::{Advice as FileAdvice, fadvise, statfs};
 
 use super::helper::Helper;
-use super::linux::PAGE_LEN;
 use crate::env::Segment;
 use crate::rt::file::UringFile;
+use crate::rt::page::PAGE_LEN_MIN;
 use crate::rt::runtime::Io;
 
 /// The numbers that `statfs` reports for ext4, XFS and tmpfs.
@@ -61,10 +61,10 @@ fn map(file: &File) -> io::Result<MmapMut> {
 /// Brings every page into the cache, one by one, so that a store never waits for the device.
 fn touch_pages(file: &File) -> io::Result<()> {
     fadvise(file, 0, None, FileAdvice::Random)?;
-    let mut page = [0; PAGE_LEN];
+    let mut page = [0; PAGE_LEN_MIN];
     let mut offset = 0;
     while file.read_at(&mut page, offset)? > 0 {
-        offset += PAGE_LEN as u64;
+        offset += PAGE_LEN_MIN as u64;
     }
     Ok(())
 }

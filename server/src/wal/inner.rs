@@ -62,7 +62,7 @@ impl<E: Env> Inner<E> {
         let ranges = ledger.shards().iter().map(|(shard, state)| (*shard, state.range)).collect();
         Self {
             staging: RefCell::new(Staging::new(config.staged_len_max, ranges)),
-            counters: RefCell::new(Counters::new(disk.written_bytes())),
+            counters: RefCell::new(Counters::new(disk.written_bytes(), disk.page_len())),
             config,
             identity,
             disk,

@@ -4,8 +4,6 @@ use std::time::Duration;
 
 use hdrhistogram::Histogram;
 
-use super::header::HEADER_LEN;
-
 /// Upper limit of the histogram of sync durations, in microseconds.
 const SYNC_MICROS_MAX: u64 = 60_000_000;
 
@@ -51,10 +49,11 @@ pub(crate) struct Counters {
     /// Bytes that had to be written to the device.
     due_bytes: u64,
     written_at_start: Option<u64>,
+    page_len: u64,
 }
 
 impl Counters {
-    pub(crate) fn new(written_at_start: Option<u64>) -> Self {
+    pub(crate) fn new(written_at_start: Option<u64>, page_len: u64) -> Self {
         Self {
             syncs: 0,
             sync_micros: Histogram::new_with_max(SYNC_MICROS_MAX, 2).expect("constant bounds"),
@@ -66,6 +65,7 @@ impl Counters {
             segments_made: 0,
             due_bytes: 0,
             written_at_start,
+            page_len,
         }
     }
 
@@ -75,8 +75,8 @@ impl Counters {
         self.last_sync = took;
         self.recent_syncs = (self.recent_syncs.0.wrapping_add(1), self.recent_syncs.1 + took);
         self.stored_bytes += to - from;
-        let pages = to.div_ceil(HEADER_LEN) - from / HEADER_LEN;
-        self.due_bytes += pages * HEADER_LEN;
+        let pages = to.div_ceil(self.page_len) - from / self.page_len;
+        self.due_bytes += pages * self.page_len;
         let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
         self.sync_micros.saturating_record(micros);
     }

@@ -4,5 +4,6 @@ mod damage;
 mod disk;
 mod failure;
 mod images;
+mod pages;
 mod recovery;
 mod wal_support;

@@ -95,8 +95,8 @@ impl File {
         self.syncing = Some(dirty.collect());
     }
 
-    /// Completes the sync in flight. Returns the number of bytes written.
-    pub(super) fn end_sync(&mut self, success: bool) -> u64 {
+    /// Completes the sync in flight. Returns the number of bytes written, in pages of `page_len`.
+    pub(super) fn end_sync(&mut self, success: bool, page_len: usize) -> u64 {
         let covered = self.syncing.take().expect("a sync was begun");
         for page in &covered {
             let page = &mut self.pages[*page];
@@ -107,7 +107,8 @@ impl File {
                 page.state = State::Lost;
             }
         }
-        if success { (covered.len() * PAGE_LEN) as u64 } else { 0 }
+        let pages = covered.chunk_by(|a, b| a * PAGE_LEN / page_len == b * PAGE_LEN / page_len);
+        if success { (pages.count() * page_len) as u64 } else { 0 }
     }
 
     pub(super) fn rot(&mut self, offset: u64, mask: u8) {

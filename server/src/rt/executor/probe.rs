@@ -6,6 +6,7 @@ use std::io;
 use io_uring::{IoUring, Probe};
 
 use super::super::driver::IO_MEMORY_BYTES;
+use super::super::page::{PAGE_LEN_MIN, page_len};
 
 /// Minimum for the limit of locked memory; glommio refuses to start below it.
 const MEMLOCK_MIN_BYTES: u64 = 512 << 10;
@@ -64,7 +65,7 @@ pub fn probe(cores: usize) -> Result<(), ProbeError> {
 
 fn check_locked_memory(cores: usize) -> Result<(), ProbeError> {
     let limit = rustix::process::getrlimit(rustix::process::Resource::Memlock).current;
-    let registered_bytes = cores as u64 * RINGS_PER_CORE * IO_MEMORY_BYTES as u64;
+    let registered_bytes = cores as u64 * RINGS_PER_CORE * locked_per_ring(page_len()) as u64;
     let needed_bytes = registered_bytes.max(MEMLOCK_MIN_BYTES);
     match limit {
         Some(limit_bytes) if limit_bytes < needed_bytes => {
@@ -72,6 +73,11 @@ fn check_locked_memory(cores: usize) -> Result<(), ProbeError> {
         }
         _ => Ok(()),
     }
+}
+
+/// The kernel locks whole pages, and glommio aligns its memory only to the smallest ones.
+fn locked_per_ring(page_len: usize) -> usize {
+    (page_len - PAGE_LEN_MIN + IO_MEMORY_BYTES).next_multiple_of(page_len)
 }
 
 /// Creates a ring of the smallest size, and makes one call of each kind on it. A policy may permit
@@ -115,6 +121,11 @@ mod tests {
             panic!("{error}");
         };
         assert!(limit_bytes < needed_bytes);
-        assert_eq!(needed_bytes, (1 << 40) * 3 * 65_536);
+        assert_eq!(needed_bytes, (1 << 40) * 3 * locked_per_ring(page_len()) as u64);
+    }
+
+    #[test]
+    fn larger_pages_need_more_locked_memory() {
+        assert_eq!([4, 16, 64].map(|kib| locked_per_ring(kib << 10) >> 10), [64, 80, 128]);
     }
 }

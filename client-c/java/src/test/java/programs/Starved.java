@@ -151,8 +151,9 @@ final class Starved {
 
     /** Each thread has a stack of 1 GiB. A limit on processes would not apply to root. */
     private static void useUpThreads() throws Exception {
-        long pages = Long.parseLong(Files.readString(Path.of("/proc/self/statm")).split(" ")[0]);
-        limitAddressSpace(Long.toString(pages * 4096 + (1 << 29)));
+        String status = Files.readString(Path.of("/proc/self/status"));
+        long kib = Long.parseLong(status.replaceAll("(?s).*VmSize:\\s*(\\d+).*", "$1"));
+        limitAddressSpace(Long.toString(kib * 1024 + (1 << 29)));
         try {
             while (true) {
                 start(() -> null);
