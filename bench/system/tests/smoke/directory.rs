@@ -179,7 +179,7 @@ fn slow_once_a_policy_is_applied_no_change_needs_a_reload() {
     let _slot = process::beside_others();
     let (site, own, port) = one_node();
     let _node = site.start(port);
-    site.operate("status --wait-healthy --timeout 1m");
+    site.operate("status --wait-healthy");
     site.copy_ci("certificate");
     site.run("tenant token ci --apply");
     site.copy_ci("old-token");
@@ -215,7 +215,7 @@ fn slow_new_nodes_join_by_the_printed_steps_and_clients_find_them() {
     let _slot = process::beside_others();
     let (site, _, port) = one_node();
     let first = site.start(port);
-    site.operate("status --wait-healthy --timeout 1m");
+    site.operate("status --wait-healthy");
     let _others = [(); 2].map(|()| {
         let port = three_ports();
         let steps = site.run(&format!("node add 127.0.0.1:{port}"));

@@ -34,7 +34,7 @@ impl Site {
         fs::write(site.path(WORKING), "").expect("written");
         (1..=3).for_each(|id| site.start(id));
         until("it is founded", || client("bash", &site.path("clients/ops"), "member list").0 == 0);
-        site.operate("status --wait-healthy --timeout 1m");
+        site.operate("status --wait-healthy");
         site
     }
 
@@ -74,7 +74,7 @@ impl Site {
     fn restart(&mut self, id: usize) {
         self.stop(id);
         self.start(id);
-        self.operate("status --wait-healthy --timeout 1m");
+        self.operate("status --wait-healthy");
     }
 
     /// Reloads every node as the service does.
@@ -184,14 +184,14 @@ fn slow_credentials_and_members_change_under_load() {
         site.reload();
         site.restart(id - 1);
     }
-    assert!(site.operate("status --wait-healthy --timeout 1m").contains("5 of 5"));
+    assert!(site.operate("status --wait-healthy").contains("5 of 5"));
     for id in [1, 2] {
         site.operate(&format!("member remove {id} --yes"));
         site.stop(id);
         site.apply(&format!("node remove {id}"));
         site.restart(id + 2);
     }
-    assert!(site.operate("status --wait-healthy --timeout 1m").contains("3 of 3"));
+    assert!(site.operate("status --wait-healthy").contains("3 of 3"));
 
     site.answers("leaked", "revoked");
     site.answers("old-token", "identity_refused");
