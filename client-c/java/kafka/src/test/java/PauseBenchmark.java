@@ -53,7 +53,7 @@ final class PauseBenchmark {
             pipeline.awaitTokenAbove(0);
             // A group leaves its only partition with the member whose name comes first.
             try (var standby = start(setup, "b", key, pipeline)) {
-                standby.awaitStandbyAfter(0);
+                pipeline.await("a standby", () -> standby.stoodByAfter(0));
                 // The crash comes at any time between two heartbeats or renewals.
                 Thread.sleep(ThreadLocalRandom.current().nextLong(2000, 5000));
                 long token = leader.token();

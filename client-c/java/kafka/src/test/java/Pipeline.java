@@ -64,6 +64,16 @@ final class Pipeline implements AutoCloseable {
                 0, 1, TimeUnit.NANOSECONDS);
     }
 
+    /** Waits for a condition, but fails as soon as a record is wrong. */
+    void await(String what, Callable<Boolean> condition) throws Exception {
+        Patience.await(what, () -> {
+            if (checking.isDone()) {
+                checking.get(); // throws what a check has found
+            }
+            return condition.call();
+        });
+    }
+
     /** Waits for output from a later leader, and returns when it began, by System.nanoTime. */
     long awaitTokenAbove(long token) throws Exception {
         await("output after fencing token " + token, () -> arrivalNanos.higherKey(token) != null);
@@ -109,14 +119,5 @@ final class Pipeline implements AutoCloseable {
         lastTokens[partition] = token;
         arrivalNanos.putIfAbsent(token, System.nanoTime());
         checked.incrementAndGet();
-    }
-
-    private void await(String what, Callable<Boolean> condition) throws Exception {
-        Patience.await(what, () -> {
-            if (checking.isDone()) {
-                checking.get(); // throws what a check has found
-            }
-            return condition.call();
-        });
     }
 }

@@ -82,7 +82,7 @@ final class RelayTest {
         restartWorker(name);
         pipeline.awaitTokenAbove(token);
         trap.deliver();
-        workers.get(name).awaitStandbyAfter(0);
+        awaitStandby(workers.get(name), 0);
     }
 
     private void pause(ApiKeys step) throws Exception {
@@ -93,7 +93,7 @@ final class RelayTest {
         pipeline.awaitTokenAbove(token);
         trap.deliver();
         leader.signal("CONT");
-        leader.awaitStandbyAfter(token);
+        awaitStandby(leader, token);
     }
 
     /** The leader goes on writing while its lock runs out. */
@@ -105,7 +105,7 @@ final class RelayTest {
         trap.deliver();
         pipeline.awaitTokenAbove(token);
         leader.toLeasehold.mend();
-        leader.awaitStandbyAfter(token);
+        awaitStandby(leader, token);
     }
 
     /** Only the progress timeout takes the lock from a leader whose connection is silent. */
@@ -115,7 +115,7 @@ final class RelayTest {
         long token = leader.token();
         pipeline.awaitTokenAbove(token);
         trap.deliver();
-        leader.awaitStandbyAfter(token);
+        awaitStandby(leader, token);
     }
 
     /** Kafka then fences the true leader, which must start over, and the former must not write. */
@@ -138,8 +138,12 @@ final class RelayTest {
         former.signal("CONT");
         commit.deliver();
         pipeline.awaitTokenAbove(token);
-        former.awaitStandbyAfter(formerToken);
-        leader.awaitStandbyAfter(token);
+        awaitStandby(former, formerToken);
+        awaitStandby(leader, token);
+    }
+
+    private void awaitStandby(Worker worker, long formerToken) throws Exception {
+        pipeline.await("a standby", () -> worker.stoodByAfter(formerToken));
     }
 
     private void restartWorker(String name) throws IOException {

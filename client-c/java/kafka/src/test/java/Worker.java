@@ -48,12 +48,10 @@ final class Worker implements AutoCloseable {
         return tokens.mapToLong(match -> Long.parseLong(match.group(1))).max().orElse(0);
     }
 
-    /** Waits until it stands by after the leadership with this fencing token; 0 means at all. */
-    void awaitStandbyAfter(long token) throws Exception {
-        Patience.await("a standby", () -> {
-            String text = Files.readString(log);
-            return text.indexOf("stands by", text.indexOf("token " + token + "\n")) >= 0;
-        });
+    /** Returns whether it has stood by after the leadership with this fencing token, or 0. */
+    boolean stoodByAfter(long token) throws IOException {
+        String text = Files.readString(log);
+        return text.indexOf("stands by", text.indexOf("token " + token + "\n")) >= 0;
     }
 
     /** Returns the time of the kill, by System.nanoTime. */
