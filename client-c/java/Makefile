@@ -6,7 +6,7 @@
 #               a Maven repository with the library and its adapters into REPOSITORY=OUT/maven
 #   make native puts LIBRARY and a shim for another MACHINE, such as aarch64, into the directory NATIVE
 #   make test   runs the JUnit tests against the debug build of `make build`; TESTS=PATTERN selects some
-#   make test-adapters  does the same for the adapters to Spring Integration and ShedLock
+#   make test-adapters  does the same for the adapters; VERSIONS='NAME=VALUE ...' replaces properties of their POM
 #   make lint   compiles every Java file that is not frozen, and checks the library's documentation
 #
 # JDK=DIRECTORY selects a JDK. LIBRARY=FILE packs that C library instead of building one. NOTICES=FILE adds a
@@ -75,7 +75,7 @@ test: jdk
 test-adapters: PROFILE := dev
 test-adapters: jdk
 	$(STAGE)
-	$(MAVEN) -Dprograms="$(abspath $(PROGRAMS))" $(if $(TESTS),'-Dtest=$(TESTS)') --file adapters test
+	$(MAVEN) -Dprograms="$(abspath $(PROGRAMS))" $(if $(TESTS),'-Dtest=$(TESTS)') $(VERSIONS:%=-D%) --file adapters test
 
 # The programs are compiled by directory, because classes in different directories may share a name.
 lint: LIBRARY := /dev/null

@@ -110,7 +110,7 @@ public final class LeaseholdLock implements DistributedLock {
         registry.entries.remove(key);
         try {
             if (entry.isRevoked) {
-                entry.hold.check();
+                entry.hold.check(); // A second release would not report the loss.
             }
             registry.release(entry.hold);
         } catch (LockLostException e) {
