@@ -98,6 +98,10 @@ final class Driver {
                 holds.put(request.id, new Held(lock, lock::close));
                 return lock.token();
             }
+            case "get" -> {
+                var holders = client.get(request.options.get("key")).holders();
+                return holders.isEmpty() ? 0 : holders.get(0).token();
+            }
             case "observe" -> {
                 return observe(client, request);
             }

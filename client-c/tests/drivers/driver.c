@@ -139,6 +139,18 @@ static int lock(request *r) {
     return code != 0 ? code : reply_number(r, leasehold_token(self->lock));
 }
 
+static void reply_holder(const leasehold_key *key, void *r) {
+    reply_number(r, key->holders_len > 0 ? key->holders[0].token : 0);
+}
+
+static int get(request *r) {
+    char key[256];
+    int code;
+    text(r, "key", key);
+    UNLOCKED(code = leasehold_get(r->target->client, key, 0, 10000, reply_holder, r, NULL));
+    return code;
+}
+
 static int observe(request *r) {
     char key[256];
     leasehold_watch watch;
@@ -229,7 +241,7 @@ static int perform(request *r) {
     } verbs[] = {
         {"connect", connect_client}, {"lock", lock}, {"observe", observe}, {"join", join},
         {"next", next}, {"work", work}, {"check", check}, {"progress", progress},
-        {"release", release}, {"cancel", cancel}, {"close", close_client},
+        {"release", release}, {"cancel", cancel}, {"close", close_client}, {"get", get},
     };
     for (size_t i = 0; i < sizeof verbs / sizeof *verbs; i++)
         if (strcmp(verbs[i].name, r->verb) == 0) return verbs[i].run(r);

@@ -66,6 +66,12 @@ func perform(ctx context.Context, id, verb, target string, o options) (any, erro
 		}
 		objects.Store(id, lock)
 		return lock.Token(), nil
+	case "get":
+		key, err := client.Get(ctx, o["key"])
+		if len(key.GetHolders()) == 0 {
+			return 0, err
+		}
+		return key.Holders[0].Token, nil
 	case "observe":
 		return observe(ctx, client, o["key"], must(strconv.ParseUint(o["after"], 10, 64)))
 	case "check":

@@ -109,6 +109,9 @@ async def perform(name, verb, target_name, options):
             blocking.add(objects[name])
     elif verb == "lock":
         return await lock(name, target, options)
+    elif verb == "get":
+        holders = (await target.get_async(options["key"])).holders
+        return holders[0].token if holders else 0
     elif verb == "observe":
         async for leader in target.observe(options["key"]):
             if leader is not None and leader.token > int(options["after"]):

@@ -146,6 +146,10 @@ impl Driver {
                     () = request.cancelled.notified() => Ok("cancelled".into()),
                 };
             }
+            "get" => {
+                let holders = connection().client.get(request.text("key")).await?.info.holders;
+                return Ok(holders.first().map_or(0, |holder| holder.token.0).to_string());
+            }
             "observe" => return observe(&connection().client, request).await,
             "join" => self.join(&connection(), request).await?,
             "next" => return Ok(self.next(request).await),

@@ -21,7 +21,7 @@
 //! | `progress` | A holder stops reporting progress | Its standby takes over, and not before |
 //! | `groups` | A worker starts in an outage | It joins afterwards |
 //! | | Workers and shard leaders fail | No partition has two owners, and no record is lost |
-//! | `contention` | Contenders, gateways and shard leaders fail | The checkers find no violation |
+//! | `contention` | Contenders, gateways and shard leaders fail | Our checkers and Porcupine find no violation |
 //!
 //! The command line takes part in `waiting`. Go has no groups.
 

@@ -1,14 +1,18 @@
 //! All libraries compete for the same keys while shard leaders, gateways and the contenders
-//! themselves are killed and frozen. `LEASEHOLD_LONG=1` runs it for five minutes.
+//! themselves are killed and frozen. Our own checkers and Porcupine judge the same run.
+//! `LEASEHOLD_LONG=1` runs it for ten minutes.
 
 mod contenders;
+mod planted;
+mod porcupine;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::thread::sleep;
 use std::time::Duration;
 
 use leasehold_check::Needs;
-use leasehold_check::history::{FaultKind, History, Outcome, Recorder};
+use leasehold_check::history::{FaultKind, History, Outcome};
 use leasehold_harness::bare::{scaled, until_within};
 use leasehold_harness::clock::Deadline;
 use leasehold_harness::cluster::Spec;
@@ -16,7 +20,8 @@ use leasehold_harness::contention::{Contention, Plan};
 use leasehold_harness::judge::judge;
 use rustix::process::Signal;
 
-use self::contenders::{Contenders, FIRST_NUMBER, Hold, KEYS, TTL};
+use self::contenders::{Contenders, FIRST_NUMBER, Hold, KEYS, Records, TTL};
+use self::porcupine::Verdict;
 use super::driver::{Language, REPLY_LIMIT};
 use super::servers::Servers;
 
@@ -26,7 +31,7 @@ const PROGRESS: u64 = 20;
 struct Contest {
     bare: Contention,
     libraries: Vec<Contenders>,
-    recorder: Recorder,
+    records: Arc<Records>,
     servers: Servers,
 }
 
@@ -42,7 +47,7 @@ impl Contest {
 
     fn kill_leader(&mut self) {
         let leader = self.servers.leader();
-        self.recorder.fault(FaultKind::LeaderKilled, leader);
+        self.records.recorder.fault(FaultKind::LeaderKilled, leader);
         self.servers.cluster.kill(leader).expect("it runs");
         self.await_progress();
         self.servers.cluster.revive(leader).expect("it starts again");
@@ -50,7 +55,7 @@ impl Contest {
 
     fn freeze_leader(&mut self) {
         let leader = self.servers.leader();
-        self.recorder.fault(FaultKind::LeaderStopped, leader);
+        self.records.recorder.fault(FaultKind::LeaderStopped, leader);
         self.servers.cluster.signal(leader, Signal::STOP).expect("it runs");
         self.await_progress();
         self.servers.cluster.signal(leader, Signal::CONT).expect("it runs");
@@ -77,20 +82,23 @@ impl Contest {
     }
 
     fn freeze_contenders(&mut self) {
-        self.recorder.fault(FaultKind::ClientStopped, 0);
+        self.records.recorder.fault(FaultKind::ClientStopped, 0);
         let holds = self.hold_one_key_each();
         let paused: Vec<_> = self.libraries.iter().map(|it| it.driver().pause()).collect();
         sleep(TTL * 3 / 2);
         drop(paused);
-        self.libraries.iter().zip(holds).for_each(|(contenders, hold)| contenders.finish(&hold));
+        let holders = || self.libraries.iter().zip(&holds);
+        holders().for_each(|(contenders, hold)| contenders.finish(hold));
+        holders().for_each(|(contenders, hold)| contenders.write_late(hold));
     }
 
     fn kill_contenders(&mut self) {
-        self.recorder.fault(FaultKind::ClientKilled, 0);
+        self.records.recorder.fault(FaultKind::ClientKilled, 0);
         self.hold_one_key_each();
         self.libraries.iter_mut().for_each(Contenders::kill);
         for contenders in &mut self.libraries {
-            let successor = Contenders::start(contenders.language(), &self.servers, &self.recorder);
+            let addresses = self.servers.addresses(contenders.language());
+            let successor = Contenders::start(contenders.language(), &addresses, &self.records);
             *contenders = successor.expect("it has started before");
         }
     }
@@ -121,16 +129,16 @@ fn handovers(history: &History) -> BTreeMap<(Language, Language), u64> {
 #[test]
 #[ignore = "external"]
 fn all_libraries_exclude_each_other_under_faults() {
-    let (servers, recorder) = (Servers::start(Spec::default()), Recorder::new());
-    let start = |language: &Language| Contenders::start(*language, &servers, &recorder);
+    let (servers, records) = (Servers::start(Spec::default()), Arc::new(Records::new()));
+    let start = |&language| Contenders::start(language, &servers.addresses(language), &records);
     let libraries = Language::LIBRARIES.iter().filter_map(start).collect();
     // Only bare protocol clients see revisions, which the checkers of order need.
     let plan = Plan { clients: 2, keys: KEYS, ttl_ms: 30_000, ..Plan::default() };
-    let bare = Contention::start(&servers.cluster.endpoints(), &recorder, &plan);
-    let mut contest = Contest { bare, libraries, recorder, servers };
+    let bare = Contention::start(&servers.cluster.endpoints(), &records.recorder, &plan);
+    let mut contest = Contest { bare, libraries, records, servers };
     contest.await_progress();
 
-    let (end, mut rounds) = (Deadline::after(Duration::from_secs(scaled(0, 300))), 0);
+    let (end, mut rounds) = (Deadline::after(Duration::from_secs(scaled(0, 600))), 0);
     while rounds == 0 || !end.passed() {
         for fault in [
             Contest::kill_leader,
@@ -147,13 +155,18 @@ fn all_libraries_exclude_each_other_under_faults() {
         rounds += 1;
     }
 
-    let Contest { bare, mut libraries, recorder, servers } = contest;
+    let Contest { bare, mut libraries, records, servers } = contest;
+    let Records { recorder, journal, .. } = &*records;
     libraries.iter_mut().for_each(Contenders::kill);
-    bare.finish(&servers.cluster, &recorder, Duration::ZERO);
+    bare.finish(&servers.cluster, recorder, Duration::ZERO);
     let needs = Needs { handovers: 500, tokens: 500, expiries: 2, nodes: 3, ..Needs::default() };
-    let report = judge(&recorder, &needs).unwrap_or_else(|report| panic!("{report}"));
+    let report = judge(recorder, &needs).unwrap_or_else(|report| panic!("{report}"));
     let handovers = handovers(&recorder.history());
     println!("{rounds} rounds of all faults; handovers: {handovers:?}\n{report}");
     let pairs = libraries.len() * (libraries.len() - 1);
     assert_eq!(handovers.len(), pairs, "each library must have followed every other");
+    if porcupine::installed() {
+        let languages: Vec<_> = libraries.iter().map(Contenders::language).collect();
+        assert_eq!(journal.judge(&languages), Verdict::Accepted);
+    }
 }

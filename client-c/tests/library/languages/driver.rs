@@ -8,6 +8,7 @@
 //! |---|---|
 //! | `connect ADDRESSES ttl [way] [ca access-token-file]` | `ok` |
 //! | `lock CLIENT key [wait] [patient=0] [shared=1] [progress]` | the fencing token |
+//! | `get CLIENT key` | the holder's fencing token, or 0 |
 //! | `observe CLIENT key after` | the first fencing token above `after` that an observer sees |
 //! | `join CLIENT key partitions [progress]` | `ok`, when the worker has left the group |
 //! | `next WORKER` | the fencing token and the number of the next partition that it gets |

@@ -2,6 +2,7 @@
 //!
 //! All times come from this process's clock. A grant is recorded after its reply, and validity and
 //! releases count from before their requests, so a delay can never look like a violation.
+//! Fenced writes carry the library's token, but this process sends them.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,19 +10,40 @@ use std::thread::{self, JoinHandle, sleep};
 use std::time::Duration;
 
 use leasehold_check::history::{Claim, OpKind, Outcome, Record, Recorder};
-use leasehold_harness::clock::now_ns;
+use leasehold_harness::bare::until_within;
+use leasehold_harness::clock::{Deadline, now_ns};
 use leasehold_harness::contention::key_name;
+use leasehold_harness::store::{self, Answer, Store};
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
+use serde_json::json;
 
-use crate::languages::driver::{Call, Driver, ENDED, Language};
-use crate::languages::servers::Servers;
+use super::porcupine::Journal;
+use crate::languages::driver::{Call, Driver, ENDED, Language, REPLY_LIMIT};
 
 /// The number in the history of the first language's client. Those of bare clients are lower.
 pub(super) const FIRST_NUMBER: u32 = 100;
 pub(super) const KEYS: u32 = Language::LIBRARIES.len() as u32;
 pub(super) const TTL: Duration = Duration::from_secs(2);
 const THREADS: u32 = 3;
+
+/// What all contenders write to.
+pub(super) struct Records {
+    /// For our own checkers.
+    pub(super) recorder: Recorder,
+    /// For Porcupine.
+    pub(super) journal: Journal,
+    /// The resource that the locks protect.
+    store: Store,
+}
+
+impl Records {
+    pub(super) fn new() -> Self {
+        let recorder = Recorder::new();
+        let store = Store::start(recorder.clone()).expect("a free port");
+        Self { recorder, journal: Journal::new(), store }
+    }
+}
 
 /// A running program.
 pub(super) struct Contenders {
@@ -33,13 +55,13 @@ impl Contenders {
     /// Returns `None` if the language's toolchain is missing.
     pub(super) fn start(
         language: Language,
-        servers: &Servers,
-        recorder: &Recorder,
+        addresses: &str,
+        records: &Arc<Records>,
     ) -> Option<Self> {
-        let connection = Driver::start(language)?.connect(&servers.addresses(language), TTL, "");
+        let connection = Driver::start(language)?.connect(addresses, TTL, "");
         connection.gives(&["ok"]);
-        let (number, recorder) = (FIRST_NUMBER + language as u32, recorder.clone());
-        let client = Arc::new(Client { connection, number, recorder, grants: AtomicU64::new(0) });
+        let (number, records) = (FIRST_NUMBER + language as u32, Arc::clone(records));
+        let client = Arc::new(Client { connection, number, records, grants: AtomicU64::new(0) });
         let spawn = |_| {
             let client = Arc::clone(&client);
             thread::spawn(move || client.compete())
@@ -76,6 +98,14 @@ impl Contenders {
         self.client.release(hold);
     }
 
+    /// Writes under a former hold, once a successor has written.
+    pub(super) fn write_late(&self, hold: &Hold) {
+        let store = &self.client.records.store;
+        let is_stale = || store.newest(&hold.key).is_some_and(|it| it.token > hold.token);
+        until_within(REPLY_LIMIT, "a successor writes", is_stale);
+        self.client.write(hold);
+    }
+
     pub(super) fn kill(&mut self) {
         self.driver().kill();
         for thread in self.threads.drain(..) {
@@ -94,7 +124,7 @@ pub(super) struct Hold {
 struct Client {
     connection: Call,
     number: u32,
-    recorder: Recorder,
+    records: Arc<Records>,
     grants: AtomicU64,
 }
 
@@ -111,10 +141,19 @@ impl Client {
                 hold => hold?,
             };
             self.claim(&hold);
+            if rng.random_ratio(1, 4) {
+                self.read(&hold.key);
+            }
             // A few holds last long enough to be renewed.
             sleep(if rng.random_ratio(1, 200) { TTL / 2 } else { moment });
+            if rng.random_ratio(1, 4) {
+                self.write(&hold);
+            }
             self.claim(&hold);
             self.release(&hold);
+            if rng.random_ratio(1, 4) {
+                self.read(&hold.key);
+            }
         }
     }
 
@@ -127,12 +166,18 @@ impl Client {
             lock.ask("cancel").reply();
         }
         if lock.reply() == ENDED || cancel_after.is_some() && lock.reply() == "cancelled" {
-            self.recorder.call(self.number, &key, kind, sent_ns, Outcome::Unknown);
+            self.records.recorder.call(self.number, &key, kind, sent_ns, Outcome::Unknown);
             return None;
+        }
+        if lock.reply() == "lost" {
+            // The lock was granted, and lost before the caller saw it.
+            self.records.recorder.call(self.number, &key, kind, sent_ns, Outcome::Unknown);
+            return self.acquire(key, cancel_after);
         }
         let token = lock.number();
         let granted = Outcome::Granted { token, own_lease: None, revision: None };
-        self.recorder.call(self.number, &key, kind, sent_ns, granted);
+        self.records.recorder.call(self.number, &key, kind, sent_ns, granted);
+        self.note("grant", &key, token, sent_ns, Some(now_ns()));
         self.grants.fetch_add(1, Ordering::Relaxed);
         Some(Hold { lock, key, token })
     }
@@ -143,14 +188,42 @@ impl Client {
         if !["lost", ENDED].contains(&check.reply()) {
             let (client, key, token) = (self.number, hold.key.clone(), hold.token);
             let until_ns = at_ns + check.number();
-            self.recorder.push(Record::Claim(Claim { client, key, token, at_ns, until_ns }));
+            self.note("promise", &key, token, at_ns, Some(until_ns));
+            let claim = Claim { client, key, token, at_ns, until_ns };
+            self.records.recorder.push(Record::Claim(claim));
         }
     }
 
-    /// Records an unknown outcome, because a library may finish a release in the background.
     fn release(&self, hold: &Hold) {
-        let kind = OpKind::Release { token: hold.token };
-        self.recorder.call(self.number, &hold.key, kind, now_ns(), Outcome::Unknown);
-        hold.lock.ask("release").reply();
+        let (kind, sent_ns) = (OpKind::Release { token: hold.token }, now_ns());
+        self.records.recorder.call(self.number, &hold.key, kind, sent_ns, Outcome::Unknown);
+        // After 5 s, Java and Python report success and finish the release in the background.
+        let patience = Deadline::after(Duration::from_secs(4));
+        let is_confirmed = hold.lock.ask("release").reply() == "ok" && !patience.passed();
+        self.note("release", &hold.key, hold.token, sent_ns, is_confirmed.then(now_ns));
+    }
+
+    /// A read that fails says nothing.
+    fn read(&self, key: &str) {
+        let sent_ns = now_ns();
+        if let Ok(token) = self.connection.ask_about("get", key, "").reply().parse() {
+            self.note("read", key, token, sent_ns, Some(now_ns()));
+        }
+    }
+
+    fn write(&self, hold: &Hold) {
+        let sent_ns = now_ns();
+        let answer = store::put(self.records.store.addr(), &hold.key, hold.token, "data");
+        let kind = if matches!(answer, Ok(Answer::Refused { .. })) { "refusal" } else { "write" };
+        self.note(kind, &hold.key, hold.token, sent_ns, answer.is_ok().then(now_ns));
+    }
+
+    /// Records a call for Porcupine. It has no end if its outcome is unknown.
+    fn note(&self, kind: &str, key: &str, token: u64, start_ns: u64, end_ns: Option<u64>) {
+        let language = self.connection.driver.language;
+        self.records.journal.record(&json!({
+            "kind": kind, "language": format!("{language:?}"), "key": key, "token": token,
+            "start": start_ns, "end": end_ns,
+        }));
     }
 }
