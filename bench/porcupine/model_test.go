@@ -52,6 +52,7 @@ func TestModel(t *testing.T) {
 		{"a hold that returns after its expiry", held + "read 0 60-61; read 5 80-81", rejected},
 
 		{"reads during a release", held + "release 5 10-20; read 5 11-12; read 0 13-14", accepted},
+		{"a slow read", "grant 5 1-9; promise 5 9-50; read 5 2-3; read 0 4-30; release 5 20-21", accepted},
 		{"a stale read", held + "release 5 10-20; read 5 21-22", rejected},
 		{"a stale read after a late release", held + "release 5 60-61; read 5 62-63", rejected},
 		{"a read from the future", "read 5 1-2; grant 5 3-4", rejected},
