@@ -28,7 +28,7 @@ import org.slf4j.LoggerFactory;
  */
 public final class JobLock {
     private static final Logger LOG = LoggerFactory.getLogger(JobLock.class);
-    /** The innermost first. Weak, because a program may leave its locks to {@code lockAtMostFor}. */
+    /** The innermost first. Weak, because programs may leave locks to {@code lockAtMostFor}. */
     private static final ThreadLocal<Deque<WeakReference<JobLock>>> OF_THREAD =
             ThreadLocal.withInitial(ArrayDeque::new);
 
@@ -76,7 +76,9 @@ public final class JobLock {
         hold.check();
     }
 
-    /** {@return a new future that completes when the lock is lost} It fails if the job ends first. */
+    /**
+     * {@return a new future that completes when the lock is lost} It fails if the job ends first.
+     */
     public CompletableFuture<Void> whenLost() {
         return lost.copy();
     }

@@ -20,9 +20,9 @@ import net.javacrumbs.shedlock.support.LockException;
  * }</pre>
  *
  * <p>A job takes two keys. It holds the first while it runs. The second ends in {@code #at-least},
- * and has {@code lockAtLeastFor} as its minimum hold. One key cannot do both, because a minimum hold
- * is also its lock's TTL: a short one would endanger a long job, and a long one would outlast {@code
- * lockAtMostFor} after a crash.
+ * and has {@code lockAtLeastFor} as its minimum hold. One key cannot do both, because a minimum
+ * hold is also its lock's TTL: a short one would endanger a long job, and a long one would outlast
+ * {@code lockAtMostFor} after a crash.
  */
 public final class LeaseholdLockProvider implements ExtensibleLockProvider, AutoCloseable {
     private static final String AT_LEAST_SUFFIX = "#at-least";
@@ -75,8 +75,8 @@ public final class LeaseholdLockProvider implements ExtensibleLockProvider, Auto
     }
 
     /**
-     * Refuses further locks. Jobs that are still running keep theirs, and the last one to end closes
-     * the client.
+     * Refuses further locks. Jobs that are still running keep theirs, and the last one to end
+     * closes the client.
      */
     @Override
     public void close() {

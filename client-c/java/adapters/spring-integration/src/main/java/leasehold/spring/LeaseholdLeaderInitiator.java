@@ -15,9 +15,9 @@ import org.springframework.integration.leader.event.DefaultLeaderEventPublisher;
 /**
  * Elects one of the candidates for a role, and publishes Spring's leader events.
  *
- * <p>Unlike Spring's {@code LockRegistryLeaderInitiator}, it does not poll. A loss at once interrupts
- * {@link Candidate#onGranted} and revokes the leadership. A leader that yields or stops is revoked
- * before its lock passes on. Both initiators use the same key for a role, so they can compete.
+ * <p>Unlike Spring's {@code LockRegistryLeaderInitiator}, it does not poll. A loss at once
+ * interrupts {@link Candidate#onGranted} and revokes the leadership. A leader that yields or stops
+ * is revoked before its lock passes on. Both initiators use the same key for a role.
  */
 public final class LeaseholdLeaderInitiator
         implements SmartLifecycle, DisposableBean, ApplicationEventPublisherAware {

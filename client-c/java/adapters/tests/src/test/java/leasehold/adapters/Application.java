@@ -1,5 +1,6 @@
 package leasehold.adapters;
 
+import java.io.IOException;
 import leasehold.Client;
 import leasehold.shedlock.JobLock;
 import leasehold.shedlock.LeaseholdLockProvider;
@@ -27,8 +28,10 @@ public class Application {
     static final String PREFIX = "application/";
     static final int TICK_SECONDS = 3;
 
-    public static void main(String[] args) {
+    public static void main(String[] args) throws IOException {
         SpringApplication.run(Application.class, args);
+        System.in.read(); // Returns when the test's JVM has ended in any way.
+        System.exit(1);
     }
 
     @Bean

@@ -42,7 +42,7 @@ class ApplicationTest extends Fixture {
             eventually(() -> count(leader, role + " revoked") > revocations);
             awaitLeader(role);
         }
-        // A starved instance can be later than lockAtLeastFor allows, so a bad tick only delays this.
+        // A starved instance can be later than lockAtLeastFor, so a bad tick only delays this.
         eventually(() -> LongStream.range(firstTick, currentTick() - 2).anyMatch(
                 tick -> runs(tick) == 1 && runs(tick + 1) == 1 && runs(tick + 2) == 1));
 

@@ -45,7 +45,8 @@ class LeaderInitiatorTest extends Fixture {
             Context context = initiator.getContext();
             initiator.start();
             Term first = candidate.terms.take();
-            assertEquals(candidate.getId(), observer.get(prefix + "leader").holders().get(0).value());
+            var holder = observer.get(prefix + "leader").holders().get(0);
+            assertEquals(candidate.getId(), holder.value());
             context.yield();
             assertEquals("before the release", candidate.revocations.take());
             assertTrue(candidate.terms.take().token() > first.token());

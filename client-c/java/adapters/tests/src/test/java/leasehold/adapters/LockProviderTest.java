@@ -61,7 +61,7 @@ class LockProviderTest extends Fixture {
     @Test
     void aJobOfAnyNameExcludesOthersWhileItRuns() {
         for (String name : NAMES) {
-            SimpleLock lock = provider.lock(job(name, Duration.ofDays(365_000), ZERO)).orElseThrow();
+            var lock = provider.lock(job(name, Duration.ofDays(365_000), ZERO)).orElseThrow();
             assertFalse(runs(provider, name) || runs(rival, name), name);
             lock.unlock();
             assertTrue(runs(rival, name), name);

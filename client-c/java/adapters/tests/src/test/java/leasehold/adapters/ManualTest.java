@@ -21,7 +21,8 @@ class ManualTest {
     void theExamplesCompile(@TempDir Path dir) throws IOException {
         var arguments = new ArrayList<>(List.of("-proc:none", "-d", dir.toString()));
         for (String page : List.of("use/shedlock.md", "use/spring-integration.md")) {
-            var block = BLOCK.matcher(Files.readString(Path.of(System.getProperty("manual"), page)));
+            String text = Files.readString(Path.of(System.getProperty("manual"), page));
+            var block = BLOCK.matcher(text);
             assertTrue(block.find(), page);
             do {
                 Path source = dir.resolve(block.group(2) + ".java");
