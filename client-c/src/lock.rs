@@ -449,7 +449,7 @@ async fn follow_requests(lock: Arc<Lock>, key: String, mut requests: ReleaseRequ
         lock.ask(
             &key,
             request.within,
-            Event { token, label, value, ..Event::new(EventKind::ReleaseRequested) },
+            Event { token, value, label, ..Event::new(EventKind::ReleaseRequested) },
         );
     }
 }

@@ -59,7 +59,7 @@ impl Tls {
         match self.read() {
             Ok(None) => tracing::info!("the certificate was read again"),
             Ok(Some(doubt)) => {
-                tracing::warn!("the certificate was read again; {}", printable(&doubt))
+                tracing::warn!("the certificate was read again; {}", printable(&doubt));
             }
             Err(why) => warn_of(&why),
         }

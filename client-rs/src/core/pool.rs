@@ -282,9 +282,10 @@ impl Core {
         let found = unsure.or_else(|| class.members.range(from..).map(|(id, _)| *id).find(is_free));
         let member = found.map_or_else(|| self.add_member(id), Ok)?;
         if let Some(usage) = self.pools.class(id).usages.get_mut(key) {
-            match unsure {
-                Some(member) => usage.unsure = usage.unsure.split_off(&member),
-                None => (usage.searched, usage.unsure) = (Some(member), BTreeSet::new()),
+            if let Some(member) = unsure {
+                usage.unsure = usage.unsure.split_off(&member);
+            } else {
+                (usage.searched, usage.unsure) = (Some(member), BTreeSet::new());
             }
         }
         Ok(member)

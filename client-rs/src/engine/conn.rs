@@ -73,11 +73,12 @@ async fn run(engine: Arc<Engine>, conn: ConnId, addr: String, greeted: Option<Bo
     if refusal.is_some() {
         engine.refusal.send_replace(refusal);
     }
-    shielded(|| match why.code {
+    if why.code == ErrorCode::IDENTITY_REFUSED {
         // Every attempt ends like this, and the program gets the reason as an error.
-        ErrorCode::IDENTITY_REFUSED => tracing::debug!(addr, why = why.message, "refused"),
-        _ => tracing::info!(addr, why = why.message, "disconnected"),
-    });
+        shielded(|| tracing::debug!(addr, why = why.message, "refused"));
+    } else {
+        shielded(|| tracing::info!(addr, why = why.message, "disconnected"));
+    }
 }
 
 /// Returns why the connection has ended.

@@ -173,7 +173,7 @@ impl Principal {
         match need {
             Need::Key(Right::Force, key) => audit::forced(name, remote, cut(key)),
             Need::Admin(what) if !is_continuation(request) => {
-                audit::administered(name, remote, what)
+                audit::administered(name, remote, what);
             }
             _ => {}
         }

@@ -46,7 +46,9 @@ impl Agreement {
         self.access_differs_since =
             self.access_differs_since.or(Some(now)).filter(|_| access_differs);
         if self.access_differs_since.is_some_and(|since| now.since(since) < SETTLE) {
-            problems.iter_mut().for_each(|problem| problem.degrades = false);
+            for problem in &mut problems {
+                problem.degrades = false;
+            }
         }
         problems.extend(self.nodes.iter().filter_map(|(node, (_, it))| unapplied(*node, it)));
         problems

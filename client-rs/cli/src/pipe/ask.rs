@@ -31,7 +31,7 @@ pub(super) async fn answer(
             let read = client.get(of.key).holders_after(LeaseId(of.holders_after));
             json::key(&if of.stale { read.stale() } else { read }.await?)
         }
-        Ask::Why(of) => why::object(&why::ask(&client, of.key).await?),
+        Ask::Why(of) => why::object(&why::ask(client, of.key).await?),
         Ask::Leader(of) => {
             let leader = client.election(of.name).leader().await?;
             json!({ "ok": true, "leader": leader.as_ref().map(json::leader) })

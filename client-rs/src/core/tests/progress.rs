@@ -84,7 +84,7 @@ fn a_timeout_that_cannot_work_is_refused() {
     let (mut rig, session) = Rig::with_session();
     let mut refusal = |timeout, own| {
         let options = Options { progress_timeout: Some(ms(timeout)), ..Options::PLAIN };
-        let request = AcquireRequest { options, own, ..plain(session, b"k", Wait::Try) };
+        let request = AcquireRequest { own, options, ..plain(session, b"k", Wait::Try) };
         rig.core.acquire(rig.now, request).err().map(|failure| failure.code)
     };
     assert_eq!(refusal(99, None), Some(ErrorCode::DELAY_OUT_OF_RANGE));

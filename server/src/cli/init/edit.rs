@@ -119,12 +119,11 @@ fn remove(document: &mut DocumentMut, section: Option<&str>, key: &str) -> Resul
     }
     let next = (document.iter_mut().filter_map(|(_, item)| item.as_table_mut()))
         .find(|section| !section.is_dotted() && section.position() > position);
-    match next {
-        Some(section) => prepend(section.decor_mut()),
-        None => {
-            let trailing = format!("{comments}{}", raw(Some(document.trailing())));
-            document.set_trailing(trailing);
-        }
+    if let Some(section) = next {
+        prepend(section.decor_mut());
+    } else {
+        let trailing = format!("{comments}{}", raw(Some(document.trailing())));
+        document.set_trailing(trailing);
     }
     Ok(())
 }

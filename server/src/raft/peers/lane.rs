@@ -44,6 +44,8 @@ pub(super) struct Lane {
     connects: Cell<u64>,
     /// Of the last attempt, and how many attempts in a row have ended so.
     rejection: Cell<(Option<Rejection>, u32)>,
+    /// Whether the last line of the log named a refusal.
+    logged_refusal: Cell<bool>,
 }
 
 #[derive(Default)]
@@ -186,8 +188,10 @@ impl<E: Env> Peers<E> {
                 format!("{addr}: {reason}")
             }
         };
-        // Logged only once until the peer is reached again, however many attempts fail.
-        if lane.failures.get() == 0 {
+        // Logged only once until the peer is reached again, unless a later attempt finds the cause.
+        let is_refusal = lane.rejection.get().0.is_some() || reason.contains("refuses this node");
+        if lane.failures.get() == 0 || (is_refusal && !lane.logged_refusal.get()) {
+            lane.logged_refusal.set(is_refusal);
             tracing::warn!(peer = node.0, lane = class.name(), "not reached: {reason}");
         }
         let jitter = E::Rt::thread_rng().next_u32();

@@ -87,7 +87,9 @@ impl Past {
             return;
         }
         let Ring { mut records, complete_since_ms, .. } = std::mem::take(&mut self.losses);
-        records.iter_mut().for_each(|record| recalled.explain(record));
+        for record in &mut records {
+            recalled.explain(record);
+        }
         let later =
             records.split_off(records.partition_point(|it| it.hold.revision <= self.skipped));
         let mut earlier: Vec<_> =
@@ -151,7 +153,9 @@ mod tests {
 
     fn recall(past: &mut Past, peer: &Past, until: u64) {
         let mut recalled = Recalled::until(Revision(until));
-        pages(peer, recalled.end()).into_iter().for_each(|page| recalled.add(page));
+        for page in pages(peer, recalled.end()) {
+            recalled.add(page);
+        }
         past.adopt(recalled);
     }
 

@@ -58,7 +58,8 @@ impl Office {
 
     /// The nodes' own file stays as it is.
     fn write_proposal(&self, permissions: &str) {
-        let present = fs::read_to_string(self.cluster.path().join("permissions.toml")).unwrap();
+        let present =
+            fs::read_to_string(self.cluster.path().join("permissions.toml")).expect("readable");
         let rig = &present[present.find("[rig]").expect("the harness adds it")..];
         self.site.write("next.toml", format!("{permissions}{rig}"));
     }
