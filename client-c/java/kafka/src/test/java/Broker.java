@@ -49,7 +49,8 @@ final class Broker implements AutoCloseable {
         String controller = Loopback.text(Loopback.freeAddress());
         String settings = SETTINGS.formatted(directory.resolve("kafka"), address, controller,
                 Loopback.text(behindTraps), proxy.address());
-        String file = Files.writeString(directory.resolve("broker.properties"), settings).toString();
+        String file = directory.resolve("broker.properties").toString();
+        Files.writeString(Path.of(file), settings);
         String[] format = {"format", "--config", file, "--cluster-id=" + Uuid.randomUuid()};
         StorageTool.execute(format, System.out);
         var config = KafkaConfig.fromProps(Kafka.getPropsFromArgs(new String[] {file}));

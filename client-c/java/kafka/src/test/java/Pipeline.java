@@ -55,10 +55,12 @@ final class Pipeline implements AutoCloseable {
         Map<String, Object> settings = Map.of("bootstrap.servers", broker.address,
                 "isolation.level", "read_committed", "auto.offset.reset", "earliest");
         producer = new KafkaProducer<>(settings, new StringSerializer(), new StringSerializer());
-        consumer = new KafkaConsumer<>(settings, new StringDeserializer(), new StringDeserializer());
-        consumer.assign(IntStream.range(0, partitions).mapToObj(it -> new TopicPartition(output, it))
-                .toList());
-        feeding = threads.scheduleWithFixedDelay(() -> feed(burst), 0, burst, TimeUnit.MILLISECONDS);
+        consumer = new KafkaConsumer<>(
+                settings, new StringDeserializer(), new StringDeserializer());
+        consumer.assign(IntStream.range(0, partitions)
+                .mapToObj(it -> new TopicPartition(output, it)).toList());
+        feeding = threads.scheduleWithFixedDelay(
+                () -> feed(burst), 0, burst, TimeUnit.MILLISECONDS);
         checking = threads.scheduleWithFixedDelay(
                 () -> consumer.poll(Duration.ofSeconds(1)).forEach(this::check),
                 0, 1, TimeUnit.NANOSECONDS);

@@ -36,7 +36,8 @@ final class Worker implements AutoCloseable {
         line.addAll(List.of(command).subList(1, command.length));
         log = Files.createTempFile(directory, "log", null);
         toLeasehold = new Link(node.address);
-        var builder = new ProcessBuilder(line).redirectErrorStream(true).redirectOutput(log.toFile());
+        var builder = new ProcessBuilder(line);
+        builder.redirectErrorStream(true).redirectOutput(log.toFile());
         builder.environment().keySet().removeIf(name -> name.startsWith("LEASEHOLD_"));
         builder.environment().put("LEASEHOLD_ENDPOINTS", toLeasehold.address());
         process = builder.start();
@@ -63,8 +64,8 @@ final class Worker implements AutoCloseable {
     }
 
     void signal(String name) throws IOException, InterruptedException {
-        var kill = new ProcessBuilder("sh", "-c", "kill -" + name + " " + jvm().orElseThrow().pid());
-        assertEquals(0, kill.start().waitFor());
+        String kill = "kill -" + name + " " + jvm().orElseThrow().pid();
+        assertEquals(0, new ProcessBuilder("sh", "-c", kill).start().waitFor());
     }
 
     /** Kills the JVM, and lets a process guard report that. */
