@@ -202,6 +202,7 @@ fn a_certificate_that_expires_soon_raises_an_alert() {
     }
     let keys = Some(Keys::temporary("bench").expect("keys"));
     let cluster = Cluster::start(Spec { nodes: 1, keys, ..Spec::default() }).expect("a cluster");
+    assert!(cluster.cli(&["ping"]).status.success());
     for (alert, metric) in [
         ("LeaseholdCertificate", "leasehold_certificate_expires_seconds"),
         ("LeaseholdClientCertificate", "leasehold_client_certificate_expires_seconds"),
