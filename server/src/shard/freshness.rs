@@ -47,6 +47,8 @@ const BEHIND_MAX: Duration = Duration::from_secs(3);
 const READ_LATELY: Duration = Duration::from_secs(10);
 /// How long a stale read waits until its age is known, if it was not tracked.
 const AGE_WAIT: Duration = Duration::from_millis(50);
+/// How often this node checks meanwhile whether it has caught up with the leader's answer.
+const CATCH_UP_POLL: Duration = Duration::from_millis(1);
 
 /// What a shard knows about how current its state is.
 #[derive(Default)]
@@ -146,6 +148,9 @@ impl<E: Env> Shard<E> {
                 && awaited.is_none()
             {
                 awaited = Some((present, asked, asked_fast));
+                if tick == 0 && self.reads_stale() {
+                    self.await_revision(present, asked).await;
+                }
             }
             let mut known = false;
             if let Some((present, asked, asked_fast)) = awaited
@@ -169,6 +174,14 @@ impl<E: Env> Shard<E> {
             self.hub.borrow_mut().tick(tick, self.clock.now());
             self.watchers_due.notify_one();
             E::Rt::sleep(pause).await;
+        }
+    }
+
+    /// Waits until `revision` is applied here, but no longer than a stale read waits for its age. A
+    /// follower of a busy shard is nearly always a moment behind.
+    async fn await_revision(&self, revision: Revision, asked: MonoTime) {
+        while self.hub.borrow().head() < revision && self.clock.now().since(asked) < AGE_WAIT {
+            E::Rt::sleep(CATCH_UP_POLL).await;
         }
     }
 
