@@ -157,14 +157,18 @@ fn slow_a_browser_shows_an_incident() {
     browser.sees("#detail h2", "orders/{group}/1");
 
     browser.sees("#freshness", "Live");
-    for node in [1, 2] {
-        real.0.kill(node).expect("it runs");
+    let leader = real.0.wait_leader(0, PATIENCE).expect("a leader");
+    let followers: Vec<u64> = real.0.ids().filter(|node| *node != leader).collect();
+    for node in &followers {
+        real.0.kill(*node).expect("it runs");
     }
     browser.sees("#status", "No quorum");
     browser.sees("#keys.stale", MARKUP);
-    browser.sees("#alert", "at least as new as");
+    // The survivor knows the age of its state unless it has only just become the leader.
+    let knows_age = text(&real.run(&["ls", "--stale"]).stdout).contains("ms old");
+    browser.sees("#alert", if knows_age { "at least as new as" } else { "cannot tell how old" });
     browser.sees("#detail", "The history is not available");
-    real.0.revive(1).expect("it starts");
+    real.0.revive(followers[0]).expect("it starts");
     browser.sees("#freshness", "Live");
     ui.process.signal(Signal::INT).expect("it runs");
     assert!(ui.process.wait(PATIENCE).expect("it ends").success());
