@@ -329,9 +329,10 @@ fn queries() -> Vec<String> {
 fn dashboard_and_alerts_use_metrics_that_exist() {
     let _slot = process::beside_others();
     let cluster = Cluster::start(Spec::default()).expect("a cluster");
-    let (_, page) = cluster.admin(1, "/metrics").expect("a page");
+    let page = || cluster.admin(1, "/metrics").expect("a page").1;
+    until("the links are measured", || page().contains("leasehold_peer_round_trip_seconds{"));
     // This cluster has no tenants, so their metrics are declared but have no samples.
-    let page = page.replace("# TYPE leasehold_tenant_", "leasehold_tenant_");
+    let page = page().replace("# TYPE leasehold_tenant_", "leasehold_tenant_");
     // Nor has it problems.
     let page = page.replace("# TYPE leasehold_problem", "leasehold_problem");
     let samples = page.lines().filter(|line| !line.starts_with('#'));

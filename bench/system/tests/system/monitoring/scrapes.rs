@@ -13,8 +13,9 @@ use serde_json::json;
 const INTERVAL: usize = 15;
 
 /// Metrics that are times in seconds after 1970.
-const TIMES: [&str; 3] = [
+const TIMES: [&str; 4] = [
     "leasehold_certificate_expires_seconds",
+    "leasehold_client_certificate_expires_seconds",
     "leasehold_last_backup_seconds",
     "process_start_time_seconds",
 ];
