@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use leasehold_protocol::access::{CredentialUse, CredentialsInUse};
 use leasehold_protocol::limits::CREDENTIALS_LISTED_MAX;
@@ -25,7 +25,9 @@ type Name = (String, String);
 #[derive(Debug, Default)]
 pub struct InUse {
     entries: Mutex<BTreeMap<Name, Entry>>,
-    /// The time of a monotonic clock.
+    /// The first time that was set. Clients may come and go before that.
+    origin_s: OnceLock<u64>,
+    /// The time since then.
     now_s: AtomicU64,
 }
 
@@ -58,8 +60,10 @@ impl InUse {
         Some(Presence(Arc::clone(self), name))
     }
 
+    /// Takes the time of a monotonic clock.
     pub(super) fn set_time(&self, now_s: u64) {
-        self.now_s.fetch_max(now_s, Ordering::Relaxed);
+        let origin_s = *self.origin_s.get_or_init(|| now_s);
+        self.now_s.fetch_max(now_s.saturating_sub(origin_s), Ordering::Relaxed);
     }
 
     /// Forgets the credentials that have been idle for long, or are no longer valid. Returns the first
@@ -149,6 +153,7 @@ mod tests {
             let list = in_use.list().credentials.into_iter();
             list.map(|it| (it.name, it.connections, it.idle_s)).collect::<Vec<_>>()
         };
+        in_use.set_time(0);
         let connections = [in_use.enter("ci", &shown), in_use.enter("ci", &shown)];
         in_use.set_time(2 * LISTED_S);
         assert_eq!(seen(), [("abababab".to_owned(), 2, 0)]);
@@ -161,8 +166,17 @@ mod tests {
     }
 
     #[test]
+    fn a_client_that_leaves_before_the_time_is_known_has_only_just_left() {
+        let in_use = Arc::new(InUse::default());
+        drop(in_use.enter("ci", &token()));
+        in_use.set_time(2 * LISTED_S);
+        assert_eq!(in_use.list().credentials[0].idle_s, 0);
+    }
+
+    #[test]
     fn only_long_lived_certificates_in_recent_use_cause_a_warning() {
         let in_use = InUse::default();
+        in_use.set_time(0);
         in_use.set_time(WATCHED_S);
         let long_ago = -2 * LONG_LIFE_S;
         for (name, validity, connections) in [
