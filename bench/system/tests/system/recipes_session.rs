@@ -46,7 +46,7 @@ fn snapshot_len(cluster: &Cluster, id: u64) -> u64 {
                 return newest(&path);
             }
             let name = entry.file_name().to_string_lossy().into_owned();
-            let meta = entry.metadata().ok().filter(|_| name.contains("snap"))?;
+            let meta = entry.metadata().ok().filter(|_| name.ends_with(".snap"))?;
             Some((meta.modified().ok()?, meta.len()))
         });
         found.max()

@@ -209,7 +209,7 @@ fn newest_snapshot(cluster: &Cluster, id: u64) -> PathBuf {
             let path = entry.path();
             if path.is_dir() {
                 files(&path, found);
-            } else if entry.file_name().to_string_lossy().starts_with("snapshot-") {
+            } else if entry.file_name().to_string_lossy().ends_with(".snap") {
                 found.push(path);
             }
         }
