@@ -2,6 +2,7 @@
 
 import os
 import re
+import shutil
 import sys
 
 from rig import DIST, ROOT, Isolated, built, run
@@ -69,10 +70,13 @@ class FromGit(Isolated):
     """These build the last commit, and not the working tree."""
 
     url = ROOT.as_uri()
+    target = ROOT / "target/from-git"
 
     def build(self, *command, cwd=None):
-        # The dependencies need not be compiled again for each run.
-        environment = {**os.environ, "CARGO_TARGET_DIR": str(ROOT / "target")}
+        # Only the dependencies are reused: cargo would take our crates of another commit for these.
+        for fingerprint in self.target.glob("*/.fingerprint/leasehold*"):
+            shutil.rmtree(fingerprint)
+        environment = {**os.environ, "CARGO_TARGET_DIR": str(self.target)}
         environment.pop("MAKEFLAGS", None)
         run(*command, cwd=cwd or self.home, env=environment)
 
@@ -91,7 +95,7 @@ class FromGit(Isolated):
         (program / "src/main.rs").write_text(RUST)
         self.build("cargo", "build", cwd=program)
         self.start_node(self.unpack("leasehold") / "bin")
-        self.assertRegex(self.inside(ROOT / "target/debug/newcomer"), r"^\d+\n")
+        self.assertRegex(self.inside(self.target / "debug/newcomer"), r"^\d+\n")
 
     def test_pip_install(self):
         run(sys.executable, "-m", "venv", self.home / "venv")
