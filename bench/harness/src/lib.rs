@@ -28,6 +28,7 @@ pub mod ports;
 pub mod process;
 pub mod proxy;
 pub mod random;
+pub mod released;
 pub mod runtime;
 pub mod sickness;
 pub mod skip;

@@ -118,6 +118,10 @@ def main() -> None:
         site.run("node add d", "node remove 4")
         site.store(output / "three")
 
+        # As the Kubernetes manifest prescribes.
+        pods = " ".join(f"leasehold-{pod}.leasehold.default.svc" for pod in range(3))
+        Site(programs, Path(root, "shared"), f"--shared {pods}").store(output / "shared")
+
 
 if __name__ == "__main__":
     main()

@@ -1,7 +1,7 @@
 //! C, C++, Python and Java programs that were written against a release run with today's library.
 //!
-//! The files in `golden/RELEASE/` are frozen: the headers, the example and the README programs as
-//! released, and `api.c`, `api.py` and `java-api.txt`, which name everything public. If one fails,
+//! The files in `golden/RELEASE/` are frozen: the example and the README programs as released, the
+//! headers unless they are read from git, and `api.c`, `api.py` and `java-api.txt`, which name everything public. If one fails,
 //! the library has broken its users: restore what was removed, and do not edit the file.
 
 use std::fs::{self, File};
@@ -9,16 +9,18 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::Mutex;
 
 use leasehold_harness::bare::until;
 use leasehold_harness::cluster::{Cluster, Spec};
 use leasehold_harness::process::{Process, beside_others};
+use leasehold_harness::released;
 
 use crate::support::{
     PATIENCE, command, include_dir, is_installed, lib_dir, package_dir, run, work_dir,
 };
 
-const RELEASES: [&str; 3] = ["36b3356", "80800250", "647c72dd"];
+const RELEASES: [&str; 4] = ["36b3356", "80800250", "647c72dd", "40add644"];
 
 fn golden(release: &str) -> PathBuf {
     package_dir().join("tests/library/golden").join(release)
@@ -28,6 +30,24 @@ fn golden(release: &str) -> PathBuf {
 fn frozen(release: &str, name: &str) -> PathBuf {
     let releases = RELEASES.into_iter().rev().skip_while(|other| *other != release);
     releases.map(|it| golden(it).join(name)).find(|file| file.exists()).expect("it was captured")
+}
+
+/// Returns a directory with a release's headers, or `None` if git lacks them.
+fn headers(release: &str) -> Option<PathBuf> {
+    // Other tests may be compiling with the files.
+    static WRITING: Mutex<()> = Mutex::new(());
+    if golden(release).join("leasehold.h").exists() {
+        return Some(golden(release));
+    }
+    let (dir, _turn) = (scratch(release), WRITING.lock());
+    fs::create_dir_all(&dir).expect("writable");
+    for name in ["leasehold.h", "leasehold.hpp"] {
+        let text = released::file(release, &format!("client-c/include/{name}"))?;
+        if fs::read_to_string(dir.join(name)).ok().as_ref() != Some(&text) {
+            fs::write(dir.join(name), text).expect("writable");
+        }
+    }
+    Some(dir)
 }
 
 /// Returns a path for a file that a test generates.
@@ -63,8 +83,9 @@ fn build(source: &Path, headers: &Path, name: &str) -> PathBuf {
 fn the_header_and_the_library_have_every_released_name() {
     for release in RELEASES {
         let source = golden(release).join("api.c");
-        run(&mut command(&build(&source, &golden(release), "api-released")));
-        run(&mut command(&build(&source, &include_dir(), "api-current")));
+        for headers in headers(release).into_iter().chain([include_dir()]) {
+            run(&mut command(&build(&source, &headers, "api")));
+        }
     }
 }
 
@@ -78,9 +99,10 @@ fn programs_built_with_the_released_header_run() {
 }
 
 fn run_readme_and_example(release: &str, cluster: &Cluster) {
-    let gateway = build(&frozen(release, "gateway.c"), &golden(release), "gateway");
+    let Some(headers) = headers(release) else { return };
+    let gateway = build(&frozen(release, "gateway.c"), &headers, "gateway");
     let readme = with_address(&frozen(release, "readme.c"), cluster);
-    let readme = build(&readme, &golden(release), "readme");
+    let readme = build(&readme, &headers, "readme");
     let output = run(&mut command(&readme));
     assert!(String::from_utf8_lossy(&output.stdout).contains(" token "), "{output:?}");
 
@@ -146,12 +168,12 @@ fn released_cpp_programs_run_with_either_header() {
 }
 
 fn run_cpp_programs(release: &str) {
-    for headers in [&golden(release), &include_dir()] {
+    for headers in headers(release).into_iter().chain([include_dir()]) {
         let cluster = Cluster::start(Spec { nodes: 1, ..Spec::default() }).expect("it starts");
-        for source in
-            [with_address(&frozen(release, "readme.cpp"), &cluster), frozen(release, "classes.cpp")]
-        {
-            run(command(&build(&source, headers, "cpp")).arg(cluster.endpoint_list()));
+        let readme = with_address(&frozen(release, "readme.cpp"), &cluster);
+        let api = Some(golden(release).join("api.cpp")).filter(|file| file.exists());
+        for source in [readme, frozen(release, "classes.cpp")].into_iter().chain(api) {
+            run(command(&build(&source, &headers, "cpp")).arg(cluster.endpoint_list()));
         }
     }
 }

@@ -6,12 +6,14 @@ Run it once for each release, and save the output as `golden/RELEASE/api.rs`:
         RUSTC_BOOTSTRAP=1 cargo doc --no-deps --lib -p leasehold -p leasehold-protocol
     python3 client-rs/tests/compat/freeze_api.py target/doc
 
-Each line uses one path, function, constant, field, variant or trait implementation. Types of
+Each line uses one path, function, constant, field, variant or trait implementation that no earlier
+`api.rs` has. Types of
 `leasehold-protocol` are included as far as `leasehold` exposes them. rustdoc's JSON is unstable, so
 a newer compiler may need changes here.
 """
 
 import json
+import re
 import sys
 from pathlib import Path
 
@@ -243,5 +245,13 @@ class Api:
         return f"{name}<{', '.join(arguments)}>" if arguments else name
 
 
+def unnumbered(line):
+    """Removes the number that makes a function's name unique."""
+    return re.sub(r"(fn \w+)_\d+", r"\1", line, count=1)
+
+
 if __name__ == "__main__":
-    print("\n".join(Api(Path(sys.argv[1])).lines))
+    header, *lines = Api(Path(sys.argv[1])).lines
+    files = Path(__file__).parent.glob("golden/*/api.rs")
+    frozen = {unnumbered(line) for file in files for line in file.read_text().splitlines()}
+    print(header, *(line for line in lines if unnumbered(line) not in frozen), sep="\n")

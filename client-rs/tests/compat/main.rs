@@ -4,8 +4,8 @@
 //! users: restore what was removed, and do not edit the file.
 //!
 //! Each `api.rs` names every public item of a release with its signature, as far as
-//! `docs/operate/upgrade.md` does not list it as changed. `freeze_api.py` generates it for a new
-//! release.
+//! `docs/operate/upgrade.md` does not list it as changed. From 40add644 on, it has only the new
+//! items. `freeze_api.py` generates it for a new release.
 
 mod deprecated;
 mod programs;
@@ -28,4 +28,9 @@ mod api_80800250 {
 #[allow(warnings, clippy::all, clippy::pedantic, reason = "frozen, and only compiled")]
 mod api_647c72dd {
     include!("golden/647c72dd/api.rs");
+}
+
+#[allow(warnings, clippy::all, clippy::pedantic, reason = "frozen, and only compiled")]
+mod api_40add644 {
+    include!("golden/40add644/api.rs");
 }

@@ -1,6 +1,9 @@
 //! The directories that each release's `leaseholdd init` wrote, used and extended by today's
 //! programs. `capture_init.py` shows what happened to each tenant.
 
+mod kubernetes;
+mod policy;
+
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
@@ -11,7 +14,7 @@ use leasehold_harness::ports;
 use leasehold_harness::process::{beside_others, binary};
 use tempfile::TempDir;
 
-use crate::listing::releases_since;
+use crate::listing::RELEASES;
 use crate::run::{Output, Running, program, run, succeed};
 
 /// The tenants whose earlier credentials the release has withdrawn, and a part of the refusal.
@@ -31,6 +34,16 @@ struct Site {
 }
 
 impl Site {
+    /// Unpacks the directory of this name from each release in which it has changed.
+    fn all(name: &str) -> Vec<Self> {
+        let has_it =
+            |release: &&&str| crate::golden().join(release).join("init").join(name).exists();
+        let sites: Vec<_> =
+            RELEASES.iter().filter(has_it).map(|it| Self::unpack(it, name)).collect();
+        assert!(!sites.is_empty(), "no release has {name}");
+        sites
+    }
+
     fn unpack(release: &str, name: &str) -> Self {
         let frozen = crate::golden().join(release).join("init").join(name);
         let dir = tempfile::tempdir().expect("a temporary directory");
@@ -81,7 +94,11 @@ impl Site {
     }
 
     fn start(&self) -> Running {
-        let node = Running::start(self.on_host("127.0.0.1", "start"));
+        self.start_with("")
+    }
+
+    fn start_with(&self, flags: &str) -> Running {
+        let node = Running::start(self.on_host("127.0.0.1", format!("start {flags}").trim_end()));
         until("the node serves", || self.client("clients/ops", "status --wait-healthy").code == 0);
         node
     }
@@ -114,8 +131,7 @@ impl Site {
 #[test]
 fn tenants_change_and_withdrawn_credentials_stay_refused() {
     let _slot = beside_others();
-    for release in releases_since("647c72dd") {
-        let site = Site::unpack(release, "single");
+    for site in Site::all("single") {
         let node = site.start();
         site.assert_admitted("clients", &["renewed", "listed", "revoked", "reused", "rotated"]);
         site.assert_admitted("earlier", &["renewed"]);
@@ -138,8 +154,7 @@ fn tenants_change_and_withdrawn_credentials_stay_refused() {
 
 #[test]
 fn nodes_change_and_their_ids_are_not_reused() {
-    for release in releases_since("647c72dd") {
-        let site = Site::unpack(release, "three");
+    for site in Site::all("three") {
         let steps = site.change("node add e --replace 3");
         assert!(steps.contains("member replace 3 5 --peer e:7401"), "{steps}");
         assert!(site.read("clients/ops/env").contains("'a:7400,b:7400,e:7400'"));

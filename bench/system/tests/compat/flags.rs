@@ -90,7 +90,7 @@ fn is_literal(description: &str, default: &str) -> bool {
     note(description, "default") == Some(default) && !default.contains([' ', '`'])
 }
 
-/// Each release has a file with all its keys.
+/// Each release has a file with its keys, or with those that it has added.
 #[test]
 fn configuration_keys_remain() {
     let dir = tempfile::tempdir().expect("a temporary directory");

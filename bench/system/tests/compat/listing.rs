@@ -13,14 +13,14 @@ use serde_json::Value;
 use crate::run::Output;
 
 /// The releases whose interface was captured.
-pub(crate) const RELEASES: [&str; 3] = ["36b3356", "80800250", "647c72dd"];
+pub(crate) const RELEASES: [&str; 4] = ["36b3356", "80800250", "647c72dd", "40add644"];
 
 /// Returns `first` and all later releases.
 pub(crate) fn releases_since(first: &str) -> &'static [&'static str] {
     &RELEASES[RELEASES.iter().position(|release| *release == first).expect("a release")..]
 }
 
-/// Names a directory to which the lists are written, instead of being compared.
+/// Names a directory to which the facts that no release has yet are written.
 const CAPTURE_VAR: &str = "LEASEHOLD_CAPTURE_DIR";
 
 /// JSON fields on whose values programs branch. Of the others, only the type is a fact.
@@ -89,30 +89,32 @@ impl Listing {
     /// The same for a list that the releases before `first` do not have.
     pub(crate) fn check_since(&self, first: &str, name: &str) {
         let name = format!("{name}.txt");
-        if let Some(dir) = std::env::var_os(CAPTURE_VAR) {
-            let mut file = File::create_new(Path::new(&dir).join(name)).expect("a new file");
-            return file.write_all(self.text().as_bytes()).expect("the list is written");
-        }
+        let mut released = Self::default();
         for release in releases_since(first) {
             let path = crate::golden().join(release).join("interface").join(&name);
-            // A list is not frozen again if it is the same as in the previous release.
-            if *release != first && !path.exists() {
-                continue;
-            }
-            let frozen = fs::read_to_string(&path).expect("the release was captured");
+            // A release without new facts has no list.
+            let Ok(frozen) = fs::read_to_string(&path) else { continue };
             assert!(!frozen.is_empty(), "{} is empty", path.display());
             let missing = self.missing(&frozen).text();
             assert!(missing.is_empty(), "true of {release}, but no longer ({name}):\n{missing}");
+            facts(&frozen).for_each(|(subject, fact)| released.add(subject, fact));
+        }
+        let Some(dir) = std::env::var_os(CAPTURE_VAR) else {
+            return assert!(!released.0.is_empty(), "no release has {name}");
+        };
+        let added = released.missing(&self.text()).text();
+        if !added.is_empty() {
+            let mut file = File::create_new(Path::new(&dir).join(name)).expect("a new file");
+            file.write_all(added.as_bytes()).expect("the list is written");
         }
     }
 
-    fn missing(&self, frozen: &str) -> Self {
-        let (mut missing, mut subject) = (Self::default(), "");
-        for line in frozen.lines() {
-            match line.strip_prefix("  ") {
-                None => subject = line,
-                Some(fact) if self.0.get(subject).is_some_and(|facts| facts.contains(fact)) => {}
-                Some(fact) => missing.add(subject, fact),
+    /// Returns the facts of `list` that this listing lacks.
+    fn missing(&self, list: &str) -> Self {
+        let mut missing = Self::default();
+        for (subject, fact) in facts(list) {
+            if !self.0.get(subject).is_some_and(|facts| facts.contains(fact)) {
+                missing.add(subject, fact);
             }
         }
         missing
@@ -128,6 +130,18 @@ impl Listing {
         }
         text
     }
+}
+
+/// Returns the facts of a list, each with its subject.
+fn facts(list: &str) -> impl Iterator<Item = (&str, &str)> {
+    let mut subject = "";
+    list.lines().filter_map(move |line| {
+        let fact = line.strip_prefix("  ");
+        if fact.is_none() {
+            subject = line;
+        }
+        Some((subject, fact?))
+    })
 }
 
 #[test]

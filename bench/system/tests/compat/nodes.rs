@@ -42,6 +42,20 @@ fn routes_and_metrics_remain() {
 }
 
 #[test]
+fn a_healthy_cluster_reports_its_links_and_lets_a_node_stop() {
+    let _slot = beside_others();
+    let mut cluster = Cluster::start(spec(3).flag("zone", "a")).expect("a cluster");
+    let mut listing = Listing::default();
+    let status = "status --links --wait-healthy --timeout 1m";
+    listing.add_output(status, &run(leasehold(&cluster, status)));
+    let answers = |cluster: &Cluster, code| cluster.admin(1, "/stopz").is_ok_and(|it| it.0 == code);
+    until("node 1 may stop", || answers(&cluster, 200));
+    cluster.kill(3).expect("it ends");
+    until("node 1 is needed", || answers(&cluster, 503));
+    listing.check_since("40add644", "links");
+}
+
+#[test]
 fn metrics_and_refusals_of_tenants_remain() {
     const TOKEN: &str = "the-access-token-of-the-red-tenant";
     let _slot = beside_others();

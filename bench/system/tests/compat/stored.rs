@@ -69,22 +69,26 @@ impl Capture {
         }
     }
 
-    /// Copies the data directories, and gives each file its trailing zeros back.
     fn unpack(&self, to: &Path) -> io::Result<()> {
-        for (name, &len) in &self.files {
-            let path = to.join(name);
-            fs::create_dir_all(path.parent().expect("a data directory"))?;
-            let mut file = File::create(path)?;
-            file.write_all(&fs::read(self.dir.join(name))?)?;
-            file.set_len(len)?;
-        }
-        Ok(())
+        unpack(&self.files, &self.dir, to)
     }
 
     /// Returns a counter of each shard, as the backup has it.
     fn counters(&self, name: &str) -> impl Iterator<Item = u64> {
         list(&self.backup["shards"]).iter().map(move |shard| number(&shard[name]))
     }
+}
+
+/// Copies data directories, and gives each file its trailing zeros back.
+pub(crate) fn unpack(lengths: &BTreeMap<PathBuf, u64>, from: &Path, to: &Path) -> io::Result<()> {
+    for (name, &len) in lengths {
+        let path = to.join(name);
+        fs::create_dir_all(path.parent().expect("a data directory"))?;
+        let mut file = File::create(path)?;
+        file.write_all(&fs::read(from.join(name))?)?;
+        file.set_len(len)?;
+    }
+    Ok(())
 }
 
 fn list(value: &Value) -> &[Value] {
@@ -252,4 +256,5 @@ releases! {
     release_36b3356 = "36b3356",
     release_80800250 = "80800250",
     release_647c72dd = "647c72dd",
+    release_40add644 = "40add644",
 }

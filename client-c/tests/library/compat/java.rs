@@ -9,14 +9,14 @@ use leasehold_harness::command::{Printed as _, Run as _};
 use leasehold_harness::languages::java;
 use leasehold_harness::process::{Process, beside_others, binary};
 
-use super::{golden, scratch};
+use super::{frozen, golden, scratch};
 use crate::support::run_to_end;
 
-const RELEASE: &str = "647c72dd";
+const RELEASES: [&str; 2] = ["647c72dd", "40add644"];
 /// What the programs were written for.
 const RELEASE_OF_JAVA: u32 = 22;
 /// The manual's programs, which end by themselves.
-const PROGRAMS: [&str; 4] = ["Nightly", "Scheduler", "Export", "JobTest"];
+const PROGRAMS: [&str; 5] = ["Nightly", "Scheduler", "Export", "JobTest", "Importer"];
 /// The examples, which run forever, and what they print when they work.
 const EXAMPLES: [(&str, &str); 2] = [("HotStandby", "order 0"), ("PartitionConsumer", "record 1")];
 
@@ -42,7 +42,8 @@ fn the_jar_has_every_released_declaration() {
     if !java::installed() {
         return;
     }
-    let text = fs::read_to_string(golden(RELEASE).join("java-api.txt")).expect("it was captured");
+    let read = |release| fs::read_to_string(golden(release).join("java-api.txt"));
+    let text = RELEASES.map(|release| read(release).expect("it was captured")).concat();
     let released = declarations(&text);
     let classes: BTreeSet<_> = released.iter().map(|(class, _)| *class).collect();
     assert!(classes.contains("leasehold.Client"), "{classes:?}");
@@ -63,7 +64,7 @@ fn released_programs_run() {
     let (mut javac, classes) = (java::tool("javac"), scratch("classes"));
     javac.args(["-J-XX:TieredStopAtLevel=1", "-cp"]).arg(java::jar()).arg("-d").arg(&classes);
     let names = PROGRAMS.into_iter().chain(EXAMPLES.map(|(name, _)| name));
-    javac.args(names.map(|name| golden(RELEASE).join(name).with_extension("java"))).succeeds();
+    javac.args(names.map(|name| frozen(RELEASES[1], &format!("{name}.java")))).succeeds();
 
     let _slot = beside_others();
     let cluster = Cluster::start(Spec { nodes: 1, ..Spec::default() }).expect("it starts");

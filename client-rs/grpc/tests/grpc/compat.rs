@@ -10,9 +10,11 @@ use leasehold_grpc::watch_request::Target;
 use leasehold_grpc::{ProclaimRequest, WatchRequest};
 use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
 use leasehold_harness::gateway::Gateway;
+use leasehold_harness::released;
 
 use crate::rig::Caller;
 
+/// The releases whose handles and cursors were captured. Those of 0.4.0 have the same form.
 const RELEASES: [&str; 2] = ["80800250", "647c72dd"];
 
 fn golden(release: &str) -> PathBuf {
@@ -41,8 +43,10 @@ fn statements(proto: &str) -> BTreeSet<String> {
 
 #[test]
 fn every_released_definition_remains() {
-    for release in RELEASES {
-        let released = statements(&read(release, "leasehold.proto"));
+    let frozen = RELEASES.map(|release| (release, read(release, "leasehold.proto")));
+    let newest = released::file("40add644", "client-rs/grpc/leasehold.proto");
+    for (release, proto) in frozen.into_iter().chain(newest.map(|proto| ("40add644", proto))) {
+        let released = statements(&proto);
         assert!(released.contains("message Event {enum Kind {KIND_ENDED = 2;"), "{released:?}");
         let missing = &released - &statements(include_str!("../../leasehold.proto"));
         assert!(missing.is_empty(), "{release}: {missing:#?}");
@@ -152,14 +156,16 @@ mod foreign {
         }
         let cluster = Cluster::start(Spec { nodes: 1, ..Spec::default() }).expect("a cluster");
         let gateway = Gateway::start(&cluster, &[]).expect("a gateway");
-        let sources = ["api.go", "readme.go"].map(|name| {
-            let (copy, address) = (cluster.path().join(name), gateway.address.to_string());
-            let text = read("647c72dd", name).replace("127.0.0.1:7450", &address);
-            fs::write(&copy, text).expect("written");
-            copy
-        });
-        let printed = go::build(&sources).command().succeeds().stdout();
-        assert_eq!(printed.matches("fencing token").count(), 3, "{printed}");
+        for release in ["647c72dd", "40add644"] {
+            let sources = ["api.go", "readme.go"].map(|name| {
+                let (copy, address) = (cluster.path().join(name), gateway.address.to_string());
+                let text = read(release, name).replace("127.0.0.1:7450", &address);
+                fs::write(&copy, text).expect("written");
+                copy
+            });
+            let printed = go::build(&sources).command().succeeds().stdout();
+            assert_eq!(printed.matches("fencing token").count(), 3, "{release}: {printed}");
+        }
     }
 
     #[test]
