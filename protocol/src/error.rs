@@ -151,7 +151,7 @@ codes! {
     OUTCOME_UNKNOWN = 403, "outcome_unknown", Unknown, "The command may have been applied; its outcome is not known.";
     RESYNC = 404, "resync", Unknown, "The node lost track of this wait; send the request again under its number.";
     SHUTTING_DOWN = 405, "shutting_down", Retryable, "The node is shutting down.";
-    NOT_READY = 406, "not_ready", Retryable, "The shard has not begun, or the node waits for admission.";
+    NOT_READY = 406, "not_ready", Retryable, "The shard has not begun, or the node waits for admission or for the current access policy.";
     LEASE_EXPIRING = 407, "lease_expiring", Retryable, "The lease is being expired; the outcome is not known yet.";
     DEADLINE = 408, "deadline", Unknown, "The request's deadline passed before its outcome was known.";
     UNREACHABLE = 409, "unreachable", Retryable, "No node could be reached.";
