@@ -12,7 +12,7 @@ CLI = $(BUILT)/leasehold
 ROOT := $(DESTDIR)$(PREFIX)
 PEERS ?= target/tools/peers
 COMMA := ,
-RELEASE := 647c72dd
+RELEASE := 40add644
 RELEASE_DIR := $(CURDIR)/target/releases/$(RELEASE)
 
 # `make test-all` builds with the feature that the tests of backups in an object store need.
@@ -114,7 +114,7 @@ optimised: build release
 	mkdir -p target/optimised
 	ln -sf -t target/optimised ../release/leaseholdd ../release/leasehold ../debug/leasehold-grpc
 
-upgrade: previous-release ## Upgrades a cluster from RELEASE=647c72dd and back, under load.
+upgrade: previous-release ## Upgrades a cluster from RELEASE=40add644 and back, under load.
 	LEASEHOLD_RELEASE_DIR=$(RELEASE_DIR) $(TEST) --test upgrade -- --nocapture
 
 # In 36b3356, the system tests' features belong to leasehold-bench.

@@ -75,7 +75,7 @@ spec:
         seccompProfile: { type: RuntimeDefault }
       containers:
         - name: leaseholdd
-          image: leasehold:0.4.0
+          image: leasehold:0.5.0
           args: [start, --config=/etc/leasehold/config.toml, "--admin-listen=0.0.0.0:7402", "--zone=$(ZONE)"]
           env:
             # Empty unless Kubernetes copies this label from the machine to the pod.

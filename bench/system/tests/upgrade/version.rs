@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::process::Command;
 
+use leasehold_harness::command::{Printed as _, Run as _};
 use leasehold_harness::process::binary;
 
 /// Names the directory with `leaseholdd` and `leasehold` of the last release.
@@ -21,8 +22,18 @@ impl Version {
 
     /// Whether this version has guards and groups, which came with 0.2.0.
     pub(crate) fn has_supervisors(self) -> bool {
-        let output = Command::new(self.programs().join("leasehold")).arg("--version").output();
-        !output.expect("it runs").stdout.starts_with(b"leasehold 0.1.")
+        self.minor() >= 2
+    }
+
+    /// Whether this version has access policies and health reports, which came with 0.4.0.
+    pub(crate) fn has_policies(self) -> bool {
+        self.minor() >= 4
+    }
+
+    fn minor(self) -> u32 {
+        let text =
+            Command::new(self.programs().join("leasehold")).arg("--version").succeeds().stdout();
+        text.split('.').nth(1).and_then(|minor| minor.parse().ok()).expect(&text)
     }
 
     /// Returns the directory of this version's programs.
