@@ -72,22 +72,9 @@ impl BootTime {
     }
 }
 
-/// Returns the safety margin by which a client considers a lease ended before the lease's TTL: 0.5
-/// % of the TTL, at least 20 ms. It covers clock rates that differ by 500 ppm and the granularity
-/// of both clocks (G3).
-pub(crate) fn margin(ttl: Duration) -> Duration {
-    (ttl / 200).max(Duration::from_millis(20))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_margin_has_a_floor() {
-        assert_eq!(margin(Duration::from_secs(1)), Duration::from_millis(20));
-        assert_eq!(margin(Duration::from_mins(10)), Duration::from_secs(3));
-    }
 
     #[test]
     fn arithmetic_saturates() {

@@ -27,6 +27,7 @@ pub mod health;
 pub mod history;
 pub mod ids;
 pub mod kind;
+pub mod lease;
 pub mod limits;
 pub mod member;
 pub mod outcome;

@@ -2,14 +2,11 @@
 //! by the checkers of G1, G3 and G5; checks nothing itself.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
+
+use leasehold_protocol::lease::validity;
 
 use crate::history::{History, Op, OpKind, Outcome};
-
-/// Returns a client's safety margin for a TTL (G3): the larger of 0.5 % and 20 ms.
-pub const fn margin_ms(ttl_ms: u32) -> u32 {
-    let share = ttl_ms / 200;
-    if share > 20 { share } else { 20 }
-}
 
 /// One grant and what is known about its end.
 #[derive(Clone, Debug)]
@@ -122,9 +119,9 @@ impl<'a> Ends<'a> {
         }
         for renewal in history.renewals().filter(|renewal| renewal.ack_ns.is_some()) {
             let lease = (renewal.shard, renewal.lease);
-            let sure_ms = renewal.ttl_ms.saturating_sub(margin_ms(renewal.ttl_ms));
+            let sure_ns = validity(Duration::from_millis(renewal.ttl_ms.into())).as_nanos() as u64;
             last(&mut ends.lease_until, lease, renewal.send_ns + to_ns(renewal.ttl_ms));
-            last(&mut ends.sure_until, lease, renewal.send_ns + to_ns(sure_ms));
+            last(&mut ends.sure_until, lease, renewal.send_ns + sure_ns);
         }
         for claim in history.claims() {
             last(&mut ends.claims, (claim.client, &claim.key, claim.token), claim.until_ns);

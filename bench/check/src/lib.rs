@@ -31,8 +31,6 @@ use std::fmt;
 
 use crate::history::{FaultKind, History, Op, Outcome};
 
-pub use holds::margin_ms;
-
 /// Number of violations that a report describes; the rest are only counted.
 const VIOLATIONS_SHOWN: usize = 20;
 

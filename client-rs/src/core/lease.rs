@@ -31,7 +31,7 @@ use super::{
     Call, CallId, Core, Event, ExchangeId, GroupId, HoldChange, Key, LeaseKey, OpId, SessionId,
     Table, Timer,
 };
-use crate::clock::{BootTime, margin};
+use crate::clock::BootTime;
 use crate::error::{Failure, unexpected_reply};
 
 /// See the module.
@@ -183,7 +183,7 @@ impl Lease {
 
     /// Returns the end of validity after an acknowledged renewal that was sent at `sent_at`.
     pub(super) fn validity(ttl: Duration, sent_at: BootTime) -> BootTime {
-        sent_at.after(ttl.saturating_sub(margin(ttl)))
+        sent_at.after(leasehold_protocol::lease::validity(ttl))
     }
 }
 

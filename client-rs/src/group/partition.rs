@@ -11,9 +11,10 @@ use std::task::Poll;
 use std::time::Duration;
 
 use leasehold_protocol::ids::Token;
+use leasehold_protocol::lease::margin;
 use tokio::sync::{Notify, mpsc, oneshot};
 
-use crate::clock::{BootTime, margin};
+use crate::clock::BootTime;
 use crate::error::Error;
 use crate::lock::{HoldMonitor, Interruption, LockRequest};
 

@@ -12,7 +12,6 @@ use leasehold_protocol::shard::check_value;
 
 use super::{Guard, Handover};
 use crate::client::Client;
-use crate::clock::margin;
 use crate::core::{Core, Passed};
 use crate::error::{Error, unexpected_reply};
 
@@ -177,8 +176,7 @@ impl FromStr for Detached {
 }
 
 fn valid_for(handover: &Handover) -> Duration {
-    let ttl = Duration::from_millis(handover.passed.ttl_ms.into());
-    ttl.saturating_sub(margin(ttl))
+    leasehold_protocol::lease::validity(Duration::from_millis(handover.passed.ttl_ms.into()))
 }
 
 fn lost() -> Error {

@@ -1,5 +1,5 @@
-//! The arithmetic of leases: margin, pad, stalls and take-over are defined here and nowhere else
-//! (G1, G3).
+//! The server's arithmetic of leases: pad, stalls and take-over are defined here and nowhere else
+//! (G1, G3). The client's margin is in `leasehold_protocol::lease`.
 //!
 //! Two clocks measure one TTL. Neither knows the other's time, and their rates may differ by 500
 //! ppm. The client counts from *before its send* and stops a *margin* early; the server counts from
@@ -11,8 +11,7 @@
 //! server     read ├──────────────────── TTL ──────────────┼─ pad ─┤ may end from here
 //! ```
 //!
-//! The client's clock may run slow by 500 ppm against the server's: 0.05 % of the TTL, a tenth of
-//! the margin (0.5 %, and never below 20 ms, which covers coarse timers on short TTLs). The pad is
+//! The margin covers a client whose clock runs slow by 500 ppm against the server's. The pad is
 //! 0.1 % of the TTL and a little more, so that a server whose own clock runs fast by 500 ppm still
 //! never ends a lease before its TTL has passed in real time.
 //!
@@ -31,40 +30,14 @@
 //!
 //! All times are nanoseconds of a monotonic clock that runs through suspend; the caller reads it.
 
-use core::time::Duration;
-
 /// Nanoseconds of a millisecond.
 pub const NS_PER_MS: u64 = 1_000_000;
-
-/// Returns how long before the end of the TTL a client stops relying on a lease, in milliseconds:
-/// 0.5 % of the TTL, at least 20 ms.
-pub const fn margin_ms(ttl_ms: u32) -> u32 {
-    let share = ttl_ms.div_ceil(200);
-    if share > 20 { share } else { 20 }
-}
 
 /// Returns how long after the end of the TTL a server keeps a lease, in milliseconds: 0.1 % of the
 /// TTL, at least 5 ms.
 pub const fn pad_ms(ttl_ms: u32) -> u32 {
     let share = ttl_ms.div_ceil(1000);
     if share > 5 { share } else { 5 }
-}
-
-/// `margin_ms` as a duration.
-pub const fn margin(ttl_ms: u32) -> Duration {
-    Duration::from_millis(margin_ms(ttl_ms) as u64)
-}
-
-/// `pad_ms` as a duration.
-pub const fn pad(ttl_ms: u32) -> Duration {
-    Duration::from_millis(pad_ms(ttl_ms) as u64)
-}
-
-/// Returns until when a client may rely on a lease, by its own clock. `sent_ns` is the time before
-/// the send of the first request of the last acknowledged renewal.
-pub const fn sure_until_ns(sent_ns: u64, ttl_ms: u32) -> u64 {
-    let validity_ms = ttl_ms.saturating_sub(margin_ms(ttl_ms));
-    sent_ns.saturating_add(validity_ms as u64 * NS_PER_MS)
 }
 
 /// Returns how much of its TTL a silent lease has left when its next record is due, in
@@ -146,6 +119,10 @@ impl Term {
 
 #[cfg(test)]
 mod tests {
+    use core::time::Duration;
+
+    use leasehold_protocol::lease::validity;
+
     use super::*;
 
     const SECOND_NS: u64 = 1_000 * NS_PER_MS;
@@ -156,20 +133,16 @@ mod tests {
     }
 
     #[test]
-    fn margin_and_pad_at_both_ends_of_the_range() {
-        assert_eq!((margin_ms(1_000), pad_ms(1_000)), (20, 5));
-        assert_eq!((margin_ms(4_000), margin_ms(4_200)), (20, 21));
-        assert_eq!((margin_ms(600_000), pad_ms(600_000)), (3_000, 600));
-        assert_eq!((margin_ms(5_001), pad_ms(5_001)), (26, 6), "shares are rounded up");
-        assert_eq!(margin(600_000), Duration::from_secs(3));
-        assert_eq!(pad(1_000), Duration::from_millis(5));
+    fn the_pad_at_both_ends_of_the_range() {
+        assert_eq!((pad_ms(1_000), pad_ms(600_000)), (5, 600));
+        assert_eq!(pad_ms(5_001), 6, "the share is rounded up");
     }
 
     /// With both clocks off by 500 ppm in the worst direction, and a request that took no time.
     #[test]
     fn a_client_is_never_sure_when_the_server_may_end_the_lease() {
         for ttl_ms in [1_000, 1_001, 4_999, 5_000, 30_000, 599_999, 600_000] {
-            let sure_ns = sure_until_ns(0, ttl_ms);
+            let sure_ns = validity(Duration::from_millis(ttl_ms.into())).as_nanos() as u64;
             let ends_ns = Term::begin(0).ends_at_ns(full(ttl_ms), ttl_ms);
             // In real time: the client's clock slow, the server's fast.
             let sure_real = sure_ns + sure_ns / 2_000 + 1;

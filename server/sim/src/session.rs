@@ -12,6 +12,7 @@ use std::time::Duration;
 use leasehold_protocol::command::Caller;
 use leasehold_protocol::error::{ErrorClass, ErrorCode};
 use leasehold_protocol::ids::{HoldSetVersion, LeaseId, Mode, Secret, ShardId, Token};
+use leasehold_protocol::lease::validity;
 use leasehold_protocol::outcome::Grant;
 use leasehold_protocol::reply::{HeldKey, RenewResult, Reply};
 use leasehold_protocol::request::{HoldsRequest, RenewItem, RenewRequest, Request};
@@ -126,15 +127,12 @@ impl Session {
         self.hurry.notify_one();
     }
 
-    /// Extends the holds after a renewal, less the margin of `docs/contributing/LEASES.md`. The
-    /// client's clock may run fast.
+    /// Extends the holds after a renewal, less the margin. The client's clock may run fast.
     fn extend(&self, sent_ns: u64) {
         let lease = (self.shard, self.lease);
         self.client.history.renewed(self.client.id, lease, self.ttl_ms, sent_ns);
         self.client.witness.renewed(lease, self.ttl_ms, sent_ns);
-        let ttl_ns = u64::from(self.ttl_ms) * 1_000_000;
-        let margin_ns = (ttl_ns / 200).max(20_000_000);
-        let local_ns = i128::from(ttl_ns - margin_ns);
+        let local_ns = validity(Duration::from_millis(self.ttl_ms.into())).as_nanos() as i128;
         let true_ns = local_ns * 1_000_000 / (1_000_000 + i128::from(self.client.rate_ppm));
         let until_ns = sent_ns + true_ns as u64;
         self.renewed_ns.set(sent_ns.max(self.renewed_ns.get()));
