@@ -10,22 +10,11 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::error::ErrorCode;
 use crate::ids::{ClusterId, DiskId, NodeId};
-
-/// Kind of a query for a peer's identity, its configuration and its promise. The body is empty.
-pub const KIND_QUERY: u8 = 208;
-/// Kind of a `BirthAnswer`, the reply to a query.
-pub const KIND_ANSWER: u8 = 209;
-/// Kind of the question whether a peer can read an access policy. Both bodies are empty. A release
-/// before 0.4.0 refuses it, and lets only the kinds of a birth reach a node that is no member yet.
-pub const KIND_KNOWS_POLICIES: u8 = KIND_ANSWER;
-/// Kind of a `BirthPropose`.
-pub const KIND_PROPOSE: u8 = 210;
-/// Kind of a `BirthReply`, the reply to a proposal.
-pub const KIND_REPLY: u8 = 211;
-
-/// Kind of a `BirthMember` that requests admission to a cluster; answered by a `JoinAnswer`. It is
-/// not adjacent to the others because their range was full.
-pub const KIND_JOIN: u8 = 223;
+pub use crate::peer::legacy::KNOWS_POLICIES as KIND_KNOWS_POLICIES;
+pub use crate::peer::{
+    BIRTH_ANSWER as KIND_ANSWER, BIRTH_PROPOSE as KIND_PROPOSE, BIRTH_QUERY as KIND_QUERY,
+    BIRTH_REPLY as KIND_REPLY, JOIN as KIND_JOIN,
+};
 
 /// Most members of a birth record; a longer list is malformed.
 pub const MEMBERS_MAX: usize = 16;

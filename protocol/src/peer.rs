@@ -15,53 +15,93 @@ use crate::error::ErrorCode;
 use crate::ids::{ClusterId, DiskId, NodeId, ShardId};
 use crate::proof::Proof;
 
-/// First frame of the side that connected: a `PeerHello`.
-pub const HELLO: u8 = 192;
-/// Its answer: a `PeerWelcome`.
-pub const WELCOME: u8 = 193;
-/// The connecting side's proof of the cluster secret: a `PeerProof`.
-pub const PROOF: u8 = 194;
-/// The accepting side's own proof and its decision: a `PeerReady`.
-pub const READY: u8 = 195;
-/// A `PeerRefusal`; the connection closes. It is ignored until both sides have proved the secret.
-pub const REFUSAL: u8 = 196;
+pub mod envelope;
+pub mod legacy;
 
-/// An `AppendRequest`, answered by an `AppendAnswer`. Also a heartbeat, without entries.
-pub const APPEND: u8 = 197;
-/// A `VoteRequest`, answered by a `VoteAnswer`.
-pub const VOTE: u8 = 198;
-/// A `VoteRequest` that changes nothing, answered by a `VoteAnswer`.
-pub const PRE_VOTE: u8 = 199;
-/// A `TransferRequest`, answered by a `TransferAnswer`.
-pub const TRANSFER: u8 = 200;
-/// A `SnapshotBegin`, answered by a `SnapshotAnswer`.
-pub const SNAPSHOT_BEGIN: u8 = 201;
-/// A `SnapshotChunk`, answered by a `SnapshotAnswer`.
-pub const SNAPSHOT_CHUNK: u8 = 202;
-/// A `SnapshotEnd`, answered by a `SnapshotAnswer`.
-pub const SNAPSHOT_END: u8 = 203;
+/// Defines the kinds together with their list, so that the list cannot miss one.
+macro_rules! kinds {
+    ($($(#[$doc:meta])* $name:ident = $number:literal;)*) => {
+        $($(#[$doc])* pub const $name: u8 = $number;)*
 
-/// Empty, from either side: asks for a sign of life. Answered by an empty `REPLY`.
-pub const PING: u8 = 204;
-/// `KnownProcesses`, answered by `Copies`.
-pub const PROCESSES: u8 = 205;
-/// The answer to a request.
-pub const REPLY: u8 = 206;
-/// A `PeerRefusal` instead of an answer.
-pub const ERROR: u8 = 207;
+        /// Every kind of the peer port, in ascending order.
+        pub const KINDS: &[u8] = &[$($name),*];
+    };
+}
 
-/// Lowest kind for the birth of a cluster. Only these kinds are accepted while a side has no
-/// cluster.
-pub const BIRTH_MIN: u8 = 208;
+// A new message gets a subkind of `ENVELOPE`, and no kind of its own.
+kinds! {
+    /// First frame of the side that connected: a `PeerHello`.
+    HELLO = 192;
+    /// Its answer: a `PeerWelcome`.
+    WELCOME = 193;
+    /// The connecting side's proof of the cluster secret: a `PeerProof`.
+    PROOF = 194;
+    /// The accepting side's own proof and its decision: a `PeerReady`.
+    READY = 195;
+    /// A `PeerRefusal`; the connection closes. It is ignored until both sides have proved the secret.
+    REFUSAL = 196;
+
+    /// An `AppendRequest`, answered by an `AppendAnswer`. Also a heartbeat, without entries.
+    APPEND = 197;
+    /// A `VoteRequest`, answered by a `VoteAnswer`.
+    VOTE = 198;
+    /// A `VoteRequest` that changes nothing, answered by a `VoteAnswer`.
+    PRE_VOTE = 199;
+    /// A `TransferRequest`, answered by a `TransferAnswer`.
+    TRANSFER = 200;
+    /// A `SnapshotBegin`, answered by a `SnapshotAnswer`.
+    SNAPSHOT_BEGIN = 201;
+    /// A `SnapshotChunk`, answered by a `SnapshotAnswer`.
+    SNAPSHOT_CHUNK = 202;
+    /// A `SnapshotEnd`, answered by a `SnapshotAnswer`.
+    SNAPSHOT_END = 203;
+
+    /// Empty, from either side: asks for a sign of life. Answered by an empty `REPLY`.
+    PING = 204;
+    /// `KnownProcesses`, answered by `Copies`.
+    PROCESSES = 205;
+    /// The answer to a request.
+    REPLY = 206;
+    /// A `PeerRefusal` instead of an answer.
+    ERROR = 207;
+
+    /// Empty: asks for a peer's identity, configuration and promise. Answered by a `BirthAnswer`.
+    BIRTH_QUERY = 208;
+    /// Names a `BirthAnswer`, which travels in a `REPLY`. See `legacy::KNOWS_POLICIES`.
+    BIRTH_ANSWER = 209;
+    /// A `BirthPropose`, answered by a `BirthReply`.
+    BIRTH_PROPOSE = 210;
+    /// Names a `BirthReply`, which travels in a `REPLY`.
+    BIRTH_REPLY = 211;
+
+    /// A client's request for the leader: the request's kind, then its body. The reply has the same
+    /// form.
+    FORWARD = 212;
+    /// A message to the same shard on another node, with an empty reply. Since 0.3.0.
+    NOTICE = 213;
+    /// Empty: asks for all health reports that a node has, and for its settings. Since 0.4.0; an
+    /// older node's `unknown_kind` serves to time the link just as well.
+    REPORTS = 214;
+    /// Says why the leadership is about to be transferred, with an empty reply. Since 0.4.0.
+    SUCCESSION = 215;
+    /// A message with a subkind: see `envelope`. Since 0.5.0.
+    ENVELOPE = 216;
+    /// Empty, from a leader: the receiver has lost entries that it acknowledged. Answered by an empty
+    /// `REPLY`; 36b3356 answers with an `ERROR`.
+    ROLLED_BACK = 222;
+    /// A `BirthMember` that requests admission to a cluster, answered by a `JoinAnswer`.
+    JOIN = 223;
+}
+
+/// Lowest kind for the birth of a cluster. Only these kinds and the exchange of capabilities are
+/// accepted while a side has no cluster.
+pub const BIRTH_MIN: u8 = BIRTH_QUERY;
 /// Highest kind that the birth of a cluster uses.
-pub const BIRTH_MAX: u8 = 211;
-/// Empty, from a leader: the receiver has lost entries that it acknowledged. Answered by an empty
-/// `REPLY`; 36b3356 answers with an `ERROR`.
-pub const ROLLED_BACK: u8 = 222;
+pub const BIRTH_MAX: u8 = BIRTH_REPLY;
 /// Lowest kind of the services above Raft (forwarded requests, status).
-pub const SERVICE_MIN: u8 = 212;
+pub const SERVICE_MIN: u8 = FORWARD;
 /// Highest kind of the services above Raft.
-pub const SERVICE_MAX: u8 = 222;
+pub const SERVICE_MAX: u8 = ROLLED_BACK;
 
 /// True for the kinds that Raft itself answers.
 pub const fn is_raft(kind: u8) -> bool {
@@ -70,7 +110,7 @@ pub const fn is_raft(kind: u8) -> bool {
 
 /// True for the kinds of a cluster's birth.
 pub const fn is_birth(kind: u8) -> bool {
-    (BIRTH_MIN <= kind && kind <= BIRTH_MAX) || kind == crate::birth::KIND_JOIN
+    (BIRTH_MIN <= kind && kind <= BIRTH_MAX) || kind == JOIN
 }
 
 /// Longest address that a hello or a membership may carry, in bytes.
@@ -389,4 +429,15 @@ pub enum SnapshotAnswer {
     HigherVote(Ballot),
     /// The bytes do not match those sent before, or are damaged: start the transfer again.
     Restart,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::KINDS;
+
+    #[test]
+    fn kinds_are_distinct_and_belong_to_the_peer_port() {
+        assert!(KINDS.is_sorted_by(|kind, next| kind < next), "{KINDS:?}");
+        assert!(KINDS.iter().all(|kind| crate::kind::is_peer(*kind)), "{KINDS:?}");
+    }
 }

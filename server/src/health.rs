@@ -16,8 +16,3 @@ mod reports;
 mod series;
 
 pub use monitor::{Monitor, Profile, answer_peer};
-
-/// The peer frame kind that asks for all reports that a node has. The request is empty, and the
-/// reply is a list of `NodeHealth`, with the node's own `ActiveSettings`. Nodes before 0.4.0 answer
-/// `unknown_kind`, which serves to time the link just as well.
-pub const REPORTS_KIND: u8 = 214;

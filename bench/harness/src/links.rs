@@ -47,6 +47,11 @@ impl Links {
         self.clients.values()
     }
 
+    /// Returns the proxies between nodes, each with the connecting node and the node it connects to.
+    pub fn peers(&self) -> impl Iterator<Item = ((u64, u64), &Proxy)> {
+        self.peers.iter().map(|(nodes, proxy)| (*nodes, proxy))
+    }
+
     /// Sets the same rules for all client proxies.
     pub fn set_clients(&self, rules: Rules) {
         self.clients().for_each(|proxy| proxy.set(rules));

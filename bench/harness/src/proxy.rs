@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -73,7 +73,17 @@ struct Orders {
     rules: Rules,
     /// Incremented to reset all connections.
     resets: u64,
+    records: bool,
     stop: bool,
+}
+
+/// The bytes that one connection has carried.
+#[derive(Clone, Debug, Default)]
+pub struct Recording {
+    /// What the client has sent.
+    pub to_server: Vec<u8>,
+    /// What the server has sent.
+    pub to_client: Vec<u8>,
 }
 
 #[derive(Debug, Default)]
@@ -81,6 +91,7 @@ struct Counts {
     connects: Mutex<Vec<u64>>,
     cuts: AtomicU64,
     open: AtomicU64,
+    recordings: Mutex<Vec<Arc<Mutex<Recording>>>>,
 }
 
 /// A running proxy. Dropping it resets its connections.
@@ -131,9 +142,19 @@ impl Proxy {
         self.orders.send_modify(|orders| orders.resets += 1);
     }
 
+    /// Records the connections that are made from now on, without a limit.
+    pub fn record(&self) {
+        self.orders.send_modify(|orders| orders.records = true);
+    }
+
+    /// Returns what the recorded connections have carried so far.
+    pub fn recordings(&self) -> Vec<Recording> {
+        lock(&self.counts.recordings).iter().map(|recording| lock(recording).clone()).collect()
+    }
+
     /// Returns when clients connected, in nanoseconds of the harness's clock.
     pub fn connects_ns(&self) -> Vec<u64> {
-        self.counts.connects.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&self.counts.connects).clone()
     }
 
     /// Returns the number of connections that were cut by the rule `CutWithin`.
@@ -155,6 +176,10 @@ impl Drop for Proxy {
             assert!(ended.is_ok() || std::thread::panicking(), "a proxy failed");
         }
     }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 async fn accept(
@@ -185,7 +210,7 @@ async fn accept(
 
 impl Counts {
     fn note_connect(&self) {
-        let mut connects = self.connects.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut connects = lock(&self.connects);
         if connects.len() < CONNECTS_MAX {
             connects.push(now_ns());
         }
@@ -197,6 +222,13 @@ impl Counts {
         let Ok(mut server) = TcpStream::connect(to).await else { return reset(&client) };
         self.open.fetch_add(1, Ordering::Relaxed);
         let mut reset_all = heard.clone();
+        let recording = heard.borrow().records.then(Arc::<Mutex<Recording>>::default);
+        lock(&self.recordings).extend(recording.clone());
+        let record = |side: fn(&mut Recording) -> &mut Vec<u8>, bytes: &[u8]| {
+            if let Some(recording) = &recording {
+                side(&mut lock(recording)).extend_from_slice(bytes);
+            }
+        };
         let ended = {
             let _ = (client.set_nodelay(true), server.set_nodelay(true));
             let (client_in, client_out) = client.split();
@@ -205,8 +237,8 @@ impl Counts {
             let down = Pump::new(heard, |rules| rules.to_client);
             tokio::select! {
                 ended = async { tokio::try_join!(
-                    up.run(client_in, server_out),
-                    down.run(server_in, client_out),
+                    up.run(client_in, server_out, |bytes| record(|it| &mut it.to_server, bytes)),
+                    down.run(server_in, client_out, |bytes| record(|it| &mut it.to_client, bytes)),
                 ) } => ended.map(|_| ()),
                 _ = reset_all.wait_for(|orders| orders.stop || orders.resets != resets) => {
                     Err(End::Broken)
@@ -256,7 +288,12 @@ impl Pump {
         (self.way)(&self.heard.borrow().rules)
     }
 
-    async fn run(mut self, mut from: ReadHalf<'_>, mut to: WriteHalf<'_>) -> Result<(), End> {
+    async fn run(
+        mut self,
+        mut from: ReadHalf<'_>,
+        mut to: WriteHalf<'_>,
+        on_read: impl Fn(&[u8]),
+    ) -> Result<(), End> {
         let mut buffer = vec![0; READ_LEN];
         let mut ended = false;
         loop {
@@ -279,7 +316,10 @@ impl Pump {
                 // Bytes that were read before a connection broke are still forwarded.
                 len = from.read(&mut buffer), if room => match len {
                     Ok(0) | Err(_) => ended = true,
-                    Ok(len) => self.take(buffer[..len].to_vec()),
+                    Ok(len) => {
+                        on_read(&buffer[..len]);
+                        self.take(buffer[..len].to_vec());
+                    }
                 },
             }
         }

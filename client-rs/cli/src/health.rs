@@ -12,6 +12,7 @@ use leasehold::admin::{
     ClusterHealth, ClusterStatus, NodeHealth, NodeStatus, Problem, Role, ShardStatus,
 };
 use leasehold::ids::{NodeId, ShardId};
+use leasehold_protocol::peer::legacy::{ROLLED_BACK, STUCK};
 
 use super::exit::CliError;
 use super::options::Options;
@@ -78,10 +79,6 @@ pub(super) enum NodeState {
 /// The states of nodes that run, but take no part until an operator acts.
 const SHUT_OUT: [NodeState; 4] =
     [NodeState::RolledBack, NodeState::Wiped, NodeState::Revoked, NodeState::Refused];
-
-/// Marks that follow the version in a node's status.
-pub(super) const STUCK: &str = "stuck";
-pub(super) const ROLLED_BACK: &str = "rolled-back";
 
 pub(super) fn has_mark(node: &NodeStatus, mark: &str) -> bool {
     node.version.split(['+', '.']).any(|part| part == mark)

@@ -14,7 +14,6 @@ use leasehold_protocol::peer;
 use openraft::AsyncRuntime;
 use rand::RngExt as _;
 
-use super::REPORTS_KIND;
 use super::agreement::Agreement;
 use super::diagnosis::{diagnose, refusal};
 use super::link::{Link, SUSPECT_ROUNDS};
@@ -121,7 +120,7 @@ impl<E: Env> Monitor<E> {
         is_suspect: bool,
     ) -> Duration {
         let step = if is_suspect { SUSPECT_STEP } else { length };
-        let (began, mut kind, mut waited) = (self.clock.now(), REPORTS_KIND, 0.0);
+        let (began, mut kind, mut waited) = (self.clock.now(), peer::REPORTS, 0.0);
         loop {
             if self.core == 0 {
                 self.probe(known, std::mem::replace(&mut kind, peer::PING));
@@ -156,7 +155,7 @@ impl<E: Env> Monitor<E> {
                 if let Some(link) = known.links.get_mut(&node) {
                     link.answered(sent_at, echo.round_trip, echo.packets);
                 }
-                if kind == REPORTS_KIND {
+                if kind == peer::REPORTS {
                     known.learn(node, &echo.body, echo.round_trip, clock.now());
                 }
             }));
@@ -244,7 +243,7 @@ impl Knowledge {
     }
 }
 
-/// Answers a peer's request of `REPORTS_KIND`.
+/// Answers a peer's request of `peer::REPORTS`.
 pub fn answer_peer(health: &Health, now: MonoTime) -> Result<Vec<u8>, ErrorCode> {
     let (published, settings) = health.published().zip(health.settings()).ok_or(ErrorCode::BUSY)?;
     let reports = published.diagnosis.reply.nodes.iter();

@@ -8,13 +8,15 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use leasehold_protocol::birth::{BirthAnswer, KIND_KNOWS_POLICIES, KIND_QUERY};
+use leasehold_protocol::birth::{BirthAnswer, KIND_QUERY};
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::NodeId;
 use leasehold_protocol::member::{
     MemberChange, MemberChangeReply, MemberChangeRequest, MemberCommand, NewMember,
 };
 use leasehold_protocol::outcome::Outcome;
+use leasehold_protocol::peer::envelope::Capabilities;
+use leasehold_protocol::peer::legacy::KNOWS_POLICIES;
 use leasehold_protocol::peer::{ADDR_LEN_MAX, MemberEntry};
 use leasehold_protocol::reply::Reply;
 use leasehold_protocol::request::Request;
@@ -100,11 +102,13 @@ impl<E: Env> Membership<E> {
         }
         // Nothing about the node is stored until it is a member, in particular no wrong address.
         let asked = self.peers.ask_at(node, &peer_addr, KIND_QUERY, &[], ASK_TIMEOUT).await;
-        let body = asked.map_err(|error| not_met(node, &peer_addr, &error))?;
+        let (body, capabilities) = asked.map_err(|error| not_met(node, &peer_addr, &error))?;
         let answer = rkyv::from_bytes::<BirthAnswer, rancor::Error>(&body);
         let answer = answer.map_err(|_| Refusal::from(ErrorCode::MALFORMED))?;
         self.check_fresh(node, &answer)?;
-        self.check_release(node, &peer_addr).await?;
+        if !capabilities.contains(Capabilities::POLICY) {
+            self.check_release(node, &peer_addr).await?;
+        }
         let told = answer.member.client_addr;
         let client_addr = if client_addr.is_empty() { told } else { client_addr };
         Ok(MemberEntry { node, disk: answer.member.disk, peer_addr, client_addr })
@@ -130,12 +134,13 @@ impl<E: Env> Membership<E> {
         }
     }
 
-    /// Refuses a node that could not read the access policy.
+    /// Refuses a node that could not read the access policy. A node of 0.4.0 can read it, but has no
+    /// capability that says so.
     async fn check_release(&self, node: NodeId, peer_addr: &str) -> Result<(), Refusal> {
         if self.shard.state().borrow().policy().edition() == 0 {
             return Ok(());
         }
-        match self.peers.ask_at(node, peer_addr, KIND_KNOWS_POLICIES, &[], ASK_TIMEOUT).await {
+        match self.peers.ask_at(node, peer_addr, KNOWS_POLICIES, &[], ASK_TIMEOUT).await {
             Err(PeerError::Refused { code: ErrorCode::UNKNOWN_KIND, .. }) => {
                 let text =
                     format!("node {node} runs a release before 0.4.0, without access policies");

@@ -25,7 +25,6 @@ use super::Membership;
 use crate::env::Env;
 use crate::raft::{Class, Leadership};
 use crate::reply::OneReply;
-use crate::shard::FORWARD_KIND;
 
 /// Pause between two rounds over the shards while an operation is in progress.
 const ROUND_PAUSE: Duration = Duration::from_millis(100);
@@ -153,7 +152,7 @@ impl<E: Env> Membership<E> {
         request.encode_body(&mut body);
         let mut last = None;
         for node in self.others() {
-            let asked = self.peers.call(node, Class::Forward, FORWARD_KIND, &body, STEP_TIMEOUT);
+            let asked = self.peers.call(node, Class::Forward, peer::FORWARD, &body, STEP_TIMEOUT);
             let Ok(answer) = asked.await else { continue };
             let (kind, answer) = answer.split_first()?;
             last = Reply::decode(*kind, answer).ok();

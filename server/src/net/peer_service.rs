@@ -19,10 +19,10 @@ use super::router::Router;
 use crate::access::Pass;
 use crate::admin::{CoreHandle, Setting};
 use crate::env::{Clock as _, Env};
-use crate::health::{self, REPORTS_KIND};
+use crate::health;
 use crate::raft::{PeerAnswer, PeerInfo, PeerService, RaftMessage};
 use crate::reply::OneReply;
-use crate::shard::{FORWARD_KIND, Origin, split_edition};
+use crate::shard::{Origin, split_edition};
 
 /// Answers the messages that nodes exchange before they form a cluster. An implementation ends the
 /// process if its own promise may be lost, so the only errors are codes for the peer.
@@ -83,11 +83,11 @@ impl<E: Env> PeerService for CoreService<E> {
         if peer::is_birth(kind) {
             return futures_util::future::ready(self.birth(kind, body)).boxed_local();
         }
-        if kind == REPORTS_KIND {
+        if kind == peer::REPORTS {
             let reports = health::answer_peer(self.metrics.health(), self.clock.now());
             return futures_util::future::ready(reports).boxed_local();
         }
-        if kind != FORWARD_KIND {
+        if kind != peer::FORWARD {
             return futures_util::future::ready(Err(ErrorCode::UNKNOWN_KIND)).boxed_local();
         }
         let (router, via, body) = (self.router(), from.node(), body.to_vec());
@@ -96,7 +96,7 @@ impl<E: Env> PeerService for CoreService<E> {
 
     fn may_queue(&self, kind: u8, answer: &[u8], queued: usize, max: usize) -> bool {
         match (kind, answer) {
-            (FORWARD_KIND, [kind, body @ ..]) => backlog::admits(*kind, body.len(), queued, max),
+            (peer::FORWARD, [kind, body @ ..]) => backlog::admits(*kind, body.len(), queued, max),
             _ => true,
         }
     }

@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::NodeId;
+use leasehold_protocol::peer;
+use leasehold_protocol::peer::legacy;
 use leasehold_protocol::reply::{NodeStatus, Reply, ShardStatus, StatusReply};
 use leasehold_protocol::request::{Request, StatusRequest};
 use openraft::AsyncRuntime;
@@ -13,7 +15,7 @@ use super::router::Router;
 use crate::env::Env;
 use crate::raft::{Class, Peers};
 use crate::reply::{OneReply, ReplyTo};
-use crate::shard::{FORWARD_KIND, Origin, Shard};
+use crate::shard::{Origin, Shard};
 
 /// A peer that does not answer within this time counts as unreachable.
 const PEER_TIMEOUT: Duration = Duration::from_millis(500);
@@ -70,9 +72,9 @@ impl<E: Env> Router<E> {
     fn marked_version(&self) -> String {
         let version = [env!("CARGO_PKG_VERSION"), E::version_suffix()].concat();
         let mark = if self.peers().is_rolled_back() {
-            "rolled-back"
+            legacy::ROLLED_BACK
         } else if self.shards().any(|shard| shard.group().is_stuck()) {
-            "stuck"
+            legacy::STUCK
         } else {
             return version;
         };
@@ -121,7 +123,7 @@ async fn ask<E: Env>(peers: &Rc<Peers<E>>, node: NodeId) -> Option<NodeStatus> {
     let request = Request::Status(StatusRequest { timeout_ms });
     let mut body = vec![request.kind()];
     request.encode_body(&mut body);
-    let answer = peers.call(node, Class::Forward, FORWARD_KIND, &body, PEER_TIMEOUT).await.ok()?;
+    let answer = peers.call(node, Class::Forward, peer::FORWARD, &body, PEER_TIMEOUT).await.ok()?;
     let (kind, body) = answer.split_first()?;
     match Reply::decode(*kind, body).ok()? {
         Reply::Status(reply) => reply.nodes.into_iter().next(),

@@ -8,6 +8,7 @@ use leasehold_protocol::access::{
 };
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::NodeId;
+use leasehold_protocol::peer;
 use leasehold_protocol::reply::Reply;
 use leasehold_protocol::request::Request;
 
@@ -15,7 +16,6 @@ use super::Steward;
 use crate::access::merge_credentials;
 use crate::env::Env;
 use crate::raft::{Class, PeerError};
-use crate::shard::FORWARD_KIND;
 
 /// A peer that does not answer within this time counts as down.
 const PEER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -73,7 +73,7 @@ impl<E: Env> Steward<E> {
         let mut body = vec![request.kind()];
         request.encode_body(&mut body);
         let answer =
-            self.node.peers.call(node, Class::Forward, FORWARD_KIND, &body, PEER_TIMEOUT).await;
+            self.node.peers.call(node, Class::Forward, peer::FORWARD, &body, PEER_TIMEOUT).await;
         if let Err(PeerError::Refused { code: ErrorCode::UNKNOWN_KIND, .. }) = answer {
             self.upgraded.borrow_mut().remove(&node);
             return Answer::TooOld;

@@ -9,9 +9,6 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use super::placement::{Motive, Moves};
 
-/// The peer frame kind of a `Notice`. Its reply is empty; nodes before 0.3.0 answer `unknown_kind`.
-pub const NOTICE_KIND: u8 = 213;
-
 /// A message to the same shard on another node, which Raft only delivers.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug)]
 pub struct Notice {
@@ -20,10 +17,6 @@ pub struct Notice {
     /// See `Group::on_notice`.
     pub body: Vec<u8>,
 }
-
-/// The peer frame kind of a `Succession`. Its reply is empty; nodes before 0.4.0 answer
-/// `unknown_kind`.
-pub(super) const SUCCESSION_KIND: u8 = 215;
 
 /// Tells a node why the leadership is about to be transferred to it.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug)]
@@ -67,8 +60,8 @@ impl RaftMessage {
             peer::SNAPSHOT_BEGIN => Self::SnapshotBegin(read(body)?),
             peer::SNAPSHOT_CHUNK => Self::SnapshotChunk(read(body)?),
             peer::SNAPSHOT_END => Self::SnapshotEnd(read(body)?),
-            NOTICE_KIND => Self::Notice(read(body)?),
-            SUCCESSION_KIND => Self::Succession(read(body)?),
+            peer::NOTICE => Self::Notice(read(body)?),
+            peer::SUCCESSION => Self::Succession(read(body)?),
             _ => return None,
         })
     }

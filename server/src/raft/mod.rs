@@ -61,7 +61,7 @@ pub use group::{
 };
 pub use machine::ApplySink;
 pub use member::{GroupMembers, MemberError};
-pub use message::{NOTICE_KIND, Notice, RaftMessage};
+pub use message::{Notice, RaftMessage};
 pub use peers::{Class, Identity, PeerAnswer, PeerError, PeerInfo, PeerService, Peers};
 pub use placement::{Cause, Motive, Voter, is_clearly_slower};
 pub use remains::{RemainsError, remains};

@@ -5,12 +5,13 @@ use std::rc::Rc;
 
 use leasehold_protocol::codec;
 use leasehold_protocol::ids::LeaseId;
+use leasehold_protocol::peer;
 use openraft::AsyncRuntime;
 
 use super::{Shard, TIMEOUT_MS_DEFAULT, UNDER_WAY_MAX};
 use crate::admin::{ByTenant, Counter};
 use crate::env::Env;
-use crate::raft::{Class, NOTICE_KIND, Notice};
+use crate::raft::{Class, Notice};
 use crate::watch::Ending;
 
 impl<E: Env> Shard<E> {
@@ -27,7 +28,7 @@ impl<E: Env> Shard<E> {
             let (peers, body) = (Rc::clone(&self.peers), Rc::clone(&body));
             let timeout = Self::timeout(TIMEOUT_MS_DEFAULT);
             let _detached = E::Rt::spawn(async move {
-                let _ = peers.call(node, Class::Forward, NOTICE_KIND, &body, timeout).await;
+                let _ = peers.call(node, Class::Forward, peer::NOTICE, &body, timeout).await;
                 drop(room);
             });
         }

@@ -10,6 +10,8 @@ use std::time::Duration;
 
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::NodeId;
+use leasehold_protocol::peer;
+use leasehold_protocol::peer::legacy::EDITION_MARK;
 use leasehold_protocol::reply::Reply;
 use leasehold_protocol::request::{CommandRequest, Request};
 use openraft::AsyncRuntime;
@@ -21,12 +23,6 @@ use crate::admin::Counter;
 use crate::env::{Clock, Env};
 use crate::raft::{Class, PeerError};
 use crate::reply::ReplyTo;
-
-/// The peer frame kind of a forwarded request: its body is the request's kind, then its body.
-pub const FORWARD_KIND: u8 = 212;
-/// In a cluster with an access policy, this byte comes first, followed by the edition under which the
-/// client was admitted. No request has this kind.
-const EDITION_MARK: u8 = 0;
 
 /// How long to wait for answers that a replaced leader may still send.
 const LAST_WORDS: Duration = Duration::from_millis(50);
@@ -115,7 +111,7 @@ impl<E: Env> Shard<E> {
                 };
                 request.encode_body(&mut body);
                 let write = |out: &mut Vec<u8>| out.extend_from_slice(&body);
-                self.peers.queue(&connection, FORWARD_KIND, None, write)?
+                self.peers.queue(&connection, peer::FORWARD, None, write)?
             };
             queued.set(true);
             answer.await

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{NodeId, Revision};
+use leasehold_protocol::peer::legacy::{LIMIT_IF_WATCHED, URGENT_PROBE};
 use leasehold_protocol::reply::Reply;
 use leasehold_protocol::request::{Freshness as Wanted, ListRequest, Request};
 use openraft::AsyncRuntime;
@@ -23,13 +24,7 @@ use super::{Origin, Shard};
 use crate::env::channels::Notify;
 use crate::env::{Clock, Env, FastTime, MonoTime};
 
-/// The prefix of no key: its page is empty, but has the present revision.
-pub(super) const PROBE: &[u8] = &[0xfe];
-/// The same, but `is_urgent` recognises it. Only for `follow_freshness`, which sends one at a time.
-pub(super) const URGENT_PROBE: &[u8] = &[0xff];
-/// The page limit in the probes of a node with watchers. All other probes have the limit 1.
-const LIMIT_IF_WATCHED: u32 = 2;
-/// How long after such a probe the leader tells its followers of every commit at once.
+/// How long after a probe from a node with watchers the leader tells its followers of every commit at once.
 const WATCHED_FOR: Duration = Duration::from_secs(1);
 /// Interval between questions to the leader, while anybody needs the answer.
 pub(super) const ASK_EVERY: Duration = Duration::from_millis(200);

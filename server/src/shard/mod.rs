@@ -45,6 +45,7 @@ use leasehold_core::{Change, Changes, RemainingTimes, State};
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{LeaseId, NodeId, ShardId};
 use leasehold_protocol::member::ShardProgress;
+use leasehold_protocol::peer::legacy::URGENT_PROBE;
 use leasehold_protocol::request::Request;
 use openraft::AsyncRuntime;
 
@@ -54,7 +55,7 @@ use self::batch::{Pending, Slot};
 use self::count::{count_events, count_wait};
 pub use self::evict::{EVICTION_TIME, run_evictions};
 pub use self::expire::run_wheel;
-pub use self::forward::{FORWARD_KIND, split_edition};
+pub use self::forward::split_edition;
 use self::freshness::Freshness;
 pub use self::quarantine::Beginning;
 use self::waits::Waits;
@@ -89,7 +90,7 @@ pub const fn is_urgent(request: &Request) -> bool {
         | Request::Shorten(_)
         | Request::AbandonLater(_) => true,
         // Without the answer, a follower sends its waiters and watchers away.
-        Request::List(list) => matches!(list.prefix.as_slice(), freshness::URGENT_PROBE),
+        Request::List(list) => matches!(list.prefix.as_slice(), URGENT_PROBE),
         Request::Command(request) => admission::frees(&request.command),
         _ => false,
     }

@@ -11,18 +11,17 @@ use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::history::{HistoryPosition, HistoryRequest};
 use leasehold_protocol::ids::{NodeId, Revision};
 use leasehold_protocol::limits::PAGE_LEN_MAX;
+use leasehold_protocol::peer::legacy::{PROBE, RECALL};
 use leasehold_protocol::reply::Reply;
 use leasehold_protocol::request::Request;
 use openraft::AsyncRuntime;
 
-use super::freshness::{ASK_EVERY, PROBE};
+use super::freshness::ASK_EVERY;
 use super::{Shard, TIMEOUT_MS_DEFAULT};
 use crate::env::Env;
 use crate::reply::ReplyTo;
 use crate::watch::Recalled;
 
-/// The `within_ms` that marks the question. It excludes no loss.
-const RECALL: u64 = u64::MAX - 1;
 /// How often a peer is asked. One that stays away has probably lost its memory as well.
 const ATTEMPTS: u32 = 10;
 /// Pause before a peer is asked again.

@@ -5,10 +5,11 @@ use std::rc::Rc;
 
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{NodeId, Revision};
+use leasehold_protocol::peer::legacy::PROBE;
 use openraft::AsyncRuntime;
 
 use super::Shard;
-use super::freshness::{ASK_EVERY, PROBE};
+use super::freshness::ASK_EVERY;
 use crate::env::{Clock, Env, give_way};
 use crate::reply::ReplyTo;
 use crate::watch::{Start, Target, WatchName};

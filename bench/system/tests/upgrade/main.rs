@@ -9,6 +9,7 @@ mod guard;
 mod holds;
 mod load;
 mod members;
+mod messages;
 mod policy;
 mod rig;
 mod secrets;

@@ -13,7 +13,7 @@ use openraft::async_runtime::WatchReceiver;
 
 use super::Group;
 use crate::env::Env;
-use crate::raft::message::{SUCCESSION_KIND, Succession};
+use crate::raft::message::Succession;
 use crate::raft::peers::Class;
 use crate::raft::placement::{Cause, Motive, Voter};
 use crate::raft::types::LogId;
@@ -125,7 +125,7 @@ impl<E: Env> Group<E> {
         let succession = Succession { shard: self.spec.shard, motive, moves };
         if let Ok(connection) = self.peers.connection_to(to, None, Class::Heartbeat).await {
             let write = |out: &mut Vec<u8>| codec::encode_into(&succession, out);
-            let _no_answer_needed = self.peers.queue(&connection, SUCCESSION_KIND, None, write);
+            let _no_answer_needed = self.peers.queue(&connection, peer::SUCCESSION, None, write);
         }
     }
 

@@ -7,6 +7,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use leasehold_protocol::ids::NodeId;
+use leasehold_protocol::peer::envelope::Capabilities;
 use openraft::AsyncRuntime;
 
 use super::dial::NotReached;
@@ -21,7 +22,7 @@ const LOOK_UP_WAIT: Duration = Duration::from_secs(7);
 
 impl<E: Env> Peers<E> {
     /// Sends a request to `node` at `addr` over a new connection. Once it is made, the answer may
-    /// take up to `timeout`.
+    /// take up to `timeout`. Returns the answer and the node's capabilities.
     pub async fn ask_at(
         self: &Rc<Self>,
         node: NodeId,
@@ -29,7 +30,7 @@ impl<E: Env> Peers<E> {
         kind: u8,
         body: &[u8],
         timeout: Duration,
-    ) -> Result<Vec<u8>, PeerError> {
+    ) -> Result<(Vec<u8>, Capabilities), PeerError> {
         let made = self.dial(node, Class::Forward, addr, LOOK_UP_WAIT).await;
         let (connection, inbox) = made.map_err(refused)?;
         let asked =
@@ -44,7 +45,7 @@ impl<E: Env> Peers<E> {
             Err(error) => Ok(Err(error)),
         };
         connection.fail_all();
-        answered.unwrap_or(Err(PeerError::TimedOut))
+        Ok((answered.unwrap_or(Err(PeerError::TimedOut))?, connection.capabilities()))
     }
 }
 

@@ -18,10 +18,12 @@ use leasehold_protocol::frame::{self, Header};
 use leasehold_protocol::ids::RequestId;
 use leasehold_protocol::limits::PEER_BODY_MAX;
 use leasehold_protocol::peer;
+use leasehold_protocol::peer::envelope::Capabilities;
 use openraft::AsyncRuntime;
 use openraft::async_runtime::Select2;
 
 use super::PeerError;
+use super::capabilities::EXCHANGE_ID;
 use super::identity::PeerInfo;
 use crate::env::channels::Notify;
 use crate::env::{ByteReader, ByteWriter, Clock, Env, MonoTime, Net, Packets, within};
@@ -273,6 +275,7 @@ impl<E: Env> Inbox<E> {
 pub(crate) struct Connection {
     pub(super) info: PeerInfo,
     pub(super) outbox: Rc<Outbox>,
+    pub(super) capabilities: Cell<Capabilities>,
     pending: RefCell<BTreeMap<u64, Slot>>,
     last_id: Cell<u64>,
     /// When the first request was queued after the last received data.
@@ -289,8 +292,17 @@ struct Slot {
 
 impl Connection {
     pub(super) fn new(info: PeerInfo, outbox: Rc<Outbox>) -> Rc<Self> {
-        let (pending, last_id, asked) = (RefCell::default(), Cell::new(0), Cell::default());
-        Rc::new(Self { info, outbox, pending, last_id, asked, requested: Notify::default() })
+        let connection = Self {
+            info,
+            outbox,
+            capabilities: Cell::new(Capabilities::NONE),
+            pending: RefCell::default(),
+            last_id: Cell::new(EXCHANGE_ID),
+            asked: Cell::default(),
+            requested: Notify::default(),
+        };
+        connection.ask_capabilities();
+        Rc::new(connection)
     }
 
     /// Returns whether three quarters of the room for requests are taken.
@@ -327,6 +339,9 @@ impl Connection {
 
     /// Stores an answer. Answers to requests that were dropped are ignored.
     pub(super) fn answered(&self, id: u64, answer: Result<Vec<u8>, PeerError>) {
+        if id == EXCHANGE_ID {
+            return self.learn_capabilities(answer);
+        }
         self.outbox.answered(id);
         let mut pending = self.pending.borrow_mut();
         let Some(slot) = pending.get_mut(&id).filter(|slot| slot.answer.is_none()) else { return };

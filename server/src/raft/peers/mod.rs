@@ -7,6 +7,7 @@
 //! refused on both sides, loudly.
 
 mod ask;
+mod capabilities;
 mod copies;
 mod dial;
 mod echo;

@@ -19,13 +19,14 @@ use openraft::AsyncRuntime;
 use openraft::async_runtime::Select2;
 use rand::Rng;
 
+use super::capabilities::answer_envelope;
 use super::handshake::{self, Wire};
 use super::identity::PeerInfo;
 use super::link::{self, Inbox, Outbox, Shut};
 use super::{HandshakeError, PeerAnswer, PeerService, Peers};
 use crate::env::channels::Notify;
 use crate::env::{ByteReader, Clock, Env, Net, within};
-use crate::raft::message::{NOTICE_KIND, RaftMessage, SUCCESSION_KIND};
+use crate::raft::message::RaftMessage;
 
 /// Time limit for the handshake of an accepted connection.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -258,6 +259,8 @@ impl<E: Env> Peers<E> {
             }
             peer::PING => return outbox.pong(id),
             peer::REPLY => return outbox.answered(id),
+            // Answered also without a cluster: the capabilities of a new node decide its admission.
+            peer::ENVELOPE => return reply(outbox, id, answer_envelope(frame.body)),
             _ => {}
         }
         let mut answer = match self.dispatch(info, kind, frame.body) {
@@ -296,7 +299,7 @@ impl<E: Env> Peers<E> {
         if !from.joined && !peer::is_birth(kind) {
             return Err(ErrorCode::NOT_READY);
         }
-        if peer::is_raft(kind) || kind == NOTICE_KIND || kind == SUCCESSION_KIND {
+        if peer::is_raft(kind) || kind == peer::NOTICE || kind == peer::SUCCESSION {
             let message = RaftMessage::decode(kind, body).ok_or(ErrorCode::MALFORMED)?;
             return self.deliver(from, message);
         }

@@ -1,6 +1,7 @@
 //! Connections between simulated nodes: who is let in, who is refused and why, and what a dead or
 //! hostile peer costs.
 
+mod capabilities;
 mod cores;
 
 use std::cell::{Cell, RefCell};
@@ -18,6 +19,7 @@ use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::frame::{self, Header};
 use leasehold_protocol::ids::{ClusterId, DiskId, NodeId, RequestId};
 use leasehold_protocol::limits::PEER_BODY_MAX;
+use leasehold_protocol::peer::envelope::Capabilities;
 use leasehold_protocol::peer::{
     self, PeerHello, PeerIdentity, PeerProof, PeerReady, PeerRefusal, PeerWelcome,
 };
@@ -204,7 +206,7 @@ fn a_question_at_an_address_leaves_nothing_behind() {
                 async move { peers.ask_at(NodeId(node), addr, ASK, b"hello", PATIENCE).await };
             SimWorld::current().spawn_in(one.domain, asked).await.expect("nobody kills the node")
         };
-        assert_eq!(ask_at(4, "elsewhere:1").await, Ok(b"hello".to_vec()));
+        assert_eq!(ask_at(4, "elsewhere:1").await, Ok((b"hello".to_vec(), Capabilities::CURRENT)));
         assert_eq!(ask(&one, 4).await, Err(PeerError::UnknownNode));
         let other = ask_at(5, "elsewhere:1").await;
         let code = ErrorCode::NO_SUCH_NODE;

@@ -1,0 +1,73 @@
+//! The frame kind that carries every new message between nodes, and the capabilities that say which
+//! of those messages a peer understands.
+//!
+//! The body of an `ENVELOPE` is a little-endian 16-bit subkind, followed by the message. The reply
+//! is the answer alone. A node answers an unknown subkind with `unknown_kind`.
+//!
+//! The connecting side's first request is `CAPABILITIES`. It does not wait for the answer, which
+//! precedes all other answers. A node before 0.5.0 refuses the request, and so has no capabilities.
+//! They hold for one connection only, because the next one may reach a node that was rolled back.
+//!
+//! To add a message, give it a subkind and a capability, and send it only on connections that have
+//! the capability. Neither number is ever reused.
+
+use alloc::vec::Vec;
+
+use rkyv::{Archive, Deserialize, Serialize};
+
+use crate::codec::{self, Body};
+
+/// The subkind of the sender's `Capabilities`, which are answered by the receiver's.
+pub const CAPABILITIES: u16 = 0;
+
+/// What a node can do, as a set of bits. A reader ignores the bits that it does not know.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Capabilities(pub u64);
+
+impl Capabilities {
+    /// The capabilities of a node that refuses the exchange.
+    pub const NONE: Self = Self(0);
+    /// The node can read an access policy of format 1, and the log and state that contain one.
+    pub const POLICY: Self = Self(1);
+    /// The capabilities of this release.
+    pub const CURRENT: Self = Self::POLICY;
+
+    /// Returns whether this set has every bit of `other`.
+    pub const fn contains(self, other: Self) -> bool {
+        self.0 & other.0 == other.0
+    }
+}
+
+/// Appends the body of an `ENVELOPE` to `out`.
+pub fn wrap<T: Body>(subkind: u16, message: &T, out: &mut Vec<u8>) {
+    out.extend_from_slice(&subkind.to_le_bytes());
+    codec::encode_into(message, out);
+}
+
+/// Splits the body of an `ENVELOPE` into its subkind and its message; `None` if it is too short.
+pub fn open(body: &[u8]) -> Option<(u16, &[u8])> {
+    let (subkind, message) = body.split_first_chunk()?;
+    Some((u16::from_le_bytes(*subkind), message))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_bytes_of_the_exchange_never_change() {
+        let mut body = Vec::new();
+        wrap(CAPABILITIES, &Capabilities::POLICY, &mut body);
+        assert_eq!(body, [0, 0, 1, 0, 0, 0, 0, 0, 0, 0]);
+        let (subkind, message) = open(&body).expect("it has a subkind");
+        assert_eq!((subkind, codec::decode(message)), (CAPABILITIES, Ok(Capabilities::POLICY)));
+        assert_eq!(open(&[1, 2, 3]), Some((0x0201, &[3][..])));
+        assert_eq!(open(&[0]), None);
+    }
+
+    #[test]
+    fn unknown_bits_are_ignored() {
+        assert!(Capabilities(u64::MAX).contains(Capabilities::POLICY));
+        assert!(!Capabilities(!1).contains(Capabilities::POLICY));
+    }
+}

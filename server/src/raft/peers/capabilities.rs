@@ -1,0 +1,43 @@
+//! Both sides of the exchange of capabilities, which is the first request on each connection. The
+//! rules are in `leasehold_protocol::peer::envelope`.
+
+use leasehold_protocol::codec;
+use leasehold_protocol::error::ErrorCode;
+use leasehold_protocol::peer;
+use leasehold_protocol::peer::envelope::{self, CAPABILITIES, Capabilities};
+
+use super::{Connection, PeerError};
+
+/// The id of the exchange on each connection. Other requests have higher ids.
+pub(super) const EXCHANGE_ID: u64 = 1;
+
+impl Connection {
+    /// Sends this node's capabilities. Nothing waits for the answer, so an election gains no round
+    /// trip.
+    pub(super) fn ask_capabilities(&self) {
+        let write = |out: &mut Vec<u8>| envelope::wrap(CAPABILITIES, &Capabilities::CURRENT, out);
+        let _closed = self.outbox.push(peer::ENVELOPE, EXCHANGE_ID, None, write);
+    }
+
+    /// Returns the peer's capabilities. They are known once the peer has answered any request, and
+    /// are empty until then, so that the caller uses what every release understands.
+    pub(crate) fn capabilities(&self) -> Capabilities {
+        self.capabilities.get()
+    }
+
+    /// Stores the answer to the exchange. An older node refuses it with `unknown_kind`, or with
+    /// `not_ready` while it starts or has no cluster.
+    pub(super) fn learn_capabilities(&self, answer: Result<Vec<u8>, PeerError>) {
+        let capabilities = answer.ok().and_then(|body| codec::decode(&body).ok());
+        self.capabilities.set(capabilities.unwrap_or(Capabilities::NONE));
+    }
+}
+
+/// Answers the request in an envelope.
+pub(super) fn answer_envelope(body: &[u8]) -> Result<Vec<u8>, ErrorCode> {
+    match envelope::open(body).ok_or(ErrorCode::MALFORMED)? {
+        // No answer depends on the sender's capabilities yet, so they are not kept.
+        (CAPABILITIES, _) => Ok(codec::encode(&Capabilities::CURRENT)),
+        _ => Err(ErrorCode::UNKNOWN_KIND),
+    }
+}
