@@ -433,14 +433,16 @@ fn hostile_key_changes_end_a_stream() {
     let (addr, session) = (port.addr.clone(), outsider(&ca, Some(&ca.node("prod"))));
     let client = std::thread::spawn(move || {
         let mut stream = rustls::StreamOwned::new(session, TcpStream::connect(addr).unwrap());
-        stream.write_all(b"good").unwrap();
+        // Otherwise the node could read the changes together with the handshake, and refuse that.
+        stream.read_exact(&mut [0; 2]).unwrap();
         let change = |stream: &mut rustls::StreamOwned<ClientConnection, TcpStream>| {
             stream.conn.refresh_traffic_keys().is_ok() && stream.flush().is_ok()
         };
         assert!((0..1_000_000).any(|_| !change(&mut stream)), "the node takes them all");
     });
     OsRt::run(async {
-        let (mut reader, writer) = port.accept(&net).await.unwrap();
+        let (mut reader, mut writer) = port.accept(&net).await.unwrap();
+        writer.write_all(b"ok").await.unwrap();
         let reading = OsRt::timeout(PATIENCE, read_all(&mut reader));
         assert!(reading.await.expect("it ends").is_err());
         drop((reader, writer));
