@@ -72,13 +72,16 @@ $(DIST_TOOLS)/installed: server/deploy/requirements.txt
 	$(@D)/bin/pip install --quiet --requirement $<
 	touch $@
 
-# These build only what they start.
+# With an example among its targets, cargo gives the dependencies the features that the tests need. So
+# `make test` compiles none of them again.
+DEMO = $(CARGO) build --locked $(WORKSPACE) --example demo --bin leaseholdd
+
 demo: ## Shows in under 30 s what Leasehold does, on a real three-node cluster.
-	$(CARGO) build --locked -p leasehold-server -p leasehold-cli -p leasehold-tools --bin leaseholdd --bin demo
-	target/debug/demo
+	$(DEMO)
+	target/debug/examples/demo
 
 dev: ## Starts a local three-node cluster; stop it with Ctrl-C.
-	$(CARGO) build --locked -p leasehold-server -p leasehold-cli --bin leaseholdd --bin leasehold
+	$(DEMO) --bin leasehold
 	target/debug/leaseholdd dev
 
 test: build ## Runs the quick tests, which need no root.

@@ -281,7 +281,7 @@ impl Worker {
 
     /// Starts a worker and waits until it has asked for its lock.
     pub fn asking(settings: &Settings) -> Self {
-        let program = crate::process::tool("demo").expect("built");
+        let program = crate::process::tool("examples/demo").expect("built");
         let worker = Self::start(&program, settings).expect("a worker");
         assert_eq!(worker.event(PATIENCE).expect("an event"), Event::Asked);
         worker

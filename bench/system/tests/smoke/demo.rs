@@ -13,7 +13,7 @@ fn the_demo_comes_true() {
     let files = dir.path().join("files");
     std::fs::create_dir(&files).expect("a directory");
     let file = std::fs::File::create(&output).expect("a file");
-    let mut command = Command::new(process::tool("demo").expect("built"));
+    let mut command = Command::new(process::tool("examples/demo").expect("built"));
     command.env("TMPDIR", &files).stdin(Stdio::null());
     command.stdout(file.try_clone().expect("a second handle")).stderr(file);
     let mut demo = Process::spawn(command).expect("it starts");

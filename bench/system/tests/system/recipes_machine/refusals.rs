@@ -163,7 +163,7 @@ fn signals_without_a_meaning_change_nothing() {
         store: store.as_ref().expect("a store").addr(),
         slow_road: store.as_ref().expect("a store").addr(),
     };
-    let program = &process::tool("demo").expect("built");
+    let program = &process::tool("examples/demo").expect("built");
     let mut worker = Worker::start(program, &settings).expect("a worker");
     let held = |event: &Event| match event {
         Event::State { held, .. } => Some(*held),
