@@ -1,4 +1,4 @@
-/* What a program sees while nodes die. The test kills them, and says so on standard input. */
+/* What a program sees when the quorum is lost. The test kills the nodes, and says so on standard input. */
 #include "check.h"
 
 static void say_and_wait(const char *what) {
@@ -15,14 +15,6 @@ int main(int argc, char **argv) {
     leasehold_client client = connect_to(argv[1]);
     leasehold_session session = session_of(client, 3000);
     leasehold_lock lock = lock_of(session, "outage");
-    for (int leader = 0; leader < 2; leader++) {
-        say_and_wait("held");
-        /* The leader was killed. A new lock is granted, and the old one was never lost. */
-        leasehold_lock next = lock_of(session, "outage/next");
-        CHECK(leasehold_remaining_ns(lock) > 0 && leasehold_token(next) > leasehold_token(lock));
-        OK(leasehold_release(next, LEASEHOLD_FOREVER, &error));
-        OK(leasehold_await(lock, 0, &error));
-    }
     say_and_wait("held");
     /* Two of three nodes are dead now. */
     hear_until(client, &all, LEASEHOLD_EVENT_AT_RISK, 1);

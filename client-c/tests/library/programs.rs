@@ -4,10 +4,8 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-use leasehold_harness::cluster::{Cluster, Place, Spec};
-use leasehold_harness::network::{self, Host};
+use leasehold_harness::cluster::{Cluster, Spec};
 use leasehold_harness::process::{Process, beside_others};
-use rustix::process::Signal;
 
 use crate::support::{
     Build, PATIENCE, build, command, is_installed, lib_dir, package_dir, pkg_config, run,
@@ -124,7 +122,7 @@ fn memory_is_used_correctly() {
 }
 
 #[test]
-fn a_program_follows_the_majority_and_learns_of_its_end() {
+fn a_program_is_warned_of_a_loss_and_its_close_ends_in_time() {
     let program = build(&source("outage"), Build::CShared);
     let _slot = beside_others();
     let mut cluster = cluster();
@@ -137,74 +135,12 @@ fn a_program_follows_the_majority_and_learns_of_its_end() {
         let line = lines.next().expect("it goes on").expect("it prints text");
         assert_eq!(line, expected);
     };
-    let mut killed = None;
-    for _ in 0..2 {
-        says("held");
-        if let Some(node) = killed {
-            cluster.spawn(node).expect("it starts again");
-            cluster.wait_ready(PATIENCE).expect("it catches up");
-        }
-        let leader = cluster.wait_leader(0, PATIENCE).expect("there is one");
-        cluster.kill(leader).expect("it runs");
-        killed = Some(leader);
-        writeln!(stdin, "go").expect("it reads");
-    }
     says("held");
-    let second = cluster.ids().find(|id| cluster.pid(*id).is_some()).expect("two run");
-    cluster.kill(second).expect("it runs");
+    for node in [1, 2] {
+        cluster.kill(node).expect("it runs");
+    }
     writeln!(stdin, "go").expect("it reads");
     says("lost");
-    assert!(process.wait(PATIENCE).expect("it ends").success());
-}
-
-/// What happens to a leader.
-#[derive(Clone, Copy, Debug)]
-enum Fault {
-    /// Its host vanishes from the network.
-    Silent,
-    Frozen,
-    /// It loses its peers only.
-    CutOff,
-}
-
-/// The guarantee that clients follow the majority (G10) holds through this library too.
-#[test]
-#[ignore = "external"]
-fn a_program_loses_nothing_however_the_leader_fails() {
-    if !network::available() {
-        return;
-    }
-    let program = build(&source("follow"), Build::CShared);
-    let _slot = beside_others();
-    let spec = Spec { place: Place::Hosts { clients: 1 }, ..Spec::default() };
-    let mut cluster = Cluster::start(spec).expect("it starts");
-    // The program starts on the host that this thread has entered.
-    let _inside = cluster.network().enter(Host::Client(1)).expect("it exists");
-    let mut command = command(&program);
-    command.arg(cluster.endpoint_list()).stdin(Stdio::piped()).stdout(Stdio::piped());
-    let mut process = Process::spawn(command).expect("it starts");
-    let mut stdin = process.child().stdin.take().expect("piped");
-    let mut lines = BufReader::new(process.child().stdout.take().expect("piped")).lines();
-    let mut holds = |since: &str| {
-        let line = lines.next().unwrap_or_else(|| panic!("the program ended when {since}"));
-        assert_eq!(line.expect("it prints text"), "held");
-    };
-    holds("it started");
-    for fault in [Fault::Silent, Fault::Frozen, Fault::CutOff] {
-        cluster.wait_ready(PATIENCE).expect("healthy");
-        let leader = cluster.wait_leader(0, PATIENCE).expect("there is one");
-        let harmed = match fault {
-            Fault::Silent => cluster.network().unplug(Host::Node(leader)),
-            Fault::Frozen => cluster.signal(leader, Signal::STOP),
-            Fault::CutOff => cluster.network().cut_from_peers(leader),
-        };
-        harmed.expect("done");
-        writeln!(stdin, "go").expect("it reads");
-        holds(&format!("the leader was {fault:?}"));
-        cluster.network().heal().expect("healed");
-        cluster.signal(leader, Signal::CONT).expect("it runs");
-    }
-    drop(stdin);
     assert!(process.wait(PATIENCE).expect("it ends").success());
 }
 

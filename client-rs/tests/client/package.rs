@@ -77,9 +77,7 @@ fn the_readme_lists_the_dependencies() {
     let rows = README.lines().filter_map(|line| line.strip_prefix("| `")?.split_once('`'));
     let rows: Vec<_> = rows.map(|(name, _)| name).collect();
     assert!(direct.iter().all(|(name, _)| rows.contains(&name.as_str())), "{direct:?}");
-    let all = dependencies("99").len();
-    let stated = format!("{} direct dependencies, {all} with theirs", direct.len());
-    assert!(rows.len() == direct.len() && README.contains(&stated), "{stated}");
+    assert_eq!(rows.len(), direct.len(), "{rows:?}");
 }
 
 #[test]

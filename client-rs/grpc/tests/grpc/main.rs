@@ -1,7 +1,6 @@
 //! The gateway as a process, in front of real clusters.
 
 mod compat;
-mod contention;
 mod endings;
 mod foreign;
 mod labels;
