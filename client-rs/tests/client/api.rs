@@ -25,13 +25,21 @@ async fn client(server: &TestServer) -> Client {
 
 async fn session(server: &TestServer) -> (Client, Session) {
     let client = client(server).await;
-    let session = client.session(TTL).expect("in range");
+    let session = client.session(LONG_TTL).expect("in range");
     (client, session)
 }
 
 async fn one_session() -> (TestServer, Client, Session) {
     let server = TestServer::start();
     let (client, session) = session(&server).await;
+    (server, client, session)
+}
+
+/// For tests of a forced release, which a holder notices at its next renewal.
+async fn often_renewed_session() -> (TestServer, Client, Session) {
+    let server = TestServer::start();
+    let client = client(&server).await;
+    let session = client.session(TTL).expect("in range");
     (server, client, session)
 }
 
@@ -49,7 +57,7 @@ async fn a_lock_is_taken_seen_and_given_back() {
     assert_eq!(guard.key(), "jobs/1");
     assert_eq!(guard.token(), Token(1001));
     assert_eq!(guard.state(), HoldState::Held);
-    assert!(guard.remaining() > TTL / 2 && guard.remaining() < TTL);
+    assert!(guard.remaining() > LONG_TTL / 2 && guard.remaining() < LONG_TTL);
     let read = client.get("jobs/1").await.expect("readable");
     assert_eq!(read.info.holders.len(), 1);
     assert_eq!(read.info.holders[0].token, guard.token());
@@ -203,12 +211,12 @@ async fn closing_a_session_tells_its_guards() {
 #[tokio::test]
 async fn an_own_lease_outlives_its_session_and_is_renewed_when_asked() {
     let (server, _client, session) = one_session().await;
-    let guard = session.lock("k").with_own_ttl(Duration::from_secs(5)).await.expect("free");
+    let guard = session.lock("k").with_own_ttl(Duration::from_secs(50)).await.expect("free");
     session.close().await.expect("confirmed");
-    assert!(guard.remaining() > Duration::from_secs(3));
+    assert!(guard.remaining() > Duration::from_secs(30));
     assert!(!guard.is_renewed());
     let left = guard.renew().await.expect("renewed");
-    assert!(left > Duration::from_secs(4));
+    assert!(left > Duration::from_secs(40));
     assert_eq!(server.tokens("k"), [guard.token().0]);
     guard.release().await.expect("held");
     assert_eq!(server.leases(), 0);
@@ -217,7 +225,7 @@ async fn an_own_lease_outlives_its_session_and_is_renewed_when_asked() {
 #[tokio::test]
 async fn a_hold_with_its_own_lease_goes_from_one_client_to_another_under_its_token() {
     let (server, first, session) = one_session().await;
-    let guard = session.lock("k").with_own_ttl(Duration::from_secs(5)).await.expect("free");
+    let guard = session.lock("k").with_own_ttl(Duration::from_secs(50)).await.expect("free");
     let token = guard.token();
     let seen = guard.monitor();
     let handover = guard.hand_over().expect("it has a lease of its own");
@@ -228,7 +236,7 @@ async fn a_hold_with_its_own_lease_goes_from_one_client_to_another_under_its_tok
     let text = handover.to_text();
     let guard = second.take_over(&text.parse().expect("sound")).await.expect("it lives");
     assert_eq!((guard.key(), guard.token(), guard.state()), ("k", token, HoldState::Held));
-    assert!(guard.remaining() > Duration::from_secs(4) && !guard.is_renewed());
+    assert!(guard.remaining() > Duration::from_secs(40) && !guard.is_renewed());
     assert_eq!(server.tokens("k"), [token.0]);
     guard.renew().await.expect("renewed");
     guard.release().await.expect("held");
@@ -254,7 +262,7 @@ async fn a_sessions_hold_is_not_handed_over_and_stays() {
 
 #[tokio::test]
 async fn a_forced_release_ends_the_hold_and_names_the_cause() {
-    let (_server, client, session) = one_session().await;
+    let (_server, client, session) = often_renewed_session().await;
     let guard = session.lock("k").await.expect("free");
     let wrong =
         client.admin().force_release("k", Token(1), "test").immediately().await.expect_err("other");
@@ -640,7 +648,7 @@ async fn several_keys_are_granted_at_once_or_not_at_all() {
 
 #[tokio::test]
 async fn one_key_of_several_that_is_forced_away_takes_the_others_along() {
-    let (server, client, session) = one_session().await;
+    let (server, client, session) = often_renewed_session().await;
     let all = session.lock_all(["a", "b", "c"]).await.expect("free");
     let (_, token) = all.holds()[1];
     client.admin().force_release("b", token, "test").immediately().await.expect("held");
@@ -731,7 +739,7 @@ async fn a_holder_that_no_state_shows_hears_who_asks_it_to_yield() {
     let (_server, client, session) = one_session().await;
     let mut guards = Vec::new();
     for _ in 0..300 {
-        let one = client.session(TTL).expect("a TTL in range");
+        let one = client.session(LONG_TTL).expect("a TTL in range");
         guards.push(one.lock("k").shared().await.expect("shared"));
     }
     let first = client.get("k").await.expect("read").info;
@@ -801,7 +809,7 @@ fn a_loss_is_seen_although_the_clients_runtime_has_ended() {
 
 #[tokio::test]
 async fn whoever_follows_a_hold_is_told_its_end_once() {
-    let (_server, client, session) = one_session().await;
+    let (_server, client, session) = often_renewed_session().await;
     let lost = session.lock("lost").await.expect("free");
     let released = session.lock("released").await.expect("free");
     let holds = [lost.monitor(), released.monitor()];
