@@ -9,6 +9,7 @@ use leasehold::lock::{HoldMonitor, Mode, ReleaseRequest, ReleaseRequests};
 use leasehold::{Client, Config, ErrorKind, HoldState, LossCause, Session, Token};
 use leasehold_fake::TestServer;
 use leasehold_harness::runtime;
+use tokio::time::Instant;
 
 use crate::eventually;
 
@@ -177,7 +178,7 @@ async fn broken_connections_cost_nothing() {
 async fn a_server_that_is_away_for_longer_than_the_ttl_costs_the_lock_once() {
     let server = TestServer::start();
     let client = client(&server).await;
-    let session = client.session(Duration::from_secs(1)).expect("in range");
+    let session = client.session(TTL).expect("in range");
     let guard = session.lock("k").await.expect("free");
     let lease = client.get("k").await.expect("readable").info.holders[0].lease;
     server.down(true);
@@ -186,6 +187,7 @@ async fn a_server_that_is_away_for_longer_than_the_ttl_costs_the_lock_once() {
     assert_eq!(guard.state(), HoldState::Lost(LossCause::Expired));
     assert_eq!(guard.remaining(), Duration::ZERO);
     let renewals = server.with(|authority| authority.renewals);
+    let back = Instant::now();
     server.down(false);
     let again = session.lock("k").await.expect("the session works on");
     assert!(again.token() > guard.token());
@@ -193,7 +195,10 @@ async fn a_server_that_is_away_for_longer_than_the_ttl_costs_the_lock_once() {
     assert_ne!(present, lease, "under a new lease");
     let dead = server.with(move |authority| authority.state.lease(lease).is_none());
     assert!(dead, "the old one was closed or has ended");
-    assert!(server.with(|authority| authority.renewals) <= renewals + 1);
+    let since = server.with(|authority| authority.renewals) - renewals;
+    // The new lease has its regular renewals, more than a quarter of the TTL apart.
+    let regular = back.elapsed().as_millis() / (TTL / 4).as_millis();
+    assert!(u128::from(since) <= 1 + regular, "{since} renewals");
     assert!(guard.release().await.is_err(), "there is nothing to give back");
 }
 
