@@ -669,7 +669,8 @@ async fn one_key_of_several_that_is_forced_away_takes_the_others_along() {
 async fn keys_taken_one_after_the_other_are_all_given_back_when_one_is_not_granted() {
     let (server, _clients, first, second) = two_sessions().await;
     let held = first.lock("b").await.expect("free");
-    let wait = Duration::from_millis(30);
+    // It must outlast the grant of a: with no time left, b is only tried.
+    let wait = Duration::from_secs(3);
     let error = second.lock_each(["c", "b", "a"]).wait(wait).await.expect_err("b is held");
     assert!(error.kind() == ErrorKind::TimedOut && error.message().starts_with("b: "), "{error}");
     eventually("a is given back", async || server.tokens("a").is_empty()).await;
