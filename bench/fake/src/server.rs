@@ -172,6 +172,8 @@ async fn serve(
         tokio::select! {
             accepted = listener.accept() => {
                 let (stream, _) = accepted.unwrap();
+                // Before the connection is counted, so that a test which sees it can cut it.
+                let was_cut = Arc::clone(&cut).notified_owned();
                 switches.connects.fetch_add(1, Ordering::SeqCst);
                 if switches.down.load(Ordering::SeqCst) {
                     continue;
@@ -183,13 +185,12 @@ async fn serve(
                     switches: Arc::clone(&switches),
                 };
                 next_conn += 1;
-                let cut = Arc::clone(&cut);
                 tokio::task::spawn_local(async move {
                     let id = conn.id;
                     let (authority, outs) = (Rc::clone(&conn.authority), Rc::clone(&conn.outs));
                     tokio::select! {
                         () = conn.run(stream) => {}
-                        () = cut.notified() => {}
+                        () = was_cut => {}
                     }
                     outs.borrow_mut().channels.remove(&id);
                     authority.borrow_mut().drop_conn(id);
