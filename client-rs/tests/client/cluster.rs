@@ -7,6 +7,7 @@ use leasehold::election::Observed;
 use leasehold::ids::ShardId;
 use leasehold::lock::Mode;
 use leasehold::{Client, ErrorKind, HoldState};
+use leasehold_harness::bare::calm;
 use leasehold_harness::cluster::{Cluster, Spec};
 
 const TTL: Duration = Duration::from_secs(30);
@@ -58,7 +59,7 @@ async fn a_lock_is_handed_over_with_a_higher_token() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn holds_and_waits_survive_a_moved_leader() {
-    let cluster = Cluster::start(Spec::default()).expect("a cluster");
+    let cluster = Cluster::start(calm()).expect("a cluster");
     let (one, two) = (cluster.client().await, cluster.client().await);
     let (first, second) = (one.session(TTL).expect("valid"), two.session(TTL).expect("valid"));
     let guard = first.lock("k").await.expect("free");
@@ -112,7 +113,7 @@ async fn a_killed_leader_costs_no_hold_no_wait_and_no_session() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn modes_several_keys_and_an_election_outlive_a_killed_leader() {
-    let mut cluster = Cluster::start(Spec::default()).expect("a cluster");
+    let mut cluster = Cluster::start(calm()).expect("a cluster");
     let (one, two) = (cluster.client().await, cluster.client().await);
     let (first, second) = (one.session(TTL).expect("valid"), two.session(TTL).expect("valid"));
     let reader = first.lock("rw").shared().await.expect("free");

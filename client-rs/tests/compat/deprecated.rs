@@ -8,7 +8,8 @@ use leasehold::{
     Freshness, HoldState, LeaseId, LossCause, MemberChange, NodeId, Session, ShardId, Token,
     WatchFrom, WatchTarget, YieldAsked, parse_endpoints,
 };
-use leasehold_harness::cluster::{Cluster, Spec};
+use leasehold_harness::bare::calm;
+use leasehold_harness::cluster::Cluster;
 
 const TTL: Duration = Duration::from_secs(60);
 const FRESH: Freshness = Freshness::Linearizable;
@@ -46,7 +47,7 @@ fn endpoints_are_parsed() {
 /// The parts share one cluster, because starting it takes longer than all of them.
 #[tokio::test]
 async fn deprecated_methods_work_with_a_cluster() {
-    let cluster = Cluster::start(Spec::default()).expect("a cluster");
+    let cluster = Cluster::start(calm()).expect("a cluster");
     let client = cluster.client().await;
     let mine = client.labelled_session(TTL, "mine").unwrap();
     let theirs = client.labelled_session(TTL, "theirs").unwrap();
