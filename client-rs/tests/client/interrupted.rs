@@ -38,7 +38,8 @@ async fn a_panic_and_the_end_of_a_grace_keep_the_next_holder_waiting() {
     kept.release().await.expect("the session lives on");
 }
 
-#[tokio::test]
+// The worker renews while the test's thread waits for a command.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_forced_hold_keeps_its_lock_delay_when_its_session_is_closed_after_the_loss() {
     let cluster = Cluster::start(Spec { nodes: 1, ..Spec::default() }).unwrap();
     let client = cluster.client().await;

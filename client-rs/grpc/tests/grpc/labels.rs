@@ -11,7 +11,8 @@ fn lock_as(label: &str, key: &str) -> AcquireRequest {
     AcquireRequest { label: label.into(), ..lock(key) }
 }
 
-#[tokio::test]
+// The worker answers the gateway's pings while the test's thread waits for commands.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn listings_name_holders_waiters_and_leaders() {
     let rig = Rig::start(&[]);
     let caller = &rig.caller;
