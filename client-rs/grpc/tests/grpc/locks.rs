@@ -105,11 +105,13 @@ async fn a_lock_whose_grant_is_lost_is_given_back_when_its_call_is_cancelled() {
     let calls = [caller.queue(shared.clone(), 1).await, caller.queue(shared, 2).await];
     // The grants are lost, and so are the first cancels.
     proxy.set(Rules { to_client: Way::Drop, ..Rules::default() });
-    let _ = timeout(Duration::from_millis(200), caller.release(&holder.handle)).await;
+    let releaser = caller.clone();
+    let release = tokio::spawn(async move { releaser.release(&holder.handle).await });
     eventually("grants", async || {
         rig.cluster.metric(1, "leasehold_grants_total", "").unwrap() > 2.0
     })
     .await;
+    release.abort();
     proxy.set(Rules { refuse: true, ..proxy.rules() });
     proxy.reset_all();
     calls.iter().for_each(tokio::task::JoinHandle::abort);
