@@ -68,7 +68,8 @@ async fn each_caller_has_the_rights_of_its_token() {
     let third = blue.acquire(AcquireRequest { wait: millis(1_000), ..lock("blue/3") }).await;
     assert_eq!(refusal(third), (Code::ResourceExhausted, "quota_reached".to_owned()));
     red.renew(&grant.handle).await.expect("still held");
-    assert!(cluster.log(1).lines().any(|line| line.contains("blue") && line.contains("red/k")));
+    let is_refusal = |line: &str| line.contains("blue") && line.contains("red/k");
+    eventually("the refusal is logged", async || cluster.log(1).lines().any(is_refusal)).await;
     cluster.write_permissions("").expect("written");
     cluster.signal(1, Signal::HUP).expect("it runs");
     let revoked =
