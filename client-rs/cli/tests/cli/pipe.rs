@@ -113,7 +113,8 @@ fn pipe_cancels_renews_and_tells_of_losses() {
     holder.send(json!({"id": 3, "op": "renew", "key": "own"}));
     assert!(holder.reply(3)["remaining_ms"].as_u64().expect("a number") > 9_000);
 
-    let mut pipe = start_pipe(&server, &["--ttl", "2s"]);
+    // A renewal has a sixth of the TTL to fail, or the cause of the risk is "late".
+    let mut pipe = start_pipe(&server, &["--ttl", "6s"]);
     pipe.send(json!({"id": 1, "op": "acquire", "key": "a"}));
     eventually("it waits", || server.waiters("a") == 1);
     pipe.send(json!({"id": 2, "op": "cancel", "target": 1}));
