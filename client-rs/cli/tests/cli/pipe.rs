@@ -109,9 +109,9 @@ fn pipe_cancels_renews_and_tells_of_losses() {
     let server = TestServer::start();
     let mut holder = start_pipe(&server, &["--ttl", "60s"]);
     holder.done(json!({"id": 1, "op": "acquire", "key": "a"}));
-    holder.done(json!({"id": 2, "op": "acquire", "key": "own", "ttl_ms": 10_000}));
+    holder.done(json!({"id": 2, "op": "acquire", "key": "own", "ttl_ms": 60_000}));
     holder.send(json!({"id": 3, "op": "renew", "key": "own"}));
-    assert!(holder.reply(3)["remaining_ms"].as_u64().expect("a number") > 9_000);
+    assert!(holder.reply(3)["remaining_ms"].as_u64().expect("a number") > 54_000);
 
     // A renewal has a sixth of the TTL to fail, or the cause of the risk is "late".
     let mut pipe = start_pipe(&server, &["--ttl", "6s"]);
