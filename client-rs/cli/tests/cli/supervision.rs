@@ -59,7 +59,7 @@ fn a_lost_lock_ends_the_whole_group_while_the_cluster_still_counts_it_as_held() 
     // TERM is ignored by both: only KILL at the end of validity helps.
     let (_dir, script, file) = announcing("while :; do sleep 1; done");
     let script = format!("trap '' TERM; {script}");
-    let child = start_script(&server, &["lock", "k", "--ttl", "2s", "--grace", "500ms"], &script);
+    let child = start_script(&server, &["lock", "k", "--ttl", "5s", "--grace", "2s"], &script);
     let pids = pids(&file);
     silence(&server);
     eventually("the group is gone", || pids.iter().all(|pid| !is_running(*pid)));
