@@ -7,9 +7,11 @@ use crate::real::{Real, kill};
 use crate::{PATIENCE, eventually, is_running, text};
 
 /// Names itself, its runner and a daemon in the file `NAME-PARTITION`. On TERM it writes a checkpoint.
+/// The daemon starts before the trap is set, because a child that inherits the handler can lose a TERM.
 const SCRIPT: &str = r"file=$0-$LEASEHOLD_PARTITION
+    setsid sleep 100 &
     trap 'echo $LEASEHOLD_TOKEN > $file.done; exit' TERM
-    setsid sleep 100 & echo $$ $PPID $! > $file.tmp; mv $file.tmp $file; wait";
+    echo $$ $PPID $! > $file.tmp; mv $file.tmp $file; wait";
 
 fn worker(real: &Real, name: &str, partitions: &str, ttl: &str) -> Process {
     let mut command =
