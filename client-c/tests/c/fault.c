@@ -48,7 +48,7 @@ int main(int argc, char **argv) {
     CHECK(argc == 2);
     memset(&all, 0, sizeof all);
     leasehold_client client = connect_to(argv[1]), other = connect_to(argv[1]);
-    leasehold_session session = session_of(client, 1000), healthy = session_of(other, 10000);
+    leasehold_session session = session_of(client, 5000), healthy = session_of(other, 10000);
     leasehold_lock lock = lock_of(session, "fault"), theirs = lock_of(healthy, "fault/other");
     OK(leasehold_begin(session, "fault/other", LEASEHOLD_FOREVER, NULL, &waiting, &error));
     OK(leasehold_observe(client, "fault", NULL, &watch, &error));
