@@ -2,6 +2,7 @@
 #include "check.h"
 
 #include <dirent.h>
+#include <unistd.h>
 
 static const leasehold_client no_client = {0};
 static const leasehold_session no_session = {0};
@@ -228,6 +229,10 @@ int main(int argc, char **argv) {
     /* The first client's are gone, and none came from the attempts. Threads that look up names may
      * stay for some seconds. */
     CHECK(count("/proc/self/fd") < descriptors);
-    CHECK(count("/proc/self/task") <= threads);
+    /* The kernel still lists a thread for a moment after it was joined. */
+    for (int looks = 0; count("/proc/self/task") > threads; looks++) {
+        CHECK(looks < 2000);
+        usleep(10000);
+    }
     return 0;
 }
