@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use leasehold::{Client, Guard, HoldState, Session};
+use leasehold_harness::bare::until;
 use leasehold_harness::clock::Deadline;
 use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
 use leasehold_harness::process;
@@ -42,8 +43,9 @@ fn check_metrics(cluster: &Cluster) {
     assert!(asked >= f64::from(KEYS) && asked.to_bits() == took.to_bits(), "{took} of {asked}");
     assert!(sum("leasehold_request_seconds_sum", "kind=\"acquire\"") > 0.0);
     assert!(sum("leasehold_commands_applied_total", "") >= f64::from(KEYS));
-    assert!(sum("leasehold_reactor_stall_seconds_count", "") > 0.0);
-    assert!(sum("leasehold_reactor_stall_max_seconds", "") > 0.0);
+    for name in ["leasehold_reactor_stall_seconds_count", "leasehold_reactor_stall_max_seconds"] {
+        until(name, || sum(name, "") > 0.0);
+    }
     let deadline = Deadline::after(PATIENCE);
     for (name, label) in [("leasehold_connections", "peer"), ("leasehold_peer_links", "")] {
         for id in cluster.ids() {
