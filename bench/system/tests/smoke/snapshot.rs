@@ -44,17 +44,22 @@ fn a_follower_past_compaction_returns_by_snapshot_under_load() {
     let leader = cluster.wait_leader(0, PATIENCE).expect("a leader");
     let follower = cluster.ids().find(|id| *id != leader).expect("there are three nodes");
     recorder.fault(FaultKind::FollowerKilled, follower);
-    let before = bare::own_status(&cluster, follower).expect("the follower answers").last_index;
     cluster.kill(follower).expect("killed");
+    // The follower's log grew until the kill, so only the others' logs now say how far it can reach.
+    let others: Vec<u64> = cluster.ids().filter(|id| *id != follower).collect();
+    let last_index = |id: &u64| bare::own_status(&cluster, *id).expect("it answers").last_index;
+    let before = others.iter().map(last_index).max().expect("there are two");
 
-    // The entries that the follower needs must have been purged from the leader's log, not only be
+    // The entries that the follower needs must have been purged from both other logs, not only be
     // covered by a snapshot. The log is purged later, when no follower is being sent the entries
     // concerned.
     let gone = before + SNAPSHOT_ENTRIES;
-    let purged = || cluster.metric(leader, "leasehold_shard_purged_index", "shard=\"0\"");
-    bare::until(&format!("node {leader} cuts its log"), || {
-        purged().is_ok_and(|index| index > gone as f64)
-    });
+    for id in others {
+        let purged = || cluster.metric(id, "leasehold_shard_purged_index", "shard=\"0\"");
+        bare::until(&format!("node {id} cuts its log"), || {
+            purged().is_ok_and(|index| index > gone as f64)
+        });
+    }
 
     cluster.spawn(follower).expect("started again");
     wait_for(&cluster, follower, "did not install a snapshot", |status| {
