@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use leasehold_harness::bare::until;
+use leasehold_harness::bare::{calm, until};
 use leasehold_harness::cluster::{Cluster, PATIENCE, Spec, occupy, token_hash};
 use leasehold_harness::ports;
 use leasehold_harness::process::beside_others;
@@ -19,7 +19,7 @@ const VARIABLE_LABELS: [&str; 6] = ["core", "io", "le", "peer", "shard", "versio
 #[test]
 fn routes_and_metrics_remain() {
     let _slot = beside_others();
-    let mut cluster = start_cluster(3);
+    let mut cluster = Cluster::start(calm().flag("wal-segment-mib", 8)).expect("a cluster");
     let mut pipe = Pipe::start(&cluster, &[1]);
     pipe.done(json!({ "op": "acquire", "key": "held" }));
     pipe.done(json!({ "op": "release", "key": "held" }));

@@ -14,7 +14,7 @@ use leasehold::error::ErrorCode;
 use leasehold::keys::KeyState;
 use leasehold::watch::{WatchFrom, WatchTarget};
 use leasehold::{Client, Config, HoldState};
-use leasehold_harness::bare::until;
+use leasehold_harness::bare::{calm, until};
 use leasehold_harness::clock::Deadline;
 use leasehold_harness::cluster::{Cluster, PATIENCE, Spec, token_hash};
 use leasehold_harness::command::{Printed as _, Run as _};
@@ -463,7 +463,7 @@ fn an_identity_has_no_more_sessions_than_its_quota() {
     let _slot = process::beside_others();
     let permissions = [("few", "lock = [\"*\"]\nsessions = 3"), ("many", "lock = [\"*\"]")];
     let permissions = Some(permissions.map(section).concat());
-    let mut cluster = Cluster::start(Spec { permissions, ..Spec::default() }).expect("a cluster");
+    let mut cluster = Cluster::start(Spec { permissions, ..calm() }).expect("a cluster");
     let leader = cluster.wait_leader(0, PATIENCE).expect("a leader");
     let follower = cluster.ids().find(|id| *id != leader).expect("there are three");
 
@@ -494,7 +494,7 @@ fn an_identity_has_no_more_locks_than_its_quota_also_with_leases_of_their_own() 
     let _slot = process::beside_others();
     let permissions = [("few", "lock = [\"*\"]\nlocks = 3"), ("many", "lock = [\"*\"]")];
     let permissions = Some(permissions.map(section).concat());
-    let mut cluster = Cluster::start(Spec { permissions, ..Spec::default() }).expect("a cluster");
+    let mut cluster = Cluster::start(Spec { permissions, ..calm() }).expect("a cluster");
     let leader = cluster.wait_leader(0, PATIENCE).expect("a leader");
     let follower = cluster.ids().find(|id| *id != leader).expect("there are three");
     let mut wire = connect_as(&cluster, follower, "few");

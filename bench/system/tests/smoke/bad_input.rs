@@ -5,6 +5,7 @@ mod commands;
 
 use std::time::Duration;
 
+use leasehold_harness::bare::{self, calm};
 use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
 use leasehold_harness::process;
 use leasehold_harness::wire::{Wire, refusal};
@@ -87,7 +88,7 @@ fn expect(reply: &Reply, code: ErrorCode, what: &str) {
 #[test]
 fn every_bad_input_has_its_code_and_nothing_is_lost() {
     let _slot = process::beside_others();
-    let cluster = Cluster::start(Spec::default()).expect("a cluster");
+    let cluster = Cluster::start(calm()).expect("a cluster");
     for addr in cluster.endpoints() {
         let mut client = Client::connect(addr);
         ttls(&mut client);
@@ -106,7 +107,7 @@ fn every_bad_input_has_its_code_and_nothing_is_lost() {
 fn a_key_of_another_shard_among_several_is_refused_by_the_server() {
     const SHARDS: u32 = 2;
     let _slot = process::beside_others();
-    let cluster = Cluster::start(Spec { shards: SHARDS, ..Spec::default() }).expect("a cluster");
+    let cluster = Cluster::start(Spec { shards: SHARDS, ..calm() }).expect("a cluster");
     let key = |shard: u32| {
         let mut keys = (0..).map(|n| format!("doc/{n}").into_bytes());
         keys.find(|key| shard_of(key, SHARDS) == ShardId(shard)).expect("there are enough")
@@ -125,7 +126,8 @@ fn a_key_of_another_shard_among_several_is_refused_by_the_server() {
         for shard in 0..SHARDS {
             let freshness = Freshness::Linearizable;
             let get = plain::get(key(shard), freshness, 3_000);
-            let reply = client.wire.call(&get, LIMIT).expect("an answer");
+            // The new cluster may still be moving shard 1 to its first leader.
+            let reply = bare::call(&mut client.wire, &get);
             let Reply::Keys(reply) = reply else { panic!("{reply:?}") };
             assert!(reply.keys.iter().all(|key| key.holders.is_empty()), "nothing was granted");
         }

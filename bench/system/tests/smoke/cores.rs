@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use leasehold::{Client, Guard, HoldState, Session};
-use leasehold_harness::bare::until;
+use leasehold_harness::bare::{calm, until};
 use leasehold_harness::clock::Deadline;
 use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
 use leasehold_harness::process;
@@ -12,7 +12,7 @@ use leasehold_harness::runtime;
 
 const SHARDS: u32 = 4;
 const KEYS: u32 = 32;
-const TTL: Duration = Duration::from_secs(10);
+const TTL: Duration = Duration::from_mins(1);
 /// Documented time limit of an orderly stop.
 const LIMIT: Duration = Duration::from_secs(5);
 
@@ -63,7 +63,7 @@ fn shards_of_all_cores_serve_survive_a_leader_and_stop_in_order() {
 }
 
 async fn two_cores() {
-    let spec = Spec { shards: SHARDS, ..Spec::default() }.flag("cores", 2);
+    let spec = Spec { shards: SHARDS, ..calm() }.flag("cores", 2);
     let mut cluster = Cluster::start(spec).expect("a cluster");
     // In a new cluster each node leads one shard before any node leads two.
     for shard in 0..SHARDS {
