@@ -34,6 +34,8 @@ fn routes_and_metrics_remain() {
     add_health(&mut listing, &cluster, "healthy");
     cluster.terminate(3, PATIENCE).expect("it ends");
     cluster.wait_ready(PATIENCE).expect("two nodes serve");
+    // Readiness may date from before the stop. A read needs both nodes to agree on a leader.
+    pipe.done(json!({ "op": "get", "key": "held" }));
     listing.add_output("status, with a node down", &run(leasehold(&cluster, "status")));
     cluster.kill(2).expect("it ends");
     until("node 1 is not ready", || cluster.admin(1, "/readyz").is_ok_and(|page| page.0 != 200));
