@@ -134,6 +134,10 @@ async fn tenants() {
     assert_eq!(printed(&run(&cluster, "ci", &["ls"])), serde_json::json!([]), "its own keys alone");
 
     // The identity is in the replicated state: every node shows it.
+    until("all nodes have the same state", || {
+        let digests = digests(&cluster);
+        digests.iter().all(|digest| digest.1 == digests[0].1)
+    });
     let read = client(&cluster, "ops").await.get("billing/run").stale().await.expect("it may read");
     assert!(label(&read).starts_with("billing/"), "{read:?}");
     let forced = ["force-release", "billing/run", "--reason", "test", "--now"];
