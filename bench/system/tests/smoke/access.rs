@@ -174,9 +174,23 @@ fn label(read: &KeyState) -> &str {
 /// CVE-2021-28235, CVE-2024-8365, CVE-2025-1296: secrets in debug output, audit and events.
 fn nodes_write_who_did_what_and_no_secret(cluster: &Cluster) {
     let secret = fs::read_to_string(cluster.secret_file()).expect("it has one");
-    let (mut events, mut pages) = (Vec::new(), String::new());
+    let events = || cluster.ids().flat_map(|id| audit(cluster, id));
+    for (event, identity, field, text) in [
+        ("connected", "billing", "address", "127.0.0.1:"),
+        ("refused", "ci", "may_not", "read \"billing/run\""),
+        ("refused", "ci", "may_not", "move leaders"),
+        ("forced", "ops", "key", "billing/run"),
+    ] {
+        until(&format!("{event} of {identity} with {text}"), || {
+            events().any(|line| {
+                let field = line[field].as_str().is_some_and(|value| value.contains(text));
+                line["event"] == event && line["identity"] == identity && field
+            })
+        });
+    }
+    until("a stranger is turned away", || events().any(|line| line["event"] == "turned_away"));
+    let mut pages = String::new();
     for id in cluster.ids() {
-        events.extend(audit(cluster, id));
         pages += &cluster.log(id);
         pages += &cluster.admin(id, "/metrics").expect("it answers").1;
     }
@@ -185,17 +199,6 @@ fn nodes_write_who_did_what_and_no_secret(cluster: &Cluster) {
         assert!(!pages.contains(&token) && !pages.contains(&token_hash(&token)), "{name}");
     }
     assert!(!pages.contains(secret.trim()), "the cluster secret is in the output");
-    let seen = |event: &str, identity: &str, field: &str, text: &str| {
-        events.iter().any(|line| {
-            let field = line[field].as_str().is_some_and(|value| value.contains(text));
-            line["event"] == event && line["identity"] == identity && field
-        })
-    };
-    assert!(seen("connected", "billing", "address", "127.0.0.1:"), "{events:?}");
-    assert!(seen("refused", "ci", "may_not", "read \"billing/run\""), "{events:?}");
-    assert!(seen("refused", "ci", "may_not", "move leaders"), "{events:?}");
-    assert!(seen("forced", "ops", "key", "billing/run"), "{events:?}");
-    assert!(events.iter().any(|line| line["event"] == "turned_away"), "{events:?}");
 }
 
 /// The digests of the permissions and of the state, as each node reports itself.

@@ -159,7 +159,7 @@ fn a_ttl_shorter_than_a_change_of_leader_or_longer_than_configured_is_refused() 
     };
     let reply = client.command(Command::Acquire { caller, key, mode, own, value, wait_ms });
     expect(&reply, ErrorCode::TTL_OUT_OF_RANGE, "an own lease");
-    assert!(cluster.log(1).contains("up to 4800 ms"), "the start says so: {}", cluster.log(1));
+    bare::until("the start says so", || cluster.log(1).contains("up to 4800 ms"));
 }
 
 fn ttls(client: &mut Client) {

@@ -170,7 +170,7 @@ fn late_answers_only_delay_the_first_connection() {
     rig.start();
     let locked = rig.run(&rig.endpoint(1), &["lock", "k", "--", "true"]);
     assert!(locked.status.success(), "{locked:?}");
-    assert!(rig.cluster.log(1).contains("the name was resolved only after"));
+    until("it is logged", || rig.cluster.log(1).contains("the name was resolved only after"));
 
     let new = rig.cluster.add_joining().expect("ports");
     rig.names.set_slow(&name(new), SLOW, &[HOME]);
