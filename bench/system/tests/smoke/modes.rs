@@ -8,7 +8,7 @@ use leasehold_harness::bare::{
 use leasehold_harness::cluster::Spec;
 use leasehold_harness::process;
 use leasehold_harness::wire::Wire;
-use leasehold_protocol::command::Command;
+use leasehold_protocol::command::{Command, OwnLease};
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{Mode, Number, ShardId, Token};
 use leasehold_protocol::outcome::Outcome;
@@ -94,10 +94,18 @@ fn a_lock_delay_ends_also_under_another_leader() {
     let next = bare::open_lease(wire, 60_000);
     let mut number = 1;
     for round in 0..2 {
-        let lost = bare::open_lease(wire, 1_000);
+        let lost = bare::open_lease(wire, 60_000);
         let key = format!("guard/{round}");
-        let grant =
-            granted(&outcome(wire, &lost.acquire_all(1, &[exclusive(&key)], (0, DELAY_MS))));
+        // The short lease begins with the grant, so it cannot expire before it.
+        let acquire = Command::AcquireAll {
+            caller: lost.caller(1),
+            wants: vec![exclusive(&key)],
+            own: Some(OwnLease { ttl_ms: 1_000, secret: lost.secret }),
+            value: Vec::new(),
+            wait_ms: 0,
+            delay_ms: DELAY_MS,
+        };
+        let grant = granted(&outcome(wire, &command(acquire)));
         until("the delay began", || !bare::key(wire, &key).delays.is_empty());
         let delay = bare::key(wire, &key).delays.remove(0);
         assert_eq!((delay.token, delay.delay_ms), (grant.token, DELAY_MS));
