@@ -55,9 +55,12 @@ fn a_program_without_a_runtime_locks_leads_and_watches() {
 
 /// How many threads of clients this process has.
 fn client_threads() -> usize {
+    const PF_EXITING: u32 = 4;
     let tasks = std::fs::read_dir("/proc/self/task").expect("this is Linux");
-    let name = |task: std::io::Result<std::fs::DirEntry>| {
-        std::fs::read_to_string(task.ok()?.path().join("comm")).ok()
+    let flags = |task: std::io::Result<std::fs::DirEntry>| {
+        let stat = std::fs::read_to_string(task.ok()?.path().join("stat")).ok()?;
+        stat.split_once(" (leasehold) ")?.1.split(' ').nth(6)?.parse::<u32>().ok()
     };
-    tasks.filter_map(name).filter(|name| name.trim() == "leasehold").count()
+    // The kernel lets a join return before it takes the thread off this list.
+    tasks.filter_map(flags).filter(|flags| flags & PF_EXITING == 0).count()
 }
