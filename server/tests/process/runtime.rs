@@ -47,14 +47,14 @@ fn a_core_that_stands_still_ends_the_process() {
     let output = run_child("child_core_that_stands_still");
     let errors = output.stderr();
     assert_eq!(output.status.code(), Some(STALL_EXIT_CODE), "{errors}");
-    assert!(errors.contains("core 1 made no progress for 300ms"), "{errors}");
+    assert!(errors.contains("core 1 made no progress for 2s"), "{errors}");
 }
 
 #[test]
 #[ignore = "manual: run by its parent"]
 fn child_core_that_stands_still() {
     let config = ExecutorConfig {
-        stall_limit: Duration::from_millis(300),
+        stall_limit: Duration::from_secs(2),
         ..ExecutorConfig::new(STALL_EXIT_CODE)
     };
     let executors = start(&config, vec![(), ()], |core, ()| async move {
