@@ -203,12 +203,14 @@ mod tests {
     fn a_sleep_without_an_alarm_ends_with_the_next_one() {
         OsRt::run(async {
             let began = OsClock::now_ns();
+            // Made before the alarm: with a later deadline than that, it would never end.
+            let sleep = Sleep::without_alarm(Duration::from_secs(1));
             let doze = OsRt::spawn(async {
-                Sleep::without_alarm(Duration::from_millis(100)).await;
+                sleep.await;
                 OsClock::now_ns()
             });
-            Sleep::new(Duration::from_millis(300)).await;
-            assert!(doze.await.unwrap() - began >= 300_000_000);
+            Sleep::new(Duration::from_millis(1_200)).await;
+            assert!(doze.await.unwrap() - began >= 1_200_000_000);
         });
     }
 
