@@ -1,7 +1,9 @@
 /* Mistakes. Each gets its documented code; nothing hangs, crashes or leaks. */
 #include "check.h"
 
+#include <arpa/inet.h>
 #include <dirent.h>
+#include <sys/socket.h>
 #include <unistd.h>
 
 static const leasehold_client no_client = {0};
@@ -18,12 +20,27 @@ static int count(const char *path) {
     return entries;
 }
 
+/* Returns a socket that accepts connections and never answers, and writes its address. */
+static int listen_silently(char *address, size_t size) {
+    struct sockaddr_in bound;
+    socklen_t len = sizeof bound;
+    const int fd = socket(AF_INET, SOCK_STREAM, 0);
+    memset(&bound, 0, sizeof bound);
+    bound.sin_family = AF_INET;
+    bound.sin_addr.s_addr = htonl(INADDR_LOOPBACK);
+    CHECK(bind(fd, (struct sockaddr *)&bound, len) == 0 && listen(fd, 64) == 0);
+    CHECK(getsockname(fd, (struct sockaddr *)&bound, &len) == 0);
+    snprintf(address, size, "127.0.0.1:%d", ntohs(bound.sin_port));
+    return fd;
+}
+
 static void addresses(const char *good) {
     static const char *const bad[] = {
         "", " ", ",", "host", "host:", ":1", "host:0", "host:99999", "::1:7400", "[::1", "a:1,,b:2",
         "http://host:1", "ho st:1", "\xff\xfe:1", "host:1?x=1", "host:1?label", "host:1?CLUSTER=x"};
     leasehold_client client = {42};
-    char text[2048];
+    char text[2048], silent[32];
+    const int listener = listen_silently(silent, sizeof silent);
     for (size_t n = 0; n < sizeof bad / sizeof *bad; n++)
         FAILS(LEASEHOLD_BAD_ADDRESS, leasehold_open(bad[n], 1000, &client, &error));
     FAILS(LEASEHOLD_BAD_ARGUMENT, leasehold_open(NULL, 1000, &client, &error));
@@ -31,11 +48,11 @@ static void addresses(const char *good) {
     FAILS(LEASEHOLD_BAD_ARGUMENT, leasehold_open(good, -2, &client, &error));
     snprintf(text, sizeof text, "%s?label=%0129d", good, 0);
     FAILS(LEASEHOLD_BAD_ADDRESS, leasehold_open(text, 1000, &client, &error));
-    /* Port 1 refuses; 192.0.2.0/24 belongs to nobody. */
+    /* Port 1 refuses. */
     FAILS(LEASEHOLD_UNREACHABLE, leasehold_open("127.0.0.1:1", 200, &client, &error));
-    FAILS(LEASEHOLD_UNREACHABLE, leasehold_open("192.0.2.1:7400", 200, &client, &error));
+    FAILS(LEASEHOLD_UNREACHABLE, leasehold_open(silent, 200, &client, &error));
     FAILS(LEASEHOLD_UNREACHABLE, leasehold_open("no-such-host.invalid:7400", 200, &client, &error));
-    FAILS(LEASEHOLD_UNREACHABLE, leasehold_open(good, 0, &client, &error));
+    FAILS(LEASEHOLD_UNREACHABLE, leasehold_open(silent, 0, &client, &error));
     snprintf(text, sizeof text, "%s?cluster=another", good);
     FAILS(LEASEHOLD_WRONG_CLUSTER, leasehold_open(text, 5000, &client, &error));
     CHECK(client.id == 42);
@@ -46,9 +63,10 @@ static void addresses(const char *good) {
     OK(leasehold_close(client, 5000, &error));
     client.id = 42;
     /* Blanks, repetitions, dead and silent nodes do no harm while one answers. */
-    snprintf(text, sizeof text, " %s , %s,127.0.0.1:1,192.0.2.1:7400,[::1]:1, ", good, good);
+    snprintf(text, sizeof text, " %s , %s,127.0.0.1:1,%s,[::1]:1, ", good, good, silent);
     OK(leasehold_open(text, 5000, &client, &error));
     OK(leasehold_close(client, 5000, &error));
+    CHECK(close(listener) == 0);
 }
 
 static void arguments(leasehold_client client, leasehold_session session) {
