@@ -317,8 +317,8 @@ impl Pump {
                 len = from.read(&mut buffer), if room => match len {
                     Ok(0) | Err(_) => ended = true,
                     Ok(len) => {
-                        on_read(&buffer[..len]);
                         self.take(buffer[..len].to_vec());
+                        on_read(&buffer[..len]);
                     }
                 },
             }
@@ -457,9 +457,14 @@ mod tests {
     #[test]
     fn dropped_bytes_never_come() {
         let pair = Pair::new();
+        pair.proxy.record();
         let (mut client, mut server) = pair.connect();
         pair.proxy.set(Rules { to_client: Way::Drop, ..Rules::default() });
         server.write_all(b"gone").expect("open");
+        let has_read = |recording: &Recording| recording.to_client == b"gone";
+        crate::bare::until("the proxy has read it", || {
+            pair.proxy.recordings().iter().any(has_read)
+        });
         assert!(is_silent(&mut client));
         pair.proxy.set(Rules::default());
         server.write_all(b"gone too").expect("open");
