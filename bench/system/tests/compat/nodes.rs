@@ -24,7 +24,9 @@ fn routes_and_metrics_remain() {
     pipe.done(json!({ "op": "acquire", "key": "held" }));
     pipe.done(json!({ "op": "release", "key": "held" }));
     let published = |name| cluster.metric(1, name, "").is_ok_and(|value| value > 0.0);
-    until("metrics", || published("leasehold_releases_total") && published("leasehold_peer_links"));
+    let late =
+        ["leasehold_releases_total", "leasehold_peer_links", "leasehold_peer_round_trip_seconds"];
+    until("metrics", || late.into_iter().all(published));
 
     let mut listing = Listing::default();
     add_metrics(&mut listing, &cluster.admin(1, "/metrics").expect("a page").1);
