@@ -111,11 +111,11 @@ test-alone: optimised ## Runs the tests that need the whole machine, one at a ti
 test-system: optimised ## Runs real clusters under load and faults, and beside other systems.
 	$(OPTIMISED) $(TEST) --test system -- --test-threads 80
 
-# Unoptimised nodes would take most of those tests' time. `make release` builds no gateway.
+# Unoptimised nodes would take most of those tests' time. The clients are those of the debug build.
 OPTIMISED = LEASEHOLD_BIN_DIR=$(CURDIR)/target/optimised
-optimised: build release
-	mkdir -p target/optimised
-	ln -sf -t target/optimised ../release/leaseholdd ../release/leasehold ../debug/leasehold-grpc
+optimised: build
+	$(MAKE) release PROFILE=optimised
+	ln -sf -t target/optimised ../debug/leasehold ../debug/leasehold-grpc
 
 upgrade: previous-release ## Upgrades a cluster from RELEASE=40add644 and back, under load.
 	LEASEHOLD_RELEASE_DIR=$(RELEASE_DIR) $(TEST) --test upgrade -- --nocapture
@@ -166,10 +166,10 @@ bench: ## Measures load, latency and failover of a release build.
 	$(CARGO) build --locked --workspace --bins --release
 	target/release/bench smoke --json target/bench.json
 
-# The programs that measurements and the system tests need.
+# The programs that measurements need. With PROFILE=optimised, only those that the tests and `make costs` need.
 release:
-	$(CARGO) build --locked --release -p leasehold-server -p leasehold-cli -p leasehold-bench \
-		--bin leaseholdd --bin leasehold --bin bench
+	$(CARGO) build --locked --profile $(PROFILE) -p leasehold-server -p leasehold-bench --bin leaseholdd --bin bench \
+		$(if $(filter optimised,$(PROFILE)),,-p leasehold-cli --bin leasehold)
 
 peers: ## Builds the newest etcd, and unpacks ZooKeeper and Redis, in PEERS=target/tools/peers for `make compare`; needs Go.
 	bench/install-peers.sh $(PEERS)
@@ -199,7 +199,7 @@ network: release ## Measures latency on links with delay and in three zones besi
 	PATH="$(abspath $(PEERS))/bin:$$PATH" target/release/bench network --json target/network.json $(ARGS)
 
 costs: release ## Counts system calls, allocations and bytes per operation, and checks their limits.
-	target/release/bench costs
+	$(BUILT)/bench costs
 
 takeover: release ## Measures the take-over by the C example under `leasehold guard`.
 	$(MAKE) -C client-c build PROFILE=capi
@@ -232,7 +232,7 @@ docs: ## Builds the manual as a book with search into target/book; needs mdBook 
 	mdbook build docs/book && echo 'Open target/book/index.html'
 
 api-docs: ## Builds the Rust API documentation into target/doc.
-	RUSTDOCFLAGS='-D warnings' $(CARGO) doc --locked --workspace --no-deps
+	RUSTDOCFLAGS='-D warnings' $(CARGO) doc --locked $(WORKSPACE) --no-deps
 
 clean: ## Removes what was built.
 	$(CARGO) clean

@@ -7,6 +7,10 @@ set -eu
 
 commit=${1:?usage: build-release.sh COMMIT DIR}
 dir=${2:?usage: build-release.sh COMMIT DIR}
+# CI starts this build early, so a second call may have to wait for it.
+mkdir -p "$dir"
+exec 9>"$dir/lock"
+flock 9
 if [ -x "$dir/leaseholdd" ] && [ -x "$dir/leasehold" ]; then
     exit 0
 fi
@@ -15,7 +19,6 @@ if ! git cat-file -e "$commit^{commit}" 2>/dev/null; then
     exit 1
 fi
 
-mkdir -p "$dir"
 work=$(cd "$dir" && pwd)/work
 rm -rf "$work"
 mkdir -p "$work/target/debug"
