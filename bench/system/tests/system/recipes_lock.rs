@@ -3,7 +3,6 @@
 
 mod answers;
 mod draw;
-mod expiry;
 mod fence;
 mod frames;
 mod pipeline;
