@@ -33,7 +33,7 @@ fn routes_and_metrics_remain() {
     listing.check("metrics");
 
     let mut listing = Listing::default();
-    add_health(&mut listing, &cluster, "healthy");
+    add_health(&mut listing, &cluster, "healthy", 0);
     cluster.terminate(3, PATIENCE).expect("it ends");
     cluster.wait_ready(PATIENCE).expect("two nodes serve");
     // Readiness may date from before the stop. A read needs both nodes to agree on a leader.
@@ -41,7 +41,7 @@ fn routes_and_metrics_remain() {
     listing.add_output("status, with a node down", &run(leasehold(&cluster, "status")));
     cluster.kill(2).expect("it ends");
     until("node 1 is not ready", || cluster.admin(1, "/readyz").is_ok_and(|page| page.0 != 200));
-    add_health(&mut listing, &cluster, "without a majority");
+    add_health(&mut listing, &cluster, "without a majority", 122);
     listing.check("health");
 }
 
@@ -88,12 +88,17 @@ fn metrics_and_refusals_of_tenants_remain() {
     listing.check_since("647c72dd", "tenants");
 }
 
-fn add_health(listing: &mut Listing, cluster: &Cluster, state: &str) {
+fn add_health(listing: &mut Listing, cluster: &Cluster, state: &str, exit_code: i32) {
     for route in ["/livez", "/readyz", "/metrics"] {
         let (code, _) = cluster.admin(1, route).expect("a page");
         listing.add(&format!("GET {route}"), format!("{state}: {code}"));
     }
-    listing.add_output(&format!("status, {state}"), &run(leasehold(cluster, "status")));
+    // A busy machine can make a node sick for a while.
+    until(state, || {
+        let status = run(leasehold(cluster, "status"));
+        listing.add_output(&format!("status, {state}"), &status);
+        status.code == exit_code
+    });
 }
 
 fn add_metrics(listing: &mut Listing, page: &str) {

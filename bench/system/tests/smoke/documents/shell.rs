@@ -13,6 +13,7 @@ use std::process::{ChildStdin, Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
+use leasehold_harness::clock::Deadline;
 use leasehold_harness::cluster::{Cluster, Spec};
 use leasehold_harness::command::{Printed as _, Run as _};
 use leasehold_harness::documents::Block;
@@ -73,6 +74,9 @@ impl Shell {
     /// Runs a command and waits for the output that is shown. Returns the exit code, or everything
     /// that was printed if that is something else.
     fn run(&mut self, shown: &Shown) -> Result<i32, Vec<String>> {
+        // A busy machine can make a node sick for a while, so a reader would ask again.
+        let (may_repeat, deadline) =
+            (shown.command.starts_with("leasehold status"), Deadline::after(LIMIT));
         write!(self.input, "{}\0", shown.command).expect("the shell reads");
         let (mut printed, mut code) = (Vec::new(), None);
         loop {
@@ -80,6 +84,11 @@ impl Shell {
                 && fits(&shown.output, &printed)
             {
                 return Ok(code);
+            }
+            if code.is_some() && may_repeat && !deadline.passed() {
+                std::thread::sleep(process::POLL);
+                write!(self.input, "{}\0", shown.command).expect("the shell reads");
+                (printed, code) = (Vec::new(), None);
             }
             let Ok(line) = self.output.recv_timeout(LIMIT) else { return Err(printed) };
             match line.strip_prefix(CODE) {

@@ -23,10 +23,9 @@ cluster=$(sed -n 's/^all nodes are ready; data and logs: //p' dev.log)";
 
 /// What the test adds after a command that contains the first text. It hides the shell's notice of
 /// a killed job, and waits for what happens while a reader types the next command.
-const AFTER: [(&str, &str); 3] = [
+const AFTER: [(&str, &str); 2] = [
     ("anna=$!", "disown $anna"),
     ("ben=$!", "until [[ $(leasehold why report) = *Waiting* ]]; do sleep 0.1; done"),
-    ("node-$leader", "until [[ $(leasehold status) = '2 of 3'* ]]; do sleep 0.1; done"),
 ];
 
 /// Opens a shell in a directory that looks like a built clone. The page itself sets the `PATH`.
