@@ -23,7 +23,7 @@ TEST = $(CARGO) test --locked $(WORKSPACE) --no-fail-fast
 tier = $(TEST) --tests --config 'target."cfg(unix)".runner = ["$(CURDIR)/.ci/tier", "$(1)"]'
 
 .PHONY: help build install install-programs demo dev test test-all test-epoll test-compute test-slow test-system \
-	test-external test-alone optimised upgrade previous-release lint deny advisories oldest-rust verify fix bench release \
+	test-external test-alone test-monoio optimised upgrade previous-release lint deny advisories oldest-rust verify fix bench release \
 	peers compare sick network costs takeover torture sim mutants hostile s3 docs api-docs clean dist test-dist shipped bench-programs \
 	bench-peers
 
@@ -116,6 +116,12 @@ OPTIMISED = LEASEHOLD_BIN_DIR=$(CURDIR)/target/optimised
 optimised: build
 	$(MAKE) release PROFILE=optimised
 	ln -sf -t target/optimised ../debug/leasehold ../debug/leasehold-grpc
+
+# With the workspace's versions of the crates that both have.
+test-monoio: build ## Tests the Rust library on monoio, which the other builds leave out.
+	cp Cargo.lock client-rs/tests/monoio
+	LEASEHOLDD=$(CURDIR)/target/debug/leaseholdd $(CARGO) test --manifest-path client-rs/tests/monoio/Cargo.toml \
+		--target-dir target/monoio
 
 upgrade: previous-release ## Upgrades a cluster from RELEASE=40add644 and back, under load.
 	LEASEHOLD_RELEASE_DIR=$(RELEASE_DIR) $(TEST) --test upgrade -- --nocapture

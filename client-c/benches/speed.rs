@@ -1,6 +1,6 @@
 //! What the C library costs: an acquire through it and through the Rust library, in alternating
 //! rounds against one cluster, and the time of `leasehold_remaining_ns`. Then what kept locks cost in
-//! both libraries: a use, and the time until a contender has the lock.
+//! both libraries: a use, and the time until a contender has the lock. Last, the calls of a hot loop.
 //!
 //! `cargo build --workspace --bins --release && cargo bench -p leasehold-c`
 //!
@@ -142,9 +142,9 @@ fn main() {
     let mut make = Command::new("make");
     make.arg("-C").arg(package).args(["install", "PREFIX=/"]).env_remove("MAKEFLAGS");
     output(make.arg(format!("DESTDIR={}", root.display())));
-    for name in ["speed", "kept"] {
+    for name in ["speed", "kept", "hot"] {
         let mut cc = Command::new("cc");
-        cc.args(["-O2", "-std=c11", "-D_GNU_SOURCE", "-o"]).arg(root.join(name));
+        cc.args(["-O2", "-std=c11", "-D_GNU_SOURCE", "-pthread", "-o"]).arg(root.join(name));
         cc.arg(package.join(format!("benches/{name}.c"))).arg("-I").arg(root.join("include"));
         output(cc.arg("-L").arg(root.join("lib")).arg("-lleasehold"));
     }
@@ -162,4 +162,9 @@ fn main() {
         println!("{round:>5}  {c_us:>6.0} us  {rust_us:>9.0} us  {ratio:>5.2}  {check_ns:>9.1} ns");
     }
     kept_locks(&cluster, &root);
+    println!("\nin ns: remaining_ns, progress, wanted, empty dispatch, release p50 and p99.9");
+    for _ in 0..ROUNDS {
+        let mut c = Command::new(root.join("hot"));
+        print!("{}", output(c.env("LD_LIBRARY_PATH", root.join("lib")).arg(cluster.endpoint_list())));
+    }
 }

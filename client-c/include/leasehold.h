@@ -66,6 +66,16 @@
  * THREADS. Any function may be called from any thread at any time, but not from signal handlers.
  * Each client has one thread of its own, named `leasehold`, with all signals blocked. It never
  * runs your code: callbacks run only inside leasehold_dispatch, on the thread that calls it.
+ * The library's threads do not inherit their creator's CPUs or scheduling policy. They have the
+ * ordinary policy, and the CPUs of the option `cpus`, or else of the variable LEASEHOLD_CPUS, or else
+ * those with which the process started.
+ *
+ * COSTS. These calls take no mutex, allocate nothing and make no system call, once the calling thread
+ * has made any call with a handle: leasehold_remaining_ns, leasehold_progress, leasehold_token,
+ * leasehold_floor, leasehold_wanted after its first call for a lock, and leasehold_dispatch with a
+ * `timeout_ms` of 0 while there are no events. leasehold_begin, and leasehold_release with a
+ * `timeout_ms` of 0, never wait for the network or for a long batch of replies. They allocate, take
+ * mutexes that are held briefly, and may make a `send` that does not block and wake the client's thread.
  *
  * FORK. After fork() the parent goes on as before and keeps its locks. In the child every handle
  * from before the fork gets LEASEHOLD_FORKED; the child may open clients of its own.
@@ -135,6 +145,7 @@ typedef struct {
  *     cluster   name or id of the only cluster to use; by default the one that the nodes belong to
  *     label     what others see as the holder, at most 128 bytes; by default
  *               PROGRAM@HOST:PROCESS-ID
+ *     cpus      the CPUs of the library's threads, such as 0,2-3; see THREADS above
  *     ca        encrypts connections; a file with the certificate of the cluster's CA (PEM)
  *     cert      a file with the client's certificate, by which the nodes know it (PEM)
  *     cert-key  a file with the certificate's private key (PEM)
@@ -170,6 +181,15 @@ int leasehold_open_env(const char *address, const char *const *settings, size_t 
  * process until the next call, or until it is closed: it renews nothing and reads no answers. Does
  * not block. */
 int leasehold_keep_alive(leasehold_client client, int64_t for_ms, leasehold_error *error);
+
+/* Returns whether the calling thread can starve the client's thread: it has a real-time policy, and
+ * may run on the only CPU that the client's thread has. If it spins there, locks are lost. Call this
+ * after you have pinned the thread. */
+bool leasehold_shares_cpu(leasehold_client client);
+
+/* Gives the calling thread the CPUs and the scheduling policy of the client's thread. For a thread
+ * that only dispatches events or calls leasehold_keep_alive. */
+void leasehold_place_thread(leasehold_client client);
 
 /* Gives back every lock of the client, ends its waits, watches and sessions, and waits until the
  * cluster has confirmed that, but no longer than `timeout_ms`. Calls of other threads that wait
@@ -465,7 +485,8 @@ int leasehold_begin_join(leasehold_client client, const char *name, uint32_t par
 
 /* Releases a partition whose work has failed. The partition comes back under a new token after a
  * pause, unless it moves meanwhile. The pause is 1 second, and doubles with each failure up to 30
- * seconds. It is 1 second again after a plain release, or after work that ran for 30 seconds. Does not
+ * seconds. It is 1 second again after a plain release, or after work that ran for 30 seconds. If all
+ * its partitions have failed three times in a row, the worker makes room for a standby. Does not
  * block. Any other lock stays held, and the result is LEASEHOLD_BAD_COMBINATION. */
 int leasehold_restart(leasehold_lock partition, leasehold_error *error);
 

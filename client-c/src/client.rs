@@ -158,7 +158,7 @@ fn run<T: Send + 'static>(
 }
 
 /// Starts a thread that no signal interrupts: those are the program's.
-fn start_worker() -> Result<Worker, Failure> {
+fn start_worker(config: &Config) -> Result<Worker, Failure> {
     // SAFETY: both sets are valid and on this stack; `sigfillset` initialises the first one,
     // `pthread_sigmask` the second.
     let mask = unsafe {
@@ -167,15 +167,18 @@ fn start_worker() -> Result<Worker, Failure> {
         libc::pthread_sigmask(libc::SIG_SETMASK, &raw const all, &raw mut before);
         before
     };
-    let worker = Worker::start();
+    let worker = Worker::start(config);
     // SAFETY: the mask is what the call above returned.
     unsafe { libc::pthread_sigmask(libc::SIG_SETMASK, &raw const mask, std::ptr::null_mut()) };
-    worker.map_err(|error| Failure::new(error::NO_RESOURCES, error.to_string()))
+    worker.map_err(|error| match error.code() {
+        ErrorCode::INTERNAL => Failure::new(error::NO_RESOURCES, error.message()),
+        _ => error::from_api(&error),
+    })
 }
 
 /// Connects on a new thread, which ends if that fails.
 fn connect(config: Config, limit: Limit) -> Result<(leasehold::Client, Worker), Failure> {
-    let worker = start_worker()?;
+    let worker = start_worker(&config)?;
     // The Rust library gets the limit, because it knows why no node has answered.
     let passed = async move {
         match limit.0 {
@@ -218,7 +221,7 @@ extern "C" fn leasehold_open(
 }
 
 #[unsafe(no_mangle)]
-extern "C" fn leasehold_open_with(
+pub(crate) extern "C" fn leasehold_open_with(
     address: *const c_char,
     settings: Texts,
     count: usize,
@@ -338,6 +341,16 @@ fn break_off(object: &Object) {
 extern "C" fn leasehold_fd(client: Handle<Client>) -> c_int {
     let fd = panic::caught(|| Ok(handle::find(client)?.events.watched().as_raw_fd()));
     fd.and_then(|fd| fd).unwrap_or(-1)
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn leasehold_shares_cpu(client: Handle<Client>) -> bool {
+    panic::caught(|| handle::find(client).is_ok_and(|it| it.api.shares_cpu())).unwrap_or(false)
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn leasehold_place_thread(client: Handle<Client>) {
+    let _ = panic::caught(|| handle::find(client).map(|client| client.api.place_thread()));
 }
 
 #[unsafe(no_mangle)]

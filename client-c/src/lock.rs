@@ -60,6 +60,8 @@ struct State {
     task: Option<JoinHandle<()>>,
     /// Threads in `leasehold_await`.
     awaiting: usize,
+    /// Threads that wait on `Lock::changed`.
+    sleeping: usize,
     /// What the program was told last.
     told: Told,
     /// The latest request to release each key, until it is reported.
@@ -99,6 +101,7 @@ impl Lock {
             phase,
             task: None,
             awaiting,
+            sleeping: 0,
             told: Told::Nothing,
             asked: Vec::new(),
             wanted: None,
@@ -176,6 +179,15 @@ impl Lock {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn unlock_and_wake(&self, state: MutexGuard<'_, State>) {
+        let has_sleepers = state.sleeping > 0;
+        drop(state);
+        // Each notification is a system call.
+        if has_sleepers {
+            self.changed.notify_all();
+        }
+    }
+
     fn source(self: &Arc<Self>) -> Source {
         Source::Lock(Arc::clone(self))
     }
@@ -191,8 +203,7 @@ impl Lock {
         if let Some(task) = state.task.take() {
             task.abort();
         }
-        drop(state);
-        self.changed.notify_all();
+        self.unlock_and_wake(state);
         if let Phase::Held(owned) = phase { Some(owned) } else { None }
     }
 
@@ -202,8 +213,7 @@ impl Lock {
         if matches!(state.phase, Phase::Waiting(_)) {
             state.phase = Phase::Failed(Failure::of(error::LIBRARY_FAULT));
         }
-        drop(state);
-        self.changed.notify_all();
+        self.unlock_and_wake(state);
         self.client.events.push(self.source());
     }
 
@@ -223,8 +233,7 @@ impl Lock {
             Err(failure) => Phase::Failed(self.client.check().err().unwrap_or(failure)),
         };
         let is_awaited = state.awaiting > 0;
-        drop(state);
-        self.changed.notify_all();
+        self.unlock_and_wake(state);
         if !is_awaited {
             self.client.events.push(self.source());
         }
@@ -302,17 +311,20 @@ impl Lock {
 
     fn wait_while<'a>(
         &self,
-        state: MutexGuard<'a, State>,
+        mut state: MutexGuard<'a, State>,
         limit: Limit,
         waits: impl FnMut(&mut State) -> bool,
     ) -> MutexGuard<'a, State> {
-        match limit.0 {
+        state.sleeping += 1;
+        let mut state = match limit.0 {
             Some(limit) => {
                 let waited = self.changed.wait_timeout_while(state, limit, waits);
                 waited.unwrap_or_else(PoisonError::into_inner).0
             }
             None => self.changed.wait_while(state, waits).unwrap_or_else(PoisonError::into_inner),
-        }
+        };
+        state.sleeping -= 1;
+        state
     }
 
     /// Records that the lock is wanted, or why the listening has ended.
@@ -324,8 +336,7 @@ impl Lock {
         if matches!(state.phase, Phase::Held(_)) {
             self.client.events.push(self.source());
         }
-        drop(state);
-        self.changed.notify_all();
+        self.unlock_and_wake(state);
     }
 
     /// See `leasehold_await_wanted`.
@@ -384,8 +395,7 @@ impl Lock {
         let mut state = self.state();
         let phase = mem::replace(&mut state.phase, Phase::Over);
         let task = state.task.take();
-        drop(state);
-        self.changed.notify_all();
+        self.unlock_and_wake(state);
         self.client.events.remove(&self.source());
         if self.client.is_broken() {
             mem::forget(phase);

@@ -106,6 +106,8 @@ pub(crate) struct Events {
     arrived: Condvar,
     fd: OwnedFd,
     dispatching: AtomicBool,
+    /// Mirrors `Queue::is_ready`, for a poll that takes no lock.
+    is_ready: AtomicBool,
 }
 
 impl Events {
@@ -113,7 +115,13 @@ impl Events {
         let fd = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)
             .map_err(|error| Failure::new(error::NO_RESOURCES, error.to_string()))?;
         let (queue, arrived) = (Mutex::default(), Condvar::new());
-        Ok(Self { queue, arrived, fd, dispatching: AtomicBool::new(false) })
+        let (dispatching, is_ready) = (AtomicBool::new(false), AtomicBool::new(false));
+        Ok(Self { queue, arrived, fd, dispatching, is_ready })
+    }
+
+    /// Whether a dispatch that does not wait would find nothing to report, not even an error.
+    fn is_quiet(&self) -> bool {
+        !self.is_ready.load(Ordering::Acquire) && !self.dispatching.load(Ordering::Relaxed)
     }
 
     fn queue(&self) -> MutexGuard<'_, Queue> {
@@ -182,7 +190,9 @@ impl Events {
     /// Tells a waiting thread and the descriptor what the queue is like.
     fn signal(&self, queue: &mut Queue) {
         let ready = queue.is_ready();
-        if ready {
+        self.is_ready.store(ready, Ordering::Release);
+        // Each notification is a system call, and only a thread that dispatches can be waiting.
+        if ready && self.dispatching.load(Ordering::Relaxed) {
             self.arrived.notify_one();
         }
         if queue.watched && ready != queue.signalled {
@@ -239,6 +249,10 @@ extern "C" fn leasehold_dispatch(
         let limit = Limit::from_ms(timeout_ms, "timeout_ms")?;
         let handler =
             handler.ok_or_else(|| Failure::new(error::BAD_ARGUMENT, "handler is NULL"))?;
+        let is_quiet = |client: &Client| client.events.is_quiet() && client.check().is_ok();
+        if limit.is_zero() && handle::peek(client, is_quiet) == Some(true) {
+            return Ok(());
+        }
         let client = handle::find(client)?;
         let _turn = Turn::take(&client.events)?;
         // Those that get events while the handler runs wait for the next call.
@@ -264,4 +278,30 @@ extern "C" fn leasehold_dispatch(
         // A broken client still reports its losses; then there is nothing left to report.
         if waiting == 0 { client.check() } else { Ok(()) }
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::ffi::CString;
+    use std::ptr::{null, null_mut};
+    use std::time::Duration;
+
+    use super::*;
+
+    extern "C" fn ignore(_: *const EventReport, _: *mut c_void) {}
+
+    #[test]
+    fn a_poll_that_finds_no_events_takes_no_lock() {
+        let server = leasehold_fake::TestServer::start();
+        let (address, mut handle) = (CString::new(server.endpoint()).unwrap(), Handle::of(0));
+        let open = crate::client::leasehold_open_with;
+        assert_eq!(open(address.as_ptr(), null(), 0, -1, &raw mut handle, null_mut()), 0);
+        let client = handle::find(handle).unwrap();
+        let _queue = client.events.queue();
+        let (sender, code) = std::sync::mpsc::channel();
+        std::thread::spawn(move || {
+            sender.send(leasehold_dispatch(handle, 0, Some(ignore), null_mut(), null_mut()))
+        });
+        assert_eq!(code.recv_timeout(Duration::from_secs(30)), Ok(0));
+    }
 }

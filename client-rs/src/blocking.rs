@@ -19,7 +19,7 @@
 //!
 //! Each client has one thread, named `leasehold`, that serves its connections and renews its
 //! leases. So holds stay renewed while the program computes or sleeps. The thread inherits the
-//! signal mask of the thread that connects.
+//! signal mask of the thread that connects, but not its CPUs or its policy: see `Config::cpus`.
 //!
 //! The types here wrap the async ones of the crate's root and add no rules of their own. Their
 //! calls panic inside an async runtime, which they would block.
@@ -27,7 +27,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::Token;
 
 use crate::config::Config;
@@ -65,11 +64,10 @@ impl Client {
     }
 
     /// Starts the thread and connects.
-    pub fn with_config(config: Config) -> Result<Self, Error> {
-        let worker = Worker::start().map_err(|error| {
-            let text = format!("the client's thread could not be started: {error}");
-            Error::new(ErrorCode::INTERNAL, text)
-        })?;
+    pub fn with_config(mut config: Config) -> Result<Self, Error> {
+        let worker = Worker::start(&config)?;
+        // The client is made on that thread's runtime, and needs no second thread.
+        config.has_own_thread = false;
         let client = worker.runtime().block_on(crate::Client::with_config(config))?;
         Ok(Self { client, worker: Arc::new(Thread(worker)) })
     }
@@ -99,6 +97,11 @@ impl Client {
     /// `leasehold::Client::close`.
     pub fn close(self) -> Result<(), Error> {
         self.worker.0.runtime().block_on(self.client.close())
+    }
+
+    /// See `leasehold::Client::shares_cpu`.
+    pub fn shares_cpu(&self) -> bool {
+        self.client.shares_cpu()
     }
 
     /// Returns the client for async code. It works as long as any handle of this module exists.

@@ -10,12 +10,14 @@ use leasehold_protocol::outcome::Outcome;
 use leasehold_protocol::reply::{Claimed, OutcomeReply, Reply};
 use leasehold_protocol::request::{CommandRequest, Freshness, GetRequest, Request};
 use leasehold_protocol::shard::{check_key, check_reason, shard_of};
+use tokio::runtime::Handle;
 
 use crate::admin::Identity;
 use crate::clock::BootTime;
 use crate::config::Config;
 use crate::core::{CallId, CallRequest, Core, OpId};
 use crate::election::Election;
+use crate::engine::worker::Worker;
 use crate::engine::{Engine, dial};
 use crate::error::{Error, Failure, unexpected_reply};
 use crate::lock::millis;
@@ -28,14 +30,16 @@ const DELAY_READ_MAX: Duration = Duration::from_millis(250);
 
 /// A client of one cluster. Cheap to clone; all clones share their connections.
 ///
-/// The client runs on the tokio runtime in which it was created. Either flavour works, with I/O and
-/// time enabled. It makes progress only while that runtime runs: if a current-thread runtime is
-/// blocked, no renewal is sent, and the holds are reported as at risk and then as lost. If the
-/// runtime ends right after the work, as at the end of `main`, call `close` first: guards that were
-/// merely dropped may not have been released yet.
+/// The client works on any executor. Outside tokio it starts a thread of its own, which wakes your
+/// tasks; monoio needs its feature `sync` for that.
 ///
-/// `Guard::lost`, `Guard::ended` and `HoldMonitor::changes` may be awaited on any executor. If it is
-/// another tokio runtime, that one needs time enabled too; otherwise tokio panics.
+/// Within tokio it runs on the runtime in which it was created, unless you set `Config::own_thread`.
+/// Either flavour works, with I/O and time enabled. A blocked task costs no lock while another worker
+/// is free. If the whole runtime is blocked, no renewal is sent, and the holds are reported as at risk
+/// and then as lost. Any other tokio runtime that awaits the client's futures needs time enabled too.
+///
+/// If the program ends right after the work, call `close` first: guards that were merely dropped may
+/// not have been released yet.
 ///
 /// ```no_run
 /// # async fn example() -> Result<(), leasehold::Error> {
@@ -61,6 +65,8 @@ pub(crate) struct ClientInner {
     pub(crate) engine: Arc<Engine>,
     pub(crate) config: Config,
     shards: u32,
+    /// The client's own thread, which goes on for a moment to send the last releases.
+    _worker: Option<Worker>,
 }
 
 impl Drop for ClientInner {
@@ -76,7 +82,7 @@ impl Client {
         Self::with_config(Config::new(endpoints)?).await
     }
 
-    /// Connects. Must be called within a tokio runtime.
+    /// Connects.
     pub async fn with_config(config: Config) -> Result<Self, Error> {
         Self::with_config_until(config, std::future::pending()).await
     }
@@ -90,11 +96,16 @@ impl Client {
     ) -> Result<Self, Error> {
         config.validate()?;
         let seed = u64::from_le_bytes(random()?);
-        let engine = Engine::start(&config, seed)?;
+        let needs_thread = config.has_own_thread || Handle::try_current().is_err();
+        let worker = needs_thread.then(|| Worker::start(&config)).transpose()?;
+        let engine = {
+            let _runtime = worker.as_ref().map(|worker| worker.runtime().enter());
+            Engine::start(&config, seed)?
+        };
         if let Some(cluster) = &config.cluster {
             engine.enter(|inner, _| inner.core.expect_cluster(cluster));
         }
-        let mut inner = ClientInner { engine, config, shards: 0 };
+        let mut inner = ClientInner { engine, config, shards: 0, _worker: worker };
         let connected = tokio::select! {
             biased;
             connected = inner.answer(Core::connect) => connected,
@@ -211,6 +222,19 @@ impl Client {
         async move { refusal.wait_for(Option::is_some).await.ok()?.clone().map(Error::from) }
     }
 
+    /// Returns whether the calling thread can starve the library's threads: it has a real-time policy,
+    /// and may run on the only CPU that they have. If it spins there, locks are lost. Give the threads
+    /// another CPU with `Config::cpus`.
+    pub fn shares_cpu(&self) -> bool {
+        self.inner.engine.threads.depend_on_caller()
+    }
+
+    /// Gives the calling thread the CPUs and the policy of the library's threads. For the C library.
+    #[doc(hidden)]
+    pub fn place_thread(&self) {
+        self.inner.engine.threads.place_current();
+    }
+
     /// Counters since the client was created, for the metrics of a service.
     pub fn metrics(&self) -> Metrics {
         Metrics::read(&self.inner.engine)
@@ -247,9 +271,12 @@ impl Client {
             inner.core.close_all(now);
             inner.await_given_back()
         });
-        match tokio::time::timeout(self.inner.config.call_timeout, answer).await {
-            Ok(answer) => Ok(answer.unwrap_or_else(|_| Err(runtime_ended()))?),
-            Err(_) => Err(ErrorCode::DEADLINE.into()),
+        tokio::select! {
+            biased;
+            answer = answer => Ok(answer.unwrap_or_else(|_| Err(runtime_ended()))?),
+            _ = self.inner.engine.sleep(self.inner.config.call_timeout) => {
+                Err(ErrorCode::DEADLINE.into())
+            }
         }
     }
 

@@ -41,6 +41,16 @@
 //! That check is one comparison, which [`fence::Fence`] makes: whatever the lock protects remembers
 //! the highest token that it has seen, and refuses lower ones.
 //!
+//! # What a call costs
+//!
+//! [`Guard::remaining`], [`Guard::state`], [`Guard::token`] and [`Guard::progress`] take no mutex,
+//! allocate nothing and make no system call. The same holds for [`Guard::is_wanted`] after its first
+//! call, and for polling a [watch](watch::Watch) or an election's observation that has no news.
+//!
+//! Starting an acquire or a release never waits for the network. It allocates, and may make a `send`
+//! that does not block. An acquire takes the client's mutex, which the client yields after each
+//! kibibyte of replies. A release that finds the mutex taken is left to the client's tasks.
+//!
 //! # Retries
 //!
 //! Every command has a number; a retry repeats it and gets the outcome of the first execution. So
@@ -74,6 +84,7 @@ pub mod sans_io;
 mod session;
 mod stream;
 pub mod testing;
+mod threads;
 #[cfg(feature = "tls")]
 mod tls;
 pub mod watch;

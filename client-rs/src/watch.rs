@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::future::Future;
 use std::pin::Pin;
 use std::str::FromStr;
 use std::sync::Arc;
@@ -12,8 +11,6 @@ use futures_core::Stream;
 use leasehold_protocol::ids::{ClusterId, Revision, ShardId};
 use leasehold_protocol::reply::KeyInfo;
 use leasehold_protocol::watch::Cursor as Positions;
-use tokio::sync::Notify;
-use tokio::sync::futures::OwnedNotified;
 
 pub use leasehold_protocol::event::{EndReason, EventKind};
 pub use leasehold_protocol::outcome::{Grant, Outcome};
@@ -22,6 +19,7 @@ pub use leasehold_protocol::watch::WatchEvent;
 use crate::client::ClientInner;
 use crate::core::WatchId;
 use crate::core::watch::{Begin, Item, Target};
+use crate::engine::signal::Signal;
 use crate::error::{Error, Failure};
 use crate::stream::impl_next;
 
@@ -159,9 +157,9 @@ impl From<Item> for WatchItem {
 pub struct Watch {
     client: Arc<ClientInner>,
     id: WatchId,
-    ready: Arc<Notify>,
-    /// Resolves when there may be an item; `None` unless somebody waits.
-    waiting: Option<Pin<Box<OwnedNotified>>>,
+    ready: Arc<Signal>,
+    /// Whether the core had no item when it was last asked. It is asked again only after a signal.
+    is_drained: bool,
     cluster: ClusterId,
     /// The shards of the watch, each with the last revision that was taken.
     taken: BTreeMap<ShardId, Option<Revision>>,
@@ -203,7 +201,7 @@ impl Watch {
         };
         let taken = shards.into_iter().map(|shard| (shard, position(&shard))).collect();
         let client = Arc::clone(client);
-        Ok(Self { client, id, ready, waiting: None, cluster, taken, failed: false })
+        Ok(Self { client, id, ready, is_drained: false, cluster, taken, failed: false })
     }
 
     /// Returns the next item if it has arrived. An error is left for `next`.
@@ -240,6 +238,10 @@ impl Stream for Watch {
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         while !self.failed {
+            if self.is_drained {
+                ready!(self.ready.poll_take(context));
+                self.is_drained = false;
+            }
             let taken = self.client.engine.enter(|inner, now| inner.take_item(now, self.id));
             match taken {
                 Some(Ok(item)) => return Poll::Ready(Some(Ok(self.took(item)))),
@@ -247,12 +249,8 @@ impl Stream for Watch {
                     self.failed = true;
                     return Poll::Ready(Some(Err(failure.into())));
                 }
-                None => {}
+                None => self.is_drained = true,
             }
-            let ready = Arc::clone(&self.ready);
-            let waiting = self.waiting.get_or_insert_with(|| Box::pin(ready.notified_owned()));
-            ready!(waiting.as_mut().poll(context));
-            self.waiting = None;
         }
         Poll::Ready(None)
     }

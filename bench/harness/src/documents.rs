@@ -25,6 +25,7 @@ pub const TESTED_ELSEWHERE: &[&str] = &[
     "docs/recipes/stream-consumer.md",
     "docs/use/go.md",
     "docs/use/grpc.md",
+    "docs/use/low-latency.md",
     "docs/use/testing.md",
 ];
 

@@ -93,6 +93,8 @@ class Dispatcher:
 
     def _run(self) -> None:
         handler = _library.Handler(self._receive)
+        if self._descriptor is None:  # A greenlet would move the program's own thread.
+            _library.place_thread(self._client)
         try:
             while self._descriptor is None:
                 _library.dispatch(self._client, _library.FOREVER, handler, None)

@@ -108,6 +108,33 @@ threading.Thread(target=wait, daemon=True).start()
 """
 
 
+PINNED = """
+import os, sys, time
+import leasehold
+
+cpus = os.sched_getaffinity(0)
+os.sched_setaffinity(0, {min(cpus)})
+os.sched_setscheduler(0, os.SCHED_BATCH, os.sched_param(0))
+
+
+def place(thread):
+    return os.sched_getaffinity(thread), os.sched_getscheduler(thread)
+
+
+with leasehold.connect(sys.argv[1]):
+    while True:
+        others = {int(name) for name in os.listdir("/proc/self/task")} - {os.getpid()}
+        # Those that remain are the client's thread and the dispatcher.
+        try:
+            if [place(thread) for thread in others] == [(cpus, os.SCHED_OTHER)] * 2:
+                break
+        except ProcessLookupError:
+            pass
+        time.sleep(0.01)
+    assert place(0) == ({min(cpus)}, os.SCHED_BATCH)
+"""
+
+
 class Processes(unittest.TestCase):
     def run_program(self, program: str) -> None:
         """Runs a program, which must end well and print nothing."""
@@ -119,6 +146,9 @@ class Processes(unittest.TestCase):
 
     def test_a_child_is_told_and_the_parent_keeps_its_lock(self) -> None:
         self.run_program(FORK)
+
+    def test_threads_do_not_inherit_the_cpu_or_policy_of_a_pinned_program(self) -> None:
+        self.run_program(PINNED)
 
     def test_workers_have_clients_of_their_own(self) -> None:
         self.run_program(MULTIPROCESSING)

@@ -13,6 +13,7 @@
 //! | `endings` | A wait is cancelled | It leaves the queue |
 //! | | Holders release while their waiters are cancelled | All keys become free |
 //! | | The client is closed, also in an outage | Its calls end, and it leaves nothing behind |
+//! | | A lock is forced free | Asking for it again at once simply waits |
 //! | `order` | A wait outlasts the TTL | It keeps its place, and gets a valid lock |
 //! | | A reader's client waits to write | No later reader overtakes it |
 //! | `waiting` | A wait has a limit | It ends there, also in an outage |

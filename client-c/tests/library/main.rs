@@ -9,6 +9,7 @@ mod gateway;
 mod java;
 mod kafka;
 mod languages;
+mod pinned;
 mod programs;
 mod python;
 mod recipes;

@@ -53,6 +53,16 @@ fn a_client_that_is_not_kept_alive_stands_still() {
 }
 
 #[test]
+fn the_librarys_threads_do_not_inherit_a_pinned_callers_cpu_or_policy() {
+    run_all(Build::CShared, &["placed"]);
+}
+
+#[test]
+fn the_calls_of_a_hot_loop_allocate_nothing_and_make_no_system_call() {
+    run_all(Build::CShared, &["hot"]);
+}
+
+#[test]
 fn a_pool_gives_each_shared_request_a_session() {
     run_all(Build::CShared, &["pool"]);
 }
@@ -73,7 +83,8 @@ fn cpp_programs_use_the_static_library() {
     if !is_installed("g++") {
         return;
     }
-    run_all(Build::CppStatic, &["use", "more", "misuse", "threads", "fork", "fault", "fence"]);
+    let names = ["use", "more", "misuse", "threads", "fork", "fault", "fence", "placed"];
+    run_all(Build::CppStatic, &names);
 }
 
 #[test]

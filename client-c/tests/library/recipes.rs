@@ -104,6 +104,10 @@ fn pages_quote_tested_files() {
             assert!(read(file).contains(&block.text), "{} differs from {file}", block.place);
         }
     }
+    let quoted = blocks("use/low-latency");
+    for (block, file) in [(0, "client-c/examples/pinned.c"), (2, "client-rs/examples/glommio.rs")] {
+        assert!(read(file).contains(&quoted[block].text), "the page differs from {file}");
+    }
     // The crate's README is a doctest.
     assert!(read("client-rs/README.md").contains(&blocks("use/rust")[0].text));
 }

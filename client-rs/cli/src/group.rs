@@ -26,6 +26,7 @@ const HELP: &str = "Each command receives these environment variables:
 
 A command gets TERM when its partition moves, and KILL after the grace period.
 A command that exits on its own is restarted after a second, or later with --backoff.
+If all its commands have failed three times in a row, the worker makes room for a standby.
 On TERM or INT, or if a command exits with 126 or 127, the worker hands its partitions over and exits.
 
 On each machine:
@@ -103,6 +104,7 @@ async fn work(options: &Options, args: RunArgs) -> Result<(), CliError> {
             .ttl(args.ttl)
             .grace(LIBRARY_GRACE)
             .lock_delay(args.lock_delay.unwrap_or_default());
+        let group = if args.backoff { group } else { group.without_backoff() };
         Ok::<_, CliError>(group.join().await?)
     };
     let worker = tokio::select! {
@@ -117,7 +119,7 @@ async fn work(options: &Options, args: RunArgs) -> Result<(), CliError> {
             commands.reap();
         }
     };
-    beside(serve(worker, &commands, signals, args.backoff, options.json), reaping).await
+    beside(serve(worker, &commands, signals, options.json), reaping).await
 }
 
 /// Starts commands until a signal or an error, and then hands all partitions over.
@@ -125,7 +127,6 @@ async fn serve(
     mut worker: Worker,
     commands: &Rc<Commands>,
     mut signals: Signals,
-    backs_off: bool,
     json: bool,
 ) -> Result<(), CliError> {
     let mut running = JoinSet::new();
@@ -134,7 +135,7 @@ async fn serve(
             _ = signals.next() => break Ok(()),
             next = worker.next() => match next {
                 Some(Ok(partition)) => {
-                    running.spawn_local(run_one(Rc::clone(commands), partition, backs_off, json));
+                    running.spawn_local(run_one(Rc::clone(commands), partition, json));
                 }
                 end => break end.transpose().map(drop).map_err(CliError::from),
             },
@@ -147,17 +148,12 @@ async fn serve(
 }
 
 /// Fails if another start of the command would be of no use.
-async fn run_one(
-    commands: Rc<Commands>,
-    partition: Partition,
-    backs_off: bool,
-    json: bool,
-) -> Result<(), CliError> {
+async fn run_one(commands: Rc<Commands>, partition: Partition, json: bool) -> Result<(), CliError> {
     let (exit, interruption) = commands.run(&partition, json).await?;
     let (number, is_stopping) = (partition.number(), partition.is_stopping());
     if interruption.is_some() {
         partition.abandon();
-    } else if backs_off && exit != 0 && !is_stopping {
+    } else if exit != 0 && !is_stopping {
         partition.restart();
     }
     let (exit, text) = match (exit, interruption) {
@@ -182,8 +178,14 @@ async fn run_one(
 
 pub(super) fn object(status: &GroupStatus) -> Value {
     let worker = |owner: &Owner| {
-        let Owner { label, lease, is_member, partitions, .. } = owner;
-        json!({ "label": label, "lease": lease.0, "member": is_member, "partitions": partitions })
+        let Owner { label, lease, is_member, partitions, failing, .. } = owner;
+        json!({
+            "label": label,
+            "lease": lease.0,
+            "member": is_member,
+            "partitions": partitions,
+            "failing": failing,
+        })
     };
     json!({
         "partitions": status.partitions,
@@ -209,6 +211,9 @@ fn show(name: &str, status: &GroupStatus) -> Result<(), CliError> {
         row("(nobody)".to_owned(), &status.unowned);
     }
     table.print()?;
+    for Owner { label, failing, .. } in status.owners.iter().filter(|it| !it.failing.is_empty()) {
+        say(&format!("failing on {label}: {}", ranges(failing)))?;
+    }
     match status.standbys {
         0 => Ok(()),
         standbys => say(&format!("standing by: {standbys}")),

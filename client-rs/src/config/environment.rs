@@ -25,7 +25,7 @@ impl Config {
     }
 }
 
-fn variable(name: &str) -> Result<Option<String>, Error> {
+pub(super) fn variable(name: &str) -> Result<Option<String>, Error> {
     let value = std::env::var_os(name).filter(|value| !value.is_empty());
     let text = value.map(std::ffi::OsString::into_string).transpose();
     text.map_err(|_| invalid_config(format!("{name} is not UTF-8")))

@@ -107,6 +107,8 @@ pub(crate) struct Op {
     pub(super) number: Option<Number>,
     pub(super) exchange: Option<ExchangeId>,
     pub(super) cancel: Option<Cancel>,
+    /// While it pauses (`leftover`): when it is sent again.
+    pub(super) again_at: Option<BootTime>,
     /// Whether it was answered with `queued`.
     waited: bool,
     /// How often it was moved to a new lease after its own had turned out dead.
@@ -254,6 +256,7 @@ impl Core {
             number: None,
             exchange: None,
             cancel: None,
+            again_at: None,
             waited: false,
             moves: 0,
             timed: false,
@@ -286,7 +289,9 @@ impl Core {
             return self.finish_op(id, self.refusal());
         };
         lease.pending.insert(id);
-        self.ops.get_mut(&id).expect("the caller made it").lease = key;
+        let op = self.ops.get_mut(&id).expect("the caller made it");
+        // A leftover concerns only the lease that the acquire had before.
+        (op.lease, op.again_at) = (key, None);
         self.line_up(id);
         self.arm_op(id);
         self.pooled_op_entered(id);
@@ -345,7 +350,7 @@ impl Core {
         } else {
             op.wait_until.min(op.deadline)
         };
-        self.timers.set(Timer::Op(id), at);
+        self.timers.set(Timer::Op(id), op.again_at.map_or(at, |again_at| again_at.min(at)));
     }
 
     pub(super) fn build_acquire(&mut self, id: OpId, ms: u32) -> Option<Request> {
@@ -377,6 +382,13 @@ impl Core {
         }
         if op.lease == NO_LEASE && op.session != NO_SESSION {
             return self.start_again(id);
+        }
+        if self.end_pause(id) {
+            return;
+        }
+        let op = &self.ops[&id];
+        if op.again_at.is_some() {
+            return self.finish_op(id, Failure::of(ErrorCode::TIMED_OUT));
         }
         if op.is_patient() {
             return self.limit_due(id);
@@ -576,7 +588,16 @@ impl Core {
         let (timed, options, refusal) = (op.timed, op.options, op.refusal.clone());
         self.leases.get_mut(&key).expect("a pending op has a lease").numbers.settle(number, kept);
         let ended = if timed { ErrorCode::TIMED_OUT } else { ErrorCode::CANCELLED };
+        let is_over = timed || self.ops[&id].abandoned || self.ops[&id].cancel.is_some();
         let failure = match outcome {
+            Ok(Outcome::Refused { code, .. }) if self.meets_leftover(id, code) => {
+                if is_over {
+                    Failure::of(ended)
+                } else {
+                    self.wait_for_leftover(id);
+                    return self.send_unsent(key);
+                }
+            }
             Ok(Outcome::Granted(grant)) => return self.granted(id, grant, kept),
             Ok(
                 Outcome::Cancelled { .. }

@@ -33,6 +33,7 @@ mod interrupted;
 mod key;
 mod lease;
 pub(crate) mod lease_state;
+mod leftover;
 mod line;
 mod member;
 mod numbers;

@@ -38,48 +38,52 @@ pub(crate) enum PoolKind {
     Gateway,
 }
 
-/// What the members of a class have in common.
+/// Identifies a class by what its members have in common.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Traits {
+struct ClassKey {
     pool: SessionId,
     shard: ShardId,
-    /// Replaces the pool's label.
+    /// The members' label, if it is not the pool's.
     label: Option<String>,
-    /// The only key. A lock with a progress timeout can end its lease, so it shares that with no other.
-    key: Option<Vec<u8>>,
+    /// Set for a lock with a progress timeout. It can end its lease, so it shares that with no other key.
+    only_key: Option<Vec<u8>>,
 }
 
 /// Members that can replace each other.
 #[derive(Debug)]
 struct Class {
-    traits: Traits,
+    key: ClassKey,
     kind: PoolKind,
-    /// With the time of their last use.
+    /// The members, each with the time of its last use.
     members: BTreeMap<SessionId, BootTime>,
-    usages: BTreeMap<Key, Usage>,
+    uses: BTreeMap<Key, KeyUse>,
     /// The keys whose acquires may have to move.
     changed: BTreeSet<Key>,
     /// Whether a quota has just refused a request in this shard.
     is_refused: bool,
-    /// Until then, acquires move only to members that are open.
+    /// After such a refusal: until when acquires move only to members that are already open.
     crowded_until: Option<BootTime>,
+    /// When idle members are closed next.
     sweep_at: BootTime,
 }
 
 /// The acquires and holds of one key in a class.
 #[derive(Debug, Default)]
-struct Usage {
+struct KeyUse {
     ops: BTreeSet<OpId>,
+    /// The member in whose line new acquires of the key wait (`lobby`).
     lobby: Option<SessionId>,
-    /// The members before this one have the key, or are in `unsure`. So a crowd needs no long search.
-    searched: Option<SessionId>,
-    unsure: BTreeSet<SessionId>,
+    /// Where the search for a free member resumes, so that a crowd needs no long search. Each earlier
+    /// member has the key, or is in `maybe_free`.
+    search_from: Option<SessionId>,
+    /// The members whose use of the key has changed since the search passed them.
+    maybe_free: BTreeSet<SessionId>,
 }
 
 /// The classes of all pools of a client.
 #[derive(Debug)]
 pub(super) struct Pools {
-    ids: BTreeMap<Traits, ClassId>,
+    ids: BTreeMap<ClassKey, ClassId>,
     classes: Table<ClassId, Class>,
 }
 
@@ -97,22 +101,22 @@ impl Pools {
         self.classes.get_mut(&id).expect("a class lives as long as its members")
     }
 
-    fn usage(&mut self, class: ClassId, key: &Key) -> &mut Usage {
-        self.class(class).usages.entry(key.clone()).or_default()
+    fn key_use(&mut self, class: ClassId, key: &Key) -> &mut KeyUse {
+        self.class(class).uses.entry(key.clone()).or_default()
     }
 }
 
 impl Class {
     /// Returns the members that are closed when they are idle.
     fn spare_members(&self) -> impl Iterator<Item = (&SessionId, &BootTime)> {
-        let keeps_oldest = self.kind == PoolKind::Program && self.traits.key.is_none();
+        let keeps_oldest = self.kind == PoolKind::Program && self.key.only_key.is_none();
         self.members.iter().skip(usize::from(keeps_oldest && !self.is_refused))
     }
 }
 
 impl Op {
-    /// Returns whether its session is one answer away from being rid of it.
-    fn is_about_to_end(&self, now: BootTime) -> bool {
+    /// Returns whether only the reply to its release or cancel is outstanding.
+    fn awaits_last_reply(&self, now: BootTime) -> bool {
         self.is_leaving() && (self.kept_until <= now || self.own.is_some())
     }
 }
@@ -143,9 +147,11 @@ impl Core {
             return Err(Failure::new(ErrorCode::BAD_COMBINATION, text));
         }
         let is_alone = request.options.progress_timeout.is_some() && request.own.is_none();
-        let key = is_alone.then(|| request.key.to_vec());
-        let class =
-            self.class_of(Traits { pool, shard: self.shard_of(&request.key)?, label, key }, kind);
+        let only_key = is_alone.then(|| request.key.to_vec());
+        let class = self.class_of(
+            ClassKey { pool, shard: self.shard_of(&request.key)?, label, only_key },
+            kind,
+        );
         let member = self.member_for(class, request);
         self.plan_sweep(class);
         member
@@ -172,7 +178,7 @@ impl Core {
         let Some(op) = self.ops.get(&id) else { return };
         let Some(class) = self.class_of_op(op) else { return };
         self.pools.class(class).members.insert(op.session, self.now);
-        self.pools.usage(class, &op.key).ops.insert(id);
+        self.pools.key_use(class, &op.key).ops.insert(id);
         self.open_lobby(class, id);
     }
 
@@ -193,7 +199,7 @@ impl Core {
 
     /// Notes that a quota has refused any request of this client, for which pools may have to make room.
     pub(super) fn quota_reached(&mut self, shard: ShardId) {
-        for id in self.pools.classes.ids(|class| class.traits.shard == shard) {
+        for id in self.pools.classes.ids(|class| class.key.shard == shard) {
             self.pools.class(id).is_refused = true;
             self.timers.set(Timer::Class(id), self.now);
         }
@@ -209,7 +215,7 @@ impl Core {
         }
         let mut changed = std::mem::take(&mut class.changed);
         if is_refused || may_grow_again {
-            changed = class.usages.keys().cloned().collect();
+            changed = class.uses.keys().cloned().collect();
         }
         for key in changed {
             if is_refused {
@@ -230,10 +236,10 @@ impl Core {
         let may_move = self.may_leave_lobby(&self.pools.classes[&id], &key);
         let class = self.pools.class(id);
         class.members.insert(member, self.now);
-        let Some(usage) = class.usages.get_mut(&key) else { return };
-        usage.unsure.insert(member);
+        let Some(usage) = class.uses.get_mut(&key) else { return };
+        usage.maybe_free.insert(member);
         if ended.is_some_and(|op| usage.ops.remove(&op)) && usage.ops.is_empty() {
-            class.usages.remove(&key);
+            class.uses.remove(&key);
         } else if may_move {
             class.changed.insert(key);
             self.timers.set(Timer::Class(id), self.now);
@@ -258,9 +264,9 @@ impl Core {
         let unchanged =
             class.spare_members().filter(|(_, used)| self.now.since(**used) >= idle_for);
         let mut idle: BTreeSet<SessionId> = unchanged.map(|(member, _)| *member).collect();
-        idle.retain(|it| self.lease_state(*it, class.traits.shard) != LeaseState::Busy);
+        idle.retain(|it| self.lease_state(*it, class.key.shard) != LeaseState::Busy);
         if !idle.is_empty() {
-            for op in class.usages.values().flat_map(|usage| &usage.ops) {
+            for op in class.uses.values().flat_map(|usage| &usage.ops) {
                 idle.remove(&self.ops[op].session);
             }
         }
@@ -276,16 +282,17 @@ impl Core {
     fn free_member(&mut self, id: ClassId, key: &Key) -> Result<SessionId, Failure> {
         let class = &self.pools.classes[&id];
         let is_free = |member: &SessionId| self.is_free(class, *member, key);
-        let usage = class.usages.get(key);
-        let unsure = usage.and_then(|usage| usage.unsure.iter().copied().find(is_free));
-        let from = usage.and_then(|usage| usage.searched).unwrap_or(SessionId(0));
-        let found = unsure.or_else(|| class.members.range(from..).map(|(id, _)| *id).find(is_free));
+        let usage = class.uses.get(key);
+        let maybe_free = usage.and_then(|usage| usage.maybe_free.iter().copied().find(is_free));
+        let from = usage.and_then(|usage| usage.search_from).unwrap_or(SessionId(0));
+        let found =
+            maybe_free.or_else(|| class.members.range(from..).map(|(id, _)| *id).find(is_free));
         let member = found.map_or_else(|| self.add_member(id), Ok)?;
-        if let Some(usage) = self.pools.class(id).usages.get_mut(key) {
-            if let Some(member) = unsure {
-                usage.unsure = usage.unsure.split_off(&member);
+        if let Some(usage) = self.pools.class(id).uses.get_mut(key) {
+            if let Some(member) = maybe_free {
+                usage.maybe_free = usage.maybe_free.split_off(&member);
             } else {
-                (usage.searched, usage.unsure) = (Some(member), BTreeSet::new());
+                (usage.search_from, usage.maybe_free) = (Some(member), BTreeSet::new());
             }
         }
         Ok(member)
@@ -298,18 +305,18 @@ impl Core {
         };
         let Some(line) = lease.lines.get(key) else { return lease.lines.len() < KEYS_MAX };
         line.waiting.is_empty()
-            && line.ahead.iter().all(|op| self.ops[op].is_about_to_end(self.now))
+            && line.ahead.iter().all(|op| self.ops[op].awaits_last_reply(self.now))
     }
 
     fn lease_of_member(&self, class: &Class, member: SessionId) -> Option<&Lease> {
-        let key = self.sessions.get(&member)?.leases.get(&class.traits.shard)?;
+        let key = self.sessions.get(&member)?.leases.get(&class.key.shard)?;
         Some(&self.leases[key])
     }
 
     fn add_member(&mut self, id: ClassId) -> Result<SessionId, Failure> {
-        let traits = &self.pools.classes[&id].traits;
-        let pool = &self.sessions[&traits.pool];
-        let label = traits.label.as_ref().unwrap_or(&pool.label).clone();
+        let class_key = &self.pools.classes[&id].key;
+        let pool = &self.sessions[&class_key.pool];
+        let label = class_key.label.as_ref().unwrap_or(&pool.label).clone();
         let member = self.add_session(pool.ttl, label, pool.secret, Role::Member(id))?;
         self.pools.class(id).members.insert(member, self.now);
         Ok(member)
@@ -320,17 +327,17 @@ impl Core {
         self.end_session(member);
     }
 
-    fn class_of(&mut self, traits: Traits, kind: PoolKind) -> ClassId {
-        if let Some(id) = self.pools.ids.get(&traits) {
+    fn class_of(&mut self, class_key: ClassKey, kind: PoolKind) -> ClassId {
+        if let Some(id) = self.pools.ids.get(&class_key) {
             return *id;
         }
         let id = ClassId(self.fresh());
-        self.pools.ids.insert(traits.clone(), id);
+        self.pools.ids.insert(class_key.clone(), id);
         let class = Class {
-            traits,
+            key: class_key,
             kind,
             members: BTreeMap::new(),
-            usages: BTreeMap::new(),
+            uses: BTreeMap::new(),
             changed: BTreeSet::new(),
             is_refused: false,
             crowded_until: None,
@@ -346,14 +353,15 @@ impl Core {
     }
 
     fn classes_of(&self, pool: SessionId) -> Vec<ClassId> {
-        let first = Traits { pool, shard: ShardId(0), label: None, key: None };
-        let classes = self.pools.ids.range(first..).take_while(|(traits, _)| traits.pool == pool);
+        let first = ClassKey { pool, shard: ShardId(0), label: None, only_key: None };
+        let classes =
+            self.pools.ids.range(first..).take_while(|(class_key, _)| class_key.pool == pool);
         classes.map(|(_, id)| *id).collect()
     }
 
     fn remove_class(&mut self, id: ClassId) {
         let class = self.pools.classes.remove(&id).expect("the caller has found it");
-        self.pools.ids.remove(&class.traits);
+        self.pools.ids.remove(&class.key);
         self.timers.cancel(Timer::Class(id));
     }
 }

@@ -7,8 +7,9 @@
 use std::sync::Arc;
 
 use leasehold_protocol::reply::Reply;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::oneshot;
 
+use super::signal::Signal;
 use crate::core::{CallId, Event, Held, HoldCell, OpId, SessionId, Table, WatchId};
 use crate::error::Failure;
 use crate::metrics::HoldLog;
@@ -16,7 +17,7 @@ use crate::metrics::HoldLog;
 /// Receives a result.
 pub(crate) type Answer<T> = oneshot::Receiver<Result<T, Failure>>;
 /// Whoever waits for a result of this kind.
-pub(super) type Waiter<T> = oneshot::Sender<Result<T, Failure>>;
+pub(crate) type Waiter<T> = oneshot::Sender<Result<T, Failure>>;
 
 /// The caller that waits for the result of one id.
 #[derive(Debug)]
@@ -28,7 +29,7 @@ pub(crate) enum Completion {
     /// Any number of callers may wait for the end of a session.
     Closed(Vec<Waiter<()>>),
     /// Of a watch's items. It stays until the watch is dropped.
-    Watched(Arc<Notify>),
+    Watched(Arc<Signal>),
 }
 
 impl Completion {
@@ -43,7 +44,7 @@ impl Completion {
                     drop(waiter.send(Err(failure.clone())));
                 }
             }
-            Self::Watched(ready) => ready.notify_one(),
+            Self::Watched(ready) => ready.set(),
         }
     }
 }
@@ -86,7 +87,7 @@ impl Delivery {
                     drop(waiter.send(result.clone()));
                 }
             }
-            (Completion::Watched(ready), Event::Watched { .. }) => ready.notify_one(),
+            (Completion::Watched(ready), Event::Watched { .. }) => ready.set(),
             (completion, event) => panic!("{event:?} is no result for {completion:?}"),
         }
     }
@@ -111,8 +112,8 @@ impl Completions {
         self.wait(op.0, Completion::Acquired)
     }
 
-    pub(super) fn of_release(&mut self, op: OpId) -> Answer<()> {
-        self.wait(op.0, Completion::Done)
+    pub(super) fn of_release(&mut self, op: OpId, waiter: Waiter<()>) {
+        self.0.insert(op.0, Completion::Done(waiter));
     }
 
     /// Of a renewal or a change.
@@ -133,8 +134,8 @@ impl Completions {
         receiver
     }
 
-    pub(super) fn of_watch(&mut self, watch: WatchId) -> Arc<Notify> {
-        let ready = Arc::new(Notify::new());
+    pub(super) fn of_watch(&mut self, watch: WatchId) -> Arc<Signal> {
+        let ready = Arc::new(Signal::default());
         self.0.insert(watch.0, Completion::Watched(Arc::clone(&ready)));
         ready
     }

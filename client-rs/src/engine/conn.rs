@@ -5,7 +5,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold_dial::Name;
 use leasehold_protocol::error::ErrorCode;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::sync::Notify;
@@ -20,6 +19,8 @@ use crate::error::Failure;
 
 /// Number of bytes read at a time.
 const READ_LEN: usize = 32 * 1024;
+/// Number of bytes that the core gets at a time: about a dozen replies, so that no caller waits long.
+const FEED_LEN: usize = 1024;
 /// How long a connection outlasts a change of the keys, whose files may still be being written. The
 /// pause doubles with each refusal of the new keys.
 const REPLACE_AFTER: Duration = Duration::from_millis(500);
@@ -50,7 +51,7 @@ pub(super) fn start(
     greeted: Option<Greeted>,
 ) {
     inner.links.insert(conn, Link::default());
-    engine.runtime.spawn(run(Arc::clone(engine), conn, addr, greeted.map(Box::new)));
+    engine.spawn(run(Arc::clone(engine), conn, addr, greeted.map(Box::new)));
 }
 
 async fn run(engine: Arc<Engine>, conn: ConnId, addr: String, greeted: Option<Box<Greeted>>) {
@@ -93,7 +94,7 @@ async fn serve(
     }
     engine.keyring.refresh().await;
     let literal = || addr.parse().expect("it is no name");
-    let greeted = match Name::of(addr) {
+    let greeted = match engine.threads.name_of(addr) {
         Some(name) => dial::dial(engine, conn, &name).await,
         // There are no keys to choose from, so the core can make the handshake.
         None if engine.keyring.is_empty() => {
@@ -215,9 +216,14 @@ async fn read(
         if len == 0 {
             return Ok(());
         }
-        engine.enter(|inner, now| {
-            inner.burst.end();
-            inner.core.feed(now, conn, &buffer[..len]);
-        });
+        for (index, bytes) in buffer[..len].chunks(FEED_LEN).enumerate() {
+            engine.give_way();
+            engine.enter(|inner, now| {
+                if index == 0 {
+                    inner.burst.end();
+                }
+                inner.core.feed(now, conn, bytes);
+            });
+        }
     }
 }

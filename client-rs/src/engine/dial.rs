@@ -174,7 +174,10 @@ async fn greet(
 pub(super) async fn prefetch<T>(engine: &Engine) -> T {
     tokio::time::sleep(PREFETCH_AFTER).await;
     let nodes = engine.lock().core.nodes();
-    nodes.iter().filter_map(|(_, addr)| Name::of(addr)).for_each(|name| name.prefetch());
+    nodes
+        .iter()
+        .filter_map(|(_, addr)| engine.threads.name_of(addr))
+        .for_each(|name| name.prefetch());
     std::future::pending().await
 }
 

@@ -16,6 +16,7 @@ use tokio::time::timeout;
 use super::{Engine, shielded};
 use crate::config::{Config, CredentialFiles, Credentials, read_secret, read_token};
 use crate::error::Error;
+use crate::threads::Threads;
 #[cfg(feature = "tls")]
 use crate::tls::Tls;
 
@@ -134,13 +135,12 @@ impl Keyring {
         self.reserve.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn read_files(&self) -> Option<(Keys, Vec<String>)> {
+    async fn read_files(&self, threads: &Threads) -> Option<(Keys, Vec<String>)> {
         let (keys, files) = (self.newest(), self.files.clone());
         let (sender, mut receiver) = mpsc::channel(1);
         let read = move || drop(sender.try_send(keys.reread(&files)));
-        let thread = std::thread::Builder::new().name("leasehold-files".to_owned());
         // A process that may start no more threads must still get its new keys.
-        if thread.spawn(read.clone()).is_err() {
+        if threads.spawn("leasehold-files", read.clone()).is_err() {
             read();
         }
         drop(read);
@@ -157,7 +157,7 @@ pub(super) async fn follow_files<T>(engine: &Arc<Engine>) -> T {
         } else {
             keyring.wanted.notified().await;
         }
-        let Some((keys, problems)) = keyring.read_files().await else { continue };
+        let Some((keys, problems)) = keyring.read_files(&engine.threads).await else { continue };
         for problem in problems.iter().filter(|problem| !logged.contains(*problem)) {
             shielded(|| tracing::warn!("the client goes on with its old credentials: {problem}"));
         }

@@ -8,7 +8,7 @@
 //!
 //! Background work is one timer task per client and one task per connection, on the runtime in
 //! which the client was made. They end when the client and everything made from it are dropped and
-//! the last requests have been handed to the sockets.
+//! the last requests have been handed to the sockets. A blocked task does not stop them (`rescue`).
 //!
 //! A panic under the lock is a fault of this library. The state may then be anything, so it is
 //! discarded: all holds are lost at once, all waits fail, and later calls are refused.
@@ -18,23 +18,31 @@ pub(crate) mod completions;
 mod conn;
 pub(crate) mod dial;
 mod keyring;
+pub(crate) mod releases;
+mod rescue;
+pub(crate) mod signal;
 pub(crate) mod worker;
 mod write;
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
 use std::time::Duration;
 
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::reply::Reply;
-use tokio::runtime::Handle;
+use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::{Notify, oneshot, watch};
+use tokio::task::JoinSet;
 
 use self::alarm::Alarm;
 use self::completions::{Answer, Completion, Completions, Delivery, Waiter};
 use self::conn::Link;
 use self::keyring::{Keyring, follow_files};
+use self::releases::Releases;
+use self::rescue::Tasks;
+use self::signal::Signal;
 use self::write::{Burst, Outlet};
 use crate::client::runtime_ended;
 use crate::clock::{BootTime, sleep_for};
@@ -45,9 +53,12 @@ use crate::error::{Error, Failure};
 use crate::metrics::{HoldLog, Metrics};
 #[cfg(target_os = "linux")]
 use crate::process_guard::Reporter;
+use crate::threads::Threads;
 
 /// How long the tasks continue after the last handle was dropped, to release what is still held.
 const GOODBYE: Duration = Duration::from_secs(1);
+/// How long a reader lets another thread go first. A thread that sleeps needs about that long to wake.
+const GIVE_WAY: Duration = Duration::from_micros(100);
 
 #[derive(Debug)]
 pub(crate) struct Inner {
@@ -63,6 +74,8 @@ pub(crate) struct Inner {
     ended: bool,
     /// Time at which the timer task will wake.
     wakes_at: BootTime,
+    /// Whether the core was entered since the watchdog's last check.
+    was_used: bool,
     /// The metrics that are counted here.
     pub(crate) counters: Metrics,
 }
@@ -71,8 +84,14 @@ pub(crate) struct Inner {
 #[derive(Debug)]
 pub(crate) struct Engine {
     inner: Mutex<Inner>,
+    /// The number of threads that wait for `inner`.
+    contenders: AtomicUsize,
+    releases: Releases,
     timer: Notify,
     runtime: Handle,
+    /// Only on a multi-thread runtime.
+    tasks: Option<Tasks>,
+    pub(crate) threads: Threads,
     keyring: Keyring,
     /// Set when the nodes first refuse the client's credential.
     pub(crate) refusal: watch::Sender<Option<Failure>>,
@@ -98,16 +117,22 @@ impl Engine {
             ends_at: None,
             ended: false,
             wakes_at: BootTime(0),
+            was_used: false,
             counters: Metrics::default(),
         };
         let alarm = Alarm::new().map_err(|error| {
             let text = format!("the client cannot set a timer: {error}");
             Failure::new(ErrorCode::INTERNAL, text)
         })?;
+        let runtime = Handle::current();
         let engine = Arc::new(Self {
             inner: Mutex::new(inner),
+            contenders: AtomicUsize::new(0),
+            releases: Releases::default(),
             timer: Notify::new(),
-            runtime: Handle::current(),
+            tasks: (runtime.runtime_flavor() == RuntimeFlavor::MultiThread).then(Tasks::default),
+            runtime,
+            threads: Threads::of(config)?,
             keyring: Keyring::open(config)?,
             refusal: watch::Sender::new(None),
             #[cfg(target_os = "linux")]
@@ -118,13 +143,17 @@ impl Engine {
             engine.lock().core.begin_lease_reports();
         }
         let end = End(Arc::clone(&engine));
-        engine.runtime.spawn(async move {
+        engine.spawn(async move {
             tokio::select! {
                 biased;
                 () = run_timer(end.engine(), alarm) => {}
+                never = releases::start_left(end.engine()) => never,
                 never = follow_files(end.engine()) => never,
             }
         });
+        if engine.tasks.is_some() {
+            rescue::watch(&engine);
+        }
         Ok(engine)
     }
 
@@ -133,18 +162,74 @@ impl Engine {
         &self.runtime
     }
 
+    /// Starts a task that renewals depend on.
+    fn spawn(&self, future: impl Future<Output = ()> + Send + 'static) {
+        match &self.tasks {
+            Some(tasks) => self.runtime.spawn(tasks.add(Box::pin(future))),
+            None => self.runtime.spawn(future),
+        };
+    }
+
+    /// Sleeps on any executor. Outside tokio, it fails if the client's runtime ends.
+    pub(crate) async fn sleep(&self, duration: Duration) -> Result<(), Failure> {
+        if Handle::try_current().is_ok() {
+            tokio::time::sleep(duration).await;
+            return Ok(());
+        }
+        // Dropping the set cancels the timer.
+        let mut timer = JoinSet::new();
+        timer.spawn_on(async move { tokio::time::sleep(duration).await }, &self.runtime);
+        timer.join_next().await.and_then(Result::ok).ok_or_else(runtime_ended)
+    }
+
+    // `enter` has dealt with a panic before it released the lock, so poison means nothing.
+
+    fn try_lock(&self) -> Option<MutexGuard<'_, Inner>> {
+        match self.inner.try_lock() {
+            Ok(inner) => Some(inner),
+            Err(TryLockError::Poisoned(inner)) => Some(inner.into_inner()),
+            Err(TryLockError::WouldBlock) => None,
+        }
+    }
+
     pub(super) fn lock(&self) -> MutexGuard<'_, Inner> {
-        // `enter` has dealt with a panic before it released the lock.
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.try_lock().unwrap_or_else(|| {
+            self.contenders.fetch_add(1, Ordering::Relaxed);
+            let inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
+            self.contenders.fetch_sub(1, Ordering::Relaxed);
+            inner
+        })
+    }
+
+    /// Lets a thread that waits for the lock go first. The mutex is not fair: whoever has just released
+    /// it takes it again before a sleeping thread has woken.
+    fn give_way(&self) {
+        let contenders = || self.contenders.load(Ordering::Relaxed);
+        let before = contenders();
+        if before > 0 {
+            let until = BootTime::now().after(GIVE_WAY);
+            while contenders() >= before && BootTime::now() < until {
+                std::thread::yield_now();
+            }
+        }
     }
 
     /// Calls the core and carries out what it asks for.
     pub(crate) fn enter<T>(self: &Arc<Self>, entry: impl FnOnce(&mut Inner, BootTime) -> T) -> T {
-        let mut inner = self.lock();
+        self.enter_locked(self.lock(), entry)
+    }
+
+    fn enter_locked<T>(
+        self: &Arc<Self>,
+        mut inner: MutexGuard<'_, Inner>,
+        entry: impl FnOnce(&mut Inner, BootTime) -> T,
+    ) -> T {
+        inner.was_used = true;
         let now = BootTime::now();
         let done = catch_unwind(AssertUnwindSafe(|| {
+            let refusals = self.releases.start(&mut inner, now);
             let result = entry(&mut inner, now);
-            let deliveries = self.pump(&mut inner, now);
+            let deliveries = self.pump(&mut inner, now, refusals);
             (result, deliveries, self.pump_outputs(&mut inner, now))
         }));
         let (result, deliveries, outlet) = match done {
@@ -194,8 +279,12 @@ impl Engine {
 
     /// Takes the core's events and its next deadline. The caller sends the deliveries after it has
     /// released the lock.
-    fn pump(&self, inner: &mut Inner, now: BootTime) -> Vec<Delivery> {
-        let mut deliveries = Vec::new();
+    fn pump(
+        &self,
+        inner: &mut Inner,
+        now: BootTime,
+        mut deliveries: Vec<Delivery>,
+    ) -> Vec<Delivery> {
         let mut log = HoldLog::default();
         while let Some(event) = inner.core.poll_event() {
             inner.counters.count(&event);
@@ -225,8 +314,7 @@ impl Engine {
 
     /// Called when all handles were dropped.
     pub(crate) fn say_goodbye(self: &Arc<Self>) {
-        let mut inner = self.lock();
-        inner.ends_at = Some(BootTime::now().after(GOODBYE));
+        self.enter(|inner, now| inner.ends_at = Some(now.after(GOODBYE)));
         self.timer.notify_one();
     }
 }
@@ -237,10 +325,6 @@ type Entered<Id, T> = Result<(Id, Answer<T>), Failure>;
 impl Inner {
     pub(crate) fn await_acquire(&mut self, op: Result<OpId, Failure>) -> Entered<OpId, Held> {
         op.map(|op| (op, self.completions.of_acquire(op)))
-    }
-
-    pub(crate) fn await_release(&mut self, op: Result<OpId, Failure>) -> Entered<OpId, ()> {
-        op.map(|op| (op, self.completions.of_release(op)))
     }
 
     /// Resolves at the end of a renewal or of a change.
@@ -268,7 +352,7 @@ impl Inner {
     }
 
     /// Signalled when a watch has items.
-    pub(crate) fn await_watch(&mut self, watch: WatchId) -> Arc<Notify> {
+    pub(crate) fn await_watch(&mut self, watch: WatchId) -> Arc<Signal> {
         self.completions.of_watch(watch)
     }
 
@@ -362,6 +446,7 @@ impl Drop for End {
         let left = inner.completions.fail_all(&runtime_ended());
         drop(inner);
         deliver(left);
+        shielded(|| self.0.releases.end());
     }
 }
 
@@ -390,7 +475,7 @@ async fn run_timer(engine: &Arc<Engine>, alarm: Alarm) {
 #[cfg(test)]
 mod tests {
     use std::pin::pin;
-    use std::sync::atomic::{AtomicBool, Ordering};
+    use std::sync::atomic::AtomicBool;
     use std::task::{Context, Wake};
 
     use leasehold_protocol::request::Request;
@@ -505,6 +590,38 @@ mod tests {
         let second = ping(&engine, Duration::from_millis(40)).expect("room");
         assert!(second.await.expect("answered").is_err(), "nobody listens there");
         engine.say_goodbye();
+    }
+
+    #[tokio::test]
+    async fn hot_calls_and_releases_do_not_wait_for_the_lock() {
+        let server = leasehold_fake::TestServer::start();
+        let client = crate::Client::connect(&server.endpoint()).await.expect("connected");
+        let session = client.session(Duration::from_mins(10)).expect("in range");
+        let dropped = session.lock("dropped").await.expect("free");
+        let awaited = session.lock("awaited").await.expect("free");
+        let mut observation = client.election("e").observe().expect("accepted");
+        observation.next().await.expect("an item").expect("vacant");
+        let mut context = Context::from_waker(std::task::Waker::noop());
+        assert!(!dropped.is_wanted() && pin!(observation.next()).poll(&mut context).is_pending());
+        let (monitor, mut released) = (dropped.monitor(), Box::pin(awaited.release()));
+
+        let (done, calls) = std::sync::mpsc::channel();
+        std::thread::scope(|scope| {
+            let _inner = client.inner.engine.lock();
+            scope.spawn(|| {
+                let mut context = Context::from_waker(std::task::Waker::noop());
+                dropped.progress();
+                assert!(!dropped.remaining().is_zero() && !dropped.is_wanted());
+                assert!(pin!(observation.next()).poll(&mut context).is_pending());
+                assert!(released.as_mut().poll(&mut context).is_pending());
+                drop(dropped);
+                done.send(monitor.state())
+            });
+            let state = calls.recv_timeout(Duration::from_secs(30)).expect("no call waits");
+            assert_eq!(state, crate::HoldState::Released);
+        });
+        released.await.expect("confirmed");
+        drop(session.lock("dropped").wait(Duration::from_secs(30)).await.expect("free"));
     }
 
     #[test]

@@ -1,12 +1,15 @@
 //! `Worker`: a thread with a runtime of its own, for programs that have none.
 
-use std::io;
 use std::sync::{Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::oneshot;
+
+use crate::config::Config;
+use crate::error::Error;
+use crate::threads::{Threads, no_thread};
 
 /// How long the thread goes on after its client was dropped, to send the last releases.
 pub(crate) const LINGER: Duration = Duration::from_secs(1);
@@ -22,14 +25,18 @@ pub struct Worker {
 }
 
 impl Worker {
-    /// Starts the thread.
-    pub fn start() -> io::Result<Self> {
-        let runtime =
-            Builder::new_current_thread().enable_all().thread_name("leasehold").build()?;
+    /// Starts the thread, on the CPUs of these settings.
+    pub fn start(config: &Config) -> Result<Self, Error> {
+        let threads = Threads::of(config)?;
+        if threads.depend_on_caller() {
+            tracing::warn!("the client's thread has no CPU besides that of its real-time caller");
+        }
+        let runtime = Builder::new_current_thread().enable_all().build();
+        let runtime = runtime.map_err(|error| no_thread(&error))?;
         let (stop, stopped) = oneshot::channel();
-        let handle = runtime.handle().clone();
-        let thread = thread::Builder::new().name("leasehold".to_owned());
-        let thread = thread.spawn(move || run(runtime, stopped))?;
+        let (handle, runtime) = (runtime.handle().clone(), Owned(Some(runtime)));
+        let thread = threads.spawn("leasehold", move || runtime.run(stopped));
+        let thread = thread.map_err(|error| no_thread(&error))?;
         Ok(Self { runtime: handle, stop: Mutex::new(Some(stop)), thread: Mutex::new(Some(thread)) })
     }
 
@@ -62,16 +69,30 @@ impl Drop for Worker {
     }
 }
 
-fn run(runtime: Runtime, stopped: oneshot::Receiver<Duration>) {
-    runtime.block_on(async {
-        let linger = stopped.await.unwrap_or(LINGER);
-        let tasks = runtime.metrics();
-        let done = async {
-            while tasks.num_alive_tasks() > 0 {
-                tokio::time::sleep(LINGER_STEP).await;
-            }
-        };
-        let _ = tokio::time::timeout(linger, done).await;
-    });
-    runtime.shutdown_background();
+/// The thread's runtime, which ends without blocking. If the thread cannot be started, it ends in the
+/// caller's runtime, where tokio forbids an ordinary drop.
+struct Owned(Option<Runtime>);
+
+impl Owned {
+    fn run(self, stopped: oneshot::Receiver<Duration>) {
+        let Some(runtime) = &self.0 else { return };
+        runtime.block_on(async {
+            let linger = stopped.await.unwrap_or(LINGER);
+            let tasks = runtime.metrics();
+            let done = async {
+                while tasks.num_alive_tasks() > 0 {
+                    tokio::time::sleep(LINGER_STEP).await;
+                }
+            };
+            let _ = tokio::time::timeout(linger, done).await;
+        });
+    }
+}
+
+impl Drop for Owned {
+    fn drop(&mut self) {
+        if let Some(runtime) = self.0.take() {
+            runtime.shutdown_background();
+        }
+    }
 }

@@ -5,23 +5,32 @@ use std::time::Duration;
 use crate::clock::BootTime;
 
 const PAUSE_MIN: Duration = Duration::from_secs(1);
-const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// Work that has run for this long counts as healthy again.
+pub(super) const PAUSE_MAX: Duration = Duration::from_secs(30);
 
 /// When a run of a partition's work starts, and how long after the last failure that is at least.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Start {
     pub(super) at: BootTime,
     pause: Duration,
+    /// How many runs in a row have failed before this one.
+    pub(super) failures: u32,
 }
 
 impl Start {
     /// `failed` has the start and the end of the previous run, if that run has failed.
     pub(super) fn plan(now: BootTime, failed: Option<(Self, BootTime)>) -> Self {
-        let Some((last, end)) = failed else { return Self { at: now, pause: Duration::ZERO } };
-        let was_healthy = end.since(last.at) >= PAUSE_MAX;
-        let pause =
-            if was_healthy { PAUSE_MIN } else { (2 * last.pause).clamp(PAUSE_MIN, PAUSE_MAX) };
-        Self { at: now.max(end.after(pause)), pause }
+        let healthy = Self { at: now, pause: Duration::ZERO, failures: 0 };
+        let Some((last, end)) = failed else { return healthy };
+        let last = if end.since(last.at) >= PAUSE_MAX { healthy } else { last };
+        let pause = (2 * last.pause).clamp(PAUSE_MIN, PAUSE_MAX);
+        Self { at: now.max(end.after(pause)), pause, failures: last.failures.saturating_add(1) }
+    }
+
+    /// Plans a run again whose partition moved during the pause. The work gets a new series of
+    /// attempts, but the pause stays long, so workers that all fail do not take turns quickly.
+    pub(super) fn resume(self, now: BootTime) -> Self {
+        Self { at: now.max(self.at), failures: 0, ..self }
     }
 }
 

@@ -1,17 +1,19 @@
 //! The task behind a `Worker`: connects a `Member` to the cluster, the clock and the program.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::Token;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::Group;
-use super::keys::{Keys, Role, count_value};
+use super::keys::{Keys, Role, count_value, failing_value};
 use super::member::{Action, Member};
 use super::partition::{Partition, Tenure};
+use super::restarts::Restarts;
 use crate::client::{random_secret, runtime_ended};
 use crate::clock::BootTime;
 use crate::core::{HoldState, LossCause};
@@ -35,6 +37,9 @@ pub(super) struct Driver {
     id: u64,
     session: Session,
     member: Member,
+    restarts: Restarts,
+    /// The failing partitions, for the task that holds the worker's key.
+    failing: watch::Sender<Vec<u32>>,
     watch: Watch,
     is_watching: bool,
     /// The locks that `join` has taken, until the member asks for them.
@@ -58,6 +63,8 @@ impl Driver {
             id: u128::from_le_bytes(random_secret()?.0) as u64,
             session: client.session(group.ttl)?,
             member: Member::new(keys.clone(), shard, group.partitions),
+            restarts: Restarts::new(group.backs_off),
+            failing: watch::Sender::default(),
             watch: client.watch(WatchTarget::prefix(keys.prefix.clone()), WatchFrom::State)?,
             is_watching: true,
             initial: BTreeMap::new(),
@@ -87,7 +94,9 @@ impl Driver {
     /// Runs until `leave` resolves or the cluster refuses something, and then hands everything over.
     pub(super) async fn run(mut self, mut leave: oneshot::Receiver<()>) -> Result<(), Error> {
         let result = loop {
-            for action in self.member.decide(BootTime::now()) {
+            let now = BootTime::now();
+            self.note_failures(now);
+            for action in self.member.decide(now) {
                 match action {
                     Action::Acquire(role) => self.acquire(role),
                     Action::GiveUp(role) => drop(self.wanted.remove(&role)),
@@ -96,7 +105,8 @@ impl Driver {
             if let Some(result) = self.member.outcome() {
                 break result.map_err(|error| explain(&self.group, error));
             }
-            let pause = self.member.next_deadline().map(|at| at.since(BootTime::now()));
+            let deadlines = [self.member.next_deadline(), self.restarts.next_deadline()];
+            let pause = deadlines.into_iter().flatten().min().map(|at| at.since(BootTime::now()));
             tokio::select! {
                 _ = &mut leave, if !leave.is_terminated() => self.member.leave(BootTime::now(), Ok(())),
                 item = self.watch.next(), if self.is_watching => self.follow(item),
@@ -112,6 +122,12 @@ impl Driver {
         };
         let closed = self.session.close().await;
         result.and(closed)
+    }
+
+    fn note_failures(&mut self, now: BootTime) {
+        self.member.step_back_if(|number| self.restarts.is_hopeless(now, number));
+        let failing = self.restarts.failing(now);
+        self.failing.send_if_modified(|shown| std::mem::replace(shown, failing) != *shown);
     }
 
     /// Passes on an item of the watch, and all that have arrived with it.
@@ -144,11 +160,20 @@ impl Driver {
             Report::Partition(partition) => {
                 let role = Role::Partition(partition.number());
                 if self.member.granted(now, role, partition.token(), self.is_pinned()) {
-                    self.tasks.spawn(deliver(partition, self.out.clone()));
+                    let start = self.restarts.plan(now, &partition);
+                    // Work without a pause counts as hopeless only at this moment.
+                    self.member.step_back_if(|number| self.restarts.is_hopeless(now, number));
+                    if start > now {
+                        partition.monitor().hold().progress_at(start);
+                    }
+                    self.tasks.spawn(deliver(partition, start.since(now), self.out.clone()));
                 }
             }
             Report::Forced(token) => self.member.forced(token, now.after(self.group.lock_delay)),
             Report::Ended(role, result) => {
+                if let Role::Partition(number) = role {
+                    self.restarts.ended(number);
+                }
                 self.initial.clear();
                 self.wanted.remove(&role);
                 self.member.ended(now, role, result);
@@ -180,7 +205,7 @@ impl Driver {
             (self.initial.remove(&role), self.group.grace.unwrap_or(self.group.ttl));
         let (wanted, stop) = oneshot::channel();
         self.wanted.insert(role, wanted);
-        let worker = self.out.clone();
+        let (worker, failing) = (self.out.clone(), self.failing.subscribe());
         self.tasks.spawn(async move {
             let report = |report| drop(reporter.send(report));
             let result = if let Role::Partition(number) = role {
@@ -203,7 +228,10 @@ impl Driver {
                 let hold = async {
                     let guard = if let Some(guard) = initial { guard } else { request.await? };
                     report(Report::Granted(role, guard.monitor()));
-                    guard.lost().await;
+                    tokio::select! {
+                        _ = guard.lost() => {}
+                        () = publish(&guard, failing), if role == Role::Worker => {}
+                    }
                     Ok(false)
                 };
                 tokio::select! {
@@ -216,12 +244,30 @@ impl Driver {
     }
 }
 
-/// Passes a partition to the program, unless it must stop before the channel has room.
-async fn deliver(partition: Partition, out: mpsc::Sender<Partition>) {
+/// Passes a partition to the program after its pause, unless it must stop before that.
+async fn deliver(partition: Partition, pause: Duration, out: mpsc::Sender<Partition>) {
     let monitor = partition.monitor();
+    let delivered = async {
+        if !pause.is_zero() {
+            sleep(pause).await;
+        }
+        out.send(partition).await
+    };
     tokio::select! {
-        _ = out.send(partition) => {}
+        _ = delivered => {}
         () = monitor.stopping() => {}
+    }
+}
+
+/// Keeps the failing partitions in the value of the worker's key, for `Client::group_status`.
+async fn publish(key: &Guard, mut failing: watch::Receiver<Vec<u32>>) {
+    if !failing.borrow().is_empty() {
+        failing.mark_changed();
+    }
+    while failing.changed().await.is_ok() {
+        let value = failing_value(&failing.borrow_and_update());
+        // The value is only for display, so a refusal changes nothing.
+        let _ = key.set_value(value).await;
     }
 }
 

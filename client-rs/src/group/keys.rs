@@ -3,7 +3,7 @@
 //! | key below `NAME/{group}/` | held by |
 //! |---|---|
 //! | `0`, `1`, … | the owner of that partition, with the value `partitions=COUNT` (empty in 0.2.0) |
-//! | `worker-ID` | one worker, while it is a member |
+//! | `worker-ID` | one worker, while it is a member; the value `failing=0,3` names partitions whose work fails |
 //! | `size` | every member, and every worker that is still leaving: a semaphore with as many permits as there are partitions |
 //!
 //! The tag puts all of them into one shard. So every worker sees their changes in the same order, and
@@ -17,6 +17,19 @@ use crate::error::Error;
 const SIZE: &str = "size";
 const WORKER: &str = "worker-";
 const COUNT: &str = "partitions=";
+const FAILING: &str = "failing=";
+
+/// Returns the value of a worker's key. It fits into a value even if all 1,024 partitions fail.
+pub(super) fn failing_value(partitions: &[u32]) -> String {
+    let numbers: Vec<String> = partitions.iter().map(u32::to_string).collect();
+    format!("{FAILING}{}", numbers.join(","))
+}
+
+/// Reads the result of `failing_value`.
+pub(super) fn failing_of(value: &[u8]) -> Vec<u32> {
+    let list = str::from_utf8(value).ok().and_then(|value| value.strip_prefix(FAILING));
+    list.unwrap_or_default().split(',').filter_map(|number| number.parse().ok()).collect()
+}
 
 /// Returns the value with which a worker of this many partitions holds each of them.
 pub(super) fn count_value(partitions: u32) -> String {
@@ -95,7 +108,8 @@ impl Keys {
 
 #[cfg(test)]
 mod tests {
-    use leasehold_protocol::shard::shard_of;
+    use leasehold_protocol::limits::PERMITS_MAX;
+    use leasehold_protocol::shard::{check_value, shard_of};
 
     use super::*;
 
@@ -108,6 +122,12 @@ mod tests {
             ["10", "worker-00000000000000ff", "size"].map(|it| format!("a/b/{{group}}/{it}"))
         );
         assert_eq!(count_value(12), "partitions=12");
+        assert_eq!(failing_value(&[0, 3]), "failing=0,3");
+        for failing in [Vec::new(), (0..PERMITS_MAX).collect()] {
+            let value = failing_value(&failing);
+            assert!(check_value(value.as_bytes()).is_ok());
+            assert_eq!(failing_of(value.as_bytes()), failing);
+        }
         let roles = all.map(|key| keys.role(key.as_bytes()));
         assert_eq!(roles, [Role::Partition(10), Role::Worker, Role::Size].map(Some));
         for other in ["010", "+1", "1/x", "worker-1", ""] {

@@ -69,6 +69,8 @@ pub(super) struct Member {
     /// Until when claims are put off for a worker that is about to join.
     deferred_until: Option<BootTime>,
     is_leaving: bool,
+    /// Whether it is giving everything back, in order to queue for a permit behind the standbys.
+    is_stepping_back: bool,
     /// Until when a worker that leaves waits for successors.
     linger_until: Option<BootTime>,
     result: Result<(), Error>,
@@ -90,6 +92,7 @@ impl Member {
             plan_at: None,
             deferred_until: None,
             is_leaving: false,
+            is_stepping_back: false,
             linger_until: None,
             result: Ok(()),
             actions: Vec::new(),
@@ -140,7 +143,7 @@ impl Member {
     pub(super) fn ended(&mut self, now: BootTime, role: Role, result: Result<bool, Error>) {
         let was_given_up = self.claims.remove(&role) == Some(Claim::Ending);
         if role == Role::Size {
-            self.is_count_settled = false;
+            (self.is_count_settled, self.is_stepping_back) = (false, false);
             self.give_up(|_, _| true);
         }
         let rest = match result {
@@ -172,6 +175,15 @@ impl Member {
         }
     }
 
+    /// Makes room for a standby, if there is one, and the work of all its partitions is hopeless.
+    pub(super) fn step_back_if(&mut self, is_hopeless: impl Fn(u32) -> bool) {
+        let is_useful = |role: &Role| matches!(*role, Role::Partition(it) if !is_hopeless(it));
+        self.is_stepping_back |= self.view.standbys > 0
+            && self.token(Role::Size).is_some()
+            && self.has_partitions()
+            && !self.claims.keys().any(is_useful);
+    }
+
     /// Returns the result once the worker has left. Its session must then be closed, which frees
     /// the permit.
     pub(super) fn outcome(&self) -> Option<Result<(), Error>> {
@@ -198,6 +210,10 @@ impl Member {
         let has_stale_claims = !self.is_count_settled && self.has_partitions();
         if self.is_leaving {
             self.hand_over(now);
+        } else if self.is_stepping_back {
+            // As in `hand_over`, its key stays until the standby can have its permit.
+            let is_drained = !self.has_partitions();
+            self.give_up(|_, role| is_drained || matches!(role, Role::Partition(_)));
         } else if self.token(Role::Size).is_some() && !has_stale_claims {
             self.acquire(Role::Worker);
         }
@@ -225,7 +241,7 @@ impl Member {
 
     /// Gives up the partitions that others have taken over.
     fn give_way(&mut self) {
-        let token = self.token(Role::Worker).filter(|_| !self.is_leaving);
+        let token = self.token(Role::Worker).filter(|_| !self.is_leaving && !self.is_stepping_back);
         let lease = token.and_then(|token| self.view.workers.get(&token).copied());
         let me = Me { lease: lease.unwrap_or(self.me.lease), is_member: lease.is_some() };
         self.me = me;

@@ -23,27 +23,23 @@ mod keys;
 mod member;
 mod partition;
 mod plan;
+mod restarts;
 mod status;
 #[cfg(test)]
 mod tests;
 mod view;
 mod work;
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::limits::{LOCK_DELAY_MS_MAX, PERMITS_MAX};
 use tokio::sync::{mpsc, oneshot};
-use tokio::task::JoinSet;
-use tokio::time::timeout;
 
-use self::backoff::Start;
 use self::driver::Driver;
 pub use self::partition::{Partition, PartitionMonitor};
 pub use self::status::{GroupStatus, Owner};
 use crate::client::Client;
-use crate::clock::BootTime;
 use crate::core::Options;
 use crate::error::Error;
 use crate::lock::millis;
@@ -68,6 +64,7 @@ impl Client {
             lock_delay,
             progress_timeout,
             is_patient: false,
+            backs_off: true,
         }
     }
 }
@@ -84,6 +81,7 @@ pub struct Group {
     lock_delay: Duration,
     progress_timeout: Option<Duration>,
     is_patient: bool,
+    backs_off: bool,
 }
 
 impl Group {
@@ -121,6 +119,13 @@ impl Group {
         self
     }
 
+    /// Keeps the pause after each failure at 1 s. For the command line.
+    #[doc(hidden)]
+    pub const fn without_backoff(mut self) -> Self {
+        self.backs_off = false;
+        self
+    }
+
     /// Joins the group, with a session of its own. Fails with `limit_mismatch` if its workers have
     /// stated another number of partitions, until the last of them has released its partitions. After
     /// that, the worker waits out any lock-delays that they have left.
@@ -128,19 +133,15 @@ impl Group {
         let (out, partitions) = mpsc::channel(self.check()?);
         let (stay, leave) = oneshot::channel();
         let (ended, end) = oneshot::channel();
+        let runtime = self.client.inner.engine.runtime().clone();
         let driver = Driver::join(self, out).await?;
-        tokio::spawn(async move { ended.send(driver.run(leave).await) });
-        Ok(Worker {
-            partitions,
-            stay,
-            end: Some(end),
-            runs: BTreeMap::new(),
-            pausing: JoinSet::new(),
-        })
+        runtime.spawn(async move { ended.send(driver.run(leave).await) });
+        Ok(Worker { partitions, stay, end: Some(end) })
     }
 
     /// Joins the group, and runs `work` in a task of its own for each partition that this worker
-    /// gets. When `stop` resolves, it hands all partitions over and returns.
+    /// gets. When `stop` resolves, it hands all partitions over and returns. Outside tokio, the work
+    /// runs as in `run_until_local`.
     ///
     /// The work should return soon after `Partition::is_stopping`. It is dropped where it waits if
     /// the grace runs out or the partition is lost. Work that returns unasked is started again after
@@ -165,17 +166,42 @@ impl Group {
     /// The pause before a restart is 1 s, and doubles with each failure up to 30 s. It is 1 s again
     /// after work has succeeded or has run for 30 s. A partition can move during its pause. A panic
     /// ends the worker.
+    ///
+    /// If the work of all its partitions has failed three times in a row, and other workers stand by,
+    /// the worker hands its partitions over and stands by behind them.
     pub async fn run_restarting<E, F>(
         self,
         stop: impl Future<Output = ()>,
-        work: impl FnMut(Partition) -> F,
+        mut work: impl FnMut(Partition) -> F,
         on_error: impl FnMut(u32, E) -> Result<(), E>,
     ) -> Result<(), E>
     where
         F: Future<Output = Result<(), E>> + Send + 'static,
         E: From<Error> + Send + 'static,
     {
-        work::supervise(self.join().await?, stop, work, on_error).await
+        let start = |it: Partition| work::in_task(work::while_owned(it.share(), work(it)));
+        work::supervise(self.join().await?, stop, start, on_error).await
+    }
+
+    /// Like `run_until`, for work that is not `Send` or not `'static`, as on glommio and monoio. This
+    /// future itself polls the work of all partitions, so none of it may block.
+    pub async fn run_until_local<E: From<Error>, F: Future<Output = Result<(), E>>>(
+        self,
+        stop: impl Future<Output = ()>,
+        work: impl FnMut(Partition) -> F,
+    ) -> Result<(), E> {
+        self.run_restarting_local(stop, work, |_, error| Err(error)).await
+    }
+
+    /// Like `run_restarting`, for such work.
+    pub async fn run_restarting_local<E: From<Error>, F: Future<Output = Result<(), E>>>(
+        self,
+        stop: impl Future<Output = ()>,
+        mut work: impl FnMut(Partition) -> F,
+        on_error: impl FnMut(u32, E) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let start = |it: Partition| work::while_owned(it.share(), work(it));
+        work::supervise(self.join().await?, stop, start, on_error).await
     }
 
     /// Returns the number of partitions if the settings are in range.
@@ -210,25 +236,14 @@ pub struct Worker {
     stay: oneshot::Sender<()>,
     /// `None` once the driver's result was returned.
     end: Option<oneshot::Receiver<Result<(), Error>>>,
-    /// The last run of each partition's work.
-    runs: BTreeMap<u32, (Start, PartitionMonitor)>,
-    /// Each task returns its partition after the pause, or releases it as soon as it must move.
-    pausing: JoinSet<Option<Partition>>,
 }
 
 impl Worker {
     /// Waits for the next partition that this worker gets. An error is the last item: the cluster
     /// has refused something, and the worker has left. Dropping the future loses nothing.
     pub async fn next(&mut self) -> Option<Result<Partition, Error>> {
-        loop {
-            let ready = tokio::select! {
-                Some(paused) = self.pausing.join_next() => paused.ok().flatten(),
-                granted = self.partitions.recv() => match granted {
-                    Some(partition) => self.pause_if_failed(partition),
-                    None => break,
-                },
-            };
-            if let Some(partition) = ready.filter(|it| !it.is_stopping()) {
+        while let Some(partition) = self.partitions.recv().await {
+            if !partition.is_stopping() {
                 return Some(Ok(partition));
             }
         }
@@ -237,26 +252,10 @@ impl Worker {
         result.ok()?.err().map(Err)
     }
 
-    /// Returns the partition if its work may start now.
-    fn pause_if_failed(&mut self, partition: Partition) -> Option<Partition> {
-        let (now, last) = (BootTime::now(), self.runs.get(&partition.number()));
-        let start =
-            Start::plan(now, last.and_then(|(start, run)| Some((*start, run.failed_at()?))));
-        self.runs.insert(partition.number(), (start, partition.monitor()));
-        if start.at <= now {
-            return Some(partition);
-        }
-        partition.monitor().hold().progress_at(start.at);
-        self.pausing.spawn(async move {
-            timeout(start.at.since(now), partition.stopping()).await.is_err().then_some(partition)
-        });
-        None
-    }
-
     /// Leaves the group. Returns when each of its partitions was dropped, or had its grace.
     pub async fn leave(self) -> Result<(), Error> {
-        let Self { partitions, stay, end, pausing, .. } = self;
-        drop((stay, partitions, pausing));
+        let Self { partitions, stay, end } = self;
+        drop((stay, partitions));
         match end {
             Some(end) => end.await.unwrap_or(Ok(())),
             None => Ok(()),

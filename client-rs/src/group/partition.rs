@@ -18,15 +18,16 @@ use crate::clock::BootTime;
 use crate::error::Error;
 use crate::lock::{HoldMonitor, Interruption, LockRequest};
 
-/// A partition that this worker owns. Dropping it releases the partition.
+/// A partition that this worker owns. Dropping it releases the partition. Under `Group::run_until` and
+/// its like, the release also waits for the end of the work.
 #[derive(Debug)]
 #[must_use = "dropping it releases the partition"]
 pub struct Partition {
     number: u32,
     key: String,
     monitor: PartitionMonitor,
-    /// Dropped when the work has ended.
-    _in_use: oneshot::Sender<()>,
+    /// The partition is released when the last owner drops this.
+    in_use: Arc<oneshot::Sender<()>>,
 }
 
 impl Partition {
@@ -81,6 +82,12 @@ impl Partition {
     /// pause; see `Group::run_restarting`.
     pub fn restart(self) {
         self.monitor.record_failure();
+    }
+
+    /// Returns a second owner of the partition.
+    pub(super) fn share(&self) -> Self {
+        let (key, in_use) = (self.key.clone(), Arc::clone(&self.in_use));
+        Self { number: self.number, key, monitor: self.monitor(), in_use }
     }
 }
 
@@ -163,6 +170,11 @@ impl PartitionMonitor {
         self.notice.failed_at.get().copied()
     }
 
+    /// Returns whether the work was asked to stop before this time.
+    pub(super) fn was_stopped_before(&self, time: BootTime) -> bool {
+        self.deadline() < time.after(self.grace)
+    }
+
     fn deadline(&self) -> BootTime {
         BootTime(self.notice.deadline.load(Ordering::SeqCst))
     }
@@ -209,7 +221,8 @@ impl Tenure {
         let monitor = PartitionMonitor { hold: guard.monitor(), grace, notice: Arc::new(notice) };
         let (in_use, dropped) = oneshot::channel();
         let key = guard.key().to_owned();
-        let partition = Partition { number, key, monitor: monitor.clone(), _in_use: in_use };
+        let partition =
+            Partition { number, key, monitor: monitor.clone(), in_use: Arc::new(in_use) };
         let mut used = pin!(async {
             let _ = out.send(partition).await;
             let _ = dropped.await;

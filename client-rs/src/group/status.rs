@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use leasehold_protocol::ids::LeaseId;
 use leasehold_protocol::limits::PERMITS_MAX;
 
-use super::keys::{Keys, Role};
+use super::keys::{Keys, Role, failing_of};
 use crate::client::Client;
 use crate::error::Error;
 
@@ -38,6 +38,8 @@ pub struct Owner {
     pub is_member: bool,
     /// In ascending order.
     pub partitions: Vec<u32>,
+    /// The partitions whose work has failed on this worker, and has not run for 30 s since.
+    pub failing: Vec<u32>,
 }
 
 impl Client {
@@ -54,11 +56,12 @@ impl Client {
             }
             for holder in info.holders {
                 let (label, lease) = (holder.label, holder.lease);
-                let new = Owner { label, lease, is_member: false, partitions: Vec::new() };
+                let (partitions, failing) = (Vec::new(), Vec::new());
+                let new = Owner { label, lease, is_member: false, partitions, failing };
                 let owner = owners.entry(lease).or_insert(new);
                 match role {
                     Role::Partition(number) => owner.partitions.push(number),
-                    _ => owner.is_member = true,
+                    _ => (owner.is_member, owner.failing) = (true, failing_of(&holder.value)),
                 }
             }
         }

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::panic::resume_unwind;
 
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use leasehold_protocol::ids::Token;
+use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 
 use super::{Partition, PartitionMonitor, Worker};
@@ -21,63 +23,78 @@ impl Drop for Unfinished {
     }
 }
 
-/// See `Group::run_restarting`.
-pub(super) async fn supervise<E, F>(
+/// See `Group::run_restarting`. `start` returns the work of a partition, wrapped in `while_owned`.
+pub(super) async fn supervise<E: From<Error>, F: Future<Output = Result<(), E>>>(
     mut worker: Worker,
     stop: impl Future<Output = ()>,
-    mut work: impl FnMut(Partition) -> F,
+    mut start: impl FnMut(Partition) -> F,
     mut on_error: impl FnMut(u32, E) -> Result<(), E>,
-) -> Result<(), E>
-where
-    F: Future<Output = Result<(), E>> + Send + 'static,
-    E: From<Error> + Send + 'static,
-{
+) -> Result<(), E> {
     let mut stop = std::pin::pin!(stop);
-    let mut running = JoinSet::<(u32, Token, Result<(), E>)>::new();
-    // Dropped before the tasks, which release the partitions.
+    let mut running = FuturesUnordered::new();
+    // Dropped before the work, which releases the partitions.
     let mut unfinished = Unfinished::default();
     let mut result = loop {
         tokio::select! {
             biased;
             () = &mut stop => break Ok(()),
-            Some(done) = running.join_next() => match done {
-                Ok((number, token, result)) => {
-                    unfinished.0.remove(&token);
-                    if let Err(error) = result.or_else(|error| on_error(number, error)) {
-                        break Err(error);
-                    }
+            Some((number, token, result)) = running.next() => {
+                unfinished.0.remove(&token);
+                if let Err(error) = Result::or_else(result, |error| on_error(number, error)) {
+                    break Err(error);
                 }
-                Err(task) if task.is_panic() => resume_unwind(task.into_panic()),
-                Err(_) => {}
-            },
+            }
             next = worker.next() => match next {
                 Some(Ok(partition)) => {
                     let (number, token) = (partition.number(), partition.token());
                     unfinished.0.insert(token, partition.monitor());
-                    let run = while_owned(partition.monitor(), work(partition));
-                    running.spawn(async move { (number, token, run.await) });
+                    let run = start(partition);
+                    running.push(async move { (number, token, run.await) });
                 }
                 end => break end.transpose().map(drop).map_err(E::from),
             },
         }
     };
-    let left = worker.leave().await.map_err(E::from);
-    for (number, _, last) in running.join_all().await {
+    let mut ends = Vec::new();
+    // The worker can leave only while its work goes on to its end.
+    let drained = async {
+        while let Some(end) = running.next().await {
+            ends.push(end);
+        }
+    };
+    let (left, ()) = tokio::join!(worker.leave(), drained);
+    for (number, _, last) in ends {
         result = result.and(last.or_else(|error| on_error(number, error)));
     }
-    result.and(left)
+    result.and(left.map_err(E::from))
 }
 
-/// Runs work until it ends or its partition does, which is checked before each step.
-async fn while_owned<E>(
-    partition: PartitionMonitor,
+/// Runs work until it ends or its partition does, which is checked before each step. Keeps the
+/// partition until then, whatever the work has done with its own share of it.
+pub(super) async fn while_owned<E>(
+    partition: Partition,
     work: impl Future<Output = Result<(), E>>,
 ) -> Result<(), E> {
-    let mut work = std::pin::pin!(work);
-    let mut ended = std::pin::pin!(partition.ended());
+    let monitor = partition.monitor();
     tokio::select! {
         biased;
-        () = &mut ended => Ok(()),
-        done = &mut work => done.inspect_err(|_| partition.record_failure()),
+        () = monitor.ended() => Ok(()),
+        done = work => done.inspect_err(|_| monitor.record_failure()),
+    }
+}
+
+/// Runs work in a task of the caller's tokio runtime, or else in place.
+pub(super) async fn in_task<E: Send + 'static>(
+    work: impl Future<Output = Result<(), E>> + Send + 'static,
+) -> Result<(), E> {
+    let Ok(runtime) = Handle::try_current() else { return work.await };
+    // Dropping the set cancels the task.
+    let mut task = JoinSet::new();
+    task.spawn_on(work, &runtime);
+    match task.join_next().await {
+        Some(Ok(result)) => result,
+        Some(Err(task)) if task.is_panic() => resume_unwind(task.into_panic()),
+        // The runtime is shutting down.
+        _ => Ok(()),
     }
 }

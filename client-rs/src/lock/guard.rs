@@ -7,6 +7,7 @@ use std::time::Duration;
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{Mode, Token};
 use leasehold_protocol::reply::{Claimed, HeldKey};
+use tokio::sync::oneshot;
 
 use super::handover::Handover;
 use super::interruption::Interruption;
@@ -16,7 +17,9 @@ use super::wanted::Wanted;
 use crate::client::{Client, ClientInner, runtime_ended};
 use crate::clock::BootTime;
 use crate::core::{Core, Held, HoldState, Intent, Key, LossCause, OpId, Passed};
-use crate::error::{Error, Failure};
+use crate::engine::completions::Waiter;
+use crate::engine::releases::Release;
+use crate::error::Error;
 use crate::keys::slots_of;
 use crate::session::SessionInner;
 use crate::watch::{Watch, WatchFrom, WatchTarget};
@@ -347,8 +350,8 @@ impl Guard {
 
     /// Gives the lock up after its work was interrupted, without waiting. The key stays taken for the
     /// lock-delay, as it does after a loss.
-    pub fn abandon(self) {
-        self.interruption().report();
+    pub fn abandon(mut self) {
+        self.start_release(true, None);
     }
 
     pub(crate) fn interruption(&self) -> Interruption {
@@ -359,30 +362,25 @@ impl Guard {
     /// whatever the answer is. If the deadline passes first, the library goes on releasing for as
     /// long as the lease lives.
     pub async fn release(mut self) -> Result<(), Error> {
-        self.released = true;
-        let released = self.client.engine.enter(|inner, now| {
-            let released = inner.core.release(now, self.op, true).map(|()| self.op);
-            inner.await_release(released)
-        });
-        self.monitor.announce();
-        let (_, answer) = released?;
+        let (waiter, answer) = oneshot::channel();
+        self.start_release(false, Some(waiter));
         answer.await.unwrap_or_else(|_| Err(runtime_ended()))?;
         Ok(())
+    }
+
+    fn start_release(&mut self, is_interrupted: bool, waiter: Option<Waiter<()>>) {
+        self.released = true;
+        // The core may see the release only later.
+        self.monitor.mark_released();
+        self.client.engine.release(Release { op: self.op, is_interrupted, waiter });
+        self.monitor.announce();
     }
 }
 
 impl Drop for Guard {
     fn drop(&mut self) {
-        if self.released {
-            return;
+        if !self.released {
+            self.start_release(self.is_working || std::thread::panicking(), None);
         }
-        self.client.engine.enter(|inner, now| {
-            if self.is_working || std::thread::panicking() {
-                inner.core.interrupt(self.op);
-            }
-            // It may have ended already; then there is nothing to release.
-            let _: Result<(), Failure> = inner.core.release(now, self.op, false);
-        });
-        self.monitor.announce();
     }
 }

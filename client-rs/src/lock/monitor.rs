@@ -27,6 +27,13 @@ impl HoldMonitor {
         Self { cell: held.cell, noticed: 0 }
     }
 
+    /// Ends the hold as released, unless it is lost, if only by the clock.
+    pub(super) fn mark_released(&self) {
+        if !self.remaining().is_zero() {
+            self.cell.release();
+        }
+    }
+
     /// Wakes whoever waits for the end of a hold that its guard has ended.
     pub(super) fn announce(&self) {
         self.cell.announce();

@@ -115,7 +115,7 @@ impl Poller {
         let Some(Request { client, op }) = &self.request else { return Ok(None) };
         while client.engine.enter(|inner, _| inner.core.is_pending(*op)) {
             if std::mem::replace(&mut self.has_polled, true) {
-                tokio::time::sleep(self.interval).await;
+                client.engine.sleep(self.interval).await?;
             }
             let position = match client.claim(*op).await {
                 Ok(Claimed::Holds(_) | Claimed::HoldsAll(_)) => return Ok(None),

@@ -878,3 +878,18 @@ fn a_lone_request_is_sent_by_its_caller() {
         .expect("a runtime")
         .block_on(eventually("released", async || server.tokens("k").is_empty()));
 }
+
+#[tokio::test]
+async fn after_a_forced_release_the_former_holder_simply_waits() {
+    let (server, client, session) = often_renewed_session().await;
+    let again = async |key: &'static str, is_reentrant: bool| {
+        let guard = session.lock(key).await.expect("free");
+        client.admin().force_release(key, guard.token(), "test").await.expect("held");
+        assert_eq!(guard.lost().await, LossCause::Forced);
+        let request = session.lock(key).wait(PATIENCE);
+        let next = if is_reentrant { request.reentrant() } else { request }.await.expect(key);
+        assert!(next.token() > guard.token());
+        assert_eq!(server.tokens(key), [next.token().0]);
+    };
+    tokio::join!(again("plain", false), again("reentrant", true));
+}

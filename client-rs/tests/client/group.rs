@@ -216,3 +216,44 @@ async fn a_patient_worker_reports_a_refusal_as_its_last_item() {
     let error = worker.next().await.expect("an item").expect_err("another size");
     assert_eq!(error.message(), "the group g has 2 partitions, but this worker states 3");
 }
+
+#[tokio::test]
+async fn a_partition_is_kept_for_work_that_has_dropped_it() {
+    let cluster = cluster();
+    let client = cluster.client().await;
+    let (sender, mut seen) = tokio::sync::mpsc::unbounded_channel();
+    let consume = |key: String, token| {
+        let (client, sender) = (client.clone(), sender.clone());
+        async move {
+            tokio::time::sleep(Duration::from_millis(200)).await;
+            let holders = client.get(key).await?.info.holders;
+            sender.send(holders.first().is_some_and(|it| it.token == token)).unwrap();
+            Ok::<(), Error>(())
+        }
+    };
+    let stop = async {
+        let first = timeout(Duration::from_secs(20), seen.recv()).await;
+        assert_eq!(first.expect("the work runs to its end"), Some(true));
+    };
+    let group = client.group("g", 1);
+    group.run_until(stop, |it| consume(it.key().to_owned(), it.token())).await.expect("it left");
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn a_worker_whose_work_keeps_failing_steps_back_behind_a_standby() {
+    let cluster = cluster();
+    let client = cluster.client().await;
+    let mut failing = client.group("g", 1).join().await.expect("joined");
+    let mut partition = next(&mut failing).await;
+    let mut standby = client.group("g", 1).join().await.expect("it stands by");
+    for _ in 0..2 {
+        partition.restart();
+        partition = next(&mut failing).await;
+    }
+    partition.restart();
+    let taken = next(&mut standby).await;
+    eventually("it waits", async || client.group_status("g").await.unwrap().standbys == 1).await;
+    drop((standby, taken));
+    drop(next(&mut failing).await);
+}

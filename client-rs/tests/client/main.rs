@@ -1,9 +1,12 @@
 //! The library over real sockets: against a scripted server, and against real clusters.
 
 mod api;
+mod blocked;
 mod cluster;
 mod detached;
+mod executors;
 mod group;
+mod hot_loop;
 mod interrupted;
 mod min_hold;
 mod package;

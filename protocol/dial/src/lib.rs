@@ -17,6 +17,6 @@ mod table;
 #[cfg(test)]
 mod tests;
 
-pub use name::{Name, NameError};
+pub use name::{Name, NameError, Spawn};
 pub use race::{Plan, Unreached};
 pub use retransmission::{Link, shorten_retransmission_timeout};

@@ -19,9 +19,15 @@ const RECENT: Duration = Duration::from_secs(30);
 
 type Resolver = Box<dyn Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Sync>;
 
+/// Starts a thread with this name and this work.
+pub type Spawn = Arc<dyn Fn(&str, Box<dyn FnOnce() + Send>) -> io::Result<()> + Send + Sync>;
+
 /// `HOST:PORT` with a host name, and what this process knows about it.
 #[derive(Clone)]
-pub struct Name(Arc<Shared>);
+pub struct Name {
+    shared: Arc<Shared>,
+    spawn: Spawn,
+}
 
 struct Shared {
     text: String,
@@ -79,16 +85,25 @@ impl Name {
     }
 
     pub(crate) fn new(text: &str, resolver: Resolver) -> Self {
-        Self(Arc::new(Shared { text: text.to_owned(), resolver, state: Mutex::default() }))
+        let shared = Arc::new(Shared { text: text.to_owned(), resolver, state: Mutex::default() });
+        let spawn: Spawn =
+            Arc::new(|name, work| thread::Builder::new().name(name.into()).spawn(work).map(drop));
+        Self { shared, spawn }
+    }
+
+    /// Returns the same name, whose look-ups get their threads from `spawn`.
+    #[must_use]
+    pub fn with_spawn(self, spawn: Spawn) -> Self {
+        Self { spawn, ..self }
     }
 
     pub(crate) fn text(&self) -> &str {
-        &self.0.text
+        &self.shared.text
     }
 
     pub(crate) fn state(&self) -> MutexGuard<'_, State> {
         // The state is valid at every step.
-        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Starts a look-up if none has succeeded yet, so that an address is known before it is needed.
@@ -144,9 +159,9 @@ impl Name {
             return false;
         }
         let (name, began) = (self.clone(), now());
-        let work = move || name.finish((name.0.resolver)(name.text()), began);
+        let work = move || name.finish((name.shared.resolver)(name.text()), began);
         // Not on a shared pool: a runtime waits for its pool when it ends, and other work needs it.
-        if let Err(error) = thread::Builder::new().name("leasehold-dns".to_owned()).spawn(work) {
+        if let Err(error) = (self.spawn)("leasehold-dns", Box::new(work)) {
             self.finish(Err(io::Error::other(format!("no thread for it: {error}"))), began);
         }
         true

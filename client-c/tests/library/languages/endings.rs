@@ -1,12 +1,14 @@
-//! Cancelled waits and closed clients leave nothing behind.
+//! Cancelled waits, closed clients and lost locks leave nothing behind.
 
-use std::thread::sleep;
+use std::thread::{self, sleep};
 use std::time::Duration;
 
+use leasehold::Token;
+use leasehold_harness::runtime::on_this_thread;
 use rustix::process::Signal;
 
 use super::driver::Language;
-use super::scene::{LONG_TTL, Scene, User, one_node};
+use super::scene::{LONG_TTL, SHORT_TTL, Scene, User, one_node};
 
 /// Some libraries say that a lock has ended because its client was closed. Others call that a loss.
 const ENDED_BY_CLOSE: &[&str] = &["lost", "closed"];
@@ -103,4 +105,30 @@ fn close_ends_the_calls_in_flight_during_an_outage() {
     let users = scene.users(LONG_TTL, "");
     scene.servers.signal_nodes(Signal::STOP);
     close_all(&users);
+}
+
+#[test]
+#[ignore = "external"]
+fn after_a_forced_release_the_former_holder_simply_waits() {
+    let scene = Scene::new(one_node());
+    let admin = leasehold::blocking::Client::with_config(scene.servers.cluster.client_config());
+    let (admin, runtime) = (admin.expect("connected"), on_this_thread());
+    thread::scope(|scope| {
+        for driver in &scene.drivers {
+            for way in driver.language.ways().iter().filter(|way| **way != "blocking") {
+                let client = scene.connect(driver, SHORT_TTL, &format!("way={way}"));
+                let key = format!("{:?}/{way}", driver.language);
+                let lock = client.lock(&key, "");
+                let token = Token(lock.number());
+                let work = lock.ask("work");
+                let forcing = admin.as_async().admin().force_release(&*key, token, "a test");
+                runtime.block_on(forcing.into_future()).expect("forced");
+                // The cluster frees the key a moment after the loss, so each waits on its own.
+                scope.spawn(move || {
+                    work.gives(&["lost"]);
+                    assert!(client.lock(&key, "wait=60000").number() > token.0);
+                });
+            }
+        }
+    });
 }

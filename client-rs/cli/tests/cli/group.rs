@@ -97,3 +97,22 @@ fn a_short_job_runs_once_and_does_not_wait() {
     let job = ["lock", "k", "--try", "--min-hold", "10m", "--", "true"];
     assert_eq!([(); 3].map(|()| real.run(&job).status.code()), [0, 120, 120].map(Some));
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_worker_whose_command_keeps_failing_is_named_and_makes_room_for_a_standby() {
+    for options in [&["--backoff"][..], &[]] {
+        let real = Real::start();
+        let mut failing = real.command(&["group", "run", "g", "--partitions", "1"]);
+        failing.args(options).args(["--", "false"]);
+        let _failing = Process::spawn(failing).expect("it starts");
+        let show = || real.json(&["group", "show", "g"]);
+        eventually("it is named", || show()["workers"][0]["failing"] == serde_json::json!([0]));
+        let shown = text(&real.run(&["group", "show", "g"]).stdout);
+        assert!(shown.lines().any(|it| it.starts_with("failing on ") && it.ends_with(": 0")));
+        let _standby = worker(&real, "b", "1", "15s");
+        real.pids("b-0");
+        eventually("they have changed places", || show()["standbys"] == 1);
+        assert_eq!(show()["workers"][0]["failing"], serde_json::json!([]));
+    }
+}

@@ -72,7 +72,7 @@ impl Core {
         let is_in_use = lobby.is_some_and(|(_, line)| !line.waiting.is_empty());
         let needs_one = op.options.mode == Mode::EXCLUSIVE || self.waits_in_line(id);
         if needs_one && !op.tries_once() && !is_in_use {
-            self.pools.usage(class, &op.key).lobby = Some(op.session);
+            self.pools.key_use(class, &op.key).lobby = Some(op.session);
         }
     }
 
@@ -101,7 +101,7 @@ impl Core {
                 self.move_acquire(op, member);
             }
             if is_whole_line {
-                self.pools.usage(id, key).lobby = Some(member);
+                self.pools.key_use(id, key).lobby = Some(member);
             }
         }
     }
@@ -115,7 +115,7 @@ impl Core {
             return vec![first];
         }
         let ahead = &self.ops[&first];
-        let stays = ahead.number.is_some() && !ahead.is_about_to_end(self.now);
+        let stays = ahead.number.is_some() && !ahead.awaits_last_reply(self.now);
         let Some(next) = line.waiting.first().filter(|_| stays) else { return Vec::new() };
         if !class.lines_up(&self.ops[next].options) {
             return vec![*next];
@@ -129,7 +129,7 @@ impl Core {
 
     /// If a quota keeps an acquire of the key out, puts all that were not sent into one line.
     pub(super) fn gather_refused(&mut self, id: ClassId, key: &Key) {
-        let usage = self.pools.classes[&id].usages.get(key);
+        let usage = self.pools.classes[&id].uses.get(key);
         let Some(usage) = usage.filter(|it| it.ops.iter().any(|op| self.is_refused(*op))) else {
             return;
         };
@@ -149,7 +149,7 @@ impl Core {
         let holder =
             self.oldest_user(class, key).filter(|it| has_writer && self.is_open(class, *it));
         let lobby = holder.unwrap_or(self.ops[first].session);
-        self.pools.usage(id, key).lobby = Some(lobby);
+        self.pools.key_use(id, key).lobby = Some(lobby);
         for op in waits {
             self.move_acquire(op, lobby);
         }
@@ -172,19 +172,19 @@ impl Core {
             op.deadline = self.now.after(self.timing.call);
         }
         let (class, key) = (self.class_of_op(&op).expect("a member's"), op.key.clone());
-        self.pools.usage(class, &key).unsure.insert(left);
+        self.pools.key_use(class, &key).maybe_free.insert(left);
         self.ops.insert(id, op);
         self.enter_line(session, shard, id);
     }
 
     fn lobby(&self, class: &Class, key: &Key) -> Option<(SessionId, &Line)> {
-        let member = class.usages.get(key)?.lobby?;
+        let member = class.uses.get(key)?.lobby?;
         Some((member, self.lease_of_member(class, member)?.lines.get(key)?))
     }
 
     /// Returns the member of the oldest acquire or hold of the key.
     fn oldest_user(&self, class: &Class, key: &Key) -> Option<SessionId> {
-        Some(self.ops[class.usages.get(key)?.ops.first()?].session)
+        Some(self.ops[class.uses.get(key)?.ops.first()?].session)
     }
 
     /// Returns a member that does not have the key, and that no quota can refuse.

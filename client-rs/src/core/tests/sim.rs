@@ -332,9 +332,9 @@ impl Sim {
                         ErrorCode::TIMED_OUT => self.seen.timed_out += 1,
                         ErrorCode::LEASE_LOST => self.seen.lease_lost += 1,
                         ErrorCode::DEADLINE => self.seen.unknown += 1,
-                        ErrorCode::ALREADY_HELD
-                        | ErrorCode::ALREADY_QUEUED
-                        | ErrorCode::HOLD_FORCED
+                        ErrorCode::ALREADY_HELD | ErrorCode::HOLD_FORCED
+                            if !asked.waits || asked.options.reentrant => {}
+                        ErrorCode::ALREADY_QUEUED
                         | ErrorCode::DELAYED
                         | ErrorCode::QUOTA_REACHED
                         | ErrorCode::BUSY

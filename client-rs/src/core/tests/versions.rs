@@ -1,8 +1,9 @@
 //! The hold-set version and forced releases (G1).
 
+use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::request::Request;
 
-use super::super::{HoldChange, HoldState, LossCause, RiskCause, Wait};
+use super::super::{HoldChange, HoldState, LossCause, OpId, RiskCause, Wait};
 use super::rig::*;
 
 #[test]
@@ -160,4 +161,50 @@ fn grants_that_arrive_out_of_order_are_settled_by_one_read() {
         rig.acquired(first).expect("current");
     }
     assert!(rig.find(|request| matches!(request, Request::Holds(_))).is_none(), "no second read");
+}
+
+/// A session whose hold of `k` was forced and is lost, and whose next acquire meets the leftover.
+fn refused_by_leftover(wait: Wait) -> (Rig, OpId) {
+    let (mut rig, session, op, _) = Rig::with_hold();
+    rig.advance(TTL / 3);
+    rig.renew_next(2);
+    rig.list_holds(2, &[(5, true)]);
+    while rig.lost(op).is_empty() {
+        rig.advance(ms(100));
+        rig.renew_all(2);
+    }
+    let again = rig.acquire(session, "k", wait);
+    let acquire = rig.take_acquire();
+    rig.refuse(&acquire, ErrorCode::ALREADY_HELD);
+    (rig, again)
+}
+
+#[test]
+fn an_acquire_outwaits_the_leftover_of_a_forced_hold_with_few_attempts() {
+    let (mut rig, op) = refused_by_leftover(Wait::Unlimited);
+    let mut numbers = Vec::new();
+    // Longer than the deadline of a call.
+    for _ in 0..3_000 {
+        rig.advance(ms(10));
+        rig.renew_all(2);
+        if rig.has_sent(|_| true) {
+            let acquire = rig.take_acquire();
+            numbers.push(acquire.caller().number);
+            rig.refuse(&acquire, ErrorCode::ALREADY_HELD);
+        }
+    }
+    assert!((30..60).contains(&numbers.len()) && numbers.is_sorted_by(|a, b| a < b), "{numbers:?}");
+    rig.advance(ms(1_000));
+    rig.grant_next(6, 2);
+    rig.acquired(op).expect("granted");
+}
+
+#[test]
+fn a_leftover_refuses_a_try_and_does_not_extend_a_limit() {
+    let (mut rig, op) = refused_by_leftover(Wait::Try);
+    assert_eq!(rig.acquired(op).expect_err("taken").code, ErrorCode::ALREADY_HELD);
+    let (mut rig, op) = refused_by_leftover(Wait::For(ms(10)));
+    rig.advance(ms(10));
+    assert_eq!(rig.acquired(op).expect_err("too late").code, ErrorCode::TIMED_OUT);
+    assert!(!rig.has_sent(|_| true));
 }

@@ -108,6 +108,11 @@ impl Process {
         self.decide(world.cluster.now, || world.drain_time());
     }
 
+    pub(super) fn step_back(&mut self, world: &mut World) {
+        self.member.step_back_if(|_| true);
+        self.decide(world.cluster.now, || world.drain_time());
+    }
+
     pub(super) fn end_some_work(&mut self, now: BootTime) {
         if let Some(lock) = self.locks.values_mut().find(|lock| lock.is_working) {
             lock.release_at = Some(now);

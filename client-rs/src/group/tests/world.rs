@@ -31,6 +31,8 @@ pub(super) enum Fault {
     LateEvents,
     LostEvents,
     WorkEnds,
+    /// All work of a worker keeps failing.
+    WorkFails,
     /// An operator forces some of the group's locks free.
     Force,
     /// An operator forces all permits free.
@@ -41,7 +43,7 @@ pub(super) enum Fault {
     Rollout,
 }
 
-pub(super) const FAULTS: [Fault; 13] = [
+pub(super) const FAULTS: [Fault; 14] = [
     Fault::Leave,
     Fault::Refusal,
     Fault::Crash,
@@ -51,6 +53,7 @@ pub(super) const FAULTS: [Fault; 13] = [
     Fault::LateEvents,
     Fault::LostEvents,
     Fault::WorkEnds,
+    Fault::WorkFails,
     Fault::Force,
     Fault::ForcePermits,
     Fault::NewCount,
@@ -140,6 +143,7 @@ impl World {
             Fault::LateEvents => process.stalls.watch = until,
             Fault::LostEvents => (process.stalls.watch, process.position) = (until, None),
             Fault::WorkEnds => process.end_some_work(now),
+            Fault::WorkFails => process.step_back(self),
             Fault::Force => self.force(|rng, _| rng.random_bool(0.2)),
             Fault::ForcePermits => self.force(|_, key| key.ends_with("size")),
             Fault::NewCount => self.count = COUNTS[self.rng.random_range(..COUNTS.len())],

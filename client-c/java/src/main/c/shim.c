@@ -19,7 +19,7 @@
     F(open_env) F(keep_alive) F(close) F(pool_open) F(begin) F(await) F(release) F(abandon) \
     F(remaining_ns) F(progress) F(token) F(floor) F(wanted) F(set_value) F(grant_of) \
     F(begin_join) F(restart) F(leave) F(get) F(list) F(observe) F(watch_prefix) F(watch_end) \
-    F(dispatch) F(strerror)
+    F(dispatch) F(strerror) F(place_thread)
 
 /* The functions of libleasehold, with the types that its header declares. */
 #define DECLARE(name) __typeof__(leasehold_##name) *name;
@@ -133,6 +133,10 @@ METHOD(jlong, openPool, jlong client, jlong ttl_ms) {
 
 METHOD(jint, keepAlive, jlong client, jlong for_ms) {
     return c.keep_alive(HANDLE(client, client), for_ms, NULL);
+}
+
+METHOD(void, placeThread, jlong client) {
+    c.place_thread(HANDLE(client, client));
 }
 
 METHOD(jint, close, jlong client, jlong timeout_ms) {
@@ -360,6 +364,7 @@ static const JNINativeMethod METHODS[] = {
     ENTRY(open, "([B[BJ)J"),
     ENTRY(openPool, "(JJ)J"),
     ENTRY(keepAlive, "(JJ)I"),
+    ENTRY(placeThread, "(J)V"),
     ENTRY(close, "(JJ)I"),
     ENTRY(describe, "(I)[B"),
     ENTRY(begin, "(J[BJZII[BJJJJ)J"),

@@ -33,14 +33,16 @@ public final class Client implements AutoCloseable {
     final long pool;
     final Dispatcher dispatcher;
     /** Separate from the calls, so that blocked reads delay no release. */
-    final ExecutorService releases = Threads.direct("leasehold-release", 64);
+    final ExecutorService releases;
 
-    private final ExecutorService calls = Threads.queued("leasehold-call", 32);
+    private final ExecutorService calls;
     private final Object closing = new Object();
 
     private Client(long handle, long ttlMillis) {
         this.handle = handle;
         this.ttlMillis = ttlMillis;
+        releases = Threads.direct(Threads.placed("leasehold-release", handle), 64);
+        calls = Threads.queued(Threads.placed("leasehold-call", handle), 32);
         pool = Native.openPool(handle, ttlMillis);
         dispatcher = new Dispatcher(handle, ttlMillis);
     }
@@ -48,6 +50,8 @@ public final class Client implements AutoCloseable {
     /** Takes over a client of the C library. Must run on a thread of its own. */
     static Client of(long handle, long ttlMillis) throws InterruptedException {
         try {
+            // The dispatcher's threads inherit this one's CPUs and scheduling policy.
+            Native.placeThread(handle);
             var client = new Client(handle, ttlMillis);
             client.dispatcher.start();
             Rehearsal.runOnce(client);

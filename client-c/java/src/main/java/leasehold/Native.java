@@ -25,6 +25,8 @@ final class Native {
 
     static native int keepAlive(long client, long period);
 
+    static native void placeThread(long client);
+
     static native int close(long client, long timeout);
 
     static native byte[] describe(int code);

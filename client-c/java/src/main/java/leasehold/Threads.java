@@ -11,6 +11,7 @@ import java.util.concurrent.Future;
 import java.util.concurrent.FutureTask;
 import java.util.concurrent.LinkedTransferQueue;
 import java.util.concurrent.SynchronousQueue;
+import java.util.concurrent.ThreadFactory;
 import java.util.concurrent.ThreadPoolExecutor;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.locks.LockSupport;
@@ -35,16 +36,24 @@ final class Threads {
         return thread;
     }
 
+    /** Makes threads that run where the client's thread does, even if a pinned thread starts them. */
+    static ThreadFactory placed(String name, long client) {
+        return task -> daemon(name, () -> {
+            Native.placeThread(client);
+            task.run();
+        });
+    }
+
     /** Returns a pool that rejects a task if all its threads are busy. */
-    static ExecutorService direct(String name, int threads) {
+    static ExecutorService direct(ThreadFactory factory, int threads) {
         return new ThreadPoolExecutor(0, threads, IDLE_SECONDS, TimeUnit.SECONDS,
-                new SynchronousQueue<>(), task -> daemon(name, task));
+                new SynchronousQueue<>(), factory);
     }
 
     /** Returns a pool that queues a task if all its threads are busy. */
-    static ExecutorService queued(String name, int threads) {
+    static ExecutorService queued(ThreadFactory factory, int threads) {
         var pool = new ThreadPoolExecutor(threads, threads, IDLE_SECONDS, TimeUnit.SECONDS,
-                new LinkedTransferQueue<>(), task -> daemon(name, task));
+                new LinkedTransferQueue<>(), factory);
         pool.allowCoreThreadTimeOut(true);
         return pool;
     }

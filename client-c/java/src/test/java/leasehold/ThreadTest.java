@@ -5,6 +5,10 @@ import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
+import java.io.IOException;
+import java.io.UncheckedIOException;
+import java.nio.file.Files;
+import java.nio.file.Path;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
@@ -23,6 +27,33 @@ import org.junit.jupiter.api.parallel.Isolated;
 /** Interrupts, cancellation, and the threads that run user code. */
 @Isolated
 final class ThreadTest extends Fixture {
+    @Test
+    void doesNotPassTheCallersSchedulingPolicyOnToItsThreads() throws Exception {
+        Path self = Path.of("/proc/thread-self");
+        var policies = start(() -> {
+            String thread = self.toRealPath().getFileName().toString();
+            assertEquals(0, new ProcessBuilder("chrt", "-b", "-p", "0", thread).start().waitFor());
+            try (Client own = connect(60)) {
+                Lock blocker = other.lock(key);
+                var stage = own.lockAsync(key).thenApply(lock -> policyOf(self));
+                blocker.close();
+                // Waiting for the stage could run it on this thread.
+                eventually(stage::isDone);
+                return List.of(policyOf(self), stage.get());
+            }
+        });
+        assertEquals(List.of("3", "0"), policies.get(), "SCHED_BATCH and SCHED_OTHER");
+    }
+
+    private static String policyOf(Path thread) {
+        try {
+            String status = Files.readString(thread.resolve("stat"));
+            return status.substring(status.lastIndexOf(')') + 2).split(" ")[38];
+        } catch (IOException e) {
+            throw new UncheckedIOException(e);
+        }
+    }
+
     @Test
     void withdrawsCancelledWaits() throws Exception {
         other.lock(key);

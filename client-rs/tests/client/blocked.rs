@@ -1,0 +1,63 @@
+//! Tasks of the program that block their threads.
+
+use std::sync::mpsc;
+use std::time::Duration;
+
+use leasehold::{Client, Guard, HoldState, LossCause, Session};
+use leasehold_fake::TestServer;
+use leasehold_harness::runtime;
+
+const TTL: Duration = Duration::from_secs(3);
+
+/// Runs `prelude` in a task, which then blocks for longer than the TTL. Returns the lock's state.
+fn state_after_blocking<F>(
+    workers: usize,
+    prelude: impl FnOnce(Session, Guard) -> F + Send + 'static,
+) -> HoldState
+where
+    F: Future<Output: Send> + Send + 'static,
+{
+    let (server, runtime) = (TestServer::start(), runtime::with_workers(workers));
+    let (endpoint, (sender, state)) = (server.endpoint(), mpsc::channel());
+    runtime.spawn(async move {
+        let session = Client::connect(&endpoint).await.unwrap().session(TTL).unwrap();
+        let (guard, other) = (session.lock("k").await.unwrap(), session.lock("other").await);
+        let _kept = prelude(session, other.unwrap()).await;
+        std::thread::sleep(TTL * 3 / 2);
+        sender.send(guard.state())
+    });
+    state.recv().unwrap()
+}
+
+#[track_caller]
+fn assert_kept(state: HoldState) {
+    assert!(matches!(state, HoldState::Held | HoldState::AtRisk { .. }), "{state:?}");
+}
+
+#[test]
+fn work_that_blocks_right_after_its_grant_keeps_its_lock() {
+    assert_kept(state_after_blocking(8, async |_, other| other));
+}
+
+#[test]
+fn a_task_that_blocks_after_a_timer_costs_no_lock() {
+    assert_kept(state_after_blocking(8, async |_, other| {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        other
+    }));
+}
+
+/// Tokio keeps a task that was just woken for the thread that woke it.
+#[test]
+fn a_task_that_blocks_after_it_has_woken_the_clients_timer_costs_no_lock() {
+    assert_kept(state_after_blocking(2, async |session, other| {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        (session.lock("a").begin(), other)
+    }));
+}
+
+#[test]
+fn a_runtime_that_is_blocked_as_a_whole_loses_its_locks() {
+    let state = state_after_blocking(1, async |_, other| other);
+    assert_eq!(state, HoldState::Lost(LossCause::Expired));
+}
