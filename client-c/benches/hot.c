@@ -5,6 +5,7 @@
 #include <leasehold.h>
 
 #include <pthread.h>
+#include <sched.h>
 #include <stdio.h>
 #include <unistd.h>
 
@@ -65,6 +66,9 @@ int main(int argc, char **argv) {
     PRINT_MEAN(leasehold_dispatch(client, 0, cycle, NULL, NULL));
 
     check(pthread_create(&busy, NULL, keep_busy, NULL));
+    /* Otherwise the tail shows how long other threads had the processor. */
+    const struct sched_param real_time = {10};
+    if (sched_setscheduler(0, SCHED_FIFO, &real_time) != 0) perror("no real-time priority");
     for (int done = 0; done < RELEASES; done += BATCH) {
         for (int n = 0; n < BATCH; n++) {
             char key[32];

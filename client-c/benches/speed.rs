@@ -165,6 +165,9 @@ fn main() {
     println!("\nin ns: remaining_ns, progress, wanted, empty dispatch, release p50 and p99.9");
     for _ in 0..ROUNDS {
         let mut c = Command::new(root.join("hot"));
-        print!("{}", output(c.env("LD_LIBRARY_PATH", root.join("lib")).arg(cluster.endpoint_list())));
+        print!(
+            "{}",
+            output(c.env("LD_LIBRARY_PATH", root.join("lib")).arg(cluster.endpoint_list()))
+        );
     }
 }

@@ -224,7 +224,7 @@ impl Client {
 
     /// Returns whether the calling thread can starve the library's threads: it has a real-time policy,
     /// and may run on the only CPU that they have. If it spins there, locks are lost. Give the threads
-    /// another CPU with `Config::cpus`.
+    /// another CPU with `Config::cpus`. Within tokio, this concerns only a client with `Config::own_thread`.
     pub fn shares_cpu(&self) -> bool {
         self.inner.engine.threads.depend_on_caller()
     }

@@ -45,11 +45,13 @@
 //!
 //! [`Guard::remaining`], [`Guard::state`], [`Guard::token`] and [`Guard::progress`] take no mutex,
 //! allocate nothing and make no system call. The same holds for [`Guard::is_wanted`] after its first
-//! call, and for polling a [watch](watch::Watch) or an election's observation that has no news.
+//! call, and for polling a [watch](watch::Watch) or an election's observation again when the nodes have
+//! sent nothing for it since the last poll.
 //!
 //! Starting an acquire or a release never waits for the network. It allocates, and may make a `send`
 //! that does not block. An acquire takes the client's mutex, which the client yields after each
-//! kibibyte of replies. A release that finds the mutex taken is left to the client's tasks.
+//! kibibyte of replies. So does the end of a session. A guard's release that finds the mutex taken is
+//! left to the client's tasks.
 //!
 //! # Retries
 //!

@@ -70,7 +70,11 @@ impl Threads {
     /// Makes the calling thread run like the library's own, as far as the system allows that.
     pub(crate) fn place_current(&self) {
         // A thread that has never chosen its CPUs follows later changes of its control group.
-        if *self.cpus != *system::own_cpus() {
+        let inherited = system::own_cpus();
+        if *self.cpus != *inherited {
+            // The kernel never moves a thread away from an isolated CPU that it may use.
+            let others = self.cpus.iter().filter(|cpu| !inherited.contains(cpu));
+            system::move_to(&others.copied().collect::<Vec<_>>());
             system::move_to(&self.cpus);
         }
         system::use_ordinary_policy();

@@ -151,10 +151,11 @@ async fn serve(
 async fn run_one(commands: Rc<Commands>, partition: Partition, json: bool) -> Result<(), CliError> {
     let (exit, interruption) = commands.run(&partition, json).await?;
     let (number, is_stopping) = (partition.number(), partition.is_stopping());
+    if exit != 0 && !is_stopping {
+        partition.record_failure();
+    }
     if interruption.is_some() {
         partition.abandon();
-    } else if exit != 0 && !is_stopping {
-        partition.restart();
     }
     let (exit, text) = match (exit, interruption) {
         (CANNOT_RUN | NOT_FOUND, _) if !is_stopping => {

@@ -109,8 +109,12 @@ pub(crate) struct Op {
     pub(super) cancel: Option<Cancel>,
     /// While it pauses (`leftover`): when it is sent again.
     pub(super) again_at: Option<BootTime>,
+    /// When it first met a leftover.
+    pub(super) refused_at: Option<BootTime>,
     /// Whether it was answered with `queued`.
     waited: bool,
+    /// Whether its only attempt found its lease dead, so that it cannot have been granted.
+    found_lease_dead: bool,
     /// How often it was moved to a new lease after its own had turned out dead.
     moves: u32,
     /// Whether its wait is over.
@@ -257,7 +261,9 @@ impl Core {
             exchange: None,
             cancel: None,
             again_at: None,
+            refused_at: None,
             waited: false,
+            found_lease_dead: false,
             moves: 0,
             timed: false,
             refusal: None,
@@ -291,7 +297,7 @@ impl Core {
         lease.pending.insert(id);
         let op = self.ops.get_mut(&id).expect("the caller made it");
         // A leftover concerns only the lease that the acquire had before.
-        (op.lease, op.again_at) = (key, None);
+        (op.lease, op.again_at, op.refused_at) = (key, None, None);
         self.line_up(id);
         self.arm_op(id);
         self.pooled_op_entered(id);
@@ -616,6 +622,7 @@ impl Core {
             Err(failure) => failure,
         };
         if failure.code == ErrorCode::LEASE_DEAD {
+            self.ops.get_mut(&id).expect("looked up above").found_lease_dead = !kept;
             return self.end_lease(key, LossCause::LeaseDead);
         }
         if failure.code != ErrorCode::LEASE_LOST || !self.outlast(id, LossCause::LeaseDead) {
@@ -813,7 +820,7 @@ impl Core {
         }
         let Some(op) = self.ops.get_mut(&id) else { return };
         let fresh = !op.waited && op.moves == 0 && !op.abandoned && op.cancel.is_none();
-        let may_be_held = op.own.is_some() && op.number.is_some();
+        let may_be_held = op.own.is_some() && op.number.is_some() && !op.found_lease_dead;
         let session = self.sessions.get(&op.session).is_some_and(|session| !session.closing);
         if !(fresh && !may_be_held && session && cause != LossCause::SessionClosed) {
             let failure = match (cause, self.router.credential_refusal()) {

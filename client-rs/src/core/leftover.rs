@@ -36,7 +36,8 @@ impl Core {
     /// Plans the next attempt of an acquire that has met a leftover.
     pub(super) fn wait_for_leftover(&mut self, id: OpId) {
         let op = self.ops.get_mut(&id).expect("the caller looked it up");
-        let again_at = self.now.after((self.now.since(op.begun) / 4).clamp(PAUSE_MIN, PAUSE_MAX));
+        let waited = self.now.since(*op.refused_at.get_or_insert(self.now));
+        let again_at = self.now.after((waited / 4).clamp(PAUSE_MIN, PAUSE_MAX));
         (op.number, op.again_at) = (None, Some(again_at));
         if op.wait == Wait::Unlimited {
             op.deadline = BootTime::NEVER;

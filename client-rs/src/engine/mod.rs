@@ -151,15 +151,19 @@ impl Engine {
                 never = follow_files(end.engine()) => never,
             }
         });
-        if engine.tasks.is_some() {
-            rescue::watch(&engine);
+        if let Err(error) = rescue::watch(&engine) {
+            tracing::warn!(%error, "the client has no watchdog, so a blocked task can cost locks");
         }
         Ok(engine)
     }
 
-    /// The runtime on which the client's tasks run.
-    pub(crate) const fn runtime(&self) -> &Handle {
-        &self.runtime
+    /// Starts a task that does not have to wait for its caller, which may go on to spin or block.
+    pub(crate) fn spawn_apart(&self, future: impl Future<Output: Send> + Send + 'static) {
+        self.runtime.spawn(future);
+        // Other workers may steal all of this worker's tasks but the last one.
+        if self.tasks.is_some() {
+            self.runtime.spawn(async {});
+        }
     }
 
     /// Starts a task that renewals depend on.
@@ -224,7 +228,11 @@ impl Engine {
         mut inner: MutexGuard<'_, Inner>,
         entry: impl FnOnce(&mut Inner, BootTime) -> T,
     ) -> T {
-        inner.was_used = true;
+        if !std::mem::replace(&mut inner.was_used, true)
+            && let Some(tasks) = &self.tasks
+        {
+            tasks.wake_watchdog();
+        }
         let now = BootTime::now();
         let done = catch_unwind(AssertUnwindSafe(|| {
             let refusals = self.releases.start(&mut inner, now);

@@ -8,17 +8,21 @@
 //! The watchdog never polls a future itself. So a runtime that is blocked as a whole renews nothing.
 
 use std::future::poll_fn;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::task::{Poll, Waker};
+use std::thread::{self, Thread};
 use std::time::Duration;
 
 use futures_core::future::BoxFuture;
 
-use super::{Engine, shielded};
+use super::Engine;
 use crate::clock::BootTime;
 
 /// With the shortest TTL, a renewal has two thirds of a second, in which it may be rescued twice.
 const CHECK_EVERY: Duration = Duration::from_millis(250);
+/// While all clients are idle, the watchdog looks this often whether any is left.
+const SLEEP_MAX: Duration = Duration::from_secs(10);
 /// More hosts of one future only pile up in a runtime that is blocked as a whole.
 const HOSTS_MAX: usize = 64;
 
@@ -33,13 +37,21 @@ struct Task {
 
 /// The futures of one client. Their hosts own them, so they end with the runtime.
 #[derive(Debug, Default)]
-pub(super) struct Tasks(Mutex<Vec<Weak<Mutex<Task>>>>);
+pub(super) struct Tasks {
+    all: Mutex<Vec<Weak<Mutex<Task>>>>,
+    watchdog: OnceLock<Thread>,
+}
 
 impl Tasks {
+    /// Call it when an idle client is used again.
+    pub(super) fn wake_watchdog(&self) {
+        self.watchdog.get().inspect(|watchdog| watchdog.unpark());
+    }
+
     /// Returns the first host of a future.
     pub(super) fn add(&self, future: BoxFuture<'static, ()>) -> impl Future<Output = ()> + use<> {
         let task = Arc::new(Mutex::new(Task { future: Some(future), hosts: 0, waker: None }));
-        let mut tasks = lock(&self.0);
+        let mut tasks = lock(&self.all);
         tasks.retain(|task| task.strong_count() > 0);
         tasks.push(Arc::downgrade(&task));
         host(task)
@@ -72,53 +84,62 @@ fn host(task: Arc<Mutex<Task>>) -> impl Future<Output = ()> {
     })
 }
 
-/// The clients that the watchdog checks. It runs while there are any.
-struct Watched {
+/// The thread that checks the clients of a process. It ends after the last of them.
+struct Watchdog {
     /// A child of `fork` has none of its parent's threads.
     process: u32,
+    thread: Thread,
     engines: Vec<Weak<Engine>>,
 }
 
-static WATCHED: Mutex<Watched> = Mutex::new(Watched { process: 0, engines: Vec::new() });
+static WATCHDOG: Mutex<Option<Watchdog>> = Mutex::new(None);
 
 /// Has the watchdog check this client for as long as it exists.
-pub(super) fn watch(engine: &Arc<Engine>) {
-    let (mut watched, process) = (lock(&WATCHED), std::process::id());
-    if std::mem::replace(&mut watched.process, process) != process {
-        watched.engines.clear();
-    }
-    if watched.engines.is_empty()
-        && let Err(error) = engine.threads.spawn("leasehold-watch", run_watchdog)
-    {
-        drop(watched);
-        return shielded(|| tracing::warn!(%error, "no watchdog: a blocked task can cost locks"));
-    }
-    watched.engines.push(Arc::downgrade(engine));
+pub(super) fn watch(engine: &Arc<Engine>) -> io::Result<()> {
+    let Some(tasks) = &engine.tasks else { return Ok(()) };
+    let (mut running, process) = (lock(&WATCHDOG), std::process::id());
+    let mut watchdog = if let Some(watchdog) = running.take().filter(|it| it.process == process) {
+        watchdog
+    } else {
+        let thread = engine.threads.spawn("leasehold-watch", run_watchdog)?.thread().clone();
+        Watchdog { process, thread, engines: Vec::new() }
+    };
+    watchdog.engines.push(Arc::downgrade(engine));
+    tasks.watchdog.get_or_init(|| watchdog.thread.clone()).unpark();
+    *running = Some(watchdog);
+    Ok(())
 }
 
 fn run_watchdog() {
     loop {
-        std::thread::sleep(CHECK_EVERY);
-        let mut watched = lock(&WATCHED);
-        watched.engines.retain(|engine| engine.strong_count() > 0);
-        let engines = watched.engines.clone();
-        drop(watched);
+        thread::sleep(CHECK_EVERY);
+        let mut running = lock(&WATCHDOG);
+        let Some(Watchdog { engines, .. }) = &mut *running else { return };
+        engines.retain(|engine| engine.strong_count() > 0);
         if engines.is_empty() {
+            *running = None;
             return;
         }
-        engines.iter().filter_map(Weak::upgrade).for_each(|engine| rescue(&engine));
+        let engines = engines.clone();
+        drop(running);
+        let idle_for = engines.iter().filter_map(Weak::upgrade).map(|engine| check(&engine));
+        thread::park_timeout(idle_for.fold(SLEEP_MAX, Duration::min));
     }
 }
 
-/// Gives a client's futures new hosts, unless it is idle.
-fn rescue(engine: &Engine) {
+/// Gives a client's futures new hosts, unless it is idle. Returns how long it stays idle if unused.
+fn check(engine: &Engine) -> Duration {
     let mut inner = engine.lock();
     // Each use may have woken a task that is now stuck behind its caller.
-    let may_be_stuck = std::mem::take(&mut inner.was_used) || inner.wakes_at <= BootTime::now();
+    let was_used = std::mem::take(&mut inner.was_used);
+    let idle_for = if inner.ended { Duration::MAX } else { inner.wakes_at.since(BootTime::now()) };
     drop(inner);
-    let Some(tasks) = engine.tasks.as_ref().filter(|_| may_be_stuck) else { return };
-    let tasks = lock(&tasks.0).clone();
-    for task in tasks.iter().filter(|it| it.strong_count() < HOSTS_MAX).filter_map(Weak::upgrade) {
-        engine.runtime.spawn(host(task));
+    if let Some(tasks) = engine.tasks.as_ref().filter(|_| was_used || idle_for.is_zero()) {
+        let mut tasks = lock(&tasks.all).clone();
+        tasks.retain(|task| task.strong_count() < HOSTS_MAX);
+        for task in tasks.iter().filter_map(Weak::upgrade) {
+            engine.runtime.spawn(host(task));
+        }
     }
+    idle_for
 }

@@ -9,7 +9,7 @@
 
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 use std::{io, mem};
@@ -17,7 +17,7 @@ use std::{io, mem};
 use tokio::io::AsyncWrite;
 use tokio::sync::Notify;
 
-use super::Engine;
+use super::{Engine, Inner};
 use crate::clock::BootTime;
 use crate::core::ConnId;
 
@@ -86,7 +86,9 @@ impl Writer {
     /// Sends for a caller. Returns whether everything was written.
     fn try_send(&mut self, engine: &Engine) -> bool {
         if matches!(self.last, Poll::Ready(Ok(()))) {
-            self.last = self.poll_output(engine, &mut Context::from_waker(Waker::noop()));
+            // A caller never waits for another thread here.
+            let Some(inner) = engine.try_lock() else { return false };
+            self.last = self.poll_output(inner, &mut Context::from_waker(Waker::noop()));
         }
         matches!(self.last, Poll::Ready(Ok(())))
     }
@@ -94,15 +96,20 @@ impl Writer {
     /// Sends for the task, which also gets the error of a caller's attempt.
     fn poll_send(&mut self, engine: &Engine, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let _ = mem::replace(&mut self.last, Poll::Pending)?;
-        ready!(self.poll_output(engine, context))?;
+        ready!(self.poll_bytes(context))?;
+        ready!(self.poll_output(engine.lock(), context))?;
         self.last = Poll::Ready(Ok(()));
         Poll::Ready(Ok(()))
     }
 
-    /// Writes what is left from before, and then the core's present output.
-    fn poll_output(&mut self, engine: &Engine, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        ready!(self.poll_bytes(context))?;
-        self.bytes = engine.lock().core.take_output(self.conn, mem::take(&mut self.bytes));
+    /// Writes the core's present output. All earlier output must have been written.
+    fn poll_output(
+        &mut self,
+        mut inner: MutexGuard<'_, Inner>,
+        context: &mut Context<'_>,
+    ) -> Poll<io::Result<()>> {
+        self.bytes = inner.core.take_output(self.conn, mem::take(&mut self.bytes));
+        drop(inner);
         self.written = 0;
         self.poll_bytes(context)
     }

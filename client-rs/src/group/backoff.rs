@@ -20,10 +20,12 @@ pub(super) struct Start {
 impl Start {
     /// `failed` has the start and the end of the previous run, if that run has failed.
     pub(super) fn plan(now: BootTime, failed: Option<(Self, BootTime)>) -> Self {
-        let healthy = Self { at: now, pause: Duration::ZERO, failures: 0 };
-        let Some((last, end)) = failed else { return healthy };
-        let last = if end.since(last.at) >= PAUSE_MAX { healthy } else { last };
-        let pause = (2 * last.pause).clamp(PAUSE_MIN, PAUSE_MAX);
+        let Some((last, end)) = failed else {
+            return Self { at: now, pause: Duration::ZERO, failures: 0 };
+        };
+        let was_healthy = end.since(last.at) >= PAUSE_MAX;
+        let pause =
+            if was_healthy { PAUSE_MIN } else { (2 * last.pause).clamp(PAUSE_MIN, PAUSE_MAX) };
         Self { at: now.max(end.after(pause)), pause, failures: last.failures.saturating_add(1) }
     }
 
@@ -49,5 +51,6 @@ mod tests {
         assert_eq!([(); 7].map(|()| pause_after(29, true)), [1, 2, 4, 8, 16, 30, 30]);
         assert_eq!(pause_after(30, true), 1);
         assert_eq!([false, true].map(|has_failed| pause_after(0, has_failed)), [0, 1]);
+        assert_eq!((pause_after(60, true), start.failures), (1, 2), "a slow failure counts too");
     }
 }

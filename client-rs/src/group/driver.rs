@@ -160,13 +160,7 @@ impl Driver {
             Report::Partition(partition) => {
                 let role = Role::Partition(partition.number());
                 if self.member.granted(now, role, partition.token(), self.is_pinned()) {
-                    let start = self.restarts.plan(now, &partition);
-                    // Work without a pause counts as hopeless only at this moment.
-                    self.member.step_back_if(|number| self.restarts.is_hopeless(now, number));
-                    if start > now {
-                        partition.monitor().hold().progress_at(start);
-                    }
-                    self.tasks.spawn(deliver(partition, start.since(now), self.out.clone()));
+                    self.start(now, partition);
                 }
             }
             Report::Forced(token) => self.member.forced(token, now.after(self.group.lock_delay)),
@@ -179,6 +173,19 @@ impl Driver {
                 self.member.ended(now, role, result);
             }
         }
+    }
+
+    /// Passes a partition on to the program, after the pause that its failures call for.
+    fn start(&mut self, now: BootTime, partition: Partition) {
+        let mut start = self.restarts.plan(now, &partition);
+        // Work without a pause counts as hopeless only at this moment.
+        if self.member.step_back_if(|number| self.restarts.is_hopeless(now, number)) {
+            start = BootTime::NEVER;
+        }
+        if start > now {
+            partition.monitor().hold().progress_at(start);
+        }
+        self.tasks.spawn(deliver(partition, start.since(now), self.out.clone()));
     }
 
     fn is_pinned(&self) -> bool {

@@ -176,12 +176,14 @@ impl Member {
     }
 
     /// Makes room for a standby, if there is one, and the work of all its partitions is hopeless.
-    pub(super) fn step_back_if(&mut self, is_hopeless: impl Fn(u32) -> bool) {
+    /// Returns whether it is doing so.
+    pub(super) fn step_back_if(&mut self, is_hopeless: impl Fn(u32) -> bool) -> bool {
         let is_useful = |role: &Role| matches!(*role, Role::Partition(it) if !is_hopeless(it));
         self.is_stepping_back |= self.view.standbys > 0
             && self.token(Role::Size).is_some()
             && self.has_partitions()
             && !self.claims.keys().any(is_useful);
+        self.is_stepping_back
     }
 
     /// Returns the result once the worker has left. Its session must then be closed, which frees

@@ -30,6 +30,7 @@ mod tests;
 mod view;
 mod work;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_protocol::error::ErrorCode;
@@ -133,9 +134,9 @@ impl Group {
         let (out, partitions) = mpsc::channel(self.check()?);
         let (stay, leave) = oneshot::channel();
         let (ended, end) = oneshot::channel();
-        let runtime = self.client.inner.engine.runtime().clone();
+        let engine = Arc::clone(&self.client.inner.engine);
         let driver = Driver::join(self, out).await?;
-        runtime.spawn(async move { ended.send(driver.run(leave).await) });
+        engine.spawn_apart(async move { ended.send(driver.run(leave).await) });
         Ok(Worker { partitions, stay, end: Some(end) })
     }
 

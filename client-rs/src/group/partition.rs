@@ -84,6 +84,12 @@ impl Partition {
         self.monitor.record_failure();
     }
 
+    /// Counts this run as failed, however it ends. For the command line, whose commands can crash.
+    #[doc(hidden)]
+    pub fn record_failure(&self) {
+        self.monitor.record_failure();
+    }
+
     /// Returns a second owner of the partition.
     pub(super) fn share(&self) -> Self {
         let (key, in_use) = (self.key.clone(), Arc::clone(&self.in_use));

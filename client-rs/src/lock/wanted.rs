@@ -41,11 +41,11 @@ impl Wanted {
         keys: impl IntoIterator<Item = &'a [u8]>,
     ) -> Self {
         let (sender, receiver) = channel(None);
+        let engine = &client.engine;
         for key in keys {
             let client = Client { inner: Arc::clone(client) };
-            let runtime = client.inner.engine.runtime().clone();
             let listener = Listener { client, op, key: key.to_vec(), token: hold.token() };
-            runtime.spawn(listener.run(hold.clone(), sender.clone()));
+            engine.spawn_apart(listener.run(hold.clone(), sender.clone()));
         }
         Self(receiver)
     }

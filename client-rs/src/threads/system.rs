@@ -24,15 +24,11 @@ fn cpus_of(thread: Option<Pid>) -> Vec<usize> {
     (0..CpuSet::MAX_CPU).filter(|cpu| set.is_set(*cpu)).collect()
 }
 
-/// Returns the CPUs that the main thread has now, or had when the library was loaded.
+/// Returns the CPUs that the main thread had when the library was loaded.
 pub(super) fn process_cpus() -> Vec<usize> {
     // A static library's object file is linked only if something refers to it.
-    std::hint::black_box(&ON_LOAD);
-    let mut cpus = cpus_of(Some(getpid()));
-    cpus.extend(AT_LOAD.get().into_iter().flatten());
-    cpus.sort_unstable();
-    cpus.dedup();
-    cpus
+    std::hint::black_box(&ON_LOAD)();
+    AT_LOAD.get().cloned().unwrap_or_default()
 }
 
 pub(super) fn own_cpus() -> Vec<usize> {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use leasehold::{Client, Guard, HoldState, LossCause, Session};
 use leasehold_fake::TestServer;
+use leasehold_harness::clock::Deadline;
 use leasehold_harness::runtime;
 
 const TTL: Duration = Duration::from_secs(3);
@@ -60,4 +61,22 @@ fn a_task_that_blocks_after_it_has_woken_the_clients_timer_costs_no_lock() {
 fn a_runtime_that_is_blocked_as_a_whole_loses_its_locks() {
     let state = state_after_blocking(1, async |_, other| other);
     assert_eq!(state, HoldState::Lost(LossCause::Expired));
+}
+
+#[test]
+fn a_task_that_spins_learns_that_its_lock_is_wanted() {
+    let (server, runtime) = (TestServer::start(), runtime::with_workers(2));
+    let (endpoint, (sender, wanted)) = (server.endpoint(), mpsc::channel());
+    runtime.spawn(async move {
+        let client = Client::connect(&endpoint).await.unwrap();
+        let guard = client.session(TTL * 100).unwrap().lock("k").await.unwrap();
+        let _rival = client.session(TTL * 100).unwrap().lock("k").begin();
+        let end = Deadline::after(Duration::from_secs(30));
+        // Nothing else is started after the listener, so it would stay behind this task.
+        while !guard.is_wanted() && !end.passed() {
+            std::thread::yield_now();
+        }
+        sender.send(guard.is_wanted())
+    });
+    assert!(wanted.recv().unwrap());
 }

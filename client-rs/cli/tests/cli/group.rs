@@ -101,10 +101,10 @@ fn a_short_job_runs_once_and_does_not_wait() {
 #[test]
 #[ignore = "slow"]
 fn a_worker_whose_command_keeps_failing_is_named_and_makes_room_for_a_standby() {
-    for options in [&["--backoff"][..], &[]] {
+    for (options, script) in [(&["--backoff"][..], "exit 1"), (&[], "kill -KILL $$")] {
         let real = Real::start();
         let mut failing = real.command(&["group", "run", "g", "--partitions", "1"]);
-        failing.args(options).args(["--", "false"]);
+        failing.args(options).args(["--", "sh", "-c", script]);
         let _failing = Process::spawn(failing).expect("it starts");
         let show = || real.json(&["group", "show", "g"]);
         eventually("it is named", || show()["workers"][0]["failing"] == serde_json::json!([0]));

@@ -1,6 +1,7 @@
 //! The hold-set version and forced releases (G1).
 
 use leasehold_protocol::error::ErrorCode;
+use leasehold_protocol::ids::Secret;
 use leasehold_protocol::request::Request;
 
 use super::super::{HoldChange, HoldState, LossCause, OpId, RiskCause, Wait};
@@ -207,4 +208,15 @@ fn a_leftover_refuses_a_try_and_does_not_extend_a_limit() {
     rig.advance(ms(10));
     assert_eq!(rig.acquired(op).expect_err("too late").code, ErrorCode::TIMED_OUT);
     assert!(!rig.has_sent(|_| true));
+}
+
+#[test]
+fn an_acquire_with_its_own_ttl_that_finds_its_session_ended_moves_to_a_new_lease() {
+    let (mut rig, session, ..) = Rig::with_hold();
+    let op = rig.acquire_with(session, "own", Wait::Unlimited, Some((TTL_MS, Secret([9; 16]))));
+    let acquire = rig.take_acquire();
+    rig.refuse(&acquire, ErrorCode::LEASE_DEAD);
+    rig.opened_as(2);
+    assert_eq!(rig.take_acquire().caller().lease.0, 2);
+    assert!(rig.try_acquired(op).is_none());
 }

@@ -9,7 +9,7 @@ use leasehold::watch::{WatchFrom, WatchItem, WatchTarget};
 use leasehold::{Client, Config, Error, LossCause, Session};
 use tokio::sync::Notify;
 
-/// Panics unless everything works. The settings must allow forced releases.
+/// Panics unless everything works.
 pub(crate) async fn tour(config: Config) -> Result<(), Error> {
     let client = Client::with_config(config).await?;
     let (session, rival) =
@@ -48,8 +48,8 @@ async fn elections_and_watches(client: &Client, session: &Session) -> Result<(),
     let leadership = election.campaign(session, "me").patient().await?;
     while !matches!(observation.next().await.expect("an item")?, Observed::Leader(_)) {}
     while !matches!(watch.next().await.expect("an item")?, WatchItem::Change { .. }) {}
-    client.admin().force_release("election", leadership.token(), "a test").immediately().await?;
-    assert_eq!(leadership.lost().await, LossCause::Forced);
+    leadership.resign().await?;
+    while observation.next().await.expect("an item")? != Observed::Vacant {}
     Ok(())
 }
 
