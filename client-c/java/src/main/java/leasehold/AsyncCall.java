@@ -53,8 +53,8 @@ final class AsyncCall<T> extends CompletableFuture<T> {
         }
     }
 
-    /** Returns a task that makes a call, and then has a courier complete this future. */
-    Runnable completedBy(Callable<T> call, Courier courier) {
+    /** Returns a task that makes a call, and then has an executor complete this future. */
+    Runnable completedBy(Callable<T> call, CallbackExecutor executor) {
         var report = new Task(this::report);
         return () -> {
             try {
@@ -62,7 +62,7 @@ final class AsyncCall<T> extends CompletableFuture<T> {
             } catch (Throwable e) {
                 thrown = e;
             }
-            courier.submit(report);
+            executor.submit(report);
         };
     }
 

@@ -106,7 +106,7 @@ final class Attempt {
         return lock.isHeld();
     }
 
-    /** Runs on a courier, which repeats it if the future runs out of heap. */
+    /** Runs on an executor, which repeats it if the future runs out of heap. */
     private void complete(AsyncCall<Lock> future) {
         try {
             isGranted = isGranted || takeGrant();
@@ -142,7 +142,7 @@ final class Attempt {
 
     /**
      * The JVM needs heap to wake a virtual thread, and may wait until it has some. For a request that
-     * was allocated a moment ago, saving the hop through a courier is worth that risk.
+     * was allocated a moment ago, saving the hop through an executor is worth that risk.
      */
     private boolean wakingMayBlock() {
         return isForVirtualThread && System.nanoTime() - startNanos > DIRECT_WAIT_MILLIS * 1_000_000;

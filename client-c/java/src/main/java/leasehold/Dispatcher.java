@@ -10,7 +10,7 @@ import java.util.function.Consumer;
  * Passes a client's events to their receivers, on one platform thread. The C library renews locks
  * only while that thread runs, so no lock outlives the means to report its loss.
  *
- * <p>A receiver must not block or run user code; it leaves that to a {@link Courier}. Nor may it
+ * <p>A receiver must not block or run user code; it leaves that to a {@link CallbackExecutor}. Nor may it
  * take a lock that virtual threads take: the next in line for that lock may be waiting for a
  * carrier, and would delay every loss. It must cope with a full heap, because the client breaks if
  * it throws.
@@ -20,9 +20,9 @@ final class Dispatcher {
     private static final long LONGEST_TICK_MILLIS = 500;
 
     /** Completes futures, and so runs the user's stages. */
-    final Courier callbacks = new Courier("leasehold-callback");
+    final CallbackExecutor callbacks = new CallbackExecutor("leasehold-callback");
     /** Interrupts work, which can block because it closes the channel that the work uses. */
-    final Courier interrupts = new Courier("leasehold-interrupt");
+    final CallbackExecutor interrupts = new CallbackExecutor("leasehold-interrupt");
 
     private final Map<Id, Consumer<Event>> receivers = new ConcurrentHashMap<>();
     private final AtomicLong lastId = new AtomicLong();
@@ -52,7 +52,7 @@ final class Dispatcher {
             tick();
             Threads.daemon("leasehold-events", this::run).start();
         } catch (Throwable e) {
-            closeCouriers();
+            closeExecutors();
             throw e;
         }
     }
@@ -103,7 +103,7 @@ final class Dispatcher {
         while (!tryReportShutdown()) {
             Threads.pause();
         }
-        closeCouriers();
+        closeExecutors();
     }
 
     /** Called by the shim. */
@@ -152,7 +152,7 @@ final class Dispatcher {
         }
     }
 
-    private void closeCouriers() {
+    private void closeExecutors() {
         callbacks.close();
         interrupts.close();
     }

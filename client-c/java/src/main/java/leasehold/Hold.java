@@ -26,7 +26,7 @@ public abstract sealed class Hold permits Lock, Partition {
     private final AtomicInteger reason = new AtomicInteger();
     private final Workers workers = new Workers();
     private final Task interruption = new Task(workers::interrupt);
-    private final Courier interrupts;
+    private final CallbackExecutor interrupts;
     private volatile boolean isAtRisk;
 
     Hold(Dispatcher dispatcher, String key, Runnable cleanUp) {

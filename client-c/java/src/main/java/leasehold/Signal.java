@@ -5,17 +5,17 @@ import leasehold.Tasks.Task;
 /** Something that happens to a lock, and the actions that wait for it. Firing needs no heap. */
 final class Signal {
     private final Tasks waiting = new Tasks();
-    private final Courier courier;
+    private final CallbackExecutor executor;
 
-    Signal(Courier courier) {
-        this.courier = courier;
+    Signal(CallbackExecutor executor) {
+        this.executor = executor;
     }
 
-    /** Has the courier run an action when the signal fires, or now if it has fired. */
+    /** Has the executor run an action when the signal fires, or now if it has fired. */
     void then(Runnable action) {
         var task = new Task(action);
         if (!waiting.add(task)) {
-            courier.submit(task);
+            executor.submit(task);
         }
     }
 
@@ -23,7 +23,7 @@ final class Signal {
         Task task = waiting.seal();
         while (task != null) {
             Task next = task.next;
-            courier.submit(task);
+            executor.submit(task);
             task = next;
         }
     }

@@ -8,14 +8,14 @@ import leasehold.Tasks.Task;
 /**
  * Runs tasks that may block, on platform threads, even while the JVM has no heap or no new threads.
  *
- * <p>An executor allocates and starts threads when a task is submitted. Here, a thread is always
+ * <p>The JDK's executors allocate and start threads when a task is submitted. Here, a thread is
  * started in advance: the last free thread starts a spare before it runs a task. If that fails, the
  * tasks take turns. A task that runs out of memory is repeated, so it must tolerate that.
  *
  * <p>One free thread, the leader, waits for tasks. The others wait to lead, and end if that takes
  * long. Submitting takes no lock.
  */
-final class Courier {
+final class CallbackExecutor {
     private static final long IDLE_NANOS = TimeUnit.SECONDS.toNanos(Threads.IDLE_SECONDS);
 
     private final String name;
@@ -28,7 +28,7 @@ final class Courier {
     private volatile Thread leader;
     private volatile boolean isClosed;
 
-    Courier(String name) {
+    CallbackExecutor(String name) {
         this.name = name;
     }
 
@@ -93,7 +93,7 @@ final class Courier {
         notify();
     }
 
-    /** Returns null if the courier is closed and has no tasks left. */
+    /** Returns null if the executor is closed and has no tasks left. */
     private Task awaitTask() {
         while (queue == null) {
             boolean isLast = isClosed;
