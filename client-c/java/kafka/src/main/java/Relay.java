@@ -33,6 +33,8 @@ final class Relay {
     private static final Duration TTL = Duration.ofSeconds(3);
     private static final Duration PROGRESS_TIMEOUT = Duration.ofSeconds(5);
     private static final Duration POLL_TIMEOUT = Duration.ofSeconds(1);
+    /** Well below the progress timeout, and rare enough to cost no throughput. */
+    private static final Duration PROBE_INTERVAL = Duration.ofSeconds(1);
     private static final Duration RETRY_PAUSE = Duration.ofSeconds(1);
 
     private final Consumer<String, String> consumer;
@@ -117,15 +119,18 @@ final class Relay {
         producer.initTransactions(); // fences all earlier producers, even those of later leaders
         lock.check();                // proves that there was no later leader
         consumer.assign(partitions); // continues from the committed offsets
+        long probedNanos = System.nanoTime();
         while (true) {
             var records = consumer.poll(POLL_TIMEOUT);
             lock.check();
-            if (records.isEmpty()) {
-                consumer.endOffsets(partitions); // unlike poll, this blocks if Kafka is silent
-            } else {
+            if (!records.isEmpty()) {
                 write(records, lock.token());
             }
-            lock.progress();
+            if (System.nanoTime() - probedNanos >= PROBE_INTERVAL.toNanos()) {
+                consumer.endOffsets(partitions); // unlike poll, this blocks if any broker is silent
+                lock.progress();
+                probedNanos = System.nanoTime();
+            }
         }
     }
 

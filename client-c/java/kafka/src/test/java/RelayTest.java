@@ -9,6 +9,7 @@ import java.nio.file.Path;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import org.apache.kafka.common.TopicPartition;
 import org.apache.kafka.common.protocol.ApiKeys;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.AutoClose;
@@ -33,6 +34,7 @@ final class RelayTest {
     @TempDir Path directory;
     @AutoClose Node node;
     @AutoClose Broker broker;
+    Broker secondBroker;
     Pipeline pipeline;
 
     @BeforeEach
@@ -53,6 +55,9 @@ final class RelayTest {
         if (pipeline != null) {
             pipeline.close();
         }
+        if (secondBroker != null) {
+            secondBroker.close(); // It needs the first, which is its controller.
+        }
     }
 
     @Test
@@ -71,6 +76,7 @@ final class RelayTest {
                 letFormerLeaderInitialiseLast();
             }
         }
+        cutFromOneBroker();
         pipeline.finish(100_000);
     }
 
@@ -110,7 +116,18 @@ final class RelayTest {
 
     /** Only the progress timeout takes the lock from a leader whose connection is silent. */
     private void cutFromKafka(ApiKeys step) throws Exception {
-        var trap = broker.traps.catchNext(step);
+        awaitTakeover(broker.traps.catchNext(step));
+    }
+
+    /** The silent broker has only one input partition, so the others still deliver records. */
+    private void cutFromOneBroker() throws Exception {
+        secondBroker = broker.startNext(directory);
+        var trap = secondBroker.traps.catchNext(FETCH);
+        secondBroker.takeOver(new TopicPartition(pipeline.input, 1));
+        awaitTakeover(trap);
+    }
+
+    private void awaitTakeover(Traps.Trap trap) throws Exception {
         Worker leader = workers.get(trap.awaitClientId());
         long token = leader.token();
         pipeline.awaitTokenAbove(token);
