@@ -37,8 +37,7 @@ final class Attempt {
     }
 
     /** Returns a lock that is held now. After an exception, nothing is held or queued. */
-    static Lock acquire(LockRequest request) throws InterruptedException {
-        long startNanos = System.nanoTime();
+    static Lock acquire(LockRequest request, long startNanos) throws InterruptedException {
         while (true) {
             var attempt = new Attempt(request, startNanos, Threads.isVirtual());
             boolean isHeld = false;

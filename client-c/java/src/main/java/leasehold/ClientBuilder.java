@@ -16,6 +16,9 @@ import java.util.concurrent.FutureTask;
  * token. An empty string or path turns a variable off.
  */
 public final class ClientBuilder {
+    private static final long TTL_MILLIS_MIN = 1000;
+    private static final long TTL_MILLIS_MAX = 600_000;
+
     private final Map<String, String> settings = new HashMap<>();
     private String address;
     private long ttlMillis = 10_000;
@@ -132,6 +135,27 @@ public final class ClientBuilder {
             Thread.currentThread().interrupt(); // The outcome came first.
             return Threads.await(opening);
         }
+    }
+
+    /**
+     * Like {@link #connect}, but goes on in the background if no node answers in time. So a service
+     * can start during an outage, while invalid settings and a node's refusal still fail here.
+     *
+     * @return the client, which you must close
+     * @throws InterruptedException if the thread is interrupted
+     */
+    public PendingClient connectOrKeepTrying() throws InterruptedException {
+        // The C library checks the other settings before it connects, but this one only afterwards.
+        if (ttlMillis < TTL_MILLIS_MIN || ttlMillis > TTL_MILLIS_MAX) {
+            String text = "ttl_out_of_range: a TTL is 1 second to 10 minutes";
+            throw new Failure(ErrorCode.TTL_OUT_OF_RANGE, text).toException(null);
+        }
+        var copy = new ClientBuilder(); // The caller may go on to change this builder.
+        copy.settings.putAll(settings);
+        copy.address = address;
+        copy.ttlMillis = ttlMillis;
+        copy.timeoutMillis = timeoutMillis;
+        return new PendingClient(copy);
     }
 
     private ClientBuilder set(String name, String value) {

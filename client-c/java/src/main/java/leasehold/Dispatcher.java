@@ -10,8 +10,8 @@ import java.util.function.Consumer;
  * Passes a client's events to their receivers, on one platform thread. The C library renews locks
  * only while that thread runs, so no lock outlives the means to report its loss.
  *
- * <p>A receiver must not block or run user code; it leaves that to a {@link CallbackExecutor}. Nor may it
- * take a lock that virtual threads take: the next in line for that lock may be waiting for a
+ * <p>A receiver must not block or run user code; it leaves that to a {@link CallbackExecutor}. Nor
+ * may it take a lock that virtual threads take: the next in line for that lock may be waiting for a
  * carrier, and would delay every loss. It must cope with a full heap, because the client breaks if
  * it throws.
  */

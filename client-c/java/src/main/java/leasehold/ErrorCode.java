@@ -19,6 +19,8 @@ public final class ErrorCode {
     public static final int CERTIFICATE_REQUIRED = 121;
     /** A certificate has expired, or its CA is not known. */
     public static final int CERTIFICATE_REFUSED = 122;
+    /** The cluster does not allow a TTL or a minimum hold of this length. */
+    public static final int TTL_OUT_OF_RANGE = 204;
     /** The cluster has ended the lock's lease. */
     public static final int LEASE_DEAD = 300;
     /** Somebody holds the key, and the request does not wait. */

@@ -17,6 +17,7 @@ import java.util.function.Consumer;
  * }</pre>
  */
 public final class LockRequest {
+    /** Null if the request comes from a pending client, which supplies it for each acquisition. */
     final Client client;
     final String key;
     final byte[] encodedKey;
@@ -25,6 +26,7 @@ public final class LockRequest {
 
     /** Changed only before its request is created. */
     private static final class Options implements Cloneable {
+        PendingClient pending;
         long waitMillis = Native.FOREVER;
         boolean isShared;
         int permits;
@@ -45,6 +47,11 @@ public final class LockRequest {
 
     LockRequest(Client client, String key) {
         this(client, key, new Options());
+    }
+
+    LockRequest(PendingClient pending, String key) {
+        this(null, key, new Options());
+        options.pending = pending;
     }
 
     private LockRequest(Client client, String key, Options options) {
@@ -136,7 +143,9 @@ public final class LockRequest {
      */
     public Lock acquire() throws InterruptedException {
         Threads.checkInterrupt();
-        return Attempt.acquire(this);
+        long startNanos = System.nanoTime();
+        var ready = client != null ? this : on(options.pending.await(options.waitMillis));
+        return Attempt.acquire(ready, startNanos);
     }
 
     /**
@@ -171,7 +180,7 @@ public final class LockRequest {
      */
     public CompletableFuture<Lock> acquireAsync() {
         try {
-            return Attempt.acquireAsync(this);
+            return Attempt.acquireAsync(client != null ? this : on(options.pending.connected()));
         } catch (LeaseholdException | IllegalArgumentException e) {
             return CompletableFuture.failedFuture(e);
         }
@@ -186,6 +195,10 @@ public final class LockRequest {
         return Native.begin(client.pool, encodedKey, wait, options.isShared, options.permits,
                 options.capacity, options.value, options.lockDelayMillis, options.minHoldMillis,
                 options.progressTimeoutMillis, receiver.value);
+    }
+
+    private LockRequest on(Client connected) {
+        return new LockRequest(connected, key, options);
     }
 
     private LockRequest with(Consumer<Options> change) {
