@@ -72,10 +72,12 @@ test: jdk
 	$(MAVEN) -Dprograms="$(abspath $(PROGRAMS))" $(if $(TESTS),'-Dit.test=$(TESTS)') verify 2>&1 | tee "$$stage/log"
 	! grep -E 'WARNING in native method|WARNING: JNI|Warning: ' "$$stage/log"
 
+# Only one module has tests, so TESTS matches nothing in the others.
 test-adapters: PROFILE := dev
 test-adapters: jdk
 	$(STAGE)
-	$(MAVEN) -Dprograms="$(abspath $(PROGRAMS))" $(if $(TESTS),'-Dtest=$(TESTS)') $(VERSIONS:%=-D%) --file adapters test
+	$(MAVEN) -Dprograms="$(abspath $(PROGRAMS))" $(VERSIONS:%=-D%) --file adapters test \
+		$(if $(TESTS),'-Dtest=$(TESTS)' -Dsurefire.failIfNoSpecifiedTests=false)
 
 # The programs are compiled by directory, because classes in different directories may share a name.
 lint: LIBRARY := /dev/null

@@ -128,13 +128,15 @@ public final class JobLock {
     private final class Period implements SimpleLock {
         private final AtomicBoolean isOpen = new AtomicBoolean(true);
         private final long startNanos = System.nanoTime();
+        private final Duration atMost;
         private final Duration kept;
         private final Future<?> expiry;
         private volatile boolean isExtended;
 
         Period(Duration atMost, Duration kept) {
+            this.atMost = atMost;
             this.kept = kept;
-            expiry = jobs.after(atMost, () -> expire(atMost));
+            expiry = jobs.after(atMost, this::expire);
         }
 
         @Override
@@ -156,6 +158,9 @@ public final class JobLock {
             checkUsable();
             // Checks the two times as for a new lock.
             new LockConfiguration(ClockProvider.now(), hold.key(), atMost, atLeast);
+            if (this.atMost.compareTo(Duration.ofNanos(System.nanoTime() - startNanos)) <= 0) {
+                expire(); // The timer can be late.
+            }
             if (!hold.isHeld() || !isOpen.getAndSet(false)) {
                 return Optional.empty();
             }
@@ -170,7 +175,7 @@ public final class JobLock {
             }
         }
 
-        private void expire(Duration atMost) {
+        private void expire() {
             if (isOpen.getAndSet(false)) {
                 hold.abandon();
                 LOG.warn("A running job has lost its lock: lockAtMostFor, {}, is over (key \"{}\")",

@@ -4,12 +4,12 @@ import java.time.Duration;
 import java.util.concurrent.Future;
 import java.util.concurrent.ScheduledThreadPoolExecutor;
 import java.util.concurrent.TimeUnit;
-import leasehold.Client;
+import leasehold.PendingClient;
 import net.javacrumbs.shedlock.support.LockException;
 
 /** Counts a provider's running jobs, so that its client and its timer stay until the last ends. */
 final class Jobs {
-    private final Client client;
+    private final PendingClient client;
     private final ScheduledThreadPoolExecutor timer = new ScheduledThreadPoolExecutor(1, task -> {
         var thread = new Thread(task, "leasehold-shedlock");
         thread.setDaemon(true);
@@ -18,7 +18,7 @@ final class Jobs {
     private int running;
     private boolean isClosed;
 
-    Jobs(Client client) {
+    Jobs(PendingClient client) {
         this.client = client;
         timer.setRemoveOnCancelPolicy(true);
         timer.setExecuteExistingDelayedTasksAfterShutdownPolicy(false);

@@ -3,14 +3,17 @@ package leasehold.shedlock;
 import java.time.Duration;
 import java.util.Objects;
 import java.util.Optional;
-import leasehold.Client;
 import leasehold.ClientBuilder;
+import leasehold.ErrorCode;
 import leasehold.LeaseholdException;
 import leasehold.Lock;
+import leasehold.PendingClient;
 import net.javacrumbs.shedlock.core.ExtensibleLockProvider;
 import net.javacrumbs.shedlock.core.LockConfiguration;
 import net.javacrumbs.shedlock.core.SimpleLock;
 import net.javacrumbs.shedlock.support.LockException;
+import org.slf4j.Logger;
+import org.slf4j.LoggerFactory;
 
 /**
  * Keeps ShedLock's locks in a Leasehold cluster. A job gets its fencing token from {@link JobLock}.
@@ -25,26 +28,31 @@ import net.javacrumbs.shedlock.support.LockException;
  * {@code lockAtMostFor} after a crash.
  */
 public final class LeaseholdLockProvider implements ExtensibleLockProvider, AutoCloseable {
+    private static final Logger LOG = LoggerFactory.getLogger(LeaseholdLockProvider.class);
     private static final String AT_LEAST_SUFFIX = "#at-least";
     private static final Duration MIN_HOLD_MIN = Duration.ofSeconds(1);
     private static final Duration MIN_HOLD_MAX = Duration.ofMinutes(10);
 
     private final String prefix;
-    private final Client client;
+    private final PendingClient client;
     private final Jobs jobs;
 
     /**
-     * Connects to the cluster.
+     * Connects to the cluster. If no node answers within the builder's {@code connectTimeout}, this
+     * logs a warning and returns, and the client keeps trying in the background.
      *
      * @param settings the address, credentials and TTL of the provider's own client
      * @param prefix comes before each lock's name in its key, such as {@code "billing/"}
-     * @throws leasehold.UnavailableException if no node answers in time
+     * @throws IllegalArgumentException if a setting is invalid
+     * @throws leasehold.LeaseholdException if a node refuses the client
      * @throws InterruptedException if the thread is interrupted
      */
     public LeaseholdLockProvider(ClientBuilder settings, String prefix)
             throws InterruptedException {
         this.prefix = Objects.requireNonNull(prefix, "prefix");
-        client = settings.connect();
+        client = settings.connectOrKeepTrying();
+        client.failure().ifPresent(
+                e -> LOG.warn("Connecting to Leasehold in the background: " + e.getMessage()));
         jobs = new Jobs(client);
     }
 
@@ -86,13 +94,14 @@ public final class LeaseholdLockProvider implements ExtensibleLockProvider, Auto
     private Optional<SimpleLock> acquire(String key, LockConfiguration configuration)
             throws InterruptedException {
         Duration atLeast = configuration.getLockAtLeastFor();
-        Duration minHold = minHold(atLeast);
         Lock hold = client.request(key).tryAcquire().orElse(null);
         if (hold == null) {
             return Optional.empty();
         }
+        Duration minHold;
         try {
-            if (!takeMinHold(key + AT_LEAST_SUFFIX, minHold)) {
+            minHold = takeMinHold(key + AT_LEAST_SUFFIX, atLeast).orElse(null);
+            if (minHold == null) {
                 hold.close();
                 return Optional.empty();
             }
@@ -105,14 +114,26 @@ public final class LeaseholdLockProvider implements ExtensibleLockProvider, Auto
         return Optional.of(JobLock.begin(jobs, hold, configuration.getLockAtMostFor(), keptHere));
     }
 
-    /** Returns false if an earlier run's minimum hold is not over. */
-    private boolean takeMinHold(String key, Duration minHold) throws InterruptedException {
-        Optional<Lock> hold = client.request(key).minHold(minHold).tryAcquire();
-        hold.ifPresent(Lock::close);
-        return hold.isPresent();
+    /** Returns the time that the cluster keeps, or nothing if an earlier run's is not over. */
+    private Optional<Duration> takeMinHold(String key, Duration wanted) throws InterruptedException {
+        Duration minHold = minHold(wanted);
+        try {
+            Optional<Lock> hold = client.request(key).minHold(minHold).tryAcquire();
+            hold.ifPresent(Lock::close);
+            return hold.map(taken -> minHold);
+        } catch (IllegalArgumentException e) {
+            boolean isOutOfRange = e.getCause() instanceof LeaseholdException cause
+                    && cause.code() == ErrorCode.TTL_OUT_OF_RANGE;
+            if (!isOutOfRange || minHold.isZero()) {
+                throw e;
+            }
+            // A tuned cluster allows fewer TTLs, and clients do not know which. Halving ends at
+            // one that it allows, or at none.
+            return takeMinHold(key, minHold.dividedBy(2));
+        }
     }
 
-    /** Returns the part of {@code lockAtLeastFor} that the cluster can enforce by itself. */
+    /** Returns the part of {@code lockAtLeastFor} that a cluster with default settings can keep. */
     private static Duration minHold(Duration atLeast) {
         if (atLeast.compareTo(MIN_HOLD_MIN) < 0) {
             return Duration.ZERO;

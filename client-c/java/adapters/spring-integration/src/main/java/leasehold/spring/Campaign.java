@@ -1,11 +1,11 @@
 package leasehold.spring;
 
 import java.time.Duration;
+import java.util.ConcurrentModificationException;
 import java.util.Optional;
 import java.util.function.Consumer;
 import leasehold.Lock;
 import leasehold.LockLostException;
-import leasehold.LockRequest;
 import org.apache.commons.logging.Log;
 import org.apache.commons.logging.LogFactory;
 import org.springframework.integration.leader.Candidate;
@@ -13,27 +13,27 @@ import org.springframework.integration.leader.Candidate;
 /** The thread of a started initiator, which stands for election until it is stopped. */
 final class Campaign {
     private static final Log LOG = LogFactory.getLog(LeaseholdLeaderInitiator.class);
+    /** As in Spring's initiator. Without it, a lone candidate that yields at once would spin. */
+    private static final Duration PAUSE_AFTER_TERM = Duration.ofMillis(50);
     private static final Duration PAUSE_AFTER_FAILURE = Duration.ofSeconds(5);
     private static final Duration STOP_TIMEOUT = Duration.ofSeconds(10);
 
-    private final LeaseholdLockRegistry registry;
     private final Candidate candidate;
     private final Consumer<Term> publishGranted;
     private final Consumer<Term> publishRevoked;
     private final String role;
-    private final LockRequest request;
+    private final LeaseholdLock lock;
     private final Thread thread;
     private volatile Term term;
     private volatile boolean isStopped;
 
     Campaign(LeaseholdLockRegistry registry, Candidate candidate, Consumer<Term> publishGranted,
             Consumer<Term> publishRevoked) {
-        this.registry = registry;
         this.candidate = candidate;
         this.publishGranted = publishGranted;
         this.publishRevoked = publishRevoked;
         role = candidate.getRole();
-        request = registry.request(role).value(candidate.getId());
+        lock = registry.obtainWithValue(role, candidate.getId());
         thread = new Thread(this::run, "leasehold-leader-" + role);
     }
 
@@ -70,9 +70,11 @@ final class Campaign {
 
     private void run() {
         while (!isStopped) {
+            Duration pause = serveTerm() ? PAUSE_AFTER_TERM : PAUSE_AFTER_FAILURE;
+            Thread.interrupted(); // An interrupt that a callback has left must not skip the pause.
             try {
-                if (!serveTerm() && !isStopped) {
-                    Thread.sleep(PAUSE_AFTER_FAILURE.toMillis());
+                if (!isStopped) {
+                    Thread.sleep(pause.toMillis());
                 }
             } catch (InterruptedException e) {
                 // The loop's condition decides.
@@ -81,14 +83,16 @@ final class Campaign {
     }
 
     /** Returns false after a failure. */
-    private boolean serveTerm() throws InterruptedException {
+    private boolean serveTerm() {
         try {
-            Lock hold = registry.register(request.acquire());
+            lock.lockInterruptibly();
             try {
-                lead(hold);
+                lead(lock.hold());
             } finally {
-                registry.release(hold);
+                unlock();
             }
+        } catch (InterruptedException e) {
+            // The candidate has yielded, or was stopped.
         } catch (LockLostException e) {
             LOG.warn("The leadership of \"" + role + "\" was lost: " + e.getMessage());
         } catch (RuntimeException | Error e) {
@@ -96,6 +100,15 @@ final class Campaign {
             return false;
         }
         return true;
+    }
+
+    /** Reports a loss by its cause, which the failure of a callback cannot be mistaken for. */
+    private void unlock() {
+        try {
+            lock.unlock();
+        } catch (ConcurrentModificationException e) {
+            throw (LockLostException) e.getCause();
+        }
     }
 
     /** Returns after the revocation, so that no successor starts before it. */
@@ -110,7 +123,10 @@ final class Campaign {
         try {
             hold.whenLost().thenRun(granted::yield);
             candidate.onGranted(granted);
-            publish(publishGranted, granted);
+            // The event starts the role's endpoints, and the term may have ended in the callback.
+            if (granted.isLeader()) {
+                publish(publishGranted, granted);
+            }
             granted.awaitEnd();
         } finally {
             granted.finish();

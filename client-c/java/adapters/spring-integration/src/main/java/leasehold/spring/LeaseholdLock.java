@@ -11,10 +11,12 @@ import leasehold.LockLostException;
 import leasehold.LockRequest;
 import leasehold.spring.Entries.Entry;
 import org.springframework.dao.CannotAcquireLockException;
+import org.springframework.integration.support.leader.LockRegistryLeaderInitiator;
 import org.springframework.integration.support.locks.DistributedLock;
 
 /**
- * A reentrant lock that belongs to the thread that has locked it.
+ * A reentrant lock that belongs to the thread that has locked it. Even if it is lost, no other
+ * thread of the registry gets it before the outermost {@code unlock}.
  *
  * <p>A lost lock cannot be re-entered: {@code tryLock} returns false, and {@code lock} throws. That
  * is how Spring's {@code LockRegistryLeaderInitiator} learns of a loss. Failures to lock are {@link
@@ -26,7 +28,7 @@ public final class LeaseholdLock implements DistributedLock {
     }
 
     private interface Acquisition {
-        Optional<Lock> run() throws InterruptedException;
+        Optional<Lock> run(Duration timeout) throws InterruptedException;
     }
 
     private final LeaseholdLockRegistry registry;
@@ -66,7 +68,7 @@ public final class LeaseholdLock implements DistributedLock {
 
     @Override
     public void lockInterruptibly() throws InterruptedException {
-        if (!enter(() -> Optional.of(request.acquire()))) {
+        if (!enter(Long.MAX_VALUE, unlimited -> Optional.of(request.acquire()))) {
             throw new CannotAcquireLockException("cannot re-enter \"" + key + "\": it was lost");
         }
     }
@@ -78,8 +80,7 @@ public final class LeaseholdLock implements DistributedLock {
 
     @Override
     public boolean tryLock(long time, TimeUnit unit) throws InterruptedException {
-        Duration timeout = Duration.ofNanos(Math.max(0, unit.toNanos(time)));
-        if (enter(request.timeout(timeout)::tryAcquire)) {
+        if (enter(Math.max(0, unit.toNanos(time)), left -> request.timeout(left).tryAcquire())) {
             return true;
         }
         Entry lost = registry.entries.get(key);
@@ -107,7 +108,7 @@ public final class LeaseholdLock implements DistributedLock {
         if (--entry.depth > 0) {
             return;
         }
-        registry.entries.remove(key);
+        registry.entries.remove(entry);
         try {
             if (entry.isRevoked) {
                 entry.hold.check(); // A second release would not report the loss.
@@ -124,13 +125,24 @@ public final class LeaseholdLock implements DistributedLock {
         throw new UnsupportedOperationException("a distributed lock has no conditions");
     }
 
+    /** Locks are equal if they have the same registry and name. */
+    @Override
+    public boolean equals(Object other) {
+        return other instanceof LeaseholdLock it && it.registry == registry && it.key.equals(key);
+    }
+
+    @Override
+    public int hashCode() {
+        return key.hashCode();
+    }
+
     @Override
     public String toString() {
         return "LeaseholdLock[key=" + key + "]";
     }
 
     /** Returns false if the key is taken, or if the thread has lost it. */
-    private boolean enter(Acquisition acquisition) throws InterruptedException {
+    private boolean enter(long timeoutNanos, Acquisition acquisition) throws InterruptedException {
         if (Thread.interrupted()) {
             throw new InterruptedException();
         }
@@ -143,22 +155,57 @@ public final class LeaseholdLock implements DistributedLock {
             return isHeld;
         }
         try {
-            Optional<Lock> hold = acquisition.run();
-            hold.map(registry::register).ifPresent(registry.entries::add);
-            return hold.isPresent();
+            return acquire(timeoutNanos, acquisition);
         } catch (LeaseholdException e) {
             throw new CannotAcquireLockException(e.getMessage(), e);
         }
     }
 
-    /** Spring's initiator never unlocks after a failed re-entry, so this frees the lost hold. */
+    /** Asks the cluster first, so that the threads of all processes share its fair queue. */
+    private boolean acquire(long timeoutNanos, Acquisition acquisition) throws InterruptedException {
+        long startNanos = System.nanoTime();
+        long leftNanos = timeoutNanos;
+        do {
+            Lock hold = acquisition.run(Duration.ofNanos(leftNanos)).orElse(null);
+            if (hold == null) {
+                return false;
+            }
+            Entry entry = registry.entries.add(registry.register(hold));
+            if (entry.hold == hold) {
+                return true;
+            }
+            // Another thread has lost the key, but still works. Other processes need not wait.
+            discard(hold);
+            entry.removed.await(timeoutNanos - (System.nanoTime() - startNanos), TimeUnit.NANOSECONDS);
+            leftNanos = timeoutNanos - (System.nanoTime() - startNanos);
+        } while (leftNanos > 0);
+        return false;
+    }
+
+    /** Frees the lost hold, so that the thread can lock anew. */
     private void revoke(Entry lost) {
         lost.isRevoked = true;
-        try {
-            registry.release(lost.hold);
-        } catch (LockLostException expected) {
-            // The caller reports it.
+        discard(lost.hold);
+        // Spring's initiator never unlocks a lost lock, and continues on another thread after a
+        // yield or a restart. Its entry would shut that thread out forever.
+        if (isCalledBySpringsInitiator()) {
+            registry.entries.remove(lost);
         }
+    }
+
+    private void discard(Lock hold) {
+        try {
+            registry.release(hold);
+        } catch (LockLostException e) {
+            // If a thread has worked under this hold, its unlock reports the loss.
+        }
+    }
+
+    private static boolean isCalledBySpringsInitiator() {
+        return StackWalker.getInstance().walk(frames -> frames
+                .map(StackWalker.StackFrame::getClassName)
+                .dropWhile(LeaseholdLock.class.getName()::equals).limit(1)
+                .anyMatch(caller -> caller.startsWith(LockRegistryLeaderInitiator.class.getName())));
     }
 
     private Entry ownEntry() {

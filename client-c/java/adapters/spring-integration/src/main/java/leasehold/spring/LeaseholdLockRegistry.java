@@ -7,10 +7,11 @@ import java.util.HashSet;
 import java.util.Objects;
 import java.util.Set;
 import java.util.UUID;
-import leasehold.Client;
 import leasehold.ClientBuilder;
 import leasehold.Lock;
-import leasehold.LockRequest;
+import leasehold.PendingClient;
+import org.apache.commons.logging.Log;
+import org.apache.commons.logging.LogFactory;
 import org.springframework.dao.CannotAcquireLockException;
 import org.springframework.integration.support.locks.DistributedLock;
 import org.springframework.integration.support.locks.ExpirableLockRegistry;
@@ -26,27 +27,32 @@ import org.springframework.util.Assert;
  */
 public final class LeaseholdLockRegistry implements ExpirableLockRegistry<DistributedLock>,
         RenewableLockRegistry<DistributedLock>, AutoCloseable {
+    private static final Log LOG = LogFactory.getLog(LeaseholdLockRegistry.class);
     private static final int KEY_BYTES_MAX = 512;
 
     final Entries entries = new Entries();
 
     private final String prefix;
-    private final Client client;
+    private final PendingClient client;
     private final Set<Lock> holds = new HashSet<>();
     private boolean isClosed;
 
     /**
-     * Connects to the cluster.
+     * Connects to the cluster. If no node answers within the builder's {@code connectTimeout}, this
+     * logs a warning and returns, and the client keeps trying in the background.
      *
      * @param settings the address, credentials and TTL of the registry's own client
      * @param prefix comes before each lock's name in its key, such as {@code "billing/"}
-     * @throws leasehold.UnavailableException if no node answers in time
+     * @throws IllegalArgumentException if a setting is invalid
+     * @throws leasehold.LeaseholdException if a node refuses the client
      * @throws InterruptedException if the thread is interrupted
      */
     public LeaseholdLockRegistry(ClientBuilder settings, String prefix)
             throws InterruptedException {
         this.prefix = Objects.requireNonNull(prefix, "prefix");
-        client = settings.connect();
+        client = settings.connectOrKeepTrying();
+        client.failure().ifPresent(
+                e -> LOG.warn("Connecting to Leasehold in the background: " + e.getMessage()));
     }
 
     /**
@@ -57,7 +63,7 @@ public final class LeaseholdLockRegistry implements ExpirableLockRegistry<Distri
     @Override
     public LeaseholdLock obtain(Object name) {
         Assert.isInstanceOf(String.class, name, "the name of a lock must be a String");
-        return new LeaseholdLock(this, key((String) name), request((String) name));
+        return obtainWithValue((String) name, "");
     }
 
     /**
@@ -94,8 +100,9 @@ public final class LeaseholdLockRegistry implements ExpirableLockRegistry<Distri
         closeClientIfUnused();
     }
 
-    LockRequest request(String name) {
-        return client.request(key(name));
+    LeaseholdLock obtainWithValue(String name, String value) {
+        String key = key(name);
+        return new LeaseholdLock(this, key, client.request(key).value(value));
     }
 
     /** Keeps the client open until the new hold is {@linkplain #release released}. */

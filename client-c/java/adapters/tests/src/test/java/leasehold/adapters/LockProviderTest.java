@@ -8,6 +8,7 @@ import static org.junit.jupiter.api.Assertions.assertSame;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
+import java.nio.file.Path;
 import java.time.Duration;
 import java.time.Instant;
 import java.util.List;
@@ -27,6 +28,7 @@ import net.javacrumbs.shedlock.support.LockException;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.io.TempDir;
 
 class LockProviderTest extends Fixture {
     private LeaseholdLockProvider provider;
@@ -99,6 +101,35 @@ class LockProviderTest extends Fixture {
         provider.close();
         eventually(() -> !isTaken("a"));
         assertFalse(runs(rival, "a"));
+    }
+
+    @Test
+    void lockAtLeastForHoldsOutsideTheTtlsOfATunedCluster(@TempDir Path directory) throws Exception {
+        try (var tuned = new ConfiguredNode(directory)) {
+            tuned.start("tuned", "--election-max-ms=1500", "--ttl-max-s=400");
+            try (var instance = new LeaseholdLockProvider(tuned.settings(), prefix)) {
+                Duration brief = Duration.ofSeconds(2);
+                long start = System.nanoTime();
+                instance.lock(job("short", LONG, brief)).orElseThrow().unlock();
+                eventually(() -> runs(instance, "short"));
+                assertTrue(System.nanoTime() - start >= brief.toNanos());
+
+                Duration lengthy = Duration.ofMinutes(9);
+                instance.lock(job("long", lengthy, lengthy)).orElseThrow().unlock();
+            }
+            try (var restarted = new LeaseholdLockProvider(tuned.settings(), prefix)) {
+                assertFalse(runs(restarted, "long"));
+            }
+        }
+    }
+
+    @Test
+    void aLockCannotBeExtendedOnceLockAtMostForIsOver() {
+        for (int run = 0; run < 20; run++) {
+            var lock = provider.lock(job("a" + run, Duration.ofNanos(1), ZERO)).orElseThrow();
+            assertTrue(lock.extend(LONG, ZERO).isEmpty());
+            lock.unlock();
+        }
     }
 
     @Test

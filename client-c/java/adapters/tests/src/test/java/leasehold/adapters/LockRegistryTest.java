@@ -3,6 +3,7 @@ package leasehold.adapters;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertInstanceOf;
+import static org.junit.jupiter.api.Assertions.assertNotEquals;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
@@ -10,6 +11,7 @@ import java.time.Duration;
 import java.util.ConcurrentModificationException;
 import java.util.concurrent.Callable;
 import java.util.concurrent.FutureTask;
+import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.TimeUnit;
 import leasehold.LockLostException;
 import leasehold.UnavailableException;
@@ -20,6 +22,9 @@ import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
 import org.springframework.dao.CannotAcquireLockException;
+import org.springframework.integration.leader.event.OnGrantedEvent;
+import org.springframework.integration.leader.event.OnRevokedEvent;
+import org.springframework.integration.support.leader.LockRegistryLeaderInitiator;
 
 class LockRegistryTest extends Fixture {
     private LeaseholdLockRegistry registry;
@@ -80,7 +85,7 @@ class LockRegistryTest extends Fixture {
     }
 
     @Test
-    void aFailedReentryNeedsNoUnlock() throws Exception {
+    void aFailedReentryLetsTheThreadLockAnew() throws Exception {
         lock.lock();
         long first = lock.hold().token();
         node.lose(prefix + "a");
@@ -90,6 +95,66 @@ class LockRegistryTest extends Fixture {
         assertTrue(lock.hold().token() > first);
         lock.unlock();
         assertFalse(isTaken("a"));
+    }
+
+    @Test
+    void aLossLetsInOtherProcessesButNoOtherThread() throws Exception {
+        lock.lock();
+        var waiter = new FutureTask<>(() -> registry.executeLocked("a", () -> isTaken("a")));
+        new Thread(waiter).start();
+        eventually(() -> observer.get(prefix + "a").waitersTotal() == 1);
+        node.lose(prefix + "a");
+        lock.hold().whenLost().get();
+        observer.lock(prefix + "a").close(); // This was behind the waiter in the queue.
+        assertFalse(onAnotherThread(() -> lock.tryLock()));
+        assertFalse(onAnotherThread(() -> lock.tryLock(50, TimeUnit.MILLISECONDS)));
+        assertFalse(waiter.isDone());
+        assertThrows(ConcurrentModificationException.class, lock::unlock);
+        assertTrue(waiter.get());
+    }
+
+    @Test
+    void lockingAnewInInnerCodeHidesNoLoss() throws Exception {
+        lock.lock();
+        lock.lock();
+        node.lose(prefix + "a");
+        lock.hold().whenLost().get();
+        assertFalse(lock.tryLock());
+        assertTrue(lock.tryLock(LONG, TTL));
+        lock.unlock();
+        lock.unlock();
+        assertFalse(onAnotherThread(() -> lock.tryLock()));
+        assertThrows(ConcurrentModificationException.class, lock::unlock);
+        assertThrows(IllegalMonitorStateException.class, lock::unlock);
+        assertTrue(onAnotherThread(() -> registry.executeLocked("a", () -> true)));
+    }
+
+    /** It never unlocks a lost lock, and continues on another thread after a restart. */
+    @Test
+    void springsInitiatorLeadsAgainAfterALoss() throws Exception {
+        var initiator = new LockRegistryLeaderInitiator(registry);
+        var events = new LinkedBlockingQueue<Object>();
+        initiator.setApplicationEventPublisher(events::add);
+        initiator.start();
+        assertInstanceOf(OnGrantedEvent.class, events.take());
+        node.lose(prefix + "leader");
+        assertInstanceOf(OnRevokedEvent.class, events.take());
+        assertInstanceOf(OnGrantedEvent.class, events.take());
+        initiator.stop();
+        assertInstanceOf(OnRevokedEvent.class, events.take());
+        initiator.start();
+        assertInstanceOf(OnGrantedEvent.class, events.take());
+        initiator.stop();
+    }
+
+    @Test
+    void theLocksOfOneNameAndRegistryAreEqual() throws Exception {
+        assertEquals(lock, registry.obtain("a"));
+        assertEquals(lock.hashCode(), registry.obtain("a").hashCode());
+        assertNotEquals(lock, registry.obtain("b"));
+        try (var other = new LeaseholdLockRegistry(settings(node), prefix)) {
+            assertNotEquals(lock, other.obtain("a"));
+        }
     }
 
     @Test
