@@ -50,6 +50,7 @@ enum Claim {
 
 /// See the module.
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent of each other")]
 pub(super) struct Member {
     keys: Keys,
     shard: ShardId,

@@ -59,9 +59,10 @@ impl Client {
                 let (partitions, failing) = (Vec::new(), Vec::new());
                 let new = Owner { label, lease, is_member: false, partitions, failing };
                 let owner = owners.entry(lease).or_insert(new);
-                match role {
-                    Role::Partition(number) => owner.partitions.push(number),
-                    _ => (owner.is_member, owner.failing) = (true, failing_of(&holder.value)),
+                if let Role::Partition(number) = role {
+                    owner.partitions.push(number);
+                } else {
+                    (owner.is_member, owner.failing) = (true, failing_of(&holder.value));
                 }
             }
         }

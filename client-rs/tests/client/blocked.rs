@@ -21,13 +21,15 @@ where
     let (server, runtime) = (TestServer::start(), runtime::with_workers(workers));
     let (endpoint, (sender, state)) = (server.endpoint(), mpsc::channel());
     runtime.spawn(async move {
-        let session = Client::connect(&endpoint).await.unwrap().session(TTL).unwrap();
-        let (guard, other) = (session.lock("k").await.unwrap(), session.lock("other").await);
-        let _kept = prelude(session, other.unwrap()).await;
+        let client = Client::connect(&endpoint).await.expect("it connects");
+        let session = client.session(TTL).expect("a valid TTL");
+        let guard = session.lock("k").await.expect("it is free");
+        let other = session.lock("other").await.expect("it is free");
+        let _kept = prelude(session, other).await;
         std::thread::sleep(TTL * 3 / 2);
         sender.send(guard.state())
     });
-    state.recv().unwrap()
+    state.recv().expect("the task ends")
 }
 
 #[track_caller]

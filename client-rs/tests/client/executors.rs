@@ -23,7 +23,7 @@ fn run(program: fn(Config)) {
         program(config);
         done.send(())
     });
-    end.recv_timeout(Duration::from_mins(2)).expect("it ends well");
+    end.recv_timeout(Duration::from_secs(120)).expect("it ends well");
 }
 
 /// An executor that never sleeps, and ignores wake-ups.

@@ -19,6 +19,8 @@ use crate::codec::{self, Body};
 
 /// The subkind of the sender's `Capabilities`, which are answered by the receiver's.
 pub const CAPABILITIES: u16 = 0;
+/// The subkind of a follower's question for the remaining times of shortened leases and lock-delays.
+pub const DEADLINES: u16 = 1;
 
 /// What a node can do, as a set of bits. A reader ignores the bits that it does not know.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,8 +31,10 @@ impl Capabilities {
     pub const NONE: Self = Self(0);
     /// The node can read an access policy of format 1, and the log and state that contain one.
     pub const POLICY: Self = Self(1);
+    /// The node answers `DEADLINES`.
+    pub const DEADLINES: Self = Self(2);
     /// The capabilities of this release.
-    pub const CURRENT: Self = Self::POLICY;
+    pub const CURRENT: Self = Self(Self::POLICY.0 | Self::DEADLINES.0);
 
     /// Returns whether this set has every bit of `other`.
     pub const fn contains(self, other: Self) -> bool {

@@ -64,7 +64,8 @@ pub enum Start {
 /// When a lease's TTL was last restarted, within one term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stamp {
-    renewed_ns: u64,
+    /// Negative if it lies before the start of the clock.
+    renewed_ns: i64,
     stalled_ns: u64,
 }
 
@@ -88,20 +89,29 @@ impl Term {
 
     /// Returns the stamp of a lease whose TTL starts now, because it was opened or renewed.
     pub const fn stamp(&self, now_ns: u64) -> Stamp {
-        Stamp { renewed_ns: now_ns, stalled_ns: self.stalled_ns }
+        self.stamp_before(now_ns, 0)
+    }
+
+    /// Returns the stamp of a lease of whose TTL `elapsed_ms` have passed. That may be more than the
+    /// clock shows, on a machine that has just started.
+    pub const fn stamp_before(&self, now_ns: u64, elapsed_ms: u32) -> Stamp {
+        let elapsed_ns = elapsed_ms as u64 * NS_PER_MS;
+        let renewed_ns = 0_i64.saturating_add_unsigned(now_ns).saturating_sub_unsigned(elapsed_ns);
+        Stamp { renewed_ns, stalled_ns: self.stalled_ns }
     }
 
     /// Returns when the TTL has passed, including stalls.
     pub fn deadline_ns(&self, start: Start, ttl_ms: u32) -> u64 {
         let ttl_ns = u64::from(ttl_ms) * NS_PER_MS;
-        let (from_ns, left_ns, stalled_ns) = match start {
-            Start::Stamp(stamp) => (stamp.renewed_ns, ttl_ns, stamp.stalled_ns),
+        let (end_ns, stalled_ns) = match start {
+            Start::Stamp(stamp) => {
+                (ttl_ns.saturating_add_signed(stamp.renewed_ns), stamp.stalled_ns)
+            }
             Start::TakeOver { remaining_ms } => {
-                (self.began_ns, u64::from(remaining_ms) * NS_PER_MS, 0)
+                (self.began_ns.saturating_add(u64::from(remaining_ms) * NS_PER_MS), 0)
             }
         };
-        let stall_ns = self.stalled_ns.saturating_sub(stalled_ns).min(ttl_ns);
-        from_ns.saturating_add(left_ns).saturating_add(stall_ns)
+        end_ns.saturating_add(self.stalled_ns.saturating_sub(stalled_ns).min(ttl_ns))
     }
 
     /// Returns when the lease may be ended: at its deadline plus the pad.

@@ -182,6 +182,11 @@ impl State {
         delays.map(|(token, (key, delay_ms))| (key.to_vec(), Token(token), delay_ms))
     }
 
+    /// Whether any lock-delay is running.
+    pub fn has_delays(&self) -> bool {
+        !self.delays.is_empty()
+    }
+
     /// Whether the lock-delay of the lost hold with this token has not ended.
     pub fn is_delayed(&self, token: Token) -> bool {
         self.delays.get(&token.0).is_some()

@@ -71,6 +71,10 @@ seen! {
     DiedInStart,
     /// Leadership moved to another node on request.
     Transferred,
+    /// A transfer succeeded beside several faults.
+    MovedBesideFaults,
+    /// A transfer failed beside several faults.
+    StayedBesideFaults,
     /// A sick leader handed over by itself.
     SickLeaderMoved,
     /// All leaders stayed during a harmless slowness.

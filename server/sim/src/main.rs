@@ -22,6 +22,7 @@ mod coverage;
 mod crowd;
 mod faults;
 mod feed;
+mod handover;
 mod history;
 mod image;
 mod inject;

@@ -26,7 +26,7 @@ use crate::operator::Operator;
 use crate::params::{Hardware, Params};
 use crate::restore::restore;
 use crate::revoker::Revoker;
-use crate::{sickness, wake};
+use crate::{handover, sickness, wake};
 
 /// Within this, after all faults are taken back, everything must work again.
 const HEAL_LIMIT: Duration = Duration::from_mins(1);
@@ -53,8 +53,11 @@ pub(crate) fn run_seed(seed: u64) -> ExitCode {
         cluster.form().await;
         let logs = Rc::new(Logs::default());
         drop(SimRt::spawn(logs::watch(cluster.clone(), logs.clone())));
+        // An idle cluster costs little to simulate, and its hung disks are the hardest to notice.
+        handover::episode(&cluster, seed).await;
         let crowd = Crowd::start(&cluster, swarm.clocks_lie);
         sickness::episode(&cluster, seed).await;
+        handover::episode(&cluster, seed).await;
         first_silence(&cluster, &crowd.domains).await;
         let operators = start_operators(&cluster);
         let keeper = operators.keeper.clone();

@@ -4,6 +4,7 @@
 //! second and notices when reports stop. So the shards of a stalled core become unready, although
 //! nothing here reads a clock.
 
+use std::collections::BTreeSet;
 use std::fmt::Write;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
@@ -19,6 +20,9 @@ use crate::env::MonoTime;
 const SILENT_SAMPLES_MAX: u32 = 3;
 /// Maximum number of unapplied entries with which a shard still counts as ready.
 pub const BEHIND_MAX: u64 = 1000;
+
+/// Distinct sets of voters.
+type VoterSets = BTreeSet<BTreeSet<NodeId>>;
 
 /// What the node is doing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -89,6 +93,8 @@ pub struct Health {
     phase: AtomicU8,
     shards: Box<[Shard]>,
     vitals: Box<[VitalCells]>,
+    /// The sets of voters of each core's shards.
+    voters: Box<[RwLock<VoterSets>]>,
     /// Cores only try this lock, so they never wait for it.
     published: RwLock<Option<Arc<Published>>>,
     /// Cores only try this lock too.
@@ -99,8 +105,16 @@ impl Health {
     pub(super) fn new(cores: u32, shards: u32) -> Self {
         let shards = (0..shards).map(|_| Shard::default()).collect();
         let vitals = (0..cores).map(|_| VitalCells::default()).collect();
+        let voters = (0..cores).map(|_| RwLock::default()).collect();
         let phase = AtomicU8::new(Phase::Starting as u8);
-        Self { phase, shards, vitals, published: RwLock::default(), settings: RwLock::default() }
+        Self {
+            phase,
+            shards,
+            vitals,
+            voters,
+            published: RwLock::default(),
+            settings: RwLock::default(),
+        }
     }
 
     /// Returns the cells in which a core stores what it has measured of itself.
@@ -116,6 +130,22 @@ impl Health {
             unfinished_sync: one.unfinished_sync.max(other.unfinished_sync),
         };
         self.vitals.iter().map(|cells| cells.get(now)).fold(Vitals::default(), worse)
+    }
+
+    /// Stores the sets of voters of a core's shards. A core can wait here, but only for a copy of a few
+    /// numbers, and only while the members change.
+    pub fn set_voters(&self, core: usize, sets: VoterSets) {
+        let cell = &self.voters[core];
+        if *cell.read().unwrap_or_else(PoisonError::into_inner) != sets {
+            *cell.write().unwrap_or_else(PoisonError::into_inner) = sets;
+        }
+    }
+
+    /// Returns the sets of voters of all shards.
+    pub fn voters(&self) -> VoterSets {
+        let of =
+            |cell: &RwLock<VoterSets>| cell.read().unwrap_or_else(PoisonError::into_inner).clone();
+        self.voters.iter().flat_map(of).collect()
     }
 
     /// Replaces the diagnosis, unless another thread reads it at this very moment.
@@ -217,6 +247,17 @@ impl Health {
             }
         }
         reasons
+    }
+
+    /// Returns whether this node is part of a majority in any shard. Even one that cannot commit renews
+    /// leases.
+    pub(super) fn serves_a_shard(&self) -> bool {
+        let serves = |shard: &Shard| {
+            let is_led = shard.leader.load(Ordering::Relaxed) != 0;
+            let reports = shard.silent_samples.load(Ordering::Relaxed) < SILENT_SAMPLES_MAX;
+            reports && (is_led || shard.is_stuck.load(Ordering::Relaxed))
+        };
+        self.phase() == Phase::Running && self.shards.iter().any(serves)
     }
 
     /// Returns which shards grant nothing new although the node is ready, one per line.
@@ -378,6 +419,16 @@ mod tests {
             "starting\nshard 0: not recovered yet\n",
             "a fresh node is not ready"
         );
+    }
+
+    #[test]
+    fn a_node_serves_as_long_as_one_shard_has_a_majority() {
+        let health = health(&ShardReport { leader: None, ..GOOD });
+        assert!(health.serves_a_shard());
+        health.report(0, &ShardReport { leader: None, is_stuck: true, ..GOOD });
+        assert!(health.serves_a_shard(), "it renews leases");
+        health.report(0, &ShardReport { leader: None, ..GOOD });
+        assert!(!health.serves_a_shard());
     }
 
     #[test]

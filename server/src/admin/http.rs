@@ -21,6 +21,8 @@ use tokio::time::{Instant, MissedTickBehavior, Sleep, sleep};
 
 use super::metrics::Metrics;
 use super::render::{self, Recent};
+use crate::env::Clock;
+use crate::rt::clock::OsClock;
 
 /// Maximum number of open connections; further ones are closed at once.
 const CONNECTIONS_MAX: usize = 64;
@@ -32,6 +34,8 @@ const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
 const SAMPLE_LOOKS: u32 = 15;
 /// Pause after a failed accept, for example when file descriptors have run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// A diagnosis that is older than two of the longest rounds comes from a core that is stalled.
+const DIAGNOSIS_AGE_MAX: Duration = Duration::from_millis(1_200);
 
 struct Shared {
     metrics: Arc<Metrics>,
@@ -114,8 +118,8 @@ async fn readyz(State(shared): State<Arc<Shared>>) -> (StatusCode, String) {
 async fn stopz(State(shared): State<Arc<Shared>>) -> (StatusCode, String) {
     let health = shared.metrics.health();
     let published = health.wait_for_published();
-    let is_needed = published.as_ref().is_none_or(|published| !published.diagnosis.may_stop);
-    if !is_needed || !health.unready().is_empty() {
+    let current = published.as_ref().filter(|it| OsClock.now().since(it.at) < DIAGNOSIS_AGE_MAX);
+    if current.is_some_and(|published| published.diagnosis.may_stop) || !health.serves_a_shard() {
         return (StatusCode::OK, "may stop\n".to_owned());
     }
     let problems = published.iter().flat_map(|published| &published.diagnosis.reply.problems);

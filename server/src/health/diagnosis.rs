@@ -26,15 +26,19 @@ const LOSS_MARGIN: u32 = 30;
 
 type Pair = (NodeId, NodeId);
 
-/// `voters` has one set, or two during a change of members. `margin` is that of `is_clearly_slower`.
+/// `voters` has every set of voters of any shard: one, or more during a change of members. The
+/// `departed` nodes have closed their connections since their last reports. `margin` is that of
+/// `is_clearly_slower`.
 pub(super) fn diagnose(
     me: NodeId,
     nodes: Vec<NodeHealth>,
     voters: &[BTreeSet<NodeId>],
+    departed: &[NodeId],
     margin: Duration,
 ) -> Diagnosis {
     let cluster = Cluster { reports: Reports(&nodes), voters, margin };
-    let working = cluster.working();
+    let mut working = cluster.working();
+    working.retain(|node| !departed.contains(node));
     let quorums = cluster.quorums(&working, |pair| !cluster.is_broken(pair));
     let mut problems = cluster.hung_disks();
     problems.extend(cluster.broken_links());
@@ -45,7 +49,7 @@ pub(super) fn diagnose(
     prompt.retain(|node| !cluster.reports.node(*node).is_some_and(is_overdue));
     let confirmed = cluster.quorums(&prompt, |pair| cluster.is_confirmed(pair));
     let all = cluster.all();
-    let may_stop = !working.contains(&me) || all.len() == 1 || survives(&confirmed, &[me]);
+    let may_stop = !all.contains(&me) || all.len() == 1 || survives(&confirmed, &[me]);
     let (may_fail, is_confirmed) = (may_fail(&working, &quorums), confirmed.contains(&all));
     Diagnosis { may_stop, reply: HealthReply { may_fail, is_confirmed, problems, nodes } }
 }

@@ -1,7 +1,7 @@
 //! The task of a core that measures, exchanges reports, and lets its shards' leaders move.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +22,7 @@ use super::reports::{REPORT_AGE_MS_MAX, Reports};
 use super::series::{Series, micros, millis};
 use crate::admin::{ActiveSettings, CoreHandle, Counter, Health, Vitals};
 use crate::env::{Clock, Env, MonoTime};
-use crate::raft::{Cause, Group, Motive, Peers};
+use crate::raft::{Cause, Group, Peers, TransferReason};
 use crate::wal::Wal;
 
 /// Range of a round's length. It varies, so that no periodic pause stays between two rounds.
@@ -65,6 +65,8 @@ pub struct Monitor<E: Env> {
 #[derive(Default)]
 struct Knowledge {
     links: BTreeMap<NodeId, Link>,
+    /// This node's report of the last round.
+    own: Option<NodeHealth>,
     /// The other nodes' reports, each with the time at which it had its `age_ms`.
     reports: BTreeMap<NodeId, (MonoTime, NodeHealth)>,
     agreement: Agreement,
@@ -77,8 +79,19 @@ impl<E: Env> Monitor<E> {
     /// Measures as long as the core runs. Runs as one task.
     pub async fn run(self) {
         let Some(first) = self.groups.first() else { return };
-        let (margin, started) = (first.timings().margin(), self.clock.now());
-        let known = Rc::<RefCell<Knowledge>>::default();
+        let (margin, known) = (first.timings().margin(), Rc::<RefCell<Knowledge>>::default());
+        // A go-ahead must not outlive the connections on which it rests.
+        let revise = async {
+            loop {
+                self.peers.until_link_closes().await;
+                self.publish(&mut known.borrow_mut(), margin);
+            }
+        };
+        E::Rt::select2(self.run_rounds(&known, margin), revise).await;
+    }
+
+    async fn run_rounds(&self, known: &Rc<RefCell<Knowledge>>, margin: Duration) {
+        let (first, started) = (&self.groups[0], self.clock.now());
         let (mut synced_at, mut entries, mut suspect_rounds) = (started, 0, SUSPECT_ROUNDS);
         loop {
             // Waking up is most of what an idle node does, so its rounds are longer.
@@ -87,7 +100,7 @@ impl<E: Env> Monitor<E> {
             let length = if is_idle && suspect_rounds == 0 { 2 * length } else { length };
             let began = self.clock.now();
             self.metrics.health().vitals(self.core).expect_at(began.after(length));
-            let pause = self.sample(&known, length, suspect_rounds > 0).await;
+            let pause = self.sample(known, length, suspect_rounds > 0).await;
             let now = self.clock.now();
             let (mean_sync, unfinished_sync) = self.wal.take_sync_times();
             if mean_sync.is_some() || !unfinished_sync.is_zero() {
@@ -97,8 +110,11 @@ impl<E: Env> Monitor<E> {
             }
             let sync = mean_sync.unwrap_or_default().max(unfinished_sync);
             self.metrics.health().vitals(self.core).set(Vitals { pause, sync, unfinished_sync });
+            let voters = self.groups.iter().flat_map(|group| group.membership().voters);
+            self.metrics.health().set_voters(self.core, voters.collect());
             if self.core == 0 {
-                self.publish(&mut known.borrow_mut(), now.since(started), margin);
+                self.report(&mut known.borrow_mut(), now.since(started), margin);
+                self.publish(&mut known.borrow_mut(), margin);
             }
             self.place_leaders(now.since(began));
             let is_suspect =
@@ -162,12 +178,12 @@ impl<E: Env> Monitor<E> {
         }
     }
 
-    /// Makes this node's report, and the diagnosis of the cluster.
-    fn publish(&self, known: &mut Knowledge, uptime: Duration, margin: Duration) {
+    /// Makes this node's report.
+    fn report(&self, known: &mut Knowledge, uptime: Duration, margin: Duration) {
         let (me, now, health) = (self.peers.node(), self.clock.now(), self.metrics.health());
         let Vitals { pause, sync, unfinished_sync } = health.worst_vitals(now);
         let links = known.links.iter_mut().map(|(peer, link)| link.end_round(*peer, now, margin));
-        let mut nodes = vec![NodeHealth {
+        known.own = Some(NodeHealth {
             node: me,
             age_ms: 0,
             uptime_ms: millis(uptime),
@@ -178,7 +194,14 @@ impl<E: Env> Monitor<E> {
             sync_us: known.syncs.push(micros(sync)),
             unfinished_sync_ms: millis(unfinished_sync),
             links: links.collect(),
-        }];
+        });
+    }
+
+    /// Makes the diagnosis of the cluster. Only core 0 has a report to begin with.
+    fn publish(&self, known: &mut Knowledge, margin: Duration) {
+        let (me, now, health) = (self.peers.node(), self.clock.now(), self.metrics.health());
+        let Some(own) = known.own.clone() else { return };
+        let mut nodes = vec![own];
         let others = known.reports.values().map(|(at, report)| aged(report, now.since(*at)));
         nodes.extend(others.filter(|report| {
             report.age_ms < REPORT_AGE_MS_MAX && known.links.contains_key(&report.node)
@@ -188,7 +211,10 @@ impl<E: Env> Monitor<E> {
         if nodes.iter().flat_map(|report| &report.links).any(|it| it.loss_permille.latest > 0) {
             known.links.values_mut().for_each(Link::suspect);
         }
-        let mut diagnosis = diagnose(me, nodes, &self.groups[0].membership().voters, margin);
+        let mut departed = self.peers.others();
+        departed.retain(|node| self.has_departed(*node, Reports(&nodes), now));
+        let voters: Vec<BTreeSet<_>> = health.voters().into_iter().collect();
+        let mut diagnosis = diagnose(me, nodes, &voters, &departed, margin);
         if let Some(settings) = health.settings() {
             known.agreement.learn(me, settings, now);
         }
@@ -197,6 +223,15 @@ impl<E: Env> Monitor<E> {
         problems.sort_by_key(|problem| !problem.degrades);
         known.log.update(&diagnosis.reply.problems, now);
         health.publish(me, now, diagnosis);
+    }
+
+    /// Returns whether the connection to a node has closed, and there is no sign of the node since.
+    fn has_departed(&self, node: NodeId, reports: Reports<'_>, now: MonoTime) -> bool {
+        let Some((closed_at, is_open_again)) = self.peers.link_closed_at(node) else {
+            return false;
+        };
+        let is_older = |report: &NodeHealth| report.age_ms >= millis(now.since(closed_at));
+        reports.node(node).map_or(!is_open_again, is_older)
     }
 
     /// Returns a problem for each peer that runs, but fails the handshake.
@@ -213,7 +248,7 @@ impl<E: Env> Monitor<E> {
         for group in self.groups.iter().filter(|_| self.profile.auto_transfer) {
             let [voters] = &group.membership().voters[..] else { continue };
             let Some(decision) = group.place(elapsed, reports.voters(voters, me)) else { continue };
-            let is_slow = decision.1 == Motive::Slowness;
+            let is_slow = decision.1 == TransferReason::Slowness;
             let cause = if is_slow { reports.cause(me, voters) } else { Cause::Priority };
             let (group, metrics) = (group.clone(), self.metrics.clone());
             drop(E::Rt::spawn(async move {

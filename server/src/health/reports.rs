@@ -6,7 +6,7 @@ use std::time::Duration;
 use leasehold_protocol::health::{LinkHealth, NodeHealth};
 use leasehold_protocol::ids::NodeId;
 
-use super::series::from_micros;
+use super::series::{from_micros, millis};
 use crate::admin::SYNC_HANGS_MS;
 use crate::raft::{Cause, Voter};
 
@@ -46,14 +46,16 @@ impl<'a> Reports<'a> {
             // that pauses therefore gets a surcharge.
             let pause = from_micros(report.pause_us.typical).saturating_sub(HARMLESS_PAUSE);
             let surcharge = if report.node == me { Duration::ZERO } else { 4 * pause };
+            // Its own disk hangs, or its majority needs a node that is dead or whose disk hangs.
+            let time =
+                self.commit_time(report, voters).filter(|time| millis(*time) < SYNC_HANGS_MS)?;
             Some(Voter {
                 node: report.node,
                 priority: report.leader_priority,
-                commit_time: self.commit_time(report, voters)? + surcharge,
+                commit_time: time + surcharge,
             })
         };
-        let fit = reports.filter(|report| (report.is_ready || report.node == me) && !hangs(report));
-        fit.filter_map(voter).collect()
+        reports.filter(|report| report.is_ready || report.node == me).filter_map(voter).collect()
     }
 
     /// Returns what contributes most to a node's commit time.
@@ -179,8 +181,16 @@ mod tests {
         assert_eq!(times(&reports, 3), [(1, 1_500), (2, 1_500), (3, 1_500)]);
         reports[0].sync_us = steady(2_000_000);
         assert_eq!(times(&reports, 3)[0], (1, 2_000_000));
-        reports[0].unfinished_sync_ms = SYNC_HANGS_MS;
+        reports[0].sync_us = steady(SYNC_HANGS_MS * 1_000);
         assert_eq!(times(&reports, 3), [(2, 1_500), (3, 1_500)]);
+    }
+
+    #[test]
+    fn no_node_can_lead_whose_majority_needs_a_hung_or_a_dead_one() {
+        let mut reports = healthy(3);
+        reports[0].sync_us = steady(SYNC_HANGS_MS * 1_000);
+        change_links(&mut reports, 3, &[1, 2], |link| link.round_trip_us = steady(9_000_000));
+        assert_eq!(times(&reports[..2], 3), []);
     }
 
     #[test]

@@ -148,12 +148,17 @@ impl LeaseTable {
         now: SlowTime,
     ) -> bool {
         let elapsed_ms = ttl_ms - remaining_ms.min(self.remaining_ms(lease, ttl_ms, now));
-        let stamp = self.term.stamp(now.0.saturating_sub(u64::from(elapsed_ms) * NS_PER_MS));
+        let stamp = self.term.stamp_before(now.0, elapsed_ms);
         self.shortened.insert(lease, close);
         self.edit(lease, |entry| {
             entry.stamp = Some(stamp);
             !entry.expiring && entry.recording_ms.is_none()
         })
+    }
+
+    /// Returns whether the lease was opened, renewed or shortened in this term.
+    pub fn has_stamp(&self, lease: LeaseId) -> bool {
+        self.entries.get(&lease).is_some_and(|entry| entry.stamp.is_some())
     }
 
     /// Refuses all further renewals of a lease in this term, and leaves its deadline as it is.
@@ -364,6 +369,14 @@ mod tests {
         table.mark_recording(LEASE, 1_000);
         assert!(!table.shorten(LEASE, TTL_MS, u32::MAX, None, at_ms(11_200)));
         assert_eq!(table.ends_at(LEASE, TTL_MS), at_ms(12_005));
+    }
+
+    #[test]
+    fn a_lease_is_shortened_on_time_by_a_machine_that_has_just_started() {
+        let mut table = LeaseTable::default();
+        begin(&mut table, 100);
+        table.shorten(LEASE, TTL_MS, 1_000, None, at_ms(200));
+        assert_eq!(table.ends_at(LEASE, TTL_MS), at_ms(1_205));
     }
 
     #[test]

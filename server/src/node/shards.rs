@@ -88,6 +88,7 @@ pub fn start_shards<E: Env>(
         drop(E::Rt::spawn(Rc::clone(shard).run_proposals()));
         drop(E::Rt::spawn(Rc::clone(shard).run_deadlines()));
         drop(E::Rt::spawn(Rc::clone(shard).run_leadership(beginning)));
+        drop(E::Rt::spawn(Rc::clone(shard).run_named_deadlines()));
         drop(E::Rt::spawn(Rc::clone(shard).run_watches()));
         drop(E::Rt::spawn(Rc::clone(shard).run_freshness()));
         drop(E::Rt::spawn(Rc::clone(shard).run_recall()));

@@ -48,7 +48,10 @@ pub(super) fn message_sane(message: &RaftMessage) -> bool {
             sane(cover.last.as_ref()) && within(cover.last.as_ref(), vote) && vote.committed
         }
         RaftMessage::SnapshotEnd(request) => request.vote.committed,
-        RaftMessage::SnapshotChunk(_) | RaftMessage::Notice(_) | RaftMessage::Succession(_) => true,
+        RaftMessage::SnapshotChunk(_)
+        | RaftMessage::Notice(_)
+        | RaftMessage::Deadlines(_)
+        | RaftMessage::Succession(_) => true,
     }
 }
 

@@ -48,6 +48,11 @@ enum Cause {
     Gone(NodeId),
 }
 
+/// Returns whether `nodes` are a majority of each set of voters.
+pub(super) fn is_majority(voters: &[BTreeSet<u64>], nodes: &BTreeSet<u64>) -> bool {
+    voters.iter().all(|set| 2 * set.intersection(nodes).count() > set.len())
+}
+
 impl<E: Env> Group<E> {
     /// Stands for election, because there has been no leader for long enough.
     pub(super) fn replace_silent_leader(self: &Rc<Self>) {
@@ -118,34 +123,37 @@ impl<E: Env> Group<E> {
 
     /// Returns whether a majority of each set of voters would vote for this node.
     async fn is_wanted(&self, voters: &[BTreeSet<u64>]) -> bool {
-        let request = VoteRequest {
-            shard: self.spec.shard,
-            vote: Ballot { term: self.status().term + 1, node: self.spec.node, committed: false },
-            last: self.log.last().as_ref().map(convert::position),
-            transfer: false,
-        };
+        let request = self.pre_vote_request(false);
         let mut consenting = BTreeSet::from([self.spec.node.0]);
-        let is_majority = |consenting: &BTreeSet<u64>| {
-            voters.iter().all(|set| 2 * set.intersection(consenting).count() > set.len())
-        };
         let members = self.members();
         let others = members.iter().filter(|(node, _)| **node != self.spec.node);
         let mut asked: FuturesUnordered<_> =
             others.map(|(node, member)| self.consents(*node, member, &request)).collect();
         while let Some(answer) = asked.next().await {
             consenting.extend(answer);
-            if is_majority(&consenting) {
+            if is_majority(voters, &consenting) {
                 return true;
             }
         }
         false
     }
 
+    /// Returns the question whether a node would vote for this one, in a `transfer` or otherwise.
+    pub(super) fn pre_vote_request(&self, transfer: bool) -> VoteRequest {
+        VoteRequest {
+            shard: self.spec.shard,
+            vote: Ballot { term: self.status().term + 1, node: self.spec.node, committed: false },
+            last: self.log.last().as_ref().map(convert::position),
+            transfer,
+        }
+    }
+
     /// Asks one node for its consent, and returns the node if it gives it.
     async fn consents(&self, node: NodeId, member: &Member, request: &VoteRequest) -> Option<u64> {
         let hurries = || self.rounds.silence(|silence| silence.hurries());
         loop {
-            let consenting = self.network.consents(node, member, request).await;
+            let answer = self.network.pre_vote(node, member, request).await;
+            let consenting = answer.is_ok_and(|answer| answer.granted).then_some(node.0);
             if consenting.is_some() || !hurries() {
                 return consenting;
             }

@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use leasehold_core::State;
 use leasehold_protocol::ids::{NodeId, ShardId};
+use leasehold_protocol::peer::envelope::{Capabilities, DEADLINES};
 use leasehold_protocol::reply::Role;
 use openraft::async_runtime::{Select2, WatchReceiver};
 use openraft::errors::{Fatal, InitializeError, RaftError};
@@ -27,8 +28,9 @@ use openraft::{AsyncRuntime, Raft, ServerState};
 use super::compact::{Compactor, Cuts};
 use super::followers::Followers;
 use super::machine::{ApplySink, Machine, Progress};
+use super::message::Notice;
 use super::network::Network;
-use super::peers::{Peers, RaftService};
+use super::peers::{PeerAnswer, Peers, RaftService};
 use super::placement::Placement;
 use super::rounds::Rounds;
 use super::snapshot::{Loaded, Owner, Receiving, Snapshots};
@@ -43,6 +45,7 @@ pub use confirm::ConfirmError;
 use progress::Standstill;
 pub use propose::{BATCH_LEN_MAX, ProposeError};
 pub use transfer::TransferError;
+use transfer::Transfers;
 
 /// Why a group was not opened.
 #[derive(Debug, thiserror::Error)]
@@ -130,6 +133,7 @@ pub struct GroupStatus {
 
 pub(super) type Engine<E> = Raft<RaftTypes<E>, Machine<E>>;
 type Listener = Box<dyn Fn(&[u8])>;
+type Answerer = Box<dyn Fn(&[u8]) -> PeerAnswer>;
 
 /// One shard's group. See the module.
 pub struct Group<E: Env> {
@@ -155,8 +159,7 @@ pub struct Group<E: Env> {
     progress: Rc<Progress>,
     standstill: Cell<Standstill>,
     pub(super) placement: RefCell<Placement>,
-    /// Whether a transfer that `placement` has asked for is in progress.
-    is_moving: Cell<bool>,
+    transfers: Transfers,
     compactor: Rc<Compactor<E>>,
     /// Why the group stopped by itself, if openraft does not know.
     broken: RefCell<Option<GroupFailed>>,
@@ -164,6 +167,7 @@ pub struct Group<E: Env> {
     /// Raised when openraft has stopped.
     ended: Rc<Notify>,
     pub(super) listener: RefCell<Listener>,
+    pub(super) answerer: RefCell<Option<Answerer>>,
 }
 
 impl<E: Env> Group<E> {
@@ -227,12 +231,13 @@ impl<E: Env> Group<E> {
             progress,
             standstill: Cell::default(),
             placement,
-            is_moving: Cell::new(false),
+            transfers: Transfers::new(),
             compactor,
             broken,
             stopped,
             ended: Rc::default(),
             listener: RefCell::new(Box::new(|_| {})),
+            answerer: RefCell::default(),
         });
         let service: Rc<dyn RaftService> = group.clone();
         group.peers.register(group.spec.shard, Rc::downgrade(&service));
@@ -246,6 +251,24 @@ impl<E: Env> Group<E> {
     /// Sets the function that gets the body of each `Notice` from another node.
     pub fn on_notice(&self, listener: Listener) {
         *self.listener.borrow_mut() = listener;
+    }
+
+    /// Sets the function that answers another node's `ask_for_deadlines`.
+    pub fn on_question_for_deadlines(&self, answerer: Answerer) {
+        self.answerer.replace(Some(answerer));
+    }
+
+    /// Asks the same shard on another node, without a time limit. `None` if that node fails to answer,
+    /// or is too old.
+    pub async fn ask_for_deadlines(&self, node: NodeId, body: Vec<u8>) -> Option<Vec<u8>> {
+        let question = Notice { shard: self.spec.shard, body };
+        self.peers.call_if_capable(node, Capabilities::DEADLINES, DEADLINES, &question).await
+    }
+
+    /// Returns the term of the leader before the present one. No leader between the two has committed
+    /// an entry, and so none has served a client.
+    pub fn previous_term(&self) -> u64 {
+        self.rounds.previous_term()
     }
 
     /// Returns the heartbeat and election times.

@@ -146,6 +146,9 @@ impl<E: Env> Group<E> {
         if !self.has_majority() {
             return Err(MemberError::Again("no majority answers".to_owned()));
         }
+        if self.holds_entries() {
+            return Err(MemberError::Again("the leadership is being transferred".to_owned()));
+        }
         // openraft moves the leadership of a removed node soon, and allows it no further change.
         if !seen.nodes.contains_key(&self.spec.node) {
             let text = "the leader was removed, and another one takes its place";

@@ -4,10 +4,11 @@ use leasehold_protocol::codec::{self, Body};
 use leasehold_protocol::ids::ShardId;
 use leasehold_protocol::peer::{
     self, AppendRequest, SnapshotBegin, SnapshotChunk, SnapshotEnd, TransferRequest, VoteRequest,
+    envelope,
 };
 use rkyv::{Archive, Deserialize, Serialize};
 
-use super::placement::{Motive, Moves};
+use super::placement::{Moves, TransferReason};
 
 /// A message to the same shard on another node, which Raft only delivers.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug)]
@@ -22,11 +23,11 @@ pub struct Notice {
 #[derive(Archive, Serialize, Deserialize, Clone, Debug)]
 pub struct Succession {
     pub(super) shard: ShardId,
-    pub(super) motive: Motive,
+    pub(super) reason: TransferReason,
     pub(super) moves: Moves,
 }
 
-/// A notice, a succession, or a request of one of the kinds for which `peer::is_raft` holds.
+/// A message for one shard: a notice, a question, a succession, or a request of one of the kinds for which `peer::is_raft` holds.
 #[derive(Clone, Debug)]
 pub enum RaftMessage {
     /// Entries or a heartbeat.
@@ -45,6 +46,8 @@ pub enum RaftMessage {
     SnapshotEnd(SnapshotEnd),
     /// For the shard above the group.
     Notice(Notice),
+    /// For that shard too: see `Group::ask_for_deadlines`.
+    Deadlines(Notice),
     /// Precedes a transfer.
     Succession(Succession),
 }
@@ -62,6 +65,10 @@ impl RaftMessage {
             peer::SNAPSHOT_END => Self::SnapshotEnd(read(body)?),
             peer::NOTICE => Self::Notice(read(body)?),
             peer::SUCCESSION => Self::Succession(read(body)?),
+            peer::ENVELOPE => match envelope::open(body)? {
+                (envelope::DEADLINES, question) => Self::Deadlines(read(question)?),
+                _ => return None,
+            },
             _ => return None,
         })
     }
@@ -74,7 +81,7 @@ impl RaftMessage {
             Self::SnapshotBegin(request) => request.shard,
             Self::SnapshotChunk(request) => request.shard,
             Self::SnapshotEnd(request) => request.shard,
-            Self::Notice(notice) => notice.shard,
+            Self::Notice(notice) | Self::Deadlines(notice) => notice.shard,
             Self::Succession(succession) => succession.shard,
         }
     }

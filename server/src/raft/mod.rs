@@ -50,6 +50,7 @@ mod snapshot;
 mod spec;
 mod spread;
 mod storage;
+mod succession;
 #[cfg(test)]
 pub(crate) mod suite;
 mod ticks;
@@ -63,7 +64,7 @@ pub use machine::ApplySink;
 pub use member::{GroupMembers, MemberError};
 pub use message::{Notice, RaftMessage};
 pub use peers::{Class, Identity, PeerAnswer, PeerError, PeerInfo, PeerService, Peers};
-pub use placement::{Cause, Motive, Voter, is_clearly_slower};
+pub use placement::{Cause, TransferReason, Voter, is_clearly_slower};
 pub use remains::{RemainsError, remains};
 pub use spec::{GroupSpec, SpecError, Timings};
 pub use spread::first_leader;

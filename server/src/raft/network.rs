@@ -79,16 +79,25 @@ impl<E: Env> Clone for Network<E> {
 }
 
 impl<E: Env> Network<E> {
-    /// Asks a node whether it would vote for this one, and returns the node if so.
-    pub(super) async fn consents(
+    /// Asks a node whether it would vote for this one.
+    pub(super) async fn pre_vote(
         &self,
         node: NodeId,
         member: &Member,
         request: &peer::VoteRequest,
-    ) -> Option<u64> {
+    ) -> Result<VoteAnswer, PeerError> {
         let client = self.client(node.0, member, Class::Heartbeat);
-        let answer = client.call(Class::Heartbeat, peer::PRE_VOTE, request, VOTE_TIMEOUT).await;
-        answer.is_ok_and(|answer: VoteAnswer| answer.granted).then_some(node.0)
+        client.call(Class::Heartbeat, peer::PRE_VOTE, request, VOTE_TIMEOUT).await
+    }
+
+    /// Asks a node to take over the leadership.
+    pub(super) async fn transfer(
+        &self,
+        member: &Member,
+        request: &peer::TransferRequest,
+    ) -> Result<TransferAnswer, PeerError> {
+        let client = self.client(request.to.0, member, Class::Heartbeat);
+        client.call(Class::Heartbeat, peer::TRANSFER, request, VOTE_TIMEOUT).await
     }
 
     fn client(&self, target: u64, member: &Member, class: Class) -> Client<E> {

@@ -3,8 +3,12 @@
 //!
 //! Every node gets the predicted commit time of each voter a few times a second. A leader moves if
 //! its own time is clearly and lastingly longer than another voter's, or if a voter with a higher
-//! priority has been healthy for a while. Each move lengthens the wait before the next one, and a
-//! move that did not help lengthens it greatly. The count of moves travels with the leadership.
+//! priority has been healthy for a while. Two things damp this:
+//!
+//! - A move that did not help lengthens the wait before the next one. That count travels with the
+//!   leadership.
+//! - Each loss of the leadership, for whatever reason, lengthens the wait before it returns to that
+//!   node. Every node counts the losses that it sees.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -12,28 +16,41 @@ use std::time::Duration;
 use leasehold_protocol::ids::NodeId;
 use rkyv::{Archive, Deserialize, Serialize};
 
-/// Number of rounds that are remembered.
+/// Number of rounds that are remembered: the longest window in `LASTING`.
 const ROUNDS: usize = 32;
-/// A node is lastingly slow if it was slow in so many of so many rounds: nearly always for two
-/// seconds, or half of the time for eight.
-const LASTING: [(usize, usize); 2] = [(8, 10), (16, ROUNDS)];
-/// A node stops being healthy when it was slow in so many of so many rounds.
-const UNHEALTHY: (usize, usize) = (3, 8);
-/// Number of a successor's worst rounds that are ignored.
+/// A node is lastingly slow if it was slow nearly always for two seconds, which a single stall is not,
+/// or half of the time for eight, which periodic pauses are.
+const LASTING: [Share; 2] = [Share { slow: 8, of_last: 10 }, Share { slow: 16, of_last: ROUNDS }];
+/// A node stops being healthy long before it is lastingly slow, so that no move undoes another.
+const UNHEALTHY: Share = Share { slow: 3, of_last: TRIAL_ROUNDS };
+/// Number of a successor's worst rounds that are ignored: one stall of a second.
 const OUTLIERS: usize = 4;
-/// A successor must have been able to lead in one of so many last rounds.
+/// A successor must have been able to lead in one of so many last rounds, because a congested leader
+/// misses some reports.
 const PRESENT_ROUNDS: usize = 3;
-/// Number of rounds after a move that show whether it has helped.
+/// Number of rounds after a move that show whether it has helped: as many as showed the slowness.
 const TRIAL_ROUNDS: usize = 8;
-/// The wait after a move, by the number of recent moves that did not help.
+/// The wait after a move, by the number of recent moves that did not help. One may be bad luck; two
+/// point to an overload, which no move cures.
 const BACK_OFF: [Duration; 4] =
     [Duration::ZERO, Duration::from_secs(30), Duration::from_mins(15), Duration::from_hours(1)];
-/// Time for which a preferred node must have been healthy, if it has not been sick before.
+/// Time for which a preferred node must have been healthy: all the rounds that are remembered. It
+/// grows fourfold with each further loss, and so soon outlasts the period of any relapse.
 const RETURN_AFTER: Duration = Duration::from_secs(8);
-/// Moves are forgotten this long after their wait has ended.
+/// The losses beyond this do not count, so that the leadership returns within 35 minutes.
+const LOSSES_MAX: u32 = 5;
+/// Moves and losses are forgotten this long after their wait has ended, so that separate incidents do
+/// not add up.
 const FORGET_AFTER: Duration = Duration::from_mins(10);
-/// Time for which an operator's choice of the leader stands.
+/// Time for which an operator's choice of the leader stands: enough to restart the former leader.
 const OPERATOR_HOLD: Duration = Duration::from_mins(5);
+
+/// A number of slow rounds among the last ones.
+#[derive(Clone, Copy)]
+struct Share {
+    slow: usize,
+    of_last: usize,
+}
 
 /// Returns whether `time` exceeds `other` by half, and by a `margin` for healthy differences.
 pub fn is_clearly_slower(time: Duration, other: Duration, margin: Duration) -> bool {
@@ -78,7 +95,7 @@ impl Cause {
 
 /// Why the leadership is transferred.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Motive {
+pub enum TransferReason {
     /// An operator has asked for it.
     Operator,
     /// The leader is slow.
@@ -90,6 +107,7 @@ pub enum Motive {
 /// A shard's recent moves away from slow leaders.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Moves {
+    /// Only nodes of 0.4.0 read this.
     count: u32,
     /// Those that did not help, or of which that is not known yet.
     futile: u32,
@@ -103,19 +121,35 @@ impl Moves {
 
     /// Returns the time after the last move in which there is no other.
     fn back_off(self) -> Duration {
-        let for_futile = BACK_OFF[(self.futile as usize).min(BACK_OFF.len() - 1)];
-        for_futile.max(Duration::from_millis(250 << self.count.min(14)))
-    }
-
-    /// Returns the time for which a preferred node must have been healthy.
-    fn return_after(self) -> Duration {
-        RETURN_AFTER * 4_u32.pow(self.count.saturating_sub(1).min(4))
+        BACK_OFF[(self.futile as usize).min(BACK_OFF.len() - 1)]
     }
 
     fn pass(&mut self, elapsed: Duration) {
         self.since_last_ms = self.since_last_ms.saturating_add(elapsed.as_millis() as u64);
-        if self.since_last() >= self.back_off().max(self.return_after()) + FORGET_AFTER {
+        if self.since_last() >= self.back_off() + FORGET_AFTER {
             (self.count, self.futile) = (0, 0);
+        }
+    }
+}
+
+/// How a node has fared lately.
+#[derive(Clone, Copy, Debug, Default)]
+struct Record {
+    /// The time since it was unhealthy or lost the leadership.
+    healthy_for: Duration,
+    losses: u32,
+}
+
+impl Record {
+    /// Returns the time for which the node must have been healthy before the leadership returns to it.
+    fn return_after(self) -> Duration {
+        RETURN_AFTER * 4_u32.pow(self.losses.clamp(1, LOSSES_MAX) - 1)
+    }
+
+    fn pass(&mut self, elapsed: Duration, is_healthy: bool) {
+        self.healthy_for = if is_healthy { self.healthy_for + elapsed } else { Duration::ZERO };
+        if self.healthy_for >= self.return_after() + FORGET_AFTER {
+            self.losses = 0;
         }
     }
 }
@@ -127,7 +161,9 @@ pub(crate) struct Placement {
     margin: Duration,
     /// The voters that could lead in each round, the latest round first.
     rounds: VecDeque<Vec<Voter>>,
-    healthy_for: BTreeMap<NodeId, Duration>,
+    records: BTreeMap<NodeId, Record>,
+    /// The last leader that this node has seen.
+    leader: Option<NodeId>,
     moves: Moves,
     /// After a move to this node: the commit time that it promised, and the rounds since then.
     trial: Option<(Duration, usize)>,
@@ -144,7 +180,8 @@ impl Placement {
             me,
             margin,
             rounds: VecDeque::new(),
-            healthy_for: BTreeMap::new(),
+            records: BTreeMap::new(),
+            leader: None,
             moves: Moves { since_last_ms: u64::MAX, ..Moves::default() },
             trial: None,
             operator_hold: Duration::ZERO,
@@ -153,13 +190,28 @@ impl Placement {
     }
 
     /// Records a round that has lasted for `elapsed`.
-    pub(crate) fn observe(&mut self, elapsed: Duration, voters: Vec<Voter>) {
-        let nodes: Vec<_> = voters.iter().map(|voter| voter.node).collect();
+    pub(crate) fn observe(
+        &mut self,
+        elapsed: Duration,
+        leader: Option<NodeId>,
+        voters: Vec<Voter>,
+    ) {
+        let mut healthy: Vec<_> = voters.iter().map(|voter| voter.node).collect();
         self.rounds.truncate(ROUNDS - 1);
         self.rounds.push_front(voters);
-        let healthy = nodes.into_iter().filter(|node| !self.is_unhealthy(*node));
-        let longer = |node| (node, self.healthy_for(node) + elapsed);
-        self.healthy_for = healthy.map(longer).collect();
+        healthy.retain(|node| self.slow_rounds(*node, UNHEALTHY.of_last) < UNHEALTHY.slow);
+        for node in &healthy {
+            self.records.entry(*node).or_default();
+        }
+        for (node, record) in &mut self.records {
+            record.pass(elapsed, healthy.contains(node));
+        }
+        if let Some(leader) = leader
+            && let Some(deposed) = self.leader.replace(leader).filter(|former| *former != leader)
+        {
+            let losses = self.record(deposed).losses.saturating_add(1);
+            self.records.insert(deposed, Record { healthy_for: Duration::ZERO, losses });
+        }
         self.moves.pass(elapsed);
         self.operator_hold = self.operator_hold.saturating_sub(elapsed);
         self.was_chosen_slow &=
@@ -168,39 +220,40 @@ impl Placement {
     }
 
     /// Returns the node to which this one hands over now, if it leads.
-    pub(crate) fn decide(&self) -> Option<(NodeId, Motive)> {
+    pub(crate) fn decide(&self) -> Option<(NodeId, TransferReason)> {
         let may_move = self.moves.since_last() >= self.moves.back_off();
         let mut recent = self.rounds.iter().take(TRIAL_ROUNDS);
         let cannot_lead = recent.all(|round| time_of(round, self.me).is_none());
         if (may_move && !self.was_chosen_slow || cannot_lead)
             && let Some(successor) = self.faster_voter()
         {
-            return Some((successor, Motive::Slowness));
+            return Some((successor, TransferReason::Slowness));
         }
         let preferred = self.preferred_voter().filter(|_| may_move && self.operator_hold.is_zero());
-        preferred.map(|successor| (successor, Motive::Priority))
+        preferred.map(|successor| (successor, TransferReason::Priority))
     }
 
     /// Records that this node starts a transfer, and returns the moves for its successor.
-    pub(crate) fn hand_over(&mut self, motive: Motive) -> Moves {
-        if motive == Motive::Slowness {
+    pub(crate) fn hand_over(&mut self, reason: TransferReason) -> Moves {
+        if reason == TransferReason::Slowness {
             let Moves { count, futile, .. } = self.moves;
             let (count, futile) = (count.saturating_add(1), futile.saturating_add(1));
             self.moves = Moves { count, futile, since_last_ms: 0 };
         }
         // If the transfer fails, the next attempt to return must wait again.
-        self.healthy_for.clear();
+        self.records.values_mut().for_each(|record| record.healthy_for = Duration::ZERO);
         (self.trial, self.operator_hold) = (None, Duration::ZERO);
         self.moves
     }
 
     /// Records that the leader transfers to this node.
-    pub(crate) fn take_over(&mut self, motive: Motive, moves: Moves) {
-        let is_chosen = motive == Motive::Operator;
+    pub(crate) fn take_over(&mut self, reason: TransferReason, moves: Moves) {
+        let is_chosen = reason == TransferReason::Operator;
         self.moves = moves;
         self.operator_hold = if is_chosen { OPERATOR_HOLD } else { Duration::ZERO };
         self.was_chosen_slow = is_chosen && self.slow_rounds(self.me, 2) > 0;
-        let promised = self.times(self.me).filter(|_| motive == Motive::Slowness).map(|it| it.1);
+        let promised =
+            self.times(self.me).filter(|_| reason == TransferReason::Slowness).map(|it| it.1);
         self.trial = promised.map(|promised| (promised, 0));
     }
 
@@ -219,7 +272,7 @@ impl Placement {
         }
         let times = self.rounds.iter().take(TRIAL_ROUNDS).filter_map(|it| time_of(it, self.me));
         let kept = times.filter(|time| !is_clearly_slower(*time, *promised, self.margin / 3));
-        if kept.count() >= TRIAL_ROUNDS - UNHEALTHY.0 {
+        if kept.count() >= TRIAL_ROUNDS - UNHEALTHY.slow {
             self.moves.futile = self.moves.futile.saturating_sub(1);
         }
         self.trial = None;
@@ -236,7 +289,7 @@ impl Placement {
                 is_clearly_slower(own, other, self.margin)
             };
             let count = |rounds| self.rounds.iter().take(rounds).filter(is_faster).count();
-            let lasts = LASTING.iter().any(|(needed, rounds)| count(*rounds) >= *needed);
+            let lasts = LASTING.iter().any(|share| count(share.of_last) >= share.slow);
             (lasts && count(1) == 1).then_some(Voter { commit_time: dependable, ..*voter })
         });
         let mut faster: Vec<_> = faster.collect();
@@ -250,9 +303,11 @@ impl Placement {
     fn preferred_voter(&self) -> Option<NodeId> {
         let round = self.rounds.front()?;
         let own = round.iter().find(|voter| voter.node == self.me)?;
-        let is_healthy = |voter: &Voter| self.healthy_for(voter.node) >= self.moves.return_after();
-        let preferred = round.iter().filter(|it| it.priority > own.priority && is_healthy(it));
-        best(preferred).filter(|_| is_healthy(own))
+        let has_waited = |voter: &Voter| {
+            let record = self.record(voter.node);
+            record.healthy_for.min(self.record(self.me).healthy_for) >= record.return_after()
+        };
+        best(round.iter().filter(|voter| voter.priority > own.priority && has_waited(voter)))
     }
 
     /// Returns the node's shortest commit time, and one that it has rarely exceeded.
@@ -269,12 +324,8 @@ impl Placement {
         Some(high + 3 * high.saturating_sub(low + self.margin / 2))
     }
 
-    fn healthy_for(&self, node: NodeId) -> Duration {
-        self.healthy_for.get(&node).copied().unwrap_or_default()
-    }
-
-    fn is_unhealthy(&self, node: NodeId) -> bool {
-        self.slow_rounds(node, UNHEALTHY.1) >= UNHEALTHY.0
+    fn record(&self, node: NodeId) -> Record {
+        self.records.get(&node).copied().unwrap_or_default()
     }
 
     /// Returns in how many of the last `rounds` the node was clearly slower than another one.

@@ -66,6 +66,9 @@ struct Inner {
     announced: u64,
     /// The last index applied here.
     applied: u64,
+    /// The term of that entry, and that of the last applied entry of an earlier term.
+    applied_term: u64,
+    previous_term: u64,
     targets: BTreeMap<u64, Target>,
     waiters: BTreeMap<u64, Waker>,
     driver: Option<Waker>,
@@ -158,6 +161,10 @@ impl Rounds {
     pub(crate) fn applied(&self, applied: &LogId) {
         let mut inner = self.inner.borrow_mut();
         inner.applied = inner.applied.max(applied.index);
+        if applied.leader_id.term > inner.applied_term {
+            inner.previous_term = inner.applied_term;
+            inner.applied_term = applied.leader_id.term;
+        }
         let first = !inner.is_established() && inner.leads_as(&applied.leader_id);
         if first {
             inner.standing = Standing::Leader;
@@ -172,6 +179,11 @@ impl Rounds {
     /// Returns the index of the last entry that is applied here.
     pub(crate) fn applied_index(&self) -> u64 {
         self.inner.borrow().applied
+    }
+
+    /// See `Group::previous_term`.
+    pub(crate) fn previous_term(&self) -> u64 {
+        self.inner.borrow().previous_term
     }
 
     /// Waits until the entry at `index` is applied here.

@@ -14,13 +14,11 @@ use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::NodeId;
 use leasehold_protocol::peer::{
     AppendAnswer, AppendRequest, SnapshotAnswer, SnapshotBegin, SnapshotChunk, SnapshotEnd,
-    TransferAnswer, TransferRequest, VoteAnswer, VoteRequest,
+    VoteAnswer, VoteRequest,
 };
 use openraft::AsyncRuntime;
 use openraft::async_runtime::WatchReceiver;
-use openraft::raft::{
-    AppendEntriesRequest, AppendError, TransferLeaderError, TransferLeaderRequest, VoteResponse,
-};
+use openraft::raft::{AppendEntriesRequest, AppendError, VoteResponse};
 
 use super::checks::{ballot_sane, message_sane};
 use super::convert;
@@ -47,18 +45,22 @@ impl<E: Env> RaftService for Group<E> {
             RaftMessage::Append(request) => encoded(self.append(request)),
             RaftMessage::Vote(request) => encoded(self.vote(request)),
             RaftMessage::PreVote(request) => encoded(self.pre_vote(sender, request)),
-            RaftMessage::Transfer(request) => encoded(self.take_over(request)),
+            RaftMessage::Transfer(request) => encoded(async move { self.take_over(request).await }),
             RaftMessage::SnapshotBegin(request) => encoded(self.snapshot_begin(request)),
             RaftMessage::SnapshotChunk(request) => encoded(self.snapshot_chunk(sender, request)),
             RaftMessage::SnapshotEnd(request) => encoded(self.snapshot_end(request)),
             RaftMessage::Succession(succession) => {
-                self.placement.borrow_mut().take_over(succession.motive, succession.moves);
+                self.placement.borrow_mut().take_over(succession.reason, succession.moves);
                 std::future::ready(Ok(Vec::new())).boxed_local()
             }
             RaftMessage::Notice(notice) => {
                 self.listener.borrow()(&notice.body);
                 std::future::ready(Ok(Vec::new())).boxed_local()
             }
+            RaftMessage::Deadlines(question) => match &*self.answerer.borrow() {
+                Some(answer) => answer(&question.body),
+                None => std::future::ready(Err(ErrorCode::NOT_READY)).boxed_local(),
+            },
         }
     }
 
@@ -92,7 +94,10 @@ impl<E: Env> Group<E> {
             RaftMessage::Transfer(request) => &request.from,
             RaftMessage::SnapshotBegin(request) => &request.vote,
             RaftMessage::SnapshotEnd(request) => &request.vote,
-            RaftMessage::SnapshotChunk(_) | RaftMessage::Notice(_) | RaftMessage::Succession(_) => {
+            RaftMessage::SnapshotChunk(_)
+            | RaftMessage::Notice(_)
+            | RaftMessage::Deadlines(_)
+            | RaftMessage::Succession(_) => {
                 return Ok(());
             }
         };
@@ -150,46 +155,19 @@ impl<E: Env> Group<E> {
 
     /// Answers whether this node would vote for the sender. That binds it to nothing. The sender's
     /// term does not matter: if it is too low, the sender learns that from the answers to its first
-    /// election.
+    /// election. For a transfer, see `succession`.
     async fn pre_vote(self: Rc<Self>, sender: NodeId, request: VoteRequest) -> Answer<VoteAnswer> {
+        if request.transfer {
+            self.sync_log().await?;
+        }
         let last = self.log.last();
         let others_last = request.last.as_ref().map(convert::log_id);
         let outranks = others_last == last && self.spec.node > sender;
-        let granted = others_last >= last
-            && !self.rounds.has_leader()
-            && self.rounds.silence(|silence| silence.consents(outranks));
+        let misses_leader =
+            || !self.rounds.has_leader() && self.rounds.silence(|it| it.consents(outranks));
+        let granted = others_last >= last && (request.transfer || misses_leader());
         let vote = convert::ballot(&self.own_vote().await?);
         Ok(VoteAnswer { vote, granted, last: last.as_ref().map(convert::position) })
-    }
-
-    async fn take_over(self: Rc<Self>, request: TransferRequest) -> Answer<TransferAnswer> {
-        let last = request.last.as_ref().map(convert::log_id);
-        let take_over = |last| {
-            let rpc = TransferLeaderRequest::new(convert::vote(&request.from), request.to.0, last);
-            self.raft.handle_transfer_leader(rpc)
-        };
-        // A slow leader's last entries may take seconds to arrive. The other voters can elect this
-        // node without them, unless they have them.
-        let answer = if self.placement.borrow().replaces_slow_leader() {
-            match E::Rt::timeout(self.spec.timings.election_max, take_over(last)).await {
-                Ok(answer) => answer,
-                Err(_) => take_over(None).await,
-            }
-        } else {
-            take_over(last).await
-        };
-        let position = |id: &Option<LogId>| id.as_ref().map(convert::position);
-        Ok(match answer.map_err(stopped)? {
-            Ok(()) => TransferAnswer::Taken,
-            Err(TransferLeaderError::VoteChanged { expected, actual }) => {
-                let (expected, actual) = (convert::ballot(&expected), convert::ballot(&actual));
-                TransferAnswer::VoteChanged { expected, actual }
-            }
-            Err(TransferLeaderError::LogNotFlushed { expected, actual }) => {
-                let (expected, actual) = (position(&expected), position(&actual));
-                TransferAnswer::NotFlushed { expected, actual }
-            }
-        })
     }
 
     async fn snapshot_begin(self: Rc<Self>, request: SnapshotBegin) -> Answer<SnapshotAnswer> {

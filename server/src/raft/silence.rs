@@ -73,6 +73,8 @@ pub(crate) struct Silence {
     /// Ticks since this node last had a leader, voted, asked the others, or gave way. Those in which
     /// its own disk kept it busy do not count.
     waited: u32,
+    /// Further ticks that do not count, because the candidate's disk may be as slow as this node's.
+    grace: u32,
     /// Votes since this node last had a leader.
     votes: u32,
     candidacy: Candidacy,
@@ -101,6 +103,7 @@ impl Silence {
             longest: 0,
             longest_counts: 0,
             waited,
+            grace: 0,
             votes: 0,
             candidacy,
             elects: false,
@@ -116,7 +119,14 @@ impl Silence {
         let silence = self.ticks.saturating_add(1);
         if !sign {
             self.ticks = silence;
-            self.waited = self.waited.saturating_add(u32::from(!busy));
+            if busy && self.leader == Leader::Unheard {
+                // The winner finishes a running sync, and syncs its victory, before its first heartbeat.
+                self.grace = (self.grace + 2).min(self.timings.ticks(BACK_OFF_MAX));
+            } else if self.grace > 0 {
+                self.grace -= 1;
+            } else {
+                self.waited = self.waited.saturating_add(u32::from(!busy));
+            }
             return;
         }
         if self.leader == Leader::Heard && silence <= self.timings.ticks(LEARNED_MAX) {
@@ -142,8 +152,17 @@ impl Silence {
         let candidacy = Candidacy::None;
         let (elects, gave_way) = (false, false);
         let leader = if led { Leader::Heard } else { Leader::Unheard };
-        *self =
-            Self { ticks: 0, leader, waited: 0, votes: 0, candidacy, elects, gave_way, ..*self };
+        *self = Self {
+            ticks: 0,
+            leader,
+            waited: 0,
+            grace: 0,
+            votes: 0,
+            candidacy,
+            elects,
+            gave_way,
+            ..*self
+        };
     }
 
     /// Ends the wait for a leader whose process is gone. Another sign of it takes that back.

@@ -21,7 +21,7 @@ use openraft::AsyncRuntime;
 use super::quarantine::Beginning;
 use super::{Shard, TIMEOUT_MS_DEFAULT};
 use crate::env::{Clock, Env, SlowTime, give_way};
-use crate::lease::{Block, CoreWheel, Due, Timer, TimerKind};
+use crate::lease::{Block, CoreWheel, Due, Subject, Timer, TimerKind};
 use crate::raft::Leadership;
 
 /// If the loop is late by this much, the leader counts as having been stalled.
@@ -78,6 +78,7 @@ impl<E: Env> Shard<E> {
         // None of this leader's own commands is applied yet, because it proposes only from here on.
         let inherited = self.state.borrow().remaining_times().clone();
         self.inherited.replace(inherited.clone());
+        self.named_before_term.set(self.named.borrow().last_place());
         self.leases.borrow_mut().begin(self.clock.slow_now(), inherited);
         tracing::info!(shard = self.id.0, term = leadership.term, "leads");
         if !self.state.borrow().begun() {
@@ -116,7 +117,8 @@ impl<E: Env> Shard<E> {
             let chunk: Vec<_> = self.state.borrow().leases_after(after).take(WALK_LEN).collect();
             let Some((last, _)) = chunk.last() else { break };
             after = *last;
-            for (lease, _) in chunk {
+            for (lease, ttl_ms) in chunk {
+                self.resume_shortened(leadership, lease, ttl_ms);
                 self.set_lease(lease);
             }
             E::Rt::sleep(WALK_PAUSE).await;
@@ -127,7 +129,7 @@ impl<E: Env> Shard<E> {
             self.set_forced(key, token, lease);
         })
         .await;
-        // It is not known how much of a lock-delay had passed, so each lasts once more in full.
+        // A lock-delay whose end this node does not know lasts once more in full.
         let delays = self.state.borrow().walk_delays();
         self.in_steps(leadership, delays, |(key, token, delay_ms)| {
             self.set_delay(key, token, delay_ms);
@@ -202,8 +204,9 @@ impl<E: Env> Shard<E> {
     }
 
     fn set_delay(&self, key: Vec<u8>, token: Token, delay_ms: u32) {
-        let at = self.clock.slow_now().after(Duration::from_millis(u64::from(delay_ms)));
-        self.set_timer(at, TimerKind::Delay(key, token));
+        if self.still_delayed(token) {
+            self.set_timer(self.keep_delay_end(token, delay_ms), TimerKind::Delay(key, token));
+        }
     }
 
     /// Returns the remaining time of a lock-delay, in milliseconds.
@@ -219,6 +222,7 @@ impl<E: Env> Shard<E> {
         for event in events.iter().filter_map(Change::other) {
             match event {
                 EventKind::LeaseEnded { lease, .. } => {
+                    self.named.borrow_mut().remove(Subject::Lease(*lease));
                     let was_last = self.leases.borrow_mut().remove(*lease);
                     if was_last {
                         self.timers.borrow_mut().cancel(&TimerKind::Leases(Block::of(*lease)));
@@ -250,6 +254,12 @@ impl<E: Env> Shard<E> {
                 }
                 EventKind::DelayBegan { key, token, delay_ms } if leading => {
                     self.set_delay(key.clone(), *token, *delay_ms);
+                }
+                EventKind::DelayBegan { token, delay_ms, .. } => {
+                    self.keep_delay_end(*token, *delay_ms);
+                }
+                EventKind::DelayEnded { token, .. } => {
+                    self.named.borrow_mut().remove(Subject::Delay(*token));
                 }
                 EventKind::QuarantineBegan { .. } if leading => self.set_quarantine(),
                 EventKind::QuarantineEnded if leading => self.quarantine_ended(),

@@ -24,6 +24,7 @@ mod freshness;
 mod history;
 mod majority;
 mod member;
+mod named;
 mod policy;
 mod propose;
 mod quarantine;
@@ -63,7 +64,7 @@ use crate::access::{Access, Usage};
 use crate::admin::{CoreHandle, Counter};
 use crate::env::channels::{Notify, Semaphore};
 use crate::env::{Clock, Env, MonoTime};
-use crate::lease::{CoreWheel, LeaseTable, ShardTimers};
+use crate::lease::{CoreWheel, LeaseTable, NamedDeadlines, ShardTimers};
 use crate::raft::{Group, Leadership, Peers};
 use crate::reply::ReplyTo;
 use crate::trace::Throttle;
@@ -140,6 +141,13 @@ pub struct Shard<E: Env> {
     leases: RefCell<LeaseTable>,
     /// The records of remaining times when this leader took over.
     inherited: RefCell<RemainingTimes>,
+    named: RefCell<NamedDeadlines>,
+    /// The last place in `named` when this leader took over.
+    named_before_term: Cell<u64>,
+    /// Raised when this node has set a named deadline.
+    named_changed: Notify,
+    /// Raised while the state shows that the leader may have named deadlines.
+    named_expected: Notify,
     /// Limits how many expired locks are logged.
     expiries: Throttle,
     access: Access,
@@ -218,6 +226,10 @@ impl<E: Env> Shard<E> {
             timers: RefCell::new(ShardTimers::new(id, wheel)),
             leases: RefCell::default(),
             inherited: RefCell::default(),
+            named: RefCell::default(),
+            named_before_term: Cell::new(0),
+            named_changed: Notify::new(),
+            named_expected: Notify::new(),
             expiries: Throttle::new(expire::LOG_EVERY),
             usage: Usage::new(access.clone()),
             access,
@@ -254,6 +266,7 @@ impl<E: Env> Shard<E> {
             metrics,
         });
         shard.listen_for_endings();
+        shard.answer_questions_for_deadlines();
         shard
     }
 
@@ -358,6 +371,9 @@ impl<E: Env> Shard<E> {
     /// get them after the callers have their replies. Continues hand-overs that they left unfinished.
     pub fn answered(self: &Rc<Self>) {
         self.continue_hand_over();
+        if self.may_have_named_deadlines() {
+            self.named_expected.notify_all();
+        }
         if self.notify_watchers_after_replies.take() {
             self.watchers_due.notify_one();
         }
@@ -367,6 +383,8 @@ impl<E: Env> Shard<E> {
     pub fn installed(self: &Rc<Self>) {
         self.metrics.count(Counter::SnapshotsInstalled);
         self.recount_usage();
+        self.forget_ended_deadlines();
+        self.named_expected.notify_all();
         drop(E::Rt::spawn(self.resync_waits()));
         self.past.borrow_mut().skipped(self.state.borrow().revision(), self.clock.wall_ms());
         self.past_skipped.notify_all();

@@ -196,6 +196,7 @@ impl<E: Env> Shard<E> {
         loop {
             self.work.notified().await;
             self.gather().await;
+            self.group.until_entries_are_taken().await;
             self.propose_pending();
         }
     }

@@ -21,7 +21,7 @@ use openraft::AsyncRuntime;
 use super::recall::is_recall;
 use super::{Origin, Shard, is_urgent};
 use crate::env::{Clock, Env, give_way};
-use crate::raft::{Motive, TransferError};
+use crate::raft::{TransferError, TransferReason};
 use crate::reply::{ReplyTo, size_of_reply};
 
 /// Other tasks get their turn after so many reads, or after replies of so many bytes.
@@ -186,7 +186,7 @@ impl<E: Env> Shard<E> {
             if target == Some(shard.leader()) {
                 return to.send(&Reply::Transferred);
             }
-            let moved = shard.group.transfer_for(Some(Motive::Operator), target);
+            let moved = shard.group.transfer_for(Some(TransferReason::Operator), target);
             match E::Rt::timeout(Self::timeout(request.timeout_ms), moved).await {
                 Ok(Ok(_)) => to.send(&Reply::Transferred),
                 Ok(Err(TransferError::NoSuchVoter)) => {
@@ -195,7 +195,7 @@ impl<E: Env> Shard<E> {
                 Ok(Err(TransferError::NotLeader { .. })) => {
                     to.error(ErrorCode::NOT_LEADER, shard.leader());
                 }
-                Ok(Err(TransferError::Unreachable(_))) => {
+                Ok(Err(TransferError::Unreachable(_) | TransferError::Unelectable(_))) => {
                     to.error(ErrorCode::UNREACHABLE, shard.leader());
                 }
                 Ok(Err(_)) | Err(_) => to.error(ErrorCode::DEADLINE, shard.leader()),

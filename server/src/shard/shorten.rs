@@ -74,6 +74,7 @@ impl<E: Env> Shard<E> {
         self.announce(vec![(lease, ending)]);
         let (now, close) = (self.clock.slow_now(), close.then_some(secret));
         let may_record = self.leases.borrow_mut().shorten(lease, ttl_ms, remaining_ms, close, now);
+        self.keep_lease_end(leadership, lease, ttl_ms);
         if may_record {
             self.record_remaining(leadership, vec![(lease, ttl_ms)]);
         } else {

@@ -12,3 +12,4 @@ mod pins;
 mod progress;
 mod recipes;
 mod slow;
+mod transfers;

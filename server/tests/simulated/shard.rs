@@ -8,11 +8,11 @@ mod members;
 
 mod cut_off;
 mod deferred;
-mod delays;
 mod far;
 mod following;
 mod full;
 mod gathering;
+mod named;
 mod notices;
 mod remaining;
 

@@ -5,6 +5,7 @@ mod fencing;
 mod follow;
 mod gone;
 mod harness;
+mod healing;
 mod identity;
 mod limits;
 mod members;

@@ -14,7 +14,7 @@ use crate::monitoring::MINUTE;
 use crate::monitoring::scrapes::{Scrapes, has_promtool};
 
 /// Starts a cluster on links of 1 ms, and moves this thread to a client's host.
-fn on_a_network(spec: Spec) -> Option<(Cluster, Inside)> {
+pub(crate) fn on_a_network(spec: Spec) -> Option<(Cluster, Inside)> {
     let place = Place::Routed { clients: 1, layout: Layout::LAN };
     let cluster = network::routed_available().then(|| Cluster::start(Spec { place, ..spec }))?;
     let cluster = cluster.expect("a cluster");
@@ -23,7 +23,7 @@ fn on_a_network(spec: Spec) -> Option<(Cluster, Inside)> {
     Some((cluster, inside))
 }
 
-fn is_healthy_within(cluster: &Cluster, limit: &str) -> bool {
+pub(crate) fn is_healthy_within(cluster: &Cluster, limit: &str) -> bool {
     cluster.cli(&["status", "--wait-healthy", "--timeout", limit]).status.success()
 }
 
@@ -37,15 +37,15 @@ fn has_problem(cluster: &Cluster, kind: &str, nodes: &[u64]) -> bool {
     problems.any(|problem| problem["kind"] == kind && problem["nodes"] == json!(nodes))
 }
 
-fn leader(cluster: &Cluster) -> u64 {
+pub(crate) fn leader(cluster: &Cluster) -> u64 {
     cluster.wait_leader(0, PATIENCE).expect("a leader")
 }
 
-fn moves(cluster: &Cluster, id: u64, reason: &str) -> u64 {
+pub(crate) fn moves(cluster: &Cluster, id: u64, reason: &str) -> u64 {
     cluster.metric(id, "leasehold_leader_moves_total", reason).expect("a page") as u64
 }
 
-fn may_stop(cluster: &Cluster, id: u64) -> bool {
+pub(crate) fn may_stop(cluster: &Cluster, id: u64) -> bool {
     cluster.admin(id, "/stopz").expect("an answer").0 == 200
 }
 

@@ -13,7 +13,7 @@ use tokio::sync::Notify;
 pub(crate) async fn tour(config: Config) -> Result<(), Error> {
     let client = Client::with_config(config).await?;
     let (session, rival) =
-        (client.session(Duration::from_secs(5))?, client.session(Duration::from_mins(1))?);
+        (client.session(Duration::from_secs(5))?, client.session(Duration::from_secs(60))?);
     locks_and_queues(&session, &rival).await?;
     elections_and_watches(&client, &session).await?;
     groups(&client).await?;

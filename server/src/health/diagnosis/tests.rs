@@ -1,9 +1,11 @@
 use super::*;
 use crate::health::reports::samples::{change_links, healthy, steady};
 
+const MARGIN: Duration = Duration::from_millis(6);
+
 fn of(reports: &[NodeHealth], nodes: u64, me: u64) -> Diagnosis {
     let voters = [(1..=nodes).map(NodeId).collect()];
-    diagnose(NodeId(me), reports.to_vec(), &voters, Duration::from_millis(6))
+    diagnose(NodeId(me), reports.to_vec(), &voters, &[], MARGIN)
 }
 
 /// Returns how many nodes may fail, and the problems.
@@ -50,6 +52,21 @@ fn what_is_overdue_forbids_a_restart_before_it_is_a_problem() {
         let diagnosis = of(&reports, 3, 1);
         assert!(!diagnosis.reply.is_confirmed && !diagnosis.may_stop);
     }
+}
+
+#[test]
+fn nodes_that_have_closed_their_connections_do_not_count_whatever_they_have_reported() {
+    let voters = [(1..=5).map(NodeId).collect()];
+    let diagnosis = diagnose(NodeId(1), healthy(5), &voters, &[NodeId(4), NodeId(5)], MARGIN);
+    assert!(!diagnosis.may_stop && !diagnosis.reply.is_confirmed);
+    assert_eq!(diagnosis.reply.may_fail, 0);
+}
+
+#[test]
+fn the_worst_shard_decides() {
+    let voters = [3, 4].map(|nodes| (1..=nodes).map(NodeId).collect());
+    let diagnosis = diagnose(NodeId(1), healthy(3), &voters, &[], MARGIN);
+    assert_eq!((diagnosis.may_stop, diagnosis.reply.may_fail), (false, 0));
 }
 
 #[test]

@@ -45,7 +45,8 @@ impl<E: Env> Group<E> {
     /// command.
     ///
     /// Batches enter the log in the order in which these futures are first polled. Several may be
-    /// in flight; the caller limits their number and how long it waits.
+    /// in flight; the caller limits their number and how long it waits. A transfer refuses them, unless
+    /// the caller waits with `until_entries_are_taken`.
     pub async fn propose(
         &self,
         leadership: Leadership,
@@ -54,7 +55,7 @@ impl<E: Env> Group<E> {
         if batch.bytes().len() > BATCH_LEN_MAX {
             return Err(ProposeError::TooLong);
         }
-        if self.leadership() != Some(leadership) {
+        if self.leadership() != Some(leadership) || self.holds_entries() {
             return Err(ProposeError::NotLeader { hint: self.leader_hint() });
         }
         if !self.has_majority() {

@@ -1,26 +1,36 @@
-//! Transfer of the leadership: choosing the target and waiting until another node leads.
+//! Transfer of the leadership, on the leader (docs/contributing/decisions/023-a-transfer-can-be-called-off.md).
+//!
+//! The leader goes on leading until it is asked for its vote. It only holds back new entries for a
+//! moment, so that the successor's log can be complete. So a transfer that fails changes nothing.
+//! openraft's own transfer is not used, because it ends the heartbeats for good.
 
-use std::cmp::Reverse;
+use std::cell::Cell;
+use std::collections::BTreeSet;
+use std::future::pending;
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use futures_util::stream::FuturesUnordered;
 use leasehold_protocol::codec;
 use leasehold_protocol::ids::NodeId;
-use leasehold_protocol::peer;
-use openraft::AsyncRuntime;
-use openraft::async_runtime::WatchReceiver;
+use leasehold_protocol::peer::{self, TransferAnswer, TransferRequest};
+use openraft::async_runtime::Select2;
+use openraft::{AsyncRuntime, Instant as _};
 
 use super::Group;
-use crate::env::Env;
+use crate::env::channels::{Notify, Semaphore};
+use crate::env::{Env, within};
+use crate::raft::convert;
+use crate::raft::elections::is_majority;
 use crate::raft::message::Succession;
 use crate::raft::peers::Class;
-use crate::raft::placement::{Cause, Motive, Voter};
-use crate::raft::types::LogId;
+use crate::raft::placement::{Cause, TransferReason, Voter};
+use crate::raft::types::Vote;
 
-/// How much longer than usual a transfer of the leadership may take on slow disks, which sync
-/// several votes for it.
+/// How much longer than usual a transfer may take on slow disks and links.
 const SLOW_ELECTION: Duration = Duration::from_secs(1);
+/// A transfer takes about as many syncs in a row as this many canvasses: the successor's canvass, its
+/// own vote, the others' votes, the record of its victory, and a sync that was running.
+const CANVASSES_PER_TRANSFER: u32 = 5;
 
 /// Why leadership was not moved.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -35,41 +45,81 @@ pub enum TransferError {
     /// The target is not another voter, or there is no other voter.
     #[error("there is no such other voter")]
     NoSuchVoter,
-    /// The target does not answer.
+    /// The target does not answer, or its disk hangs.
     #[error("node {0} does not answer")]
     Unreachable(NodeId),
+    /// The target would not get the votes of a majority.
+    #[error("node {0} cannot be elected")]
+    Unelectable(NodeId),
     /// No node took over in time. The leadership may still move.
     #[error("nobody took the leadership in time")]
     TimedOut,
-    /// openraft stopped.
-    #[error("the engine stopped")]
-    Stopped,
+}
+
+/// The transfers of one group.
+pub(super) struct Transfers {
+    /// One at a time, because two successors would split the votes.
+    turn: Semaphore,
+    holds_entries: Cell<bool>,
+    released: Notify,
+}
+
+impl Transfers {
+    pub(super) fn new() -> Self {
+        Self { turn: Semaphore::new(1), holds_entries: Cell::new(false), released: Notify::new() }
+    }
+}
+
+/// Holds back new entries until it is dropped, also if the caller of the transfer stops waiting.
+struct Hold<'a>(&'a Transfers);
+
+impl<'a> Hold<'a> {
+    fn begin(transfers: &'a Transfers) -> Self {
+        transfers.holds_entries.set(true);
+        Self(transfers)
+    }
+}
+
+impl Drop for Hold<'_> {
+    fn drop(&mut self) {
+        self.0.holds_entries.set(false);
+        self.0.released.notify_all();
+    }
 }
 
 impl<E: Env> Group<E> {
-    /// Transfers the leadership to `to`, or to the most up-to-date voter that answers, and waits
-    /// until another node leads. Meanwhile writes are refused.
+    /// Transfers the leadership to `to`, or to an up-to-date voter that answers, and waits until
+    /// another node leads.
     pub async fn transfer(&self, to: Option<NodeId>) -> Result<NodeId, TransferError> {
         self.transfer_for(None, to).await
     }
 
+    /// Returns whether a transfer holds back new entries.
+    pub(in crate::raft) fn holds_entries(&self) -> bool {
+        self.transfers.holds_entries.get()
+    }
+
+    /// Waits until no transfer holds back new entries.
+    pub async fn until_entries_are_taken(&self) {
+        self.transfers.released.until(|| !self.holds_entries()).await;
+    }
+
     /// Records the predicted commit times of a round that has lasted for `elapsed`. Returns the node
     /// to which this one should hand over now, with `move_to`.
-    pub fn place(&self, elapsed: Duration, voters: Vec<Voter>) -> Option<(NodeId, Motive)> {
+    pub fn place(&self, elapsed: Duration, voters: Vec<Voter>) -> Option<(NodeId, TransferReason)> {
         let mut placement = self.placement.borrow_mut();
-        placement.observe(elapsed, voters);
-        let may_move = self.leadership().is_some() && self.has_majority() && !self.is_moving.get();
+        placement.observe(elapsed, self.leader_hint(), voters);
+        let is_moving = self.transfers.turn.available() == 0;
+        let may_move = self.leadership().is_some() && self.has_majority() && !is_moving;
         may_move.then(|| placement.decide())?
     }
 
     /// Carries out what `place` has decided, and logs it. Returns whether another node leads now.
-    pub async fn move_to(&self, (to, motive): (NodeId, Motive), cause: Cause) -> bool {
-        self.is_moving.set(true);
-        let moved = self.transfer_for(Some(motive), Some(to)).await;
-        self.is_moving.set(false);
+    pub async fn move_to(&self, (to, why): (NodeId, TransferReason), cause: Cause) -> bool {
+        let moved = self.transfer_for(Some(why), Some(to)).await;
         let (shard, reason) = (self.spec.shard.0, cause.name());
-        match (&moved, motive) {
-            (Ok(NodeId(to)), Motive::Slowness) => {
+        match (&moved, why) {
+            (Ok(NodeId(to)), TransferReason::Slowness) => {
                 tracing::warn!(shard, to, reason, "moved the leadership to a faster node");
             }
             (Ok(NodeId(to)), _) => {
@@ -82,98 +132,123 @@ impl<E: Env> Group<E> {
         moved.is_ok()
     }
 
-    /// Like `transfer`, and tells the successor the motive.
+    /// Like `transfer`, and tells the successor the reason.
     pub async fn transfer_for(
         &self,
-        motive: Option<Motive>,
+        reason: Option<TransferReason>,
         to: Option<NodeId>,
     ) -> Result<NodeId, TransferError> {
-        if !self.raft.is_leader() {
-            return Err(TransferError::NotLeader { hint: self.leader_hint() });
-        }
-        let patience = self.failover();
-        let targets = self.transfer_targets(to)?;
-        let to = match motive {
-            // A congested link may let no answer through in time. If the target never hears of the
-            // transfer, the end of the heartbeats causes an election.
-            Some(Motive::Slowness) => targets[0].0,
-            _ => self.first_that_answers(targets, patience).await?,
+        let _turn = self.transfers.turn.acquire().await;
+        let term = self.status().term;
+        self.check_leads(term)?;
+        let candidates = self.candidates(to);
+        let first = *candidates.first().ok_or(TransferError::NoSuchVoter)?;
+        let (to, extra_time) = if reason == Some(TransferReason::Slowness) {
+            // A canvass through a congested link would take seconds. The successor makes its own.
+            (NodeId(first), SLOW_ELECTION)
+        } else {
+            let began = <E::Rt as AsyncRuntime>::Instant::now();
+            (self.find_successor(&candidates).await?, began.elapsed() * CANVASSES_PER_TRANSFER)
         };
-        if let Some(motive) = motive {
-            let _not_connected =
-                E::Rt::timeout(patience, self.announce_succession(to, motive)).await;
+        self.check_leads(term)?;
+        let hold = Hold::begin(&self.transfers);
+        let failure = self.ask_to_take_over(to, term, reason);
+        let end = E::Rt::select2(self.until_another_leads(), failure);
+        match within::<E, _>(self.failover() + extra_time, end).await {
+            Some(Select2::First(leader)) => return Ok(leader),
+            Some(Select2::Second(error)) => return Err(error),
+            None => drop(hold),
         }
-        let moved = self.raft.trigger().transfer_leader(to.0).await;
-        moved.map_err(|_| TransferError::Stopped)?;
-        let other = async {
-            loop {
-                let changed = self.leadership_changed();
-                let leader = self.leader_hint().or_else(|| self.unfollowed_leader());
-                if let Some(leader) = leader.filter(|leader| *leader != self.spec.node) {
-                    return leader;
+        let late = within::<E, _>(self.failover() + SLOW_ELECTION, self.until_another_leads());
+        late.await.ok_or(TransferError::TimedOut)
+    }
+
+    fn check_leads(&self, term: u64) -> Result<(), TransferError> {
+        let leads = self.raft.is_leader() && self.status().term == term;
+        if leads { Ok(()) } else { Err(TransferError::NotLeader { hint: self.leader_hint() }) }
+    }
+
+    /// Returns `to` alone if it is another voter, or else all other voters.
+    fn candidates(&self, to: Option<NodeId>) -> BTreeSet<u64> {
+        let is_wanted =
+            |voter: &u64| *voter != self.spec.node.0 && to.is_none_or(|to| to.0 == *voter);
+        self.log.membership().membership().voter_ids().filter(is_wanted).collect()
+    }
+
+    /// Returns a candidate whose disk works, if the disks of a majority do. A silent one is not waited
+    /// for once another one has all committed entries.
+    async fn find_successor(&self, candidates: &BTreeSet<u64>) -> Result<NodeId, TransferError> {
+        let (membership, committed) = (self.log.membership(), self.log.committed());
+        let voters = membership.membership().get_joint_config();
+        let (mut able, mut best) = (BTreeSet::new(), None);
+        let mut answers = self.canvass(|node| self.last_entry_of_voter(node));
+        while let Some((node, answer)) = answers.next().await {
+            let is_only_candidate = candidates.len() == 1 && candidates.contains(&node);
+            match answer {
+                Ok(last) => {
+                    able.insert(node);
+                    best = best.max(candidates.contains(&node).then_some((last, node)));
                 }
-                changed.await;
+                Err(_) if is_only_candidate => break,
+                Err(_) => {}
             }
+            let is_good = best.is_some_and(|(last, _)| candidates.len() == 1 || last >= committed);
+            if is_good && is_majority(voters, &able) {
+                break;
+            }
+        }
+        match best {
+            Some((_, node)) if is_majority(voters, &able) => Ok(NodeId(node)),
+            Some((_, node)) => Err(TransferError::Unelectable(NodeId(node))),
+            None => Err(TransferError::Unreachable(NodeId(*candidates.first().unwrap_or(&0)))),
+        }
+    }
+
+    /// Resolves only if the successor does not start its election.
+    async fn ask_to_take_over(
+        &self,
+        to: NodeId,
+        term: u64,
+        reason: Option<TransferReason>,
+    ) -> TransferError {
+        if let Some(reason) = reason {
+            self.announce_succession(to, reason).await;
+        }
+        // Once openraft answers, it has appended all that was proposed. A full log may stop it.
+        let appended = self.raft.with_raft_state(|_| ());
+        let _stopped = within::<E, _>(self.spec.timings.heartbeat, appended).await;
+        let request = TransferRequest {
+            shard: self.spec.shard,
+            from: convert::ballot(&Vote::new_committed(term, self.spec.node.0)),
+            to,
+            last: self.log.last().as_ref().map(convert::position),
         };
-        let waited = E::Rt::timeout(2 * patience + SLOW_ELECTION, other).await;
-        waited.map_err(|_| TransferError::TimedOut)
+        let Some(member) = self.members().remove(&to) else { return TransferError::NoSuchVoter };
+        match self.network.transfer(&member, &request).await {
+            Ok(TransferAnswer::Taken | TransferAnswer::VoteChanged { .. }) => pending().await,
+            Ok(TransferAnswer::NotFlushed { .. }) => TransferError::Unelectable(to),
+            Err(_) => TransferError::Unreachable(to),
+        }
     }
 
     /// The message needs no answer, because the transfer follows it on the same connection.
-    async fn announce_succession(&self, to: NodeId, motive: Motive) {
-        let moves = self.placement.borrow_mut().hand_over(motive);
-        let succession = Succession { shard: self.spec.shard, motive, moves };
+    async fn announce_succession(&self, to: NodeId, reason: TransferReason) {
+        let moves = self.placement.borrow_mut().hand_over(reason);
+        let succession = Succession { shard: self.spec.shard, reason, moves };
         if let Ok(connection) = self.peers.connection_to(to, None, Class::Heartbeat).await {
             let write = |out: &mut Vec<u8>| codec::encode_into(&succession, out);
             let _no_answer_needed = self.peers.queue(&connection, peer::SUCCESSION, None, write);
         }
     }
 
-    /// Returns the most up-to-date of `targets` that answers. All are asked at once, and a silent
-    /// one is not waited for if no answer could be better than one already received. Choosing a
-    /// dead target would cost a whole election, because the present leader stops before the target
-    /// starts.
-    async fn first_that_answers(
-        &self,
-        targets: Vec<(NodeId, Option<LogId>)>,
-        patience: Duration,
-    ) -> Result<NodeId, TransferError> {
-        let (first, furthest) = *targets.first().ok_or(TransferError::NoSuchVoter)?;
-        let ask = |(target, matched): (NodeId, Option<LogId>)| async move {
-            let asked = self.peers.call(target, Class::Heartbeat, peer::PING, &[], patience).await;
-            asked.is_ok().then_some((matched, target))
-        };
-        let mut asked: FuturesUnordered<_> = targets.into_iter().map(ask).collect();
-        let mut best = None;
-        while let Some(answered) = asked.next().await {
-            best = best.max(answered);
-            if best.is_some_and(|(matched, _)| matched == furthest) {
-                break;
+    async fn until_another_leads(&self) -> NodeId {
+        loop {
+            let changed = self.leadership_changed();
+            let leader = self.leader_hint().or_else(|| self.unfollowed_leader());
+            if let Some(leader) = leader.filter(|leader| *leader != self.spec.node) {
+                return leader;
             }
+            changed.await;
         }
-        best.map(|(_, target)| target).ok_or(TransferError::Unreachable(first))
-    }
-
-    /// Returns `to` alone, or all other voters, each with the length of its log, the most
-    /// up-to-date first. Never empty.
-    fn transfer_targets(
-        &self,
-        to: Option<NodeId>,
-    ) -> Result<Vec<(NodeId, Option<LogId>)>, TransferError> {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
-        let membership = metrics.membership_config.membership();
-        let voters = membership.voter_ids().filter(|voter| *voter != self.spec.node.0);
-        let target = |voter: u64| {
-            let replication = metrics.replication.as_ref();
-            (NodeId(voter), replication.and_then(|matched| matched.get(&voter).copied().flatten()))
-        };
-        let wanted = |voter: &u64| to.is_none_or(|to| to.0 == *voter);
-        let mut targets: Vec<_> = voters.filter(wanted).map(target).collect();
-        targets.sort_by_key(|(_, matched)| Reverse(*matched));
-        if targets.is_empty() {
-            return Err(TransferError::NoSuchVoter);
-        }
-        Ok(targets)
     }
 }

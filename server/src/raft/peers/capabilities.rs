@@ -1,12 +1,16 @@
 //! Both sides of the exchange of capabilities, which is the first request on each connection. The
 //! rules are in `leasehold_protocol::peer::envelope`.
 
-use leasehold_protocol::codec;
-use leasehold_protocol::error::ErrorCode;
-use leasehold_protocol::peer;
-use leasehold_protocol::peer::envelope::{self, CAPABILITIES, Capabilities};
+use std::rc::Rc;
 
-use super::{Connection, PeerError};
+use leasehold_protocol::codec::{self, Body};
+use leasehold_protocol::error::ErrorCode;
+use leasehold_protocol::ids::NodeId;
+use leasehold_protocol::peer;
+use leasehold_protocol::peer::envelope::{self, CAPABILITIES, Capabilities, DEADLINES};
+
+use super::{Class, Connection, PeerError, Peers};
+use crate::env::Env;
 
 /// The id of the exchange on each connection. Other requests have higher ids.
 pub(super) const EXCHANGE_ID: u64 = 1;
@@ -33,7 +37,36 @@ impl Connection {
     }
 }
 
-/// Answers the request in an envelope.
+impl<E: Env> Peers<E> {
+    /// Sends a message in an envelope if the node has the capability, and returns the answer. Has no
+    /// time limit.
+    pub(crate) async fn call_if_capable<T: Body>(
+        self: &Rc<Self>,
+        node: NodeId,
+        capability: Capabilities,
+        subkind: u16,
+        message: &T,
+    ) -> Option<Vec<u8>> {
+        let connection = self.connection_to(node, None, Class::Forward).await.ok()?;
+        let is_capable = || connection.capabilities().contains(capability);
+        if !is_capable() {
+            // On a new connection, the node's capabilities arrive before this answer.
+            self.queue(&connection, peer::PING, None, |_| {}).ok()?.await.ok()?;
+        }
+        if !is_capable() {
+            return None;
+        }
+        let write = |out: &mut Vec<u8>| envelope::wrap(subkind, message, out);
+        self.queue(&connection, peer::ENVELOPE, None, write).ok()?.await.ok()
+    }
+}
+
+/// Returns whether the message in an envelope is answered by a shard.
+pub(super) fn is_for_shard(body: &[u8]) -> bool {
+    matches!(envelope::open(body), Some((DEADLINES, _)))
+}
+
+/// Answers the request in any other envelope.
 pub(super) fn answer_envelope(body: &[u8]) -> Result<Vec<u8>, ErrorCode> {
     match envelope::open(body).ok_or(ErrorCode::MALFORMED)? {
         // No answer depends on the sender's capabilities yet, so they are not kept.

@@ -46,6 +46,7 @@ pub(super) struct Lane {
     rejection: Cell<(Option<Rejection>, u32)>,
     /// Whether the last line of the log named a refusal.
     logged_refusal: Cell<bool>,
+    pub(super) closed_at: Cell<Option<MonoTime>>,
 }
 
 #[derive(Default)]
@@ -178,6 +179,10 @@ impl<E: Env> Peers<E> {
                 let answers = read_answers(&connection, inbox);
                 E::Rt::select2(answers, self.watch(&connection)).await;
                 connection.fail_all();
+                lane.closed_at.set(Some(self.clock.now()));
+                if class == Class::Heartbeat {
+                    self.link_closed.notify_one();
+                }
                 return;
             }
             Err(NotReached { reason, errors, .. }) => {

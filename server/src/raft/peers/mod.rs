@@ -196,6 +196,8 @@ pub struct Peers<E: Env> {
     outside: Notify,
     /// Raised when this node has lost entries that it acknowledged.
     rolled_back: Notify,
+    /// Raised when a connection that this core has made for heartbeats has closed.
+    link_closed: Notify,
     /// Accepted connections that have not proved the secret; raised to end one.
     greeting: RefCell<Vec<Rc<Notify>>>,
 }
@@ -224,6 +226,7 @@ impl<E: Env> Peers<E> {
             removed: RefCell::default(),
             outside: Notify::default(),
             rolled_back: Notify::default(),
+            link_closed: Notify::default(),
             greeting: RefCell::default(),
         })
     }

@@ -19,7 +19,7 @@ use openraft::AsyncRuntime;
 use openraft::async_runtime::Select2;
 use rand::Rng;
 
-use super::capabilities::answer_envelope;
+use super::capabilities::{answer_envelope, is_for_shard};
 use super::handshake::{self, Wire};
 use super::identity::PeerInfo;
 use super::link::{self, Inbox, Outbox, Shut};
@@ -260,7 +260,9 @@ impl<E: Env> Peers<E> {
             peer::PING => return outbox.pong(id),
             peer::REPLY => return outbox.answered(id),
             // Answered also without a cluster: the capabilities of a new node decide its admission.
-            peer::ENVELOPE => return reply(outbox, id, answer_envelope(frame.body)),
+            peer::ENVELOPE if !is_for_shard(frame.body) => {
+                return reply(outbox, id, answer_envelope(frame.body));
+            }
             _ => {}
         }
         let mut answer = match self.dispatch(info, kind, frame.body) {
@@ -299,7 +301,7 @@ impl<E: Env> Peers<E> {
         if !from.joined && !peer::is_birth(kind) {
             return Err(ErrorCode::NOT_READY);
         }
-        if peer::is_raft(kind) || kind == peer::NOTICE || kind == peer::SUCCESSION {
+        if peer::is_raft(kind) || matches!(kind, peer::NOTICE | peer::SUCCESSION | peer::ENVELOPE) {
             let message = RaftMessage::decode(kind, body).ok_or(ErrorCode::MALFORMED)?;
             return self.deliver(from, message);
         }

@@ -36,18 +36,19 @@ impl Shard {
                 commit_time: Duration::from_millis(times[node]),
             };
             let voters: Vec<_> = (0..3).filter(|node| times[*node] != UNFIT).map(voter).collect();
-            self.nodes.iter_mut().for_each(|node| node.observe(ROUND, voters.clone()));
-            if let Some((to, motive)) = self.nodes[self.leader].decide() {
-                self.transfer(to.0 as usize, motive);
+            let leader = Some(NodeId(self.leader as u64));
+            self.nodes.iter_mut().for_each(|node| node.observe(ROUND, leader, voters.clone()));
+            if let Some((to, reason)) = self.nodes[self.leader].decide() {
+                self.transfer(to.0 as usize, reason);
                 moves.push((round / 4, self.leader));
             }
         }
         moves
     }
 
-    fn transfer(&mut self, to: usize, motive: Motive) {
-        let moves = self.nodes[self.leader].hand_over(motive);
-        self.nodes[to].take_over(motive, moves);
+    fn transfer(&mut self, to: usize, reason: TransferReason) {
+        let moves = self.nodes[self.leader].hand_over(reason);
+        self.nodes[to].take_over(reason, moves);
         self.leader = to;
     }
 }
@@ -149,18 +150,34 @@ fn a_preferred_node_that_is_sick_again_and_again_does_not_get_it_back() {
 }
 
 #[test]
+fn a_preferred_node_that_loses_elections_again_and_again_does_not_get_it_back() {
+    let mut shard = Shard::new([1, 0, 0]);
+    let mut returns = Vec::new();
+    for second in [12, 12, 12, 12, 130] {
+        shard.leader = 1;
+        returns.extend(shard.run(second, |_, _| [1; 3]));
+        shard.leader = 0;
+        assert_eq!(shard.run(1, |_, _| [1; 3]), []);
+    }
+    assert_eq!(returns, [(8, 0)]);
+    assert_eq!(shard.run(3_600, |_, _| [1; 3]), []);
+    shard.leader = 1;
+    assert_eq!(shard.run(60, |_, _| [1; 3]), [(8, 0)], "the losses are forgotten");
+}
+
+#[test]
 fn an_operators_choice_stands_for_five_minutes() {
     let mut shard = Shard::new([1, 0, 0]);
-    shard.transfer(1, Motive::Operator);
+    shard.transfer(1, TransferReason::Operator);
     assert_eq!(shard.run(400, |_, _| [1; 3]), [(300, 0)]);
     assert_eq!(shard.run(5, |_, _| slow(2, 30)), []);
-    shard.transfer(2, Motive::Operator);
+    shard.transfer(2, TransferReason::Operator);
     assert_eq!(shard.run(400, |_, _| slow(2, 30)), [(300, 0)]);
 }
 
 #[test]
 fn a_chosen_node_that_falls_sick_later_hands_over_at_once() {
     let mut shard = Shard::new([0; 3]);
-    shard.transfer(1, Motive::Operator);
+    shard.transfer(1, TransferReason::Operator);
     assert_eq!(shard.run(60, |_, _| slow(1, 30)), [(2, 0)]);
 }

@@ -1,0 +1,139 @@
+//! What the cluster does or allows by itself must not make things worse, also beside a node that is
+//! already down.
+
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use leasehold_harness::bare::until;
+use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
+use leasehold_harness::command::Printed as _;
+use leasehold_harness::pipe::Pipe;
+use leasehold_harness::process;
+use leasehold_harness::sickness::Sickness;
+use leasehold_harness::skip;
+use leasehold_protocol::reply::{Role, ShardStatus};
+use rustix::process::Signal;
+use serde_json::{Value, json};
+
+use crate::sick::{is_healthy_within, leader, may_stop, moves, on_a_network};
+
+fn healthy(spec: Spec) -> Cluster {
+    let cluster = Cluster::start(spec).expect("a cluster");
+    assert!(is_healthy_within(&cluster, "1m"));
+    cluster
+}
+
+#[test]
+fn a_leader_whose_disk_hangs_keeps_renewing_while_another_node_is_down() {
+    let _slot = process::beside_others();
+    if let Err(error) = Sickness::HungDisk.probe() {
+        return skip::unavailable("hung disks", &error);
+    }
+    let spec = Spec { loop_disks: true, ..Spec::default() }.flag("wal-segment-mib", 8);
+    let Some((mut cluster, _inside)) = on_a_network(spec) else { return };
+    let hung = leader(&cluster);
+    let mut holder = Pipe::with_options(&cluster, &[hung], &["--ttl", "10s"]);
+    holder.done(json!({ "op": "acquire", "key": "k" }));
+    cluster.terminate(hung % 3 + 1, PATIENCE).expect("it ends");
+    let term = cluster.term(hung, 0).expect("a term");
+    let sick = cluster.sicken(hung, Sickness::HungDisk).expect("sick");
+    // Long enough to notice the disk, to hand over, and for the TTL to pass.
+    sleep(Duration::from_secs(15));
+    assert!(!cluster.cli(&["transfer-leader", "--timeout", "7s"]).status.success());
+    assert_ne!(holder.done(json!({ "op": "remaining", "key": "k" }))["state"], "lost");
+    assert_eq!(cluster.term(hung, 0).expect("a term"), term);
+    assert!(!may_stop(&cluster, hung), "the renewals need it");
+    drop(sick);
+}
+
+#[test]
+fn the_leadership_does_not_follow_a_preferred_node_that_keeps_freezing() {
+    let _slot = process::beside_others();
+    let mut cluster = Cluster::prepare(Spec::with_default_timings()).expect("a directory");
+    for id in 1..=3 {
+        let mut command = cluster.command(id).expect("a command");
+        command.arg(format!("--leader-priority={}", u8::from(id == 1)));
+        cluster.spawn_as(id, command).expect("started");
+    }
+    until("the preferred node leads", || cluster.leader(0) == Some(1));
+    let returns = |cluster: &Cluster| moves(cluster, 2, "priority") + moves(cluster, 3, "priority");
+    let before = returns(&cluster);
+    for _ in 0..3 {
+        cluster.signal(1, Signal::STOP).expect("frozen");
+        sleep(Duration::from_secs(1));
+        cluster.signal(1, Signal::CONT).expect("thawed");
+        sleep(Duration::from_secs(11));
+    }
+    assert!(returns(&cluster) - before <= 1, "{} returns", returns(&cluster) - before);
+}
+
+#[test]
+fn no_node_may_stop_once_another_has_exited() {
+    let _slot = process::beside_others();
+    let mut cluster = healthy(Spec::default());
+    let (leader, follower) = (leader(&cluster), leader(&cluster) % 3 + 1);
+    until("it may stop", || may_stop(&cluster, leader));
+    cluster.terminate(follower, PATIENCE).expect("it ends");
+    // An answer of the core comes after it has seen the connection close.
+    cluster.status_of(leader).expect("an answer");
+    assert!(!may_stop(&cluster, leader));
+    assert_eq!(cluster.metric(leader, "leasehold_nodes_may_fail", "").expect("a page") as u64, 0);
+}
+
+#[test]
+fn no_node_may_stop_while_some_shards_count_a_dead_newcomer() {
+    let _slot = process::beside_others();
+    let mut cluster = healthy(Spec { shards: 48, ..Spec::default() });
+    let new = cluster.add_joining().expect("a new node");
+    cluster.spawn(new).expect("started");
+    until("it listens", || cluster.admin(new, "/livez").is_ok());
+    let (id, peer) = (new.to_string(), cluster.addresses(new).peer.to_string());
+    let added = cluster.cli(&["member", "add", &id, "--peer", &peer, "--no-wait"]);
+    assert!(added.status.success(), "{}", added.text());
+    // Shard 0 changes last, a few milliseconds later, so this loop does not sleep.
+    let (began, votes) = (Instant::now(), |shard: &ShardStatus| shard.role == Role::Follower);
+    while !cluster.status_of(new).is_ok_and(|status| status.shards.iter().any(votes)) {
+        assert!(began.elapsed() < PATIENCE, "it never votes");
+    }
+    cluster.kill(new).expect("killed");
+    // The new node's last report is forgotten by then.
+    sleep(Duration::from_secs(4));
+    assert!((1..=3).all(|id| !may_stop(&cluster, id)));
+    assert_eq!(cluster.metric(1, "leasehold_nodes_may_fail", "").expect("a page") as u64, 0);
+}
+
+#[test]
+fn a_minimum_hold_keeps_its_end_through_transfers_an_election_and_a_rolling_restart() {
+    const HOLD: Duration = Duration::from_mins(5);
+    /// Far more than a change of leader adds, and less than the time before the first change.
+    const TOLERANCE: Duration = Duration::from_secs(4);
+    let _slot = process::beside_others();
+    let mut cluster = healthy(Spec::default());
+    let before = Instant::now();
+    assert!(cluster.cli(&["lock", "k", "--min-hold", "5m", "--", "true"]).status.success());
+    let after = Instant::now();
+    let assert_on_time = |cluster: &Cluster, what: &str| {
+        let latest = (HOLD + TOLERANCE).saturating_sub(after.elapsed());
+        let got = cluster.cli(&["get", "k", "--json"]);
+        let state: Value = serde_json::from_slice(&got.stdout).expect("JSON");
+        let left_ms = state["holders"][0]["remaining_ms"].as_u64();
+        let left = Duration::from_millis(left_ms.unwrap_or_else(|| panic!("{}", got.text())));
+        let earliest = HOLD.saturating_sub(before.elapsed());
+        assert!((earliest..latest).contains(&left), "{what}: {left:?}, not {earliest:?}");
+    };
+    sleep(TOLERANCE * 3 / 2);
+    for _ in 0..3 {
+        assert!(cluster.cli(&["transfer-leader"]).status.success());
+        assert_on_time(&cluster, "a transfer");
+    }
+    let killed = leader(&cluster);
+    cluster.kill(killed).expect("killed");
+    assert_on_time(&cluster, "an election");
+    cluster.spawn(killed).expect("started");
+    for id in 1..=3 {
+        assert!(is_healthy_within(&cluster, "1m"));
+        cluster.terminate(id, PATIENCE).expect("it ends");
+        cluster.spawn(id).expect("started");
+    }
+    assert_on_time(&cluster, "a rolling restart");
+}
