@@ -20,7 +20,8 @@
 //!
 //! The parts: `group` is the interface for a shard; `storage` is the log over the WAL, `machine`
 //! the state machine over `leasehold_core`, and `snapshot` their files; `compact` purges the log;
-//! `spread` moves a new group's leadership, and `placement` a slow leader's; `network` sends openraft's messages, and `serving`
+//! `spread` moves a new group's leadership, and `placement` a slow leader's; `succession` takes one
+//! over; `network` sends openraft's messages, and `serving`
 //! answers those of peers; `peers` are the connections; `convert` encodes openraft's types;
 //! `checks` validates the messages of peers. Everything is generic in `E: Env`, so production and
 //! the simulator run the same code.
