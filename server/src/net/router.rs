@@ -28,7 +28,7 @@ use crate::access::{Access, Pass};
 use crate::env::Env;
 use crate::env::channels::{OneshotSender, oneshot};
 use crate::member::Membership;
-use crate::policy::Steward;
+use crate::policy::PolicyService;
 use crate::raft::{Member, PeerInfo, Peers, RaftMessage};
 use crate::reply::{ReplySink, ReplyTo};
 use crate::shard::{Origin, Shard, is_urgent};
@@ -125,7 +125,7 @@ pub struct Router<E: Env> {
     /// Set on the core of shard 0 only.
     membership: RefCell<Option<Rc<Membership<E>>>>,
     /// Set on the core of shard 0 only.
-    steward: RefCell<Option<Rc<Steward<E>>>>,
+    policy_service: RefCell<Option<Rc<PolicyService<E>>>>,
     /// For the digest of the permissions file in the node's status.
     pub(super) access: RefCell<Access>,
     /// Each status that is being collected for a client holds a reference.
@@ -158,7 +158,7 @@ impl<E: Env> Router<E> {
             reported_leaders: RefCell::default(),
             reported_members: RefCell::new(founders),
             membership: RefCell::default(),
-            steward: RefCell::default(),
+            policy_service: RefCell::default(),
             access: RefCell::default(),
             statuses: Rc::new(()),
         })
@@ -180,9 +180,9 @@ impl<E: Env> Router<E> {
         membership
     }
 
-    /// Passes requests about the access policy to `steward` from now on.
-    pub fn set_steward(&self, steward: Rc<Steward<E>>) {
-        self.steward.replace(Some(steward));
+    /// Passes requests about the access policy to `policy_service` from now on.
+    pub fn set_policy_service(&self, policy_service: Rc<PolicyService<E>>) {
+        self.policy_service.replace(Some(policy_service));
     }
 
     /// Returns a function that sends a request of this node itself to the leader of its shard.
@@ -258,8 +258,8 @@ impl<E: Env> Router<E> {
         }
         match (here, request) {
             (Some(_), Request::Access(request)) if shard_of_action(&request.action).is_none() => {
-                match &*self.steward.borrow() {
-                    Some(steward) => steward.handle(request, to, origin),
+                match &*self.policy_service.borrow() {
+                    Some(policy_service) => policy_service.handle(request, to, origin),
                     None => to.error(ErrorCode::NOT_READY, NodeId(0)),
                 }
             }
@@ -462,7 +462,7 @@ impl<E: Env> Router<E> {
     }
 }
 
-/// Returns the shard whose leader carries an action out; `None` if the steward does.
+/// Returns the shard whose leader carries an action out; `None` if the policy service does.
 const fn shard_of_action(action: &AccessAction) -> Option<ShardId> {
     match action {
         AccessAction::EndSessions(end) => Some(end.shard),

@@ -29,7 +29,7 @@ use crate::lease::CoreWheel;
 use crate::net::{
     BirthService, ClosedFront, Connections, CoreService, Front, Hop, NodeFront, Router,
 };
-use crate::policy::{Steward, Surroundings};
+use crate::policy::{self, PolicyService};
 use crate::raft::{GroupFailed, Identity, Member, Peers, first_leader};
 use crate::reply::ReplyTo;
 use crate::rt::inbox::Inbox;
@@ -84,7 +84,7 @@ pub async fn run_core<H: Host>(
         running.initialise(&record).await?;
     }
     running.start_membership(&record);
-    running.start_steward(&record);
+    running.start_policy_service(&record);
     if core == 0 {
         setup.metrics.health().enter(Phase::Running);
     }
@@ -262,10 +262,10 @@ impl<H: Host> Running<H> {
     }
 
     /// On the core of shard 0, starts the tasks that follow the access policy.
-    fn start_steward(&self, record: &BirthRecord) {
+    fn start_policy_service(&self, record: &BirthRecord) {
         let Some(shard) = self.shards.iter().find(|shard| shard.id() == ShardId(0)) else { return };
         let Base { host, wiring, peers, .. } = &self.base;
-        self.router.set_steward(Steward::start(Surroundings {
+        self.router.set_policy_service(PolicyService::start(policy::Context {
             shard: Rc::clone(shard),
             route: Box::new(self.router.own_route()),
             peers: Rc::clone(peers),

@@ -18,18 +18,18 @@ use leasehold_protocol::request::Request;
 use openraft::AsyncRuntime;
 
 use super::document::Policy;
-use super::nodes::Member;
+use super::nodes::MemberAccess;
 use super::revise::{Change, too_large};
-use super::{LOOK_EVERY, Steward, error_of, refusal};
+use super::{LOOK_EVERY, PolicyService, error_of, refusal};
 use crate::env::{Clock as _, Env, within};
 use crate::reply::OneReply;
 use crate::shard::EVICTION_TIME;
 
-/// Number of uploads that a leader keeps.
+/// Number of uploads that a leader keeps. It bounds their memory; a client repeats one that was dropped.
 const UPLOADS_MAX: usize = 4;
 /// How long the fences wait for nodes that answer, but do not enforce the edition yet.
 const SPREAD_LIMIT: Duration = Duration::from_secs(2);
-/// Pause between two questions to those nodes.
+/// Pause before the lagging nodes are asked for their editions again.
 const SPREAD_PAUSE: Duration = Duration::from_millis(50);
 
 /// The latest uploads, each with its bytes so far.
@@ -66,14 +66,14 @@ impl Uploads {
     }
 }
 
-impl<E: Env> Steward<E> {
+impl<E: Env> PolicyService<E> {
     /// Returns the policy, which is the newest one at some moment after this call.
     async fn present(&self, timeout_ms: u32) -> Result<Arc<Policy>, ErrorReply> {
-        let shard = &self.node.shard;
+        let shard = &self.context.shard;
         let leadership = shard.leading().ok_or_else(|| error_of(ErrorCode::NOT_LEADER))?;
         shard.barrier(leadership, timeout_ms).await.map_err(error_of)?;
         self.follow().await;
-        let policy = self.node.enforcer.policy();
+        let policy = self.context.enforcer.policy();
         if policy.edition == self.applied_edition() { Ok(policy) } else { Err(being_restored()) }
     }
 
@@ -83,7 +83,8 @@ impl<E: Env> Steward<E> {
         timeout_ms: u32,
     ) -> Result<AccessReply, ErrorReply> {
         let policy = self.present(timeout_ms).await?;
-        let edition_of = |member: &Member| (member.node, member.access().map(|it| it.edition));
+        let edition_of =
+            |member: &MemberAccess| (member.node, member.access().map(|it| it.edition));
         Ok(AccessReply::Policy(PolicyStatus {
             nodes: self.members(false).await.iter().map(edition_of).collect(),
             edition: policy.edition,
@@ -110,13 +111,13 @@ impl<E: Env> Steward<E> {
             return Ok(AccessReply::Applied(applied));
         }
         let members = self.members(false).await;
-        if members.iter().filter_map(Member::access).any(|node| node.edition > replaced) {
+        if members.iter().filter_map(MemberAccess::access).any(|node| node.edition > replaced) {
             return Err(being_restored());
         }
         let Some(proposal) = self.uploads.borrow_mut().take(apply.upload, apply.len) else {
             return Ok(AccessReply::UploadMissing);
         };
-        let (enforcer, now_ms) = (self.node.enforcer.clone(), self.node.clock.wall_ms());
+        let (enforcer, now_ms) = (self.context.enforcer.clone(), self.context.clock.wall_ms());
         let (upload, is_dry_run) = (apply.upload, apply.is_dry_run);
         let change = Change { base, apply, members, enforcer, now_ms };
         let revision = E::offload(move || change.revise(&proposal)).await.map_err(refusal)?;
@@ -147,7 +148,7 @@ impl<E: Env> Steward<E> {
     async fn propose(&self, shard: ShardId, command: PolicyCommand) -> Result<(), ErrorReply> {
         let action = AccessAction::Internal(InternalAction::Propose { shard, command });
         let (to, answer) = OneReply::pair();
-        (self.node.route)(Request::Access(AccessRequest { timeout_ms: 0, action }), to);
+        (self.context.route)(Request::Access(AccessRequest { timeout_ms: 0, action }), to);
         match answer.await {
             Ok(Reply::Access(AccessReply::Done)) => Ok(()),
             // Another draft came between. The client tries again, on top of its result.
@@ -164,13 +165,13 @@ impl<E: Env> Steward<E> {
     pub(super) async fn run_completion(self: Rc<Self>) {
         loop {
             E::doze(LOOK_EVERY).await;
-            let (applied, own) = (self.applied_edition(), self.node.enforcer.policy());
-            if self.node.is_restored && own.edition > applied {
+            let (applied, own) = (self.applied_edition(), self.context.enforcer.policy());
+            if self.context.is_restored && own.edition > applied {
                 let (draft, editions) = (own.upload, (applied, own.edition));
                 let bytes = E::offload(move || own.encode()).await;
                 // It is tried again until the log has this edition.
                 let _ = self.store(draft, editions, &bytes).await;
-            } else if applied > self.in_force.get() && self.node.shard.leading().is_some() {
+            } else if applied > self.in_force.get() && self.context.shard.leading().is_some() {
                 self.put_in_force(applied).await;
             }
         }
@@ -178,7 +179,8 @@ impl<E: Env> Steward<E> {
 
     async fn put_in_force(&self, edition: u64) {
         // The clients of healthy nodes should not meet a fence.
-        let lags = |member: &Member| member.access().is_some_and(|node| node.edition < edition);
+        let lags =
+            |member: &MemberAccess| member.access().is_some_and(|node| node.edition < edition);
         let spread = async {
             while self.members(false).await.iter().any(lags) {
                 E::Rt::sleep(SPREAD_PAUSE).await;
@@ -186,7 +188,7 @@ impl<E: Env> Steward<E> {
         };
         within::<E, _>(SPREAD_LIMIT, spread).await;
         let fence = |shard| self.propose(ShardId(shard), PolicyCommand::Fence { edition });
-        if join_all((0..self.node.shards).map(fence)).await.iter().all(Result::is_ok) {
+        if join_all((0..self.context.shards).map(fence)).await.iter().all(Result::is_ok) {
             E::Rt::sleep(EVICTION_TIME).await;
             self.in_force.set(edition);
         }

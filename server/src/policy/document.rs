@@ -13,11 +13,11 @@ const VERSION: u8 = 1;
 )]
 pub(super) struct Policy {
     pub(super) edition: u64,
-    /// The upload that it came from, by which a repeated request is recognised.
+    /// The upload that the edition came from, by which a repeated request is recognised.
     pub(super) upload: u64,
-    /// The identity that applied it.
+    /// The identity that applied the edition.
     pub(super) author: String,
-    /// When it was applied, in Unix milliseconds.
+    /// When the edition was applied, in Unix milliseconds.
     pub(super) applied_ms: u64,
     /// The text of a permissions file.
     pub(super) permissions: String,

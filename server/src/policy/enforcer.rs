@@ -12,7 +12,7 @@ use crate::identity::{load_policy, store_policy};
 use crate::reload::Reload;
 use crate::tls::Tls;
 
-/// See the module.
+/// A handle to the edition that this node enforces; all clones share it.
 #[derive(Clone, Debug)]
 pub struct Enforcer {
     access: Access,

@@ -1,8 +1,8 @@
 //! The access policy that the cluster carries in the log of shard 0: permissions and revoked
 //! certificates, in numbered editions.
 //!
-//! Each node has one `Steward`, on the core of shard 0. On every node it has each edition enforced that
-//! the node applies (`enforcer`). At the leader it checks proposals (`revise`), writes them to the log,
+//! Each node has one `PolicyService`, on the core of shard 0. It enforces each edition once the node has
+//! applied it (`enforcer`). At the leader it also checks proposals (`revise`), writes them to the log,
 //! and then fences all shards, so that they refuse the clients of nodes that lag (`change`). Until the
 //! first edition, nodes use their own files.
 //!
@@ -36,13 +36,13 @@ use crate::raft::Peers;
 use crate::reply::ReplyTo;
 use crate::shard::{Origin, Shard};
 
-/// Interval between two checks of the state.
+/// Interval between two checks for a new edition. It adds to the time until a revocation is in force.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
-/// Number of such checks between two reviews of the credentials in use.
+/// Number of such checks between two reviews of the credentials in use, which visit every credential.
 const LOOKS_PER_REVIEW: usize = 8;
 
-/// What a steward works with.
-pub struct Surroundings<E: Env> {
+/// The parts of a node that its `PolicyService` uses.
+pub struct Context<E: Env> {
     /// Shard 0 of this node.
     pub shard: Rc<Shard<E>>,
     /// Sends a request to the leader of its shard.
@@ -57,19 +57,20 @@ pub struct Surroundings<E: Env> {
     pub enforcer: Enforcer,
     /// The metrics of the core.
     pub metrics: CoreHandle,
-    /// Time.
+    /// Dates each edition.
     pub clock: E::Clock,
 }
 
-/// See the module.
-pub struct Steward<E: Env> {
-    node: Surroundings<E>,
+/// Keeps this node on the newest edition, and answers requests about the policy.
+pub struct PolicyService<E: Env> {
+    context: Context<E>,
     /// The last edition that was given to the enforcer.
     followed: Cell<u64>,
-    /// Held meanwhile.
+    /// Held while an edition is being installed.
     following: Semaphore,
     /// Held while a proposal is checked and stored.
     changing: Semaphore,
+    /// The proposals that clients are sending to this node.
     uploads: RefCell<Uploads>,
     /// The last edition with which this node has fenced all shards.
     in_force: Cell<u64>,
@@ -77,34 +78,34 @@ pub struct Steward<E: Env> {
     upgraded: RefCell<BTreeSet<NodeId>>,
 }
 
-impl<E: Env> Steward<E> {
-    /// Creates the steward, and starts its tasks.
-    pub fn start(node: Surroundings<E>) -> Rc<Self> {
-        let steward = Rc::new(Self {
-            followed: Cell::new(node.enforcer.policy().edition),
-            node,
+impl<E: Env> PolicyService<E> {
+    /// Creates the service, and starts its tasks.
+    pub fn start(context: Context<E>) -> Rc<Self> {
+        let service = Rc::new(Self {
+            followed: Cell::new(context.enforcer.policy().edition),
+            context,
             following: Semaphore::new(1),
             changing: Semaphore::new(1),
             uploads: RefCell::default(),
             in_force: Cell::new(0),
             upgraded: RefCell::default(),
         });
-        drop(E::Rt::spawn(Rc::clone(&steward).run_enforcement()));
-        drop(E::Rt::spawn(Rc::clone(&steward).run_completion()));
-        steward
+        drop(E::Rt::spawn(Rc::clone(&service).run_enforcement()));
+        drop(E::Rt::spawn(Rc::clone(&service).run_completion()));
+        service
     }
 
     /// Answers a request that concerns no particular shard.
     pub fn handle(self: &Rc<Self>, request: AccessRequest, to: ReplyTo, origin: Origin) {
         let is_for_any_node =
             matches!(request.action, AccessAction::Credentials | AccessAction::Internal(_));
-        if !is_for_any_node && self.node.shard.leading().is_none() {
+        if !is_for_any_node && self.context.shard.leading().is_none() {
             let timeout_ms = request.timeout_ms;
-            return self.node.shard.pass_on(Request::Access(request), timeout_ms, to, origin);
+            return self.context.shard.pass_on(Request::Access(request), timeout_ms, to, origin);
         }
-        let steward = Rc::clone(self);
+        let service = Rc::clone(self);
         let _detached = E::Rt::spawn(async move {
-            to.send(&steward.answer(request).await.map_or_else(Reply::Error, Reply::Access));
+            to.send(&service.answer(request).await.map_or_else(Reply::Error, Reply::Access));
         });
     }
 
@@ -119,7 +120,7 @@ impl<E: Env> Steward<E> {
             AccessAction::Apply(apply) => self.apply(apply, request.timeout_ms).await,
             AccessAction::Credentials => Ok(AccessReply::Credentials(self.credentials().await)),
             AccessAction::Internal(InternalAction::Describe { with_credentials }) => {
-                Ok(AccessReply::Node(self.node.enforcer.describe(with_credentials)))
+                Ok(AccessReply::Node(self.context.enforcer.describe(with_credentials)))
             }
             AccessAction::Internal(_) | AccessAction::EndSessions(_) => {
                 Err(error_of(ErrorCode::WRONG_SHARD))
@@ -129,15 +130,15 @@ impl<E: Env> Steward<E> {
 
     /// Returns the edition that this node has applied.
     fn applied_edition(&self) -> u64 {
-        self.node.shard.state().borrow().policy().edition()
+        self.context.shard.state().borrow().policy().edition()
     }
 
     /// Follows the policy and the credentials in use as long as the node runs.
     async fn run_enforcement(self: Rc<Self>) {
         loop {
-            let access = self.node.enforcer.access();
+            let access = self.context.enforcer.access();
             let expiry = access.in_use().review(|shown| access.admits(shown));
-            self.node.metrics.set(Gauge::ClientCertificateExpires, expiry.unwrap_or(0));
+            self.context.metrics.set(Gauge::ClientCertificateExpires, expiry.unwrap_or(0));
             for _ in 0..LOOKS_PER_REVIEW {
                 self.follow().await;
                 self.note_upgraded();
@@ -151,8 +152,8 @@ impl<E: Env> Steward<E> {
         let _turn = self.following.acquire().await;
         let edition = self.applied_edition();
         if edition > self.followed.get() {
-            let bytes = self.node.shard.state().borrow().policy().bytes();
-            let enforcer = self.node.enforcer.clone();
+            let bytes = self.context.shard.state().borrow().policy().bytes();
+            let enforcer = self.context.enforcer.clone();
             E::offload(move || enforcer.adopt(&bytes)).await;
             self.followed.set(edition);
         }

@@ -12,7 +12,7 @@ use leasehold_protocol::peer;
 use leasehold_protocol::reply::Reply;
 use leasehold_protocol::request::Request;
 
-use super::Steward;
+use super::PolicyService;
 use crate::access::merge_credentials;
 use crate::env::Env;
 use crate::raft::{Class, PeerError};
@@ -20,9 +20,9 @@ use crate::raft::{Class, PeerError};
 /// A peer that does not answer within this time counts as down.
 const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A member of the cluster.
+/// A member of the cluster, and what it enforces.
 #[derive(Clone, Debug)]
-pub(super) struct Member {
+pub(super) struct MemberAccess {
     pub(super) node: NodeId,
     pub(super) votes: bool,
     pub(super) answer: Answer,
@@ -32,16 +32,16 @@ pub(super) struct Member {
 #[derive(Clone, Debug)]
 pub(super) enum Answer {
     Node(NodeAccess),
-    /// It runs a release before 0.4.0.
+    /// The member runs a release before 0.4.0.
     TooOld,
-    /// It does not answer.
+    /// The member does not answer.
     None {
-        /// Whether it was last seen with a release that knows policies.
+        /// Whether the member was last seen with a release that knows policies.
         is_upgraded: bool,
     },
 }
 
-impl Member {
+impl MemberAccess {
     pub(super) const fn access(&self) -> Option<&NodeAccess> {
         match &self.answer {
             Answer::Node(access) => Some(access),
@@ -50,12 +50,12 @@ impl Member {
     }
 }
 
-impl<E: Env> Steward<E> {
+impl<E: Env> PolicyService<E> {
     /// Asks all members, this node included.
-    pub(super) async fn members(&self, with_credentials: bool) -> Vec<Member> {
-        let members = &self.node.shard.group().membership();
+    pub(super) async fn members(&self, with_credentials: bool) -> Vec<MemberAccess> {
+        let members = &self.context.shard.group().membership();
         let ask = |&node: &NodeId| async move {
-            Member {
+            MemberAccess {
                 node,
                 votes: members.votes(node),
                 answer: self.ask(node, with_credentials).await,
@@ -65,15 +65,15 @@ impl<E: Env> Steward<E> {
     }
 
     async fn ask(&self, node: NodeId, with_credentials: bool) -> Answer {
-        if node == self.node.peers.node() {
-            return Answer::Node(self.node.enforcer.describe(with_credentials));
+        if node == self.context.peers.node() {
+            return Answer::Node(self.context.enforcer.describe(with_credentials));
         }
         let action = AccessAction::Internal(InternalAction::Describe { with_credentials });
         let request = Request::Access(AccessRequest { timeout_ms: 0, action });
         let mut body = vec![request.kind()];
         request.encode_body(&mut body);
         let answer =
-            self.node.peers.call(node, Class::Forward, peer::FORWARD, &body, PEER_TIMEOUT).await;
+            self.context.peers.call(node, Class::Forward, peer::FORWARD, &body, PEER_TIMEOUT).await;
         if let Err(PeerError::Refused { code: ErrorCode::UNKNOWN_KIND, .. }) = answer {
             self.upgraded.borrow_mut().remove(&node);
             return Answer::TooOld;
@@ -87,7 +87,7 @@ impl<E: Env> Steward<E> {
 
     /// Remembers the nodes that report their health, which releases without policies never do.
     pub(super) fn note_upgraded(&self) {
-        if let Some(published) = self.node.metrics.health().published() {
+        if let Some(published) = self.context.metrics.health().published() {
             let reports = published.diagnosis.reply.nodes.iter();
             self.upgraded.borrow_mut().extend(reports.map(|report| report.node));
         }

@@ -9,7 +9,7 @@ use leasehold_protocol::limits::{PERMISSIONS_LEN_MAX, POLICY_LEN_MAX};
 
 use super::document::Policy;
 use super::enforcer::Enforcer;
-use super::nodes::{Answer, Member};
+use super::nodes::{Answer, MemberAccess};
 use crate::access::{self, Credential, Identity, Permissions};
 use crate::tls::{Presented, Revocations, RevokedBy, Tls};
 
@@ -18,12 +18,12 @@ const CHANGES_MAX: usize = 1000;
 /// Up to this many certificates are named in a line.
 const NAMED_MAX: usize = 3;
 
-/// The circumstances of a proposal.
+/// The state of the cluster against which a proposal is checked.
 pub(super) struct Change {
     /// The present policy, which `enforcer` enforces.
     pub(super) base: Arc<Policy>,
     pub(super) apply: Apply,
-    pub(super) members: Vec<Member>,
+    pub(super) members: Vec<MemberAccess>,
     pub(super) enforcer: Enforcer,
     pub(super) now_ms: u64,
 }
@@ -40,7 +40,7 @@ pub(super) struct Revision {
 #[derive(Default)]
 struct Difference {
     changes: Vec<String>,
-    /// Those of them that take a revocation back.
+    /// The changes that take a revocation back.
     revivals: Vec<String>,
 }
 
@@ -87,7 +87,7 @@ impl Change {
     /// Every member must be able to read and enforce a policy.
     fn check_members(&self) -> Result<(), String> {
         let is_first = self.base.edition == 0;
-        for Member { node, answer, .. } in &self.members {
+        for MemberAccess { node, answer, .. } in &self.members {
             return Err(match answer {
                 Answer::TooOld => {
                     format!("node {node} runs a release before 0.4.0; upgrade it first")
@@ -164,7 +164,7 @@ impl Change {
         revocations: &Revocations,
         difference: &mut Difference,
     ) -> Result<(), String> {
-        let is_revoked = |member: &&Member| {
+        let is_revoked = |member: &&MemberAccess| {
             member.access().is_some_and(|node| Presented::of(&node.chain).is_among(revocations))
         };
         let (revoked, others): (Vec<_>, Vec<_>) = self.members.iter().partition(is_revoked);
