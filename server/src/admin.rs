@@ -3,6 +3,7 @@
 //! Owns the table of metrics, the cells that cores write, and the one thread that reads them. It
 //! never takes a lock that a core could wait for, and nothing here is on the path of a request.
 
+mod credential;
 mod diagnosis;
 mod health;
 mod histogram;
@@ -14,6 +15,7 @@ mod render;
 mod settings;
 mod tenants;
 
+pub use self::credential::{OwnCredential, TRUSTED_CA};
 pub use self::diagnosis::{Diagnosis, Published, SYNC_HANGS_MS, VitalCells, Vitals};
 pub use self::health::{BEHIND_MAX, Health, Phase, ShardReport};
 pub use self::http::start;
@@ -22,5 +24,5 @@ pub use self::metrics::{
 };
 pub use self::peer_links::PeerLinks;
 pub use self::render::catalogue;
-pub use self::settings::{ActiveSettings, Setting};
+pub use self::settings::{ActiveSettings, PERMISSIONS_IGNORED, Setting};
 pub use self::tenants::TenantCells;

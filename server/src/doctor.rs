@@ -8,6 +8,7 @@ mod health;
 mod machine;
 mod membership;
 mod network;
+mod policy;
 mod running;
 
 use std::fmt::{self, Display};
@@ -17,6 +18,7 @@ use leasehold_input::show::printable;
 use leasehold_protocol::ids::DiskId;
 use serde::Serialize;
 
+pub use self::policy::against_policy;
 pub use self::running::older_list;
 use crate::config::{Config, Problem};
 use crate::exit::Exit;

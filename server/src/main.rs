@@ -60,6 +60,11 @@ fn check(config: &Config) -> Exit {
     if let Some(what) = doctor::older_list(config) {
         return print(Err(format!("{what}; install the CA's newest list")));
     }
+    match doctor::against_policy(config) {
+        Ok(None) => {}
+        Ok(Some(warning)) => eprintln!("warning: {warning}"),
+        Err(why) => return print(Err(why)),
+    }
     println!("the configuration is valid");
     Exit::Ok
 }

@@ -182,6 +182,10 @@ pub fn run(request: &Request, config: &Config) -> Result<(), RestoreError> {
         (Some(edition), None) => println!(
             "edition {edition} of the access policy is NOT restored, because `permissions` is not set"
         ),
+        (None, _) if config.cluster.permissions.is_some() => println!(
+            "no access policy is restored, so the nodes' own files apply: if the old cluster had a \
+             policy, apply it again, or the credentials that it revoked will work"
+        ),
         (None, _) => {}
     }
     if wait_ms > 0 && request.longest_ttl.is_none() {

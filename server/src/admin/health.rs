@@ -2,19 +2,21 @@
 //!
 //! Cores write reports into atomic cells and never wait. The admin thread samples the cells once a
 //! second and notices when reports stop. So the shards of a stalled core become unready, although
-//! nothing here reads a clock.
+//! readiness depends on no clock.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::Duration;
 
 use leasehold_protocol::ids::NodeId;
 
+use super::credential::{CredentialState, OwnCredential};
 use super::diagnosis::{Diagnosis, Published, VitalCells, Vitals};
 use super::settings::ActiveSettings;
-use crate::env::MonoTime;
+use crate::env::{Clock as _, MonoTime};
+use crate::rt::clock::OsClock;
 
 /// Number of samples without a new report after which a shard counts as stalled.
 const SILENT_SAMPLES_MAX: u32 = 3;
@@ -99,6 +101,8 @@ pub struct Health {
     published: RwLock<Option<Arc<Published>>>,
     /// Cores only try this lock too.
     settings: RwLock<Arc<ActiveSettings>>,
+    /// Cores wait for this lock, since no answer would be a go-ahead. It is never held during I/O.
+    credential: Mutex<CredentialState>,
 }
 
 impl Health {
@@ -107,14 +111,8 @@ impl Health {
         let vitals = (0..cores).map(|_| VitalCells::default()).collect();
         let voters = (0..cores).map(|_| RwLock::default()).collect();
         let phase = AtomicU8::new(Phase::Starting as u8);
-        Self {
-            phase,
-            shards,
-            vitals,
-            voters,
-            published: RwLock::default(),
-            settings: RwLock::default(),
-        }
+        let (published, settings, credential) = Default::default();
+        Self { phase, shards, vitals, voters, published, settings, credential }
     }
 
     /// Returns the cells in which a core stores what it has measured of itself.
@@ -174,6 +172,30 @@ impl Health {
     /// Returns what the node runs with; `None` while that is replaced.
     pub fn settings(&self) -> Option<Arc<ActiveSettings>> {
         self.settings.try_read().ok().map(|settings| Arc::clone(&settings))
+    }
+
+    /// Returns why a peer would refuse this node's certificate at its next connection, if one would.
+    /// The reason can follow "node 3 runs, but".
+    pub fn own_credential_problem(&self) -> Option<String> {
+        let credential = self.credential();
+        // Simulated nodes have no certificate, and so never read the real clock.
+        credential.own.as_ref()?;
+        credential.problem((OsClock.wall_ms() / 1000).cast_signed())
+    }
+
+    /// Replaces the facts about this node's certificate, after a reload or a new edition of the policy.
+    pub fn set_own_credential(&self, own: Option<OwnCredential>) {
+        self.credential().own = own;
+    }
+
+    /// Notes whether the peers trust this node's CA. Must be called in each round of probes, with the
+    /// settings of all peers that answer.
+    pub fn compare_trust<'a>(&self, peers: impl IntoIterator<Item = (NodeId, &'a ActiveSettings)>) {
+        self.credential().compare(peers);
+    }
+
+    fn credential(&self) -> MutexGuard<'_, CredentialState> {
+        self.credential.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Sets what the node is doing.

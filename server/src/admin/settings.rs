@@ -4,6 +4,10 @@
 
 use rkyv::{Archive, Deserialize, Serialize};
 
+/// The entry of `ActiveSettings::unapplied` for a permissions file that is newer than the policy's
+/// edition, and differs from it. Whoever wrote the file may believe that a credential is revoked.
+pub const PERMISSIONS_IGNORED: &str = "the access policy overrides the changed permissions file";
+
 /// What a node runs with.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct ActiveSettings {
@@ -26,4 +30,12 @@ pub struct Setting {
     pub shown: String,
     /// Whether a node without this value may admit a client that this node refuses.
     pub guards_access: bool,
+}
+
+impl Setting {
+    /// Returns a setting without a value or a date.
+    pub fn named(name: &str) -> Self {
+        let (name, shown) = (name.to_owned(), String::new());
+        Self { name, digest: 0, version: (0, 0), shown, guards_access: false }
+    }
 }

@@ -9,22 +9,20 @@ use leasehold_input::show;
 
 use super::settings;
 use super::setup::Setup;
-use crate::access::{self, Access};
-use crate::admin::{ActiveSettings, Counter, Metrics, Setting};
+use crate::access::Access;
+use crate::admin::{ActiveSettings, Counter, Metrics, PERMISSIONS_IGNORED, Setting};
 use crate::config::Config;
-use crate::env::Clock as _;
+use crate::policy::Enforcer;
 use crate::raft::peers::seal;
 use crate::reload::Reload;
-use crate::rt::clock::OsClock;
 use crate::tls::Tls;
 
-const FILE_IGNORED: &str = "the access policy overrides the changed permissions file";
-
-/// See the module.
+/// The settings in use, and the handles through which a reload changes them.
 pub(super) struct Reloader {
     config: Config,
     tls: Option<Tls>,
     access: Access,
+    enforcer: Enforcer,
     metrics: Arc<Metrics>,
     secret: Arc<[u8]>,
     previous_secret: Option<Arc<[u8]>>,
@@ -32,8 +30,6 @@ pub(super) struct Reloader {
     active: BTreeMap<String, Setting>,
     /// What the last reload could not apply.
     unapplied: Vec<String>,
-    /// Since when this process has enforced the present policy, in Unix milliseconds.
-    policy_since_ms: u64,
 }
 
 impl Reloader {
@@ -53,12 +49,12 @@ impl Reloader {
             config: config.clone(),
             tls,
             access: setup.access.clone(),
+            enforcer: setup.enforcer.clone(),
             metrics: Arc::clone(&setup.metrics),
             secret: Arc::clone(&setup.peer_secret),
             previous_secret: setup.previous_secret.clone(),
             active: BTreeMap::new(),
             unapplied: Vec::new(),
-            policy_since_ms: 0,
         };
         reloader.note(settings::fixed(
             config,
@@ -71,10 +67,14 @@ impl Reloader {
         reloader
     }
 
+    /// Runs at the start, and with each new edition.
     fn follow_policy(&mut self) {
-        self.policy_since_ms = OsClock.wall_ms();
-        self.unapplied.retain(|change| change != FILE_IGNORED);
-        self.publish();
+        if let Some(Err(problem)) = self.tls.as_ref().map(Tls::check_own_chain) {
+            tracing::warn!("{problem}");
+        }
+        if self.publish() {
+            tracing::warn!("{PERMISSIONS_IGNORED}; `leasehold policy apply` changes the policy");
+        }
     }
 
     /// Applies what it can. Every client can read what it publishes, so only the log has details of
@@ -97,18 +97,8 @@ impl Reloader {
         } else {
             unapplied.push("the permissions file cannot be used".to_owned());
         }
-        unapplied.extend(self.ignores_new_permissions().then(|| FILE_IGNORED.to_owned()));
         self.unapplied = unapplied;
         self.publish();
-    }
-
-    /// A file that is merely older than the policy is no change.
-    fn ignores_new_permissions(&self) -> bool {
-        self.config.cluster.permissions.as_deref().is_some_and(|file| {
-            self.access.edition() > 0
-                && settings::modified_ms(file) > self.policy_since_ms
-                && access::read(file).is_ok_and(|read| read.digest() != self.access.digest())
-        })
     }
 
     /// Returns the keys of the files that no longer have the secrets in use.
@@ -145,14 +135,22 @@ impl Reloader {
         }
     }
 
-    fn publish(&mut self) {
+    /// Returns whether the policy overrides a change of the permissions file.
+    fn publish(&mut self) -> bool {
         let edition = self.access.edition();
         self.note([settings::policy(edition)]);
         self.note(self.tls.as_ref().map(|tls| settings::revocations(tls, edition > 0)));
         if edition > 0 {
             self.active.remove("permissions");
         }
-        let (shared, unapplied) = (self.active.values().cloned().collect(), self.unapplied.clone());
-        self.metrics.health().set_settings(ActiveSettings { shared, unapplied });
+        let trusted = self.tls.iter().flat_map(Tls::trusted_cas).map(|ca| Setting::named(&ca));
+        let shared = self.active.values().cloned().chain(trusted).collect();
+        let is_ignored = settings::ignores_permissions(&self.config, &self.access, &self.enforcer);
+        let mut unapplied = self.unapplied.clone();
+        unapplied.extend(is_ignored.then(|| PERMISSIONS_IGNORED.to_owned()));
+        let health = self.metrics.health();
+        health.set_own_credential(self.tls.as_ref().map(Tls::own_credential));
+        health.set_settings(ActiveSettings { shared, unapplied });
+        is_ignored
     }
 }

@@ -8,10 +8,11 @@ use std::time::UNIX_EPOCH;
 use leasehold_input::pem;
 use sha2::{Digest as _, Sha256};
 
-use crate::access::Access;
+use crate::access::{self, Access};
 use crate::admin::Setting;
 use crate::config::Config;
 use crate::env::Clock as _;
+use crate::policy::Enforcer;
 use crate::raft::peers::seal;
 use crate::rt::clock::OsClock;
 use crate::tls::{Mode, Tls};
@@ -62,6 +63,16 @@ pub(super) fn permissions(config: &Config, access: &Access) -> Setting {
     Setting { digest: access.digest(), guards_access: true, ..setting }
 }
 
+/// Returns whether the policy overrides a change of the permissions file. A file that is merely older
+/// than the edition is no change.
+pub(crate) fn ignores_permissions(config: &Config, access: &Access, enforcer: &Enforcer) -> bool {
+    let file = config.cluster.permissions.as_deref();
+    file.zip(enforcer.applied_ms()).is_some_and(|(file, applied_ms)| {
+        modified_ms(file) > applied_ms
+            && access::read(file).is_ok_and(|read| read.digest() != access.digest())
+    })
+}
+
 /// Describes the cluster's policy; the edition 0 is none.
 pub(super) fn policy(edition: u64) -> Setting {
     let shown = if edition == 0 { NONE.to_owned() } else { format!("edition {edition}") };
@@ -96,11 +107,10 @@ pub(crate) fn revocations(tls: &Tls, has_policy: bool) -> Setting {
 
 /// Returns a setting without a value, which was written at this Unix time.
 fn dated(name: &str, time_ms: u64) -> Setting {
-    let (name, shown) = (name.to_owned(), String::new());
-    Setting { name, digest: 0, version: (0, time_ms), shown, guards_access: false }
+    Setting { version: (0, time_ms), ..Setting::named(name) }
 }
 
-pub(super) fn modified_ms(file: &Path) -> u64 {
+pub(crate) fn modified_ms(file: &Path) -> u64 {
     let modified = file.metadata().and_then(|metadata| metadata.modified()).ok();
     modified.and_then(|at| at.duration_since(UNIX_EPOCH).ok()).map_or(0, |it| it.as_millis() as u64)
 }

@@ -84,6 +84,11 @@ impl Enforcer {
         Ok(())
     }
 
+    /// Returns when the edition that this node enforces was applied, in Unix milliseconds.
+    pub fn applied_ms(&self) -> Option<u64> {
+        Some(self.policy()).filter(|policy| policy.edition > 0).map(|policy| policy.applied_ms)
+    }
+
     /// Returns the newest policy that this node has.
     pub(super) fn policy(&self) -> Arc<Policy> {
         Arc::clone(&self.policy.lock().unwrap_or_else(PoisonError::into_inner))

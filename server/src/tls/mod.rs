@@ -16,6 +16,7 @@ mod net;
 mod presented;
 mod revoked;
 mod stream;
+mod trust;
 mod turns;
 mod verifier;
 
@@ -30,7 +31,7 @@ use rustls::{AlertDescription, CertificateError, Error};
 
 use self::credentials::Credentials;
 use self::presented::InUse;
-use crate::admin::{Counter, Metrics};
+use crate::admin::{Counter, Metrics, OwnCredential};
 
 pub(crate) use self::credentials::check_private;
 pub use self::credentials::{CredentialsError, Expiry, Files, node_names};
@@ -111,6 +112,7 @@ impl Tls {
     /// was valid before. Returns why they cannot be used, which is logged already.
     pub fn reload(&self, metrics: &Arc<Metrics>) -> Option<String> {
         let loaded = Credentials::load(&self.files, &self.cluster, &self.policy).and_then(|next| {
+            self.check_against_policy(&next).map_err(|problem| vec![problem])?;
             let checked = next.revocations.check_replaces(&self.current().revocations);
             checked.map(|()| next).map_err(|what| vec![CredentialsError { key: "tls-crl", what }])
         });
@@ -130,6 +132,35 @@ impl Tls {
                 Some(why)
             }
         }
+    }
+
+    /// Fails if the cluster's policy revokes this node's own chain.
+    pub fn check_own_chain(&self) -> Result<(), CredentialsError> {
+        self.check_against_policy(&self.current())
+    }
+
+    fn check_against_policy(&self, credentials: &Credentials) -> Result<(), CredentialsError> {
+        if !self.policy.get().affect(&credentials.chain) {
+            return Ok(());
+        }
+        let what = format!(
+            "{}: the access policy revokes the certificate; `leaseholdd node renew ID` or \
+             `leaseholdd cert create-node` makes a new one",
+            self.files.cert.display()
+        );
+        Err(CredentialsError { key: "tls-cert", what })
+    }
+
+    /// Returns the facts that decide whether peers accept this node's chain.
+    pub fn own_credential(&self) -> OwnCredential {
+        let Credentials { chain, cas, expiry, .. } = &*self.current();
+        let (is_revoked, issuers) = (self.policy.get().affect(chain), trust::issuers(chain, cas));
+        OwnCredential { is_revoked, expires_s: expiry.at, issuers }
+    }
+
+    /// Returns the names under which this node tells its peers of the CAs in `tls-ca`.
+    pub fn trusted_cas(&self) -> Vec<String> {
+        trust::names(&self.current().cas)
     }
 
     /// Refuses the certificates that the cluster's policy has revoked, also on open connections.
