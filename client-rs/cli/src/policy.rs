@@ -41,18 +41,18 @@ enum Verb {
 
 #[derive(clap::Args, Debug)]
 struct Apply {
-    /// Permissions file
-    #[arg(long, value_name = "FILE")]
-    permissions: PathBuf,
+    /// Permissions file; with --crl, the default is to keep the policy's permissions
+    #[arg(long, value_name = "FILE", required_unless_present = "crl")]
+    permissions: Option<PathBuf>,
     /// File with certificate revocation lists; earlier revocations stay in force
     #[arg(long, value_name = "FILE")]
     crl: Option<PathBuf>,
     /// File that records the edition on which the other files are based, so that they cannot undo a
     /// later change; it is created and updated
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", requires = "permissions")]
     edition_file: Option<PathBuf>,
     /// Replace only this edition, whatever the edition file says
-    #[arg(long, value_name = "EDITION")]
+    #[arg(long, value_name = "EDITION", requires = "permissions")]
     replace: Option<u64>,
     /// Only check the policy, and show what would change
     #[arg(long)]
@@ -108,9 +108,8 @@ async fn show(options: &Options, with_permissions: bool) -> Result<(), CliError>
 }
 
 async fn apply(options: &Options, args: &Apply) -> Result<(), CliError> {
-    let request = read(args)?;
-    let admin = options.connect().await?.admin();
-    let applied = request(&admin).await?;
+    let (admin, request) = prepare(options, args).await?;
+    let applied = request.await?;
     let (edition, has_changed) = (applied.edition, applied.edition != applied.replaced);
     if let Some(file) = args.edition_file.as_deref().filter(|_| !args.dry_run) {
         write_edition(file, edition)?;
@@ -134,22 +133,30 @@ async fn apply(options: &Options, args: &Apply) -> Result<(), CliError> {
     say(&object.to_string())
 }
 
-/// Reads all files, so that a mistake in them is reported before anything is sent.
-fn read(args: &Apply) -> Result<impl FnOnce(&Admin) -> ApplyPolicy, CliError> {
-    let permissions = toml::read(&args.permissions).map_err(wrong(&args.permissions))?;
+/// Reads all files before it connects, so that a mistake in them is reported first.
+async fn prepare(options: &Options, args: &Apply) -> Result<(Admin, ApplyPolicy), CliError> {
+    let permissions = args.permissions.as_deref().map(|file| toml::read(file).map_err(wrong(file)));
+    let permissions = permissions.transpose()?;
     let lists = args.crl.as_deref().map(|file| pem::revocation_lists(file).map_err(wrong(file)));
     let lists = lists.transpose()?.unwrap_or_default();
     let replaces = match (args.replace, &args.edition_file) {
         (None, Some(file)) => Some(read_edition(file).map_err(wrong(file))?),
         (given, _) => given,
     };
-    Ok(move |admin: &Admin| {
-        let request = admin.apply_policy(permissions).dry_run(args.dry_run);
-        let request =
-            request.allow_revival(args.allow_revival).assume_upgraded(args.assume_upgraded);
-        let request = lists.iter().fold(request, |request, list| request.revoking(&**list));
-        replaces.into_iter().fold(request, ApplyPolicy::replacing)
-    })
+    let admin = options.connect().await?.admin();
+    let (permissions, replaces) = match permissions {
+        Some(permissions) => (permissions, replaces),
+        None => match admin.policy(true).await? {
+            PolicyStatus { edition: 0, .. } => {
+                return Err(CliError::Usage("the first edition needs --permissions".to_owned()));
+            }
+            policy => (policy.permissions, Some(policy.edition)),
+        },
+    };
+    let request = admin.apply_policy(permissions).dry_run(args.dry_run);
+    let request = request.allow_revival(args.allow_revival).assume_upgraded(args.assume_upgraded);
+    let request = lists.iter().fold(request, |request, list| request.revoking(&**list));
+    Ok((admin, replaces.into_iter().fold(request, ApplyPolicy::replacing)))
 }
 
 fn wrong(file: &Path) -> impl FnOnce(String) -> CliError {

@@ -20,7 +20,7 @@ use openraft::AsyncRuntime;
 use super::document::Policy;
 use super::nodes::MemberAccess;
 use super::revise::{Change, too_large};
-use super::{LOOK_EVERY, PolicyService, error_of, refusal};
+use super::{FILE_DATE, LOOK_EVERY, PolicyService, error_of, refusal};
 use crate::env::{Clock as _, Env, within};
 use crate::reply::OneReply;
 use crate::shard::EVICTION_TIME;
@@ -125,7 +125,27 @@ impl<E: Env> PolicyService<E> {
         if let Some(bytes) = revision.bytes.filter(|_| !is_dry_run) {
             self.store(upload, (replaced, edition), &bytes).await?;
         }
-        Ok(AccessReply::Applied(Applied { replaced, edition, changes: revision.changes }))
+        let mut changes = revision.changes;
+        if is_dry_run && replaced == 0 {
+            changes.extend(self.describe_files());
+        }
+        Ok(AccessReply::Applied(Applied { replaced, edition, changes }))
+    }
+
+    /// The first edition is compared with the leader's permissions file only. Returns that file's
+    /// date, and the nodes that have another file.
+    fn describe_files(&self) -> Vec<String> {
+        let (health, mut lines) = (self.context.metrics.health(), Vec::new());
+        if let Some(settings) = health.settings() {
+            let own = settings.shared.iter().find(|setting| setting.name == "permissions");
+            lines.extend(own.map(|own| format!("{FILE_DATE}{}", own.version.1)));
+        }
+        if let Some(published) = health.published() {
+            let problems = published.diagnosis.reply.problems.iter();
+            let lasting = problems.filter(|it| it.degrades && it.kind.ends_with("_permissions"));
+            lines.extend(lasting.map(|problem| format!("! {}", problem.text)));
+        }
+        lines
     }
 
     /// Writes a policy to the log, one part after the other, so that other entries pass between them.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use leasehold_protocol::access::{Apply, Proposal};
 use leasehold_protocol::codec;
-use leasehold_protocol::limits::{PERMISSIONS_LEN_MAX, POLICY_LEN_MAX};
+use leasehold_protocol::limits::{MESSAGE_LEN_MAX, PERMISSIONS_LEN_MAX, POLICY_LEN_MAX};
 
 use super::document::Policy;
 use super::enforcer::Enforcer;
@@ -13,10 +13,12 @@ use super::nodes::{Answer, MemberAccess};
 use crate::access::{self, Credential, Identity, Permissions};
 use crate::tls::{Presented, Revocations, RevokedBy, Tls};
 
-/// Maximum number of lines in a difference.
+/// Maximum number of lines in a difference, so that it fits into one reply.
 const CHANGES_MAX: usize = 1000;
-/// Up to this many certificates are named in a line.
-const NAMED_MAX: usize = 3;
+/// Up to this many certificates are named in a line; each takes 42 bytes.
+const NAMED_MAX: usize = 5;
+/// The room for changes in a refusal, in bytes. The rest of an error's message is for the advice.
+const LISTED_LEN_MAX: usize = MESSAGE_LEN_MAX - 450;
 
 /// The state of the cluster against which a proposal is checked.
 pub(super) struct Change {
@@ -42,6 +44,8 @@ struct Difference {
     changes: Vec<String>,
     /// The changes that take a revocation back.
     revivals: Vec<String>,
+    /// The revoked certificates that the lists lack, and that `--allow-revival` would make valid.
+    unlisted: Option<String>,
 }
 
 impl Difference {
@@ -81,7 +85,7 @@ impl Change {
         if bytes.len() > POLICY_LEN_MAX {
             return Err(too_large());
         }
-        Ok(Revision { bytes: Some(bytes), changes: shortened(difference.changes, CHANGES_MAX) })
+        Ok(Revision { bytes: Some(bytes), changes: shortened(difference.changes) })
     }
 
     /// Every member must be able to read and enforce a policy.
@@ -120,15 +124,18 @@ impl Change {
             let based =
                 if replaces == 0 { "no edition".to_owned() } else { format!("edition {replaces}") };
             return Err(format!(
-                "these files are based on {based}, but {has}; compare them with `leasehold policy \
-                 show --permissions`, and then add --replace {edition}"
+                "these files are based on {based}, but {has}; start from `leasehold policy show \
+                 --permissions`, or add --replace {edition} to make these changes: {}",
+                listed(&difference.changes)
             ));
         }
         if !difference.revivals.is_empty() && !self.apply.allows_revival {
-            let revivals = shortened(difference.revivals.clone(), NAMED_MAX).join("; ");
+            let also = difference.unlisted.as_ref().map(|it| format!(", which also revives {it}"));
             return Err(format!(
-                "revoked credentials would work again ({revivals}); use the newest files, or add \
-                 --allow-revival"
+                "revoked credentials would work again ({}); use the newest files, or add \
+                 --allow-revival{}",
+                listed(&difference.revivals),
+                also.unwrap_or_default()
             ));
         }
         Ok(())
@@ -264,17 +271,19 @@ impl Change {
             return Ok(former);
         }
         let listed = tls.ok_or("revocation lists need nodes with TLS")?.read_lists(lists)?;
-        if let Some(added) = describe_missing(&listed, &former) {
-            difference.changes.push(format!("- {added}: revoked"));
-        }
-        let lacking = describe_missing(&former, &listed);
+        let (added, lacking) = (missing(&listed, &former), missing(&former, &listed));
+        difference.changes.extend(describe(&added).map(|added| format!("- {added}: revoked")));
         if self.apply.allows_revival {
-            difference.changes.extend(lacking.map(|lacking| format!("+ {lacking}: valid again")));
+            let revived =
+                lacking.iter().map(|serial| format!("+ certificate {serial}: valid again"));
+            difference.changes.extend(revived);
             return Ok(listed);
         }
-        let kept =
-            lacking.map(|lacking| format!("= {lacking}: not in the list, but still revoked"));
-        difference.changes.extend(kept);
+        difference.unlisted = describe(&lacking);
+        let kept = difference.unlisted.iter();
+        difference
+            .changes
+            .extend(kept.map(|it| format!("= {it}: not in the list, but still revoked")));
         Ok(Revocations::import(former.iter().chain(&listed)).export())
     }
 }
@@ -298,27 +307,37 @@ fn since(identity: &Identity) -> i64 {
     identity.certificates_since.unwrap_or(i64::MIN)
 }
 
-/// Describes the certificates that are among `these`, but not among `others`.
-fn describe_missing(these: &[RevokedBy], others: &[RevokedBy]) -> Option<String> {
+/// Returns the serial numbers that are among `these`, but not among `others`.
+fn missing(these: &[RevokedBy], others: &[RevokedBy]) -> Vec<String> {
     let missing = these.iter().flat_map(|ca| {
         let other = others.iter().find(|other| other.authority == ca.authority);
         let known = other.map_or(&[][..], |other| &other.serials);
         ca.serials.iter().filter(move |serial| known.binary_search(serial).is_err())
     });
-    let missing: Vec<_> = missing.collect();
-    let hex = |serial: &&Vec<u8>| data_encoding::HEXLOWER.encode(serial);
-    match missing.len() {
+    missing.map(|serial| data_encoding::HEXLOWER.encode(serial)).collect()
+}
+
+fn describe(serials: &[String]) -> Option<String> {
+    match serials.len() {
         0 => None,
-        1..=NAMED_MAX => {
-            Some(format!("certificate {}", missing.iter().map(hex).collect::<Vec<_>>().join(", ")))
-        }
+        1..=NAMED_MAX => Some(format!("certificate {}", serials.join(", "))),
         count => Some(format!("{count} certificates")),
     }
 }
 
-fn shortened(mut lines: Vec<String>, len_max: usize) -> Vec<String> {
-    if let Some(more @ 1..) = lines.len().checked_sub(len_max) {
-        lines.truncate(len_max);
+/// Joins the changes for a refusal, and says how to see those that do not fit.
+fn listed(changes: &[String]) -> String {
+    let all = changes.join("; ");
+    if all.len() <= LISTED_LEN_MAX {
+        return if all.is_empty() { "only to comments and layout".to_owned() } else { all };
+    }
+    let first = &all[..all.floor_char_boundary(LISTED_LEN_MAX)];
+    format!("{first}…; the flag together with --dry-run lists all {}", changes.len())
+}
+
+fn shortened(mut lines: Vec<String>) -> Vec<String> {
+    if let Some(more @ 1..) = lines.len().checked_sub(CHANGES_MAX) {
+        lines.truncate(CHANGES_MAX);
         lines.push(format!("and {more} more"));
     }
     lines
