@@ -21,7 +21,7 @@ use rcgen::{
 };
 use x509_parser::time::ASN1Time;
 
-pub(super) use self::ledger::{Certificate, Ledger, adopt};
+pub(super) use self::ledger::{Certificate, Ledger, adopt, record};
 pub(super) use self::revoked::Revoked;
 use self::show::show;
 use super::init::Applying;
@@ -164,7 +164,7 @@ pub(super) fn create_ca(dir: &Path) -> Result<PathBuf, String> {
     let certificate = params.self_signed(&key).map_err(|error| error.to_string())?;
     let pair = Pair { certificate: certificate.pem(), key: key.serialize_pem() };
     let path = pair.write(dir, CA)?;
-    ledger::record(dir, &pair.certificate)?;
+    record(dir, &pair.certificate)?;
     if !dir.join(CRL).exists() {
         write_new(&dir.join(CRL), &Revoked::new(&Ledger::read(dir)?).sign(dir)?, 0o644)?;
     }
@@ -200,16 +200,17 @@ pub(super) fn issue_node(ca: &Path, cluster: &str, id: Option<u64>) -> Result<Pa
 }
 
 pub(super) fn create_client(dir: &Path, name: &str) -> Result<PathBuf, String> {
-    create(dir, name, || issue_client(dir, name))
+    create(dir, name, || recorded(dir, sign_client(dir, name)?))
 }
 
-pub(super) fn issue_client(ca: &Path, name: &str) -> Result<Pair, String> {
+/// The caller must `record` the certificate before anybody can have it.
+pub(super) fn sign_client(ca: &Path, name: &str) -> Result<Pair, String> {
     let mut params = params("Leasehold client", LIFE);
     let uri =
         format!("leasehold:{name}").try_into().map_err(|_| format!("{name:?} is not ASCII"))?;
     params.subject_alt_names = vec![SanType::URI(uri)];
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-    issue(ca, &params)
+    sign(ca, &params)
 }
 
 /// Parses a gateway's host. With a node's name, a gateway could pose as a node.
@@ -273,10 +274,17 @@ fn params(name: &str, life: Duration) -> CertificateParams {
 
 /// Signs a certificate for a new key, and records the certificate before anybody can have it.
 fn issue(ca: &Path, params: &CertificateParams) -> Result<Pair, String> {
+    recorded(ca, sign(ca, params)?)
+}
+
+fn recorded(ca: &Path, pair: Pair) -> Result<Pair, String> {
+    record(ca, &pair.certificate).map(|()| pair)
+}
+
+fn sign(ca: &Path, params: &CertificateParams) -> Result<Pair, String> {
     let issuer = read_ca(ca)?;
     let key = generate_key()?;
     let certificate = params.signed_by(&key, &issuer).map_err(|error| error.to_string())?.pem();
-    ledger::record(ca, &certificate)?;
     Ok(Pair { certificate, key: key.serialize_pem() })
 }
 
@@ -384,6 +392,18 @@ mod tests {
             assert_eq!(mode & 0o777, 0o600, "{private}");
         }
         assert!(std::fs::read_to_string(secret).unwrap().len() > 64);
+    }
+
+    #[test]
+    fn a_node_knows_which_cas_accept_its_certificate() {
+        let [one, other] = [(); 2].map(|()| {
+            let dir = tempfile::tempdir().unwrap();
+            create_ca(dir.path()).unwrap();
+            create_node(dir.path(), "a").unwrap();
+            Tls::open(&files(dir.path()), "a", false).unwrap()
+        });
+        assert_eq!(one.own_credential().issuers, one.trusted_cas());
+        assert_ne!(one.own_credential().issuers, other.trusted_cas());
     }
 
     #[test]

@@ -8,10 +8,12 @@
 //! DIR/gateway/       the gateways' certificate, on request
 //! DIR/removed/ID/    the files of a node that was removed
 //! DIR/last-node-id   the highest id so far, once the members have changed
-//! DIR/policy-edition the edition of the cluster's policy, once one has been applied from here
+//! DIR/policy-edition the edition of the cluster's policy, that the permissions in DIR are based on
 //! ```
 
+mod call;
 mod client;
+mod delivery;
 mod directory;
 mod edit;
 mod inherit;
@@ -30,10 +32,11 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Parser};
 
 use self::client::Credential;
+pub use self::delivery::Applying;
 use self::directory::Directory;
 pub use self::members::{Member, Numbered};
 use self::nodes::Host;
-pub use self::policy::{Apply, Applying};
+pub use self::policy::Apply;
 pub use self::secret::Secret;
 pub use self::tenant::{Named, Tenant};
 use super::{cert, path_parser};

@@ -60,7 +60,11 @@ impl Site {
         }
         let mut taken = Vec::new();
         let addresses = [(); 3].map(|()| ports::free(&mut taken).expect("a port").to_string());
-        Self { dir, addresses }
+        let site = Self { dir, addresses };
+        // The commands for the directory ask its cluster.
+        let env = site.read("clients/ops/env").replace("127.0.0.1:7400", &site.addresses[0]);
+        fs::write(site.path("clients/ops/env"), env).expect("writable");
+        site
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -149,6 +153,17 @@ fn tenants_change_and_withdrawn_credentials_stay_refused() {
         site.assert_admitted("clients", &["removed", "listed", "revoked", "reused", "rotated"]);
         site.assert_refused(&WITHDRAWN);
         site.assert_refused(&[("renewed", "revoked")]);
+    }
+}
+
+#[test]
+fn a_directory_without_a_policy_gets_its_first_edition() {
+    let _slot = beside_others();
+    for site in Site::all("single") {
+        let _node = site.start();
+        assert!(site.change("tenant add first --apply").contains("edition 1 "));
+        site.assert_admitted("clients", &["first", "renewed", "rotated"]);
+        site.assert_refused(&WITHDRAWN);
     }
 }
 

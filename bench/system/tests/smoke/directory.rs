@@ -11,7 +11,7 @@ use leasehold_harness::process::{self, Process};
 use rustix::process::Signal;
 use tempfile::TempDir;
 
-use crate::init::{client, ended, files, leaseholdd, succeeds, three_ports};
+use crate::init::{client, connected, ended, files, leaseholdd, succeeds, three_ports};
 
 /// A directory that `init` wrote.
 struct Site(TempDir);
@@ -179,32 +179,30 @@ fn slow_once_a_policy_is_applied_no_change_needs_a_reload() {
     let _slot = process::beside_others();
     let (site, own, port) = one_node();
     let _node = site.start(port);
+    let run = |line: &str| succeeds(connected(site.0.path(), line));
     site.operate("status --wait-healthy");
     site.copy_ci("certificate");
-    site.run("tenant token ci --apply");
+    run("tenant token ci --apply");
     site.copy_ci("old-token");
     site.admits("old-token");
     for line in ["tenant token ops", "tenant token ops", "tenant token ci"] {
-        site.run(line);
+        run(line);
     }
-    site.run("tenant token ci --finish");
+    run("tenant token ci --finish");
     site.refuses("old-token", "access token");
     site.admits("clients/ci");
 
     let edition = site.read("policy-edition");
-    assert!(site.run("tenant add web --no-apply").contains("until you run"));
+    assert!(run("tenant add web --no-apply").contains("until you run"));
+    run("cert revoke certificate/client.pem --no-apply");
     site.replace(&format!("{own}/permissions.toml"), "web/*", "shop/*");
     assert_eq!(site.read("policy-edition"), edition);
-    fs::rename(site.path("clients/ops"), site.path("admin")).unwrap();
-    let mut revoke = leaseholdd(site.0.path(), "cert revoke certificate/client.pem");
-    revoke.env_remove("LEASEHOLD_ENDPOINTS");
-    let (code, text) = ended(revoke);
-    assert!(code == 18 && text.contains("run `leaseholdd tenant apply --dir .`"), "{text}");
     site.admits("certificate");
-    let mut retry = Command::new("bash");
-    retry.args(["-c", r#". admin/env && "$0" tenant apply"#]).current_dir(site.0.path());
-    retry.arg(process::binary("leaseholdd").unwrap());
-    succeeds(retry);
+    fs::rename(site.path("clients/ops"), site.path("admin")).unwrap();
+    let mut apply = Command::new("bash");
+    apply.args(["-c", r#". admin/env && "$0" tenant apply"#]).current_dir(site.0.path());
+    apply.arg(process::binary("leaseholdd").unwrap());
+    succeeds(apply);
     site.refuses("certificate", "revoked");
     assert_eq!(client("bash", &site.path("clients/web"), "lock shop/job -- true").0, 0);
 }

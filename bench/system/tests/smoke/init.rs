@@ -12,7 +12,16 @@ use leasehold_harness::ports;
 use leasehold_harness::process::{self, Process, binary};
 use rustix::process::Signal;
 
+/// Returns a command that cannot ask the directory's cluster, whose hosts may be invented.
 pub(crate) fn leaseholdd(dir: &Path, line: &str) -> Command {
+    let mut command = connected(dir, line);
+    // It runs `leasehold` through a shell.
+    command.env("PATH", "/nonexistent");
+    command
+}
+
+/// Returns a command for a directory whose nodes the test runs.
+pub(crate) fn connected(dir: &Path, line: &str) -> Command {
     let mut command = Command::new(binary("leaseholdd").expect("it is built"));
     command.args(line.split(' ')).current_dir(dir);
     command
@@ -81,7 +90,7 @@ fn a_cluster_runs_from_its_files_and_keeps_its_tenants_apart() {
     for shell in ["bash", "sh"] {
         assert_eq!(client(shell, &moved, "lock red/job -- echo mine"), (0, "mine\n".to_owned()));
     }
-    succeeds(leaseholdd(home, "tenant add blue.team --dir prod --token"));
+    succeeds(connected(home, "tenant add blue.team --dir prod --token"));
     succeeds(leaseholdd(&home.join("prod"), "tenant add green"));
     for (node, port) in nodes.iter_mut().zip(ports) {
         node.signal(Signal::HUP).expect("it runs");

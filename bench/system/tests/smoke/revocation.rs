@@ -1,6 +1,7 @@
 //! Nodes refuse revoked certificates, also on open connections, and no bad list lets them back in.
 
 mod agreement;
+mod commands;
 mod lists;
 mod policy;
 

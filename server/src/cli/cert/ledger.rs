@@ -111,7 +111,7 @@ impl Ledger {
 }
 
 /// Adds a certificate in PEM format to the ledger of the CA in `dir`, or warns if it is read-only.
-pub(super) fn record(dir: &Path, certificate: &str) -> Result<(), String> {
+pub(in crate::cli) fn record(dir: &Path, certificate: &str) -> Result<(), String> {
     let path = dir.join(LEDGER);
     let append = || {
         let mut file = OpenOptions::new().append(true).create(true).open(&path)?;

@@ -94,7 +94,8 @@ pub(super) fn issue(
     match credential {
         Credential::Certificate => {
             cert::adopt(&ca, &own.join("client.pem"))?;
-            let pair = cert::issue_client(&ca, name)?;
+            let pair = cert::sign_client(&ca, name)?;
+            dir.record(pair.certificate.clone());
             dir.put(own.join("client.pem"), pair.certificate, 0o644);
             dir.put(own.join("client-key.pem"), pair.key, 0o600);
             Ok(None)

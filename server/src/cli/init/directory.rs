@@ -12,16 +12,21 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{FlockOperation, flock};
 use tempfile::{NamedTempFile, TempPath};
 
-use super::{CONFIG, NODES, PERMISSIONS, REMOVED, at, edit};
+use super::{CA, CONFIG, NODES, PERMISSIONS, REMOVED, at, edit};
+use crate::cli::cert;
 
 /// The new text of each file, and its mode if the file is new.
-pub(super) type Changes = BTreeMap<PathBuf, (String, u32)>;
+type Changes = BTreeMap<PathBuf, (String, u32)>;
 
 /// A directory that no other command changes meanwhile.
 pub(super) struct Directory {
     root: PathBuf,
     changes: Changes,
     deletions: Vec<PathBuf>,
+    /// The certificates for the ledger.
+    issued: Vec<String>,
+    /// What to tell the operator once the changes are written.
+    pub(super) warning: Option<String>,
     _lock: File,
 }
 
@@ -44,6 +49,8 @@ impl Directory {
             root: root.to_owned(),
             changes: Changes::new(),
             deletions: Vec::new(),
+            issued: Vec::new(),
+            warning: None,
             _lock: lock,
         })
     }
@@ -94,13 +101,9 @@ impl Directory {
         self.changes.contains_key(path)
     }
 
-    /// Takes the changes below a directory out of the next commit.
-    pub(super) fn withhold(&mut self, below: &Path) -> Changes {
-        self.changes.extract_if(.., |path, _| path.starts_with(below)).collect()
-    }
-
-    pub(super) fn resume(&mut self, withheld: Changes) {
-        self.changes.extend(withheld);
+    /// Adds a certificate to the CA's ledger, before any file has it.
+    pub(super) fn record(&mut self, certificate: String) {
+        self.issued.push(certificate);
     }
 
     /// Changes a file's text, whose lines `change` sees with LF at their ends.
@@ -153,6 +156,9 @@ impl Directory {
 
     /// Writes all files under temporary names, and then renames them.
     pub(super) fn commit(&mut self) -> Result<(), String> {
+        for certificate in std::mem::take(&mut self.issued) {
+            cert::record(&self.join(CA), &certificate)?;
+        }
         let mut staged = Vec::new();
         for (path, (text, mode)) in std::mem::take(&mut self.changes) {
             // The nodes' files may have been replaced by links to one file.
@@ -174,6 +180,9 @@ impl Directory {
                 }
                 _ => {}
             }
+        }
+        if let Some(warning) = self.warning.take() {
+            eprintln!("leaseholdd: warning: {warning}");
         }
         Ok(())
     }

@@ -5,11 +5,12 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::{Args, Parser};
 use toml::Value;
 
+use super::delivery::{Delivery, retrying};
 use super::directory::Directory;
 use super::inherit::Differences;
 use super::node::Node;
@@ -84,19 +85,19 @@ pub struct Numbered {
 impl Member {
     /// Changes the files, and returns what to print.
     pub fn run(&self) -> Result<String, Failure> {
-        let text = match self {
+        retrying(|| match self {
             Self::Add { host, replace, id, profile, place } => {
                 Cluster::open(place, *replace)?.add(&Host::parse(host)?, *id, *replace, profile)
             }
             Self::Remove(Numbered { id, place }) => Cluster::open(place, Some(*id))?.remove(*id),
-            Self::Renew(Numbered { id, place }) => Cluster::open(place, Some(*id))?.renew(*id),
+            Self::Renew(Numbered { id, place }) => Ok(Cluster::open(place, Some(*id))?.renew(*id)?),
             Self::Revoke { node: Numbered { id, place }, applying } => {
                 let mut cluster = Cluster::open(place, Some(*id))?;
-                let text = cluster.revoke(*id)?;
-                return applying.deliver(&mut cluster.dir, &text, "");
+                let mut delivery = applying.open(&mut cluster.dir)?;
+                let text = cluster.revoke(*id, &mut delivery)?;
+                delivery.finish(&mut cluster.dir, &text, "")
             }
-        };
-        Ok(text?)
+        })
     }
 }
 
@@ -150,27 +151,33 @@ impl Cluster {
         id: Option<u32>,
         old: Option<u64>,
         profile: &Profile,
-    ) -> Result<String, String> {
+    ) -> Result<String, Failure> {
         let id = id.map_or(self.last_id.saturating_add(1), u64::from);
         if id <= self.last_id {
             return Err(format!(
                 "--id {id}: ids are never reused; give one above {}",
                 self.last_id
-            ));
+            )
+            .into());
         }
         let staying = self.nodes.iter().find(|node| old.is_none() || node.id != old);
         let model = staying.filter(|_| old.is_none() || self.peers.len() > 1);
-        let model = model.ok_or("add the new node first, and then remove the only one")?.clone();
+        let model = model.cloned();
+        let model = model
+            .ok_or_else(|| "add the new node first, and then remove the only one".to_owned())?;
         if model.id.is_none() && (profile.zone.is_some() || profile.leader_priority.is_some()) {
             return Err("all nodes share one configuration; give --zone and --leader-priority to \
                  `leaseholdd start` instead"
-                .to_owned());
+                .to_owned()
+                .into());
         }
         self.check_host(host, old, &model)?;
         let own = self.dir.join(NODES).join(host.dir_name());
         if own.exists() && old.and_then(|old| self.movable(old)).as_ref() != Some(&own) {
             let own = own.display();
-            return Err(format!("{own} exists; stop its node and delete it, or use another port"));
+            return Err(
+                format!("{own} exists; stop its node and delete it, or use another port").into()
+            );
         }
         self.last_id = id;
         let mut text = self.change_members(old, Some((id, host)))?;
@@ -179,6 +186,7 @@ impl Cluster {
         if model.id.is_some() {
             let differences = self.differences(&model, host, old, profile);
             files = model.files_for(&self.dir, id, host, &differences)?;
+            self.spare_members(&model, &mut files)?;
             for note in differences.notes {
                 let _ = writeln!(text, "check {}: {note}", own.join(CONFIG).display());
             }
@@ -209,6 +217,26 @@ impl Cluster {
             text += &self.stop_step(old);
         }
         Ok(text + &last_steps)
+    }
+
+    /// Release 0.4.0 left revocations that the policy had refused in the nodes' lists. A new node must
+    /// not inherit one that cuts it off from a member; it gets the others from the policy.
+    fn spare_members(
+        &self,
+        model: &Node,
+        files: &mut BTreeMap<PathBuf, String>,
+    ) -> Result<(), String> {
+        let list = files.get_mut(Path::new(cert::CRL)).filter(|_| policy::is_carried(&self.dir));
+        let Some(list) = list else { return Ok(()) };
+        let ledger = Ledger::read(&self.ca)?;
+        let mut inherited = Revoked::new(&ledger);
+        inherited.merge(&model.dir)?;
+        for member in Node::all(&self.dir)? {
+            if member.certificate()?.is_some_and(|own| inherited.contains(&own)) {
+                *list = Revoked::new(&ledger).sign(&self.ca)?;
+            }
+        }
+        Ok(())
     }
 
     /// Fails unless a node on `host` can run beside those that stay.
@@ -252,9 +280,9 @@ impl Cluster {
         differences
     }
 
-    fn remove(mut self, id: u64) -> Result<String, String> {
+    fn remove(mut self, id: u64) -> Result<String, Failure> {
         if self.peers.len() == 1 || self.nodes.iter().all(|node| node.id == Some(id)) {
-            return Err(format!("node {id} is the only node"));
+            return Err(format!("node {id} is the only node").into());
         }
         let (text, last_steps) = (self.change_members(Some(id), None)?, self.last_steps());
         self.dir.commit()?;
@@ -271,7 +299,9 @@ impl Cluster {
         &mut self,
         old: Option<u64>,
         new: Option<(u64, &Host)>,
-    ) -> Result<String, String> {
+    ) -> Result<String, Failure> {
+        // First, so that a new node's model has the policy's permissions.
+        let delivery = Delivery::if_reachable(&mut self.dir);
         self.dir.put(self.dir.join(LAST_ID), format!("{}\n", self.last_id), 0o644);
         let mut in_use = Vec::new();
         for node in &self.nodes {
@@ -292,11 +322,30 @@ impl Cluster {
         let mut certificates = self.certificates(old)?;
         let is_shared = self.node(old).is_some_and(|node| node.id.is_none());
         certificates.retain(|it| !is_shared && !in_use.contains(it));
-        if certificates.is_empty() || !revoke::has_list(&self.dir) {
-            return Ok(format!("the certificate of node {old} stays valid\n"));
+        self.retire(old, &certificates, delivery)
+    }
+
+    /// Revokes the certificates of a node that leaves. Returns what to print.
+    fn retire(
+        &mut self,
+        id: u64,
+        certificates: &[Certificate],
+        mut delivery: Delivery,
+    ) -> Result<String, Failure> {
+        let stays = format!("the certificate of node {id} stays valid\n");
+        let uses_files = matches!(delivery, Delivery::Files);
+        if certificates.is_empty() || uses_files && !revoke::has_list(&self.dir) {
+            return Ok(stays);
         }
-        let text = revoke::publish(&mut self.dir, &self.ca, &certificates)?;
-        Ok(text + &revoke::enable(&mut self.dir)?)
+        let text = delivery.revoke(&mut self.dir, certificates)?;
+        match delivery {
+            Delivery::Files => Ok(text + &revoke::enable(&mut self.dir)?),
+            // A working member may be needed for the quorum until it has left.
+            Delivery::Now(draft) if !draft.policy.is_connected(id) => {
+                Ok(text + &draft.apply(&mut self.dir)?)
+            }
+            _ => Ok(stays + &revoke::last_step(&self.dir, certificates, "when the node has left")),
+        }
     }
 
     /// Returns a node's own directory, unless the node may be running from there.
@@ -320,11 +369,7 @@ impl Cluster {
     }
 
     fn last_steps(&self) -> String {
-        let (mut text, clients) = (self.dir.reload_step(), self.dir.join(CLIENTS));
-        if policy::is_carried(&self.dir) && self.dir.is_changed(&self.ca.join(cert::CRL)) {
-            let apply = self.dir.command("tenant apply");
-            let _ = writeln!(text, "add the revocation to the cluster's policy: {apply}");
-        }
+        let (text, clients) = (self.dir.reload_step(), self.dir.join(CLIENTS));
         format!("{text}give the clients the new addresses in {}/*/env\n", clients.display())
     }
 
@@ -351,8 +396,8 @@ impl Cluster {
         self.dir.commit().map(|()| text)
     }
 
-    /// Adds a node's certificates to the list. Returns what to print.
-    fn revoke(&mut self, id: u64) -> Result<String, String> {
+    /// Revokes a node's certificates. Returns what to print.
+    fn revoke(&mut self, id: u64, delivery: &mut Delivery) -> Result<String, String> {
         let certificates = self.certificates(id)?;
         // A replaced certificate that names no node may have been this node's.
         let in_use = self.nodes.iter().map(Node::certificate).collect::<Result<Vec<_>, _>>()?;
@@ -370,7 +415,10 @@ impl Cluster {
                  renew`, and then run {revoke}"
             ));
         }
-        let mut text = revoke::publish(&mut self.dir, &self.ca, &certificates)?;
+        if let Some(draft) = delivery.draft() {
+            draft.cuts_off = Some(id);
+        }
+        let mut text = delivery.revoke(&mut self.dir, &certificates)?;
         let mut revoked = Revoked::new(&ledger);
         revoked.merge(&self.ca)?;
         for it in ledger.certificates.iter().filter(|it| it.is_of_node(None) && is_replaced(it)) {

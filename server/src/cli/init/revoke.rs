@@ -1,9 +1,10 @@
-//! Revokes certificates, and gives the new list to every node's directory.
+//! Revokes certificates in the lists of the CA and of the nodes' directories.
 
 use std::fmt::Write as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use super::client::Credential;
+use super::delivery::retrying;
 use super::directory::{self, Directory};
 use super::node::Node;
 use super::{Applying, CA, CLIENTS, CONFIG, edit};
@@ -21,6 +22,10 @@ pub(in crate::cli) fn named(
     file_or_serial: &Path,
     applying: &Applying,
 ) -> Result<String, Failure> {
+    retrying(|| revoke_one(root, file_or_serial, applying))
+}
+
+fn revoke_one(root: &Path, file_or_serial: &Path, applying: &Applying) -> Result<String, Failure> {
     let is_of_init = |root: &Path| !directory::nodes(root).is_empty();
     let full = root.canonicalize().unwrap_or_default();
     let root = full.parent().filter(|up| full.ends_with(CA) && is_of_init(up)).unwrap_or(root);
@@ -38,17 +43,19 @@ pub(in crate::cli) fn named(
     }
     let (list, advice) = (ca.join(CRL), advice(&dir, &certificate));
     let list = list.display();
-    if !is_of_init(root) && applying.is_immediate(&dir) {
+    if is_of_init(root) {
+        let mut delivery = applying.open(&mut dir)?;
+        let text = delivery.revoke(&mut dir, &[certificate])?;
+        return delivery.finish(&mut dir, &text, &advice);
+    }
+    if applying.apply {
         return Err(format!(
             "--apply needs the directory that `init` wrote; leave it out, and give {list} to \
              `leasehold policy apply --crl`"
         )
         .into());
     }
-    let text = publish(&mut dir, &ca, &[certificate])?;
-    if is_of_init(root) {
-        return applying.deliver(&mut dir, &text, &advice);
-    }
+    let text = publish(&mut dir, &ca, &[], &[certificate])?;
     dir.commit()?;
     Ok(format!(
         "{text}give {list} to `leasehold policy apply --crl`, or to each node as its tls-crl, and \
@@ -99,17 +106,19 @@ pub(super) fn last_step(dir: &Directory, superseded: &[Certificate], when: &str)
     text
 }
 
-/// Adds certificates to the list of the CA in `ca`. Returns what to print.
+/// Adds certificates to the list of the CA in `ca`, and copies it to `nodes`. Returns what to print.
 pub(super) fn publish(
     dir: &mut Directory,
     ca: &Path,
+    nodes: &[PathBuf],
     certificates: &[Certificate],
 ) -> Result<String, String> {
     let (mut revoked, mut text) = (Revoked::new(&Ledger::read(ca)?), String::new());
     // All copies count, so that the loss of one revives no certificate.
     let mut copies = vec![(ca.join(CRL), revoked.merge(ca)?, 0o644)];
     for node in dir.nodes() {
-        copies.push((node.join(CRL), revoked.merge(&node)?, 0o640));
+        let others = revoked.merge(&node)?;
+        copies.extend(nodes.contains(&node).then(|| (node.join(CRL), others, 0o640)));
     }
     for certificate in certificates {
         if revoked.contains(certificate) {

@@ -1,6 +1,5 @@
 //! `leaseholdd tenant`: adds and removes tenants, and replaces and revokes their credentials.
 
-use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::path::PathBuf;
 
@@ -8,6 +7,7 @@ use clap::{Args, Parser};
 use toml::{Table, Value};
 
 use super::client::{self, Credential, TOKEN_HASHES};
+use super::delivery::{Delivery, Draft, retrying};
 use super::directory::{Directory, entries};
 use super::{Apply, Applying, CA, CLIENTS, NODES, PERMISSIONS, Place, edit, name, revoke};
 use crate::access;
@@ -15,6 +15,7 @@ use crate::cli::Failure;
 use crate::cli::cert::{self, Certificate, Ledger};
 
 const SINCE: &str = "certificates-since";
+const POLICY: &str = "the cluster's policy";
 
 /// Manage tenants and their credentials in the files written by `init`
 #[derive(Debug, Parser)]
@@ -83,47 +84,64 @@ pub struct Named {
 impl Tenant {
     /// Changes the files, and returns what to print.
     pub fn run(&self) -> Result<String, Failure> {
-        match self {
+        retrying(|| match self {
             Self::Add { tenant, token, applying } => {
-                tenant.open()?.add(Credential::new(*token), applying)
+                tenant.open(Some(applying))?.add(Credential::new(*token))
             }
             Self::Apply(apply) => apply.run(),
-            Self::List(place) => Ok(list(&Directory::open(&place.dir)?)?),
-            Self::Renew(tenant) => Ok(tenant.open()?.renew()?),
-            Self::Token { tenant, finish: false, applying } => tenant.open()?.add_token(applying),
-            Self::Token { tenant, finish: true, applying } => tenant.open()?.finish_token(applying),
-            Self::Revoke { tenant, applying } => tenant.open()?.revoke(applying),
-            Self::Remove { tenant, applying } => tenant.open()?.remove(applying),
-        }
+            Self::List(place) => Ok(list(&mut Directory::open(&place.dir)?)?),
+            Self::Renew(tenant) => Ok(tenant.open(None)?.renew()?),
+            Self::Token { tenant, finish, applying } => {
+                let change = tenant.open(Some(applying))?;
+                if *finish { change.finish_token() } else { change.add_token() }
+            }
+            Self::Revoke { tenant, applying } => tenant.open(Some(applying))?.revoke(),
+            Self::Remove { tenant, applying } => tenant.open(Some(applying))?.remove(),
+        })
     }
 }
 
 impl Named {
-    fn open(&self) -> Result<Change<'_>, String> {
-        let dir = Directory::open(&self.place.dir)?;
+    /// `applying` is `None` for a command that does not change the policy.
+    fn open(&self, applying: Option<&Applying>) -> Result<Change<'_>, Failure> {
+        let mut dir = Directory::open(&self.place.dir)?;
+        let mut delivery = match applying {
+            Some(applying) => applying.open(&mut dir)?,
+            None => Delivery::if_reachable(&mut dir),
+        };
         let (own, ca) = (dir.join(CLIENTS).join(&self.name), dir.join(CA));
-        Ok(Change { name: &self.name, own, ca, files: permissions(&dir)?, dir })
+        let before = permissions(&dir, &mut delivery)?;
+        Ok(Change { name: &self.name, own, ca, before, dir, delivery })
     }
 }
 
 /// A change of one tenant.
 struct Change<'a> {
     dir: Directory,
+    delivery: Delivery,
     name: &'a str,
     own: PathBuf,
     ca: PathBuf,
-    /// Each node's permissions before the change.
-    files: BTreeMap<PathBuf, Table>,
+    before: Vec<Version>,
+}
+
+/// The permissions in one place.
+struct Version {
+    /// The file or the policy, for messages.
+    place: String,
+    text: String,
+    table: Table,
 }
 
 impl Change<'_> {
-    fn add(mut self, credential: Credential, applying: &Applying) -> Result<String, Failure> {
+    fn add(mut self, credential: Credential) -> Result<String, Failure> {
         let name = self.name;
-        if let Some((file, _)) = self.files.iter().find(|(_, it)| it.contains_key(name)) {
+        if let Some(Version { place, .. }) =
+            self.before.iter().find(|it| it.table.contains_key(name))
+        {
             return Err(format!(
-                "{} has a section [{name}] already; `tenant renew` and `tenant token` issue new \
-                 credentials",
-                file.display()
+                "{place} has a section [{name}] already; `tenant renew` and `tenant token` issue new \
+                 credentials"
             )
             .into());
         }
@@ -136,7 +154,7 @@ impl Change<'_> {
         let section = client::create_tenant(&mut self.dir, name, credential)?;
         self.edit(|old, _| Ok(format!("{old}{section}{since}")))?;
         let text = format!("source {} to lock {name}/*\n", self.own.join("env").display());
-        applying.deliver(&mut self.dir, "", &text)
+        self.delivery.finish(&mut self.dir, "", &text)
     }
 
     fn renew(mut self) -> Result<String, String> {
@@ -148,7 +166,7 @@ impl Change<'_> {
         self.dir.commit().map(|()| text)
     }
 
-    fn add_token(mut self, applying: &Applying) -> Result<String, Failure> {
+    fn add_token(mut self) -> Result<String, Failure> {
         self.check_exists()?;
         let (name, mut overlaps) = (self.name, false);
         let new = client::issue(&mut self.dir, name, Credential::Token)?;
@@ -167,13 +185,24 @@ impl Change<'_> {
             then += "`leasehold credentials` shows who is still connected with an earlier one\n";
         }
         then += &self.revoke_step("when every client has it");
-        applying.deliver(&mut self.dir, "", &then)
+        self.delivery.finish(&mut self.dir, "", &then)
     }
 
-    fn finish_token(mut self, applying: &Applying) -> Result<String, Failure> {
+    fn finish_token(mut self) -> Result<String, Failure> {
         self.check_exists()?;
         let name = self.name;
         let own = client::token_hash(&self.own);
+        if self.delivery.draft().is_some()
+            && let Some((own, newest)) = own.as_ref().zip(hashes(&self.before[0].table, name).pop())
+            && !own.eq_ignore_ascii_case(newest)
+        {
+            return Err(format!(
+                "the newest access token of {name} is not the one in {}; finish in the copy of the \
+                 directory that has issued it, or run this without --finish first",
+                self.own.display()
+            )
+            .into());
+        }
         self.edit(|old, table| {
             let is_own = |hash: &&str| own.as_ref().is_none_or(|it| it.eq_ignore_ascii_case(hash));
             let newest = hashes(table, name).into_iter().rfind(is_own).ok_or_else(|| {
@@ -186,11 +215,11 @@ impl Change<'_> {
             then += &self.revoke_step("if the tenant's files have leaked");
         }
         let text = format!("{name} keeps only its newest access token\n");
-        applying.deliver(&mut self.dir, &text, &then)
+        self.delivery.finish(&mut self.dir, &text, &then)
     }
 
-    fn revoke(mut self, applying: &Applying) -> Result<String, Failure> {
-        let (name, text) = (self.name, self.revoke_certificates()?);
+    fn revoke(mut self) -> Result<String, Failure> {
+        let (name, text) = (self.name, self.shut_out()?);
         // Also covers the certificates that are not in the ledger.
         let since = cert::cut_off();
         self.edit(|old, table| {
@@ -202,19 +231,19 @@ impl Change<'_> {
         })?;
         let [renew, token] =
             ["renew", "token"].map(|verb| self.dir.command(&format!("tenant {verb} {name}")));
-        if applying.is_immediate(&self.dir) {
+        if self.delivery.draft().is_some() {
             let then = format!("for a new credential, run {renew} or {token}\n");
-            return applying.deliver(&mut self.dir, &text, &then);
+            return self.delivery.finish(&mut self.dir, &text, &then);
         }
         let first = format!(
             "{text}to spare the rightful holders, first run {renew} or {token}, and give them the \
              new files\n"
         );
-        applying.deliver(&mut self.dir, &first, "")
+        self.delivery.finish(&mut self.dir, &first, "")
     }
 
-    fn remove(mut self, applying: &Applying) -> Result<String, Failure> {
-        let (name, text) = (self.name, self.revoke_certificates()?);
+    fn remove(mut self) -> Result<String, Failure> {
+        let (name, text) = (self.name, self.shut_out()?);
         self.edit(|old, table| {
             let admins = table.iter().filter(|(_, it)| it.get("admin") == Some(&Value::from(true)));
             if admins.map(|(admin, _)| admin.as_str()).eq([name]) {
@@ -230,10 +259,14 @@ impl Change<'_> {
         for path in files.into_iter().chain([self.own]) {
             self.dir.delete(path);
         }
-        applying.deliver(&mut self.dir, &text, &then)
+        self.delivery.finish(&mut self.dir, &text, &then)
     }
 
-    fn revoke_certificates(&mut self) -> Result<String, String> {
+    /// Begins to take all credentials from the tenant.
+    fn shut_out(&mut self) -> Result<String, String> {
+        if let Some(draft) = self.delivery.draft() {
+            draft.shuts_out = Some(self.name.to_owned());
+        }
         let certificates = certificates(&self.dir, &Ledger::read(&self.ca)?, self.name)?;
         if certificates.is_empty() {
             self.check_exists()?;
@@ -241,7 +274,7 @@ impl Change<'_> {
                 return Ok(String::new());
             }
         }
-        revoke::publish(&mut self.dir, &self.ca, &certificates)
+        self.delivery.revoke(&mut self.dir, &certificates)
     }
 
     /// Returns the step that revokes the tenant's certificates so far.
@@ -252,25 +285,27 @@ impl Change<'_> {
     }
 
     fn check_exists(&self) -> Result<(), String> {
-        if self.files.values().any(|table| table.contains_key(self.name)) {
+        if self.before.iter().any(|it| it.table.contains_key(self.name)) {
             return Ok(());
         }
         Err(format!("there is no tenant {}; see {}", self.name, self.dir.command("tenant list")))
     }
 
-    /// Changes every node's permissions, which `change` gets as text and parsed.
+    /// Changes the permissions of the policy and of every node, which `change` gets as text and parsed.
     fn edit(
         &mut self,
         mut change: impl FnMut(&str, &Table) -> Result<String, String>,
     ) -> Result<(), String> {
-        for (file, table) in &self.files {
-            self.dir.edit(file, |old| {
-                let new = with_cut_offs(change(old, table)?, old);
-                access::parse(&new).map_err(|problems| problems.join("; "))?;
-                Ok(new)
-            })?;
+        let mut checked = |old: &str| -> Result<String, String> {
+            let new = with_cut_offs(change(old, &edit::parse(old)?)?, old);
+            access::parse(&new).map_err(|problems| problems.join("; "))?;
+            Ok(new)
+        };
+        if let Some(Draft { policy, .. }) = self.delivery.draft() {
+            let edited = edit::lines(&policy.permissions, &mut checked);
+            policy.permissions = edited.map_err(|why| format!("{POLICY}: {why}"))?;
         }
-        Ok(())
+        self.dir.copies(PERMISSIONS).iter().try_for_each(|file| self.dir.edit(file, &mut checked))
     }
 }
 
@@ -284,18 +319,24 @@ fn with_cut_offs(mut new: String, old: &str) -> String {
     new
 }
 
-fn permissions(dir: &Directory) -> Result<BTreeMap<PathBuf, Table>, String> {
-    let mut files = BTreeMap::new();
+/// Returns the permissions of the policy, if it was fetched, and then those of each node.
+fn permissions(dir: &Directory, delivery: &mut Delivery) -> Result<Vec<Version>, String> {
+    let mut texts = Vec::new();
+    texts.extend(delivery.draft().map(|it| (POLICY.to_owned(), it.policy.permissions.clone())));
     for file in dir.copies(PERMISSIONS) {
-        access::read(&file)?;
-        let table = edit::parse(&dir.read(&file)?);
-        let table = table.map_err(|why| format!("{}: {why}", file.display()))?;
-        files.insert(file, table);
+        if !dir.is_changed(&file) {
+            access::read(&file)?;
+        }
+        texts.push((file.display().to_string(), dir.read(&file)?));
     }
-    if files.is_empty() {
+    if texts.is_empty() {
         return Err(format!("{} has no */{PERMISSIONS}", dir.join(NODES).display()));
     }
-    Ok(files)
+    let parse = |(place, text): (String, String)| {
+        let table = edit::parse(&text).map_err(|why| format!("{place}: {why}"))?;
+        Ok(Version { place, text, table })
+    };
+    texts.into_iter().map(parse).collect()
 }
 
 fn hashes<'a>(permissions: &'a Table, name: &str) -> Vec<&'a str> {
@@ -309,12 +350,13 @@ fn certificates(dir: &Directory, ledger: &Ledger, name: &str) -> Result<Vec<Cert
     Ok(found)
 }
 
-fn list(dir: &Directory) -> Result<String, String> {
-    let (mut files, ledger) = (permissions(dir)?, Ledger::read(&dir.join(CA))?);
-    let (first, table) = files.pop_first().expect("there is at least one file");
+fn list(dir: &mut Directory) -> Result<String, String> {
+    let mut delivery = Delivery::if_reachable(dir);
+    let (versions, ledger) = (permissions(dir, &mut delivery)?, Ledger::read(&dir.join(CA))?);
+    let Version { place: first, text, table } = &versions[0];
+    let parsed = access::parse(&edit::line_feeds(text)).map_err(|problems| problems.join("; "))?;
     let revoked = revoke::on_record(dir, &ledger)?;
     let (width, mut text) = (table.keys().map(String::len).max().unwrap_or(0), String::new());
-    let parsed = access::read(&first)?;
     for name in table.keys() {
         let identity = parsed.identity(&access::Credential::Name(name.as_str().into()));
         let since = identity.and_then(|it| it.certificates_since);
@@ -334,7 +376,7 @@ fn list(dir: &Directory) -> Result<String, String> {
             format!("certificate {serial}  {verb} {date}{mark}")
         };
         let mut lines: Vec<_> = certificates(dir, &ledger, name)?.iter().map(describe).collect();
-        for hash in hashes(&table, name) {
+        for hash in hashes(table, name) {
             let is_own = token.as_ref().is_some_and(|own| own.eq_ignore_ascii_case(hash));
             lines.push(format!("access token {hash:.8}{}", mark(Credential::Token, is_own)));
         }
@@ -345,8 +387,11 @@ fn list(dir: &Directory) -> Result<String, String> {
             let _ = writeln!(text, "{name:width$}  {line}");
         }
     }
-    for (file, _) in files.iter().filter(|(_, other)| **other != table) {
-        let _ = writeln!(text, "warning: {} differs from {}", file.display(), first.display());
+    for other in versions.iter().filter(|other| other.table != *table) {
+        let _ = writeln!(text, "warning: {} differs from {first}", other.place);
+    }
+    if matches!(delivery, Delivery::Later) {
+        text += "warning: the cluster's policy could not be read, and may differ\n";
     }
     if !ledger.is_complete() {
         text += "the CA is older than its ledger, so there may be further certificates\n";

@@ -38,8 +38,6 @@ fn capture() -> Capture {
 /// Returns the release's directory of `init`, with its data directory unless `is_wiped`.
 fn unpack(is_wiped: bool) -> Site {
     let site = Site::unpack(RELEASE, "policy");
-    let env = site.read("clients/ops/env").replace("127.0.0.1:7400", &site.addresses[0]);
-    fs::write(site.path("clients/ops/env"), env).expect("writable");
     if !is_wiped {
         crate::stored::unpack(&capture().files, &frozen(), &site.path("")).expect("a copy");
         fs::rename(site.path("node1"), site.path("data")).expect("it was captured");
@@ -70,8 +68,10 @@ fn the_policy_is_enforced_and_its_directory_changes_it_further() {
     let site = unpack(false);
     let _node = start(&site);
     assert_ne!(site.client("clients/unapplied", "lock unapplied/a -- true").code, 0);
+    // Another change neither applies the saved one nor loses it.
+    assert!(site.change("tenant add later").contains("edition 6 "));
+    assert_ne!(site.client("clients/unapplied", "whoami").code, 0);
     site.change("tenant apply");
-    site.change("tenant add later");
     site.assert_admitted("clients", &["unapplied", "later", "added"]);
     site.assert_refused(&WITHDRAWN);
 

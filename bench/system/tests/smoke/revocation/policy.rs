@@ -193,6 +193,11 @@ fn slow_a_policy_that_is_wrong_outdated_or_unsafe_changes_nothing() {
     office.apply(&old, "--crl none --allow-revival", 0);
     office.with_token("old", "whoami").succeeds();
     assert!(office.site.ask(&office.cluster, "leaked").status.success());
+
+    // A list alone leaves the permissions as they are.
+    office.admin("policy apply --crl leak").succeeds();
+    office.site.assert_revoked(&office.cluster);
+    office.with_token("old", "whoami").succeeds();
 }
 
 #[test]

@@ -1,0 +1,238 @@
+//! Brings one command's change of access to the nodes.
+//!
+//! If the cluster has a policy, the command fetches it, makes its own change, applies the result, and
+//! only then writes the directory. So a refusal leaves nothing behind, and neither an old copy of the
+//! directory nor a change that was never applied gets into the cluster along with it. Without a policy,
+//! the operator copies files.
+
+use std::fmt::Write as _;
+
+use clap::Args;
+
+use super::call::{Call, CallError, Policy};
+use super::directory::Directory;
+use super::{CA, CLIENTS, OPERATOR, policy, revoke};
+use crate::cli::Failure;
+use crate::cli::cert::{Certificate, Ledger, Revoked};
+use crate::exit::Exit;
+
+/// The failure of a command whose edition another operator has replaced meanwhile.
+const OVERTAKEN: &str = "the policy has changed meanwhile";
+
+/// Whether and how to apply a change.
+#[derive(Clone, Debug, PartialEq, Eq, Args)]
+pub struct Applying {
+    /// Apply the change to the running cluster; the default if the cluster has a policy
+    #[arg(long)]
+    pub(super) apply: bool,
+    /// Change only the files
+    #[arg(long, conflicts_with = "apply")]
+    no_apply: bool,
+    /// With 0, let the first edition replace what the nodes enforce, although DIR differs from that
+    #[arg(long, value_name = "0", conflicts_with = "no_apply", value_parser = ["0"])]
+    #[arg(hide_possible_values = true)]
+    replace: Option<String>,
+    #[command(flatten)]
+    call: Call,
+}
+
+/// The way by which a change reaches the nodes.
+pub(super) enum Delivery {
+    /// The operator copies files.
+    Files,
+    /// The cluster has a policy, and the change waits in the directory for `tenant apply`.
+    Later,
+    /// The command applies the change.
+    Now(Draft),
+}
+
+/// The next edition of the policy.
+pub(super) struct Draft {
+    call: Call,
+    /// The present edition, whose permissions the command edits.
+    pub(super) policy: Policy,
+    /// The certificates that the command revokes.
+    revoked: Vec<Certificate>,
+    /// The node that must lose its connections, or the change has missed its aim.
+    pub(super) cuts_off: Option<u64>,
+    /// The identity that has no credential left afterwards.
+    pub(super) shuts_out: Option<String>,
+}
+
+/// Repeats a command on the next edition as long as other operators' changes come first.
+pub(super) fn retrying(command: impl Fn() -> Result<String, Failure>) -> Result<String, Failure> {
+    loop {
+        match command() {
+            Err(failure) if failure.why.starts_with(OVERTAKEN) => {}
+            result => return result,
+        }
+    }
+}
+
+impl Applying {
+    /// Asks the cluster how a change can reach it.
+    pub(super) fn open(&self, dir: &mut Directory) -> Result<Delivery, Failure> {
+        let is_carried = policy::is_carried(dir);
+        if self.no_apply {
+            return Ok(if is_carried { Delivery::Later } else { Delivery::Files });
+        }
+        let must_apply = self.apply || is_carried;
+        let mut policy = match self.call.fetch(dir) {
+            Ok(policy) => policy,
+            // A node that refuses the operator's credential names the policy, if it has one.
+            Err(error) if must_apply || error.why.contains("access policy") => {
+                return Err(CallError::from(error.why).into());
+            }
+            Err(CallError { why, .. }) => {
+                dir.warning = Some(format!(
+                    "only the files were changed; if the cluster has an access policy, it ignores \
+                     their permissions. It could not be asked: {why}"
+                ));
+                return Ok(Delivery::Files);
+            }
+        };
+        if policy.edition == 0 {
+            if !must_apply {
+                return Ok(Delivery::Files);
+            }
+            policy.permissions = policy::common_permissions(dir)?;
+            if self.replace.is_none() {
+                policy::check_first(dir, &self.call, policy::Intent::OneChange)?;
+            }
+        }
+        Ok(Delivery::now(dir, self.call.clone(), policy))
+    }
+}
+
+impl Delivery {
+    /// For a command that must also work while the cluster is down, and never makes the first edition.
+    pub(super) fn if_reachable(dir: &mut Directory) -> Self {
+        if !policy::is_carried(dir) {
+            return Self::Files;
+        }
+        let policy = Call::default().fetch(dir).ok().filter(|policy| policy.edition > 0);
+        policy.map_or(Self::Later, |policy| Self::now(dir, Call::default(), policy))
+    }
+
+    fn now(dir: &mut Directory, call: Call, policy: Policy) -> Self {
+        policy::follow(dir, &policy);
+        Self::Now(Draft { call, policy, revoked: Vec::new(), cuts_off: None, shuts_out: None })
+    }
+
+    pub(super) fn draft(&mut self) -> Option<&mut Draft> {
+        if let Self::Now(draft) = self { Some(draft) } else { None }
+    }
+
+    /// Revokes certificates of the directory's CA. Returns what to print.
+    pub(super) fn revoke(
+        &mut self,
+        dir: &mut Directory,
+        certificates: &[Certificate],
+    ) -> Result<String, String> {
+        if let Some(draft) = self.draft() {
+            draft.revoked.extend_from_slice(certificates);
+        }
+        // Under a policy, a list in a node's files would get around the cluster's checks.
+        let nodes = if matches!(self, Self::Files) { dir.nodes() } else { Vec::new() };
+        revoke::publish(dir, &dir.join(CA), &nodes, certificates)
+    }
+
+    /// Applies the change or says how to, and writes the directory. Returns what to print, which
+    /// begins with `before` and ends with `after`.
+    pub(super) fn finish(
+        &self,
+        dir: &mut Directory,
+        before: &str,
+        after: &str,
+    ) -> Result<String, Failure> {
+        let apply = dir.command("tenant apply");
+        let step = match self {
+            Self::Now(draft) => return Ok(format!("{before}{}{after}", draft.finish(dir, after)?)),
+            Self::Later => format!("nothing changes in the cluster until you run {apply}\n"),
+            Self::Files => match (revoke::enable(dir)?, dir.reload_step()) {
+                (_, none) if none.is_empty() => none,
+                (notes, copy) => format!(
+                    "{notes}{copy}or copy nothing, and let the cluster carry its policy from now \
+                     on: {apply}\n"
+                ),
+            },
+        };
+        dir.commit()?;
+        Ok(format!("{before}{step}{after}"))
+    }
+}
+
+impl Draft {
+    /// Makes the draft the cluster's policy. Returns the cluster's report.
+    pub(super) fn apply(&self, dir: &mut Directory) -> Result<String, CallError> {
+        let Policy { edition, permissions, .. } = &self.policy;
+        let crl = if *edition == 0 { policy::list(dir)? } else { self.own_list(dir)? };
+        let propose = |flags: &[&str]| {
+            let answer = self.call.apply(dir, *edition, (permissions, crl.as_deref()), flags);
+            let is_overtaken = || self.call.fetch(dir).is_ok_and(|now| now.edition != *edition);
+            answer.map_err(|error| {
+                if !error.is_unknown && is_overtaken() {
+                    OVERTAKEN.to_owned().into()
+                } else {
+                    error
+                }
+            })
+        };
+        if let Some(id) = self.cuts_off.filter(|id| self.policy.is_connected(*id))
+            && !propose(&["--dry-run"])?.0.contains(&format!("- node {id} is cut off"))
+        {
+            let revoke = dir.command("cert revoke FILE");
+            let why =
+                format!("node {id} uses a certificate that is not in the ledger; run {revoke}");
+            return Err(why.into());
+        }
+        let (report, next) = propose(&[])?;
+        policy::set_edition(dir, next);
+        let mut text = String::new();
+        // These lines name the earlier revocations, which the command's own list lacks on purpose.
+        for line in report.lines().filter(|line| !line.starts_with('=')) {
+            let _ = writeln!(text, "{line}");
+        }
+        Ok(text)
+    }
+
+    /// The cluster adds a list to what it has revoked before, so this one has only the new entries.
+    fn own_list(&self, dir: &Directory) -> Result<Option<String>, String> {
+        if self.revoked.is_empty() {
+            return Ok(None);
+        }
+        let mut list = Revoked::new(&Ledger::read(&dir.join(CA))?);
+        for certificate in &self.revoked {
+            list.add(certificate);
+        }
+        list.sign(&dir.join(CA)).map(Some)
+    }
+
+    fn finish(&self, dir: &mut Directory, after: &str) -> Result<String, Failure> {
+        // The operator must keep the access token that the cluster is known to accept.
+        let may_save = !dir.is_changed(&dir.join(CLIENTS).join(OPERATOR).join("token"));
+        let mut report = match self.apply(dir) {
+            Ok(report) => report,
+            // The cluster may know a new credential now, so its files must not be lost.
+            Err(error) if error.is_unknown && may_save => {
+                dir.commit()?;
+                let (mut failure, apply) = (Failure::from(error), dir.command("tenant apply"));
+                let _ = write!(failure.why, ", so the change is saved; run {apply}\n{after}");
+                return Err(failure);
+            }
+            Err(error) => return Err(error.into()),
+        };
+        dir.commit().map_err(|why| format!("{report}but the directory was not written: {why}"))?;
+        if let Some(name) = &self.shuts_out {
+            // Only the node that took a wait knows its credential, and forgets that when it restarts.
+            let args = ["end-sessions", name.as_str(), "--yes", "--reason", "revoked"];
+            let ended = self.call.run(dir, &args).map_err(|CallError { why, .. }| {
+                let again = format!("leasehold {}", args.join(" "));
+                let why = format!("{report}{why}\n{name} may still wait for locks; run `{again}`");
+                Failure { exit: Exit::NotApplied, why }
+            })?;
+            report += &ended;
+        }
+        Ok(report)
+    }
+}
