@@ -14,7 +14,7 @@ pub const TRUSTED_CA: &str = "trusts ";
 pub struct OwnCredential {
     /// Whether the access policy revokes a certificate of the chain.
     pub is_revoked: bool,
-    /// The first end of a validity in the chain, the CA's included, in Unix seconds.
+    /// The first end of a validity in the chain, in Unix seconds.
     pub expires_s: i64,
     /// A peer accepts the chain if one of its settings has a name that begins with one of these.
     pub issuers: Vec<String>,
@@ -49,7 +49,7 @@ impl CredentialState {
         if own.is_revoked {
             Some("its certificate is revoked".to_owned())
         } else if own.expires_s < now_s {
-            Some("its certificate has expired, or that of its CA".to_owned())
+            Some("its certificate has expired".to_owned())
         } else {
             self.distrusted_by
                 .map(|node| format!("node {node} does not trust its certificate's CA"))

@@ -14,7 +14,7 @@ use leasehold_protocol::peer;
 use openraft::AsyncRuntime;
 use rand::RngExt as _;
 
-use super::agreement::Agreement;
+use super::agreement::{Agreement, REFUSED};
 use super::diagnosis::{diagnose, refusal};
 use super::link::{Link, SUSPECT_ROUNDS};
 use super::problem_log::ProblemLog;
@@ -189,7 +189,8 @@ impl<E: Env> Monitor<E> {
             uptime_ms: millis(uptime),
             zone: self.profile.zone.clone(),
             leader_priority: self.profile.leader_priority,
-            is_ready: health.unready().is_empty(),
+            // A node whose next connection would be refused must not count for any go-ahead.
+            is_ready: health.unready().is_empty() && health.own_credential_problem().is_none(),
             pause_us: known.pauses.push(micros(pause)),
             sync_us: known.syncs.push(micros(sync)),
             unfinished_sync_ms: millis(unfinished_sync),
@@ -215,11 +216,17 @@ impl<E: Env> Monitor<E> {
         departed.retain(|node| self.has_departed(*node, Reports(&nodes), now));
         let voters: Vec<BTreeSet<_>> = health.voters().into_iter().collect();
         let mut diagnosis = diagnose(me, nodes, &voters, &departed, margin);
-        if let Some(settings) = health.settings() {
-            known.agreement.learn(me, settings, now);
+        health.compare_trust(known.agreement.settings().filter(|(node, _)| *node != me));
+        if let Some(settings) = settings_to_tell(health) {
+            known.agreement.learn(me, Arc::new(settings), now);
         }
         let problems = &mut diagnosis.reply.problems;
-        problems.extend(self.refusals().chain(known.agreement.problems(now)));
+        for problem in self.refusals().chain(known.agreement.problems(now)) {
+            // A node and its peers may both find that it is refused.
+            if !problems.iter().any(|it| (&it.kind, &it.nodes) == (&problem.kind, &problem.nodes)) {
+                problems.push(problem);
+            }
+        }
         problems.sort_by_key(|problem| !problem.degrades);
         known.log.update(&diagnosis.reply.problems, now);
         health.publish(me, now, diagnosis);
@@ -280,10 +287,19 @@ impl Knowledge {
 
 /// Answers a peer's request of `peer::REPORTS`.
 pub fn answer_peer(health: &Health, now: MonoTime) -> Result<Vec<u8>, ErrorCode> {
-    let (published, settings) = health.published().zip(health.settings()).ok_or(ErrorCode::BUSY)?;
+    let (published, settings) =
+        health.published().zip(settings_to_tell(health)).ok_or(ErrorCode::BUSY)?;
     let reports = published.diagnosis.reply.nodes.iter();
     let reports: Vec<_> = reports.map(|report| aged(report, now.since(published.at))).collect();
-    Ok(codec::encode(&(reports, ActiveSettings::clone(&settings))))
+    Ok(codec::encode(&(reports, settings)))
+}
+
+/// Adds why the node's credential would be refused, as a change that it has not applied. So a peer of
+/// any release shows it.
+fn settings_to_tell(health: &Health) -> Option<ActiveSettings> {
+    let mut settings = ActiveSettings::clone(&*health.settings()?);
+    settings.unapplied.extend(health.own_credential_problem().map(|why| format!("{REFUSED}{why}")));
+    Some(settings)
 }
 
 /// Rounds up, so that a report that circulates cannot stay young.

@@ -155,7 +155,9 @@ impl Tls {
     pub fn own_credential(&self) -> OwnCredential {
         let Credentials { chain, cas, expiry, .. } = &*self.current();
         let (is_revoked, issuers) = (self.policy.get().affect(chain), trust::issuers(chain, cas));
-        OwnCredential { is_revoked, expires_s: expiry.at, issuers }
+        // Peers do not check the dates of the CAs that they trust.
+        let expires_s = if expiry.key == "tls-cert" { expiry.at } else { i64::MAX };
+        OwnCredential { is_revoked, expires_s, issuers }
     }
 
     /// Returns the names under which this node tells its peers of the CAs in `tls-ca`.

@@ -84,6 +84,9 @@ fn slow_a_node_does_not_take_its_own_revoked_certificate_back() {
     site.kill(1);
     site.revive(1);
     until("the node names its problem", || site.log(1).contains(why));
+    let status = || site.ask("prod/clients/ops", "status");
+    until("status names it", || status().1.contains("node 1 runs, but its certificate is revoked"));
+    assert_eq!(status().0, 1);
 }
 
 #[test]
