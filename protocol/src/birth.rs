@@ -71,7 +71,7 @@ pub struct BirthRecord {
 /// `BirthRecord::token_base`.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Restored {
-    /// The old cluster.
+    /// The old cluster; `ClusterId::UNKNOWN` if it is not known whether there was one.
     pub from: ClusterId,
     /// Every shard's lease ids are above this.
     pub lease_base: u64,
@@ -83,7 +83,19 @@ pub struct Restored {
     pub quarantine_ms: u32,
 }
 
+impl Restored {
+    /// Returns whether the cluster continues a known one, from a backup or a surviving disk.
+    pub fn is_from_known_cluster(&self) -> bool {
+        self.from != ClusterId::UNKNOWN
+    }
+}
+
 impl BirthRecord {
+    /// Returns whether the cluster was restored, and not merely made to wait.
+    pub fn is_restored(&self) -> bool {
+        self.restored.is_some_and(|restored| restored.is_from_known_cluster())
+    }
+
     /// Returns the founding node with this id.
     pub fn member(&self, node: NodeId) -> Option<&BirthMember> {
         self.members.iter().find(|member| member.node == node)

@@ -68,7 +68,7 @@ pub struct RemainingTime {
 }
 
 /// One command. `Begin`, `BeginRestored`, `Expire`, `EndForced`, `TimeOut`, `EndDelay`,
-/// `EndQuarantine`, `RecordRemaining`, `ForgetRemaining`, `ShortenQuarantine` and `HandOver` are
+/// `RecordRemaining`, `ForgetRemaining`, `ShortenQuarantine` and `HandOver` are
 /// proposed by the leader only and refused from clients.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub enum Command {

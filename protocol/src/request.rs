@@ -342,7 +342,12 @@ impl Request {
         match self {
             Self::Transfer(_) | Self::MemberChange(_) | Self::Backup(_) | Self::Access(_) => true,
             Self::Command(request) => {
-                matches!(request.command, Command::ForceRelease { .. } | Command::SetLimit { .. })
+                matches!(
+                    request.command,
+                    Command::ForceRelease { .. }
+                        | Command::SetLimit { .. }
+                        | Command::EndQuarantine
+                )
             }
             Self::Hello(_)
             | Self::Renew(_)

@@ -45,6 +45,8 @@ pub enum Action {
     Member(init::Member),
     /// Replace the cluster secret in them.
     Secret(init::Secret),
+    /// Write their Kubernetes Secrets.
+    Kubernetes(init::Kubernetes),
     /// Check this machine and the peers.
     Doctor {
         /// The configuration.
@@ -89,6 +91,7 @@ pub fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Action, Exit> {
         "init" => return Ok(Action::Init(derived(matches))),
         "tenant" => return Ok(Action::Tenant(derived(matches))),
         "node" => return Ok(Action::Member(derived(matches))),
+        "kubernetes" => return Ok(Action::Kubernetes(derived(matches))),
         "secret" => return Ok(Action::Secret(derived(matches))),
         "doctor" => return doctor(matches),
         "restore" | "recover" => {
@@ -181,6 +184,7 @@ fn command() -> clap::Command {
                 init::Tenant::command(),
                 init::Member::command(),
                 init::Secret::command(),
+                init::Kubernetes::command(),
                 start,
                 check,
                 doctor,

@@ -102,6 +102,8 @@ pub struct Process {
     pub node_id: NodeId,
     /// Whether this node waits until an existing cluster admits it, instead of founding one.
     pub join: bool,
+    /// The file without which a new cluster first waits for the locks of a lost one.
+    pub first_start_file: Option<PathBuf>,
     /// This node's zone; empty if it has none.
     pub zone: String,
     /// How much this node is preferred as a leader.
@@ -380,6 +382,7 @@ impl Config {
             process: Process {
                 node_id: NodeId(0),
                 join: false,
+                first_start_file: None,
                 zone: String::new(),
                 leader_priority: 0,
                 data_dir: PathBuf::new(),

@@ -93,6 +93,9 @@ impl Report {
         let disk = dir.as_ref().map_or(DiskId::UNKNOWN, |dir| dir.disk);
         let (of_network, verdict) = network::check(config, disk);
         findings.extend(of_network);
+        if dir.as_ref().is_ok_and(|dir| dir.has_cluster) {
+            findings.extend(membership::check_first_start(config));
+        }
         findings.extend(dir.ok().and_then(|dir| membership::check(config, dir, verdict)));
         let level = findings.iter().map(|finding| finding.level).max().unwrap_or(Level::Ok);
         Self { level, findings }

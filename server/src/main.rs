@@ -34,6 +34,7 @@ fn main() -> ExitCode {
         Ok(Action::Tenant(request)) => return print(request.run()).into(),
         Ok(Action::Member(request)) => return print(request.run()).into(),
         Ok(Action::Secret(request)) => return print(request.run()).into(),
+        Ok(Action::Kubernetes(request)) => return print(request.run()).into(),
         Ok(Action::Doctor { config, file, problems, json }) => {
             let report = doctor::Report::of(&config, file.as_deref(), &problems);
             print!("{}", if json { report.json() + "\n" } else { report.to_string() });

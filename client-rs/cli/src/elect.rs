@@ -44,6 +44,7 @@ pub(super) async fn run(options: &Options, args: Args) -> Result<ExitCode, CliEr
         permits: None,
         show_place: false,
         min_hold: None,
+        conflict_exit_code: crate::exit::NOT_ACQUIRED,
         term: args.term,
         command: args.command,
     };

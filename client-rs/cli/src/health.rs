@@ -250,7 +250,7 @@ impl Verdict {
         }
         let mut text = format!("{healthy} of {of} nodes healthy, {}", self.led_by());
         if self.health == Health::Quarantined {
-            text = format!("RESTORED: nothing is granted for {}; {text}", brief(self.quarantine));
+            text = format!("QUARANTINE: nothing is granted for {}; {text}", brief(self.quarantine));
         } else if self.health == Health::Full {
             text = format!("FULL: new locks are refused; {text}");
         } else if let Some(problem) = self.problem.as_ref().filter(|_| healthy == of) {
@@ -454,7 +454,8 @@ mod tests {
         let [mut follower, mut leader, other] = nodes;
         (follower.shards[0].quarantine_ms, leader.shards[0].quarantine_ms) = (70_000, 62_000);
         let (health, text) = verdict([follower, leader, other]);
-        let expected = "RESTORED: nothing is granted for 1m 2s; 3 of 3 nodes healthy, node 2 leads";
+        let expected =
+            "QUARANTINE: nothing is granted for 1m 2s; 3 of 3 nodes healthy, node 2 leads";
         assert_eq!((health, &*text), (Health::Quarantined, expected));
         let (health, text) = verdict([node(1, Some((3, 2))), node(2, Some((3, 2))), node(3, None)]);
         let expected = "2 of 3 nodes healthy, node 2 leads; unreachable: node 3";

@@ -44,6 +44,7 @@ const GROUPS: [(&str, &[&str]); 3] = [
             "policy",
             "credentials",
             "backup",
+            "end-quarantine",
             "transfer-leader",
             "spread-leaders",
             "whoami",

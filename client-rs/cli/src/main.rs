@@ -7,6 +7,7 @@ mod confirm;
 mod connect;
 mod credentials;
 mod elect;
+mod end_quarantine;
 mod end_sessions;
 mod exit;
 mod force_release;
@@ -124,6 +125,8 @@ enum Verb {
     Credentials,
     /// Create, verify and fetch backups
     Backup(backup::Args),
+    /// Let a new cluster grant locks without waiting for those of a lost one
+    EndQuarantine(end_quarantine::Args),
     /// Move the leadership of a shard to another node
     TransferLeader(transfer_leader::Args),
     /// Spread the shard leaders evenly over the nodes
@@ -188,6 +191,7 @@ fn run() -> (Result<ExitCode, CliError>, bool) {
         Verb::Policy(args) => shared(policy::run(&options, args)),
         Verb::Credentials => asking(&options, credentials::run(&options)),
         Verb::Backup(args) => shared(backup::run(&options, args)),
+        Verb::EndQuarantine(args) => shared(end_quarantine::run(&options, args)),
         Verb::TransferLeader(args) => asking(&options, transfer_leader::run(&options, args)),
         Verb::SpreadLeaders => asking(&options, member::spread_leaders(&options)),
         Verb::Ping(args) => shared(ping::run(&options, args)),

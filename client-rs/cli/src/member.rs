@@ -21,8 +21,6 @@ use super::say;
 
 /// Interval at which the operation's progress is polled.
 pub(super) const LOOK_EVERY: Duration = Duration::from_millis(200);
-/// How long to wait for a new node that may still be starting.
-const START_WAIT: Duration = Duration::from_secs(5);
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Args {
@@ -135,9 +133,9 @@ pub(super) async fn run(options: &Options, args: Args) -> Result<ExitCode, CliEr
     follow_up(options, &admin, operation, &wanted).await
 }
 
-/// Begins a change, and returns the operation's number.
+/// Begins a change, and returns the operation's number. A new node may still be starting.
 async fn begin(options: &Options, admin: &Admin, change: &MemberChange) -> Result<u64, Error> {
-    let deadline = Instant::now() + START_WAIT.min(options.timeout());
+    let deadline = Instant::now() + options.timeout();
     loop {
         match admin.change_members(change.clone()).await {
             Err(error)

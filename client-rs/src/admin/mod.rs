@@ -12,11 +12,14 @@ use std::future::IntoFuture;
 
 use futures_core::future::BoxFuture;
 use leasehold_protocol::command::Command;
+use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{LeaseId, NodeId, ShardId, Token};
 use leasehold_protocol::limits::PAGE_LEN_MAX;
 use leasehold_protocol::outcome::Outcome;
 use leasehold_protocol::reply::{Reply, SessionsReply};
-use leasehold_protocol::request::{Request, SessionsRequest, StatusRequest, TransferRequest};
+use leasehold_protocol::request::{
+    CommandRequest, Request, SessionsRequest, StatusRequest, TransferRequest,
+};
 use leasehold_protocol::shard::check_reason;
 
 pub use leasehold_protocol::access::{
@@ -106,6 +109,22 @@ impl Admin {
         let (key, who) = (key.into(), self.client.label());
         self.client.command(key.clone(), Command::SetLimit { key, limit, who }).await?;
         Ok(())
+    }
+
+    /// Lets a new cluster grant keys, although it cannot know that it is the first with its files. If
+    /// clients of an earlier cluster still hold locks, those can then have two holders. Returns
+    /// whether the cluster was still waiting. Fails during the quarantine after a restore.
+    pub async fn end_quarantine(&self) -> Result<bool, Error> {
+        let mut was_waiting = false;
+        for shard in (0..self.client.shards()).map(ShardId) {
+            let request = CommandRequest { shard, timeout_ms: 0, command: Command::EndQuarantine };
+            match self.client.outcome(shard, Request::Command(request)).await {
+                Ok(_) => was_waiting = true,
+                Err(error) if error.code() == ErrorCode::ALREADY_BEGUN => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(was_waiting)
     }
 
     /// Moves a shard's leadership to a node, or to one that the leader chooses.

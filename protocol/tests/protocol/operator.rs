@@ -58,8 +58,8 @@ fn operators() -> Vec<Request> {
     let found: Vec<_> = all.filter(Request::is_operator).collect();
     assert_eq!(
         found.len(),
-        13,
-        "transfer, members, backup, forced release, limit, access: {found:?}"
+        14,
+        "transfer, members, backup, forced release, limit, quarantine, access: {found:?}"
     );
     found
 }

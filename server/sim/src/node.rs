@@ -253,6 +253,7 @@ fn setup(cluster: &Cluster, machine: &Machine) -> Setup {
         peers: nodes.iter().map(|node| (*node, peer_addr(node.0))).collect(),
         plan: Plan { nodes, ..cluster.born.plan() },
         join: machine.promised.borrow().as_ref().is_none_or(|promise| promise.joined),
+        first_start: None,
         is_rolled_back: machine.image.get() == Image::Marked,
         token_floor: 0,
         boot: machine.boots(),

@@ -92,6 +92,7 @@ fn need_of_command(command: &Command) -> Need<'_> {
         Command::ForceRelease { key, .. } | Command::SetLimit { key, .. } => {
             Need::Key(Right::Force, key)
         }
+        Command::EndQuarantine => Need::Admin("end a quarantine"),
         // Nobody is kept from giving back.
         Command::Cancel { .. }
         | Command::Release { .. }
@@ -104,7 +105,6 @@ fn need_of_command(command: &Command) -> Need<'_> {
         | Command::EndForced { .. }
         | Command::TimeOut { .. }
         | Command::EndDelay { .. }
-        | Command::EndQuarantine
         | Command::RecordRemaining { .. }
         | Command::ForgetRemaining { .. }
         | Command::ShortenQuarantine { .. }

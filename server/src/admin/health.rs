@@ -288,8 +288,10 @@ impl Health {
         for (number, shard) in self.shards.iter().enumerate() {
             let left_s = shard.quarantine_ms.load(Ordering::Relaxed).div_ceil(1_000);
             if left_s > 0 {
-                let _ =
-                    writeln!(lines, "shard {number}: restored; no key is granted for {left_s} s");
+                let _ = writeln!(
+                    lines,
+                    "shard {number}: in quarantine; no key is granted for {left_s} s"
+                );
             }
             if shard.is_full.load(Ordering::Relaxed) {
                 let _ = writeln!(lines, "shard {number}: full; new locks and sessions are refused");
@@ -460,7 +462,7 @@ mod tests {
         let full = health(ShardReport { is_full: true, ..GOOD });
         for (health, restriction) in [
             (health(GOOD), ""),
-            (restored, "shard 1: restored; no key is granted for 2 s\n"),
+            (restored, "shard 1: in quarantine; no key is granted for 2 s\n"),
             (full, "shard 1: full; new locks and sessions are refused\n"),
         ] {
             assert_eq!(

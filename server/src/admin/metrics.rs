@@ -130,7 +130,7 @@ table! {
         AcceptErrors,
     }
     "leasehold_reload_errors_total", 1.0,
-    "Failed reloads on SIGHUP; the node keeps its previous settings." {
+    "Failed reloads, on SIGHUP or of changed TLS files; the node keeps its previous settings." {
         ReloadErrors,
     }
     "leasehold_backup_errors_total", 1.0,

@@ -6,6 +6,7 @@
 //! DIR/clients/NAME/  a client's credentials, and `env`, which tells a shell about them
 //! DIR/cluster.env    the variables that every client's `env` begins with
 //! DIR/gateway/       the gateways' certificate, on request
+//! DIR/kubernetes/    the Secrets and the chart's values, on request
 //! DIR/removed/ID/    the files of a node that was removed
 //! DIR/last-node-id   the highest id so far, once the members have changed
 //! DIR/policy-edition the edition of the cluster's policy, that the permissions in DIR are based on
@@ -17,6 +18,7 @@ mod delivery;
 mod directory;
 mod edit;
 mod inherit;
+mod kubernetes;
 mod members;
 mod node;
 mod nodes;
@@ -29,11 +31,14 @@ use std::fs;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
+use clap::builder::ArgPredicate;
 use clap::{Args, Parser};
 
 use self::client::Credential;
 pub use self::delivery::Applying;
 use self::directory::Directory;
+pub use self::kubernetes::Kubernetes;
+use self::kubernetes::{KUBERNETES, Namespace};
 pub use self::members::{Member, Numbered};
 use self::nodes::Host;
 pub use self::policy::Apply;
@@ -59,7 +64,7 @@ const OPERATOR: &str = "ops";
 pub struct Init {
     /// Names or IP addresses of the 1, 3 or 5 nodes. HOST:PORT uses that port and the next two,
     /// instead of 7400 to 7402
-    #[arg(required = true, value_name = "HOST")]
+    #[arg(required_unless_present = "kubernetes", value_name = "HOST")]
     hosts: Vec<String>,
     /// The cluster's name
     #[arg(long, value_name = "NAME", default_value = "leasehold", value_parser = name)]
@@ -81,7 +86,15 @@ pub struct Init {
     in_place: bool,
     /// Write one directory for all nodes, which find their ids by their host names; for containers
     #[arg(long, conflicts_with = "in_place")]
+    #[arg(default_value_if("kubernetes", ArgPredicate::IsPresent, "true"))]
     shared: bool,
+    /// Instead of naming hosts, write the Secrets and chart values for this Kubernetes namespace
+    #[arg(long, value_name = "NAMESPACE", value_parser = kubernetes::parse_namespace)]
+    #[arg(conflicts_with_all = ["hosts", "in_place", "zones", "leader_priorities"])]
+    kubernetes: Option<String>,
+    /// Number of nodes on Kubernetes: 1, 3 or 5 [default: 3]
+    #[arg(long, value_name = "N", conflicts_with = "hosts")]
+    members: Option<u8>,
     /// The zones of the hosts, in the same order, such as a,a,b,b,c
     #[arg(long, value_name = "NAMES", value_delimiter = ',', conflicts_with = "shared")]
     #[arg(value_parser = |text: &str| config::name(text.trim()))]
@@ -111,7 +124,13 @@ fn name(text: &str) -> Result<String, String> {
 impl Init {
     /// Writes the files, and returns what to print.
     pub fn run(&self) -> Result<String, String> {
-        let hosts = Host::parse_all(&self.hosts)?;
+        let hosts = match self.kubernetes.clone().map(Namespace) {
+            Some(namespace) => {
+                let pods = 0..u32::from(self.members.unwrap_or(3));
+                pods.map(|pod| namespace.host(pod)).collect::<Result<_, _>>()?
+            }
+            None => Host::parse_all(&self.hosts)?,
+        };
         nodes::check(&hosts, self)?;
         let mut clients = vec![OPERATOR];
         for tenant in &self.tenants {
@@ -149,11 +168,24 @@ impl Init {
         lines.push(of_client(OPERATOR, "source it to use the cluster as its operator".to_owned()));
         let keys = |tenant: &String| of_client(tenant, format!("source it to lock {tenant}/*"));
         lines.extend(self.tenants.iter().map(keys));
-        if !self.gateways.is_empty() {
+        let namespace = self.kubernetes.clone().map(Namespace);
+        let mut gateways = self.gateways.clone();
+        gateways.extend(namespace.as_ref().map(Namespace::gateway));
+        if !gateways.is_empty() {
             let own = dir.join(cert::GATEWAY);
-            cert::issue_gateway(&dir.join(CA), &self.gateways)?.write(&own, cert::GATEWAY)?;
+            cert::issue_gateway(&dir.join(CA), &gateways)?.write(&own, cert::GATEWAY)?;
             lines
                 .push((own, "give its files to leasehold-grpc as --tls-cert and --tls-key".into()));
+        }
+        if let Some(namespace) = namespace {
+            fs::create_dir(dir.join(KUBERNETES)).map_err(at(dir))?;
+            clients.commit()?;
+            let install = namespace.helm(&clients, "install", "--set image=YOUR_IMAGE");
+            return Ok(format!(
+                "keep {} safe: its CA signs new certificates\nstart the cluster:\n{}{install}",
+                dir.display(),
+                namespace.apply(&clients)
+            ));
         }
         lines.push((dir.join(CA), "keep it off the nodes: it signs new certificates".to_owned()));
         let lines = lines.iter().map(|(path, what)| (path.display().to_string(), what));

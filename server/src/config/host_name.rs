@@ -21,7 +21,7 @@ impl Config {
             let host_name = host_name.escape_debug();
             return Err(format!(
                 "required, but not given, and {how_many} item of peers has this machine's host \
-                 name, \"{host_name}\""
+                 name, \"{host_name}\"; `leaseholdd node add` adds a node"
             ));
         };
         self.process.node_id = *node;

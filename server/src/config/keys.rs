@@ -387,6 +387,20 @@ pub const KEYS: &[Key] = &[
         put: put!(process.join = switch),
     },
     Key {
+        name: "first-start-file",
+        scope: Scope::Process,
+        kind: Kind::Text,
+        placeholder: "FILE",
+        fallback: Fallback::Unset("a new cluster always grants locks at once"),
+        unit: "",
+        range: "a path; the file need not exist",
+        summary: "File that lets a new cluster grant locks at once",
+        details: "With this key, nodes that have [lost all their \
+            disks](../operate/restore.md#if-all-disks-are-lost) grant nothing for `ttl-max-s`. \
+            `init` writes the file, which is valid for an hour and for one start.",
+        put: put!(process.first_start_file = |text| path(text).map(Some)),
+    },
+    Key {
         name: "zone",
         scope: Scope::Process,
         kind: Kind::Text,
@@ -543,7 +557,7 @@ pub const KEYS: &[Key] = &[
         range: "a file with one or more certificates of CAs (PEM)",
         summary: "File with the CAs that sign the certificates of nodes and clients",
         details: "Use a CA that serves only this cluster; `leaseholdd cert create-ca` creates one. \
-            On SIGHUP, the node reloads `tls-ca`, `tls-cert` and `tls-key`.",
+            The node reloads `tls-ca`, `tls-cert` and `tls-key` when they change.",
         put: put!(process.tls_ca = |text| path(text).map(Some)),
     },
     Key {

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use super::{Config, ConfigError, KEYS, Settings, parse_peers};
 
 /// Keys whose change needs no restart: a reload applies the first, and a member ignores the others.
-const NO_RESTART: [&str; 3] = ["tls-crl", "join", "token-floor"];
+const NO_RESTART: [&str; 4] = ["tls-crl", "join", "first-start-file", "token-floor"];
 
 /// The configuration as its file has it now.
 #[derive(Debug)]

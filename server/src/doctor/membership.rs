@@ -43,6 +43,18 @@ pub(super) fn check(config: &Config, dir: Inspected, verdict: Option<Verdict>) -
     })
 }
 
+/// Warns if the nodes would form a second cluster that grants at once, should all their disks be lost.
+pub(super) fn check_first_start(config: &Config) -> Option<Finding> {
+    let is_protected = config.process.join || config.process.first_start_file.is_some();
+    (!is_protected).then(|| {
+        Check("first-start").warning(
+            "if all data directories are lost, a new cluster grants locks that clients still hold",
+            "set first-start-file = \"/etc/leasehold/first-start\" on every \
+             node, without making that file: docs/operate/restore.md#if-all-disks-are-lost",
+        )
+    })
+}
+
 /// Returns the remedy for a node whose data is missing.
 pub(super) fn after_loss(config: &Config) -> String {
     let otherwise = match config.cluster.peers.len() {

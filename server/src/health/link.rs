@@ -56,6 +56,10 @@ impl Link {
 
     /// Records the answer to the probe of `sent_at`. The `round_trip` excludes the time to connect.
     pub(super) fn answered(&mut self, sent_at: MonoTime, round_trip: Duration, packets: Packets) {
+        // Earlier probes were lost with their connection, so their ages were no round trips.
+        if self.unanswered.front().is_some_and(|oldest| *oldest < sent_at) {
+            self.round_trips = Series::default();
+        }
         self.unanswered.retain(|other| *other > sent_at);
         self.answers = (self.answers.0 + 1, self.answers.1 + round_trip);
         self.packets.sent += packets.sent;
@@ -122,6 +126,16 @@ mod tests {
         assert!(!link.is_suspect(), "a dead peer gets few probes");
         let healed = round(&mut link, 9_250, 1, 0);
         assert_eq!((healed.silent_ms, healed.round_trip_us.latest), (0, 1_000));
+    }
+
+    #[test]
+    fn a_link_that_has_healed_is_not_slow() {
+        let mut link = Link::default();
+        for ms in (0..9_000).step_by(250) {
+            link.sent(at(ms));
+            link.end_round(NodeId(2), at(ms + 250), MARGIN);
+        }
+        assert!(round(&mut link, 9_000, 1, 0).round_trip_us.typical <= 1_000);
     }
 
     #[test]

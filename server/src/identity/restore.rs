@@ -6,6 +6,7 @@
 use leasehold_core::backup::Contents;
 use leasehold_core::lease::pad_ms;
 use leasehold_protocol::birth::Restored;
+use leasehold_protocol::ids::ClusterId;
 
 /// Distance from the old cluster's last known lease id and revision to the new cluster's first
 /// ones: more than the old cluster can have used since.
@@ -61,6 +62,13 @@ impl RestorePlan {
         };
         Ok(Self { token_floor, restored })
     }
+
+    /// Creates the plan for a cluster that may replace one of which nothing is left. It only waits.
+    pub fn after_unknown_cluster(ttl_ms_max: u32) -> Self {
+        let (from, quarantine_ms) = (ClusterId::UNKNOWN, quarantine_ms(ttl_ms_max, 0));
+        let restored = Restored { from, lease_base: 0, revision_base: 0, quarantine_ms };
+        Self { token_floor: 0, restored }
+    }
 }
 
 /// Returns for how long a new cluster must grant nothing, in milliseconds, if no client of the old
@@ -73,7 +81,7 @@ pub fn quarantine_ms(ttl_ms: u32, silent_ms: u64) -> u32 {
 mod tests {
     use leasehold_core::backup::ShardContents;
     use leasehold_protocol::backup::BackupHeader;
-    use leasehold_protocol::ids::{ClusterId, LeaseId, Revision, ShardId, Token};
+    use leasehold_protocol::ids::{LeaseId, Revision, ShardId, Token};
     use leasehold_protocol::limits::TTL_MS_MAX;
     use leasehold_protocol::reply::BackupShard;
 

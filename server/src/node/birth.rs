@@ -15,7 +15,9 @@ use super::host::{Directory as _, Host};
 use super::setup::Setup;
 use crate::env::{Clock, Env};
 use crate::error::NodeError;
-use crate::identity::{Birth, BirthError, BirthTransport, Mint, build_unix_ms, found, join};
+use crate::identity::{
+    Birth, BirthError, BirthTransport, FirstStart, Mint, RestorePlan, build_unix_ms, found, join,
+};
 use crate::net::BirthService;
 use crate::raft::{Class, Peers};
 
@@ -59,7 +61,11 @@ impl<H: Host> Founding<H> {
         setup: &Setup,
         peers: Rc<Peers<H::Env>>,
     ) -> Result<BirthRecord, NodeError> {
-        let restore = self.dir.borrow().restore();
+        // Judged at the start: no cluster can be born without this node while it waits for the others.
+        let is_used = |file: &FirstStart| !file.is_valid(self.host.clock().wall_ms());
+        let may_replace_lost = setup.first_start.as_ref().is_some_and(is_used);
+        let wait = may_replace_lost.then(|| RestorePlan::after_unknown_cluster(setup.ttl_ms_max));
+        let restore = self.dir.borrow().restore().or(wait);
         let mint = || Mint {
             cluster: ClusterId(Rt::<H>::thread_rng().random()),
             wall_ms: self.host.clock().wall_ms(),
@@ -68,11 +74,14 @@ impl<H: Host> Founding<H> {
             restore,
         };
         let transport = PeerTransport(peers);
-        if self.joins(setup) {
+        let record = if self.joins(setup) {
             let nodes: Vec<NodeId> = setup.peers.keys().copied().collect();
-            return Ok(join(&self.birth, &self.dir, &transport, &nodes).await?);
-        }
-        Ok(found(&self.birth, &self.dir, &transport, mint).await?)
+            join(&self.birth, &self.dir, &transport, &nodes).await?
+        } else {
+            found(&self.birth, &self.dir, &transport, mint).await?
+        };
+        setup.first_start.iter().for_each(FirstStart::use_up);
+        Ok(record)
     }
 }
 

@@ -270,7 +270,7 @@ impl<H: Host> Running<H> {
             route: Box::new(self.router.own_route()),
             peers: Rc::clone(peers),
             shards: record.shards,
-            is_restored: record.restored.is_some(),
+            is_restored: record.is_restored(),
             enforcer: wiring.setup.enforcer.clone(),
             metrics: wiring.setup.metrics.handle(self.router.core() as u32),
             clock: host.clock(),

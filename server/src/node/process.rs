@@ -20,7 +20,7 @@ use crate::disk::sigbus;
 use crate::error::NodeError;
 use crate::exit::Exit;
 use crate::health::Profile;
-use crate::identity::{DataDir, DataDirError};
+use crate::identity::{DataDir, DataDirError, FirstStart};
 use crate::policy::Enforcer;
 use crate::raft::Timings;
 use crate::rt::executor::{self, Core, CorePlacement, ExecutorConfig, StartError};
@@ -114,6 +114,7 @@ fn setup(
         },
         peers: cluster.peers.iter().map(|(node, address)| (*node, address.to_string())).collect(),
         join: process.join,
+        first_start: process.first_start_file.as_deref().map(FirstStart::read),
         is_rolled_back: dir.is_rolled_back().map_err(DataDirError::from)?,
         token_floor: cluster.token_floor,
         boot: dir.boot(),

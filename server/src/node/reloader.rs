@@ -1,9 +1,10 @@
-//! Reads the node's files again at SIGHUP, and publishes what the node runs with afterwards.
+//! Reads the node's files again at SIGHUP, and its credentials also when they change. Publishes what the node runs with afterwards.
 //!
 //! Invariant: every change in these files is either applied, or reported in the log and to the cluster.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use leasehold_input::show;
 
@@ -15,7 +16,10 @@ use crate::config::Config;
 use crate::policy::Enforcer;
 use crate::raft::peers::seal;
 use crate::reload::Reload;
-use crate::tls::Tls;
+use crate::tls::{Follower, Tls};
+
+/// Interval between two looks at the credentials' files. Each look wakes an idle node.
+const LOOK_EVERY: Duration = Duration::from_secs(2);
 
 /// The settings in use, and the handles through which a reload changes them.
 pub(super) struct Reloader {
@@ -30,11 +34,15 @@ pub(super) struct Reloader {
     active: BTreeMap<String, Setting>,
     /// What the last reload could not apply.
     unapplied: Vec<String>,
+    /// Why the credentials' files could not be used when they were read last.
+    tls_problem: Option<String>,
+    follower: Option<Follower>,
 }
 
 impl Reloader {
     /// Publishes the settings with which the node starts, and follows reloads and the policy.
     pub(super) fn start(config: &Config, setup: &Setup, tls: Option<Tls>, signal: &Reload) {
+        let has_tls = tls.is_some();
         let shared = Arc::new(Mutex::new(Self::new(config, setup, tls)));
         let action = |run: fn(&mut Self)| {
             let shared = Arc::clone(&shared);
@@ -42,11 +50,22 @@ impl Reloader {
         };
         signal.add(action(Self::reload));
         setup.enforcer.on_change(action(Self::follow_policy));
+        if has_tls {
+            let look = action(Self::follow_credentials);
+            std::thread::spawn(move || {
+                loop {
+                    std::thread::sleep(LOOK_EVERY);
+                    look();
+                }
+            });
+        }
     }
 
     fn new(config: &Config, setup: &Setup, tls: Option<Tls>) -> Self {
         let mut reloader = Self {
             config: config.clone(),
+            tls_problem: None,
+            follower: tls.as_ref().map(|tls| Follower::new(tls.files())),
             tls,
             access: setup.access.clone(),
             enforcer: setup.enforcer.clone(),
@@ -77,6 +96,22 @@ impl Reloader {
         }
     }
 
+    fn follow_credentials(&mut self) {
+        let (Some(follower), Some(tls)) = (&mut self.follower, &self.tls) else { return };
+        if follower.has_changed(tls.files()) {
+            self.reload_credentials();
+            self.publish();
+        }
+    }
+
+    fn reload_credentials(&mut self) {
+        let problem = self.tls.as_ref().and_then(|tls| tls.reload(&self.metrics));
+        self.tls_problem = problem.map(|why| show::brief(&why));
+        if self.tls_problem.is_none() {
+            self.note_authorities();
+        }
+    }
+
     /// Applies what it can. Every client can read what it publishes, so only the log has details of
     /// the configuration and the permissions.
     fn reload(&mut self) {
@@ -88,10 +123,9 @@ impl Reloader {
         }
         now.need_restart.extend(self.changed_secrets());
         unapplied.extend(self.await_restart(now.need_restart));
-        match self.tls.as_ref().and_then(|tls| tls.with_crl(now.tls_crl).reload(&self.metrics)) {
-            Some(why) => unapplied.push(show::brief(&why)),
-            None => self.note_authorities(),
-        }
+        self.tls = self.tls.as_ref().map(|tls| tls.with_crl(now.tls_crl));
+        self.follower = self.tls.as_ref().map(|tls| Follower::new(tls.files()));
+        self.reload_credentials();
         if self.access.reload(&self.metrics, |digest| seal(&self.secret, digest)) {
             self.note([settings::permissions(&self.config, &self.access)]);
         } else {
@@ -147,6 +181,7 @@ impl Reloader {
         let shared = self.active.values().cloned().chain(trusted).collect();
         let is_ignored = settings::ignores_permissions(&self.config, &self.access, &self.enforcer);
         let mut unapplied = self.unapplied.clone();
+        unapplied.extend(self.tls_problem.clone());
         unapplied.extend(is_ignored.then(|| PERMISSIONS_IGNORED.to_owned()));
         let health = self.metrics.health();
         health.set_own_credential(self.tls.as_ref().map(Tls::own_credential));

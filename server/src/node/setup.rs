@@ -11,6 +11,7 @@ use super::open_files::limits_of_core;
 use crate::access::Access;
 use crate::admin::Metrics;
 use crate::health::Profile;
+use crate::identity::FirstStart;
 use crate::net::ConnectionLimits;
 use crate::policy::Enforcer;
 use crate::raft::{GroupSpec, Timings};
@@ -28,6 +29,8 @@ pub struct Setup {
     pub peers: BTreeMap<NodeId, String>,
     /// Whether it waits for admission instead of founding a cluster.
     pub join: bool,
+    /// Its `first-start-file`, if it has that key.
+    pub first_start: Option<FirstStart>,
     /// Whether its data directory was found to be an old image.
     pub is_rolled_back: bool,
     /// Value above which a new cluster's tokens start.

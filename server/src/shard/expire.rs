@@ -49,7 +49,8 @@ impl<E: Env> Shard<E> {
     /// Starts and ends the deadlines with this node's leadership, as long as the shard exists. Runs
     /// as one task.
     pub async fn run_leadership(self: Rc<Self>, beginning: impl Into<Beginning>) {
-        let beginning = beginning.into();
+        let beginning: Beginning = beginning.into();
+        self.is_restored.set(beginning.restored.is_some_and(|it| it.is_from_known_cluster()));
         self.recount_usage();
         loop {
             let leadership = self.group.leadership();

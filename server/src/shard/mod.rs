@@ -190,6 +190,8 @@ pub struct Shard<E: Env> {
     /// Signalled when there is a new watcher, waiter or stale read.
     watched: Notify,
     freshness: Freshness,
+    /// Whether the cluster was restored from a known one.
+    is_restored: Cell<bool>,
     stopping: Cell<bool>,
     /// Whether a `HandOver` is proposed and not yet answered.
     hands_over: Cell<bool>,
@@ -256,6 +258,7 @@ impl<E: Env> Shard<E> {
             notify_watchers_after_replies: Cell::new(false),
             watched: Notify::new(),
             freshness: Freshness::default(),
+            is_restored: Cell::new(true),
             stopping: Cell::new(false),
             hands_over: Cell::new(false),
             stepping: Cell::new(false),

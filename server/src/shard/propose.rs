@@ -34,7 +34,8 @@ impl<E: Env> Shard<E> {
         if let Err(code) = self.admit(&request) {
             return to.send(&error(code, self.why(code), NodeId(0), 0));
         }
-        if let Some(refusal) = self.quarantined(&request.command)
+        if let Some(refusal) =
+            self.quarantined(&request.command).or_else(|| self.protects_restore(&request.command))
             && self.leads().is_some()
         {
             return to.send(&refusal);
@@ -135,12 +136,14 @@ impl<E: Env> Shard<E> {
                 self.check_ttl(*ttl_ms)?;
                 return check_label(label).map(|_| ());
             }
-            Command::Cancel { .. } | Command::ReleaseAll { .. } | Command::Close { .. } => {
+            Command::Cancel { .. }
+            | Command::ReleaseAll { .. }
+            | Command::Close { .. }
+            | Command::EndQuarantine => {
                 return Ok(());
             }
             Command::Begin { .. }
             | Command::BeginRestored { .. }
-            | Command::EndQuarantine
             | Command::ShortenQuarantine { .. }
             | Command::HandOver
             | Command::RecordRemaining { .. }

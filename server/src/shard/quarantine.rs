@@ -1,4 +1,4 @@
-//! The first command of a shard, and the quarantine after a restore (docs/operate/restore.md).
+//! The first command of a shard, and the quarantine after a restore or a loss of all disks (docs/operate/restore.md).
 //!
 //! The state stores that nothing may be granted, and for how long. Each leader waits that long from
 //! the start of its term, and then ends the quarantine by a command in the same term. Meanwhile it
@@ -25,6 +25,8 @@ use crate::reply::error;
 const RETRY_AFTER_MS: u32 = 1_000;
 /// How often a leader records the remaining quarantine.
 const RECORD_EVERY: Duration = Duration::from_secs(10);
+
+const IF_FIRST: &str = "if it is the first with these files, run `leasehold end-quarantine`";
 
 /// How a shard begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,9 +68,30 @@ impl<E: Env> Shard<E> {
             return None;
         }
         let code = ErrorCode::QUARANTINED;
-        let text = code.text().trim_end_matches('.');
-        let message = format!("{text}: in {} s", self.quarantine_left().as_secs() + 1);
+        let left_s = self.quarantine_left().as_secs() + 1;
+        let message = if self.is_restored.get() {
+            format!("{}: in {left_s} s", code.text().trim_end_matches('.'))
+        } else {
+            format!("{} for {left_s} s; {IF_FIRST}", self.quarantine_reason())
+        };
         Some(error(code, message, NodeId(0), RETRY_AFTER_MS))
+    }
+
+    fn quarantine_reason(&self) -> &'static str {
+        if self.is_restored.get() {
+            "this cluster was restored: no key is granted until the old leases are over"
+        } else {
+            "this cluster may replace a lost one, whose clients still hold locks: no key is granted"
+        }
+    }
+
+    /// Returns the refusal of an operator's command to end the quarantine of a restore. The options of
+    /// `restore` shorten that one, and an installer must not end it by mistake.
+    pub(super) fn protects_restore(&self, command: &Command) -> Option<Reply> {
+        let ends = matches!(command, Command::EndQuarantine) && self.still_quarantined();
+        let text = "This cluster was restored from a backup, so its quarantine cannot be ended.";
+        let refusal = || error(ErrorCode::INTERNAL_COMMAND, text.to_owned(), NodeId(0), 0);
+        (ends && self.is_restored.get()).then(refusal)
     }
 
     /// Returns for how long no key is granted after a restore; zero only if keys are granted. The
@@ -96,10 +119,13 @@ impl<E: Env> Shard<E> {
     pub(super) fn set_quarantine(&self) {
         let quarantine_ms = self.state.borrow().quarantine_ms();
         if quarantine_ms > 0 {
+            let advice =
+                if self.is_restored.get() { String::new() } else { format!("; {IF_FIRST}") };
             tracing::warn!(
                 shard = self.id.0,
                 quarantine_ms,
-                "this cluster was restored: no key is granted until the old leases are over"
+                "{}{advice}",
+                self.quarantine_reason()
             );
             let wait = Duration::from_millis(u64::from(quarantine_ms));
             let now = self.clock.slow_now();

@@ -12,6 +12,7 @@
 //! it was made, but ends when the other side's certificate is revoked.
 
 mod credentials;
+mod follow;
 mod net;
 mod presented;
 mod revoked;
@@ -35,6 +36,7 @@ use crate::admin::{Counter, Metrics, OwnCredential};
 
 pub(crate) use self::credentials::check_private;
 pub use self::credentials::{CredentialsError, Expiry, Files, node_names};
+pub use self::follow::Follower;
 pub use self::net::{NodeNet, Reader, Writer, adopt};
 pub use self::presented::Presented;
 pub use self::revoked::{ListSummary, Revocations, RevokedBy};
@@ -106,6 +108,11 @@ impl Tls {
     #[must_use]
     pub fn with_crl(&self, crl: Option<PathBuf>) -> Self {
         Self { files: Files { crl, ..self.files.clone() }, ..self.clone() }
+    }
+
+    /// Returns the files that `reload` reads.
+    pub const fn files(&self) -> &Files {
+        &self.files
     }
 
     /// Reads the files again. Later handshakes use what they contain now; if they cannot be used, what

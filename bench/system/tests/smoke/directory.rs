@@ -245,7 +245,8 @@ fn members_change_and_edits_survive() {
     assert!(site.run("node add c --replace 3").contains("member replace 3 5 --peer c:7401"));
     site.has("nodes/b/config.toml", "[\"1=a:7401\", \"2=b:7401\", \"5=c:7401\"]");
     assert_eq!(site.read("nodes/c/crl.pem"), site.read("ca/crl.pem"));
-    assert_eq!(files(&site.path("nodes/c")).len(), files(&site.path("nodes/b")).len());
+    // A node that joins gets no `first-start`.
+    assert_eq!(files(&site.path("nodes/c")).len() + 1, files(&site.path("nodes/b")).len());
     site.run("node remove 1");
     for name in ["cluster.env", "clients/ops/env"] {
         site.has(name, "LEASEHOLD_ENDPOINTS='b:7400,c:7400'");

@@ -53,7 +53,7 @@ pub(super) use self::report::note;
 pub(super) use self::runner::run_partition;
 pub(super) use self::watch::{SETTLE, WITNESS_PATIENCE, code, remove};
 pub(super) use self::witness::Witness;
-use super::exit::{CliError, LOST};
+use super::exit::{CliError, LOST, NOT_ACQUIRED};
 use super::options::{Options, label, time, ttl};
 use super::request_events::RequestEvents;
 use super::waiting::{Place, Waiting};
@@ -117,6 +117,9 @@ pub(super) struct Args {
     /// exits sooner. Also sets the TTL
     #[arg(long, value_name = "TIME", value_parser = ttl, conflicts_with_all = ["ttl", "also"])]
     min_hold: Option<Duration>,
+    /// Exit with this code if another client holds the lock, or the wait for it times out
+    #[arg(long, short = 'E', value_name = "CODE", default_value_t = NOT_ACQUIRED)]
+    conflict_exit_code: u8,
     /// Deprecated: write a line to standard error for each position in the queue
     #[arg(long, hide = true)]
     show_place: bool,
@@ -201,6 +204,7 @@ pub(super) struct Job {
     /// Whether to write a line for each position in the queue, also without a terminal.
     pub(super) show_place: bool,
     pub(super) min_hold: Option<Duration>,
+    pub(super) conflict_exit_code: u8,
     pub(super) term: Term,
     pub(super) command: Vec<OsString>,
 }
@@ -362,8 +366,20 @@ enum Reply {
 
 pub(super) async fn run(options: &Options, args: Args) -> Result<ExitCode, CliError> {
     let Args { key, also, each, term, value, shared, show_place, min_hold, command, .. } = args;
-    let permits = args.permits.zip(args.of);
-    let job = Job { key, also, each, value, shared, permits, show_place, min_hold, term, command };
+    let (permits, conflict_exit_code) = (args.permits.zip(args.of), args.conflict_exit_code);
+    let job = Job {
+        key,
+        also,
+        each,
+        value,
+        shared,
+        permits,
+        show_place,
+        min_hold,
+        conflict_exit_code,
+        term,
+        command,
+    };
     run_job(options, job).await
 }
 
@@ -405,5 +421,5 @@ pub(super) async fn run_job(options: &Options, job: Job) -> Result<ExitCode, Cli
         release_on_request: job.term.release_on_request(),
         show_place: waiting.is_shown(),
     };
-    supervisor::run(&order, &job.command, grace, waiting).await
+    supervisor::run(&order, &job.command, grace, waiting, job.conflict_exit_code).await
 }

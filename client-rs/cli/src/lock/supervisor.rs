@@ -180,6 +180,7 @@ pub(super) async fn run(
     command: &[OsString],
     grace: Duration,
     waiting: Waiting,
+    conflict_exit_code: u8,
 ) -> Result<ExitCode, CliError> {
     let json = order.options.json;
     let mut signals = Signals::of(&PASSED_ON)?;
@@ -199,7 +200,11 @@ pub(super) async fn run(
         Some(Word::Failed { error, exit }) => {
             note_failure(json, &error);
             keeper.dismiss(GOODBYE_WAITING).await;
-            return Ok(ExitCode::from(exit));
+            return Ok(ExitCode::from(if exit == crate::exit::NOT_ACQUIRED {
+                conflict_exit_code
+            } else {
+                exit
+            }));
         }
         _ => {
             keeper.kill_tree().await;

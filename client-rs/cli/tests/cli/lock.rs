@@ -67,6 +67,12 @@ fn a_lock_that_is_held_is_not_acquired() {
         let seen = json!([output.status.code(), error["error"], [error["holder_token"]]]);
         seen == json!([120, "timed_out", server.tokens("k")])
     });
+    exits(&server, 0, &["lock", "k", "--try", "-E", "0", "--", "false"]);
+    exits(&server, 7, &["lock", "k", "--wait", "50ms", "--conflict-exit-code=7", "--", "true"]);
+    // Neither the command's own code nor an outage is a conflict.
+    exits(&server, 120, &["lock", "free", "-E", "0", "--", "sh", "-c", "exit 120"]);
+    let away = ["--endpoints", "127.0.0.1:1", "--timeout", "100ms"];
+    exits(&server, 122, &[&away[..], &["lock", "k", "--try", "-E", "0", "--", "true"]].concat());
     signal(&holder, Signal::TERM);
     assert_eq!(holder.wait().expect("it ends").code(), Some(143), "128 + SIGTERM");
     eventually("the lock is free", || server.tokens("k").is_empty());

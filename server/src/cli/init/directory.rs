@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{FlockOperation, flock};
 use tempfile::{NamedTempFile, TempPath};
 
+use super::kubernetes::{self, Namespace};
 use super::{CA, CONFIG, NODES, PERMISSIONS, REMOVED, at, edit};
 use crate::cli::cert;
 
@@ -131,6 +132,12 @@ impl Directory {
         if files.is_empty() {
             return files;
         }
+        if let Some(namespace) = Namespace::of(self) {
+            // Nodes follow their certificates and revocation lists by themselves.
+            let needs_restart = self.changes.keys().any(|path| path.ends_with(PERMISSIONS));
+            let restart = if needs_restart { namespace.roll_out() } else { String::new() };
+            return format!("give the pods their files:\n{}{restart}", namespace.apply(self));
+        }
         format!(
             "give each node its files, and reload it (`systemctl reload leaseholdd`, or \
              SIGHUP):\n{files}{}check with `leasehold status` that no node differs\n",
@@ -154,8 +161,15 @@ impl Directory {
         format!("if you have edited {CONFIG} on a node, keep that file and change only: {keys}\n")
     }
 
-    /// Writes all files under temporary names, and then renames them.
+    /// Writes the changes, and the files that follow from them.
     pub(super) fn commit(&mut self) -> Result<(), String> {
+        self.write()?;
+        kubernetes::follow(self)?;
+        self.write()
+    }
+
+    /// Writes all files under temporary names, and then renames them.
+    fn write(&mut self) -> Result<(), String> {
         for certificate in std::mem::take(&mut self.issued) {
             cert::record(&self.join(CA), &certificate)?;
         }

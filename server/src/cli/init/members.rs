@@ -13,6 +13,7 @@ use toml::Value;
 use super::delivery::{Delivery, retrying};
 use super::directory::Directory;
 use super::inherit::Differences;
+use super::kubernetes::{Namespace, pod_of};
 use super::node::Node;
 use super::nodes::{self, Host};
 use super::{
@@ -32,8 +33,9 @@ const LAST_ID: &str = "last-node-id";
 pub enum Member {
     /// Write a new node's files, and add its address to those of the nodes and clients
     Add {
-        /// The node's name or IP address. HOST:PORT uses that port and the next two
-        host: String,
+        /// The node's name or IP address. HOST:PORT uses that port and the next two. Omit it on
+        /// Kubernetes
+        host: Option<String>,
         /// Also remove this node, which may be on the same host
         #[arg(long, value_name = "ID")]
         replace: Option<u64>,
@@ -87,7 +89,9 @@ impl Member {
     pub fn run(&self) -> Result<String, Failure> {
         retrying(|| match self {
             Self::Add { host, replace, id, profile, place } => {
-                Cluster::open(place, *replace)?.add(&Host::parse(host)?, *id, *replace, profile)
+                let cluster = Cluster::open(place, *replace)?;
+                let host = cluster.new_host(host.as_deref(), *replace)?;
+                cluster.add(&host, *id, *replace, profile)
             }
             Self::Remove(Numbered { id, place }) => Cluster::open(place, Some(*id))?.remove(*id),
             Self::Renew(Numbered { id, place }) => Ok(Cluster::open(place, Some(*id))?.renew(*id)?),
@@ -143,6 +147,21 @@ impl Cluster {
         let peer = &self.peers[&id];
         let advertised = self.node(id).and_then(|node| node.text("client-advertise")?.parse().ok());
         advertised.unwrap_or_else(|| peer.with_port(peer.port() - 1))
+    }
+
+    /// Returns the host of a new node. A `StatefulSet` numbers its pods without gaps, so on Kubernetes
+    /// there is no choice.
+    fn new_host(&self, given: Option<&str>, old: Option<u64>) -> Result<Host, String> {
+        let given = given.map(Host::parse).transpose()?;
+        let Some(namespace) = Namespace::of(&self.dir) else {
+            return given.ok_or_else(|| "name the new node's HOST".to_owned());
+        };
+        let pod = old.map(|old| pod_of(&self.peers[&old])).transpose()?;
+        let host = namespace.host(pod.map_or(self.peers.len() as u32, |(pod, _)| pod))?;
+        match given {
+            Some(given) if given.0 != host.0 => Err(format!("the new node must be {}", host.0)),
+            _ => Ok(host),
+        }
     }
 
     fn add(
@@ -202,6 +221,18 @@ impl Cluster {
         if model.id.is_some() {
             set_mode(&own, 0o750)?;
         }
+        let verb = old.map_or_else(|| "add".to_owned(), |old| format!("replace {old}"));
+        let admit = format!("member {verb} {id} --peer {}", host.peer());
+        if let Some(namespace) = Namespace::of(&self.dir) {
+            let pod = format!("leasehold-{}", pod_of(host.client())?.0);
+            let start = match old {
+                Some(_) => namespace.kubectl(&format!("delete pvc/data-{pod} pod/{pod}")),
+                None => namespace.upgrade(&self.dir),
+            };
+            let (apply, admit) = (namespace.apply(&self.dir), admit + " --timeout 2m");
+            let admit = namespace.leasehold(&admit);
+            return Ok(format!("{text}start node {id}, and admit it:\n{apply}{start}{admit}"));
+        }
         let (name, installed) = (host.client().host(), model.installed().display());
         let how = match model.id {
             None => format!("give the container {name} the new files of {}", model.dir.display()),
@@ -210,9 +241,8 @@ impl Cluster {
             }
             Some(_) => format!("copy the files of {} to {installed} on {name}", own.display()),
         };
-        let verb = old.map_or_else(|| "add".to_owned(), |old| format!("replace {old}"));
         let _ = writeln!(text, "start node {id} with an empty data directory:\n  {how}");
-        let _ = writeln!(text, "admit it:\n  leasehold member {verb} {id} --peer {}", host.peer());
+        let _ = writeln!(text, "admit it:\n  leasehold {admit}");
         if let Some(old) = old.filter(|old| self.peers[old] != host.peer()) {
             text += &self.stop_step(old);
         }
@@ -284,8 +314,22 @@ impl Cluster {
         if self.peers.len() == 1 || self.nodes.iter().all(|node| node.id == Some(id)) {
             return Err(format!("node {id} is the only node").into());
         }
+        let (namespace, last_pod) = (Namespace::of(&self.dir), self.peers.len() as u32 - 1);
+        if namespace.is_some() && pod_of(&self.peers[&id])?.0 != last_pod {
+            let why = "a StatefulSet can give up only its last pod";
+            return Err(format!("{why}; remove the node of leasehold-{last_pod} instead").into());
+        }
         let (text, last_steps) = (self.change_members(Some(id), None)?, self.last_steps());
         self.dir.commit()?;
+        if let Some(namespace) = namespace {
+            let steps = [
+                namespace.leasehold(&format!("member remove {id}")),
+                namespace.apply(&self.dir),
+                namespace.upgrade(&self.dir),
+                namespace.kubectl(&format!("delete pvc/data-leasehold-{last_pod}")),
+            ];
+            return Ok(format!("{text}remove node {id}, and then its pod:\n{}", steps.concat()));
+        }
         self.move_away(id)?;
         Ok(format!(
             "{text}unless you have done so, remove the node from the cluster:\n  leasehold member \

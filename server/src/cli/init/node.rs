@@ -98,7 +98,7 @@ impl Node {
             let Some(name) = path.file_name().map(Path::new) else { continue };
             let is_new = !self.config.contains_key(key) && key == "tls-crl";
             if is_new
-                || !["tls-key", RESCUE_TOKEN].contains(&key.as_str())
+                || !["tls-key", "first-start-file", RESCUE_TOKEN].contains(&key.as_str())
                     && self.dir.join(name).is_file()
             {
                 files.insert(name.to_owned(), dir.read(&self.dir.join(name))?);

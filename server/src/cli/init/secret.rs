@@ -8,6 +8,7 @@ use clap::Parser;
 use leasehold_input::secret;
 
 use super::directory::Directory;
+use super::kubernetes::Namespace;
 use super::node::Node;
 use super::{CONFIG, Place, edit};
 use crate::cli::cert::{self, SECRET};
@@ -67,6 +68,9 @@ impl Secret {
                 }
                 let restart = restart_step(&dir, &[CONFIG]);
                 dir.commit()?;
+                if Namespace::of(&dir).is_some() {
+                    return Ok(restart);
+                }
                 Ok(format!("{restart}then delete {PREVIOUS} on each node\n"))
             }
             (false, true) => Err(format!(
@@ -116,6 +120,9 @@ fn keep_as_previous(dir: &mut Directory, nodes: &[Node]) -> Result<(), String> {
 }
 
 fn restart_step(dir: &Directory, files: &[&str]) -> String {
+    if let Some(namespace) = Namespace::of(dir) {
+        return format!("restart the nodes:\n{}{}", namespace.apply(dir), namespace.roll_out());
+    }
     let mut text = "one node at a time, give it its files, restart it, and run `leasehold status \
                     --wait-healthy`:\n"
         .to_owned();

@@ -44,8 +44,8 @@ pub(super) struct Lane {
     connects: Cell<u64>,
     /// Of the last attempt, and how many attempts in a row have ended so.
     rejection: Cell<(Option<Rejection>, u32)>,
-    /// Whether the last line of the log named a refusal.
-    logged_refusal: Cell<bool>,
+    /// Whether the log's line about the present failure named a refusal; `None` if there is no line.
+    logged_refusal: Cell<Option<bool>>,
     pub(super) closed_at: Cell<Option<MonoTime>>,
 }
 
@@ -171,7 +171,7 @@ impl<E: Env> Peers<E> {
         let reason = match self.dial(node, class, &addr, LOOK_UP_WAIT).await {
             Ok((connection, inbox)) => {
                 self.meet(&connection.info.identity);
-                if lane.failures.get() > 0 {
+                if lane.logged_refusal.take().is_some() {
                     tracing::info!(peer = node.0, lane = class.name(), "reached again");
                 }
                 lane.attempted(None);
@@ -195,8 +195,8 @@ impl<E: Env> Peers<E> {
         };
         // Logged only once until the peer is reached again, unless a later attempt finds the cause.
         let is_refusal = lane.rejection.get().0.is_some() || reason.contains("refuses this node");
-        if lane.failures.get() == 0 || (is_refusal && !lane.logged_refusal.get()) {
-            lane.logged_refusal.set(is_refusal);
+        if lane.logged_refusal.get() < Some(is_refusal) {
+            lane.logged_refusal.set(Some(is_refusal));
             tracing::warn!(peer = node.0, lane = class.name(), "not reached: {reason}");
         }
         let jitter = E::Rt::thread_rng().next_u32();

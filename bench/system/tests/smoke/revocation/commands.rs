@@ -1,7 +1,5 @@
 //! Under a policy, the commands for the directory of `init` take the cluster as the only truth.
 
-mod site;
-
 use std::fs;
 
 use leasehold_harness::bare::until;
@@ -10,9 +8,9 @@ use leasehold_harness::process::{beside_others, binary};
 use rustix::process::Signal;
 use serde_json::json;
 
-use self::site::{NOT_APPLIED, Site};
 use super::assert_has;
 use crate::init::{ended, succeeds, three_ports};
+use crate::site::{NOT_APPLIED, Site};
 
 const OVERRIDDEN: &str = "the access policy overrides the changed permissions file";
 

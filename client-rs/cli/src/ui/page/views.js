@@ -14,7 +14,7 @@ const HEALTH = {
   healthy: ["good", "Healthy"],
   degraded: ["warn", "Degraded"],
   full: ["bad", "Full"],
-  quarantined: ["warn", "Restored"],
+  quarantined: ["warn", "Quarantine"],
   no_majority: ["bad", "No quorum"],
 };
 

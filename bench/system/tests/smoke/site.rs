@@ -9,22 +9,22 @@ use leasehold_harness::process::{self, Process};
 use rustix::process::Signal;
 use tempfile::TempDir;
 
-use super::assert_has;
 use crate::init::{client, connected, ended, files, succeeds, three_ports};
+use crate::revocation::assert_has;
 
 /// `leaseholdd`'s exit code if the cluster has not confirmed a change.
-pub(super) const NOT_APPLIED: i32 = 18;
+pub(crate) const NOT_APPLIED: i32 = 18;
 
 /// The nodes run from `hosts`, and the operator's directory is `prod`. The tenant `ci` has an access
 /// token, of which `leaked` is a copy.
-pub(super) struct Site {
+pub(crate) struct Site {
     nodes: Vec<Process>,
     ports: Vec<u16>,
     home: TempDir,
 }
 
 impl Site {
-    pub(super) fn start(nodes: usize) -> Self {
+    pub(crate) fn start(nodes: usize) -> Self {
         let ports: Vec<_> = (0..nodes).map(|_| three_ports()).collect();
         let hosts: Vec<_> = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
         let home = tempfile::tempdir().expect("a directory");
@@ -37,20 +37,20 @@ impl Site {
         site
     }
 
-    pub(super) fn path(&self, name: &str) -> PathBuf {
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.home.path().join(name)
     }
 
     /// Returns a node's directory within `hosts` or `prod`.
-    pub(super) fn node(&self, id: usize) -> String {
+    pub(crate) fn node(&self, id: usize) -> String {
         format!("nodes/127.0.0.1-{}", self.ports[id - 1])
     }
 
-    pub(super) fn log(&self, id: usize) -> String {
+    pub(crate) fn log(&self, id: usize) -> String {
         fs::read_to_string(self.path(&format!("{id}.log"))).expect("text")
     }
 
-    pub(super) fn on_host(&self, id: usize, verb: &str) -> Command {
+    pub(crate) fn on_host(&self, id: usize, verb: &str) -> Command {
         connected(self.home.path(), &format!("{verb} --config hosts/{}/config.toml", self.node(id)))
     }
 
@@ -60,22 +60,22 @@ impl Site {
         Process::spawn(node).expect("it starts")
     }
 
-    pub(super) fn kill(&mut self, id: usize) {
+    pub(crate) fn kill(&mut self, id: usize) {
         self.nodes[id - 1].kill().expect("it ends");
     }
 
-    pub(super) fn revive(&mut self, id: usize) {
+    pub(crate) fn revive(&mut self, id: usize) {
         self.nodes[id - 1] = self.spawn(id);
     }
 
-    pub(super) fn await_health(&self) {
+    pub(crate) fn await_health(&self) {
         until("all nodes are healthy", || {
             self.ask("prod/clients/ops", "status --wait-healthy").0 == 0
         });
     }
 
     /// Gives a node files from a directory, reloads it, and waits until it logs `says`.
-    pub(super) fn install(&mut self, id: usize, from: &str, names: &[&str], says: &str) {
+    pub(crate) fn install(&mut self, id: usize, from: &str, names: &[&str], says: &str) {
         let (own, before) = (self.node(id), self.log(id).matches(says).count());
         for name in names {
             let [from, to] = [from, "hosts"].map(|dir| self.path(&format!("{dir}/{own}/{name}")));
@@ -85,27 +85,27 @@ impl Site {
         until(says, || self.log(id).matches(says).count() > before);
     }
 
-    pub(super) fn copy(&self, from: &str, to: &str) {
+    pub(crate) fn copy(&self, from: &str, to: &str) {
         let mut copy = Command::new("cp");
         copy.args(["-Rp", from, to]).current_dir(self.home.path());
         succeeds(copy);
     }
 
     #[track_caller]
-    pub(super) fn exits(&self, line: &str, expected: i32) -> String {
+    pub(crate) fn exits(&self, line: &str, expected: i32) -> String {
         let (code, text) = ended(connected(self.home.path(), line));
         assert_eq!(code, expected, "{line}: {text}");
         text
     }
 
     #[track_caller]
-    pub(super) fn run(&self, line: &str) -> String {
+    pub(crate) fn run(&self, line: &str) -> String {
         self.exits(line, 0)
     }
 
     /// The command must fail, and leave every file of `dir` as it was.
     #[track_caller]
-    pub(super) fn leaves_nothing(&self, dir: &str, line: &str, code: i32, why: &str) -> String {
+    pub(crate) fn leaves_nothing(&self, dir: &str, line: &str, code: i32, why: &str) -> String {
         let before = files(&self.path(dir));
         let text = self.exits(&format!("{line} --dir {dir}"), code);
         assert_has(&text, why);
@@ -113,12 +113,12 @@ impl Site {
         text
     }
 
-    pub(super) fn ask(&self, credentials: &str, line: &str) -> (i32, String) {
+    pub(crate) fn ask(&self, credentials: &str, line: &str) -> (i32, String) {
         client("bash", &self.path(credentials), line)
     }
 
     #[track_caller]
-    pub(super) fn operate(&self, line: &str) -> String {
+    pub(crate) fn operate(&self, line: &str) -> String {
         let (code, text) = self.ask("prod/clients/ops", line);
         assert_eq!(code, 0, "{line}: {text}");
         text
@@ -126,14 +126,14 @@ impl Site {
 
     /// Whether the cluster accepts these credentials.
     #[track_caller]
-    pub(super) fn admits(&self, credentials: &str) -> bool {
+    pub(crate) fn admits(&self, credentials: &str) -> bool {
         let (code, text) = self.ask(credentials, "whoami");
         assert!(code == 0 || text.contains("_refused"), "{text}");
         code == 0
     }
 
     /// Returns the command line with a client's credentials.
-    pub(super) fn command(&self, credentials: &str, line: &str) -> Command {
+    pub(crate) fn command(&self, credentials: &str, line: &str) -> Command {
         let mut shell = Command::new("sh");
         shell.args(["-c", &format!(r#". ./env && exec "$0" {line}"#)]);
         shell.arg(process::binary("leasehold").expect("it is built"));
@@ -143,7 +143,7 @@ impl Site {
 
     /// Runs a script before the next `leasehold policy apply` from `prod`, which follows unless
     /// the script exits.
-    pub(super) fn before_next_apply(&self, script: &str) {
+    pub(crate) fn before_next_apply(&self, script: &str) {
         let (env, once) = (self.path("prod/clients/ops/env"), self.path("once"));
         fs::write(&once, "").expect("written");
         let plain = fs::read_to_string(self.path("hosts/clients/ops/env")).expect("text");

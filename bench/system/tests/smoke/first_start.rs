@@ -1,0 +1,72 @@
+//! Nodes that have lost all their disks grant nothing while the old locks may be valid.
+
+use std::fs;
+
+use leasehold_harness::bare::until;
+use leasehold_harness::process::beside_others;
+
+use crate::init::ended;
+use crate::revocation::assert_has;
+use crate::site::Site;
+
+const LOCK: &str = "lock ci/job --try -- true";
+
+fn lose_all_disks(site: &mut Site, nodes: usize) {
+    (1..=nodes).for_each(|id| site.kill(id));
+    for id in 1..=nodes {
+        fs::remove_dir_all(site.path(&format!("hosts/{}/data", site.node(id)))).expect("removed");
+        site.revive(id);
+    }
+}
+
+fn await_quarantine(site: &Site) {
+    until("it waits", || site.ask("leaked", LOCK).1.contains("run `leasehold end-quarantine`"));
+}
+
+#[test]
+#[ignore = "slow"]
+fn slow_only_the_first_cluster_with_the_same_files_grants_at_once() {
+    let _slot = beside_others();
+    let mut site = Site::start(3);
+    assert_eq!(site.ask("leaked", LOCK).0, 0);
+    assert_has(&site.operate("end-quarantine"), "grants locks already");
+    lose_all_disks(&mut site, 3);
+    await_quarantine(&site);
+    let (code, status) = site.ask("prod/clients/ops", "status --json");
+    assert!(code == 122 && status.contains("quarantined"), "{status}");
+    assert_has(&site.ask("leaked", "end-quarantine").1, "needs admin");
+    assert_has(&site.operate("end-quarantine"), "from now on");
+    assert_eq!(site.ask("leaked", LOCK).0, 0);
+}
+
+#[test]
+#[ignore = "slow"]
+fn slow_a_file_that_the_node_cannot_delete_expires_and_a_restore_keeps_its_quarantine() {
+    let _slot = beside_others();
+    let mut site = Site::start(1);
+    let own = site.path(&format!("hosts/{}", site.node(1)));
+    site.operate(&format!("backup create {}", site.path("backup").display()));
+    fs::write(own.join("first-start"), "1700000000\n").expect("written");
+    lose_all_disks(&mut site, 1);
+    await_quarantine(&site);
+
+    site.kill(1);
+    fs::remove_dir_all(own.join("data")).expect("removed");
+    assert_eq!(ended(site.on_host(1, "restore --from backup")).0, 0);
+    site.revive(1);
+    assert_has(&site.ask("prod/clients/ops", "end-quarantine --timeout 1m").1, "cannot be ended");
+    assert_has(&site.ask("leaked", LOCK).1, "restored from a backup");
+}
+
+#[test]
+#[ignore = "slow"]
+fn slow_doctor_says_how_to_protect_an_older_configuration() {
+    let _slot = beside_others();
+    let site = Site::start(1);
+    let advice = "set first-start-file";
+    assert!(!ended(site.on_host(1, "doctor")).1.contains(advice));
+    let config = site.path(&format!("hosts/{}/config.toml", site.node(1)));
+    let text = fs::read_to_string(&config).expect("text");
+    fs::write(config, text.replace("first-start-file", "# ")).expect("written");
+    assert_has(&ended(site.on_host(1, "doctor")).1, advice);
+}
