@@ -64,7 +64,7 @@ dist: $(DIST_TOOLS)/installed ## Builds archives, deb and rpm packages, the whee
 shipped: $(DIST_TOOLS)/installed ## Builds only the leaseholdd of `make dist`, optimised with a profile, into target/nodes.
 	PATH="$(DIST_TOOLS)/bin:$$PATH" server/deploy/nodes.sh
 
-test-dist: dist ## Installs and uses them, in containers and from git, or ONLY=PATTERN; needs root and Debian.
+test-dist: dist previous-release ## Installs and uses them, in containers and from git, or ONLY=PATTERN; needs root and Debian.
 	$(DIST_TOOLS)/bin/python -m unittest discover -v -s server/deploy/tests $(if $(ONLY),-k $(ONLY))
 
 $(DIST_TOOLS)/installed: server/deploy/requirements.txt
@@ -131,8 +131,9 @@ previous-release: build
 	FEATURES=$(if $(filter 36b3356%,$(RELEASE)),$(FEATURES:leasehold-system/%=leasehold-bench/%),$(FEATURES)) \
 		bench/system/tests/upgrade/build-release.sh $(RELEASE) $(RELEASE_DIR)
 
-lint: target/tools/python/installed target/tools/js/installed ## Lints new files in all languages; needs Python, npm, a JDK and Go.
+lint: target/tools/python/installed target/tools/js/installed ## Lints new files in all languages; needs Python, npm, Helm, a JDK and Go.
 	target/tools/python/bin/python .ci/lint.py --features leasehold-system/s3 $(ARGS)
+	PATH="$(CURDIR)/target/tools/helm/bin:$$PATH" server/deploy/check-chart.sh
 	$(MAKE) -C client-c/java lint
 	$(MAKE) -C client-rs/grpc/go lint
 	$(MAKE) -C bench/porcupine lint

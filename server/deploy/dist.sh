@@ -195,6 +195,8 @@ for_each_machine strip_all
 for_each_machine jars
 for_each_machine pack
 cp "$deploy"/{Dockerfile,compose.yaml,kubernetes.yaml,rollout.sh,seccomp.json} "$out"
+tar -C "$deploy" --dereference --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$SOURCE_DATE_EPOCH" \
+    --transform 's,^chart,leasehold,' -c chart | compress >"${out}leasehold-$VERSION.tgz"
 install -m 644 "$(python3 -m certifi)" "$out/ca-certificates.crt"
 
 cd "$out"

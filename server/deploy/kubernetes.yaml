@@ -1,10 +1,15 @@
-# Three nodes with TLS. All pods have the same files, and each finds its id by its host name:
-#
-#   leaseholdd init --shared leasehold-{0,1,2}.leasehold.NAMESPACE.svc
-#   kubectl -n NAMESPACE create secret generic leasehold --from-file=leasehold/nodes/all
-#   kubectl -n NAMESPACE apply -f kubernetes.yaml
-#
-# A change of the image or of the secret takes effect with `./rollout.sh -n NAMESPACE`.
+# Three nodes with TLS, without Helm. docs/operate/kubernetes.md says how to use this file.
+# Generated from the chart by server/deploy/manifest.sh.
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: leasehold
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: { app.kubernetes.io/name: leasehold }
+---
 apiVersion: v1
 kind: Service
 metadata:
@@ -19,14 +24,41 @@ spec:
     - { name: peer, port: 7401 }
     - { name: metrics, port: 7402 }
 ---
-apiVersion: policy/v1
-kind: PodDisruptionBudget
+# An address that outlasts the pod. With a pod's own, a DNS cache keeps two replaced pods apart.
+apiVersion: v1
+kind: Service
 metadata:
-  name: leasehold
+  name: leasehold-0
 spec:
-  maxUnavailable: 1
-  selector:
-    matchLabels: { app.kubernetes.io/name: leasehold }
+  publishNotReadyAddresses: true
+  selector: { statefulset.kubernetes.io/pod-name: leasehold-0 }
+  ports:
+    - { name: client, port: 7400 }
+    - { name: peer, port: 7401 }
+---
+# An address that outlasts the pod. With a pod's own, a DNS cache keeps two replaced pods apart.
+apiVersion: v1
+kind: Service
+metadata:
+  name: leasehold-1
+spec:
+  publishNotReadyAddresses: true
+  selector: { statefulset.kubernetes.io/pod-name: leasehold-1 }
+  ports:
+    - { name: client, port: 7400 }
+    - { name: peer, port: 7401 }
+---
+# An address that outlasts the pod. With a pod's own, a DNS cache keeps two replaced pods apart.
+apiVersion: v1
+kind: Service
+metadata:
+  name: leasehold-2
+spec:
+  publishNotReadyAddresses: true
+  selector: { statefulset.kubernetes.io/pod-name: leasehold-2 }
+  ports:
+    - { name: client, port: 7400 }
+    - { name: peer, port: 7401 }
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -34,7 +66,6 @@ metadata:
   name: leasehold
 spec:
   serviceName: leasehold
-  # This number does not change the cluster's members; `leasehold member` does.
   replicas: 3
   # A new cluster begins only when all its nodes run.
   podManagementPolicy: Parallel
@@ -50,8 +81,14 @@ spec:
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 7400
+        runAsGroup: 7400
+        fsGroup: 7400
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: { type: RuntimeDefault }
       affinity:
-        # One pod on each machine. Remove this to try it on fewer than three.
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
             - topologyKey: kubernetes.io/hostname
@@ -64,19 +101,26 @@ spec:
           whenUnsatisfiable: ScheduleAnyway
           labelSelector:
             matchLabels: { app.kubernetes.io/name: leasehold }
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 7400
-        runAsGroup: 7400
-        fsGroup: 7400
-        fsGroupChangePolicy: OnRootMismatch
-        # For io_uring instead of epoll, copy seccomp.json to /var/lib/kubelet/seccomp/leasehold.json on
-        # each machine, and use { type: Localhost, localhostProfile: leasehold.json }.
-        seccompProfile: { type: RuntimeDefault }
       containers:
         - name: leaseholdd
           image: leasehold:0.5.0
-          args: [start, --config=/etc/leasehold/config.toml, "--admin-listen=0.0.0.0:7402", "--zone=$(ZONE)"]
+          securityContext:
+            allowPrivilegeEscalation: false
+            capabilities: { drop: [ALL] }
+            readOnlyRootFilesystem: true
+          args:
+            - start
+            - --config=/etc/leasehold/config.toml
+            - --admin-listen=0.0.0.0:7402
+            - --zone=$(ZONE)
+            # Without this file, pods that have lost all their volumes wait for the old locks to expire.
+            - --first-start-file=/etc/leasehold/first-start
+          livenessProbe:
+            httpGet: { path: /livez, port: metrics }
+            timeoutSeconds: 5
+          readinessProbe:
+            httpGet: { path: /readyz, port: metrics }
+            periodSeconds: 2
           env:
             # Empty unless Kubernetes copies this label from the machine to the pod.
             - name: ZONE
@@ -86,26 +130,18 @@ spec:
             - { name: client, containerPort: 7400 }
             - { name: peer, containerPort: 7401 }
             - { name: metrics, containerPort: 7402 }
-          livenessProbe:
-            httpGet: { path: /livez, port: metrics }
-            timeoutSeconds: 5
-          readinessProbe:
-            httpGet: { path: /readyz, port: metrics }
-            periodSeconds: 2
-          # No CPU limit: a node that reaches one pauses for up to 100 ms at a time.
           resources:
-            requests: { cpu: 500m, memory: 512Mi }
-            limits: { memory: 512Mi }
-          securityContext:
-            allowPrivilegeEscalation: false
-            capabilities: { drop: [ALL] }
-            readOnlyRootFilesystem: true
+            limits:
+              memory: 512Mi
+            requests:
+              cpu: 500m
+              memory: 512Mi
           volumeMounts:
             - { name: files, mountPath: /etc/leasehold, readOnly: true }
             - { name: data, mountPath: /var/lib/leasehold }
       volumes:
         - name: files
-          # 0440. A node refuses keys that everybody can read.
+          # 0440. Leasehold refuses keys that everybody can read.
           secret: { secretName: leasehold, defaultMode: 288 }
   volumeClaimTemplates:
     - metadata:

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Restarts the pods of kubernetes.yaml one at a time, with the current image and secret. The pods are
+# Restarts the nodes' pods one at a time, with the current image and secret. The pods are
 # evicted, so the API server refuses every step that the disruption budget does not allow. A pod also
 # stays while its /stopz says that the quorum needs it, as when two other pods cannot reach each other.
 #
@@ -24,13 +24,19 @@ retry() {
     done
 }
 
-# may_stop POD: a pod that is not ready is not needed, and one before 0.4.0 has no /stopz.
+# page POD ROUTE
+page() { "${kubectl[@]}" get --raw "/api/v1/namespaces/$namespace/pods/$1:7402/proxy/$2" 2>&1; }
+
+# may_stop POD: a pod that is not ready may need this change as its repair, and one before 0.4.0 has no /stopz.
 may_stop() {
     local state answer
     state=$(get "pod/$1" "$ready") || return
     [[ $state = True && -z ${SKIP_STOPZ:-} ]] || return 0
-    answer=$("${kubectl[@]}" get --raw "/api/v1/namespaces/$namespace/pods/$1:7402/proxy/stopz" 2>&1) ||
-        [[ $answer == *"(NotFound)"* ]] || { echo "its /stopz does not agree; see leasehold status: $answer"; return 1; }
+    if answer=$(page "$1" stopz) || [[ $answer == *"(NotFound)"* ]]; then return; fi
+    echo "its /stopz does not agree: $answer"
+    # kubectl does not show the text of a refusal.
+    page "$1" metrics | grep -E '^leasehold_(problem|nodes_may_fail|peer_silence_seconds)'
+    return 1
 }
 
 # evict POD UID: succeeds also if somebody else has replaced the pod.

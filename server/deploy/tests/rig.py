@@ -42,8 +42,8 @@ def run(*command, code=0, merged=False, **options):
     return result.stdout + (result.stderr if merged or result.returncode else "")
 
 
-def until(what, happened):
-    deadline = time.monotonic() + 90
+def until(what, happened, seconds=90):
+    deadline = time.monotonic() + seconds
     while not happened():
         assert time.monotonic() < deadline, f"it did not happen: {what}"
         time.sleep(0.2)

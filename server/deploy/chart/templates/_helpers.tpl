@@ -1,0 +1,59 @@
+{{- define "leasehold.image" -}}
+{{ .Values.image | default (print "leasehold:" .Chart.AppVersion) }}
+{{- end }}
+
+{{/* The part of a pod's spec that all pods share. It passes the `restricted` Pod Security Standard. */}}
+{{- define "leasehold.pod" -}}
+automountServiceAccountToken: false
+enableServiceLinks: false
+{{- range $key := list "imagePullSecrets" "nodeSelector" "tolerations" "priorityClassName" }}
+{{- with get $.Values $key }}
+{{ $key }}: {{ toJson . }}
+{{- end }}
+{{- end }}
+securityContext:
+  runAsNonRoot: true
+  runAsUser: 7400
+  runAsGroup: 7400
+  fsGroup: 7400
+  fsGroupChangePolicy: OnRootMismatch
+  {{- with .Values.seccompProfile }}
+  seccompProfile: { type: Localhost, localhostProfile: {{ quote . }} }
+  {{- else }}
+  seccompProfile: { type: RuntimeDefault }
+  {{- end }}
+{{- end }}
+
+{{/* The same for a container. */}}
+{{- define "leasehold.container" -}}
+image: {{ include "leasehold.image" . }}
+securityContext:
+  allowPrivilegeEscalation: false
+  capabilities: { drop: [ALL] }
+  readOnlyRootFilesystem: true
+{{- end }}
+
+{{/* The volume with the files of a Secret. */}}
+{{- define "leasehold.files" -}}
+volumes:
+  - name: files
+    # 0440. Leasehold refuses keys that everybody can read.
+    secret: { secretName: {{ . }}, defaultMode: 288 }
+{{- end }}
+
+{{/* The spec of a pod that runs `command` as the client `ops`. */}}
+{{- define "leasehold.ops" -}}
+{{ include "leasehold.pod" .root }}
+terminationGracePeriodSeconds: 1
+containers:
+  - name: leasehold
+    {{- include "leasehold.container" .root | nindent 4 }}
+    command: {{ toJson .command }}
+    envFrom:
+      - configMapRef: { name: leasehold-client-ops }
+    resources:
+      requests: { cpu: 10m, memory: 32Mi }
+    volumeMounts:
+      - { name: files, mountPath: /etc/leasehold, readOnly: true }
+{{ include "leasehold.files" "leasehold-client-ops" }}
+{{- end }}
