@@ -11,7 +11,7 @@ use leasehold_harness::pipe::Pipe;
 use leasehold_harness::process;
 use leasehold_harness::sickness::Sickness;
 use leasehold_harness::skip;
-use leasehold_protocol::reply::{Role, ShardStatus};
+use leasehold_protocol::reply::{NodeStatus, Role};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -91,8 +91,11 @@ fn no_node_may_stop_while_some_shards_count_a_dead_newcomer() {
     let added = cluster.cli(&["member", "add", &id, "--peer", &peer, "--no-wait"]);
     assert!(added.status.success(), "{}", added.text());
     // Shard 0 changes last, a few milliseconds later, so this loop does not sleep.
-    let (began, votes) = (Instant::now(), |shard: &ShardStatus| shard.role == Role::Follower);
-    while !cluster.status_of(new).is_ok_and(|status| status.shards.iter().any(votes)) {
+    let began = Instant::now();
+    let votes = |node: &NodeStatus| {
+        node.node.0 == new && node.shards.iter().any(|shard| shard.role == Role::Follower)
+    };
+    while !cluster.status_of(new).is_ok_and(|status| status.nodes.iter().any(votes)) {
         assert!(began.elapsed() < PATIENCE, "it never votes");
     }
     cluster.kill(new).expect("killed");
