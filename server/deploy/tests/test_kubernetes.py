@@ -32,6 +32,8 @@ class RealKubernetes(WithPodman):
         self.build_images(state / "images.tar")
         cluster = self.enterContext(Kubernetes(state, machines=5))
         programs = self.unpack("leasehold") / "bin"
+        # podman cleans up after the cluster has ended, where it has worked.
+        self.addCleanup(vars(self).update, enter=self.enter, environment=self.environment)
         self.enter = cluster.enter
         self.environment = {**cluster.environment, "PATH": f"{programs}:{cluster.environment['PATH']}"}
         for file in [built("leasehold-*.tgz"), DIST / "rollout.sh"]:
@@ -188,7 +190,7 @@ class RealKubernetes(WithPodman):
         self.kubectl("create -f -", input=manual(RECIPES, "Elect one leader among a Deployment's pods"))
         job = manual(RECIPES, "Run a CronJob once").replace("0 3 * * *", "* * * * *")
         self.kubectl("create -f -", input=f"{job}---\n{job.replace('name: nightly', 'name: twin')}")
-        until("one leads", lambda: logs("app=scheduler").split().count("elected") == 1)
+        until("one leads", lambda: logs("app=scheduler").splitlines().count("I lead") == 1)
         jobs = "batch.kubernetes.io/job-name"
 
         def have_both_ended():
@@ -206,5 +208,5 @@ class RealKubernetes(WithPodman):
         config.write_text(config.read_text().replace("join = true", ""))
         self.shell("leaseholdd kubernetes --dir leasehold; kubectl -n locks apply -f leasehold/kubernetes/secrets")
         self.shell(manual(CHANGES, "Restore"))
-        until("it is restored", lambda: "5 of 5" in self.ops("status", code=None))
+        until("it is restored", lambda: "QUARANTINE" in self.ops("status", code=None))
         self.assertIn("restored from a backup", self.ops("end-quarantine", code=None))
