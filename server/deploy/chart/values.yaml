@@ -33,7 +33,7 @@ seccompProfile: ""
 # while one is down.
 updateStrategy: OnDelete
 
-# Starts the pods without their nodes, for `leaseholdd restore` and `recover`.
+# Starts the pods without their nodes, for `leaseholdd restore`.
 maintenance: false
 
 # A pod for `kubectl exec deploy/leasehold-ops -- leasehold …`, with an administrator's credential.

@@ -60,7 +60,9 @@ pub(crate) async fn episode(cluster: &Rc<Cluster>, seed: u64) {
     }
     SimRt::sleep(GAP_MAX).await;
     for harm in harms {
-        end(cluster, harm);
+        if let Harm::OneWayLink(from, to) = harm {
+            cluster.heal_link((cluster.machine(from).domain, cluster.machine(to).domain));
+        }
     }
     SimRt::sleep(SETTLE).await;
     cluster.hamper(false);
@@ -82,27 +84,26 @@ fn draw(cluster: &Cluster, leader: u64) -> Harm {
     }
 }
 
-fn begin(cluster: &Cluster, harm: Harm, time: Duration) {
+fn begin(cluster: &Rc<Cluster>, harm: Harm, time: Duration) {
     match harm {
         Harm::Dead(node) => cluster.crash(&cluster.machine(node), Death::Killed, time),
-        Harm::HungDisk(node) => {
-            let hung = SimDiskConfig { sync_min: time, sync_max: time, ..cluster.params.disk };
-            cluster.machine(node).disks.borrow().iter().for_each(|disk| disk.set_config(hung));
-        }
+        Harm::HungDisk(node) => drop(SimRt::spawn(hang(cluster.clone(), node, time))),
         Harm::OneWayLink(from, to) => {
             cluster.cut_link((cluster.machine(from).domain, cluster.machine(to).domain));
         }
     }
 }
 
-fn end(cluster: &Cluster, harm: Harm) {
-    match harm {
-        Harm::Dead(_) => {}
-        Harm::HungDisk(node) => cluster.machine(node).mend_disk(cluster.params.disk),
-        Harm::OneWayLink(from, to) => {
-            cluster.heal_link((cluster.machine(from).domain, cluster.machine(to).domain));
-        }
+/// A sync cannot be cut short, so each takes what is left of the time.
+async fn hang(cluster: Rc<Cluster>, node: u64, mut left: Duration) {
+    let machine = cluster.machine(node);
+    while !left.is_zero() {
+        let hung = SimDiskConfig { sync_min: left, sync_max: left, ..cluster.params.disk };
+        machine.disks.borrow().iter().for_each(|disk| disk.set_config(hung));
+        SimRt::sleep(PROBE_EVERY).await;
+        left = left.saturating_sub(PROBE_EVERY);
     }
+    machine.mend_disk(cluster.params.disk);
 }
 
 /// Starts a transfer, to a named node or to any.

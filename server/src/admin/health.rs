@@ -87,6 +87,8 @@ struct Shard {
     reports: AtomicU64,
     reports_sampled: AtomicU64,
     silent_samples: AtomicU32,
+    /// Samples since this node was last part of a majority.
+    leaderless_samples: AtomicU32,
 }
 
 /// The health cells of this process.
@@ -234,12 +236,17 @@ impl Health {
         cell.quarantine_ms.store(report.quarantine.as_millis() as u64, Ordering::Relaxed);
         cell.is_full.store(report.is_full, Ordering::Relaxed);
         cell.is_stuck.store(report.is_stuck, Ordering::Relaxed);
+        // Even a leader that cannot commit renews leases.
+        if report.leader.is_some() || report.is_stuck {
+            cell.leaderless_samples.store(0, Ordering::Relaxed);
+        }
         cell.reports.fetch_add(1, Ordering::Release);
     }
 
     /// Counts for how many samples each shard has sent no report; called once a second.
     pub(super) fn sample(&self) {
         for shard in &self.shards {
+            shard.leaderless_samples.fetch_add(1, Ordering::Relaxed);
             let reports = shard.reports.load(Ordering::Acquire);
             if reports == shard.reports_sampled.swap(reports, Ordering::Relaxed) {
                 shard.silent_samples.fetch_add(1, Ordering::Relaxed);
@@ -271,14 +278,11 @@ impl Health {
         reasons
     }
 
-    /// Returns whether this node is part of a majority in any shard. Even one that cannot commit renews
-    /// leases.
+    /// Returns whether this node was lately part of a majority in any shard. An election is no reason
+    /// to let it stop.
     pub(super) fn serves_a_shard(&self) -> bool {
-        let serves = |shard: &Shard| {
-            let is_led = shard.leader.load(Ordering::Relaxed) != 0;
-            let reports = shard.silent_samples.load(Ordering::Relaxed) < SILENT_SAMPLES_MAX;
-            reports && (is_led || shard.is_stuck.load(Ordering::Relaxed))
-        };
+        let serves =
+            |shard: &Shard| shard.leaderless_samples.load(Ordering::Relaxed) < SILENT_SAMPLES_MAX;
         self.phase() == Phase::Running && self.shards.iter().any(serves)
     }
 
@@ -447,12 +451,19 @@ mod tests {
 
     #[test]
     fn a_node_serves_as_long_as_one_shard_has_a_majority() {
-        let health = health(&ShardReport { leader: None, ..GOOD });
-        assert!(health.serves_a_shard());
-        health.report(0, &ShardReport { leader: None, is_stuck: true, ..GOOD });
-        assert!(health.serves_a_shard(), "it renews leases");
-        health.report(0, &ShardReport { leader: None, ..GOOD });
-        assert!(!health.serves_a_shard());
+        let leaderless = ShardReport { leader: None, ..GOOD };
+        let health = health(&leaderless);
+        let serves_after = |samples, report: &ShardReport| {
+            for _ in 0..samples {
+                health.sample();
+                health.report(0, report);
+            }
+            health.serves_a_shard()
+        };
+        assert!(serves_after(9, &GOOD));
+        assert!(serves_after(9, &ShardReport { is_stuck: true, ..leaderless }), "it renews leases");
+        assert!(serves_after(1, &leaderless), "an election");
+        assert!(!serves_after(SILENT_SAMPLES_MAX, &leaderless));
     }
 
     #[test]

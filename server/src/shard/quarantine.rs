@@ -88,7 +88,9 @@ impl<E: Env> Shard<E> {
     /// Returns the refusal of an operator's command to end the quarantine of a restore. The options of
     /// `restore` shorten that one, and an installer must not end it by mistake.
     pub(super) fn protects_restore(&self, command: &Command) -> Option<Reply> {
-        let ends = matches!(command, Command::EndQuarantine) && self.still_quarantined();
+        // The command that begins the quarantine may still be on its way.
+        let is_pending = || self.still_quarantined() || !self.state.borrow().begun();
+        let ends = matches!(command, Command::EndQuarantine) && is_pending();
         let text = "This cluster was restored from a backup, so its quarantine cannot be ended.";
         let refusal = || error(ErrorCode::INTERNAL_COMMAND, text.to_owned(), NodeId(0), 0);
         (ends && self.is_restored.get()).then(refusal)

@@ -31,7 +31,7 @@ fn every_change_reaches_the_secrets_and_the_values() {
     assert_has(&run("init --kubernetes locks --tenant My_App --token"), "helm -n locks install");
     assert_has(&read(home, "values.yaml"), "members: 3\n");
     assert_has(&read(home, "secrets/leasehold-gateway.yaml"), "gateway-key.pem");
-    let tenant = || read(home, "secrets/leasehold-client-my-app.yaml");
+    let tenant = || read(home, "secrets/leasehold-client-my-app-0e86b84b.yaml");
     assert_has(&tenant(), "LEASEHOLD_ACCESS_TOKEN_FILE: /etc/leasehold/token");
     let mut nodes = read(home, "secrets/leasehold.yaml");
     assert!(!nodes.contains("first-start") && !nodes.contains("ca-key"), "{nodes}");
@@ -68,6 +68,7 @@ fn the_nodes_of_the_released_manifest_move_to_their_own_services() {
     let config = fs::read_to_string(home.join("leasehold/nodes/all/config.toml")).expect("text");
     assert!(config.contains("3=leasehold-2.locks.svc:7401") && !config.contains(".leasehold."));
     assert_has(&read(home, "secrets/leasehold-client-ops.yaml"), "leasehold-0.locks.svc:7400,");
+    assert_has(&read(home, "secrets/leasehold-gateway.yaml"), "gateway-key.pem");
 
     exits(home, "init --shared a b c --dir other", 0);
     assert_has(&exits(home, "kubernetes --dir other", 2), "not like leasehold-0.NAMESPACE.svc");

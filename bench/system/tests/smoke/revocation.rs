@@ -117,8 +117,30 @@ impl Site {
     }
 
     fn publish(&self, list: impl AsRef<[u8]>) {
-        self.write("crl", list);
-        self.write("config.toml", format!("tls-crl = '{}'", self.keys.path("crl").display()));
+        self.publish_as("crl", list);
+    }
+
+    /// A node learns of another file only at a reload.
+    fn publish_as(&self, name: &str, list: impl AsRef<[u8]>) {
+        self.write(name, list);
+        self.write("config.toml", format!("tls-crl = '{}'", self.keys.path(name).display()));
+    }
+
+    /// Restarts a node on its own copies of these files, `own-NAME`. It would follow the shared ones.
+    fn set_apart(&self, cluster: &mut Cluster, id: u64, names: &[&str]) {
+        let shared = cluster.command(id).expect("a command");
+        let mut args: Vec<_> =
+            shared.get_args().map(|it| it.to_string_lossy().into_owned()).collect();
+        for name in names {
+            let own = format!("own-{name}");
+            fs::copy(self.keys.path(name), self.keys.path(&own)).expect("copied");
+            args = args.iter().map(|arg| arg.replace(name, &own)).collect();
+        }
+        let mut command = Command::new(shared.get_program());
+        command.args(args);
+        cluster.terminate(id, PATIENCE).expect("it ends");
+        cluster.spawn_as(id, command).expect("started");
+        cluster.wait_ready(PATIENCE).expect("ready");
     }
 
     fn start(&self, nodes: u64, permissions: Option<String>) -> Cluster {
@@ -292,6 +314,7 @@ fn slow_a_revoked_node_is_cut_off_until_it_has_a_new_certificate() {
     let (_slot, site) = (process::beside_others(), Site::new());
     let mut cluster = site.start(3, None);
     // Node 3 keeps the first certificate, and does not learn of the list.
+    site.set_apart(&mut cluster, 3, &["node.pem", "node-key.pem"]);
     site.install("node", &site.ca.issue(NODE + 1));
     let links = |cluster: &Cluster| {
         [(1, 3), (2, 3), (3, 1), (3, 2)].map(|(from, to)| {
@@ -315,7 +338,7 @@ fn slow_a_revoked_node_is_cut_off_until_it_has_a_new_certificate() {
     agreement::status_says(&cluster, 1, "revoked: node 3");
     site.client(&cluster, "tests").args(["lock", "job", "--", "true"]).succeeds();
     assert_eq!(links(&cluster), [false; 4]);
-    reload(&mut cluster, 3, "were replaced");
+    site.install("own-node", &site.ca.issue(NODE + 2));
     until("node 3 is back", || links(&cluster).contains(&true));
     cluster.wait_ready(PATIENCE).unwrap();
 }

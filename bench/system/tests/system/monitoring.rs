@@ -361,7 +361,9 @@ fn prometheus_understands_queries_and_configuration() {
 
     let documents = documents::all().expect("readable");
     let blocks = documents.iter().flat_map(Document::blocks);
-    let blocks: Vec<_> = blocks.filter(|block| block.language == "yaml").collect();
+    let blocks: Vec<_> = blocks
+        .filter(|block| block.language == "yaml" && !block.text.starts_with("apiVersion"))
+        .collect();
     assert!(!blocks.is_empty());
     for block in blocks {
         let said = promtool(&["check", "config", "--syntax-only"], &block.text);

@@ -167,15 +167,13 @@ fn certificates_and_ca_are_replaced_without_a_restart() {
     let next = self::keys();
     let mut cluster = Cluster::start(spec(Some(&keys))).expect("a cluster");
     let (client, guard) = lock(cluster.client_config(), "a").expect("it is free");
-    let mut reloads = 0;
-    let mut reload = |cluster: &mut Cluster, replaced: bool| {
-        reloads += usize::from(replaced);
+    let reload = |cluster: &mut Cluster, replaced: bool| {
+        let said = if replaced { "were replaced" } else { "not replaced" };
         for id in cluster.ids() {
+            let before = cluster.log(id).matches(said).count();
             cluster.signal(id, Signal::HUP).expect("it runs");
+            until(said, || cluster.log(id).matches(said).count() > before);
         }
-        let said = if replaced { ("were replaced", reloads) } else { ("not replaced", 1) };
-        let has_said = |cluster: &Cluster, id| cluster.log(id).matches(said.0).count() >= said.1;
-        until(said.0, || cluster.ids().all(|id| has_said(cluster, id)));
     };
     let read = |keys: &Keys, name| fs::read(keys.path(name)).expect("readable");
     let write = |name, bytes: &[u8]| fs::write(keys.path(name), bytes).expect("writable");

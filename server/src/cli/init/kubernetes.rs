@@ -8,13 +8,14 @@ use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
 use clap::Parser;
+use sha2::{Digest as _, Sha256};
 
 use super::client::{self, Credential};
 use super::directory::{Directory, entries};
 use super::node::Node;
 use super::nodes::{self, CONFIG_DIR, Host};
 use super::{CA, CLIENTS, CONFIG, Place, at, edit};
-use crate::cli::cert;
+use crate::cli::{cert, hex};
 use crate::config::HostPort;
 use crate::identity::{FIRST_START_NAME, FirstStart};
 
@@ -50,6 +51,11 @@ impl Kubernetes {
             let text = edit::set(text, None, "first-start-file", Some(path.into()))?;
             edit::set(&text, None, "peers", Some(nodes::peer_list(&peers).into()))
         })?;
+        let gateway = dir.join(cert::GATEWAY);
+        if !gateway.exists() {
+            cert::issue_gateway(&dir.join(CA), &[namespace.gateway()])?
+                .write(&gateway, cert::GATEWAY)?;
+        }
         let own = dir.join(KUBERNETES);
         fs::create_dir_all(&own).map_err(at(&own))?;
         dir.commit()?;
@@ -154,12 +160,9 @@ pub(super) fn follow(dir: &mut Directory) -> Result<(), String> {
         secrets.insert("leasehold-gateway".to_owned(), secret("leasehold-gateway", &files)?);
     }
     for client in entries(&dir.join(CLIENTS)).iter().filter(|it| it.join("env").exists()) {
-        let tenant = client.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
-        let name = format!("leasehold-client-{}", tenant.replace('_', "-"));
+        let name = secret_name(&client.file_name().unwrap_or_default().to_string_lossy());
         let text = secret(&name, &entries(client))? + &variables(&name, client, &node);
-        if secrets.insert(name.clone(), text).is_some() {
-            return Err(format!("two tenants would share the Secret {name}; remove one of them"));
-        }
+        secrets.insert(name, text);
     }
     let path_of = |name: &str| own.join("secrets").join(format!("{name}.yaml"));
     for old in entries(&own.join("secrets")) {
@@ -175,6 +178,15 @@ pub(super) fn follow(dir: &mut Directory) -> Result<(), String> {
     let values = format!("{HEADER}members: {members}\nfirstStartUntil: {until_s}\n");
     dir.put(own.join("values.yaml"), values, 0o644);
     Ok(())
+}
+
+/// A name that Kubernetes would refuse is changed, and gets a hash that keeps it apart from others.
+fn secret_name(client: &str) -> String {
+    if parse_namespace(client).is_ok() {
+        return format!("leasehold-client-{client}");
+    }
+    let plain = client.to_lowercase().replace(|c: char| !c.is_ascii_alphanumeric(), "-");
+    format!("leasehold-client-{plain}-{}", hex(&Sha256::digest(client)[..4]))
 }
 
 /// Leaves out what editors leave behind, if a Secret cannot have its name.

@@ -45,6 +45,7 @@ fn check_config(cluster: &Cluster, id: u64) -> Command {
 fn slow_a_node_that_misses_a_revocation_is_named() {
     let (_slot, site) = (process::beside_others(), Site::new());
     let mut cluster = site.start(3, Some(PERMISSIONS.to_owned()));
+    site.set_apart(&mut cluster, 3, &["ca.pem"]);
     site.publish(site.ca.list(2, &[LEAKED]));
     for id in [1, 2] {
         reload(&mut cluster, id, "were replaced");
@@ -56,7 +57,8 @@ fn slow_a_node_that_misses_a_revocation_is_named() {
     assert_has(&passes_the_gate(&cluster), no_list);
 
     cluster.write_permissions(&format!("{PERMISSIONS}\nadmin = true")).unwrap();
-    site.write("ca.pem", site.ca.pem.clone() + &Ca::new().pem);
+    let both = site.ca.pem.clone() + &Ca::new().pem;
+    site.write("own-ca.pem", &both);
     reload(&mut cluster, 3, "status_digest");
     status_says(&cluster, 1, "problem: the nodes differ in permissions: newer on node 3, older");
     status_says(&cluster, 1, "warning: the nodes differ in tls-ca: newer on node 3 (2 CAs)");
@@ -65,6 +67,7 @@ fn slow_a_node_that_misses_a_revocation_is_named() {
         &cluster.log(3),
         &format!("\"status_digest\":{}", status["nodes"][2]["permissions"]),
     );
+    site.write("ca.pem", &both);
     for id in [1, 2] {
         reload(&mut cluster, id, "status_digest");
     }
@@ -94,7 +97,7 @@ fn slow_a_policy_settles_the_differences_that_it_covers() {
     status_says(&cluster, 0, "leads\n1 more node may fail");
 
     cluster.write_permissions(&admin).unwrap();
-    site.publish(site.ca.list(2, &[LEAKED, LEAKED + 1]));
+    site.publish_as("second-crl", site.ca.list(2, &[LEAKED, LEAKED + 1]));
     reload(&mut cluster, 2, "is ignored");
     status_says(&cluster, 1, "newer on node 2 (1 revoked certificate beyond the policy)");
     status_says(&cluster, 1, "node 2 was incomplete: the access policy overrides");
