@@ -131,9 +131,16 @@ def create_volumes(state):
         path = state / f"volume-{number}"
         path.mkdir()
         spec = {"storageClassName": "disk", "capacity": {"storage": "5Gi"}, "accessModes": ["ReadWriteOnce"]}
-        spec |= {"local": {"path": str(path)}, "nodeAffinity": {"required": {"nodeSelectorTerms": [anywhere]}}}
-        items.append({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": path.name}, "spec": spec})
-    run("kubectl", "create", "-f", "-", input=json.dumps({"apiVersion": "v1", "kind": "List", "items": items}))
+        spec |= {
+            "local": {"path": str(path)},
+            "nodeAffinity": {"required": {"nodeSelectorTerms": [anywhere]}},
+        }
+        items.append(
+            {"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": path.name}, "spec": spec}
+        )
+    run(
+        "kubectl", "create", "-f", "-", input=json.dumps({"apiVersion": "v1", "kind": "List", "items": items})
+    )
 
 
 def control_plane(state, machines):
@@ -156,10 +163,14 @@ def control_plane(state, machines):
         f"kube-controller-manager {alone} --root-ca-file=ca.pem --flex-volume-plugin-dir={state}/plugins"
         " --service-account-private-key-file=accounts.key"
     )
-    names = f"kubernetes cluster.local {{\nkubeconfig kubeconfig test\nttl {DNS_CACHE_S}\n}}\ncache {DNS_CACHE_S}"
+    names = (
+        f"kubernetes cluster.local {{\nkubeconfig kubeconfig test\nttl {DNS_CACHE_S}\n}}\ncache {DNS_CACHE_S}"
+    )
     others = "template ANY ANY {\nrcode NXDOMAIN\n}"
     zones = {"cluster.local": names, ".": others}
-    Path("Corefile").write_text("".join(f"{zone} {{\nbind {API}\n{rules}\n}}\n" for zone, rules in zones.items()))
+    Path("Corefile").write_text(
+        "".join(f"{zone} {{\nbind {API}\n{rules}\n}}\n" for zone, rules in zones.items())
+    )
     serve("coredns -conf Corefile")
     create_volumes(state)
     for number in range(1, machines + 1):
@@ -174,7 +185,9 @@ def control_plane(state, machines):
 def write_machine_settings(state, own, number):
     addresses = {"type": "host-local", "subnet": f"10.100.{number}.0/24", "routes": [{"dst": "10.96.0.0/13"}]}
     bridge = {"type": "bridge", "bridge": "pods", "isGateway": True, "hairpinMode": True, "ipam": addresses}
-    (own / "cni/pods.conflist").write_text(json.dumps({"cniVersion": "1.0.0", "name": "pods", "plugins": [bridge]}))
+    (own / "cni/pods.conflist").write_text(
+        json.dumps({"cniVersion": "1.0.0", "name": "pods", "plugins": [bridge]})
+    )
     unused = ["internal.v1.opt", "internal.v1.tracing", "tracing.processor.v1.otlp", "snapshotter.v1.aufs"]
     (own / "containerd.toml").write_text(f"""
         version = 2
@@ -222,7 +235,9 @@ def machine(state, number):
     write_machine_settings(state, own, number)
     closed = "http://127.0.0.1:9"
     serve(f"containerd --config {own}/containerd.toml", HTTP_PROXY=closed, HTTPS_PROXY=closed)
-    until("it has the images", lambda: succeeds(f"ctr -a {own}/socket -n k8s.io images import images.tar"), 300)
+    until(
+        "it has the images", lambda: succeeds(f"ctr -a {own}/socket -n k8s.io images import images.tar"), 300
+    )
     serve(f"kubelet --config={own}/kubelet.json --kubeconfig=kubeconfig --node-ip={address}")
     serve(
         "kube-proxy --kubeconfig=kubeconfig --proxy-mode=nftables --oom-score-adj=0 --conntrack-max-per-core=0"
@@ -248,7 +263,9 @@ class Kubernetes:
 
     def wait_until_ready(self):
         def ready():
-            return run(*self.enter, "kubectl", "get", "nodes", env=self.environment, code=None).count(" Ready ")
+            return run(*self.enter, "kubectl", "get", "nodes", env=self.environment, code=None).count(
+                " Ready "
+            )
 
         until("all machines are ready", lambda: ready() == self.machines, 400)
 

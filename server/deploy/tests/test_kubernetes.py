@@ -43,7 +43,7 @@ class RealKubernetes(WithPodman):
     def build_images(self, archive):
         build = ["build", "--network=none", "--quiet", f"--build-arg=BASE={BASE}", "--tag"]
         self.podman(*build, IMAGE, DIST)
-        old = f"FROM {BASE}\nCOPY leaseholdd leasehold /usr/local/bin/\nENTRYPOINT [\"leaseholdd\"]"
+        old = f'FROM {BASE}\nCOPY leaseholdd leasehold /usr/local/bin/\nENTRYPOINT ["leaseholdd"]'
         self.podman(*build, OLD_IMAGE, "--file=-", OLD_PROGRAMS, input=old)
         sandbox = f'FROM {BASE}\nUSER 65535\nENTRYPOINT ["sleep", "infinity"]'
         self.podman(*build, SANDBOX_IMAGE, "--file=-", OLD_PROGRAMS, input=sandbox)
@@ -171,7 +171,10 @@ class RealKubernetes(WithPodman):
         """Together, because both mostly wait."""
 
         def processes():
-            return [(pod["metadata"]["uid"], pod["status"]["containerStatuses"][0]["restartCount"]) for pod in self.pods()]
+            return [
+                (pod["metadata"]["uid"], pod["status"]["containerStatuses"][0]["restartCount"])
+                for pod in self.pods()
+            ]
 
         def expiry(pod):
             page = self.kubectl(f"get --raw /api/v1/namespaces/locks/pods/{pod}:7402/proxy/metrics")
@@ -203,10 +206,16 @@ class RealKubernetes(WithPodman):
         self.kubectl("delete cronjobs --all")
 
     def restore(self):
-        self.shell(manual(CHANGES, "Use the cluster from your machine").replace("7400 &", "7400 >/dev/null 2>&1 &\ntrap 'kill $!' EXIT"))
+        self.shell(
+            manual(CHANGES, "Use the cluster from your machine").replace(
+                "7400 &", "7400 >/dev/null 2>&1 &\ntrap 'kill $!' EXIT"
+            )
+        )
         config = self.home / "leasehold/nodes/all/config.toml"
         config.write_text(config.read_text().replace("join = true", ""))
-        self.shell("leaseholdd kubernetes --dir leasehold; kubectl -n locks apply -f leasehold/kubernetes/secrets")
+        self.shell(
+            "leaseholdd kubernetes --dir leasehold; kubectl -n locks apply -f leasehold/kubernetes/secrets"
+        )
         self.shell(manual(CHANGES, "Restore"))
         until("it is restored", lambda: "QUARANTINE" in self.ops("status", code=None))
         self.assertIn("restored from a backup", self.ops("end-quarantine", code=None))
