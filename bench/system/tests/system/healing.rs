@@ -2,9 +2,10 @@
 //! already down.
 
 use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use leasehold_harness::bare::until;
+use leasehold_harness::clock::Deadline;
 use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
 use leasehold_harness::command::Printed as _;
 use leasehold_harness::pipe::Pipe;
@@ -91,12 +92,12 @@ fn no_node_may_stop_while_some_shards_count_a_dead_newcomer() {
     let added = cluster.cli(&["member", "add", &id, "--peer", &peer, "--no-wait"]);
     assert!(added.status.success(), "{}", added.text());
     // Shard 0 changes last, a few milliseconds later, so this loop does not sleep.
-    let began = Instant::now();
+    let deadline = Deadline::after(PATIENCE);
     let votes = |node: &NodeStatus| {
         node.node.0 == new && node.shards.iter().any(|shard| shard.role == Role::Follower)
     };
     while !cluster.status_of(new).is_ok_and(|status| status.nodes.iter().any(votes)) {
-        assert!(began.elapsed() < PATIENCE, "it never votes");
+        assert!(!deadline.passed(), "it never votes");
     }
     cluster.kill(new).expect("killed");
     // The new node's last report is forgotten by then.
@@ -112,16 +113,16 @@ fn a_minimum_hold_keeps_its_end_through_transfers_an_election_and_a_rolling_rest
     const TOLERANCE: Duration = Duration::from_secs(4);
     let _slot = process::beside_others();
     let mut cluster = healthy(Spec::default());
-    let before = Instant::now();
+    let earliest = Deadline::after(HOLD);
     assert!(cluster.cli(&["lock", "k", "--min-hold", "5m", "--", "true"]).status.success());
-    let after = Instant::now();
+    let latest = Deadline::after(HOLD + TOLERANCE);
     let assert_on_time = |cluster: &Cluster, what: &str| {
-        let latest = (HOLD + TOLERANCE).saturating_sub(after.elapsed());
+        let latest = latest.left();
         let got = cluster.cli(&["get", "k", "--json"]);
         let state: Value = serde_json::from_slice(&got.stdout).expect("JSON");
         let left_ms = state["holders"][0]["remaining_ms"].as_u64();
         let left = Duration::from_millis(left_ms.unwrap_or_else(|| panic!("{}", got.text())));
-        let earliest = HOLD.saturating_sub(before.elapsed());
+        let earliest = earliest.left();
         assert!((earliest..latest).contains(&left), "{what}: {left:?}, not {earliest:?}");
     };
     sleep(TOLERANCE * 3 / 2);

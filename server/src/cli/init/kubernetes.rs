@@ -134,6 +134,23 @@ impl Namespace {
         self.helm(dir, "upgrade", "--reset-then-reuse-values")
     }
 
+    /// `admit` has the arguments of `leasehold` that admit the node.
+    pub(super) fn steps_to_add(
+        &self,
+        dir: &Directory,
+        host: &Host,
+        replaces: bool,
+        admit: &str,
+    ) -> Result<String, String> {
+        let pod = format!("leasehold-{}", pod_of(host.client())?.0);
+        let start = if replaces {
+            self.kubectl(&format!("delete pvc/data-{pod} pod/{pod}"))
+        } else {
+            self.upgrade(dir)
+        };
+        Ok([self.apply(dir), start, self.leasehold(&format!("{admit} --timeout 2m"))].concat())
+    }
+
     pub(super) fn roll_out(&self) -> String {
         format!("  ./rollout.sh -n {}\n", self.0)
     }

@@ -224,14 +224,8 @@ impl Cluster {
         let verb = old.map_or_else(|| "add".to_owned(), |old| format!("replace {old}"));
         let admit = format!("member {verb} {id} --peer {}", host.peer());
         if let Some(namespace) = Namespace::of(&self.dir) {
-            let pod = format!("leasehold-{}", pod_of(host.client())?.0);
-            let start = match old {
-                Some(_) => namespace.kubectl(&format!("delete pvc/data-{pod} pod/{pod}")),
-                None => namespace.upgrade(&self.dir),
-            };
-            let (apply, admit) = (namespace.apply(&self.dir), admit + " --timeout 2m");
-            let admit = namespace.leasehold(&admit);
-            return Ok(format!("{text}start node {id}, and admit it:\n{apply}{start}{admit}"));
+            let steps = namespace.steps_to_add(&self.dir, host, old.is_some(), &admit)?;
+            return Ok(format!("{text}start node {id}, and admit it:\n{steps}"));
         }
         let (name, installed) = (host.client().host(), model.installed().display());
         let how = match model.id {

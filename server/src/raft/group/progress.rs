@@ -31,7 +31,9 @@ impl<E: Env> Group<E> {
     /// Returns whether this leader sends no heartbeats for now, so that another one can be elected.
     pub(crate) fn gives_way(&self) -> bool {
         let serves = self.rounds.leadership().is_some();
-        self.rounds.pauses_heartbeats() || self.network.followers.borrow().is_pause(serves)
+        self.pauses_for_transfer()
+            || self.rounds.pauses_heartbeats()
+            || self.network.followers.borrow().is_pause(serves)
     }
 
     /// Records that a part of a snapshot has arrived.

@@ -24,6 +24,7 @@ use crate::raft::elections::is_majority;
 use crate::raft::message::Succession;
 use crate::raft::peers::Class;
 use crate::raft::placement::{Cause, TransferReason, Voter};
+use crate::raft::spec::VOTE_TIMEOUT;
 use crate::raft::types::Vote;
 
 /// How much longer than usual a transfer may take on slow disks and links.
@@ -61,12 +62,14 @@ pub(super) struct Transfers {
     /// One at a time, because two successors would split the votes.
     turn: Semaphore,
     holds_entries: Cell<bool>,
+    pauses_heartbeats: Cell<bool>,
     released: Notify,
 }
 
 impl Transfers {
     pub(super) fn new() -> Self {
-        Self { turn: Semaphore::new(1), holds_entries: Cell::new(false), released: Notify::new() }
+        let (holds_entries, pauses_heartbeats, released) = Default::default();
+        Self { turn: Semaphore::new(1), holds_entries, pauses_heartbeats, released }
     }
 }
 
@@ -74,7 +77,8 @@ impl Transfers {
 struct Hold<'a>(&'a Transfers);
 
 impl<'a> Hold<'a> {
-    fn begin(transfers: &'a Transfers) -> Self {
+    fn begin(transfers: &'a Transfers, pauses_heartbeats: bool) -> Self {
+        transfers.pauses_heartbeats.set(pauses_heartbeats);
         transfers.holds_entries.set(true);
         Self(transfers)
     }
@@ -83,6 +87,7 @@ impl<'a> Hold<'a> {
 impl Drop for Hold<'_> {
     fn drop(&mut self) {
         self.0.holds_entries.set(false);
+        self.0.pauses_heartbeats.set(false);
         self.0.released.notify_all();
     }
 }
@@ -97,6 +102,11 @@ impl<E: Env> Group<E> {
     /// Returns whether a transfer holds back new entries.
     pub(in crate::raft) fn holds_entries(&self) -> bool {
         self.transfers.holds_entries.get()
+    }
+
+    /// Returns whether a transfer has paused the heartbeats.
+    pub(super) fn pauses_for_transfer(&self) -> bool {
+        self.transfers.pauses_heartbeats.get()
     }
 
     /// Waits until no transfer holds back new entries.
@@ -116,7 +126,10 @@ impl<E: Env> Group<E> {
 
     /// Carries out what `place` has decided, and logs it. Returns whether another node leads now.
     pub async fn move_to(&self, (to, why): (NodeId, TransferReason), cause: Cause) -> bool {
-        let moved = self.transfer_for(Some(why), Some(to)).await;
+        let moved = match cause {
+            Cause::Network | Cause::Pauses => self.give_way_to(to).await,
+            Cause::Disk | Cause::Priority => self.transfer_for(Some(why), Some(to)).await,
+        };
         let (shard, reason) = (self.spec.shard.0, cause.name());
         match (&moved, why) {
             (Ok(NodeId(to)), TransferReason::Slowness) => {
@@ -132,6 +145,25 @@ impl<E: Env> Group<E> {
         moved.is_ok()
     }
 
+    /// Hands over from a node that others can hardly reach. Its request may take seconds or be lost, so
+    /// it also pauses its heartbeats, and the others elect a leader by themselves. They can, because
+    /// this node's disk works: it has the vote that they might lack.
+    async fn give_way_to(&self, to: NodeId) -> Result<NodeId, TransferError> {
+        let _turn = self.transfers.turn.acquire().await;
+        let term = self.status().term;
+        self.check_leads(term)?;
+        let _hold = Hold::begin(&self.transfers, true);
+        let ask = async {
+            self.ask_to_take_over(to, term, Some(TransferReason::Slowness)).await;
+            pending().await
+        };
+        let end = E::Rt::select2(self.until_another_leads(), ask);
+        match within::<E, _>(VOTE_TIMEOUT, end).await {
+            Some(Select2::First(leader) | Select2::Second(leader)) => Ok(leader),
+            None => Err(TransferError::TimedOut),
+        }
+    }
+
     /// Like `transfer`, and tells the successor the reason.
     pub async fn transfer_for(
         &self,
@@ -144,14 +176,14 @@ impl<E: Env> Group<E> {
         let candidates = self.candidates(to);
         let first = *candidates.first().ok_or(TransferError::NoSuchVoter)?;
         let (to, extra_time) = if reason == Some(TransferReason::Slowness) {
-            // A canvass through a congested link would take seconds. The successor makes its own.
+            // This node's disk would not answer a canvass. The successor makes its own.
             (NodeId(first), SLOW_ELECTION)
         } else {
             let began = <E::Rt as AsyncRuntime>::Instant::now();
             (self.find_successor(&candidates).await?, began.elapsed() * CANVASSES_PER_TRANSFER)
         };
         self.check_leads(term)?;
-        let hold = Hold::begin(&self.transfers);
+        let hold = Hold::begin(&self.transfers, false);
         let failure = self.ask_to_take_over(to, term, reason);
         let end = E::Rt::select2(self.until_another_leads(), failure);
         match within::<E, _>(self.failover() + extra_time, end).await {
