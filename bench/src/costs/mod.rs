@@ -6,6 +6,8 @@
 //!
 //! CI compares them with `limits`, so that a change that makes operations more expensive is noticed.
 
+mod callgrind;
+pub mod instructions;
 pub mod limits;
 
 use std::io;

@@ -11,7 +11,8 @@ use super::tasks::{Keys, time_until};
 use super::{Mode, Outcome, Plan, Record, Target};
 use crate::usage::Used;
 
-pub(super) fn run(target: &Target, plan: Plan, keys: Keys, style: &str) -> io::Result<Outcome> {
+/// Returns the command that runs a plan in the style `threads` or `events`.
+pub(crate) fn command(target: &Target, plan: Plan, keys: Keys, style: &str) -> io::Result<Command> {
     let Mode::Closed { in_flight } = plan.mode else {
         return Err(io::Error::other("the C program runs closed loops only"));
     };
@@ -21,7 +22,11 @@ pub(super) fn run(target: &Target, plan: Plan, keys: Keys, style: &str) -> io::R
     command.args([plan.connections, in_flight, keys].map(|count| count.to_string()));
     command.args([plan.ttl_ms.into(), plan.warm_up_ms, plan.run_ms].map(|ms: u64| ms.to_string()));
     command.arg(style);
-    let mut program = Process::spawn(command)?;
+    Ok(command)
+}
+
+pub(super) fn run(target: &Target, plan: Plan, keys: Keys, style: &str) -> io::Result<Outcome> {
+    let mut program = Process::spawn(command(target, plan, keys, style)?)?;
     let output = BufReader::new(program.child().stdout.take().expect("it is piped"));
     let mut numbers = output.lines().map(|line| line?.parse::<u64>().map_err(io::Error::other));
 

@@ -9,7 +9,7 @@
 //!
 //! `tasks` runs the same loops through any client library, and `Target` chooses among Leasehold's.
 
-mod c;
+pub(crate) mod c;
 mod connection;
 pub(crate) mod library;
 pub(crate) mod pace;

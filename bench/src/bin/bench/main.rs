@@ -17,6 +17,7 @@ use std::process::ExitCode;
 
 use clap::{Args, Parser, Subcommand, ValueEnum, value_parser};
 use leasehold_bench::compare::{Comparison, Options};
+use leasehold_bench::costs::instructions::{self, Instructions};
 use leasehold_bench::costs::{Costs, Idle};
 use leasehold_bench::failover::{Case, Storm};
 use leasehold_bench::growth::{Growth, holders};
@@ -173,7 +174,15 @@ enum Command {
     Network(latency::Options),
     /// Count what an operation costs: system calls, context switches, allocations, bytes, and time
     /// as a multiple of the limit probe's. Exits with 1 if a limit is exceeded.
-    Costs,
+    Costs {
+        /// Count instructions instead, and leave Callgrind's profiles in this directory. Needs
+        /// Valgrind.
+        #[arg(long, value_name = "DIR")]
+        instructions: Option<PathBuf>,
+    },
+    /// Be the Rust client whose instructions `costs` counts.
+    #[command(hide = true)]
+    Send { addr: SocketAddr, plan: String },
     /// Run a mix of loads on which instrumented nodes record their profile (`make shipped`).
     Train,
     /// Draw the charts again from saved results.
@@ -241,6 +250,7 @@ struct Report {
     comparison: Option<Comparison>,
     growth: Vec<Growth>,
     costs: Vec<Costs>,
+    instructions: Vec<Instructions>,
     /// The cost of a node that nobody uses.
     idle: Option<Idle>,
     /// With the number of nodes.
@@ -304,6 +314,7 @@ fn measure(cli: &Cli, report: &mut Report) -> io::Result<()> {
             | Command::Draw { .. }
             | Command::ProbeNode(_)
             | Command::Hold { .. }
+            | Command::Send { .. }
             | Command::Worker { .. }
     );
     if cfg!(debug_assertions) && measures {
@@ -357,7 +368,13 @@ fn measure(cli: &Cli, report: &mut Report) -> io::Result<()> {
             goal(report, !names.is_empty(), "the results are complete enough for a chart");
             Ok(())
         }
-        Command::Costs => compare::check_costs(report),
+        Command::Costs { instructions: None } => compare::check_costs(report),
+        Command::Costs { instructions: Some(ref dir) } => {
+            report.instructions = instructions::count(dir)?;
+            show(report, &instructions::table(&report.instructions));
+            Ok(())
+        }
+        Command::Send { addr, ref plan } => instructions::send(addr, plan),
         Command::ProbeNode(ref options) => probe::node::run(options),
         Command::Check { ref file } => check_history(file, report),
     }
