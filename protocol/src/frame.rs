@@ -174,11 +174,11 @@ pub fn append(
 ) -> Result<(), EncodeError> {
     assert!(body_max <= u32::MAX as usize - HEADER_LEN, "a length fits its field");
     let start = out.len();
-    out.extend_from_slice(&[0; PREFIX_LEN]);
-    out.extend_from_slice(&[header.version, header.kind]);
-    out.extend_from_slice(&header.flags.to_le_bytes());
-    out.extend_from_slice(&header.id.0.to_le_bytes());
-    out.extend_from_slice(&[0; 4]);
+    let mut head = [0; BODY_AT];
+    head[4..6].copy_from_slice(&[header.version, header.kind]);
+    head[6..8].copy_from_slice(&header.flags.to_le_bytes());
+    head[8..CHECKSUM_AT].copy_from_slice(&header.id.0.to_le_bytes());
+    out.extend_from_slice(&head);
     write_body(out);
     let length = out.len().checked_sub(start + BODY_AT).expect("write_body appends only");
     if length > body_max {
@@ -188,15 +188,19 @@ pub fn append(
     let frame = &mut out[start..];
     let prefix = u32::try_from(HEADER_LEN + length).expect("checked against body_max");
     frame[..PREFIX_LEN].copy_from_slice(&prefix.to_le_bytes());
-    let checksum = checksum(&frame[PREFIX_LEN..]);
+    let checksum = checksum(frame);
     frame[CHECKSUM_AT..BODY_AT].copy_from_slice(&checksum.to_le_bytes());
     Ok(())
 }
 
-/// Returns the checksum of a frame without its length field.
-fn checksum(header_and_body: &[u8]) -> u32 {
-    let (header, rest) = header_and_body.split_at(HEADER_LEN - 4);
-    crc32c::crc32c_append(crc32c::crc32c(header), &rest[4..])
+/// Returns the checksum of a frame, and overwrites the checksum's own field.
+fn checksum(frame: &mut [u8]) -> u32 {
+    const MOVED_TO: usize = PREFIX_LEN + 4;
+    // A call costs more than a short frame's bytes, so the header moves next to the body for one call.
+    frame.copy_within(PREFIX_LEN..CHECKSUM_AT, MOVED_TO);
+    let checksum = crc32c::crc32c(&frame[MOVED_TO..]);
+    frame.copy_within(MOVED_TO..BODY_AT, PREFIX_LEN);
+    checksum
 }
 
 /// Splits a byte stream into frames.
@@ -278,8 +282,8 @@ impl Decoder {
     }
 
     /// Returns the end of the frame at `taken` if that frame is complete and valid.
-    fn cut(&self) -> Result<Option<usize>, FrameError> {
-        let rest = &self.buffer[self.taken..];
+    fn cut(&mut self) -> Result<Option<usize>, FrameError> {
+        let rest = &mut self.buffer[self.taken..];
         let Some(prefix) = rest.first_chunk::<PREFIX_LEN>() else {
             return Ok(None);
         };
@@ -301,7 +305,7 @@ impl Decoder {
             return Ok(None);
         }
         let stated = u32_at(rest, CHECKSUM_AT);
-        let computed = checksum(&rest[PREFIX_LEN..end]);
+        let computed = checksum(&mut rest[..end]);
         if stated != computed {
             return Err(FrameError::BadChecksum { stated, computed });
         }

@@ -36,4 +36,6 @@ pub mod proof;
 pub mod reply;
 pub mod request;
 pub mod shard;
+#[doc(hidden)]
+pub mod sorted;
 pub mod watch;

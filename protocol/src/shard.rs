@@ -48,7 +48,7 @@ fn hashed_part(key: &[u8]) -> &[u8] {
 /// If `shards` is 0; see `check_shards`.
 pub fn shard_of(key: &[u8], shards: u32) -> ShardId {
     assert!(shards > 0, "a cluster has at least one shard");
-    ShardId(key_hash(key) % shards)
+    ShardId(if shards == 1 { 0 } else { key_hash(key) % shards })
 }
 
 /// Checks a key: 1 to `KEY_LEN_MAX` bytes of UTF-8.

@@ -784,11 +784,10 @@ impl Core {
         let release = op.release.and_then(|release| release.exchange);
         // Their answers are not needed any more. Without this, the floor would wait for them.
         for (exchange, after) in [(cancel, 1), (release, 2)] {
-            if let (Some(number), Some(lease), true) = (
-                op.number,
-                self.leases.get_mut(&op.lease),
-                exchange.is_some_and(|id| self.exchanges.contains_key(&id)),
-            ) {
+            if !exchange.is_some_and(|id| self.exchanges.contains_key(&id)) {
+                continue;
+            }
+            if let (Some(number), Some(lease)) = (op.number, self.leases.get_mut(&op.lease)) {
                 lease.numbers.settle(Number(number.0 + after), true);
             }
             self.kill(exchange);

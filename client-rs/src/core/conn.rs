@@ -6,8 +6,9 @@ use std::time::Duration;
 use leasehold_protocol::conn::ClientConn;
 use leasehold_protocol::ids::{RequestId, ShardId};
 use leasehold_protocol::limits::IN_FLIGHT_MAX;
+use leasehold_protocol::sorted::SortedMap;
 
-use super::{ExchangeId, Table};
+use super::ExchangeId;
 use crate::clock::BootTime;
 
 /// How long a connection with open requests may be silent before it gets a ping.
@@ -66,7 +67,7 @@ pub(crate) struct Conn {
     pub(super) last_heard: BootTime,
     /// When the last ping was sent.
     pub(super) pinged: Option<BootTime>,
-    pub(crate) in_flight: Table<RequestId, InFlight>,
+    pub(crate) in_flight: SortedMap<RequestId, InFlight>,
     /// Number of acquires that wait on this connection.
     waits: usize,
     /// Exchanges that wait for the connection to be set up.
@@ -85,7 +86,7 @@ impl Conn {
             wire: None,
             last_heard: now,
             pinged: None,
-            in_flight: Table::new(),
+            in_flight: SortedMap::default(),
             waits: 0,
             parked: BTreeSet::new(),
             welcomed: false,
@@ -103,20 +104,29 @@ impl Conn {
         self.in_flight.len() < IN_FLIGHT_MAX - 16
     }
 
+    /// Whether any open request fits.
+    pub(super) fn has(&self, fits: impl Fn(&InFlight) -> bool) -> bool {
+        self.in_flight.entries().any(|(_, what)| fits(what))
+    }
+
+    /// The ids of the open requests that fit, in ascending order.
+    pub(super) fn requests(&self, fits: impl Fn(&InFlight) -> bool) -> Vec<RequestId> {
+        self.in_flight.entries().filter(|(_, what)| fits(what)).map(|(id, _)| *id).collect()
+    }
+
     /// Whether no open request on it still matters.
     pub(super) fn is_idle(&self) -> bool {
-        self.parked.is_empty() && !self.in_flight.any(|what| *what != InFlight::Ignored)
+        self.parked.is_empty() && !self.has(|what| *what != InFlight::Ignored)
     }
 
     /// Whether a request on it has not had its first answer.
     pub(super) fn has_unanswered(&self) -> bool {
-        self.in_flight.any(|what| matches!(what, InFlight::Exchange { answered: false, .. }))
+        self.has(|what| matches!(what, InFlight::Exchange { answered: false, .. }))
     }
 
     /// The exchanges with a request on it, in the order of the requests.
     pub(super) fn open_exchanges(&self) -> Vec<ExchangeId> {
-        let ids = self.in_flight.ids(|what| what.exchange().is_some());
-        ids.iter().filter_map(|id| self.in_flight[id].exchange()).collect()
+        self.in_flight.entries().filter_map(|(_, what)| what.exchange()).collect()
     }
 
     /// Restarts the silence timer, after a time in which silence meant nothing.
@@ -127,20 +137,27 @@ impl Conn {
 
     /// Returns the state that an answered id had before this answer. The final answer frees the id.
     pub(super) fn take_answered(&mut self, id: RequestId, is_final: bool) -> Option<InFlight> {
-        let before = *self.in_flight.get(&id)?;
         // Apart from watches, which are answered without end, only acquires get two answers.
-        let waits = matches!(before, InFlight::Exchange { answered: true, .. });
         let counted = usize::from(self.lane != Lane::Watch);
         if is_final {
-            self.in_flight.remove(&id);
+            let before = self.in_flight.remove(&id)?;
+            let waits = matches!(before, InFlight::Exchange { answered: true, .. });
             self.waits -= if waits { counted } else { 0 };
-        } else if let Some(InFlight::Exchange { answered: answered @ false, .. }) =
-            self.in_flight.get_mut(&id)
-        {
+            return Some(before);
+        }
+        let what = self.in_flight.get_mut(&id)?;
+        let before = *what;
+        if let InFlight::Exchange { answered: answered @ false, .. } = what {
             *answered = true;
             self.waits += counted;
         }
         Some(before)
+    }
+
+    /// Returns true once when there is output, until the driver has fetched it.
+    pub(super) fn starts_writing(&mut self) -> bool {
+        let has_output = self.wire.as_ref().is_some_and(|wire| wire.output_len() > 0);
+        has_output && !std::mem::replace(&mut self.writing, true)
     }
 
     /// Whether an acquire waits on it.

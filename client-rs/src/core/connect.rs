@@ -13,7 +13,7 @@ use leasehold_protocol::ids::{RequestId, ShardId};
 use leasehold_protocol::reply::{Reply, ServerHello};
 use leasehold_protocol::request::Request;
 
-use super::conn::{InFlight, Lane};
+use super::conn::{Conn, InFlight, Lane};
 use super::exchange::State;
 use super::route::Choice;
 use super::{ConnId, Core, ExchangeId, Output, Timer};
@@ -126,9 +126,7 @@ impl Core {
 
     /// Asks the driver to fetch the output, unless it has been asked already.
     fn wants_write(&mut self, conn: ConnId) {
-        let Some(link) = self.router.conn(conn) else { return };
-        let some = link.wire.as_ref().is_some_and(|wire| wire.output_len() > 0);
-        if some && !std::mem::replace(&mut link.writing, true) {
+        if self.router.conn(conn).is_some_and(Conn::starts_writing) {
             self.outputs.push_back(Output::Write { conn });
         }
     }
@@ -144,11 +142,13 @@ impl Core {
         let id = link.wire.as_mut().expect("it is ready").request(request)?;
         let was_quiet = link.in_flight.is_empty();
         link.in_flight.insert(id, what);
+        if link.starts_writing() {
+            self.outputs.push_back(Output::Write { conn });
+        }
         if was_quiet {
             link.quiet_since(self.now);
             self.watch_conn(conn);
         }
-        self.wants_write(conn);
         Ok(())
     }
 
@@ -188,8 +188,8 @@ impl Core {
     }
 
     fn take_reply(&mut self, conn: ConnId, id: RequestId, reply: Reply) {
-        self.heard(conn);
         let link = self.router.conn(conn).expect("it has just spoken");
+        link.last_heard = self.now;
         let had_waits = link.has_waits();
         let what = link.take_answered(id, reply.is_final());
         // An idle connection needs fewer looks, one with waiting acquires needs more.

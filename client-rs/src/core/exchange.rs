@@ -282,12 +282,12 @@ impl Core {
 
     /// Sends the request, or determines what it must wait for.
     pub(super) fn dispatch(&mut self, id: ExchangeId, avoid: Option<usize>) {
-        if let Some(&Exchange { owner: Owner::Acquire(op), attempts: 1.., .. }) =
-            self.exchanges.get(&id)
-        {
+        let mut exchange = self.exchanges.get(&id);
+        if let Some(&Exchange { owner: Owner::Acquire(op), attempts: 1.., .. }) = exchange {
             self.end_refused_wait(op);
+            exchange = self.exchanges.get(&id);
         }
-        let Some(exchange) = self.exchanges.get(&id) else { return };
+        let Some(exchange) = exchange else { return };
         if self.now >= exchange.deadline {
             let verdict = exchange.verdict();
             return self.finish(id, Err(verdict), self.now);
@@ -363,19 +363,19 @@ impl Core {
     pub(super) fn send(&mut self, id: ExchangeId, conn: ConnId) {
         let exchange = self.exchanges.get_mut(&id).expect("the caller looked it up");
         let acks = exchange.acks.take();
-        self.put_back_acks(acks);
-        let exchange = &self.exchanges[&id];
         let patience = exchange.patience.unwrap_or(self.timing.attempt).min(self.timing.attempt);
         let left = exchange.deadline.since(self.now);
         let timeout_ms = patience.min(left).as_millis().clamp(1, u128::from(u32::MAX)) as u32;
         let owner = exchange.owner.clone();
+        self.put_back_acks(acks);
         let Some(request) = self.build(&owner, timeout_ms) else {
             return self.kill(Some(id));
         };
         let what = InFlight::Exchange { exchange: id, sent_at: self.now, answered: false };
         let sent = self.put_out(conn, &request, what);
         let acks = self.acks_of(&owner, request);
-        self.exchanges.get_mut(&id).expect("looked up above").acks = acks;
+        let exchange = self.exchanges.get_mut(&id).expect("looked up above");
+        exchange.acks = acks;
         match sent {
             Ok(()) => {}
             // The request is too large for a frame, and a retry would not change that.
@@ -389,7 +389,6 @@ impl Core {
                 return self.not_sent(id, why);
             }
         }
-        let exchange = self.exchanges.get_mut(&id).expect("checked above");
         exchange.attempts += 1;
         exchange.last_sent = self.now;
         // The node answers an error within `timeout_ms`; its answer gets some time to travel.
@@ -402,7 +401,8 @@ impl Core {
             let least = if spares { patience / 2 } else { Duration::ZERO };
             due = due.min(self.now.after(self.pace.patience().max(least)));
         }
-        self.set_state(id, State::Sent(conn), due);
+        exchange.state = State::Sent(conn);
+        self.timers.set(Timer::Exchange(id), due.min(exchange.deadline));
     }
 
     /// Schedules another try after no connection had room for the request.

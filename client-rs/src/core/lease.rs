@@ -16,6 +16,7 @@ use leasehold_protocol::ids::{LeaseId, Number, Secret, ShardId, Token};
 use leasehold_protocol::outcome::Outcome;
 use leasehold_protocol::reply::{OutcomeReply, Reply};
 use leasehold_protocol::request::Request;
+use leasehold_protocol::sorted::SortedSet;
 
 use super::acquire::Op;
 use super::cell::{LeaseCell, LossCause, RiskCause};
@@ -26,10 +27,9 @@ use super::interrupted::LeaseEnd;
 use super::line::Line;
 use super::numbers::Numbers;
 use super::settle::Versions;
-use super::sorted::SortedSet;
 use super::{
-    Call, CallId, Core, Event, ExchangeId, GroupId, HoldChange, Key, LeaseKey, OpId, SessionId,
-    Table, Timer,
+    Call, CallId, Core, Event, ExchangeId, GroupId, HoldChange, IdTable, Key, LeaseKey, OpId,
+    SessionId, Table, Timer,
 };
 use crate::clock::BootTime;
 use crate::error::{Failure, unexpected_reply};
@@ -189,14 +189,15 @@ impl Lease {
 
 /// All leases. The only way to change one ends its calm (`group`).
 #[derive(Debug)]
-pub(super) struct Leases(Table<LeaseKey, Box<Lease>>);
+pub(super) struct Leases(IdTable<LeaseKey, Box<Lease>>);
 
 impl Leases {
     pub(super) fn new() -> Self {
-        Self(Table::new())
+        Self(IdTable::new())
     }
 
     #[expect(clippy::trivially_copy_pass_by_ref, reason = "like the other tables")]
+    #[inline]
     pub(super) fn get_mut(&mut self, key: &LeaseKey) -> Option<&mut Lease> {
         let lease = self.0.get_mut(key)?;
         lease.cell.set_calm(false);
@@ -209,7 +210,7 @@ impl Leases {
 }
 
 impl Deref for Leases {
-    type Target = Table<LeaseKey, Box<Lease>>;
+    type Target = IdTable<LeaseKey, Box<Lease>>;
 
     fn deref(&self) -> &Self::Target {
         &self.0

@@ -29,6 +29,7 @@ mod connect;
 mod exchange;
 mod group;
 mod handover;
+mod id_table;
 mod interrupted;
 mod key;
 mod lease;
@@ -51,7 +52,6 @@ mod rotation;
 mod route;
 mod session;
 mod settle;
-mod sorted;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -79,6 +79,8 @@ pub(crate) use self::connect::Greeting;
 use self::exchange::{Exchange, Owner};
 use self::group::Group;
 pub(crate) use self::handover::Passed;
+use self::id_table::Id;
+pub(crate) use self::id_table::IdTable;
 pub(crate) use self::key::Key;
 use self::lease::Leases;
 use self::member::UnclearChange;
@@ -92,7 +94,7 @@ pub(crate) use self::reports::LeaseReport;
 use self::rng::Rng;
 use self::route::Router;
 use self::session::Session;
-pub(crate) use self::table::Table;
+use self::table::Table;
 use self::timers::Timers;
 use crate::clock::BootTime;
 use crate::config::Credentials;
@@ -111,6 +113,12 @@ macro_rules! ids {
             $(#[$doc])*
             #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
             pub(crate) struct $name(pub(crate) u64);
+
+            impl Id for $name {
+                fn number(self) -> u64 {
+                    self.0
+                }
+            }
         )*
     };
 }
@@ -220,6 +228,24 @@ enum Timer {
     Connecting,
 }
 
+impl Id for Timer {
+    #[inline]
+    fn number(self) -> u64 {
+        match self {
+            Self::Lease(LeaseKey(id))
+            | Self::Group(GroupId(id))
+            | Self::Op(OpId(id))
+            | Self::Exchange(ExchangeId(id))
+            | Self::Conn(ConnId(id))
+            | Self::Session(SessionId(id))
+            | Self::Class(ClassId(id))
+            | Self::Call(CallId(id))
+            | Self::Watch(WatchId(id)) => id,
+            Self::Search(_) | Self::Standby | Self::Retired | Self::Connecting => 0,
+        }
+    }
+}
+
 /// A read or an operator's request.
 #[derive(Clone, Debug)]
 pub(crate) struct CallRequest {
@@ -263,14 +289,14 @@ pub(crate) struct Core {
     crowded_until: BootTime,
     /// The latest end of validity of the holds that have been at risk.
     risk_until: BootTime,
-    exchanges: Table<ExchangeId, Exchange>,
-    sessions: Table<SessionId, Session>,
+    exchanges: IdTable<ExchangeId, Exchange>,
+    sessions: IdTable<SessionId, Session>,
     pools: Pools,
     leases: Leases,
-    groups: Table<GroupId, Group>,
+    groups: IdTable<GroupId, Group>,
     /// Boxed, because a client may have many.
-    ops: Table<OpId, Box<Op>>,
-    calls: Table<CallId, Call>,
+    ops: IdTable<OpId, Box<Op>>,
+    calls: IdTable<CallId, Call>,
     watches: BTreeMap<WatchId, watch::Watch>,
     /// Groups without a renewal in flight, by shard and the time of their next renewal.
     renewals: BTreeMap<(ShardId, BootTime), GroupId>,
@@ -311,13 +337,13 @@ impl Core {
             searches: BTreeMap::new(),
             crowded_until: BootTime(0),
             risk_until: BootTime(0),
-            exchanges: Table::new(),
-            sessions: Table::new(),
+            exchanges: IdTable::new(),
+            sessions: IdTable::new(),
             pools: Pools::new(),
             leases: Leases::new(),
-            groups: Table::new(),
-            ops: Table::new(),
-            calls: Table::new(),
+            groups: IdTable::new(),
+            ops: IdTable::new(),
+            calls: IdTable::new(),
             watches: BTreeMap::new(),
             renewals: BTreeMap::new(),
             turns: VecDeque::new(),
@@ -333,34 +359,39 @@ impl Core {
     }
 
     /// Runs the timers that are due.
+    #[inline]
     pub(crate) fn tick(&mut self, now: BootTime) {
         self.now = self.now.max(now);
+        while let Some((at, timer)) = self.timers.pop_due(self.now) {
+            self.timer_due(at, timer);
+        }
+    }
+
+    fn timer_due(&mut self, at: BootTime, timer: Timer) {
         // After a pause of this process, the answers may be waiting unread. Requests get a moment
         // before they are given up; ends of validity get none.
-        while let Some((at, timer)) = self.timers.pop_due(self.now) {
-            let patience = match timer {
-                Timer::Search(_) => self.pace.patience(),
-                _ => Duration::from_millis(200),
-            };
-            let stalled = self.now.since(at) > patience;
-            match timer {
-                Timer::Lease(lease) => self.lease_due(lease),
-                Timer::Group(group) => self.group_due(group),
-                Timer::Op(op) => self.op_due(op),
-                Timer::Exchange(_) | Timer::Conn(_) | Timer::Search(_) if stalled => {
-                    self.timers.set(timer, self.now.after(patience));
-                }
-                Timer::Exchange(exchange) => self.exchange_due(exchange),
-                Timer::Conn(conn) => self.conn_due(conn),
-                Timer::Session(session) => self.session_due(session),
-                Timer::Class(class) => self.class_due(class),
-                Timer::Call(call) => self.ask_due(call),
-                Timer::Watch(watch) => self.watch_due(watch),
-                Timer::Search(shard) => self.search_due(shard),
-                Timer::Standby => self.standby_due(),
-                Timer::Retired => self.retired_due(),
-                Timer::Connecting => self.connecting_due(),
+        let patience = match timer {
+            Timer::Search(_) => self.pace.patience(),
+            _ => Duration::from_millis(200),
+        };
+        let stalled = self.now.since(at) > patience;
+        match timer {
+            Timer::Lease(lease) => self.lease_due(lease),
+            Timer::Group(group) => self.group_due(group),
+            Timer::Op(op) => self.op_due(op),
+            Timer::Exchange(_) | Timer::Conn(_) | Timer::Search(_) if stalled => {
+                self.timers.set(timer, self.now.after(patience));
             }
+            Timer::Exchange(exchange) => self.exchange_due(exchange),
+            Timer::Conn(conn) => self.conn_due(conn),
+            Timer::Session(session) => self.session_due(session),
+            Timer::Class(class) => self.class_due(class),
+            Timer::Call(call) => self.ask_due(call),
+            Timer::Watch(watch) => self.watch_due(watch),
+            Timer::Search(shard) => self.search_due(shard),
+            Timer::Standby => self.standby_due(),
+            Timer::Retired => self.retired_due(),
+            Timer::Connecting => self.connecting_due(),
         }
     }
 
@@ -396,7 +427,7 @@ impl Core {
 
     /// Like `next_deadline`, but cheaper: `None` if that is not before `limit`.
     pub(crate) fn deadline_before(&mut self, limit: BootTime) -> Option<BootTime> {
-        self.timers.next(limit).filter(|next| *next < limit)
+        self.timers.next(BootTime(limit.0.checked_sub(1)?))
     }
 
     /// Returns whether a late `tick` could delay the report of a loss. Otherwise every hold has a
@@ -411,6 +442,10 @@ impl Core {
 
     pub(crate) fn poll_event(&mut self) -> Option<Event> {
         self.events.pop_front()
+    }
+
+    pub(crate) fn events_len(&self) -> usize {
+        self.events.len()
     }
 
     /// Returns the number of shards; 0 until a node has answered.
@@ -470,7 +505,6 @@ impl Core {
     fn shard_of(&self, key: &[u8]) -> Result<ShardId, Failure> {
         match self.router.shards {
             0 => Err(Failure::of(ErrorCode::UNREACHABLE)),
-            1 => Ok(ShardId(0)),
             shards => Ok(shard_of(key, shards)),
         }
     }

@@ -9,8 +9,7 @@
 
 use leasehold_protocol::ids::Number;
 use leasehold_protocol::limits::{ACKS_MAX, OPEN_WAITS_MAX, WINDOW};
-
-use super::sorted::SortedSet;
+use leasehold_protocol::sorted::SortedSet;
 
 /// Number of command numbers that one acquire reserves.
 const STRIDE: u64 = 3;

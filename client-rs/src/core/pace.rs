@@ -15,26 +15,26 @@ const SAMPLE_MAX: Duration = Duration::from_secs(1);
 /// The estimate.
 #[derive(Debug)]
 pub(super) struct Pace {
-    mean: Duration,
-    deviation: Duration,
+    mean_ns: u64,
+    deviation_ns: u64,
 }
 
 impl Pace {
     pub(super) const fn new() -> Self {
-        let guess = Duration::from_millis(12);
-        Self { mean: guess, deviation: guess }
+        let guess_ns = Duration::from_millis(12).as_nanos() as u64;
+        Self { mean_ns: guess_ns, deviation_ns: guess_ns }
     }
 
     /// Records the latency of an answer.
     pub(super) fn learn(&mut self, took: Duration) {
-        let took = took.min(SAMPLE_MAX);
-        self.deviation = (self.deviation * 3 + self.mean.abs_diff(took)) / 4;
-        self.mean = (self.mean * 7 + took) / 8;
+        let took_ns = took.min(SAMPLE_MAX).as_nanos() as u64;
+        self.deviation_ns = (self.deviation_ns * 3 + self.mean_ns.abs_diff(took_ns)) / 4;
+        self.mean_ns = (self.mean_ns * 7 + took_ns) / 8;
     }
 
     /// How long to wait for an answer before the node is asked whether it can still serve.
     pub(super) fn patience(&self) -> Duration {
-        (self.mean + self.deviation * 4).clamp(PATIENCE_MIN, PATIENCE_MAX)
+        Duration::from_nanos(self.mean_ns + self.deviation_ns * 4).clamp(PATIENCE_MIN, PATIENCE_MAX)
     }
 }
 

@@ -19,7 +19,7 @@ use leasehold_protocol::limits::LEASE_CLAIMS_MAX;
 use super::acquire::{AcquireRequest, Op};
 use super::lease::Lease;
 use super::session::Role;
-use super::{ClassId, Core, Key, OpId, SessionId, Table, Timer};
+use super::{ClassId, Core, IdTable, Key, OpId, SessionId, Timer};
 use crate::LeaseState;
 use crate::clock::BootTime;
 use crate::error::Failure;
@@ -84,15 +84,14 @@ struct KeyUse {
 #[derive(Debug)]
 pub(super) struct Pools {
     ids: BTreeMap<ClassKey, ClassId>,
-    classes: Table<ClassId, Class>,
+    classes: IdTable<ClassId, Class>,
 }
 
 impl Pools {
     pub(super) fn new() -> Self {
-        Self { ids: BTreeMap::new(), classes: Table::new() }
+        Self { ids: BTreeMap::new(), classes: IdTable::new() }
     }
 
-    #[cfg(test)]
     pub(super) fn is_empty(&self) -> bool {
         self.ids.is_empty() && self.classes.is_empty()
     }
@@ -175,17 +174,16 @@ impl Core {
 
     /// Notes that an acquire has lined up under a session.
     pub(super) fn pooled_op_entered(&mut self, id: OpId) {
-        let Some(op) = self.ops.get(&id) else { return };
-        let Some(class) = self.class_of_op(op) else { return };
-        self.pools.class(class).members.insert(op.session, self.now);
-        self.pools.key_use(class, &op.key).ops.insert(id);
+        let Some((op, class)) = self.pooled_op(id) else { return };
+        let (session, key) = (op.session, op.key.clone());
+        self.pools.class(class).members.insert(session, self.now);
+        self.pools.key_use(class, &key).ops.insert(id);
         self.open_lobby(class, id);
     }
 
     /// Notes that an acquire was sent or reported, or is being given back.
     pub(super) fn pooled_op_changed(&mut self, id: OpId) {
-        let Some(op) = self.ops.get(&id) else { return };
-        let Some(class) = self.class_of_op(op) else { return };
+        let Some((op, class)) = self.pooled_op(id) else { return };
         // A hold with a lease of its own needs no member any more.
         let ended = (op.own_lease.is_some() && op.cell.is_some()).then_some(id);
         self.note_change(class, op.session, op.key.clone(), ended);
@@ -345,6 +343,12 @@ impl Core {
         };
         self.pools.classes.insert(id, class);
         id
+    }
+
+    #[inline]
+    fn pooled_op(&self, id: OpId) -> Option<(&Op, ClassId)> {
+        let op = (!self.pools.is_empty()).then(|| self.ops.get(&id))??;
+        Some((op, self.class_of_op(op)?))
     }
 
     fn class_of_op(&self, op: &Op) -> Option<ClassId> {

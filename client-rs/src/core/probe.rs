@@ -184,12 +184,12 @@ impl Core {
 
     /// Records that a node has answered a request for this shard that was sent at `sent_at`.
     pub(super) fn served(&mut self, conn: ConnId, shard: ShardId, sent_at: BootTime) {
+        self.router.trust(shard, conn);
+        let Some(search) = self.searches.get(&shard) else { return };
         if self.router.target_of(conn).is_none() {
             // The connection was closed because of this very answer.
             return;
         }
-        self.router.trust(shard, conn);
-        let Some(search) = self.searches.get(&shard) else { return };
         let is_doubted = self.router.is_at(conn, search.doubted);
         // Answers to requests sent before the search began prove nothing: the node may have failed
         // since. Another node's answer does not count either while the suspected node still has

@@ -115,6 +115,11 @@ impl Router {
         now: BootTime,
         rng: &mut Rng,
     ) -> Choice {
+        if avoid.is_none()
+            && let Some(conn) = shard.and_then(|shard| self.ready_leader(shard, lane))
+        {
+            return Choice::Use(conn);
+        }
         let choice = Rank::ALL.into_iter().find_map(|wanted| {
             let fits = |index: &usize| self.rank(*index, shard, avoid, now) == wanted;
             if lane == Lane::Watch && avoid.is_some() {
@@ -124,6 +129,15 @@ impl Router {
         });
         let earliest = || self.targets.iter().map(|t| t.not_before).min().unwrap_or(now);
         choice.unwrap_or_else(|| Choice::Rest(earliest()))
+    }
+
+    /// The usual result of `choose`: the lane's own connection to a leader that nothing speaks against.
+    fn ready_leader(&self, shard: ShardId, lane: Lane) -> Option<ConnId> {
+        let leader = *self.leaders.get(&shard).filter(|_| self.suspects.is_empty())?;
+        let target = self.targets.iter().find(|target| target.node == Some(leader))?;
+        let is_usable = |conn: &Conn| conn.is_ready() && conn.has_room();
+        let is_sound = !target.departed && target.refusal.is_none();
+        target.conns[lane as usize].filter(|id| is_sound && is_usable(&self.conns[id]))
     }
 
     /// The best ready connection for a request that does not wait for a better one.
@@ -582,7 +596,7 @@ impl Router {
     /// Whether a copy of this exchange's request still has no final answer.
     pub(crate) fn awaits(&self, exchange: ExchangeId) -> bool {
         let copy = |what: &InFlight| what.exchange() == Some(exchange);
-        self.conns.values().any(|conn| conn.in_flight.any(copy))
+        self.conns.values().any(|conn| conn.has(copy))
     }
 
     /// Returns a refusal if every address has just refused the handshake for good, so that waiting

@@ -1,4 +1,4 @@
-//! Tables by id or by `Key`.
+//! A hash table by id or by `Key`.
 //!
 //! A hash map with a fixed hash function: ids are counted up by this client, so nobody can choose
 //! them to collide, and a key is in a table only while its session asks for it or holds it. The
@@ -24,14 +24,6 @@ impl<K: Eq + Hash, V> Table<K, V> {
         self.0.len()
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
-    pub(crate) fn contains_key(&self, id: &K) -> bool {
-        self.0.contains_key(id)
-    }
-
     pub(crate) fn get(&self, id: &K) -> Option<&V> {
         self.0.get(id)
     }
@@ -52,29 +44,9 @@ impl<K: Eq + Hash, V> Table<K, V> {
         self.0.entry(id)
     }
 
-    /// Whether any entry fits.
-    pub(crate) fn any(&self, fits: impl FnMut(&V) -> bool) -> bool {
-        self.0.values().any(fits)
-    }
-
-    /// How many entries fit.
-    pub(crate) fn count(&self, mut fits: impl FnMut(&V) -> bool) -> usize {
-        self.0.values().filter(|value| fits(value)).count()
-    }
-}
-
-impl<K: Copy + Ord + Hash, V> Table<K, V> {
-    /// Changes every entry. The result must not depend on their order.
-    pub(crate) fn update_all(&mut self, mut update: impl FnMut(K, &mut V)) {
-        self.0.iter_mut().for_each(|(id, value)| update(*id, value));
-    }
-
-    /// The ids of all entries that fit, in ascending order.
-    pub(crate) fn ids(&self, mut fits: impl FnMut(&V) -> bool) -> Vec<K> {
-        let fitting = self.0.iter().filter(|(_, value)| fits(value));
-        let mut ids: Vec<K> = fitting.map(|(id, _)| *id).collect();
-        ids.sort_unstable();
-        ids
+    /// Iterates over the entries in any order, which must not become visible.
+    pub(super) fn entries(&self) -> impl Iterator<Item = (&K, &V)> {
+        self.0.iter()
     }
 }
 
@@ -117,22 +89,5 @@ impl Hasher for IdHasher {
     fn finish(&self) -> u64 {
         // The map takes its buckets from the low bits, which a product mixes least.
         self.0 ^ (self.0 >> 32)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn ids_come_in_ascending_order() {
-        let mut table = Table::new();
-        for id in [9_u64, 3, 700, 1, 44] {
-            assert_eq!(table.insert(id, id % 2 == 0), None);
-        }
-        assert_eq!(table.ids(|_| true), [1, 3, 9, 44, 700]);
-        assert_eq!(table.ids(|even| *even), [44, 700]);
-        assert_eq!(table.remove(&44), Some(true));
-        assert!(table.any(|even| *even) && !table.contains_key(&44) && table[&700]);
     }
 }

@@ -346,7 +346,7 @@ impl Core {
             return;
         }
         let ours = |what: &InFlight| what.exchange() == Some(exchange);
-        for id in link.in_flight.ids(ours) {
+        for id in link.requests(ours) {
             let request = Request::Unwatch(UnwatchRequest { id });
             // If the connection accepts no further request, the watch ends with the connection.
             let _ = self.put_out(conn, &request, InFlight::Ignored);
@@ -410,7 +410,7 @@ impl Core {
     fn end_earlier(&mut self, conn: ConnId, exchange: ExchangeId, sent_at: BootTime) {
         let Some(link) = self.router.conn(conn) else { return };
         let earlier = |what: &InFlight| matches!(what, InFlight::Exchange { exchange: of, sent_at: at, .. } if (*of, *at) == (exchange, sent_at));
-        let Some(id) = link.in_flight.ids(earlier).first().copied() else { return };
+        let Some(id) = link.requests(earlier).first().copied() else { return };
         let request = Request::Unwatch(UnwatchRequest { id });
         let _ = self.put_out(conn, &request, InFlight::Ignored);
     }

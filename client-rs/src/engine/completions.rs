@@ -10,7 +10,7 @@ use leasehold_protocol::reply::Reply;
 use tokio::sync::oneshot;
 
 use super::signal::Signal;
-use crate::core::{CallId, Event, Held, HoldCell, OpId, SessionId, Table, WatchId};
+use crate::core::{CallId, Event, Held, HoldCell, IdTable, OpId, SessionId, WatchId};
 use crate::error::Failure;
 use crate::metrics::HoldLog;
 
@@ -52,54 +52,44 @@ impl Completion {
 /// Something to report to a caller.
 #[derive(Debug)]
 pub(crate) enum Delivery {
-    Result(Completion, Event),
+    Acquired(Waiter<Held>, Result<Held, Failure>),
+    Done(Waiter<()>, Result<(), Failure>),
+    /// Boxed, so that the frequent kinds stay small.
+    Answered(Waiter<Reply>, Box<Result<Reply, Failure>>),
+    Closed(Vec<Waiter<()>>, Result<(), Failure>),
+    Watched(Arc<Signal>),
     Changed(Arc<HoldCell>),
-    GivenBack(Waiter<()>, Result<(), Failure>),
     Failed(Completion, Failure),
-    Log(HoldLog),
+    Log(Box<HoldLog>),
 }
 
 impl Delivery {
     /// Reports it. Never call it while the core is locked.
     pub(crate) fn send(self) {
-        let (completion, event) = match self {
-            Self::Result(completion, event) => (completion, event),
-            Self::Changed(cell) => return cell.announce(),
-            Self::GivenBack(waiter, result) => return drop(waiter.send(result)),
-            Self::Failed(completion, failure) => return completion.fail(&failure),
-            Self::Log(log) => return log.write(),
-        };
-        match (completion, event) {
-            (Completion::Acquired(waiter), Event::Acquired { result, .. }) => {
-                drop(waiter.send(result));
-            }
-            (
-                Completion::Done(waiter),
-                Event::Released { result, .. }
-                | Event::Renewed { result, .. }
-                | Event::Changed { result, .. },
-            ) => drop(waiter.send(result)),
-            (Completion::Answered(waiter), Event::Answered { result, .. }) => {
-                drop(waiter.send(result));
-            }
-            (Completion::Closed(waiters), Event::Closed { result, .. }) => {
+        match self {
+            Self::Acquired(waiter, result) => drop(waiter.send(result)),
+            Self::Done(waiter, result) => drop(waiter.send(result)),
+            Self::Answered(waiter, result) => drop(waiter.send(*result)),
+            Self::Closed(waiters, result) => {
                 for waiter in waiters {
                     drop(waiter.send(result.clone()));
                 }
             }
-            (Completion::Watched(ready), Event::Watched { .. }) => ready.set(),
-            (completion, event) => panic!("{event:?} is no result for {completion:?}"),
+            Self::Watched(ready) => ready.set(),
+            Self::Changed(cell) => cell.announce(),
+            Self::Failed(completion, failure) => completion.fail(&failure),
+            Self::Log(log) => log.write(),
         }
     }
 }
 
 /// See the module.
 #[derive(Debug)]
-pub(crate) struct Completions(Table<u64, Completion>);
+pub(crate) struct Completions(IdTable<u64, Completion>);
 
 impl Completions {
     pub(super) fn new() -> Self {
-        Self(Table::new())
+        Self(IdTable::new())
     }
 
     fn wait<T>(&mut self, id: u64, kind: fn(Waiter<T>) -> Completion) -> Answer<T> {
@@ -129,7 +119,7 @@ impl Completions {
         let (sender, receiver) = oneshot::channel();
         match self.0.get_mut(&session.0) {
             Some(Completion::Closed(waiters)) => waiters.push(sender),
-            _ => drop(self.0.insert(session.0, Completion::Closed(vec![sender]))),
+            _ => self.0.insert(session.0, Completion::Closed(vec![sender])),
         }
         receiver
     }
@@ -156,8 +146,7 @@ impl Completions {
             Event::Hold { cell, .. } => return Some(Delivery::Changed(Arc::clone(cell))),
             Event::Watched { watch } => {
                 let Completion::Watched(ready) = self.0.get(&watch.0)? else { return None };
-                let ready = Completion::Watched(Arc::clone(ready));
-                return Some(Delivery::Result(ready, event));
+                return Some(Delivery::Watched(Arc::clone(ready)));
             }
             Event::Acquired { op, .. } | Event::Released { op, .. } => op.0,
             Event::Renewed { call, .. }
@@ -165,7 +154,24 @@ impl Completions {
             | Event::Answered { call, .. } => call.0,
             Event::Closed { session, .. } => session.0,
         };
-        Some(Delivery::Result(self.0.remove(&id)?, event))
+        Some(match (self.0.remove(&id)?, event) {
+            (Completion::Acquired(waiter), Event::Acquired { result, .. }) => {
+                Delivery::Acquired(waiter, result)
+            }
+            (
+                Completion::Done(waiter),
+                Event::Released { result, .. }
+                | Event::Renewed { result, .. }
+                | Event::Changed { result, .. },
+            ) => Delivery::Done(waiter, result),
+            (Completion::Answered(waiter), Event::Answered { result, .. }) => {
+                Delivery::Answered(waiter, Box::new(result))
+            }
+            (Completion::Closed(waiters), Event::Closed { result, .. }) => {
+                Delivery::Closed(waiters, result)
+            }
+            (completion, event) => panic!("{event:?} is no result for {completion:?}"),
+        })
     }
 
     /// Ends all waits with this failure.

@@ -293,19 +293,8 @@ impl Engine {
         now: BootTime,
         mut deliveries: Vec<Delivery>,
     ) -> Vec<Delivery> {
-        let mut log = HoldLog::default();
-        while let Some(event) = inner.core.poll_event() {
-            inner.counters.count(&event);
-            if let Event::Hold { key, change, .. } = &event {
-                log.add(key, *change);
-            }
-            deliveries.extend(inner.completions.deliver(event));
-        }
-        if deliveries.len() > 1 {
-            inner.burst.extend(now);
-        }
-        if !log.is_empty() {
-            deliveries.push(Delivery::Log(log));
+        if inner.core.events_len() > 0 {
+            inner.take_events(now, &mut deliveries);
         }
         if inner.ended {
             deliveries.extend(inner.completions.fail_all(&runtime_ended()));
@@ -398,6 +387,24 @@ impl Inner {
         self.completions.acquires()
     }
 
+    fn take_events(&mut self, now: BootTime, deliveries: &mut Vec<Delivery>) {
+        let mut log = HoldLog::default();
+        deliveries.reserve(self.core.events_len());
+        while let Some(event) = self.core.poll_event() {
+            self.counters.count(&event);
+            if let Event::Hold { key, change, .. } = &event {
+                log.add(key, *change);
+            }
+            deliveries.extend(self.completions.deliver(event));
+        }
+        if deliveries.len() > 1 {
+            self.burst.extend(now);
+        }
+        if !log.is_empty() {
+            deliveries.push(Delivery::Log(Box::new(log)));
+        }
+    }
+
     /// Answers the callers that wait until everything has been released, if it has.
     fn say_farewell(&mut self, deliveries: &mut Vec<Delivery>) {
         if let Some(failure) = self.core.take_unconfirmed() {
@@ -406,7 +413,7 @@ impl Inner {
         }
         if !self.core.is_giving_back() {
             let farewells = self.farewells.drain(..);
-            deliveries.extend(farewells.map(|(to, result)| Delivery::GivenBack(to, result)));
+            deliveries.extend(farewells.map(|(to, result)| Delivery::Done(to, result)));
         }
     }
 
@@ -418,7 +425,7 @@ impl Inner {
         links.into_values().for_each(Link::close);
         let farewells = std::mem::take(&mut self.farewells);
         let farewells = farewells.into_iter().map(|(to, _)| (to, Err(failure.clone())));
-        let farewells = farewells.map(|(to, result)| Delivery::GivenBack(to, result));
+        let farewells = farewells.map(|(to, result)| Delivery::Done(to, result));
         let mut deliveries = self.completions.fail_all(&failure);
         deliveries.extend(lost.into_iter().map(Delivery::Changed).chain(farewells));
         deliveries
@@ -431,7 +438,7 @@ fn shielded(code: impl FnOnce()) {
     let _ = catch_unwind(AssertUnwindSafe(code));
 }
 
-fn deliver(all: Vec<Delivery>) {
+fn deliver(all: impl IntoIterator<Item = Delivery>) {
     for delivery in all {
         shielded(|| delivery.send());
     }

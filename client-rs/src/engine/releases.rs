@@ -9,8 +9,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::Notify;
 
-use super::completions::{Completion, Delivery, Waiter};
-use super::{Engine, Inner};
+use super::completions::{Delivery, Waiter};
+use super::{Engine, Inner, deliver};
 use crate::clock::BootTime;
 use crate::core::OpId;
 
@@ -22,6 +22,22 @@ pub(crate) struct Release {
     pub(crate) is_interrupted: bool,
     /// The caller that waits for the confirmation, if any.
     pub(crate) waiter: Option<Waiter<()>>,
+}
+
+impl Release {
+    /// Passes it to the core. Returns the refusal for its caller, if there is one.
+    fn start(self, inner: &mut Inner, now: BootTime) -> Option<Delivery> {
+        if self.is_interrupted {
+            inner.core.interrupt(self.op);
+        }
+        let started = inner.core.release(now, self.op, self.waiter.is_some());
+        let waiter = self.waiter?;
+        if started.is_err() {
+            return Some(Delivery::Done(waiter, started));
+        }
+        inner.completions.of_release(self.op, waiter);
+        None
+    }
 }
 
 /// The releases that the core has not seen yet.
@@ -50,17 +66,8 @@ impl Releases {
     /// Passes all releases to the core. Returns the refusals for their callers.
     pub(super) fn start(&self, inner: &mut Inner, now: BootTime) -> Vec<Delivery> {
         let mut refusals = Vec::new();
-        while let Some(Release { op, is_interrupted, waiter }) = self.pop() {
-            if is_interrupted {
-                inner.core.interrupt(op);
-            }
-            match (inner.core.release(now, op, waiter.is_some()), waiter) {
-                (Ok(()), Some(waiter)) => inner.completions.of_release(op, waiter),
-                (Err(failure), Some(waiter)) => {
-                    refusals.push(Delivery::Failed(Completion::Done(waiter), failure));
-                }
-                (_, None) => {}
-            }
+        while let Some(release) = self.pop() {
+            refusals.extend(release.start(inner, now));
         }
         refusals
     }
@@ -76,6 +83,9 @@ impl Releases {
 impl Engine {
     /// Starts a release, or leaves it to the client's task if another thread is in the core.
     pub(crate) fn release(self: &Arc<Self>, release: Release) {
+        if let Some(inner) = self.try_lock() {
+            return deliver(self.enter_locked(inner, |inner, now| release.start(inner, now)));
+        }
         let mut queue = self.releases.queue();
         queue.push_back(release);
         self.releases.has_any.store(true, Ordering::Release);

@@ -4,7 +4,6 @@
 //! until its final reply. A reply that cannot be decoded ends the connection, because the outcome
 //! of its request is then unknown: the caller retries the request elsewhere under its number.
 
-use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -20,6 +19,7 @@ use crate::limits::{
 use crate::reply::{Reply, ServerHello};
 use crate::request::{ClientHello, ProvedRequest, Request};
 use crate::shard::{KEY_HASH, check_shards};
+use crate::sorted::SortedSet;
 
 /// What the driver must handle.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -108,7 +108,7 @@ pub struct ClientConn {
     phase: Phase,
     decoder: Decoder,
     output: Vec<u8>,
-    in_flight: BTreeSet<RequestId>,
+    in_flight: SortedSet<RequestId>,
     last_id: RequestId,
     /// The unanswered ping that keeps the connection open.
     ping: Option<RequestId>,
@@ -131,7 +131,7 @@ impl ClientConn {
             phase: Phase::Over,
             decoder: Decoder::new(REPLY_BODY_MAX),
             output: Vec::new(),
-            in_flight: BTreeSet::new(),
+            in_flight: SortedSet::new(),
             last_id: RequestId(0),
             ping: None,
             sent: false,
@@ -377,7 +377,7 @@ impl ClientConn {
     fn end(&mut self, reason: CloseReason) {
         self.phase = Phase::Over;
         self.closed = Some(reason);
-        self.in_flight.clear();
+        self.in_flight = SortedSet::new();
         self.ping = None;
         self.decoder = Decoder::new(0);
     }

@@ -6,7 +6,6 @@
 //! something. A malformed body fails only its own request; a malformed frame, or an answer that
 //! could not be matched, ends the connection.
 
-use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -24,6 +23,7 @@ use crate::limits::{
 };
 use crate::reply::{ChallengeReply, ErrorReply, Reply, ServerHello};
 use crate::request::{ClientHello, ProvedRequest, Request};
+use crate::sorted::SortedSet;
 
 /// Time after which a client that exceeded a limit may retry, in milliseconds.
 const RETRY_AFTER_MS: u32 = 50;
@@ -106,7 +106,7 @@ pub struct ServerConn {
     phase: Phase,
     decoder: Decoder,
     output: Vec<u8>,
-    in_flight: BTreeSet<RequestId>,
+    in_flight: SortedSet<RequestId>,
     /// Deadline for the next complete frame.
     deadline_ns: u64,
     /// The time of the last `feed`.
@@ -131,7 +131,7 @@ impl ServerConn {
             phase: Phase::AwaitHello,
             decoder: Decoder::new(HELLO_BODY_MAX),
             output: Vec::new(),
-            in_flight: BTreeSet::new(),
+            in_flight: SortedSet::new(),
             deadline_ns: now_ns.saturating_add(HANDSHAKE_MS_MAX * NS_PER_MS),
             fed_ns: now_ns,
             closed: None,
@@ -464,7 +464,7 @@ impl ServerConn {
     fn end(&mut self, reason: CloseReason) {
         self.phase = Phase::Over;
         self.closed = Some(reason);
-        self.in_flight.clear();
+        self.in_flight = SortedSet::new();
         self.decoder = Decoder::new(0);
     }
 
@@ -472,7 +472,7 @@ impl ServerConn {
     pub fn discard(&mut self) {
         self.phase = Phase::Over;
         self.closed = None;
-        self.in_flight.clear();
+        self.in_flight = SortedSet::new();
         self.decoder = Decoder::new(0);
         self.output = Vec::new();
     }
