@@ -20,6 +20,7 @@ use crate::hold::Owned;
 use crate::keep_alive::KeepAlive;
 use crate::options::{self, Limit};
 use crate::queue::Events;
+use crate::task::Tasks;
 use crate::{fork, panic};
 
 /// How long the thread goes on to give back what was not confirmed before `leasehold_close`
@@ -34,6 +35,7 @@ pub(crate) struct Client {
     pub(crate) id: u64,
     pub(crate) api: leasehold::Client,
     pub(crate) worker: Worker,
+    pub(crate) tasks: Arc<Tasks>,
     pub(crate) events: Events,
     pub(crate) keep_alive: Arc<KeepAlive>,
     closed: AtomicBool,
@@ -272,13 +274,15 @@ fn open(
         let (api, worker) = connect(config, limit)?;
         let client = handle::insert(|id| {
             let (closed, fault) = (AtomicBool::new(false), OnceLock::new());
-            Client { id, api, worker, events, keep_alive: Arc::default(), closed, fault }
+            let (tasks, keep_alive) = Default::default();
+            Client { id, api, worker, tasks, events, keep_alive, closed, fault }
         })?;
         let (id, sentinel) = (client.id, Sentinel(Arc::downgrade(&client)));
+        let tasks = Arc::clone(&client.tasks);
         client.worker.runtime().spawn(async move {
             let _sentinel = sentinel;
             panic::serve(id);
-            std::future::pending::<()>().await;
+            tasks.run().await;
         });
         opened.write(Handle::of(id));
         Ok(())

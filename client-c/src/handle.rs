@@ -119,7 +119,8 @@ struct Entry {
 type Slot = ArcSwapOption<OnceLock<Entry>>;
 
 static CHUNKS: [OnceLock<Box<[Slot]>>; CHUNKS_MAX] = [const { OnceLock::new() }; CHUNKS_MAX];
-static FREE: Mutex<Free> = Mutex::new(Free { next: 0, released: Vec::new(), generation: 0 });
+static FREE: Mutex<Free> =
+    Mutex::new(Free { next: 0, released: Vec::new(), generation: 0, process: None });
 
 /// Which slots are free. Its lock is held by everybody who fills a slot.
 struct Free {
@@ -127,6 +128,8 @@ struct Free {
     next: usize,
     released: Vec<usize>,
     generation: u64,
+    /// The `fork::depth` at which the last handle was made.
+    process: Option<u32>,
 }
 
 thread_local! {
@@ -179,8 +182,10 @@ impl Free {
         };
         // Starts at a number that other processes do not start at, so that their handles are no
         // handles here.
-        let own_first = u64::from(std::process::id()) << 18;
-        self.generation = (self.generation + 1).max(own_first) & ((1 << GENERATION_BITS) - 1);
+        if self.process.replace(fork::depth()) != Some(fork::depth()) {
+            self.generation = self.generation.max(u64::from(std::process::id()) << 18);
+        }
+        self.generation = (self.generation + 1) & ((1 << GENERATION_BITS) - 1);
         Ok((index, self.generation))
     }
 }
@@ -277,7 +282,7 @@ mod tests {
     #[test]
     fn the_table_has_a_documented_end() {
         let last = SLOTS_MAX - 1;
-        let mut free = Free { next: last, released: Vec::new(), generation: 0 };
+        let mut free = Free { next: last, released: Vec::new(), generation: 0, process: None };
         assert_eq!(free.take().expect("one is left").0, last);
         assert!(slot(last).is_some() && slot(SLOTS_MAX).is_none());
         assert_eq!(free.take().expect_err("none is left").code, error::HANDLES_FULL);

@@ -28,6 +28,7 @@ mod queue;
 mod read;
 mod session;
 mod several;
+mod task;
 mod wanted;
 mod watch;
 

@@ -1,7 +1,7 @@
 //! `Lock`: a request for a lock, from its start to the release.
 //!
-//! A task on the client's thread waits for the grant, and then for each change of the hold. It
-//! reports them as events unless a thread waits in `leasehold_await`. What the hot calls read
+//! A task (`task`) waits for the grant, and then for each change of the hold. It reports
+//! them as events unless a thread waits in `leasehold_await`. What the hot calls read
 //! (`hold`) is written once, at the grant, and needs no lock.
 
 use std::mem;
@@ -12,7 +12,6 @@ use leasehold::HoldState;
 use leasehold::error::ErrorCode;
 use leasehold::group::PartitionMonitor;
 use leasehold::lock::{Handover, QueuePosition, QueuePositions, ReleaseRequests};
-use tokio::task::JoinHandle;
 
 use crate::border::LockOptions;
 use crate::client::Client;
@@ -22,6 +21,7 @@ use crate::handle::{self, Handle};
 use crate::hold::{BoxFuture, Hold, Owned, Pending};
 use crate::options::{self, Limit};
 use crate::queue::{Place, Source};
+use crate::task::Task;
 use crate::wanted::Wanted;
 
 /// What the program wants to hear of a lock.
@@ -57,7 +57,7 @@ pub(crate) struct Lock {
 struct State {
     phase: Phase,
     /// Waits for the grant and its changes.
-    task: Option<JoinHandle<()>>,
+    task: Option<Arc<Task>>,
     /// Threads in `leasehold_await`.
     awaiting: usize,
     /// Threads that wait on `Lock::changed`.
@@ -117,10 +117,10 @@ impl Lock {
             state: Mutex::new(state),
             changed: Condvar::new(),
         })?;
-        let mut state = lock.state();
         let following = follow(Arc::clone(&lock), pending.outcome, release_requests);
-        state.task = Some(client.worker.runtime().spawn(following));
-        drop(state);
+        let task = client.tasks.add(Box::pin(following));
+        lock.state().task = Some(Arc::clone(&task));
+        task.poll();
         Ok(lock)
     }
 
@@ -200,10 +200,11 @@ impl Lock {
     pub(crate) fn abandon(&self) -> Option<Owned> {
         let mut state = self.state();
         let phase = mem::replace(&mut state.phase, Phase::Over);
-        if let Some(task) = state.task.take() {
-            task.abort();
-        }
+        let task = state.task.take();
         self.unlock_and_wake(state);
+        if let Some(task) = task.filter(|_| !self.client.is_broken()) {
+            task.cancel();
+        }
         if let Phase::Held(owned) = phase { Some(owned) } else { None }
     }
 
@@ -398,22 +399,21 @@ impl Lock {
         self.unlock_and_wake(state);
         self.client.events.remove(&self.source());
         if self.client.is_broken() {
-            mem::forget(phase);
+            mem::forget((phase, task));
             return self.client.check();
         }
-        match (phase, task) {
-            (Phase::Held(owned), _) if limit.is_zero() => end(owned),
-            (Phase::Held(owned), _) => return self.client.wait_here(limit, owned.release()),
-            (Phase::Failed(failure), _) => return Err(failure),
-            (Phase::Waiting(_), Some(task)) => {
-                task.abort();
-                // When the task is gone, the request has been withdrawn.
-                return self.client.wait(limit, async {
-                    let _ = task.await;
-                    Ok::<(), leasehold::Error>(())
-                });
-            }
-            (Phase::Waiting(_) | Phase::Over, _) => {}
+        match (&phase, task) {
+            // This withdraws the request.
+            (Phase::Waiting(_), Some(task)) => task.cancel(),
+            // A task that is running ends by itself with the hold.
+            (_, Some(task)) => task.try_cancel(),
+            (_, None) => {}
+        }
+        match phase {
+            Phase::Held(owned) if limit.is_zero() => end(owned),
+            Phase::Held(owned) => return self.client.wait_here(limit, owned.release()),
+            Phase::Failed(failure) => return Err(failure),
+            Phase::Waiting(_) | Phase::Over => {}
         }
         Ok(())
     }
@@ -440,11 +440,12 @@ async fn follow(
     }
     let Some(hold) = lock.hold.get() else { return };
     // These tasks end with the hold.
+    let runtime = lock.client.worker.runtime();
     for (key, requests) in requests.unwrap_or_default() {
-        tokio::spawn(follow_requests(Arc::clone(&lock), key, requests));
+        runtime.spawn(follow_requests(Arc::clone(&lock), key, requests));
     }
     if let Some((_, partition)) = &hold.partition {
-        tokio::spawn(follow_partition(Arc::clone(&lock), partition.clone()));
+        runtime.spawn(follow_partition(Arc::clone(&lock), partition.clone()));
     }
     let mut changes = hold.monitor.changes();
     while changes.next().await.is_some() {

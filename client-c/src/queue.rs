@@ -92,6 +92,8 @@ struct Queue {
     watched: bool,
     /// The descriptor is readable.
     signalled: bool,
+    /// A thread waits in `leasehold_dispatch`, and was not woken yet.
+    has_sleeper: bool,
 }
 
 impl Queue {
@@ -191,8 +193,8 @@ impl Events {
     fn signal(&self, queue: &mut Queue) {
         let ready = queue.is_ready();
         self.is_ready.store(ready, Ordering::Release);
-        // Each notification is a system call, and only a thread that dispatches can be waiting.
-        if ready && self.dispatching.load(Ordering::Relaxed) {
+        // Each notification is a system call.
+        if ready && mem::take(&mut queue.has_sleeper) {
             self.arrived.notify_one();
         }
         if queue.watched && ready != queue.signalled {
@@ -209,7 +211,10 @@ impl Events {
     /// Waits until something has events, and returns how many do.
     fn wait(&self, limit: Limit) -> usize {
         let queue = self.queue();
-        let idle = |queue: &mut Queue| !queue.is_ready();
+        let idle = |queue: &mut Queue| {
+            queue.has_sleeper = !queue.is_ready();
+            queue.has_sleeper
+        };
         let queue = match limit.0 {
             Some(limit) => {
                 let waited = self.arrived.wait_timeout_while(queue, limit, idle);
