@@ -120,7 +120,12 @@ pub struct BatchWriter {
 impl BatchWriter {
     /// Creates an empty batch.
     pub fn new(wall_ms: u64) -> Self {
-        let mut bytes = Vec::with_capacity(1024);
+        Self::with_capacity(wall_ms, 0)
+    }
+
+    /// Creates an empty batch with room for commands of this many bytes.
+    pub fn with_capacity(wall_ms: u64, len: usize) -> Self {
+        let mut bytes = Vec::with_capacity(HEADER_LEN + len);
         bytes.push(BATCH_VERSION);
         bytes.extend_from_slice(&wall_ms.to_le_bytes());
         bytes.extend_from_slice(&[0; 4]);

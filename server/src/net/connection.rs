@@ -19,6 +19,7 @@ use leasehold_protocol::ids::{ClusterId, NodeId, RequestId, ShardId};
 use leasehold_protocol::limits::OUTPUT_LEN_MAX;
 use leasehold_protocol::reply::{ErrorReply, IdentityReply, Reply, ServerHello};
 use leasehold_protocol::request::{ClientHello, Request};
+use leasehold_protocol::sorted::SortedMap;
 use leasehold_protocol::watch::WatchRequest;
 use openraft::AsyncRuntime;
 use rand::Rng;
@@ -32,12 +33,12 @@ use super::watching::Watching;
 use crate::access::{Access, Pass, Principal, Remote};
 use crate::admin::Distribution;
 use crate::env::channels::Notify;
-use crate::env::{ByteReader, ByteWriter, Clock, Env, MonoTime, Net, within};
+use crate::env::{ByteReader, ByteWriter, Clock, Env, MonoTime, Net, give_way, within};
 use crate::reply::{ReplySink, ReplyTo};
 use crate::shard::is_urgent;
 use crate::watch::WatchName;
 
-/// Maximum number of bytes per read.
+/// Maximum number of bytes per read. A buffer doubles up to this size while reads fill it.
 const READ_LEN: usize = 64 * 1024;
 /// Maximum number of bytes per read while the client sends little. Most clients are idle most of the
 /// time, and there may be many.
@@ -46,6 +47,8 @@ const READ_LEN_IDLE: usize = 3 * 1024;
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval between checks of the connections' time limits.
 const SWEEP_EVERY: Duration = Duration::from_millis(500);
+/// Number of connections that are checked before other tasks get their turn.
+const SWEPT_PER_TURN: usize = 512;
 /// How long a connection that this node closes stays open for the client to read the last replies.
 const FINISH_LIMIT: Duration = Duration::from_secs(1);
 /// Minimum time between two log lines about refused connections, and between two about full buffers.
@@ -102,7 +105,7 @@ pub(super) struct Connection {
     told: Cell<u64>,
     /// Measurements of unanswered requests, by request id. The limit for requests in flight bounds
     /// them.
-    asked: RefCell<BTreeMap<u64, Asked>>,
+    asked: RefCell<SortedMap<u64, Asked>>,
     /// The room of long requests without a first reply, by request id. It stays taken when the client
     /// disconnects, because its requests still wait.
     reserved: RefCell<BTreeMap<u64, Reservation>>,
@@ -345,7 +348,10 @@ impl Connections {
             // Clients that are refused have fronts without a hello.
             let hello = live.iter().rev().find_map(|connection| connection.front.hello().ok());
             self.access.refill(now_ns);
-            for connection in live {
+            for (index, connection) in live.into_iter().enumerate() {
+                if index % SWEPT_PER_TURN == SWEPT_PER_TURN - 1 {
+                    give_way::<E>().await;
+                }
                 if let Some(principal) = &*connection.principal.borrow() {
                     principal.refill();
                 }
@@ -477,7 +483,7 @@ async fn read<E: Env>(
                 connection.conn.borrow_mut().feed(&buf[..len], clock.now().0);
                 connection.turn();
                 if len == buf.len() && connection.all.buffers.have_room() {
-                    buf.resize(READ_LEN, 0);
+                    buf.resize((2 * len).min(READ_LEN), 0);
                 } else if len < READ_LEN_IDLE / 2 && buf.len() > READ_LEN_IDLE {
                     buf = vec![0; READ_LEN_IDLE];
                 }

@@ -218,7 +218,10 @@ impl<E: Env> Router<E> {
     fn own_members(&self) -> Option<BTreeMap<NodeId, String>> {
         let shard = self.shards.values().next()?;
         let address = |(node, member): (NodeId, Member)| {
-            (node, self.peers.client_address(node).unwrap_or(member.client_addr))
+            (
+                node,
+                self.peers.client_address(node).unwrap_or_else(|| member.client_addr.to_string()),
+            )
         };
         Some(shard.group().members().into_iter().map(address).collect())
     }

@@ -315,8 +315,8 @@ impl<H: Host> Running<H> {
         let members = record.members.iter().map(|member| {
             let value = Member {
                 disk: member.disk,
-                peer_addr: member.peer_addr.clone(),
-                client_addr: member.client_addr.clone(),
+                peer_addr: member.peer_addr.as_str().into(),
+                client_addr: member.client_addr.as_str().into(),
             };
             (member.node.0, value)
         });

@@ -153,8 +153,8 @@ pub(super) fn members(membership: &Membership) -> Members {
     let nodes = membership.nodes().map(|(node, member)| MemberEntry {
         node: NodeId(*node),
         disk: member.disk,
-        peer_addr: member.peer_addr.clone(),
-        client_addr: member.client_addr.clone(),
+        peer_addr: member.peer_addr.to_string(),
+        client_addr: member.client_addr.to_string(),
     });
     Members {
         configs: configs.map(|set| set.iter().copied().collect()).collect(),
@@ -170,7 +170,7 @@ pub(super) fn membership(members: Members) -> Option<Membership> {
         .into_iter()
         .map(|entry| {
             let MemberEntry { node, disk, peer_addr, client_addr } = entry;
-            (node.0, Member { disk, peer_addr, client_addr })
+            (node.0, Member { disk, peer_addr: peer_addr.into(), client_addr: client_addr.into() })
         })
         .collect();
     let configs: Vec<BTreeSet<u64>> =
@@ -213,8 +213,8 @@ mod tests {
     fn membership() -> Membership {
         let member = |node: u64| Member {
             disk: DiskId([node as u8; 16]),
-            peer_addr: format!("node{node}:1"),
-            client_addr: format!("node{node}:2"),
+            peer_addr: format!("node{node}:1").into(),
+            client_addr: format!("node{node}:2").into(),
         };
         let nodes: BTreeMap<u64, Member> = (1..=4).map(|node| (node, member(node))).collect();
         let sets = vec![[1, 2, 3].into(), [2, 3, 4].into()];

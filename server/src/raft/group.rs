@@ -195,7 +195,7 @@ impl<E: Env> Group<E> {
         let (snapshots, loaded) = Snapshots::open(disk, wal, owner).await?;
         connect(&spec, &log, loaded.as_ref())?;
         let rounds = log.rounds().clone();
-        let progress = Progress::new(spec.snapshot_bytes);
+        let progress = Progress::new(spec.node, spec.snapshot_bytes);
         let cuts = Rc::new(Cuts::default());
         let network = Network {
             shard: spec.shard,

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use futures_util::{Stream, StreamExt};
 use leasehold_core::{BatchView, Change, Changes, State};
+use leasehold_protocol::ids::NodeId;
 use openraft::AsyncRuntime;
 use openraft::EntryPayload;
 use openraft::Instant as _;
@@ -59,14 +60,20 @@ pub(crate) struct Progress {
     /// Raised when `snapshot_bytes` have been applied since the last snapshot was started.
     pub(crate) snapshot_due: Notify,
     snapshot_bytes: u64,
+    /// This node's intervals between snapshots, in tenths of the configured ones.
+    tenths: u64,
     /// Why an entry could not be decoded, once that has happened.
     not_understood: RefCell<Option<String>>,
 }
 
 impl Progress {
-    pub(crate) fn new(snapshot_bytes: u64) -> Rc<Self> {
+    pub(crate) fn new(node: NodeId, snapshot_bytes: u64) -> Rc<Self> {
+        // Nodes with equal intervals would all write their snapshots at once. A cluster has at most
+        // five nodes, which usually have consecutive ids.
+        let tenths = 10 - node.0.wrapping_sub(1) % 5;
+        let snapshot_bytes = snapshot_bytes - snapshot_bytes / 10 * (10 - tenths);
         let (snapshot_due, not_understood) = (Notify::default(), RefCell::default());
-        Rc::new(Self { snapshot_due, snapshot_bytes, not_understood })
+        Rc::new(Self { snapshot_due, snapshot_bytes, tenths, not_understood })
     }
 
     /// Returns why an entry could not be decoded, if that has stopped the group.
@@ -135,7 +142,7 @@ impl<E: Env> Machine<E> {
 
     fn replace(&mut self, meta: &SnapshotMeta, state: State) {
         let former = self.state.replace(state);
-        drop(E::Rt::spawn(free::<E>(former)));
+        drop(E::Rt::spawn(free::<E>(former.into_pieces())));
         self.applied = meta.last_log_id;
         meta.last_log_id.iter().for_each(|last| self.rounds.applied(last));
         self.membership = meta.last_membership.clone();
@@ -195,10 +202,9 @@ impl<E: Env> Machine<E> {
     }
 }
 
-/// Frees a state, and lets other tasks run in between, however large it is.
-pub(super) async fn free<E: Env>(state: State) {
-    const FREED_PER_TURN: usize = 4096;
-    let mut pieces = state.into_pieces();
+/// Frees the pieces of a state or a log, and lets other tasks run in between, however many they are.
+pub(super) async fn free<E: Env>(mut pieces: impl Iterator) {
+    const FREED_PER_TURN: usize = 2048;
     while pieces.by_ref().take(FREED_PER_TURN).count() == FREED_PER_TURN {
         give_way::<E>().await;
     }
@@ -241,7 +247,8 @@ impl<E: Env> RaftStateMachine<RaftTypes<E>> for Machine<E> {
 
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<Builder<E>> {
         self.intervals += 1;
-        let is_due = self.intervals >= self.state.borrow().size() / STATE_SIZE_PER_INTERVAL;
+        let size = self.state.borrow().size() * self.progress.tenths as usize / 10;
+        let is_due = self.intervals >= size / STATE_SIZE_PER_INTERVAL;
         if self.snapshots.is_needed.take() || is_due || force {
             return Some(self.get_snapshot_builder().await);
         }

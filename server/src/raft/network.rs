@@ -12,7 +12,7 @@ mod append;
 mod notice;
 mod pipeline;
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::future::Future;
 use std::rc::Rc;
 use std::time::Duration;
@@ -33,6 +33,7 @@ use openraft::raft::{
 };
 use openraft::{AsyncRuntime, async_runtime::Select2};
 
+use self::notice::Awaited;
 use self::pipeline::{Pipeline, Responses};
 use super::checks::AnswerSane;
 use super::compact::Cuts;
@@ -66,8 +67,7 @@ pub(crate) struct Network<E: Env> {
     pub(crate) rounds: Rc<Rounds>,
     pub(crate) cuts: Rc<Cuts>,
     pub(crate) followers: Rc<RefCell<Followers>>,
-    /// Index of the last entry for whose commit a client of another node waits.
-    pub(crate) awaited: Rc<Cell<u64>>,
+    pub(crate) awaited: Rc<Awaited>,
 }
 
 impl<E: Env> Clone for Network<E> {

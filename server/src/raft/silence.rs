@@ -204,7 +204,7 @@ impl Silence {
 
     /// Returns whether there was a sign recently.
     pub(crate) fn has_majority(&self) -> bool {
-        self.ticks < self.majority_lost_after()
+        self.ticks == 0 || self.ticks < self.majority_lost_after()
     }
 
     /// Returns whether there was a sign since this node last voted for a candidate.

@@ -34,7 +34,7 @@ impl Timings {
 
     /// Returns the number of heartbeat intervals in `time`, rounded up.
     pub(super) fn ticks(&self, time: Duration) -> u32 {
-        time.as_nanos().div_ceil(self.heartbeat.as_nanos()) as u32
+        (time.as_nanos() as u64).div_ceil(self.heartbeat.as_nanos() as u64) as u32
     }
 }
 

@@ -18,9 +18,10 @@ use std::rc::Rc;
 
 use leasehold_protocol::ids::NodeId;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
-use openraft::{EntryPayload, RaftTypeConfig};
+use openraft::{AsyncRuntime as _, EntryPayload, RaftTypeConfig};
 
 use super::convert::{self, RecordError};
+use super::machine::free;
 use super::rounds::Rounds;
 use super::types::{Entry, EntryPrint, LogId, Membership, RaftTypes, StoredMembership, Vote};
 use crate::env::Env;
@@ -149,15 +150,18 @@ impl Kept {
         self.memberships.split_off(&index);
     }
 
-    fn purge(&mut self, purged: LogId) {
+    /// Returns the entries that it has removed.
+    fn purge(&mut self, purged: LogId) -> VecDeque<Entry> {
         let first = self.first_index();
         let cut = (purged.index + 1).saturating_sub(first).min(self.entries.len() as u64);
-        self.entries.drain(..cut as usize);
+        let rest = self.entries.split_off(cut as usize);
+        let removed = std::mem::replace(&mut self.entries, rest);
         self.purged = self.purged.max(Some(purged));
         let last_before = self.memberships.range(..=purged.index).next_back();
         if let Some((&last_before, _)) = last_before {
             self.memberships = self.memberships.split_off(&last_before);
         }
+        removed
     }
 
     /// Replaces the memberships up to `last`, even those in the log: a deposed leader may have
@@ -401,7 +405,8 @@ impl<E: Env> RaftLogStorage<RaftTypes<E>> for Log<E> {
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
         let record = convert::log_id_record(&upto);
         self.checked(self.shared.wal.purge(upto.index, &record))?;
-        self.shared.kept.borrow_mut().purge(upto);
+        let removed = self.shared.kept.borrow_mut().purge(upto);
+        drop(E::Rt::spawn(free::<E>(removed.into_iter())));
         Ok(())
     }
 }

@@ -48,7 +48,7 @@ async fn open() -> (Log<SimEnv>, Rc<Snapshots<SimEnv>>, Rc<RefCell<State>>, Mach
     let owner = Owner { cluster, shard };
     let (snapshots, _) = Snapshots::open(disk, wal.shard(shard), owner).await.expect("no file");
     let state = Rc::new(RefCell::new(State::new(shard)));
-    let progress = Progress::new(u64::MAX);
+    let progress = Progress::new(NodeId(1), u64::MAX);
     let machine =
         Machine::new(state.clone(), Rc::new(Deaf), snapshots.clone(), log.clone(), progress, None);
     (log, snapshots, state, machine)
@@ -100,7 +100,7 @@ fn other_tasks_run_while_a_long_entry_is_applied_and_a_state_is_freed() {
         apply(&mut machine, 1, commands).await;
         let applied = turns.get();
         assert!(applied >= 4, "{applied} turns while it was applied");
-        free::<SimEnv>(state).await;
+        free::<SimEnv>(state.into_pieces()).await;
         assert!(turns.get() >= applied + 2, "{} turns in all", turns.get());
     });
 }

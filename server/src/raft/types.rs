@@ -6,6 +6,7 @@
 use std::fmt;
 use std::marker::PhantomData;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use leasehold_protocol::ids::{DiskId, NodeId};
 use leasehold_protocol::outcome::Outcome;
@@ -116,15 +117,16 @@ impl fmt::Display for Applied {
 }
 
 /// A node's entry in the membership, which is part of the replicated log. A node whose data
-/// directory is not `disk` takes no part, so that a wiped voter cannot vote.
+/// directory is not `disk` takes no part, so that a wiped voter cannot vote. Cheap to clone, because a
+/// follower's openraft clones its leader's several times for each log entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Member {
     /// The id of the node's data directory.
     pub disk: DiskId,
     /// The node's advertised peer address, `HOST:PORT`.
-    pub peer_addr: String,
+    pub peer_addr: Arc<str>,
     /// The node's advertised client address, `HOST:PORT`.
-    pub client_addr: String,
+    pub client_addr: Arc<str>,
 }
 
 impl fmt::Display for Member {

@@ -138,8 +138,9 @@ impl Pending {
         wall_ms: u64,
         has_room: impl Fn(&Command) -> bool,
     ) -> Batch {
-        let (slots, stale, refused) = Default::default();
-        let mut batch = Batch { writer: BatchWriter::new(wall_ms), slots, stale, refused };
+        let writer = BatchWriter::with_capacity(wall_ms, self.bytes.min(BATCH_LEN_MAX));
+        let slots = Vec::with_capacity(self.queue.len().min(BATCH_COMMANDS_MAX));
+        let mut batch = Batch { writer, slots, stale: Vec::new(), refused: Vec::new() };
         while let Some((command, _)) = self.queue.front() {
             let size = size_of_command(command);
             let full = batch.slots.len() == BATCH_COMMANDS_MAX

@@ -325,7 +325,7 @@ fn nodes_of(entries: &[MemberEntry]) -> BTreeSet<NodeId> {
 fn member_of(entry: &MemberEntry) -> Member {
     Member {
         disk: entry.disk,
-        peer_addr: entry.peer_addr.clone(),
-        client_addr: entry.client_addr.clone(),
+        peer_addr: entry.peer_addr.as_str().into(),
+        client_addr: entry.client_addr.as_str().into(),
     }
 }

@@ -76,8 +76,7 @@ impl<E: Env> Shard<E> {
     /// behind may not know the lease yet; the refusal ends that registration.
     fn is_strange(&self, caller: &Caller) -> bool {
         let state = self.state.borrow();
-        let is_live = state.lease(caller.lease).is_some();
-        is_live && state.lease_of(caller.lease, &caller.secret).is_none()
+        state.lease(caller.lease).is_some_and(|lease| !lease.has_secret(&caller.secret))
     }
 
     /// Proposes a command of the leader itself, under this leadership only. `done` gets its

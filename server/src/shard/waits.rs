@@ -6,6 +6,7 @@
 //! secret.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::ops::Bound;
 
 use leasehold_core::Change;
@@ -63,20 +64,18 @@ impl Waits {
     /// stays. One of the two belongs to a stranger, and ends when its command is refused.
     pub(super) fn register(&mut self, caller: &Caller, to: ReplyTo, now: MonoTime) -> Option<Wait> {
         let (lease, number, secret) = (caller.lease, caller.number, caller.secret);
-        let known = self.by_number.get(&(lease, number));
-        let has_room = match known {
-            Some(known) => known.secret == secret,
-            None => self.by_number.len() < WAITS_MAX,
-        };
-        if !has_room {
-            return None;
-        }
         self.generation += 1;
-        let generation = self.generation;
-        let since = known.map_or(now, |known| known.since);
-        let registered = Registered { generation, secret, to, since };
-        if let Some(replaced) = self.by_number.insert((lease, number), registered) {
-            replaced.to.error(ErrorCode::RESYNC, NodeId(0));
+        let (generation, has_room) = (self.generation, self.by_number.len() < WAITS_MAX);
+        match self.by_number.entry((lease, number)) {
+            Entry::Vacant(place) if has_room => {
+                place.insert(Registered { generation, secret, to, since: now });
+            }
+            Entry::Occupied(mut known) if known.get().secret == secret => {
+                let since = known.get().since;
+                let replaced = known.insert(Registered { generation, secret, to, since });
+                replaced.to.error(ErrorCode::RESYNC, NodeId(0));
+            }
+            _ => return None,
         }
         Some(Wait { lease, number, generation })
     }
@@ -85,17 +84,15 @@ impl Waits {
     /// whether its client still waits for it. Removes the registration unless the acquire is now
     /// queued.
     pub(super) fn settle(&mut self, wait: Wait, outcome: Option<&Outcome>) -> bool {
-        let name = (wait.lease, wait.number);
-        match self.by_number.get(&name) {
-            None => false,
-            // It was replaced, and its client was told.
-            Some(registered) if registered.generation != wait.generation => false,
-            Some(_) => {
+        match self.by_number.entry((wait.lease, wait.number)) {
+            Entry::Occupied(registered) if registered.get().generation == wait.generation => {
                 if !matches!(outcome, Some(Outcome::Queued { .. })) {
-                    self.by_number.remove(&name);
+                    registered.remove();
                 }
                 true
             }
+            // It has ended or was replaced, and its client was told.
+            _ => false,
         }
     }
 

@@ -116,7 +116,7 @@ pub fn disk_id(node: u64) -> DiskId {
 
 pub fn member(node: u64) -> Member {
     let client_addr = format!("node{node}:7000");
-    Member { disk: disk_id(node), peer_addr: addr(node), client_addr }
+    Member { disk: disk_id(node), peer_addr: addr(node).into(), client_addr: client_addr.into() }
 }
 
 pub fn disk(seed: u64) -> SimDisk {
@@ -203,7 +203,7 @@ impl Cluster {
             secret: SECRET.into(),
             previous_secret: None,
             peer_addr: addr(node),
-            client_addr: member(node).client_addr,
+            client_addr: member(node).client_addr.to_string(),
         }
     }
 

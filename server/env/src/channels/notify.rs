@@ -26,6 +26,7 @@ impl Notify {
     }
 
     /// Wakes the task that has waited longest, or the next one that waits.
+    #[inline]
     pub fn notify_one(&self) {
         if !self.waiters.serve_first() {
             self.pending.set(true);
@@ -33,6 +34,7 @@ impl Notify {
     }
 
     /// Wakes all tasks that wait now. The notification is not remembered.
+    #[inline]
     pub fn notify_all(&self) {
         self.version.set(self.version.get() + 1);
         self.waiters.serve_all();
@@ -80,6 +82,7 @@ pub struct Notified<'a> {
 impl Future for Notified<'_> {
     type Output = ();
 
+    #[inline]
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         match self.waiter {
             Some(ticket) if self.notify.waiters.renew(ticket, cx) => Poll::Pending,
@@ -97,6 +100,7 @@ impl Future for Notified<'_> {
 }
 
 impl Drop for Notified<'_> {
+    #[inline]
     fn drop(&mut self) {
         if self.waiter.is_some_and(|ticket| !self.notify.waiters.leave(ticket)) {
             // This waiter was notified but never polled again: pass the notification on.

@@ -20,6 +20,7 @@ pub(super) struct Waiters {
 
 impl Waiters {
     /// Adds a waiter at the end.
+    #[inline]
     pub(super) fn join(&self, cx: &Context<'_>) -> Ticket {
         let ticket = self.next.replace(Ticket(self.next.get().0 + 1));
         self.queue.borrow_mut().push_back((ticket, cx.waker().clone()));
@@ -27,10 +28,14 @@ impl Waiters {
     }
 
     /// Stores the task's present waker. Returns false if the waiter was served.
+    #[inline]
     pub(super) fn renew(&self, ticket: Ticket, cx: &Context<'_>) -> bool {
-        let Some(place) = self.place_of(ticket) else { return false };
-        self.queue.borrow_mut()[place].1.clone_from(cx.waker());
-        true
+        let mut queue = self.queue.borrow_mut();
+        let waker = match queue.back_mut() {
+            Some((last, waker)) if *last == ticket => Some(waker),
+            _ => place_of(&queue, ticket).map(|place| &mut queue[place].1),
+        };
+        waker.map(|waker| waker.clone_from(cx.waker())).is_some()
     }
 
     /// Serves the task that has waited longest. Returns false if there is none.
@@ -39,9 +44,10 @@ impl Waiters {
     }
 
     /// Serves all tasks that wait now, but none that join meanwhile.
+    #[inline]
     pub(super) fn serve_all(&self) {
         let end = self.next.get();
-        while self.serve_before(end) {}
+        while !self.is_empty() && self.serve_before(end) {}
     }
 
     fn serve_before(&self, end: Ticket) -> bool {
@@ -51,17 +57,28 @@ impl Waiters {
     }
 
     /// Removes a waiter that no longer waits. Returns false if it was served.
+    #[inline]
     pub(super) fn leave(&self, ticket: Ticket) -> bool {
-        let left = self.place_of(ticket).and_then(|place| self.queue.borrow_mut().remove(place));
+        let mut queue = self.queue.borrow_mut();
+        let left = queue.pop_back_if(|(last, _)| *last == ticket).or_else(|| {
+            let place = place_of(&queue, ticket)?;
+            queue.remove(place)
+        });
+        // First, because dropping a waker may drop a task that waits here.
+        drop(queue);
         left.is_some()
     }
 
-    fn place_of(&self, ticket: Ticket) -> Option<usize> {
-        self.queue.borrow().binary_search_by_key(&ticket, |(ticket, _)| *ticket).ok()
-    }
-
     /// Whether no task waits.
+    #[inline]
     pub(super) fn is_empty(&self) -> bool {
         self.queue.borrow().is_empty()
     }
+}
+
+/// Finds a waiter. Most lists have only one, so callers try the last one first.
+#[inline]
+fn place_of(queue: &VecDeque<(Ticket, Waker)>, ticket: Ticket) -> Option<usize> {
+    queue.front().filter(|(first, _)| *first <= ticket)?;
+    queue.binary_search_by_key(&ticket, |(ticket, _)| *ticket).ok()
 }

@@ -123,8 +123,8 @@ pub struct WatchReceiver<T> {
 }
 
 impl<T> openraft_rt::WatchReceiver<LocalWatch, T> for WatchReceiver<T> {
-    async fn changed(&mut self) -> Result<(), RecvError> {
-        Changed { receiver: self, waiter: None }.await
+    fn changed(&mut self) -> impl Future<Output = Result<(), RecvError>> {
+        Changed { receiver: self, waiter: None }
     }
 
     fn borrow_watched(&self) -> Ref<'_, T> {

@@ -193,7 +193,7 @@ fn who_sends_little_again_gives_the_long_buffer_back() {
         let (_replies, mut writer, _serving) = port.connect().await;
         let requests = requests();
         let (much, more) = requests.split_at(2 * READ_LEN_IDLE);
-        for (bytes, longer) in [(much, READ_LEN - READ_LEN_IDLE), (&more[..100], 0)] {
+        for (bytes, longer) in [(much, READ_LEN_IDLE), (&more[..100], 0)] {
             writer.write_all(bytes).await.expect("the node reads");
             SimRt::sleep(Duration::from_secs(1)).await;
             let live = port.connections.live.borrow();

@@ -38,7 +38,7 @@ pub enum ProposeError {
 impl<E: Env> Group<E> {
     /// Tells the followers without delay that the entry which is being applied is committed.
     pub fn announce_commit(&self) {
-        self.network.awaited.set(self.rounds.applied_index() + 1);
+        self.network.awaited.raise(self.rounds.applied_index() + 1);
     }
 
     /// Appends a batch, if this leadership still lasts, and waits for its outcomes, one per

@@ -5,6 +5,7 @@
 //! entry carries the commit position instead. It is never held back if that commit ends the wait of
 //! another node's client, or while another node has watchers (`shard::freshness`).
 
+use std::cell::Cell;
 use std::future::pending;
 use std::pin::Pin;
 use std::time::Duration;
@@ -14,6 +15,7 @@ use openraft::{AsyncRuntime, Instant as _};
 
 use super::{C, Network};
 use crate::env::Env;
+use crate::env::channels::Notify;
 
 /// An entry is quick if it follows the previous commit within this time.
 const QUICK: Duration = Duration::from_millis(10);
@@ -21,6 +23,20 @@ const QUICK: Duration = Duration::from_millis(10);
 const STREAK_MIN: u32 = 4;
 /// Longest time for which a notice is held back.
 const HOLD_MAX: Duration = Duration::from_millis(10);
+
+/// The last entry for whose commit a client of another node waits.
+#[derive(Default)]
+pub(crate) struct Awaited {
+    index: Cell<u64>,
+    raised: Notify,
+}
+
+impl Awaited {
+    pub(crate) fn raise(&self, index: u64) {
+        self.index.set(index);
+        self.raised.notify_all();
+    }
+}
 
 /// The notices of one stream.
 pub(super) struct Notices<E: Env> {
@@ -73,15 +89,19 @@ impl<E: Env> Notices<E> {
     /// Resolves when a notice is to be sent. Dropping the future loses nothing.
     pub(super) async fn due(&mut self, network: &Network<E>) {
         let (Some(notice), Some(since)) = (&self.held, self.since) else { return pending().await };
+        if self.streak >= STREAK_MIN {
+            let is_awaited = || network.awaited.index.get() > self.told;
+            let hold = async {
+                while let Some(left) =
+                    HOLD_MAX.checked_sub(since.elapsed()).filter(|left| !left.is_zero())
+                {
+                    self.timer.get_or_insert_with(|| Box::pin(E::Rt::sleep(left))).await;
+                    self.timer = None;
+                }
+            };
+            E::Rt::select2(network.awaited.raised.until(is_awaited), hold).await;
+        }
         // If applying takes long, heartbeats carry the commit position.
         network.rounds.until_applied(committed(notice)).await;
-        if self.streak < STREAK_MIN || network.awaited.get() > self.told {
-            return;
-        }
-        while let Some(left) = HOLD_MAX.checked_sub(since.elapsed()).filter(|left| !left.is_zero())
-        {
-            self.timer.get_or_insert_with(|| Box::pin(E::Rt::sleep(left))).await;
-            self.timer = None;
-        }
     }
 }

@@ -307,10 +307,10 @@ impl<E: Env> Peers<E> {
             known.disk = Some(member.disk);
             if !member.peer_addr.is_empty() && known.peer_addr.is_none() {
                 self.prefetch(&member.peer_addr);
-                known.peer_addr = Some(member.peer_addr.clone());
+                known.peer_addr = Some(member.peer_addr.to_string());
             }
             if !member.client_addr.is_empty() {
-                known.client_addr.get_or_insert_with(|| member.client_addr.clone());
+                known.client_addr.get_or_insert_with(|| member.client_addr.to_string());
             }
         }
     }

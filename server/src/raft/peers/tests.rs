@@ -37,7 +37,14 @@ fn a_configured_address_comes_first_then_the_membership_s_then_the_advertised_on
         let used = |node: u64| peers.book.borrow()[&NodeId(node)].address();
         let member = |node: u64| {
             let peer_addr = "member:1".to_owned();
-            (node, Member { disk: identity(node).disk, peer_addr, client_addr: String::new() })
+            (
+                node,
+                Member {
+                    disk: identity(node).disk,
+                    peer_addr: peer_addr.into(),
+                    ..Member::default()
+                },
+            )
         };
         peers.set_address(NodeId(2), "configured:1");
         for node in [2, 3] {

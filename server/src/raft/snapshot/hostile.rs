@@ -31,8 +31,8 @@ fn at(index: u64) -> LogId {
 fn membership() -> Membership {
     let member = |node: u64| Member {
         disk: DiskId([node as u8; 16]),
-        peer_addr: format!("node{node}:1"),
-        client_addr: String::new(),
+        peer_addr: format!("node{node}:1").into(),
+        client_addr: "".into(),
     };
     let nodes: BTreeMap<u64, Member> = (1..=4).map(|node| (node, member(node))).collect();
     Membership::new(vec![[1, 2, 3].into(), [2, 3, 4].into()], nodes).expect("voters are nodes")

@@ -23,8 +23,8 @@ fn meta() -> SnapshotMeta {
     let at = |index| LogId::new(LeaderId { term: 4, node_id: 2 }, index);
     let member = |node: u64| Member {
         disk: DiskId([node as u8; 16]),
-        peer_addr: format!("node{node}:1"),
-        client_addr: String::new(),
+        peer_addr: format!("node{node}:1").into(),
+        client_addr: "".into(),
     };
     let nodes = (1..=3).map(|node| (node, member(node)));
     let nodes: std::collections::BTreeMap<u64, Member> = nodes.collect();

@@ -408,7 +408,8 @@ async fn snapshot_step(
 fn three_members() -> Members {
     let node = |node| {
         let member = member(node);
-        let (peer_addr, client_addr) = (member.peer_addr, member.client_addr);
+        let (peer_addr, client_addr) =
+            (member.peer_addr.to_string(), member.client_addr.to_string());
         MemberEntry { node: NodeId(node), disk: disk_id(node), peer_addr, client_addr }
     };
     Members { configs: vec![vec![1, 2, 3]], nodes: (1..=3).map(node).collect() }

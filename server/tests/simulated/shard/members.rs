@@ -33,7 +33,7 @@ pub(super) const SEEDS: u64 = 12;
 
 pub(super) fn entry(node: u64) -> MemberEntry {
     let member = member(node);
-    let (peer_addr, client_addr) = (member.peer_addr, member.client_addr);
+    let (peer_addr, client_addr) = (member.peer_addr.to_string(), member.client_addr.to_string());
     MemberEntry { node: NodeId(node), disk: disk_id(node), peer_addr, client_addr }
 }
 
