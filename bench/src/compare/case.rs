@@ -25,6 +25,8 @@ pub enum Case {
     /// One cycle in progress.
     #[value(name = "1")]
     Alone,
+    /// One cycle every 50 ms, as for an election or a job. Caches and the disk are idle in between.
+    Rare,
     /// An open loop on 8 connections, at 10,000 operations per second.
     #[value(name = "10000")]
     Steady,
@@ -44,8 +46,9 @@ pub enum Case {
 
 impl Case {
     /// All but `Steady`, which is a point of the curve.
-    pub(super) const USUAL: [Self; 6] = [
+    pub(super) const USUAL: [Self; 7] = [
         Self::Alone,
+        Self::Rare,
         Self::FewConnections,
         Self::ManyConnections,
         Self::OneKey,
@@ -57,6 +60,7 @@ impl Case {
     pub const fn name(self) -> &'static str {
         match self {
             Self::Alone => "1 in flight",
+            Self::Rare => "one acquire in 50 ms",
             Self::Steady => "10,000 operations/s offered",
             Self::FewConnections => "256 on 8 connections",
             Self::ManyConnections => "256 on 256 connections",
@@ -69,7 +73,7 @@ impl Case {
     /// Returns the plan of its closed loop.
     pub const fn plan(self, run_ms: u64) -> Plan {
         let (connections, in_flight) = match self {
-            Self::Alone => (1, 1),
+            Self::Alone | Self::Rare => (1, 1),
             Self::Steady | Self::FewConnections | Self::Sweep | Self::Curve => (8, 32),
             Self::ManyConnections => (256, 1),
             Self::OneKey => (8, 8),
@@ -92,10 +96,15 @@ impl Case {
         load: impl Fn(Keys, Plan) -> io::Result<Outcome>,
         run_ms: u64,
     ) -> io::Result<Vec<Outcome>> {
-        let plan = self.plan(if self == Self::Curve { run_ms / 2 } else { run_ms });
+        let plan = self.plan(match self {
+            Self::Curve => run_ms / 2,
+            Self::Rare => run_ms * 2,
+            _ => run_ms,
+        });
         let offer =
             |ops_per_s| load(Keys::Distinct, Plan { mode: Mode::Open { ops_per_s }, ..plan });
         Ok(match self {
+            Self::Rare => vec![offer(40.0)?],
             Self::Steady => vec![offer(10_000.0)?],
             Self::OneKey => vec![load(Keys::One, plan)?],
             Self::Sweep => {
@@ -117,7 +126,7 @@ impl Case {
 
     /// Returns whether systems are compared by their p50, and not by their rate.
     pub(super) const fn compares_latency(self) -> bool {
-        matches!(self, Self::Alone | Self::Steady)
+        matches!(self, Self::Alone | Self::Rare | Self::Steady)
     }
 
     /// Returns operations per second, or hand-overs of one key. A sweep that found no rate has 0.

@@ -151,6 +151,7 @@ impl System {
             Case::OneKey => {
                 !matches!(self, Self::CEvents | Self::Bare | Self::Probe | Self::Etcd | Self::Redis)
             }
+            Case::Rare => matches!(self, Self::Library | Self::Baseline | Self::Probe | Self::Etcd),
             Case::Steady | Case::Sweep | Case::Curve => matches!(
                 self,
                 Self::Library

@@ -41,12 +41,22 @@ impl Comparison {
         self.latencies_ms(&outcomes)
     }
 
+    /// The median of the sleeper's p99 at one rate of the curve.
+    fn sleeper_ms(&self, system: System, ops_per_s: f64) -> f64 {
+        let outcomes = self.outcomes(system, Case::Curve).into_iter();
+        let outcomes = outcomes.filter(|outcome| outcome.plan.mode == Mode::Open { ops_per_s });
+        Spread::of(outcomes.map(Outcome::sleeper_p99_ms)).median
+    }
+
     fn curve(&self) -> Table {
         let rates = RATES.map(number);
-        let corner = "p50 / p99 in ms, by operations/s offered";
+        let corner = "p50 / p99 (sleeper) in ms, by operations/s offered";
         let mut table = Table::new([corner].into_iter().chain(rates.iter().map(String::as_str)));
         for system in self.options.systems.iter().filter(|system| system.runs(Case::Curve)) {
-            let cell = |rate| Some(self.curve_ms(*system, rate)?.map(number).join(" / "));
+            let cell = |rate| {
+                let [p50, p99] = self.curve_ms(*system, rate)?.map(number);
+                Some(format!("{p50} / {p99} ({})", number(self.sleeper_ms(*system, rate))))
+            };
             table.row(system.name(), RATES.map(|rate| cell(rate).unwrap_or_default()));
         }
         table

@@ -17,6 +17,9 @@ pub(super) fn wrap(program: &Command, profile: &Path) -> Command {
     command.args(["--tool=callgrind", "--quiet", "--fair-sched=yes"]);
     // The C program's formatting of keys and results is no work of the library.
     command.args(["--toggle-collect=printf", "--toggle-collect=snprintf", "--collect-atstart=yes"]);
+    // Callgrind would count a copy with `rep movsb` as one instruction for each byte.
+    let never = |name| format!("glibc.cpu.x86_rep_{name}_threshold={}", u32::MAX);
+    command.env("GLIBC_TUNABLES", ["movsb", "stosb"].map(never).join(":"));
     command.arg(format!("--callgrind-out-file={}", profile.display()));
     command.arg(program.get_program()).args(program.get_args());
     command

@@ -48,7 +48,8 @@ pub fn count(dir: &Path) -> io::Result<Vec<Instructions>> {
     let cluster = Cluster::start(spec())?;
     let target = Target::of(&cluster)?;
     let count = |(case, ([leader, follower], counted_batch)): (Case, ([f64; 2], f64))| {
-        let (_, usual_batch) = load(&cluster, &target, plan(case))?;
+        let ((), commands, entries) = proposed(&cluster, || load(&target, plan(case)))?;
+        let usual_batch = commands / entries;
         let rust = count_client(case, &profile(dir, "rust", case), |plan| {
             let mut command = Command::new(std::env::current_exe()?);
             command.arg("send").arg(target.leader.to_string()).arg(serde_json::to_string(&plan)?);
@@ -105,24 +106,27 @@ fn profile(dir: &Path, name: &str, case: Case) -> PathBuf {
     dir.join(format!("{name}-{load}.out"))
 }
 
-/// Runs a plan on bare connections. Returns the number of commands, and how many an entry had.
-fn load(cluster: &Cluster, target: &Target, plan: Plan) -> io::Result<(f64, f64)> {
-    let total = |name| -> io::Result<f64> {
-        cluster.ids().map(|id| cluster.metric(id, name, "")).sum()
-    };
+/// Runs a plan on bare connections.
+fn load(target: &Target, plan: Plan) -> io::Result<()> {
+    match target.run(Client::Bare, plan, Keys::Distinct)?.errors.first_key_value() {
+        Some((name, count)) => Err(io::Error::other(format!("{count} operations failed: {name}"))),
+        None => Ok(()),
+    }
+}
+
+/// Returns the result of `run`, and the commands and log entries that were proposed meanwhile.
+fn proposed<T>(
+    cluster: &Cluster,
+    run: impl FnOnce() -> io::Result<T>,
+) -> io::Result<(T, f64, f64)> {
     let totals = || {
         std::thread::sleep(PUBLISHED_AFTER);
-        let commands = total("leasehold_batch_commands_sum")?;
-        io::Result::Ok((commands, total("leasehold_batch_commands_count")?))
+        let total = |name| cluster.ids().map(|id| cluster.metric(id, name, "")).sum();
+        let commands: io::Result<f64> = total("leasehold_batch_commands_sum");
+        io::Result::Ok((commands?, total("leasehold_batch_commands_count")?))
     };
-    let before = totals()?;
-    let outcome = target.run(Client::Bare, plan, Keys::Distinct)?;
-    if let Some((name, count)) = outcome.errors.first_key_value() {
-        return Err(io::Error::other(format!("{count} operations failed: {name}")));
-    }
-    let after = totals()?;
-    let commands = after.0 - before.0;
-    Ok((commands, commands / (after.1 - before.1)))
+    let (before, result, after) = (totals()?, run()?, totals()?);
+    Ok((result, after.0 - before.0, after.1 - before.1))
 }
 
 /// A program that sends a plan, and how to find its number of operations in its output.
@@ -174,15 +178,19 @@ impl CountedNodes {
             let nodes = self.target.nodes.iter().zip(["leader", "follower"]);
             nodes.map(take).collect::<io::Result<Vec<_>>>()
         };
+        let count = |plan| {
+            proposed(&self.cluster, || {
+                take()?;
+                load(&self.target, plan)?;
+                take()
+            })
+        };
         // Callgrind translates code when it first runs.
-        load(&self.cluster, &self.target, Plan { run_ms: RUN_MS / 3, ..plan(case) })?;
-        take()?;
-        let idle_plan = Plan { mode: Mode::Closed { in_flight: 0 }, ..plan(case) };
-        let (idle_commands, _) = load(&self.cluster, &self.target, idle_plan)?;
-        let idle = take()?;
-        let (commands, batch) = load(&self.cluster, &self.target, plan(case))?;
-        let loaded = take()?;
+        load(&self.target, Plan { run_ms: RUN_MS / 3, ..plan(case) })?;
+        let (idle, idle_commands, _) =
+            count(Plan { mode: Mode::Closed { in_flight: 0 }, ..plan(case) })?;
+        let (loaded, commands, entries) = count(plan(case))?;
         let each = |node: usize| (loaded[node] - idle[node]) as f64 / (commands - idle_commands);
-        Ok(([each(0), each(1)], batch))
+        Ok(([each(0), each(1)], commands / entries))
     }
 }

@@ -126,6 +126,7 @@ pub fn table(sizes: &[usize], rounds: &[Growth]) -> Table {
     table.row("10,000 operations/s offered: served", spreads(|it| it.open.ops_per_s));
     compare(&mut table, "their p50, ms", "p50", |it| it.open.acquire.p50_us / 1e3);
     compare(&mut table, "their p99, ms", "p99", |it| it.open.acquire.p99_us / 1e3);
+    table.row("the sleeper's p99, ms", spreads(|it| it.open.sleeper_p99_ms()));
     table.row("memory of the largest node, MB", spreads(|it| it.resident as f64 / 1e6));
     table.row("bytes for a session with its lock", per_session(|it| it.resident as f64));
     table.row("the same without the mapped log", per_session(|it| it.anonymous as f64));

@@ -14,6 +14,7 @@ mod connection;
 pub(crate) mod library;
 pub(crate) mod pace;
 mod session;
+mod sleeper;
 mod target;
 pub mod tasks;
 pub(crate) mod trace;
@@ -94,6 +95,9 @@ pub struct Outcome {
     pub unfinished: u64,
     /// What the generator, with its client library, and the nodes used in the recorded part.
     pub used: Used,
+    /// How late a thread woke that only slept meanwhile. Only for an open loop through a library.
+    #[serde(default)]
+    pub sleeper: Option<Summary>,
 }
 
 impl Outcome {
@@ -108,7 +112,13 @@ impl Outcome {
             errors: record.errors,
             unfinished,
             used,
+            sleeper: None,
         }
+    }
+
+    /// Returns the p99 of `sleeper` in milliseconds, or NaN.
+    pub fn sleeper_p99_ms(&self) -> f64 {
+        self.sleeper.map_or(f64::NAN, |late| late.p99_us / 1e3)
     }
 
     /// Returns the share of the recorded part for which the host withheld the cores, in percent.
@@ -134,7 +144,7 @@ pub(crate) struct Record {
     /// Operations count only if they were due, or sent, at or after this time.
     pub(crate) from_ns: u64,
     pub(crate) acquire: Latencies,
-    release: Latencies,
+    pub(crate) release: Latencies,
     errors: Errors,
 }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::runtime::Builder;
 
 use super::pace::{self, Schedule};
-use super::{Mode, Outcome, Plan, Record};
+use super::{Mode, Outcome, Plan, Record, sleeper};
 use crate::stats::Errors;
 use crate::usage::Used;
 use leasehold_harness::clock::now_ns;
@@ -147,9 +147,12 @@ async fn measure<L: Locker>(
     let start_ns = now_ns();
     let from_ns = start_ns + plan.warm_up_ms * 1_000_000;
     let end_ns = from_ns + plan.run_ms * 1_000_000;
-    let schedules = match plan.mode {
-        Mode::Open { ops_per_s } => pace::start(start_ns..end_ns, ops_per_s / 2.0, cycles.len()),
-        Mode::Closed { .. } => Vec::new(),
+    let (schedules, sleeper) = match plan.mode {
+        Mode::Open { ops_per_s } => (
+            pace::start(start_ns..end_ns, ops_per_s / 2.0, cycles.len()),
+            Some(sleeper::start(from_ns..end_ns, ops_per_s / 2.0)),
+        ),
+        Mode::Closed { .. } => (Vec::new(), None),
     };
     let mut schedules = schedules.into_iter();
     let start =
@@ -165,7 +168,8 @@ async fn measure<L: Locker>(
         unfinished += samples.unfinished;
         samples.add_to(&mut record);
     }
-    Ok(Outcome::new(plan, record, unfinished, used))
+    let sleeper = sleeper.map(|thread| thread.join().expect("it does not panic"));
+    Ok(Outcome { sleeper, ..Outcome::new(plan, record, unfinished, used) })
 }
 
 /// Returns the owner and the keys of each task. Neighbours are on different connections.
@@ -273,6 +277,7 @@ mod tests {
         let connect = async || Ok(Slow(Duration::from_millis(300)));
         let outcome = run(plan, Keys::Distinct, Threads::PerCore, &[], connect).expect("it runs");
         assert_eq!(outcome.acquire.count + outcome.unfinished, 200, "{outcome:?}");
+        assert_eq!(outcome.sleeper.map(|late| late.count), Some(200));
         // Each of the 20 tasks finishes three cycles at most. Its second one is 200 ms late.
         assert!(outcome.acquire.count <= 60, "{outcome:?}");
         assert!(outcome.acquire.count <= 20 || outcome.acquire.max_us > 499e3, "{outcome:?}");

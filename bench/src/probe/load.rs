@@ -1,4 +1,4 @@
-//! The probe's clients: a closed loop like that of `crate::load`, with requests without content.
+//! The probe's clients: loops like those of `crate::load`, with requests without content.
 
 use std::collections::VecDeque;
 use std::io::{self, Read as _, Write as _};
@@ -9,6 +9,7 @@ use rustix::event::epoll;
 use rustix::time::Timespec;
 
 use super::{ANSWER_LEN, CONTENT, REQUEST_LEN, connect};
+use crate::load::tasks::time_until;
 use crate::load::{Mode, Outcome, Plan, Record};
 use crate::usage::Used;
 use leasehold_harness::clock::now_ns;
@@ -49,9 +50,32 @@ impl Connection {
     }
 }
 
-/// Runs a plan, whose mode must be the closed loop. All requests count as acquires.
+/// Runs an open loop with one request at a time, so the rate must be low. As in a cycle, a second
+/// request follows each one that is due.
+fn run_open(addr: SocketAddr, plan: Plan, ops_per_s: f64, nodes: &[u32]) -> io::Result<Outcome> {
+    let mut stream = connect(addr)?;
+    stream.set_read_timeout(Some(ANSWER_LIMIT))?;
+    let mut ask = || {
+        stream.write_all(&[CONTENT; REQUEST_LEN])?;
+        stream.read_exact(&mut [0; ANSWER_LEN]).map(|()| now_ns())
+    };
+    let mut record = Record::new(ask()? + plan.warm_up_ms * 1_000_000);
+    let (end_ns, before) = (record.from_ns + plan.run_ms * 1_000_000, Used::own(nodes)?);
+    for due_ns in (record.from_ns..end_ns).step_by((2e9 / ops_per_s) as usize) {
+        std::thread::sleep(time_until(due_ns));
+        let granted_ns = ask()?;
+        record.acquire.record(granted_ns.saturating_sub(due_ns));
+        record.release.record(ask()? - granted_ns);
+    }
+    Ok(Outcome::new(plan, record, 0, Used::own(nodes)? - before))
+}
+
+/// Runs a plan. In a closed loop, all requests count as acquires.
 pub(super) fn run(addr: SocketAddr, plan: Plan, nodes: &[u32]) -> io::Result<Outcome> {
-    let Mode::Closed { in_flight } = plan.mode else { panic!("the probe runs closed loops only") };
+    let in_flight = match plan.mode {
+        Mode::Closed { in_flight } => in_flight,
+        Mode::Open { ops_per_s } => return run_open(addr, plan, ops_per_s, nodes),
+    };
     let epoll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
     let mut connections = Vec::with_capacity(plan.connections);
     for index in 0..plan.connections {

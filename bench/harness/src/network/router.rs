@@ -186,7 +186,7 @@ fn create_device() -> io::Result<File> {
 /// Lets the calling thread wake on time, even if all cores are busy. Where that is forbidden,
 /// delays are longer under load.
 #[expect(unsafe_code, reason = "rustix cannot set the scheduling policy")]
-fn raise_priority() {
+pub fn raise_priority() {
     let _ = rustix::thread::set_current_timer_slack(Some(NonZeroU64::MIN));
     // SAFETY: zero is valid for all fields, and the parameters outlive the call.
     unsafe {

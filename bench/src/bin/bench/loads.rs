@@ -123,12 +123,12 @@ fn run_load(
     let latencies = ["p50, ms", "p99, ms", "p999, ms", "worst, ms"];
     let cpu = ["leader, µs", "follower, µs", "client, µs"];
     let headings = ["load", "operations/s"].into_iter().chain(latencies).chain(cpu);
-    let mut table = Table::new(headings.chain(["steal, %", "errors"]));
+    let mut table = Table::new(headings.chain(["sleeper's p99, ms", "steal, %", "errors"]));
     let acquire = median.acquire;
     let ms = [acquire.p50_us, acquire.p99_us, acquire.p999_us, acquire.max_us].map(|us| us / 1e3);
     let figures = [median.ops_per_s].into_iter().chain(ms).chain(median.cpu_us());
-    table
-        .row(what, figures.map(number).chain([number(median.steal_percent()), errors.to_string()]));
+    let figures = figures.chain([median.sleeper_p99_ms(), median.steal_percent()]);
+    table.row(what, figures.map(number).chain([errors.to_string()]));
     show(report, &table);
     if let Some(table) = timeline::table(&timeline) {
         show(report, &table);
