@@ -11,7 +11,6 @@ BUILT ?= target/$(PROFILE:dev=debug)
 CLI = $(BUILT)/leasehold
 ROOT := $(DESTDIR)$(PREFIX)
 PEERS ?= target/tools/peers
-COMMA := ,
 RELEASE := 40add644
 RELEASE_DIR := $(CURDIR)/target/releases/$(RELEASE)
 
@@ -25,7 +24,7 @@ tier = $(TEST) --tests --config 'target."cfg(unix)".runner = ["$(CURDIR)/.ci/tie
 .PHONY: help build install install-programs demo dev test test-all test-epoll test-compute test-slow test-system \
 	test-external test-alone test-monoio optimised upgrade previous-release lint deny advisories oldest-rust verify fix bench release \
 	peers compare sick network costs takeover torture sim mutants hostile s3 docs api-docs clean dist test-dist shipped bench-programs \
-	bench-peers
+	bench-peers bench-c instructions
 
 help: ## Lists the targets.
 	@grep -E '^[a-z0-9-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 15
@@ -185,8 +184,10 @@ peers: ## Builds the newest etcd, and unpacks ZooKeeper and Redis, in PEERS=targ
 bench-peers:
 	$(CARGO) build --locked --release -p leasehold-bench --bin bench --features peers
 
-bench-programs: bench-peers
+bench-programs: bench-peers bench-c
 	$(CARGO) build --locked --release -p leasehold-grpc
+
+bench-c:
 	$(MAKE) -C client-c build PROFILE=capi
 	$(CC) -O2 -Wall -Wextra -Iclient-c/include -o target/release/bench-c bench/src/load/cycles.c \
 		target/capi/libleasehold_c.a -lpthread -ldl -lm
@@ -199,7 +200,7 @@ compare: release ## Runs Leasehold beside them, and updates docs/reference/bench
 sick: release ## Measures latency under each sickness of the leader beside etcd, and updates that page unless ARGS is set; needs root.
 	$(MAKE) bench-peers
 	PATH="$(abspath $(PEERS))/bin:$$PATH" target/release/bench sick --json target/sick.json \
-		$(or $(ARGS),--nodes 3$(COMMA)5 --page docs/reference/benchmarks.md)
+		$(or $(ARGS),--page docs/reference/benchmarks.md)
 
 network: release ## Measures latency on links with delay and in three zones beside etcd, with ARGS; needs root.
 	$(MAKE) bench-peers
@@ -207,6 +208,9 @@ network: release ## Measures latency on links with delay and in three zones besi
 
 costs: release ## Counts system calls, allocations and bytes per operation, and checks their limits.
 	$(BUILT)/bench costs
+
+instructions: release bench-c ## Counts instructions per operation, and leaves the profiles in target/callgrind; needs Valgrind.
+	target/release/bench costs --instructions target/callgrind $(ARGS)
 
 takeover: release ## Measures the take-over by the C example under `leasehold guard`.
 	$(MAKE) -C client-c build PROFILE=capi

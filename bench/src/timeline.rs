@@ -9,7 +9,7 @@ use leasehold_harness::cluster::Cluster;
 use serde::Serialize;
 
 use crate::growth::largest_memory;
-use crate::page::{Table, number};
+use crate::page::number;
 
 /// The state of the nodes at the end of one second.
 #[derive(Clone, Copy, Debug, Serialize)]
@@ -47,20 +47,20 @@ pub fn during<T: Send>(
     })
 }
 
-/// Returns the highest values of each whole minute, if there is one.
-pub fn table(samples: &[Sample]) -> Option<Table> {
-    let mut table = Table::new([
-        "minute",
-        "largest node, MB",
-        "without the mapped log",
-        "snapshots of a node so far",
-    ]);
-    for (index, minute) in samples.chunks_exact(60).enumerate() {
+/// Returns a line with the highest memory in the first and the last whole minute, if there is one.
+pub fn summary(samples: &[Sample]) -> Option<String> {
+    let highest = |minute: &[Sample]| {
         let mb = |bytes: fn(&Sample) -> u64| {
             number(minute.iter().map(bytes).fold(0, u64::max) as f64 / 1e6)
         };
-        let cells = [mb(|it| it.resident), mb(|it| it.anonymous), minute[59].snapshots.to_string()];
-        table.row((index + 1).to_string(), cells);
-    }
-    (samples.len() >= 60).then_some(table)
+        format!("{} MB ({} without the mapped log)", mb(|it| it.resident), mb(|it| it.anonymous))
+    };
+    let mut minutes = samples.chunks_exact(60);
+    let first = highest(minutes.next()?);
+    let last = minutes.last().map(|minute| format!(",\nand {} in the last", highest(minute)));
+    let (last, snapshots) = (last.unwrap_or_default(), samples.last()?.snapshots);
+    Some(format!(
+        "The largest node had up to {first} in the first minute{last}. \
+         A node wrote {snapshots} snapshots.\n"
+    ))
 }

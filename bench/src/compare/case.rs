@@ -45,14 +45,13 @@ pub enum Case {
 }
 
 impl Case {
-    /// All but `Steady`, which is a point of the curve.
-    pub(super) const USUAL: [Self; 7] = [
+    /// All but `Steady` and `Sweep`, which the curve shows too.
+    pub(super) const USUAL: [Self; 6] = [
         Self::Alone,
         Self::Rare,
         Self::FewConnections,
         Self::ManyConnections,
         Self::OneKey,
-        Self::Sweep,
         Self::Curve,
     ];
 

@@ -94,9 +94,8 @@ pub enum System {
 
 impl System {
     /// The systems of the main comparison.
-    pub const USUAL: [Self; 11] = [
+    pub const USUAL: [Self; 10] = [
         Self::Library,
-        Self::OneThread,
         Self::C,
         Self::CEvents,
         Self::Bare,

@@ -139,15 +139,12 @@ fn errors(outcomes: &[&Outcome]) -> String {
     })
 }
 
-fn disk_and_network(parts: &Parts) -> Table {
-    let mut table = Table::new(["disk and network", "p50, ms"]);
-    for (name, us) in [
-        ("`fdatasync` alone", parts.sync.p50_us),
-        ("`fdatasync` beside two others, as on three nodes", parts.sync_of_three.p50_us),
-        ("round trip", parts.round_trip.p50_us),
-        ("a replicated request: that sync and two round trips", parts.sum_us()),
-    ] {
-        table.row(name, [number(us / 1e3)]);
-    }
-    table
+fn disk_and_network(parts: &Parts) -> String {
+    let [sync, of_three, round_trip, sum] =
+        [parts.sync.p50_us, parts.sync_of_three.p50_us, parts.round_trip.p50_us, parts.sum_us()]
+            .map(|us| number(us / 1e3));
+    format!(
+        "An `fdatasync` takes {sync} ms alone, and {of_three} ms beside two others, as on three nodes. \
+         A round trip takes {round_trip} ms.\nSo a replicated request takes at least {sum} ms.\n"
+    )
 }

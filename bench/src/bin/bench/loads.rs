@@ -130,8 +130,8 @@ fn run_load(
     let figures = figures.chain([median.sleeper_p99_ms(), median.steal_percent()]);
     table.row(what, figures.map(number).chain([errors.to_string()]));
     show(report, &table);
-    if let Some(table) = timeline::table(&timeline) {
-        show(report, &table);
+    if let Some(summary) = timeline::summary(&timeline) {
+        show(report, &summary);
     }
     report.loads.push(Load { median, runs, timeline });
     Ok(())

@@ -72,7 +72,7 @@ fn every_result_of_the_benchmarks_names_a_command_that_exists() {
         .expect("text");
     let places = page.lines().filter_map(|line| line.strip_prefix("<!-- results: bench "));
     let commands: Vec<&str> = places.filter_map(|rest| rest.strip_suffix(" -->")).collect();
-    assert!(commands.contains(&"compare"), "{commands:?}");
+    assert!(commands.iter().any(|command| command.starts_with("compare")), "{commands:?}");
     let exists = |command: &str| {
         let mut bench = Command::new(tool("bench").expect("it is built"));
         bench.args(command.split(' ')).arg("--help").run().status.success()
