@@ -25,25 +25,25 @@ const fn limit(cost: Cost, at_1: f64, at_256: f64) -> Limit {
 
 /// All limits, in the order of the table.
 pub const LIMITS: [Limit; 13] = [
-    // Seen in one run: 3.2 and 0.24; 1.0 and 0.037; 7.8 and 5.3. Under load, how many requests share
+    // Seen in one run: 3.2 and 0.24; 1.0 and 0.037; 7.4 and 5.0. Under load, how many requests share
     // a send varies: there the first two are twice the figure. Beside compilers the client checks
     // slow nodes, which takes 5 more allocations.
     limit(Cost::ClientSystemCalls, 4.6, 0.5),
     limit(Cost::ClientSwitches, 1.5, 0.08),
-    limit(Cost::ClientAllocations, 16.0, 7.0),
+    limit(Cost::ClientAllocations, 15.5, 6.5),
     // Seen: 3.1 to 3.6, and 0.10 to 0.13; the second as above.
     limit(Cost::OneThreadSystemCalls, 4.6, 0.26),
     // Seen: 1.03 to 1.16 (one wait for each answer), and 0.01.
     limit(Cost::OneThreadSwitches, 1.5, 0.05),
-    // Seen in one run: 8.1, and 5.4.
-    limit(Cost::OneThreadAllocations, 16.0, 7.0),
+    // Seen in one run: 7.3, and 4.9.
+    limit(Cost::OneThreadAllocations, 15.5, 6.5),
     // Seen on io_uring: 12, and 0.37; the second varies with the length of batches: twice the figure.
     // On a slow machine no commit notice is held back, so the limits of a lone request allow them.
     limit(Cost::NodeSystemCalls, 22.0, 0.8),
     // Seen: 15 to 18, and 0.10 to 0.20; the second as above.
     limit(Cost::NodeSwitches, 22.0, 0.4),
-    // Seen in one run: 169, without notices; and 7.3, of which 3 depend on the batches.
-    limit(Cost::NodeAllocations, 260.0, 11.0),
+    // Seen in one run: 143, without notices; and 6.6, of which 3 depend on the batches.
+    limit(Cost::NodeAllocations, 215.0, 10.0),
     // Seen: 861 to 871, and 362. It hardly varies: a tenth above, and a fifth.
     limit(Cost::LogBytes, 960.0, 435.0),
     // Seen: 786, or up to 1,086 with all notices; and 389. A seventh above, and a fifth.
