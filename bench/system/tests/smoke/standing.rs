@@ -58,13 +58,14 @@ fn slow_a_wiped_node_fails_and_its_successor_may_start_late() {
     fails(&cluster, "config", "has no log");
     fs::remove_dir_all(cluster.data_dir(3)).unwrap();
     fails(&cluster, "membership", "was wiped");
+    let before_wipe = cluster.log(3).len();
     cluster.spawn(3).unwrap();
     until("it is refused", || cluster.log(3).contains("foreign_disk"));
     let status = || cluster.cli(&["status"]).text();
     until("status knows it", || status().contains("wiped, to be replaced: node 3"));
     // One line for each peer and connection, and one more if the first attempt did not find the cause.
     let log = cluster.log(3);
-    let since_wipe = log.rsplit_once("started").expect("it has started").1;
+    let since_wipe = &log[before_wipe..];
     assert!(since_wipe.matches("not reached").count() <= 4, "{since_wipe}");
     assert!(since_wipe.contains("node add --replace 3"), "{since_wipe}");
     fails(&cluster, "membership", "was wiped");
