@@ -17,6 +17,8 @@ use crate::params::Hardware;
 const PRELUDE: Duration = Duration::from_secs(2);
 /// Time within which a sick leader must hand over.
 const MOVE_WITHIN: Duration = Duration::from_secs(5);
+/// Pauses show at once, so they take only a round to be suspected and two seconds to be confirmed.
+const PAUSES_MOVE_WITHIN: Duration = Duration::from_millis(3_250);
 /// Time after that in which no leader may change.
 const STAY_FOR: Duration = Duration::from_secs(3);
 const BLIP: Duration = Duration::from_secs(1);
@@ -79,7 +81,8 @@ pub(crate) async fn episode(cluster: &Rc<Cluster>, seed: u64) {
     if sickness == Sickness::Blip {
         cluster.net.reset_delays();
     }
-    endure(cluster, sickness, &sick, MOVE_WITHIN.saturating_sub(BLIP)).await;
+    let limit = if sickness == Sickness::Pauses { PAUSES_MOVE_WITHIN } else { MOVE_WITHIN };
+    endure(cluster, sickness, &sick, limit.saturating_sub(BLIP)).await;
     if !sickness.is_harmless() {
         expected = leaders(cluster);
         if leads(&expected, &sick) {

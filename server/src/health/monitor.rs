@@ -25,7 +25,7 @@ use crate::env::{Clock, Env, MonoTime};
 use crate::raft::{Cause, Group, Peers, TransferReason};
 use crate::wal::Wal;
 
-/// Range of a round's length. It varies, so that no periodic pause stays between two rounds.
+/// Range of a round's length. It varies, so that no periodic trouble stays between two probes.
 const ROUND: std::ops::Range<Duration> = Duration::from_millis(200)..Duration::from_millis(300);
 /// Interval between two samples while something is suspect.
 const SUSPECT_STEP: Duration = Duration::from_millis(25);
@@ -117,8 +117,11 @@ impl<E: Env> Monitor<E> {
                 self.publish(&mut known.borrow_mut(), margin);
             }
             self.place_leaders(now.since(began));
-            let is_suspect =
-                pause > margin / 2 || known.borrow().links.values().any(Link::is_suspect);
+            // One sample in each round can miss periodic pauses for seconds. Ticks are more frequent.
+            let missed_ticks = self.groups.iter().filter(|group| group.take_missed_tick()).count();
+            let is_suspect = pause > margin / 2
+                || missed_ticks > 0
+                || known.borrow().links.values().any(Link::is_suspect);
             suspect_rounds =
                 if is_suspect { SUSPECT_ROUNDS } else { suspect_rounds.saturating_sub(1) };
         }

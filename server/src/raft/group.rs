@@ -154,6 +154,8 @@ pub struct Group<E: Env> {
     pub(super) committed: Cell<u64>,
     /// When the last frame of a leader arrived.
     pub(super) heard_at: Cell<Option<<E::Rt as AsyncRuntime>::Instant>>,
+    /// Whether a tick was late by a whole interval since `take_missed_tick`.
+    pub(super) has_missed_tick: Cell<bool>,
     /// The newest leader from which a frame has arrived. openraft follows it only after a sync.
     pub(super) newest_leader: Cell<Option<Leadership>>,
     progress: Rc<Progress>,
@@ -227,6 +229,7 @@ impl<E: Env> Group<E> {
             lacks_room_to_receive: Cell::new(false),
             committed: Cell::new(0),
             heard_at: Cell::new(None),
+            has_missed_tick: Cell::new(false),
             newest_leader: Cell::new(None),
             progress,
             standstill: Cell::default(),

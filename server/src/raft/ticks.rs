@@ -6,6 +6,7 @@
 //! majority and without new entries, which then leaves out a heartbeat.
 
 use std::rc::Rc;
+use std::time::Duration;
 
 use leasehold_protocol::ids::NodeId;
 use openraft::{AsyncRuntime, Instant};
@@ -25,15 +26,28 @@ impl<E: Env> Group<E> {
                 let last_before = std::mem::replace(&mut last, group.log.last());
                 let is_busy = group.raft.is_leader() && last != last_before;
                 if is_busy || !group.rounds.silence(|silence| silence.is_calm()) {
-                    E::Rt::sleep(heartbeat).await;
+                    group.sleep_until_tick(heartbeat).await;
                     continue;
                 }
-                E::Rt::sleep(2 * heartbeat).await;
+                group.sleep_until_tick(2 * heartbeat).await;
                 let heard_since = group.heard_at.get().is_some_and(|at| at.elapsed() < heartbeat);
                 group.ticked(group.rounds.missed_tick(heard_since));
             }
         };
         drop(E::Rt::spawn(until_stopped::<E>(self.stopped.clone(), work)));
+    }
+
+    /// Returns whether this core has paused for a heartbeat interval since the last call.
+    pub fn take_missed_tick(&self) -> bool {
+        self.has_missed_tick.take()
+    }
+
+    async fn sleep_until_tick(&self, time: Duration) {
+        let began = <E::Rt as AsyncRuntime>::Instant::now();
+        E::Rt::sleep(time).await;
+        if began.elapsed() > time + self.spec.timings.heartbeat {
+            self.has_missed_tick.set(true);
+        }
     }
 
     async fn tick(self: &Rc<Self>) {
