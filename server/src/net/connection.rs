@@ -343,25 +343,36 @@ impl Connections {
                 continue;
             }
             self.buffers.log_ended(now);
-            let now_ns = now.0;
-            let live: Vec<_> = self.live.borrow().values().cloned().collect();
-            // Clients that are refused have fronts without a hello.
-            let hello = live.iter().rev().find_map(|connection| connection.front.hello().ok());
-            self.access.refill(now_ns);
-            for (index, connection) in live.into_iter().enumerate() {
-                if index % SWEPT_PER_TURN == SWEPT_PER_TURN - 1 {
-                    give_way::<E>().await;
-                }
-                if let Some(principal) = &*connection.principal.borrow() {
-                    principal.refill();
-                }
-                connection.conn.borrow_mut().tick(now_ns);
-                if let Some(hello) = &hello {
-                    connection.tell(hello);
-                }
-                connection.turn();
+            self.access.refill(now.0);
+            let mut from = 0;
+            while let Some(next) = self.sweep(from, clock.now()) {
+                from = next;
+                give_way::<E>().await;
             }
         }
+    }
+
+    /// Checks `SWEPT_PER_TURN` connections, from the id `from` on. Returns the id of the next one.
+    fn sweep(&self, from: u64, now: MonoTime) -> Option<u64> {
+        let (swept, next) = {
+            let live = self.live.borrow();
+            let mut rest = live.range(from..);
+            let swept = rest.by_ref().take(SWEPT_PER_TURN).map(|(_, it)| Rc::clone(it));
+            (swept.collect::<Vec<_>>(), rest.next().map(|(id, _)| *id))
+        };
+        // Clients that are refused have fronts without a hello.
+        let hello = swept.iter().rev().find_map(|connection| connection.front.hello().ok());
+        for connection in swept {
+            if let Some(principal) = &*connection.principal.borrow() {
+                principal.refill();
+            }
+            connection.conn.borrow_mut().tick(now.0);
+            if let Some(hello) = &hello {
+                connection.tell(hello);
+            }
+            connection.turn();
+        }
+        next
     }
 
     fn log_crowd(&self, now: MonoTime) {

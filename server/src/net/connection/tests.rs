@@ -1,7 +1,7 @@
 //! What clients cost that are gone, or that do not read.
 
 use leasehold_protocol::conn::ClientConn;
-use leasehold_protocol::limits::MESSAGE_LEN_MAX;
+use leasehold_protocol::limits::{HANDSHAKE_MS_MAX, MESSAGE_LEN_MAX};
 use leasehold_protocol::request::StatusRequest;
 use leasehold_protocol::watch::WatchFrom;
 
@@ -93,7 +93,8 @@ impl Port {
         let net = SimNet::new(&world, network);
         let [clients, node] = [0, 0].map(|_| net.host(world.add_domain(Duration::ZERO, 0)));
         let listener = node.listen(ADDR).expect("free");
-        let limits = ConnectionLimits { served: 2, refused: 1, buffers: buffers_max };
+        let limits =
+            ConnectionLimits { served: 4 * SWEPT_PER_TURN, refused: 1, buffers: buffers_max };
         let connections = Connections::new(limits, Arc::from([]), None, Access::default());
         Self { clients, listener, connections, front: Rc::default() }
     }
@@ -199,5 +200,26 @@ fn who_sends_little_again_gives_the_long_buffer_back() {
             let live = port.connections.live.borrow();
             assert_eq!(live.values().next().expect("it is open").reading.get(), longer);
         }
+    });
+}
+
+#[test]
+fn a_sweep_in_several_turns_reaches_every_connection() {
+    SimRt::new(1).block_on(async {
+        let mut port = Port::open(usize::MAX, SimNetConfig::default());
+        let mut silent = Vec::new();
+        for _ in 0..=2 * SWEPT_PER_TURN {
+            silent.push(port.connect().await);
+        }
+        SimRt::sleep(Duration::from_millis(HANDSHAKE_MS_MAX.into())).await;
+        assert_eq!(port.connections.len(), silent.len());
+        let first_turn = port.connections.sweep(0, SimClock.now());
+        SimRt::sleep(SWEEP_EVERY).await;
+        assert_eq!(first_turn, Some(SWEPT_PER_TURN as u64));
+        assert_eq!(port.connections.len(), SWEPT_PER_TURN + 1);
+
+        drop(SimRt::spawn(port.connections.clone().run_deadlines::<SimEnv>(SimClock)));
+        SimRt::sleep(SWEEP_EVERY * 3 / 2).await;
+        assert_eq!(port.connections.len(), 0);
     });
 }
