@@ -276,3 +276,15 @@ impl<E: Env> RaftStateMachine<RaftTypes<E>> for Machine<E> {
         Ok(self.snapshots.current())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn five_nodes_have_different_intervals_and_none_exceeds_the_configured_one() {
+        let interval = |node| Progress::new(NodeId(node), 1_000).snapshot_bytes;
+        assert_eq!([1, 2, 3, 4, 5].map(interval), [1_000, 900, 800, 700, 600]);
+        assert_eq!([9, 10, 11].map(interval), [700, 600, 1_000]);
+    }
+}
