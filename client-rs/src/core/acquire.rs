@@ -364,7 +364,8 @@ impl Core {
         let wait_ms = self.wait_ms(op.wait);
         let lease = self.leases.get_mut(&op.lease)?;
         let caller = lease.caller(op.number?)?;
-        let command = op.options.command(caller, (&op.key, &op.more), op.own, &op.value, wait_ms);
+        let key = self.spare_key.copy(&op.key);
+        let command = op.options.command(caller, (key, &op.more), op.own, &op.value, wait_ms);
         Some(as_request(lease.shard, ms, command))
     }
 

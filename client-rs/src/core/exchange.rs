@@ -443,14 +443,15 @@ impl Core {
         }
     }
 
-    /// Returns the results that a command acknowledges.
-    fn acks_of(&self, owner: &Owner, request: Request) -> Option<(LeaseKey, Vec<Number>)> {
+    /// Takes a sent request apart, and returns the results that it acknowledges.
+    fn acks_of(&mut self, owner: &Owner, request: Request) -> Option<(LeaseKey, Vec<Number>)> {
         let (Owner::Acquire(op) | Owner::Cancel(op) | Owner::Release(op) | Owner::Change(op)) =
             owner
         else {
             return None;
         };
-        let Request::Command(CommandRequest { command, .. }) = request else { return None };
+        let Request::Command(CommandRequest { mut command, .. }) = request else { return None };
+        self.spare_key.recover(&mut command);
         let acks = command.into_caller()?.acks;
         (!acks.is_empty()).then(|| (self.ops[op].lease, acks))
     }

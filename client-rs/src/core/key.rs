@@ -5,6 +5,8 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::Deref;
 use std::sync::Arc;
 
+use leasehold_protocol::command::Command;
+
 /// The bytes of a key, which need not be valid yet. Clones share them, and they are hashed once.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Key {
@@ -37,5 +39,26 @@ impl Hash for Key {
 impl fmt::Debug for Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.bytes.fmt(f)
+    }
+}
+
+/// The buffer of the key in the last command. Each command owns a copy of its key, but lives only until
+/// it is encoded.
+#[derive(Debug, Default)]
+pub(super) struct SpareKey(Vec<u8>);
+
+impl SpareKey {
+    /// Returns a copy of `key`.
+    pub(super) fn copy(&mut self, key: &[u8]) -> Vec<u8> {
+        let mut copy = std::mem::take(&mut self.0);
+        key.clone_into(&mut copy);
+        copy
+    }
+
+    /// Takes the buffer back from a command that was sent.
+    pub(super) fn recover(&mut self, command: &mut Command) {
+        if let Command::Acquire { key, .. } | Command::Release { key, .. } = command {
+            self.0 = std::mem::take(key);
+        }
     }
 }

@@ -82,6 +82,7 @@ pub(crate) use self::handover::Passed;
 use self::id_table::Id;
 pub(crate) use self::id_table::IdTable;
 pub(crate) use self::key::Key;
+use self::key::SpareKey;
 use self::lease::Leases;
 use self::member::UnclearChange;
 pub(crate) use self::options::{Further, Options, check_limit};
@@ -302,6 +303,7 @@ pub(crate) struct Core {
     renewals: BTreeMap<(ShardId, BootTime), GroupId>,
     /// Lines in which an acquire may have its turn.
     turns: VecDeque<(LeaseKey, Key)>,
+    spare_key: SpareKey,
     /// See `take_unconfirmed`.
     unconfirmed: Option<Failure>,
     /// What a process guard has not been sent yet; `None` without one.
@@ -347,6 +349,7 @@ impl Core {
             watches: BTreeMap::new(),
             renewals: BTreeMap::new(),
             turns: VecDeque::new(),
+            spare_key: SpareKey::default(),
             unconfirmed: None,
             lease_reports: None,
             interruption: "interrupted work".to_owned(),

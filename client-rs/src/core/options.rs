@@ -116,17 +116,16 @@ impl Options {
     pub(super) fn command(
         &self,
         caller: Caller,
-        (key, more): (&[u8], &[Further]),
+        (key, more): (Vec<u8>, &[Further]),
         own: Option<OwnLease>,
         value: &[u8],
         wait_ms: u32,
     ) -> Command {
         let value = value.to_vec();
         if self.is_simple(more) {
-            let (key, mode) = (key.to_vec(), self.mode);
-            return Command::Acquire { caller, key, mode, own, value, wait_ms };
+            return Command::Acquire { caller, key, mode: self.mode, own, value, wait_ms };
         }
-        let (wants, delay_ms) = (self.wants(key, more), self.delay_ms as u32);
+        let (wants, delay_ms) = (self.wants(&key, more), self.delay_ms as u32);
         Command::AcquireAll { caller, wants, own, value, wait_ms, delay_ms }
     }
 

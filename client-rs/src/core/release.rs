@@ -184,7 +184,7 @@ impl Core {
         let op = self.ops.get(&id)?;
         let lease = self.leases.get_mut(&op.held_by()?)?;
         let token = op.grant.as_ref()?.token;
-        let key = op.key.to_vec();
+        let key = self.spare_key.copy(&op.key);
         // The leader adds the drift itself.
         let remaining_ms = op.is_released_early().then(|| {
             op.kept_until.before(drift(lease.ttl)).since(self.now).as_micros().div_ceil(1000) as u32

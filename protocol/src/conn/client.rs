@@ -273,24 +273,24 @@ impl ClientConn {
             Ok(reply) => reply,
             Err(error) => return self.give_up(error.code(), format!("{error}")),
         };
-        match (self.phase, reply) {
-            (_, Reply::Error(error)) if received.id == RequestId(0) => {
+        let Received { id, version, flags, .. } = received;
+        match reply {
+            Reply::Error(error) if id == RequestId(0) => {
                 self.end(CloseReason::RefusedByPeer(error));
                 None
             }
-            (Phase::AwaitHello { id }, reply) => self.take_hello(id, received.id, reply),
-            (Phase::Open { version }, reply) => {
-                if received.version != version || received.flags != 0 {
-                    let (version, flags) = (received.version, received.flags);
+            _ => match self.phase {
+                Phase::AwaitHello { id: sent } => self.take_hello(sent, id, reply),
+                Phase::Open { version: agreed } if version != agreed || flags != 0 => {
                     let message = format!("a frame of version {version}, flags {flags} came");
-                    return self.give_up(ErrorCode::MALFORMED, message);
+                    self.give_up(ErrorCode::MALFORMED, message)
                 }
-                match reply {
-                    Reply::Hello(hello) if received.id == RequestId(0) => self.take_news(hello),
-                    reply => self.take_reply(received.id, reply),
-                }
-            }
-            (Phase::Over, _) => None,
+                Phase::Open { .. } => match reply {
+                    Reply::Hello(hello) if id == RequestId(0) => self.take_news(hello),
+                    _ => self.take_reply(id, reply),
+                },
+                Phase::Over => None,
+            },
         }
     }
 

@@ -315,7 +315,7 @@ impl ServerConn {
         }
     }
 
-    fn take_request(&mut self, version: u8, received: Received) -> Option<ServerEvent> {
+    fn take_request(&mut self, version: u8, mut received: Received) -> Option<ServerEvent> {
         let (id, len) = (received.id, received.len);
         self.extend_deadline();
         if self.in_flight.contains(&id) {
@@ -324,7 +324,11 @@ impl ServerConn {
             self.refuse_as(RequestId(0), ErrorReply::new(ErrorCode::MALFORMED, message));
             return None;
         }
-        match self.check_request(version, received) {
+        if let Err(error) = self.check_request(version, &mut received) {
+            self.send_error(id, error);
+            return None;
+        }
+        match received.request {
             Ok(Request::Ping) => {
                 self.send(id, &Reply::Pong).expect("an empty body fits");
                 None
@@ -339,13 +343,14 @@ impl ServerConn {
                 Some(ServerEvent::Request { id, request, len })
             }
             Err(error) => {
-                self.send_error(id, error);
+                self.send_error(id, ErrorReply::new(error.code(), format!("{error}")));
                 None
             }
         }
     }
 
-    fn check_request(&mut self, version: u8, received: Received) -> Result<Request, ErrorReply> {
+    /// Replaces a proved request with its content. Requests are large, so no other one is moved.
+    fn check_request(&mut self, version: u8, received: &mut Received) -> Result<(), ErrorReply> {
         let malformed = |message: String| Err(ErrorReply::new(ErrorCode::MALFORMED, message));
         if received.version != version {
             let message = format!(
@@ -360,24 +365,22 @@ impl ServerConn {
         if received.id == RequestId(0) {
             return malformed(String::from("a request's id is never 0"));
         }
-        let request = match received.request {
-            Ok(Request::Proved(proved)) => Ok(self.open_proved(received.id, &proved)?),
-            Ok(request) if self.operators.must_prove && request.is_operator() => {
-                return Err(self.proof_required());
-            }
-            request => request,
-        };
+        let Ok(request) = &mut received.request else { return Ok(()) };
+        if let Request::Proved(proved) = request {
+            *request = self.open_proved(received.id, proved)?;
+        } else if self.operators.must_prove && request.is_operator() {
+            return Err(self.proof_required());
+        }
         match request {
-            Ok(Request::Hello(_)) => malformed(String::from("the hello was made before")),
-            Ok(request @ (Request::Ping | Request::Challenge)) => Ok(request),
-            Ok(request) if self.in_flight.len() >= in_flight_max(&request) => {
+            Request::Hello(_) => malformed(String::from("the hello was made before")),
+            Request::Ping | Request::Challenge => Ok(()),
+            _ if self.in_flight.len() >= in_flight_max(request) => {
                 let message =
                     format!("{} requests of this connection await answers", self.in_flight.len());
                 let error = ErrorReply::new(ErrorCode::TOO_MANY_IN_FLIGHT, message);
                 Err(ErrorReply { retry_after_ms: RETRY_AFTER_MS, ..error })
             }
-            Ok(request) => Ok(request),
-            Err(error) => Err(ErrorReply::new(error.code(), format!("{error}"))),
+            _ => Ok(()),
         }
     }
 

@@ -487,8 +487,15 @@ fn remove_between_below<K: Ord + Clone, V: Clone>(
 ) -> usize {
     match Rc::make_mut(node) {
         Node::Leaf(entries) => {
-            let range = count_upto(entries, after)..count_upto(entries, upto);
-            entries.extract_if(range, |(key, value)| unwanted(key, value)).count()
+            let (from, end) = (count_upto(entries, after), count_upto(entries, upto));
+            let mut kept = from;
+            for index in from..end {
+                if !unwanted(&entries[index].0, &entries[index].1) {
+                    entries.swap(kept, index);
+                    kept += 1;
+                }
+            }
+            entries.drain(kept..end.max(kept)).len()
         }
         Node::Inner(children) => {
             let mut removed = 0;

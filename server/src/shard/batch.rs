@@ -105,6 +105,7 @@ pub(super) struct Pending {
 
 impl Pending {
     /// Adds a command, or returns its slot if there is no room.
+    #[inline]
     pub(super) fn push(&mut self, command: Command, slot: Slot) -> Result<(), Slot> {
         let size = size_of_command(&command);
         let (len_max, bytes_max) = if frees(&command) {
@@ -141,23 +142,23 @@ impl Pending {
         let writer = BatchWriter::with_capacity(wall_ms, self.bytes.min(BATCH_LEN_MAX));
         let slots = Vec::with_capacity(self.queue.len().min(BATCH_COMMANDS_MAX));
         let mut batch = Batch { writer, slots, stale: Vec::new(), refused: Vec::new() };
-        while let Some((command, _)) = self.queue.front() {
+        while let Some((command, slot)) = self.queue.front() {
             let size = size_of_command(command);
             let full = batch.slots.len() == BATCH_COMMANDS_MAX
                 || batch.writer.byte_len() + size > BATCH_LEN_MAX;
             if full && !batch.slots.is_empty() {
                 break;
             }
-            let (command, slot) = self.queue.pop_front().expect("front was there");
             self.bytes -= size;
-            if slot.under.is_some_and(|under| under != leadership) {
-                batch.stale.push(slot);
-            } else if has_room(&command) {
-                batch.writer.push(&command);
-                batch.slots.push(slot);
+            let slots = if slot.under.is_some_and(|under| under != leadership) {
+                &mut batch.stale
+            } else if has_room(command) {
+                batch.writer.push(command);
+                &mut batch.slots
             } else {
-                batch.refused.push(slot);
-            }
+                &mut batch.refused
+            };
+            slots.push(self.queue.pop_front().expect("front was there").1);
         }
         batch
     }

@@ -182,6 +182,7 @@ impl<E: Env> Shard<E> {
         )
     }
 
+    #[inline]
     pub(super) fn push(self: &Rc<Self>, command: Command, slot: Slot) {
         let pushed = self.pending.borrow_mut().push(command, slot);
         match pushed {
