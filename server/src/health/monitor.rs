@@ -25,7 +25,7 @@ use crate::env::{Clock, Env, MonoTime};
 use crate::raft::{Cause, Group, Peers, TransferReason};
 use crate::wal::Wal;
 
-/// Range of a round's length. It varies, so that no periodic trouble stays between two probes.
+/// Range of a round's length. It varies, so that the probes do not keep step with periodic trouble.
 const ROUND: std::ops::Range<Duration> = Duration::from_millis(200)..Duration::from_millis(300);
 /// Interval between two samples while something is suspect.
 const SUSPECT_STEP: Duration = Duration::from_millis(25);
