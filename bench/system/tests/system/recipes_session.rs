@@ -272,7 +272,7 @@ fn clients_without_a_cluster_pause_between_attempts() {
         let each = connects.len() as f64 / seconds / f64::from(CLIENTS);
         let busiest = busiest_tenth(&connects);
         println!(
-            "{CLIENTS} clients, {:.1} % of a core for all of them and the proxies, {each:.2} connects a second each; \
+            "{CLIENTS} clients, {:.1} % of a core for all of them, {each:.2} connects a second each; \
              the busiest tenth of a second had {busiest} of {}",
             cpu_used.as_secs_f64() / seconds * 100.0,
             connects.len()
@@ -305,9 +305,10 @@ fn busiest_tenth(times_ns: &[u64]) -> usize {
     buckets.into_values().max().unwrap_or(0)
 }
 
-/// Returns the processor time that this process has used.
+/// Returns the processor time of the calling thread, which runs all the clients. The process's time
+/// would include the tests that run beside this one.
 fn cpu() -> Duration {
-    let time = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
+    let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
     Duration::try_from(time).expect("it does not go backwards")
 }
 
