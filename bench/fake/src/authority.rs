@@ -309,21 +309,22 @@ impl Authority {
         let (shard, revision) = (ShardId(0), self.state.revision());
         for ((conn, id), key) in &self.watches {
             let info = self.state.key_info(key);
-            let watched = events.iter().filter_map(|event| {
-                let (of, token) = match &event.kind {
-                    EventKind::Granted { key, token, .. }
-                    | EventKind::Ended { key, token, .. }
-                    | EventKind::ValueChanged { key, token, .. }
-                    | EventKind::YieldAsked { key, token, .. } => (key, *token),
-                    _ => return None,
+            let of_key = events.iter().filter(|event| event.kind.key() == Some(key));
+            let watched = of_key.map(|event| {
+                let token = match &event.kind {
+                    EventKind::Granted { token, .. }
+                    | EventKind::Ended { token, .. }
+                    | EventKind::ValueChanged { token, .. }
+                    | EventKind::YieldAsked { token, .. } => Some(*token),
+                    _ => None,
                 };
-                let holder = info.holders.iter().find(|holder| holder.token == token);
-                (of == key).then(|| WatchEvent {
+                let holder = info.holders.iter().find(|holder| Some(holder.token) == token);
+                WatchEvent {
                     revision: event.revision,
                     kind: event.kind.clone(),
                     label: holder.map_or_else(String::new, |holder| holder.label.clone()),
                     value: holder.map_or_else(Vec::new, |holder| holder.value.clone()),
-                })
+                }
             });
             let events: Vec<WatchEvent> = watched.collect();
             if !events.is_empty() {

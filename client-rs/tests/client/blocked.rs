@@ -3,10 +3,13 @@
 use std::sync::mpsc;
 use std::time::Duration;
 
+use leasehold::watch::{WatchFrom, WatchItem, WatchTarget};
 use leasehold::{Client, Guard, HoldState, LossCause, Session};
 use leasehold_fake::TestServer;
 use leasehold_harness::clock::Deadline;
+use leasehold_harness::cluster::PATIENCE;
 use leasehold_harness::runtime;
+use leasehold_protocol::event::EventKind;
 
 const TTL: Duration = Duration::from_secs(3);
 
@@ -81,4 +84,19 @@ fn a_task_that_spins_learns_that_its_lock_is_wanted() {
         sender.send(guard.is_wanted())
     });
     assert!(wanted.recv().unwrap());
+}
+
+/// The test above depends on this whenever its listener is quicker than its rival.
+#[tokio::test]
+async fn the_fake_node_tells_a_watch_of_a_later_waiter() {
+    let server = TestServer::start();
+    let client = Client::connect(&server.endpoint()).await.unwrap();
+    let _guard = client.session(TTL * 100).unwrap().lock("k").await.unwrap();
+    let mut watch = client.watch(WatchTarget::key("k"), WatchFrom::State).unwrap();
+    assert!(matches!(watch.next().await, Some(Ok(WatchItem::State { .. }))));
+
+    let _rival = client.session(TTL * 100).unwrap().lock("k").begin();
+    let item = tokio::time::timeout(PATIENCE, watch.next()).await;
+    let Ok(Some(Ok(WatchItem::Change { events, .. }))) = &item else { panic!("{item:?}") };
+    assert!(matches!(events[0].kind, EventKind::Queued { .. }), "{events:?}");
 }
