@@ -37,7 +37,7 @@ const KEYS: u32 = 4;
 const TTL_MS: u32 = 5_000;
 /// Rest after a fault or its end, so that G10 is judged for the next one.
 const SETTLING: Duration = Duration::from_millis(Allowance::REAL.failover_ms as u64 + 500);
-/// The same after a change of members, and after faults without such rests.
+/// The same after a change of members, after a one-way cut, and after faults without such rests.
 const RECOVERY: Duration =
     Duration::from_millis(SETTLING.as_millis() as u64 + Allowance::REAL.recovery_ms as u64);
 /// Number of grants that proves that the cluster serves.
@@ -213,11 +213,16 @@ impl Torment {
             harm.act(&mut self.cluster, *id)?;
         }
         std::thread::sleep(Duration::from_millis(lasts_ms));
-        for (harm, id) in harmed {
-            harm.undo(&mut self.cluster, id)?;
+        for (harm, id) in &harmed {
+            harm.undo(&mut self.cluster, *id)?;
         }
         self.recorder.fault(FaultKind::Healed, 0);
         self.reach(&[]);
+        // G10 allows time for recovery after voters were only partly connected. A fault within that
+        // time would start it again, and so would every later fault: none of them would be judged.
+        if harmed.iter().any(|(harm, _)| matches!(harm, Harm::Deafen)) {
+            self.rest(RECOVERY);
+        }
         Ok(())
     }
 
