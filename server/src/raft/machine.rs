@@ -68,7 +68,7 @@ pub(crate) struct Progress {
 
 impl Progress {
     pub(crate) fn new(node: NodeId, snapshot_bytes: u64) -> Rc<Self> {
-        // Nodes with equal intervals would all write their snapshots at once. A cluster has at most
+        // Nodes with equal intervals would all start their snapshots at once. A cluster has at most
         // five nodes, which usually have consecutive ids.
         let tenths = 10 - node.0.wrapping_sub(1) % 5;
         let snapshot_bytes = snapshot_bytes - snapshot_bytes / 10 * (10 - tenths);
