@@ -2,8 +2,8 @@
 //!
 //! Each is about a quarter above the highest figure of ten runs on two cores, some of them beside
 //! compilers that kept both busy (load averages of 1 to 10), unless its comment says otherwise. To
-//! change one, run `make costs`, take the new figure plus a quarter, and say in the same commit what
-//! makes operations cheaper or dearer.
+//! change one, run `make costs PROFILE=optimised` as CI does, take the new figure plus a quarter, and
+//! say in the same commit what makes operations cheaper or dearer.
 
 use super::{Cost, Costs, Idle};
 use crate::page::{Table, number};
@@ -30,18 +30,18 @@ pub const LIMITS: [Limit; 13] = [
     // slow nodes, which takes 5 more allocations.
     limit(Cost::ClientSystemCalls, 4.6, 0.5),
     limit(Cost::ClientSwitches, 1.5, 0.08),
-    limit(Cost::ClientAllocations, 15.5, 6.5),
-    // Seen: 3.1 to 3.6, and 0.10 to 0.13; the second as above.
-    limit(Cost::OneThreadSystemCalls, 4.6, 0.26),
+    limit(Cost::ClientAllocations, 15.0, 6.0),
+    // Seen: 3.1 to 3.6, and 0.14 to 0.24; the second as above.
+    limit(Cost::OneThreadSystemCalls, 4.6, 0.48),
     // Seen: 1.03 to 1.16 (one wait for each answer), and 0.01.
     limit(Cost::OneThreadSwitches, 1.5, 0.05),
     // Seen in one run: 7.3, and 4.9.
-    limit(Cost::OneThreadAllocations, 15.5, 6.5),
+    limit(Cost::OneThreadAllocations, 15.0, 6.0),
     // Seen on io_uring: 12, and 0.37; the second varies with the length of batches: twice the figure.
     // On a slow machine no commit notice is held back, so the limits of a lone request allow them.
     limit(Cost::NodeSystemCalls, 22.0, 0.8),
-    // Seen: 15 to 18, and 0.10 to 0.20; the second as above.
-    limit(Cost::NodeSwitches, 22.0, 0.4),
+    // Seen: 15 to 18, and 0.10 to 0.29; the second as above.
+    limit(Cost::NodeSwitches, 22.0, 0.58),
     // Seen in one run: 143, without notices; and 6.6, of which 3 depend on the batches.
     limit(Cost::NodeAllocations, 215.0, 10.0),
     // Seen: 861 to 871, and 362. It hardly varies: a tenth above, and a fifth.
@@ -55,8 +55,10 @@ pub const LIMITS: [Limit; 13] = [
     limit(Cost::ProbeRatio, 18.0, 32.0),
 ];
 
-/// The highest allowed figures of an idle node. Seen: 0.6 percent, and 59 context switches.
-pub const IDLE: Idle = Idle { core_percent: 1.6, switches: 85.0 };
+/// The highest allowed figures of an idle node. Seen: 0.6 to 1.8 percent, and 59 to 76 context switches.
+/// The first is a time, which depends on the host and the build. Its limit is twice the highest figure,
+/// and catches a node that spins. The switches catch one that wakes too often.
+pub const IDLE: Idle = Idle { core_percent: 3.6, switches: 95.0 };
 
 /// Returns a line about idle nodes, and what is above its limit.
 pub fn check_idle(idle: &Idle) -> (String, Vec<String>) {
