@@ -55,6 +55,9 @@ impl<H: Host> Running<H> {
         if Rt::<H>::timeout(HAND_OVER_TIMEOUT, hand_over).await.is_err() {
             tracing::warn!("leadership not handed over in time");
         }
+        // Commands that the transfer held back are refused with the new leader's name. A client whose
+        // connection merely ends would pause before it looks for that leader.
+        give_way::<H::Env>().await;
         self.base.wiring.handed_over.arrive::<Rt<H>>().await;
         self.turns_clients_away.set(true);
         self.shards.iter().for_each(|shard| shard.stop());

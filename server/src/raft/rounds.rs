@@ -193,6 +193,11 @@ impl Rounds {
         }
     }
 
+    /// Waits until an entry of a later term is applied here.
+    pub(crate) async fn until_applied_after(&self, term: u64) {
+        self.progress.until(|| self.inner.borrow().applied_term > term).await;
+    }
+
     /// Sets the voters of the effective membership, committed or not.
     pub(crate) fn set_voters(&self, voters: Vec<BTreeSet<u64>>) {
         let mut inner = self.inner.borrow_mut();

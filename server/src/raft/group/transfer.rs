@@ -187,7 +187,13 @@ impl<E: Env> Group<E> {
         let failure = self.ask_to_take_over(to, term, reason);
         let end = E::Rt::select2(self.until_another_leads(), failure);
         match within::<E, _>(self.failover() + extra_time, end).await {
-            Some(Select2::First(leader)) => return Ok(leader),
+            Some(Select2::First(leader)) => {
+                // A slow node would be the last to learn of it.
+                if reason != Some(TransferReason::Slowness) {
+                    self.until_successor_serves(term).await;
+                }
+                return Ok(leader);
+            }
             Some(Select2::Second(error)) => return Err(error),
             None => drop(hold),
         }
@@ -271,6 +277,12 @@ impl<E: Env> Group<E> {
             let write = |out: &mut Vec<u8>| codec::encode_into(&succession, out);
             let _no_answer_needed = self.peers.queue(&connection, peer::SUCCESSION, None, write);
         }
+    }
+
+    /// The clients whose commands were held back turn to the successor at once. If it refused them,
+    /// because its first entry is not committed yet, they would pause.
+    async fn until_successor_serves(&self, term: u64) {
+        within::<E, _>(self.spec.timings.heartbeat, self.rounds.until_applied_after(term)).await;
     }
 
     async fn until_another_leads(&self) -> NodeId {

@@ -67,6 +67,17 @@ impl Three {
 }
 
 #[test]
+fn a_transfer_ends_when_the_successor_takes_commands() {
+    run(1, async {
+        let three = Three::start().await;
+        (1..=3).for_each(|node| three.set_sync(node, Duration::from_millis(5)));
+        let moved = three.transfer(TransferReason::Operator, Some(three.target)).await;
+        assert_eq!(moved, Ok(NodeId(three.target)));
+        assert!(three.cluster.group(three.target).leadership().is_some());
+    });
+}
+
+#[test]
 fn a_leader_whose_disk_hangs_stays_while_another_node_is_down() {
     for reason in REASONS {
         run(1, async {
