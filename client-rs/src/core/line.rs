@@ -22,6 +22,7 @@ use std::collections::BTreeSet;
 use std::collections::hash_map::Entry;
 
 use leasehold_protocol::error::ErrorCode;
+use smallvec::SmallVec;
 
 use super::acquire::{Op, Wait};
 use super::lease::Lease;
@@ -33,7 +34,7 @@ use crate::error::Failure;
 #[derive(Debug, Default)]
 pub(super) struct Line {
     /// Acquires that had their turn, until they and their holds are over.
-    pub(super) ahead: Vec<OpId>,
+    pub(super) ahead: SmallVec<[OpId; 2]>,
     /// Acquires that wait for their turn. Ids ascend, so they are in order of arrival.
     pub(super) waiting: BTreeSet<OpId>,
     /// Those of `waiting` that need not be first, because they enter a hold or are refused.

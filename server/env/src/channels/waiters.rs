@@ -4,6 +4,7 @@
 //! change to look at). A waiter that is dropped before it is served leaves no trace.
 
 use std::cell::{Cell, RefCell};
+use std::cmp::Ordering;
 use std::collections::VecDeque;
 use std::task::{Context, Waker};
 
@@ -76,9 +77,12 @@ impl Waiters {
     }
 }
 
-/// Finds a waiter. Most lists have only one, so callers try the last one first.
+/// Finds a waiter. Most lists have one or two, so callers try the last one, and this tries the first.
 #[inline]
 fn place_of(queue: &VecDeque<(Ticket, Waker)>, ticket: Ticket) -> Option<usize> {
-    queue.front().filter(|(first, _)| *first <= ticket)?;
-    queue.binary_search_by_key(&ticket, |(ticket, _)| *ticket).ok()
+    match queue.front()?.0.cmp(&ticket) {
+        Ordering::Greater => None,
+        Ordering::Equal => Some(0),
+        Ordering::Less => queue.binary_search_by_key(&ticket, |(ticket, _)| *ticket).ok(),
+    }
 }
