@@ -21,6 +21,8 @@ use crate::codec::{self, Body};
 pub const CAPABILITIES: u16 = 0;
 /// The subkind of a follower's question for the remaining times of shortened leases and lock-delays.
 pub const DEADLINES: u16 = 1;
+/// The subkind of the question for a node's place among those that want to write a large snapshot.
+pub const SNAPSHOT_PLACE: u16 = 2;
 
 /// What a node can do, as a set of bits. A reader ignores the bits that it does not know.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,8 +35,10 @@ impl Capabilities {
     pub const POLICY: Self = Self(1);
     /// The node answers `DEADLINES`.
     pub const DEADLINES: Self = Self(2);
+    /// The node answers `SNAPSHOT_PLACE`.
+    pub const SNAPSHOT_PLACE: Self = Self(4);
     /// The capabilities of this release.
-    pub const CURRENT: Self = Self(Self::POLICY.0 | Self::DEADLINES.0);
+    pub const CURRENT: Self = Self(Self::POLICY.0 | Self::DEADLINES.0 | Self::SNAPSHOT_PLACE.0);
 
     /// Returns whether this set has every bit of `other`.
     pub const fn contains(self, other: Self) -> bool {

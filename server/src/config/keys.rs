@@ -677,9 +677,8 @@ pub const KEYS: &[Key] = &[
         range: "10..=10000000",
         summary: "Number of log entries between two snapshots of a shard",
         details: "A lower value makes restarts faster, but writes more to disk. For a state of 32 \
-            MiB or more, the interval is this many entries per 16 MiB of state, and up to 40 % \
-            less on some nodes, so that they do not all start at once. The node also takes a \
-            snapshot when its log grows large.",
+            MiB or more, the interval is this many entries per 16 MiB of state. The node also \
+            takes a snapshot when its log grows large.",
         put: put!(process.snapshot_entries = |text| number(text, 10, 10_000_000)),
     },
     Key {

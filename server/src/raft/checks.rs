@@ -51,6 +51,7 @@ pub(super) fn message_sane(message: &RaftMessage) -> bool {
         RaftMessage::SnapshotChunk(_)
         | RaftMessage::Notice(_)
         | RaftMessage::Deadlines(_)
+        | RaftMessage::SnapshotPlace(_)
         | RaftMessage::Succession(_) => true,
     }
 }

@@ -33,7 +33,7 @@ use super::network::Network;
 use super::peers::{PeerAnswer, Peers, RaftService};
 use super::placement::Placement;
 use super::rounds::Rounds;
-use super::snapshot::{Loaded, Owner, Receiving, Snapshots};
+use super::snapshot::{Loaded, Owner, Receiving, Snapshots, Turns};
 use super::spec::{GroupSpec, SpecError, Timings};
 use super::storage::{Log, LogDamaged};
 use super::types::{EntryPrint, Leadership, LogId, Member, RaftTypes, Vote};
@@ -144,6 +144,7 @@ pub struct Group<E: Env> {
     pub(super) peers: Rc<Peers<E>>,
     pub(super) network: Network<E>,
     pub(super) snapshots: Rc<Snapshots<E>>,
+    pub(super) turns: Rc<Turns<E>>,
     /// The snapshot that is being received, and the vote of the leader that sends it.
     pub(super) receiving: RefCell<Option<(Vote, Receiving<E>)>>,
     /// Whether a received snapshot is being checked or installed.
@@ -195,9 +196,11 @@ impl<E: Env> Group<E> {
         };
         let owner = Owner { cluster: spec.cluster, shard: spec.shard };
         let (snapshots, loaded) = Snapshots::open(disk, wal, owner).await?;
+        let turns = Turns::new(peers.clone(), spec.shard, spec.snapshot_bytes);
+        snapshots.turns.get_or_init(|| turns.clone());
         connect(&spec, &log, loaded.as_ref())?;
         let rounds = log.rounds().clone();
-        let progress = Progress::new(spec.node, spec.snapshot_bytes);
+        let progress = Progress::new(spec.snapshot_bytes);
         let cuts = Rc::new(Cuts::default());
         let network = Network {
             shard: spec.shard,
@@ -224,6 +227,7 @@ impl<E: Env> Group<E> {
             peers,
             network,
             snapshots,
+            turns,
             receiving,
             installing: Cell::new(false),
             lacks_room_to_receive: Cell::new(false),

@@ -12,7 +12,6 @@ use std::time::Duration;
 
 use futures_util::{Stream, StreamExt};
 use leasehold_core::{BatchView, Change, Changes, State};
-use leasehold_protocol::ids::NodeId;
 use openraft::AsyncRuntime;
 use openraft::EntryPayload;
 use openraft::Instant as _;
@@ -60,20 +59,14 @@ pub(crate) struct Progress {
     /// Raised when `snapshot_bytes` have been applied since the last snapshot was started.
     pub(crate) snapshot_due: Notify,
     snapshot_bytes: u64,
-    /// This node's intervals between snapshots, in tenths of the configured ones.
-    tenths: u64,
     /// Why an entry could not be decoded, once that has happened.
     not_understood: RefCell<Option<String>>,
 }
 
 impl Progress {
-    pub(crate) fn new(node: NodeId, snapshot_bytes: u64) -> Rc<Self> {
-        // Nodes with equal intervals would all start their snapshots at once. A cluster has at most
-        // five nodes, which usually have consecutive ids.
-        let tenths = 10 - node.0.wrapping_sub(1) % 5;
-        let snapshot_bytes = snapshot_bytes - snapshot_bytes / 10 * (10 - tenths);
+    pub(crate) fn new(snapshot_bytes: u64) -> Rc<Self> {
         let (snapshot_due, not_understood) = (Notify::default(), RefCell::default());
-        Rc::new(Self { snapshot_due, snapshot_bytes, tenths, not_understood })
+        Rc::new(Self { snapshot_due, snapshot_bytes, not_understood })
     }
 
     /// Returns why an entry could not be decoded, if that has stopped the group.
@@ -247,8 +240,7 @@ impl<E: Env> RaftStateMachine<RaftTypes<E>> for Machine<E> {
 
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<Builder<E>> {
         self.intervals += 1;
-        let size = self.state.borrow().size() * self.progress.tenths as usize / 10;
-        let is_due = self.intervals >= size / STATE_SIZE_PER_INTERVAL;
+        let is_due = self.intervals >= self.state.borrow().size() / STATE_SIZE_PER_INTERVAL;
         if self.snapshots.is_needed.take() || is_due || force {
             return Some(self.get_snapshot_builder().await);
         }
@@ -274,17 +266,5 @@ impl<E: Env> RaftStateMachine<RaftTypes<E>> for Machine<E> {
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Built<E>>> {
         Ok(self.snapshots.current())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn five_nodes_have_different_intervals_and_none_exceeds_the_configured_one() {
-        let interval = |node| Progress::new(NodeId(node), 1_000).snapshot_bytes;
-        assert_eq!([1, 2, 3, 4, 5].map(interval), [1_000, 900, 800, 700, 600]);
-        assert_eq!([9, 10, 11].map(interval), [700, 600, 1_000]);
     }
 }

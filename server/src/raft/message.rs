@@ -48,6 +48,8 @@ pub enum RaftMessage {
     Notice(Notice),
     /// For that shard too: see `Group::ask_for_deadlines`.
     Deadlines(Notice),
+    /// Asks when the receiver will write its snapshot: see `Turns`. The body is empty.
+    SnapshotPlace(Notice),
     /// Precedes a transfer.
     Succession(Succession),
 }
@@ -67,6 +69,7 @@ impl RaftMessage {
             peer::SUCCESSION => Self::Succession(read(body)?),
             peer::ENVELOPE => match envelope::open(body)? {
                 (envelope::DEADLINES, question) => Self::Deadlines(read(question)?),
+                (envelope::SNAPSHOT_PLACE, question) => Self::SnapshotPlace(read(question)?),
                 _ => return None,
             },
             _ => return None,
@@ -81,7 +84,9 @@ impl RaftMessage {
             Self::SnapshotBegin(request) => request.shard,
             Self::SnapshotChunk(request) => request.shard,
             Self::SnapshotEnd(request) => request.shard,
-            Self::Notice(notice) | Self::Deadlines(notice) => notice.shard,
+            Self::Notice(notice) | Self::Deadlines(notice) | Self::SnapshotPlace(notice) => {
+                notice.shard
+            }
             Self::Succession(succession) => succession.shard,
         }
     }

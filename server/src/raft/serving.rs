@@ -57,6 +57,7 @@ impl<E: Env> RaftService for Group<E> {
                 self.listener.borrow()(&notice.body);
                 std::future::ready(Ok(Vec::new())).boxed_local()
             }
+            RaftMessage::SnapshotPlace(_) => encoded(std::future::ready(Ok(self.turns.place()))),
             RaftMessage::Deadlines(question) => match &*self.answerer.borrow() {
                 Some(answer) => answer(&question.body),
                 None => std::future::ready(Err(ErrorCode::NOT_READY)).boxed_local(),
@@ -97,6 +98,7 @@ impl<E: Env> Group<E> {
             RaftMessage::SnapshotChunk(_)
             | RaftMessage::Notice(_)
             | RaftMessage::Deadlines(_)
+            | RaftMessage::SnapshotPlace(_)
             | RaftMessage::Succession(_) => {
                 return Ok(());
             }

@@ -48,7 +48,7 @@ async fn open() -> (Log<SimEnv>, Rc<Snapshots<SimEnv>>, Rc<RefCell<State>>, Mach
     let owner = Owner { cluster, shard };
     let (snapshots, _) = Snapshots::open(disk, wal.shard(shard), owner).await.expect("no file");
     let state = Rc::new(RefCell::new(State::new(shard)));
-    let progress = Progress::new(NodeId(1), u64::MAX);
+    let progress = Progress::new(u64::MAX);
     let machine =
         Machine::new(state.clone(), Rc::new(Deaf), snapshots.clone(), log.clone(), progress, None);
     (log, snapshots, state, machine)

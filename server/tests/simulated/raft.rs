@@ -13,3 +13,4 @@ mod progress;
 mod recipes;
 mod slow;
 mod transfers;
+mod turns;

@@ -7,7 +7,9 @@ use leasehold_protocol::codec::{self, Body};
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::NodeId;
 use leasehold_protocol::peer;
-use leasehold_protocol::peer::envelope::{self, CAPABILITIES, Capabilities, DEADLINES};
+use leasehold_protocol::peer::envelope::{
+    self, CAPABILITIES, Capabilities, DEADLINES, SNAPSHOT_PLACE,
+};
 
 use super::{Class, Connection, PeerError, Peers};
 use crate::env::Env;
@@ -63,7 +65,7 @@ impl<E: Env> Peers<E> {
 
 /// Returns whether the message in an envelope is answered by a shard.
 pub(super) fn is_for_shard(body: &[u8]) -> bool {
-    matches!(envelope::open(body), Some((DEADLINES, _)))
+    matches!(envelope::open(body), Some((DEADLINES | SNAPSHOT_PLACE, _)))
 }
 
 /// Answers the request in any other envelope.

@@ -8,8 +8,9 @@
 mod format;
 mod pace;
 mod receive;
+mod turns;
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::io;
 use std::rc::Rc;
 use std::time::Duration;
@@ -24,6 +25,7 @@ pub(crate) use format::Owner;
 pub(crate) use format::SnapshotError;
 use format::{FileReader, FileWriter};
 pub(crate) use receive::{Received, Receiving};
+pub(crate) use turns::Turns;
 
 use super::convert;
 use super::types::{LeaderId, LogId, Membership, RaftTypes, SnapshotMeta};
@@ -64,6 +66,8 @@ pub(crate) struct Snapshots<E: Env> {
     pub(crate) logged: Cell<u64>,
     /// Raised whenever a snapshot was published.
     pub(crate) published: Notify,
+    /// The queue of the group's nodes, once the group has set it.
+    pub(crate) turns: OnceCell<Rc<Turns<E>>>,
 }
 
 /// A snapshot's state, and what it covers.
@@ -80,9 +84,19 @@ impl<E: Env> Snapshots<E> {
         owner: Owner,
     ) -> io::Result<(Rc<Self>, Option<Loaded>)> {
         let names = names(&disk, owner).await?;
-        let (kept, damaged, lacks_room, is_needed, logged, published) = Default::default();
-        let this =
-            Self { disk, wal, owner, kept, damaged, lacks_room, is_needed, logged, published };
+        let (kept, damaged, lacks_room, is_needed, logged, published, turns) = Default::default();
+        let this = Self {
+            disk,
+            wal,
+            owner,
+            kept,
+            damaged,
+            lacks_room,
+            is_needed,
+            logged,
+            published,
+            turns,
+        };
         let mut newest = None;
         for name in names.into_iter().rev() {
             let found = match newest {
@@ -288,13 +302,17 @@ pub(crate) struct Builder<E: Env> {
     meta: SnapshotMeta,
     digest: u64,
     encoder: snapshot::Encoder,
+    /// `None` if the state is too small to wait for.
+    turns: Option<Rc<Turns<E>>>,
 }
 
 impl<E: Env> Builder<E> {
     pub(crate) fn new(snapshots: Rc<Snapshots<E>>, meta: SnapshotMeta, state: &State) -> Self {
         snapshots.logged.set(0);
         let encoder = snapshot::Encoder::new(state);
-        Self { snapshots, meta, digest: state.digest(), encoder }
+        let turns =
+            snapshots.turns.get().filter(|_| state.size() >= turns::STATE_SIZE_MIN).cloned();
+        Self { snapshots, meta, digest: state.digest(), encoder, turns }
     }
 }
 
@@ -303,8 +321,14 @@ impl<E: Env> RaftSnapshotBuilder<RaftTypes<E>> for Builder<E> {
 
     /// A full disk is no failure yet: the log continues the newest snapshot.
     async fn build_snapshot(&mut self) -> io::Result<Built<E>> {
+        if let (Some(turns), Some(last)) = (&self.turns, self.meta.last_log_id) {
+            let Snapshots { wal, logged, .. } = &*self.snapshots;
+            turns.wait(last.index, || (!wal.is_half_full()).then(|| logged.get())).await;
+        }
         let name = self.snapshots.next_name(self.meta.last_log_id.as_ref());
-        match self.build(&name).await {
+        let built = self.build(&name).await;
+        self.turns.iter().for_each(|turns| turns.leave());
+        match built {
             Err(error) if error.kind() == io::ErrorKind::StorageFull => {
                 if !self.snapshots.lacks_room.replace(true) {
                     let shard = self.snapshots.owner.shard.0;
@@ -335,6 +359,7 @@ impl<E: Env> Builder<E> {
         for chunk in self.encoder.by_ref() {
             draft.write(&writer.chunk(&chunk)).await?;
             written += chunk.len() as u64;
+            self.turns.iter().for_each(|turns| turns.keep_writing());
             let pause = pace::pause(began.elapsed(), written, snapshots.logged.get());
             if pause.is_zero() || chunk.len() < snapshot::CHUNK_LEN || snapshots.wal.is_half_full()
             {
