@@ -15,12 +15,14 @@ use leasehold_testkit::plain;
 use openraft::Instant;
 
 const MIB: usize = 1024 * 1024;
+/// An interval between snapshots that no test reaches, in bytes.
+const RARELY: usize = 1024 * MIB;
 const SECOND: Duration = Duration::from_secs(1);
 
 /// Returns three nodes whose state is large, and which have no snapshot yet.
-async fn large_cluster() -> Cluster {
+async fn large_cluster(snapshot_bytes: usize) -> Cluster {
     let wal = WalConfig { segment_len: MIB as u64, ..WalConfig::default() };
-    let spec = Box::new(|spec: &mut GroupSpec| spec.snapshot_bytes = 10 * MIB as u64);
+    let spec = Box::new(move |spec: &mut GroupSpec| spec.snapshot_bytes = snapshot_bytes as u64);
     let cluster = Cluster { wal, spec, ..Cluster::new(3) };
     cluster.form().await;
     cluster.open_lease(0).await;
@@ -73,7 +75,7 @@ async fn start_slow_snapshot(cluster: &Cluster) {
 #[test]
 fn nodes_write_large_snapshots_one_after_another() {
     run(1, async {
-        let cluster = large_cluster().await;
+        let cluster = large_cluster(RARELY).await;
         let created = |node| cluster.machine(node).disk.borrow().count(Io::Create);
         let before = [1, 2, 3].map(created);
         for node in [3, 2, 1] {
@@ -99,7 +101,7 @@ fn nodes_write_large_snapshots_one_after_another() {
 fn a_writer_that_dies_or_whose_disk_hangs_is_not_waited_for() {
     for dies in [true, false] {
         run(2, async move {
-            let cluster = large_cluster().await;
+            let cluster = large_cluster(RARELY).await;
             start_slow_snapshot(&cluster).await;
             if dies {
                 cluster.kill(1);
@@ -115,7 +117,7 @@ fn a_writer_that_dies_or_whose_disk_hangs_is_not_waited_for() {
 #[test]
 fn a_slow_writer_is_waited_for_half_a_minute() {
     run(3, async {
-        let cluster = large_cluster().await;
+        let cluster = large_cluster(RARELY).await;
         start_slow_snapshot(&cluster).await;
         let took = time_snapshot(&cluster, 2).await;
         assert!((30..33).contains(&took.as_secs()), "{took:?}");
@@ -123,23 +125,32 @@ fn a_slow_writer_is_waited_for_half_a_minute() {
     });
 }
 
+/// Returns by how many MiB the log grows until a node that waits for a slow writer has its snapshot.
+async fn growth_while_waiting(snapshot_bytes: usize) -> usize {
+    let cluster = large_cluster(snapshot_bytes).await;
+    start_slow_snapshot(&cluster).await;
+    start_snapshot(&cluster, 2);
+    sleep_ms(2_000).await;
+    let caller = plain::caller(LeaseId(u64::MAX), Secret([0; 16]), 1, 0);
+    let refused = plain::acquire(caller, b"key".to_vec(), vec![7; VALUE_LEN_MAX], 0);
+    let (entry, mut grown) = (Batch { wall_ms: 1, commands: vec![refused; 10] }.encode(), 0);
+    while !has_snapshot(&cluster, 2) {
+        let (leader, leadership) = cluster.leader().await;
+        cluster.group(leader).propose(leadership, entry.clone().into()).await.unwrap();
+        grown += entry.len();
+        sleep_ms(10).await;
+    }
+    grown / MIB
+}
+
 #[test]
-fn nobody_waits_while_the_log_grows_long() {
-    run(4, async {
-        let cluster = large_cluster().await;
-        start_slow_snapshot(&cluster).await;
-        start_snapshot(&cluster, 2);
-        sleep_ms(2_000).await;
-        assert!(!has_snapshot(&cluster, 2), "it waits at first");
-        let began = SimInstant::now();
-        let caller = plain::caller(LeaseId(u64::MAX), Secret([0; 16]), 1, 0);
-        let refused = plain::acquire(caller, b"key".to_vec(), vec![7; VALUE_LEN_MAX], 0);
-        let batch = Batch { wall_ms: 1, commands: vec![refused; 10] };
-        while !has_snapshot(&cluster, 2) {
-            let (leader, leadership) = cluster.leader().await;
-            cluster.group(leader).propose(leadership, batch.encode().into()).await.unwrap();
-            sleep_ms(10).await;
-        }
-        assert!(began.elapsed() < 10 * SECOND, "{:?}", began.elapsed());
-    });
+fn nobody_waits_once_the_next_snapshot_is_due() {
+    let grown = run(4, growth_while_waiting(10 * MIB));
+    assert!((10..14).contains(&grown), "{grown} MiB");
+}
+
+#[test]
+fn nobody_waits_once_half_of_the_log_is_full() {
+    let grown = run(5, growth_while_waiting(RARELY));
+    assert!((20..32).contains(&grown), "{grown} MiB");
 }
