@@ -103,7 +103,8 @@ pub struct GroupSpec {
     /// Number of entries after which a snapshot is taken, for each 16 MiB of the state. Default 5,000.
     pub snapshot_entries: u64,
     /// Number of bytes of batches after which a snapshot is taken as well; then the log is purged
-    /// regardless of `log_keep`. The log keeps about twice as many bytes in memory. Default 64 MiB.
+    /// regardless of `log_keep`. The log keeps about twice as many bytes in memory, or three times while
+    /// a snapshot waits for its turn. Default 64 MiB.
     pub snapshot_bytes: u64,
     /// Number of entries that stay in the log although a snapshot covers them, for followers with a
     /// small lag. At least twice `snapshot_entries`. Default 10,000.

@@ -23,14 +23,14 @@ const SECOND: Duration = Duration::from_secs(1);
 async fn large_cluster(snapshot_bytes: usize) -> Cluster {
     let wal = WalConfig { segment_len: MIB as u64, ..WalConfig::default() };
     let spec = Box::new(move |spec: &mut GroupSpec| spec.snapshot_bytes = snapshot_bytes as u64);
-    let cluster = Cluster { wal, spec, ..Cluster::new(3) };
+    let cluster = Cluster { spec, wal, ..Cluster::new(3) };
     cluster.form().await;
     cluster.open_lease(0).await;
     let (leader, leadership) = cluster.leader().await;
     let open = Command::Open { ttl_ms: 5_000, secret: Secret([1; 16]), label: vec![b'l'; 128] };
     let batch = Batch { wall_ms: 1, commands: vec![open; 400] };
     while cluster.running(leader).state.borrow().size() < 8 * MIB {
-        cluster.group(leader).propose(leadership, batch.encode().into()).await.unwrap();
+        cluster.group(leader).propose(leadership, batch.encode().into()).await.expect("it leads");
     }
     cluster.agree().await;
     assert_eq!(cluster.group(leader).status().snapshot_index, 0);
@@ -136,7 +136,7 @@ async fn growth_while_waiting(snapshot_bytes: usize) -> usize {
     let (entry, mut grown) = (Batch { wall_ms: 1, commands: vec![refused; 10] }.encode(), 0);
     while !has_snapshot(&cluster, 2) {
         let (leader, leadership) = cluster.leader().await;
-        cluster.group(leader).propose(leadership, entry.clone().into()).await.unwrap();
+        cluster.group(leader).propose(leadership, entry.clone().into()).await.expect("it leads");
         grown += entry.len();
         sleep_ms(10).await;
     }
