@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Lints and renders the chart with its switches off and on, and compares kubernetes.yaml with it. Needs helm.
+# Lints and renders the chart with its switches off and on, and with the released values. Compares
+# kubernetes.yaml with it. Needs helm.
 set -euo pipefail
 cd "$(dirname "$0")"
 on=gateway.enabled=true,monitoring.enabled=true,networkPolicy.enabled=true,members=5,firstStartUntil=9999999999
@@ -10,6 +11,25 @@ kinds=$(helm template chart --set "$on" | sed -n 's/^kind: //p' | sort | uniq -c
 expected='2 Deployment 1 Job 1 NetworkPolicy 1 PodDisruptionBudget 1 PodMonitor 1 PrometheusRule 7 Service 1 StatefulSet'
 [ "$kinds" = "$expected" ] || { echo "the chart renders $kinds" >&2; exit 1; }
 if helm template chart --set member=5 >/dev/null 2>&1; then echo 'the schema accepts a misspelt value' >&2; exit 1; fi
+
+# `helm upgrade` passes the values of the release that is installed, and finds its Secrets and objects.
+golden=../../bench/tests/compat/golden/22606210
+written=$golden/init/kubernetes/kubernetes
+released=$(helm template chart -f $golden/chart-values.yaml -f $written/values.yaml \
+    --set gateway.enabled=true,monitoring.enabled=true,networkPolicy.enabled=true)
+kinds=$(sed -n 's/^kind: //p' <<<"$released" | sort | uniq -c | xargs)
+[ "$kinds" = "${expected/7 Service/5 Service}" ] || { echo "with the released values, the chart renders $kinds" >&2; exit 1; }
+secrets=$(grep -o 'secretName: [a-z-]*' <<<"$released" | cut -d' ' -f2)
+for secret in $secrets; do
+    [ -f "$written/secrets/$secret.yaml" ] || { echo "the released directory lacks the Secret $secret" >&2; exit 1; }
+done
+# Kubernetes refuses to change these fields of a StatefulSet.
+immutable() {
+    awk '/^---/ { set = 0 } /^kind: StatefulSet/ { set = 1 } /^ *(#|$)/ { next } /^ ? ?[a-z]/ { field = $1 }
+        set && field ~ /^(name|serviceName|podManagementPolicy|selector|volumeClaimTemplates):/'
+}
+diff <(immutable <$golden/kubernetes.yaml) <(immutable <<<"$released") ||
+    { echo 'the released StatefulSet cannot be upgraded' >&2; exit 1; }
 
 version=$(sed -n 's/^version = "\(.*\)"/\1/p' ../../Cargo.toml)
 [ "$(grep -ci "version: $version$" chart/Chart.yaml)" = 2 ] || { echo "the chart is not of $version" >&2; exit 1; }

@@ -14,6 +14,11 @@ from functools import cache
 from pathlib import Path
 
 SIGNED = re.compile(r"-----BEGIN (CERTIFICATE|X509 CRL)-----\n([^-]+)")
+# A file in a Kubernetes Secret.
+SECRET_FILE = re.compile(r'(?m)^(  "[^"]+": ")([^"]+)')
+# When `first-start` expires, in that file and in the chart's values.
+FIRST_START = re.compile(r"(?m)^(firstStartUntil: )?\d{10}$")
+YEAR_2200 = 7258118400
 # Tags of DER.
 BIT_STRING, GENERALIZED_TIME, SEQUENCE = 0x03, 0x18, 0x30
 
@@ -73,17 +78,34 @@ class Site:
         """Copies the tenant's present credentials to `earlier`."""
         shutil.copytree(self.root / "clients" / tenant, self.root / "earlier" / tenant)
 
+    def prolonged(self, path: Path) -> str:
+        """Returns the text of a file, in which nothing expires before the year 2200."""
+        ca_key = self.root / "ca/ca-key.pem"
+
+        def in_text(text: str) -> str:
+            return SIGNED.sub(lambda block: prolong(block[1], block[2], ca_key), text)
+
+        def in_secret(entry: re.Match[str]) -> str:
+            text = in_text(base64.b64decode(entry[2]).decode())
+            return entry[1] + base64.b64encode(text.encode()).decode()
+
+        if path.name in ("first-start", "values.yaml"):
+            return FIRST_START.sub(rf"\g<1>{YEAR_2200}", path.read_text())
+        if path.parent.name == "secrets":
+            return SECRET_FILE.sub(in_secret, path.read_text())
+        return in_text(path.read_text())
+
     def store(self, output: Path) -> None:
         """Copies the files, and lists their modes, which git does not keep."""
         output.mkdir(parents=True)
-        modes, ca_key = "", self.root / "ca/ca-key.pem"
+        modes = ""
         for path in sorted(self.root.rglob("*")):
             name = path.relative_to(self.root)
             modes += f"{path.stat().st_mode & 0o777:o} {name}\n"
             if path.is_dir():
                 (output / name).mkdir()
                 continue
-            text = SIGNED.sub(lambda block: prolong(block[1], block[2], ca_key), path.read_text())
+            text = self.prolonged(path)
             assert str(self.root) not in text, name
             (output / name).write_text(text)
         (output / "modes.txt").write_text(modes)
@@ -121,6 +143,9 @@ def main() -> None:
         # As the Kubernetes manifest prescribes.
         pods = " ".join(f"leasehold-{pod}.leasehold.default.svc" for pod in range(3))
         Site(programs, Path(root, "shared"), f"--shared {pods}").store(output / "shared")
+
+        site = Site(programs, Path(root, "kubernetes"), "--kubernetes locks --tenant app")
+        site.store(output / "kubernetes")
 
 
 if __name__ == "__main__":

@@ -33,11 +33,18 @@ class Cluster:
             "LEASEHOLD_CERT": str(operator / "client.pem"),
             "LEASEHOLD_CERT_KEY": str(operator / "client-key.pem"),
         }
+        (site.root / "earlier").mkdir(exist_ok=True)
         for name in ("permissions.toml", "crl.pem"):
             shutil.copy(site.root / NODE / name, site.root / "earlier")
 
     @contextmanager
     def running(self, snapshot_entries: int) -> Iterator[None]:
+        with self.started(snapshot_entries):
+            self.ask("status --wait-healthy --timeout 1m")
+            yield
+
+    @contextmanager
+    def started(self, snapshot_entries: int = NO_SNAPSHOT) -> Iterator[None]:
         config = (self.site.root / NODE / "config.toml").read_text()
         config = config.replace("/etc/leasehold", str(self.site.root / NODE))
         for port, address in enumerate(self.addresses, 7400):
@@ -51,7 +58,6 @@ class Cluster:
         )
         with subprocess.Popen([self.site.server, *flags.split()], cwd=self.site.root) as node:
             try:
-                self.ask("status --wait-healthy --timeout 1m")
                 yield
             finally:
                 node.terminate()

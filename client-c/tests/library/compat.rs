@@ -15,12 +15,13 @@ use leasehold_harness::bare::until;
 use leasehold_harness::cluster::{Cluster, Spec};
 use leasehold_harness::process::{Process, beside_others};
 use leasehold_harness::released;
+use rustix::thread::{CpuSet, sched_getaffinity};
 
 use crate::support::{
     PATIENCE, command, include_dir, is_installed, lib_dir, package_dir, run, work_dir,
 };
 
-const RELEASES: [&str; 4] = ["36b3356", "80800250", "647c72dd", "40add644"];
+const RELEASES: [&str; 5] = ["36b3356", "80800250", "647c72dd", "40add644", "22606210"];
 
 fn golden(release: &str) -> PathBuf {
     package_dir().join("tests/library/golden").join(release)
@@ -153,6 +154,21 @@ fn a_released_program_keeps_its_lock_between_orders() {
     let output = run(command(&accounts).arg(cluster.endpoint_list()).stdin(orders));
     let (first, second) = output.stdout.split_at(output.stdout.len() / 2);
     assert!(first.starts_with(b"account 7, token ") && first == second, "{output:?}");
+}
+
+#[test]
+fn a_released_pinned_leader_sends_orders() {
+    let allowed = sched_getaffinity(None).expect("readable");
+    let cpu = (0..CpuSet::MAX_CPU).find(|cpu| allowed.is_set(*cpu)).expect("a CPU");
+    let Some(headers) = headers("22606210") else { return };
+    let mut pinned = command(&build(&golden("22606210").join("pinned.c"), &headers, "pinned"));
+    let _slot = beside_others();
+    let cluster = Cluster::start(Spec { nodes: 1, ..Spec::default() }).expect("it starts");
+    let orders = cluster.path().join("orders");
+    pinned.arg(cpu.to_string()).env("LEASEHOLD_ENDPOINTS", cluster.endpoint_list());
+    pinned.stdout(File::create(&orders).expect("writable"));
+    let _running = Process::spawn(pinned).expect("it starts");
+    until("an order", || fs::read_to_string(&orders).expect("text").contains("fencing token"));
 }
 
 #[test]

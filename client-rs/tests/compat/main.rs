@@ -4,7 +4,7 @@
 //! users: restore what was removed, and do not edit the file.
 //!
 //! Each `api.rs` names every public item of a release with its signature, as far as
-//! `docs/operate/upgrade.md` does not list it as changed. From 40add644 on, it has only the new
+//! `docs/reference/compatibility.md` does not list it as changed. From 40add644 on, it has only the new
 //! items. `freeze_api.py` generates it for a new release.
 
 mod deprecated;
@@ -33,4 +33,9 @@ mod api_647c72dd {
 #[allow(warnings, clippy::all, clippy::pedantic, reason = "frozen, and only compiled")]
 mod api_40add644 {
     include!("golden/40add644/api.rs");
+}
+
+#[allow(warnings, clippy::all, clippy::pedantic, reason = "frozen, and only compiled")]
+mod api_22606210 {
+    include!("golden/22606210/api.rs");
 }

@@ -161,6 +161,12 @@ mod accounts_647c72dd {
     }
 }
 
+#[cfg(target_os = "linux")]
+#[allow(warnings, clippy::all, clippy::pedantic, reason = "frozen; it spins and never ends")]
+mod glommio_22606210 {
+    include!("golden/22606210/glommio.body.rs");
+}
+
 /// Defines a module whose `run` calls the `group` of a frozen guide.
 macro_rules! group {
     ($name:ident, $file:literal) => {
@@ -254,6 +260,7 @@ fn the_examples_that_run_are_the_released_ones() {
         "80800250/consumer",
         "647c72dd/accounts",
         "647c72dd/consumer",
+        "22606210/glommio",
     ] {
         let released = read(format!("{name}.rs"));
         let lines = released.split_inclusive('\n').skip_while(|line| line.starts_with("//!"));

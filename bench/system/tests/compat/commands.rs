@@ -84,6 +84,7 @@ fn commands_that_hold_locks_end_as_before() {
         "lock free -- ./secret",
         "lock free -- ./no-such-program",
         "lock held --try -- true",
+        "lock held --try --conflict-exit-code 0 -- false",
         "elect free me -- true",
         "elect held me --try",
     ];

@@ -1,6 +1,7 @@
 //! The directories that each release's `leaseholdd init` wrote, used and extended by today's
 //! programs. `capture_init.py` shows what happened to each tenant.
 
+mod first_start;
 mod kubernetes;
 mod policy;
 

@@ -13,7 +13,7 @@ use serde_json::Value;
 use crate::run::Output;
 
 /// The releases whose interface was captured.
-pub(crate) const RELEASES: [&str; 4] = ["36b3356", "80800250", "647c72dd", "40add644"];
+pub(crate) const RELEASES: [&str; 5] = ["36b3356", "80800250", "647c72dd", "40add644", "22606210"];
 
 /// Returns `first` and all later releases.
 pub(crate) fn releases_since(first: &str) -> &'static [&'static str] {

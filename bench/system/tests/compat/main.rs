@@ -7,6 +7,7 @@ mod flags;
 mod incidents;
 mod listing;
 mod nodes;
+mod peers;
 mod pipe_ops;
 mod run;
 mod stored;

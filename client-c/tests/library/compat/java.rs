@@ -12,7 +12,7 @@ use leasehold_harness::process::{Process, beside_others, binary};
 use super::{frozen, golden, scratch};
 use crate::support::run_to_end;
 
-const RELEASES: [&str; 2] = ["647c72dd", "40add644"];
+const RELEASES: [&str; 3] = ["647c72dd", "40add644", "22606210"];
 /// What the programs were written for.
 const RELEASE_OF_JAVA: u32 = 22;
 /// The manual's programs, which end by themselves.
@@ -64,7 +64,7 @@ fn released_programs_run() {
     let (mut javac, classes) = (java::tool("javac"), scratch("classes"));
     javac.args(["-J-XX:TieredStopAtLevel=1", "-cp"]).arg(java::jar()).arg("-d").arg(&classes);
     let names = PROGRAMS.into_iter().chain(EXAMPLES.map(|(name, _)| name));
-    javac.args(names.map(|name| frozen(RELEASES[1], &format!("{name}.java")))).succeeds();
+    javac.args(names.map(|name| frozen(RELEASES[2], &format!("{name}.java")))).succeeds();
 
     let _slot = beside_others();
     let cluster = Cluster::start(Spec { nodes: 1, ..Spec::default() }).expect("it starts");

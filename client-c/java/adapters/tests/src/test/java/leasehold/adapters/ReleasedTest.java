@@ -21,13 +21,19 @@ import org.junit.jupiter.api.Test;
 
 /** What applications rely on since 0.4.0. The files in {@code golden} are frozen. */
 class ReleasedTest extends Fixture {
-    private static final Path GOLDEN = Path.of("golden/40add644");
+    private static final List<String> RELEASES = List.of("40add644", "22606210");
     /** A class in the output of javap: its name, and its members. */
     private static final Pattern CLASS = Pattern.compile("(?:class|interface) (\\S+)[^}]*");
 
     @Test
     void everyDeclarationRemains() throws IOException {
-        var classes = CLASS.matcher(Files.readString(GOLDEN.resolve("java-api.txt"))).results().toList();
+        for (var release : RELEASES) {
+            assertDeclared(Files.readString(Path.of("golden", release, "java-api.txt")));
+        }
+    }
+
+    private static void assertDeclared(String declarations) {
+        var classes = CLASS.matcher(declarations).results().toList();
         assertFalse(classes.isEmpty());
         for (var released : classes) {
             var current = new StringWriter();

@@ -1,0 +1,75 @@
+//! A cluster with `first-start-file`: the released file, and the disk of a node that started without it.
+
+use std::fs;
+
+use leasehold_harness::process::beside_others;
+
+use super::{Site, until};
+use crate::listing::Listing;
+use crate::run::Running;
+
+const RELEASE: &str = "22606210";
+const FILE: &str = "nodes/127.0.0.1/first-start";
+/// The time in the frozen file, which is in the year 2200.
+const UNTIL: &str = "7258118400";
+
+fn unpack() -> Site {
+    Site::unpack(RELEASE, "first-start")
+}
+
+/// Starts the node, which must refuse locks and name the command that ends the wait.
+fn start_waiting(site: &Site) -> Running {
+    let node = Running::start(site.on_host("127.0.0.1", "start"));
+    until("the node waits", || {
+        let output = site.client("clients/app", "lock app/a --try -- true");
+        assert_ne!(output.code, 0, "it has granted a lock");
+        output.stderr.contains("end-quarantine")
+    });
+    node
+}
+
+#[test]
+fn a_valid_file_permits_one_start_without_a_quarantine() {
+    let _slot = beside_others();
+    let site = unpack();
+    let node = site.start();
+    site.assert_admitted("clients", &["app"]);
+    assert_eq!(node.terminate().code, 0);
+    assert!(!site.path(FILE).exists());
+
+    fs::remove_dir_all(site.path("data")).expect("removed");
+    start_waiting(&site);
+}
+
+#[test]
+fn an_expired_file_gives_a_quarantine_that_an_operator_can_end() {
+    let _slot = beside_others();
+    let site = unpack();
+    fs::write(site.path(FILE), site.read(FILE).replace(UNTIL, "1700000000")).expect("writable");
+    let _node = start_waiting(&site);
+
+    let mut listing = Listing::default();
+    for (case, ended) in [("while the cluster waits", true), ("afterwards", false)] {
+        let output = site.client("clients/ops", "--json end-quarantine --yes");
+        assert!(output.stdout.contains(&format!("\"ended\":{ended}")), "{output:?}");
+        listing.add_output(&format!("end-quarantine, {case}"), &output);
+        site.assert_admitted("clients", &["app"]);
+    }
+    listing.check_since(RELEASE, "first-start");
+}
+
+/// The valid file beside the data directory must not end the wait.
+#[test]
+fn a_stored_quarantine_goes_on_until_an_operator_ends_it() {
+    let _slot = beside_others();
+    let (site, frozen) = (unpack(), crate::golden().join(RELEASE).join("waiting"));
+    let files = fs::read_to_string(frozen.join("files.json")).expect("the release was captured");
+    let files = serde_json::from_str(&files).expect("the files' lengths");
+    crate::stored::unpack(&files, &frozen, &site.path("")).expect("a copy");
+    fs::rename(site.path("node1"), site.path("data")).expect("it was captured");
+
+    let _node = start_waiting(&site);
+    let output = site.client("clients/ops", "end-quarantine --yes");
+    assert_eq!(output.code, 0, "{output:?}");
+    site.assert_admitted("clients", &["app"]);
+}

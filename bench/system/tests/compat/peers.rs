@@ -1,0 +1,30 @@
+//! The numbers with which nodes tell each other what they understand.
+
+use leasehold_protocol::peer;
+use leasehold_protocol::peer::envelope::{self, Capabilities};
+
+use crate::listing::Listing;
+
+#[test]
+fn the_envelope_keeps_its_numbers_and_nodes_keep_their_capabilities() {
+    let mut listing = Listing::default();
+    listing.add("envelope", format!("kind {}", peer::ENVELOPE));
+    for (name, subkind) in [
+        ("capabilities", envelope::CAPABILITIES),
+        ("deadlines", envelope::DEADLINES),
+        ("snapshot place", envelope::SNAPSHOT_PLACE),
+    ] {
+        listing.add("envelope", format!("subkind {subkind}: {name}"));
+    }
+    for (name, capability) in [
+        ("policy", Capabilities::POLICY),
+        ("deadlines", Capabilities::DEADLINES),
+        ("snapshot place", Capabilities::SNAPSHOT_PLACE),
+    ] {
+        assert!(Capabilities::CURRENT.contains(capability), "{name}");
+        let mut body = Vec::new();
+        envelope::wrap(envelope::CAPABILITIES, &capability, &mut body);
+        listing.add("body that announces one capability", format!("{name}: {body:?}"));
+    }
+    listing.check_since("22606210", "peers");
+}

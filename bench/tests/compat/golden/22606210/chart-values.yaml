@@ -1,0 +1,57 @@
+# The chart makes no Secrets. `leaseholdd init --kubernetes NAMESPACE` writes them, and a file with these two values:
+
+# Number of pods. It does not change the cluster's members; `leasehold member` does.
+members: 3
+# Until this Unix time, `helm install` lets the new cluster grant locks at once.
+firstStartUntil: 0
+
+# By default, `leasehold` with the chart's version as its tag.
+image: ""
+imagePullSecrets: []
+
+storage:
+  size: 5Gi
+  # Empty for the default class. Choose fast disks: every grant waits for a sync.
+  class: ""
+
+# No CPU limit: a node that reaches one pauses for up to 100 ms at a time.
+resources:
+  requests: { cpu: 500m, memory: 512Mi }
+  limits: { memory: 512Mi }
+
+# Set this to false to try the chart on fewer machines than members.
+onePodPerMachine: true
+nodeSelector: {}
+tolerations: []
+priorityClassName: ""
+
+# If the default profile forbids io_uring, copy seccomp.json to /var/lib/kubelet/seccomp/leasehold.json on
+# each machine, and set this to leasehold.json.
+seccompProfile: ""
+
+# With OnDelete, rollout.sh restarts the pods. RollingUpdate needs no script, but stops a second pod
+# while one is down.
+updateStrategy: OnDelete
+
+# Starts the pods without their nodes, for `leaseholdd restore`.
+maintenance: false
+
+# A pod for `kubectl exec deploy/leasehold-ops -- leasehold …`, with an administrator's credential.
+opsPod: true
+
+# The gRPC gateway, at leasehold-gateway.NAMESPACE.svc:7450.
+gateway:
+  enabled: false
+  replicas: 2
+
+# A PodMonitor and the alerts, for the Prometheus operator.
+monitoring:
+  enabled: false
+  # The labels by which your Prometheus selects them.
+  labels: {}
+
+networkPolicy:
+  enabled: false
+  # Who may connect as a client, as in a NetworkPolicy's `from`. By default, all pods of the namespace.
+  clients:
+    - podSelector: {}

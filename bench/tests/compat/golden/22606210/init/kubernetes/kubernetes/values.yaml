@@ -1,0 +1,3 @@
+# Written by leaseholdd, which overwrites any change.
+members: 3
+firstStartUntil: 7258118400
