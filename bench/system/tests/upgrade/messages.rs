@@ -11,7 +11,9 @@ use leasehold_protocol::codec;
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::frame::Decoder;
 use leasehold_protocol::limits::PEER_BODY_MAX;
-use leasehold_protocol::peer::envelope::{self, CAPABILITIES};
+use leasehold_protocol::peer::envelope::{
+    self, CAPABILITIES, Capabilities, DEADLINES, SNAPSHOT_PLACE,
+};
 use leasehold_protocol::peer::{self, PeerRefusal};
 
 use crate::holds::LongHolds;
@@ -36,19 +38,32 @@ fn frames(bytes: &[u8]) -> Vec<(u64, u8, Vec<u8>)> {
     frames
 }
 
+/// Returns the capabilities with which the old node has answered a connection's first envelope.
+fn announced(recording: &Recording) -> Capabilities {
+    let exchange = frames(&recording.to_server).into_iter().find(|it| it.1 == peer::ENVELOPE);
+    let answer = frames(&recording.to_client).into_iter().find(|(id, kind, _)| {
+        *kind == peer::REPLY && exchange.as_ref().is_some_and(|exchange| exchange.0 == *id)
+    });
+    answer.map_or(Capabilities::NONE, |(.., body)| codec::decode(&body).expect("capabilities"))
+}
+
 /// Returns the kinds of a connection's requests, and those that were refused as unknown or malformed.
 fn sent_and_refused(recording: &Recording) -> (BTreeSet<u8>, BTreeSet<u8>) {
     let mut requests = frames(&recording.to_server);
     requests.retain(|(_, kind, _)| {
         !(peer::HELLO..=peer::REFUSAL).contains(kind) && *kind != peer::REPLY
     });
+    let announced = announced(recording);
     for (index, (_, kind, body)) in requests.iter().enumerate() {
         let subkind = envelope::open(body).filter(|_| *kind == peer::ENVELOPE).map(|it| it.0);
-        assert_eq!(
-            subkind,
-            (index == 0).then_some(CAPABILITIES),
-            "request {index}, of kind {kind}"
-        );
+        let is_allowed = match (index, subkind) {
+            (0, _) => subkind == Some(CAPABILITIES),
+            (_, None) => true,
+            (_, Some(DEADLINES)) => announced.contains(Capabilities::DEADLINES),
+            (_, Some(SNAPSHOT_PLACE)) => announced.contains(Capabilities::SNAPSHOT_PLACE),
+            (_, Some(_)) => false,
+        };
+        assert!(is_allowed, "request {index}, of kind {kind} and {subkind:?}, with {announced:?}");
     }
     let kinds: BTreeMap<u64, u8> = requests.iter().map(|(id, kind, _)| (*id, *kind)).collect();
     let refused = frames(&recording.to_client).into_iter().filter(|(_, kind, body)| {
@@ -81,13 +96,16 @@ fn a_new_node_sends_no_message_that_an_old_one_lacks() {
     println!("{}", load.judge(&rig, Vec::new()));
 
     let (mut sent, mut refused) = (BTreeSet::new(), BTreeSet::new());
+    let mut has_announced = false;
     for recording in proxies_of_new_node(&rig).flat_map(Proxy::recordings) {
         let (kinds, unknown) = sent_and_refused(&recording);
         sent.extend(kinds);
         refused.extend(unknown);
+        has_announced |= announced(&recording).contains(Capabilities::POLICY);
     }
     println!("kinds sent: {sent:?}; refused: {refused:?}");
-    assert_eq!(refused, [peer::ENVELOPE].into());
+    assert_eq!(has_announced, Version::Old.has_capabilities());
+    assert_eq!(refused, (!has_announced).then_some(peer::ENVELOPE).into_iter().collect());
     let expected = [
         peer::APPEND,
         peer::VOTE,

@@ -83,8 +83,8 @@ fn both_versions_carry_it(cluster: &mut Cluster) {
     restart(cluster, 2, Version::Old);
     assert!(until_enforced(cluster, 3).contains("edition 2"));
 
-    // A new leader must find out that an old node can read the policy, although it has no
-    // capabilities.
+    // A new leader must find out that an old node can read the policy, even if it is too old to
+    // have capabilities.
     run(cluster, "transfer-leader --to 1", 0);
     for version in Version::BOTH {
         add(cluster, version, 0);

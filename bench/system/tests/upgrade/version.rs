@@ -30,6 +30,11 @@ impl Version {
         self.minor() >= 4
     }
 
+    /// Whether this version answers the exchange of capabilities, which came with 0.5.0.
+    pub(crate) fn has_capabilities(self) -> bool {
+        self.minor() >= 5
+    }
+
     fn minor(self) -> u32 {
         let text =
             Command::new(self.programs().join("leasehold")).arg("--version").succeeds().stdout();
