@@ -34,6 +34,7 @@ pub mod sickness;
 pub mod skip;
 mod slots;
 pub mod slow_disk;
+pub mod stall;
 pub mod states;
 pub mod store;
 pub mod wire;

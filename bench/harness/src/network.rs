@@ -27,6 +27,7 @@ use router::Router;
 
 pub use layout::Layout;
 pub use model::{Hosts, Impairment};
+pub(crate) use router::set_real_time;
 pub use router::{Impaired, raise_priority};
 
 /// What `ip` and `nft` print if the kernel lacks or forbids bridges, veth pairs or packet filters.

@@ -55,8 +55,9 @@ fn finish_build() {
     if is_set("CARGO") && !is_set("MAKELEVEL") && cfg!(debug_assertions) {
         let mut make = Command::new("make");
         // Build scripts that read the variables of the test's package would run again.
-        let of_package =
-            |name: &String| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");
+        let of_package = |name: &String| {
+            ["CARGO_PKG_", "CARGO_MANIFEST_", "OUT_DIR"].iter().any(|start| name.starts_with(start))
+        };
         for name in
             std::env::vars_os().filter_map(|(name, _)| name.into_string().ok()).filter(of_package)
         {

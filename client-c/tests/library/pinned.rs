@@ -11,6 +11,7 @@ use leasehold_harness::clock::Deadline;
 use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
 use leasehold_harness::command::{Printed as _, Run as _};
 use leasehold_harness::process::{Process, alone, tool};
+use leasehold_harness::stall;
 use rustix::thread::{CpuSet, sched_getaffinity};
 
 use crate::support::{Build, build, command, is_installed, package_dir, skipped};
@@ -75,20 +76,23 @@ fn leads_until_it_is_stuck(program: &Path) {
         return skipped("real-time priorities are not allowed");
     }
     let _slot = alone();
-    let mut cluster = Cluster::start(Spec::default()).expect("it starts");
-    let starved = real_time(program, &cluster, cpu).env("LEASEHOLD_CPUS", cpu.to_string()).run();
-    assert!(starved.stderr().contains("needs another CPU"), "{starved:?}");
+    stall::unless_stalled(TTL / 2, || {
+        let mut cluster = Cluster::start(Spec::default()).expect("it starts");
+        let starved =
+            real_time(program, &cluster, cpu).env("LEASEHOLD_CPUS", cpu.to_string()).run();
+        assert!(starved.stderr().contains("needs another CPU"), "{starved:?}");
 
-    let leader = Trader::start(program, &cluster, cpu);
-    let token = leader.next_token();
-    let other = (0..cpu).find(|cpu| allowed.is_set(*cpu)).expect("it is the second");
-    let standby = Trader::start(program, &cluster, other);
-    leader.assert_leads(token, TTL * 5);
-    cluster.kill(cluster.wait_leader(0, PATIENCE).expect("a leader")).expect("it runs");
-    leader.assert_leads(token, TTL * 5);
-    assert!(standby.tokens.try_recv().is_err(), "two leaders");
-    leader.block();
-    assert!(standby.next_token() > token);
+        let leader = Trader::start(program, &cluster, cpu);
+        let token = leader.next_token();
+        let other = (0..cpu).find(|cpu| allowed.is_set(*cpu)).expect("it is the second");
+        let standby = Trader::start(program, &cluster, other);
+        leader.assert_leads(token, TTL * 5);
+        cluster.kill(cluster.wait_leader(0, PATIENCE).expect("a leader")).expect("it runs");
+        leader.assert_leads(token, TTL * 5);
+        assert!(standby.tokens.try_recv().is_err(), "two leaders");
+        leader.block();
+        assert!(standby.next_token() > token);
+    });
 }
 
 #[test]

@@ -185,13 +185,18 @@ fn create_device() -> io::Result<File> {
 
 /// Lets the calling thread wake on time, even if all cores are busy. Where that is forbidden,
 /// delays are longer under load.
-#[expect(unsafe_code, reason = "rustix cannot set the scheduling policy")]
 pub fn raise_priority() {
+    set_real_time(1);
+}
+
+/// The same with this real-time priority.
+#[expect(unsafe_code, reason = "rustix cannot set the scheduling policy")]
+pub(crate) fn set_real_time(priority: i32) {
     let _ = rustix::thread::set_current_timer_slack(Some(NonZeroU64::MIN));
     // SAFETY: zero is valid for all fields, and the parameters outlive the call.
     unsafe {
         let mut parameters: libc::sched_param = std::mem::zeroed();
-        parameters.sched_priority = 1;
+        parameters.sched_priority = priority;
         libc::pthread_setschedparam(libc::pthread_self(), libc::SCHED_FIFO, &raw const parameters);
     }
 }

@@ -16,6 +16,7 @@ use leasehold_harness::cluster::{Cluster, PATIENCE, Place, Spec};
 use leasehold_harness::network::{self, Host, Inside};
 use leasehold_harness::process::{self, Process};
 use leasehold_harness::runtime;
+use leasehold_harness::stall;
 use rustix::process::Signal;
 use tokio::runtime::Runtime;
 use tokio::time::timeout;
@@ -64,7 +65,7 @@ fn costs_no_lock(harm: impl FnOnce(&mut Cluster, u64) -> io::Result<()>) {
     if !network::available() {
         return;
     }
-    let _alone = process::alone();
+    let _slot = process::beside_others();
     let mut rig = Rig::start(Spec::default());
     let session = rig.client().session(TTL).expect("a session");
     let kept = rig.lock(&session, "kept");
@@ -116,7 +117,7 @@ fn a_waiter_at_a_node_that_is_cut_off(moved_before: bool) {
     if !network::available() {
         return;
     }
-    let _alone = process::alone();
+    let _slot = process::beside_others();
     let rig = Rig::start(Spec::default());
     let (holder, waiter) = (rig.client(), rig.client());
     let held = rig.lock(&holder.session(LONG).expect("a session"), "key");
@@ -160,30 +161,32 @@ fn reads_do_not_wait_for_heartbeats_while_a_followers_host_is_silent() {
     if !network::available() {
         return;
     }
-    let _alone = process::alone();
-    let spec = Spec::default().flag("heartbeat-ms", HEARTBEAT_MS);
-    let rig = Rig::start(spec.flag("election-min-ms", 2_400).flag("election-max-ms", 2_500));
-    let client = rig.client();
-    let leader = rig.leader();
-    let slow_reads = || {
-        let slow = (0..READS).filter(|_| {
-            std::thread::sleep(PAUSE);
-            let sent_ns = now_ns();
-            rig.runtime.block_on(client.get("key").into_future()).expect("read");
-            now_ns() - sent_ns > HEARTBEAT_MS * 1_000_000 / 4
-        });
-        slow.count()
-    };
-    assert!(slow_reads() < READS / 4, "reads are slow already before the fault");
-    let follower = rig.cluster.ids().find(|id| *id != leader).expect("three nodes");
-    rig.cluster.network().unplug(Host::Node(follower)).expect("unplugged");
-    let slow = slow_reads();
-    assert!(slow < READS / 4, "{slow} of {READS} reads waited for a heartbeat");
+    let _slot = process::beside_others();
+    stall::unless_stalled(Duration::from_millis(HEARTBEAT_MS / 4), || {
+        let spec = Spec::default().flag("heartbeat-ms", HEARTBEAT_MS);
+        let rig = Rig::start(spec.flag("election-min-ms", 2_400).flag("election-max-ms", 2_500));
+        let client = rig.client();
+        let leader = rig.leader();
+        let slow_reads = || {
+            let slow = (0..READS).filter(|_| {
+                std::thread::sleep(PAUSE);
+                let sent_ns = now_ns();
+                rig.runtime.block_on(client.get("key").into_future()).expect("read");
+                now_ns() - sent_ns > HEARTBEAT_MS * 1_000_000 / 4
+            });
+            slow.count()
+        };
+        assert!(slow_reads() < READS / 4, "reads are slow already before the fault");
+        let follower = rig.cluster.ids().find(|id| *id != leader).expect("three nodes");
+        rig.cluster.network().unplug(Host::Node(follower)).expect("unplugged");
+        let slow = slow_reads();
+        assert!(slow < READS / 4, "{slow} of {READS} reads waited for a heartbeat");
+    });
 }
 
 #[test]
 fn an_interrupted_lock_command_leaves_the_queue_at_once() {
-    let _alone = process::alone();
+    let _slot = process::beside_others();
     let cluster = Cluster::start(Spec { nodes: 1, ..Spec::default() }).expect("a cluster");
     let runtime = runtime::with_workers(1);
     let client = runtime.block_on(Client::with_config(cluster.client_config())).expect("connected");

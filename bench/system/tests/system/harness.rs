@@ -58,7 +58,7 @@ fn verdict_of(reports: &[Report], guarantee: &str) -> Verdict {
 
 #[test]
 fn a_right_node_passes() {
-    let _alone = process::alone();
+    let _slot = process::beside_others();
     let reports = check::all(&contend(Faults::default(), 400), &needs());
     println!("{}", check::text(&reports));
     assert_eq!(check::worst(&reports), Verdict::Ok, "{}", check::text(&reports));
@@ -66,7 +66,7 @@ fn a_right_node_passes() {
 
 #[test]
 fn lost_answers_are_retried_and_still_pass() {
-    let _alone = process::alone();
+    let _slot = process::beside_others();
     let faults = Faults { cut_every: 50, ..Faults::default() };
     let reports = check::all(&contend(faults, 400), &Needs { retries: 5, ..needs() });
     println!("{}", check::text(&reports));
@@ -75,7 +75,7 @@ fn lost_answers_are_retried_and_still_pass() {
 
 #[test]
 fn forgotten_grants_are_caught_as_broken_exclusion() {
-    let _alone = process::alone();
+    let _slot = process::beside_others();
     let faults = Faults { forget_every: 20, ..Faults::default() };
     let reports = check::all(&contend(faults, 400), &needs());
     assert_eq!(verdict_of(&reports, "G1"), Verdict::Violation, "{}", check::text(&reports));
@@ -83,7 +83,7 @@ fn forgotten_grants_are_caught_as_broken_exclusion() {
 
 #[test]
 fn leases_that_end_early_are_caught() {
-    let _alone = process::alone();
+    let _slot = process::beside_others();
     // Clients renew every third of the TTL, but these leases end after a fifth of it.
     let faults = Faults { ttl_percent: Some(20), ..Faults::default() };
     let reports = check::all(&contend(faults, 200), &needs());
@@ -92,7 +92,7 @@ fn leases_that_end_early_are_caught() {
 
 #[test]
 fn blind_reads_are_caught() {
-    let _alone = process::alone();
+    let _slot = process::beside_others();
     let faults = Faults { blind_every: 3, ..Faults::default() };
     let reports = check::all(&contend(faults, 400), &needs());
     assert_eq!(verdict_of(&reports, "G7"), Verdict::Violation, "{}", check::text(&reports));

@@ -12,6 +12,7 @@ use leasehold_harness::pipe::Pipe;
 use leasehold_harness::process;
 use leasehold_harness::sickness::Sickness;
 use leasehold_harness::skip;
+use leasehold_harness::stall;
 use leasehold_protocol::reply::{NodeStatus, Role};
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -27,45 +28,50 @@ fn healthy(spec: Spec) -> Cluster {
 #[test]
 fn a_leader_whose_disk_hangs_keeps_renewing_while_another_node_is_down() {
     let _slot = process::beside_others();
-    if let Err(error) = Sickness::HungDisk.probe() {
-        return skip::unavailable("hung disks", &error);
-    }
-    let spec = Spec { loop_disks: true, ..Spec::default() }.flag("wal-segment-mib", 8);
-    let Some((mut cluster, _inside)) = on_a_network(spec) else { return };
-    let hung = leader(&cluster);
-    let mut holder = Pipe::with_options(&cluster, &[hung], &["--ttl", "10s"]);
-    holder.done(json!({ "op": "acquire", "key": "k" }));
-    cluster.terminate(hung % 3 + 1, PATIENCE).expect("it ends");
-    let term = cluster.term(hung, 0).expect("a term");
-    let sick = cluster.sicken(hung, Sickness::HungDisk).expect("sick");
-    // Long enough to notice the disk, to hand over, and for the TTL to pass.
-    sleep(Duration::from_secs(15));
-    assert!(!cluster.cli(&["transfer-leader", "--timeout", "7s"]).status.success());
-    assert_ne!(holder.done(json!({ "op": "remaining", "key": "k" }))["state"], "lost");
-    assert_eq!(cluster.term(hung, 0).expect("a term"), term);
-    assert!(!may_stop(&cluster, hung), "the renewals need it");
-    drop(sick);
+    stall::unless_stalled(stall::TEST_ELECTION, || {
+        if let Err(error) = Sickness::HungDisk.probe() {
+            return skip::unavailable("hung disks", &error);
+        }
+        let spec = Spec { loop_disks: true, ..Spec::default() }.flag("wal-segment-mib", 8);
+        let Some((mut cluster, _inside)) = on_a_network(spec) else { return };
+        let hung = leader(&cluster);
+        let mut holder = Pipe::with_options(&cluster, &[hung], &["--ttl", "10s"]);
+        holder.done(json!({ "op": "acquire", "key": "k" }));
+        cluster.terminate(hung % 3 + 1, PATIENCE).expect("it ends");
+        let term = cluster.term(hung, 0).expect("a term");
+        let sick = cluster.sicken(hung, Sickness::HungDisk).expect("sick");
+        // Long enough to notice the disk, to hand over, and for the TTL to pass.
+        sleep(Duration::from_secs(15));
+        assert!(!cluster.cli(&["transfer-leader", "--timeout", "7s"]).status.success());
+        assert_ne!(holder.done(json!({ "op": "remaining", "key": "k" }))["state"], "lost");
+        assert_eq!(cluster.term(hung, 0).expect("a term"), term);
+        assert!(!may_stop(&cluster, hung), "the renewals need it");
+        drop(sick);
+    });
 }
 
 #[test]
 fn the_leadership_does_not_follow_a_preferred_node_that_keeps_freezing() {
     let _slot = process::beside_others();
-    let mut cluster = Cluster::prepare(Spec::with_default_timings()).expect("a directory");
-    for id in 1..=3 {
-        let mut command = cluster.command(id).expect("a command");
-        command.arg(format!("--leader-priority={}", u8::from(id == 1)));
-        cluster.spawn_as(id, command).expect("started");
-    }
-    until("the preferred node leads", || cluster.leader(0) == Some(1));
-    let returns = |cluster: &Cluster| moves(cluster, 2, "priority") + moves(cluster, 3, "priority");
-    let before = returns(&cluster);
-    for _ in 0..3 {
-        cluster.signal(1, Signal::STOP).expect("frozen");
-        sleep(Duration::from_secs(1));
-        cluster.signal(1, Signal::CONT).expect("thawed");
-        sleep(Duration::from_secs(11));
-    }
-    assert!(returns(&cluster) - before <= 1, "{} returns", returns(&cluster) - before);
+    stall::unless_stalled(stall::DEFAULT_ELECTION, || {
+        let mut cluster = Cluster::prepare(Spec::with_default_timings()).expect("a directory");
+        for id in 1..=3 {
+            let mut command = cluster.command(id).expect("a command");
+            command.arg(format!("--leader-priority={}", u8::from(id == 1)));
+            cluster.spawn_as(id, command).expect("started");
+        }
+        until("the preferred node leads", || cluster.leader(0) == Some(1));
+        let returns =
+            |cluster: &Cluster| moves(cluster, 2, "priority") + moves(cluster, 3, "priority");
+        let before = returns(&cluster);
+        for _ in 0..3 {
+            cluster.signal(1, Signal::STOP).expect("frozen");
+            sleep(Duration::from_secs(1));
+            cluster.signal(1, Signal::CONT).expect("thawed");
+            sleep(Duration::from_secs(11));
+        }
+        assert!(returns(&cluster) - before <= 1, "{} returns", returns(&cluster) - before);
+    });
 }
 
 #[test]

@@ -132,7 +132,7 @@ fn acquires_are_repeated_until_a_full_state_has_room() {
 fn a_session_that_wants_more_keys_than_it_may_hold_gets_them_in_turn() {
     // More than its numbers reach, too.
     const MORE: usize = LEASE_CLAIMS_MAX + 100;
-    let _alone = process::alone();
+    let _slot = process::beside_others();
     let cluster = Cluster::start(single()).expect("a cluster");
     runtime::on_this_thread().block_on(async {
         let (client, session) = connect(&cluster).await;
@@ -160,7 +160,7 @@ fn a_session_that_wants_more_keys_than_it_may_hold_gets_them_in_turn() {
 
 #[test]
 fn a_full_queue_and_a_full_shard_are_errors_and_cost_no_lock() {
-    let _alone = process::alone();
+    let _slot = process::beside_others();
     let (cluster, _, mut wire) = bare::at_leader(single().flag("state-max-mib", 1024));
     let program = runtime::with_workers(1);
     let (client, session) = program.block_on(connect(&cluster));
@@ -184,7 +184,7 @@ fn a_full_queue_and_a_full_shard_are_errors_and_cost_no_lock() {
 fn reads_whose_replies_have_no_room_are_repeated() {
     // Of 1 MiB each, and a connection has room for 16.
     const PAGES: usize = 40;
-    let _alone = process::alone();
+    let _slot = process::beside_others();
     let mut cluster = Cluster::start(single()).expect("a cluster");
     runtime::on_this_thread().block_on(async {
         let (client, session) = connect(&cluster).await;
@@ -283,7 +283,7 @@ fn take_all_watches(cluster: &Cluster) -> Vec<Wire> {
 
 #[test]
 fn a_watch_that_has_begun_waits_for_room_at_a_node() {
-    let _alone = process::alone();
+    let _slot = process::beside_others();
     let mut cluster = Cluster::start(single()).expect("a cluster");
     let program = runtime::on_this_thread();
     let (client, session) = program.block_on(connect(&cluster));

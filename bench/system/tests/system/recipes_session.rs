@@ -18,6 +18,7 @@ use leasehold_harness::judge::judge;
 use leasehold_harness::process;
 use leasehold_harness::proxy::{Proxy, Rules, Way};
 use leasehold_harness::runtime::eventually;
+use leasehold_harness::stall;
 use leasehold_harness::wire::{Wire, refusal};
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{RequestId, Token};
@@ -238,9 +239,10 @@ fn clients_without_a_cluster_pause_between_attempts() {
     const CLIENTS: u32 = 100;
     let window = Duration::from_secs(scaled(4, 60));
     let _slot = process::beside_others();
-    let spec = Spec { proxied_clients: true, ..Spec::default() };
-    let mut cluster = Cluster::start(spec).expect("a cluster");
-    runtime::on_this_thread().block_on(async {
+    stall::unless_stalled(window / 8, || {
+        let spec = Spec { proxied_clients: true, ..Spec::default() };
+        let mut cluster = Cluster::start(spec).expect("a cluster");
+        runtime::on_this_thread().block_on(async {
         let guards = take_all(&cluster, CLIENTS, Duration::from_mins(4)).await;
         cluster.kill_all().expect("killed");
         // Every client keeps sending requests.
@@ -293,6 +295,7 @@ fn clients_without_a_cluster_pause_between_attempts() {
         for (_, _, guard) in guards {
             guard.release().await.expect("still its own");
         }
+    });
     });
 }
 

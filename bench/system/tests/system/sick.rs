@@ -6,6 +6,7 @@ use leasehold_harness::command::Printed as _;
 use leasehold_harness::doctor::{self, Report};
 use leasehold_harness::network::{self, Host, Inside, Layout};
 use leasehold_harness::sickness::Sickness;
+use leasehold_harness::stall;
 use leasehold_harness::states::State;
 use leasehold_harness::{process, skip};
 use serde_json::{Value, json};
@@ -57,31 +58,37 @@ fn doctor(cluster: &Cluster, id: u64) -> Report {
 #[test]
 fn a_slow_leader_is_named_and_hands_over_unless_an_operator_insists() {
     let _slot = process::beside_others();
-    let Some((cluster, _inside)) = on_a_network(Spec::with_default_timings()) else { return };
-    let (state, slow) = (State::begin(&cluster, "has a slow node"), leader(&cluster));
-    let _sick = cluster.sicken(slow, Sickness::FarFromPeers).expect("sick");
-    until("it hands over", || moves(&cluster, slow, "network") == 1);
-    assert_ne!(leader(&cluster), slow);
-    until("the move is logged", || cluster.log(slow).contains("moved the leadership to a faster"));
-    state.expect(&cluster, slow);
+    stall::unless_stalled(stall::DEFAULT_ELECTION, || {
+        let Some((cluster, _inside)) = on_a_network(Spec::with_default_timings()) else { return };
+        let (state, slow) = (State::begin(&cluster, "has a slow node"), leader(&cluster));
+        let _sick = cluster.sicken(slow, Sickness::FarFromPeers).expect("sick");
+        until("it hands over", || moves(&cluster, slow, "network") == 1);
+        assert_ne!(leader(&cluster), slow);
+        until("the move is logged", || {
+            cluster.log(slow).contains("moved the leadership to a faster")
+        });
+        state.expect(&cluster, slow);
 
-    assert!(cluster.cli(&["transfer-leader", "--to", &slow.to_string()]).status.success());
-    assert!(!is_healthy_within(&cluster, "10s"));
-    assert_eq!((leader(&cluster), moves(&cluster, slow, "")), (slow, 1));
+        assert!(cluster.cli(&["transfer-leader", "--to", &slow.to_string()]).status.success());
+        assert!(!is_healthy_within(&cluster, "10s"));
+        assert_eq!((leader(&cluster), moves(&cluster, slow, "")), (slow, 1));
+    });
 }
 
 #[test]
 fn a_leader_that_pauses_hands_over_the_shards_of_all_its_cores() {
     let _slot = process::beside_others();
-    // Longer timeouts, so that no pause causes an election.
-    let spec = Spec { shards: 4, ..Spec::default() }.flag("cores", 2);
-    let Some((cluster, _inside)) = on_a_network(spec) else { return };
-    let leads = |id| (0..4).filter(|shard| cluster.leader(*shard) == Some(id)).count();
-    until("the leaders are spread", || leads(1) == 2);
-    let _sick = cluster.sicken(1, Sickness::Pauses).expect("sick");
-    until("the others lead", || leads(2) + leads(3) == 4);
-    until("both moves are counted", || moves(&cluster, 1, "") == 2);
-    until("the cause is named", || has_problem(&cluster, "pauses", &[1]));
+    stall::unless_stalled(stall::TEST_ELECTION, || {
+        // Longer timeouts, so that no pause causes an election.
+        let spec = Spec { shards: 4, ..Spec::default() }.flag("cores", 2);
+        let Some((cluster, _inside)) = on_a_network(spec) else { return };
+        let leads = |id| (0..4).filter(|shard| cluster.leader(*shard) == Some(id)).count();
+        until("the leaders are spread", || leads(1) == 2);
+        let _sick = cluster.sicken(1, Sickness::Pauses).expect("sick");
+        until("the others lead", || leads(2) + leads(3) == 4);
+        until("both moves are counted", || moves(&cluster, 1, "") == 2);
+        until("the cause is named", || has_problem(&cluster, "pauses", &[1]));
+    });
 }
 
 #[test]

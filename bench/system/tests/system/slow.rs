@@ -7,6 +7,7 @@ use leasehold_harness::clock::now_ns;
 use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
 use leasehold_harness::process;
 use leasehold_harness::slow_disk::SlowDisk;
+use leasehold_harness::stall;
 
 use leasehold_harness::bare;
 
@@ -50,10 +51,12 @@ fn serves_and_recovers(cluster: &mut Cluster) {
 #[test]
 fn nodes_that_are_far_from_each_other_serve_and_replace_their_leader() {
     let _alone = process::alone();
-    let spec = Spec { proxied_peers: true, ..Spec::with_default_timings() };
-    let mut cluster = Cluster::start(spec).expect("a cluster");
-    cluster.links().delay(FAR);
-    serves_and_recovers(&mut cluster);
+    stall::unless_stalled(stall::DEFAULT_ELECTION, || {
+        let spec = Spec { proxied_peers: true, ..Spec::with_default_timings() };
+        let mut cluster = Cluster::start(spec).expect("a cluster");
+        cluster.links().delay(FAR);
+        serves_and_recovers(&mut cluster);
+    });
 }
 
 /// A log that cannot be closed in time lacks only its seal, which a restart does without.
@@ -91,26 +94,28 @@ fn a_node_whose_disk_is_slow_reports_it_and_stops_in_order() {
 #[test]
 fn nodes_on_slow_disks_serve_and_replace_their_leader() {
     let _alone = process::alone();
-    let spec = Spec::with_default_timings().flag("wal-segment-mib", 8);
-    let cluster = Cluster::start(spec).expect("a cluster");
-    let disks = cluster.ids().map(|_| SlowDisk::new(cluster.path(), WRITES_PER_SECOND));
-    let disks: Vec<SlowDisk> = match disks.collect() {
-        Ok(disks) => disks,
-        Err(error) => {
-            leasehold_harness::skip::unavailable("disk throttling", &error);
-            return;
+    stall::unless_stalled(stall::DEFAULT_ELECTION, || {
+        let spec = Spec::with_default_timings().flag("wal-segment-mib", 8);
+        let cluster = Cluster::start(spec).expect("a cluster");
+        let disks = cluster.ids().map(|_| SlowDisk::new(cluster.path(), WRITES_PER_SECOND));
+        let disks: Vec<SlowDisk> = match disks.collect() {
+            Ok(disks) => disks,
+            Err(error) => {
+                leasehold_harness::skip::unavailable("disk throttling", &error);
+                return;
+            }
+        };
+        // Dropped before the disks, so that no process is left in their groups.
+        let mut cluster = cluster;
+        for (id, disk) in cluster.ids().zip(&disks) {
+            disk.slow_down(cluster.pid(id).expect("it runs")).expect("moved");
         }
-    };
-    // Dropped before the disks, so that no process is left in their groups.
-    let mut cluster = cluster;
-    for (id, disk) in cluster.ids().zip(&disks) {
-        disk.slow_down(cluster.pid(id).expect("it runs")).expect("moved");
-    }
-    serves_and_recovers(&mut cluster);
-    let syncs = |id, name, label| cluster.metric(id, name, label).unwrap_or(0.0);
-    let slow = cluster.ids().map(|id| {
-        syncs(id, "leasehold_wal_sync_seconds_count", "")
-            - syncs(id, "leasehold_wal_sync_seconds_bucket", "le=\"0.05\"")
+        serves_and_recovers(&mut cluster);
+        let syncs = |id, name, label| cluster.metric(id, name, label).unwrap_or(0.0);
+        let slow = cluster.ids().map(|id| {
+            syncs(id, "leasehold_wal_sync_seconds_count", "")
+                - syncs(id, "leasehold_wal_sync_seconds_bucket", "le=\"0.05\"")
+        });
+        assert!(slow.sum::<f64>() > 10.0, "INVALID: the disks were fast");
     });
-    assert!(slow.sum::<f64>() > 10.0, "INVALID: the disks were fast");
 }
