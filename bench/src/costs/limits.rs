@@ -1,9 +1,7 @@
-//! The limits that CI checks, and how they were found.
+//! The limits that CI checks. They catch only coarse faults, such as a thread that spins or requests
+//! that are no longer batched, because timers and batches make every figure depend on the machine.
 //!
-//! Each is about a quarter above the highest figure of ten runs on two cores, some of them beside
-//! compilers that kept both busy (load averages of 1 to 10), unless its comment says otherwise. To
-//! change one, run `make costs PROFILE=optimised` as CI does, take the new figure plus a quarter, and
-//! say in the same commit what makes operations cheaper or dearer.
+//! The tests named `costs`, in `simulated` and in the client's core, check exact counts on virtual time.
 
 use super::{Cost, Costs, Idle};
 use crate::page::{Table, number};
@@ -19,46 +17,33 @@ pub struct Limit {
     pub at_256: f64,
 }
 
-const fn limit(cost: Cost, at_1: f64, at_256: f64) -> Limit {
-    Limit { cost, at_1, at_256 }
+/// A figure is a fault if it exceeds the usual one by this factor.
+const TOLERANCE: f64 = 3.0;
+
+const fn usually(cost: Cost, at_1: f64, at_256: f64) -> Limit {
+    Limit { cost, at_1: at_1 * TOLERANCE, at_256: at_256 * TOLERANCE }
 }
 
-/// All limits, in the order of the table.
+/// All limits, in the order of the table. The usual figures are the highest seen on two cores with
+/// `io_uring`.
 pub const LIMITS: [Limit; 13] = [
-    // Seen in one run: 3.2 and 0.24; 1.0 and 0.037; 7.4 and 5.0. Under load, how many requests share
-    // a send varies: there the first two are twice the figure. Beside compilers the client checks
-    // slow nodes, which takes 5 more allocations.
-    limit(Cost::ClientSystemCalls, 4.6, 0.5),
-    limit(Cost::ClientSwitches, 1.5, 0.08),
-    limit(Cost::ClientAllocations, 15.0, 6.0),
-    // Seen: 3.1 to 3.6, and 0.14 to 0.24; the second as above.
-    limit(Cost::OneThreadSystemCalls, 4.6, 0.48),
-    // Seen: 1.03 to 1.16 (one wait for each answer), and 0.01.
-    limit(Cost::OneThreadSwitches, 1.5, 0.05),
-    // Seen in one run: 7.3, and 4.9.
-    limit(Cost::OneThreadAllocations, 15.0, 6.0),
-    // Seen on io_uring: 12, and 0.37; the second varies with the length of batches: twice the figure.
-    // On a slow machine no commit notice is held back, so the limits of a lone request allow them.
-    limit(Cost::NodeSystemCalls, 22.0, 0.8),
-    // Seen: 15 to 18, and 0.10 to 0.29; the second as above.
-    limit(Cost::NodeSwitches, 22.0, 0.58),
-    // Seen in one run: 143, without notices; and 6.6, of which 3 depend on the batches.
-    limit(Cost::NodeAllocations, 215.0, 10.0),
-    // Seen: 861 to 871, and 362. It hardly varies: a tenth above, and a fifth.
-    limit(Cost::LogBytes, 960.0, 435.0),
-    // Seen: 786, or up to 1,086 with all notices; and 389. A seventh above, and a fifth.
-    limit(Cost::ReceivedBytes, 1_240.0, 465.0),
-    // Seen: 721, or up to 1,021; and 323. As above.
-    limit(Cost::SentBytes, 1_170.0, 385.0),
-    // Seen: 2.7 to 8.7, and 5.5 to 15.3: beside compilers both programs wait for a core, Leasehold more
-    // often. Twice the highest, so only a coarse fault exceeds it.
-    limit(Cost::ProbeRatio, 18.0, 32.0),
+    usually(Cost::ClientSystemCalls, 3.2, 0.24),
+    usually(Cost::ClientSwitches, 1.0, 0.04),
+    usually(Cost::ClientAllocations, 6.3, 3.5),
+    usually(Cost::OneThreadSystemCalls, 3.2, 0.24),
+    usually(Cost::OneThreadSwitches, 1.0, 0.02),
+    usually(Cost::OneThreadAllocations, 6.3, 3.5),
+    usually(Cost::NodeSystemCalls, 12.0, 0.37),
+    usually(Cost::NodeSwitches, 17.0, 0.29),
+    usually(Cost::NodeAllocations, 143.0, 6.7),
+    usually(Cost::LogBytes, 870.0, 360.0),
+    usually(Cost::ReceivedBytes, 790.0, 390.0),
+    usually(Cost::SentBytes, 730.0, 320.0),
+    usually(Cost::ProbeRatio, 8.7, 15.0),
 ];
 
-/// The highest allowed figures of an idle node. Seen: 0.6 to 1.8 percent, and 59 to 76 context switches.
-/// The first is a time, which depends on the host and the build. Its limit is twice the highest figure,
-/// and catches a node that spins. The switches catch one that wakes too often.
-pub const IDLE: Idle = Idle { core_percent: 3.6, switches: 95.0 };
+/// The highest allowed figures of an idle node.
+pub const IDLE: Idle = Idle { core_percent: 1.8 * TOLERANCE, switches: 70.0 * TOLERANCE };
 
 /// Returns a line about idle nodes, and what is above its limit.
 pub fn check_idle(idle: &Idle) -> (String, Vec<String>) {
@@ -66,7 +51,7 @@ pub fn check_idle(idle: &Idle) -> (String, Vec<String>) {
         ("percent of a core", idle.core_percent, IDLE.core_percent),
         ("context switches per second", idle.switches, IDLE.switches),
     ];
-    let text = |(name, figure, limit)| format!("{figure:.1} {name} (limit {limit})");
+    let text = |(name, figure, limit)| format!("{figure:.1} {name} (limit {limit:.1})");
     let exceeded = figures.into_iter().filter(|(_, figure, limit)| figure > limit);
     let exceeded = exceeded.map(|figure| format!("an idle node: {}", text(figure))).collect();
     (format!("An idle node: {}.\n", figures.map(text).join(", ")), exceeded)
@@ -84,16 +69,13 @@ pub fn check(at_1: &Costs, at_256: &Costs) -> (Table, Vec<String>) {
                 if figure > limit {
                     let load = costs.in_flight;
                     exceeded
-                        .push(format!("{name}: {figure:.2} at {load} in flight, limit {limit}"));
+                        .push(format!("{name}: {figure:.2} at {load} in flight, limit {limit:.2}"));
                 }
                 number(figure)
             }
         };
         let (one, many) = (cell(at_1, limit_1), cell(at_256, limit_256));
-        // This ratio only catches coarse faults. The comparison measures it properly.
-        if cost != Cost::ProbeRatio {
-            table.row(name, [one, number(limit_1), many, number(limit_256)]);
-        }
+        table.row(name, [one, number(limit_1), many, number(limit_256)]);
     }
     (table, exceeded)
 }

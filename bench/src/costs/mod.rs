@@ -1,17 +1,17 @@
-//! What an operation costs, in figures that a busy machine hardly changes: system calls, context
-//! switches, allocations and bytes, at the client and at the nodes, and its time as a multiple of
-//! the limit probe's. And what a node costs while nobody uses it.
+//! What an operation costs: system calls, context switches, allocations and bytes, at the client
+//! and at the nodes, and its time as a multiple of the limit probe's. And what a node costs while
+//! nobody uses it. Each figure is that of its lowest round, because a busy machine mostly adds.
 //!
 //! The client is an ordinary tokio program; its own costs are also counted on a runtime of one thread.
 //!
-//! CI compares them with `limits`, so that a change that makes operations more expensive is noticed.
+//! CI compares them with `limits`, which catch coarse faults.
 
 mod callgrind;
 pub mod instructions;
 pub mod limits;
 
 use std::io;
-use std::ops::{Add, Sub};
+use std::ops::Sub;
 use std::time::Duration;
 
 use serde::Serialize;
@@ -19,14 +19,13 @@ use serde::Serialize;
 use crate::load::tasks::Keys;
 use crate::load::{Client, Mode, Outcome, Plan, Target};
 use crate::probe::Probe;
-use crate::stats::median_index;
 use crate::syscalls::SystemCalls;
 use crate::usage::Usage;
 use leasehold_harness::cluster::{Cluster, Spec};
 use leasehold_testkit::allocations;
 
 /// Rounds of the load, alternating with the probe's.
-const ROUNDS: usize = 5;
+const ROUNDS: usize = 3;
 /// Rounds on a runtime of one thread.
 const ONE_THREAD_ROUNDS: usize = 2;
 /// Length of a round, in milliseconds.
@@ -124,7 +123,7 @@ pub struct Meter {
 }
 
 /// Totals at one moment, or the differences between two moments.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug)]
 struct Totals([f64; 9]);
 
 /// The cost that each element of `Totals` counts.
@@ -147,14 +146,6 @@ const ONE_THREAD: [Cost; 3] =
 impl Totals {
     fn with(self, other: Self, combine: impl Fn(f64, f64) -> f64) -> Self {
         Self(std::array::from_fn(|index| combine(self.0[index], other.0[index])))
-    }
-}
-
-impl Add for Totals {
-    type Output = Self;
-
-    fn add(self, other: Self) -> Self {
-        self.with(other, |a, b| a + b)
     }
 }
 
@@ -229,8 +220,7 @@ impl Meter {
                 [Cost::ClientSystemCalls, Cost::OneThreadSystemCalls, Cost::NodeSystemCalls];
             figures.retain(|(cost, _)| !calls.contains(cost));
         }
-        let median = median_index(&ratios, |ratio| *ratio).expect("there were rounds");
-        figures.push((Cost::ProbeRatio, ratios[median]));
+        figures.push((Cost::ProbeRatio, ratios.into_iter().fold(f64::INFINITY, f64::min)));
         Ok(Costs { in_flight, figures })
     }
 
@@ -242,17 +232,17 @@ impl Meter {
         rounds: usize,
         mut after_round: impl FnMut(&Outcome) -> io::Result<()>,
     ) -> io::Result<[f64; 9]> {
-        let (mut operations, mut used) = (0, Totals::default());
+        let mut lowest = Totals([f64::INFINITY; 9]);
         for _ in 0..rounds {
             // Connections cost something even when they are idle; that part is subtracted.
             let (_, idle) =
                 self.load(client, Plan { mode: Mode::Closed { in_flight: 0 }, ..plan })?;
             let (outcome, loaded) = self.load(client, plan)?;
-            operations += outcome.operations;
-            used = used + (loaded - idle);
+            let operations = outcome.operations.max(1) as f64;
+            lowest = lowest.with(loaded - idle, |lowest, used| lowest.min(used / operations));
             after_round(&outcome)?;
         }
-        Ok(used.0.map(|total| total / operations.max(1) as f64))
+        Ok(lowest.0)
     }
 
     /// Runs a plan, and returns what it used.

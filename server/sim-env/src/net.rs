@@ -77,6 +77,16 @@ struct State {
     off: BTreeSet<DomainId>,
     listeners: BTreeMap<String, Listening>,
     streams: Vec<Weak<Stream>>,
+    traffic: Traffic,
+}
+
+/// What all machines have sent.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Traffic {
+    /// Number of writes to a stream. Each would be a system call.
+    pub writes: u64,
+    /// Their total length.
+    pub bytes: u64,
 }
 
 /// A link that transmits only few bytes per second.
@@ -244,6 +254,17 @@ impl SimNet {
             }
             self.tell();
         }
+    }
+
+    /// Returns what has been sent so far.
+    pub fn traffic(&self) -> Traffic {
+        self.inner.state.borrow().traffic
+    }
+
+    fn count_write(&self, len: usize) {
+        let traffic = &mut self.inner.state.borrow_mut().traffic;
+        traffic.writes += 1;
+        traffic.bytes += len as u64;
     }
 
     fn streams(&self) -> Vec<Rc<Stream>> {

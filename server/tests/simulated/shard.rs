@@ -6,6 +6,7 @@ mod restored;
 mod given_up;
 mod members;
 
+mod costs;
 mod cut_off;
 mod deferred;
 mod far;

@@ -7,6 +7,7 @@ mod cancels;
 mod changes;
 mod closing;
 mod clusters;
+mod costs;
 mod detached;
 mod groups;
 mod hedged;

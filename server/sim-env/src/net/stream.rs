@@ -374,6 +374,7 @@ pub struct SimWriter {
 impl ByteWriter for SimWriter {
     async fn write_all(&mut self, mut bytes: &[u8]) -> io::Result<()> {
         let End { stream, side } = &*self.end;
+        stream.net.count_write(bytes.len());
         while !bytes.is_empty() {
             match stream.try_write(*side, bytes) {
                 Step::Done(len) => bytes = &bytes[len..],
