@@ -596,8 +596,8 @@ pub const KEYS: &[Key] = &[
         range: "a file with one or more certificate revocation lists (PEM or DER)",
         summary: "File that lists the revoked certificates of clients and nodes",
         details: "Each list must be signed by a CA in `tls-ca` or `tls-cert`. Delta and indirect \
-            lists are not supported. On SIGHUP, the node reloads both this key and the file, and \
-            closes the connections of revoked certificates.",
+            lists are not supported. The node reloads the file when it changes, and closes the \
+            connections of revoked certificates. After you change this setting, send SIGHUP.",
         put: put!(process.tls_crl = |text| path(text).map(Some)),
     },
     Key {
