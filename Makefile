@@ -11,7 +11,7 @@ BUILT ?= target/$(PROFILE:dev=debug)
 CLI = $(BUILT)/leasehold
 ROOT := $(DESTDIR)$(PREFIX)
 PEERS ?= target/tools/peers
-RELEASE := 40add644
+RELEASE := 22606210
 RELEASE_DIR := $(CURDIR)/target/releases/$(RELEASE)
 
 # `make test-all` builds with the feature that the tests of backups in an object store need.
@@ -22,7 +22,7 @@ TEST = $(CARGO) test --locked $(WORKSPACE) --no-fail-fast
 tier = $(TEST) --tests --config 'target."cfg(unix)".runner = ["$(CURDIR)/.ci/tier", "$(1)"]'
 
 .PHONY: help build install install-programs demo dev test test-all test-epoll test-compute test-slow test-system \
-	test-external test-alone test-monoio optimised upgrade previous-release lint deny advisories oldest-rust verify fix bench release \
+	test-external test-alone test-newest test-kafka test-maxima test-monoio optimised upgrade previous-release lint deny advisories oldest-rust verify fix bench release \
 	peers compare sick network costs takeover torture sim mutants hostile s3 docs api-docs clean dist test-dist shipped bench-programs \
 	bench-peers bench-c instructions
 
@@ -66,10 +66,15 @@ shipped: $(DIST_TOOLS)/installed ## Builds only the leaseholdd of `make dist`, o
 test-dist: dist previous-release ## Installs and uses them, in containers and from git, or ONLY=PATTERN; needs root and Debian.
 	$(DIST_TOOLS)/bin/python -m unittest discover -v -s server/deploy/tests $(if $(ONLY),-k $(ONLY))
 
+# A tool's file `installed` is a copy of the list that it was installed from. So a fresh clone, whose files are all
+# new, can use the tools in CI's cache.
+define install-python-packages
+	cmp -s $< $@ || { python3 -m venv --clear "$$(realpath -m $(@D))" && $(@D)/bin/pip install --quiet --requirement $<; }
+	cp $< $@
+endef
+
 $(DIST_TOOLS)/installed: server/deploy/requirements.txt
-	python3 -m venv --clear $(@D)
-	$(@D)/bin/pip install --quiet --requirement $<
-	touch $@
+	$(install-python-packages)
 
 # With an example among its targets, cargo gives the dependencies the features that the tests need. So
 # `make test` compiles none of them again.
@@ -88,14 +93,14 @@ test: build ## Runs the quick tests, which need no root.
 
 test-all: ## Runs all tests. Some need root or further programs, and are skipped without them.
 	$(MAKE) -k test test-epoll test-compute test-system test-slow test-external test-alone upgrade \
-		FEATURES=leasehold-system/s3
+		test-newest test-kafka test-maxima FEATURES=leasehold-system/s3
 
 test-epoll: build ## Repeats the quick tests of real nodes without io_uring, as in a container.
 	target/debug/without-io-uring $(TEST) --test smoke --test process --test wal
 
 test-compute: build ## Runs the long searches and simulations.
 	$(call tier,compute)
-	$(TEST) --test sim -- --ignored
+	$(TEST) --test sim -- --no-kept
 
 test-slow: optimised ## Runs the tests that mostly wait.
 	$(OPTIMISED) $(call tier,slow)
@@ -105,6 +110,15 @@ test-external: optimised ## Runs the tests that need root, or more than Rust, gc
 
 test-alone: optimised ## Runs the tests that need the whole machine, one at a time.
 	$(OPTIMISED) $(call tier,alone) -- --test-threads 1
+
+test-newest: optimised ## Tests the Java library on the newest JDK, and the Go library with the newest grpc-go.
+	$(OPTIMISED) $(call tier,newest)
+
+test-kafka: optimised ## Runs the Kafka example under faults, beside a real broker.
+	$(OPTIMISED) $(call tier,kafka)
+
+test-maxima: optimised ## Passes the largest steps that the limits allow through every consumer.
+	$(OPTIMISED) $(call tier,maxima) -- --test-threads 1
 
 # The harness limits how many run at once. Those that need the whole machine wait until the end, each in a thread.
 test-system: optimised ## Runs real clusters under load and faults, and beside other systems.
@@ -122,7 +136,7 @@ test-monoio: build ## Tests the Rust library on monoio, which the other builds l
 	LEASEHOLDD=$(CURDIR)/target/debug/leaseholdd $(CARGO) test --manifest-path client-rs/tests/monoio/Cargo.toml \
 		--target-dir target/monoio
 
-upgrade: previous-release ## Upgrades a cluster from RELEASE=40add644 and back, under load.
+upgrade: previous-release ## Upgrades a cluster from RELEASE=22606210 and back, under load.
 	LEASEHOLD_RELEASE_DIR=$(RELEASE_DIR) $(TEST) --test upgrade -- --nocapture
 
 # In 36b3356, the system tests' features belong to leasehold-bench.
@@ -130,21 +144,22 @@ previous-release: build
 	FEATURES=$(if $(filter 36b3356%,$(RELEASE)),$(FEATURES:leasehold-system/%=leasehold-bench/%),$(FEATURES)) \
 		bench/system/tests/upgrade/build-release.sh $(RELEASE) $(RELEASE_DIR)
 
+# In a build directory of their own, because cargo locks it: lints that run beside the tests would hold them up.
+LINTING = CARGO_TARGET_DIR=$(CURDIR)/target/lint
+
 lint: target/tools/python/installed target/tools/js/installed ## Lints new files in all languages; needs Python, npm, Helm, a JDK and Go.
-	target/tools/python/bin/python .ci/lint.py --features leasehold-system/s3 $(ARGS)
+	$(LINTING) target/tools/python/bin/python .ci/lint.py --features leasehold-system/s3 $(ARGS)
 	PATH="$(CURDIR)/target/tools/helm/bin:$$PATH" server/deploy/check-chart.sh
 	$(MAKE) -C client-c/java lint
 	$(MAKE) -C client-rs/grpc/go lint
 	$(MAKE) -C bench/porcupine lint
 
 target/tools/python/installed: .ci/requirements.txt
-	python3 -m venv --clear $(@D)
-	$(@D)/bin/pip install --quiet --requirement $<
-	touch $@
+	$(install-python-packages)
 
 target/tools/js/installed: .ci/npm-packages.txt
-	npm install --prefix $(@D) --save-exact --ignore-scripts --no-audit --no-fund $$(cat $<)
-	touch $@
+	cmp -s $< $@ || npm install --prefix "$$(realpath -m $(@D))" --save-exact --ignore-scripts --no-audit --no-fund $$(cat $<)
+	cp $< $@
 
 DENY = PATH="$(CURDIR)/target/tools/lint/bin:$$PATH" cargo-deny --locked check
 
@@ -206,7 +221,8 @@ network: release ## Measures latency on links with delay and in three zones besi
 	$(MAKE) bench-peers
 	PATH="$(abspath $(PEERS))/bin:$$PATH" target/release/bench network --json target/network.json $(ARGS)
 
-costs: release ## Counts system calls, allocations and bytes per operation, and checks their limits.
+costs: PROFILE = optimised
+costs: release ## Counts system calls, allocations and bytes per operation, and fails on a coarse fault.
 	$(BUILT)/bench costs
 
 instructions: release bench-c ## Counts instructions per operation, and leaves the profiles in target/callgrind; needs Valgrind.
@@ -242,8 +258,8 @@ docs: ## Builds the manual as a book with search into target/book; needs mdBook 
 		'`cargo install mdbook` or `micromamba create -p ./target/tools/book -c conda-forge mdbook`.' >&2; exit 1; }
 	mdbook build docs/book && echo 'Open target/book/index.html'
 
-api-docs: ## Builds the Rust API documentation into target/doc.
-	RUSTDOCFLAGS='-D warnings' $(CARGO) doc --locked $(WORKSPACE) --no-deps
+api-docs: ## Builds the Rust API documentation into target/lint/doc.
+	$(LINTING) RUSTDOCFLAGS='-D warnings' $(CARGO) doc --locked $(WORKSPACE) --no-deps
 
 clean: ## Removes what was built.
 	$(CARGO) clean

@@ -50,7 +50,7 @@ fn junit_tests_pass_on_the_oldest_jdk() {
 }
 
 #[test]
-#[ignore = "external"]
+#[ignore = "newest"]
 fn junit_tests_pass_on_jdk_25() {
     run_junit("test", 25);
 }

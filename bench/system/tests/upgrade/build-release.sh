@@ -26,16 +26,8 @@ trap 'rm -rf "$work"' EXIT
 git archive --output "$work/source.tar" "$commit"
 tar -xf "$work/source.tar" -C "$work"
 
-# Cargo reuses copies of the dependencies that have not changed since the release. Our own crates
-# must not be copied: cargo would take today's for the release's, whose sources look older.
-built=${CARGO_TARGET_DIR:-target}/debug
-for part in .fingerprint build deps; do
-    [ -d "$built/$part" ] || continue
-    mkdir "$work/target/debug/$part"
-    find "$built/$part" -mindepth 1 -maxdepth 1 ! -name '*leasehold*' \
-        \( -type d -o -name 'lib*.r*' -o -name 'lib*.so' -o -name '*.d' \) \
-        -exec cp -a -t "$work/target/debug/$part" {} +
-done
+# Cargo reuses the dependencies that have not changed since the release.
+.ci/copy-crates "${CARGO_TARGET_DIR:-target}/debug" "$work/target/debug"
 
 # With --workspace and the same FEATURES, the dependencies are those of `make build`.
 (
