@@ -62,7 +62,7 @@ impl Meter {
         assert!(matches!(event, Event::Acquired { result: Ok(_), .. }), "{event:?}");
         self.core(|core| core.release(now, op, true)).expect("held");
         let event = self.answer(Outcome::Released { token, revision: Revision(1) });
-        assert!(matches!(event, Event::Released { result: Ok(_), .. }), "{event:?}");
+        assert!(matches!(event, Event::Released { result: Ok(()), .. }), "{event:?}");
     }
 }
 

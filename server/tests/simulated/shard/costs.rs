@@ -44,7 +44,7 @@ async fn cycle(service: &Service, leader: u64, leases: &[LeaseId], number: u64) 
     let key = |lease: &LeaseId| lease.0.to_le_bytes();
     let caller =
         |lease: &LeaseId, number| Caller { floor: Number(number - 1), ..caller(*lease, number) };
-    let acquire = |lease| plain::acquire(caller(lease, number), &key(lease), vec![], 0);
+    let acquire = |lease| plain::acquire(caller(lease, number), key(lease), vec![], 0);
     let grants = all(service, leader, leases.iter().map(acquire).collect()).await;
     let release = |(lease, grant)| Command::Release {
         caller: caller(lease, number + 1),
