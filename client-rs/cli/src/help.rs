@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
-use clap::{Command, CommandFactory, FromArgMatches};
+use clap::{Arg, Command, CommandFactory, FromArgMatches};
 use clap_complete::Shell;
 
 use super::exit::{CliError, USAGE};
@@ -71,6 +71,7 @@ pub(super) struct ManArgs {
 /// Parses the program's arguments. Ends the program if they are wrong, or only ask for help.
 pub(super) fn parse() -> Args {
     let parsed = command()
+        .mut_args(without_empty_variable)
         .try_get_matches()
         .and_then(|mut matches| Args::from_arg_matches_mut(&mut matches));
     parsed.unwrap_or_else(|error| {
@@ -81,6 +82,12 @@ pub(super) fn parse() -> Args {
         }
         error.exit()
     })
+}
+
+/// Lets an empty variable count as unset, as the libraries do.
+fn without_empty_variable(arg: Arg) -> Arg {
+    let is_empty = arg.get_env().and_then(std::env::var_os).is_some_and(|value| value.is_empty());
+    if is_empty { arg.env(None) } else { arg }
 }
 
 /// Whether the user looks for a verb that releases a lock.

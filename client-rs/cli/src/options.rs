@@ -135,7 +135,8 @@ pub(super) fn label() -> String {
 /// Who this is, for listings and for the record of forced releases. Cron sets only `LOGNAME`, and a
 /// container often neither.
 fn user() -> String {
-    let name = ["USER", "LOGNAME"].into_iter().find_map(|name| std::env::var(name).ok());
+    let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
+    let name = ["USER", "LOGNAME"].into_iter().find_map(variable);
     let name = name.unwrap_or_else(|| format!("uid{}", rustix::process::getuid().as_raw()));
     name.chars().filter(|c| !c.is_control()).take(16).collect()
 }

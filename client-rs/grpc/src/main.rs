@@ -21,7 +21,7 @@ mod transport;
 use std::process::ExitCode;
 use std::sync::Arc;
 
-use clap::Parser as _;
+use clap::{Arg, CommandFactory as _, FromArgMatches as _};
 use leasehold_input::show::printable;
 use tokio::net::TcpListener;
 
@@ -39,12 +39,19 @@ const WRONG_SETTINGS: u8 = 2;
 /// One thread sends the replies that are ready together. With several, most take a system call each.
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
-    let options = Options::parse();
+    let matches = Options::command().mut_args(without_empty_variable).get_matches();
+    let options = Options::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     leasehold_log::install();
     tracing_subscriber::fmt().with_writer(|| &*leasehold_log::STDERR).with_target(false).init();
     let Err((code, why)) = run(options).await else { return ExitCode::SUCCESS };
     leasehold_log::line(format_args!("leasehold-grpc: {}", printable(&why)));
     code.into()
+}
+
+/// Lets an empty variable count as unset, as the libraries do.
+fn without_empty_variable(arg: Arg) -> Arg {
+    let is_empty = arg.get_env().and_then(std::env::var_os).is_some_and(|value| value.is_empty());
+    if is_empty { arg.env(None) } else { arg }
 }
 
 async fn run(options: Options) -> Result<(), (u8, String)> {

@@ -79,7 +79,7 @@ fn warn_of(failure: &str) {
 /// Returns also a warning about the certificate's file.
 fn load(cert: &Path, key: &Path) -> Result<(TlsAcceptor, Option<String>), String> {
     let about = |path: &Path, why: &dyn Display| format!("{}: {why}", path.display());
-    let chain = pem::certificates(cert).map_err(|why| about(cert, &why))?;
+    let chain = pem::own_certificates(cert).map_err(|why| about(cert, &why))?;
     let doubt = chain.doubt.map(|doubt| about(cert, &doubt));
     let private = pem::private_key(key).map_err(|why| about(key, &why))?;
     #[allow(deprecated, reason = "the other providers need a C library")]
@@ -90,6 +90,9 @@ fn load(cert: &Path, key: &Path) -> Result<(TlsAcceptor, Option<String>), String
         .map_err(|error| match error {
             Error::InconsistentKeys(_) => {
                 about(key, &format_args!("it is not the key of {}", cert.display()))
+            }
+            Error::InvalidCertificate(why) => {
+                about(cert, &format_args!("it cannot be used: {why}"))
             }
             error => about(key, &error),
         })?;

@@ -50,6 +50,24 @@ pub fn certificates(path: &Path) -> Result<Certificates, String> {
     Ok(Certificates { found, doubt })
 }
 
+/// Reads the certificates with which a program proves who it is. Its own comes first.
+pub fn own_certificates(path: &Path) -> Result<Certificates, String> {
+    let read = certificates(path)?;
+    // In a later version, the version precedes the serial number, which is an integer.
+    if content(&read.found[0]).and_then(content).is_some_and(|fields| fields.starts_with(&[2])) {
+        let why = "the certificate has version 1; it needs version 3 and a subject alternative name, \
+                   which `openssl x509 -req` adds only with -extfile or -copy_extensions";
+        return Err(why.to_owned());
+    }
+    Ok(read)
+}
+
+/// Returns what follows the header of a sequence in DER.
+fn content(der: &[u8]) -> Option<&[u8]> {
+    let [0x30, length, rest @ ..] = der else { return None };
+    rest.get(usize::from(length.saturating_sub(0x80))..)
+}
+
 /// Reads the first private key of a file.
 pub fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, String> {
     let bytes = crate::file::read_credentials(path)?;

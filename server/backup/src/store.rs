@@ -3,6 +3,7 @@
 //! `object_store` panics at its first request if an address or a header is malformed, which would
 //! end a node. So such settings are refused here. Nothing here sends a request.
 
+use std::ffi::OsString;
 use std::time::Duration;
 
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Key, S3CopyIfNotExists};
@@ -79,7 +80,7 @@ fn settings(bucket: &str) -> AmazonS3Builder {
         retry_timeout: RETRY_TIMEOUT,
         ..RetryConfig::default()
     };
-    let settings = AmazonS3Builder::from_env()
+    let settings = from_variables(std::env::vars_os())
         .with_bucket_name(bucket)
         .with_retry(retry)
         .with_config(Key::Client(ClientConfigKey::Timeout), REQUEST_TIMEOUT)
@@ -88,6 +89,16 @@ fn settings(bucket: &str) -> AmazonS3Builder {
         Some(_) => settings,
         None => settings.with_copy_if_not_exists(S3CopyIfNotExists::Multipart),
     }
+}
+
+/// Like `AmazonS3Builder::from_env`, but an empty variable counts as unset.
+fn from_variables(variables: impl Iterator<Item = (OsString, OsString)>) -> AmazonS3Builder {
+    let setting = |(name, value): (OsString, OsString)| {
+        let name = name.to_str().filter(|name| name.starts_with("AWS_"))?.to_ascii_lowercase();
+        Some((name.parse().ok()?, value.into_string().ok().filter(|value| !value.is_empty())?))
+    };
+    let settings = variables.filter_map(setting);
+    settings.fold(AmazonS3Builder::new(), |all, (key, value)| all.with_config(key, value))
 }
 
 /// Checks the texts that become parts of addresses and headers. The error shows no credential.

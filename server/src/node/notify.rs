@@ -19,7 +19,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 /// Starts a thread that reports the start, and why the node is not ready, until it is.
 pub(super) fn start(metrics: Arc<Metrics>, is_member: bool) {
-    if std::env::var_os("NOTIFY_SOCKET").is_none() {
+    if std::env::var_os("NOTIFY_SOCKET").is_none_or(|socket| socket.is_empty()) {
         return;
     }
     let patience = if is_member { PATIENCE } else { Duration::ZERO };

@@ -119,10 +119,12 @@ impl Credentials {
         #[allow(deprecated)]
         let provider = Arc::new(ring::default_provider());
         let mut problems = Problems(Vec::new());
-        let cas = problems.unless_ok(read_certificates("tls-ca", &files.ca));
+        let cas = pem::certificates(&files.ca).map(|read| read.found);
+        let cas = problems.unless_ok(cas.map_err(|why| wrong("tls-ca", &files.ca, why)));
         let roots = cas.as_ref().and_then(|cas| problems.unless_ok(trust(cas, &files.ca)));
         let roots = roots.map(Arc::new);
-        let chain = problems.unless_ok(read_certificates("tls-cert", &files.cert));
+        let chain = pem::own_certificates(&files.cert).map(|read| read.found);
+        let chain = problems.unless_ok(chain.map_err(|why| wrong("tls-cert", &files.cert, why)));
         let key = problems.unless_ok(read_key(&files.key));
         let expiry = chain.as_ref().zip(cas.as_ref()).map(|(chain, cas)| {
             first_expiry(chain, cas, |ca| {
@@ -138,8 +140,8 @@ impl Credentials {
             problems.unless_ok(read_revocations(files, chain, cas)).map(Arc::new)
         });
         let own = chain.clone().zip(key).and_then(|(chain, key)| {
-            let own = CertifiedKey::from_der(chain, key, &provider).map_err(|e| explain_key(&e));
-            problems.unless_ok(own.map_err(|what| wrong("tls-key", &files.key, what)))
+            let own = CertifiedKey::from_der(chain, key, &provider);
+            problems.unless_ok(own.map_err(|error| explain_pair(&error, files)))
         });
         let (Some(roots), Some(node), Some(own), Some(expiry), Some(revocations)) =
             (roots, node, own, expiry, revocations)
@@ -192,13 +194,6 @@ impl Problems {
 
 fn wrong(key: &'static str, path: &Path, what: impl Display) -> CredentialsError {
     CredentialsError { key, what: format!("{}: {what}", path.display()) }
-}
-
-fn read_certificates(
-    key: &'static str,
-    path: &Path,
-) -> Result<Vec<CertificateDer<'static>>, CredentialsError> {
-    pem::certificates(path).map(|read| read.found).map_err(|why| wrong(key, path, why))
 }
 
 fn trust(cas: &[CertificateDer<'static>], path: &Path) -> Result<RootCertStore, CredentialsError> {
@@ -322,9 +317,13 @@ fn explain_chain(error: &Error, name: &ServerName<'_>, cluster: &str) -> String 
     text
 }
 
-fn explain_key(error: &Error) -> String {
+fn explain_pair(error: &Error, files: &Files) -> CredentialsError {
+    let of_key = |what| wrong("tls-key", &files.key, what);
     match error {
-        Error::InconsistentKeys(_) => "the key is not that of tls-cert".to_owned(),
-        error => format!("the key cannot be used: {error}"),
+        Error::InconsistentKeys(_) => of_key("the key is not that of tls-cert".to_owned()),
+        Error::InvalidCertificate(why) => {
+            wrong("tls-cert", &files.cert, format!("the certificate cannot be used: {why}"))
+        }
+        error => of_key(format!("the key cannot be used: {error}")),
     }
 }
