@@ -1,10 +1,15 @@
 //! Starts the node's threads. A node needs all of them, so it exits if the system refuses one.
 
 use std::fmt::Display;
+use std::os::unix::process::CommandExt as _;
 use std::panic;
+use std::process::Command;
 use std::thread::{Builder, JoinHandle};
 
-use rustix::process::{Resource, getrlimit};
+use rustix::process::{
+    DumpableBehavior, Resource, getrlimit, set_dumpable_behavior, setpriority_process,
+};
+use rustix::thread::{SecureComputingMode, secure_computing_mode};
 
 use crate::exit::Exit;
 use crate::trace;
@@ -15,6 +20,27 @@ pub fn spawn<T: Send + 'static>(
     body: impl FnOnce() -> T + Send + 'static,
 ) -> JoinHandle<T> {
     Builder::new().name(name.into()).spawn(body).unwrap_or_else(|error| exit_at_limit(error))
+}
+
+/// Lowers the calling thread's priority, if that is allowed.
+#[expect(unsafe_code, reason = "no safe wrapper runs code in a child")]
+pub fn try_to_be_nice(niceness: i32) {
+    // A seccomp filter may kill the process for the call, so a child tries it first.
+    let survives = || {
+        let mut trial = Command::new("/");
+        // SAFETY: the child makes three system calls, which are async-signal-safe, and starts no program.
+        unsafe {
+            trial.pre_exec(move || {
+                let _ = set_dumpable_behavior(DumpableBehavior::NotDumpable);
+                let _ = setpriority_process(None, niceness);
+                libc::_exit(0)
+            });
+        }
+        trial.status().is_ok_and(|status| status.success())
+    };
+    if secure_computing_mode() != Ok(SecureComputingMode::Filter) || survives() {
+        let _ = setpriority_process(None, niceness);
+    }
 }
 
 /// Makes a failure of `std::thread::spawn`, which glommio uses, end the process in the same way.

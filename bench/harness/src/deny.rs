@@ -21,11 +21,31 @@ const fn step(code: u16, jt: u8, jf: u8, k: u32) -> libc::sock_filter {
 
 /// Makes the system call `number` fail with `errno` in the command's process, without executing it.
 pub fn deny(command: &mut Command, number: i64, errno: i32) {
-    let refuse = libc::SECCOMP_RET_ERRNO | errno as u32;
+    react(command, number, libc::SECCOMP_RET_ERRNO | errno as u32);
+}
+
+/// Kills the command's process if it changes how a thread is scheduled, as systemd does with
+/// `SystemCallFilter=~@resources`.
+pub fn kill_on_scheduling_calls(command: &mut Command) {
+    for call in [
+        libc::SYS_sched_setaffinity,
+        libc::SYS_sched_setattr,
+        libc::SYS_sched_setparam,
+        libc::SYS_sched_setscheduler,
+        libc::SYS_setpriority,
+        libc::SYS_ioprio_set,
+        libc::SYS_mbind,
+        libc::SYS_set_mempolicy,
+    ] {
+        react(command, call, libc::SECCOMP_RET_KILL_PROCESS);
+    }
+}
+
+fn react(command: &mut Command, number: i64, reaction: u32) {
     let filter = [
         step(LOAD, 0, 0, NUMBER_OFFSET),
         step(COMPARE, 0, 1, number as u32),
-        step(END, 0, 0, refuse),
+        step(END, 0, 0, reaction),
         step(END, 0, 0, libc::SECCOMP_RET_ALLOW),
     ];
     // SAFETY: between fork and exec only async-signal-safe calls are allowed; this closure makes

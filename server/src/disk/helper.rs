@@ -27,8 +27,12 @@ impl Helper {
         let (jobs, queue): (Sender<Job>, Receiver<Job>) = unbounded();
         let work = move || {
             // Not only on the CPU of a pinned core. If this fails, it merely competes with that core.
-            let _ =
-                sched_getaffinity(Some(getpid())).and_then(|cpus| sched_setaffinity(None, &cpus));
+            // A sandbox may kill the process for the call, so none is made without need.
+            if let (Ok(all), Ok(own)) = (sched_getaffinity(Some(getpid())), sched_getaffinity(None))
+                && all != own
+            {
+                let _ = sched_setaffinity(None, &all);
+            }
             queue.iter().for_each(|job| job());
         };
         crate::threads::spawn("disk", work);

@@ -66,8 +66,8 @@ pub(super) fn start(
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(NodeError::internal)?;
     let run = move || {
-        // Of this thread alone. If it is not allowed, the backup merely competes with the cores.
-        let _ = rustix::process::setpriority_process(None, NICENESS);
+        // If it is not allowed, the backup merely competes with the cores.
+        crate::threads::try_to_be_nice(NICENESS);
         runtime.block_on(periodic.run());
     };
     crate::threads::spawn("backup", run);

@@ -135,3 +135,22 @@ fn a_pinned_core_stays_on_the_allowed_cpus() {
     }
     sched_setaffinity(None, &allowed).unwrap();
 }
+
+#[test]
+fn a_node_survives_a_filter_that_kills_for_scheduling_calls() {
+    let _slot = process::beside_others();
+    let backups = tempfile::tempdir().unwrap();
+    for io in ["auto", "epoll"] {
+        let dir = backups.path().join(io);
+        fs::create_dir(&dir).unwrap();
+        let spec = single().flag("io", io).flag("backup-to", dir.display());
+        let mut cluster = Cluster::prepare(spec).unwrap();
+        let mut command = cluster.command(1).unwrap();
+        leasehold_harness::deny::kill_on_scheduling_calls(&mut command);
+        cluster.spawn_as(1, command).unwrap();
+        cluster.wait_ready(PATIENCE).unwrap();
+        until("a backup is made", || fs::read_dir(&dir).unwrap().next().is_some());
+        exits(0, cluster.command_line().unwrap().args(["lock", "k", "--", "true"]));
+        assert!(cluster.terminate(1, PATIENCE).unwrap().success());
+    }
+}
