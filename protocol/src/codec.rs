@@ -7,7 +7,7 @@
 
 use alloc::vec::Vec;
 
-use rkyv::api::high::{HighDeserializer, HighSerializer, HighValidator, to_bytes_in};
+use rkyv::api::high::{HighDeserializer, HighSerializer, HighValidator, to_bytes_in_with_alloc};
 use rkyv::bytecheck::CheckBytes;
 use rkyv::rancor::Failure;
 use rkyv::ser::allocator::ArenaHandle;
@@ -23,6 +23,7 @@ use crate::limits::{
 };
 use crate::reply::Reply;
 use crate::request::Request;
+use crate::scratch::with_arena;
 
 /// Why a body could not be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -92,7 +93,8 @@ impl<T> Body for T where
 /// Appends the archive of `body` to `out`. The archive does not depend on the previous content of
 /// `out`.
 pub fn encode_into<T: Body>(body: &T, out: &mut Vec<u8>) {
-    to_bytes_in::<_, Failure>(body, out).expect("a vector takes every flat type");
+    with_arena(|arena| to_bytes_in_with_alloc::<_, _, Failure>(body, out, arena.acquire()))
+        .expect("a vector takes every flat type");
 }
 
 /// Returns the archive of `body`.

@@ -35,6 +35,7 @@ pub mod peer;
 pub mod proof;
 pub mod reply;
 pub mod request;
+mod scratch;
 pub mod shard;
 #[doc(hidden)]
 pub mod sorted;
