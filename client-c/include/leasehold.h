@@ -63,12 +63,14 @@
  * and acquire again under the same session. Requests that waited fail with LEASEHOLD_LEASE_LOST and
  * must be made again, unless they are patient.
  *
- * THREADS. Any function may be called from any thread at any time, but not from signal handlers.
+ * THREADS. Any function may be called from any thread at any time, also in atexit handlers and in
+ * the destructors of globals and thread-locals, but not from signal handlers.
  * Each client has one thread of its own, named `leasehold`, with all signals blocked. It never
  * runs your code: callbacks run only inside leasehold_dispatch, on the thread that calls it.
- * The library's threads do not inherit their creator's CPUs or scheduling policy. They have the
- * ordinary policy, and the CPUs of the option `cpus`, or else of the variable LEASEHOLD_CPUS, or else
- * those with which the process started.
+ * The library places its threads where a pinned or real-time caller cannot starve them: usually on
+ * the CPUs with which the process started, avoiding isolated ones, and with the ordinary policy.
+ * The options `cpus`, `thread-priority` and `scheduling` of leasehold_open change that. So do the
+ * variables LEASEHOLD_CPUS, LEASEHOLD_THREAD_PRIORITY and LEASEHOLD_SCHEDULING, where no option is set.
  *
  * COSTS. These calls take no mutex, allocate nothing and make no system call, once the calling thread
  * has made any call with a handle: leasehold_remaining_ns, leasehold_progress, leasehold_token,
@@ -80,9 +82,9 @@
  * FORK. After fork() the parent goes on as before and keeps its locks. In the child every handle
  * from before the fork gets LEASEHOLD_FORKED; the child may open clients of its own.
  *
- * LINKING. Link at most one library written in Rust statically into a program. The shared library
- * has no such limit. Programs that were built with an older 0.x header run with newer libraries of
- * the same soname.
+ * LINKING. Both libraries define only names that begin with `leasehold_`. Programs that were built
+ * with an older 0.x header run with newer libraries of the same soname. For ThreadSanitizer, link the
+ * shared library, and use the suppressions in share/libleasehold/tsan.supp.
  *
  * CRASHES. The locks of a program that dies pass on when their TTL is over. Start it as
  * `leasehold guard -- PROGRAM`, and they pass on at once; the program needs no change.
@@ -146,6 +148,9 @@ typedef struct {
  *     label     what others see as the holder, at most 128 bytes; by default
  *               PROGRAM@HOST:PROCESS-ID
  *     cpus      the CPUs of the library's threads, such as 0,2-3; see THREADS above
+ *     thread-priority     gives those threads SCHED_FIFO with this priority, 1 to 99
+ *     scheduling          `inherit` leaves them the CPUs and the policy of the calling thread, and
+ *                         the library changes no thread's scheduling; the default is `auto`
  *     ca        encrypts connections; a file with the certificate of the cluster's CA (PEM)
  *     cert      a file with the client's certificate, by which the nodes know it (PEM)
  *     cert-key  a file with the certificate's private key (PEM)
@@ -182,9 +187,9 @@ int leasehold_open_env(const char *address, const char *const *settings, size_t 
  * not block. */
 int leasehold_keep_alive(leasehold_client client, int64_t for_ms, leasehold_error *error);
 
-/* Returns whether the calling thread can starve the client's thread: it has a real-time policy, and
- * may run on the only CPU that the client's thread has. If it spins there, locks are lost. Call this
- * after you have pinned the thread. */
+/* Returns whether the calling thread can starve the client's thread, as both are scheduled now: the
+ * caller has a real-time policy that takes precedence, and may run on the only CPU that the client's
+ * thread can reach. If it spins there, locks are lost. Call this after you have pinned the thread. */
 bool leasehold_shares_cpu(leasehold_client client);
 
 /* Gives the calling thread the CPUs and the scheduling policy of the client's thread. For a thread
@@ -666,6 +671,8 @@ typedef void (*leasehold_handler)(const leasehold_event *event, void *context);
  * Returns 0 also if none came. Events of one lock or watch are reported in order. Nothing is lost
  * if you call it rarely: the queue keeps the latest state of each lock, and watches pause.
  *
+ * LEASEHOLD_EVENT_LOST is reported even if the client's thread is stuck, also through leasehold_fd.
+ *
  * One thread at a time: a second call gets LEASEHOLD_DISPATCHING. */
 int leasehold_dispatch(leasehold_client client, int64_t timeout_ms, leasehold_handler handler,
                        void *context, leasehold_error *error);
@@ -673,7 +680,8 @@ int leasehold_dispatch(leasehold_client client, int64_t timeout_ms, leasehold_ha
 /* Returns a file descriptor for poll, epoll, or any event loop: it is readable while events wait;
  * then call leasehold_dispatch with a `timeout_ms` of 0. It stays the same for the client's whole
  * life. Wait only for reading, do not read from it, and remove it from the loop before
- * leasehold_close, which closes it. Returns -1 if the handle is invalid. */
+ * leasehold_close, which closes it. Returns -1 if the handle is invalid, or if the process has no
+ * descriptors left. */
 int leasehold_fd(leasehold_client client);
 
 /* ---- Versions, messages, tests -------------------------------------------------------------- */
@@ -717,7 +725,7 @@ enum {
 
     /* Mistakes of the calling program. */
     LEASEHOLD_BAD_ARGUMENT = 600,    /* an argument is NULL or out of range */
-    LEASEHOLD_BAD_ADDRESS = 601,     /* no list of HOST:PORT, or a wrong option */
+    LEASEHOLD_BAD_ADDRESS = 601,     /* no list of HOST:PORT, or a wrong option or variable */
     LEASEHOLD_BAD_HANDLE = 602,      /* closed or released, or never a handle of this kind */
     LEASEHOLD_FORKED = 603,          /* the handle belongs to the parent process */
     LEASEHOLD_DISPATCHING = 604,     /* leasehold_dispatch already runs for this client */

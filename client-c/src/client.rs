@@ -2,7 +2,6 @@
 
 use std::ffi::{c_char, c_int};
 use std::mem;
-use std::os::fd::AsRawFd as _;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError, SyncSender};
 use std::sync::{Arc, OnceLock, Weak};
@@ -15,6 +14,7 @@ use leasehold::error::ErrorCode;
 
 use crate::border::{self, ErrorReport, Out, Texts};
 use crate::error::{self, Failure};
+use crate::expiry::{self, Expiry};
 use crate::handle::{self, Handle, Kind, Object};
 use crate::hold::Owned;
 use crate::keep_alive::KeepAlive;
@@ -34,9 +34,10 @@ const SETTINGS_MAX: usize = 64;
 pub(crate) struct Client {
     pub(crate) id: u64,
     pub(crate) api: leasehold::Client,
-    pub(crate) worker: Worker,
+    pub(crate) worker: Arc<Worker>,
     pub(crate) tasks: Arc<Tasks>,
     pub(crate) events: Events,
+    pub(crate) expiry: Arc<Expiry>,
     pub(crate) keep_alive: Arc<KeepAlive>,
     closed: AtomicBool,
     /// What a panic of this library said.
@@ -172,31 +173,27 @@ fn start_worker(config: &Config) -> Result<Worker, Failure> {
     let worker = Worker::start(config);
     // SAFETY: the mask is what the call above returned.
     unsafe { libc::pthread_sigmask(libc::SIG_SETMASK, &raw const mask, std::ptr::null_mut()) };
-    worker.map_err(|error| match error.code() {
+    worker.map_err(|error| failure_to_start(&error))
+}
+
+fn failure_to_start(error: &leasehold::Error) -> Failure {
+    match error.code() {
         ErrorCode::INTERNAL => Failure::new(error::NO_RESOURCES, error.message()),
-        _ => error::from_api(&error),
-    })
+        _ => error::from_api(error),
+    }
 }
 
 /// Connects on a new thread, which ends if that fails.
-fn connect(config: Config, limit: Limit) -> Result<(leasehold::Client, Worker), Failure> {
-    let worker = start_worker(&config)?;
-    // The Rust library gets the limit, because it knows why no node has answered.
-    let passed = async move {
-        match limit.0 {
-            Some(limit) => tokio::time::sleep(limit).await,
-            None => std::future::pending().await,
+fn connect(config: Config, limit: Limit) -> Result<(leasehold::Client, Arc<Worker>), Failure> {
+    let worker = Arc::new(start_worker(&config)?);
+    match leasehold::Client::connect_on(&worker, config, limit.0.unwrap_or(Duration::MAX)) {
+        Ok(api) => Ok((api, worker)),
+        Err(error) => {
+            // The thread is not awaited: it may have been starved, and the limit has passed.
+            worker.stop(Duration::ZERO);
+            Err(failure_to_start(&error))
         }
-    };
-    let connecting = leasehold::Client::with_config_until(config, passed);
-    let failure = match run(&worker, Limit(None), connecting) {
-        Ok(Ok(api)) => return Ok((api, worker)),
-        Ok(Err(error)) => error::from_api(&error),
-        Err(_) => Failure::of(error::LIBRARY_FAULT),
-    };
-    worker.stop(Duration::ZERO);
-    worker.join();
-    Err(failure)
+    }
 }
 
 /// Lives on the client's thread. If that ends because of a fault, everybody who waits must hear of
@@ -269,21 +266,25 @@ fn open(
         let config = configure(&settings)?;
         let limit = Limit::from_ms(timeout_ms, "timeout_ms")?;
         fork::prepare_for();
+        // A panic while connecting must not break a client for which this thread has worked before.
+        panic::serve(0);
         panic::install_hook();
         let events = Events::new()?;
         let (api, worker) = connect(config, limit)?;
         let client = handle::insert(|id| {
             let (closed, fault) = (AtomicBool::new(false), OnceLock::new());
-            let (tasks, keep_alive) = Default::default();
-            Client { id, api, worker, tasks, events, keep_alive, closed, fault }
+            let (tasks, expiry, keep_alive) = Default::default();
+            Client { id, api, worker, tasks, events, expiry, keep_alive, closed, fault }
         })?;
         let (id, sentinel) = (client.id, Sentinel(Arc::downgrade(&client)));
         let tasks = Arc::clone(&client.tasks);
+        let checks = expiry::keep_ahead(Arc::downgrade(&client), Arc::clone(&client.expiry));
         client.worker.runtime().spawn(async move {
             let _sentinel = sentinel;
             panic::serve(id);
             tasks.run().await;
         });
+        client.worker.runtime().spawn(checks);
         opened.write(Handle::of(id));
         Ok(())
     })
@@ -343,8 +344,8 @@ fn break_off(object: &Object) {
 
 #[unsafe(no_mangle)]
 extern "C" fn leasehold_fd(client: Handle<Client>) -> c_int {
-    let fd = panic::caught(|| Ok(handle::find(client)?.events.watched().as_raw_fd()));
-    fd.and_then(|fd| fd).unwrap_or(-1)
+    let fd = panic::caught(|| expiry::fd(handle::find(client).ok()?.as_ref()));
+    fd.ok().flatten().unwrap_or(-1)
 }
 
 #[unsafe(no_mangle)]

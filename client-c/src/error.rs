@@ -26,7 +26,7 @@ macro_rules! codes {
 
 codes! {
     BAD_ARGUMENT = 600, "bad_argument", "An argument is NULL or out of range.";
-    BAD_ADDRESS = 601, "bad_address", "The address is not a list of HOST:PORT, or has a wrong option.";
+    BAD_ADDRESS = 601, "bad_address", "The address, one of its options, or a LEASEHOLD_ variable cannot be used.";
     BAD_HANDLE = 602, "bad_handle", "The handle was closed or released, or never was one of this kind.";
     FORKED = 603, "forked", "The handle belongs to the parent of this process; open a client here.";
     DISPATCHING = 604, "dispatching", "leasehold_dispatch already runs for this client.";

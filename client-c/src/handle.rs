@@ -8,8 +8,9 @@
 //! once for each handle, when it is removed, and outside the table's lock: with hundreds of threads,
 //! they would all queue there.
 
-use std::cell::RefCell;
+use std::cell::Cell;
 use std::marker::PhantomData;
+use std::mem::ManuallyDrop;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use arc_swap::ArcSwapOption;
@@ -133,7 +134,8 @@ struct Free {
 }
 
 thread_local! {
-    static FROZEN: RefCell<Option<MutexGuard<'static, Free>>> = const { RefCell::new(None) };
+    /// Has no destructor, so that a thread can also fork while it ends.
+    static FROZEN: Cell<Option<ManuallyDrop<MutexGuard<'static, Free>>>> = const { Cell::new(None) };
 }
 
 fn free() -> MutexGuard<'static, Free> {
@@ -142,13 +144,12 @@ fn free() -> MutexGuard<'static, Free> {
 
 /// Keeps the table as it is until this thread calls `thaw`.
 pub(crate) fn freeze() {
-    let free = free();
-    let _ = FROZEN.try_with(|frozen| *frozen.borrow_mut() = Some(free));
+    FROZEN.set(Some(ManuallyDrop::new(free())));
 }
 
 /// See `freeze`.
 pub(crate) fn thaw() {
-    let _ = FROZEN.try_with(|frozen| frozen.borrow_mut().take());
+    drop(FROZEN.take().map(ManuallyDrop::into_inner));
 }
 
 fn slot(index: usize) -> Option<&'static Slot> {

@@ -16,6 +16,7 @@ mod change;
 mod client;
 mod error;
 mod events;
+mod expiry;
 mod fork;
 mod group;
 mod handle;

@@ -17,11 +17,12 @@ use crate::border::LockOptions;
 use crate::client::Client;
 use crate::error::{self, Failure};
 use crate::events::{Event, EventKind, Text};
+use crate::expiry::{self, Time};
 use crate::handle::{self, Handle};
 use crate::hold::{BoxFuture, Hold, Owned, Pending};
 use crate::options::{self, Limit};
 use crate::queue::{Place, Source};
-use crate::task::Task;
+use crate::task::{Task, leave_callers_thread};
 use crate::wanted::Wanted;
 
 /// What the program wants to hear of a lock.
@@ -234,11 +235,28 @@ impl Lock {
             Err(failure) => Phase::Failed(self.client.check().err().unwrap_or(failure)),
         };
         let is_awaited = state.awaiting > 0;
+        if let Some(hold) = self.hold.get() {
+            expiry::granted(&self.client, hold.monitor.remaining());
+        }
         self.unlock_and_wake(state);
         if !is_awaited {
             self.client.events.push(self.source());
         }
         true
+    }
+
+    /// Returns how long a granted lock lasts. If it has run out, makes sure that this is reported.
+    pub(crate) fn remaining_or_report_loss(self: &Arc<Self>) -> Option<Duration> {
+        let remaining = self.hold.get()?.monitor.remaining();
+        if !remaining.is_zero() {
+            return Some(remaining);
+        }
+        let state = self.state();
+        // Under the state's lock, so that a release leaves nothing in the queue.
+        if matches!(state.phase, Phase::Held(_)) && state.told != Told::Lost {
+            self.client.events.push(self.source());
+        }
+        None
     }
 
     /// Whether the hold is lost, or at risk, and why.
@@ -342,10 +360,17 @@ impl Lock {
 
     /// See `leasehold_await_wanted`.
     pub(crate) fn wait_wanted(&self, limit: Limit) -> Result<(), Failure> {
-        let state = self.wait_while(self.state(), limit, |state| {
+        let remaining = || self.hold.get().map_or(Duration::ZERO, |hold| hold.monitor.remaining());
+        let waits = |state: &mut State| {
             let is_held = matches!(state.phase, Phase::Held(_)) && !self.client.is_broken();
             is_held && self.wanted.outcome.get().is_none()
-        });
+        };
+        let (until, mut state) = (Time::after(limit), self.state());
+        // At the lock's end this thread wakes by itself, because the client's may be stuck.
+        while waits(&mut state) && !until.left().is_zero() && !remaining().is_zero() {
+            let limit = until.min(Time::after(Limit(Some(remaining())))).left();
+            state = self.wait_while(state, limit, waits);
+        }
         match (&state.phase, self.standing(), self.wanted.outcome.get()) {
             (Phase::Over, ..) => Err(released_meanwhile()),
             (_, (Told::Lost, code), _) => Err(Failure::of(ErrorCode(code))),
@@ -447,6 +472,8 @@ async fn follow(
     if let Some((_, partition)) = &hold.partition {
         runtime.spawn(follow_partition(Arc::clone(&lock), partition.clone()));
     }
+    // A lock that was taken over is granted on the caller's thread, where a timer would need a helper.
+    leave_callers_thread().await;
     let mut changes = hold.monitor.changes();
     while changes.next().await.is_some() {
         lock.client.events.push(lock.source());

@@ -17,6 +17,7 @@ use crate::border::{self, ErrorReport, EventReport, Handler};
 use crate::client::Client;
 use crate::error::{self, Failure};
 use crate::events::{Event, EventKind};
+use crate::expiry::{self, Expiry, Time};
 use crate::fork;
 use crate::group::Group;
 use crate::handle::{self, Handle};
@@ -208,21 +209,48 @@ impl Events {
         }
     }
 
-    /// Waits until something has events, and returns how many do.
-    fn wait(&self, limit: Limit) -> usize {
-        let queue = self.queue();
-        let idle = |queue: &mut Queue| {
-            queue.has_sleeper = !queue.is_ready();
-            queue.has_sleeper
-        };
-        let queue = match limit.0 {
-            Some(limit) => {
-                let waited = self.arrived.wait_timeout_while(queue, limit, idle);
-                waited.unwrap_or_else(PoisonError::into_inner).0
-            }
-            None => self.arrived.wait_while(queue, idle).unwrap_or_else(PoisonError::into_inner),
-        };
-        queue.sources.len()
+    /// Makes a waiting thread look at the time again.
+    pub(crate) fn wake_sleeper(&self) {
+        if mem::take(&mut self.queue().has_sleeper) {
+            self.arrived.notify_one();
+        }
+    }
+
+    /// Waits until something has events, and returns how many do. Returns `None` at `until`, when the
+    /// locks are due for a check, and after `wake_sleeper`.
+    fn wait(&self, until: Time, expiry: &Expiry) -> Option<usize> {
+        let mut queue = self.queue();
+        // Read under the lock, so that `wake_sleeper` comes either before this or during the wait.
+        let limit = until.min(expiry.due()).left();
+        if !queue.is_ready() && !limit.is_zero() {
+            queue.has_sleeper = true;
+            queue = match limit.0 {
+                Some(limit) => {
+                    self.arrived
+                        .wait_timeout(queue, limit)
+                        .unwrap_or_else(PoisonError::into_inner)
+                        .0
+                }
+                None => self.arrived.wait(queue).unwrap_or_else(PoisonError::into_inner),
+            };
+            queue.has_sleeper = false;
+        }
+        queue.is_ready().then(|| queue.sources.len())
+    }
+}
+
+/// Waits until something has events, also without the client's thread, and returns how many do.
+fn wait_for_events(client: &Client, limit: Limit) -> usize {
+    let until = Time::after(limit);
+    loop {
+        if client.expiry.is_due() {
+            expiry::check(client);
+        }
+        match client.events.wait(until, &client.expiry) {
+            Some(waiting) => return waiting,
+            None if until.left().is_zero() => return 0,
+            None => {}
+        }
     }
 }
 
@@ -254,14 +282,16 @@ extern "C" fn leasehold_dispatch(
         let limit = Limit::from_ms(timeout_ms, "timeout_ms")?;
         let handler =
             handler.ok_or_else(|| Failure::new(error::BAD_ARGUMENT, "handler is NULL"))?;
-        let is_quiet = |client: &Client| client.events.is_quiet() && client.check().is_ok();
+        let is_quiet = |client: &Client| {
+            client.events.is_quiet() && !client.expiry.is_due() && client.check().is_ok()
+        };
         if limit.is_zero() && handle::peek(client, is_quiet) == Some(true) {
             return Ok(());
         }
         let client = handle::find(client)?;
         let _turn = Turn::take(&client.events)?;
         // Those that get events while the handler runs wait for the next call.
-        let waiting = client.events.wait(limit);
+        let waiting = wait_for_events(&client, limit);
         let process = fork::depth();
         for _ in 0..waiting {
             let Some(source) = client.events.pop() else { break };

@@ -3,10 +3,12 @@
 //! Each lock has one, and tokio would wake that thread to start it and again to end it. Here the caller
 //! polls a new task once, and drops a cancelled one. Only in between does the client's thread run it.
 
+use std::future::poll_fn;
 use std::mem;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
-use std::task::{Context, Wake, Waker};
+use std::task::{Context, Poll, Wake, Waker};
 
+use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::task::coop::{consume_budget, unconstrained};
 
@@ -70,6 +72,18 @@ impl Task {
         let future = self.future.try_lock().ok().and_then(|mut future| future.take());
         drop(future);
     }
+}
+
+/// Within a task: goes on only on the client's thread.
+pub(crate) async fn leave_callers_thread() {
+    let moved = poll_fn(|context| {
+        if Handle::try_current().is_ok() {
+            return Poll::Ready(());
+        }
+        context.waker().wake_by_ref();
+        Poll::Pending
+    });
+    moved.await;
 }
 
 impl Wake for Task {

@@ -21,8 +21,8 @@
 //! leases. So holds stay renewed while the program computes or sleeps. The thread inherits the
 //! signal mask of the thread that connects, but not its CPUs or its policy: see `Config::cpus`.
 //!
-//! The types here wrap the async ones of the crate's root and add no rules of their own. Their
-//! calls panic inside an async runtime, which they would block.
+//! The types here wrap the async ones of the crate's root and add no rules of their own. They also
+//! work in the destructors of thread-locals. Do not call them in async code, whose thread they block.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,18 +36,30 @@ use crate::engine::worker::LINGER;
 #[doc(hidden)]
 pub use crate::engine::worker::Worker;
 use crate::error::Error;
+use crate::timer::{block_on, sleep_apart};
 use crate::watch::{Cursor, WatchFrom, WatchItem, WatchTarget};
 
 /// The thread of a client. Dropping the last handle to it waits until the last releases were sent,
 /// so that a program may end right afterwards.
 #[derive(Debug)]
-struct Thread(Worker);
+struct Thread(Arc<Worker>);
 
 impl Drop for Thread {
     fn drop(&mut self) {
         self.0.stop(LINGER);
         self.0.join();
     }
+}
+
+/// Waits for a future, at most `limit`.
+fn within<T>(limit: Duration, future: impl Future<Output = T>) -> Option<T> {
+    block_on(async {
+        tokio::select! {
+            biased;
+            done = future => Some(done),
+            () = sleep_apart(limit) => None,
+        }
+    })
 }
 
 /// See `leasehold::Client`. Clones share the thread and the connections.
@@ -64,11 +76,9 @@ impl Client {
     }
 
     /// Starts the thread and connects.
-    pub fn with_config(mut config: Config) -> Result<Self, Error> {
-        let worker = Worker::start(&config)?;
-        // The client is made on that thread's runtime, and needs no second thread.
-        config.has_own_thread = false;
-        let client = worker.runtime().block_on(crate::Client::with_config(config))?;
+    pub fn with_config(config: Config) -> Result<Self, Error> {
+        let worker = Arc::new(Worker::start(&config)?);
+        let client = crate::Client::connect_on(&worker, config, Duration::MAX)?;
         Ok(Self { client, worker: Arc::new(Thread(worker)) })
     }
 
@@ -84,19 +94,19 @@ impl Client {
 
     /// Reads who leads an election, or holds a lock; `None` if nobody does.
     pub fn leader(&self, name: impl Into<Vec<u8>>) -> Result<Option<Leader>, Error> {
-        self.worker.0.runtime().block_on(self.client.election(name).leader())
+        block_on(self.client.election(name).leader())
     }
 
     /// Watches keys.
     pub fn watch(&self, target: WatchTarget, from: WatchFrom) -> Result<Watch, Error> {
         let items = self.client.watch(target, from)?;
-        Ok(Watch { items, worker: Arc::clone(&self.worker) })
+        Ok(Watch { items, _worker: Arc::clone(&self.worker) })
     }
 
     /// Releases everything and waits until the cluster has confirmed it; see
     /// `leasehold::Client::close`.
     pub fn close(self) -> Result<(), Error> {
-        self.worker.0.runtime().block_on(self.client.close())
+        block_on(self.client.close())
     }
 
     /// See `leasehold::Client::shares_cpu`.
@@ -126,7 +136,7 @@ impl Session {
 
     /// See `leasehold::Session::close`.
     pub fn close(self) -> Result<(), Error> {
-        self.worker.0.runtime().block_on(self.session.close())
+        block_on(self.session.close())
     }
 }
 
@@ -173,8 +183,8 @@ impl LockRequest {
 
     /// Waits for the lock.
     pub fn acquire(self) -> Result<Guard, Error> {
-        let guard = self.worker.0.runtime().block_on(self.request.into_future())?;
-        Ok(Guard { guard, worker: self.worker })
+        let guard = block_on(self.request.into_future())?;
+        Ok(Guard { guard, _worker: self.worker })
     }
 }
 
@@ -183,7 +193,7 @@ impl LockRequest {
 #[must_use = "dropping it releases the lock"]
 pub struct Guard {
     guard: crate::Guard,
-    worker: Arc<Thread>,
+    _worker: Arc<Thread>,
 }
 
 impl Guard {
@@ -210,9 +220,7 @@ impl Guard {
 
     /// Waits until the lock is lost, at most this long; `None` if it is still held then.
     pub fn wait_lost(&self, limit: Duration) -> Option<LossCause> {
-        let lost = self.guard.lost();
-        let lost = async { tokio::time::timeout(limit, lost).await.ok() };
-        self.worker.0.runtime().block_on(lost)
+        within(limit, self.guard.lost())
     }
 
     /// See `leasehold::Guard::is_wanted`.
@@ -223,18 +231,17 @@ impl Guard {
     /// Waits until somebody wants the lock, at most this long; false if nobody does by then. See
     /// `leasehold::Guard::wanted`.
     pub fn wait_wanted(&self, limit: Duration) -> Result<bool, Error> {
-        let wanted = async { tokio::time::timeout(limit, self.guard.wanted()).await.ok() };
-        Ok(self.worker.0.runtime().block_on(wanted).transpose()?.is_some())
+        Ok(within(limit, self.guard.wanted()).transpose()?.is_some())
     }
 
     /// Replaces the value. A leader proclaims something new with it.
     pub fn set_value(&self, value: impl Into<Vec<u8>>) -> Result<(), Error> {
-        self.worker.0.runtime().block_on(self.guard.set_value(value))
+        block_on(self.guard.set_value(value))
     }
 
     /// Releases the lock and waits until the cluster has confirmed it.
     pub fn release(self) -> Result<(), Error> {
-        self.worker.0.runtime().block_on(self.guard.release())
+        block_on(self.guard.release())
     }
 }
 
@@ -242,7 +249,7 @@ impl Guard {
 #[derive(Debug)]
 pub struct Watch {
     items: crate::watch::Watch,
-    worker: Arc<Thread>,
+    _worker: Arc<Thread>,
 }
 
 impl Watch {
@@ -256,6 +263,6 @@ impl Iterator for Watch {
     type Item = Result<WatchItem, Error>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        self.worker.0.runtime().block_on(self.items.next())
+        block_on(self.items.next())
     }
 }

@@ -17,13 +17,19 @@ use crate::clock::BootTime;
 use crate::config::Config;
 use crate::core::{CallId, CallRequest, Core, OpId};
 use crate::election::Election;
+use crate::engine::shielded;
 use crate::engine::worker::Worker;
 use crate::engine::{Engine, dial};
 use crate::error::{Error, Failure, unexpected_reply};
 use crate::lock::millis;
 use crate::metrics::Metrics;
 use crate::session::{Session, SessionBuilder};
+use crate::threads::{self, ThreadId};
+use crate::timer;
 use crate::watch::{Watch, WatchFrom, WatchTarget};
+
+/// A client's thread that is later than this, at its start or at a deadline, counts as starved.
+const THREAD_LATE_MAX: Duration = Duration::from_millis(100);
 
 /// Time limit for reading how much of a lock-delay remains.
 const DELAY_READ_MAX: Duration = Duration::from_millis(250);
@@ -66,7 +72,7 @@ pub(crate) struct ClientInner {
     pub(crate) config: Config,
     shards: u32,
     /// The client's own thread, which goes on for a moment to send the last releases.
-    _worker: Option<Worker>,
+    worker: Option<Arc<Worker>>,
 }
 
 impl Drop for ClientInner {
@@ -84,32 +90,49 @@ impl Client {
 
     /// Connects.
     pub async fn with_config(config: Config) -> Result<Self, Error> {
-        Self::with_config_until(config, std::future::pending()).await
-    }
-
-    /// Like `with_config`, but also fails when `limit` ends. Unlike a timeout around that call, it
-    /// says why no endpoint could be used. For the C library.
-    #[doc(hidden)]
-    pub async fn with_config_until(
-        config: Config,
-        limit: impl Future<Output = ()>,
-    ) -> Result<Self, Error> {
-        config.validate()?;
-        let seed = u64::from_le_bytes(random()?);
         let needs_thread = config.has_own_thread || Handle::try_current().is_err();
         let worker = needs_thread.then(|| Worker::start(&config)).transpose()?;
-        let engine = {
-            let _runtime = worker.as_ref().map(|worker| worker.runtime().enter());
-            Engine::start(&config, seed)?
-        };
+        Self::start(config, worker.map(Arc::new), Duration::MAX).await
+    }
+
+    /// Connects on a worker's thread, and blocks for at most `limit`. Unlike a timeout around that
+    /// call, it says why no endpoint could be used. For the C library.
+    #[doc(hidden)]
+    pub fn connect_on(
+        worker: &Arc<Worker>,
+        config: Config,
+        limit: Duration,
+    ) -> Result<Self, Error> {
+        timer::block_on(Self::start(config, Some(Arc::clone(worker)), limit))
+    }
+
+    async fn start(
+        config: Config,
+        worker: Option<Arc<Worker>>,
+        limit: Duration,
+    ) -> Result<Self, Error> {
+        config.validate()?;
+        // The core has its own deadline, but needs its thread to notice it.
+        let until = BootTime::now().after(limit.min(config.call_timeout + THREAD_LATE_MAX));
+        if let Some(worker) = &worker {
+            let text = "the library's thread has not run yet; another thread may occupy its CPUs";
+            tokio::select! {
+                biased;
+                started = worker.started() => started?,
+                () = timer::sleep_apart(until.since(BootTime::now()).max(THREAD_LATE_MAX)) => {
+                    return Err(Failure::unreachable(text).into());
+                }
+            }
+        }
+        let engine = Engine::start(&config, u64::from_le_bytes(random()?), worker.as_deref())?;
         if let Some(cluster) = &config.cluster {
             engine.enter(|inner, _| inner.core.expect_cluster(cluster));
         }
-        let mut inner = ClientInner { engine, config, shards: 0, _worker: worker };
+        let mut inner = ClientInner { engine, config, shards: 0, worker };
         let connected = tokio::select! {
             biased;
             connected = inner.answer(Core::connect) => connected,
-            () = limit => Err(Failure::unreachable("no node has answered in time")),
+            () = inner.time_limit(until.since(BootTime::now())) => Err(Failure::unreachable("no node has answered in time")),
         };
         if let Err(mut failure) = connected {
             if failure.code == ErrorCode::UNREACHABLE
@@ -120,7 +143,12 @@ impl Client {
             return Err(Error::from(failure).about("no endpoint could be used"));
         }
         inner.shards = inner.engine.enter(|inner, _| inner.core.shards());
-        Ok(Self { inner: Arc::new(inner) })
+        let client = Self { inner: Arc::new(inner) };
+        if client.shares_cpu() {
+            let text = "the client's thread has no CPU besides that of its real-time caller";
+            shielded(|| tracing::warn!("{text}"));
+        }
+        Ok(client)
     }
 
     /// Opens a session whose leases live for `ttl` after each renewal: 1 s to 600 s, in whole
@@ -222,17 +250,21 @@ impl Client {
         async move { refusal.wait_for(Option::is_some).await.ok()?.clone().map(Error::from) }
     }
 
-    /// Returns whether the calling thread can starve the library's threads: it has a real-time policy,
-    /// and may run on the only CPU that they have. If it spins there, locks are lost. Give the threads
-    /// another CPU with `Config::cpus`. Within tokio, this concerns only a client with `Config::own_thread`.
+    /// Returns whether the calling thread can starve the library's thread, as both are scheduled now:
+    /// the caller has a real-time policy that takes precedence, and may run on the only CPU that the
+    /// library's thread can reach. If it spins there, locks are lost. Give the library another CPU with
+    /// `Config::cpus`, or a priority with `Config::thread_priority`. Within tokio, this concerns only a
+    /// client with `Config::own_thread`.
     pub fn shares_cpu(&self) -> bool {
-        self.inner.engine.threads.depend_on_caller()
+        self.inner.thread().is_some_and(threads::caller_can_starve)
     }
 
-    /// Gives the calling thread the CPUs and the policy of the library's threads. For the C library.
+    /// Gives the calling thread the CPUs and the policy of the library's thread. For the C library.
     #[doc(hidden)]
     pub fn place_thread(&self) {
-        self.inner.engine.threads.place_current();
+        if let Some(thread) = self.inner.thread() {
+            self.inner.engine.threads.place_like(thread);
+        }
     }
 
     /// Counters since the client was created, for the metrics of a service.
@@ -274,7 +306,7 @@ impl Client {
         tokio::select! {
             biased;
             answer = answer => Ok(answer.unwrap_or_else(|_| Err(runtime_ended()))?),
-            _ = self.inner.engine.sleep(self.inner.config.call_timeout) => {
+            () = self.inner.time_limit(self.inner.config.call_timeout) => {
                 Err(ErrorCode::DEADLINE.into())
             }
         }
@@ -314,6 +346,20 @@ impl Client {
 }
 
 impl ClientInner {
+    /// Returns the client's own thread, if it has one.
+    fn thread(&self) -> Option<ThreadId> {
+        self.worker.as_deref().map(Worker::id)
+    }
+
+    /// Resolves after `limit`, even if the client's own thread does not run.
+    async fn time_limit(&self, limit: Duration) {
+        if self.worker.is_some() && !threads::is_ours() {
+            timer::sleep_apart(limit).await;
+        } else {
+            let _ = self.engine.sleep(limit).await;
+        }
+    }
+
     /// Adds the remaining lock-delay to a refusal if the cluster reports it quickly. A caller that
     /// does not wait for the key should not wait for this either.
     pub(crate) async fn with_remaining_delay(&self, key: &[u8], mut failure: Failure) -> Failure {

@@ -1,8 +1,9 @@
 //! Settings of a client, and the parsing of endpoint lists. Everything is checked at once, before
 //! anything is sent.
 
-mod cpus;
+pub(crate) mod cpus;
 mod environment;
+mod scheduling;
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -12,6 +13,7 @@ use leasehold_input::{address, file, secret, show};
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::limits::{AUTH_LEN_MAX, LABEL_LEN_MAX};
 
+use self::scheduling::Scheduling;
 use crate::core::Timing;
 use crate::error::{Error, Failure, invalid_config};
 
@@ -20,9 +22,11 @@ pub(crate) const TARGETS_MAX: usize = 64;
 
 /// What may stand after the question mark of an address.
 const OPTIONS: &str = if cfg!(feature = "tls") {
-    "cluster=NAME, label=TEXT, cpus=LIST, access-token-file=FILE, ca=FILE, cert=FILE or cert-key=FILE"
+    "cluster=NAME, label=TEXT, cpus=LIST, thread-priority=N, scheduling=inherit, \
+     access-token-file=FILE, ca=FILE, cert=FILE or cert-key=FILE"
 } else {
-    "cluster=NAME, label=TEXT, cpus=LIST or access-token-file=FILE (this build has no TLS)"
+    "cluster=NAME, label=TEXT, cpus=LIST, thread-priority=N, scheduling=inherit or \
+     access-token-file=FILE (this build has no TLS)"
 };
 
 /// Settings of a `Client`. Every field has a default that fits most uses.
@@ -42,7 +46,7 @@ pub struct Config {
     pub(crate) credential_files: CredentialFiles,
     pub(crate) tls: TlsFiles,
     pub(crate) has_own_thread: bool,
-    cpus: Option<Vec<usize>>,
+    pub(crate) scheduling: Scheduling,
 }
 
 /// The files of the `Credentials`, as far as they can be read again.
@@ -100,7 +104,7 @@ impl Config {
     /// Options may follow after a question mark, as in `HOST:PORT,HOST:PORT?cluster=NAME&ca=FILE`:
     /// `cluster`, `label`, `access-token-file`, and for encrypted connections `ca`, `cert` and `cert-key`.
     /// They mean the same as the methods `cluster`, `label`, `access_token_file`, `ca` and `certificate`.
-    /// The option `cpus` has the form `0,2-3`.
+    /// The library's threads follow `cpus=0,2-3`, `thread-priority=N` and `scheduling=inherit`.
     pub fn new(address: &str) -> Result<Self, Error> {
         let (endpoints, options) = address.split_once('?').unwrap_or((address, ""));
         Self::with_endpoints(endpoints)?.with_options(options.split('&'))
@@ -118,7 +122,7 @@ impl Config {
             credential_files: CredentialFiles::default(),
             tls: TlsFiles::default(),
             has_own_thread: false,
-            cpus: None,
+            scheduling: Scheduling::default(),
         })
     }
 
@@ -139,7 +143,10 @@ impl Config {
             self = match option.split_once('=') {
                 Some(("cluster", name)) => self.cluster(name),
                 Some(("label", label)) => self.label(label),
-                Some(("cpus", list)) => self.cpus(cpus::parse("cpus", list)?),
+                Some((name @ ("cpus" | "thread-priority" | "scheduling"), value)) => {
+                    self.scheduling.set(name, value)?;
+                    self
+                }
                 Some(("access-token-file", path)) => self.access_token_file(path)?,
                 #[cfg(feature = "tls")]
                 Some(("ca", path)) => self.ca(path),
@@ -233,23 +240,6 @@ impl Config {
     pub const fn own_thread(mut self) -> Self {
         self.has_own_thread = true;
         self
-    }
-
-    /// The CPUs on which the library's threads run, on Linux. The default is the variable
-    /// `LEASEHOLD_CPUS`, such as `0,2-3`, or else the CPUs with which the process started. The threads
-    /// always have the ordinary scheduling policy. This does not affect the threads of a tokio runtime.
-    #[must_use]
-    pub fn cpus(mut self, cpus: impl IntoIterator<Item = usize>) -> Self {
-        self.cpus = Some(cpus.into_iter().collect());
-        self
-    }
-
-    pub(crate) fn named_cpus(&self) -> Result<Option<Vec<usize>>, Error> {
-        const VARIABLE: &str = "LEASEHOLD_CPUS";
-        if self.cpus.is_some() {
-            return Ok(self.cpus.clone());
-        }
-        environment::variable(VARIABLE)?.map(|list| cpus::parse(VARIABLE, &list)).transpose()
     }
 
     /// The file with the cluster secret, the same as on the nodes. Needed only for operators'

@@ -87,6 +87,7 @@ mod session;
 mod stream;
 pub mod testing;
 mod threads;
+mod timer;
 #[cfg(feature = "tls")]
 mod tls;
 pub mod watch;

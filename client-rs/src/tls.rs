@@ -20,6 +20,7 @@ use tokio_rustls::rustls::{
 };
 
 use crate::config::{Config, TlsFiles, anchored};
+use crate::engine::shielded;
 use crate::error::{Error, Failure, invalid_config};
 
 /// Number of digits of a cluster's id.
@@ -114,14 +115,15 @@ fn ca_of(files: &TlsFiles) -> Result<&Path, &'static str> {
 
 fn read(files: &TlsFiles) -> Result<Certificates, String> {
     let mut doubts = Vec::new();
-    let mut read = |path: &Path| {
+    let mut read = |path: &Path, reader: fn(&Path) -> Result<pem::Certificates, String>| {
         let about = |text| format!("{}: {text}", path.display());
-        let read = pem::certificates(path).map_err(about)?;
+        let read = reader(path).map_err(about)?;
         doubts.extend(read.doubt.map(about));
         Ok::<_, String>(read.found)
     };
-    let roots = read(ca_of(files)?)?;
-    let own = files.certificate.as_ref().map(|(certificate, _)| read(certificate)).transpose()?;
+    let roots = read(ca_of(files)?, pem::certificates)?;
+    let own = files.certificate.as_ref().map(|(own, _)| read(own, pem::own_certificates));
+    let own = own.transpose()?;
     Ok(Certificates { roots, own: own.unwrap_or_default(), doubts })
 }
 
@@ -148,13 +150,16 @@ fn load(files: &TlsFiles, certificates: &Certificates) -> Result<Arc<ClientConfi
                 TlsError::InconsistentKeys(_) => {
                     wrong(&format!("it is not the key of {}", certificate.display()))
                 }
+                TlsError::InvalidCertificate(why) => {
+                    format!("{}: it cannot be used: {why}", certificate.display())
+                }
                 error => wrong(&format!("it cannot be used: {error}")),
             })?
         }
     };
     config.resumption = Resumption::disabled();
     config.enable_sni = false;
-    certificates.doubts.iter().for_each(|doubt| tracing::warn!("{doubt}"));
+    shielded(|| certificates.doubts.iter().for_each(|doubt| tracing::warn!("{doubt}")));
     Ok(Arc::new(config))
 }
 

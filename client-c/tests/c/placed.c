@@ -4,8 +4,8 @@
 #include <dirent.h>
 #include <sched.h>
 
-/* Checks the CPUs and the policy of the library's threads, of which there is at least one. */
-static void check_threads(const cpu_set_t *expected) {
+/* Returns a thread of the library with these CPUs and this policy, which must exist. */
+static pid_t check_threads(const cpu_set_t *expected, int expected_policy) {
     DIR *threads = opendir("/proc/self/task");
     int found = 0;
     for (struct dirent *entry; (entry = readdir(threads)) != NULL;) {
@@ -20,11 +20,11 @@ static void check_threads(const cpu_set_t *expected) {
         int policy = sched_getscheduler(atoi(entry->d_name));
         /* The thread of a closed client may just be ending. */
         if (policy < 0 || sched_getaffinity(atoi(entry->d_name), sizeof cpus, &cpus) != 0) continue;
-        CHECK(policy == SCHED_OTHER);
-        found += CPU_EQUAL(&cpus, expected);
+        if (policy == expected_policy && CPU_EQUAL(&cpus, expected)) found = atoi(entry->d_name);
     }
     closedir(threads);
     CHECK(found > 0);
+    return found;
 }
 
 int main(int argc, char **argv) {
@@ -40,20 +40,45 @@ int main(int argc, char **argv) {
     CHECK(is_real_time || sched_setscheduler(0, SCHED_BATCH, &none) == 0);
 
     leasehold_client client = connect_to(argv[1]);
-    check_threads(&all);
-    CHECK(leasehold_shares_cpu(client) == (is_real_time && CPU_COUNT(&all) == 1));
+    CHECK(!leasehold_shares_cpu(client));
+    /* With one CPU, the library's thread would get a higher priority instead. */
+    if (CPU_COUNT(&all) == 1) return leasehold_close(client, LEASEHOLD_FOREVER, NULL);
+    pid_t thread = check_threads(&all, SCHED_OTHER);
 
-    /* The option comes before the variable. */
+    /* The answer follows later changes, such as those of a control group. */
+    CHECK(sched_setaffinity(thread, sizeof one, &one) == 0);
+    CHECK(leasehold_shares_cpu(client) == is_real_time);
+    CHECK(sched_setaffinity(thread, sizeof all, &all) == 0);
+
     char address[256], list[16];
     leasehold_client named;
+    snprintf(address, sizeof address, "%s?scheduling=inherit", argv[1]);
+    named = connect_to(address);
+    check_threads(&one, is_real_time ? SCHED_FIFO : SCHED_BATCH);
+    OK(leasehold_close(named, LEASEHOLD_FOREVER, &error));
+
+    CHECK(setenv("LEASEHOLD_THREAD_PRIORITY", "20", 1) == 0);
+    if (is_real_time) {
+        struct sched_param raised;
+        named = connect_to(argv[1]);
+        CHECK(sched_getparam(check_threads(&all, SCHED_FIFO), &raised) == 0);
+        CHECK(raised.sched_priority == 20);
+        OK(leasehold_close(named, LEASEHOLD_FOREVER, &error));
+    } else {
+        FAILS(LEASEHOLD_BAD_ADDRESS, leasehold_open(argv[1], 10000, &named, &error));
+        CHECK(strstr(error.text, "LEASEHOLD_THREAD_PRIORITY: priority 20 needs") != NULL);
+    }
+    CHECK(setenv("LEASEHOLD_THREAD_PRIORITY", "", 1) == 0);
+
+    /* The option comes before the variable. */
     snprintf(list, sizeof list, "%d", cpu);
     snprintf(address, sizeof address, "%s?cpus=%s", argv[1], list);
     CHECK(setenv("LEASEHOLD_CPUS", "1023", 1) == 0);
     FAILS(LEASEHOLD_BAD_ADDRESS, leasehold_open(argv[1], 10000, &named, &error));
-    CHECK(strstr(error.text, "none of the CPUs [1023]") != NULL);
+    CHECK(strstr(error.text, "LEASEHOLD_CPUS: this process may use none of the CPUs [1023]") != NULL);
     for (int is_by_variable = 0; is_by_variable < 2; is_by_variable++) {
         named = connect_to(is_by_variable ? argv[1] : address);
-        check_threads(&one);
+        check_threads(&one, SCHED_OTHER);
         CHECK(leasehold_shares_cpu(named) == is_real_time);
         OK(leasehold_close(named, LEASEHOLD_FOREVER, &error));
         CHECK(setenv("LEASEHOLD_CPUS", list, 1) == 0);

@@ -8,7 +8,7 @@ use crate::error::{Error, invalid_config};
 const CPUS_MAX: usize = 1024;
 
 /// Reads a list such as `0,2-3`. `setting` names its origin in an error.
-pub(super) fn parse(setting: &str, list: &str) -> Result<Vec<usize>, Error> {
+pub(crate) fn parse(setting: &str, list: &str) -> Result<Vec<usize>, Error> {
     let number = |text: &str| text.trim().parse().ok().filter(|cpu| *cpu < CPUS_MAX);
     let range = |item: &str| {
         let (first, last) = item.split_once('-').unwrap_or((item, item));

@@ -7,6 +7,7 @@
 mod system {
     use std::io;
     use std::os::fd::OwnedFd;
+    use std::sync::Arc;
 
     use rustix::time::{
         Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create,
@@ -18,20 +19,27 @@ mod system {
 
     /// See the module.
     #[derive(Debug)]
-    pub(crate) struct Alarm(AsyncFd<OwnedFd>);
+    pub(crate) struct Alarm {
+        timer: Arc<OwnedFd>,
+        /// Set by the first wait, so that making an alarm needs no tokio runtime.
+        registered: Option<AsyncFd<Arc<OwnedFd>>>,
+    }
 
     impl Alarm {
-        /// Must be called within a tokio runtime.
         pub(crate) fn new() -> io::Result<Self> {
             let flags = TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC;
             let timer = timerfd_create(TimerfdClockId::Boottime, flags)?;
-            // Deprecated for types that may change their descriptor, which an `OwnedFd` never does.
-            #[allow(deprecated, reason = "the other constructor is unsafe")]
-            Ok(Self(AsyncFd::new(timer)?))
+            Ok(Self { timer: Arc::new(timer), registered: None })
         }
 
         /// Waits until `at`; for ever if that is `NEVER`.
-        pub(crate) async fn wait_until(&self, at: BootTime) -> io::Result<()> {
+        pub(crate) async fn wait_until(&mut self, at: BootTime) -> io::Result<()> {
+            // Deprecated for types that may change their descriptor, which an `OwnedFd` never does.
+            #[allow(deprecated, reason = "the other constructor is unsafe")]
+            let registered = match &mut self.registered {
+                Some(registered) => registered,
+                none => none.insert(AsyncFd::new(Arc::clone(&self.timer))?),
+            };
             let zero = Timespec { tv_sec: 0, tv_nsec: 0 };
             // Zero would turn the timer off.
             let nanos = if at == BootTime::NEVER { 0 } else { at.system_ns().max(1) };
@@ -41,12 +49,12 @@ mod system {
             };
             let time = Itimerspec { it_interval: zero, it_value };
             // This also discards an earlier time that has passed and was not read.
-            timerfd_settime(self.0.get_ref(), TimerfdTimerFlags::ABSTIME, &time)?;
+            timerfd_settime(&self.timer, TimerfdTimerFlags::ABSTIME, &time)?;
             loop {
-                let mut ready = self.0.readable().await?;
+                let mut ready = registered.readable().await?;
                 // It rings only once for each time.
                 ready.clear_ready();
-                match rustix::io::read(self.0.get_ref(), &mut [0; 8]) {
+                match rustix::io::read(&self.timer, &mut [0; 8]) {
                     Ok(_) => return Ok(()),
                     Err(rustix::io::Errno::AGAIN) => {}
                     Err(error) => return Err(error.into()),
@@ -71,13 +79,12 @@ mod system {
     pub(crate) struct Alarm;
 
     impl Alarm {
-        /// Must be called within a tokio runtime.
         pub(crate) fn new() -> io::Result<Self> {
             Ok(Self)
         }
 
         /// Waits until `at`, but no longer than a second.
-        pub(crate) async fn wait_until(&self, at: BootTime) -> io::Result<()> {
+        pub(crate) async fn wait_until(&mut self, at: BootTime) -> io::Result<()> {
             tokio::time::sleep(at.since(BootTime::now()).min(SLEEP_MAX)).await;
             Ok(())
         }
@@ -95,7 +102,7 @@ mod tests {
 
     #[tokio::test]
     async fn it_rings_once_for_each_time() {
-        let alarm = Alarm::new().expect("a timer");
+        let mut alarm = Alarm::new().expect("a timer");
         let soon = BootTime::now().after(Duration::from_millis(5));
         alarm.wait_until(soon).await.expect("it rings");
         assert!(BootTime::now() >= soon);

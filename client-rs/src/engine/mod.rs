@@ -43,6 +43,7 @@ use self::keyring::{Keyring, follow_files};
 use self::releases::Releases;
 use self::rescue::Tasks;
 use self::signal::Signal;
+use self::worker::Worker;
 use self::write::{Burst, Outlet};
 use crate::client::runtime_ended;
 use crate::clock::{BootTime, sleep_for};
@@ -101,8 +102,12 @@ pub(crate) struct Engine {
 }
 
 impl Engine {
-    /// Starts the timer task on the present runtime.
-    pub(crate) fn start(config: &Config, seed: u64) -> Result<Arc<Self>, Error> {
+    /// Starts the timer task on the worker's thread, or else on the present runtime.
+    pub(crate) fn start(
+        config: &Config,
+        seed: u64,
+        worker: Option<&Worker>,
+    ) -> Result<Arc<Self>, Error> {
         let inner = Inner {
             core: Core::new(
                 config.timing(),
@@ -124,7 +129,10 @@ impl Engine {
             let text = format!("the client cannot set a timer: {error}");
             Failure::new(ErrorCode::INTERNAL, text)
         })?;
-        let runtime = Handle::current();
+        let (runtime, threads) = match worker {
+            Some(worker) => (worker.runtime().clone(), worker.threads.clone()),
+            None => (Handle::current(), Threads::of(config)?),
+        };
         let engine = Arc::new(Self {
             inner: Mutex::new(inner),
             contenders: AtomicUsize::new(0),
@@ -132,7 +140,7 @@ impl Engine {
             timer: Notify::new(),
             tasks: (runtime.runtime_flavor() == RuntimeFlavor::MultiThread).then(Tasks::default),
             runtime,
-            threads: Threads::of(config)?,
+            threads,
             keyring: Keyring::open(config)?,
             refusal: watch::Sender::new(None),
             #[cfg(target_os = "linux")]
@@ -434,7 +442,7 @@ impl Inner {
 
 /// Runs code that may call the program's own: wakers, and subscribers of the log. If that panics,
 /// the client continues.
-fn shielded(code: impl FnOnce()) {
+pub(crate) fn shielded(code: impl FnOnce()) {
     let _ = catch_unwind(AssertUnwindSafe(code));
 }
 
@@ -466,7 +474,7 @@ impl Drop for End {
 }
 
 /// Calls the core when something is due.
-async fn run_timer(engine: &Arc<Engine>, alarm: Alarm) {
+async fn run_timer(engine: &Arc<Engine>, mut alarm: Alarm) {
     loop {
         engine.enter(|inner, now| inner.core.tick(now));
         let next = {
@@ -499,7 +507,7 @@ mod tests {
     use crate::core::CallRequest;
 
     fn start() -> Arc<Engine> {
-        Engine::start(&Config::new("127.0.0.1:1").expect("valid"), 1).expect("a timer")
+        Engine::start(&Config::new("127.0.0.1:1").expect("valid"), 1, None).expect("a timer")
     }
 
     /// A caller whose waker calls the client again.

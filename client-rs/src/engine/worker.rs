@@ -1,48 +1,78 @@
 //! `Worker`: a thread with a runtime of its own, for programs that have none.
 
-use std::sync::{Mutex, PoisonError};
-use std::thread::{self, JoinHandle};
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::thread::JoinHandle;
 use std::time::Duration;
 
-use tokio::runtime::{Builder, Handle, Runtime};
-use tokio::sync::oneshot;
+use tokio::runtime::{Builder, Handle};
+use tokio::sync::{Notify, oneshot};
 
 use crate::config::Config;
 use crate::error::Error;
-use crate::threads::{Threads, no_thread};
+use crate::threads::{self, ThreadId, Threads, no_thread};
 
 /// How long the thread goes on after its client was dropped, to send the last releases.
 pub(crate) const LINGER: Duration = Duration::from_secs(1);
 /// How often the thread checks whether the last releases were sent.
 const LINGER_STEP: Duration = Duration::from_millis(1);
+/// A thread that has not ended this long after it was told to is starved.
+const JOIN_MAX: Duration = LINGER.saturating_mul(2);
 
 /// A thread with a runtime of its own. It ends when this is dropped and its tasks are done.
 #[derive(Debug)]
 pub struct Worker {
-    runtime: Handle,
+    start: Arc<Start>,
     stop: Mutex<Option<oneshot::Sender<Duration>>>,
-    thread: Mutex<Option<JoinHandle<()>>>,
+    /// With a channel that closes when the thread's work is done.
+    thread: Mutex<Option<(JoinHandle<()>, Receiver<()>)>>,
+    pub(crate) threads: Threads,
+}
+
+/// What the thread reports when it first runs. It builds its runtime itself, because tokio cannot do that
+/// on a thread that is ending.
+#[derive(Debug, Default)]
+struct Start {
+    outcome: OnceLock<Result<(Handle, ThreadId), Error>>,
+    has_outcome: Notify,
 }
 
 impl Worker {
-    /// Starts the thread, on the CPUs of these settings.
+    /// Starts the thread, on the CPUs of these settings, and does not wait for it.
     pub fn start(config: &Config) -> Result<Self, Error> {
-        let threads = Threads::of(config)?;
-        if threads.depend_on_caller() {
-            tracing::warn!("the client's thread has no CPU besides that of its real-time caller");
-        }
-        let runtime = Builder::new_current_thread().enable_all().build();
-        let runtime = runtime.map_err(|error| no_thread(&error))?;
-        let (stop, stopped) = oneshot::channel();
-        let (handle, runtime) = (runtime.handle().clone(), Owned(Some(runtime)));
-        let thread = threads.spawn("leasehold", move || runtime.run(stopped));
-        let thread = thread.map_err(|error| no_thread(&error))?;
-        Ok(Self { runtime: handle, stop: Mutex::new(Some(stop)), thread: Mutex::new(Some(thread)) })
+        let (threads, start) = (Threads::of(config)?, Arc::<Start>::default());
+        let ((stop, stopped), (running, ended)) = (oneshot::channel(), mpsc::sync_channel(0));
+        let reported = Arc::clone(&start);
+        let thread = threads.spawn("leasehold", move || {
+            run(&reported, stopped);
+            drop(running);
+        });
+        let thread = Mutex::new(Some((thread.map_err(|error| no_thread(&error))?, ended)));
+        Ok(Self { start, stop: Mutex::new(Some(stop)), thread, threads })
     }
 
-    /// The runtime, for tasks that run on the thread.
-    pub const fn runtime(&self) -> &Handle {
-        &self.runtime
+    /// Resolves when the thread runs.
+    pub(crate) async fn started(&self) -> Result<(), Error> {
+        loop {
+            if let Some(outcome) = self.start.outcome.get() {
+                return outcome.clone().map(drop);
+            }
+            self.start.has_outcome.notified().await;
+        }
+    }
+
+    fn running(&self) -> &(Handle, ThreadId) {
+        let outcome = self.start.outcome.get().and_then(|outcome| outcome.as_ref().ok());
+        outcome.expect("a client has connected on it")
+    }
+
+    pub(crate) fn id(&self) -> ThreadId {
+        self.running().1
+    }
+
+    /// The runtime, for tasks that run on the thread. It exists once a client has connected.
+    pub fn runtime(&self) -> &Handle {
+        &self.running().0
     }
 
     /// Makes the thread end once all tasks are done, or after `linger`, and does not wait for that.
@@ -54,10 +84,13 @@ impl Worker {
         }
     }
 
-    /// Waits for the thread's end, unless this is that thread. Call `stop` first.
+    /// Waits for the thread's end, unless it is starved or the caller is a thread of the library. Call
+    /// `stop` first.
     pub fn join(&self) {
         let thread = self.thread.lock().unwrap_or_else(PoisonError::into_inner).take();
-        if let Some(thread) = thread.filter(|it| it.thread().id() != thread::current().id()) {
+        if let Some((thread, ended)) = thread.filter(|_| !threads::is_ours())
+            && ended.recv_timeout(JOIN_MAX) == Err(RecvTimeoutError::Disconnected)
+        {
             let _ = thread.join();
         }
     }
@@ -69,30 +102,21 @@ impl Drop for Worker {
     }
 }
 
-/// The thread's runtime, which ends without blocking. If the thread cannot be started, it ends in the
-/// caller's runtime, where tokio forbids an ordinary drop.
-struct Owned(Option<Runtime>);
-
-impl Owned {
-    fn run(self, stopped: oneshot::Receiver<Duration>) {
-        let Some(runtime) = &self.0 else { return };
-        runtime.block_on(async {
-            let linger = stopped.await.unwrap_or(LINGER);
-            let tasks = runtime.metrics();
-            let done = async {
-                while tasks.num_alive_tasks() > 0 {
-                    tokio::time::sleep(LINGER_STEP).await;
-                }
-            };
-            let _ = tokio::time::timeout(linger, done).await;
-        });
-    }
-}
-
-impl Drop for Owned {
-    fn drop(&mut self) {
-        if let Some(runtime) = self.0.take() {
-            runtime.shutdown_background();
-        }
-    }
+fn run(start: &Start, stopped: oneshot::Receiver<Duration>) {
+    let runtime = Builder::new_current_thread().enable_all().build();
+    let running = runtime.as_ref().map(|runtime| (runtime.handle().clone(), ThreadId::current()));
+    start.outcome.get_or_init(|| running.map_err(no_thread));
+    start.has_outcome.notify_one();
+    let Ok(runtime) = runtime else { return };
+    runtime.block_on(async {
+        let linger = stopped.await.unwrap_or(LINGER);
+        let tasks = runtime.metrics();
+        let done = async {
+            while tasks.num_alive_tasks() > 0 {
+                tokio::time::sleep(LINGER_STEP).await;
+            }
+        };
+        let _ = tokio::time::timeout(linger, done).await;
+    });
+    runtime.shutdown_background();
 }

@@ -184,7 +184,7 @@ mod tests {
     /// Returns an engine with a connection that writes to `stream`: a hello and a ping so far.
     fn connected(stream: impl AsyncWrite + Send + 'static, writers: Writers) -> Arc<Engine> {
         let config = Config::new(ADDR).expect("valid").attempt_timeout(Duration::from_mins(1));
-        let engine = Engine::start(&config, 1).expect("a timer");
+        let engine = Engine::start(&config, 1, None).expect("a timer");
         let mut hello = Vec::new();
         let reply = Reply::Hello(Authority::new(vec![ADDR.to_owned()]).hello(1));
         reply.encode_frame(RequestId(1), &mut hello).expect("it fits");

@@ -145,6 +145,7 @@ impl PartitionMonitor {
         let given = self.notice.given.notified();
         if !self.is_stopping() {
             tokio::select! {
+                biased;
                 () = given => {}
                 _ = self.hold.ended() => {}
             }

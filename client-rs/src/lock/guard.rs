@@ -176,6 +176,10 @@ impl Guard {
     /// Each poll compares the hold's end with the clock. So a task that was paused beyond the end
     /// notices the loss before its next step, provided that it polls this future before the work, as
     /// `run` does.
+    ///
+    /// The task is woken at that end on any executor, even if the library's thread is stuck. Outside
+    /// tokio, a helper thread on the task's own CPUs does that. The exception is a task that spins with
+    /// `SCHED_FIFO`, if the library may not give the helper a higher priority: check `remaining` there.
     pub fn lost(&self) -> impl Future<Output = LossCause> + Send + 'static {
         self.monitor.lost()
     }

@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use futures_core::Stream;
 use leasehold_protocol::ids::{Mode, Token};
-use tokio::runtime::Handle;
 
 use crate::clock::{BootTime, sleep_for};
 use crate::core::{Held, HoldCell, HoldState, LossCause};
 use crate::stream::{Step, Steps, impl_next};
+use crate::timer::sleep;
 
 /// What is known about a hold. It can be cloned and given to other tasks; it keeps nothing alive.
 #[derive(Clone, Debug)]
@@ -105,7 +105,7 @@ impl HoldMonitor {
     /// Waits for the next change. Returns false if the hold is over.
     ///
     /// The end is noticed without a message from the client, whose runtime may no longer run: each
-    /// poll looks at the clock, and a timer of the caller's runtime triggers a poll at the end.
+    /// poll looks at the clock, and a timer of the caller's own triggers a poll at the end.
     pub(crate) async fn goes_on(&mut self) -> bool {
         let Self { cell, noticed } = self;
         loop {
@@ -131,14 +131,6 @@ impl HoldMonitor {
                 return goes_on;
             }
         }
-    }
-}
-
-/// Outside a tokio runtime there is no timer, so only the client's messages wake the caller.
-async fn sleep(duration: Duration) {
-    match Handle::try_current() {
-        Ok(_) => tokio::time::sleep(duration).await,
-        Err(_) => pending().await,
     }
 }
 

@@ -112,6 +112,7 @@ impl Listener {
     /// Waits for the next item of the watch.
     async fn listen(&mut self) -> Result<Found, Error> {
         let item = tokio::select! {
+            biased;
             item = self.watch.next() => item,
             _ = self.hold.ended() => return Ok(Found::Over),
         };
@@ -134,6 +135,7 @@ impl Listener {
         let Some(lease) = self.subject.lease else { return Ok(Found::Over) };
         let before = LeaseId(lease.0 - 1);
         let read = tokio::select! {
+            biased;
             read = self.client.get(self.subject.key.clone()).holders_after(before) => read?,
             _ = self.hold.ended() => return Ok(Found::Over),
         };

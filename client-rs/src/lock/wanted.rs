@@ -5,7 +5,7 @@
 //! of them.
 
 use std::future::{Future, poll_fn};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::event::{EndReason, EventKind};
 use leasehold_protocol::ids::{LeaseId, Revision, Token};
 use leasehold_protocol::reply::KeyInfo;
-use tokio::sync::watch::{Receiver, Sender, channel};
+use tokio::sync::Notify;
 
 use super::monitor::HoldMonitor;
 use crate::client::{Client, ClientInner, runtime_ended};
@@ -25,12 +25,43 @@ use crate::watch::{Watch, WatchItem};
 /// Pause before a read is repeated that the cluster could not answer.
 const READ_PAUSE: Duration = Duration::from_millis(200);
 
-/// `Ok` if the lock is wanted; `None` while the tasks listen.
-type Outcome = Option<Result<(), Error>>;
+/// The first outcome of any task. Waiting on tokio's `watch` would panic while the thread ends.
+#[derive(Debug, Default)]
+struct Outcome {
+    /// `Ok` if the lock is wanted.
+    first: OnceLock<Result<(), Error>>,
+    decided: Notify,
+}
+
+impl Outcome {
+    fn decide(&self, outcome: impl FnOnce() -> Result<(), Error>) {
+        self.first.get_or_init(outcome);
+        self.decided.notify_waiters();
+    }
+
+    async fn wait(&self) -> Result<(), Error> {
+        loop {
+            let decided = self.decided.notified();
+            if let Some(first) = self.first.get() {
+                return first.clone();
+            }
+            decided.await;
+        }
+    }
+}
+
+/// A task's share of the outcome. If the task is dropped with its runtime, that is the outcome.
+struct Vote(Arc<Outcome>);
+
+impl Drop for Vote {
+    fn drop(&mut self) {
+        self.0.decide(|| Err(runtime_ended().into()));
+    }
+}
 
 /// The guard's end of the tasks.
 #[derive(Debug)]
-pub(super) struct Wanted(Receiver<Outcome>);
+pub(super) struct Wanted(Arc<Outcome>);
 
 impl Wanted {
     /// Starts a task for each key of a hold.
@@ -40,19 +71,19 @@ impl Wanted {
         hold: &HoldMonitor,
         keys: impl IntoIterator<Item = &'a [u8]>,
     ) -> Self {
-        let (sender, receiver) = channel(None);
+        let outcome = Arc::<Outcome>::default();
         let engine = &client.engine;
         for key in keys {
             let client = Client { inner: Arc::clone(client) };
             let listener = Listener { client, op, key: key.to_vec(), token: hold.token() };
-            engine.spawn_apart(listener.run(hold.clone(), sender.clone()));
+            engine.spawn_apart(listener.run(hold.clone(), Vote(Arc::clone(&outcome))));
         }
-        Self(receiver)
+        Self(outcome)
     }
 
-    /// Returns whether there is an outcome, or no task is left. This is one atomic load.
+    /// Returns whether there is an outcome. This is one atomic load.
     pub(super) fn is_decided(&self) -> bool {
-        self.0.has_changed().unwrap_or(true)
+        self.0.first.get().is_some()
     }
 
     /// Waits for the outcome. The hold's end takes precedence, and needs no task to be noticed.
@@ -60,15 +91,12 @@ impl Wanted {
         &self,
         hold: HoldMonitor,
     ) -> impl Future<Output = Result<(), Error>> + Send + use<> {
-        let mut receiver = self.0.clone();
+        let outcome = Arc::clone(&self.0);
         async move {
             tokio::select! {
                 biased;
                 error = end_of(&hold) => Err(error),
-                outcome = receiver.wait_for(Option::is_some) => {
-                    let outcome = outcome.ok().and_then(|outcome| outcome.clone());
-                    outcome.unwrap_or_else(|| Err(runtime_ended().into()))
-                }
+                outcome = outcome.wait() => outcome,
             }
         }
     }
@@ -94,17 +122,14 @@ struct Listener {
 }
 
 impl Listener {
-    async fn run(self, hold: HoldMonitor, sender: Sender<Outcome>) {
-        let mut others = sender.subscribe();
+    async fn run(self, hold: HoldMonitor, vote: Vote) {
         let outcome = tokio::select! {
             biased;
-            _ = others.wait_for(Option::is_some) => return,
+            _ = vote.0.wait() => return,
             error = end_of(&hold) => Err(error),
             outcome = self.until_wanted() => outcome,
         };
-        sender.send_modify(|first| {
-            first.get_or_insert(outcome);
-        });
+        vote.0.decide(|| outcome);
     }
 
     async fn until_wanted(&self) -> Result<(), Error> {
@@ -174,7 +199,7 @@ impl Listener {
     }
 }
 
-fn in_event(holder: LeaseId, event: &EventKind) -> Outcome {
+fn in_event(holder: LeaseId, event: &EventKind) -> Option<Result<(), Error>> {
     match event {
         EventKind::Queued { .. } => Some(Ok(())),
         EventKind::YieldAsked { lease, .. } if *lease == holder => Some(Ok(())),

@@ -25,10 +25,10 @@ pub(crate) struct Reporter {
 impl Reporter {
     /// Returns `None` unless this process has inherited the socket of a guard.
     pub(crate) fn find(config: &Config) -> Option<Self> {
-        let Some(socket) = inherited(&std::env::var(VARIABLE).ok()?) else {
-            tracing::warn!(
-                "{VARIABLE} names no usable socket: after a crash, locks pass on with the TTL"
-            );
+        let named = std::env::var(VARIABLE).ok().filter(|named| !named.is_empty())?;
+        let Some(socket) = inherited(&named) else {
+            let text = "names no usable socket: after a crash, locks pass on with the TTL";
+            crate::engine::shielded(|| tracing::warn!("{VARIABLE} {text}"));
             return None;
         };
         Some(Self { socket, destination: Destination::of(config) })

@@ -1,17 +1,33 @@
 //! Outside Linux, threads stay as the system starts them.
 
-pub(super) const fn process_cpus() -> Vec<usize> {
-    Vec::new()
+use std::thread::JoinHandle;
+
+use super::Refused;
+use super::placement::{Layout, Place, Plan};
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ThreadId;
+
+impl ThreadId {
+    pub(crate) const fn current() -> Self {
+        Self
+    }
 }
 
-pub(super) const fn own_cpus() -> Vec<usize> {
-    Vec::new()
+pub(super) fn layout() -> Layout {
+    Layout::default()
 }
 
-pub(super) const fn move_to(_: &[usize]) {}
-
-pub(super) const fn is_real_time() -> bool {
-    false
+pub(super) fn place_of(_: ThreadId) -> Place {
+    Place::default()
 }
 
-pub(super) const fn use_ordinary_policy() {}
+pub(super) fn reach_of(_: ThreadId) -> Place {
+    Place::default()
+}
+
+pub(super) fn apply(_: &Plan, _: &JoinHandle<()>) -> Refused {
+    Refused::default()
+}
+
+pub(super) const fn apply_here(_: &Plan) {}

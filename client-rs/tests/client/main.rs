@@ -4,6 +4,7 @@ mod api;
 mod blocked;
 mod cluster;
 mod detached;
+mod ending;
 mod executors;
 mod group;
 mod hot_loop;
@@ -12,6 +13,7 @@ mod min_hold;
 mod package;
 mod rotation;
 mod run;
+mod stuck;
 mod testing;
 mod wanted;
 

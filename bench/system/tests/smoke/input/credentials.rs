@@ -144,3 +144,47 @@ fn the_metric_and_the_warning_follow_the_first_end_in_the_chain() {
     let shown = exits(0, show.args(["cert", "show"]).arg(keys.path("node.pem")));
     assert_has(&shown, "first to expire: CN=between");
 }
+
+/// What `openssl x509 -req` signs without extensions.
+const VERSION_1: &str = "-----BEGIN CERTIFICATE-----
+MIHEMHgCAQEwBQYDK2VwMA4xDDAKBgNVBAMMA29sZDAgFw0yNjEyMzEwNzQwNDla
+GA8yMTkxMDQxMDA3NDA0OVowDjEMMAoGA1UEAwwDb2xkMCowBQYDK2VwAyEAr/+t
+xNiTsqBQqN9ZKqHyBGU7QbLtUUdSaWU1zJhtSI0wBQYDK2VwA0EAwUgC/tDEiRkr
+RHPI5KrnsBYrSL+PDZi70rCbsDY5tqyavbcJga+sq70egPShCCvlWlGWFB/P91++
+TCyou4HEBA==
+-----END CERTIFICATE-----
+";
+
+#[test]
+fn a_certificate_of_version_1_is_named_by_every_program() {
+    let keys = Keys::temporary("leasehold").unwrap();
+    write_private(&keys.path("old.pem"), VERSION_1);
+    let node = "leaseholdd check-config --node-id 1 --data-dir data --tls-ca ca.pem";
+    for line in [
+        format!("{node} --tls-cert old.pem --tls-key node-key.pem"),
+        "leasehold --endpoints 127.0.0.1:1 ping --ca ca.pem --cert old.pem --cert-key node-key.pem"
+            .into(),
+        "leasehold-grpc --listen 127.0.0.1:0 --tls-cert old.pem --tls-key node-key.pem".into(),
+    ] {
+        let (program, arguments) = line.split_once(' ').unwrap();
+        let mut command = Command::new(binary(program).unwrap());
+        let text = exits(2, command.args(arguments.split(' ')).current_dir(keys.path("")));
+        assert_has(&text, "old.pem: the certificate has version 1; it needs version 3");
+        assert!(!text.contains("node-key.pem"), "{text}");
+    }
+}
+
+#[test]
+fn an_empty_variable_counts_as_unset() {
+    let _slot = process::beside_others();
+    let cluster = Cluster::start(single()).unwrap();
+    let names =
+        "CLUSTER CA CERT CERT_KEY ACCESS_TOKEN_FILE SECRET_FILE CPUS THREAD_PRIORITY SCHEDULING";
+    let empty = || names.split(' ').map(|name| (format!("LEASEHOLD_{name}"), ""));
+    exits(0, cluster.command_line().unwrap().envs(empty()).args(["lock", "k", "--", "true"]));
+
+    // The gateway finds fault with this flag only after it has accepted the variables.
+    let mut gateway = Command::new(binary("leasehold-grpc").unwrap());
+    gateway.envs(empty()).env("LEASEHOLD_ENDPOINTS", "").args(["--listen", "no-port"]);
+    assert_has(&exits(2, &mut gateway), "cannot listen on no-port");
+}

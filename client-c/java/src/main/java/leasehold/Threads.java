@@ -25,6 +25,8 @@ final class Threads {
     static final long IDLE_SECONDS = 5;
 
     private static final long PAUSE_NANOS = TimeUnit.MILLISECONDS.toNanos(20);
+    /** Placing takes microseconds, unless the machine is overloaded. */
+    private static final long PLACING_MILLIS_MAX = 100;
     /** Null on Java 17. */
     private static final MethodHandle IS_VIRTUAL = findIsVirtual();
 
@@ -38,10 +40,38 @@ final class Threads {
 
     /** Makes threads that run where the client's thread does, even if a pinned thread starts them. */
     static ThreadFactory placed(String name, long client) {
-        return task -> daemon(name, () -> {
+        return task -> new Placed(name, client, task);
+    }
+
+    /** Java cannot place another thread, so the starter leaves its CPU to this one for a moment. */
+    private static final class Placed extends Thread {
+        private final CountDownLatch isPlaced = new CountDownLatch(1);
+        private final long client;
+
+        Placed(String name, long client, Runnable task) {
+            super(null, task, name, 0, false);
+            setDaemon(true);
+            this.client = client;
+        }
+
+        @Override
+        public void start() {
+            super.start();
+            try {
+                isPlaced.await(PLACING_MILLIS_MAX, TimeUnit.MILLISECONDS);
+            } catch (InterruptedException e) {
+                Thread.currentThread().interrupt();
+            } catch (VirtualMachineError e) {
+                // The thread runs, so its pool must not count it as failed.
+            }
+        }
+
+        @Override
+        public void run() {
             Native.placeThread(client);
-            task.run();
-        });
+            isPlaced.countDown();
+            super.run();
+        }
     }
 
     /** Returns a pool that rejects a task if all its threads are busy. */
