@@ -6,6 +6,7 @@ PROFILE ?= capi
 PREFIX ?= /usr/local
 LIBDIR ?= $(PREFIX)/lib
 INCLUDEDIR ?= $(PREFIX)/include
+DATADIR ?= $(PREFIX)/share
 CARGO_TARGET_DIR ?= ../target
 
 VERSION := $(shell sed -n 's/^.define LEASEHOLD_VERSION "\(.*\)"/\1/p' include/leasehold.h)
@@ -13,7 +14,7 @@ SONAME := $(shell sed -n 's/^const SONAME.*"\(.*\)";/\1/p' build.rs)
 # Cargo's directory for the profile `dev` has another name.
 BUILT := $(CARGO_TARGET_DIR)/$(PROFILE:dev=debug)
 FILL_IN = sed -e 's|@PREFIX@|$(PREFIX)|' -e 's|@LIBDIR@|$(LIBDIR)|' -e 's|@INCLUDEDIR@|$(INCLUDEDIR)|' \
-	-e 's|@VERSION@|$(VERSION)|' -e 's|@SONAME@|$(SONAME)|' \
+	-e 's|@DATADIR@|$(DATADIR)|' -e 's|@VERSION@|$(VERSION)|' -e 's|@SONAME@|$(SONAME)|' \
 	-e 's|@INCLUDE_FROM_LIB@|$(shell realpath -sm --relative-to=$(LIBDIR) $(INCLUDEDIR))|'
 
 .PHONY: build install python
@@ -26,7 +27,8 @@ install: build
 	install -m 755 $(BUILT)/libleasehold_c.so $(DESTDIR)$(LIBDIR)/libleasehold.so.$(VERSION)
 	ln -sf libleasehold.so.$(VERSION) $(DESTDIR)$(LIBDIR)/$(SONAME)
 	ln -sf $(SONAME) $(DESTDIR)$(LIBDIR)/libleasehold.so
-	install -m 644 $(BUILT)/libleasehold_c.a $(DESTDIR)$(LIBDIR)/libleasehold.a
+	./static-library.sh $(BUILT)/libleasehold_c.a $(DESTDIR)$(LIBDIR)/libleasehold.a
+	install -D -m 644 tsan.supp $(DESTDIR)$(DATADIR)/libleasehold/tsan.supp
 	install -m 644 include/leasehold.h include/leasehold.hpp $(DESTDIR)$(INCLUDEDIR)
 	$(FILL_IN) leasehold.pc.in > $(DESTDIR)$(LIBDIR)/pkgconfig/leasehold.pc
 	for name in leasehold-config leasehold-config-version; do \

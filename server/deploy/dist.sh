@@ -98,7 +98,7 @@ licences() {
 
 # staged_install DIRECTORY TARGET VARIABLE...: runs a Makefile's installation on the stripped files.
 staged_install() {
-    make -s -C "$1" "${@:2}" CARGO=true BUILT="$stage/built" CLI="$stages/$host/built/leasehold"
+    make -s -C "$1" "${@:2}" CARGO=true BINUTILS="$tools" BUILT="$stage/built" CLI="$stages/$host/built/leasehold"
 }
 
 # install_shim DIR: adds Java's JNI shim to the C library, if the jar was built.
@@ -157,7 +157,7 @@ packages() {
         usr/share/leasehold/leasehold.proto
     package "$format" cli leasehold usr/bin/leasehold usr/share/{doc/leasehold,man,bash-completion,zsh,fish}
     package "$format" library "$3" "$lib/libleasehold.so.* $lib/libleasehold_jni*"
-    package "$format" headers "$4" usr/include "$lib"/{libleasehold.so,libleasehold.a,pkgconfig,cmake}
+    package "$format" headers "$4" usr/include usr/share/libleasehold "$lib"/{libleasehold.so,libleasehold.a,pkgconfig,cmake}
 }
 
 # The other machine only leaves its libraries for the jar, which this one then builds.
