@@ -22,7 +22,7 @@ TEST = $(CARGO) test --locked $(WORKSPACE) --no-fail-fast
 tier = $(TEST) --tests --config 'target."cfg(unix)".runner = ["$(CURDIR)/.ci/tier", "$(1)"]'
 
 .PHONY: help build install install-programs demo dev test test-all test-epoll test-compute test-slow test-system \
-	test-external test-alone test-newest test-kafka test-maxima test-monoio optimised upgrade previous-release lint deny advisories oldest-rust verify fix bench release \
+	test-external test-alone test-newest test-kafka test-maxima test-layouts test-kernel test-monoio optimised upgrade previous-release lint deny advisories oldest-rust verify fix bench release \
 	peers compare sick network costs takeover torture sim mutants hostile s3 docs api-docs clean dist test-dist shipped bench-programs \
 	bench-peers bench-c instructions
 
@@ -93,7 +93,7 @@ test: build ## Runs the quick tests, which need no root.
 
 test-all: ## Runs all tests. Some need root or further programs, and are skipped without them.
 	$(MAKE) -k test test-epoll test-compute test-system test-slow test-external test-alone upgrade \
-		test-newest test-kafka test-maxima FEATURES=leasehold-system/s3
+		test-newest test-kafka test-maxima test-layouts FEATURES=leasehold-system/s3
 
 test-epoll: build ## Repeats the quick tests of real nodes without io_uring, as in a container.
 	target/debug/without-io-uring $(TEST) --test smoke --test process --test wal
@@ -119,6 +119,12 @@ test-kafka: optimised ## Runs the Kafka example under faults, beside a real brok
 
 test-maxima: optimised ## Passes the largest steps that the limits allow through every consumer.
 	$(OPTIMISED) $(call tier,maxima) -- --test-threads 1
+
+test-layouts: optimised ## Holds locks beside spinning threads, with every policy and order of pinning; needs root.
+	$(OPTIMISED) $(call tier,layouts) -- --test-threads 1 --nocapture
+
+test-kernel: optimised ## Runs a cluster and clients on Debian's oldest kernel, with isolated CPUs; needs QEMU and BusyBox.
+	client-c/tests/kernel/run.sh
 
 # The harness limits how many run at once. Those that need the whole machine wait until the end, each in a thread.
 test-system: optimised ## Runs real clusters under load and faults, and beside other systems.

@@ -64,6 +64,7 @@ int main(int argc, char **argv) {
 
     options.patient = 1; /* A standby stays one through outages and pauses. */
     options.progress_timeout_ms = PROGRESS_MS;
+    fputs("standing by\n", stderr);
     while (!leasehold_acquire(session, "trading/leader", LEASEHOLD_FOREVER, &options, &leadership, &error)) {
         lead(leadership);
         leasehold_release(leadership, 0, NULL);

@@ -1,0 +1,124 @@
+//! The library as a guest in a process: at its end, in a sandbox, under a sanitizer, and linked statically.
+
+use std::path::PathBuf;
+use std::process::{Command, Output};
+
+use leasehold_harness::cluster::{Cluster, Spec};
+use leasehold_harness::command::{Printed as _, Run as _};
+use leasehold_harness::deny::kill_on_scheduling_calls;
+use leasehold_harness::process::beside_others;
+
+use crate::support::{
+    Build, build, command, compiler, installed, is_installed, lib_dir, package_dir, pkg_config,
+    run, skipped, work_dir,
+};
+
+fn source(name: &str) -> PathBuf {
+    package_dir().join("tests/c").join(name)
+}
+
+fn node() -> Cluster {
+    Cluster::start(Spec { nodes: 1, ..Spec::default() }).expect("it starts")
+}
+
+/// Runs a program beside a node. It must print no error, and leave none of these keys taken.
+fn ends_cleanly(name: &str, build_as: Build, keys: &[&str]) -> Output {
+    let program = build(&source(name), build_as);
+    let _slot = beside_others();
+    let node = node();
+    let output = run(command(&program).arg(node.endpoint_list()));
+    assert_eq!(output.stderr(), "");
+    for key in keys {
+        assert!(node.cli(&["lock", "--try", key, "--", "true"]).status.success(), "{key} is taken");
+    }
+    output
+}
+
+#[test]
+fn every_call_works_while_a_thread_or_the_process_ends() {
+    let output = ends_cleanly("ending.c", Build::CShared, &["thread", "handler", "destructor"]);
+    assert_eq!(output.stdout(), "ended\n");
+}
+
+#[test]
+#[ignore = "external"]
+fn globals_and_thread_locals_of_cpp_release_their_locks() {
+    if is_installed("g++") {
+        ends_cleanly("globals.cpp", Build::CppStatic, &["global", "thread-local"]);
+        ends_cleanly("ending.c", Build::CppStatic, &["thread", "handler", "destructor"]);
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_loss_is_reported_without_the_clients_thread() {
+    ends_cleanly("unattended.c", Build::CShared, &[]);
+}
+
+#[test]
+#[ignore = "external"]
+fn programs_survive_a_filter_that_kills_for_scheduling_calls() {
+    if !is_installed("chrt") {
+        return;
+    }
+    let program = build(&source("ending.c"), Build::CShared);
+    let _slot = beside_others();
+    let node = node();
+    // A name, so that threads for look-ups start too.
+    let address = node.endpoint_list().replace("127.0.0.1", "localhost");
+    let with_policy = |policy, priority| {
+        // The programs inherit this thread's policy, as they would systemd's `CPUSchedulingPolicy`.
+        let thread = rustix::thread::gettid().as_raw_pid().to_string();
+        if !Command::new("chrt").args([policy, "--pid", priority, &thread]).run().status.success() {
+            return skipped(&format!("chrt {policy} is not allowed"));
+        }
+        let (mut c, mut lock) = (command(&program), node.command_line().expect("built"));
+        c.arg(&address);
+        lock.args(["lock", "--endpoints", &address, "k", "--", "true"]);
+        for mut command in [c, lock] {
+            kill_on_scheduling_calls(&mut command);
+            run(&mut command);
+        }
+    };
+    for (policy, priority) in [("--batch", "0"), ("--idle", "0"), ("--fifo", "1"), ("--rr", "1")] {
+        std::thread::scope(|scope| drop(scope.spawn(|| with_policy(policy, priority))));
+    }
+}
+
+#[test]
+#[ignore = "external"]
+fn the_thread_sanitizer_is_silent_with_the_suppressions() {
+    let program = work_dir().join("threads-tsan");
+    let mut gcc = compiler(Build::CShared);
+    gcc.arg("-fsanitize=thread").arg(source("threads.c")).args(["-x", "none", "-o"]).arg(&program);
+    run(gcc.arg("-L").arg(lib_dir()).arg("-lleasehold"));
+    let file = pkg_config(&["--variable=tsan_suppressions"]).concat();
+    // Only some versions of pkg-config put the staging directory before a variable.
+    let file = file.trim_start_matches(installed().to_str().expect("UTF-8"));
+    let _slot = beside_others();
+    let node = node();
+    let sanitized = |options: String| {
+        // Older sanitizers cannot cope with the address randomisation of newer kernels.
+        let mut setarch = command("setarch".as_ref());
+        setarch.arg("-R").arg(&program).arg(node.endpoint_list()).env("TSAN_OPTIONS", options).run()
+    };
+    let quiet = sanitized(format!("suppressions={}{file}", installed().display()));
+    assert!(quiet.status.success() && quiet.stderr.is_empty(), "{}", quiet.text());
+    assert!(sanitized("halt_on_error=1".to_owned()).stderr().contains("data race"));
+}
+
+#[test]
+fn the_static_library_defines_only_its_own_names() {
+    let names = |flag, file| {
+        let mut nm = Command::new("nm");
+        let listed =
+            run(nm.args([flag, "--defined-only", "-j"]).arg(lib_dir().join(file))).stdout();
+        listed.lines().filter(|line| !line.ends_with(':')).map(str::to_owned).collect::<Vec<_>>()
+    };
+    assert_eq!(names("--extern-only", "libleasehold.a"), names("--dynamic", "libleasehold.so"));
+
+    let (mut gcc, program) = (compiler(Build::CShared), work_dir().join("libm"));
+    gcc.arg(source("libm.c")).args(["-x", "none"]).arg(lib_dir().join("libleasehold.a"));
+    run(gcc.args(["-lm", "-ldl", "-o"]).arg(&program));
+    run(&mut Command::new(program));
+}
