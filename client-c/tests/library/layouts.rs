@@ -42,7 +42,11 @@ impl Machine {
         taskset.args(["-c", &given.join(","), "chrt", &format!("--{start}"), priority]);
         taskset.arg(&self.program).arg(format!("{}?{options}", self.cluster.endpoint_list()));
         taskset.args([&TTL.as_millis().to_string(), order, hot, &given[cpus - 1], &given[0]]);
-        taskset.succeeds().stdout()
+        let result = taskset.succeeds().stdout();
+        // The open's limit is half the TTL, and a stall of a further quarter is excused.
+        let ms: u128 = result.split(' ').nth(2).and_then(|ms| ms.parse().ok()).expect("a time");
+        assert!(ms < (TTL * 3 / 4).as_millis(), "{taskset:?}: {result}");
+        result
     }
 
     /// Fails unless each layout keeps its lock, or `shares_cpu` has warned of the loss and `may_lose`.
@@ -97,8 +101,6 @@ fn an_open_ends_at_its_limit_although_the_librarys_thread_is_starved() {
         let layout = Layout { cpus: 2, start: "other", order: "spin-open", hot: "fifo" };
         let result = machine.run(layout, &starving);
         assert!(result.starts_with("refused") && result.contains("has not run yet"), "{result}");
-        let ms: u128 = result.split(' ').nth(2).and_then(|ms| ms.parse().ok()).expect("a time");
-        assert!(ms < TTL.as_millis(), "{result}");
     });
 }
 
