@@ -30,6 +30,7 @@ async fn trade() -> Result<(), Box<dyn Error>> {
         return Err("the library's thread needs another CPU: set LEASEHOLD_CPUS".into());
     }
     let (session, election) = (client.session(TTL)?, client.election("trading/leader"));
+    eprintln!("standing by");
     loop {
         let campaign = election.campaign(&session, "glommio").patient().progress_timeout(PROGRESS);
         lead(&campaign.await?);
