@@ -12,6 +12,8 @@ use rustix::thread::{CpuSet, sched_getaffinity};
 use crate::support::{Build, build, command, is_installed, package_dir, skipped};
 
 const TTL: Duration = Duration::from_secs(1);
+/// The kernel's reserve comes once a second, and a renewal may need two turns.
+const RESERVE_TTL: Duration = Duration::from_secs(4);
 const POLICIES: [&str; 5] = ["other", "batch", "idle", "fifo", "rr"];
 
 /// A program's threads.
@@ -35,26 +37,34 @@ struct Machine {
 }
 
 impl Machine {
-    fn run(&self, Layout { cpus, start, order, hot }: Layout, options: &str) -> String {
+    fn run(&self, layout: Layout, ttl: Duration, options: &str) -> String {
+        let Layout { cpus, start, order, hot } = layout;
         let given: Vec<_> = self.cpus[2 - cpus..].iter().map(usize::to_string).collect();
         let priority = if matches!(start, "fifo" | "rr") { "10" } else { "0" };
         let mut taskset = command("taskset".as_ref());
         taskset.args(["-c", &given.join(","), "chrt", &format!("--{start}"), priority]);
         taskset.arg(&self.program).arg(format!("{}?{options}", self.cluster.endpoint_list()));
-        taskset.args([&TTL.as_millis().to_string(), order, hot, &given[cpus - 1], &given[0]]);
+        taskset.args([&ttl.as_millis().to_string(), order, hot, &given[cpus - 1], &given[0]]);
         let result = taskset.succeeds().stdout();
         // The open's limit is half the TTL, and a stall of a further quarter is excused.
         let ms: u128 = result.split(' ').nth(2).and_then(|ms| ms.parse().ok()).expect("a time");
-        assert!(ms < (TTL * 3 / 4).as_millis(), "{taskset:?}: {result}");
+        assert!(ms < (ttl * 3 / 4).as_millis(), "{taskset:?}: {result}");
         result
     }
 
-    /// Fails unless each layout keeps its lock, or `shares_cpu` has warned of the loss and `may_lose`.
-    fn keeps(&self, layouts: &[Layout], may_lose: impl Fn(&Layout) -> bool) {
+    /// Fails unless each layout keeps its lock. Where `needs_reserve`, `shares_cpu` must warn, and the lock
+    /// must be kept if the kernel reserves time for ordinary threads.
+    fn keeps(&self, layouts: &[Layout], needs_reserve: impl Fn(&Layout) -> bool) {
+        let limit = std::fs::read_to_string("/proc/sys/kernel/sched_rt_runtime_us").expect("Linux");
         let fails = |layout: &&Layout| {
-            let result = self.run(**layout, "");
+            let (ttl, expected) = match (needs_reserve(layout), limit.trim()) {
+                (false, _) => (TTL, "apart, kept"),
+                (true, "-1") => (TTL, "shared"),
+                (true, _) => (RESERVE_TTL, "shared, kept"),
+            };
+            let result = self.run(**layout, ttl, "");
             print!("{layout:?}: {result}");
-            !(result.ends_with("apart, kept\n") || may_lose(layout) && result.contains("shared"))
+            !result.contains(expected)
         };
         let failed: Vec<_> = layouts.iter().filter(fails).collect();
         assert!(failed.is_empty(), "{failed:#?}");
@@ -99,14 +109,14 @@ fn an_open_ends_at_its_limit_although_the_librarys_thread_is_starved() {
         // Behind the spinner and with a real-time policy, that thread gets no time at all.
         let starving = format!("cpus={}&thread-priority=1", machine.cpus[1]);
         let layout = Layout { cpus: 2, start: "other", order: "spin-open", hot: "fifo" };
-        let result = machine.run(layout, &starving);
+        let result = machine.run(layout, TTL, &starving);
         assert!(result.starts_with("refused") && result.contains("has not run yet"), "{result}");
     });
 }
 
 #[test]
 #[ignore = "layouts"]
-fn every_layout_keeps_its_lock_or_is_warned_of() {
+fn every_layout_keeps_its_lock() {
     let mut layouts = Vec::new();
     for (cpus, hot) in [1, 2].into_iter().flat_map(|cpus| POLICIES.map(|hot| (cpus, hot))) {
         // The hot thread alone has the policy, or the whole process.
@@ -119,8 +129,8 @@ fn every_layout_keeps_its_lock_or_is_warned_of() {
     // There the program's own main thread would be starved before it could open.
     layouts.retain(|it| !(it.cpus == 1 && is_real_time(it) && it.order == "spin-open"));
     // An ordinary thread opens on the only CPU, so nothing shows that a real-time one will follow.
-    let may_lose = |it: &Layout| {
+    let needs_reserve = |it: &Layout| {
         it.cpus == 1 && is_real_time(it) && it.start == "other" && it.order != "pin-open"
     };
-    on_two_cpus(|machine| machine.keeps(&layouts, may_lose));
+    on_two_cpus(|machine| machine.keeps(&layouts, needs_reserve));
 }

@@ -118,15 +118,22 @@ impl Layout {
 
     /// Returns policies, the best first.
     fn safe_policies(&self, shares_only_cpu: bool) -> Vec<Policy> {
-        match self.creator.policy {
-            Policy::Fifo(priority) if shares_only_cpu && priority < PRIORITY_MAX => {
-                vec![Policy::Fifo(priority + 1), Policy::Ordinary]
-            }
+        let own = self.creator.policy;
+        let keeps_own = match own {
             // Such threads take turns, and would give an ordinary thread none.
-            policy @ Policy::RoundRobin(_) => vec![policy],
+            Policy::RoundRobin(_) => true,
+            // Real-time threads run on every CPU, and the creator has got ahead of them.
+            Policy::Fifo(_) => self.start.cpus.is_subset(&self.taken),
+            Policy::Deadline => false,
             // What the whole process was given starves no thread of it.
-            policy if policy == self.start.policy && !policy.is_real_time() => vec![policy],
-            _ => vec![Policy::Ordinary],
+            _ => own == self.start.policy,
+        };
+        let usual = if keeps_own { own } else { Policy::Ordinary };
+        match own {
+            Policy::Fifo(priority) if shares_only_cpu && priority < PRIORITY_MAX => {
+                vec![Policy::Fifo(priority + 1), usual]
+            }
+            _ => vec![usual],
         }
     }
 }

@@ -28,6 +28,11 @@ const TABLE: &str = "
     1 other    | 1 rr10     | reset                |        | rr10
     1 fifo10   | 1 fifo10   | sandbox              |        | fifo11 other
     1 fifo99   | 1 fifo99   |                      |        | other
+    # No CPU has time for an ordinary thread, so the creator's priority stays.
+    01 other   | 0 fifo50   | taken=01             | 01     |
+    01 fifo50  | 01 fifo50  | taken=01             |        |
+    01 other   | 0 fifo50   | taken=01 reset       | 01     | fifo50
+    1 other    | 1 fifo50   | taken=1              |        | fifo51
     # Isolated CPUs come last, and there the creator's and the taken ones.
     012 other  | 012 other  | isolated=23          | 01 01  |
     012 other  | 2 fifo10   | isolated=23          | 01 01 01 012 | other
