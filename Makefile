@@ -23,7 +23,7 @@ tier = $(TEST) --tests --config 'target."cfg(unix)".runner = ["$(CURDIR)/.ci/tie
 
 .PHONY: help build install install-programs demo dev test test-all test-epoll test-compute test-slow test-system \
 	test-external test-alone test-newest test-kafka test-maxima test-layouts test-kernel test-monoio optimised upgrade previous-release lint deny advisories oldest-rust verify fix bench release \
-	peers compare sick network costs takeover torture sim mutants hostile s3 docs api-docs clean dist test-dist shipped bench-programs \
+	peers compare storage sick network costs takeover torture sim mutants hostile s3 docs api-docs clean dist test-dist shipped bench-programs \
 	bench-peers bench-c instructions
 
 help: ## Lists the targets.
@@ -217,6 +217,11 @@ compare: release ## Runs Leasehold beside them, and updates docs/reference/bench
 	$(MAKE) bench-programs
 	PATH="$(abspath $(PEERS))/bin:$$PATH" target/release/bench compare --json target/compare.json \
 		$(or $(ARGS),--rounds 3 --repeats-max 10 --page docs/reference/benchmarks.md)
+
+storage: release ## Measures latency on each kind of storage beside etcd, and updates that page unless ARGS is set; needs root and FUSE.
+	$(MAKE) bench-peers
+	PATH="$(abspath $(PEERS))/bin:$$PATH" target/release/bench storage --json target/storage.json \
+		$(or $(ARGS),--page docs/reference/benchmarks.md)
 
 sick: release ## Measures latency under each sickness of the leader beside etcd, and updates that page unless ARGS is set; needs root.
 	$(MAKE) bench-peers

@@ -12,6 +12,7 @@ pub mod network;
 pub mod page;
 pub mod probe;
 pub mod stats;
+pub mod storage;
 mod svg;
 pub mod syscalls;
 pub mod takeover;

@@ -10,6 +10,7 @@ pub mod doctor;
 pub mod error;
 pub mod exit;
 pub mod health;
+pub mod heap;
 pub mod identity;
 pub mod lease;
 pub mod member;

@@ -9,13 +9,12 @@ use leasehold_server::cli::{self, Action, Failure};
 use leasehold_server::config::Config;
 use leasehold_server::error::NodeError;
 use leasehold_server::exit::Exit;
+use leasehold_server::heap::Heap;
 use leasehold_server::shutdown::Shutdown;
 use leasehold_server::{doctor, node, restore, threads, trace};
 
-/// mimalloc, because most allocations of a request are small and freed on the same core within a
-/// millisecond.
 #[global_allocator]
-static ALLOCATOR: Counting<mimalloc::MiMalloc> = Counting(mimalloc::MiMalloc);
+static ALLOCATOR: Counting<Heap> = Counting(Heap);
 
 fn main() -> ExitCode {
     leasehold_log::install();

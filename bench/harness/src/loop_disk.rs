@@ -25,12 +25,7 @@ impl LoopDisk {
     /// Creates `dir` as an empty file system, with its image beside it. Needs root, `mkfs.ext4` and
     /// `mount`.
     pub fn mount(dir: &Path) -> io::Result<Self> {
-        // SAFETY: file descriptors stay shared: only the mount namespace is new.
-        #[expect(unsafe_code, reason = "some flags of this call are unsafe, not this one")]
-        unsafe {
-            unshare_unsafe(UnshareFlags::NEWNS)?;
-        }
-        run(Command::new("mount").args(["--make-rslave", "/"]))?;
+        isolate_mounts()?;
         let image = dir.with_extension("ext4");
         File::create_new(&image)?.set_len(LEN)?;
         // A journal would write and sync everything once more, on top of the machine's own.
@@ -63,13 +58,24 @@ impl Drop for LoopDisk {
     }
 }
 
-fn run(command: &mut Command) -> io::Result<()> {
+/// Moves the calling thread to a mount namespace of its own.
+pub fn isolate_mounts() -> io::Result<()> {
+    // SAFETY: file descriptors stay shared: only the mount namespace is new.
+    #[expect(unsafe_code, reason = "some flags of this call are unsafe, not this one")]
+    unsafe {
+        unshare_unsafe(UnshareFlags::NEWNS)?;
+    }
+    run(Command::new("mount").args(["--make-rslave", "/"])).map(drop)
+}
+
+/// Returns what a command prints, or its complaint as the error.
+pub fn run(command: &mut Command) -> io::Result<String> {
     let output = command.output();
     let program = command.get_program().display();
     let output =
         output.map_err(|error| io::Error::new(error.kind(), format!("{program}: {error}")))?;
     if output.status.success() {
-        return Ok(());
+        return Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned());
     }
     Err(io::Error::other(format!("{program}: {}", String::from_utf8_lossy(&output.stderr).trim())))
 }

@@ -27,6 +27,9 @@ pub enum Case {
     Alone,
     /// One cycle every 50 ms, as for an election or a job. Caches and the disk are idle in between.
     Rare,
+    /// An open loop on 8 connections, at 2,000 operations per second.
+    #[value(name = "2000")]
+    Moderate,
     /// An open loop on 8 connections, at 10,000 operations per second.
     #[value(name = "10000")]
     Steady,
@@ -45,7 +48,7 @@ pub enum Case {
 }
 
 impl Case {
-    /// All but `Steady` and `Sweep`, which the curve shows too.
+    /// All but `Moderate`, `Steady` and `Sweep`, which the curve shows too.
     pub(super) const USUAL: [Self; 6] = [
         Self::Alone,
         Self::Rare,
@@ -60,6 +63,7 @@ impl Case {
         match self {
             Self::Alone => "1 in flight",
             Self::Rare => "one acquire in 50 ms",
+            Self::Moderate => "2,000 operations/s offered",
             Self::Steady => "10,000 operations/s offered",
             Self::FewConnections => "256 on 8 connections",
             Self::ManyConnections => "256 on 256 connections",
@@ -73,7 +77,9 @@ impl Case {
     pub const fn plan(self, run_ms: u64) -> Plan {
         let (connections, in_flight) = match self {
             Self::Alone | Self::Rare => (1, 1),
-            Self::Steady | Self::FewConnections | Self::Sweep | Self::Curve => (8, 32),
+            Self::Moderate | Self::Steady | Self::FewConnections | Self::Sweep | Self::Curve => {
+                (8, 32)
+            }
             Self::ManyConnections => (256, 1),
             Self::OneKey => (8, 8),
         };
@@ -90,7 +96,7 @@ impl Case {
     }
 
     /// Returns one outcome, or one for each rate of the curve.
-    pub(super) fn run(
+    pub(crate) fn run(
         self,
         load: impl Fn(Keys, Plan) -> io::Result<Outcome>,
         run_ms: u64,
@@ -104,6 +110,7 @@ impl Case {
             |ops_per_s| load(Keys::Distinct, Plan { mode: Mode::Open { ops_per_s }, ..plan });
         Ok(match self {
             Self::Rare => vec![offer(40.0)?],
+            Self::Moderate => vec![offer(2_000.0)?],
             Self::Steady => vec![offer(10_000.0)?],
             Self::OneKey => vec![load(Keys::One, plan)?],
             Self::Sweep => {
@@ -124,12 +131,12 @@ impl Case {
     }
 
     /// Returns whether systems are compared by their p50, and not by their rate.
-    pub(super) const fn compares_latency(self) -> bool {
-        matches!(self, Self::Alone | Self::Rare | Self::Steady)
+    pub(crate) const fn compares_latency(self) -> bool {
+        matches!(self, Self::Alone | Self::Rare | Self::Moderate | Self::Steady)
     }
 
     /// Returns operations per second, or hand-overs of one key. A sweep that found no rate has 0.
-    pub(super) fn per_second(self, outcome: &Outcome) -> f64 {
+    pub(crate) fn per_second(self, outcome: &Outcome) -> f64 {
         match self {
             Self::OneKey => outcome.acquire.count as f64 * 1e3 / outcome.plan.run_ms as f64,
             Self::Sweep if !is_sustained(outcome) => 0.0,
@@ -139,7 +146,7 @@ impl Case {
 }
 
 /// Returns false if an open loop fell behind. Its latencies then depend on the length of the run.
-pub(super) fn is_served(outcome: &Outcome) -> bool {
+pub(crate) fn is_served(outcome: &Outcome) -> bool {
     let Mode::Open { ops_per_s: offered } = outcome.plan.mode else { return true };
     outcome.ops_per_s >= SERVED_MIN * offered
 }

@@ -12,8 +12,9 @@ pub(crate) mod peers;
 mod tables;
 
 use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::value_parser;
 use serde::{Deserialize, Serialize};
@@ -21,11 +22,12 @@ use serde::{Deserialize, Serialize};
 use crate::load::tasks::Keys;
 use crate::load::{Client, Outcome, Plan, Target};
 use crate::probe::{Parts, Probe};
+use crate::storage::Disks;
 use leasehold_harness::cluster::{Cluster, Spec};
 use leasehold_harness::process;
 
 pub use case::Case;
-pub(crate) use case::RATES;
+pub(crate) use case::{RATES, is_served};
 
 /// What to compare, and for how long.
 #[derive(Clone, Debug, Serialize, Deserialize, clap::Args)]
@@ -143,15 +145,25 @@ impl System {
         }
     }
 
-    /// One key needs a queue and confirmed releases. Open loops take long, so each replicated
-    /// service runs them only in the way of its main row.
+    /// Returns the names and versions of these systems' programs.
+    pub(crate) fn versions(systems: &[Self]) -> String {
+        let versions: BTreeSet<_> =
+            systems.iter().filter_map(|system| system.version().ok()).collect();
+        Vec::from_iter(versions).join(", ")
+    }
+
+    /// One key needs a queue and confirmed releases.
+    pub(crate) const fn can_run(self, case: Case) -> bool {
+        let has_queue =
+            !matches!(self, Self::CEvents | Self::Bare | Self::Probe | Self::Etcd | Self::Redis);
+        has_queue || !matches!(case, Case::OneKey)
+    }
+
+    /// Open loops take long, so each replicated service runs them only in the way of its main row.
     const fn runs(self, case: Case) -> bool {
         match case {
-            Case::OneKey => {
-                !matches!(self, Self::CEvents | Self::Bare | Self::Probe | Self::Etcd | Self::Redis)
-            }
             Case::Rare => matches!(self, Self::Library | Self::Baseline | Self::Probe | Self::Etcd),
-            Case::Steady | Case::Sweep | Case::Curve => matches!(
+            Case::Moderate | Case::Steady | Case::Sweep | Case::Curve => matches!(
                 self,
                 Self::Library
                     | Self::Baseline
@@ -160,11 +172,17 @@ impl System {
                     | Self::Etcd
                     | Self::ZooKeeper
             ),
-            _ => true,
+            _ => self.can_run(case),
         }
     }
 
-    fn start(self, spec: Spec, options: &Options) -> io::Result<Box<dyn Running>> {
+    /// Without `disks`, the data is in the temporary directory.
+    pub(crate) fn start(
+        self,
+        spec: Spec,
+        baseline: Option<&Path>,
+        disks: Option<&Disks>,
+    ) -> io::Result<Box<dyn Running>> {
         let (spec, client) = match self {
             Self::Library | Self::Baseline => (spec, Client::Library),
             Self::OneThread => (spec, Client::OneThread),
@@ -173,26 +191,29 @@ impl System {
             Self::Bare => (spec, Client::Bare),
             Self::Epoll => (spec.flag("io", "epoll"), Client::Library),
             Self::Encrypted => (spec.secure()?, Client::Library),
-            Self::Probe => return Ok(Box::new(Probe::start()?)),
+            Self::Probe => return Ok(Box::new(Probe::start_on(disks)?)),
             #[cfg(feature = "peers")]
             Self::Grpc => return grpc::start(spec),
             #[cfg(feature = "peers")]
-            peer => return peers::start(peer),
+            peer => return peers::start(peer, disks),
             #[cfg(not(feature = "peers"))]
             _ => return Err(io::ErrorKind::Unsupported.into()),
         };
         let cluster = Cluster::start_with(spec, |cluster| {
-            if let (Self::Baseline, Some(dir)) = (self, &options.baseline) {
+            if let (Self::Baseline, Some(dir)) = (self, baseline) {
                 cluster.use_programs(dir);
             }
-            Ok(())
+            let Some(disks) = disks else { return Ok(()) };
+            let link =
+                |(node, id)| std::os::unix::fs::symlink(disks.dir(node), cluster.data_dir(id));
+            cluster.ids().enumerate().try_for_each(link)
         })?;
         Ok(Box::new(Leasehold { cluster, client }))
     }
 }
 
 /// A running system. Dropping it ends its processes.
-trait Running {
+pub(crate) trait Running {
     fn run(&self, keys: Keys, plan: Plan) -> io::Result<Outcome>;
 }
 
@@ -261,7 +282,7 @@ pub fn run(spec: &Spec, options: Options) -> io::Result<Comparison> {
                 continue;
             }
             eprintln!("round {} of {rounds}: {}", round + 1, system.name());
-            let running = system.start(spec.clone(), &options)?;
+            let running = system.start(spec.clone(), options.baseline.as_deref(), None)?;
             let load = |keys, plan| loop {
                 let outcome = running.run(keys, plan)?;
                 let steal = outcome.steal_percent();

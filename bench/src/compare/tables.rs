@@ -1,6 +1,5 @@
 //! A comparison as Markdown: a table for each case, or one table of relative speeds.
 
-use std::collections::BTreeSet;
 use std::fmt::{self, Write as _};
 
 use super::case::{RATES, is_served};
@@ -121,9 +120,7 @@ impl fmt::Display for Comparison {
             writeln!(f, "{}", disk_and_network(parts))?;
         }
         writeln!(f, "{}\n", self.steal())?;
-        let versions: BTreeSet<String> =
-            self.options.systems.iter().filter_map(|system| system.version().ok()).collect();
-        writeln!(f, "Versions: {}.", Vec::from_iter(versions).join(", "))
+        writeln!(f, "Versions: {}.", System::versions(&self.options.systems))
     }
 }
 

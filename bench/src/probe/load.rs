@@ -50,23 +50,50 @@ impl Connection {
     }
 }
 
-/// Runs an open loop with one request at a time, so the rate must be low. As in a cycle, a second
-/// request follows each one that is due.
+/// Runs an open loop. As in a cycle, a second request follows the answer to each one that is due. Those
+/// have a connection of their own, so every answer belongs to the oldest request of its connection.
 fn run_open(addr: SocketAddr, plan: Plan, ops_per_s: f64, nodes: &[u32]) -> io::Result<Outcome> {
-    let mut stream = connect(addr)?;
-    stream.set_read_timeout(Some(ANSWER_LIMIT))?;
-    let mut ask = || {
-        stream.write_all(&[CONTENT; REQUEST_LEN])?;
-        stream.read_exact(&mut [0; ANSWER_LEN]).map(|()| now_ns())
-    };
-    let mut record = Record::new(ask()? + plan.warm_up_ms * 1_000_000);
-    let (end_ns, before) = (record.from_ns + plan.run_ms * 1_000_000, Used::own(nodes)?);
-    for due_ns in (record.from_ns..end_ns).step_by((2e9 / ops_per_s) as usize) {
-        std::thread::sleep(time_until(due_ns));
-        let granted_ns = ask()?;
-        record.acquire.record(granted_ns.saturating_sub(due_ns));
-        record.release.record(ask()? - granted_ns);
+    let (firsts, seconds) = (&connect(addr)?, &connect(addr)?);
+    let ask = |mut stream: &TcpStream| stream.write_all(&[CONTENT; REQUEST_LEN]);
+    let answer =
+        |mut stream: &TcpStream| stream.read_exact(&mut [0; ANSWER_LEN]).map(|()| now_ns());
+    for stream in [firsts, seconds] {
+        stream.set_read_timeout(Some(ANSWER_LIMIT))?;
+        ask(stream).and_then(|()| answer(stream))?;
     }
+    let (start_ns, before) = (now_ns(), Used::own(nodes)?);
+    let mut record = Record::new(start_ns + plan.warm_up_ms * 1_000_000);
+    let Record { from_ns, acquire, release, .. } = &mut record;
+    let from_ns = *from_ns;
+    let due = (start_ns..from_ns + plan.run_ms * 1_000_000).step_by((2e9 / ops_per_s) as usize);
+    let (sent, unanswered) = std::sync::mpsc::channel::<(u64, u64)>();
+    std::thread::scope(|scope| {
+        let sending = scope.spawn(|| {
+            due.clone().try_for_each(|due_ns| {
+                std::thread::sleep(time_until(due_ns));
+                ask(firsts)
+            })
+        });
+        let releasing = scope.spawn(move || {
+            unanswered.into_iter().try_for_each(|(due_ns, sent_ns)| {
+                let took_ns = answer(seconds)? - sent_ns;
+                if due_ns >= from_ns {
+                    release.record(took_ns);
+                }
+                io::Result::Ok(())
+            })
+        });
+        let granting = due.clone().try_for_each(move |due_ns| {
+            let granted_ns = answer(firsts)?;
+            if due_ns >= from_ns {
+                acquire.record(granted_ns.saturating_sub(due_ns));
+            }
+            ask(seconds)?;
+            sent.send((due_ns, granted_ns)).map_err(io::Error::other)
+        });
+        let ended = [sending, releasing].map(|thread| thread.join().expect("it does not panic"));
+        ended.into_iter().try_for_each(std::convert::identity).and(granting)
+    })?;
     Ok(Outcome::new(plan, record, 0, Used::own(nodes)? - before))
 }
 

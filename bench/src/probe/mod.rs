@@ -4,8 +4,8 @@
 //! Three processes on the same kind of sockets and the same disk as a Leasehold cluster, without
 //! Raft, state machine, leases or retries. A client sends a request; the leader appends it to its
 //! log and syncs that, while its two followers do the same; the leader answers once it and one
-//! follower have it on disk. Requests that arrive during a sync share the next one. No lock service
-//! that keeps its promises can be faster, so its figures are what others are compared with.
+//! follower have it on disk. Requests that arrive during a sync share the next one. A lock service that
+//! keeps its promises can be faster only if its syncs overlap.
 
 mod load;
 mod log;
@@ -13,7 +13,7 @@ pub mod node;
 
 use std::io;
 use std::net::{SocketAddr, TcpStream};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
@@ -22,6 +22,7 @@ use tempfile::TempDir;
 use self::log::Log;
 use crate::load::{Mode, Outcome, Plan};
 use crate::stats::{Latencies, Summary};
+use crate::storage::Disks;
 use leasehold_harness::clock::{Deadline, now_ns};
 use leasehold_harness::ports;
 use leasehold_harness::process::{POLL, Process, tool};
@@ -71,7 +72,17 @@ impl Parts {
 impl Probe {
     /// Starts the nodes.
     pub fn start() -> io::Result<Self> {
+        Self::start_on(None)
+    }
+
+    /// The same, with the logs on these disks.
+    pub fn start_on(disks: Option<&Disks>) -> io::Result<Self> {
         let dir = tempfile::Builder::new().prefix("leasehold-probe-").tempdir()?;
+        if let Some(disks) = disks {
+            for (node, log) in ["1", "2", "3"].into_iter().enumerate() {
+                std::os::unix::fs::symlink(disks.dir(node).join("log"), dir.path().join(log))?;
+            }
+        }
         let mut taken = Vec::new();
         let mut processes = Vec::new();
         let mut start = |log: Option<&str>, followers: &[SocketAddr], follows: bool| {
@@ -102,7 +113,7 @@ impl Probe {
         Ok(Self { leader, echo, processes, dir })
     }
 
-    /// Runs a plan, whose mode must be the closed loop.
+    /// Runs a plan.
     pub fn run(&self, plan: Plan) -> io::Result<Outcome> {
         let nodes: Vec<u32> = self.processes[1..].iter().map(Process::pid).collect();
         load::run(self.leader, plan, &nodes)
@@ -119,9 +130,9 @@ impl Probe {
         let round_trip = load::run(self.echo, plan, &[])?.acquire;
         let plain = |name: &str| Log::create(&self.dir.path().join(name));
         let mut logs = [plain("plain-1")?, plain("plain-2")?, plain("plain-3")?];
-        let sync = syncs(&mut logs[0])?.summary();
+        let sync = syncs(&mut logs[0], SYNCS)?.summary();
         let sync_of_three = std::thread::scope(|scope| {
-            let threads = logs.each_mut().map(|log| scope.spawn(|| syncs(log)));
+            let threads = logs.each_mut().map(|log| scope.spawn(|| syncs(log, SYNCS)));
             let mut all = Latencies::default();
             for thread in threads {
                 all.add(&thread.join().expect("it does not panic")?);
@@ -132,9 +143,14 @@ impl Probe {
     }
 }
 
-fn syncs(log: &mut Log) -> io::Result<Latencies> {
+/// Measures a plain `fdatasync` of one request in `dir`, which may be on a slow disk.
+pub fn plain_sync(dir: &Path) -> io::Result<Summary> {
+    Ok(syncs(&mut Log::create(&dir.join("plain"))?, SYNCS / 10)?.summary())
+}
+
+fn syncs(log: &mut Log, count: usize) -> io::Result<Latencies> {
     let mut latencies = Latencies::default();
-    for _ in 0..SYNCS {
+    for _ in 0..count {
         let since_ns = now_ns();
         log.append(&[CONTENT; REQUEST_LEN])?;
         latencies.record(now_ns() - since_ns);

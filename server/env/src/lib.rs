@@ -175,8 +175,10 @@ pub trait Disk: Clone + 'static {
     fn page_len(&self) -> u64;
 }
 
-/// An open segment. `store` must not be called while a `sync` is in flight.
-#[allow(async_fn_in_trait, reason = "one thread per core: no future here is ever Send")]
+/// The most syncs of one segment that run at once.
+pub const SYNCS_MAX: usize = 4;
+
+/// An open segment. Nothing may be stored into a page that a running sync writes.
 pub trait Segment: 'static {
     /// Returns the length in bytes.
     fn len(&self) -> u64;
@@ -186,8 +188,11 @@ pub trait Segment: 'static {
     }
     /// Copies `bytes` into the segment. Panics if they do not fit.
     fn store(&mut self, offset: u64, bytes: &[u8]);
-    /// Makes everything stored so far durable (one fdatasync).
-    async fn sync(&self) -> io::Result<()>;
+    /// Makes durable what was stored since the previous sync began (one fdatasync). Poll it before
+    /// the next store. It fails if that is lost, even if another sync has reported the same error.
+    fn sync(&self) -> impl Future<Output = io::Result<()>> + use<Self>;
+    /// Returns how many syncs may run at once.
+    fn syncs_max(&self) -> usize;
 }
 
 /// A file being written; see `Disk::draft`. Dropping it discards the file.

@@ -7,7 +7,8 @@
 //! afterwards, so a second sync "succeeds" without making anything durable. A full disk refuses new
 //! files. Everything is deterministic for a given seed.
 //!
-//! It also checks its user: storing into a segment while a sync of it is in flight panics.
+//! Syncs of one file may overlap, and end in any order. The disk also checks its user: storing into a
+//! page while a sync writes it panics.
 
 mod crash;
 mod faults;
@@ -28,7 +29,7 @@ pub use faults::Io;
 use self::faults::Faults;
 use self::file::{File, PAGE_LEN};
 use crate::rt::{SimRng, SimRt};
-use leasehold_env::{Disk, Draft, Segment};
+use leasehold_env::{Disk, Draft, SYNCS_MAX, Segment};
 
 type FileRef = Rc<RefCell<File>>;
 type Names = BTreeMap<String, FileRef>;
@@ -68,6 +69,8 @@ struct Inner {
     written_bytes: Cell<u64>,
     page_len: Cell<usize>,
     refusals: Cell<u64>,
+    /// The highest number of a segment's sync that has ended, and how many have ended after a later one.
+    sync_order: Cell<(u64, u64)>,
     /// Number of crashes. Handles from an earlier power cycle are dead.
     power_cycle: Cell<u64>,
 }
@@ -98,6 +101,7 @@ impl SimDisk {
             written_bytes: Cell::new(0),
             page_len: Cell::new(PAGE_LEN),
             refusals: Cell::new(0),
+            sync_order: Cell::default(),
             power_cycle: Cell::new(0),
         };
         Self { inner: Rc::new(inner) }
@@ -132,6 +136,11 @@ impl SimDisk {
     /// Number of operations that failed because the disk was full.
     pub fn refusals(&self) -> u64 {
         self.inner.refusals.get()
+    }
+
+    /// Number of syncs of segments that have ended after one that began later.
+    pub fn overtaken_syncs(&self) -> u64 {
+        self.inner.sync_order.get().1
     }
 
     /// Number of operations of a kind so far.
@@ -205,14 +214,21 @@ impl SimDisk {
     async fn sync(&self, file: &FileRef, io: Io) -> io::Result<()> {
         let power_cycle = self.inner.power_cycle.get();
         let struck = self.inner.faults.borrow_mut().strike(io);
-        file.borrow_mut().begin_sync();
+        let (covered, number) = (file.borrow_mut().begin_sync(), self.count(io));
         self.tell_observer();
         let SimDiskConfig { sync_min, sync_max, .. } = self.inner.config.get();
         self.pause(sync_min, sync_max).await;
         if self.inner.power_cycle.get() != power_cycle {
             return Err(power_lost());
         }
-        let written = file.borrow_mut().end_sync(struck.is_ok(), self.inner.page_len.get());
+        if io == Io::Sync {
+            let (highest, overtaken) = self.inner.sync_order.get();
+            self.inner
+                .sync_order
+                .set((highest.max(number), overtaken + u64::from(number < highest)));
+        }
+        let page_len = self.inner.page_len.get();
+        let written = file.borrow_mut().end_sync(&covered, struck.is_ok(), page_len);
         self.inner.written_bytes.set(self.inner.written_bytes.get() + written);
         self.tell_observer();
         struck
@@ -296,6 +312,8 @@ impl Disk for SimDisk {
 
     async fn sync_file(&self, name: &str) -> io::Result<()> {
         let file = self.find(name)?;
+        // It also covers the pages of a sync for which nobody waits any more.
+        file.borrow_mut().abandon_sync();
         self.sync(&file, Io::Sync).await
     }
 
@@ -337,16 +355,18 @@ impl Segment for SimSegment {
 
     fn store(&mut self, offset: u64, bytes: &[u8]) {
         if self.has_power() {
-            self.file.borrow_mut().store(offset, bytes);
+            self.file.borrow_mut().store(offset, bytes, self.disk.inner.page_len.get());
             self.disk.tell(&self.disk.inner.store_observer);
         }
     }
 
-    async fn sync(&self) -> io::Result<()> {
-        if !self.has_power() {
-            return Err(power_lost());
-        }
-        self.disk.sync(&self.file, Io::Sync).await
+    fn sync(&self) -> impl Future<Output = io::Result<()>> + use<> {
+        let (disk, file, has_power) = (self.disk.clone(), self.file.clone(), self.has_power());
+        async move { if has_power { disk.sync(&file, Io::Sync).await } else { Err(power_lost()) } }
+    }
+
+    fn syncs_max(&self) -> usize {
+        SYNCS_MAX
     }
 }
 

@@ -116,6 +116,8 @@ impl Params {
                 self.hardware = Hardware::SlowDisks;
                 (self.disk.sync_min, self.disk.sync_max) = (ms(80), ms(120));
             }
+            // Network disks, whose syncs overlap. They are not slow enough to count as slow hardware.
+            0 | 3 | 7 | 10 => (self.disk.sync_min, self.disk.sync_max) = (ms(2), ms(4)),
             11 => {
                 self.hardware = Hardware::SlowLinks;
                 (self.net.delay_min, self.net.delay_max) = (ms(55), ms(65));

@@ -4,6 +4,7 @@
 //! There is one thread, which runs the jobs in order. The caller of a job waits on its core. The
 //! queue needs no limit of its own: each task of the core waits for its job before it gives the next.
 
+use std::cell::OnceCell;
 use std::future::Future;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -12,6 +13,8 @@ use crossbeam_channel::{Receiver, Sender, unbounded};
 use rustix::process::getpid;
 use rustix::thread::{sched_getaffinity, sched_setaffinity};
 use tokio::sync::oneshot;
+
+use crate::env::SYNCS_MAX;
 
 type Job = Box<dyn FnOnce() + Send>;
 
@@ -22,8 +25,12 @@ pub(super) struct Helper {
 }
 
 impl Helper {
-    /// Starts the thread.
+    /// Starts the thread, or ends the process.
     pub(super) fn start() -> Self {
+        Self::try_start().unwrap_or_else(|error| crate::threads::exit_at_limit(error))
+    }
+
+    fn try_start() -> io::Result<Self> {
         let (jobs, queue): (Sender<Job>, Receiver<Job>) = unbounded();
         let work = move || {
             // Not only on the CPU of a pinned core. If this fails, it merely competes with that core.
@@ -35,8 +42,8 @@ impl Helper {
             }
             queue.iter().for_each(|job| job());
         };
-        crate::threads::spawn("disk", work);
-        Self { jobs }
+        std::thread::Builder::new().name("disk".into()).spawn(work)?;
+        Ok(Self { jobs })
     }
 
     /// Runs `work` on the thread. It is queued at once; dropping the future does not cancel it.
@@ -52,6 +59,20 @@ impl Helper {
             let _ = sender.send(result.unwrap_or_else(|_| Err(io::Error::other("a job panicked"))));
         }));
         async { receiver.await.map_err(|_| io::Error::other("the disk's thread has ended"))? }
+    }
+}
+
+/// The threads for syncs, which must not wait for other jobs. Each starts when it is first needed.
+#[derive(Default)]
+pub(super) struct Helpers([OnceCell<Helper>; SYNCS_MAX]);
+
+impl Helpers {
+    /// At the limit of threads, the first one does the work of the others.
+    pub(super) fn get(&self, number: usize) -> &Helper {
+        self.0[number].get_or_init(|| match number {
+            0 => Helper::start(),
+            _ => Helper::try_start().unwrap_or_else(|_| self.get(0).clone()),
+        })
     }
 }
 

@@ -8,10 +8,11 @@
 //! (`O_DIRECT`), which also shows what is really on the device. If a file system refuses that
 //! (tmpfs on old kernels), reads fall back to small cached ones, and a warning is logged once.
 
-use std::cell::{Cell, OnceCell};
+use std::cell::Cell;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
 use std::ops::Range;
+use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -20,8 +21,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use rustix::fs::{Advice as FileAdvice, fadvise};
 
-use super::helper::Helper;
-use super::segment::{LinuxSegment, Opened, overwrites_in_place};
+use super::helper::{Helper, Helpers};
+use super::segment::{FileSystem, LinuxSegment, Opened};
 use crate::env::{Disk, Draft};
 use crate::rt::page::{PAGE_LEN_MAX, PAGE_LEN_MIN, page_len};
 
@@ -42,10 +43,9 @@ pub struct LinuxDisk {
 struct Inner {
     dir: Arc<Path>,
     helper: Helper,
-    /// The thread that syncs segments where `io_uring` does not. It must not wait for other jobs.
-    syncer: OnceCell<Helper>,
-    /// Whether segments are mapped.
-    maps: bool,
+    /// They sync segments where `io_uring` does not.
+    syncers: Rc<Helpers>,
+    file_system: FileSystem,
     direct: Arc<AtomicBool>,
     drafts: Cell<u64>,
 }
@@ -59,8 +59,8 @@ impl LinuxDisk {
         let inner = Inner {
             dir: dir.into(),
             helper: Helper::start(),
-            syncer: OnceCell::new(),
-            maps: overwrites_in_place(dir)?,
+            syncers: Rc::default(),
+            file_system: FileSystem::of(dir)?,
             direct: Arc::new(AtomicBool::new(true)),
             drafts: Cell::new(0),
         };
@@ -74,11 +74,7 @@ impl LinuxDisk {
 
     /// Returns how segments are written: `mmap` or `pwrite`.
     pub fn write_method(&self) -> &'static str {
-        if self.inner.maps { "mmap" } else { "pwrite" }
-    }
-
-    fn syncer(&self) -> Helper {
-        self.inner.syncer.get_or_init(Helper::start).clone()
+        if self.inner.file_system.maps() { "mmap" } else { "pwrite" }
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -91,7 +87,7 @@ impl LinuxDisk {
         self.path(&format!("{name}.{number}{DRAFT_SUFFIX}"))
     }
 
-    /// Creates a file of `len` zeroes, and syncs it after each piece.
+    /// Creates a file of `len` zeroes, and writes each piece to the device before the next.
     async fn create_zeroes(
         &self,
         path: PathBuf,
@@ -105,7 +101,7 @@ impl LinuxDisk {
             file = self.inner.helper.run(move || fill_with_zeroes(file, filled..end)).await?;
             filled = end;
         }
-        Ok(())
+        self.inner.helper.run(move || file.sync_all()).await
     }
 
     /// Runs `work` with the directory on the helper thread.
@@ -181,9 +177,9 @@ impl Disk for LinuxDisk {
 
     async fn open_segment(&self, name: &str) -> io::Result<LinuxSegment> {
         let path = self.path(name);
-        let maps = self.inner.maps;
-        let opened = self.inner.helper.run(move || Opened::new(&path, maps)).await?;
-        Ok(LinuxSegment::new(opened, || self.syncer()))
+        let file_system = self.inner.file_system;
+        let opened = self.inner.helper.run(move || Opened::new(&path, file_system)).await?;
+        Ok(LinuxSegment::new(opened, &self.inner.syncers))
     }
 
     async fn draft(&self, name: &str) -> io::Result<LinuxDraft> {
@@ -239,8 +235,26 @@ fn fill_with_zeroes(file: File, range: Range<u64>) -> io::Result<File> {
         let len = (range.end - offset).min(PAGE_LEN_MIN as u64);
         file.write_all_at(&zeroes[..len as usize], offset)?;
     }
-    file.sync_all()?;
+    write_out(&file)?;
     Ok(file)
+}
+
+/// Writes a file's data to the device, without making it durable. A sync would also commit the file
+/// system's journal: that takes several writes, and a store into a segment can wait for them.
+#[expect(unsafe_code, reason = "rustix lacks this call")]
+fn write_out(file: &File) -> io::Result<()> {
+    let flags = libc::SYNC_FILE_RANGE_WRITE | libc::SYNC_FILE_RANGE_WAIT_AFTER;
+    // SAFETY: the call takes no pointer.
+    if unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, flags) } == 0 {
+        return Ok(());
+    }
+    // The final sync would not report a write error again.
+    match io::Error::last_os_error() {
+        error if matches!(error.raw_os_error(), Some(libc::ENOSYS | libc::EPERM)) => {
+            file.sync_data()
+        }
+        error => Err(error),
+    }
 }
 
 /// Reads up to `len` bytes from `offset`, bypassing the page cache if possible.
@@ -298,12 +312,12 @@ pub struct LinuxDraft {
     path: PathBuf,
     /// `None` while a job uses the file, and for ever if the future of that job was dropped.
     file: Option<File>,
-    /// Bytes written since the last sync.
+    /// Bytes written since the last piece.
     unsynced: usize,
 }
 
 impl LinuxDraft {
-    /// A long file is synced in pieces of this many bytes, because the log's syncs wait behind each.
+    /// A long file goes to the device in pieces of this many bytes, because the log's syncs wait behind each.
     const PIECE_LEN: usize = 1024 * 1024;
 
     fn take_file(&mut self) -> io::Result<File> {
@@ -323,7 +337,7 @@ impl Draft for LinuxDraft {
         let written = self.disk.inner.helper.run(move || {
             file.write_all(&bytes)?;
             if syncs {
-                file.sync_data()?;
+                write_out(&file)?;
             }
             Ok(file)
         });

@@ -4,48 +4,79 @@
 //! ZFS, whatever lies below an overlay) may need a new block for a store, and on a full disk the
 //! kernel would kill the process for it. There the same bytes are written with `pwrite`, which
 //! returns an error instead.
+//!
+//! Linux reports a write error once to each open file. If two syncs shared one, the later sync could
+//! take the error of the earlier, which would then succeed. So each running sync has a lane of its own.
 
 use std::cell::RefCell;
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
+use std::rc::Rc;
 use std::sync::Arc;
 
 use memmap2::{Advice, MmapMut, MmapOptions};
 use rustix::fs::{Advice as FileAdvice, fadvise, statfs};
 
-use super::helper::Helper;
-use crate::env::Segment;
+use super::helper::Helpers;
+use crate::env::{SYNCS_MAX, Segment};
 use crate::rt::file::UringFile;
 use crate::rt::page::PAGE_LEN_MIN;
 use crate::rt::runtime::Io;
 
-/// The numbers that `statfs` reports for ext4, XFS and tmpfs.
-const IN_PLACE: [u32; 3] = [0xef53, 0x5846_5342, 0x0102_1994];
-
 /// A shorter gap between two stores is the padding of a record: zeroes, which are written along.
 const PADDING_MAX: u64 = 16;
 
-/// Returns whether segments in `dir` may be mapped.
-pub(super) fn overwrites_in_place(dir: &Path) -> io::Result<bool> {
-    // The field's type differs between architectures; the numbers fit into 32 bits.
-    Ok(IN_PLACE.contains(&(statfs(dir)?.f_type as u32)))
+/// What a directory's file system needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum FileSystem {
+    /// ext4 and XFS, which overwrite in place.
+    InPlace,
+    /// tmpfs, on which a sync does nothing.
+    Memory,
+    Other,
+}
+
+impl FileSystem {
+    pub(super) fn of(dir: &Path) -> io::Result<Self> {
+        // The field's type differs between architectures; the numbers fit into 32 bits.
+        Ok(match statfs(dir)?.f_type as u32 {
+            0xef53 | 0x5846_5342 => Self::InPlace,
+            0x0102_1994 => Self::Memory,
+            _ => Self::Other,
+        })
+    }
+
+    pub(super) fn maps(self) -> bool {
+        self != Self::Other
+    }
+
+    const fn lanes(self) -> usize {
+        match self {
+            Self::InPlace => SYNCS_MAX,
+            Self::Memory => 0,
+            Self::Other => 1,
+        }
+    }
 }
 
 /// A segment's file on its way from the helper thread to the core.
 pub(super) struct Opened {
-    file: File,
+    /// One for each lane.
+    files: Vec<File>,
     len: u64,
     map: Option<MmapMut>,
 }
 
 impl Opened {
-    pub(super) fn new(path: &Path, maps: bool) -> io::Result<Self> {
-        let file = OpenOptions::new().read(true).write(true).open(path)?;
+    pub(super) fn new(path: &Path, file_system: FileSystem) -> io::Result<Self> {
+        let open = || OpenOptions::new().read(true).write(true).open(path);
+        let file = open()?;
         touch_pages(&file)?;
-        let map = maps.then(|| map(&file)).transpose()?;
-        Ok(Self { len: file.metadata()?.len(), file, map })
+        let map = file_system.maps().then(|| map(&file)).transpose()?;
+        let files = (0..file_system.lanes()).map(|_| open()).collect::<io::Result<_>>()?;
+        Ok(Self { files, len: file.metadata()?.len(), map })
     }
 }
 
@@ -75,23 +106,44 @@ pub struct LinuxSegment {
     map: Option<MmapMut>,
     /// Without a map: what the next sync writes, as runs of bytes with their offsets.
     unwritten: RefCell<Vec<(u64, Vec<u8>)>>,
-    syncer: Syncer,
+    /// A running sync shares its lane, and so keeps other syncs out of it.
+    lanes: Vec<Rc<Lane>>,
 }
 
-enum Syncer {
+enum Lane {
     Uring(UringFile),
-    Thread(Helper, Arc<File>),
+    /// With the number of its thread.
+    Thread(Rc<Helpers>, usize, Arc<File>),
 }
 
 impl LinuxSegment {
-    /// Calls `thread` if the segment needs a thread for its syncs.
-    pub(super) fn new(Opened { file, len, map }: Opened, thread: impl FnOnce() -> Helper) -> Self {
-        let syncer = if map.is_some() && Io::current() == Io::Uring {
-            Syncer::Uring(UringFile::adopt(file))
-        } else {
-            Syncer::Thread(thread(), Arc::new(file))
+    /// `threads` run the syncs where `io_uring` does not.
+    pub(super) fn new(Opened { files, len, map }: Opened, threads: &Rc<Helpers>) -> Self {
+        let lane = |(number, file)| {
+            if map.is_some() && Io::current() == Io::Uring {
+                Lane::Uring(UringFile::adopt(file))
+            } else {
+                Lane::Thread(Rc::clone(threads), number, Arc::new(file))
+            }
         };
-        Self { len, map, unwritten: RefCell::default(), syncer }
+        let lanes = files.into_iter().enumerate().map(lane).map(Rc::new).collect();
+        Self { len, map, unwritten: RefCell::default(), lanes }
+    }
+}
+
+impl Lane {
+    async fn sync(&self, runs: Vec<(u64, Vec<u8>)>) -> io::Result<()> {
+        match self {
+            Self::Uring(file) => file.sync_data().await,
+            Self::Thread(threads, number, file) => {
+                let file = Arc::clone(file);
+                let write = move || {
+                    runs.iter().try_for_each(|(offset, run)| file.write_all_at(run, *offset))?;
+                    file.sync_data()
+                };
+                threads.get(*number).run(write).await
+            }
+        }
     }
 }
 
@@ -115,17 +167,36 @@ impl Segment for LinuxSegment {
         }
     }
 
-    async fn sync(&self) -> io::Result<()> {
-        match &self.syncer {
-            Syncer::Uring(file) => file.sync_data().await,
-            Syncer::Thread(thread, file) => {
-                let (file, runs) = (Arc::clone(file), self.unwritten.take());
-                let write = move || {
-                    runs.iter().try_for_each(|(offset, run)| file.write_all_at(run, *offset))?;
-                    file.sync_data()
-                };
-                thread.run(write).await
+    fn sync(&self) -> impl Future<Output = io::Result<()>> + use<> {
+        let lane = self.lanes.iter().find(|lane| Rc::strong_count(lane) == 1).cloned();
+        assert!(lane.is_some() || self.lanes.is_empty(), "at most `syncs_max` run at once");
+        let runs = self.unwritten.take();
+        async move {
+            match lane {
+                Some(lane) => lane.sync(runs).await,
+                None => Ok(()),
             }
         }
+    }
+
+    fn syncs_max(&self) -> usize {
+        self.lanes.len().max(1)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Seek as _, SeekFrom};
+
+    use super::*;
+
+    /// An open file has one position, and one mark of the errors that it has reported.
+    #[test]
+    fn no_lane_shares_its_open_file() {
+        let segment = tempfile::NamedTempFile::new().unwrap();
+        segment.as_file().set_len(4096).unwrap();
+        let Opened { mut files, .. } = Opened::new(segment.path(), FileSystem::InPlace).unwrap();
+        let moved = files.iter_mut().map(|file| file.seek(SeekFrom::Current(1)).unwrap());
+        assert_eq!(moved.collect::<Vec<_>>(), [1; SYNCS_MAX]);
     }
 }

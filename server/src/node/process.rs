@@ -32,7 +32,9 @@ use crate::tls::{NodeNet, Tls};
 
 /// Runs a node until it is asked to stop.
 pub fn run(config: &Config, shutdown: Shutdown, metrics: Arc<Metrics>) -> Result<(), NodeError> {
-    let limits = limits(config)?;
+    let memory = memory::available();
+    let limits = limits(config, memory)?;
+    crate::heap::start(memory);
     let dir = DataDir::open(config)?;
     let client_addr = config.process.client_listen.to_string();
     let clients = listen("client-listen", &client_addr, Link::Client)?;
@@ -144,10 +146,9 @@ fn setup(
 }
 
 /// Divides the open files and the memory that the node may use.
-fn limits(config: &Config) -> Result<Limits, NodeError> {
+fn limits(config: &Config, memory: u64) -> Result<Limits, NodeError> {
     let Config { cluster, process, .. } = config;
     let connections_max = open_files::client_connections_max(config)?;
-    let memory = memory::available();
     let mut shares = Shares::of(memory, cluster.shards, process.cores);
     if let Some(mib) = process.state_max_mib {
         shares.state = mib << 20;

@@ -66,7 +66,7 @@ impl<E: Env> Shard<E> {
         self.room_in_state() != Room::Enough
     }
 
-    /// Returns how much this shard may take in now. Up to `PROPOSALS_MAX` full batches more can be
+    /// Returns how much this shard may take in now. Up to `FULL_BATCHES_MAX` full batches more can be
     /// under way, which are small beside the limits.
     pub(super) fn room_in_state(&self) -> Room {
         let is_log_nearly_full = self.group.is_log_nearly_full();

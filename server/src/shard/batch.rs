@@ -28,14 +28,12 @@ use crate::shard::waits::Wait;
 const BATCH_COMMANDS_MAX: usize = 1024;
 /// A batch of this many commands does not wait for more.
 const SMALL_BATCH_COMMANDS: usize = 64;
-/// Number of proposals that may be in flight at any pace. All proposals in flight together have at
-/// most the bytes of this many full batches.
-pub(super) const PROPOSALS_MAX: usize = 4;
-/// Interval between further proposals. Over a long link, the first ones leave together, and later
-/// commands would wait for their return.
-const PROPOSAL_INTERVAL: Duration = Duration::from_millis(3);
-/// Maximum number of proposals in flight at that pace.
-const PACED_PROPOSALS_MAX: usize = 32;
+/// All proposals in flight together have at most the bytes of this many full batches.
+pub(super) const FULL_BATCHES_MAX: usize = 4;
+/// Maximum number of proposals in flight.
+const PROPOSALS_MAX: usize = 32;
+/// Longest pause between two proposals, unless that would put too many in flight.
+const PAUSE_MAX: Duration = Duration::from_millis(2);
 /// Maximum number of commands that wait for a proposal, and of their approximate bytes; beyond that
 /// the answer is `busy`.
 const PENDING_MAX: usize = 64 * 1024;
@@ -48,13 +46,23 @@ const RESERVE_BYTES: usize = PENDING_BYTES_MAX / 4;
 const _: () = assert!(4 * leasehold_protocol::limits::VALUE_LEN_MAX < BATCH_LEN_MAX);
 
 /// Returns whether another proposal may join `count` in flight, which have `bytes` together.
-pub(super) fn may_propose(
-    count: usize,
-    bytes: usize,
-    since_last: impl FnOnce() -> Duration,
-) -> bool {
-    let has_room = count < PACED_PROPOSALS_MAX && bytes <= (PROPOSALS_MAX - 1) * BATCH_LEN_MAX;
-    has_room && (count < PROPOSALS_MAX || since_last() >= PROPOSAL_INTERVAL)
+pub(super) const fn may_propose(count: usize, bytes: usize) -> bool {
+    count < PROPOSALS_MAX && bytes <= (FULL_BATCHES_MAX - 1) * BATCH_LEN_MAX
+}
+
+/// Returns the least time from one proposal to the next while `count` are in flight.
+///
+/// A few commands hardly wait. Under load, two or three proposals are in flight, evenly spaced: a fixed
+/// limit would let them leave together, and make later commands wait for their return. More entries cost
+/// more processor time than they save in waiting.
+pub(super) fn pause(count: usize, commit: Duration) -> Duration {
+    (commit * count as u32 / 6).min(PAUSE_MAX.max(commit / PROPOSALS_MAX as u32))
+}
+
+/// Returns the usual time of a commit after one that `took` so long. It falls at once and rises slowly,
+/// because the commands that come after a stall must not wait longer for it.
+pub(super) fn usual_commit(usual: Duration, took: Duration) -> Duration {
+    if usual.is_zero() { took } else { took.min(usual + usual / 16) }
 }
 
 /// Who receives a command's result.
@@ -284,11 +292,25 @@ mod tests {
     }
 
     #[test]
-    fn further_proposals_are_paced_and_add_no_bytes() {
-        let may = |count, bytes, ms| may_propose(count, bytes, || Duration::from_millis(ms));
-        assert!(may(3, 3 * BATCH_LEN_MAX, 0));
-        assert!(!may(4, 100, 2) && may(4, 100, 3) && may(31, 100, 3));
-        assert!(!may(32, 100, 50) && !may(4, 3 * BATCH_LEN_MAX + 1, 50));
+    fn proposals_in_flight_are_bounded_in_number_and_bytes() {
+        assert!(may_propose(31, 3 * BATCH_LEN_MAX));
+        assert!(!may_propose(32, 100) && !may_propose(4, 3 * BATCH_LEN_MAX + 1));
+    }
+
+    #[test]
+    fn the_pause_grows_with_the_proposals_in_flight_up_to_a_limit() {
+        let micros =
+            |(count, commit_ms)| pause(count, Duration::from_millis(commit_ms)).as_micros();
+        let pauses = [(0, 3), (1, 3), (3, 3), (3, 30), (3, 128)].map(micros);
+        assert_eq!(pauses, [0, 500, 1_500, 2_000, 4_000]);
+    }
+
+    #[test]
+    fn a_stall_hardly_lengthens_the_usual_commit() {
+        let after = |took: [u64; 2]| {
+            took.map(Duration::from_millis).into_iter().fold(Duration::ZERO, usual_commit)
+        };
+        assert_eq!([after([16, 900]), after([900, 16])].map(|it| it.as_millis()), [17, 16]);
     }
 
     #[test]

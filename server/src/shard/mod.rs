@@ -162,6 +162,8 @@ pub struct Shard<E: Env> {
     /// The bytes of these proposals, and when the last one was made.
     proposed_bytes: Cell<usize>,
     proposed_at: Cell<MonoTime>,
+    /// The usual time from a proposal to its outcome.
+    commit_time: Cell<Duration>,
     next_proposal: Cell<u64>,
     /// The sessions that have made room in a full state, with the proposals that use it.
     offsets: RefCell<BTreeMap<LeaseId, u64>>,
@@ -242,6 +244,7 @@ impl<E: Env> Shard<E> {
             proposed: RefCell::default(),
             proposed_bytes: Cell::new(0),
             proposed_at: Cell::default(),
+            commit_time: Cell::default(),
             next_proposal: Cell::new(0),
             offsets: RefCell::default(),
             work: Notify::new(),

@@ -17,10 +17,10 @@ use leasehold_protocol::shard::{
 };
 use openraft::AsyncRuntime;
 
-use super::batch::{Batch, Recipient, Slot, may_propose};
+use super::batch::{Batch, Recipient, Slot, may_propose, pause, usual_commit};
 use super::{Origin, Shard};
 use crate::admin::{Counter, Distribution};
-use crate::env::{Clock, Env};
+use crate::env::{Clock, Env, within};
 use crate::raft::{EntryData, Leadership, ProposeError};
 use crate::reply::{ReplyTo, error};
 
@@ -197,10 +197,25 @@ impl<E: Env> Shard<E> {
     /// Proposes the waiting commands as long as the shard exists. Runs as one task.
     pub async fn run_proposals(self: Rc<Self>) {
         loop {
-            self.work.notified().await;
+            let has_room = || may_propose(self.proposed.borrow().len(), self.proposed_bytes.get());
+            self.work.until(|| !self.pending.borrow().is_empty() && has_room()).await;
             self.gather().await;
+            self.keep_pace().await;
             self.group.until_entries_are_taken().await;
             self.propose_pending();
+        }
+    }
+
+    /// Waits until the pause after the last proposal is over. Each commit shortens that pause.
+    async fn keep_pace(&self) {
+        loop {
+            let count = self.proposed.borrow().len();
+            let since_last = self.clock.now().since(self.proposed_at.get());
+            let left = pause(count, self.commit_time.get()).saturating_sub(since_last);
+            let committed = self.work.until(|| self.proposed.borrow().len() < count);
+            if left.is_zero() || within::<E, _>(left, committed).await.is_none() {
+                return;
+            }
         }
     }
 
@@ -215,27 +230,20 @@ impl<E: Env> Shard<E> {
     }
 
     fn propose_pending(self: &Rc<Self>) {
-        let since_last = || self.clock.now().since(self.proposed_at.get());
-        while may_propose(self.proposed.borrow().len(), self.proposed_bytes.get(), since_last) {
-            if self.pending.borrow().is_empty() {
-                return;
-            }
-            let Some(leadership) = self.leads() else {
-                let slots = self.pending.borrow_mut().take_all();
-                return self.refuse_all(slots, ErrorCode::NOT_LEADER);
-            };
-            let wall_ms = self.clock.wall_ms();
-            let room = self.room_in_state();
-            self.forget_offsets();
-            let may_offset = |lease| self.may_offset(lease);
-            let has_room =
-                |command: &Command| room.admits(&self.state.borrow(), command, may_offset);
-            let mut batch = self.pending.borrow_mut().take(leadership, wall_ms, has_room);
-            self.refuse_all(std::mem::take(&mut batch.stale), ErrorCode::NOT_LEADER);
-            self.refuse_for_room(std::mem::take(&mut batch.refused));
-            if !batch.slots.is_empty() {
-                self.propose(leadership, batch);
-            }
+        let Some(leadership) = self.leads() else {
+            let slots = self.pending.borrow_mut().take_all();
+            return self.refuse_all(slots, ErrorCode::NOT_LEADER);
+        };
+        let wall_ms = self.clock.wall_ms();
+        let room = self.room_in_state();
+        self.forget_offsets();
+        let may_offset = |lease| self.may_offset(lease);
+        let has_room = |command: &Command| room.admits(&self.state.borrow(), command, may_offset);
+        let mut batch = self.pending.borrow_mut().take(leadership, wall_ms, has_room);
+        self.refuse_all(std::mem::take(&mut batch.stale), ErrorCode::NOT_LEADER);
+        self.refuse_for_room(std::mem::take(&mut batch.refused));
+        if !batch.slots.is_empty() {
+            self.propose(leadership, batch);
         }
     }
 
@@ -259,6 +267,7 @@ impl<E: Env> Shard<E> {
             shard.work.notify_one();
             if outcome.is_ok() {
                 let took = shard.clock.now().since(began);
+                shard.commit_time.update(|usual| usual_commit(usual, took));
                 shard.metrics.record(Distribution::Commit, took.as_nanos() as u64);
             }
             shard.settle(slots, outcome);

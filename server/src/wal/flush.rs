@@ -1,14 +1,15 @@
 //! The flush task: group commit.
 //!
-//! One flush is in flight at a time. Meanwhile the next batch gathers in staging; there is no timer
-//! that waits for more. A batch is copied into the map and synced, and only then are its callbacks
-//! called, in order, for all shards. The task owns the writer and is never cancelled: a sync whose
-//! result is lost could not be trusted.
+//! A batch is copied into the map and synced, and only then are its callbacks called, in order, for
+//! all shards. Meanwhile the next batch gathers in staging. It follows when that sync has ended, or
+//! earlier on a slow disk (`overlap`). The task owns the writer, and gives up a running sync only
+//! after a failure: a sync whose result is lost could not be trusted.
 
+use std::future::pending;
 use std::rc::Rc;
 
 use leasehold_protocol::ids::ShardId;
-use openraft::AsyncRuntime;
+use openraft::{AsyncRuntime, Instant as _};
 use openraft_rt::Select2;
 
 use super::error::Failure;
@@ -26,23 +27,54 @@ enum Work {
 
 /// Runs until the log is closed or fails.
 pub(crate) async fn run<E: Env>(inner: Rc<Inner<E>>, mut writer: Writer<E>) {
-    loop {
-        let work = next_work(&inner, writer.is_sealed()).await;
-        if inner.has_failed() {
-            return;
-        }
-        inner.flushing_since.set(Some(openraft::Instant::now()));
-        let flushed = flush(&inner, &mut writer, work).await;
-        inner.flushing_since.set(None);
-        if let Err(failure) = flushed {
-            inner.fail(failure);
-            return;
-        }
-        if work == Work::Stop {
+    match flush_until_closed(&inner, &mut writer).await {
+        Ok(()) => {
             inner.closed.set(true);
             inner.notify_all();
-            return;
         }
+        Err(failure) => inner.fail(failure),
+    }
+    inner.flushing_since.set(None);
+}
+
+async fn flush_until_closed<E: Env>(
+    inner: &Inner<E>,
+    writer: &mut Writer<E>,
+) -> Result<(), Failure> {
+    loop {
+        inner.flushing_since.set(writer.syncing_since());
+        let work = if writer.syncing_since().is_none() {
+            next_work(inner, writer.is_sealed()).await
+        } else {
+            let next_batch = overlapping_batch(inner, writer);
+            // The syncs come first, so a new one is polled before the next store.
+            if let Select2::First(staged) = E::Rt::select2(writer.end_sync(), next_batch).await {
+                complete(inner, staged?)?;
+                continue;
+            }
+            Work::Batch
+        };
+        refuse_after_failure(inner)?;
+        inner
+            .flushing_since
+            .update(|since| since.or_else(|| Some(<E::Rt as AsyncRuntime>::Instant::now())));
+        flush(inner, writer, work).await?;
+        if work == Work::Stop {
+            return end_syncs(inner, writer).await;
+        }
+    }
+}
+
+/// Resolves when there is a batch whose sync may begin beside the running ones.
+fn overlapping_batch<'a, E: Env>(
+    inner: &'a Inner<E>,
+    writer: &Writer<E>,
+) -> impl Future<Output = ()> + use<'a, E> {
+    let due = writer.next_sync_in().map(|wait| <E::Rt as AsyncRuntime>::Instant::now() + wait);
+    async move {
+        let Some(due) = due else { return pending().await };
+        inner.work.until(|| inner.staging.borrow().has_next_batch()).await;
+        E::Rt::sleep_until(due).await;
     }
 }
 
@@ -61,8 +93,9 @@ async fn next_work<E: Env>(inner: &Inner<E>, sealed: bool) -> Work {
     if inner.staging.borrow().is_empty() { Work::Stop } else { Work::Batch }
 }
 
+/// Stores the next batch, and begins its sync.
 async fn flush<E: Env>(
-    inner: &Rc<Inner<E>>,
+    inner: &Inner<E>,
     writer: &mut Writer<E>,
     work: Work,
 ) -> Result<(), Failure> {
@@ -72,7 +105,8 @@ async fn flush<E: Env>(
     for (shard, op) in batch {
         if let Some(op) = op {
             if !writer.fits(&op) {
-                sync_and_complete(inner, writer, std::mem::take(&mut stored)).await?;
+                begin_sync(inner, writer, std::mem::take(&mut stored))?;
+                end_syncs(inner, writer).await?;
                 writer.switch().await?;
                 switched = true;
                 if !writer.fits(&op) {
@@ -86,32 +120,45 @@ async fn flush<E: Env>(
     if work != Work::Batch && !writer.is_sealed() {
         writer.store(ShardId(0), Op::Seal);
     }
-    sync_and_complete(inner, writer, stored).await?;
+    begin_sync(inner, writer, stored)?;
     if switched {
         inner.report_pins();
     }
     Ok(())
 }
 
-async fn sync_and_complete<E: Env>(
+fn begin_sync<E: Env>(
     inner: &Inner<E>,
     writer: &mut Writer<E>,
-    stored: usize,
+    staged: usize,
 ) -> Result<(), Failure> {
-    if writer.is_dirty() {
-        writer.sync().await?;
+    match writer.begin_sync(staged) {
+        0 => Ok(()),
+        durable => complete(inner, durable),
     }
-    // A spares or deletion task may have recorded a failure meanwhile and reported it to every
-    // callback.
-    if let Some(failure) = inner.failure() {
-        return Err((*failure).clone());
+}
+
+async fn end_syncs<E: Env>(inner: &Inner<E>, writer: &mut Writer<E>) -> Result<(), Failure> {
+    while writer.syncing_since().is_some() {
+        complete(inner, writer.end_sync().await?)?;
     }
-    let durable = inner.staging.borrow_mut().complete(stored);
+    Ok(())
+}
+
+/// Acknowledges the oldest `staged` items.
+fn complete<E: Env>(inner: &Inner<E>, staged: usize) -> Result<(), Failure> {
+    refuse_after_failure(inner)?;
+    let durable = inner.staging.borrow_mut().complete(staged);
     for done in durable {
         done(Ok(()));
     }
     inner.progress.notify_all();
     Ok(())
+}
+
+/// A spares or deletion task may have recorded a failure, and reported it to every callback.
+fn refuse_after_failure<E: Env>(inner: &Inner<E>) -> Result<(), Failure> {
+    inner.failure().map_or(Ok(()), |failure| Err((*failure).clone()))
 }
 
 fn no_room<E: Env>(writer: &Writer<E>) -> Failure {

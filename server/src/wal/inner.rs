@@ -15,6 +15,7 @@ use super::config::{WalConfig, WalIdentity};
 use super::error::{Failure, TornTail, WalFailed};
 use super::ledger::Ledger;
 use super::metrics::{Counters, WalMetrics};
+use super::overlap::Overlap;
 use super::spares::Spares;
 use super::staging::Staging;
 use crate::env::channels::Notify;
@@ -33,7 +34,8 @@ pub(crate) struct Inner<E: Env> {
     pub(crate) ledger: RefCell<Ledger>,
     pub(crate) spares: RefCell<Spares<<E::Disk as Disk>::Segment>>,
     pub(crate) counters: RefCell<Counters>,
-    /// When the running flush began.
+    pub(crate) overlap: RefCell<Overlap>,
+    /// When the oldest running flush began.
     pub(crate) flushing_since: Cell<Option<<E::Rt as AsyncRuntime>::Instant>>,
     /// The part that was cut off when the log was opened.
     pub(crate) torn_tail: Option<TornTail>,
@@ -69,6 +71,7 @@ impl<E: Env> Inner<E> {
             salts: RefCell::new(salts),
             ledger: RefCell::new(ledger),
             spares: RefCell::new(spares),
+            overlap: RefCell::default(),
             torn_tail: None,
             flushing_since: Cell::new(None),
             failure: RefCell::new(None),
@@ -194,7 +197,7 @@ impl<E: Env> Inner<E> {
         }
     }
 
-    /// Returns for how long the running flush has lasted; zero if there is none.
+    /// Returns for how long the oldest running flush has lasted; zero if there is none.
     pub(crate) fn unfinished_sync(&self) -> Duration {
         self.flushing_since.get().map_or(Duration::ZERO, |since| since.elapsed())
     }

@@ -14,7 +14,7 @@
 //!
 //! The modules: `record`, `header` and `checkpoint` define the format; `scan`, `replay` and
 //! `survey` read it; `ledger` tracks what is durable and which segments are needed for that;
-//! `staging`, `writer` and `flush` write; `spares` creates and deletes segments; `recover` opens a
+//! `staging`, `writer`, `flush` and `overlap` write; `spares` creates and deletes segments; `recover` opens a
 //! log. docs/contributing/WAL.md describes the format and its reasons.
 
 mod checkpoint;
@@ -29,6 +29,7 @@ mod hostile;
 mod inner;
 mod ledger;
 mod metrics;
+mod overlap;
 mod record;
 mod recover;
 mod replay;
@@ -303,13 +304,17 @@ impl<E: Env> WalShard<E> {
         self.inner.unfinished_sync()
     }
 
-    /// Waits for the end of the running sync, for at most 2 ms, unless the previous sync took longer.
-    /// Returns as soon as other records are staged, because their sync will follow without a pause.
+    /// Waits for the end of the running sync, for at most 2 ms, unless the previous sync took longer or
+    /// the next one may overlap it. Returns as soon as other records are staged, because their sync will
+    /// follow without a pause.
     pub(crate) async fn await_quick_sync(&self) {
         const QUICK: Duration = Duration::from_millis(2);
-        let Inner { staging, counters, progress, work, .. } = &*self.inner;
-        if !self.is_idle() && counters.borrow().last_sync < QUICK {
-            let staged = work.until(|| staging.borrow().has_next_batch());
+        let Inner { staging, counters, overlap, progress, work, .. } = &*self.inner;
+        let overlaps = overlap.borrow().interval().is_some();
+        if !self.is_idle() && !overlaps && counters.borrow().last_sync < QUICK {
+            let has_next =
+                || self.inner.flushing_since.get().is_some() && staging.borrow().has_next_batch();
+            let staged = work.until(has_next);
             within::<E, _>(QUICK, E::Rt::select2(staged, progress.since(progress.version()))).await;
         }
     }

@@ -42,7 +42,7 @@ pub(crate) enum Op {
     Committed(Blob),
     /// Identifies the shard's newest published snapshot.
     Snapshot(Blob),
-    /// Proves that everything before it was durable.
+    /// Has no content. Its `durable_seq` proves that earlier records were durable.
     Seal,
     /// Every shard's state, at the start of a segment.
     Checkpoint(Checkpoint),
@@ -134,6 +134,18 @@ fn stored_len(payload_len: usize) -> u64 {
 pub(crate) const ENTRY_OVERHEAD_MAX: usize = HEAD_LEN + 8 + ALIGN as usize - 1;
 /// Length of a seal.
 pub(crate) const SEAL_LEN: u64 = HEAD_LEN as u64;
+
+/// Returns records without effect that fill the segment from `offset` to the end of a page, and that end.
+///
+/// The format has no record for this. Seals have 32 bytes, and a truncation that keeps all
+/// entries has 48.
+pub(crate) fn padding(offset: u64, page_len: u64) -> (impl Iterator<Item = Op>, u64) {
+    let odd = (!offset.is_multiple_of(SEAL_LEN)).then_some(Op::Truncate(Some(u64::MAX)));
+    let seals_from = offset + odd.as_ref().map_or(0, Op::stored_len);
+    let end = seals_from.next_multiple_of(page_len);
+    let seals = std::iter::repeat_n(Op::Seal, ((end - seals_from) / SEAL_LEN) as usize);
+    (odd.into_iter().chain(seals), end)
+}
 
 /// One record.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -18,7 +18,7 @@ use super::record::{ALIGN, Op, Record, View};
 /// The records of a segment that are part of the log.
 #[derive(Debug)]
 pub(crate) struct Scan {
-    /// The records in order.
+    /// The records in order, without seals: padding can make them many.
     pub(crate) records: Vec<Record>,
     /// Offset after the last record.
     pub(crate) end: u64,
@@ -91,7 +91,9 @@ fn valid_prefix(bytes: &[u8], header: &Header, end_max: u64) -> Scan {
         scan.end += len;
         scan.next_seq += 1;
         durable_seq = record.durable_seq;
-        scan.records.push(record);
+        if record.op != Op::Seal {
+            scan.records.push(record);
+        }
     }
     scan
 }

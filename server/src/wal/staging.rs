@@ -1,7 +1,7 @@
 //! The queue for flushes: records in order, their callbacks, and tickets to wait for.
 //!
-//! It does no I/O; payloads are shared with the caller, not copied. The front of the queue is the
-//! batch in flight, and new records are added behind it. A lazily saved commit position is queued
+//! It does no I/O; payloads are shared with the caller, not copied. The front of the queue is in
+//! flight, and new records are added behind it. A lazily saved commit position is queued
 //! only when a batch takes everything before it, so it is never written before its entries.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -130,9 +130,9 @@ impl Staging {
         !self.committed.is_empty()
     }
 
-    /// Whether records wait behind the batch that is being flushed.
+    /// Whether there are records that no batch has taken yet.
     pub(crate) fn has_next_batch(&self) -> bool {
-        (1..self.queue.len()).contains(&self.in_flight)
+        self.in_flight < self.queue.len()
     }
 
     /// Queues the waiting commit positions.
@@ -145,23 +145,22 @@ impl Staging {
     /// Returns the next batch: at least one record if there is one, and otherwise at most `len_max`
     /// bytes.
     pub(crate) fn begin_batch(&mut self, len_max: u64) -> Vec<(ShardId, Option<Op>)> {
-        assert_eq!(self.in_flight, 0, "one flush at a time");
-        let mut len = 0;
+        let (first, mut len) = (self.in_flight, 0);
         let fits = |staged: &&Staged| {
-            let first = len == 0;
+            let is_first = len == 0;
             len += staged.stored_len();
-            first || len <= len_max
+            is_first || len <= len_max
         };
-        self.in_flight = self.queue.iter().take_while(fits).count();
+        self.in_flight += self.queue.range(first..).take_while(fits).count();
         if self.in_flight == self.queue.len() {
             self.promote_committed();
             self.in_flight = self.queue.len();
         }
-        let batch = self.queue.iter().take(self.in_flight);
+        let batch = self.queue.range(first..self.in_flight);
         batch.map(|staged| (staged.shard, staged.op.clone())).collect()
     }
 
-    /// Marks the first `count` records of the batch as durable. Returns their callbacks, to be
+    /// Marks the first `count` records in flight as durable. Returns their callbacks, to be
     /// called in order.
     #[must_use]
     pub(crate) fn complete(&mut self, count: usize) -> Vec<Done> {

@@ -1,10 +1,18 @@
 //! The active segment: stores records, syncs them, and switches to the next segment.
 //!
-//! It is owned by one task (recovery, then the flush task). This ensures that nothing is stored
-//! while a sync is in flight, because both need `&mut Writer`.
+//! It is owned by one task (recovery, then the flush task). Several syncs may run at once, each for
+//! pages of its own. They count in the order in which they began, whichever ends first.
 
+use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::io;
+use std::pin::Pin;
 use std::rc::Rc;
+use std::task::Poll;
+use std::time::Duration;
 
+use futures_util::FutureExt as _;
+use futures_util::future::{LocalBoxFuture, MaybeDone};
 use leasehold_protocol::ids::ShardId;
 use openraft::AsyncRuntime;
 use openraft_rt::Instant;
@@ -13,10 +21,29 @@ use super::checkpoint::Checkpoint;
 use super::error::Failure;
 use super::header::{Cut, HEADER_LEN, Header, segment_name};
 use super::inner::Inner;
-use super::record::{Op, Record, SEAL_LEN};
+use super::record::{Op, Record, SEAL_LEN, padding};
 use crate::env::{Disk, Env, Segment};
 
 type SegmentOf<E> = <<E as Env>::Disk as Disk>::Segment;
+type InstantOf<E> = <<E as Env>::Rt as AsyncRuntime>::Instant;
+
+/// Syncs overlap only with pages of this length. Larger ones would be mostly padding.
+const PADDED_PAGE_LEN: u64 = 4096;
+
+/// A sync that does not count yet.
+struct Flight<E: Env> {
+    /// Its duration, if it succeeds.
+    result: MaybeDone<LocalBoxFuture<'static, io::Result<Duration>>>,
+    began: InstantOf<E>,
+    overlapped: bool,
+    /// The offset and the number of the first record that it does not cover.
+    end: u64,
+    next_seq: u64,
+    /// The number of its records in `unsynced`.
+    records: usize,
+    /// The number of staged items that it makes durable.
+    staged: usize,
+}
 
 /// See the module documentation.
 pub(crate) struct Writer<E: Env> {
@@ -30,7 +57,10 @@ pub(crate) struct Writer<E: Env> {
     synced_offset: u64,
     next_seq: u64,
     durable_seq: u64,
-    unsynced: Vec<(ShardId, Op)>,
+    /// The records that are not durable yet, without padding.
+    unsynced: VecDeque<(ShardId, Op)>,
+    /// The oldest first.
+    flights: VecDeque<Flight<E>>,
     sealed: bool,
 }
 
@@ -50,7 +80,10 @@ impl<E: Env> Writer<E> {
         let segment_len = segment.len();
         let header = Header { identity, number, segment_len, salt, first_seq, prev, base };
         segment.store(0, &header.encode());
-        timed_sync(&inner, &segment, number, 0..HEADER_LEN).await?;
+        let took = timed_sync::<E>(&segment).await.map_err(|error| sync_failed(number, &error))?;
+        inner.counters.borrow_mut().synced(0, HEADER_LEN, took);
+        inner.overlap.borrow_mut().is_possible =
+            segment.syncs_max() > 1 && inner.disk.page_len() == PADDED_PAGE_LEN;
         inner.ledger.borrow_mut().begin_segment(number, base);
         Ok(Self {
             inner,
@@ -61,7 +94,8 @@ impl<E: Env> Writer<E> {
             synced_offset: HEADER_LEN,
             next_seq: first_seq,
             durable_seq: first_seq - 1,
-            unsynced: Vec::new(),
+            unsynced: VecDeque::new(),
+            flights: VecDeque::new(),
             sealed: false,
         })
     }
@@ -71,18 +105,36 @@ impl<E: Env> Writer<E> {
         self.offset + op.stored_len() + SEAL_LEN <= self.segment.len()
     }
 
-    /// Whether anything is stored but not synced.
-    pub(crate) fn is_dirty(&self) -> bool {
-        !self.unsynced.is_empty()
+    /// Returns when the oldest sync began that does not count yet.
+    pub(crate) fn syncing_since(&self) -> Option<InstantOf<E>> {
+        self.flights.front().map(|oldest| oldest.began)
     }
 
-    /// Whether the newest record is a seal.
+    /// Returns how soon the next batch may be stored and synced; `None` if a sync must end first.
+    pub(crate) fn next_sync_in(&self) -> Option<Duration> {
+        let Some(newest) = self.flights.back() else { return Some(Duration::ZERO) };
+        let has_room = self.flights.len() < self.segment.syncs_max();
+        let has_own_page = self.offset.is_multiple_of(PADDED_PAGE_LEN);
+        let interval = self.inner.overlap.borrow().interval().filter(|_| has_room && has_own_page);
+        interval.map(|interval| interval.saturating_sub(newest.began.elapsed()))
+    }
+
+    /// Whether the newest record is a seal, apart from padding.
     pub(crate) fn is_sealed(&self) -> bool {
         self.sealed
     }
 
     /// Copies a record into the map.
     pub(crate) fn store(&mut self, shard: ShardId, op: Op) {
+        let op = self.write(shard, op);
+        self.sealed = matches!(op, Op::Seal);
+        let mut counters = self.inner.counters.borrow_mut();
+        counters.records += 1;
+        counters.seals += u64::from(self.sealed);
+        self.unsynced.push_back((shard, op));
+    }
+
+    fn write(&mut self, shard: ShardId, op: Op) -> Op {
         let len = op.stored_len();
         assert!(self.offset + len <= self.segment.len(), "the caller checks that it fits");
         let record = Record { shard, seq: self.next_seq, durable_seq: self.durable_seq, op };
@@ -93,37 +145,89 @@ impl<E: Env> Writer<E> {
         }
         self.offset += len;
         self.next_seq += 1;
-        self.sealed = matches!(record.op, Op::Seal);
-        let mut counters = self.inner.counters.borrow_mut();
-        counters.records += 1;
-        counters.seals += u64::from(self.sealed);
-        self.unsynced.push((shard, record.op));
+        record.op
     }
 
-    /// Makes everything stored durable, and only then applies it to the ledger.
+    /// Fills the last page if the next sync is to overlap this one. A log that is short of room saves
+    /// the bytes instead.
+    fn pad(&mut self) {
+        let inner = &self.inner;
+        if inner.overlap.borrow().interval().is_none() || inner.is_half_full() {
+            return;
+        }
+        // A record of a shard that the ledger does not know would contradict the next checkpoint.
+        let known = inner.ledger.borrow().shards().keys().next().copied();
+        let (ops, end) = padding(self.offset, PADDED_PAGE_LEN);
+        if let Some(known) = known.filter(|_| end + SEAL_LEN <= self.segment.len()) {
+            for op in ops {
+                self.write(if op == Op::Seal { ShardId(0) } else { known }, op);
+            }
+        }
+    }
+
+    /// Begins to sync what was stored since the last call, which is `staged` items of the queue. Returns
+    /// how many of them are durable already, because they have no records and no sync is running.
+    pub(crate) fn begin_sync(&mut self, staged: usize) -> usize {
+        let in_flight: usize = self.flights.iter().map(|flight| flight.records).sum();
+        let records = self.unsynced.len() - in_flight;
+        if records == 0 {
+            let Some(newest) = self.flights.back_mut() else { return staged };
+            newest.staged += staged;
+            return 0;
+        }
+        self.pad();
+        self.flights.push_back(Flight {
+            result: MaybeDone::Future(timed_sync::<E>(&self.segment).boxed_local()),
+            began: Instant::now(),
+            overlapped: !self.flights.is_empty(),
+            end: self.offset,
+            next_seq: self.next_seq,
+            records,
+            staged,
+        });
+        0
+    }
+
+    /// Makes everything stored durable. No other sync may be running.
     pub(crate) async fn sync(&mut self) -> Result<(), Failure> {
-        let range = self.synced_offset..self.offset;
-        timed_sync(&self.inner, &self.segment, self.number, range).await?;
-        self.synced_offset = self.offset;
-        self.durable_seq = self.next_seq - 1;
+        self.begin_sync(0);
+        self.end_sync().await.map(drop)
+    }
+
+    /// Waits for the oldest sync, and only then applies its records to the ledger. Returns the number of
+    /// its staged items. Dropping the future loses nothing.
+    pub(crate) async fn end_sync(&mut self) -> Result<usize, Failure> {
+        let took = poll_fn(|cx| {
+            for flight in &mut self.flights {
+                let _ = flight.result.poll_unpin(cx);
+            }
+            let oldest = self.flights.front_mut().expect("a sync was begun");
+            Pin::new(&mut oldest.result).take_output().map_or(Poll::Pending, Poll::Ready)
+        });
+        let took = took.await.map_err(|error| sync_failed(self.number, &error))?;
+        let flight = self.flights.pop_front().expect("it has just ended");
+        self.inner.counters.borrow_mut().synced(self.synced_offset, flight.end, took);
+        self.inner.overlap.borrow_mut().record(took, flight.overlapped);
+        self.synced_offset = flight.end;
+        self.durable_seq = flight.next_seq - 1;
         // Only other records change which segments there are, and which of them are needed.
         let is_routine = |(_, op): &(_, Op)| matches!(op, Op::Entry { .. } | Op::Committed(_));
-        let needs_upkeep = !self.unsynced.iter().all(is_routine);
+        let needs_upkeep = !self.unsynced.range(..flight.records).all(is_routine);
         let mut ledger = self.inner.ledger.borrow_mut();
-        for (shard, op) in self.unsynced.drain(..) {
+        for (shard, op) in self.unsynced.drain(..flight.records) {
             ledger.apply(shard, &op).expect("staging admits no record that contradicts the log");
         }
-        ledger.advance(self.offset, self.next_seq);
+        ledger.advance(flight.end, flight.next_seq);
         drop(ledger);
         if needs_upkeep {
             self.inner.upkeep.notify_all();
         }
-        Ok(())
+        Ok(flight.staged)
     }
 
     /// Switches to the next segment and stores its checkpoint, which the next sync makes durable.
     pub(crate) async fn switch(&mut self) -> Result<(), Failure> {
-        assert!(!self.is_dirty(), "the next header says that this segment is durable");
+        assert!(self.unsynced.is_empty(), "the next header says that this segment is durable");
         self.inner.demand_free_segment()?;
         let spare = self.inner.take_spare().await?;
         let (prev, base, shards) = {
@@ -139,7 +243,7 @@ impl<E: Env> Writer<E> {
         assert_eq!(self.offset, HEADER_LEN, "a checkpoint opens a segment");
         let op = Op::Checkpoint(checkpoint);
         if !self.fits(&op) {
-            let error = std::io::Error::other("segment_len is too small for the shards' state");
+            let error = io::Error::other("segment_len is too small for the shards' state");
             return Err(Failure::new("write the checkpoint of", &self.name(), &error));
         }
         self.store(ShardId(0), op);
@@ -152,15 +256,13 @@ impl<E: Env> Writer<E> {
     }
 }
 
-async fn timed_sync<E: Env>(
-    inner: &Inner<E>,
+fn timed_sync<E: Env>(
     segment: &SegmentOf<E>,
-    number: u64,
-    range: std::ops::Range<u64>,
-) -> Result<(), Failure> {
-    let start = <E::Rt as AsyncRuntime>::Instant::now();
-    let synced = segment.sync().await;
-    synced.map_err(|error| Failure::new("sync", &segment_name(number), &error))?;
-    inner.counters.borrow_mut().synced(range.start, range.end, start.elapsed());
-    Ok(())
+) -> impl Future<Output = io::Result<Duration>> + use<E> {
+    let start = InstantOf::<E>::now();
+    segment.sync().map(move |synced| synced.map(|()| start.elapsed()))
+}
+
+fn sync_failed(number: u64, error: &io::Error) -> Failure {
+    Failure::new("sync", &segment_name(number), error)
 }

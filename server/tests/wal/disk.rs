@@ -11,6 +11,8 @@ use std::rc::Rc;
 
 use crate::wal_support;
 use crate::wal_support::{A, IDENTITY, payload};
+use futures_util::FutureExt as _;
+use futures_util::future::try_join_all;
 use leasehold_harness::command::{Printed as _, Run as _};
 use leasehold_harness::skip;
 use leasehold_server::disk::linux::LinuxDisk;
@@ -131,6 +133,38 @@ fn reads_go_past_the_cache_and_return_exactly_what_was_asked_for() {
         assert!(disk.read_at("file", 1 << 40, 10).await.unwrap().is_empty());
         assert!(disk.read("absent").await.is_err());
         assert!(disk.reads_directly(), "this directory's file system is known to allow it");
+    });
+}
+
+#[test]
+fn a_sync_in_memory_waits_for_nothing() {
+    let dir = tempfile::tempdir_in("/dev/shm").unwrap();
+    OsRt::run(async {
+        let disk = LinuxDisk::open(dir.path()).unwrap();
+        disk.create_segment("segment", 1 << 16).await.unwrap();
+        let mut segment = disk.open_segment("segment").await.unwrap();
+        segment.store(8, b"stored");
+        segment.sync().now_or_never().expect("it needs no worker").unwrap();
+        assert_eq!(disk.read_at("segment", 8, 6).await.unwrap(), b"stored");
+    });
+}
+
+#[test]
+fn all_syncs_that_may_overlap_reach_the_file() {
+    let dir = dir();
+    OsRt::run(async {
+        let disk = LinuxDisk::open(dir.path()).unwrap();
+        disk.create_segment("segment", 1 << 16).await.unwrap();
+        let mut segment = disk.open_segment("segment").await.unwrap();
+        let pages = 0..segment.syncs_max() as u64;
+        let store_and_sync = |page| {
+            segment.store(page * 4096, b"stored");
+            segment.sync()
+        };
+        try_join_all(pages.clone().map(store_and_sync)).await.unwrap();
+        for page in pages {
+            assert_eq!(disk.read_at("segment", page * 4096, 6).await.unwrap(), b"stored");
+        }
     });
 }
 

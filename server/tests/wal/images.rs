@@ -38,10 +38,12 @@ struct Device {
     /// Number of stores in a thousand after which a page is written back early, so that the disk
     /// has pages of different ages.
     early: u64,
+    /// Whether it is slow enough for syncs to overlap.
+    is_slow: bool,
 }
 
-const PAGES: Device = Device { tear: Tear::Page, early: 0 };
-const SECTORS: Device = Device { tear: Tear::Sector, early: 0 };
+const PAGES: Device = Device { tear: Tear::Page, early: 0, is_slow: false };
+const SECTORS: Device = Device { tear: Tear::Sector, ..PAGES };
 const EARLY_PAGES: Device = Device { early: 150, ..PAGES };
 const EARLY_SECTORS: Device = Device { early: 150, ..SECTORS };
 
@@ -189,7 +191,7 @@ fn recover(disk: &SimDisk) -> (State, bool) {
 /// Returns the history and the images.
 fn record(calls: Vec<Call>, burst: usize, device: Device) -> (History, Camera) {
     let config = SimDiskConfig { sync_max: Duration::from_micros(300), ..Default::default() };
-    let disk = SimDisk::new(3, config);
+    let disk = if device.is_slow { wal_support::network_disk(3) } else { SimDisk::new(3, config) };
     let history = History::default();
     let camera = Camera::watch(&disk, device, &history);
     run(2, async {
@@ -197,12 +199,14 @@ fn record(calls: Vec<Call>, burst: usize, device: Device) -> (History, Camera) {
         for (number, call) in calls.into_iter().enumerate() {
             history.call(&log, call).await.unwrap();
             if number % burst == 0 {
-                sleep_ms(if number % (3 * burst) == 0 { 150 } else { 1 }).await;
+                let cycle = if device.is_slow { 12 } else { 3 };
+                sleep_ms(if number % (cycle * burst) == 0 { 150 } else { 1 }).await;
             }
         }
         log.close().await.unwrap();
     });
     assert_eq!(history.errors.get(), 0);
+    camera.boundaries.borrow_mut().saw("overtaken sync", disk.overtaken_syncs() as usize);
     (history, camera)
 }
 
@@ -340,6 +344,18 @@ fn small_records_torn_by_sector() {
         let checked = check_in_bursts(&calls, &[1, 4, 20], device);
         checked.require(1_200, &BOUNDARIES);
         checked.boundaries.require(&["vote", "truncate", "purge"]);
+    }
+}
+
+/// Up to four syncs run at once, each with its padding, and a later one may end first.
+#[test]
+#[ignore = "compute"]
+fn overlapping_syncs_torn_by_page_and_by_sector() {
+    let calls = random_calls(&SimRng::new(5), 2, 40, 1_500);
+    for device in [EARLY_PAGES, SECTORS] {
+        let checked = check_in_bursts(&calls, &[1], Device { is_slow: true, ..device });
+        checked.require(1_200, &BOUNDARIES);
+        checked.boundaries.require(&["overtaken sync"]);
     }
 }
 

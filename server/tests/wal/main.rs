@@ -4,6 +4,7 @@ mod damage;
 mod disk;
 mod failure;
 mod images;
+mod overlap;
 mod pages;
 mod recovery;
 mod wal_support;

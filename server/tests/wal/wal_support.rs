@@ -43,6 +43,12 @@ pub fn disk() -> SimDisk {
     SimDisk::new(7, SimDiskConfig { sync_max: Duration::from_micros(200), ..Default::default() })
 }
 
+/// Returns a disk that is slow enough for syncs to overlap.
+pub fn network_disk(seed: u64) -> SimDisk {
+    let (sync_min, sync_max) = (Duration::from_millis(2), Duration::from_micros(3_900));
+    SimDisk::new(seed, SimDiskConfig { sync_min, sync_max, ..Default::default() })
+}
+
 pub async fn open_as(
     config: WalConfig,
     identity: WalIdentity,

@@ -2,25 +2,48 @@
 //! operations may cost.
 
 use std::io;
+use std::path::Path;
 
 use leasehold_bench::compare::{self, Options, System};
 use leasehold_bench::costs::{Meter, limits};
-use leasehold_bench::growth;
+use leasehold_bench::{growth, storage};
 use leasehold_harness::cluster::Spec;
 
 use crate::{Report, goal, show};
 
-pub(crate) fn run(spec: &Spec, mut options: Options, report: &mut Report) -> io::Result<()> {
-    if let Some(dir) = &options.baseline {
+/// Adds the baseline, and leaves out the systems that are not installed.
+fn choose(systems: &mut Vec<System>, baseline: Option<&Path>) -> io::Result<()> {
+    if let Some(dir) = baseline {
         if !dir.join("leaseholdd").is_file() {
             return Err(io::Error::other(format!("there is no leaseholdd in {}", dir.display())));
         }
-        options.systems.insert(1, System::Baseline);
+        systems.insert(1, System::Baseline);
     }
-    options.systems.retain(|system| {
+    systems.retain(|system| {
         let skip = |reason: &String| println!("{}: skipped, {reason}", system.name());
         system.version().inspect_err(skip).is_ok()
     });
+    Ok(())
+}
+
+pub(crate) fn run_storage(
+    spec: &Spec,
+    mut options: storage::Options,
+    report: &mut Report,
+) -> io::Result<()> {
+    choose(&mut options.systems, options.baseline.as_deref())?;
+    let results = storage::run(spec, options)?;
+    show(report, &results);
+    for storage::Run { kind, system, case, outcome, .. } in &results.runs {
+        let text = format!("{}, {}, {}: no errors", kind.name(), system.name(), case.name());
+        goal(report, outcome.errors.is_empty(), &text);
+    }
+    report.storage = Some(results);
+    Ok(())
+}
+
+pub(crate) fn run(spec: &Spec, mut options: Options, report: &mut Report) -> io::Result<()> {
+    choose(&mut options.systems, options.baseline.as_deref())?;
     let comparison = compare::run(spec, options)?;
     show(report, &comparison);
     for run in &comparison.runs {

@@ -25,7 +25,7 @@ use leasehold_bench::load::{Client, Mode, Outcome};
 use leasehold_bench::network::{latency, sick};
 use leasehold_bench::page::Place;
 use leasehold_bench::stats::Summary;
-use leasehold_bench::{charts, groups, probe, timeline, train, watching};
+use leasehold_bench::{charts, groups, probe, storage, timeline, train, watching};
 use leasehold_check::history::History;
 use leasehold_check::{self as check, Needs, Verdict};
 use leasehold_harness::cluster::Spec;
@@ -166,6 +166,12 @@ enum Command {
     /// Compare Leasehold with etcd, `ZooKeeper` and Redis, as far as they are installed, and with
     /// the limit probe, which replicates and syncs but does nothing else.
     Compare(Options),
+    /// Measure latency with the data in memory, on the local disk and on models of network disks, beside
+    /// etcd and the limit probe. The models need root and FUSE.
+    Storage(storage::Options),
+    /// Serve one such model.
+    #[command(hide = true)]
+    NetworkDisk(storage::network_disk::Options),
     /// Measure latency while the leader is slow but alive, beside etcd. Needs root and `ip`. Exits
     /// with 1 if a request to Leasehold fails, or if it loses a lock.
     Sick(sick::Options),
@@ -248,6 +254,7 @@ enum Command {
 struct Report {
     loads: Vec<Load>,
     comparison: Option<Comparison>,
+    storage: Option<storage::Results>,
     growth: Vec<Growth>,
     costs: Vec<Costs>,
     instructions: Vec<Instructions>,
@@ -313,6 +320,7 @@ fn measure(cli: &Cli, report: &mut Report) -> io::Result<()> {
         Command::Check { .. }
             | Command::Draw { .. }
             | Command::ProbeNode(_)
+            | Command::NetworkDisk(_)
             | Command::Hold { .. }
             | Command::Send { .. }
             | Command::Worker { .. }
@@ -360,6 +368,10 @@ fn measure(cli: &Cli, report: &mut Report) -> io::Result<()> {
             loads::run_watch(cli, plan, tls, report)
         }
         Command::Compare(ref options) => compare::run(&spec(cli, false)?, options.clone(), report),
+        Command::Storage(ref options) => {
+            compare::run_storage(&spec(cli, false)?, options.clone(), report)
+        }
+        Command::NetworkDisk(ref options) => storage::network_disk::run(options),
         Command::Sick(ref options) => network::run_sick(&cli.common, options.clone(), report),
         Command::Network(ref options) => network::run_latency(&cli.common, options.clone(), report),
         Command::Train => train::run(),

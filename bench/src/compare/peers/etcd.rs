@@ -12,6 +12,7 @@ use tempfile::TempDir;
 use super::{Running, command, leader_first, spawn, wait_ready};
 use crate::load::tasks::{self, Keys, Locker, Threads};
 use crate::load::{Outcome, Plan};
+use crate::storage::Disks;
 use leasehold_harness::process::Process;
 use leasehold_harness::{http, ports, runtime};
 
@@ -27,7 +28,7 @@ struct Etcd {
     _dir: TempDir,
 }
 
-pub(super) fn start(lock_service: bool) -> io::Result<Box<dyn Running>> {
+pub(super) fn start(lock_service: bool, disks: Option<&Disks>) -> io::Result<Box<dyn Running>> {
     let dir = tempfile::Builder::new().prefix("leasehold-etcd-").tempdir()?;
     let mut taken = Vec::new();
     let mut addresses = || Ok::<_, io::Error>((ports::free(&mut taken)?, ports::free(&mut taken)?));
@@ -35,8 +36,8 @@ pub(super) fn start(lock_service: bool) -> io::Result<Box<dyn Running>> {
         (0..3).map(|_| addresses()).collect::<io::Result<_>>()?;
     let mut processes = Vec::new();
     for (id, (client, _)) in nodes.iter().enumerate() {
-        let node = dir.path().join(format!("node{id}"));
-        std::fs::create_dir(&node)?;
+        let node = disks.map_or_else(|| dir.path().join(format!("node{id}")), |it| it.dir(id));
+        std::fs::create_dir_all(&node)?;
         processes.push((*client, start_node(&nodes, id, &node)?));
     }
     wait_ready(PROGRAM, || nodes.iter().all(|(client, _)| is_healthy(*client)))?;

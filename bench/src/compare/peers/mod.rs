@@ -14,6 +14,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use super::{Running, System};
+use crate::storage::Disks;
 use leasehold_harness::clock::Deadline;
 use leasehold_harness::process::{POLL, Process};
 
@@ -38,9 +39,9 @@ pub(super) fn version(system: System) -> Result<String, String> {
 }
 
 /// Starts a system.
-pub(super) fn start(system: System) -> io::Result<Box<dyn Running>> {
+pub(super) fn start(system: System, disks: Option<&Disks>) -> io::Result<Box<dyn Running>> {
     match system {
-        System::Etcd | System::EtcdLock => etcd::start(system == System::EtcdLock),
+        System::Etcd | System::EtcdLock => etcd::start(system == System::EtcdLock, disks),
         System::ZooKeeper => zookeeper::start(),
         _ => redis::start(),
     }

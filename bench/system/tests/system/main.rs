@@ -22,6 +22,7 @@ mod shutdown;
 mod sick;
 mod slow;
 mod states;
+mod storage;
 mod strangers;
 mod tenants;
 mod tls;

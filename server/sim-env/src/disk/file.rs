@@ -14,6 +14,8 @@ enum State {
     Clean,
     /// The next sync writes it.
     Dirty,
+    /// A running sync writes it.
+    Writing,
     /// A sync of it failed: no later sync writes it.
     Lost,
 }
@@ -30,8 +32,6 @@ struct Page {
 pub(super) struct File {
     pages: Vec<Page>,
     len: u64,
-    /// Pages covered by the sync in flight.
-    syncing: Option<Vec<usize>>,
 }
 
 impl File {
@@ -67,15 +67,19 @@ impl File {
         let fresh = Page { volatile: blank.clone(), durable: blank, state: State::Dirty };
         self.pages.resize(pages_len, fresh);
         if bytes.iter().any(|byte| *byte != 0) {
-            self.store(offset, bytes);
+            self.store(offset, bytes, PAGE_LEN);
         }
     }
 
-    /// Stores bytes. Panics if they do not fit or a sync is in flight.
-    pub(super) fn store(&mut self, offset: u64, bytes: &[u8]) {
-        assert!(self.syncing.is_none(), "a store while a sync is in flight");
+    /// Stores bytes. Panics if they do not fit, or if a running sync writes one of their pages, which
+    /// have `page_len`.
+    pub(super) fn store(&mut self, offset: u64, bytes: &[u8], page_len: usize) {
         let end = offset + bytes.len() as u64;
         assert!(end <= self.len, "a store behind the end: {end} of {}", self.len);
+        let first = offset as usize / page_len * page_len / PAGE_LEN;
+        let next = (end as usize).next_multiple_of(page_len) / PAGE_LEN;
+        let is_free = self.pages.iter().take(next).skip(first).all(|it| it.state != State::Writing);
+        assert!(is_free, "a store into a page whose sync is in flight");
         let mut rest = bytes;
         let mut at = offset as usize;
         while !rest.is_empty() {
@@ -89,16 +93,19 @@ impl File {
         }
     }
 
-    pub(super) fn begin_sync(&mut self) {
-        assert!(self.syncing.is_none(), "one sync at a time");
+    /// Returns the pages that the new sync writes. It does not wait for those of earlier syncs.
+    pub(super) fn begin_sync(&mut self) -> Vec<usize> {
         let dirty = (0..self.pages.len()).filter(|page| self.pages[*page].state == State::Dirty);
-        self.syncing = Some(dirty.collect());
+        let covered: Vec<usize> = dirty.collect();
+        for page in &covered {
+            self.pages[*page].state = State::Writing;
+        }
+        covered
     }
 
-    /// Completes the sync in flight. Returns the number of bytes written, in pages of `page_len`.
-    pub(super) fn end_sync(&mut self, success: bool, page_len: usize) -> u64 {
-        let covered = self.syncing.take().expect("a sync was begun");
-        for page in &covered {
+    /// Completes a sync. Returns the number of bytes written, in pages of `page_len`.
+    pub(super) fn end_sync(&mut self, covered: &[usize], success: bool, page_len: usize) -> u64 {
+        for page in covered {
             let page = &mut self.pages[*page];
             if success {
                 page.durable = page.volatile.clone();
@@ -139,7 +146,6 @@ impl File {
 
     /// Resets the file to what a power failure leaves.
     pub(super) fn forget_volatile(&mut self) {
-        self.syncing = None;
         for page in &mut self.pages {
             page.volatile = page.durable.clone();
             page.state = State::Clean;
@@ -148,6 +154,8 @@ impl File {
 
     /// Resets the file to what the death of the process leaves.
     pub(super) fn abandon_sync(&mut self) {
-        self.syncing = None;
+        for page in self.pages.iter_mut().filter(|page| page.state == State::Writing) {
+            page.state = State::Dirty;
+        }
     }
 }
