@@ -141,7 +141,7 @@ codes! {
     TOO_MANY_MEMBERS = 344, "too_many_members", NotApplied, "A cluster has at most 5 members, and at most 1000 nodes in its whole life.";
     MEMBER_CHANGE_OVER = 345, "member_change_over", NotApplied, "This change of the membership is over, or has progressed since the request was made.";
     NODE_NOT_FRESH = 346, "node_not_fresh", NotApplied, "The node to be added has a data directory that was used, or another number of shards, cluster name or node id.";
-    NO_MAJORITY_LEFT = 347, "no_majority_left", NotApplied, "Too few of the remaining voters answer to form a quorum.";
+    NO_MAJORITY_LEFT = 347, "no_majority_left", NotApplied, "Too few of the remaining voters work to form a quorum.";
     NODE_UNREACHABLE = 348, "node_unreachable", NotApplied, "The node to be added does not answer; nothing was changed.";
     POLICY_REFUSED = 350, "policy_refused", NotApplied, "The access policy is invalid, outdated or unsafe; nothing was changed.";
 

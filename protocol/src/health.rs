@@ -38,6 +38,9 @@ pub struct Problem {
 }
 
 impl Problem {
+    /// The kind of the warning that says why `HealthReply::is_confirmed` is false.
+    pub const UNCONFIRMED: &str = "unconfirmed";
+
     /// Returns whether `nodes` differ from the other nodes in a setting. The kind is then `older_`,
     /// `newer_` or `different_`, followed by the setting's name.
     pub fn is_difference(&self) -> bool {
@@ -82,7 +85,8 @@ pub struct LinkHealth {
     pub baseline_us: Option<u32>,
     /// The share of packets to the peer that were lost, in thousandths.
     pub loss_permille: Measurement,
-    /// Age of the oldest unanswered probe, in milliseconds; 0 if there is none.
+    /// Age of the oldest unanswered probe, in milliseconds; 0 if there is none. A failed attempt at a
+    /// new connection counts as such a probe.
     pub silent_ms: u32,
 }
 

@@ -3,7 +3,6 @@
 //! Owns the table of metrics, the cells that cores write, and the one thread that reads them. It
 //! never takes a lock that a core could wait for, and nothing here is on the path of a request.
 
-mod credential;
 mod diagnosis;
 mod health;
 mod histogram;
@@ -15,9 +14,8 @@ mod render;
 mod settings;
 mod tenants;
 
-pub use self::credential::{OwnCredential, TRUSTED_CA};
 pub use self::diagnosis::{Diagnosis, Published, SYNC_HANGS_MS, VitalCells, Vitals};
-pub use self::health::{BEHIND_MAX, Health, Phase, ShardReport};
+pub use self::health::{Health, Phase, ShardReport};
 pub use self::http::start;
 pub use self::metrics::{
     ByTenant, CoreHandle, CoreMetrics, Counter, Distribution, Gauge, Metrics, Spec,

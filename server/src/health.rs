@@ -15,4 +15,5 @@ mod problem_log;
 mod reports;
 mod series;
 
+pub use diagnosis::answer_client;
 pub use monitor::{Monitor, Profile, answer_peer};

@@ -17,6 +17,7 @@ pub mod member;
 pub mod net;
 pub mod node;
 pub mod policy;
+pub mod quorum;
 pub mod raft;
 pub mod reload;
 pub mod reply;

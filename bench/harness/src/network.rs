@@ -197,6 +197,27 @@ impl Network {
         }
     }
 
+    /// Drops the packets for a host that are longer than `len_max`, as a wrong MTU does. Needs `nft`,
+    /// and is not ended by `heal`.
+    pub fn drop_large_packets(&self, to: Host, len_max: u16) -> io::Result<()> {
+        self.drop_input(to, &format!("meta length > {len_max}"))
+    }
+
+    /// Drops the attempts of `from` to connect to `to`; open connections stay. Needs `nft`, and is
+    /// not ended by `heal`.
+    pub fn drop_new_connections(&self, from: Host, to: Host) -> io::Result<()> {
+        self.drop_input(to, &format!("ip saddr {} tcp flags & (syn | ack) == syn", from.ip()))
+    }
+
+    /// Adds a rule to the host's own firewall, which does not apply to its loopback device.
+    fn drop_input(&self, host: Host, which: &str) -> io::Result<()> {
+        let _inside = self.enter(host)?;
+        nft(&format!(
+            "table ip faults {{ chain input {{ type filter hook input priority 0; }}; }}\n\
+             add rule ip faults input iifname eth0 {which} drop\n"
+        ))
+    }
+
     /// Ends all cuts, and plugs all hosts in again. Impairments last until they are dropped.
     pub fn heal(&self) -> io::Result<()> {
         match &self.switch {

@@ -20,7 +20,7 @@ use super::times::brief;
 
 /// How long a node may take that another one did not reach.
 const DIRECT_MAX: Duration = Duration::from_secs(1);
-/// Number of log entries that a healthy node may lack, as for `/readyz`.
+/// Number of log entries that a healthy node may lack, unless it says itself that it is not ready.
 const BEHIND_MAX: u64 = 1_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -123,13 +123,20 @@ pub(super) struct Reported {
     pub(super) status: ClusterStatus,
     /// `None` if only nodes before 0.4.0 answer.
     pub(super) health: Option<ClusterHealth>,
+    /// Why the health is not confirmed, if a node of 0.6.0 or later says so.
+    pub(super) doubts: Option<String>,
 }
 
 impl Reported {
     async fn by(client: &Client) -> Result<Self, CliError> {
         let admin = client.admin();
         let (status, health) = tokio::join!(admin.status(), admin.health());
-        Ok(Self { name: client.cluster_name(), status: status?, health: health.ok() })
+        let mut health = health.ok();
+        let doubts = health
+            .as_mut()
+            .and_then(|it| it.problems.pop_if(|last| last.kind == Problem::UNCONFIRMED));
+        let doubts = doubts.map(|problem| problem.text);
+        Ok(Self { name: client.cluster_name(), status: status?, health, doubts })
     }
 
     /// Returns what a node has measured.
@@ -172,8 +179,10 @@ pub(super) async fn read(client: &Client, options: &Options) -> Result<Reported,
     for answer in asked {
         if let Ok(Ok(Some(seen))) = answer.await {
             merge(&mut reported.status, seen.status);
-            let both = [seen.health, reported.health].into_iter().flatten();
-            reported.health = both.max_by_key(|health| health.nodes.len());
+            let reports = |health: &Option<ClusterHealth>| health.as_ref().map(|it| it.nodes.len());
+            if reports(&seen.health) > reports(&reported.health) {
+                (reported.health, reported.doubts) = (seen.health, seen.doubts);
+            }
         }
     }
     Ok(reported)
@@ -211,7 +220,7 @@ impl Verdict {
         let led: BTreeMap<_, _> =
             shards.filter_map(|shard| Some((shard, led(status, shard)?))).collect();
         let mut nodes: BTreeMap<_, _> =
-            status.nodes.iter().map(|node| (node.node, state(node, &led))).collect();
+            status.nodes.iter().map(|node| (node.node, state(node, reported, &led))).collect();
         let may_fail =
             if led.len() < status.shards as usize { 0 } else { may_fail(reported, &nodes) };
         let mut problems = reported.problems().iter().filter(|problem| problem.degrades);
@@ -326,7 +335,11 @@ fn led(status: &ClusterStatus, shard: ShardId) -> Option<&ShardStatus> {
     parts.max_by_key(|part| part.term)
 }
 
-fn state(node: &NodeStatus, led: &BTreeMap<ShardId, &ShardStatus>) -> NodeState {
+fn state(
+    node: &NodeStatus,
+    reported: &Reported,
+    led: &BTreeMap<ShardId, &ShardStatus>,
+) -> NodeState {
     if !node.reachable {
         return NodeState::Unreachable;
     }
@@ -347,7 +360,8 @@ fn state(node: &NodeStatus, led: &BTreeMap<ShardId, &ShardStatus>) -> NodeState 
     let lacks = |part: &ShardStatus| {
         leader_of(part).map_or(0, |leader| leader.applied_index.saturating_sub(part.applied_index))
     };
-    if node.shards.iter().any(|part| lacks(part) > BEHIND_MAX) {
+    let is_ready = reported.measured(node.node).is_none_or(|report| report.is_ready);
+    if node.shards.iter().any(|part| lacks(part) > if is_ready { BEHIND_MAX } else { 0 }) {
         NodeState::Behind
     } else {
         NodeState::Healthy
@@ -387,7 +401,8 @@ mod tests {
 
     fn verdict(nodes: [NodeStatus; 3]) -> (Health, String) {
         let status = ClusterStatus { cluster: ClusterId([1; 16]), shards: 1, nodes: nodes.into() };
-        let verdict = Verdict::of(&Reported { name: String::new(), status, health: None });
+        let verdict =
+            Verdict::of(&Reported { name: String::new(), status, health: None, doubts: None });
         (verdict.health, verdict.sentence())
     }
 
@@ -408,7 +423,8 @@ mod tests {
             });
             let nodes = [1, 2, 3].map(|id| node(id, Some((3, 1)))).into();
             let status = ClusterStatus { cluster: ClusterId([1; 16]), shards: 1, nodes };
-            let verdict = Verdict::of(&Reported { name: String::new(), status, health });
+            let verdict =
+                Verdict::of(&Reported { name: String::new(), status, health, doubts: None });
             (verdict.health, verdict.sentence(), verdict.may_fail)
         };
         let all = "3 of 3 nodes healthy, node 1 leads";
@@ -486,7 +502,12 @@ mod tests {
         };
         let mut status = of(vec![node(1, Some((3, 0))), node(2, None), node(3, None)]);
         let judge = |status: &ClusterStatus| {
-            Verdict::of(&Reported { name: String::new(), status: status.clone(), health: None })
+            Verdict::of(&Reported {
+                name: String::new(),
+                status: status.clone(),
+                health: None,
+                doubts: None,
+            })
         };
         assert_eq!(judge(&status).health, Health::NoMajority);
         assert_eq!(judge(&status).nodes[&NodeId(1)], NodeState::NoLeader);

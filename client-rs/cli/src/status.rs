@@ -53,7 +53,8 @@ pub(super) async fn run(options: &Options, args: &Args) -> Result<ExitCode, CliE
     }
     Ok(match verdict.health {
         Health::Healthy if args.wait_healthy && !reported.is_confirmed() => {
-            hint("not confirmed: a node is not ready, or an answer or a sync is overdue");
+            let unknown = "a node is not ready, or an answer or a sync is overdue";
+            hint(&format!("not confirmed: {}", reported.doubts.as_deref().unwrap_or(unknown)));
             ExitCode::from(DEGRADED)
         }
         Health::Healthy => ExitCode::SUCCESS,

@@ -626,7 +626,15 @@ impl Core {
         exchange.failures += 1;
         let failures = exchange.failures;
         let code = why.code;
-        exchange.last = Some(why.clone());
+        // The final attempt has little time. That it ran out says less than why a transfer was refused.
+        let is_explained =
+            exchange.last.as_ref().is_some_and(|last| last.code == ErrorCode::UNREACHABLE);
+        if !(code == ErrorCode::DEADLINE
+            && is_explained
+            && matches!(exchange.owner, Owner::Call(..)))
+        {
+            exchange.last = Some(why.clone());
+        }
         let shard = exchange.shard;
         self.note_risk(id, code);
         if let (ErrorCode::NO_QUORUM, Some(shard), Some(target)) = (code, shard, target) {

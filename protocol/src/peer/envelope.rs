@@ -23,6 +23,8 @@ pub const CAPABILITIES: u16 = 0;
 pub const DEADLINES: u16 = 1;
 /// The subkind of the question for a node's place among those that want to write a large snapshot.
 pub const SNAPSHOT_PLACE: u16 = 2;
+/// The subkind of the question whether certain voters could commit if the receiver led them.
+pub const CANVASS: u16 = 3;
 
 /// What a node can do, as a set of bits. A reader ignores the bits that it does not know.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,8 +39,11 @@ impl Capabilities {
     pub const DEADLINES: Self = Self(2);
     /// The node answers `SNAPSHOT_PLACE`.
     pub const SNAPSHOT_PLACE: Self = Self(4);
+    /// The node answers `CANVASS`.
+    pub const CANVASS: Self = Self(8);
     /// The capabilities of this release.
-    pub const CURRENT: Self = Self(Self::POLICY.0 | Self::DEADLINES.0 | Self::SNAPSHOT_PLACE.0);
+    pub const CURRENT: Self =
+        Self(Self::POLICY.0 | Self::DEADLINES.0 | Self::SNAPSHOT_PLACE.0 | Self::CANVASS.0);
 
     /// Returns whether this set has every bit of `other`.
     pub const fn contains(self, other: Self) -> bool {

@@ -87,6 +87,12 @@ impl Term {
         self.stalled_ns = self.stalled_ns.saturating_add(stall_ns);
     }
 
+    /// Returns the same term without its stalls.
+    #[must_use]
+    pub const fn without_stalls(self) -> Self {
+        Self::begin(self.began_ns)
+    }
+
     /// Returns the stamp of a lease whose TTL starts now, because it was opened or renewed.
     pub const fn stamp(&self, now_ns: u64) -> Stamp {
         self.stamp_before(now_ns, 0)

@@ -3,7 +3,8 @@
 //! A link is one direction between two domains. As with TCP, data sent into a **cut** link is not
 //! lost but arrives after the link heals. A **break** resets the streams. Data in transit is then
 //! lost, or, if it is **held**, reaches the accepting side much later, when the other side has long
-//! switched to another stream. A **clogged** link transmits only few bytes per second. Killing a
+//! switched to another stream. A **clogged** link transmits only few bytes per second, or only small
+//! packets. A **barred** link keeps its streams, but drops attempts at new ones. Killing a
 //! domain resets its streams, as the kernel of a dying process does; after `power_off` its peers
 //! receive nothing until it is back.
 //!
@@ -32,6 +33,9 @@ pub const BUFFER_BYTES_MAX: usize = 256 << 10;
 
 /// Maximum number of streams that wait to be accepted at one listener; further ones are refused.
 pub const BACKLOG_MAX: usize = 128;
+
+/// The largest write that passes a link which drops large packets.
+const PACKET_LEN_MAX: usize = 1_400;
 
 /// Default behaviour of every link.
 #[derive(Clone, Copy, Debug)]
@@ -73,6 +77,7 @@ struct State {
     cuts: BTreeSet<(DomainId, DomainId)>,
     delays: BTreeMap<(DomainId, DomainId), (Duration, Duration)>,
     clogs: BTreeMap<(DomainId, DomainId), Clog>,
+    bars: BTreeSet<(DomainId, DomainId)>,
     refusing: BTreeSet<DomainId>,
     off: BTreeSet<DomainId>,
     listeners: BTreeMap<String, Listening>,
@@ -89,11 +94,14 @@ pub struct Traffic {
     pub bytes: u64,
 }
 
-/// A link that transmits only few bytes per second.
-struct Clog {
-    bytes_per_second: u64,
-    /// The time at which it has transmitted everything sent so far.
-    free_ns: u64,
+/// What holds data up in a link.
+enum Clog {
+    /// All streams share one queue, which has transmitted everything sent so far at `free_ns`.
+    Shared { bytes_per_second: u64, free_ns: u64 },
+    /// Each stream has its own queue, as with fair queueing.
+    EachStream { bytes_per_second: u64 },
+    /// A write of more than `PACKET_LEN_MAX` does not arrive, nor anything after it in its stream.
+    LargePackets,
 }
 
 /// A listener's address. It stays assigned to its machine when there is no listener any more.
@@ -181,8 +189,29 @@ impl SimNet {
     /// Limits the link to this number of bytes per second.
     pub fn clog(&self, from: DomainId, to: DomainId, bytes_per_second: u64) {
         assert!(bytes_per_second > 0, "a link that passes nothing is cut");
-        let clog = Clog { bytes_per_second, free_ns: 0 };
+        let clog = Clog::Shared { bytes_per_second, free_ns: 0 };
         self.inner.state.borrow_mut().clogs.insert((from, to), clog);
+    }
+
+    /// Limits each stream of the link to this number of bytes per second.
+    pub fn clog_each_stream(&self, from: DomainId, to: DomainId, bytes_per_second: u64) {
+        let clog = Clog::EachStream { bytes_per_second };
+        self.inner.state.borrow_mut().clogs.insert((from, to), clog);
+    }
+
+    /// Stalls each stream of the link at its first large write, until `unclog`.
+    pub fn drop_large_packets(&self, from: DomainId, to: DomainId) {
+        self.inner.state.borrow_mut().clogs.insert((from, to), Clog::LargePackets);
+    }
+
+    /// Drops the attempts of `from` to connect to `to`, or lets them pass again.
+    pub fn bar(&self, from: DomainId, to: DomainId, is_barred: bool) {
+        if is_barred {
+            self.inner.state.borrow_mut().bars.insert((from, to));
+        } else {
+            self.inner.state.borrow_mut().bars.remove(&(from, to));
+            self.tell();
+        }
     }
 
     /// Removes the limit of the link. Delayed data arrives after a usual delay.
@@ -295,14 +324,30 @@ impl SimNet {
         self.world().now_ns() + delay_ns
     }
 
-    /// Like `arrival_ns`, for `len` bytes, which queue in a clogged link.
-    fn arrival_of_ns(&self, from: DomainId, to: DomainId, len: usize) -> u64 {
+    /// Like `arrival_ns`, for `len` bytes, which queue in a clogged link. `last_ns` tells when their
+    /// stream's earlier data arrives.
+    fn arrival_of_ns(
+        &self,
+        from: DomainId,
+        to: DomainId,
+        len: usize,
+        last_ns: impl FnOnce() -> u64,
+    ) -> u64 {
+        /// Longer than any run.
+        const NEVER_NS: u64 = 1 << 50;
         let (arrival_ns, now_ns) = (self.arrival_ns(from, to), self.world().now_ns());
-        let mut state = self.inner.state.borrow_mut();
-        let Some(clog) = state.clogs.get_mut(&(from, to)) else { return arrival_ns };
-        let passing_ns = len as u64 * 1_000_000_000 / clog.bytes_per_second;
-        clog.free_ns = clog.free_ns.max(now_ns) + passing_ns;
-        arrival_ns + (clog.free_ns - now_ns)
+        let passing_ns = |bytes_per_second: u64| len as u64 * 1_000_000_000 / bytes_per_second;
+        match self.inner.state.borrow_mut().clogs.get_mut(&(from, to)) {
+            Some(Clog::Shared { bytes_per_second, free_ns }) => {
+                *free_ns = now_ns.max(*free_ns) + passing_ns(*bytes_per_second);
+                arrival_ns + (*free_ns - now_ns)
+            }
+            Some(Clog::EachStream { bytes_per_second }) => {
+                arrival_ns.max(last_ns()) + passing_ns(*bytes_per_second)
+            }
+            Some(Clog::LargePackets) if len > PACKET_LEN_MAX => arrival_ns + NEVER_NS,
+            _ => arrival_ns,
+        }
     }
 
     /// Returns where to split a write of `len` bytes, if at all.
@@ -371,6 +416,9 @@ impl Net for SimHost {
             self.net.pass(self.domain, self.domain).await;
             return Err(io::ErrorKind::ConnectionRefused.into());
         };
+        while self.net.inner.state.borrow().bars.contains(&(self.domain, peer)) {
+            self.net.inner.changed.notified().await;
+        }
         self.net.pass(self.domain, peer).await;
         let (ours, theirs) = Stream::open(&self.net, self.domain, peer);
         let answer = self.offer(addr, theirs);

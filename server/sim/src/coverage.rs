@@ -75,6 +75,18 @@ seen! {
     MovedBesideFaults,
     /// A transfer failed beside several faults.
     StayedBesideFaults,
+    /// Renewals were watched during a transfer beside a fault that small messages do not show.
+    WatchedBesideHiddenFaults,
+    /// A node agreed to its stop beside faults, and was stopped.
+    StoppedBesideFaults,
+    /// The same for a revocation.
+    RevokedBesideFaults,
+    /// The same for the removal of a member.
+    RemovedBesideFaults,
+    /// One of these three was refused.
+    GoAheadRefused,
+    /// Other nodes were stopped as soon as a node was ready.
+    StoppedAfterReadiness,
     /// A sick leader handed over by itself.
     SickLeaderMoved,
     /// All leaders stayed during a harmless slowness.

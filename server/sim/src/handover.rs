@@ -5,12 +5,12 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use leasehold_protocol::ids::{NodeId, ShardId};
-use leasehold_sim_env::disk::SimDiskConfig;
 use leasehold_sim_env::rt::SimRt;
 use openraft_rt::AsyncRuntime;
 
-use crate::cluster::{Cluster, Death, Machine};
+use crate::cluster::{Cluster, Machine};
 use crate::coverage::Seen;
+use crate::harm::{Harm, any_but};
 use crate::params::Hardware;
 
 const SHARD: ShardId = ShardId(0);
@@ -19,17 +19,10 @@ const SETTLE: Duration = Duration::from_secs(2);
 /// How long the shard is watched after a transfer by hand.
 const WATCH: Duration = Duration::from_secs(2);
 /// The same if a leader may move by itself: for its hung disk, or to a preferred node.
-const WATCH_LONG: Duration = Duration::from_secs(8);
+pub(crate) const WATCH_LONG: Duration = Duration::from_secs(8);
 /// The longest time without renewals: two elections.
 const GAP_MAX: Duration = Duration::from_millis(700);
 const PROBE_EVERY: Duration = Duration::from_millis(100);
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Harm {
-    Dead(u64),
-    HungDisk(u64),
-    OneWayLink(u64, u64),
-}
 
 /// Runs in the runs that have no sickness.
 pub(crate) async fn episode(cluster: &Rc<Cluster>, seed: u64) {
@@ -40,70 +33,33 @@ pub(crate) async fn episode(cluster: &Rc<Cluster>, seed: u64) {
     SimRt::sleep(SETTLE).await;
     let Some(leader) = cluster.leader(SHARD) else { return };
     // Five nodes need more faults to come as close to losing their majority.
-    let harms: Vec<_> = (1..params.nodes).map(|_| draw(cluster, leader.node)).collect();
+    let harms: Vec<_> = (1..params.nodes).map(|_| Harm::draw(cluster, leader.node)).collect();
     let may_move = params.even_priority > 0 || harms.contains(&Harm::HungDisk(leader.node));
     let watch = if may_move { WATCH_LONG } else { WATCH };
     cluster.timeline.note(format!("HANDOVER from node {} beside {harms:?}", leader.node));
     cluster.disturb();
     cluster.hamper(true);
-    for harm in &harms {
-        begin(cluster, *harm, SETTLE + watch + GAP_MAX);
-    }
-    SimRt::sleep(SETTLE).await;
-    if let Some(leader) = cluster.leader(SHARD).filter(|now| now.node == leader.node)
-        && renews(cluster).await
-    {
-        transfer(cluster, &leader);
-        check_renewals(cluster, watch).await;
-    } else {
-        SimRt::sleep(watch).await;
-    }
+    harms.iter().for_each(|harm| harm.begin(cluster, SETTLE + watch + GAP_MAX));
+    check(cluster, leader.node, true, watch).await;
     SimRt::sleep(GAP_MAX).await;
-    for harm in harms {
-        if let Harm::OneWayLink(from, to) = harm {
-            cluster.heal_link((cluster.machine(from).domain, cluster.machine(to).domain));
-        }
-    }
+    harms.iter().for_each(|harm| harm.end(cluster));
     SimRt::sleep(SETTLE).await;
     cluster.hamper(false);
 }
 
-fn any_but(cluster: &Cluster, node: u64) -> u64 {
-    let nodes = cluster.params.nodes;
-    (node + cluster.world.rng().below(nodes - 1)) % nodes + 1
-}
-
-/// The leader is never dead or cut off, because then it would renew nothing to begin with.
-fn draw(cluster: &Cluster, leader: u64) -> Harm {
-    let follower = any_but(cluster, leader);
-    match cluster.world.rng().below(4) {
-        0 => Harm::Dead(follower),
-        1 => Harm::HungDisk(leader),
-        2 => Harm::HungDisk(follower),
-        _ => Harm::OneWayLink(follower, any_but(cluster, follower)),
-    }
-}
-
-fn begin(cluster: &Rc<Cluster>, harm: Harm, time: Duration) {
-    match harm {
-        Harm::Dead(node) => cluster.crash(&cluster.machine(node), Death::Killed, time),
-        Harm::HungDisk(node) => drop(SimRt::spawn(hang(cluster.clone(), node, time))),
-        Harm::OneWayLink(from, to) => {
-            cluster.cut_link((cluster.machine(from).domain, cluster.machine(to).domain));
+/// If the leader still renews once the faults have settled, the shard must do so throughout `watch`.
+pub(crate) async fn check(cluster: &Cluster, leader: u64, by_hand: bool, watch: Duration) {
+    SimRt::sleep(SETTLE).await;
+    if let Some(leader) = cluster.leader(SHARD).filter(|now| now.node == leader)
+        && renews(cluster).await
+    {
+        if by_hand {
+            transfer(cluster, &leader);
         }
+        check_renewals(cluster, watch).await;
+    } else {
+        SimRt::sleep(watch).await;
     }
-}
-
-/// A sync cannot be cut short, so each takes what is left of the time.
-async fn hang(cluster: Rc<Cluster>, node: u64, mut left: Duration) {
-    let machine = cluster.machine(node);
-    while !left.is_zero() {
-        let hung = SimDiskConfig { sync_min: left, sync_max: left, ..cluster.params.disk };
-        machine.disks.borrow().iter().for_each(|disk| disk.set_config(hung));
-        SimRt::sleep(PROBE_EVERY).await;
-        left = left.saturating_sub(PROBE_EVERY);
-    }
-    machine.mend_disk(cluster.params.disk);
 }
 
 /// Starts a transfer, to a named node or to any.

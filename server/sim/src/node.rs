@@ -60,10 +60,11 @@ pub(crate) fn peer_addr(node: u64) -> String {
     format!("node{node}:7001")
 }
 
-/// The limits of a node with 1 GiB of memory. Its segments are small, so that there are many.
+/// The limits of a node with 1 GiB of memory.
 pub(crate) fn limits(params: &Params) -> Limits {
     let shares = Shares::of(1 << 30, params.shards, params.cores as u32);
-    let limits = Limits::new(shares, (params.shards, params.cores), 256 * params.cores, 256 << 10);
+    let limits =
+        Limits::new(shares, (params.shards, params.cores), 256 * params.cores, params.segment_len);
     Limits { watch_sizes: params.watch_sizes, ..limits }
 }
 
@@ -100,6 +101,7 @@ pub(crate) struct Node {
     /// In the order of their ids.
     pub(crate) shards: Vec<Hosted>,
     pub(crate) cores: Vec<Core>,
+    pub(crate) metrics: Option<Arc<Metrics>>,
 }
 
 /// One core of a running node.
@@ -196,11 +198,13 @@ impl ApplySink for Sink {
 
 /// Starts a process on a machine. Must be called in the machine's domain.
 pub(crate) fn start(cluster: &Rc<Cluster>, machine: &Rc<Machine>) {
-    let (wiring, ports) = Wiring::new(setup(cluster, machine));
+    let setup = setup(cluster, machine);
+    let node = Node { metrics: Some(setup.metrics.clone()), ..Node::default() };
+    let (wiring, ports) = Wiring::new(setup);
     #[expect(clippy::arc_with_non_send_sync, reason = "simulated cores share one thread")]
     let wiring = Arc::new(wiring);
     let process =
-        Process { cluster: cluster.clone(), machine: machine.clone(), parts: Rc::default() };
+        Process { cluster: cluster.clone(), machine: machine.clone(), parts: Rc::new(node.into()) };
     for (core, ports) in ports.into_iter().enumerate() {
         let (process, wiring) = (process.clone(), wiring.clone());
         drop(SimRt::spawn(async move {

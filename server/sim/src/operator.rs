@@ -546,7 +546,7 @@ impl Operator {
     }
 }
 
-fn change(add: Option<u64>, remove: Option<u64>) -> MemberChange {
+pub(crate) fn change(add: Option<u64>, remove: Option<u64>) -> MemberChange {
     let new = add.map(|node| NewMember {
         node: NodeId(node),
         peer_addr: peer_addr(node),

@@ -40,6 +40,8 @@ pub(crate) struct Params {
     /// The longest usual hold.
     pub(crate) hold_ms_max: u64,
     pub(crate) snapshot_entries: u64,
+    /// Small, so that there are many segments.
+    pub(crate) segment_len: u64,
     /// Small in most runs, so that watches are cut off, fall behind and lose their history.
     pub(crate) watch_sizes: Sizes,
     /// An operator changes the members.
@@ -86,6 +88,7 @@ impl Params {
             hold_ms_max: 1 + rng.below(60),
             // Few in some runs, so that a follower that lags is soon too far behind for the log.
             snapshot_entries: if rng.chance(400) { 4 + rng.below(16) } else { 20 + rng.below(200) },
+            segment_len: 256 << 10,
             watch_sizes: draw_watch_sizes(rng),
             operates: rng.chance(600),
             backs_up: rng.chance(500),

@@ -26,7 +26,7 @@ use crate::operator::Operator;
 use crate::params::{Hardware, Params};
 use crate::restore::restore;
 use crate::revoker::Revoker;
-use crate::{handover, sickness, wake};
+use crate::{go_ahead, handover, sickness, wake};
 
 /// Within this, after all faults are taken back, everything must work again.
 const HEAL_LIMIT: Duration = Duration::from_mins(1);
@@ -46,6 +46,10 @@ struct Operators {
 pub(crate) fn run_seed(seed: u64) -> ExitCode {
     let rng = SimRng::new(seed);
     let (params, swarm) = (Params::draw(seed, &rng), Swarm::draw(seed, &rng));
+    let seen = match go_ahead::rounds(seed, &params) {
+        Ok(seen) => seen,
+        Err(cluster) => return report_violations(seed, &cluster),
+    };
     let mut rt = SimRt::with_config(seed, params.world);
     let world = rt.world().clone();
     let (cluster, crowd, reports) = rt.block_on(async {
@@ -76,6 +80,7 @@ pub(crate) fn run_seed(seed: u64) -> ExitCode {
         }
         (cluster, crowd, reports)
     });
+    seen.into_iter().for_each(|seen| cluster.coverage.count(seen));
     count(&cluster, &crowd);
     report(seed, &cluster, &crowd, &swarm, &reports)
 }
@@ -237,14 +242,18 @@ fn report(
             cluster.violations.add(report.guarantee, text);
         }
     }
-    let violations = cluster.violations.list();
-    if violations.is_empty() {
+    if cluster.violations.list().is_empty() {
         if check::worst(reports) == Verdict::Ok {
             return ExitCode::SUCCESS;
         }
         print!("seed {seed}: INVALID\n{}", check::text(reports));
         return ExitCode::from(2);
     }
+    report_violations(seed, cluster)
+}
+
+fn report_violations(seed: u64, cluster: &Cluster) -> ExitCode {
+    let violations = cluster.violations.list();
     for violation in &violations {
         println!("seed {seed}: VIOLATION of {violation}");
     }

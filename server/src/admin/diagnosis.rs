@@ -8,6 +8,7 @@ use leasehold_protocol::health::{HealthReply, LinkHealth, NodeHealth};
 use leasehold_protocol::ids::NodeId;
 
 use crate::env::MonoTime;
+use crate::quorum::Flaw;
 
 /// Age of an unfinished sync from which a disk counts as hung, in milliseconds.
 pub const SYNC_HANGS_MS: u32 = 5_000;
@@ -69,8 +70,10 @@ impl VitalCells {
 pub struct Diagnosis {
     /// What clients are told.
     pub reply: HealthReply,
-    /// Whether the other nodes would keep the quorum without this one.
-    pub may_stop: bool,
+    /// What has failed its latest trial. A go-ahead must do without it.
+    pub doubts: Vec<Flaw>,
+    /// What has failed for so long that it is no accident.
+    pub flaws: Vec<Flaw>,
 }
 
 /// A diagnosis, with the node that has made it, and when.
@@ -154,7 +157,7 @@ pub(super) const FAMILIES: &[Family] = &[
     Family {
         name: "leasehold_peer_silence_seconds",
         labels: "peer",
-        help: "Age of the oldest unanswered probe of a peer; 0 if there is none.",
+        help: "Age of the oldest unanswered probe of a peer, or failed new connection; 0 if there is none.",
         samples: |it| it.of_links(|link| f64::from(link.silent_ms) / 1e3),
     },
     Family {

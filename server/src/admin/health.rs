@@ -7,21 +7,20 @@
 use std::collections::BTreeSet;
 use std::fmt::Write;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use leasehold_protocol::ids::NodeId;
 
-use super::credential::{CredentialState, OwnCredential};
 use super::diagnosis::{Diagnosis, Published, VitalCells, Vitals};
 use super::settings::ActiveSettings;
-use crate::env::{Clock as _, MonoTime};
-use crate::rt::clock::OsClock;
+use crate::env::MonoTime;
+use crate::quorum::{self, Flaw};
 
 /// Number of samples without a new report after which a shard counts as stalled.
 const SILENT_SAMPLES_MAX: u32 = 3;
-/// Maximum number of unapplied entries with which a shard still counts as ready.
-pub const BEHIND_MAX: u64 = 1000;
+/// A diagnosis that is older than two of the longest rounds comes from a core that is stalled.
+const DIAGNOSIS_AGE_MAX: Duration = Duration::from_millis(1_200);
 
 /// Distinct sets of voters.
 type VoterSets = BTreeSet<BTreeSet<NodeId>>;
@@ -46,6 +45,7 @@ pub enum Phase {
 
 /// A core's report about one of its shards, due at least once a second.
 #[derive(Clone, Copy, Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub struct ShardReport {
     /// The leader, if one is known.
     pub leader: Option<NodeId>,
@@ -57,6 +57,10 @@ pub struct ShardReport {
     pub applied_revision: u64,
     /// Number of known entries that are not applied yet.
     pub behind: u64,
+    /// Whether this node has applied what was committed a moment ago.
+    pub has_caught_up: bool,
+    /// Whether this node is a voter, and no longer joining.
+    pub votes: bool,
     /// Whether the shard has begun: its token base is applied.
     pub begun: bool,
     /// Index of the last entry purged from the log.
@@ -78,6 +82,8 @@ struct Shard {
     term: AtomicU64,
     applied_revision: AtomicU64,
     behind: AtomicU64,
+    has_caught_up: AtomicBool,
+    votes: AtomicBool,
     begun: AtomicBool,
     purged_index: AtomicU64,
     silence_ms: AtomicU64,
@@ -103,8 +109,6 @@ pub struct Health {
     published: RwLock<Option<Arc<Published>>>,
     /// Cores only try this lock too.
     settings: RwLock<Arc<ActiveSettings>>,
-    /// Cores wait for this lock, since no answer would be a go-ahead. It is never held during I/O.
-    credential: Mutex<CredentialState>,
 }
 
 impl Health {
@@ -113,8 +117,8 @@ impl Health {
         let vitals = (0..cores).map(|_| VitalCells::default()).collect();
         let voters = (0..cores).map(|_| RwLock::default()).collect();
         let phase = AtomicU8::new(Phase::Starting as u8);
-        let (published, settings, credential) = Default::default();
-        Self { phase, shards, vitals, voters, published, settings, credential }
+        let (published, settings) = Default::default();
+        Self { phase, shards, vitals, voters, published, settings }
     }
 
     /// Returns the cells in which a core stores what it has measured of itself.
@@ -161,7 +165,7 @@ impl Health {
         self.published.try_read().ok()?.clone()
     }
 
-    /// Returns the diagnosis for the admin thread, which may wait.
+    /// Returns the diagnosis for the admin thread, which may wait, or for core 0, which writes it.
     pub(super) fn wait_for_published(&self) -> Option<Arc<Published>> {
         self.published.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -176,28 +180,28 @@ impl Health {
         self.settings.try_read().ok().map(|settings| Arc::clone(&settings))
     }
 
-    /// Returns why a peer would refuse this node's certificate at its next connection, if one would.
-    /// The reason can follow "node 3 runs, but".
-    pub fn own_credential_problem(&self) -> Option<String> {
-        let credential = self.credential();
-        // Simulated nodes have no certificate, and so never read the real clock.
-        credential.own.as_ref()?;
-        credential.problem((OsClock.wall_ms() / 1000).cast_signed())
+    /// Succeeds if all shards could commit without the nodes `gone`, by the latest diagnosis and the
+    /// `further` flaws.
+    pub fn can_spare(
+        &self,
+        gone: &[NodeId],
+        further: &[Flaw],
+        now: MonoTime,
+    ) -> Result<(), String> {
+        let published = self.wait_for_published().filter(|it| now.since(it.at) < DIAGNOSIS_AGE_MAX);
+        let mut flaws =
+            published.ok_or("this node has no recent news of the others")?.diagnosis.doubts.clone();
+        flaws.extend(further.iter().filter(|flaw| !flaws.contains(flaw)).collect::<Vec<_>>());
+        let voters = Vec::from_iter(self.voters());
+        quorum::can_spare(&voters, gone, &flaws).map_err(|refusal| refusal.to_string())
     }
 
-    /// Replaces the facts about this node's certificate, after a reload or a new edition of the policy.
-    pub fn set_own_credential(&self, own: Option<OwnCredential>) {
-        self.credential().own = own;
-    }
-
-    /// Notes whether the peers trust this node's CA. Must be called in each round of probes, with the
-    /// settings of all peers that answer.
-    pub fn compare_trust<'a>(&self, peers: impl IntoIterator<Item = (NodeId, &'a ActiveSettings)>) {
-        self.credential().compare(peers);
-    }
-
-    fn credential(&self) -> MutexGuard<'_, CredentialState> {
-        self.credential.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Succeeds if this node may stop. The only voter may, because nothing else would let it restart.
+    pub fn may_stop(&self, now: MonoTime) -> Result<(), String> {
+        let me = Vec::from_iter(self.wait_for_published().map(|published| published.node));
+        let voters = quorum::all_of(&Vec::from_iter(self.voters()));
+        let is_needless = me.iter().any(|me| !voters.contains(me) || voters.len() == 1);
+        if is_needless || !self.serves_a_shard() { Ok(()) } else { self.can_spare(&me, &[], now) }
     }
 
     /// Sets what the node is doing.
@@ -230,6 +234,8 @@ impl Health {
         cell.term.store(report.term, Ordering::Relaxed);
         cell.applied_revision.store(report.applied_revision, Ordering::Relaxed);
         cell.behind.store(report.behind, Ordering::Relaxed);
+        cell.has_caught_up.store(report.has_caught_up, Ordering::Relaxed);
+        cell.votes.store(report.votes, Ordering::Relaxed);
         cell.begun.store(report.begun, Ordering::Relaxed);
         cell.purged_index.store(report.purged_index, Ordering::Relaxed);
         cell.silence_ms.store(report.silence.as_millis() as u64, Ordering::Relaxed);
@@ -280,7 +286,7 @@ impl Health {
 
     /// Returns whether this node was lately part of a majority in any shard. An election is no reason
     /// to let it stop.
-    pub(super) fn serves_a_shard(&self) -> bool {
+    fn serves_a_shard(&self) -> bool {
         let serves =
             |shard: &Shard| shard.leaderless_samples.load(Ordering::Relaxed) < SILENT_SAMPLES_MAX;
         self.phase() == Phase::Running && self.shards.iter().any(serves)
@@ -401,8 +407,10 @@ impl Shard {
         if !self.begun.load(Ordering::Relaxed) {
             return Some("not begun yet".to_owned());
         }
-        let behind = self.behind.load(Ordering::Relaxed);
-        (behind > BEHIND_MAX).then(|| format!("{behind} entries behind"))
+        if !self.has_caught_up.load(Ordering::Relaxed) {
+            return Some(format!("{} entries behind", self.behind.load(Ordering::Relaxed)));
+        }
+        (!self.votes.load(Ordering::Relaxed)).then(|| "has no vote".to_owned())
     }
 }
 
@@ -415,7 +423,9 @@ mod tests {
         leads: false,
         term: 3,
         applied_revision: 9,
-        behind: BEHIND_MAX,
+        behind: 5_000,
+        has_caught_up: true,
+        votes: true,
         begun: true,
         purged_index: 5,
         silence: Duration::ZERO,
@@ -438,7 +448,8 @@ mod tests {
         for (report, reason) in [
             (ShardReport { leader: None, ..GOOD }, "shard 1: no leader with a majority\n"),
             (ShardReport { begun: false, ..GOOD }, "shard 1: not begun yet\n"),
-            (ShardReport { behind: BEHIND_MAX + 1, ..GOOD }, "shard 1: 1001 entries behind\n"),
+            (ShardReport { has_caught_up: false, ..GOOD }, "shard 1: 5000 entries behind\n"),
+            (ShardReport { votes: false, ..GOOD }, "shard 1: has no vote\n"),
         ] {
             assert_eq!(health(&report).unready(), reason);
         }

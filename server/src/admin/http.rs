@@ -34,8 +34,6 @@ const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
 const SAMPLE_LOOKS: u32 = 15;
 /// Pause after a failed accept, for example when file descriptors have run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// A diagnosis that is older than two of the longest rounds comes from a core that is stalled.
-const DIAGNOSIS_AGE_MAX: Duration = Duration::from_millis(1_200);
 
 struct Shared {
     metrics: Arc<Metrics>,
@@ -117,13 +115,12 @@ async fn readyz(State(shared): State<Arc<Shared>>) -> (StatusCode, String) {
 /// Answers whether the other nodes would keep the quorum if this one stopped.
 async fn stopz(State(shared): State<Arc<Shared>>) -> (StatusCode, String) {
     let health = shared.metrics.health();
-    let published = health.wait_for_published();
-    let current = published.as_ref().filter(|it| OsClock.now().since(it.at) < DIAGNOSIS_AGE_MAX);
-    if current.is_some_and(|published| published.diagnosis.may_stop) || !health.serves_a_shard() {
+    let Err(why) = health.may_stop(OsClock.now()) else {
         return (StatusCode::OK, "may stop\n".to_owned());
-    }
+    };
+    let published = health.wait_for_published();
     let problems = published.iter().flat_map(|published| &published.diagnosis.reply.problems);
-    let first = "the quorum needs this node\n".to_owned();
+    let first = format!("the quorum needs this node\n{why}\n");
     (StatusCode::SERVICE_UNAVAILABLE, problems.fold(first, |text, it| text + &it.text + "\n"))
 }
 
@@ -226,7 +223,9 @@ mod tests {
         assert!(reply.starts_with("HTTP/1.1 503") && reply.contains("starting"), "{reply}");
         metrics.health().enter(Phase::Running);
         let leader = Some(NodeId(1));
-        metrics.health().report(0, &ShardReport { leader, begun: true, ..ShardReport::default() });
+        let (begun, has_caught_up, votes) = (true, true, true);
+        let report = ShardReport { leader, begun, has_caught_up, votes, ..ShardReport::default() };
+        metrics.health().report(0, &report);
         let reply = ask(address, "/readyz");
         assert!(reply.starts_with("HTTP/1.1 200") && reply.ends_with("ready\n"), "{reply}");
         assert!(ask(address, "/metrics").contains("leasehold_build_info{version="));

@@ -31,11 +31,3 @@ pub struct Setting {
     /// Whether a node without this value may admit a client that this node refuses.
     pub guards_access: bool,
 }
-
-impl Setting {
-    /// Returns a setting without a value or a date.
-    pub fn named(name: &str) -> Self {
-        let (name, shown) = (name.to_owned(), String::new());
-        Self { name, digest: 0, version: (0, 0), shown, guards_access: false }
-    }
-}

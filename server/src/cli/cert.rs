@@ -395,18 +395,6 @@ mod tests {
     }
 
     #[test]
-    fn a_node_knows_which_cas_accept_its_certificate() {
-        let [one, other] = [(); 2].map(|()| {
-            let dir = tempfile::tempdir().unwrap();
-            create_ca(dir.path()).unwrap();
-            create_node(dir.path(), "a").unwrap();
-            Tls::open(&files(dir.path()), "a", false).unwrap()
-        });
-        assert_eq!(one.own_credential().issuers, one.trusted_cas());
-        assert_ne!(one.own_credential().issuers, other.trusted_cas());
-    }
-
-    #[test]
     fn nothing_is_overwritten() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path();

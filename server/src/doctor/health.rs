@@ -23,7 +23,9 @@ fn remedy(problem: &Problem) -> &'static str {
         "hung_disk" => "repair the disk or replace the node, and restart no other node meanwhile",
         "slow_disk" => "find what else uses that disk, or use a faster one",
         "pauses" => "give that node more processor time, and remove its CPU limit",
-        "broken_link" => "let firewalls pass the peer port both ways, before you restart any node",
+        "broken_link" => {
+            "check the firewalls, the MTU and both certificates, before you restart any node"
+        }
         "zone_risk" => "keep a majority of working nodes outside each zone: docs/operate/zones.md",
         "wiped_node" | "revoked_node" | "refused_node" => "run `leaseholdd doctor` on that node",
         "incomplete_reload" => "read that node's log, and reload or restart it",

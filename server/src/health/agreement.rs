@@ -18,9 +18,6 @@ use crate::env::MonoTime;
 /// Time for which a difference is only a warning, because a change may still be on its way.
 const SETTLE: Duration = Duration::from_secs(3);
 
-/// Begins the entry of `ActiveSettings::unapplied` that says why a node's credential would be refused.
-pub(super) const REFUSED: &str = "new connections would fail: ";
-
 /// The settings of this node and of the peers that it reaches.
 #[derive(Default)]
 pub(super) struct Agreement {
@@ -42,10 +39,6 @@ impl Agreement {
         self.nodes.insert(node, (now, settings));
     }
 
-    pub(super) fn settings(&self) -> impl Iterator<Item = (NodeId, &ActiveSettings)> {
-        self.nodes.iter().map(|(node, (_, settings))| (*node, &**settings))
-    }
-
     /// Returns the differences, and the changes that reloads could not apply.
     pub(super) fn problems(&mut self, now: MonoTime) -> Vec<Problem> {
         self.nodes.retain(|_, (at, _)| millis(now.since(*at)) < REPORT_AGE_MS_MAX);
@@ -58,8 +51,7 @@ impl Agreement {
                 problem.degrades = false;
             }
         }
-        problems.extend(self.settings().filter_map(|(node, it)| refused(node, it)));
-        problems.extend(self.settings().filter_map(|(node, it)| unapplied(node, it)));
+        problems.extend(self.nodes.iter().filter_map(|(node, (_, it))| unapplied(*node, it)));
         problems
     }
 
@@ -117,17 +109,8 @@ fn differences(mut sides: Vec<Side<'_>>) -> Vec<Problem> {
     sides.into_iter().map(difference).collect()
 }
 
-fn refused(node: NodeId, settings: &ActiveSettings) -> Option<Problem> {
-    let why = settings.unapplied.iter().find_map(|change| change.strip_prefix(REFUSED))?;
-    let kind = if why.contains("revoked") { "revoked_node" } else { "refused_node" };
-    let text = format!("node {node} runs, but {why}");
-    Some(Problem { kind: kind.to_owned(), nodes: vec![node], degrades: true, text })
-}
-
 fn unapplied(node: NodeId, settings: &ActiveSettings) -> Option<Problem> {
-    let mut changes = settings.unapplied.clone();
-    changes.retain(|change| !change.starts_with(REFUSED));
-    let changes = Some(changes).filter(|changes| !changes.is_empty())?.join("; ");
+    let changes = Some(&settings.unapplied).filter(|changes| !changes.is_empty())?.join("; ");
     let text = format!("the last reload of node {node} was incomplete: {changes}");
     Some(Problem { kind: "incomplete_reload".to_owned(), nodes: vec![node], degrades: false, text })
 }

@@ -9,16 +9,16 @@ use std::time::Duration;
 use leasehold_protocol::health::{HealthReply, LinkHealth, NodeHealth, Problem};
 use leasehold_protocol::ids::NodeId;
 
+use super::link::OVERDUE;
 use super::reports::{REPORT_AGE_MS_MAX, Reports, hangs};
-use super::series::from_micros;
-use crate::admin::Diagnosis;
+use super::series::{from_micros, millis};
+use crate::admin::{Diagnosis, SYNC_HANGS_MS};
+use crate::quorum::{self, Flaw, Refusal};
 use crate::raft::is_clearly_slower;
 use crate::raft::peers::Rejection;
 
 /// Time without an answer after which a link is broken, in milliseconds.
 const BROKEN_MS: u32 = 3_000;
-/// Time after which a probe or a sync is overdue, in milliseconds. Before a restart, none may be.
-const OVERDUE_MS: u32 = 500;
 /// By how much a disk must be slower than the others.
 const SYNC_MARGIN: Duration = Duration::from_millis(50);
 /// By how much a link must lose more than the others, in thousandths.
@@ -30,38 +30,43 @@ type Pair = (NodeId, NodeId);
 /// `departed` nodes have closed their connections since their last reports. `margin` is that of
 /// `is_clearly_slower`.
 pub(super) fn diagnose(
-    me: NodeId,
     nodes: Vec<NodeHealth>,
     voters: &[BTreeSet<NodeId>],
     departed: &[NodeId],
     margin: Duration,
 ) -> Diagnosis {
     let cluster = Cluster { reports: Reports(&nodes), voters, margin };
-    let mut working = cluster.working();
-    working.retain(|node| !departed.contains(node));
-    let quorums = cluster.quorums(&working, |pair| !cluster.is_broken(pair));
+    let flaws = cluster.flaws(departed, SYNC_HANGS_MS, |pair| cluster.is_broken(pair));
+    let doubts = cluster.flaws(departed, millis(OVERDUE), |pair| !cluster.is_confirmed(pair));
     let mut problems = cluster.hung_disks();
     problems.extend(cluster.broken_links());
     problems.extend(cluster.slowness());
-    problems.extend(cluster.vital_zones(&working, &quorums));
-    let mut prompt = working.clone();
-    let is_overdue = |report: &NodeHealth| report.unfinished_sync_ms >= OVERDUE_MS;
-    prompt.retain(|node| !cluster.reports.node(*node).is_some_and(is_overdue));
-    let confirmed = cluster.quorums(&prompt, |pair| cluster.is_confirmed(pair));
-    let all = cluster.all();
-    let may_stop = !all.contains(&me) || all.len() == 1 || survives(&confirmed, &[me]);
-    let (may_fail, is_confirmed) = (may_fail(&working, &quorums), confirmed.contains(&all));
-    Diagnosis { may_stop, reply: HealthReply { may_fail, is_confirmed, problems, nodes } }
+    problems.extend(cluster.vital_zones(&flaws));
+    let (may_fail, is_confirmed) = (quorum::may_fail(voters, &flaws), doubts.is_empty());
+    Diagnosis { doubts, flaws, reply: HealthReply { may_fail, is_confirmed, problems, nodes } }
+}
+
+/// Returns the health for a client, with the reasons why it is not confirmed. Those come and go too
+/// quickly for the log and the metrics.
+pub fn answer_client(Diagnosis { reply, doubts, .. }: &Diagnosis) -> HealthReply {
+    let mut reply = reply.clone();
+    if !doubts.is_empty() {
+        let text = Refusal(doubts.clone()).to_string();
+        reply
+            .problems
+            .push(Problem { degrades: false, ..problem(Problem::UNCONFIRMED, &[], text) });
+    }
+    reply
 }
 
 /// Describes a peer that fails the handshake. If the secrets or the CAs differ, each side could blame
-/// the other, so only a node that `is_ready`, and thus belongs to the majority, does.
-pub(super) fn refusal(node: NodeId, rejection: Rejection, is_ready: bool) -> Option<Problem> {
+/// the other, so only a node that the majority accepts does.
+pub(super) fn refusal(node: NodeId, rejection: Rejection, is_accepted: bool) -> Option<Problem> {
     let (kind, why) = match rejection {
         Rejection::ForeignDisk => ("wiped_node", "its data directory was wiped, or is not its own"),
         Rejection::Revoked => ("revoked_node", "its certificate is revoked"),
-        Rejection::OtherSecret if is_ready => ("refused_node", "it has another cluster secret"),
-        Rejection::Tls if is_ready => ("refused_node", "the TLS handshake with it fails"),
+        Rejection::OtherSecret if is_accepted => ("refused_node", "it has another cluster secret"),
+        Rejection::Tls if is_accepted => ("refused_node", "the TLS handshake with it fails"),
         Rejection::OtherSecret | Rejection::Tls => return None,
     };
     Some(problem(kind, &[node], format!("node {node} runs, but {why}")))
@@ -74,10 +79,6 @@ struct Cluster<'a> {
 }
 
 impl Cluster<'_> {
-    fn all(&self) -> Vec<NodeId> {
-        self.voters.iter().flatten().copied().collect::<BTreeSet<_>>().into_iter().collect()
-    }
-
     /// A node of an earlier release has no report, but answers probes.
     fn is_alive(&self, node: NodeId) -> bool {
         let has_heard = |report: &NodeHealth| {
@@ -89,16 +90,28 @@ impl Cluster<'_> {
         self.reports.0.iter().any(|report| report.node == node || has_heard(report))
     }
 
-    fn working(&self) -> Vec<NodeId> {
-        let works = |node: &NodeId| match self.reports.node(*node) {
-            Some(report) => report.is_ready && !hangs(report),
-            None => self.is_alive(*node),
+    /// Returns the voters and the links that do not count.
+    fn flaws(
+        &self,
+        departed: &[NodeId],
+        sync_ms_max: u32,
+        is_cut: impl Fn(Pair) -> bool,
+    ) -> Vec<Flaw> {
+        let is_silent = |node| departed.contains(&node) || !self.is_alive(node);
+        let of_node = |node| match self.reports.node(node) {
+            _ if is_silent(node) => Some(Flaw::Silent(node)),
+            Some(report) if report.unfinished_sync_ms >= sync_ms_max => Some(Flaw::Disk(node)),
+            report => report.filter(|it| !it.is_ready).map(|_| Flaw::Unready(node)),
         };
-        self.all().into_iter().filter(works).collect()
+        let mut cut = self.living_pairs();
+        cut.retain(|&(one, other)| !is_silent(one) && !is_silent(other) && is_cut((one, other)));
+        let nodes = quorum::all_of(self.voters).into_iter().filter_map(of_node);
+        nodes.chain(cut.into_iter().map(|(one, other)| Flaw::Link(one, other))).collect()
     }
 
     fn living_pairs(&self) -> Vec<Pair> {
-        let living: Vec<_> = self.all().into_iter().filter(|node| self.is_alive(*node)).collect();
+        let living: Vec<_> =
+            quorum::all_of(self.voters).into_iter().filter(|node| self.is_alive(*node)).collect();
         pairs(&living).collect()
     }
 
@@ -109,19 +122,12 @@ impl Cluster<'_> {
         is_silent && !is_new(one) && !is_new(other)
     }
 
+    /// Each end that reports must have had an answer.
     fn is_confirmed(&self, (one, other): Pair) -> bool {
-        let mut ends = self.reports.link(one, other);
-        ends.all(|link| link.baseline_us.is_some() && link.silent_ms < OVERDUE_MS)
-    }
-
-    /// Returns the majorities of `nodes` in which each node reaches every other. With fewer links,
-    /// the only node that reaches a majority may have too short a log to be elected.
-    fn quorums(&self, nodes: &[NodeId], is_linked: impl Fn(Pair) -> bool) -> Vec<Vec<NodeId>> {
-        let is_majority = |some: &Vec<NodeId>| {
-            let among = |set: &BTreeSet<_>| some.iter().filter(|node| set.contains(*node)).count();
-            self.voters.iter().all(|set| 2 * among(set) > set.len())
-        };
-        subsets(nodes).filter(is_majority).filter(|some| pairs(some).all(&is_linked)).collect()
+        let reporting = [one, other].into_iter().filter_map(|node| self.reports.node(node));
+        let is_prompt =
+            |link: &&LinkHealth| link.baseline_us.is_some() && link.silent_ms < millis(OVERDUE);
+        self.reports.link(one, other).filter(is_prompt).count() == reporting.count()
     }
 
     fn hung_disks(&self) -> Vec<Problem> {
@@ -146,7 +152,7 @@ impl Cluster<'_> {
         let mut problems = Vec::new();
         let mut pairs = self.living_pairs();
         pairs.retain(|(one, other)| {
-            self.reports.link(*one, *other).all(|link| link.silent_ms < 2 * OVERDUE_MS)
+            self.reports.link(*one, *other).all(|link| link.silent_ms < millis(2 * OVERDUE))
         });
         for (node, wait) in self.slower_nodes(|report| report.pause_us.typical, self.margin) {
             let text = format!("node {node} pauses: requests wait {wait:.0?} for it on average");
@@ -208,14 +214,14 @@ impl Cluster<'_> {
     }
 
     /// Returns a warning for each zone without which there is no quorum.
-    fn vital_zones(&self, working: &[NodeId], quorums: &[Vec<NodeId>]) -> Vec<Problem> {
+    fn vital_zones(&self, flaws: &[Flaw]) -> Vec<Problem> {
         let mut zones = BTreeMap::<&str, Vec<NodeId>>::new();
-        for report in working.iter().filter_map(|node| self.reports.node(*node)) {
+        let voters = quorum::all_of(self.voters).into_iter().filter_map(|it| self.reports.node(it));
+        for report in voters.filter(|report| report.is_ready && !report.zone.is_empty()) {
             zones.entry(&report.zone).or_default().push(report.node);
         }
-        zones.retain(|zone, nodes| {
-            !zone.is_empty() && !quorums.is_empty() && !survives(quorums, nodes)
-        });
+        let can_spare = |nodes: &[NodeId]| quorum::can_spare(self.voters, nodes, flaws).is_ok();
+        zones.retain(|_, nodes| can_spare(&[]) && !can_spare(nodes));
         let warning = |(zone, nodes): (&str, Vec<NodeId>)| {
             let text = format!("losing zone {zone} would lose the quorum");
             Problem { degrades: false, ..problem("zone_risk", &nodes, text) }
@@ -251,23 +257,6 @@ fn sick_links(
 
 fn problem(kind: &str, nodes: &[NodeId], text: String) -> Problem {
     Problem { kind: kind.to_owned(), nodes: nodes.to_vec(), degrades: true, text }
-}
-
-fn may_fail(working: &[NodeId], quorums: &[Vec<NodeId>]) -> u32 {
-    let fatal = subsets(working).filter(|failed| !survives(quorums, failed));
-    fatal.map(|failed| failed.len() as u32).min().unwrap_or(0).saturating_sub(1)
-}
-
-fn survives(quorums: &[Vec<NodeId>], failed: &[NodeId]) -> bool {
-    quorums.iter().any(|quorum| quorum.iter().all(|node| !failed.contains(node)))
-}
-
-/// A cluster has so few voters that all subsets can be tried.
-fn subsets(nodes: &[NodeId]) -> impl Iterator<Item = Vec<NodeId>> {
-    (0..1_u32 << nodes.len()).map(move |chosen| {
-        let some = nodes.iter().enumerate().filter(|(index, _)| chosen >> index & 1 == 1);
-        some.map(|(_, node)| *node).collect()
-    })
 }
 
 fn pairs(nodes: &[NodeId]) -> impl Iterator<Item = Pair> {

@@ -1,7 +1,7 @@
 //! The measurements of this node's link to one peer. Does no I/O.
 //!
 //! A healthy link gets one probe in each round. After a late answer or a lost packet it gets many,
-//! so that an unlucky probe can be told from a sick link.
+//! so that an unlucky probe can be told from a sick link. Now and then, a new connection is tried too.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -21,9 +21,24 @@ const UNANSWERED_MAX: usize = 4;
 const PACKETS_MIN: u32 = 10;
 /// The baseline rises by one part in this many in each round, so a lasting change becomes normal.
 const BASELINE_DRIFT: u32 = 4096;
+/// Interval between two new connections, while they succeed. Each may cost both ends a TLS handshake.
+const CONNECT_EVERY: Duration = Duration::from_secs(2);
+/// Time after which a probe or a sync is overdue. A failed connection is overdue at once.
+pub(super) const OVERDUE: Duration = Duration::from_millis(500);
+
+/// What new connections have shown.
+#[derive(Clone, Copy, Debug, Default)]
+enum Connecting {
+    #[default]
+    Untried,
+    WorkedAt(MonoTime),
+    FailingSince(MonoTime),
+}
 
 #[derive(Debug, Default)]
 pub(super) struct Link {
+    connecting: Connecting,
+    is_connecting: bool,
     /// When the unanswered probes were sent, the oldest first.
     unanswered: VecDeque<MonoTime>,
     /// The number of this round's answers, and the sum of their round trips.
@@ -46,6 +61,22 @@ impl Link {
     /// Gives the link many probes for a while.
     pub(super) fn suspect(&mut self) {
         self.suspect_rounds = SUSPECT_ROUNDS;
+    }
+
+    /// Returns whether to try a new connection now. If so, `connected` must follow.
+    pub(super) fn begin_connecting(&mut self, now: MonoTime) -> bool {
+        let is_recent =
+            matches!(self.connecting, Connecting::WorkedAt(at) if now.since(at) < CONNECT_EVERY);
+        !is_recent && !std::mem::replace(&mut self.is_connecting, true)
+    }
+
+    pub(super) fn connected(&mut self, has_worked: bool, now: MonoTime) {
+        self.is_connecting = false;
+        self.connecting = match self.connecting {
+            _ if has_worked => Connecting::WorkedAt(now),
+            failing @ Connecting::FailingSince(_) => failing,
+            _ => Connecting::FailingSince(now),
+        };
     }
 
     pub(super) fn sent(&mut self, now: MonoTime) {
@@ -87,12 +118,18 @@ impl Link {
             self.suspect_rounds.saturating_sub(1)
         };
         let loss_permille = lost.saturating_mul(1000) / sent.max(lost).max(PACKETS_MIN);
+        // As silence, a failed connection also counts on nodes of earlier releases.
+        let unconnected = match self.connecting {
+            Connecting::WorkedAt(_) => Duration::ZERO,
+            Connecting::Untried => OVERDUE,
+            Connecting::FailingSince(at) => OVERDUE + now.since(at),
+        };
         LinkHealth {
             peer,
             round_trip_us: self.round_trips.push(micros(round_trip)),
             baseline_us: self.baseline.map(micros),
             loss_permille: self.losses.push(loss_permille),
-            silent_ms: millis(silence),
+            silent_ms: millis(silence.max(unconnected)),
         }
     }
 }
@@ -109,6 +146,7 @@ mod tests {
 
     fn round(link: &mut Link, start_ms: u64, round_trip_ms: u64, lost: u32) -> LinkHealth {
         link.sent(at(start_ms));
+        link.connected(true, at(start_ms));
         let packets = Packets { sent: 20, lost };
         link.answered(at(start_ms), Duration::from_millis(round_trip_ms), packets);
         link.end_round(NodeId(2), at(start_ms + 250), MARGIN)
@@ -126,6 +164,21 @@ mod tests {
         assert!(!link.is_suspect(), "a dead peer gets few probes");
         let healed = round(&mut link, 9_250, 1, 0);
         assert_eq!((healed.silent_ms, healed.round_trip_us.latest), (0, 1_000));
+    }
+
+    #[test]
+    fn a_link_is_silent_unless_its_last_new_connection_has_worked() {
+        let mut link = Link::default();
+        let silent_ms = |link: &mut Link, ms| link.end_round(NodeId(2), at(ms), MARGIN).silent_ms;
+        assert_eq!(silent_ms(&mut link, 0), 500);
+        for (ms, has_worked, expected) in
+            [(0, true, 0), (2_000, false, 500), (2_300, false, 800), (2_600, true, 0)]
+        {
+            assert!(link.begin_connecting(at(ms)) && !link.begin_connecting(at(ms)));
+            link.connected(has_worked, at(ms));
+            assert_eq!(silent_ms(&mut link, ms), expected);
+        }
+        assert!(!link.begin_connecting(at(4_500)));
     }
 
     #[test]

@@ -14,7 +14,7 @@ use leasehold_protocol::peer;
 use openraft::AsyncRuntime;
 use rand::RngExt as _;
 
-use super::agreement::{Agreement, REFUSED};
+use super::agreement::Agreement;
 use super::diagnosis::{diagnose, refusal};
 use super::link::{Link, SUSPECT_ROUNDS};
 use super::problem_log::ProblemLog;
@@ -167,6 +167,9 @@ impl<E: Env> Monitor<E> {
                 continue;
             }
             link.sent(sent_at);
+            if kind == peer::REPORTS && link.begin_connecting(sent_at) {
+                self.try_to_connect(known.clone(), node);
+            }
             let (peers, known, clock) = (self.peers.clone(), known.clone(), self.clock.clone());
             drop(E::Rt::spawn(async move {
                 let Some(echo) = peers.echo(node, kind).await else { return };
@@ -181,6 +184,16 @@ impl<E: Env> Monitor<E> {
         }
     }
 
+    fn try_to_connect(&self, known: Rc<RefCell<Knowledge>>, node: NodeId) {
+        let (peers, clock) = (self.peers.clone(), self.clock.clone());
+        drop(E::Rt::spawn(async move {
+            let has_worked = peers.can_connect(node).await;
+            if let Some(link) = known.borrow_mut().links.get_mut(&node) {
+                link.connected(has_worked, clock.now());
+            }
+        }));
+    }
+
     /// Makes this node's report.
     fn report(&self, known: &mut Knowledge, uptime: Duration, margin: Duration) {
         let (me, now, health) = (self.peers.node(), self.clock.now(), self.metrics.health());
@@ -192,8 +205,7 @@ impl<E: Env> Monitor<E> {
             uptime_ms: millis(uptime),
             zone: self.profile.zone.clone(),
             leader_priority: self.profile.leader_priority,
-            // A node whose next connection would be refused must not count for any go-ahead.
-            is_ready: health.unready().is_empty() && health.own_credential_problem().is_none(),
+            is_ready: health.unready().is_empty(),
             pause_us: known.pauses.push(micros(pause)),
             sync_us: known.syncs.push(micros(sync)),
             unfinished_sync_ms: millis(unfinished_sync),
@@ -218,18 +230,12 @@ impl<E: Env> Monitor<E> {
         let mut departed = self.peers.others();
         departed.retain(|node| self.has_departed(*node, Reports(&nodes), now));
         let voters: Vec<BTreeSet<_>> = health.voters().into_iter().collect();
-        let mut diagnosis = diagnose(me, nodes, &voters, &departed, margin);
-        health.compare_trust(known.agreement.settings().filter(|(node, _)| *node != me));
-        if let Some(settings) = settings_to_tell(health) {
-            known.agreement.learn(me, Arc::new(settings), now);
+        let mut diagnosis = diagnose(nodes, &voters, &departed, margin);
+        if let Some(settings) = health.settings() {
+            known.agreement.learn(me, settings, now);
         }
         let problems = &mut diagnosis.reply.problems;
-        for problem in self.refusals().chain(known.agreement.problems(now)) {
-            // A node and its peers may both find that it is refused.
-            if !problems.iter().any(|it| (&it.kind, &it.nodes) == (&problem.kind, &problem.nodes)) {
-                problems.push(problem);
-            }
-        }
+        problems.extend(self.refusals().chain(known.agreement.problems(now)));
         problems.sort_by_key(|problem| !problem.degrades);
         known.log.update(&diagnosis.reply.problems, now);
         health.publish(me, now, diagnosis);
@@ -246,9 +252,14 @@ impl<E: Env> Monitor<E> {
 
     /// Returns a problem for each peer that runs, but fails the handshake.
     fn refusals(&self) -> impl Iterator<Item = Problem> {
+        let others = self.peers.others();
+        let rejections: Vec<_> =
+            others.iter().filter_map(|node| Some((*node, self.peers.rejection(*node)?))).collect();
         let is_ready = self.metrics.health().unready().is_empty();
-        let of = move |node| refusal(node, self.peers.rejection(node)?, is_ready);
-        self.peers.others().into_iter().filter_map(of)
+        let is_accepted = is_ready && 2 * rejections.len() <= others.len();
+        rejections
+            .into_iter()
+            .filter_map(move |(node, rejection)| refusal(node, rejection, is_accepted))
     }
 
     /// Gives each group the predicted commit times of a round, and counts the moves that follow.
@@ -257,7 +268,8 @@ impl<E: Env> Monitor<E> {
         let (reports, me) = (Reports(&published.diagnosis.reply.nodes), self.peers.node());
         for group in self.groups.iter().filter(|_| self.profile.auto_transfer) {
             let [voters] = &group.membership().voters[..] else { continue };
-            let Some(decision) = group.place(elapsed, reports.voters(voters, me)) else { continue };
+            let able = reports.voters(voters, me, &published.diagnosis.flaws);
+            let Some(decision) = group.place(elapsed, able) else { continue };
             let is_slow = decision.1 == TransferReason::Slowness;
             let cause = if is_slow { reports.cause(me, voters) } else { Cause::Priority };
             let (group, metrics) = (group.clone(), self.metrics.clone());
@@ -290,19 +302,10 @@ impl Knowledge {
 
 /// Answers a peer's request of `peer::REPORTS`.
 pub fn answer_peer(health: &Health, now: MonoTime) -> Result<Vec<u8>, ErrorCode> {
-    let (published, settings) =
-        health.published().zip(settings_to_tell(health)).ok_or(ErrorCode::BUSY)?;
+    let (published, settings) = health.published().zip(health.settings()).ok_or(ErrorCode::BUSY)?;
     let reports = published.diagnosis.reply.nodes.iter();
     let reports: Vec<_> = reports.map(|report| aged(report, now.since(published.at))).collect();
-    Ok(codec::encode(&(reports, settings)))
-}
-
-/// Adds why the node's credential would be refused, as a change that it has not applied. So a peer of
-/// any release shows it.
-fn settings_to_tell(health: &Health) -> Option<ActiveSettings> {
-    let mut settings = ActiveSettings::clone(&*health.settings()?);
-    settings.unapplied.extend(health.own_credential_problem().map(|why| format!("{REFUSED}{why}")));
-    Some(settings)
+    Ok(codec::encode(&(reports, ActiveSettings::clone(&settings))))
 }
 
 /// Rounds up, so that a report that circulates cannot stay young.

@@ -8,6 +8,7 @@ use leasehold_protocol::ids::NodeId;
 
 use super::series::{from_micros, millis};
 use crate::admin::SYNC_HANGS_MS;
+use crate::quorum::{self, Flaw};
 use crate::raft::{Cause, Voter};
 
 /// Age from which a report is dropped, in milliseconds. The report of a dead node must be gone before
@@ -38,15 +39,20 @@ impl<'a> Reports<'a> {
         [(from, to), (to, from)].into_iter().filter_map(measured)
     }
 
-    /// Returns the voters that could lead a shard now. `me` is among them even if it is not ready.
-    pub(super) fn voters(self, voters: &BTreeSet<NodeId>, me: NodeId) -> Vec<Voter> {
+    /// Returns the voters that could lead a shard now. `me` is among them whatever its flaws.
+    pub(super) fn voters(
+        self,
+        voters: &BTreeSet<NodeId>,
+        me: NodeId,
+        flaws: &[Flaw],
+    ) -> Vec<Voter> {
         let reports = voters.iter().filter_map(|node| self.node(*node));
         let voter = |report: &NodeHealth| {
             // If all nodes pause, chance decides whose probes fall between the pauses. A successor
             // that pauses therefore gets a surcharge.
             let pause = from_micros(report.pause_us.typical).saturating_sub(HARMLESS_PAUSE);
             let surcharge = if report.node == me { Duration::ZERO } else { 4 * pause };
-            // Its own disk hangs, or its majority needs a node that is dead or whose disk hangs.
+            // This is also how a leader finds that it cannot go on.
             let time =
                 self.commit_time(report, voters).filter(|time| millis(*time) < SYNC_HANGS_MS)?;
             Some(Voter {
@@ -55,7 +61,12 @@ impl<'a> Reports<'a> {
                 commit_time: time + surcharge,
             })
         };
-        reports.filter(|report| report.is_ready || report.node == me).filter_map(voter).collect()
+        let can_lead =
+            |node| quorum::can_commit(std::slice::from_ref(voters), Some(node), flaws).is_ok();
+        reports
+            .filter(|report| report.node == me || can_lead(report.node))
+            .filter_map(voter)
+            .collect()
     }
 
     /// Returns what contributes most to a node's commit time.
@@ -160,7 +171,9 @@ mod tests {
 
     /// Returns the commit time of each voter that could lead, in microseconds.
     fn times(reports: &[NodeHealth], nodes: u64) -> Vec<(u64, u128)> {
-        let voters = Reports(reports).voters(&(1..=nodes).map(NodeId).collect(), NodeId(1));
+        let unready = reports.iter().filter(|it| !it.is_ready).map(|it| Flaw::Unready(it.node));
+        let (all, flaws) = ((1..=nodes).map(NodeId).collect(), Vec::from_iter(unready));
+        let voters = Reports(reports).voters(&all, NodeId(1), &flaws);
         voters.iter().map(|voter| (voter.node.0, voter.commit_time.as_micros())).collect()
     }
 

@@ -222,14 +222,19 @@ impl LeaseTable {
         self.term.add_stall(u64::try_from(stall.as_nanos()).unwrap_or(u64::MAX));
     }
 
+    /// A stall takes nothing from a shortened lease, because nobody may renew it.
+    fn term_of(&self, lease: LeaseId) -> Term {
+        if self.shortened.get(&lease).is_some() { self.term.without_stalls() } else { self.term }
+    }
+
     /// Returns when the lease may be ended: its deadline, extended by stalls and the pad.
     pub fn ends_at(&self, lease: LeaseId, ttl_ms: u32) -> SlowTime {
-        SlowTime(self.term.ends_at_ns(self.start(lease, ttl_ms), ttl_ms))
+        SlowTime(self.term_of(lease).ends_at_ns(self.start(lease, ttl_ms), ttl_ms))
     }
 
     /// Returns the remaining part of the lease's TTL.
     pub fn remaining_ms(&self, lease: LeaseId, ttl_ms: u32, now: SlowTime) -> u32 {
-        self.term.remaining_ms(self.start(lease, ttl_ms), ttl_ms, now.0)
+        self.term_of(lease).remaining_ms(self.start(lease, ttl_ms), ttl_ms, now.0)
     }
 
     /// Returns what to do about the lease at `now`, if the state has this record of its remaining
@@ -251,7 +256,7 @@ impl LeaseTable {
         if next_ms == 0 {
             return Due::Later(ends_at);
         }
-        let deadline = self.term.deadline_ns(self.start(lease, ttl_ms), ttl_ms);
+        let deadline = self.term_of(lease).deadline_ns(self.start(lease, ttl_ms), ttl_ms);
         let record_at = SlowTime(deadline.saturating_sub(u64::from(next_ms) * NS_PER_MS));
         if record_at > now {
             Due::Later(record_at)
@@ -416,6 +421,18 @@ mod tests {
         table.add_stall(at_ms(1_000), at_ms(2_000));
         table.add_stall(at_ms(1_100), at_ms(2_010));
         assert_eq!(table.ends_at(LEASE, TTL_MS), before.after(Duration::from_millis(1_010)));
+    }
+
+    #[test]
+    fn a_stall_does_not_delay_the_end_of_a_shortened_lease() {
+        let mut table = LeaseTable::default();
+        begin(&mut table, 0);
+        table.add_stall(at_ms(0), at_ms(500));
+        table.shorten(LEASE, TTL_MS, 3_000, None, at_ms(500));
+        let end = table.ends_at(LEASE, TTL_MS);
+        table.add_stall(at_ms(1_000), at_ms(3_000));
+        assert_eq!(table.ends_at(LEASE, TTL_MS), end);
+        assert_eq!(table.remaining_ms(LEASE, TTL_MS, at_ms(3_000)), 500);
     }
 
     #[test]

@@ -2,12 +2,11 @@
 //!
 //! The state machine decides what the table allows. This module checks what the state machine
 //! cannot see: whether the new node is reachable, fresh and configured alike, and whether the nodes
-//! that stay answer.
+//! that stay could commit.
 
 use std::rc::Rc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use leasehold_protocol::birth::{BirthAnswer, KIND_QUERY};
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::NodeId;
@@ -69,12 +68,12 @@ impl<E: Env> Membership<E> {
                 MemberCommand::Start { add: Some(self.meet(new).await?), remove: None }
             }
             MemberChange::Remove { node } => {
-                self.check_majority(node, 0).await?;
+                self.check_majority(node, None).await?;
                 MemberCommand::Start { add: None, remove: Some(node) }
             }
             MemberChange::Replace { old, new } => {
                 let add = self.meet(new).await?;
-                self.check_majority(old, 1).await?;
+                self.check_majority(old, Some(add.node)).await?;
                 MemberCommand::Start { add: Some(add), remove: Some(old) }
             }
             MemberChange::Abort { operation } => MemberCommand::Abort { operation },
@@ -173,20 +172,13 @@ impl<E: Env> Membership<E> {
         Ok(())
     }
 
-    /// Checks that a majority of the future voters answers. These are the voters that stay, and
-    /// `comes` new nodes, which have already answered.
-    async fn check_majority(&self, goes: NodeId, comes: usize) -> Result<(), Refusal> {
-        let mut stay = self.voters();
-        stay.retain(|node| *node != goes);
-        let asked = stay.iter().map(|node| self.shard.group().answers(*node, ASK_TIMEOUT));
-        let answers = join_all(asked).await.into_iter().filter(|answers| *answers).count();
-        let (answering, of) = (answers + comes, stay.len() + comes);
-        // If no voter would stay, the state machine refuses the change.
-        if of == 0 || answering > of / 2 {
-            return Ok(());
-        }
-        let text = format!("without node {goes} only {answering} of {of} voters answer");
-        Err(Refusal(ErrorCode::NO_MAJORITY_LEFT, text))
+    /// Checks that the future voters could commit. The node that `comes` has already answered.
+    async fn check_majority(&self, goes: NodeId, comes: Option<NodeId>) -> Result<(), Refusal> {
+        let stay = self.voters().into_iter().filter(|node| *node != goes);
+        self.shard.try_voters(&stay.chain(comes).collect()).await.map_err(|why| {
+            let text = format!("without node {goes}, no majority could commit: {why}");
+            Refusal(ErrorCode::NO_MAJORITY_LEFT, text)
+        })
     }
 }
 

@@ -17,6 +17,7 @@ use super::connection::{Asked, Front};
 use super::router::Router;
 use crate::admin::{CoreHandle, Counter, Distribution};
 use crate::env::{Clock, Env};
+use crate::health;
 use crate::reply::ReplyTo;
 use crate::shard::Origin;
 use crate::watch::WatchName;
@@ -109,7 +110,9 @@ impl<E: Env> Front for NodeFront<E> {
             request if request.is_internal() => to.error(ErrorCode::INTERNAL_COMMAND, NodeId(0)),
             Request::Status(request) => self.router.status(request, to, Origin::Client),
             Request::Health => match self.metrics.health().published() {
-                Some(published) => to.send(&Reply::Health(published.diagnosis.reply.clone())),
+                Some(published) => {
+                    to.send(&Reply::Health(health::answer_client(&published.diagnosis)))
+                }
                 None => to.error(ErrorCode::BUSY, NodeId(0)),
             },
             request => self.router.route(request, to, Origin::Client),

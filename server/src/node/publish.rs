@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use hdrhistogram::Histogram;
 use leasehold_protocol::ids::NodeId;
+use leasehold_protocol::member::Standing;
 
 use crate::admin::{CoreHandle, Counter, Distribution, Gauge, Metrics, ShardReport};
 use crate::allocations;
@@ -45,7 +46,7 @@ pub(super) async fn run<E: Env>(
     metrics.set(Gauge::ConnectionsClientMax, connections.max() as i64);
     loop {
         let shards: Vec<_> = router.shards().cloned().collect();
-        publish_shards(&metrics, &shards, &mut former);
+        publish_shards(&metrics, router.peers().node(), &shards, &mut former);
         publish_wal(&metrics, &wal, &mut slow_syncs, clock.now());
         metrics.set(Gauge::ConnectionsClient, connections.len() as i64);
         let peers = router.peers();
@@ -69,7 +70,12 @@ struct Former {
     is_full: bool,
 }
 
-fn publish_shards<E: Env>(metrics: &CoreHandle, shards: &[Rc<Shard<E>>], former: &mut Vec<Former>) {
+fn publish_shards<E: Env>(
+    metrics: &CoreHandle,
+    me: NodeId,
+    shards: &[Rc<Shard<E>>],
+    former: &mut Vec<Former>,
+) {
     let (mut leases, mut holds, mut waiters) = (0, 0, 0);
     let (mut watches, mut history, mut bytes) = (0, 0, 0);
     former.resize(shards.len(), Former::default());
@@ -83,12 +89,17 @@ fn publish_shards<E: Env>(metrics: &CoreHandle, shards: &[Rc<Shard<E>>], former:
         watches += shard.watches_len();
         history += shard.history_len().0;
         bytes += state.size();
+        // Only shard 0 has the table, in which a change ends after all shards have made it.
+        let is_joining =
+            state.members().node(me).is_some_and(|it| it.standing == Standing::Joining);
         let report = ShardReport {
             leader,
             leads: leader.is_some() && shard.group().leadership().is_some(),
             term: raft.term,
             applied_revision: state.revision().0,
             behind: raft.behind,
+            has_caught_up: shard.group().has_caught_up(),
+            votes: shard.group().membership().votes(me) && !is_joining,
             begun: state.begun(),
             purged_index: raft.purged_index,
             silence: shard.group().silent_for(),

@@ -177,15 +177,12 @@ impl Reloader {
         if edition > 0 {
             self.active.remove("permissions");
         }
-        let trusted = self.tls.iter().flat_map(Tls::trusted_cas).map(|ca| Setting::named(&ca));
-        let shared = self.active.values().cloned().chain(trusted).collect();
+        let shared = self.active.values().cloned().collect();
         let is_ignored = settings::ignores_permissions(&self.config, &self.access, &self.enforcer);
         let mut unapplied = self.unapplied.clone();
         unapplied.extend(self.tls_problem.clone());
         unapplied.extend(is_ignored.then(|| PERMISSIONS_IGNORED.to_owned()));
-        let health = self.metrics.health();
-        health.set_own_credential(self.tls.as_ref().map(Tls::own_credential));
-        health.set_settings(ActiveSettings { shared, unapplied });
+        self.metrics.health().set_settings(ActiveSettings { shared, unapplied });
         is_ignored
     }
 }

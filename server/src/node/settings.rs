@@ -107,7 +107,8 @@ pub(crate) fn revocations(tls: &Tls, has_policy: bool) -> Setting {
 
 /// Returns a setting without a value, which was written at this Unix time.
 fn dated(name: &str, time_ms: u64) -> Setting {
-    Setting { version: (0, time_ms), ..Setting::named(name) }
+    let (name, shown) = (name.to_owned(), String::new());
+    Setting { name, digest: 0, version: (0, time_ms), shown, guards_access: false }
 }
 
 pub(crate) fn modified_ms(file: &Path) -> u64 {

@@ -11,7 +11,7 @@ use leasehold_protocol::access::{
     PolicyStatus,
 };
 use leasehold_protocol::error::ErrorCode;
-use leasehold_protocol::ids::ShardId;
+use leasehold_protocol::ids::{NodeId, ShardId};
 use leasehold_protocol::limits::{POLICY_LEN_MAX, POLICY_PART_LEN_MAX};
 use leasehold_protocol::reply::{ErrorReply, Reply};
 use leasehold_protocol::request::Request;
@@ -22,6 +22,7 @@ use super::nodes::MemberAccess;
 use super::revise::{Change, too_large};
 use super::{FILE_DATE, LOOK_EVERY, PolicyService, error_of, refusal};
 use crate::env::{Clock as _, Env, within};
+use crate::quorum::Flaw;
 use crate::reply::OneReply;
 use crate::shard::EVICTION_TIME;
 
@@ -119,8 +120,11 @@ impl<E: Env> PolicyService<E> {
         };
         let (enforcer, now_ms) = (self.context.enforcer.clone(), self.context.clock.wall_ms());
         let (upload, is_dry_run) = (apply.upload, apply.is_dry_run);
+        let silent = members.iter().filter(|member| member.access().is_none());
+        let silent: Vec<_> = silent.map(|member| Flaw::Silent(member.node)).collect();
         let change = Change { base, apply, members, enforcer, now_ms };
         let revision = E::offload(move || change.revise(&proposal)).await.map_err(refusal)?;
+        self.check_quorum(&revision.cut_off, &silent).await.map_err(refusal)?;
         let edition = replaced + u64::from(revision.bytes.is_some());
         if let Some(bytes) = revision.bytes.filter(|_| !is_dry_run) {
             self.store(upload, (replaced, edition), &bytes).await?;
@@ -130,6 +134,27 @@ impl<E: Env> PolicyService<E> {
             changes.extend(self.describe_files());
         }
         Ok(AccessReply::Applied(Applied { replaced, edition, changes }))
+    }
+
+    /// Fails unless the other nodes can commit without those that are `cut_off`.
+    async fn check_quorum(&self, cut_off: &[NodeId], silent: &[Flaw]) -> Result<(), String> {
+        /// A node that has just started needs a few rounds of probes before it counts.
+        const PATIENCE: Duration = Duration::from_millis(1_200);
+        let (health, began) = (self.context.metrics.health(), self.context.clock.now());
+        while !cut_off.is_empty() {
+            let now = self.context.clock.now();
+            let Err(why) = health.can_spare(cut_off, silent, now) else { break };
+            if now.since(began) >= PATIENCE {
+                let nodes: Vec<_> = cut_off.iter().map(|node| format!("node {node}")).collect();
+                return Err(format!(
+                    "it revokes the certificate of {}, which leaves no quorum ({why}); repair that, or \
+                     install new certificates first",
+                    nodes.join(", ")
+                ));
+            }
+            E::Rt::sleep(PATIENCE / 12).await;
+        }
+        Ok(())
     }
 
     /// The first edition is compared with the leader's permissions file only. Returns that file's

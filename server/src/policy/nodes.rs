@@ -24,7 +24,6 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug)]
 pub(super) struct MemberAccess {
     pub(super) node: NodeId,
-    pub(super) votes: bool,
     pub(super) answer: Answer,
 }
 
@@ -55,11 +54,7 @@ impl<E: Env> PolicyService<E> {
     pub(super) async fn members(&self, with_credentials: bool) -> Vec<MemberAccess> {
         let members = &self.context.shard.group().membership();
         let ask = |&node: &NodeId| async move {
-            MemberAccess {
-                node,
-                votes: members.votes(node),
-                answer: self.ask(node, with_credentials).await,
-            }
+            MemberAccess { node, answer: self.ask(node, with_credentials).await }
         };
         join_all(members.nodes.keys().map(ask)).await
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use leasehold_protocol::access::{Apply, Proposal};
 use leasehold_protocol::codec;
+use leasehold_protocol::ids::NodeId;
 use leasehold_protocol::limits::{MESSAGE_LEN_MAX, PERMISSIONS_LEN_MAX, POLICY_LEN_MAX};
 
 use super::document::Policy;
@@ -36,6 +37,8 @@ pub(super) struct Revision {
     /// The next edition; `None` if it would equal the present one.
     pub(super) bytes: Option<Vec<u8>>,
     pub(super) changes: Vec<String>,
+    /// The members whose certificates it revokes.
+    pub(super) cut_off: Vec<NodeId>,
 }
 
 /// What a proposal changes.
@@ -75,17 +78,21 @@ impl Change {
         let is_same =
             policy.permissions == self.base.permissions && policy.revoked == self.base.revoked;
         if is_same {
-            return Ok(Revision { bytes: None, changes: difference.changes });
+            return Ok(Revision { bytes: None, changes: difference.changes, cut_off: Vec::new() });
         }
         self.check_basis(&difference)?;
         let revocations = Revocations::import(&policy.revoked);
         self.check_author(&next, &revocations)?;
-        self.check_quorum(&revocations, &mut difference)?;
+        let is_revoked = |member: &&MemberAccess| {
+            member.access().is_some_and(|node| Presented::of(&node.chain).is_among(&revocations))
+        };
+        let cut_off: Vec<_> = self.members.iter().filter(is_revoked).map(|it| it.node).collect();
+        difference.changes.extend(cut_off.iter().map(|node| format!("- node {node} is cut off")));
         let bytes = policy.encode();
         if bytes.len() > POLICY_LEN_MAX {
             return Err(too_large());
         }
-        Ok(Revision { bytes: Some(bytes), changes: shortened(difference.changes) })
+        Ok(Revision { bytes: Some(bytes), changes: shortened(difference.changes), cut_off })
     }
 
     /// Every member must be able to read and enforce a policy.
@@ -164,29 +171,6 @@ impl Change {
             "{} would {why}; apply it with the credential of an administrator who remains",
             author.name
         ))
-    }
-
-    fn check_quorum(
-        &self,
-        revocations: &Revocations,
-        difference: &mut Difference,
-    ) -> Result<(), String> {
-        let is_revoked = |member: &&MemberAccess| {
-            member.access().is_some_and(|node| Presented::of(&node.chain).is_among(revocations))
-        };
-        let (revoked, others): (Vec<_>, Vec<_>) = self.members.iter().partition(is_revoked);
-        let voters = self.members.iter().filter(|member| member.votes).count();
-        let left = others.iter().filter(|member| member.votes && member.access().is_some()).count();
-        let nodes: Vec<_> = revoked.iter().map(|member| format!("node {}", member.node)).collect();
-        if !nodes.is_empty() && left <= voters / 2 {
-            return Err(format!(
-                "it revokes the certificate of {}, which leaves {left} of {voters} voters: no \
-                 quorum; install new certificates first",
-                nodes.join(", ")
-            ));
-        }
-        difference.changes.extend(nodes.iter().map(|node| format!("- {node} is cut off")));
-        Ok(())
     }
 
     /// Returns the identities that are gone.

@@ -50,6 +50,7 @@ pub(super) fn message_sane(message: &RaftMessage) -> bool {
         RaftMessage::SnapshotEnd(request) => request.vote.committed,
         RaftMessage::SnapshotChunk(_)
         | RaftMessage::Notice(_)
+        | RaftMessage::Canvass(_)
         | RaftMessage::Deadlines(_)
         | RaftMessage::SnapshotPlace(_)
         | RaftMessage::Succession(_) => true,

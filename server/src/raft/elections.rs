@@ -49,7 +49,7 @@ enum Cause {
 }
 
 /// Returns whether `nodes` are a majority of each set of voters.
-pub(super) fn is_majority(voters: &[BTreeSet<u64>], nodes: &BTreeSet<u64>) -> bool {
+fn is_majority(voters: &[BTreeSet<u64>], nodes: &BTreeSet<u64>) -> bool {
     voters.iter().all(|set| 2 * set.intersection(nodes).count() > set.len())
 }
 

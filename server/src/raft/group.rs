@@ -42,7 +42,7 @@ use crate::env::channels::Notify;
 use crate::wal::{Recovered, WalFailed, WalShard};
 
 pub use confirm::ConfirmError;
-use progress::Standstill;
+use progress::{Lap, Standstill};
 pub use propose::{BATCH_LEN_MAX, ProposeError};
 pub use transfer::TransferError;
 use transfer::Transfers;
@@ -161,6 +161,7 @@ pub struct Group<E: Env> {
     pub(super) newest_leader: Cell<Option<Leadership>>,
     progress: Rc<Progress>,
     standstill: Cell<Standstill>,
+    lap: Cell<Lap>,
     pub(super) placement: RefCell<Placement>,
     transfers: Transfers,
     compactor: Rc<Compactor<E>>,
@@ -237,6 +238,7 @@ impl<E: Env> Group<E> {
             newest_leader: Cell::new(None),
             progress,
             standstill: Cell::default(),
+            lap: Cell::default(),
             placement,
             transfers: Transfers::new(),
             compactor,
@@ -269,7 +271,10 @@ impl<E: Env> Group<E> {
     /// or is too old.
     pub async fn ask_for_deadlines(&self, node: NodeId, body: Vec<u8>) -> Option<Vec<u8>> {
         let question = Notice { shard: self.spec.shard, body };
-        self.peers.call_if_capable(node, Capabilities::DEADLINES, DEADLINES, &question).await
+        self.peers
+            .call_if_capable(node, Capabilities::DEADLINES, DEADLINES, &question)
+            .await
+            .ok()?
     }
 
     /// Returns the term of the leader before the present one. No leader between the two has committed

@@ -1,7 +1,7 @@
 //! Decodes Raft's requests between nodes.
 
 use leasehold_protocol::codec::{self, Body};
-use leasehold_protocol::ids::ShardId;
+use leasehold_protocol::ids::{NodeId, ShardId};
 use leasehold_protocol::peer::{
     self, AppendRequest, SnapshotBegin, SnapshotChunk, SnapshotEnd, TransferRequest, VoteRequest,
     envelope,
@@ -27,6 +27,13 @@ pub struct Succession {
     pub(super) moves: Moves,
 }
 
+/// Asks a node to try whether these sets of voters could commit under it.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug)]
+pub struct Canvass {
+    pub(super) shard: ShardId,
+    pub(super) voters: Vec<Vec<NodeId>>,
+}
+
 /// A message for one shard: a notice, a question, a succession, or a request of one of the kinds for which `peer::is_raft` holds.
 #[derive(Clone, Debug)]
 pub enum RaftMessage {
@@ -50,6 +57,8 @@ pub enum RaftMessage {
     Deadlines(Notice),
     /// Asks when the receiver will write its snapshot: see `Turns`. The body is empty.
     SnapshotPlace(Notice),
+    /// Precedes a transfer or a change of members.
+    Canvass(Canvass),
     /// Precedes a transfer.
     Succession(Succession),
 }
@@ -70,6 +79,7 @@ impl RaftMessage {
             peer::ENVELOPE => match envelope::open(body)? {
                 (envelope::DEADLINES, question) => Self::Deadlines(read(question)?),
                 (envelope::SNAPSHOT_PLACE, question) => Self::SnapshotPlace(read(question)?),
+                (envelope::CANVASS, question) => Self::Canvass(read(question)?),
                 _ => return None,
             },
             _ => return None,
@@ -87,6 +97,7 @@ impl RaftMessage {
             Self::Notice(notice) | Self::Deadlines(notice) | Self::SnapshotPlace(notice) => {
                 notice.shard
             }
+            Self::Canvass(question) => question.shard,
             Self::Succession(succession) => succession.shard,
         }
     }

@@ -31,6 +31,7 @@
 //! what waits on a connection, `network` what one stream has in flight, and the WAL what waits for
 //! a flush; callers limit their own proposals and confirmations.
 
+mod canvass;
 mod checks;
 mod compact;
 mod convert;

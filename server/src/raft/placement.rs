@@ -240,10 +240,14 @@ impl Placement {
             let (count, futile) = (count.saturating_add(1), futile.saturating_add(1));
             self.moves = Moves { count, futile, since_last_ms: 0 };
         }
-        // If the transfer fails, the next attempt to return must wait again.
-        self.records.values_mut().for_each(|record| record.healthy_for = Duration::ZERO);
+        self.wait_again();
         (self.trial, self.operator_hold) = (None, Duration::ZERO);
         self.moves
+    }
+
+    /// Restarts the wait before a move to a preferred node, so that a failed move is not repeated at once.
+    pub(crate) fn wait_again(&mut self) {
+        self.records.values_mut().for_each(|record| record.healthy_for = Duration::ZERO);
     }
 
     /// Records that the leader transfers to this node.

@@ -49,6 +49,9 @@ impl<E: Env> RaftService for Group<E> {
             RaftMessage::SnapshotBegin(request) => encoded(self.snapshot_begin(request)),
             RaftMessage::SnapshotChunk(request) => encoded(self.snapshot_chunk(sender, request)),
             RaftMessage::SnapshotEnd(request) => encoded(self.snapshot_end(request)),
+            RaftMessage::Canvass(question) => {
+                encoded(async move { self.answer_canvass(question).await })
+            }
             RaftMessage::Succession(succession) => {
                 self.placement.borrow_mut().take_over(succession.reason, succession.moves);
                 std::future::ready(Ok(Vec::new())).boxed_local()
@@ -99,6 +102,7 @@ impl<E: Env> Group<E> {
             | RaftMessage::Notice(_)
             | RaftMessage::Deadlines(_)
             | RaftMessage::SnapshotPlace(_)
+            | RaftMessage::Canvass(_)
             | RaftMessage::Succession(_) => {
                 return Ok(());
             }
@@ -157,7 +161,7 @@ impl<E: Env> Group<E> {
 
     /// Answers whether this node would vote for the sender. That binds it to nothing. The sender's
     /// term does not matter: if it is too low, the sender learns that from the answers to its first
-    /// election. For a transfer, see `succession`.
+    /// election. For a transfer, see `canvass`.
     async fn pre_vote(self: Rc<Self>, sender: NodeId, request: VoteRequest) -> Answer<VoteAnswer> {
         if request.transfer {
             self.sync_log().await?;

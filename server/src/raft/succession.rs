@@ -1,26 +1,17 @@
-//! Transfer of the leadership, on the successor and the other voters.
+//! Transfer of the leadership, on the successor.
 //!
-//! An election ends the present leadership whatever its result, and a vote counts only once it is on
-//! the voter's disk. So the successor stands only after a *canvass*: a pre-vote that each voter
-//! answers after a sync of its log.
+//! An election ends the present leadership whatever its result, and the next leader renews nothing until
+//! it has committed an entry. So the successor stands only after a `canvass`.
 
-use std::collections::BTreeSet;
-
-use futures_util::stream::FuturesUnordered;
-use futures_util::{FutureExt, Stream, StreamExt};
 use leasehold_protocol::error::ErrorCode;
-use leasehold_protocol::ids::NodeId;
 use leasehold_protocol::peer::{TransferAnswer, TransferRequest};
-use openraft::AsyncRuntime;
 use openraft::raft::{TransferLeaderError, TransferLeaderRequest};
 
 use super::convert;
-use super::elections::is_majority;
 use super::group::Group;
-use super::peers::PeerError;
 use super::spec::VOTE_TIMEOUT;
 use super::types::LogId;
-use crate::env::{Env, within};
+use crate::env::Env;
 
 impl<E: Env> Group<E> {
     /// Starts an election at the leader's request, if this node can win it.
@@ -58,61 +49,10 @@ impl<E: Env> Group<E> {
         let wait = self.raft.wait(Some(patience));
         let _lacks_some =
             wait.log_index_at_least(last.map(|id| id.index), "the leader's log").await;
-        let is_electable = within::<E, _>(VOTE_TIMEOUT, self.is_electable()).await == Some(true);
+        // No voter elects a node with a shorter log.
+        let (voters, would_vote) = (self.membership().voters, |theirs| theirs <= self.log.last());
+        let can_lead = self.canvass_with(self.spec.node, &voters, would_vote).await.is_ok();
         // Later entries show that the leader has called the transfer off.
-        is_electable && self.log.last() <= last
-    }
-
-    /// Returns whether this node and a majority can store a vote, and have no longer logs than its own.
-    async fn is_electable(&self) -> bool {
-        let would_vote = |node| async move {
-            while self.last_entry_of_voter(node).await? > self.log.last() {
-                E::Rt::sleep(self.spec.timings.heartbeat).await;
-            }
-            Ok::<_, PeerError>(())
-        };
-        let (membership, mut able) = (self.log.membership(), BTreeSet::new());
-        let voters = membership.membership().get_joint_config();
-        let mut answers = self.canvass(would_vote);
-        while let Some((node, answer)) = answers.next().await {
-            able.extend(answer.ok().map(|()| node));
-            if able.contains(&self.spec.node.0) && is_majority(voters, &able) {
-                return true;
-            }
-        }
-        false
-    }
-
-    /// Asks all voters at once, this node included, and returns their answers as they arrive.
-    pub(super) fn canvass<F: Future>(
-        &self,
-        ask: impl Fn(NodeId) -> F,
-    ) -> impl Stream<Item = (u64, F::Output)> + Unpin {
-        let ask = |node| ask(NodeId(node)).map(move |answer| (node, answer));
-        self.log.membership().membership().voter_ids().map(ask).collect::<FuturesUnordered<_>>()
-    }
-
-    /// Returns the last entry of a voter's log, once that voter has shown that its disk works. A node
-    /// before 0.5.0 answers without showing it.
-    pub(super) async fn last_entry_of_voter(
-        &self,
-        node: NodeId,
-    ) -> Result<Option<LogId>, PeerError> {
-        if node == self.spec.node {
-            let synced = within::<E, _>(VOTE_TIMEOUT, self.sync_log()).await;
-            return synced
-                .and_then(Result::ok)
-                .map(|()| self.log.last())
-                .ok_or(PeerError::TimedOut);
-        }
-        let member = self.members().remove(&node).ok_or(PeerError::UnknownNode)?;
-        let answer = self.network.pre_vote(node, &member, &self.pre_vote_request(true)).await?;
-        Ok(answer.last.as_ref().map(convert::log_id))
-    }
-
-    /// Writes to the log, and waits for the disk.
-    pub(super) async fn sync_log(&self) -> Result<(), ErrorCode> {
-        self.touch_log();
-        self.log.wal().flush().await.map_err(|_| ErrorCode::STORAGE_FAILED)
+        can_lead && self.log.last() <= last
     }
 }

@@ -2,9 +2,9 @@
 //!
 //! Moves the shard's group towards a goal, one step at a time, for one version of the member table.
 //! Before anything is changed, the shard is *fenced*: the version is committed in its log, and from
-//! then on nothing is done for an older one. Invariants: a node gets a vote only if it has the log
-//! and answers, or if it had a vote before the operation that is being undone; voters are removed
-//! only while a majority of the future voters answers and has the log.
+//! then on nothing is done for an older one. Invariants: a node gets a vote only if it passes a
+//! canvass, or if it had a vote before the operation that is being undone; voters are removed
+//! only while the future voters could commit.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -28,8 +28,6 @@ use crate::env::Env;
 use crate::raft::{GroupMembers, Leadership, Member, MemberError};
 use crate::reply::ReplyTo;
 
-/// Maximum number of missing log entries with which a node counts as caught up.
-const LAG_MAX: u64 = 200;
 /// A node that does not answer within this time counts as unreachable.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -185,19 +183,27 @@ impl<E: Env> Shard<E> {
         }
     }
 
-    /// Returns `Step::Done` if a node has the log and answers.
+    /// Returns `Step::Done` if a node has the log, and can store more.
     async fn caught_up(&self, node: NodeId) -> Step {
-        match self.group.lag_of(node) {
-            None => Step::waits(format!("node {node} has not begun to take the log")),
-            Some(behind) if behind > LAG_MAX => {
-                let what = format!("node {node} is {behind} entries behind");
-                Step::Waits { behind, what }
-            }
-            Some(_) if !self.group.answers(node, ANSWER_TIMEOUT).await => {
-                Step::waits(format!("node {node} does not answer"))
-            }
-            Some(_) => Step::Done,
+        let Some(behind) = self.group.lag_of(node) else {
+            return Step::waits(format!("node {node} has not begun to take the log"));
+        };
+        match self.group.canvass(node, &[[node].into()]).await {
+            Ok(()) => Step::Done,
+            Err(refusal) => Step::Waits { behind, what: refusal.to_string() },
         }
+    }
+
+    /// Succeeds if these voters could commit: under this leader if it is among them, or else under any.
+    pub(crate) async fn try_voters(&self, voters: &BTreeSet<NodeId>) -> Result<(), String> {
+        let (me, members) = (self.peers.node(), self.group.members());
+        let mut leaders = voters.clone();
+        leaders.retain(|node| members.contains_key(node) && (*node == me || !voters.contains(&me)));
+        // No member stays. Either the only one is replaced, or the state machine refuses the change.
+        if leaders.is_empty() {
+            return Ok(());
+        }
+        self.group.find_leader(&leaders, std::slice::from_ref(voters)).await.map(drop)
     }
 
     async fn voters(
@@ -219,8 +225,7 @@ impl<E: Env> Shard<E> {
                 return Ok(step);
             }
         }
-        let able = self.able(self.answering(&voters).await);
-        self.change_voters(leadership, seen, &voters, able).await
+        self.change_voters(leadership, seen, &voters).await
     }
 
     /// Returns those of the nodes that answer now.
@@ -230,27 +235,17 @@ impl<E: Env> Shard<E> {
         nodes.iter().zip(answers).filter(|(_, answers)| *answers).map(|(node, _)| *node).collect()
     }
 
-    /// Returns how many of the nodes have the log, up to the latest entries. Others could acknowledge
-    /// nothing for a while.
-    fn able(&self, mut nodes: BTreeSet<NodeId>) -> usize {
-        let me = self.peers.node();
-        let is_near = |node| self.group.lag_of(node).is_some_and(|behind| behind <= LAG_MAX);
-        nodes.retain(|node| *node == me || is_near(*node));
-        nodes.len()
-    }
-
-    /// Makes these nodes the voters. `able` of them answer and have the log.
+    /// Makes these nodes the voters.
     async fn change_voters(
         &self,
         leadership: Leadership,
         seen: &GroupMembers,
         voters: &BTreeSet<NodeId>,
-        able: usize,
     ) -> Result<Step, MemberError> {
-        if able <= voters.len() / 2 {
-            let of = voters.len();
-            let what = format!("{able} of {of} nodes that are to vote have the log: no majority");
-            return Ok(Step::waits(what));
+        if let Err(why) = self.try_voters(voters).await {
+            return Ok(Step::waits(format!(
+                "no majority of the future voters could commit: {why}"
+            )));
         }
         let me = self.peers.node();
         let stays = |node: &&NodeId| seen.votes(**node) && **node != me;
@@ -314,7 +309,7 @@ impl<E: Env> Shard<E> {
                 return Ok(step);
             }
         }
-        self.change_voters(leadership, seen, &voters, self.able(answering)).await
+        self.change_voters(leadership, seen, &voters).await
     }
 }
 

@@ -195,8 +195,9 @@ impl<E: Env> Shard<E> {
                 Ok(Err(TransferError::NotLeader { .. })) => {
                     to.error(ErrorCode::NOT_LEADER, shard.leader());
                 }
-                Ok(Err(TransferError::Unreachable(_) | TransferError::Unelectable(_))) => {
-                    to.error(ErrorCode::UNREACHABLE, shard.leader());
+                Ok(Err(refused @ TransferError::Refused(_))) => {
+                    let (code, text) = (ErrorCode::UNREACHABLE, refused.to_string());
+                    to.send(&crate::reply::error(code, text, shard.leader(), 0));
                 }
                 Ok(Err(_)) | Err(_) => to.error(ErrorCode::DEADLINE, shard.leader()),
             }

@@ -17,7 +17,6 @@ mod net;
 mod presented;
 mod revoked;
 mod stream;
-mod trust;
 mod turns;
 mod verifier;
 
@@ -32,7 +31,7 @@ use rustls::{AlertDescription, CertificateError, Error};
 
 use self::credentials::Credentials;
 use self::presented::InUse;
-use crate::admin::{Counter, Metrics, OwnCredential};
+use crate::admin::{Counter, Metrics};
 
 pub(crate) use self::credentials::check_private;
 pub use self::credentials::{CredentialsError, Expiry, Files, node_names};
@@ -156,20 +155,6 @@ impl Tls {
             self.files.cert.display()
         );
         Err(CredentialsError { key: "tls-cert", what })
-    }
-
-    /// Returns the facts that decide whether peers accept this node's chain.
-    pub fn own_credential(&self) -> OwnCredential {
-        let Credentials { chain, cas, expiry, .. } = &*self.current();
-        let (is_revoked, issuers) = (self.policy.get().affect(chain), trust::issuers(chain, cas));
-        // Peers do not check the dates of the CAs that they trust.
-        let expires_s = if expiry.key == "tls-cert" { expiry.at } else { i64::MAX };
-        OwnCredential { is_revoked, expires_s, issuers }
-    }
-
-    /// Returns the names under which this node tells its peers of the CAs in `tls-ca`.
-    pub fn trusted_cas(&self) -> Vec<String> {
-        trust::names(&self.current().cas)
     }
 
     /// Refuses the certificates that the cluster's policy has revoked, also on open connections.

@@ -34,15 +34,17 @@ impl Overlap {
     /// Records a sync that has ended. It `overlapped` if another one was running when it began.
     pub(crate) fn record(&mut self, took: Duration, overlapped: bool) {
         let quickest = self.quickest.unwrap_or(took);
+        let is_delayed = took > 2 * quickest;
         if overlapped {
-            self.delayed = if took > 2 * quickest { self.delayed + 1 } else { 0 };
+            self.delayed = if is_delayed { self.delayed + 1 } else { 0 };
             if self.delayed == DELAYED_MAX {
                 (self.delayed, self.pause) = (0, PAUSE_SYNCS);
             }
         } else {
             // It rises slowly, so a few slow syncs do not make a slow disk.
             self.quickest = Some(took.min(quickest + quickest / 32 + Duration::from_micros(1)));
-            self.pause = self.pause.saturating_sub(1);
+            // While `quickest` is still rising, the next syncs would seem to queue up.
+            self.pause = self.pause.saturating_sub(1).max(is_delayed.into());
         }
     }
 
@@ -71,6 +73,7 @@ mod tests {
         assert_eq!(after(&[(1, 2_400, false)]), Some(600));
         assert_eq!(after(&[(1, 1_500, false)]), None);
         assert_eq!(after(&[(9, 2_400, false), (1, 130, false), (20, 9_000, false)]), None);
+        assert_eq!(after(&[(1, 2_400, false), (1, 9_000, false)]), None);
         assert_eq!(after(&[(1, 0, false), (400, 2_400, false)]), Some(600));
     }
 

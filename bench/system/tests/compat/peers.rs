@@ -13,6 +13,7 @@ fn the_envelope_keeps_its_numbers_and_nodes_keep_their_capabilities() {
         ("capabilities", envelope::CAPABILITIES),
         ("deadlines", envelope::DEADLINES),
         ("snapshot place", envelope::SNAPSHOT_PLACE),
+        ("canvass", envelope::CANVASS),
     ] {
         listing.add("envelope", format!("subkind {subkind}: {name}"));
     }
@@ -20,6 +21,7 @@ fn the_envelope_keeps_its_numbers_and_nodes_keep_their_capabilities() {
         ("policy", Capabilities::POLICY),
         ("deadlines", Capabilities::DEADLINES),
         ("snapshot place", Capabilities::SNAPSHOT_PLACE),
+        ("canvass", Capabilities::CANVASS),
     ] {
         assert!(Capabilities::CURRENT.contains(capability), "{name}");
         let mut body = Vec::new();

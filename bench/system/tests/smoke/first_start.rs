@@ -1,6 +1,7 @@
 //! Nodes that have lost all their disks grant nothing while the old locks may be valid.
 
-use std::fs;
+use std::fs::{self, File};
+use std::os::fd::AsRawFd as _;
 
 use leasehold_harness::bare::until;
 use leasehold_harness::process::beside_others;
@@ -46,7 +47,20 @@ fn slow_a_file_that_the_node_cannot_delete_expires_and_a_restore_keeps_its_quara
     let mut site = Site::start(1);
     let own = site.path(&format!("hosts/{}", site.node(1)));
     site.operate(&format!("backup create {}", site.path("backup").display()));
-    fs::write(own.join("first-start"), "1700000000\n").expect("written");
+    // Not even root can delete a file under the name that `/proc` has for its descriptor.
+    let unused = site.path(&format!("prod/{}/first-start", site.node(1)));
+    let open = File::open(&unused).expect("readable");
+    let undeletable = format!("/proc/{}/fd/{}", std::process::id(), open.as_raw_fd());
+    let text = fs::read_to_string(own.join("config.toml")).expect("text");
+    let key = format!("first-start-file = '{undeletable}'\n# ");
+    fs::write(own.join("config.toml"), text.replace("first-start-file", &key)).expect("written");
+    lose_all_disks(&mut site, 1);
+    site.await_health();
+    assert_eq!(site.ask("leaked", LOCK).0, 0);
+    assert!(unused.exists() && fs::remove_file(&undeletable).is_err());
+
+    // Its hour has passed.
+    fs::write(unused, "1700000000\n").expect("written");
     lose_all_disks(&mut site, 1);
     await_quarantine(&site);
 

@@ -11,28 +11,21 @@ use leasehold_harness::command::Printed as _;
 use leasehold_harness::pipe::Pipe;
 use leasehold_harness::process;
 use leasehold_harness::sickness::Sickness;
-use leasehold_harness::skip;
 use leasehold_harness::stall;
 use leasehold_protocol::reply::{NodeStatus, Role};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::sick::{is_healthy_within, leader, may_stop, moves, on_a_network};
-
-fn healthy(spec: Spec) -> Cluster {
-    let cluster = Cluster::start(spec).expect("a cluster");
-    assert!(is_healthy_within(&cluster, "1m"));
-    cluster
-}
+use crate::members::rig;
+use crate::sick::{
+    healthy, is_healthy_within, leader, may_stop, moves, on_a_network, with_disks_that_can_hang,
+};
 
 #[test]
 fn a_leader_whose_disk_hangs_keeps_renewing_while_another_node_is_down() {
     let _slot = process::beside_others();
     stall::unless_stalled(stall::TEST_ELECTION, || {
-        if let Err(error) = Sickness::HungDisk.probe() {
-            return skip::unavailable("hung disks", &error);
-        }
-        let spec = Spec { loop_disks: true, ..Spec::default() }.flag("wal-segment-mib", 8);
+        let Some(spec) = with_disks_that_can_hang() else { return };
         let Some((mut cluster, _inside)) = on_a_network(spec) else { return };
         let hung = leader(&cluster);
         let mut holder = Pipe::with_options(&cluster, &[hung], &["--ttl", "10s"]);
@@ -87,9 +80,9 @@ fn no_node_may_stop_once_another_has_exited() {
     assert_eq!(cluster.metric(leader, "leasehold_nodes_may_fail", "").expect("a page") as u64, 0);
 }
 
-#[test]
-fn no_node_may_stop_while_some_shards_count_a_dead_newcomer() {
-    let _slot = process::beside_others();
+/// Adds a node, and kills it once it votes in a shard. Returns `None` if that was too late to
+/// interrupt the change.
+fn with_a_dead_newcomer() -> Option<Cluster> {
     let mut cluster = healthy(Spec { shards: 48, ..Spec::default() });
     let new = cluster.add_joining().expect("a new node");
     cluster.spawn(new).expect("started");
@@ -108,6 +101,25 @@ fn no_node_may_stop_while_some_shards_count_a_dead_newcomer() {
     cluster.kill(new).expect("killed");
     // The new node's last report is forgotten by then.
     sleep(Duration::from_secs(4));
+    let (newcomer, mut is_interrupted) = (format!("node {new} "), false);
+    until("the change is over, or only some shards count the new node", || {
+        let members = rig::done(&cluster, &[1, 2, 3], &["member", "list"]);
+        let change = &members["operation"];
+        let shards = || change["shards"].as_array().into_iter().flatten();
+        let mut waits = shards().filter_map(|shard| shard["waits"].as_str());
+        is_interrupted = change["phase"] == "vote"
+            && shards().any(|shard| shard["done"] == true)
+            && waits.any(|text| text.starts_with(&newcomer));
+        is_interrupted || change.is_null()
+    });
+    is_interrupted.then_some(cluster)
+}
+
+#[test]
+fn no_node_may_stop_while_some_shards_count_a_dead_newcomer() {
+    let _slot = process::beside_others();
+    let cluster = (0..5).find_map(|_| with_a_dead_newcomer());
+    let cluster = cluster.expect("INVALID: no change was interrupted");
     assert!((1..=3).all(|id| !may_stop(&cluster, id)));
     assert_eq!(cluster.metric(1, "leasehold_nodes_may_fail", "").expect("a page") as u64, 0);
 }

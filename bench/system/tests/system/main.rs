@@ -3,6 +3,7 @@
 mod contention;
 mod fencing;
 mod follow;
+mod go_ahead;
 mod gone;
 mod harness;
 mod healing;

@@ -7,4 +7,4 @@ mod faults;
 mod fresh;
 mod pipe;
 mod refusals;
-mod rig;
+pub(crate) mod rig;

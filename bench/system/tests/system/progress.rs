@@ -8,6 +8,7 @@ use leasehold_harness::bare::{calm, until};
 use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
 use leasehold_harness::command::Run as _;
 use leasehold_harness::process;
+use leasehold_harness::proxy::Rules;
 use leasehold_harness::states::State;
 
 use crate::monitoring::MINUTE;
@@ -40,11 +41,18 @@ fn connected() -> (Cluster, [u64; 3]) {
 #[test]
 fn a_leader_that_cannot_commit_gives_way() {
     let _slot = process::beside_others();
-    let (cluster, [first, second, third]) = connected();
-    cluster.links().refuse(second, first);
-    cluster.links().refuse(second, third);
-    leasehold(&cluster, &format!("transfer-leader --to {second}"));
-    until("it gives way", || cluster.log(second).contains("gives way"));
+    let (mut cluster, [first, second, third]) = connected();
+    // A transfer to such a node is refused, so it has to win an election.
+    for (from, to) in [(second, first), (second, third), (third, first), (third, second)] {
+        cluster.links().refuse(from, to);
+    }
+    cluster.kill(first).expect("killed");
+    let stuck = cluster.wait_leader(0, PATIENCE).expect("a leader");
+    for (_, proxy) in cluster.links().peers().filter(|((from, _), _)| *from != stuck) {
+        proxy.set(Rules::default());
+    }
+    cluster.spawn(first).expect("started");
+    until("it gives way", || cluster.log(stuck).contains("gives way"));
     assert!(leasehold(&cluster, "lock k --wait 1m -- true"));
 }
 

@@ -14,6 +14,18 @@ use serde_json::{Value, json};
 use crate::monitoring::MINUTE;
 use crate::monitoring::scrapes::{Scrapes, has_promtool};
 
+pub(crate) fn healthy(spec: Spec) -> Cluster {
+    let cluster = Cluster::start(spec).expect("a cluster");
+    assert!(is_healthy_within(&cluster, "1m"));
+    cluster
+}
+
+/// Returns `None`, and says why, if no disk can hang on this machine.
+pub(crate) fn with_disks_that_can_hang() -> Option<Spec> {
+    Sickness::HungDisk.probe().inspect_err(|error| skip::unavailable("hung disks", error)).ok()?;
+    Some(Spec { loop_disks: true, ..Spec::default() }.flag("wal-segment-mib", 8))
+}
+
 /// Starts a cluster on links of 1 ms, and moves this thread to a client's host.
 pub(crate) fn on_a_network(spec: Spec) -> Option<(Cluster, Inside)> {
     let place = Place::Routed { clients: 1, layout: Layout::LAN };
@@ -28,11 +40,11 @@ pub(crate) fn is_healthy_within(cluster: &Cluster, limit: &str) -> bool {
     cluster.cli(&["status", "--wait-healthy", "--timeout", limit]).status.success()
 }
 
-fn status(cluster: &Cluster) -> Value {
+pub(crate) fn status(cluster: &Cluster) -> Value {
     serde_json::from_slice(&cluster.cli(&["status", "--json"]).stdout).expect("JSON")
 }
 
-fn has_problem(cluster: &Cluster, kind: &str, nodes: &[u64]) -> bool {
+pub(crate) fn has_problem(cluster: &Cluster, kind: &str, nodes: &[u64]) -> bool {
     let status = status(cluster);
     let mut problems = status["problems"].as_array().expect("a list").iter();
     problems.any(|problem| problem["kind"] == kind && problem["nodes"] == json!(nodes))
@@ -134,10 +146,7 @@ fn a_broken_link_between_followers_forbids_a_restart_of_the_leader() {
 #[test]
 fn an_idle_leader_whose_disk_hangs_hands_over_and_does_not_count_for_the_quorum() {
     let _slot = process::beside_others();
-    if let Err(error) = Sickness::HungDisk.probe() {
-        return skip::unavailable("hung disks", &error);
-    }
-    let spec = Spec { loop_disks: true, ..Spec::default() }.flag("wal-segment-mib", 8);
+    let Some(spec) = with_disks_that_can_hang() else { return };
     let Some((mut cluster, _inside)) = on_a_network(spec) else { return };
     let (state, hung) = (State::begin(&cluster, "has a node whose disk hangs"), leader(&cluster));
     let sick = cluster.sicken(hung, Sickness::HungDisk).expect("sick");

@@ -165,7 +165,8 @@ impl Stream {
 
     fn arrival_of_ns(&self, side: usize, len: usize) -> u64 {
         let (from, to) = (self.domains[side], self.domains[1 - side]);
-        self.net.arrival_of_ns(from, to, len).max(self.held_ns[side].get())
+        let last_ns = || self.sent[side].borrow().last_ns();
+        self.net.arrival_of_ns(from, to, len, last_ns).max(self.held_ns[side].get())
     }
 
     fn reset(&self, side: usize, at_ns: u64) {

@@ -3,14 +3,18 @@ use crate::health::reports::samples::{change_links, healthy, steady};
 
 const MARGIN: Duration = Duration::from_millis(6);
 
-fn of(reports: &[NodeHealth], nodes: u64, me: u64) -> Diagnosis {
+fn of(reports: &[NodeHealth], nodes: u64) -> Diagnosis {
+    diagnose(reports.to_vec(), &[(1..=nodes).map(NodeId).collect()], &[], MARGIN)
+}
+
+fn may_stop(reports: &[NodeHealth], nodes: u64, me: u64) -> bool {
     let voters = [(1..=nodes).map(NodeId).collect()];
-    diagnose(NodeId(me), reports.to_vec(), &voters, &[], MARGIN)
+    quorum::can_spare(&voters, &[NodeId(me)], &of(reports, nodes).doubts).is_ok()
 }
 
 /// Returns how many nodes may fail, and the problems.
 fn summary(reports: &[NodeHealth], nodes: u64) -> (u32, String) {
-    let reply = of(reports, nodes, 1).reply;
+    let reply = of(reports, nodes).reply;
     let texts: Vec<_> =
         reply.problems.iter().map(|it| format!("{}: {}", it.kind, it.text)).collect();
     (reply.may_fail, texts.join("\n"))
@@ -24,8 +28,8 @@ fn silence(link: &mut LinkHealth) {
 fn a_healthy_cluster_may_lose_a_minority() {
     for (nodes, may_fail) in [(1, 0), (2, 0), (3, 1), (4, 1), (5, 2)] {
         assert_eq!(summary(&healthy(nodes), nodes), (may_fail, String::new()));
-        let diagnosis = of(&healthy(nodes), nodes, 1);
-        assert_eq!((diagnosis.reply.is_confirmed, diagnosis.may_stop), (true, nodes != 2));
+        assert!(of(&healthy(nodes), nodes).reply.is_confirmed);
+        assert_eq!(may_stop(&healthy(nodes), nodes, 1), nodes > 2);
     }
 }
 
@@ -35,7 +39,7 @@ fn a_broken_link_between_followers_makes_the_third_node_indispensable() {
     silence(&mut reports[2].links[1]);
     let text = "broken_link: the link between nodes 2 and 3 is broken";
     assert_eq!(summary(&reports, 3), (0, text.to_owned()));
-    assert_eq!([1, 2, 3].map(|me| of(&reports, 3, me).may_stop), [false, true, true]);
+    assert_eq!([1, 2, 3].map(|me| may_stop(&reports, 3, me)), [false, true, true]);
     let mut reports = healthy(5);
     change_links(&mut reports, 2, &[3], silence);
     assert_eq!(summary(&reports, 5), (1, text.to_owned()));
@@ -44,29 +48,29 @@ fn a_broken_link_between_followers_makes_the_third_node_indispensable() {
 #[test]
 fn what_is_overdue_forbids_a_restart_before_it_is_a_problem() {
     let (mut silent, mut syncing, mut unmet) = (healthy(3), healthy(3), healthy(3));
-    silent[1].links[1].silent_ms = OVERDUE_MS;
-    syncing[1].unfinished_sync_ms = OVERDUE_MS;
+    silent[1].links[1].silent_ms = millis(OVERDUE);
+    syncing[1].unfinished_sync_ms = millis(OVERDUE);
     unmet[1].links[1].baseline_us = None;
     for reports in [silent, syncing, unmet] {
         assert_eq!(summary(&reports, 3), (1, String::new()));
-        let diagnosis = of(&reports, 3, 1);
-        assert!(!diagnosis.reply.is_confirmed && !diagnosis.may_stop);
+        assert!(!of(&reports, 3).reply.is_confirmed && !may_stop(&reports, 3, 1));
+        assert!(answer_client(&of(&reports, 3)).problems[0].text.contains(" 2 "));
     }
 }
 
 #[test]
 fn nodes_that_have_closed_their_connections_do_not_count_whatever_they_have_reported() {
     let voters = [(1..=5).map(NodeId).collect()];
-    let diagnosis = diagnose(NodeId(1), healthy(5), &voters, &[NodeId(4), NodeId(5)], MARGIN);
-    assert!(!diagnosis.may_stop && !diagnosis.reply.is_confirmed);
+    let diagnosis = diagnose(healthy(5), &voters, &[NodeId(4), NodeId(5)], MARGIN);
+    assert_eq!(diagnosis.doubts, [4, 5].map(NodeId).map(Flaw::Silent));
     assert_eq!(diagnosis.reply.may_fail, 0);
 }
 
 #[test]
 fn the_worst_shard_decides() {
     let voters = [3, 4].map(|nodes| (1..=nodes).map(NodeId).collect());
-    let diagnosis = diagnose(NodeId(1), healthy(3), &voters, &[], MARGIN);
-    assert_eq!((diagnosis.may_stop, diagnosis.reply.may_fail), (false, 0));
+    let diagnosis = diagnose(healthy(3), &voters, &[], MARGIN);
+    assert_eq!((diagnosis.reply.is_confirmed, diagnosis.reply.may_fail), (false, 0));
 }
 
 #[test]
@@ -83,7 +87,7 @@ fn a_node_of_an_earlier_release_works_as_long_as_it_answers() {
     let mut reports = healthy(3);
     reports.pop();
     assert_eq!(summary(&reports, 3), (1, String::new()));
-    assert!(of(&reports, 3, 1).reply.is_confirmed);
+    assert!(of(&reports, 3).reply.is_confirmed);
     change_links(&mut reports, 2, &[3], silence);
     assert_eq!(summary(&reports, 3).1, "broken_link: the link between nodes 2 and 3 is broken");
 }
@@ -94,7 +98,7 @@ fn a_node_with_a_hung_disk_does_not_count() {
     (reports[1].unfinished_sync_ms, reports[1].sync_us) = (7_200, steady(6_000_000));
     let text = "hung_disk: the disk of node 2 hangs: a sync has taken 7 s so far";
     assert_eq!(summary(&reports, 3), (0, text.to_owned()));
-    assert_eq!([1, 2].map(|me| of(&reports, 3, me).may_stop), [false, true]);
+    assert_eq!([1, 2].map(|me| may_stop(&reports, 3, me)), [false, true]);
 }
 
 #[test]
@@ -159,7 +163,7 @@ fn a_zone_is_a_risk_if_the_other_zones_have_no_quorum() {
     let risk = |zone| format!("zone_risk: losing zone {zone} would lose the quorum");
     assert_eq!(summary(&in_zones("aabbc"), 5), (2, String::new()));
     assert_eq!(summary(&in_zones("aaabc"), 5), (2, risk("a")));
-    assert!(!of(&in_zones("aaabc"), 5, 1).reply.problems[0].degrades);
+    assert!(!of(&in_zones("aaabc"), 5).reply.problems[0].degrades);
     let mut reports = in_zones("aabbc");
     reports[4].is_ready = false;
     assert_eq!(summary(&reports, 5), (1, [risk("a"), risk("b")].join("\n")));

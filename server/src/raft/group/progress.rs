@@ -21,7 +21,41 @@ pub(super) struct Standstill {
     ticks: u32,
 }
 
+/// A node is behind if it takes this long to apply what its leader has committed, or twice as long as a
+/// failover on slow hardware.
+const MOMENT: Duration = Duration::from_secs(1);
+
+/// A follower's way to the entry that was the last committed one when the lap began.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Lap {
+    /// `None` until the node has heard of a leader.
+    goal: Option<u64>,
+    ticks: u32,
+    /// Whether the previous lap took less than a moment. A steady lag would show only near a lap's end.
+    was_quick: bool,
+}
+
 impl<E: Env> Group<E> {
+    /// Returns whether this node has applied what was committed a moment ago.
+    pub fn has_caught_up(&self) -> bool {
+        let lap = self.lap.get();
+        lap.was_quick && self.is_quick(lap)
+    }
+
+    fn is_quick(&self, lap: Lap) -> bool {
+        lap.ticks < self.spec.timings.ticks(MOMENT.max(2 * self.failover()))
+    }
+
+    fn run_lap(&self, applied: u64) {
+        let (lap, committed) = (self.lap.get(), self.committed.get());
+        if lap.goal.is_some_and(|goal| applied < goal) {
+            self.lap.set(Lap { ticks: lap.ticks.saturating_add(1), ..lap });
+        } else if self.raft.is_leader() || self.heard_at.get().is_some() {
+            let was_quick = applied >= committed || lap.goal.is_some() && self.is_quick(lap);
+            self.lap.set(Lap { goal: Some(committed), ticks: 0, was_quick });
+        }
+    }
+
     /// Returns whether this node leads and cannot commit, or follows and makes no progress.
     pub fn is_stuck(&self) -> bool {
         self.raft.is_leader() && self.network.followers.borrow().is_stuck()
@@ -57,6 +91,7 @@ impl<E: Env> Group<E> {
     pub(crate) fn watch_progress(&self) {
         let (status, before, was_stuck) = (self.status(), self.standstill.get(), self.is_stuck());
         let leads = self.raft.is_leader();
+        self.run_lap(status.applied_index);
         let at = (status.term, status.applied_index);
         let goal = if leads { status.last_index } else { self.committed.get() };
         // A node without a leader has another problem, which is reported as such.

@@ -5,11 +5,9 @@
 //! openraft's own transfer is not used, because it ends the heartbeats for good.
 
 use std::cell::Cell;
-use std::collections::BTreeSet;
 use std::future::pending;
 use std::time::Duration;
 
-use futures_util::StreamExt;
 use leasehold_protocol::codec;
 use leasehold_protocol::ids::NodeId;
 use leasehold_protocol::peer::{self, TransferAnswer, TransferRequest};
@@ -19,8 +17,8 @@ use openraft::{AsyncRuntime, Instant as _};
 use super::Group;
 use crate::env::channels::{Notify, Semaphore};
 use crate::env::{Env, within};
+use crate::quorum::{self, Flaw};
 use crate::raft::convert;
-use crate::raft::elections::is_majority;
 use crate::raft::message::Succession;
 use crate::raft::peers::Class;
 use crate::raft::placement::{Cause, TransferReason, Voter};
@@ -46,12 +44,9 @@ pub enum TransferError {
     /// The target is not another voter, or there is no other voter.
     #[error("there is no such other voter")]
     NoSuchVoter,
-    /// The target does not answer, or its disk hangs.
-    #[error("node {0} does not answer")]
-    Unreachable(NodeId),
-    /// The target would not get the votes of a majority.
-    #[error("node {0} cannot be elected")]
-    Unelectable(NodeId),
+    /// The target could not be elected, or could not commit.
+    #[error("the leadership stays, because no majority could commit: {0}")]
+    Refused(String),
     /// No node took over in time. The leadership may still move.
     #[error("nobody took the leadership in time")]
     TimedOut,
@@ -126,9 +121,15 @@ impl<E: Env> Group<E> {
 
     /// Carries out what `place` has decided, and logs it. Returns whether another node leads now.
     pub async fn move_to(&self, (to, why): (NodeId, TransferReason), cause: Cause) -> bool {
-        let moved = match cause {
-            Cause::Network | Cause::Pauses => self.give_way_to(to).await,
-            Cause::Disk | Cause::Priority => self.transfer_for(Some(why), Some(to)).await,
+        // While this node can vote and store entries, the others lose nothing by its silence.
+        let disk_works = async {
+            let _turn = self.transfers.turn.acquire().await;
+            within::<E, _>(self.failover(), self.sync_log()).await
+        };
+        let moved = if why == TransferReason::Slowness && disk_works.await == Some(Ok(())) {
+            self.give_way_to(to).await
+        } else {
+            self.transfer_for(Some(why), Some(to)).await
         };
         let (shard, reason) = (self.spec.shard.0, cause.name());
         match (&moved, why) {
@@ -139,6 +140,7 @@ impl<E: Env> Group<E> {
                 tracing::info!(shard, to, reason, "moved the leadership to a preferred node");
             }
             (Err(error), _) => {
+                self.placement.borrow_mut().wait_again();
                 tracing::warn!(shard, to = to.0, reason, "could not move the leadership: {error}");
             }
         }
@@ -146,8 +148,7 @@ impl<E: Env> Group<E> {
     }
 
     /// Hands over from a node that others can hardly reach. Its request may take seconds or be lost, so
-    /// it also pauses its heartbeats, and the others elect a leader by themselves. They can, because
-    /// this node's disk works: it has the vote that they might lack.
+    /// it also pauses its heartbeats, and the others elect a leader by themselves.
     async fn give_way_to(&self, to: NodeId) -> Result<NodeId, TransferError> {
         let _turn = self.transfers.turn.acquire().await;
         let term = self.status().term;
@@ -173,15 +174,15 @@ impl<E: Env> Group<E> {
         let _turn = self.transfers.turn.acquire().await;
         let term = self.status().term;
         self.check_leads(term)?;
-        let candidates = self.candidates(to);
-        let first = *candidates.first().ok_or(TransferError::NoSuchVoter)?;
-        let (to, extra_time) = if reason == Some(TransferReason::Slowness) {
-            // This node's disk would not answer a canvass. The successor makes its own.
-            (NodeId(first), SLOW_ELECTION)
-        } else {
-            let began = <E::Rt as AsyncRuntime>::Instant::now();
-            (self.find_successor(&candidates).await?, began.elapsed() * CANVASSES_PER_TRANSFER)
-        };
+        let voters = self.membership().voters;
+        let mut candidates = quorum::all_of(&voters);
+        candidates.retain(|node| *node != self.spec.node && to.is_none_or(|to| to == *node));
+        if candidates.is_empty() {
+            return Err(TransferError::NoSuchVoter);
+        }
+        let began = <E::Rt as AsyncRuntime>::Instant::now();
+        let to = self.find_leader(&candidates, &voters).await.map_err(TransferError::Refused)?;
+        let extra_time = began.elapsed() * CANVASSES_PER_TRANSFER;
         self.check_leads(term)?;
         let hold = Hold::begin(&self.transfers, false);
         let failure = self.ask_to_take_over(to, term, reason);
@@ -206,42 +207,6 @@ impl<E: Env> Group<E> {
         if leads { Ok(()) } else { Err(TransferError::NotLeader { hint: self.leader_hint() }) }
     }
 
-    /// Returns `to` alone if it is another voter, or else all other voters.
-    fn candidates(&self, to: Option<NodeId>) -> BTreeSet<u64> {
-        let is_wanted =
-            |voter: &u64| *voter != self.spec.node.0 && to.is_none_or(|to| to.0 == *voter);
-        self.log.membership().membership().voter_ids().filter(is_wanted).collect()
-    }
-
-    /// Returns a candidate whose disk works, if the disks of a majority do. A silent one is not waited
-    /// for once another one has all committed entries.
-    async fn find_successor(&self, candidates: &BTreeSet<u64>) -> Result<NodeId, TransferError> {
-        let (membership, committed) = (self.log.membership(), self.log.committed());
-        let voters = membership.membership().get_joint_config();
-        let (mut able, mut best) = (BTreeSet::new(), None);
-        let mut answers = self.canvass(|node| self.last_entry_of_voter(node));
-        while let Some((node, answer)) = answers.next().await {
-            let is_only_candidate = candidates.len() == 1 && candidates.contains(&node);
-            match answer {
-                Ok(last) => {
-                    able.insert(node);
-                    best = best.max(candidates.contains(&node).then_some((last, node)));
-                }
-                Err(_) if is_only_candidate => break,
-                Err(_) => {}
-            }
-            let is_good = best.is_some_and(|(last, _)| candidates.len() == 1 || last >= committed);
-            if is_good && is_majority(voters, &able) {
-                break;
-            }
-        }
-        match best {
-            Some((_, node)) if is_majority(voters, &able) => Ok(NodeId(node)),
-            Some((_, node)) => Err(TransferError::Unelectable(NodeId(node))),
-            None => Err(TransferError::Unreachable(NodeId(*candidates.first().unwrap_or(&0)))),
-        }
-    }
-
     /// Resolves only if the successor does not start its election.
     async fn ask_to_take_over(
         &self,
@@ -264,8 +229,10 @@ impl<E: Env> Group<E> {
         let Some(member) = self.members().remove(&to) else { return TransferError::NoSuchVoter };
         match self.network.transfer(&member, &request).await {
             Ok(TransferAnswer::Taken | TransferAnswer::VoteChanged { .. }) => pending().await,
-            Ok(TransferAnswer::NotFlushed { .. }) => TransferError::Unelectable(to),
-            Err(_) => TransferError::Unreachable(to),
+            Ok(TransferAnswer::NotFlushed { .. }) => {
+                TransferError::Refused(format!("node {to} has failed its last canvass"))
+            }
+            Err(_) => TransferError::Refused(Flaw::Silent(to).to_string()),
         }
     }
 

@@ -13,6 +13,7 @@ use openraft::AsyncRuntime;
 use super::dial::NotReached;
 use super::identity::Class;
 use super::lane::read_answers;
+use super::link::{Connection, Inbox};
 use super::{HandshakeError, PeerError, Peers};
 use crate::env::{Clock, Env};
 
@@ -32,7 +33,17 @@ impl<E: Env> Peers<E> {
         timeout: Duration,
     ) -> Result<(Vec<u8>, Capabilities), PeerError> {
         let made = self.dial(node, Class::Forward, addr, LOOK_UP_WAIT).await;
-        let (connection, inbox) = made.map_err(refused)?;
+        self.ask_once(made.map_err(refused)?, kind, body, timeout).await
+    }
+
+    /// Sends a request on a new connection, and then closes that.
+    pub(super) async fn ask_once(
+        &self,
+        (connection, inbox): (Rc<Connection>, Inbox<E>),
+        kind: u8,
+        body: &[u8],
+        timeout: Duration,
+    ) -> Result<(Vec<u8>, Capabilities), PeerError> {
         let asked =
             connection.request(kind, self.clock.now(), None, |out| out.extend_from_slice(body));
         let reading = connection.clone();

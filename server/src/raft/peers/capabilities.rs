@@ -8,7 +8,7 @@ use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::NodeId;
 use leasehold_protocol::peer;
 use leasehold_protocol::peer::envelope::{
-    self, CAPABILITIES, Capabilities, DEADLINES, SNAPSHOT_PLACE,
+    self, CANVASS, CAPABILITIES, Capabilities, DEADLINES, SNAPSHOT_PLACE,
 };
 
 use super::{Class, Connection, PeerError, Peers};
@@ -48,24 +48,24 @@ impl<E: Env> Peers<E> {
         capability: Capabilities,
         subkind: u16,
         message: &T,
-    ) -> Option<Vec<u8>> {
-        let connection = self.connection_to(node, None, Class::Forward).await.ok()?;
+    ) -> Result<Option<Vec<u8>>, PeerError> {
+        let connection = self.connection_to(node, None, Class::Forward).await?;
         let is_capable = || connection.capabilities().contains(capability);
         if !is_capable() {
             // On a new connection, the node's capabilities arrive before this answer.
-            self.queue(&connection, peer::PING, None, |_| {}).ok()?.await.ok()?;
+            self.queue(&connection, peer::PING, None, |_| {})?.await?;
         }
         if !is_capable() {
-            return None;
+            return Ok(None);
         }
         let write = |out: &mut Vec<u8>| envelope::wrap(subkind, message, out);
-        self.queue(&connection, peer::ENVELOPE, None, write).ok()?.await.ok()
+        self.queue(&connection, peer::ENVELOPE, None, write)?.await.map(Some)
     }
 }
 
 /// Returns whether the message in an envelope is answered by a shard.
 pub(super) fn is_for_shard(body: &[u8]) -> bool {
-    matches!(envelope::open(body), Some((DEADLINES | SNAPSHOT_PLACE, _)))
+    matches!(envelope::open(body), Some((DEADLINES | SNAPSHOT_PLACE | CANVASS, _)))
 }
 
 /// Answers the request in any other envelope.

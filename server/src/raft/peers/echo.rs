@@ -1,17 +1,23 @@
-//! What shows the health of a link to a peer: the time of a request, and the end of the connection.
+//! What shows the health of a link to a peer: the time of a request, the end of the connection, and
+//! whether a new connection can be made.
 
 use std::rc::Rc;
 use std::time::Duration;
 
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::NodeId;
+use leasehold_protocol::peer;
 use openraft::AsyncRuntime;
 
-use super::{Class, PeerError, Peers};
+use super::lane::{LOOK_UP_WAIT, SILENCE_MAX};
+use super::{Class, Known, PeerError, Peers, Rejection};
 use crate::env::{Clock, Env, MonoTime, Packets};
 
 /// Longest wait for the connection and the answer.
 const TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The body of a trial's ping. It fills a jumbo frame, because a link may drop only large packets.
+static BALLAST: [u8; 9_000] = [0; 9_000];
 
 /// The answer to a probe.
 #[derive(Debug)]
@@ -34,6 +40,26 @@ impl<E: Env> Peers<E> {
     pub fn link_closed_at(&self, node: NodeId) -> Option<(MonoTime, bool)> {
         let lane = self.lane(node, Class::Heartbeat);
         Some((lane.closed_at.get()?, lane.is_live()))
+    }
+
+    /// Returns whether a new connection to a node can be made, and carries large packets. An open
+    /// connection shows neither a firewall's new rule nor a certificate that is no longer accepted.
+    pub async fn can_connect(self: &Rc<Self>, node: NodeId) -> bool {
+        let Some(addr) = self.book.borrow().get(&node).and_then(Known::address) else {
+            return false;
+        };
+        let made = self.dial(node, Class::Forward, &addr, LOOK_UP_WAIT).await;
+        let errors = made.as_ref().err().map_or(&[][..], |failure| &failure.errors);
+        errors.iter().for_each(|error| self.report(node, error));
+        self.lane(node, Class::Heartbeat).attempted(errors.iter().find_map(Rejection::of));
+        let Ok(made) = made else { return false };
+        let answer = self.ask_once(made, peer::PING, &BALLAST, SILENCE_MAX).await;
+        matches!(answer, Ok(_) | Err(PeerError::Refused { .. }))
+    }
+
+    /// Returns whether the connection for entries to a node works. Makes it first if necessary.
+    pub async fn can_send_entries(self: &Rc<Self>, node: NodeId) -> bool {
+        self.call(node, Class::Bulk, peer::PING, &BALLAST, TIMEOUT).await.is_ok()
     }
 
     /// Sends an empty request on the connection for heartbeats. An error of the peer is an answer too,

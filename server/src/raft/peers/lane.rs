@@ -26,7 +26,7 @@ use crate::env::{Clock, Env, MonoTime, Net};
 
 /// How long callers wait for a name of which no address is known. A later answer serves the next
 /// attempt.
-const LOOK_UP_WAIT: Duration = Duration::from_secs(1);
+pub(super) const LOOK_UP_WAIT: Duration = Duration::from_secs(1);
 /// Pause after the first failure; doubles up to `BACK_OFF_LONGEST`.
 const BACK_OFF_FIRST: Duration = Duration::from_millis(20);
 const BACK_OFF_LONGEST: Duration = Duration::from_secs(1);
@@ -72,7 +72,7 @@ impl Lane {
         rejection.filter(|_| times > 1)
     }
 
-    fn attempted(&self, rejection: Option<Rejection>) {
+    pub(super) fn attempted(&self, rejection: Option<Rejection>) {
         let (last, times) = self.rejection.get();
         self.rejection
             .set((rejection, if rejection == last { times.saturating_add(1) } else { 1 }));

@@ -90,7 +90,7 @@ impl<E: Env> Turns<E> {
         let question = Notice { shard: self.shard, body: Vec::new() };
         let capability = Capabilities::SNAPSHOT_PLACE;
         let call = self.peers.call_if_capable(node, capability, SNAPSHOT_PLACE, &question);
-        let answer = within::<E, _>(ANSWER_TIMEOUT, call).await??;
+        let answer = within::<E, _>(ANSWER_TIMEOUT, call).await?.ok()??;
         Some((codec::decode(&answer).ok()?, node))
     }
 }

@@ -197,7 +197,7 @@ fn a_transfer_to_a_node_that_is_down_is_refused_and_nothing_stops() {
         let down = leader % 3 + 1;
         cluster.kill(down);
         let moved = cluster.group(leader).transfer(Some(NodeId(down))).await;
-        assert_eq!(moved, Err(TransferError::Unreachable(NodeId(down))));
+        assert!(moved.unwrap_err().to_string().ends_with(&format!("node {down} does not answer")));
         assert_eq!(cluster.group(leader).leadership(), Some(leadership));
         cluster.open_lease(1).await;
         let moved = cluster.group(leader).transfer(Some(NodeId(9))).await;
@@ -231,7 +231,7 @@ fn a_transfer_to_anybody_fails_where_nobody_answers() {
         let (cluster, leader, leadership) = Cluster::of_three().await;
         (1..=3).filter(|node| *node != leader).for_each(|node| cluster.kill(node));
         let moved = cluster.group(leader).transfer(None).await;
-        assert!(matches!(moved, Err(TransferError::Unreachable(_))), "{moved:?}");
+        assert!(matches!(moved, Err(TransferError::Refused(_))), "{moved:?}");
         assert_eq!(cluster.group(leader).leadership(), Some(leadership), "it leads on");
     });
 }

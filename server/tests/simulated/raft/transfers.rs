@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use leasehold_protocol::ids::NodeId;
 use leasehold_server::raft::{Leadership, TransferError, TransferReason};
 use leasehold_sim_env::disk::SimDiskConfig;
 use leasehold_sim_env::rt::SimRt;
 use openraft::AsyncRuntime;
+use openraft::async_runtime::Select2;
 
 use crate::raft_support::{Cluster, run, sleep_ms};
 
@@ -119,16 +121,48 @@ fn a_node_whose_disk_hangs_is_passed_over() {
     }
 }
 
+/// Only an entry shows the successor that the transfer is off. Without one, it may still take over.
 #[test]
-fn a_successor_that_wakes_up_after_the_transfer_was_called_off_deposes_nobody() {
-    run(4, async {
+fn a_successor_that_wakes_up_after_the_transfer_was_called_off_does_no_harm() {
+    for is_idle in [false, true] {
+        run(4, async {
+            let three = Three::start().await;
+            let group = three.cluster.group(three.leader);
+            let freeze_after_canvass = async {
+                while group.until_entries_are_taken().now_or_never().is_some() {
+                    SimRt::sleep(Duration::from_micros(10)).await;
+                }
+                let frozen = three.cluster.machine(three.target).domain;
+                three.cluster.world.stun(frozen, Duration::from_secs(4));
+            };
+            let transfer = three.transfer(TransferReason::Operator, Some(three.target));
+            assert!(futures_util::join!(transfer, freeze_after_canvass).0.is_err());
+            if !is_idle {
+                three.cluster.open_lease(1).await;
+            }
+            sleep_ms(10_000).await;
+            let (_, leadership) = three.cluster.leader().await;
+            assert!(
+                leadership.term <= three.leadership.term + u64::from(is_idle),
+                "{leadership:?}"
+            );
+            three.cluster.open_lease(2).await;
+        });
+    }
+}
+
+#[test]
+fn a_refusal_names_the_node_and_the_reason() {
+    run(7, async {
         let three = Three::start().await;
-        let frozen = three.cluster.machine(three.target).domain;
-        three.cluster.world.stun(frozen, Duration::from_secs(4));
-        assert!(three.transfer(TransferReason::Slowness, Some(three.target)).await.is_err());
-        three.cluster.open_lease(1).await;
-        sleep_ms(10_000).await;
-        assert_eq!(three.cluster.group(three.leader).leadership(), Some(three.leadership));
+        three.cluster.kill(three.third);
+        three.hang(three.leader);
+        let refusal = three.transfer(TransferReason::Operator, None).await.unwrap_err().to_string();
+        assert!(
+            refusal.contains(&format!("the disk of node {} has not", three.leader)),
+            "{refusal}"
+        );
+        assert!(refusal.contains(&format!("node {} does not answer", three.third)), "{refusal}");
     });
 }
 
@@ -136,11 +170,15 @@ fn a_successor_that_wakes_up_after_the_transfer_was_called_off_deposes_nobody() 
 fn a_caller_that_stops_waiting_holds_nothing_back() {
     run(5, async {
         let three = Three::start().await;
-        three.hang(three.target);
+        three.set_sync(three.target, Duration::from_millis(100));
         let group = three.cluster.group(three.leader);
-        let transfer =
-            group.transfer_for(Some(TransferReason::Slowness), Some(NodeId(three.target)));
-        assert!(SimRt::timeout(Duration::from_millis(50), transfer).await.is_err());
+        let transfer = group.transfer(Some(NodeId(three.target)));
+        let held = async {
+            while group.until_entries_are_taken().now_or_never().is_some() {
+                sleep_ms(1).await;
+            }
+        };
+        assert!(matches!(SimRt::select2(transfer, held).await, Select2::Second(())));
         let taken = SimRt::timeout(Duration::from_millis(1), group.until_entries_are_taken());
         assert!(taken.await.is_ok());
     });

@@ -48,6 +48,7 @@ fn a_command_waits_for_little_more_than_one_slow_sync() {
     let alone = syncs(20_000);
     for apart_us in [100, 500, 2_000] {
         let more = syncs(apart_us) - alone;
-        assert!(more < 0.35, "{apart_us} µs apart: {more} more than the {alone} of a lone command");
+        // If the syncs do not overlap, it is 0.8 at the highest rate.
+        assert!(more < 0.5, "{apart_us} µs apart: {more} more than the {alone} of a lone command");
     }
 }

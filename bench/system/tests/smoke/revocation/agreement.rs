@@ -10,7 +10,7 @@ use leasehold_harness::doctor::{self, Report};
 use leasehold_harness::process;
 use serde_json::Value;
 
-use super::{Ca, LEAKED, Site, assert_has, reload};
+use super::{Ca, LEAKED, NODE, Site, assert_has, reload};
 
 const PERMISSIONS: &str = "[tests]\nlock = ['*']";
 
@@ -79,6 +79,36 @@ fn slow_a_node_that_misses_a_revocation_is_named() {
     doctor_warns(&cluster, 1, "config", "older than the one that node 1 runs");
     reload(&mut cluster, 1, "were not replaced");
     status_says(&cluster, 0, "node 1 was incomplete: the certificates were not replaced: tls-crl");
+}
+
+/// The node's open connections date from its valid certificate, so only new ones fail.
+#[test]
+#[ignore = "slow"]
+fn slow_no_other_node_may_stop_once_one_has_loaded_a_revoked_certificate() {
+    let (_slot, site) = (process::beside_others(), Site::new());
+    site.install("node", &site.ca.issue(NODE + 1));
+    let mut cluster = site.start(3, None);
+    site.set_apart(&mut cluster, 3, &["node.pem", "node-key.pem"]);
+    // Node 3 does not learn of the list.
+    site.publish(site.ca.list(1, &[NODE]));
+    for id in [1, 2] {
+        reload(&mut cluster, id, "were replaced");
+    }
+    passes_the_gate(&cluster);
+    let answers = |code, text: &str| {
+        let is_right = |page: (u16, String)| page.0 == code && page.1.contains(text);
+        [1, 2].into_iter().all(|id| cluster.admin(id, "/stopz").is_ok_and(is_right))
+    };
+    until("they may stop", || answers(200, "may stop"));
+
+    site.install("own-node", &site.ca.issue(NODE));
+    until("they are needed", || answers(503, "node 3 runs, but its certificate is revoked"));
+    let status = cluster.cli(&["status", "--wait-healthy", "--timeout", "2s"]);
+    assert!(!status.status.success(), "{}", status.text());
+
+    site.install("own-node", &site.ca.issue(NODE + 2));
+    passes_the_gate(&cluster);
+    until("they may stop again", || answers(200, "may stop"));
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Under a policy, the commands for the directory of `init` take the cluster as the only truth.
 
-use std::fs;
+use std::fs::{self, File};
+use std::time::Duration;
 
 use leasehold_harness::bare::until;
 use leasehold_harness::pipe::Pipe;
@@ -68,7 +69,7 @@ fn slow_a_node_is_cut_off_only_when_that_is_meant_and_then_for_sure() {
 #[ignore = "slow"]
 fn slow_a_node_does_not_take_its_own_revoked_certificate_back() {
     let _slot = beside_others();
-    let (mut site, pair) = (with_policy(1), ["node.pem", "node-key.pem"]);
+    let (mut site, pair) = (with_policy(3), ["node.pem", "node-key.pem"]);
     site.copy("prod", "old");
     site.run("node renew 1 --dir prod");
     site.install(1, "prod", &pair, "were replaced");
@@ -82,9 +83,10 @@ fn slow_a_node_does_not_take_its_own_revoked_certificate_back() {
     site.kill(1);
     site.revive(1);
     until("the node names its problem", || site.log(1).contains(why));
-    let status = || site.ask("prod/clients/ops", "status");
-    until("status names it", || status().1.contains("node 1 runs, but its certificate is revoked"));
-    assert_eq!(status().0, 1);
+    until("its peers name it", || {
+        let (code, status) = site.ask("prod/clients/ops", "status");
+        code == 1 && status.contains("node 1 runs, but its certificate is revoked")
+    });
 }
 
 #[test]
@@ -119,13 +121,19 @@ fn slow_a_directory_that_does_not_know_of_the_policy_asks_the_cluster() {
 
 #[test]
 #[ignore = "slow"]
-fn slow_the_first_edition_names_what_an_old_directory_would_undo() {
+fn slow_the_first_edition_names_what_a_directory_with_an_older_date_would_undo() {
     let _slot = beside_others();
     let mut site = Site::start(1);
     site.copy("prod", "stale");
     site.run("tenant remove ci --dir prod");
     site.run("tenant add reports --dir prod");
     site.install(1, "prod", &["permissions.toml", "crl.pem"], "status_digest");
+    // Before the first edition, `tenant apply` knows an old copy only by the date of this file.
+    let [installed, stale] = ["hosts", "stale"].map(|dir| {
+        File::open(site.path(&format!("{dir}/{}/permissions.toml", site.node(1)))).unwrap()
+    });
+    let installed_at = installed.metadata().unwrap().modified().unwrap();
+    stale.set_modified(installed_at - Duration::from_hours(1)).unwrap();
     for line in ["tenant add web --apply", "tenant apply"] {
         let refusal = site.leaves_nothing("stale", line, NOT_APPLIED, "--replace 0");
         assert_has(&refusal, "- reports: the identity is removed");

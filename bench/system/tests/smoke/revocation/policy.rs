@@ -162,7 +162,7 @@ fn slow_a_policy_that_is_wrong_outdated_or_unsafe_changes_nothing() {
         ("[other]\nadmin = true\n", "", "tests would lose the credential"),
         (&format!("{ADMIN}certificates-since = 2021-01-01T00:00:00Z\n"), "", "lose the credential"),
         (ADMIN, "--crl own", "tests would lose the credential"),
-        (ADMIN, "--crl nodes", "leaves 0 of 1 voters"),
+        (ADMIN, "--crl nodes", "leaves no quorum (too few voters remain)"),
         (ADMIN, "--crl foreign", "is not signed by a CA of tls-ca"),
         (&format!("{ADMIN}{key}"), "", "contain a private key"),
         (&format!("{ADMIN}{}\n", "#".repeat(1 << 20)), "", "larger than the limit of 1 MiB"),
