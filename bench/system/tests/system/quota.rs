@@ -25,8 +25,9 @@ fn half_a_core_causes_no_election_under_load() {
                 Ok(groups) => groups,
                 Err(error) => return skip::unavailable("CPU quotas", &error),
             };
-            let cluster =
-                Cluster::start(Spec::with_default_timings().flag("io", io)).expect("a cluster");
+            // If only the leader reaches its quota, it would rightly hand over.
+            let spec = Spec::with_default_timings().flag("io", io).flag("auto-transfer", "false");
+            let cluster = Cluster::start(spec).expect("a cluster");
             for (id, group) in cluster.ids().zip(&groups) {
                 group.add(cluster.pid(id).expect("it runs")).expect("moved");
             }
