@@ -22,6 +22,14 @@ groups:
         annotations:
           summary: "{{ $labels.job }} grants no locks: no node leads with a majority"
 
+      - alert: LeaseholdQuarantine
+        expr: max by (job) (leasehold_shard_quarantine_seconds) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.job }} is in quarantine and grants no locks; if it replaces no earlier cluster, run `leasehold end-quarantine`"
+
       - alert: LeaseholdCutOff
         expr: min by (job, instance) (leasehold_shard_leader) == 0
         for: 2m
@@ -42,7 +50,7 @@ groups:
       - alert: LeaseholdSick
         expr: |
           max by (job, kind, nodes) (
-            leasehold_problem{kind!~"zone_risk|incomplete_reload|(older|newer|different)_.*"}
+            leasehold_problem{kind!~"zone_risk|quarantine|incomplete_reload|(older|newer|different)_.*"}
           ) > 0
         for: 1m
         labels:

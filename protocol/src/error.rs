@@ -156,7 +156,7 @@ codes! {
     DEADLINE = 408, "deadline", Unknown, "The request's deadline passed before its outcome was known.";
     UNREACHABLE = 409, "unreachable", Retryable, "No node could be reached.";
     NODE_REMOVED = 420, "node_removed", Retryable, "The node is no longer a member of the cluster; use another node.";
-    QUARANTINED = 430, "quarantined", Retryable, "The cluster was restored from a backup, and no key is granted until the old cluster's leases are over.";
+    QUARANTINED = 430, "quarantined", Retryable, "The cluster has lost its data or was restored from a backup, and no key is granted until the old cluster's leases are over.";
     BACKUP_GONE = 431, "backup_gone", NotApplied, "The node does not have this backup of the shard any more; start the shard's backup again.";
 
     INTERNAL = 500, "internal", Unknown, "The server had an internal error.";

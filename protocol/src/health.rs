@@ -38,6 +38,8 @@ pub struct Problem {
 }
 
 impl Problem {
+    /// The kind of the warning that nothing is granted during a quarantine.
+    pub const QUARANTINE: &str = "quarantine";
     /// The kind of the warning that says why `HealthReply::is_confirmed` is false.
     pub const UNCONFIRMED: &str = "unconfirmed";
 

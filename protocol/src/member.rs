@@ -14,6 +14,14 @@ use rkyv::{Archive, Deserialize, Serialize};
 use crate::ids::{NodeId, Revision, ShardId};
 use crate::peer::MemberEntry;
 
+/// With the setting `rejoin`, a node that has lost its data returns under an id that is higher by this.
+pub const SEATS: u64 = 1_000;
+
+/// Returns the id under which a node is configured if it has the setting `rejoin`.
+pub const fn seat_of(node: NodeId) -> NodeId {
+    NodeId(node.0 % SEATS)
+}
+
 /// A change of the member table, or of what a shard has seen of it. Only leaders propose these.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub enum MemberCommand {
@@ -51,6 +59,8 @@ pub enum MemberCommand {
         /// The version.
         version: u64,
     },
+    /// Drops the removed nodes whose seats have a higher id. Refused while an operation is under way.
+    Forget,
 }
 
 /// The role of a node in the cluster.

@@ -37,7 +37,7 @@ pub struct NodeAddress {
     pub client_addr: String,
 }
 
-/// In a hello's `features`: the cluster was restored from a backup, or recovered by force.
+/// In a hello's `features`: the cluster may replace an earlier one, so it began with a quarantine.
 pub const RESTORED: u64 = 1;
 
 /// The answer to a `ClientHello`.

@@ -75,6 +75,8 @@ pub struct Cluster {
     pub election_max_ms: u64,
     /// Whether a leader hands over by itself, to a faster or preferred node.
     pub auto_transfer: bool,
+    /// Whether a node that has lost its data replaces itself.
+    pub rejoin: bool,
     /// Longest TTL that a client may ask for, in seconds.
     pub ttl_max_s: u64,
     /// Value above which tokens start at the cluster's birth; 0 for none.
@@ -110,6 +112,8 @@ pub struct Process {
     pub leader_priority: u32,
     /// The data directory.
     pub data_dir: PathBuf,
+    /// See `Config::keep_dir`.
+    pub keep_dir: Option<PathBuf>,
     /// Address on which clients connect.
     pub client_listen: SocketAddr,
     /// See `Config::client_advertise`.
@@ -278,6 +282,11 @@ impl Config {
         process.peer_advertise.clone().or_else(listed).unwrap_or_else(|| process.peer_listen.into())
     }
 
+    /// Returns the directory of the files that should outlive the log.
+    pub fn keep_dir(&self) -> &Path {
+        self.process.keep_dir.as_deref().unwrap_or(&self.process.data_dir)
+    }
+
     /// Returns how many log entries are kept although a snapshot covers them.
     pub fn snapshot_keep_entries(&self) -> u64 {
         let process = &self.process;
@@ -373,6 +382,7 @@ impl Config {
                 election_min_ms: 0,
                 election_max_ms: 0,
                 auto_transfer: false,
+                rejoin: false,
                 ttl_max_s: 0,
                 token_floor: 0,
                 backup_to: None,
@@ -386,6 +396,7 @@ impl Config {
                 zone: String::new(),
                 leader_priority: 0,
                 data_dir: PathBuf::new(),
+                keep_dir: None,
                 client_listen: nowhere,
                 client_advertise: None,
                 peer_listen: nowhere,

@@ -5,6 +5,7 @@
 
 mod disk;
 mod health;
+mod loss;
 mod machine;
 mod membership;
 mod network;
@@ -90,13 +91,14 @@ impl Report {
         findings.extend(machine::certificates(config, &of_tls));
         let remedy = "install the CA's newest list";
         findings.extend(older_list(config).map(|what| CONFIG.warning(what, remedy)));
-        let disk = dir.as_ref().map_or(DiskId::UNKNOWN, |dir| dir.disk);
-        let (of_network, verdict) = network::check(config, disk);
+        let unknown = (config.process.node_id, DiskId::UNKNOWN);
+        let (of_network, verdict) =
+            network::check(config, dir.as_ref().map_or(unknown, |it| (it.node, it.disk)));
         findings.extend(of_network);
-        if dir.as_ref().is_ok_and(|dir| dir.has_cluster) {
-            findings.extend(membership::check_first_start(config));
+        if let Some(dir) = dir.as_ref().ok().filter(|dir| dir.has_cluster) {
+            findings.extend(loss::check(config, dir.kept.as_ref()));
         }
-        findings.extend(dir.ok().and_then(|dir| membership::check(config, dir, verdict)));
+        findings.extend(dir.ok().and_then(|dir| membership::check(config, &dir, verdict)));
         let level = findings.iter().map(|finding| finding.level).max().unwrap_or(Level::Ok);
         Self { level, findings }
     }
@@ -122,6 +124,7 @@ fn configuration(
     let remedy = match of_dir {
         Some(DataDirError::Removed { .. }) => membership::after_removal(),
         Some(DataDirError::LogMissing { .. }) => membership::after_loss(config),
+        Some(DataDirError::Superseded { .. }) => "empty data-dir, and start the node again".into(),
         _ => "correct data-dir or the node's id, or start a new node on an empty directory".into(),
     };
     findings.extend(of_dir.map(|error| CONFIG.failure(error, remedy)));

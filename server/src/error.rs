@@ -4,6 +4,8 @@ use std::fmt::Display;
 use std::io;
 use std::net::SocketAddr;
 
+use leasehold_protocol::ids::NodeId;
+
 use crate::config::ConfigError;
 use crate::exit::Exit;
 use crate::identity::{BirthError, DataDirError};
@@ -21,6 +23,9 @@ pub enum NodeError {
     /// The cluster could not be born, or is not the one that is configured.
     #[error(transparent)]
     Birth(#[from] BirthError),
+    /// The node must start again under this id. It has no cluster yet, and nothing is wrong.
+    #[error("the data directory is empty, so this node starts again as node {0}")]
+    NewId(NodeId),
     /// An address cannot be bound.
     #[error("{key} {address}: {source}{}", hint(source))]
     Listen {
@@ -76,7 +81,7 @@ impl NodeError {
             Self::IoUring(_) => Exit::IoUring,
             Self::Damaged(_) => Exit::DataDirUnusable,
             Self::Storage(_) => Exit::StorageFailed,
-            Self::Internal(_) => Exit::Internal,
+            Self::NewId(_) | Self::Internal(_) => Exit::Internal,
         }
     }
 }

@@ -4,6 +4,8 @@
 //! virtual machine must supply the page first. So a thread of its own touches each page before the
 //! allocator reaches it, and freed memory stays in the process until the node is idle or short of memory.
 
+#![expect(clippy::disallowed_methods, reason = "its thread is outside the simulation")]
+
 use std::alloc::{GlobalAlloc, Layout};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -98,7 +100,9 @@ fn keep(memory_max: u64) {
         }
         if is_idle && has_kept {
             // What was returned is fresh again.
-            REACHED.iter().for_each(|place| place.store(0, Ordering::Relaxed));
+            for place in &REACHED {
+                place.store(0, Ordering::Relaxed);
+            }
             prepared.fill(0);
         }
         has_kept = !is_idle;

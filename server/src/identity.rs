@@ -2,8 +2,8 @@
 //!
 //! Owns the directory's lock, the files that say whose it is, and the rules by which fresh
 //! directories become one cluster. It never opens a socket: the birth is a pure machine driven
-//! over a transport of its caller. Invariants: one process per directory; a directory never
-//! changes its node, disk id, core count or birth record; every file is replaced whole and synced
+//! over a transport of its caller. Invariants: one process per directory; a directory of a
+//! cluster never changes its node, disk id, core count or birth record; every file is replaced whole and synced
 //! before anything relies on it.
 
 mod birth;
@@ -11,6 +11,7 @@ mod data_dir;
 mod driver;
 mod file;
 mod first_start;
+mod kept;
 mod notice;
 mod policy;
 mod restore;
@@ -20,9 +21,11 @@ pub use self::data_dir::{CoreDir, DataDir, DataDirError, Inspected, Owner, Remai
 pub use self::driver::{BirthTransport, found, join};
 pub use self::file::FileError;
 pub use self::first_start::{FIRST_START_NAME, FirstStart};
+pub(crate) use self::kept::KEPT;
+pub use self::kept::Kept;
 pub use self::notice::Notice;
 pub use self::policy::{load_policy, store_policy};
-pub use self::restore::{Exhausted, RestorePlan, quarantine_ms};
+pub use self::restore::{Exhausted, POLICY_WAIT_MS, RestorePlan, quarantine_ms, token_base};
 
 /// The date of this build, in Unix milliseconds: no cluster is born under an earlier clock.
 pub fn build_unix_ms() -> u64 {

@@ -1,7 +1,8 @@
 //! The server's binary: handles the command line and sets the exit code.
 
 use std::fmt::Display;
-use std::process::ExitCode;
+use std::os::unix::process::CommandExt as _;
+use std::process::{Command, ExitCode};
 
 use leasehold_server::admin::Metrics;
 use leasehold_server::allocations::Counting;
@@ -87,5 +88,22 @@ fn start(config: &Config, shutdown: Shutdown) -> Result<Exit, NodeError> {
         .map_err(NodeError::internal)?;
     config.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
     let metrics = Metrics::new(config.process.cores, config.cluster.shards);
-    node::run(config, shutdown, metrics).map(|()| Exit::Ok)
+    match node::run(config, shutdown, metrics) {
+        Err(why @ NodeError::NewId(_)) => {
+            tracing::warn!("{why}");
+            leasehold_log::flush();
+            Err(NodeError::internal(format_args!("cannot start again: {}", start_again())))
+        }
+        ended => ended.map(|()| Exit::Ok),
+    }
+}
+
+/// Replaces this process by a new run of its command, which a supervisor does not notice. Signals stay
+/// blocked meanwhile. Returns only if that fails.
+fn start_again() -> std::io::Error {
+    // After an upgrade of the package, only the second name leads to the running program.
+    let program = std::env::current_exe().ok().filter(|path| path.exists());
+    let mut command = Command::new(program.unwrap_or_else(|| "/proc/self/exe".into()));
+    let mut arguments = std::env::args_os();
+    command.arg0(arguments.next().unwrap_or_default()).args(arguments).exec()
 }

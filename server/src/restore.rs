@@ -23,14 +23,12 @@ use crate::config::{Config, ConfigError};
 use crate::env::Clock as _;
 use crate::exit::Exit;
 use crate::identity::{
-    DataDir, DataDirError, Exhausted, RestorePlan, build_unix_ms, quarantine_ms,
+    DataDir, DataDirError, Exhausted, POLICY_WAIT_MS, RestorePlan, build_unix_ms, quarantine_ms,
 };
 use crate::rt::clock::OsClock;
 
 /// Number of bytes of a backup that are read at once.
 const READ_LEN: usize = 256 * 1024;
-/// Shortest quarantine of a cluster with an access policy, in which the policy reaches all nodes.
-const POLICY_WAIT_MS: u32 = 5_000;
 
 /// The source of a restore.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -168,7 +166,8 @@ pub fn run(request: &Request, config: &Config) -> Result<(), RestoreError> {
         return Err(RestoreError::Clock { wall_ms, build_ms });
     }
     let silent_ms = u64::try_from(request.silent_for.as_millis()).unwrap_or(u64::MAX);
-    let ttl_ms_max = config.cluster.ttl_ms_max();
+    let kept_ttl_ms = DataDir::kept_before(config)?.map_or(0, |kept| kept.ttl_ms);
+    let ttl_ms_max = config.cluster.ttl_ms_max().max(kept_ttl_ms);
     let wait_ms = quarantine_ms(longest_ttl_ms(request, &old, ttl_ms_max)?, silent_ms);
     let policy = old.policy.as_ref().filter(|_| config.cluster.permissions.is_some());
     let plan = RestorePlan::new(&old, wall_ms, wait_ms.max(policy.map_or(0, |_| POLICY_WAIT_MS)))?;
@@ -190,6 +189,13 @@ pub fn run(request: &Request, config: &Config) -> Result<(), RestoreError> {
     }
     if wait_ms > 0 && request.longest_ttl.is_none() {
         print!("{}", advice(&old));
+    }
+    if config.process.keep_dir.is_none() {
+        println!(
+            "the tokens are now ahead of the clock: set keep-dir or token-floor = {} on every node, or \
+             they fall if all data directories are lost again",
+            plan.token_floor
+        );
     }
     println!("next: start this node, and the others with empty data directories");
     Ok(())

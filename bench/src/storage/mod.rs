@@ -1,5 +1,7 @@
 //! Measures latency on each kind of storage, beside etcd and the limit probe, in alternating rounds.
 
+#![expect(clippy::disallowed_methods, reason = "it measures real time")]
+
 mod disks;
 pub mod network_disk;
 
@@ -167,7 +169,9 @@ impl fmt::Display for Results {
             ["storage", "p50 / p99 in ms"].into_iter().chain(cases.iter().map(String::as_str));
         let mut table = Table::new(headings.chain(["syncs per acquire", "most writes/s"]));
         for kind in kinds {
-            systems.iter().for_each(|system| table.row(kind.name(), self.row(*kind, *system)));
+            for system in systems {
+                table.row(kind.name(), self.row(*kind, *system));
+            }
         }
         let sync = |kind: &Kind| format!("{} ms ({})", number(self.sync_ms(*kind)), kind.name());
         let syncs: Vec<_> = kinds.iter().filter(|kind| **kind != Kind::Memory).map(sync).collect();

@@ -3,6 +3,8 @@
 //! It is a FUSE file system in memory, so the machine's own disk stays out of a measurement. Its file
 //! `image` is meant for a loop device, and its file `writes` says how many writes there were.
 
+#![expect(clippy::disallowed_methods, reason = "it models a real disk in real time")]
+
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io;

@@ -71,7 +71,7 @@ async fn lead(options: &Options, args: Args) -> Result<ExitCode, CliError> {
     .begin();
     let positions = campaign.queue_positions(POSITION_EVERY);
     let leadership = tokio::select! {
-        elected = beside(campaign, waiting.follow(positions)) => match elected {
+        elected = beside(campaign, waiting.follow(&client, positions)) => match elected {
             Ok(leadership) => leadership,
             Err(error) => {
                 return Err(withdraw(client, [&args.name].into_iter(), &label(), error).await.into());

@@ -188,6 +188,12 @@ pub(super) async fn read(client: &Client, options: &Options) -> Result<Reported,
     Ok(reported)
 }
 
+/// Returns the explanation of a quarantine, if the cluster is in one and says so.
+pub(super) async fn quarantine(client: &Client) -> Option<String> {
+    let mut problems = client.admin().health().await.ok()?.problems.into_iter();
+    Some(problems.find(|it| it.kind == Problem::QUARANTINE)?.text)
+}
+
 /// Adds the nodes that another node reaches.
 fn merge(status: &mut ClusterStatus, seen: ClusterStatus) {
     for node in seen.nodes.into_iter().filter(|node| node.reachable) {

@@ -1,9 +1,10 @@
 //! What is shown while a verb waits for a key: on a terminal one line that changes, and with
-//! `--json` an object for each change, both on standard error. Otherwise nothing.
+//! `--json` an object for each change, both on standard error. Otherwise only a quarantine is named.
 
 use std::fmt;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use leasehold::error::ErrorCode;
 use leasehold::keys::Holder;
 use leasehold::lock::{QueuePosition, QueuePositions};
@@ -75,6 +76,7 @@ pub(super) struct Waiting {
     line: Option<LiveLine>,
     /// Whether each position is written as a line of its own.
     log: bool,
+    quiet: bool,
     /// What is known, as text; only its times change.
     seen: Seen,
 }
@@ -89,7 +91,14 @@ enum Seen {
 impl Waiting {
     pub(super) fn new(key: &str, json: bool, quiet: bool) -> Self {
         let line = if json || quiet { None } else { LiveLine::new() };
-        Self { key: key.to_owned(), json: json && !quiet, line, log: false, seen: Seen::Nothing }
+        Self {
+            key: key.to_owned(),
+            json: json && !quiet,
+            line,
+            log: false,
+            quiet,
+            seen: Seen::Nothing,
+        }
     }
 
     /// For the deprecated `--show-place`: writes a line for each position instead of one line that
@@ -134,6 +143,18 @@ impl Waiting {
         self.refresh();
     }
 
+    /// Names a quarantine, also without a terminal: it may last for minutes, and need an operator.
+    pub(super) fn name_quarantine(&mut self, why: &str) {
+        // Dropping the line erases it.
+        let had_line = self.line.take().is_some();
+        if self.json {
+            hint(&json!({ "event": "quarantine", "text": why }).to_string());
+        } else if !self.quiet {
+            hint(&format!("leasehold: {why}"));
+        }
+        self.line = had_line.then(LiveLine::new).flatten();
+    }
+
     pub(super) fn refresh(&mut self) {
         let text = self.text();
         if let Some(line) = &mut self.line {
@@ -155,15 +176,22 @@ impl Waiting {
     }
 
     /// Shows the position as it changes. Never ends, because the wait has its own end.
-    pub(super) async fn follow(mut self, mut positions: QueuePositions) {
-        while self.is_shown() {
+    pub(super) async fn follow(mut self, client: &Client, mut positions: QueuePositions) {
+        let mut quarantine = std::pin::pin!(quarantine(client).fuse());
+        loop {
             tokio::select! {
-                Some(Ok(position)) = positions.next() => self.set_place(position.into()),
+                Some(why) = &mut quarantine => self.name_quarantine(&why),
+                Some(Ok(position)) = positions.next(), if self.is_shown() => self.set_place(position.into()),
                 () = tokio::time::sleep(REFRESH_EVERY) => self.refresh(),
             }
         }
-        std::future::pending::<()>().await;
     }
+}
+
+/// Returns the explanation of a quarantine. Asks only once the caller has waited for a while.
+pub(super) async fn quarantine(client: &Client) -> Option<String> {
+    tokio::time::sleep(REFRESH_EVERY).await;
+    super::health::quarantine(client).await
 }
 
 /// `1st`, `2nd`, `3rd`, `4th`, ...

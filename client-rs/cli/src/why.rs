@@ -15,7 +15,7 @@ use super::exit::CliError;
 use super::history::{self, between};
 use super::options::Options;
 use super::times::utc;
-use super::{json, say};
+use super::{health, json, say};
 
 /// Number of waiters listed individually.
 const WAITERS_SHOWN: usize = 5;
@@ -48,6 +48,8 @@ pub(super) struct Facts {
     is_unexplained: bool,
     /// Has the last loss. Empty if the nodes are too old.
     past: History,
+    /// Why a free key is not granted.
+    quarantine: Option<String>,
 }
 
 impl Facts {
@@ -82,7 +84,9 @@ pub(super) async fn ask(client: &Client, key: impl Into<Vec<u8>>) -> Result<Fact
                 && past.holds.iter().all(|loss| loss.ended_ms < end.at_ms);
         }
     }
-    Ok(Facts { read, crash, was_minimum_hold, is_unexplained, past })
+    let quarantine =
+        if read.info.holders.is_empty() { health::quarantine(client).await } else { None };
+    Ok(Facts { read, crash, was_minimum_hold, is_unexplained, past, quarantine })
 }
 
 /// Returns the JSON of `get`, with the explanation added as `text`.
@@ -119,6 +123,7 @@ fn sentences(facts: &Facts) -> Vec<String> {
     if info.holders.is_empty() {
         said.push(format!("Nobody holds {}.", info.key));
     }
+    said.extend(facts.quarantine.iter().map(|why| format!("But {why}.")));
     said.extend(info.holders.iter().map(|holder| about(&info.key, holder, past)));
     let more = info.holders_total as usize - info.holders.len();
     if more > 0 {

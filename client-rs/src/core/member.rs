@@ -11,7 +11,7 @@ use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{NodeId, ShardId};
 use leasehold_protocol::member::{
     MemberChange, MemberChangeReply, MemberChangeRequest, MemberOperation, MemberPhase,
-    MembersReply, MembersRequest, NewMember, Standing,
+    MembersReply, MembersRequest, NewMember, Standing, seat_of,
 };
 use leasehold_protocol::reply::Reply;
 use leasehold_protocol::request::Request;
@@ -120,8 +120,11 @@ fn trace(change: &MemberChange, table: &MembersReply) -> Trace {
             other => other,
         },
         MemberChange::Remove { node } => {
-            let goes = number(&|it| it.remove == *node && it.add == NodeId(0));
-            let gone = standing(*node, table) == Some(Standing::Removed);
+            // After a rejoin, the id may stand for a later node in the same seat.
+            let is_meant = |other: NodeId| other == *node || seat_of(other) == *node;
+            let goes = number(&|it| is_meant(it.remove) && it.add == NodeId(0));
+            let mut meant = table.members.iter().filter(|it| is_meant(it.entry.node)).peekable();
+            let gone = meant.peek().is_some() && meant.all(|it| it.standing == Standing::Removed);
             if gone || goes != 0 { Trace::Applied(goes) } else { Trace::None }
         }
         MemberChange::Replace { old, new } => match came(new, table) {

@@ -41,9 +41,16 @@ impl Capabilities {
     pub const SNAPSHOT_PLACE: Self = Self(4);
     /// The node answers `CANVASS`.
     pub const CANVASS: Self = Self(8);
+    /// The node can apply `MemberCommand::Forget`.
+    pub const FORGET: Self = Self(16);
     /// The capabilities of this release.
-    pub const CURRENT: Self =
-        Self(Self::POLICY.0 | Self::DEADLINES.0 | Self::SNAPSHOT_PLACE.0 | Self::CANVASS.0);
+    pub const CURRENT: Self = Self(
+        Self::POLICY.0
+            | Self::DEADLINES.0
+            | Self::SNAPSHOT_PLACE.0
+            | Self::CANVASS.0
+            | Self::FORGET.0,
+    );
 
     /// Returns whether this set has every bit of `other`.
     pub const fn contains(self, other: Self) -> bool {

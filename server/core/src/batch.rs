@@ -8,6 +8,7 @@ use alloc::vec::Vec;
 
 use leasehold_protocol::codec;
 use leasehold_protocol::command::{ArchivedCommand, Command};
+use leasehold_protocol::member::MemberCommand;
 use rkyv::Deserialize;
 use rkyv::api::low::{LowDeserializer, deserialize};
 use rkyv::rancor::Failure;
@@ -18,6 +19,8 @@ use crate::deferred::GRANTS_MAX;
 pub const BATCH_VERSION: u8 = 2;
 /// The same bytes, in a batch that has a `Command::Policy`.
 const POLICY_VERSION: u8 = 3;
+/// The same bytes, in a batch that has a `MemberCommand::Forget`.
+const FORGET_VERSION: u8 = 4;
 /// The same bytes, but a command of such a batch grants any number of holds.
 const UNLIMITED_VERSION: u8 = 1;
 
@@ -48,7 +51,7 @@ pub struct BatchView<'a> {
 #[non_exhaustive]
 pub enum DecodeError {
     /// Unknown format version: the batch was written by a newer build.
-    #[error("a batch of format version {0}; this build reads versions up to {POLICY_VERSION}")]
+    #[error("a batch of format version {0}; this build reads versions up to {FORGET_VERSION}")]
     Version(u8),
     /// The bytes end too early or continue after the last command.
     #[error("a batch whose length does not fit its content")]
@@ -79,7 +82,7 @@ impl<'a> BatchView<'a> {
     pub fn of(bytes: &'a [u8]) -> Result<Self, DecodeError> {
         let grants_max = match bytes.first() {
             Some(&UNLIMITED_VERSION) => usize::MAX,
-            Some(&(BATCH_VERSION | POLICY_VERSION)) => GRANTS_MAX,
+            Some(&(BATCH_VERSION | POLICY_VERSION | FORGET_VERSION)) => GRANTS_MAX,
             Some(&version) => return Err(DecodeError::Version(version)),
             None => return Err(DecodeError::Length),
         };
@@ -134,8 +137,10 @@ impl BatchWriter {
 
     /// Appends a command.
     pub fn push(&mut self, command: &Command) {
-        if let Command::Policy(_) = command {
-            self.bytes[0] = POLICY_VERSION;
+        match command {
+            Command::Policy(_) => self.bytes[0] = self.bytes[0].max(POLICY_VERSION),
+            Command::Member(MemberCommand::Forget) => self.bytes[0] = FORGET_VERSION,
+            _ => {}
         }
         let start = self.bytes.len();
         self.bytes.extend_from_slice(&[0; 4]);

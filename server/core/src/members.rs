@@ -5,8 +5,8 @@
 //! version for which its group was, or may have been, changed. Steps for an older version are
 //! refused, so that a late step of a deposed driver cannot undo what a later driver did.
 //!
-//! Invariants: an id or data directory that was ever in the table is never accepted again; there is
-//! at least one voter; at most one operation is in progress, and none of its phases is repeated; an
+//! Invariants: an id or data directory in the table is never accepted again; `Forget` keeps the highest id
+//! of each seat, by which leaders know the dropped ones; there is at least one voter; at most one operation is in progress, and none of its phases is repeated; an
 //! aborted operation can only be undone.
 
 use alloc::collections::BTreeMap;
@@ -18,7 +18,7 @@ use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{DiskId, NodeId, Revision, Token};
 use leasehold_protocol::limits::{MEMBERS_EVER_MAX, MEMBERS_MAX};
 use leasehold_protocol::member::{
-    MemberCommand, MemberInfo, MemberOperation, MemberPhase, Standing,
+    MemberCommand, MemberInfo, MemberOperation, MemberPhase, Standing, seat_of,
 };
 use leasehold_protocol::outcome::Outcome;
 use leasehold_protocol::peer::{ADDR_LEN_MAX, MemberEntry};
@@ -74,6 +74,17 @@ impl Members {
             node == add || (info.standing == Standing::Voter && node != remove)
         };
         self.nodes.values().filter(votes).map(|info| info.entry.clone()).collect()
+    }
+
+    /// Returns whether `MemberCommand::Forget` would drop a node.
+    pub fn can_forget(&self) -> bool {
+        self.nodes().any(|info| self.is_superseded(info))
+    }
+
+    fn is_superseded(&self, info: &MemberInfo) -> bool {
+        let node = info.entry.node;
+        let mut later = self.nodes.range(node..).skip(1);
+        info.standing == Standing::Removed && later.any(|(it, _)| seat_of(*it) == seat_of(node))
     }
 
     fn voters_len(&self) -> usize {
@@ -200,6 +211,15 @@ impl Members {
                     return Err(ErrorCode::MEMBER_CHANGE_OVER);
                 }
                 self.fence = *version;
+                Ok(0)
+            }
+            MemberCommand::Forget if self.operation.is_some() => {
+                Err(ErrorCode::MEMBER_CHANGE_UNDER_WAY)
+            }
+            MemberCommand::Forget => {
+                let before = self.clone();
+                self.nodes.retain(|_, info| !before.is_superseded(info));
+                self.version += u64::from(*self != before);
                 Ok(0)
             }
         }

@@ -1,8 +1,9 @@
-# The chart makes no Secrets. `leaseholdd init --kubernetes NAMESPACE` writes them, and a file with these two values:
+# The chart makes no Secrets. `leaseholdd init --kubernetes NAMESPACE` writes them, and a file with this value:
 
 # Number of pods. It does not change the cluster's members; `leasehold member` does.
 members: 3
-# Until this Unix time, `helm install` lets the new cluster grant locks at once.
+
+# Deprecated, and ignored. Run `leasehold end-quarantine` after the first installation.
 firstStartUntil: 0
 
 # By default, `leasehold` with the chart's version as its tag.
@@ -10,8 +11,11 @@ image: ""
 imagePullSecrets: []
 
 storage:
+  # Where the log is: `volume`, `emptyDir` or `memory` (docs/operate/storage.md). With the last two, a pod
+  # that comes back empty replaces itself, and its volume keeps only a few small files.
+  kind: volume
   size: 5Gi
-  # Empty for the default class. Choose fast disks: every grant waits for a sync.
+  # Empty for the default class. For the kind `volume`, choose fast disks: every grant waits for a sync.
   class: ""
 
 # No CPU limit: a node that reaches one pauses for up to 100 ms at a time.

@@ -63,7 +63,7 @@ class RealKubernetes(WithPodman):
 
     def assert_healthy(self, ids):
         status = json.loads(self.ops("status --wait-healthy --timeout 2m --json"))
-        self.assertEqual([node["id"] for node in status["nodes"]], ids)
+        self.assertEqual(sorted(node["id"] % 1000 for node in status["nodes"]), ids)
 
     def create_namespace(self):
         self.kubectl("create namespace locks")
@@ -106,6 +106,24 @@ class RealKubernetes(WithPodman):
             self.step(action)
         self.restore()
 
+    def test_pods_that_lose_their_data(self):
+        self.create_namespace()
+        install = manual(INSTALL, "Install").replace("--set ", "--set storage.kind=emptyDir,")
+        self.assertIn("I hold the lock", self.shell(install))
+        self.start_holder(manual(INSTALL, "Connect an application"))
+        for generation in range(1, 4):
+            self.step(self.drain)
+            self.assertIn(f"{generation}003", self.ops("member list"))
+        self.step(self.reinstall_without_volumes)
+
+    def reinstall_without_volumes(self):
+        """Nothing that the installation brings along may end the quarantine."""
+        helm = next(line for line in manual(INSTALL, "Install").splitlines() if line.startswith("helm"))
+        self.kubectl("delete pod/holder")
+        self.start_holder(manual(INSTALL, "Connect an application").replace("--,", "--ttl=60s, --,"))
+        self.shell("helm -n locks uninstall leasehold")
+        self.lose_all_volumes(then=helm)
+
     def upgrade_from_the_old_manifest(self):
         self.create_namespace()
         manifest = OLD_MANIFEST.read_text().replace("leasehold:0.4.0", OLD_IMAGE)
@@ -129,8 +147,9 @@ class RealKubernetes(WithPodman):
         self.assertIn("I hold the lock", self.shell(manual(INSTALL, "Install")))
         self.start_holder(manual(INSTALL, "Connect an application").replace("--,", "--ttl=60s, --,"))
 
-    def lose_all_volumes(self):
+    def lose_all_volumes(self, then="true"):
         self.kubectl(f"delete pvc,pod -l {NODES}")
+        self.shell(then)
 
         def is_refused():
             answer = self.ops("lock reports/example --try --json --timeout 2s -- echo GRANTED", code=None)

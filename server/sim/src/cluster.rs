@@ -9,7 +9,8 @@ use std::time::Duration;
 use leasehold_check::history::Led;
 use leasehold_protocol::birth::BirthRecord;
 use leasehold_protocol::ids::{NodeId, ShardId};
-use leasehold_server::identity::Promise;
+use leasehold_protocol::member::SEATS;
+use leasehold_server::identity::{Kept, Promise};
 use leasehold_sim_env::disk::{SimDisk, SimDiskConfig, Tear};
 use leasehold_sim_env::net::SimNet;
 use leasehold_sim_env::rt::{DomainId, SimRt, SimWorld};
@@ -43,7 +44,14 @@ pub(crate) enum Death {
 pub(crate) type Link = (DomainId, DomainId);
 
 pub(crate) struct Machine {
+    /// Its number, which also makes its addresses.
     pub(crate) node: u64,
+    /// Its configured id, which is its number unless it has a copy of another configuration.
+    pub(crate) seat: Cell<u64>,
+    /// The id in its data directory, and the number of that directory if it is not the first.
+    pub(crate) owner: Cell<(u64, u64)>,
+    /// What is in its `keep-dir`.
+    pub(crate) kept: RefCell<Option<Kept>>,
     pub(crate) domain: DomainId,
     /// One for each core.
     pub(crate) disks: RefCell<Vec<SimDisk>>,
@@ -107,6 +115,14 @@ impl Machine {
     pub(crate) fn knows_nobody(&self, voters: &BTreeSet<u64>) -> bool {
         let gone = |node: &u64| *node == self.node || !voters.contains(node);
         self.has_lost_log() && self.looks_for.iter().all(gone)
+    }
+
+    /// Moves the data directory of another machine here, which must then be wiped.
+    pub(crate) fn take_data_of(&self, other: &Self) {
+        self.disks.replace(other.disks.borrow().clone());
+        self.logs_begun.replace(other.logs_begun.borrow().clone());
+        self.promised.replace(other.promised.borrow().clone());
+        self.owner.set(other.owner.get());
     }
 
     /// Its directory says that the node was removed.
@@ -199,6 +215,29 @@ impl Cluster {
 
     /// The same of a cluster that is born so.
     pub(crate) fn start_as(world: &SimWorld, params: &Params, born: BirthRecord) -> Rc<Self> {
+        let cluster = Self::without_machines(world, params, born);
+        for _ in 0..cluster.born.members.len() {
+            let record = (*cluster.born).clone();
+            cluster.set_up(Some(Promise { record, founded: true, joined: false }));
+        }
+        cluster
+    }
+
+    /// The founders of a lost cluster with empty data directories. Some have taken a new id already.
+    pub(crate) fn start_empty(world: &SimWorld, params: &Params, lost: &Self) -> Rc<Self> {
+        let cluster = Self::without_machines(world, params, (*lost.born).clone());
+        for old in lost.machines().iter().take(lost.born.members.len()) {
+            let machine = cluster.set_up(None);
+            // The lowest node, which founds the cluster, may have lost its `keep-dir` too.
+            machine
+                .kept
+                .replace(old.kept.take().filter(|_| old.node > 1 || world.rng().chance(500)));
+            machine.owner.set(old.owner.get());
+        }
+        cluster
+    }
+
+    fn without_machines(world: &SimWorld, params: &Params, born: BirthRecord) -> Rc<Self> {
         let cluster = Rc::new(Self {
             world: world.clone(),
             net: SimNet::new(world, params.net),
@@ -221,10 +260,6 @@ impl Cluster {
             doubts: Cell::new(0),
         });
         cluster.publish();
-        for _ in 0..cluster.born.members.len() {
-            let record = (*cluster.born).clone();
-            cluster.set_up(Some(Promise { record, founded: true, joined: false }));
-        }
         cluster
     }
 
@@ -232,9 +267,12 @@ impl Cluster {
     pub(crate) fn set_up(self: &Rc<Self>, promise: Option<Promise>) -> Rc<Machine> {
         let (world, rng) = (&self.world, self.world.rng());
         let node = self.machines.borrow().len() as u64 + 1;
-        let looks_for = self.voters().into_iter().collect();
+        let looks_for = self.voters().into_iter().map(|node| node % SEATS).collect();
         let machine = Rc::new(Machine {
             node,
+            seat: Cell::new(node),
+            owner: Cell::new((node, 0)),
+            kept: RefCell::default(),
             domain: world.add_domain(Duration::from_secs(rng.below(1_000_000)), draw_rate_ppm(rng)),
             disks: RefCell::new(self.new_disks()),
             logs_begun: RefCell::default(),
@@ -257,13 +295,26 @@ impl Cluster {
         machine
     }
 
+    /// A further machine with a copy of another one's configuration.
+    pub(crate) fn set_up_in_seat(self: &Rc<Self>, seat: u64) -> Rc<Machine> {
+        let machine = self.set_up(None);
+        machine.seat.set(seat);
+        self.renew_directory(&machine, seat);
+        machine
+    }
+
+    /// Gives an empty data directory a node id and a new identity.
+    pub(crate) fn renew_directory(&self, machine: &Machine, node: u64) {
+        machine.owner.set((node, self.world.rng().next() | 1));
+    }
+
     /// All machines there are.
     pub(crate) fn machines(&self) -> Vec<Rc<Machine>> {
         self.machines.borrow().clone()
     }
 
     pub(crate) fn machine(&self, node: u64) -> Rc<Machine> {
-        self.machines.borrow()[node as usize - 1].clone()
+        self.machines.borrow()[(node % SEATS) as usize - 1].clone()
     }
 
     /// The nodes that vote, by the newest table that any of them has.
@@ -519,6 +570,10 @@ impl Cluster {
                 machine.disks.replace(self.new_disks());
                 machine.logs_begun.take();
                 machine.promised.take();
+                if self.params.rejoins {
+                    self.renew_directory(machine, machine.seat.get());
+                    machine.removed.set(false);
+                }
             }
         }
     }

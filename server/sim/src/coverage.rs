@@ -87,6 +87,8 @@ seen! {
     GoAheadRefused,
     /// Other nodes were stopped as soon as a node was ready.
     StoppedAfterReadiness,
+    /// Empty nodes replaced themselves, and in the end founded a new cluster.
+    RejoinedAndReborn,
     /// A sick leader handed over by itself.
     SickLeaderMoved,
     /// All leaders stayed during a harmless slowness.

@@ -7,31 +7,20 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use leasehold_protocol::command::{Caller, Command};
-use leasehold_protocol::ids::{NodeId, Number, Secret, ShardId};
+use leasehold_protocol::ids::{NodeId, ShardId};
 use leasehold_protocol::limits::VALUE_LEN_MAX;
-use leasehold_protocol::member::MemberChangeRequest;
-use leasehold_protocol::reply::Reply;
-use leasehold_protocol::request::Request;
-use leasehold_protocol::shard::shard_of;
-use leasehold_server::admin::Health;
-use leasehold_server::env::{Clock as _, MonoTime};
 use leasehold_sim_env::disk::SimDiskConfig;
-use leasehold_sim_env::rt::{SimClock, SimRng, SimRt};
-use leasehold_testkit::plain;
-use openraft_rt::{AsyncRuntime, MpscReceiver as _};
+use leasehold_sim_env::rt::{SimRng, SimRt};
+use openraft_rt::AsyncRuntime;
 
-use crate::asker::{Asker, request};
 use crate::cluster::Cluster;
 use crate::coverage::Seen;
+use crate::handover;
 use crate::harm::{Harm, any_but};
-use crate::link::Link;
-use crate::node::CLUSTER;
 use crate::params::{Hardware, Params};
-use crate::{handover, operator};
+use crate::round::{FOR_GOOD, LOOK_EVERY, Round};
 
 const SHARD: ShardId = ShardId(0);
-const SECRET: Secret = Secret([5; 16]);
 /// Time within which a healthy cluster agrees.
 const AGREE: Duration = Duration::from_secs(5);
 /// Time in which the nodes must notice a fault: the pause between two new connections, and the time
@@ -39,9 +28,6 @@ const AGREE: Duration = Duration::from_secs(5);
 const SETTLE: Duration = Duration::from_secs(5);
 /// Time within which grants resume. A lock with the default TTL has two thirds of 10 s left at least.
 const RESUME: Duration = Duration::from_secs(5);
-/// Longer than any round.
-const FOR_GOOD: Duration = Duration::from_mins(2);
-const LOOK_EVERY: Duration = Duration::from_millis(10);
 /// Number of largest values that keep a lagging node busy for longer than `SETTLE` and `RESUME`.
 const BACKLOG: u64 = 400;
 
@@ -72,34 +58,12 @@ pub(crate) fn rounds(seed: u64, params: &Params) -> Result<Vec<Seen>, Rc<Cluster
         ..*params
     };
     let seeds = SimRng::new(seed);
-    let ask = |question| {
-        let mut rt = SimRt::with_config(seeds.next(), params.world);
-        let world = rt.world().clone();
-        let (cluster, seen) = rt.block_on(async {
-            let round = Round::new(Cluster::start(&world, &params));
-            let seen = SimRt::timeout(FOR_GOOD / 2, round.ask(question)).await;
-            (round.cluster.clone(), seen.map_err(|_| round.wrong("the round does not end")))
-        });
-        seen.ok().filter(|_| cluster.violations.list().is_empty()).ok_or(cluster)
-    };
+    let ask =
+        |question| Round::play(seeds.next(), &params, async |round| round.ask(question).await);
     [Stop, Revoke, Remove, Transfer, Restarted, Joined].into_iter().map(ask).collect()
 }
 
-struct Round {
-    cluster: Rc<Cluster>,
-    asker: Asker,
-}
-
 impl Round {
-    fn new(cluster: Rc<Cluster>) -> Self {
-        let host = cluster.net.host(cluster.world.add_domain(Duration::from_secs(1), 0));
-        Self { asker: Asker { host, cluster: CLUSTER, rng: cluster.world.rng().fork() }, cluster }
-    }
-
-    fn wrong(&self, what: &str) {
-        self.cluster.violations.add("go-ahead", what);
-    }
-
     async fn ask(&self, question: Question) -> Seen {
         self.cluster.timeline.note(format!("GO-AHEAD {question:?}"));
         let leader = self.until_healthy().await;
@@ -157,12 +121,14 @@ impl Round {
         let backlog = self.take_locks(SHARD, if lags { BACKLOG } else { 1 }, VALUE_LEN_MAX);
         let _ = SimRt::timeout(RESUME, backlog).await;
         let plain = (0..spare).filter(|_| self.asker.rng.chance(plain_permille));
-        self.begin(&Vec::from_iter(plain.map(|_| Harm::draw(cluster, leader))));
+        self.begin(&plain.map(|_| Harm::draw(cluster, leader)).collect::<Vec<_>>());
     }
 
     fn begin(&self, harms: &[Harm]) {
         self.cluster.timeline.note(format!("HARM {harms:?}"));
-        harms.iter().for_each(|harm| harm.begin(&self.cluster, FOR_GOOD));
+        for harm in harms {
+            harm.begin(&self.cluster, FOR_GOOD);
+        }
     }
 
     /// Stops the first node that agrees. The leader is asked first, because its stop demands the most.
@@ -196,7 +162,7 @@ impl Round {
     async fn remove(&self, leader: u64) -> bool {
         self.harm(leader, 400).await;
         SimRt::sleep(SETTLE).await;
-        let is_begun = self.change_members(None, self.any_node()).await;
+        let is_begun = self.change_members(None, Some(self.any_node())).await;
         if is_begun {
             SimRt::sleep(SETTLE).await;
         }
@@ -237,7 +203,7 @@ impl Round {
         let slow = SimDiskConfig { sync_min: sync, sync_max: sync, ..self.cluster.params.disk };
         self.cluster.members().iter().for_each(|machine| machine.mend_disk(slow));
         let new = self.cluster.set_up(None).node;
-        while !self.change_members(Some(new), old).await {
+        while !self.change_members(Some(new), Some(old)).await {
             SimRt::sleep(LOOK_EVERY).await;
         }
         self.stop_others_when_ready(new, leader).await
@@ -249,80 +215,11 @@ impl Round {
         let others = self.living().into_iter().filter(|other| ![first, node].contains(other));
         let stopped =
             [first].into_iter().chain(others).take(self.cluster.params.nodes as usize / 2);
-        self.begin(&Vec::from_iter(stopped.map(Harm::Dead)));
+        self.begin(&stopped.map(Harm::Dead).collect::<Vec<_>>());
         true
-    }
-
-    async fn until_ready(&self, node: u64) {
-        while !self.look(node, |health, _| health.unready().is_empty()).await {
-            SimRt::sleep(LOOK_EVERY).await;
-        }
-    }
-
-    async fn change_members(&self, add: Option<u64>, remove: u64) -> bool {
-        let change = operator::change(add, Some(remove));
-        self.cluster.timeline.note(format!("OPERATOR asks for {change:?}"));
-        let request = Request::MemberChange(MemberChangeRequest { change, timeout_ms: 3_000 });
-        let reply = SimRt::timeout(SETTLE, self.asker.ask(&self.living(), &request)).await;
-        matches!(reply, Ok(Reply::MemberChanged(_)))
-    }
-
-    fn any_node(&self) -> u64 {
-        1 + self.asker.rng.below(self.cluster.params.nodes)
-    }
-
-    fn living(&self) -> Vec<u64> {
-        let machines = self.cluster.machines().into_iter();
-        machines.filter(|machine| machine.is_serving()).map(|machine| machine.node).collect()
     }
 
     async fn may_stop(&self, node: u64) -> bool {
         self.look(node, |health, now| health.may_stop(now).is_ok()).await
-    }
-
-    /// Asks what the admin port of a node would ask. A dead node says no.
-    async fn look(
-        &self,
-        node: u64,
-        agrees: impl FnOnce(&Health, MonoTime) -> bool + 'static,
-    ) -> bool {
-        let machine = self.cluster.machine(node);
-        let Some(metrics) = machine.running().and_then(|it| it.metrics.clone()) else {
-            return false;
-        };
-        let answer = async move { agrees(metrics.health(), SimClock.now()) };
-        self.cluster.world.spawn_in(machine.domain, answer).await.unwrap_or(false)
-    }
-
-    /// Takes `count` locks at once under a new lease, so that they fill few entries.
-    async fn take_locks(&self, shard: ShardId, count: u64, value_len: usize) {
-        let open = Command::Open { ttl_ms: 60_000, secret: SECRET, label: Vec::new() };
-        let opened = self.asker.command(&self.living(), shard, open).await;
-        let lease = plain::opened(&opened.expect("nothing forbids a lease"));
-        let keys = (0..).map(|index| format!("{}/{index}", lease.0));
-        let keys = keys.filter(|key| shard_of(key.as_bytes(), self.cluster.params.shards) == shard);
-        let acquire = |(number, key): (u64, String)| {
-            let caller = Caller {
-                lease,
-                secret: SECRET,
-                number: Number(number),
-                floor: Number(0),
-                acks: vec![],
-            };
-            plain::acquire(caller, key, vec![0; value_len], 0)
-        };
-        let mut acquires: Vec<_> = (1..=count).zip(keys).map(acquire).collect();
-        let last = acquires.pop().expect("there is at least one");
-        if let Some(leader) = self.cluster.leader(shard).filter(|_| count > 1)
-            && let Some(link) = Link::open(&self.asker.host, leader.node).await
-        {
-            let answers = acquires.into_iter().map(|it| link.request(&request(shard, it)));
-            for mut answer in Vec::from_iter(answers) {
-                answer.recv().await;
-            }
-        }
-        plain::granted(
-            &self.asker.command(&self.living(), shard, last).await.expect("the key is free"),
-        );
     }
 }

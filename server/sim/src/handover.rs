@@ -39,10 +39,14 @@ pub(crate) async fn episode(cluster: &Rc<Cluster>, seed: u64) {
     cluster.timeline.note(format!("HANDOVER from node {} beside {harms:?}", leader.node));
     cluster.disturb();
     cluster.hamper(true);
-    harms.iter().for_each(|harm| harm.begin(cluster, SETTLE + watch + GAP_MAX));
+    for harm in &harms {
+        harm.begin(cluster, SETTLE + watch + GAP_MAX);
+    }
     check(cluster, leader.node, true, watch).await;
     SimRt::sleep(GAP_MAX).await;
-    harms.iter().for_each(|harm| harm.end(cluster));
+    for harm in &harms {
+        harm.end(cluster);
+    }
     SimRt::sleep(SETTLE).await;
     cluster.hamper(false);
 }

@@ -3,6 +3,7 @@
 //! Nodes that come later are admitted.
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::path::Path;
 use std::rc::Rc;
@@ -12,14 +13,13 @@ use leasehold_core::{Change, State};
 use leasehold_protocol::birth::{BirthMember, BirthRecord, Plan};
 use leasehold_protocol::event::Event;
 use leasehold_protocol::ids::{ClusterId, DiskId, NodeId, ShardId};
-use leasehold_protocol::limits::TTL_MS_MAX;
 use leasehold_protocol::shard::KEY_HASH;
 use leasehold_server::access::{self, Access, Remote};
 use leasehold_server::admin::Metrics;
 use leasehold_server::error::NodeError;
 use leasehold_server::exit::Exit;
 use leasehold_server::health::Profile;
-use leasehold_server::identity::{BirthError, BirthStore, FileError, Promise, RestorePlan};
+use leasehold_server::identity::{BirthError, BirthStore, FileError, Kept, Promise, RestorePlan};
 use leasehold_server::net::{Connections, NodeFront};
 use leasehold_server::node::{
     Accepted, Directory, Disks, Host, Limits, Running, Setup, Shares, Stream, Wiring, run_core,
@@ -49,6 +49,9 @@ pub(crate) fn own_words(label: &str) -> &str {
     label.strip_prefix("sim/").unwrap_or(label)
 }
 
+/// Short, so that a few rejoins make the member table forget.
+pub(crate) const TABLE_LEN_USUAL: usize = 8;
+
 /// The cluster secret.
 pub(crate) const SECRET: &[u8] = b"the cluster's secret";
 
@@ -65,7 +68,7 @@ pub(crate) fn limits(params: &Params) -> Limits {
     let shares = Shares::of(1 << 30, params.shards, params.cores as u32);
     let limits =
         Limits::new(shares, (params.shards, params.cores), 256 * params.cores, params.segment_len);
-    Limits { watch_sizes: params.watch_sizes, ..limits }
+    Limits { watch_sizes: params.watch_sizes, table_len_usual: TABLE_LEN_USUAL, ..limits }
 }
 
 /// Of the node's first disk, or of the one that came in its place.
@@ -212,9 +215,16 @@ pub(crate) fn start(cluster: &Rc<Cluster>, machine: &Rc<Machine>) {
             let host = SimCore { process: process.clone(), core };
             let ended = run_core(host, wiring, ports, directory).await;
             let Process { cluster, machine, .. } = process;
-            match ended.expect_err("nobody asks it to stop") {
+            // Only core 0 stops the others, on its way to a new id.
+            let Err(error) = ended else { return assert!(core > 0) };
+            match error {
                 NodeError::Birth(BirthError::NotAdmitted { .. }) => {
                     cluster.mark_removed(&machine);
+                    cluster.crash(&machine, Death::Killed, std::time::Duration::ZERO);
+                }
+                NodeError::NewId(node) => {
+                    cluster.timeline.note(format!("node {} becomes node {node}", machine.node));
+                    cluster.renew_directory(&machine, node.0);
                     cluster.crash(&machine, Death::Killed, std::time::Duration::ZERO);
                 }
                 error => cluster.exit(&machine, &error.to_string()),
@@ -242,21 +252,30 @@ pub(crate) fn start(cluster: &Rc<Cluster>, machine: &Rc<Machine>) {
 }
 
 fn setup(cluster: &Cluster, machine: &Machine) -> Setup {
-    let (params, me) = (&cluster.params, birth_member(machine.node, machine.is_wiped()));
-    let mut nodes: Vec<NodeId> = machine.looks_for.iter().map(|node| NodeId(*node)).collect();
-    if !nodes.contains(&me.node) {
-        nodes.push(me.node);
-        nodes.sort();
-    }
+    let (params, mut me) = (&cluster.params, birth_member(machine.node, machine.is_wiped()));
+    let (seat, (id, directory)) = (machine.seat.get(), machine.owner.get());
+    me.node = NodeId(id);
+    me.disk = if directory == 0 {
+        disk_id(id, machine.is_wiped())
+    } else {
+        DiskId(u128::from(directory).to_le_bytes())
+    };
+    let others = machine.looks_for.iter().filter(|node| **node != seat);
+    let mut peers = BTreeMap::from_iter(others.map(|node| (NodeId(*node), peer_addr(*node))));
+    peers.insert(me.node, peer_addr(seat));
+    let joins = machine.promised.borrow().as_ref().is_none_or(|promise| promise.joined);
     let permissions = || access::parse(&revoker::permissions(0)).expect("they are well-formed");
     let access = params.restricted.then(|| Access::with(permissions(), Path::new("")));
     let access = access.unwrap_or_default();
     let leader_priority = if machine.node.is_multiple_of(2) { params.even_priority } else { 0 };
     Setup {
         me,
-        peers: nodes.iter().map(|node| (*node, peer_addr(node.0))).collect(),
-        plan: Plan { nodes, ..cluster.born.plan() },
-        join: machine.promised.borrow().as_ref().is_none_or(|promise| promise.joined),
+        seat: NodeId(seat),
+        plan: Plan { nodes: peers.keys().copied().collect(), ..cluster.born.plan() },
+        peers,
+        join: if params.rejoins { seat > params.nodes } else { joins },
+        rejoin: params.rejoins,
+        has_keep_dir: params.rejoins,
         first_start: None,
         is_rolled_back: machine.image.get() == Image::Marked,
         token_floor: 0,
@@ -270,7 +289,7 @@ fn setup(cluster: &Cluster, machine: &Machine) -> Setup {
         profile: Profile { zone: String::new(), leader_priority, auto_transfer: true },
         snapshot_entries: params.snapshot_entries,
         log_keep: 2 * params.snapshot_entries,
-        ttl_ms_max: TTL_MS_MAX,
+        ttl_ms_max: params.ttl_ms_max,
         limits: limits(params),
         enforcer: Enforcer::new(access.clone()),
         access,
@@ -301,6 +320,15 @@ impl Directory for Process {
 
     fn restore(&self) -> Option<RestorePlan> {
         None
+    }
+
+    fn kept(&self) -> Option<Kept> {
+        self.machine.kept.borrow().clone()
+    }
+
+    fn keep(&mut self, kept: Kept) -> Result<(), FileError> {
+        self.machine.kept.replace(Some(kept));
+        Ok(())
     }
 
     fn mark_removed(&self) -> Result<(), FileError> {

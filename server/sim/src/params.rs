@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use leasehold_protocol::limits::TTL_MS_MAX;
 use leasehold_server::watch::Sizes;
 use leasehold_sim_env::disk::SimDiskConfig;
 use leasehold_sim_env::net::SimNetConfig;
@@ -15,6 +16,7 @@ pub(crate) const RATE_PPM_MAX: u64 = 500;
 
 /// See the module.
 #[derive(Clone, Copy, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(crate) struct Params {
     /// Voters: 1, 3 or 5.
     pub(crate) nodes: u64,
@@ -46,6 +48,9 @@ pub(crate) struct Params {
     pub(crate) watch_sizes: Sizes,
     /// An operator changes the members.
     pub(crate) operates: bool,
+    /// The nodes have the settings `rejoin` and `keep-dir`.
+    pub(crate) rejoins: bool,
+    pub(crate) ttl_ms_max: u32,
     /// Backups are taken, and in the end another cluster is born from the last one.
     pub(crate) backs_up: bool,
     /// The leader priority of the nodes with even ids. The others have 0.
@@ -91,6 +96,8 @@ impl Params {
             segment_len: 256 << 10,
             watch_sizes: draw_watch_sizes(rng),
             operates: rng.chance(600),
+            rejoins: false,
+            ttl_ms_max: TTL_MS_MAX,
             backs_up: rng.chance(500),
             even_priority: u32::from(seed % 4 == 1),
             token_base: if rng.chance(300) { 1 << 55 } else { 1 << 20 },

@@ -26,7 +26,7 @@ use crate::operator::Operator;
 use crate::params::{Hardware, Params};
 use crate::restore::restore;
 use crate::revoker::Revoker;
-use crate::{go_ahead, handover, sickness, wake};
+use crate::{go_ahead, handover, rejoin, sickness, wake};
 
 /// Within this, after all faults are taken back, everything must work again.
 const HEAL_LIMIT: Duration = Duration::from_mins(1);
@@ -46,7 +46,10 @@ struct Operators {
 pub(crate) fn run_seed(seed: u64) -> ExitCode {
     let rng = SimRng::new(seed);
     let (params, swarm) = (Params::draw(seed, &rng), Swarm::draw(seed, &rng));
-    let seen = match go_ahead::rounds(seed, &params) {
+    let scripted = || -> Result<_, Rc<Cluster>> {
+        Ok([go_ahead::rounds(seed, &params)?, rejoin::round(seed, &params)?].concat())
+    };
+    let seen = match scripted() {
         Ok(seen) => seen,
         Err(cluster) => return report_violations(seed, &cluster),
     };

@@ -82,6 +82,7 @@ impl Table {
                 }
                 if voters == next.voters { Ok(()) } else { Err("other voters than were asked for") }
             }
+            (None, None) if stays && next.removed.is_subset(&self.removed) => Ok(()),
             (None, None) => Err("a change of the table without an operation"),
         }
     }

@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use leasehold_protocol::health::{HealthReply, LinkHealth, NodeHealth};
 use leasehold_protocol::ids::NodeId;
+use leasehold_protocol::member::seat_of;
+use std::collections::BTreeMap;
 
 use crate::env::MonoTime;
 use crate::quorum::Flaw;
@@ -85,6 +87,8 @@ pub struct Published {
     pub at: MonoTime,
     /// The diagnosis.
     pub diagnosis: Diagnosis,
+    /// Whether peers are labelled with their seats, so that a rejoin continues their series.
+    pub has_seats: bool,
 }
 
 impl Published {
@@ -98,7 +102,10 @@ impl Published {
 
     fn of_links(&self, value: fn(&LinkHealth) -> f64) -> Samples {
         let links = self.own().into_iter().flat_map(|own| &own.links);
-        links.map(|link| (format!("{{peer=\"{}\"}}", link.peer), value(link))).collect()
+        // While a seat has two nodes, the later one counts.
+        let label = |node| if self.has_seats { seat_of(node) } else { node };
+        let links: BTreeMap<_, _> = links.map(|link| (label(link.peer), value(link))).collect();
+        links.into_iter().map(|(peer, value)| (format!("{{peer=\"{peer}\"}}"), value)).collect()
     }
 
     fn problems(&self) -> Samples {

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use leasehold_protocol::ids::NodeId;
 
-use super::diagnosis::{Diagnosis, Published, VitalCells, Vitals};
+use super::diagnosis::{Published, VitalCells, Vitals};
 use super::settings::ActiveSettings;
 use crate::env::MonoTime;
 use crate::quorum::{self, Flaw};
@@ -153,8 +153,8 @@ impl Health {
     }
 
     /// Replaces the diagnosis, unless another thread reads it at this very moment.
-    pub fn publish(&self, node: NodeId, at: MonoTime, diagnosis: Diagnosis) {
-        let new = Some(Arc::new(Published { node, at, diagnosis }));
+    pub fn publish(&self, new: Published) {
+        let new = Some(Arc::new(new));
         if let Ok(mut published) = self.published.try_write() {
             *published = new;
         }
@@ -284,6 +284,11 @@ impl Health {
         reasons
     }
 
+    /// Returns whether any shard grants nothing because of a quarantine.
+    pub fn is_in_quarantine(&self) -> bool {
+        self.shards.iter().any(|shard| shard.quarantine_ms.load(Ordering::Relaxed) > 0)
+    }
+
     /// Returns whether this node was lately part of a majority in any shard. An election is no reason
     /// to let it stop.
     fn serves_a_shard(&self) -> bool {
@@ -371,7 +376,7 @@ pub(super) const SHARD_FAMILIES: &[ShardFamily] = &[
     },
     ShardFamily {
         name: "leasehold_shard_quarantine_seconds",
-        help: "Time left until locks are granted after a restore; otherwise 0.",
+        help: "Time left of a quarantine, in which no lock is granted; otherwise 0.",
         scale: 1e-3,
         value: |shard| shard.quarantine_ms.load(Ordering::Relaxed),
     },

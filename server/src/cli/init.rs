@@ -95,6 +95,9 @@ pub struct Init {
     /// Number of nodes on Kubernetes: 1, 3 or 5 [default: 3]
     #[arg(long, value_name = "N", conflicts_with = "hosts")]
     members: Option<u8>,
+    /// Where the nodes keep their data
+    #[arg(long, value_name = "KIND", value_enum, default_value_t)]
+    storage: Storage,
     /// The zones of the hosts, in the same order, such as a,a,b,b,c
     #[arg(long, value_name = "NAMES", value_delimiter = ',', conflicts_with = "shared")]
     #[arg(value_parser = |text: &str| config::name(text.trim()))]
@@ -103,6 +106,18 @@ pub struct Init {
     #[arg(long, value_name = "NUMBERS", value_delimiter = ',', conflicts_with = "shared")]
     #[arg(value_parser = |text: &str| config::leader_priority(text.trim()))]
     leader_priorities: Vec<u32>,
+}
+
+/// See docs/operate/storage.md.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
+enum Storage {
+    /// A disk that outlives its machine
+    #[default]
+    Lasting,
+    /// A local disk that may vanish; an empty node replaces itself
+    Local,
+    /// The same on a tmpfs
+    Memory,
 }
 
 /// Where a cluster's files are.
@@ -180,20 +195,43 @@ impl Init {
         if let Some(namespace) = namespace {
             fs::create_dir(dir.join(KUBERNETES)).map_err(at(dir))?;
             clients.commit()?;
-            let install = namespace.helm(&clients, "install", "--set image=YOUR_IMAGE");
+            let kind = match self.storage {
+                Storage::Lasting => "",
+                Storage::Local => " --set storage.kind=emptyDir",
+                Storage::Memory => {
+                    " --set storage.kind=memory,resources.requests.memory=1Gi,resources.limits.memory=1Gi"
+                }
+            };
+            let install = namespace.helm(
+                &clients,
+                "install",
+                &format!("--set image=YOUR_IMAGE --wait{kind}"),
+            );
             return Ok(format!(
-                "keep {} safe: its CA signs new certificates\nstart the cluster:\n{}{install}",
+                "keep {} safe: its CA signs new certificates\nstart the cluster:\n{}{install}\
+                 tell it, by hand and only this once, that no earlier cluster has granted locks:\n{}",
                 dir.display(),
-                namespace.apply(&clients)
+                namespace.apply(&clients),
+                namespace.leasehold("end-quarantine --timeout 4m")
             ));
         }
         lines.push((dir.join(CA), "keep it off the nodes: it signs new certificates".to_owned()));
         let lines = lines.iter().map(|(path, what)| (path.display().to_string(), what));
         let width = lines.clone().map(|(path, _)| path.len()).max().unwrap_or_default();
-        Ok(lines
-            .map(|(path, what)| format!("{path:width$}  {what}\n"))
-            .collect::<Vec<_>>()
-            .concat())
+        let lines: Vec<_> = lines.map(|(path, what)| format!("{path:width$}  {what}\n")).collect();
+        Ok(lines.concat() + self.last_steps())
+    }
+
+    const fn last_steps(&self) -> &'static str {
+        match self.storage {
+            Storage::Lasting => {
+                "start the nodes within an hour, or run `leasehold end-quarantine` afterwards\n"
+            }
+            Storage::Local | Storage::Memory => {
+                "mount the storage at each node's data-dir: docs/operate/storage.md\n\
+                start the nodes within an hour, or run `leasehold end-quarantine` afterwards\n"
+            }
+        }
     }
 }
 

@@ -8,8 +8,9 @@ use std::path::Path;
 use leasehold_backup::Folder;
 use leasehold_input::{file, pem, secret, show};
 use leasehold_protocol::limits::TTL_MS_MIN;
+use leasehold_protocol::member::SEATS;
 
-use super::{BIRTH_FILE, Config, ConfigError, Problem};
+use super::{BIRTH_FILE, Cluster, Config, ConfigError, Problem};
 use crate::tls::{Mode, check_private};
 
 /// Allowed length of a cluster secret in bytes, without trailing whitespace.
@@ -155,7 +156,9 @@ impl Config {
         problems.unless(is_member || !join || peers.len() > 1, "join", || {
             "peers names no other node that could admit this one".to_owned()
         });
-        problems.unless(is_member || join || matches!(peers.len(), 1 | 3 | 5), "peers", || {
+        self.check_rejoin(problems);
+        let may_join = join || self.cluster.rejoin;
+        problems.unless(is_member || may_join || matches!(peers.len(), 1 | 3 | 5), "peers", || {
             format!(
                 "{} nodes; a cluster has 1, 3 or 5 when it is founded, and data-dir belongs to none \
                  yet. To add this node to a running cluster, set join = true",
@@ -187,6 +190,24 @@ impl Config {
                 problems.push("previous-secret-file", what);
             }
         }
+    }
+
+    fn check_rejoin(&self, problems: &mut Problems) {
+        let Self { cluster: Cluster { peers, rejoin: true, .. }, process, .. } = self else {
+            return;
+        };
+        problems.unless(peers.len() >= 3, "rejoin", || {
+            "needs at least three peers, so that a majority outlives the loss of one".to_owned()
+        });
+        problems.unless(peers.keys().all(|node| node.0 < SEATS), "rejoin", || {
+            format!(
+                "needs ids below {SEATS} in peers; a node that has rejoined keeps its configured id"
+            )
+        });
+        problems.unless(process.first_start_file.is_some(), "rejoin", || {
+            "needs first-start-file, which prevents two holders after the loss of all disks"
+                .to_owned()
+        });
     }
 
     fn check_addresses(&self, problems: &mut Problems) {
@@ -254,6 +275,12 @@ impl Config {
         problems.unless(!dir.exists() || dir.is_dir(), "data-dir", || {
             format!("{} is not a directory", dir.display())
         });
+        if let Some(keep) = &process.keep_dir {
+            let absolute = |path: &Path| std::path::absolute(path).unwrap_or_default();
+            problems.unless(!absolute(keep).starts_with(absolute(dir)), "keep-dir", || {
+                format!("{} is inside data-dir, and would be lost with it", keep.display())
+            });
+        }
         let cpus = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
         let cores = process.cores as usize;
         problems.unless(!process.pin_cores || cores <= cpus, "pin-cores", || {

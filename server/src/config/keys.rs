@@ -288,6 +288,20 @@ pub const KEYS: &[Key] = &[
         put: put!(cluster.auto_transfer = switch),
     },
     Key {
+        name: "rejoin",
+        scope: Scope::Cluster,
+        kind: Kind::Switch,
+        placeholder: "BOOL",
+        fallback: Fallback::Value("false"),
+        unit: "",
+        range: "true or false",
+        summary: "Let a node that has lost its data replace itself",
+        details: "A node that starts with an empty data directory \
+            [returns under a new id](../operate/storage.md#when-a-node-comes-back-empty): node 3 as 1003, \
+            then as 2003. This needs at least three `peers` with ids below 1000, and `first-start-file`.",
+        put: put!(cluster.rejoin = switch),
+    },
+    Key {
         name: "ttl-max-s",
         scope: Scope::Cluster,
         kind: Kind::Number,
@@ -314,7 +328,8 @@ pub const KEYS: &[Key] = &[
         range: "0..=4611686018427387904 (2^62)",
         summary: "Starting token: a new cluster's fencing tokens are all higher",
         details: "The value is read only when the cluster is created. Fencing tokens start above \
-            this value or above the Unix time in milliseconds times 1024, whichever is higher. Set \
+            this value, and above the Unix time in milliseconds times 1024. A cluster that is created \
+            later with the same value starts higher still. Set \
             it when you replace a lost cluster and the clock may be behind. The node then also \
             accepts a clock that is earlier than its build date.",
         put: put!(cluster.token_floor = |text| number(text, 0, 1 << 62)),
@@ -366,7 +381,7 @@ pub const KEYS: &[Key] = &[
         range: "1..=9223372036854775807",
         summary: "Id of this node in `peers`",
         details: "An id is never reused: a node that loses its data directory returns under a new \
-            id. If you omit the id, a node on the machine `lock-0` takes the entry of `peers` \
+            id, by itself if `rejoin` is set. If you omit the id, a node on the machine `lock-0` takes the entry of `peers` \
             whose host is `lock-0` or `lock-0.DOMAIN`, so all nodes can share one configuration. \
             Without such an entry, the id is required.",
         put: put!(process.node_id = |text| number(text, 1, i64::MAX as u64).map(NodeId)),
@@ -440,6 +455,20 @@ pub const KEYS: &[Key] = &[
         details: "The directory is tied to one cluster, one node id and one value of `cores`. Only \
             one process can use it at a time.",
         put: put!(process.data_dir = path),
+    },
+    Key {
+        name: "keep-dir",
+        scope: Scope::Process,
+        kind: Kind::Text,
+        placeholder: "DIR",
+        fallback: Fallback::Unset("nothing outlives the data directory"),
+        unit: "",
+        range: "a directory on a lasting disk; created if necessary",
+        summary: "Directory for the few files that outlive the data directory",
+        details: "If [all nodes lose their data](../operate/storage.md#when-all-nodes-come-back-empty), \
+            the new cluster takes the access policy, the starting token and the longest TTL from here. \
+            No grant waits for this disk. Set it on every node.",
+        put: put!(process.keep_dir = |text| path(text).map(Some)),
     },
     Key {
         name: "client-listen",

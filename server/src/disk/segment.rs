@@ -38,6 +38,12 @@ pub(super) enum FileSystem {
     Other,
 }
 
+/// Returns whether a directory is on a tmpfs, or will be once it is made.
+pub(crate) fn is_in_memory(dir: &Path) -> bool {
+    let dir = std::path::absolute(dir).unwrap_or_default();
+    dir.ancestors().find_map(|dir| FileSystem::of(dir).ok()) == Some(FileSystem::Memory)
+}
+
 impl FileSystem {
     pub(super) fn of(dir: &Path) -> io::Result<Self> {
         // The field's type differs between architectures; the numbers fit into 32 bits.

@@ -9,7 +9,9 @@ use rustix::fs::statfs;
 
 use super::{Check, Finding};
 use crate::config::Config;
+use crate::disk::segment::is_in_memory;
 use crate::env::Clock;
+use crate::node::memory::{self, Shares};
 use crate::rt::clock::OsClock;
 
 const FILE_SYSTEM: Check = Check("file-system");
@@ -33,8 +35,9 @@ pub(super) fn check(config: &Config) -> Vec<Finding> {
         let remedy = "let the node's user write there, and run this as that user";
         check.failure(format_args!("{}: {error}", dir.display()), remedy)
     };
-    let file_system = file_system(dir, config.process.cores);
+    let file_system = file_system(dir, config);
     let mut findings = file_system.unwrap_or_else(|error| vec![unusable(FILE_SYSTEM, error)]);
+    findings.extend(on_tmpfs(config));
     findings.push(match median_sync_in_time(dir) {
         Some(median) => median.map_or_else(|error| unusable(SYNC, error), judge_sync),
         None => SYNC.warning(
@@ -45,18 +48,42 @@ pub(super) fn check(config: &Config) -> Vec<Finding> {
     findings
 }
 
-fn file_system(dir: &Path, cores: u32) -> io::Result<Vec<Finding>> {
+/// Checks what is, or must not be, on a tmpfs.
+fn on_tmpfs(config: &Config) -> Vec<Finding> {
+    let has_swap = std::fs::read_to_string("/proc/swaps").is_ok_and(|it| it.lines().count() > 1);
+    let swaps = (has_swap && is_in_memory(&config.process.data_dir)).then(|| {
+        let what = "this machine swaps, so a grant may wait for a disk after all";
+        FILE_SYSTEM.warning(what, "turn swap off, or mount the tmpfs with noswap")
+    });
+    let keep_dir = config.process.keep_dir.as_deref().filter(|dir| is_in_memory(dir)).map(|dir| {
+        let what = format_args!("{} is on tmpfs, which a reboot erases", dir.display());
+        FILE_SYSTEM.warning(what, "put keep-dir on a lasting disk")
+    });
+    swaps.into_iter().chain(keep_dir).collect()
+}
+
+fn file_system(dir: &Path, config: &Config) -> io::Result<Vec<Finding>> {
     let found = statfs(dir)?;
     // The field's type differs between architectures; the numbers fit into 32 bits.
     let (name, drawback) = kind(found.f_type as u32);
     let place = format!("{} is on {name}", dir.display());
+    let in_memory = is_in_memory(dir);
     let kind = match drawback {
         None => FILE_SYSTEM.ok(place),
-        Some(drawback) => FILE_SYSTEM
-            .warning(format_args!("{place}, {drawback}"), "put data-dir on a local ext4 or XFS"),
+        Some(_) if in_memory && config.cluster.rejoin => FILE_SYSTEM.ok(place),
+        Some(drawback) => FILE_SYSTEM.warning(
+            format_args!("{place}, {drawback}"),
+            "put data-dir on a local ext4 or XFS, or see docs/operate/storage.md",
+        ),
     };
     let free_mb = found.f_bavail.saturating_mul(found.f_frsize as u64) / 1_000_000;
-    let (what, log_mb) = (format!("{free_mb} MB are free"), LOG_MB * u64::from(cores));
+    let (what, mut log_mb) =
+        (format!("{free_mb} MB are free"), LOG_MB * u64::from(config.process.cores));
+    if in_memory {
+        // Its files take up to twice its share.
+        let shares = Shares::of(memory::for_process(memory::available(), true), 1, 1);
+        log_mb = log_mb.min(2 * shares.log / 1_000_000);
+    }
     let room = if free_mb < log_mb {
         FILE_SYSTEM.warning(what, format_args!("make room: the log alone can take {log_mb} MB"))
     } else {

@@ -10,8 +10,8 @@ const MEMBERSHIP: Check = Check("membership");
 const PAGE: &str = "docs/operate/members.md";
 
 /// `verdict` is that of the peers, if any has answered. Finds nothing before a cluster is founded.
-pub(super) fn check(config: &Config, dir: Inspected, verdict: Option<Verdict>) -> Option<Finding> {
-    let (node, path) = (config.process.node_id, config.process.data_dir.display());
+pub(super) fn check(config: &Config, dir: &Inspected, verdict: Option<Verdict>) -> Option<Finding> {
+    let (node, path) = (dir.node, config.process.data_dir.display());
     if dir.is_rolled_back && verdict != Some(Verdict::Removed) {
         let what =
             format!("{path} was rolled back: it lacks entries that node {node} acknowledged");
@@ -22,6 +22,10 @@ pub(super) fn check(config: &Config, dir: Inspected, verdict: Option<Verdict>) -
     Some(match verdict? {
         Verdict::NoCluster => return None,
         Verdict::Member => MEMBERSHIP.ok(format_args!("node {node} is a member")),
+        _ if config.cluster.rejoin && !dir.has_cluster && !config.process.join => MEMBERSHIP.warning(
+            format_args!("{path} is empty, so the node rejoins under a new id, unless it was removed"),
+            "check that its volume is mounted; `leasehold status` shows what a rejoin waits for",
+        ),
         Verdict::Untold => MEMBERSHIP.warning(
             "peers older than 0.3.0 do not say whether they accept this node",
             "look for foreign_disk and node_removed in this node's log",
@@ -43,18 +47,6 @@ pub(super) fn check(config: &Config, dir: Inspected, verdict: Option<Verdict>) -
     })
 }
 
-/// Warns if the nodes would form a second cluster that grants at once, should all their disks be lost.
-pub(super) fn check_first_start(config: &Config) -> Option<Finding> {
-    let is_protected = config.process.join || config.process.first_start_file.is_some();
-    (!is_protected).then(|| {
-        Check("first-start").warning(
-            "if all data directories are lost, a new cluster grants locks that clients still hold",
-            "set first-start-file = \"/etc/leasehold/first-start\" on every \
-             node, without making that file: docs/operate/restore.md#if-all-disks-are-lost",
-        )
-    })
-}
-
 /// Returns the remedy for a node whose data is missing.
 pub(super) fn after_loss(config: &Config) -> String {
     let otherwise = match config.cluster.peers.len() {
@@ -71,6 +63,9 @@ pub(super) fn after_removal() -> String {
 }
 
 fn replace(config: &Config) -> String {
+    if config.cluster.rejoin {
+        return "empty data-dir, and start the node: it rejoins by itself".to_owned();
+    }
     let (node, peer) = (config.process.node_id, config.peer_advertise());
     let start = new_node(&format!("node add HOST --replace {node}"));
     format!("{start}, and run `leasehold member replace {node} NEW_ID --peer {peer}`: {PAGE}")

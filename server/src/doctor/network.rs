@@ -9,6 +9,7 @@ use leasehold_dial::{Name, NameError};
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::health::HealthReply;
 use leasehold_protocol::ids::{DiskId, NodeId};
+use leasehold_protocol::member::seat_of;
 use openraft::AsyncRuntime;
 
 use super::{Check, Finding, Level, health};
@@ -26,7 +27,7 @@ const IF_REMOVED: &str = "if it was removed, update peers";
 const LOOK_UP_WAIT: Duration = Duration::from_secs(7);
 
 /// Also returns the peers' verdict on this node with the data directory `disk`.
-pub(super) fn check(config: &Config, disk: DiskId) -> (Vec<Finding>, Option<Verdict>) {
+pub(super) fn check(config: &Config, about: (NodeId, DiskId)) -> (Vec<Finding>, Option<Verdict>) {
     let (mut findings, verdict) = (listening(config), Cell::new(None));
     OsRt::run(async {
         let (advertised, peers) = (config.client_advertise(), &config.cluster.peers);
@@ -35,7 +36,7 @@ pub(super) fn check(config: &Config, disk: DiskId) -> (Vec<Finding>, Option<Verd
         let found = join_all(hosts.map(|(whose, host)| resolve(whose, host))).await;
         let (names, addresses): (Vec<_>, Vec<_>) = found.into_iter().unzip();
         findings.extend(names.into_iter().flatten());
-        findings.extend(ask_peers(config, &addresses[1..], disk, &verdict).await);
+        findings.extend(ask_peers(config, &addresses[1..], about, &verdict).await);
     });
     (findings, verdict.get())
 }
@@ -76,7 +77,7 @@ async fn resolve(whose: String, host: &HostPort) -> (Option<Finding>, Vec<Socket
 async fn ask_peers(
     config: &Config,
     addresses: &[Vec<SocketAddr>],
-    disk: DiskId,
+    about: (NodeId, DiskId),
     verdict: &Cell<Option<Verdict>>,
 ) -> Vec<Finding> {
     let single = (config.cluster.peers.len() == 1).then(|| PEERS.ok("none: this is a single node"));
@@ -85,7 +86,7 @@ async fn ask_peers(
         return vec![single.unwrap_or_else(|| PEERS.warning(what, "correct these first"))];
     };
     let (net, previous) = (NodeNet::new(tls), config.previous_secret().ok().flatten());
-    let probe = &Probe { net, secret, previous, about: (config.process.node_id, disk), verdict };
+    let probe = &Probe { net, secret, previous, about, verdict };
     let ask = async |(node, addresses): (&NodeId, &Vec<SocketAddr>)| {
         let each = addresses.iter().map(|address| ask_peer(probe, *node, *address));
         // A node need not listen on all addresses of its name. An answer says more than none.
@@ -134,7 +135,7 @@ impl Probe<'_> {
         let answer = OsRt::timeout(CONNECT_TIMEOUT, asked).await.ok()?;
         Some(answer.map(|verdict| {
             // A node's opinion of itself says nothing about the cluster's.
-            if node != self.about.0 {
+            if node != self.about.0 && node != seat_of(self.about.0) {
                 self.verdict.set(self.verdict.get().max(Some(verdict)));
             }
         }))

@@ -12,7 +12,7 @@ pub fn against_policy(config: &Config) -> Result<Option<&'static str>, String> {
     let data_dir = &config.process.data_dir;
     let Ok(Some(_)) = load_policy(data_dir) else { return Ok(None) };
     let (Ok(access), Ok(tls)) = (config.access(), config.tls()) else { return Ok(None) };
-    let enforcer = Enforcer::open(access.clone(), tls.clone(), data_dir)?;
+    let enforcer = Enforcer::open(access.clone(), tls.clone(), &[data_dir])?;
     if let Some(tls) = tls {
         tls.check_own_chain().map_err(|problem| problem.to_string())?;
     }

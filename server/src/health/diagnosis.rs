@@ -59,11 +59,28 @@ pub fn answer_client(Diagnosis { reply, doubts, .. }: &Diagnosis) -> HealthReply
     reply
 }
 
+/// Names the way out if the `emptied` peers leave no majority among this many nodes.
+pub(super) fn lost_majority(emptied: &[NodeId], nodes: usize) -> Option<Problem> {
+    let text = "too many nodes have lost their data for a majority. Unless you can mount it again, restore \
+        a backup, or empty the other nodes too: docs/operate/storage.md#when-a-majority-comes-back-empty";
+    (2 * emptied.len() >= nodes).then(|| problem("lost_majority", emptied, text.to_owned()))
+}
+
+/// Says why nothing is granted, and how an operator may end that.
+pub(super) fn quarantine(is_restored: bool) -> Problem {
+    let why = "the cluster is in quarantine: it grants nothing while locks of an earlier cluster may be valid";
+    let end = if is_restored { "" } else { ". If there was none, run `leasehold end-quarantine`" };
+    Problem { degrades: false, ..problem(Problem::QUARANTINE, &[], format!("{why}{end}")) }
+}
+
 /// Describes a peer that fails the handshake. If the secrets or the CAs differ, each side could blame
 /// the other, so only a node that the majority accepts does.
 pub(super) fn refusal(node: NodeId, rejection: Rejection, is_accepted: bool) -> Option<Problem> {
     let (kind, why) = match rejection {
         Rejection::ForeignDisk => ("wiped_node", "its data directory was wiped, or is not its own"),
+        Rejection::Rejoins => {
+            ("wiped_node", "it has lost its data; it rejoins after any other change of the members")
+        }
         Rejection::Revoked => ("revoked_node", "its certificate is revoked"),
         Rejection::OtherSecret if is_accepted => ("refused_node", "it has another cluster secret"),
         Rejection::Tls if is_accepted => ("refused_node", "the TLS handshake with it fails"),

@@ -15,13 +15,14 @@ use openraft::AsyncRuntime;
 use rand::RngExt as _;
 
 use super::agreement::Agreement;
-use super::diagnosis::{diagnose, refusal};
+use super::diagnosis::{diagnose, lost_majority, quarantine, refusal};
 use super::link::{Link, SUSPECT_ROUNDS};
 use super::problem_log::ProblemLog;
 use super::reports::{REPORT_AGE_MS_MAX, Reports};
 use super::series::{Series, micros, millis};
-use crate::admin::{ActiveSettings, CoreHandle, Counter, Health, Vitals};
+use crate::admin::{ActiveSettings, CoreHandle, Counter, Health, Published, Vitals};
 use crate::env::{Clock, Env, MonoTime};
+use crate::raft::peers::Rejection;
 use crate::raft::{Cause, Group, Peers, TransferReason};
 use crate::wal::Wal;
 
@@ -49,6 +50,8 @@ pub struct Monitor<E: Env> {
     pub core: usize,
     /// The node's settings.
     pub profile: Profile,
+    /// Whether the cluster replaces a known one, so that nobody may end its quarantine.
+    pub is_restored: bool,
     /// The core's groups. Core 0 has that of shard 0 first.
     pub groups: Vec<Rc<Group<E>>>,
     /// The core's connections.
@@ -236,9 +239,15 @@ impl<E: Env> Monitor<E> {
         }
         let problems = &mut diagnosis.reply.problems;
         problems.extend(self.refusals().chain(known.agreement.problems(now)));
+        problems.extend(health.is_in_quarantine().then(|| quarantine(self.is_restored)));
         problems.sort_by_key(|problem| !problem.degrades);
         known.log.update(&diagnosis.reply.problems, now);
-        health.publish(me, now, diagnosis);
+        health.publish(Published {
+            node: me,
+            at: now,
+            diagnosis,
+            has_seats: self.peers.seats.are_used.get(),
+        });
     }
 
     /// Returns whether the connection to a node has closed, and there is no sign of the node since.
@@ -257,9 +266,14 @@ impl<E: Env> Monitor<E> {
             others.iter().filter_map(|node| Some((*node, self.peers.rejection(*node)?))).collect();
         let is_ready = self.metrics.health().unready().is_empty();
         let is_accepted = is_ready && 2 * rejections.len() <= others.len();
-        rejections
-            .into_iter()
-            .filter_map(move |(node, rejection)| refusal(node, rejection, is_accepted))
+        let is_empty = |it: &&(_, _)| matches!(it.1, Rejection::ForeignDisk | Rejection::Rejoins);
+        let emptied = rejections.iter().filter(is_empty).map(|it| it.0).collect::<Vec<_>>();
+        let lost = lost_majority(&emptied, others.len() + 1).filter(|_| !is_ready);
+        lost.into_iter().chain(
+            rejections
+                .into_iter()
+                .filter_map(move |(node, rejection)| refusal(node, rejection, is_accepted)),
+        )
     }
 
     /// Gives each group the predicted commit times of a round, and counts the moves that follow.

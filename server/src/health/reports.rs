@@ -172,7 +172,7 @@ mod tests {
     /// Returns the commit time of each voter that could lead, in microseconds.
     fn times(reports: &[NodeHealth], nodes: u64) -> Vec<(u64, u128)> {
         let unready = reports.iter().filter(|it| !it.is_ready).map(|it| Flaw::Unready(it.node));
-        let (all, flaws) = ((1..=nodes).map(NodeId).collect(), Vec::from_iter(unready));
+        let (all, flaws) = ((1..=nodes).map(NodeId).collect(), unready.collect::<Vec<_>>());
         let voters = Reports(reports).voters(&all, NodeId(1), &flaws);
         voters.iter().map(|voter| (voter.node.0, voter.commit_time.as_micros())).collect()
     }

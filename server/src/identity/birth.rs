@@ -27,7 +27,7 @@ use rkyv::rancor;
 
 use super::file::FileError;
 use super::notice::Notice;
-use super::restore::RestorePlan;
+use super::restore::{RestorePlan, token_base};
 use crate::exit::Exit;
 
 /// A node's durable promise to belong to the cluster of one birth record.
@@ -414,11 +414,8 @@ impl Birth {
             return Err(BirthError::Clock { wall_ms, earliest_ms });
         }
         let Plan { name, shards, key_hash, .. } = self.plan.clone();
-        // The limit is far ahead of any clock, and still gives tokens that fit a signed 64-bit
-        // column.
-        let from_clock = wall_ms.min(1 << 52) << 10;
         let old_floor = restore.map_or(0, |plan| plan.token_floor);
-        let token_base = from_clock.max(token_floor).max(old_floor);
+        let token_base = token_base(wall_ms, token_floor).max(old_floor);
         let restored = restore.map(|plan| plan.restored);
         let record = BirthRecord { cluster, name, members, shards, key_hash, token_base, restored };
         assert!(record.is_well_formed(), "minted from a checked configuration");

@@ -3,11 +3,12 @@
 //! ```text
 //! DIR            locked (flock) by the process that uses it
 //! DIR/pid        that process, for the message of a second one; not trusted
-//! DIR/owner      node, disk id, core count, cluster name: written once
+//! DIR/owner      node, disk id, core count, cluster name: final once there is a birth
 //! DIR/boot       raised by every start
 //! DIR/birth      the record of the cluster's birth that this node promised itself to
 //! DIR/restore    what the cluster's birth takes over from an older cluster, if anything
 //! DIR/policy     a copy of the cluster's access policy, if it has one
+//! DIR/kept       what a later cluster must know of this one; in `keep-dir` if there is one
 //! DIR/removed    the node was removed from its cluster: the directory is of no use any more
 //! DIR/rolled-back   the directory is an old image: the node takes no part in Raft any more
 //! DIR/core-N/    the log and snapshots of core N
@@ -30,11 +31,13 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use leasehold_protocol::ids::{DiskId, NodeId};
+use leasehold_protocol::member::seat_of;
 use rkyv::rancor;
 use rustix::fs::FlockOperation;
 
 use super::birth::{BirthStore, Promise};
 use super::file::{self, FileError, FileKind};
+use super::kept::Kept;
 use super::policy::{POLICY, store_policy};
 use super::restore::RestorePlan;
 use crate::config::Config;
@@ -52,7 +55,7 @@ const ROLLED_BACK: &str = "rolled-back";
 /// The files that a restore may leave if it is interrupted before the directory has an owner.
 const LEFT_BY_RESTORE: [&str; 6] = [PID, RESTORE, "restore.new", POLICY, "policy.new", "owner.new"];
 
-/// The identity of a data directory; never rewritten.
+/// The identity of a data directory. It is final once the node belongs to a cluster.
 #[derive(rkyv::Archive, rkyv::Serialize, rkyv::Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct Owner {
     /// The cluster's name.
@@ -104,6 +107,16 @@ pub enum DataDirError {
         /// The node.
         node: NodeId,
     },
+    /// The directory's cluster has been replaced.
+    #[error(
+        "data directory {} belongs to an earlier cluster than keep-dir, so its fencing tokens are too \
+         low; empty it. Was a volume missing at an earlier start?",
+        path.display()
+    )]
+    Superseded {
+        /// The directory.
+        path: PathBuf,
+    },
     /// A directory that must be empty is not.
     #[error(
         "data directory {} is not empty ({what} is in it); a cluster is restored into a new one",
@@ -146,7 +159,9 @@ impl DataDirError {
     pub fn exit(&self) -> Exit {
         match self {
             Self::InUse { .. } => Exit::DataDirInUse,
-            Self::Foreign { .. } | Self::NotEmpty { .. } => Exit::DataDirForeign,
+            Self::Foreign { .. } | Self::Superseded { .. } | Self::NotEmpty { .. } => {
+                Exit::DataDirForeign
+            }
             Self::Removed { .. } => Exit::NodeRemoved,
             Self::NeverUsed { .. } | Self::LogMissing { .. } | Self::File(_) => {
                 Exit::DataDirUnusable
@@ -156,8 +171,12 @@ impl DataDirError {
 }
 
 /// What `DataDir::check` finds in a directory.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct Inspected {
+    /// The node's id, which is not the configured one after a rejoin.
+    pub node: NodeId,
+    /// What it remembers of its last cluster.
+    pub kept: Option<Kept>,
     /// The directory's identity; `DiskId::UNKNOWN` if no node has used it.
     pub disk: DiskId,
     /// Whether the node has founded or joined a cluster.
@@ -175,6 +194,8 @@ pub struct DataDir {
     nonce: [u8; 16],
     promise: Option<Promise>,
     restore: Option<RestorePlan>,
+    keep_dir: PathBuf,
+    kept: Option<Kept>,
     _lock: File,
 }
 
@@ -268,9 +289,18 @@ impl DataDir {
         let lock = lock(&path)?;
         let owner = match load_owner(&path)? {
             Some(owner) => owner,
-            None => claim(&path, config)?,
+            None => claim(&path, config, config.process.node_id)?,
         };
         Self::load(path, lock, owner, config)
+    }
+
+    /// Gives the directory another node id and a new identity, unless it belongs to a cluster.
+    pub fn change_id(config: &Config, node: NodeId) -> Result<(), DataDirError> {
+        let path = &config.process.data_dir;
+        if load_promise(path)?.is_none() {
+            claim(path, config, node)?;
+        }
+        Ok(())
     }
 
     /// Fails if the configured directory is another node's or a removed one's, or has lost a log.
@@ -279,6 +309,8 @@ impl DataDir {
         let path = &config.process.data_dir;
         let Some(owner) = load_owner(path)? else {
             return Ok(Inspected {
+                node: config.process.node_id,
+                kept: load_kept(config, None)?,
                 disk: DiskId::UNKNOWN,
                 has_cluster: false,
                 is_rolled_back: false,
@@ -296,9 +328,12 @@ impl DataDir {
                 return Err(dir.log_missing());
             }
         }
+        let promise = load_promise(path)?;
         Ok(Inspected {
+            node: owner.node,
+            kept: load_kept(config, promise.as_ref())?,
             disk: owner.disk,
-            has_cluster: load_promise(path)?.is_some(),
+            has_cluster: promise.is_some(),
             is_rolled_back: file::exists(&path.join(ROLLED_BACK))?,
         })
     }
@@ -318,9 +353,21 @@ impl DataDir {
             }
         }
         let restore = load_restore(&path)?;
+        let (keep_dir, kept) = (config.keep_dir().to_owned(), load_kept(config, promise.as_ref())?);
+        make(&keep_dir)?;
         free_space(&path, owner.cores)?;
         let boot = raise_boot(&path, promise.is_some())?;
-        Ok(Self { path, owner, boot, nonce: random(), promise, restore, _lock: lock })
+        Ok(Self {
+            path,
+            owner,
+            boot,
+            nonce: random(),
+            promise,
+            restore,
+            keep_dir,
+            kept,
+            _lock: lock,
+        })
     }
 
     /// Creates the configured directory for a cluster that takes over from an older one. It must be
@@ -345,7 +392,7 @@ impl DataDir {
         } else if file::exists(&left)? {
             fs::remove_file(&left).map_err(FileError::io(&left))?;
         }
-        let owner = claim(&path, config)?;
+        let owner = claim(&path, config, config.process.node_id)?;
         Self::load(path, lock, owner, config)
     }
 
@@ -373,6 +420,25 @@ impl DataDir {
     /// cluster.
     pub fn restore(&self) -> Option<&RestorePlan> {
         self.restore.as_ref()
+    }
+
+    /// Returns what is in the configured `keep-dir`.
+    pub fn kept_before(config: &Config) -> Result<Option<Kept>, DataDirError> {
+        load_kept(config, None)
+    }
+
+    /// Returns what the node remembers of its last cluster.
+    pub fn kept(&self) -> Option<&Kept> {
+        self.kept.as_ref()
+    }
+
+    /// Replaces that durably.
+    pub fn keep(&mut self, kept: Kept) -> Result<(), FileError> {
+        if Kept::load(&self.keep_dir)?.as_ref() != Some(&kept) {
+            kept.store(&self.keep_dir)?;
+        }
+        self.kept = Some(kept);
+        Ok(())
     }
 
     /// Returns the directory's identity.
@@ -480,10 +546,10 @@ fn refuse_if_used(dir: &Path, missing: &str, trace: &str) -> Result<(), FileErro
     Err(FileError::Damaged { path: dir.join(missing), what })
 }
 
-fn claim(dir: &Path, config: &Config) -> Result<Owner, FileError> {
+fn claim(dir: &Path, config: &Config, node: NodeId) -> Result<Owner, FileError> {
     let owner = Owner {
         cluster: config.cluster.name.clone(),
-        node: config.process.node_id,
+        node,
         disk: DiskId(random()),
         cores: config.process.cores,
     };
@@ -501,12 +567,29 @@ fn check_owner(path: &Path, owner: &Owner, config: &Config) -> Result<(), DataDi
         Err(DataDirError::Foreign { path: path.to_owned(), what, stored, configured })
     };
     foreign("cluster", &owner.cluster, &config.cluster.name)?;
-    foreign("node-id", &owner.node, &config.process.node_id)?;
+    if seat_of(owner.node) != config.process.node_id {
+        foreign("node-id", &owner.node, &config.process.node_id)?;
+    }
     foreign("a core count of", &owner.cores, &config.process.cores)?;
     if file::exists(&path.join(REMOVED))? {
         return Err(DataDirError::Removed { path: path.to_owned(), node: owner.node });
     }
     Ok(())
+}
+
+/// Fails if `keep-dir` is another cluster's, or newer than the `promise`.
+fn load_kept(config: &Config, promise: Option<&Promise>) -> Result<Option<Kept>, DataDirError> {
+    // Until `keep-dir` is set, the file is in the data directory.
+    let kept = Kept::load(config.keep_dir())?.or(Kept::load(&config.process.data_dir)?);
+    let Some(kept) = kept else { return Ok(None) };
+    if kept.name != config.cluster.name {
+        let (path, configured) = (config.keep_dir().to_owned(), config.cluster.name.clone());
+        return Err(DataDirError::Foreign { path, what: "cluster", stored: kept.name, configured });
+    }
+    if promise.is_some_and(|promise| kept.supersedes(&promise.record)) {
+        return Err(DataDirError::Superseded { path: config.process.data_dir.clone() });
+    }
+    Ok(Some(kept))
 }
 
 fn load_promise(dir: &Path) -> Result<Option<Promise>, FileError> {

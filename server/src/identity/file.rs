@@ -36,6 +36,7 @@ pub(super) enum FileKind {
     LogBegun = 7,
     RolledBack = 8,
     Policy = 9,
+    Kept = 10,
 }
 
 /// Why a file of the data directory cannot be used.

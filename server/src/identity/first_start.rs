@@ -16,7 +16,8 @@ const VALID_FOR: Duration = Duration::from_hours(1);
 /// What a node has found in its `first-start-file` at its start.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FirstStart {
-    path: PathBuf,
+    /// The file, and its copy.
+    paths: Vec<PathBuf>,
     /// The Unix time at which the file expires, in seconds; 0 if there is none.
     pub until_s: u64,
 }
@@ -34,7 +35,22 @@ impl FirstStart {
         let bytes = leasehold_input::text::to_utf8(&bytes).unwrap_or_default();
         let text = String::from_utf8_lossy(&bytes);
         let until_s = text.split(['\r', '\n']).find_map(|line| line.trim().parse().ok());
-        Self { path: path.to_owned(), until_s: until_s.unwrap_or(0) }
+        Self { paths: vec![path.to_owned()], until_s: until_s.unwrap_or(0) }
+    }
+
+    /// Keeps a copy in the data directory until the cluster is born, because systemd's unit deletes
+    /// the file at the first start. A loss of the disk takes the copy along.
+    #[must_use]
+    pub fn copied_to(mut self, data_dir: &Path) -> Self {
+        let copy = data_dir.join(FIRST_START_NAME);
+        let copied_s = Self::read(&copy).until_s;
+        if self.until_s > copied_s {
+            // Without the copy, a restart only costs a quarantine.
+            let _ = std::fs::write(&copy, self.until_s.to_string());
+        }
+        self.until_s = self.until_s.max(copied_s);
+        self.paths.push(copy);
+        self
     }
 
     /// Returns whether the file permits a quick start at this time.
@@ -44,11 +60,12 @@ impl FirstStart {
 
     /// Deletes the file, if this process may.
     pub fn use_up(&self) {
-        if self.until_s > 0
-            && let Err(error) = std::fs::remove_file(&self.path)
-            && error.kind() != ErrorKind::NotFound
-        {
-            tracing::debug!("{} stays until it expires: {error}", self.path.display());
+        for path in self.paths.iter().filter(|_| self.until_s > 0) {
+            if let Err(error) = std::fs::remove_file(path)
+                && error.kind() != ErrorKind::NotFound
+            {
+                tracing::debug!("{} stays until it expires: {error}", path.display());
+            }
         }
     }
 }
@@ -66,5 +83,18 @@ mod tests {
         assert_eq!([3_604_999, 3_605_000].map(|ms| read.is_valid(ms)), [true, false]);
         read.use_up();
         assert!(!FirstStart::read(&path).is_valid(5_000));
+    }
+
+    #[test]
+    fn it_outlives_a_restart_until_it_is_used() {
+        let (dir, data) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let path = dir.path().join(FIRST_START_NAME);
+        let start = || FirstStart::read(&path).copied_to(data.path());
+        std::fs::write(&path, FirstStart::text(5_000)).unwrap();
+        assert!(start().is_valid(5_000));
+        std::fs::remove_file(&path).unwrap();
+        assert!(start().is_valid(5_000));
+        start().use_up();
+        assert!(!start().is_valid(5_000));
     }
 }

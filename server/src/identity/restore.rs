@@ -8,6 +8,8 @@ use leasehold_core::lease::pad_ms;
 use leasehold_protocol::birth::Restored;
 use leasehold_protocol::ids::ClusterId;
 
+use super::kept::Kept;
+
 /// Distance from the old cluster's last known lease id and revision to the new cluster's first
 /// ones: more than the old cluster can have used since.
 const COUNTER_STEP: u64 = 1 << 32;
@@ -21,6 +23,9 @@ const EPOCH_MS: u64 = 1_735_689_600_000;
 const CLOCKS_DIFFER_MS: u64 = 60_000;
 /// The highest token base: above it, too few tokens would remain to be of use.
 const BASE_MAX: u64 = i64::MAX as u64 - 1;
+
+/// Shortest quarantine of a cluster with an access policy, in which the policy reaches all nodes.
+pub const POLICY_WAIT_MS: u32 = 5_000;
 
 /// Stored in the data directory for the birth, and kept there afterwards.
 #[derive(rkyv::Archive, rkyv::Serialize, rkyv::Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,9 +53,7 @@ impl RestorePlan {
         let last_token = shards().map(|about| about.last_token.0).max().unwrap_or(0);
         let last_lease = shards().map(|about| about.last_lease.0).max().unwrap_or(0);
         let revision = shards().map(|about| about.revision.0).max().unwrap_or(0);
-        let since_ms = wall_ms.saturating_sub(EPOCH_MS).saturating_add(CLOCKS_DIFFER_MS);
-        let since_max = since_ms.min(u64::MAX >> TOKEN_RATE_BITS) << TOKEN_RATE_BITS;
-        let token_floor = last_token.saturating_add(since_max).min(BASE_MAX);
+        let token_floor = outrun(last_token, wall_ms);
         if last_token >= BASE_MAX || last_lease.max(revision) >= 1 << 61 {
             return Err(Exhausted);
         }
@@ -63,12 +66,38 @@ impl RestorePlan {
         Ok(Self { token_floor, restored })
     }
 
+    /// Creates the plan from what the founders remember of a lost cluster, if any of them does.
+    pub fn after_kept(kept: &[Kept], wall_ms: u64, ttl_ms_max: u32) -> Option<Self> {
+        let last = kept.iter().max_by_key(|it| it.token_base)?;
+        let ttl_ms = kept.iter().map(|it| it.ttl_ms).fold(ttl_ms_max, u32::max);
+        let quarantine_ms = quarantine_ms(ttl_ms, 0).max(POLICY_WAIT_MS);
+        let restored =
+            Restored { from: last.cluster, lease_base: 0, revision_base: 0, quarantine_ms };
+        Some(Self { token_floor: outrun(last.token_base, wall_ms), restored })
+    }
+
     /// Creates the plan for a cluster that may replace one of which nothing is left. It only waits.
     pub fn after_unknown_cluster(ttl_ms_max: u32) -> Self {
         let (from, quarantine_ms) = (ClusterId::UNKNOWN, quarantine_ms(ttl_ms_max, 0));
         let restored = Restored { from, lease_base: 0, revision_base: 0, quarantine_ms };
         Self { token_floor: 0, restored }
     }
+}
+
+/// Returns a token that no cluster can have reached by now if it once stood at `token`.
+fn outrun(token: u64, wall_ms: u64) -> u64 {
+    let since_ms = wall_ms.saturating_sub(EPOCH_MS).saturating_add(CLOCKS_DIFFER_MS);
+    let since_max = since_ms.min(u64::MAX >> TOKEN_RATE_BITS) << TOKEN_RATE_BITS;
+    token.saturating_add(since_max).min(BASE_MAX)
+}
+
+/// Returns the token above which a cluster starts that knows of no earlier one. It rises with the
+/// clock, also if the configured `token_floor` is far ahead.
+pub fn token_base(wall_ms: u64, token_floor: u64) -> u64 {
+    // The limit is far ahead of any clock, and still gives tokens that fit a signed 64-bit column.
+    let wall_ms = wall_ms.min(1 << 52);
+    let from_floor = if token_floor == 0 { 0 } else { outrun(token_floor, wall_ms) };
+    from_floor.max(wall_ms << TOKEN_RATE_BITS)
 }
 
 /// Returns for how long a new cluster must grant nothing, in milliseconds, if no client of the old

@@ -29,10 +29,16 @@ use crate::reply::{ReplyTo, error};
 use crate::shard::Origin;
 
 /// A node that does not answer within this time counts as unreachable.
-const ASK_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A refusal with its explanation.
-struct Refusal(ErrorCode, String);
+pub(super) struct Refusal(pub(super) ErrorCode, pub(super) String);
+
+impl Refusal {
+    pub(super) const fn in_use(text: String) -> Self {
+        Self(ErrorCode::NODE_ID_USED, text)
+    }
+}
 
 impl From<ErrorCode> for Refusal {
     fn from(code: ErrorCode) -> Self {
@@ -58,7 +64,7 @@ impl<E: Env> Membership<E> {
         });
     }
 
-    async fn begin(
+    pub(super) async fn begin(
         self: &Rc<Self>,
         leadership: Leadership,
         change: MemberChange,
@@ -68,11 +74,12 @@ impl<E: Env> Membership<E> {
                 MemberCommand::Start { add: Some(self.meet(new).await?), remove: None }
             }
             MemberChange::Remove { node } => {
+                let node = self.peers.member_called(node);
                 self.check_majority(node, None).await?;
                 MemberCommand::Start { add: None, remove: Some(node) }
             }
             MemberChange::Replace { old, new } => {
-                let add = self.meet(new).await?;
+                let (old, add) = (self.peers.member_called(old), self.meet(new).await?);
                 self.check_majority(old, Some(add.node)).await?;
                 MemberCommand::Start { add: Some(add), remove: Some(old) }
             }
@@ -123,12 +130,12 @@ impl<E: Env> Membership<E> {
         match (members.operation(), info) {
             (Some(operation), Some(info)) if operation.add == node => Ok(Some(info.entry.clone())),
             (Some(_), _) => Err(ErrorCode::MEMBER_CHANGE_UNDER_WAY.into()),
-            (None, None) if !self.record.members.iter().any(|founder| founder.node == node) => {
+            (None, None) if self.record.member(node).is_none() && !self.has_forgotten(node) => {
                 Ok(None)
             }
             (None, _) => {
                 let text = format!("node id {node} is or was a member's: it is never used again");
-                Err(Refusal(ErrorCode::NODE_ID_USED, text))
+                Err(Refusal::in_use(text))
             }
         }
     }
@@ -184,7 +191,7 @@ impl<E: Env> Membership<E> {
 
 /// Returns the refusal for a node that could not be queried at its address.
 fn not_met(node: NodeId, peer_addr: &str, error: &PeerError) -> Refusal {
-    let elsewhere = [ErrorCode::NO_SUCH_NODE, ErrorCode::WRONG_CLUSTER];
+    let elsewhere = [ErrorCode::NO_SUCH_NODE, ErrorCode::NODE_ID_USED, ErrorCode::WRONG_CLUSTER];
     match error {
         PeerError::Refused { code, message } if elsewhere.contains(code) => {
             let text = format!("who answers at {peer_addr} is not a fresh node {node}: {message}");

@@ -61,7 +61,10 @@ impl<E: Env> Membership<E> {
             // If this fails, the next leader does it.
             self.propose(leadership, found).await;
         }
-        let Some(operation) = operation else { return LOOK_EVERY };
+        let Some(operation) = operation else {
+            self.forget_if_long(leadership).await;
+            return LOOK_EVERY;
+        };
         self.round(leadership, version, operation).await;
         ROUND_PAUSE
     }
@@ -109,7 +112,7 @@ impl<E: Env> Membership<E> {
     /// Proposes a change of the table. If it is refused, or its outcome is unknown, the next round
     /// works with the table as it is then. The time limit is for a node that has left the group: it
     /// never learns what became of its proposals.
-    async fn propose(&self, leadership: Leadership, command: MemberCommand) {
+    pub(super) async fn propose(&self, leadership: Leadership, command: MemberCommand) {
         let proposed = self.shard.member_command(leadership, command);
         let _seen_later = E::Rt::timeout(STEP_TIMEOUT, proposed).await;
     }

@@ -9,9 +9,10 @@
 
 mod change;
 mod driver;
+mod rejoin;
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use leasehold_protocol::birth::{BirthMember, BirthRecord, JoinAnswer};
@@ -40,6 +41,12 @@ pub struct Membership<E: Env> {
     standings: RefCell<BTreeMap<NodeId, Standing>>,
     /// Notified when an operation may have begun.
     begun: Notify,
+    /// The empty nodes whose claims to a seat are being checked.
+    claims: RefCell<BTreeSet<NodeId>>,
+    /// Why the last claim was refused. A claim is repeated often, and logged once.
+    last_refusal: RefCell<String>,
+    /// See `Limits::table_len_usual`.
+    table_len_usual: usize,
 }
 
 impl<E: Env> Membership<E> {
@@ -49,18 +56,34 @@ impl<E: Env> Membership<E> {
         route: impl Fn(Request, ReplyTo) + 'static,
         peers: Rc<Peers<E>>,
         record: Rc<BirthRecord>,
+        table_len_usual: usize,
     ) -> Rc<Self> {
+        let (claims, last_refusal) = Default::default();
         let route = Box::new(route);
         let (followed, standings, begun) = (Cell::new(0), RefCell::default(), Notify::new());
-        Rc::new(Self { shard, route, peers, record, followed, standings, begun })
+        Rc::new(Self {
+            shard,
+            route,
+            peers,
+            record,
+            followed,
+            standings,
+            begun,
+            claims,
+            last_refusal,
+            table_len_usual,
+        })
     }
 
     /// Answers a node that asks to be admitted: with the cluster's record, once an operation adds
     /// the node.
-    pub fn admit(&self, node: &BirthMember) -> JoinAnswer {
+    pub fn admit(self: &Rc<Self>, node: &BirthMember) -> JoinAnswer {
         let state = self.shard.state().borrow();
         let members = state.members();
-        let Some(known) = members.node(node.node) else { return JoinAnswer::Unknown };
+        let Some(known) = members.node(node.node) else {
+            self.claim(node.node, node.disk);
+            return JoinAnswer::Unknown;
+        };
         if known.entry.disk != node.disk {
             return JoinAnswer::Refused(ErrorCode::NODE_ID_USED);
         }

@@ -94,7 +94,7 @@ impl<E: Env> Front for NodeFront<E> {
             node: self.router.peers().node(),
             shards: self.record.shards,
             key_hash: self.record.key_hash,
-            features: if self.record.is_restored() { RESTORED } else { 0 },
+            features: if self.record.restored.is_some() { RESTORED } else { 0 },
             nodes: self.router.members().into_iter().map(address).collect(),
             leaders: self.router.leaders(),
             server_version: env!("CARGO_PKG_VERSION").to_owned(),

@@ -9,7 +9,7 @@ use leasehold_protocol::birth::{BirthMember, KIND_JOIN};
 use leasehold_protocol::codec::DecodeError;
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::health::HealthReply;
-use leasehold_protocol::ids::NodeId;
+use leasehold_protocol::ids::{DiskId, NodeId};
 use leasehold_protocol::peer;
 use leasehold_protocol::request::Request;
 use rkyv::rancor;
@@ -112,6 +112,14 @@ impl<E: Env> PeerService for CoreService<E> {
 
     fn health(&self) -> Option<HealthReply> {
         Some(self.metrics.health().published()?.diagnosis.reply.clone())
+    }
+
+    fn next_id(&self, node: NodeId, disk: DiskId) -> Option<NodeId> {
+        self.router().ok()?.membership()?.next_id(node, disk)
+    }
+
+    fn has_forgotten(&self, node: NodeId) -> bool {
+        self.router().ok().and_then(|it| it.membership()).is_some_and(|it| it.has_forgotten(node))
     }
 
     fn settings(&self) -> Vec<Setting> {

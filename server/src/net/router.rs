@@ -174,8 +174,15 @@ impl<E: Env> Router<E> {
         self: &Rc<Self>,
         shard: Rc<Shard<E>>,
         record: Rc<BirthRecord>,
+        table_len_usual: usize,
     ) -> Rc<Membership<E>> {
-        let membership = Membership::new(shard, self.own_route(), Rc::clone(self.peers()), record);
+        let membership = Membership::new(
+            shard,
+            self.own_route(),
+            Rc::clone(self.peers()),
+            record,
+            table_len_usual,
+        );
         self.membership.replace(Some(Rc::clone(&membership)));
         membership
     }

@@ -109,6 +109,7 @@ fn peers<H: Host>(host: &H, setup: &Setup, core: usize) -> Rc<Peers<H::Env>> {
         client_addr: setup.me.client_addr.clone(),
     };
     let peers = Peers::new(identity, host.net(), host.clock(), ShardId(core as u32));
+    peers.seats.are_used.set(setup.rejoin);
     for (node, address) in &setup.peers {
         peers.set_address(*node, address.clone());
     }
@@ -149,6 +150,9 @@ impl<H: Host> Base<H> {
         let (record, initialises) = loop {
             match Rt::<H>::select2(run.as_mut(), inbox.recv()).await {
                 Select2::First(founded) => {
+                    if matches!(founded, Err(NodeError::NewId(_))) {
+                        self.wiring.post_all::<H::Env>(1, || ToCore::Stop).await;
+                    }
                     let (record, initialises) = founded?;
                     let message = || ToCore::Founded(Arc::clone(&record), initialises);
                     self.wiring.post_all::<H::Env>(1, message).await;
@@ -222,6 +226,7 @@ impl<H: Host> Running<H> {
         let monitor = Monitor {
             core: self.router.core(),
             profile: wiring.setup.profile.clone(),
+            is_restored: beginning.restored.is_some_and(|it| it.is_from_known_cluster()),
             groups: self.shards.iter().map(|shard| Rc::clone(shard.group())).collect(),
             peers: Rc::clone(&self.base.peers),
             wal: self.wal.clone(),
@@ -242,7 +247,8 @@ impl<H: Host> Running<H> {
     /// every core they listen for a peer that refuses this node as removed or rolled back.
     fn start_membership(&self, record: &Rc<BirthRecord>) {
         if let Some(shard) = self.shards.iter().find(|shard| shard.id() == ShardId(0)) {
-            let membership = self.router.add_membership(Rc::clone(shard), Rc::clone(record));
+            let len = self.base.wiring.setup.limits.table_len_usual;
+            let membership = self.router.add_membership(Rc::clone(shard), Rc::clone(record), len);
             drop(Rt::<H>::spawn(membership.run()));
         }
         let (peers, wiring) = (Rc::clone(&self.base.peers), Arc::clone(&self.base.wiring));

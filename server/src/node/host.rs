@@ -12,7 +12,7 @@ use crate::access::Remote;
 use crate::env::{Env, Net};
 use crate::error::NodeError;
 use crate::exit::Exit;
-use crate::identity::{BirthStore, FileError, Promise, RestorePlan};
+use crate::identity::{BirthStore, FileError, Kept, Promise, RestorePlan};
 use crate::raft::ApplySink;
 
 /// Both halves of a stream.
@@ -81,6 +81,10 @@ pub trait Directory: BirthStore + 'static {
     fn promise(&self) -> Option<Promise>;
     /// Returns what the cluster takes over from an older one.
     fn restore(&self) -> Option<RestorePlan>;
+    /// Returns what the node remembers of its last cluster.
+    fn kept(&self) -> Option<Kept>;
+    /// Replaces that durably.
+    fn keep(&mut self, kept: Kept) -> Result<(), FileError>;
     /// Records durably that the node was removed from its cluster.
     fn mark_removed(&self) -> Result<(), FileError>;
     /// Records durably that the directory is an old image.

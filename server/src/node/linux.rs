@@ -16,7 +16,7 @@ use crate::disk::linux::LinuxDisk;
 use crate::env::{ByteReader as _, Env};
 use crate::error::NodeError;
 use crate::exit::Exit;
-use crate::identity::{CoreDir, DataDir, FileError, Promise, RestorePlan};
+use crate::identity::{CoreDir, DataDir, FileError, Kept, Promise, RestorePlan};
 use crate::rt::clock::OsClock;
 use crate::rt::runtime::{Io, OsRt, Sleep};
 use crate::tls::{NodeNet, Reader, adopt};
@@ -142,6 +142,14 @@ impl Directory for DataDir {
 
     fn restore(&self) -> Option<RestorePlan> {
         Self::restore(self).copied()
+    }
+
+    fn kept(&self) -> Option<Kept> {
+        Self::kept(self).cloned()
+    }
+
+    fn keep(&mut self, kept: Kept) -> Result<(), FileError> {
+        Self::keep(self, kept)
     }
 
     fn mark_removed(&self) -> Result<(), FileError> {

@@ -37,6 +37,12 @@ impl Shares {
     }
 }
 
+/// Returns the memory that is left to divide. Files on a tmpfs count against the same limit: the log's take
+/// up to twice its share, and the snapshots three times the state's.
+pub(crate) const fn for_process(memory: u64, data_is_in_memory: bool) -> u64 {
+    if data_is_in_memory { memory / 2 } else { memory }
+}
+
 /// Returns how much memory this process may use, in bytes: all of the machine's, or less if a control
 /// group limits it.
 pub(crate) fn available() -> u64 {

@@ -12,7 +12,7 @@ mod clients;
 mod core;
 mod host;
 mod linux;
-mod memory;
+pub(crate) mod memory;
 mod notify;
 mod open_files;
 mod process;
@@ -22,6 +22,7 @@ pub(crate) mod settings;
 mod setup;
 mod shards;
 mod stop;
+mod survey;
 mod wiring;
 
 pub use self::core::{Running, run_core};

@@ -1,11 +1,13 @@
 //! The production process around the cores: data directory, sockets, threads and signals.
 
+use std::collections::BTreeMap;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_dial::Link;
 use leasehold_protocol::birth::{BirthMember, Plan};
+use leasehold_protocol::ids::NodeId;
 use leasehold_protocol::shard::KEY_HASH;
 
 use super::linux::{Linux, die};
@@ -16,6 +18,7 @@ use super::wiring::{ToCore, Wiring};
 use super::{backup, notify, open_files, publish, run_core};
 use crate::admin::{self, Gauge, Metrics, Phase};
 use crate::config::Config;
+use crate::disk::segment::is_in_memory;
 use crate::disk::sigbus;
 use crate::error::NodeError;
 use crate::exit::Exit;
@@ -30,7 +33,7 @@ use crate::rt::runtime::Io;
 use crate::shutdown::Shutdown;
 use crate::tls::{NodeNet, Tls};
 
-/// Runs a node until it is asked to stop.
+/// Runs a node until it is asked to stop. After `NodeError::NewId`, the process must start again.
 pub fn run(config: &Config, shutdown: Shutdown, metrics: Arc<Metrics>) -> Result<(), NodeError> {
     let memory = memory::available();
     let limits = limits(config, memory)?;
@@ -51,7 +54,8 @@ pub fn run(config: &Config, shutdown: Shutdown, metrics: Arc<Metrics>) -> Result
     sigbus::install(i32::from(Exit::StorageFailed.code())).map_err(NodeError::internal)?;
     let core_dirs = (0..config.process.cores).map(|core| dir.core_dir(core));
     let core_dirs = core_dirs.collect::<Result<Vec<_>, _>>()?;
-    let is_member = dir.promise().is_some();
+    // A node that rejoins is awaited like any member.
+    let is_member = dir.promise().is_some() || config.cluster.rejoin && dir.kept().is_some();
     // Core 0 keeps the directory, for the promise at the cluster's birth.
     let mut dir = Some(dir);
     let inputs = ports.into_iter().zip(core_dirs).map(|input| (input, dir.take())).collect();
@@ -61,8 +65,10 @@ pub fn run(config: &Config, shutdown: Shutdown, metrics: Arc<Metrics>) -> Result
         shared.setup.metrics.handle(core.id as u32).set(in_use, 1);
         let (net, access) = (NodeNet::new(keys), shared.setup.access.clone());
         let host = Linux { core: core.id, dir, net, access };
-        if let Err(error) = run_core(host, shared, ports, data_dir).await {
-            die(error.exit(), error);
+        match run_core(host, shared, ports, data_dir).await {
+            Ok(()) => None,
+            Err(NodeError::NewId(node)) => Some(node),
+            Err(error) => die(error.exit(), error),
         }
     };
     let executors = executor::start(&executors(config), inputs, main).map_err(start_error)?;
@@ -75,9 +81,13 @@ pub fn run(config: &Config, shutdown: Shutdown, metrics: Arc<Metrics>) -> Result
     let Setup { me, boot, .. } = &wiring.setup;
     tracing::info!(node = me.node.0, boot, disk = %me.disk, clients = %client_addr, "started");
     notify::start(Arc::clone(&metrics), is_member);
+    let switch = shutdown.clone();
     let stopper = std::thread::spawn(move || stop_on_request(&shutdown, &metrics, &first));
     for ended in executors.join() {
-        ended.map_err(NodeError::internal)?;
+        if let Some(node) = ended.map_err(NodeError::internal)?.filter(|_| !switch.is_requested()) {
+            DataDir::change_id(config, node)?;
+            return Err(NodeError::NewId(node));
+        }
     }
     stopper.join().map_err(|_| NodeError::internal("the shutdown thread failed"))?;
     tracing::info!("stopped");
@@ -94,8 +104,12 @@ fn setup(
     let Config { cluster, process, .. } = config;
     let secret = config.secret()?.map(Arc::<[u8]>::from);
     let access = config.access()?;
-    let enforcer =
-        Enforcer::open(access.clone(), tls, &process.data_dir).map_err(NodeError::Damaged)?;
+    let dirs = [&process.data_dir, config.keep_dir()];
+    let enforcer = Enforcer::open(access.clone(), tls, &dirs).map_err(NodeError::Damaged)?;
+    let real = |node: NodeId| if node == process.node_id { dir.owner().node } else { node };
+    let peers: BTreeMap<_, _> =
+        cluster.peers.iter().map(|(node, at)| (real(*node), at.to_string())).collect();
+    let first_start = process.first_start_file.as_deref().map(FirstStart::read);
     if process.rescue_token_file.is_some() {
         tracing::warn!(
             "the token in rescue-token-file is an administrator's; remove the key after use"
@@ -108,15 +122,18 @@ fn setup(
             peer_addr: config.peer_advertise().to_string(),
             client_addr: config.client_advertise().to_string(),
         },
+        seat: process.node_id,
         plan: Plan {
             name: cluster.name.clone(),
-            nodes: cluster.peers.keys().copied().collect(),
+            nodes: peers.keys().copied().collect(),
             shards: cluster.shards,
             key_hash: KEY_HASH,
         },
-        peers: cluster.peers.iter().map(|(node, address)| (*node, address.to_string())).collect(),
+        peers,
         join: process.join,
-        first_start: process.first_start_file.as_deref().map(FirstStart::read),
+        rejoin: cluster.rejoin,
+        has_keep_dir: process.keep_dir.is_some(),
+        first_start: first_start.map(|it| it.copied_to(&process.data_dir)),
         is_rolled_back: dir.is_rolled_back().map_err(DataDirError::from)?,
         token_floor: cluster.token_floor,
         boot: dir.boot(),
@@ -140,7 +157,7 @@ fn setup(
         ttl_ms_max: cluster.ttl_ms_max(),
         limits,
         access,
-        enforcer,
+        enforcer: enforcer.copying_to(&dirs),
         metrics,
     })
 }
@@ -149,13 +166,19 @@ fn setup(
 fn limits(config: &Config, memory: u64) -> Result<Limits, NodeError> {
     let Config { cluster, process, .. } = config;
     let connections_max = open_files::client_connections_max(config)?;
-    let mut shares = Shares::of(memory, cluster.shards, process.cores);
+    let in_memory = is_in_memory(&process.data_dir);
+    let mut shares =
+        Shares::of(memory::for_process(memory, in_memory), cluster.shards, process.cores);
     if let Some(mib) = process.state_max_mib {
         shares.state = mib << 20;
     }
     tracing::info!(memory_mib = memory >> 20, state_max_mib = shares.state >> 20, "memory");
     let counts = (cluster.shards, process.cores as usize);
-    Ok(Limits::new(shares, counts, connections_max, process.wal_segment_mib << 20))
+    let mut limits = Limits::new(shares, counts, connections_max, process.wal_segment_mib << 20);
+    if in_memory {
+        limits.wal = limits.wal.on_tmpfs();
+    }
+    Ok(limits)
 }
 
 /// Waits until the process is asked to stop, and passes that on to core 0.

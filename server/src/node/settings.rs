@@ -47,6 +47,7 @@ pub(super) fn fixed(config: &Config, secret: &[u8], previous: Option<&[u8]>) -> 
         plain("election-min-ms", &cluster.election_min_ms),
         plain("election-max-ms", &cluster.election_max_ms),
         plain("auto-transfer", &cluster.auto_transfer),
+        plain("rejoin", &cluster.rejoin),
         plain("ttl-max-s", &cluster.ttl_max_s),
         hidden("backup-to", cluster.backup_to.as_ref().map(|place| digest(place.to_string()))),
         plain("backup-every-s", &cluster.backup_every_s),

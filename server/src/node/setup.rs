@@ -20,15 +20,22 @@ use crate::watch::Sizes;
 
 /// A node's identity and settings, the same for all its cores.
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent settings")]
 pub struct Setup {
     /// This node.
     pub me: BirthMember,
-    /// The cluster that it is configured for.
+    /// Its configured id, which differs from that in `me` after a rejoin.
+    pub seat: NodeId,
+    /// The cluster that it is configured for, with the id in `me`.
     pub plan: Plan,
-    /// The peer addresses of the configured nodes.
+    /// The peer addresses of the nodes in `plan`.
     pub peers: BTreeMap<NodeId, String>,
     /// Whether it waits for admission instead of founding a cluster.
     pub join: bool,
+    /// Whether it replaces itself if it has lost its data.
+    pub rejoin: bool,
+    /// Whether some of its files outlive the data directory.
+    pub has_keep_dir: bool,
     /// Its `first-start-file`, if it has that key.
     pub first_start: Option<FirstStart>,
     /// Whether its data directory was found to be an old image.
@@ -93,6 +100,9 @@ pub struct Limits {
     pub state_size_max: usize,
     /// Of the watches of one shard.
     pub watch_sizes: Sizes,
+    /// The number of entries above which the member table forgets the earlier ids of each seat. A cluster
+    /// that never gets there can still be rolled back to 0.5.0.
+    pub table_len_usual: usize,
 }
 
 impl Limits {
@@ -108,6 +118,7 @@ impl Limits {
             connections: limits_of_core(connections_max, cores, shares.buffers),
             wal: WalConfig { segment_len, ..WalConfig::default() }.with_memory(shares.log),
             state_size_max: shares.state as usize,
+            table_len_usual: 100,
             watch_sizes: Sizes {
                 views: shares.state as usize,
                 ..Sizes::of(shards).within(shares.buffers as usize)

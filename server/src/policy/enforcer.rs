@@ -1,4 +1,4 @@
-//! Puts a policy into effect at this node, and keeps a copy in its data directory. All of this may take
+//! Puts a policy into effect at this node, and keeps copies in `data-dir` and `keep-dir`. All of this may take
 //! long, and can run on any thread.
 
 use std::path::{Path, PathBuf};
@@ -17,7 +17,8 @@ use crate::tls::Tls;
 pub struct Enforcer {
     access: Access,
     tls: Option<Tls>,
-    data_dir: Option<PathBuf>,
+    /// The directories that get a copy of each edition.
+    dirs: Vec<PathBuf>,
     policy: Arc<Mutex<Arc<Policy>>>,
     on_change: Reload,
 }
@@ -28,21 +29,50 @@ impl Enforcer {
         Self {
             access,
             tls: None,
-            data_dir: None,
+            dirs: Vec::new(),
             policy: Arc::default(),
             on_change: Reload::default(),
         }
     }
 
-    /// Creates an enforcer, which at once enforces the policy in the data directory, if there is one.
-    pub fn open(access: Access, tls: Option<Tls>, data_dir: &Path) -> Result<Self, String> {
-        let enforcer = Self { tls, data_dir: Some(data_dir.to_owned()), ..Self::new(access) };
-        if let Some(bytes) = load_policy(data_dir).map_err(|error| error.to_string())? {
-            enforcer.enforce(&bytes).map_err(|why| {
-                format!("the access policy in {} cannot be used: {why}", data_dir.display())
-            })?;
+    /// Creates an enforcer, which at once enforces the newest copy in `dirs`, if there is one.
+    pub fn open(access: Access, tls: Option<Tls>, dirs: &[&Path]) -> Result<Self, String> {
+        let (enforcer, mut copies) = (Self { tls, ..Self::new(access) }, Vec::new());
+        let unusable = |dir: &Path, why| {
+            format!("the access policy in {} cannot be used: {why}", dir.display())
+        };
+        for dir in dirs {
+            let Some(bytes) = load_policy(dir).map_err(|error| error.to_string())? else {
+                continue;
+            };
+            copies.push((
+                Policy::decode(&bytes).map_err(|why| unusable(dir, why))?.edition,
+                dir,
+                bytes,
+            ));
+        }
+        if let Some((_, dir, bytes)) = copies.into_iter().max() {
+            enforcer.enforce(&bytes).map_err(|why| unusable(dir, why))?;
         }
         Ok(enforcer)
+    }
+
+    /// From now on, stores the enforced edition in `dirs`.
+    #[must_use]
+    pub fn copying_to(self, dirs: &[&Path]) -> Self {
+        let enforcer = Self { dirs: dirs.iter().copied().map(Path::to_owned).collect(), ..self };
+        if enforcer.policy().edition > 0 {
+            enforcer.store(&enforcer.policy().encode());
+        }
+        enforcer
+    }
+
+    fn store(&self, bytes: &[u8]) {
+        let lacks = |dir: &&PathBuf| !load_policy(dir).is_ok_and(|it| it.as_deref() == Some(bytes));
+        for error in self.dirs.iter().filter(lacks).filter_map(|dir| store_policy(dir, bytes).err())
+        {
+            tracing::error!("the access policy is enforced, but its copy was not stored: {error}");
+        }
     }
 
     /// Runs `action` whenever a new edition is enforced, on a thread that may block.
@@ -54,12 +84,7 @@ impl Enforcer {
     /// keep this node's clients out.
     pub(super) fn adopt(&self, bytes: &[u8]) {
         if let Err(why) = self.enforce(bytes) {
-            return tracing::error!(
-                "the access policy cannot be used, so no client is served: {why}"
-            );
-        }
-        if let Some(Err(error)) = self.data_dir.as_ref().map(|dir| store_policy(dir, bytes)) {
-            tracing::error!("the access policy is enforced, but its copy was not stored: {error}");
+            tracing::error!("the access policy cannot be used, so no client is served: {why}");
         }
     }
 
@@ -67,6 +92,8 @@ impl Enforcer {
         let policy = Policy::decode(bytes)?;
         let permissions = access::parse(&policy.permissions).map_err(|all| all.join("; "))?;
         let (edition, revoked) = (policy.edition, policy.revoked_certificates());
+        // An edition that this node reports must outlive the loss of all logs.
+        self.store(bytes);
         // First, because the new edition tells connections that their certificates were reviewed.
         if let Some(tls) = &self.tls {
             tls.enforce(&policy.revoked);

@@ -42,7 +42,7 @@ impl<E: Env> Group<E> {
             let Err(why) = answer else { return Ok(node) };
             refusals.insert(node, format!("under node {node}, {why}"));
         }
-        Err(Vec::from_iter(refusals.into_values()).join("; "))
+        Err(refusals.into_values().collect::<Vec<_>>().join("; "))
     }
 
     /// This node canvasses in place of a node before 0.6.0.
@@ -104,8 +104,9 @@ impl<E: Env> Group<E> {
         let mut nodes = quorum::all_of(voters);
         nodes.retain(|node| self.members().contains_key(node));
         // Until a voter has passed, its flaw is the step that it is at.
-        let flaws =
-            &RefCell::new(BTreeMap::from_iter(nodes.iter().map(|it| (*it, Flaw::Silent(*it)))));
+        let flaws = &RefCell::new(
+            nodes.iter().map(|it| (*it, Flaw::Silent(*it))).collect::<BTreeMap<_, _>>(),
+        );
         let is_acceptable = &is_acceptable;
         let try_voter = |&node| async move {
             let step = |flaw| flaws.borrow_mut().insert(node, flaw);

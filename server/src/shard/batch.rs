@@ -243,6 +243,7 @@ fn size_of_member(command: &MemberCommand) -> usize {
         MemberCommand::Promote { .. }
         | MemberCommand::Abort { .. }
         | MemberCommand::Finish { .. }
+        | MemberCommand::Forget
         | MemberCommand::Fence { .. } => 0,
     }
 }

@@ -79,7 +79,7 @@ impl<E: Env> Shard<E> {
 
     fn quarantine_reason(&self) -> &'static str {
         if self.is_restored.get() {
-            "this cluster was restored: no key is granted until the old leases are over"
+            "this cluster replaces an earlier one: no key is granted until the old leases are over"
         } else {
             "this cluster may replace a lost one, whose clients still hold locks: no key is granted"
         }
@@ -91,7 +91,7 @@ impl<E: Env> Shard<E> {
         // The command that begins the quarantine may still be on its way.
         let is_pending = || self.still_quarantined() || !self.state.borrow().begun();
         let ends = matches!(command, Command::EndQuarantine) && is_pending();
-        let text = "This cluster was restored from a backup, so its quarantine cannot be ended.";
+        let text = "This cluster has lost its data or was restored from a backup, so its quarantine cannot be ended.";
         let refusal = || error(ErrorCode::INTERNAL_COMMAND, text.to_owned(), NodeId(0), 0);
         (ends && self.is_restored.get()).then(refusal)
     }

@@ -179,7 +179,7 @@ impl<E: Env> Shard<E> {
         }
         let shard = Rc::clone(self);
         let _detached = E::Rt::spawn(async move {
-            let target = (request.to != NodeId(0)).then_some(request.to);
+            let target = (request.to != NodeId(0)).then(|| shard.peers.member_called(request.to));
             if target.is_some_and(|node| !shard.group.members().contains_key(&node)) {
                 return to.error(ErrorCode::NO_SUCH_NODE, NodeId(0));
             }

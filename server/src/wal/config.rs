@@ -85,6 +85,12 @@ impl WalConfig {
         }
     }
 
+    /// Lowers the limit of the files, because they take memory too.
+    #[must_use]
+    pub fn on_tmpfs(self) -> Self {
+        Self { segments_max: self.segments_max.min(2 * self.segments_high()), ..self }
+    }
+
     /// Returns the number of segments in use above which the log is short of room.
     pub(crate) fn segments_high(&self) -> usize {
         let in_memory = usize::try_from(self.memory_max / self.segment_len).unwrap_or(usize::MAX);

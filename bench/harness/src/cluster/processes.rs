@@ -32,6 +32,19 @@ impl Cluster {
         self.wait_ready(PATIENCE)
     }
 
+    /// Kills a node, and starts it with an empty data directory and the present nodes as its peers.
+    pub fn wipe(&mut self, id: u64) -> io::Result<()> {
+        self.kill(id)?;
+        // The directory itself may be a mount point.
+        for entry in fs::read_dir(self.data_dir(id))? {
+            let path = entry?.path();
+            if path.is_dir() { fs::remove_dir_all(path)? } else { fs::remove_file(path)? }
+        }
+        let peers = self.nodes.iter().map(|(id, node)| (*id, node.addresses.peer)).collect();
+        self.nodes.get_mut(&id).expect("it was just killed").peers = peers;
+        self.spawn(id)
+    }
+
     /// Returns whether a node ended because its port was in use.
     pub(super) fn lost_a_port(&mut self) -> bool {
         let mut processes = self.nodes.values_mut().filter_map(|node| node.process.as_mut());

@@ -5,6 +5,7 @@ use std::io;
 use std::time::Duration;
 
 use leasehold_protocol::ids::NodeId;
+use leasehold_protocol::member::seat_of;
 use leasehold_protocol::reply::{Reply, Role, StatusReply};
 use leasehold_protocol::request::{Request, StatusRequest};
 
@@ -70,7 +71,8 @@ impl Cluster {
         }
         let statuses = self.statuses();
         let own = |(id, status): (&u64, &StatusReply)| {
-            let node = status.nodes.iter().find(|node| node.node == NodeId(*id))?;
+            let node =
+                status.nodes.iter().find(|node| seat_of(node.node) == seat_of(NodeId(*id)))?;
             let part = node.shards.iter().find(|part| part.shard.0 == shard)?;
             (part.role == Role::Leader).then_some((part.term, *id))
         };
@@ -100,7 +102,8 @@ impl Cluster {
             return self.ids().filter_map(|id| self.term(id, 0).ok()).max().unwrap_or(0);
         }
         let own = |(id, status): (u64, StatusReply)| {
-            let node = status.nodes.into_iter().find(|node| node.node == NodeId(id))?;
+            let node =
+                status.nodes.into_iter().find(|node| seat_of(node.node) == seat_of(NodeId(id)))?;
             Some(node.shards.first()?.term)
         };
         self.statuses().into_iter().filter_map(own).max().unwrap_or(0)

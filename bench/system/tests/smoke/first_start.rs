@@ -35,6 +35,11 @@ fn slow_only_the_first_cluster_with_the_same_files_grants_at_once() {
     await_quarantine(&site);
     let (code, status) = site.ask("prod/clients/ops", "status --json");
     assert!(code == 122 && status.contains("quarantined"), "{status}");
+    let remedy = "run `leasehold end-quarantine`";
+    for line in ["status", "why ci/job"] {
+        until(line, || site.ask("leaked", line).1.contains(remedy));
+    }
+    assert_has(&ended(site.on_host(2, "doctor")).1, remedy);
     assert_has(&site.ask("leaked", "end-quarantine").1, "needs admin");
     assert_has(&site.operate("end-quarantine"), "from now on");
     assert_eq!(site.ask("leaked", LOCK).0, 0);
@@ -82,5 +87,25 @@ fn slow_doctor_says_how_to_protect_an_older_configuration() {
     let config = site.path(&format!("hosts/{}/config.toml", site.node(1)));
     let text = fs::read_to_string(&config).expect("text");
     fs::write(config, text.replace("first-start-file", "# ")).expect("written");
+    assert_has(&ended(site.on_host(1, "doctor")).1, advice);
+}
+
+#[test]
+#[ignore = "slow"]
+fn slow_a_token_floor_ahead_of_the_clock_gives_no_token_twice() {
+    let _slot = beside_others();
+    let mut site = Site::start(1);
+    let config = site.path(&format!("hosts/{}/config.toml", site.node(1)));
+    let text = fs::read_to_string(&config).expect("text").replace("first-start-file", "# ");
+    fs::write(&config, format!("{text}token-floor = {}\n", 1_u64 << 60)).expect("written");
+    let tokens = [(); 2].map(|()| {
+        lose_all_disks(&mut site, 1);
+        site.await_health();
+        site.operate("lock k -- printenv LEASEHOLD_TOKEN").trim().parse::<u64>().expect("a token")
+    });
+    assert!(1 << 60 < tokens[0] && tokens[0] < tokens[1], "{tokens:?}");
+    let advice = "the tokens are ahead of the clock";
+    assert!(!ended(site.on_host(1, "doctor")).1.contains(advice));
+    fs::write(config, text).expect("written");
     assert_has(&ended(site.on_host(1, "doctor")).1, advice);
 }

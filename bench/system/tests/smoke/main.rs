@@ -20,6 +20,7 @@ mod modes;
 mod names;
 mod notify;
 mod probe;
+mod rejoin;
 mod restart;
 mod retransmission;
 mod revocation;

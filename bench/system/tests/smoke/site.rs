@@ -3,8 +3,10 @@
 use std::fs::{self, File};
 use std::path::PathBuf;
 use std::process::Command;
+use std::time::Duration;
 
 use leasehold_harness::bare::until;
+use leasehold_harness::http;
 use leasehold_harness::process::{self, Process};
 use rustix::process::Signal;
 use tempfile::TempDir;
@@ -25,11 +27,18 @@ pub(crate) struct Site {
 
 impl Site {
     pub(crate) fn start(nodes: usize) -> Self {
+        Self::start_in(tempfile::tempdir().expect("a directory"), nodes, "")
+    }
+
+    /// The same in this directory, with further `flags` of `init`.
+    pub(crate) fn start_in(home: TempDir, nodes: usize, flags: &str) -> Self {
         let ports: Vec<_> = (0..nodes).map(|_| three_ports()).collect();
         let hosts: Vec<_> = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
-        let home = tempfile::tempdir().expect("a directory");
         let mut site = Self { nodes: Vec::new(), ports, home };
-        site.run(&format!("init {} --in-place --tenant ci --token --dir hosts", hosts.join(" ")));
+        site.run(&format!(
+            "init {} --in-place --tenant ci --token --dir hosts{flags}",
+            hosts.join(" ")
+        ));
         site.copy("hosts", "prod");
         site.copy("prod/clients/ci", "leaked");
         site.nodes = (1..=nodes).map(|id| site.spawn(id)).collect();
@@ -66,6 +75,11 @@ impl Site {
 
     pub(crate) fn revive(&mut self, id: usize) {
         self.nodes[id - 1] = self.spawn(id);
+    }
+
+    pub(crate) fn is_ready(&self, id: usize) -> bool {
+        let admin = ([127, 0, 0, 1], self.ports[id - 1] + 2).into();
+        matches!(http::get(admin, "/readyz", Duration::from_secs(2)), Ok((200, _)))
     }
 
     pub(crate) fn await_health(&self) {

@@ -39,6 +39,7 @@ fn each_alert_fires_in_its_fault() {
     let quiet = [
         "LeaseholdNodeDown",
         "LeaseholdNoMajority",
+        "LeaseholdQuarantine",
         "LeaseholdCutOff",
         "LeaseholdStuck",
         "LeaseholdLeaderChanges",

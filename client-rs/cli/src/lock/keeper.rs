@@ -10,8 +10,8 @@ use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
 
 use super::super::exit::CliError;
-use super::super::farewell;
-use super::super::waiting::withdraw;
+use super::super::waiting::{quarantine, withdraw};
+use super::super::{beside, farewell};
 use super::clock::Moment;
 use super::exec::{Environment, environment};
 use super::hold::{acquire, connect};
@@ -61,8 +61,13 @@ async fn hold(
         },
         _ = input.next_line() => return Ok(ExitCode::SUCCESS),
     };
+    let tell_quarantine = async {
+        if let Some(why) = quarantine(&client).await {
+            send(&Word::Quarantine { why });
+        }
+    };
     let acquired = tokio::select! {
-        acquired = acquire(&client, &mut order) => Some(acquired),
+        acquired = beside(acquire(&client, &mut order), tell_quarantine) => Some(acquired),
         _ = input.next_line() => None,
     };
     let (session, hold, grant) = match acquired {

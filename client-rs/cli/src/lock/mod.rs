@@ -263,6 +263,8 @@ impl Order {
 enum Word {
     /// No node answers; the keeper goes on trying.
     NoAnswer { why: String },
+    /// The cluster grants nothing yet.
+    Quarantine { why: String },
     /// Position of the waiting acquire.
     Place { place: Place },
     /// The lock was granted. From a runner: the command was started.

@@ -239,6 +239,7 @@ async fn first_word(keeper: &mut Keeper, mut waiting: Waiting) -> Option<Word> {
             word = keeper.word() => match word {
                 Some(Word::Place { place }) => waiting.set_place(place),
                 Some(Word::NoAnswer { why }) => waiting.set_no_answer(why),
+                Some(Word::Quarantine { why }) => waiting.name_quarantine(&why),
                 word => return word,
             },
             () = tokio::time::sleep(REFRESH_EVERY) => waiting.refresh(),

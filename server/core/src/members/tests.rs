@@ -83,6 +83,31 @@ impl Rig {
 }
 
 #[test]
+fn the_table_forgets_all_but_the_last_id_of_a_seat() {
+    use Standing::{Removed, Voter};
+    let nodes = [
+        (1, Voter),
+        (2, Removed),
+        (3, Removed),
+        (1_001, Removed),
+        (1_002, Removed),
+        (2_002, Voter),
+    ];
+    let mut members = Members { version: 9, ..Members::default() };
+    for (node, standing) in nodes {
+        let (peer_addr, client_addr) = Default::default();
+        let entry =
+            MemberEntry { node: NodeId(node), disk: DiskId([1; 16]), peer_addr, client_addr };
+        members.put(entry, standing);
+    }
+    for could in [true, false] {
+        assert_eq!(members.can_forget(), could);
+        assert_eq!((members.apply(&MemberCommand::Forget), members.version), (Ok(0), 10));
+        assert!(members.nodes.keys().map(|node| node.0).eq([1, 3, 1_001, 2_002]));
+    }
+}
+
+#[test]
 fn a_node_is_added_learner_first_and_the_steps_may_be_repeated() {
     let mut rig = Rig::founded(1);
     assert_eq!(rig.start(2, 0), Ok((2, 2)));

@@ -1,3 +1,7 @@
+{{- $kind := .Values.storage.kind | default "volume" }}
+{{- if and (ne $kind "volume") (or (ne .Values.updateStrategy "OnDelete") (lt (int .Values.members) 3)) }}
+{{- fail (print "storage.kind " $kind " needs at least three members, and updateStrategy OnDelete: a rolling update may empty a second pod while one is down") }}
+{{- end -}}
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -62,6 +66,11 @@ spec:
             - --zone=$(ZONE)
             # Without this file, pods that have lost all their volumes wait for the old locks to expire.
             - --first-start-file=/etc/leasehold/first-start
+            {{- if ne $kind "volume" }}
+            - --rejoin=true
+            - --data-dir=/var/lib/leasehold/data
+            - --keep-dir=/var/lib/leasehold
+            {{- end }}
           livenessProbe:
             httpGet: { path: /livez, port: metrics }
             timeoutSeconds: 5
@@ -83,7 +92,14 @@ spec:
           volumeMounts:
             - { name: files, mountPath: /etc/leasehold, readOnly: true }
             - { name: data, mountPath: /var/lib/leasehold }
+            {{- if ne $kind "volume" }}
+            - { name: log, mountPath: /var/lib/leasehold/data }
+            {{- end }}
       {{- include "leasehold.files" "leasehold" | nindent 6 }}
+        {{- if ne $kind "volume" }}
+        - name: log
+          emptyDir: {{ eq $kind "memory" | ternary "{ medium: Memory }" "{}" }}
+        {{- end }}
   volumeClaimTemplates:
     - metadata:
         name: data

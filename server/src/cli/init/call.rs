@@ -48,9 +48,10 @@ struct Enforced {
 }
 
 impl Policy {
-    /// Whether a node is a member, and its peers accept it.
-    pub(super) fn is_connected(&self, id: u64) -> bool {
-        self.nodes.iter().any(|it| it.node == id && it.edition.is_some())
+    /// Returns the present id of a node, if it is a member and its peers accept it.
+    pub(super) fn connected(&self, id: u64) -> Option<u64> {
+        let mut connected = self.nodes.iter().filter(|it| it.edition.is_some()).map(|it| it.node);
+        connected.find(|node| *node == id || node % leasehold_protocol::member::SEATS == id)
     }
 }
 

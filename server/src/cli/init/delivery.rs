@@ -178,7 +178,7 @@ impl Draft {
                 }
             })
         };
-        if let Some(id) = self.cuts_off.filter(|id| self.policy.is_connected(*id))
+        if let Some(id) = self.cuts_off.and_then(|id| self.policy.connected(id))
             && !propose(&["--dry-run"])?.0.contains(&format!("- node {id} is cut off"))
         {
             let revoke = dir.command("cert revoke FILE");

@@ -17,7 +17,7 @@ use super::nodes::{self, CONFIG_DIR, Host};
 use super::{CA, CLIENTS, CONFIG, Place, at, edit};
 use crate::cli::{cert, hex};
 use crate::config::HostPort;
-use crate::identity::{FIRST_START_NAME, FirstStart};
+use crate::identity::FIRST_START_NAME;
 
 /// The directory with the Secrets and the values. Its presence says that the nodes run on Kubernetes.
 pub(super) const KUBERNETES: &str = "kubernetes";
@@ -167,7 +167,7 @@ pub(super) fn follow(dir: &mut Directory) -> Result<(), String> {
         return Ok(());
     }
     let (node, _) = Namespace::read(dir)?;
-    // In a Secret, nothing could use this file up. The chart's installation stands in for it.
+    // In a Secret, nothing could use this file up. `end-quarantine` stands in for it.
     let first_start = node.dir.join(FIRST_START_NAME);
     let mut files = entries(&node.dir);
     files.retain(|file| *file != first_start);
@@ -191,8 +191,10 @@ pub(super) fn follow(dir: &mut Directory) -> Result<(), String> {
     for (name, text) in secrets {
         dir.put(path_of(&name), format!("{HEADER}{text}"), 0o600);
     }
-    let (members, until_s) = (node.peers.len(), FirstStart::read(&first_start).until_s);
-    let values = format!("{HEADER}members: {members}\nfirstStartUntil: {until_s}\n");
+    // Only the chart of 0.5.0 reads this value.
+    let old = fs::read_to_string(own.join("values.yaml")).unwrap_or_default();
+    let released = old.split_inclusive('\n').find(|line| line.starts_with("firstStartUntil:"));
+    let values = format!("{HEADER}members: {}\n{}", node.peers.len(), released.unwrap_or_default());
     dir.put(own.join("values.yaml"), values, 0o644);
     Ok(())
 }

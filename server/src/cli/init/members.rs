@@ -379,7 +379,7 @@ impl Cluster {
         match delivery {
             Delivery::Files => Ok(text + &revoke::enable(&mut self.dir)?),
             // A working member may be needed for the quorum until it has left.
-            Delivery::Now(draft) if !draft.policy.is_connected(id) => {
+            Delivery::Now(draft) if draft.policy.connected(id).is_none() => {
                 Ok(text + &draft.apply(&mut self.dir)?)
             }
             _ => Ok(stays + &revoke::last_step(&self.dir, certificates, "when the node has left")),

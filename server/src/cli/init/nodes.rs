@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use leasehold_input::address;
 
-use super::{CA, Init, NODES, PERMISSIONS, at, set_mode};
+use super::{CA, Init, NODES, PERMISSIONS, Storage, at, set_mode};
 use crate::cli::{cert, quoted};
 use crate::config::{self, HostPort};
 use crate::env::Clock as _;
@@ -106,6 +106,9 @@ pub(super) fn check(hosts: &[Host], init: &Init) -> Result<(), String> {
     if let Some((flag, count)) = lists.iter().find(|(_, count)| ![0, hosts.len()].contains(count)) {
         return Err(format!("{flag} needs one value for each host: {}, not {count}", hosts.len()));
     }
+    if init.storage != Storage::Lasting && hosts.len() == 1 {
+        return Err("--storage: a single node needs a lasting disk; give 3 or 5 hosts".to_owned());
+    }
     cert::check_cluster_name(&init.cluster)?;
     check_hosts(hosts, init.in_place, init.shared)
 }
@@ -190,11 +193,14 @@ pub(super) fn write(
 }
 
 fn configuration(own: &Path, hosts: &[Host], index: usize, init: &Init) -> Result<String, String> {
-    let (files, data) = if init.in_place {
+    let rejoins = init.storage != Storage::Lasting;
+    let (files, data, keep) = if init.in_place {
         let own = fs::canonicalize(own).map_err(at(own))?;
-        (own.clone(), own.join("data"))
+        (own.clone(), own.join("data"), own.join("keep"))
+    } else if rejoins {
+        (CONFIG_DIR.into(), Path::new(DATA_DIR).join("data"), DATA_DIR.into())
     } else {
-        (CONFIG_DIR.into(), DATA_DIR.into())
+        (CONFIG_DIR.into(), DATA_DIR.into(), PathBuf::new())
     };
     let host = &hosts[index];
     let peers = peer_list(&(1..).zip(hosts.iter().map(Host::peer)).collect());
@@ -203,6 +209,14 @@ fn configuration(own: &Path, hosts: &[Host], index: usize, init: &Init) -> Resul
         ("peers", toml::Value::from(peers).to_string()),
         ("data-dir", quoted(&data)?),
     ];
+    if rejoins {
+        // After the loss of all data, nothing is granted for as long as the longest TTL.
+        keys.extend([
+            ("keep-dir", quoted(&keep)?),
+            ("rejoin", "true".into()),
+            ("ttl-max-s", "30".into()),
+        ]);
+    }
     keys.extend(host.listens().map(|(key, address)| (key, format!("\"{address}\""))));
     if !init.shared {
         keys.insert(0, ("node-id", (index + 1).to_string()));

@@ -187,10 +187,10 @@ fn a_clock_behind_the_build_is_refused_unless_a_floor_is_given() {
     let error = fresh(1).answered(&all, || behind).unwrap_err();
     assert_eq!(error.exit(), Exit::Clock);
     assert!(error.to_string().contains("999") && error.to_string().contains("1000"), "{error}");
+    // A floor is raised by what a minute's difference between clocks could amount to.
     for (mint, base) in [
-        (Mint { token_floor: 5, ..behind }, 999 << 10),
-        (Mint { token_floor: 1 << 40, ..behind }, 1 << 40),
-        (Mint { token_floor: 5, ..NOW }, 2000 << 10),
+        (Mint { token_floor: 1 << 40, ..behind }, (1 << 40) + (60_000 << 10)),
+        (Mint { token_floor: 5, wall_ms: 1 << 40, ..NOW }, 1 << 50),
     ] {
         let promise = fresh(1).answered(&all, || mint).unwrap().unwrap();
         assert_eq!(promise.record.token_base, base);

@@ -40,6 +40,20 @@ impl Connection {
 }
 
 impl<E: Env> Peers<E> {
+    /// Returns whether a node has the capability. Has no time limit.
+    pub(crate) async fn is_capable(
+        self: &Rc<Self>,
+        node: NodeId,
+        capability: Capabilities,
+    ) -> Result<bool, PeerError> {
+        let connection = self.connection_to(node, None, Class::Forward).await?;
+        if !connection.capabilities().contains(capability) {
+            // On a new connection, the node's capabilities arrive before this answer.
+            self.queue(&connection, peer::PING, None, |_| {})?.await?;
+        }
+        Ok(connection.capabilities().contains(capability))
+    }
+
     /// Sends a message in an envelope if the node has the capability, and returns the answer. Has no
     /// time limit.
     pub(crate) async fn call_if_capable<T: Body>(
@@ -49,15 +63,10 @@ impl<E: Env> Peers<E> {
         subkind: u16,
         message: &T,
     ) -> Result<Option<Vec<u8>>, PeerError> {
-        let connection = self.connection_to(node, None, Class::Forward).await?;
-        let is_capable = || connection.capabilities().contains(capability);
-        if !is_capable() {
-            // On a new connection, the node's capabilities arrive before this answer.
-            self.queue(&connection, peer::PING, None, |_| {})?.await?;
-        }
-        if !is_capable() {
+        if !self.is_capable(node, capability).await? {
             return Ok(None);
         }
+        let connection = self.connection_to(node, None, Class::Forward).await?;
         let write = |out: &mut Vec<u8>| envelope::wrap(subkind, message, out);
         self.queue(&connection, peer::ENVELOPE, None, write)?.await.map(Some)
     }

@@ -10,7 +10,7 @@ use openraft::AsyncRuntime;
 
 use super::identity::{Class, Identity};
 use super::link::{Connection, Inbox};
-use super::{HandshakeError, Known, Peers};
+use super::{HandshakeError, Peers};
 use crate::env::{Env, Net};
 
 /// Longest time to connect to one IP address, including the handshake.
@@ -45,14 +45,26 @@ impl<E: Env> Peers<E> {
         addr: &str,
         look_up: Duration,
     ) -> Result<(Rc<Connection>, Inbox<E>), NotReached> {
-        let Identity { secret, previous_secret, .. } = self.identity.borrow().clone();
-        let not_reached = match self.dial_with(&secret, node, class, addr, look_up).await {
+        let me = self.identity.borrow().clone();
+        self.dial_as(me, node, class, addr, look_up).await
+    }
+
+    /// The same under any identity. Tries its previous secret too.
+    pub(super) async fn dial_as(
+        &self,
+        me: Identity,
+        node: NodeId,
+        class: Class,
+        addr: &str,
+        look_up: Duration,
+    ) -> Result<(Rc<Connection>, Inbox<E>), NotReached> {
+        let not_reached = match self.dial_with(&me, node, class, addr, look_up).await {
             Ok(made) => return Ok(made),
             Err(not_reached) => not_reached,
         };
-        match previous_secret {
-            Some(previous) if not_reached.errors.iter().any(HandshakeError::is_other_secret) => {
-                self.dial_with(&previous, node, class, addr, look_up).await
+        match me.previous_secret.clone() {
+            Some(secret) if not_reached.errors.iter().any(HandshakeError::is_other_secret) => {
+                self.dial_with(&Identity { secret, ..me }, node, class, addr, look_up).await
             }
             _ => Err(not_reached),
         }
@@ -60,14 +72,14 @@ impl<E: Env> Peers<E> {
 
     async fn dial_with(
         &self,
-        secret: &Rc<[u8]>,
+        me: &Identity,
         node: NodeId,
         class: Class,
         addr: &str,
         look_up: Duration,
     ) -> Result<(Rc<Connection>, Inbox<E>), NotReached> {
         let Some(name) = self.net.name(addr) else {
-            let open = self.open(node, class, addr, secret);
+            let open = self.open(node, class, addr, me);
             return match E::Rt::timeout(CONNECT_TIMEOUT, open).await {
                 Ok(Ok(made)) => Ok(made),
                 Ok(Err(error)) => Err(NotReached::new(error.to_string(), vec![Some(error)])),
@@ -79,7 +91,7 @@ impl<E: Env> Peers<E> {
         };
         let plan = Plan { look_up, connect: CONNECT_TIMEOUT, knows_peer: true };
         let open =
-            |at: SocketAddr| async move { self.open(node, class, &at.to_string(), secret).await };
+            |at: SocketAddr| async move { self.open(node, class, &at.to_string(), me).await };
         name.dial(plan, E::Rt::sleep, open).await.map_err(|unreached| {
             let reason = unreached.to_string();
             NotReached::new(
@@ -98,7 +110,7 @@ impl<E: Env> Peers<E> {
 
     /// Remembers from where a peer has connected, in case its name leads nowhere.
     pub(super) fn seen(&self, node: NodeId, ip: Option<IpAddr>) {
-        let addr = self.book.borrow().get(&node).and_then(Known::address);
+        let addr = self.address(node);
         if let (Some(name), Some(ip)) = (addr.and_then(|addr| self.net.name(&addr)), ip) {
             name.seen_at(ip);
         }

@@ -10,7 +10,7 @@ use leasehold_protocol::peer;
 use openraft::AsyncRuntime;
 
 use super::lane::{LOOK_UP_WAIT, SILENCE_MAX};
-use super::{Class, Known, PeerError, Peers, Rejection};
+use super::{Class, PeerError, Peers, Rejection};
 use crate::env::{Clock, Env, MonoTime, Packets};
 
 /// Longest wait for the connection and the answer.
@@ -45,12 +45,14 @@ impl<E: Env> Peers<E> {
     /// Returns whether a new connection to a node can be made, and carries large packets. An open
     /// connection shows neither a firewall's new rule nor a certificate that is no longer accepted.
     pub async fn can_connect(self: &Rc<Self>, node: NodeId) -> bool {
-        let Some(addr) = self.book.borrow().get(&node).and_then(Known::address) else {
+        let Some(addr) = self.address(node) else {
             return false;
         };
         let made = self.dial(node, Class::Forward, &addr, LOOK_UP_WAIT).await;
         let errors = made.as_ref().err().map_or(&[][..], |failure| &failure.errors);
-        errors.iter().for_each(|error| self.report(node, error));
+        for error in errors {
+            self.report(node, error);
+        }
         self.lane(node, Class::Heartbeat).attempted(errors.iter().find_map(Rejection::of));
         let Ok(made) = made else { return false };
         let answer = self.ask_once(made, peer::PING, &BALLAST, SILENCE_MAX).await;

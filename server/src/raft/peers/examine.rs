@@ -23,6 +23,8 @@ pub(super) const DOCTOR: NodeId = NodeId(0);
 const HEALTH: &str = "health:";
 /// The question about the node's CAs and revocation lists. The answer has a list of `Setting`.
 const TLS: &str = "tls:";
+/// The question of an empty node about its seat. The answer has a `SeatAnswer`.
+pub(super) const SEAT: &str = "seat:";
 /// Length of an answer that fits into a frame of the handshake, in bytes.
 const ANSWER_LEN_MAX: usize = HANDSHAKE_BODY_MAX - 128;
 
@@ -65,12 +67,12 @@ impl Verdict {
 
 impl<E: Env> Peers<E> {
     pub(super) fn answer_doctor(&self, asked: &PeerIdentity) -> Refusal {
-        if let Some(text) = self.answer_question(&asked.client_addr) {
+        if let Some(text) = self.answer_question(asked) {
             return Refusal::new(ErrorCode::MALFORMED, text);
         }
         let node = NodeId(asked.boot);
         let verdict = match self.book.borrow().get(&node).and_then(|known| known.disk) {
-            _ if self.removed.borrow().contains(&node) => Verdict::Removed,
+            _ if self.is_removed(node) => Verdict::Removed,
             Some(disk) if disk == asked.disk => Verdict::Member,
             Some(_) => Verdict::OtherDisk,
             None if self.identity.borrow().cluster == ClusterId::UNKNOWN => Verdict::NoCluster,
@@ -79,9 +81,10 @@ impl<E: Env> Peers<E> {
         Refusal::new(ErrorCode::MALFORMED, verdict.text())
     }
 
-    fn answer_question(&self, question: &str) -> Option<String> {
+    fn answer_question(&self, asked: &PeerIdentity) -> Option<String> {
         let service = self.service.borrow().clone()?;
-        match question {
+        match &*asked.client_addr {
+            SEAT => Some(answer(SEAT, &self.answer_about_seat(asked))),
             HEALTH => {
                 let mut health = HealthReply { nodes: Vec::new(), ..service.health()? };
                 while answer(HEALTH, &health).len() > ANSWER_LEN_MAX {
@@ -103,9 +106,13 @@ fn answer(question: &str, body: &impl Body) -> String {
     question.to_owned() + &BASE64.encode(&codec::encode(body))
 }
 
-/// Returns whether the text of a refusal is the answer to `HEALTH` or `TLS`.
+/// Returns whether the text of a refusal is the answer to a question.
 pub(super) fn is_answer(text: &str) -> bool {
-    text.starts_with(HEALTH) || text.starts_with(TLS)
+    [HEALTH, TLS, SEAT].iter().any(|question| text.starts_with(question))
+}
+
+pub(super) fn read_answer<T: Body>(question: &str, text: &str) -> Option<T> {
+    codec::decode(&BASE64.decode(text.strip_prefix(question)?.as_bytes()).ok()?).ok()
 }
 
 /// Succeeds if `node` answers at `addr`, which is not a name, and has the same secret. Returns its
@@ -147,7 +154,7 @@ async fn inquire<T: Body>(
     question: &str,
 ) -> Option<T> {
     let text = ask(net, secret, peer, (DOCTOR, DiskId::UNKNOWN), question).await.ok()?;
-    codec::decode(&BASE64.decode(text.strip_prefix(question)?.as_bytes()).ok()?).ok()
+    read_answer(question, &text)
 }
 
 /// Returns the text with which the peer refuses the handshake.

@@ -11,7 +11,7 @@ use std::time::Duration;
 use leasehold_protocol::ids::NodeId;
 use openraft::AsyncRuntime;
 
-use super::{Class, Known, PeerInfo, Peers};
+use super::{Class, PeerInfo, Peers};
 use crate::env::{Env, Net as _};
 
 /// Pauses after attempts that show nothing, in milliseconds. A dying process may close its
@@ -54,7 +54,7 @@ impl<E: Env> Peers<E> {
     /// does not lead without a new election.
     async fn is_gone(&self, leader: &PeerInfo) -> bool {
         let node = leader.node();
-        let Some(addr) = self.book.borrow().get(&node).and_then(Known::address) else {
+        let Some(addr) = self.address(node) else {
             return false;
         };
         for pause_ms in PAUSES_MS {

@@ -24,6 +24,7 @@ use leasehold_protocol::codec::{self, Body};
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::frame::{self, Decoder, Header, MAGIC, VERSION_MAX, VERSION_MIN};
 use leasehold_protocol::ids::{ClusterId, DiskId, NodeId, RequestId, ShardId};
+use leasehold_protocol::member::seat_of;
 use leasehold_protocol::peer::{
     self, ADDR_LEN_MAX, HANDSHAKE_BODY_MAX, PeerHello, PeerIdentity, PeerProof, PeerReady,
     PeerRefusal, PeerWelcome,
@@ -227,7 +228,7 @@ pub(super) async fn dial<R: ByteReader, W: ByteWriter>(
     if let Some(PeerRefusal { code, message }) = refusal {
         return Err(HandshakeError::RefusedByPeer { code, message });
     }
-    let verdict = check_expected(dial.to, node)
+    let verdict = check_expected(dial.me.cluster, dial.to, node)
         .and_then(|()| check_identity(dial.me, &welcome.from))
         .and_then(|()| judge(&welcome.from));
     if let Err(refusal) = verdict {
@@ -259,10 +260,14 @@ pub(super) async fn accept<R: ByteReader, W: ByteWriter>(
     if let Err(refusal) = check(secret) {
         return Err(wire.refuse(node, refusal).await);
     }
-    let verdict = check_expected(hello.to, me.node)
+    let expected = check_expected(hello.from.cluster, hello.to, me.node);
+    // A removed node may know only earlier ids of its peers, and must still learn of its removal.
+    let is_in_seat = matches!(&expected, Err(refusal) if refusal.code == ErrorCode::NODE_ID_USED);
+    let verdict = (if is_in_seat { Ok(()) } else { expected.clone() })
         .and_then(|()| if node == DOCTOR { judge(&hello.from) } else { Ok(()) })
         .and_then(|()| check_identity(me, &hello.from))
-        .and_then(|()| judge(&hello.from));
+        .and_then(|()| judge(&hello.from))
+        .and(expected);
     let refusal = verdict.err().map(|Refusal { code, message }| PeerRefusal { code, message });
     let proof = transcript.prove(secret, ACCEPTING, refusal.as_ref());
     wire.send(peer::READY, &PeerReady { proof, refusal: refusal.clone() }).await?;
@@ -291,9 +296,14 @@ fn check_hello(hello: &PeerHello) -> Result<Class, Refusal> {
         .ok_or_else(|| Refusal::new(ErrorCode::MALFORMED, format!("no lane {}", hello.lane)))
 }
 
-fn check_expected(expected: NodeId, actual: NodeId) -> Result<(), Refusal> {
-    if expected == actual {
+/// A caller without a cluster knows only the configured ids, so it may address a seat.
+fn check_expected(callers: ClusterId, expected: NodeId, actual: NodeId) -> Result<(), Refusal> {
+    if expected == actual || callers == ClusterId::UNKNOWN && expected == seat_of(actual) {
         return Ok(());
+    }
+    if seat_of(expected) == seat_of(actual) && actual > expected {
+        let text = format!("node {expected} has lost its data, and is here as node {actual}");
+        return Err(Refusal::new(ErrorCode::NODE_ID_USED, text));
     }
     let text = format!("node {expected} was expected at this address, node {actual} is here");
     Err(Refusal::new(ErrorCode::NO_SUCH_NODE, text))

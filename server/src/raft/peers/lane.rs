@@ -20,7 +20,7 @@ use super::dial::NotReached;
 use super::handshake::{self, Dial, Wire};
 use super::identity::Class;
 use super::link::{self, Connection, Inbox, Outbox};
-use super::{HandshakeError, Known, PeerError, Peers, Rejection};
+use super::{HandshakeError, PeerError, Peers, Rejection};
 use crate::env::channels::Notify;
 use crate::env::{Clock, Env, MonoTime, Net};
 
@@ -155,7 +155,7 @@ impl<E: Env> Peers<E> {
                 return Ok(connection);
             }
             if lane.may_connect(self.clock.now())? {
-                let addr = self.book.borrow().get(&node).and_then(Known::address);
+                let addr = self.address(node);
                 let addr = addr.ok_or(PeerError::UnknownNode)?;
                 lane.state.replace(State::Connecting);
                 lane.connects.set(lane.connects.get() + 1);
@@ -210,14 +210,12 @@ impl<E: Env> Peers<E> {
         node: NodeId,
         class: Class,
         addr: &str,
-        secret: &Rc<[u8]>,
+        me: &super::Identity,
     ) -> Result<(Rc<Connection>, Inbox<E>), HandshakeError> {
         let (mut reader, mut writer) = self.net.connect(addr).await?;
-        let mut me = self.identity.borrow().clone();
-        me.secret = Rc::clone(secret);
         let challenge = Self::challenge();
         let mut wire = Wire::new(&mut reader, &mut writer);
-        let dial = Dial { me: &me, to: node, class, shard: self.shard, challenge };
+        let dial = Dial { me, to: node, class, shard: self.shard, challenge };
         let info = handshake::dial(&mut wire, dial, &|other| self.judge(other)).await?;
         let decoder = std::mem::replace(&mut wire.decoder, frame::Decoder::new(0));
         if me.cluster != self.identity.borrow().cluster {

@@ -19,6 +19,7 @@ mod lane;
 mod link;
 mod rejection;
 mod rolled_back;
+mod seat;
 mod serve;
 
 use std::cell::{Cell, RefCell};
@@ -46,6 +47,7 @@ use identity::{Connected, Copied};
 use lane::Lane;
 pub(crate) use link::{Answer, Connection};
 pub use rejection::Rejection;
+pub use seat::{Seat, SeatAnswer, Seats};
 
 use crate::admin::Setting;
 use crate::env::channels::Notify;
@@ -133,6 +135,16 @@ pub trait PeerService {
         None
     }
 
+    /// See `Membership::next_id`.
+    fn next_id(&self, _node: NodeId, _disk: DiskId) -> Option<NodeId> {
+        None
+    }
+
+    /// See `Membership::has_forgotten`.
+    fn has_forgotten(&self, _node: NodeId) -> bool {
+        false
+    }
+
     /// Returns the settings that this node runs with, for `doctor` and `check-config`.
     fn settings(&self) -> Vec<Setting> {
         Vec::new()
@@ -174,6 +186,8 @@ impl Known {
 
 /// The connections of one core. Shared by its groups.
 pub struct Peers<E: Env> {
+    /// See `Seats`.
+    pub seats: Seats,
     net: E::Net,
     clock: E::Clock,
     identity: RefCell<Identity>,
@@ -210,6 +224,7 @@ impl<E: Env> Peers<E> {
     /// later. `shard` is any shard of this core.
     pub fn new(identity: Identity, net: E::Net, clock: E::Clock, shard: ShardId) -> Rc<Self> {
         Rc::new(Self {
+            seats: Seats::default(),
             net,
             clock,
             identity: RefCell::new(identity),
@@ -303,8 +318,11 @@ impl<E: Env> Peers<E> {
         self.members.replace(membership.nodes().map(|(node, _)| NodeId(*node)).collect());
         let mut book = self.book.borrow_mut();
         for (node, member) in membership.nodes() {
+            let of_seat =
+                book.get(&self.configured_id(NodeId(*node))).and_then(|it| it.peer_addr.clone());
             let known = book.entry(NodeId(*node)).or_default();
             known.disk = Some(member.disk);
+            known.peer_addr = known.peer_addr.take().or(of_seat);
             if !member.peer_addr.is_empty() && known.peer_addr.is_none() {
                 self.prefetch(&member.peer_addr);
                 known.peer_addr = Some(member.peer_addr.to_string());
@@ -389,7 +407,7 @@ impl<E: Env> Peers<E> {
         let (lanes, removed) = (self.lanes.borrow(), self.removed.borrow());
         let mut links = BTreeMap::new();
         for ((node, _), lane) in lanes.iter().filter(|((node, _), _)| !removed.contains(node)) {
-            *links.entry(*node).or_default() += usize::from(lane.is_live());
+            *links.entry(self.configured_id(*node)).or_default() += usize::from(lane.is_live());
         }
         links
     }
@@ -410,12 +428,17 @@ impl<E: Env> Peers<E> {
         self.connected.borrow().close_all();
     }
 
+    fn is_removed(&self, node: NodeId) -> bool {
+        self.removed.borrow().contains(&node)
+            || self.service().is_ok_and(|it| it.has_forgotten(node))
+    }
+
     /// Decides whether to accept a node that has proved the secret.
     fn judge(&self, other: &PeerIdentity) -> Result<(), Refusal> {
         if other.node == examine::DOCTOR {
             return Err(self.answer_doctor(other));
         }
-        if self.removed.borrow().contains(&other.node) {
+        if self.is_removed(other.node) {
             let text = format!("node {} was removed from the cluster", other.node);
             return Err(Refusal::new(ErrorCode::NODE_REMOVED, text));
         }
@@ -471,6 +494,8 @@ impl<E: Env> Peers<E> {
         };
         if matches!(error, HandshakeError::RefusedByPeer { code, .. }
             if *code == ErrorCode::NODE_REMOVED)
+            // An empty node may still found a later cluster under this id.
+            && self.identity.borrow().cluster != ClusterId::UNKNOWN
         {
             self.outside.notify_all();
         }

@@ -11,6 +11,8 @@ use crate::env::Env;
 pub enum Rejection {
     /// The cluster knows the peer by another data directory.
     ForeignDisk,
+    /// The peer has lost its data, and has taken a new id.
+    Rejoins,
     /// The peer's certificate is revoked.
     Revoked,
     /// The two nodes have no secret in common.
@@ -24,6 +26,9 @@ impl Rejection {
         match error {
             HandshakeError::Refused { code: ErrorCode::FOREIGN_DISK, .. } => {
                 Some(Self::ForeignDisk)
+            }
+            HandshakeError::RefusedByPeer { code: ErrorCode::NODE_ID_USED, .. } => {
+                Some(Self::Rejoins)
             }
             HandshakeError::Insecure(why) if why.contains("listed in tls-crl") => {
                 Some(Self::Revoked)

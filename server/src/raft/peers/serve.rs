@@ -329,7 +329,7 @@ impl<E: Env> Peers<E> {
         }
     }
 
-    fn service(&self) -> Result<Rc<dyn PeerService>, ErrorCode> {
+    pub(super) fn service(&self) -> Result<Rc<dyn PeerService>, ErrorCode> {
         self.service.borrow().clone().ok_or(ErrorCode::NOT_READY)
     }
 }

@@ -88,7 +88,7 @@ fn start_node(running: &Running, node: u64, runs: bool, promised: Option<BirthRe
     let answer = Answer(BirthAnswer { member: founder(node), plan, promised });
     let beginning = leasehold_protocol::ids::Token(100).into();
     let (shard, router) = start_shard(running, beginning, Some(Rc::new(answer)));
-    let membership = router.add_membership(shard.clone(), Rc::new(record()));
+    let membership = router.add_membership(shard.clone(), Rc::new(record()), 100);
     if runs {
         drop(SimRt::spawn(membership.clone().run()));
     }

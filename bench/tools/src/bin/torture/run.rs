@@ -54,6 +54,10 @@ enum Step {
     /// Makes a node sick, usually the leader.
     Sicken(Sickness),
     Replace,
+    /// Empties the data directory of the leader, or of another node.
+    Wipe {
+        leader: bool,
+    },
     BackUp,
     MoveLeader,
 }
@@ -90,7 +94,10 @@ impl Torment {
     fn start(nodes: u64, seed: u64, sicknesses: &[Sickness]) -> io::Result<Self> {
         let place = Place::Routed { clients: 3, layout: Layout::Zones };
         let loop_disks = sicknesses.iter().any(|sickness| sickness.needs_loop_disk());
-        let cluster = Cluster::start(Spec { nodes, place, loop_disks, ..Spec::default() })?;
+        let first_start = tempfile::NamedTempFile::new()?;
+        std::fs::write(&first_start, u64::MAX.to_string())?;
+        let spec = Spec { nodes, place, loop_disks, ..Spec::default() }.flag("rejoin", true);
+        let cluster = Cluster::start(spec.flag("first-start-file", first_start.path().display()))?;
         let (recorder, endpoints) = (Recorder::new(), cluster.endpoints());
         let plan = Plan {
             clients: CLIENTS,
@@ -140,11 +147,16 @@ impl Torment {
             self.slow = !self.slow;
             self.rest(RECOVERY);
             for step in self.steps() {
-                let rest = if matches!(step, Step::Replace) { RECOVERY } else { SETTLING };
+                let rest = if matches!(step, Step::Replace | Step::Wipe { .. }) {
+                    RECOVERY
+                } else {
+                    SETTLING
+                };
                 match step {
                     Step::Harm { harm, leader } => self.harm(harm, leader)?,
                     Step::Sicken(sickness) => self.sicken(sickness)?,
                     Step::Replace => self.replace()?,
+                    Step::Wipe { leader } => self.wipe(leader)?,
                     Step::BackUp => {
                         self.note(FaultKind::BackedUp, 0, "a backup is made");
                         operator::back_up(&self.cluster)?;
@@ -180,6 +192,7 @@ impl Torment {
         let sicknesses = self.sicknesses.iter().copied().map(Step::Sicken);
         let mut steps: Vec<Step> = harms
             .chain(sicknesses)
+            .chain([true, false].map(|leader| Step::Wipe { leader }))
             .chain([Step::Replace, Step::BackUp, Step::MoveLeader])
             .collect();
         steps.shuffle(&mut self.rng);
@@ -275,6 +288,18 @@ impl Torment {
         Ok(())
     }
 
+    fn wipe(&mut self, leader: bool) -> io::Result<()> {
+        let leads = self.cluster.wait_leader(0, PATIENCE)?;
+        let ids: Vec<u64> = self.cluster.ids().filter(|id| (*id == leads) == leader).collect();
+        let id = ids[self.rng.random_range(0..ids.len())];
+        self.note(FaultKind::Replaced, id, &format!("node {id} comes back empty"));
+        self.recorder.push(Record::Reach(Reach { at_ns: now_ns(), ..Reach::default() }));
+        self.cluster.wipe(id)?;
+        self.cluster.wait_ready(PATIENCE)?;
+        self.reach(&[]);
+        Ok(())
+    }
+
     /// Waits until all nodes are ready and both kinds of clients are granted locks.
     fn serves(&mut self) -> io::Result<()> {
         self.cluster.wait_ready(PATIENCE)?;
@@ -359,7 +384,7 @@ fn needs(nodes: u64, sicknesses: u64) -> Needs {
             (FaultKind::PeersCut, 2),
             (FaultKind::ClientsCut, 2),
             (FaultKind::OneWayCut, 2),
-            (FaultKind::Replaced, 1),
+            (FaultKind::Replaced, 3),
             (FaultKind::BackedUp, 1),
             (FaultKind::LeaderMoved, 1),
             (FaultKind::Sickened, sicknesses),

@@ -59,6 +59,7 @@ impl Table {
                 self.fence = *version;
                 Ok((*version, 0))
             }
+            MemberCommand::Forget => unreachable!("the model's ids share no seat"),
         }
     }
 

@@ -1,0 +1,122 @@
+//! Replaces a voter by the node that has come back empty in its seat
+//! (docs/contributing/decisions/027-an-empty-node-replaces-itself.md).
+//!
+//! The replacement is an operator's `member replace`, under a new id. So Raft never sees a node forget
+//! anything.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use leasehold_protocol::birth::KIND_QUERY;
+use leasehold_protocol::ids::{DiskId, NodeId};
+use leasehold_protocol::member::{
+    MemberChange, MemberCommand, NewMember, SEATS, Standing, seat_of,
+};
+use leasehold_protocol::peer::envelope::Capabilities;
+use openraft::AsyncRuntime;
+
+use super::Membership;
+use super::change::{ASK_TIMEOUT, Refusal};
+use crate::env::{Env, within};
+use crate::raft::Leadership;
+
+/// Time in which the voter of a seat must answer to keep it. The claimant must also be at its address.
+const VOTER_TIMEOUT: Duration = Duration::from_millis(300);
+
+impl<E: Env> Membership<E> {
+    /// Returns the id under which the node with this empty data directory can replace the voter of its
+    /// seat; `None` if there is no such voter, or if the node is a member as it is.
+    pub fn next_id(&self, node: NodeId, disk: DiskId) -> Option<NodeId> {
+        let nodes = self.in_seat(node);
+        let is_member =
+            nodes.iter().any(|it| (it.0, it.1) == (node, disk) && it.2 != Standing::Removed);
+        self.voter_in_seat(node).filter(|_| !is_member)?;
+        Some(NodeId(nodes.last()?.0.0.checked_add(SEATS)?))
+    }
+
+    /// Returns whether the table has forgotten this id, and so must count it as removed.
+    pub fn has_forgotten(&self, node: NodeId) -> bool {
+        let nodes = self.in_seat(node);
+        nodes.iter().all(|it| it.0 != node) && nodes.iter().any(|it| it.0 > node)
+    }
+
+    /// Returns the known nodes of a seat, ascending; none without the key `rejoin`.
+    fn in_seat(&self, node: NodeId) -> Vec<(NodeId, DiskId, Standing)> {
+        let state = self.shard.state().borrow();
+        let mut nodes: Vec<_> =
+            state.members().nodes().map(|it| (it.entry.node, it.entry.disk, it.standing)).collect();
+        if nodes.is_empty() {
+            nodes.extend(self.record.members.iter().map(|it| (it.node, it.disk, Standing::Voter)));
+        }
+        nodes.retain(|it| self.peers.seats.are_used.get() && seat_of(it.0) == seat_of(node));
+        nodes
+    }
+
+    fn voter_in_seat(&self, node: NodeId) -> Option<NodeId> {
+        self.in_seat(node).iter().find(|it| it.2 == Standing::Voter).map(|it| it.0)
+    }
+
+    /// At the leader, handles the request of a node that the table does not know. It repeats its request.
+    pub(super) fn claim(self: &Rc<Self>, new: NodeId, disk: DiskId) {
+        let Some(leadership) = self.shard.leading() else { return };
+        let old = self.voter_in_seat(new).filter(|_| self.next_id(new, disk) == Some(new));
+        let Some(old) = old.filter(|_| self.claims.borrow_mut().insert(new)) else { return };
+        let membership = Rc::clone(self);
+        let _detached = E::Rt::spawn(async move {
+            let begun = within::<E, _>(5 * ASK_TIMEOUT, membership.replace(leadership, old, new));
+            if let Some(Err(Refusal(_, why))) = begun.await
+                && membership.last_refusal.replace(why.clone()) != why
+            {
+                tracing::warn!("node {new} cannot replace node {old} yet: {why}");
+            }
+            membership.claims.borrow_mut().remove(&new);
+            membership.begun.notify_one();
+        });
+    }
+
+    async fn replace(
+        self: &Rc<Self>,
+        leadership: Leadership,
+        old: NodeId,
+        new: NodeId,
+    ) -> Result<(), Refusal> {
+        // Without these two checks, a copy of a healthy node's configuration would evict that node.
+        if self.shard.group().answers(old, VOTER_TIMEOUT).await {
+            return Err(Refusal::in_use(format!("node {old} still answers")));
+        }
+        let peer_addr = self.peers.address(old).unwrap_or_default();
+        if self.peers.ask_at(new, &peer_addr, KIND_QUERY, &[], ASK_TIMEOUT).await.is_err() {
+            return Err(Refusal::in_use(format!("it does not answer at {peer_addr}")));
+        }
+        let operation = self.shard.state().borrow().members().operation();
+        // An earlier claimant has lost its data again. Any other change is awaited.
+        let is_outdated =
+            |add: NodeId, remove| remove == old && seat_of(add) == seat_of(new) && add < new;
+        if let Some(outdated) = operation.filter(|it| is_outdated(it.add, it.remove)) {
+            let abort = MemberChange::Abort { operation: outdated.operation };
+            return self.begin(leadership, abort).await.map(drop);
+        }
+        let member = NewMember { node: new, peer_addr, client_addr: String::new() };
+        self.begin(leadership, MemberChange::Replace { old, new: member }).await?;
+        tracing::warn!("node {old} has lost its data, and is being replaced by node {new}");
+        Ok(())
+    }
+
+    /// Shortens a long table, because each rejoin adds to it and a full one admits nobody.
+    pub(super) async fn forget_if_long(&self, leadership: Leadership) {
+        let is_long = {
+            let state = self.shard.state().borrow();
+            state.members().nodes().count() > self.table_len_usual && state.members().can_forget()
+        };
+        if !is_long || !self.peers.seats.are_used.get() {
+            return;
+        }
+        let can =
+            |node| within::<E, _>(ASK_TIMEOUT, self.peers.is_capable(node, Capabilities::FORGET));
+        if join_all(self.others().into_iter().map(can)).await.iter().all(|it| *it == Some(Ok(true)))
+        {
+            self.propose(leadership, MemberCommand::Forget).await;
+        }
+    }
+}
