@@ -23,8 +23,8 @@ pub enum NodeError {
     /// The cluster could not be born, or is not the one that is configured.
     #[error(transparent)]
     Birth(#[from] BirthError),
-    /// The node must start again under this id. It has no cluster yet, and nothing is wrong.
-    #[error("the data directory is empty, so this node starts again as node {0}")]
+    /// The node must start again under this id. It has no log yet, and nothing is wrong.
+    #[error("this node has no data of its cluster, and starts again as node {0}")]
     NewId(NodeId),
     /// An address cannot be bound.
     #[error("{key} {address}: {source}{}", hint(source))]

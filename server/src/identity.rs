@@ -24,7 +24,7 @@ pub use self::first_start::{FIRST_START_NAME, FirstStart};
 pub(crate) use self::kept::KEPT;
 pub use self::kept::Kept;
 pub use self::notice::Notice;
-pub use self::policy::{load_policy, store_policy};
+pub use self::policy::{delete_policy, load_policy, store_policy};
 pub use self::restore::{Exhausted, POLICY_WAIT_MS, RestorePlan, quarantine_ms, token_base};
 
 /// The date of this build, in Unix milliseconds: no cluster is born under an earlier clock.

@@ -88,10 +88,14 @@ fn start(config: &Config, shutdown: Shutdown) -> Result<Exit, NodeError> {
         .map_err(NodeError::internal)?;
     config.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
     let metrics = Metrics::new(config.process.cores, config.cluster.shards);
+    let switch = shutdown.clone();
     match node::run(config, shutdown, metrics) {
         Err(why @ NodeError::NewId(_)) => {
             tracing::warn!("{why}");
             leasehold_log::flush();
+            if switch.is_requested() {
+                return Ok(Exit::Ok);
+            }
             Err(NodeError::internal(format_args!("cannot start again: {}", start_again())))
         }
         ended => ended.map(|()| Exit::Ok),

@@ -40,14 +40,19 @@ impl Report {
         checks
     }
 
-    /// Asserts that a finding of this check and level has all these words, in its text or its remedy.
-    #[track_caller]
-    pub fn has(&self, check: &str, level: &str, words: &[&str]) {
+    /// Returns whether a finding of this check and level has all these words, in its text or its remedy.
+    pub fn finds(&self, check: &str, level: &str, words: &[&str]) -> bool {
         let fits = |finding: &Value| {
             let text = format!("{} {}", finding["what"], finding["remedy"]);
             let is_it = finding["check"] == check && finding["level"] == level;
             is_it && words.iter().all(|word| text.contains(word))
         };
-        assert!(self.findings.iter().any(fits), "no {level} of {check} with {words:?}: {self:#?}");
+        self.findings.iter().any(fits)
+    }
+
+    /// Asserts what `finds` returns.
+    #[track_caller]
+    pub fn has(&self, check: &str, level: &str, words: &[&str]) {
+        assert!(self.finds(check, level, words), "no {level} of {check} with {words:?}: {self:#?}");
     }
 }

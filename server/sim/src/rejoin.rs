@@ -42,6 +42,8 @@ enum Loss {
     UnderAnotherDriver,
     /// Of a node, while an operator's change waits for a dead newcomer.
     DuringChange,
+    /// Of a node that then dies while it joins, and of a second one, which must not wait for ever.
+    BesideAbandoned,
     /// None: a copy of a healthy node's configuration starts elsewhere.
     Twin,
 }
@@ -65,7 +67,7 @@ pub(crate) fn round(seed: u64, params: &Params) -> Result<Vec<Seen>, Rc<Cluster>
 
 impl Round {
     async fn lose_minorities(&self) {
-        use Loss::{DuringChange, Minority, Twice, Twin, UnderAnotherDriver};
+        use Loss::{BesideAbandoned, DuringChange, Minority, Twice, Twin, UnderAnotherDriver};
         let first = self.cluster.machine(self.any_node());
         let old_disk = self.cluster.set_up_in_seat(first.node);
         old_disk.lose(true);
@@ -75,7 +77,15 @@ impl Round {
         self.wipe(first.node);
         for _ in 0..8 {
             self.until_whole().await;
-            let losses = [Minority, Minority, Twice, Twice, UnderAnotherDriver, DuringChange, Twin];
+            let losses = [
+                Minority,
+                Minority,
+                Twice,
+                BesideAbandoned,
+                UnderAnotherDriver,
+                DuringChange,
+                Twin,
+            ];
             self.lose(losses[self.asker.rng.below(losses.len() as u64) as usize]).await;
         }
         self.until_whole().await;
@@ -128,7 +138,17 @@ impl Round {
             Loss::DuringChange if self.cluster.params.nodes == 3 => {
                 self.lose_during_change(node).await;
             }
-            Loss::DuringChange | Loss::Twin => {
+            Loss::BesideAbandoned if self.cluster.params.nodes == 5 => {
+                let (dead, second) = (self.cluster.machine(node), any_but(&self.cluster, node));
+                joins().await;
+                dead.lose(true);
+                self.wipe(node);
+                self.wipe(second);
+                SimRt::sleep(LOOK_EVERY).await;
+                self.until_ready(second).await;
+                dead.lose(false);
+            }
+            Loss::BesideAbandoned | Loss::DuringChange | Loss::Twin => {
                 self.stays_outside(&self.cluster.set_up_in_seat(node), "a twin").await;
             }
         }

@@ -24,7 +24,7 @@ use crate::params::Params;
 
 pub(crate) const SECRET: Secret = Secret([5; 16]);
 /// Longer than any round.
-pub(crate) const FOR_GOOD: Duration = Duration::from_mins(4);
+pub(crate) const FOR_GOOD: Duration = Duration::from_mins(8);
 pub(crate) const LOOK_EVERY: Duration = Duration::from_millis(10);
 /// Time after which a change of the members counts as refused.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);

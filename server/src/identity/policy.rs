@@ -18,3 +18,12 @@ pub fn load_policy(data_dir: &Path) -> Result<Option<Vec<u8>>, FileError> {
 pub fn store_policy(data_dir: &Path, policy: &[u8]) -> Result<(), FileError> {
     file::replace(data_dir, POLICY, &file::encode(FileKind::Policy, policy))
 }
+
+/// Deletes the copy durably, if there is one.
+pub fn delete_policy(dir: &Path) -> Result<(), FileError> {
+    let path = dir.join(POLICY);
+    if file::exists(&path)? {
+        std::fs::remove_file(&path).map_err(FileError::io(&path))?;
+    }
+    file::sync_dir(dir)
+}

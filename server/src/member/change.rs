@@ -32,13 +32,7 @@ use crate::shard::Origin;
 pub(super) const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A refusal with its explanation.
-pub(super) struct Refusal(pub(super) ErrorCode, pub(super) String);
-
-impl Refusal {
-    pub(super) const fn in_use(text: String) -> Self {
-        Self(ErrorCode::NODE_ID_USED, text)
-    }
-}
+struct Refusal(ErrorCode, String);
 
 impl From<ErrorCode> for Refusal {
     fn from(code: ErrorCode) -> Self {
@@ -64,7 +58,7 @@ impl<E: Env> Membership<E> {
         });
     }
 
-    pub(super) async fn begin(
+    async fn begin(
         self: &Rc<Self>,
         leadership: Leadership,
         change: MemberChange,
@@ -135,7 +129,7 @@ impl<E: Env> Membership<E> {
             }
             (None, _) => {
                 let text = format!("node id {node} is or was a member's: it is never used again");
-                Err(Refusal::in_use(text))
+                Err(Refusal(ErrorCode::NODE_ID_USED, text))
             }
         }
     }

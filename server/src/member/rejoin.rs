@@ -11,18 +11,25 @@ use futures_util::future::join_all;
 use leasehold_protocol::birth::KIND_QUERY;
 use leasehold_protocol::ids::{DiskId, NodeId};
 use leasehold_protocol::member::{
-    MemberChange, MemberCommand, NewMember, SEATS, Standing, seat_of,
+    MemberChange, MemberChangeRequest, MemberCommand, MemberOperation, NewMember, SEATS, Standing,
+    seat_of,
 };
 use leasehold_protocol::peer::envelope::Capabilities;
+use leasehold_protocol::reply::Reply;
 use openraft::AsyncRuntime;
 
 use super::Membership;
-use super::change::{ASK_TIMEOUT, Refusal};
+use super::change::ASK_TIMEOUT;
 use crate::env::{Env, within};
 use crate::raft::Leadership;
+use crate::reply::OneReply;
+use crate::shard::Origin;
 
 /// Time in which the voter of a seat must answer to keep it. The claimant must also be at its address.
 const VOTER_TIMEOUT: Duration = Duration::from_millis(300);
+/// Time for which a node that rejoins may be silent while another one waits for its turn. It allows for a
+/// restart, because an aborted node must be emptied again.
+const ABANDONED_AFTER: Duration = Duration::from_secs(15);
 
 impl<E: Env> Membership<E> {
     /// Returns the id under which the node with this empty data directory can replace the voter of its
@@ -57,50 +64,71 @@ impl<E: Env> Membership<E> {
         self.in_seat(node).iter().find(|it| it.2 == Standing::Voter).map(|it| it.0)
     }
 
-    /// At the leader, handles the request of a node that the table does not know. It repeats its request.
+    /// Handles the request of a node that the table does not know. It repeats its request. Any member
+    /// does this, because the node's `peers` need not name the leader.
     pub(super) fn claim(self: &Rc<Self>, new: NodeId, disk: DiskId) {
-        let Some(leadership) = self.shard.leading() else { return };
         let old = self.voter_in_seat(new).filter(|_| self.next_id(new, disk) == Some(new));
         let Some(old) = old.filter(|_| self.claims.borrow_mut().insert(new)) else { return };
         let membership = Rc::clone(self);
         let _detached = E::Rt::spawn(async move {
-            let begun = within::<E, _>(5 * ASK_TIMEOUT, membership.replace(leadership, old, new));
-            if let Some(Err(Refusal(_, why))) = begun.await
+            if let Err(why) = membership.replace(old, new).await
                 && membership.last_refusal.replace(why.clone()) != why
             {
-                tracing::warn!("node {new} cannot replace node {old} yet: {why}");
+                tracing::info!("node {new} cannot replace node {old} yet: {why}");
             }
             membership.claims.borrow_mut().remove(&new);
-            membership.begun.notify_one();
         });
     }
 
-    async fn replace(
-        self: &Rc<Self>,
-        leadership: Leadership,
-        old: NodeId,
-        new: NodeId,
-    ) -> Result<(), Refusal> {
+    async fn replace(self: &Rc<Self>, old: NodeId, new: NodeId) -> Result<(), String> {
         // Without these two checks, a copy of a healthy node's configuration would evict that node.
         if self.shard.group().answers(old, VOTER_TIMEOUT).await {
-            return Err(Refusal::in_use(format!("node {old} still answers")));
+            return Err(format!("node {old} still answers"));
         }
         let peer_addr = self.peers.address(old).unwrap_or_default();
         if self.peers.ask_at(new, &peer_addr, KIND_QUERY, &[], ASK_TIMEOUT).await.is_err() {
-            return Err(Refusal::in_use(format!("it does not answer at {peer_addr}")));
+            return Err(format!("it does not answer at {peer_addr}"));
         }
-        let operation = self.shard.state().borrow().members().operation();
-        // An earlier claimant has lost its data again. Any other change is awaited.
-        let is_outdated =
-            |add: NodeId, remove| remove == old && seat_of(add) == seat_of(new) && add < new;
-        if let Some(outdated) = operation.filter(|it| is_outdated(it.add, it.remove)) {
-            let abort = MemberChange::Abort { operation: outdated.operation };
-            return self.begin(leadership, abort).await.map(drop);
+        // An operator's change is awaited, and so is a rejoin that can still succeed.
+        let is_rejoin =
+            |it: &MemberOperation| it.add > it.remove && seat_of(it.add) == seat_of(it.remove);
+        if let Some(other) = self.operation().filter(|it| is_rejoin(it) && it.add != new)
+            && (other.remove == old && other.add < new || self.is_abandoned(other).await)
+        {
+            return self.request(MemberChange::Abort { operation: other.operation }).await;
         }
-        let member = NewMember { node: new, peer_addr, client_addr: String::new() };
-        self.begin(leadership, MemberChange::Replace { old, new: member }).await?;
-        tracing::warn!("node {old} has lost its data, and is being replaced by node {new}");
-        Ok(())
+        let new = NewMember { node: new, peer_addr, client_addr: String::new() };
+        self.request(MemberChange::Replace { old, new }).await
+    }
+
+    fn operation(&self) -> Option<MemberOperation> {
+        self.shard.state().borrow().members().operation()
+    }
+
+    /// Returns whether the node that an operation adds stays silent, while that operation goes on.
+    async fn is_abandoned(&self, operation: MemberOperation) -> bool {
+        let shows_life = async {
+            while self.operation() == Some(operation)
+                && !self.shard.group().answers(operation.add, VOTER_TIMEOUT).await
+            {
+                E::Rt::sleep(VOTER_TIMEOUT).await;
+            }
+        };
+        within::<E, _>(ABANDONED_AFTER, shows_life).await.is_none()
+    }
+
+    async fn request(self: &Rc<Self>, change: MemberChange) -> Result<(), String> {
+        let (to, answer) = OneReply::pair();
+        let timeout = 3 * ASK_TIMEOUT;
+        self.change(
+            MemberChangeRequest { change, timeout_ms: timeout.as_millis() as u32 },
+            to,
+            Origin::Client,
+        );
+        match within::<E, _>(timeout, answer).await {
+            Some(Ok(Reply::Error(error))) => Err(error.message),
+            _ => Ok(()),
+        }
     }
 
     /// Shortens a long table, because each rejoin adds to it and a full one admits nobody.

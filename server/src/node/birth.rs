@@ -81,6 +81,14 @@ impl<H: Host> Founding<H> {
             Select2::First(Select2::First(record) | Select2::Second(record)) => record?,
             Select2::Second(node) => return Err(NodeError::NewId(node)),
         };
+        // The editions of another cluster would outrank those of this one, and undo its revocations.
+        let has_joined = self.dir.borrow().promise().is_some_and(|promise| promise.joined);
+        if has_joined
+            && earlier.as_ref().is_some_and(|earlier| earlier.cluster != record.cluster)
+            && setup.enforcer.delete_copies().map_err(BirthError::from)?
+        {
+            return Err(NodeError::NewId(setup.me.node));
+        }
         let of_peers =
             setup.peers.keys().filter_map(|node| transport.survey.as_ref()?.kept_by(*node));
         let kept =

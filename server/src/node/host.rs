@@ -77,7 +77,7 @@ pub trait Host: Sized + 'static {
 
 /// The part of a data directory that says to which cluster the node belongs.
 pub trait Directory: BirthStore + 'static {
-    /// Returns the promise that was stored when the process started.
+    /// Returns the stored promise.
     fn promise(&self) -> Option<Promise>;
     /// Returns what the cluster takes over from an older one.
     fn restore(&self) -> Option<RestorePlan>;

@@ -81,10 +81,9 @@ pub fn run(config: &Config, shutdown: Shutdown, metrics: Arc<Metrics>) -> Result
     let Setup { me, boot, .. } = &wiring.setup;
     tracing::info!(node = me.node.0, boot, disk = %me.disk, clients = %client_addr, "started");
     notify::start(Arc::clone(&metrics), is_member);
-    let switch = shutdown.clone();
     let stopper = std::thread::spawn(move || stop_on_request(&shutdown, &metrics, &first));
     for ended in executors.join() {
-        if let Some(node) = ended.map_err(NodeError::internal)?.filter(|_| !switch.is_requested()) {
+        if let Some(node) = ended.map_err(NodeError::internal)? {
             DataDir::change_id(config, node)?;
             return Err(NodeError::NewId(node));
         }

@@ -48,6 +48,7 @@ pub(super) fn fixed(config: &Config, secret: &[u8], previous: Option<&[u8]>) -> 
         plain("election-max-ms", &cluster.election_max_ms),
         plain("auto-transfer", &cluster.auto_transfer),
         plain("rejoin", &cluster.rejoin),
+        hidden("keep-dir", config.process.keep_dir.as_ref().map(|_| 1)),
         plain("ttl-max-s", &cluster.ttl_max_s),
         hidden("backup-to", cluster.backup_to.as_ref().map(|place| digest(place.to_string()))),
         plain("backup-every-s", &cluster.backup_every_s),

@@ -2,13 +2,14 @@
 //! long, and can run on any thread.
 
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use leasehold_protocol::access::{CredentialsInUse, NodeAccess};
 
 use super::document::Policy;
 use crate::access::{self, Access};
-use crate::identity::{load_policy, store_policy};
+use crate::identity::{FileError, delete_policy, load_policy, store_policy};
 use crate::reload::Reload;
 use crate::tls::Tls;
 
@@ -19,6 +20,8 @@ pub struct Enforcer {
     tls: Option<Tls>,
     /// The directories that get a copy of each edition.
     dirs: Vec<PathBuf>,
+    /// The edition of those copies.
+    copied: Arc<AtomicU64>,
     policy: Arc<Mutex<Arc<Policy>>>,
     on_change: Reload,
 }
@@ -30,6 +33,7 @@ impl Enforcer {
             access,
             tls: None,
             dirs: Vec::new(),
+            copied: Arc::default(),
             policy: Arc::default(),
             on_change: Reload::default(),
         }
@@ -61,18 +65,36 @@ impl Enforcer {
     #[must_use]
     pub fn copying_to(self, dirs: &[&Path]) -> Self {
         let enforcer = Self { dirs: dirs.iter().copied().map(Path::to_owned).collect(), ..self };
-        if enforcer.policy().edition > 0 {
-            enforcer.store(&enforcer.policy().encode());
+        if enforcer.lacks_copies() {
+            enforcer.store_copies();
         }
         enforcer
     }
 
-    fn store(&self, bytes: &[u8]) {
-        let lacks = |dir: &&PathBuf| !load_policy(dir).is_ok_and(|it| it.as_deref() == Some(bytes));
-        for error in self.dirs.iter().filter(lacks).filter_map(|dir| store_policy(dir, bytes).err())
-        {
-            tracing::error!("the access policy is enforced, but its copy was not stored: {error}");
+    pub(super) fn lacks_copies(&self) -> bool {
+        !self.dirs.is_empty() && self.copied.load(Ordering::Relaxed) < self.policy().edition
+    }
+
+    /// Stores the enforced edition. Returns whether that has worked.
+    pub(super) fn store_copies(&self) -> bool {
+        let policy = self.policy();
+        let bytes = policy.encode();
+        let lacks = |dir: &&PathBuf| !load_policy(dir).is_ok_and(|it| it.as_ref() == Some(&bytes));
+        let stored = self.dirs.iter().filter(lacks).try_for_each(|dir| store_policy(dir, &bytes));
+        match &stored {
+            Ok(()) => self.copied.store(policy.edition, Ordering::Relaxed),
+            Err(error) => tracing::error!(
+                "the access policy is enforced, but its copy was not stored: {error}"
+            ),
         }
+        stored.is_ok()
+    }
+
+    /// Deletes the copies of another cluster's policy. Returns whether the node must start again to be
+    /// rid of it.
+    pub fn delete_copies(&self) -> Result<bool, FileError> {
+        self.dirs.iter().try_for_each(|dir| delete_policy(dir))?;
+        Ok(self.policy().edition > 0)
     }
 
     /// Runs `action` whenever a new edition is enforced, on a thread that may block.
@@ -80,7 +102,7 @@ impl Enforcer {
         self.on_change.add(action);
     }
 
-    /// Enforces a policy of the log, and stores it. If it cannot be enforced, the fences of the shards
+    /// Enforces a policy of the log. If it cannot be enforced, the fences of the shards
     /// keep this node's clients out.
     pub(super) fn adopt(&self, bytes: &[u8]) {
         if let Err(why) = self.enforce(bytes) {
@@ -92,8 +114,6 @@ impl Enforcer {
         let policy = Policy::decode(bytes)?;
         let permissions = access::parse(&policy.permissions).map_err(|all| all.join("; "))?;
         let (edition, revoked) = (policy.edition, policy.revoked_certificates());
-        // An edition that this node reports must outlive the loss of all logs.
-        self.store(bytes);
         // First, because the new edition tells connections that their certificates were reviewed.
         if let Some(tls) = &self.tls {
             tls.enforce(&policy.revoked);
@@ -130,8 +150,11 @@ impl Enforcer {
     }
 
     pub(super) fn describe(&self, with_credentials: bool) -> NodeAccess {
+        // An edition that this node reports must outlive the loss of all logs.
+        let copied =
+            if self.lacks_copies() { self.copied.load(Ordering::Relaxed) } else { u64::MAX };
         NodeAccess {
-            edition: self.access.edition(),
+            edition: self.access.edition().min(copied),
             is_restricted: self.access.is_restricted(),
             chain: self.tls.as_ref().map(Tls::chain).unwrap_or_default(),
             credentials: if with_credentials {

@@ -31,7 +31,7 @@ use self::change::Uploads;
 pub use self::enforcer::Enforcer;
 use crate::admin::{CoreHandle, Gauge};
 use crate::env::Env;
-use crate::env::channels::Semaphore;
+use crate::env::channels::{Notify, Semaphore};
 use crate::raft::Peers;
 use crate::reply::ReplyTo;
 use crate::shard::{Origin, Shard};
@@ -42,6 +42,9 @@ pub const FILE_DATE: &str = "= date of the leader's permissions file, in Unix mi
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 /// Number of such checks between two reviews of the credentials in use, which visit every credential.
 const LOOKS_PER_REVIEW: usize = 8;
+
+/// Pause after a copy of the policy could not be stored. Each failure is logged.
+const COPY_AGAIN_AFTER: Duration = Duration::from_secs(5);
 
 /// The parts of a node that its `PolicyService` uses.
 pub struct Context<E: Env> {
@@ -70,6 +73,8 @@ pub struct PolicyService<E: Env> {
     followed: Cell<u64>,
     /// Held while an edition is being installed.
     following: Semaphore,
+    /// Notified when an edition has been installed.
+    installed: Notify,
     /// Held while a proposal is checked and stored.
     changing: Semaphore,
     /// The proposals that clients are sending to this node.
@@ -87,6 +92,7 @@ impl<E: Env> PolicyService<E> {
             followed: Cell::new(context.enforcer.policy().edition),
             context,
             following: Semaphore::new(1),
+            installed: Notify::new(),
             changing: Semaphore::new(1),
             uploads: RefCell::default(),
             in_force: Cell::new(0),
@@ -94,6 +100,7 @@ impl<E: Env> PolicyService<E> {
         });
         drop(E::Rt::spawn(Rc::clone(&service).run_enforcement()));
         drop(E::Rt::spawn(Rc::clone(&service).run_completion()));
+        drop(E::Rt::spawn(Rc::clone(&service).run_copying()));
         service
     }
 
@@ -149,6 +156,18 @@ impl<E: Env> PolicyService<E> {
         }
     }
 
+    /// Keeps the stored copies up to date. It is a task of its own, because `keep-dir` may hang or be
+    /// full while the node works.
+    async fn run_copying(self: Rc<Self>) {
+        loop {
+            self.installed.until(|| self.context.enforcer.lacks_copies()).await;
+            let enforcer = self.context.enforcer.clone();
+            if !E::offload(move || enforcer.store_copies()).await {
+                E::Rt::sleep(COPY_AGAIN_AFTER).await;
+            }
+        }
+    }
+
     /// Returns once the edition that this node has applied is enforced.
     async fn follow(&self) {
         let _turn = self.following.acquire().await;
@@ -158,6 +177,7 @@ impl<E: Env> PolicyService<E> {
             let enforcer = self.context.enforcer.clone();
             E::offload(move || enforcer.adopt(&bytes)).await;
             self.followed.set(edition);
+            self.installed.notify_one();
         }
     }
 }

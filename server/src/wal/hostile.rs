@@ -136,12 +136,14 @@ fn check_scan(found: &Result<Scan, Damage>, forged: bool, written: &[Record]) ->
     match found {
         Ok(scan) => {
             assert!(scan.end >= HEADER_LEN && scan.end + scan.torn_len <= SEGMENT_LEN as u64);
-            assert_eq!(scan.next_seq, 40 + scan.records.len() as u64);
             let seqs = scan.records.iter().map(|record| record.seq);
-            assert!(seqs.eq(40..scan.next_seq), "records count without a gap");
-            // The result must not contain records that the log has not written.
-            assert!(forged || written.starts_with(&scan.records), "{:?}", scan.records);
-            usize::from(scan.records.len() == written.len())
+            assert!(seqs.chain([scan.next_seq]).is_sorted_by(|one, next| one < next));
+            // The result has what the log has written, without a gap, and without the seal.
+            let read = written.iter().filter(|it| it.seq < scan.next_seq && it.op != Op::Seal);
+            assert!(forged || read.eq(&scan.records), "{:?}", scan.records);
+            let count = scan.next_seq - 40;
+            assert!(forged || count <= written.len() as u64);
+            usize::from(count == written.len() as u64)
         }
         Err(damage) => {
             assert!(damage.offset <= SEGMENT_LEN as u64 && !damage.reason.is_empty());

@@ -95,7 +95,7 @@ fn slow_thirty_nodes_in_turn_come_back_empty() {
         assert_has(&site.operate("member list"), "10003");
         // The operator may still use the configured id.
         site.operate("transfer-leader --to 2");
-        assert_has(&site.operate("status"), "node 10002 leads");
+        assert_has(&site.operate("status --wait-healthy"), "node 10002 leads");
         assert_has(&ended(site.on_host(3, "doctor")).1, "node 10003 is a member");
     });
 }
@@ -169,4 +169,40 @@ fn slow_all_nodes_lose_their_data_and_keep_every_guarantee() {
     fs::remove_dir_all(data(&site, 2)).expect("removed");
     fs::rename(site.path("earlier"), data(&site, 2)).expect("moved");
     assert_has(&ended(site.on_host(2, "start")).1, "its fencing tokens are too low");
+}
+
+#[test]
+#[ignore = "slow"]
+fn slow_a_revocation_works_beside_a_broken_keep_dir_and_is_stored_later() {
+    let _slot = beside_others();
+    let mut site = in_memory(3);
+    site.run("tenant apply --dir prod");
+    let drafts = [1, 2, 3].map(|id| data(&site, id).with_file_name("keep").join("policy.new"));
+    let copies = || drafts.each_ref().map(|it| fs::read(it.with_extension("")).expect("a copy"));
+    let before = copies();
+    for draft in &drafts {
+        fs::create_dir(draft).expect("it is in the way");
+    }
+    site.run("tenant revoke ci --dir prod");
+    assert!(!site.admits("leaked") && site.admits(OPERATOR) && copies() == before);
+    for draft in &drafts {
+        fs::remove_dir(draft).expect("removed");
+    }
+    until("the copies follow", || copies().iter().zip(&before).all(|(now, old)| now != old));
+
+    // Its keep-dir belongs to an earlier cluster when node 3 comes back the second time.
+    site.copy(&format!("hosts/{}/keep", site.node(3)), "earlier");
+    (1..=3).for_each(|id| site.kill(id));
+    for id in 1..=3 {
+        fs::remove_dir_all(data(&site, id).with_file_name("keep")).expect("removed");
+        fs::remove_dir_all(data(&site, id)).expect("removed");
+        site.revive(id);
+    }
+    await_ready(&site, &[1, 2, 3]);
+    let keep = data(&site, 3).with_file_name("keep");
+    fs::remove_dir_all(&keep).expect("removed");
+    fs::rename(site.path("earlier"), &keep).expect("moved");
+    empty(&mut site, &[3]);
+    await_ready(&site, &[3]);
+    assert!(!keep.join("policy").exists() && !data(&site, 3).join("policy").exists());
 }

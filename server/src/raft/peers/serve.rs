@@ -13,7 +13,7 @@ use futures_util::FutureExt;
 use leasehold_protocol::codec;
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::frame;
-use leasehold_protocol::ids::NodeId;
+use leasehold_protocol::ids::{ClusterId, NodeId};
 use leasehold_protocol::peer::{self, PeerIdentity, PeerRefusal};
 use openraft::AsyncRuntime;
 use openraft::async_runtime::Select2;
@@ -165,7 +165,10 @@ impl<E: Env> Peers<E> {
             return Err(HandshakeError::Broken("this node joined a cluster meanwhile".to_owned()));
         }
         let decoder = std::mem::replace(&mut wire.decoder, frame::Decoder::new(0));
-        self.seen(info.node(), reader.remote_ip());
+        // An empty node may run elsewhere with a copy of a member's configuration, and so of its name.
+        if info.joined || me.cluster == ClusterId::UNKNOWN {
+            self.seen(info.node(), reader.remote_ip());
+        }
         Ok(Greeted { info, reader, writer, decoder })
     }
 

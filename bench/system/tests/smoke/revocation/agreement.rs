@@ -28,9 +28,10 @@ fn passes_the_gate(cluster: &Cluster) -> String {
     status.text()
 }
 
+/// Waits, because the doctor may listen to a node that learns of a change a moment after the others.
 fn doctor_warns(cluster: &Cluster, id: u64, check: &str, what: &str) {
-    let doctor = doctor::instead_of(&cluster.command(id).expect("a command"), &[]);
-    Report::of(doctor).has(check, "warning", &[what]);
+    let doctor = || doctor::instead_of(&cluster.command(id).expect("a command"), &[]);
+    until(what, || Report::of(doctor()).finds(check, "warning", &[what]));
 }
 
 fn check_config(cluster: &Cluster, id: u64) -> Command {
