@@ -8,6 +8,7 @@ use std::time::Duration;
 use leasehold_protocol::command::{Caller, Command};
 use leasehold_protocol::ids::{HoldSetVersion, LeaseId, Number, ShardId};
 use leasehold_protocol::member::{MemberChange, MemberChangeRequest, MemberPhase, SEATS};
+use leasehold_protocol::outcome::Outcome;
 use leasehold_protocol::reply::Reply;
 use leasehold_protocol::request::{RenewItem, RenewRequest, Request};
 use leasehold_protocol::shard::shard_of;
@@ -245,16 +246,20 @@ impl Round {
 
     /// Returns the token of a lock that is never released. In a quarantine, its first leases expire.
     async fn grant(&self, ttl_ms: u32) -> u64 {
-        let shard = shard_of(b"key", self.cluster.params.shards);
+        let (shard, mut has_given_up) = (shard_of(b"key", self.cluster.params.shards), false);
         loop {
             let lease = self.open(shard, ttl_ms).await;
             let caller =
                 Caller { lease, secret: SECRET, number: Number(1), floor: Number(0), acks: vec![] };
             let acquire = plain::acquire(caller, "key", Vec::new(), 0);
-            if let Ok(Some(outcome)) =
-                SimRt::timeout(WATCH, self.asker.command(&self.living(), shard, acquire)).await
-            {
-                return plain::granted(&outcome).token.0;
+            match SimRt::timeout(WATCH, self.asker.command(&self.living(), shard, acquire)).await {
+                // An attempt that was given up may still be granted.
+                Ok(Some(Outcome::Refused { token, .. })) if has_given_up && token.0 > 0 => {
+                    return token.0;
+                }
+                Ok(Some(outcome)) => return plain::granted(&outcome).token.0,
+                Ok(None) => {}
+                Err(_) => has_given_up = true,
             }
         }
     }
