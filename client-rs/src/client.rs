@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use leasehold_protocol::command::Command;
 use leasehold_protocol::error::ErrorCode;
-use leasehold_protocol::ids::{LeaseId, NodeId, Secret, ShardId, Token};
+use leasehold_protocol::ids::{ClusterId, LeaseId, NodeId, Secret, ShardId, Token};
 use leasehold_protocol::outcome::Outcome;
 use leasehold_protocol::reply::{Claimed, OutcomeReply, Reply};
 use leasehold_protocol::request::{CommandRequest, Freshness, GetRequest, Request};
@@ -275,6 +275,11 @@ impl Client {
     /// The cluster's name, as its nodes are configured.
     pub fn cluster_name(&self) -> String {
         self.inner.engine.enter(|inner, _| inner.core.cluster_name().to_owned())
+    }
+
+    /// The cluster's id. A cluster that is restored or set up again has a new one.
+    pub fn cluster_id(&self) -> ClusterId {
+        self.inner.engine.enter(|inner, _| inner.core.cluster_id())
     }
 
     /// The number of shards, fixed for the cluster's life.

@@ -11,6 +11,16 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} does not answer"
 
+      - alert: LeaseholdMemberMissing
+        expr: |
+          max by (job) (count by (job, instance) (leasehold_peer_silence_seconds)) + 1
+            > count by (job) (up{job=~"leasehold.*"})
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.job }} has more members than targets: a pod is gone, or Prometheus does not know a node"
+
       - alert: LeaseholdNoMajority
         expr: |
           max by (job, shard) (leasehold_shard_leader) == 0

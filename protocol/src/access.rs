@@ -12,6 +12,11 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::ids::{LeaseId, NodeId, Number, ShardId};
 
+/// Ends the message with which a node refuses a credential that the policy lacks.
+pub const OF_THE_POLICY: &str = " of the access policy";
+/// Begins a line of `Applied::changes` that names something which stays as it is.
+pub const UNCHANGED: &str = "= ";
+
 /// A request about who may use the cluster.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct AccessRequest {

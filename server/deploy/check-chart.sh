@@ -15,6 +15,11 @@ if helm template chart --set storage.kind=memory,updateStrategy=RollingUpdate >/
     echo 'the chart accepts a rolling update of pods that lose their data' >&2
     exit 1
 fi
+merged=$(helm template chart --set "$on" -f tests/platform.yaml)
+counts=$(for text in '^kind:' 'team: platform' runAsUser: 'name: files' 'name: ZONE' 'name: AWS_REGION'; do grep -c "$text" <<<"$merged"; done | xargs)
+[ "$counts" = '14 14 3 6 1 1' ] || { echo "with merged settings, the chart renders other objects: $counts" >&2; exit 1; }
+if grep -q runAsGroup <<<"$merged"; then echo 'a merged setting cannot remove a key' >&2; exit 1; fi
+if helm template chart --set merge.Statefulset.a=b >/dev/null 2>&1; then echo 'the schema accepts a misspelt kind' >&2; exit 1; fi
 
 # `helm upgrade` passes the values of the release that is installed, and finds its Secrets and objects.
 golden=../../bench/tests/compat/golden/22606210

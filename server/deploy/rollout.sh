@@ -3,9 +3,12 @@
 # evicted, so the API server refuses every step that the disruption budget does not allow. A pod also
 # stays while its /stopz says that the quorum needs it, as when two other pods cannot reach each other.
 #
-# Usage: [TIMEOUT=SECONDS] [SKIP_STOPZ=1] rollout.sh [OPTIONS OF KUBECTL, such as -n NAMESPACE]
+# Usage: [TIMEOUT=SECONDS] [SKIP_STOPZ=1] rollout.sh [--check] [OPTIONS OF KUBECTL, such as -n NAMESPACE]
+#
+# With --check, it restarts nothing, and fails if a pod lacks the StatefulSet's last change.
 set -euo pipefail
-name=leasehold timeout=${TIMEOUT:-300}
+name=leasehold timeout=${TIMEOUT:-300} only_check=
+if [ "${1:-}" = --check ]; then only_check=1 && shift; fi
 kubectl=(kubectl "$@")
 ready='{.status.conditions[?(@.type=="Ready")].status}'
 
@@ -59,13 +62,47 @@ is_replaced() {
 # stays_ready POD UID: a budget does not know `minReadySeconds`.
 stays_ready() { is_replaced "$@" && sleep "${settle:-0}" && is_replaced "$@"; }
 
+# list TEMPLATE [SELECTOR]: prints a line for each of the nodes' pods.
+list() {
+    get pods "{range .items[*]}$1{\"\\n\"}{end}" \
+        --selector "app.kubernetes.io/name=$name,statefulset.kubernetes.io/pod-name${2:+,$2}"
+}
+
+is_observed() {
+    [ "$(get statefulset/$name '{.status.observedGeneration}')" = "$(get statefulset/$name '{.metadata.generation}')" ]
+}
+
+# is_down: whether no quorum can exist, as after a failed installation. Then no single pod could become ready.
+is_down() {
+    local started='{.status.containerStatuses[0].started}' states
+    # An emptyDir keeps its data while the container restarts.
+    if [ -n "$(get statefulset/$name '{.spec.template.spec.volumes[?(@.name=="log")]}')" ]; then
+        started='{.status.phase}'
+    fi
+    states=$(list "$ready $started") || return
+    ! grep -q '^True ' <<<"$states" && (($(grep -cE ' (true|Running)$' <<<"$states") * 2 <= $(wc -l <<<"$states")))
+}
+
+retry 'Kubernetes has not seen the last change' is_observed
+outdated=$(list '{.metadata.name}' "controller-revision-hash!=$(get statefulset/$name '{.status.updateRevision}')" | xargs)
+if [ -n "$only_check" ]; then
+    echo "outdated pods: ${outdated:-none}"
+    [ -z "$outdated" ]
+    exit
+fi
+
 # Without the budget every eviction would be allowed, so this must fail then.
 namespace=$(get poddisruptionbudget/$name '{.metadata.namespace}')
 settle=$(get statefulset/$name '{.spec.minReadySeconds}')
 # Pods that are not ready come first: the change may be their repair.
-pods=$(get pods "{range .items[*]}{.metadata.name} {.metadata.uid} $ready{\"\\n\"}{end}" \
-    --selector "app.kubernetes.io/name=$name,statefulset.kubernetes.io/pod-name" | sort -k 3,3 -k 1,1r)
+pods=$(list "{.metadata.name} {.metadata.uid} $ready" | sort -k 3,3 -k 1,1r)
 [ -n "$pods" ] || { echo "$0: $namespace has no pods of $name" >&2; exit 1; }
+
+if [ -n "$outdated" ] && is_down; then
+    echo "too few pods run for a quorum; replacing $outdated at once"
+    # shellcheck disable=SC2086 # one word for each pod
+    "${kubectl[@]}" delete pod --wait=false $outdated >/dev/null
+fi
 
 while read -r -u 3 pod uid _; do
     echo "restarting $pod"

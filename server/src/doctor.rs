@@ -9,6 +9,7 @@ mod loss;
 mod machine;
 mod membership;
 mod network;
+mod owners;
 mod policy;
 mod running;
 
@@ -19,6 +20,7 @@ use leasehold_input::show::printable;
 use leasehold_protocol::ids::DiskId;
 use serde::Serialize;
 
+pub use self::owners::{closed_data, started_by_root};
 pub use self::policy::against_policy;
 pub use self::running::older_list;
 use crate::config::{Config, Problem};
@@ -84,6 +86,7 @@ impl Report {
         let dir = DataDir::check(config);
         let mut findings = configuration(config, &others, dir.as_ref().err());
         findings.extend(machine::readable_files(config, file));
+        findings.extend(owners::check(config));
         findings.push(machine::io(config));
         findings.extend(disk::check(config));
         findings.extend(machine::limits(config));

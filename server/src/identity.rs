@@ -17,7 +17,7 @@ mod policy;
 mod restore;
 
 pub use self::birth::{Birth, BirthError, BirthStore, Mint, Promise, Step};
-pub use self::data_dir::{CoreDir, DataDir, DataDirError, Inspected, Owner, Remains};
+pub use self::data_dir::{CoreDir, DataDir, DataDirError, Inspected, Owner, Remains, is_own_entry};
 pub use self::driver::{BirthTransport, found, join};
 pub use self::file::FileError;
 pub use self::first_start::{FIRST_START_NAME, FirstStart};

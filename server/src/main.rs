@@ -86,7 +86,9 @@ fn print(result: Result<String, impl Into<Failure>>) -> Exit {
 fn start(config: &Config, shutdown: Shutdown) -> Result<Exit, NodeError> {
     trace::start(&config.process.log_level, config.process.log_format)
         .map_err(NodeError::internal)?;
-    config.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
+    for warning in config.warnings().into_iter().chain(doctor::started_by_root(config)) {
+        tracing::warn!("{warning}");
+    }
     let metrics = Metrics::new(config.process.cores, config.cluster.shards);
     let switch = shutdown.clone();
     match node::run(config, shutdown, metrics) {
@@ -98,7 +100,11 @@ fn start(config: &Config, shutdown: Shutdown) -> Result<Exit, NodeError> {
             }
             Err(NodeError::internal(format_args!("cannot start again: {}", start_again())))
         }
-        ended => ended.map(|()| Exit::Ok),
+        Err(error) => match doctor::closed_data(config) {
+            Some(cause) => Ok(failed(error.exit(), &format_args!("{error}; {cause}"))),
+            None => Err(error),
+        },
+        Ok(()) => Ok(Exit::Ok),
     }
 }
 

@@ -20,6 +20,7 @@ use std::io;
 
 use leasehold::Error;
 use leasehold::error::{ErrorClass, ErrorCode};
+use leasehold_protocol::access::OF_THE_POLICY;
 use serde_json::{Value, json};
 
 /// Of `status`: the cluster works, but not all of its nodes do.
@@ -124,6 +125,7 @@ impl CliError {
             Self::Failed(error) => error_json(error),
             Self::Usage(text) => plain_json("usage", "not_applied", text),
             Self::Io(error) => plain_json("io", "not_applied", &error.to_string()),
+            Self::Command { code: UNKNOWN, text } => plain_json("command", "unknown", text),
             Self::Command { text, .. } => plain_json("command", "not_applied", text),
         }
     }
@@ -139,6 +141,9 @@ pub(super) fn error_json(error: &Error) -> Value {
     let mut object = plain_json(code.name(), code.class().name(), error.message());
     if let Some(holder) = error.holder() {
         object["holder_token"] = holder.0.into();
+    }
+    if code == ErrorCode::IDENTITY_REFUSED && error.message().contains(OF_THE_POLICY) {
+        object["has_policy"] = true.into();
     }
     if let Some(left) = error.retry_after() {
         object["rest_ms"] = (left.as_millis() as u64).into();

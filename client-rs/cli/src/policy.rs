@@ -10,6 +10,7 @@ use leasehold::Error;
 use leasehold::admin::{Admin, ApplyPolicy, PolicyStatus};
 use leasehold::error::ErrorCode;
 use leasehold_input::{pem, toml};
+use leasehold_protocol::access::UNCHANGED;
 use serde_json::{Value, json};
 
 use super::exit::{CliError, FAILED, UNKNOWN};
@@ -84,9 +85,11 @@ pub(super) fn name_old_nodes(error: CliError) -> CliError {
 }
 
 async fn show(options: &Options, with_permissions: bool) -> Result<(), CliError> {
-    let policy = options.connect().await?.admin().policy(with_permissions).await?;
+    let client = options.connect().await?;
+    let policy = client.admin().policy(with_permissions).await?;
     if options.json {
         let mut object = object(&policy);
+        object["cluster_id"] = client.cluster_id().to_string().into();
         if with_permissions {
             object["permissions"] = policy.permissions.into();
         }
@@ -103,7 +106,7 @@ async fn show(options: &Options, with_permissions: bool) -> Result<(), CliError>
         say(&format!(
             "edition {edition}, applied by {author} at {at}; revoked certificates: {revoked}"
         ))?;
-        tell_nodes(&policy)
+        about_nodes(&policy).iter().try_for_each(|line| say(line))
     }
 }
 
@@ -114,21 +117,25 @@ async fn apply(options: &Options, args: &Apply) -> Result<(), CliError> {
     if let Some(file) = args.edition_file.as_deref().filter(|_| !args.dry_run) {
         write_edition(file, edition)?;
     }
+    let outcome = match (has_changed, args.dry_run) {
+        (false, _) => format!("nothing changes: the cluster keeps edition {edition}"),
+        (true, false) => format!("edition {edition} of the access policy is applied"),
+        (true, true) => format!("this would be edition {edition}; nothing was changed"),
+    };
     if !options.json {
-        applied.changes.iter().try_for_each(|change| say(change))?;
-        say(&match (has_changed, args.dry_run) {
-            (false, _) => format!("nothing changes: the cluster keeps edition {edition}"),
-            (true, false) => format!("edition {edition} of the access policy is applied"),
-            (true, true) => format!("this would be edition {edition}; nothing was changed"),
-        })?;
+        applied.changes.iter().chain([&outcome]).try_for_each(|line| say(line))?;
     }
     let limit = options.timeout().saturating_add(IN_FORCE_WITHIN);
     let policy = if args.dry_run { None } else { Some(await_force(&admin, edition, limit).await?) };
+    let nodes = policy.as_ref().map(about_nodes).unwrap_or_default();
     if !options.json {
-        return policy.as_ref().map_or(Ok(()), tell_nodes);
+        return nodes.iter().try_for_each(|line| say(line));
     }
     let mut object =
         policy.as_ref().map_or_else(|| json!({ "ok": true, "edition": edition }), object);
+    let differences = applied.changes.iter().filter(|line| !line.starts_with(UNCHANGED));
+    object["differences"] = differences.cloned().collect();
+    object["summary"] = [outcome].into_iter().chain(nodes).collect();
     (object["changed"], object["changes"]) = (has_changed.into(), applied.changes.into());
     say(&object.to_string())
 }
@@ -202,17 +209,17 @@ async fn await_force(
     })
 }
 
-fn tell_nodes(policy: &PolicyStatus) -> Result<(), CliError> {
+/// Returns lines that say which nodes enforce the policy.
+fn about_nodes(policy: &PolicyStatus) -> Vec<String> {
     let until = if policy.is_in_force { "; it serves no lock until it has caught up" } else { "" };
-    for (node, edition) in &policy.nodes {
-        say(&match edition {
-            Some(edition) if *edition >= policy.edition => format!("node {node} enforces it"),
-            Some(0) => format!("node {node} does not enforce a policy yet{until}"),
-            Some(edition) => format!("node {node} still has edition {edition}{until}"),
-            None => format!("node {node} does not answer{until}"),
-        })?;
-    }
-    if policy.is_in_force { Ok(()) } else { say("it is not in force in every shard yet") }
+    let nodes = policy.nodes.iter().map(|(node, edition)| match edition {
+        Some(edition) if *edition >= policy.edition => format!("node {node} enforces it"),
+        Some(0) => format!("node {node} does not enforce a policy yet{until}"),
+        Some(edition) => format!("node {node} still has edition {edition}{until}"),
+        None => format!("node {node} does not answer{until}"),
+    });
+    let pending = (!policy.is_in_force).then(|| "it is not in force in every shard yet".to_owned());
+    nodes.chain(pending).collect()
 }
 
 fn object(policy: &PolicyStatus) -> Value {

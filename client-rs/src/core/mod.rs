@@ -470,6 +470,10 @@ impl Core {
         &self.router.cluster_name
     }
 
+    pub(crate) const fn cluster_id(&self) -> ClusterId {
+        self.router.cluster
+    }
+
     /// Returns the members that a node has named last.
     pub(crate) fn nodes(&self) -> Vec<(NodeId, String)> {
         self.router.nodes()

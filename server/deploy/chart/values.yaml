@@ -1,7 +1,8 @@
 # The chart makes no Secrets. `leaseholdd init --kubernetes NAMESPACE` writes them, and a file with this value:
 
-# Number of pods. It does not change the cluster's members; `leasehold member` does.
-members: 3
+# Number of pods. It does not change the cluster's members; `leasehold member` does. Without it, a new
+# cluster gets three pods, and the upgrade of a larger one fails.
+members:
 
 # Deprecated, and ignored. Run `leasehold end-quarantine` after the first installation.
 firstStartUntil: 0
@@ -59,3 +60,13 @@ networkPolicy:
   # Who may connect as a client, as in a NetworkPolicy's `from`. By default, all pods of the namespace.
   clients:
     - podSelector: {}
+
+# Any other setting of an object. The keys are `all`, `pods` for every pod template, a kind, or KIND/NAME; they
+# apply in this order. Maps are merged, and so are lists whose items have names. `$delete` removes a key.
+#
+#   merge:
+#     pods:
+#       metadata: { annotations: { sidecar.istio.io/inject: "false" } }
+#     Deployment/leasehold-ops:
+#       spec: { template: { spec: { containers: [{ name: leasehold, resources: { limits: { memory: 256Mi } } }] } } }
+merge: {}

@@ -9,9 +9,11 @@ Needs root, control groups v1, and the programs of `.ci/install extended`. The m
 process of the control plane and of each machine.
 """
 
+import contextlib
 import json
 import os
 import resource
+import signal
 import subprocess
 import sys
 from pathlib import Path
@@ -268,6 +270,12 @@ class Kubernetes:
             )
 
         until("all machines are ready", lambda: ready() == self.machines, 400)
+
+    def cut_power(self, machine):
+        """All the machine's processes end with the first one of its namespace."""
+        for pid in (self.groups["pids"] / machine / "cgroup.procs").read_text().split():
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(int(pid), signal.SIGKILL)
 
     def __exit__(self, *_):
         self.process.kill()

@@ -3,15 +3,18 @@
 import json
 import re
 import shutil
+import subprocess
 import sys
 import time
 
-from machines import SANDBOX_IMAGE, Kubernetes, is_supported
-from rig import BASE, DIST, ROOT, WithPodman, built, until
+from machines import API, SANDBOX_IMAGE, TOOLS, Kubernetes, is_supported
+from rig import BASE, DIST, ROOT, WithPodman, built, run, until
 
 IMAGE, OLD_IMAGE = "localhost/leasehold:new", "localhost/leasehold:old"
 OLD_MANIFEST = ROOT / "bench/tests/compat/golden/40add644/kubernetes.yaml"
 OLD_PROGRAMS = ROOT / "target/releases/40add644"
+LAST, LAST_IMAGE = "22606210", "localhost/leasehold:last"
+LAST_PROGRAMS = ROOT / "target/releases" / LAST
 NODES = "app.kubernetes.io/name=leasehold"
 INSTALL, CHANGES, RECIPES = "operate/kubernetes", "operate/kubernetes-changes", "recipes/kubernetes"
 
@@ -30,7 +33,7 @@ class RealKubernetes(WithPodman):
         state = self.home / "state"
         state.mkdir()
         self.build_images(state / "images.tar")
-        cluster = self.enterContext(Kubernetes(state, machines=5))
+        self.cluster = cluster = self.enterContext(Kubernetes(state, machines=5))
         programs = self.unpack("leasehold") / "bin"
         # podman cleans up after the cluster has ended, where it has worked.
         self.addCleanup(vars(self).update, enter=self.enter, environment=self.environment)
@@ -45,12 +48,19 @@ class RealKubernetes(WithPodman):
         self.podman(*build, IMAGE, DIST)
         old = f'FROM {BASE}\nCOPY leaseholdd leasehold /usr/local/bin/\nENTRYPOINT ["leaseholdd"]'
         self.podman(*build, OLD_IMAGE, "--file=-", OLD_PROGRAMS, input=old)
+        self.podman(*build, LAST_IMAGE, "--file=-", LAST_PROGRAMS, input=old)
         sandbox = f'FROM {BASE}\nUSER 65535\nENTRYPOINT ["sleep", "infinity"]'
         self.podman(*build, SANDBOX_IMAGE, "--file=-", OLD_PROGRAMS, input=sandbox)
-        self.podman("save", "--multi-image-archive", "--output", archive, IMAGE, OLD_IMAGE, SANDBOX_IMAGE)
+        images = [IMAGE, OLD_IMAGE, LAST_IMAGE, SANDBOX_IMAGE]
+        self.podman("save", "--multi-image-archive", "--output", archive, *images)
 
-    def shell(self, script):
-        return self.inside("bash", "-ec", script)
+    def shell(self, script, **options):
+        return self.inside("bash", "-ec", script, **options)
+
+    def start_again(self):
+        self.kubectl("delete pod/holder")
+        self.kubectl("delete namespace locks")
+        shutil.rmtree(self.home / "leasehold")
 
     def kubectl(self, line, **options):
         return self.inside("kubectl", "-n", "locks", *line.split(), **options)
@@ -92,9 +102,7 @@ class RealKubernetes(WithPodman):
     def test_the_manual(self):
         for action in [self.upgrade_from_the_old_manifest, self.drain]:
             self.step(action)
-        self.kubectl("delete pod/holder")
-        self.kubectl("delete namespace locks")
-        shutil.rmtree(self.home / "leasehold")
+        self.start_again()
         for action in [
             self.install,
             self.lose_all_volumes,
@@ -115,6 +123,128 @@ class RealKubernetes(WithPodman):
             self.step(self.drain)
             self.assertIn(f"{generation}003", self.ops("member list"))
         self.step(self.reinstall_without_volumes)
+
+    def test_slips_and_platforms(self):
+        for action in [
+            self.upgrade_from_the_last_chart,
+            self.run_init_again,
+            self.grow_and_roll_back,
+            self.upgrade_to_what_cannot_run,
+        ]:
+            self.step(action)
+        self.shell(manual(CHANGES, "Uninstall"))
+        self.assertEqual(self.kubectl("get pvc,secret,sts -o name"), "")
+        self.start_again()
+        for action in [self.install_as_a_subchart, self.await_a_backup, self.lose_a_machine]:
+            self.step(action)
+
+    def helm(self, line, **options):
+        return self.inside("helm", "-n", "locks", *line.split(), **options)
+
+    def upgrade(self, flags, **options):
+        return self.helm(f"upgrade leasehold {built('leasehold-*.tgz')} {flags}", **options)
+
+    def upgrade_from_the_last_chart(self):
+        self.create_namespace()
+        released = f"git archive {LAST} server/deploy/chart docs/monitoring | tar -x -C {self.home}"
+        run("sh", "-c", released, cwd=ROOT)
+        self.shell(
+            f"{LAST_PROGRAMS}/leaseholdd init --kubernetes locks --tenant reports\n"
+            "kubectl -n locks apply -f leasehold/kubernetes/secrets\n"
+            "helm -n locks install leasehold server/deploy/chart -f leasehold/kubernetes/values.yaml"
+            f" --set image={LAST_IMAGE} --wait"
+        )
+        self.start_holder(manual(INSTALL, "Connect an application").replace(IMAGE, LAST_IMAGE))
+        self.shell(manual(CHANGES, "Roll out a change"))
+        self.assertEqual({pod["spec"]["containers"][0]["image"] for pod in self.pods()}, {IMAGE})
+
+    def run_init_again(self):
+        before = self.kubectl("get secret/leasehold -o jsonpath={.data}")
+        advice = self.shell("leaseholdd init --kubernetes locks --dir second")
+        create = next(line for line in advice.splitlines() if "secrets" in line)
+        self.assertIn("already exists", self.shell(create, code=1))
+        self.assertIn("immutable", self.kubectl("apply -f second/kubernetes/secrets", code=1))
+        self.assertEqual(self.kubectl("get secret/leasehold -o jsonpath={.data}"), before)
+
+    def grow_and_roll_back(self):
+        self.shell(manual(CHANGES, "Add a node"))
+        self.kubectl("wait pod/leasehold-3 --for=condition=Ready")
+        self.assertIn("`members` is not set", self.upgrade(f"--set image={IMAGE}", code=1))
+        keeping = "--reset-then-reuse-values"
+        self.assertIn("still a member", self.upgrade(f"{keeping} --set members=3", code=1))
+        self.assertIn("cannot change", self.upgrade(f"{keeping} --set storage.kind=memory", code=1))
+        self.helm("rollback leasehold")
+        until("it is missed", lambda: "unreachable: node 4" in self.ops("status", code=None))
+        # `LeaseholdMemberMissing` counts these series.
+        page = self.kubectl("get --raw /api/v1/namespaces/locks/pods/leasehold-0:7402/proxy/metrics")
+        self.assertEqual(page.count("\nleasehold_peer_silence_seconds"), 3)
+        self.upgrade(f"{keeping} -f leasehold/kubernetes/values.yaml")
+        self.assert_healthy([1, 2, 3, 4])
+        steps = self.shell("leaseholdd node remove 4 --dir leasehold").splitlines()
+        self.shell("\n".join(step for step in steps if step.startswith("  ")))
+        self.assert_healthy([1, 2, 3])
+
+    def upgrade_to_what_cannot_run(self):
+        check = "./rollout.sh --check -n locks"
+        self.shell(check)
+        self.upgrade("--reset-then-reuse-values --set resources.requests.cpu=64")
+        self.assertIn("leasehold-0 leasehold-1 leasehold-2", self.shell(check, code=1))
+        self.helm("rollback leasehold")
+        self.shell(check)
+
+    def install_as_a_subchart(self):
+        """Under a quota and as another user. The first attempt has a wrong image."""
+        self.create_namespace()
+        self.start_store()
+        self.kubectl("create quota memory --hard=limits.memory=4Gi")
+        self.kubectl("create serviceaccount backups")
+        self.shell("leaseholdd init --kubernetes locks --tenant reports; mkdir -p parent/charts")
+        with (self.home / "leasehold/nodes/all/config.toml").open("a") as config:
+            config.write('backup-to = "s3://backups/locks"\nbackup-every-s = 60\n')
+        self.shell(f"leaseholdd kubernetes --dir leasehold; {manual(INSTALL, 'Install').splitlines()[1]}")
+        shutil.copy(built("leasehold-*.tgz"), self.home / "parent/charts")
+        dependency = "{name: leasehold, version: '*', condition: leasehold.enabled}"
+        chart = f"{{apiVersion: v2, name: parent, version: 1.0.0, dependencies: [{dependency}]}}"
+        (self.home / "parent/Chart.yaml").write_text(chart)
+        values = (ROOT / "server/deploy/tests/platform.yaml").read_text()
+        (self.home / "parent/values.yaml").write_text("leasehold:\n  " + values.replace("\n", "\n  "))
+        self.helm("install parent parent --set leasehold.image=localhost/wrong:1")
+        until("the pods exist", lambda: len(self.pods()) == 3)
+        self.helm(f"upgrade parent parent --set leasehold.image={IMAGE}")
+        self.assertIn("at once", self.shell("./rollout.sh -n locks"))
+        self.ops("end-quarantine --timeout 4m")
+        self.assertEqual(self.kubectl("exec leasehold-0 -- id -u").strip(), "1000680000")
+        limited = "resources: { limits: { memory: 64Mi } }\n      envFrom:"
+        self.start_holder(manual(INSTALL, "Connect an application").replace("envFrom:", limited))
+
+    def start_store(self):
+        (self.home / "store/backups").mkdir(parents=True)
+        user, password = "backups", "a-test-password"
+        environment = {**self.environment, "MINIO_ROOT_USER": user, "MINIO_ROOT_PASSWORD": password}
+        minio = shutil.which("minio") or TOOLS / "conda/bin/minio"
+        server = [minio, "server", "--address", f"{API}:9000", self.home / "store"]
+        self.start(*self.enter, *server, env=environment, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+        variables = [
+            f"AWS_ACCESS_KEY_ID={user}",
+            f"AWS_SECRET_ACCESS_KEY={password}",
+            f"AWS_ENDPOINT_URL=http://{API}:9000",
+            "AWS_ALLOW_HTTP=true",
+        ]
+        self.kubectl("create secret generic store --from-literal=" + " --from-literal=".join(variables))
+
+    def await_a_backup(self):
+        until("the store has a backup", lambda: any((self.home / "store/backups").glob("locks/*.backup")), 150)
+
+    def lose_a_machine(self):
+        holder = self.kubectl("get pod/holder -o jsonpath={.spec.nodeName}")
+        pod = next(pod for pod in self.pods() if pod["spec"]["nodeName"] != holder)
+        machine = pod["spec"]["nodeName"]
+        self.cluster.cut_power(machine)
+        self.kubectl(f"wait node/{machine} --for=condition=Ready=Unknown --timeout=2m")
+        self.shell(manual(CHANGES, "Give up a dead machine").replace("MACHINE", machine))
+        until("no pod is left there", lambda: machine not in self.kubectl("get pods -o wide"), 120)
+        self.kubectl("wait deploy/leasehold-ops --for=condition=Available --timeout=2m")
+        self.assert_healthy([1, 2, 3])
 
     def reinstall_without_volumes(self):
         """Nothing that the installation brings along may end the quarantine."""

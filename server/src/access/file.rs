@@ -25,6 +25,8 @@ const SINCE: &str = "certificates-since";
 /// Begins a line that continues with an identity and its `certificates-since`. Nodes before 0.3.0
 /// refuse that key, but take this line for a comment.
 pub const SINCE_LINE: &str = "#!certificates-since ";
+/// In a `SINCE_LINE`, begins the id of a node. No identity can have such a name.
+pub const NODE_PREFIX: &str = "node/";
 const ADMIN: &str = "admin";
 const CONNECTIONS: &str = "connections";
 const WATCHES: &str = "watches";
@@ -40,6 +42,8 @@ pub struct Permissions {
     identities: BTreeMap<Box<str>, Arc<Identity>>,
     /// By the SHA-256 of the access token.
     tokens: BTreeMap<[u8; 32], Arc<Identity>>,
+    /// By a node's id, the time before which its certificates are refused.
+    nodes_since: BTreeMap<u64, i64>,
     digest: u64,
 }
 
@@ -60,6 +64,11 @@ impl Permissions {
     /// Returns all identities, by name.
     pub fn identities(&self) -> impl Iterator<Item = &Identity> {
         self.identities.values().map(Arc::as_ref)
+    }
+
+    /// Returns, by a node's id, the time before which its certificates are refused.
+    pub const fn nodes_since(&self) -> &BTreeMap<u64, i64> {
+        &self.nodes_since
     }
 
     /// Returns the hashes of all access tokens, each with its identity.
@@ -99,8 +108,11 @@ pub fn parse(text: &str) -> Result<Permissions, Vec<String>> {
     };
     let digest = Sha256::digest(text);
     let (digest, _) = digest.split_first_chunk().expect("it has 32 bytes");
+    let of_node =
+        |(name, time): (&&str, &i64)| Some((name.strip_prefix(NODE_PREFIX)?.parse().ok()?, *time));
+    let nodes_since = reader.since.iter().filter_map(of_node).collect();
     let mut permissions =
-        Permissions { digest: u64::from_be_bytes(*digest), ..Permissions::default() };
+        Permissions { digest: u64::from_be_bytes(*digest), nodes_since, ..Permissions::default() };
     for (name, entry) in &table {
         let at = name.span().start;
         reader.check_name(at, name.get_ref());

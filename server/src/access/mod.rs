@@ -28,10 +28,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use leasehold_input::secret;
+use leasehold_protocol::access::OF_THE_POLICY;
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::reply::{ErrorReply, IdentityReply};
 
-pub use self::file::{Permissions, SINCE_LINE, parse};
+pub use self::file::{NODE_PREFIX, Permissions, SINCE_LINE, parse};
 pub use self::grants::{Identity, Right};
 pub use self::identify::{Credential, Remote};
 pub use self::in_use::{InUse, Presence, merge as merge_credentials};
@@ -329,7 +330,7 @@ impl Source {
                     "{credential} is not in this node's permissions file, as it last read it"
                 )),
                 (None, edition) => {
-                    Err(format!("{credential} is not in edition {edition} of the access policy"))
+                    Err(format!("{credential} is not in edition {edition}{OF_THE_POLICY}"))
                 }
             }
         };

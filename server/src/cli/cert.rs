@@ -29,7 +29,7 @@ use super::{Failure, path_parser};
 use crate::config;
 use crate::env::Clock;
 use crate::rt::clock::OsClock;
-use crate::tls::node_names;
+use crate::tls::{NODE_SUBJECT, node_names};
 
 const DAY: Duration = Duration::from_hours(24);
 /// A certificate is valid from this long before it is made, for machines whose clocks are behind.
@@ -183,9 +183,9 @@ pub(super) fn check_cluster_name(cluster: &str) -> Result<(), String> {
     rustls::pki_types::DnsName::try_from(name).map(drop).map_err(|_| wrong)
 }
 
-/// The id serves only to find a node's certificates in the ledger.
+/// The id serves only to revoke a node's certificates.
 fn node_subject(id: Option<u64>) -> String {
-    id.map_or_else(|| "Leasehold node".to_owned(), |id| format!("Leasehold node {id}"))
+    id.map_or_else(|| NODE_SUBJECT.to_owned(), |id| format!("{NODE_SUBJECT} {id}"))
 }
 
 pub(super) fn issue_node(ca: &Path, cluster: &str, id: Option<u64>) -> Result<Pair, String> {

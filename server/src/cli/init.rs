@@ -9,7 +9,8 @@
 //! DIR/kubernetes/    the Secrets and the chart's values, on request
 //! DIR/removed/ID/    the files of a node that was removed
 //! DIR/last-node-id   the highest id so far, once the members have changed
-//! DIR/policy-edition the edition of the cluster's policy, that the permissions in DIR are based on
+//! DIR/policy-*       the cluster and the edition of its policy that the permissions in DIR are based on
+//! DIR/replaced/      the permissions that commands have overwritten
 //! ```
 
 mod call;
@@ -38,7 +39,7 @@ use self::client::Credential;
 pub use self::delivery::Applying;
 use self::directory::Directory;
 pub use self::kubernetes::Kubernetes;
-use self::kubernetes::{KUBERNETES, Namespace};
+use self::kubernetes::Namespace;
 pub use self::members::{Member, Numbered};
 use self::nodes::Host;
 pub use self::policy::Apply;
@@ -193,7 +194,7 @@ impl Init {
                 .push((own, "give its files to leasehold-grpc as --tls-cert and --tls-key".into()));
         }
         if let Some(namespace) = namespace {
-            fs::create_dir(dir.join(KUBERNETES)).map_err(at(dir))?;
+            kubernetes::begin(dir)?;
             clients.commit()?;
             let kind = match self.storage {
                 Storage::Lasting => "",
@@ -211,7 +212,7 @@ impl Init {
                 "keep {} safe: its CA signs new certificates\nstart the cluster:\n{}{install}\
                  tell it, by hand and only this once, that no earlier cluster has granted locks:\n{}",
                 dir.display(),
-                namespace.apply(&clients),
+                namespace.secrets(&clients, "create --save-config"),
                 namespace.leasehold("end-quarantine --timeout 4m")
             ));
         }

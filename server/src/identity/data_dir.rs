@@ -524,6 +524,13 @@ fn lock(path: &Path) -> Result<File, DataDirError> {
     }
 }
 
+/// Returns whether an entry of `data-dir` or `keep-dir` is one that a node opens.
+pub fn is_own_entry(path: &Path) -> bool {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    name.starts_with("core-")
+        || [OWNER, BOOT, BIRTH, RESTORE, PID, POLICY, super::KEPT].contains(&&*name)
+}
+
 fn load_owner(dir: &Path) -> Result<Option<Owner>, DataDirError> {
     let path = dir.join(OWNER);
     if let Some(bytes) = file::read(&path)? {

@@ -98,17 +98,32 @@ impl Reloader {
 
     fn follow_credentials(&mut self) {
         let (Some(follower), Some(tls)) = (&mut self.follower, &self.tls) else { return };
-        if follower.has_changed(tls.files()) {
-            self.reload_credentials();
-            self.publish();
+        let has_changed = follower.has_changed(tls.files());
+        // Files can become usable as they are: when their time has come, or after `chmod`.
+        if has_changed || self.tls_problem.is_some() && follower.is_at_rest() {
+            let before = self.tls_problem.clone();
+            let problem = self.reload_credentials(false);
+            if has_changed || self.tls_problem != before {
+                self.report(problem);
+                self.publish();
+            }
         }
     }
 
-    fn reload_credentials(&mut self) {
-        let problem = self.tls.as_ref().and_then(|tls| tls.reload(&self.metrics));
-        self.tls_problem = problem.map(|why| show::brief(&why));
-        if self.tls_problem.is_none() {
+    /// Returns why the files cannot be used.
+    fn reload_credentials(&mut self, has_asked: bool) -> Option<String> {
+        let problem = self.tls.as_ref().and_then(|tls| tls.reload(has_asked).err());
+        self.tls_problem = problem.as_deref().map(show::brief);
+        if problem.is_none() {
             self.note_authorities();
+        }
+        problem
+    }
+
+    fn report(&self, problem: Option<String>) {
+        if let Some(why) = problem {
+            self.metrics.handle(0).count(Counter::ReloadErrors);
+            tracing::error!("{why}");
         }
     }
 
@@ -125,8 +140,10 @@ impl Reloader {
         unapplied.extend(self.await_restart(now.need_restart));
         self.tls = self.tls.as_ref().map(|tls| tls.with_crl(now.tls_crl));
         self.follower = self.tls.as_ref().map(|tls| Follower::new(tls.files()));
-        self.reload_credentials();
+        let problem = self.reload_credentials(true);
+        self.report(problem);
         if self.access.reload(&self.metrics, |digest| seal(&self.secret, digest)) {
+            self.enforcer.follow_file();
             self.note([settings::permissions(&self.config, &self.access)]);
         } else {
             unapplied.push("the permissions file cannot be used".to_owned());

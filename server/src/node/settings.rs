@@ -113,7 +113,7 @@ fn dated(name: &str, time_ms: u64) -> Setting {
     Setting { name, digest: 0, version: (0, time_ms), shown, guards_access: false }
 }
 
-pub(crate) fn modified_ms(file: &Path) -> u64 {
+fn modified_ms(file: &Path) -> u64 {
     let modified = file.metadata().and_then(|metadata| metadata.modified()).ok();
     modified.and_then(|at| at.duration_since(UNIX_EPOCH).ok()).map_or(0, |it| it.as_millis() as u64)
 }

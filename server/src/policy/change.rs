@@ -20,7 +20,7 @@ use openraft::AsyncRuntime;
 use super::document::Policy;
 use super::nodes::MemberAccess;
 use super::revise::{Change, too_large};
-use super::{FILE_DATE, LOOK_EVERY, PolicyService, error_of, refusal};
+use super::{LOOK_EVERY, PolicyService, error_of, refusal};
 use crate::env::{Clock as _, Env, within};
 use crate::quorum::Flaw;
 use crate::reply::OneReply;
@@ -157,20 +157,13 @@ impl<E: Env> PolicyService<E> {
         Ok(())
     }
 
-    /// The first edition is compared with the leader's permissions file only. Returns that file's
-    /// date, and the nodes that have another file.
+    /// The first edition is compared with the leader's permissions file only. Returns lines about the
+    /// nodes that have another file.
     fn describe_files(&self) -> Vec<String> {
-        let (health, mut lines) = (self.context.metrics.health(), Vec::new());
-        if let Some(settings) = health.settings() {
-            let own = settings.shared.iter().find(|setting| setting.name == "permissions");
-            lines.extend(own.map(|own| format!("{FILE_DATE}{}", own.version.1)));
-        }
-        if let Some(published) = health.published() {
-            let problems = published.diagnosis.reply.problems.iter();
-            let lasting = problems.filter(|it| it.degrades && it.kind.ends_with("_permissions"));
-            lines.extend(lasting.map(|problem| format!("! {}", problem.text)));
-        }
-        lines
+        let Some(published) = self.context.metrics.health().published() else { return Vec::new() };
+        let problems = published.diagnosis.reply.problems.iter();
+        let lasting = problems.filter(|it| it.degrades && it.kind.ends_with("_permissions"));
+        lasting.map(|problem| format!("! {}", problem.text)).collect()
     }
 
     /// Writes a policy to the log, one part after the other, so that other entries pass between them.

@@ -11,7 +11,7 @@ use super::document::Policy;
 use crate::access::{self, Access};
 use crate::identity::{FileError, delete_policy, load_policy, store_policy};
 use crate::reload::Reload;
-use crate::tls::Tls;
+use crate::tls::{Revocations, Tls};
 
 /// A handle to the edition that this node enforces; all clones share it.
 #[derive(Clone, Debug)]
@@ -23,6 +23,8 @@ pub struct Enforcer {
     /// The edition of those copies.
     copied: Arc<AtomicU64>,
     policy: Arc<Mutex<Arc<Policy>>>,
+    /// Held while revocations are replaced, so that the file's never overwrite a policy's.
+    replacing: Arc<Mutex<()>>,
     on_change: Reload,
 }
 
@@ -35,6 +37,7 @@ impl Enforcer {
             dirs: Vec::new(),
             copied: Arc::default(),
             policy: Arc::default(),
+            replacing: Arc::default(),
             on_change: Reload::default(),
         }
     }
@@ -58,7 +61,16 @@ impl Enforcer {
         if let Some((_, dir, bytes)) = copies.into_iter().max() {
             enforcer.enforce(&bytes).map_err(|why| unusable(dir, why))?;
         }
+        enforcer.follow_file();
         Ok(enforcer)
+    }
+
+    /// Until there is a policy, refuses the nodes' certificates that the permissions file refuses.
+    pub fn follow_file(&self) {
+        let _turn = self.replacing.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(tls) = self.tls.as_ref().filter(|_| self.policy().edition == 0) {
+            tls.enforce(Revocations::default().with_nodes(self.access.permissions().nodes_since()));
+        }
     }
 
     /// From now on, stores the enforced edition in `dirs`.
@@ -114,9 +126,10 @@ impl Enforcer {
         let policy = Policy::decode(bytes)?;
         let permissions = access::parse(&policy.permissions).map_err(|all| all.join("; "))?;
         let (edition, revoked) = (policy.edition, policy.revoked_certificates());
+        let turn = self.replacing.lock().unwrap_or_else(PoisonError::into_inner);
         // First, because the new edition tells connections that their certificates were reviewed.
         if let Some(tls) = &self.tls {
-            tls.enforce(&policy.revoked);
+            tls.enforce(Revocations::import(&policy.revoked).with_nodes(permissions.nodes_since()));
         }
         if self.access.enforce(edition, permissions) {
             tracing::info!(edition, revoked, "the cluster's access policy is enforced");
@@ -127,6 +140,7 @@ impl Enforcer {
             );
         }
         *self.policy.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(policy);
+        drop(turn);
         self.on_change.run();
         Ok(())
     }

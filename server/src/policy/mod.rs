@@ -36,8 +36,6 @@ use crate::raft::Peers;
 use crate::reply::ReplyTo;
 use crate::shard::{Origin, Shard};
 
-/// In a dry run of the first edition, begins the line with the date of the leader's permissions file.
-pub const FILE_DATE: &str = "= date of the leader's permissions file, in Unix milliseconds: ";
 /// Interval between two checks for a new edition. It adds to the time until a revocation is in force.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 /// Number of such checks between two reviews of the credentials in use, which visit every credential.

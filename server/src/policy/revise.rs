@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use leasehold_protocol::access::{Apply, Proposal};
+use leasehold_protocol::access::{Apply, Proposal, UNCHANGED};
 use leasehold_protocol::codec;
 use leasehold_protocol::ids::NodeId;
 use leasehold_protocol::limits::{MESSAGE_LEN_MAX, PERMISSIONS_LEN_MAX, POLICY_LEN_MAX};
@@ -75,13 +75,14 @@ impl Change {
             revoked: self.compare_certificates(&proposal.revocation_lists, &mut difference)?,
             permissions: proposal.permissions,
         };
+        compare_nodes(&former, &next, &mut difference);
         let is_same =
             policy.permissions == self.base.permissions && policy.revoked == self.base.revoked;
         if is_same {
             return Ok(Revision { bytes: None, changes: difference.changes, cut_off: Vec::new() });
         }
         self.check_basis(&difference)?;
-        let revocations = Revocations::import(&policy.revoked);
+        let revocations = Revocations::import(&policy.revoked).with_nodes(next.nodes_since());
         self.check_author(&next, &revocations)?;
         let is_revoked = |member: &&MemberAccess| {
             member.access().is_some_and(|node| Presented::of(&node.chain).is_among(&revocations))
@@ -267,8 +268,21 @@ impl Change {
         let kept = difference.unlisted.iter();
         difference
             .changes
-            .extend(kept.map(|it| format!("= {it}: not in the list, but still revoked")));
+            .extend(kept.map(|it| format!("{UNCHANGED}{it}: not in the list, but still revoked")));
         Ok(Revocations::import(former.iter().chain(&listed)).export())
+    }
+}
+
+fn compare_nodes(former: &Permissions, next: &Permissions, difference: &mut Difference) {
+    let (former, next) = (former.nodes_since(), next.nodes_since());
+    for node in former.keys().chain(next.keys()).collect::<BTreeSet<_>>() {
+        if next.get(node) < former.get(node) {
+            let lack =
+                format!("for lack of the line {}{}{node}", access::SINCE_LINE, access::NODE_PREFIX);
+            difference.revive(format!("+ node {node}: earlier certificates, {lack}"));
+        } else if next.get(node) > former.get(node) {
+            difference.changes.push(format!("- node {node}: all earlier certificates are revoked"));
+        }
     }
 }
 

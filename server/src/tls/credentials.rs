@@ -18,6 +18,7 @@ use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::TLS13;
 use rustls::{CertificateError, ClientConfig, Error, RootCertStore, ServerConfig};
+use x509_parser::error::X509Error;
 
 use super::Current;
 use super::revoked::Revocations;
@@ -182,6 +183,20 @@ impl Credentials {
         let (cas, chain) = (cas.unwrap_or_default(), chain.unwrap_or_default());
         Ok(Self { clients, peers, dial: Arc::new(dial), node, expiry, revocations, cas, chain })
     }
+
+    /// Returns whether one of these CAs has signed a certificate of the chain, even an expired one.
+    pub(super) fn knows_issuer_of(&self, chain: &[CertificateDer<'_>]) -> bool {
+        let parse = |der| x509_parser::parse_x509_certificate(der).ok().map(|(_, it)| it);
+        let mut cas = self.cas.iter().filter_map(|der| parse(der));
+        cas.any(|ca| {
+            chain.iter().filter_map(|der| parse(der)).any(|it| {
+                // The parser does not know every algorithm that handshakes do.
+                let verified = it.verify_signature(Some(ca.public_key()));
+                it.issuer() == ca.subject()
+                    && verified != Err(X509Error::SignatureVerificationError)
+            })
+        })
+    }
 }
 
 struct Problems(Vec<CredentialsError>);
@@ -298,6 +313,12 @@ fn explain_chain(error: &Error, name: &ServerName<'_>, cluster: &str) -> String 
     let mut text = match error {
         Error::InvalidCertificate(CertificateError::UnknownIssuer) => {
             return "the certificate is not signed by a CA of tls-ca".to_owned();
+        }
+        Error::InvalidCertificate(
+            CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. },
+        ) => {
+            return "the certificate is not valid yet; compare this clock with its issuer's"
+                .to_owned();
         }
         Error::InvalidCertificate(
             CertificateError::Expired | CertificateError::ExpiredContext { .. },

@@ -33,6 +33,11 @@ impl Follower {
         let before = std::mem::replace(&mut self.seen, contents(files));
         before == self.seen && std::mem::replace(&mut self.loaded, before) != self.seen
     }
+
+    /// Returns whether the last look has found what was loaded last.
+    pub fn is_at_rest(&self) -> bool {
+        self.loaded == self.seen
+    }
 }
 
 fn contents(Files { ca, cert, key, crl }: &Files) -> Contents {

@@ -31,14 +31,13 @@ use rustls::{AlertDescription, CertificateError, Error};
 
 use self::credentials::Credentials;
 use self::presented::InUse;
-use crate::admin::{Counter, Metrics};
 
 pub(crate) use self::credentials::check_private;
 pub use self::credentials::{CredentialsError, Expiry, Files, node_names};
 pub use self::follow::Follower;
 pub use self::net::{NodeNet, Reader, Writer, adopt};
 pub use self::presented::Presented;
-pub use self::revoked::{ListSummary, Revocations, RevokedBy};
+pub use self::revoked::{ListSummary, NODE_SUBJECT, Revocations, RevokedBy};
 
 /// Whether connections are encrypted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -115,29 +114,32 @@ impl Tls {
     }
 
     /// Reads the files again. Later handshakes use what they contain now; if they cannot be used, what
-    /// was valid before. Returns why they cannot be used, which is logged already.
-    pub fn reload(&self, metrics: &Arc<Metrics>) -> Option<String> {
+    /// was valid before. Unless an operator `has_asked`, the CAs must accept the certificate in use:
+    /// otherwise the files of another cluster would cut this node off from all its clients.
+    pub fn reload(&self, has_asked: bool) -> Result<(), String> {
         let loaded = Credentials::load(&self.files, &self.cluster, &self.policy).and_then(|next| {
+            let present = self.current();
+            let of = |key| move |what| vec![CredentialsError { key, what }];
+            if !has_asked && !next.knows_issuer_of(&present.chain) {
+                let path = self.files.ca.display();
+                return Err(of("tls-ca")(format!(
+                    "{path} lacks the CA of the certificate in use, so these may be another \
+                     cluster's files; put the right ones back, or reload the node to accept them"
+                )));
+            }
             self.check_against_policy(&next).map_err(|problem| vec![problem])?;
-            let checked = next.revocations.check_replaces(&self.current().revocations);
-            checked.map(|()| next).map_err(|what| vec![CredentialsError { key: "tls-crl", what }])
+            next.revocations.check_replaces(&present.revocations).map_err(of("tls-crl"))?;
+            Ok(next)
         });
-        match loaded {
-            Ok(credentials) => {
-                let revocations = Arc::clone(&credentials.revocations);
-                self.current.replace(credentials);
-                self.in_use.review(&revocations);
-                tracing::info!(revoked = revocations.count(), "the certificates were replaced");
-                None
-            }
-            Err(problems) => {
-                metrics.handle(0).count(Counter::ReloadErrors);
-                let problems: Vec<_> = problems.iter().map(ToString::to_string).collect();
-                let why = format!("the certificates were not replaced: {}", problems.join("; "));
-                tracing::error!("{why}");
-                Some(why)
-            }
-        }
+        let credentials = loaded.map_err(|problems| {
+            let problems: Vec<_> = problems.iter().map(ToString::to_string).collect();
+            format!("the certificates were not replaced: {}", problems.join("; "))
+        })?;
+        let revocations = Arc::clone(&credentials.revocations);
+        self.current.replace(credentials);
+        self.in_use.review(&revocations);
+        tracing::info!(revoked = revocations.count(), "the certificates were replaced");
+        Ok(())
     }
 
     /// Fails if the cluster's policy revokes this node's own chain.
@@ -158,8 +160,8 @@ impl Tls {
     }
 
     /// Refuses the certificates that the cluster's policy has revoked, also on open connections.
-    pub fn enforce(&self, revoked: &[RevokedBy]) {
-        self.policy.replace(Revocations::import(revoked));
+    pub fn enforce(&self, revoked: Revocations) {
+        self.policy.replace(revoked);
         self.in_use.review(&self.policy.get());
     }
 

@@ -23,7 +23,14 @@ use x509_parser::{parse_x509_certificate, parse_x509_crl};
 
 /// What each trusted CA has revoked.
 #[derive(Debug, Default)]
-pub struct Revocations(BTreeMap<Authority, Revoked>);
+pub struct Revocations {
+    cas: BTreeMap<Authority, Revoked>,
+    /// By a node's id, the time before which the certificates that name it are refused.
+    nodes_since: BTreeMap<u64, i64>,
+}
+
+/// The common name of the nodes' certificates from `leaseholdd`. A blank and a node's id may follow.
+pub const NODE_SUBJECT: &str = "Leasehold node";
 
 /// What nodes compare of their revocation lists.
 #[derive(Clone, Copy, Debug)]
@@ -100,6 +107,11 @@ impl Authority {
     }
 }
 
+fn node_of(certificate: &X509Certificate<'_>) -> Option<u64> {
+    let name = certificate.subject().iter_common_name().next()?.as_str().ok()?;
+    name.strip_prefix(NODE_SUBJECT)?.trim_start().parse().ok()
+}
+
 impl Revocations {
     /// Nothing is revoked yet. The CAs among the `trusted` certificates may sign lists.
     pub(super) fn new<'a>(trusted: impl Iterator<Item = &'a CertificateDer<'static>>) -> Self {
@@ -111,14 +123,14 @@ impl Revocations {
                 Revoked { subject, certificate: der.to_vec(), ..Revoked::default() },
             ))
         });
-        Self(cas.collect())
+        Self { cas: cas.collect(), ..Self::default() }
     }
 
     /// Combines what policies store.
     pub fn import<'a>(stored: impl IntoIterator<Item = &'a RevokedBy>) -> Self {
         let (mut all, scope) = (Self::default(), Scope::default());
         for ca in stored {
-            let revoked = all.0.entry(ca.authority.clone()).or_default();
+            let revoked = all.cas.entry(ca.authority.clone()).or_default();
             let serials = ca.serials.iter().map(|serial| BigUint::from_bytes_be(serial));
             revoked.serials.extend(serials.map(|serial| (serial, Arc::clone(&scope))));
             revoked.all |= ca.all;
@@ -126,10 +138,16 @@ impl Revocations {
         all
     }
 
+    /// Also refuses the certificates of these nodes whose validity starts before these times.
+    #[must_use]
+    pub fn with_nodes(self, nodes_since: &BTreeMap<u64, i64>) -> Self {
+        Self { nodes_since: nodes_since.clone(), ..self }
+    }
+
     /// Returns what a policy stores.
     pub fn export(&self) -> Vec<RevokedBy> {
         let in_use =
-            self.0.iter().filter(|(_, revoked)| revoked.all || !revoked.serials.is_empty());
+            self.cas.iter().filter(|(_, revoked)| revoked.all || !revoked.serials.is_empty());
         let stored = in_use.map(|(authority, revoked)| {
             let mut serials: Vec<_> = revoked.serials.keys().map(BigUint::to_bytes_be).collect();
             serials.sort_unstable();
@@ -159,7 +177,7 @@ impl Revocations {
         let issuer = list.issuer().to_string();
         let issuer = show::printable(&issuer);
         // The key decides, because some tools encode the CA's name differently than the CA does.
-        let signers = self.0.iter_mut();
+        let signers = self.cas.iter_mut();
         let signers =
             signers.filter(|(ca, _)| ca.has_signed(|key| list.verify_signature(key).is_ok()));
         let Some((_, revoked)) = signers.min_by_key(|(_, ca)| ca.subject != issuer) else {
@@ -194,7 +212,7 @@ impl Revocations {
         let is_unsupported = |key: &SubjectPublicKeyInfo<'_>| {
             is_pss || list.verify_signature(key) == Err(X509Error::SignatureUnsupportedAlgorithm)
         };
-        if self.0.iter().any(|(ca, it)| it.subject == issuer && ca.has_signed(is_unsupported)) {
+        if self.cas.iter().any(|(ca, it)| it.subject == issuer && ca.has_signed(is_unsupported)) {
             return format!(
                 "the signature of the list of \"{issuer}\" cannot be verified; have the CA sign it \
                  with SHA-256 or SHA-384, and for RSA-PSS with a salt as long as the digest"
@@ -212,20 +230,20 @@ impl Revocations {
         let mut cas: Vec<_> = cas.iter().flat_map(|der| parse_x509_certificate(der)).collect();
         while let Some(at) = cas.iter().position(|(_, ca)| self.has(ca)) {
             let ca = Authority::of(&cas.swap_remove(at).1);
-            self.0.entry(ca).and_modify(|revoked| revoked.all = true);
+            self.cas.entry(ca).and_modify(|revoked| revoked.all = true);
         }
     }
 
     /// Returns the number of revoked certificates.
     pub(super) fn count(&self) -> usize {
-        self.0.values().map(|revoked| revoked.serials.len()).sum()
+        self.cas.values().map(|revoked| revoked.serials.len()).sum()
     }
 
     /// Leaves out the certificates that `policy` revokes too.
     pub(super) fn summary(&self, policy: &Self) -> ListSummary {
         let (mut hash, mut count, mut version) = (Sha256::new(), 0, None);
-        for (ca, revoked) in &self.0 {
-            let covered = policy.0.get(ca).map(|it| &it.serials);
+        for (ca, revoked) in &self.cas {
+            let covered = policy.cas.get(ca).map(|it| &it.serials);
             let is_own = |serial: &&BigUint| covered.is_none_or(|it| !it.contains_key(*serial));
             for serial in revoked.serials.keys().filter(is_own) {
                 count += 1;
@@ -246,12 +264,16 @@ impl Revocations {
     /// Returns whether a certificate of the chain is revoked. One that cannot be parsed might be.
     pub(super) fn affect(&self, chain: &[CertificateDer<'_>]) -> bool {
         let is_clear = |der: &[u8]| parse_x509_certificate(der).is_ok_and(|(_, it)| !self.has(&it));
-        self.count() > 0 && !chain.iter().all(|der| is_clear(der))
+        (self.count() > 0 || !self.nodes_since.is_empty()) && !chain.iter().all(|der| is_clear(der))
     }
 
     fn has(&self, certificate: &X509Certificate<'_>) -> bool {
+        let since = node_of(certificate).and_then(|node| self.nodes_since.get(&node));
+        if since.is_some_and(|since| certificate.validity().not_before.timestamp() < *since) {
+            return true;
+        }
         let name = certificate.issuer().as_raw();
-        self.0.iter().any(|(ca, revoked)| {
+        self.cas.iter().any(|(ca, revoked)| {
             ca.name == name
                 && (revoked.all || revoked.serials.contains_key(&certificate.serial))
                 && ca.has_signed(|key| {
@@ -263,8 +285,8 @@ impl Revocations {
 
     /// Fails if a certificate would be accepted again because its list is older or is gone.
     pub(super) fn check_replaces(&self, former: &Self) -> Result<(), String> {
-        for (ca, now) in &self.0 {
-            let Some(before) = former.0.get(ca) else { continue };
+        for (ca, now) in &self.cas {
+            let Some(before) = former.cas.get(ca) else { continue };
             let dropped =
                 before.serials.iter().filter(|(serial, _)| !now.serials.contains_key(serial));
             let mut lists = dropped.map(|(_, it)| (now.editions.get(it), before.editions.get(it)));
@@ -287,8 +309,9 @@ impl Revocations {
     /// it, because a trusted CA has signed it.
     fn check_intermediates(&self, former: &Self) -> Result<(), String> {
         let mut trusted: Vec<_> =
-            self.0.iter().filter(|(_, it)| !it.all).map(|(ca, _)| ca).collect();
-        let mut gone: Vec<_> = former.0.iter().filter(|(ca, _)| !self.0.contains_key(ca)).collect();
+            self.cas.iter().filter(|(_, it)| !it.all).map(|(ca, _)| ca).collect();
+        let mut gone: Vec<_> =
+            former.cas.iter().filter(|(ca, _)| !self.cas.contains_key(ca)).collect();
         let is_signed = |der: &[u8], trusted: &[&Authority]| {
             parse_x509_certificate(der).is_ok_and(|(_, it)| {
                 let signs = |key: &SubjectPublicKeyInfo<'_>| it.verify_signature(Some(key)).is_ok();
@@ -311,7 +334,7 @@ impl Revocations {
 
     /// Returns a sentence for each CA whose list is outdated or absent.
     pub(super) fn warnings(&self) -> Vec<String> {
-        let has_lists = self.0.values().any(|revoked| revoked.newest().is_some());
+        let has_lists = self.cas.values().any(|revoked| revoked.newest().is_some());
         let warning = |revoked @ Revoked { subject, .. }: &Revoked| match revoked.newest() {
             None if has_lists => Some(format!(
                 "tls-crl: the file has no list of \"{subject}\", so all certificates of that CA \
@@ -326,6 +349,6 @@ impl Revocations {
             }
             _ => None,
         };
-        self.0.values().filter_map(warning).collect()
+        self.cas.values().filter_map(warning).collect()
     }
 }

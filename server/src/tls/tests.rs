@@ -304,7 +304,7 @@ fn new_keys_count_from_the_next_handshake_and_bad_ones_never() {
     let (ca, next_ca) = (Authority::new(), Authority::new());
     let files = ca.node("prod");
     let tls = Tls::open(&files, "prod", false).unwrap();
-    let (net, metrics) = (NodeNet::new(Some(tls.clone())), Metrics::new(1, 1));
+    let net = NodeNet::new(Some(tls.clone()));
     let mut port = Port::open();
     OsRt::run(async {
         let (old, accepted) = port.connect(&net, &net).await;
@@ -313,10 +313,11 @@ fn new_keys_count_from_the_next_handshake_and_bad_ones_never() {
         let next = next_ca.node("prod");
         fs::copy(&next.ca, &files.ca).unwrap();
         fs::copy(&next.cert, &files.cert).unwrap();
-        tls.reload(&metrics);
+        tls.reload(true).unwrap_err();
         assert!(port.connect(&net, &net).await.1.is_ok(), "the old keys still count");
         fs::copy(&next.key, &files.key).unwrap();
-        tls.reload(&metrics);
+        assert!(tls.reload(false).unwrap_err().contains("lacks the CA of the certificate in use"));
+        tls.reload(true).unwrap();
         let (ours, theirs) = port.connect(&net, &next_ca.net("prod")).await;
         assert!(ours.is_ok() && theirs.is_ok());
         writer.write_all(b"x").await.unwrap();

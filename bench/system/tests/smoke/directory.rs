@@ -320,7 +320,12 @@ fn a_replacement_gets_the_first_revocation_list() {
             site.has(&format!("{node}/config.toml"), "tls-crl = \"/etc/leasehold/crl.pem\"");
             site.remove_key(node, "tls-crl");
         }
-        site.run(&format!("node add {host} --replace 3"));
+        let steps = site.run(&format!("node add {host} --replace 3"));
+        // On another host, the old node may still run.
+        assert_eq!(steps.contains("stays valid"), host == "d", "{steps}");
+        if host == "d" {
+            site.run("node revoke 3");
+        }
         site.has(&format!("nodes/{host}/config.toml"), "tls-crl");
         assert_eq!(site.read(&format!("nodes/{host}/crl.pem")), site.read("ca/crl.pem"));
     }

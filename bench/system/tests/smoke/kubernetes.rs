@@ -30,6 +30,17 @@ fn every_change_reaches_the_secrets_and_the_values() {
     assert_has(&exits(home, "init --kubernetes Locks", 2), "lower-case");
     assert_has(&run("init --kubernetes locks --tenant My_App --token"), "helm -n locks install");
     assert_has(&read(home, "values.yaml"), "members: 3\n");
+    assert_has(&exits(home, "init --kubernetes locks --dir second", 0), "create --save-config -f");
+    let [own, second] = ["leasehold", "second"].map(|dir| {
+        let secret = fs::read_to_string(home.join(dir).join("kubernetes/secrets/leasehold.yaml"));
+        secret
+            .expect("text")
+            .lines()
+            .find(|it| it.starts_with("type: "))
+            .expect("a type")
+            .to_owned()
+    });
+    assert_ne!(own, second);
     assert_has(&read(home, "secrets/leasehold-gateway.yaml"), "gateway-key.pem");
     let tenant = || read(home, "secrets/leasehold-client-my-app-0e86b84b.yaml");
     assert_has(&tenant(), "LEASEHOLD_ACCESS_TOKEN_FILE: /etc/leasehold/token");
@@ -47,6 +58,7 @@ fn every_change_reaches_the_secrets_and_the_values() {
         assert!(said.contains(advice) && !said.contains("systemctl"), "{line}: {said}");
         let before = std::mem::replace(&mut nodes, read(home, "secrets/leasehold.yaml"));
         assert_ne!(before, nodes, "{line}");
+        assert_has(&nodes, &own);
     }
     assert_has(&read(home, "values.yaml"), "members: 4\n");
     assert_has(&tenant(), "leasehold-3.locks.svc:7400");

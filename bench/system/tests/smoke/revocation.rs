@@ -4,6 +4,7 @@ mod agreement;
 mod commands;
 mod lists;
 mod policy;
+mod slips;
 
 use std::fs;
 use std::path::PathBuf;

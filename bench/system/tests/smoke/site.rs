@@ -69,6 +69,17 @@ impl Site {
         Process::spawn(node).expect("it starts")
     }
 
+    /// Starts the node that `node add` has written to `prod` for this port, as the next node.
+    pub(crate) fn start_added(&mut self, port: u16) {
+        self.ports.push(port);
+        let own = self.node(self.ports.len());
+        self.copy(&format!("prod/{own}"), "hosts/nodes");
+        let config = self.path(&format!("hosts/{own}/config.toml"));
+        let text = fs::read_to_string(&config).expect("text");
+        fs::write(config, text.replace("/prod/", "/hosts/")).expect("written");
+        self.nodes.push(self.spawn(self.ports.len()));
+    }
+
     pub(crate) fn kill(&mut self, id: usize) {
         self.nodes[id - 1].kill().expect("it ends");
     }

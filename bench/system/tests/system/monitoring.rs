@@ -38,6 +38,7 @@ fn each_alert_fires_in_its_fault() {
     // The other two depend on how busy this machine is.
     let quiet = [
         "LeaseholdNodeDown",
+        "LeaseholdMemberMissing",
         "LeaseholdNoMajority",
         "LeaseholdQuarantine",
         "LeaseholdCutOff",
@@ -65,6 +66,9 @@ fn each_alert_fires_in_its_fault() {
     until("both know the leader", || [2, 3].iter().all(|id| leader_of(&cluster, *id) == leader));
     scrapes.take(&cluster, MINUTE);
     scrapes.check(&[("LeaseholdNodeDown", true), ("LeaseholdNoMajority", false)]);
+    cluster.retain(&[2, 3]);
+    scrapes.take(&cluster, MINUTE);
+    scrapes.check(&[("LeaseholdNodeDown", false), ("LeaseholdMemberMissing", true)]);
     cluster.kill(2).expect("killed");
     until("the last node knows that it is alone", || leader_of(&cluster, 3) == 0);
     scrapes.take(&cluster, 2 * MINUTE);

@@ -2,6 +2,11 @@
 {{ .Values.image | default (print "leasehold:" .Chart.AppVersion) }}
 {{- end }}
 
+{{/* The number of pods. Without the value, _guards.tpl allows only a cluster of three. */}}
+{{- define "leasehold.members" -}}
+{{ .Values.members | default 3 }}
+{{- end }}
+
 {{/* The part of a pod's spec that all pods share. It passes the `restricted` Pod Security Standard. */}}
 {{- define "leasehold.pod" -}}
 automountServiceAccountToken: false
@@ -39,21 +44,4 @@ volumes:
   - name: files
     # 0440. Leasehold refuses keys that everybody can read.
     secret: { secretName: {{ . }}, defaultMode: 288 }
-{{- end }}
-
-{{/* The spec of a pod that runs `command` as the client `ops`. */}}
-{{- define "leasehold.ops" -}}
-{{ include "leasehold.pod" .root }}
-terminationGracePeriodSeconds: 1
-containers:
-  - name: leasehold
-    {{- include "leasehold.container" .root | nindent 4 }}
-    command: {{ toJson .command }}
-    envFrom:
-      - configMapRef: { name: leasehold-client-ops }
-    resources:
-      requests: { cpu: 10m, memory: 32Mi }
-    volumeMounts:
-      - { name: files, mountPath: /etc/leasehold, readOnly: true }
-{{ include "leasehold.files" "leasehold-client-ops" }}
 {{- end }}

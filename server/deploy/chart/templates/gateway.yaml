@@ -1,6 +1,8 @@
+{{- include "leasehold.merged" (list . "leasehold.gateway") }}
+{{- define "leasehold.gateway" }}
 {{- if .Values.gateway.enabled }}
 {{- $endpoints := list }}
-{{- range until (int .Values.members) }}
+{{- range until (include "leasehold.members" . | int) }}
 {{- $endpoints = append $endpoints (printf "leasehold-%d.%s.svc:7400" . $.Release.Namespace) }}
 {{- end }}
 apiVersion: v1
@@ -43,4 +45,5 @@ spec:
           volumeMounts:
             - { name: files, mountPath: /etc/leasehold, readOnly: true }
       {{- include "leasehold.files" "leasehold-gateway" | nindent 6 }}
+{{- end }}
 {{- end }}

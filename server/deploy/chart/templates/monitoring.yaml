@@ -1,3 +1,5 @@
+{{- include "leasehold.merged" (list . "leasehold.monitoring") }}
+{{- define "leasehold.monitoring" }}
 {{- if .Values.monitoring.enabled }}
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
@@ -20,4 +22,17 @@ metadata:
   labels: {{ toJson .Values.monitoring.labels }}
 spec:
   {{- .Files.Get "alerts.yml" | nindent 2 }}
+    # These metrics come from kube-state-metrics.
+    - name: leasehold-kubernetes
+      rules:
+        - alert: LeaseholdPodsOutdated
+          expr: |
+            kube_statefulset_status_replicas_updated{namespace="{{ .Release.Namespace }}",statefulset="leasehold"}
+              < kube_statefulset_replicas{namespace="{{ .Release.Namespace }}",statefulset="leasehold"}
+          for: 30m
+          labels:
+            severity: warning
+          annotations:
+            summary: "pods of Leasehold in {{ .Release.Namespace }} lack the last change; run rollout.sh"
+{{- end }}
 {{- end }}

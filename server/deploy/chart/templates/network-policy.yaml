@@ -1,3 +1,5 @@
+{{- include "leasehold.merged" (list . "leasehold.network-policy") }}
+{{- define "leasehold.network-policy" }}
 {{- if .Values.networkPolicy.enabled }}
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -20,4 +22,5 @@ spec:
         {{- end }}
     # Read-only. No selector can name the API server, through which rollout.sh asks /stopz.
     - ports: [{ port: metrics }]
+{{- end }}
 {{- end }}

@@ -1,7 +1,7 @@
+{{- include "leasehold.merged" (list . "leasehold.nodes") }}
+{{- define "leasehold.nodes" }}
 {{- $kind := .Values.storage.kind | default "volume" }}
-{{- if and (ne $kind "volume") (or (ne .Values.updateStrategy "OnDelete") (lt (int .Values.members) 3)) }}
-{{- fail (print "storage.kind " $kind " needs at least three members, and updateStrategy OnDelete: a rolling update may empty a second pod while one is down") }}
-{{- end -}}
+{{- include "leasehold.guards" . }}
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -17,7 +17,7 @@ metadata:
   name: leasehold
 spec:
   serviceName: leasehold
-  replicas: {{ .Values.members }}
+  replicas: {{ include "leasehold.members" . }}
   # A new cluster begins only when all its nodes run.
   podManagementPolicy: Parallel
   {{- if eq .Values.updateStrategy "OnDelete" }}
@@ -110,3 +110,4 @@ spec:
         {{- end }}
         resources:
           requests: { storage: {{ .Values.storage.size }} }
+{{- end }}

@@ -1,3 +1,5 @@
+{{- include "leasehold.merged" (list . "leasehold.services") }}
+{{- define "leasehold.services" }}
 apiVersion: v1
 kind: Service
 metadata:
@@ -11,7 +13,7 @@ spec:
     - { name: client, port: 7400 }
     - { name: peer, port: 7401 }
     - { name: metrics, port: 7402 }
-{{- range until (int .Values.members) }}
+{{- range until (include "leasehold.members" . | int) }}
 ---
 # An address that outlasts the pod. With a pod's own, a DNS cache keeps two replaced pods apart.
 apiVersion: v1
@@ -24,4 +26,5 @@ spec:
   ports:
     - { name: client, port: 7400 }
     - { name: peer, port: 7401 }
+{{- end }}
 {{- end }}

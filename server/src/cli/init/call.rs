@@ -1,12 +1,15 @@
-//! Asks and changes the directory's running cluster, by running `leasehold` as its administrator.
+//! Asks and changes the directory's running cluster, by running `leasehold` as its administrator. Only
+//! its exit code and its JSON are read.
 
 use std::ffi::OsStr;
+use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs};
 
 use clap::Args;
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 
 use super::directory::Directory;
 use super::node::Node;
@@ -31,45 +34,74 @@ pub(super) struct Call {
     assume_upgraded: bool,
 }
 
-/// One edition of the cluster's policy, as `leasehold policy show` prints it.
+/// One edition of the cluster's policy.
 #[derive(Deserialize)]
 pub(super) struct Policy {
+    pub(super) cluster_id: String,
     /// 0 while the nodes use their files.
     pub(super) edition: u64,
     pub(super) permissions: String,
-    nodes: Vec<Enforced>,
+    pub(super) nodes: Members,
 }
 
+/// What a proposal has changed, or would change.
 #[derive(Deserialize)]
-struct Enforced {
+pub(super) struct Applied {
+    pub(super) edition: u64,
+    /// The `differences`, and lines about revocations that stay although the list lacks them.
+    pub(super) changes: Vec<String>,
+    pub(super) differences: Vec<String>,
+    summary: Vec<String>,
+    /// A dry run has none.
+    #[serde(default)]
+    pub(super) nodes: Members,
+}
+
+impl Applied {
+    /// Returns these lines, and then those about the edition and the nodes.
+    pub(super) fn report(&self, lines: &[String]) -> String {
+        [lines, &self.summary].concat().join("\n") + "\n"
+    }
+}
+
+#[derive(Default, Deserialize)]
+pub(super) struct Members(Vec<Member>);
+
+#[derive(Deserialize)]
+struct Member {
     node: u64,
     /// `None` if the node does not answer.
     edition: Option<u64>,
 }
 
-impl Policy {
-    /// Returns the present id of a node, if it is a member and its peers accept it.
-    pub(super) fn connected(&self, id: u64) -> Option<u64> {
-        let mut connected = self.nodes.iter().filter(|it| it.edition.is_some()).map(|it| it.node);
-        connected.find(|node| *node == id || node % leasehold_protocol::member::SEATS == id)
+impl Members {
+    /// Whether the node with this configured id is a member, and its peers accept it.
+    pub(super) fn is_connected(&self, id: u64) -> bool {
+        let mut connected = self.0.iter().filter(|it| it.edition.is_some()).map(|it| it.node);
+        connected.any(|node| node == id || node % leasehold_protocol::member::SEATS == id)
     }
 }
 
 /// Why a call has failed.
+#[derive(Default, Deserialize)]
+#[serde(default)]
 pub(super) struct CallError {
+    #[serde(rename = "message")]
     pub(super) why: String,
     /// Whether the cluster may have made the change all the same.
     pub(super) is_unknown: bool,
+    /// Whether the cluster's policy has refused the caller.
+    pub(super) has_policy: bool,
 }
 
 impl From<String> for CallError {
     fn from(why: String) -> Self {
-        Self { why, is_unknown: false }
+        Self { why, ..Self::default() }
     }
 }
 
 impl From<CallError> for Failure {
-    fn from(CallError { why, is_unknown }: CallError) -> Self {
+    fn from(CallError { why, is_unknown, .. }: CallError) -> Self {
         let outcome = if is_unknown { "the outcome is unknown" } else { "nothing was changed" };
         Self { exit: Exit::NotApplied, why: format!("{why}\n{outcome}") }
     }
@@ -77,73 +109,70 @@ impl From<CallError> for Failure {
 
 impl Call {
     pub(super) fn fetch(&self, dir: &Directory) -> Result<Policy, CallError> {
-        let json = self.run(dir, &["--json", "policy", "show", "--permissions"])?;
-        Ok(serde_json::from_str(&json)
-            .map_err(|error| format!("`{PROGRAM} policy show`: {error}"))?)
+        // Reading changes nothing, however it ends.
+        self.run(dir, &["policy", "show", "--permissions"])
+            .map_err(|error| CallError { is_unknown: false, ..error })
     }
 
-    /// Proposes the successor of `edition`, which also revokes what the lists in `crl` revoke. Returns
-    /// the report, and the edition that the cluster has afterwards.
+    /// Proposes the successor of `edition`, which also revokes what the lists in `crl` revoke.
     pub(super) fn apply(
         &self,
         dir: &Directory,
         edition: u64,
         (permissions, crl): (&str, Option<&str>),
         flags: &[&str],
-    ) -> Result<(String, u64), CallError> {
+    ) -> Result<Applied, CallError> {
         // Not in the directory, where an interrupted command would leave them, unless it must be.
         let files = tempfile::tempdir().or_else(|_| tempfile::tempdir_in(dir.join("")));
         let files = files.map_err(at(&env::temp_dir()))?;
         let root = std::path::absolute(files.path()).map_err(at(files.path()))?;
+        let replace = format!("--replace={edition}");
         let mut args: Vec<PathBuf> =
-            ["policy", "apply"].iter().chain(flags).map(Into::into).collect();
+            ["policy", "apply", &replace].iter().chain(flags).map(Into::into).collect();
         args.extend(self.assume_upgraded.then(|| "--assume-upgraded".into()));
-        let edition = edition.to_string();
-        for (flag, text) in [
-            ("--permissions", Some(permissions)),
-            ("--crl", crl),
-            ("--edition-file", Some(&*edition)),
-        ] {
+        for (flag, text) in [("--permissions", Some(permissions)), ("--crl", crl)] {
             let Some(text) = text else { continue };
             let file = root.join(flag.trim_start_matches('-'));
             fs::write(&file, text).map_err(at(&file))?;
             args.extend([flag.into(), file]);
         }
-        let report = self.run(dir, &args)?;
-        let next = fs::read_to_string(root.join("edition-file")).ok();
-        let next = next.and_then(|text| text.trim().parse().ok());
-        next.map(|next| (report.clone(), next)).ok_or(CallError { why: report, is_unknown: true })
+        self.run(dir, &args)
     }
 
-    /// Returns what `leasehold` prints.
-    pub(super) fn run(
+    pub(super) fn run<T: DeserializeOwned>(
         &self,
         dir: &Directory,
         args: &[impl AsRef<OsStr>],
-    ) -> Result<String, CallError> {
+    ) -> Result<T, CallError> {
         let own = dir.join(CLIENTS).join(OPERATOR);
         let own = (!self.from_env && own.join("env").exists()).then_some(own);
-        let output = program(dir, own.as_deref())?.args(args).output();
+        let output = program(dir, own.as_deref())?.args(args).arg("--json").output();
         let output = output.map_err(|error| format!("cannot run sh: {error}"))?;
-        let [out, err] = [&output.stdout, &output.stderr].map(|it| String::from_utf8_lossy(it));
-        let code = match output.status.code() {
-            Some(0) => return Ok(out.into_owned()),
-            Some(NOT_FOUND) => {
-                return Err(format!("install `{PROGRAM}` beside leaseholdd or in PATH").into());
-            }
-            code => code,
+        let code = output.status.code();
+        // An `env` may print something first.
+        let printed = String::from_utf8_lossy(&output.stdout);
+        let json = printed.lines().last().unwrap_or_default();
+        let mut error = match code {
+            Some(0 | NOT_FOUND) => match serde_json::from_str(json) {
+                Ok(answer) => return Ok(answer),
+                Err(_) => {
+                    format!("install this release's `{PROGRAM}` beside leaseholdd or in PATH")
+                        .into()
+                }
+            },
+            _ => serde_json::from_str::<CallError>(json).unwrap_or_else(|_| {
+                String::from_utf8_lossy(&output.stderr).trim().to_owned().into()
+            }),
         };
-        let json = serde_json::from_str::<serde_json::Value>(&out).unwrap_or_default();
-        let why = json["message"].as_str().map_or_else(|| format!("{out}{err}"), str::to_owned);
-        let with = own.map(|own| {
-            let env = own.join("env");
-            format!(
-                "\n(asked with {}; --from-env uses your own LEASEHOLD_ variables)",
-                env.display()
-            )
-        });
-        let why = format!("{}{}", why.trim_end(), with.unwrap_or_default());
-        Err(CallError { why, is_unknown: !code.is_some_and(|code| NOT_DONE.contains(&code)) })
+        if let Some(env) = own.map(|own| own.join("env")) {
+            let env = env.display();
+            let _ = write!(
+                error.why,
+                "\n(asked with {env}; --from-env uses your own LEASEHOLD_ variables)"
+            );
+        }
+        error.is_unknown = !code.is_some_and(|code| code == NOT_FOUND || NOT_DONE.contains(&code));
+        Err(error)
     }
 }
 

@@ -164,7 +164,7 @@ pub(super) fn change_endpoints(
 }
 
 /// Reads a file that an editor may have saved in UTF-16, with a byte order mark or other line ends.
-fn read_text(path: &Path) -> Result<String, String> {
+pub(super) fn read_text(path: &Path) -> Result<String, String> {
     let bytes = fs::read(path).map_err(at(path))?;
     let text = leasehold_input::text::to_utf8(&bytes);
     let text = text.map_err(|why| format!("{}: {why}", path.display()))?;

@@ -8,16 +8,29 @@
 use std::fmt::Write as _;
 
 use clap::Args;
+use serde::Deserialize;
+use toml::Table;
 
-use super::call::{Call, CallError, Policy};
+use super::call::{Applied, Call, CallError, Policy};
 use super::directory::Directory;
-use super::{CA, CLIENTS, OPERATOR, policy, revoke};
+use super::{CA, CLIENTS, OPERATOR, PERMISSIONS, edit, policy, revoke};
+use crate::access;
 use crate::cli::Failure;
 use crate::cli::cert::{Certificate, Ledger, Revoked};
 use crate::exit::Exit;
 
 /// The failure of a command whose edition another operator has replaced meanwhile.
 const OVERTAKEN: &str = "the policy has changed meanwhile";
+/// Names the policy in messages, where others name a file.
+pub(super) const POLICY: &str = "the cluster's policy";
+
+/// The answer of `leasehold end-sessions`.
+#[derive(Deserialize)]
+struct Ended {
+    leases: u64,
+    holds: u64,
+    waits: u64,
+}
 
 /// Whether and how to apply a change.
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
@@ -79,10 +92,7 @@ impl Applying {
         let must_apply = self.apply || is_carried;
         let mut policy = match self.call.fetch(dir) {
             Ok(policy) => policy,
-            // A node that refuses the operator's credential names the policy, if it has one.
-            Err(error) if must_apply || error.why.contains("access policy") => {
-                return Err(CallError::from(error.why).into());
-            }
+            Err(error) if must_apply || error.has_policy => return Err(error.into()),
             Err(CallError { why, .. }) => {
                 dir.warning = Some(format!(
                     "only the files were changed; if the cluster has an access policy, it ignores \
@@ -91,16 +101,17 @@ impl Applying {
                 return Ok(Delivery::Files);
             }
         };
-        if policy.edition == 0 {
-            if !must_apply {
-                return Ok(Delivery::Files);
-            }
+        if policy.edition > 0 {
+            policy::follow(dir, &self.call, &policy).map_err(CallError::from)?;
+        } else if !must_apply {
+            return Ok(Delivery::Files);
+        } else {
             policy.permissions = policy::common_permissions(dir)?;
             if self.replace.is_none() {
-                policy::check_first(dir, &self.call, policy::Intent::OneChange)?;
+                policy::check_equal(dir, &self.call, &policy, policy::list(dir)?.as_deref(), &[])?;
             }
         }
-        Ok(Delivery::now(dir, self.call.clone(), policy))
+        Ok(Delivery::now(self.call.clone(), policy))
     }
 }
 
@@ -110,17 +121,41 @@ impl Delivery {
         if !policy::is_carried(dir) {
             return Self::Files;
         }
-        let policy = Call::default().fetch(dir).ok().filter(|policy| policy.edition > 0);
-        policy.map_or(Self::Later, |policy| Self::now(dir, Call::default(), policy))
+        let call = Call::default();
+        let Some(policy) = call.fetch(dir).ok().filter(|it| it.edition > 0) else {
+            return Self::Later;
+        };
+        if let Err(why) = policy::follow(dir, &call, &policy) {
+            dir.warning = Some(why);
+            return Self::Later;
+        }
+        Self::now(call, policy)
     }
 
-    fn now(dir: &mut Directory, call: Call, policy: Policy) -> Self {
-        policy::follow(dir, &policy);
+    const fn now(call: Call, policy: Policy) -> Self {
         Self::Now(Draft { call, policy, revoked: Vec::new(), cuts_off: None, shuts_out: None })
     }
 
     pub(super) fn draft(&mut self) -> Option<&mut Draft> {
         if let Self::Now(draft) = self { Some(draft) } else { None }
+    }
+
+    /// Changes the permissions of the policy and of every node, which `change` gets as text and parsed.
+    pub(super) fn edit(
+        &mut self,
+        dir: &mut Directory,
+        mut change: impl FnMut(&str, &Table) -> Result<String, String>,
+    ) -> Result<(), String> {
+        let mut checked = |old: &str| -> Result<String, String> {
+            let new = with_cut_offs(change(old, &edit::parse(old)?)?, old);
+            access::parse(&new).map_err(|problems| problems.join("; "))?;
+            Ok(new)
+        };
+        if let Some(Draft { policy, .. }) = self.draft() {
+            let edited = edit::lines(&policy.permissions, &mut checked);
+            policy.permissions = edited.map_err(|why| format!("{POLICY}: {why}"))?;
+        }
+        dir.copies(PERMISSIONS).iter().try_for_each(|file| dir.edit(file, &mut checked))
     }
 
     /// Revokes certificates of the directory's CA. Returns what to print.
@@ -163,37 +198,17 @@ impl Delivery {
 }
 
 impl Draft {
-    /// Makes the draft the cluster's policy. Returns the cluster's report.
-    pub(super) fn apply(&self, dir: &mut Directory) -> Result<String, CallError> {
+    /// Makes the draft the cluster's policy.
+    pub(super) fn apply(&self, dir: &mut Directory) -> Result<Applied, CallError> {
         let Policy { edition, permissions, .. } = &self.policy;
         let crl = if *edition == 0 { policy::list(dir)? } else { self.own_list(dir)? };
-        let propose = |flags: &[&str]| {
-            let answer = self.call.apply(dir, *edition, (permissions, crl.as_deref()), flags);
-            let is_overtaken = || self.call.fetch(dir).is_ok_and(|now| now.edition != *edition);
-            answer.map_err(|error| {
-                if !error.is_unknown && is_overtaken() {
-                    OVERTAKEN.to_owned().into()
-                } else {
-                    error
-                }
-            })
-        };
-        if let Some(id) = self.cuts_off.and_then(|id| self.policy.connected(id))
-            && !propose(&["--dry-run"])?.0.contains(&format!("- node {id} is cut off"))
-        {
-            let revoke = dir.command("cert revoke FILE");
-            let why =
-                format!("node {id} uses a certificate that is not in the ledger; run {revoke}");
-            return Err(why.into());
-        }
-        let (report, next) = propose(&[])?;
-        policy::set_edition(dir, next);
-        let mut text = String::new();
-        // These lines name the earlier revocations, which the command's own list lacks on purpose.
-        for line in report.lines().filter(|line| !line.starts_with('=')) {
-            let _ = writeln!(text, "{line}");
-        }
-        Ok(text)
+        let applied = self.call.apply(dir, *edition, (permissions, crl.as_deref()), &[]);
+        let is_overtaken = || self.call.fetch(dir).is_ok_and(|now| now.edition != *edition);
+        let applied = applied.map_err(|error| {
+            if !error.is_unknown && is_overtaken() { OVERTAKEN.to_owned().into() } else { error }
+        })?;
+        policy::set_basis(dir, &self.policy, applied.edition);
+        Ok(applied)
     }
 
     /// The cluster adds a list to what it has revoked before, so this one has only the new entries.
@@ -211,8 +226,8 @@ impl Draft {
     fn finish(&self, dir: &mut Directory, after: &str) -> Result<String, Failure> {
         // The operator must keep the access token that the cluster is known to accept.
         let may_save = !dir.is_changed(&dir.join(CLIENTS).join(OPERATOR).join("token"));
-        let mut report = match self.apply(dir) {
-            Ok(report) => report,
+        let applied = match self.apply(dir) {
+            Ok(applied) => applied,
             // The cluster may know a new credential now, so its files must not be lost.
             Err(error) if error.is_unknown && may_save => {
                 dir.commit()?;
@@ -222,17 +237,38 @@ impl Draft {
             }
             Err(error) => return Err(error.into()),
         };
+        let mut report = applied.report(&applied.differences);
         dir.commit().map_err(|why| format!("{report}but the directory was not written: {why}"))?;
+        if let Some(id) = self.cuts_off.filter(|id| applied.nodes.is_connected(*id)) {
+            let revoke = dir.command("cert revoke FILE");
+            let why = format!(
+                "{report}node {id} still answers, with a certificate that is not in the ledger; run {revoke}"
+            );
+            return Err(Failure { exit: Exit::NotApplied, why });
+        }
         if let Some(name) = &self.shuts_out {
             // Only the node that took a wait knows its credential, and forgets that when it restarts.
             let args = ["end-sessions", name.as_str(), "--yes", "--reason", "revoked"];
-            let ended = self.call.run(dir, &args).map_err(|CallError { why, .. }| {
-                let again = format!("leasehold {}", args.join(" "));
-                let why = format!("{report}{why}\n{name} may still wait for locks; run `{again}`");
-                Failure { exit: Exit::NotApplied, why }
-            })?;
-            report += &ended;
+            let Ended { leases, holds, waits } =
+                self.call.run(dir, &args).map_err(|CallError { why, .. }| {
+                    let again = format!("leasehold {}", args.join(" "));
+                    let why =
+                        format!("{report}{why}\n{name} may still wait for locks; run `{again}`");
+                    Failure { exit: Exit::NotApplied, why }
+                })?;
+            let _ =
+                writeln!(report, "{name}: leases ended: {leases}, holds: {holds}, waits: {waits}");
         }
         Ok(report)
     }
+}
+
+/// Adds the lines `#!certificates-since` that an edit has taken for comments of what it removed.
+fn with_cut_offs(mut new: String, old: &str) -> String {
+    for line in old.lines().map(str::trim).filter(|line| line.starts_with(access::SINCE_LINE)) {
+        if !new.lines().any(|kept| kept.trim() == line) {
+            let _ = writeln!(new, "\n{line}");
+        }
+    }
+    new
 }

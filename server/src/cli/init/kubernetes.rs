@@ -20,7 +20,10 @@ use crate::config::HostPort;
 use crate::identity::FIRST_START_NAME;
 
 /// The directory with the Secrets and the values. Its presence says that the nodes run on Kubernetes.
-pub(super) const KUBERNETES: &str = "kubernetes";
+const KUBERNETES: &str = "kubernetes";
+/// The file with the `type` of the directory's Secrets, which no other directory has. Kubernetes never
+/// changes a Secret's type, so the Secrets of a second `init` cannot replace them.
+const SECRET_TYPE: &str = "secret-type";
 const HEADER: &str = "# Written by leaseholdd, which overwrites any change.\n";
 
 /// Write the Kubernetes Secrets and chart values for the files written by `init`
@@ -120,7 +123,11 @@ impl Namespace {
     }
 
     pub(super) fn apply(&self, dir: &Directory) -> String {
-        self.kubectl(&format!("apply -f {}", dir.join(KUBERNETES).join("secrets").display()))
+        self.secrets(dir, "apply")
+    }
+
+    pub(super) fn secrets(&self, dir: &Directory, verb: &str) -> String {
+        self.kubectl(&format!("{verb} -f {}", dir.join(KUBERNETES).join("secrets").display()))
     }
 
     pub(super) fn helm(&self, dir: &Directory, verb: &str, more: &str) -> String {
@@ -160,6 +167,12 @@ impl Namespace {
     }
 }
 
+/// Marks a new directory as one whose nodes run on Kubernetes.
+pub(super) fn begin(root: &Path) -> Result<(), String> {
+    let own = format!("leasehold/{}\n", hex(&crate::cli::random::<8>()));
+    cert::write_new(&root.join(KUBERNETES).join(SECRET_TYPE), &own, 0o644)
+}
+
 /// Brings the Secrets and the values up to date with the files on the disk, if the directory has them.
 pub(super) fn follow(dir: &mut Directory) -> Result<(), String> {
     let own = dir.join(KUBERNETES);
@@ -188,8 +201,10 @@ pub(super) fn follow(dir: &mut Directory) -> Result<(), String> {
             dir.delete(old);
         }
     }
+    let kind = client::read_text(&own.join(SECRET_TYPE)).map(|it| format!("type: {}\n", it.trim()));
+    let kind = kind.unwrap_or_default();
     for (name, text) in secrets {
-        dir.put(path_of(&name), format!("{HEADER}{text}"), 0o600);
+        dir.put(path_of(&name), format!("{HEADER}{kind}{text}"), 0o600);
     }
     // Only the chart of 0.5.0 reads this value.
     let old = fs::read_to_string(own.join("values.yaml")).unwrap_or_default();

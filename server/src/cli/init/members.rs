@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Parser};
 use toml::Value;
 
+use super::call::Call;
 use super::delivery::{Delivery, retrying};
 use super::directory::Directory;
 use super::inherit::Differences;
@@ -20,6 +21,7 @@ use super::{
     Applying, CA, CLIENTS, CONFIG, NODES, Place, REMOVED, at, client, edit, policy, revoke,
     set_mode,
 };
+use crate::access::{NODE_PREFIX, SINCE_LINE};
 use crate::cli::Failure;
 use crate::cli::cert::{self, Certificate, Ledger, Revoked};
 use crate::config::{self, HostPort};
@@ -96,7 +98,8 @@ impl Member {
             Self::Remove(Numbered { id, place }) => Cluster::open(place, Some(*id))?.remove(*id),
             Self::Renew(Numbered { id, place }) => Ok(Cluster::open(place, Some(*id))?.renew(*id)?),
             Self::Revoke { node: Numbered { id, place }, applying } => {
-                let mut cluster = Cluster::open(place, Some(*id))?;
+                // The node may have been removed already.
+                let mut cluster = Cluster::open(place, None)?;
                 let mut delivery = applying.open(&mut cluster.dir)?;
                 let text = cluster.revoke(*id, &mut delivery)?;
                 delivery.finish(&mut cluster.dir, &text, "")
@@ -318,6 +321,8 @@ impl Cluster {
         if let Some(namespace) = namespace {
             let steps = [
                 namespace.leasehold(&format!("member remove {id}")),
+                namespace
+                    .kubectl(&format!("wait pod/leasehold-{last_pod} --for=condition=Ready=false")),
                 namespace.apply(&self.dir),
                 namespace.upgrade(&self.dir),
                 namespace.kubectl(&format!("delete pvc/data-leasehold-{last_pod}")),
@@ -360,13 +365,15 @@ impl Cluster {
         let mut certificates = self.certificates(old)?;
         let is_shared = self.node(old).is_some_and(|node| node.id.is_none());
         certificates.retain(|it| !is_shared && !in_use.contains(it));
-        self.retire(old, &certificates, delivery)
+        self.retire(old, new.map(|(_, host)| host), &certificates, delivery)
     }
 
-    /// Revokes the certificates of a node that leaves. Returns what to print.
+    /// Revokes the certificates of a node that leaves, unless it may have to take part in that change.
+    /// Returns what to print.
     fn retire(
         &mut self,
         id: u64,
+        successor: Option<&Host>,
         certificates: &[Certificate],
         mut delivery: Delivery,
     ) -> Result<String, Failure> {
@@ -375,15 +382,28 @@ impl Cluster {
         if certificates.is_empty() || uses_files && !revoke::has_list(&self.dir) {
             return Ok(stays);
         }
-        let text = delivery.revoke(&mut self.dir, certificates)?;
-        match delivery {
-            Delivery::Files => Ok(text + &revoke::enable(&mut self.dir)?),
-            // A working member may be needed for the quorum until it has left.
-            Delivery::Now(draft) if draft.policy.connected(id).is_none() => {
-                Ok(text + &draft.apply(&mut self.dir)?)
-            }
-            _ => Ok(stays + &revoke::last_step(&self.dir, certificates, "when the node has left")),
+        let is_needed = match &delivery {
+            Delivery::Now(draft) => draft.policy.nodes.is_connected(id),
+            Delivery::Later => true,
+            // The node must stop before its successor can start.
+            Delivery::Files if successor.is_some_and(|it| it.peer() == self.peers[&id]) => false,
+            // By the manual, only `node remove` comes after the change.
+            Delivery::Files => (Call::default().fetch(&self.dir))
+                .map_or(successor.is_some(), |policy| policy.nodes.is_connected(id)),
+        };
+        if is_needed {
+            // Only the CA's list has them, from where the next change of the nodes' lists takes them.
+            Delivery::Later.revoke(&mut self.dir, certificates)?;
+            return Ok(
+                stays + &revoke::last_step(&self.dir, certificates, "when the node has left")
+            );
         }
+        let text = delivery.revoke(&mut self.dir, certificates)?;
+        let rest = match delivery.draft() {
+            Some(draft) => draft.apply(&mut self.dir).map(|it| it.report(&it.differences))?,
+            None => revoke::enable(&mut self.dir)?,
+        };
+        Ok(text + &rest)
     }
 
     /// Returns a node's own directory, unless the node may be running from there.
@@ -456,6 +476,9 @@ impl Cluster {
         if let Some(draft) = delivery.draft() {
             draft.cuts_off = Some(id);
         }
+        // Also covers the certificates that another copy of the directory has issued.
+        let since = format!("\n{SINCE_LINE}{NODE_PREFIX}{id} {}\n", cert::cut_off());
+        delivery.edit(&mut self.dir, |old, _| Ok(format!("{old}{since}")))?;
         let mut text = delivery.revoke(&mut self.dir, &certificates)?;
         let mut revoked = Revoked::new(&ledger);
         revoked.merge(&self.ca)?;

@@ -1,24 +1,28 @@
 //! The directory's copy of the cluster's policy, and `tenant apply`, which makes the whole directory the
 //! policy.
 //!
-//! The copy consists of the nodes' permissions files, with which a new node starts, and of the number
-//! of the edition that they are based on. That number tells an unapplied change from an old copy.
+//! The copy consists of the nodes' permissions files, with which a new node starts, and of the cluster
+//! and the edition that they are based on. These tell an old copy, which may be updated, from one with
+//! changes that the cluster lacks. After a restore, the copy may be all that is left of them.
 
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use sha2::{Digest as _, Sha256};
 
 use super::call::{Call, CallError, Policy};
 use super::directory::Directory;
 use super::{CA, PERMISSIONS, Place, edit};
 use crate::access;
 use crate::cli::cert::CRL;
-use crate::cli::{Failure, path_parser};
-use crate::node::settings::modified_ms;
-use crate::policy::FILE_DATE;
+use crate::cli::{Failure, hex, path_parser};
 
 /// The file with the edition that the directory is based on.
 const EDITION: &str = "policy-edition";
+/// The file with the id of the cluster that had that edition. Releases before 0.6.0 wrote none.
+const CLUSTER: &str = "policy-cluster";
+/// The directory with the permissions that commands have overwritten.
+const REPLACED: &str = "replaced";
 
 /// `leaseholdd tenant apply`.
 #[derive(Debug, Args)]
@@ -45,53 +49,57 @@ impl Apply {
     pub(super) fn run(&self) -> Result<String, Failure> {
         let mut dir = Directory::open(&self.place.dir)?;
         let text = self.permissions.as_deref().map_or_else(|| common_permissions(&dir), read)?;
-        let based_on = self.replace.map_or_else(|| edition(&dir), Ok)?;
-        if based_on == 0 && self.replace.is_none() && !self.dry_run {
-            check_first(&dir, &self.call, Intent::WholeDirectory)?;
-        }
-        let flags = [(self.dry_run, "--dry-run"), (self.allow_revival, "--allow-revival")];
-        let flags: Vec<_> = flags.iter().filter(|(is_set, _)| *is_set).map(|it| it.1).collect();
-        let (report, next) =
-            self.call.apply(&dir, based_on, (&text, list(&dir)?.as_deref()), &flags)?;
+        let policy = self.call.fetch(&dir)?;
+        let revival = if self.allow_revival { &["--allow-revival"][..] } else { &[] };
+        let based_on = match self.replace {
+            Some(edition) => edition,
+            None if is_ancestor(&dir, &policy)? => edition(&dir)?,
+            None if self.dry_run => policy.edition,
+            None => {
+                check_equal(&dir, &self.call, &policy, None, revival).map(|()| policy.edition)?
+            }
+        };
+        let flags = [revival, if self.dry_run { &["--dry-run"] } else { &[] }].concat();
+        let applied = self.call.apply(&dir, based_on, (&text, list(&dir)?.as_deref()), &flags)?;
         if !self.dry_run {
             if self.permissions.is_some() {
                 set_permissions(&mut dir, &text);
             }
-            set_edition(&mut dir, next);
+            set_basis(&mut dir, &policy, applied.edition);
             dir.commit()?;
         }
-        Ok(report)
+        Ok(applied.report(&applied.changes))
     }
 }
 
-/// What the operator expects of the first edition.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Intent {
-    /// It differs from what the nodes enforce only by the command's change.
-    OneChange,
-    /// It has everything that was changed in the directory since the nodes got their files.
-    WholeDirectory,
+/// Whether the directory is based on the cluster's present edition, or on one that has led to it. After
+/// a restore, the numbers of editions repeat, but the cluster has a new id.
+fn is_ancestor(dir: &Directory, policy: &Policy) -> Result<bool, String> {
+    let cluster = dir.read(&dir.join(CLUSTER)).ok().filter(|_| is_carried(dir));
+    let is_same = cluster.is_none_or(|cluster| cluster.contains(&policy.cluster_id));
+    Ok(is_same && edition(dir)? <= policy.edition && policy.edition > 0)
 }
 
-/// Fails if a first edition from this directory would change more than the operator expects.
-pub(super) fn check_first(dir: &Directory, call: &Call, intent: Intent) -> Result<(), Failure> {
+/// Fails if the directory's permissions, or the lists in `crl`, would change what the cluster enforces.
+pub(super) fn check_equal(
+    dir: &Directory,
+    call: &Call,
+    policy: &Policy,
+    crl: Option<&str>,
+    flags: &[&str],
+) -> Result<(), CallError> {
     let Some(file) = dir.copies(PERMISSIONS).into_iter().next() else { return Ok(()) };
-    let crl = if intent == Intent::OneChange { list(dir)? } else { None };
-    let checked = call.apply(dir, 0, (&read(&file)?, crl.as_deref()), &["--dry-run"]);
-    let (report, _) = checked.map_err(|error| CallError::from(error.why))?;
-    let changes: Vec<_> =
-        report.lines().filter(|it| it.starts_with(['+', '-', '~', '!'])).collect();
-    // Without an edition, only the dates tell an old copy. A leader before 0.5.0 names none.
-    let date = report.lines().find_map(|line| line.strip_prefix(FILE_DATE)?.parse().ok());
-    let is_newer = date.is_none_or(|date: u64| date < modified_ms(&file));
-    if changes.is_empty() || intent == Intent::WholeDirectory && is_newer {
+    let (edition, flags) = (policy.edition, [flags, &["--dry-run"]].concat());
+    let tried =
+        call.apply(dir, edition, (&read(&file)?, crl), &flags).map_err(|error| error.why)?;
+    if tried.differences.is_empty() {
         return Ok(());
     }
-    Err(CallError::from(format!(
-        "the directory differs from what the nodes enforce, so the first edition would also make \
-         these changes:\n{}\nuse the newest copy of the directory, or add --replace 0",
-        changes.join("\n")
-    ))
+    Err(format!(
+        "the directory differs from what the nodes enforce, and may be older or newer; it would make \
+         these changes:\n{}\nif it is the newest copy, add --replace {edition}",
+        tried.differences.join("\n")
+    )
     .into())
 }
 
@@ -100,23 +108,37 @@ pub(super) fn is_carried(dir: &Directory) -> bool {
     dir.join(EDITION).exists()
 }
 
-/// Brings the directory's copy up to date, unless it has an unapplied change.
-pub(super) fn follow(dir: &mut Directory, policy: &Policy) {
-    let is_current = edition(dir) == Ok(policy.edition);
-    set_edition(dir, policy.edition);
+/// Brings the directory's copy up to date, unless it has an unapplied change. Fails if it may have
+/// changes that the cluster has lost.
+pub(super) fn follow(dir: &mut Directory, call: &Call, policy: &Policy) -> Result<(), String> {
+    let is_ancestor = is_ancestor(dir, policy)?;
+    if !is_ancestor && check_equal(dir, call, policy, list(dir)?.as_deref(), &[]).is_err() {
+        return Err(format!(
+            "the directory is ahead of the cluster, or from an earlier one, as after a restore; {} \
+             shows what the cluster lacks, and applies it. To take the cluster's permissions \
+             instead, delete {}",
+            dir.command("tenant apply"),
+            dir.join(EDITION).display()
+        ));
+    }
+    let is_current = is_ancestor && edition(dir)? == policy.edition;
+    set_basis(dir, policy, policy.edition);
     let permissions = edit::line_feeds(&policy.permissions);
     if common_permissions(dir).is_ok_and(|own| edit::line_feeds(&own) == permissions) {
-        return;
+        return Ok(());
     }
     dir.warning = Some(if is_current {
         let show = dir.command("tenant apply --dry-run");
         format!("the directory has other changes, which are not applied; see {show}")
     } else {
         set_permissions(dir, &policy.permissions);
-        "the directory was out of date, and now has the cluster's permissions; repeat any change \
-         that you had not applied"
-            .to_owned()
+        let replaced = dir.join(REPLACED);
+        format!(
+            "the directory now has the cluster's permissions; its own are in {}",
+            replaced.display()
+        )
     });
+    Ok(())
 }
 
 fn edition(dir: &Directory) -> Result<u64, String> {
@@ -129,12 +151,18 @@ fn edition(dir: &Directory) -> Result<u64, String> {
     number.ok_or_else(|| format!("{}: it must contain the number of an edition", file.display()))
 }
 
-pub(super) fn set_edition(dir: &mut Directory, edition: u64) {
+pub(super) fn set_basis(dir: &mut Directory, of: &Policy, edition: u64) {
     dir.put(dir.join(EDITION), format!("{edition}\n"), 0o644);
+    dir.put(dir.join(CLUSTER), format!("{}\n", of.cluster_id), 0o644);
 }
 
+/// Keeps what it overwrites, which may have changes that were never applied.
 fn set_permissions(dir: &mut Directory, text: &str) {
     for copy in dir.copies(PERMISSIONS) {
+        if let Some(old) = leasehold_input::toml::read(&copy).ok().filter(|old| old != text) {
+            let name = format!("permissions-{}.toml", hex(&Sha256::digest(&old)[..4]));
+            dir.put(dir.join(REPLACED).join(name), old, 0o640);
+        }
         dir.put(copy, text.to_owned(), 0o640);
     }
 }

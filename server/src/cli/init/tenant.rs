@@ -7,7 +7,7 @@ use clap::{Args, Parser};
 use toml::{Table, Value};
 
 use super::client::{self, Credential, TOKEN_HASHES};
-use super::delivery::{Delivery, Draft, retrying};
+use super::delivery::{Delivery, POLICY, retrying};
 use super::directory::{Directory, entries};
 use super::{Apply, Applying, CA, CLIENTS, NODES, PERMISSIONS, Place, edit, name, revoke};
 use crate::access;
@@ -15,7 +15,6 @@ use crate::cli::Failure;
 use crate::cli::cert::{self, Certificate, Ledger};
 
 const SINCE: &str = "certificates-since";
-const POLICY: &str = "the cluster's policy";
 
 /// Manage tenants and their credentials in the files written by `init`
 #[derive(Debug, Parser)]
@@ -152,7 +151,7 @@ impl Change<'_> {
         // The name may have had certificates, and even a new ledger may lack some.
         let since = format!("{}{name} {}\n", access::SINCE_LINE, cert::cut_off());
         let section = client::create_tenant(&mut self.dir, name, credential)?;
-        self.edit(|old, _| Ok(format!("{old}{section}{since}")))?;
+        self.delivery.edit(&mut self.dir, |old, _| Ok(format!("{old}{section}{since}")))?;
         let text = format!("source {} to lock {name}/*\n", self.own.join("env").display());
         self.delivery.finish(&mut self.dir, "", &text)
     }
@@ -170,7 +169,7 @@ impl Change<'_> {
         self.check_exists()?;
         let (name, mut overlaps) = (self.name, false);
         let new = client::issue(&mut self.dir, name, Credential::Token)?;
-        self.edit(|old, table| {
+        self.delivery.edit(&mut self.dir, |old, table| {
             let mut all = hashes(table, name);
             overlaps |= !all.is_empty();
             all.extend(new.as_deref());
@@ -203,7 +202,7 @@ impl Change<'_> {
             )
             .into());
         }
-        self.edit(|old, table| {
+        self.delivery.edit(&mut self.dir, |old, table| {
             let is_own = |hash: &&str| own.as_ref().is_none_or(|it| it.eq_ignore_ascii_case(hash));
             let newest = hashes(table, name).into_iter().rfind(is_own).ok_or_else(|| {
                 format!("[{name}] has no new access token; run this without --finish first")
@@ -222,7 +221,7 @@ impl Change<'_> {
         let (name, text) = (self.name, self.shut_out()?);
         // Also covers the certificates that are not in the ledger.
         let since = cert::cut_off();
-        self.edit(|old, table| {
+        self.delivery.edit(&mut self.dir, |old, table| {
             if !table.contains_key(name) {
                 return Ok(old.to_owned());
             }
@@ -244,7 +243,7 @@ impl Change<'_> {
 
     fn remove(mut self) -> Result<String, Failure> {
         let (name, text) = (self.name, self.shut_out()?);
-        self.edit(|old, table| {
+        self.delivery.edit(&mut self.dir, |old, table| {
             let admins = table.iter().filter(|(_, it)| it.get("admin") == Some(&Value::from(true)));
             if admins.map(|(admin, _)| admin.as_str()).eq([name]) {
                 return Err(format!("[{name}] is the only admin; use `tenant revoke` instead"));
@@ -290,33 +289,6 @@ impl Change<'_> {
         }
         Err(format!("there is no tenant {}; see {}", self.name, self.dir.command("tenant list")))
     }
-
-    /// Changes the permissions of the policy and of every node, which `change` gets as text and parsed.
-    fn edit(
-        &mut self,
-        mut change: impl FnMut(&str, &Table) -> Result<String, String>,
-    ) -> Result<(), String> {
-        let mut checked = |old: &str| -> Result<String, String> {
-            let new = with_cut_offs(change(old, &edit::parse(old)?)?, old);
-            access::parse(&new).map_err(|problems| problems.join("; "))?;
-            Ok(new)
-        };
-        if let Some(Draft { policy, .. }) = self.delivery.draft() {
-            let edited = edit::lines(&policy.permissions, &mut checked);
-            policy.permissions = edited.map_err(|why| format!("{POLICY}: {why}"))?;
-        }
-        self.dir.copies(PERMISSIONS).iter().try_for_each(|file| self.dir.edit(file, &mut checked))
-    }
-}
-
-/// Adds the lines `#!certificates-since` that an edit has taken for comments of what it removed.
-fn with_cut_offs(mut new: String, old: &str) -> String {
-    for line in old.lines().map(str::trim).filter(|line| line.starts_with(access::SINCE_LINE)) {
-        if !new.lines().any(|kept| kept.trim() == line) {
-            let _ = writeln!(new, "\n{line}");
-        }
-    }
-    new
 }
 
 /// Returns the permissions of the policy, if it was fetched, and then those of each node.
@@ -391,7 +363,8 @@ fn list(dir: &mut Directory) -> Result<String, String> {
         let _ = writeln!(text, "warning: {} differs from {first}", other.place);
     }
     if matches!(delivery, Delivery::Later) {
-        text += "warning: the cluster's policy could not be read, and may differ\n";
+        let unread = "the cluster's policy could not be read, and may differ";
+        let _ = writeln!(text, "warning: {}", dir.warning.as_deref().unwrap_or(unread));
     }
     if !ledger.is_complete() {
         text += "the CA is older than its ledger, so there may be further certificates\n";

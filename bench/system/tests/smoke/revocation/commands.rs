@@ -1,7 +1,6 @@
 //! Under a policy, the commands for the directory of `init` take the cluster as the only truth.
 
-use std::fs::{self, File};
-use std::time::Duration;
+use std::fs;
 
 use leasehold_harness::bare::until;
 use leasehold_harness::pipe::Pipe;
@@ -15,7 +14,7 @@ use crate::site::{NOT_APPLIED, Site};
 
 const OVERRIDDEN: &str = "the access policy overrides the changed permissions file";
 
-fn with_policy(nodes: usize) -> Site {
+pub(super) fn with_policy(nodes: usize) -> Site {
     let site = Site::start(nodes);
     site.run("tenant apply --dir prod");
     site
@@ -56,13 +55,18 @@ fn slow_a_node_is_cut_off_only_when_that_is_meant_and_then_for_sure() {
     let _slot = beside_others();
     let mut site = with_policy(3);
     site.copy("prod", "other");
-    site.run("node renew 3 --dir prod");
-    site.install(3, "prod", &["node.pem", "node-key.pem"], "were replaced");
-    site.leaves_nothing("other", "node revoke 3", NOT_APPLIED, "not in the ledger");
-
     let steps = site.run("node remove 2 --dir prod");
     assert_has(&steps, "the certificate of node 2 stays valid\nwhen the node has left, revoke");
     assert_has(&site.operate("policy show"), "revoked certificates: 0");
+
+    // This certificate names no node.
+    site.run("cert create-node --cluster leasehold --dir prod/ca");
+    let pair = ["node.pem", "node-key.pem"];
+    for name in pair {
+        site.copy(&format!("prod/ca/{name}"), &format!("prod/{}", site.node(3)));
+    }
+    site.install(3, "prod", &pair, "were replaced");
+    assert_has(&site.exits("node revoke 3 --dir other", NOT_APPLIED), "not in the ledger");
 }
 
 #[test]
@@ -121,19 +125,15 @@ fn slow_a_directory_that_does_not_know_of_the_policy_asks_the_cluster() {
 
 #[test]
 #[ignore = "slow"]
-fn slow_the_first_edition_names_what_a_directory_with_an_older_date_would_undo() {
+fn slow_the_first_edition_names_what_an_old_directory_would_undo_whatever_its_date() {
     let _slot = beside_others();
     let mut site = Site::start(1);
     site.copy("prod", "stale");
     site.run("tenant remove ci --dir prod");
     site.run("tenant add reports --dir prod");
     site.install(1, "prod", &["permissions.toml", "crl.pem"], "status_digest");
-    // Before the first edition, `tenant apply` knows an old copy only by the date of this file.
-    let [installed, stale] = ["hosts", "stale"].map(|dir| {
-        File::open(site.path(&format!("{dir}/{}/permissions.toml", site.node(1)))).unwrap()
-    });
-    let installed_at = installed.metadata().unwrap().modified().unwrap();
-    stale.set_modified(installed_at - Duration::from_hours(1)).unwrap();
+    let stale = site.path(&format!("stale/{}/permissions.toml", site.node(1)));
+    fs::write(&stale, fs::read_to_string(&stale).unwrap() + "# edited just now\n").unwrap();
     for line in ["tenant add web --apply", "tenant apply"] {
         let refusal = site.leaves_nothing("stale", line, NOT_APPLIED, "--replace 0");
         assert_has(&refusal, "- reports: the identity is removed");
@@ -151,7 +151,8 @@ fn slow_a_change_that_was_made_in_the_files_can_become_the_first_edition() {
     let site = Site::start(1);
     site.run("tenant remove ci --dir prod");
     assert!(site.admits("leaked"));
-    assert_has(&site.run("tenant apply --dir prod"), "- ci: the identity is removed");
+    site.leaves_nothing("prod", "tenant apply", NOT_APPLIED, "- ci: the identity is removed");
+    site.run("tenant apply --replace 0 --dir prod");
     assert!(!site.admits("leaked"));
 }
 

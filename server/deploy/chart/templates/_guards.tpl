@@ -1,0 +1,28 @@
+{{/* Refuses values that would cost the quorum. `helm template` and `helm rollback` cannot look at the cluster. */}}
+{{- define "leasehold.guards" }}
+{{- $members := include "leasehold.members" . | int }}
+{{- $losesData := ne (.Values.storage.kind | default "volume") "volume" }}
+{{- if and $losesData (or (ne .Values.updateStrategy "OnDelete") (lt $members 3)) }}
+{{- fail (print "storage.kind " .Values.storage.kind " needs at least three members, and updateStrategy OnDelete: a rolling update may empty a second pod while one is down") }}
+{{- end }}
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace "leasehold" }}
+{{- $advice := "pass --reset-then-reuse-values, and kubernetes/values.yaml from the newest copy of the directory that `leaseholdd init` wrote" }}
+{{- $pods := int .spec.replicas }}
+{{- if and (not $.Values.members) (gt $pods $members) }}
+{{- fail (printf "the cluster has %d pods, and `members` is not set; %s" $pods $advice) }}
+{{- end }}
+{{- /* Only a member with a vote is ready. */}}
+{{- range untilStep $members $pods 1 }}
+{{- $name := printf "leasehold-%d" . }}
+{{- range dig "status" "conditions" list (lookup "v1" "Pod" $.Release.Namespace $name) }}
+{{- if and (eq .type "Ready") (eq .status "True") }}
+{{- fail (printf "members: %d would remove %s, which is still a member; %s. After `leasehold member remove`, wait until the pod is not ready" $members $name $advice) }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- $args := (first .spec.template.spec.containers).args | default list }}
+{{- if and $args (ne $losesData (has "--data-dir=/var/lib/leasehold/data" $args)) }}
+{{- fail (print "storage.kind cannot change to or from `volume`, because the pods would not find their data; " $advice) }}
+{{- end }}
+{{- end }}
+{{- end }}

@@ -1,0 +1,68 @@
+//! Finds data that the node's user cannot open, as a start or a restore by root leaves it.
+
+use std::fs;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{Access, access};
+use rustix::process::geteuid;
+
+use super::{CONFIG, Finding};
+use crate::config::Config;
+use crate::identity::is_own_entry;
+
+pub(super) fn check(config: &Config) -> Option<Finding> {
+    find(config).map(|(what, remedy)| CONFIG.failure(what, remedy))
+}
+
+/// Returns a sentence about such data, with the remedy.
+pub fn closed_data(config: &Config) -> Option<String> {
+    find(config).map(|(what, remedy)| format!("{what}; {remedy}"))
+}
+
+/// Returns a warning if root would leave files that the owner of the data directory cannot open.
+pub fn started_by_root(config: &Config) -> Option<String> {
+    let dir = &config.process.data_dir;
+    let owner = fs::metadata(dir).ok()?.uid();
+    let dir = dir.display();
+    (geteuid().is_root() && owner != 0).then(|| {
+        format!(
+            "root runs this node, but user {owner} owns {dir}; before that user starts it again, \
+             run `chown -R {owner} {dir}`"
+        )
+    })
+}
+
+fn find(config: &Config) -> Option<(String, String)> {
+    let dirs = [Some(&config.process.data_dir), config.process.keep_dir.as_ref()];
+    dirs.into_iter().flatten().find_map(|dir| {
+        // root can open everything. The node's user is then taken to be the directory's owner.
+        let caller = geteuid().as_raw();
+        let user = if caller == 0 { fs::metadata(dir).ok()?.uid() } else { caller };
+        let is_closed = |path: &Path| match caller {
+            0 => {
+                user != 0
+                    && fs::metadata(path)
+                        .is_ok_and(|it| it.uid() != user && it.mode() & 0o060 != 0o060)
+            }
+            _ => access(path, Access::READ_OK | Access::WRITE_OK) == Err(rustix::io::Errno::ACCESS),
+        };
+        let mut open = entries(dir);
+        open.retain(|path| is_own_entry(path));
+        let closed = if is_closed(dir) { dir.clone() } else { first(open, &is_closed)? };
+        let owner = fs::metadata(&closed).ok()?.uid();
+        let what = format!("user {user} cannot open {}, which user {owner} owns", closed.display());
+        Some((what, format!("as root, run `chown -R {user} {}`", dir.display())))
+    })
+}
+
+/// Searches these paths, and all below them.
+fn first(paths: Vec<PathBuf>, is_wanted: &impl Fn(&Path) -> bool) -> Option<PathBuf> {
+    paths.into_iter().find_map(|path| {
+        if is_wanted(&path) { Some(path) } else { first(entries(&path), is_wanted) }
+    })
+}
+
+fn entries(dir: &Path) -> Vec<PathBuf> {
+    fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path()).collect()
+}
