@@ -64,6 +64,7 @@ shipped: $(DIST_TOOLS)/installed ## Builds only the leaseholdd of `make dist`, o
 	PATH="$(DIST_TOOLS)/bin:$$PATH" server/deploy/nodes.sh
 
 test-dist: dist previous-release ## Installs and uses them, in containers and from git, or ONLY=PATTERN; needs root and Debian.
+	$(MAKE) previous-release RELEASE=40add644
 	$(DIST_TOOLS)/bin/python -m unittest discover -v -s server/deploy/tests $(if $(ONLY),-k $(ONLY))
 
 # A tool's file `installed` is a copy of the list that it was installed from. So a fresh clone, whose files are all

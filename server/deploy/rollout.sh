@@ -21,6 +21,7 @@ retry() {
     until output=$("${@:2}" 2>&1); do
         if ((SECONDS >= deadline)); then
             echo "$0: stopped after $timeout s: $1${output:+: $output}" >&2
+            echo "If no pod is ready and the change repairs that, delete the pods yourself." >&2
             exit 1
         fi
         sleep 1
@@ -69,12 +70,12 @@ list() {
 }
 
 is_observed() {
-    [ "$(get statefulset/$name '{.status.observedGeneration}')" = "$(get statefulset/$name '{.metadata.generation}')" ]
+    [ "$(get statefulset/$name '{.status.observedGeneration}')" -ge "$generation" ]
 }
 
 # is_down: whether no quorum can exist, as after a failed installation. Then no single pod could become ready.
 is_down() {
-    local started='{.status.containerStatuses[0].started}' states
+    local started='{.status.containerStatuses[?(@.name=="leaseholdd")].started}' states
     # An emptyDir keeps its data while the container restarts.
     if [ -n "$(get statefulset/$name '{.spec.template.spec.volumes[?(@.name=="log")]}')" ]; then
         started='{.status.phase}'
@@ -83,8 +84,10 @@ is_down() {
     ! grep -q '^True ' <<<"$states" && (($(grep -cE ' (true|Running)$' <<<"$states") * 2 <= $(wc -l <<<"$states")))
 }
 
+generation=$(get statefulset/$name '{.metadata.generation}')
 retry 'Kubernetes has not seen the last change' is_observed
-outdated=$(list '{.metadata.name}' "controller-revision-hash!=$(get statefulset/$name '{.status.updateRevision}')" | xargs)
+revision=$(get statefulset/$name '{.status.updateRevision}')
+outdated=$(list '{.metadata.name}' "controller-revision-hash!=$revision" | xargs)
 if [ -n "$only_check" ]; then
     echo "outdated pods: ${outdated:-none}"
     [ -z "$outdated" ]

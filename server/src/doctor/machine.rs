@@ -100,8 +100,7 @@ pub(super) fn clock(config: &Config) -> Finding {
 }
 
 pub(super) fn certificates(config: &Config, problems: &[&Problem]) -> Vec<Finding> {
-    let remedy =
-        "replace the file, and send SIGHUP to a running node: docs/operate/certificates.md";
+    let remedy = "replace the file: docs/operate/certificates.md";
     let Ok(tls) = config.tls() else {
         return problems.iter().map(|problem| CERTIFICATES.failure(problem, remedy)).collect();
     };

@@ -36,9 +36,12 @@ pub fn started_by_root(config: &Config) -> Option<String> {
 fn find(config: &Config) -> Option<(String, String)> {
     let dirs = [Some(&config.process.data_dir), config.process.keep_dir.as_ref()];
     dirs.into_iter().flatten().find_map(|dir| {
-        // root can open everything. The node's user is then taken to be the directory's owner.
-        let caller = geteuid().as_raw();
-        let user = if caller == 0 { fs::metadata(dir).ok()?.uid() } else { caller };
+        // The node's user owns the directory, unless root does.
+        let (caller, owner) = (geteuid().as_raw(), fs::metadata(dir).ok()?.uid());
+        let user = if owner == 0 { caller } else { owner };
+        if caller != 0 && caller != user {
+            return None;
+        }
         let is_closed = |path: &Path| match caller {
             0 => {
                 user != 0

@@ -5,13 +5,14 @@
 {{- if and $losesData (or (ne .Values.updateStrategy "OnDelete") (lt $members 3)) }}
 {{- fail (print "storage.kind " .Values.storage.kind " needs at least three members, and updateStrategy OnDelete: a rolling update may empty a second pod while one is down") }}
 {{- end }}
-{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace "leasehold" }}
 {{- $advice := "pass --reset-then-reuse-values, and kubernetes/values.yaml from the newest copy of the directory that `leaseholdd init` wrote" }}
-{{- $pods := int .spec.replicas }}
-{{- if and (not $.Values.members) (gt $pods $members) }}
-{{- fail (printf "the cluster has %d pods, and `members` is not set; %s" $pods $advice) }}
+{{- if and (not .Values.members) (lookup "v1" "PersistentVolumeClaim" .Release.Namespace "data-leasehold-3") }}
+{{- fail (print "the cluster has more than three volumes, and `members` is not set; " $advice) }}
 {{- end }}
-{{- /* Only a member with a vote is ready. */}}
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace "leasehold" }}
+{{- /* In maintenance, the pods have no arguments and are always ready. Otherwise only a member with a vote is. */}}
+{{- $args := (first .spec.template.spec.containers).args | default list }}
+{{- $pods := empty $args | ternary 0 (int .spec.replicas) }}
 {{- range untilStep $members $pods 1 }}
 {{- $name := printf "leasehold-%d" . }}
 {{- range dig "status" "conditions" list (lookup "v1" "Pod" $.Release.Namespace $name) }}
@@ -20,7 +21,6 @@
 {{- end }}
 {{- end }}
 {{- end }}
-{{- $args := (first .spec.template.spec.containers).args | default list }}
 {{- if and $args (ne $losesData (has "--data-dir=/var/lib/leasehold/data" $args)) }}
 {{- fail (print "storage.kind cannot change to or from `volume`, because the pods would not find their data; " $advice) }}
 {{- end }}

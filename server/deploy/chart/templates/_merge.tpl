@@ -40,7 +40,7 @@ Helm drops some nulls from values, so the string `$delete` removes a key.
 {{- range $item := $new }}
 {{- $isNew := true }}
 {{- range get $target $key }}
-{{- if and (eq .name $item.name) (eq (toString .mountPath) (toString ($item.mountPath | default .mountPath))) }}
+{{- if and (eq (include "leasehold.name" .) (include "leasehold.name" $item)) (eq (toString .mountPath) (toString ($item.mountPath | default .mountPath))) }}
 {{- include "leasehold.patch" (list . $item) }}
 {{- $isNew = false }}
 {{- end }}
@@ -59,5 +59,7 @@ Helm drops some nulls from values, so the string `$delete` removes a key.
 
 {{/* Prints something if this is a list whose items have names. */}}
 {{- define "leasehold.hasNames" }}
-{{- if and (kindIs "slice" .) . (kindIs "map" (first .)) }}{{ (first .).name | default "" }}{{ end }}
+{{- if and (kindIs "slice" .) . (kindIs "map" (first .)) }}{{ include "leasehold.name" (first .) }}{{ end }}
 {{- end }}
+
+{{- define "leasehold.name" }}{{ .name | default (dig "metadata" "name" "" .) }}{{ end }}

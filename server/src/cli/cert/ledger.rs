@@ -73,7 +73,7 @@ impl Certificate {
 /// A CA, and the certificates on its record.
 pub(in crate::cli) struct Ledger {
     pub(in crate::cli) certificates: Vec<Certificate>,
-    pub(super) ca: Certificate,
+    pub(in crate::cli) ca: Certificate,
 }
 
 impl Ledger {

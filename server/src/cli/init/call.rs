@@ -13,8 +13,9 @@ use serde::de::DeserializeOwned;
 
 use super::directory::Directory;
 use super::node::Node;
-use super::{CLIENTS, OPERATOR, at};
+use super::{CA, CLIENTS, OPERATOR, at};
 use crate::cli::Failure;
+use crate::cli::cert::{Certificate, Ledger};
 use crate::exit::Exit;
 
 const PROGRAM: &str = "leasehold";
@@ -183,7 +184,14 @@ fn program(dir: &Directory, operator: Option<&Path>) -> Result<Command, String> 
         shell.current_dir(own).args(["-c", r#". ./env && exec "$0" "$@""#]);
     } else if env::var_os("LEASEHOLD_ENDPOINTS").is_some_and(|it| !it.is_empty()) {
         // The variables may be those of another cluster.
-        let nodes = Node::all(dir)?;
+        let (nodes, own) = (Node::all(dir)?, Ledger::read(&dir.join(CA))?);
+        let trusted =
+            env::var_os("LEASEHOLD_CA").and_then(|it| Certificate::read_all(it.as_ref()).ok());
+        if trusted.is_some_and(|all| !all.contains(&own.ca)) {
+            return Err(
+                "LEASEHOLD_CA lacks this directory's CA, so it is another cluster's".to_owned()
+            );
+        }
         shell.env("LEASEHOLD_CLUSTER", nodes[0].cluster()).args(["-c", r#"exec "$0" "$@""#]);
     } else {
         return Err(format!(

@@ -30,6 +30,7 @@ struct Ended {
     leases: u64,
     holds: u64,
     waits: u64,
+    longest_ms: u64,
 }
 
 /// Whether and how to apply a change.
@@ -108,7 +109,9 @@ impl Applying {
         } else {
             policy.permissions = policy::common_permissions(dir)?;
             if self.replace.is_none() {
-                policy::check_equal(dir, &self.call, &policy, policy::list(dir)?.as_deref(), &[])?;
+                let crl = policy::list(dir)?;
+                let proposal = (&*policy.permissions, crl.as_deref());
+                policy::check_equal(dir, &self.call, &policy, proposal, &[])?;
             }
         }
         Ok(Delivery::now(self.call.clone(), policy))
@@ -188,7 +191,7 @@ impl Delivery {
                 (_, none) if none.is_empty() => none,
                 (notes, copy) => format!(
                     "{notes}{copy}or copy nothing, and let the cluster carry its policy from now \
-                     on: {apply}\n"
+                     on: {apply} lists the changes, and --replace 0 confirms them\n"
                 ),
             },
         };
@@ -249,7 +252,7 @@ impl Draft {
         if let Some(name) = &self.shuts_out {
             // Only the node that took a wait knows its credential, and forgets that when it restarts.
             let args = ["end-sessions", name.as_str(), "--yes", "--reason", "revoked"];
-            let Ended { leases, holds, waits } =
+            let Ended { leases, holds, waits, longest_ms } =
                 self.call.run(dir, &args).map_err(|CallError { why, .. }| {
                     let again = format!("leasehold {}", args.join(" "));
                     let why =
@@ -258,6 +261,13 @@ impl Draft {
                 })?;
             let _ =
                 writeln!(report, "{name}: leases ended: {leases}, holds: {holds}, waits: {waits}");
+            if holds > 0 {
+                let _ = writeln!(
+                    report,
+                    "the keys are passed on within {} s",
+                    longest_ms.div_ceil(1000)
+                );
+            }
         }
         Ok(report)
     }

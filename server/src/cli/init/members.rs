@@ -392,8 +392,6 @@ impl Cluster {
                 .map_or(successor.is_some(), |policy| policy.nodes.is_connected(id)),
         };
         if is_needed {
-            // Only the CA's list has them, from where the next change of the nodes' lists takes them.
-            Delivery::Later.revoke(&mut self.dir, certificates)?;
             return Ok(
                 stays + &revoke::last_step(&self.dir, certificates, "when the node has left")
             );

@@ -55,9 +55,8 @@ impl Apply {
             Some(edition) => edition,
             None if is_ancestor(&dir, &policy)? => edition(&dir)?,
             None if self.dry_run => policy.edition,
-            None => {
-                check_equal(&dir, &self.call, &policy, None, revival).map(|()| policy.edition)?
-            }
+            None => check_equal(&dir, &self.call, &policy, (&text, None), revival)
+                .map(|()| policy.edition)?,
         };
         let flags = [revival, if self.dry_run { &["--dry-run"] } else { &[] }].concat();
         let applied = self.call.apply(&dir, based_on, (&text, list(&dir)?.as_deref()), &flags)?;
@@ -80,18 +79,16 @@ fn is_ancestor(dir: &Directory, policy: &Policy) -> Result<bool, String> {
     Ok(is_same && edition(dir)? <= policy.edition && policy.edition > 0)
 }
 
-/// Fails if the directory's permissions, or the lists in `crl`, would change what the cluster enforces.
+/// Fails if these permissions and revocation lists would change what the cluster enforces.
 pub(super) fn check_equal(
     dir: &Directory,
     call: &Call,
     policy: &Policy,
-    crl: Option<&str>,
+    proposal: (&str, Option<&str>),
     flags: &[&str],
 ) -> Result<(), CallError> {
-    let Some(file) = dir.copies(PERMISSIONS).into_iter().next() else { return Ok(()) };
     let (edition, flags) = (policy.edition, [flags, &["--dry-run"]].concat());
-    let tried =
-        call.apply(dir, edition, (&read(&file)?, crl), &flags).map_err(|error| error.why)?;
+    let tried = call.apply(dir, edition, proposal, &flags).map_err(|error| error.why)?;
     if tried.differences.is_empty() {
         return Ok(());
     }
@@ -112,14 +109,19 @@ pub(super) fn is_carried(dir: &Directory) -> bool {
 /// changes that the cluster has lost.
 pub(super) fn follow(dir: &mut Directory, call: &Call, policy: &Policy) -> Result<(), String> {
     let is_ancestor = is_ancestor(dir, policy)?;
-    if !is_ancestor && check_equal(dir, call, policy, list(dir)?.as_deref(), &[]).is_err() {
-        return Err(format!(
-            "the directory is ahead of the cluster, or from an earlier one, as after a restore; {} \
-             shows what the cluster lacks, and applies it. To take the cluster's permissions \
-             instead, delete {}",
-            dir.command("tenant apply"),
-            dir.join(EDITION).display()
-        ));
+    if !is_ancestor {
+        let (own, crl) = (common_permissions(dir)?, list(dir)?);
+        let tried = call.apply(dir, policy.edition, (&own, crl.as_deref()), &["--dry-run"]);
+        let found = tried.map_or_else(|error| error.why, |tried| tried.differences.join("\n"));
+        if !found.is_empty() {
+            return Err(format!(
+                "the directory is ahead of the cluster, or from an earlier one, as after a restore:\n\
+                 {found}\n{} shows what the cluster lacks, and applies it. To take the cluster's \
+                 permissions instead, delete {}",
+                dir.command("tenant apply"),
+                dir.join(EDITION).display()
+            ));
+        }
     }
     let is_current = is_ancestor && edition(dir)? == policy.edition;
     set_basis(dir, policy, policy.edition);

@@ -139,6 +139,8 @@ fn slow_the_first_edition_names_what_an_old_directory_would_undo_whatever_its_da
         assert_has(&refusal, "- reports: the identity is removed");
         assert_has(&refusal, "+ ci: access token");
     }
+    let of_file = format!("tenant apply --permissions {}", stale.display());
+    site.leaves_nothing("prod", &of_file, NOT_APPLIED, "+ ci: access token");
     assert!(site.admits("prod/clients/reports") && !site.admits("leaked"));
     site.run("tenant add web --apply --replace 0 --dir stale");
     assert!(site.admits("stale/clients/web") && site.admits("leaked"));

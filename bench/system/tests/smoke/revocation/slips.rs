@@ -24,7 +24,7 @@ fn lose(site: &mut Site, changes: &[&str]) {
         site.run(&format!("{line} --dir prod"));
     }
     site.kill(1);
-    fs::remove_dir_all(site.path(&format!("hosts/{}/data", site.node(1)))).unwrap();
+    fs::remove_dir_all(site.path(&format!("hosts/{}/data", site.node(1)))).expect("removed");
     succeeds(site.on_host(1, "restore --old-cluster-silent-for=1h --from backup"));
     site.revive(1);
     site.await_health();
@@ -130,6 +130,9 @@ fn slow_the_printed_steps_replace_a_leader_without_a_policy() {
     site.operate("transfer-leader --to 2");
     let steps = site.run(&format!("node add 127.0.0.1:{port} --replace 2 --dir prod"));
     site.start_added(port);
+    // No other change takes the revocation along.
+    site.run("tenant revoke ci --dir prod");
+    assert_has(&site.run("cert show prod/ca/crl.pem"), "revoked: nothing");
     let admit = steps.lines().find_map(|line| line.strip_prefix("  leasehold ")).unwrap();
     site.operate(&format!("{admit} --yes --timeout 1m"));
 
@@ -151,6 +154,12 @@ fn slow_a_node_follows_no_foreign_ca_and_tries_a_refused_file_again() {
         }
     };
     site.run("init foreign --dir second");
+    let mut add = Command::new("sh");
+    add.args(["-c", r#". ./env && exec "$0" tenant add web --apply --from-env --dir "$1""#]);
+    add.arg(binary("leaseholdd").unwrap())
+        .arg(site.path("second"))
+        .current_dir(site.path("prod/clients/ops"));
+    assert_has(&ended(add).1, "LEASEHOLD_CA lacks this directory's CA");
     install("second/nodes/foreign");
     until("it is refused", || status().contains("lacks the CA of the certificate in use"));
 
@@ -209,4 +218,7 @@ fn slow_data_that_root_has_left_is_named_with_its_remedy() {
     repair.args(["-R", &USER.to_string()]).arg(&data);
     succeeds(repair);
     assert_eq!(Report::of(as_user("doctor")).code, 0);
+    let mut stranger = as_user("doctor");
+    stranger.uid(USER - 1).gid(USER - 1);
+    assert!(!ended(stranger).1.contains("chown"));
 }
