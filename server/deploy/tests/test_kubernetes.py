@@ -296,7 +296,7 @@ class RealKubernetes(WithPodman):
         """As quickly as the budget allows. Pods without a node stay, since the holder is one."""
         for number in range(3):
             machine = self.kubectl(f"get pod/leasehold-{number} -o jsonpath={{.spec.nodeName}}")
-            self.kubectl(f"drain {machine} --pod-selector={NODES} --timeout=3m")
+            self.kubectl(f"drain {machine} --pod-selector={NODES} --delete-emptydir-data --timeout=3m")
             self.kubectl(f"uncordon {machine}")
         self.assert_healthy([1, 2, 3])
 
