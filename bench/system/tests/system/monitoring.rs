@@ -366,8 +366,10 @@ fn prometheus_understands_queries_and_configuration() {
 
     let documents = documents::all().expect("readable");
     let blocks = documents.iter().flat_map(Document::blocks);
+    let is_for_kubernetes =
+        |text: &str| text.starts_with("apiVersion") || text.starts_with("merge:");
     let blocks: Vec<_> = blocks
-        .filter(|block| block.language == "yaml" && !block.text.starts_with("apiVersion"))
+        .filter(|block| block.language == "yaml" && !is_for_kubernetes(&block.text))
         .collect();
     assert!(!blocks.is_empty());
     for block in blocks {
