@@ -44,7 +44,7 @@ exits! {
     BackupUnusable = 15, "backup_unusable", "The backup cannot be read or is damaged; the message gives the details.";
     ChecksFailed = 16, "checks_failed", "`leaseholdd doctor`: at least one check has failed.";
     ThreadLimit = 17, "thread_limit", "A thread cannot be started; the message names the limits to raise.";
-    NotApplied = 18, "not_applied", "The cluster has not confirmed a change of its access policy. Nothing was changed, unless the message says that the outcome is unknown.";
+    NotApplied = 18, "not_applied", "The cluster has not confirmed a change of its access policy. Nothing was changed, unless the message says that the outcome is unknown or that an edition is applied.";
 }
 
 impl Exit {

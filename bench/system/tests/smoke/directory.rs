@@ -332,6 +332,15 @@ fn a_replacement_gets_the_first_revocation_list() {
 }
 
 #[test]
+fn the_printed_command_revokes_a_replaced_node_that_the_ledger_lacks() {
+    let site = Site::new("a b c");
+    fs::remove_file(site.path("ca/ledger")).unwrap();
+    let steps = site.run("node add d --replace 3");
+    let revoke = steps.split("`leaseholdd ").nth(1).unwrap().split('`').next().unwrap();
+    assert!(site.run(revoke).contains("revoked certificate"));
+}
+
+#[test]
 #[ignore = "slow"]
 fn slow_a_read_only_ca_issues_with_a_warning() {
     let site = Site::new("a --tenant ci");

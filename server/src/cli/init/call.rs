@@ -184,13 +184,13 @@ fn program(dir: &Directory, operator: Option<&Path>) -> Result<Command, String> 
         shell.current_dir(own).args(["-c", r#". ./env && exec "$0" "$@""#]);
     } else if env::var_os("LEASEHOLD_ENDPOINTS").is_some_and(|it| !it.is_empty()) {
         // The variables may be those of another cluster.
-        let (nodes, own) = (Node::all(dir)?, Ledger::read(&dir.join(CA))?);
+        let (nodes, own) = (Node::all(dir)?, Ledger::read(&dir.join(CA)).ok());
         let trusted =
             env::var_os("LEASEHOLD_CA").and_then(|it| Certificate::read_all(it.as_ref()).ok());
-        if trusted.is_some_and(|all| !all.contains(&own.ca)) {
-            return Err(
-                "LEASEHOLD_CA lacks this directory's CA, so it is another cluster's".to_owned()
-            );
+        if trusted.zip(own).is_some_and(|(all, own)| !all.contains(&own.ca)) {
+            let why =
+                "LEASEHOLD_CA lacks this directory's CA, so the variables are for another cluster";
+            return Err(why.to_owned());
         }
         shell.env("LEASEHOLD_CLUSTER", nodes[0].cluster()).args(["-c", r#"exec "$0" "$@""#]);
     } else {

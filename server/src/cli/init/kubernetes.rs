@@ -180,7 +180,7 @@ pub(super) fn follow(dir: &mut Directory) -> Result<(), String> {
         return Ok(());
     }
     let (node, _) = Namespace::read(dir)?;
-    // In a Secret, nothing could use this file up. `end-quarantine` stands in for it.
+    // A node could not delete this file from a Secret, so the operator runs `end-quarantine` instead.
     let first_start = node.dir.join(FIRST_START_NAME);
     let mut files = entries(&node.dir);
     files.retain(|file| *file != first_start);

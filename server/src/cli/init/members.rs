@@ -387,11 +387,15 @@ impl Cluster {
             Delivery::Later => true,
             // The node must stop before its successor can start.
             Delivery::Files if successor.is_some_and(|it| it.peer() == self.peers[&id]) => false,
-            // By the manual, only `node remove` comes after the change.
+            // Without an answer, go by the manual's order: `node remove` follows the change of members,
+            // and `node add --replace` precedes it.
             Delivery::Files => (Call::default().fetch(&self.dir))
                 .map_or(successor.is_some(), |policy| policy.nodes.is_connected(id)),
         };
         if is_needed {
+            // The printed command finds a certificate only in the ledger.
+            self.node(id)
+                .map_or(Ok(()), |node| cert::adopt(&self.ca, &node.dir.join("node.pem")))?;
             return Ok(
                 stays + &revoke::last_step(&self.dir, certificates, "when the node has left")
             );

@@ -1,9 +1,9 @@
 //! The directory's copy of the cluster's policy, and `tenant apply`, which makes the whole directory the
 //! policy.
 //!
-//! The copy consists of the nodes' permissions files, with which a new node starts, and of the cluster
-//! and the edition that they are based on. These tell an old copy, which may be updated, from one with
-//! changes that the cluster lacks. After a restore, the copy may be all that is left of them.
+//! The copy consists of the nodes' permissions files, with which a new node starts. The directory also
+//! records the cluster and the edition that those files are based on. So a command can tell an old
+//! copy, which it may update, from a copy with changes that the cluster has lost in a restore.
 
 use std::path::{Path, PathBuf};
 
@@ -75,8 +75,24 @@ impl Apply {
 /// a restore, the numbers of editions repeat, but the cluster has a new id.
 fn is_ancestor(dir: &Directory, policy: &Policy) -> Result<bool, String> {
     let cluster = dir.read(&dir.join(CLUSTER)).ok().filter(|_| is_carried(dir));
-    let is_same = cluster.is_none_or(|cluster| cluster.contains(&policy.cluster_id));
-    Ok(is_same && edition(dir)? <= policy.edition && policy.edition > 0)
+    let edition = edition(dir)?;
+    let is_same = match cluster {
+        Some(cluster) => cluster.contains(&policy.cluster_id),
+        None => edition == policy.edition || !has_later_revocation(dir, policy),
+    };
+    Ok(is_same && edition <= policy.edition && policy.edition > 0)
+}
+
+/// Whether the directory has a `tenant revoke` that the policy lacks. No earlier edition can have one.
+fn has_later_revocation(dir: &Directory, policy: &Policy) -> bool {
+    let parse = |text: &str| access::parse(&edit::line_feeds(text)).unwrap_or_default();
+    let (own, enforced) =
+        (parse(&common_permissions(dir).unwrap_or_default()), parse(&policy.permissions));
+    own.identities().any(|it| {
+        enforced
+            .named(&it.name)
+            .is_some_and(|other| other.certificates_since < it.certificates_since)
+    })
 }
 
 /// Fails if these permissions and revocation lists would change what the cluster enforces.

@@ -1,6 +1,7 @@
 //! Under a policy, the commands for the directory of `init` take the cluster as the only truth.
 
 use std::fs;
+use std::process::Command;
 
 use leasehold_harness::bare::until;
 use leasehold_harness::pipe::Pipe;
@@ -103,6 +104,14 @@ fn slow_a_directory_that_does_not_know_of_the_policy_asks_the_cluster() {
     site.operate(&format!("policy apply --permissions {}", file.display()));
     assert_has(&site.run("tenant revoke ci --dir prod"), "edition 2 ");
     assert!(!site.admits("leaked"));
+    // A refusal by the policy also shows that there is one. This copy has no CA.
+    site.copy("offline", "bare");
+    fs::remove_dir_all(site.path("bare/ca")).unwrap();
+    let mut change = Command::new("sh");
+    change.args(["-c", r#". ./env && exec "$0" tenant token ci --from-env --dir ../bare"#]);
+    change.arg(binary("leaseholdd").unwrap()).current_dir(site.path("leaked"));
+    let (code, text) = ended(change);
+    assert!(code == NOT_APPLIED && text.contains("is not in edition 2"), "{text}");
 
     site.kill(1);
     for line in ["tenant add web", "tenant token ci", "tenant remove ci", "node revoke 1"] {

@@ -58,6 +58,9 @@ fn slow_after_a_restore_the_directory_keeps_what_the_cluster_has_lost() {
         );
         assert!(files(&site.path("prod/nodes")) == nodes);
     }
+    // Releases before 0.6.0 recorded no cluster.
+    fs::remove_file(site.path("prod/policy-cluster")).unwrap();
+    site.leaves_nothing("prod", "tenant add web", NOT_APPLIED, AHEAD);
     site.run("tenant apply --replace 4 --dir prod");
     assert!(!site.admits("leaked") && site.admits("prod/clients/reports"));
     site.run("tenant add web --dir prod");
