@@ -104,9 +104,9 @@ extern "C" {
 #endif
 
 /* The version of this header. leasehold_version() returns that of the library. */
-#define LEASEHOLD_VERSION "0.6.0"
+#define LEASEHOLD_VERSION "0.7.0"
 #define LEASEHOLD_VERSION_MAJOR 0
-#define LEASEHOLD_VERSION_MINOR 6
+#define LEASEHOLD_VERSION_MINOR 7
 #define LEASEHOLD_VERSION_PATCH 0
 
 /* No time limit. */
@@ -686,7 +686,7 @@ int leasehold_fd(leasehold_client client);
 
 /* ---- Versions, messages, tests -------------------------------------------------------------- */
 
-/* Returns the version of the library, such as "0.6.0". */
+/* Returns the version of the library, such as "0.7.0". */
 const char *leasehold_version(void);
 
 /* Returns the name and the meaning of a code, such as "held: The key is held ...". Never NULL, and
