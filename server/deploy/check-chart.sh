@@ -21,24 +21,26 @@ counts=$(for text in '^kind:' 'team: platform' runAsUser: 'name: files' 'name: Z
 if grep -q runAsGroup <<<"$merged"; then echo 'a merged setting cannot remove a key' >&2; exit 1; fi
 if helm template chart --set merge.Statefulset.a=b >/dev/null 2>&1; then echo 'the schema accepts a misspelt kind' >&2; exit 1; fi
 
-# `helm upgrade` passes the values of the release that is installed, and finds its Secrets and objects.
-golden=../../bench/tests/compat/golden/22606210
-written=$golden/init/kubernetes/kubernetes
-released=$(helm template chart -f $golden/chart-values.yaml -f $written/values.yaml \
-    --set gateway.enabled=true,monitoring.enabled=true,networkPolicy.enabled=true)
-kinds=$(sed -n 's/^kind: //p' <<<"$released" | sort | uniq -c | xargs)
-[ "$kinds" = "${expected/7 Service/5 Service}" ] || { echo "with the released values, the chart renders $kinds" >&2; exit 1; }
-secrets=$(grep -o 'secretName: [a-z-]*' <<<"$released" | cut -d' ' -f2)
-for secret in $secrets; do
-    [ -f "$written/secrets/$secret.yaml" ] || { echo "the released directory lacks the Secret $secret" >&2; exit 1; }
-done
 # Kubernetes refuses to change these fields of a StatefulSet.
 immutable() {
     awk '/^---/ { set = 0 } /^kind: StatefulSet/ { set = 1 } /^ *(#|$)/ { next } /^ ? ?[a-z]/ { field = $1 }
         set && field ~ /^(name|serviceName|podManagementPolicy|selector|volumeClaimTemplates):/'
 }
-diff <(immutable <$golden/kubernetes.yaml) <(immutable <<<"$released") ||
-    { echo 'the released StatefulSet cannot be upgraded' >&2; exit 1; }
+# `helm upgrade` passes the values of the release that is installed, and finds its Secrets and objects.
+golden=../../bench/tests/compat/golden
+for release in 22606210 188f71dd; do
+    written=$golden/$release/init/kubernetes/kubernetes
+    released=$(helm template chart -f $golden/$release/chart-values.yaml -f $written/values.yaml \
+        --set gateway.enabled=true,monitoring.enabled=true,networkPolicy.enabled=true)
+    kinds=$(sed -n 's/^kind: //p' <<<"$released" | sort | uniq -c | xargs)
+    [ "$kinds" = "${expected/7 Service/5 Service}" ] || { echo "with the released values, the chart renders $kinds" >&2; exit 1; }
+    secrets=$(grep -o 'secretName: [a-z-]*' <<<"$released" | cut -d' ' -f2)
+    for secret in $secrets; do
+        [ -f "$written/secrets/$secret.yaml" ] || { echo "the released directory lacks the Secret $secret" >&2; exit 1; }
+    done
+    diff <(immutable <$golden/22606210/kubernetes.yaml) <(immutable <<<"$released") ||
+        { echo 'the released StatefulSet cannot be upgraded' >&2; exit 1; }
+done
 
 version=$(sed -n 's/^version = "\(.*\)"/\1/p' ../../Cargo.toml)
 [ "$(grep -ci "version: $version$" chart/Chart.yaml)" = 2 ] || { echo "the chart is not of $version" >&2; exit 1; }

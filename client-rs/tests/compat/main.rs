@@ -39,3 +39,8 @@ mod api_40add644 {
 mod api_22606210 {
     include!("golden/22606210/api.rs");
 }
+
+#[allow(warnings, clippy::all, clippy::pedantic, reason = "frozen, and only compiled")]
+mod api_188f71dd {
+    include!("golden/188f71dd/api.rs");
+}

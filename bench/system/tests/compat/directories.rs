@@ -4,6 +4,7 @@
 mod first_start;
 mod kubernetes;
 mod policy;
+mod storage;
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
@@ -108,13 +109,17 @@ impl Site {
         node
     }
 
-    /// Runs `leasehold` in a shell that has sourced the `env` of these credentials.
     fn client(&self, credentials: &str, args: &str) -> Output {
+        run(self.command(credentials, args))
+    }
+
+    /// Returns `leasehold` in a shell that has sourced the `env` of these credentials.
+    fn command(&self, credentials: &str, args: &str) -> Command {
         let mut shell = Command::new("sh");
         shell.args(["-c", r#". ./env && exec "$0" "$@""#]).current_dir(self.path(credentials));
         shell.arg(binary("leasehold").expect("it is built"));
         shell.args(["--endpoints", &self.addresses[0]]).args(args.split(' '));
-        run(shell)
+        shell
     }
 
     fn assert_admitted(&self, dir: &str, tenants: &[&str]) {

@@ -13,7 +13,8 @@ use serde_json::Value;
 use crate::run::Output;
 
 /// The releases whose interface was captured.
-pub(crate) const RELEASES: [&str; 5] = ["36b3356", "80800250", "647c72dd", "40add644", "22606210"];
+pub(crate) const RELEASES: [&str; 6] =
+    ["36b3356", "80800250", "647c72dd", "40add644", "22606210", "188f71dd"];
 
 /// Returns `first` and all later releases.
 pub(crate) fn releases_since(first: &str) -> &'static [&'static str] {

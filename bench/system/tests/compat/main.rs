@@ -9,6 +9,7 @@ mod listing;
 mod nodes;
 mod peers;
 mod pipe_ops;
+mod rejoin;
 mod run;
 mod stored;
 mod supervisors;

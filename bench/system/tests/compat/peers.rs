@@ -22,6 +22,7 @@ fn the_envelope_keeps_its_numbers_and_nodes_keep_their_capabilities() {
         ("deadlines", Capabilities::DEADLINES),
         ("snapshot place", Capabilities::SNAPSHOT_PLACE),
         ("canvass", Capabilities::CANVASS),
+        ("forget", Capabilities::FORGET),
     ] {
         assert!(Capabilities::CURRENT.contains(capability), "{name}");
         let mut body = Vec::new();

@@ -49,12 +49,15 @@ fn an_expired_file_gives_a_quarantine_that_an_operator_can_end() {
     let _node = start_waiting(&site);
 
     let mut listing = Listing::default();
+    let waiter = Running::start(site.command("clients/app", "--json lock app/b -- true"));
+    waiter.wait_for(r#""event":"quarantine""#);
     for (case, ended) in [("while the cluster waits", true), ("afterwards", false)] {
         let output = site.client("clients/ops", "--json end-quarantine --yes");
         assert!(output.stdout.contains(&format!("\"ended\":{ended}")), "{output:?}");
         listing.add_output(&format!("end-quarantine, {case}"), &output);
         site.assert_admitted("clients", &["app"]);
     }
+    listing.add_output("lock, in a quarantine", &waiter.finish());
     listing.check_since(RELEASE, "first-start");
 }
 

@@ -43,7 +43,10 @@ fn a_pod_of_the_manifest_of_22606210_starts_and_answers_its_probes() {
 
 #[test]
 fn changes_reach_the_released_secrets_and_values() {
-    let site = Site::unpack("22606210", "kubernetes");
+    Site::all("kubernetes").iter().for_each(change_secrets_and_values);
+}
+
+fn change_secrets_and_values(site: &Site) {
     let read = |name: &str| site.read(&format!("kubernetes/{name}.yaml"));
     let names = ["values", "secrets/leasehold-gateway", "secrets/leasehold-client-app"];
     let (released, nodes) = (names.map(read), read("secrets/leasehold"));

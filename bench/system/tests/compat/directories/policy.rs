@@ -14,7 +14,8 @@ use crate::run::{Running, succeed};
 
 const RELEASE: &str = "40add644";
 /// The files from before the first edition. With them, only the policy can refuse a credential.
-const FIRST_FILES: &str = "--permissions earlier/permissions.toml --tls-crl earlier/crl.pem";
+pub(super) const FIRST_FILES: &str =
+    "--permissions earlier/permissions.toml --tls-crl earlier/crl.pem";
 const WITHDRAWN: [(&str, &str); 3] =
     [("revoked", "revoked"), ("removed", "revoked"), ("rotated", "access token")];
 
@@ -45,7 +46,7 @@ fn unpack(is_wiped: bool) -> Site {
     site
 }
 
-fn operate(site: &Site, args: &str) -> String {
+pub(super) fn operate(site: &Site, args: &str) -> String {
     let output = site.client("clients/ops", args);
     assert_eq!(output.code, 0, "{args}: {output:?}");
     output.stdout

@@ -1,0 +1,2 @@
+# Written by leaseholdd, which overwrites any change.
+members: 3
