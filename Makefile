@@ -11,7 +11,7 @@ BUILT ?= target/$(PROFILE:dev=debug)
 CLI = $(BUILT)/leasehold
 ROOT := $(DESTDIR)$(PREFIX)
 PEERS ?= target/tools/peers
-RELEASE := 22606210
+RELEASE := 188f71dd
 RELEASE_DIR := $(CURDIR)/target/releases/$(RELEASE)
 
 # `make test-all` builds with the feature that the tests of backups in an object store need.
@@ -143,7 +143,7 @@ test-monoio: build ## Tests the Rust library on monoio, which the other builds l
 	LEASEHOLDD=$(CURDIR)/target/debug/leaseholdd $(CARGO) test --manifest-path client-rs/tests/monoio/Cargo.toml \
 		--target-dir target/monoio
 
-upgrade: previous-release ## Upgrades a cluster from RELEASE=22606210 and back, under load.
+upgrade: previous-release ## Upgrades a cluster from RELEASE=188f71dd and back, under load.
 	LEASEHOLD_RELEASE_DIR=$(RELEASE_DIR) $(TEST) --test upgrade -- --nocapture
 
 # In 36b3356, the system tests' features belong to leasehold-bench.

@@ -13,7 +13,7 @@ from rig import BASE, DIST, ROOT, WithPodman, built, run, until
 IMAGE, OLD_IMAGE = "localhost/leasehold:new", "localhost/leasehold:old"
 OLD_MANIFEST = ROOT / "bench/tests/compat/golden/40add644/kubernetes.yaml"
 OLD_PROGRAMS = ROOT / "target/releases/40add644"
-LAST, LAST_IMAGE = "22606210", "localhost/leasehold:last"
+LAST, LAST_IMAGE = "188f71dd", "localhost/leasehold:last"
 LAST_PROGRAMS = ROOT / "target/releases" / LAST
 NODES = "app.kubernetes.io/name=leasehold"
 INSTALL, CHANGES, RECIPES = "operate/kubernetes", "operate/kubernetes-changes", "recipes/kubernetes"
@@ -154,6 +154,7 @@ class RealKubernetes(WithPodman):
             "helm -n locks install leasehold server/deploy/chart -f leasehold/kubernetes/values.yaml"
             f" --set image={LAST_IMAGE} --wait"
         )
+        self.ops("end-quarantine --timeout 4m")
         self.start_holder(manual(INSTALL, "Connect an application").replace(IMAGE, LAST_IMAGE))
         self.shell(manual(CHANGES, "Roll out a change"))
         self.assertEqual({pod["spec"]["containers"][0]["image"] for pod in self.pods()}, {IMAGE})

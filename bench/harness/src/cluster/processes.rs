@@ -104,6 +104,7 @@ impl Cluster {
             command.arg(format!("--permissions={}", self.path.join(PERMISSIONS).display()));
         }
         for (name, value) in &self.spec.flags {
+            let value = value.replace("{data-dir}", &self.data_dir(id).to_string_lossy());
             command.arg(format!("--{name}={value}"));
         }
         command.stdin(Stdio::null());

@@ -35,7 +35,7 @@ pub struct Spec {
     /// Number of shards.
     pub shards: u32,
     /// Additional flags for every node, such as `("snapshot-entries", "100")`; later ones take
-    /// precedence.
+    /// precedence. In a value, `{data-dir}` stands for the node's data directory.
     pub flags: Vec<(String, String)>,
     /// Clients reach the nodes through proxies.
     pub proxied_clients: bool,

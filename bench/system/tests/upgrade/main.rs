@@ -11,6 +11,7 @@ mod load;
 mod members;
 mod messages;
 mod policy;
+mod rejoin;
 mod rig;
 mod secrets;
 mod version;

@@ -12,6 +12,7 @@ use leasehold_harness::bare::until;
 use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
 use leasehold_harness::command::{Printed as _, Run as _};
 use leasehold_harness::process::{POLL, Process};
+use leasehold_protocol::member::seat_of;
 use leasehold_protocol::reply::ShardStatus;
 
 use crate::version::Version;
@@ -73,6 +74,13 @@ impl Rig {
         self.stop(node);
         self.versions.insert(node, version);
         self.restart(node);
+    }
+
+    /// Kills a node, and starts this version with an empty data directory.
+    pub(crate) fn restart_empty(&mut self, node: u64, version: Version) {
+        self.versions.insert(node, version);
+        self.cluster.use_programs(&version.programs());
+        self.cluster.wipe(node).expect("it starts");
     }
 
     /// Has `from` hand the leadership to `to`, which must not need a timeout to take it.
@@ -158,11 +166,18 @@ impl Rig {
             self.versions.remove(&old);
         }
         self.cluster.wait_ready(PATIENCE).expect("all members are ready");
+        assert_eq!(self.voters(operator), Vec::from_iter(self.cluster.ids()), "after {args}");
+    }
+
+    /// Returns the voters' real ids, as the command line of `operator` lists them.
+    pub(crate) fn voters(&mut self, operator: Version) -> Vec<u64> {
         let table =
             self.command_line(operator).args(["--json", "member", "list"]).succeeds().json();
         let members = table["members"].as_array().expect("a list").iter();
-        let voters = members.filter(|it| it["standing"] == "voter").map(|it| it["node"].as_u64());
-        assert!(voters.eq(self.cluster.ids().map(Some)), "after {args}: {table}");
+        members
+            .filter(|it| it["standing"] == "voter")
+            .filter_map(|it| it["node"].as_u64())
+            .collect()
     }
 
     pub(crate) fn assert_no_panic(&self) {
@@ -233,7 +248,10 @@ impl Rig {
         let mut own = None;
         until("a status", || {
             let nodes = self.cluster.status_of(node).into_iter().flat_map(|status| status.nodes);
-            own = nodes.filter(|other| other.node.0 == node).flat_map(|own| own.shards).next();
+            own = nodes
+                .filter(|other| seat_of(other.node).0 == node)
+                .flat_map(|own| own.shards)
+                .next();
             own.is_some()
         });
         own.expect("it was found")

@@ -35,6 +35,11 @@ impl Version {
         self.minor() >= 5
     }
 
+    /// Whether this version has `rejoin` and `keep-dir`, which came with 0.6.0.
+    pub(crate) fn can_rejoin(self) -> bool {
+        self.minor() >= 6
+    }
+
     fn minor(self) -> u32 {
         let text =
             Command::new(self.programs().join("leasehold")).arg("--version").succeeds().stdout();
