@@ -111,6 +111,7 @@ impl Client {
         worker: Option<Arc<Worker>>,
         limit: Duration,
     ) -> Result<Self, Error> {
+        timer::note_new_client();
         config.validate()?;
         // The core has its own deadline, but needs its thread to notice it.
         let until = BootTime::now().after(limit.min(config.call_timeout + THREAD_LATE_MAX));

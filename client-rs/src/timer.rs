@@ -8,6 +8,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::pin::{Pin, pin};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
@@ -21,11 +22,25 @@ use crate::threads::{self, Place};
 
 /// A helper without timers stays this long, because a task that it has woken usually sets another one.
 const IDLE_MAX: Duration = Duration::from_secs(10);
+/// For this long, `sleep` assumes that its thread has not moved. Finding out takes four system calls,
+/// and a loop with `select!` makes a new `sleep` in each turn.
+const PLACE_TRUSTED_FOR: Duration = Duration::from_secs(1);
+
+/// The number of clients that were started. A child of `fork` must start its own, so a change reveals
+/// a possible fork without a system call.
+static CLIENTS: AtomicU64 = AtomicU64::new(0);
 
 thread_local! {
     /// While `block_on` polls its future: the earliest end of a `Sleep` in it.
     static BLOCKED_UNTIL: Cell<Option<BootTime>> = const { Cell::new(None) };
     static HELPER: RefCell<Option<Arc<Helper>>> = const { RefCell::new(None) };
+    /// Until when, and for which value of `CLIENTS`, `sleep` uses `HELPER` without checking it.
+    static TRUSTED: Cell<(BootTime, u64)> = const { Cell::new((BootTime(0), 0)) };
+}
+
+/// Must be called for each new client: see `CLIENTS`.
+pub(crate) fn note_new_client() {
+    CLIENTS.fetch_add(1, Ordering::Relaxed);
 }
 
 /// Sleeps on the caller's tokio runtime if there is one, and else like `sleep_apart`.
@@ -33,13 +48,13 @@ pub(crate) async fn sleep(duration: Duration) {
     if BLOCKED_UNTIL.get().is_none() && Handle::try_current().is_ok() {
         tokio::time::sleep(duration).await;
     } else {
-        sleep_apart(duration).await;
+        Sleep { is_frequent: true, ..sleep_apart(duration) }.await;
     }
 }
 
 /// Sleeps without any tokio runtime, whose time a test may have paused.
 pub(crate) fn sleep_apart(duration: Duration) -> Sleep {
-    Sleep { until: BootTime::now().after(duration), timer: None }
+    Sleep { until: BootTime::now().after(duration), timer: None, is_frequent: false }
 }
 
 /// Runs a future on the calling thread. Each poll of it must poll all of its sleeps.
@@ -85,19 +100,24 @@ impl Wake for Caller {
 pub(crate) struct Sleep {
     until: BootTime,
     timer: Option<Timer>,
+    /// False for the limit of connecting, after which many programs pin their thread.
+    is_frequent: bool,
 }
 
 impl Future for Sleep {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
-        if BootTime::now() >= self.until {
+        let now = BootTime::now();
+        if now >= self.until {
             return Poll::Ready(());
         }
         if let Some(earliest) = BLOCKED_UNTIL.get() {
             BLOCKED_UNTIL.set(Some(earliest.min(self.until)));
         } else if !self.timer.as_ref().is_some_and(|timer| timer.waker.will_wake(context.waker())) {
-            self.timer = Some(Helper::of_this_thread().set(self.until, context.waker()));
+            let helper =
+                if self.is_frequent { Helper::trusted(now) } else { Helper::of_this_thread() };
+            self.timer = Some(helper.set(self.until, context.waker()));
         }
         Poll::Pending
     }
@@ -138,6 +158,19 @@ struct Timers {
 }
 
 impl Helper {
+    /// Like `of_this_thread`, but usually without a system call.
+    fn trusted(now: BootTime) -> Arc<Self> {
+        let ((until, clients_then), clients) = (TRUSTED.get(), CLIENTS.load(Ordering::Relaxed));
+        if now < until
+            && clients_then == clients
+            && let Ok(Some(helper)) = HELPER.try_with(|kept| kept.borrow().clone())
+        {
+            return helper;
+        }
+        TRUSTED.set((now.after(PLACE_TRUSTED_FOR), clients));
+        Self::of_this_thread()
+    }
+
     fn of_this_thread() -> Arc<Self> {
         let (process, place) = (std::process::id(), threads::callers_place());
         let new = || {

@@ -1,6 +1,7 @@
 //! Callers learn of a loss, and keep their time limits, while the library's thread stands still.
 
 use std::pin::pin;
+use std::process::Command;
 use std::sync::{Arc, Mutex, mpsc};
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
@@ -8,6 +9,7 @@ use std::time::Duration;
 
 use leasehold::{Client, Config, HoldState, LossCause, blocking};
 use leasehold_fake::TestServer;
+use leasehold_harness::command::{Printed as _, Run as _};
 use leasehold_harness::skip;
 
 const TTL: Duration = Duration::from_secs(1);
@@ -108,4 +110,31 @@ fn a_blocked_caller_is_woken_and_its_close_ends() {
         assert_eq!(guard.wait_lost(Duration::MAX), Some(LossCause::Expired));
         let _ = client.close();
     });
+}
+
+/// A loop with `select!` does this. The test runs itself under `strace`.
+#[test]
+#[ignore = "external"]
+fn a_new_future_for_the_loss_usually_makes_no_system_call() {
+    const TURNS: usize = 2_000;
+    if std::env::var_os("IS_TRACED").is_some() {
+        return run(|config| {
+            let client = park_on(Client::with_config(config)).expect("connected");
+            let guard =
+                park_on(client.session(TTL * 60).expect("in range").lock("k")).expect("free");
+            let mut context = Context::from_waker(Waker::noop());
+            assert!((0..TURNS).all(|_| pin!(guard.lost()).poll(&mut context).is_pending()));
+        });
+    }
+    if !skip::installed(&["strace"]) {
+        return;
+    }
+    let mut strace = Command::new("strace");
+    // Without a vDSO, reading the clock is a system call.
+    strace.args(["-f", "-z", "-e", "trace=!clock_gettime"]).env("IS_TRACED", "1");
+    strace.arg(std::env::current_exe().expect("its path"));
+    let output = strace.args(["--ignored", "usually_makes_no_system_call"]).succeeds();
+    assert!(output.stdout().contains("1 passed"));
+    let calls = output.stderr().lines().count();
+    assert!(calls < TURNS, "{calls} system calls");
 }
