@@ -54,7 +54,8 @@ impl Session {
         keys.into_iter().fold(LockAllRequest::new(self.clone()), LockAllRequest::and_exclusive)
     }
 
-    /// Begins a request for keys of any shards, which are granted one after the other.
+    /// Begins a request for keys of any shards, which are granted one after the other. The guards come
+    /// in the byte order of their keys, whatever the order of `keys`: find one by `Guard::key`.
     pub fn lock_each<K: Into<Vec<u8>>>(
         &self,
         keys: impl IntoIterator<Item = K>,
