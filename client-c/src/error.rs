@@ -34,7 +34,7 @@ codes! {
     HANDLES_FULL = 606, "handles_full", "The process has more than a million handles.";
     NO_RESOURCES = 607, "no_resources", "The system gave no thread or descriptor.";
     LIBRARY_FAULT = 608, "library_fault", "The library had a fault, so all locks of this client are lost.";
-    EXPIRED = 610, "expired", "The lease ran out before a renewal was acknowledged.";
+    EXPIRED = 610, "expired", "The lease was not renewed in time.";
     SESSION_CLOSED = 611, "session_closed", "The session was closed.";
     RENEWAL_LATE = 612, "renewal_late", "No renewal was acknowledged for half of the TTL.";
     GRACE_OVER = 613, "grace_over", "The partition was not released within its grace, and has moved.";

@@ -163,7 +163,7 @@ impl Lock {
         let handover = handed.map_err(|phase| {
             state.phase = phase;
             match self.standing() {
-                (Told::Lost, code) => Failure::of(ErrorCode(code)),
+                (Told::Lost, code) => self.loss(code),
                 _ => Failure::new(
                     ErrorCode::BAD_COMBINATION,
                     "only a lock with own_ttl_ms can be handed over",
@@ -275,6 +275,17 @@ impl Lock {
         }
     }
 
+    /// Returns the failure for a loss with this code.
+    fn loss(&self, code: u16) -> Failure {
+        let is_stuck = self.hold.get().is_some_and(|hold| hold.monitor.has_expired_stuck());
+        match ErrorCode(code) {
+            error::EXPIRED if is_stuck => {
+                Failure::new(error::EXPIRED, "no progress was reported in time")
+            }
+            code => Failure::of(code),
+        }
+    }
+
     /// Notes a request to release a key within some time.
     fn ask(self: &Arc<Self>, key: &str, within: Duration, event: Event) {
         let event =
@@ -373,7 +384,7 @@ impl Lock {
         }
         match (&state.phase, self.standing(), self.wanted.outcome.get()) {
             (Phase::Over, ..) => Err(released_meanwhile()),
-            (_, (Told::Lost, code), _) => Err(Failure::of(ErrorCode(code))),
+            (_, (Told::Lost, code), _) => Err(self.loss(code)),
             (.., Some(outcome)) => outcome.clone(),
             (.., None) => Err(Failure::new(error::PENDING, "nobody wants the lock yet")),
         }
@@ -395,7 +406,7 @@ impl Lock {
                     state.told = Told::Held;
                 }
                 return match self.standing() {
-                    (Told::Lost, code) => Err(Failure::of(ErrorCode(code))),
+                    (Told::Lost, code) => Err(self.loss(code)),
                     _ => Ok(()),
                 };
             }

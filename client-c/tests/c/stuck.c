@@ -1,6 +1,7 @@
-/* leasehold_keep_alive, and the range of progress timeouts. */
+/* leasehold_keep_alive, and the range and the message of progress timeouts. */
 #include "check.h"
 
+#include <string.h>
 #include <time.h>
 
 static void pause_ms(long ms) {
@@ -19,12 +20,18 @@ int main(int argc, char **argv) {
     FAILS(LEASEHOLD_DELAY_OUT_OF_RANGE, leasehold_begin(session, "stuck", 0, &options, &lock, &error));
     FAILS(LEASEHOLD_BAD_ARGUMENT, leasehold_keep_alive(client, 99, &error));
 
+    leasehold_lock idle;
+    options.progress_timeout_ms = 100;
+    OK(leasehold_acquire(session_of(other, 3000), "stuck/idle", 0, &options, &idle, &error));
+
     OK(leasehold_acquire(session, "stuck", 0, NULL, &lock, &error));
     for (int turn = 0; turn < 80; turn++) {
         OK(leasehold_keep_alive(client, 100, &error));
         pause_ms(50);
     }
     CHECK(leasehold_remaining_ns(lock) > 0);
+    FAILS(LEASEHOLD_EXPIRED, leasehold_await(idle, 0, &error));
+    CHECK(strstr(error.text, "no progress") != NULL);
     OK(leasehold_acquire(rival, "stuck", 30000, NULL, &taken, &error));
     CHECK(leasehold_remaining_ns(lock) == 0);
 

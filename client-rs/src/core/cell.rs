@@ -255,6 +255,11 @@ impl HoldCell {
         now.0 >= self.stuck_at.load(Ordering::Relaxed)
     }
 
+    /// Whether its lease's last renewal was held back, because some work under it was stuck.
+    pub(crate) fn lacks_progress(&self) -> bool {
+        self.lease.cause.load(Ordering::Acquire) == RiskCause::NoProgress as u8
+    }
+
     pub(crate) fn token(&self) -> Token {
         Token(self.token.load(Ordering::Acquire))
     }

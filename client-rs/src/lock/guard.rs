@@ -149,11 +149,21 @@ impl Guard {
     /// # }
     /// # async fn write_report(_: leasehold::Token) -> u64 { 0 }
     /// ```
-    pub async fn run<T>(mut self, work: impl Future<Output = T>) -> Result<T, Error> {
+    pub async fn run<T>(self, work: impl Future<Output = T>) -> Result<T, Error> {
+        self.run_under(&[], work).await
+    }
+
+    /// Like `run`. If this is a hold of several `keys`, the error names them all, because the end of
+    /// any one ends the hold.
+    pub(super) async fn run_under<T>(
+        mut self,
+        keys: &[Vec<u8>],
+        work: impl Future<Output = T>,
+    ) -> Result<T, Error> {
         self.is_working = true;
         tokio::select! {
             biased;
-            cause = self.ended() => Err(self.ended_early(cause)),
+            cause = self.ended() => Err(self.ended_early(keys, cause)),
             done = work => {
                 let released = self.release().await;
                 let text = "the work is done, but its release is not confirmed";
@@ -163,10 +173,15 @@ impl Guard {
         }
     }
 
-    fn ended_early(&self, cause: Option<LossCause>) -> Error {
+    fn ended_early(&self, keys: &[Vec<u8>], cause: Option<LossCause>) -> Error {
+        let name = if keys.len() > 1 {
+            format!("at least one of {}", String::from_utf8_lossy(&keys.join(b", ".as_slice())))
+        } else {
+            self.key().to_owned()
+        };
         let text = match cause {
-            Some(cause) => format!("{} was lost: {cause}", self.key()),
-            None => format!("{} was released while work went on under it", self.key()),
+            Some(cause) => format!("{name} was lost: {}", self.monitor.explain(cause)),
+            None => format!("{name} was released while work went on under it"),
         };
         Error::new(ErrorCode::LEASE_LOST, text)
     }

@@ -45,7 +45,7 @@ pub use crate::session::{Session, SessionBuilder};
 impl fmt::Display for LossCause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Expired => "it expired before a renewal was confirmed",
+            Self::Expired => "it was not renewed in time",
             Self::LeaseDead => "the cluster ended its lease",
             Self::Forced => "an operator forced its release",
             Self::SessionClosed => "its session was closed",

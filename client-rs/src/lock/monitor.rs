@@ -10,7 +10,7 @@ use futures_core::Stream;
 use leasehold_protocol::ids::{Mode, Token};
 
 use crate::clock::{BootTime, sleep_for};
-use crate::core::{Held, HoldCell, HoldState, LossCause};
+use crate::core::{Held, HoldCell, HoldState, LossCause, RiskCause};
 use crate::stream::{Step, Steps, impl_next};
 use crate::timer::sleep;
 
@@ -75,6 +75,17 @@ impl HoldMonitor {
 
     pub(crate) fn is_stuck(&self) -> bool {
         self.cell.is_stuck(BootTime::now())
+    }
+
+    /// Whether the hold has expired because of a progress timeout. For the C library.
+    #[doc(hidden)]
+    pub fn has_expired_stuck(&self) -> bool {
+        self.cell.lost() == Some(LossCause::Expired) && self.cell.lacks_progress()
+    }
+
+    /// Explains a loss. `LossCause` cannot name a progress timeout, because programs match `Expired`.
+    pub(super) fn explain(&self, cause: LossCause) -> String {
+        if self.has_expired_stuck() { RiskCause::NoProgress.to_string() } else { cause.to_string() }
     }
 
     /// See `Guard::lost`.

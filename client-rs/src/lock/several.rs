@@ -253,7 +253,7 @@ impl MultiGuard {
 
     /// See `Guard::run`.
     pub async fn run<T>(self, work: impl Future<Output = T>) -> Result<T, Error> {
-        self.guard.run(work).await
+        self.guard.run_under(&self.keys, work).await
     }
 
     /// See `Guard::abandon`.

@@ -107,7 +107,9 @@ fn ended() -> Error {
 }
 
 async fn end_of(hold: &HoldMonitor) -> Error {
-    let lost = |cause| Error::new(ErrorCode::NOT_OWNER, format!("the lock was lost: {cause}"));
+    let lost = |cause| {
+        Error::new(ErrorCode::NOT_OWNER, format!("the lock was lost: {}", hold.explain(cause)))
+    };
     hold.ended().await.map_or_else(ended, lost)
 }
 

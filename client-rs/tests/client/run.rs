@@ -138,3 +138,25 @@ async fn a_client_counts_what_happens_to_its_locks() {
     assert_eq!((after.grants, after.waiting, after.lost), (1, 0, 1));
     assert!(after.connects > before.connects, "{after:?}");
 }
+
+#[tokio::test]
+async fn the_error_names_a_progress_timeout() {
+    let server = TestServer::start();
+    let (_client, session) = session(&server, Duration::from_secs(2)).await;
+    let guard = session.lock("k").progress_timeout(Duration::from_millis(100)).await.expect("free");
+    let lost = guard.lost();
+    let error = soon(guard.run(pending::<()>())).await.expect_err("it is stuck");
+    assert_eq!(error.message(), "k was lost: no progress was reported in time");
+    assert_eq!(lost.await, leasehold::LossCause::Expired);
+}
+
+#[tokio::test]
+async fn the_error_does_not_blame_the_first_of_several_keys() {
+    let server = TestServer::start();
+    let (client, session) = session(&server, Duration::from_secs(3)).await;
+    let guard = session.lock_all(["a/1", "a/2"]).await.expect("free");
+    let token = guard.holds()[1].1;
+    client.admin().force_release("a/2", token, "test").immediately().await.expect("held");
+    let error = soon(guard.run(pending::<()>())).await.expect_err("an operator ended it");
+    assert!(error.message().starts_with("at least one of a/1, a/2 was lost: "), "{error}");
+}

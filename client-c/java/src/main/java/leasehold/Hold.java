@@ -21,6 +21,9 @@ public abstract sealed class Hold permits Lock, Partition {
     /** Runs after the handle was released. */
     final Runnable cleanUp;
 
+    /** The C library's code for that cause of a risk. */
+    private static final int NO_PROGRESS = 614;
+
     private final String key;
     /** Why the hold has ended, or 0. */
     private final AtomicInteger reason = new AtomicInteger();
@@ -28,6 +31,8 @@ public abstract sealed class Hold permits Lock, Partition {
     private final Task interruption = new Task(workers::interrupt);
     private final CallbackExecutor interrupts;
     private volatile boolean isAtRisk;
+    /** Whether the latest risk was a lack of progress. */
+    private volatile boolean isStuck;
 
     Hold(Dispatcher dispatcher, String key, Runnable cleanUp) {
         this.interrupts = dispatcher.interrupts;
@@ -120,6 +125,7 @@ public abstract sealed class Hold permits Lock, Partition {
         switch (event.kind) {
             case Event.AT_RISK, Event.SAFE -> {
                 isAtRisk = event.kind == Event.AT_RISK;
+                isStuck = event.code == NO_PROGRESS;
                 onRisk(isAtRisk);
             }
             case Event.WANTED, Event.RELEASE_REQUESTED -> onWanted();
@@ -146,7 +152,11 @@ public abstract sealed class Hold permits Lock, Partition {
     }
 
     LockLostException lost() {
-        return new LockLostException(Failure.ofEnd(endReason()), key);
+        int code = endReason();
+        Failure failure = code == ErrorCode.EXPIRED && isStuck
+                ? new Failure(code, "expired: no progress was reported in time")
+                : Failure.ofEnd(code);
+        return new LockLostException(failure, key);
     }
 
     /** Takes an error code or {@link #RELEASED}. Only the first call counts. */

@@ -23,8 +23,9 @@ final class ProgressTest extends Fixture {
         try (var holder = connect(3)) {
             Lock healthy = holder.lock(key + "/healthy");
             Lock stuck = holder.request(key).progressTimeout(TIMEOUT).acquire();
-            assertThrows(LockLostException.class,
+            var lost = assertThrows(LockLostException.class,
                     () -> stuck.run(lock -> new CountDownLatch(1).await()));
+            assertTrue(lost.getMessage().contains("no progress"), lost.getMessage());
             other.lock(key);
             healthy.check();
         }
