@@ -419,7 +419,8 @@ typedef struct {
     uint32_t reserved; /* 0 */
 } leasehold_want;
 
-/* Acquires up to 64 keys in one step, or none of them, so that requests never deadlock. They must be
+/* Acquires up to 64 keys in one step, or none of them. That never deadlocks with programs that take
+ * their keys in byte order, together or one by one. The keys must be
  * in one shard, as keys with the same {tag} are: "{shop}/stock" and "{shop}/prices". The result is
  * one lock, and key number i has the token leasehold_token(lock) + i.
  *

@@ -187,8 +187,8 @@ pub enum Command {
         mode: Mode,
     },
     /// Asks for one hold with options that `Acquire` does not have, or for holds of several keys of
-    /// one shard: all of them or none. It waits in the queue of each key. It is granted when it is
-    /// the first in every queue and each key admits it; until then it holds none of them. Each hold
+    /// one shard: all of them or none. It waits in the queue of each key. It is granted when it has
+    /// its turn in every queue and each key admits it; until then it holds none of them. Each hold
     /// has a token of its own: the first key has `Grant::token`, each further one the next number,
     /// in the order of `wants`.
     AcquireAll {
@@ -294,6 +294,21 @@ pub enum Command {
     HandOver,
     /// Changes the access policy, in shard 0, or fences a shard (`Fence`). Proposed by leaders only.
     Policy(PolicyCommand),
+    /// The leader switches the shard to later rules, once every member knows them.
+    Upgrade {
+        /// Refused unless it is above the shard's present level.
+        to: Level,
+    },
+}
+
+/// The version of the rules by which a shard applies commands. It only rises.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Level {
+    /// The rules up to 0.6.0, with which every shard begins.
+    V1,
+    /// An acquire of several keys reserves them in byte order, and a semaphore keeps the capacity that
+    /// an operator has set.
+    V2,
 }
 
 impl Command {

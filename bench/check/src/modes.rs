@@ -7,7 +7,8 @@
 //!   permits up to the present limit, each slot once;
 //! - each grant, including an upgrade, has the next token of its shard; the previous hold of an
 //!   upgrade ends in the same step;
-//! - a queue is served from its head; only an upgrade, which has its place already, may be granted
+//! - a queue is served from its head, which is the first waiter that lacks no earlier key;
+//!   only an upgrade, which has its place already, may be granted
 //!   past it; no head that could be granted is left waiting;
 //! - an acquire of several keys gets all of them in one step, with consecutive tokens, or waits for
 //!   all of them;
@@ -17,6 +18,7 @@
 
 use std::collections::BTreeMap;
 
+use leasehold_protocol::command::Level;
 use leasehold_protocol::event::{EndReason, EventKind};
 use leasehold_protocol::ids::{LeaseId, Mode, Number, Token};
 use leasehold_protocol::outcome::Outcome;
@@ -32,6 +34,8 @@ pub struct Step {
     pub revision: u64,
     /// When it was applied.
     pub at_ns: u64,
+    /// The rules of the shard after it.
+    pub level: Level,
     /// What happened.
     pub events: Vec<EventKind>,
 }
@@ -188,19 +192,30 @@ impl Replay {
             }
         }
         self.several(step, seen, wrong);
-        for (key, entry) in &self.keys {
-            let head = entry.queue.first();
-            if let Some(head) = head.filter(|head| self.is_due(head)) {
+        for key in self.keys.keys() {
+            if let Some(head) =
+                self.head(step, key).filter(|head| self.could_have(step, head, None))
+            {
                 let key = String::from_utf8_lossy(key);
                 wrong(format!("G4: the head of {key} fits and waits: {head:?}"));
             }
         }
     }
 
-    fn is_due(&self, head: &Waiter) -> bool {
-        let name = (head.lease, head.number);
-        let mut queues = self.keys.values().filter(|one| one.queue.iter().any(|w| w.is(name)));
-        queues.all(|one| one.queue[0].is(name) && one.fits(one.queue[0].mode))
+    fn head(&self, step: &Step, key: &[u8]) -> Option<&Waiter> {
+        let mut queue = self.keys.get(key)?.queue.iter();
+        queue.find(|it| step.level == Level::V1 || self.could_have(step, it, Some(key)))
+    }
+
+    /// Whether a waiter could have all its keys, or all that are `below` one.
+    fn could_have(&self, step: &Step, waiter: &Waiter, below: Option<&[u8]>) -> bool {
+        let name = (waiter.lease, waiter.number);
+        let keys = self.keys.iter().take_while(|(key, _)| below.is_none_or(|it| key[..] < *it));
+        keys.filter(|(_, one)| one.queue.iter().any(|it| it.is(name))).all(|(key, one)| {
+            // The keys of a grant come one by one, before its waits end.
+            let has_it = one.holders.iter().any(|holder| holder.lease == waiter.lease);
+            has_it || self.head(step, key).is_some_and(|it| it.is(name) && one.fits(it.mode))
+        })
     }
 
     fn event(
@@ -288,13 +303,12 @@ impl Replay {
                 self.keys.entry(key.clone()).or_default().queue.push(waiter);
                 Ok(())
             }
-            EventKind::WaitEnded { key, lease, number, outcome } => {
+            EventKind::WaitEnded { key, lease, number, .. } => {
                 let queue = &mut self.keys.entry(key.clone()).or_default().queue;
                 let at = queue.iter().position(|one| one.is((*lease, *number)));
                 let at = at.ok_or("it did not wait")?;
                 queue.remove(at);
-                let granted = matches!(outcome, Outcome::Granted(_));
-                if granted && at > 0 { Err("G4: granted past the head") } else { Ok(()) }
+                Ok(())
             }
             EventKind::Vacant { key } => {
                 let gone = self.keys.remove(key).unwrap_or_default();
@@ -324,6 +338,7 @@ impl Replay {
             return Err("G2: not above every token before");
         }
         self.last_token = holder.token;
+        let head = self.head(step, key).cloned();
         let entry = self.keys.entry(key.to_vec()).or_default();
         let unused = entry.holders.is_empty() && entry.delays.is_empty() && entry.queue.is_empty();
         if unused {
@@ -338,11 +353,11 @@ impl Replay {
         });
         let served = |head: &Waiter| {
             step.events.iter().any(|one| {
-                matches!(one, EventKind::WaitEnded { key: k, lease, number, outcome: Outcome::Granted(_) }
-                    if k == key && head.is((*lease, *number)))
+                matches!(one, EventKind::WaitEnded { key: k, lease, number, outcome: Outcome::Granted(grant) }
+                    if k == key && head.is((*lease, *number)) && grant.lease == holder.lease)
             })
         };
-        let past = entry.queue.first().is_some_and(|head| !served(head)) && !upgraded;
+        let past = head.is_some_and(|head| !served(&head)) && !upgraded;
         let fits = entry.fits(holder.mode);
         let permits = holder.mode.permit_count().unwrap_or(0);
         let slots: u32 = holder.slots.iter().map(|byte| byte.count_ones()).sum();
@@ -537,6 +552,7 @@ mod tests {
     fn verdict(log: Vec<Vec<EventKind>>) -> Verdict {
         let steps = (1..).zip(log).map(|(revision, events)| Step {
             shard: 0,
+            level: Level::V2,
             revision,
             at_ns: revision * 1_000_000_000,
             events,
@@ -658,9 +674,20 @@ mod tests {
     }
 
     #[test]
+    fn a_waiter_is_passed_only_on_keys_after_one_that_it_lacks() {
+        let log = |held, passed| {
+            let both = vec![queued("a", 2, X), queued("b", 2, X)];
+            vec![vec![granted(held, 1, 5, X, &[])], both, vec![granted(passed, 3, 6, X, &[])]]
+        };
+        assert_eq!(verdict(log("a", "b")), verdict(log("a", "c")));
+        wrong(log("b", "a"));
+    }
+
+    #[test]
     fn nodes_that_differ_are_caught() {
         let step = |token| Step {
             shard: 0,
+            level: Level::V2,
             revision: 1,
             at_ns: 0,
             events: vec![granted("k", 1, token, X, &[])],

@@ -82,6 +82,7 @@ impl Authority {
             reads: 0,
         };
         authority.apply(&Command::Begin { token_base: Token(1000) }, 0);
+        authority.apply(&Command::Upgrade { to: leasehold_protocol::command::Level::V2 }, 0);
         authority
     }
 

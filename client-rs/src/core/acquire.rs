@@ -21,6 +21,7 @@ use leasehold_protocol::reply::{OutcomeReply, Reply};
 use leasehold_protocol::request::Request;
 use leasehold_protocol::shard::{check_key, check_ttl_ms, check_value};
 
+use super::aside::Aside;
 use super::cell::{HoldCell, LossCause};
 use super::change::Change;
 use super::conn::Lane;
@@ -111,6 +112,7 @@ pub(crate) struct Op {
     pub(super) again_at: Option<BootTime>,
     /// When it first met a leftover.
     pub(super) refused_at: Option<BootTime>,
+    pub(super) aside: Aside,
     /// Whether it was answered with `queued`.
     waited: bool,
     /// Whether its only attempt found its lease dead, so that it cannot have been granted.
@@ -262,6 +264,7 @@ impl Core {
             cancel: None,
             again_at: None,
             refused_at: None,
+            aside: Aside::NEVER,
             waited: false,
             found_lease_dead: false,
             moves: 0,
@@ -356,6 +359,7 @@ impl Core {
         } else {
             op.wait_until.min(op.deadline)
         };
+        let at = at.min(op.aside.check_at);
         self.timers.set(Timer::Op(id), op.again_at.map_or(at, |again_at| again_at.min(at)));
     }
 
@@ -389,6 +393,9 @@ impl Core {
         }
         if op.lease == NO_LEASE && op.session != NO_SESSION {
             return self.start_again(id);
+        }
+        if op.aside.check_at <= self.now {
+            return self.aside_due(id);
         }
         if self.end_pause(id) {
             return;
@@ -508,6 +515,7 @@ impl Core {
             lease.numbers.queued(number);
         }
         self.send_unsent(key);
+        self.plan_aside(id);
         // The wait ran out before the acquire could be sent.
         if timed {
             self.start_cancel(id, false);
@@ -626,7 +634,10 @@ impl Core {
             self.ops.get_mut(&id).expect("looked up above").found_lease_dead = !kept;
             return self.end_lease(key, LossCause::LeaseDead);
         }
-        if failure.code != ErrorCode::LEASE_LOST || !self.outlast(id, LossCause::LeaseDead) {
+        let op = &self.ops[&id];
+        if failure.code == ErrorCode::CANCELLED && op.aside.is_leaving && !op.abandoned {
+            self.return_from_aside(id);
+        } else if failure.code != ErrorCode::LEASE_LOST || !self.outlast(id, LossCause::LeaseDead) {
             self.finish_op(id, failure);
         }
         self.send_unsent(key);

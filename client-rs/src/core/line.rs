@@ -14,8 +14,8 @@
 //! session has a hold to enter.
 //!
 //! Invariants:
-//! - An acquire waits in the lines of all its keys or of none, and is sent when it is first in
-//!   each. So acquires of several keys cannot deadlock.
+//! - An acquire waits in the lines of all its keys or of none, and is sent when it has its turn in
+//!   each. As in the cluster, it holds nobody up at keys after one that it lacks (see also `aside`).
 //! - A long line never causes deep recursion: turns that follow from a turn are queued.
 
 use std::collections::BTreeSet;
@@ -51,6 +51,12 @@ impl Lease {
         line.urgent.remove(&id);
         line.ahead.push(id);
     }
+
+    /// Whether a waiting acquire is next for all its keys before this one.
+    fn has_reached(&self, (id, op): (OpId, &Op), key: &Key) -> bool {
+        let mut earlier = op.keys().filter(|it| ***it < **key).filter_map(|it| self.lines.get(it));
+        earlier.all(|line| line.ahead.is_empty() && line.waiting.first() == Some(&id))
+    }
 }
 
 enum Turn {
@@ -81,8 +87,8 @@ impl Core {
                 continue;
             }
             let token = ahead().find_map(|ahead| ahead.token_of(key));
-            let first = line.waiting.first().is_none_or(|first| *first >= id);
-            if line.ahead.is_empty() && first || op.options.reentrant && token.is_some() {
+            let is_next = || self.head(lease, key, line).is_none_or(|head| head >= id);
+            if line.ahead.is_empty() && is_next() || op.options.reentrant && token.is_some() {
                 continue;
             }
             if op.has_waited_enough() {
@@ -96,6 +102,12 @@ impl Core {
             turn = Turn::Later;
         }
         turn
+    }
+
+    /// Returns the first acquire in a line that nobody may pass.
+    fn head(&self, lease: &Lease, key: &Key, line: &Line) -> Option<OpId> {
+        let has_reached = |id| self.ops.get(&id).is_some_and(|op| lease.has_reached((id, op), key));
+        line.waiting.iter().copied().find(|id| has_reached(*id))
     }
 
     fn take_turn(&mut self, id: OpId) {
@@ -175,6 +187,7 @@ impl Core {
 
     /// Removes an acquire that is over, together with its hold.
     pub(super) fn leave_lines(&mut self, id: OpId, op: &Op) {
+        let mut moved = SmallVec::<[&Key; 2]>::new();
         for key in op.keys() {
             let lease = self.leases.get_mut(&op.lease);
             let entry = lease.map(|lease| lease.lines.entry(key.clone()));
@@ -187,14 +200,18 @@ impl Core {
             line.urgent.remove(&id);
             if line.ahead.is_empty() && line.waiting.is_empty() {
                 entry.remove();
-            } else if was_first || line.ahead.len() < before {
-                self.next_turns(op.lease, key.clone());
+            } else if was_first || line.ahead.is_empty() || line.ahead.len() < before {
+                moved.push(key);
             }
+        }
+        // Only now, or a waiter would be passed although its earlier key is free too.
+        for key in moved {
+            self.next_turns(op.lease, key.clone());
         }
     }
 
     /// Sends the acquires whose turn has come.
-    fn next_turns(&mut self, lease: LeaseKey, key: Key) {
+    pub(super) fn next_turns(&mut self, lease: LeaseKey, key: Key) {
         let Some(of) = self.leases.get_mut(&lease) else { return };
         let Some(line) = of.lines.get(&key) else { return };
         if line.waiting.is_empty() {
@@ -219,12 +236,21 @@ impl Core {
         }
     }
 
-    /// The first in line, and those that need not be first because they enter a hold or are
-    /// refused.
+    /// Those in line up to its head, and those that need not be first because they enter a hold or
+    /// are refused.
     fn candidates(&self, lease: LeaseKey, key: &Key) -> Vec<OpId> {
-        let line = self.leases.get(&lease).and_then(|lease| lease.lines.get(key));
-        let Some(line) = line else { return Vec::new() };
-        let first = line.waiting.first().filter(|first| !line.urgent.contains(first));
-        first.into_iter().chain(&line.urgent).copied().collect()
+        let Some(lease) = self.leases.get(&lease) else { return Vec::new() };
+        let Some(line) = lease.lines.get(key) else { return Vec::new() };
+        let last = if line.ahead.is_empty() {
+            self.head(lease, key, line)
+        } else {
+            line.waiting.first().copied()
+        };
+        let first = line.waiting.iter().take_while(|id| last.is_none_or(|last| **id <= last));
+        // One whose other key is taken cannot go, and thousands may be like that.
+        let is_taken = |key| lease.lines.get(key).is_some_and(|line| !line.ahead.is_empty());
+        let may_go = |id: &&OpId| self.ops.get(id).is_some_and(|op| !op.keys().any(is_taken));
+        let first = first.filter(may_go).filter(|id| !line.urgent.contains(id));
+        first.chain(&line.urgent).copied().collect()
     }
 }

@@ -20,6 +20,7 @@
 //!   `CALLS_MAX`, sessions by `SESSIONS_MAX`; past them a request is answered `busy` at once.
 
 mod acquire;
+mod aside;
 mod cell;
 mod change;
 mod closing;

@@ -69,6 +69,14 @@ impl Core {
             self.finish_op(id, Failure::of(ErrorCode::TIMED_OUT));
             return true;
         }
+        self.restart(id, Duration::ZERO);
+        true
+    }
+
+    /// Removes an acquire, and starts it again after a pause, with the same id and limit.
+    pub(super) fn restart(&mut self, id: OpId, pause: Duration) -> &mut Op {
+        let op = &self.ops[&id];
+        let start_at = self.now.after(pause).min(op.wait_until).max(self.now);
         let request = AcquireRequest {
             session: op.session,
             key: op.key.clone(),
@@ -84,8 +92,8 @@ impl Core {
         }
         self.remove_op(id);
         self.ops.insert(id, Box::new(again));
-        self.timers.set(Timer::Op(id), self.now);
-        true
+        self.timers.set(Timer::Op(id), start_at);
+        self.ops.get_mut(&id).expect("just inserted")
     }
 
     /// Gives an acquire that has outlasted its lease to the present lease of its session.
@@ -99,6 +107,7 @@ impl Core {
         }
         let shard = self.shard_of(&op.key).expect("the shards are known since the acquire began");
         self.enter_line(session, shard, id);
+        self.reconsider_lines(id);
     }
 
     /// Handles the limit of a patient acquire, and then the end of the time for a last answer.

@@ -26,7 +26,8 @@ use crate::session::Session;
 /// step, or none. Keys with the same `{tag}` share a shard.
 ///
 /// The request waits in the queue of each key, first in, first out, and holds none of the keys
-/// meanwhile. So requests that meet in several queues never deadlock.
+/// meanwhile. Others may pass it on keys that come after one that it lacks. So programs that take
+/// their keys in byte order never deadlock, whether they take them together or one by one.
 #[derive(Clone, Debug)]
 #[must_use = "a request does nothing until it is awaited"]
 pub struct LockAllRequest {
@@ -271,8 +272,8 @@ impl MultiGuard {
 /// the guards come in that order.
 ///
 /// It guarantees less than `LockAllRequest`: while it waits for one key it holds the previous ones,
-/// which other clients can observe. Such requests never deadlock with each other, but a client that
-/// takes the same keys in another order can still cause a deadlock.
+/// which other clients can observe. Such requests never deadlock with each other or with `lock_all`,
+/// but a client that takes the same keys in another order can still cause a deadlock.
 ///
 /// If a key is not granted, all previous ones are released, without waiting for the replies, and
 /// the error names the key. Dropping the future does the same.

@@ -2,6 +2,7 @@
 
 mod api;
 mod blocked;
+mod byte_order;
 mod cluster;
 mod detached;
 mod ending;

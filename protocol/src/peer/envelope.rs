@@ -43,13 +43,16 @@ impl Capabilities {
     pub const CANVASS: Self = Self(8);
     /// The node can apply `MemberCommand::Forget`.
     pub const FORGET: Self = Self(16);
+    /// The node can apply the rules of `Level::V2`.
+    pub const LEVEL_2: Self = Self(32);
     /// The capabilities of this release.
     pub const CURRENT: Self = Self(
         Self::POLICY.0
             | Self::DEADLINES.0
             | Self::SNAPSHOT_PLACE.0
             | Self::CANVASS.0
-            | Self::FORGET.0,
+            | Self::FORGET.0
+            | Self::LEVEL_2.0,
     );
 
     /// Returns whether this set has every bit of `other`.

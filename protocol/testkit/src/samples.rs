@@ -3,7 +3,7 @@
 
 mod access;
 
-use leasehold_protocol::command::{Caller, Command, OwnLease, RemainingTime, Want};
+use leasehold_protocol::command::{Caller, Command, Level, OwnLease, RemainingTime, Want};
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::event::{EndReason, EventKind};
 use leasehold_protocol::frame::{MAGIC, VERSION_MAX, VERSION_MIN};
@@ -149,6 +149,7 @@ fn restored_commands() -> Vec<(&'static str, Request)> {
         ("end-quarantine", command(Command::EndQuarantine)),
         ("shorten-quarantine", command(Command::ShortenQuarantine { remaining_ms: 75_000 })),
         ("hand-over", command(Command::HandOver)),
+        ("upgrade", command(Command::Upgrade { to: Level::V2 })),
         (
             "record-remaining",
             command(Command::RecordRemaining {

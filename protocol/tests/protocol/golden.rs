@@ -138,6 +138,7 @@ fn command_index(command: &Command) -> usize {
         Command::ShortenQuarantine { .. } => 23,
         Command::HandOver => 24,
         Command::Policy(_) => 25,
+        Command::Upgrade { .. } => 26,
     }
 }
 
@@ -178,7 +179,7 @@ fn every_kind_command_and_outcome_has_an_example() {
             _ => None,
         })
         .collect();
-    assert_eq!(commands, (0..=25).collect());
+    assert_eq!(commands, (0..=26).collect());
     let outcomes: BTreeSet<usize> = replies()
         .iter()
         .filter_map(|(_, reply)| match reply {

@@ -158,7 +158,7 @@ impl State {
         if let Err((code, token)) = key.map_or(Ok(()), |key| key.check_limit(request.limit)) {
             return Verdict::Refuse(code, token);
         }
-        let free = key.is_none_or(|key| key.is_free_for(request.mode));
+        let free = key.is_none_or(|key| self.is_free_for(request.key, key, request.mode));
         if !free && wait_ms == 0 {
             if let Some(token) = key.and_then(|key| key.delayed_by(request.mode)) {
                 return Verdict::Refuse(ErrorCode::DELAYED, token);
@@ -235,6 +235,7 @@ impl State {
         self.own_waiters += usize::from(waiter.own.is_some());
         self.claims += 1;
         self.waiters += 1;
+        self.joint_waiters += usize::from(waiter.parts > 1);
         let (lease, id) = (waiter.lease, (waiter.number.0, waiter.part));
         let entry = self.keys.entry_mut(key).expect("a key with a waiter is in the table");
         let position = entry.queue.len() as u32;

@@ -21,6 +21,8 @@ pub const BATCH_VERSION: u8 = 2;
 const POLICY_VERSION: u8 = 3;
 /// The same bytes, in a batch that has a `MemberCommand::Forget`.
 const FORGET_VERSION: u8 = 4;
+/// The same bytes, in a batch that has a `Command::Upgrade`.
+const UPGRADE_VERSION: u8 = 5;
 /// The same bytes, but a command of such a batch grants any number of holds.
 const UNLIMITED_VERSION: u8 = 1;
 
@@ -51,7 +53,7 @@ pub struct BatchView<'a> {
 #[non_exhaustive]
 pub enum DecodeError {
     /// Unknown format version: the batch was written by a newer build.
-    #[error("a batch of format version {0}; this build reads versions up to {FORGET_VERSION}")]
+    #[error("a batch of format version {0}; this build reads versions up to {UPGRADE_VERSION}")]
     Version(u8),
     /// The bytes end too early or continue after the last command.
     #[error("a batch whose length does not fit its content")]
@@ -82,7 +84,7 @@ impl<'a> BatchView<'a> {
     pub fn of(bytes: &'a [u8]) -> Result<Self, DecodeError> {
         let grants_max = match bytes.first() {
             Some(&UNLIMITED_VERSION) => usize::MAX,
-            Some(&(BATCH_VERSION | POLICY_VERSION | FORGET_VERSION)) => GRANTS_MAX,
+            Some(&(BATCH_VERSION..=UPGRADE_VERSION)) => GRANTS_MAX,
             Some(&version) => return Err(DecodeError::Version(version)),
             None => return Err(DecodeError::Length),
         };
@@ -139,7 +141,10 @@ impl BatchWriter {
     pub fn push(&mut self, command: &Command) {
         match command {
             Command::Policy(_) => self.bytes[0] = self.bytes[0].max(POLICY_VERSION),
-            Command::Member(MemberCommand::Forget) => self.bytes[0] = FORGET_VERSION,
+            Command::Member(MemberCommand::Forget) => {
+                self.bytes[0] = self.bytes[0].max(FORGET_VERSION);
+            }
+            Command::Upgrade { .. } => self.bytes[0] = UPGRADE_VERSION,
             _ => {}
         }
         let start = self.bytes.len();

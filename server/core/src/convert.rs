@@ -106,6 +106,11 @@ impl State {
             wait_ms: 0,
             delay_ms: hold.delay_ms,
         };
-        Outcome::Granted(self.grant(step, key, 0, again))
+        let grant = self.grant(step, key, 0, again);
+        // A reader that had reserved the key must now let others have its later keys.
+        let mut changed = alloc::vec::Vec::new();
+        self.update_turns(core::slice::from_ref(key), &mut changed);
+        self.hand_over_all(step, changed);
+        Outcome::Granted(grant)
     }
 }

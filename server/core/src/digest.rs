@@ -3,6 +3,7 @@
 //! Indexes that follow from the items (a lease's claims, a key's places, the table of forced holds,
 //! counters) are left out, because `invariants::check` compares them instead.
 
+use leasehold_protocol::command::Level;
 use leasehold_protocol::event::EndReason;
 use leasehold_protocol::ids::{LeaseId, Token};
 use leasehold_protocol::outcome::{Grant, Outcome};
@@ -30,6 +31,7 @@ const AGAIN: u64 = 0x53;
 const ASKED: u64 = 0x54;
 const PART: u64 = 0x55;
 const QUARANTINE: u64 = 0x58;
+const LEVEL: u64 = 0x59;
 
 /// Memory that a lease takes beyond other items.
 const LEASE_SIZE: usize = 144;
@@ -48,6 +50,7 @@ pub(crate) fn whole(state: &State, items: Sum) -> u64 {
         0 => mix,
         quarantine_ms => mix.word(QUARANTINE).word(quarantine_ms.into()),
     };
+    let mix = if state.level == Level::V1 { mix } else { mix.word(LEVEL).word(state.level as u64) };
     let mix = if state.policy.is_unused() { mix } else { mix.word(state.policy.print()) };
     match state.members.print() {
         0 => mix.done(),

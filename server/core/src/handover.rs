@@ -156,11 +156,19 @@ impl State {
     pub(crate) fn hand_over(&mut self, step: &mut Step<'_>, key: &Key) {
         let mut others = Vec::new();
         self.serve(step, key, &mut others);
-        self.hand_over_all(step, others);
+        self.serve_all(step, others);
     }
 
     /// Like `hand_over`, for several keys one after the other.
     pub(crate) fn hand_over_all(&mut self, step: &mut Step<'_>, mut keys: Vec<Key>) {
+        // Before any grant, or a waiter would be passed although its earlier key is free too.
+        let mut changed = Vec::new();
+        self.update_turns(&keys, &mut changed);
+        keys.append(&mut changed);
+        self.serve_all(step, keys);
+    }
+
+    fn serve_all(&mut self, step: &mut Step<'_>, mut keys: Vec<Key>) {
         let mut next = 0;
         while let Some(key) = keys.get(next).cloned() {
             next += 1;
@@ -176,8 +184,9 @@ impl State {
                 self.sum.sub(digest::own(key, &entry));
                 return self.emit(step, What::Vacant { key: key.name().clone() });
             }
+            self.update_turns(from_ref(key), others);
             let Some(entry) = self.keys.get(key) else { return };
-            let Some((_, head)) = entry.queue.first() else { return };
+            let Some(head) = self.head(key, entry) else { return };
             let is_hopeless = entry.is_hopeless(head.mode);
             if !is_hopeless && !self.can_grant(entry, head) {
                 return;
@@ -188,7 +197,9 @@ impl State {
             step.grants_left = step.grants_left.saturating_sub(head.parts as usize);
             let (lease, number, limit) = (head.lease, head.number, entry.limit);
             if is_hopeless {
-                others.extend(self.refuse_hopeless(step, (lease, number), limit));
+                let keys = self.refuse_hopeless(step, (lease, number), limit);
+                self.update_turns(&keys, others);
+                others.extend(keys);
                 continue;
             }
             if head.parts > 1 {
@@ -331,6 +342,10 @@ impl State {
         self.own_waiters -= usize::from(waiter.own.is_some());
         self.claims -= 1;
         self.waiters -= 1;
+        if waiter.parts > 1 {
+            self.joint_waiters -= 1;
+            self.turns.leave(key, place, lease);
+        }
         waiter
     }
 

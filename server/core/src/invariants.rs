@@ -7,7 +7,7 @@ use alloc::format;
 use alloc::rc::Rc;
 use alloc::string::String;
 
-use leasehold_protocol::command::OwnLease;
+use leasehold_protocol::command::{Level, OwnLease};
 use leasehold_protocol::event::EndReason;
 use leasehold_protocol::ids::{LeaseId, Mode, Number, Token};
 use leasehold_protocol::limits::{
@@ -181,6 +181,8 @@ fn check_counters(state: &State) -> Result<(), String> {
     let last = state.leases.last().map_or(0, |(id, _)| id.0);
     let first = state.leases.first().map_or(1, |(id, _)| id.0);
     ensure!(last <= state.last_lease && first > 0, "lease {last} was never minted");
+    ensure!(state.joint_waiters > 0 || state.turns.is_empty(), "turns without waiters");
+    ensure!(state.joint_waiters <= state.waiters, "{} joint waiters", state.joint_waiters);
     let members = state.members.check();
     ensure!(members.is_ok(), "{}", members.err().unwrap_or_default());
     Ok(())
@@ -308,9 +310,10 @@ fn check_entry(state: &State, key: &[u8], entry: &KeyState) -> Result<(), String
         );
         check_waiter(state, key, waiter)
             .and(check_any_mode(waiter.mode, entry.limit))
+            .and_then(|()| check_turn(state, key, *place, waiter))
             .map_err(|text| format!("key {name:?}: {text}"))?;
     }
-    if let Some((_, head)) = entry.queue.first() {
+    if let Some(head) = state.head(key, entry) {
         let must_wait = !entry.is_hopeless(head.mode) && !state.can_grant(entry, head);
         let keys = state.keys_of(head.lease, head.number);
         let is_deferred = keys.iter().any(|key| state.deferred.turn_of(key).is_some());
@@ -409,5 +412,17 @@ fn check_waiter(state: &State, key: &[u8], waiter: &Waiter) -> Result<(), String
     ensure!(check_value(waiter.value.as_slice()).is_ok(), "waiter {lease}: value too large");
     let ttl_ok = |own: &OwnLease| check_ttl_ms(own.ttl_ms.into()).is_ok();
     ensure!(waiter.own.as_ref().is_none_or(ttl_ok), "waiter {lease}: TTL of its own lease");
+    Ok(())
+}
+
+/// Checks the index of `turns` against its definition.
+fn check_turn(state: &State, key: &[u8], place: u64, waiter: &Waiter) -> Result<(), String> {
+    let Waiter { lease, number, .. } = *waiter;
+    let is_dormant = state.level > Level::V1 && waiter.parts > 1 && {
+        let earlier = state.keys_of(lease, number).into_iter().filter(|other| **other < *key);
+        let previous = earlier.max_by(|a, b| a.name().cmp(b.name()));
+        previous.is_some_and(|previous| state.reserver(&previous) != Some((lease, number)))
+    };
+    ensure!(is_dormant == state.turns.is_dormant(key, place), "waiter {lease}: a wrong turn (G4)");
     Ok(())
 }

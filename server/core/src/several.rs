@@ -1,10 +1,8 @@
 //! Acquires of several keys at once: all of them or none.
 //!
-//! Such an acquire takes a place in the queue of each of its keys, all in one step. So of two such
-//! acquires the same one is first in every queue that they share, and they cannot deadlock. An
-//! acquire is granted in one step when it is the head of all its queues and every key admits it.
-//! Until then it holds nothing, and no later acquire overtakes it. When one of its waits ends, all
-//! end.
+//! Such an acquire takes a place in the queue of each of its keys, all in one step. It is granted in
+//! one step when it is the head of all its queues (`turns`) and every key admits it. Until then it
+//! holds nothing. When one of its waits ends, all end.
 //!
 //! Afterwards each hold is independent: it is released, forced or converted by itself and has a
 //! token of its own. The tokens of one grant are consecutive, in the order of the request's keys,
@@ -111,9 +109,9 @@ impl State {
         if self.last_token > TOKEN_MAX - wants.len() as u64 {
             return Verdict::Refuse(ErrorCode::TOKENS_EXHAUSTED, Token(0));
         }
-        let free = in_use().all(|(want, key)| key.is_free_for(want.mode));
+        let free = in_use().all(|(want, key)| self.is_free_for(&want.key, key, want.mode));
         if !free && wait_ms == 0 {
-            let taken = in_use().filter(|(want, key)| !key.is_free_for(want.mode));
+            let taken = in_use().filter(|(want, key)| !self.is_free_for(&want.key, key, want.mode));
             return refusal_of_try(taken);
         }
         if self.claims + wants.len() > CLAIMS_MAX {
@@ -155,6 +153,9 @@ impl State {
             position = position.max(self.line_up(&key, waiter));
             self.emit(step, event);
         }
+        self.begin_turns(ticket.lease, ticket.number);
+        // It is the last in every queue, so its reservations let nobody else in.
+        self.update_turns(&self.keys_of(ticket.lease, ticket.number), &mut Vec::new());
         self.remember_waiting(step, ticket);
         Outcome::Queued { position, revision }
     }
@@ -171,13 +172,8 @@ impl State {
     /// queues.
     pub(crate) fn is_satisfiable(&self, head: &Waiter) -> bool {
         let Some(lease) = self.leases.get(&head.lease) else { return false };
-        lease.claims_of(head.number).all(|(_, claim)| {
-            let entry = self.keys.get(claim.key()).expect("a claimed key is in the table");
-            let place = entry.places.get(&head.lease).expect("a waiting lease has a place");
-            let (first, _) = entry.queue.first().expect("a place has a waiter");
-            let waiter = entry.queue.get(place).expect("a place has a waiter");
-            first == place && entry.admits(waiter.mode)
-        })
+        let mut claims = lease.claims_of(head.number);
+        claims.all(|(_, claim)| self.reserver(claim.key()) == Some((head.lease, head.number)))
     }
 
     /// Grants to a satisfiable waiter for several keys. Adds those keys to `others`, because the
@@ -202,7 +198,8 @@ impl State {
             self.refusal(ErrorCode::TOKENS_EXHAUSTED, Token(0))
         };
         self.settle_wait(step, &keys, lease, number, outcome);
-        others.extend(keys);
+        others.extend(keys.iter().cloned());
+        self.update_turns(&keys, others);
     }
 
     pub(crate) fn release_all(

@@ -36,6 +36,8 @@ pub use encode::Encoder;
 pub const SNAPSHOT_VERSION: u32 = 3;
 /// The same format, with the items of a policy.
 const POLICY_VERSION: u32 = 4;
+/// The same format, for a state at `Level::V2`.
+const LEVEL_2_VERSION: u32 = 5;
 /// A block's payload is complete once it has this many bytes, so a chunk exceeds this by at most
 /// one item.
 pub const CHUNK_LEN: usize = 64 * 1024;

@@ -18,7 +18,7 @@ use alloc::rc::Rc;
 use alloc::vec::Vec;
 
 use leasehold_protocol::codec;
-use leasehold_protocol::command::{ArchivedCommand, Command, Want};
+use leasehold_protocol::command::{ArchivedCommand, Command, Level, Want};
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::event::Event;
 use leasehold_protocol::ids::{LeaseId, Revision, ShardId, Token};
@@ -39,6 +39,7 @@ use crate::policy::Policy;
 use crate::quarantine::Bases;
 use crate::remaining::RemainingTimes;
 use crate::table::Leases;
+use crate::turns::Turns;
 
 /// The highest token: tokens fit in a signed 64-bit column.
 pub(crate) const TOKEN_MAX: u64 = i64::MAX as u64;
@@ -52,6 +53,7 @@ pub struct State {
     pub(crate) shard: ShardId,
     pub(crate) revision: u64,
     pub(crate) begun: bool,
+    pub(crate) level: Level,
     pub(crate) last_token: u64,
     pub(crate) last_lease: u64,
     /// How long the next leader must grant no key after a restore, in milliseconds; 0 without a
@@ -78,6 +80,9 @@ pub struct State {
     /// Holds alone, and waiters alone. Both follow from `keys`.
     pub(crate) holds: usize,
     pub(crate) waiters: usize,
+    /// The waiters that belong to acquires of several keys, and their turns. Both follow from `keys`.
+    pub(crate) joint_waiters: usize,
+    pub(crate) turns: Turns,
     /// The member table, and this shard's fence.
     pub(crate) members: Rc<Members>,
     /// The access policy, and this shard's fence for it.
@@ -103,6 +108,7 @@ impl State {
             shard,
             revision: 0,
             begun: false,
+            level: Level::V1,
             last_token: 0,
             last_lease: 0,
             quarantine_ms: 0,
@@ -118,6 +124,8 @@ impl State {
             claims: 0,
             holds: 0,
             waiters: 0,
+            joint_waiters: 0,
+            turns: Turns::default(),
             members: Rc::default(),
             policy: Rc::default(),
         }
@@ -228,6 +236,7 @@ impl State {
             }
             C::Member(command) => self.member(step, &native(command)),
             C::HandOver => self.continue_hand_over(step),
+            C::Upgrade { to } => self.raise_level(step, native(to)),
             C::Policy(command) => self.change_policy(step, &native(command)),
         }
     }

@@ -223,8 +223,8 @@ impl KeyState {
         }
         match mode {
             Mode::SHARED => self.present_mode().is_none_or(|present| present == Mode::SHARED),
-            Mode::EXCLUSIVE => !self.is_taken(),
-            _ => unreachable!("no other mode gets past validation"),
+            // An unknown mode gets here only from a snapshot, which is refused afterwards.
+            _ => !self.is_taken(),
         }
     }
 
@@ -263,11 +263,6 @@ impl KeyState {
             (0, _) | (_, 0) => Err((ErrorCode::MODE_MISMATCH, Token(0))),
             (limit, _) => Err((ErrorCode::LIMIT_MISMATCH, Token(limit.into()))),
         }
-    }
-
-    /// Whether an acquire of this mode may be granted at once.
-    pub(crate) fn is_free_for(&self, mode: Mode) -> bool {
-        self.queue.is_empty() && self.admits(mode)
     }
 
     /// Returns the floor of one of the key's holds.

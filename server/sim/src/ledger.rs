@@ -11,6 +11,7 @@ use leasehold_check::history::Applied;
 use leasehold_check::modes::Step;
 use leasehold_check::watch::Log;
 use leasehold_core::State;
+use leasehold_protocol::command::Level;
 use leasehold_protocol::event::{EndReason, Event, EventKind};
 use leasehold_protocol::ids::{LeaseId, Revision, ShardId};
 use leasehold_sim_env::rt::SimWorld;
@@ -69,6 +70,11 @@ impl Ledger {
             let step = |(revision, events): (&u64, &Vec<Event>)| Step {
                 shard: shard.0,
                 revision: *revision,
+                level: if log.upgraded_at.get().is_some_and(|at| at <= *revision) {
+                    Level::V2
+                } else {
+                    Level::V1
+                },
                 at_ns: times.get(revision).copied().unwrap_or(0),
                 events: events
                     .iter()
@@ -134,6 +140,8 @@ pub(crate) struct ShardLedger {
     installs: RefCell<BTreeMap<u64, u64>>,
     /// True time at which the first node applied each revision with events.
     times_ns: RefCell<BTreeMap<u64, u64>>,
+    /// The first revision under the present rules.
+    upgraded_at: std::cell::Cell<Option<u64>>,
     /// Leases of clients that use the library.
     users: RefCell<BTreeSet<LeaseId>>,
 }
@@ -147,6 +155,9 @@ impl ShardLedger {
         events: &[Event],
         violations: &Violations,
     ) {
+        if state.level() == Level::V2 {
+            self.upgraded_at.update(|at| at.or(Some(state.revision().0)));
+        }
         let world = SimWorld::current();
         let mut known = self.events.borrow_mut();
         for group in events.chunk_by(|a, b| a.revision == b.revision) {

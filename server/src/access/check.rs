@@ -109,6 +109,7 @@ fn need_of_command(command: &Command) -> Need<'_> {
         | Command::ForgetRemaining { .. }
         | Command::ShortenQuarantine { .. }
         | Command::HandOver
+        | Command::Upgrade { .. }
         | Command::Member(_)
         | Command::Policy(_) => Need::Internal,
     }

@@ -106,6 +106,10 @@ impl<E: Env> Membership<E> {
         let answer = rkyv::from_bytes::<BirthAnswer, rancor::Error>(&body);
         let answer = answer.map_err(|_| Refusal::from(ErrorCode::MALFORMED))?;
         self.check_fresh(node, &answer)?;
+        if self.shard.is_upgraded() && !capabilities.contains(Capabilities::LEVEL_2) {
+            let text = format!("node {node} runs a release before 0.7.0, which this cluster needs");
+            return Err(Refusal(ErrorCode::NODE_NOT_FRESH, text));
+        }
         if !capabilities.contains(Capabilities::POLICY) {
             self.check_release(node, &peer_addr).await?;
         }

@@ -18,7 +18,7 @@ use super::clients::Clients;
 use super::host::{Directory as _, Host};
 use super::open_files::Place;
 use super::setup::Setup;
-use super::wiring::{Ports, ToCore, Wiring};
+use super::wiring::{Part, Ports, ToCore, Wiring};
 use super::{Rt, publish, shards};
 use crate::admin::Phase;
 use crate::env::{Clock, Env, give_way};
@@ -56,7 +56,7 @@ pub async fn run_core<H: Host>(
     peers.set_service(Rc::clone(&service) as _);
     let clients = Clients::new(Rc::clone(&host), setup);
     let base = Base { host, wiring: Arc::clone(&wiring), peers, clients, founding };
-    let Some((record, initialises)) = base.founded(&mut inbox).await? else { return Ok(()) };
+    let Some((record, part)) = base.founded(&mut inbox).await? else { return Ok(()) };
     let Base { host, peers, .. } = &base;
     peers.set_cluster(record.cluster);
     for member in &record.members {
@@ -80,7 +80,10 @@ pub async fn run_core<H: Host>(
     let running =
         Running { wal, shards, front, base, router, turns_clients_away: Cell::new(false) };
     running.start(Beginning::from(&*record), wheel, hops);
-    if initialises {
+    if part.is_new {
+        running.shards.iter().for_each(Shard::upgrade_soon);
+    }
+    if part.initialises {
         running.initialise(&record).await?;
     }
     running.start_membership(&record);
@@ -131,35 +134,38 @@ pub(super) struct Base<H: Host> {
 
 impl<H: Host> Base<H> {
     /// Waits until the cluster is founded. Meanwhile serves peers and answers clients with
-    /// `not_ready`. Returns the cluster's record and whether this node initialises the shards, or
+    /// `not_ready`. Returns the cluster's record and this node's part in its birth, or
     /// `None` if the process is asked to stop first. All cores must agree on that, so core 0
     /// forwards what it receives to the others in the same order.
     async fn founded(
         &self,
         inbox: &mut Inbox<ToCore<H::Socket>>,
-    ) -> Result<Option<(Rc<BirthRecord>, bool)>, NodeError> {
+    ) -> Result<Option<(Rc<BirthRecord>, Part)>, NodeError> {
         let (setup, founding) = (&self.wiring.setup, self.founding.as_deref());
         if founding.is_some_and(|it| it.joins(setup) && it.birth.borrow().record().is_none()) {
             setup.metrics.health().enter(Phase::WaitingForAdmission);
         }
         let mut run = std::pin::pin!(async {
             let Some(founding) = founding else { return std::future::pending().await };
+            let was_empty = founding.dir.borrow().promise().is_none();
             let record = founding.run(setup, Rc::clone(&self.peers)).await?;
-            Ok::<_, NodeError>((Arc::new(record), founding.birth.borrow().initialises()))
+            let is_new = was_empty && founding.dir.borrow().promise().is_some_and(|it| !it.joined);
+            let part = Part { is_new, initialises: founding.birth.borrow().initialises() };
+            Ok::<_, NodeError>((Arc::new(record), part))
         });
-        let (record, initialises) = loop {
+        let (record, part) = loop {
             match Rt::<H>::select2(run.as_mut(), inbox.recv()).await {
                 Select2::First(founded) => {
                     if matches!(founded, Err(NodeError::NewId(_))) {
                         self.wiring.post_all::<H::Env>(1, || ToCore::Stop).await;
                     }
-                    let (record, initialises) = founded?;
-                    let message = || ToCore::Founded(Arc::clone(&record), initialises);
+                    let (record, part) = founded?;
+                    let message = || ToCore::Founded(Arc::clone(&record), part);
                     self.wiring.post_all::<H::Env>(1, message).await;
-                    break (record, initialises);
+                    break (record, part);
                 }
                 Select2::Second(message) => match message {
-                    Some(ToCore::Founded(record, initialises)) => break (record, initialises),
+                    Some(ToCore::Founded(record, part)) => break (record, part),
                     Some(ToCore::Peer(socket, place)) => self.serve_peer(socket, place),
                     Some(ToCore::Client(socket, place)) => {
                         let code = ErrorCode::NOT_READY;
@@ -179,7 +185,7 @@ impl<H: Host> Base<H> {
                 setup.metrics.health().enter(Phase::WaitingForAdmission);
             }
         };
-        Ok(Some((Rc::new((*record).clone()), initialises)))
+        Ok(Some((Rc::new((*record).clone()), part)))
     }
 
     fn serve_peer(&self, socket: H::Socket, place: Place) {

@@ -33,7 +33,7 @@ pub(super) enum ToCore<S> {
     /// A request of this process itself, and where its reply goes.
     Request(Box<Request>, oneshot::Sender<Reply>),
     /// Core 0 reports that the cluster is founded, and whether this node initialises the shards.
-    Founded(Arc<BirthRecord>, bool),
+    Founded(Arc<BirthRecord>, Part),
     /// A peer has refused this node as one that was removed from the cluster.
     Removed,
     /// The data directory is an old image.
@@ -121,4 +121,13 @@ impl Hops for Lanes {
     fn send(&self, core: usize, hop: Hop) -> Result<(), Hop> {
         self.0[core].try_send(hop).map_err(|(PostError::Full(hop) | PostError::Closed(hop))| hop)
     }
+}
+
+/// A node's part in the birth of its cluster.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Part {
+    /// Whether the cluster was founded while this process ran.
+    pub is_new: bool,
+    /// Whether the node initialises the shards.
+    pub initialises: bool,
 }

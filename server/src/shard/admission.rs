@@ -123,6 +123,7 @@ pub(super) const fn frees(command: &Command) -> bool {
         | Command::EndQuarantine
         | Command::ShortenQuarantine { .. }
         | Command::HandOver
+        | Command::Upgrade { .. }
         | Command::RecordRemaining { .. }
         | Command::ForgetRemaining { .. }
         | Command::Member(_)

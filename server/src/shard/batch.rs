@@ -227,6 +227,7 @@ fn size_of_command(command: &Command) -> usize {
             | Command::EndQuarantine
             | Command::ShortenQuarantine { .. }
             | Command::HandOver
+            | Command::Upgrade { .. }
             | Command::Policy(_)
             | Command::Expire { .. }
             | Command::TimeOut { .. } => 0,

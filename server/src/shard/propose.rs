@@ -145,6 +145,7 @@ impl<E: Env> Shard<E> {
             | Command::BeginRestored { .. }
             | Command::ShortenQuarantine { .. }
             | Command::HandOver
+            | Command::Upgrade { .. }
             | Command::RecordRemaining { .. }
             | Command::ForgetRemaining { .. }
             | Command::Expire { .. }

@@ -7,7 +7,7 @@ use core::cmp::Ordering;
 
 use leasehold_protocol::codec;
 use leasehold_protocol::ids::LeaseId;
-use leasehold_protocol::limits::{LEASES_MAX, MEMBERS_EVER_MAX};
+use leasehold_protocol::limits::{LEASES_MAX, MEMBERS_EVER_MAX, WANTS_MAX};
 use leasehold_protocol::member::MemberInfo;
 
 use super::item::{
@@ -15,7 +15,7 @@ use super::item::{
     LeaseItem, MembersItem, PolicyItem, QuarantineItem, RecordItem, RemainingItem, WaiterItem,
 };
 use super::{
-    BLOCK_HEADER_LEN, BLOCK_LEN_MAX, MAGIC, POLICY_VERSION, PRELUDE_LEN, SNAPSHOT_VERSION,
+    BLOCK_HEADER_LEN, BLOCK_LEN_MAX, LEVEL_2_VERSION, MAGIC, PRELUDE_LEN, SNAPSHOT_VERSION,
 };
 use crate::blob::{Blob, Key, KeyRef};
 use crate::cow::Probe;
@@ -38,7 +38,7 @@ pub enum SnapshotError {
     NotASnapshot,
     /// Unknown format version.
     #[error(
-        "a snapshot of format version {0}; this build reads {SNAPSHOT_VERSION} and {POLICY_VERSION}"
+        "a snapshot of format version {0}; this build reads {SNAPSHOT_VERSION} to {LEVEL_2_VERSION}"
     )]
     Version(u32),
     /// A block's stated length is above the limit.
@@ -108,6 +108,8 @@ struct Build {
     lease: LeaseId,
     /// The key that the next holds and waiters belong to.
     key: Option<Key>,
+    /// The keys that acquires of several keys wait for, until their turns are known.
+    joint_keys: Vec<Key>,
     /// Checks the state; present once everything was read.
     checker: Option<Checker>,
 }
@@ -157,6 +159,11 @@ impl Decoder {
         let Some(build) = self.build.as_mut().filter(|_| self.ended) else {
             return Err(SnapshotError::Truncated);
         };
+        if !build.joint_keys.is_empty() {
+            let keys = build.joint_keys.split_off(build.joint_keys.len().saturating_sub(items));
+            build.state.update_turns(&keys, &mut Vec::new());
+            return Ok(false);
+        }
         let checker = match &mut build.checker {
             Some(checker) => checker,
             none => {
@@ -229,7 +236,7 @@ impl Decoder {
             return Err(SnapshotError::NotASnapshot);
         }
         let version = u32::from_le_bytes(version.try_into().expect("4 bytes follow the magic"));
-        if !matches!(version, SNAPSHOT_VERSION | POLICY_VERSION) {
+        if !matches!(version, SNAPSHOT_VERSION..=LEVEL_2_VERSION) {
             return Err(SnapshotError::Version(version));
         }
         self.version = version;
@@ -279,6 +286,11 @@ impl Decoder {
             (Some(build), item) => (build, item),
         };
         match build {
+            (build, Item::Level(level)) if number == 1 => {
+                build.state.level = level;
+                Ok(())
+            }
+            (_, Item::Level(_)) => Err("a level out of order"),
             (build, Item::Lease(item)) => build.lease(&item),
             (build, Item::Record(item)) => build.record(&item),
             (build, Item::Remaining(item)) => build.remaining(item),
@@ -315,7 +327,7 @@ impl Build {
         state.begun = header.begun;
         state.last_token = header.last_token;
         state.last_lease = header.last_lease;
-        Self { state, header, lease: LeaseId(0), key: None, checker: None }
+        Self { state, header, lease: LeaseId(0), key: None, joint_keys: Vec::new(), checker: None }
     }
 
     fn members(&mut self, item: &MembersItem) -> Result<(), &'static str> {
@@ -557,6 +569,20 @@ impl Build {
             return Err("a lease waits twice for a key");
         }
         self.state.own_waiters += usize::from(own);
-        self.claim(item.lease, (item.number.0, item.part), Claim::Wait(key))
+        self.claim(item.lease, (item.number.0, item.part), Claim::Wait(key.clone()))?;
+        if item.parts > 1 {
+            self.state.joint_waiters += 1;
+            if self.joint_keys.last() != Some(&key) {
+                self.joint_keys.push(key);
+            }
+            match self.state.keys_of(item.lease, item.number).len() {
+                read if read > WANTS_MAX => return Err("an acquire of too many keys"),
+                read if read == item.parts as usize => {
+                    self.state.begin_turns(item.lease, item.number)
+                }
+                _ => {}
+            }
+        }
+        Ok(())
     }
 }

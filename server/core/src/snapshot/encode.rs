@@ -8,6 +8,7 @@ use alloc::rc::Rc;
 use alloc::vec::{self, Vec};
 
 use leasehold_protocol::codec;
+use leasehold_protocol::command::Level;
 use leasehold_protocol::ids::{LeaseId, Number, Secret};
 use leasehold_protocol::member::MemberInfo;
 
@@ -16,7 +17,9 @@ use super::item::{
     KeyItem, LastEndItem, LeaseItem, MembersItem, PolicyItem, QuarantineItem, RecordItem,
     RemainingItem, WaiterItem,
 };
-use super::{BLOCK_HEADER_LEN, CHUNK_LEN, MAGIC, POLICY_VERSION, SNAPSHOT_VERSION};
+use super::{
+    BLOCK_HEADER_LEN, CHUNK_LEN, LEVEL_2_VERSION, MAGIC, POLICY_VERSION, SNAPSHOT_VERSION,
+};
 use crate::blob::Key;
 use crate::cow::{IntoIter, Map};
 use crate::ends;
@@ -31,6 +34,7 @@ use crate::table::{self, DelayedHold, Hold, KeyState, Lease, Waiter};
 /// where a chunk ends.
 pub struct Encoder {
     header: Option<Header>,
+    level: Option<Level>,
     quarantine: Option<QuarantineItem>,
     /// Whether secrets are left out.
     redacted: bool,
@@ -82,6 +86,7 @@ impl Encoder {
         let quarantine_ms = state.quarantine_ms;
         Self {
             header: Some(header),
+            level: Some(state.level).filter(|level| *level > Level::V1),
             quarantine: (quarantine_ms > 0).then_some(QuarantineItem { quarantine_ms }),
             redacted: false,
             leases: state.leases.clone().into_iter(),
@@ -104,9 +109,15 @@ impl Encoder {
 
     /// Captures the current state, to be written without the secrets of its leases: enough to see
     /// what existed, but not enough to act for any lease. Remaining TTLs are omitted too, because
-    /// only the next leader needs them. Only `Decoder::redacted` reads the result.
+    /// only the next leader needs them. So is the level: earlier releases can then restore a backup.
+    /// Only `Decoder::redacted` reads the result.
     pub fn redacted(state: &State) -> Self {
-        Self { redacted: true, remaining: Map::default().into_iter(), ..Self::new(state) }
+        Self {
+            redacted: true,
+            level: None,
+            remaining: Map::default().into_iter(),
+            ..Self::new(state)
+        }
     }
 
     fn next_item(&mut self) -> Option<Item> {
@@ -117,6 +128,9 @@ impl Encoder {
     fn next_whole_item(&mut self) -> Option<Item> {
         if let Some(header) = self.header.take() {
             return Some(Item::Header(header));
+        }
+        if let Some(level) = self.level.take() {
+            return Some(Item::Level(level));
         }
         if let Some(quarantine) = self.quarantine.take() {
             return Some(Item::Quarantine(quarantine));
@@ -211,7 +225,11 @@ impl Iterator for Encoder {
         if !self.begun {
             self.begun = true;
             chunk.extend_from_slice(&MAGIC);
-            let version = if self.policy.is_some() { POLICY_VERSION } else { SNAPSHOT_VERSION };
+            let version = match (self.level, &self.policy) {
+                (Some(_), _) => LEVEL_2_VERSION,
+                (None, Some(_)) => POLICY_VERSION,
+                (None, None) => SNAPSHOT_VERSION,
+            };
             chunk.extend_from_slice(&version.to_le_bytes());
         }
         let head = chunk.len();

@@ -2,7 +2,7 @@
 
 use alloc::vec::Vec;
 
-use leasehold_protocol::command::OwnLease;
+use leasehold_protocol::command::{Level, OwnLease};
 use leasehold_protocol::event::EndReason;
 use leasehold_protocol::ids::{LeaseId, Mode, Number, Secret, ShardId, Token};
 use leasehold_protocol::member::{MemberInfo, MemberOperation};
@@ -38,6 +38,8 @@ pub(super) enum Item {
     PolicyPiece(Vec<u8>),
     /// ...and those of its draft.
     DraftPiece(Vec<u8>),
+    /// From version 5, directly after the header.
+    Level(Level),
 }
 
 #[derive(Archive, Serialize, Deserialize, Clone, Copy)]

@@ -87,6 +87,7 @@ pub(crate) fn command_name(command: &Command) -> &'static str {
         Command::RecordRemaining { .. } => "record_remaining",
         Command::ForgetRemaining { .. } => "forget_remaining",
         Command::HandOver => "hand_over",
+        Command::Upgrade { .. } => "upgrade",
     }
 }
 

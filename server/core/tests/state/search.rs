@@ -17,6 +17,7 @@ mod engine;
 mod members;
 mod modes;
 mod moves;
+mod progress;
 mod script;
 mod shape;
 mod world;

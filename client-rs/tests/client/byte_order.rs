@@ -1,0 +1,60 @@
+//! Programs that take their keys in byte order finish, in whichever way they take them.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use leasehold::{Client, Session};
+use leasehold_harness::bare::scaled;
+use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+
+async fn start() -> (Cluster, Client, [Session; 2]) {
+    let cluster = Cluster::start(Spec { nodes: 1, ..Spec::default() }).expect("a cluster");
+    let (one, other) = (cluster.client().await, cluster.client().await);
+    let sessions = [&one, &other].map(|it| it.session(Duration::from_secs(60)).expect("valid"));
+    (cluster, one, sessions)
+}
+
+/// Transfers between six accounts. Jobs with an even number lock both accounts in one step.
+async fn settle(session: &Session, job: usize, transfers: usize) {
+    let mut rng = StdRng::seed_from_u64(job as u64);
+    for _ in 0..transfers {
+        let from = rng.random_range(0..6);
+        let keys = [from, (from + rng.random_range(1..6)) % 6].map(|it| format!("account/{it}"));
+        if job.is_multiple_of(2) {
+            drop(session.lock_all(keys).wait(PATIENCE).await.expect("no deadlock"));
+        } else {
+            drop(session.lock_each(keys).wait(PATIENCE).await.expect("no deadlock"));
+        }
+    }
+}
+
+#[tokio::test]
+async fn settlement_jobs_finish_with_their_own_and_with_shared_sessions() {
+    let (_cluster, _, sessions) = start().await;
+    join_all((0..2).map(|job| settle(&sessions[job], job, scaled(100, 10_000)))).await;
+    join_all((0..8).map(|job| settle(&sessions[job / 4], job, scaled(25, 500)))).await;
+}
+
+#[tokio::test]
+async fn a_holder_passes_a_request_that_waits_for_it() {
+    let (_cluster, client, [holder, other]) = start().await;
+    for (waiter, in_cluster) in [(&other, 1), (&holder, 0)] {
+        let first = holder.lock("a").await.expect("free");
+        let both = waiter.lock_all(["b", "a"]).wait(PATIENCE).begin();
+        while client.get("b").await.expect("readable").info.waiters_total != in_cluster {}
+        drop((holder.lock("b").wait(PATIENCE).await.expect("no deadlock"), first));
+        both.await.expect("its turn").release().await.expect("held");
+    }
+}
+
+#[tokio::test]
+async fn a_queued_request_steps_aside_for_a_task_of_its_session() {
+    let (_cluster, _, [shared, other]) = start().await;
+    let (a, b) = (other.lock("a").await.expect("free"), shared.lock("b").await.expect("free"));
+    let outer = shared.lock_all(["a", "c"]).wait(PATIENCE).begin();
+    drop((shared.lock("c").wait(PATIENCE / 2).await.expect("no deadlock"), b));
+    drop((other.lock("b").wait(PATIENCE).await.expect("released"), a));
+    drop(outer.await.expect("it has queued again"));
+}

@@ -1,0 +1,40 @@
+//! The switch to later rules (docs/contributing/decisions/029-new-rules-start-with-a-command.md).
+
+use alloc::vec::Vec;
+
+use leasehold_protocol::command::Level;
+use leasehold_protocol::error::ErrorCode;
+use leasehold_protocol::ids::Token;
+use leasehold_protocol::outcome::Outcome;
+
+use crate::state::{State, Step};
+
+impl State {
+    /// Returns the rules by which commands are applied.
+    pub fn level(&self) -> Level {
+        self.level
+    }
+
+    /// Returns whether an acquire of several keys waits under rules by which it can deadlock.
+    pub fn needs_upgrade(&self) -> bool {
+        self.level == Level::V1 && self.joint_waiters > 0
+    }
+
+    /// Applies the new rules to the present waiters too, which ends their deadlocks.
+    pub(crate) fn raise_level(&mut self, step: &mut Step<'_>, to: Level) -> Outcome {
+        if to <= self.level {
+            return self.refusal(ErrorCode::ALREADY_BEGUN, Token(0));
+        }
+        let (revision, mut keys) = (self.raise(step), Vec::new());
+        self.level = to;
+        for (key, entry) in self.keys.iter() {
+            let joint = || entry.queue.iter().map(|(_, waiter)| waiter).filter(|it| it.parts > 1);
+            for waiter in joint().filter(|waiter| waiter.part == 0) {
+                self.begin_turns(waiter.lease, waiter.number);
+            }
+            keys.extend(joint().next().map(|_| key));
+        }
+        self.hand_over_all(step, keys);
+        Outcome::Changed { token: Token(0), revision }
+    }
+}
