@@ -31,6 +31,8 @@ pub const LAST_ENDS_MAX: usize = 4096;
 pub const WANTS_MAX: usize = 64;
 /// Maximum number of permits of a semaphore.
 pub const PERMITS_MAX: u32 = 1024;
+/// Number of resized semaphores that a shard remembers. One more displaces the oldest change.
+pub const RESIZED_MAX: usize = 1024;
 /// Maximum number of holders in the reply to a `Claim`.
 pub const CLAIM_HOLDERS_MAX: usize = 16;
 /// Longest lock-delay, in milliseconds.

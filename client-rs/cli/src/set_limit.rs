@@ -12,8 +12,8 @@ use super::say;
 pub(super) struct Args {
     /// Key of a semaphore that is in use
     key: String,
-    /// New capacity, 1 to 1024. Current holders keep their permits. Once the key has no holders or
-    /// waiters, the next acquire sets the capacity again
+    /// New capacity, 1 to 1024. Holders keep their permits, and workers may go on stating the old
+    /// capacity
     permits: u32,
 }
 

@@ -135,8 +135,9 @@ impl Options {
         match code {
             ErrorCode::LIMIT_MISMATCH => {
                 let stated = self.limit;
-                let text =
-                    format!("the semaphore has {token} permits and the request states {stated}");
+                let text = format!(
+                    "the semaphore has {token} permits and the request states {stated}; `leasehold set-limit` changes its capacity"
+                );
                 Failure { limit: Some(token.0 as u32), ..Failure::new(code, text) }
             }
             ErrorCode::PERMITS_ABOVE_LIMIT => {

@@ -132,7 +132,8 @@ impl LockRequest {
 
     /// Acquires this many permits of a semaphore that has `limit` of them, 1 to 1024. The first
     /// holder sets the limit of an unused key; a request with another limit is refused with
-    /// `limit_mismatch`. A session holds a key only once: use another session to take further
+    /// `limit_mismatch`, unless an operator has resized the semaphore.
+    /// A session holds a key only once: use another session to take further
     /// permits at the same time.
     pub const fn permits(mut self, permits: u32, limit: u32) -> Self {
         self.options.mode = Mode::permits(permits);

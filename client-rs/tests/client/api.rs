@@ -444,7 +444,7 @@ async fn a_semaphore_has_the_permits_that_were_stated_first() {
     for guard in [two, one, last] {
         guard.release().await.expect("held");
     }
-    let unused = client.admin().set_limit("s", 4).await.expect_err("nobody uses it");
+    let unused = client.admin().set_limit("unused", 4).await.expect_err("nobody uses it");
     assert_eq!(unused.code(), ErrorCode::NOT_IN_USE);
     let lock = first.lock("s").await.expect("a lock now");
     let mixed = second.lock("s").permits(1, 1).no_wait().await.expect_err("it is a lock");

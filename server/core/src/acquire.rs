@@ -15,6 +15,7 @@ use leasehold_protocol::shard::{
 use crate::blob::{Blob, Key, KeyRef, check_key};
 use crate::digest;
 use crate::memory::{Answer, Kind};
+use crate::resize::check_permits;
 use crate::retry::{Ticket, check_acks, print_of_acquire, print_of_acquire_all, print_of_cancel};
 use crate::state::{CLAIMS_MAX, State, Step, TOKEN_MAX};
 use crate::table::{Claim, Hold, KeyState, Waiter};
@@ -95,8 +96,8 @@ impl State {
         let [Want { key, mode, limit, reentrant }] = wants else {
             return self.acquire_several(step, caller, wants, request, (wait_ms, print));
         };
-        let request =
-            Request { key, mode: *mode, limit: *limit, reentrant: *reentrant, ..*request };
+        let limit = self.limit_for(key, *limit);
+        let request = Request { key, mode: *mode, limit, reentrant: *reentrant, ..*request };
         self.acquire_checked(step, caller, &request, (wait_ms, print))
     }
 
@@ -155,7 +156,8 @@ impl State {
         if self.last_token >= TOKEN_MAX {
             return Verdict::Refuse(ErrorCode::TOKENS_EXHAUSTED, Token(0));
         }
-        if let Err((code, token)) = key.map_or(Ok(()), |key| key.check_limit(request.limit)) {
+        let checked = key.map_or(Ok(()), |key| key.check_limit(request.limit));
+        if let Err((code, token)) = checked.and(check_permits(request.mode, request.limit)) {
             return Verdict::Refuse(code, token);
         }
         let free = key.is_none_or(|key| self.is_free_for(request.key, key, request.mode));

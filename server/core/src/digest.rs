@@ -10,6 +10,7 @@ use leasehold_protocol::outcome::{Grant, Outcome};
 
 use crate::hash::{ITEM_SIZE, Mix, Sum};
 use crate::memory::{Answer, Kind, Record};
+use crate::resize::Resized;
 use crate::state::State;
 use crate::table::{DelayedHold, End, Hold, KeyState, Lease, Waiter};
 
@@ -24,6 +25,7 @@ const DELAYED_HOLD: u64 = 8;
 const END: u64 = 9;
 const REMAINING: u64 = 10;
 const DEFERRED: u64 = 11;
+const RESIZED: u64 = 12;
 /// Tags for parts that most items do not have.
 const SLOTS: u64 = 0x51;
 const DELAY: u64 = 0x52;
@@ -216,6 +218,13 @@ pub(crate) fn end(key: &[u8], end: &End) -> Sum {
         EndReason::TimedOut => mix.word(6),
         EndReason::Upgraded => mix.word(7),
     };
+    Sum { size: 0, ..mix.item() }
+}
+
+/// Like ends, these do not count towards the size of the state.
+pub(crate) fn resized(key: &[u8], resized: &Resized) -> Sum {
+    let mix = Mix::new(RESIZED).bytes(key).word(resized.limit.into()).word(resized.revision);
+    let mix = resized.replaced.iter().fold(mix, |mix, limit| mix.word((*limit).into()));
     Sum { size: 0, ..mix.item() }
 }
 

@@ -15,7 +15,8 @@ use leasehold_protocol::limits::{
 };
 use leasehold_protocol::outcome::Outcome;
 use leasehold_protocol::shard::{
-    check_delay_ms, check_key, check_label, check_mode, check_reason, check_ttl_ms, check_value,
+    check_delay_ms, check_key, check_label, check_limit, check_mode, check_reason, check_ttl_ms,
+    check_value,
 };
 
 use crate::blob::Key;
@@ -80,7 +81,15 @@ impl Checker {
         let leases = state.leases.clone().into_iter();
         let keys = state.keys.iter();
         let (deferred, ends) = (state.deferred.iter(), state.ends.iter());
-        Ok(Self { state: state.clone(), leases, keys, deferred, ends, totals: Totals::default() })
+        let mut totals = Totals::default();
+        for (key, resized) in state.resized.iter() {
+            ensure!(
+                check_key(key).and(check_limit(resized.limit)).is_ok(),
+                "a resized key out of range"
+            );
+            totals.sum.add(digest::resized(key, resized));
+        }
+        Ok(Self { state: state.clone(), leases, keys, deferred, ends, totals })
     }
 
     /// Checks further leases and keys until they have, with their holds and waiters, at least `items`

@@ -41,6 +41,7 @@ mod rare;
 mod reenter;
 mod release;
 mod remaining;
+mod resize;
 mod retry;
 mod several;
 mod slots;

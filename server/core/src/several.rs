@@ -20,6 +20,7 @@ use leasehold_protocol::outcome::Outcome;
 use crate::acquire::{Request, Verdict};
 use crate::blob::{Blob, Key, KeyRef};
 use crate::memory::Kind;
+use crate::resize::check_permits;
 use crate::retry::{Ticket, check_acks, print_of_release_all};
 use crate::state::{CLAIMS_MAX, State, Step, TOKEN_MAX};
 use crate::table::{Claim, KeyState, Waiter};
@@ -54,14 +55,20 @@ impl State {
             Verdict::Busy(code) => self.refusal(code, Token(0)),
             Verdict::Refuse(code, token) => self.remember_refusal(step, ticket, code, token),
             Verdict::Grant => {
-                let parts =
-                    parts().map(|(want, (key, waiter))| (key, want.limit, waiter)).collect();
+                let parts = parts()
+                    .map(|(want, (key, waiter))| {
+                        (key, self.limit_for(&want.key, want.limit), waiter)
+                    })
+                    .collect();
                 let grant = self.grant_all(step, parts);
                 self.remember(step, ticket, Outcome::Granted(grant))
             }
             Verdict::Queue => {
-                let parts =
-                    parts().map(|(want, (key, waiter))| (key, want.limit, waiter)).collect();
+                let parts = parts()
+                    .map(|(want, (key, waiter))| {
+                        (key, self.limit_for(&want.key, want.limit), waiter)
+                    })
+                    .collect();
                 self.enqueue_all(step, ticket, parts)
             }
             Verdict::Reenter => unreachable!("of several keys none is re-entered"),
@@ -102,9 +109,13 @@ impl State {
             if key.places.get(&caller).is_some() {
                 return Verdict::Refuse(ErrorCode::ALREADY_QUEUED, Token(0));
             }
-            if let Err((code, token)) = key.check_limit(want.limit) {
+            if let Err((code, token)) = key.check_limit(self.limit_for(&want.key, want.limit)) {
                 return Verdict::Refuse(code, token);
             }
+        }
+        let fits = |want: &Want| check_permits(want.mode, self.limit_for(&want.key, want.limit));
+        if let Err((code, token)) = wants.iter().try_for_each(fits) {
+            return Verdict::Refuse(code, token);
         }
         if self.last_token > TOKEN_MAX - wants.len() as u64 {
             return Verdict::Refuse(ErrorCode::TOKENS_EXHAUSTED, Token(0));

@@ -38,6 +38,7 @@ use crate::members::Members;
 use crate::policy::Policy;
 use crate::quarantine::Bases;
 use crate::remaining::RemainingTimes;
+use crate::resize::Resized;
 use crate::table::Leases;
 use crate::turns::Turns;
 
@@ -69,6 +70,8 @@ pub struct State {
     pub(crate) forced: Map<u64, (Key, LeaseId)>,
     /// Delayed holds by token: their keys and how long each lasts, in milliseconds. Follows from `keys`.
     pub(crate) delays: Map<u64, (Key, u32)>,
+    /// The semaphores whose capacity an operator has changed.
+    pub(crate) resized: Map<Key, Resized>,
     /// Keys whose queues the next `HandOver` commands continue to serve.
     pub(crate) deferred: Deferred,
     /// How the last hold of each key ended, as far as that is remembered.
@@ -118,6 +121,7 @@ impl State {
             keys: Keys::default(),
             forced: Map::default(),
             delays: Map::default(),
+            resized: Map::default(),
             deferred: Deferred::default(),
             ends: Ends::default(),
             own_waiters: 0,

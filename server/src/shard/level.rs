@@ -9,9 +9,11 @@ use leasehold_protocol::command::{Command, Level};
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::NodeId;
 use leasehold_protocol::peer::envelope::Capabilities;
+use leasehold_protocol::reply::ErrorReply;
 use openraft::AsyncRuntime;
 
 use super::Shard;
+use super::batch::Slot;
 use crate::env::{Env, within};
 
 /// Time in which a member must say what it knows, and the pause before it is asked again.
@@ -66,7 +68,27 @@ impl<E: Env> Shard<E> {
         is_wanted && !self.is_upgraded() && self.leads().is_some()
     }
 
-    pub(super) async fn upgrade(self: &Rc<Self>) -> Result<(), Obstacle> {
+    /// Proposes a client's command, after an upgrade if the command needs one.
+    #[inline]
+    pub(super) fn push_upgraded(self: &Rc<Self>, command: Command, slot: Slot) {
+        if !matches!(command, Command::SetLimit { .. }) || self.is_upgraded() {
+            return self.push(command, slot);
+        }
+        let Some(room) = self.room() else { return self.refuse(slot, ErrorCode::BUSY) };
+        let shard = Rc::clone(self);
+        let _detached = E::Rt::spawn(async move {
+            match shard.upgrade().await {
+                // Beside a node of an earlier release, the command does what it did in that release.
+                Ok(()) | Err(Obstacle::Old(_)) => shard.push(command, slot),
+                Err(obstacle) => {
+                    shard.refuse_with(slot, ErrorReply::new(ErrorCode::BUSY, obstacle.to_string()));
+                }
+            }
+            drop(room);
+        });
+    }
+
+    async fn upgrade(self: &Rc<Self>) -> Result<(), Obstacle> {
         let leadership = self.leads().ok_or(Obstacle::Passing(ErrorCode::NOT_LEADER))?;
         let members = self.group.members();
         let others = members.keys().filter(|node| **node != self.peers.node());

@@ -63,7 +63,7 @@ impl<E: Env> Shard<E> {
         let recipient = Some(Recipient::Request { to, wait });
         let slot = Slot { recipient, under: None, deadline, seat };
         if self.leads().is_some() {
-            self.push(request.command, slot);
+            self.push_upgraded(request.command, slot);
         } else if let Some(leader) = self.elsewhere(origin) {
             self.forward_command(leader, request, slot);
         } else {

@@ -7,12 +7,13 @@ use core::cmp::Ordering;
 
 use leasehold_protocol::codec;
 use leasehold_protocol::ids::LeaseId;
-use leasehold_protocol::limits::{LEASES_MAX, MEMBERS_EVER_MAX, WANTS_MAX};
+use leasehold_protocol::limits::{LEASES_MAX, MEMBERS_EVER_MAX, RESIZED_MAX, WANTS_MAX};
 use leasehold_protocol::member::MemberInfo;
 
 use super::item::{
     DeferredItem, DelayedHoldItem, Header, HoldItem, Item, ItemKind, KeyItem, LastEndItem,
-    LeaseItem, MembersItem, PolicyItem, QuarantineItem, RecordItem, RemainingItem, WaiterItem,
+    LeaseItem, MembersItem, PolicyItem, QuarantineItem, RecordItem, RemainingItem, ResizedItem,
+    WaiterItem,
 };
 use super::{
     BLOCK_HEADER_LEN, BLOCK_LEN_MAX, LEVEL_2_VERSION, MAGIC, PRELUDE_LEN, SNAPSHOT_VERSION,
@@ -24,6 +25,7 @@ use crate::invariants::Checker;
 use crate::members::Members;
 use crate::memory::{Answer, Kind, Record};
 use crate::policy::Pieces;
+use crate::resize::Resized;
 use crate::state::{CLAIMS_MAX, State};
 use crate::table::{
     self, Asked, Claim, ClaimId, DelayedHold, Forced, Hold, KeyState, Lease, Waiter,
@@ -291,6 +293,7 @@ impl Decoder {
                 Ok(())
             }
             (_, Item::Level(_)) => Err("a level out of order"),
+            (build, Item::Resized(item)) => build.resized(item),
             (build, Item::Lease(item)) => build.lease(&item),
             (build, Item::Record(item)) => build.record(&item),
             (build, Item::Remaining(item)) => build.remaining(item),
@@ -360,6 +363,14 @@ impl Build {
         }
         (policy.edition, policy.fence, policy.draft_id) = (item.edition, item.fence, item.draft_id);
         Ok(())
+    }
+
+    fn resized(&mut self, item: ResizedItem) -> Result<(), &'static str> {
+        let (ResizedItem { key, limit, replaced, revision }, all) = (item, &mut self.state.resized);
+        match all.insert(KeyRef::new(&key).to_key(), Resized { limit, replaced, revision }) {
+            None if all.len() <= RESIZED_MAX => Ok(()),
+            _ => Err("too many resized keys, or one comes twice"),
+        }
     }
 
     fn quarantine(&mut self, item: QuarantineItem) -> Result<(), &'static str> {

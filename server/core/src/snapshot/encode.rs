@@ -15,7 +15,7 @@ use leasehold_protocol::member::MemberInfo;
 use super::item::{
     AskedItem, DeferredItem, DelayedHoldItem, End, ForcedItem, Header, HoldItem, Item, ItemKind,
     KeyItem, LastEndItem, LeaseItem, MembersItem, PolicyItem, QuarantineItem, RecordItem,
-    RemainingItem, WaiterItem,
+    RemainingItem, ResizedItem, WaiterItem,
 };
 use super::{
     BLOCK_HEADER_LEN, CHUNK_LEN, LEVEL_2_VERSION, MAGIC, POLICY_VERSION, SNAPSHOT_VERSION,
@@ -27,6 +27,7 @@ use crate::keys;
 use crate::members::Members;
 use crate::memory::{Answer, Kind, Record};
 use crate::policy::Policy;
+use crate::resize::Resized;
 use crate::state::State;
 use crate::table::{self, DelayedHold, Hold, KeyState, Lease, Waiter};
 
@@ -35,6 +36,7 @@ use crate::table::{self, DelayedHold, Hold, KeyState, Lease, Waiter};
 pub struct Encoder {
     header: Option<Header>,
     level: Option<Level>,
+    resized: IntoIter<Key, Resized>,
     quarantine: Option<QuarantineItem>,
     /// Whether secrets are left out.
     redacted: bool,
@@ -88,6 +90,7 @@ impl Encoder {
             header: Some(header),
             level: Some(state.level).filter(|level| *level > Level::V1),
             quarantine: (quarantine_ms > 0).then_some(QuarantineItem { quarantine_ms }),
+            resized: state.resized.clone().into_iter(),
             redacted: false,
             leases: state.leases.clone().into_iter(),
             memory: None,
@@ -109,12 +112,13 @@ impl Encoder {
 
     /// Captures the current state, to be written without the secrets of its leases: enough to see
     /// what existed, but not enough to act for any lease. Remaining TTLs are omitted too, because
-    /// only the next leader needs them. So is the level: earlier releases can then restore a backup.
+    /// only the next leader needs them. So is what `Level::V2` adds: earlier releases can then restore a backup.
     /// Only `Decoder::redacted` reads the result.
     pub fn redacted(state: &State) -> Self {
         Self {
             redacted: true,
             level: None,
+            resized: Map::default().into_iter(),
             remaining: Map::default().into_iter(),
             ..Self::new(state)
         }
@@ -134,6 +138,14 @@ impl Encoder {
         }
         if let Some(quarantine) = self.quarantine.take() {
             return Some(Item::Quarantine(quarantine));
+        }
+        if let Some((key, Resized { limit, replaced, revision })) = self.resized.next() {
+            return Some(Item::Resized(ResizedItem {
+                key: key.to_vec(),
+                limit,
+                replaced,
+                revision,
+            }));
         }
         if let Some(item) = self.memory.as_mut().and_then(MemoryLeft::next_item) {
             return Some(item);

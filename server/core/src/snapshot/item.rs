@@ -40,6 +40,16 @@ pub(super) enum Item {
     DraftPiece(Vec<u8>),
     /// From version 5, directly after the header.
     Level(Level),
+    /// From version 5, before the leases.
+    Resized(ResizedItem),
+}
+
+#[derive(Archive, Serialize, Deserialize)]
+pub(super) struct ResizedItem {
+    pub(super) key: Vec<u8>,
+    pub(super) limit: u32,
+    pub(super) replaced: Vec<u32>,
+    pub(super) revision: u64,
 }
 
 #[derive(Archive, Serialize, Deserialize, Clone, Copy)]

@@ -1,0 +1,151 @@
+//! An operator's change of a semaphore's capacity.
+//!
+//! Workers state the capacity in each acquire, and are not all redeployed at once. So from `Level::V2`
+//! on, the shard remembers the change, also while the key is vacant, and refuses no stated capacity.
+
+use alloc::vec::Vec;
+
+use leasehold_protocol::command::Level;
+use leasehold_protocol::error::ErrorCode;
+use leasehold_protocol::event::EventKind;
+use leasehold_protocol::ids::{LeaseId, Mode, Number, Revision, Token};
+use leasehold_protocol::limits::RESIZED_MAX;
+use leasehold_protocol::outcome::Outcome;
+use leasehold_protocol::shard::{check_key, check_label, check_limit};
+
+use crate::blob::{Key, KeyRef};
+use crate::digest;
+use crate::state::{State, Step};
+
+/// The end of the semaphore by which a group's workers make sure that they have the same number of
+/// partitions. They rely on the refusal of another capacity.
+const GROUP_SIZE: &[u8] = b"/{group}/size";
+
+/// What is remembered of a resized semaphore.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Resized {
+    pub(crate) limit: u32,
+    /// The earlier capacities, ascending. An acquire that states one of them means `limit`.
+    pub(crate) replaced: Vec<u32>,
+    /// The revision of the last change.
+    pub(crate) revision: u64,
+}
+
+/// Refuses an acquire of more permits than a resized semaphore has.
+pub(crate) fn check_permits(mode: Mode, limit: u32) -> Result<(), (ErrorCode, Token)> {
+    match mode.permit_count() {
+        Some(permits) if permits > limit => {
+            Err((ErrorCode::PERMITS_ABOVE_LIMIT, Token(limit.into())))
+        }
+        _ => Ok(()),
+    }
+}
+
+impl State {
+    /// Returns the capacity that applies to an acquire which states this one; 0 for a lock.
+    pub(crate) fn limit_for(&self, key: &[u8], stated: u32) -> u32 {
+        if stated == 0 || self.resized.is_empty() {
+            return stated;
+        }
+        let key = KeyRef::new(key);
+        match (self.resized.get(&key), self.keys.get(key)) {
+            (Some(_), Some(entry)) if entry.limit > 0 => entry.limit,
+            (Some(resized), _) if resized.replaced.contains(&stated) => resized.limit,
+            _ => stated,
+        }
+    }
+
+    fn remember_limit(&mut self, step: &mut Step<'_>, key: &Key, former: u32, limit: u32) {
+        let known = self.resized.get(key).map_or(former, |it| it.limit);
+        if self.level == Level::V1 || key.ends_with(GROUP_SIZE) || [former, known] == [limit; 2] {
+            return;
+        }
+        let mut replaced = self.forget_limit(key).unwrap_or_default().replaced;
+        replaced.extend([former, known]);
+        replaced.sort_unstable();
+        replaced.dedup();
+        if self.resized.len() == RESIZED_MAX
+            && let Some((oldest, _)) = self.resized.iter().min_by_key(|(_, it)| it.revision)
+        {
+            self.forget_limit(&oldest.clone());
+        }
+        let resized = Resized { limit, replaced, revision: self.raise(step).0 };
+        self.sum.add(digest::resized(key, &resized));
+        self.resized.insert(key.clone(), resized);
+    }
+
+    fn forget_limit(&mut self, key: &Key) -> Option<Resized> {
+        self.resized.remove(key).inspect(|resized| self.sum.sub(digest::resized(key, resized)))
+    }
+
+    pub(crate) fn set_limit(
+        &mut self,
+        step: &mut Step<'_>,
+        key: &[u8],
+        limit: u32,
+        who: &[u8],
+    ) -> Outcome {
+        let checked = check_key(key).and(check_label(who)).and(check_limit(limit));
+        if let Err(code) = checked {
+            return self.refusal(code, Token(0));
+        }
+        let key = self.shared_key(KeyRef::new(key));
+        let (floor, former) = match (self.keys.get(&key), self.resized.get(&key)) {
+            (Some(entry), _) => (Some(entry.floor), entry.limit),
+            (None, Some(resized)) => (None, resized.limit),
+            (None, None) => return self.refusal(ErrorCode::NOT_IN_USE, Token(0)),
+        };
+        if former == 0 {
+            return self.refusal(ErrorCode::MODE_MISMATCH, Token(0));
+        }
+        self.remember_limit(step, &key, former, limit);
+        if let Some(floor) = floor.filter(|_| former != limit) {
+            self.raise(step);
+            self.set_own(&key, floor, limit);
+            let event = EventKind::LimitChanged { key: key.to_vec(), limit, who: who.to_vec() };
+            self.emit(step, event);
+            let mut keys = alloc::vec![key.clone()];
+            self.refuse_all_hopeless(step, &key, limit, &mut keys);
+            self.hand_over_all(step, keys);
+        }
+        Outcome::Changed { token: Token(0), revision: Revision(self.revision) }
+    }
+
+    /// Refuses the waits that need more permits than the new limit. Those that exceed the limit of
+    /// grants are refused when they are the first in the queue. The caller must then hand over the
+    /// keys in `freed`.
+    fn refuse_all_hopeless(
+        &mut self,
+        step: &mut Step<'_>,
+        key: &Key,
+        limit: u32,
+        freed: &mut Vec<Key>,
+    ) {
+        let entry = self.keys.get(key).expect("the caller knows the key");
+        let hopeless = entry.queue.iter().filter(|(_, waiter)| entry.is_hopeless(waiter.mode));
+        let hopeless: Vec<(LeaseId, Number)> = hopeless
+            .map(|(_, waiter)| (waiter.lease, waiter.number))
+            .take(step.grants_left)
+            .collect();
+        for waiter in hopeless {
+            if step.grants_left == 0 {
+                break;
+            }
+            let keys = self.refuse_hopeless(step, waiter, limit);
+            step.grants_left = step.grants_left.saturating_sub(keys.len());
+            freed.extend(keys);
+        }
+    }
+
+    /// Refuses a wait that needs more permits than the limit. The caller must then hand over the
+    /// returned keys.
+    pub(crate) fn refuse_hopeless(
+        &mut self,
+        step: &mut Step<'_>,
+        (lease, number): (LeaseId, Number),
+        limit: u32,
+    ) -> Vec<Key> {
+        let outcome = self.refusal(ErrorCode::PERMITS_ABOVE_LIMIT, Token(limit.into()));
+        self.drop_wait(step, lease, number, outcome)
+    }
+}
