@@ -42,6 +42,13 @@ pub struct OwnLease {
     pub secret: Secret,
 }
 
+impl OwnLease {
+    /// A flag in a request's `ttl_ms`: the time is a minimum hold, and the client relies on the lease for
+    /// no longer than its session's TTL after each renewal. So the time may exceed `ttl-max-s`. The
+    /// leader removes the flag before the command reaches the log.
+    pub const MIN_HOLD: u32 = 1 << 31;
+}
+
 /// One key of an acquire with options.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct Want {

@@ -21,8 +21,13 @@ type validity struct {
 // newValidity counts from before the request was sent. It ends a twentieth early, which is more
 // than two ticks of Client.poll, so the context is cancelled while the lock is still valid.
 func (l *Lock) newValidity(sent time.Duration, validFor *durationpb.Duration) *validity {
-	d := validFor.AsDuration()
-	return &validity{renewAt: sent + d/3, riskAt: sent + l.want.ttl/2, endAt: sent + d - d/20}
+	d, ttl := validFor.AsDuration(), l.want.ttl
+	if first := l.grant().ValidFor.AsDuration(); l.want.hasMinHold && first < ttl*4/5 {
+		// The cluster allows no TTL as long as the minimum hold. An older gateway does not know that.
+		d, ttl = min(d, first), first
+		l.client.pace.fit(ttl, 0)
+	}
+	return &validity{renewAt: sent + d/3, riskAt: sent + ttl/2, endAt: sent + d - d/20}
 }
 
 // Progress reports that the work under a lock with [WithProgressTimeout] is not stuck. The grant

@@ -53,7 +53,7 @@ func (r request) send(ctx context.Context, g *gateway) (*pb.Grant, error) {
 		})
 	}
 	return invoke(ctx, g, g.Acquire, &pb.AcquireRequest{
-		Key: r.key, Value: r.value, Mode: r.mode, Permits: r.permits, Limit: r.limit,
+		Key: r.key, Value: r.value, Mode: r.mode, Permits: r.permits, Limit: r.limit, MinHold: r.hasMinHold,
 		Ttl: ttl, Wait: r.wait, LockDelay: delay, RequestId: r.id, Label: r.label,
 	})
 }

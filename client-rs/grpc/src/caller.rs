@@ -23,6 +23,7 @@ pub(crate) struct Want {
     pub(crate) key: String,
     pub(crate) kind: Kind,
     pub(crate) ttl: Duration,
+    pub(crate) is_min_hold: bool,
     pub(crate) wait: Duration,
     pub(crate) lock_delay: Duration,
     pub(crate) value: Vec<u8>,
@@ -140,11 +141,22 @@ impl Caller {
             let request = self.sessions.lock(&*want.key).value(&*want.value).patient().wait(wait);
             label.into_iter().fold(request.lock_delay(want.lock_delay), LockRequest::label)
         };
+        let with_lease = |request: LockRequest| {
+            if want.is_min_hold {
+                request.min_hold(want.ttl).for_detaching()
+            } else {
+                request.with_own_ttl(want.ttl)
+            }
+        };
         let hold = match want.kind {
-            Kind::Exclusive => request().detach(want.ttl).await?,
-            Kind::Shared => request().shared().detach(want.ttl).await?,
+            Kind::Exclusive => {
+                Detached::of_own_lease(with_lease(request()).for_detaching().await?)?
+            }
+            Kind::Shared => {
+                Detached::of_own_lease(with_lease(request().shared()).for_detaching().await?)?
+            }
             Kind::Permits { count, limit } => {
-                return Box::pin(permits(request().permits(count, limit), want.ttl)).await;
+                return Box::pin(permits(with_lease(request().permits(count, limit)))).await;
             }
             Kind::Leadership => {
                 let session = self.client.session_builder().ttl(want.ttl);
@@ -169,8 +181,8 @@ fn remaining(wait: Duration, since: Instant) -> Duration {
 }
 
 /// Acquires permits and reads their slots. Until then, a guard gives them back if the call ends.
-async fn permits(request: LockRequest, ttl: Duration) -> Result<Granted, Error> {
-    let guard = request.with_own_ttl(ttl).await?;
+async fn permits(request: LockRequest) -> Result<Granted, Error> {
+    let guard = request.await?;
     let lost = || Error::new(ErrorCode::OUTCOME_UNKNOWN, "the permits could not be confirmed");
     let slots = guard.slots().await.map_err(|_| lost())?;
     Ok(Granted { hold: guard.hand_over().map_err(|_| lost())?.into(), slots })

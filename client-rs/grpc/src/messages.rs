@@ -22,16 +22,26 @@ const EVENTS_BYTES_MAX: usize = (4 << 20) - 2048;
 type Time = Option<prost_types::Duration>;
 
 pub(crate) fn acquire(request: AcquireRequest) -> Result<Want, Status> {
-    let kind = kind(&request)?;
+    let (kind, is_min_hold) = (kind(&request)?, request.min_hold);
     let AcquireRequest { key, ttl, wait, value, request_id: id, label, lock_delay, .. } = request;
     let (ttl, wait, lock_delay) = times(ttl, wait, lock_delay)?;
-    Ok(Want { key, kind, ttl, wait, lock_delay, value, id, label })
+    Ok(Want { key, kind, ttl, is_min_hold, wait, lock_delay, value, id, label })
 }
 
 pub(crate) fn campaign(request: CampaignRequest) -> Result<Want, Status> {
     let CampaignRequest { name, ttl, wait, value, request_id: id, label, lock_delay } = request;
     let (ttl, wait, lock_delay) = times(ttl, wait, lock_delay)?;
-    Ok(Want { key: name, kind: Kind::Leadership, ttl, wait, lock_delay, value, id, label })
+    Ok(Want {
+        key: name,
+        kind: Kind::Leadership,
+        ttl,
+        is_min_hold: false,
+        wait,
+        lock_delay,
+        value,
+        id,
+        label,
+    })
 }
 
 fn times(ttl: Time, wait: Time, delay: Time) -> Result<(Duration, Duration, Duration), Status> {

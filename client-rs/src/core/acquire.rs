@@ -637,10 +637,19 @@ impl Core {
         let op = &self.ops[&id];
         if failure.code == ErrorCode::CANCELLED && op.aside.is_leaving && !op.abandoned {
             self.return_from_aside(id);
+        } else if failure.code == ErrorCode::TTL_OUT_OF_RANGE && self.may_outlast_ttl(op) {
+            let own = &mut self.restart(id, Duration::ZERO).own;
+            *own = own.map(|own| OwnLease { ttl_ms: own.ttl_ms | OwnLease::MIN_HOLD, ..own });
         } else if failure.code != ErrorCode::LEASE_LOST || !self.outlast(id, LossCause::LeaseDead) {
             self.finish_op(id, failure);
         }
         self.send_unsent(key);
+    }
+
+    /// Whether a refused minimum hold can be requested again, with the session's TTL as its validity.
+    fn may_outlast_ttl(&self, op: &Op) -> bool {
+        let longer = self.leases[&op.lease].ttl.as_millis() as u32 + 1..OwnLease::MIN_HOLD;
+        op.options.min_hold && !op.abandoned && op.own.is_some_and(|it| longer.contains(&it.ttl_ms))
     }
 
     /// Handles a grant; `late` if it may have happened a while ago.
@@ -697,7 +706,10 @@ impl Core {
         let key = LeaseKey(self.fresh());
         let op = self.ops.get_mut(&id).expect("the caller looked it up");
         op.own_lease = Some(key);
-        let ttl = Duration::from_millis(u64::from(own.ttl_ms));
+        let ttl = match own.ttl_ms {
+            OwnLease::MIN_HOLD.. => self.leases[&op.lease].ttl,
+            ttl_ms => Duration::from_millis(ttl_ms.into()),
+        };
         let mut lease = Lease::new(shard, None, own.secret, ttl);
         lease.id = Some(grant.lease);
         lease.is_renewed = op.options.min_hold;
@@ -721,8 +733,9 @@ impl Core {
             lease.watched.insert(id);
         }
         op.cell = Some(Arc::clone(&cell));
-        if op.options.min_hold {
-            op.kept_until = self.now.after(lease.ttl + drift(lease.ttl));
+        if let Some(own) = op.own.filter(|_| op.options.min_hold && !op.options.detached) {
+            let time = Duration::from_millis((own.ttl_ms & !OwnLease::MIN_HOLD).into());
+            op.kept_until = self.now.after(time + drift(time));
         }
         self.timers.cancel(Timer::Op(id));
         self.events.push_back(Event::Acquired { op: id, result: Ok(Held { cell }) });

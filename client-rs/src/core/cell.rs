@@ -217,6 +217,10 @@ pub(crate) struct HoldCell {
 }
 
 impl HoldCell {
+    pub(crate) fn ttl(&self) -> Duration {
+        Duration::from_nanos(self.lease.ttl_ns)
+    }
+
     /// Creates the cell of a hold with this token, floor and mode.
     pub(crate) fn new(lease: Arc<LeaseCell>, (token, floor): (Token, Token), mode: Mode) -> Self {
         Self {

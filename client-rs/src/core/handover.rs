@@ -67,7 +67,7 @@ impl Core {
     /// over.
     pub(crate) fn hand_over(&mut self, now: BootTime, id: OpId) -> Option<Passed> {
         self.tick(now);
-        let op = self.ops.get(&id).filter(|op| !op.options.min_hold)?;
+        let op = self.ops.get(&id).filter(|op| !op.options.min_hold || op.options.detached)?;
         self.pass_on(id, op.own_lease?)
     }
 

@@ -109,7 +109,8 @@ impl Core {
         self.renewals_total += 1;
         self.schedule_renewal(key, sent_at, jitter);
         let lease = self.leases.get_mut(&key).expect("the caller looked it up");
-        lease.ttl = Duration::from_millis(u64::from(result.ttl_ms));
+        // A minimum hold can last longer than its holder may rely on it (`OwnLease::MIN_HOLD`).
+        lease.ttl = lease.ttl.min(Duration::from_millis(u64::from(result.ttl_ms)));
         let until = Lease::validity(lease.ttl, sent_at);
         match lease.versions.judge(result.version) {
             Judgement::Known => self.extend(key, until, result.version),

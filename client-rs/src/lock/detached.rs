@@ -48,7 +48,9 @@ pub struct Detached {
 }
 
 impl Detached {
-    pub(super) fn of_own_lease(guard: Guard) -> Result<Self, Error> {
+    /// For the gateway; see `LockRequest::for_detaching`.
+    #[doc(hidden)]
+    pub fn of_own_lease(guard: Guard) -> Result<Self, Error> {
         guard.hand_over().map(Self::from).map_err(|_| lost())
     }
 
@@ -110,9 +112,9 @@ impl Detached {
     /// Releases the hold after a delay, or when its TTL is over if that is sooner. The cluster does
     /// that, so this returns at once. Do not renew the hold afterwards.
     pub async fn release_after(&self, client: &Client, delay: Duration) -> Result<(), Error> {
-        let &Passed { ref key, lease, secret, ttl_ms, .. } = self.passed(client)?;
+        let &Passed { ref key, lease, secret, .. } = self.passed(client)?;
         let (shard, timeout_ms) = (client.shard_of(key), 0);
-        let remaining_ms = delay.as_micros().div_ceil(1000).min(ttl_ms.into()) as u32;
+        let remaining_ms = delay.as_micros().div_ceil(1000).min(u32::MAX.into()) as u32;
         let request =
             ShortenRequest { shard, lease, secret, remaining_ms, close: true, timeout_ms };
         client.outcome(shard, Request::Shorten(request)).await.map(drop).map_err(explain)

@@ -39,6 +39,11 @@ impl HoldMonitor {
         self.cell.announce();
     }
 
+    /// Returns the TTL: the longest time for which a renewal makes the hold valid.
+    pub fn ttl(&self) -> Duration {
+        self.cell.ttl()
+    }
+
     /// See `Guard::token`.
     pub fn token(&self) -> Token {
         self.cell.token()

@@ -117,7 +117,8 @@ impl LockRequest {
     ///
     /// The hold gets a lease of its own with this TTL, which the library renews. A release within
     /// the time does not wait for its end: the cluster frees the key then. As with `with_own_ttl`, the
-    /// hold's value and mode cannot change.
+    /// hold's value and mode cannot change. If the cluster allows no TTL this long, each renewal makes
+    /// the guard valid only for the session's TTL.
     pub const fn min_hold(mut self, time: Duration) -> Self {
         (self.own_ttl, self.options.min_hold) = (Some(time), true);
         self
@@ -207,7 +208,9 @@ impl LockRequest {
         Detached::of_own_lease(self.for_detaching().with_own_ttl(ttl).await?)
     }
 
-    pub(crate) const fn for_detaching(mut self) -> Self {
+    /// For the gateway, which hands the guard over at once, even that of a minimum hold.
+    #[doc(hidden)]
+    pub const fn for_detaching(mut self) -> Self {
         self.options.detached = true;
         self
     }

@@ -31,3 +31,24 @@ async fn a_key_stays_taken_for_its_time_and_a_longer_hold_is_released() {
     let refused = next.lock("k").min_hold(TIME / 10).await.expect_err("too short");
     assert_eq!(refused.kind(), ErrorKind::InvalidInput);
 }
+
+#[tokio::test]
+async fn it_may_exceed_the_longest_ttl_but_its_holder_relies_on_the_sessions_ttl() {
+    let spec = Spec { nodes: 1, ..Spec::default() }.flag("ttl-max-s", 30);
+    let cluster = Cluster::start(spec).expect("a cluster");
+    let (client, long) = (cluster.client().await, Duration::from_secs(300));
+    let session = client.session(5 * TIME).expect("valid");
+    let refused = session.lock("k").with_own_ttl(long).await.expect_err("no minimum hold");
+    assert_eq!(refused.kind(), ErrorKind::InvalidInput);
+    let guard = session.lock("library").min_hold(long).await.expect("free");
+    guard.renew().await.expect("held");
+    assert!(guard.remaining() <= 5 * TIME, "a quarantine would not cover it");
+    guard.release().await.expect("held");
+    let job =
+        ["lock", "shell", "--try", "--min-hold", "5m", "--", "sh", "-c", "sleep 0.3; echo ran"];
+    assert_eq!([(); 2].map(|()| cluster.cli(&job).stdout), [&b"ran\n"[..], b""]);
+    for key in ["library", "shell"] {
+        let holders = client.get(key).await.expect("readable").info.holders;
+        assert!(holders[0].remaining_ms > Some(240_000), "{holders:?}");
+    }
+}

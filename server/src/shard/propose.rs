@@ -4,7 +4,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use leasehold_protocol::command::{Caller, Command};
+use leasehold_protocol::command::{Caller, Command, OwnLease};
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::NodeId;
 use leasehold_protocol::limits::{TTL_MS_MAX, TTL_MS_MIN};
@@ -30,7 +30,12 @@ const SWEEP_EVERY: Duration = Duration::from_millis(50);
 impl<E: Env> Shard<E> {
     /// Handles a client's command: proposes it if this node leads, or else forwards it to the
     /// leader.
-    pub(super) fn command(self: &Rc<Self>, request: CommandRequest, to: ReplyTo, origin: Origin) {
+    pub(super) fn command(
+        self: &Rc<Self>,
+        mut request: CommandRequest,
+        to: ReplyTo,
+        origin: Origin,
+    ) {
         if let Err(code) = self.admit(&request) {
             return to.send(&error(code, self.why(code), NodeId(0), 0));
         }
@@ -63,6 +68,11 @@ impl<E: Env> Shard<E> {
         let recipient = Some(Recipient::Request { to, wait });
         let slot = Slot { recipient, under: None, deadline, seat };
         if self.leads().is_some() {
+            if let Command::Acquire { own: Some(own), .. }
+            | Command::AcquireAll { own: Some(own), .. } = &mut request.command
+            {
+                own.ttl_ms &= !OwnLease::MIN_HOLD;
+            }
             self.push_upgraded(request.command, slot);
         } else if let Some(leader) = self.elsewhere(origin) {
             self.forward_command(leader, request, slot);
@@ -100,13 +110,13 @@ impl<E: Env> Shard<E> {
             Command::Acquire { key, value, mode, own, .. } => {
                 check_value(value)?;
                 check_mode(*mode)?;
-                own.map_or(Ok(()), |own| self.check_ttl(own.ttl_ms))?;
+                own.map_or(Ok(()), |own| self.check_own_ttl(own.ttl_ms))?;
                 key
             }
             Command::AcquireAll { wants, value, own, delay_ms, .. } => {
                 check_value(value)?;
                 check_delay_ms(*delay_ms)?;
-                own.map_or(Ok(()), |own| self.check_ttl(own.ttl_ms))?;
+                own.map_or(Ok(()), |own| self.check_own_ttl(own.ttl_ms))?;
                 check_wants(wants, own.is_some())?;
                 let mut keys = wants.iter().map(|want| &want.key);
                 return keys.try_for_each(|key| check_shard(self.id, key, self.shards_total));
@@ -167,6 +177,15 @@ impl<E: Env> Shard<E> {
         if allowed.contains(&ttl_ms) { Ok(()) } else { Err(ErrorCode::TTL_OUT_OF_RANGE) }
     }
 
+    fn check_own_ttl(&self, ttl_ms: u32) -> Result<(), ErrorCode> {
+        match ttl_ms.checked_sub(OwnLease::MIN_HOLD) {
+            Some(min_hold_ms) => {
+                self.check_ttl(check_ttl_ms(min_hold_ms.into())?.min(self.ttl_ms_max))
+            }
+            None => self.check_ttl(ttl_ms),
+        }
+    }
+
     fn failover_ms(&self) -> u32 {
         u32::try_from(self.group.timings().failover().as_millis()).unwrap_or(u32::MAX)
     }
@@ -179,7 +198,7 @@ impl<E: Env> Shard<E> {
         }
         format!(
             "A TTL is {least} to {most} milliseconds in this cluster (see election-max-ms and \
-             ttl-max-s)."
+             ttl-max-s). Only a minimum hold can be longer, with a client of 0.7.0 or later."
         )
     }
 

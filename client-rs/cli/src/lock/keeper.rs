@@ -150,6 +150,9 @@ impl Holding {
         mut asked: mpsc::Receiver<ReleaseRequest>,
     ) -> Option<String> {
         self.share_deadline();
+        if let Some(lead) = self.seen.holds.first().and_then(|hold| watch.fit_lead(hold.ttl())) {
+            send(&Word::Lead { lead });
+        }
         send(&Word::Held);
         if !self.wait_for_start().await {
             return None;

@@ -198,6 +198,7 @@ pub(super) fn send(word: &Word) {
     let is_said_once = matches!(
         word,
         Word::Held
+            | Word::Lead { .. }
             | Word::Lost { .. }
             | Word::Failed { .. }
             | Word::Ending { .. }

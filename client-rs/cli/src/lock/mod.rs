@@ -114,7 +114,7 @@ pub(super) struct Args {
     #[arg(long, value_name = "M", requires = "permits")]
     of: Option<u32>,
     /// Minimum hold, 1s to 10m: the key stays locked this long after the grant, even if the command
-    /// exits sooner. Also sets the TTL
+    /// exits sooner. Also sets the TTL, if the cluster allows one this long
     #[arg(long, value_name = "TIME", value_parser = ttl, conflicts_with_all = ["ttl", "also"])]
     min_hold: Option<Duration>,
     /// Exit with this code if another client holds the lock, or the wait for it times out
@@ -267,6 +267,8 @@ enum Word {
     Quarantine { why: String },
     /// Position of the waiting acquire.
     Place { place: Place },
+    /// The lock is valid for less than its minimum hold, so TERM comes only this long before its end.
+    Lead { lead: Duration },
     /// The lock was granted. From a runner: the command was started.
     Held,
     /// Renewals are overdue, or the end of the hold is already decided.

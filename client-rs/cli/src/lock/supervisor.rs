@@ -178,7 +178,7 @@ fn shares_group_with_caller() -> bool {
 pub(super) async fn run(
     order: &Order,
     command: &[OsString],
-    grace: Duration,
+    mut grace: Duration,
     waiting: Waiting,
     conflict_exit_code: u8,
 ) -> Result<ExitCode, CliError> {
@@ -193,7 +193,7 @@ pub(super) async fn run(
             keeper.dismiss(GOODBYE_WAITING).await;
             return Ok(ended_by(signal));
         }
-        word = first_word(&mut keeper, waiting) => word,
+        word = first_word(&mut keeper, waiting, &mut grace) => word,
     };
     match word {
         Some(Word::Held) => {}
@@ -233,13 +233,18 @@ pub(super) async fn run(
 }
 
 /// Returns the keeper's first word that is not about the wait, which is shown meanwhile.
-async fn first_word(keeper: &mut Keeper, mut waiting: Waiting) -> Option<Word> {
+async fn first_word(
+    keeper: &mut Keeper,
+    mut waiting: Waiting,
+    grace: &mut Duration,
+) -> Option<Word> {
     loop {
         tokio::select! {
             word = keeper.word() => match word {
                 Some(Word::Place { place }) => waiting.set_place(place),
                 Some(Word::NoAnswer { why }) => waiting.set_no_answer(why),
                 Some(Word::Quarantine { why }) => waiting.name_quarantine(&why),
+                Some(Word::Lead { lead }) => *grace = lead,
                 word => return word,
             },
             () = tokio::time::sleep(REFRESH_EVERY) => waiting.refresh(),

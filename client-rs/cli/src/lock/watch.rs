@@ -108,6 +108,11 @@ pub(super) struct Watch {
 }
 
 impl Watch {
+    /// Shortens the time between TERM and the end of the lease if it is too long for this TTL.
+    pub(super) fn fit_lead(&mut self, ttl: Duration) -> Option<Duration> {
+        (self.lead > ttl / 2).then_some(ttl / 5).inspect(|lead| self.lead = *lead)
+    }
+
     /// Starts the processes that belong beside the caller, and leaves the caller's session. From
     /// another group of the same session, the keeper would hide from the kernel that the job has
     /// lost its shell.
