@@ -532,7 +532,7 @@ typedef struct {
     uint64_t token;        /* 0 for a waiter */
     const char *label;     /* of its client */
     size_t label_len;
-    const char *value;
+    const char *value;     /* of a waiter: empty in a listing and in a stale read */
     size_t value_len;
     int64_t since_unix_ms; /* when it was granted, for display; 0 for a waiter */
     int64_t remaining_ms;  /* until its lease may end; -1 for a waiter, and in a stale read */

@@ -5,7 +5,7 @@ use std::ptr;
 
 use leasehold::Token;
 use leasehold::error::ErrorCode;
-use leasehold::keys::KeyState;
+use leasehold::keys::{KeyState, WaiterDetails};
 use leasehold::lock::Mode;
 use leasehold_protocol::limits::PERMITS_MAX;
 
@@ -48,6 +48,7 @@ impl Pinned {
 
 fn report(
     read: &KeyState,
+    details: &[Option<WaiterDetails>],
     handler: extern "C" fn(*const KeyReport, *mut c_void),
     context: *mut c_void,
 ) {
@@ -59,8 +60,11 @@ fn report(
         ..texts.claim(&holder.label, &holder.value, holder.mode)
     });
     let holders: Vec<_> = holders.collect();
-    let waiters: Vec<_> =
-        info.waiters.iter().map(|it| texts.claim(&it.label, &[], it.mode)).collect();
+    let waiters = info.waiters.iter().enumerate().map(|(index, waiter)| {
+        let value = details.get(index).and_then(Option::as_ref).map_or(&[][..], |it| &it.value);
+        texts.claim(&waiter.label, value, waiter.mode)
+    });
+    let waiters: Vec<_> = waiters.collect();
     let first = |all: &[ClaimReport]| all.first().map_or(ptr::null(), |_| all.as_ptr());
     let (key, key_len) = texts.add(info.key.as_bytes());
     let report = KeyReport {
@@ -98,7 +102,15 @@ extern "C" fn leasehold_get(
         let (limit, client) = (Limit::from_ms(timeout_ms, "timeout_ms")?, Client::usable(client)?);
         let get = client.api.get(key);
         let get = if options::flag(stale, "leasehold_get", "stale")? { get.stale() } else { get };
-        report(&client.ask(limit, get.into_future())?, handler, context);
+        let api = client.api.clone();
+        let both = async move {
+            let read = get.await?;
+            let details =
+                if read.stale { Vec::new() } else { api.waiter_details(&read.info).await? };
+            Ok((read, details))
+        };
+        let (read, details) = client.ask(limit, both)?;
+        report(&read, &details, handler, context);
         Ok(())
     })
 }
@@ -132,7 +144,7 @@ extern "C" fn leasehold_list(
             let list = if is_stale { list.stale() } else { list };
             let mut page = client.ask(limit, list.into_future())?;
             for read in &page.keys {
-                report(read, handler, context);
+                report(read, &[], handler, context);
             }
             keys_left -= page.keys.len();
             match page.keys.pop() {

@@ -9,11 +9,15 @@ use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{LeaseId, Revision, ShardId, Token};
 use leasehold_protocol::limits::PAGE_LEN_MAX;
 use leasehold_protocol::reply::{KeysReply, Reply};
-use leasehold_protocol::request::{CauseRequest, Freshness, GetRequest, ListRequest, Request};
+use leasehold_protocol::request::{
+    CauseRequest, Freshness, GetRequest, ListRequest, Request, WaitersRequest,
+};
 use leasehold_protocol::shard::{check_key, check_key_bound};
 
 pub use leasehold_protocol::event::EndReason;
-pub use leasehold_protocol::reply::{Delay, Holder, KeyInfo, LastEnd, Waiter, YieldRequest};
+pub use leasehold_protocol::reply::{
+    Delay, Holder, KeyInfo, LastEnd, Waiter, WaiterDetails, YieldRequest,
+};
 
 use crate::client::Client;
 use crate::core::watch::info_bytes;
@@ -69,6 +73,29 @@ impl Client {
             Err(failure) if failure.code == ErrorCode::UNKNOWN_KIND => Ok(None),
             Err(failure) => Err(failure.into()),
         }
+    }
+
+    /// Reads the values and remaining times of a key's waiters, such as an election's candidates. The
+    /// result has an entry for each of `info.waiters`: `None` if that waiter has left meanwhile, or if
+    /// the nodes run a release before 0.7.0.
+    pub async fn waiter_details(
+        &self,
+        info: &KeyInfo,
+    ) -> Result<Vec<Option<WaiterDetails>>, Error> {
+        if info.waiters.is_empty() {
+            return Ok(Vec::new());
+        }
+        let shard = Some(self.shard_of(info.key.as_bytes()));
+        let request = WaitersRequest { key: info.key.clone().into(), timeout_ms: 0 };
+        let found = match self.inner.call(shard, Request::Waiters(request)).await {
+            Ok(Reply::Waiters(reply)) => reply.waiters,
+            Ok(_) => return Err(unexpected_reply().into()),
+            Err(failure) if failure.code == ErrorCode::UNKNOWN_KIND => Vec::new(),
+            Err(failure) => return Err(failure.into()),
+        };
+        let mut found: BTreeMap<_, _> =
+            found.into_iter().map(|it| ((it.lease, it.number), it)).collect();
+        Ok(info.waiters.iter().map(|it| found.remove(&(it.lease, it.number))).collect())
     }
 
     /// Lists the keys with a prefix that are held or waited for, in byte order. Await the result.

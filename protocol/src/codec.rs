@@ -151,6 +151,7 @@ impl Request {
             Self::AbandonLater(_) => kind::ABANDON_LATER,
             Self::History(_) => kind::HISTORY,
             Self::Cause(_) => kind::CAUSE,
+            Self::Waiters(_) => kind::WAITERS,
             Self::Members(_) => kind::MEMBERS,
             Self::MemberChange(_) => kind::MEMBER_CHANGE,
             Self::GroupStep(_) => kind::GROUP_STEP,
@@ -193,6 +194,7 @@ impl Request {
             Self::AbandonLater(body) => encode_into(body, out),
             Self::History(body) => encode_into(body, out),
             Self::Cause(body) => encode_into(body, out),
+            Self::Waiters(body) => encode_into(body, out),
             Self::Ping | Self::Challenge | Self::WhoAmI | Self::Health => {}
         }
     }
@@ -224,6 +226,7 @@ impl Request {
             kind::ABANDON_LATER => Self::AbandonLater(body_of(kind, body)?),
             kind::HISTORY => Self::History(body_of(kind, body)?),
             kind::CAUSE => Self::Cause(body_of(kind, body)?),
+            kind::WAITERS => Self::Waiters(body_of(kind, body)?),
             kind::PING => empty_of(kind, body, Self::Ping)?,
             kind::WHO_AM_I => empty_of(kind, body, Self::WhoAmI)?,
             kind::HEALTH => empty_of(kind, body, Self::Health)?,
@@ -263,6 +266,7 @@ impl Request {
             | Self::Shorten(_)
             | Self::AbandonLater(_)
             | Self::Cause(_)
+            | Self::Waiters(_)
             | Self::Backup(_)
             | Self::Status(_)
             | Self::Transfer(_)
@@ -306,6 +310,7 @@ impl Reply {
             Self::Unwatched => kind::UNWATCHED,
             Self::Identity(_) => kind::IDENTITY,
             Self::Cause(_) => kind::CAUSE_REPLY,
+            Self::Waiters(_) => kind::WAITERS_REPLY,
             Self::History(_) => kind::HISTORY_REPLY,
             Self::Health(_) => kind::HEALTH_REPLY,
             Self::Members(_) => kind::MEMBERS_REPLY,
@@ -345,6 +350,7 @@ impl Reply {
             Self::Health(body) => encode_into(body, out),
             Self::History(body) => encode_into(body, out),
             Self::Cause(body) => encode_into(body, out),
+            Self::Waiters(body) => encode_into(body, out),
             Self::Error(body) => encode_into(body, out),
             Self::WatchEvents(body) => encode_into(body, out),
             Self::WatchState(body) => encode_into(body, out),
@@ -374,6 +380,7 @@ impl Reply {
             kind::ACCESS_REPLY => Self::Access(body_of(kind, body)?),
             kind::IDENTITY => Self::Identity(body_of(kind, body)?),
             kind::CAUSE_REPLY => Self::Cause(body_of(kind, body)?),
+            kind::WAITERS_REPLY => Self::Waiters(body_of(kind, body)?),
             kind::HISTORY_REPLY => Self::History(body_of(kind, body)?),
             kind::HEALTH_REPLY => Self::Health(body_of(kind, body)?),
             kind::PONG => empty_of(kind, body, Self::Pong)?,

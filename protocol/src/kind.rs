@@ -47,6 +47,8 @@ pub const MEMBER_CHANGE: u8 = 21;
 pub const GROUP_STEP: u8 = 22;
 /// Empty: asks for the health of the cluster.
 pub const HEALTH: u8 = 23;
+/// A `WaitersRequest`.
+pub const WAITERS: u8 = 24;
 /// A `BackupRequest`.
 pub const BACKUP: u8 = 25;
 /// Empty: requests the nonce for proofs on this connection.
@@ -92,6 +94,8 @@ pub const IDENTITY: u8 = 145;
 pub const CAUSE_REPLY: u8 = 146;
 /// A `HistoryReply`.
 pub const HISTORY_REPLY: u8 = 147;
+/// A `WaitersReply`.
+pub const WAITERS_REPLY: u8 = 148;
 
 /// A `MembersReply`.
 pub const MEMBERS_REPLY: u8 = 150;
@@ -140,6 +144,7 @@ pub const fn name(kind: u8) -> &'static str {
         WHO_AM_I => "who_am_i",
         ABANDON => "abandon",
         CAUSE => "cause",
+        WAITERS => "waiters",
         SHORTEN => "shorten",
         HISTORY => "history",
         ABANDON_LATER => "abandon_later",
@@ -168,6 +173,7 @@ pub const fn name(kind: u8) -> &'static str {
         UNWATCHED => "unwatched",
         IDENTITY => "identity",
         CAUSE_REPLY => "cause_reply",
+        WAITERS_REPLY => "waiters_reply",
         HISTORY_REPLY => "history_reply",
         MEMBERS_REPLY => "members_reply",
         MEMBER_CHANGED => "member_changed",

@@ -175,6 +175,31 @@ pub struct Waiter {
     pub label: String,
 }
 
+/// More about a `Waiter`.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
+pub struct WaiterDetails {
+    /// The waiting lease.
+    pub lease: LeaseId,
+    /// The acquire's number.
+    pub number: Number,
+    /// The value that its hold will have.
+    pub value: Vec<u8>,
+    /// Number of keys that the acquire asks for.
+    pub keys: u32,
+    /// The TTL of its lease, in milliseconds.
+    pub ttl_ms: u32,
+    /// Time until the server may end that lease, in milliseconds.
+    pub remaining_ms: u32,
+}
+
+/// The answer to a `Waiters`.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub struct WaitersReply {
+    /// The first waiters, in queue order; at most `PAGE_LEN_MAX`.
+    pub waiters: Vec<WaiterDetails>,
+}
+
 /// One key that is held or waited for.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 #[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
@@ -569,6 +594,8 @@ pub enum Reply {
     Cause(CauseReply),
     /// Kind 147.
     History(HistoryReply),
+    /// Kind 148.
+    Waiters(WaitersReply),
     /// Kind 153: to `Health`.
     Health(HealthReply),
     /// Kind 157.

@@ -201,6 +201,15 @@ pub struct CauseRequest {
     pub timeout_ms: u32,
 }
 
+/// Reads linearizably what a `Get` does not say about the first waiters of a key.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub struct WaitersRequest {
+    /// The key.
+    pub key: Vec<u8>,
+    /// See `CommandRequest::timeout_ms`.
+    pub timeout_ms: u32,
+}
+
 /// Asks for the cluster's state as the contacted node sees it. The node asks its peers for theirs.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StatusRequest {
@@ -316,6 +325,8 @@ pub enum Request {
     GroupStep(GroupStepRequest),
     /// Kind 23: an empty body.
     Health,
+    /// Kind 24.
+    Waiters(WaitersRequest),
     /// Kind 25.
     Backup(BackupRequest),
     /// Kind 26: an empty body.
@@ -366,6 +377,7 @@ impl Request {
             | Self::Shorten(_)
             | Self::AbandonLater(_)
             | Self::Cause(_)
+            | Self::Waiters(_)
             | Self::History(_)
             | Self::Members(_)
             | Self::GroupStep(_)

@@ -150,6 +150,7 @@ pub(crate) fn size_of_reply(reply: &Reply) -> usize {
             sum(&page.holds, |hold| hold.key.len() + hold.label.len() + reason(hold.lost))
                 + sum(&page.waits, |_| 0)
         }
+        Reply::Waiters(page) => sum(&page.waiters, |waiter| waiter.value.len()),
         Reply::Backup(part) => part.bytes.len(),
         Reply::Access(AccessReply::Policy(policy)) => policy.permissions.len(),
         Reply::Access(AccessReply::Credentials(list)) => {

@@ -263,6 +263,7 @@ impl Authority {
             | Request::Shorten(_)
             | Request::AbandonLater(_)
             | Request::Cause(_)
+            | Request::Waiters(_)
             | Request::History(_)
             | Request::Members(_)
             | Request::MemberChange(_)

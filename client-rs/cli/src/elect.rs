@@ -12,7 +12,7 @@ use serde_json::json;
 use super::connect::connect_within;
 use super::exit::{CliError, LOST};
 use super::lock::{self, Job, Term};
-use super::options::{Options, label};
+use super::options::Options;
 use super::request_events::RequestEvents;
 use super::signals::{Signals, ended_by};
 use super::waiting::{POSITION_EVERY, Waiting, withdraw};
@@ -54,7 +54,7 @@ pub(super) async fn run(options: &Options, args: Args) -> Result<ExitCode, CliEr
 async fn lead(options: &Options, args: Args) -> Result<ExitCode, CliError> {
     let mut signals = Signals::new()?;
     let mut waiting = Waiting::new(&args.name, options.json, args.term.quiet());
-    let (config, wait) = (options.config()?, args.term.wait());
+    let (config, wait) = (options.config()?.label(args.term.label()), args.term.wait());
     let in_vain = async |error: &Error| waiting.set_no_answer(error.message().to_owned());
     let (client, wait) = tokio::select! {
         connected = connect_within(options, config, wait, in_vain) => connected?,
@@ -74,7 +74,7 @@ async fn lead(options: &Options, args: Args) -> Result<ExitCode, CliError> {
         elected = beside(campaign, waiting.follow(&client, positions)) => match elected {
             Ok(leadership) => leadership,
             Err(error) => {
-                return Err(withdraw(client, [&args.name].into_iter(), &label(), error).await.into());
+                return Err(withdraw(client, [&args.name].into_iter(), &args.term.label(), error).await.into());
             }
         },
         signal = signals.next() => {

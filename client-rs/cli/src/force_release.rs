@@ -40,7 +40,7 @@ pub(super) async fn run(options: &Options, args: Args) -> Result<ExitCode, CliEr
         let read = client.get(args.key.clone()).await?;
         let token = present_token(&read, "--token")?;
         if !options.json {
-            show(&read)?;
+            show(&read, &[])?;
         }
         shown = Some(read);
         token

@@ -4,8 +4,9 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use leasehold::ids::LeaseId;
-use leasehold::keys::{KeyInfo, KeyState};
+use leasehold::keys::{KeyInfo, KeyState, WaiterDetails};
 use leasehold::lock::Mode;
+use leasehold::{Client, Error};
 
 use super::exit::CliError;
 use super::options::Options;
@@ -29,16 +30,25 @@ pub(super) async fn run(options: &Options, args: Args) -> Result<ExitCode, CliEr
     let client = options.connect().await?;
     let read = client.get(args.key).holders_after(LeaseId(args.holders_after));
     let read = if args.stale { read.stale() } else { read }.await?;
+    let details = details(&client, &read).await?;
     if options.json {
-        say(&json::key(&read).to_string())?;
+        say(&json::key_with(&read, &details).to_string())?;
     } else {
-        show(&read)?;
+        show(&read, &details)?;
     }
     Ok(ExitCode::SUCCESS)
 }
 
+/// Reads more about a key's waiters, unless the read was stale and so must work without a leader.
+pub(super) async fn details(
+    client: &Client,
+    read: &KeyState,
+) -> Result<Vec<Option<WaiterDetails>>, Error> {
+    if read.stale { Ok(Vec::new()) } else { client.waiter_details(&read.info).await }
+}
+
 /// Prints one key as text.
-pub(super) fn show(read: &KeyState) -> Result<(), CliError> {
+pub(super) fn show(read: &KeyState, details: &[Option<WaiterDetails>]) -> Result<(), CliError> {
     let info = &read.info;
     say(&format!("{} (shard {}, revision {}{})", info.key, read.shard, read.revision, age(read)))?;
     if info.limit > 0 {
@@ -55,6 +65,12 @@ pub(super) fn show(read: &KeyState) -> Result<(), CliError> {
     }
     if !info.waiters.is_empty() {
         show_waiters(info)?;
+    }
+    let waiting = details.iter().flatten().map(|it| (it.lease, &it.value));
+    for (lease, value) in info.holders.iter().map(|it| (it.lease, &it.value)).chain(waiting) {
+        if !value.is_empty() {
+            say(&format!("value of lease {lease}: {}", String::from_utf8_lossy(value)))?;
+        }
     }
     Ok(())
 }

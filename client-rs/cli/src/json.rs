@@ -123,6 +123,20 @@ pub(super) fn key(read: &KeyState) -> Value {
     object
 }
 
+/// Returns a key as `key` does, with more about its waiters.
+pub(super) fn key_with(
+    read: &KeyState,
+    details: &[Option<leasehold::keys::WaiterDetails>],
+) -> Value {
+    let mut object = key(read);
+    for (index, details) in details.iter().enumerate() {
+        let (Some(details), waiter) = (details, &mut object["waiters"][index]) else { continue };
+        put_bytes(waiter, "value", &details.value);
+        waiter["remaining_ms"] = details.remaining_ms.into();
+    }
+    object
+}
+
 fn key_at(shard: ShardId, revision: Revision, info: &KeyInfo) -> Value {
     let mut object = json!({
         "key": info.key,

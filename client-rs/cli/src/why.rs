@@ -1,16 +1,19 @@
 //! `why KEY`: explains in plain sentences who holds a key, since when and for how long at least,
-//! and who waits.
+//! and who waits for what.
+
+mod waits;
 
 use std::process::ExitCode;
 
 use leasehold::history::{History, PastHold};
-use leasehold::keys::{Holder, KeyState, LastEnd, Waiter};
+use leasehold::keys::{Holder, KeyState, LastEnd, Waiter, WaiterDetails};
 use leasehold::lock::Mode;
 use leasehold::watch::{EndReason, WatchTarget};
 use leasehold::{Client, Error};
 use leasehold_protocol::error::ErrorCode;
 use serde_json::Value;
 
+use self::waits::Explanation;
 use super::exit::CliError;
 use super::history::{self, between};
 use super::options::Options;
@@ -50,6 +53,8 @@ pub(super) struct Facts {
     past: History,
     /// Why a free key is not granted.
     quarantine: Option<String>,
+    details: Vec<Option<WaiterDetails>>,
+    waits: Explanation,
 }
 
 impl Facts {
@@ -86,13 +91,24 @@ pub(super) async fn ask(client: &Client, key: impl Into<Vec<u8>>) -> Result<Fact
     }
     let quarantine =
         if read.info.holders.is_empty() { health::quarantine(client).await } else { None };
-    Ok(Facts { read, crash, was_minimum_hold, is_unexplained, past, quarantine })
+    let details = client.waiter_details(&read.info).await?;
+    let waits = waits::explain(client, &read).await;
+    Ok(Facts { read, crash, was_minimum_hold, is_unexplained, past, quarantine, details, waits })
 }
 
 /// Returns the JSON of `get`, with the explanation added as `text`.
 pub(super) fn object(facts: &Facts) -> Value {
     let Facts { read, past, .. } = facts;
-    let mut object = json::key(read);
+    let mut object = json::key_with(read, &facts.details);
+    if let Some(lacked) = &facts.waits.lacked {
+        object["waiters"][0]["lacks"] = lacked.key.as_str().into();
+    }
+    if !facts.waits.cycle.is_empty() {
+        let waits = facts.waits.cycle.iter();
+        let waits = waits
+            .map(|it| serde_json::json!({ "key": it.key, "lease": it.lease.0, "label": it.label }));
+        object["deadlock"] = waits.collect();
+    }
     object["text"] = sentences(facts).join(" ").into();
     if let Some(crash) = &facts.crash {
         object["last_end"]["crash"] = crash.as_str().into();
@@ -156,7 +172,38 @@ fn sentences(facts: &Facts) -> Vec<String> {
             format!("Waiting, the next first: {}{more}.", named.join(", "))
         }
     });
+    said.extend(lack(facts));
+    let details = info.waiters.iter().zip(&facts.details);
+    said.extend(
+        details.filter_map(|(it, details)| silence(it, details.as_ref()?)).take(WAITERS_SHOWN),
+    );
+    said.extend(facts.waits.verdict());
     said
+}
+
+/// Says what else the first waiter waits for.
+fn lack(facts: &Facts) -> Option<String> {
+    let Waiter { label, lease, .. } = facts.read.info.waiters.first()?;
+    let keys = facts.details.first()?.as_ref().map_or(1, |details| details.keys);
+    let what = match &facts.waits.lacked {
+        Some(lacked) => match lacked.holders.first() {
+            Some(holder) => format!(", and lacks {}, which {} holds", lacked.key, holder.label),
+            None => format!(", and lacks {}", lacked.key),
+        },
+        None if keys > 1 => String::new(),
+        None => return None,
+    };
+    Some(format!("{label} (lease {lease}) needs several keys at once{what}."))
+}
+
+/// Clients renew after a third of the TTL, so half of it without a renewal is silence.
+fn silence(waiter: &Waiter, details: &WaiterDetails) -> Option<String> {
+    let (Waiter { label, lease, .. }, &WaiterDetails { ttl_ms, remaining_ms, .. }) =
+        (waiter, details);
+    (remaining_ms < ttl_ms / 2).then(|| {
+        let (silent, rest) = (seconds(ttl_ms - remaining_ms), seconds(remaining_ms));
+        format!("{label} (lease {lease}) has been silent for {silent}, and keeps its place for another {rest}.")
+    })
 }
 
 fn about(key: &str, holder: &Holder, past: &History) -> String {

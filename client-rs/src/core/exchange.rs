@@ -896,6 +896,7 @@ fn with_timeout(request: &Request, timeout_ms: u32) -> Request {
         Request::Shorten(body) => body.timeout_ms = timeout_ms,
         Request::AbandonLater(body) => body.abandon.timeout_ms = timeout_ms,
         Request::History(body) => body.timeout_ms = timeout_ms,
+        Request::Waiters(body) => body.timeout_ms = timeout_ms,
         Request::Cause(body) => body.timeout_ms = timeout_ms,
         Request::Backup(body) => body.timeout_ms = timeout_ms,
         Request::Status(body) => body.timeout_ms = timeout_ms,

@@ -62,6 +62,7 @@ pub(super) const fn is_hedged(request: &Request) -> bool {
             | Request::List(ListRequest { freshness: Freshness::Linearizable, .. })
             | Request::Sessions(_)
             | Request::History(_)
+            | Request::Waiters(_)
             | Request::Holds(_)
             | Request::Claim(_)
             | Request::Abandon(_)

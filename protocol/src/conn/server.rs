@@ -556,6 +556,7 @@ const fn is_read(reply: &Reply) -> bool {
         Reply::Keys(_)
             | Reply::Sessions(_)
             | Reply::History(_)
+            | Reply::Waiters(_)
             | Reply::Health(_)
             | Reply::Access(AccessReply::Policy(_) | AccessReply::Credentials(_))
             | Reply::Holds(_)

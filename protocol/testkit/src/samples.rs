@@ -26,12 +26,14 @@ use leasehold_protocol::reply::{
     BackupReply, BackupShard, CauseReply, ChallengeReply, ClaimReply, Claimed, Delay, ErrorReply,
     HeldKey, Holder, HoldsReply, IdentityReply, KeyInfo, KeysReply, LastEnd, LeaderHint,
     NodeAddress, NodeStatus, OutcomeReply, RenewReply, RenewResult, Reply, Role, ServerHello,
-    SessionInfo, SessionsReply, ShardStatus, StatusReply, Waiter, Waiting, YieldRequest,
+    SessionInfo, SessionsReply, ShardStatus, StatusReply, Waiter, WaiterDetails, WaitersReply,
+    Waiting, YieldRequest,
 };
 use leasehold_protocol::request::{
     AbandonLaterRequest, AbandonRequest, BackupRequest, CauseRequest, ClaimRequest, ClientHello,
     CommandRequest, Freshness, GetRequest, HoldsRequest, ListRequest, ProvedRequest, RenewItem,
     RenewRequest, Request, SessionsRequest, ShortenRequest, StatusRequest, TransferRequest,
+    WaitersRequest,
 };
 use leasehold_protocol::watch::{
     Cursor, UnwatchRequest, WatchEnd, WatchEndReason, WatchEvent, WatchEvents, WatchFrom,
@@ -465,6 +467,7 @@ pub fn requests() -> Vec<(&'static str, Request)> {
         ("health", Request::Health),
         ("abandon", Request::Abandon(abandon_request(shard, timeout_ms))),
         ("cause", Request::Cause(CauseRequest { key: b"a".to_vec(), token: Token(9), timeout_ms })),
+        ("waiters", Request::Waiters(WaitersRequest { key: b"a".to_vec(), timeout_ms })),
         ("shorten", Request::Shorten(shorten_request(shard, timeout_ms))),
         ("abandon-later", Request::AbandonLater(abandon_later_request(shard, timeout_ms))),
         ("history", Request::History(history_request())),
@@ -833,6 +836,7 @@ pub fn replies() -> Vec<(&'static str, Reply)> {
         ("identity", Reply::Identity(identity_reply())),
         ("cause-reply", Reply::Cause(CauseReply { cause: Some("signal 9".into()) })),
         ("cause-reply-none", Reply::Cause(CauseReply { cause: None })),
+        ("waiters-reply", Reply::Waiters(WaitersReply { waiters: vec![waiter_details()] })),
         ("history-reply", Reply::History(history_reply())),
         ("health-reply", Reply::Health(health_reply())),
         ("transferred", Reply::Transferred),
@@ -843,4 +847,9 @@ pub fn replies() -> Vec<(&'static str, Reply)> {
     all.extend(outcomes());
     all.extend(watch_replies());
     all
+}
+
+fn waiter_details() -> WaiterDetails {
+    let (lease, number, value) = (LeaseId(8), Number(4), b"10.0.0.7:80".to_vec());
+    WaiterDetails { lease, number, value, keys: 2, ttl_ms: 15_000, remaining_ms: 9_000 }
 }

@@ -71,11 +71,11 @@ fn the_sizes_of_types_are_those_of_the_code() {
         outcome::{Outcome};
         request::{ClientHello, CommandRequest, RenewRequest, RenewItem, GetRequest, ListRequest,
             SessionsRequest, HoldsRequest, ClaimRequest, BackupRequest, StatusRequest, TransferRequest,
-            ProvedRequest, AbandonRequest, CauseRequest, ShortenRequest, AbandonLaterRequest};
+            ProvedRequest, AbandonRequest, CauseRequest, WaitersRequest, ShortenRequest, AbandonLaterRequest};
         reply::{ServerHello, NodeAddress, LeaderHint, OutcomeReply, RenewReply, RenewResult,
             KeysReply, KeyInfo, LastEnd, Holder, Waiter, Delay, YieldRequest, ClaimReply, Claimed, Waiting, SessionsReply, SessionInfo, HoldsReply, HeldKey,
             StatusReply, NodeStatus, ShardStatus, BackupReply, BackupShard, ChallengeReply,
-            IdentityReply, CauseReply, ErrorReply};
+            IdentityReply, CauseReply, WaitersReply, WaiterDetails, ErrorReply};
         watch::{WatchRequest, WatchFrom, UnwatchRequest, WatchEvents, WatchEvent, WatchState,
             WatchNotice, WatchEnd};
         member::{MemberCommand, MembersRequest, MembersReply, MemberInfo, MemberOperation,

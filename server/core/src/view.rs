@@ -12,8 +12,8 @@ use leasehold_protocol::ids::{HoldSetVersion, LeaseId, Number, Revision, Secret,
 use leasehold_protocol::limits::{CLAIM_HOLDERS_MAX, PAGE_LEN_MAX, REASON_LEN_MAX};
 use leasehold_protocol::outcome::Outcome;
 use leasehold_protocol::reply::{
-    ClaimReply, Claimed, Delay, HeldKey, Holder, HoldsReply, KeyInfo, SessionInfo, Waiting,
-    YieldRequest,
+    ClaimReply, Claimed, Delay, HeldKey, Holder, HoldsReply, KeyInfo, SessionInfo, WaiterDetails,
+    Waiting, YieldRequest,
 };
 
 use crate::blob::{Key, KeyRef};
@@ -220,6 +220,18 @@ impl State {
                 last_end: self.last_end(key),
             },
         }
+    }
+
+    /// Returns the first waiters of a key. Each has its whole TTL as its remaining time.
+    pub fn waiters(&self, key: &[u8]) -> Vec<WaiterDetails> {
+        let queue = self.keys.get(KeyRef::new(key)).into_iter().flat_map(|it| it.queue.iter());
+        let details = queue.take(PAGE_LEN_MAX as usize).map(|(_, waiter)| {
+            let ttl_ms = self.leases.get(&waiter.lease).map_or(0, |lease| lease.ttl_ms);
+            let (lease, number, value) =
+                (waiter.lease, waiter.number, waiter.value.as_slice().to_vec());
+            WaiterDetails { lease, number, value, keys: waiter.parts, ttl_ms, remaining_ms: ttl_ms }
+        });
+        details.collect()
     }
 
     /// Returns a page of the keys that are held or waited for, in byte order: those that start with

@@ -41,6 +41,7 @@ fn need(request: &Request) -> Need<'_> {
     match request {
         Request::Command(request) => need_of_command(&request.command),
         Request::Get(get) => Need::Key(Right::Read, &get.key),
+        Request::Waiters(waiters) => Need::Key(Right::Read, &waiters.key),
         Request::Cause(cause) => Need::Key(Right::Read, &cause.key),
         Request::List(list) => Need::Prefix(&list.prefix),
         Request::Watch(watch) if watch.prefix => Need::Prefix(&watch.key),

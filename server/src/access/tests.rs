@@ -12,7 +12,7 @@ use leasehold_protocol::outcome::Outcome;
 use leasehold_protocol::request::{
     AbandonRequest, BackupRequest, CauseRequest, ClaimRequest, CommandRequest, Freshness,
     GetRequest, HoldsRequest, ListRequest, RenewItem, RenewRequest, Request, SessionsRequest,
-    StatusRequest, TransferRequest,
+    StatusRequest, TransferRequest, WaitersRequest,
 };
 use leasehold_protocol::watch::{UnwatchRequest, WatchFrom, WatchRequest};
 
@@ -136,6 +136,7 @@ fn demanding(key: &str) -> Vec<Request> {
         of(force_release(key)),
         of(Command::SetLimit { key: key_bytes, limit: 2, who }),
         get(key),
+        Request::Waiters(WaitersRequest { key: key.into(), timeout_ms }),
         Request::Cause(CauseRequest { key: key.into(), token, timeout_ms }),
         list(key),
         watch(key, false),

@@ -26,6 +26,7 @@ pub(super) const fn admits(kind: u8, size: usize, queued: usize, max: usize) -> 
         kind::KEYS
         | kind::SESSIONS_REPLY
         | kind::HISTORY_REPLY
+        | kind::WAITERS_REPLY
         | kind::HEALTH_REPLY
         | kind::CLAIM_REPLY
         | kind::WATCH_STATE

@@ -450,6 +450,7 @@ impl<E: Env> Router<E> {
             Request::Abandon(request) => Some(request.shard),
             Request::Shorten(request) => Some(request.shard),
             Request::AbandonLater(request) => Some(request.abandon.shard),
+            Request::Waiters(request) => Some(shard_of(&request.key, self.shards_total)),
             Request::Cause(request) => Some(shard_of(&request.key, self.shards_total)),
             Request::Backup(request) => Some(request.shard),
             Request::Transfer(request) => Some(request.shard),

@@ -315,6 +315,7 @@ impl<E: Env> Shard<E> {
             | Request::List(_)
             | Request::Sessions(_)
             | Request::History(_)
+            | Request::Waiters(_)
             | Request::Holds(_)
             | Request::Claim(_)
             | Request::Members(_) => {

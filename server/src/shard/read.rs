@@ -11,7 +11,7 @@ use std::rc::Rc;
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{LeaseId, NodeId};
 use leasehold_protocol::limits::PAGE_LEN_MAX;
-use leasehold_protocol::reply::{KeyInfo, KeysReply, Reply, SessionsReply};
+use leasehold_protocol::reply::{KeyInfo, KeysReply, Reply, SessionsReply, WaitersReply};
 use leasehold_protocol::request::{
     ClaimRequest, Freshness, HoldsRequest, Request, TransferRequest,
 };
@@ -35,6 +35,7 @@ impl<E: Env> Shard<E> {
             Request::List(list) => (list.freshness, list.timeout_ms),
             Request::Sessions(sessions) => (Freshness::Linearizable, sessions.timeout_ms),
             Request::History(history) => (Freshness::Linearizable, history.timeout_ms),
+            Request::Waiters(waiters) => (Freshness::Linearizable, waiters.timeout_ms),
             Request::Holds(holds) => (Freshness::Linearizable, holds.timeout_ms),
             Request::Claim(claim) => (Freshness::Linearizable, claim.timeout_ms),
             Request::Members(members) => (Freshness::Linearizable, members.timeout_ms),
@@ -139,6 +140,13 @@ impl<E: Env> Shard<E> {
                 let claim =
                     state.lease_of(*lease, secret).and_then(|_| state.claim(*lease, *number));
                 claim.map_or_else(|| refusal(ErrorCode::LEASE_DEAD), Reply::Claim)
+            }
+            Request::Waiters(request) => {
+                let mut waiters = state.waiters(&request.key);
+                for waiter in &mut waiters {
+                    waiter.remaining_ms = self.remaining_ms(waiter.lease, waiter.ttl_ms);
+                }
+                Reply::Waiters(WaitersReply { waiters })
             }
             Request::History(request) => Reply::History(self.history(request)),
             // A new cluster writes its member table shortly after the first election.

@@ -142,6 +142,9 @@ pub(super) struct Term {
     /// Do not wait
     #[arg(long = "try")]
     try_once: bool,
+    /// Name of this holder or waiter in listings; by default USER@HOST:PID
+    #[arg(long, value_name = "TEXT")]
+    label: Option<String>,
     /// Do not report the holder while waiting (reported by default on a terminal and with --json)
     #[arg(long, short)]
     quiet: bool,
@@ -168,6 +171,10 @@ fn limit(text: &str) -> Result<Duration, String> {
 }
 
 impl Term {
+    pub(super) fn label(&self) -> String {
+        self.label.clone().unwrap_or_else(label)
+    }
+
     pub(super) const fn ttl(&self) -> Duration {
         self.ttl
     }
@@ -407,7 +414,7 @@ pub(super) async fn run_job(options: &Options, job: Job) -> Result<ExitCode, Cli
     let order = Order {
         // A lock needs no operator's rights.
         options: Options { secret_file: None, ..options.clone() },
-        label: label(),
+        label: job.term.label(),
         key: job.key,
         also: job.also,
         each: job.each,

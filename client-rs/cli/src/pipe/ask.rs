@@ -29,7 +29,8 @@ pub(super) async fn answer(
     Ok(match ask {
         Ask::Get(of) => {
             let read = client.get(of.key).holders_after(LeaseId(of.holders_after));
-            json::key(&if of.stale { read.stale() } else { read }.await?)
+            let read = if of.stale { read.stale() } else { read }.await?;
+            json::key_with(&read, &crate::get::details(client, &read).await?)
         }
         Ask::Why(of) => why::object(&why::ask(client, of.key).await?),
         Ask::Leader(of) => {

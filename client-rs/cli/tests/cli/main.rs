@@ -26,6 +26,7 @@ mod top;
 mod tree;
 mod ui;
 mod usage;
+mod why;
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
