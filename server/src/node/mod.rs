@@ -34,7 +34,7 @@ pub(crate) use self::open_files::client_connections_max;
 pub use self::process::run;
 pub use self::setup::{Limits, Setup};
 pub use self::shards::{ShardSink, start_shards};
-pub use self::wiring::{Ports, Wiring};
+pub use self::wiring::{Part, Ports, Wiring};
 
 /// The runtime of a host.
 type Rt<H> = <<H as Host>::Env as crate::env::Env>::Rt;

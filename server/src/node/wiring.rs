@@ -125,7 +125,7 @@ impl Hops for Lanes {
 
 /// A node's part in the birth of its cluster.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Part {
+pub struct Part {
     /// Whether the cluster was founded while this process ran.
     pub is_new: bool,
     /// Whether the node initialises the shards.
