@@ -105,6 +105,9 @@ pub enum WatchItem {
     /// since the last item of this shard are no longer remembered, or one of them is too large to
     /// send. The pages of one state are in the order of their keys; a watched key that is in none
     /// of them is vacant.
+    ///
+    /// A gap also follows when the client changes to a new cluster of its name, whose revisions may
+    /// be lower.
     State {
         /// The shard.
         shard: ShardId,
@@ -127,7 +130,7 @@ pub enum WatchItem {
     /// Items may be delayed from here on, possibly for long: no node that serves this watch knows
     /// whether it is up to date.
     NoQuorum,
-    /// Up to date again, without a gap.
+    /// Up to date again. If there was a gap, a `State` has announced it.
     Quorum,
 }
 
@@ -206,11 +209,17 @@ impl Watch {
 
     /// Returns the next item if it has arrived. An error is left for `next`.
     pub(crate) fn next_at_hand(&mut self) -> Option<WatchItem> {
-        let taken = self.client.engine.enter(|inner, now| inner.core.take_item(now, self.id));
-        Some(self.took(taken?.ok()?))
+        let (taken, cluster) = self
+            .client
+            .engine
+            .enter(|inner, now| (inner.core.take_item(now, self.id), inner.core.cluster()));
+        Some(self.took(taken?.ok()?, cluster))
     }
 
-    fn took(&mut self, item: Item) -> WatchItem {
+    fn took(&mut self, item: Item, cluster: ClusterId) -> WatchItem {
+        if std::mem::replace(&mut self.cluster, cluster) != cluster {
+            self.taken.values_mut().for_each(|position| *position = None);
+        }
         match &item {
             Item::Change { shard, revision, .. } | Item::Progress { shard, revision } => {
                 self.taken.insert(*shard, Some(*revision));
@@ -242,9 +251,12 @@ impl Stream for Watch {
                 ready!(self.ready.poll_take(context));
                 self.is_drained = false;
             }
-            let taken = self.client.engine.enter(|inner, now| inner.take_item(now, self.id));
+            let (taken, cluster) = self
+                .client
+                .engine
+                .enter(|inner, now| (inner.take_item(now, self.id), inner.core.cluster()));
             match taken {
-                Some(Ok(item)) => return Poll::Ready(Some(Ok(self.took(item)))),
+                Some(Ok(item)) => return Poll::Ready(Some(Ok(self.took(item, cluster)))),
                 Some(Err(failure)) => {
                     self.failed = true;
                     return Poll::Ready(Some(Err(failure.into())));

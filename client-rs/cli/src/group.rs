@@ -101,6 +101,7 @@ async fn work(options: &Options, args: RunArgs) -> Result<(), CliError> {
     let join = async {
         let group = options.connect().await?.group(&*args.name, args.partitions);
         let group = group
+            .patient()
             .ttl(args.ttl)
             .grace(LIBRARY_GRACE)
             .lock_delay(args.lock_delay.unwrap_or_default());

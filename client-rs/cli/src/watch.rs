@@ -48,17 +48,22 @@ pub(super) async fn run(options: &Options, args: Args) -> Result<ExitCode, CliEr
         None => from,
     };
     let mut watch = client.watch(target, from)?;
-    let mut changes = 0;
+    let (mut changes, mut has_gap) = (0, false);
     while args.limit.is_none_or(|limit| changes < limit) {
         let Some(item) = watch.next().await.transpose()? else { break };
         if matches!(item, WatchItem::State { .. }) && time.take().is_some() {
             hint("some changes are forgotten, so the state follows; try `leasehold history`");
         }
         changes += u64::from(matches!(item, WatchItem::Change { .. }));
+        match item {
+            WatchItem::NoQuorum => has_gap = false,
+            WatchItem::State { .. } => has_gap = true,
+            _ => {}
+        }
         if options.json {
             say(&json::watch_item(&item, watch.cursor().as_ref()).to_string())?;
         } else {
-            show(&item)?;
+            show(&item, has_gap)?;
         }
     }
     Ok(ExitCode::SUCCESS)
@@ -73,7 +78,7 @@ pub(super) fn place(text: &str) -> Result<WatchFrom, leasehold::Error> {
     })
 }
 
-fn show(item: &WatchItem) -> Result<(), CliError> {
+fn show(item: &WatchItem, has_gap: bool) -> Result<(), CliError> {
     match item {
         WatchItem::Change { revision, events, .. } => {
             events.iter().try_for_each(|event| say(&line(*revision, event)))
@@ -96,6 +101,7 @@ fn show(item: &WatchItem) -> Result<(), CliError> {
             Ok(())
         }
         WatchItem::NoQuorum => say("no quorum: what follows may be late"),
+        WatchItem::Quorum if has_gap => say("quorum again: the state replaces what was missed"),
         WatchItem::Quorum => say("quorum again: nothing was missed"),
         _ => Ok(()),
     }

@@ -110,7 +110,11 @@ impl Caller {
         }
         if !is_new {
             // The grant may be older than this call, from whose start the caller counts.
-            grant.hold.renew(&self.client).await?;
+            grant.hold.renew(&self.client).await.map_err(|error| match error.code() {
+                // The grant has ended with its cluster, and the caller may ask for another.
+                ErrorCode::WRONG_CLUSTER => ErrorCode::LEASE_DEAD.into(),
+                _ => error,
+            })?;
         }
         Ok(grant.clone())
     }

@@ -6,19 +6,20 @@
 //! the same endpoints could hold the same lock in two clusters. If an address later turns out to
 //! belong to another cluster, it is ignored.
 //!
-//! There is one exception: a cluster that was restored from a backup has its name, but a new id. A
-//! client that was configured with the name changes to it, once nothing depends on the old cluster.
+//! There is one exception: a *successor*, which began with a quarantine after a restore or the loss
+//! of all data, has the cluster's name but a new id. A client that was configured with the name
+//! changes to it once its leases in the old cluster are over. Until then, it sees an outage.
 
 use std::time::Duration;
 
 use leasehold_protocol::error::ErrorCode;
-use leasehold_protocol::ids::ClusterId;
-use leasehold_protocol::reply::{RESTORED, Reply, ServerHello};
+use leasehold_protocol::ids::{ClusterId, NodeId, Revision};
+use leasehold_protocol::outcome::Outcome;
+use leasehold_protocol::reply::{OutcomeReply, RESTORED, Reply, ServerHello};
 use leasehold_protocol::request::Request;
 
 use super::conn::Lane;
 use super::exchange::{Owner, State};
-use super::watch::Watch;
 use super::{CallId, CallRequest, ConnId, Core, Event, Timer};
 use crate::clock::BootTime;
 use crate::error::Failure;
@@ -26,8 +27,8 @@ use crate::error::Failure;
 /// Once one node has answered, how long to wait for the other endpoints to name their cluster.
 const OTHERS_WAIT: Duration = Duration::from_millis(100);
 
-/// How long the client looks for a node of its cluster, after one of another cluster has refused it,
-/// before it changes to a restored one of the same name.
+/// How long the client looks for a node of its cluster, after a successor has answered, before it
+/// changes to the successor.
 pub(super) const GONE_AFTER: Duration = Duration::from_secs(10);
 
 /// State while the client connects and any of its endpoints may belong to another cluster.
@@ -108,17 +109,12 @@ impl Core {
     /// The cluster to name in a hello. Unknown while it is a guess or may change, so that nodes of
     /// other clusters answer with theirs.
     pub(super) fn cluster_to_name(&self) -> ClusterId {
-        let is_open = self.connecting.is_some() || self.may_change_cluster();
+        let is_open = self.connecting.is_some() || self.selects_by_name();
         if is_open { ClusterId::UNKNOWN } else { self.router.cluster }
     }
 
-    /// Returns whether the client may change to a restored cluster of the same name. It must not while it
-    /// may hold a lock in the old one, or has a position in its events.
-    fn may_change_cluster(&self) -> bool {
+    fn selects_by_name(&self) -> bool {
         self.expected.as_ref() == Some(&self.router.cluster_name)
-            && !self.watches.values().any(Watch::has_position)
-            && !self.leases.any(|lease| lease.id.is_some())
-            && self.router.refused_for(self.now).is_some_and(|time| time >= GONE_AFTER)
     }
 
     /// Whether a node has answered, so that the client can tell its cluster from all others.
@@ -143,9 +139,33 @@ impl Core {
             || self.router.cluster == hello.cluster && self.router.shards == hello.shards
     }
 
-    fn may_follow(&self, hello: &ServerHello) -> bool {
+    /// Whether the client will follow this other cluster of its name, unless its own returns.
+    fn is_successor(&self, hello: &ServerHello) -> bool {
         let is_restored = hello.features & RESTORED != 0 && self.router.shards == hello.shards;
-        is_restored && !self.router.has_left(hello.cluster) && self.may_change_cluster()
+        is_restored && self.selects_by_name() && !self.router.has_left(hello.cluster)
+    }
+
+    /// The client must not follow while it may hold a lock in the old cluster.
+    fn may_follow(&self, hello: &ServerHello) -> bool {
+        self.is_successor(hello)
+            && !self.leases.any(|lease| lease.id.is_some())
+            && self.router.replaced_at.is_some_and(|at| self.now.since(at) >= GONE_AFTER)
+    }
+
+    /// Ends everything that refers to the old cluster.
+    fn leave_cluster(&mut self) {
+        // The successor may give a session the same lease id again, and the secret stays the same.
+        // A late close would then end the new lease under its holders (G1).
+        for id in self.exchanges.ids(|exchange| matches!(exchange.owner(), Owner::Close { .. })) {
+            let outcome = Outcome::Closed { revision: Revision(0) };
+            self.finish(
+                id,
+                Ok(Reply::Outcome(OutcomeReply { outcome, leader: NodeId(0) })),
+                self.now,
+            );
+        }
+        self.router.leave_cluster();
+        self.forget_positions();
     }
 
     /// Checks that a hello comes from the client's cluster. The error names the other one.
@@ -164,8 +184,18 @@ impl Core {
             return Ok(());
         }
         if self.may_follow(hello) {
-            self.router.leave_cluster();
+            self.leave_cluster();
             return Ok(());
+        }
+        if self.is_successor(hello) && self.connecting.is_none() {
+            let text = format!(
+                "{addr} belongs to the new {theirs}; the client follows once the old cluster is \
+                 gone and its sessions have expired"
+            );
+            if !self.router.is_connected() {
+                self.router.replaced_at.get_or_insert(self.now);
+            }
+            return Err(Failure::unreachable(text));
         }
         let ours = describe(&self.router.cluster_name, self.router.cluster);
         let Some(Connecting { call, .. }) = self.connecting.take() else {

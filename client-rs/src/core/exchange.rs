@@ -25,6 +25,7 @@ use leasehold_protocol::request::{CommandRequest, Request};
 use super::conn::{InFlight, Lane};
 use super::interrupted::LeaseEnd;
 use super::member::UnclearChange;
+use super::outage::{Retry, keeps_out};
 use super::renew::risk_of;
 use super::rng::Backoff;
 use super::route::Choice;
@@ -536,7 +537,13 @@ impl Core {
         if let Some(shard) = exchange.shard {
             self.take_hint(conn, shard, &reply);
         }
-        let is_retried = matches!(&reply, Reply::Error(error) if self.retries(id, error.code));
+        let is_retried = match &reply {
+            Reply::Error(ErrorReply { code, .. })
+            | Reply::Outcome(OutcomeReply { outcome: Outcome::Refused { code, .. }, .. }) => {
+                self.retries(id, *code)
+            }
+            _ => false,
+        };
         let Some(exchange) = self.exchanges.get_mut(&id) else { return };
         // The cluster has executed or refused the command, and taken its acknowledgements.
         if matches!(reply, Reply::Outcome(_)) && exchange.last_sent == sent_at {
@@ -559,7 +566,7 @@ impl Core {
                 self.acquire_queued(op);
             }
             Reply::Outcome(OutcomeReply { outcome: Outcome::Refused { code, .. }, .. })
-                if is_retried_here(code) =>
+                if is_retried =>
             {
                 let error = ErrorReply {
                     code,
@@ -599,7 +606,14 @@ impl Core {
     /// Returns whether the exchange goes on after this error. A watch that has begun waits for room,
     /// because it is promised to survive the loss of its node.
     fn retries(&self, id: ExchangeId, code: ErrorCode) -> bool {
-        is_retried_here(code) || code == ErrorCode::WATCHES_FULL && self.resumes_feed(id)
+        match Retry::after(code) {
+            Retry::Always => true,
+            Retry::IfPatient => {
+                let is_patient = |op: &OpId| self.ops.get(op).is_some_and(|op| op.is_patient());
+                self.resumes_feed(id) || self.acquires_behind(id).iter().any(is_patient)
+            }
+            Retry::Never => false,
+        }
     }
 
     /// Handles an error: ends the exchange or schedules another attempt.
@@ -684,6 +698,9 @@ impl Core {
         {
             return self.end_refused_change(op);
         }
+        if Retry::after(code) == Retry::IfPatient {
+            return self.fail_impatient(id, &why);
+        }
         // A quota may have room again at once.
         if code == ErrorCode::QUARANTINED && self.is_kept_out(Some(id)) && self.tries_once(id) {
             self.finish(id, Err(why), self.now);
@@ -693,15 +710,28 @@ impl Core {
     /// Handles a cluster that is alive but grants this client nothing yet: an acquire without a time
     /// limit continues.
     fn acquire_kept_out(&mut self, id: ExchangeId, pause: Duration) {
-        let ops = match self.exchanges.get(&id).map(Exchange::owner) {
+        for op in self.acquires_behind(id) {
+            self.wait_out(op, pause);
+        }
+    }
+
+    /// Fails the acquires that wait for the same lease as a patient one, but are not patient.
+    fn fail_impatient(&mut self, id: ExchangeId, why: &Failure) {
+        for op in self.acquires_behind(id) {
+            if self.ops.get(&op).is_some_and(|op| !op.is_patient()) {
+                self.finish_op(op, why.clone());
+            }
+        }
+    }
+
+    /// Returns the acquires that wait for this exchange.
+    fn acquires_behind(&self, id: ExchangeId) -> Vec<OpId> {
+        match self.exchanges.get(&id).map(Exchange::owner) {
             Some(Owner::Acquire(op)) => vec![*op],
             Some(Owner::Open(lease)) => {
                 self.leases.get(lease).into_iter().flat_map(|lease| lease.pending.clone()).collect()
             }
-            _ => return,
-        };
-        for op in ops {
-            self.wait_out(op, pause);
+            _ => Vec::new(),
         }
     }
 
@@ -843,21 +873,6 @@ fn another_may_answer(code: ErrorCode) -> bool {
     )
 }
 
-/// Returns whether this library repeats a request that got this code, instead of returning the code
-/// to its caller.
-const fn is_retried_here(code: ErrorCode) -> bool {
-    match code.class() {
-        ErrorClass::NotApplied => false,
-        ErrorClass::Unknown => true,
-        // If the state has no room, the caller decides what to do. The exception is a full window,
-        // which opens as soon as this library acknowledges results.
-        ErrorClass::Retryable => !matches!(
-            code,
-            ErrorCode::QUEUE_FULL | ErrorCode::LEASES_FULL | ErrorCode::WATCHES_FULL
-        ),
-    }
-}
-
 /// Corrects the reply to a repeated command that ends a hold and has no number. If the hold is over,
 /// the attempt whose reply was lost has ended it, or something else has. Either way the request has
 /// succeeded.
@@ -915,9 +930,4 @@ fn with_timeout(request: &Request, timeout_ms: u32) -> Request {
         | Request::WhoAmI => {}
     }
     request
-}
-
-/// Whether the cluster refuses every acquire of this client for a while.
-fn keeps_out(code: ErrorCode) -> bool {
-    matches!(code, ErrorCode::QUARANTINED | ErrorCode::QUOTA_REACHED)
 }

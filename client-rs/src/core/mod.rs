@@ -40,6 +40,7 @@ mod line;
 mod member;
 mod numbers;
 mod options;
+mod outage;
 mod pace;
 mod patience;
 mod pool;

@@ -9,11 +9,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{ClusterId, NodeId, ShardId};
 use leasehold_protocol::reply::{LeaderHint, NodeAddress, ServerHello};
 
 use super::conn::{Conn, InFlight, Lane};
+use super::outage::is_final_refusal;
 use super::rng::{Backoff, Rng};
 use super::{ConnId, ExchangeId};
 use crate::clock::BootTime;
@@ -73,9 +73,9 @@ pub(crate) struct Router {
     /// As a node named them last.
     members: Vec<NodeAddress>,
     backoff: Backoff,
-    /// When a node of another cluster first refused the client while none of its own was connected, if
-    /// none has answered since.
-    refused_at: Option<BootTime>,
+    /// When a successor of the cluster first answered while none of the cluster's own nodes was
+    /// connected, if none has answered since.
+    pub(super) replaced_at: Option<BootTime>,
     /// The first cluster that answered. `cluster.rs` says when another one may take its place.
     pub(crate) cluster: ClusterId,
     /// Those whose place it took.
@@ -96,7 +96,7 @@ impl Router {
             suspects: BTreeMap::new(),
             members: Vec::new(),
             backoff: Backoff { first: Duration::from_millis(40), longest: Duration::from_secs(3) },
-            refused_at: None,
+            replaced_at: None,
             cluster: ClusterId::UNKNOWN,
             former: Vec::new(),
             cluster_name: String::new(),
@@ -410,7 +410,7 @@ impl Router {
         let target = &mut self.targets[conn.target];
         target.node = Some(hello.node);
         target.refusal = None;
-        self.refused_at = None;
+        self.replaced_at = None;
         if self.cluster == ClusterId::UNKNOWN {
             self.first_addr.clone_from(&target.addr);
         }
@@ -423,11 +423,6 @@ impl Router {
                 self.leaders.insert(hint.shard, hint.leader);
             }
         }
-    }
-
-    /// How long only nodes of another cluster have answered; `None` if none did.
-    pub(crate) fn refused_for(&self, now: BootTime) -> Option<Duration> {
-        self.refused_at.map(|refused_at| now.since(refused_at))
     }
 
     /// Whether the client has belonged to this cluster and left it: a restored one took its place.
@@ -536,15 +531,11 @@ impl Router {
         if self.is_retired(id, &conn) {
             return conn.open_exchanges();
         }
-        let is_connected = conn.welcomed || self.is_connected();
-        if why.code == ErrorCode::WRONG_CLUSTER && !is_connected {
-            self.refused_at.get_or_insert(now);
-        }
         let target = &mut self.targets[conn.target];
         target.conns[conn.lane as usize] = None;
         target.last_failure = Some(why.message.clone());
         // A refused handshake also ends the wire; only one that was made has carried requests.
-        let refused = is_final_refusal(why.code);
+        let refused = is_final_refusal(why.code, self.cluster != ClusterId::UNKNOWN);
         let (quiet, open) = (conn.welcomed && conn.is_idle(), conn.open_exchanges());
         let mut lost = conn.parked;
         lost.extend(open);
@@ -659,23 +650,6 @@ impl Target {
     fn is_spare(&self) -> bool {
         self.departed && !self.given && self.conns == [None; 3]
     }
-}
-
-/// Whether a handshake refused with this code will be refused again for as long as the same node
-/// answers.
-fn is_final_refusal(code: ErrorCode) -> bool {
-    matches!(
-        code,
-        ErrorCode::WRONG_CLUSTER
-            | ErrorCode::AUTH_FAILED
-            | ErrorCode::IDENTITY_REFUSED
-            | ErrorCode::TLS_REQUIRED
-            | ErrorCode::CERTIFICATE_REQUIRED
-            | ErrorCode::CERTIFICATE_REFUSED
-            | ErrorCode::UNSUPPORTED_VERSION
-            | ErrorCode::MALFORMED
-            | ErrorCode::UNKNOWN_KIND
-    )
 }
 
 #[cfg(test)]

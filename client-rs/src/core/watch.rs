@@ -168,16 +168,6 @@ pub(crate) struct Watch {
     failed: Option<Failure>,
 }
 
-impl Watch {
-    /// Returns whether it continues from a position in the cluster's events.
-    pub(super) fn has_position(&self) -> bool {
-        let begins = |feed: &Feed| {
-            feed.skipped.is_none() && matches!(feed.from, WatchFrom::Now | WatchFrom::State)
-        };
-        self.failed.is_none() && !self.feeds.values().all(begins)
-    }
-}
-
 impl Core {
     /// Begins a watch; `Event::Watched` reports that items are available.
     pub(crate) fn watch(
@@ -218,6 +208,24 @@ impl Core {
         self.start_feeds(id);
         self.timers.set(Timer::Watch(id), self.now.after(SILENT_MAX));
         Ok(id)
+    }
+
+    /// Makes all watches continue with the state of a new cluster, as after a gap. No item with a
+    /// position in the old cluster is left to take.
+    pub(super) fn forget_positions(&mut self) {
+        for watch in self.watches.values_mut() {
+            watch.queue.retain(|item| matches!(item, Item::NoQuorum | Item::Quorum));
+            watch.queue_bytes = watch.queue.iter().map(Item::bytes).sum();
+            for feed in watch.feeds.values_mut() {
+                (feed.from, feed.skipped, feed.cuts) = (WatchFrom::State, None, 0);
+            }
+        }
+        // Otherwise only the taking of an item resumes a watch whose queue was full.
+        let paused = self.watches.iter_mut().filter(|(_, watch)| watch.failed.is_none());
+        let paused = paused.filter_map(|(id, watch)| watch.paused.take().map(|_| *id));
+        for id in paused.collect::<Vec<_>>() {
+            self.start_feeds(id);
+        }
     }
 
     /// Returns the shards of a watch.

@@ -119,7 +119,12 @@ impl Ledger {
                     Ok(Reply::Holds(reply))
                         if !count_idle && reply.holds.is_empty() && reply.waits.is_empty() => {}
                     Ok(_) => return Ok(true),
-                    Err(failure) if failure.code == ErrorCode::LEASE_DEAD => {
+                    Err(failure)
+                        if matches!(
+                            failure.code,
+                            ErrorCode::LEASE_DEAD | ErrorCode::WRONG_CLUSTER
+                        ) =>
+                    {
                         account.leases.remove(&(shard, lease));
                     }
                     Err(failure) => return Err(failure.into()),
@@ -134,7 +139,9 @@ impl Ledger {
     pub async fn abandon_all(self, cause: &str) -> Result<(), Error> {
         let accounts = self.accounts.into_values().filter(|account| !account.leases.is_empty());
         let all: JoinSet<_> = accounts.map(|account| account.abandon(cause.to_owned())).collect();
-        all.join_all().await.into_iter().collect()
+        // The leases of a cluster that was replaced have ended with it.
+        let is_gone = |error: &Error| error.code() == ErrorCode::WRONG_CLUSTER;
+        all.join_all().await.into_iter().filter(|it| !it.as_ref().is_err_and(is_gone)).collect()
     }
 }
 

@@ -167,7 +167,7 @@ fn a_full_queue_and_a_full_shard_are_errors_and_cost_no_lock() {
     let held = program.block_on(async { session.lock("k").await.expect("free") });
     let refused = || {
         let newcomer = client.session(TTL).expect("in range");
-        let acquire = async { newcomer.lock("k").patient().wait(PATIENCE).await };
+        let acquire = async { newcomer.lock("k").wait(PATIENCE).await };
         program.block_on(acquire).expect_err("no room").code()
     };
     let ttl_ms = TTL.as_millis() as u32;

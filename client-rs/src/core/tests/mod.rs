@@ -14,6 +14,7 @@ mod hedged;
 mod leases;
 mod lines;
 mod members;
+mod outages;
 mod patience;
 mod pools;
 mod progress;
