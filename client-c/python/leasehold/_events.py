@@ -18,6 +18,7 @@ from ._errors import Error
 
 # The client is closed or broken; there are no further events.
 OVER = 0
+_FORKED = 603
 
 
 class Event(NamedTuple):
@@ -85,6 +86,13 @@ class Dispatcher:
     def remove(self, number: int) -> None:
         """Events with this number are ignored from now on."""
         self._receivers.pop(number, None)
+
+    def check(self) -> None:
+        """Raises if no further events can come."""
+        if self._process != os.getpid():
+            raise _library.error_of(_FORKED)
+        if self._end is not None:
+            raise _library.error_of(self._end.code)
 
     def join(self) -> None:
         """Waits for the thread, which ends when the client has been closed."""

@@ -19,6 +19,7 @@ from typing import Any, NamedTuple
 from . import _arguments, _library, _waiting
 from ._errors import Error, Inherited, LockLost, Unavailable
 from ._events import OVER, Dispatcher, Event, Receiver, on_loop
+from ._turns import Turn
 
 # How long a release waits for the cluster's confirmation.
 _CONFIRMATION_MS = 5000
@@ -59,6 +60,10 @@ class Lock:
     at_risk: whether it is still held, but its renewal is overdue or its end is decided
 
     Each method that waits for the cluster has a twin for asyncio, whose name ends in `_async`.
+
+    Threads and tasks may share one object. They use it one after the other, even if it is a shared
+    lock or permits, and `wait` includes the wait for their turn. A thread or task that has acquired
+    the object already gets a RuntimeError.
     """
 
     def __init__(
@@ -81,7 +86,7 @@ class Lock:
         self._options = options
         self._notices = notices
         self._handle = ctypes.c_uint64()
-        self._in_use = threading.Lock()
+        self._turns: list[Turn] = []
         self._is_acquired = False
         self._is_abandoned = False
         self._block: _Block | None = None
@@ -90,6 +95,13 @@ class Lock:
 
     def acquire(self) -> Lock:
         """Waits for the lock. Use `with` instead where you can: that also releases it."""
+        return self._acquire(blocks=0)
+
+    async def acquire_async(self) -> Lock:
+        """Like `acquire`. Unlike in `async with`, the loss of the lock cancels nothing."""
+        return await self._acquire_async(blocks=0)
+
+    def _acquire(self, blocks: int) -> Lock:
         outcomes: queue.SimpleQueue[Event] = queue.SimpleQueue()
 
         def receive(event: Event) -> None:
@@ -97,13 +109,13 @@ class Lock:
                 outcomes.put(event)
             self._notice(event, _in_thread)
 
-        with self._requesting():
-            self._begin(receive)
+        with self._requesting(blocks, is_async=False) as turn:
+            turn.wait(self._wait_ms)
+            self._begin(receive, turn)
             self._take(outcomes.get())
         return self
 
-    async def acquire_async(self) -> Lock:
-        """Like `acquire`. Unlike in `async with`, the loss of the lock cancels nothing."""
+    async def _acquire_async(self, blocks: int) -> Lock:
         loop = asyncio.get_running_loop()
         outcome: asyncio.Future[Event] = loop.create_future()
 
@@ -116,11 +128,13 @@ class Lock:
                     self._block.cancel()
 
         def ended() -> None:
-            if not self._is_acquired:
+            if turn.is_first() and not self._is_acquired:
                 give_back(self._handle.value)
+                turn.leave()
 
-        with self._requesting():
-            self._begin(on_loop(loop, receive, ended))
+        with self._requesting(blocks, is_async=True) as turn:
+            await turn.wait_async(self._wait_ms)
+            self._begin(on_loop(loop, receive, ended), turn)
             self._take(await outcome)
         return self
 
@@ -139,8 +153,7 @@ class Lock:
 
         A `with` block does this itself if its task is cancelled or its greenlet is killed.
         """
-        with self._releasing() as handle:
-            self._is_abandoned = True
+        with self._releasing(is_abandoned=True) as handle:
             abandon(handle)
 
     @property
@@ -214,7 +227,7 @@ class Lock:
         return await _waiting.wait_async(self._position)
 
     def __enter__(self) -> Lock:
-        return self.acquire()
+        return self._acquire(blocks=1)
 
     def __exit__(
         self,
@@ -223,14 +236,15 @@ class Lock:
         trace: TracebackType | None,
     ) -> None:
         try:
-            if not self._abandons(error):
-                self.release()
+            with self._ending_block():
+                if not self._abandons(error):
+                    self.release()
         except Error:
             if kind is None:
                 raise
 
     async def __aenter__(self) -> Lock:
-        await self.acquire_async()
+        await self._acquire_async(blocks=1)
         self._block = _Block()
         return self
 
@@ -243,11 +257,23 @@ class Lock:
         block, self._block = self._block, None
         was_cancelled = block is not None and block.leave(error)
         try:
-            if not self._abandons(None if was_cancelled else error):
-                await self.release_async()
+            with self._ending_block():
+                if not self._abandons(None if was_cancelled else error):
+                    await self.release_async()
         except Error:
             if kind is None or was_cancelled:
                 raise
+
+    @contextlib.contextmanager
+    def _ending_block(self) -> Iterator[None]:
+        # `ExitStack.push` ends a block that it has not begun.
+        own = [turn for turn in self._turns[:1] if turn.blocks > 0]
+        try:
+            yield
+        finally:
+            for turn in own:
+                turn.blocks -= 1
+                turn.leave_if_done()
 
     def _abandons(self, error: BaseException | None) -> bool:
         """Abandons the lock if `error` has interrupted the block. Returns whether it is abandoned."""
@@ -316,35 +342,40 @@ class Lock:
             run(on_release_request, self, ReleaseRequest(who, why, event.within_ms / 1000))
 
     @contextlib.contextmanager
-    def _requesting(self) -> Iterator[None]:
+    def _requesting(self, blocks: int, *, is_async: bool) -> Iterator[Turn]:
         """If the block fails, gives back what was requested, whether or not it was granted."""
-        if not self._in_use.acquire(blocking=False):
-            raise RuntimeError("this Lock is in use; get another one from the client")
+        turn = Turn.of_caller(self._turns, self._dispatcher, is_async=is_async)
         try:
-            yield
+            turn.blocks += blocks
+            yield turn
         except BaseException:
-            give_back(self._handle.value)
-            self._vacate()
+            turn.blocks -= blocks
+            if turn.is_first():
+                give_back(turn.handle.value)
+                self._vacate(turn)
+            else:
+                turn.leave()
             raise
 
     @contextlib.contextmanager
-    def _releasing(self) -> Iterator[int]:
+    def _releasing(self, *, is_abandoned: bool = False) -> Iterator[int]:
         """Yields the handle that the block must release."""
         if not self._is_acquired:
             raise RuntimeError("this Lock is not acquired")
-        handle = self._handle.value
+        handle, turn = self._handle.value, self._turns[0]
+        self._is_abandoned = is_abandoned
         try:
-            self._vacate()
+            self._vacate(turn)
             yield handle
         except BaseException:
             give_back(handle)  # The release may not have begun: no thread, or Ctrl-C.
             raise
 
-    def _begin(self, receiver: Receiver) -> None:
+    def _begin(self, receiver: Receiver, turn: Turn) -> None:
         options = self._options
-        self._handle.value = 0
+        self._handle = turn.handle = ctypes.c_uint64()
         options.user = self._dispatcher.add(receiver)
-        _library.begin(self._pool, self._key, self._wait_ms, options, self._handle)
+        _library.begin(self._pool, self._key, turn.wait_ms, options, self._handle)
 
     def _take(self, outcome: Event) -> None:
         """Reads the outcome of the request, and raises if it is not a lock that is held now."""
@@ -357,12 +388,13 @@ class Lock:
         if self._notices.on_wanted is not None:
             _library.wanted(self._handle)  # Begins to listen.
 
-    def _vacate(self) -> None:
+    def _vacate(self, turn: Turn) -> None:
         """Makes this object free for another use."""
         self._is_acquired = self.at_risk = False
         self._wake_listeners()
         self._dispatcher.remove(self._options.user)
-        self._in_use.release()
+        turn.is_busy = False
+        turn.leave_if_done()
 
 
 def _seconds(timeout: float | None) -> float | None:

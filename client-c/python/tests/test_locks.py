@@ -81,7 +81,7 @@ class Locks(unittest.TestCase):
         with self.other.lock("locks/object"):
             thread = threading.Thread(target=lock.acquire)
             thread.start()
-            eventually("it waits", lock._in_use.locked)
+            eventually("it waits", lambda: lock.position() is not None)
             self.assertRaises(RuntimeError, lock.release)
         thread.join()
         lock.check()
