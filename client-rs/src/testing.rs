@@ -33,14 +33,27 @@ impl TestNode {
     /// Starts the program that the variable `LEASEHOLDD` names, or else the `leaseholdd` on the
     /// `PATH`. Blocks until the node is ready.
     pub fn start() -> io::Result<Self> {
+        Self::start_with_shards(1)
+    }
+
+    /// Like `start`, with 1 to 64 shards. Use as many as in production, where `lock_all` refuses keys
+    /// of different shards.
+    pub fn start_with_shards(shards: u32) -> io::Result<Self> {
         let named = std::env::var_os("LEASEHOLDD").filter(|path| !path.is_empty());
-        Self::start_program(named.unwrap_or_else(|| "leaseholdd".into()))
+        Self::start_program_with_shards(named.unwrap_or_else(|| "leaseholdd".into()), shards)
     }
 
     /// Like `start`, with the path of `leaseholdd`.
     pub fn start_program(program: impl AsRef<OsStr>) -> io::Result<Self> {
+        Self::start_program_with_shards(program, 1)
+    }
+
+    /// Like `start_with_shards`, with the path of `leaseholdd`.
+    pub fn start_program_with_shards(program: impl AsRef<OsStr>, shards: u32) -> io::Result<Self> {
         let mut command = Command::new(&program);
         command.arg("test-node").stdin(Stdio::piped()).stdout(Stdio::piped());
+        // Servers before 0.7.0 lack the flag.
+        command.args((shards != 1).then(|| format!("--shards={shards}")));
         let mut process = command.spawn().map_err(|error| explain(program.as_ref(), &error))?;
         let mut answers = BufReader::new(process.stdout.take().expect("it is piped"));
         let address = read_line(&mut answers);
@@ -64,8 +77,23 @@ impl TestNode {
     /// one request to the node, and fails if nobody holds the key.
     pub fn lose(&self, key: impl AsRef<[u8]>) -> io::Result<()> {
         let hex: Vec<_> = key.as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
+        self.ask(&format!("lose {}", hex.concat()))
+    }
+
+    /// Freezes the node until `resume`, as in an outage. Locks are soon at risk, and are lost when
+    /// their TTL runs out.
+    pub fn pause(&self) -> io::Result<()> {
+        self.ask("pause")
+    }
+
+    /// Lets a paused node run again.
+    pub fn resume(&self) -> io::Result<()> {
+        self.ask("resume")
+    }
+
+    fn ask(&self, line: &str) -> io::Result<()> {
         let mut answers = self.answers.lock().unwrap_or_else(PoisonError::into_inner);
-        writeln!(self.process.stdin.as_ref().expect("it is piped"), "lose {}", hex.concat())?;
+        writeln!(self.process.stdin.as_ref().expect("it is piped"), "{line}")?;
         match read_line(&mut answers)? {
             answer if answer == "ok" => Ok(()),
             answer => Err(io::Error::other(answer)),

@@ -33,8 +33,8 @@ pub enum Action {
     Restore(restore::Request, Box<Config>),
     /// Run a cluster on this machine.
     Dev(dev::Options),
-    /// Run a node for a program's tests.
-    TestNode,
+    /// Run a node for a program's tests, with this number of shards.
+    TestNode(u32),
     /// Make or show certificates.
     Cert(cert::Request),
     /// Write the files of a new cluster.
@@ -86,7 +86,7 @@ pub fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Action, Exit> {
     let (verb, matches) = matches.subcommand().expect("a subcommand is required");
     let action = match verb {
         "dev" => return Ok(Action::Dev(dev_options(matches))),
-        "test-node" => return Ok(Action::TestNode),
+        "test-node" => return Ok(Action::TestNode(dev::shards(matches))),
         "cert" => return Ok(Action::Cert(cert::request(matches))),
         "init" => return Ok(Action::Init(derived(matches))),
         "tenant" => return Ok(Action::Tenant(derived(matches))),
@@ -241,6 +241,7 @@ fn dev_command() -> clap::Command {
                 .value_parser(["1", "3", "5"])
                 .help("Number of nodes"),
         )
+        .arg(dev::shards_arg())
         .arg(Arg::new("dir").long("dir").value_name("DIR").value_parser(path_parser()).help(
             "Directory for the data of all nodes [default: a new directory, removed at the end]",
         ))
@@ -265,6 +266,7 @@ fn dev_options(matches: &ArgMatches) -> dev::Options {
     let nodes: &String = matches.get_one("nodes").expect("it has a default");
     dev::Options {
         nodes: nodes.parse().expect("one of the possible values"),
+        shards: dev::shards(matches),
         dir: matches.get_one("dir").cloned(),
         port: *matches.get_one("port").expect("it has a default"),
         secure: matches.get_flag("secure"),

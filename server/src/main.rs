@@ -41,7 +41,9 @@ fn main() -> ExitCode {
             Ok(report.exit())
         }
         Ok(Action::Dev(options)) => signals().map(|shutdown| cli::dev::run(&options, &shutdown)),
-        Ok(Action::TestNode) => signals().map(|shutdown| cli::dev::test_node::run(&shutdown)),
+        Ok(Action::TestNode(shards)) => {
+            signals().map(|shutdown| cli::dev::test_node::run(shards, &shutdown))
+        }
         Ok(Action::Start(config)) => signals().and_then(|shutdown| start(&config, shutdown)),
     };
     result.unwrap_or_else(|error| failed(error.exit(), &error)).into()

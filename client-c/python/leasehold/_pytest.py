@@ -8,7 +8,13 @@ from .testing import TestNode
 
 
 @pytest.fixture
-def leasehold_node() -> Iterator[TestNode]:
+def leasehold_shards() -> int:
+    """The number of shards of `leasehold_node`. Override or parametrize it to have more."""
+    return 1
+
+
+@pytest.fixture
+def leasehold_node(leasehold_shards: int) -> Iterator[TestNode]:
     """A throw-away Leasehold node for one test; see `leasehold.testing.TestNode`."""
-    with TestNode() as node:
+    with TestNode(shards=leasehold_shards) as node:
         yield node

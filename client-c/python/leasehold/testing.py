@@ -19,16 +19,18 @@ class TestNode:
     It runs the program that the variable LEASEHOLDD names, or else the `leaseholdd` on the PATH. The
     node stops and deletes its data at `close`, or when this process ends in any way.
 
+    shards: the number of shards, 1 to 64
     address: for `leasehold.connect`
     """
 
     __test__ = False  # Despite its name, pytest must not collect it.
 
-    def __init__(self) -> None:
+    def __init__(self, *, shards: int = 1) -> None:
         program = os.environ.get("LEASEHOLDD") or "leaseholdd"
+        flags = [] if shards == 1 else [f"--shards={shards}"]  # Servers before 0.7.0 lack it.
         try:
             self._process = subprocess.Popen(
-                [program, "test-node"],
+                [program, "test-node", *flags],
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 encoding="utf-8",
@@ -39,6 +41,7 @@ class TestNode:
                 "docs/operate/install.md), or set LEASEHOLDD to the program's path"
             ) from None
         self._turn = threading.Lock()
+        self._is_paused = False
         with contextlib.ExitStack() as cleanup:
             cleanup.enter_context(self._process)
             # Closing the input is not enough, because forked children may have it open too.
@@ -55,21 +58,36 @@ class TestNode:
 
         Raises RuntimeError if nobody holds the key.
         """
-        with self._turn:
-            print("lose", _arguments.data("key", key).hex(), file=self._process.stdin, flush=True)
-            answer = self._read_line()
-        if answer != "ok":
-            raise RuntimeError(answer)
+        self._ask("lose " + _arguments.data("key", key).hex())
+
+    def pause(self) -> None:
+        """Freezes the node until `resume`. Locks are soon at risk, and lost when their TTL runs out."""
+        self._ask("pause")
+        self._is_paused = True
+
+    def resume(self) -> None:
+        """Lets a paused node run again."""
+        self._is_paused = False
+        self._ask("resume")
 
     def close(self) -> None:
         """Closes the clients from `connect`, and stops the node."""
-        self._cleanup.close()
+        with self._cleanup:
+            if self._is_paused:
+                self.resume()  # The clients would wait for it.
 
     def __enter__(self) -> TestNode:  # noqa: PYI034 (`Self` needs Python 3.11)
         return self
 
     def __exit__(self, *_: object) -> None:
         self.close()
+
+    def _ask(self, line: str) -> None:
+        with self._turn:
+            print(line, file=self._process.stdin, flush=True)
+            answer = self._read_line()
+        if answer != "ok":
+            raise RuntimeError(answer)
 
     def _read_line(self) -> str:
         assert self._process.stdout is not None

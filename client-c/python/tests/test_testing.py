@@ -27,6 +27,17 @@ class Helper(unittest.TestCase):
             eventually("the holder notices", lambda: lock.remaining == 0)
             self.assertRaisesRegex(RuntimeError, "nobody holds", node.lose, lock.key)
 
+    def test_a_node_has_shards_and_pauses(self) -> None:
+        with TestNode(shards=4) as node:
+            status = ["leasehold", "--endpoints", node.address, "--json", "status"]
+            self.assertIn(b'"shard":3', subprocess.run(status, capture_output=True, check=False).stdout)
+            lock = node.connect(ttl=60).lock("testing/paused").acquire()
+            node.pause()
+            self.assertRaisesRegex(RuntimeError, "paused", node.lose, lock.key)
+            node.resume()
+            node.lose(lock.key)
+            node.pause()
+
     def test_a_killed_test_leaves_nothing_behind(self):
         with tempfile.TemporaryDirectory() as data:
             code = subprocess.call([sys.executable, "-c", KILLED], env={**os.environ, "TMPDIR": data})

@@ -3,8 +3,8 @@
 use std::net::TcpStream;
 use std::time::Duration;
 
-use leasehold::Client;
 use leasehold::testing::TestNode;
+use leasehold::{Client, HoldState};
 use leasehold_harness::process::binary;
 
 #[tokio::test]
@@ -30,6 +30,24 @@ async fn a_test_node_takes_a_key_from_all_its_holders_and_stops_when_dropped() {
     let address = node.address().to_owned();
     drop((readers, node));
     TcpStream::connect(address).unwrap_err();
+}
+
+#[tokio::test]
+async fn a_test_node_has_shards_and_pauses() {
+    let node = TestNode::start_program_with_shards(binary("leaseholdd").unwrap(), 4).unwrap();
+    let client = Client::connect(node.address()).await.unwrap();
+    let key =
+        ["a", "b", "c"].into_iter().find(|key| client.shard_of(key.as_bytes()).0 != 0).unwrap();
+    let kept = client.session(Duration::from_secs(60)).unwrap().lock(key).await.unwrap();
+    let short = node.session().await.unwrap().lock("short").await.unwrap();
+    node.pause().unwrap();
+    node.pause().unwrap();
+    crate::eventually("it is at risk", async || short.state() != HoldState::Held).await;
+    assert!(node.lose(key).unwrap_err().to_string().contains("paused"));
+    node.resume().unwrap();
+    kept.renew().await.unwrap();
+    node.lose(key).unwrap();
+    assert_eq!(client.get(key).await.unwrap().info.holders_total, 0);
 }
 
 #[test]

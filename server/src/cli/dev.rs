@@ -14,6 +14,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use leasehold_log::{STDOUT, line};
+use leasehold_protocol::limits::SHARDS_MAX;
 
 use self::cluster::Cluster;
 use self::layout::Layout;
@@ -25,6 +26,8 @@ use crate::shutdown::Shutdown;
 pub struct Options {
     /// Number of nodes.
     pub nodes: u16,
+    /// Number of shards.
+    pub shards: u32,
     /// Where to keep everything; `None` for a directory that is removed at the end.
     pub dir: Option<PathBuf>,
     /// The first of three ports per node; 0 for any that are free.
@@ -36,12 +39,29 @@ pub struct Options {
 /// Interval between two checks of the child processes.
 const LOOK: Duration = Duration::from_millis(100);
 
-/// Runs the cluster until a signal arrives or every node has exited.
-pub fn run(options: &Options, shutdown: &Shutdown) -> Exit {
-    run_with(options, shutdown, announce)
+pub(super) fn shards_arg() -> clap::Arg {
+    clap::Arg::new("shards")
+        .long("shards")
+        .value_name("N")
+        .default_value("1")
+        .value_parser(clap::value_parser!(u32).range(1..=i64::from(SHARDS_MAX)))
+        .help("Number of shards; use as many as in production")
 }
 
-fn run_with(options: &Options, shutdown: &Shutdown, on_ready: impl FnOnce(&Layout)) -> Exit {
+pub(super) fn shards(matches: &clap::ArgMatches) -> u32 {
+    *matches.get_one("shards").expect("it has a default")
+}
+
+/// Runs the cluster until a signal arrives or every node has exited.
+pub fn run(options: &Options, shutdown: &Shutdown) -> Exit {
+    run_with(options, shutdown, |layout, _| announce(layout))
+}
+
+fn run_with(
+    options: &Options,
+    shutdown: &Shutdown,
+    on_ready: impl FnOnce(&Layout, &Cluster),
+) -> Exit {
     match start(options, shutdown, on_ready) {
         Ok(exit) => exit,
         Err((exit, what)) => {
@@ -56,7 +76,7 @@ type Failure = (Exit, String);
 fn start(
     options: &Options,
     shutdown: &Shutdown,
-    on_ready: impl FnOnce(&Layout),
+    on_ready: impl FnOnce(&Layout, &Cluster),
 ) -> Result<Exit, Failure> {
     let layout = Layout::make(options).map_err(|what| (Exit::Usage, what))?;
     let mut cluster = Cluster::start(&layout)?;
@@ -75,7 +95,7 @@ fn supervise(
     layout: &Layout,
     cluster: &mut Cluster,
     shutdown: &Shutdown,
-    on_ready: impl FnOnce(&Layout),
+    on_ready: impl FnOnce(&Layout, &Cluster),
 ) -> Result<Exit, Failure> {
     while !cluster.all_ready() {
         if let Some(ended) = cluster.ended().pop() {
@@ -86,7 +106,7 @@ fn supervise(
             return Ok(Exit::Ok);
         }
     }
-    on_ready(layout);
+    on_ready(layout, cluster);
     while !shutdown.wait_timeout(LOOK) {
         for ended in cluster.ended() {
             let (node, how, last) = (ended.node, ended.how, ended.last_line);

@@ -40,6 +40,12 @@ type Node struct {
 // in the same directory, and then in the PATH.
 func Start(t testing.TB) *Node {
 	t.Helper()
+	return StartWithShards(t, 1)
+}
+
+// StartWithShards is like [Start], with 1 to 64 shards.
+func StartWithShards(t testing.TB, shards int) *Node {
+	t.Helper()
 	server := os.Getenv("LEASEHOLDD")
 	if server == "" {
 		server = "leaseholdd"
@@ -59,7 +65,7 @@ func Start(t testing.TB) *Node {
 	}
 	n := &Node{t: t}
 	t.Cleanup(n.Close)
-	if err := n.startServer(server); err != nil {
+	if err := n.startServer(server, shards); err != nil {
 		t.Fatal("leaseholdd did not start:", err)
 	}
 	if err := n.startGateway(gateway); err != nil {
@@ -68,7 +74,10 @@ func Start(t testing.TB) *Node {
 	if n.client, err = leasehold.Connect(context.Background(), n.Config()); err != nil {
 		t.Fatal(err)
 	}
-	n.cleanups = append(n.cleanups, func() { n.client.Close() })
+	n.cleanups = append(n.cleanups, func() {
+		fmt.Fprintln(n.commands, "resume") // the client would wait for a paused node
+		n.client.Close()
+	})
 	return n
 }
 
@@ -88,12 +97,30 @@ func (n *Node) Address() string { return n.address }
 // Lose marks the test as failed. It may be called from any goroutine.
 func (n *Node) Lose(key string) {
 	n.t.Helper()
+	n.ask(fmt.Sprintf("lose %x", key), fmt.Sprintf("lose %q", key))
+}
+
+// Pause freezes the node until [Node.Resume], as in an outage. Locks are lost when their TTL runs
+// out. The gateway keeps running.
+func (n *Node) Pause() {
+	n.t.Helper()
+	n.ask("pause", "pause")
+}
+
+// Resume lets a paused node run again.
+func (n *Node) Resume() {
+	n.t.Helper()
+	n.ask("resume", "resume")
+}
+
+func (n *Node) ask(line, what string) {
+	n.t.Helper()
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if _, err := fmt.Fprintf(n.commands, "lose %x\n", key); err != nil || !n.answers.Scan() {
-		n.t.Errorf("cannot lose %q: the node has stopped", key)
+	if _, err := fmt.Fprintln(n.commands, line); err != nil || !n.answers.Scan() {
+		n.t.Errorf("cannot %s: the node has stopped", what)
 	} else if answer := n.answers.Text(); answer != "ok" {
-		n.t.Errorf("cannot lose %q: %s", key, answer)
+		n.t.Errorf("cannot %s: %s", what, answer)
 	}
 }
 
@@ -108,9 +135,12 @@ func (n *Node) Close() {
 }
 
 // startServer starts a node that stops at the end of its standard input.
-func (n *Node) startServer(program string) error {
+func (n *Node) startServer(program string, shards int) error {
 	var log strings.Builder
 	cmd := exec.Command(program, "test-node")
+	if shards != 1 { // servers before 0.7.0 lack the flag
+		cmd.Args = append(cmd.Args, fmt.Sprint("--shards=", shards))
+	}
 	cmd.Stderr = &log
 	stdout, err := cmd.StdoutPipe()
 	if err != nil {

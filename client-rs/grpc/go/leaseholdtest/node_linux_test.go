@@ -43,6 +43,29 @@ func TestLose(t *testing.T) {
 	}
 }
 
+func TestPause(t *testing.T) {
+	node := StartWithShards(t, 4)
+	lock, err := node.Client().Lock(context.Background(), "before")
+	if err != nil {
+		t.Fatal(err)
+	}
+	node.Pause()
+	<-lock.Context().Done()
+	node.Resume()
+	if _, err := node.Client().Lock(context.Background(), "after"); err != nil {
+		t.Fatal(err)
+	}
+	node.Pause()
+}
+
+func TestShardsReachTheServer(t *testing.T) {
+	if isChild {
+		StartWithShards(t, 65)
+	} else if output := failingChild(t); !strings.Contains(output, "1..=64") {
+		t.Error(output)
+	}
+}
+
 func TestMistakesFailTheTest(t *testing.T) {
 	if isChild {
 		Start(t).Lose("free")

@@ -77,14 +77,17 @@ impl Cluster {
         self.running.is_empty()
     }
 
+    /// Returns the ids of the running children.
+    pub(super) fn pids(&self) -> impl Iterator<Item = Pid> {
+        self.running.iter().map(|running| Pid::from_child(&running.child))
+    }
+
     /// Asks every child to stop, waits, and kills those that do not exit in time.
     pub(super) fn stop(&mut self) {
-        for running in &self.running {
-            let pid = i32::try_from(running.child.id()).ok().and_then(Pid::from_raw);
-            if let Some(pid) = pid {
-                // A child that has just exited needs no signal.
-                let _ = kill_process(pid, Signal::TERM);
-            }
+        for pid in self.pids() {
+            // A child that has just exited needs no signal. A paused one must run to handle it.
+            let _ = kill_process(pid, Signal::TERM);
+            let _ = kill_process(pid, Signal::CONT);
         }
         for _ in 0..STOP_LOOKS {
             self.ended();

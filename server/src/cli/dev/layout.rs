@@ -35,6 +35,7 @@ pub(super) struct Place {
 pub(super) struct Layout {
     pub(super) dir: PathBuf,
     pub(super) nodes: Vec<Place>,
+    shards: u32,
     temporary: bool,
     secure: bool,
     /// Kept so that no other cluster takes them.
@@ -63,7 +64,7 @@ impl Layout {
         };
         let nodes = ports.numbers.chunks_exact(PORTS.into()).enumerate().map(place).collect();
         let (temporary, secure) = (options.dir.is_none(), options.secure);
-        let layout = Self { dir, nodes, temporary, secure, _ports: ports };
+        let layout = Self { dir, nodes, shards: options.shards, temporary, secure, _ports: ports };
         layout.write()?;
         Ok(layout)
     }
@@ -136,9 +137,10 @@ impl Layout {
         let (data, secret) = (path(&format!("node-{node}"))?, path(cert::SECRET)?);
         let mut config = format!(
             "cluster = \"{CLUSTER}\"\nnode-id = {node}\ndata-dir = {data}\nsecret-file = {secret}\n\
-             peers = [{}]\nclient-listen = \"127.0.0.1:{client}\"\n\
+             peers = [{}]\nshards = {}\nclient-listen = \"127.0.0.1:{client}\"\n\
              peer-listen = \"127.0.0.1:{peer}\"\nadmin-listen = \"127.0.0.1:{admin}\"\n{TIMINGS}",
             peers.join(", "),
+            self.shards,
         );
         if self.secure {
             let (ca, cert, key) = (path("ca.pem")?, path("node.pem")?, path("node-key.pem")?);
@@ -168,10 +170,12 @@ mod tests {
     fn configurations_are_right_and_the_secret_stays() {
         let root = tempfile::tempdir().unwrap();
         let dir = root.path().join("with \"quotes\", \\ and blanks");
-        let options = Options { nodes: 3, dir: Some(dir.clone()), port: 0, secure: true };
+        let options =
+            Options { nodes: 3, shards: 4, dir: Some(dir.clone()), port: 0, secure: true };
         let layout = Layout::make(&options).unwrap();
         let configs: Vec<_> = layout.nodes.iter().map(load).collect();
         assert!(configs.iter().all(|config| config.cluster == configs[0].cluster));
+        assert_eq!(configs[0].cluster.shards, 4);
         let endpoints: Vec<_> =
             configs.iter().map(|config| config.client_advertise().to_string()).collect();
         assert_eq!(layout.endpoints(), endpoints.join(","));
@@ -185,7 +189,8 @@ mod tests {
     #[test]
     fn a_temporary_directory_is_removed() {
         let layout =
-            Layout::make(&Options { nodes: 1, dir: None, port: 0, secure: false }).unwrap();
+            Layout::make(&Options { nodes: 1, shards: 1, dir: None, port: 0, secure: false })
+                .unwrap();
         assert!(layout.dir.join("secret").exists());
         layout.clean();
         assert!(!layout.dir.exists());

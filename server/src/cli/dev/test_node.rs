@@ -12,12 +12,13 @@ use data_encoding::HEXLOWER_PERMISSIVE;
 use leasehold_log::STDOUT;
 use leasehold_protocol::command::Command;
 use leasehold_protocol::conn::{ClientConn, ClientEvent};
-use leasehold_protocol::ids::{ClusterId, LeaseId, ShardId, Token};
+use leasehold_protocol::ids::{ClusterId, LeaseId, Token};
 use leasehold_protocol::reply::Reply;
 use leasehold_protocol::request::{CommandRequest, Freshness, GetRequest, Request};
+use leasehold_protocol::shard::shard_of;
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 
 use super::Options;
-use super::layout::Layout;
 use crate::cli::cert;
 use crate::exit::Exit;
 use crate::shutdown::Shutdown;
@@ -25,24 +26,34 @@ use crate::shutdown::Shutdown;
 const TIMEOUT_MS: u32 = 10_000;
 
 pub(in crate::cli) fn command() -> clap::Command {
-    clap::Command::new("test-node").about("Run a throw-away node for a program's tests").long_about(
-        "Run a throw-away node for a program's tests\n\n\
+    clap::Command::new("test-node")
+        .about("Run a throw-away node for a program's tests")
+        .long_about(
+            "Run a throw-away node for a program's tests\n\n\
          Prints the node's address when it is ready, and then reads commands from standard input. \
-         The line `lose HEX` ends all holds of the key with these bytes, and is answered with `ok` \
-         or an error. At the end of the input, the node stops and its data is deleted.",
-    )
+         The line `lose HEX` ends all holds of the key with these bytes. After `pause`, the node \
+         answers no client until `resume`. Each command is answered with `ok` or an error. At the \
+         end of the input, the node stops and its data is deleted.",
+        )
+        .arg(super::shards_arg())
 }
 
 /// Runs the node until the input ends or a signal arrives.
-pub fn run(shutdown: &Shutdown) -> Exit {
+pub fn run(shards: u32, shutdown: &Shutdown) -> Exit {
     if !io::stdin().is_terminal() {
         // Test runners kill whole process groups, and the node must outlive that to delete its data.
         // This fails only if the node already leads a group.
         let _ = rustix::process::setsid();
     }
-    let options = Options { nodes: 1, dir: None, port: 0, secure: false };
-    super::run_with(&options, shutdown, |layout: &Layout| {
-        let node = Node { address: layout.endpoints(), secret: layout.dir.join(cert::SECRET) };
+    let options = Options { nodes: 1, shards, dir: None, port: 0, secure: false };
+    super::run_with(&options, shutdown, |layout, cluster| {
+        let mut node = Node {
+            address: layout.endpoints(),
+            secret: layout.dir.join(cert::SECRET),
+            shards,
+            pid: cluster.pids().next().expect("the node is ready"),
+            is_paused: false,
+        };
         STDOUT.send(format!("{}\n", node.address));
         let shutdown = shutdown.clone();
         thread::spawn(move || {
@@ -58,24 +69,50 @@ pub fn run(shutdown: &Shutdown) -> Exit {
 struct Node {
     address: String,
     secret: PathBuf,
+    shards: u32,
+    pid: Pid,
+    is_paused: bool,
 }
 
 impl Node {
-    fn obey(&self, line: &[u8]) -> io::Result<()> {
-        let hex = line.strip_prefix(b"lose").map(<[u8]>::trim_ascii);
-        let key = hex.and_then(|hex| HEXLOWER_PERMISSIVE.decode(hex).ok());
-        let key =
-            key.ok_or_else(|| io::Error::other("expected `lose` and a key in hexadecimal"))?;
+    fn obey(&mut self, line: &[u8]) -> io::Result<()> {
+        match line {
+            b"pause" => {
+                kill_process(self.pid, Signal::STOP)?;
+                self.is_paused = true;
+                // Until all its threads have stopped, it could still answer.
+                let until = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+                waitid(WaitId::Pid(self.pid), until)?;
+            }
+            b"resume" => {
+                kill_process(self.pid, Signal::CONT)?;
+                self.is_paused = false;
+            }
+            _ => {
+                let hex = line.strip_prefix(b"lose").map(<[u8]>::trim_ascii);
+                let key = hex.and_then(|hex| HEXLOWER_PERMISSIVE.decode(hex).ok());
+                let usage = "expected `pause`, `resume`, or `lose` and a key in hexadecimal";
+                self.lose(&key.ok_or_else(|| io::Error::other(usage))?)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn lose(&self, key: &[u8]) -> io::Result<()> {
+        if self.is_paused {
+            return Err(io::Error::other("the node is paused; resume it first"));
+        }
         let mut operator = Operator::connect(self)?;
-        let tokens = operator.holders(&key)?;
+        let tokens = operator.holders(key)?;
         if tokens.is_empty() {
-            let key = String::from_utf8_lossy(&key);
+            let key = String::from_utf8_lossy(key);
             return Err(io::Error::other(format!("nobody holds {key:?}")));
         }
+        let shard = shard_of(key, self.shards);
         for token in tokens {
             let (who, why) = (b"test-node".to_vec(), b"lost in a test".to_vec());
-            let command = Command::ForceRelease { key: key.clone(), token, who, why, now: true };
-            let request = CommandRequest { shard: ShardId(0), timeout_ms: TIMEOUT_MS, command };
+            let command = Command::ForceRelease { key: key.to_vec(), token, who, why, now: true };
+            let request = CommandRequest { shard, timeout_ms: TIMEOUT_MS, command };
             // If the outcome is a refusal, the hold has ended meanwhile.
             operator.call(&Request::Command(request))?;
         }

@@ -33,6 +33,7 @@ public final class TestNode implements AutoCloseable {
     private final Process process;
     private final String address;
     private final Client client;
+    private volatile boolean isPaused;
 
     private TestNode(Process process) throws IOException, InterruptedException {
         this.process = process;
@@ -48,11 +49,26 @@ public final class TestNode implements AutoCloseable {
      * @throws InterruptedException if the thread is interrupted
      */
     public static TestNode start() throws IOException, InterruptedException {
+        return startWithShards(1);
+    }
+
+    /**
+     * Like {@link #start}, with several shards.
+     *
+     * @param shards the number of shards, 1 to 64
+     * @return the node, ready for requests
+     * @throws IOException if the program is missing or fails
+     * @throws InterruptedException if the thread is interrupted
+     */
+    public static TestNode startWithShards(int shards) throws IOException, InterruptedException {
         String program = System.getenv().getOrDefault("LEASEHOLDD", "");
+        var builder = new ProcessBuilder(program.isEmpty() ? PROGRAM : program, "test-node");
+        if (shards != 1) {
+            builder.command().add("--shards=" + shards); // Servers before 0.7.0 lack the flag.
+        }
         Process process;
         try {
-            process = new ProcessBuilder(program.isEmpty() ? PROGRAM : program, "test-node")
-                    .redirectError(ProcessBuilder.Redirect.INHERIT).start();
+            process = builder.redirectError(ProcessBuilder.Redirect.INHERIT).start();
         } catch (IOException e) {
             throw new IOException(e.getMessage() + ". Install the leasehold-server package "
                     + "(see docs/operate/install.md), or set LEASEHOLDD to the program's path", e);
@@ -80,14 +96,38 @@ public final class TestNode implements AutoCloseable {
      * A lock with a minimum hold has that as its TTL.
      *
      * @param key the key
-     * @throws IllegalStateException if nobody holds the key
+     * @throws IllegalStateException if nobody holds the key, or the node is paused
      * @throws UncheckedIOException if the node has stopped
      */
     public void lose(String key) {
-        String hex = HexFormat.of().formatHex(key.getBytes(UTF_8));
+        ask("lose " + HexFormat.of().formatHex(key.getBytes(UTF_8)));
+    }
+
+    /**
+     * Freezes the node until {@link #resume}, as in an outage. Locks are soon at risk, and are lost
+     * when their TTL runs out.
+     *
+     * @throws UncheckedIOException if the node has stopped
+     */
+    public void pause() {
+        ask("pause");
+        isPaused = true;
+    }
+
+    /**
+     * Lets a paused node run again.
+     *
+     * @throws UncheckedIOException if the node has stopped
+     */
+    public void resume() {
+        isPaused = false;
+        ask("resume");
+    }
+
+    private void ask(String line) {
         commands.lock();
         try {
-            process.outputWriter(UTF_8).append("lose " + hex + "\n").flush();
+            process.outputWriter(UTF_8).append(line + "\n").flush();
             String answer = readLine();
             if (!answer.equals("ok")) {
                 throw new IllegalStateException(answer);
@@ -102,8 +142,14 @@ public final class TestNode implements AutoCloseable {
     /** Closes the client, and waits until the node has stopped. */
     @Override
     public void close() {
-        client.close();
-        stop(process);
+        try {
+            if (isPaused) {
+                resume(); // The client would wait for it.
+            }
+        } finally {
+            client.close();
+            stop(process);
+        }
     }
 
     private String readLine() throws IOException {
