@@ -41,8 +41,8 @@ public final class Client implements AutoCloseable {
     private Client(long handle, long ttlMillis) {
         this.handle = handle;
         this.ttlMillis = ttlMillis;
-        releases = Threads.direct(Threads.placed("leasehold-release", handle), 64);
-        calls = Threads.queued(Threads.placed("leasehold-call", handle), 32);
+        releases = PlacedPool.direct("leasehold-release", handle, 64);
+        calls = PlacedPool.queued("leasehold-call", handle, 32);
         pool = Native.openPool(handle, ttlMillis);
         dispatcher = new Dispatcher(handle, ttlMillis);
     }

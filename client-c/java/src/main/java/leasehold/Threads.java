@@ -6,13 +6,8 @@ import java.lang.invoke.MethodType;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.Executor;
-import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Future;
 import java.util.concurrent.FutureTask;
-import java.util.concurrent.LinkedTransferQueue;
-import java.util.concurrent.SynchronousQueue;
-import java.util.concurrent.ThreadFactory;
-import java.util.concurrent.ThreadPoolExecutor;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.locks.LockSupport;
 
@@ -25,8 +20,6 @@ final class Threads {
     static final long IDLE_SECONDS = 5;
 
     private static final long PAUSE_NANOS = TimeUnit.MILLISECONDS.toNanos(20);
-    /** Placing takes microseconds, unless the machine is overloaded. */
-    private static final long PLACING_MILLIS_MAX = 100;
     /** Null on Java 17. */
     private static final MethodHandle IS_VIRTUAL = findIsVirtual();
 
@@ -36,56 +29,6 @@ final class Threads {
         var thread = new Thread(null, task, name, 0, false);
         thread.setDaemon(true);
         return thread;
-    }
-
-    /** Makes threads that run where the client's thread does, even if a pinned thread starts them. */
-    static ThreadFactory placed(String name, long client) {
-        return task -> new Placed(name, client, task);
-    }
-
-    /** Java cannot place another thread, so the starter leaves its CPU to this one for a moment. */
-    private static final class Placed extends Thread {
-        private final CountDownLatch isPlaced = new CountDownLatch(1);
-        private final long client;
-
-        Placed(String name, long client, Runnable task) {
-            super(null, task, name, 0, false);
-            setDaemon(true);
-            this.client = client;
-        }
-
-        @Override
-        public void start() {
-            super.start();
-            try {
-                isPlaced.await(PLACING_MILLIS_MAX, TimeUnit.MILLISECONDS);
-            } catch (InterruptedException e) {
-                Thread.currentThread().interrupt();
-            } catch (VirtualMachineError e) {
-                // The thread runs, so its pool must not count it as failed.
-            }
-        }
-
-        @Override
-        public void run() {
-            Native.placeThread(client);
-            isPlaced.countDown();
-            super.run();
-        }
-    }
-
-    /** Returns a pool that rejects a task if all its threads are busy. */
-    static ExecutorService direct(ThreadFactory factory, int threads) {
-        return new ThreadPoolExecutor(0, threads, IDLE_SECONDS, TimeUnit.SECONDS,
-                new SynchronousQueue<>(), factory);
-    }
-
-    /** Returns a pool that queues a task if all its threads are busy. */
-    static ExecutorService queued(ThreadFactory factory, int threads) {
-        var pool = new ThreadPoolExecutor(threads, threads, IDLE_SECONDS, TimeUnit.SECONDS,
-                new LinkedTransferQueue<>(), factory);
-        pool.allowCoreThreadTimeOut(true);
-        return pool;
     }
 
     static boolean isVirtual() {

@@ -4,6 +4,7 @@ import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
+import static org.junit.jupiter.api.Assumptions.assumeTrue;
 
 import java.io.IOException;
 import java.io.UncheckedIOException;
@@ -43,6 +44,25 @@ final class ThreadTest extends Fixture {
             }
         });
         assertEquals(List.of("3", "0"), policies.get(), "SCHED_BATCH and SCHED_OTHER");
+    }
+
+    @Test
+    void releasesForARealTimeThreadThatSpinsEvenAfterAnInterrupt() throws Exception {
+        assumeTrue(Runtime.getRuntime().availableProcessors() > 1);
+        Lock lock = client.lock(key);
+        assertTrue(start(() -> {
+            String thread = Path.of("/proc/thread-self").toRealPath().getFileName().toString();
+            String pin = "taskset -pc $(taskset -pc $0 | grep -o '[0-9]*$') $0 && chrt -f -p 10 $0";
+            assumeTrue(new ProcessBuilder("sh", "-c", pin, thread).start().waitFor() == 0);
+            Thread.currentThread().interrupt();
+            var closed = lock.closeAsync();
+            long start = System.nanoTime();
+            while (!closed.isDone() && System.nanoTime() - start < TimeUnit.SECONDS.toNanos(30)) {
+                Thread.onSpinWait();
+            }
+            return closed.isDone() && Thread.interrupted();
+        }).get());
+        assertEquals(0, other.get(key).holdersTotal());
     }
 
     private static String policyOf(Path thread) {
@@ -228,7 +248,7 @@ final class ThreadTest extends Fixture {
         }
         Lock expiring = node.client().lock(key);
         CompletableFuture<Lock> waiter;
-        signalNode("STOP");
+        node.pause();
         try {
             waiter = node.client().lockAsync(key);
             expiring.whenAtRisk().get();
@@ -243,17 +263,10 @@ final class ThreadTest extends Fixture {
             reads.forEach(read -> assertThrows(InterruptedException.class, read::get));
             assertEquals(ErrorCode.EXPIRED, expiring.whenLost().get().code());
         } finally {
-            signalNode("CONT");
+            node.resume();
         }
         waiter.get().abandon();
         eventually(() -> other.list(key).isEmpty());
-    }
-
-    private static void signalNode(String signal) throws Exception {
-        for (var process : ProcessHandle.current().descendants().toList()) {
-            String kill = "kill -" + signal + " " + process.pid();
-            assertEquals(0, new ProcessBuilder("sh", "-c", kill).start().waitFor());
-        }
     }
 
     private static void withBusyCarriers(Executable action) throws Throwable {
