@@ -32,6 +32,10 @@ pub(crate) fn run_all(rig: &mut Rig, version: Version) {
     let mut holder = rig.pipe(version);
     holder.done(json!({ "op": "acquire", "key": "pool", "permits": 1, "limit": 2 }));
     for (args, expected) in COMMANDS {
+        // That would end the rollback; `rules` covers it.
+        if args.starts_with("set-limit") && rig.version(1) == Version::New {
+            continue;
+        }
         let mut command = rig.command_line(version);
         command.arg("--json").args(args.split(' ')).current_dir(&dir);
         let output = command.output().expect("it starts");

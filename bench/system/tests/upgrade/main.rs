@@ -13,6 +13,7 @@ mod messages;
 mod policy;
 mod rejoin;
 mod rig;
+mod rules;
 mod secrets;
 mod version;
 

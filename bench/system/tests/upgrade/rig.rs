@@ -32,18 +32,23 @@ pub(crate) struct Rig {
 }
 
 impl Rig {
+    /// The last release founds the cluster, because a newer one would switch to its own rules at once.
     pub(crate) fn start(version: Version, spec: Spec) -> Self {
         static TURN: Mutex<()> = Mutex::new(());
         let turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
-        let programs = version.programs();
+        let programs = Version::Old.programs();
         let spec = spec.flag("snapshot-entries", 50);
         let cluster = Cluster::start_with(spec, |cluster| {
             cluster.use_programs(&programs);
             Ok(())
         });
         let cluster = cluster.expect("a cluster");
-        let versions = cluster.ids().map(|node| (node, version)).collect();
-        Self { cluster, recorder: Recorder::new(), versions, _turn: turn }
+        let versions = cluster.ids().map(|node| (node, Version::Old)).collect();
+        let mut rig = Self { cluster, recorder: Recorder::new(), versions, _turn: turn };
+        if version == Version::New {
+            (1..=3).for_each(|node| rig.replace(node, version));
+        }
+        rig
     }
 
     pub(crate) fn version(&self, node: u64) -> Version {
@@ -244,7 +249,7 @@ impl Rig {
         self.cluster.log(node).matches(": election").count()
     }
 
-    fn status(&self, node: u64) -> ShardStatus {
+    pub(crate) fn status(&self, node: u64) -> ShardStatus {
         let mut own = None;
         until("a status", || {
             let nodes = self.cluster.status_of(node).into_iter().flat_map(|status| status.nodes);

@@ -1,0 +1,74 @@
+//! The rules of 0.7.0 start only when every member knows them, and all nodes agree throughout.
+
+use std::time::Duration;
+
+use leasehold::{ErrorKind, Session};
+use leasehold_harness::bare::{calm, scaled, until};
+use leasehold_harness::cluster::PATIENCE;
+use leasehold_harness::command::{Printed as _, Run as _};
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+
+use crate::rig::Rig;
+use crate::version::Version;
+
+/// Under the old rules, only a time limit ends a deadlock.
+const SHORT_WAIT: Duration = Duration::from_millis(200);
+
+/// Tries five transfers between six accounts. Returns how many have timed out.
+async fn settle(session: &Session, seed: u64, wait: Duration) -> u32 {
+    let (mut rng, mut timeouts) = (StdRng::seed_from_u64(seed), 0);
+    for _ in 0..5 {
+        let from = rng.random_range(0..6);
+        let keys = [from, (from + rng.random_range(1..6)) % 6].map(|it| format!("account/{it}"));
+        let locked = if seed.is_multiple_of(2) {
+            session.lock_all(keys).wait(wait).await.map(drop)
+        } else {
+            session.lock_each(keys).wait(wait).await.map(drop)
+        };
+        timeouts += u32::from(locked.is_err());
+    }
+    timeouts
+}
+
+fn assert_same_state(rig: &Rig) {
+    until("all nodes are at one revision", || {
+        let all = [1, 2, 3].map(|node| rig.status(node));
+        let are_level = all.iter().all(|it| it.applied_revision == all[0].applied_revision);
+        assert!(!are_level || all.iter().all(|it| it.digest == all[0].digest), "{all:?}");
+        are_level
+    });
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_deadlock_ends_with_the_last_old_node_which_then_stays_out() {
+    let mut rig = Rig::start(Version::Old, calm());
+    let client = rig.cluster.client().await;
+    let [one, other] = [(); 2].map(|()| client.session(10 * PATIENCE).expect("a valid TTL"));
+    let first = one.lock("a").await.expect("free");
+    let both = other.lock_all(["a", "b"]).begin();
+    while client.get("b").await.expect("readable").info.waiters_total == 0 {}
+
+    for (node, leader, wait) in [(1, 1, SHORT_WAIT), (2, 3, SHORT_WAIT), (3, 3, PATIENCE)] {
+        let stuck = one.lock("b").wait(SHORT_WAIT).await.expect_err("the old rules");
+        assert_eq!(stuck.kind(), ErrorKind::TimedOut);
+        rig.replace(node, Version::New);
+        rig.make_leader(leader);
+        for round in 0..scaled(10, 200) {
+            let timeouts =
+                tokio::join!(settle(&one, 2 * round, wait), settle(&other, 2 * round + 1, wait));
+            assert!(wait == SHORT_WAIT || timeouts == (0, 0));
+            assert_same_state(&rig);
+        }
+    }
+    drop((one.lock("b").wait(PATIENCE).await.expect("the new rules"), first));
+    drop(both.await.expect("its turn"));
+
+    let _permit = one.lock("pool").permits(1, 2).await.expect("free");
+    rig.command_line(Version::Old).args(["set-limit", "pool", "3"]).succeeds();
+    let node = rig.start_joining(Version::Old);
+    let add = format!("member add {node} --peer {}", rig.cluster.addresses(node).peer);
+    let refusal = rig.command_line(Version::New).args(add.split(' ')).output().expect("it starts");
+    assert!(refusal.stderr().contains("before 0.7.0"), "{refusal:?}");
+    rig.assert_no_panic();
+}
