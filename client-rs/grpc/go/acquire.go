@@ -81,6 +81,8 @@ func (a *acquisition) attempt(ctx context.Context, g *gateway) (*Lock, error) {
 			a.restart(ctx)
 		}
 		e.kind = cmp.Or(ctx.Err(), ErrUnavailable)
+	case e.lacksRoom() && !a.request.isTry:
+		e.kind = ErrUnavailable
 	case e.OutcomeUnknown:
 		e.askAgain = e.reached && !e.answered
 		if a.doubtful == nil {

@@ -45,7 +45,8 @@ type Config struct {
 	// TTL is how long a lock lasts without a renewal: 1 s to 10 min. The default is 15 s.
 	TTL time.Duration
 	// RetryTimeout is how long a call is retried before it fails with [ErrUnavailable]. For waits
-	// and watches, it counts only while no gateway is reachable. The default is 30 s.
+	// and watches, it counts only while no gateway is reachable. By default they have no such limit,
+	// and other calls get 30 s.
 	RetryTimeout time.Duration
 	// DialOptions are applied after the client's own options, for example to add tracing.
 	DialOptions []grpc.DialOption
@@ -88,6 +89,8 @@ type Client struct {
 	scouts   chan struct{} // has an element for each, see maxScouts
 	locks    sync.Map      // its keys are the held locks
 
+	limitsWaits bool // whether the caller has set RetryTimeout
+
 	open       context.Context // cancelled when Close begins
 	beginClose context.CancelFunc
 	tasks      sync.WaitGroup // the goroutines that may have something to give back
@@ -102,6 +105,7 @@ func Connect(ctx context.Context, config Config) (*Client, error) {
 }
 
 func connect(ctx context.Context, config Config, now func() time.Duration) (*Client, error) {
+	limitsWaits := config.RetryTimeout != 0
 	if err := config.complete(); err != nil {
 		return nil, err
 	}
@@ -114,7 +118,7 @@ func connect(ctx context.Context, config Config, now func() time.Duration) (*Cli
 	if err != nil {
 		return nil, err
 	}
-	c := &Client{config: config, now: now, pace: pace, gateways: gateways}
+	c := &Client{config: config, now: now, pace: pace, gateways: gateways, limitsWaits: limitsWaits}
 	c.scouts = make(chan struct{}, maxScouts)
 	c.config.AccessToken = "" // somebody may print the client
 	c.open, c.beginClose = context.WithCancel(context.Background())

@@ -95,8 +95,7 @@ func TestReconnectBackoffStaysShort(t *testing.T) {
 }
 
 func TestNobodyListeningIsAnError(t *testing.T) {
-	f := newFake(t, 2)
-	f.config.RetryTimeout = time.Second
+	f := newFake(t, 2, func(c *Config) { c.RetryTimeout = time.Second })
 	for _, server := range f.servers {
 		server.Stop()
 	}

@@ -81,7 +81,7 @@ func (c *Client) Observe(ctx context.Context, name string, f func(Observation) e
 		last = proto.Clone(m)
 		return f(Observation{Leader: m.Leader, Vacant: m.Leader == nil && !m.NoQuorum})
 	}
-	return follow(ctx, c, name, &pb.ObserveResponse{NoQuorum: true}, receive,
+	return follow(ctx, c, name, &pb.ObserveResponse{NoQuorum: true}, receive, func() {},
 		func(ctx context.Context, g *gateway) (grpc.ClientStream, error) {
 			return g.Observe(ctx, &pb.ObserveRequest{Name: name})
 		})

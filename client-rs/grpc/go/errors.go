@@ -145,3 +145,6 @@ func otherClusterIsUnavailable(err error) error {
 	}
 	return err
 }
+
+// lacksRoom reports whether a quota or a limit is reached, which waits and running watches outlast.
+func (e *Error) lacksRoom() bool { return e.answered && e.status == codes.ResourceExhausted }

@@ -7,7 +7,7 @@ import (
 )
 
 // retry makes an attempt at one gateway after another, while they fail with ErrUnavailable. For a
-// patient call, the retry timeout restarts whenever a gateway is reached.
+// patient call, only an explicit retry timeout counts, and only while no gateway is reached.
 func (c *Client) retry(ctx context.Context, patient bool, attempt func(*gateway) error) error {
 	g, since := c.gateways.first(), time.Now()
 	var stay, hasFollowed bool
@@ -29,10 +29,9 @@ func (c *Client) retry(ctx context.Context, patient bool, attempt func(*gateway)
 		if e.kind != ErrUnavailable || ctx.Err() == context.Canceled {
 			break
 		}
-		if patient && e.reached {
+		if patient && (e.reached || !c.limitsWaits) {
 			since = time.Now()
-		}
-		if time.Since(since) > c.config.RetryTimeout {
+		} else if time.Since(since) > c.config.RetryTimeout {
 			break
 		}
 		if !e.wasSlow { // a round of all gateways takes one pause

@@ -39,7 +39,7 @@ type Update struct {
 // key's current state. It resumes by itself when a gateway fails, and repeats no event.
 //
 // Watch calls f on the caller's goroutine. It returns when ctx ends, f returns an error, the watch
-// is refused, or no gateway is reachable for the retry timeout. The result is never nil.
+// is refused, or no gateway is reachable for an explicit RetryTimeout. The result is never nil.
 func (c *Client) Watch(ctx context.Context, key, cursor string, f func(Update) error) error {
 	request := &pb.WatchRequest{Target: &pb.WatchRequest_Key{Key: key}, Cursor: cursor}
 	return c.watch(ctx, key, request, f)
@@ -99,18 +99,16 @@ func (c *Client) watch(ctx context.Context, key string, request *pb.WatchRequest
 		r := &pb.WatchRequest{Target: request.Target, Cursor: request.Cursor, WithState: true}
 		return g.Watch(ctx, r)
 	}
-	for {
-		if err := follow(ctx, c, key, &pb.WatchResponse{NoQuorum: true}, receive, open); err != errReopen {
-			return err
-		}
-	}
+	restart := func() { request.Cursor = "" }
+	return follow(ctx, c, key, &pb.WatchResponse{NoQuorum: true}, receive, restart, open)
 }
 
 // follow passes a stream's messages to receive. When the stream breaks, follow passes the message
-// outage, and opens another stream.
+// outage, and opens another stream. It calls restart if a new cluster has made the position void.
 func follow[M any](ctx context.Context, c *Client, key string, outage *M, receive func(*M) error,
-	open func(context.Context, *gateway) (grpc.ClientStream, error)) error {
+	restart func(), open func(context.Context, *gateway) (grpc.ClientStream, error)) error {
 	var stop error // from receive; retry must not take it for a failure of the stream
+	hasBegun := false
 	read := func(g *gateway) error {
 		defer g.use()()
 		ctx, cancel := c.supervise(ctx, g, key)
@@ -125,18 +123,31 @@ func follow[M any](ctx context.Context, c *Client, key string, outage *M, receiv
 			if err := stream.RecvMsg(m); err != nil {
 				return g.token.retryWithNew(token, g.translate(err, stream.Trailer(), true))
 			}
-			stop = receive(m)
+			hasBegun, stop = true, receive(m)
 		}
 		return nil
 	}
-	err := c.retry(ctx, true, func(g *gateway) error {
+	attempt := func(g *gateway) error {
 		err := read(g)
+		if e, ok := err.(*Error); ok && hasBegun {
+			if e.Code == "cursor_of_other_cluster" {
+				restart()
+				e.kind = ErrUnavailable
+			} else if e.lacksRoom() {
+				e.kind = ErrUnavailable
+			}
+		}
 		if errors.Is(err, ErrUnavailable) && !ended(ctx) && c.gateways.open.Err() == nil {
 			if stop = receive(outage); stop != nil {
 				return nil
 			}
 		}
 		return err
-	})
-	return cmp.Or(stop, err)
+	}
+	for {
+		if err := c.retry(ctx, true, attempt); stop != errReopen {
+			return cmp.Or(stop, err)
+		}
+		stop = nil
+	}
 }
