@@ -18,6 +18,7 @@ public final class PendingClient implements AutoCloseable {
     private static final Duration ATTEMPT = Duration.ofSeconds(10);
     /** A refusal comes at once, so the attempts would otherwise flood the nodes. */
     private static final Duration PAUSE = Duration.ofSeconds(1);
+    private static final int TOO_MANY_CONNECTIONS = 109;
 
     /** Not a monitor, in which a waiting virtual thread would pin its carrier. */
     private final ReentrantLock state = new ReentrantLock();
@@ -31,7 +32,10 @@ public final class PendingClient implements AutoCloseable {
     PendingClient(ClientBuilder settings) throws InterruptedException {
         try {
             client = settings.connect();
-        } catch (UnavailableException e) {
+        } catch (LeaseholdException e) {
+            if (!isPassing(e)) {
+                throw e;
+            }
             failure = e;
             settings.connectTimeout(ATTEMPT);
             Threads.daemon("leasehold-reconnect", () -> keepTrying(settings)).start();
@@ -69,7 +73,7 @@ public final class PendingClient implements AutoCloseable {
                     : waitMillis == 0 ? ATTEMPT.toNanos() : TimeUnit.MILLISECONDS.toNanos(waitMillis);
             state.lock();
             try {
-                while (nanos > 0 && isTrying() && failure instanceof UnavailableException) {
+                while (nanos > 0 && isTrying() && isPassing(failure)) {
                     nanos = changed.awaitNanos(nanos);
                 }
             } finally {
@@ -85,6 +89,12 @@ public final class PendingClient implements AutoCloseable {
             throw isClosed ? Failure.closed("client").toException(null) : failure;
         }
         return client;
+    }
+
+    /** Whether the nodes are away, or have no room for another connection yet. */
+    private static boolean isPassing(RuntimeException failure) {
+        return failure instanceof UnavailableException || failure instanceof LeaseholdException e
+                && (e.code() == ErrorCode.QUOTA_REACHED || e.code() == TOO_MANY_CONNECTIONS);
     }
 
     private boolean isTrying() {

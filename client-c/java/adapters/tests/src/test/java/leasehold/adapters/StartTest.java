@@ -105,6 +105,18 @@ class StartTest extends Fixture {
     }
 
     @Test
+    void locksWaitUntilTheNodeHasRoomForAConnection() throws Exception {
+        late.start("late", "--client-connections-max=1");
+        var other = late.settings().connect();
+        ClientBuilder settings = late.settings().connectTimeout(Duration.ofMillis(500));
+        try (var registry = new LeaseholdLockRegistry(settings, prefix)) {
+            var work = waiting(() -> registry.executeLocked("a", () -> true));
+            other.close();
+            assertTrue(work.get());
+        }
+    }
+
+    @Test
     void closingEndsTheWaitForTheCluster() throws Exception {
         var registry = new LeaseholdLockRegistry(impatient(), prefix);
         var work = waiting(() -> registry.executeLocked("a", () -> true));
