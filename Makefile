@@ -22,7 +22,7 @@ TEST = $(CARGO) test --locked $(WORKSPACE) --no-fail-fast
 tier = $(TEST) --tests --config 'target."cfg(unix)".runner = ["$(CURDIR)/.ci/tier", "$(1)"]'
 
 .PHONY: help build install install-programs demo dev test test-all test-epoll test-compute test-slow test-system \
-	test-external test-alone test-newest test-kafka test-maxima test-layouts test-kernel test-monoio optimised upgrade previous-release lint deny advisories oldest-rust verify fix bench release \
+	test-external test-alone test-newest test-kafka test-maxima test-recovery test-layouts test-kernel test-monoio optimised upgrade previous-release lint deny advisories oldest-rust verify fix bench release \
 	peers compare storage sick network costs takeover torture sim mutants hostile s3 docs api-docs clean dist test-dist shipped bench-programs \
 	bench-peers bench-c instructions
 
@@ -94,7 +94,7 @@ test: build ## Runs the quick tests, which need no root.
 
 test-all: ## Runs all tests. Some need root or further programs, and are skipped without them.
 	$(MAKE) -k test test-epoll test-compute test-system test-slow test-external test-alone upgrade \
-		test-newest test-kafka test-maxima test-layouts FEATURES=leasehold-system/s3
+		test-newest test-kafka test-maxima test-recovery test-layouts FEATURES=leasehold-system/s3
 
 test-epoll: build ## Repeats the quick tests of real nodes without io_uring, as in a container.
 	target/debug/without-io-uring $(TEST) --test smoke --test process --test wal
@@ -120,6 +120,9 @@ test-kafka: optimised ## Runs the Kafka example under faults, beside a real brok
 
 test-maxima: optimised ## Passes the largest steps that the limits allow through every consumer.
 	$(OPTIMISED) $(call tier,maxima) -- --test-threads 1
+
+test-recovery: optimised ## Runs the manual's recipes through operators' commands and outages, on every kind of cluster.
+	$(OPTIMISED) $(call tier,recovery) -- --test-threads 2
 
 test-layouts: optimised ## Holds locks beside spinning threads, with every policy and order of pinning; needs root.
 	$(OPTIMISED) $(call tier,layouts) -- --test-threads 1 --nocapture

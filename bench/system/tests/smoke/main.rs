@@ -20,6 +20,7 @@ mod modes;
 mod names;
 mod notify;
 mod probe;
+mod recovery;
 mod rejoin;
 mod restart;
 mod retransmission;

@@ -6,6 +6,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use leasehold_harness::bare::until;
+use leasehold_harness::cluster::PATIENCE;
 use leasehold_harness::http;
 use leasehold_harness::process::{self, Process};
 use rustix::process::Signal;
@@ -32,6 +33,11 @@ impl Site {
 
     /// The same in this directory, with further `flags` of `init`.
     pub(crate) fn start_in(home: TempDir, nodes: usize, flags: &str) -> Self {
+        Self::start_with(home, nodes, flags, "")
+    }
+
+    /// The same with further lines in each node's configuration.
+    pub(crate) fn start_with(home: TempDir, nodes: usize, flags: &str, settings: &str) -> Self {
         let ports: Vec<_> = (0..nodes).map(|_| three_ports()).collect();
         let hosts: Vec<_> = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
         let mut site = Self { nodes: Vec::new(), ports, home };
@@ -39,6 +45,11 @@ impl Site {
             "init {} --in-place --tenant ci --token --dir hosts{flags}",
             hosts.join(" ")
         ));
+        for id in 1..=nodes {
+            let config = site.path(&format!("hosts/{}/config.toml", site.node(id)));
+            let text = fs::read_to_string(&config).expect("text");
+            fs::write(config, text + settings).expect("written");
+        }
         site.copy("hosts", "prod");
         site.copy("prod/clients/ci", "leaked");
         site.nodes = (1..=nodes).map(|id| site.spawn(id)).collect();
@@ -82,6 +93,12 @@ impl Site {
 
     pub(crate) fn kill(&mut self, id: usize) {
         self.nodes[id - 1].kill().expect("it ends");
+    }
+
+    /// Stops a node as its service manager would.
+    pub(crate) fn stop(&mut self, id: usize) {
+        self.nodes[id - 1].signal(Signal::TERM).expect("it runs");
+        self.nodes[id - 1].wait(PATIENCE).expect("it ends");
     }
 
     pub(crate) fn revive(&mut self, id: usize) {
