@@ -51,6 +51,8 @@ pub enum AccessAction {
     EndSessions(EndSessions),
     /// From a node to another only.
     Internal(InternalAction),
+    /// Asks from which clusters the policy descends. A node before 0.7.0 answers `malformed`.
+    Ancestors,
 }
 
 /// What nodes ask of each other.
@@ -190,6 +192,8 @@ pub enum AccessReply {
     },
     /// One node.
     Node(NodeAccess),
+    /// Earlier clusters, each with the last of its editions that this one has inherited.
+    Ancestors(Vec<(crate::ids::ClusterId, u64)>),
 }
 
 /// The cluster's policy, and who enforces it.

@@ -15,12 +15,12 @@ mod settings;
 mod tenants;
 
 pub use self::diagnosis::{Diagnosis, Published, SYNC_HANGS_MS, VitalCells, Vitals};
-pub use self::health::{Health, Phase, ShardReport};
+pub use self::health::{Health, Notes, Phase, ShardReport};
 pub use self::http::start;
 pub use self::metrics::{
     ByTenant, CoreHandle, CoreMetrics, Counter, Distribution, Gauge, Metrics, Spec,
 };
 pub use self::peer_links::PeerLinks;
 pub use self::render::catalogue;
-pub use self::settings::{ActiveSettings, PERMISSIONS_IGNORED, Setting};
+pub use self::settings::{ActiveSettings, PERMISSIONS_IGNORED, RISK, Setting};
 pub use self::tenants::TenantCells;

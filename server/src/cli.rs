@@ -31,6 +31,8 @@ pub enum Action {
     CheckConfig(Box<Config>),
     /// Create the data directory of a cluster that replaces an older one.
     Restore(restore::Request, Box<Config>),
+    /// Let a majority of empty nodes found a cluster.
+    Found(Box<Config>),
     /// Run a cluster on this machine.
     Dev(dev::Options),
     /// Run a node for a program's tests, with this number of shards.
@@ -93,7 +95,13 @@ pub fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Action, Exit> {
         "node" => return Ok(Action::Member(derived(matches))),
         "kubernetes" => return Ok(Action::Kubernetes(derived(matches))),
         "secret" => return Ok(Action::Secret(derived(matches))),
-        "doctor" => return doctor(matches),
+        "doctor" => return doctor(matches, matches.get_flag("json")),
+        "found" => {
+            let Action::Doctor { config, .. } = doctor(matches, false)? else {
+                unreachable!("it returns no other")
+            };
+            return Ok(Action::Found(config));
+        }
         "restore" | "recover" => {
             let request = restoring::request(verb, matches);
             return checked(matches).map(|config| Action::Restore(request, config));
@@ -115,7 +123,7 @@ fn checked(matches: &ArgMatches) -> Result<Box<Config>, Exit> {
     config.map(Box::new).map_err(|error| refused(&error))
 }
 
-fn doctor(matches: &ArgMatches) -> Result<Action, Exit> {
+fn doctor(matches: &ArgMatches, json: bool) -> Result<Action, Exit> {
     let default = (!matches.contains_id("data-dir")).then(|| Path::new(SERVICE_CONFIG));
     let file = config_file(matches).or(default);
     if file == default && file.is_some_and(|file| file.try_exists().is_ok_and(|exists| !exists)) {
@@ -127,7 +135,7 @@ fn doctor(matches: &ArgMatches) -> Result<Action, Exit> {
     let examined = settings(matches, file).and_then(|settings| Config::examine(&settings));
     let (config, problems) = examined.map_err(|error| refused(&error))?;
     let (config, file) = (Box::new(config), file.map(Path::to_owned));
-    Ok(Action::Doctor { config, file, problems, json: matches.get_flag("json") })
+    Ok(Action::Doctor { config, file, problems, json })
 }
 
 fn config_file(matches: &ArgMatches) -> Option<&Path> {
@@ -193,6 +201,7 @@ fn command() -> clap::Command {
                 cert::command(),
                 restoring::restore(),
                 restoring::recover(),
+                restoring::found(),
             ]
             .map(|command| command.after_help(AFTER_HELP)),
         )

@@ -41,6 +41,8 @@ use crate::trace::LogFormat;
 
 /// The file that a data directory has once its node belongs to a cluster.
 pub(crate) const BIRTH_FILE: &str = "birth";
+/// The file in `keep-dir` that has the members, so that `peers` founds nothing.
+pub(crate) const HERITAGE_FILE: &str = "heritage";
 
 /// A checked configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -77,6 +79,8 @@ pub struct Cluster {
     pub auto_transfer: bool,
     /// Whether a node that has lost its data replaces itself.
     pub rejoin: bool,
+    /// `ephemeral`.
+    pub ephemeral: bool,
     /// Longest TTL that a client may ask for, in seconds.
     pub ttl_max_s: u64,
     /// Value above which tokens start at the cluster's birth; 0 for none.
@@ -269,6 +273,13 @@ impl Config {
         if problems.is_empty() { Ok(()) } else { Err(ConfigError::Problems(problems)) }
     }
 
+    /// Returns whether the data of an empty node is certain to be gone, and the node can do without it.
+    pub fn is_ephemeral(&self) -> bool {
+        let vanishes =
+            || self.cluster.ephemeral || crate::disk::segment::is_in_memory(&self.process.data_dir);
+        self.cluster.rejoin && self.process.keep_dir.is_some() && vanishes()
+    }
+
     /// Returns the address advertised to clients and other nodes.
     pub fn client_advertise(&self) -> HostPort {
         let process = &self.process;
@@ -383,6 +394,7 @@ impl Config {
                 election_max_ms: 0,
                 auto_transfer: false,
                 rejoin: false,
+                ephemeral: false,
                 ttl_max_s: 0,
                 token_floor: 0,
                 backup_to: None,

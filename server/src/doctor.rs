@@ -99,9 +99,10 @@ impl Report {
             network::check(config, dir.as_ref().map_or(unknown, |it| (it.node, it.disk)));
         findings.extend(of_network);
         if let Some(dir) = dir.as_ref().ok().filter(|dir| dir.has_cluster) {
-            findings.extend(loss::check(config, dir.kept.as_ref()));
+            findings.extend(loss::check(config, &dir.heritage));
         }
         findings.extend(dir.ok().and_then(|dir| membership::check(config, &dir, verdict)));
+        findings.extend(running::reason(config).map(|reason| membership::waits(&reason)));
         let level = findings.iter().map(|finding| finding.level).max().unwrap_or(Level::Ok);
         Self { level, findings }
     }

@@ -23,9 +23,12 @@ pub enum NodeError {
     /// The cluster could not be born, or is not the one that is configured.
     #[error(transparent)]
     Birth(#[from] BirthError),
-    /// The node must start again under this id. It has no log yet, and nothing is wrong.
+    /// The node must start again under this id, with an empty data directory. Nothing is wrong.
     #[error("this node has no data of its cluster, and starts again as node {0}")]
     NewId(NodeId),
+    /// The node must start again as it is. Nothing is wrong.
+    #[error("this node starts again, to be rid of the access policy of another cluster")]
+    NewPolicy,
     /// An address cannot be bound.
     #[error("{key} {address}: {source}{}", hint(source))]
     Listen {
@@ -81,7 +84,7 @@ impl NodeError {
             Self::IoUring(_) => Exit::IoUring,
             Self::Damaged(_) => Exit::DataDirUnusable,
             Self::Storage(_) => Exit::StorageFailed,
-            Self::NewId(_) | Self::Internal(_) => Exit::Internal,
+            Self::NewId(_) | Self::NewPolicy | Self::Internal(_) => Exit::Internal,
         }
     }
 }

@@ -35,6 +35,7 @@ fn main() -> ExitCode {
         Ok(Action::Member(request)) => return print(request.run()).into(),
         Ok(Action::Secret(request)) => return print(request.run()).into(),
         Ok(Action::Kubernetes(request)) => return print(request.run()).into(),
+        Ok(Action::Found(config)) => Ok(print(restore::found(&config))),
         Ok(Action::Doctor { config, file, problems, json }) => {
             let report = doctor::Report::of(&config, file.as_deref(), &problems);
             print!("{}", if json { report.json() + "\n" } else { report.to_string() });
@@ -93,8 +94,11 @@ fn start(config: &Config, shutdown: Shutdown) -> Result<Exit, NodeError> {
     }
     let metrics = Metrics::new(config.process.cores, config.cluster.shards);
     let switch = shutdown.clone();
-    match node::run(config, shutdown, metrics) {
-        Err(why @ NodeError::NewId(_)) => {
+    let copy = config.clone();
+    let explain =
+        move || doctor::closed_data(&copy).map(|cause| format!("; {cause}")).unwrap_or_default();
+    match node::run(config, shutdown, metrics, explain.clone()) {
+        Err(why @ (NodeError::NewId(_) | NodeError::NewPolicy)) => {
             tracing::warn!("{why}");
             leasehold_log::flush();
             if switch.is_requested() {
@@ -102,10 +106,7 @@ fn start(config: &Config, shutdown: Shutdown) -> Result<Exit, NodeError> {
             }
             Err(NodeError::internal(format_args!("cannot start again: {}", start_again())))
         }
-        Err(error) => match doctor::closed_data(config) {
-            Some(cause) => Ok(failed(error.exit(), &format_args!("{error}; {cause}"))),
-            None => Err(error),
-        },
+        Err(error) => Ok(failed(error.exit(), &format_args!("{error}{}", explain()))),
         Ok(()) => Ok(Exit::Ok),
     }
 }

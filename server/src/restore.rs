@@ -23,8 +23,10 @@ use crate::config::{Config, ConfigError};
 use crate::env::Clock as _;
 use crate::exit::Exit;
 use crate::identity::{
-    DataDir, DataDirError, Exhausted, POLICY_WAIT_MS, RestorePlan, build_unix_ms, quarantine_ms,
+    DataDir, DataDirError, Exhausted, Heritage, PendingRestore, RestorePlan, build_unix_ms,
+    load_policy, quarantine_ms, store_policy,
 };
+use crate::policy::Enforcer;
 use crate::rt::clock::OsClock;
 
 /// Number of bytes of a backup that are read at once.
@@ -166,14 +168,39 @@ pub fn run(request: &Request, config: &Config) -> Result<(), RestoreError> {
         return Err(RestoreError::Clock { wall_ms, build_ms });
     }
     let silent_ms = u64::try_from(request.silent_for.as_millis()).unwrap_or(u64::MAX);
-    let kept_ttl_ms = DataDir::kept_before(config)?.map_or(0, |kept| kept.ttl_ms);
-    let ttl_ms_max = config.cluster.ttl_ms_max().max(kept_ttl_ms);
-    let wait_ms = quarantine_ms(longest_ttl_ms(request, &old, ttl_ms_max)?, silent_ms);
-    let policy = old.policy.as_ref().filter(|_| config.cluster.permissions.is_some());
-    let plan = RestorePlan::new(&old, wall_ms, wait_ms.max(policy.map_or(0, |_| POLICY_WAIT_MS)))?;
-    DataDir::create_restored(config, &plan, policy.map(|policy| &policy.bytes[..]))?;
+    let kept_policy = config
+        .process
+        .keep_dir
+        .as_deref()
+        .map(load_policy)
+        .transpose()
+        .map_err(DataDirError::from)?
+        .flatten();
+    let edition = |bytes: Option<&[u8]>| bytes.map(Enforcer::edition_of).unwrap_or_default();
+    let stored = DataDir::heritage_before(config)?.as_of(wall_ms, build_ms);
+    let kept = Heritage { policy: edition(kept_policy.as_deref()), restore: None, ..stored };
+    let ttl_ms = longest_ttl_ms(request, &old, &kept, config.cluster.ttl_ms_max())?;
+    let wait_ms = quarantine_ms(ttl_ms, silent_ms);
+    let is_stated = request.longest_ttl.is_some() || silent_ms > 0;
+    let restore = PendingRestore {
+        plan: RestorePlan::new(&old, wall_ms, wait_ms)?,
+        ttl_ms: if is_stated { u32::MAX } else { ttl_ms },
+    };
+    let policy = old
+        .policy
+        .as_ref()
+        .filter(|_| config.cluster.permissions.is_some())
+        .map(|it| &it.bytes[..]);
+    let heritage = kept.merge([&Heritage::of_restore(restore, edition(policy))]);
+    let is_kept_newer = heritage.policy != edition(policy);
+    let plan =
+        store(config, &heritage, if is_kept_newer { kept_policy.as_deref() } else { policy })?;
     print!("{}", report(&old, &plan, config));
     match (old.policy.as_ref().map(|policy| policy.edition), policy) {
+        _ if is_kept_newer => println!(
+            "the later edition {} of the access policy is taken from keep-dir",
+            heritage.policy.number
+        ),
         (Some(edition), Some(_)) => println!(
             "edition {edition} of the access policy is restored: if you have applied a later one, \
              apply it again, because its revocations are missing"
@@ -201,10 +228,48 @@ pub fn run(request: &Request, config: &Config) -> Result<(), RestoreError> {
     Ok(())
 }
 
+/// Writes to `keep-dir` too, because the data directory may not last until the start.
+fn store(
+    config: &Config,
+    heritage: &Heritage,
+    policy: Option<&[u8]>,
+) -> Result<RestorePlan, DataDirError> {
+    let (token_floor, restored) = heritage.terms(false);
+    let plan = RestorePlan { token_floor, restored: restored.expect("it is no first start") };
+    let dir = DataDir::create_restored(config, &plan, policy)?;
+    heritage.store(dir.keep_dir())?;
+    policy.map(|policy| store_policy(dir.keep_dir(), policy)).transpose()?;
+    Ok(plan)
+}
+
+/// Lets a majority of empty nodes found a cluster. Returns what to print.
+pub fn found(config: &Config) -> Result<String, String> {
+    let (dir, path) =
+        (DataDir::check(config).map_err(|it| it.to_string())?, config.process.data_dir.display());
+    if dir.has_cluster {
+        return Err(format!("{path} has the data of a cluster; run this on an empty node"));
+    }
+    if dir.disk == leasehold_protocol::ids::DiskId::UNKNOWN {
+        return Err(format!("no node uses {path}; start the node first"));
+    }
+    DataDir::give_consent(config).map_err(|it| it.to_string())?;
+    Ok("a majority of empty nodes now founds the cluster; follow that with `leasehold status`\n"
+        .to_owned())
+}
+
 /// Returns the longest TTL on which a client of the old cluster may rely. What is restored may be
 /// older than some sessions, so only the operator can know of a shorter one than was allowed.
-fn longest_ttl_ms(request: &Request, old: &Contents, ttl_ms_max: u32) -> Result<u32, RestoreError> {
-    let found_ms = found_ttl_ms(old);
+fn longest_ttl_ms(
+    request: &Request,
+    old: &Contents,
+    kept: &Heritage,
+    configured_ms: u32,
+) -> Result<u32, RestoreError> {
+    let ttl_ms_max = configured_ms.max(kept.ttl_ms).max(kept.quarantine_ms);
+    // `keep-dir` knows what that cluster has allowed. A longer lease was only a minimum hold.
+    let is_known = kept.cluster == old.header.cluster
+        || kept.ancestors.iter().any(|it| it.0 == old.header.cluster);
+    let found_ms = found_ttl_ms(old).min(if is_known { ttl_ms_max } else { u32::MAX });
     let Some(stated) = request.longest_ttl else { return Ok(ttl_ms_max.max(found_ms)) };
     let stated_ms = u32::try_from(stated.as_millis()).unwrap_or(u32::MAX).min(TTL_MS_MAX);
     if found_ms > stated_ms {

@@ -72,9 +72,7 @@ pub(super) fn next_step(error: &str) -> Option<&'static str> {
              To start a cluster on this machine: `leaseholdd dev`."
         }
         ErrorCode::NO_QUORUM => "`leasehold status` shows which nodes are missing.",
-        ErrorCode::NOT_READY => {
-            "A new cluster begins when all its nodes have met. Their logs say who is missing."
-        }
+        ErrorCode::NOT_READY => "The log and /readyz of each node say what it waits for.",
         ErrorCode::PROOF_REQUIRED => {
             "`leaseholdd dev` prints the file of its cluster as LEASEHOLD_SECRET_FILE."
         }

@@ -90,6 +90,8 @@ async fn show(options: &Options, with_permissions: bool) -> Result<(), CliError>
     if options.json {
         let mut object = object(&policy);
         object["cluster_id"] = client.cluster_id().to_string().into();
+        let ancestors = client.admin().policy_ancestors().await?.into_iter();
+        object["inherited_editions"] = ancestors.map(|(id, last)| (id.to_string(), last)).collect();
         if with_permissions {
             object["permissions"] = policy.permissions.into();
         }
@@ -212,10 +214,11 @@ async fn await_force(
 /// Returns lines that say which nodes enforce the policy.
 fn about_nodes(policy: &PolicyStatus) -> Vec<String> {
     let until = if policy.is_in_force { "; it serves no lock until it has caught up" } else { "" };
+    let see = "; if that lasts, see `leasehold status`";
     let nodes = policy.nodes.iter().map(|(node, edition)| match edition {
         Some(edition) if *edition >= policy.edition => format!("node {node} enforces it"),
-        Some(0) => format!("node {node} does not enforce a policy yet{until}"),
-        Some(edition) => format!("node {node} still has edition {edition}{until}"),
+        Some(0) => format!("node {node} has stored no policy yet{see}"),
+        Some(edition) => format!("node {node} still has edition {edition} on disk{see}"),
         None => format!("node {node} does not answer{until}"),
     });
     let pending = (!policy.is_in_force).then(|| "it is not in force in every shard yet".to_owned());

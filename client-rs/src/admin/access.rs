@@ -50,6 +50,19 @@ impl Admin {
         }
     }
 
+    /// Returns the lost clusters from which the policy descends, each with the last of its editions that
+    /// was inherited. Nodes before 0.7.0 know of none.
+    pub async fn policy_ancestors(
+        &self,
+    ) -> Result<Vec<(leasehold_protocol::ids::ClusterId, u64)>, Error> {
+        match self.access(ShardId(0), AccessAction::Ancestors).await {
+            Ok(AccessReply::Ancestors(ancestors)) => Ok(ancestors),
+            Ok(_) => Err(unexpected_reply().into()),
+            Err(error) if error.code() == ErrorCode::MALFORMED => Ok(Vec::new()),
+            Err(error) => Err(error),
+        }
+    }
+
     /// Ends all sessions of an identity. Its waits are cancelled, and its holds end as with
     /// `force_release`. Await the request. Unless its credentials are revoked, the identity can open
     /// new sessions.

@@ -4,13 +4,15 @@
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_check::history::Led;
 use leasehold_protocol::birth::BirthRecord;
 use leasehold_protocol::ids::{NodeId, ShardId};
 use leasehold_protocol::member::SEATS;
-use leasehold_server::identity::{Kept, Promise};
+use leasehold_server::admin::Metrics;
+use leasehold_server::identity::{Heritage, Promise};
 use leasehold_sim_env::disk::{SimDisk, SimDiskConfig, Tear};
 use leasehold_sim_env::net::SimNet;
 use leasehold_sim_env::rt::{DomainId, SimRt, SimWorld};
@@ -38,6 +40,8 @@ pub(crate) enum Death {
     PowerLost,
     /// The machine with its disk; what comes back is an empty one.
     Wiped,
+    /// The process, which has emptied its directory and given it this id.
+    Discarded(u64),
 }
 
 /// One direction between two machines.
@@ -51,7 +55,11 @@ pub(crate) struct Machine {
     /// The id in its data directory, and the number of that directory if it is not the first.
     pub(crate) owner: Cell<(u64, u64)>,
     /// What is in its `keep-dir`.
-    pub(crate) kept: RefCell<Option<Kept>>,
+    pub(crate) kept: RefCell<Option<Heritage>>,
+    /// Whether an operator has run `leaseholdd found` there.
+    pub(crate) has_consent: Cell<bool>,
+    /// Those of its latest process, even if that has no cluster.
+    pub(crate) metrics: RefCell<Option<Arc<Metrics>>>,
     pub(crate) domain: DomainId,
     /// One for each core.
     pub(crate) disks: RefCell<Vec<SimDisk>>,
@@ -273,6 +281,8 @@ impl Cluster {
             seat: Cell::new(node),
             owner: Cell::new((node, 0)),
             kept: RefCell::default(),
+            has_consent: Cell::new(false),
+            metrics: RefCell::default(),
             domain: world.add_domain(Duration::from_secs(rng.below(1_000_000)), draw_rate_ppm(rng)),
             disks: RefCell::new(self.new_disks()),
             logs_begun: RefCell::default(),
@@ -402,7 +412,7 @@ impl Cluster {
         }
         machine.death.set(death);
         machine.down.set(down);
-        if death != Death::Killed {
+        if matches!(death, Death::PowerLost | Death::Wiped) {
             self.net.power_off(machine.domain);
         }
         self.world.kill(machine.domain);
@@ -566,13 +576,18 @@ impl Cluster {
                     .for_each(|disk| disk.lose_power_at_random(Tear::Sector));
                 self.coverage.count(Seen::PowerCutRecovered);
             }
-            Death::Wiped => {
+            death @ (Death::Wiped | Death::Discarded(_)) => {
                 machine.disks.replace(self.new_disks());
                 machine.logs_begun.take();
                 machine.promised.take();
-                if self.params.rejoins {
+                if let Death::Discarded(node) = death {
+                    self.renew_directory(machine, node);
+                } else if self.params.rejoins {
                     self.renew_directory(machine, machine.seat.get());
                     machine.removed.set(false);
+                    machine.has_consent.set(false);
+                } else {
+                    machine.kept.take();
                 }
             }
         }

@@ -19,7 +19,7 @@ use leasehold_server::admin::Metrics;
 use leasehold_server::error::NodeError;
 use leasehold_server::exit::Exit;
 use leasehold_server::health::Profile;
-use leasehold_server::identity::{BirthError, BirthStore, FileError, Kept, Promise, RestorePlan};
+use leasehold_server::identity::{BirthError, FileError, Heritage, Promise, Settings};
 use leasehold_server::net::{Connections, NodeFront};
 use leasehold_server::node::{
     Accepted, Directory, Disks, Host, Limits, Running, Setup, Shares, Stream, Wiring, run_core,
@@ -203,6 +203,7 @@ impl ApplySink for Sink {
 pub(crate) fn start(cluster: &Rc<Cluster>, machine: &Rc<Machine>) {
     let setup = setup(cluster, machine);
     let node = Node { metrics: Some(setup.metrics.clone()), ..Node::default() };
+    machine.metrics.replace(node.metrics.clone());
     let (wiring, ports) = Wiring::new(setup);
     #[expect(clippy::arc_with_non_send_sync, reason = "simulated cores share one thread")]
     let wiring = Arc::new(wiring);
@@ -224,8 +225,7 @@ pub(crate) fn start(cluster: &Rc<Cluster>, machine: &Rc<Machine>) {
                 }
                 NodeError::NewId(node) => {
                     cluster.timeline.note(format!("node {} becomes node {node}", machine.node));
-                    cluster.renew_directory(&machine, node.0);
-                    cluster.crash(&machine, Death::Killed, std::time::Duration::ZERO);
+                    cluster.crash(&machine, Death::Discarded(node.0), std::time::Duration::ZERO);
                 }
                 error => cluster.exit(&machine, &error.to_string()),
             }
@@ -262,7 +262,7 @@ fn setup(cluster: &Cluster, machine: &Machine) -> Setup {
     };
     let others = machine.looks_for.iter().filter(|node| **node != seat);
     let mut peers = BTreeMap::from_iter(others.map(|node| (NodeId(*node), peer_addr(*node))));
-    peers.insert(me.node, peer_addr(seat));
+    peers.insert(NodeId(seat), peer_addr(seat));
     let joins = machine.promised.borrow().as_ref().is_none_or(|promise| promise.joined);
     let permissions = || access::parse(&revoker::permissions(0)).expect("they are well-formed");
     let access = params.restricted.then(|| Access::with(permissions(), Path::new("")));
@@ -273,12 +273,16 @@ fn setup(cluster: &Cluster, machine: &Machine) -> Setup {
         seat: NodeId(seat),
         plan: Plan { nodes: peers.keys().copied().collect(), ..cluster.born.plan() },
         peers,
-        join: if params.rejoins { seat > params.nodes } else { joins },
-        rejoin: params.rejoins,
-        has_keep_dir: params.rejoins,
+        start: Settings {
+            join: if params.rejoins { seat > params.nodes } else { joins },
+            rejoin: params.rejoins,
+            has_keep_dir: params.rejoins,
+            is_ephemeral: params.rejoins && params.is_ephemeral,
+            ttl_ms_max: params.ttl_ms_max,
+            token_floor: 0,
+        },
         first_start: None,
         is_rolled_back: machine.image.get() == Image::Marked,
-        token_floor: 0,
         boot: machine.boots(),
         nonce: [machine.boots() as u8; 16],
         secret: SECRET.into(),
@@ -289,7 +293,6 @@ fn setup(cluster: &Cluster, machine: &Machine) -> Setup {
         profile: Profile { zone: String::new(), leader_priority, auto_transfer: true },
         snapshot_entries: params.snapshot_entries,
         log_keep: 2 * params.snapshot_entries,
-        ttl_ms_max: params.ttl_ms_max,
         limits: limits(params),
         enforcer: Enforcer::new(access.clone()),
         access,
@@ -306,29 +309,31 @@ struct Process {
     parts: Rc<RefCell<Node>>,
 }
 
-impl BirthStore for Process {
-    fn save(&mut self, promise: &Promise) -> Result<(), FileError> {
+impl Directory for Process {
+    fn save(&self, promise: &Promise) -> Result<(), FileError> {
         self.machine.promised.replace(Some(promise.clone()));
         Ok(())
     }
-}
 
-impl Directory for Process {
     fn promise(&self) -> Option<Promise> {
         self.machine.promised.borrow().clone()
     }
 
-    fn restore(&self) -> Option<RestorePlan> {
-        None
+    fn heritage(&self) -> Heritage {
+        self.machine
+            .kept
+            .borrow()
+            .clone()
+            .unwrap_or_else(|| Heritage::none(&self.cluster.born.name))
     }
 
-    fn kept(&self) -> Option<Kept> {
-        self.machine.kept.borrow().clone()
-    }
-
-    fn keep(&mut self, kept: Kept) -> Result<(), FileError> {
-        self.machine.kept.replace(Some(kept));
+    async fn keep(&self, heritage: Heritage) -> Result<(), FileError> {
+        self.machine.kept.replace(Some(heritage));
         Ok(())
+    }
+
+    fn has_consent(&self) -> bool {
+        self.machine.has_consent.get()
     }
 
     fn mark_removed(&self) -> Result<(), FileError> {

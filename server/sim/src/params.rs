@@ -50,6 +50,8 @@ pub(crate) struct Params {
     pub(crate) operates: bool,
     /// The nodes have the settings `rejoin` and `keep-dir`.
     pub(crate) rejoins: bool,
+    /// Whether such nodes also have the setting `ephemeral`.
+    pub(crate) is_ephemeral: bool,
     pub(crate) ttl_ms_max: u32,
     /// Backups are taken, and in the end another cluster is born from the last one.
     pub(crate) backs_up: bool,
@@ -97,6 +99,7 @@ impl Params {
             watch_sizes: draw_watch_sizes(rng),
             operates: rng.chance(600),
             rejoins: false,
+            is_ephemeral: false,
             ttl_ms_max: TTL_MS_MAX,
             backs_up: rng.chance(500),
             even_priority: u32::from(seed % 4 == 1),

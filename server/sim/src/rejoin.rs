@@ -56,7 +56,14 @@ pub(crate) fn round(seed: u64, params: &Params) -> Result<Vec<Seen>, Rc<Cluster>
     }
     let (shards, [ttl_ms_max, _]) = (params.shards.min(2), TTL_MS_MAX);
     // Tokens that are far ahead of the clock rise only if their base was kept.
-    let params = Params { rejoins: true, shards, ttl_ms_max, token_base: 1 << 55, ..*params };
+    let params = Params {
+        rejoins: true,
+        is_ephemeral: seed.is_multiple_of(2),
+        shards,
+        ttl_ms_max,
+        token_base: 1 << 55,
+        ..*params
+    };
     Round::play(!seed, &params, async |round| {
         round.until_whole().await;
         let lease = round.open(SHARD, SHORT_TTL_MS).await;
@@ -184,14 +191,16 @@ impl Round {
         self.cluster.crash(machine, Death::Killed, FOR_GOOD);
     }
 
-    /// A majority of empty nodes founds nothing. Once all are empty, the new cluster must outlast the old
-    /// lock, and grant a higher token. The simulated wall clocks are years behind the build.
+    /// If the data may return, a majority of empty nodes founds nothing. After a power cut, which one machine
+    /// may not survive, the new cluster must outlast the old lock, and grant a higher token. The simulated
+    /// wall clocks are years behind the build.
     async fn lose_all(&self) {
         let (world, [old_ttl_ms, ttl_ms_max]) = (&self.cluster.world, TTL_MS_MAX);
         let valid_until_ns = world.now_ns() + u64::from(old_ttl_ms) * 1_000_000;
         let old_token = self.grant(old_ttl_ms).await;
         let seats = self.table().voters.iter().map(|node| node % SEATS).collect::<Vec<_>>();
-        let emptied = &seats[..=seats.len() / 2];
+        let emptied =
+            if self.cluster.params.is_ephemeral { &[] } else { &seats[..=seats.len() / 2] };
         for seat in emptied {
             self.wipe(*seat);
         }
@@ -205,14 +214,32 @@ impl Round {
         }
         let params = Params { ttl_ms_max, ..self.cluster.params };
         let mut next = Self::on(Cluster::start_empty(world, &params, &self.cluster));
-        next.cluster.form().await;
-        let record = || next.cluster.machine(1).promised.borrow().clone().expect("it leads").record;
-        next.asker.cluster = record().cluster;
+        SimRt::sleep(Duration::from_millis(1 + self.asker.rng.below(100))).await;
+        let down = if self.asker.rng.chance(500) { FOR_GOOD } else { WATCH };
+        next.cluster.crash(&next.cluster.machine(self.any_node()), Death::Wiped, down);
+        SimRt::select2(next.cluster.form(), next.follow_advice()).await;
+        let leader = next.cluster.leader(SHARD).expect("it has just been seen");
+        next.asker.cluster = leader.promised.borrow().as_ref().expect("it leads").record.cluster;
         let token = next.grant(ttl_ms_max).await;
         if token <= old_token || world.now_ns() < valid_until_ns {
             self.wrong(&format!("token {token} is too low or too early after token {old_token}"));
         }
         next.cluster.violations.list().iter().for_each(|what| self.wrong(what));
+    }
+
+    /// An operator who takes only the step that a node names.
+    async fn follow_advice(&self) {
+        loop {
+            SimRt::sleep(5 * WATCH).await;
+            for machine in self.cluster.machines() {
+                let reason =
+                    machine.metrics.borrow().as_ref().and_then(|it| it.health().notes().reason);
+                if let Some(reason) = reason {
+                    self.cluster.timeline.note(format!("node {}: {reason}", machine.node));
+                    machine.has_consent.update(|has| has || reason.contains("`leaseholdd found`"));
+                }
+            }
+        }
     }
 
     fn wipe(&self, seat: u64) {

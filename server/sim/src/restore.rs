@@ -1,5 +1,5 @@
 //! At the end of some runs the cluster is lost, and another one is created from its last backup,
-//! with any number of nodes and shards. It uses the server's own plan and birth, but no files and
+//! with any number of nodes and shards. It uses the server's own plan and heritage, but no files and
 //! no messages between the founders. The new cluster must satisfy:
 //!
 //! - its tokens are above every token that the old cluster ever granted, also after the backup; so
@@ -9,24 +9,21 @@
 //! - it grants nothing until the waiting time has passed since its leader began, whichever node
 //!   leads.
 
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
 use leasehold_core::backup::Contents;
-use leasehold_protocol::birth::{BirthRecord, BirthReply, Plan};
+use leasehold_protocol::birth::BirthRecord;
 use leasehold_protocol::command::{Caller, Command};
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::event::EventKind;
-use leasehold_protocol::ids::{
-    ClusterId, HoldSetVersion, LeaseId, NodeId, Number, Secret, ShardId,
-};
+use leasehold_protocol::ids::{ClusterId, HoldSetVersion, LeaseId, Number, Secret, ShardId};
 use leasehold_protocol::outcome::Outcome;
 use leasehold_protocol::reply::Reply;
 use leasehold_protocol::request::{RenewItem, RenewRequest, Request};
-use leasehold_protocol::shard::{KEY_HASH, shard_of};
+use leasehold_protocol::shard::shard_of;
 use leasehold_server::env::Clock;
-use leasehold_server::identity::{Birth, Mint, RestorePlan};
+use leasehold_server::identity::{Edition, Heritage, PendingRestore, RestorePlan};
 use leasehold_sim_env::rt::{SimClock, SimRt};
 use leasehold_testkit::plain;
 use openraft_rt::AsyncRuntime;
@@ -36,7 +33,7 @@ use crate::cluster::{Cluster, Death};
 use crate::coverage::Seen;
 use crate::ledger::Ledger;
 use crate::link::Link;
-use crate::node::{CLUSTER, birth_member};
+use crate::node::{CLUSTER, record};
 use crate::params::{Params, RATE_PPM_MAX};
 
 /// Id of the new cluster.
@@ -105,29 +102,12 @@ pub(crate) async fn restore(old: &Rc<Cluster>, contents: &Contents) {
 
 /// Returns the record that the founders agree on.
 fn born(contents: &Contents, params: &Params, wait_ms: u32) -> BirthRecord {
-    let wall_ms = SimClock.wall_ms();
-    let restore = RestorePlan::new(contents, wall_ms, wait_ms);
-    let restore = Some(restore.expect("no counter is at its end"));
-    let nodes: Vec<NodeId> = (1..=params.nodes).map(NodeId).collect();
-    let name = "restored".to_owned();
-    let plan = Plan { name, nodes: nodes.clone(), shards: params.shards, key_hash: KEY_HASH };
-    let birth = |node: &NodeId| {
-        let birth = Birth::new(birth_member(node.0, false), plan.clone(), None);
-        (*node, birth.expect("nothing is promised yet"))
-    };
-    let mut births: BTreeMap<NodeId, Birth> = nodes.iter().map(birth).collect();
-    let mut first = births.remove(&NodeId(1)).expect("it is one of them");
-    let answers = births.iter().map(|(node, birth)| (*node, birth.answer())).collect();
-    let mint = || Mint { cluster: RESTORED, wall_ms, earliest_ms: 0, token_floor: 0, restore };
-    let promise = first.answered(&answers, mint).expect("the clock went on");
-    let mut promise = promise.expect("all of them are fresh");
-    first.saved(promise.clone());
-    for (node, birth) in births {
-        birth.proposed(&promise.record).expect("it is named");
-        promise = first.replied(node, BirthReply::Promised).unwrap_or(promise);
-    }
-    assert!(promise.founded, "all have promised");
-    promise.record
+    let plan =
+        RestorePlan::new(contents, SimClock.wall_ms(), wait_ms).expect("no counter is at its end");
+    let heritage =
+        Heritage::of_restore(PendingRestore { plan, ttl_ms: u32::MAX }, Edition::default());
+    let (token_base, restored) = heritage.terms(false);
+    BirthRecord { cluster: RESTORED, restored, ..record(params.nodes, params.shards, token_base) }
 }
 
 struct Probe<'a> {

@@ -53,7 +53,7 @@ fn need(request: &Request) -> Need<'_> {
         Request::MemberChange(_) => Need::Admin("change members"),
         Request::Backup(_) => Need::Admin("make backups"),
         Request::Access(request) => match request.action {
-            AccessAction::Show { .. } => Need::Admin("read the policy"),
+            AccessAction::Show { .. } | AccessAction::Ancestors => Need::Admin("read the policy"),
             AccessAction::Upload { .. } => Need::Admin("upload a policy"),
             AccessAction::Apply(_) => Need::Admin("apply a policy"),
             AccessAction::Credentials => Need::Admin("list credentials"),

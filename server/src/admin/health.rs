@@ -43,6 +43,15 @@ pub enum Phase {
     RolledBack = 5,
 }
 
+/// What the start of a node has to say to an operator.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Notes {
+    /// Why the node has no working cluster, with the next step.
+    pub reason: Option<String>,
+    /// What would go wrong after a loss of data.
+    pub risks: Vec<String>,
+}
+
 /// A core's report about one of its shards, due at least once a second.
 #[derive(Clone, Copy, Debug, Default)]
 #[expect(clippy::struct_excessive_bools, reason = "they are independent")]
@@ -109,6 +118,8 @@ pub struct Health {
     published: RwLock<Option<Arc<Published>>>,
     /// Cores only try this lock too.
     settings: RwLock<Arc<ActiveSettings>>,
+    /// Locked only for a copy of texts that are nearly always empty.
+    notes: RwLock<Notes>,
 }
 
 impl Health {
@@ -117,8 +128,8 @@ impl Health {
         let vitals = (0..cores).map(|_| VitalCells::default()).collect();
         let voters = (0..cores).map(|_| RwLock::default()).collect();
         let phase = AtomicU8::new(Phase::Starting as u8);
-        let (published, settings) = Default::default();
-        Self { phase, shards, vitals, voters, published, settings }
+        let (published, settings, notes) = Default::default();
+        Self { phase, shards, vitals, voters, published, settings, notes }
     }
 
     /// Returns the cells in which a core stores what it has measured of itself.
@@ -204,6 +215,16 @@ impl Health {
         if is_needless || !self.serves_a_shard() { Ok(()) } else { self.can_spare(&me, &[], now) }
     }
 
+    /// Replaces the notes.
+    pub fn set_notes(&self, notes: Notes) {
+        *self.notes.write().unwrap_or_else(PoisonError::into_inner) = notes;
+    }
+
+    /// Returns the notes.
+    pub fn notes(&self) -> Notes {
+        self.notes.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
     /// Sets what the node is doing.
     pub fn enter(&self, phase: Phase) {
         self.phase.store(phase as u8, Ordering::Relaxed);
@@ -280,6 +301,9 @@ impl Health {
             if let Some(reason) = shard.unready() {
                 let _ = writeln!(reasons, "shard {number}: {reason}");
             }
+        }
+        if !reasons.is_empty() {
+            reasons.extend(self.notes().reason.map(|reason| reason + "\n"));
         }
         reasons
     }

@@ -8,6 +8,9 @@ use rkyv::{Archive, Deserialize, Serialize};
 /// edition, and differs from it. Whoever wrote the file may believe that a credential is revoked.
 pub const PERMISSIONS_IGNORED: &str = "the access policy overrides the changed permissions file";
 
+/// The name of each entry of `ActiveSettings::shared` that shows one of `Notes::risks`. Its digest is 0.
+pub const RISK: &str = "risk";
+
 /// What a node runs with.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct ActiveSettings {

@@ -78,3 +78,14 @@ pub(super) fn request(verb: &str, matches: &ArgMatches) -> Request {
     let longest_ttl = matches.get_one("longest-ttl").copied();
     Request { source, silent_for, longest_ttl }
 }
+
+/// `leaseholdd found`.
+pub(super) fn found() -> Command {
+    Command::new("found")
+        .about("Let a majority of empty nodes found the next cluster; see docs/operate/restore.md")
+        .before_help(
+            "Run this on one empty node, and only if no volume can be mounted again: it ends the old cluster for \
+             good. It reads the configuration as doctor does.",
+        )
+        .args(config_args())
+}

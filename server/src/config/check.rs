@@ -7,6 +7,7 @@ use std::path::Path;
 
 use leasehold_backup::Folder;
 use leasehold_input::{file, pem, secret, show};
+use leasehold_protocol::limits::MEMBERS_MAX;
 use leasehold_protocol::limits::TTL_MS_MIN;
 use leasehold_protocol::member::SEATS;
 
@@ -37,6 +38,12 @@ impl Config {
     /// Returns one sentence for each setting that is allowed but probably not intended.
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
+        if self.cluster.rejoin && self.cluster.peers.len() < 3 {
+            warnings.push(
+                "rejoin: it takes three members for a majority to outlive the loss of one"
+                    .to_owned(),
+            );
+        }
         let cpus = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
         let cores = self.process.cores;
         if cores as usize > cpus {
@@ -156,7 +163,8 @@ impl Config {
         problems.unless(is_member || !join || peers.len() > 1, "join", || {
             "peers names no other node that could admit this one".to_owned()
         });
-        self.check_rejoin(problems);
+        let is_member = is_member || self.keep_dir().join(super::HERITAGE_FILE).exists();
+        self.check_rejoin(is_member || join, problems);
         let may_join = join || self.cluster.rejoin;
         problems.unless(is_member || may_join || matches!(peers.len(), 1 | 3 | 5), "peers", || {
             format!(
@@ -192,12 +200,15 @@ impl Config {
         }
     }
 
-    fn check_rejoin(&self, problems: &mut Problems) {
+    fn check_rejoin(&self, has_cluster: bool, problems: &mut Problems) {
+        problems.unless(!self.cluster.ephemeral || self.is_ephemeral(), "ephemeral", || {
+            "needs rejoin and keep-dir".to_owned()
+        });
         let Self { cluster: Cluster { peers, rejoin: true, .. }, process, .. } = self else {
             return;
         };
-        problems.unless(peers.len() >= 3, "rejoin", || {
-            "needs at least three peers, so that a majority outlives the loss of one".to_owned()
+        problems.unless(has_cluster || peers.len() <= MEMBERS_MAX, "peers", || {
+            format!("{} nodes; a cluster has at most {MEMBERS_MAX}", peers.len())
         });
         problems.unless(peers.keys().all(|node| node.0 < SEATS), "rejoin", || {
             format!(

@@ -298,8 +298,22 @@ pub const KEYS: &[Key] = &[
         summary: "Let a node that has lost its data replace itself",
         details: "A node that starts with an empty data directory \
             [returns under a new id](../operate/storage.md#when-a-node-comes-back-empty): node 3 as 1003, \
-            then as 2003. This needs at least three `peers` with ids below 1000, and `first-start-file`.",
+            then as 2003. This needs at least three members with ids below 1000, and `first-start-file`.",
         put: put!(cluster.rejoin = switch),
+    },
+    Key {
+        name: "ephemeral",
+        scope: Scope::Cluster,
+        kind: Kind::Switch,
+        placeholder: "BOOL",
+        fallback: Fallback::Value("false"),
+        unit: "",
+        range: "true or false",
+        summary: "State that the data of an empty node never comes back",
+        details: "An empty majority then [founds the next cluster](../operate/restore.md#a-majority-is-empty) \
+            by itself, and the other nodes delete their data and join it. This needs `rejoin` and `keep-dir`. \
+            With both, a data directory on a tmpfs always counts as ephemeral.",
+        put: put!(cluster.ephemeral = switch),
     },
     Key {
         name: "ttl-max-s",
@@ -466,7 +480,7 @@ pub const KEYS: &[Key] = &[
         range: "a directory on a lasting disk; created if necessary",
         summary: "Directory for the few files that outlive the data directory",
         details: "If [all nodes lose their data](../operate/storage.md#when-all-nodes-come-back-empty), \
-            the new cluster takes the access policy, the starting token and the longest TTL from here. \
+            the new cluster takes the members, the access policy, the starting token and the longest TTL from here. \
             No grant waits for this disk. Set it on every node.",
         put: put!(process.keep_dir = |text| path(text).map(Some)),
     },

@@ -1,9 +1,9 @@
 //! What the loss of all data directories would cost, and what to set against it.
 
 use super::{Check, Finding};
-use crate::config::Config;
+use crate::config::{Config, HERITAGE_FILE};
 use crate::env::Clock as _;
-use crate::identity::{FirstStart, KEPT, Kept, token_base};
+use crate::identity::{FirstStart, Heritage, KEPT, token_base};
 use crate::rt::clock::OsClock;
 
 const FIRST_START: Check = Check("first-start");
@@ -11,12 +11,13 @@ const LOSS: Check = Check("loss-of-all-disks");
 const IF_LOST: &str = "if all data directories are lost";
 const SET_KEEP_DIR: &str = "set keep-dir on every node (docs/operate/storage.md)";
 
-/// Checks a member. `kept` is what it remembers, unless it has never run this release.
-pub(super) fn check(config: &Config, kept: Option<&Kept>) -> Vec<Finding> {
+/// Checks a member.
+pub(super) fn check(config: &Config, heritage: &Heritage) -> Vec<Finding> {
+    let kept = Some(heritage).filter(|it| it.is_known());
     let (Config { cluster, process, .. }, wall_ms) = (config, OsClock.wall_ms());
     let mut findings = Vec::new();
     if let Some(kept) = kept.filter(|kept| kept.ttl_ms > cluster.ttl_ms_max()) {
-        let (ttl_s, file) = (kept.ttl_ms / 1_000, config.keep_dir().join(KEPT));
+        let (ttl_s, file) = (kept.ttl_ms / 1_000, config.keep_dir());
         let cost = if process.keep_dir.is_some() {
             "the quarantine lasts that long"
         } else {
@@ -24,7 +25,7 @@ pub(super) fn check(config: &Config, kept: Option<&Kept>) -> Vec<Finding> {
         };
         findings.push(LOSS.warning(
             format_args!("sessions from before ttl-max-s was lowered may have a TTL of {ttl_s} s; {IF_LOST}, {cost}"),
-            format_args!("once `leasehold sessions` shows none, delete {} and restart the node", file.display()),
+            format_args!("once `leasehold sessions` shows none, delete {HERITAGE_FILE} and {KEPT} in {}, and restart the node with its data", file.display()),
         ));
     }
     if process.keep_dir.is_some() {

@@ -22,10 +22,13 @@ pub(super) fn check(config: &Config, dir: &Inspected, verdict: Option<Verdict>) 
     Some(match verdict? {
         Verdict::NoCluster => return None,
         Verdict::Member => MEMBERSHIP.ok(format_args!("node {node} is a member")),
-        _ if config.cluster.rejoin && !dir.has_cluster && !config.process.join => MEMBERSHIP.warning(
-            format_args!("{path} is empty, so the node rejoins under a new id, unless it was removed"),
-            "check that its volume is mounted; `leasehold status` shows what a rejoin waits for",
-        ),
+        _ if config.cluster.rejoin && !dir.has_cluster && !config.process.join => MEMBERSHIP
+            .warning(
+                format_args!(
+                    "{path} is empty, so the node rejoins under a new id, unless it was removed"
+                ),
+                "check that its volume is mounted",
+            ),
         Verdict::Untold => MEMBERSHIP.warning(
             "peers older than 0.3.0 do not say whether they accept this node",
             "look for foreign_disk and node_removed in this node's log",
@@ -73,4 +76,9 @@ fn replace(config: &Config) -> String {
 
 fn new_node(command: &str) -> String {
     format!("start a node with a new id and an empty data directory (`leaseholdd {command}`)")
+}
+
+/// Reports why the running node waits.
+pub(super) fn waits(reason: &str) -> Finding {
+    MEMBERSHIP.warning("the node runs, but has no working cluster", reason)
 }

@@ -14,9 +14,9 @@ use openraft::AsyncRuntime;
 
 use super::{Check, Finding, Level, health};
 use crate::config::{Config, HostPort};
-use crate::raft::peers::{CONNECT_TIMEOUT, HandshakeError, Verdict, examine, examine_health};
+use crate::raft::peers::{CONNECT_TIMEOUT, HandshakeError, Verdict, examine};
 use crate::rt::runtime::OsRt;
-use crate::tls::NodeNet;
+use crate::tls::{NodeNet, Revoked};
 
 const NAMES: Check = Check("names");
 const PEERS: Check = Check("peers");
@@ -119,8 +119,8 @@ struct Probe<'a> {
 impl Probe<'_> {
     async fn ask_health(&self, node: NodeId, at: SocketAddr) -> Option<HealthReply> {
         let at = at.to_string();
-        let asked = examine_health(&self.net, &self.secret, node, &at);
-        OsRt::timeout(CONNECT_TIMEOUT, asked).await.ok()?
+        let asked = examine(&self.net, &self.secret, node, &at, self.about);
+        OsRt::timeout(CONNECT_TIMEOUT, asked).await.ok()?.ok()?.health
     }
 
     /// Returns `None` if the peer is silent.
@@ -133,10 +133,10 @@ impl Probe<'_> {
         let at = at.to_string();
         let asked = examine(&self.net, secret, node, &at, self.about);
         let answer = OsRt::timeout(CONNECT_TIMEOUT, asked).await.ok()?;
-        Some(answer.map(|verdict| {
+        Some(answer.map(|findings| {
             // A node's opinion of itself says nothing about the cluster's.
             if node != self.about.0 && node != seat_of(self.about.0) {
-                self.verdict.set(self.verdict.get().max(Some(verdict)));
+                self.verdict.set(self.verdict.get().max(Some(findings.verdict)));
             }
         }))
     }
@@ -169,13 +169,10 @@ async fn ask_peer(probe: &Probe<'_>, node: NodeId, at: SocketAddr) -> (bool, Fin
             return (false, Finding { level: Level::Warning, ..warning });
         }
         Some(Err(HandshakeError::NotConnected(why))) => return (false, failure(&why, &reach)),
-        // In TLS 1.3, the alert arrives after the connecting side has finished its handshake.
-        Some(Err(HandshakeError::Insecure(why) | HandshakeError::Broken(why)))
-            if why.ends_with("it is revoked") =>
-        {
+        Some(Err(HandshakeError::Revoked(why @ Revoked::Own))) => {
             failure(&why, &format!("unless this node was removed, {}", renew(probe.about.0)))
         }
-        Some(Err(HandshakeError::Insecure(why))) if why.contains("listed in tls-crl") => {
+        Some(Err(HandshakeError::Revoked(why @ Revoked::Peer))) => {
             failure(&why, &format!("{}; {IF_REMOVED}", renew(node)))
         }
         Some(Err(HandshakeError::Insecure(why))) => {

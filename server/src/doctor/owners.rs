@@ -55,6 +55,13 @@ fn find(config: &Config) -> Option<(String, String)> {
         let closed = if is_closed(dir) { dir.clone() } else { first(open, &is_closed)? };
         let owner = fs::metadata(&closed).ok()?.uid();
         let what = format!("user {user} cannot open {}, which user {owner} owns", closed.display());
+        if config.cluster.rejoin && closed == config.process.data_dir && entries(dir).is_empty() {
+            let remedy = format!(
+                "mount its storage; only if that is mounted, run `chown {user} {}` as root",
+                dir.display()
+            );
+            return Some((what, remedy));
+        }
         Some((what, format!("as root, run `chown -R {user} {}`", dir.display())))
     })
 }

@@ -52,6 +52,19 @@ impl Agreement {
             }
         }
         problems.extend(self.nodes.iter().filter_map(|(node, (_, it))| unapplied(*node, it)));
+        for (node, (_, settings)) in &self.nodes {
+            problems.extend(settings.shared.iter().filter(|it| it.name == crate::admin::RISK).map(
+                |risk| {
+                    let text = format!("node {node} {}", risk.shown);
+                    Problem {
+                        kind: "recovery_risk".to_owned(),
+                        nodes: vec![*node],
+                        degrades: false,
+                        text,
+                    }
+                },
+            ));
+        }
         problems
     }
 

@@ -59,11 +59,9 @@ pub fn answer_client(Diagnosis { reply, doubts, .. }: &Diagnosis) -> HealthReply
     reply
 }
 
-/// Names the way out if the `emptied` peers leave no majority among this many nodes.
-pub(super) fn lost_majority(emptied: &[NodeId], nodes: usize) -> Option<Problem> {
-    let text = "too many nodes have lost their data for a majority. Unless you can mount it again, restore \
-        a backup, or empty the other nodes too: docs/operate/storage.md#when-a-majority-comes-back-empty";
-    (2 * emptied.len() >= nodes).then(|| problem("lost_majority", emptied, text.to_owned()))
+/// Passes on why this node has no working cluster (`identity::Reason`).
+pub(super) fn lost_majority(emptied: &[NodeId], reason: String) -> Problem {
+    problem("lost_majority", emptied, reason)
 }
 
 /// Says why nothing is granted, and how an operator may end that.
@@ -78,9 +76,10 @@ pub(super) fn quarantine(is_restored: bool) -> Problem {
 pub(super) fn refusal(node: NodeId, rejection: Rejection, is_accepted: bool) -> Option<Problem> {
     let (kind, why) = match rejection {
         Rejection::ForeignDisk => ("wiped_node", "its data directory was wiped, or is not its own"),
-        Rejection::Rejoins => {
-            ("wiped_node", "it has lost its data; it rejoins after any other change of the members")
-        }
+        Rejection::Rejoins => (
+            "wiped_node",
+            "it has lost its data; its log and /readyz say what its rejoin waits for",
+        ),
         Rejection::Revoked => ("revoked_node", "its certificate is revoked"),
         Rejection::OtherSecret if is_accepted => ("refused_node", "it has another cluster secret"),
         Rejection::Tls if is_accepted => ("refused_node", "the TLS handshake with it fails"),

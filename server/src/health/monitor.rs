@@ -20,7 +20,7 @@ use super::link::{Link, SUSPECT_ROUNDS};
 use super::problem_log::ProblemLog;
 use super::reports::{REPORT_AGE_MS_MAX, Reports};
 use super::series::{Series, micros, millis};
-use crate::admin::{ActiveSettings, CoreHandle, Counter, Health, Published, Vitals};
+use crate::admin::{ActiveSettings, CoreHandle, Counter, Health, Published, RISK, Setting, Vitals};
 use crate::env::{Clock, Env, MonoTime};
 use crate::raft::peers::Rejection;
 use crate::raft::{Cause, Group, Peers, TransferReason};
@@ -234,7 +234,7 @@ impl<E: Env> Monitor<E> {
         departed.retain(|node| self.has_departed(*node, Reports(&nodes), now));
         let voters: Vec<BTreeSet<_>> = health.voters().into_iter().collect();
         let mut diagnosis = diagnose(nodes, &voters, &departed, margin);
-        if let Some(settings) = health.settings() {
+        if let Some(settings) = settings_with_risks(health) {
             known.agreement.learn(me, settings, now);
         }
         let problems = &mut diagnosis.reply.problems;
@@ -268,7 +268,8 @@ impl<E: Env> Monitor<E> {
         let is_accepted = is_ready && 2 * rejections.len() <= others.len();
         let is_empty = |it: &&(_, _)| matches!(it.1, Rejection::ForeignDisk | Rejection::Rejoins);
         let emptied = rejections.iter().filter(is_empty).map(|it| it.0).collect::<Vec<_>>();
-        let lost = lost_majority(&emptied, others.len() + 1).filter(|_| !is_ready);
+        let lost =
+            self.metrics.health().notes().reason.map(|reason| lost_majority(&emptied, reason));
         lost.into_iter().chain(
             rejections
                 .into_iter()
@@ -316,10 +317,26 @@ impl Knowledge {
 
 /// Answers a peer's request of `peer::REPORTS`.
 pub fn answer_peer(health: &Health, now: MonoTime) -> Result<Vec<u8>, ErrorCode> {
-    let (published, settings) = health.published().zip(health.settings()).ok_or(ErrorCode::BUSY)?;
+    let (published, settings) =
+        health.published().zip(settings_with_risks(health)).ok_or(ErrorCode::BUSY)?;
     let reports = published.diagnosis.reply.nodes.iter();
     let reports: Vec<_> = reports.map(|report| aged(report, now.since(published.at))).collect();
     Ok(codec::encode(&(reports, ActiveSettings::clone(&settings))))
+}
+
+fn settings_with_risks(health: &Health) -> Option<Arc<ActiveSettings>> {
+    let mut settings = health.settings()?;
+    for shown in health.notes().risks {
+        let risk = Setting {
+            name: RISK.to_owned(),
+            digest: 0,
+            version: (0, 0),
+            shown,
+            guards_access: false,
+        };
+        Arc::make_mut(&mut settings).shared.push(risk);
+    }
+    Some(settings)
 }
 
 /// Rounds up, so that a report that circulates cannot stay young.

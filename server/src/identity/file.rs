@@ -18,6 +18,8 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
+use leasehold_protocol::codec::{self, Body};
+
 const MAGIC: &[u8; 8] = b"LEASEHLD";
 const VERSION: u8 = 1;
 const HEADER_LEN: usize = 20;
@@ -37,6 +39,9 @@ pub(super) enum FileKind {
     RolledBack = 8,
     Policy = 9,
     Kept = 10,
+    Heritage = 11,
+    Discarded = 12,
+    Consent = 13,
 }
 
 /// Why a file of the data directory cannot be used.
@@ -144,6 +149,37 @@ pub(super) fn replace(dir: &Path, name: &str, bytes: &[u8]) -> Result<(), FileEr
     let target = dir.join(name);
     fs::rename(&draft, &target).map_err(FileError::io(&target))?;
     sync_dir(dir)
+}
+
+/// Returns the value in `dir/name`; `None` if that does not exist.
+pub(super) fn load<T: Body>(
+    dir: &Path,
+    name: &str,
+    kind: FileKind,
+) -> Result<Option<T>, FileError> {
+    let path = dir.join(name);
+    let Some(bytes) = read(&path)? else { return Ok(None) };
+    let value = codec::decode(decode(&path, kind, &bytes)?);
+    value.map(Some).map_err(|_| FileError::Damaged { path, what: "its body is malformed" })
+}
+
+/// Like `replace`, with a value for `load`.
+pub(super) fn store(
+    dir: &Path,
+    name: &str,
+    kind: FileKind,
+    value: &impl Body,
+) -> Result<(), FileError> {
+    replace(dir, name, &encode(kind, &codec::encode(value)))
+}
+
+/// Deletes a file, or a directory with its contents. A mount point stays, empty.
+pub(super) fn remove(path: &Path) -> Result<(), FileError> {
+    let removed = if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };
+    match removed.as_ref().map_err(io::Error::kind) {
+        Err(io::ErrorKind::NotFound | io::ErrorKind::ResourceBusy) => Ok(()),
+        _ => removed.map_err(FileError::io(path)),
+    }
 }
 
 /// Makes the names in a directory durable.

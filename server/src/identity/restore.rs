@@ -6,9 +6,6 @@
 use leasehold_core::backup::Contents;
 use leasehold_core::lease::pad_ms;
 use leasehold_protocol::birth::Restored;
-use leasehold_protocol::ids::ClusterId;
-
-use super::kept::Kept;
 
 /// Distance from the old cluster's last known lease id and revision to the new cluster's first
 /// ones: more than the old cluster can have used since.
@@ -21,6 +18,8 @@ const EPOCH_MS: u64 = 1_735_689_600_000;
 /// Difference between the clocks of machines, in milliseconds, up to which tokens rise from one
 /// restore to the next.
 const CLOCKS_DIFFER_MS: u64 = 60_000;
+/// What births since the backup can have added beyond the time that has passed: a few seconds each.
+const BIRTHS_MS: u64 = 86_400_000;
 /// The highest token base: above it, too few tokens would remain to be of use.
 const BASE_MAX: u64 = i64::MAX as u64 - 1;
 
@@ -53,7 +52,7 @@ impl RestorePlan {
         let last_token = shards().map(|about| about.last_token.0).max().unwrap_or(0);
         let last_lease = shards().map(|about| about.last_lease.0).max().unwrap_or(0);
         let revision = shards().map(|about| about.revision.0).max().unwrap_or(0);
-        let token_floor = outrun(last_token, wall_ms);
+        let token_floor = advance(outrun(last_token, wall_ms), BIRTHS_MS);
         if last_token >= BASE_MAX || last_lease.max(revision) >= 1 << 61 {
             return Err(Exhausted);
         }
@@ -65,30 +64,16 @@ impl RestorePlan {
         };
         Ok(Self { token_floor, restored })
     }
-
-    /// Creates the plan from what the founders remember of a lost cluster, if any of them does.
-    pub fn after_kept(kept: &[Kept], wall_ms: u64, ttl_ms_max: u32) -> Option<Self> {
-        let last = kept.iter().max_by_key(|it| it.token_base)?;
-        let ttl_ms = kept.iter().map(|it| it.ttl_ms).fold(ttl_ms_max, u32::max);
-        let quarantine_ms = quarantine_ms(ttl_ms, 0).max(POLICY_WAIT_MS);
-        let restored =
-            Restored { from: last.cluster, lease_base: 0, revision_base: 0, quarantine_ms };
-        Some(Self { token_floor: outrun(last.token_base, wall_ms), restored })
-    }
-
-    /// Creates the plan for a cluster that may replace one of which nothing is left. It only waits.
-    pub fn after_unknown_cluster(ttl_ms_max: u32) -> Self {
-        let (from, quarantine_ms) = (ClusterId::UNKNOWN, quarantine_ms(ttl_ms_max, 0));
-        let restored = Restored { from, lease_base: 0, revision_base: 0, quarantine_ms };
-        Self { token_floor: 0, restored }
-    }
 }
 
 /// Returns a token that no cluster can have reached by now if it once stood at `token`.
-fn outrun(token: u64, wall_ms: u64) -> u64 {
-    let since_ms = wall_ms.saturating_sub(EPOCH_MS).saturating_add(CLOCKS_DIFFER_MS);
-    let since_max = since_ms.min(u64::MAX >> TOKEN_RATE_BITS) << TOKEN_RATE_BITS;
-    token.saturating_add(since_max).min(BASE_MAX)
+pub(super) fn outrun(token: u64, wall_ms: u64) -> u64 {
+    advance(token, wall_ms.saturating_sub(EPOCH_MS).saturating_add(CLOCKS_DIFFER_MS))
+}
+
+/// Returns a token that no cluster can reach from `token` in this time.
+pub(super) fn advance(token: u64, time_ms: u64) -> u64 {
+    token.saturating_add(time_ms.min(u64::MAX >> TOKEN_RATE_BITS) << TOKEN_RATE_BITS).min(BASE_MAX)
 }
 
 /// Returns the token above which a cluster starts that knows of no earlier one. It rises with the
@@ -110,7 +95,7 @@ pub fn quarantine_ms(ttl_ms: u32, silent_ms: u64) -> u32 {
 mod tests {
     use leasehold_core::backup::ShardContents;
     use leasehold_protocol::backup::BackupHeader;
-    use leasehold_protocol::ids::{LeaseId, Revision, ShardId, Token};
+    use leasehold_protocol::ids::{ClusterId, LeaseId, Revision, ShardId, Token};
     use leasehold_protocol::limits::TTL_MS_MAX;
     use leasehold_protocol::reply::BackupShard;
 

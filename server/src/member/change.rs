@@ -100,6 +100,17 @@ impl<E: Env> Membership<E> {
         if let Some(entry) = self.known(node)? {
             return Ok(entry);
         }
+        // The members dial a seat at its configured address, whatever the table says.
+        let seat = self.peers.configured_id(node);
+        if let Some(configured) =
+            self.peers.address(seat).filter(|it| seat != node && *it != peer_addr)
+            && self.peers.ask_at(node, &configured, KIND_QUERY, &[], ASK_TIMEOUT).await.is_err()
+        {
+            let text = format!(
+                "node {node} must answer at {configured}, like node {seat}; at another address, it needs a new node-id and `join`"
+            );
+            return Err(Refusal(ErrorCode::NODE_UNREACHABLE, text));
+        }
         // Nothing about the node is stored until it is a member, in particular no wrong address.
         let asked = self.peers.ask_at(node, &peer_addr, KIND_QUERY, &[], ASK_TIMEOUT).await;
         let (body, capabilities) = asked.map_err(|error| not_met(node, &peer_addr, &error))?;

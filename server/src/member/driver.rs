@@ -86,6 +86,10 @@ impl<E: Env> Membership<E> {
         operation: MemberOperation,
     ) {
         let Some(goal) = self.goal(operation) else { return };
+        if operation.phase == MemberPhase::Vote && !self.is_roster_stored().await {
+            let what = "a majority has yet to store the new members in keep-dir";
+            return self.shard.set_member_progress(version, vec![waiting(ShardId(0), what)]);
+        }
         let others = (1..self.record.shards).map(ShardId);
         let steps = others.map(|shard| self.step(shard, version, goal.clone()));
         let mut progress = join_all(steps).await;

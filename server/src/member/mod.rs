@@ -10,6 +10,7 @@
 mod change;
 mod driver;
 mod rejoin;
+mod roster;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -43,8 +44,8 @@ pub struct Membership<E: Env> {
     begun: Notify,
     /// The empty nodes whose claims to a seat are being checked.
     claims: RefCell<BTreeSet<NodeId>>,
-    /// Why the last claim was refused. A claim is repeated often, and logged once.
-    last_refusal: RefCell<String>,
+    /// Why the last claim to each seat was refused. A claim is repeated often, and logged once.
+    last_refusal: RefCell<BTreeMap<NodeId, String>>,
     /// See `Limits::table_len_usual`.
     table_len_usual: usize,
 }

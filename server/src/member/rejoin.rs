@@ -21,6 +21,7 @@ use openraft::AsyncRuntime;
 use super::Membership;
 use super::change::ASK_TIMEOUT;
 use crate::env::{Env, within};
+use crate::identity::Offer;
 use crate::raft::Leadership;
 use crate::reply::OneReply;
 use crate::shard::Origin;
@@ -34,12 +35,20 @@ const ABANDONED_AFTER: Duration = Duration::from_secs(15);
 impl<E: Env> Membership<E> {
     /// Returns the id under which the node with this empty data directory can replace the voter of its
     /// seat; `None` if there is no such voter, or if the node is a member as it is.
-    pub fn next_id(&self, node: NodeId, disk: DiskId) -> Option<NodeId> {
+    fn next_id(&self, node: NodeId, disk: DiskId) -> Option<NodeId> {
         let nodes = self.in_seat(node);
         let is_member =
             nodes.iter().any(|it| (it.0, it.1) == (node, disk) && it.2 != Standing::Removed);
         self.voter_in_seat(node).filter(|_| !is_member)?;
         Some(NodeId(nodes.last()?.0.0.checked_add(SEATS)?))
+    }
+
+    /// Returns what an empty node needs to know to replace the voter of its seat.
+    pub fn offer(&self, node: NodeId, disk: DiskId) -> Offer {
+        Offer {
+            id: self.next_id(node, disk),
+            refusal: self.last_refusal.borrow().get(&seat_of(node)).cloned(),
+        }
     }
 
     /// Returns whether the table has forgotten this id, and so must count it as removed.
@@ -71,10 +80,13 @@ impl<E: Env> Membership<E> {
         let Some(old) = old.filter(|_| self.claims.borrow_mut().insert(new)) else { return };
         let membership = Rc::clone(self);
         let _detached = E::Rt::spawn(async move {
-            if let Err(why) = membership.replace(old, new).await
-                && membership.last_refusal.replace(why.clone()) != why
-            {
-                tracing::info!("node {new} cannot replace node {old} yet: {why}");
+            let refusal = membership.replace(old, new).await.err();
+            let earlier = membership.last_refusal.borrow_mut().remove(&seat_of(new));
+            if let Some(why) = refusal {
+                if earlier.as_ref() != Some(&why) {
+                    tracing::info!("node {new} cannot replace node {old} yet: {why}");
+                }
+                membership.last_refusal.borrow_mut().insert(seat_of(new), why);
             }
             membership.claims.borrow_mut().remove(&new);
         });
@@ -87,7 +99,9 @@ impl<E: Env> Membership<E> {
         }
         let peer_addr = self.peers.address(old).unwrap_or_default();
         if self.peers.ask_at(new, &peer_addr, KIND_QUERY, &[], ASK_TIMEOUT).await.is_err() {
-            return Err(format!("it does not answer at {peer_addr}"));
+            return Err(format!(
+                "it does not answer at {peer_addr}; at another address, it needs a new node-id and `join`"
+            ));
         }
         // An operator's change is awaited, and so is a rejoin that can still succeed.
         let is_rejoin =

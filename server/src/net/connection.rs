@@ -60,6 +60,10 @@ pub trait Front {
     fn cluster(&self) -> ClusterId;
     /// Returns the answer to a client's hello, or the code with which the client is refused.
     fn hello(&self) -> Result<ServerHello, ErrorCode>;
+    /// Returns more about the refusal of a hello.
+    fn reason(&self) -> Option<&str> {
+        None
+    }
     /// Handles a request.
     fn request(&self, request: Request, to: ReplyTo);
     /// Opens a watch and returns the name by which `unwatch` ends it; `None` if it was refused.
@@ -209,7 +213,10 @@ impl Connection {
     }
 
     fn greet(&self, client: &ClientHello) {
-        let answer = self.front.hello().map_err(|code| ErrorReply::new(code, code.text()));
+        let answer = self
+            .front
+            .hello()
+            .map_err(|code| ErrorReply::new(code, self.front.reason().unwrap_or(code.text())));
         let known = answer.and_then(|hello| {
             self.admit(&client.auth)?;
             Ok(hello)

@@ -29,6 +29,8 @@ pub struct ClosedFront {
     pub cluster: ClusterId,
     /// Why clients are refused.
     pub code: ErrorCode,
+    /// The same for people, if there is more to say.
+    pub reason: Option<String>,
 }
 
 impl Front for ClosedFront {
@@ -38,6 +40,10 @@ impl Front for ClosedFront {
 
     fn hello(&self) -> Result<ServerHello, ErrorCode> {
         Err(self.code)
+    }
+
+    fn reason(&self) -> Option<&str> {
+        self.reason.as_deref()
     }
 
     fn request(&self, _request: Request, to: ReplyTo) {

@@ -9,7 +9,7 @@ use leasehold_protocol::birth::{BirthMember, KIND_JOIN};
 use leasehold_protocol::codec::DecodeError;
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::health::HealthReply;
-use leasehold_protocol::ids::{DiskId, NodeId};
+use leasehold_protocol::ids::NodeId;
 use leasehold_protocol::peer;
 use leasehold_protocol::request::Request;
 use rkyv::rancor;
@@ -20,15 +20,19 @@ use crate::access::Pass;
 use crate::admin::{CoreHandle, Setting};
 use crate::env::{Clock as _, Env};
 use crate::health;
+use crate::raft::peers::{Question, Statement};
 use crate::raft::{PeerAnswer, PeerInfo, PeerService, RaftMessage};
 use crate::reply::OneReply;
 use crate::shard::{Origin, split_edition};
 
-/// Answers the messages that nodes exchange before they form a cluster. An implementation ends the
-/// process if its own promise may be lost, so the only errors are codes for the peer.
+/// Answers the messages that nodes exchange before they form a cluster.
 pub trait BirthService {
     /// Handles one message.
     fn serve(&self, kind: u8, body: &[u8]) -> Result<Vec<u8>, ErrorCode>;
+    /// Answers a node that looks for its cluster.
+    fn statement(&self, _question: &Question) -> Option<Statement> {
+        None
+    }
 }
 
 /// The service of one core.
@@ -114,8 +118,12 @@ impl<E: Env> PeerService for CoreService<E> {
         Some(self.metrics.health().published()?.diagnosis.reply.clone())
     }
 
-    fn next_id(&self, node: NodeId, disk: DiskId) -> Option<NodeId> {
-        self.router().ok()?.membership()?.next_id(node, disk)
+    fn statement(&self, question: &Question) -> Option<Statement> {
+        self.birth.as_ref()?.statement(question)
+    }
+
+    fn reason(&self) -> Option<String> {
+        self.metrics.health().notes().reason
     }
 
     fn has_forgotten(&self, node: NodeId) -> bool {

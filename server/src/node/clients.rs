@@ -51,7 +51,7 @@ impl<H: Host> Clients<H> {
         let front: Rc<dyn Front> = match refusal.filter(judged) {
             Some(code) => {
                 self.access.turned_away(remote.address, code.text());
-                Rc::new(ClosedFront { cluster: front.cluster(), code })
+                Rc::new(ClosedFront { cluster: front.cluster(), code, reason: None })
             }
             None => front,
         };

@@ -5,6 +5,7 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use leasehold_protocol::birth::BirthRecord;
 use leasehold_protocol::error::ErrorCode;
@@ -13,11 +14,11 @@ use openraft::AsyncRuntime;
 use openraft::async_runtime::Select2;
 
 use super::backup::Answer;
-use super::birth::Founding;
 use super::clients::Clients;
 use super::host::{Directory as _, Host};
 use super::open_files::Place;
 use super::setup::Setup;
+use super::start::Start;
 use super::wiring::{Part, Ports, ToCore, Wiring};
 use super::{Rt, publish, shards};
 use crate::admin::Phase;
@@ -25,6 +26,7 @@ use crate::env::{Clock, Env, give_way};
 use crate::error::NodeError;
 use crate::exit::Exit;
 use crate::health::Monitor;
+use crate::identity::{Promise, is_absent};
 use crate::lease::CoreWheel;
 use crate::net::{
     BirthService, ClosedFront, Connections, CoreService, Front, Hop, NodeFront, Router,
@@ -38,6 +40,9 @@ use crate::wal::Wal;
 
 /// Number of messages from other cores after which a core looks at its own sockets.
 const HOPS_PER_TURN: usize = 4096;
+/// How long a founder leaves the forming of the shards to the one before it, which may have died. All
+/// form them alike, but at the same time they would split the vote.
+const INITIALISE_AFTER: Duration = Duration::from_secs(3);
 
 /// A core's main future; core 0 gets the data directory. Returns after an orderly stop. After an
 /// error the process must end: the other cores must not serve half of the shards.
@@ -49,7 +54,9 @@ pub async fn run_core<H: Host>(
 ) -> Result<(), NodeError> {
     let (host, setup) = (Rc::new(host), &wiring.setup);
     let peers = peers(&*host, setup, core);
-    let founding = directory.map(|dir| Founding::new(Rc::clone(&host), setup, dir)).transpose()?;
+    let founding = directory
+        .map(|dir| Start::new(Rc::clone(&host), Arc::clone(&wiring), Rc::clone(&peers), dir))
+        .transpose()?;
     let metrics = setup.metrics.handle(core as u32);
     let birth = founding.clone().map(|birth| birth as Rc<dyn BirthService>);
     let service = CoreService::new(birth, metrics.clone(), host.clock());
@@ -83,8 +90,17 @@ pub async fn run_core<H: Host>(
     if part.is_new {
         running.shards.iter().for_each(Shard::upgrade_soon);
     }
-    if part.initialises {
-        running.initialise(&record).await?;
+    match part.rank {
+        Some(0) => initialise(running.shards.clone(), &record).await?,
+        Some(rank) => {
+            let (shards, record) = (running.shards.clone(), Rc::clone(&record));
+            drop(Rt::<H>::spawn(async move {
+                Rt::<H>::sleep(INITIALISE_AFTER * rank).await;
+                // An engine that has failed ends the process by itself.
+                let _ = initialise(shards, &record).await;
+            }));
+        }
+        None => {}
     }
     running.start_membership(&record);
     running.start_policy_service(&record);
@@ -92,11 +108,19 @@ pub async fn run_core<H: Host>(
         setup.metrics.health().enter(Phase::Running);
     }
     running.base.host.started(&running);
-    running.serve(&mut inbox).await?;
+    let watch = async {
+        let Some(founding) = &running.base.founding else { return std::future::pending().await };
+        founding.run().await.map(drop)
+    };
+    let (Select2::First(ended) | Select2::Second(ended)) =
+        Rt::<H>::select2(running.serve(&mut inbox), watch).await;
+    if !matches!(ended, Ok(()) | Err(NodeError::NewId(_))) {
+        return ended;
+    }
     if core == 0 {
         wiring.post_all::<H::Env>(1, || ToCore::Stop).await;
     }
-    running.stop(&mut inbox).await
+    running.stop(&mut inbox).await.and(ended)
 }
 
 fn peers<H: Host>(host: &H, setup: &Setup, core: usize) -> Rc<Peers<H::Env>> {
@@ -112,9 +136,9 @@ fn peers<H: Host>(host: &H, setup: &Setup, core: usize) -> Rc<Peers<H::Env>> {
         client_addr: setup.me.client_addr.clone(),
     };
     let peers = Peers::new(identity, host.net(), host.clock(), ShardId(core as u32));
-    peers.seats.are_used.set(setup.rejoin);
+    peers.seats.are_used.set(setup.start.rejoin);
     for (node, address) in &setup.peers {
-        peers.set_address(*node, address.clone());
+        peers.set_address(if *node == setup.seat { setup.me.node } else { *node }, address.clone());
     }
     if setup.is_rolled_back {
         peers.withdraw();
@@ -129,7 +153,7 @@ pub(super) struct Base<H: Host> {
     peers: Rc<Peers<H::Env>>,
     clients: Rc<Clients<H>>,
     /// On core 0.
-    founding: Option<Rc<Founding<H>>>,
+    founding: Option<Rc<Start<H>>>,
 }
 
 impl<H: Host> Base<H> {
@@ -142,21 +166,22 @@ impl<H: Host> Base<H> {
         inbox: &mut Inbox<ToCore<H::Socket>>,
     ) -> Result<Option<(Rc<BirthRecord>, Part)>, NodeError> {
         let (setup, founding) = (&self.wiring.setup, self.founding.as_deref());
-        if founding.is_some_and(|it| it.joins(setup) && it.birth.borrow().record().is_none()) {
-            setup.metrics.health().enter(Phase::WaitingForAdmission);
-        }
         let mut run = std::pin::pin!(async {
             let Some(founding) = founding else { return std::future::pending().await };
-            let was_empty = founding.dir.borrow().promise().is_none();
-            let record = founding.run(setup, Rc::clone(&self.peers)).await?;
-            let is_new = was_empty && founding.dir.borrow().promise().is_some_and(|it| !it.joined);
-            let part = Part { is_new, initialises: founding.birth.borrow().initialises() };
+            let was_member = founding.dir.promise().is_some_and(|promise| promise.founded);
+            let Promise { record, joined, .. } = founding.run().await?;
+            let before =
+                record.members.iter().filter(|it| it.node < setup.me.node && !is_absent(it.disk));
+            let part = Part {
+                is_new: !was_member && !joined,
+                rank: (!joined).then(|| before.count() as u32),
+            };
             Ok::<_, NodeError>((Arc::new(record), part))
         });
         let (record, part) = loop {
             match Rt::<H>::select2(run.as_mut(), inbox.recv()).await {
                 Select2::First(founded) => {
-                    if matches!(founded, Err(NodeError::NewId(_))) {
+                    if matches!(founded, Err(NodeError::NewId(_) | NodeError::NewPolicy)) {
                         self.wiring.post_all::<H::Env>(1, || ToCore::Stop).await;
                     }
                     let (record, part) = founded?;
@@ -168,8 +193,9 @@ impl<H: Host> Base<H> {
                     Some(ToCore::Founded(record, part)) => break (record, part),
                     Some(ToCore::Peer(socket, place)) => self.serve_peer(socket, place),
                     Some(ToCore::Client(socket, place)) => {
-                        let code = ErrorCode::NOT_READY;
-                        let front = ClosedFront { cluster: ClusterId::UNKNOWN, code };
+                        let (code, reason) =
+                            (ErrorCode::NOT_READY, setup.metrics.health().notes().reason);
+                        let front = ClosedFront { cluster: ClusterId::UNKNOWN, code, reason };
                         self.clients.serve(Rc::new(front), socket, place);
                     }
                     Some(ToCore::Removed | ToCore::RolledBack | ToCore::Request(..)) => {}
@@ -180,9 +206,6 @@ impl<H: Host> Base<H> {
                         return Ok(None);
                     }
                 },
-            }
-            if founding.is_some_and(|founding| founding.birth.borrow().waits_for_admission()) {
-                setup.metrics.health().enter(Phase::WaitingForAdmission);
             }
         };
         Ok(Some((Rc::new((*record).clone()), part)))
@@ -255,6 +278,9 @@ impl<H: Host> Running<H> {
         if let Some(shard) = self.shards.iter().find(|shard| shard.id() == ShardId(0)) {
             let len = self.base.wiring.setup.limits.table_len_usual;
             let membership = self.router.add_membership(Rc::clone(shard), Rc::clone(record), len);
+            if let Some(founding) = &self.base.founding {
+                founding.membership.get_or_init(|| Rc::clone(&membership));
+            }
             drop(Rt::<H>::spawn(membership.run()));
         }
         let (peers, wiring) = (Rc::clone(&self.base.peers), Arc::clone(&self.base.wiring));
@@ -283,6 +309,12 @@ impl<H: Host> Running<H> {
             peers: Rc::clone(peers),
             shards: record.shards,
             is_restored: record.is_restored(),
+            ancestors: self
+                .base
+                .founding
+                .iter()
+                .flat_map(|it| it.heritage.borrow().ancestors.clone())
+                .collect(),
             enforcer: wiring.setup.enforcer.clone(),
             metrics: wiring.setup.metrics.handle(self.router.core() as u32),
             clock: host.clock(),
@@ -296,7 +328,7 @@ impl<H: Host> Running<H> {
         peers.withdraw();
         let Some(founding) = founding else { return Ok(()) };
         if !wiring.setup.is_rolled_back {
-            let marked = founding.dir.borrow().mark_rolled_back();
+            let marked = founding.dir.mark_rolled_back();
             marked.map_err(|error| NodeError::Storage(error.to_string()))?;
         }
         wiring.setup.metrics.health().enter(Phase::RolledBack);
@@ -317,29 +349,8 @@ impl<H: Host> Running<H> {
         self.connections().refuse_all(ErrorCode::NODE_REMOVED);
         if let Some(founding) = &self.base.founding {
             tracing::error!("this node was removed from its cluster: it serves nobody any more");
-            let marked = founding.dir.borrow().mark_removed();
+            let marked = founding.dir.mark_removed();
             marked.map_err(|error| NodeError::Storage(error.to_string()))?;
-        }
-        Ok(())
-    }
-
-    async fn initialise(&self, record: &BirthRecord) -> Result<(), NodeError> {
-        let members = record.members.iter().map(|member| {
-            let value = Member {
-                disk: member.disk,
-                peer_addr: member.peer_addr.as_str().into(),
-                client_addr: member.client_addr.as_str().into(),
-            };
-            (member.node.0, value)
-        });
-        let members: BTreeMap<_, _> = members.collect();
-        for shard in &self.shards {
-            let formed = shard.group().initialize(members.clone()).await;
-            if formed.map_err(NodeError::internal)? {
-                let group = Rc::clone(shard.group());
-                let leader = first_leader(shard.id(), &members);
-                drop(Rt::<H>::spawn(async move { group.settle(leader).await }));
-            }
         }
         Ok(())
     }
@@ -377,10 +388,34 @@ impl<H: Host> Running<H> {
     fn front_for_new_clients(&self) -> Rc<dyn Front> {
         if self.turns_clients_away.get() {
             let (cluster, code) = (self.router.cluster(), ErrorCode::SHUTTING_DOWN);
-            return Rc::new(ClosedFront { cluster, code });
+            return Rc::new(ClosedFront { cluster, code, reason: None });
         }
         Rc::clone(&self.front) as _
     }
+}
+
+async fn initialise<E: Env>(
+    shards: Vec<Rc<Shard<E>>>,
+    record: &BirthRecord,
+) -> Result<(), NodeError> {
+    let members = record.members.iter().map(|member| {
+        let value = Member {
+            disk: member.disk,
+            peer_addr: member.peer_addr.as_str().into(),
+            client_addr: member.client_addr.as_str().into(),
+        };
+        (member.node.0, value)
+    });
+    let members: BTreeMap<_, _> = members.collect();
+    for shard in shards {
+        let formed = shard.group().initialize(members.clone()).await;
+        if formed.map_err(NodeError::internal)? {
+            let group = Rc::clone(shard.group());
+            let leader = first_leader(shard.id(), &members);
+            drop(E::Rt::spawn(async move { group.settle(leader).await }));
+        }
+    }
+    Ok(())
 }
 
 /// A failed log ends the process: nothing may be acknowledged, voted or renewed any more.

@@ -12,7 +12,7 @@ use crate::access::Remote;
 use crate::env::{Env, Net};
 use crate::error::NodeError;
 use crate::exit::Exit;
-use crate::identity::{BirthStore, FileError, Kept, Promise, RestorePlan};
+use crate::identity::{FileError, Heritage, Promise};
 use crate::raft::ApplySink;
 
 /// Both halves of a stream.
@@ -76,15 +76,18 @@ pub trait Host: Sized + 'static {
 }
 
 /// The part of a data directory that says to which cluster the node belongs.
-pub trait Directory: BirthStore + 'static {
-    /// Returns the stored promise.
+#[allow(async_fn_in_trait, reason = "one thread per core: no future here is ever Send")]
+pub trait Directory: 'static {
+    /// Returns the promise with which the node has started.
     fn promise(&self) -> Option<Promise>;
-    /// Returns what the cluster takes over from an older one.
-    fn restore(&self) -> Option<RestorePlan>;
-    /// Returns what the node remembers of its last cluster.
-    fn kept(&self) -> Option<Kept>;
-    /// Replaces that durably.
-    fn keep(&mut self, kept: Kept) -> Result<(), FileError>;
+    /// Replaces the promise durably. After an error the node must stop.
+    fn save(&self, promise: &Promise) -> Result<(), FileError>;
+    /// Returns the heritage with which the node has started.
+    fn heritage(&self) -> Heritage;
+    /// Replaces the heritage durably, without blocking the core.
+    async fn keep(&self, heritage: Heritage) -> Result<(), FileError>;
+    /// Returns whether an operator has run `leaseholdd found`.
+    fn has_consent(&self) -> bool;
     /// Records durably that the node was removed from its cluster.
     fn mark_removed(&self) -> Result<(), FileError>;
     /// Records durably that the directory is an old image.

@@ -16,7 +16,7 @@ use crate::disk::linux::LinuxDisk;
 use crate::env::{ByteReader as _, Env};
 use crate::error::NodeError;
 use crate::exit::Exit;
-use crate::identity::{CoreDir, DataDir, FileError, Kept, Promise, RestorePlan};
+use crate::identity::{CoreDir, DataDir, FileError, Heritage, Promise};
 use crate::rt::clock::OsClock;
 use crate::rt::runtime::{Io, OsRt, Sleep};
 use crate::tls::{NodeNet, Reader, adopt};
@@ -140,16 +140,21 @@ impl Directory for DataDir {
         Self::promise(self).cloned()
     }
 
-    fn restore(&self) -> Option<RestorePlan> {
-        Self::restore(self).copied()
+    fn save(&self, promise: &Promise) -> Result<(), FileError> {
+        Self::save(self, promise)
     }
 
-    fn kept(&self) -> Option<Kept> {
-        Self::kept(self).cloned()
+    fn heritage(&self) -> Heritage {
+        Self::heritage(self).clone()
     }
 
-    fn keep(&mut self, kept: Kept) -> Result<(), FileError> {
-        Self::keep(self, kept)
+    async fn keep(&self, heritage: Heritage) -> Result<(), FileError> {
+        let dir = self.keep_dir().to_owned();
+        Production::offload(move || heritage.store(&dir)).await
+    }
+
+    fn has_consent(&self) -> bool {
+        Self::has_consent(self)
     }
 
     fn mark_removed(&self) -> Result<(), FileError> {

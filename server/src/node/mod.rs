@@ -7,7 +7,6 @@
 //! core ends the process at once with its own exit code.
 
 mod backup;
-mod birth;
 mod clients;
 mod core;
 mod host;
@@ -21,8 +20,8 @@ mod reloader;
 pub(crate) mod settings;
 mod setup;
 mod shards;
+mod start;
 mod stop;
-mod survey;
 mod wiring;
 
 pub use self::core::{Running, run_core};

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use leasehold_dial::Link;
 use leasehold_protocol::birth::{BirthMember, Plan};
-use leasehold_protocol::ids::NodeId;
 use leasehold_protocol::shard::KEY_HASH;
 
 use super::linux::{Linux, die};
@@ -23,7 +22,7 @@ use crate::disk::sigbus;
 use crate::error::NodeError;
 use crate::exit::Exit;
 use crate::health::Profile;
-use crate::identity::{DataDir, DataDirError, FirstStart};
+use crate::identity::{DataDir, DataDirError, FirstStart, Settings};
 use crate::policy::Enforcer;
 use crate::raft::Timings;
 use crate::rt::executor::{self, Core, CorePlacement, ExecutorConfig, StartError};
@@ -33,8 +32,14 @@ use crate::rt::runtime::Io;
 use crate::shutdown::Shutdown;
 use crate::tls::{NodeNet, Tls};
 
-/// Runs a node until it is asked to stop. After `NodeError::NewId`, the process must start again.
-pub fn run(config: &Config, shutdown: Shutdown, metrics: Arc<Metrics>) -> Result<(), NodeError> {
+/// Runs a node until it is asked to stop. After `NodeError::NewId` or `NewPolicy`, the process must start
+/// again. `explain` adds to the message with which a core ends the process.
+pub fn run(
+    config: &Config,
+    shutdown: Shutdown,
+    metrics: Arc<Metrics>,
+    explain: impl Fn() -> String + Clone + Send + 'static,
+) -> Result<(), NodeError> {
     let memory = memory::available();
     let limits = limits(config, memory)?;
     crate::heap::start(memory);
@@ -55,7 +60,7 @@ pub fn run(config: &Config, shutdown: Shutdown, metrics: Arc<Metrics>) -> Result
     let core_dirs = (0..config.process.cores).map(|core| dir.core_dir(core));
     let core_dirs = core_dirs.collect::<Result<Vec<_>, _>>()?;
     // A node that rejoins is awaited like any member.
-    let is_member = dir.promise().is_some() || config.cluster.rejoin && dir.kept().is_some();
+    let is_member = dir.promise().is_some() || config.cluster.rejoin && dir.heritage().is_known();
     // Core 0 keeps the directory, for the promise at the cluster's birth.
     let mut dir = Some(dir);
     let inputs = ports.into_iter().zip(core_dirs).map(|input| (input, dir.take())).collect();
@@ -67,8 +72,8 @@ pub fn run(config: &Config, shutdown: Shutdown, metrics: Arc<Metrics>) -> Result
         let host = Linux { core: core.id, dir, net, access };
         match run_core(host, shared, ports, data_dir).await {
             Ok(()) => None,
-            Err(NodeError::NewId(node)) => Some(node),
-            Err(error) => die(error.exit(), error),
+            Err(again @ (NodeError::NewId(_) | NodeError::NewPolicy)) => Some(again),
+            Err(error) => die(error.exit(), format_args!("{error}{}", explain())),
         }
     };
     let executors = executor::start(&executors(config), inputs, main).map_err(start_error)?;
@@ -83,9 +88,11 @@ pub fn run(config: &Config, shutdown: Shutdown, metrics: Arc<Metrics>) -> Result
     notify::start(Arc::clone(&metrics), is_member);
     let stopper = std::thread::spawn(move || stop_on_request(&shutdown, &metrics, &first));
     for ended in executors.join() {
-        if let Some(node) = ended.map_err(NodeError::internal)? {
-            DataDir::change_id(config, node)?;
-            return Err(NodeError::NewId(node));
+        if let Some(again) = ended.map_err(NodeError::internal)? {
+            if let NodeError::NewId(node) = again {
+                DataDir::discard(config, node)?;
+            }
+            return Err(again);
         }
     }
     stopper.join().map_err(|_| NodeError::internal("the shutdown thread failed"))?;
@@ -105,9 +112,8 @@ fn setup(
     let access = config.access()?;
     let dirs = [&process.data_dir, config.keep_dir()];
     let enforcer = Enforcer::open(access.clone(), tls, &dirs).map_err(NodeError::Damaged)?;
-    let real = |node: NodeId| if node == process.node_id { dir.owner().node } else { node };
     let peers: BTreeMap<_, _> =
-        cluster.peers.iter().map(|(node, at)| (real(*node), at.to_string())).collect();
+        cluster.peers.iter().map(|(node, at)| (*node, at.to_string())).collect();
     let first_start = process.first_start_file.as_deref().map(FirstStart::read);
     if process.rescue_token_file.is_some() {
         tracing::warn!(
@@ -129,12 +135,16 @@ fn setup(
             key_hash: KEY_HASH,
         },
         peers,
-        join: process.join,
-        rejoin: cluster.rejoin,
-        has_keep_dir: process.keep_dir.is_some(),
+        start: Settings {
+            join: process.join,
+            rejoin: cluster.rejoin,
+            has_keep_dir: process.keep_dir.is_some(),
+            is_ephemeral: config.is_ephemeral(),
+            ttl_ms_max: cluster.ttl_ms_max(),
+            token_floor: cluster.token_floor,
+        },
         first_start: first_start.map(|it| it.copied_to(&process.data_dir)),
         is_rolled_back: dir.is_rolled_back().map_err(DataDirError::from)?,
-        token_floor: cluster.token_floor,
         boot: dir.boot(),
         nonce: dir.nonce(),
         secret: secret.clone().unwrap_or_default(),
@@ -153,7 +163,6 @@ fn setup(
         },
         snapshot_entries: process.snapshot_entries,
         log_keep: config.snapshot_keep_entries(),
-        ttl_ms_max: cluster.ttl_ms_max(),
         limits,
         access,
         enforcer: enforcer.copying_to(&dirs),

@@ -11,7 +11,7 @@ use super::open_files::limits_of_core;
 use crate::access::Access;
 use crate::admin::Metrics;
 use crate::health::Profile;
-use crate::identity::FirstStart;
+use crate::identity::{FirstStart, Settings};
 use crate::net::ConnectionLimits;
 use crate::policy::Enforcer;
 use crate::raft::{GroupSpec, Timings};
@@ -20,28 +20,21 @@ use crate::watch::Sizes;
 
 /// A node's identity and settings, the same for all its cores.
 #[derive(Debug)]
-#[expect(clippy::struct_excessive_bools, reason = "they are independent settings")]
 pub struct Setup {
     /// This node.
     pub me: BirthMember,
     /// Its configured id, which differs from that in `me` after a rejoin.
     pub seat: NodeId,
-    /// The cluster that it is configured for, with the id in `me`.
+    /// The cluster that it is configured for.
     pub plan: Plan,
     /// The peer addresses of the nodes in `plan`.
     pub peers: BTreeMap<NodeId, String>,
-    /// Whether it waits for admission instead of founding a cluster.
-    pub join: bool,
-    /// Whether it replaces itself if it has lost its data.
-    pub rejoin: bool,
-    /// Whether some of its files outlive the data directory.
-    pub has_keep_dir: bool,
+    /// The settings that decide its start.
+    pub start: Settings,
     /// Its `first-start-file`, if it has that key.
     pub first_start: Option<FirstStart>,
     /// Whether its data directory was found to be an old image.
     pub is_rolled_back: bool,
-    /// Value above which a new cluster's tokens start.
-    pub token_floor: u64,
     /// Number of times that the data directory was opened.
     pub boot: u64,
     /// A random number that identifies this process.
@@ -62,8 +55,6 @@ pub struct Setup {
     pub snapshot_entries: u64,
     /// Number of entries that are kept although a snapshot covers them.
     pub log_keep: u64,
-    /// Longest TTL that a client may ask for.
-    pub ttl_ms_max: u32,
     /// The limits.
     pub limits: Limits,
     /// Who clients are, and what they may do.

@@ -54,7 +54,7 @@ pub(super) async fn open<H: Host>(
         watch_sizes: setup.limits.watch_sizes,
         access: setup.access.clone(),
         state_size_max: setup.limits.state_size_max,
-        ttl_ms_max: setup.ttl_ms_max,
+        ttl_ms_max: setup.start.ttl_ms_max,
     };
     let mut shards = Vec::new();
     for id in (0..record.shards).skip(core).step_by(setup.cores).map(ShardId) {

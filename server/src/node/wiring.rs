@@ -32,7 +32,7 @@ pub(super) enum ToCore<S> {
     Peer(S, Place),
     /// A request of this process itself, and where its reply goes.
     Request(Box<Request>, oneshot::Sender<Reply>),
-    /// Core 0 reports that the cluster is founded, and whether this node initialises the shards.
+    /// Core 0 reports that the cluster is founded, and this node's part in that.
     Founded(Arc<BirthRecord>, Part),
     /// A peer has refused this node as one that was removed from the cluster.
     Removed,
@@ -128,6 +128,6 @@ impl Hops for Lanes {
 pub struct Part {
     /// Whether the cluster was founded while this process ran.
     pub is_new: bool,
-    /// Whether the node initialises the shards.
-    pub initialises: bool,
+    /// The number of founders before it; `None` if it has joined later.
+    pub rank: Option<u32>,
 }

@@ -3,6 +3,7 @@
 
 use leasehold_protocol::codec;
 
+use crate::identity::Edition;
 use crate::tls::RevokedBy;
 
 const VERSION: u8 = 1;
@@ -31,6 +32,10 @@ pub(super) struct Policy {
 }
 
 impl Policy {
+    pub(super) const fn id(&self) -> Edition {
+        Edition { number: self.edition, upload: self.upload }
+    }
+
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut bytes = vec![VERSION];
         codec::encode_into(self, &mut bytes);

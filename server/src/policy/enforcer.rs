@@ -9,7 +9,7 @@ use leasehold_protocol::access::{CredentialsInUse, NodeAccess};
 
 use super::document::Policy;
 use crate::access::{self, Access};
-use crate::identity::{FileError, delete_policy, load_policy, store_policy};
+use crate::identity::{Edition, FileError, delete_policy, load_policy, store_policy};
 use crate::reload::Reload;
 use crate::tls::{Revocations, Tls};
 
@@ -22,6 +22,7 @@ pub struct Enforcer {
     dirs: Vec<PathBuf>,
     /// The edition of those copies.
     copied: Arc<AtomicU64>,
+    fault: Arc<Mutex<Option<String>>>,
     policy: Arc<Mutex<Arc<Policy>>>,
     /// Held while revocations are replaced, so that the file's never overwrite a policy's.
     replacing: Arc<Mutex<()>>,
@@ -36,6 +37,7 @@ impl Enforcer {
             tls: None,
             dirs: Vec::new(),
             copied: Arc::default(),
+            fault: Arc::default(),
             policy: Arc::default(),
             replacing: Arc::default(),
             on_change: Reload::default(),
@@ -99,14 +101,42 @@ impl Enforcer {
                 "the access policy is enforced, but its copy was not stored: {error}"
             ),
         }
+        *self.fault.lock().unwrap_or_else(PoisonError::into_inner) =
+            stored.as_ref().err().map(ToString::to_string);
         stored.is_ok()
     }
 
-    /// Deletes the copies of another cluster's policy. Returns whether the node must start again to be
-    /// rid of it.
-    pub fn delete_copies(&self) -> Result<bool, FileError> {
-        self.dirs.iter().try_for_each(|dir| delete_policy(dir))?;
-        Ok(self.policy().edition > 0)
+    /// Returns the edition that this node enforces.
+    pub fn edition(&self) -> Edition {
+        self.policy().id()
+    }
+
+    /// Returns the edition of an encoded policy.
+    pub fn edition_of(bytes: &[u8]) -> Edition {
+        Policy::decode(bytes).unwrap_or_default().id()
+    }
+
+    /// Returns the policy that this node enforces, for `inherit` on another node.
+    pub fn export(&self) -> Vec<u8> {
+        self.policy().encode()
+    }
+
+    /// Replaces the copies by another node's policy, or by none, before this node has a cluster. Returns
+    /// whether the node must start again, because the enforced edition can only rise.
+    pub fn inherit(&self, bytes: &[u8]) -> Result<bool, FileError> {
+        let (own, new) = (self.edition(), Self::edition_of(bytes));
+        for dir in &self.dirs {
+            if new.number == 0 { delete_policy(dir) } else { store_policy(dir, bytes) }?;
+        }
+        if new.number > own.number {
+            self.adopt(bytes);
+        }
+        Ok(new.number <= own.number && new != own)
+    }
+
+    /// Returns why the enforced edition is not stored.
+    pub fn fault(&self) -> Option<String> {
+        self.fault.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Runs `action` whenever a new edition is enforced, on a thread that may block.

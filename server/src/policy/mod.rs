@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use leasehold_protocol::access::{AccessAction, AccessReply, AccessRequest, InternalAction};
 use leasehold_protocol::error::ErrorCode;
-use leasehold_protocol::ids::NodeId;
+use leasehold_protocol::ids::{ClusterId, NodeId};
 use leasehold_protocol::reply::{ErrorReply, Reply};
 use leasehold_protocol::request::Request;
 use openraft::AsyncRuntime;
@@ -56,6 +56,8 @@ pub struct Context<E: Env> {
     pub shards: u32,
     /// Whether the cluster was restored, so that a node may have a policy that the log lacks.
     pub is_restored: bool,
+    /// See `Heritage::ancestors`.
+    pub ancestors: Vec<(ClusterId, u64)>,
     /// Enforces the policy at this node.
     pub enforcer: Enforcer,
     /// The metrics of the core.
@@ -125,6 +127,7 @@ impl<E: Env> PolicyService<E> {
                 self.uploads.borrow_mut().add(upload, offset, &bytes)
             }
             AccessAction::Apply(apply) => self.apply(apply, request.timeout_ms).await,
+            AccessAction::Ancestors => Ok(AccessReply::Ancestors(self.context.ancestors.clone())),
             AccessAction::Credentials => Ok(AccessReply::Credentials(self.credentials().await)),
             AccessAction::Internal(InternalAction::Describe { with_credentials }) => {
                 Ok(AccessReply::Node(self.context.enforcer.describe(with_credentials)))

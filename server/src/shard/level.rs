@@ -15,6 +15,7 @@ use openraft::AsyncRuntime;
 use super::Shard;
 use super::batch::Slot;
 use crate::env::{Env, within};
+use crate::identity::is_absent;
 
 /// Time in which a member must say what it knows, and the pause before it is asked again.
 const ASK_TIME: Duration = Duration::from_secs(1);
@@ -91,8 +92,9 @@ impl<E: Env> Shard<E> {
     async fn upgrade(self: &Rc<Self>) -> Result<(), Obstacle> {
         let leadership = self.leads().ok_or(Obstacle::Passing(ErrorCode::NOT_LEADER))?;
         let members = self.group.members();
-        let others = members.keys().filter(|node| **node != self.peers.node());
-        let answers = join_all(others.map(|node| self.check_release(*node))).await;
+        let others =
+            members.iter().filter(|(node, it)| **node != self.peers.node() && !is_absent(it.disk));
+        let answers = join_all(others.map(|(node, _)| self.check_release(*node))).await;
         answers.into_iter().collect::<Result<(), _>>()?;
         // No step may add a node between the question and the command.
         if !self.group.members().keys().eq(members.keys()) || self.stepping.replace(true) {

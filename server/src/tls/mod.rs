@@ -213,6 +213,33 @@ impl Tls {
     }
 }
 
+/// Whose certificate is revoked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Revoked {
+    /// The other side's.
+    #[error("the other side's certificate is listed in tls-crl or in the cluster's policy")]
+    Peer,
+    /// This node's.
+    #[error("the other side refuses this node's certificate: it is revoked")]
+    Own,
+}
+
+impl Revoked {
+    /// Returns the revocation that has caused a stream's error.
+    pub fn of(error: &std::io::Error) -> Option<Self> {
+        error.get_ref()?.downcast_ref().copied()
+    }
+}
+
+/// Returns the cause of a stream's error.
+fn cause(error: &Error) -> Box<dyn std::error::Error + Send + Sync> {
+    match error {
+        Error::InvalidCertificate(CertificateError::Revoked) => Revoked::Peer.into(),
+        Error::AlertReceived(AlertDescription::CertificateRevoked) => Revoked::Own.into(),
+        error => explain(error).into(),
+    }
+}
+
 /// Says what went wrong in a handshake, in the words of the configuration.
 fn explain(error: &Error) -> String {
     let refused = "the other side refuses this node's certificate";
@@ -226,19 +253,12 @@ fn explain(error: &Error) -> String {
         Error::InvalidCertificate(
             CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
         ) => "the other side's certificate is not that of a node of this cluster".to_owned(),
-        Error::InvalidCertificate(CertificateError::Revoked) => {
-            "the other side's certificate is listed in tls-crl or in the cluster's policy"
-                .to_owned()
-        }
         Error::NoCertificatesPresented => "the other side has no certificate".to_owned(),
         Error::AlertReceived(AlertDescription::UnknownCA) => {
             format!("{refused}: it is not signed by a CA that the other side knows")
         }
         Error::AlertReceived(AlertDescription::CertificateExpired) => {
             format!("{refused}: it has expired")
-        }
-        Error::AlertReceived(AlertDescription::CertificateRevoked) => {
-            format!("{refused}: it is revoked")
         }
         Error::AlertReceived(AlertDescription::BadCertificate) => refused.to_owned(),
         error => format!("TLS: {error}"),

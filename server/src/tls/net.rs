@@ -26,7 +26,7 @@ use webpki::EndEntityCert;
 
 use super::stream::{self, Received, TlsReader, TlsWriter};
 use super::turns::{Stage, Turns};
-use super::{Presented, Tls, explain};
+use super::{Presented, Tls, cause};
 use crate::env::{ByteReader, ByteWriter, CertificateNames, Net};
 use crate::rt::net::{self, TcpNet, TcpReader, TcpWriter};
 use crate::rt::runtime::OsRt;
@@ -282,7 +282,7 @@ fn hung_up(error: &io::Error) -> bool {
 }
 
 fn invalid(error: &Error) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, explain(error))
+    io::Error::new(io::ErrorKind::InvalidData, cause(error))
 }
 
 fn names(certificate: &CertificateDer<'_>) -> CertificateNames {

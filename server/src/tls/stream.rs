@@ -17,7 +17,7 @@ use rustls::pki_types::CertificateDer;
 use rustls::{CertificateError, Connection};
 
 use super::turns::{Stage, Turns};
-use super::{Presented, Tls, explain};
+use super::{Presented, Tls, cause};
 use crate::env::{ByteReader, ByteWriter, CertificateNames};
 use crate::rt::net::{TcpReader, TcpWriter};
 
@@ -83,7 +83,7 @@ struct Peer(Option<Arc<Presented>>);
 impl Peer {
     fn check(&self) -> io::Result<()> {
         if self.0.as_deref().is_some_and(Presented::is_revoked) {
-            let why = explain(&CertificateError::Revoked.into());
+            let why = cause(&CertificateError::Revoked.into());
             return Err(io::Error::new(io::ErrorKind::InvalidData, why));
         }
         Ok(())
@@ -169,7 +169,7 @@ impl TlsReader {
         self.received.unread.start += len;
         match session.process_new_packets() {
             Ok(_) => Ok(()),
-            Err(error) => Err(io::Error::new(io::ErrorKind::InvalidData, explain(&error))),
+            Err(error) => Err(io::Error::new(io::ErrorKind::InvalidData, cause(&error))),
         }
     }
 

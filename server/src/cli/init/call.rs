@@ -39,6 +39,9 @@ pub(super) struct Call {
 #[derive(Deserialize)]
 pub(super) struct Policy {
     pub(super) cluster_id: String,
+    /// By the id of each earlier cluster, the last of its editions that has led to this one.
+    #[serde(default)]
+    pub(super) inherited_editions: std::collections::BTreeMap<String, u64>,
     /// 0 while the nodes use their files.
     pub(super) edition: u64,
     pub(super) permissions: String,

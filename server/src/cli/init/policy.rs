@@ -77,7 +77,11 @@ fn is_ancestor(dir: &Directory, policy: &Policy) -> Result<bool, String> {
     let cluster = dir.read(&dir.join(CLUSTER)).ok().filter(|_| is_carried(dir));
     let edition = edition(dir)?;
     let is_same = match cluster {
-        Some(cluster) => cluster.contains(&policy.cluster_id),
+        Some(cluster) => {
+            let mut inherited = policy.inherited_editions.iter();
+            cluster.contains(&policy.cluster_id)
+                || inherited.any(|(id, last)| cluster.contains(id) && edition <= *last)
+        }
         None => edition == policy.edition || !has_later_revocation(dir, policy),
     };
     Ok(is_same && edition <= policy.edition && policy.edition > 0)

@@ -69,6 +69,8 @@ fn refused(NotReached { reason, errors, .. }: NotReached) -> PeerError {
         HandshakeError::NobodyListens(_)
         | HandshakeError::NotConnected(_)
         | HandshakeError::Insecure(_)
+        | HandshakeError::Revoked(_)
+        | HandshakeError::Alerted(_)
         | HandshakeError::Broken(_)
         | HandshakeError::Malformed(_)
         | HandshakeError::RefusedByStranger { .. } => None,

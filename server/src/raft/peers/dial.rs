@@ -46,40 +46,39 @@ impl<E: Env> Peers<E> {
         look_up: Duration,
     ) -> Result<(Rc<Connection>, Inbox<E>), NotReached> {
         let me = self.identity.borrow().clone();
-        self.dial_as(me, node, class, addr, look_up).await
+        let open = async |addr: &str, me: &Identity| self.open(node, class, addr, me).await;
+        self.reach(me, addr, look_up, &open).await
     }
 
-    /// The same under any identity. Tries its previous secret too.
-    pub(super) async fn dial_as(
+    /// Makes an attempt at the IP addresses of `addr`. Tries the previous secret too.
+    pub(super) async fn reach<T>(
         &self,
         me: Identity,
-        node: NodeId,
-        class: Class,
         addr: &str,
         look_up: Duration,
-    ) -> Result<(Rc<Connection>, Inbox<E>), NotReached> {
-        let not_reached = match self.dial_with(&me, node, class, addr, look_up).await {
+        attempt: &impl AsyncFn(&str, &Identity) -> Result<T, HandshakeError>,
+    ) -> Result<T, NotReached> {
+        let not_reached = match self.reach_as(&me, addr, look_up, attempt).await {
             Ok(made) => return Ok(made),
             Err(not_reached) => not_reached,
         };
         match me.previous_secret.clone() {
             Some(secret) if not_reached.errors.iter().any(HandshakeError::is_other_secret) => {
-                self.dial_with(&Identity { secret, ..me }, node, class, addr, look_up).await
+                self.reach_as(&Identity { secret, ..me }, addr, look_up, attempt).await
             }
             _ => Err(not_reached),
         }
     }
 
-    async fn dial_with(
+    async fn reach_as<T>(
         &self,
         me: &Identity,
-        node: NodeId,
-        class: Class,
         addr: &str,
         look_up: Duration,
-    ) -> Result<(Rc<Connection>, Inbox<E>), NotReached> {
+        attempt: &impl AsyncFn(&str, &Identity) -> Result<T, HandshakeError>,
+    ) -> Result<T, NotReached> {
         let Some(name) = self.net.name(addr) else {
-            let open = self.open(node, class, addr, me);
+            let open = attempt(addr, me);
             return match E::Rt::timeout(CONNECT_TIMEOUT, open).await {
                 Ok(Ok(made)) => Ok(made),
                 Ok(Err(error)) => Err(NotReached::new(error.to_string(), vec![Some(error)])),
@@ -90,8 +89,7 @@ impl<E: Env> Peers<E> {
             };
         };
         let plan = Plan { look_up, connect: CONNECT_TIMEOUT, knows_peer: true };
-        let open =
-            |at: SocketAddr| async move { self.open(node, class, &at.to_string(), me).await };
+        let open = |at: SocketAddr| async move { attempt(&at.to_string(), me).await };
         name.dial(plan, E::Rt::sleep, open).await.map_err(|unreached| {
             let reason = unreached.to_string();
             NotReached::new(

@@ -1,36 +1,69 @@
-//! Checks a peer from outside the cluster, for `leaseholdd doctor`.
+//! Questions from outside the cluster: those of a node that looks for its cluster, and of `doctor`.
 //!
-//! The handshake is made without a node id. A peer refuses that, but only after both sides have
-//! proved the secret, and it remembers nothing. To ask about a node, `doctor` sends that node's disk
-//! id, and its node id in place of the boot number. The text of the refusal is the answer. To ask
-//! about the health of the cluster, it sends `HEALTH` as its client address, and likewise `TLS`.
+//! Each has a connection of the class `Inquiry`, for which the secret is enough. Earlier releases refuse
+//! that class, and are asked in the form of `legacy`.
 
-use data_encoding::BASE64;
-use leasehold_protocol::codec::{self, Body};
 use leasehold_protocol::error::ErrorCode;
+use leasehold_protocol::frame::Decoder;
 use leasehold_protocol::health::HealthReply;
 use leasehold_protocol::ids::{ClusterId, DiskId, NodeId, ShardId};
-use leasehold_protocol::peer::{HANDSHAKE_BODY_MAX, PeerIdentity};
+use leasehold_protocol::limits::POLICY_LEN_MAX;
+use leasehold_protocol::peer;
+use rkyv::{Archive, Deserialize, Serialize};
 
-use super::handshake::{self, Dial, Refusal, Wire};
+use super::handshake::{self, Dial, Wire};
+use super::lane::LOOK_UP_WAIT;
+use super::legacy::{self, SeatAnswer};
 use super::{Class, HandshakeError, Identity, Peers};
 use crate::admin::Setting;
 use crate::env::{Env, Net};
+use crate::identity::Report;
 
 /// The node id in the handshake of `doctor`.
 pub(super) const DOCTOR: NodeId = NodeId(0);
-/// The question about the cluster's health. The answer is this text, then a `HealthReply` in Base64.
-const HEALTH: &str = "health:";
-/// The question about the node's CAs and revocation lists. The answer has a list of `Setting`.
-const TLS: &str = "tls:";
-/// The question of an empty node about its seat. The answer has a `SeatAnswer`.
-pub(super) const SEAT: &str = "seat:";
-/// Length of an answer that fits into a frame of the handshake, in bytes.
-const ANSWER_LEN_MAX: usize = HANDSHAKE_BODY_MAX - 128;
+/// The longest answer is a policy.
+pub(super) const ANSWER_LEN_MAX: usize = POLICY_LEN_MAX + 1024;
+
+/// See the module.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Question {
+    /// From this node, which allows TTLs of this many milliseconds, for a `Report`.
+    Start((NodeId, DiskId), u32),
+    /// For the access policy.
+    Policy,
+    /// About this node, for `Findings`.
+    Doctor((NodeId, DiskId)),
+}
+
+/// The answer to a `Question`.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub enum Statement {
+    /// To `Start`.
+    Start(Box<Report>),
+    /// To `Policy`.
+    Policy(Vec<u8>),
+    /// To `Doctor`.
+    Doctor(Findings),
+    /// To `Start`, from release 0.6.0; `None` from an earlier one.
+    Seat(Option<SeatAnswer>),
+}
+
+/// What a node tells `doctor`.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub struct Findings {
+    /// About the node in question.
+    pub verdict: Verdict,
+    /// The cluster's problems, if it knows them.
+    pub health: Option<HealthReply>,
+    /// The CAs and revocation lists that it runs with.
+    pub tls: Vec<Setting>,
+    /// Why it waits for a cluster.
+    pub reason: Option<String>,
+}
 
 /// What a peer knows about a node and its data directory. A later variant outweighs an earlier one,
 /// which may come from a peer that lags behind.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Verdict {
     /// The peer itself belongs to no cluster yet.
     NoCluster,
@@ -46,142 +79,104 @@ pub enum Verdict {
     Removed,
 }
 
-impl Verdict {
-    /// Other releases compare these texts, so they must never change.
-    fn text(self) -> &'static str {
-        match self {
-            Self::NoCluster => "a check by `leaseholdd doctor`: no cluster yet",
-            Self::Untold => "",
-            Self::Unknown => "a check by `leaseholdd doctor`: not a member",
-            Self::Member => "a check by `leaseholdd doctor`: a member",
-            Self::OtherDisk => "a check by `leaseholdd doctor`: another data directory",
-            Self::Removed => "a check by `leaseholdd doctor`: removed",
-        }
-    }
-
-    fn of(text: &str) -> Self {
-        let told = [Self::NoCluster, Self::Unknown, Self::Member, Self::OtherDisk, Self::Removed];
-        told.into_iter().find(|verdict| verdict.text() == text).unwrap_or(Self::Untold)
-    }
-}
-
 impl<E: Env> Peers<E> {
-    pub(super) fn answer_doctor(&self, asked: &PeerIdentity) -> Refusal {
-        if let Some(text) = self.answer_question(asked) {
-            return Refusal::new(ErrorCode::MALFORMED, text);
+    /// Asks the node with this configured id. Fails with a text for people.
+    pub async fn inquire(
+        &self,
+        seat: NodeId,
+        addr: &str,
+        question: Question,
+    ) -> Result<Statement, String> {
+        let me = Identity { cluster: ClusterId::UNKNOWN, ..self.identity.borrow().clone() };
+        let attempt = async |addr: &str, me: &Identity| {
+            ask(&self.net, me, (seat, addr), Self::challenge(), &question).await
+        };
+        self.reach(me, addr, LOOK_UP_WAIT, &attempt).await.map_err(|unreached| {
+            unreached.errors.iter().for_each(|error| self.report(seat, error));
+            unreached.reason
+        })
+    }
+
+    /// Answers the only question of a connection.
+    pub(super) async fn answer_inquiry(
+        &self,
+        wire: &mut Wire<'_, <E::Net as Net>::Reader, <E::Net as Net>::Writer>,
+    ) -> Result<(), HandshakeError> {
+        let Some(statement) = self.statement(&wire.receive(peer::ENVELOPE).await?) else {
+            return Ok(());
+        };
+        wire.send(peer::REPLY, &statement).await?;
+        // Closing first could discard the end of the answer.
+        wire.receive::<Question>(peer::ENVELOPE).await.map(drop)
+    }
+
+    /// Returns this node's own answer.
+    pub(crate) fn statement(&self, question: &Question) -> Option<Statement> {
+        match *question {
+            Question::Doctor(about) => Some(Statement::Doctor(self.findings(about))),
+            _ => self.service().ok()?.statement(question),
         }
-        let node = NodeId(asked.boot);
+    }
+
+    pub(super) fn findings(&self, (node, disk): (NodeId, DiskId)) -> Findings {
         let verdict = match self.book.borrow().get(&node).and_then(|known| known.disk) {
             _ if self.is_removed(node) => Verdict::Removed,
-            Some(disk) if disk == asked.disk => Verdict::Member,
+            Some(known) if known == disk => Verdict::Member,
             Some(_) => Verdict::OtherDisk,
             None if self.identity.borrow().cluster == ClusterId::UNKNOWN => Verdict::NoCluster,
             None => Verdict::Unknown,
         };
-        Refusal::new(ErrorCode::MALFORMED, verdict.text())
-    }
-
-    fn answer_question(&self, asked: &PeerIdentity) -> Option<String> {
-        let service = self.service.borrow().clone()?;
-        match &*asked.client_addr {
-            SEAT => Some(answer(SEAT, &self.answer_about_seat(asked))),
-            HEALTH => {
-                let mut health = HealthReply { nodes: Vec::new(), ..service.health()? };
-                while answer(HEALTH, &health).len() > ANSWER_LEN_MAX {
-                    health.problems.pop();
-                }
-                Some(answer(HEALTH, &health))
-            }
-            TLS => {
-                let mut settings = service.settings();
-                settings.retain(|setting| setting.name.starts_with("tls-"));
-                Some(answer(TLS, &settings))
-            }
-            _ => None,
-        }
+        let Ok(service) = self.service() else {
+            return Findings { verdict, health: None, tls: Vec::new(), reason: None };
+        };
+        let health = service.health().map(|health| HealthReply { nodes: Vec::new(), ..health });
+        let tls = service.settings().into_iter().filter(|it| it.name.starts_with("tls-")).collect();
+        Findings { verdict, health, tls, reason: service.reason() }
     }
 }
 
-fn answer(question: &str, body: &impl Body) -> String {
-    question.to_owned() + &BASE64.encode(&codec::encode(body))
-}
-
-/// Returns whether the text of a refusal is the answer to a question.
-pub(super) fn is_answer(text: &str) -> bool {
-    [HEALTH, TLS, SEAT].iter().any(|question| text.starts_with(question))
-}
-
-pub(super) fn read_answer<T: Body>(question: &str, text: &str) -> Option<T> {
-    codec::decode(&BASE64.decode(text.strip_prefix(question)?.as_bytes()).ok()?).ok()
-}
-
-/// Succeeds if `node` answers at `addr`, which is not a name, and has the same secret. Returns its
-/// verdict on the node `about` with the data directory `disk`.
+/// Succeeds if `node` answers at `addr`, which is not a name, and has the same secret.
 pub async fn examine(
     net: &impl Net,
     secret: &[u8],
     node: NodeId,
     addr: &str,
     about: (NodeId, DiskId),
-) -> Result<Verdict, HandshakeError> {
-    Ok(Verdict::of(&ask(net, secret, (node, addr), about, "").await?))
-}
-
-/// Returns the problems that `node` knows of; `None` if it does not say, as before 0.4.0.
-pub async fn examine_health(
-    net: &impl Net,
-    secret: &[u8],
-    node: NodeId,
-    addr: &str,
-) -> Option<HealthReply> {
-    inquire(net, secret, (node, addr), HEALTH).await
-}
-
-/// Returns the CAs and revocation lists that `node` runs with; `None` if it does not say.
-pub async fn examine_tls(
-    net: &impl Net,
-    secret: &[u8],
-    node: NodeId,
-    addr: &str,
-) -> Option<Vec<Setting>> {
-    inquire(net, secret, (node, addr), TLS).await
-}
-
-async fn inquire<T: Body>(
-    net: &impl Net,
-    secret: &[u8],
-    peer: (NodeId, &str),
-    question: &str,
-) -> Option<T> {
-    let text = ask(net, secret, peer, (DOCTOR, DiskId::UNKNOWN), question).await.ok()?;
-    read_answer(question, &text)
-}
-
-/// Returns the text with which the peer refuses the handshake.
-async fn ask(
-    net: &impl Net,
-    secret: &[u8],
-    (node, addr): (NodeId, &str),
-    (about, disk): (NodeId, DiskId),
-    question: &str,
-) -> Result<String, HandshakeError> {
-    let (mut reader, mut writer) = net.connect(addr).await?;
+) -> Result<Findings, HandshakeError> {
     let me = Identity {
         cluster: ClusterId::UNKNOWN,
         node: DOCTOR,
-        disk,
-        boot: about.0,
+        disk: DiskId::UNKNOWN,
+        boot: 0,
         nonce: [0; 16],
         secret: secret.into(),
         previous_secret: None,
         peer_addr: String::new(),
-        client_addr: question.to_owned(),
+        client_addr: String::new(),
     };
-    let (class, challenge) = (Class::Forward, rand::random());
-    let dial = Dial { me: &me, to: node, class, shard: ShardId(0), challenge };
-    match handshake::dial(&mut Wire::new(&mut reader, &mut writer), dial, &|_| Ok(())).await {
-        Ok(_) => Ok(String::new()),
-        Err(HandshakeError::RefusedByPeer { code: ErrorCode::MALFORMED, message }) => Ok(message),
-        Err(error) => Err(error),
+    match ask(net, &me, (node, addr), rand::random(), &Question::Doctor(about)).await? {
+        Statement::Doctor(findings) => Ok(findings),
+        _ => Err(HandshakeError::Malformed("it answers another question".to_owned())),
     }
+}
+
+async fn ask(
+    net: &impl Net,
+    me: &Identity,
+    (to, addr): (NodeId, &str),
+    challenge: [u8; 32],
+    question: &Question,
+) -> Result<Statement, HandshakeError> {
+    let (mut reader, mut writer) = net.connect(addr).await?;
+    let dial = || Dial { me, to, class: Class::Inquiry, shard: ShardId(0), challenge };
+    let mut wire = Wire::new(&mut reader, &mut writer);
+    match handshake::dial(&mut wire, dial(), &|_| Ok(())).await {
+        Err(HandshakeError::RefusedByStranger { code: ErrorCode::MALFORMED }) => {
+            return Box::pin(legacy::ask(net, addr, dial(), question)).await;
+        }
+        greeted => greeted?,
+    };
+    wire.decoder = Decoder::new(ANSWER_LEN_MAX);
+    wire.send(peer::ENVELOPE, question).await?;
+    wire.receive(peer::REPLY).await
 }

@@ -34,6 +34,7 @@ use leasehold_protocol::proof::{self, Proof};
 use super::examine::DOCTOR;
 use super::identity::{Class, Identity, PeerInfo};
 use crate::env::{ByteReader, ByteWriter};
+use crate::tls::Revoked;
 
 /// Why a connection was not made.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -48,6 +49,12 @@ pub enum HandshakeError {
     /// The two sides did not agree on encryption.
     #[error("{0}")]
     Insecure(String),
+    /// A certificate is revoked.
+    #[error(transparent)]
+    Revoked(Revoked),
+    /// The other side has refused this one's certificate after the TLS handshake.
+    #[error("the connection broke off in its handshake: {0}")]
+    Alerted(String),
     /// The stream ended or failed.
     #[error("the connection broke off in its handshake: {0}")]
     Broken(String),
@@ -81,6 +88,20 @@ pub enum HandshakeError {
 }
 
 impl HandshakeError {
+    /// In TLS 1.3, an alert arrives after the connecting side has finished its handshake.
+    fn of_read(error: &io::Error) -> Self {
+        match Revoked::of(error) {
+            Some(revoked) => Self::Revoked(revoked),
+            None if error.kind() == io::ErrorKind::InvalidData => Self::Alerted(error.to_string()),
+            None => Self::Broken(error.to_string()),
+        }
+    }
+
+    /// Returns whether the other side runs, and refuses this node.
+    pub(super) fn is_refusal(&self) -> bool {
+        matches!(self, Self::RefusedByPeer { .. } | Self::Revoked(_) | Self::Alerted(_))
+    }
+
     /// Returns whether the accepting side has refused this side's proof of the secret.
     pub fn is_other_secret(&self) -> bool {
         matches!(self, Self::RefusedByStranger { code: ErrorCode::AUTH_FAILED })
@@ -90,6 +111,9 @@ impl HandshakeError {
 impl From<io::Error> for HandshakeError {
     /// Converts the error of `Net::connect`.
     fn from(error: io::Error) -> Self {
+        if let Some(revoked) = Revoked::of(&error) {
+            return Self::Revoked(revoked);
+        }
         match error.kind() {
             io::ErrorKind::ConnectionRefused => Self::NobodyListens(error.to_string()),
             io::ErrorKind::InvalidData => Self::Insecure(error.to_string()),
@@ -130,10 +154,10 @@ impl<'a, R: ByteReader, W: ByteWriter> Wire<'a, R, W> {
         Self { reader, writer, decoder: Decoder::new(HANDSHAKE_BODY_MAX) }
     }
 
-    async fn send<T: Body>(&mut self, kind: u8, body: &T) -> Result<(), HandshakeError> {
+    pub(super) async fn send<T: Body>(&mut self, kind: u8, body: &T) -> Result<(), HandshakeError> {
         let mut bytes = Vec::new();
         let header = Header::new(kind, RequestId(0));
-        codec::encode_frame(header, body, HANDSHAKE_BODY_MAX, &mut bytes)
+        codec::encode_frame(header, body, super::examine::ANSWER_LEN_MAX, &mut bytes)
             .map_err(|error| HandshakeError::Malformed(error.to_string()))?;
         self.write(&bytes).await
     }
@@ -144,7 +168,7 @@ impl<'a, R: ByteReader, W: ByteWriter> Wire<'a, R, W> {
     }
 
     /// Receives the next frame. A refusal instead of it is an error.
-    async fn receive<T: Body>(&mut self, kind: u8) -> Result<T, HandshakeError> {
+    pub(super) async fn receive<T: Body>(&mut self, kind: u8) -> Result<T, HandshakeError> {
         let body = self.frame(kind).await?;
         codec::decode(&body).map_err(|error| HandshakeError::Malformed(error.to_string()))
     }
@@ -157,7 +181,7 @@ impl<'a, R: ByteReader, W: ByteWriter> Wire<'a, R, W> {
                 return expect(kind, &frame);
             }
             let read = self.reader.read(&mut bytes).await;
-            match read.map_err(|error| HandshakeError::Broken(error.to_string()))? {
+            match read.map_err(|error| HandshakeError::of_read(&error))? {
                 0 => return Err(HandshakeError::Broken("the stream ended".to_owned())),
                 read => self.decoder.feed(&bytes[..read]),
             }
@@ -228,6 +252,9 @@ pub(super) async fn dial<R: ByteReader, W: ByteWriter>(
     if let Some(PeerRefusal { code, message }) = refusal {
         return Err(HandshakeError::RefusedByPeer { code, message });
     }
+    if dial.class == Class::Inquiry {
+        return Ok(info(dial.me, welcome.from, dial.class));
+    }
     let verdict = check_expected(dial.me.cluster, dial.to, node)
         .and_then(|()| check_identity(dial.me, &welcome.from))
         .and_then(|()| judge(&welcome.from));
@@ -263,11 +290,15 @@ pub(super) async fn accept<R: ByteReader, W: ByteWriter>(
     let expected = check_expected(hello.from.cluster, hello.to, me.node);
     // A removed node may know only earlier ids of its peers, and must still learn of its removal.
     let is_in_seat = matches!(&expected, Err(refusal) if refusal.code == ErrorCode::NODE_ID_USED);
-    let verdict = (if is_in_seat { Ok(()) } else { expected.clone() })
-        .and_then(|()| if node == DOCTOR { judge(&hello.from) } else { Ok(()) })
-        .and_then(|()| check_identity(me, &hello.from))
-        .and_then(|()| judge(&hello.from))
-        .and(expected);
+    let admit = || {
+        (if is_in_seat { Ok(()) } else { expected.clone() })
+            .and_then(|()| if node == DOCTOR { judge(&hello.from) } else { Ok(()) })
+            .and_then(|()| check_identity(me, &hello.from))
+            .and_then(|()| judge(&hello.from))
+            .and(expected.clone())
+    };
+    // A question changes nothing, so it may come from a node that is refused otherwise.
+    let verdict = if class == Class::Inquiry { expected.clone() } else { admit() };
     let refusal = verdict.err().map(|Refusal { code, message }| PeerRefusal { code, message });
     let proof = transcript.prove(secret, ACCEPTING, refusal.as_ref());
     wire.send(peer::READY, &PeerReady { proof, refusal: refusal.clone() }).await?;

@@ -72,6 +72,8 @@ pub enum Class {
     Snapshot,
     /// Forwarded client requests, and requests of the services above Raft.
     Forward,
+    /// One `Question`, from anybody who has the secret (`examine`).
+    Inquiry,
 }
 
 impl Class {
@@ -81,6 +83,7 @@ impl Class {
             Self::Heartbeat => 1,
             Self::Snapshot => 2,
             Self::Forward => 3,
+            Self::Inquiry => 4,
         }
     }
 
@@ -91,11 +94,12 @@ impl Class {
             Self::Heartbeat => "heartbeat",
             Self::Snapshot => "snapshot",
             Self::Forward => "forward",
+            Self::Inquiry => "inquiry",
         }
     }
 
     pub(super) fn of_lane(lane: u8) -> Option<Self> {
-        [Self::Bulk, Self::Heartbeat, Self::Snapshot, Self::Forward]
+        [Self::Bulk, Self::Heartbeat, Self::Snapshot, Self::Forward, Self::Inquiry]
             .into_iter()
             .find(|class| class.lane() == lane)
     }

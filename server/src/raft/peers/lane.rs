@@ -168,7 +168,7 @@ impl<E: Env> Peers<E> {
 
     /// Makes a connection and then reads from it. Runs as a task of its own.
     async fn connect(self: Rc<Self>, lane: Rc<Lane>, node: NodeId, class: Class, addr: String) {
-        let reason = match self.dial(node, class, &addr, LOOK_UP_WAIT).await {
+        let (reason, is_refusal) = match self.dial(node, class, &addr, LOOK_UP_WAIT).await {
             Ok((connection, inbox)) => {
                 self.meet(&connection.info.identity);
                 if lane.logged_refusal.take().is_some() {
@@ -190,11 +190,11 @@ impl<E: Env> Peers<E> {
                     self.report(node, error);
                 }
                 lane.attempted(errors.iter().find_map(Rejection::of));
-                format!("{addr}: {reason}")
+                (format!("{addr}: {reason}"), errors.iter().any(HandshakeError::is_refusal))
             }
         };
         // Logged only once until the peer is reached again, unless a later attempt finds the cause.
-        let is_refusal = lane.rejection.get().0.is_some() || reason.contains("refuses this node");
+        let is_refusal = lane.rejection.get().0.is_some() || is_refusal;
         if lane.logged_refusal.get() < Some(is_refusal) {
             lane.logged_refusal.set(Some(is_refusal));
             tracing::warn!(peer = node.0, lane = class.name(), "not reached: {reason}");

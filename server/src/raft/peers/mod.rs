@@ -16,6 +16,7 @@ mod gone;
 mod handshake;
 mod identity;
 mod lane;
+mod legacy;
 mod link;
 mod rejection;
 mod rolled_back;
@@ -39,15 +40,16 @@ use rand::Rng;
 
 pub use dial::CONNECT_TIMEOUT;
 pub use echo::Echo;
-pub use examine::{Verdict, examine, examine_health, examine_tls};
+pub use examine::{Findings, Question, Statement, Verdict, examine};
 pub use handshake::HandshakeError;
 use handshake::Refusal;
 pub use identity::{Class, Identity, PeerInfo};
 use identity::{Connected, Copied};
 use lane::Lane;
+pub use legacy::{Seat, SeatAnswer};
 pub(crate) use link::{Answer, Connection};
 pub use rejection::Rejection;
-pub use seat::{Seat, SeatAnswer, Seats};
+pub use seat::Seats;
 
 use crate::admin::Setting;
 use crate::env::channels::Notify;
@@ -135,8 +137,13 @@ pub trait PeerService {
         None
     }
 
-    /// See `Membership::next_id`.
-    fn next_id(&self, _node: NodeId, _disk: DiskId) -> Option<NodeId> {
+    /// Answers a node that looks for its cluster.
+    fn statement(&self, _question: &Question) -> Option<Statement> {
+        None
+    }
+
+    /// Returns why this node waits for a cluster.
+    fn reason(&self) -> Option<String> {
         None
     }
 
@@ -480,7 +487,7 @@ impl<E: Env> Peers<E> {
     fn report(&self, node: NodeId, error: &HandshakeError) {
         let code = match error {
             // The text of this refusal is the answer to a question, and no fault.
-            HandshakeError::Refused { message, .. } if examine::is_answer(message) => return,
+            HandshakeError::Refused { message, .. } if legacy::is_answer(message) => return,
             HandshakeError::Refused { code, .. } | HandshakeError::RefusedByPeer { code, .. } => {
                 *code
             }
@@ -490,6 +497,8 @@ impl<E: Env> Peers<E> {
             HandshakeError::NobodyListens(_)
             | HandshakeError::NotConnected(_)
             | HandshakeError::Insecure(_)
+            | HandshakeError::Revoked(_)
+            | HandshakeError::Alerted(_)
             | HandshakeError::Broken(_) => return,
         };
         if matches!(error, HandshakeError::RefusedByPeer { code, .. }

@@ -30,9 +30,7 @@ impl Rejection {
             HandshakeError::RefusedByPeer { code: ErrorCode::NODE_ID_USED, .. } => {
                 Some(Self::Rejoins)
             }
-            HandshakeError::Insecure(why) if why.contains("listed in tls-crl") => {
-                Some(Self::Revoked)
-            }
+            HandshakeError::Revoked(crate::tls::Revoked::Peer) => Some(Self::Revoked),
             HandshakeError::Insecure(_)
             | HandshakeError::RefusedByStranger {
                 code: ErrorCode::TLS_REQUIRED | ErrorCode::CERTIFICATE_REQUIRED,

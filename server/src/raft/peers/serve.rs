@@ -161,6 +161,10 @@ impl<E: Env> Peers<E> {
         let mut wire = Wire::new(&mut reader, &mut writer);
         let judge = |other: &PeerIdentity| self.judge(other);
         let info = handshake::accept(&mut wire, &me, Self::challenge(), &judge).await?;
+        if info.class == super::Class::Inquiry {
+            self.answer_inquiry(&mut wire).await?;
+            return Err(HandshakeError::Broken("its question is answered".to_owned()));
+        }
         if me.cluster != self.identity.borrow().cluster {
             return Err(HandshakeError::Broken("this node joined a cluster meanwhile".to_owned()));
         }

@@ -1,0 +1,265 @@
+//! What a new cluster inherits from earlier ones.
+//!
+//! A backup, a surviving disk, each node's `keep-dir` and the settings each give a `Heritage`, and `merge`
+//! makes one of them. Without `keep-dir`, a node's file is in the data directory, and is lost with it.
+
+use std::path::Path;
+
+use leasehold_protocol::birth::{BirthRecord, Restored};
+use leasehold_protocol::ids::{ClusterId, NodeId};
+use rkyv::{Archive, Deserialize, Serialize};
+
+use super::file::{self, FileError, FileKind};
+use super::kept::Kept;
+use super::restore::{POLICY_WAIT_MS, RestorePlan, advance, outrun, quarantine_ms, token_base};
+use crate::config::HERITAGE_FILE;
+
+/// Keeps the file small. An older backup counts as one of an unrelated cluster.
+const ANCESTORS_MAX: usize = 64;
+
+/// One edition of the access policy. The default stands for none.
+#[derive(
+    Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord,
+)]
+pub struct Edition {
+    /// Its number, which can repeat in another line of descent.
+    pub number: u64,
+    /// The random id of its upload.
+    pub upload: u64,
+}
+
+/// The members of a cluster, by configured id and peer address.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub struct Roster {
+    /// The version of the member table.
+    pub version: u64,
+    /// The voters.
+    pub voters: Vec<(NodeId, String)>,
+    /// The voters after the change that is under way; empty unless it changes the configured ids.
+    pub next: Vec<(NodeId, String)>,
+}
+
+/// A restore whose cluster is not founded yet.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PendingRestore {
+    /// What the command has computed.
+    pub plan: RestorePlan,
+    /// The longest TTL that its quarantine allows for; `u32::MAX` if the operator has vouched for it.
+    pub ttl_ms: u32,
+}
+
+/// See the module.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub struct Heritage {
+    /// The cluster's name.
+    pub name: String,
+    /// The latest cluster; `ClusterId::UNKNOWN` if none is known.
+    pub cluster: ClusterId,
+    /// Its tokens began above this. So of two clusters, the later one has the higher base.
+    pub token_base: u64,
+    /// The clusters before it, the latest first, each with the last of its editions that was inherited.
+    pub ancestors: Vec<(ClusterId, u64)>,
+    /// Its members, if they are known.
+    pub roster: Option<Roster>,
+    /// No token was above this at `dated_ms`.
+    pub token_bound: u64,
+    /// Unix milliseconds by the clock of the node that has this record; 0 if the time is not known.
+    pub dated_ms: u64,
+    /// The longest TTL that any member has allowed. A session keeps its TTL when the limit is lowered.
+    pub ttl_ms: u32,
+    /// The cluster's own quarantine, until that is over.
+    pub quarantine_ms: u32,
+    /// The node's copy of the access policy.
+    pub policy: Edition,
+    /// An operator's restore, which replaces the members by `peers`.
+    pub restore: Option<PendingRestore>,
+    /// The token floor of the last restore that has led to a cluster.
+    pub restored_floor: u64,
+}
+
+impl Heritage {
+    /// Returns the record of a node that knows of no cluster.
+    pub fn none(name: &str) -> Self {
+        Kept { name: name.to_owned(), cluster: ClusterId::UNKNOWN, token_base: 0, ttl_ms: 0 }.into()
+    }
+
+    /// Returns what a node's settings and the clock say about any earlier cluster.
+    pub fn of_settings(ttl_ms: u32, token_floor: u64, wall_ms: u64) -> Self {
+        Self { token_bound: token_base(wall_ms, token_floor), ttl_ms, ..Self::none("") }
+    }
+
+    /// Returns what a backup or a surviving disk says.
+    pub fn of_restore(restore: PendingRestore, policy: Edition) -> Self {
+        Self { restore: Some(restore), policy, ..Self::none("") }
+    }
+
+    /// Returns whether it describes a cluster.
+    pub fn is_known(&self) -> bool {
+        self.cluster != ClusterId::UNKNOWN
+    }
+
+    /// Moves the token bound to the present. Each node does that by its own clock, so clocks may differ.
+    /// Only a clock that has gone back costs the large margin of a restore.
+    #[must_use]
+    pub fn as_of(&self, wall_ms: u64, earliest_ms: u64) -> Self {
+        let token_bound = if self.token_bound == 0 {
+            0
+        } else if self.dated_ms > 0 && wall_ms >= self.dated_ms.max(earliest_ms) {
+            advance(self.token_bound, wall_ms - self.dated_ms)
+        } else {
+            outrun(self.token_bound, wall_ms.max(earliest_ms).max(self.dated_ms))
+        };
+        let dated_ms = if wall_ms >= earliest_ms { wall_ms } else { 0 };
+        Self { token_bound, dated_ms, ..self.clone() }
+    }
+
+    /// Merges records whose bounds are those of the present. The name and the date are this one's.
+    #[must_use]
+    pub fn merge<'a>(&'a self, others: impl IntoIterator<Item = &'a Self>) -> Self {
+        let all: Vec<&Self> = std::iter::once(self).chain(others).collect();
+        let latest = all
+            .iter()
+            .copied()
+            .max_by_key(|it| (it.token_base, it.ancestors.len()))
+            .unwrap_or(self);
+        // An earlier cluster has passed on all that matters, and its editions are numbered differently.
+        let of_latest = || all.iter().filter(|it| it.cluster == latest.cluster);
+        let current = all.iter().filter(|it| it.cluster == latest.cluster || !it.is_known());
+        let restored_floor = of_latest().map(|it| it.restored_floor).max().unwrap_or(0);
+        let restores = all.iter().filter_map(|it| Some((it.restore?, it.policy)));
+        let restores = restores.filter(|(restore, _)| restore.plan.token_floor != restored_floor);
+        let restore = restores.max_by_key(|(restore, _)| restore.plan.token_floor);
+        let kept = of_latest().map(|it| it.policy).max().unwrap_or_default();
+        let policy = match restore {
+            Some((restore, policy))
+                if !latest.has_had(restore.plan.restored.from, policy, kept) =>
+            {
+                policy
+            }
+            _ => kept,
+        };
+        Self {
+            name: self.name.clone(),
+            roster: of_latest()
+                .filter_map(|it| it.roster.as_ref())
+                .max_by_key(|it| it.version)
+                .cloned(),
+            token_bound: all.iter().map(|it| it.token_bound).max().unwrap_or(0),
+            dated_ms: self.dated_ms,
+            ttl_ms: current.map(|it| it.ttl_ms).max().unwrap_or(0),
+            quarantine_ms: of_latest().map(|it| it.quarantine_ms).max().unwrap_or(0),
+            policy,
+            restore: restore.map(|(restore, _)| restore),
+            restored_floor,
+            ..latest.clone()
+        }
+    }
+
+    /// Returns whether a cluster's edition has led to this cluster's `present` one.
+    fn has_had(&self, cluster: ClusterId, edition: Edition, present: Edition) -> bool {
+        let mut descent = self.ancestors.iter().copied().chain([(self.cluster, present.number)]);
+        edition.number == 0 || descent.any(|(it, last)| it == cluster && edition.number <= last)
+    }
+
+    /// Returns the token base of the next cluster, and its quarantine. Only a first start has none.
+    pub fn terms(&self, is_first_start: bool) -> (u64, Option<Restored>) {
+        let token_base = self.token_bound + u64::from(self.is_known());
+        let least_ms = if self.policy.number > 0 { POLICY_WAIT_MS } else { 0 };
+        if let Some(PendingRestore { plan, ttl_ms }) = self.restore {
+            let longest_ms = quarantine_ms(self.ttl_ms, 0).max(self.quarantine_ms);
+            let is_covered = self.ttl_ms.max(self.quarantine_ms) <= ttl_ms;
+            let wait_ms =
+                plan.restored.quarantine_ms.max(if is_covered { least_ms } else { longest_ms });
+            return (
+                token_base.max(plan.token_floor),
+                Some(Restored { quarantine_ms: wait_ms, ..plan.restored }),
+            );
+        }
+        let quarantine_ms = quarantine_ms(self.ttl_ms, 0).max(self.quarantine_ms).max(least_ms);
+        let restored =
+            Restored { from: self.cluster, lease_base: 0, revision_base: 0, quarantine_ms };
+        (token_base, (self.is_known() || !is_first_start).then_some(restored))
+    }
+
+    /// Returns what the members of a cluster that was founded from this record pass on.
+    #[must_use]
+    pub fn successor(&self, record: &BirthRecord, ttl_ms: u32) -> Self {
+        let parent = record.restored.filter(Restored::is_from_known_cluster).map(|it| it.from);
+        let mut ancestors: Vec<_> = parent.map(|it| (it, u64::MAX)).into_iter().collect();
+        if parent == Some(self.cluster) {
+            ancestors.extend(self.ancestors.iter().take(ANCESTORS_MAX - 1));
+        }
+        for (_, last) in &mut ancestors {
+            *last = self.policy.number.min(*last);
+        }
+        let voters = record.members.iter().map(|it| (it.node, it.peer_addr.clone())).collect();
+        Self {
+            cluster: record.cluster,
+            token_base: record.token_base,
+            ancestors,
+            roster: Some(Roster { version: 0, voters, next: Vec::new() }),
+            token_bound: self.token_bound.max(record.token_base),
+            ttl_ms,
+            quarantine_ms: record.restored.map_or(0, |it| it.quarantine_ms),
+            restore: None,
+            restored_floor: self.restore.map_or(self.restored_floor, |it| it.plan.token_floor),
+            ..self.clone()
+        }
+    }
+
+    /// Returns whether this cluster has replaced that of `record`, whose tokens would now be too low.
+    pub fn supersedes(&self, record: &BirthRecord) -> bool {
+        self.name == record.name
+            && self.cluster != record.cluster
+            && self.token_base > record.token_base
+    }
+
+    /// Returns the part that release 0.6.0 knows.
+    pub fn kept(&self) -> Option<Kept> {
+        let Self { name, cluster, token_base, .. } = self.clone();
+        // Without the quarantine's margin, which is added again.
+        let ttl_ms = self.ttl_ms.max(self.quarantine_ms / 1_000 * 1_000);
+        self.is_known().then_some(Kept { name, cluster, token_base, ttl_ms })
+    }
+
+    pub(super) fn load(dir: &Path) -> Result<Option<Self>, FileError> {
+        Ok(match (file::load::<Self>(dir, HERITAGE_FILE, FileKind::Heritage)?, Kept::load(dir)?) {
+            // Release 0.6.0 may have run in between.
+            (Some(own), Some(kept)) if kept.token_base > own.token_base => Some(kept.into()),
+            (Some(own), Some(kept))
+                if kept.cluster == own.cluster && kept.ttl_ms > own.quarantine_ms =>
+            {
+                Some(Self { ttl_ms: own.ttl_ms.max(kept.ttl_ms), ..own })
+            }
+            (own, kept) => own.or(kept.map(Self::from)),
+        })
+    }
+
+    /// Replaces the files in a directory durably.
+    pub fn store(&self, dir: &Path) -> Result<(), FileError> {
+        file::store(dir, HERITAGE_FILE, FileKind::Heritage, self)?;
+        match self.kept() {
+            Some(kept) if Kept::load(dir)?.as_ref() != Some(&kept) => kept.store(dir),
+            _ => Ok(()),
+        }
+    }
+}
+
+impl From<Kept> for Heritage {
+    fn from(Kept { name, cluster, token_base, ttl_ms }: Kept) -> Self {
+        Self {
+            name,
+            cluster,
+            token_base,
+            ancestors: Vec::new(),
+            roster: None,
+            token_bound: token_base,
+            dated_ms: 0,
+            ttl_ms,
+            quarantine_ms: 0,
+            policy: Edition::default(),
+            restore: None,
+            restored_floor: 0,
+        }
+    }
+}

@@ -1,0 +1,116 @@
+//! Why a node waits, and what an operator can do. The log, `status`, `/readyz` and `doctor` print this.
+
+use std::fmt;
+
+use leasehold_protocol::ids::NodeId;
+use leasehold_protocol::limits::MEMBERS_MAX;
+
+const PAGE: &str = "docs/operate/restore.md";
+
+/// See the module.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Reason {
+    /// The founders are at work, or a silent member gets a moment to start too.
+    #[error("the cluster's birth waits for {}", nodes(.0))]
+    Birth(Vec<NodeId>),
+    /// Too few members are empty for a new cluster, and too few have their data for the old one.
+    #[error("{0}")]
+    Missing(Missing),
+    /// The node has asked to be admitted.
+    #[error("waits for admission: run `leasehold member add` or `leasehold member replace`")]
+    Admission,
+    /// The node has asked to replace its earlier self.
+    #[error("waits for admission under a new id, because it has lost its data{}", .0.as_ref().map(|why| format!(": {why}")).unwrap_or_default())]
+    Rejoin(Option<String>),
+    /// A cluster runs, and has no place for this data directory.
+    #[error(
+        "waits for admission: the cluster runs without this data directory, which was wiped or replaced, \
+         and must not vote. Check the mount, or add the node under a new id: docs/operate/members.md"
+    )]
+    Outside,
+    /// The node is not among the last known members.
+    #[error(
+        "this node was removed from its cluster; stop it, or add it under a new id: docs/operate/members.md"
+    )]
+    Removed,
+    /// The node has the data of a cluster that was replaced.
+    #[error(
+        "node {0} has the data of a cluster that was replaced; stop it, empty its data-dir, and start it"
+    )]
+    Superseded(NodeId),
+    /// The node was restored beside an earlier cluster.
+    #[error("the restore waits until node {0} is stopped, and started with an empty data-dir")]
+    Restore(NodeId),
+    /// Settings or identities do not fit together.
+    #[error("{0}; correct that, and restart the node")]
+    Conflict(String),
+    /// A new cluster would be too large.
+    #[error("a cluster has at most {MEMBERS_MAX} members; shorten peers")]
+    TooMany,
+    /// The node cannot write to `keep-dir`.
+    #[error("this node cannot write to its keep-dir, and stays out until it can: {0}")]
+    KeepDir(String),
+    /// The node allows a longer TTL than a majority knows of.
+    #[error(
+        "waits until a majority has stored the higher ttl-max-s; start the other nodes, and check their keep-dir"
+    )]
+    LongerTtl,
+}
+
+/// The members of a cluster that has no majority.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Missing {
+    /// Those that do not answer, or cannot write to `keep-dir`.
+    pub silent: Vec<NodeId>,
+    /// Those that have no data.
+    pub empty: Vec<NodeId>,
+    /// Those that still have theirs.
+    pub survivors: Vec<NodeId>,
+    /// How to go on if no data comes back.
+    pub remedy: Remedy,
+}
+
+/// An operator's next step.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Remedy {
+    /// Run `leaseholdd found`.
+    Found,
+    /// Empty the survivors.
+    EmptySurvivors,
+    /// Start more machines, or restore a backup.
+    MoreMachines,
+}
+
+impl fmt::Display for Missing {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (silent, empty) = (nodes(&self.silent), nodes(&self.empty));
+        if self.survivors.is_empty() {
+            write!(f, "the cluster's birth waits for {silent}")?;
+        } else {
+            write!(
+                f,
+                "too many nodes have lost their data for a majority (empty: {empty}; missing: {silent})"
+            )?;
+        }
+        write!(f, ". If no node or volume can come back, ")?;
+        match self.remedy {
+            Remedy::Found => write!(f, "run `leaseholdd found` on one empty node"),
+            Remedy::EmptySurvivors => {
+                write!(
+                    f,
+                    "restart {} with an empty data-dir, which ends all locks",
+                    nodes(&self.survivors)
+                )
+            }
+            Remedy::MoreMachines => {
+                write!(f, "start new machines at their addresses, or restore a backup")
+            }
+        }?;
+        write!(f, ": {PAGE}")
+    }
+}
+
+fn nodes(nodes: &[NodeId]) -> String {
+    let ids: Vec<_> = nodes.iter().map(ToString::to_string).collect();
+    if ids.is_empty() { "none".to_owned() } else { format!("node {}", ids.join(", ")) }
+}
