@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use leasehold_protocol::command::{Caller, Command};
 use leasehold_protocol::ids::{HoldSetVersion, LeaseId, Number, ShardId};
-use leasehold_protocol::member::{MemberChange, MemberChangeRequest, MemberPhase, SEATS};
+use leasehold_protocol::member::{MemberPhase, SEATS};
 use leasehold_protocol::outcome::Outcome;
 use leasehold_protocol::reply::Reply;
 use leasehold_protocol::request::{RenewItem, RenewRequest, Request};
@@ -150,7 +150,7 @@ impl Round {
                 let (dead, second) = (self.cluster.machine(node), any_but(&self.cluster, node));
                 joins().await;
                 dead.lose(true);
-                self.wipe(node);
+                self.cluster.crash(&dead, Death::Killed, Duration::ZERO);
                 self.wipe(second);
                 SimRt::sleep(LOOK_EVERY).await;
                 self.until_ready(second).await;
@@ -168,16 +168,13 @@ impl Round {
         self.cluster.crash(&newcomer, Death::Killed, FOR_GOOD);
         self.wipe(node);
         SimRt::sleep(WATCH).await;
-        let Some(change) = self
+        if self
             .table()
             .operation
-            .filter(|it| it.add.0 == newcomer.node && it.phase != MemberPhase::Undo)
-        else {
-            return self.wrong("a rejoin has ended an operator's change");
-        };
-        let change = MemberChange::Abort { operation: change.operation };
-        let abort = Request::MemberChange(MemberChangeRequest { change, timeout_ms: TIMEOUT_MS });
-        self.asker.ask(&self.living(), &abort).await;
+            .is_none_or(|it| it.add.0 != newcomer.node || it.phase == MemberPhase::Undo)
+        {
+            self.wrong("a rejoin has ended an operator's change at once");
+        }
     }
 
     /// Lets a machine run for a while, in which the members must not change, and then stops it.

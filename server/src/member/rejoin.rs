@@ -28,9 +28,13 @@ use crate::shard::Origin;
 
 /// Time in which the voter of a seat must answer to keep it. The claimant must also be at its address.
 const VOTER_TIMEOUT: Duration = Duration::from_millis(300);
-/// Time for which a node that rejoins may be silent while another one waits for its turn. It allows for a
-/// restart, because an aborted node must be emptied again.
-const ABANDONED_AFTER: Duration = Duration::from_secs(15);
+/// Time for which a change of members may stay in one phase while a rejoin waits for its turn.
+const STALLED_AFTER: Duration = Duration::from_secs(15);
+/// That time doubles with each failed attempt of the waiting node, this often. So two nodes that are
+/// only slow do not abort each other for ever.
+const DOUBLINGS_MAX: u64 = 6;
+/// Interval between two looks at that change. An aborted node needs longer to ask again.
+const LOOK_EVERY: Duration = Duration::from_millis(25);
 
 impl<E: Env> Membership<E> {
     /// Returns the id under which the node with this empty data directory can replace the voter of its
@@ -103,13 +107,27 @@ impl<E: Env> Membership<E> {
                 "it does not answer at {peer_addr}; at another address, it needs a new node-id and `join`"
             ));
         }
-        // An operator's change is awaited, and so is a rejoin that can still succeed.
-        let is_rejoin =
-            |it: &MemberOperation| it.add > it.remove && seat_of(it.add) == seat_of(it.remove);
-        if let Some(other) = self.operation().filter(|it| is_rejoin(it) && it.add != new)
-            && (other.remove == old && other.add < new || self.is_abandoned(other).await)
-        {
-            return self.request(MemberChange::Abort { operation: other.operation }).await;
+        if let Some(other) = self.operation().filter(|it| it.add != new) {
+            let is_own =
+                other.remove == old && other.add < new && seat_of(other.add) == seat_of(new);
+            let attempts = (new.0 - old.0) / SEATS - 1;
+            let patience = STALLED_AFTER * (1 << attempts.min(DOUBLINGS_MAX));
+            let why = "another change of the members comes first; it is aborted if it stalls";
+            self.last_refusal.borrow_mut().insert(seat_of(new), why.to_owned());
+            if is_own || !self.becomes(patience, |now| now != Some(other)).await {
+                tracing::warn!(
+                    "node {new} must rejoin, so the stalled change of the members is aborted"
+                );
+                self.request(MemberChange::Abort { operation: other.operation }).await?;
+                self.becomes(STALLED_AFTER, |now| {
+                    now.is_none_or(|it| it.operation != other.operation)
+                })
+                .await;
+            }
+            // Much may have happened, so the node must ask again, unless it is first in line now.
+            if self.operation().is_some() || self.shard.group().answers(old, VOTER_TIMEOUT).await {
+                return Err(why.to_owned());
+            }
         }
         let new = NewMember { node: new, peer_addr, client_addr: String::new() };
         self.request(MemberChange::Replace { old, new }).await
@@ -119,16 +137,24 @@ impl<E: Env> Membership<E> {
         self.shard.state().borrow().members().operation()
     }
 
-    /// Returns whether the node that an operation adds stays silent, while that operation goes on.
-    async fn is_abandoned(&self, operation: MemberOperation) -> bool {
-        let shows_life = async {
-            while self.operation() == Some(operation)
-                && !self.shard.group().answers(operation.add, VOTER_TIMEOUT).await
-            {
-                E::Rt::sleep(VOTER_TIMEOUT).await;
+    /// Returns whether the change that is under way meets a condition in time.
+    async fn becomes(
+        &self,
+        time: Duration,
+        is_so: impl Fn(Option<MemberOperation>) -> bool,
+    ) -> bool {
+        let wait = async {
+            while !is_so(self.operation()) {
+                E::Rt::sleep(LOOK_EVERY).await;
             }
         };
-        within::<E, _>(ABANDONED_AFTER, shows_life).await.is_none()
+        within::<E, _>(time, wait).await.is_some()
+    }
+
+    /// Returns whether this node has yet to replace the voter of its seat, as far as it knows.
+    pub fn is_rejoining(&self) -> bool {
+        let me = self.peers.node();
+        self.voter_in_seat(me).is_some_and(|voter| voter < me)
     }
 
     async fn request(self: &Rc<Self>, change: MemberChange) -> Result<(), String> {
