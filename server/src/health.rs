@@ -9,6 +9,7 @@
 
 mod agreement;
 mod diagnosis;
+mod doubts;
 mod link;
 mod monitor;
 mod problem_log;

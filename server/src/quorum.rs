@@ -33,7 +33,7 @@ pub enum Flaw {
 }
 
 impl Flaw {
-    fn spoils(self, nodes: &BTreeSet<NodeId>) -> bool {
+    pub(crate) fn spoils(self, nodes: &BTreeSet<NodeId>) -> bool {
         match self {
             Self::Link(one, other) => nodes.contains(&one) && nodes.contains(&other),
             Self::Leaves(node)

@@ -16,7 +16,7 @@ use openraft_rt::AsyncRuntime;
 use crate::cluster::Cluster;
 use crate::coverage::Seen;
 use crate::handover;
-use crate::harm::{Harm, any_but};
+use crate::harm::{FLAP, Harm, any_but};
 use crate::params::{Hardware, Params};
 use crate::round::{FOR_GOOD, LOOK_EVERY, Round};
 
@@ -35,6 +35,8 @@ const BACKLOG: u64 = 400;
 #[derive(Clone, Copy, Debug)]
 enum Question {
     Stop,
+    /// The same again and again, beside faults that come and go.
+    Insist,
     Revoke,
     Remove,
     Transfer,
@@ -46,7 +48,7 @@ enum Question {
 
 /// Asks each question once. Returns what was seen, or the cluster that has broken its word.
 pub(crate) fn rounds(seed: u64, params: &Params) -> Result<Vec<Seen>, Rc<Cluster>> {
-    use Question::{Joined, Remove, Restarted, Revoke, Stop, Transfer};
+    use Question::{Insist, Joined, Remove, Restarted, Revoke, Stop, Transfer};
     if params.nodes == 1 || params.hardware != Hardware::Fast {
         return Ok(Vec::new());
     }
@@ -60,7 +62,7 @@ pub(crate) fn rounds(seed: u64, params: &Params) -> Result<Vec<Seen>, Rc<Cluster
     let seeds = SimRng::new(seed);
     let ask =
         |question| Round::play(seeds.next(), &params, async |round| round.ask(question).await);
-    [Stop, Revoke, Remove, Transfer, Restarted, Joined].into_iter().map(ask).collect()
+    [Stop, Revoke, Remove, Transfer, Restarted, Joined, Insist].into_iter().map(ask).collect()
 }
 
 impl Round {
@@ -69,6 +71,7 @@ impl Round {
         let leader = self.until_healthy().await;
         let is_given = match question {
             Question::Stop => self.stop(leader).await,
+            Question::Insist => self.insist(leader).await,
             Question::Revoke => self.revoke(leader).await,
             Question::Remove => self.remove(leader).await,
             Question::Transfer => return self.transfer(leader).await,
@@ -86,7 +89,7 @@ impl Round {
             }
         }
         match question {
-            Question::Stop => Seen::StoppedBesideFaults,
+            Question::Stop | Question::Insist => Seen::StoppedBesideFaults,
             Question::Revoke => Seen::RevokedBesideFaults,
             Question::Remove => Seen::RemovedBesideFaults,
             _ => Seen::StoppedAfterReadiness,
@@ -142,6 +145,24 @@ impl Round {
             }
         }
         false
+    }
+
+    /// Asks the leader until it agrees, as a rollout does. Grants must go on after that good moment.
+    async fn insist(&self, leader: u64) -> bool {
+        let spare = 0..self.cluster.params.nodes / 2;
+        self.begin(&spare.map(|_| Harm::draw_recurring(&self.cluster, leader)).collect::<Vec<_>>());
+        SimRt::sleep(SETTLE).await;
+        let agrees = async {
+            while !self.may_stop(leader).await {
+                SimRt::sleep(LOOK_EVERY).await;
+            }
+        };
+        let is_given = SimRt::timeout(FLAP[0], agrees).await.is_ok();
+        if is_given {
+            self.begin(&[Harm::Dead(leader)]);
+            SimRt::sleep(FLAP[1]).await;
+        }
+        is_given
     }
 
     /// Simulated nodes have no certificates. So the leader is asked as for a revocation, and the node

@@ -1,4 +1,4 @@
-//! Faults that last and leave the process of the leader alone. A go-ahead must reckon with them.
+//! Faults that last or recur, and leave the leader's process alone. A go-ahead must reckon with them.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -13,6 +13,10 @@ use crate::cluster::{Cluster, Death, Link};
 const TRICKLE: u64 = 100_000;
 /// How often a hung disk is told how long it still hangs.
 const HANG_STEP: Duration = Duration::from_millis(100);
+/// Too slow for a grant within the time that a go-ahead promises.
+const SLOW_SYNC: Duration = Duration::from_secs(6);
+/// For how long a flapping node is cut off, and for how long it is back.
+pub(crate) const FLAP: [Duration; 2] = [Duration::from_secs(9), Duration::from_secs(3)];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Harm {
@@ -25,6 +29,10 @@ pub(crate) enum Harm {
     SmallPackets(u64),
     /// The node gets its heartbeats in time, but large entries only slowly.
     Lags(u64),
+    /// Each sync takes `SLOW_SYNC`, and between two of them nothing is overdue.
+    SlowDisk(u64),
+    /// The node is cut off, except for short moments.
+    Flaps(u64),
 }
 
 impl Harm {
@@ -50,11 +58,29 @@ impl Harm {
         }
     }
 
+    /// Draws a fault that comes and goes, for good.
+    pub(crate) fn draw_recurring(cluster: &Cluster, leader: u64) -> Self {
+        let follower = any_but(cluster, leader);
+        if cluster.world.rng().chance(500) {
+            Self::SlowDisk(follower)
+        } else {
+            Self::Flaps(follower)
+        }
+    }
+
     /// A node is dead or hung for this `time`. A link is harmed until `end`.
     pub(crate) fn begin(self, cluster: &Rc<Cluster>, time: Duration) {
         match self {
             Self::Dead(node) => cluster.crash(&cluster.machine(node), Death::Killed, time),
             Self::HungDisk(node) => drop(SimRt::spawn(hang(cluster.clone(), node, time))),
+            Self::SlowDisk(node) => cluster.machine(node).mend_disk(SimDiskConfig {
+                sync_min: SLOW_SYNC,
+                sync_max: SLOW_SYNC,
+                ..cluster.params.disk
+            }),
+            Self::Flaps(_) => {
+                return drop(SimRt::spawn(flap(cluster.clone(), self.links(cluster))));
+            }
             _ => {}
         }
         for (from, to) in self.links(cluster) {
@@ -80,10 +106,10 @@ impl Harm {
     fn links(self, cluster: &Cluster) -> Vec<Link> {
         let link = |from, to| (cluster.machine(from).domain, cluster.machine(to).domain);
         match self {
-            Self::Dead(_) | Self::HungDisk(_) => Vec::new(),
+            Self::Dead(_) | Self::HungDisk(_) | Self::SlowDisk(_) => Vec::new(),
             Self::OneWayLink(from, to) => vec![link(from, to)],
             Self::NoNewConnections(one, other) => vec![link(one, other), link(other, one)],
-            Self::SmallPackets(node) | Self::Lags(node) => {
+            Self::SmallPackets(node) | Self::Lags(node) | Self::Flaps(node) => {
                 let others = (1..=cluster.params.nodes).filter(|other| *other != node);
                 others.map(|other| link(other, node)).collect()
             }
@@ -107,4 +133,15 @@ async fn hang(cluster: Rc<Cluster>, node: u64, mut left: Duration) {
         left = left.saturating_sub(HANG_STEP);
     }
     machine.mend_disk(cluster.params.disk);
+}
+
+async fn flap(cluster: Rc<Cluster>, links: Vec<Link>) {
+    loop {
+        for (change, time) in [Cluster::cut_link, Cluster::heal_link].into_iter().zip(FLAP) {
+            for link in &links {
+                change(&cluster, *link);
+            }
+            SimRt::sleep(time).await;
+        }
+    }
 }

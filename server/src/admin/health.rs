@@ -212,7 +212,14 @@ impl Health {
         let me = Vec::from_iter(self.wait_for_published().map(|published| published.node));
         let voters = quorum::all_of(&Vec::from_iter(self.voters()));
         let is_needless = me.iter().any(|me| !voters.contains(me) || voters.len() == 1);
-        if is_needless || !self.serves_a_shard() { Ok(()) } else { self.can_spare(&me, &[], now) }
+        // With `rejoin`, a stop may cost the log that a majority will need.
+        let may_lose_log = self.phase() == Phase::Running
+            && self.wait_for_published().is_some_and(|it| it.has_seats);
+        if is_needless || !may_lose_log && !self.serves_a_shard() {
+            Ok(())
+        } else {
+            self.can_spare(&me, &[], now)
+        }
     }
 
     /// Replaces the notes.

@@ -12,13 +12,13 @@ use leasehold_protocol::ids::NodeId;
 use super::link::OVERDUE;
 use super::reports::{REPORT_AGE_MS_MAX, Reports, hangs};
 use super::series::{from_micros, millis};
-use crate::admin::{Diagnosis, SYNC_HANGS_MS};
+use crate::admin::Diagnosis;
 use crate::quorum::{self, Flaw, Refusal};
 use crate::raft::is_clearly_slower;
 use crate::raft::peers::Rejection;
 
 /// Time without an answer after which a link is broken, in milliseconds.
-const BROKEN_MS: u32 = 3_000;
+pub(super) const BROKEN_MS: u32 = 3_000;
 /// By how much a disk must be slower than the others.
 const SYNC_MARGIN: Duration = Duration::from_millis(50);
 /// By how much a link must lose more than the others, in thousandths.
@@ -36,8 +36,11 @@ pub(super) fn diagnose(
     margin: Duration,
 ) -> Diagnosis {
     let cluster = Cluster { reports: Reports(&nodes), voters, margin };
-    let flaws = cluster.flaws(departed, SYNC_HANGS_MS, |pair| cluster.is_broken(pair));
-    let doubts = cluster.flaws(departed, millis(OVERDUE), |pair| !cluster.is_confirmed(pair));
+    let flaws = cluster.flaws(departed, hangs, |pair| cluster.is_broken(pair));
+    let is_overdue = |it: &NodeHealth| {
+        it.unfinished_sync_ms >= millis(OVERDUE) || from_micros(it.sync_us.latest) >= OVERDUE
+    };
+    let doubts = cluster.flaws(departed, is_overdue, |pair| !cluster.is_confirmed(pair));
     let mut problems = cluster.hung_disks();
     problems.extend(cluster.broken_links());
     problems.extend(cluster.slowness());
@@ -110,13 +113,13 @@ impl Cluster<'_> {
     fn flaws(
         &self,
         departed: &[NodeId],
-        sync_ms_max: u32,
+        has_bad_disk: impl Fn(&NodeHealth) -> bool,
         is_cut: impl Fn(Pair) -> bool,
     ) -> Vec<Flaw> {
         let is_silent = |node| departed.contains(&node) || !self.is_alive(node);
         let of_node = |node| match self.reports.node(node) {
             _ if is_silent(node) => Some(Flaw::Silent(node)),
-            Some(report) if report.unfinished_sync_ms >= sync_ms_max => Some(Flaw::Disk(node)),
+            Some(report) if has_bad_disk(report) => Some(Flaw::Disk(node)),
             report => report.filter(|it| !it.is_ready).map(|_| Flaw::Unready(node)),
         };
         let mut cut = self.living_pairs();

@@ -16,7 +16,8 @@ use rand::RngExt as _;
 
 use super::agreement::Agreement;
 use super::diagnosis::{diagnose, lost_majority, quarantine, refusal};
-use super::link::{Link, SUSPECT_ROUNDS};
+use super::doubts::Doubts;
+use super::link::{Link, OVERDUE, SUSPECT_ROUNDS};
 use super::problem_log::ProblemLog;
 use super::reports::{REPORT_AGE_MS_MAX, Reports};
 use super::series::{Series, micros, millis};
@@ -73,6 +74,7 @@ struct Knowledge {
     /// The other nodes' reports, each with the time at which it had its `age_ms`.
     reports: BTreeMap<NodeId, (MonoTime, NodeHealth)>,
     agreement: Agreement,
+    doubts: Doubts,
     pauses: Series,
     syncs: Series,
     log: ProblemLog,
@@ -96,6 +98,7 @@ impl<E: Env> Monitor<E> {
     async fn run_rounds(&self, known: &Rc<RefCell<Knowledge>>, margin: Duration) {
         let (first, started) = (&self.groups[0], self.clock.now());
         let (mut synced_at, mut entries, mut suspect_rounds) = (started, 0, SUSPECT_ROUNDS);
+        let mut last_sync = None;
         loop {
             // Waking up is most of what an idle node does, so its rounds are longer.
             let is_idle = std::mem::replace(&mut entries, self.entries()) == entries;
@@ -106,12 +109,14 @@ impl<E: Env> Monitor<E> {
             let pause = self.sample(known, length, suspect_rounds > 0).await;
             let now = self.clock.now();
             let (mean_sync, unfinished_sync) = self.wal.take_sync_times();
+            // An overdue sync speaks for the disk until the next one has finished.
+            last_sync = mean_sync.or(last_sync.filter(|time| *time >= OVERDUE));
             if mean_sync.is_some() || !unfinished_sync.is_zero() {
                 synced_at = now;
-            } else if now.since(synced_at) >= TOUCH_LOG_AFTER {
+            } else if last_sync.is_some() || now.since(synced_at) >= TOUCH_LOG_AFTER {
                 first.touch_log();
             }
-            let sync = mean_sync.unwrap_or_default().max(unfinished_sync);
+            let sync = last_sync.unwrap_or_default().max(unfinished_sync);
             self.metrics.health().vitals(self.core).set(Vitals { pause, sync, unfinished_sync });
             let voters = self.groups.iter().flat_map(|group| group.membership().voters);
             self.metrics.health().set_voters(self.core, voters.collect());
@@ -220,7 +225,7 @@ impl<E: Env> Monitor<E> {
     fn publish(&self, known: &mut Knowledge, margin: Duration) {
         let (me, now, health) = (self.peers.node(), self.clock.now(), self.metrics.health());
         let Some(own) = known.own.clone() else { return };
-        let mut nodes = vec![own];
+        let (uptime_ms, mut nodes) = (own.uptime_ms, vec![own]);
         let others = known.reports.values().map(|(at, report)| aged(report, now.since(*at)));
         nodes.extend(others.filter(|report| {
             report.age_ms < REPORT_AGE_MS_MAX && known.links.contains_key(&report.node)
@@ -234,6 +239,8 @@ impl<E: Env> Monitor<E> {
         departed.retain(|node| self.has_departed(*node, Reports(&nodes), now));
         let voters: Vec<BTreeSet<_>> = health.voters().into_iter().collect();
         let mut diagnosis = diagnose(nodes, &voters, &departed, margin);
+        known.doubts.keep_among(&crate::quorum::all_of(&voters));
+        known.doubts.revise(&mut diagnosis, uptime_ms, now);
         if let Some(settings) = settings_with_risks(health) {
             known.agreement.learn(me, settings, now);
         }

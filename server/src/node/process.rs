@@ -61,6 +61,7 @@ pub fn run(
     let core_dirs = core_dirs.collect::<Result<Vec<_>, _>>()?;
     // A node that rejoins is awaited like any member.
     let is_member = dir.promise().is_some() || config.cluster.rejoin && dir.heritage().is_known();
+    let presence = dir.presence();
     // Core 0 keeps the directory, for the promise at the cluster's birth.
     let mut dir = Some(dir);
     let inputs = ports.into_iter().zip(core_dirs).map(|input| (input, dir.take())).collect();
@@ -82,7 +83,13 @@ pub fn run(
     let accepts = publish::Accepts { client: clients.counters(), peer: peers.counters() };
     let first = wiring.posts[0].clone();
     backup::start(config, first.clone(), &metrics)?;
-    publish::watch_threads(executors.gauges().to_vec(), accepts, tls, Arc::clone(&metrics));
+    publish::watch_threads(
+        executors.gauges().to_vec(),
+        accepts,
+        tls,
+        Arc::clone(&metrics),
+        presence,
+    );
     let Setup { me, boot, .. } = &wiring.setup;
     tracing::info!(node = me.node.0, boot, disk = %me.disk, clients = %client_addr, "started");
     notify::start(Arc::clone(&metrics), is_member);

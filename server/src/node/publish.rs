@@ -195,6 +195,7 @@ pub(super) fn watch_threads(
     accepts: Accepts,
     tls: Option<Tls>,
     metrics: Arc<Metrics>,
+    has_data_dir: impl Fn() -> bool + Send + 'static,
 ) {
     std::thread::spawn(move || {
         let first = metrics.handle(0);
@@ -204,6 +205,12 @@ pub(super) fn watch_threads(
         let mut longest = vec![Duration::ZERO; gauges.len()];
         loop {
             std::thread::sleep(Duration::from_secs(1));
+            if !has_data_dir() {
+                super::linux::die(
+                    crate::exit::Exit::StorageFailed,
+                    "data-dir was deleted, emptied or covered by a mount",
+                );
+            }
             let failed = |counters: &AcceptCounters| counters.failed.load(Ordering::Relaxed);
             first.follow(Counter::AcceptErrors, failed(&accepts.client) + failed(&accepts.peer));
             let accepted = accepts.peer.accepted.load(Ordering::Relaxed);
