@@ -27,6 +27,7 @@ pub type Spawn = Arc<dyn Fn(&str, Box<dyn FnOnce() + Send>) -> io::Result<()> + 
 pub struct Name {
     shared: Arc<Shared>,
     spawn: Spawn,
+    pause: Duration,
 }
 
 struct Shared {
@@ -40,6 +41,7 @@ pub(crate) struct State {
     pub(crate) addresses: Addresses,
     pub(crate) is_looking_up: bool,
     answered_at: Option<Instant>,
+    asked_at: Option<Instant>,
     /// Why the last look-up failed.
     error: Option<String>,
     was_slow: bool,
@@ -88,13 +90,19 @@ impl Name {
         let shared = Arc::new(Shared { text: text.to_owned(), resolver, state: Mutex::default() });
         let spawn: Spawn =
             Arc::new(|name, work| thread::Builder::new().name(name.into()).spawn(work).map(drop));
-        Self { shared, spawn }
+        Self { shared, spawn, pause: Duration::ZERO }
     }
 
     /// Returns the same name, whose look-ups get their threads from `spawn`.
     #[must_use]
     pub fn with_spawn(self, spawn: Spawn) -> Self {
         Self { spawn, ..self }
+    }
+
+    /// Returns the same name, which is looked up at most once in this time.
+    #[must_use]
+    pub fn with_pause(self, pause: Duration) -> Self {
+        Self { pause, ..self }
     }
 
     pub(crate) fn text(&self) -> &str {
@@ -153,12 +161,14 @@ impl Name {
         .await
     }
 
-    /// Starts a look-up and returns true, unless one is under way.
+    /// Starts a look-up and returns true, unless one is under way or too recent.
     pub(crate) fn look_up(&self) -> bool {
-        if std::mem::replace(&mut self.state().is_looking_up, true) {
+        let (name, began, mut state) = (self.clone(), now(), self.state());
+        if state.is_looking_up || state.asked_at.is_some_and(|at| at.elapsed() < self.pause) {
             return false;
         }
-        let (name, began) = (self.clone(), now());
+        (state.is_looking_up, state.asked_at) = (true, Some(began));
+        drop(state);
         let work = move || name.finish((name.shared.resolver)(name.text()), began);
         // Not on a shared pool: a runtime waits for its pool when it ends, and other work needs it.
         if let Err(error) = (self.spawn)("leasehold-dns", Box::new(work)) {

@@ -213,7 +213,8 @@ impl Net for NodeNet {
     type Writer = Writer;
 
     fn name(&self, addr: &str) -> Option<Name> {
-        Name::of(addr)
+        // A node dials a missing peer many times a second, which would flood the name server.
+        Name::of(addr).map(|name| name.with_pause(std::time::Duration::from_secs(1)))
     }
 
     async fn connect(&self, addr: &str) -> io::Result<Stream> {
