@@ -15,6 +15,9 @@ storage:
   # Where the log is: `volume`, `emptyDir` or `memory` (docs/operate/storage.md). With the last two, a pod
   # that comes back empty replaces itself, and its volume keeps only a few small files.
   kind: volume
+  # `init --storage` sets this and `kind`. Deprecated if false: the chart then overrides `data-dir`, which
+  # `doctor`, `found` and `restore` cannot see.
+  configured: false
   size: 5Gi
   # Empty for the default class. For the kind `volume`, choose fast disks: every grant waits for a sync.
   class: ""

@@ -93,7 +93,7 @@ pub struct Init {
     #[arg(long, value_name = "NAMESPACE", value_parser = kubernetes::parse_namespace)]
     #[arg(conflicts_with_all = ["hosts", "in_place", "zones", "leader_priorities"])]
     kubernetes: Option<String>,
-    /// Number of nodes on Kubernetes: 1, 3 or 5 [default: 3]
+    /// Number of nodes on Kubernetes: 1, 3 or 5 [default: 3, or 5 if the data can vanish]
     #[arg(long, value_name = "N", conflicts_with = "hosts")]
     members: Option<u8>,
     /// Where the nodes keep their data
@@ -142,7 +142,8 @@ impl Init {
     pub fn run(&self) -> Result<String, String> {
         let hosts = match self.kubernetes.clone().map(Namespace) {
             Some(namespace) => {
-                let pods = 0..u32::from(self.members.unwrap_or(3));
+                let usual = if self.storage == Storage::Lasting { 3 } else { 5 };
+                let pods = 0..u32::from(self.members.unwrap_or(usual));
                 pods.map(|pod| namespace.host(pod)).collect::<Result<_, _>>()?
             }
             None => Host::parse_all(&self.hosts)?,
@@ -157,7 +158,13 @@ impl Init {
         }
         let dir = self.dir.clone().unwrap_or_else(|| self.cluster.clone().into());
         claim(&dir)?;
-        let written = self.write(&dir, &hosts);
+        let is_fragile = self.storage != Storage::Lasting && hosts.len() < 5;
+        let advice = if is_fragile {
+            "five nodes are safer for this storage: with three, two overlapping losses end every lock\n"
+        } else {
+            ""
+        };
+        let written = self.write(&dir, &hosts).map(|steps| format!("{advice}{steps}"));
         written.map_err(|why| format!("{why}; {} is incomplete: remove it", dir.display()))
     }
 
@@ -194,20 +201,9 @@ impl Init {
                 .push((own, "give its files to leasehold-grpc as --tls-cert and --tls-key".into()));
         }
         if let Some(namespace) = namespace {
-            kubernetes::begin(dir)?;
+            kubernetes::begin(dir, self.storage)?;
             clients.commit()?;
-            let kind = match self.storage {
-                Storage::Lasting => "",
-                Storage::Local => " --set storage.kind=emptyDir",
-                Storage::Memory => {
-                    " --set storage.kind=memory,resources.requests.memory=1Gi,resources.limits.memory=1Gi"
-                }
-            };
-            let install = namespace.helm(
-                &clients,
-                "install",
-                &format!("--set image=YOUR_IMAGE --wait{kind}"),
-            );
+            let install = namespace.helm(&clients, "install", "--set image=YOUR_IMAGE --wait");
             return Ok(format!(
                 "keep {} safe: its CA signs new certificates\nstart the cluster:\n{}{install}\
                  tell it, by hand and only this once, that no earlier cluster has granted locks:\n{}",

@@ -81,7 +81,7 @@ fn file_system(dir: &Path, config: &Config) -> io::Result<Vec<Finding>> {
         (format!("{free_mb} MB are free"), LOG_MB * u64::from(config.process.cores));
     if in_memory {
         // Its files take up to twice its share.
-        let shares = Shares::of(memory::for_process(memory::available(), true), 1, 1);
+        let shares = Shares::of(memory::for_process(memory::available(), dir), 1, 1);
         log_mb = log_mb.min(2 * shares.log / 1_000_000);
     }
     let room = if free_mb < log_mb {

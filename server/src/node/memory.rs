@@ -39,8 +39,16 @@ impl Shares {
 
 /// Returns the memory that is left to divide. Files on a tmpfs count against the same limit: the log's take
 /// up to twice its share, and the snapshots three times the state's.
-pub(crate) const fn for_process(memory: u64, data_is_in_memory: bool) -> u64 {
-    if data_is_in_memory { memory / 2 } else { memory }
+/// They must also fit into the tmpfs.
+pub(crate) fn for_process(memory: u64, data_dir: &Path) -> u64 {
+    if !crate::disk::segment::is_in_memory(data_dir) {
+        return memory;
+    }
+    let dir = std::path::absolute(data_dir).unwrap_or_default();
+    let found = dir.ancestors().find_map(|dir| rustix::fs::statvfs(dir).ok());
+    // A tmpfs without a limit reports the size 0.
+    let size = found.map(|it| it.f_blocks.saturating_mul(it.f_frsize)).filter(|size| *size > 0);
+    size.unwrap_or(u64::MAX).min(memory / 2)
 }
 
 /// Returns how much memory this process may use, in bytes: all of the machine's, or less if a control

@@ -183,7 +183,7 @@ fn limits(config: &Config, memory: u64) -> Result<Limits, NodeError> {
     let connections_max = open_files::client_connections_max(config)?;
     let in_memory = is_in_memory(&process.data_dir);
     let mut shares =
-        Shares::of(memory::for_process(memory, in_memory), cluster.shards, process.cores);
+        Shares::of(memory::for_process(memory, &process.data_dir), cluster.shards, process.cores);
     if let Some(mib) = process.state_max_mib {
         shares.state = mib << 20;
     }

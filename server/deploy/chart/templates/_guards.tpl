@@ -2,6 +2,9 @@
 {{- define "leasehold.guards" }}
 {{- $members := include "leasehold.members" . | int }}
 {{- $losesData := ne (.Values.storage.kind | default "volume") "volume" }}
+{{- if and .Values.storage.configured (not $losesData) }}
+{{- fail "storage.kind cannot be `volume`, because `init --storage` has told the nodes that their data never returns" }}
+{{- end }}
 {{- if and $losesData (or (ne .Values.updateStrategy "OnDelete") (lt $members 3)) }}
 {{- fail (print "storage.kind " .Values.storage.kind " needs at least three members, and updateStrategy OnDelete: a rolling update may empty a second pod while one is down") }}
 {{- end }}

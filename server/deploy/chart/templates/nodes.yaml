@@ -66,7 +66,7 @@ spec:
             - --zone=$(ZONE)
             # Without this file, pods that have lost all their volumes wait for the old locks to expire.
             - --first-start-file=/etc/leasehold/first-start
-            {{- if ne $kind "volume" }}
+            {{- if and (ne $kind "volume") (not .Values.storage.configured) }}
             - --rejoin=true
             - --data-dir=/var/lib/leasehold/data
             - --keep-dir=/var/lib/leasehold

@@ -14,7 +14,7 @@ use super::client::{self, Credential};
 use super::directory::{Directory, entries};
 use super::node::Node;
 use super::nodes::{self, CONFIG_DIR, Host};
-use super::{CA, CLIENTS, CONFIG, Place, at, edit};
+use super::{CA, CLIENTS, CONFIG, Place, Storage, at, edit};
 use crate::cli::{cert, hex};
 use crate::config::HostPort;
 use crate::identity::FIRST_START_NAME;
@@ -24,6 +24,8 @@ const KUBERNETES: &str = "kubernetes";
 /// The file with the `type` of the directory's Secrets, which no other directory has. Kubernetes never
 /// changes a Secret's type, so the Secrets of a second `init` cannot replace them.
 const SECRET_TYPE: &str = "secret-type";
+/// The file with the chart values that follow from `init --storage`. The operator may edit it.
+const STORAGE_VALUES: &str = "storage.yaml";
 const HEADER: &str = "# Written by leaseholdd, which overwrites any change.\n";
 
 /// Write the Kubernetes Secrets and chart values for the files written by `init`
@@ -168,8 +170,18 @@ impl Namespace {
 }
 
 /// Marks a new directory as one whose nodes run on Kubernetes.
-pub(super) fn begin(root: &Path) -> Result<(), String> {
+pub(super) fn begin(root: &Path, storage: Storage) -> Result<(), String> {
     let own = format!("leasehold/{}\n", hex(&crate::cli::random::<8>()));
+    let values = match storage {
+        Storage::Lasting => None,
+        Storage::Local => Some("storage: { kind: emptyDir, configured: true }\n"),
+        Storage::Memory => Some(
+            "storage: { kind: memory, configured: true }\nresources: { requests: { memory: 1Gi }, limits: { memory: 1Gi } }\n",
+        ),
+    };
+    values
+        .map(|text| cert::write_new(&root.join(KUBERNETES).join(STORAGE_VALUES), text, 0o644))
+        .transpose()?;
     cert::write_new(&root.join(KUBERNETES).join(SECRET_TYPE), &own, 0o644)
 }
 
@@ -210,7 +222,8 @@ pub(super) fn follow(dir: &mut Directory) -> Result<(), String> {
     let old = fs::read_to_string(own.join("values.yaml")).unwrap_or_default();
     let released = old.split_inclusive('\n').find(|line| line.starts_with("firstStartUntil:"));
     let values = format!("{HEADER}members: {}\n{}", node.peers.len(), released.unwrap_or_default());
-    dir.put(own.join("values.yaml"), values, 0o644);
+    let storage = client::read_text(&own.join(STORAGE_VALUES)).unwrap_or_default();
+    dir.put(own.join("values.yaml"), values + &storage, 0o644);
     Ok(())
 }
 

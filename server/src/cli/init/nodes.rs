@@ -217,6 +217,10 @@ fn configuration(own: &Path, hosts: &[Host], index: usize, init: &Init) -> Resul
             ("ttl-max-s", "30".into()),
         ]);
     }
+    // A host's local disk may only be unmounted, but an `emptyDir` never returns.
+    if init.storage == Storage::Memory || rejoins && init.kubernetes.is_some() {
+        keys.push(("ephemeral", "true".into()));
+    }
     keys.extend(host.listens().map(|(key, address)| (key, format!("\"{address}\""))));
     if !init.shared {
         keys.insert(0, ("node-id", (index + 1).to_string()));
