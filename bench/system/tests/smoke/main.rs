@@ -29,3 +29,4 @@ mod secret;
 mod site;
 mod snapshot;
 mod standing;
+mod start;

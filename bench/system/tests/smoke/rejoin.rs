@@ -130,7 +130,7 @@ fn slow_a_removed_node_stays_out_and_a_lost_majority_is_named() {
 
     empty(&mut site, &[1, 2]);
     until("the next step", || {
-        site.ask(OPERATOR, "status").1.contains("or empty the other nodes too")
+        site.ask(OPERATOR, "status").1.contains("restart node 3, 4 with an empty data-dir")
     });
 }
 
@@ -141,6 +141,7 @@ fn slow_all_nodes_lose_their_data_and_keep_every_guarantee() {
     let _slot = beside_others();
     let mut site = in_memory(3);
     site.run("tenant apply --dir prod");
+    site.copy("prod", "stale");
     site.run("tenant revoke ci --dir prod");
     let mut follower = Pipe::spawn(site.command(OPERATOR, "pipe --ttl 2s --timeout 1m"));
     follower.done(json!({ "op": "acquire", "key": "first" }));
@@ -149,8 +150,7 @@ fn slow_all_nodes_lose_their_data_and_keep_every_guarantee() {
     let old = token(&holder.done(json!({ "op": "acquire", "key": "k" })));
 
     // They return with a lower limit of the TTL, and the founder has lost its keep-dir too.
-    fs::rename(data(&site, 2), site.path("earlier")).expect("moved");
-    fs::create_dir(data(&site, 2)).expect("made");
+    site.copy(&format!("hosts/{}/data", site.node(2)), "earlier");
     fs::remove_dir_all(data(&site, 1).with_file_name("keep")).expect("removed");
     (1..=3).for_each(|id| configure(&site, id, "ttl-max-s = 30", "ttl-max-s = 5"));
     empty(&mut site, &[1, 2, 3]);
@@ -161,14 +161,23 @@ fn slow_all_nodes_lose_their_data_and_keep_every_guarantee() {
     assert_has(&text, "in quarantine");
     let new = text.lines().find_map(|line| line.parse::<u64>().ok()).expect("a token");
     assert!(new > old && !site.admits("leaked"));
-    assert_has(&ended(site.on_host(2, "doctor")).1, "may have a TTL of 30 s");
     // A client that selects the cluster by its name follows it.
     until("it follows", || follower.ask(json!({ "op": "acquire", "key": "second" }))["ok"] == true);
 
     site.kill(2);
     fs::remove_dir_all(data(&site, 2)).expect("removed");
     fs::rename(site.path("earlier"), data(&site, 2)).expect("moved");
-    assert_has(&ended(site.on_host(2, "start")).1, "its fencing tokens are too low");
+    let refusal = ended(site.on_host(2, "start --rejoin=false --ephemeral=false")).1;
+    assert_has(&refusal, "its fencing tokens are too low");
+
+    // The longer TTL has ended with the quarantine, and a copy of `prod` is only out of date.
+    site.revive(2);
+    await_ready(&site, &[2]);
+    empty(&mut site, &[1, 2, 3]);
+    await_ready(&site, &[1, 2, 3]);
+    site.operate("lock k --ttl 5s --wait 20s -- true");
+    site.run("tenant add late --dir stale --apply");
+    assert!(!site.admits("leaked"));
 }
 
 #[test]
@@ -185,6 +194,7 @@ fn slow_a_revocation_works_beside_a_broken_keep_dir_and_is_stored_later() {
     }
     site.run("tenant revoke ci --dir prod");
     assert!(!site.admits("leaked") && site.admits(OPERATOR) && copies() == before);
+    until("a warning", || site.ask(OPERATOR, "status").1.contains("cannot store"));
     for draft in &drafts {
         fs::remove_dir(draft).expect("removed");
     }
@@ -205,4 +215,39 @@ fn slow_a_revocation_works_beside_a_broken_keep_dir_and_is_stored_later() {
     empty(&mut site, &[3]);
     await_ready(&site, &[3]);
     assert!(!keep.join("policy").exists() && !data(&site, 3).join("policy").exists());
+}
+
+#[test]
+#[ignore = "recovery"]
+fn a_restored_policy_outranks_a_higher_edition_of_another_line() {
+    let _slot = beside_others();
+    let mut site = in_memory(3);
+    let keep = |site: &Site, id| data(site, id).with_file_name("keep");
+    let back_up =
+        |site: &Site, name| site.operate(&format!("backup create {}", site.path(name).display()));
+    // Each restore moves to the other one of two sites, which have their own `keep-dir`.
+    let restore = |site: &mut Site, name: &str| {
+        for id in 1..=3 {
+            site.kill(id);
+            fs::remove_dir_all(data(site, id)).expect("removed");
+            fs::rename(keep(site, id), keep(site, id).with_extension(name)).expect("moved");
+            if name == "b" {
+                fs::rename(keep(site, id).with_extension("a"), keep(site, id)).expect("moved");
+            }
+        }
+        crate::init::succeeds(site.on_host(1, &format!("restore --from {name} --longest-ttl 1s")));
+        (1..=3).for_each(|id| site.revive(id));
+        site.await_health();
+    };
+    site.run("tenant apply --dir prod");
+    back_up(&site, "a");
+    site.copy("prod", "other");
+    for tenant in ["one", "two", "three"] {
+        site.run(&format!("tenant add {tenant} --dir prod --apply"));
+    }
+    restore(&mut site, "a");
+    site.run("tenant revoke ci --dir other");
+    back_up(&site, "b");
+    restore(&mut site, "b");
+    assert!(!site.admits("leaked") && !site.admits("prod/clients/three"));
 }
