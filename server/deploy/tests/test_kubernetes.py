@@ -366,6 +366,6 @@ class RealKubernetes(WithPodman):
         self.shell(
             "leaseholdd kubernetes --dir leasehold; kubectl -n locks apply -f leasehold/kubernetes/secrets"
         )
-        self.shell(manual(CHANGES, "Restore"))
+        self.shell(manual("operate/restore", "Restore on Kubernetes"))
         until("it is restored", lambda: "QUARANTINE" in self.ops("status", code=None))
         self.assertIn("restored from a backup", self.ops("end-quarantine", code=None))

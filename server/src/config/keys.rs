@@ -479,7 +479,7 @@ pub const KEYS: &[Key] = &[
         unit: "",
         range: "a directory on a lasting disk; created if necessary",
         summary: "Directory for the few files that outlive the data directory",
-        details: "If [all nodes lose their data](../operate/storage.md#when-all-nodes-come-back-empty), \
+        details: "If [all nodes lose their data](../operate/restore.md#a-majority-is-empty), \
             the new cluster takes the members, the access policy, the starting token and the longest TTL from here. \
             No grant waits for this disk. Set it on every node.",
         put: put!(process.keep_dir = |text| path(text).map(Some)),

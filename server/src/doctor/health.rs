@@ -28,7 +28,7 @@ fn remedy(problem: &Problem) -> &'static str {
         }
         "zone_risk" => "keep a majority of working nodes outside each zone: docs/operate/zones.md",
         "wiped_node" | "revoked_node" | "refused_node" => "run `leaseholdd doctor` on that node",
-        "lost_majority" => "see docs/operate/storage.md#when-a-majority-comes-back-empty",
+        "lost_majority" => "see docs/operate/restore.md#a-majority-is-empty",
         Problem::QUARANTINE => "`leasehold status` shows how long it lasts",
         "incomplete_reload" => "read that node's log, and reload or restart it",
         _ if problem.is_difference() => "give all nodes the same files, and reload or restart them",
