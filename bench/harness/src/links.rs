@@ -33,7 +33,7 @@ impl Links {
     }
 
     /// Returns the address at which `from` reaches `to`, if there is a proxy between them.
-    pub(crate) fn peer_addr(&self, from: u64, to: u64) -> Option<SocketAddr> {
+    pub fn peer_addr(&self, from: u64, to: u64) -> Option<SocketAddr> {
         self.peers.get(&(from, to)).map(Proxy::addr)
     }
 

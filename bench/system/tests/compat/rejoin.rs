@@ -1,6 +1,9 @@
 //! The bytes that a rejoin needs: the question about a seat, the canvass, and the batch that
 //! forgets old ids.
 
+use std::io::{self, Read as _};
+use std::net::{SocketAddr, TcpListener, TcpStream};
+
 use data_encoding::{BASE64, HEXLOWER};
 use leasehold_core::Batch;
 use leasehold_harness::bare::until;
@@ -9,8 +12,8 @@ use leasehold_harness::process::beside_others;
 use leasehold_harness::proxy::Recording;
 use leasehold_protocol::codec::{self, Body};
 use leasehold_protocol::command::Command;
-use leasehold_protocol::frame::Decoder;
-use leasehold_protocol::ids::{ClusterId, DiskId, NodeId};
+use leasehold_protocol::frame::{Decoder, Header};
+use leasehold_protocol::ids::{ClusterId, DiskId, NodeId, RequestId};
 use leasehold_protocol::limits::PEER_BODY_MAX;
 use leasehold_protocol::member::MemberCommand;
 use leasehold_protocol::peer::{self, PeerHello, PeerIdentity, PeerReady, envelope};
@@ -60,9 +63,51 @@ fn nodes_canvass_and_ask_about_seats_with_the_same_bytes() {
         run(leasehold(&cluster, "transfer-leader"));
         recordings(&cluster).any(|it| add_canvass(&mut listing, &it).is_some())
     });
-    cluster.wipe(3).expect("it starts");
+    cluster.kill(3).expect("it ends");
+    std::fs::remove_dir_all(cluster.data_dir(3)).expect("removed");
+    let (usual, peer) =
+        (cluster.command(3).expect("a command"), cluster.links().peer_addr(3, 1).expect("a proxy"));
+    let (old, mut command) =
+        (without_inquiries(peer).to_string(), std::process::Command::new(usual.get_program()));
+    command.args(usual.get_args().map(|it| it.to_string_lossy().replace(&peer.to_string(), &old)));
+    cluster.spawn_as(3, command).expect("it starts");
     until("a new id", || recordings(&cluster).any(|it| add_seat(&mut listing, &it).is_some()));
     listing.check_since(RELEASE, "rejoin-frames");
+}
+
+/// Returns an address at which a node, like one of 0.6.0, does not know the lane of typed questions.
+fn without_inquiries(node: SocketAddr) -> SocketAddr {
+    let relay = move |mut caller: TcpStream| {
+        let (mut bytes, mut changed) = (vec![0; 4], Vec::new());
+        caller.read_exact(&mut bytes)?;
+        let len = u32::from_le_bytes(bytes[..].try_into().expect("four bytes"));
+        (&caller).take(len.into()).read_to_end(&mut bytes)?;
+        let (id, body) = frames(&bytes, peer::HELLO).remove(0);
+        let mut hello: PeerHello = codec::decode(&body).expect("a hello");
+        if hello.lane == 4 {
+            hello.lane = 99;
+        }
+        codec::encode_frame(
+            Header::new(peer::HELLO, RequestId(id)),
+            &hello,
+            PEER_BODY_MAX,
+            &mut changed,
+        )
+        .expect("it fits");
+        let node = TcpStream::connect(node)?;
+        std::thread::scope(|scope| {
+            scope.spawn(|| io::copy(&mut changed.chain(&caller), &mut &node));
+            io::copy(&mut &node, &mut &caller)
+        })
+    };
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let address = listener.local_addr().expect("an address");
+    std::thread::spawn(move || {
+        for caller in listener.incoming().flatten() {
+            std::thread::spawn(move || relay(caller));
+        }
+    });
+    address
 }
 
 fn recordings(cluster: &Cluster) -> impl Iterator<Item = Recording> {
