@@ -79,8 +79,8 @@ impl<E: Env> Shard<E> {
         let shard = Rc::clone(self);
         let _detached = E::Rt::spawn(async move {
             match shard.upgrade().await {
-                // Beside a node of an earlier release, the command does what it did in that release.
-                Ok(()) | Err(Obstacle::Old(_)) => shard.push(command, slot),
+                // The command then does what it did in 0.6.0, which needed only a majority.
+                Ok(()) | Err(Obstacle::Old(_) | Obstacle::Silent(_)) => shard.push(command, slot),
                 Err(obstacle) => {
                     shard.refuse_with(slot, ErrorReply::new(ErrorCode::BUSY, obstacle.to_string()));
                 }
