@@ -55,6 +55,8 @@ pub struct Report {
     pub settings: Option<Settings>,
     /// See `Stage`.
     pub stage: Stage,
+    /// Whether it has data but no vote, because it is still rejoining, was removed or was rolled back.
+    pub lacks_vote: bool,
     /// Whether it follows a leader that has a majority.
     pub has_quorum: bool,
     /// What it has stored, as of now.

@@ -104,8 +104,8 @@ impl Facts<'_> {
         }
         let missing = self.missing(&roster);
         if works
-            || missing.empty.is_empty()
-            || roster.lists().all(|it| is_majority(&missing.survivors, it))
+            || missing.empty.is_empty() && self.all().all(|it| !it.lacks_vote)
+            || self.could_elect(&roster)
         {
             return Decision::Run;
         }
@@ -185,7 +185,13 @@ impl Facts<'_> {
             return Decision::NewId(id);
         }
         if !self.joins() {
-            return Decision::Wait(Reason::Outside);
+            let is_listed = self.roster(heritage).seats().contains(&self.seat);
+            let was_member = self.me.heritage.is_known();
+            return Decision::Wait(if was_member && !is_listed {
+                Reason::Removed
+            } else {
+                Reason::Outside
+            });
         }
         if !self.is_ttl_known(&self.roster(heritage)) {
             return Decision::Wait(Reason::LongerTtl);
@@ -208,7 +214,10 @@ impl Facts<'_> {
     fn founders(&self, heritage: &Heritage) -> Result<Vec<(NodeId, String)>, Reason> {
         let (roster, settings) = (self.roster(heritage), self.settings());
         let is_from_peers = heritage.roster.is_none() || heritage.restore.is_some();
-        if settings.join && is_from_peers && !settings.rejoin && self.me.heritage.restore.is_none()
+        if settings.join
+            && is_from_peers
+            && (!settings.rejoin || self.peers.len() == 1)
+            && self.me.heritage.restore.is_none()
         {
             return Err(Reason::Admission);
         }
@@ -238,9 +247,7 @@ impl Facts<'_> {
             Some(voters) if voters.len() > MEMBERS_MAX => Err(Reason::TooMany),
             Some(voters) if is_listed(voters) => Ok(voters.to_vec()),
             // The cluster is only between two leaders.
-            None if roster.lists().all(|it| is_majority(&missing.survivors, it)) => {
-                Err(self.outside())
-            }
+            None if self.could_elect(&roster) => Err(self.outside()),
             None if self.is_first_start
                 && !heritage.is_known()
                 && !self.joins()
@@ -316,7 +323,16 @@ impl Facts<'_> {
     /// The raised bound makes any later birth outrank this one, even if this one is never completed.
     fn promise(&self, record: BirthRecord) -> Decision {
         let token_bound = self.me.heritage.token_bound.max(record.token_base);
-        Decision::Promise(record, Heritage { token_bound, ..self.me.heritage.clone() })
+        // A restore must not depend on the node that has run it any more.
+        let restore = self.heritage().restore.filter(|it| it.plan.token_floor <= record.token_base);
+        Decision::Promise(
+            record,
+            Heritage {
+                token_bound,
+                restore: restore.or(self.me.heritage.restore),
+                ..self.me.heritage.clone()
+            },
+        )
     }
 
     /// Returns what this node must store before it runs in a cluster, which it has founded or else joined.
@@ -363,6 +379,17 @@ impl Facts<'_> {
         }
     }
 
+    /// Whether enough voters still have their data.
+    fn could_elect(&self, roster: &Roster) -> bool {
+        let is_founding = |it: &Report| self.me.is_member() && it.record() == self.me.record();
+        let votes = |seat: &NodeId| {
+            self.report(*seat)
+                .is_some_and(|it| (it.is_member() || is_founding(it)) && !it.lacks_vote)
+        };
+        let voters: Vec<_> = roster.seats().into_iter().filter(votes).collect();
+        roster.lists().all(|it| is_majority(&voters, it))
+    }
+
     fn missing(&self, roster: &Roster) -> Missing {
         let (mut silent, mut empty, mut survivors) = (Vec::new(), Vec::new(), Vec::new());
         for seat in roster.seats() {
@@ -374,6 +401,10 @@ impl Facts<'_> {
         }
         let suffice = |nodes: &[NodeId]| roster.lists().any(|it| is_majority(nodes, it));
         let remedy = match (suffice(&empty), suffice(&[&empty[..], &survivors].concat())) {
+            // Only a missing node or a backup can tell how high the tokens were.
+            _ if self.all().all(|it| !it.heritage.is_known() && it.heritage.restore.is_none()) => {
+                Remedy::MoreMachines
+            }
             (true, _) => Remedy::Found,
             (false, true) => Remedy::EmptySurvivors,
             (false, false) => Remedy::MoreMachines,

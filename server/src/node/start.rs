@@ -190,7 +190,7 @@ impl<H: Host> Start<H> {
             }
             Decision::Promise(record, heritage) => {
                 // A first start has no earlier birth to outrank.
-                let heritage = facts.heritage().is_known().then_some(heritage);
+                let heritage = record.is_restored().then_some(heritage);
                 self.save(heritage, Promise { record, founded: false, joined: false }).await?;
             }
             Decision::Found(record, heritage) => {
@@ -277,7 +277,7 @@ impl<H: Host> Start<H> {
     /// Stores what the node has learnt since, and tries a failed `keep-dir` again.
     async fn update_heritage(&self) {
         let mut new = self.heritage.borrow().clone();
-        if new.is_known() {
+        if new.is_known() || self.promise.borrow().is_some() {
             new.ttl_ms = new.ttl_ms.max(self.announced_ttl_ms.take());
         }
         if let Some(membership) = self.membership.get() {
@@ -378,6 +378,10 @@ impl<H: Host> Start<H> {
             settings: Some(*start),
             has_consent: !matches!(stage, Stage::Member(_)) && self.dir.has_consent(),
             stage,
+            lacks_vote: matches!(
+                self.setup().metrics.health().phase(),
+                Phase::Removed | Phase::RolledBack
+            ) || self.membership.get().is_some_and(|it| it.is_rejoining()),
             has_quorum: self.membership.get().is_some_and(|it| it.has_quorum()),
             heritage: Heritage {
                 policy: enforcer.edition(),

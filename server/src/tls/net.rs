@@ -214,7 +214,7 @@ impl Net for NodeNet {
 
     fn name(&self, addr: &str) -> Option<Name> {
         // A node dials a missing peer many times a second, which would flood the name server.
-        Name::of(addr).map(|name| name.with_pause(std::time::Duration::from_secs(1)))
+        Name::of(addr).map(|name| name.with_pause(Duration::from_secs(1)))
     }
 
     async fn connect(&self, addr: &str) -> io::Result<Stream> {

@@ -76,7 +76,11 @@ impl World {
                 machine.shelved = Some((machine.own.member.clone(), machine.own.stage.clone()));
                 self.reboot(at);
             }
-            Fault::LoseKeepDir if !self.has_lost_keep_dir => self.renew(at),
+            Fault::LoseKeepDir
+                if !self.has_lost_keep_dir && machine.own.heritage.restore.is_none() =>
+            {
+                self.renew(at)
+            }
             Fault::Unmount | Fault::LoseKeepDir => return None,
             Fault::FillKeepDir => machine.own.fault = Some(String::new()),
             Fault::RaiseTtl => machine.settings().ttl_ms_max = 2 * TTL_MS,

@@ -65,14 +65,16 @@ fn search_all(is_ephemeral: bool) {
         (5, 0, &[PowerCut, Die], 2),
     ];
     let shorter = u8::from(std::env::var_os("LEASEHOLD_LONG").is_none());
+    let mut is_sound = true;
     for (members, spares, faults, depth) in rows {
         let (first, depth) =
             (World::new(Rules::Production, is_ephemeral, members, spares), depth - shorter);
-        let states = search(first, faults, depth).unwrap_or_else(|why| panic!("{why}"));
-        println!(
-            "{states} states: {members} members, ephemeral {is_ephemeral}, {depth} of {faults:?}"
-        );
+        let outcome = search(first, faults, depth).map(|states| format!("{states} states"));
+        is_sound &= outcome.is_ok();
+        let (Ok(text) | Err(text)) = outcome;
+        println!("{members} members, ephemeral {is_ephemeral}, {depth} of {faults:?}: {text}");
     }
+    assert!(is_sound);
 }
 
 #[test]

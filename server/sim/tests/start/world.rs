@@ -128,6 +128,7 @@ impl World {
                     token_floor: 1 << 52,
                 }),
                 stage: Stage::Empty,
+                lacks_vote: false,
                 has_quorum: false,
                 heritage: Heritage::none(""),
                 fault: None,
@@ -231,6 +232,9 @@ impl World {
             Rules::Undated => report.heritage.dated_ms = 0,
             _ => {}
         }
+        let mut named =
+            self.clusters.iter().flat_map(|it| it.voters.values().chain(it.next.values()));
+        report.lacks_vote = report.is_member() && named.all(|it| *it != report.member.disk);
         report.heritage = report.heritage.as_of(self.now_ms, START_MS);
         if let Some(cluster) =
             self.working().map(|it| &self.clusters[it]).filter(|it| self.machines[at].runs_in(it))
@@ -308,7 +312,7 @@ impl World {
                 it.save(
                     at,
                     Stage::Promised(record.clone()),
-                    facts.heritage().is_known().then_some(&heritage),
+                    record.is_restored().then_some(&heritage),
                 );
             }),
             Decision::Found(record, heritage) => {
@@ -365,8 +369,16 @@ impl World {
 
     /// Gives a machine an empty directory, with the lowest id that nothing refers to.
     pub(crate) fn empty(&mut self, at: usize, node: NodeId) {
-        let records =
-            self.machines.iter().filter_map(|it| it.own.record()).flat_map(|it| &it.members);
+        let shelved = self.machines.iter().filter_map(|it| match &it.shelved {
+            Some((_, Stage::Member(record))) => record.as_ref(),
+            _ => None,
+        });
+        let records = self
+            .machines
+            .iter()
+            .filter_map(|it| it.own.record())
+            .chain(shelved)
+            .flat_map(|it| &it.members);
         let mut used: Vec<_> = records
             .chain(self.machines[at].shelved.iter().map(|it| &it.0))
             .map(|it| it.disk)

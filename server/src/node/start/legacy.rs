@@ -55,6 +55,7 @@ impl<H: Host> Start<H> {
             plan,
             settings: None,
             stage,
+            lacks_vote: false,
             has_quorum: false,
             heritage: heritage.as_of(self.host.clock().wall_ms(), build_unix_ms()),
             fault: None,
