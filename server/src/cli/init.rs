@@ -93,7 +93,7 @@ pub struct Init {
     #[arg(long, value_name = "NAMESPACE", value_parser = kubernetes::parse_namespace)]
     #[arg(conflicts_with_all = ["hosts", "in_place", "zones", "leader_priorities"])]
     kubernetes: Option<String>,
-    /// Number of nodes on Kubernetes: 1, 3 or 5 [default: 3, or 5 if the data can vanish]
+    /// Number of nodes on Kubernetes: 1, 3 or 5 [default: 3]
     #[arg(long, value_name = "N", conflicts_with = "hosts")]
     members: Option<u8>,
     /// Where the nodes keep their data
@@ -142,8 +142,7 @@ impl Init {
     pub fn run(&self) -> Result<String, String> {
         let hosts = match self.kubernetes.clone().map(Namespace) {
             Some(namespace) => {
-                let usual = if self.storage == Storage::Lasting { 3 } else { 5 };
-                let pods = 0..u32::from(self.members.unwrap_or(usual));
+                let pods = 0..u32::from(self.members.unwrap_or(3));
                 pods.map(|pod| namespace.host(pod)).collect::<Result<_, _>>()?
             }
             None => Host::parse_all(&self.hosts)?,
