@@ -196,10 +196,14 @@ fn each_right_allows_its_requests_alone() {
         let requests = demanding("k").into_iter().enumerate();
         requests.filter(|(_, request)| may(&principal, request)).map(|(at, _)| at).collect()
     };
-    assert_eq!(allowed("reader"), [8, 9, 11], "get, cause, and watch of the key alone");
-    assert_eq!(allowed("locker"), [0, 1, 2, 3, 4, 5, 8, 9, 10, 11, 12]);
-    assert_eq!(allowed("forcer"), [6, 7, 8, 9, 10, 11, 12]);
-    assert_eq!(allowed("admin"), [13, 14, 15, 16]);
+    assert_eq!(
+        allowed("reader"),
+        [8, 9, 10, 12],
+        "get, waiters, cause, and watch of the key alone"
+    );
+    assert_eq!(allowed("locker"), [0, 1, 2, 3, 4, 5, 8, 9, 10, 11, 12, 13]);
+    assert_eq!(allowed("forcer"), [6, 7, 8, 9, 10, 11, 12, 13]);
+    assert_eq!(allowed("admin"), [14, 15, 16, 17]);
 }
 
 #[test]

@@ -23,7 +23,7 @@ fn spec(nodes: u64, is_ephemeral: bool) -> Spec {
         .flag("keep-dir", "{data-dir}.keep")
         .flag("first-start-file", "{data-dir}.missing")
         .flag("ephemeral", is_ephemeral)
-        .flag("ttl-max-s", 2)
+        .flag("ttl-max-s", 5)
 }
 
 fn start(nodes: u64, is_ephemeral: bool) -> Cluster {

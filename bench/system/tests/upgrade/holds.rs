@@ -78,6 +78,12 @@ fn state(pipe: &mut Pipe, key: &str) -> Value {
     for holder in state["holders"].as_array_mut().into_iter().flatten() {
         holder["remaining_ms"].take();
     }
+    // Only a leader of 0.7.0 or later knows these.
+    for waiter in
+        state["waiters"].as_array_mut().into_iter().flatten().filter_map(Value::as_object_mut)
+    {
+        waiter.retain(|field, _| field != "value" && field != "remaining_ms");
+    }
     state["id"].take();
     state["revision"].take();
     state

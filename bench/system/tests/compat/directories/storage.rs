@@ -86,7 +86,10 @@ fn empty_nodes_take_the_tokens_the_policy_and_the_ttl_from_keep_dir() {
         fs::remove_dir_all(site.path(&format!("node{node}/data"))).expect("it was captured");
     }
     let _nodes = start(&site, &capture);
-    assert!(!operate(&site, "--json policy show").contains(&capture.cluster_id));
+    let policy: serde_json::Value =
+        serde_json::from_str(&operate(&site, "--json policy show")).expect("JSON");
+    assert_ne!(policy["cluster_id"], capture.cluster_id);
+    assert!(policy["inherited_editions"][&capture.cluster_id].is_u64(), "{policy}");
     let doctor = run(on_node(&site, 1, "doctor"));
     assert!(doctor.stdout.contains("may have a TTL of 6 s"), "{doctor:?}");
 }
