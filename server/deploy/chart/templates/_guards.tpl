@@ -24,7 +24,8 @@
 {{- end }}
 {{- end }}
 {{- end }}
-{{- if and $args (ne $losesData (has "--data-dir=/var/lib/leasehold/data" $args)) }}
+{{- $mounts := (first .spec.template.spec.containers).volumeMounts | toJson }}
+{{- if and $args (ne $losesData (contains (quote "/var/lib/leasehold/data") $mounts)) }}
 {{- fail (print "storage.kind cannot change to or from `volume`, because the pods would not find their data; " $advice) }}
 {{- end }}
 {{- end }}
