@@ -295,7 +295,8 @@ impl Verdict {
         for state in states {
             let those = self.with(*state);
             let is_lost = matches!(state, NodeState::RolledBack | NodeState::Wiped);
-            let advice = if is_lost { ", to be replaced" } else { "" };
+            let advice =
+                if is_lost && self.health != Health::NoMajority { ", to be replaced" } else { "" };
             if !those.is_empty() {
                 // Writing to a `String` cannot fail.
                 let _ = write!(text, "; {}{advice}: {}", state.name(), list(&those));
