@@ -8,7 +8,7 @@ use leasehold_harness::clock::Deadline;
 use leasehold_harness::cluster::PATIENCE;
 use leasehold_harness::process;
 use leasehold_harness::wire::Wire;
-use leasehold_protocol::command::Command;
+use leasehold_protocol::command::{Command, Level};
 use leasehold_protocol::event::EventKind;
 use leasehold_protocol::ids::{LeaseId, Number, RequestId, ShardId, Token};
 use leasehold_protocol::member::{MemberCommand, MembersRequest};
@@ -40,7 +40,6 @@ const EFFECTS: [&str; 27] = [
     "permits Queued",
     "permits Cancelled",
     "permits held",
-    "permits limit_mismatch",
     "permits permits_above_limit",
     "several Granted",
     "several Queued",
@@ -125,7 +124,10 @@ fn every_answer_on_a_crowded_connection_is_its_own_requests() {
     const REQUESTS: usize = 300;
     let rounds = scaled(5, 100);
     let _slot = process::beside_others();
-    let (_cluster, _, mut wire) = bare::at_leader(bare::calm());
+    let (cluster, leader, mut wire) = bare::at_leader(bare::calm());
+    bare::until("it has begun, has its members and has the new rules", || {
+        bare::own_status(&cluster, leader).is_some_and(|it| it.applied_revision.0 == 3)
+    });
 
     let founded = Command::Member(MemberCommand::Found(founders(&mut wire)));
     // The first grant of this shard shows where its tokens start.
@@ -137,6 +139,7 @@ fn every_answer_on_a_crowded_connection_is_its_own_requests() {
     let Outcome::Granted(grant) = first else { panic!("no grant: {first:?}") };
     let mut oracle = Oracle::new(Token(grant.token.0 - 1));
     oracle.apply(RequestId(0), &founded);
+    oracle.apply(RequestId(0), &Command::Upgrade { to: Level::V2 });
     let mut told = Vec::new();
     for request in [&open, &acquire] {
         told.push(oracle.apply(RequestId(0), command_of(request)));

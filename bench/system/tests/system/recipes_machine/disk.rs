@@ -102,7 +102,13 @@ fn a_node_on_a_full_disk_stops_in_order_and_costs_nothing() {
         cluster.spawn(id).expect("started");
     }
     // Room for one segment and a little more. If there were two, a snapshot could free the first.
-    let full = |kib| format!("mount -t tmpfs -o size={kib}k none \"$0\"");
+    // A nameless file takes the rest, because a node would fit its log into a small tmpfs.
+    let full = |kib: u64| {
+        format!(
+            "mount -t tmpfs -o size={}k none \"$0\"; exec 9>\"$0/x\"; fallocate -l 256MiB \"$0/x\"; rm \"$0/x\"",
+            kib + (256 << 10)
+        )
+    };
     let room = cluster.path().join("room");
     let twice = format!(
         "{}; code=0; \"$@\" || code=$?; echo ended with $code; until [ -e '{}' ]; do sleep 0.1; done; \

@@ -6,7 +6,8 @@ use leasehold_protocol::command::Want;
 use leasehold_harness::bare::{exclusive, permits, shared};
 
 /// A key without a holder: the heir waits for it only because the hasty clients queue for it.
-pub(super) const BETWEEN: &str = "drift/c";
+/// It comes first in byte order, or the heir could pass them.
+pub(super) const BETWEEN: &str = "drift/0";
 
 /// What each role requests of one key, or of several keys together.
 pub(super) struct Cast {
