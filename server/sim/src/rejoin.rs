@@ -211,9 +211,29 @@ impl Round {
         }
         let params = Params { ttl_ms_max, ..self.cluster.params };
         let mut next = Self::on(Cluster::start_empty(world, &params, &self.cluster));
-        SimRt::sleep(Duration::from_millis(1 + self.asker.rng.below(100))).await;
+        // The worst moment is when the others have voted for the first founder, but have no entry yet.
+        let has_voted = |seat| {
+            next.cluster
+                .machine(seat)
+                .running()
+                .is_some_and(|it| it.shard(SHARD).group.status().term > 0)
+        };
+        let is_aimed = seats.len() == 3 && self.asker.rng.chance(300);
+        while is_aimed && !(has_voted(2) && has_voted(3)) {
+            SimRt::sleep(Duration::from_micros(100)).await;
+        }
+        SimRt::sleep(Duration::from_millis(if is_aimed {
+            0
+        } else {
+            1 + self.asker.rng.below(100)
+        }))
+        .await;
         let down = if self.asker.rng.chance(500) { FOR_GOOD } else { WATCH };
-        next.cluster.crash(&next.cluster.machine(self.any_node()), Death::Wiped, down);
+        next.cluster.crash(
+            &next.cluster.machine(if is_aimed { 1 } else { self.any_node() }),
+            Death::Wiped,
+            down,
+        );
         SimRt::select2(next.cluster.form(), next.follow_advice()).await;
         let leader = next.cluster.leader(SHARD).expect("it has just been seen");
         next.asker.cluster = leader.promised.borrow().as_ref().expect("it leads").record.cluster;

@@ -90,17 +90,8 @@ pub async fn run_core<H: Host>(
     if part.is_new {
         running.shards.iter().for_each(Shard::upgrade_soon);
     }
-    match part.rank {
-        Some(0) => initialise(running.shards.clone(), &record).await?,
-        Some(rank) => {
-            let (shards, record) = (running.shards.clone(), Rc::clone(&record));
-            drop(Rt::<H>::spawn(async move {
-                Rt::<H>::sleep(INITIALISE_AFTER * rank).await;
-                // An engine that has failed ends the process by itself.
-                let _ = initialise(shards, &record).await;
-            }));
-        }
-        None => {}
+    if let Some(rank) = part.rank {
+        initialise(&running.shards, &record, rank).await?;
     }
     running.start_membership(&record);
     running.start_policy_service(&record);
@@ -400,8 +391,9 @@ impl<H: Host> Running<H> {
 }
 
 async fn initialise<E: Env>(
-    shards: Vec<Rc<Shard<E>>>,
+    shards: &[Rc<Shard<E>>],
     record: &BirthRecord,
+    rank: u32,
 ) -> Result<(), NodeError> {
     let members = record.members.iter().map(|member| {
         let value = Member {
@@ -413,12 +405,22 @@ async fn initialise<E: Env>(
     });
     let members: BTreeMap<_, _> = members.collect();
     for shard in shards {
-        let formed = shard.group().initialize(members.clone()).await;
-        if formed.map_err(NodeError::internal)? {
-            let group = Rc::clone(shard.group());
+        let (group, members) = (Rc::clone(shard.group()), members.clone());
+        if rank == 0 && group.initialize(members.clone()).await.map_err(NodeError::internal)? {
             let leader = first_leader(shard.id(), &members);
             drop(E::Rt::spawn(async move { group.settle(leader).await }));
+            continue;
         }
+        drop(E::Rt::spawn(async move {
+            loop {
+                E::Rt::sleep(INITIALISE_AFTER * rank.max(1)).await;
+                if group.status().last_index > 0
+                    || group.known_leader().is_none() && group.rescue(&members).await.is_none()
+                {
+                    break;
+                }
+            }
+        }));
     }
     Ok(())
 }

@@ -7,6 +7,7 @@
 mod confirm;
 mod progress;
 mod propose;
+mod rescue;
 mod transfer;
 
 use std::cell::{Cell, RefCell};
