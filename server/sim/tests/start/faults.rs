@@ -79,7 +79,7 @@ impl World {
             Fault::LoseKeepDir
                 if !self.has_lost_keep_dir && machine.own.heritage.restore.is_none() =>
             {
-                self.renew(at)
+                self.renew(at);
             }
             Fault::Unmount | Fault::LoseKeepDir => return None,
             Fault::FillKeepDir => machine.own.fault = Some(String::new()),
