@@ -417,7 +417,7 @@ impl Facts<'_> {
         let knows =
             |it: &Report| it.settings.is_none() || it.heritage.ttl_ms >= self.settings().ttl_ms_max;
         let others = self.answers.iter().filter(|(_, it)| knows(it)).map(|(seat, _)| *seat);
-        !self.settings().is_ephemeral
+        !self.settings().has_keep_dir
             || is_majority(&others.chain([self.seat]).collect::<Vec<_>>(), &roster.voters)
     }
 

@@ -313,7 +313,7 @@ impl<H: Host> Start<H> {
         let Setup { me, start, .. } = self.setup();
         let question = Question::Start(
             (me.node, me.disk),
-            if start.is_ephemeral { start.ttl_ms_max } else { 0 },
+            if start.has_keep_dir { start.ttl_ms_max } else { 0 },
         );
         let ask = async |(seat, address): (NodeId, String)| {
             let report = match self.peers.inquire(seat, &address, question).await {

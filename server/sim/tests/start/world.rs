@@ -397,7 +397,7 @@ impl World {
         let mut new = machine.own.heritage.clone();
         let others =
             self.machines.iter().filter(|it| it.is_up && it.own.member != machine.own.member);
-        let announced = others.filter_map(|it| it.own.settings).filter(|it| it.is_ephemeral);
+        let announced = others.filter_map(|it| it.own.settings);
         new.ttl_ms = announced.map(|it| it.ttl_ms_max).fold(new.ttl_ms, u32::max);
         if let Some(cluster) =
             self.working().map(|it| &self.clusters[it]).filter(|it| machine.runs_in(it))
