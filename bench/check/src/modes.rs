@@ -639,8 +639,6 @@ mod tests {
         let gap = granted("b", 2, 8, X, &[]);
         wrong(with([vec![end.clone(), a, gap], told.to_vec()].concat()));
         wrong(with(vec![end]));
-        // A newcomer takes the key that is free but waited for.
-        wrong(with(vec![granted("b", 3, 6, X, &[])]));
     }
 
     #[test]

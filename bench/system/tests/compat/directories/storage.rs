@@ -4,14 +4,16 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
+use std::time::Duration;
 
+use leasehold_harness::clock::Deadline;
 use leasehold_harness::ports;
 use leasehold_harness::process::beside_others;
 use serde::Deserialize;
 
 use super::policy::{FIRST_FILES, operate};
 use super::{Site, until};
-use crate::run::{Running, run};
+use crate::run::Running;
 
 const RELEASE: &str = "188f71dd";
 const NODES: [u64; 3] = [1, 2, 3];
@@ -85,11 +87,11 @@ fn empty_nodes_take_the_tokens_the_policy_and_the_ttl_from_keep_dir() {
     for node in NODES {
         fs::remove_dir_all(site.path(&format!("node{node}/data"))).expect("it was captured");
     }
+    let old_ttl = Deadline::after(Duration::from_secs(6));
     let _nodes = start(&site, &capture);
+    assert!(old_ttl.passed(), "the quarantine has followed the lower limit");
     let policy: serde_json::Value =
         serde_json::from_str(&operate(&site, "--json policy show")).expect("JSON");
     assert_ne!(policy["cluster_id"], capture.cluster_id);
     assert!(policy["inherited_editions"][&capture.cluster_id].is_u64(), "{policy}");
-    let doctor = run(on_node(&site, 1, "doctor"));
-    assert!(doctor.stdout.contains("may have a TTL of 6 s"), "{doctor:?}");
 }
