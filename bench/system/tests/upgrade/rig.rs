@@ -171,7 +171,7 @@ impl Rig {
             self.versions.remove(&old);
         }
         self.cluster.wait_ready(PATIENCE).expect("all members are ready");
-        assert_eq!(self.voters(operator), Vec::from_iter(self.cluster.ids()), "after {args}");
+        assert_eq!(self.voters(operator), self.cluster.ids().collect::<Vec<_>>(), "after {args}");
     }
 
     /// Returns the voters' real ids, as the command line of `operator` lists them.

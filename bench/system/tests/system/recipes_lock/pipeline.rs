@@ -27,7 +27,7 @@ const TTL_MS: u32 = 600_000;
 const SESSIONS: usize = 6;
 
 /// Combinations of request and outcome that must have occurred.
-const EFFECTS: [&str; 27] = [
+const EFFECTS: [&str; 26] = [
     "exclusive Granted",
     "exclusive Queued",
     "exclusive Cancelled",
