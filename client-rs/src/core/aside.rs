@@ -9,7 +9,7 @@
 use std::time::Duration;
 
 use super::acquire::Op;
-use super::{Core, Key, OpId};
+use super::{Core, Key, LeaseKey, OpId};
 use crate::clock::BootTime;
 
 /// Most waits for busy keys are over sooner.
@@ -24,10 +24,13 @@ pub(super) struct Aside {
     count: u8,
     /// Whether its cancel was sent for this purpose.
     pub(super) is_leaving: bool,
+    /// The lease in whose lines it has made way, and the last acquire that was waiting there.
+    made_way: Option<(LeaseKey, OpId)>,
 }
 
 impl Aside {
-    pub(super) const NEVER: Self = Self { check_at: BootTime::NEVER, count: 0, is_leaving: false };
+    pub(super) const NEVER: Self =
+        Self { check_at: BootTime::NEVER, count: 0, is_leaving: false, made_way: None };
 
     fn wait(self) -> Duration {
         FIRST_WAIT * 2_u32.saturating_pow(self.count.into())
@@ -82,8 +85,29 @@ impl Core {
 
     /// Starts an acquire again that has left its queues. The pause lets the others go first.
     pub(super) fn return_from_aside(&mut self, id: OpId) {
-        let aside = self.ops[&id].aside;
-        self.restart(id, aside.wait() / 8).aside.count = aside.count.saturating_add(1);
+        let op = &self.ops[&id];
+        let (aside, lease) = (op.aside, op.lease);
+        let made_way = self.later_waiters(op, lease).max().map(|last| (lease, last));
+        let again = &mut self.restart(id, aside.wait() / 8).aside;
+        (again.count, again.made_way) = (aside.count.saturating_add(1), made_way);
+    }
+
+    /// Extends that pause until they have had their turn. Otherwise two older acquires could step aside
+    /// for each other for ever.
+    pub(super) fn stays_aside_until(&self, op: &Op) -> Option<BootTime> {
+        let (lease, last) = op.aside.made_way?;
+        let later = self.now.after(FIRST_WAIT).min(op.wait_until);
+        (later > self.now && self.later_waiters(op, lease).any(|id| id <= last)).then_some(later)
+    }
+
+    /// Returns who waits in the lines of an acquire, and only for keys after its first. Its task cannot
+    /// hold any of those keys.
+    fn later_waiters(&self, op: &Op, lease: LeaseKey) -> impl Iterator<Item = OpId> {
+        let first = op.keys().map(|key| &**key).min().unwrap_or_default();
+        let lines = op.keys().filter_map(move |key| self.leases.get(&lease)?.lines.get(key));
+        let is_later =
+            move |id: &OpId| self.ops.get(id).is_some_and(|it| it.keys().all(|key| &**key > first));
+        lines.flat_map(|line| line.waiting.iter().copied()).filter(is_later)
     }
 
     /// Lets others pass the waiters that an acquire has displaced, by returning to its place in line.

@@ -105,6 +105,10 @@ impl Core {
             let failure = Failure::new(ErrorCode::LEASE_LOST, "the session was closed");
             return self.finish_op(id, failure);
         }
+        if let Some(later) = self.stays_aside_until(op) {
+            self.timers.set(Timer::Op(id), later);
+            return;
+        }
         let shard = self.shard_of(&op.key).expect("the shards are known since the acquire began");
         self.enter_line(session, shard, id);
         self.reconsider_lines(id);

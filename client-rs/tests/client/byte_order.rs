@@ -58,3 +58,11 @@ async fn a_queued_request_steps_aside_for_a_task_of_its_session() {
     drop((other.lock("b").wait(PATIENCE).await.expect("released"), a));
     drop(outer.await.expect("it has queued again"));
 }
+
+#[tokio::test]
+async fn two_requests_do_not_step_aside_only_for_each_other() {
+    let (_cluster, _, [shared, other]) = start().await;
+    let _held = (other.lock("a").await.expect("free"), shared.lock("b").await.expect("free"));
+    let _outer = [(); 2].map(|()| shared.lock_all(["a", "c"]).begin());
+    drop(shared.lock("c").wait(PATIENCE).await.expect("no deadlock"));
+}
