@@ -207,6 +207,14 @@ impl Health {
         quorum::can_spare(&voters, gone, &flaws).map_err(|refusal| refusal.to_string())
     }
 
+    /// Succeeds unless the disks or links that have lately failed would keep `voters` from committing.
+    pub fn have_been_sound(&self, voters: &BTreeSet<NodeId>) -> Result<(), String> {
+        let published = self.wait_for_published();
+        let mut flaws = published.map(|it| it.diagnosis.doubts.clone()).unwrap_or_default();
+        flaws.retain(|flaw| matches!(flaw, Flaw::Disk(_) | Flaw::Link(..)));
+        quorum::can_commit(std::slice::from_ref(voters), None, &flaws).map_err(|it| it.to_string())
+    }
+
     /// Succeeds if this node may stop. The only voter may, because nothing else would let it restart.
     pub fn may_stop(&self, now: MonoTime) -> Result<(), String> {
         let me = Vec::from_iter(self.wait_for_published().map(|published| published.node));

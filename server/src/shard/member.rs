@@ -245,7 +245,9 @@ impl<E: Env> Shard<E> {
         seen: &GroupMembers,
         voters: &BTreeSet<NodeId>,
     ) -> Result<Step, MemberError> {
-        if let Err(why) = self.try_voters(voters).await {
+        // One trial may pass in a good moment of a fault that comes and goes.
+        let tried = self.try_voters(voters).await;
+        if let Err(why) = tried.and_then(|()| self.metrics.health().have_been_sound(voters)) {
             return Ok(Step::waits(format!(
                 "no majority of the future voters could commit: {why}"
             )));
