@@ -1,6 +1,6 @@
 //! G10, *follows the majority*: while a majority of the voters can communicate and a client can
 //! reach one of them, the client's calls are answered within the failover objective, its waiters
-//! learn of their grants within a second, and no hold with a TTL of 2 s or more is lost for lack of
+//! learn of their grants within a second, and no hold with a TTL of 1 s or more is lost for lack of
 //! a renewal.
 //!
 //! The harness records who could reach whom (`history::Reach`, and every `Fault`), which shows when
@@ -22,7 +22,7 @@ use crate::history::{Change, History, Op, OpKind, Outcome};
 mod quiet;
 
 /// Holds with a shorter TTL may be lost in a failover.
-const TTL_MS_MIN: u32 = 2_000;
+const TTL_MS_MIN: u32 = 1_000;
 
 /// The time limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -252,9 +252,9 @@ pub const KEYS: &[Key] = &[
         unit: "milliseconds",
         range: "15..=2499",
         summary: "Shortest wait before a node without a shard leader starts an election",
-        details: "Each node waits for a random time, so that two nodes rarely start an election \
-            together. The value must be at least three times `heartbeat-ms`, and less than \
-            `election-max-ms`.",
+        details: "Nodes that have just lost their leader take turns instead. At a start, or after a \
+            failed election, each waits for a random time. The value must be at least three times \
+            `heartbeat-ms`, and less than `election-max-ms`.",
         put: put!(cluster.election_min_ms = |text| number(text, 15, 2499)),
     },
     Key {
@@ -266,11 +266,10 @@ pub const KEYS: &[Key] = &[
         unit: "milliseconds",
         range: "16..=2500",
         summary: "Time without a heartbeat after which a shard leader counts as lost",
-        details: "This is also the longest random wait before an election, so on fast hardware a \
-            silent leader is replaced within about twice this time. A leader whose process has \
-            died is replaced immediately. On slow disks, networks or machines, nodes automatically \
-            wait longer, up to 1 s. Because leases must outlast a failover, nodes refuse a TTL \
-            below twice this value. A TTL of 5 s is always allowed.",
+        details: "A silent leader is replaced one or two heartbeats after this time, and a leader \
+            whose process has died immediately. On slow disks, networks or machines, nodes \
+            automatically wait longer, up to 1 s. Because leases must outlast a failover, nodes \
+            refuse a TTL below twice this value. A TTL of 5 s is always allowed.",
         put: put!(cluster.election_max_ms = |text| number(text, 16, 2500)),
     },
     Key {

@@ -3,14 +3,14 @@
 //! openraft counts votes and establishes leaders. This module decides when a node stands for
 //! election (docs/contributing/decisions/008-elections-follow-measurements.md):
 //!
-//! 1. A node that misses its leader (`silence`) pauses for a random time, and then asks the other
+//! 1. A node that misses its leader (`silence`) waits for its turn, and then asks the other
 //!    voters whether they would vote for it. They consent if they miss the leader too and their
 //!    logs are no longer than its own. That changes nothing, so a node that is cut off disturbs
 //!    nobody.
 //! 2. With the consent of a majority it starts an election.
 //!
-//! A node that finds its leader's process gone (`peers::gone`) misses it at once. The other voters
-//! find that at almost the same time, so they take turns in place of the random pause.
+//! All voters miss a leader at almost the same time, so they take turns by rank. They miss it at once if
+//! its process is gone (`peers::gone`). If that elects nobody, later attempts follow random pauses.
 //!
 //! Safety does not depend on this module: a node may stand at any time, and the rules for votes are
 //! openraft's.
@@ -96,15 +96,21 @@ impl<E: Env> Group<E> {
 
     /// Returns how long to wait before asking the other voters, so that two rarely ask at once.
     fn pause(&self, cause: Cause, voters: &[BTreeSet<u64>]) -> Duration {
-        let Timings { election_min, election_max, .. } = self.spec.timings;
-        let Cause::Gone(NodeId(gone)) = cause else {
-            return E::Rt::thread_rng().random_range(election_min..election_max);
+        let Timings { heartbeat, election_min, election_max } = self.spec.timings;
+        let silent = self.status().leader.filter(|_| self.rounds.silence(|it| it.takes_turns()));
+        let (NodeId(lost), first_turn) = match (cause, silent) {
+            (Cause::Gone(gone), _) => (gone, Duration::ZERO),
+            // The other voters' ticks may come up to one interval later.
+            (Cause::Silence, Some(silent)) => (silent, heartbeat),
+            (Cause::Silence, None) => {
+                return E::Rt::thread_rng().random_range(election_min..election_max);
+            }
         };
-        let left: BTreeSet<_> = voters.iter().flatten().filter(|voter| **voter != gone).collect();
+        let left: BTreeSet<_> = voters.iter().flatten().filter(|voter| **voter != lost).collect();
         let higher = left.iter().filter(|voter| ***voter > self.spec.node.0).count();
         // The order differs from shard to shard, so that one node does not inherit all of them.
         let place = (higher + self.spec.shard.0 as usize) % left.len().max(1);
-        self.turn() * place as u32
+        first_turn + self.turn() * place as u32
     }
 
     fn turn(&self) -> Duration {

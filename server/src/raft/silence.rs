@@ -171,10 +171,15 @@ impl Silence {
         *self = Self { leader, waited: 0, candidacy, elects: false, gave_way: false, ..*self };
     }
 
-    /// Returns whether this node asks for the first time since its leader's process is gone. A voter
-    /// that refuses may be about to find that out too.
+    /// Returns whether this node is about to ask for the first time since its leader fell silent.
+    pub(crate) fn takes_turns(&self) -> bool {
+        self.leader == Leader::Heard && self.candidacy == Candidacy::Waits && !self.gave_way
+    }
+
+    /// Returns whether this node asks for the first time since it has lost its leader. A voter that
+    /// refuses may be about to notice that too.
     pub(crate) fn hurries(&self) -> bool {
-        self.leader == Leader::Gone && self.candidacy == Candidacy::Asks
+        self.is_led() && self.candidacy == Candidacy::Asks
     }
 
     /// Returns the number of ticks since the last sign.

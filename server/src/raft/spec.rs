@@ -12,11 +12,10 @@ use openraft::{Config, SnapshotPolicy};
 pub struct Timings {
     /// Interval between two heartbeats. Default 30 ms.
     pub heartbeat: Duration,
-    /// A follower that hears nothing from its leader stands for election after `election_max` plus a
-    /// random time between `election_min` and `election_max`. Must be longer than `heartbeat`.
-    /// Default 100 ms.
+    /// If an election fails, the next one follows a random pause between `election_min` and
+    /// `election_max`. Must be longer than `heartbeat`. Default 100 ms.
     pub election_min: Duration,
-    /// See `election_min`, which must be shorter. Default 150 ms.
+    /// The silence after which a leader is replaced. Must be longer than `election_min`. Default 150 ms.
     pub election_max: Duration,
 }
 
