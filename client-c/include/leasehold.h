@@ -209,7 +209,8 @@ int leasehold_close(leasehold_client client, int64_t timeout_ms, leasehold_error
 /* Makes a session. `ttl_ms` is how long its locks stay taken after its last renewal, 1,000 to
  * 600,000. The shorter it is, the faster the next in line takes over from a process that died, and
  * the shorter are the pauses that a living one survives; 5 to 15 seconds suit most programs. One
- * session is enough for all locks of a program. Does not block. */
+ * session is enough for all locks of a program. Does not block. A cluster for fast failover also
+ * accepts 250 to 999; on any other, the acquires of such a session fail. */
 int leasehold_session_open(leasehold_client client, int64_t ttl_ms, leasehold_session *session,
                            leasehold_error *error);
 

@@ -153,7 +153,7 @@ impl Client {
     }
 
     /// Opens a session whose leases live for `ttl` after each renewal: 1 s to 600 s, in whole
-    /// milliseconds. Nothing is sent before it is used.
+    /// milliseconds, or [less with fast failover](SessionBuilder::ttl). Nothing is sent before it is used.
     pub fn session(&self, ttl: Duration) -> Result<Session, Error> {
         self.session_builder().ttl(ttl).open()
     }

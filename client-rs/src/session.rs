@@ -105,6 +105,7 @@ impl SessionBuilder {
     }
 
     /// How long the session's leases live after each renewal: 1 s to 600 s, in whole milliseconds.
+    /// A cluster for fast failover accepts 250 ms or more; on any other, the locks of such a session fail.
     /// Default 15 s.
     pub const fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = ttl;

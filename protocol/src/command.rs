@@ -10,7 +10,9 @@ use alloc::vec::Vec;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::access::PolicyCommand;
+use crate::error::ErrorCode;
 use crate::ids::{LeaseId, Mode, Number, Secret, Token};
+use crate::limits::{FAST_TTL_MS_MIN, TTL_MS_MAX, TTL_MS_MIN};
 use crate::member::MemberCommand;
 
 /// The sender of a command, and the number by which a retry is recognised (G5).
@@ -36,7 +38,7 @@ pub struct Caller {
 /// A lease that an acquire requests for its hold alone.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OwnLease {
-    /// Time to live, in milliseconds, `TTL_MS_MIN..=TTL_MS_MAX`.
+    /// Time to live, in milliseconds: see `Level::check_ttl_ms`.
     pub ttl_ms: u32,
     /// The secret that every later command under that lease carries.
     pub secret: Secret,
@@ -313,9 +315,23 @@ pub enum Command {
 pub enum Level {
     /// The rules up to 0.6.0, with which every shard begins.
     V1,
-    /// An acquire of several keys reserves them in byte order, and a semaphore keeps the capacity that
-    /// an operator has set.
+    /// An acquire of several keys reserves them in byte order, a semaphore keeps the capacity that an
+    /// operator has set, and a TTL may be shorter than a second.
     V2,
+}
+
+impl Level {
+    /// Checks a TTL against the range of these rules. A cluster's settings may narrow that range.
+    pub const fn check_ttl_ms(self, ttl_ms: u64) -> Result<u32, ErrorCode> {
+        let least = match self {
+            Self::V1 => TTL_MS_MIN,
+            Self::V2 => FAST_TTL_MS_MIN,
+        };
+        if ttl_ms < least as u64 || ttl_ms > TTL_MS_MAX as u64 {
+            return Err(ErrorCode::TTL_OUT_OF_RANGE);
+        }
+        Ok(ttl_ms as u32)
+    }
 }
 
 impl Command {

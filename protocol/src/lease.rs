@@ -3,6 +3,8 @@
 
 use core::time::Duration;
 
+use crate::limits::TTL_MS_MIN;
+
 /// Returns how long before the end of the TTL a client stops relying on a lease.
 ///
 /// The margin is 0.5 % of the TTL, ten times what two clocks can drift apart at 500 ppm. It is at
@@ -15,6 +17,11 @@ pub fn margin(ttl: Duration) -> Duration {
 /// request that was acknowledged.
 pub fn validity(ttl: Duration) -> Duration {
     ttl.saturating_sub(margin(ttl))
+}
+
+/// Shortens a wait that suits a TTL of a second or more, in proportion to a shorter `ttl`.
+pub fn scaled(wait: Duration, ttl: Duration) -> Duration {
+    wait * ttl.as_millis().min(TTL_MS_MIN.into()) as u32 / TTL_MS_MIN
 }
 
 #[cfg(test)]

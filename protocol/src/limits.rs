@@ -11,6 +11,8 @@ pub const REASON_LEN_MAX: usize = 256;
 
 /// Shortest lease, in milliseconds.
 pub const TTL_MS_MIN: u32 = 1_000;
+/// Shortest lease of a cluster for fast failover, in milliseconds.
+pub const FAST_TTL_MS_MIN: u32 = 250;
 /// Longest lease, in milliseconds.
 pub const TTL_MS_MAX: u32 = 600_000;
 

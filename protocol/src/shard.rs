@@ -6,12 +6,12 @@
 
 use alloc::vec::Vec;
 
-use crate::command::Want;
+use crate::command::{Level, Want};
 use crate::error::ErrorCode;
 use crate::ids::{Mode, ShardId};
 use crate::limits::{
     KEY_LEN_MAX, LABEL_LEN_MAX, LOCK_DELAY_MS_MAX, PERMITS_MAX, REASON_LEN_MAX, SHARDS_MAX,
-    TTL_MS_MAX, TTL_MS_MIN, VALUE_LEN_MAX, WANTS_MAX,
+    VALUE_LEN_MAX, WANTS_MAX,
 };
 
 /// The number of the key hash described here, for `ServerHello::key_hash`.
@@ -79,10 +79,7 @@ pub const fn check_value(value: &[u8]) -> Result<(), ErrorCode> {
 /// Checks a lease's time to live, `TTL_MS_MIN..=TTL_MS_MAX` milliseconds. The argument is wider
 /// than the field, so that a value out of range is refused and not truncated.
 pub const fn check_ttl_ms(ttl_ms: u64) -> Result<u32, ErrorCode> {
-    if ttl_ms < TTL_MS_MIN as u64 || ttl_ms > TTL_MS_MAX as u64 {
-        return Err(ErrorCode::TTL_OUT_OF_RANGE);
-    }
-    Ok(ttl_ms as u32)
+    Level::V1.check_ttl_ms(ttl_ms)
 }
 
 /// Checks a session's label or the `who` of a forced release: at most `LABEL_LEN_MAX` bytes of

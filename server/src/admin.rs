@@ -22,5 +22,5 @@ pub use self::metrics::{
 };
 pub use self::peer_links::PeerLinks;
 pub use self::render::catalogue;
-pub use self::settings::{ActiveSettings, PERMISSIONS_IGNORED, RISK, Setting};
+pub use self::settings::{ActiveSettings, PERMISSIONS_IGNORED, RISK, SLOW_FAILOVER, Setting};
 pub use self::tenants::TenantCells;

@@ -251,6 +251,9 @@ fn dev_command() -> clap::Command {
                 .help("Number of nodes"),
         )
         .arg(dev::shards_arg())
+        .arg(Arg::new("fast-failover").long("fast-failover").action(ArgAction::SetTrue).help(
+            "Replace a silent shard leader sooner, and allow TTLs from 250 ms; needs quiet machines",
+        ))
         .arg(Arg::new("dir").long("dir").value_name("DIR").value_parser(path_parser()).help(
             "Directory for the data of all nodes [default: a new directory, removed at the end]",
         ))
@@ -279,6 +282,7 @@ fn dev_options(matches: &ArgMatches) -> dev::Options {
         dir: matches.get_one("dir").cloned(),
         port: *matches.get_one("port").expect("it has a default"),
         secure: matches.get_flag("secure"),
+        fast_failover: matches.get_flag("fast-failover"),
     }
 }
 

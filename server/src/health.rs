@@ -14,6 +14,7 @@ mod link;
 mod monitor;
 mod problem_log;
 mod reports;
+mod safe_ttl;
 mod series;
 
 pub use diagnosis::answer_client;

@@ -86,7 +86,7 @@ static void arguments(leasehold_client client, leasehold_session session) {
     FAILS(LEASEHOLD_BAD_ARGUMENT, leasehold_acquire(session, "k", -5, NULL, &lock, &error));
     FAILS(LEASEHOLD_BAD_ARGUMENT, leasehold_await(held, INT64_MIN, &error));
     FAILS(LEASEHOLD_TTL_OUT_OF_RANGE, leasehold_session_open(client, -1, &made, &error));
-    FAILS(LEASEHOLD_TTL_OUT_OF_RANGE, leasehold_session_open(client, 999, &made, &error));
+    FAILS(LEASEHOLD_TTL_OUT_OF_RANGE, leasehold_session_open(client, 249, &made, &error));
     FAILS(LEASEHOLD_TTL_OUT_OF_RANGE, leasehold_session_open(client, INT64_MAX, &made, &error));
     FAILS(LEASEHOLD_BAD_ARGUMENT, leasehold_session_open(client, 10000, NULL, &error));
 

@@ -64,7 +64,7 @@ static void wrong_requests_are_refused(leasehold_client client, leasehold_sessio
     FAILS(LEASEHOLD_KEY_EMPTY, leasehold_begin(pool, "", 0, &options, &lock, &error));
     options.reentrant = 1;
     FAILS(LEASEHOLD_BAD_COMBINATION, leasehold_begin(pool, "pool/again", 0, &options, &lock, &error));
-    FAILS(LEASEHOLD_TTL_OUT_OF_RANGE, leasehold_pool_open(client, 999, &pool, &error));
+    FAILS(LEASEHOLD_TTL_OUT_OF_RANGE, leasehold_pool_open(client, 249, &pool, &error));
 }
 
 int main(int argc, char **argv) {

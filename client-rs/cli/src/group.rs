@@ -64,7 +64,7 @@ struct RunArgs {
     /// How long a dead worker's partitions stay without an owner, 1s to 10m
     #[arg(long, value_name = "TIME", default_value = "15s", value_parser = ttl)]
     ttl: Duration,
-    /// Grace period between TERM and KILL when a partition moves, 1s to 10m; by default the TTL
+    /// Grace period between TERM and KILL when a partition moves, 250ms to 10m; by default the TTL
     #[arg(long, value_name = "TIME", value_parser = grace)]
     grace: Option<Duration>,
     /// If a partition is lost, grant it to no other worker for this long, at most 60s
@@ -80,7 +80,7 @@ struct RunArgs {
 
 fn grace(text: &str) -> Result<Duration, String> {
     time(text)?;
-    ttl(text).map_err(|_| format!("{text:?} is out of range: a grace is 1s to 600s (10m)"))
+    ttl(text).map_err(|_| format!("{text:?} is out of range: a grace is 250ms to 600s (10m)"))
 }
 
 pub(super) async fn run(options: &Options, args: Args) -> Result<ExitCode, CliError> {

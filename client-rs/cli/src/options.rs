@@ -6,6 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use leasehold::{Client, Config};
 pub(super) use leasehold_input::duration::parse as time;
+use leasehold_protocol::limits::FAST_TTL_MS_MIN;
 use serde::{Deserialize, Serialize};
 
 use super::connect::connect;
@@ -144,8 +145,11 @@ fn user() -> String {
 /// A time to live: a time within the range of leases.
 pub(super) fn ttl(text: &str) -> Result<Duration, String> {
     let ttl = time(text)?;
-    if ttl < Duration::from_secs(1) || ttl > Duration::from_mins(10) {
-        return Err(format!("{text:?} is out of range: a TTL is 1s to 600s (10m)"));
+    if ttl < Duration::from_millis(FAST_TTL_MS_MIN.into()) || ttl > Duration::from_mins(10) {
+        return Err(format!(
+            "{text:?} is out of range: a TTL is 1s to 600s (10m), or from 250ms in a cluster that \
+             was created with --fast-failover"
+        ));
     }
     Ok(ttl)
 }
@@ -158,7 +162,7 @@ mod tests {
     fn a_ttl_out_of_range_is_refused_with_the_range() {
         assert_eq!(ttl("1s"), Ok(Duration::from_secs(1)));
         assert_eq!(ttl("10m"), Ok(Duration::from_mins(10)));
-        for bad in ["0s", "999ms", "601s", "11m", "24h", "15000000000ms"] {
+        for bad in ["0s", "249ms", "601s", "11m", "24h", "15000000000ms"] {
             assert!(ttl(bad).expect_err(bad).contains("1s to 600s"), "{bad}");
         }
     }

@@ -13,13 +13,13 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold_protocol::command::OwnLease;
+use leasehold_protocol::command::{Level, OwnLease};
 use leasehold_protocol::error::{ErrorClass, ErrorCode};
 use leasehold_protocol::ids::{HoldSetVersion, Number, Secret, ShardId, Token};
 use leasehold_protocol::outcome::{Grant, Outcome};
 use leasehold_protocol::reply::{OutcomeReply, Reply};
 use leasehold_protocol::request::Request;
-use leasehold_protocol::shard::{check_key, check_ttl_ms, check_value};
+use leasehold_protocol::shard::{check_key, check_value};
 
 use super::aside::Aside;
 use super::cell::{HoldCell, LossCause};
@@ -715,6 +715,7 @@ impl Core {
         lease.is_renewed = op.options.min_hold;
         lease.versions = Versions::of_own_lease();
         lease.kept_until = self.now.after(self.timing.call);
+        self.allow_for_ttl(ttl);
         self.leases.insert(key, lease);
         key
     }
@@ -876,9 +877,9 @@ fn check_request(request: &AcquireRequest) -> Result<Option<OwnLease>, Failure> 
     request.own.map(|(ttl_ms, secret)| Ok(OwnLease { ttl_ms: ttl(ttl_ms)?, secret })).transpose()
 }
 
-/// Checks a TTL. The failure names the given value and the range.
+/// Checks that some cluster could accept a TTL. The failure names the given value and the range.
 pub(super) fn ttl(ttl_ms: u64) -> Result<u32, Failure> {
-    check_ttl_ms(ttl_ms).map_err(|code| {
+    Level::V2.check_ttl_ms(ttl_ms).map_err(|code| {
         Failure::new(code, format!("a TTL of {ttl_ms} ms is out of range: {}", code.text()))
     })
 }

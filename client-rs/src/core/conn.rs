@@ -9,6 +9,7 @@ use leasehold_protocol::limits::IN_FLIGHT_MAX;
 use leasehold_protocol::sorted::SortedMap;
 
 use super::ExchangeId;
+use super::pace::Pace;
 use crate::clock::BootTime;
 
 /// How long a connection with open requests may be silent before it gets a ping.
@@ -171,9 +172,9 @@ impl Conn {
     }
 
     /// When to send a ping if nothing is received until then.
-    pub(super) fn ping_at(&self, patience: Duration, attempt: Duration) -> BootTime {
-        let waiting = QUIET_MAX_WAITING.saturating_sub(2 * patience);
-        let quiet = if self.has_waits() { waiting } else { QUIET_MAX };
+    pub(super) fn ping_at(&self, pace: &Pace, attempt: Duration) -> BootTime {
+        let waiting = || pace.scaled(QUIET_MAX_WAITING).saturating_sub(2 * pace.patience());
+        let quiet = if self.has_waits() { waiting() } else { QUIET_MAX };
         self.last_heard.after(quiet.min(attempt))
     }
 }

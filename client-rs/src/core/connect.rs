@@ -102,7 +102,7 @@ impl Core {
         let message = format!("{}: {}", self.router.addr_of(conn), why.message);
         if self.router.conn(conn).is_some_and(|link| link.is_ready()) {
             let crowd = self.rng.between(STANDBY_AFTER, 3 * STANDBY_AFTER);
-            self.crowded_until = self.now.after(crowd);
+            self.crowded_until = self.now.after(self.pace.scaled(crowd));
         }
         self.lose_conn(conn, &Failure::new(why.code, message));
     }
@@ -237,7 +237,7 @@ impl Core {
                 // times.
                 State::Queued(at) if at == conn => {
                     exchange.uncertain = true;
-                    self.rng.between(Duration::ZERO, Duration::from_millis(60))
+                    self.rng.between(Duration::ZERO, self.pace.scaled(Duration::from_millis(60)))
                 }
                 _ => continue,
             };
@@ -270,7 +270,7 @@ impl Core {
             at = at.min(match link.unanswered_ping() {
                 Some(sent) if self.now < sent.after(patience) => sent.after(patience),
                 Some(sent) => sent.after(attempt),
-                None => link.ping_at(patience, attempt),
+                None => link.ping_at(&self.pace, attempt),
             });
         }
         self.timers.set(Timer::Conn(conn), at);
@@ -292,7 +292,7 @@ impl Core {
                 return self.close_conn(conn, &Failure::unreachable(message));
             }
             Some(silence) if has_waits && silence >= patience => self.check_waits(conn),
-            None if open && now >= link.ping_at(patience, attempt) => {
+            None if open && now >= link.ping_at(&self.pace, attempt) => {
                 link.pinged = Some(now);
                 // If there is no room for a ping, the open requests will show whether the node is
                 // alive.
@@ -333,8 +333,17 @@ impl Core {
     /// delay spares the nodes a connection from short-lived clients.
     fn plan_standby(&mut self) {
         if self.timers.get(Timer::Standby).is_none() {
-            let at = self.now.after(STANDBY_AFTER).max(self.crowded_until);
+            let at = self.now.after(self.pace.scaled(STANDBY_AFTER)).max(self.crowded_until);
             self.timers.set(Timer::Standby, at);
+        }
+    }
+
+    /// Shortens this client's waits if a lease with this TTL needs that.
+    pub(super) fn allow_for_ttl(&mut self, ttl: Duration) {
+        let before = self.pace.scaled(STANDBY_AFTER);
+        self.pace.allow_for(ttl);
+        if self.pace.scaled(STANDBY_AFTER) < before {
+            self.timers.set(Timer::Standby, self.now);
         }
     }
 

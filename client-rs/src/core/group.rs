@@ -187,9 +187,8 @@ impl Core {
             }
         }
         let ttl = group.members.iter().map(|member| member.ttl).min()?;
-        let patience = (ttl / 6).max(Duration::from_millis(100));
         let renew = Exchange::new(Owner::Renew(id), Some(shard), Lane::Lease, self.now.after(ttl));
-        let renewal = self.enter_exchange(renew.patience(patience));
+        let renewal = self.enter_exchange(renew.patience(ttl / 6));
         (group.renew_at, group.renewing) = (BootTime::NEVER, Some(renewal));
         self.put_group(id, group);
         Some(renewal)

@@ -377,7 +377,7 @@ impl Core {
         // before they are given up; ends of validity get none.
         let patience = match timer {
             Timer::Search(_) => self.pace.patience(),
-            _ => Duration::from_millis(200),
+            _ => self.pace.scaled(Duration::from_millis(200)),
         };
         let stalled = self.now.since(at) > patience;
         match timer {
@@ -439,6 +439,11 @@ impl Core {
     /// timer at least half its TTL before its end.
     pub(crate) fn is_end_near(&self) -> bool {
         self.now < self.risk_until
+    }
+
+    /// Shortens a wait in proportion to the shortest TTL.
+    pub(crate) fn scaled(&self, wait: Duration) -> Duration {
+        self.pace.scaled(wait)
     }
 
     pub(crate) fn poll_output(&mut self) -> Option<Output> {

@@ -5,6 +5,8 @@
 
 use std::time::Duration;
 
+use leasehold_protocol::lease;
+
 /// Bounds of `patience`. The lower one keeps a scheduling delay from counting as silence; the upper
 /// one limits how late a failure is noticed when the cluster is slow.
 const PATIENCE_MIN: Duration = Duration::from_millis(25);
@@ -17,12 +19,31 @@ const SAMPLE_MAX: Duration = Duration::from_secs(1);
 pub(super) struct Pace {
     mean_ns: u64,
     deviation_ns: u64,
+    /// The shortest TTL that the client has used.
+    ttl: Duration,
+    patience_max: Duration,
 }
 
 impl Pace {
     pub(super) const fn new() -> Self {
         let guess_ns = Duration::from_millis(12).as_nanos() as u64;
-        Self { mean_ns: guess_ns, deviation_ns: guess_ns }
+        Self {
+            mean_ns: guess_ns,
+            deviation_ns: guess_ns,
+            ttl: Duration::MAX,
+            patience_max: PATIENCE_MAX,
+        }
+    }
+
+    /// Makes all later waits short enough for a lease with this TTL.
+    pub(super) fn allow_for(&mut self, ttl: Duration) {
+        self.ttl = self.ttl.min(ttl);
+        self.patience_max = self.scaled(PATIENCE_MAX).max(PATIENCE_MIN);
+    }
+
+    /// Shortens a wait in proportion to the shortest TTL.
+    pub(super) fn scaled(&self, wait: Duration) -> Duration {
+        lease::scaled(wait, self.ttl)
     }
 
     /// Records the latency of an answer.
@@ -34,7 +55,8 @@ impl Pace {
 
     /// How long to wait for an answer before the node is asked whether it can still serve.
     pub(super) fn patience(&self) -> Duration {
-        Duration::from_nanos(self.mean_ns + self.deviation_ns * 4).clamp(PATIENCE_MIN, PATIENCE_MAX)
+        Duration::from_nanos(self.mean_ns + self.deviation_ns * 4)
+            .clamp(PATIENCE_MIN, self.patience_max)
     }
 }
 

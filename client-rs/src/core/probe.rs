@@ -147,7 +147,7 @@ impl Core {
             self.connect_to(target, Lane::Lease);
         }
         let pause = self.retry_pause(turns);
-        self.timers.set(Timer::Search(shard), self.now.after(pause));
+        self.timers.set(Timer::Search(shard), self.now.after(self.pace.scaled(pause)));
     }
 
     /// Sends a probe on a connection that has just become ready, for each search under way.

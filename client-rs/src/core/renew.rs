@@ -101,7 +101,7 @@ impl Core {
     fn renewal_failed(&mut self, key: LeaseKey, code: ErrorCode, jitter: Jitter) {
         self.leases[&key].cell.set_cause(risk_of(code));
         let pause = Duration::from_millis(40) + jitter.of(Duration::from_millis(80));
-        self.set_renew_at(key, self.now.after(pause));
+        self.set_renew_at(key, self.now.after(self.pace.scaled(pause)));
     }
 
     /// Handles the acknowledgement of a renewal that was sent at `sent_at`.

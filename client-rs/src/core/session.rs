@@ -67,6 +67,7 @@ impl Core {
             let text = format!("this client has {SESSIONS_MAX} sessions already");
             return Err(Failure::new(ErrorCode::BUSY, text));
         }
+        self.allow_for_ttl(ttl);
         let id = SessionId(self.fresh());
         let leases = BTreeMap::new();
         let session = Session { ttl, label, secret, leases, role, closing: false, closes: 0 };

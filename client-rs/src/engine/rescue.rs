@@ -15,11 +15,13 @@ use std::thread::{self, Thread};
 use std::time::Duration;
 
 use futures_core::future::BoxFuture;
+use leasehold_protocol::lease::scaled;
+use leasehold_protocol::limits::FAST_TTL_MS_MIN;
 
 use super::Engine;
 use crate::clock::BootTime;
 
-/// With the shortest TTL, a renewal has two thirds of a second, in which it may be rescued twice.
+/// With a TTL of 1 s, a renewal may be rescued twice in the time that it has. Shorter TTLs shorten this.
 const CHECK_EVERY: Duration = Duration::from_millis(250);
 /// While all clients are idle, the watchdog looks this often whether any is left.
 const SLEEP_MAX: Duration = Duration::from_secs(10);
@@ -111,8 +113,10 @@ pub(super) fn watch(engine: &Arc<Engine>) -> io::Result<()> {
 }
 
 fn run_watchdog() {
+    // A new client has not said its TTL yet.
+    let mut interval = scaled(CHECK_EVERY, Duration::from_millis(FAST_TTL_MS_MIN.into()));
     loop {
-        thread::sleep(CHECK_EVERY);
+        thread::sleep(std::mem::replace(&mut interval, CHECK_EVERY));
         let mut running = lock(&WATCHDOG);
         let Some(Watchdog { engines, .. }) = &mut *running else { return };
         engines.retain(|engine| engine.strong_count() > 0);
@@ -122,14 +126,17 @@ fn run_watchdog() {
         }
         let engines = engines.clone();
         drop(running);
-        let idle_for = engines.iter().filter_map(Weak::upgrade).map(|engine| check(&engine));
+        let idle_for =
+            engines.iter().filter_map(Weak::upgrade).map(|engine| check(&engine, &mut interval));
         thread::park_timeout(idle_for.fold(SLEEP_MAX, Duration::min));
     }
 }
 
-/// Gives a client's futures new hosts, unless it is idle. Returns how long it stays idle if unused.
-fn check(engine: &Engine) -> Duration {
+/// Gives a client's futures new hosts, unless it is idle. Returns how long it stays idle if unused, and
+/// shortens `interval` to what it needs.
+fn check(engine: &Engine, interval: &mut Duration) -> Duration {
     let mut inner = engine.lock();
+    *interval = inner.core.scaled(CHECK_EVERY).min(*interval);
     // Each use may have woken a task that is now stuck behind its caller.
     let was_used = std::mem::take(&mut inner.was_used);
     let idle_for = if inner.ended { Duration::MAX } else { inner.wakes_at.since(BootTime::now()) };

@@ -2,15 +2,13 @@
 
 use alloc::vec::Vec;
 
-use leasehold_protocol::command::{ArchivedCaller, OwnLease, Want};
+use leasehold_protocol::command::{ArchivedCaller, Level, OwnLease, Want};
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::event::EventKind;
 use leasehold_protocol::ids::{Mode, Number, Token};
 use leasehold_protocol::limits::{LEASE_CLAIMS_MAX, QUEUE_LEN_MAX};
 use leasehold_protocol::outcome::{Grant, Outcome};
-use leasehold_protocol::shard::{
-    check_delay_ms, check_mode, check_ttl_ms, check_value, check_wants,
-};
+use leasehold_protocol::shard::{check_delay_ms, check_mode, check_value, check_wants};
 
 use crate::blob::{Blob, Key, KeyRef, check_key};
 use crate::digest;
@@ -52,12 +50,12 @@ pub(crate) enum Verdict {
     Busy(ErrorCode),
 }
 
-fn check(request: &Request<'_>, caller: &ArchivedCaller) -> Result<(), ErrorCode> {
+fn check(request: &Request<'_>, caller: &ArchivedCaller, level: Level) -> Result<(), ErrorCode> {
     check_acks(caller)?;
     check_value(request.value)?;
     check_delay_ms(request.delay_ms)?;
     if let Some(own) = request.own {
-        check_ttl_ms(own.ttl_ms.into())?;
+        level.check_ttl_ms(own.ttl_ms.into())?;
     }
     Ok(())
 }
@@ -72,7 +70,7 @@ impl State {
         wait_ms: u32,
     ) -> Outcome {
         let checked = check_key(request.key).and(check_mode(request.mode));
-        if let Err(code) = checked.and(check(request, caller)) {
+        if let Err(code) = checked.and(check(request, caller, self.level)) {
             return self.refusal(code, Token(0));
         }
         let print = print_of_acquire(request, wait_ms);
@@ -89,7 +87,7 @@ impl State {
         wait_ms: u32,
     ) -> Outcome {
         let own = request.own.is_some();
-        if let Err(code) = check_wants(wants, own).and(check(request, caller)) {
+        if let Err(code) = check_wants(wants, own).and(check(request, caller, self.level)) {
             return self.refusal(code, Token(0));
         }
         let print = print_of_acquire_all(wants, request, wait_ms);

@@ -15,8 +15,7 @@ use leasehold_protocol::limits::{
 };
 use leasehold_protocol::outcome::Outcome;
 use leasehold_protocol::shard::{
-    check_delay_ms, check_key, check_label, check_limit, check_mode, check_reason, check_ttl_ms,
-    check_value,
+    check_delay_ms, check_key, check_label, check_limit, check_mode, check_reason, check_value,
 };
 
 use crate::blob::Key;
@@ -215,7 +214,11 @@ fn check_end(state: &State, key: &Key, end: &End) -> Result<(), String> {
 }
 
 fn check_lease(state: &State, id: LeaseId, lease: &Lease) -> Result<(), String> {
-    ensure!(check_ttl_ms(lease.ttl_ms.into()).is_ok(), "lease {id}: TTL {}", lease.ttl_ms);
+    ensure!(
+        state.level.check_ttl_ms(lease.ttl_ms.into()).is_ok(),
+        "lease {id}: TTL {}",
+        lease.ttl_ms
+    );
     ensure!(lease.base == digest::lease_base(id, lease), "lease {id}: the hash of its base");
     ensure!(check_label(lease.label.as_slice()).is_ok(), "lease {id}: label");
     ensure!(lease.version <= COUNTER_MAX, "lease {id}: version {}", lease.version);
@@ -419,7 +422,7 @@ fn check_waiter(state: &State, key: &[u8], waiter: &Waiter) -> Result<(), String
     ensure!(waiter.own.is_none() || waiter.parts == 1, "waiter {lease}: one lease, several keys");
     ensure!(check_delay_ms(waiter.delay_ms).is_ok(), "waiter {lease}: a delay out of range");
     ensure!(check_value(waiter.value.as_slice()).is_ok(), "waiter {lease}: value too large");
-    let ttl_ok = |own: &OwnLease| check_ttl_ms(own.ttl_ms.into()).is_ok();
+    let ttl_ok = |own: &OwnLease| state.level.check_ttl_ms(own.ttl_ms.into()).is_ok();
     ensure!(waiter.own.as_ref().is_none_or(ttl_ok), "waiter {lease}: TTL of its own lease");
     Ok(())
 }

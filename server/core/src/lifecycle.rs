@@ -14,7 +14,7 @@ use leasehold_protocol::event::{EndReason, EventKind};
 use leasehold_protocol::ids::{LeaseId, Number, Secret, Token};
 use leasehold_protocol::limits::LEASES_MAX;
 use leasehold_protocol::outcome::Outcome;
-use leasehold_protocol::shard::{check_label, check_ttl_ms};
+use leasehold_protocol::shard::check_label;
 
 use crate::blob::Blob;
 use crate::digest;
@@ -29,7 +29,8 @@ impl State {
         secret: &Secret,
         label: &[u8],
     ) -> Outcome {
-        if let Err(code) = check_ttl_ms(ttl_ms.into()).and(check_label(label).map(|_| 0)) {
+        if let Err(code) = self.level.check_ttl_ms(ttl_ms.into()).and(check_label(label).map(|_| 0))
+        {
             return self.refusal(code, Token(0));
         }
         if !self.has_room_for_lease() {

@@ -24,6 +24,8 @@ pub struct Vitals {
     pub sync: Duration,
     /// The age of the unfinished sync.
     pub unfinished_sync: Duration,
+    /// The longest `Group::added_patience` of its shards.
+    pub added_patience: Duration,
 }
 
 /// The `Vitals` of one core, in nanoseconds.
@@ -32,13 +34,15 @@ pub struct VitalCells {
     pause: AtomicU64,
     sync: AtomicU64,
     unfinished_sync: AtomicU64,
+    added_patience: AtomicU64,
     /// When the next values are due; 0 for a core that does not measure.
     due: AtomicU64,
 }
 
 impl VitalCells {
     /// Stores the values of a round.
-    pub fn set(&self, Vitals { pause, sync, unfinished_sync }: Vitals) {
+    pub fn set(&self, Vitals { pause, sync, unfinished_sync, added_patience }: Vitals) {
+        self.added_patience.store(added_patience.as_nanos() as u64, Ordering::Relaxed);
         self.pause.store(pause.as_nanos() as u64, Ordering::Relaxed);
         self.sync.store(sync.as_nanos() as u64, Ordering::Relaxed);
         self.unfinished_sync.store(unfinished_sync.as_nanos() as u64, Ordering::Relaxed);
@@ -59,7 +63,12 @@ impl VitalCells {
             due => now.since(MonoTime(due).after(TOLERANCE)),
         };
         let pause = time(&self.pause).max(overdue);
-        Vitals { pause, sync: time(&self.sync), unfinished_sync: time(&self.unfinished_sync) }
+        Vitals {
+            pause,
+            sync: time(&self.sync),
+            unfinished_sync: time(&self.unfinished_sync),
+            added_patience: time(&self.added_patience),
+        }
     }
 
     pub(super) fn disk_hangs(&self) -> bool {
@@ -89,6 +98,10 @@ pub struct Published {
     pub diagnosis: Diagnosis,
     /// Whether peers are labelled with their seats, so that a rejoin continues their series.
     pub has_seats: bool,
+    /// The shortest TTL that would outlast a failover, by this node's measurements.
+    pub safe_ttl: Duration,
+    /// Whether `status` warns of it.
+    pub warns_of_ttl: bool,
 }
 
 impl Published {
@@ -148,6 +161,12 @@ pub(super) const FAMILIES: &[Family] = &[
         labels: "",
         help: "How many more nodes may fail without the loss of the quorum.",
         samples: |it| vec![(String::new(), it.diagnosis.reply.may_fail.into())],
+    },
+    Family {
+        name: "leasehold_safe_ttl_seconds",
+        labels: "",
+        help: "Estimate of the shortest TTL whose locks would outlast the failure of a shard leader.",
+        samples: |it| vec![(String::new(), it.safe_ttl.as_secs_f64())],
     },
     Family {
         name: "leasehold_peer_round_trip_seconds",

@@ -143,6 +143,7 @@ impl Health {
             pause: one.pause.max(other.pause),
             sync: one.sync.max(other.sync),
             unfinished_sync: one.unfinished_sync.max(other.unfinished_sync),
+            added_patience: one.added_patience.max(other.added_patience),
         };
         self.vitals.iter().map(|cells| cells.get(now)).fold(Vitals::default(), worse)
     }

@@ -10,6 +10,8 @@ pub const PERMISSIONS_IGNORED: &str = "the access policy overrides the changed p
 
 /// The name of each entry of `ActiveSettings::shared` that shows one of `Notes::risks`. Its digest is 0.
 pub const RISK: &str = "risk";
+/// The same for the warning that short TTLs would not outlast a failover.
+pub const SLOW_FAILOVER: &str = "slow-failover";
 
 /// What a node runs with.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]

@@ -34,6 +34,8 @@ pub struct Options {
     pub port: u16,
     /// Whether all connections are encrypted.
     pub secure: bool,
+    /// Whether the nodes have `Timings::FAST`.
+    pub fast_failover: bool,
 }
 
 /// Interval between two checks of the child processes.

@@ -62,6 +62,7 @@ const OPERATOR: &str = "ops";
 /// Write the configuration, secret, certificates and permissions of a new cluster
 #[derive(Debug, Parser)]
 #[command(name = "init")]
+#[expect(clippy::struct_excessive_bools, reason = "each is a flag of the command line")]
 pub struct Init {
     /// Names or IP addresses of the 1, 3 or 5 nodes. HOST:PORT uses that port and the next two,
     /// instead of 7400 to 7402
@@ -99,6 +100,9 @@ pub struct Init {
     /// Where the nodes keep their data
     #[arg(long, value_name = "KIND", value_enum, default_value_t)]
     storage: Storage,
+    /// Replace a silent shard leader sooner, and allow TTLs from 250 ms; needs quiet machines
+    #[arg(long)]
+    fast_failover: bool,
     /// The zones of the hosts, in the same order, such as a,a,b,b,c
     #[arg(long, value_name = "NAMES", value_delimiter = ',', conflicts_with = "shared")]
     #[arg(value_parser = |text: &str| config::name(text.trim()))]

@@ -269,7 +269,8 @@ pub const KEYS: &[Key] = &[
         details: "A silent leader is replaced one or two heartbeats after this time, and a leader \
             whose process has died immediately. On slow disks, networks or machines, nodes \
             automatically wait longer, up to 1 s. Because leases must outlast a failover, nodes \
-            refuse a TTL below twice this value. A TTL of 5 s is always allowed.",
+            refuse a TTL below twice this value. A TTL of 5 s is always allowed. Values up to 40 \
+            allow [TTLs from 250 ms](../operate/tune.md#fast-failover).",
         put: put!(cluster.election_max_ms = |text| number(text, 16, 2500)),
     },
     Key {

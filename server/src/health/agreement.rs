@@ -12,7 +12,7 @@ use leasehold_protocol::ids::NodeId;
 
 use super::reports::REPORT_AGE_MS_MAX;
 use super::series::millis;
-use crate::admin::{ActiveSettings, Setting};
+use crate::admin::{ActiveSettings, RISK, SLOW_FAILOVER, Setting};
 use crate::env::MonoTime;
 
 /// Time for which a difference is only a warning, because a change may still be on its way.
@@ -53,17 +53,7 @@ impl Agreement {
         }
         problems.extend(self.nodes.iter().filter_map(|(node, (_, it))| unapplied(*node, it)));
         for (node, (_, settings)) in &self.nodes {
-            problems.extend(settings.shared.iter().filter(|it| it.name == crate::admin::RISK).map(
-                |risk| {
-                    let text = format!("node {node} {}", risk.shown);
-                    Problem {
-                        kind: "recovery_risk".to_owned(),
-                        nodes: vec![*node],
-                        degrades: false,
-                        text,
-                    }
-                },
-            ));
+            problems.extend(settings.shared.iter().filter_map(|it| warning(*node, it)));
         }
         problems
     }
@@ -120,6 +110,17 @@ fn differences(mut sides: Vec<Side<'_>>) -> Vec<Problem> {
         }
     };
     sides.into_iter().map(difference).collect()
+}
+
+/// Returns a node's own warning, if that is what the setting carries.
+fn warning(node: NodeId, setting: &Setting) -> Option<Problem> {
+    let kind = match setting.name.as_str() {
+        RISK => "recovery_risk",
+        SLOW_FAILOVER => "slow_failover",
+        _ => return None,
+    };
+    let text = format!("node {node} {}", setting.shown);
+    Some(Problem { kind: kind.to_owned(), nodes: vec![node], degrades: false, text })
 }
 
 fn unapplied(node: NodeId, settings: &ActiveSettings) -> Option<Problem> {

@@ -20,8 +20,11 @@ use super::doubts::Doubts;
 use super::link::{Link, OVERDUE, SUSPECT_ROUNDS};
 use super::problem_log::ProblemLog;
 use super::reports::{REPORT_AGE_MS_MAX, Reports};
+use super::safe_ttl::SafeTtl;
 use super::series::{Series, micros, millis};
-use crate::admin::{ActiveSettings, CoreHandle, Counter, Health, Published, RISK, Setting, Vitals};
+use crate::admin::{
+    ActiveSettings, CoreHandle, Counter, Health, Published, RISK, SLOW_FAILOVER, Setting, Vitals,
+};
 use crate::env::{Clock, Env, MonoTime};
 use crate::raft::peers::Rejection;
 use crate::raft::{Cause, Group, Peers, TransferReason};
@@ -117,7 +120,10 @@ impl<E: Env> Monitor<E> {
                 first.touch_log();
             }
             let sync = last_sync.unwrap_or_default().max(unfinished_sync);
-            self.metrics.health().vitals(self.core).set(Vitals { pause, sync, unfinished_sync });
+            let added = self.groups.iter().map(|group| group.added_patience());
+            let added_patience = added.max().unwrap_or_default();
+            let vitals = Vitals { pause, sync, unfinished_sync, added_patience };
+            self.metrics.health().vitals(self.core).set(vitals);
             let voters = self.groups.iter().flat_map(|group| group.membership().voters);
             self.metrics.health().set_voters(self.core, voters.collect());
             if self.core == 0 {
@@ -205,7 +211,7 @@ impl<E: Env> Monitor<E> {
     /// Makes this node's report.
     fn report(&self, known: &mut Knowledge, uptime: Duration, margin: Duration) {
         let (me, now, health) = (self.peers.node(), self.clock.now(), self.metrics.health());
-        let Vitals { pause, sync, unfinished_sync } = health.worst_vitals(now);
+        let Vitals { pause, sync, unfinished_sync, .. } = health.worst_vitals(now);
         let links = known.links.iter_mut().map(|(peer, link)| link.end_round(*peer, now, margin));
         known.own = Some(NodeHealth {
             node: me,
@@ -225,6 +231,8 @@ impl<E: Env> Monitor<E> {
     fn publish(&self, known: &mut Knowledge, margin: Duration) {
         let (me, now, health) = (self.peers.node(), self.clock.now(), self.metrics.health());
         let Some(own) = known.own.clone() else { return };
+        let added = health.worst_vitals(now).added_patience;
+        let safe = SafeTtl::estimate(self.groups[0].timings(), added, &own);
         let (uptime_ms, mut nodes) = (own.uptime_ms, vec![own]);
         let others = known.reports.values().map(|(at, report)| aged(report, now.since(*at)));
         nodes.extend(others.filter(|report| {
@@ -254,6 +262,8 @@ impl<E: Env> Monitor<E> {
             at: now,
             diagnosis,
             has_seats: self.peers.seats.are_used.get(),
+            safe_ttl: safe.ttl,
+            warns_of_ttl: safe.is_surprising,
         });
     }
 
@@ -333,9 +343,13 @@ pub fn answer_peer(health: &Health, now: MonoTime) -> Result<Vec<u8>, ErrorCode>
 
 fn settings_with_risks(health: &Health) -> Option<Arc<ActiveSettings>> {
     let mut settings = health.settings()?;
-    for shown in health.notes().risks {
+    let slow = health.published().filter(|it| it.warns_of_ttl).map(|it| {
+        let ms = it.safe_ttl.as_millis();
+        (SLOW_FAILOVER, format!("expects a slow failover: only a TTL of {ms} ms or more is safe"))
+    });
+    for (name, shown) in health.notes().risks.into_iter().map(|it| (RISK, it)).chain(slow) {
         let risk = Setting {
-            name: RISK.to_owned(),
+            name: name.to_owned(),
             digest: 0,
             version: (0, 0),
             shown,

@@ -337,6 +337,13 @@ impl<E: Env> Group<E> {
         self.rounds.failover()
     }
 
+    /// Returns how much longer than configured this node would wait for a silent leader now.
+    pub fn added_patience(&self) -> Duration {
+        let timings = self.spec.timings;
+        let ticks = self.rounds.silence(|silence| silence.leader_lost_after());
+        timings.heartbeat * (ticks - timings.ticks(timings.election_max))
+    }
+
     /// Returns whether the known leader, possibly this node, recently showed a sign of a majority.
     /// Also false if no leader has been known for long.
     pub fn has_majority(&self) -> bool {

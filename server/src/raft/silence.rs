@@ -195,7 +195,7 @@ impl Silence {
 
     /// Returns the number of silent ticks after which there is no majority.
     fn majority_lost_after(&self) -> u32 {
-        let least = self.timings.failover().max(MAJORITY_LOST_MIN);
+        let least = self.timings.failover().max(self.timings.scaled(MAJORITY_LOST_MIN));
         self.leader_lost_after().max(self.timings.ticks(least))
     }
 

@@ -4,6 +4,8 @@
 use std::time::Duration;
 
 use leasehold_protocol::ids::{ClusterId, NodeId, ShardId};
+use leasehold_protocol::lease;
+use leasehold_protocol::limits::{FAST_TTL_MS_MIN, TTL_MS_MIN};
 use openraft::{Config, SnapshotPolicy};
 
 /// Heartbeat and election times of a group, equal on every node. Where disks, links or processors
@@ -20,6 +22,39 @@ pub struct Timings {
 }
 
 impl Timings {
+    /// The times of `--fast-failover`. A lease of 250 ms has 146 ms for a renewal, and the election begins
+    /// within 56 of them.
+    pub const FAST: Self = Self {
+        heartbeat: Duration::from_millis(8),
+        election_min: Duration::from_millis(24),
+        election_max: Duration::from_millis(40),
+    };
+
+    /// Returns these times as keys and values of a configuration.
+    pub fn settings(&self) -> [(&'static str, u128); 3] {
+        [
+            ("heartbeat-ms", self.heartbeat.as_millis()),
+            ("election-min-ms", self.election_min.as_millis()),
+            ("election-max-ms", self.election_max.as_millis()),
+        ]
+    }
+
+    /// Returns whether a leader is replaced soon enough for TTLs below a second.
+    pub fn is_fast(&self) -> bool {
+        self.election_max <= Self::FAST.election_max
+    }
+
+    /// Returns the shortest TTL that a node accepts.
+    pub fn ttl_min(&self) -> Duration {
+        let least_ms = if self.is_fast() { FAST_TTL_MS_MIN } else { TTL_MS_MIN };
+        Duration::from_millis(least_ms.into()).max(self.failover())
+    }
+
+    /// Shortens a wait in proportion to the shortest TTL.
+    pub fn scaled(&self, wait: Duration) -> Duration {
+        lease::scaled(wait, self.ttl_min())
+    }
+
     /// Returns the approximate time within which a silent leader is replaced on fast hardware.
     /// Whatever must survive that has to last longer.
     pub fn failover(&self) -> Duration {

@@ -28,7 +28,7 @@ impl<E: Env> Shard<E> {
             }
             // If it is applied nevertheless, one more does no harm.
             let _detached = E::Rt::spawn(async move {
-                E::Rt::sleep(RETRY_AFTER).await;
+                E::Rt::sleep(shard.scaled(RETRY_AFTER)).await;
                 shard.continue_hand_over();
             });
         });

@@ -167,6 +167,11 @@ impl<E: Env> Shard<E> {
         }
     }
 
+    /// See `Timings::scaled`.
+    pub(super) fn scaled(&self, wait: Duration) -> Duration {
+        self.group.timings().scaled(wait)
+    }
+
     pub(super) fn set_timer(&self, at: SlowTime, kind: TimerKind) {
         self.timers.borrow_mut().set(at, kind);
     }
@@ -355,7 +360,7 @@ impl<E: Env> Shard<E> {
         for chunk in silent.chunks(CHUNK_LEN) {
             let began = self.clock.slow_now();
             let confirmed = self.confirmed(leadership, TIMEOUT_MS_DEFAULT).await;
-            if self.clock.slow_now().since(began) >= STALL_MIN {
+            if self.clock.slow_now().since(began) >= self.scaled(STALL_MIN) {
                 // As long as no round succeeded, no client could renew. That time is not counted
                 // against them.
                 self.stalled_since(began);
@@ -402,7 +407,7 @@ impl<E: Env> Shard<E> {
 
     fn retry_lease(&self, lease: LeaseId) {
         if self.state.borrow().lease(lease).is_some() {
-            self.wake_lease(lease, self.clock.slow_now().after(RETRY_AFTER));
+            self.wake_lease(lease, self.clock.slow_now().after(self.scaled(RETRY_AFTER)));
         }
     }
 
@@ -410,7 +415,7 @@ impl<E: Env> Shard<E> {
         let shard = Rc::clone(self);
         self.propose_internal(leadership, command, move |outcome| {
             if definitely_refused(outcome.err()) && shard.leads() == Some(leadership) {
-                let at = shard.clock.slow_now().after(RETRY_AFTER);
+                let at = shard.clock.slow_now().after(shard.scaled(RETRY_AFTER));
                 shard.set_timer(at, kind);
             }
         });
@@ -444,20 +449,22 @@ fn credit<E: Env>(shards: &[Rc<Shard<E>>], began: SlowTime) {
 /// Advances a core's timing wheel as long as the core runs. Runs as one task.
 pub async fn run_wheel<E: Env>(wheel: CoreWheel, shards: Vec<Rc<Shard<E>>>, clock: E::Clock) {
     const TICK: Duration = Duration::from_millis(25);
+    let scaled = |wait| shards.first().map_or(wait, |shard| shard.scaled(wait));
+    let (tick, stall_min) = (scaled(TICK), scaled(STALL_MIN));
     let mut due = Vec::new();
     let mut was_late = false;
     loop {
         wheel.filled().await;
-        let planned = clock.slow_now().after(TICK);
-        E::Rt::sleep(TICK).await;
+        let planned = clock.slow_now().after(tick);
+        E::Rt::sleep(tick).await;
         let now = clock.slow_now();
         let late = now.since(planned);
-        if late >= STALL_MIN {
+        if late >= stall_min {
             credit(&shards, planned);
         }
         // Input that queued up meanwhile is handled before any lease is expired. But a core that is
         // late every time must expire leases too.
-        was_late = late >= STALL_MIN && !was_late;
+        was_late = late >= stall_min && !was_late;
         if was_late {
             continue;
         }
@@ -475,7 +482,7 @@ pub async fn run_wheel<E: Env>(wheel: CoreWheel, shards: Vec<Rc<Shard<E>>>, cloc
             }
             let began = clock.slow_now();
             give_way::<E>().await;
-            if clock.slow_now().since(began) >= STALL_MIN {
+            if clock.slow_now().since(began) >= stall_min {
                 credit(&shards, began);
                 break;
             }

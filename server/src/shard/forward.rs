@@ -145,7 +145,7 @@ impl<E: Env> Shard<E> {
                 return;
             }
             if self.group.leader_hint().is_some_and(|hint| hint != leader) {
-                return E::Rt::sleep(LAST_WORDS).await;
+                return E::Rt::sleep(self.scaled(LAST_WORDS)).await;
             }
             changed.await;
         }

@@ -5,9 +5,10 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use leasehold_protocol::command::{Command, Level};
+use leasehold_protocol::command::{Command, Level, OwnLease};
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::NodeId;
+use leasehold_protocol::limits::TTL_MS_MIN;
 use leasehold_protocol::peer::envelope::Capabilities;
 use leasehold_protocol::reply::ErrorReply;
 use openraft::AsyncRuntime;
@@ -29,6 +30,24 @@ pub(super) enum Obstacle {
     Silent(NodeId),
     #[error("{}", .0.text())]
     Passing(ErrorCode),
+}
+
+impl Obstacle {
+    /// Returns the refusal of `what`, which is impossible under the old rules. Only a node that is known to
+    /// be old makes it final, with `code`.
+    pub(super) fn refusal(self, code: ErrorCode, what: &str) -> ErrorReply {
+        let code = if matches!(self, Self::Old(_)) { code } else { ErrorCode::BUSY };
+        ErrorReply::new(code, format!("{what} needs 0.7.0 on every node: {self}"))
+    }
+}
+
+const fn has_short_ttl(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::Open { ttl_ms: ..TTL_MS_MIN, .. }
+            | Command::Acquire { own: Some(OwnLease { ttl_ms: ..TTL_MS_MIN, .. }), .. }
+            | Command::AcquireAll { own: Some(OwnLease { ttl_ms: ..TTL_MS_MIN, .. }), .. }
+    )
 }
 
 impl<E: Env> Shard<E> {
@@ -72,13 +91,18 @@ impl<E: Env> Shard<E> {
     /// Proposes a client's command, after an upgrade if the command needs one.
     #[inline]
     pub(super) fn push_upgraded(self: &Rc<Self>, command: Command, slot: Slot) {
-        if !matches!(command, Command::SetLimit { .. }) || self.is_upgraded() {
+        let is_short = has_short_ttl(&command);
+        if !(is_short || matches!(command, Command::SetLimit { .. })) || self.is_upgraded() {
             return self.push(command, slot);
         }
         let Some(room) = self.room() else { return self.refuse(slot, ErrorCode::BUSY) };
         let shard = Rc::clone(self);
         let _detached = E::Rt::spawn(async move {
             match shard.upgrade().await {
+                Err(obstacle) if is_short => {
+                    let refusal = obstacle.refusal(ErrorCode::TTL_OUT_OF_RANGE, "a TTL below 1 s");
+                    shard.refuse_with(slot, refusal);
+                }
                 // The command then does what it did in 0.6.0, which needed only a majority.
                 Ok(()) | Err(Obstacle::Old(_) | Obstacle::Silent(_)) => shard.push(command, slot),
                 Err(obstacle) => {

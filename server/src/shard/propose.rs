@@ -4,7 +4,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use leasehold_protocol::command::{Caller, Command, OwnLease};
+use leasehold_protocol::command::{Caller, Command, Level, OwnLease};
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::NodeId;
 use leasehold_protocol::limits::{TTL_MS_MAX, TTL_MS_MIN};
@@ -13,7 +13,7 @@ use leasehold_protocol::reply::{ErrorReply, Reply};
 use leasehold_protocol::request::CommandRequest;
 use leasehold_protocol::shard::{
     check_delay_ms, check_key, check_label, check_limit, check_mode, check_reason, check_shard,
-    check_ttl_ms, check_value, check_wants,
+    check_value, check_wants,
 };
 use openraft::AsyncRuntime;
 
@@ -172,33 +172,33 @@ impl<E: Env> Shard<E> {
     /// Refuses a TTL that is longer than the configured maximum, or shorter than a change of leader
     /// takes: meanwhile nobody can renew the lease.
     fn check_ttl(&self, ttl_ms: u32) -> Result<(), ErrorCode> {
-        let ttl_ms = check_ttl_ms(u64::from(ttl_ms))?;
-        let allowed = self.failover_ms()..=self.ttl_ms_max;
+        let allowed = self.ttl_ms_min()..=self.ttl_ms_max.min(TTL_MS_MAX);
         if allowed.contains(&ttl_ms) { Ok(()) } else { Err(ErrorCode::TTL_OUT_OF_RANGE) }
     }
 
     fn check_own_ttl(&self, ttl_ms: u32) -> Result<(), ErrorCode> {
         match ttl_ms.checked_sub(OwnLease::MIN_HOLD) {
             Some(min_hold_ms) => {
-                self.check_ttl(check_ttl_ms(min_hold_ms.into())?.min(self.ttl_ms_max))
+                self.check_ttl(Level::V2.check_ttl_ms(min_hold_ms.into())?.min(self.ttl_ms_max))
             }
             None => self.check_ttl(ttl_ms),
         }
     }
 
-    fn failover_ms(&self) -> u32 {
-        u32::try_from(self.group.timings().failover().as_millis()).unwrap_or(u32::MAX)
+    fn ttl_ms_min(&self) -> u32 {
+        u32::try_from(self.group.timings().ttl_min().as_millis()).unwrap_or(u32::MAX)
     }
 
     /// Returns the message for a refusal.
     fn why(&self, code: ErrorCode) -> String {
-        let (least, most) = (self.failover_ms().max(TTL_MS_MIN), self.ttl_ms_max);
+        let (least, most) = (self.ttl_ms_min(), self.ttl_ms_max);
         if code != ErrorCode::TTL_OUT_OF_RANGE || (least, most) == (TTL_MS_MIN, TTL_MS_MAX) {
             return code.text().to_owned();
         }
         format!(
-            "A TTL is {least} to {most} milliseconds in this cluster (see election-max-ms and \
-             ttl-max-s). Only a minimum hold can be longer, with a client of 0.7.0 or later."
+            "A TTL is {least} to {most} milliseconds in this cluster (see election-max-ms, \
+             --fast-failover and ttl-max-s). Only a minimum hold can be longer, with a client of \
+             0.7.0 or later."
         )
     }
 

@@ -2,6 +2,7 @@
 
 use std::ffi::OsString;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use leasehold::HoldState;
 use leasehold::lock::{HoldMonitor, ReleaseRequest, ReleaseRequests};
@@ -122,6 +123,11 @@ impl Seen {
         Self { holds, changes }
     }
 
+    /// The supervisor learns of a renewal only at the next look.
+    fn look_every(&self) -> Duration {
+        self.holds.iter().map(|hold| hold.ttl() / 10).fold(LOOK, Duration::min)
+    }
+
     /// The end of the first one's validity.
     fn until(&self) -> Moment {
         // In this order, a pause between the two makes the end earlier.
@@ -166,7 +172,7 @@ impl Holding {
                 self.hear(parse(line), watch);
             }
             let pause = match watch.look(self.share_deadline()).await {
-                Progress::Again(pause) => pause.min(LOOK),
+                Progress::Again(pause) => pause.min(self.seen.look_every()),
                 Progress::Ended(word) => return self.finish(&word),
             };
             if pause.is_zero() {
@@ -189,11 +195,12 @@ impl Holding {
 
     /// Returns whether the supervisor wants the command started. It may be stopped for long.
     async fn wait_for_start(&mut self) -> bool {
+        let look_every = self.seen.look_every();
         loop {
             tokio::select! {
                 line = self.input.next_line() => return parse(line) == Some(Reply::Start),
                 change = self.seen.changes.recv(), if !self.is_over => self.note(change),
-                () = sleep(LOOK) => {}
+                () = sleep(look_every) => {}
             }
             self.share_deadline();
         }

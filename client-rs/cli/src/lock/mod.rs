@@ -132,7 +132,7 @@ pub(super) struct Args {
 #[derive(clap::Args, Debug)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag of the command line")]
 pub(super) struct Term {
-    /// How long the lock lasts without a renewal, 1s to 10m
+    /// How long the lock lasts without a renewal, 1s to 10m; from 250ms with fast failover
     #[arg(long, value_name = "TIME", default_value = "15s", value_parser = ttl)]
     ttl: Duration,
     /// How long to wait for the lock, even through an outage: a time or `forever`. By

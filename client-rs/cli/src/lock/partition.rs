@@ -114,7 +114,7 @@ impl Commands {
     async fn turn(&self, partition: &Partition) -> Option<SemaphorePermit<'_>> {
         let turn = self.starts.acquire().await.ok();
         while partition.remaining() < self.ttl / 2 {
-            sleep(LOOK).await;
+            sleep(LOOK.min(self.ttl / 10)).await;
         }
         turn
     }

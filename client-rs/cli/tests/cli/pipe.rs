@@ -156,7 +156,7 @@ fn pipe_answers_what_it_does_not_understand_and_goes_on() {
     let misread = pipe.ask(json!({"id": 2, "op": "acquire", "key": "k", "wait": 3}));
     assert!(misread["message"].as_str().expect("text").contains("wait"), "{misread}");
     assert_eq!(pipe.ask(json!({"id": 3, "op": "acquire", "key": ""}))["error"], "key_empty");
-    pipe.send(json!({"id": 4, "op": "acquire", "key": "k", "ttl_ms": 999}));
+    pipe.send(json!({"id": 4, "op": "acquire", "key": "k", "ttl_ms": 249}));
     assert_eq!(pipe.reply(4)["error"], "ttl_out_of_range");
     pipe.send(json!({"id": 5, "op": "acquire", "key": "k", "value": "x".repeat(4097)}));
     assert_eq!(pipe.reply(5)["error"], "value_too_large");

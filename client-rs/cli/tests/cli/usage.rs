@@ -42,7 +42,7 @@ fn bad_input_is_refused_with_its_name() {
     let long = "x".repeat(513);
     for (arguments, named) in [
         (vec!["lock", "k", "--ttl", "15", "--", "true"], "15s"),
-        (vec!["lock", "k", "--ttl", "500ms", "--", "true"], "1s to 600s"),
+        (vec!["lock", "k", "--ttl", "200ms", "--", "true"], "1s to 600s"),
         (vec!["lock", "k", "--ttl", "15000000000s", "--", "true"], "1s to 600s"),
         (vec!["lock", "k", "--tll", "15s", "--", "true"], "--tll"),
         (vec!["lock", "k", "--ttl", "5s", "--grace", "4s", "--", "true"], "--grace"),

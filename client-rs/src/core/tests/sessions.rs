@@ -403,7 +403,7 @@ fn input_out_of_range_is_refused_before_anything_is_sent() {
     assert_eq!(refused(&mut rig, &[b'x'; 513], 0, None), "key_too_long");
     assert_eq!(refused(&mut rig, &[0xff], 0, None), "key_not_utf8");
     assert_eq!(refused(&mut rig, b"k", 4097, None), "value_too_large");
-    for ttl_ms in [0, 999, 600_001, 15_000_000_000, 1 << 63] {
+    for ttl_ms in [0, 249, 600_001, 15_000_000_000, 1 << 63] {
         assert_eq!(refused(&mut rig, b"k", 0, Some(ttl_ms)), "ttl_out_of_range");
         let secret = Secret([0; 16]);
         let failure =

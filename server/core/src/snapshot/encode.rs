@@ -8,8 +8,9 @@ use alloc::rc::Rc;
 use alloc::vec::{self, Vec};
 
 use leasehold_protocol::codec;
-use leasehold_protocol::command::Level;
+use leasehold_protocol::command::{Level, OwnLease};
 use leasehold_protocol::ids::{LeaseId, Number, Secret};
+use leasehold_protocol::limits::TTL_MS_MIN;
 use leasehold_protocol::member::MemberInfo;
 
 use super::item::{
@@ -126,7 +127,7 @@ impl Encoder {
 
     fn next_item(&mut self) -> Option<Item> {
         let item = self.next_whole_item()?;
-        Some(if self.redacted { without_secrets(item) } else { item })
+        Some(if self.redacted { for_backup(item) } else { item })
     }
 
     fn next_whole_item(&mut self) -> Option<Item> {
@@ -261,10 +262,13 @@ impl Iterator for Encoder {
     }
 }
 
-fn without_secrets(mut item: Item) -> Item {
+fn for_backup(mut item: Item) -> Item {
     match &mut item {
-        Item::Lease(lease) => lease.secret = Secret::default(),
-        Item::Waiter(WaiterItem { own: Some(own), .. }) => own.secret = Secret::default(),
+        // A restore takes only an upper bound from the TTLs, and earlier releases refuse short ones.
+        Item::Lease(LeaseItem { secret, ttl_ms, .. })
+        | Item::Waiter(WaiterItem { own: Some(OwnLease { secret, ttl_ms }), .. }) => {
+            (*secret, *ttl_ms) = (Secret::default(), TTL_MS_MIN.max(*ttl_ms));
+        }
         _ => {}
     }
     item

@@ -58,7 +58,7 @@ impl Work<'_> {
         let (caller, key) = (session.caller(0), key.to_vec());
         match rng.below(10) {
             0 => {
-                let own = OwnLease { ttl_ms: 999, secret };
+                let own = OwnLease { ttl_ms: 249, secret };
                 let body = acquire(caller, key, Mode::EXCLUSIVE, Some(own), 0);
                 (body, ErrorCode::TTL_OUT_OF_RANGE)
             }

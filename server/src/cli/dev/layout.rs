@@ -4,10 +4,12 @@ use std::fmt::Write as _;
 use std::fs;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use super::super::{cert, hex, quoted, random};
 use super::Options;
 use super::ports::Ports;
+use crate::raft::Timings;
 
 /// Ports of one node: clients, peers, operators.
 const PORTS: u16 = 3;
@@ -17,7 +19,11 @@ const CLUSTER: &str = "dev";
 const CLIENT: &str = "dev";
 /// Timings for a machine that compiles beside the cluster. The defaults, for dedicated machines,
 /// would take a node that gets no processor for a moment for a dead one.
-const TIMINGS: &str = "heartbeat-ms = 100\nelection-min-ms = 300\nelection-max-ms = 500\n";
+const TIMINGS: Timings = Timings {
+    heartbeat: Duration::from_millis(100),
+    election_min: Duration::from_millis(300),
+    election_max: Duration::from_millis(500),
+};
 
 /// Directory, ports and configuration of one node.
 #[derive(Clone, Debug)]
@@ -36,6 +42,7 @@ pub(super) struct Layout {
     pub(super) dir: PathBuf,
     pub(super) nodes: Vec<Place>,
     shards: u32,
+    timings: Timings,
     temporary: bool,
     secure: bool,
     /// Kept so that no other cluster takes them.
@@ -64,7 +71,9 @@ impl Layout {
         };
         let nodes = ports.numbers.chunks_exact(PORTS.into()).enumerate().map(place).collect();
         let (temporary, secure) = (options.dir.is_none(), options.secure);
-        let layout = Self { dir, nodes, shards: options.shards, temporary, secure, _ports: ports };
+        let timings = if options.fast_failover { Timings::FAST } else { TIMINGS };
+        let layout =
+            Self { dir, nodes, shards: options.shards, timings, temporary, secure, _ports: ports };
         layout.write()?;
         Ok(layout)
     }
@@ -138,10 +147,13 @@ impl Layout {
         let mut config = format!(
             "cluster = \"{CLUSTER}\"\nnode-id = {node}\ndata-dir = {data}\nsecret-file = {secret}\n\
              peers = [{}]\nshards = {}\nclient-listen = \"127.0.0.1:{client}\"\n\
-             peer-listen = \"127.0.0.1:{peer}\"\nadmin-listen = \"127.0.0.1:{admin}\"\n{TIMINGS}",
+             peer-listen = \"127.0.0.1:{peer}\"\nadmin-listen = \"127.0.0.1:{admin}\"\n",
             peers.join(", "),
             self.shards,
         );
+        for (key, ms) in self.timings.settings() {
+            let _ = writeln!(config, "{key} = {ms}");
+        }
         if self.secure {
             let (ca, cert, key) = (path("ca.pem")?, path("node.pem")?, path("node-key.pem")?);
             let _ = writeln!(config, "tls-ca = {ca}\ntls-cert = {cert}\ntls-key = {key}");
@@ -170,12 +182,19 @@ mod tests {
     fn configurations_are_right_and_the_secret_stays() {
         let root = tempfile::tempdir().unwrap();
         let dir = root.path().join("with \"quotes\", \\ and blanks");
-        let options =
-            Options { nodes: 3, shards: 4, dir: Some(dir.clone()), port: 0, secure: true };
+        let options = Options {
+            nodes: 3,
+            shards: 4,
+            dir: Some(dir.clone()),
+            port: 0,
+            secure: true,
+            fast_failover: true,
+        };
         let layout = Layout::make(&options).unwrap();
         let configs: Vec<_> = layout.nodes.iter().map(load).collect();
         assert!(configs.iter().all(|config| config.cluster == configs[0].cluster));
         assert_eq!(configs[0].cluster.shards, 4);
+        assert_eq!(configs[0].cluster.election_max_ms, 40);
         let endpoints: Vec<_> =
             configs.iter().map(|config| config.client_advertise().to_string()).collect();
         assert_eq!(layout.endpoints(), endpoints.join(","));
@@ -188,9 +207,15 @@ mod tests {
 
     #[test]
     fn a_temporary_directory_is_removed() {
-        let layout =
-            Layout::make(&Options { nodes: 1, shards: 1, dir: None, port: 0, secure: false })
-                .unwrap();
+        let layout = Layout::make(&Options {
+            nodes: 1,
+            shards: 1,
+            dir: None,
+            port: 0,
+            secure: false,
+            fast_failover: false,
+        })
+        .unwrap();
         assert!(layout.dir.join("secret").exists());
         layout.clean();
         assert!(!layout.dir.exists());

@@ -45,7 +45,9 @@ pub fn run(shards: u32, shutdown: &Shutdown) -> Exit {
         // This fails only if the node already leads a group.
         let _ = rustix::process::setsid();
     }
-    let options = Options { nodes: 1, shards, dir: None, port: 0, secure: false };
+    // A lone node holds no elections, so this only lets programs use their short TTLs.
+    let options =
+        Options { nodes: 1, shards, dir: None, port: 0, secure: false, fast_failover: true };
     super::run_with(&options, shutdown, |layout, cluster| {
         let mut node = Node {
             address: layout.endpoints(),

@@ -12,6 +12,7 @@ use crate::cli::{cert, quoted};
 use crate::config::{self, HostPort};
 use crate::env::Clock as _;
 use crate::identity::{FIRST_START_NAME, FirstStart};
+use crate::raft::Timings;
 use crate::rt::clock::OsClock;
 
 pub(super) const CONFIG_DIR: &str = "/etc/leasehold";
@@ -220,6 +221,9 @@ fn configuration(own: &Path, hosts: &[Host], index: usize, init: &Init) -> Resul
     // A host's local disk may only be unmounted, but an `emptyDir` never returns.
     if init.storage == Storage::Memory || rejoins && init.kubernetes.is_some() {
         keys.push(("ephemeral", "true".into()));
+    }
+    if init.fast_failover {
+        keys.extend(Timings::FAST.settings().map(|(key, ms)| (key, ms.to_string())));
     }
     keys.extend(host.listens().map(|(key, address)| (key, format!("\"{address}\""))));
     if !init.shared {

@@ -16,7 +16,7 @@ import java.util.concurrent.FutureTask;
  * token. An empty string or path turns a variable off.
  */
 public final class ClientBuilder {
-    private static final long TTL_MILLIS_MIN = 1000;
+    private static final long TTL_MILLIS_MIN = 250;
     private static final long TTL_MILLIS_MAX = 600_000;
 
     private final Map<String, String> settings = new HashMap<>();
@@ -41,7 +41,7 @@ public final class ClientBuilder {
      * Sets how long locks stay taken after this process has died or is cut off. If the JVM stands
      * still, as in a long garbage collection, renewals go on for up to a tenth of the TTL.
      *
-     * @param ttl from 1 second to 10 minutes; the default is 10 seconds
+     * @param ttl from 1 second (250 ms with fast failover) to 10 minutes; the default is 10 seconds
      * @return this builder
      */
     public ClientBuilder ttl(Duration ttl) {
@@ -147,7 +147,8 @@ public final class ClientBuilder {
     public PendingClient connectOrKeepTrying() throws InterruptedException {
         // The C library checks the other settings before it connects, but this one only afterwards.
         if (ttlMillis < TTL_MILLIS_MIN || ttlMillis > TTL_MILLIS_MAX) {
-            String text = "ttl_out_of_range: a TTL is 1 second to 10 minutes";
+            String text = "ttl_out_of_range: a TTL is 1 second to 10 minutes,"
+                    + " or from 250 ms with --fast-failover";
             throw new Failure(ErrorCode.TTL_OUT_OF_RANGE, text).toException(null);
         }
         var copy = new ClientBuilder(); // The caller may go on to change this builder.
