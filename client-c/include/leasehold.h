@@ -384,6 +384,14 @@ int leasehold_request_release(leasehold_client client, const char *key, uint64_t
                               const char *reason, int64_t within_ms, int64_t timeout_ms,
                               leasehold_error *error);
 
+/* The same, and makes a chosen waiter the next holder; the others keep their order. `successor` is
+ * the label of one of the first 256 waiters, or the id of its lease in decimal. The hold must be
+ * exclusive, and the successor must wait for this key alone. Unless it shows within 1.5 s that it is
+ * alive, the call returns LEASEHOLD_SUCCESSOR_SILENT, and nothing changes. */
+int leasehold_request_release_to(leasehold_client client, const char *key, uint64_t token,
+                                 const char *successor, const char *reason, int64_t within_ms,
+                                 int64_t timeout_ms, leasehold_error *error);
+
 /* AN ELECTION is a lock with a value. Candidates acquire the key of the election, each with its
  * own address as the value. The one that holds the lock leads; it resigns by releasing it, and the
  * next candidate leads at once. Everybody else follows with leasehold_observe. */
@@ -770,6 +778,7 @@ enum {
     LEASEHOLD_PERMITS_ABOVE_LIMIT = 324, /* an operator made the semaphore smaller than that */
     LEASEHOLD_UPGRADE_CONFLICT = 319, /* others hold the key too */
     LEASEHOLD_NOT_QUEUED = 312,      /* the request is in no queue */
+    LEASEHOLD_SUCCESSOR_SILENT = 328, /* the waiter that should take over did not answer */
     LEASEHOLD_TOKENS_EXHAUSTED = 314,
 
     /* Limits. Try again later, or hold less. */

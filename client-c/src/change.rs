@@ -148,3 +148,26 @@ extern "C" fn leasehold_request_release(
         )
     })
 }
+
+#[unsafe(no_mangle)]
+extern "C" fn leasehold_request_release_to(
+    client: Handle<Client>,
+    key: *const c_char,
+    token: u64,
+    successor: *const c_char,
+    reason: *const c_char,
+    within_ms: i64,
+    timeout_ms: i64,
+    error: *mut ErrorReport,
+) -> c_int {
+    border::call(error, || {
+        let (key, to) = (border::text(key, "key")?.to_vec(), border::utf8(successor, "successor")?);
+        let (to, reason) = (to.to_owned(), border::utf8(reason, "reason")?.to_owned());
+        let within = options::time(within_ms, "within_ms", error::BAD_ARGUMENT)?;
+        let (limit, client) = (Limit::from_ms(timeout_ms, "timeout_ms")?, Client::usable(client)?);
+        let api = client.api.clone();
+        client.wait(limit, async move {
+            api.request_release_to(key, Token(token), &to, &reason, within).await
+        })
+    })
+}

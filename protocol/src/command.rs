@@ -308,6 +308,22 @@ pub enum Command {
         /// Refused unless it is above the shard's present level.
         to: Level,
     },
+    /// Like `AskYield`, and moves a waiter to the front of the queue. The leader proposes it only after
+    /// that waiter has shown that it is alive. Needs `Level::V2`.
+    SwitchOver {
+        /// The key, which must be held exclusively.
+        key: Vec<u8>,
+        /// See `AskYield`.
+        token: Token,
+        /// See `AskYield`.
+        who: Vec<u8>,
+        /// See `AskYield`.
+        why: Vec<u8>,
+        /// See `AskYield`.
+        within_ms: u32,
+        /// The lease of one of the first `PAGE_LEN_MAX` waiters, which waits for this key alone.
+        successor: LeaseId,
+    },
 }
 
 /// The version of the rules by which a shard applies commands. It only rises.
@@ -316,7 +332,7 @@ pub enum Level {
     /// The rules up to 0.6.0, with which every shard begins.
     V1,
     /// An acquire of several keys reserves them in byte order, a semaphore keeps the capacity that an
-    /// operator has set, and a TTL may be shorter than a second.
+    /// operator has set, a TTL may be shorter than a second, and there is `SwitchOver`.
     V2,
 }
 

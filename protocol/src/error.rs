@@ -133,6 +133,7 @@ codes! {
     NOT_IN_USE = 325, "not_in_use", NotApplied, "Nobody holds the key or waits for it.";
     DELAYED = 326, "delayed", NotApplied, "A hold of the key was lost, its lock-delay is not over, and the request does not wait.";
     NOT_DELAYED = 327, "not_delayed", NotApplied, "The key has no lock-delay for this fencing token.";
+    SUCCESSOR_SILENT = 328, "successor_silent", NotApplied, "The chosen successor did not show that it is alive; the holder was not asked.";
     WATCHES_FULL = 330, "watches_full", Retryable, "The node or the connection has reached its limit of watches.";
     NODE_ID_USED = 340, "node_id_used", NotApplied, "This node id or data directory belongs to a current or former member, and cannot be reused.";
     MEMBER_CHANGE_UNDER_WAY = 341, "member_change_under_way", NotApplied, "Another change of the membership is in progress.";

@@ -1,4 +1,4 @@
-//! `request-release KEY --reason TEXT [--within TIME] [--token N]`: asks the holder to release a key.
+//! `request-release KEY --reason TEXT [--to WAITER] [--within TIME] [--token N]`: asks the holder to release a key.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -18,6 +18,10 @@ pub(super) struct Args {
     /// Reason, shown to the holder
     #[arg(long)]
     reason: String,
+    /// Make this waiter the next holder: its label, or the id of its lease. Fails, and changes nothing,
+    /// unless the waiter shows that it is alive
+    #[arg(long, value_name = "WAITER")]
+    to: Option<String>,
     /// Time in which the holder should release the key; this is a request and is not enforced
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = time)]
     within: Duration,
@@ -32,9 +36,15 @@ pub(super) async fn run(options: &Options, args: Args) -> Result<ExitCode, CliEr
         Some(token) => Token(token),
         None => present_token(&client.get(args.key.clone()).await?, "--token")?,
     };
-    client.request_release(args.key.clone(), token, &args.reason, args.within).await?;
+    let (key, reason) = (args.key.clone(), &args.reason);
+    match &args.to {
+        Some(to) => client.request_release_to(key, token, to, reason, args.within).await?,
+        None => client.request_release(key, token, reason, args.within).await?,
+    }
     if options.json {
         say(&json!({ "ok": true, "key": args.key, "token": token.0 }).to_string())?;
+    } else if let Some(to) = &args.to {
+        say(&format!("{} goes to {to} as soon as no other client holds it", args.key))?;
     } else {
         say(&format!("the holder of {} was asked, under token {token}", args.key))?;
     }

@@ -22,6 +22,7 @@ mod queue;
 mod release_requests;
 mod request;
 mod several;
+mod switch_over;
 mod wanted;
 
 use std::fmt;

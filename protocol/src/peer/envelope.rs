@@ -25,6 +25,8 @@ pub const DEADLINES: u16 = 1;
 pub const SNAPSHOT_PLACE: u16 = 2;
 /// The subkind of the question whether certain voters could commit if the receiver led them.
 pub const CANVASS: u16 = 3;
+/// The subkind of the request to make a waiting client send its acquire again.
+pub const ROLL_CALL: u16 = 4;
 
 /// What a node can do, as a set of bits. A reader ignores the bits that it does not know.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,7 +45,7 @@ impl Capabilities {
     pub const CANVASS: Self = Self(8);
     /// The node can apply `MemberCommand::Forget`.
     pub const FORGET: Self = Self(16);
-    /// The node can apply the rules of `Level::V2`.
+    /// The node can apply the rules of `Level::V2`, and answers `ROLL_CALL`.
     pub const LEVEL_2: Self = Self(32);
     /// The capabilities of this release.
     pub const CURRENT: Self = Self(

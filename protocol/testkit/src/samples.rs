@@ -153,6 +153,17 @@ fn restored_commands() -> Vec<(&'static str, Request)> {
         ("hand-over", command(Command::HandOver)),
         ("upgrade", command(Command::Upgrade { to: Level::V2 })),
         (
+            "switch-over",
+            command(Command::SwitchOver {
+                key: b"jobs/nightly".to_vec(),
+                token: TOKEN,
+                who: b"ops".to_vec(),
+                why: b"maintenance".to_vec(),
+                within_ms: 30_000,
+                successor: LeaseId(8),
+            }),
+        ),
+        (
             "record-remaining",
             command(Command::RecordRemaining {
                 leases: vec![RemainingTime { lease: LeaseId(7), remaining_ms: 7_500 }],

@@ -139,6 +139,7 @@ fn command_index(command: &Command) -> usize {
         Command::HandOver => 24,
         Command::Policy(_) => 25,
         Command::Upgrade { .. } => 26,
+        Command::SwitchOver { .. } => 27,
     }
 }
 
@@ -179,7 +180,7 @@ fn every_kind_command_and_outcome_has_an_example() {
             _ => None,
         })
         .collect();
-    assert_eq!(commands, (0..=26).collect());
+    assert_eq!(commands, (0..=27).collect());
     let outcomes: BTreeSet<usize> = replies()
         .iter()
         .filter_map(|(_, reply)| match reply {

@@ -21,7 +21,7 @@ pub const BATCH_VERSION: u8 = 2;
 const POLICY_VERSION: u8 = 3;
 /// The same bytes, in a batch that has a `MemberCommand::Forget`.
 const FORGET_VERSION: u8 = 4;
-/// The same bytes, in a batch that has a `Command::Upgrade`.
+/// The same bytes, in a batch that has a `Command::Upgrade` or a `Command::SwitchOver`.
 const UPGRADE_VERSION: u8 = 5;
 /// The same bytes, but a command of such a batch grants any number of holds.
 const UNLIMITED_VERSION: u8 = 1;
@@ -144,7 +144,7 @@ impl BatchWriter {
             Command::Member(MemberCommand::Forget) => {
                 self.bytes[0] = self.bytes[0].max(FORGET_VERSION);
             }
-            Command::Upgrade { .. } => self.bytes[0] = UPGRADE_VERSION,
+            Command::Upgrade { .. } | Command::SwitchOver { .. } => self.bytes[0] = UPGRADE_VERSION,
             _ => {}
         }
         let start = self.bytes.len();

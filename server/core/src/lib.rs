@@ -47,6 +47,7 @@ mod several;
 mod slots;
 pub mod snapshot;
 mod state;
+mod switch_over;
 mod table;
 mod turns;
 mod value;

@@ -118,7 +118,9 @@ impl State {
             Command::AcquireAll { caller, wants, .. } => {
                 (caller, false, ANSWERS_PER_KEY * wants.len())
             }
-            Command::Open { .. } | Command::AskYield { .. } => return Growth::Something,
+            Command::Open { .. } | Command::AskYield { .. } | Command::SwitchOver { .. } => {
+                return Growth::Something;
+            }
             _ => return Growth::Nothing,
         };
         // Without a live lease of its own, the command is refused and not remembered.

@@ -218,6 +218,10 @@ impl State {
             C::AskYield { key, token, who, why, within_ms } => {
                 self.ask_yield(step, key, native(token), (who, why), native(within_ms))
             }
+            C::SwitchOver { key, token, who, why, within_ms, successor } => {
+                let hold = (&key[..], native(token));
+                self.switch_over(step, hold, (who, why), native(within_ms), native(successor))
+            }
             C::SetLimit { key, limit, who } => self.set_limit(step, key, native(limit), who),
             C::EndDelay { key, token } => self.end_delay(step, key, native(token)),
             C::Cancel { caller, release_if_granted } => {

@@ -34,7 +34,7 @@ pub(crate) struct Turns {
 }
 
 impl Turns {
-    fn set_dormant(&mut self, key: &Key, place: u64, is_dormant: bool) {
+    pub(crate) fn set_dormant(&mut self, key: &Key, place: u64, is_dormant: bool) {
         let mut places = self.dormant.remove(key).unwrap_or_default();
         if is_dormant {
             places.insert(place, ());

@@ -88,7 +88,8 @@ fn need_of_command(command: &Command) -> Need<'_> {
         Command::Acquire { key, .. }
         | Command::Convert { key, .. }
         | Command::SetValue { key, .. }
-        | Command::AskYield { key, .. } => Need::Key(Right::Lock, key),
+        | Command::AskYield { key, .. }
+        | Command::SwitchOver { key, .. } => Need::Key(Right::Lock, key),
         Command::AcquireAll { wants, .. } => Need::Keys(wants),
         Command::ForceRelease { key, .. } | Command::SetLimit { key, .. } => {
             Need::Key(Right::Force, key)

@@ -15,7 +15,8 @@ pub(super) fn sign(identity: &str, request: &mut Request) {
                 Command::Open { label: text, .. }
                 | Command::ForceRelease { who: text, .. }
                 | Command::SetLimit { who: text, .. }
-                | Command::AskYield { who: text, .. },
+                | Command::AskYield { who: text, .. }
+                | Command::SwitchOver { who: text, .. },
             ..
         }) => put_before(identity, text),
         Request::Access(AccessRequest { action: AccessAction::EndSessions(end), .. }) => {

@@ -433,6 +433,7 @@ impl<E: Env> Router<E> {
                 | Command::SetLimit { key, .. }
                 | Command::SetValue { key, .. }
                 | Command::AskYield { key, .. }
+                | Command::SwitchOver { key, .. }
                 | Command::ForceRelease { key, .. }
                     if shard_of(key, self.shards_total) != request.shard =>
                 {

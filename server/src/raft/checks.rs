@@ -53,6 +53,7 @@ pub(super) fn message_sane(message: &RaftMessage) -> bool {
         | RaftMessage::Canvass(_)
         | RaftMessage::Deadlines(_)
         | RaftMessage::SnapshotPlace(_)
+        | RaftMessage::RollCall(_)
         | RaftMessage::Succession(_) => true,
     }
 }

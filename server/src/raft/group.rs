@@ -18,9 +18,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use leasehold_core::State;
 use leasehold_protocol::ids::{NodeId, ShardId};
-use leasehold_protocol::peer::envelope::{Capabilities, DEADLINES};
+use leasehold_protocol::peer::envelope::{Capabilities, DEADLINES, ROLL_CALL};
 use leasehold_protocol::reply::Role;
 use openraft::async_runtime::{Select2, WatchReceiver};
 use openraft::errors::{Fatal, InitializeError, RaftError};
@@ -172,6 +173,7 @@ pub struct Group<E: Env> {
     /// Raised when openraft has stopped.
     ended: Rc<Notify>,
     pub(super) listener: RefCell<Listener>,
+    pub(super) roll_listener: RefCell<Listener>,
     pub(super) answerer: RefCell<Option<Answerer>>,
 }
 
@@ -247,6 +249,7 @@ impl<E: Env> Group<E> {
             stopped,
             ended: Rc::default(),
             listener: RefCell::new(Box::new(|_| {})),
+            roll_listener: RefCell::new(Box::new(|_| {})),
             answerer: RefCell::default(),
         });
         let service: Rc<dyn RaftService> = group.clone();
@@ -261,6 +264,20 @@ impl<E: Env> Group<E> {
     /// Sets the function that gets the body of each `Notice` from another node.
     pub fn on_notice(&self, listener: Listener) {
         *self.listener.borrow_mut() = listener;
+    }
+
+    /// Sets the function that gets the body of each `call_roll`.
+    pub fn on_roll_call(&self, listener: Listener) {
+        *self.roll_listener.borrow_mut() = listener;
+    }
+
+    /// Gives `body` to the same shard on every member, including this one. Has no time limit.
+    pub async fn call_roll(&self, body: Vec<u8>) {
+        self.roll_listener.borrow()(&body);
+        let notice = Notice { shard: self.spec.shard, body };
+        let call =
+            |node| self.peers.call_if_capable(node, Capabilities::LEVEL_2, ROLL_CALL, &notice);
+        join_all(self.members().into_keys().filter(|node| *node != self.spec.node).map(call)).await;
     }
 
     /// Sets the function that answers another node's `ask_for_deadlines`.

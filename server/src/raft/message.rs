@@ -55,6 +55,8 @@ pub enum RaftMessage {
     Notice(Notice),
     /// For that shard too: see `Group::ask_for_deadlines`.
     Deadlines(Notice),
+    /// For that shard too: see `Group::call_roll`.
+    RollCall(Notice),
     /// Asks when the receiver will write its snapshot: see `Turns`. The body is empty.
     SnapshotPlace(Notice),
     /// Precedes a transfer or a change of members.
@@ -79,6 +81,7 @@ impl RaftMessage {
             peer::ENVELOPE => match envelope::open(body)? {
                 (envelope::DEADLINES, question) => Self::Deadlines(read(question)?),
                 (envelope::SNAPSHOT_PLACE, question) => Self::SnapshotPlace(read(question)?),
+                (envelope::ROLL_CALL, wait) => Self::RollCall(read(wait)?),
                 (envelope::CANVASS, question) => Self::Canvass(read(question)?),
                 _ => return None,
             },
@@ -94,9 +97,10 @@ impl RaftMessage {
             Self::SnapshotBegin(request) => request.shard,
             Self::SnapshotChunk(request) => request.shard,
             Self::SnapshotEnd(request) => request.shard,
-            Self::Notice(notice) | Self::Deadlines(notice) | Self::SnapshotPlace(notice) => {
-                notice.shard
-            }
+            Self::Notice(notice)
+            | Self::Deadlines(notice)
+            | Self::RollCall(notice)
+            | Self::SnapshotPlace(notice) => notice.shard,
             Self::Canvass(question) => question.shard,
             Self::Succession(succession) => succession.shard,
         }

@@ -60,6 +60,10 @@ impl<E: Env> RaftService for Group<E> {
                 self.listener.borrow()(&notice.body);
                 std::future::ready(Ok(Vec::new())).boxed_local()
             }
+            RaftMessage::RollCall(wait) => {
+                self.roll_listener.borrow()(&wait.body);
+                std::future::ready(Ok(Vec::new())).boxed_local()
+            }
             RaftMessage::SnapshotPlace(_) => encoded(std::future::ready(Ok(self.turns.place()))),
             RaftMessage::Deadlines(question) => match &*self.answerer.borrow() {
                 Some(answer) => answer(&question.body),
@@ -101,6 +105,7 @@ impl<E: Env> Group<E> {
             RaftMessage::SnapshotChunk(_)
             | RaftMessage::Notice(_)
             | RaftMessage::Deadlines(_)
+            | RaftMessage::RollCall(_)
             | RaftMessage::SnapshotPlace(_)
             | RaftMessage::Canvass(_)
             | RaftMessage::Succession(_) => {

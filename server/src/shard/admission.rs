@@ -134,7 +134,8 @@ pub(super) const fn frees(command: &Command) -> bool {
         | Command::Convert { .. }
         | Command::SetValue { .. }
         | Command::SetLimit { .. }
-        | Command::AskYield { .. } => false,
+        | Command::AskYield { .. }
+        | Command::SwitchOver { .. } => false,
     }
 }
 

@@ -215,7 +215,8 @@ fn size_of_command(command: &Command) -> usize {
             | Command::EndForced { key, .. }
             | Command::EndDelay { key, .. } => key.len(),
             Command::ForceRelease { key, who, why, .. }
-            | Command::AskYield { key, who, why, .. } => key.len() + who.len() + why.len(),
+            | Command::AskYield { key, who, why, .. }
+            | Command::SwitchOver { key, who, why, .. } => key.len() + who.len() + why.len(),
             Command::Open { label, .. } => label.len(),
             Command::Member(command) => size_of_member(command),
             Command::Policy(PolicyCommand::Part { bytes, .. }) => bytes.len(),

@@ -20,9 +20,10 @@ use leasehold_protocol::reply::Reply;
 use leasehold_protocol::shard::{check_label, check_reason};
 use openraft::AsyncRuntime;
 
+use super::waits::Resent;
 use super::{Origin, Shard};
 use crate::access::Access;
-use crate::env::{Env, give_way};
+use crate::env::{Clock, Env, give_way};
 use crate::raft::Leadership;
 use crate::reply::{OneReply, ReplyTo};
 
@@ -91,7 +92,9 @@ impl<E: Env> Shard<E> {
     pub(super) fn note_resent(&self, leadership: Leadership, caller: &Caller, to: &ReplyTo) {
         if is_queued(&self.state.borrow(), caller.lease, caller.number) {
             let via = to.pass().unwrap_or_default().via;
-            self.waits.borrow_mut().resent.insert((caller.lease, caller.number), (leadership, via));
+            let resent = Resent { under: leadership, via, at: self.clock.now() };
+            self.waits.borrow_mut().resent.insert((caller.lease, caller.number), resent);
+            self.wait_resent.notify_all();
         }
     }
 
@@ -104,7 +107,7 @@ impl<E: Env> Shard<E> {
     ) -> Result<AccessReply, ErrorCode> {
         let has_moved = |wait| {
             let resent = self.waits.borrow().resent.get(wait).copied();
-            resent.is_some_and(|(under, node)| under == leadership && node != via)
+            resent.is_some_and(|it| it.under == leadership && it.via != via)
         };
         let waits = waits.iter().filter(|wait| !has_moved(*wait));
         let cancels =

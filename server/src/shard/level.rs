@@ -113,7 +113,7 @@ impl<E: Env> Shard<E> {
         });
     }
 
-    async fn upgrade(self: &Rc<Self>) -> Result<(), Obstacle> {
+    pub(super) async fn upgrade(self: &Rc<Self>) -> Result<(), Obstacle> {
         let leadership = self.leads().ok_or(Obstacle::Passing(ErrorCode::NOT_LEADER))?;
         let members = self.group.members();
         let others =

@@ -34,6 +34,7 @@ mod recall;
 mod remaining;
 mod renew;
 mod shorten;
+mod switch_over;
 mod usage;
 mod waits;
 mod watch;
@@ -155,6 +156,8 @@ pub struct Shard<E: Env> {
     /// Kept, like the deadlines, while this node leads.
     usage: Usage,
     waits: RefCell<Waits>,
+    /// Raised when a waiting acquire reaches this leader again.
+    wait_resent: Notify,
     backups: RefCell<Backups>,
     causes: RefCell<Causes>,
     pending: RefCell<Pending>,
@@ -244,6 +247,7 @@ impl<E: Env> Shard<E> {
             usage: Usage::new(access.clone()),
             access,
             waits: RefCell::default(),
+            wait_resent: Notify::new(),
             backups: RefCell::default(),
             causes: RefCell::default(),
             pending: RefCell::default(),
@@ -281,6 +285,7 @@ impl<E: Env> Shard<E> {
             metrics,
         });
         shard.listen_for_endings();
+        shard.listen_for_roll_calls();
         shard.answer_questions_for_deadlines();
         shard
     }

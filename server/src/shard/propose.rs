@@ -73,6 +73,9 @@ impl<E: Env> Shard<E> {
             {
                 own.ttl_ms &= !OwnLease::MIN_HOLD;
             }
+            if matches!(request.command, Command::SwitchOver { .. }) {
+                return self.switch_over(request.command, slot);
+            }
             self.push_upgraded(request.command, slot);
         } else if let Some(leader) = self.elsewhere(origin) {
             self.forward_command(leader, request, slot);
@@ -136,7 +139,8 @@ impl<E: Env> Shard<E> {
             }
             Command::Release { key, .. } | Command::ReleaseOwn { key, .. } => key,
             Command::ForceRelease { key, who, why, .. }
-            | Command::AskYield { key, who, why, .. } => {
+            | Command::AskYield { key, who, why, .. }
+            | Command::SwitchOver { key, who, why, .. } => {
                 check_label(who)?;
                 check_reason(why)?;
                 key

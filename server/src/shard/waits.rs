@@ -41,8 +41,16 @@ pub(super) struct Wait {
 pub(super) struct Waits {
     by_number: BTreeMap<WaitName, Registered>,
     generation: u64,
-    /// The waits that were sent again while this node led, each with the last node that did so.
-    pub(super) resent: BTreeMap<WaitName, (Leadership, NodeId)>,
+    /// The waits that were sent again while this node led.
+    pub(super) resent: BTreeMap<WaitName, Resent>,
+}
+
+/// The latest copy of a waiting acquire.
+#[derive(Clone, Copy)]
+pub(super) struct Resent {
+    pub(super) under: Leadership,
+    pub(super) via: NodeId,
+    pub(super) at: MonoTime,
 }
 
 struct Registered {
@@ -132,6 +140,13 @@ impl Waits {
         let page = self.by_number.range((from, Bound::Unbounded)).take(len);
         let found = page.clone().filter(|(_, it)| wanted(&it.to)).map(|(name, _)| *name);
         (found.collect(), page.clone().nth(len - 1).map(|(name, _)| *name))
+    }
+
+    /// Tells a waiter to send its acquire again, if it is registered here.
+    pub(super) fn send_back(&mut self, wait: WaitName) {
+        if let Some(registered) = self.by_number.remove(&wait) {
+            registered.to.error(ErrorCode::RESYNC, NodeId(0));
+        }
     }
 
     /// Removes all waiters. The caller must answer them with `resync`.

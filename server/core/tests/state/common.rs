@@ -88,6 +88,7 @@ pub(crate) fn command_name(command: &Command) -> &'static str {
         Command::ForgetRemaining { .. } => "forget_remaining",
         Command::HandOver => "hand_over",
         Command::Upgrade { .. } => "upgrade",
+        Command::SwitchOver { .. } => "switch_over",
     }
 }
 

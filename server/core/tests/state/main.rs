@@ -8,6 +8,7 @@ mod model;
 mod resize;
 mod scripts;
 mod search;
+mod switch_over;
 mod walk;
 mod wheel;
 

@@ -8,7 +8,7 @@ use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::NodeId;
 use leasehold_protocol::peer;
 use leasehold_protocol::peer::envelope::{
-    self, CANVASS, CAPABILITIES, Capabilities, DEADLINES, SNAPSHOT_PLACE,
+    self, CANVASS, CAPABILITIES, Capabilities, DEADLINES, ROLL_CALL, SNAPSHOT_PLACE,
 };
 
 use super::{Class, Connection, PeerError, Peers};
@@ -74,7 +74,7 @@ impl<E: Env> Peers<E> {
 
 /// Returns whether the message in an envelope is answered by a shard.
 pub(super) fn is_for_shard(body: &[u8]) -> bool {
-    matches!(envelope::open(body), Some((DEADLINES | SNAPSHOT_PLACE | CANVASS, _)))
+    matches!(envelope::open(body), Some((DEADLINES | SNAPSHOT_PLACE | CANVASS | ROLL_CALL, _)))
 }
 
 /// Answers the request in any other envelope.

@@ -377,7 +377,9 @@ impl Model {
             }
             Command::TimeOut { lease, number } => self.time_out(run, *lease, *number),
             Command::HandOver => self.continue_hand_over(run),
-            Command::Upgrade { .. } => unreachable!("the model has the rules of released logs"),
+            Command::Upgrade { .. } | Command::SwitchOver { .. } => {
+                unreachable!("the model has the rules of released logs")
+            }
             Command::SetLimit { key, limit, who } => self.set_limit(run, key, *limit, who),
             Command::EndDelay { key, token } => self.end_delay(run, key, *token),
             Command::Policy(_) => unreachable!("it concerns no lock, and is never drawn"),

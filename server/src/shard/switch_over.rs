@@ -1,0 +1,92 @@
+//! Proposes a switch-over only after its successor has shown that it is alive.
+//!
+//! The next renewal could be minutes away, so the leader holds a *roll call*: whichever node has the
+//! successor's wait answers it with `resync`. A living client of any release then sends its acquire again
+//! at once, under the same number, and so keeps its place.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use leasehold_protocol::codec;
+use leasehold_protocol::command::Command;
+use leasehold_protocol::error::ErrorCode;
+use leasehold_protocol::ids::NodeId;
+use leasehold_protocol::outcome::Outcome;
+use leasehold_protocol::reply::ErrorReply;
+use openraft::AsyncRuntime;
+
+use super::Shard;
+use super::batch::Slot;
+use super::waits::WaitName;
+use crate::env::{Clock, Env, within};
+
+/// A waiter whose node has just died needs up to a second to find another. The refusal must still arrive
+/// within the 2 s that a client allows for one attempt.
+const ANSWER_TIME: Duration = Duration::from_millis(1_500);
+
+impl<E: Env> Shard<E> {
+    pub(super) fn switch_over(self: &Rc<Self>, command: Command, slot: Slot) {
+        let Some(room) = self.room() else { return self.refuse(slot, ErrorCode::BUSY) };
+        let shard = Rc::clone(self);
+        let _detached = E::Rt::spawn(async move {
+            let time = slot.deadline.since(shard.clock.now());
+            match within::<E, _>(time, shard.check_successor(&command)).await {
+                Some(Ok(None)) => shard.push(command, slot),
+                Some(Ok(Some(outcome))) => shard.finish(slot, outcome, NodeId(0)),
+                Some(Err(refusal)) => shard.refuse_with(slot, refusal),
+                None => shard.refuse(slot, shard.too_late()),
+            }
+            drop(room);
+        });
+    }
+
+    /// Returns the outcome if there is nothing to propose.
+    async fn check_successor(
+        self: &Rc<Self>,
+        command: &Command,
+    ) -> Result<Option<Outcome>, ErrorReply> {
+        let Command::SwitchOver { key, token, successor, .. } = command else { return Ok(None) };
+        let refusal = |code: ErrorCode| ErrorReply::new(code, code.text());
+        let leadership = self.leads().ok_or_else(|| refusal(ErrorCode::NOT_LEADER))?;
+        // A deposed leader would judge an old state, and hear from no waiter.
+        let plan = async || {
+            self.barrier(leadership, 0).await.map_err(refusal)?;
+            Ok(self.state.borrow().plan_switch_over(key, *token, *successor))
+        };
+        let number = match plan().await? {
+            Ok(number) => number,
+            Err(outcome) => return Ok(Some(outcome)),
+        };
+        if !self.is_upgraded() {
+            let upgraded = self.upgrade().await;
+            upgraded.map_err(|it| it.refusal(ErrorCode::UNSUPPORTED_VERSION, "a switch-over"))?;
+        }
+        if self.answers_roll_call((*successor, number)).await {
+            return Ok(None);
+        }
+        match plan().await? {
+            Err(granted @ Outcome::Changed { .. }) => Ok(Some(granted)),
+            _ => Err(refusal(ErrorCode::SUCCESSOR_SILENT)),
+        }
+    }
+
+    async fn answers_roll_call(&self, wait: WaitName) -> bool {
+        let began = self.clock.now();
+        let has_answered = || self.waits.borrow().resent.get(&wait).is_some_and(|it| it.at > began);
+        let call = async {
+            self.group.call_roll(codec::encode(&wait)).await;
+            std::future::pending::<()>().await;
+        };
+        let answer = E::Rt::select2(self.wait_resent.until(has_answered), call);
+        within::<E, _>(ANSWER_TIME, answer).await.is_some()
+    }
+
+    pub(super) fn listen_for_roll_calls(self: &Rc<Self>) {
+        let shard = Rc::downgrade(self);
+        self.group.on_roll_call(Box::new(move |body| {
+            if let (Some(shard), Ok(wait)) = (shard.upgrade(), codec::decode(body)) {
+                shard.waits.borrow_mut().send_back(wait);
+            }
+        }));
+    }
+}
