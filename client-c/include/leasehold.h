@@ -392,6 +392,15 @@ int leasehold_request_release_to(leasehold_client client, const char *key, uint6
                                  const char *successor, const char *reason, int64_t within_ms,
                                  int64_t timeout_ms, leasehold_error *error);
 
+/* The same in favour of your own request from leasehold_begin, whoever holds the key. First waits
+ * until the request is in the queue, and does nothing if it is granted or has failed. */
+int leasehold_request_takeover(leasehold_lock lock, const char *reason, int64_t within_ms,
+                               int64_t timeout_ms, leasehold_error *error);
+
+/* Turns the LEASEHOLD_EVENT_STANDBY events on for a request from leasehold_begin, until it is
+ * granted or fails. Does not block. */
+int leasehold_follow_standby(leasehold_lock lock, leasehold_error *error);
+
 /* AN ELECTION is a lock with a value. Candidates acquire the key of the election, each with its
  * own address as the value. The one that holds the lock leads; it resigns by releasing it, and the
  * next candidate leads at once. Everybody else follows with leasehold_observe. */
@@ -635,6 +644,12 @@ enum {
     LEASEHOLD_EVENT_LEADER = 10,         /* who leads: `token`, `value` and `label` */
     LEASEHOLD_EVENT_NO_LEADER = 11,      /* nobody does */
     LEASEHOLD_EVENT_LEADER_UNKNOWN = 12, /* no node that can be reached knows */
+
+    /* From leasehold_follow_standby: whether a waiting request could take its lock over. */
+    LEASEHOLD_EVENT_STANDBY_READY = 13,   /* it is in the queue, and its session is renewed */
+    LEASEHOLD_EVENT_STANDBY_AT_RISK = 14, /* the renewal is overdue; `code` says why */
+    LEASEHOLD_EVENT_STANDBY_LOST = 15,    /* a patient request has lost its place; it is READY
+                                           * again at the end of the queue */
 
     /* From leasehold_watch_prefix and _key. Keys belong to shards, each with its own history. To
      * keep a table of holders, store the shard with each entry. */

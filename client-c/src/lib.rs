@@ -29,6 +29,7 @@ mod queue;
 mod read;
 mod session;
 mod several;
+mod standby;
 mod task;
 mod wanted;
 mod watch;

@@ -11,7 +11,9 @@ use std::time::Duration;
 use leasehold::HoldState;
 use leasehold::error::ErrorCode;
 use leasehold::group::PartitionMonitor;
-use leasehold::lock::{Handover, QueuePosition, QueuePositions, ReleaseRequests};
+use leasehold::lock::{
+    Handover, QueuePosition, QueuePositions, ReleaseRequests, Standby, StandbyChange,
+};
 
 use crate::border::LockOptions;
 use crate::client::Client;
@@ -22,6 +24,7 @@ use crate::handle::{self, Handle};
 use crate::hold::{BoxFuture, Hold, Owned, Pending};
 use crate::options::{self, Limit};
 use crate::queue::{Place, Source};
+use crate::standby::PlaceNews;
 use crate::task::{Task, leave_callers_thread};
 use crate::wanted::Wanted;
 
@@ -69,6 +72,7 @@ struct State {
     asked: Vec<(String, Event)>,
     /// The code of `LEASEHOLD_EVENT_WANTED`, until it is reported.
     wanted: Option<u16>,
+    place_news: PlaceNews,
 }
 
 enum Phase {
@@ -106,6 +110,7 @@ impl Lock {
             told: Told::Nothing,
             asked: Vec::new(),
             wanted: None,
+            place_news: PlaceNews::default(),
         };
         let lock = client.adopt(|id| Self {
             id,
@@ -148,6 +153,26 @@ impl Lock {
     ) -> Option<BoxFuture<Result<Option<QueuePosition>, leasehold::Error>>> {
         let Phase::Waiting(Some(positions)) = &self.state().phase else { return None };
         Some(Box::pin(positions.current()))
+    }
+
+    /// Returns `None` if the request does not wait.
+    pub(crate) fn standby(&self) -> Option<Standby> {
+        let Phase::Waiting(Some(positions)) = &self.state().phase else { return None };
+        Some(positions.standby())
+    }
+
+    /// Returns true only the first time.
+    pub(crate) fn begin_following(&self) -> bool {
+        !mem::replace(&mut self.state().place_news.is_followed, true)
+    }
+
+    pub(crate) fn report_standby(self: &Arc<Self>, change: StandbyChange) {
+        let mut state = self.state();
+        // Under the state's lock, so that a release leaves nothing in the queue.
+        if matches!(state.phase, Phase::Waiting(_)) {
+            state.place_news.add(change);
+            self.client.events.push(self.source());
+        }
     }
 
     /// See `leasehold_hand_over`.
@@ -308,7 +333,8 @@ impl Lock {
                 events.push((EventKind::Failed, failure.code.0));
                 state.told = Told::Lost;
             }
-            Phase::Waiting(_) | Phase::Failed(_) | Phase::Over => return Vec::new(),
+            Phase::Waiting(_) => events.append(&mut state.place_news.events),
+            Phase::Failed(_) | Phase::Over => return Vec::new(),
             Phase::Held(_) => {
                 if state.told == Told::Nothing {
                     events

@@ -42,6 +42,12 @@ fn a_holder_learns_that_its_lock_is_wanted() {
 }
 
 #[test]
+#[ignore = "slow"]
+fn a_standby_follows_its_place_and_takes_over_out_of_turn() {
+    run_all(Build::CShared, &["standby"]);
+}
+
+#[test]
 fn interrupted_work_delays_the_next_holder_and_failed_work_backs_off() {
     run_all(Build::CShared, &["endings"]);
 }

@@ -113,8 +113,8 @@ pub(crate) struct Op {
     /// When it first met a leftover.
     pub(super) refused_at: Option<BootTime>,
     pub(super) aside: Aside,
-    /// Whether it was answered with `queued`.
-    waited: bool,
+    /// The number under which it was last answered with `queued`.
+    pub(super) queued_as: Option<Number>,
     /// Whether its only attempt found its lease dead, so that it cannot have been granted.
     found_lease_dead: bool,
     /// How often it was moved to a new lease after its own had turned out dead.
@@ -265,7 +265,7 @@ impl Core {
             again_at: None,
             refused_at: None,
             aside: Aside::NEVER,
-            waited: false,
+            queued_as: None,
             found_lease_dead: false,
             moves: 0,
             timed: false,
@@ -429,7 +429,7 @@ impl Core {
             self.start_cancel(id, false);
         } else if self.waits_in_line(id) {
             self.line_up(id);
-        } else if self.ops[&id].waited {
+        } else if self.ops[&id].queued_as.is_some() {
             // It has left the queue, and was not sent again yet.
             self.finish_op(id, Failure::of(ErrorCode::TIMED_OUT));
         }
@@ -495,7 +495,10 @@ impl Core {
     /// Ends a queued acquire if the nodes refuse the client's credential. The cancel takes effect if
     /// they accept the credential again before the lease expires.
     pub(super) fn end_refused_wait(&mut self, id: OpId) {
-        if self.ops.get(&id).is_some_and(|op| op.waited && !op.abandoned && op.grant.is_none())
+        if self
+            .ops
+            .get(&id)
+            .is_some_and(|op| op.queued_as.is_some() && !op.abandoned && op.grant.is_none())
             && let Some(refusal) = self.shut_out().cloned()
         {
             self.give_up(id, Some(refusal));
@@ -505,7 +508,7 @@ impl Core {
     /// Records that the cluster has queued it.
     pub(super) fn acquire_queued(&mut self, id: OpId) {
         let Some(op) = self.ops.get_mut(&id) else { return };
-        op.waited = true;
+        op.queued_as = op.number;
         if op.wait == Wait::Unlimited {
             op.deadline = BootTime::NEVER;
             self.timers.cancel(Timer::Op(id));
@@ -599,7 +602,8 @@ impl Core {
         if op.grant.is_some() {
             return;
         }
-        let (key, number, kept) = (op.lease, op.number.expect("it was sent"), retried || op.waited);
+        let (key, number, kept) =
+            (op.lease, op.number.expect("it was sent"), retried || op.queued_as.is_some());
         let (timed, options, refusal) = (op.timed, op.options, op.refusal.clone());
         self.leases.get_mut(&key).expect("a pending op has a lease").numbers.settle(number, kept);
         let ended = if timed { ErrorCode::TIMED_OUT } else { ErrorCode::CANCELLED };
@@ -844,7 +848,7 @@ impl Core {
             return;
         }
         let Some(op) = self.ops.get_mut(&id) else { return };
-        let fresh = !op.waited && op.moves == 0 && !op.abandoned && op.cancel.is_none();
+        let fresh = op.queued_as.is_none() && op.moves == 0 && !op.abandoned && op.cancel.is_none();
         let may_be_held = op.own.is_some() && op.number.is_some() && !op.found_lease_dead;
         let session = self.sessions.get(&op.session).is_some_and(|session| !session.closing);
         if !(fresh && !may_be_held && session && cause != LossCause::SessionClosed) {

@@ -192,6 +192,12 @@ impl LeaseCell {
         matches!(cause, RiskCause::Unreachable | RiskCause::NoQuorum) || cause.is_refusal()
     }
 
+    /// Returns why its renewal is overdue, if it is.
+    pub(super) fn risk(&self, now: BootTime) -> Option<RiskCause> {
+        let cause = RiskCause::from_byte(self.cause.load(Ordering::Acquire));
+        (now >= self.risk_from(self.valid_until())).then_some(cause)
+    }
+
     /// Returns the time from which on a hold that is not renewed is at risk.
     pub(crate) fn risk_from(&self, until: BootTime) -> BootTime {
         until.before(Duration::from_nanos(self.ttl_ns / 2))

@@ -43,6 +43,7 @@ mod options;
 mod outage;
 mod pace;
 mod patience;
+pub(crate) mod place;
 mod pool;
 mod probe;
 mod progress;

@@ -18,7 +18,9 @@ pub use self::observe::{Observation, Observed};
 use crate::client::Client;
 use crate::core::{HoldState, LossCause};
 use crate::error::Error;
-use crate::lock::{Acquiring, Detached, Guard, HoldMonitor, LockRequest, ReleaseRequests};
+use crate::lock::{
+    Acquiring, Detached, Guard, HoldMonitor, LockRequest, QueuePositions, ReleaseRequests, Standby,
+};
 use crate::session::{Session, SessionBuilder};
 use crate::watch::{WatchFrom, WatchTarget};
 
@@ -201,6 +203,18 @@ impl IntoFuture for Campaign {
 #[derive(Debug)]
 #[must_use = "dropping it withdraws the candidate"]
 pub struct Campaigning(Acquiring);
+
+impl Campaigning {
+    /// Reports whether the candidate could take over, and can ask for that.
+    pub fn standby(&mut self) -> Standby {
+        self.0.standby()
+    }
+
+    /// See [`Acquiring::queue_positions`].
+    pub fn queue_positions(&mut self, every: Duration) -> QueuePositions {
+        self.0.queue_positions(every)
+    }
+}
 
 impl Future for Campaigning {
     type Output = Result<Leadership, Error>;

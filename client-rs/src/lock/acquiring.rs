@@ -14,6 +14,7 @@ use leasehold_protocol::error::ErrorCode;
 use super::guard::Guard;
 use super::queue::QueuePositions;
 use super::request::LockRequest;
+use super::standby::Standby;
 use crate::client::{ClientInner, runtime_ended};
 use crate::core::{Held, Key, OpId};
 use crate::engine::completions::Answer;
@@ -69,6 +70,12 @@ impl Acquiring {
     pub fn queue_positions(&mut self, every: Duration) -> QueuePositions {
         self.send();
         QueuePositions::new(self.sent(), every)
+    }
+
+    /// Reports whether the request could take the lock over, and can ask for that.
+    pub fn standby(&mut self) -> Standby {
+        self.send();
+        Standby::new(self.sent())
     }
 
     /// Returns the error if `begin` has refused the request without asking the cluster. Unlike a

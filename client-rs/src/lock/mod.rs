@@ -22,6 +22,7 @@ mod queue;
 mod release_requests;
 mod request;
 mod several;
+mod standby;
 mod switch_over;
 mod wanted;
 
@@ -40,6 +41,7 @@ pub use self::release_requests::{ReleaseRequest, ReleaseRequests};
 pub use self::request::LockRequest;
 pub(crate) use self::request::millis;
 pub use self::several::{AcquiringAll, LockAllRequest, LockEachRequest, MultiGuard};
+pub use self::standby::{Standby, StandbyChange};
 pub use crate::core::{HoldState, LossCause, RiskCause};
 pub use crate::session::{Session, SessionBuilder};
 

@@ -13,6 +13,7 @@ use leasehold_protocol::error::{ErrorClass, ErrorCode};
 use leasehold_protocol::ids::Token;
 use leasehold_protocol::reply::{Claimed, Holder, Waiting};
 
+use super::standby::Standby;
 use crate::client::ClientInner;
 use crate::core::OpId;
 use crate::error::{Error, Failure};
@@ -81,6 +82,11 @@ impl QueuePositions {
         let poller =
             Poller { request: request.clone(), interval, has_polled: false, reported: None };
         Self { request, steps: Steps::new(poller, next_position) }
+    }
+
+    /// Returns the [`Standby`] of the same request.
+    pub fn standby(&self) -> Standby {
+        Standby::new(self.request.clone().map(|Request { client, op }| (client, op)))
     }
 
     /// Reads the present position, linearizably. `None` if the request does not wait, or not yet,

@@ -14,6 +14,7 @@ mod min_hold;
 mod package;
 mod rotation;
 mod run;
+mod standby;
 mod stuck;
 mod testing;
 mod wanted;
