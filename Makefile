@@ -24,7 +24,7 @@ tier = $(TEST) --tests --config 'target."cfg(unix)".runner = ["$(CURDIR)/.ci/tie
 .PHONY: help build install install-programs demo dev test test-all test-epoll test-compute test-slow test-system \
 	test-external test-alone test-newest test-kafka test-maxima test-recovery test-layouts test-kernel test-monoio optimised upgrade previous-release lint deny advisories oldest-rust verify fix bench release \
 	peers compare storage sick network costs takeover torture sim mutants hostile s3 docs api-docs clean dist test-dist shipped bench-programs \
-	bench-peers bench-c instructions
+	bench-peers bench-c instructions takeover-silent
 
 help: ## Lists the targets.
 	@grep -E '^[a-z0-9-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 15
@@ -248,6 +248,12 @@ takeover: release ## Measures the take-over by the C example under `leasehold gu
 	$(CC) -O2 -DTTL_MS=15000 -Iclient-c/include -o target/release/bench-gateway \
 		client-c/examples/gateway.c target/capi/libleasehold_c.a -lpthread -ldl -lm
 	target/release/bench takeover $(ARGS)
+
+takeover-silent: release ## Measures the take-over after a machine dies, beside etcd and ZooKeeper, with ARGS; needs root.
+	$(MAKE) bench-peers bench-c
+	$(CC) -O2 -Wall -Wextra -Iclient-c/include -o target/release/bench-holders \
+		bench/src/network/takeover/holders.c target/capi/libleasehold_c.a -lpthread -ldl -lm
+	PATH="$(abspath $(PEERS))/bin:$$PATH" target/release/bench takeover silent $(ARGS)
 
 torture: build ## Runs clusters under faults on a private network for T=15m, from SEED; needs root and ip.
 	target/debug/torture --time $(T) $(if $(SEED),--seed $(SEED))

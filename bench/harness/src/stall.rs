@@ -40,14 +40,16 @@ pub fn unless_stalled(timer: Duration, test: impl FnOnce()) {
     }
 }
 
-fn longest_stall<T>(action: impl FnOnce() -> T) -> (T, Duration) {
+/// Runs `action`, and also returns the longest time for which the host stood still meanwhile.
+pub fn longest_stall<T>(action: impl FnOnce() -> T) -> (T, Duration) {
     let allowed = sched_getaffinity(None).expect("readable");
     let is_over = &AtomicBool::new(false);
     thread::scope(|scope| {
         let cpus = (0..CpuSet::MAX_CPU).filter(|cpu| allowed.is_set(*cpu));
         let sleepers: Vec<_> = cpus.map(|cpu| scope.spawn(move || nap_on(cpu, is_over))).collect();
-        let result = action();
+        let result = catch_unwind(AssertUnwindSafe(action));
         is_over.store(true, Ordering::Relaxed);
+        let result = result.unwrap_or_else(|panic| resume_unwind(panic));
         let stalls = sleepers.into_iter().map(|sleeper| sleeper.join().expect("it only sleeps"));
         (result, stalls.max().unwrap_or_default())
     })

@@ -203,10 +203,7 @@ impl System {
             if let (Self::Baseline, Some(dir)) = (self, baseline) {
                 cluster.use_programs(dir);
             }
-            let Some(disks) = disks else { return Ok(()) };
-            let link =
-                |(node, id)| std::os::unix::fs::symlink(disks.dir(node), cluster.data_dir(id));
-            cluster.ids().enumerate().try_for_each(link)
+            disks.map_or(Ok(()), |disks| disks.give_to(cluster))
         })?;
         Ok(Box::new(Leasehold { cluster, client }))
     }

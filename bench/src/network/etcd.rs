@@ -88,7 +88,7 @@ impl Service for Etcd {
             if setup.loop_disks {
                 etcd.disks.push(LoopDisk::mount(&dir.join("data"))?);
             }
-            let process = etcd.at(id, |_| start_node(&nodes, index, &dir))??;
+            let process = etcd.at(id, |_| start_node(&nodes, index, &dir, &[]))??;
             etcd.processes.push(process);
         }
         wait_ready(PROGRAM, || ids().all(|id| etcd.at(id, is_healthy).unwrap_or(false)))?;

@@ -7,6 +7,7 @@ mod holders;
 pub mod latency;
 mod leasehold;
 pub mod sick;
+pub mod takeover;
 
 use std::io;
 use std::time::Duration;

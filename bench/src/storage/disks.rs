@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use leasehold_harness::clock::Deadline;
-use leasehold_harness::cluster::PATIENCE;
+use leasehold_harness::cluster::{Cluster, PATIENCE};
 use leasehold_harness::loop_disk::{isolate_mounts, run};
 use leasehold_harness::process::{POLL, Process, tool};
 use serde::Serialize;
@@ -91,6 +91,12 @@ impl Disks {
     /// Returns the directory of a node, counted from 0.
     pub fn dir(&self, node: usize) -> PathBuf {
         self.root.path().join(format!("disk{node}/data"))
+    }
+
+    /// Makes them the data directories of a cluster that has not started yet.
+    pub fn give_to(&self, cluster: &Cluster) -> io::Result<()> {
+        let link = |(node, id)| std::os::unix::fs::symlink(self.dir(node), cluster.data_dir(id));
+        cluster.ids().enumerate().try_for_each(link)
     }
 
     /// Returns the writes of an average disk so far; `None` unless they are network disks.

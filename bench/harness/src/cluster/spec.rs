@@ -76,6 +76,14 @@ impl Spec {
         Self { flags: Vec::new(), ..Self::default() }
     }
 
+    /// The timings that `--fast-failover` writes.
+    pub fn with_fast_failover() -> Self {
+        Self::default()
+            .flag("heartbeat-ms", 8)
+            .flag("election-min-ms", 24)
+            .flag("election-max-ms", 40)
+    }
+
     /// Encrypts all connections, and gives the client of `client_config` an identity that may lock
     /// every key.
     pub fn secure(self) -> io::Result<Self> {

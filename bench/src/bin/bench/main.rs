@@ -22,7 +22,7 @@ use leasehold_bench::costs::{Costs, Idle};
 use leasehold_bench::failover::{Case, Storm};
 use leasehold_bench::growth::{Growth, holders};
 use leasehold_bench::load::{Client, Mode, Outcome};
-use leasehold_bench::network::{latency, sick};
+use leasehold_bench::network::{latency, sick, takeover};
 use leasehold_bench::page::Place;
 use leasehold_bench::stats::Summary;
 use leasehold_bench::{charts, groups, probe, storage, timeline, train, watching};
@@ -227,6 +227,8 @@ enum Command {
         /// Number of kills.
         #[arg(long, default_value_t = 200, value_parser = value_parser!(u32).range(1..))]
         rounds: u32,
+        #[command(subcommand)]
+        failure: Option<moves::Failure>,
     },
     /// Measure how partitions move when workers join, leave and crash.
     Groups {
@@ -268,6 +270,7 @@ struct Report {
     network: Vec<latency::Outcome>,
     storm: Option<Storm>,
     takeover: Option<Summary>,
+    silent_takeover: Vec<takeover::Outcome>,
     groups: Option<groups::Outcome>,
     watch: Vec<watching::Outcome>,
     missed_goals: Vec<String>,
@@ -352,7 +355,12 @@ fn measure(cli: &Cli, report: &mut Report) -> io::Result<()> {
             }
             Ok(())
         }
-        Command::Takeover { rounds } => moves::run_takeover(spec(cli, false)?, rounds, report),
+        Command::Takeover { failure: Some(moves::Failure::Silent(ref options)), .. } => {
+            moves::run_silent(options, report)
+        }
+        Command::Takeover { rounds, failure: None } => {
+            moves::run_takeover(spec(cli, false)?, rounds, report)
+        }
         Command::Groups { rounds } => moves::run_groups(spec(cli, false)?, rounds, report),
         Command::Worker { ref endpoints } => groups::work_until_killed(endpoints),
         Command::Storm { clients, tls } => failover::run_storm(spec(cli, tls)?, clients, report),

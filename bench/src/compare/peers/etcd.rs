@@ -38,7 +38,7 @@ pub(super) fn start(lock_service: bool, disks: Option<&Disks>) -> io::Result<Box
     for (id, (client, _)) in nodes.iter().enumerate() {
         let node = disks.map_or_else(|| dir.path().join(format!("node{id}")), |it| it.dir(id));
         std::fs::create_dir_all(&node)?;
-        processes.push((*client, start_node(&nodes, id, &node)?));
+        processes.push((*client, start_node(&nodes, id, &node, &[])?));
     }
     wait_ready(PROGRAM, || nodes.iter().all(|(client, _)| is_healthy(*client)))?;
     Ok(Box::new(Etcd { lock_service, nodes: processes, _dir: dir }))
@@ -49,6 +49,7 @@ pub(crate) fn start_node(
     nodes: &[(SocketAddr, SocketAddr)],
     id: usize,
     dir: &Path,
+    flags: &[String],
 ) -> io::Result<Process> {
     let members: Vec<String> =
         nodes.iter().enumerate().map(|(id, (_, peer))| format!("n{id}=http://{peer}")).collect();
@@ -59,7 +60,7 @@ pub(crate) fn start_node(
     command.arg(format!("--advertise-client-urls=http://{client}"));
     command.arg(format!("--listen-peer-urls=http://{peer}"));
     command.arg(format!("--initial-advertise-peer-urls=http://{peer}"));
-    command.arg(format!("--initial-cluster={}", members.join(",")));
+    command.arg(format!("--initial-cluster={}", members.join(","))).args(flags);
     spawn(command, dir)
 }
 

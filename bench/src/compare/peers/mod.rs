@@ -5,7 +5,7 @@
 
 pub(crate) mod etcd;
 mod redis;
-mod zookeeper;
+pub(crate) mod zookeeper;
 
 use std::io;
 use std::net::SocketAddr;

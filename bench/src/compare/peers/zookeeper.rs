@@ -5,6 +5,7 @@
 use std::fmt::Write as _;
 use std::io::{self, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
+use std::path::Path;
 use std::time::Duration;
 
 use tempfile::TempDir;
@@ -21,7 +22,7 @@ pub(super) const PROGRAM: &str = "zkServer.sh";
 
 /// As in `ZooKeeper`'s example configuration, but for the last two: it allows 60 connections from
 /// one address, and all nodes would open the same port for HTTP.
-const CONFIG: &str = "tickTime=2000
+pub(crate) const CONFIG: &str = "tickTime=2000
 initLimit=10
 syncLimit=5
 dataDir=data
@@ -51,18 +52,7 @@ pub(super) fn start() -> io::Result<Box<dyn Running>> {
     let mut processes = Vec::new();
     for (index, client) in clients.iter().enumerate() {
         let node = dir.path().join(format!("node{index}"));
-        let data = node.join("data");
-        std::fs::create_dir_all(&data)?;
-        std::fs::write(data.join("myid"), (index + 1).to_string())?;
-        let file = node.join("zoo.cfg");
-        let config = config.replace("dataDir=data", &format!("dataDir={}", data.display()));
-        let own = format!("clientPort={}\nclientPortAddress={}\n", client.port(), client.ip());
-        std::fs::write(&file, config + &own)?;
-        let mut command = command(PROGRAM)?;
-        command.arg("start-foreground").arg(&file);
-        // Debian's script sets a log directory of its own; what comes last counts.
-        command.env("JVMFLAGS", format!("-Dzookeeper.log.dir={}", node.display()));
-        processes.push((*client, spawn(command, &node)?));
+        processes.push((*client, start_node(&config, index, *client, &node)?));
     }
     wait_ready("ZooKeeper", || {
         clients.iter().all(|client| says(*client, "Mode:").unwrap_or(false))
@@ -72,8 +62,29 @@ pub(super) fn start() -> io::Result<Box<dyn Running>> {
     Ok(Box::new(zookeeper))
 }
 
+/// Starts a node in the directory `node`.
+pub(crate) fn start_node(
+    config: &str,
+    index: usize,
+    client: SocketAddr,
+    node: &Path,
+) -> io::Result<Process> {
+    let data = node.join("data");
+    std::fs::create_dir_all(&data)?;
+    std::fs::write(data.join("myid"), (index + 1).to_string())?;
+    let file = node.join("zoo.cfg");
+    let config = config.replace("dataDir=data", &format!("dataDir={}", data.display()));
+    let own = format!("clientPort={}\nclientPortAddress={}\n", client.port(), client.ip());
+    std::fs::write(&file, config + &own)?;
+    let mut command = command(PROGRAM)?;
+    command.arg("start-foreground").arg(&file);
+    // Debian's script sets a log directory of its own; what comes last counts.
+    command.env("JVMFLAGS", format!("-Dzookeeper.log.dir={}", node.display()));
+    spawn(command, node)
+}
+
 /// Returns true if a node's status contains this text.
-fn says(addr: SocketAddr, text: &str) -> io::Result<bool> {
+pub(crate) fn says(addr: SocketAddr, text: &str) -> io::Result<bool> {
     let mut stream = TcpStream::connect(addr)?;
     stream.set_read_timeout(Some(Duration::from_secs(1)))?;
     stream.write_all(b"srvr")?;

@@ -1,0 +1,288 @@
+//! The time without a leader after a primary's machine falls silent, and the locks that healthy primaries
+//! lose meanwhile. Each system gets the shortest TTL at which it loses none.
+
+mod holders;
+mod leasehold;
+#[cfg(feature = "peers")]
+mod peers;
+
+use std::io;
+use std::thread::sleep;
+use std::time::Duration;
+
+use leasehold_harness::clock::now_ns;
+use leasehold_harness::cluster::PATIENCE;
+use leasehold_harness::network::{Host, Layout, Network};
+use leasehold_harness::process::Process;
+use leasehold_harness::{runtime, stall};
+use serde::Serialize;
+use tokio::task::JoinHandle;
+use tokio::time::timeout;
+
+use self::holders::Holders;
+use super::CLIENT;
+use crate::page::{Table, number, thousands};
+use crate::stats::{Latencies, Summary};
+use crate::{compare, storage};
+
+/// The host of the primaries that fail. All other clients are on `CLIENT`.
+const DOOMED: Host = Host::Client(1);
+/// Number of primaries that fail at once, and of healthy ones in each language.
+const LOCKS: u32 = 5;
+/// Time between two failures, in which a node that was cut off catches up.
+const REST: Duration = Duration::from_millis(1_200);
+/// The load runs in parts of this length, so that a stall excuses only the losses near it.
+const LOAD_PART: Duration = Duration::from_secs(5);
+
+/// What to measure, and for how long.
+#[derive(Clone, Debug, clap::Args)]
+pub struct Options {
+    /// The systems to measure.
+    #[arg(long, value_enum, value_delimiter = ',', default_value = "fast,default,etcd,zookeeper")]
+    pub systems: Vec<System>,
+    /// The TTLs to try in turn, in milliseconds.
+    #[arg(long, value_delimiter = ',', default_value = "250,500,1000,2000,4000")]
+    ttls: Vec<u64>,
+    /// Number of failures of the primaries' host, alone and again together with the leading node.
+    #[arg(long, default_value_t = 5)]
+    failures: u32,
+    /// Number of failures of the leading node alone.
+    #[arg(long, default_value_t = 5)]
+    leader_failures: u32,
+    /// Duration of a load without failures on Leasehold, in seconds.
+    #[arg(long, default_value_t = 0)]
+    load_s: u64,
+    /// Its operations per second.
+    #[arg(long, default_value_t = 2_000)]
+    rate: u32,
+    /// The round trip between all hosts, or `zones`.
+    #[arg(long, default_value = "0.5ms")]
+    layout: Layout,
+    /// The storage of Leasehold's nodes.
+    #[arg(long, value_enum, default_value = "local")]
+    storage: storage::Kind,
+}
+
+/// A system of three nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, clap::ValueEnum)]
+#[serde(rename_all = "snake_case")]
+pub enum System {
+    /// Leasehold with `--fast-failover`.
+    Fast,
+    /// Leasehold with its default settings.
+    Default,
+    /// etcd, with an election timeout of a tenth of the TTL.
+    Etcd,
+    /// `ZooKeeper`, with a tick of a tenth of the session timeout.
+    Zookeeper,
+}
+
+impl System {
+    /// Returns its name and version, or why it cannot take part.
+    pub fn version(self) -> Result<String, String> {
+        match self {
+            Self::Fast => Ok(compare::System::Library.version()? + ", fast failover"),
+            Self::Default => compare::System::Library.version(),
+            Self::Etcd => compare::System::Etcd.version(),
+            Self::Zookeeper => compare::System::ZooKeeper.version(),
+        }
+    }
+
+    const fn accepts(self, ttl_ms: u64) -> bool {
+        match self {
+            Self::Fast => ttl_ms >= 250,
+            Self::Default => ttl_ms >= 1_000,
+            Self::Etcd => ttl_ms.is_multiple_of(1_000),
+            Self::Zookeeper => true,
+        }
+    }
+
+    fn measure(self, ttl: Duration, options: &Options) -> io::Result<Outcome> {
+        match self {
+            Self::Fast | Self::Default => {
+                measure(&leasehold::Nodes::start(self == Self::Fast, options)?, ttl, options)
+            }
+            #[cfg(feature = "peers")]
+            Self::Etcd => measure(&peers::Etcd::start(ttl, options.layout)?, ttl, options),
+            #[cfg(feature = "peers")]
+            Self::Zookeeper => {
+                measure(&peers::ZooKeeper::start(ttl, options.layout)?, ttl, options)
+            }
+            #[cfg(not(feature = "peers"))]
+            _ => Err(io::ErrorKind::Unsupported.into()),
+        }
+    }
+}
+
+/// A running system.
+trait Arbiter {
+    fn network(&self) -> &Network;
+
+    /// Waits until all nodes take part, and returns the one that leads.
+    fn leader(&self) -> io::Result<u64>;
+
+    fn candidate(&self) -> impl Candidate + use<Self>;
+
+    /// Starts holders in C, which print a line for each loss.
+    fn start_c_holders(&self, _ttl: Duration) -> io::Result<Option<Process>> {
+        Ok(None)
+    }
+
+    /// Sends a load, and returns the number of elections meanwhile.
+    fn load(&self, _rate: u32, _time: Duration) -> io::Result<u64> {
+        Err(io::Error::other("--load-s is only for Leasehold"))
+    }
+}
+
+/// A program that wants to be the primary.
+trait Candidate: Clone + Send + 'static {
+    /// Connects, and waits for the lock. The returned task keeps it, and ends when it is lost.
+    fn lead(
+        self,
+        key: String,
+        ttl: Duration,
+    ) -> impl Future<Output = io::Result<JoinHandle<()>>> + Send;
+}
+
+/// What was measured of one system with one TTL.
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct Outcome {
+    /// The system and its version.
+    pub name: String,
+    /// The TTL.
+    pub ttl_ms: u64,
+    /// From the failure of the primary's host to the standby's lock.
+    pub alone: Option<Summary>,
+    /// The same if the leading node fails too.
+    pub with_leader: Option<Summary>,
+    /// Number of failures of the leading node.
+    pub leader_failures: u32,
+    /// Locks that healthy primaries have lost.
+    pub lost: u64,
+    /// Further ones, while this machine stood still for a third of the TTL or longer.
+    pub lost_in_stalls: u64,
+    /// The longest time for which this machine stood still.
+    pub stall_ms: u64,
+    /// Elections during the load.
+    pub elections: u64,
+}
+
+/// Returns an outcome for each TTL up to the first that loses no lock.
+pub fn run(system: System, options: &Options) -> io::Result<Vec<Outcome>> {
+    let mut outcomes = Vec::<Outcome>::new();
+    for &ttl_ms in options.ttls.iter().filter(|ttl_ms| system.accepts(**ttl_ms)) {
+        if outcomes.last().is_none_or(|last| last.lost > 0) {
+            let name = system.version().map_err(io::Error::other)?;
+            eprintln!("{name}, TTL {ttl_ms} ms");
+            let outcome = system.measure(Duration::from_millis(ttl_ms), options)?;
+            eprintln!("    {outcome:?}");
+            outcomes.push(Outcome { name, ttl_ms, ..outcome });
+        }
+    }
+    Ok(outcomes)
+}
+
+fn measure(arbiter: &impl Arbiter, ttl: Duration, options: &Options) -> io::Result<Outcome> {
+    let _inside = arbiter.network().enter(CLIENT)?;
+    arbiter.leader()?;
+    let holders = Holders::start(arbiter, ttl)?;
+    let mut run = Run { holders, ttl, outcome: Outcome::default() };
+    for _ in 0..options.load_s.div_ceil(LOAD_PART.as_secs()) {
+        run.outcome.elections += run.count_losses(|| arbiter.load(options.rate, LOAD_PART))?;
+    }
+    for _ in 0..options.leader_failures {
+        run.count_losses(|| fail(arbiter, ttl, 0, true))?;
+    }
+    run.outcome.leader_failures = options.leader_failures;
+    // A TTL that costs healthy primaries their locks is of no use, however quick its takeover.
+    if run.outcome.lost > 0 || options.failures == 0 {
+        return Ok(run.outcome);
+    }
+    let mut takeovers = |with_leader| {
+        let mut times = Latencies::default();
+        for _ in 0..options.failures {
+            for time_ns in run.count_losses(|| fail(arbiter, ttl, LOCKS, with_leader))? {
+                times.record(time_ns);
+            }
+        }
+        io::Result::Ok(Some(times.summary()))
+    };
+    let (alone, with_leader) = (takeovers(false)?, takeovers(true)?);
+    let leader_failures = options.leader_failures + options.failures;
+    Ok(Outcome { alone, with_leader, leader_failures, ..run.outcome })
+}
+
+struct Run {
+    holders: Holders,
+    ttl: Duration,
+    outcome: Outcome,
+}
+
+impl Run {
+    fn count_losses<T>(&mut self, action: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+        let (result, stall) = stall::longest_stall(action);
+        let (lost, outcome) = (self.holders.take_losses()?, &mut self.outcome);
+        *(if stall >= self.ttl / 3 { &mut outcome.lost_in_stalls } else { &mut outcome.lost }) +=
+            lost;
+        outcome.stall_ms = outcome.stall_ms.max(stall.as_millis() as u64);
+        result
+    }
+}
+
+/// Silences the host of some primaries, and returns how long each standby then waits, in nanoseconds.
+fn fail(
+    arbiter: &impl Arbiter,
+    ttl: Duration,
+    primaries: u32,
+    with_leader: bool,
+) -> io::Result<Vec<u64>> {
+    let network = arbiter.network();
+    let doomed = network.enter(DOOMED).map(|_inside| runtime::with_workers(1))?;
+    let (surviving, mut standbys) = (runtime::with_workers(1), Vec::new());
+    for _ in 0..primaries {
+        let (key, candidate) = (format!("job-{}", now_ns()), arbiter.candidate());
+        let _keeps = doomed.block_on(doomed.spawn(candidate.clone().lead(key.clone(), ttl)))??;
+        standbys.push(surviving.spawn(async move {
+            timeout(PATIENCE, candidate.lead(key, ttl)).await?.map(|_keeps| now_ns())
+        }));
+        // So the failure comes at another point between two renewals for each.
+        sleep(ttl / 3 / LOCKS);
+    }
+    sleep(REST);
+    let leader = Host::Node(arbiter.leader()?);
+    let failed_ns = now_ns();
+    [DOOMED]
+        .into_iter()
+        .chain(with_leader.then_some(leader))
+        .try_for_each(|it| network.unplug(it))?;
+    // Longer than any lock could last without a new leader.
+    sleep(ttl * 3 / 2);
+    let mut times = Vec::new();
+    for standby in standbys {
+        // A primary that had lost its lock before says nothing about takeovers.
+        times.extend(surviving.block_on(standby)??.checked_sub(failed_ns));
+    }
+    drop(doomed);
+    network.heal()?;
+    arbiter.leader().map(|_| times)
+}
+
+/// Returns a table with a row for each outcome.
+pub fn table(outcomes: &[Outcome]) -> Table {
+    let mut table = Table::new([
+        "",
+        "TTL, ms",
+        "primary fails: p50 / max, ms",
+        "with the leading node: p50 / max, ms",
+        "failures of that node",
+        "lost locks",
+        "lost in stalls",
+    ]);
+    let ms = |it: Summary| format!("{} / {}", number(it.p50_us / 1e3), number(it.max_us / 1e3));
+    for it in outcomes {
+        let times = [it.alone, it.with_leader].map(|times| times.map_or("-".to_owned(), ms));
+        let counts = [it.leader_failures.into(), it.lost, it.lost_in_stalls].map(thousands);
+        table.row(&*it.name, [thousands(it.ttl_ms)].into_iter().chain(times).chain(counts));
+    }
+    table
+}
