@@ -256,7 +256,7 @@ takeover-silent: release ## Measures the take-over after a machine dies, beside 
 	PATH="$(abspath $(PEERS))/bin:$$PATH" target/release/bench takeover silent $(ARGS)
 
 torture: build ## Runs clusters under faults on a private network for T=15m, from SEED; needs root and ip.
-	target/debug/torture --time $(T) $(if $(SEED),--seed $(SEED))
+	target/debug/torture --time $(T) $(if $(SEED),--seed $(SEED)) $(ARGS)
 
 sim: ## Runs N=40 simulated clusters from seed FROM=0 on, or the one of SEED.
 	$(CARGO) test --locked --profile sim -p leasehold-sim --test sim -- \

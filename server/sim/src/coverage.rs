@@ -89,6 +89,14 @@ seen! {
     StoppedAfterReadiness,
     /// Empty nodes replaced themselves, and in the end founded a new cluster.
     RejoinedAndReborn,
+    /// A lock with the shortest TTL outlasted the failure of its shard's leader.
+    ShortLockKept,
+    /// A standby took over from a silent primary in time.
+    StandbyTookOver,
+    /// A lock went to a chosen standby.
+    SwitchedOver,
+    /// A switch-over to a silent standby changed nothing.
+    SwitchOverRefused,
     /// A sick leader handed over by itself.
     SickLeaderMoved,
     /// All leaders stayed during a harmless slowness.

@@ -48,6 +48,7 @@ mod run;
 mod session;
 mod sickness;
 mod tables;
+mod takeover;
 mod timeline;
 mod user;
 mod wake;

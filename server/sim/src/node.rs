@@ -25,7 +25,7 @@ use leasehold_server::node::{
     Accepted, Directory, Disks, Host, Limits, Running, Setup, Shares, Stream, Wiring, run_core,
 };
 use leasehold_server::policy::Enforcer;
-use leasehold_server::raft::{ApplySink, Group, Timings};
+use leasehold_server::raft::{ApplySink, Group};
 use leasehold_server::shard::Shard;
 use leasehold_server::wal::Wal;
 use leasehold_sim_env::SimEnv;
@@ -289,7 +289,7 @@ fn setup(cluster: &Cluster, machine: &Machine) -> Setup {
         peer_secret: SECRET.into(),
         previous_secret: None,
         cores: params.cores,
-        timings: Timings::default(),
+        timings: params.timings,
         profile: Profile { zone: String::new(), leader_priority, auto_transfer: true },
         snapshot_entries: params.snapshot_entries,
         log_keep: 2 * params.snapshot_entries,

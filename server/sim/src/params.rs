@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use leasehold_protocol::limits::TTL_MS_MAX;
+use leasehold_protocol::limits::{FAST_TTL_MS_MIN, TTL_MS_MAX};
+use leasehold_server::raft::Timings;
 use leasehold_server::watch::Sizes;
 use leasehold_sim_env::disk::SimDiskConfig;
 use leasehold_sim_env::net::SimNetConfig;
@@ -59,6 +60,7 @@ pub(crate) struct Params {
     pub(crate) even_priority: u32,
     /// Far ahead of the clock in some runs, as an operator may have stated.
     pub(crate) token_base: u64,
+    pub(crate) timings: Timings,
     pub(crate) world: WorldConfig,
     pub(crate) net: SimNetConfig,
     pub(crate) disk: SimDiskConfig,
@@ -104,6 +106,7 @@ impl Params {
             backs_up: rng.chance(500),
             even_priority: u32::from(seed % 4 == 1),
             token_base: if rng.chance(300) { 1 << 55 } else { 1 << 20 },
+            timings: Timings::default(),
             world: WorldConfig { poll_cost_max: micros(0, 15), timer_slack_max: micros(0, 1_500) },
             net: SimNetConfig {
                 delay_min: micros(20, 100),
@@ -118,6 +121,11 @@ impl Params {
             hardware: Hardware::Fast,
         };
         params.set_hardware(seed);
+        // Fast failover, on fast hardware. Its heartbeats make such a run costly.
+        if matches!(seed % 24, 2 | 7 | 21) {
+            (params.timings, params.ttl_ms_min) = (Timings::FAST, FAST_TTL_MS_MIN);
+            params.ttl_ms_spread = params.ttl_ms_spread.div_ceil(8);
+        }
         params
     }
 

@@ -26,7 +26,7 @@ use crate::operator::Operator;
 use crate::params::{Hardware, Params};
 use crate::restore::restore;
 use crate::revoker::Revoker;
-use crate::{go_ahead, handover, rejoin, sickness, wake};
+use crate::{go_ahead, handover, rejoin, sickness, takeover, wake};
 
 /// Within this, after all faults are taken back, everything must work again.
 const HEAL_LIMIT: Duration = Duration::from_mins(1);
@@ -47,7 +47,12 @@ pub(crate) fn run_seed(seed: u64) -> ExitCode {
     let rng = SimRng::new(seed);
     let (params, swarm) = (Params::draw(seed, &rng), Swarm::draw(seed, &rng));
     let scripted = || -> Result<_, Rc<Cluster>> {
-        Ok([go_ahead::rounds(seed, &params)?, rejoin::round(seed, &params)?].concat())
+        Ok([
+            takeover::round(seed, &params)?,
+            go_ahead::rounds(seed, &params)?,
+            rejoin::round(seed, &params)?,
+        ]
+        .concat())
     };
     let seen = match scripted() {
         Ok(seen) => seen,

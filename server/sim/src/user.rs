@@ -130,7 +130,7 @@ impl User {
 }
 
 /// A configuration with the library's default time-outs.
-fn config(known: &BTreeSet<u64>) -> Config {
+pub(crate) fn config(known: &BTreeSet<u64>) -> Config {
     let endpoints: Vec<_> = known.iter().map(|node| client_addr(*node)).collect();
     let config = Config::new(&endpoints.join(",")).expect("nodes have addresses");
     config.access_token(crate::node::TOKEN).expect("it is short")

@@ -30,3 +30,4 @@ mod site;
 mod snapshot;
 mod standing;
 mod start;
+mod switch_over;

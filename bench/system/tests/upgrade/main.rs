@@ -15,6 +15,7 @@ mod rejoin;
 mod rig;
 mod rules;
 mod secrets;
+mod standbys;
 mod version;
 
 use group::Group;

@@ -42,7 +42,7 @@ fn switch(state: &mut State, successor: LeaseId) -> &'static str {
     let command = Command::SwitchOver { key, token, who, why, within_ms: 1, successor };
     let name = outcome_name(&apply(state, &command));
     assert!(name == "changed" || state.digest() == before, "{name} has changed the state");
-    assert_eq!(state.check(), Ok(()));
+    assert_eq!(leasehold_core::invariants::check(state), Ok(()));
     through_snapshot(state).expect("a valid snapshot");
     name
 }

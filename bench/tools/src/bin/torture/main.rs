@@ -28,6 +28,9 @@ struct Cli {
     /// Repeats the faults of an earlier run, but not their exact timing.
     #[arg(long)]
     seed: Option<u64>,
+    /// Use the timers of fast failover, and add clients with a TTL of 250 ms.
+    #[arg(long)]
+    fast_failover: bool,
 }
 
 fn time(text: &str) -> Result<Duration, String> {
@@ -53,7 +56,7 @@ fn main() -> ExitCode {
     });
     let mut worst = Verdict::Ok;
     for nodes in [3, 5] {
-        match run::run(nodes, cli.time / 2, seed, &sicknesses) {
+        match run::run(nodes, cli.time / 2, seed, &sicknesses, cli.fast_failover) {
             Ok(verdict) => worst = worst.max(verdict),
             Err(error) => {
                 println!("{nodes} nodes: the run could not be completed: {error}");

@@ -35,6 +35,9 @@ const SHELL: u32 = 200;
 
 const KEYS: u32 = 4;
 const TTL_MS: u32 = 5_000;
+/// With fast failover, further clients have this TTL. The faults are too rough to expect G10 for them.
+const SHORT_TTL_MS: u32 = 250;
+const FIRST_SHORT: u32 = 300;
 /// Rest after a fault or its end, so that G10 is judged for the next one.
 const SETTLING: Duration = Duration::from_millis(Allowance::REAL.failover_ms as u64 + 500);
 /// The same after a change of members, after a one-way cut, and after faults without such rests.
@@ -84,19 +87,21 @@ pub(crate) fn run(
     length: Duration,
     seed: u64,
     sicknesses: &[Sickness],
+    is_fast: bool,
 ) -> io::Result<Verdict> {
-    let mut torment = Torment::start(nodes, seed, sicknesses)?;
+    let mut torment = Torment::start(nodes, seed, sicknesses, is_fast)?;
     let result = torment.go_on(Deadline::after(length));
     torment.end(result.err())
 }
 
 impl Torment {
-    fn start(nodes: u64, seed: u64, sicknesses: &[Sickness]) -> io::Result<Self> {
+    fn start(nodes: u64, seed: u64, sicknesses: &[Sickness], is_fast: bool) -> io::Result<Self> {
         let place = Place::Routed { clients: 3, layout: Layout::Zones };
         let loop_disks = sicknesses.iter().any(|sickness| sickness.needs_loop_disk());
         let first_start = tempfile::NamedTempFile::new()?;
         std::fs::write(&first_start, u64::MAX.to_string())?;
-        let spec = Spec { nodes, place, loop_disks, ..Spec::default() }.flag("rejoin", true);
+        let timings = if is_fast { Spec::with_fast_failover() } else { Spec::default() };
+        let spec = Spec { nodes, place, loop_disks, ..timings }.flag("rejoin", true);
         let cluster = Cluster::start(spec.flag("first-start-file", first_start.path().display()))?;
         let (recorder, endpoints) = (Recorder::new(), cluster.endpoints());
         let plan = Plan {
@@ -117,6 +122,11 @@ impl Torment {
         let mut library = Contention::start(&endpoints, &recorder, &Plan { clients: 0, ..plan });
         let plan = Plan { first_client: FIRST_LIBRARY, ..plan };
         library.add_library_clients(&endpoints, &recorder, &plan);
+        if is_fast {
+            let plan =
+                Plan { first_client: FIRST_SHORT, ttl_ms: SHORT_TTL_MS, abandon_in: 20, ..plan };
+            library.add_library_clients(&endpoints, &recorder, &plan);
+        }
         drop(inside);
         let inside = cluster.network().enter(COMMAND_LINE)?;
         let commands = Commands::start(SHELL, cluster.endpoint_list(), KEYS, &recorder, seed);
