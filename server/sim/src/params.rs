@@ -122,7 +122,7 @@ impl Params {
         };
         params.set_hardware(seed);
         // Fast failover, on fast hardware. Its heartbeats make such a run costly.
-        if matches!(seed % 24, 2 | 7 | 21) {
+        if matches!(seed % 24, 2 | 7) {
             (params.timings, params.ttl_ms_min) = (Timings::FAST, FAST_TTL_MS_MIN);
             params.ttl_ms_spread = params.ttl_ms_spread.div_ceil(8);
         }

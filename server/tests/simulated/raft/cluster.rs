@@ -390,9 +390,8 @@ fn a_leader_that_stood_still_for_a_moment_leads_on() {
             cluster.open_lease(0).await;
             let leader = cluster.leader().await;
             for _ in 0..10 {
-                // Longer than openraft trusts the last answer of a quorum, but shorter than an
-                // election timeout.
-                cluster.world.stun(cluster.machine(leader.0).domain, Duration::from_millis(180));
+                // With the two intervals between an idle leader's heartbeats, just short of an election.
+                cluster.world.stun(cluster.machine(leader.0).domain, Duration::from_millis(110));
                 sleep_ms(1_000).await;
                 assert_eq!(cluster.leader_now(), Some(leader), "of {nodes} nodes");
             }

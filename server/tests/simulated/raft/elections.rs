@@ -56,8 +56,19 @@ fn silence_counts_from_the_tick_after_the_last_frame() {
             let allowed = follower.timings().election_max;
             sleep_ms(148).await;
             assert!(follower.silent_for() < allowed, "seed {seed}");
-            sleep_ms(34).await;
-            assert!(follower.silent_for() >= allowed, "seed {seed}");
+            let noticed = async {
+                while follower.silent_for() < allowed {
+                    sleep_ms(1).await;
+                }
+            };
+            assert!(
+                SimRt::timeout(Duration::from_millis(34), noticed).await.is_ok(),
+                "seed {seed}"
+            );
+            // The turns begin a heartbeat later. A random pause would take 100 ms or more.
+            sleep_ms(60).await;
+            let successor = follower.known_leader().filter(|it| it.0 != leader);
+            assert!(successor.is_some(), "seed {seed}");
         });
     }
 }
