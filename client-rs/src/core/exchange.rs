@@ -683,7 +683,7 @@ impl Core {
                 let longest = (patience / 2).min(RENEWAL_PAUSE_MAX);
                 self.rng.between(longest / 2, longest)
             }
-            Some(patience) => self.retry_pause(failures).min(patience / 2),
+            Some(patience) => self.retry_pause(failures).min(patience / 4),
             None => self.retry_pause(failures),
         };
         let pause = pause.max(Duration::from_millis(u64::from(error.retry_after_ms)));

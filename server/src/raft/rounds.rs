@@ -130,6 +130,9 @@ impl Rounds {
         if inner.is_own() && inner.asked == Some(vote.leader_id) {
             return;
         }
+        if inner.is_established() {
+            inner.silence.deposed();
+        }
         inner.asked = Some(vote.leader_id);
         let own = vote.leader_id.node_id == self.me && !inner.failed;
         inner.standing = if own { Standing::Candidate } else { Standing::Follower };

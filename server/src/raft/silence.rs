@@ -129,7 +129,7 @@ impl Silence {
             }
             return;
         }
-        if self.leader == Leader::Heard && silence <= self.timings.ticks(LEARNED_MAX) {
+        if self.leader == Leader::Heard && silence <= self.learned_max() {
             let enough = silence * PARTS * 3 / 2;
             if self.longest_counts > 0 {
                 self.allowed = self.allowed.max(enough.min(self.longest));
@@ -146,6 +146,12 @@ impl Silence {
         let votes = self.votes.saturating_add(1);
         self.begin(elected);
         self.votes = if elected { 0 } else { votes };
+    }
+
+    /// Records the end of this node's own leadership. If a silence has caused that, it was a failure, and
+    /// must not make the next one look normal.
+    pub(crate) fn deposed(&mut self) {
+        self.longest_counts = 0;
     }
 
     fn begin(&mut self, led: bool) {
@@ -189,8 +195,12 @@ impl Silence {
 
     /// Returns the number of silent ticks after which a leader may be replaced.
     pub(crate) fn leader_lost_after(&self) -> u32 {
-        let learned = (self.allowed / PARTS).min(self.timings.ticks(LEARNED_MAX));
+        let learned = (self.allowed / PARTS).min(self.learned_max());
         learned.max(self.timings.ticks(self.timings.election_max))
+    }
+
+    fn learned_max(&self) -> u32 {
+        self.timings.ticks(self.timings.scaled(LEARNED_MAX))
     }
 
     /// Returns the number of silent ticks after which there is no majority.

@@ -71,6 +71,20 @@ fn a_single_silence_shows_nothing() {
     assert!(waits(&mut silence) > 20);
 }
 
+#[test]
+fn two_outages_do_not_delay_the_next_election() {
+    let mut leader = following();
+    let mut fast = Silence::new(Timings::FAST);
+    fast.voted(true);
+    for _ in 0..2 {
+        hear_after(&mut leader, 20);
+        leader.deposed();
+        // Longer than the shortest TTL.
+        hear_after(&mut fast, 40);
+    }
+    assert_eq!([waits(&mut leader), waits(&mut fast)], [ALLOWED; 2]);
+}
+
 /// As of a busy machine that stops for a moment every second.
 #[test]
 fn pauses_that_return_are_allowed_for() {
