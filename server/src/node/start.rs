@@ -132,6 +132,8 @@ impl<H: Host> Start<H> {
             let reason = match decision {
                 Some(Decision::Run) if membership.is_none() => return self.begin(&facts).await,
                 Some(Decision::Promise(..)) if !is_steady => None,
+                // Nobody is missing who was not asked.
+                Some(Decision::Wait(Reason::Missing(_))) if !asks && membership.is_some() => None,
                 Some(decision) => self.carry_out(decision, &facts).await?,
                 None => None,
             };

@@ -93,6 +93,7 @@ fn slow_thirty_nodes_in_turn_come_back_empty() {
         times.sort();
         println!("ready after {:?} at the median, and {:?} at most", times[15], times[29]);
         assert_has(&site.operate("member list"), "10003");
+        assert!(!site.log(1).contains("empty: none; missing: node 2, 3"), "a false alarm");
         // The operator may still use the configured id.
         site.operate("transfer-leader --to 2");
         assert_has(&site.operate("status --wait-healthy"), "node 10002 leads");
