@@ -5,7 +5,8 @@ use std::time::Duration;
 use leasehold_protocol::health::NodeHealth;
 use leasehold_protocol::lease::margin;
 
-use super::series::from_micros;
+use super::link::OVERDUE;
+use super::series::{from_micros, millis};
 use crate::raft::Timings;
 
 /// Pre-vote, vote and first commit; then a client's failed attempt, its forwarded renewal, and the round.
@@ -29,7 +30,7 @@ impl SafeTtl {
     /// `added` is the time that the node has added to `election_max`, because heartbeats were late.
     pub(super) fn estimate(timings: Timings, added: Duration, own: &NodeHealth) -> Self {
         // A dead peer takes no part in an election.
-        let answering = own.links.iter().filter(|link| link.silent_ms == 0);
+        let answering = own.links.iter().filter(|link| link.silent_ms < millis(OVERDUE));
         let round_trip = answering.map(|link| link.round_trip_us.typical).max().unwrap_or(0);
         let work = from_micros(round_trip) * ROUND_TRIPS + from_micros(own.sync_us.typical) * SYNCS;
         let silence = timings.election_max + added + 2 * timings.heartbeat;
