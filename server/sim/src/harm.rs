@@ -124,7 +124,7 @@ pub(crate) fn any_but(cluster: &Cluster, node: u64) -> u64 {
 }
 
 /// A sync cannot be cut short, so each takes what is left of the time.
-async fn hang(cluster: Rc<Cluster>, node: u64, mut left: Duration) {
+pub(crate) async fn hang(cluster: Rc<Cluster>, node: u64, mut left: Duration) {
     let machine = cluster.machine(node);
     while !left.is_zero() {
         let hung = SimDiskConfig { sync_min: left, sync_max: left, ..cluster.params.disk };

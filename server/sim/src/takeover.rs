@@ -20,6 +20,7 @@ use openraft_rt::AsyncRuntime;
 use crate::asker::request;
 use crate::cluster::{Cluster, Death};
 use crate::coverage::Seen;
+use crate::harm::hang;
 use crate::inject::both_ways;
 use crate::library::{Ended, Library};
 use crate::params::{Hardware, Params, draw_rate_ppm};
@@ -34,6 +35,8 @@ const STEPS: u32 = 4;
 const DRIFT: Duration = Duration::from_millis(1);
 /// The time between a node's return and the next failure, in which it connects to all its peers again.
 const REST: Duration = Duration::from_millis(1_200);
+/// Long enough for a leader with a hung disk to hand over.
+const HANG: Duration = Duration::from_secs(4);
 
 type Checked<T = ()> = Result<T, String>;
 
@@ -245,12 +248,13 @@ async fn fail_leader(cluster: Rc<Cluster>, time: Duration) {
     let rng = cluster.world.rng();
     SimRt::sleep(Duration::from_micros(rng.below(15_000))).await;
     let Some(leader) = cluster.leader(SHARD) else { return };
-    let (kind, mut cut) = (rng.below(4), Vec::new());
+    let (kind, mut cut) = (rng.below(5), Vec::new());
     cluster.timeline.note(format!("TAKEOVER fails node {} in way {kind}", leader.node));
     match kind {
         0 => cluster.crash(&leader, Death::PowerLost, time),
         1 => cluster.crash(&leader, Death::Killed, time),
         2 => cluster.world.stun(leader.domain, time),
+        3 => hang(cluster.clone(), leader.node, HANG).await,
         _ => {
             let all: Vec<_> = cluster.machines().iter().map(|machine| machine.domain).collect();
             cut = both_ways(&[leader.domain], &all);

@@ -17,6 +17,7 @@ use std::time::Duration;
 use leasehold_core::lease::{NS_PER_MS, Stamp, Start, Term, record_at_ms};
 use leasehold_core::{Map, RemainingTimes};
 use leasehold_protocol::ids::{LeaseId, Secret};
+use leasehold_protocol::limits::TTL_MS_MIN;
 
 use crate::env::SlowTime;
 
@@ -253,7 +254,8 @@ impl LeaseTable {
         let is_silent = self.remaining_ms(lease, ttl_ms, now) <= ttl_ms / 2;
         let recorded_ms = entry.recording_ms.or(recorded_ms).filter(|_| is_silent);
         let next_ms = record_at_ms(ttl_ms, recorded_ms);
-        if next_ms == 0 {
+        // A record makes the next renewal wait for two commits, for which a short lease has no time.
+        if next_ms == 0 || ttl_ms < TTL_MS_MIN {
             return Due::Later(ends_at);
         }
         let deadline = self.term_of(lease).deadline_ns(self.start(lease, ttl_ms), ttl_ms);
@@ -342,6 +344,14 @@ mod tests {
             state.apply(0, &command, &mut Vec::new());
         }
         state.remaining_times().clone()
+    }
+
+    #[test]
+    fn a_lease_below_a_second_is_never_recorded() {
+        let mut table = LeaseTable::default();
+        begin(&mut table, 0);
+        assert_eq!(table.due(LEASE, 1_000, None, at_ms(900)), Due::Record);
+        assert_eq!(table.due(LEASE, 999, None, at_ms(900)), Due::Later(at_ms(1_004)));
     }
 
     #[test]
