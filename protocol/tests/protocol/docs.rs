@@ -130,7 +130,7 @@ fn limit(cell: &str) -> Option<(String, u64)> {
     let (value, name) = cell.trim().strip_suffix("-->")?.split_once("<!--")?;
     let (number, unit) = value.split_once(' ').unwrap_or((value, ""));
     let factor = match unit {
-        "" | "bytes" => 1,
+        "" | "bytes" | "ms" => 1,
         "KiB" => 1 << 10,
         "MiB" => 1 << 20,
         "s" => 1_000,
