@@ -140,7 +140,8 @@ fn a_node_that_moves_is_shown_where_it_is() {
 #[test]
 fn five_nodes_with_two_killed_go_on_and_leaders_are_spread_again() {
     let _slot = process::beside_others();
-    let spec = Spec { nodes: 5, shards: 4, ..Spec::default() };
+    // On a busy machine, leaders would also move away from a node that pauses.
+    let spec = Spec { nodes: 5, shards: 4, ..Spec::default() }.flag("auto-transfer", false);
     let mut cluster = Cluster::start(spec).expect("a cluster");
     let load = Load::start(&cluster);
     for node in [1, 2] {
