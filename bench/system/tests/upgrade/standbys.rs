@@ -46,7 +46,8 @@ fn old_nodes_prevent_short_ttls_and_switch_overs_but_old_clients_do_not() {
     holder.done(json!({ "op": "release", "key": "job" }));
     assert_eq!(chosen.reply(1)["ok"], true);
 
-    holder.done(json!({ "op": "watch", "key": "short" }));
+    holder.send(json!({ "op": "watch", "key": "short" }));
+    holder.until("the watch has begun", |line| line["cursor"].is_string());
     let mut short = pipe(&mut rig, Version::New, "brief", "250ms");
     until("an old client reads the lock", || {
         short.ask(json!({ "op": "acquire", "key": "short", "wait_ms": 0 }));
