@@ -22,10 +22,10 @@ pub(crate) const TARGETS_MAX: usize = 64;
 
 /// What may stand after the question mark of an address.
 const OPTIONS: &str = if cfg!(feature = "tls") {
-    "cluster=NAME, label=TEXT, cpus=LIST, thread-priority=N, scheduling=inherit, \
+    "cluster=NAME, label=TEXT, cpus=LIST, poll=true, thread-priority=N, scheduling=inherit, \
      access-token-file=FILE, ca=FILE, cert=FILE or cert-key=FILE"
 } else {
-    "cluster=NAME, label=TEXT, cpus=LIST, thread-priority=N, scheduling=inherit or \
+    "cluster=NAME, label=TEXT, cpus=LIST, poll=true, thread-priority=N, scheduling=inherit or \
      access-token-file=FILE (this build has no TLS)"
 };
 
@@ -104,7 +104,7 @@ impl Config {
     /// Options may follow after a question mark, as in `HOST:PORT,HOST:PORT?cluster=NAME&ca=FILE`:
     /// `cluster`, `label`, `access-token-file`, and for encrypted connections `ca`, `cert` and `cert-key`.
     /// They mean the same as the methods `cluster`, `label`, `access_token_file`, `ca` and `certificate`.
-    /// The library's threads follow `cpus=0,2-3`, `thread-priority=N` and `scheduling=inherit`.
+    /// The library's threads follow `cpus=0,2-3`, `poll=true`, `thread-priority=N` and `scheduling=inherit`.
     pub fn new(address: &str) -> Result<Self, Error> {
         let (endpoints, options) = address.split_once('?').unwrap_or((address, ""));
         Self::with_endpoints(endpoints)?.with_options(options.split('&'))
@@ -143,7 +143,7 @@ impl Config {
             self = match option.split_once('=') {
                 Some(("cluster", name)) => self.cluster(name),
                 Some(("label", label)) => self.label(label),
-                Some((name @ ("cpus" | "thread-priority" | "scheduling"), value)) => {
+                Some((name @ ("cpus" | "poll" | "thread-priority" | "scheduling"), value)) => {
                     self.scheduling.set(name, value)?;
                     self
                 }

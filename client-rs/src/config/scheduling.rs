@@ -1,4 +1,4 @@
-//! The settings for the library's threads. Each has a variable, which applies unless the program sets it.
+//! The settings for the library's threads. Most have a variable, which applies unless the program sets them.
 
 use leasehold_input::show;
 
@@ -17,6 +17,8 @@ pub(crate) struct Scheduling {
     cpus: Option<Cpus>,
     priority: Option<u8>,
     inherits: Option<bool>,
+    /// It has no variable, because every child process would then keep a CPU busy too.
+    pub(crate) polls: bool,
 }
 
 impl Config {
@@ -26,6 +28,17 @@ impl Config {
     #[must_use]
     pub fn cpus(mut self, cpus: impl IntoIterator<Item = usize>) -> Self {
         self.scheduling.cpus = Some(cpus.into_iter().collect());
+        self
+    }
+
+    /// Makes the library's thread poll its sockets instead of sleeping, which saves a wake-up for each
+    /// reply and keeps one CPU busy. This implies `own_thread`.
+    ///
+    /// The thread sleeps as usual while others need its CPU. With a real-time policy it would starve
+    /// them, so it then polls only if you have set `cpus`.
+    #[must_use]
+    pub const fn poll(mut self) -> Self {
+        self.scheduling.polls = true;
         self
     }
 
@@ -49,10 +62,11 @@ impl Config {
 }
 
 impl Scheduling {
-    /// Applies the option `cpus`, `thread-priority` or `scheduling` of an address.
+    /// Applies the option `cpus`, `poll`, `thread-priority` or `scheduling` of an address.
     pub(super) fn set(&mut self, name: &str, value: &str) -> Result<(), Error> {
         match name {
             "cpus" => self.cpus = Some(parse_cpus(name, value)?),
+            "poll" => self.polls = parse_switch(name, value)?,
             "thread-priority" => self.priority = Some(parse_priority(name, value)?),
             _ => self.inherits = Some(parse_inherits(name, value)?),
         }
@@ -109,6 +123,14 @@ fn parse_inherits(name: &str, value: &str) -> Result<bool, Error> {
     }
 }
 
+fn parse_switch(name: &str, value: &str) -> Result<bool, Error> {
+    match value.trim().to_ascii_lowercase().as_str() {
+        "true" | "on" | "yes" | "1" => Ok(true),
+        "false" | "off" | "no" | "0" => Ok(false),
+        _ => Err(expected(name, value, "true or false")),
+    }
+}
+
 fn expected(name: &str, value: &str, what: &str) -> Error {
     invalid_config(show::brief(&format!("{name} {value:?}: expected {what}")))
 }
@@ -125,7 +147,7 @@ mod tests {
     fn options_are_read_or_named_in_the_error() {
         let all = Settings { cpus: Some([0, 2].into()), priority: Some(99), inherits: true };
         assert_eq!(settings("cpus=0,2&thread-priority=99&scheduling=Inherit").unwrap(), all);
-        for bad in ["thread-priority=0", "thread-priority=100", "scheduling=fifo"] {
+        for bad in ["thread-priority=0", "thread-priority=100", "scheduling=fifo", "poll=often"] {
             let (error, (name, _)) = (settings(bad).unwrap_err(), bad.split_once('=').unwrap());
             assert!(error.message().starts_with(name), "{error}");
         }

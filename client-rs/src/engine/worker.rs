@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use leasehold_clock::wait::Poller;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::{Notify, oneshot};
 
@@ -43,8 +44,9 @@ impl Worker {
         let (threads, start) = (Threads::of(config)?, Arc::<Start>::default());
         let ((stop, stopped), (running, ended)) = (oneshot::channel(), mpsc::sync_channel(0));
         let reported = Arc::clone(&start);
+        let polling = config.scheduling.polls.then(|| threads.clone());
         let thread = threads.spawn("leasehold", move || {
-            run(&reported, stopped);
+            run(&reported, stopped, polling.is_some_and(|threads| threads.may_poll()));
             drop(running);
         });
         let thread = Mutex::new(Some((thread.map_err(|error| no_thread(&error))?, ended)));
@@ -102,14 +104,16 @@ impl Drop for Worker {
     }
 }
 
-fn run(start: &Start, stopped: oneshot::Receiver<Duration>) {
+fn run(start: &Start, stopped: oneshot::Receiver<Duration>, polls: bool) {
     let runtime = Builder::new_current_thread().enable_all().build();
     let running = runtime.as_ref().map(|runtime| (runtime.handle().clone(), ThreadId::current()));
     start.outcome.get_or_init(|| running.map_err(no_thread));
     start.has_outcome.notify_one();
     let Ok(runtime) = runtime else { return };
     runtime.block_on(async {
+        let polling = polls.then(|| tokio::spawn(poll()));
         let linger = stopped.await.unwrap_or(LINGER);
+        polling.inspect(tokio::task::JoinHandle::abort);
         let tasks = runtime.metrics();
         let done = async {
             while tasks.num_alive_tasks() > 0 {
@@ -119,4 +123,15 @@ fn run(start: &Start, stopped: oneshot::Receiver<Duration>) {
         let _ = tokio::time::timeout(linger, done).await;
     });
     runtime.shutdown_background();
+}
+
+/// Keeps the runtime from sleeping: while a task has yielded, tokio asks its sockets without waiting.
+async fn poll() {
+    let mut poller = Poller::default();
+    loop {
+        tokio::task::yield_now().await;
+        if let Some(rest) = poller.give_way() {
+            tokio::time::sleep(rest).await;
+        }
+    }
 }

@@ -12,6 +12,7 @@ mod bounds;
 mod fast;
 #[cfg(target_os = "linux")]
 mod reading;
+pub mod wait;
 
 use std::time::Duration;
 
