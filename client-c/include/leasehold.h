@@ -148,6 +148,8 @@ typedef struct {
  *     label     what others see as the holder, at most 128 bytes; by default
  *               PROGRAM@HOST:PROCESS-ID
  *     cpus      the CPUs of the library's threads, such as 0,2-3; see THREADS above
+ *     poll      `true` makes the library's thread poll instead of sleeping, which keeps a CPU busy;
+ *               with a real-time policy, this needs `cpus` too
  *     thread-priority     gives those threads SCHED_FIFO with this priority, 1 to 99
  *     scheduling          `inherit` leaves them the CPUs and the policy of the calling thread, and
  *                         the library changes no thread's scheduling; the default is `auto`
@@ -708,6 +710,39 @@ int leasehold_dispatch(leasehold_client client, int64_t timeout_ms, leasehold_ha
  * leasehold_close, which closes it. Returns -1 if the handle is invalid, or if the process has no
  * descriptors left. */
 int leasehold_fd(leasehold_client client);
+
+/* ---- Latency and counters ------------------------------------------------------------------- */
+
+typedef struct leasehold_acquisition {
+    int64_t took_ns;   /* from the request until the library had the lock */
+    int64_t queued_ns; /* the part of it since the request first had to wait for another holder */
+    uint64_t sends;    /* above 1 if a node was slow, failed or did not lead */
+    uint64_t node;     /* the node that answered last; 0 for a lock that was handed over */
+    uint64_t reserved[4];
+} leasehold_acquisition;
+
+/* Returns how a lock was acquired, which tells why an acquire was slow. All fields are 0 before the
+ * grant and after the release. It costs as little as leasehold_token. */
+leasehold_acquisition leasehold_acquisition_of(leasehold_lock lock);
+
+typedef struct leasehold_metrics {
+    uint64_t waiting;        /* requests for locks that are open now */
+    uint64_t grants;         /* locks that were granted */
+    uint64_t renewals;       /* renewals of leases that were acknowledged */
+    uint64_t at_risk;        /* times that a lock became at risk */
+    uint64_t lost;           /* locks that were lost, other than by closing their session */
+    uint64_t connects;       /* connections that were opened */
+    uint64_t disconnects;    /* connections that failed or ended */
+    uint64_t renewal_count;  /* answers to renewals; one may cover several leases */
+    int64_t renewal_sum_ns;  /* the sum of their times, each from the first attempt */
+    int64_t renewal_last_ns; /* the latest of those times */
+    int64_t renewal_max_ns;  /* the longest one */
+    uint64_t reserved[13];
+} leasehold_metrics;
+
+/* Reads a client's counters since it was opened. Takes the client's mutex, and sends nothing. */
+int leasehold_metrics_of(leasehold_client client, leasehold_metrics *metrics,
+                         leasehold_error *error);
 
 /* ---- Versions, messages, tests -------------------------------------------------------------- */
 

@@ -124,7 +124,7 @@ extern "C" fn leasehold_restart(lock: Handle<Lock>, error: *mut ErrorReport) -> 
 }
 
 /// Reads a granted lock without waiting for anything; 0 if there is none.
-fn read<T: Default>(lock: Handle<Lock>, read: impl FnOnce(&Lock, &Hold) -> T) -> T {
+pub(crate) fn read<T: Default>(lock: Handle<Lock>, read: impl FnOnce(&Lock, &Hold) -> T) -> T {
     let value = panic::caught(|| handle::peek(lock, |lock| Some(read(lock, lock.hold()?))));
     value.ok().flatten().flatten().unwrap_or_default()
 }

@@ -69,6 +69,35 @@ pub(crate) struct GrantReport {
     pub(crate) slots: [u16; PERMITS_MAX as usize],
 }
 
+/// `leasehold_acquisition`.
+#[repr(C)]
+#[derive(Debug)]
+pub(crate) struct AcquisitionReport {
+    pub(crate) took_ns: i64,
+    pub(crate) queued_ns: i64,
+    pub(crate) sends: u64,
+    pub(crate) node: u64,
+    pub(crate) reserved: [u64; 4],
+}
+
+/// `leasehold_metrics`.
+#[repr(C)]
+#[derive(Debug)]
+pub(crate) struct MetricsReport {
+    pub(crate) waiting: u64,
+    pub(crate) grants: u64,
+    pub(crate) renewals: u64,
+    pub(crate) at_risk: u64,
+    pub(crate) lost: u64,
+    pub(crate) connects: u64,
+    pub(crate) disconnects: u64,
+    pub(crate) renewal_count: u64,
+    pub(crate) renewal_sum_ns: i64,
+    pub(crate) renewal_last_ns: i64,
+    pub(crate) renewal_max_ns: i64,
+    pub(crate) reserved: [u64; 13],
+}
+
 /// `leasehold_claim`.
 #[repr(C)]
 #[derive(Debug)]
@@ -302,6 +331,13 @@ mod tests {
             }
             Want = "leasehold_want" { key shared permits limit reserved }
             GrantReport = "leasehold_grant" { token floor slots_len slots }
+            AcquisitionReport = "leasehold_acquisition" {
+                took_ns queued_ns sends node reserved
+            }
+            MetricsReport = "leasehold_metrics" {
+                waiting grants renewals at_risk lost connects disconnects renewal_count
+                renewal_sum_ns renewal_last_ns renewal_max_ns reserved
+            }
             ClaimReport = "leasehold_claim" {
                 token label label_len value value_len since_unix_ms remaining_ms shared permits reserved
             }

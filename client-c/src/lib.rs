@@ -23,6 +23,7 @@ mod handle;
 mod hold;
 mod keep_alive;
 mod lock;
+mod metrics;
 mod options;
 mod panic;
 mod queue;

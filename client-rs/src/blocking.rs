@@ -208,6 +208,11 @@ impl Guard {
         self.guard.remaining()
     }
 
+    /// How long the acquire took and queued, how often it was sent, and which node answered.
+    pub fn acquisition(&self) -> crate::lock::Acquisition {
+        self.guard.acquisition()
+    }
+
     /// Held, at risk, or lost, at this call.
     pub fn state(&self) -> HoldState {
         self.guard.state()

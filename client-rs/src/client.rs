@@ -90,7 +90,8 @@ impl Client {
 
     /// Connects.
     pub async fn with_config(config: Config) -> Result<Self, Error> {
-        let needs_thread = config.has_own_thread || Handle::try_current().is_err();
+        let needs_thread =
+            config.has_own_thread || config.scheduling.polls || Handle::try_current().is_err();
         let worker = needs_thread.then(|| Worker::start(&config)).transpose()?;
         Self::start(config, worker.map(Arc::new), Duration::MAX).await
     }
@@ -230,8 +231,14 @@ impl Client {
 
     /// Asks any node for a sign of life, and returns how long the answer took.
     pub async fn ping(&self) -> Result<Duration, Error> {
+        self.ping_leader_of(None).await
+    }
+
+    /// Like `ping`, but asks the node that gets the requests for a shard. For the command line.
+    #[doc(hidden)]
+    pub async fn ping_leader_of(&self, shard: Option<ShardId>) -> Result<Duration, Error> {
         let sent = BootTime::now();
-        self.inner.call(None, Request::Ping).await?;
+        self.inner.call(shard, Request::Ping).await?;
         Ok(BootTime::now().since(sent))
     }
 

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use leasehold_input::show::printable;
 
+pub use crate::core::Latency;
 use crate::core::{Event, HoldChange, LossCause};
 use crate::engine::Engine;
 
@@ -20,6 +21,8 @@ pub struct Metrics {
     pub grants: u64,
     /// Renewals of leases that the cluster acknowledged.
     pub renewals: u64,
+    /// From the first attempt of a renewal to its answer. One message may renew several leases.
+    pub renewal_latency: Latency,
     /// How often a hold became at risk.
     pub at_risk: u64,
     /// Holds that were lost, other than by closing their session.
@@ -35,6 +38,7 @@ impl Metrics {
         engine.enter(|inner, _| Self {
             waiting: inner.waiting() as u64,
             renewals: inner.core.renewals_total(),
+            renewal_latency: inner.core.renewal_latency,
             ..inner.counters
         })
     }

@@ -48,6 +48,11 @@ fn a_standby_follows_its_place_and_takes_over_out_of_turn() {
 }
 
 #[test]
+fn a_grant_explains_itself_and_a_client_has_counters() {
+    run_all(Build::CShared, &["metrics"]);
+}
+
+#[test]
 fn interrupted_work_delays_the_next_holder_and_failed_work_backs_off() {
     run_all(Build::CShared, &["endings"]);
 }

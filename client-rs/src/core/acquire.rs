@@ -21,6 +21,7 @@ use leasehold_protocol::reply::{OutcomeReply, Reply};
 use leasehold_protocol::request::Request;
 use leasehold_protocol::shard::{check_key, check_value};
 
+use super::acquisition::Timeline;
 use super::aside::Aside;
 use super::cell::{HoldCell, LossCause};
 use super::change::Change;
@@ -102,6 +103,7 @@ pub(crate) struct Op {
     pub(super) wait: Wait,
     /// Nothing was sent for it before this time.
     pub(super) begun: BootTime,
+    pub(super) timeline: Timeline,
     pub(super) wait_until: BootTime,
     pub(super) deadline: BootTime,
     /// `None` until it is sent.
@@ -257,6 +259,7 @@ impl Core {
             options: request.options,
             wait,
             begun: self.now,
+            timeline: Timeline::new(self.now),
             wait_until,
             deadline,
             number: None,
@@ -509,6 +512,7 @@ impl Core {
     pub(super) fn acquire_queued(&mut self, id: OpId) {
         let Some(op) = self.ops.get_mut(&id) else { return };
         op.queued_as = op.number;
+        op.timeline.queued(self.now);
         if op.wait == Wait::Unlimited {
             op.deadline = BootTime::NEVER;
             self.timers.cancel(Timer::Op(id));
@@ -732,7 +736,8 @@ impl Core {
         let granted = (grant.token, grant.floor);
         let lease = self.leases.get_mut(&holder).expect("a hold has a lease");
         lease.verifying.remove(&id);
-        let cell = HoldCell::new(Arc::clone(&lease.cell), granted, op.options.mode);
+        let mut cell = HoldCell::new(Arc::clone(&lease.cell), granted, op.options.mode);
+        cell.acquisition = op.timeline.end(self.now);
         let cell = Arc::new(cell.with_progress_timeout(op.options.progress_timeout, self.now));
         if op.options.progress_timeout.is_some() {
             lease.watched.insert(id);

@@ -14,6 +14,7 @@ use leasehold_protocol::ids::{Mode, Token};
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
+use super::Acquisition;
 use crate::clock::BootTime;
 
 /// Why a hold is at risk.
@@ -220,6 +221,7 @@ pub(crate) struct HoldCell {
     progress_timeout: Option<Duration>,
     /// When the work counts as stuck, unless it reports progress.
     stuck_at: AtomicU64,
+    pub(crate) acquisition: Acquisition,
 }
 
 impl HoldCell {
@@ -240,6 +242,7 @@ impl HoldCell {
             changed: Notify::new(),
             progress_timeout: None,
             stuck_at: AtomicU64::new(BootTime::NEVER.0),
+            acquisition: Acquisition::default(),
         }
     }
 

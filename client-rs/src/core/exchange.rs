@@ -118,6 +118,7 @@ pub(crate) struct Exchange {
     pub(super) last: Option<Failure>,
     pub(super) state: State,
     pub(super) last_sent: BootTime,
+    first_sent: BootTime,
     /// When the current attempt is given up.
     attempt_ends: BootTime,
     /// The results that the last attempt acknowledged, and their lease.
@@ -148,6 +149,7 @@ impl Exchange {
             last: None,
             state: State::Resting,
             last_sent: BootTime(0),
+            first_sent: BootTime::NEVER,
             attempt_ends: BootTime(0),
             acks: None,
             avoid: None,
@@ -392,6 +394,12 @@ impl Core {
         }
         exchange.attempts += 1;
         exchange.last_sent = self.now;
+        exchange.first_sent = exchange.first_sent.min(self.now);
+        if let Owner::Acquire(op) = owner
+            && let Some(op) = self.ops.get_mut(&op)
+        {
+            op.timeline.sends += 1;
+        }
         // The node answers an error within `timeout_ms`; its answer gets some time to travel.
         let grace = patience / 4;
         exchange.attempt_ends = self.now.after(patience + grace);
@@ -533,6 +541,17 @@ impl Core {
         let Some(exchange) = self.exchanges.get(&id) else { return };
         if let Owner::Orphan { shard, secret } = exchange.owner {
             return self.orphan_answered(id, shard, secret, &reply);
+        }
+        match (&exchange.owner, &reply) {
+            (Owner::Acquire(op) | Owner::Cancel(op), _) => {
+                if let Some(op) = self.ops.get_mut(op) {
+                    op.timeline.node = self.router.node_of(conn);
+                }
+            }
+            (Owner::Renew(_), Reply::Renewed(_)) => {
+                self.renewal_latency.record(self.now.since(exchange.first_sent));
+            }
+            _ => {}
         }
         if let Some(shard) = exchange.shard {
             self.take_hint(conn, shard, &reply);

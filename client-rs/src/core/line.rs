@@ -126,6 +126,7 @@ impl Core {
 
     pub(super) fn wait_in_line(&mut self, id: OpId) {
         let op = self.ops.get_mut(&id).expect("the caller looked it up");
+        op.timeline.queued(self.now);
         let lease = self.leases.get_mut(&op.lease).expect("a pending op has a lease");
         for key in op.keys() {
             let line = lease.lines.entry(key.clone()).or_default();

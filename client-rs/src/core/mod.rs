@@ -20,6 +20,7 @@
 //!   `CALLS_MAX`, sessions by `SESSIONS_MAX`; past them a request is answered `busy` at once.
 
 mod acquire;
+mod acquisition;
 mod aside;
 mod cell;
 mod change;
@@ -33,6 +34,7 @@ mod handover;
 mod id_table;
 mod interrupted;
 mod key;
+mod latency;
 mod lease;
 pub(crate) mod lease_state;
 mod leftover;
@@ -73,6 +75,7 @@ use leasehold_protocol::shard::shard_of;
 
 use self::acquire::Op;
 pub(crate) use self::acquire::{AcquireRequest, Wait};
+pub use self::acquisition::Acquisition;
 pub(crate) use self::cell::HoldCell;
 pub use self::cell::{HoldState, LossCause, RiskCause};
 pub(crate) use self::change::Intent;
@@ -86,6 +89,7 @@ use self::id_table::Id;
 pub(crate) use self::id_table::IdTable;
 pub(crate) use self::key::Key;
 use self::key::SpareKey;
+pub use self::latency::Latency;
 use self::lease::Leases;
 use self::member::UnclearChange;
 pub(crate) use self::options::{Further, Options, check_limit};
@@ -315,6 +319,7 @@ pub(crate) struct Core {
     interruption: String,
     /// Renewals that were acknowledged.
     renewals_total: u64,
+    pub(crate) renewal_latency: Latency,
     last_id: u64,
     /// See `break_down`.
     broken: bool,
@@ -357,6 +362,7 @@ impl Core {
             lease_reports: None,
             interruption: "interrupted work".to_owned(),
             renewals_total: 0,
+            renewal_latency: Latency::default(),
             last_id: 0,
             broken: false,
             outputs: VecDeque::new(),

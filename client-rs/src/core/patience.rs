@@ -87,6 +87,7 @@ impl Core {
             options: op.options,
         };
         let mut again = self.new_op(request, op.own);
+        again.timeline = op.timeline;
         if op.wait != Wait::Unlimited {
             (again.wait_until, again.deadline) = (op.wait_until, op.deadline);
         }

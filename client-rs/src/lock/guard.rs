@@ -16,7 +16,7 @@ use super::release_requests::{ReleaseRequests, Subject};
 use super::wanted::Wanted;
 use crate::client::{Client, ClientInner, runtime_ended};
 use crate::clock::BootTime;
-use crate::core::{Core, Held, HoldState, Intent, Key, LossCause, OpId, Passed};
+use crate::core::{Acquisition, Core, Held, HoldState, Intent, Key, LossCause, OpId, Passed};
 use crate::engine::completions::Waiter;
 use crate::engine::releases::Release;
 use crate::error::Error;
@@ -104,6 +104,11 @@ impl Guard {
     /// they do not exclude each other.
     pub fn floor(&self) -> Token {
         self.monitor.floor()
+    }
+
+    /// How long the acquire took and queued, how often it was sent, and which node answered.
+    pub fn acquisition(&self) -> Acquisition {
+        self.monitor.acquisition()
     }
 
     /// Exclusive, shared, or a number of permits.

@@ -42,7 +42,7 @@ pub use self::request::LockRequest;
 pub(crate) use self::request::millis;
 pub use self::several::{AcquiringAll, LockAllRequest, LockEachRequest, MultiGuard};
 pub use self::standby::{Standby, StandbyChange};
-pub use crate::core::{HoldState, LossCause, RiskCause};
+pub use crate::core::{Acquisition, HoldState, LossCause, RiskCause};
 pub use crate::session::{Session, SessionBuilder};
 
 impl fmt::Display for LossCause {

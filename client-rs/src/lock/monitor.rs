@@ -10,7 +10,7 @@ use futures_core::Stream;
 use leasehold_protocol::ids::{Mode, Token};
 
 use crate::clock::{BootTime, sleep_for};
-use crate::core::{Held, HoldCell, HoldState, LossCause, RiskCause};
+use crate::core::{Acquisition, Held, HoldCell, HoldState, LossCause, RiskCause};
 use crate::stream::{Step, Steps, impl_next};
 use crate::timer::sleep;
 
@@ -47,6 +47,11 @@ impl HoldMonitor {
     /// See `Guard::token`.
     pub fn token(&self) -> Token {
         self.cell.token()
+    }
+
+    /// See `Guard::acquisition`.
+    pub fn acquisition(&self) -> Acquisition {
+        self.cell.acquisition
     }
 
     /// See `Guard::floor`.
