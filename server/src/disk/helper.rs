@@ -1,5 +1,5 @@
 //! A thread for the system calls that would block a core: creating, renaming and removing files,
-//! syncing directories, and reading past the page cache.
+//! syncing directories, and reading past the page cache. TLS handshakes have such a thread too.
 //!
 //! There is one thread, which runs the jobs in order. The caller of a job waits on its core. The
 //! queue needs no limit of its own: each task of the core waits for its job before it gives the next.
@@ -20,17 +20,17 @@ type Job = Box<dyn FnOnce() + Send>;
 
 /// A handle to the thread, which ends when the last handle is dropped.
 #[derive(Clone)]
-pub(super) struct Helper {
+pub(crate) struct Helper {
     jobs: Sender<Job>,
 }
 
 impl Helper {
     /// Starts the thread, or ends the process.
-    pub(super) fn start() -> Self {
-        Self::try_start().unwrap_or_else(|error| crate::threads::exit_at_limit(error))
+    pub(crate) fn start(name: &str) -> Self {
+        Self::try_start(name).unwrap_or_else(|error| crate::threads::exit_at_limit(error))
     }
 
-    fn try_start() -> io::Result<Self> {
+    fn try_start(name: &str) -> io::Result<Self> {
         let (jobs, queue): (Sender<Job>, Receiver<Job>) = unbounded();
         let work = move || {
             // Not only on the CPU of a pinned core. If this fails, it merely competes with that core.
@@ -42,12 +42,12 @@ impl Helper {
             }
             queue.iter().for_each(|job| job());
         };
-        std::thread::Builder::new().name("disk".into()).spawn(work)?;
+        std::thread::Builder::new().name(name.into()).spawn(work)?;
         Ok(Self { jobs })
     }
 
     /// Runs `work` on the thread. It is queued at once; dropping the future does not cancel it.
-    pub(super) fn run<T, F>(&self, work: F) -> impl Future<Output = io::Result<T>> + use<T, F>
+    pub(crate) fn run<T, F>(&self, work: F) -> impl Future<Output = io::Result<T>> + use<T, F>
     where
         T: Send + 'static,
         F: FnOnce() -> io::Result<T> + Send + 'static,
@@ -70,8 +70,8 @@ impl Helpers {
     /// At the limit of threads, the first one does the work of the others.
     pub(super) fn get(&self, number: usize) -> &Helper {
         self.0[number].get_or_init(|| match number {
-            0 => Helper::start(),
-            _ => Helper::try_start().unwrap_or_else(|_| self.get(0).clone()),
+            0 => Helper::start("disk"),
+            _ => Helper::try_start("disk").unwrap_or_else(|_| self.get(0).clone()),
         })
     }
 }
@@ -87,7 +87,7 @@ mod tests {
     /// A slow disk delays its jobs, but refuses none: a refused one would count as a broken disk.
     #[test]
     fn any_number_of_jobs_waits_behind_a_slow_one() {
-        let helper = Helper::start();
+        let helper = Helper::start("disk");
         let (release, released) = mpsc::channel();
         let slow = helper.run(move || released.recv().map_err(io::Error::other));
         let waiting: Vec<_> = (0..10_000).map(|job| helper.run(move || Ok(job))).collect();

@@ -58,7 +58,7 @@ impl LinuxDisk {
         delete_drafts(dir)?;
         let inner = Inner {
             dir: dir.into(),
-            helper: Helper::start(),
+            helper: Helper::start("disk"),
             syncers: Rc::default(),
             file_system: FileSystem::of(dir)?,
             direct: Arc::new(AtomicBool::new(true)),

@@ -1,6 +1,6 @@
 //! Files: the production side of the `Disk` seam.
 
-mod helper;
+pub(crate) mod helper;
 pub mod linux;
 pub mod segment;
 pub mod sigbus;

@@ -21,7 +21,7 @@ use openraft_rt::AsyncRuntime;
 use rustls::client::{ClientConnection, verify_server_name};
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::{ParsedCertificate, ServerConnection};
-use rustls::{Connection, Error, ServerConfig};
+use rustls::{Error, ServerConfig};
 use webpki::EndEntityCert;
 
 use super::stream::{self, Received, TlsReader, TlsWriter};
@@ -116,7 +116,12 @@ pub struct NodeNet {
 impl NodeNet {
     /// Without keys, no stream uses TLS.
     pub fn new(tls: Option<Tls>) -> Self {
-        Self { tls, turns: Rc::default() }
+        let turns = Rc::<Turns>::default();
+        if tls.is_some() {
+            // A limit of threads must show at the start, and not when a client comes.
+            turns.helper();
+        }
+        Self { tls, turns }
     }
 
     /// Moves a socket of the client port to this core, and shakes hands. With a code, the client is to
@@ -189,8 +194,9 @@ impl NodeNet {
         stage: Stage,
     ) -> io::Result<(TlsReader, TlsWriter)> {
         let session = ServerConnection::new(config).map_err(|error| invalid(&error))?;
-        let (mut reader, mut writer) = stream::halves(session.into(), tcp, received);
-        stream::shake_hands(&mut reader, &mut writer, &self.turns, stage).await?;
+        let session = Box::new(session.into());
+        let (mut reader, writer) =
+            stream::shake_hands(session, tcp, received, &self.turns, stage).await?;
         reader.names = reader.with_certificate(names);
         Ok((reader, writer))
     }
@@ -199,10 +205,10 @@ impl NodeNet {
     async fn dial(&self, tls: &Tls, tcp: Tcp) -> io::Result<Stream> {
         let keys = tls.current();
         let session = ClientConnection::new(Arc::clone(&keys.dial), keys.node.clone());
-        let session: Connection = session.map_err(|error| invalid(&error))?.into();
-        let (mut reader, mut writer) = stream::halves(session, tcp, Received::new());
+        let session = Box::new(session.map_err(|error| invalid(&error))?.into());
         // As for accepted peers.
-        stream::shake_hands(&mut reader, &mut writer, &self.turns, Stage::Begun).await?;
+        let (mut reader, mut writer) =
+            stream::shake_hands(session, tcp, Received::new(), &self.turns, Stage::Begun).await?;
         stream::end_if_revoked(&mut reader, &mut writer, tls)?;
         Ok(encrypted((reader, writer)))
     }

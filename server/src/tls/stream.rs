@@ -101,47 +101,56 @@ pub(super) fn end_if_revoked(
     reader.peer.check()
 }
 
-/// Makes the two halves of a stream whose handshake `shake_hands` has still to do.
-pub(super) fn halves(
-    session: Connection,
-    tcp: (TcpReader, TcpWriter),
-    received: Received,
-) -> (TlsReader, TlsWriter) {
-    let session = Rc::new(RefCell::new(session));
-    let writer = TlsWriter {
-        tcp: tcp.1,
-        session: Rc::clone(&session),
-        sealed: Vec::new(),
-        peer: Peer(None),
-    };
-    (TlsReader { tcp: tcp.0, session, received, names: None, peer: Peer(None) }, writer)
-}
-
-/// Does the handshake. The caller limits the time. If this side refuses the other, it says why.
+/// Does the handshake, and returns the two halves. The caller limits the time. If this side refuses the
+/// other, it says why.
 pub(super) async fn shake_hands(
-    reader: &mut TlsReader,
-    writer: &mut TlsWriter,
+    mut session: Box<Connection>,
+    mut tcp: (TcpReader, TcpWriter),
+    mut received: Received,
     turns: &Rc<Turns>,
     mut stage: Stage,
-) -> io::Result<()> {
+) -> io::Result<(TlsReader, TlsWriter)> {
+    let (mut sealed, mut processed) = (Vec::new(), Ok(()));
     loop {
-        writer.flush().await?;
-        if !reader.session.borrow().is_handshaking() {
-            return Ok(());
+        seal(&mut session, &mut sealed)?;
+        // If the reason for a refusal cannot be sent, the end of the stream must do.
+        processed.and(tcp.1.write_all(&sealed).await)?;
+        if !session.is_handshaking() {
+            break;
         }
-        if reader.received.unread().is_empty() {
-            reader.received.read(&mut reader.tcp).await?;
+        if received.unread().is_empty() {
+            received.read(&mut tcp.0).await?;
         }
-        let turn = turns.take(stage).await;
-        let processed = reader.process();
-        turn.end().await;
+        let step = move || (process(&mut session, &mut received), session, received);
+        (processed, session, received) = turns.compute(stage, step).await?;
         stage = Stage::Begun;
-        if let Err(error) = processed {
-            // The reason for the refusal. If it cannot be sent, the end of the stream must do.
-            let _ = writer.flush().await;
-            return Err(error);
-        }
     }
+    let session = Rc::new(RefCell::new(*session));
+    let writer = TlsWriter { tcp: tcp.1, session: Rc::clone(&session), sealed, peer: Peer(None) };
+    Ok((TlsReader { tcp: tcp.0, session, received, names: None, peer: Peer(None) }, writer))
+}
+
+/// Gives the session received bytes, some thousand at most.
+fn process(session: &mut Connection, received: &mut Received) -> io::Result<()> {
+    let len = session.read_tls(&mut received.unread())?;
+    if len == 0 {
+        // The other side has said goodbye and goes on sending.
+        return Err(io::ErrorKind::UnexpectedEof.into());
+    }
+    received.unread.start += len;
+    match session.process_new_packets() {
+        Ok(_) => Ok(()),
+        Err(error) => Err(io::Error::new(io::ErrorKind::InvalidData, cause(&error))),
+    }
+}
+
+/// Replaces `sealed` with what the session has to send.
+fn seal(session: &mut Connection, sealed: &mut Vec<u8>) -> io::Result<()> {
+    sealed.clear();
+    while session.wants_write() {
+        session.write_tls(sealed)?;
+    }
+    Ok(())
 }
 
 impl TlsReader {
@@ -156,21 +165,6 @@ impl TlsReader {
     /// See `Tls::track`.
     pub(super) fn track(&self, tls: &Tls) -> Option<Arc<Presented>> {
         self.session.borrow().peer_certificates().map(|chain| tls.track(chain.to_vec()))
-    }
-
-    /// Gives the session received bytes, some thousand at most.
-    fn process(&mut self) -> io::Result<()> {
-        let mut session = self.session.borrow_mut();
-        let len = session.read_tls(&mut self.received.unread())?;
-        if len == 0 {
-            // The other side has said goodbye and goes on sending.
-            return Err(io::ErrorKind::UnexpectedEof.into());
-        }
-        self.received.unread.start += len;
-        match session.process_new_packets() {
-            Ok(_) => Ok(()),
-            Err(error) => Err(io::Error::new(io::ErrorKind::InvalidData, cause(&error))),
-        }
     }
 
     /// Takes plain bytes out of the session; `None` if it has none. 0 is the end of the stream.
@@ -201,7 +195,7 @@ impl ByteReader for TlsReader {
             if self.received.unread().is_empty() {
                 self.received.read(&mut self.tcp).await?;
             }
-            self.process()?;
+            process(&mut self.session.borrow_mut(), &mut self.received)?;
         }
     }
 
@@ -213,13 +207,7 @@ impl ByteReader for TlsReader {
 impl TlsWriter {
     /// Sends what the session has to send.
     async fn flush(&mut self) -> io::Result<()> {
-        self.sealed.clear();
-        {
-            let mut session = self.session.borrow_mut();
-            while session.wants_write() {
-                session.write_tls(&mut self.sealed)?;
-            }
-        }
+        seal(&mut self.session.borrow_mut(), &mut self.sealed)?;
         self.tcp.write_all(&self.sealed).await?;
         if self.sealed.capacity() > SEALED_KEPT_MAX {
             self.sealed = Vec::new();

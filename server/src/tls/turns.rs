@@ -1,18 +1,19 @@
-//! Handshakes take turns, so that a crowd of new connections cannot stop a core.
+//! Handshakes take turns on a thread beside their core, so that they delay no request.
 //!
-//! A handshake costs a core some tenths of a millisecond of signatures. After a leader's death thousands
-//! of clients may come at once, and the core that checks them also sends heartbeats. So one handshake
-//! computes at a time, for one step, and then the core looks at its other sockets before the next.
+//! A handshake costs some tenths of a millisecond of signatures, or several milliseconds with a long RSA
+//! key. Link tests make one every few seconds, and after a leader's death thousands of clients may come at
+//! once. One handshake computes at a time, for one step.
 //!
 //! Handshakes that have begun go first, so that each one that was paid for is finished. Of the others
 //! the newest begins first: when there is a queue, the clients at its end have already given up.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::VecDeque;
+use std::io;
 use std::rc::Rc;
 
+use crate::disk::helper::Helper;
 use crate::env::channels::{OneshotSender, oneshot};
-use crate::rt::runtime::breathe;
 
 /// How far a handshake is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,14 +25,30 @@ pub(super) enum Stage {
 /// The turns of one core.
 #[derive(Default)]
 pub(super) struct Turns {
+    helper: OnceCell<Helper>,
     taken: Cell<bool>,
     begun: RefCell<VecDeque<OneshotSender<Turn>>>,
     first: RefCell<Vec<OneshotSender<Turn>>>,
 }
 
 impl Turns {
+    /// Starts the thread at the first call.
+    pub(super) fn helper(&self) -> &Helper {
+        self.helper.get_or_init(|| Helper::start("handshakes"))
+    }
+
+    /// Runs one step of a handshake when its turn has come.
+    pub(super) async fn compute<T: Send + 'static>(
+        self: &Rc<Self>,
+        stage: Stage,
+        step: impl FnOnce() -> T + Send + 'static,
+    ) -> io::Result<T> {
+        let _turn = self.take(stage).await;
+        self.helper().run(move || Ok(step())).await
+    }
+
     /// Waits for a turn.
-    pub(super) async fn take(self: &Rc<Self>, stage: Stage) -> Turn {
+    async fn take(self: &Rc<Self>, stage: Stage) -> Turn {
         if !self.taken.replace(true) {
             return Turn(Some(Rc::clone(self)));
         }
@@ -56,14 +73,7 @@ impl Turns {
 }
 
 /// The right to compute. Dropping it passes it on.
-pub(super) struct Turn(Option<Rc<Turns>>);
-
-impl Turn {
-    /// Lets the core look at its other sockets, and then passes the turn on.
-    pub(super) async fn end(self) {
-        breathe().await;
-    }
-}
+struct Turn(Option<Rc<Turns>>);
 
 impl Drop for Turn {
     fn drop(&mut self) {
@@ -89,8 +99,6 @@ mod tests {
     use openraft_rt::AsyncRuntime;
 
     use super::*;
-    use crate::env::Clock;
-    use crate::rt::clock::OsClock;
     use crate::rt::runtime::OsRt;
 
     #[test]
@@ -118,27 +126,12 @@ mod tests {
     }
 
     #[test]
-    fn a_core_does_other_things_between_two_steps() {
-        const CROWD: u32 = 100;
+    fn a_core_goes_on_during_a_step() {
         OsRt::run(async {
-            let (turns, steps) = (Rc::new(Turns::default()), Rc::new(Cell::new(0)));
-            for _ in 0..CROWD {
-                let (turns, steps) = (Rc::clone(&turns), Rc::clone(&steps));
-                drop(OsRt::spawn(async move {
-                    let turn = turns.take(Stage::First).await;
-                    let begun = OsClock.now();
-                    while OsClock.now().since(begun) < Duration::from_millis(1) {}
-                    steps.set(steps.get() + 1);
-                    turn.end().await;
-                }));
-            }
-            let mut most = 0;
-            while steps.get() < CROWD {
-                let before = steps.get();
-                OsRt::sleep(Duration::from_micros(100)).await;
-                most = most.max(steps.get() - before);
-            }
-            assert!(most <= 3, "{most} steps without a look at anything else");
+            let (turns, (tell, told)) = (Rc::new(Turns::default()), std::sync::mpsc::channel());
+            drop(OsRt::spawn(async move { tell.send(()) }));
+            let step = move || told.recv_timeout(Duration::from_mins(1));
+            assert_eq!(turns.compute(Stage::First, step).await.unwrap(), Ok(()));
         });
     }
 }
