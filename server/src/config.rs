@@ -144,6 +144,10 @@ pub struct Process {
     pub cores: u32,
     /// Whether each executor is bound to a CPU.
     pub pin_cores: bool,
+    /// Whether executors poll instead of sleeping.
+    pub poll: bool,
+    /// Whether syncs of the log may overlap.
+    pub overlap_syncs: bool,
     /// What the executors use; `None` for `io_uring` where it works, and epoll elsewhere.
     pub io: Option<Io>,
     /// Size of a WAL segment, in MiB.
@@ -424,6 +428,8 @@ impl Config {
                 insecure: false,
                 cores: 0,
                 pin_cores: false,
+                poll: false,
+                overlap_syncs: false,
                 io: None,
                 wal_segment_mib: 0,
                 snapshot_entries: 0,

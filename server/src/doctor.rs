@@ -88,6 +88,7 @@ impl Report {
         findings.extend(machine::readable_files(config, file));
         findings.extend(owners::check(config));
         findings.push(machine::io(config));
+        findings.extend(machine::polling(config));
         findings.extend(disk::check(config));
         findings.extend(machine::limits(config));
         findings.push(machine::clock(config));

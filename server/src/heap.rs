@@ -14,7 +14,6 @@ use std::time::{Duration, Instant};
 
 use libmimalloc_sys::{mi_collect, mi_option_set_default, mi_option_t};
 use mimalloc::MiMalloc;
-use rustix::time::{ClockId, clock_gettime};
 
 /// The length of a huge page on x86-64. Elsewhere it is merely the unit in which memory is prepared.
 const PAGE_LEN: usize = 2 << 20;
@@ -29,7 +28,9 @@ const PURGE_DELAY: mi_option_t = 15;
 /// requests too.
 const A_DAY_MS: libc::c_long = 24 * 3_600 * 1_000;
 const CHECK_EVERY: Duration = Duration::from_secs(1);
-/// A node is idle after it has used less than a twentieth of a processor for this long.
+/// Few requests meet a fresh page at this rate. Processor time is no measure, because a node may poll.
+const IDLE_COMMANDS_MAX: u64 = 100;
+/// A node is idle after it has applied at most that many commands between any two checks for this long.
 const IDLE_AFTER: Duration = Duration::from_secs(10);
 
 /// The numbers of the pages that allocations have reached.
@@ -79,33 +80,26 @@ unsafe impl GlobalAlloc for Heap {
     }
 }
 
-/// Starts the thread, for a process that may use `memory_max` bytes. Call it before the cores start.
-pub(crate) fn start(memory_max: u64) {
+/// Starts the thread, for a heap that may use `memory_max` bytes. Call it before the cores start.
+/// `commands` returns how many the node has applied.
+pub(crate) fn start(memory_max: u64, commands: impl Fn() -> u64 + Send + 'static) {
     // SAFETY: the option is an integer, and no other thread sets options.
     unsafe { mi_option_set_default(PURGE_DELAY, A_DAY_MS) };
-    let keeper = crate::threads::spawn("heap", move || keep(memory_max));
+    let keeper = crate::threads::spawn("heap", move || keep(memory_max, commands));
     KEEPER.get_or_init(|| keeper.thread().clone());
 }
 
-fn keep(memory_max: u64) {
+fn keep(memory_max: u64, commands: impl Fn() -> u64) {
     let mut prepared = [0; PLACES];
-    let (mut activity, mut has_kept) = (Activity::new(), false);
+    let mut activity = Activity { checked: (Instant::now(), 0), busy_at: Instant::now() };
     loop {
         std::thread::park_timeout(CHECK_EVERY);
         let (is_idle, is_short) =
-            (activity.is_idle(Instant::now(), processor_time()), resident_bytes() > memory_max / 2);
+            (activity.is_idle(Instant::now(), commands()), resident_bytes() > memory_max / 2);
         if is_idle || is_short {
             // SAFETY: any thread may call this at any time.
             unsafe { mi_collect(true) };
         }
-        if is_idle && has_kept {
-            // What was returned is fresh again.
-            for place in &REACHED {
-                place.store(0, Ordering::Relaxed);
-            }
-            prepared.fill(0);
-        }
-        has_kept = !is_idle;
         for (place, prepared) in REACHED.iter().zip(&mut prepared).filter(|_| !is_short) {
             let page = place.load(Ordering::Relaxed);
             if std::mem::replace(prepared, page) != page {
@@ -131,31 +125,22 @@ fn resident_bytes() -> u64 {
     pages * crate::rt::page::page_len() as u64
 }
 
-/// Follows the processor time of this process.
+/// Follows the number of applied commands.
 struct Activity {
-    checked: (Instant, Duration),
+    checked: (Instant, u64),
     busy_at: Instant,
 }
 
 impl Activity {
-    fn new() -> Self {
-        Self { checked: (Instant::now(), processor_time()), busy_at: Instant::now() }
-    }
-
-    fn is_idle(&mut self, now: Instant, used: Duration) -> bool {
-        let passed = now - self.checked.0;
-        if 20 * used.saturating_sub(self.checked.1) > passed.max(CHECK_EVERY) {
+    fn is_idle(&mut self, now: Instant, commands: u64) -> bool {
+        if commands - self.checked.1 > IDLE_COMMANDS_MAX {
             self.busy_at = now;
         }
-        if passed >= CHECK_EVERY {
-            self.checked = (now, used);
+        if now - self.checked.0 >= CHECK_EVERY {
+            self.checked = (now, commands);
         }
         now - self.busy_at >= IDLE_AFTER
     }
-}
-
-fn processor_time() -> Duration {
-    clock_gettime(ClockId::ProcessCPUTime).try_into().unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -176,7 +161,7 @@ mod tests {
         // SAFETY: the option is an integer.
         let default_ms = unsafe { libmimalloc_sys::mi_option_get(PURGE_DELAY) };
         assert_eq!(default_ms, 1_000, "mimalloc's options have changed their order");
-        start(u64::MAX);
+        start(u64::MAX, || 0);
         for _ in 0..4 {
             // SAFETY: the layout is not empty. The blocks are never used or freed.
             let page = || unsafe { Heap.alloc(Layout::new::<[u8; 1024]>()) }.addr() / PAGE_LEN;
@@ -192,10 +177,9 @@ mod tests {
     #[test]
     fn a_node_is_idle_only_after_ten_quiet_seconds() {
         let began = Instant::now();
-        let (mut activity, mut used) =
-            (Activity { checked: (began, Duration::ZERO), busy_at: began }, Duration::ZERO);
+        let (mut activity, mut used) = (Activity { checked: (began, 0), busy_at: began }, 0);
         let idle_seconds = (1..=24).filter(|second| {
-            used += Duration::from_millis(if *second == 13 { 300 } else { 20 });
+            used += if *second == 13 { 300 } else { 20 };
             activity.is_idle(began + Duration::from_secs(*second), used)
         });
         assert_eq!(idle_seconds.collect::<Vec<_>>(), [10, 11, 12, 23, 24]);

@@ -11,6 +11,7 @@ pub mod file;
 pub mod inbox;
 pub mod net;
 pub(crate) mod page;
+pub(crate) mod polling;
 mod ring;
 pub mod runtime;
 mod timers;

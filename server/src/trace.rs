@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use leasehold_input::show::printable;
 use leasehold_log::{Log, STDERR};
+use openraft::AsyncRuntime;
 use serde_json::json;
 use tracing::Subscriber;
 use tracing_subscriber::Layer as _;
@@ -22,7 +23,7 @@ use tracing_subscriber::fmt::time::{FormatTime as _, SystemTime};
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
-use crate::env::MonoTime;
+use crate::env::{Env, MonoTime};
 
 /// Target of the events that `access::audit` writes.
 const AUDIT: &str = "audit";
@@ -135,6 +136,32 @@ impl Throttle {
         }
         self.next.set(now.after(self.interval));
         Some(self.held_back.replace(0))
+    }
+}
+
+/// A step that takes this long misses the target for the 99th percentile on its own.
+pub(crate) const SLOW: Duration = Duration::from_millis(20);
+
+/// Selects the slow steps of one kind that are logged.
+pub(crate) struct SlowLog<E: Env> {
+    throttle: Throttle,
+    epoch: <E::Rt as AsyncRuntime>::Instant,
+}
+
+impl<E: Env> SlowLog<E> {
+    /// A cluster that is always slow must not fill its disks with these lines.
+    const EVERY: Duration = Duration::from_secs(10);
+
+    pub(crate) fn new() -> Self {
+        Self { throttle: Throttle::new(Self::EVERY), epoch: openraft::Instant::now() }
+    }
+
+    /// Like `Throttle::pass`, for a step that `took` so long.
+    pub(crate) fn pass(&self, took: Duration) -> Option<u64> {
+        if took < SLOW {
+            return None;
+        }
+        self.throttle.pass(MonoTime(0).after(openraft::Instant::elapsed(&self.epoch)))
     }
 }
 

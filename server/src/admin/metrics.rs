@@ -313,6 +313,11 @@ impl Metrics {
         &self.health
     }
 
+    /// Returns the sum of a counter over all cores.
+    pub(crate) fn total(&self, counter: Counter) -> u64 {
+        self.cores().iter().map(|core| core.counter(counter as usize)).sum()
+    }
+
     pub(super) fn cores(&self) -> &[CoreMetrics] {
         &self.cores
     }

@@ -684,6 +684,19 @@ pub const KEYS: &[Key] = &[
         put: put!(process.pin_cores = switch),
     },
     Key {
+        name: "poll",
+        scope: Scope::Process,
+        kind: Kind::Switch,
+        placeholder: "BOOL",
+        fallback: Fallback::Value("false"),
+        unit: "",
+        range: "true or false",
+        summary: "Poll for work instead of sleeping",
+        details: "This lowers latency, but each executor thread keeps a CPU busy. A thread sleeps as \
+            usual while others need its CPU, and under a real-time scheduling policy.",
+        put: put!(process.poll = switch),
+    },
+    Key {
         name: "io",
         scope: Scope::Process,
         kind: Kind::Text,
@@ -696,6 +709,19 @@ pub const KEYS: &[Key] = &[
             the process may not lock enough memory. With `uring`, the node exits instead of \
             falling back. The nodes of a cluster may use different interfaces.",
         put: put!(process.io = io),
+    },
+    Key {
+        name: "overlap-syncs",
+        scope: Scope::Process,
+        kind: Kind::Switch,
+        placeholder: "BOOL",
+        fallback: Fallback::Value("true"),
+        unit: "",
+        range: "true or false",
+        summary: "Run several syncs of the log at once on a slow disk",
+        details: "A node does this only while it shortens commits. Turn it off to save writes, or \
+            to avoid the occasional trial on a volume with a low limit of writes.",
+        put: put!(process.overlap_syncs = switch),
     },
     Key {
         name: "wal-segment-mib",

@@ -69,6 +69,24 @@ pub(super) fn io(config: &Config) -> Finding {
     )
 }
 
+pub(super) fn polling(config: &Config) -> Option<Finding> {
+    if !config.process.poll {
+        return None;
+    }
+    let cores = config.process.cores as usize;
+    let cpus = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
+    let (problem, remedy) = if node::has_cpu_quota() {
+        ("uses up the CPU quota, after which the kernel pauses the node", "remove the quota")
+    } else if crate::rt::polling::is_real_time() {
+        ("is ignored under a real-time scheduling policy", "use the ordinary policy")
+    } else if cpus <= cores {
+        ("leaves no CPU for syncs and the node's other threads", "allow more CPUs than cores")
+    } else {
+        return Some(IO.ok(format_args!("polling keeps {cores} of {cpus} CPUs busy")));
+    };
+    Some(IO.warning(format_args!("polling {problem}"), format_args!("{remedy}, or turn poll off")))
+}
+
 pub(super) fn limits(config: &Config) -> [Finding; 2] {
     let wanted = config.process.client_connections_max;
     let remedy = "raise `ulimit -n` or LimitNOFILE, or lower client-connections-max";

@@ -51,6 +51,15 @@ pub(crate) fn for_process(memory: u64, data_dir: &Path) -> u64 {
     size.unwrap_or(u64::MAX).min(memory / 2)
 }
 
+/// Returns the memory that files on a tmpfs leave to the heap.
+pub(crate) fn for_heap(memory: u64, data_dir: &Path) -> u64 {
+    if crate::disk::segment::is_in_memory(data_dir) {
+        memory - for_process(memory, data_dir)
+    } else {
+        memory
+    }
+}
+
 /// Returns how much memory this process may use, in bytes: all of the machine's, or less if a control
 /// group limits it.
 pub(crate) fn available() -> u64 {
@@ -69,20 +78,32 @@ fn machine() -> Option<u64> {
 /// `/proc/self/cgroup` does: `NUMBER:CONTROLLERS:PATH`, without controllers in the second version of
 /// control groups.
 fn limit_of(root: &Path, line: &str) -> Option<u64> {
+    lowest_setting(root, line, "memory", ["memory.limit_in_bytes", "memory.max"])
+}
+
+/// Returns whether a control group limits this process's processor time.
+pub(crate) fn has_cpu_quota() -> bool {
+    let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+    groups.lines().any(|line| quota_of(Path::new("/sys/fs/cgroup"), line).is_some())
+}
+
+fn quota_of(root: &Path, line: &str) -> Option<u64> {
+    lowest_setting(root, line, "cpu", ["cpu.cfs_quota_us", "cpu.max"])
+}
+
+/// `files` are those of the first and of the second version. `-1` and `max` stand for no limit.
+fn lowest_setting(root: &Path, line: &str, controller: &str, files: [&str; 2]) -> Option<u64> {
     let mut parts = line.splitn(3, ':').skip(1);
     let (controllers, path) = (parts.next()?, parts.next()?);
     let (hierarchy, file) = match controllers {
-        "" => (root.to_owned(), "memory.max"),
-        _ if controllers.split(',').any(|controller| controller == "memory") => {
-            (root.join("memory"), "memory.limit_in_bytes")
-        }
+        "" => (root.to_owned(), files[1]),
+        _ if controllers.split(',').any(|it| it == controller) => (root.join(controller), files[0]),
         _ => return None,
     };
     // In a container the path may be one of the machine, and only the top directory be there.
     let groups = Path::new(path.trim_start_matches('/')).ancestors();
-    let limit =
-        |group| fs::read_to_string(hierarchy.join(group).join(file)).ok()?.trim().parse().ok();
-    groups.filter_map(limit).min()
+    let texts = groups.flat_map(|group| fs::read_to_string(hierarchy.join(group).join(file)));
+    texts.filter_map(|text| text.split_whitespace().next()?.parse().ok()).min()
 }
 
 #[cfg(test)]
@@ -102,6 +123,13 @@ mod tests {
         set("system/lock/memory.max", "7000\n");
         set("memory/memory.limit_in_bytes", "9223372036854771712\n");
         set("memory/lock/memory.limit_in_bytes", "3000\n");
+        set("cpu.max", "max 100000\n");
+        set("system/cpu.max", "200000 100000\n");
+        set("cpu/cpu.cfs_quota_us", "-1\n");
+        set("cpu/lock/cpu.cfs_quota_us", "50000\n");
+        let lines = ["0::/", "0::/system/lock", "3:cpu,cpuacct:/", "3:cpu,cpuacct:/lock"];
+        let quotas = lines.map(|line| quota_of(root.path(), line));
+        assert_eq!(quotas, [None, Some(200_000), None, Some(50_000)]);
         let limit = |line| limit_of(root.path(), line);
         assert_eq!(limit("0::/system/lock"), Some(5_000));
         assert_eq!(limit("0::/"), None);

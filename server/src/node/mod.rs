@@ -28,7 +28,7 @@ pub use self::core::{Running, run_core};
 pub use self::host::{Accepted, Directory, Disks, Host, Stream};
 pub use self::linux::Production;
 pub use self::memory::Shares;
-pub(crate) use self::memory::available as available_memory;
+pub(crate) use self::memory::{available as available_memory, has_cpu_quota};
 pub(crate) use self::open_files::client_connections_max;
 pub use self::process::run;
 pub use self::setup::{Limits, Setup};

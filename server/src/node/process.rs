@@ -15,7 +15,7 @@ use super::reloader::Reloader;
 use super::setup::{Limits, Setup};
 use super::wiring::{ToCore, Wiring};
 use super::{backup, notify, open_files, publish, run_core};
-use crate::admin::{self, Gauge, Metrics, Phase};
+use crate::admin::{self, Counter, Gauge, Metrics, Phase};
 use crate::config::Config;
 use crate::disk::segment::is_in_memory;
 use crate::disk::sigbus;
@@ -42,7 +42,9 @@ pub fn run(
 ) -> Result<(), NodeError> {
     let memory = memory::available();
     let limits = limits(config, memory)?;
-    crate::heap::start(memory);
+    let counted = Arc::clone(&metrics);
+    let commands = move || counted.total(Counter::CommandsApplied);
+    crate::heap::start(memory::for_heap(memory, &config.process.data_dir), commands);
     let dir = DataDir::open(config)?;
     let client_addr = config.process.client_listen.to_string();
     let clients = listen("client-listen", &client_addr, Link::Client)?;
@@ -190,6 +192,7 @@ fn limits(config: &Config, memory: u64) -> Result<Limits, NodeError> {
     tracing::info!(memory_mib = memory >> 20, state_max_mib = shares.state >> 20, "memory");
     let counts = (cluster.shards, process.cores as usize);
     let mut limits = Limits::new(shares, counts, connections_max, process.wal_segment_mib << 20);
+    limits.wal.overlaps_syncs = process.overlap_syncs;
     if in_memory {
         limits.wal = limits.wal.on_tmpfs();
     }
@@ -211,6 +214,7 @@ fn executors(config: &Config) -> ExecutorConfig {
     ExecutorConfig {
         placement,
         io: config.process.io,
+        polls: config.process.poll,
         stall_limit: Duration::from_millis(config.process.watchdog_ms),
         ..ExecutorConfig::new(i32::from(Exit::Watchdog.code()))
     }

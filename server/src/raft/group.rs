@@ -28,6 +28,7 @@ use openraft::errors::{Fatal, InitializeError, RaftError};
 use openraft::{AsyncRuntime, Raft, ServerState};
 
 use super::compact::{Compactor, Cuts};
+use super::delays::Delays;
 use super::followers::Followers;
 use super::machine::{ApplySink, Machine, Progress};
 use super::message::Notice;
@@ -159,6 +160,7 @@ pub struct Group<E: Env> {
     pub(super) heard_at: Cell<Option<<E::Rt as AsyncRuntime>::Instant>>,
     /// Whether a tick was late by a whole interval since `take_missed_tick`.
     pub(super) has_missed_tick: Cell<bool>,
+    pub(super) delays: Delays<E>,
     /// The newest leader from which a frame has arrived. openraft follows it only after a sync.
     pub(super) newest_leader: Cell<Option<Leadership>>,
     progress: Rc<Progress>,
@@ -238,6 +240,7 @@ impl<E: Env> Group<E> {
             committed: Cell::new(0),
             heard_at: Cell::new(None),
             has_missed_tick: Cell::new(false),
+            delays: Delays::new(),
             newest_leader: Cell::new(None),
             progress,
             standstill: Cell::default(),
@@ -424,7 +427,7 @@ impl<E: Env> Group<E> {
         !self.log.wal().is_disk_full() && !self.snapshots.lack_room()
     }
 
-    fn is_alone(&self) -> bool {
+    pub(super) fn is_alone(&self) -> bool {
         self.log.membership().membership().voter_ids().nth(1).is_none()
     }
 

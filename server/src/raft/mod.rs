@@ -35,6 +35,7 @@ mod canvass;
 mod checks;
 mod compact;
 mod convert;
+mod delays;
 mod elections;
 mod followers;
 mod group;

@@ -43,9 +43,12 @@ impl<E: Env> Group<E> {
     }
 
     async fn sleep_until_tick(&self, time: Duration) {
-        let began = <E::Rt as AsyncRuntime>::Instant::now();
+        let due = <E::Rt as AsyncRuntime>::Instant::now() + time;
+        self.delays.tick_due.set(due);
         E::Rt::sleep(time).await;
-        if began.elapsed() > time + self.spec.timings.heartbeat {
+        let late = due.elapsed();
+        self.log_if_paused(late);
+        if late > self.spec.timings.heartbeat {
             self.has_missed_tick.set(true);
         }
     }

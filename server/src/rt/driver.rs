@@ -19,8 +19,8 @@ use rustix::event::{EventfdFlags, eventfd};
 
 use super::clock::OsClock;
 use super::ring::{Kind, Operation, Ring};
-use super::timers;
 use super::wakers::Wakers;
+use super::{polling, timers};
 use crate::env::instant::TimeSource as _;
 
 /// Memory that glommio registers with each of its rings: the minimum that it accepts.
@@ -113,7 +113,12 @@ impl Driver {
             let (is_busy, now_ns) = (self.wakers.take_activity(), OsClock::now_ns());
             if !is_busy || now_ns - turned_ns >= BUSY_TURN_NS {
                 let wait_ns = if is_busy { 0 } else { timers::next_due().saturating_sub(now_ns) };
-                self.turn(Duration::from_nanos(wait_ns).min(PREEMPT_AFTER), &mut ready);
+                let wait = Duration::from_nanos(wait_ns.min(polling::sleep_ns_max(now_ns)));
+                if !self.turn(wait.min(PREEMPT_AFTER), &mut ready) && wait_ns > 0 {
+                    polling::give_way(now_ns);
+                    // Another thread may have run for long.
+                    self.turn(Duration::ZERO, &mut ready);
+                }
                 if let Some((_, buffer)) = (&mut remote_wake_up).now_or_never() {
                     remote_wake_up = listen(buffer);
                 }
@@ -127,9 +132,12 @@ impl Driver {
         .await;
     }
 
-    fn turn(&self, timeout: Duration, ready: &mut Vec<Waker>) {
+    /// Returns whether an operation has completed.
+    fn turn(&self, timeout: Duration, ready: &mut Vec<Waker>) -> bool {
         self.ring.turn(timeout, ready);
+        let has_completed = !ready.is_empty();
         ready.drain(..).for_each(Waker::wake);
+        has_completed
     }
 }
 

@@ -40,6 +40,8 @@ pub struct ExecutorConfig {
     pub placement: CorePlacement,
     /// What the cores use; `None` for `io_uring` where it works, and epoll elsewhere.
     pub io: Option<Io>,
+    /// Whether idle cores poll instead of sleeping.
+    pub polls: bool,
     /// A core without a tick for this long counts as stalled.
     pub stall_limit: Duration,
     /// Exit code of the process after a stall.
@@ -52,6 +54,7 @@ impl ExecutorConfig {
         Self {
             placement: CorePlacement::default(),
             io: None,
+            polls: false,
             stall_limit: Duration::from_secs(10),
             stall_exit_code,
         }
@@ -132,6 +135,9 @@ where
             Some(runtime.block_on(async move {
                 let _retiring = pulse::Retiring::new(&core.gauges);
                 drop(OsRt::spawn(pulse::run(Arc::clone(&core.gauges))));
+                if config.polls {
+                    super::polling::start();
+                }
                 let _ = ready.send(Ok(()));
                 body(core, input).await
             }))

@@ -291,6 +291,7 @@ impl<E: Env> Shard<E> {
             shard.work.notify_one();
             if outcome.is_ok() {
                 let took = shard.clock.now().since(began);
+                shard.group.log_if_slow(took, shard.commit_time.get());
                 shard.commit_time.update(|usual| usual_commit(usual, took));
                 shard.metrics.record(Distribution::Commit, took.as_nanos() as u64);
             }

@@ -47,6 +47,8 @@ pub struct WalConfig {
     /// Whether a log was started here before. If so, a missing log is a loss, and opening fails.
     /// Default false.
     pub must_exist: bool,
+    /// Whether syncs may overlap on a slow disk. Default true.
+    pub overlaps_syncs: bool,
 }
 
 impl Default for WalConfig {
@@ -61,6 +63,7 @@ impl Default for WalConfig {
             segments_max: 64,
             memory_max: u64::MAX,
             must_exist: false,
+            overlaps_syncs: true,
         }
     }
 }

@@ -72,8 +72,11 @@ fn overlapping_batch<'a, E: Env>(
 ) -> impl Future<Output = ()> + use<'a, E> {
     let due = writer.next_sync_in().map(|wait| <E::Rt as AsyncRuntime>::Instant::now() + wait);
     async move {
+        if inner.overlap.borrow().interval().is_some() {
+            inner.work.until(|| inner.staging.borrow().has_next_batch()).await;
+            inner.waiting_since.update(|since| since.or_else(|| Some(openraft::Instant::now())));
+        }
         let Some(due) = due else { return pending().await };
-        inner.work.until(|| inner.staging.borrow().has_next_batch()).await;
         E::Rt::sleep_until(due).await;
     }
 }

@@ -20,6 +20,7 @@ use super::spares::Spares;
 use super::staging::Staging;
 use crate::env::channels::Notify;
 use crate::env::{Disk, Env};
+use crate::trace::SlowLog;
 
 /// Called with a shard that pins too many bytes, and their number.
 pub(crate) type OnPin = Rc<dyn Fn(ShardId, u64)>;
@@ -35,6 +36,9 @@ pub(crate) struct Inner<E: Env> {
     pub(crate) spares: RefCell<Spares<<E::Disk as Disk>::Segment>>,
     pub(crate) counters: RefCell<Counters>,
     pub(crate) overlap: RefCell<Overlap>,
+    /// Since when the next batch has waited for its sync. Set only while syncs may overlap.
+    pub(crate) waiting_since: Cell<Option<<E::Rt as AsyncRuntime>::Instant>>,
+    slow_syncs: SlowLog<E>,
     /// When the oldest running flush began.
     pub(crate) flushing_since: Cell<Option<<E::Rt as AsyncRuntime>::Instant>>,
     /// The part that was cut off when the log was opened.
@@ -72,6 +76,8 @@ impl<E: Env> Inner<E> {
             ledger: RefCell::new(ledger),
             spares: RefCell::new(spares),
             overlap: RefCell::default(),
+            waiting_since: Cell::new(None),
+            slow_syncs: SlowLog::new(),
             torn_tail: None,
             flushing_since: Cell::new(None),
             failure: RefCell::new(None),
@@ -81,6 +87,13 @@ impl<E: Env> Inner<E> {
             work: Notify::default(),
             progress: Notify::default(),
             upkeep: Notify::default(),
+        }
+    }
+
+    pub(crate) fn log_if_slow(&self, sync: Duration) {
+        if let Some(suppressed) = self.slow_syncs.pass(sync) {
+            let took_ms = sync.as_millis() as u64;
+            tracing::info!(took_ms, suppressed, "a sync of the log was slow");
         }
     }
 

@@ -304,6 +304,11 @@ impl<E: Env> WalShard<E> {
         self.inner.unfinished_sync()
     }
 
+    /// Returns the time of the last sync, or the age of the unfinished one if that is longer.
+    pub(crate) fn latest_sync(&self) -> Duration {
+        self.inner.counters.borrow().last_sync.max(self.inner.unfinished_sync())
+    }
+
     /// Waits for the end of the running sync, for at most 2 ms, unless the previous sync took longer or
     /// the next one may overlap it. Returns as soon as other records are staged, because their sync will
     /// follow without a pause.

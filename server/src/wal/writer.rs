@@ -21,6 +21,7 @@ use super::checkpoint::Checkpoint;
 use super::error::Failure;
 use super::header::{Cut, HEADER_LEN, Header, segment_name};
 use super::inner::Inner;
+use super::overlap::SyncTimes;
 use super::record::{Op, Record, SEAL_LEN, padding};
 use crate::env::{Disk, Env, Segment};
 
@@ -35,6 +36,8 @@ struct Flight<E: Env> {
     /// Its duration, if it succeeds.
     result: MaybeDone<LocalBoxFuture<'static, io::Result<Duration>>>,
     began: InstantOf<E>,
+    /// See `SyncTimes`.
+    waited: Duration,
     overlapped: bool,
     /// The offset and the number of the first record that it does not cover.
     end: u64,
@@ -82,8 +85,9 @@ impl<E: Env> Writer<E> {
         segment.store(0, &header.encode());
         let took = timed_sync::<E>(&segment).await.map_err(|error| sync_failed(number, &error))?;
         inner.counters.borrow_mut().synced(0, HEADER_LEN, took);
-        inner.overlap.borrow_mut().is_possible =
-            segment.syncs_max() > 1 && inner.disk.page_len() == PADDED_PAGE_LEN;
+        inner.overlap.borrow_mut().is_possible = inner.config.overlaps_syncs
+            && segment.syncs_max() > 1
+            && inner.disk.page_len() == PADDED_PAGE_LEN;
         inner.ledger.borrow_mut().begin_segment(number, base);
         Ok(Self {
             inner,
@@ -168,6 +172,7 @@ impl<E: Env> Writer<E> {
     /// Begins to sync what was stored since the last call, which is `staged` items of the queue. Returns
     /// how many of them are durable already, because they have no records and no sync is running.
     pub(crate) fn begin_sync(&mut self, staged: usize) -> usize {
+        let waited = self.inner.waiting_since.take().map_or(Duration::ZERO, |it| it.elapsed());
         let in_flight: usize = self.flights.iter().map(|flight| flight.records).sum();
         let records = self.unsynced.len() - in_flight;
         if records == 0 {
@@ -179,6 +184,7 @@ impl<E: Env> Writer<E> {
         self.flights.push_back(Flight {
             result: MaybeDone::Future(timed_sync::<E>(&self.segment).boxed_local()),
             began: Instant::now(),
+            waited,
             overlapped: !self.flights.is_empty(),
             end: self.offset,
             next_seq: self.next_seq,
@@ -207,7 +213,10 @@ impl<E: Env> Writer<E> {
         let took = took.await.map_err(|error| sync_failed(self.number, &error))?;
         let flight = self.flights.pop_front().expect("it has just ended");
         self.inner.counters.borrow_mut().synced(self.synced_offset, flight.end, took);
-        self.inner.overlap.borrow_mut().record(took, flight.overlapped);
+        let Flight { waited, overlapped, began, .. } = flight;
+        let in_order = if overlapped { began.elapsed() } else { took };
+        self.inner.overlap.borrow_mut().record(SyncTimes { waited, took: in_order, overlapped });
+        self.inner.log_if_slow(took);
         self.synced_offset = flight.end;
         self.durable_seq = flight.next_seq - 1;
         // Only other records change which segments there are, and which of them are needed.
