@@ -1,11 +1,10 @@
-//! Paces an open loop from a thread. Tokio's timer counts whole milliseconds, and would add one or
-//! two to every latency.
+//! Paces an open loop from a thread.
 
 use std::ops::Range;
 
+use leasehold_clock::wait::pace;
+use leasehold_harness::clock::now_ns;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
-
-use super::tasks::time_until;
 
 /// Yields the times at which a task's requests are due, each as soon as it has come.
 pub(crate) type Schedule = UnboundedReceiver<u64>;
@@ -14,16 +13,10 @@ pub(crate) type Schedule = UnboundedReceiver<u64>;
 pub(crate) fn start(during_ns: Range<u64>, per_s: f64, tasks: usize) -> Vec<Schedule> {
     let (senders, schedules): (Vec<_>, _) = (0..tasks).map(|_| unbounded_channel()).unzip();
     std::thread::spawn(move || {
-        for (number, sender) in senders.iter().cycle().enumerate() {
-            let due_ns = during_ns.start.saturating_add((number as f64 * 1e9 / per_s) as u64);
-            if due_ns >= during_ns.end {
-                break;
-            }
-            std::thread::sleep(time_until(due_ns));
-            if sender.send(due_ns).is_err() {
-                break;
-            }
-        }
+        let mut turns = senders.iter().cycle();
+        pace(during_ns, per_s, now_ns, |due_ns| {
+            turns.next().is_some_and(|it| it.send(due_ns).is_ok())
+        });
     });
     schedules
 }

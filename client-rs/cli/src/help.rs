@@ -49,6 +49,7 @@ const GROUPS: [(&str, &[&str]); 3] = [
             "spread-leaders",
             "whoami",
             "ping",
+            "bench",
         ],
     ),
     ("Scripts and shells", &["pipe", "completions", "man"]),

@@ -3,6 +3,7 @@
 #![deny(unsafe_code)]
 
 mod backup;
+mod bench;
 mod confirm;
 mod connect;
 mod credentials;
@@ -133,6 +134,8 @@ enum Verb {
     SpreadLeaders,
     /// Check that a node answers
     Ping(ping::Args),
+    /// Measure how long an acquire takes
+    Bench(bench::Args),
     /// Show this client's identity and permissions
     Whoami,
     /// Serve a session over standard input and output, one JSON object per line
@@ -195,6 +198,7 @@ fn run() -> (Result<ExitCode, CliError>, bool) {
         Verb::TransferLeader(args) => asking(&options, transfer_leader::run(&options, args)),
         Verb::SpreadLeaders => asking(&options, member::spread_leaders(&options)),
         Verb::Ping(args) => shared(ping::run(&options, args)),
+        Verb::Bench(args) => single(bench::run(&options, args)),
         Verb::Whoami => shared(whoami::run(&options)),
         Verb::Pipe(args) => shared(pipe::run(&options, args)),
         Verb::Completions(args) => help::print_completions(&args),
