@@ -74,6 +74,10 @@ pub enum System {
     Bare,
     /// Like `library`, with nodes on epoll, as in a container.
     Epoll,
+    /// Like `library`, with nodes that poll.
+    Polling,
+    /// Like `library`, with one sync at a time.
+    NoOverlap,
     /// Like `library`, with encryption, certificates and permissions.
     Encrypted,
     /// Like `library`, with another build of the nodes.
@@ -119,6 +123,8 @@ impl System {
             Self::Baseline => "Leasehold, baseline",
             Self::Bare => "Leasehold, bare connection",
             Self::Epoll => "Leasehold on epoll",
+            Self::Polling => "Leasehold, polling",
+            Self::NoOverlap => "Leasehold, one sync at a time",
             Self::Encrypted => "Leasehold, encrypted",
             Self::Grpc => "Leasehold, gRPC",
             Self::Probe => "limit probe",
@@ -168,6 +174,8 @@ impl System {
                 Self::Library
                     | Self::Baseline
                     | Self::Epoll
+                    | Self::Polling
+                    | Self::NoOverlap
                     | Self::Encrypted
                     | Self::Etcd
                     | Self::ZooKeeper
@@ -190,6 +198,8 @@ impl System {
             Self::CEvents => (spec, Client::CEvents),
             Self::Bare => (spec, Client::Bare),
             Self::Epoll => (spec.flag("io", "epoll"), Client::Library),
+            Self::Polling => (spec.flag("poll", true), Client::Library),
+            Self::NoOverlap => (spec.flag("overlap-syncs", false), Client::Library),
             Self::Encrypted => (spec.secure()?, Client::Library),
             Self::Probe => return Ok(Box::new(Probe::start_on(disks)?)),
             #[cfg(feature = "peers")]

@@ -32,6 +32,8 @@ pub enum Kind {
     Limited,
     /// Like `2ms`, but one write at a time.
     Serial,
+    /// Like `2ms`, with 50 writes in each tenth of a second, as under a control group's limit.
+    Sliced,
 }
 
 impl Kind {
@@ -44,6 +46,7 @@ impl Kind {
             Self::Network2 => "network, 2 ms",
             Self::Limited => "network, 1 ms, 3,000 writes/s",
             Self::Serial => "2 ms, one write at a time",
+            Self::Sliced => "network, 2 ms, 500 writes/s",
         }
     }
 
@@ -55,6 +58,7 @@ impl Kind {
             Self::Network2 => Some(&["2000"]),
             Self::Limited => Some(&["1000", "3000"]),
             Self::Serial => Some(&["2000", "500"]),
+            Self::Sliced => Some(&["2000", "500", "50"]),
         }
     }
 }

@@ -40,6 +40,8 @@ pub struct Options {
     write_us: u64,
     /// The most writes in a second.
     writes_max: Option<u32>,
+    /// The limit applies to time slices with this many writes, instead of spacing writes evenly.
+    writes_per_slice: Option<u32>,
 }
 
 /// A write that has arrived, with its length.
@@ -63,14 +65,19 @@ pub fn run(options: &Options) -> io::Result<()> {
     // If this process were the last to see the file system on its image, its exit would unmount that,
     // and wait for its own answers for ever.
     isolate_mounts()?;
-    std::thread::spawn(move || answer_late(&arrived, time, interval));
+    let per_slice = options.writes_per_slice.unwrap_or(1);
+    std::thread::spawn(move || answer_late(&arrived, time, per_slice, interval * per_slice));
     session.run()
 }
 
-fn answer_late(arrived: &Receiver<Write>, time: Duration, interval: Duration) {
-    let mut due = Instant::now();
+fn answer_late(arrived: &Receiver<Write>, time: Duration, per_slice: u32, slice: Duration) {
+    let (mut slice_began, mut used) = (Instant::now(), 0);
     for (at, len, reply) in arrived {
-        due = (at + time).max(due + interval);
+        if used == per_slice || at >= slice_began + slice {
+            (slice_began, used) = (at.max(slice_began + slice), 0);
+        }
+        used += 1;
+        let due = at.max(slice_began) + time;
         std::thread::sleep(due.saturating_duration_since(Instant::now()));
         reply.written(len);
     }
