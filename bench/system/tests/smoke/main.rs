@@ -15,6 +15,7 @@ mod init;
 mod input;
 mod io;
 mod kubernetes;
+mod latency;
 mod maintenance;
 mod modes;
 mod names;

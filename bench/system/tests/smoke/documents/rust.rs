@@ -64,6 +64,18 @@ async fn lock(store: Store) -> Done {
 
 #[rustfmt::skip]
 #[expect(dead_code, reason = "it is there to be compiled")]
+async fn explain(client: Client) -> Done {
+    let session = client.session(Duration::from_secs(15))?;
+    let guard = session.lock("orders/42").await?;
+    let how = guard.acquisition();
+    if how.took > Duration::from_millis(20) {
+        eprintln!("{:?}, queued {:?}, sent {} times, node {:?}", how.took, how.queued, how.sends, how.node);
+    }
+    Ok(())
+}
+
+#[rustfmt::skip]
+#[expect(dead_code, reason = "it is there to be compiled")]
 async fn secure() -> Result<(), leasehold::Error> {
     let config = leasehold::Config::new("lock-a:7400,lock-b:7400,lock-c:7400")?
         .cluster("prod")
