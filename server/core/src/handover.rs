@@ -185,6 +185,10 @@ impl State {
                 return self.emit(step, What::Vacant { key: key.name().clone() });
             }
             self.update_turns(from_ref(key), others);
+            // Each grant of the step has listed the key, and judging its head again would change nothing.
+            if step.grants_left == 0 && self.deferred.turn_of(key).is_some() {
+                return;
+            }
             let Some(entry) = self.keys.get(key) else { return };
             let Some(head) = self.head(key, entry) else { return };
             let is_hopeless = entry.is_hopeless(head.mode);

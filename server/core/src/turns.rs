@@ -69,6 +69,12 @@ impl State {
             return Some(waiter);
         }
         let Some(dormant) = self.turns.dormant.get(&KeyRef::new(key)) else { return Some(waiter) };
+        if dormant.first().is_none_or(|(place, ())| *place != first) {
+            return Some(waiter);
+        }
+        if dormant.len() == entry.queue.len() {
+            return None;
+        }
         // Thousands may be dormant, so this bisects for the last place with only dormant ones before it.
         let (mut low, mut high) = (first, *entry.queue.last()?.0);
         while low < high {
@@ -100,8 +106,7 @@ impl State {
         if self.level == Level::V1 {
             return;
         }
-        let mut keys = self.keys_of(lease, number);
-        keys.sort_unstable_by(|a, b| a.name().cmp(b.name()));
+        let keys = self.keys_in_byte_order((lease, number));
         keys.iter().skip(1).for_each(|key| self.set_dormant(key, lease, true));
     }
 
@@ -119,6 +124,8 @@ impl State {
         let is_stale = |key: &&Key| self.reserver(key).as_ref() != self.turns.reserved.get(*key);
         let mut open: BTreeMap<_, _> =
             keys.iter().filter(is_stale).map(|key| (key.name().clone(), key.clone())).collect();
+        // A reservation often moves through all keys of an acquire, which are looked up only once.
+        let mut keys_by_acquire = BTreeMap::new();
         while let Some((_, key)) = open.pop_first() {
             let present = self.reserver(&key);
             let former = match present {
@@ -126,14 +133,24 @@ impl State {
                 None => self.turns.reserved.remove(&key),
             };
             for (acquire, is_dormant) in [(former, true), (present, false)] {
-                let Some((lease, number)) = acquire.filter(|_| former != present) else { continue };
-                let later = self.keys_of(lease, number).into_iter().filter(|it| **it > *key);
-                let Some(next) = later.min_by(|a, b| a.name().cmp(b.name())) else { continue };
-                self.set_dormant(&next, lease, is_dormant);
+                let Some(acquire) = acquire.filter(|_| former != present) else { continue };
+                let own = keys_by_acquire
+                    .entry(acquire)
+                    .or_insert_with(|| self.keys_in_byte_order(acquire));
+                let Some(next) = own.get(own.partition_point(|it| it.name() <= key.name())) else {
+                    continue;
+                };
+                self.set_dormant(next, acquire.0, is_dormant);
                 open.insert(next.name().clone(), next.clone());
-                changed.push(next);
+                changed.push(next.clone());
             }
         }
+    }
+
+    fn keys_in_byte_order(&self, (lease, number): Acquire) -> Vec<Key> {
+        let mut keys = self.keys_of(lease, number);
+        keys.sort_unstable_by(|a, b| a.name().cmp(b.name()));
+        keys
     }
 
     fn set_dormant(&mut self, key: &Key, lease: LeaseId, is_dormant: bool) {
