@@ -66,6 +66,8 @@ pub(crate) struct Conn {
     /// The protocol state; set once the byte stream is open.
     pub(crate) wire: Option<ClientConn>,
     pub(super) last_heard: BootTime,
+    /// Of the last watch that has begun: when it was sent, and when it was first answered.
+    pub(super) last_begun: Option<(BootTime, BootTime)>,
     /// When the last ping was sent.
     pub(super) pinged: Option<BootTime>,
     pub(crate) in_flight: SortedMap<RequestId, InFlight>,
@@ -86,6 +88,7 @@ impl Conn {
             lane,
             wire: None,
             last_heard: now,
+            last_begun: None,
             pinged: None,
             in_flight: SortedMap::default(),
             waits: 0,

@@ -500,7 +500,14 @@ impl Core {
                     self.check_node(shard, conn);
                 }
             }
-            State::Sent(conn) => self.unanswered(id, conn),
+            State::Sent(conn) => {
+                let watched =
+                    matches!(exchange.owner, Owner::Watch(..)).then_some(exchange.last_sent);
+                match watched.and_then(|sent_at| self.backlog_ends(conn, sent_at)) {
+                    Some(end) => self.timers.set(Timer::Exchange(id), end),
+                    None => self.unanswered(id, conn),
+                }
+            }
             State::Queued(_) => {}
         }
     }

@@ -306,6 +306,8 @@ pub(crate) struct Core {
     ops: IdTable<OpId, Box<Op>>,
     calls: IdTable<CallId, Call>,
     watches: BTreeMap<WatchId, watch::Watch>,
+    /// How many of the watches are for kept locks.
+    kept_watches: usize,
     /// Groups without a renewal in flight, by shard and the time of their next renewal.
     renewals: BTreeMap<(ShardId, BootTime), GroupId>,
     /// Lines in which an acquire may have its turn.
@@ -355,6 +357,7 @@ impl Core {
             ops: IdTable::new(),
             calls: IdTable::new(),
             watches: BTreeMap::new(),
+            kept_watches: 0,
             renewals: BTreeMap::new(),
             turns: VecDeque::new(),
             spare_key: SpareKey::default(),

@@ -179,8 +179,9 @@ impl Core {
         self.admit(now)?;
         let is_kept = *begin == Begin::Kept;
         let (max, what) = if is_kept { (KEPT_MAX, "kept keys") } else { (WATCHES_MAX, "watches") };
-        let alike = self.watches.values().filter(|watch| watch.is_kept == is_kept);
-        if self.watches.len() >= max && alike.count() >= max {
+        let alike =
+            if is_kept { self.kept_watches } else { self.watches.len() - self.kept_watches };
+        if alike >= max {
             let text = format!("this client has {max} {what} already");
             return Err(Failure::new(ErrorCode::WATCHES_FULL, text));
         }
@@ -205,6 +206,7 @@ impl Core {
             id,
             Watch { target, is_kept, feeds, queue, queue_bytes, paused, told_no_quorum, failed },
         );
+        self.kept_watches += usize::from(is_kept);
         self.start_feeds(id);
         self.timers.set(Timer::Watch(id), self.now.after(SILENT_MAX));
         Ok(id)
@@ -252,7 +254,8 @@ impl Core {
     pub(crate) fn unwatch(&mut self, now: BootTime, id: WatchId) {
         self.tick(now);
         self.stop_feeds(id);
-        self.watches.remove(&id);
+        self.kept_watches -=
+            usize::from(self.watches.remove(&id).is_some_and(|watch| watch.is_kept));
         self.timers.cancel(Timer::Watch(id));
     }
 
@@ -385,6 +388,9 @@ impl Core {
             }
             return;
         }
+        if let (State::Sent(_), Some(link)) = (found.state, self.router.conn(conn)) {
+            link.last_begun = Some((sent_at, self.now));
+        }
         found.settle_in(conn);
         self.timers.cancel(Timer::Exchange(exchange));
         if let Reply::WatchState(state) = &reply
@@ -413,6 +419,14 @@ impl Core {
             }
         }
         self.pause_if_full(id);
+    }
+
+    /// Returns until when an unanswered watch waits on, because earlier ones are still beginning. Copies
+    /// of thousands of watches would only lengthen that backlog.
+    pub(super) fn backlog_ends(&mut self, conn: ConnId, sent_at: BootTime) -> Option<BootTime> {
+        let (other_sent_at, answered_at) = self.router.conn(conn)?.last_begun?;
+        let end = answered_at.after(self.timing.attempt);
+        (other_sent_at <= sent_at && end > self.now).then_some(end)
     }
 
     fn end_earlier(&mut self, conn: ConnId, exchange: ExchangeId, sent_at: BootTime) {

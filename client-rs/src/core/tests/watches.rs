@@ -294,6 +294,27 @@ fn an_answer_to_an_attempt_that_was_given_up_is_not_heard_and_ends_there() {
 }
 
 #[test]
+fn a_watch_is_not_sent_again_while_earlier_ones_are_still_beginning() {
+    let mut rig = Rig::new();
+    let sent = [(); 6].map(|()| {
+        rig.watch(key(), &Begin::Now);
+        rig.take_watch().0
+    });
+    for (seconds, has_copy) in [(0..5, false), (6..9, true)] {
+        for index in seconds {
+            rig.advance(ms(1_000));
+            while let Some(ping) = rig.find(|request| matches!(request, Request::Ping)) {
+                rig.answer(&ping, &Reply::Pong);
+            }
+            if let Some(watch) = sent.get(index) {
+                rig.answer(watch, &events(&[], 7, false));
+            }
+        }
+        assert_eq!(rig.find(|request| matches!(request, Request::Watch(_))).is_some(), has_copy);
+    }
+}
+
+#[test]
 fn cursors_and_targets_that_cannot_be_are_refused_at_once() {
     let mut rig = Rig::with_shards(2);
     let mut refused = |target: Target, begin: Begin| {
