@@ -54,6 +54,9 @@ fn the_leadership_does_not_follow_a_preferred_node_that_keeps_freezing() {
             cluster.spawn_as(id, command).expect("started");
         }
         until("the preferred node leads", || cluster.leader(0) == Some(1));
+        // A node counts the loss only of a leader that it has seen in one of its rounds.
+        cluster.wait_ready(PATIENCE).expect("all have started");
+        sleep(Duration::from_secs(2));
         let returns =
             |cluster: &Cluster| moves(cluster, 2, "priority") + moves(cluster, 3, "priority");
         let before = returns(&cluster);
