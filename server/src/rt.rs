@@ -16,3 +16,5 @@ mod ring;
 pub mod runtime;
 mod timers;
 mod wakers;
+
+pub(crate) use driver::after_turn;

@@ -40,6 +40,12 @@ pub trait Env: Debug + Clone + Copy + Default + Ord + 'static {
         Self::Rt::sleep(duration)
     }
 
+    /// Lets the core send what its other tasks are about to write, where that costs no timer. For work
+    /// that no peer waits for.
+    fn after_output() -> impl Future<Output = ()> {
+        async {}
+    }
+
     /// Does rare work that is too long for a core, and returns its result. In production another thread
     /// does it.
     fn offload<T: Send + 'static>(

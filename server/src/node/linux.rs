@@ -40,6 +40,10 @@ impl Env for Production {
         Sleep::without_alarm(duration)
     }
 
+    fn after_output() -> impl Future<Output = ()> {
+        crate::rt::after_turn()
+    }
+
     async fn offload<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
         let (sender, receiver) = mpsc::channel::<Box<dyn FnOnce() -> T + Send>>();
         let run = move || receiver.recv().expect("the work follows")();

@@ -215,10 +215,14 @@ impl<E: Env> RaftStateMachine<RaftTypes<E>> for Machine<E> {
     where
         S: Stream<Item = io::Result<EntryResponder<RaftTypes<E>>>> + Unpin,
     {
-        // The core submits a sync only between its tasks. The leader waits for a follower's sync,
-        // and not for what it applies.
-        if self.log.has_started_large_sync() && self.rounds.leadership().is_none() {
-            give_way::<E>().await;
+        // The core submits a sync or an answer only between its tasks. The leader waits for those, and
+        // not for what a follower applies.
+        if self.rounds.leadership().is_none() {
+            if self.log.has_started_large_sync() {
+                give_way::<E>().await;
+            } else {
+                E::after_output().await;
+            }
         }
         if self.paused.elapsed() >= PAUSE_MIN {
             self.steps = 0;

@@ -4,7 +4,7 @@
 //! the queue is empty: it then submits and waits in one system call, until the next timer is due.
 //! So glommio's own reactor has nothing to do (decision 016).
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::os::fd::OwnedFd;
 use std::rc::{Rc, Weak};
@@ -39,7 +39,7 @@ thread_local! {
     static CURRENT: RefCell<Weak<Driver>> = const { RefCell::new(Weak::new()) };
     /// Makes the driver leave the run queue once, so that glommio parks the core.
     #[cfg(test)]
-    pub(super) static PARKS_ONCE: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
+    pub(super) static PARKS_ONCE: Cell<bool> = const { Cell::new(false) };
 }
 
 struct Driver {
@@ -48,6 +48,9 @@ struct Driver {
     eventfd: Rc<OwnedFd>,
     /// glommio's waker of the driver's task.
     task: RefCell<Option<Waker>>,
+    /// The tasks that wait for the next turn of the ring.
+    deferred: RefCell<Vec<Waker>>,
+    turns: Cell<u64>,
 }
 
 /// See the module documentation.
@@ -69,7 +72,14 @@ impl UringCore {
             // The pool is unused, and must not be bound to the core's CPU.
             .blocking_thread_pool_placement(PoolPlacement::Unbound(1))
             .make()?;
-        let driver = Rc::new(Driver { ring, wakers, eventfd, task: RefCell::default() });
+        let driver = Rc::new(Driver {
+            ring,
+            wakers,
+            eventfd,
+            task: RefCell::default(),
+            deferred: RefCell::default(),
+            turns: Cell::new(0),
+        });
         Ok(Self { driver, executor })
     }
 
@@ -112,7 +122,12 @@ impl Driver {
             }
             let (is_busy, now_ns) = (self.wakers.take_activity(), OsClock::now_ns());
             if !is_busy || now_ns - turned_ns >= BUSY_TURN_NS {
-                let wait_ns = if is_busy { 0 } else { timers::next_due().saturating_sub(now_ns) };
+                ready.append(&mut self.deferred.borrow_mut());
+                let wait_ns = if is_busy || !ready.is_empty() {
+                    0
+                } else {
+                    timers::next_due().saturating_sub(now_ns)
+                };
                 let wait = Duration::from_nanos(wait_ns.min(polling::sleep_ns_max(now_ns)));
                 if !self.turn(wait.min(PREEMPT_AFTER), &mut ready) && wait_ns > 0 {
                     polling::give_way(now_ns);
@@ -132,9 +147,10 @@ impl Driver {
         .await;
     }
 
-    /// Returns whether an operation has completed.
+    /// Returns whether it has woken a task.
     fn turn(&self, timeout: Duration, ready: &mut Vec<Waker>) -> bool {
         self.ring.turn(timeout, ready);
+        self.turns.update(|turns| turns + 1);
         let has_completed = !ready.is_empty();
         ready.drain(..).for_each(Waker::wake);
         has_completed
@@ -150,6 +166,22 @@ pub(super) fn start(kind: Kind, fd: &Rc<OwnedFd>, buffer: Vec<u8>) -> Operation 
     current().ring.start(kind, fd, buffer)
 }
 
+/// Waits until the ring has submitted what the other tasks have started. Returns at once on epoll.
+pub(crate) async fn after_turn() {
+    let Some(turns) = CURRENT.with_borrow(Weak::upgrade).map(|driver| driver.turns.get()) else {
+        return;
+    };
+    poll_fn(|cx| {
+        let driver = current();
+        if driver.turns.get() > turns {
+            return Poll::Ready(());
+        }
+        driver.deferred.borrow_mut().push(cx.waker().clone());
+        Poll::Pending
+    })
+    .await;
+}
+
 /// Schedules a task on the current core.
 pub(super) fn spawn<F: Future + 'static>(future: F) -> JoinHandle<F::Output> {
     let queue = glommio::executor().current_task_queue();
@@ -161,4 +193,34 @@ pub(super) fn spawn<F: Future + 'static>(future: F) -> JoinHandle<F::Output> {
 /// epoll.
 pub(super) fn unparker() -> Option<Waker> {
     CURRENT.with_borrow(Weak::upgrade)?.task.borrow().clone()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read as _;
+    use std::os::unix::net::UnixStream;
+
+    use openraft_rt::AsyncRuntime as _;
+
+    use super::*;
+    use crate::rt::runtime::{Io, OsRt};
+
+    #[test]
+    fn a_deferred_task_continues_after_the_send_and_also_on_an_idle_core() {
+        OsRt::run(async {
+            after_turn().await;
+            if Io::current() == Io::Epoll {
+                return;
+            }
+            let (near, mut far) = UnixStream::pair().unwrap();
+            far.set_nonblocking(true).unwrap();
+            let _send = start(Kind::Send, &Rc::new(near.into()), vec![7]);
+            let mut deferred = std::pin::pin!(after_turn());
+            for _ in 0..2 {
+                assert!(deferred.as_mut().now_or_never().is_none() && far.read(&mut [0]).is_err());
+            }
+            deferred.await;
+            assert_eq!(far.read(&mut [0]).unwrap(), 1);
+        });
+    }
 }

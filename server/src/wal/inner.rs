@@ -51,6 +51,8 @@ pub(crate) struct Inner<E: Env> {
     pub(crate) work: Notify,
     /// Notifies waiting callers that something became durable or failed.
     pub(crate) progress: Notify,
+    /// Notifies of a failure alone, so that no commit wakes the task that waits for one.
+    pub(crate) failed: Notify,
     /// Notifies the spares and deletion tasks, and the segment switch, that spares or deletable
     /// segments changed.
     pub(crate) upkeep: Notify,
@@ -86,6 +88,7 @@ impl<E: Env> Inner<E> {
             closed: Cell::new(false),
             work: Notify::default(),
             progress: Notify::default(),
+            failed: Notify::default(),
             upkeep: Notify::default(),
         }
     }
@@ -127,6 +130,7 @@ impl<E: Env> Inner<E> {
         for done in abandoned {
             done(Err(WalFailed::Failed(failure.clone())));
         }
+        self.failed.notify_all();
         self.notify_all();
     }
 

@@ -143,7 +143,7 @@ impl<E: Env> Wal<E> {
 
     /// Resolves when the log has failed.
     pub async fn until_failed(&self) -> Arc<Failure> {
-        self.inner.progress.until(|| self.inner.has_failed()).await;
+        self.inner.failed.until(|| self.inner.has_failed()).await;
         self.inner.failure().expect("waited for it")
     }
 
