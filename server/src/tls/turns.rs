@@ -15,6 +15,9 @@ use std::rc::Rc;
 use crate::disk::helper::Helper;
 use crate::env::channels::{OneshotSender, oneshot};
 
+/// The steps that the thread is given at once, so that it need not wait for a busy core after each.
+const TURNS_MAX: usize = 4;
+
 /// How far a handshake is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stage {
@@ -26,7 +29,7 @@ pub(super) enum Stage {
 #[derive(Default)]
 pub(super) struct Turns {
     helper: OnceCell<Helper>,
-    taken: Cell<bool>,
+    taken: Cell<usize>,
     begun: RefCell<VecDeque<OneshotSender<Turn>>>,
     first: RefCell<Vec<OneshotSender<Turn>>>,
 }
@@ -49,7 +52,8 @@ impl Turns {
 
     /// Waits for a turn.
     async fn take(self: &Rc<Self>, stage: Stage) -> Turn {
-        if !self.taken.replace(true) {
+        if self.taken.get() < TURNS_MAX {
+            self.taken.update(|taken| taken + 1);
             return Turn(Some(Rc::clone(self)));
         }
         let (sender, turn) = oneshot();
@@ -87,7 +91,7 @@ impl Drop for Turn {
             }
         }
         turn.0 = None;
-        turns.taken.set(false);
+        turns.taken.update(|taken| taken - 1);
     }
 }
 
@@ -104,7 +108,8 @@ mod tests {
     #[test]
     fn begun_handshakes_go_first_and_then_the_newest() {
         let turns = Rc::new(Turns::default());
-        let turn = turns.take(Stage::First).now_or_never().expect("nobody else is there");
+        let _others = [(); TURNS_MAX - 1].map(|()| turns.take(Stage::First).now_or_never());
+        let turn = turns.take(Stage::First).now_or_never().expect("one turn is left");
         let take = |stage| Box::pin(turns.take(stage));
         let mut old = take(Stage::First);
         let mut gone = take(Stage::First);
