@@ -80,6 +80,10 @@ fn a_node_whose_disk_is_slow_reports_it_and_stops_in_order() {
         wire.call(&bare::open(600_000).1, PATIENCE).expect("an answer");
         cluster.log(1).contains("the disk is slow")
     });
+    bare::until("a slow commit names the disk", || {
+        wire.call(&bare::open(600_000).1, PATIENCE).expect("an answer");
+        cluster.log(1).contains("waited_for=disk")
+    });
     // The log still writes when it is to be closed.
     for _ in 0..3 {
         wire.send(&bare::open(600_000).1).expect("sent");
