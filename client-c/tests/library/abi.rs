@@ -153,6 +153,8 @@ fn c_type(rust: &str) -> String {
         "KeyHandler" => "leasehold_key_handler",
         "Want" => "leasehold_want",
         "GrantReport" => "leasehold_grant",
+        "AcquisitionReport" => "leasehold_acquisition",
+        "MetricsReport" => "leasehold_metrics",
         "u64" => "uint64_t",
         "usize" => "size_t",
         "Handler" => "leasehold_handler",
