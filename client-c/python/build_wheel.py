@@ -11,6 +11,7 @@ import hashlib
 import platform
 import re
 import subprocess
+import sys
 import tempfile
 import zipfile
 from pathlib import Path
@@ -53,6 +54,8 @@ def build_wheel(
     files = {f"leasehold/{path.name}": path.read_bytes() for path in sorted(package)}
     files[f"leasehold/{soname}"] = library
     files.update((f"{info}/{name}", (C_PACKAGE.parent / name).read_bytes()) for name in LICENSES)
+    notices = [sys.executable, C_PACKAGE.parent / "server/deploy/notices.py", machine_of(library)]
+    files[f"{info}/THIRD-PARTY.txt"] = subprocess.check_output([*notices, "leasehold-c"])
     readme = (HERE / "README.md").read_text()
     files[f"{info}/METADATA"] = METADATA.format(version=version, readme=readme).encode()
     files[f"{info}/WHEEL"] = WHEEL.format(tag=tag).encode()
@@ -81,8 +84,12 @@ def build_library() -> tuple[str, bytes]:
 def platform_of(library: bytes) -> str:
     """The systems on which the library runs: those with the glibc that it needs, or a newer one."""
     needed = max(int(minor) for minor in re.findall(rb"GLIBC_2\.(\d+)\0", library))
-    machine = MACHINES.get(int.from_bytes(library[18:20], "little"), platform.machine())
-    return f"manylinux_2_{needed}_{machine}"
+    return f"manylinux_2_{needed}_{machine_of(library)}"
+
+
+def machine_of(library: bytes) -> str:
+    """The architecture for which the library was built."""
+    return MACHINES.get(int.from_bytes(library[18:20], "little"), platform.machine())
 
 
 def record(files: dict[str, bytes], own_path: str) -> bytes:

@@ -80,15 +80,9 @@ strip_all() {
         "$stage/built/libleasehold_c.a"
 }
 
-# Prints the licences of the crates that are linked in.
 third_party() {
-    local name version licence targets=("${machines[@]/%/-unknown-linux-gnu}")
-    cargo tree --locked -e normal,no-proc-macro --prefix none --format '{p} {l}' "${targets[@]/#/--target=}" \
-        -p leasehold-server -p leasehold-cli -p leasehold-grpc -p leasehold-c | sed '/^leasehold/d; /^$/d; s/ (\*)$//' | sort -u |
-        while read -r name version licence; do
-            printf '\n==== %s %s: %s\n\n' "$name" "$version" "$licence"
-            cat /dev/null "${CARGO_HOME:-$HOME/.cargo}"/registry/src/*/"$name-${version#v}"/{LICEN[CS]E,COPYING,NOTICE}* 2>/dev/null || true
-        done
+    "$deploy/notices.py" "$(IFS=,; echo "${machines[*]}")" leasehold-{server,cli,grpc,c}
+    printf '\n==== %s\n' "Mozilla's CA certificates, only in the image: MPL-2.0, whose text is above, under bitmaps"
 }
 
 # licences DIR
@@ -123,6 +117,7 @@ archives() {
     install_shim "$library/lib"
     licences "$programs/share/doc/leasehold"
     licences "$library/share/doc/libleasehold"
+    licences "$stage/debug"
     archive leasehold "$programs"
     archive libleasehold "$library"
     archive leasehold-debug "$stage/debug"
@@ -196,7 +191,8 @@ for_each_machine jars
 for_each_machine pack
 cp "$deploy"/{Dockerfile,compose.yaml,kubernetes.yaml,rollout.sh,seccomp.json} "$out"
 tar -C "$deploy" --dereference --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$SOURCE_DATE_EPOCH" \
-    --transform 's,^chart,leasehold,' -c chart | compress >"${out}leasehold-$VERSION.tgz"
+    --transform 's,^chart,leasehold,;s,^LICENSE,leasehold/&,' -c chart -C "$root" LICENSE-{APACHE,MIT} |
+    compress >"${out}leasehold-$VERSION.tgz"
 install -m 644 "$(python3 -m certifi)" "$out/ca-certificates.crt"
 
 cd "$out"
