@@ -24,7 +24,7 @@ tier = $(TEST) --tests --config 'target."cfg(unix)".runner = ["$(CURDIR)/.ci/tie
 .PHONY: help build install install-programs demo dev test test-all test-epoll test-compute test-slow test-system \
 	test-external test-alone test-newest test-kafka test-maxima test-recovery test-layouts test-kernel test-monoio optimised upgrade previous-release lint deny advisories oldest-rust verify fix bench release \
 	peers compare storage sick network costs takeover torture sim mutants hostile s3 docs api-docs clean dist test-dist shipped bench-programs \
-	bench-peers bench-c instructions takeover-silent
+	bench-peers bench-c instructions takeover-silent crates
 
 help: ## Lists the targets.
 	@grep -E '^[a-z0-9-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 15
@@ -92,7 +92,7 @@ dev: ## Starts a local three-node cluster; stop it with Ctrl-C.
 test: build ## Runs the quick tests, which need no root.
 	$(TEST)
 
-test-all: ## Runs all tests. Some need root or further programs, and are skipped without them.
+test-all: ## Runs all tests but test-kernel, test-monoio and test-dist. Some need root or further programs, and are skipped without them.
 	$(MAKE) -k test test-epoll test-compute test-system test-slow test-external test-alone upgrade \
 		test-newest test-kafka test-maxima test-recovery test-layouts FEATURES=leasehold-system/s3
 
@@ -145,6 +145,9 @@ test-monoio: build ## Tests the Rust library on monoio, which the other builds l
 	cp Cargo.lock client-rs/tests/monoio
 	LEASEHOLDD=$(CURDIR)/target/debug/leaseholdd $(CARGO) test --manifest-path client-rs/tests/monoio/Cargo.toml \
 		--target-dir target/monoio
+
+crates: build ## Packages the five library crates into target/package, and runs a program that uses only those packages.
+	client-rs/tests/packaged.sh
 
 upgrade: previous-release ## Upgrades a cluster from RELEASE=188f71dd and back, under load.
 	LEASEHOLD_RELEASE_DIR=$(RELEASE_DIR) $(TEST) --test upgrade -- --nocapture

@@ -27,6 +27,8 @@ jobs:
       image: rust:1.95-bookworm
       # The tests use io_uring, namespaces and loop devices, and expect orphans to be reaped.
       options: --privileged --init
+    env:
+      LEASEHOLD_CI_CACHE: /var/cache/leasehold-ci
     steps:
       - uses: actions/checkout@v5
         with:
@@ -38,6 +40,13 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
+      - uses: actions/cache@v4
+        with:
+          path: |
+            ${{ env.LEASEHOLD_CI_CACHE }}
+            /usr/local/cargo/registry
+          key: ${{ matrix.stage }}-${{ hashFiles('Cargo.lock', 'Cargo.toml', '.ci/install') }}
+          restore-keys: ${{ matrix.stage }}-
       - run: git config --system --add safe.directory '*'
       - run: rustup component add clippy rustfmt
       - run: .ci/run ${{ matrix.stage }}

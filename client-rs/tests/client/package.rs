@@ -72,9 +72,11 @@ fn dependencies(depth: &str) -> BTreeSet<(String, String)> {
 }
 
 #[test]
-fn the_readme_lists_the_dependencies() {
+fn each_dependency_has_a_stated_reason() {
     let direct = dependencies("1");
-    let rows = README.lines().filter_map(|line| line.strip_prefix("| `")?.split_once('`'));
+    let page = include_str!("../../../docs/contributing/decisions/004-dependencies.md");
+    let table = page.split_once("**The Rust library**\n\n").expect("a heading").1;
+    let rows = table.lines().skip(2).map_while(|line| line.strip_prefix("| ")?.split_once(' '));
     let rows: Vec<_> = rows.map(|(name, _)| name).collect();
     assert!(direct.iter().all(|(name, _)| rows.contains(&name.as_str())), "{direct:?}");
     assert_eq!(rows.len(), direct.len(), "{rows:?}");
