@@ -116,9 +116,10 @@ pub struct Init {
 /// See docs/operate/storage.md.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 enum Storage {
-    /// A disk that outlives its machine
+    /// A disk that keeps its data; `lasting` means the same
     #[default]
-    Lasting,
+    #[value(alias = "lasting")]
+    Persistent,
     /// A local disk that may vanish; an empty node replaces itself
     Local,
     /// The same on a tmpfs
@@ -161,7 +162,7 @@ impl Init {
         }
         let dir = self.dir.clone().unwrap_or_else(|| self.cluster.clone().into());
         claim(&dir)?;
-        let is_fragile = self.storage != Storage::Lasting && hosts.len() < 5;
+        let is_fragile = self.storage != Storage::Persistent && hosts.len() < 5;
         let advice = if is_fragile {
             "five nodes are safer for this storage: with three, two overlapping losses end every lock\n"
         } else {
@@ -224,7 +225,7 @@ impl Init {
 
     const fn last_steps(&self) -> &'static str {
         match self.storage {
-            Storage::Lasting => {
+            Storage::Persistent => {
                 "start the nodes within an hour, or run `leasehold end-quarantine` afterwards\n"
             }
             Storage::Local | Storage::Memory => {

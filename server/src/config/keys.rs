@@ -477,7 +477,7 @@ pub const KEYS: &[Key] = &[
         placeholder: "DIR",
         fallback: Fallback::Unset("nothing outlives the data directory"),
         unit: "",
-        range: "a directory on a lasting disk; created if necessary",
+        range: "a directory on a persistent disk; created if necessary",
         summary: "Directory for the few files that outlive the data directory",
         details: "If [all nodes lose their data](../operate/restore.md#a-majority-is-empty), \
             the new cluster takes the members, the access policy, the starting token and the longest TTL from here. \

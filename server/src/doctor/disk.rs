@@ -57,7 +57,7 @@ fn on_tmpfs(config: &Config) -> Vec<Finding> {
     });
     let keep_dir = config.process.keep_dir.as_deref().filter(|dir| is_in_memory(dir)).map(|dir| {
         let what = format_args!("{} is on tmpfs, which a reboot erases", dir.display());
-        FILE_SYSTEM.warning(what, "put keep-dir on a lasting disk")
+        FILE_SYSTEM.warning(what, "put keep-dir on a persistent disk")
     });
     swaps.into_iter().chain(keep_dir).collect()
 }

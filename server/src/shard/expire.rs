@@ -280,6 +280,7 @@ impl<E: Env> Shard<E> {
     fn log_expired(&self, key: &[u8], token: Token) {
         if let Some(unnamed) = self.expiries.pass(self.clock.now()) {
             let (shard, key) = (self.id.0, String::from_utf8_lossy(key));
+            let unnamed = (unnamed > 0).then_some(unnamed);
             tracing::info!(shard, ?key, token = token.0, unnamed, "a lock expired");
         }
     }

@@ -7,6 +7,9 @@ use leasehold_harness::keys::Keys;
 use crate::listing::{Listing, RELEASES};
 use crate::run::{program, succeed};
 
+/// Values that the help no longer lists: the command, the flag, today's name and the released one.
+const ALIASES: [[&str; 4]; 1] = [["leaseholdd init", "--storage", "persistent", "lasting"]];
+
 #[test]
 fn subcommands_and_flags_remain() {
     let mut listing = Listing::default();
@@ -53,6 +56,17 @@ fn add_command(listing: &mut Listing, command: &str) {
             for value in values.filter(|value| kind != "default" || is_literal(description, value))
             {
                 listing.add(command, format!("{name} {kind}: {value}"));
+                for [.., alias] in ALIASES.iter().filter(|it| it[..3] == [command, &name, value]) {
+                    let accepts = |word: &str| {
+                        program(&format!("{command} {name} {word} -h"))
+                            .output()
+                            .expect("it runs")
+                            .status
+                            .success()
+                    };
+                    assert!(accepts(alias) && !accepts("unknown"), "{name} {alias}");
+                    listing.add(command, format!("{name} {kind}: {alias}"));
+                }
             }
         }
     }

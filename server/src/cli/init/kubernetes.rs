@@ -173,7 +173,7 @@ impl Namespace {
 pub(super) fn begin(root: &Path, storage: Storage) -> Result<(), String> {
     let own = format!("leasehold/{}\n", hex(&crate::cli::random::<8>()));
     let values = match storage {
-        Storage::Lasting => None,
+        Storage::Persistent => None,
         Storage::Local => Some("storage: { kind: emptyDir, configured: true }\n"),
         Storage::Memory => Some(
             "storage: { kind: memory, configured: true }\nresources: { requests: { memory: 1Gi }, limits: { memory: 1Gi } }\n",

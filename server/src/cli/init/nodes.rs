@@ -107,8 +107,10 @@ pub(super) fn check(hosts: &[Host], init: &Init) -> Result<(), String> {
     if let Some((flag, count)) = lists.iter().find(|(_, count)| ![0, hosts.len()].contains(count)) {
         return Err(format!("{flag} needs one value for each host: {}, not {count}", hosts.len()));
     }
-    if init.storage != Storage::Lasting && hosts.len() == 1 {
-        return Err("--storage: a single node needs a lasting disk; give 3 or 5 hosts".to_owned());
+    if init.storage != Storage::Persistent && hosts.len() == 1 {
+        return Err(
+            "--storage: a single node needs a persistent disk; give 3 or 5 hosts".to_owned()
+        );
     }
     cert::check_cluster_name(&init.cluster)?;
     check_hosts(hosts, init.in_place, init.shared)
@@ -194,7 +196,7 @@ pub(super) fn write(
 }
 
 fn configuration(own: &Path, hosts: &[Host], index: usize, init: &Init) -> Result<String, String> {
-    let rejoins = init.storage != Storage::Lasting;
+    let rejoins = init.storage != Storage::Persistent;
     let (files, data, keep) = if init.in_place {
         let own = fs::canonicalize(own).map_err(at(own))?;
         (own.clone(), own.join("data"), own.join("keep"))

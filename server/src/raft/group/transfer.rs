@@ -230,7 +230,7 @@ impl<E: Env> Group<E> {
         match self.network.transfer(&member, &request).await {
             Ok(TransferAnswer::Taken | TransferAnswer::VoteChanged { .. }) => pending().await,
             Ok(TransferAnswer::NotFlushed { .. }) => {
-                TransferError::Refused(format!("node {to} has failed its last canvass"))
+                TransferError::Refused(format!("node {to} has failed its last quorum check"))
             }
             Err(_) => TransferError::Refused(Flaw::Silent(to).to_string()),
         }
