@@ -6,6 +6,7 @@
 //! its mutations.
 
 pub mod frames;
+pub mod peers;
 
 use std::fmt::Write as _;
 
