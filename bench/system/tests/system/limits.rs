@@ -102,7 +102,7 @@ async fn next_event(watch: &mut Watch) -> EventKind {
 #[test]
 fn acquires_are_repeated_until_a_full_state_has_room() {
     let _slot = process::beside_others();
-    let (cluster, _, mut wire) = bare::at_leader(bare::calm().flag("state-max-mib", 1));
+    let (cluster, _, mut wire) = crate::steady::at_leader(bare::calm().flag("state-max-mib", 1));
     runtime::on_this_thread().block_on(async {
         let (client, session) = connect(&cluster).await;
         let held = session.lock("held").with_own_ttl(TTL).await.expect("free");
@@ -161,7 +161,7 @@ fn a_session_that_wants_more_keys_than_it_may_hold_gets_them_in_turn() {
 #[test]
 fn a_full_queue_and_a_full_shard_are_errors_and_cost_no_lock() {
     let _slot = process::beside_others();
-    let (cluster, _, mut wire) = bare::at_leader(single().flag("state-max-mib", 1024));
+    let (cluster, _, mut wire) = crate::steady::at_leader(single().flag("state-max-mib", 1024));
     let program = runtime::with_workers(1);
     let (client, session) = program.block_on(connect(&cluster));
     let held = program.block_on(async { session.lock("k").await.expect("free") });
@@ -345,7 +345,7 @@ fn a_client_works_through_a_follower_while_the_leader_has_no_room() {
     const PLACES: u64 = 4;
     let _slot = process::beside_others();
     let (cluster, leader, _wire) =
-        bare::at_leader(bare::calm().flag("client-connections-max", PLACES));
+        crate::steady::at_leader(bare::calm().flag("client-connections-max", PLACES));
     let _others: Vec<_> = (1..PLACES).map(|_| bare::connect(cluster.endpoint(leader))).collect();
     runtime::on_this_thread().block_on(async {
         let (client, session) = connect(&cluster).await;

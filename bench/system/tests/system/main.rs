@@ -23,6 +23,7 @@ mod shutdown;
 mod sick;
 mod slow;
 mod states;
+mod steady;
 mod storage;
 mod strangers;
 mod tenants;

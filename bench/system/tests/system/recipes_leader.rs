@@ -37,7 +37,7 @@ fn actor(cluster: &Cluster, client: u32, nodes: &[u64], ttl_ms: u32) -> Actor {
 fn a_bridge_does_not_keep_a_majority_from_electing() {
     let _slot = process::beside_others();
     let spec = Spec { nodes: 5, proxied_peers: true, ..Spec::default() };
-    let (cluster, old) = bare::with_leader(spec);
+    let (cluster, old) = crate::steady::with_leader(spec);
     let others: Vec<u64> = cluster.ids().filter(|id| *id != old).collect();
     let [bridge, y, z, alone] = others[..] else { panic!("there are five nodes") };
     let cut_ns = now_ns();
@@ -73,7 +73,7 @@ fn a_leader_that_is_cut_off_says_nothing_old() {
     const TIMEOUT: Duration = Duration::from_millis(bare::TIMEOUT_MS as u64);
     let _slot = process::beside_others();
     let spec = Spec { proxied_peers: true, ..Spec::default() };
-    let (cluster, old) = bare::with_leader(spec);
+    let (cluster, old) = crate::steady::with_leader(spec);
     let others: Vec<u64> = cluster.ids().filter(|id| *id != old).collect();
     let mut wire = bare::connect(cluster.addresses(old).client);
     let lease = bare::open_lease(&mut wire, TTL_MS);
@@ -112,7 +112,7 @@ fn a_leader_that_is_cut_off_says_nothing_old() {
 fn a_stale_read_tells_its_age_also_where_the_node_is_cut_off() {
     let _slot = process::beside_others();
     let spec = Spec { proxied_peers: true, ..Spec::default() };
-    let (cluster, leader) = bare::with_leader(spec);
+    let (cluster, leader) = crate::steady::with_leader(spec);
     let follower = cluster.ids().find(|id| *id != leader).expect("another node");
     let mut actor = actor(&cluster, 1, &[leader], 60_000);
     for node in [leader, follower] {
@@ -399,7 +399,7 @@ fn overload_costs_no_session_and_no_leadership() {
         .flag("election-min-ms", 1_000)
         .flag("election-max-ms", 1_500)
         .flag("watchdog-ms", 20_000);
-    let (cluster, leader) = bare::with_leader(spec);
+    let (cluster, leader) = crate::steady::with_leader(spec);
     let closed = load::Plan {
         mode: load::Mode::Closed { in_flight: 32 },
         connections: 48,

@@ -68,7 +68,7 @@ fn memory_of_requests_lives_exactly_as_long_as_its_session() {
     let spec = Spec::default()
         .flag("snapshot-entries", ENTRIES)
         .flag("snapshot-keep-entries", 2 * ENTRIES);
-    let (mut cluster, leader, mut wire) = bare::at_leader(spec);
+    let (mut cluster, leader, mut wire) = crate::steady::at_leader(spec);
     let kept = bare::open_lease(&mut wire, 600_000);
     let request = kept.acquire(1, "kept", 0);
     let first = bare::outcome(&mut wire, &request);
@@ -519,7 +519,7 @@ fn calls_of_a_lost_session_end_with_it() {
     const CALLS: usize = 50;
     let _slot = process::beside_others();
     let spec = Spec { proxied_clients: true, ..Spec::default() };
-    let (mut cluster, leader, mut wire) = bare::at_leader(spec);
+    let (mut cluster, leader, mut wire) = crate::steady::at_leader(spec);
     let blocker = bare::open_lease(&mut wire, 600_000);
     for call in 0..CALLS {
         bare::grant(&mut wire, &blocker, 1 + 3 * call as u64, &format!("taken/{call}"));

@@ -118,7 +118,7 @@ fn what_is_left_is_never_absurd_while_leaders_pause() {
     let rounds: u64 = scaled(4, 30);
     let pause = Duration::from_millis(scaled(500, 3_000));
     let _alone = process::alone();
-    let (mut cluster, _, mut wire) = bare::at_leader(Spec::default());
+    let (mut cluster, _, mut wire) = crate::steady::at_leader(Spec::default());
     let leases = TTLS_MS.map(|ttl_ms| (bare::open_lease(&mut wire, ttl_ms), ttl_ms));
     let first_term = cluster.newest_term();
     let stop = AtomicBool::new(false);
@@ -181,7 +181,7 @@ fn many_idle_leases_do_not_delay_a_take_over() {
     let _alone = process::alone();
     // In a debug build on a busy machine, reading a long log takes long.
     let spec = Spec::default().flag("watchdog-ms", 120_000);
-    let (mut cluster, _, mut wire) = bare::at_leader(spec);
+    let (mut cluster, _, mut wire) = crate::steady::at_leader(spec);
     let (mut sent, mut opened) = (0, 0);
     while opened < leases {
         while sent < leases && sent - opened < PIPELINE {
@@ -289,7 +289,7 @@ fn a_renewal_at_the_edge_is_honoured_or_refused() {
     let (leases, rounds_max) = (scaled(60, 150), scaled(8, 20));
     let needed = scaled(100, 3_000);
     let _alone = process::alone();
-    let (cluster, leader) = bare::with_leader(Spec::default());
+    let (cluster, leader) = crate::steady::with_leader(Spec::default());
     let follower = cluster.ids().find(|id| *id != leader).expect("there are three nodes");
     let mut wire = bare::connect(cluster.addresses(follower).client);
     let mut tally = Tally::default();

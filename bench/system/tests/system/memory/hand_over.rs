@@ -40,8 +40,7 @@ fn next_grant(wire: &mut Wire) -> Grant {
 #[test]
 fn a_state_full_of_waiters_is_granted_in_limited_steps() {
     let _alone = process::alone();
-    // On a slow machine, the busy leader would hand over by itself.
-    let Some(mut rig) = Rig::start(bare::calm().flag("auto-transfer", false)) else { return };
+    let Some(mut rig) = Rig::start(bare::calm()) else { return };
     let mut witness = Witness::new(&rig);
     let mut wire = rig.connect(rig.leader());
     let writer = bare::open_lease(&mut wire, TTL_MS);

@@ -67,7 +67,7 @@ pub(crate) struct Rig {
 impl Rig {
     /// Starts the nodes; `None` where the memory of processes cannot be limited.
     pub(crate) fn start(spec: Spec) -> Option<Self> {
-        let cluster = Cluster::prepare(spec).expect("a cluster");
+        let cluster = Cluster::prepare(crate::steady::spec(spec)).expect("a cluster");
         let group = |id| Group::with_memory(MEMORY).map(|group| (id, group));
         let groups = match cluster.ids().map(group).collect::<io::Result<_>>() {
             Ok(groups) => groups,

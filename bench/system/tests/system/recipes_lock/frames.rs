@@ -42,7 +42,7 @@ fn granted_together(answers: &BTreeMap<RequestId, Outcome>, ids: &[RequestId]) -
 fn what_is_given_back_costs_one_answer_and_the_grants_it_makes() {
     let crowds: &[usize] = scaled(&[1, 100], &[1, 100, 1_000, 10_000]);
     let _slot = process::beside_others();
-    let (cluster, leader) = bare::with_leader(bare::calm());
+    let (cluster, leader) = crate::steady::with_leader(bare::calm());
     for crowd in crowds {
         let mut wire = bare::connect(cluster.addresses(leader).client);
         for way in [Way::Release, Way::Downgrade] {

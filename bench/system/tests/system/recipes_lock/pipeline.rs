@@ -124,7 +124,7 @@ fn every_answer_on_a_crowded_connection_is_its_own_requests() {
     const REQUESTS: usize = 300;
     let rounds = scaled(5, 100);
     let _slot = process::beside_others();
-    let (cluster, leader, mut wire) = bare::at_leader(bare::calm());
+    let (cluster, leader, mut wire) = crate::steady::at_leader(bare::calm());
     bare::until("it has begun, has its members and has the new rules", || {
         bare::own_status(&cluster, leader).is_some_and(|it| it.applied_revision.0 == 3)
     });

@@ -32,7 +32,7 @@ fn cpu(cluster: &Cluster, id: u64) -> Duration {
 fn a_release_costs_one_grant_however_many_wait() {
     let crowds: &[usize] = scaled(&[1, 100, 1_000], &[1, 100, 1_000, 10_000]);
     let _slot = process::beside_others();
-    let (cluster, leader) = bare::with_leader(bare::calm());
+    let (cluster, leader) = crate::steady::with_leader(bare::calm());
     for crowd in crowds {
         let mut wire = bare::connect(cluster.addresses(leader).client);
         hand_over(&cluster, leader, &mut wire, *crowd);
@@ -84,7 +84,7 @@ fn a_token_stays_with_its_hold_and_a_regained_lock_has_a_larger_one() {
     const KEY: &str = "forced";
     let rounds = scaled(50, 500);
     let _slot = process::beside_others();
-    let (_cluster, _, mut wire) = bare::at_leader(bare::calm());
+    let (_cluster, _, mut wire) = crate::steady::at_leader(bare::calm());
     let [mut lead, mut rival] = [(); 2].map(|()| bare::open_lease(&mut wire, LONG_TTL_MS));
     let mut held = bare::grant(&mut wire, &lead, 1, KEY);
     for _ in 0..100 {

@@ -157,7 +157,7 @@ fn assert_patient(stages: &[Stage], keys: &[KeyInfo]) {
 fn waits_that_run_out_delay_nobody_and_a_patient_one_is_not_forgotten() {
     let rounds = scaled(12, 1_200);
     let _slot = process::beside_others();
-    let (cluster, leader, mut wire) = bare::at_leader(bare::calm());
+    let (cluster, leader, mut wire) = crate::steady::at_leader(bare::calm());
     let mut stages = casts().map(|cast| Stage::open(&mut wire, cast));
     let leases: Vec<Lease> = stages.iter().flat_map(Stage::leases).collect();
     let (mut ended, mut inherited) = (0, 0);

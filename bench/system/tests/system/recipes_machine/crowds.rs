@@ -94,7 +94,7 @@ fn bursts_snapshots_and_a_catch_up_at_once_stall_nobody() {
     let spec = Spec::default()
         .flag("snapshot-entries", ENTRIES)
         .flag("snapshot-keep-entries", 2 * ENTRIES);
-    let (mut cluster, leader) = bare::with_leader(spec);
+    let (mut cluster, leader) = crate::steady::with_leader(spec);
     let away = cluster.ids().find(|id| *id != leader).expect("three nodes");
     let mut crowd = crowd(&cluster, leader, connections);
     let mut filler = bare::connect(cluster.addresses(leader).client);
