@@ -12,6 +12,10 @@ const TWICE: usize = 2;
 /// Maximum number of child processes at a time.
 const CHILDREN_MAX: usize = 8;
 
+/// Seeds that are added at most, while something has not happened. The rarest effects come with one
+/// seed in 17, so a batch of 40 misses each of them about every tenth time.
+const EXTRA_MAX: usize = 160;
+
 /// Directory of seeds that once found something, one per file. The first word of a file is the
 /// seed.
 const KEPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/seeds");
@@ -53,18 +57,14 @@ impl Seeds {
         all.extend(fresh.iter().take(TWICE));
         all.extend(&fresh);
         let children = std::thread::available_parallelism().map_or(2, usize::from);
+        let children = children.min(CHILDREN_MAX);
         let mut verdict = Verdict::default();
-        let mut running = VecDeque::new();
-        for seed in all {
-            if running.len() == children.min(CHILDREN_MAX)
-                && let Some(oldest) = running.pop_front()
-            {
-                verdict.take(oldest);
+        verdict.run(&all, children);
+        let extra: Vec<u64> = (self.from + self.count..).take(EXTRA_MAX).collect();
+        for seeds in extra.chunks(children) {
+            if verdict.needs_more() {
+                verdict.run(seeds, children);
             }
-            running.push_back(Running::start(seed));
-        }
-        for run in running {
-            verdict.take(run);
         }
         verdict.end()
     }
@@ -96,6 +96,28 @@ impl Running {
 }
 
 impl Verdict {
+    /// Runs the seeds, `children` at a time, and records their results.
+    fn run(&mut self, seeds: &[u64], children: usize) {
+        let mut running = VecDeque::new();
+        for seed in seeds {
+            if running.len() == children
+                && let Some(oldest) = running.pop_front()
+            {
+                self.take(oldest);
+            }
+            running.push_back(Running::start(*seed));
+        }
+        for run in running {
+            self.take(run);
+        }
+    }
+
+    /// Returns whether the batch would be invalid only because something has not happened so far.
+    fn needs_more(&self) -> bool {
+        let is_sound = self.failed.is_empty() && self.invalid.is_empty();
+        is_sound && self.total.is_whole() && !self.total.missing().is_empty()
+    }
+
     /// Waits for a run to end and records its result.
     fn take(&mut self, run: Running) {
         let seed = run.seed;
