@@ -163,7 +163,7 @@ impl Heritage {
 
     /// Returns the token base of the next cluster, and its quarantine. Only a first start has none.
     pub fn terms(&self, is_first_start: bool) -> (u64, Option<Restored>) {
-        let token_base = self.token_bound + u64::from(self.is_known());
+        let token_base = self.token_bound.saturating_add(self.is_known().into());
         let least_ms = if self.policy.number > 0 { POLICY_WAIT_MS } else { 0 };
         if let Some(PendingRestore { plan, ttl_ms }) = self.restore {
             let longest_ms = quarantine_ms(self.ttl_ms, 0).max(self.quarantine_ms);

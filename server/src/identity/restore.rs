@@ -88,7 +88,7 @@ pub fn token_base(wall_ms: u64, token_floor: u64) -> u64 {
 /// Returns for how long a new cluster must grant nothing, in milliseconds, if no client of the old
 /// cluster used a TTL above `ttl_ms` and the old cluster has answered nobody for `silent_ms`.
 pub fn quarantine_ms(ttl_ms: u32, silent_ms: u64) -> u32 {
-    u64::from(ttl_ms + pad_ms(ttl_ms)).saturating_sub(silent_ms) as u32
+    u64::from(ttl_ms.saturating_add(pad_ms(ttl_ms))).saturating_sub(silent_ms) as u32
 }
 
 #[cfg(test)]

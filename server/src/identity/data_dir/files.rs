@@ -141,7 +141,9 @@ pub(super) fn raise_boot(dir: &Path, promised: bool) -> Result<u64, FileError> {
         }
         None => 0,
     };
-    let boot = last + 1;
+    let what = "its boot number cannot rise any more";
+    let boot =
+        last.checked_add(1).ok_or_else(|| FileError::Damaged { path: dir.join(BOOT), what })?;
     file::replace(dir, BOOT, &file::encode(FileKind::Boot, &boot.to_le_bytes()))?;
     Ok(boot)
 }

@@ -259,3 +259,21 @@ fn an_interrupted_restore_is_no_fresh_directory_and_can_be_made_again() {
     drop(DataDir::create_restored(&config, &again, None).unwrap());
     assert_eq!(open(root.path()).unwrap().restore(), Some(&again));
 }
+
+#[test]
+fn the_largest_numbers_in_stored_files_do_not_overflow() {
+    use leasehold_testkit::hostile::{CORPUS, corpus};
+
+    let dir = tempfile::tempdir().unwrap();
+    let open = || DataDir::open(&config(dir.path(), ("cluster", "golden")));
+    drop(open().unwrap());
+    let body = &corpus(CORPUS, "heritage")[0];
+    file::replace(dir.path(), "heritage", &file::encode(FileKind::Heritage, body)).unwrap();
+    // A peer's report can have any bound.
+    let heritage = Heritage { token_bound: u64::MAX, ..open().unwrap().heritage().clone() };
+    let (token_base, restored) = heritage.terms(false);
+    assert_eq!((token_base, restored.unwrap().quarantine_ms), (u64::MAX, u32::MAX));
+
+    file::replace(dir.path(), BOOT, &file::encode(FileKind::Boot, &[0xff; 8])).unwrap();
+    assert!(open().unwrap_err().to_string().contains("boot number cannot rise"));
+}
