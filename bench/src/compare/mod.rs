@@ -4,6 +4,7 @@
 //! with another system, so that a machine that becomes slower hurts all of them. The limit probe
 //! (`crate::probe`) takes part like a system.
 
+mod attempts;
 mod case;
 #[cfg(feature = "peers")]
 mod grpc;
@@ -26,6 +27,7 @@ use crate::storage::Disks;
 use leasehold_harness::cluster::{Cluster, Spec};
 use leasehold_harness::process;
 
+pub(crate) use attempts::least_disturbed;
 pub use case::Case;
 pub(crate) use case::{RATES, is_served};
 
@@ -53,6 +55,10 @@ pub struct Options {
     /// The most repeats in all rounds together. After that, every run counts.
     #[arg(long, default_value_t = 60)]
     repeats_max: u32,
+    /// Run an open loop up to this many times, until the sleeper beside it is on time.
+    #[arg(long, default_value_t = 1)]
+    #[serde(default)]
+    attempts: u8,
     /// Print each system's speed relative to Leasehold, instead of the measured figures.
     #[arg(long)]
     ratios: bool,
@@ -291,7 +297,7 @@ pub fn run(spec: &Spec, options: Options) -> io::Result<Comparison> {
             eprintln!("round {} of {rounds}: {}", round + 1, system.name());
             let running = system.start(spec.clone(), options.baseline.as_deref(), None)?;
             let load = |keys, plan| loop {
-                let outcome = running.run(keys, plan)?;
+                let outcome = least_disturbed(options.attempts, || running.run(keys, plan))?;
                 let steal = outcome.steal_percent();
                 // A repeat must not hide errors.
                 let counts = steal <= options.steal_max.into() || !outcome.errors.is_empty();

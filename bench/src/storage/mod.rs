@@ -15,7 +15,7 @@ use leasehold_harness::cluster::Spec;
 use serde::Serialize;
 
 pub use self::disks::{Disks, Kind};
-use crate::compare::{Case, System, is_served};
+use crate::compare::{Case, System, is_served, least_disturbed};
 use crate::load::Outcome;
 use crate::page::{Spread, Table, number};
 use crate::probe;
@@ -41,6 +41,9 @@ pub struct Options {
     /// Duration of each run, in seconds.
     #[arg(long, default_value_t = 2, value_parser = value_parser!(u64).range(1..))]
     seconds: u64,
+    /// Run an open loop up to this many times, until the sleeper beside it is on time.
+    #[arg(long, default_value_t = 1)]
+    attempts: u8,
 }
 
 fn system(name: &str) -> Result<System, String> {
@@ -84,7 +87,8 @@ pub struct Results {
 
 /// Runs the cases. `spec` is for Leasehold's clusters. Progress goes to standard error.
 pub fn run(spec: &Spec, options: Options) -> io::Result<Results> {
-    let Options { ref kinds, ref systems, ref cases, ref baseline, rounds, seconds } = options;
+    let Options { ref kinds, ref systems, ref cases, ref baseline, rounds, seconds, attempts } =
+        options;
     let (mut runs, mut syncs_ms) = (Vec::new(), Vec::new());
     for (round, &kind) in (0..rounds).flat_map(|round| kinds.iter().map(move |kind| (round, kind)))
     {
@@ -97,7 +101,8 @@ pub fn run(spec: &Spec, options: Options) -> io::Result<Results> {
             let running = system.start(spec.clone(), baseline.as_deref(), Some(&disks))?;
             for &case in cases.iter().filter(|case| runs_on(system, **case)) {
                 let (began, before) = (Instant::now(), disks.writes()?);
-                let outcomes = case.run(|keys, plan| running.run(keys, plan), seconds * 1_000)?;
+                let load = |keys, plan| least_disturbed(attempts, || running.run(keys, plan));
+                let outcomes = case.run(load, seconds * 1_000)?;
                 let writes = disks.writes()?.zip(before).map(|(after, before)| after - before);
                 let writes_per_s = writes.map(|count| count as f64 / began.elapsed().as_secs_f64());
                 let run = |outcome| Run { kind, system, case, outcome, writes_per_s };
