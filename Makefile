@@ -24,7 +24,7 @@ tier = $(TEST) --tests --config 'target."cfg(unix)".runner = ["$(CURDIR)/.ci/tie
 .PHONY: help build install install-programs demo dev test test-all test-epoll test-compute test-slow test-system \
 	test-external test-alone test-newest test-kafka test-maxima test-recovery test-layouts test-kernel test-monoio optimised upgrade previous-release lint deny advisories oldest-rust verify fix bench release \
 	peers compare storage sick network costs takeover torture sim mutants hostile s3 docs api-docs clean dist test-dist shipped bench-programs \
-	bench-peers bench-c instructions takeover-silent crates
+	bench-peers bench-c instructions takeover-silent crates fuzz
 
 help: ## Lists the targets.
 	@grep -E '^[a-z0-9-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 15
@@ -272,6 +272,9 @@ hostile: ## Mutates frames, logs and snapshots TIMES=10 times as often as the te
 	HOSTILE_TIMES=$(TIMES) HOSTILE_SEED=$(or $(SEED),1) WAL_IMAGES_TIMES=$(TIMES) \
 		$(CARGO) test --locked --workspace --lib --test protocol --test state --test wal -- \
 		hostile images:: --include-ignored --nocapture
+
+fuzz: ## Fuzzes each parser, or ONLY='log batch', for SECONDS=300; needs cargo-fuzz.
+	bench/fuzz/run.sh $(or $(SECONDS),300) $(ONLY)
 
 s3: build ## Tests backups in an object store that runs here.
 	$(CARGO) test --locked --workspace --features leasehold-system/s3 --test system -- s3::
