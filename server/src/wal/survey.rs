@@ -15,6 +15,10 @@ use super::replay::Replay;
 use super::scan::{Scan, scan};
 use crate::env::Disk;
 
+/// No log counts this far, so an unused file with a higher number is a stray one. A log that went on
+/// from there could pass `COUNTER_MAX`, and would never open again.
+const UNUSED_NUMBER_MAX: u64 = COUNTER_MAX / 2;
+
 /// The segment files, sorted by the content of their first pages.
 pub(crate) struct Survey {
     headers: BTreeMap<u64, Header>,
@@ -22,7 +26,7 @@ pub(crate) struct Survey {
     pub(crate) blank: Vec<u64>,
     /// The same, but of another length; ascending.
     pub(crate) resized: Vec<u64>,
-    /// Never used and not usable: with a header torn by a crash.
+    /// Never used and not usable: with a header torn by a crash, or with too high a number.
     pub(crate) unusable: Vec<u64>,
 }
 
@@ -65,6 +69,7 @@ impl Survey {
             page @ (FirstPage::Blank | FirstPage::Bad) => {
                 let len = require_blank_body(disk, &file).await?;
                 let kind = match page {
+                    _ if number > UNUSED_NUMBER_MAX => &mut self.unusable,
                     FirstPage::Blank if len == segment_len => &mut self.blank,
                     FirstPage::Blank if len >= SEGMENT_LEN_MIN => &mut self.resized,
                     _ => &mut self.unusable,
@@ -103,9 +108,10 @@ impl Survey {
         self.headers.last_key_value().map_or(0, |(number, _)| *number)
     }
 
-    /// Returns the highest number of any segment file; 0 if there is none.
+    /// Returns the highest number of any segment file but a stray one; 0 if there is none.
     pub(crate) fn number_max(&self) -> u64 {
-        self.unused().chain([self.newest()]).max().unwrap_or(0)
+        let unused = self.unused().filter(|number| *number <= UNUSED_NUMBER_MAX);
+        unused.chain([self.newest()]).max().unwrap_or(0)
     }
 
     /// Returns the segments with a header to which no link of the log leads any more.

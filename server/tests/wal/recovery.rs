@@ -442,6 +442,22 @@ fn a_missing_segment_is_noticed() {
 }
 
 #[test]
+fn a_stray_blank_segment_does_not_spoil_later_starts() {
+    let usual = small().segment_len;
+    for number in [0x6920_676f_6c00_0000_u64, (1 << 62) - 1, (1 << 61) - 1, u64::MAX >> 1] {
+        for len in [usual, 2 * usual, 4096] {
+            let (disk, history) = five_entries(true);
+            let name = format!("wal-{number:016x}.seg");
+            run(1, async { disk.create_segment(&name, len).await.unwrap() });
+            // Each start uses up one blank segment.
+            for _ in 0..6 {
+                history.check(5, &recover(&disk).unwrap());
+            }
+        }
+    }
+}
+
+#[test]
 fn a_renamed_segment_is_noticed() {
     let (disk, _) = long_log();
     run(1, async { disk.rename(SECOND, "wal-00000000000000ff.seg").await.unwrap() });
