@@ -71,7 +71,7 @@ pub(super) async fn run(options: &Options, args: Args) -> Result<ExitCode, CliEr
     };
     let mut began = Instant::now();
     loop {
-        screen.show(&format!("{summary} (Ctrl-C quits)"), &tables)?;
+        screen.show(&summary, &tables)?;
         // However long an update takes, the nodes get a rest.
         sleep(args.every.saturating_sub(began.elapsed()).max(args.every / 2)).await;
         began = Instant::now();

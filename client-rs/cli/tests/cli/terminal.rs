@@ -173,7 +173,6 @@ fn top_follows_the_queues() {
     let first = holder(&server);
     let mut top = Terminal::start(program(&server).args(["top", "--every", "50ms"]));
     top.wait_for("held keys: 1, waiting: 0");
-    top.wait_for("Ctrl-C quits");
     let mut lock = Terminal::start(program(&server).args(["lock", "k", "--", "true"]));
     top.wait_for("held keys: 1, waiting: 1");
     top.wait_for("\u{1b}[H");
