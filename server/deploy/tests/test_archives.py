@@ -46,6 +46,12 @@ class Built(Isolated):
         self.start_node(programs)
         self.assertEqual(self.inside(programs / "leasehold", "lock", "job", "--", "echo", "mine"), "mine\n")
 
+    def test_the_tutorial_can_run_its_script_from_the_package(self):
+        run("dpkg", "--extract", built("leasehold_*.deb"), self.home)
+        script = self.home / "usr/share/doc/leasehold/docs/fencing/file.sh"
+        self.inside("env", "LEASEHOLD_TOKEN=1", script, "report", "echo", "started")
+        self.assertEqual(self.inside(script, "report"), "started\n")
+
     def test_a_c_program_takes_a_lock_with_either_library(self):
         self.start_node(self.unpack("leasehold") / "bin")
         library = self.unpack("libleasehold")
