@@ -224,12 +224,12 @@ bench-c:
 compare: release ## Runs Leasehold beside them, and updates docs/reference/benchmarks.md unless ARGS selects a part; needs protoc.
 	$(MAKE) bench-programs
 	PATH="$(abspath $(PEERS))/bin:$$PATH" target/release/bench compare --json target/compare.json \
-		$(or $(ARGS),--rounds 3 --repeats-max 10 --attempts 3 --page docs/reference/benchmarks.md)
+		$(or $(ARGS),--rounds 3 --repeats-max 10 --page docs/reference/benchmarks.md)
 
 storage: release ## Measures latency on each kind of storage beside etcd, and updates that page unless ARGS is set; needs root and FUSE.
 	$(MAKE) bench-peers
 	PATH="$(abspath $(PEERS))/bin:$$PATH" target/release/bench storage --json target/storage.json \
-		$(or $(ARGS),--attempts 3 --page docs/reference/benchmarks.md)
+		$(or $(ARGS),--page docs/reference/benchmarks.md)
 
 sick: release ## Measures latency under each sickness of the leader beside etcd, and updates that page unless ARGS is set; needs root.
 	$(MAKE) bench-peers
