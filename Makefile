@@ -221,15 +221,17 @@ bench-c:
 	$(CC) -O2 -Wall -Wextra -Iclient-c/include -o target/release/bench-c bench/src/load/cycles.c \
 		target/capi/libleasehold_c.a -lpthread -ldl -lm
 
+COMPARED := 1,rare,256-on-8,256-on-256,one-key
+
 compare: release ## Runs Leasehold beside them, and updates docs/reference/benchmarks.md unless ARGS selects a part; needs protoc.
 	$(MAKE) bench-programs
 	PATH="$(abspath $(PEERS))/bin:$$PATH" target/release/bench compare --json target/compare.json \
-		$(or $(ARGS),--rounds 3 --repeats-max 10 --page docs/reference/benchmarks.md)
+		$(or $(ARGS),--cases $(COMPARED) --rounds 3 --attempts 3 --page docs/reference/benchmarks.md)
 
 storage: release ## Measures latency on each kind of storage beside etcd, and updates that page unless ARGS is set; needs root and FUSE.
 	$(MAKE) bench-peers
 	PATH="$(abspath $(PEERS))/bin:$$PATH" target/release/bench storage --json target/storage.json \
-		$(or $(ARGS),--page docs/reference/benchmarks.md)
+		$(or $(ARGS),--attempts 3 --page docs/reference/benchmarks.md)
 
 sick: release ## Measures latency under each sickness of the leader beside etcd, and updates that page unless ARGS is set; needs root.
 	$(MAKE) bench-peers
