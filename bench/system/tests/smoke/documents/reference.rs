@@ -39,14 +39,19 @@ fn help_sections(words: &[&str]) -> String {
     let name = words.join(" ");
     assert!(!help.contains("]("), "the help of `{name}` has a Markdown link");
 
-    // Options that many commands share are shown only once.
-    let repeats_keys = help.contains("--config <FILE>") && name != "leaseholdd start";
+    // What many commands share is shown only once, and the configuration keys have their own page.
+    let repeats_keys = help.contains("--config <FILE>");
     let is_key = |line: &str| KEYS.iter().any(|key| line.contains(&format!("  --{} ", key.name)));
-    let parts = help.split("\n\n").filter(|part| !part.starts_with("Options of every command:"));
-    let own = parts.collect::<Vec<_>>().join("\n\n");
-    let lines = own.lines().filter(|line| !(repeats_keys && is_key(line)));
-    let text: String = lines.map(wrapped).collect();
-    let mut sections = format!("\n## `{name}`\n\n```text\n{text}```\n");
+    let is_shared = |text: &str| {
+        let starts =
+            ["Options of every command:", "For configuration keys", "-h, --help", "help  "];
+        words.len() > 1 && starts.iter().any(|start| text.trim_start().starts_with(start))
+    };
+    let own = help.split("\n\n").filter(|part| !is_shared(part)).collect::<Vec<_>>().join("\n\n");
+    let lines = own.lines().filter(|line| !(is_shared(line) || repeats_keys && is_key(line)));
+    let text = lines.map(wrapped).collect::<String>().replace("Options:\n\n", "");
+    let text = text.trim_end().trim_end_matches("Options:").trim_end();
+    let mut sections = format!("\n## `{name}`\n\n```text\n{text}\n```\n");
 
     if let Some((_, rest)) = help.split_once("<COMMAND>\n") {
         let lines = rest.lines().take_while(|line| !line.starts_with("Options"));
