@@ -7,6 +7,7 @@ use std::os::fd::{FromRawFd, OwnedFd};
 use std::process::{Child, Command};
 use std::ptr::{null, null_mut};
 use std::sync::mpsc;
+use std::time::Instant;
 
 use rustix::io::{FdFlags, fcntl_setfd};
 
@@ -43,8 +44,10 @@ impl Terminal {
 
     /// Reads until this text has appeared.
     pub(super) fn wait_for(&mut self, wanted: &str) {
+        // One deadline for all reads, because a live display never falls silent.
+        let deadline = Instant::now() + PATIENCE;
         while !self.seen.contains(wanted) {
-            let more = self.output.recv_timeout(PATIENCE);
+            let more = self.output.recv_timeout(deadline.saturating_duration_since(Instant::now()));
             let more = more.unwrap_or_else(|_| panic!("no {wanted:?} in {:?}", self.seen));
             self.seen.push_str(&text(&more));
         }
