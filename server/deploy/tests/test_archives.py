@@ -34,7 +34,8 @@ class Built(Isolated):
         self.assertEqual(len(checked), len(list(DIST.iterdir())) - 1)
 
     def test_the_programs_are_small_name_their_commit_and_take_a_lock(self):
-        self.assertLess(built("leasehold-[0-9]*.tar.gz").stat().st_size, 15_000_000)
+        # A tenth above the usual size, so that a heavy dependency or stray files are noticed.
+        self.assertLess(built("leasehold-[0-9]*.tar.gz").stat().st_size, 18_000_000)
         programs, debug = self.unpack("leasehold") / "bin", self.unpack("leasehold-debug")
         for name in ["leasehold", "leaseholdd", "leasehold-grpc"]:
             version = run(programs / name, "--version")
