@@ -24,7 +24,7 @@ tier = $(TEST) --tests --config 'target."cfg(unix)".runner = ["$(CURDIR)/.ci/tie
 .PHONY: help build install install-programs demo dev test test-all test-epoll test-compute test-slow test-system \
 	test-external test-alone test-newest test-kafka test-maxima test-recovery test-layouts test-kernel test-monoio optimised upgrade previous-release lint deny advisories oldest-rust verify fix bench release \
 	peers compare storage sick network costs takeover torture sim mutants hostile s3 docs api-docs clean dist test-dist shipped bench-programs \
-	bench-peers bench-c instructions takeover-silent crates fuzz
+	bench-peers bench-c instructions takeover-silent crates fuzz lint-fuzz
 
 help: ## Lists the targets.
 	@grep -E '^[a-z0-9-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 15
@@ -276,8 +276,16 @@ hostile: ## Mutates frames, logs and snapshots TIMES=10 times as often as the te
 		$(CARGO) test --locked --workspace --lib --test protocol --test state --test wal -- \
 		hostile images:: --include-ignored --nocapture
 
-fuzz: ## Fuzzes each parser, or ONLY='log batch', for SECONDS=300; needs cargo-fuzz.
+fuzz: bench/fuzz/Cargo.lock ## Fuzzes each parser, or ONLY='log batch', for SECONDS=300; needs cargo-fuzz.
 	bench/fuzz/run.sh $(or $(SECONDS),300) $(ONLY)
+
+lint-fuzz: bench/fuzz/Cargo.lock
+	$(LINTING) $(CARGO) clippy --manifest-path bench/fuzz/Cargo.toml --workspace --no-deps -- --deny warnings
+
+# With the workspace's versions of all other crates.
+bench/fuzz/Cargo.lock: Cargo.lock
+	cp $< $@
+	$(CARGO) update --quiet --manifest-path bench/fuzz/Cargo.toml crc32c
 
 s3: build ## Tests backups in an object store that runs here.
 	$(CARGO) test --locked --workspace --features leasehold-system/s3 --test system -- s3::

@@ -1,16 +1,13 @@
 #!/usr/bin/env bash
 # Fuzzes each format for some seconds. Corpora, logs and failing inputs stay in target/fuzz.
 #
-# Usage: run.sh SECONDS [FORMAT...]
+# `make fuzz` calls it as: run.sh SECONDS [FORMAT...]
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 seconds=$1
 shift
 [ $# != 0 ] || set -- client peer batch log snapshot backup identity
 
-# With the workspace's versions of all other crates.
-cp Cargo.lock bench/fuzz
-cargo update --quiet --manifest-path bench/fuzz/Cargo.toml crc32c
 # A sanitizer needs nightly Rust.
 cargo fuzz build --fuzz-dir bench/fuzz --target-dir target/fuzz --sanitizer "${SANITIZER:-none}" --codegen-units 16
 program=target/fuzz/$(rustc --print host-tuple)/release/parsers
