@@ -163,11 +163,11 @@ fn conditions() -> String {
     )
 }
 
-/// Returns what a program prints.
+/// Returns the last line that a program prints. `findmnt` lists covered mounts too, before it.
 fn output(program: &str, arguments: &[&str]) -> String {
     let output = Command::new(program).args(arguments).output();
     let text = output.map(|output| String::from_utf8_lossy(&output.stdout).trim().to_owned());
-    text.ok().filter(|text| !text.is_empty()).unwrap_or_else(|| "unknown".to_owned())
+    text.unwrap_or_default().lines().last().unwrap_or("unknown").to_owned()
 }
 
 #[cfg(test)]
