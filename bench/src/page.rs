@@ -163,7 +163,7 @@ fn conditions() -> String {
     )
 }
 
-/// Returns the last line that a program prints. `findmnt` lists covered mounts too, before it.
+/// Returns the last line that a program prints. `findmnt` lists the visible mount last.
 fn output(program: &str, arguments: &[&str]) -> String {
     let output = Command::new(program).args(arguments).output();
     let text = output.map(|output| String::from_utf8_lossy(&output.stdout).trim().to_owned());
