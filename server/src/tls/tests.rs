@@ -122,6 +122,7 @@ impl Port {
 fn outsider(ca: &Authority, keys: Option<&Files>) -> ClientConnection {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_file(ca.0.path().join("ca.pem")).unwrap()).unwrap();
+    #[allow(deprecated, reason = "the other providers need a C library")]
     let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_protocol_versions(&[&TLS13])
         .unwrap()
