@@ -39,10 +39,9 @@ compile() {
     else
         hash "$tools"{gcc,objcopy} || { echo "Install them; on Debian: gcc-${machine/_/-}-linux-gnu" >&2; exit 1; }
         # Without a profile, because the instrumented nodes could not run here.
-        build --profile shipped -p leasehold-server -p leasehold-cli --bin leaseholdd
+        build --profile shipped --workspace --bin leaseholdd
     fi
-    build --profile shipped -p leasehold-server -p leasehold-cli --bin leasehold
-    build --profile shipped -p leasehold-grpc --bins
+    build --profile shipped --workspace --bin leasehold --bin leasehold-grpc
     build --profile shipped-capi -p leasehold-c --lib
 }
 

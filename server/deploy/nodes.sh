@@ -10,9 +10,9 @@ cd "$(dirname "$0")/../.."
 built=$root/target/$triple/shipped out=$root/target/nodes raw=$root/target/nodes/raw
 llvm=$(rustc -vV | sed -n 's/^LLVM version: \([0-9]*\).*/\1/p')
 
-# Selecting the command line's package too lets both programs share their dependencies.
+# Selecting the whole workspace lets all programs share their dependencies.
 build_nodes() {
-    build --profile shipped -p leasehold-server -p leasehold-cli --bin leaseholdd
+    build --profile shipped --workspace --bin leaseholdd
 }
 
 # build_with FLAG. A profile matches only if nothing else differs between the two builds.
@@ -33,10 +33,10 @@ find_profdata() {
 }
 
 train() {
-    [ -n "${BENCH:-}" ] || cargo build --locked --target-dir target --release -p leasehold-bench --bin bench
+    [ -n "${BENCH:-}" ] || CARGO_TARGET_DIR=target make release PROFILE=optimised PROGRAMS=bench
     build_with -Cprofile-generate
     rm -rf "$raw"
-    LLVM_PROFILE_FILE=$raw/%p.profraw LEASEHOLD_BIN_DIR=$built "${BENCH:-target/release/bench}" train
+    LLVM_PROFILE_FILE=$raw/%p.profraw LEASEHOLD_BIN_DIR=$built "${BENCH:-target/optimised/bench}" train
     local profiles=("$raw"/*.profraw)
     [ -s "${profiles[0]:-}" ] || { echo "The instrumented nodes wrote no profile to $raw." >&2; exit 1; }
     "$profdata" merge -o "$out/leaseholdd.profdata" "${profiles[@]}"

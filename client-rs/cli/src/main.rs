@@ -239,7 +239,8 @@ fn run_on(
     verb: impl Future<Output = Result<ExitCode, CliError>>,
 ) -> Result<ExitCode, CliError> {
     let runtime = builder.enable_all().build().map_err(CliError::Io)?;
-    let code = runtime.block_on(verb);
+    // Boxed, so that `block_on` is compiled once and not for each verb.
+    let code = runtime.block_on(futures_util::FutureExt::boxed_local(verb));
     // A normal shutdown would wait for a pending read of standard input.
     runtime.shutdown_background();
     code

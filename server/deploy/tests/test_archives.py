@@ -89,7 +89,8 @@ class FromGit(Isolated):
 
     def test_cargo_install(self):
         packages = ["leasehold-server", "leasehold-cli"]
-        self.build("cargo", "install", "--locked", "--git", self.url, "--root=.", *packages)
+        options = ["--locked", "--profile=optimised", "--root=."]
+        self.build("cargo", "install", "--git", self.url, *options, *packages)
         commit = run("git", "rev-parse", "HEAD", cwd=ROOT)[:7]
         self.assertIn(f"({commit}", run(self.home / "bin/leaseholdd", "--version"))
         self.start_node(self.home / "bin")

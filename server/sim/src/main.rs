@@ -61,7 +61,7 @@ use crate::many::Seeds;
 /// The name by which the filters of `cargo test` select or skip this program.
 const NAME: &str = "simulator";
 
-/// The seeds of plain `cargo test`.
+/// The seeds of a run without options, as in `make verify`.
 const QUICK: Seeds = Seeds { from: 1000, count: 2, with_kept: false };
 /// Any of these flags selects the default seeds in place of `QUICK`.
 const FULL_RUN_FLAGS: [&str; 5] =
