@@ -50,8 +50,8 @@ fn junit_tests_pass_on_the_oldest_jdk() {
 }
 
 #[test]
-#[ignore = "newest"]
-fn junit_tests_pass_on_jdk_25() {
+#[ignore = "extended"]
+fn junit_tests_pass_on_the_newest_jdk() {
     run_junit("test", 25);
 }
 

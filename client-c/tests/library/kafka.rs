@@ -17,7 +17,7 @@ fn the_example_depends_on_this_version() {
 }
 
 #[test]
-#[ignore = "kafka"]
+#[ignore = "extended"]
 fn each_record_is_written_once_and_in_order() {
     let Some(home) = java::installed().then(|| java::home(java::RELEASE)).flatten() else { return };
     let (jar, output) = (java::jar(), empty_dir("kafka"));

@@ -115,7 +115,7 @@ fn an_open_ends_at_its_limit_although_the_librarys_thread_is_starved() {
 }
 
 #[test]
-#[ignore = "layouts"]
+#[ignore = "extended"]
 fn every_layout_keeps_its_lock() {
     let mut layouts = Vec::new();
     for (cpus, hot) in [1, 2].into_iter().flat_map(|cpus| POLICIES.map(|hot| (cpus, hot))) {

@@ -63,7 +63,7 @@ fn slow_recipes_outlast_a_new_capacity_and_the_loss_of_all_data() {
 macro_rules! whole_table {
     ($($name:ident: $storage:ident, $shards:literal;)*) => {$(
         #[test]
-        #[ignore = "recovery"]
+        #[ignore = "extended"]
         fn $name() {
             judge(Storage::$storage, $shards, ALL_EVENTS);
         }

@@ -219,7 +219,7 @@ fn slow_a_revocation_works_beside_a_broken_keep_dir_and_is_stored_later() {
 }
 
 #[test]
-#[ignore = "recovery"]
+#[ignore = "extended"]
 fn a_restored_policy_outranks_a_higher_edition_of_another_line() {
     let _slot = beside_others();
     let mut site = in_memory(3);

@@ -122,7 +122,7 @@ fn slow_a_node_that_was_alone_rejoins_the_grown_cluster() {
 }
 
 #[test]
-#[ignore = "recovery"]
+#[ignore = "extended"]
 fn replaced_machines_found_nothing_and_their_successors_do() {
     let _slot = beside_others();
     let mut cluster = start(3, true);
@@ -142,7 +142,7 @@ fn replaced_machines_found_nothing_and_their_successors_do() {
 }
 
 #[test]
-#[ignore = "recovery"]
+#[ignore = "extended"]
 fn five_resume_beside_a_dead_machine_and_a_broken_keep_dir() {
     let _slot = beside_others();
     let mut cluster = start(5, true);
@@ -157,7 +157,7 @@ fn five_resume_beside_a_dead_machine_and_a_broken_keep_dir() {
 }
 
 #[test]
-#[ignore = "recovery"]
+#[ignore = "extended"]
 fn a_restore_outranks_later_births_and_outlives_its_data_directory() {
     let _slot = beside_others();
     let (mut cluster, all) = (start(3, true), [1, 2, 3]);
@@ -179,7 +179,7 @@ fn a_restore_outranks_later_births_and_outlives_its_data_directory() {
 }
 
 #[test]
-#[ignore = "recovery"]
+#[ignore = "extended"]
 fn a_rejoin_that_gets_no_large_packets_gives_way_and_is_tried_again() {
     if !network::available() || !network::routed_available() {
         return;
@@ -199,7 +199,7 @@ fn a_rejoin_that_gets_no_large_packets_gives_way_and_is_tried_again() {
 }
 
 #[test]
-#[ignore = "recovery"]
+#[ignore = "extended"]
 fn no_go_ahead_slips_between_two_slow_syncs() {
     let _slot = beside_others();
     let cluster = Cluster::start(Spec::default().flag("io", "epoll")).expect("a cluster");

@@ -69,7 +69,7 @@ const BASE: Row = Row {
 macro_rules! table {
     ($($name:ident: { $($field:ident: $value:expr),* })*) => {$(
         #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-        #[ignore = "maxima"]
+        #[ignore = "extended"]
         async fn $name() {
             Box::pin(run(Row { $($field: $value,)* ..BASE })).await;
         }

@@ -32,7 +32,7 @@ fn the_tests_of_the_library_and_of_the_manual_pass() {
 }
 
 #[test]
-#[ignore = "newest"]
+#[ignore = "extended"]
 fn the_tests_pass_with_the_newest_grpc_go_and_the_race_detector() {
     let download = make("download-newest").run();
     if download.status.success() {
