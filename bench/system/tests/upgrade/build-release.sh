@@ -27,12 +27,12 @@ git archive --output "$work/source.tar" "$commit"
 tar -xf "$work/source.tar" -C "$work"
 
 # Cargo reuses the dependencies that have not changed since the release.
-.ci/copy-crates "${CARGO_TARGET_DIR:-target}/debug" "$work/target/debug"
+"$(dirname "$0")/copy-crates.sh" "${CARGO_TARGET_DIR:-target}/debug" "$work/target/debug"
 
-# With --workspace and the same FEATURES, the dependencies are those of `make build`.
+# With --workspace, most dependencies have the features of `make build`.
 (
     cd "$work"
     CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=0 "${CARGO:-cargo}" build --locked \
-        --target-dir target --workspace --features "${FEATURES:-}" --bin leaseholdd --bin leasehold
+        --target-dir target --workspace --bin leaseholdd --bin leasehold
 )
 mv "$work/target/debug/leaseholdd" "$work/target/debug/leasehold" "$dir"

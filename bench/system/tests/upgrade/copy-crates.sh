@@ -2,7 +2,7 @@
 # Copies the builds of other people's crates from one profile's directory, such as target/debug, to another.
 # Our own crates stay behind: cargo judges them by their sources' dates, and could take them for current.
 #
-# Usage: .ci/copy-crates FROM TO
+# Usage: copy-crates.sh FROM TO
 set -euo pipefail
 from=$1
 [ -d "$from/.fingerprint" ] || exit 0
