@@ -18,6 +18,9 @@ use crate::{golden, without_checksums};
 const SECRET: Secret = Secret([0; 16]);
 const SNAPSHOT: &str =
     "snapshot-00000-00000000000000000169-00000000000000000001-00000000000000000001.snap";
+/// It has a resized semaphore, a waiter for several keys, and a short TTL.
+const LEVEL_2_SNAPSHOT: &str =
+    "snapshot-00001-00000000000000000099-00000000000000000005-00000000000000000002.snap";
 
 /// Returns commands after which one lease holds two keys, and two others wait for them.
 fn contention() -> Vec<Command> {
@@ -81,26 +84,32 @@ pub(crate) fn check_state(state: &State) {
 }
 
 pub(crate) fn snapshots() -> Vec<Vec<u8>> {
-    vec![without_checksums(
-        golden(&format!("f5a26d6/stored/node1/core-0/{SNAPSHOT}")),
-        check_snapshot,
-    )]
+    let files = [
+        format!("f5a26d6/stored/node1/core-0/{SNAPSHOT}"),
+        format!("a0df6476/stored/node5/core-0/{LEVEL_2_SNAPSHOT}"),
+    ];
+    files.map(|path| without_checksums(golden(&path), check_snapshot)).into()
 }
 
 pub(crate) fn check_snapshot(input: &[u8]) -> bool {
-    // The reader expects the cluster that the header names.
+    // The reader expects the shard and the cluster that the header names.
+    let (shard, name) = if input.get(12) == Some(&1) {
+        (ShardId(1), LEVEL_2_SNAPSHOT)
+    } else {
+        (ShardId(0), SNAPSHOT)
+    };
     let cluster =
         ClusterId(input.get(16..).and_then(<[u8]>::first_chunk).copied().unwrap_or_default());
     let state = on_disk(async |disk| {
-        write(disk, SNAPSHOT, input).await;
-        remains::<SimEnv>(disk, cluster, ShardId(0), Recovered::default()).await
+        write(disk, name, input).await;
+        remains::<SimEnv>(disk, cluster, shard, Recovered::default()).await
     });
     // A damaged snapshot is passed over, which leaves an empty state.
-    state.inspect(check_state).is_ok_and(|state| state.digest() != State::new(ShardId(0)).digest())
+    state.inspect(check_state).is_ok_and(|state| state.digest() != State::new(shard).digest())
 }
 
 pub(crate) fn backups() -> Vec<Vec<u8>> {
-    let files = ["40add644/stored/backup", "40add644/policy/backup"];
+    let files = ["40add644/stored/backup", "40add644/policy/backup", "a0df6476/stored/backup"];
     files.map(|path| without_checksums(golden(path), check_backup)).into()
 }
 

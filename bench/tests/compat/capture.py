@@ -23,6 +23,8 @@ SHARDS = 2
 # Far above the clock, so that later tokens can be higher only if the stored ones were read.
 TOKEN_FLOOR = 2**60
 NO_SNAPSHOT = 10_000
+# The longest TTL that needs level 2, so that a busy machine rarely loses the lease.
+SHORT_TTL = "999ms"
 
 
 def wait_until(what: str, condition: Callable[[], object]) -> None:
@@ -114,6 +116,10 @@ class Cluster:
             "wal-segment-mib": 8,
             "snapshot-entries": snapshot_entries,
             "log-level": "error",
+            # Only nodes with these timings accept a short TTL.
+            "heartbeat-ms": 8,
+            "election-min-ms": 24,
+            "election-max-ms": 40,
         }
         args = [f"--{name}={value}" for name, value in flags.items()]
         self.nodes[node] = self.spawn("leaseholdd", "start", *args)
@@ -191,6 +197,50 @@ def populate(cluster: Cluster, operator: Pipe, prefix: str) -> Json:
     return dan.ask("hand_over", key=prefix + "handed-over")
 
 
+def populate_level_2(cluster: Cluster, operator: Pipe, prefix: str) -> Pipe:
+    """Makes what needs the rules of level 2. Returns a session with a short TTL and a hold."""
+    eve, fay, gus = (cluster.pipe(prefix + name) for name in ("eve", "fay", "gus"))
+
+    def await_queue(key: str, *names: str) -> None:
+        def labels() -> list[str]:
+            return [waiter["label"] for waiter in operator.ask("get", key=key)["waiters"]]
+
+        wait_until(f"{names} wait for {key}", lambda: labels() == [prefix + name for name in names])
+
+    # At level 1, the waiter would reserve the second key too.
+    first, second = (f"{prefix}{{ordered}}/{number}" for number in (1, 2))
+    eve.ask("acquire", key=first)
+    fay.send("acquire_all", keys=[first, second])
+    await_queue(second, "fay")
+    eve.ask("acquire", key=second, wait_ms=10_000)
+
+    resized = prefix + "resized"
+    eve.ask("acquire", key=resized, permits=1, limit=2)
+    for limit in (3, 5):
+        operator.ask("set_limit", key=resized, limit=limit)
+    eve.ask("release", key=resized)
+
+    switched = prefix + "switched"
+    eve.ask("acquire", key=switched)
+    fay.send("acquire", key=switched)
+    await_queue(switched, "fay")
+    gus.send("acquire", key=switched)
+    await_queue(switched, "fay", "gus")
+    cluster.spawn("leasehold", "request-release", switched, "--reason=deploy", f"--to={prefix}gus")
+    await_queue(switched, "gus", "fay")
+
+    brief = cluster.pipe(prefix + "brief", ttl=SHORT_TTL)
+    brief.ask("acquire", key=prefix + "brief", lock_delay_ms=60_000)
+    return brief
+
+
+def expire(operator: Pipe, holder: Pipe, key: str) -> None:
+    """Ends a short lease, which would otherwise end while a test compares the state."""
+    assert operator.ask("get", key=key)["holders"], f"{key} was lost early; capture again"
+    holder.process.kill()
+    wait_until("a lock-delay", lambda: operator.ask("get", key=key)["delays"])
+
+
 def shards_of(operator: Pipe) -> list[Json]:
     """Returns what every node says of every shard."""
     return [shard for node in operator.ask("status")["nodes"] for shard in node["shards"]]
@@ -212,6 +262,7 @@ def run(cluster: Cluster, output: Path) -> Json:
     operator = cluster.pipe("operator")
     cluster.replace(operator, 3, 4, 10)
     handovers = [populate(cluster, operator, "snapshot/")]
+    brief = populate_level_2(cluster, operator, "snapshot/")
 
     # Enough entries that everything so far is purged from the logs and is in snapshots only.
     written = max(shard["last_index"] for shard in shards_of(operator))
@@ -227,9 +278,11 @@ def run(cluster: Cluster, output: Path) -> Json:
 
     # From here on, everything is in the logs only.
     written = max(shard["snapshot_index"] for shard in shards_of(operator))
+    expire(operator, brief, "snapshot/brief")
     cluster.replace(operator, 2, 5, NO_SNAPSHOT)
     operator = cluster.pipe("operator")
     handovers.append(populate(cluster, operator, "log/"))
+    expire(operator, populate_level_2(cluster, operator, "log/"), "log/brief")
     time.sleep(1)
     backup = operator.ask("backup_create", place=str(output / "backup"))
     answers, shards = report(operator), shards_of(operator)

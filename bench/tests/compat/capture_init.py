@@ -144,7 +144,8 @@ def main() -> None:
         pods = " ".join(f"leasehold-{pod}.leasehold.default.svc" for pod in range(3))
         Site(programs, Path(root, "shared"), f"--shared {pods}").store(output / "shared")
 
-        site = Site(programs, Path(root, "kubernetes"), "--kubernetes locks --tenant app")
+        arguments = "--kubernetes locks --storage memory --tenant app"
+        site = Site(programs, Path(root, "kubernetes"), arguments)
         site.store(output / "kubernetes")
 
 

@@ -1,6 +1,6 @@
-"""Captures a cluster of `init --storage memory` with an access policy, after node 3 has rejoined:
-its directory of `init`, and each node's `keep-dir` with the data directory in it. Needs openssl.
-See README.md.
+"""Captures a cluster of `init --storage memory` with an access policy, after it was founded again
+and node 3 has rejoined: its directory of `init`, and each node's `keep-dir` with the data directory
+in it. Needs openssl. See README.md.
 
 Usage: capture_storage.py PROGRAMS_DIR RELEASE_DIR
 """
@@ -13,7 +13,7 @@ import tempfile
 from contextlib import ExitStack
 from pathlib import Path
 
-from capture import TOKEN_FLOOR, Json, free_addresses, store, wait_until
+from capture import SHORT_TTL, TOKEN_FLOOR, Json, free_addresses, store, wait_until
 from capture_init import Site
 from capture_policy import Cluster
 
@@ -52,17 +52,28 @@ def run(cluster: Cluster, stack: ExitStack) -> Json:
         members = cluster.ask("member list")["members"]
         return [member["node"] for member in members if member["standing"] == "voter"]
 
-    *_, third = map(started, NODES)
+    founders = [started(node) for node in NODES]
     cluster.ask("status --wait-healthy --timeout 1m")
     cluster.apply("tenant revoke revoked")
+    ancestor = cluster.ask("policy show")["cluster_id"]
+    wait_until("all keep the policy", lambda: len(list(cluster.data.glob("node?/policy"))) == 3)
+    for node, founder in zip(NODES, founders):
+        founder.kill()
+        founder.wait()
+        shutil.rmtree(cluster.data / f"node{node}/data")
+    *_, third = map(started, NODES)
+    cluster.ask("status --wait-healthy --timeout 1m")
+    cluster.run("leasehold", f"lock a --ttl {TTL_MAX_S}s -- true")
     third.kill()
     third.wait()
     shutil.rmtree(cluster.data / "node3/data")
     started(3)
     wait_until("node 3 rejoins", lambda: voters() == [1, 2, 1003])
     cluster.ask("status --wait-healthy --timeout 1m")
-    token = cluster.run("leasehold", f"lock a --ttl {TTL_MAX_S}s -- printenv LEASEHOLD_TOKEN")
-    return {"cluster_id": cluster.ask("policy show")["cluster_id"], "token": int(token)}
+    # A replay of the log reaches this token only if it applies the upgrade to level 2.
+    token = cluster.run("leasehold", f"lock a --ttl {SHORT_TTL} -- printenv LEASEHOLD_TOKEN")
+    cluster_id = cluster.ask("policy show")["cluster_id"]
+    return {"ancestors": [ancestor], "cluster_id": cluster_id, "token": int(token)}
 
 
 def main() -> None:
@@ -70,7 +81,8 @@ def main() -> None:
     output = release / "rejoined"
     with tempfile.TemporaryDirectory() as root:
         hosts = " ".join(f"127.0.0.{node}" for node in NODES)
-        site = Site(programs, Path(root, "site"), f"{hosts} --storage memory --tenant revoked")
+        arguments = f"{hosts} --storage memory --fast-failover --tenant revoked"
+        site = Site(programs, Path(root, "site"), arguments)
         site.keep("revoked")
         with ExitStack() as stack:
             state = run(Cluster(programs, site, Path(root)), stack)

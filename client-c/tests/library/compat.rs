@@ -21,7 +21,7 @@ use crate::support::{
     PATIENCE, command, include_dir, is_installed, lib_dir, package_dir, run, work_dir,
 };
 
-const RELEASES: [&str; 5] = ["36b3356", "80800250", "647c72dd", "40add644", "22606210"];
+const RELEASES: [&str; 6] = ["36b3356", "80800250", "647c72dd", "40add644", "22606210", "a0df6476"];
 
 fn golden(release: &str) -> PathBuf {
     package_dir().join("tests/library/golden").join(release)
@@ -169,6 +169,26 @@ fn a_released_pinned_leader_sends_orders() {
     pinned.stdout(File::create(&orders).expect("writable"));
     let _running = Process::spawn(pinned).expect("it starts");
     until("an order", || fs::read_to_string(&orders).expect("text").contains("fencing token"));
+}
+
+#[test]
+fn a_released_program_reads_its_counters() {
+    run_checks_of_a0df6476("metrics");
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_released_standby_takes_over_out_of_turn() {
+    run_checks_of_a0df6476("standby");
+}
+
+/// Runs a program that checks its own results.
+fn run_checks_of_a0df6476(name: &str) {
+    let Some(headers) = headers("a0df6476") else { return };
+    let program = build(&golden("a0df6476").join(name).with_extension("c"), &headers, name);
+    let _slot = beside_others();
+    let cluster = Cluster::start(Spec { nodes: 1, ..Spec::default() }).expect("it starts");
+    run(command(&program).arg(cluster.endpoint_list()));
 }
 
 #[test]

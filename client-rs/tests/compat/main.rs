@@ -44,3 +44,13 @@ mod api_22606210 {
 mod api_188f71dd {
     include!("golden/188f71dd/api.rs");
 }
+
+#[allow(warnings, clippy::all, clippy::pedantic, reason = "frozen, and only compiled")]
+mod api_a0df6476 {
+    include!("golden/a0df6476/api.rs");
+}
+
+#[allow(warnings, clippy::all, clippy::pedantic, clippy::unwrap_used, reason = "a frozen test")]
+mod standby_a0df6476 {
+    include!("golden/a0df6476/standby.rs");
+}

@@ -131,3 +131,12 @@ fn add_variables(listing: &mut Listing, cluster: &Cluster) {
         }
     }
 }
+
+#[test]
+fn a_measurement_is_reported_as_before() {
+    let _slot = beside_others();
+    let cluster = start_cluster(1);
+    let mut listing = Listing::default();
+    add_commands(&mut listing, &cluster, &["bench --rate 20 --duration 1s"]);
+    listing.check_since("a0df6476", "bench");
+}

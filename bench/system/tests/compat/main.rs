@@ -5,6 +5,8 @@ mod commands;
 mod directories;
 mod flags;
 mod incidents;
+mod inquiries;
+mod level_2;
 mod listing;
 mod nodes;
 mod peers;

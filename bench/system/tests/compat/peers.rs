@@ -14,6 +14,7 @@ fn the_envelope_keeps_its_numbers_and_nodes_keep_their_capabilities() {
         ("deadlines", envelope::DEADLINES),
         ("snapshot place", envelope::SNAPSHOT_PLACE),
         ("canvass", envelope::CANVASS),
+        ("roll call", envelope::ROLL_CALL),
     ] {
         listing.add("envelope", format!("subkind {subkind}: {name}"));
     }
@@ -23,6 +24,7 @@ fn the_envelope_keeps_its_numbers_and_nodes_keep_their_capabilities() {
         ("snapshot place", Capabilities::SNAPSHOT_PLACE),
         ("canvass", Capabilities::CANVASS),
         ("forget", Capabilities::FORGET),
+        ("level 2", Capabilities::LEVEL_2),
     ] {
         assert!(Capabilities::CURRENT.contains(capability), "{name}");
         let mut body = Vec::new();

@@ -26,7 +26,7 @@ use crate::run::{run, spec};
 
 const RELEASE: &str = "188f71dd";
 
-fn hex(body: &impl Body) -> String {
+pub(crate) fn hex(body: &impl Body) -> String {
     HEXLOWER.encode(&codec::encode(body))
 }
 
@@ -110,12 +110,12 @@ fn without_inquiries(node: SocketAddr) -> SocketAddr {
     address
 }
 
-fn recordings(cluster: &Cluster) -> impl Iterator<Item = Recording> {
+pub(crate) fn recordings(cluster: &Cluster) -> impl Iterator<Item = Recording> {
     cluster.links().peers().flat_map(|(_, proxy)| proxy.recordings())
 }
 
 /// Returns the id and the body of each frame of a kind.
-fn frames(bytes: &[u8], kind: u8) -> Vec<(u64, Vec<u8>)> {
+pub(crate) fn frames(bytes: &[u8], kind: u8) -> Vec<(u64, Vec<u8>)> {
     let (mut decoder, mut frames) = (Decoder::new(PEER_BODY_MAX), Vec::new());
     decoder.feed(bytes);
     while let Some(frame) = decoder.next().expect("valid frames") {

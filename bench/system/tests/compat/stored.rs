@@ -125,9 +125,7 @@ fn assert_same(path: &str, then: &Value, now: &Value) {
     }
 }
 
-fn data_directories_open_whole(release: &str) {
-    let _slot = beside_others();
-    let capture = Capture::load(release);
+fn start_nodes(capture: &Capture) -> Cluster {
     let last_node = *capture.nodes.last().expect("members");
     let spec =
         Spec { name: "golden".into(), shards: capture.shards.len() as u32, ..spec(last_node) };
@@ -135,7 +133,13 @@ fn data_directories_open_whole(release: &str) {
         cluster.retain(&capture.nodes);
         capture.unpack(cluster.path())
     });
-    let cluster = cluster.expect("the nodes start");
+    cluster.expect("the nodes start")
+}
+
+fn data_directories_open_whole(release: &str) {
+    let _slot = beside_others();
+    let capture = Capture::load(release);
+    let cluster = start_nodes(&capture);
     let mut pipe = Pipe::start(&cluster, &capture.nodes);
 
     for Answer { request, reply } in &capture.answers {
@@ -150,6 +154,34 @@ fn data_directories_open_whole(release: &str) {
     }
     for key in ["snapshot/queue", "log/queue"] {
         serve_queue(&capture, &mut pipe, key);
+    }
+}
+
+#[test]
+fn stored_capacities_and_queues_follow_the_rules_of_level_2() {
+    let _slot = beside_others();
+    let capture = Capture::load("a0df6476");
+    let cluster = start_nodes(&capture);
+    let mut pipe = Pipe::start(&cluster, &capture.nodes);
+    for prefix in ["snapshot", "log"] {
+        // The idle semaphore was resized from 2 to 3, and then to 5.
+        let key = format!("{prefix}/resized");
+        pipe.done(json!({ "op": "acquire", "key": key, "permits": 1, "limit": 2 }));
+        let semaphore = pipe.done(json!({ "op": "get", "key": key }));
+        assert_eq!(semaphore["limit"], 5, "{semaphore}");
+
+        for (name, successor) in [
+            ("switched", Some("gus")),
+            // Its waiter still lacks the first key.
+            ("{ordered}/2", None),
+            ("{ordered}/1", Some("fay")),
+        ] {
+            let key = format!("{prefix}/{name}");
+            pipe.done(json!({ "op": "force_release", "key": key, "why": "next", "now": true }));
+            let state = pipe.done(json!({ "op": "get", "key": key }));
+            let label = successor.map(|successor| format!("{prefix}/{successor}"));
+            assert_eq!(state["holders"][0]["label"].as_str(), label.as_deref(), "{state}");
+        }
     }
 }
 
@@ -257,4 +289,5 @@ releases! {
     release_80800250 = "80800250",
     release_647c72dd = "647c72dd",
     release_40add644 = "40add644",
+    release_a0df6476 = "a0df6476",
 }

@@ -6,7 +6,7 @@ use leasehold_protocol::access::{
     PolicyStatus,
 };
 use leasehold_protocol::command::Command;
-use leasehold_protocol::ids::{LeaseId, NodeId, Number, ShardId};
+use leasehold_protocol::ids::{ClusterId, LeaseId, NodeId, Number, ShardId};
 use leasehold_protocol::reply::Reply;
 use leasehold_protocol::request::Request;
 
@@ -37,6 +37,7 @@ pub(super) fn requests() -> Vec<(&'static str, Request)> {
         ),
         ("access-propose", AccessAction::Internal(fence)),
         ("access-drop-waits", AccessAction::Internal(drop)),
+        ("access-ancestors", AccessAction::Ancestors),
     ];
     let commands = [
         ("policy-part", PolicyCommand::Part { draft, edition, offset: 5, bytes: b"part".to_vec() }),
@@ -73,6 +74,7 @@ pub(super) fn replies() -> Vec<(&'static str, Reply)> {
         ("access-credentials-reply", AccessReply::Credentials(credentials)),
         ("access-ended", AccessReply::Ended { ended, last: Some(LeaseId(7)) }),
         ("access-node", AccessReply::Node(node)),
+        ("access-ancestors-reply", AccessReply::Ancestors(vec![(ClusterId([7; 16]), 4)])),
     ];
     all.into_iter().map(|(name, reply)| (name, Reply::Access(reply))).collect()
 }

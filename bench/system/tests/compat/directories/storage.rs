@@ -15,22 +15,25 @@ use super::policy::{FIRST_FILES, operate};
 use super::{Site, until};
 use crate::run::Running;
 
-const RELEASE: &str = "188f71dd";
+const RELEASES: [&str; 2] = ["188f71dd", "a0df6476"];
 const NODES: [u64; 3] = [1, 2, 3];
 
 /// The contents of `state.json`.
 #[derive(Deserialize)]
 struct Capture {
     cluster_id: String,
+    /// The ids of the clusters before it.
+    #[serde(default)]
+    ancestors: Vec<String>,
     /// It is far above the clock, so a later one can be higher only if the files were read.
     token: u64,
     files: BTreeMap<PathBuf, u64>,
 }
 
 /// Returns the directory of `init`, with each node's `keep-dir` and an installed configuration.
-fn unpack() -> (Site, Capture) {
-    let (site, frozen) =
-        (Site::unpack(RELEASE, "storage"), crate::golden().join(RELEASE).join("rejoined"));
+fn unpack(release: &str) -> (Site, Capture) {
+    let site = Site::unpack(release, "storage");
+    let frozen = crate::golden().join(release).join("rejoined");
     let text = fs::read_to_string(frozen.join("state.json")).expect("the release was captured");
     let capture: Capture = serde_json::from_str(&text).expect("a capture");
     crate::stored::unpack(&capture.files, &frozen, &site.path("")).expect("a copy");
@@ -58,8 +61,8 @@ fn on_node(site: &Site, node: u64, verb: &str) -> Command {
 }
 
 /// Starts the nodes, which must continue the captured tokens and policy.
-fn start(site: &Site, capture: &Capture) -> [Running; 3] {
-    let nodes = NODES.map(|node| Running::start(on_node(site, node, "start")));
+fn start(site: &Site, capture: &Capture, nodes: &[u64]) -> Vec<Running> {
+    let nodes = nodes.iter().map(|node| Running::start(on_node(site, *node, "start"))).collect();
     until("a grant", || {
         let output = site.client("clients/ops", "lock a --ttl 5s -- printenv LEASEHOLD_TOKEN");
         let Ok(token) = output.stdout.trim().parse::<u64>() else { return false };
@@ -73,25 +76,46 @@ fn start(site: &Site, capture: &Capture) -> [Running; 3] {
 #[test]
 fn a_rejoined_node_keeps_its_id_and_the_directory_changes_the_policy() {
     let _slot = beside_others();
-    let (site, capture) = unpack();
-    let _nodes = start(&site, &capture);
-    until("node 1003 answers", || operate(&site, "policy show").contains("node 1003 enforces it"));
-    assert!(operate(&site, "--json policy show").contains(&capture.cluster_id));
-    assert!(site.change("tenant add later").contains("edition 2 "));
+    for release in RELEASES {
+        let (site, capture) = unpack(release);
+        let _nodes = start(&site, &capture, &NODES);
+        until("node 1003 answers", || {
+            operate(&site, "policy show").contains("node 1003 enforces it")
+        });
+        assert!(operate(&site, "--json policy show").contains(&capture.cluster_id));
+        assert!(site.change("tenant add later").contains("edition 2 "));
+    }
 }
 
 #[test]
 fn empty_nodes_take_the_tokens_the_policy_and_the_ttl_from_keep_dir() {
     let _slot = beside_others();
-    let (site, capture) = unpack();
+    let (site, capture) = unpack("188f71dd");
+    found_next_cluster(&site, &capture, &NODES);
+}
+
+#[test]
+fn an_empty_majority_takes_the_same_and_its_ancestors_from_heritage() {
+    let _slot = beside_others();
+    let (site, capture) = unpack("a0df6476");
     for node in NODES {
+        // It repeats a part of `heritage` for 0.6.0, and would hide a failure to read that.
+        fs::remove_file(site.path(&format!("node{node}/kept"))).expect("it was captured");
+    }
+    found_next_cluster(&site, &capture, &[1, 2]);
+}
+
+fn found_next_cluster(site: &Site, capture: &Capture, founders: &[u64]) {
+    for node in founders {
         fs::remove_dir_all(site.path(&format!("node{node}/data"))).expect("it was captured");
     }
     let old_ttl = Deadline::after(Duration::from_secs(6));
-    let _nodes = start(&site, &capture);
+    let _nodes = start(site, capture, founders);
     assert!(old_ttl.passed(), "the quarantine has followed the lower limit");
     let policy: serde_json::Value =
-        serde_json::from_str(&operate(&site, "--json policy show")).expect("JSON");
+        serde_json::from_str(&operate(site, "--json policy show")).expect("JSON");
     assert_ne!(policy["cluster_id"], capture.cluster_id);
-    assert!(policy["inherited_editions"][&capture.cluster_id].is_u64(), "{policy}");
+    for ancestor in capture.ancestors.iter().chain([&capture.cluster_id]) {
+        assert!(policy["inherited_editions"][ancestor].is_u64(), "{policy}");
+    }
 }
