@@ -12,7 +12,7 @@ use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::frame::Decoder;
 use leasehold_protocol::limits::PEER_BODY_MAX;
 use leasehold_protocol::peer::envelope::{
-    self, CANVASS, CAPABILITIES, Capabilities, DEADLINES, SNAPSHOT_PLACE,
+    self, CANVASS, CAPABILITIES, Capabilities, DEADLINES, ROLL_CALL, SNAPSHOT_PLACE,
 };
 use leasehold_protocol::peer::{self, PeerRefusal};
 
@@ -62,6 +62,7 @@ fn sent_and_refused(recording: &Recording) -> (BTreeSet<u8>, BTreeSet<u8>) {
             (_, Some(DEADLINES)) => announced.contains(Capabilities::DEADLINES),
             (_, Some(SNAPSHOT_PLACE)) => announced.contains(Capabilities::SNAPSHOT_PLACE),
             (_, Some(CANVASS)) => announced.contains(Capabilities::CANVASS),
+            (_, Some(ROLL_CALL)) => announced.contains(Capabilities::LEVEL_2),
             (_, Some(_)) => false,
         };
         assert!(is_allowed, "request {index}, of kind {kind} and {subkind:?}, with {announced:?}");

@@ -1,4 +1,5 @@
-//! The rules of 0.7.0 start only when every member knows them, and all nodes agree throughout.
+//! The rules of 0.7.0 start only when every member knows them, and all nodes agree throughout. If the
+//! last release knows them, they hold during an upgrade and a rollback.
 
 use std::time::Duration;
 
@@ -8,6 +9,7 @@ use leasehold_harness::cluster::PATIENCE;
 use leasehold_harness::command::{Printed as _, Run as _};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
+use serde_json::json;
 
 use crate::rig::Rig;
 use crate::version::Version;
@@ -41,6 +43,56 @@ fn assert_same_state(rig: &Rig) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_rules_are_those_that_every_member_knows() {
+    if Version::Old.has_level_2() {
+        level_2_outlasts_an_upgrade_and_a_rollback().await;
+    } else {
+        a_deadlock_ends_with_the_last_old_node_which_then_stays_out().await;
+    }
+}
+
+async fn level_2_outlasts_an_upgrade_and_a_rollback() {
+    let mut rig = Rig::start(Version::Old, calm());
+    let client = rig.cluster.client().await;
+    let [one, other] = [(); 2].map(|()| client.session(10 * PATIENCE).expect("a valid TTL"));
+    let first = one.lock("a").await.expect("free");
+    let both = other.lock_all(["a", "b"]).begin();
+    while client.get("b").await.expect("readable").info.waiters_total == 0 {}
+    let mut capacity = 2;
+    enlarge_pool(&mut rig, &mut capacity);
+
+    for version in [Version::New, Version::Old] {
+        for node in 1..=3 {
+            rig.replace(node, version);
+            rig.make_leader(node);
+            drop(one.lock("b").wait(PATIENCE).await.expect("the waiter has not reserved it"));
+            enlarge_pool(&mut rig, &mut capacity);
+            for round in 0..scaled(5, 100) {
+                let timeouts = tokio::join!(
+                    settle(&one, 2 * round, PATIENCE),
+                    settle(&other, 2 * round + 1, PATIENCE)
+                );
+                assert_eq!(timeouts, (0, 0));
+                assert_same_state(&rig);
+            }
+        }
+    }
+    drop(first);
+    drop(both.await.expect("its turn"));
+    rig.assert_no_panic();
+}
+
+/// Adds a permit to an idle semaphore. It must have kept its capacity, although its worker still
+/// states the first one.
+fn enlarge_pool(rig: &mut Rig, capacity: &mut u32) {
+    let mut worker = rig.pipe(Version::Old);
+    worker.done(json!({ "op": "acquire", "key": "pool", "permits": 1, "limit": 2 }));
+    assert_eq!(worker.done(json!({ "op": "get", "key": "pool" }))["limit"], *capacity);
+    *capacity += 1;
+    worker.done(json!({ "op": "set_limit", "key": "pool", "limit": *capacity }));
+    worker.done(json!({ "op": "release", "key": "pool" }));
+}
+
 async fn a_deadlock_ends_with_the_last_old_node_which_then_stays_out() {
     let mut rig = Rig::start(Version::Old, calm());
     let client = rig.cluster.client().await;

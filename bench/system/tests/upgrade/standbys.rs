@@ -1,4 +1,4 @@
-//! Short TTLs and switch-overs wait for the last old node, and then work beside old clients.
+//! Short TTLs and switch-overs work with clients of both versions, once every node has level 2.
 
 use leasehold_harness::bare::until;
 use leasehold_harness::cluster::Spec;
@@ -20,15 +20,64 @@ fn pipe(rig: &mut Rig, version: Version, label: &str, ttl: &str) -> Pipe {
 }
 
 #[test]
+fn short_ttls_and_switch_overs_work_once_every_node_has_them() {
+    if Version::Old.has_level_2() {
+        both_work_during_an_upgrade_and_a_rollback();
+    } else {
+        old_nodes_prevent_short_ttls_and_switch_overs_but_old_clients_do_not();
+    }
+}
+
+fn both_work_during_an_upgrade_and_a_rollback() {
+    let mut rig = Rig::start(Version::Old, Spec::with_fast_failover());
+    for (from, to) in [(Version::Old, Version::New), (Version::New, Version::Old)] {
+        for node in 1..=3 {
+            restart_as_leader(&mut rig, node, to);
+            switch_over(&mut rig, &format!("job/{to:?}/{node}"), to, from);
+            for version in Version::BOTH {
+                // A busy machine can lose so short a lease.
+                until("a lock with a short TTL", || {
+                    let text = ask(&mut rig, version, "lock short --ttl 250ms -- echo it-ran");
+                    assert!(!text.contains("ttl_out_of_range"), "{text}");
+                    text.contains("it-ran")
+                });
+            }
+        }
+    }
+    rig.assert_no_panic();
+}
+
+/// Unlike `Rig::replace`, this tolerates the unplanned elections that fast timings bring.
+fn restart_as_leader(rig: &mut Rig, node: u64, version: Version) {
+    rig.cluster.kill(node).expect("it ends");
+    rig.cluster.use_programs(&version.programs());
+    rig.cluster.revive(node).expect("it starts");
+    ask(rig, version, &format!("transfer-leader --to {node}"));
+}
+
+/// Returns the holder of a key and its two waiters, of which the second has the label `chosen`.
+fn line_up(rig: &mut Rig, key: &str, version: Version) -> [Pipe; 3] {
+    ["primary", "passed", "chosen"].map(|label| {
+        let mut client = pipe(rig, version, label, "10m");
+        client.send(json!({ "op": "acquire", "key": key, "release_requests": true }));
+        until("it has arrived", || ask(rig, Version::New, &format!("get {key}")).contains(label));
+        client
+    })
+}
+
+fn switch_over(rig: &mut Rig, key: &str, operator: Version, clients: Version) {
+    let [mut holder, _passed, mut chosen] = line_up(rig, key, clients);
+    let line = format!("request-release {key} --reason deploy --to chosen");
+    until("the switch-over", || ask(rig, operator, &line).contains("goes to chosen"));
+    holder.news("release_requested");
+    holder.done(json!({ "op": "release", "key": key }));
+    assert_eq!(chosen.reply(1)["ok"], true);
+}
+
 fn old_nodes_prevent_short_ttls_and_switch_overs_but_old_clients_do_not() {
     const SWITCH: &str = "request-release job --reason deploy --to chosen";
     let mut rig = Rig::start(Version::Old, Spec::with_fast_failover());
-    let [mut holder, _passed, mut chosen] = ["primary", "passed", "chosen"].map(|label| {
-        let mut old = pipe(&mut rig, Version::Old, label, "10m");
-        old.send(json!({ "op": "acquire", "key": "job", "release_requests": true }));
-        until("it has arrived", || ask(&mut rig, Version::New, "get job").contains(label));
-        old
-    });
+    let [mut holder, _passed, mut chosen] = line_up(&mut rig, "job", Version::Old);
     for node in 1..=3 {
         for (line, why) in
             [(SWITCH, "needs 0.7.0"), ("lock k --ttl 250ms -- true", "ttl_out_of_range")]
@@ -36,10 +85,7 @@ fn old_nodes_prevent_short_ttls_and_switch_overs_but_old_clients_do_not() {
             let text = ask(&mut rig, Version::New, line);
             assert!(text.contains(why), "{text}");
         }
-        rig.cluster.kill(node).expect("it ends");
-        rig.cluster.use_programs(&Version::New.programs());
-        rig.cluster.revive(node).expect("it starts");
-        ask(&mut rig, Version::New, &format!("transfer-leader --to {node}"));
+        restart_as_leader(&mut rig, node, Version::New);
     }
     until("the switch-over", || ask(&mut rig, Version::New, SWITCH).contains("goes to chosen"));
     holder.news("release_requested");

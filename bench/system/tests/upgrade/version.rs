@@ -40,6 +40,12 @@ impl Version {
         self.minor() >= 6
     }
 
+    /// Whether this version has the rules of level 2, which came with 0.7.0. A cluster that it founds
+    /// has them from the start.
+    pub(crate) fn has_level_2(self) -> bool {
+        self.minor() >= 7
+    }
+
     fn minor(self) -> u32 {
         let text =
             Command::new(self.programs().join("leasehold")).arg("--version").succeeds().stdout();
