@@ -455,9 +455,14 @@ impl<'a> Injector<'a> {
         const NOTICED_AFTER: Duration = Duration::from_secs(3);
         let usual = self.cluster.params.disk;
         let room = self.rng.below(4 << 10);
-        let capacity = Some(machine.disk().used_bytes() + room);
+        let is_brief = self.rng.chance(500);
+        // In a long spell, another program takes whatever room the node frees.
+        let capacity = Some(if is_brief { machine.disk().used_bytes() + room } else { 0 });
         machine.disk().set_config(SimDiskConfig { capacity, ..usual });
-        let spell = if self.rng.chance(500) { spell * 3 } else { self.cluster.params.storm };
+        let spell = if is_brief { spell * 3 } else { self.cluster.params.storm };
+        if !is_brief {
+            self.use_up_spare_segments(machine);
+        }
         self.hamper(spell + NOTICED_AFTER);
         self.note(Fault::FillDisk, machine.node, spell);
         let (machine, before) = (machine.clone(), (machine.boots(), machine.disk().refusals()));
@@ -470,6 +475,19 @@ impl<'a> Injector<'a> {
             machine.disk().set_config(usual);
         });
         true
+    }
+
+    /// Restarts a node a few times. Few runs write enough to fill the log's spare segments, but each
+    /// start takes one.
+    fn use_up_spare_segments(&self, machine: &Rc<Machine>) {
+        const RESTART_EVERY: Duration = Duration::from_millis(500);
+        for restart in 1..=self.rng.below(5) as u32 {
+            let machine = machine.clone();
+            self.after(RESTART_EVERY * restart, move |cluster| {
+                cluster.disturb();
+                cluster.crash(&machine, Death::Killed, Duration::from_millis(1));
+            });
+        }
     }
 
     fn order(&self, fault: Fault) -> bool {
