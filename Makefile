@@ -36,7 +36,7 @@ help:
 # With an example among its targets, cargo gives the dependencies the features that the tests need. So
 # `make test` compiles none of them again.
 DEMO = $(BUILD) --example demo --bin leaseholdd
-ANNOUNCE_DEMO = $(call announce,target/debug/leaseholdd,5)
+ANNOUNCE_DEMO = $(call announce,target/debug/leaseholdd,6)
 
 demo: ## Builds the server, and shows in 30 s what it does, on a real three-node cluster.
 	$(ANNOUNCE_DEMO)
@@ -283,8 +283,8 @@ test-dist: dist previous-release ## Installs and uses the packages, in container
 $(DIST_TOOLS)/installed: server/deploy/requirements.txt
 	$(install-python-packages)
 
-crates: build ## Packages the five library crates into target/package, and runs a program that uses only those packages.
-	client-rs/tests/packaged.sh
+crates: build ## Packages the five library crates into target/package, and tries them in other programs, or ONLY=defaults.
+	client-rs/tests/packaged.sh $(ONLY)
 
 DENY = PATH="$(CURDIR)/target/tools/lint/bin:$$PATH" cargo-deny --locked check
 
