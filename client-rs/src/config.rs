@@ -21,7 +21,7 @@ use crate::error::{Error, Failure, invalid_config};
 pub(crate) const TARGETS_MAX: usize = 64;
 
 /// What may stand after the question mark of an address.
-const OPTIONS: &str = if cfg!(feature = "tls") {
+const OPTIONS: &str = if cfg!(feature = "__tls") {
     "cluster=NAME, label=TEXT, cpus=LIST, poll=true, thread-priority=N, scheduling=inherit, \
      access-token-file=FILE, ca=FILE, cert=FILE or cert-key=FILE"
 } else {
@@ -137,7 +137,7 @@ impl Config {
         mut self,
         options: impl Iterator<Item = &'a str>,
     ) -> Result<Self, Error> {
-        #[cfg_attr(not(feature = "tls"), allow(unused_mut, reason = "they stay empty"))]
+        #[cfg_attr(not(feature = "__tls"), allow(unused_mut, reason = "they stay empty"))]
         let (mut cert, mut key) = (None, None);
         for option in options.filter(|option| !option.is_empty()) {
             self = match option.split_once('=') {
@@ -148,14 +148,14 @@ impl Config {
                     self
                 }
                 Some(("access-token-file", path)) => self.access_token_file(path)?,
-                #[cfg(feature = "tls")]
+                #[cfg(feature = "__tls")]
                 Some(("ca", path)) => self.ca(path),
-                #[cfg(feature = "tls")]
+                #[cfg(feature = "__tls")]
                 Some(("cert", path)) => {
                     cert = Some(PathBuf::from(path));
                     self
                 }
-                #[cfg(feature = "tls")]
+                #[cfg(feature = "__tls")]
                 Some(("cert-key", path)) => {
                     key = Some(PathBuf::from(path));
                     self
@@ -176,7 +176,7 @@ impl Config {
 
     /// Encrypts all connections, and accepts only nodes with a certificate of a CA in this file (PEM).
     /// The certificate must name the cluster, if `cluster` does.
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "__tls")]
     #[must_use]
     pub fn ca(mut self, path: impl Into<PathBuf>) -> Self {
         self.tls.ca = Some(path.into());
@@ -184,7 +184,7 @@ impl Config {
     }
 
     /// The files with the client's certificate and its key (PEM), by which the nodes know the client.
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "__tls")]
     #[must_use]
     pub fn certificate(mut self, cert: impl Into<PathBuf>, key: impl Into<PathBuf>) -> Self {
         self.tls.certificate = Some((cert.into(), key.into()));
@@ -275,7 +275,7 @@ impl Config {
 
     /// Checks the settings and reads the files for encryption, without connecting.
     pub fn check(&self) -> Result<(), Error> {
-        #[cfg(feature = "tls")]
+        #[cfg(feature = "__tls")]
         crate::tls::Tls::open(self)?;
         self.validate()
     }
@@ -446,7 +446,7 @@ mod tests {
             let error = Config::new(bad).expect_err(bad);
             assert!(error.message().contains("expected cluster=NAME"), "{error}");
         }
-        #[cfg(feature = "tls")]
+        #[cfg(feature = "__tls")]
         {
             let config = Config::new("a:1?ca=/c&cert=/d&cert-key=/e").expect("valid");
             assert_eq!(config.tls.certificate, Some(("/d".into(), "/e".into())));

@@ -28,6 +28,13 @@
 //! partitions among workers, [`keys`] to see who holds what, [`history`] to see who held it, and
 //! [`admin`] for operators. Every failure is an [`Error`].
 //!
+//! # Beside your own rustls
+//!
+//! The default feature `tls` gives rustls the provider ring. If your program also uses rustls's default
+//! provider, `ClientConfig::builder()` cannot choose between the two, and panics. So add the crate with
+//! `default-features = false, features = ["tls-aws-lc"]`. That feature, `tls-ring` and `tls-no-provider`
+//! all prefer a provider that your program has installed.
+//!
 //! # What a holder may believe
 //!
 //! A hold is *held*, *at risk* (renewals are overdue or its end is decided), or *lost*: see
@@ -88,7 +95,7 @@ mod stream;
 pub mod testing;
 mod threads;
 mod timer;
-#[cfg(feature = "tls")]
+#[cfg(feature = "__tls")]
 mod tls;
 pub mod watch;
 

@@ -12,7 +12,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tokio_rustls::rustls::client::Resumption;
-use tokio_rustls::rustls::crypto::ring;
+use tokio_rustls::rustls::crypto::CryptoProvider;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
 use tokio_rustls::rustls::version::TLS13;
 use tokio_rustls::rustls::{
@@ -127,16 +127,34 @@ fn read(files: &TlsFiles) -> Result<Certificates, String> {
     Ok(Certificates { roots, own: own.unwrap_or_default(), doubts })
 }
 
+/// Returns the cryptography that the crate's features select. It installs nothing for the process.
+fn provider() -> Result<Arc<CryptoProvider>, &'static str> {
+    const BUILT_IN: &[fn() -> CryptoProvider] = &[
+        // First, because another crate may have turned on `tls` merely by leaving the defaults on.
+        #[cfg(feature = "tls-aws-lc")]
+        tokio_rustls::rustls::crypto::aws_lc_rs::default_provider,
+        #[cfg(feature = "tls")]
+        #[allow(deprecated, reason = "the program's features have chosen ring")]
+        tokio_rustls::rustls::crypto::ring::default_provider,
+    ];
+    // A program with only `tls` may have installed a provider that has no algorithm in common with the nodes.
+    let prefers_installed = cfg!(feature = "tls-no-provider");
+    if prefers_installed && let Some(installed) = CryptoProvider::get_default() {
+        return Ok(Arc::clone(installed));
+    }
+    BUILT_IN.first().map(|make| Arc::new(make())).ok_or(
+        "TLS needs a provider: call rustls's `CryptoProvider::install_default` before you connect, or \
+         give leasehold the feature `tls-aws-lc` or `tls-ring`",
+    )
+}
+
 fn load(files: &TlsFiles, certificates: &Certificates) -> Result<Arc<ClientConfig>, String> {
     let (ca, mut roots) = (ca_of(files)?, RootCertStore::empty());
     for certificate in &certificates.roots {
         let added = roots.add(certificate.clone());
         added.map_err(|error| format!("{}: it cannot be used: {error}", ca.display()))?;
     }
-    // rustls advises against ring, which has no post-quantum key exchange. Others need a C library.
-    #[allow(deprecated)]
-    let provider = Arc::new(ring::default_provider());
-    let builder = ClientConfig::builder_with_provider(provider)
+    let builder = ClientConfig::builder_with_provider(provider()?)
         .with_protocol_versions(&[&TLS13])
         .map_err(|error| error.to_string())?
         .with_root_certificates(roots);

@@ -170,7 +170,7 @@ async fn serve_stream(
         Stream::Plain(stream) => {
             exchange(engine, conn, addr, stream.into_split(), Writers::Any, greeting).await
         }
-        #[cfg(feature = "tls")]
+        #[cfg(feature = "__tls")]
         Stream::Tls(stream) => {
             exchange(engine, conn, addr, tokio::io::split(stream), Writers::TaskOnly, greeting)
                 .await

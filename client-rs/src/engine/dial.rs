@@ -27,7 +27,7 @@ const HELLO_READ_LEN: usize = 1024;
 
 pub(super) enum Stream {
     Plain(TcpStream),
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "__tls")]
     Tls(Box<tokio_rustls::client::TlsStream<TcpStream>>),
 }
 
@@ -45,7 +45,7 @@ pub(super) async fn open(keys: &Keys, addr: SocketAddr) -> io::Result<Stream> {
     shorten_retransmission_timeout(&socket, Link::ToNode);
     let stream = socket.connect(addr).await?;
     stream.set_nodelay(true)?;
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "__tls")]
     if let Some(tls) = &keys.tls {
         return Ok(Stream::Tls(Box::new(tls.connect(stream).await?)));
     }
@@ -59,9 +59,9 @@ pub(super) async fn open(keys: &Keys, addr: SocketAddr) -> io::Result<Stream> {
 
 /// Why a stream ended, or could not be opened.
 pub(super) fn explain(error: &io::Error) -> Failure {
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "__tls")]
     return crate::tls::explain(error);
-    #[cfg(not(feature = "tls"))]
+    #[cfg(not(feature = "__tls"))]
     Failure::unreachable(error.to_string())
 }
 
@@ -134,7 +134,7 @@ pub(super) async fn reach_with(
     let mut stream = open(&keys, at).await.map_err(|error| explain(&error))?;
     let greeting = match &mut stream {
         Stream::Plain(stream) => greet(engine, &keys, stream).await,
-        #[cfg(feature = "tls")]
+        #[cfg(feature = "__tls")]
         Stream::Tls(stream) => greet(engine, &keys, stream).await,
     };
     let greeting = greeting.map_err(|error| explain(&error))?;

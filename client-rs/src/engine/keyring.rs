@@ -17,7 +17,7 @@ use super::{Engine, shielded};
 use crate::config::{Config, CredentialFiles, Credentials, read_secret, read_token};
 use crate::error::Error;
 use crate::threads::Threads;
-#[cfg(feature = "tls")]
+#[cfg(feature = "__tls")]
 use crate::tls::Tls;
 
 /// How often a client reads the files that identify it.
@@ -28,7 +28,7 @@ const READ_EVERY: Duration = Duration::from_secs(2);
 pub(super) struct Keys {
     pub(super) credentials: Credentials,
     /// If connections are encrypted.
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "__tls")]
     pub(super) tls: Option<Tls>,
 }
 
@@ -46,7 +46,7 @@ impl Keys {
         };
         update(&mut keys.credentials.token, files.token.as_deref(), read_token);
         update(&mut keys.credentials.secret, files.secret.as_deref(), read_secret);
-        #[cfg(feature = "tls")]
+        #[cfg(feature = "__tls")]
         problems.extend(keys.tls.as_mut().and_then(|tls| tls.reread().err()));
         (keys, problems)
     }
@@ -68,11 +68,11 @@ pub(super) struct Keyring {
 }
 
 impl Keyring {
-    #[cfg_attr(not(feature = "tls"), allow(clippy::unnecessary_wraps, reason = "TLS can fail"))]
+    #[cfg_attr(not(feature = "__tls"), allow(clippy::unnecessary_wraps, reason = "TLS can fail"))]
     pub(super) fn open(config: &Config) -> Result<Self, Error> {
         let keys = Arc::new(Keys {
             credentials: config.credentials.clone(),
-            #[cfg(feature = "tls")]
+            #[cfg(feature = "__tls")]
             tls: Tls::open(config)?,
         });
         let files = config.credential_files.clone();
@@ -103,7 +103,7 @@ impl Keyring {
     pub(super) fn reserve_for(&self, refused: &Keys) -> Option<Arc<Keys>> {
         let reserve = Arc::clone(&self.reserve());
         // A CA that was taken out of its file is not trusted again.
-        #[cfg(feature = "tls")]
+        #[cfg(feature = "__tls")]
         if reserve.tls.as_ref().map(Tls::roots) != refused.tls.as_ref().map(Tls::roots) {
             return None;
         }
