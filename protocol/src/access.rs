@@ -8,9 +8,11 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use rkyv::with::Map;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::ids::{LeaseId, NodeId, Number, ShardId};
+use crate::packed::{Each, Packed, Second};
 
 /// Ends the message with which a node refuses a credential that the policy lacks.
 pub const OF_THE_POLICY: &str = " of the access policy";
@@ -21,6 +23,7 @@ pub const UNCHANGED: &str = "= ";
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct AccessRequest {
     /// Time limit in milliseconds; 0 for the default.
+    #[rkyv(with = Packed)]
     pub timeout_ms: u32,
     /// What to do.
     pub action: AccessAction,
@@ -37,10 +40,13 @@ pub enum AccessAction {
     /// Sends a part of an encoded `Proposal`. The answer is `Done`.
     Upload {
         /// A random number that identifies the proposal.
+        #[rkyv(with = Packed)]
         upload: u64,
         /// Where the part begins.
+        #[rkyv(with = Packed)]
         offset: u32,
         /// At most `POLICY_PART_LEN_MAX` bytes.
+        #[rkyv(with = Packed)]
         bytes: Vec<u8>,
     },
     /// Makes an uploaded proposal the policy. The answer is `Applied` or `UploadMissing`.
@@ -76,6 +82,7 @@ pub enum InternalAction {
         /// The shard.
         shard: ShardId,
         /// The leases and the numbers of their acquires.
+        #[rkyv(with = Packed)]
         waits: Vec<(LeaseId, Number)>,
     },
 }
@@ -84,8 +91,10 @@ pub enum InternalAction {
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct Proposal {
     /// The text of a permissions file.
+    #[rkyv(with = Packed)]
     pub permissions: String,
     /// Certificate revocation lists in DER.
+    #[rkyv(with = Each<Packed>)]
     pub revocation_lists: Vec<Vec<u8>>,
 }
 
@@ -93,10 +102,13 @@ pub struct Proposal {
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct Apply {
     /// The upload.
+    #[rkyv(with = Packed)]
     pub upload: u64,
     /// Its length in bytes.
+    #[rkyv(with = Packed)]
     pub len: u32,
     /// The edition that the proposal is based on; any other is not replaced.
+    #[rkyv(with = Map<Packed>)]
     pub replaces: Option<u64>,
     /// Only checks the proposal.
     pub is_dry_run: bool,
@@ -112,10 +124,12 @@ pub struct Apply {
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct Author {
     /// The identity.
+    #[rkyv(with = Packed)]
     pub name: String,
     /// The SHA-256 of the access token, if one was used.
     pub token_sha256: Option<[u8; 32]>,
     /// The certificates in DER, if they were used.
+    #[rkyv(with = Each<Packed>)]
     pub chain: Vec<Vec<u8>>,
     /// Whether a node's rescue token was used, which no policy can withdraw.
     pub is_rescuer: bool,
@@ -129,10 +143,13 @@ pub struct EndSessions {
     /// Only leases above this one are examined.
     pub after: LeaseId,
     /// The identity.
+    #[rkyv(with = Packed)]
     pub identity: String,
     /// Name of the operator, for events and listings.
+    #[rkyv(with = Packed)]
     pub who: Vec<u8>,
     /// The operator's reason, for events and listings.
+    #[rkyv(with = Packed)]
     pub why: Vec<u8>,
     /// Passes the keys on at once, as with `Command::ForceRelease`.
     pub now: bool,
@@ -144,28 +161,37 @@ pub enum PolicyCommand {
     /// Appends to the draft of a later edition. The part at offset 0 discards any other draft.
     Part {
         /// A random number that identifies the draft.
+        #[rkyv(with = Packed)]
         draft: u64,
         /// The edition that the draft will be.
+        #[rkyv(with = Packed)]
         edition: u64,
         /// The length of the draft so far.
+        #[rkyv(with = Packed)]
         offset: u32,
         /// At most `POLICY_PART_LEN_MAX` bytes.
+        #[rkyv(with = Packed)]
         bytes: Vec<u8>,
     },
     /// Makes a draft the policy.
     Commit {
         /// The draft.
+        #[rkyv(with = Packed)]
         draft: u64,
         /// Its length.
+        #[rkyv(with = Packed)]
         len: u32,
         /// The present edition.
+        #[rkyv(with = Packed)]
         replaces: u64,
         /// The new edition, which is higher.
+        #[rkyv(with = Packed)]
         edition: u64,
     },
     /// From now on, the shard serves only clients that were admitted under this edition or a later one.
     Fence {
         /// The edition.
+        #[rkyv(with = Packed)]
         edition: u64,
     },
 }
@@ -193,25 +219,31 @@ pub enum AccessReply {
     /// One node.
     Node(NodeAccess),
     /// Earlier clusters, each with the last of its editions that this one has inherited.
-    Ancestors(Vec<(crate::ids::ClusterId, u64)>),
+    Ancestors(#[rkyv(with = Each<Second<Packed>>)] Vec<(crate::ids::ClusterId, u64)>),
 }
 
 /// The cluster's policy, and who enforces it.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct PolicyStatus {
     /// Rises with every change; 0 while the nodes use their files.
+    #[rkyv(with = Packed)]
     pub edition: u64,
     /// The identity that applied it.
+    #[rkyv(with = Packed)]
     pub author: String,
     /// When it was applied, in Unix milliseconds.
+    #[rkyv(with = Packed)]
     pub applied_ms: u64,
     /// The text of the permissions, if it was requested.
+    #[rkyv(with = Packed)]
     pub permissions: String,
     /// Number of revoked certificates.
+    #[rkyv(with = Packed)]
     pub revoked_certificates: u64,
     /// Whether all shards refuse the requests of nodes that have an earlier edition.
     pub is_in_force: bool,
     /// The members, each with the edition that it enforces; `None` if it does not answer.
+    #[rkyv(with = Each<Second<Map<Packed>>>)]
     pub nodes: Vec<(NodeId, Option<u64>)>,
 }
 
@@ -219,11 +251,14 @@ pub struct PolicyStatus {
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct Applied {
     /// The edition before.
+    #[rkyv(with = Packed)]
     pub replaced: u64,
     /// The edition that has the proposal, or would have it after a dry run. It equals `replaced` if
     /// nothing changes.
+    #[rkyv(with = Packed)]
     pub edition: u64,
     /// The difference, one change per line.
+    #[rkyv(with = Each<Packed>)]
     pub changes: Vec<String>,
 }
 
@@ -231,10 +266,12 @@ pub struct Applied {
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct CredentialsInUse {
     /// At most `CREDENTIALS_LISTED_MAX`; those that expire first come first.
+    #[rkyv(with = Packed)]
     pub credentials: Vec<CredentialUse>,
     /// Whether there are more.
     pub more: bool,
     /// The members that did not answer. Their clients are missing.
+    #[rkyv(with = Packed)]
     pub unanswered: Vec<NodeId>,
 }
 
@@ -242,14 +279,19 @@ pub struct CredentialsInUse {
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct CredentialUse {
     /// Its identity.
+    #[rkyv(with = Packed)]
     pub identity: String,
     /// The serial number of a certificate, or the first 8 digits of an access token's SHA-256.
+    #[rkyv(with = Packed)]
     pub name: String,
     /// When a certificate or one of its chain expires, in Unix seconds; `None` for an access token.
+    #[rkyv(with = Map<Packed>)]
     pub expires_s: Option<i64>,
     /// Number of open connections.
+    #[rkyv(with = Packed)]
     pub connections: u32,
     /// Seconds since the last connection ended; 0 while there is one.
+    #[rkyv(with = Packed)]
     pub idle_s: u32,
 }
 
@@ -257,12 +299,16 @@ pub struct CredentialUse {
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct EndedSessions {
     /// Number of leases. A session has one in each shard that it uses.
+    #[rkyv(with = Packed)]
     pub leases: u64,
     /// Number of holds.
+    #[rkyv(with = Packed)]
     pub holds: u64,
     /// Number of waits.
+    #[rkyv(with = Packed)]
     pub waits: u64,
     /// The longest time until a key is passed on, without its lock-delay, in milliseconds.
+    #[rkyv(with = Packed)]
     pub longest_ms: u32,
 }
 
@@ -270,10 +316,12 @@ pub struct EndedSessions {
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeAccess {
     /// The edition that the node enforces.
+    #[rkyv(with = Packed)]
     pub edition: u64,
     /// Whether it asks clients who they are.
     pub is_restricted: bool,
     /// Its own certificates in DER.
+    #[rkyv(with = Each<Packed>)]
     pub chain: Vec<Vec<u8>>,
     /// Those of its clients, if they were requested.
     pub credentials: CredentialsInUse,

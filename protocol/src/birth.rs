@@ -10,6 +10,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::error::ErrorCode;
 use crate::ids::{ClusterId, DiskId, NodeId};
+use crate::packed::Packed;
 pub use crate::peer::legacy::KNOWS_POLICIES as KIND_KNOWS_POLICIES;
 pub use crate::peer::{
     BIRTH_ANSWER as KIND_ANSWER, BIRTH_PROPOSE as KIND_PROPOSE, BIRTH_QUERY as KIND_QUERY,
@@ -25,10 +26,13 @@ pub const TEXT_LEN_MAX: usize = 300;
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct Plan {
     /// The cluster's name.
+    #[rkyv(with = Packed)]
     pub name: String,
     /// The nodes, ascending.
+    #[rkyv(with = Packed)]
     pub nodes: Vec<NodeId>,
     /// Number of shards.
+    #[rkyv(with = Packed)]
     pub shards: u32,
     /// Which key hash is in force (see `ServerHello::key_hash`).
     pub key_hash: u8,
@@ -42,8 +46,10 @@ pub struct BirthMember {
     /// Its data directory.
     pub disk: DiskId,
     /// Where peers reach it, `HOST:PORT`.
+    #[rkyv(with = Packed)]
     pub peer_addr: String,
     /// Where clients reach it, `HOST:PORT`.
+    #[rkyv(with = Packed)]
     pub client_addr: String,
 }
 
@@ -54,14 +60,18 @@ pub struct BirthRecord {
     /// The cluster's random identity.
     pub cluster: ClusterId,
     /// The cluster's name.
+    #[rkyv(with = Packed)]
     pub name: String,
     /// The founding nodes, ascending.
+    #[rkyv(with = Packed)]
     pub members: Vec<BirthMember>,
     /// Number of shards.
+    #[rkyv(with = Packed)]
     pub shards: u32,
     /// Number of the key hash in use.
     pub key_hash: u8,
     /// Every shard's tokens are above this.
+    #[rkyv(with = Packed)]
     pub token_base: u64,
     /// Origin of a restored cluster; `None` for a new one.
     pub restored: Option<Restored>,
@@ -74,12 +84,15 @@ pub struct Restored {
     /// The old cluster; `ClusterId::UNKNOWN` if it is not known whether there was one.
     pub from: ClusterId,
     /// Every shard's lease ids are above this.
+    #[rkyv(with = Packed)]
     pub lease_base: u64,
     /// Every shard's revisions are above this.
+    #[rkyv(with = Packed)]
     pub revision_base: u64,
     /// Length of the quarantine, in milliseconds: the time from the start of the first leader's
     /// term during which no key is granted. A later leader waits for the last recorded
     /// remaining time.
+    #[rkyv(with = Packed)]
     pub quarantine_ms: u32,
 }
 

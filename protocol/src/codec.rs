@@ -21,6 +21,7 @@ use crate::kind;
 use crate::limits::{
     ACKS_MAX, AUTH_LEN_MAX, CLIENT_BODY_MAX, PAGE_LEN_MAX, RENEW_BATCH_MAX, REPLY_BODY_MAX,
 };
+use crate::packed::assert_packed;
 use crate::reply::Reply;
 use crate::request::Request;
 use crate::scratch::with_arena;
@@ -93,6 +94,7 @@ impl<T> Body for T where
 /// Appends the archive of `body` to `out`. The archive does not depend on the previous content of
 /// `out`.
 pub fn encode_into<T: Body>(body: &T, out: &mut Vec<u8>) {
+    assert_packed::<T::Archived>();
     with_arena(|arena| to_bytes_in_with_alloc::<_, _, Failure>(body, out, arena.acquire()))
         .expect("a vector takes every flat type");
 }
@@ -106,6 +108,7 @@ pub fn encode<T: Body>(body: &T) -> Vec<u8> {
 
 /// Validates `bytes` as an archive of `T` and returns the value.
 pub fn decode<T: Body>(bytes: &[u8]) -> Result<T, NotAnArchive> {
+    assert_packed::<T::Archived>();
     rkyv::from_bytes::<T, Failure>(bytes).map_err(|Failure| NotAnArchive)
 }
 

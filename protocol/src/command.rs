@@ -14,6 +14,7 @@ use crate::error::ErrorCode;
 use crate::ids::{LeaseId, Mode, Number, Secret, Token};
 use crate::limits::{FAST_TTL_MS_MIN, TTL_MS_MAX, TTL_MS_MIN};
 use crate::member::MemberCommand;
+use crate::packed::Packed;
 
 /// The sender of a command, and the number by which a retry is recognised (G5).
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
@@ -32,6 +33,7 @@ pub struct Caller {
     /// floor: of acquires that were answered `Queued`, and of cancels and releases that were sent
     /// under a number at or below the floor. An acquire need not be listed if its hold was released
     /// or the floor has passed its cancel, because either says the same. At most `ACKS_MAX`.
+    #[rkyv(with = Packed)]
     pub acks: Vec<Number>,
 }
 
@@ -39,6 +41,7 @@ pub struct Caller {
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OwnLease {
     /// Time to live, in milliseconds: see `Level::check_ttl_ms`.
+    #[rkyv(with = Packed)]
     pub ttl_ms: u32,
     /// The secret that every later command under that lease carries.
     pub secret: Secret,
@@ -55,12 +58,14 @@ impl OwnLease {
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct Want {
     /// The key.
+    #[rkyv(with = Packed)]
     pub key: Vec<u8>,
     /// The mode.
     pub mode: Mode,
     /// For permits: the total number of the semaphore's permits, `1..=PERMITS_MAX`. The first
     /// request for an unused key sets it; a later request with another number is refused with
     /// `limit_mismatch`. 0 for other modes.
+    #[rkyv(with = Packed)]
     pub limit: u32,
     /// If the caller's lease holds the key already, in the same mode or exclusively, enter that
     /// hold once more under its token instead of being refused. Each entry needs its release.
@@ -73,6 +78,7 @@ pub struct RemainingTime {
     /// The lease.
     pub lease: LeaseId,
     /// The remaining time in milliseconds; at most the lease's TTL.
+    #[rkyv(with = Packed)]
     pub remaining_ms: u32,
 }
 
@@ -84,10 +90,12 @@ pub enum Command {
     /// Creates a lease. Not numbered: a duplicate creates a lease that expires unused.
     Open {
         /// Time to live, in milliseconds.
+        #[rkyv(with = Packed)]
         ttl_ms: u32,
         /// Chosen by the client.
         secret: Secret,
         /// Shown in listings; at most `LABEL_LEN_MAX` bytes of UTF-8.
+        #[rkyv(with = Packed)]
         label: Vec<u8>,
     },
     /// Asks for a hold.
@@ -95,15 +103,18 @@ pub enum Command {
         /// The sender.
         caller: Caller,
         /// The key.
+        #[rkyv(with = Packed)]
         key: Vec<u8>,
         /// The mode.
         mode: Mode,
         /// A lease of the hold's own, started at the grant.
         own: Option<OwnLease>,
         /// Value attached to the hold; at most `VALUE_LEN_MAX` bytes.
+        #[rkyv(with = Packed)]
         value: Vec<u8>,
         /// Longest wait in the queue, in milliseconds: 0 does not wait, `u32::MAX` has no limit.
         /// The server enforces it only if the client has not cancelled in time.
+        #[rkyv(with = Packed)]
         wait_ms: u32,
     },
     /// Ends the wait of an acquire of the same lease; `caller.number` is that acquire's number + 1.
@@ -119,6 +130,7 @@ pub enum Command {
         /// The sender.
         caller: Caller,
         /// The key.
+        #[rkyv(with = Packed)]
         key: Vec<u8>,
         /// The hold's token.
         token: Token,
@@ -130,6 +142,7 @@ pub enum Command {
         /// That lease's secret.
         secret: Secret,
         /// The key.
+        #[rkyv(with = Packed)]
         key: Vec<u8>,
         /// The hold's token.
         token: Token,
@@ -145,13 +158,16 @@ pub enum Command {
     /// An operator ends a hold.
     ForceRelease {
         /// The key.
+        #[rkyv(with = Packed)]
         key: Vec<u8>,
         /// The token of the hold to end. Refused if that token is not held, so that a retry cannot
         /// hit the next holder.
         token: Token,
         /// Name of the operator, for events and listings.
+        #[rkyv(with = Packed)]
         who: Vec<u8>,
         /// The operator's reason, for events and listings.
+        #[rkyv(with = Packed)]
         why: Vec<u8>,
         /// Pass the key on at once and waive G1 for this hold, instead of waiting until its last
         /// possible validity ended.
@@ -170,6 +186,7 @@ pub enum Command {
     /// The leader ends a forced hold whose last possible validity is over.
     EndForced {
         /// The key.
+        #[rkyv(with = Packed)]
         key: Vec<u8>,
         /// The hold's token.
         token: Token,
@@ -189,6 +206,7 @@ pub enum Command {
         /// The sender.
         caller: Caller,
         /// The key.
+        #[rkyv(with = Packed)]
         key: Vec<u8>,
         /// The hold's token.
         token: Token,
@@ -205,31 +223,39 @@ pub enum Command {
         caller: Caller,
         /// The keys, 1 to `WANTS_MAX`, without duplicates. If there are several, none may be
         /// `reentrant`.
+        #[rkyv(with = Packed)]
         wants: Vec<Want>,
         /// See `Acquire`. For one key only.
         own: Option<OwnLease>,
         /// See `Acquire`.
+        #[rkyv(with = Packed)]
         value: Vec<u8>,
         /// See `Acquire`.
+        #[rkyv(with = Packed)]
         wait_ms: u32,
         /// The lock-delay: how long the hold's place stays taken if the hold is lost, that is, if
         /// its lease expires, or if an operator forces its end and its client does not acknowledge
         /// that. 0 is no delay, at most `LOCK_DELAY_MS_MAX` milliseconds.
+        #[rkyv(with = Packed)]
         delay_ms: u32,
     },
     /// Changes the number of a semaphore's permits. Present holds keep theirs. Waiters that want
     /// more than the new limit are refused.
     SetLimit {
         /// The key.
+        #[rkyv(with = Packed)]
         key: Vec<u8>,
         /// The new number of permits, `1..=PERMITS_MAX`.
+        #[rkyv(with = Packed)]
         limit: u32,
         /// Name of the operator, for events.
+        #[rkyv(with = Packed)]
         who: Vec<u8>,
     },
     /// The leader ends a lock-delay whose time has passed.
     EndDelay {
         /// The key.
+        #[rkyv(with = Packed)]
         key: Vec<u8>,
         /// The token of the lost hold, which identifies the delay.
         token: Token,
@@ -239,24 +265,30 @@ pub enum Command {
         /// The sender.
         caller: Caller,
         /// The key.
+        #[rkyv(with = Packed)]
         key: Vec<u8>,
         /// The hold's token.
         token: Token,
         /// The new value; at most `VALUE_LEN_MAX` bytes.
+        #[rkyv(with = Packed)]
         value: Vec<u8>,
     },
     /// Asks the holder to release the key. This only notifies the holder, and the same request is
     /// reported once.
     AskYield {
         /// The key.
+        #[rkyv(with = Packed)]
         key: Vec<u8>,
         /// The token of the hold; refused if it is not held.
         token: Token,
         /// Name of the requester.
+        #[rkyv(with = Packed)]
         who: Vec<u8>,
         /// The requester's reason.
+        #[rkyv(with = Packed)]
         why: Vec<u8>,
         /// Time in which the key should be released, in milliseconds. Not enforced.
+        #[rkyv(with = Packed)]
         within_ms: u32,
     },
     /// Releases everything that an acquire of the caller's lease still holds, all keys in one step.
@@ -275,10 +307,13 @@ pub enum Command {
         /// The first token is above this.
         token_base: Token,
         /// The first lease's id is above this.
+        #[rkyv(with = Packed)]
         lease_base: u64,
         /// The first revision is above this.
+        #[rkyv(with = Packed)]
         revision_base: u64,
         /// Length of the quarantine, in milliseconds; 0 for none.
+        #[rkyv(with = Packed)]
         quarantine_ms: u32,
     },
     /// The leader ends the quarantine of a restored cluster.
@@ -287,16 +322,19 @@ pub enum Command {
     /// there.
     RecordRemaining {
         /// One entry for each lease; dead ones are skipped.
+        #[rkyv(with = Packed)]
         leases: Vec<RemainingTime>,
     },
     /// The leader removes such records before it acknowledges renewals of these leases.
     ForgetRemaining {
         /// The leases; those without a record are skipped.
+        #[rkyv(with = Packed)]
         leases: Vec<LeaseId>,
     },
     /// The leader records the remaining quarantine of a restored cluster.
     ShortenQuarantine {
         /// The remaining time in milliseconds.
+        #[rkyv(with = Packed)]
         remaining_ms: u32,
     },
     /// The leader continues hand-overs that were too long for one command.
@@ -312,14 +350,18 @@ pub enum Command {
     /// that waiter has shown that it is alive. Needs `Level::V2`.
     SwitchOver {
         /// The key, which must be held exclusively.
+        #[rkyv(with = Packed)]
         key: Vec<u8>,
         /// See `AskYield`.
         token: Token,
         /// See `AskYield`.
+        #[rkyv(with = Packed)]
         who: Vec<u8>,
         /// See `AskYield`.
+        #[rkyv(with = Packed)]
         why: Vec<u8>,
         /// See `AskYield`.
+        #[rkyv(with = Packed)]
         within_ms: u32,
         /// The lease of one of the first `PAGE_LEN_MAX` waiters, which waits for this key alone.
         successor: LeaseId,

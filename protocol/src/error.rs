@@ -8,6 +8,8 @@ use core::fmt;
 
 use rkyv::{Archive, Deserialize, Serialize};
 
+use crate::packed::Packed;
+
 /// What an error says about whether the command was applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ErrorClass {
@@ -32,7 +34,7 @@ impl ErrorClass {
 
 /// A numeric error code. Codes that this build does not know keep their number.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct ErrorCode(pub u16);
+pub struct ErrorCode(#[rkyv(with = Packed)] pub u16);
 
 macro_rules! codes {
     ($($constant:ident = $number:literal, $name:literal, $class:ident, $text:literal;)*) => {

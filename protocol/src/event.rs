@@ -10,6 +10,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::ids::{LeaseId, Mode, Number, Revision, Token};
 use crate::outcome::Outcome;
+use crate::packed::Packed;
 
 /// Why a hold or a wait ended.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
@@ -24,8 +25,10 @@ pub enum EndReason {
     /// An operator forced its end.
     Forced {
         /// Name of the operator.
+        #[rkyv(with = Packed)]
         who: Vec<u8>,
         /// The operator's reason.
+        #[rkyv(with = Packed)]
         why: Vec<u8>,
     },
     /// Its client cancelled the wait.
@@ -71,6 +74,7 @@ pub enum EventKind {
         /// The lease.
         lease: LeaseId,
         /// Its time to live, in milliseconds.
+        #[rkyv(with = Packed)]
         ttl_ms: u32,
     },
     /// A lease ended for good.
@@ -83,6 +87,7 @@ pub enum EventKind {
     /// A hold began.
     Granted {
         /// The key.
+        #[rkyv(with = Packed)]
         key: Vec<u8>,
         /// The holder's lease.
         lease: LeaseId,
@@ -92,19 +97,23 @@ pub enum EventKind {
         token: Token,
         /// The slots taken by its permits: bit `i` of the bytes, lowest first, is slot `i`. Empty
         /// for other modes.
+        #[rkyv(with = Packed)]
         slots: Vec<u8>,
         /// Total permits of the semaphore; 0 for a lock.
+        #[rkyv(with = Packed)]
         limit: u32,
     },
     /// An acquire entered the queue. An acquire of several keys has one such event for each key.
     Queued {
         /// The key.
+        #[rkyv(with = Packed)]
         key: Vec<u8>,
         /// The waiting lease.
         lease: LeaseId,
         /// The acquire's number.
         number: Number,
         /// Its wait limit, in milliseconds.
+        #[rkyv(with = Packed)]
         wait_ms: u32,
         /// The mode that it waits for.
         mode: Mode,
@@ -113,6 +122,7 @@ pub enum EventKind {
     /// such event for each key, all with the same outcome.
     WaitEnded {
         /// The key.
+        #[rkyv(with = Packed)]
         key: Vec<u8>,
         /// The waiting lease.
         lease: LeaseId,
@@ -124,6 +134,7 @@ pub enum EventKind {
     /// A hold ended.
     Ended {
         /// The key.
+        #[rkyv(with = Packed)]
         key: Vec<u8>,
         /// The lease that held.
         lease: LeaseId,
@@ -136,24 +147,29 @@ pub enum EventKind {
     /// hold with `EndForced`.
     ForcedPending {
         /// The key.
+        #[rkyv(with = Packed)]
         key: Vec<u8>,
         /// The holder's lease.
         lease: LeaseId,
         /// Its token.
         token: Token,
         /// Name of the operator.
+        #[rkyv(with = Packed)]
         who: Vec<u8>,
         /// The operator's reason.
+        #[rkyv(with = Packed)]
         why: Vec<u8>,
     },
     /// The key has neither holders nor waiters.
     Vacant {
         /// The key.
+        #[rkyv(with = Packed)]
         key: Vec<u8>,
     },
     /// A hold changed its mode and kept its token.
     Converted {
         /// The key.
+        #[rkyv(with = Packed)]
         key: Vec<u8>,
         /// The holder's lease.
         lease: LeaseId,
@@ -165,24 +181,30 @@ pub enum EventKind {
     /// A semaphore's number of permits changed.
     LimitChanged {
         /// The key.
+        #[rkyv(with = Packed)]
         key: Vec<u8>,
         /// The new number of permits.
+        #[rkyv(with = Packed)]
         limit: u32,
         /// Who changed it.
+        #[rkyv(with = Packed)]
         who: Vec<u8>,
     },
     /// A hold with a lock-delay was lost: its place stays taken until `DelayEnded`.
     DelayBegan {
         /// The key.
+        #[rkyv(with = Packed)]
         key: Vec<u8>,
         /// The lost hold's token.
         token: Token,
         /// Length of the delay, in milliseconds.
+        #[rkyv(with = Packed)]
         delay_ms: u32,
     },
     /// A lock-delay is over.
     DelayEnded {
         /// The key.
+        #[rkyv(with = Packed)]
         key: Vec<u8>,
         /// The lost hold's token.
         token: Token,
@@ -190,32 +212,39 @@ pub enum EventKind {
     /// The value of a hold changed.
     ValueChanged {
         /// The key.
+        #[rkyv(with = Packed)]
         key: Vec<u8>,
         /// The holder's lease.
         lease: LeaseId,
         /// Its token.
         token: Token,
         /// The new value.
+        #[rkyv(with = Packed)]
         value: Vec<u8>,
     },
     /// A client asked the holder to release the key.
     YieldAsked {
         /// The key.
+        #[rkyv(with = Packed)]
         key: Vec<u8>,
         /// The holder's lease.
         lease: LeaseId,
         /// Its token.
         token: Token,
         /// Name of the requester.
+        #[rkyv(with = Packed)]
         who: Vec<u8>,
         /// The requester's reason.
+        #[rkyv(with = Packed)]
         why: Vec<u8>,
         /// Time in which the key should be released, in milliseconds.
+        #[rkyv(with = Packed)]
         within_ms: u32,
     },
     /// A shard of a restored cluster started: no key is granted until `QuarantineEnded`.
     QuarantineBegan {
         /// Length of the quarantine, in milliseconds.
+        #[rkyv(with = Packed)]
         for_ms: u32,
     },
     /// The quarantine is over: keys are granted from now on.

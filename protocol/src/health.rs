@@ -6,21 +6,26 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use rkyv::with::Map;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::ids::NodeId;
+use crate::packed::Packed;
 
 /// The health of the cluster, as one node sees it.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct HealthReply {
     /// How many more nodes may fail without the loss of the quorum, whichever nodes they are.
+    #[rkyv(with = Packed)]
     pub may_fail: u32,
     /// Whether all voters are ready, have just heard from each other, and have no overdue sync.
     /// This is false during the seconds before a problem is certain.
     pub is_confirmed: bool,
     /// What is wrong, the most serious first.
+    #[rkyv(with = Packed)]
     pub problems: Vec<Problem>,
     /// The nodes that have reported recently. Nodes before 0.4.0 never do.
+    #[rkyv(with = Packed)]
     pub nodes: Vec<NodeHealth>,
 }
 
@@ -28,12 +33,15 @@ pub struct HealthReply {
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct Problem {
     /// A name for programs, such as `hung_disk`. Later releases may add names.
+    #[rkyv(with = Packed)]
     pub kind: String,
     /// The sick node, the two ends of a link, the nodes of a zone, or the nodes that differ.
+    #[rkyv(with = Packed)]
     pub nodes: Vec<NodeId>,
     /// Whether it makes the cluster unhealthy. Otherwise it is only a warning.
     pub degrades: bool,
     /// A description for people.
+    #[rkyv(with = Packed)]
     pub text: String,
 }
 
@@ -56,12 +64,16 @@ pub struct NodeHealth {
     /// The node.
     pub node: NodeId,
     /// Upper bound of this report's age, in milliseconds.
+    #[rkyv(with = Packed)]
     pub age_ms: u32,
     /// Time since the node started, in milliseconds, up to `u32::MAX`.
+    #[rkyv(with = Packed)]
     pub uptime_ms: u32,
     /// The node's zone; empty if it has none.
+    #[rkyv(with = Packed)]
     pub zone: String,
     /// The node's leader priority. Higher values are preferred.
+    #[rkyv(with = Packed)]
     pub leader_priority: u32,
     /// Whether the node can serve requests, as its `/readyz` reports.
     pub is_ready: bool,
@@ -70,8 +82,10 @@ pub struct NodeHealth {
     /// Duration of a sync of the log, in microseconds; 0 if there was none.
     pub sync_us: Measurement,
     /// Age of the oldest unfinished sync of the log, in milliseconds; 0 if there is none.
+    #[rkyv(with = Packed)]
     pub unfinished_sync_ms: u32,
     /// The links to the other members.
+    #[rkyv(with = Packed)]
     pub links: Vec<LinkHealth>,
 }
 
@@ -84,11 +98,13 @@ pub struct LinkHealth {
     pub round_trip_us: Measurement,
     /// The shortest round trip of about the last hour, in microseconds; `None` before the first
     /// answer.
+    #[rkyv(with = Map<Packed>)]
     pub baseline_us: Option<u32>,
     /// The share of packets to the peer that were lost, in thousandths.
     pub loss_permille: Measurement,
     /// Age of the oldest unanswered probe, in milliseconds; 0 if there is none. A failed attempt at a
     /// new connection counts as such a probe.
+    #[rkyv(with = Packed)]
     pub silent_ms: u32,
 }
 
@@ -96,7 +112,9 @@ pub struct LinkHealth {
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Measurement {
     /// The latest value.
+    #[rkyv(with = Packed)]
     pub latest: u32,
     /// The median of the last few seconds.
+    #[rkyv(with = Packed)]
     pub typical: u32,
 }

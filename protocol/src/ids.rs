@@ -4,6 +4,8 @@ use core::fmt;
 
 use rkyv::{Archive, Deserialize, Serialize};
 
+use crate::packed::Packed;
+
 macro_rules! number {
     ($(#[$doc:meta])* $name:ident($inner:ty)) => {
         $(#[$doc])*
@@ -11,7 +13,7 @@ macro_rules! number {
             Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd,
             Ord, Hash,
         )]
-        pub struct $name(pub $inner);
+        pub struct $name(#[rkyv(with = Packed)] pub $inner);
 
         impl fmt::Display for $name {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -60,7 +62,7 @@ number!(
 /// semaphore, whose number is in the upper 24 bits. Other values are refused with
 /// `unsupported_mode`.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Mode(pub u32);
+pub struct Mode(#[rkyv(with = Packed)] pub u32);
 
 impl Mode {
     /// One holder at a time.

@@ -5,10 +5,10 @@
 //! a socket or reads a clock, and it limits the memory allocated for bytes not received yet.
 //!
 //! Every body is an rkyv archive of flat types: explicit little-endian, 32-bit relative pointers,
-//! no alignment, no recursion. A body is validated (`bytecheck`) only after its length and its
-//! checksum were accepted. `docs/reference/protocol.md` describes it byte by byte.
+//! no alignment (see [`packed`]), no recursion. A body is validated (`bytecheck`) only after its
+//! length and its checksum were accepted. `docs/reference/protocol.md` describes it byte by byte.
 #![no_std]
-#![forbid(unsafe_code)]
+#![deny(unsafe_code)]
 
 extern crate alloc;
 #[cfg(test)]
@@ -31,6 +31,7 @@ pub mod lease;
 pub mod limits;
 pub mod member;
 pub mod outcome;
+pub mod packed;
 pub mod peer;
 pub mod proof;
 pub mod reply;

@@ -12,6 +12,7 @@ use alloc::vec::Vec;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::ids::{NodeId, Revision, ShardId};
+use crate::packed::Packed;
 use crate::peer::MemberEntry;
 
 /// With the setting `rejoin`, a node that has lost its data returns under an id that is higher by this.
@@ -26,7 +27,7 @@ pub const fn seat_of(node: NodeId) -> NodeId {
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub enum MemberCommand {
     /// Creates the table with the founding nodes, ascending. Refused if there is a table.
-    Found(Vec<MemberEntry>),
+    Found(#[rkyv(with = Packed)] Vec<MemberEntry>),
     /// Begins an operation; refused while another is under way. Repeating the same one has no
     /// effect.
     Start {
@@ -38,25 +39,30 @@ pub enum MemberCommand {
     /// The added node has caught up in every shard: from now on the voters change.
     Promote {
         /// The operation.
+        #[rkyv(with = Packed)]
         operation: u64,
     },
     /// Aborts the operation: every shard returns to the members that it had before.
     Abort {
         /// The operation.
+        #[rkyv(with = Packed)]
         operation: u64,
     },
     /// The operation was completed, or undone, in every shard. Refused if that was done for an
     /// older version of the table, because the operation was aborted since.
     Finish {
         /// The operation.
+        #[rkyv(with = Packed)]
         operation: u64,
         /// The version for which it was completed.
+        #[rkyv(with = Packed)]
         version: u64,
     },
     /// Committed in each shard before its group is changed for a version of the table: from then on
     /// the shard refuses changes for older versions.
     Fence {
         /// The version.
+        #[rkyv(with = Packed)]
         version: u64,
     },
     /// Drops the removed nodes whose seats have a higher id. Refused while an operation is under way.
@@ -102,6 +108,7 @@ pub struct MemberInfo {
 #[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct MemberOperation {
     /// Its number: the version of the table with which it began.
+    #[rkyv(with = Packed)]
     pub operation: u64,
     /// Its phase.
     pub phase: MemberPhase,
@@ -115,6 +122,7 @@ pub struct MemberOperation {
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MembersRequest {
     /// See `CommandRequest::timeout_ms`.
+    #[rkyv(with = Packed)]
     pub timeout_ms: u32,
 }
 
@@ -125,13 +133,16 @@ pub struct MembersReply {
     /// Shard 0's revision at which it was read.
     pub revision: Revision,
     /// The table's version.
+    #[rkyv(with = Packed)]
     pub version: u64,
     /// Every node that is or was a member, ascending; at most `MEMBERS_EVER_MAX`.
+    #[rkyv(with = Packed)]
     pub members: Vec<MemberInfo>,
     /// The operation under way.
     pub operation: Option<MemberOperation>,
     /// Progress of the present phase in each shard, as last seen by the operation's driver; empty
     /// until the driver has looked.
+    #[rkyv(with = Packed)]
     pub progress: Vec<ShardProgress>,
 }
 
@@ -144,8 +155,10 @@ pub struct ShardProgress {
     /// Whether the phase is complete in this shard.
     pub done: bool,
     /// Number of log entries that the added node lacks.
+    #[rkyv(with = Packed)]
     pub behind: u64,
     /// What the shard waits for, as text for operators; empty if done.
+    #[rkyv(with = Packed)]
     pub waits: String,
 }
 
@@ -169,6 +182,7 @@ pub enum MemberChange {
     /// Aborts an operation that is not over.
     Abort {
         /// The operation.
+        #[rkyv(with = Packed)]
         operation: u64,
     },
 }
@@ -180,8 +194,10 @@ pub struct NewMember {
     /// Its id, never used in this cluster.
     pub node: NodeId,
     /// Where peers reach it, `HOST:PORT`.
+    #[rkyv(with = Packed)]
     pub peer_addr: String,
     /// Where clients reach it, `HOST:PORT`; empty for the address that it advertises itself.
+    #[rkyv(with = Packed)]
     pub client_addr: String,
 }
 
@@ -206,6 +222,7 @@ pub struct MemberChangeRequest {
     /// The change.
     pub change: MemberChange,
     /// See `CommandRequest::timeout_ms`.
+    #[rkyv(with = Packed)]
     pub timeout_ms: u32,
 }
 
@@ -213,6 +230,7 @@ pub struct MemberChangeRequest {
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemberChangeReply {
     /// The operation.
+    #[rkyv(with = Packed)]
     pub operation: u64,
 }
 
@@ -222,11 +240,11 @@ pub enum GroupGoal {
     /// This node receives the log and has caught up.
     Learner(MemberEntry),
     /// These nodes vote, and no others are members.
-    Voters(Vec<MemberEntry>),
+    Voters(#[rkyv(with = Packed)] Vec<MemberEntry>),
     /// These nodes vote as they did before the operation, and no others are members. One of them
     /// that does not respond becomes a voter again too, if a majority of them responds and has the
     /// log.
-    Undone(Vec<MemberEntry>),
+    Undone(#[rkyv(with = Packed)] Vec<MemberEntry>),
 }
 
 /// Sent between nodes: moves one shard's group towards a goal. The operation's driver sends it to
@@ -236,9 +254,11 @@ pub struct GroupStepRequest {
     /// The shard.
     pub shard: ShardId,
     /// The version of the table that has this goal.
+    #[rkyv(with = Packed)]
     pub version: u64,
     /// The goal.
     pub goal: GroupGoal,
     /// See `CommandRequest::timeout_ms`.
+    #[rkyv(with = Packed)]
     pub timeout_ms: u32,
 }

@@ -5,6 +5,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::error::ErrorCode;
 use crate::ids::{HoldSetVersion, LeaseId, Revision, Token};
+use crate::packed::Packed;
 
 /// A grant, as its client receives it.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,6 +42,7 @@ pub enum Outcome {
     /// `Acquire`: the request waits; the final outcome follows under the same request id.
     Queued {
         /// Number of waiters ahead at this revision. For several keys, the largest.
+        #[rkyv(with = Packed)]
         position: u32,
         /// The shard's revision after the command.
         revision: Revision,
@@ -106,8 +108,10 @@ pub enum Outcome {
     /// `Member`: the member table has this version now; for `Fence`, this shard has seen it.
     Members {
         /// The version.
+        #[rkyv(with = Packed)]
         version: u64,
         /// The operation concerned; 0 if none.
+        #[rkyv(with = Packed)]
         operation: u64,
         /// The shard's revision after the command.
         revision: Revision,

@@ -13,6 +13,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::error::ErrorCode;
 use crate::ids::{ClusterId, DiskId, NodeId, ShardId};
+use crate::packed::{Each, Packed};
 use crate::proof::Proof;
 
 pub mod envelope;
@@ -131,13 +132,16 @@ pub struct PeerIdentity {
     /// Its data directory.
     pub disk: DiskId,
     /// How often a server was started on that data directory.
+    #[rkyv(with = Packed)]
     pub boot: u64,
     /// A random number that identifies the process. It distinguishes a copied data directory from a
     /// restart.
     pub nonce: [u8; 16],
     /// Its advertised peer address.
+    #[rkyv(with = Packed)]
     pub peer_addr: String,
     /// Its advertised client address.
+    #[rkyv(with = Packed)]
     pub client_addr: String,
 }
 
@@ -145,6 +149,7 @@ pub struct PeerIdentity {
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct KnownProcesses {
     /// At most one or two for each node.
+    #[rkyv(with = Packed)]
     pub processes: Vec<KnownProcess>,
 }
 
@@ -156,6 +161,7 @@ pub struct KnownProcess {
     /// The random number that identifies it.
     pub nonce: [u8; 16],
     /// How long it has been connected, in milliseconds.
+    #[rkyv(with = Packed)]
     pub age_ms: u64,
 }
 
@@ -163,6 +169,7 @@ pub struct KnownProcess {
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct Copies {
     /// The numbers that identify them.
+    #[rkyv(with = Packed)]
     pub nonces: Vec<[u8; 16]>,
 }
 
@@ -170,6 +177,7 @@ pub struct Copies {
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct PeerHello {
     /// `crate::frame::MAGIC`.
+    #[rkyv(with = Packed)]
     pub magic: u64,
     /// Lowest protocol version spoken.
     pub version_min: u8,
@@ -220,6 +228,7 @@ pub struct PeerRefusal {
     /// The code.
     pub code: ErrorCode,
     /// The message for operators.
+    #[rkyv(with = Packed)]
     pub message: String,
 }
 
@@ -227,10 +236,12 @@ pub struct PeerRefusal {
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Position {
     /// The leader's term.
+    #[rkyv(with = Packed)]
     pub term: u64,
     /// The leader.
     pub leader: NodeId,
     /// The index.
+    #[rkyv(with = Packed)]
     pub index: u64,
 }
 
@@ -238,6 +249,7 @@ pub struct Position {
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ballot {
     /// The term.
+    #[rkyv(with = Packed)]
     pub term: u64,
     /// The candidate.
     pub node: NodeId,
@@ -254,8 +266,10 @@ pub struct MemberEntry {
     /// Its data directory.
     pub disk: DiskId,
     /// Its advertised peer address.
+    #[rkyv(with = Packed)]
     pub peer_addr: String,
     /// Its advertised client address.
+    #[rkyv(with = Packed)]
     pub client_addr: String,
 }
 
@@ -263,8 +277,10 @@ pub struct MemberEntry {
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct Members {
     /// The sets of voters: one, or two while a change is under way.
+    #[rkyv(with = Each<Each<Packed>>)]
     pub configs: Vec<Vec<u64>>,
     /// Voters and learners.
+    #[rkyv(with = Packed)]
     pub nodes: Vec<MemberEntry>,
 }
 
@@ -274,7 +290,7 @@ pub enum EntryBody {
     /// Nothing: a leader's first entry.
     Blank,
     /// An encoded batch of commands.
-    Batch(Vec<u8>),
+    Batch(#[rkyv(with = Packed)] Vec<u8>),
     /// A membership, in effect as soon as it is appended.
     Membership(Members),
 }
@@ -300,6 +316,7 @@ pub struct AppendRequest {
     /// The last entry that the leader knows to be committed.
     pub committed: Option<Position>,
     /// Consecutive entries.
+    #[rkyv(with = Packed)]
     pub entries: Vec<LogEntry>,
 }
 
@@ -402,8 +419,10 @@ pub struct SnapshotChunk {
     /// The shard.
     pub shard: ShardId,
     /// Offset of these bytes in the file.
+    #[rkyv(with = Packed)]
     pub offset: u64,
     /// At most `SNAPSHOT_CHUNK_MAX`.
+    #[rkyv(with = Packed)]
     pub bytes: Vec<u8>,
 }
 
@@ -415,6 +434,7 @@ pub struct SnapshotEnd {
     /// The leader's vote.
     pub vote: Ballot,
     /// Length of the file.
+    #[rkyv(with = Packed)]
     pub len: u64,
 }
 

@@ -4,6 +4,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
 
+use rkyv::with::Map;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::access::AccessReply;
@@ -17,6 +18,7 @@ use crate::ids::{
 use crate::limits::MESSAGE_LEN_MAX;
 use crate::member::{MemberChangeReply, MembersReply, ShardProgress};
 use crate::outcome::Outcome;
+use crate::packed::{Each, Packed};
 use crate::watch::{WatchEnd, WatchEvents, WatchNotice, WatchState};
 
 /// The leader of a shard, as far as the answering node knows it.
@@ -34,6 +36,7 @@ pub struct NodeAddress {
     /// The node.
     pub node: NodeId,
     /// Its advertised client address, `HOST:PORT`.
+    #[rkyv(with = Packed)]
     pub client_addr: String,
 }
 
@@ -48,20 +51,26 @@ pub struct ServerHello {
     /// The cluster.
     pub cluster: ClusterId,
     /// The cluster's name from the nodes' configuration.
+    #[rkyv(with = Packed)]
     pub cluster_name: String,
     /// The answering node.
     pub node: NodeId,
     /// Number of shards; a key's shard is `shard_of(key, shards)`.
+    #[rkyv(with = Packed)]
     pub shards: u32,
     /// Number of the key hash in use: 1 is CRC-32C (see `crate::shard`).
     pub key_hash: u8,
     /// What else is true of the cluster: `RESTORED`, and no other bit.
+    #[rkyv(with = Packed)]
     pub features: u64,
     /// Every node's client address.
+    #[rkyv(with = Packed)]
     pub nodes: Vec<NodeAddress>,
     /// Every shard's leader.
+    #[rkyv(with = Packed)]
     pub leaders: Vec<LeaderHint>,
     /// The server's version, for people.
+    #[rkyv(with = Packed)]
     pub server_version: String,
 }
 
@@ -82,6 +91,7 @@ pub struct RenewResult {
     /// `None` if the lease was renewed; otherwise `lease_dead` or a retryable error.
     pub error: Option<ErrorCode>,
     /// The lease's time to live, in milliseconds, counted from the request's send.
+    #[rkyv(with = Packed)]
     pub ttl_ms: u32,
     /// The version of its hold set.
     pub version: HoldSetVersion,
@@ -91,6 +101,7 @@ pub struct RenewResult {
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct RenewReply {
     /// In the request's order.
+    #[rkyv(with = Packed)]
     pub results: Vec<RenewResult>,
     /// See `OutcomeReply::leader`.
     pub leader: NodeId,
@@ -109,12 +120,16 @@ pub struct Holder {
     /// See `Grant::floor`.
     pub floor: Token,
     /// The label of the session that acquired.
+    #[rkyv(with = Packed)]
     pub label: String,
     /// The hold's value.
+    #[rkyv(with = Packed)]
     pub value: Vec<u8>,
     /// The proposer's wall time of the grant, in Unix milliseconds; for display only.
+    #[rkyv(with = Packed)]
     pub since_ms: u64,
     /// Time until the server may end the lease, in milliseconds; `None` in a stale read.
+    #[rkyv(with = Map<Packed>)]
     pub remaining_ms: Option<u32>,
     /// The acquire's number.
     pub number: Number,
@@ -124,10 +139,13 @@ pub struct Holder {
     /// validity.
     pub forced: bool,
     /// The slots of its permits, see `EventKind::Granted`.
+    #[rkyv(with = Packed)]
     pub slots: Vec<u8>,
     /// Number of entries that were not released yet.
+    #[rkyv(with = Packed)]
     pub entries: u32,
     /// The lock-delay that follows its loss, in milliseconds.
+    #[rkyv(with = Packed)]
     pub delay_ms: u32,
     /// The last request to release the key.
     pub asked: Option<YieldRequest>,
@@ -138,10 +156,13 @@ pub struct Holder {
 #[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct YieldRequest {
     /// Name of the requester.
+    #[rkyv(with = Packed)]
     pub who: String,
     /// The requester's reason.
+    #[rkyv(with = Packed)]
     pub why: String,
     /// Time in which the key should be released, in milliseconds, counted from the request.
+    #[rkyv(with = Packed)]
     pub within_ms: u32,
 }
 
@@ -154,8 +175,10 @@ pub struct Delay {
     /// The lost hold's mode.
     pub mode: Mode,
     /// Its total length, in milliseconds.
+    #[rkyv(with = Packed)]
     pub delay_ms: u32,
     /// Its remaining time, in milliseconds; `None` in a stale read.
+    #[rkyv(with = Map<Packed>)]
     pub remaining_ms: Option<u32>,
 }
 
@@ -170,8 +193,10 @@ pub struct Waiter {
     /// The mode.
     pub mode: Mode,
     /// Number of waiters ahead.
+    #[rkyv(with = Packed)]
     pub position: u32,
     /// The session's label.
+    #[rkyv(with = Packed)]
     pub label: String,
 }
 
@@ -184,12 +209,16 @@ pub struct WaiterDetails {
     /// The acquire's number.
     pub number: Number,
     /// The value that its hold will have.
+    #[rkyv(with = Packed)]
     pub value: Vec<u8>,
     /// Number of keys that the acquire asks for.
+    #[rkyv(with = Packed)]
     pub keys: u32,
     /// The TTL of its lease, in milliseconds.
+    #[rkyv(with = Packed)]
     pub ttl_ms: u32,
     /// Time until the server may end that lease, in milliseconds.
+    #[rkyv(with = Packed)]
     pub remaining_ms: u32,
 }
 
@@ -197,6 +226,7 @@ pub struct WaiterDetails {
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct WaitersReply {
     /// The first waiters, in queue order; at most `PAGE_LEN_MAX`.
+    #[rkyv(with = Packed)]
     pub waiters: Vec<WaiterDetails>,
 }
 
@@ -205,23 +235,32 @@ pub struct WaitersReply {
 #[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct KeyInfo {
     /// The key.
+    #[rkyv(with = Packed)]
     pub key: String,
     /// Its holders in the order of their leases, starting after the requested one; at most
     /// `PAGE_LEN_MAX`.
+    #[rkyv(with = Packed)]
     pub holders: Vec<Holder>,
     /// Number of all holders.
+    #[rkyv(with = Packed)]
     pub holders_total: u32,
     /// The first waiters, in queue order; at most `PAGE_LEN_MAX`.
+    #[rkyv(with = Packed)]
     pub waiters: Vec<Waiter>,
     /// Number of all waiters.
+    #[rkyv(with = Packed)]
     pub waiters_total: u32,
     /// A semaphore's number of permits; 0 for a lock.
+    #[rkyv(with = Packed)]
     pub limit: u32,
     /// Number of a semaphore's permits that are taken, by holds and by lock-delays; 0 for a lock.
+    #[rkyv(with = Packed)]
     pub taken: u32,
     /// Its lock-delays, at most `PAGE_LEN_MAX`.
+    #[rkyv(with = Packed)]
     pub delays: Vec<Delay>,
     /// Number of all lock-delays.
+    #[rkyv(with = Packed)]
     pub delays_total: u32,
     /// How the last hold of the key ended, if the shard still remembers that: it does at least for
     /// the latest `LAST_ENDS_MAX` / 2 keys.
@@ -235,6 +274,7 @@ pub struct LastEnd {
     /// The lease that held.
     pub lease: LeaseId,
     /// The label of the session that acquired.
+    #[rkyv(with = Packed)]
     pub label: String,
     /// The hold's token.
     pub token: Token,
@@ -245,6 +285,7 @@ pub struct LastEnd {
     /// The revision of the end.
     pub revision: Revision,
     /// The proposer's wall time of the end, in Unix milliseconds; for display only.
+    #[rkyv(with = Packed)]
     pub at_ms: u64,
 }
 
@@ -259,8 +300,10 @@ pub struct KeysReply {
     pub stale: bool,
     /// The maximum age of a stale answer, in milliseconds: it contains every change that was
     /// acknowledged longer than this before the answer. `None` if the node cannot tell.
+    #[rkyv(with = Map<Packed>)]
     pub age_ms: Option<u32>,
     /// The keys.
+    #[rkyv(with = Packed)]
     pub keys: Vec<KeyInfo>,
     /// Whether more keys follow. To get them, set `after` to the last key.
     pub more: bool,
@@ -273,14 +316,19 @@ pub struct SessionInfo {
     /// The lease.
     pub lease: LeaseId,
     /// Its label.
+    #[rkyv(with = Packed)]
     pub label: String,
     /// Its time to live, in milliseconds.
+    #[rkyv(with = Packed)]
     pub ttl_ms: u32,
     /// Time until the server may end it, in milliseconds.
+    #[rkyv(with = Map<Packed>)]
     pub remaining_ms: Option<u32>,
     /// Number of keys that it holds.
+    #[rkyv(with = Packed)]
     pub holds: u32,
     /// Number of keys that it waits for.
+    #[rkyv(with = Packed)]
     pub waits: u32,
     /// Whether it belongs to a single hold.
     pub own_lease: bool,
@@ -292,6 +340,7 @@ pub struct SessionsReply {
     /// The revision of the page.
     pub revision: Revision,
     /// The leases.
+    #[rkyv(with = Packed)]
     pub sessions: Vec<SessionInfo>,
     /// Whether more leases follow.
     pub more: bool,
@@ -301,6 +350,7 @@ pub struct SessionsReply {
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct HeldKey {
     /// The key.
+    #[rkyv(with = Packed)]
     pub key: Vec<u8>,
     /// The token.
     pub token: Token,
@@ -311,8 +361,10 @@ pub struct HeldKey {
     /// Whether its end is forced and pending. The hold must then not be extended any more.
     pub forced: bool,
     /// The slots of its permits, see `EventKind::Granted`.
+    #[rkyv(with = Packed)]
     pub slots: Vec<u8>,
     /// Number of entries that were not released yet.
+    #[rkyv(with = Packed)]
     pub entries: u32,
     /// Whether its holder was asked to release it; `Holder::asked` has the request.
     pub asked: bool,
@@ -324,12 +376,16 @@ pub struct HeldKey {
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct Waiting {
     /// The key.
+    #[rkyv(with = Packed)]
     pub key: Vec<u8>,
     /// Number of waiters ahead.
+    #[rkyv(with = Packed)]
     pub position: u32,
     /// Number of all waiters.
+    #[rkyv(with = Packed)]
     pub waiters_total: u32,
     /// The first present holders, at most `CLAIM_HOLDERS_MAX`.
+    #[rkyv(with = Packed)]
     pub holders: Vec<Holder>,
 }
 
@@ -345,9 +401,9 @@ pub enum Claimed {
     /// It waits for several keys. Contains the queue and the holders of each, in the order of the
     /// request: at most `CLAIM_HOLDERS_MAX` holders for all keys together, but at least one for
     /// each held key.
-    WaitsAll(Vec<Waiting>),
+    WaitsAll(#[rkyv(with = Packed)] Vec<Waiting>),
     /// It holds several keys, in the request's order.
-    HoldsAll(Vec<HeldKey>),
+    HoldsAll(#[rkyv(with = Packed)] Vec<HeldKey>),
 }
 
 /// The answer to a `Claim`.
@@ -367,8 +423,10 @@ pub struct HoldsReply {
     /// The version of the hold set at that revision.
     pub version: HoldSetVersion,
     /// All holds of the lease.
+    #[rkyv(with = Packed)]
     pub holds: Vec<HeldKey>,
     /// The numbers of its waiting acquires.
+    #[rkyv(with = Packed)]
     pub waits: Vec<Number>,
 }
 
@@ -397,22 +455,28 @@ pub struct ShardStatus {
     /// The node's role in it.
     pub role: Role,
     /// The Raft term.
+    #[rkyv(with = Packed)]
     pub term: u64,
     /// The leader as this node knows it, `NodeId(0)` if none. A leader without a majority names
     /// none.
     pub leader: NodeId,
     /// Raft's last log index.
+    #[rkyv(with = Packed)]
     pub last_index: u64,
     /// Raft's applied index.
+    #[rkyv(with = Packed)]
     pub applied_index: u64,
     /// The applied revision.
     pub applied_revision: Revision,
     /// The same on all nodes that have applied the same state.
+    #[rkyv(with = Packed)]
     pub digest: u64,
     /// Raft index of the newest snapshot, 0 if none.
+    #[rkyv(with = Packed)]
     pub snapshot_index: u64,
     /// For how long the shard grants no key after a restore, in milliseconds; 0 if there was none.
     /// The leader's value is exact.
+    #[rkyv(with = Packed)]
     pub quarantine_ms: u32,
     /// Whether the node would refuse what adds to the shard, because its state or log is full.
     pub is_full: bool,
@@ -425,16 +489,20 @@ pub struct NodeStatus {
     /// The node.
     pub node: NodeId,
     /// Its advertised client address.
+    #[rkyv(with = Packed)]
     pub client_addr: String,
     /// Whether it answered.
     pub reachable: bool,
     /// Its version. A `+` may follow, with marks separated by dots: `epoll` if it does not use
     /// `io_uring`, `stuck` if it cannot commit or makes no progress, and `rolled-back` if it has lost
     /// entries and must be replaced.
+    #[rkyv(with = Packed)]
     pub version: String,
     /// Its shards.
+    #[rkyv(with = Packed)]
     pub shards: Vec<ShardStatus>,
     /// The first 64 bits of the SHA-256 of its permissions file; 0 if it has none.
+    #[rkyv(with = Packed)]
     pub permissions: u64,
 }
 
@@ -445,8 +513,10 @@ pub struct StatusReply {
     /// The cluster.
     pub cluster: ClusterId,
     /// Number of shards.
+    #[rkyv(with = Packed)]
     pub shards: u32,
     /// All nodes.
+    #[rkyv(with = Packed)]
     pub nodes: Vec<NodeStatus>,
 }
 
@@ -463,8 +533,10 @@ pub struct BackupShard {
     /// The last lease that was created.
     pub last_lease: LeaseId,
     /// Number of live leases.
+    #[rkyv(with = Packed)]
     pub leases: u64,
     /// Number of keys that are held or waited for.
+    #[rkyv(with = Packed)]
     pub keys: u64,
 }
 
@@ -475,12 +547,15 @@ pub struct BackupReply {
     /// The shard, the same in all parts.
     pub about: BackupShard,
     /// Identifies the backup in requests for further parts.
+    #[rkyv(with = Packed)]
     pub ticket: u64,
     /// Number of this part.
+    #[rkyv(with = Packed)]
     pub part: u32,
     /// Whether this is the last part.
     pub last: bool,
     /// Part of a snapshot without secrets.
+    #[rkyv(with = Packed)]
     pub bytes: Vec<u8>,
 }
 
@@ -490,10 +565,12 @@ pub struct ErrorReply {
     /// The code; its class says whether the request was applied.
     pub code: ErrorCode,
     /// The message for users: it names the thing and the allowed range.
+    #[rkyv(with = Packed)]
     pub message: String,
     /// The leader of the shard concerned, `NodeId(0)` if unknown.
     pub leader: NodeId,
     /// Minimum time before a retry, in milliseconds.
+    #[rkyv(with = Packed)]
     pub retry_after_ms: u32,
 }
 
@@ -527,12 +604,16 @@ pub struct ChallengeReply {
 pub struct IdentityReply {
     /// The identity; empty if the node has no permissions file, so that every client may do
     /// everything, and operators prove the cluster secret.
+    #[rkyv(with = Packed)]
     pub name: String,
     /// Patterns of keys that may be read.
+    #[rkyv(with = Each<Packed>)]
     pub read: Vec<String>,
     /// Patterns of keys that may be locked and read.
+    #[rkyv(with = Each<Packed>)]
     pub lock: Vec<String>,
     /// Patterns of keys whose holds may be ended, and which may be read.
+    #[rkyv(with = Each<Packed>)]
     pub force: Vec<String>,
     /// May change members and leaders, list sessions, and make backups.
     pub admin: bool,
@@ -542,6 +623,7 @@ pub struct IdentityReply {
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct CauseReply {
     /// The cause that the `AbandonRequest` gave; `None` if the shard's leader knows of no such request.
+    #[rkyv(with = Map<Packed>)]
     pub cause: Option<String>,
 }
 

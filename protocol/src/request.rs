@@ -11,6 +11,7 @@ use crate::ids::{
     ClusterId, HoldSetVersion, LeaseId, NodeId, Number, RequestId, Secret, ShardId, Token,
 };
 use crate::member::{GroupStepRequest, MemberChangeRequest, MembersRequest};
+use crate::packed::Packed;
 use crate::proof::{self, Proof};
 use crate::watch::{UnwatchRequest, WatchRequest};
 
@@ -18,6 +19,7 @@ use crate::watch::{UnwatchRequest, WatchRequest};
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct ClientHello {
     /// `crate::frame::MAGIC`.
+    #[rkyv(with = Packed)]
     pub magic: u64,
     /// Lowest protocol version spoken.
     pub version_min: u8,
@@ -26,8 +28,10 @@ pub struct ClientHello {
     /// The cluster that is expected, or `ClusterId::UNKNOWN` for any.
     pub cluster: ClusterId,
     /// Requested optional features, one bit each; none is defined yet.
+    #[rkyv(with = Packed)]
     pub features: u64,
     /// The client's access token; empty if it has none.
+    #[rkyv(with = Packed)]
     pub auth: Vec<u8>,
 }
 
@@ -38,6 +42,7 @@ pub struct CommandRequest {
     pub shard: ShardId,
     /// The server answers an error within this time, in milliseconds; a `Queued` reply counts as
     /// an answer.
+    #[rkyv(with = Packed)]
     pub timeout_ms: u32,
     /// The command.
     pub command: Command,
@@ -60,8 +65,10 @@ pub struct RenewRequest {
     /// The shard of all items.
     pub shard: ShardId,
     /// See `CommandRequest::timeout_ms`.
+    #[rkyv(with = Packed)]
     pub timeout_ms: u32,
     /// At most `RENEW_BATCH_MAX`.
+    #[rkyv(with = Packed)]
     pub items: Vec<RenewItem>,
 }
 
@@ -78,12 +85,14 @@ pub enum Freshness {
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct GetRequest {
     /// The key.
+    #[rkyv(with = Packed)]
     pub key: Vec<u8>,
     /// Return only holders whose lease is above this one; 0 for the first page.
     pub holders_after: LeaseId,
     /// How fresh.
     pub freshness: Freshness,
     /// See `CommandRequest::timeout_ms`.
+    #[rkyv(with = Packed)]
     pub timeout_ms: u32,
 }
 
@@ -93,14 +102,18 @@ pub struct ListRequest {
     /// The shard.
     pub shard: ShardId,
     /// Only keys that start with this; empty for all.
+    #[rkyv(with = Packed)]
     pub prefix: Vec<u8>,
     /// Only keys above this; empty for the first page.
+    #[rkyv(with = Packed)]
     pub after: Vec<u8>,
     /// Maximum number of keys in the page, `1..=PAGE_LEN_MAX`.
+    #[rkyv(with = Packed)]
     pub limit: u32,
     /// How fresh.
     pub freshness: Freshness,
     /// See `CommandRequest::timeout_ms`.
+    #[rkyv(with = Packed)]
     pub timeout_ms: u32,
 }
 
@@ -112,8 +125,10 @@ pub struct SessionsRequest {
     /// Only leases above this.
     pub after: LeaseId,
     /// Maximum number of leases in the page, `1..=PAGE_LEN_MAX`.
+    #[rkyv(with = Packed)]
     pub limit: u32,
     /// See `CommandRequest::timeout_ms`.
+    #[rkyv(with = Packed)]
     pub timeout_ms: u32,
 }
 
@@ -128,6 +143,7 @@ pub struct HoldsRequest {
     /// Its secret.
     pub secret: Secret,
     /// See `CommandRequest::timeout_ms`.
+    #[rkyv(with = Packed)]
     pub timeout_ms: u32,
 }
 
@@ -144,6 +160,7 @@ pub struct ClaimRequest {
     /// The acquire's number.
     pub number: Number,
     /// See `CommandRequest::timeout_ms`.
+    #[rkyv(with = Packed)]
     pub timeout_ms: u32,
 }
 
@@ -158,8 +175,10 @@ pub struct AbandonRequest {
     /// Its secret.
     pub secret: Secret,
     /// How the process ended, for people; at most `REASON_LEN_MAX` bytes of UTF-8.
+    #[rkyv(with = Packed)]
     pub cause: Vec<u8>,
     /// See `CommandRequest::timeout_ms`.
+    #[rkyv(with = Packed)]
     pub timeout_ms: u32,
 }
 
@@ -174,10 +193,12 @@ pub struct ShortenRequest {
     /// Its secret.
     pub secret: Secret,
     /// The longest time that the lease lasts from now on, in milliseconds.
+    #[rkyv(with = Packed)]
     pub remaining_ms: u32,
     /// Whether the lease is then closed, so that no lock-delay begins. Otherwise it expires.
     pub close: bool,
     /// See `CommandRequest::timeout_ms`.
+    #[rkyv(with = Packed)]
     pub timeout_ms: u32,
 }
 
@@ -187,6 +208,7 @@ pub struct AbandonLaterRequest {
     /// The lease, and why it is abandoned.
     pub abandon: AbandonRequest,
     /// See `ShortenRequest::remaining_ms`.
+    #[rkyv(with = Packed)]
     pub remaining_ms: u32,
 }
 
@@ -194,10 +216,12 @@ pub struct AbandonLaterRequest {
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct CauseRequest {
     /// The key.
+    #[rkyv(with = Packed)]
     pub key: Vec<u8>,
     /// The token of its last hold that ended.
     pub token: Token,
     /// See `CommandRequest::timeout_ms`.
+    #[rkyv(with = Packed)]
     pub timeout_ms: u32,
 }
 
@@ -205,8 +229,10 @@ pub struct CauseRequest {
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct WaitersRequest {
     /// The key.
+    #[rkyv(with = Packed)]
     pub key: Vec<u8>,
     /// See `CommandRequest::timeout_ms`.
+    #[rkyv(with = Packed)]
     pub timeout_ms: u32,
 }
 
@@ -214,6 +240,7 @@ pub struct WaitersRequest {
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StatusRequest {
     /// See `CommandRequest::timeout_ms`.
+    #[rkyv(with = Packed)]
     pub timeout_ms: u32,
 }
 
@@ -225,6 +252,7 @@ pub struct TransferRequest {
     /// To this node; `NodeId(0)` lets the leader choose.
     pub to: NodeId,
     /// See `CommandRequest::timeout_ms`.
+    #[rkyv(with = Packed)]
     pub timeout_ms: u32,
 }
 
@@ -235,11 +263,14 @@ pub struct BackupRequest {
     /// The shard.
     pub shard: ShardId,
     /// 0 to start; then the ticket of the first reply.
+    #[rkyv(with = Packed)]
     pub ticket: u64,
     /// Number of the part: 0 to start, then one more than the last. The last part may be requested
     /// again.
+    #[rkyv(with = Packed)]
     pub part: u32,
     /// See `CommandRequest::timeout_ms`.
+    #[rkyv(with = Packed)]
     pub timeout_ms: u32,
 }
 
@@ -254,6 +285,7 @@ pub struct ProvedRequest {
     /// The kind of the wrapped request.
     pub kind: u8,
     /// The body of the wrapped request.
+    #[rkyv(with = Packed)]
     pub body: Vec<u8>,
 }
 

@@ -19,6 +19,7 @@ use crate::error::ErrorCode;
 use crate::event::EventKind;
 use crate::ids::{ClusterId, RequestId, Revision, ShardId};
 use crate::limits::{CURSOR_LEN_MAX, SHARDS_MAX};
+use crate::packed::Packed;
 use crate::reply::KeyInfo;
 
 /// Where a watch begins.
@@ -31,13 +32,16 @@ pub enum WatchFrom {
     /// After a position: a `Cursor` that contains the shard.
     Cursor {
         /// Its bytes.
+        #[rkyv(with = Packed)]
         cursor: Vec<u8>,
     },
     /// With the next page of a state whose previous page was at this position.
     Page {
         /// The position of the state, as a `Cursor` that contains the shard.
+        #[rkyv(with = Packed)]
         cursor: Vec<u8>,
         /// The last key of the previous page.
+        #[rkyv(with = Packed)]
         after: Vec<u8>,
     },
 }
@@ -51,6 +55,7 @@ pub struct WatchRequest {
     /// Whether to watch all keys that begin with `key`; all keys if it is empty.
     pub prefix: bool,
     /// The key.
+    #[rkyv(with = Packed)]
     pub key: Vec<u8>,
     /// Where to begin.
     pub from: WatchFrom,
@@ -72,8 +77,10 @@ pub struct WatchEvent {
     /// The event; never one without a key.
     pub kind: EventKind,
     /// Label of the session that holds, waits, held or waited; empty for events without a session.
+    #[rkyv(with = Packed)]
     pub label: String,
     /// For `Granted`: the hold's value, unless the hold ended in the same step of the log.
+    #[rkyv(with = Packed)]
     pub value: Vec<u8>,
 }
 
@@ -86,6 +93,7 @@ pub struct WatchEvents {
     /// see `more`.
     pub revision: Revision,
     /// The events.
+    #[rkyv(with = Packed)]
     pub events: Vec<WatchEvent>,
     /// Whether the last event's revision has further events, which did not fit and follow in the
     /// next frame. `revision` is then below it.
@@ -103,6 +111,7 @@ pub struct WatchState {
     /// Whether this is the first page: what was sent of another state is void.
     pub first: bool,
     /// The watched keys that are held or waited for, in byte order.
+    #[rkyv(with = Packed)]
     pub keys: Vec<KeyInfo>,
     /// Whether more pages follow; otherwise the events after `revision` follow.
     pub more: bool,

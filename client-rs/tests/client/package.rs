@@ -102,3 +102,21 @@ fn no_dependency_needs_a_newer_rust() {
         assert!(theirs <= Some(ours.clone()), "{name} {version} needs Rust {theirs:?}");
     }
 }
+
+/// Cargo turns these on for the user's whole program. Decision 024 says why each is harmless.
+#[test]
+fn the_library_chooses_no_format_no_provider_and_no_other_behaviour_of_shared_crates() {
+    let expected = [
+        ("rkyv", "alloc,bytecheck,std"),
+        ("rustix", "alloc,fs,net,process,std,system,thread,time"),
+        ("rustls", "std"),
+        ("tokio", "bytes,default,io-util,libc,macros,mio,net,rt,socket2,sync,time,tokio-macros"),
+        ("tracing", "std"),
+    ];
+    let selection = ["--no-default-features", "--features=tls-no-provider", "--edges=normal"];
+    let tree = cargo(&[["tree", "--prefix=none", "--format={lib} {f}"], selection].concat());
+    for (name, features) in expected {
+        let line = tree.lines().find(|line| line.split(' ').next() == Some(name));
+        assert_eq!(line, Some(format!("{name} {features}").as_str()));
+    }
+}

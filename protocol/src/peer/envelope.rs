@@ -16,6 +16,7 @@ use alloc::vec::Vec;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::codec::{self, Body};
+use crate::packed::Packed;
 
 /// The subkind of the sender's `Capabilities`, which are answered by the receiver's.
 pub const CAPABILITIES: u16 = 0;
@@ -30,7 +31,7 @@ pub const ROLL_CALL: u16 = 4;
 
 /// What a node can do, as a set of bits. A reader ignores the bits that it does not know.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Capabilities(pub u64);
+pub struct Capabilities(#[rkyv(with = Packed)] pub u64);
 
 impl Capabilities {
     /// The capabilities of a node that refuses the exchange.

@@ -5,6 +5,7 @@ mod common;
 mod hostile;
 mod leaders;
 mod model;
+mod packed;
 mod resize;
 mod scripts;
 mod search;
