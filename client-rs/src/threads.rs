@@ -82,11 +82,6 @@ impl Threads {
         if is_ours() { Plan::default() } else { placement::plan(&system::layout(), &self.0) }
     }
 
-    /// Returns whether the calling thread, which is one of these, may poll. See `Config::poll`.
-    pub(crate) fn may_poll(&self) -> bool {
-        self.0.cpus.is_some() || !callers_place().policy.is_real_time()
-    }
-
     /// Returns the name that `addr` is, with its look-ups on these threads; `None` for `IP:PORT`.
     pub(crate) fn name_of(&self, addr: &str) -> Option<Name> {
         let (name, threads) = (Name::of(addr)?, self.clone());
@@ -135,6 +130,10 @@ pub(crate) fn is_ours() -> bool {
 /// Returns how the calling thread is scheduled.
 pub(crate) fn callers_place() -> Place {
     system::place_of(ThreadId::current())
+}
+
+pub(crate) fn caller_is_real_time() -> bool {
+    callers_place().policy.is_real_time()
 }
 
 /// See `Client::shares_cpu`.

@@ -35,7 +35,7 @@ impl Config {
     /// reply and keeps one CPU busy. This implies `own_thread`.
     ///
     /// The thread sleeps as usual while others need its CPU. With a real-time policy it would starve
-    /// them, so it then polls only if you have set `cpus`.
+    /// them, so it then never polls. A thread with a CPU of its own needs no priority.
     #[must_use]
     pub const fn poll(mut self) -> Self {
         self.scheduling.polls = true;

@@ -44,9 +44,9 @@ impl Worker {
         let (threads, start) = (Threads::of(config)?, Arc::<Start>::default());
         let ((stop, stopped), (running, ended)) = (oneshot::channel(), mpsc::sync_channel(0));
         let reported = Arc::clone(&start);
-        let polling = config.scheduling.polls.then(|| threads.clone());
+        let polls = config.scheduling.polls;
         let thread = threads.spawn("leasehold", move || {
-            run(&reported, stopped, polling.is_some_and(|threads| threads.may_poll()));
+            run(&reported, stopped, polls);
             drop(running);
         });
         let thread = Mutex::new(Some((thread.map_err(|error| no_thread(&error))?, ended)));
@@ -130,7 +130,7 @@ async fn poll() {
     let mut poller = Poller::default();
     loop {
         tokio::task::yield_now().await;
-        if let Some(rest) = poller.give_way() {
+        if let Some(rest) = poller.give_way(threads::caller_is_real_time) {
             tokio::time::sleep(rest).await;
         }
     }

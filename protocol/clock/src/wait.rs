@@ -12,19 +12,30 @@ const CONTENDED: Duration = Duration::from_millis(1);
 /// lost time slice rarer than one request in a hundred.
 const REST_MIN: Duration = Duration::from_millis(4);
 const REST_MAX: Duration = Duration::from_secs(1);
+/// How often a polling thread reads its policy, which `chrt` can change at any time.
+const POLICY_CHECK_EVERY: Duration = Duration::from_millis(10);
 
 /// Lets a polling thread share its CPU.
 #[derive(Debug, Default)]
 pub struct Poller {
     /// The length and the end of the last rest.
     rest: Option<(Duration, Instant)>,
+    policy_checked_at: Option<Instant>,
 }
 
 impl Poller {
     /// Lets other threads run between two polls. If they take long, returns how long to stop polling: the
     /// scheduler runs a woken thread at once, but one that has yielded only after the others' time slices.
-    pub fn give_way(&mut self) -> Option<Duration> {
+    ///
+    /// A real-time thread yields to no ordinary one, so it always rests.
+    pub fn give_way(&mut self, is_real_time: fn() -> bool) -> Option<Duration> {
         let began = Instant::now();
+        if self.policy_checked_at.is_none_or(|checked| checked + POLICY_CHECK_EVERY <= began) {
+            self.policy_checked_at = Some(began);
+            if is_real_time() {
+                return Some(REST_MAX);
+            }
+        }
         thread::yield_now();
         self.rest_after(began..Instant::now())
     }

@@ -36,7 +36,7 @@ pub(super) fn start() {
 async fn poll_on_epoll() {
     let mut poller = Poller::default();
     loop {
-        match poller.give_way() {
+        match poller.give_way(is_real_time) {
             Some(rest) => OsRt::sleep(rest).await,
             // Tokio runs all other tasks, and then asks epoll without waiting.
             None => tokio::task::yield_now().await,
@@ -54,7 +54,7 @@ pub(super) fn give_way(now_ns: u64) {
     POLLER.with_borrow_mut(|polling| {
         if let Some((poller, until_ns)) = polling
             && *until_ns <= now_ns
-            && let Some(rest) = poller.give_way()
+            && let Some(rest) = poller.give_way(is_real_time)
         {
             *until_ns = OsClock::now_ns() + rest.as_nanos() as u64;
         }

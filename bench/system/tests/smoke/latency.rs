@@ -37,6 +37,41 @@ fn polling_threads_keep_running_while_idle() {
 }
 
 #[test]
+#[ignore = "alone"]
+fn no_real_time_thread_polls() {
+    let chrt = |arguments: &[&str]| {
+        let status = std::process::Command::new("chrt").arg("--fifo").args(arguments).status();
+        status.is_ok_and(|status| status.success())
+    };
+    if !chrt(&["1", "true"]) {
+        return leasehold_harness::skip::skipped("real-time policies are not allowed here");
+    }
+    let cluster = Cluster::start(Spec { nodes: 1, ..Spec::default() }.flag("poll", true)).unwrap();
+    let node = cluster.pid(1).unwrap();
+    // The node gets its policy while it polls, and the library's thread from its start.
+    assert!(chrt(&["--all-tasks", "--pid", "1", &node.to_string()]));
+    let cpu = rustix::thread::sched_getcpu();
+    let config = cluster.client_config().poll().cpus([cpu]).thread_priority(1);
+    let client = Client::with_config(config).unwrap();
+    client.session(TTL).unwrap().lock("a").acquire().unwrap().release().unwrap();
+    for (pid, thread) in [(node, "core-0"), (std::process::id(), "leasehold")] {
+        let mut sleeps_seen = 0;
+        // A real-time thread that polls is always runnable, but for a short rest after each throttling.
+        until(&format!("{thread} sleeps"), || {
+            sleeps_seen = if is_asleep(pid, thread) { sleeps_seen + 1 } else { 0 };
+            sleep(Duration::from_millis(50));
+            sleeps_seen == 25
+        });
+    }
+}
+
+fn is_asleep(pid: u32, thread: &str) -> bool {
+    let tasks = fs::read_dir(format!("/proc/{pid}/task")).expect("it runs").flatten();
+    let mut states = tasks.flat_map(|task| fs::read_to_string(task.path().join("stat")));
+    states.any(|state| state.contains(&format!("({thread}) S")))
+}
+
+#[test]
 fn polling_nodes_that_share_one_cpu_serve_and_stop() {
     let _slot = beside_others();
     for io in ["auto", "epoll"] {
