@@ -27,6 +27,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::Token;
 
 use crate::config::Config;
@@ -36,6 +37,7 @@ use crate::engine::worker::LINGER;
 #[doc(hidden)]
 pub use crate::engine::worker::Worker;
 use crate::error::Error;
+use crate::lock::ReleaseRequest;
 use crate::timer::{block_on, sleep_apart};
 use crate::watch::{Cursor, WatchFrom, WatchItem, WatchTarget};
 
@@ -184,7 +186,7 @@ impl LockRequest {
     /// Waits for the lock.
     pub fn acquire(self) -> Result<Guard, Error> {
         let guard = block_on(self.request.into_future())?;
-        Ok(Guard { guard, _worker: self.worker })
+        Ok(Guard { guard, worker: self.worker })
     }
 }
 
@@ -193,7 +195,7 @@ impl LockRequest {
 #[must_use = "dropping it releases the lock"]
 pub struct Guard {
     guard: crate::Guard,
-    _worker: Arc<Thread>,
+    worker: Arc<Thread>,
 }
 
 impl Guard {
@@ -239,6 +241,13 @@ impl Guard {
         Ok(within(limit, self.guard.wanted()).transpose()?.is_some())
     }
 
+    /// Listens for requests by other clients to release this lock, such as a switch-over. Unlike with
+    /// `is_wanted`, a standby that merely waits does not count.
+    pub fn release_requests(&self) -> Result<ReleaseRequests, Error> {
+        let requests = self.guard.release_requests()?;
+        Ok(ReleaseRequests { requests, _worker: Arc::clone(&self.worker) })
+    }
+
     /// Replaces the value. A leader proclaims something new with it.
     pub fn set_value(&self, value: impl Into<Vec<u8>>) -> Result<(), Error> {
         block_on(self.guard.set_value(value))
@@ -247,6 +256,49 @@ impl Guard {
     /// Releases the lock and waits until the cluster has confirmed it.
     pub fn release(self) -> Result<(), Error> {
         block_on(self.guard.release())
+    }
+
+    /// Gives the lock up after its work was interrupted, without waiting. The key stays taken for the
+    /// lock-delay, as it does after a loss.
+    pub fn abandon(self) {
+        self.guard.abandon();
+    }
+
+    /// Returns the async guard, for further calls that do not wait, such as `key`, `floor` and `monitor`.
+    pub const fn as_async(&self) -> &crate::Guard {
+        &self.guard
+    }
+}
+
+/// Requests to release a lock: the last one made before, then each new one. As an iterator, it waits
+/// for each request, and ends with the hold or after its first error.
+#[derive(Debug)]
+pub struct ReleaseRequests {
+    requests: crate::lock::ReleaseRequests,
+    _worker: Arc<Thread>,
+}
+
+impl ReleaseRequests {
+    /// Waits for the next request, at most this long; `None` if there is none by then. With a limit of
+    /// zero, it only looks.
+    ///
+    /// Fails with the kind `Lost` once no request can follow, because the hold or the listening has ended.
+    pub fn wait(&mut self, limit: Duration) -> Result<Option<ReleaseRequest>, Error> {
+        match within(limit, self.requests.next()) {
+            None => Ok(None),
+            Some(Some(request)) => request.map(Some),
+            Some(None) => {
+                Err(Error::new(ErrorCode::NOT_OWNER, "the hold or the listening has ended"))
+            }
+        }
+    }
+}
+
+impl Iterator for ReleaseRequests {
+    type Item = Result<ReleaseRequest, Error>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        block_on(self.requests.next())
     }
 }
 

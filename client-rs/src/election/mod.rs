@@ -264,6 +264,11 @@ impl Leadership {
         self.guard.lost()
     }
 
+    /// See `Guard::ended`.
+    pub fn ended(&self) -> impl Future<Output = Option<LossCause>> + Send + 'static {
+        self.guard.ended()
+    }
+
     /// See `Guard::run`. Resigns after the work.
     pub async fn run<T>(self, work: impl Future<Output = T>) -> Result<T, Error> {
         self.guard.run(work).await
@@ -286,6 +291,12 @@ impl Leadership {
         value: impl Into<Vec<u8>>,
     ) -> impl Future<Output = Result<(), Error>> + Send + 'static {
         self.guard.set_value(value)
+    }
+
+    /// Gives the leadership up after its work was interrupted, without waiting. The next candidate is
+    /// elected only after the lock-delay, as after a loss.
+    pub fn abandon(self) {
+        self.guard.abandon();
     }
 
     /// Resigns; the next candidate is elected in the same step.

@@ -83,3 +83,42 @@ async fn work_that_is_dropped_unfinished_is_followed_by_its_lock_delay() {
     }
     assert!(client.get("finished").await.unwrap().info.delays.is_empty());
 }
+
+#[tokio::test]
+async fn an_abandoned_leadership_delays_the_next_election() {
+    let cluster = Cluster::start(Spec { nodes: 1, ..Spec::default() }).unwrap();
+    let client = cluster.client().await;
+    let election = client.election("primary");
+    let campaign = || election.campaign(&client.session(TTL).unwrap(), "").lock_delay(DELAY);
+    let leadership = campaign().await.unwrap();
+    let ended = leadership.ended();
+    let earliest = Deadline::after(DELAY);
+    leadership.abandon();
+    ended.await;
+    drop(campaign().wait(TTL / 2).await.unwrap());
+    assert!(earliest.passed());
+}
+
+#[test]
+fn a_blocking_holder_hears_a_release_request_and_abandons_its_lock() {
+    let cluster = Cluster::start(Spec { nodes: 1, ..Spec::default() }).unwrap();
+    let client = leasehold::blocking::Client::with_config(cluster.client_config()).unwrap();
+    let lock = || client.session(TTL).unwrap().lock("k").with(|request| request.lock_delay(DELAY));
+    let guard = lock().acquire().unwrap();
+    let mut requests = guard.release_requests().unwrap();
+    let standby = lock().wait(TTL / 2);
+    let standby = std::thread::spawn(|| standby.acquire());
+    assert!(guard.wait_wanted(TTL).unwrap());
+    assert_eq!(requests.wait(Duration::ZERO).unwrap(), None, "a standby has asked for nothing");
+
+    let asking = client.as_async().request_release("k", guard.token(), "maintenance", TTL);
+    crate::executors::spin_on(asking).unwrap();
+    assert_eq!(requests.wait(TTL).unwrap().unwrap().why, "maintenance");
+
+    let earliest = Deadline::after(DELAY);
+    guard.abandon();
+    assert_eq!(requests.wait(TTL).unwrap_err().kind(), leasehold::ErrorKind::Lost);
+    assert!(requests.next().is_none());
+    drop(standby.join().unwrap().unwrap());
+    assert!(earliest.passed());
+}
