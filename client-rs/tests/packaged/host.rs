@@ -49,6 +49,7 @@ fn install_provider() {
 fn connect() -> Outcome {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_file(env::var("LEASEHOLD_CA")?)?)?;
+    #[allow(deprecated, reason = "many crates still make this call")]
     let config = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
     let mut connection = ClientConnection::new(Arc::new(config), "node.leasehold".try_into()?)?;
     connection.complete_io(&mut TcpStream::connect(env::var("LEASEHOLD_ENDPOINTS")?)?)?;
