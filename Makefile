@@ -14,7 +14,7 @@ PEERS ?= target/tools/peers
 RELEASE := a0df6476
 RELEASE_DIR := $(CURDIR)/target/releases/$(RELEASE)
 
-# Every build selects the whole workspace, and then its targets. Another selection of packages would give the
+# Builds of one profile select the whole workspace, and then their targets. Another selection would give the
 # dependencies other features, and cargo would compile them again.
 BUILD = $(CARGO) build --locked --workspace
 TEST = $(CARGO) test --locked --workspace --no-fail-fast
@@ -236,7 +236,8 @@ bench-c:
 	$(call c-program,bench-holders,bench/src/network/takeover/holders.c)
 	$(call c-program,bench-gateway,-DTTL_MS=15000 client-c/examples/gateway.c)
 
-# Each comparison's command of `bench`, and the options with which it rewrites its section of the page.
+# Each comparison's command of `bench`, and the options with which it rewrites its section of the page
+# unless ARGS is set.
 WHAT = load
 PAGE = --page docs/reference/benchmarks.md
 command.load = compare --json target/compare.json
@@ -248,7 +249,7 @@ options.sick = $(PAGE)
 command.network = network --json target/network.json
 command.takeover = takeover silent
 
-compare: ## Measures WHAT=load, storage, sick, network or takeover beside the peers. Without ARGS, the first three update the manual.
+compare: ## Measures WHAT=load, storage, sick, network or takeover beside the peers; needs protoc, and mostly root.
 	$(if $(command.$(WHAT)),,$(error WHAT is '$(WHAT)'; it must be load, storage, sick, network or takeover))
 	$(MAKE) bench-programs
 	PATH="$(abspath $(PEERS))/bin:$$PATH" target/release/bench $(command.$(WHAT)) $(or $(ARGS),$(options.$(WHAT)))
@@ -256,10 +257,11 @@ compare: ## Measures WHAT=load, storage, sick, network or takeover beside the pe
 takeover: release bench-c ## Measures the take-over by the C example under `leasehold guard`.
 	target/release/bench takeover $(ARGS)
 
-costs: PROGRAMS = leaseholdd bench
-costs: PROFILE = optimised
-costs: release ## Counts system calls, allocations and bytes per operation, and fails on a coarse fault.
-	$(BUILT)/bench costs
+optimised-bench:
+	$(MAKE) release PROFILE=optimised PROGRAMS='leaseholdd bench'
+
+costs: optimised-bench ## Counts system calls, allocations and bytes per operation, and fails on a coarse fault.
+	target/optimised/bench costs
 
 instructions: release bench-c ## Counts instructions per operation, and leaves the profiles in target/callgrind; needs Valgrind.
 	target/release/bench costs --instructions target/callgrind $(ARGS)
@@ -274,9 +276,10 @@ dist: $(DIST_TOOLS)/installed ## Builds archives, deb and rpm packages, the whee
 shipped: $(DIST_TOOLS)/installed ## Builds only the leaseholdd of `make dist`, optimised with a profile, into target/nodes.
 	PATH="$(DIST_TOOLS)/bin:$$PATH" server/deploy/nodes.sh
 
-# An earlier build's profile saves compiling the nodes twice, and does not affect what these tests check.
+# These tests check no speed, so an earlier build's profile will do, or one from a slower client.
 test-dist: export PGO_PROFILE ?= $(wildcard target/nodes/leaseholdd.profdata)
-test-dist: dist previous-release ## Installs and uses the packages, in containers and from git, or ONLY=PATTERN; needs root and Debian.
+test-dist: export BENCH ?= target/optimised/bench
+test-dist: optimised-bench dist previous-release ## Installs and uses the packages, in containers and from git, or ONLY=PATTERN; needs root and Debian.
 	$(MAKE) previous-release RELEASE=40add644
 	$(DIST_TOOLS)/bin/python -m unittest discover -v -s server/deploy/tests $(if $(ONLY),-k $(ONLY))
 

@@ -29,6 +29,7 @@ jobs:
       options: --privileged --init
     env:
       LEASEHOLD_CI_CACHE: /var/cache/leasehold-ci
+      CARGO_INCREMENTAL: 0 # its files would not fit into the cache
     steps:
       - uses: actions/checkout@v5
         with:

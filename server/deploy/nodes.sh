@@ -33,10 +33,10 @@ find_profdata() {
 }
 
 train() {
-    [ -n "${BENCH:-}" ] || CARGO_TARGET_DIR=target make release PROFILE=optimised PROGRAMS=bench
+    [ -n "${BENCH:-}" ] || CARGO_TARGET_DIR=target make release PROFILE=release PROGRAMS=bench
     build_with -Cprofile-generate
     rm -rf "$raw"
-    LLVM_PROFILE_FILE=$raw/%p.profraw LEASEHOLD_BIN_DIR=$built "${BENCH:-target/optimised/bench}" train
+    LLVM_PROFILE_FILE=$raw/%p.profraw LEASEHOLD_BIN_DIR=$built "${BENCH:-target/release/bench}" train
     local profiles=("$raw"/*.profraw)
     [ -s "${profiles[0]:-}" ] || { echo "The instrumented nodes wrote no profile to $raw." >&2; exit 1; }
     "$profdata" merge -o "$out/leaseholdd.profdata" "${profiles[@]}"
