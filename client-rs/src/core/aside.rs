@@ -1,120 +1,126 @@
-//! Moves a queued acquire of several keys out of the way of its session's other tasks (G4).
+//! Lets a queued acquire of several keys step aside for other acquires of its session.
 //!
-//! A session has one place in a key's queue. That can deadlock tasks that all keep byte order:
+//! A session has one place in a key's queue. So while one task waits in the cluster for `a` and `c`, a
+//! second task cannot ask for `c`. If that task holds `b`, which the holder of `a` wants, all three wait
+//! for good, although all keep byte order. The first acquire therefore cancels its wait and starts again.
 //!
-//! | task | holds | waits for |
-//! |---|---|---|
-//! | 1, of this session | | `a` and `c`, in the cluster |
-//! | 2, of this session | `b` | `c`, in the session's line behind task 1 |
-//! | 3, anywhere | `a` | `b` |
-//!
-//! The cluster would let task 2 pass, but never hears of it. So task 1 *steps aside*: it cancels its
-//! wait, and queues again under a session of its own (`side_session`).
-//!
-//! Why this makes progress:
-//! - Every other wait leads to a later key or an older request. So a cycle must pass from a line to an
-//!   acquire that lacks an earlier key in the cluster, and this client must hold a key in between.
-//!   `aside_due` looks for exactly that, although it cannot know which task holds the key.
-//! - Nobody waits in the lines of a side session. So an acquire steps aside once, then keeps its places,
-//!   and the cluster lets no waiter starve.
-//!
-//! If the cluster refuses another session, the acquire goes to the back of its session's lines, and stays
-//! twice as long the next time. That still ends every deadlock, but the acquire can lose its places again.
+//! That costs it its places. It waits twice as long each time before it steps aside, so it cannot starve.
 
 use std::time::Duration;
 
 use super::acquire::Op;
-use super::line::Ticket;
-use super::{Core, Key, OpId, SessionId};
+use super::{Core, Key, LeaseKey, OpId};
 use crate::clock::BootTime;
 
-/// How long an acquire may hold others up. Most waits are over sooner, and need no side session.
-const GRACE: Duration = Duration::from_millis(50);
-/// How often an acquire that holds others up looks whether the client has taken a key in between.
-const RECHECK: Duration = Duration::from_millis(250);
+/// Most waits for busy keys are over sooner.
+const FIRST_WAIT: Duration = Duration::from_millis(50);
 
 /// What an acquire remembers about stepping aside.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Aside {
     /// When it next checks whether it is in the way.
     pub(super) check_at: BootTime,
+    /// How often it has stepped aside.
+    count: u8,
     /// Whether its cancel was sent for this purpose.
     pub(super) is_leaving: bool,
-    /// How often it was refused a side session.
-    refusals: u32,
-    /// Its age in the lines since the last refusal.
-    pub(super) new_ticket: Option<Ticket>,
+    /// The lease in whose lines it has made way, and the last acquire that was waiting there.
+    made_way: Option<(LeaseKey, OpId)>,
 }
 
 impl Aside {
     pub(super) const NEVER: Self =
-        Self { check_at: BootTime::NEVER, is_leaving: false, refusals: 0, new_ticket: None };
+        Self { check_at: BootTime::NEVER, count: 0, is_leaving: false, made_way: None };
+
+    fn wait(self) -> Duration {
+        FIRST_WAIT * 2_u32.saturating_pow(self.count.into())
+    }
 }
 
 impl Op {
-    fn is_queued_for_several(&self) -> bool {
-        let is_queued = self.queued_as.is_some() && self.queued_as == self.number;
-        !self.more.is_empty() && is_queued && self.grant.is_none() && !self.is_leaving()
+    fn waits_for_several(&self) -> bool {
+        let waits = self.number.is_some() && self.grant.is_none() && !self.is_leaving();
+        !self.more.is_empty() && waits
     }
 }
 
 impl Core {
-    /// Plans a check of an acquire that was just queued, or behind which another has begun to wait.
+    /// Plans the next check of an acquire that the cluster has queued.
     pub(super) fn plan_aside(&mut self, id: OpId) {
-        let Some(op) = self.ops.get_mut(&id).filter(|op| op.is_queued_for_several()) else {
+        if let Some(op) = self.ops.get_mut(&id).filter(|op| op.waits_for_several()) {
+            op.aside.check_at = self.now.after(op.aside.wait());
+            self.arm_op(id);
+        }
+    }
+
+    /// Handles that check. If the acquire is in the way, all such acquires of its session leave together,
+    /// because one waiter may need the keys of several.
+    pub(super) fn aside_due(&mut self, id: OpId) {
+        let op = self.ops.get_mut(&id).expect("the caller looked it up");
+        op.aside.check_at = BootTime::NEVER;
+        let lease = op.lease;
+        self.arm_op(id);
+        if !self.is_in_the_way(id) {
+            return self.plan_aside(id);
+        }
+        for other in self.leases[&lease].pending.clone() {
+            if self.is_in_the_way(other) {
+                self.ops.get_mut(&other).expect("it was checked").aside.is_leaving = true;
+                self.start_cancel(other, false);
+            }
+        }
+    }
+
+    /// Whether the session waits for a later key of this acquire, and the client holds a key in between.
+    fn is_in_the_way(&self, id: OpId) -> bool {
+        let Some(op) = self.ops.get(&id).filter(|op| op.waits_for_several()) else { return false };
+        let lines = &self.leases[&op.lease].lines;
+        let is_wanted = |key: &&Key| lines.get(*key).is_some_and(|line| !line.waiting.is_empty());
+        let first = op.keys().map(|key| &**key).min().unwrap_or_default();
+        op.keys().filter(is_wanted).map(|key| &**key).max().is_some_and(|wanted| {
+            let is_between = |key: &Key| first <= &**key && &**key < wanted;
+            first < wanted && self.ops.any(|it| it.grant.is_some() && it.keys().any(is_between))
+        })
+    }
+
+    /// Starts an acquire again that has left its queues. The pause lets the others go first.
+    pub(super) fn return_from_aside(&mut self, id: OpId) {
+        let op = &self.ops[&id];
+        let (aside, lease) = (op.aside, op.lease);
+        let made_way = self.later_waiters(op, lease).max().map(|last| (lease, last));
+        let again = &mut self.restart(id, aside.wait() / 8).aside;
+        (again.count, again.made_way) = (aside.count.saturating_add(1), made_way);
+    }
+
+    /// Extends that pause until they have had their turn. Otherwise two older acquires could step aside
+    /// for each other for ever.
+    pub(super) fn stays_aside_until(&self, op: &Op) -> Option<BootTime> {
+        let (lease, last) = op.aside.made_way?;
+        let later = self.now.after(FIRST_WAIT).min(op.wait_until);
+        (later > self.now && self.later_waiters(op, lease).any(|id| id <= last)).then_some(later)
+    }
+
+    /// Returns who waits in the lines of an acquire, and only for keys after its first. Its task cannot
+    /// hold any of those keys.
+    fn later_waiters(&self, op: &Op, lease: LeaseKey) -> impl Iterator<Item = OpId> {
+        let first = op.keys().map(|key| &**key).min().unwrap_or_default();
+        let lines = op.keys().filter_map(move |key| self.leases.get(&lease)?.lines.get(key));
+        let is_later =
+            move |id: &OpId| self.ops.get(id).is_some_and(|it| it.keys().all(|key| &**key > first));
+        lines.flat_map(|line| line.waiting.iter().copied()).filter(is_later)
+    }
+
+    /// Lets others pass the waiters that an acquire has displaced, by returning to its place in line.
+    pub(super) fn reconsider_lines(&mut self, id: OpId) {
+        let Some(key) = self.ops.get(&id).filter(|op| op.aside.count > 0).map(|op| op.lease) else {
             return;
         };
-        let grace = GRACE * 2_u32.saturating_pow(op.aside.refusals);
-        op.aside.check_at = op.aside.check_at.min(self.now.after(grace));
-        self.arm_op(id);
-    }
-
-    /// Cancels the wait of an acquire if it could be part of a deadlock. `step_aside` follows.
-    pub(super) fn aside_due(&mut self, id: OpId) {
-        let op = &self.ops[&id];
-        let lowest = op.lowest_key().clone();
-        let blocked = self.highest_blocked_key(op).cloned();
-        let may_deadlock = blocked.as_ref().is_some_and(|key| self.holds_between(&lowest, key));
-        let needs_recheck = blocked.is_some() && !may_deadlock;
-
-        let aside = &mut self.ops.get_mut(&id).expect("looked up above").aside;
-        aside.check_at = if needs_recheck { self.now.after(RECHECK) } else { BootTime::NEVER };
-        aside.is_leaving |= may_deadlock;
-        self.arm_op(id);
-        if may_deadlock {
-            self.start_cancel(id, false);
+        let pending = self.leases.get(&key).into_iter().flat_map(|lease| lease.pending.iter());
+        let several = pending.map(|id| &self.ops[id]).filter(|op| !op.more.is_empty());
+        let lines: std::collections::BTreeSet<Key> =
+            several.flat_map(|op| op.keys().cloned()).collect();
+        for line in lines {
+            self.next_turns(key, line);
         }
-    }
-
-    /// Returns the last key at which a queued acquire holds up a waiter whom the cluster might let pass.
-    fn highest_blocked_key<'a>(&self, op: &'a Op) -> Option<&'a Key> {
-        if !op.is_queued_for_several() {
-            return None;
-        }
-        let has_waiter =
-            |key: &&Key| self.line(op.lease, key).is_some_and(|line| !line.waiting.is_empty());
-        let highest = op.keys().filter(has_waiter).max_by_key(|key| key.bytes())?;
-        (highest != op.lowest_key()).then_some(highest)
-    }
-
-    /// Starts an acquire that has left its queues again, under a side session.
-    pub(super) fn step_aside(&mut self, id: OpId) {
-        let op = &self.ops[&id];
-        let refusals = op.aside.refusals;
-        let parent = self.parent_of(op.session).unwrap_or(op.session);
-        let Ok(side) = self.open_side_session(parent) else { return self.go_to_back(id, parent) };
-        let again = self.restart(id);
-        again.session = side;
-        again.aside.refusals = refusals;
-    }
-
-    /// Starts an acquire that got no side session again, behind all whom it has held up. With its old
-    /// ticket, two such acquires could make way only for each other.
-    pub(super) fn go_to_back(&mut self, id: OpId, parent: SessionId) {
-        let refusals = self.ops[&id].aside.refusals + 1;
-        let new_ticket = Some(Ticket(self.fresh()));
-        let again = self.restart(id);
-        again.session = parent;
-        again.aside = Aside { refusals, new_ticket, ..Aside::NEVER };
     }
 }

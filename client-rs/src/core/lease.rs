@@ -284,12 +284,8 @@ impl Core {
     /// it.
     fn drop_unopened(&mut self, key: LeaseKey, failure: &Failure) {
         let lease = self.leases.get(&key).expect("the caller looked it up");
-        let parent = self.parent_of_lease(key);
         for op in lease.pending.clone() {
-            match parent {
-                Some(parent) if self.has_op(op) => self.go_to_back(op, parent),
-                _ => self.finish_op(op, failure.clone()),
-            }
+            self.finish_op(op, failure.clone());
         }
         self.forget_if_unused(key);
     }

@@ -69,13 +69,14 @@ impl Core {
             self.finish_op(id, Failure::of(ErrorCode::TIMED_OUT));
             return true;
         }
-        self.restart(id);
+        self.restart(id, Duration::ZERO);
         true
     }
 
-    /// Removes an acquire, and starts it again from its timer, with the same id and limit.
-    pub(super) fn restart(&mut self, id: OpId) -> &mut Op {
+    /// Removes an acquire, and starts it again after a pause, with the same id and limit.
+    pub(super) fn restart(&mut self, id: OpId, pause: Duration) -> &mut Op {
         let op = &self.ops[&id];
+        let start_at = self.now.after(pause).min(op.wait_until).max(self.now);
         let request = AcquireRequest {
             session: op.session,
             key: op.key.clone(),
@@ -92,7 +93,7 @@ impl Core {
         }
         self.remove_op(id);
         self.ops.insert(id, Box::new(again));
-        self.timers.set(Timer::Op(id), self.now);
+        self.timers.set(Timer::Op(id), start_at);
         self.ops.get_mut(&id).expect("just inserted")
     }
 
@@ -105,8 +106,13 @@ impl Core {
             let failure = Failure::new(ErrorCode::LEASE_LOST, "the session was closed");
             return self.finish_op(id, failure);
         }
+        if let Some(later) = self.stays_aside_until(op) {
+            self.timers.set(Timer::Op(id), later);
+            return;
+        }
         let shard = self.shard_of(&op.key).expect("the shards are known since the acquire began");
         self.enter_line(session, shard, id);
+        self.reconsider_lines(id);
     }
 
     /// Handles the limit of a patient acquire, and then the end of the time for a last answer.

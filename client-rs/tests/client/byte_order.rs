@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use leasehold::{Client, LossCause, Session};
+use leasehold::{Client, Session};
 use leasehold_harness::bare::scaled;
 use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
-use leasehold_protocol::error::ErrorCode;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
@@ -66,24 +65,4 @@ async fn two_requests_do_not_step_aside_only_for_each_other() {
     let _held = (other.lock("a").await.expect("free"), shared.lock("b").await.expect("free"));
     let _outer = [(); 2].map(|()| shared.lock_all(["a", "c"]).begin());
     drop(shared.lock("c").wait(PATIENCE).await.expect("no deadlock"));
-}
-
-#[tokio::test]
-async fn a_hold_that_has_stepped_aside_still_belongs_to_its_session() {
-    let (_cluster, client, [shared, other]) = start().await;
-    let blocker = other.lock("a").await.expect("free");
-    let _between = shared.lock("b").await.expect("free");
-    let both = shared.lock_all(["a", "c"]).wait(PATIENCE).begin();
-    drop(shared.lock("c").wait(PATIENCE).await.expect("no deadlock"));
-    drop(blocker);
-    let both = both.await.expect("its turn");
-
-    let refusal = shared.lock("c").no_wait().await.expect_err("held");
-    assert_eq!(refusal.code(), ErrorCode::ALREADY_HELD);
-    let entry = shared.lock("c").reentrant().wait(PATIENCE).await.expect("the session holds it");
-    assert_eq!(entry.token(), both.holds()[1].1);
-
-    shared.close().await.expect("confirmed");
-    assert!(client.get("a").await.expect("readable").info.holders.is_empty());
-    assert_eq!(both.lost().await, LossCause::SessionClosed);
 }

@@ -21,7 +21,6 @@ mod progress;
 mod retries;
 mod rotation;
 mod sessions;
-mod shared_session;
 mod sim;
 mod versions;
 mod watches;
