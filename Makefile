@@ -38,7 +38,7 @@ help:
 DEMO = $(BUILD) --example demo --bin leaseholdd
 ANNOUNCE_DEMO = $(call announce,target/debug/leaseholdd,6)
 
-demo: ## Builds the server, and shows in 30 s what it does, on a real three-node cluster.
+demo: ## Builds the server, and shows in under 30 s what it does, on a real three-node cluster.
 	$(ANNOUNCE_DEMO)
 	$(DEMO)
 	target/debug/examples/demo
