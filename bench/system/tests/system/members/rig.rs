@@ -110,10 +110,16 @@ pub(crate) fn remove(cluster: &mut Cluster, ask: &[u64], node: u64) {
 /// Waits until a removed node no longer serves requests, and terminates it. The pause in between
 /// gives its clients time to notice.
 pub(crate) fn bury(cluster: &mut Cluster, node: u64) {
+    // A node that heard of its removal just before it was killed does not start again.
+    let refused_to_start = || cluster.log(node).contains("which was removed from its cluster");
     let out = || matches!(cluster.admin(node, "/readyz"), Ok((503, text)) if text.contains("removed from the cluster"));
-    leasehold_harness::bare::until("the removed node knows", out);
-    std::thread::sleep(Duration::from_secs(2));
-    cluster.terminate(node, PATIENCE).expect("ended");
+    leasehold_harness::bare::until("the removed node knows", || out() || refused_to_start());
+    if refused_to_start() {
+        assert!(!cluster.wait_exit(node, PATIENCE).expect("ended").success());
+    } else {
+        std::thread::sleep(Duration::from_secs(2));
+        cluster.terminate(node, PATIENCE).expect("ended");
+    }
     cluster.forget(node);
 }
 
