@@ -74,7 +74,7 @@ impl Session {
     pub fn close(self) -> impl Future<Output = Result<(), Error>> + Send + 'static {
         let id = self.inner.id;
         let answers = self.inner.client.engine.enter(|inner, now| {
-            let sessions = inner.core.members_of(id).into_iter().chain([id]);
+            let sessions = inner.core.sessions_closed_with(id).into_iter();
             let answers: Vec<_> = sessions.map(|id| inner.await_close(id)).collect();
             inner.core.close_session(now, id);
             answers

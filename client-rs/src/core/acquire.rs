@@ -114,6 +114,8 @@ pub(crate) struct Op {
     pub(super) again_at: Option<BootTime>,
     /// When it first met a leftover.
     pub(super) refused_at: Option<BootTime>,
+    /// The key in whose line it waits.
+    pub(super) waits_for: Option<Key>,
     pub(super) aside: Aside,
     /// The number under which it was last answered with `queued`.
     pub(super) queued_as: Option<Number>,
@@ -162,6 +164,11 @@ impl Op {
     /// Whether a cancel or a release of it is under way.
     pub(super) fn is_leaving(&self) -> bool {
         self.cancel.is_some() || self.release.is_some()
+    }
+
+    /// Whether it was granted, and its caller has not given it up.
+    pub(super) const fn is_holding(&self) -> bool {
+        self.grant.is_some() && self.release.is_none() && !self.abandoned
     }
 
     /// All its keys.
@@ -226,9 +233,10 @@ impl Core {
             return Err(Failure::new(ErrorCode::BUSY, text));
         }
         let id = OpId(self.fresh());
-        let op = self.new_op(request, own);
+        let mut op = Box::new(self.new_op(request, own));
+        op.session = self.session_for(&op, shard);
         let session = op.session;
-        self.ops.insert(id, Box::new(op));
+        self.ops.insert(id, op);
         // Registered before the lease is made, so that a lease that fails at once finds it.
         self.enter_line(session, shard, id);
         Ok(id)
@@ -267,6 +275,7 @@ impl Core {
             cancel: None,
             again_at: None,
             refused_at: None,
+            waits_for: None,
             aside: Aside::NEVER,
             queued_as: None,
             found_lease_dead: false,
@@ -304,6 +313,7 @@ impl Core {
         let op = self.ops.get_mut(&id).expect("the caller made it");
         // A leftover concerns only the lease that the acquire had before.
         (op.lease, op.again_at, op.refused_at) = (key, None, None);
+        op.waits_for = None;
         self.line_up(id);
         self.arm_op(id);
         self.pooled_op_entered(id);
@@ -413,7 +423,7 @@ impl Core {
         let is_open = self.leases.get(&op.lease).is_some_and(|lease| lease.id.is_some());
         if op.wait == Wait::Unlimited && is_open && self.waits_in_line(id) {
             // The lease has been opened since the acquire was added.
-            return self.wait_in_line(id);
+            return self.line_up(id);
         }
         let opening = self.leases.get(&op.lease).and_then(|lease| lease.opening);
         if self.now >= op.deadline || self.is_kept_out(op.exchange.or(opening)) {
@@ -643,10 +653,10 @@ impl Core {
             return self.end_lease(key, LossCause::LeaseDead);
         }
         let op = &self.ops[&id];
-        if failure.code == ErrorCode::CANCELLED && op.aside.is_leaving && !op.abandoned {
-            self.return_from_aside(id);
+        if failure.code == ErrorCode::CANCELLED && op.aside.is_moving && !op.abandoned {
+            self.step_aside(id);
         } else if failure.code == ErrorCode::TTL_OUT_OF_RANGE && self.may_outlast_ttl(op) {
-            let own = &mut self.restart(id, Duration::ZERO).own;
+            let own = &mut self.restart(id).own;
             *own = own.map(|own| OwnLease { ttl_ms: own.ttl_ms | OwnLease::MIN_HOLD, ..own });
         } else if failure.code != ErrorCode::LEASE_LOST || !self.outlast(id, LossCause::LeaseDead) {
             self.finish_op(id, failure);
@@ -666,9 +676,12 @@ impl Core {
         let entered_again = grant.version_before == grant.version_after;
         let op = self.ops.get_mut(&id).expect("the caller looked it up");
         op.grant = Some(grant);
+        self.held_keys.insert(id, op);
         let (key, own, tokens) = (op.lease, op.own, op.tokens());
         let keys = op.keys().count();
         let exchange = op.exchange.take();
+        let session = op.session;
+        self.withdraw_application(id, session);
         self.kill(exchange);
         self.leases.get_mut(&key).expect("a pending op has a lease").pending.remove(&id);
         let adoption = self.adopt(key, &grant, keys);
@@ -806,6 +819,7 @@ impl Core {
     pub(super) fn remove_op(&mut self, id: OpId) {
         self.drop_changes(id, true);
         let Some(op) = self.ops.remove(&id) else { return };
+        self.held_keys.remove(id, &op);
         self.timers.cancel(Timer::Op(id));
         match op.own {
             // It may have been granted, and the end of the session would not end such a hold.
@@ -840,6 +854,7 @@ impl Core {
         }
         self.leave_lines(id, &op);
         self.pooled_op_removed(id, &op);
+        self.side_op_removed(id, &op);
         self.forget_if_unused(op.lease);
         self.arm(op.lease);
     }

@@ -1,126 +1,117 @@
-//! Lets a queued acquire of several keys step aside for other acquires of its session.
+//! Moves a queued acquire of several keys out of the way of its session's other tasks (G4).
 //!
-//! A session has one place in a key's queue. So while one task waits in the cluster for `a` and `c`, a
-//! second task cannot ask for `c`. If that task holds `b`, which the holder of `a` wants, all three wait
-//! for good, although all keep byte order. The first acquire therefore cancels its wait and starts again.
+//! A session has one place in a key's queue. That can deadlock tasks that all keep byte order:
 //!
-//! That costs it its places. It waits twice as long each time before it steps aside, so it cannot starve.
+//! | task | holds | waits for |
+//! |---|---|---|
+//! | 1, of this session | | `a` and `c`, in the cluster |
+//! | 2, of this session | `b` | `c`, in the session's line behind task 1 |
+//! | 3, anywhere | `a` | `b` |
+//!
+//! The cluster would let task 2 pass, but never hears of it. So task 1 *steps aside*: it cancels its
+//! wait, and queues again under another session (`side_session`).
+//!
+//! **No deadlock remains.** A task that keeps byte order holds only keys before those that it waits for.
+//! So along a chain of waits the keys rise, with one exception: from task 2, which waits in the line of
+//! `c`, to task 1, which lacks `a` in the cluster. A cycle needs such a fall, and must then rise again
+//! from `a` to a task that waits in this session's lines. So that task holds a key from `a` up to `c`.
+//! `aside_due` looks for such a key, although it cannot know which task holds it.
+//!
+//! **Nobody starves.** In a side session, nobody waits behind the acquire. So it keeps its places from
+//! then on, and the cluster lets no waiter starve. If all side sessions use one of its keys, it goes to
+//! the back of its session's lines instead, which ends the deadlock just as well. One side session is
+//! reserved for the oldest such acquire, so each gets there in the end.
+//!
+//! Only if the cluster refuses side sessions can an acquire lose its places for ever. It stays twice as
+//! long after each attempt, which is enough for every queue that moves in its presence.
 
 use std::time::Duration;
 
 use super::acquire::Op;
-use super::{Core, Key, LeaseKey, OpId};
+use super::line::Ticket;
+use super::{Core, Key, OpId};
 use crate::clock::BootTime;
 
-/// Most waits for busy keys are over sooner.
-const FIRST_WAIT: Duration = Duration::from_millis(50);
+/// How long an acquire may hold others up. Most waits are over sooner, and need no side session.
+const GRACE: Duration = Duration::from_millis(50);
+/// How often an acquire that holds others up looks whether the client has taken a key in between.
+const RECHECK: Duration = Duration::from_millis(250);
 
 /// What an acquire remembers about stepping aside.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Aside {
     /// When it next checks whether it is in the way.
     pub(super) check_at: BootTime,
-    /// How often it has stepped aside.
-    count: u8,
-    /// Whether its cancel was sent for this purpose.
-    pub(super) is_leaving: bool,
-    /// The lease in whose lines it has made way, and the last acquire that was waiting there.
-    made_way: Option<(LeaseKey, OpId)>,
+    /// Whether it has cancelled its wait in order to step aside, and is in no line again yet.
+    pub(super) is_moving: bool,
+    /// How often it has stepped aside before.
+    attempts: u32,
+    /// Its age in the lines since then. With their old tickets, two acquires that got no side session
+    /// could make way only for each other.
+    pub(super) new_ticket: Option<Ticket>,
 }
 
 impl Aside {
     pub(super) const NEVER: Self =
-        Self { check_at: BootTime::NEVER, count: 0, is_leaving: false, made_way: None };
-
-    fn wait(self) -> Duration {
-        FIRST_WAIT * 2_u32.saturating_pow(self.count.into())
-    }
+        Self { check_at: BootTime::NEVER, is_moving: false, attempts: 0, new_ticket: None };
 }
 
 impl Op {
-    fn waits_for_several(&self) -> bool {
-        let waits = self.number.is_some() && self.grant.is_none() && !self.is_leaving();
-        !self.more.is_empty() && waits
+    fn is_queued_for_several(&self) -> bool {
+        let is_queued = self.queued_as.is_some() && self.queued_as == self.number;
+        !self.more.is_empty() && is_queued && self.grant.is_none() && !self.is_leaving()
     }
 }
 
 impl Core {
-    /// Plans the next check of an acquire that the cluster has queued.
+    /// Plans a check of an acquire that was just queued, or behind which another has begun to wait.
     pub(super) fn plan_aside(&mut self, id: OpId) {
-        if let Some(op) = self.ops.get_mut(&id).filter(|op| op.waits_for_several()) {
-            op.aside.check_at = self.now.after(op.aside.wait());
-            self.arm_op(id);
-        }
-    }
-
-    /// Handles that check. If the acquire is in the way, all such acquires of its session leave together,
-    /// because one waiter may need the keys of several.
-    pub(super) fn aside_due(&mut self, id: OpId) {
-        let op = self.ops.get_mut(&id).expect("the caller looked it up");
-        op.aside.check_at = BootTime::NEVER;
-        let lease = op.lease;
-        self.arm_op(id);
-        if !self.is_in_the_way(id) {
-            return self.plan_aside(id);
-        }
-        for other in self.leases[&lease].pending.clone() {
-            if self.is_in_the_way(other) {
-                self.ops.get_mut(&other).expect("it was checked").aside.is_leaving = true;
-                self.start_cancel(other, false);
-            }
-        }
-    }
-
-    /// Whether the session waits for a later key of this acquire, and the client holds a key in between.
-    fn is_in_the_way(&self, id: OpId) -> bool {
-        let Some(op) = self.ops.get(&id).filter(|op| op.waits_for_several()) else { return false };
-        let lines = &self.leases[&op.lease].lines;
-        let is_wanted = |key: &&Key| lines.get(*key).is_some_and(|line| !line.waiting.is_empty());
-        let first = op.keys().map(|key| &**key).min().unwrap_or_default();
-        op.keys().filter(is_wanted).map(|key| &**key).max().is_some_and(|wanted| {
-            let is_between = |key: &Key| first <= &**key && &**key < wanted;
-            first < wanted && self.ops.any(|it| it.grant.is_some() && it.keys().any(is_between))
-        })
-    }
-
-    /// Starts an acquire again that has left its queues. The pause lets the others go first.
-    pub(super) fn return_from_aside(&mut self, id: OpId) {
-        let op = &self.ops[&id];
-        let (aside, lease) = (op.aside, op.lease);
-        let made_way = self.later_waiters(op, lease).max().map(|last| (lease, last));
-        let again = &mut self.restart(id, aside.wait() / 8).aside;
-        (again.count, again.made_way) = (aside.count.saturating_add(1), made_way);
-    }
-
-    /// Extends that pause until they have had their turn. Otherwise two older acquires could step aside
-    /// for each other for ever.
-    pub(super) fn stays_aside_until(&self, op: &Op) -> Option<BootTime> {
-        let (lease, last) = op.aside.made_way?;
-        let later = self.now.after(FIRST_WAIT).min(op.wait_until);
-        (later > self.now && self.later_waiters(op, lease).any(|id| id <= last)).then_some(later)
-    }
-
-    /// Returns who waits in the lines of an acquire, and only for keys after its first. Its task cannot
-    /// hold any of those keys.
-    fn later_waiters(&self, op: &Op, lease: LeaseKey) -> impl Iterator<Item = OpId> {
-        let first = op.keys().map(|key| &**key).min().unwrap_or_default();
-        let lines = op.keys().filter_map(move |key| self.leases.get(&lease)?.lines.get(key));
-        let is_later =
-            move |id: &OpId| self.ops.get(id).is_some_and(|it| it.keys().all(|key| &**key > first));
-        lines.flat_map(|line| line.waiting.iter().copied()).filter(is_later)
-    }
-
-    /// Lets others pass the waiters that an acquire has displaced, by returning to its place in line.
-    pub(super) fn reconsider_lines(&mut self, id: OpId) {
-        let Some(key) = self.ops.get(&id).filter(|op| op.aside.count > 0).map(|op| op.lease) else {
+        let Some(op) = self.ops.get_mut(&id).filter(|op| op.is_queued_for_several()) else {
             return;
         };
-        let pending = self.leases.get(&key).into_iter().flat_map(|lease| lease.pending.iter());
-        let several = pending.map(|id| &self.ops[id]).filter(|op| !op.more.is_empty());
-        let lines: std::collections::BTreeSet<Key> =
-            several.flat_map(|op| op.keys().cloned()).collect();
-        for line in lines {
-            self.next_turns(key, line);
+        let grace = GRACE * 2_u32.saturating_pow(op.aside.attempts);
+        op.aside.check_at = op.aside.check_at.min(self.now.after(grace));
+        self.arm_op(id);
+    }
+
+    /// Cancels the wait of an acquire if it could be part of a deadlock. `step_aside` follows.
+    pub(super) fn aside_due(&mut self, id: OpId) {
+        let op = &self.ops[&id];
+        let lowest = op.lowest_key().clone();
+        let blocked = self.highest_blocked_key(op).cloned();
+        let may_deadlock = blocked.as_ref().is_some_and(|key| self.holds_between(&lowest, key));
+        let needs_recheck = blocked.is_some() && !may_deadlock;
+
+        let aside = &mut self.ops.get_mut(&id).expect("looked up above").aside;
+        aside.check_at = if needs_recheck { self.now.after(RECHECK) } else { BootTime::NEVER };
+        aside.is_moving |= may_deadlock;
+        self.arm_op(id);
+        if may_deadlock {
+            self.start_cancel(id, false);
         }
+    }
+
+    /// Returns the last key at which a queued acquire holds up a waiter whom the cluster might let pass.
+    fn highest_blocked_key<'a>(&self, op: &'a Op) -> Option<&'a Key> {
+        if !op.is_queued_for_several() {
+            return None;
+        }
+        let has_waiter =
+            |key: &&Key| self.line(op.lease, key).is_some_and(|line| !line.waiting.is_empty());
+        let highest = op.keys().filter(has_waiter).max_by_key(|key| key.bytes())?;
+        (highest != op.lowest_key()).then_some(highest)
+    }
+
+    /// Starts an acquire that has left its queues again. `start_again` looks for its side session.
+    pub(super) fn step_aside(&mut self, id: OpId) {
+        let attempts = self.ops[&id].aside.attempts + 1;
+        let new_ticket = Some(Ticket(self.fresh()));
+        self.restart(id).aside = Aside { is_moving: true, attempts, new_ticket, ..Aside::NEVER };
+    }
+
+    /// Returns an acquire to its own session, because the cluster has refused the side session.
+    pub(super) fn return_to_parent(&mut self, id: OpId) {
+        let aside = self.ops[&id].aside;
+        self.restart(id).aside = aside;
     }
 }

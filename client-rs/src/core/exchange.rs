@@ -646,7 +646,7 @@ impl Core {
     fn attempt_failed(&mut self, conn: ConnId, id: ExchangeId, error: ErrorReply) {
         let why = self.credentials.explain(Failure::new(error.code, error.message));
         let answering = self.router.node_of(conn);
-        if !self.retries(id, error.code) {
+        if !self.retries(id, error.code) || self.denies_side_session(id, error.code) {
             return self.finish(id, Err(why), self.now);
         }
         let exchange = self.exchanges.get_mut(&id).expect("the caller looked it up");

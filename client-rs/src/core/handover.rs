@@ -145,6 +145,7 @@ impl Core {
         };
         let id = OpId(self.fresh());
         let op = self.taken_op(request, own, (passed.number, grant));
+        self.held_keys.insert(id, &op);
         self.ops.insert(id, Box::new(op));
         let holder = self.make_own_lease(id, own, &grant, shard);
         let lease = self.leases.get_mut(&holder).expect("just made");

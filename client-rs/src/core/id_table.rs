@@ -13,8 +13,22 @@ const SLOTS_PER_ENTRY: usize = 8;
 /// Enough for several hundred requests in flight. It bounds the memory that empty slots take.
 const SLOTS_MAX: usize = 2048;
 
+#[cfg(test)]
+thread_local! {
+    /// The entries that this thread has looked up or scanned: a measure of the core's work for tests.
+    pub(super) static STEPS: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
+}
+
+#[cfg(test)]
+fn count_steps(count: usize) {
+    STEPS.set(STEPS.get() + count);
+}
+
 /// A key that selects its slot.
 pub(crate) trait Id: Copy + Ord + Hash {
+    #[cfg(test)]
+    const COUNTS_AS_STEP: bool = true;
+
     /// Returns a number that few other keys have.
     fn number(self) -> u64;
 }
@@ -51,6 +65,8 @@ impl<K: Id, V> IdTable<K, V> {
 
     #[inline]
     fn slot(&self, id: K) -> usize {
+        #[cfg(test)]
+        count_steps(usize::from(K::COUNTS_AS_STEP));
         id.number() as usize & self.slots.len().wrapping_sub(1)
     }
 
@@ -121,6 +137,8 @@ impl<K: Id, V> IdTable<K, V> {
     }
 
     fn entries(&self) -> impl Iterator<Item = (&K, &V)> {
+        #[cfg(test)]
+        count_steps(self.len);
         self.slots.iter().flatten().map(|(id, value)| (id, value)).chain(self.displaced.entries())
     }
 

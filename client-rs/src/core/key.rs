@@ -22,6 +22,13 @@ impl From<Vec<u8>> for Key {
     }
 }
 
+impl Key {
+    /// Returns the bytes. Compare these for byte order: keys themselves are ordered by their hashes.
+    pub(super) const fn bytes(&self) -> &Arc<[u8]> {
+        &self.bytes
+    }
+}
+
 impl Deref for Key {
     type Target = [u8];
 

@@ -69,6 +69,8 @@ pub(crate) struct Lease {
     pub(super) releasing: SortedSet<OpId>,
     /// The keys that its session acquires or holds.
     pub(super) lines: Table<Key, Line>,
+    /// Every key of each acquire of several keys that waits in one of the lines.
+    pub(super) wanted: BTreeSet<(Key, OpId)>,
     /// Holds whose end is forced, by the time at which they end.
     pub(super) capped: BTreeSet<(BootTime, OpId)>,
     /// Renewals that a user has requested.
@@ -111,6 +113,7 @@ impl Lease {
             evicted_at: None,
             releasing: SortedSet::new(),
             lines: Table::new(),
+            wanted: BTreeSet::new(),
             capped: BTreeSet::new(),
             asks: Vec::new(),
             opening: None,
@@ -284,8 +287,13 @@ impl Core {
     /// it.
     fn drop_unopened(&mut self, key: LeaseKey, failure: &Failure) {
         let lease = self.leases.get(&key).expect("the caller looked it up");
+        let is_side_lease = self.is_side_lease(key);
         for op in lease.pending.clone() {
-            self.finish_op(op, failure.clone());
+            if is_side_lease && self.has_op(op) {
+                self.return_to_parent(op);
+            } else {
+                self.finish_op(op, failure.clone());
+            }
         }
         self.forget_if_unused(key);
     }

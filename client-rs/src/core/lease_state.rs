@@ -20,6 +20,13 @@ pub enum LeaseState {
     Idle,
 }
 
+impl Lease {
+    /// Whether it has no hold, and no unfinished acquire, cancel or release.
+    pub(super) fn is_unused(&self) -> bool {
+        self.pending.is_empty() && self.holds.is_empty() && self.releasing.is_empty()
+    }
+}
+
 impl Core {
     pub(crate) fn lease_state(&self, session: SessionId, shard: ShardId) -> LeaseState {
         let key = self.sessions.get(&session).and_then(|session| session.leases.get(&shard));
@@ -28,11 +35,9 @@ impl Core {
     }
 
     pub(super) fn state_of(&self, lease: &Lease) -> LeaseState {
-        let is_unused =
-            lease.pending.is_empty() && lease.holds.is_empty() && lease.releasing.is_empty();
         let refusal = lease.opening.and_then(|id| self.exchanges.get(&id)?.last.as_ref());
         match lease.id {
-            Some(_) if is_unused => LeaseState::Idle,
+            Some(_) if lease.is_unused() => LeaseState::Idle,
             Some(_) => LeaseState::Busy,
             None if refusal.is_some_and(|it| it.code == ErrorCode::QUOTA_REACHED) => {
                 LeaseState::Refused

@@ -31,6 +31,7 @@ mod connect;
 mod exchange;
 mod group;
 mod handover;
+mod held_keys;
 mod id_table;
 mod interrupted;
 mod key;
@@ -57,6 +58,7 @@ mod rotation;
 mod route;
 mod session;
 mod settle;
+mod side_session;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -85,6 +87,7 @@ pub(crate) use self::connect::Greeting;
 use self::exchange::{Exchange, Owner};
 use self::group::Group;
 pub(crate) use self::handover::Passed;
+use self::held_keys::HeldKeys;
 use self::id_table::Id;
 pub(crate) use self::id_table::IdTable;
 pub(crate) use self::key::Key;
@@ -237,6 +240,10 @@ enum Timer {
 }
 
 impl Id for Timer {
+    /// The tests ask for the next deadline after every reply, and that bounded search would dominate.
+    #[cfg(test)]
+    const COUNTS_AS_STEP: bool = false;
+
     #[inline]
     fn number(self) -> u64 {
         match self {
@@ -300,6 +307,9 @@ pub(crate) struct Core {
     exchanges: IdTable<ExchangeId, Exchange>,
     sessions: IdTable<SessionId, Session>,
     pools: Pools,
+    /// By parent.
+    side_sessions: BTreeMap<SessionId, side_session::SideSessions>,
+    held_keys: HeldKeys,
     leases: Leases,
     groups: IdTable<GroupId, Group>,
     /// Boxed, because a client may have many.
@@ -352,6 +362,8 @@ impl Core {
             exchanges: IdTable::new(),
             sessions: IdTable::new(),
             pools: Pools::new(),
+            side_sessions: BTreeMap::new(),
+            held_keys: HeldKeys::default(),
             leases: Leases::new(),
             groups: IdTable::new(),
             ops: IdTable::new(),
@@ -515,6 +527,7 @@ impl Core {
         assert!(self.groups.is_empty(), "{:?}", self.groups);
         assert!(self.sessions.is_empty(), "{:?}", self.sessions);
         assert!(self.pools.is_empty(), "{:?}", self.pools);
+        assert!(self.side_sessions.is_empty() && self.held_keys.is_empty());
         assert!(self.exchanges.is_empty(), "{:?}", self.exchanges);
         assert!(self.watches.is_empty(), "{:?}", self.watches);
         assert!(self.calls.is_empty() && self.renewals.is_empty() && self.turns.is_empty());

@@ -93,6 +93,11 @@ impl Numbers {
         self.raise();
     }
 
+    /// Returns the acquires that the cluster has queued, as far as this client knows.
+    pub(crate) fn waits(&self) -> impl Iterator<Item = Number> {
+        self.waiting.iter().copied().map(Number)
+    }
+
     fn raise(&mut self) {
         let settled = self.open.first().map_or(self.next - 1, |lowest| lowest - 1);
         self.floor = self.floor.max(settled);

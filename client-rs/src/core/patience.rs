@@ -69,16 +69,16 @@ impl Core {
             self.finish_op(id, Failure::of(ErrorCode::TIMED_OUT));
             return true;
         }
-        self.restart(id, Duration::ZERO);
+        self.restart(id);
         true
     }
 
-    /// Removes an acquire, and starts it again after a pause, with the same id and limit.
-    pub(super) fn restart(&mut self, id: OpId, pause: Duration) -> &mut Op {
+    /// Removes an acquire, and starts it again from its timer, with the same id and limit.
+    pub(super) fn restart(&mut self, id: OpId) -> &mut Op {
         let op = &self.ops[&id];
-        let start_at = self.now.after(pause).min(op.wait_until).max(self.now);
         let request = AcquireRequest {
-            session: op.session,
+            // A side session may be closed by then.
+            session: self.parent_of(op.session).unwrap_or(op.session),
             key: op.key.clone(),
             more: op.more.clone(),
             value: op.value.clone(),
@@ -93,11 +93,11 @@ impl Core {
         }
         self.remove_op(id);
         self.ops.insert(id, Box::new(again));
-        self.timers.set(Timer::Op(id), start_at);
+        self.timers.set(Timer::Op(id), self.now);
         self.ops.get_mut(&id).expect("just inserted")
     }
 
-    /// Gives an acquire that has outlasted its lease to the present lease of its session.
+    /// Gives a restarted acquire to the present lease of its session, or of a side session.
     pub(super) fn start_again(&mut self, id: OpId) {
         let op = &self.ops[&id];
         assert_eq!(op.lease, NO_LEASE, "it has left its old lease");
@@ -106,13 +106,12 @@ impl Core {
             let failure = Failure::new(ErrorCode::LEASE_LOST, "the session was closed");
             return self.finish_op(id, failure);
         }
-        if let Some(later) = self.stays_aside_until(op) {
-            self.timers.set(Timer::Op(id), later);
-            return;
-        }
         let shard = self.shard_of(&op.key).expect("the shards are known since the acquire began");
-        self.enter_line(session, shard, id);
-        self.reconsider_lines(id);
+        let side = if op.aside.is_moving { self.find_side_session(id, shard) } else { None };
+        let op = self.ops.get_mut(&id).expect("looked up above");
+        op.aside.is_moving = false;
+        op.session = side.unwrap_or(session);
+        self.enter_line(side.unwrap_or(session), shard, id);
     }
 
     /// Handles the limit of a patient acquire, and then the end of the time for a last answer.

@@ -32,13 +32,17 @@ pub(crate) struct Session {
     closes: usize,
 }
 
-/// A session's part in a pool.
+/// How a session is related to others.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Role {
     Single,
     /// It has no leases; its members have them.
     Pool(PoolKind),
     Member(ClassId),
+    /// It serves acquires of its parent that have stepped aside (`side_session`).
+    Side {
+        parent: SessionId,
+    },
 }
 
 impl Core {
@@ -81,7 +85,13 @@ impl Core {
     pub(crate) fn close_session(&mut self, now: BootTime, id: SessionId) {
         self.tick(now);
         self.close_members(id);
+        self.close_side_sessions(id);
         self.end_session(id);
+    }
+
+    /// Returns the sessions that `close_session` ends, each with an `Event::Closed`.
+    pub(crate) fn sessions_closed_with(&self, id: SessionId) -> Vec<SessionId> {
+        self.members_of(id).into_iter().chain(self.side_sessions_of(id)).chain([id]).collect()
     }
 
     pub(super) fn end_session(&mut self, id: SessionId) {
@@ -191,9 +201,12 @@ impl Core {
         }
     }
 
-    /// Ends the wait for a close that was not confirmed in time.
+    /// Ends the wait for a close that was not confirmed in time, or closes an idle side session.
     pub(super) fn session_due(&mut self, id: SessionId) {
-        self.session_gone(id, Err(Failure::of(ErrorCode::DEADLINE)));
+        match self.parent_of(id) {
+            Some(parent) => self.close_side_session_if_idle(parent, id),
+            None => self.session_gone(id, Err(Failure::of(ErrorCode::DEADLINE))),
+        }
     }
 
     fn session_gone(&mut self, id: SessionId, result: Result<(), Failure>) {

@@ -227,6 +227,10 @@ impl Core {
     fn ask_for_outcomes(&mut self, key: LeaseKey, reply: &HoldsReply, sent_at: BootTime) {
         let Some(lease) = self.leases.get(&key) else { return };
         let waits: BTreeSet<Number> = reply.waits.iter().copied().collect();
+        // Usually no wait is missing. `pending` also has the session's lines, which may be far longer.
+        if lease.numbers.waits().all(|number| waits.contains(&number)) {
+            return;
+        }
         let ended = lease.pending.iter().filter_map(|op| {
             let op = self.ops.get(op)?;
             op.exchange.filter(|_| op.number.is_some_and(|number| !waits.contains(&number)))
@@ -265,9 +269,12 @@ impl Core {
     /// grants.
     fn drop_unlisted(&mut self, key: LeaseKey, reply: &HoldsReply) {
         let lease = &self.leases[&key];
+        let tokens: BTreeSet<Token> = reply.holds.iter().map(|held| held.token).collect();
         let ended = |(token, id): &(Token, OpId)| {
             let op = &self.ops[id];
-            let listed = reply.holds.iter().any(|held| op.is_listed_as(*token, held));
+            // Only an upgrade can be listed under another token.
+            let listed = tokens.contains(token)
+                || op.is_changing() && reply.holds.iter().any(|held| op.is_listed_as(*token, held));
             (!listed && op.granted_at() <= reply.version).then_some(*id)
         };
         for op in lease.holds.iter().filter_map(ended).collect::<Vec<_>>() {

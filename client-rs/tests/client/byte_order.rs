@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use leasehold::{Client, Session};
+use leasehold::{Client, LossCause, Session};
 use leasehold_harness::bare::scaled;
 use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
+use leasehold_protocol::error::ErrorCode;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
@@ -65,4 +66,65 @@ async fn two_requests_do_not_step_aside_only_for_each_other() {
     let _held = (other.lock("a").await.expect("free"), shared.lock("b").await.expect("free"));
     let _outer = [(); 2].map(|()| shared.lock_all(["a", "c"]).begin());
     drop(shared.lock("c").wait(PATIENCE).await.expect("no deadlock"));
+}
+
+#[tokio::test]
+async fn a_hold_that_has_stepped_aside_still_belongs_to_its_session() {
+    let (_cluster, client, [shared, other]) = start().await;
+    let blocker = other.lock("a").await.expect("free");
+    let _between = shared.lock("b").await.expect("free");
+    let both = shared.lock_all(["a", "c"]).wait(PATIENCE).begin();
+    drop(shared.lock("c").wait(PATIENCE).await.expect("no deadlock"));
+    let refusal = shared.lock("a").no_wait().await.expect_err("awaited");
+    assert_eq!(refusal.code(), ErrorCode::ALREADY_QUEUED);
+    drop(blocker);
+    let both = both.await.expect("its turn");
+
+    let refusal = shared.lock("c").no_wait().await.expect_err("held");
+    assert_eq!(refusal.code(), ErrorCode::ALREADY_HELD);
+    let entry = shared.lock("c").reentrant().wait(PATIENCE).await.expect("the session holds it");
+    assert_eq!(entry.token(), both.holds()[1].1);
+
+    shared.close().await.expect("confirmed");
+    assert!(client.get("a").await.expect("readable").info.holders.is_empty());
+    assert_eq!(both.lost().await, LossCause::SessionClosed);
+}
+
+#[tokio::test]
+async fn a_key_can_be_taken_and_entered_while_a_side_session_releases_it() {
+    let (_cluster, _client, [shared, other]) = start().await;
+    let _between = shared.lock("b").await.expect("free");
+    for round in 0..20 {
+        let blocker = other.lock("a").await.expect("its turn");
+        let both = shared.lock_all(["a", "c"]).wait(PATIENCE).begin();
+        shared.lock("c").await.expect("no deadlock").release().await.expect("held");
+        drop(blocker);
+        drop(both.await.expect("its turn"));
+
+        let next = shared.lock("c");
+        let next = if round % 2 == 0 { next.no_wait() } else { next.wait(PATIENCE) };
+        let next = next.await.expect("the release comes first");
+        let entry =
+            shared.lock("c").reentrant().wait(PATIENCE).await.expect("the session holds it");
+        assert_eq!(entry.token(), next.token());
+    }
+}
+
+#[tokio::test]
+async fn a_request_that_waits_for_its_first_key_wants_the_later_ones_too() {
+    let (_cluster, _client, [shared, _]) = start().await;
+    let _first = shared.lock("a").await.expect("free");
+    let later = shared.lock("c").await.expect("free");
+    let _both = shared.lock_all(["a", "c"]).begin();
+    tokio::time::timeout(PATIENCE, later.wanted()).await.expect("in time").expect("held");
+}
+
+#[tokio::test]
+async fn a_single_try_waits_for_no_release_if_a_later_key_refuses_it() {
+    let (_cluster, _client, [shared, _]) = start().await;
+    let first = shared.lock("a").lock_delay(Duration::from_secs(60)).await.expect("free");
+    let _later = shared.lock("c").await.expect("free");
+    first.abandon();
+    let refusal = shared.lock_all(["a", "c"]).no_wait().await.expect_err("held");
+    assert_eq!(refusal.code(), ErrorCode::ALREADY_HELD);
 }

@@ -48,6 +48,9 @@ fn offset_between(field: usize, contents: u32) -> [u8; 4] {
 }
 
 /// Returns where an offset leads. Until it is verified, that may be anywhere.
+///
+/// Like rkyv's own relative pointers, the result leaves the bounds of `field`, though not those of the
+/// archive. Tree Borrows permits that, and Stacked Borrows does not.
 #[inline]
 const fn follow<F, T>(field: &F, offset: [u8; 4], len: u32) -> *const [T] {
     let first = ptr::from_ref(field).wrapping_byte_offset(i32::from_le_bytes(offset) as isize);

@@ -116,15 +116,15 @@ impl Core {
         }
         let ahead = &self.ops[&first];
         let stays = ahead.number.is_some() && !ahead.awaits_last_reply(self.now);
-        let Some(next) = line.waiting.first().filter(|_| stays) else { return Vec::new() };
-        if !class.lines_up(&self.ops[next].options) {
-            return vec![*next];
+        let Some(next) = line.first_waiter().filter(|_| stays) else { return Vec::new() };
+        if !class.lines_up(&self.ops[&next].options) {
+            return vec![next];
         }
         let is_represented = class.lines_up(&ahead.options) && ahead.grant.is_none();
         if is_represented || line.waiting.len() > MOVES_MAX {
             return Vec::new();
         }
-        line.waiting.iter().copied().collect()
+        line.waiting.values().copied().collect()
     }
 
     /// If a quota keeps an acquire of the key out, puts all that were not sent into one line.

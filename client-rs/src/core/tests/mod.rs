@@ -21,6 +21,7 @@ mod progress;
 mod retries;
 mod rotation;
 mod sessions;
+mod shared_session;
 mod sim;
 mod versions;
 mod watches;
