@@ -1,8 +1,9 @@
-//! The time without a leader after a primary's machine falls silent, and the locks that healthy primaries
-//! lose meanwhile. Each system gets the shortest TTL at which it loses none.
+//! The time without a leader after a primary's machine falls silent, the time until all observers know the
+//! new one, and the locks that healthy primaries lose meanwhile. Each system gets the shortest TTL at which it loses none.
 
 mod holders;
 mod leasehold;
+mod observers;
 #[cfg(feature = "peers")]
 mod peers;
 
@@ -20,6 +21,7 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use self::holders::Holders;
+use self::observers::Observers;
 use super::CLIENT;
 use crate::page::{Table, number, thousands};
 use crate::stats::{Latencies, Summary};
@@ -43,7 +45,7 @@ pub struct Options {
     /// The TTLs to try in turn, in milliseconds.
     #[arg(long, value_delimiter = ',', default_value = "250,500,1000,2000,4000")]
     ttls: Vec<u64>,
-    /// Number of failures of the primaries' host, alone and again together with the leading node.
+    /// Number of failures of the primaries' host: alone, with the leading node, and with a following one.
     #[arg(long, default_value_t = 5)]
     failures: u32,
     /// Number of failures of the leading node alone.
@@ -123,6 +125,11 @@ trait Arbiter {
 
     fn candidate(&self) -> impl Candidate + use<Self>;
 
+    /// Returns how observers connect, if they are measured for this system.
+    fn observer_config(&self) -> Option<::leasehold::Config> {
+        None
+    }
+
     /// Starts holders in C, which print a line for each loss.
     fn start_c_holders(&self, _ttl: Duration) -> io::Result<Option<Process>> {
         Ok(None)
@@ -155,6 +162,8 @@ pub struct Outcome {
     pub alone: Option<Summary>,
     /// The same if the leading node fails too.
     pub with_leader: Option<Summary>,
+    /// From the standby's lock until the last observer knows of it, whichever host has failed.
+    pub observed: Option<Summary>,
     /// Number of failures of the leading node.
     pub leader_failures: u32,
     /// Locks that healthy primaries have lost.
@@ -191,25 +200,50 @@ fn measure(arbiter: &impl Arbiter, ttl: Duration, options: &Options) -> io::Resu
         run.outcome.elections += run.count_losses(|| arbiter.load(options.rate, LOAD_PART))?;
     }
     for _ in 0..options.leader_failures {
-        run.count_losses(|| fail(arbiter, ttl, 0, true))?;
+        run.count_losses(|| fail(arbiter, ttl, 0, FailingNode::Leader))?;
     }
     run.outcome.leader_failures = options.leader_failures;
     // A TTL that costs healthy primaries their locks is of no use, however quick its takeover.
     if run.outcome.lost > 0 || options.failures == 0 {
         return Ok(run.outcome);
     }
-    let mut takeovers = |with_leader| {
+    let mut observer_lags = Latencies::default();
+    let mut takeovers = |node| {
         let mut times = Latencies::default();
         for _ in 0..options.failures {
-            for time_ns in run.count_losses(|| fail(arbiter, ttl, LOCKS, with_leader))? {
-                times.record(time_ns);
+            for takeover in run.count_losses(|| fail(arbiter, ttl, LOCKS, node))? {
+                times.record(takeover.grant_ns);
+                observer_lags.record(takeover.observer_lag_ns);
             }
         }
         io::Result::Ok(Some(times.summary()))
     };
-    let (alone, with_leader) = (takeovers(false)?, takeovers(true)?);
+    let alone = takeovers(FailingNode::None)?;
+    let with_leader = takeovers(FailingNode::Leader)?;
+    let has_observers = arbiter.observer_config().is_some();
+    if has_observers {
+        // A follower's failure delays no grant, but strands the observers that it serves.
+        takeovers(FailingNode::Follower)?;
+    }
+    let observed = has_observers.then(|| observer_lags.summary());
     let leader_failures = options.leader_failures + options.failures;
-    Ok(Outcome { alone, with_leader, leader_failures, ..run.outcome })
+    Ok(Outcome { alone, with_leader, observed, leader_failures, ..run.outcome })
+}
+
+/// The node that fails together with the primaries' host.
+#[derive(Clone, Copy)]
+enum FailingNode {
+    None,
+    Leader,
+    Follower,
+}
+
+/// The times of one takeover.
+struct Takeover {
+    /// From the failure to the standby's lock.
+    grant_ns: u64,
+    /// From then until the last observer knows.
+    observer_lag_ns: u64,
 }
 
 struct Run {
@@ -229,38 +263,49 @@ impl Run {
     }
 }
 
-/// Silences the host of some primaries, and returns how long each standby then waits, in nanoseconds.
+/// Silences the host of some primaries, and waits until their standbys have taken over.
 fn fail(
     arbiter: &impl Arbiter,
     ttl: Duration,
     primaries: u32,
-    with_leader: bool,
-) -> io::Result<Vec<u64>> {
+    node: FailingNode,
+) -> io::Result<Vec<Takeover>> {
     let network = arbiter.network();
     let doomed = network.enter(DOOMED).map(|_inside| runtime::with_workers(1))?;
     let (surviving, mut standbys) = (runtime::with_workers(1), Vec::new());
     for _ in 0..primaries {
         let (key, candidate) = (format!("job-{}", now_ns()), arbiter.candidate());
         let _keeps = doomed.block_on(doomed.spawn(candidate.clone().lead(key.clone(), ttl)))??;
-        standbys.push(surviving.spawn(async move {
+        let observers = match arbiter.observer_config() {
+            Some(config) => surviving.block_on(Observers::start(&config, &key))?,
+            None => Observers::default(),
+        };
+        let standby = surviving.spawn(async move {
             timeout(PATIENCE, candidate.lead(key, ttl)).await?.map(|_keeps| now_ns())
-        }));
+        });
+        standbys.push((standby, observers));
         // So the failure comes at another point between two renewals for each.
         sleep(ttl / 3 / LOCKS);
     }
     sleep(REST);
-    let leader = Host::Node(arbiter.leader()?);
+    let leader = arbiter.leader()?;
     let failed_ns = now_ns();
-    [DOOMED]
-        .into_iter()
-        .chain(with_leader.then_some(leader))
-        .try_for_each(|it| network.unplug(it))?;
+    network.unplug(DOOMED)?;
+    match node {
+        FailingNode::None => {}
+        FailingNode::Leader => network.unplug(Host::Node(leader))?,
+        FailingNode::Follower => network.unplug(Host::Node(leader % 3 + 1))?,
+    }
     // Longer than any lock could last without a new leader.
     sleep(ttl * 3 / 2);
     let mut times = Vec::new();
-    for standby in standbys {
+    for (standby, observers) in standbys {
+        let granted_ns = surviving.block_on(standby)??;
+        let observer_lag_ns = surviving.block_on(observers.lag_ns(granted_ns))?;
         // A primary that had lost its lock before says nothing about takeovers.
-        times.extend(surviving.block_on(standby)??.checked_sub(failed_ns));
+        if let Some(grant_ns) = granted_ns.checked_sub(failed_ns) {
+            times.push(Takeover { grant_ns, observer_lag_ns });
+        }
     }
     drop(doomed);
     network.heal()?;
@@ -274,13 +319,15 @@ pub fn table(outcomes: &[Outcome]) -> Table {
         "TTL, ms",
         "primary fails: p50 / max, ms",
         "with the leading node: p50 / max, ms",
-        "failures of that node",
+        "then the last observer: p50 / max, ms",
+        "failures of the leading node",
         "lost locks",
         "lost in stalls",
     ]);
     let ms = |it: Summary| format!("{} / {}", number(it.p50_us / 1e3), number(it.max_us / 1e3));
     for it in outcomes {
-        let times = [it.alone, it.with_leader].map(|times| times.map_or("-".to_owned(), ms));
+        let times =
+            [it.alone, it.with_leader, it.observed].map(|times| times.map_or("-".to_owned(), ms));
         let counts = [it.leader_failures.into(), it.lost, it.lost_in_stalls].map(thousands);
         table.row(&*it.name, [thousands(it.ttl_ms)].into_iter().chain(times).chain(counts));
     }

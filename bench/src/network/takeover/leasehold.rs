@@ -49,6 +49,10 @@ impl Arbiter for Nodes {
         self.cluster.client_config()
     }
 
+    fn observer_config(&self) -> Option<Config> {
+        Some(self.cluster.client_config())
+    }
+
     fn start_c_holders(&self, ttl: Duration) -> io::Result<Option<Process>> {
         let mut command = Command::new(tool("bench-holders")?);
         command.args([self.cluster.endpoint_list(), ttl.as_millis().to_string()]);
