@@ -81,7 +81,8 @@ impl fmt::Display for Cursor {
 pub enum WatchFrom {
     /// With changes from now on, including all that are acknowledged after the first item arrived.
     Now,
-    /// With the present state (`WatchItem::State`), followed by later changes.
+    /// With the present state (`WatchItem::State`), followed by later changes. The state includes every
+    /// change that was acknowledged before the watch began, so it arrives only while there is a quorum.
     State,
     /// After a position. If the changes since then are no longer remembered, with the present
     /// state.

@@ -42,6 +42,9 @@ pub struct NodeAddress {
 
 /// In a hello's `features`: the cluster may replace an earlier one, so it began with a quarantine.
 pub const RESTORED: u64 = 1;
+/// In a hello's `features`: the node has the timers of fast failover, so clients that wait for news
+/// should notice a silent node within the shortest TTL.
+pub const FAST_FAILOVER: u64 = 2;
 
 /// The answer to a `ClientHello`.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
@@ -60,7 +63,7 @@ pub struct ServerHello {
     pub shards: u32,
     /// Number of the key hash in use: 1 is CRC-32C (see `crate::shard`).
     pub key_hash: u8,
-    /// What else is true of the cluster: `RESTORED`, and no other bit.
+    /// What else is true of the cluster: `RESTORED` and `FAST_FAILOVER`. Clients ignore other bits.
     #[rkyv(with = Packed)]
     pub features: u64,
     /// Every node's client address.

@@ -14,7 +14,7 @@ use crate::clock::BootTime;
 
 /// How long a connection with open requests may be silent before it gets a ping.
 const QUIET_MAX: Duration = Duration::from_secs(2);
-/// The same while an acquire waits on the connection. A waiter must learn of its grant within a
+/// The same while an acquire or a watch waits on the connection. It must learn of a grant within a
 /// second even if the host at which it waits has failed; the difference is the time to ask this
 /// node and then another.
 const QUIET_MAX_WAITING: Duration = Duration::from_millis(800);
@@ -164,9 +164,9 @@ impl Conn {
         has_output && !std::mem::replace(&mut self.writing, true)
     }
 
-    /// Whether an acquire waits on it.
-    pub(super) const fn has_waits(&self) -> bool {
-        self.waits > 0
+    /// Whether an acquire or a watch waits on it for news.
+    pub(super) fn has_waits(&self) -> bool {
+        self.waits > 0 || self.lane == Lane::Watch && !self.in_flight.is_empty()
     }
 
     /// When the last ping was sent, if nothing has been received since.
@@ -176,8 +176,13 @@ impl Conn {
 
     /// When to send a ping if nothing is received until then.
     pub(super) fn ping_at(&self, pace: &Pace, attempt: Duration) -> BootTime {
-        let waiting = || pace.scaled(QUIET_MAX_WAITING).saturating_sub(2 * pace.patience());
-        let quiet = if self.has_waits() { waiting() } else { QUIET_MAX };
+        let quiet = if self.has_waits() {
+            let limit = pace.scaled_for_news(QUIET_MAX_WAITING);
+            // A cluster that answers slowly must not get more and more pings.
+            limit.saturating_sub(2 * pace.patience()).max(limit * 3 / 8)
+        } else {
+            QUIET_MAX
+        };
         self.last_heard.after(quiet.min(attempt))
     }
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use leasehold_protocol::conn::{ClientConn, ClientEvent, CloseReason, RequestError};
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{RequestId, ShardId};
-use leasehold_protocol::reply::{Reply, ServerHello};
+use leasehold_protocol::reply::{FAST_FAILOVER, Reply, ServerHello};
 use leasehold_protocol::request::Request;
 
 use super::conn::{Conn, InFlight, Lane};
@@ -110,7 +110,12 @@ impl Core {
     /// Handles received bytes.
     pub(crate) fn feed(&mut self, now: BootTime, conn: ConnId, bytes: &[u8]) {
         self.tick(now);
-        if let Some(wire) = self.router.conn(conn).and_then(|link| link.wire.as_mut()) {
+        let Some(link) = self.router.conn(conn) else { return };
+        // A large frame on a slow link is no silence.
+        if link.lane == Lane::Watch && link.welcomed {
+            link.last_heard = self.now;
+        }
+        if let Some(wire) = link.wire.as_mut() {
             wire.feed(bytes, self.now.0);
             self.read_events(conn);
         }
@@ -190,6 +195,10 @@ impl Core {
     fn take_reply(&mut self, conn: ConnId, id: RequestId, reply: Reply) {
         let link = self.router.conn(conn).expect("it has just spoken");
         link.last_heard = self.now;
+        // A client that only watches has no other answers to learn from.
+        if let (Lane::Watch, Reply::Pong, Some(sent)) = (link.lane, &reply, link.pinged) {
+            self.pace.learn(self.now.since(sent));
+        }
         let had_waits = link.has_waits();
         let what = link.take_answered(id, reply.is_final());
         // An idle connection needs fewer looks, one with waiting acquires needs more.
@@ -237,7 +246,10 @@ impl Core {
                 // times.
                 State::Queued(at) if at == conn => {
                     exchange.uncertain = true;
-                    self.rng.between(Duration::ZERO, self.pace.scaled(Duration::from_millis(60)))
+                    self.rng.between(
+                        Duration::ZERO,
+                        self.pace.scaled_for_news(Duration::from_millis(60)),
+                    )
                 }
                 _ => continue,
             };
@@ -269,6 +281,10 @@ impl Core {
         if !link.in_flight.is_empty() {
             at = at.min(match link.unanswered_ping() {
                 Some(sent) if self.now < sent.after(patience) => sent.after(patience),
+                // A search for another node may have been under way, and have ignored this one.
+                Some(sent) if link.has_waits() => {
+                    self.now.after(self.now.since(sent)).min(sent.after(attempt))
+                }
                 Some(sent) => sent.after(attempt),
                 None => link.ping_at(&self.pace, attempt),
             });
@@ -365,11 +381,17 @@ impl Core {
             return self.close_conn(conn, &foreign);
         }
         self.router.welcome(conn, hello, self.now);
+        self.pace.is_cluster_fast = hello.features & FAST_FAILOVER != 0;
         self.watch_conn(conn);
         let link = self.router.conn(conn).expect("just welcomed");
         for id in std::mem::take(&mut link.parked) {
             let Some(exchange) = self.exchanges.get(&id) else { continue };
             if exchange.state != State::Parked(conn) {
+                continue;
+            }
+            // Another connection for watches may be the very one that this watch has left.
+            if exchange.lane == Lane::Watch {
+                self.send(id, conn);
                 continue;
             }
             // The request has waited already, so another node is used only if it is connected.

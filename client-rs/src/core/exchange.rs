@@ -676,6 +676,9 @@ impl Core {
             exchange.last = Some(why.clone());
         }
         let shard = exchange.shard;
+        if let Owner::Watch(watch, shard) = exchange.owner {
+            self.feed_detached(watch, shard);
+        }
         self.note_risk(id, code);
         if let (ErrorCode::NO_QUORUM, Some(shard), Some(target)) = (code, shard, target) {
             self.router.distrust(shard, target, self.now);

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use leasehold_protocol::lease;
+use leasehold_protocol::limits::FAST_TTL_MS_MIN;
 
 /// Bounds of `patience`. The lower one keeps a scheduling delay from counting as silence; the upper
 /// one limits how late a failure is noticed when the cluster is slow.
@@ -22,6 +23,8 @@ pub(super) struct Pace {
     /// The shortest TTL that the client has used.
     ttl: Duration,
     patience_max: Duration,
+    /// Whether the node that greeted the client last has the timers of fast failover.
+    pub(super) is_cluster_fast: bool,
 }
 
 impl Pace {
@@ -32,6 +35,7 @@ impl Pace {
             deviation_ns: guess_ns,
             ttl: Duration::MAX,
             patience_max: PATIENCE_MAX,
+            is_cluster_fast: false,
         }
     }
 
@@ -44,6 +48,13 @@ impl Pace {
     /// Shortens a wait in proportion to the shortest TTL.
     pub(super) fn scaled(&self, wait: Duration) -> Duration {
         lease::scaled(wait, self.ttl)
+    }
+
+    /// Shortens a wait for news in proportion to the shortest TTL that the cluster allows, because the news
+    /// may be of another client's lock. Nodes of 0.7.0 show that they are fast only by accepting a short TTL.
+    pub(super) fn scaled_for_news(&self, wait: Duration) -> Duration {
+        let fast_ttl = Duration::from_millis(FAST_TTL_MS_MIN.into());
+        lease::scaled(wait, if self.is_cluster_fast { fast_ttl } else { self.ttl })
     }
 
     /// Records the latency of an answer.

@@ -13,6 +13,9 @@
 //! 3. The first node that answers gets a copy of every unanswered request. The first final answer
 //!    to any copy counts.
 //!
+//! Queued acquires and watches expect no answer, so for them an unanswered ping begins the search. A watch
+//! cannot run twice: its silent connection is closed, and it resumes at the node that has answered.
+//!
 //! Invariants:
 //! - A cluster that is merely busy gets one extra small request per client and shard. It never gets
 //!   copies of everything, because then the first node answers before another one is asked.
@@ -29,9 +32,10 @@ use leasehold_protocol::request::{
 };
 
 use super::conn::{InFlight, Lane};
-use super::exchange::{Exchange, State};
+use super::exchange::{Exchange, Owner, State};
 use super::{ConnId, Core, Timer};
 use crate::clock::BootTime;
+use crate::error::Failure;
 
 /// How long a search goes on after the last request that was not answered in time.
 const SEARCH_FOR: Duration = Duration::from_millis(2_500);
@@ -103,13 +107,18 @@ impl Core {
         self.timers.set(Timer::Search(shard), self.now.after(self.pace.patience()));
     }
 
-    /// Checks the node of a silent connection on which acquires wait.
+    /// Checks the node of a silent connection on which acquires or watches wait.
     pub(super) fn check_waits(&mut self, conn: ConnId) {
         let Some(link) = self.router.conn(conn) else { return };
         let open = link.open_exchanges();
         let hedged = |id| self.exchanges.get(id).filter(|it| it.hedged);
         let shards = open.iter().filter_map(|id| hedged(id)?.shard);
-        for shard in shards.collect::<std::collections::BTreeSet<_>>() {
+        // All watches of a connection move together, so one of their shards is enough.
+        let watched_shard = open.iter().find_map(|id| match self.exchanges.get(id)?.owner() {
+            Owner::Watch(_, shard) => Some(*shard),
+            _ => None,
+        });
+        for shard in shards.chain(watched_shard).collect::<std::collections::BTreeSet<_>>() {
             self.check_node(shard, conn);
         }
     }
@@ -147,7 +156,7 @@ impl Core {
             self.connect_to(target, Lane::Lease);
         }
         let pause = self.retry_pause(turns);
-        self.timers.set(Timer::Search(shard), self.now.after(self.pace.scaled(pause)));
+        self.timers.set(Timer::Search(shard), self.now.after(self.pace.scaled_for_news(pause)));
     }
 
     /// Sends a probe on a connection that has just become ready, for each search under way.
@@ -201,6 +210,18 @@ impl Core {
         self.end_search(shard);
         if !is_doubted {
             self.copy_requests(shard, conn);
+            self.move_watches(shard, conn);
+        }
+    }
+
+    /// Moves the watches of silent suspects to the node of this connection.
+    fn move_watches(&mut self, shard: ShardId, answering: ConnId) {
+        for silent in self.router.silent_watch_conns(shard, self.now) {
+            if let Some(target) = self.router.lacks(answering, Lane::Watch, self.now) {
+                self.connect_to(target, Lane::Watch);
+            }
+            let message = format!("{}: the connection is silent", self.router.addr_of(silent));
+            self.close_conn(silent, &Failure::unreachable(message));
         }
     }
 

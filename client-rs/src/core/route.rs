@@ -281,7 +281,7 @@ impl Router {
         self.others(after, than).find_map(|index| Some((index, self.ordinary(index)?)))
     }
 
-    /// The next other node, in turn, that has no connection and may be connected to.
+    /// The next other node, in turn, that has no ordinary connection and may be connected to.
     pub(crate) fn next_unconnected(
         &self,
         after: usize,
@@ -290,7 +290,8 @@ impl Router {
     ) -> Option<usize> {
         let free = |index: &usize| {
             let target = &self.targets[*index];
-            target.conns == [None; 3] && target.not_before <= now
+            let is_unconnected = ORDINARY.iter().all(|lane| target.conns[*lane as usize].is_none());
+            is_unconnected && target.not_before <= now
         };
         self.others(after, than).find(free)
     }
@@ -378,6 +379,16 @@ impl Router {
     /// Whether the node of this connection recently failed to answer for the shard.
     pub(crate) fn is_suspect(&self, shard: ShardId, id: ConnId, now: BootTime) -> bool {
         self.target_of(id).is_some_and(|target| self.is_suspected(shard, target, now))
+    }
+
+    /// The connections for watches that lead to a suspect, and have not answered their last ping.
+    pub(crate) fn silent_watch_conns(&self, shard: ShardId, now: BootTime) -> Vec<ConnId> {
+        let is_silent = |conn: &Conn| {
+            conn.lane == Lane::Watch
+                && conn.unanswered_ping().is_some()
+                && self.is_suspected(shard, conn.target, now)
+        };
+        self.conns.iter().filter(|(_, conn)| is_silent(conn)).map(|(id, _)| *id).collect()
     }
 
     /// Enters a connection that is being set up; returns the address to connect to.

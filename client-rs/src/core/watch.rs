@@ -319,7 +319,7 @@ impl Core {
         self.watches.get(id).and_then(|watch| watch.feeds.get(shard)).is_some_and(|it| it.has_begun)
     }
 
-    /// Handles the loss of the connection that carried a feed's attempt.
+    /// Handles the refusal of a feed's attempt, or the loss of its connection.
     pub(super) fn feed_detached(&mut self, id: WatchId, shard: ShardId) {
         let now = self.now;
         if let Some(feed) = self.feed_of(id, shard) {

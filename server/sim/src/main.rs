@@ -36,6 +36,7 @@ mod link;
 mod logs;
 mod many;
 mod node;
+mod observer;
 mod operator;
 mod params;
 mod proof;

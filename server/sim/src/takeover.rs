@@ -1,6 +1,7 @@
 //! A primary and three standbys use the library with the shortest TTL that their cluster allows. The
 //! primary keeps its lock when the shard's leader fails (G10). If the primary fails, a standby follows
 //! neither early (G1, G3) nor late. A switch-over reaches its target, or changes nothing (G4).
+//! Observers begin with the present primary (G6), and soon know of each new one, whichever node fails (G10).
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -23,6 +24,7 @@ use crate::coverage::Seen;
 use crate::harm::hang;
 use crate::inject::both_ways;
 use crate::library::{Ended, Library};
+use crate::observer::Observer;
 use crate::params::{Hardware, Params, draw_rate_ppm};
 use crate::round::{LOOK_EVERY, Round, SECRET};
 use crate::user::{Beliefs, config};
@@ -37,6 +39,8 @@ const DRIFT: Duration = Duration::from_millis(1);
 const REST: Duration = Duration::from_millis(1_200);
 /// Long enough for a leader with a hung disk to hand over.
 const HANG: Duration = Duration::from_secs(4);
+/// The time within which every observer knows of a grant.
+const NEWS_MAX: Duration = Duration::from_secs(1);
 
 type Checked<T = ()> = Result<T, String>;
 
@@ -54,6 +58,7 @@ struct Scene<'a> {
     ttl: Duration,
     /// The primary, and then the standbys in the order that they must have.
     programs: VecDeque<Program>,
+    observers: Vec<Observer>,
 }
 
 /// Returns what was seen, or the cluster that has gone wrong.
@@ -65,7 +70,12 @@ pub(crate) fn round(seed: u64, params: &Params) -> Result<Vec<Seen>, Rc<Cluster>
     let params = Params { timings, shards: 1, ..*params };
     Round::play(seed.rotate_left(32), &params, async |round| {
         round.cluster.form().await;
-        let mut scene = Scene { round, ttl: timings.ttl_min(), programs: VecDeque::new() };
+        let mut scene = Scene {
+            round,
+            ttl: timings.ttl_min(),
+            programs: VecDeque::new(),
+            observers: Vec::new(),
+        };
         let played = scene.play().await;
         played
             .inspect_err(|what| round.cluster.violations.add("takeover", what))
@@ -79,6 +89,7 @@ impl Scene<'_> {
         let (mut hold, mut seen) = (self.await_grant(self.ttl).await?, Vec::new());
         let rng = &self.round.asker.rng;
         for _ in 0..STEPS {
+            self.add_observers(&hold);
             while self.programs.len() < 4 {
                 self.add_program().await?;
             }
@@ -95,13 +106,16 @@ impl Scene<'_> {
             ][rng.below(4) as usize];
             let with_leader = step == Seen::ShortLockKept || rng.chance(500);
             self.round.cluster.timeline.note(format!("TAKEOVER expects {step:?}"));
+            // Longer than an observer may take, so that none is saved by its node's return.
+            let fault_time = 2 * self.ttl + NEWS_MAX;
             let fault = with_leader
-                .then(|| SimRt::spawn(fail_leader(self.round.cluster.clone(), 2 * self.ttl)));
+                .then(|| SimRt::spawn(fail_leader(self.round.cluster.clone(), fault_time)));
             hold = match step {
                 Seen::StandbyTookOver => self.fail_primary(&hold, with_leader).await?,
                 Seen::ShortLockKept => hold,
                 _ => self.switch_over(hold, step == Seen::SwitchedOver).await?,
             };
+            self.check_observers(&hold).await?;
             if let Some(fault) = fault {
                 fault.await.expect("the harness lives");
             }
@@ -109,6 +123,23 @@ impl Scene<'_> {
         }
         SimRt::sleep(self.ttl).await;
         self.check_order(&hold).await.map(|()| seen)
+    }
+
+    fn add_observers(&mut self, hold: &Hold) {
+        for _ in 0..2 {
+            self.observers.push(Observer::start(&self.round.cluster, KEY, hold.token()));
+        }
+    }
+
+    async fn check_observers(&self, hold: &Hold) -> Checked {
+        let all_know = async {
+            while !self.observers.iter().all(|observer| observer.knows(hold.token())) {
+                SimRt::sleep(LOOK_EVERY).await;
+            }
+        };
+        let known = SimRt::timeout(NEWS_MAX, all_know).await;
+        known
+            .map_err(|_| format!("G10: an observer still names another primary after {NEWS_MAX:?}"))
     }
 
     async fn add_program(&mut self) -> Checked {

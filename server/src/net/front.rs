@@ -9,7 +9,9 @@ use leasehold_protocol::command::Command;
 use leasehold_protocol::error::{ErrorClass, ErrorCode};
 use leasehold_protocol::ids::{ClusterId, NodeId, ShardId};
 use leasehold_protocol::outcome::Outcome;
-use leasehold_protocol::reply::{NodeAddress, OutcomeReply, RESTORED, Reply, ServerHello};
+use leasehold_protocol::reply::{
+    FAST_FAILOVER, NodeAddress, OutcomeReply, RESTORED, Reply, ServerHello,
+};
 use leasehold_protocol::request::Request;
 use leasehold_protocol::watch::WatchRequest;
 
@@ -18,6 +20,7 @@ use super::router::Router;
 use crate::admin::{CoreHandle, Counter, Distribution};
 use crate::env::{Clock, Env};
 use crate::health;
+use crate::raft::Timings;
 use crate::reply::ReplyTo;
 use crate::shard::Origin;
 use crate::watch::WatchName;
@@ -59,6 +62,7 @@ pub struct NodeFront<E: Env> {
     record: Rc<BirthRecord>,
     metrics: CoreHandle,
     clock: E::Clock,
+    timings: Timings,
     /// Whether the node was removed from the cluster. Then it only tells clients the addresses of
     /// the remaining members.
     removed: Cell<bool>,
@@ -71,8 +75,9 @@ impl<E: Env> NodeFront<E> {
         record: Rc<BirthRecord>,
         metrics: CoreHandle,
         clock: E::Clock,
+        timings: Timings,
     ) -> Rc<Self> {
-        Rc::new(Self { router, record, metrics, clock, removed: Cell::new(false) })
+        Rc::new(Self { router, record, metrics, clock, timings, removed: Cell::new(false) })
     }
 
     /// Marks the node as removed. Returns false if it already was.
@@ -93,6 +98,8 @@ impl<E: Env> Front for NodeFront<E> {
 
     fn hello(&self) -> Result<ServerHello, ErrorCode> {
         let address = |(node, client_addr)| NodeAddress { node, client_addr };
+        let restored = if self.record.restored.is_some() { RESTORED } else { 0 };
+        let fast = if self.timings.is_fast() { FAST_FAILOVER } else { 0 };
         Ok(ServerHello {
             version: 0,
             cluster: self.record.cluster,
@@ -100,7 +107,7 @@ impl<E: Env> Front for NodeFront<E> {
             node: self.router.peers().node(),
             shards: self.record.shards,
             key_hash: self.record.key_hash,
-            features: if self.record.restored.is_some() { RESTORED } else { 0 },
+            features: restored | fast,
             nodes: self.router.members().into_iter().map(address).collect(),
             leaders: self.router.leaders(),
             server_version: env!("CARGO_PKG_VERSION").to_owned(),

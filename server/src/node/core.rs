@@ -83,7 +83,13 @@ pub async fn run_core<H: Host>(
     );
     router.set_access(setup.access.clone());
     service.open(Rc::clone(&router));
-    let front = NodeFront::new(Rc::clone(&router), Rc::clone(&record), metrics, host.clock());
+    let front = NodeFront::new(
+        Rc::clone(&router),
+        Rc::clone(&record),
+        metrics,
+        host.clock(),
+        setup.timings,
+    );
     let running =
         Running { wal, shards, front, base, router, turns_clients_away: Cell::new(false) };
     running.start(Beginning::from(&*record), wheel, hops);

@@ -90,6 +90,7 @@ pub fn start_shards<E: Env>(
         drop(E::Rt::spawn(Rc::clone(shard).run_leadership(beginning)));
         drop(E::Rt::spawn(Rc::clone(shard).run_named_deadlines()));
         drop(E::Rt::spawn(Rc::clone(shard).run_watches()));
+        drop(E::Rt::spawn(Rc::clone(shard).run_first_states()));
         drop(E::Rt::spawn(Rc::clone(shard).run_freshness()));
         drop(E::Rt::spawn(Rc::clone(shard).run_recall()));
     }

@@ -7,7 +7,8 @@
 //! acknowledged before it *asked*; the reported age counts from then, so it is never too low. After
 //! `BEHIND_MAX` without being current, watchers get `no_quorum`. A waiter may already have been
 //! granted its key without learning of it. So waits are answered with `resync` much sooner: as soon
-//! as an election would be over and another node could report the grant.
+//! as an election would be over and another node could report the grant. Watchers are sent away at the
+//! same time, but only once: if no other node is current either, they must stay somewhere to be told so.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -34,8 +35,8 @@ const ASK_AGAIN_AFTER: Duration = Duration::from_millis(50);
 /// waiters are sent away.
 const UNSURE_MARGIN: Duration = Duration::from_millis(300);
 /// How many waits are answered at once, and the pause that lets other tasks run in between.
-const RESYNCS_LEN: usize = 512;
-const RESYNCS_PAUSE: Duration = Duration::from_millis(1);
+pub(super) const RESYNCS_LEN: usize = 512;
+pub(super) const RESYNCS_PAUSE: Duration = Duration::from_millis(1);
 /// How long this node may be unsure whether it is current before its watchers are told.
 const BEHIND_MAX: Duration = Duration::from_secs(3);
 /// How long after a stale read the age is still tracked, for the next one.
@@ -58,6 +59,8 @@ pub(super) struct Freshness {
     watched_elsewhere: Cell<Option<MonoTime>>,
     /// Notifies that `known` has changed.
     told: Notify,
+    /// Wakes the task that confirms first states.
+    pub(super) watch_opened: Notify,
 }
 
 impl Freshness {
@@ -132,6 +135,8 @@ impl<E: Env> Shard<E> {
         let (mut tick, mut fresh_at) = (0, self.clock.now());
         // When waits were last answered with `resync`.
         let mut resynced_at = fresh_at;
+        // Whether this node has been current since it last sent its watchers away.
+        let mut was_current = false;
         // The shard's revision as the leader reported it, and when the leader was asked.
         let mut awaited: Option<(Revision, MonoTime, FastTime)> = None;
         while !self.hub.borrow().is_quiet() || !self.waits.borrow().is_empty() || self.reads_stale()
@@ -144,7 +149,7 @@ impl<E: Env> Shard<E> {
             {
                 awaited = Some((present, asked, asked_fast));
                 if tick == 0 && self.reads_stale() {
-                    self.await_revision(present, asked).await;
+                    self.await_revision(present, asked.after(AGE_WAIT)).await;
                 }
             }
             let mut known = false;
@@ -157,12 +162,18 @@ impl<E: Env> Shard<E> {
                 self.freshness.is_known(asked, asked_fast);
             }
             if known {
+                was_current |= self.clock.now().since(fresh_at) <= self.unsure_max();
                 self.hub.borrow_mut().set_quorum(true);
             } else if self.clock.now().since(fresh_at) > BEHIND_MAX {
                 self.hub.borrow_mut().set_quorum(false);
             }
             if self.clock.now().since(fresh_at.max(resynced_at)) > self.unsure_max() {
                 self.resync_waits().await;
+                if was_current {
+                    was_current = false;
+                    let watchers = self.hub.borrow().names();
+                    self.send_watchers_away(watchers).await;
+                }
                 resynced_at = self.clock.now();
             }
             tick += 1;
@@ -172,16 +183,16 @@ impl<E: Env> Shard<E> {
         }
     }
 
-    /// Waits until `revision` is applied here, but no longer than a stale read waits for its age. A
+    /// Waits until `revision` is applied here, but not beyond the deadline. A
     /// follower of a busy shard is nearly always a moment behind.
-    async fn await_revision(&self, revision: Revision, asked: MonoTime) {
-        while self.hub.borrow().head() < revision && self.clock.now().since(asked) < AGE_WAIT {
+    pub(super) async fn await_revision(&self, revision: Revision, deadline: MonoTime) {
+        while self.hub.borrow().head() < revision && self.clock.now() < deadline {
             E::Rt::sleep(CATCH_UP_POLL).await;
         }
     }
 
-    /// Returns how long this node may be unsure whether it is current while there are waiters.
-    fn unsure_max(&self) -> Duration {
+    /// Returns how long this node may be unsure whether it is current while there are waiters or watchers.
+    pub(super) fn unsure_max(&self) -> Duration {
         self.group.failover() + UNSURE_MARGIN
     }
 

@@ -1,15 +1,16 @@
 //! Watches of this shard: opens them in the hub, and runs the task that drives the hub. `freshness`
 //! decides whether this node may report that it is up to date.
 
+use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{NodeId, Revision};
-use leasehold_protocol::peer::legacy::PROBE;
+use leasehold_protocol::peer::legacy::{PROBE, URGENT_PROBE};
 use openraft::AsyncRuntime;
 
 use super::Shard;
-use super::freshness::ASK_EVERY;
+use super::freshness::{ASK_EVERY, RESYNCS_LEN, RESYNCS_PAUSE};
 use crate::env::{Clock, Env, give_way};
 use crate::reply::ReplyTo;
 use crate::watch::{Start, Target, WatchName};
@@ -30,6 +31,7 @@ impl<E: Env> Shard<E> {
         }
         self.watchers_due.notify_one();
         self.watched.notify_one();
+        self.freshness.watch_opened.notify_one();
         if let Some(revision) = ahead {
             let shard = Rc::clone(self);
             let _detached = E::Rt::spawn(async move { shard.check_ahead(name, revision).await });
@@ -46,6 +48,41 @@ impl<E: Env> Shard<E> {
                 }
                 Ok(_) => return,
                 Err(_) => E::Rt::sleep(ASK_EVERY).await,
+            }
+        }
+    }
+
+    /// Makes the first state of each watch a linearizable read (G6). All watches that are opened during one
+    /// question to the leader share the next. Runs as one task.
+    pub async fn run_first_states(self: Rc<Self>) {
+        loop {
+            self.freshness.watch_opened.notified().await;
+            let names = self.hub.borrow_mut().take_unconfirmed();
+            if names.is_empty() {
+                continue;
+            }
+            if let Some(present) = self.reach_present().await {
+                self.hub.borrow_mut().confirm(names, present);
+                self.watchers_due.notify_one();
+            } else {
+                self.send_watchers_away(names).await;
+            }
+        }
+    }
+
+    /// Returns the leader's present revision, if this node has applied it in time.
+    async fn reach_present(&self) -> Option<Revision> {
+        let present = self.present_revision(URGENT_PROBE).await.ok()?;
+        self.await_revision(present, self.clock.now().after(self.unsure_max())).await;
+        (self.hub.borrow().head() >= present).then_some(present)
+    }
+
+    /// Refuses watches, a few at a time. Their clients resume them at another node.
+    pub(super) async fn send_watchers_away(&self, names: BTreeSet<WatchName>) {
+        for (index, name) in names.into_iter().enumerate() {
+            self.hub.borrow_mut().refuse(name, ErrorCode::NOT_READY);
+            if (index + 1).is_multiple_of(RESYNCS_LEN) {
+                E::Rt::sleep(RESYNCS_PAUSE).await;
             }
         }
     }

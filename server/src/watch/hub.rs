@@ -3,7 +3,7 @@
 //! `applied` only appends to the history and to the lists of the matching targets. `turn` sends, a
 //! bounded slice at a time, so that neither many watches nor a long catch-up blocks the core.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use leasehold_core::{Change, State};
 use leasehold_protocol::error::ErrorCode;
@@ -41,7 +41,7 @@ pub struct WatchName {
 pub enum Start {
     /// At the last applied revision.
     Now,
-    /// With the present state.
+    /// With the present state, once the shard has confirmed that this node is up to date.
     State,
     /// After a revision, which may not be applied yet.
     After(Revision),
@@ -59,7 +59,7 @@ struct Watch {
     sent: Revision,
     /// A snapshot has passed its position.
     behind: bool,
-    /// Whether the watch itself is in `queue`.
+    /// Whether the watch itself is in `queue`, or gets there by `confirm`.
     queued: bool,
     /// The content of the last notice that was sent.
     notified: Option<bool>,
@@ -83,6 +83,10 @@ pub struct Hub {
     views: Views,
     watches: BTreeMap<WatchName, Watch>,
     queue: VecDeque<Due>,
+    /// Watches from `Start::State` that the shard has not taken for confirmation yet.
+    unconfirmed: BTreeSet<WatchName>,
+    /// The revision that the shard has confirmed last.
+    confirmed: Revision,
     /// Whether this node is up to date; `None` until that is known.
     quorum: Option<bool>,
 }
@@ -98,6 +102,8 @@ impl Hub {
             views: Views::new(sizes.views),
             watches: BTreeMap::new(),
             queue: VecDeque::new(),
+            unconfirmed: BTreeSet::new(),
+            confirmed: Revision(0),
             quorum: None,
         }
     }
@@ -165,6 +171,11 @@ impl Hub {
         if self.watches.len() >= WATCHES_MAX {
             return Err(ErrorCode::WATCHES_FULL);
         }
+        if start == Start::State {
+            self.unconfirmed.insert(name);
+        } else {
+            self.queue.push_back(Due::Watch(name));
+        }
         let watch = Watch {
             to,
             target,
@@ -176,8 +187,24 @@ impl Hub {
         };
         let replaced = self.watches.insert(name, watch);
         assert!(replaced.is_none(), "a watch's name is its own");
-        self.queue.push_back(Due::Watch(name));
         Ok(())
+    }
+
+    /// Takes the new watches that begin with a state. Each must be confirmed or refused.
+    pub fn take_unconfirmed(&mut self) -> BTreeSet<WatchName> {
+        std::mem::take(&mut self.unconfirmed)
+    }
+
+    /// Lets watches begin. The leader had the revision `present` after they were opened.
+    pub fn confirm(&mut self, names: BTreeSet<WatchName>, present: Revision) {
+        assert!(self.head() >= present, "a first state has every acknowledged change");
+        self.confirmed = present;
+        self.queue.extend(names.into_iter().map(Due::Watch));
+    }
+
+    /// Returns the names of all watches.
+    pub fn names(&self) -> BTreeSet<WatchName> {
+        self.watches.keys().copied().collect()
     }
 
     /// Returns whether the watch still exists.
@@ -210,6 +237,7 @@ impl Hub {
 
     fn take(&mut self, name: WatchName) -> Option<Watch> {
         let watch = self.watches.remove(&name)?;
+        self.unconfirmed.remove(&name);
         if watch.start.is_none() {
             self.index.remove(&watch.target, name);
         }
@@ -323,7 +351,11 @@ impl Hub {
         match start {
             Start::Now => self.begin_after(name, self.history.head(), state, now),
             Start::After(revision) => self.begin_after(name, revision, state, now),
-            Start::State => self.begin_state(name, Revision(0), state, now),
+            Start::State => {
+                // Without room, each newcomer would displace the view that others are reading.
+                let least = if self.views.have_room(state) { self.confirmed } else { Revision(0) };
+                self.begin_state(name, least, state, now);
+            }
             Start::Page(revision, after) => match self.views.at(revision, now) {
                 Some(view) => self.send_page(name, &view, &after, state, now),
                 // The local state is older than what another node has already reported to the

@@ -1,7 +1,7 @@
 //! Frozen states for watches that read a state in pages: all pages of one state have the same
 //! revision.
 //!
-//! Everyone who starts to read within a second shares a view, so that many watches that lost their
+//! Everyone who starts to read within a second shares a view if that is new enough, so that many watches that lost their
 //! history at once cost only one. If there is no room for another view, they share the newest, however
 //! old it is; only if the history does not reach back to it, a new one replaces the oldest. A view is
 //! dropped when it has not been read for a while.
@@ -60,7 +60,7 @@ impl Views {
 
     /// Returns whether another view fits. Views share what did not change between them, but a client
     /// can change everything.
-    fn have_room(&self, state: &State) -> bool {
+    pub(super) fn have_room(&self, state: &State) -> bool {
         let size: usize = self.views.iter().map(|view| view.state.size()).sum();
         self.views.len() < VIEWS_MAX && size + state.size() <= self.size_max
     }

@@ -104,6 +104,8 @@ impl Rig {
     fn open(&mut self, id: u64, target: &Target, start: Start) {
         let to = ReplyTo::new(Rc::clone(&self.client) as Rc<dyn ReplySink>, id);
         self.hub.open(WatchName { core: 0, id }, target.clone(), start, to).expect("room");
+        let unconfirmed = self.hub.take_unconfirmed();
+        self.hub.confirm(unconfirmed, Revision(0));
     }
 
     /// Sends everything that waits, and returns the replies by watch, in short form.
