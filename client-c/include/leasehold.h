@@ -307,7 +307,8 @@ int leasehold_await(leasehold_lock lock, int64_t timeout_ms, leasehold_error *er
  *
  * LEASEHOLD_LEASE_DEAD and LEASEHOLD_NOT_OWNER mean that the lock had been lost before, or its
  * session closed: somebody else may have held it meanwhile. After LEASEHOLD_DEADLINE the library
- * keeps trying.
+ * keeps trying. A lock of a session also counts as lost if you release it within a fifth of its TTL of
+ * expiring, so its lock-delay follows.
  *
  * Another thread may still be inside your handler with an event of this lock. Free what `user`
  * points to only when leasehold_dispatch has returned there. */

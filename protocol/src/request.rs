@@ -164,6 +164,12 @@ pub struct ClaimRequest {
     pub timeout_ms: u32,
 }
 
+/// The cause of an `AbandonRequest` whose holder has stopped for lack of a renewal. The history records
+/// an ordinary expiry.
+pub const CAUSE_RAN_OUT: &str = "its lease ran out";
+/// The cause of an `AbandonRequest` whose program lives on, and has given up unfinished work.
+pub const CAUSE_INTERRUPTED: &str = "interrupted work";
+
 /// Ends a lease as if it had expired, because every process that knew its secret has ended. Answered
 /// like a `Close`.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]

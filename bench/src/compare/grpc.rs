@@ -52,7 +52,8 @@ impl Locker for LocksClient<Channel> {
     }
 
     async fn release(&self, handle: String) -> Result<(), String> {
-        let released = Self::release(&mut self.clone(), ReleaseRequest { handle }).await;
+        let released =
+            Self::release(&mut self.clone(), ReleaseRequest { handle, lost: false }).await;
         released.map(drop).map_err(|status| status.message().to_owned())
     }
 

@@ -11,6 +11,7 @@ use leasehold::lock::Mode;
 use leasehold::watch::{EndReason, WatchTarget};
 use leasehold::{Client, Error};
 use leasehold_protocol::error::ErrorCode;
+use leasehold_protocol::request::{CAUSE_INTERRUPTED, CAUSE_RAN_OUT};
 use serde_json::Value;
 
 use self::waits::Explanation;
@@ -276,6 +277,9 @@ fn ending(end: &LastEnd, facts: &Facts) -> String {
         _ if facts.was_minimum_hold => "ended with its minimum hold".to_owned(),
         (EndReason::Forced { who, why }, _) => {
             format!("was forced by {}: {}", text(who), text(why))
+        }
+        (_, Some(cause)) if [CAUSE_INTERRUPTED, CAUSE_RAN_OUT].contains(&cause.as_str()) => {
+            format!("was abandoned after {cause}")
         }
         (_, Some(crash)) => format!("was lost when its guarded process ended with {crash}"),
         _ if facts.is_unexplained => "ended with its lease, for an unknown reason".to_owned(),

@@ -38,7 +38,7 @@ func (l *Lock) release() error {
 		}
 		keepUntil = max(keepUntil, delayEnd)
 	}
-	return unlessReleased(cause, l.giveBack(keepUntil))
+	return unlessReleased(cause, l.giveBack(keepUntil, cause.kind == ErrLost))
 }
 
 // unlessReleased returns the cause of a lock's end, or for a release, how that went.
@@ -55,21 +55,21 @@ func unlessReleased(cause *Error, err error) error {
 }
 
 // discard gives back a lock that no caller has seen, so that no minimum hold or lock-delay applies.
-func (l *Lock) discard() { l.giveBack(0) }
+func (l *Lock) discard() { l.giveBack(0, false) }
 
 // giveBack asks the cluster to end the lock at this time, or now if that has passed.
-func (l *Lock) giveBack(at time.Duration) error {
+func (l *Lock) giveBack(at time.Duration, lost bool) error {
 	ctx, cancel := context.WithTimeout(context.Background(), min(l.want.ttl, answerTimeout))
 	defer cancel()
 	_, err := hedge(ctx, l.client, func(ctx context.Context, g *gateway) (any, error) {
-		return nil, otherClusterIsUnavailable(l.sendRelease(ctx, g, at-l.client.now()))
+		return nil, otherClusterIsUnavailable(l.sendRelease(ctx, g, at-l.client.now(), lost))
 	})
 	return err
 }
 
-func (l *Lock) sendRelease(ctx context.Context, g *gateway, delay time.Duration) error {
+func (l *Lock) sendRelease(ctx context.Context, g *gateway, delay time.Duration, lost bool) error {
 	if delay <= 0 {
-		_, err := invoke(ctx, g, g.Release, &pb.ReleaseRequest{Handle: l.grant().Handle})
+		_, err := invoke(ctx, g, g.Release, &pb.ReleaseRequest{Handle: l.grant().Handle, Lost: lost})
 		return err
 	}
 	request := &pb.ReleaseLaterRequest{Handle: l.grant().Handle, Delay: durationpb.New(delay)}

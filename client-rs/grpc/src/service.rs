@@ -59,8 +59,10 @@ pub(crate) async fn call(
             valid_for.map(|time| one(RenewResponse { valid_for: messages::valid_for(time) }))
         }
         "Release" => {
-            let ReleaseRequest { handle } = read(body).await?;
-            messages::handle(&handle)?.release(client).await.map(|()| one(ReleaseResponse {}))
+            let ReleaseRequest { handle, lost } = read(body).await?;
+            let hold = messages::handle(&handle)?;
+            let ended = if lost { hold.expire(client).await } else { hold.release(client).await };
+            ended.map(|()| one(ReleaseResponse {}))
         }
         "ReleaseLater" => {
             let ReleaseLaterRequest { handle, delay } = read(body).await?;

@@ -136,7 +136,9 @@ pub(crate) struct Op {
     pub(super) release: Option<Release>,
     /// The key stays taken until then: the end of a minimum hold, or of a lock-delay (`interrupted`).
     pub(super) kept_until: BootTime,
-    /// Whether the work under the hold was interrupted (`interrupted`).
+    /// Whether its holder has said that the work under it is unfinished.
+    pub(super) is_unfinished: bool,
+    /// Whether it must end like a lost hold (`interrupted`).
     pub(super) is_interrupted: bool,
     /// The requested changes that are not completed, in order. Only the first may have been sent.
     pub(super) changes: VecDeque<Change>,
@@ -287,6 +289,7 @@ impl Core {
             cell: None,
             release: None,
             kept_until: BootTime(0),
+            is_unfinished: false,
             is_interrupted: false,
             changes: VecDeque::new(),
         }

@@ -20,7 +20,7 @@ use leasehold_protocol::error::{ErrorClass, ErrorCode};
 use leasehold_protocol::ids::{LeaseId, NodeId, Number, Secret, ShardId};
 use leasehold_protocol::outcome::{Grant, Outcome};
 use leasehold_protocol::reply::{ErrorReply, LeaderHint, OutcomeReply, Reply};
-use leasehold_protocol::request::{CommandRequest, Request};
+use leasehold_protocol::request::{CAUSE_RAN_OUT, CommandRequest, Request};
 
 use super::conn::{InFlight, Lane};
 use super::interrupted::LeaseEnd;
@@ -437,7 +437,11 @@ impl Core {
             // These are not sent again.
             Owner::Orphan { .. } => None,
             Owner::Close { shard, lease, secret, end, .. } if *end != LeaseEnd::Close => {
-                Some(Request::Abandon(self.build_abandon((*shard, *lease, *secret), timeout_ms)))
+                let mut abandon = self.build_abandon((*shard, *lease, *secret), timeout_ms);
+                if *end == LeaseEnd::RanOut {
+                    abandon.cause = CAUSE_RAN_OUT.into();
+                }
+                Some(Request::Abandon(abandon))
             }
             Owner::Close { shard, lease, secret, .. } => {
                 let command = Command::Close { lease: *lease, secret: *secret };

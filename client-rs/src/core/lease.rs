@@ -84,6 +84,8 @@ pub(crate) struct Lease {
     pub(super) kept_until: BootTime,
     /// Until then, closing it could cut short the lock-delay of a hold that was forced to end.
     pub(super) delayed_until: BootTime,
+    /// The end of validity because of which a holder has stopped (`interrupted`).
+    pub(super) runs_out_at: BootTime,
 }
 
 impl Lease {
@@ -122,11 +124,15 @@ impl Lease {
             at_risk: false,
             kept_until: BootTime(0),
             delayed_until: BootTime(0),
+            runs_out_at: BootTime::NEVER,
         }
     }
 
-    /// Returns whether any of its holds was reported to its caller.
+    /// Returns whether any of its holds was reported to its caller, and would be lost with it.
     fn is_relied_on(&self) -> bool {
+        if self.runs_out_at == self.cell.valid_until() {
+            return true;
+        }
         if self.verifying.is_empty() {
             return !self.holds.is_empty();
         }
@@ -365,7 +371,7 @@ impl Core {
     }
 
     /// Ends a lease: its holds are lost and its waits fail. Nothing more is sent for it, except a
-    /// close that frees its keys early.
+    /// request that frees its keys early.
     pub(super) fn end_lease(&mut self, key: LeaseKey, cause: LossCause) {
         let must_close = self.prepare_waits(key, cause);
         let Some(lease) = self.leases.get_mut(&key) else { return };
@@ -375,7 +381,11 @@ impl Core {
         let shard = lease.shard;
         // Callers may rely on the lease while it is valid, so it must not be closed earlier.
         let is_valid = self.now < lease.cell.valid_until();
-        let unread = (lease.id, lease.secret, lease.ttl);
+        let lease_id = lease.id;
+        // The history must show a loss wherever a holder is told of one.
+        let end = if lease.is_relied_on() { LeaseEnd::RanOut } else { LeaseEnd::Close };
+        let deadline = if must_close { BootTime::NEVER } else { self.now.after(lease.ttl) };
+        let last_request = lease.last_request(end, deadline);
         let holds: Vec<OpId> = lease.holds.iter().map(|(_, op)| *op).collect();
         let (pending, releasing) = (lease.pending.clone(), lease.releasing.clone());
         // A caller that knows of its hold may have acted under it, so that a lock-delay must follow
@@ -396,14 +406,13 @@ impl Core {
         for op in pending {
             self.rehome_or_fail(op, cause);
         }
-        if let (LossCause::LeaseDead, (Some(lease), ..)) = (cause, unread) {
+        if let (LossCause::LeaseDead, Some(lease)) = (cause, lease_id) {
             self.report_lease(shard, lease, None);
         }
         // A lease that was merely late may still live and hold keys.
         let may_close = cause == LossCause::Expired && !is_left && !is_valid;
-        if may_close && let (Some(lease), secret, ttl) = unread {
-            let deadline = if must_close { BootTime::NEVER } else { self.now.after(ttl) };
-            self.start_close(shard, lease, secret, None, deadline);
+        if may_close && let Some(request) = last_request {
+            self.start(request);
         }
     }
 

@@ -375,7 +375,7 @@ impl Core {
             spare_key: SpareKey::default(),
             unconfirmed: None,
             lease_reports: None,
-            interruption: "interrupted work".to_owned(),
+            interruption: leasehold_protocol::request::CAUSE_INTERRUPTED.to_owned(),
             renewals_total: 0,
             renewal_latency: Latency::default(),
             last_id: 0,

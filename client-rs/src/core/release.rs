@@ -14,6 +14,7 @@ use super::acquire::{Cancel, Op, Release};
 use super::cell::LossCause;
 use super::conn::Lane;
 use super::exchange::{Exchange, Owner, as_request};
+use super::interrupted::LeaseEnd;
 use super::lease::refusal_of;
 use super::{Core, Event, OpId, Timer};
 use crate::clock::BootTime;
@@ -114,7 +115,14 @@ impl Core {
                 return Err(Failure::new(ErrorCode::LEASE_DEAD, "the hold had ended before"));
             }
         }
+        if self.has_run_out(op) {
+            return Err(self.run_out(id));
+        }
+        let interrupted_lease = (op.is_interrupted && op.own_lease.is_none()).then_some(op.lease);
         self.start_release(id, awaited);
+        if let Some(lease) = interrupted_lease {
+            self.abandon_if_unused(lease, LeaseEnd::Abandon);
+        }
         Ok(())
     }
 
@@ -125,7 +133,7 @@ impl Core {
         let is_early = self.now < op.kept_until;
         if op.is_interrupted && op.own_lease.is_none() {
             let delay = Duration::from_millis(op.options.delay_ms);
-            op.kept_until = self.now.after(delay + drift(delay));
+            op.kept_until = op.kept_until.max(self.now.after(delay + drift(delay)));
         } else if !is_early {
             op.kept_until = BootTime(0);
         }

@@ -7,7 +7,9 @@ use leasehold_protocol::command::{Caller, Command};
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{Number, Token};
 use leasehold_protocol::reply::Reply;
-use leasehold_protocol::request::{HoldsRequest, Request, ShortenRequest};
+use leasehold_protocol::request::{
+    AbandonRequest, CAUSE_RAN_OUT, HoldsRequest, Request, ShortenRequest,
+};
 use leasehold_protocol::shard::check_value;
 
 use super::{Guard, Handover};
@@ -107,6 +109,16 @@ impl Detached {
             Command::ReleaseOwn { lease, secret, key: key.clone(), token }
         };
         client.command(key.clone(), command).await.map(drop).map_err(explain)
+    }
+
+    /// Ends a hold whose renewal came too late, in case it still blocks its key. Unlike a release, this
+    /// counts as a loss, and the lock-delay follows.
+    pub async fn expire(&self, client: &Client) -> Result<(), Error> {
+        let &Passed { ref key, lease, secret, .. } = self.passed(client)?;
+        let shard = client.shard_of(key);
+        let cause = CAUSE_RAN_OUT.into();
+        let request = AbandonRequest { shard, lease, secret, cause, timeout_ms: 0 };
+        client.outcome(shard, Request::Abandon(request)).await.map(drop).map_err(explain)
     }
 
     /// Releases the hold after a delay, or when its TTL is over if that is sooner. The cluster does

@@ -385,6 +385,8 @@ impl Guard {
     /// Releases the lock and waits until the cluster has confirmed it. The hold ends with this call,
     /// whatever the answer is. If the deadline passes first, the library goes on releasing for as
     /// long as the lease lives.
+    ///
+    /// A lock that is within a fifth of its TTL of expiring counts as lost instead, and the call fails.
     pub async fn release(mut self) -> Result<(), Error> {
         let (waiter, answer) = oneshot::channel();
         self.start_release(false, Some(waiter));

@@ -11,7 +11,7 @@ use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{LeaseId, NodeId, Token};
 use leasehold_protocol::outcome::Outcome;
 use leasehold_protocol::reply::{CauseReply, Reply};
-use leasehold_protocol::request::{AbandonRequest, CauseRequest, Request};
+use leasehold_protocol::request::{AbandonRequest, CAUSE_RAN_OUT, CauseRequest, Request};
 use leasehold_protocol::shard::check_reason;
 use openraft::AsyncRuntime;
 
@@ -88,7 +88,9 @@ impl<E: Env> Shard<E> {
     ) {
         let (shard, lease) = (Rc::clone(self), request.lease);
         let cause = String::from_utf8_lossy(&request.cause).into_owned();
-        self.announce(vec![(lease, Ending::Abandoned(cause))]);
+        let ending =
+            if cause == CAUSE_RAN_OUT { Ending::Silence } else { Ending::Abandoned(cause) };
+        self.announce(vec![(lease, ending)]);
         let done = move |outcome| match outcome {
             Ok(outcome) => to.outcome(outcome, NodeId(0)),
             Err(code) => shard.fail(&to, code),

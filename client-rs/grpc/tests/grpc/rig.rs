@@ -89,7 +89,10 @@ impl Caller {
     }
 
     pub(crate) async fn release(&self, handle: &str) -> Result<(), Status> {
-        self.locks().release(self.signed(ReleaseRequest { handle: handle.into() })).await.map(drop)
+        self.locks()
+            .release(self.signed(ReleaseRequest { handle: handle.into(), lost: false }))
+            .await
+            .map(drop)
     }
 
     pub(crate) async fn get(&self, key: &str) -> Result<Key, Status> {

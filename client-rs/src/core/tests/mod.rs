@@ -23,5 +23,6 @@ mod rotation;
 mod sessions;
 mod shared_session;
 mod sim;
+mod stops;
 mod versions;
 mod watches;

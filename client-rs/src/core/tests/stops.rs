@@ -1,0 +1,99 @@
+//! A holder that stops involuntarily has lost its lock, also for the cluster.
+
+use std::time::Duration;
+
+use leasehold_protocol::command::Command;
+use leasehold_protocol::error::ErrorCode;
+use leasehold_protocol::request::{CAUSE_INTERRUPTED, CAUSE_RAN_OUT, Request};
+
+use super::rig::{Rig, TTL, ms};
+use crate::core::{Held, HoldState, LossCause, OpId, Options, Wait};
+
+const DELAYED: Options = Options { delay_ms: 60_000, ..Options::PLAIN };
+
+fn holds<const COUNT: usize>(options: Options) -> (Rig, [(OpId, Held); COUNT]) {
+    let (mut rig, session) = Rig::with_session();
+    let holds = std::array::from_fn(|index| {
+        let op = rig.acquire_as(session, &format!("k{index}"), Wait::Unlimited, None, options);
+        if index == 0 {
+            rig.opened();
+        }
+        let acquire = rig.take_acquire();
+        rig.grant(&acquire, 5 + index as u64, index as u64);
+        (op, rig.acquired(op).expect("granted"))
+    });
+    (rig, holds)
+}
+
+fn release(rig: &mut Rig, op: OpId) -> Result<(), ErrorCode> {
+    let result = rig.core.release(rig.now, op, false);
+    rig.turn();
+    result.map_err(|failure| failure.code)
+}
+
+/// Returns the cause with which the lease was abandoned, if it was.
+fn abandoned(rig: &mut Rig) -> Option<String> {
+    let sent = rig.find(|request| matches!(request, Request::Abandon(_)))?;
+    let Request::Abandon(abandon) = sent.request else { unreachable!() };
+    String::from_utf8(abandon.cause).ok()
+}
+
+fn has_released(rig: &Rig) -> bool {
+    rig.has_sent(|command| matches!(command, Command::Release { .. } | Command::Close { .. }))
+}
+
+#[test]
+fn the_end_of_a_lone_hold_depends_on_when_and_why_it_stops() {
+    let in_time = Duration::ZERO;
+    let at_risk = TTL * 6 / 10;
+    let nearly_over = TTL * 9 / 10;
+    let cases = [
+        ("finished", in_time, DELAYED, false, None),
+        ("finished at risk", at_risk, DELAYED, false, None),
+        ("stopped just before the loss", nearly_over, DELAYED, false, Some(CAUSE_RAN_OUT)),
+        ("the same without a delay", nearly_over, Options::PLAIN, false, Some(CAUSE_RAN_OUT)),
+        ("lost", TTL, Options::PLAIN, false, Some(CAUSE_RAN_OUT)),
+        ("abandoned at risk", at_risk, Options::PLAIN, true, Some(CAUSE_RAN_OUT)),
+        ("abandoned", in_time, DELAYED, true, Some(CAUSE_INTERRUPTED)),
+        ("abandoned without a delay", in_time, Options::PLAIN, true, None),
+    ];
+    for (name, unrenewed_for, options, is_unfinished, cause) in cases {
+        let (mut rig, [(op, _)]) = holds(options);
+        rig.advance(unrenewed_for);
+        if is_unfinished {
+            rig.core.interrupt(op);
+        }
+        let is_loss = cause == Some(CAUSE_RAN_OUT);
+        assert_eq!(release(&mut rig, op).err(), is_loss.then_some(ErrorCode::LEASE_DEAD), "{name}");
+        assert_eq!(rig.lost(op).len(), usize::from(is_loss), "{name}");
+        assert_eq!(abandoned(&mut rig).as_deref(), cause, "{name}");
+        assert_eq!(has_released(&rig), cause.is_none(), "{name}");
+    }
+}
+
+#[test]
+fn a_hold_that_stops_early_is_lost_together_with_the_others_of_its_session() {
+    let (mut rig, [(stopped, _), (other, _)]) = holds(Options::PLAIN);
+    rig.advance(TTL * 9 / 10);
+    assert!(release(&mut rig, stopped).is_err());
+    assert_eq!(abandoned(&mut rig), None, "the other lock is still valid");
+    rig.advance(TTL / 10);
+    assert_eq!(rig.lost(other), [LossCause::Expired]);
+    assert_eq!(abandoned(&mut rig).as_deref(), Some(CAUSE_RAN_OUT));
+    assert!(!has_released(&rig));
+}
+
+#[test]
+fn a_late_renewal_saves_the_others_and_the_lock_delay_still_follows() {
+    let (mut rig, [(stopped, _), (_, other)]) = holds(DELAYED);
+    rig.advance(TTL * 9 / 10);
+    assert!(release(&mut rig, stopped).is_err());
+    let delay_ends = rig.now.after(ms(DELAYED.delay_ms));
+    while !has_released(&rig) {
+        rig.renew_all(2);
+        rig.advance(ms(100));
+        assert!(rig.now < delay_ends.after(TTL));
+    }
+    assert!(rig.now >= delay_ends);
+    assert_eq!(rig.state(&other), HoldState::Held);
+}
