@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use leasehold_protocol::command::Command;
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{LeaseId, Token};
-use leasehold_protocol::reply::KeyInfo;
+use leasehold_protocol::reply::Waiter;
 use leasehold_protocol::shard::check_reason;
 
 use super::millis;
@@ -31,11 +32,66 @@ impl Client {
         within: Duration,
     ) -> Result<(), Error> {
         let key = key.into();
-        let successor = find(&self.get(key.clone()).await?.info, successor)?;
+        let successor = self.find_successor(key.clone(), successor).await?;
         self.switch_over(key, token, successor, reason, within).await
     }
 
-    pub(super) async fn switch_over(
+    /// Returns the lease that a name stands for in [`request_release_to`](Self::request_release_to). A holder
+    /// counts only if no waiter has that name. Of several waiters, only those count that show within 1.5 s
+    /// that they are alive, so a restarted program is not confused with its predecessor.
+    pub async fn find_successor(
+        &self,
+        key: impl Into<Vec<u8>>,
+        name: &str,
+    ) -> Result<LeaseId, Error> {
+        let key = key.into();
+        let info = self.get(key.clone()).await?.info;
+        let holder =
+            info.holders.iter().find(|holder| is_called(name, holder.lease, &holder.label));
+        let is_named = |waiter: &&Waiter| is_called(name, waiter.lease, &waiter.label);
+        let named: Vec<&Waiter> = info.waiters.iter().filter(is_named).collect();
+        let is_ambiguous = named.len() + usize::from(holder.is_some()) > 1;
+        let candidates = if is_ambiguous { self.living(&key, named).await } else { named };
+
+        match (&candidates[..], holder) {
+            ([waiter], _) => Ok(waiter.lease),
+            ([], Some(holder)) => Ok(holder.lease),
+            ([], None) if is_ambiguous => Err(ErrorCode::SUCCESSOR_SILENT.into()),
+            ([], None) if info.waiters.is_empty() => {
+                Err(Error::new(ErrorCode::NOT_QUEUED, "nobody waits for the key"))
+            }
+            ([], None) => {
+                let queue = list(&info.waiters);
+                let text = format!("no waiter is called {name:?}; the queue begins with {queue}");
+                Err(Error::new(ErrorCode::NOT_QUEUED, text))
+            }
+            _ => {
+                let several = list(candidates);
+                let text =
+                    format!("{name:?} fits several waiters; name one by its lease: {several}");
+                Err(Error::new(ErrorCode::BAD_COMBINATION, text))
+            }
+        }
+    }
+
+    /// Leaves out the waiters that are known to be gone. Nodes of 0.7.0 tell of none.
+    async fn living<'a>(&self, key: &[u8], waiters: Vec<&'a Waiter>) -> Vec<&'a Waiter> {
+        let mut trials = Vec::new();
+        for waiter in &waiters {
+            // The token 0 makes a switch-over a trial, which changes nothing.
+            trials.push(self.switch_over(key.to_vec(), Token(0), waiter.lease, "", Duration::ZERO));
+        }
+        let answers = join_all(trials).await;
+        let is_gone = |error: &Error| {
+            matches!(error.code(), ErrorCode::SUCCESSOR_SILENT | ErrorCode::NOT_QUEUED)
+        };
+        let answered = waiters.into_iter().zip(answers);
+        let living = answered.filter(|(_, answer)| !answer.as_ref().is_err_and(is_gone));
+        living.map(|(waiter, _)| waiter).collect()
+    }
+
+    /// Like [`request_release_to`](Self::request_release_to), for the waiter with this lease.
+    pub async fn switch_over(
         &self,
         key: Vec<u8>,
         token: Token,
@@ -67,35 +123,13 @@ fn explain(error: Error) -> Error {
     }
 }
 
-/// Returns the lease that `name` stands for. Holders count only if no waiter has that name.
-fn find(info: &KeyInfo, name: &str) -> Result<LeaseId, Error> {
-    let fits = |(lease, label): &(LeaseId, &str)| {
-        let own_part = label.split_once('/').map(|(_, rest)| rest);
-        *label == name || own_part == Some(name) || name.parse() == Ok(lease.0)
-    };
-    let list = |all: &[(LeaseId, &str)]| {
-        let first = all.iter().take(LISTED_MAX);
-        first
-            .map(|(lease, label)| format!("{label:?} (lease {lease})"))
-            .collect::<Vec<_>>()
-            .join(", ")
-    };
-    let waiters: Vec<_> = info.waiters.iter().map(|it| (it.lease, it.label.as_str())).collect();
-    let holder = info.holders.iter().map(|it| (it.lease, it.label.as_str())).find(fits);
-    match (&waiters.iter().copied().filter(fits).collect::<Vec<_>>()[..], holder) {
-        (&[(lease, _)], _) | (&[], Some((lease, _))) => Ok(lease),
-        ([], None) if waiters.is_empty() => {
-            Err(Error::new(ErrorCode::NOT_QUEUED, "nobody waits for the key"))
-        }
-        ([], None) => {
-            let text =
-                format!("no waiter is called {name:?}; the queue begins with {}", list(&waiters));
-            Err(Error::new(ErrorCode::NOT_QUEUED, text))
-        }
-        (several, _) => {
-            let text =
-                format!("{name:?} fits several waiters; name one by its lease: {}", list(several));
-            Err(Error::new(ErrorCode::BAD_COMBINATION, text))
-        }
-    }
+/// Whether `name` is this label, with or without its identity, or the id of this lease.
+fn is_called(name: &str, lease: LeaseId, label: &str) -> bool {
+    let own_part = label.split_once('/').map(|(_, rest)| rest);
+    label == name || own_part == Some(name) || name.parse() == Ok(lease.0)
+}
+
+fn list<'a>(waiters: impl IntoIterator<Item = &'a Waiter>) -> String {
+    let name = |waiter: &Waiter| format!("{:?} (lease {})", waiter.label, waiter.lease);
+    waiters.into_iter().take(LISTED_MAX).map(name).collect::<Vec<_>>().join(", ")
 }

@@ -134,7 +134,8 @@ impl State {
         Some((key.clone(), holder, hold.asked.clone()))
     }
 
-    pub(crate) fn present_token(&self, key: &[u8]) -> Token {
+    /// Returns the token of a key's first holder, or 0.
+    pub fn present_token(&self, key: &[u8]) -> Token {
         self.keys.get(KeyRef::new(key)).map_or(Token(0), KeyState::present_token)
     }
 

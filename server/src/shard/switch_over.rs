@@ -3,6 +3,9 @@
 //! The next renewal could be minutes away, so the leader holds a *roll call*: whichever node has the
 //! successor's wait answers it with `resync`. A living client of any release then sends its acquire again
 //! at once, under the same number, and so keeps its place.
+//!
+//! No hold has the token 0, so a request with it is always refused. It gets its roll call first, by which
+//! a client can tell a dead waiter from a living one without changing anything.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -10,7 +13,7 @@ use std::time::Duration;
 use leasehold_protocol::codec;
 use leasehold_protocol::command::Command;
 use leasehold_protocol::error::ErrorCode;
-use leasehold_protocol::ids::NodeId;
+use leasehold_protocol::ids::{NodeId, Token};
 use leasehold_protocol::outcome::Outcome;
 use leasehold_protocol::reply::ErrorReply;
 use openraft::AsyncRuntime;
@@ -48,10 +51,13 @@ impl<E: Env> Shard<E> {
         let Command::SwitchOver { key, token, successor, .. } = command else { return Ok(None) };
         let refusal = |code: ErrorCode| ErrorReply::new(code, code.text());
         let leadership = self.leads().ok_or_else(|| refusal(ErrorCode::NOT_LEADER))?;
+        let is_trial = *token == Token(0);
         // A deposed leader would judge an old state, and hear from no waiter.
         let plan = async || {
             self.barrier(leadership, 0).await.map_err(refusal)?;
-            Ok(self.state.borrow().plan_switch_over(key, *token, *successor))
+            let state = self.state.borrow();
+            let token = if is_trial { state.present_token(key) } else { *token };
+            Ok(state.plan_switch_over(key, token, *successor))
         };
         let number = match plan().await? {
             Ok(number) => number,
@@ -62,7 +68,7 @@ impl<E: Env> Shard<E> {
             upgraded.map_err(|it| it.refusal(ErrorCode::UNSUPPORTED_VERSION, "a switch-over"))?;
         }
         if self.answers_roll_call((*successor, number)).await {
-            return Ok(None);
+            return Ok(self.state.borrow().plan_switch_over(key, *token, *successor).err());
         }
         match plan().await? {
             Err(granted @ Outcome::Changed { .. }) => Ok(Some(granted)),

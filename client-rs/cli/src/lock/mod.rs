@@ -85,6 +85,7 @@ At most three builds at a time:
 
 /// Shortest useful value of `--grace`.
 const GRACE_MIN: Duration = Duration::from_millis(50);
+const GRACE_MAX: Duration = Duration::from_hours(24);
 
 #[derive(clap::Args, Debug)]
 #[command(after_help = HELP)]
@@ -158,8 +159,8 @@ pub(super) struct Term {
     /// Deprecated: --release-on-request, with the JSON event `yield`
     #[arg(long, hide = true)]
     yields: bool,
-    /// Grace period: send TERM to the command this long before the lease runs out; by default a
-    /// fifth of the TTL
+    /// Time between TERM and KILL for the command's processes; by default a fifth of the TTL. If it is above
+    /// half of the TTL, they get only that fifth when the lease is running out
     #[arg(long, value_name = "TIME", value_parser = time)]
     grace: Option<Duration>,
 }
@@ -398,12 +399,11 @@ pub(super) async fn run(options: &Options, args: Args) -> Result<ExitCode, CliEr
 pub(super) async fn run_job(options: &Options, job: Job) -> Result<ExitCode, CliError> {
     let (ttl, wait) = (job.min_hold.unwrap_or(job.term.ttl), job.term.wait());
     let grace = job.term.grace.unwrap_or(ttl / 5);
-    if grace < GRACE_MIN || grace > ttl / 2 {
+    if !(GRACE_MIN..=GRACE_MAX).contains(&grace) {
         return Err(CliError::Usage(format!(
-            "--grace is {} ms: it must be at least {} ms and at most half of the TTL, {} ms",
+            "--grace is {} ms: it must be at least {} ms and at most a day",
             grace.as_millis(),
-            GRACE_MIN.as_millis(),
-            (ttl / 2).as_millis()
+            GRACE_MIN.as_millis()
         )));
     }
     // Checked here, so that the caller sees an error before any process is started.

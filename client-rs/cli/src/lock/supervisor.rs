@@ -189,7 +189,7 @@ pub(super) async fn run(
     let word = tokio::select! {
         biased;
         // Not granted yet. Leave the queue before ending.
-        signal = signals.next() => {
+        signal = next_ending(&mut signals) => {
             keeper.dismiss(GOODBYE_WAITING).await;
             return Ok(ended_by(signal));
         }
@@ -230,6 +230,16 @@ pub(super) async fn run(
     let code = running.follow(&mut signals).await;
     running.keeper.dismiss(if code == LOST { GOODBYE_LOST } else { GOODBYE }).await;
     Ok(ExitCode::from(code))
+}
+
+/// Waits for a signal that ends a wait. The others are meant for the command, which does not run yet.
+async fn next_ending(signals: &mut Signals) -> Signal {
+    loop {
+        let signal = signals.next().await;
+        if signals::ENDING.contains(&signal) {
+            return signal;
+        }
+    }
 }
 
 /// Returns the keeper's first word that is not about the wait, which is shown meanwhile.

@@ -20,6 +20,7 @@ mod real;
 mod refused;
 mod round_trips;
 mod supervision;
+mod switch_over;
 mod tenant;
 mod tenant_metrics;
 mod terminal;

@@ -149,7 +149,7 @@ METHOD(jbyteArray, describe, jint code) { return array_of_string(env, c.strerror
 
 METHOD(jlong, begin, jlong pool, jbyteArray key, jlong wait_ms, jboolean shared, jint permits,
        jint capacity, jbyteArray value, jlong lock_delay_ms, jlong min_hold_ms,
-       jlong progress_timeout_ms, jlong receiver) {
+       jlong progress_timeout_ms, jboolean release_requests, jlong receiver) {
     TEXT(name, key);
     TEXT(shown, value);
     leasehold_options options = {
@@ -162,6 +162,7 @@ METHOD(jlong, begin, jlong pool, jbyteArray key, jlong wait_ms, jboolean shared,
         .value_len = shown.len,
         .user = USER(receiver),
         .patient = 1,
+        .release_requests = release_requests,
         .min_hold_ms = min_hold_ms,
         .progress_timeout_ms = progress_timeout_ms,
     };
@@ -367,7 +368,7 @@ static const JNINativeMethod METHODS[] = {
     ENTRY(placeThread, "(J)V"),
     ENTRY(close, "(JJ)I"),
     ENTRY(describe, "(I)[B"),
-    ENTRY(begin, "(J[BJZII[BJJJJ)J"),
+    ENTRY(begin, "(J[BJZII[BJJJZJ)J"),
     ENTRY(await, "(J[BJ)Z"),
     ENTRY(lossCode, "(J)I"),
     ENTRY(release, "(JJ)I"),

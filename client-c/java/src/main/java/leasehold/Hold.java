@@ -119,6 +119,8 @@ public abstract sealed class Hold permits Lock, Partition {
 
     void onRisk(boolean isAtRisk) {}
 
+    void onReleaseRequested() {}
+
     void onEnd() {}
 
     void receive(Event event) {
@@ -128,7 +130,11 @@ public abstract sealed class Hold permits Lock, Partition {
                 isStuck = event.code == NO_PROGRESS;
                 onRisk(isAtRisk);
             }
-            case Event.WANTED, Event.RELEASE_REQUESTED -> onWanted();
+            case Event.WANTED -> onWanted();
+            case Event.RELEASE_REQUESTED -> {
+                onWanted();
+                onReleaseRequested();
+            }
             case Event.LOST, Event.SHUTDOWN -> end(event.code);
             default -> {}
         }

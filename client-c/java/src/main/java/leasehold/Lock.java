@@ -24,7 +24,9 @@ public final class Lock extends Hold implements AutoCloseable {
     private final Signal ended;
     private final Signal wanted;
     private final Signal atRisk;
+    private final Signal releaseRequested;
     private volatile boolean isWanted;
+    private volatile boolean isReleaseRequested;
 
     Lock(Client client, String key, Runnable cleanUp) {
         super(client.dispatcher, key, cleanUp);
@@ -32,6 +34,7 @@ public final class Lock extends Hold implements AutoCloseable {
         ended = new Signal(client.dispatcher.callbacks);
         wanted = new Signal(client.dispatcher.callbacks);
         atRisk = new Signal(client.dispatcher.callbacks);
+        releaseRequested = new Signal(client.dispatcher.callbacks);
     }
 
     /** {@return the token floor} For a shared lock, a resource remembers this number instead. */
@@ -123,6 +126,23 @@ public final class Lock extends Hold implements AutoCloseable {
     public CompletableFuture<Lock> whenWanted() {
         Native.wanted(handle); // Starts listening.
         return notification(wanted, () -> this);
+    }
+
+    /**
+     * {@return whether a client has asked you to release this lock, as in a switch-over} Waiters
+     * alone do not count. Only a lock from {@link LockRequest#releaseRequests} hears such requests.
+     */
+    public boolean isReleaseRequested() {
+        return isReleaseRequested;
+    }
+
+    /**
+     * {@return a new future that completes with this lock when {@link #isReleaseRequested} becomes
+     * true, or the lock is lost} It completes on a platform thread, and is cancelled if you close the
+     * lock first.
+     */
+    public CompletableFuture<Lock> whenReleaseRequested() {
+        return notification(releaseRequested, () -> this);
     }
 
     /**
@@ -229,7 +249,14 @@ public final class Lock extends Hold implements AutoCloseable {
     }
 
     @Override
+    void onReleaseRequested() {
+        isReleaseRequested = true;
+        releaseRequested.fire();
+    }
+
+    @Override
     void onEnd() {
+        releaseRequested.fire();
         ended.fire();
         atRisk.fire();
     }

@@ -35,6 +35,7 @@ public final class LockRequest {
         long lockDelayMillis;
         long minHoldMillis;
         long progressTimeoutMillis;
+        boolean hearsReleaseRequests;
 
         Options copy() {
             try {
@@ -134,6 +135,14 @@ public final class LockRequest {
     }
 
     /**
+     * {@return a request whose lock {@linkplain Lock#isReleaseRequested hears requests} to release
+     * it} A primary needs this for a switch-over. It costs a watch for as long as the lock is held.
+     */
+    public LockRequest releaseRequests() {
+        return with(changed -> changed.hearsReleaseRequests = true);
+    }
+
+    /**
      * Waits for the lock. After any exception, the request has been withdrawn.
      *
      * @return the lock, which you must close
@@ -194,7 +203,7 @@ public final class LockRequest {
         }
         return Native.begin(client.pool, encodedKey, wait, options.isShared, options.permits,
                 options.capacity, options.value, options.lockDelayMillis, options.minHoldMillis,
-                options.progressTimeoutMillis, receiver.value);
+                options.progressTimeoutMillis, options.hearsReleaseRequests, receiver.value);
     }
 
     private LockRequest on(Client connected) {

@@ -33,7 +33,7 @@ final class Native {
 
     static native long begin(long pool, byte[] key, long wait, boolean shared, int permits,
             int capacity, byte[] value, long lockDelay, long minHold, long progressTimeout,
-            long receiver);
+            boolean releaseRequests, long receiver);
 
     /** Returns false if the request still waits, or if another thread has taken its failure. */
     static native boolean await(long lock, byte[] key, long timeout);

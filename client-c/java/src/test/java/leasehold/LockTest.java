@@ -143,6 +143,19 @@ final class LockTest extends Fixture {
     }
 
     @Test
+    void tellsAReleaseRequestFromAWaiter() throws Exception {
+        Lock lock = client.request(key).releaseRequests().acquire();
+        var waiter = other.lockAsync(key);
+        assertTrue(!lock.whenWanted().get().isReleaseRequested());
+        Process request = new ProcessBuilder(System.getProperty("cli"), "request-release", key,
+                "--endpoints", node.address(), "--reason", "maintenance", "--wait").start();
+        assertTrue(lock.whenReleaseRequested().get().isReleaseRequested());
+        lock.close();
+        assertEquals(0, request.waitFor());
+        assertTrue(waiter.get().isHeld());
+    }
+
+    @Test
     void delaysTheKeyAfterAnErrorOrAWrappedInterrupt() throws Exception {
         var delayed = client.request(key).shared().lockDelay(Duration.ofMinutes(1));
         Lock first = delayed.acquire();
