@@ -234,7 +234,7 @@ bench-c:
 	mkdir -p target/release
 	$(call c-program,bench-c,bench/src/load/cycles.c)
 	$(call c-program,bench-holders,bench/src/network/takeover/holders.c)
-	$(call c-program,bench-gateway,-DTTL_MS=15000 client-c/examples/gateway.c)
+	$(call c-program,bench-gateway,-DTTL_MS=15000 -DLOCK_DELAY_MS=0 client-c/examples/gateway.c)
 
 # Each comparison's command of `bench`, and the options with which it rewrites its section of the page
 # unless ARGS is set.

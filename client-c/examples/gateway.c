@@ -5,11 +5,15 @@
  * When the leader gets SIGTERM, or dies under `leasehold guard`, the next one takes over within
  * milliseconds.
  *
- *     gateway CLUSTER-ADDRESS EXCHANGE-PORT NAME
+ *     [TTL_MS=250] [HEALTH_FILE=/run/gateway/healthy] gateway CLUSTER-ADDRESS EXCHANGE-PORT NAME [preferred]
  *
- * Two things keep a stale leader from doing harm. The gateway asks for the remaining time before
- * each order. And the exchange knows the token of the newest leader and refuses orders with a lower
+ * Three things keep a stale leader from doing harm. The gateway asks for the remaining time before
+ * each order. After a loss, a lock-delay lets its last order arrive before the next leader begins.
+ * And the exchange knows the token of the newest leader and refuses orders with a lower
  * one, which also holds if this process was paused between the question and the order.
+ *
+ * `leasehold request-release gateways/eu --to NAME --reason TEXT --wait` switches over. A preferred
+ * gateway requests that itself, once. HEALTH_FILE is touched while this gateway leads or could lead.
  *
  * The exchange speaks lines over TCP on this machine: "logon TOKEN" is answered by "next NUMBER",
  * and "order TOKEN NUMBER" by "accepted". Both are answered by "refused" if a newer leader has
@@ -18,18 +22,24 @@
 
 #include <arpa/inet.h>
 #include <errno.h>
+#include <fcntl.h>
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/socket.h>
+#include <sys/stat.h>
 #include <sys/time.h>
 #include <time.h>
 #include <unistd.h>
 
-/* How fast a frozen leader is replaced. */
+/* How fast a frozen leader is replaced, unless the environment has a TTL_MS. */
 #ifndef TTL_MS
 #define TTL_MS 2000
+#endif
+/* An order that is on its way arrives within this time. */
+#ifndef LOCK_DELAY_MS
+#define LOCK_DELAY_MS 20
 #endif
 /* An order is on its way to the exchange within this time, or is not sent. */
 #define ORDER_NS 10000000
@@ -109,80 +119,180 @@ static void pause_ms(long ms) {
     nanosleep(&pause, NULL);
 }
 
-/* Sends orders for as long as this process leads. */
-static answer lead(leasehold_lock leadership, exchange to, const char *name) {
-    uint64_t token = leasehold_token(leadership);
+static int64_t now_ms(void) {
+    struct timespec now;
+    clock_gettime(CLOCK_MONOTONIC, &now);
+    return (int64_t)now.tv_sec * 1000 + now.tv_nsec / 1000000;
+}
+
+typedef struct {
+    const char *name;
+    int64_t ttl_ms;
+    leasehold_client client;
+    leasehold_session session;
+    exchange to;
+    /* The health file, or -1. */
+    int health_fd;
+    /* Whether this gateway is preferred, and has neither asked to lead nor led. If it asked again,
+     * it would undo an operator's switch-over. */
+    bool wants_takeover;
+    /* Since when it stands by with a healthy session; 0 if it does not. */
+    int64_t ready_since_ms;
+    bool is_release_requested;
+} gateway;
+
+static void on_event(const leasehold_event *event, void *context) {
+    gateway *self = (gateway *)context;
+    switch (event->kind) {
+    case LEASEHOLD_EVENT_STANDBY_READY:
+        printf("%s stands by\n", self->name);
+        self->ready_since_ms = now_ms();
+        break;
+    case LEASEHOLD_EVENT_STANDBY_AT_RISK:
+    case LEASEHOLD_EVENT_STANDBY_LOST:
+        self->ready_since_ms = 0;
+        break;
+    case LEASEHOLD_EVENT_RELEASE_REQUESTED:
+        self->is_release_requested = true;
+        break;
+    case LEASEHOLD_EVENT_FAILED:
+        fprintf(stderr, "%s\n", leasehold_strerror(event->code));
+        break;
+    default:
+        break;
+    }
+}
+
+/* The file's age also shows a gateway that hangs or has crashed. */
+static void report_health(const gateway *self) {
+    if (self->health_fd >= 0) futimens(self->health_fd, NULL);
+}
+
+/* Waits for the leadership. Returns false if the request has failed, or the gateway should end. */
+static bool stand_by(gateway *self, leasehold_lock request) {
+    leasehold_error error;
+    self->ready_since_ms = 0;
+    self->is_release_requested = false;
+    leasehold_follow_standby(request, NULL);
+    while (!stopping) {
+        int code = leasehold_await(request, LOOK_MS, &error);
+        if (code == 0) return true;
+        if (code != LEASEHOLD_PENDING) {
+            fprintf(stderr, "%s\n", error.text);
+            return false;
+        }
+        leasehold_dispatch(self->client, 0, on_event, self, NULL);
+        if (self->ready_since_ms == 0) continue;
+        report_health(self);
+        /* The delay lets the others work if this gateway crashes again and again. */
+        if (self->wants_takeover && now_ms() - self->ready_since_ms >= 2 * self->ttl_ms) {
+            self->wants_takeover = false;
+            if (leasehold_request_takeover(request, "preferred", 1000, 1000, &error))
+                fprintf(stderr, "%s\n", error.text);
+        }
+    }
+    return false;
+}
+
+/* Sends orders for as long as this process leads, and then gives the leadership up. */
+static answer lead(gateway *self, leasehold_lock leadership) {
+    unsigned long long token = leasehold_token(leadership);
     unsigned long number;
-    answer got = log_on(to, token, &number);
-    if (got == ACCEPTED)
-        printf("%s leads from order %lu on, token %llu\n", name, number, (unsigned long long)token);
-    while (got == ACCEPTED && !stopping && leasehold_remaining_ns(leadership) > ORDER_NS) {
-        got = order(to, token, number++);
+    bool is_planned = false;
+    answer got = log_on(self->to, token, &number);
+    self->wants_takeover = false;
+    if (got == ACCEPTED) printf("%s leads from order %lu on, token %llu\n", self->name, number, token);
+    while (got == ACCEPTED && !is_planned && leasehold_remaining_ns(leadership) > ORDER_NS) {
+        got = order(self->to, token, number++);
         leasehold_progress(leadership);
-        pause_ms(1);
+        report_health(self);
+        leasehold_dispatch(self->client, 0, on_event, self, NULL);
+        is_planned = got == ACCEPTED && (stopping || self->is_release_requested);
+        if (!is_planned) pause_ms(1);
+    }
+    if (is_planned) {
+        /* Every order is answered, so the next leader may begin at once. */
+        int code = leasehold_release(leadership, 1000, NULL);
+        bool was_lost = code == LEASEHOLD_LEASE_DEAD || code == LEASEHOLD_NOT_OWNER;
+        printf("%s has %s token %llu\n", self->name, was_lost ? "lost" : "released", token);
+    } else {
+        /* Unlike a release, this is followed by the lock-delay. */
+        leasehold_abandon(leadership, NULL);
+        printf("%s has lost token %llu\n", self->name, token);
     }
     return got;
 }
 
-/* Waits for the leadership, leads, and gives it back. Returns 0 if this gateway is of no use any
- * more, because it has lost the exchange: it must not keep the leadership from the others. */
-static int campaign(leasehold_session session, exchange to, const char *name) {
+/* Stands by and leads once. Returns false if this gateway is of no use any more, because it has
+ * lost the exchange: it must not keep the leadership from the others. */
+static bool campaign(gateway *self) {
     leasehold_options options = leasehold_default_options();
-    leasehold_lock leadership;
+    leasehold_lock request;
     leasehold_error error;
-    answer got = ACCEPTED;
-    int code;
-    options.value = name;
-    options.value_len = strlen(name);
+    options.value = self->name;
+    options.value_len = strlen(self->name);
     options.patient = 1; /* A standby stays one through outages and pauses. */
     options.progress_timeout_ms = PROGRESS_MS;
-    if (leasehold_begin(session, "gateways/eu", LEASEHOLD_FOREVER, &options, &leadership, &error)) {
+    options.lock_delay_ms = LOCK_DELAY_MS;
+    options.release_requests = 1;
+    if (leasehold_begin(self->session, "gateways/eu", LEASEHOLD_FOREVER, &options, &request, &error)) {
         fprintf(stderr, "%s\n", error.text);
-        pause_ms(LOOK_MS);
-        return 1;
+    } else if (stand_by(self, request)) {
+        return lead(self, request) != GONE;
+    } else {
+        /* Leaves the queue. After a request that failed, this does no harm. */
+        leasehold_release(request, 1000, NULL);
     }
-    do code = leasehold_await(leadership, LOOK_MS, &error);
-    while (code == LEASEHOLD_PENDING && !stopping);
-    if (code == 0) {
-        got = lead(leadership, to, name);
-    } else if (code != LEASEHOLD_PENDING) {
-        fprintf(stderr, "%s\n", error.text);
-        pause_ms(LOOK_MS);
-    }
-    /* The next gateway takes over as soon as the cluster has this. After a request that failed there
-     * is nothing to release, and this does no harm. */
-    leasehold_release(leadership, 1000, NULL);
-    return got != GONE;
+    pause_ms(LOOK_MS);
+    return true;
+}
+
+/* Connects with the gateway's name as its label, by which a switch-over finds it. */
+static int connect_to_cluster(gateway *self, const char *address, leasehold_error *error) {
+    char label[256];
+    const char *settings[] = {label};
+    snprintf(label, sizeof label, "label=%s", self->name);
+    return leasehold_open_with(address, settings, 1, LEASEHOLD_FOREVER, &self->client, error) ||
+           leasehold_session_open(self->client, self->ttl_ms, &self->session, error);
 }
 
 int main(int argc, char **argv) {
+    const char *ttl_ms = getenv("TTL_MS");
+    const char *health_file = getenv("HEALTH_FILE");
     struct sigaction action;
-    leasehold_client client;
-    leasehold_session session;
     leasehold_error error;
-    exchange to;
-    int useful = 1;
-    if (argc != 4) {
-        fprintf(stderr, "usage: gateway CLUSTER-ADDRESS EXCHANGE-PORT NAME\n");
+    gateway self;
+    bool useful = true;
+    memset(&self, 0, sizeof self);
+    self.wants_takeover = argc == 5 && strcmp(argv[4], "preferred") == 0;
+    if (argc != 4 && !self.wants_takeover) {
+        fprintf(stderr, "usage: gateway CLUSTER-ADDRESS EXCHANGE-PORT NAME [preferred]\n");
         return 2;
+    }
+    setvbuf(stdout, NULL, _IOLBF, 0);
+    self.name = argv[3];
+    self.ttl_ms = ttl_ms ? atol(ttl_ms) : TTL_MS;
+    self.to = connect_to_exchange(atoi(argv[2]));
+    if (self.to.answers == NULL) {
+        perror("the exchange");
+        return 1;
+    }
+    if (connect_to_cluster(&self, argv[1], &error)) {
+        fprintf(stderr, "%s\n", error.text);
+        return 1;
+    }
+    self.health_fd = health_file ? open(health_file, O_WRONLY | O_CREAT | O_CLOEXEC, 0644) : -1;
+    if (health_file && self.health_fd < 0) {
+        perror(health_file);
+        return 1;
     }
     memset(&action, 0, sizeof action);
     action.sa_handler = stop;
     action.sa_flags = SA_RESTART;
     sigaction(SIGTERM, &action, NULL);
-    to = connect_to_exchange(atoi(argv[2]));
-    if (to.answers == NULL) {
-        perror("the exchange");
-        return 1;
-    }
-    if (leasehold_open(argv[1], LEASEHOLD_FOREVER, &client, &error) ||
-        leasehold_session_open(client, TTL_MS, &session, &error)) {
-        fprintf(stderr, "%s\n", error.text);
-        return 1;
-    }
-    while (!stopping && useful) useful = campaign(session, to, argv[3]);
+    while (!stopping && useful) useful = campaign(&self);
     if (!useful) fprintf(stderr, "the exchange is gone\n");
-    leasehold_close(client, 1000, NULL);
-    fclose(to.answers);
+    leasehold_close(self.client, 1000, NULL);
+    fclose(self.to.answers);
     return useful ? 0 : 1;
 }

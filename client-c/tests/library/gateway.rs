@@ -1,6 +1,8 @@
 //! The example `gateway.c`: two gateways and an exchange. One leader after the other is frozen,
 //! asked to end, and killed.
 
+mod week;
+
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::process::Stdio;
@@ -56,7 +58,7 @@ fn serve(exchange: &Mutex<Exchange>, mut stream: TcpStream) {
     let lines = BufReader::new(stream.try_clone().expect("descriptors")).lines();
     for line in lines.map_while(Result::ok) {
         let answer = exchange.lock().expect("no order was wrong").answer(&line);
-        if writeln!(stream, "{answer}").is_err() {
+        if stream.write_all(format!("{answer}\n").as_bytes()).is_err() {
             return;
         }
     }
