@@ -75,6 +75,12 @@ impl Client {
         }
     }
 
+    /// Returns a sentence about the capacity that an operator has set for a semaphore, if any. Nodes before
+    /// 0.8.0 tell of none.
+    pub async fn resizing_of(&self, key: &str) -> Result<Option<String>, Error> {
+        self.crash_of(key, CauseRequest::OF_CAPACITY).await
+    }
+
     /// Reads the values and remaining times of a key's waiters, such as an election's candidates. The
     /// result has an entry for each of `info.waiters`: `None` if that waiter has left meanwhile, or if
     /// the nodes run a release before 0.7.0.

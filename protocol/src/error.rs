@@ -91,7 +91,7 @@ codes! {
     KEY_TOO_LONG = 201, "key_too_long", NotApplied, "A key has 1 to 512 bytes; this one has more.";
     KEY_NOT_UTF8 = 202, "key_not_utf8", NotApplied, "A key is UTF-8; this one is not.";
     VALUE_TOO_LARGE = 203, "value_too_large", NotApplied, "A value has at most 4096 bytes.";
-    TTL_OUT_OF_RANGE = 204, "ttl_out_of_range", NotApplied, "A TTL is 1,000 to 600,000 milliseconds, or from 250 in a cluster that was created with --fast-failover.";
+    TTL_OUT_OF_RANGE = 204, "ttl_out_of_range", NotApplied, "A TTL is 1,000 to 600,000 milliseconds, or from 250 in a cluster that has the timers of --fast-failover.";
     LABEL_TOO_LONG = 205, "label_too_long", NotApplied, "A label has at most 128 bytes of UTF-8 and a reason at most 256.";
     UNSUPPORTED_MODE = 206, "unsupported_mode", NotApplied, "This lock mode is not supported.";
     WRONG_SHARD = 207, "wrong_shard", NotApplied, "The key does not belong to the named shard, or there is no such shard.";

@@ -231,6 +231,11 @@ pub struct CauseRequest {
     pub timeout_ms: u32,
 }
 
+impl CauseRequest {
+    /// In place of a token, asks what `SetLimit` has done to the key. No hold has this token.
+    pub const OF_CAPACITY: Token = Token(u64::MAX);
+}
+
 /// Reads linearizably what a `Get` does not say about the first waiters of a key.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct WaitersRequest {

@@ -11,6 +11,7 @@ mod membership;
 mod network;
 mod owners;
 mod policy;
+mod retransmission;
 mod running;
 
 use std::fmt::{self, Display};
@@ -89,6 +90,7 @@ impl Report {
         findings.extend(owners::check(config));
         findings.push(machine::io(config));
         findings.extend(machine::polling(config));
+        findings.extend(retransmission::check(config));
         findings.extend(disk::check(config));
         findings.extend(machine::limits(config));
         findings.push(machine::clock(config));
@@ -151,7 +153,7 @@ impl Display for Report {
                 Level::Warning => "warning",
                 Level::Failure => "FAILURE",
             };
-            writeln!(f, "{level:8}{check:13}{}", printable(what))?;
+            writeln!(f, "{level:8}{check:12} {}", printable(what))?;
             if let Some(remedy) = remedy {
                 writeln!(f, "{:21}-> {}", "", printable(remedy))?;
             }

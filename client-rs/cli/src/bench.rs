@@ -51,6 +51,8 @@ fn duration(text: &str) -> Result<Duration, String> {
 pub(super) async fn run(options: &Options, args: Args) -> Result<ExitCode, CliError> {
     let client = options.connect().await?;
     let prefix = match &args.prefix {
+        // `trading` means the keys below `trading/`. Any other separator stays as it is.
+        Some(prefix) if prefix.ends_with(char::is_alphanumeric) => format!("{prefix}/"),
         Some(prefix) => prefix.clone(),
         None => default_prefix(&client).await?,
     };

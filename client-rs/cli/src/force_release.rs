@@ -4,7 +4,8 @@ use std::process::ExitCode;
 
 use leasehold::error::ErrorCode;
 use leasehold::keys::KeyState;
-use leasehold::{Error, Token};
+use leasehold::watch::WatchTarget;
+use leasehold::{Client, Error, Token};
 use serde_json::json;
 
 use super::confirm::Confirm;
@@ -59,6 +60,11 @@ pub(super) async fn run(options: &Options, args: Args) -> Result<ExitCode, CliEr
         say(&object.to_string())?;
     } else if forced.passed_on {
         say(&format!("token {}: the hold was ended and the key passed on", forced.token))?;
+    } else if has_only_its_minimum_hold_left(&client, &args.key, token).await {
+        say(&format!(
+            "token {token}: the work has ended, but the key stays taken until its minimum hold is over; \
+             add --now to free it at once"
+        ))?;
     } else {
         say(&format!(
             "token {}: the hold is not renewed any more; the key is passed on when the holder \
@@ -67,6 +73,11 @@ pub(super) async fn run(options: &Options, args: Args) -> Result<ExitCode, CliEr
         ))?;
     }
     Ok(ExitCode::SUCCESS)
+}
+
+async fn has_only_its_minimum_hold_left(client: &Client, key: &str, token: Token) -> bool {
+    let past = client.history(WatchTarget::key(key)).limit(1).await;
+    past.is_ok_and(|past| past.minimum_holds.contains(&token))
 }
 
 fn consequence(args: &Args, token: Token) -> String {

@@ -148,7 +148,7 @@ pub(super) fn ttl(text: &str) -> Result<Duration, String> {
     if ttl < Duration::from_millis(FAST_TTL_MS_MIN.into()) || ttl > Duration::from_mins(10) {
         return Err(format!(
             "{text:?} is out of range: a TTL is 1s to 600s (10m), or from 250ms in a cluster that \
-             was created with --fast-failover"
+             has the timers of --fast-failover"
         ));
     }
     Ok(ttl)

@@ -1,6 +1,8 @@
 //! `why KEY`: explains in plain sentences who holds a key, since when and for how long at least,
 //! and who waits for what.
 
+mod graph;
+mod programs;
 mod waits;
 
 use std::process::ExitCode;
@@ -54,6 +56,8 @@ pub(super) struct Facts {
     past: History,
     /// Why a free key is not granted.
     quarantine: Option<String>,
+    /// What `set-limit` has done to a semaphore.
+    resizing: Option<String>,
     details: Vec<Option<WaiterDetails>>,
     waits: Explanation,
 }
@@ -93,8 +97,19 @@ pub(super) async fn ask(client: &Client, key: impl Into<Vec<u8>>) -> Result<Fact
     let quarantine =
         if read.info.holders.is_empty() { health::quarantine(client).await } else { None };
     let details = client.waiter_details(&read.info).await?;
+    let resizing = client.resizing_of(&read.info.key).await?;
     let waits = waits::explain(client, &read).await;
-    Ok(Facts { read, crash, was_minimum_hold, is_unexplained, past, quarantine, details, waits })
+    Ok(Facts {
+        read,
+        crash,
+        was_minimum_hold,
+        is_unexplained,
+        past,
+        quarantine,
+        resizing,
+        details,
+        waits,
+    })
 }
 
 /// Returns the JSON of `get`, with the explanation added as `text`.
@@ -137,6 +152,7 @@ fn sentences(facts: &Facts) -> Vec<String> {
             info.key, info.taken, info.limit
         ));
     }
+    said.extend(facts.resizing.iter().map(|resizing| format!("{resizing}.")));
     if info.holders.is_empty() {
         said.push(format!("Nobody holds {}.", info.key));
     }

@@ -42,7 +42,8 @@ type Config struct {
 	AccessTokenFile string
 	// Label names this process in listings, in up to 128 bytes. The default is PROGRAM@HOST:PID.
 	Label string
-	// TTL is how long a lock lasts without a renewal: 1 s to 10 min. The default is 15 s.
+	// TTL is how long a lock lasts without a renewal: 1 s to 10 min, or from 250 ms on a cluster
+	// with fast failover. The default is 15 s.
 	TTL time.Duration
 	// RetryTimeout is how long a call is retried before it fails with [ErrUnavailable]. For waits
 	// and watches, it counts only while no gateway is reachable. By default they have no such limit,
@@ -64,8 +65,9 @@ func (c *Config) complete() error {
 	}
 	c.TTL = cmp.Or(c.TTL, 15*time.Second)
 	c.RetryTimeout = cmp.Or(c.RetryTimeout, 30*time.Second)
-	if c.TTL < time.Second || c.TTL > 10*time.Minute {
-		return newError(nil, "ttl_out_of_range", "the TTL must be 1s to 10m, not %v", c.TTL)
+	// No cluster accepts a TTL outside this range. Within it, the cluster decides.
+	if c.TTL < 250*time.Millisecond || c.TTL > 10*time.Minute {
+		return newError(nil, "ttl_out_of_range", "the TTL must be 250ms to 10m, not %v", c.TTL)
 	}
 	if len(c.Label) > 128 || !utf8.ValidString(c.Label) {
 		return newError(nil, "label_too_long", "the label must be at most 128 bytes of UTF-8")

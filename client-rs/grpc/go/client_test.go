@@ -114,6 +114,9 @@ func TestWrongSettingsAreRefused(t *testing.T) {
 	Equal(t, strings.Contains(ErrorOf(Connect(background, twoInOne)).Error(), "too many colons"), true)
 	Fails(t, (&Config{AccessToken: "a\nb"}).complete(), "invalid_config", "one line")
 	Fails(t, (&Config{TTL: 15}).complete(), "ttl_out_of_range", "15ns")
+	if err := (&Config{TTL: 250 * time.Millisecond}).complete(); err != nil {
+		t.Error(err)
+	}
 	longest := strings.Repeat("é", 64)
 	Is(t, (&Config{Label: longest}).complete(), nil)
 	Fails(t, (&Config{Label: longest + "x"}).complete(), "label_too_long", "128 bytes")

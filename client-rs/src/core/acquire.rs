@@ -584,7 +584,11 @@ impl Core {
         // The cluster does not remember these refusals, so the other copy may still be granted: there was
         // no room, or the permissions or limits have changed.
         let is_forgotten = |refusal: &Failure| {
-            let may_have_changed = [ErrorCode::PERMISSION_DENIED, ErrorCode::TTL_OUT_OF_RANGE];
+            let may_have_changed = [
+                ErrorCode::PERMISSION_DENIED,
+                ErrorCode::TTL_OUT_OF_RANGE,
+                ErrorCode::LIMIT_MISMATCH,
+            ];
             refusal.class() == ErrorClass::Retryable || may_have_changed.contains(&refusal.code)
         };
         if let Some(refusal) = refusal.filter(|refusal| is_open && is_forgotten(refusal)) {

@@ -19,4 +19,6 @@ mod tests;
 
 pub use name::{Name, NameError, Spawn};
 pub use race::{Plan, Unreached};
+#[cfg(target_os = "linux")]
+pub use retransmission::can_shorten_retransmission_timeout;
 pub use retransmission::{Link, shorten_retransmission_timeout};

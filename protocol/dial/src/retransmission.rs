@@ -7,6 +7,8 @@ use std::os::fd::AsFd;
 
 #[cfg(target_os = "linux")]
 mod linux;
+#[cfg(target_os = "linux")]
+pub use linux::can_shorten_retransmission_timeout;
 
 /// What a socket connects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

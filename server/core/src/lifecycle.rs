@@ -64,12 +64,26 @@ impl State {
         self.leases.len() + self.own_waiters < LEASES_MAX && self.last_lease < i64::MAX as u64
     }
 
+    pub(crate) fn count_ttl(&mut self, ttl_ms: u32, change: isize) {
+        let before = self.ttls.get(&ttl_ms).copied().unwrap_or(0);
+        match before.checked_add_signed(change).expect("every lease was counted") {
+            0 => self.ttls.remove(&ttl_ms),
+            count => self.ttls.insert(ttl_ms, count),
+        };
+    }
+
+    /// Returns the number of leases with a shorter TTL than this.
+    pub fn leases_with_ttl_below(&self, least_ms: u32) -> usize {
+        self.ttls.iter().take_while(|(ttl_ms, _)| **ttl_ms < least_ms).map(|(_, count)| count).sum()
+    }
+
     pub(crate) fn mint(&mut self, step: &mut Step<'_>, mut lease: Lease) -> LeaseId {
         self.last_lease += 1;
         let id = LeaseId(self.last_lease);
         lease.base = digest::lease_base(id, &lease);
         self.emit(step, EventKind::LeaseOpened { lease: id, ttl_ms: lease.ttl_ms });
         self.sum.add(digest::lease(&lease));
+        self.count_ttl(lease.ttl_ms, 1);
         let former = self.leases.insert(id, Rc::new(lease));
         assert!(former.is_none(), "the counter never gives an id twice");
         id
@@ -131,6 +145,7 @@ impl State {
     /// Removes a lease and its memory from the tables. The caller must end its claims.
     pub(crate) fn forget_lease(&mut self, step: &mut Step<'_>, id: LeaseId) -> Rc<Lease> {
         let lease = self.leases.remove(&id).expect("the caller knows the lease to be live");
+        self.count_ttl(lease.ttl_ms, -1);
         self.sum.sub(digest::lease_and_memory(id, &lease));
         step.actor = Some((id, lease.label.clone()));
         self.drop_remaining(id);

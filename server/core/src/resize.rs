@@ -55,6 +55,21 @@ impl State {
         }
     }
 
+    /// Returns the capacity that an operator has set, and those that it replaces.
+    pub fn resizing(&self, key: &[u8]) -> Option<(u32, &[u32])> {
+        self.resized.get(&KeyRef::new(key)).map(|resized| (resized.limit, &*resized.replaced))
+    }
+
+    /// Returns the capacity that would apply, if it is above a stated one that no operator has dealt with.
+    pub fn limit_above(&self, key: &[u8], stated: u32) -> Option<u32> {
+        let limit = self.limit_for(key, stated);
+        if limit <= stated {
+            return None;
+        }
+        let (chosen, replaced) = self.resizing(key)?;
+        (stated != chosen && !replaced.contains(&stated)).then_some(limit)
+    }
+
     fn remember_limit(&mut self, step: &mut Step<'_>, key: &Key, former: u32, limit: u32) {
         let known = self.resized.get(key).map_or(former, |it| it.limit);
         if self.level == Level::V1 || key.ends_with(GROUP_SIZE) || [former, known] == [limit; 2] {

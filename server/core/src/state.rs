@@ -63,6 +63,8 @@ pub struct State {
     /// Sum over all items, kept along with them.
     pub(crate) sum: Sum,
     pub(crate) leases: Leases,
+    /// The number of leases with each TTL, in milliseconds. Follows from `leases`.
+    pub(crate) ttls: Map<u32, usize>,
     /// Remaining TTLs of silent leases, for the next leader.
     pub(crate) remaining: RemainingTimes,
     pub(crate) keys: Keys,
@@ -117,6 +119,7 @@ impl State {
             quarantine_ms: 0,
             sum: Sum::default(),
             leases: Map::default(),
+            ttls: Map::default(),
             remaining: RemainingTimes::default(),
             keys: Keys::default(),
             forced: Map::default(),

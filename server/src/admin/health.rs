@@ -80,6 +80,8 @@ pub struct ShardReport {
     pub quarantine: Duration,
     /// Whether this node would refuse what adds to the shard.
     pub is_full: bool,
+    /// Number of leases with a shorter TTL than this node accepts.
+    pub unsupported_leases: u64,
     /// Whether this node leads and cannot commit, or follows and makes no progress.
     pub is_stuck: bool,
 }
@@ -98,6 +100,7 @@ struct Shard {
     silence_ms: AtomicU64,
     quarantine_ms: AtomicU64,
     is_full: AtomicBool,
+    unsupported_leases: AtomicU64,
     is_stuck: AtomicBool,
     reports: AtomicU64,
     reports_sampled: AtomicU64,
@@ -277,6 +280,7 @@ impl Health {
         cell.purged_index.store(report.purged_index, Ordering::Relaxed);
         cell.silence_ms.store(report.silence.as_millis() as u64, Ordering::Relaxed);
         cell.quarantine_ms.store(report.quarantine.as_millis() as u64, Ordering::Relaxed);
+        cell.unsupported_leases.store(report.unsupported_leases, Ordering::Relaxed);
         cell.is_full.store(report.is_full, Ordering::Relaxed);
         cell.is_stuck.store(report.is_stuck, Ordering::Relaxed);
         // Even a leader that cannot commit renews leases.
@@ -327,6 +331,11 @@ impl Health {
     /// Returns whether any shard grants nothing because of a quarantine.
     pub fn is_in_quarantine(&self) -> bool {
         self.shards.iter().any(|shard| shard.quarantine_ms.load(Ordering::Relaxed) > 0)
+    }
+
+    /// Returns whether any lease has a shorter TTL than this node accepts.
+    pub fn has_unsupported_leases(&self) -> bool {
+        self.shards.iter().any(|shard| shard.unsupported_leases.load(Ordering::Relaxed) > 0)
     }
 
     /// Returns whether this node was lately part of a majority in any shard. An election is no reason
@@ -476,6 +485,7 @@ mod tests {
         silence: Duration::ZERO,
         quarantine: Duration::ZERO,
         is_full: false,
+        unsupported_leases: 0,
         is_stuck: false,
     };
 

@@ -95,6 +95,10 @@ impl Settings {
 
     fn add(&mut self, name: &str, text: Result<String, String>, origin: &str) {
         let result = match (find(name), text) {
+            (None, _) if name.replace('_', "-") == "fast-failover" => Err(format!(
+                "no such key ({origin}); it is a flag of `init` and `dev`, which sets heartbeat-ms, \
+                 election-min-ms and election-max-ms: see docs/operate/tune.md#fast-failover"
+            )),
             (None, _) => {
                 // A file of another kind may have a great many keys, of which few are shown.
                 let similar = (self.problems.len() < KEYS.len()).then(|| similar(name)).flatten();

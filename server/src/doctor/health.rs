@@ -30,6 +30,7 @@ fn remedy(problem: &Problem) -> &'static str {
         "wiped_node" | "revoked_node" | "refused_node" => "run `leaseholdd doctor` on that node",
         "lost_majority" => "see docs/operate/restore.md#a-majority-is-empty",
         Problem::QUARANTINE => "`leasehold status` shows how long it lasts",
+        "slow_failover" => "raise the TTLs, or see docs/operate/tune.md#fast-failover",
         "incomplete_reload" => "read that node's log, and reload or restart it",
         _ if problem.is_difference() => "give all nodes the same files, and reload or restart them",
         _ => "check that network; `leasehold status --links` shows every link",

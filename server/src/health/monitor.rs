@@ -347,7 +347,13 @@ fn settings_with_risks(health: &Health) -> Option<Arc<ActiveSettings>> {
         let ms = it.safe_ttl.as_millis();
         (SLOW_FAILOVER, format!("expects a slow failover: only a TTL of {ms} ms or more is safe"))
     });
-    for (name, shown) in health.notes().risks.into_iter().map(|it| (RISK, it)).chain(slow) {
+    let unsupported = health.has_unsupported_leases().then(|| {
+        let text = "no longer supports the short TTL of some sessions: a failover can cost them their \
+                    locks, and they cannot be opened again. `leasehold sessions` shows each TTL";
+        (SLOW_FAILOVER, text.to_owned())
+    });
+    let risks = health.notes().risks.into_iter().map(|risk| (RISK, risk));
+    for (name, shown) in risks.chain(unsupported.or(slow)) {
         let risk = Setting {
             name: name.to_owned(),
             digest: 0,

@@ -107,6 +107,10 @@ impl<E: Env> Shard<E> {
             let timeout_ms = request.timeout_ms;
             return self.forward(leader, Request::Cause(request), timeout_ms, to);
         }
+        if request.token == CauseRequest::OF_CAPACITY {
+            return to
+                .send(&Reply::Cause(CauseReply { cause: self.describe_resizing(&request.key) }));
+        }
         let end = self.state.borrow().last_end(&request.key);
         let end = end.filter(|end| end.token == request.token);
         let cause = end.and_then(|end| self.causes.borrow().get(end.lease));

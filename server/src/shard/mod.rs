@@ -33,6 +33,7 @@ mod read;
 mod recall;
 mod remaining;
 mod renew;
+mod resize;
 mod shorten;
 mod switch_over;
 mod usage;
@@ -417,6 +418,12 @@ impl<E: Env> Shard<E> {
     /// Returns the number of holds of this shard.
     pub fn holds_len(&self) -> usize {
         self.state.borrow().holds_len()
+    }
+
+    /// Returns the number of leases whose TTL this node would refuse as too short. They were opened under
+    /// faster timers.
+    pub fn unsupported_leases(&self) -> usize {
+        self.state.borrow().leases_with_ttl_below(self.ttl_ms_min())
     }
 
     /// Returns the number of queued acquires of this shard.

@@ -76,6 +76,9 @@ impl<E: Env> Shard<E> {
             if matches!(request.command, Command::SwitchOver { .. }) {
                 return self.switch_over(request.command, slot);
             }
+            if let Some(refusal) = self.refuse_lower_capacity(&request.command) {
+                return self.finish(slot, refusal, NodeId(0));
+            }
             self.push_upgraded(request.command, slot);
         } else if let Some(leader) = self.elsewhere(origin) {
             self.forward_command(leader, request, slot);
@@ -189,7 +192,7 @@ impl<E: Env> Shard<E> {
         }
     }
 
-    fn ttl_ms_min(&self) -> u32 {
+    pub(super) fn ttl_ms_min(&self) -> u32 {
         u32::try_from(self.group.timings().ttl_min().as_millis()).unwrap_or(u32::MAX)
     }
 

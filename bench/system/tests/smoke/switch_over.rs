@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use leasehold_harness::bare::{scaled, until};
 use leasehold_harness::clock::now_ns;
+use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
 use leasehold_harness::pipe::Pipe;
 use leasehold_harness::process::beside_others;
 use rustix::process::Signal;
@@ -82,4 +83,26 @@ fn init_makes_a_cluster_for_short_ttls() {
     until("a command outlasts several TTLs", || {
         site.ask(TENANT, "lock ci/job --ttl 250ms -- sleep 1").0 == 0
     });
+}
+
+#[test]
+#[ignore = "slow"]
+fn slow_status_warns_of_sessions_whose_ttl_a_node_no_longer_supports() {
+    let _slot = beside_others();
+    let mut cluster = Cluster::start(Spec::default()).expect("it starts");
+    let mut command = cluster.command_line().expect("built");
+    command.args(["pipe", "--ttl", "9s"]);
+    let mut holder = Pipe::spawn(command);
+    holder.done(json!({ "op": "acquire", "key": "job" }));
+
+    let follower = cluster.wait_leader(0, PATIENCE).expect("a leader") % 3 + 1;
+    cluster.terminate(follower, PATIENCE).expect("it stops");
+    let mut slower = cluster.command(follower).expect("built");
+    slower.args(["--election-max-ms", "5000"]);
+    cluster.spawn_as(follower, slower).expect("it starts");
+    let warning = format!("node {follower} no longer supports the short TTL");
+    let warns = || String::from_utf8_lossy(&cluster.cli(&["status"]).stdout).contains(&warning);
+    until("status warns", warns);
+    drop(holder);
+    until("the warning ends with the session", || !warns());
 }

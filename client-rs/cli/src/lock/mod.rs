@@ -115,8 +115,8 @@ pub(super) struct Args {
     #[arg(long, value_name = "M", requires = "permits")]
     of: Option<u32>,
     /// Minimum hold, 1s to 10m: the key stays locked this long after the grant, even if the command
-    /// exits sooner. Also sets the TTL, if the cluster allows one this long
-    #[arg(long, value_name = "TIME", value_parser = ttl, conflicts_with_all = ["ttl", "also"])]
+    /// exits sooner. It is also the lock's TTL if the cluster allows one this long; otherwise --ttl is
+    #[arg(long, value_name = "TIME", value_parser = ttl, conflicts_with = "also")]
     min_hold: Option<Duration>,
     /// Exit with this code if another client holds the lock, or the wait for it times out
     #[arg(long, short = 'E', value_name = "CODE", default_value_t = NOT_ACQUIRED)]

@@ -36,7 +36,7 @@ async fn it_names_the_lacking_key_and_a_deadlock_through_a_free_key() {
     );
     let _out_of_order = holder.lock("{t}/a").begin();
     eventually("a deadlock", || {
-        text(&real.run(&["why", "{t}/a"]).stdout).contains("This is a deadlock: ")
+        text(&real.run(&["why", "{t}/a"]).stdout).contains("These sessions wait for each other: ")
     });
 }
 
@@ -75,4 +75,46 @@ async fn candidates_show_their_labels_values_and_silence() {
     standby.signal(Signal::STOP).expect("it runs");
     std::thread::sleep(Duration::from_secs(3));
     eventually("the silence shows", is_silent);
+}
+
+#[test]
+fn nested_commands_of_this_host_need_no_common_label() {
+    let real = Real::start();
+    let go = real.0.path().join("go");
+    let _scripts = [["a", "b"], ["b", "a"]].map(|[outer, inner]| {
+        let mut command = real.0.command_line().expect("built");
+        let program = command.get_program().to_owned();
+        let script = format!("until [ -e $1 ]; do sleep 0.05; done; $0 lock {inner} -- true");
+        command.args(["lock", outer, "--", "sh", "-c", &script]).arg(program).arg(&go);
+        let process = Process::spawn(command).expect("it starts");
+        eventually("it holds", || real.json(&["get", outer])["holders_total"] == 1);
+        process
+    });
+    std::fs::write(go, "").expect("writable");
+    eventually("a cycle", || real.json(&["why", "a"])["deadlock"][1]["key"] == "b");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_resized_semaphore_is_explained_and_still_refuses_a_lower_capacity() {
+    let real = Real::start();
+    let worker = session(&real, "worker").await;
+    let _permit = worker.lock("pool").permits(1, 3).await.expect("free");
+    assert!(!text(&real.run(&["why", "pool"]).stdout).contains("set-limit"));
+    real.json(&["set-limit", "pool", "5"]);
+    let said = text(&real.run(&["why", "pool"]).stdout);
+    assert!(said.contains("to 5 with set-limit, also for programs that state 3."), "{said}");
+    for (stated, is_refused) in [("1", true), ("3", false), ("4", true), ("5", false), ("9", false)]
+    {
+        let output = real.run(&["lock", "pool", "--permits", "1", "--of", stated, "--", "true"]);
+        assert_eq!(text(&output.stderr).contains("limit_mismatch"), is_refused, "{stated}");
+        assert_eq!(output.status.success(), !is_refused, "{output:?}");
+    }
+}
+
+#[test]
+fn forcing_a_minimum_hold_whose_work_has_ended_names_the_option_that_frees_it() {
+    let real = Real::start();
+    real.run(&["lock", "job", "--min-hold", "10m", "--ttl", "5s", "--", "false"]);
+    let output = real.run(&["force-release", "job", "--reason", "rerun"]);
+    assert!(text(&output.stdout).contains("add --now"), "{output:?}");
 }

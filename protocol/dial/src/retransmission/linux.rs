@@ -32,6 +32,11 @@ pub(super) fn shorten(socket: BorrowedFd<'_>, link: Link) {
     }
 }
 
+/// Returns whether the kernel lets a TCP socket have its own retransmission timeout.
+pub fn can_shorten_retransmission_timeout(socket: BorrowedFd<'_>) -> bool {
+    get(socket, TCP_RTO_MIN_US).is_some() && set(socket, TCP_RTO_MIN_US, ALWAYS_ACCEPTED_US)
+}
+
 fn get(socket: BorrowedFd<'_>, option: c_int) -> Option<c_int> {
     let (mut value, mut len): (c_int, _) = (0, size_of::<c_int>() as socklen_t);
     let (fd, pointer) = (socket.as_raw_fd(), (&raw mut value).cast());

@@ -396,6 +396,7 @@ impl Build {
         lease.version = item.version;
         lease.memory.floor = item.floor;
         lease.base = digest::lease_base(item.lease, &lease);
+        self.state.count_ttl(lease.ttl_ms, 1);
         self.state.leases.insert(item.lease, Rc::new(lease));
         Ok(())
     }
