@@ -42,7 +42,9 @@ fn open(
         let client = handle::find(client)?;
         client.check()?;
         let ttl = u64::try_from(ttl_ms).map_err(|_| {
-            let text = format!("ttl_ms is {ttl_ms}; it must be 1,000 to 600,000");
+            let text = format!(
+                "ttl_ms is {ttl_ms}; it must be 1,000 to 600,000, or from 250 with fast failover"
+            );
             Failure::new(ErrorCode::TTL_OUT_OF_RANGE, text)
         })?;
         let ttl = Duration::from_millis(ttl);

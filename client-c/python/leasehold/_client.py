@@ -48,7 +48,8 @@ def connect(
 
     address: nodes as HOST:PORT, separated by commas; one that can be reached is enough. By default
         LEASEHOLD_ENDPOINTS, or else 127.0.0.1:7400. Options may follow: `?cluster=NAME&label=WHO`
-    ttl: how long locks stay taken after this process has died or is cut off, 1 to 600 seconds. A
+    ttl: how long locks stay taken after this process has died or is cut off, 1 to 600 seconds, or
+        from 0.25 with fast failover. A
         living process that is paused for longer loses its locks.
     timeout: for how many seconds to try
     ca: encrypts connections; the file with the certificate of the cluster's CA

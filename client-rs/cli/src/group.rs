@@ -61,7 +61,7 @@ struct RunArgs {
     /// Number of partitions, 1 to 1024; all workers must give the same number
     #[arg(long, value_name = "N")]
     partitions: u32,
-    /// How long a dead worker's partitions stay without an owner, 1s to 10m
+    /// How long a dead worker's partitions stay without an owner, 1s to 10m; from 250ms with fast failover
     #[arg(long, value_name = "TIME", default_value = "15s", value_parser = ttl)]
     ttl: Duration,
     /// Grace period between TERM and KILL when a partition moves, 250ms to 10m; by default the TTL

@@ -86,7 +86,8 @@ pub struct Group {
 }
 
 impl Group {
-    /// For how long the partitions of a worker that died stay without an owner: 1 s to 600 s.
+    /// For how long the partitions of a worker that died stay without an owner: 1 s to 600 s, or from
+    /// 250 ms with fast failover.
     /// Default 15 s.
     pub const fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = ttl;

@@ -26,7 +26,7 @@ use super::signals::{Signals, ended_by};
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Args {
-    /// TTL of the session, 1s to 10m
+    /// TTL of the session, 1s to 10m; from 250ms with fast failover
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = ttl)]
     ttl: Duration,
     /// Label that identifies the session in listings
