@@ -23,7 +23,7 @@
 //! reserved for the oldest such acquire, so each gets there in the end.
 //!
 //! Only if the cluster refuses side sessions can an acquire lose its places for ever. It stays twice as
-//! long after each attempt, which is enough for every queue that moves in its presence.
+//! long after each refusal, which is enough for every queue that moves in its presence.
 
 use std::time::Duration;
 
@@ -44,16 +44,16 @@ pub(super) struct Aside {
     pub(super) check_at: BootTime,
     /// Whether it has cancelled its wait in order to step aside, and is in no line again yet.
     pub(super) is_moving: bool,
-    /// How often it has stepped aside before.
-    attempts: u32,
-    /// Its age in the lines since then. With their old tickets, two acquires that got no side session
+    /// How often the cluster has refused it a side session.
+    refusals: u32,
+    /// Its age in the lines since it stepped aside. With their old tickets, two acquires that got no side session
     /// could make way only for each other.
     pub(super) new_ticket: Option<Ticket>,
 }
 
 impl Aside {
     pub(super) const NEVER: Self =
-        Self { check_at: BootTime::NEVER, is_moving: false, attempts: 0, new_ticket: None };
+        Self { check_at: BootTime::NEVER, is_moving: false, refusals: 0, new_ticket: None };
 }
 
 impl Op {
@@ -69,7 +69,7 @@ impl Core {
         let Some(op) = self.ops.get_mut(&id).filter(|op| op.is_queued_for_several()) else {
             return;
         };
-        let grace = GRACE * 2_u32.saturating_pow(op.aside.attempts);
+        let grace = GRACE * 2_u32.saturating_pow(op.aside.refusals);
         op.aside.check_at = op.aside.check_at.min(self.now.after(grace));
         self.arm_op(id);
     }
@@ -104,14 +104,14 @@ impl Core {
 
     /// Starts an acquire that has left its queues again. `start_again` looks for its side session.
     pub(super) fn step_aside(&mut self, id: OpId) {
-        let attempts = self.ops[&id].aside.attempts + 1;
+        let refusals = self.ops[&id].aside.refusals;
         let new_ticket = Some(Ticket(self.fresh()));
-        self.restart(id).aside = Aside { is_moving: true, attempts, new_ticket, ..Aside::NEVER };
+        self.restart(id).aside = Aside { is_moving: true, refusals, new_ticket, ..Aside::NEVER };
     }
 
     /// Returns an acquire to its own session, because the cluster has refused the side session.
     pub(super) fn return_to_parent(&mut self, id: OpId) {
         let aside = self.ops[&id].aside;
-        self.restart(id).aside = aside;
+        self.restart(id).aside = Aside { refusals: aside.refusals + 1, ..aside };
     }
 }
