@@ -48,7 +48,8 @@ pub struct PendingRestore {
     pub ttl_ms: u32,
 }
 
-/// See the module.
+/// What the next cluster must know: the members, how high the tokens were, how long a lock could last,
+/// and the access policy.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct Heritage {
     /// The cluster's name.
@@ -98,6 +99,11 @@ impl Heritage {
         self.cluster != ClusterId::UNKNOWN
     }
 
+    /// Returns the members, unless the key `peers` decides: at a first start, and in a restore.
+    pub(super) fn binding_roster(&self) -> Option<&Roster> {
+        if self.restore.is_some() { None } else { self.roster.as_ref() }
+    }
+
     /// Moves the token bound to the present. Each node does that by its own clock, so clocks may differ.
     /// Only a clock that has gone back costs the large margin of a restore.
     #[must_use]
@@ -117,37 +123,35 @@ impl Heritage {
     #[must_use]
     pub fn merge<'a>(&'a self, others: impl IntoIterator<Item = &'a Self>) -> Self {
         let all: Vec<&Self> = std::iter::once(self).chain(others).collect();
-        let latest = all
-            .iter()
-            .copied()
-            .max_by_key(|it| (it.token_base, it.ancestors.len()))
-            .unwrap_or(self);
+        // Of several records of one cluster, some may lack its ancestors.
+        let age = |record: &&Self| (record.token_base, record.ancestors.len());
+        let latest = all.iter().copied().max_by_key(age).unwrap_or(self);
+
         // An earlier cluster has passed on all that matters, and its editions are numbered differently.
-        let of_latest = || all.iter().filter(|it| it.cluster == latest.cluster);
-        let current = all.iter().filter(|it| it.cluster == latest.cluster || !it.is_known());
-        let restored_floor = of_latest().map(|it| it.restored_floor).max().unwrap_or(0);
-        let restores = all.iter().filter_map(|it| Some((it.restore?, it.policy)));
-        let restores = restores.filter(|(restore, _)| restore.plan.token_floor != restored_floor);
-        let restore = restores.max_by_key(|(restore, _)| restore.plan.token_floor);
-        let kept = of_latest().map(|it| it.policy).max().unwrap_or_default();
-        let policy = match restore {
-            Some((restore, policy))
-                if !latest.has_had(restore.plan.restored.from, policy, kept) =>
-            {
-                policy
-            }
-            _ => kept,
-        };
+        let of_latest = || all.iter().filter(|record| record.cluster == latest.cluster);
+        let of_no_cluster = all.iter().filter(|record| !record.is_known());
+        let rosters = of_latest().filter_map(|record| record.roster.as_ref());
+        let restored_floor = of_latest().map(|record| record.restored_floor).max().unwrap_or(0);
+
+        // The latest restore counts, unless it has led to a cluster already.
+        let restores = all.iter().filter_map(|record| Some((record.restore?, record.policy)));
+        let pending = restores.filter(|(restore, _)| restore.plan.token_floor != restored_floor);
+        let restore = pending.max_by_key(|(restore, _)| restore.plan.token_floor);
+
+        // A backup must not undo the revocations that its own cluster has made since.
+        let mut policy = of_latest().map(|record| record.policy).max().unwrap_or_default();
+        if let Some((restore, restored_policy)) = restore
+            && !latest.has_had(restore.plan.restored.from, restored_policy, policy)
+        {
+            policy = restored_policy;
+        }
         Self {
             name: self.name.clone(),
-            roster: of_latest()
-                .filter_map(|it| it.roster.as_ref())
-                .max_by_key(|it| it.version)
-                .cloned(),
-            token_bound: all.iter().map(|it| it.token_bound).max().unwrap_or(0),
+            roster: rosters.max_by_key(|roster| roster.version).cloned(),
+            token_bound: all.iter().map(|record| record.token_bound).max().unwrap_or(0),
             dated_ms: self.dated_ms,
-            ttl_ms: current.map(|it| it.ttl_ms).max().unwrap_or(0),
-            quarantine_ms: of_latest().map(|it| it.quarantine_ms).max().unwrap_or(0),
+            ttl_ms: of_latest().chain(of_no_cluster).map(|record| record.ttl_ms).max().unwrap_or(0),
+            quarantine_ms: of_latest().map(|record| record.quarantine_ms).max().unwrap_or(0),
             policy,
             restore: restore.map(|(restore, _)| restore),
             restored_floor,
@@ -158,15 +162,18 @@ impl Heritage {
     /// Returns whether a cluster's edition has led to this cluster's `present` one.
     fn has_had(&self, cluster: ClusterId, edition: Edition, present: Edition) -> bool {
         let mut descent = self.ancestors.iter().copied().chain([(self.cluster, present.number)]);
-        edition.number == 0 || descent.any(|(it, last)| it == cluster && edition.number <= last)
+        edition.number == 0
+            || descent.any(|(ancestor, last)| ancestor == cluster && edition.number <= last)
     }
 
     /// Returns the token base of the next cluster, and its quarantine. Only a first start has none.
     pub fn terms(&self, is_first_start: bool) -> (u64, Option<Restored>) {
         let token_base = self.token_bound.saturating_add(self.is_known().into());
+        // Nothing may be granted before every shard enforces the policy.
         let least_ms = if self.policy.number > 0 { POLICY_WAIT_MS } else { 0 };
         if let Some(PendingRestore { plan, ttl_ms }) = self.restore {
             let longest_ms = quarantine_ms(self.ttl_ms, 0).max(self.quarantine_ms);
+            // Another founder may remember a longer TTL than the node that ran the command.
             let is_covered = self.ttl_ms.max(self.quarantine_ms) <= ttl_ms;
             let wait_ms =
                 plan.restored.quarantine_ms.max(if is_covered { least_ms } else { longest_ms });
@@ -184,15 +191,18 @@ impl Heritage {
     /// Returns what the members of a cluster that was founded from this record pass on.
     #[must_use]
     pub fn successor(&self, record: &BirthRecord, ttl_ms: u32) -> Self {
-        let parent = record.restored.filter(Restored::is_from_known_cluster).map(|it| it.from);
-        let mut ancestors: Vec<_> = parent.map(|it| (it, u64::MAX)).into_iter().collect();
+        let parent =
+            record.restored.filter(Restored::is_from_known_cluster).map(|restored| restored.from);
+        let mut ancestors: Vec<_> = parent.map(|parent| (parent, u64::MAX)).into_iter().collect();
         if parent == Some(self.cluster) {
             ancestors.extend(self.ancestors.iter().take(ANCESTORS_MAX - 1));
         }
+        // Later editions of an ancestor were not inherited.
         for (_, last) in &mut ancestors {
             *last = self.policy.number.min(*last);
         }
-        let voters = record.members.iter().map(|it| (it.node, it.peer_addr.clone())).collect();
+        let voters =
+            record.members.iter().map(|member| (member.node, member.peer_addr.clone())).collect();
         Self {
             cluster: record.cluster,
             token_base: record.token_base,
@@ -200,9 +210,11 @@ impl Heritage {
             roster: Some(Roster { version: 0, voters, next: Vec::new() }),
             token_bound: self.token_bound.max(record.token_base),
             ttl_ms,
-            quarantine_ms: record.restored.map_or(0, |it| it.quarantine_ms),
+            quarantine_ms: record.restored.map_or(0, |restored| restored.quarantine_ms),
             restore: None,
-            restored_floor: self.restore.map_or(self.restored_floor, |it| it.plan.token_floor),
+            restored_floor: self
+                .restore
+                .map_or(self.restored_floor, |restore| restore.plan.token_floor),
             ..self.clone()
         }
     }

@@ -9,7 +9,7 @@ use super::file::{self, FileError, FileKind};
 /// The name of the file.
 pub(crate) const KEPT: &str = "kept";
 
-/// See the module.
+/// The last cluster that a node has belonged to.
 #[derive(rkyv::Archive, rkyv::Serialize, rkyv::Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct Kept {
     /// The cluster's name.

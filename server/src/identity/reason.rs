@@ -7,7 +7,7 @@ use leasehold_protocol::limits::MEMBERS_MAX;
 
 const PAGE: &str = "docs/operate/restore.md";
 
-/// See the module.
+/// What keeps a node from serving.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Reason {
     /// The founders are at work, or a silent member gets a moment to start too.
@@ -74,7 +74,7 @@ pub struct Missing {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Remedy {
     /// Run `leaseholdd found`.
-    Found,
+    Bootstrap,
     /// Empty the survivors.
     EmptySurvivors,
     /// Start more machines, or restore a backup.
@@ -83,7 +83,8 @@ pub enum Remedy {
 
 impl fmt::Display for Missing {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (silent, empty) = (nodes(&self.silent), nodes(&self.empty));
+        let silent = nodes(&self.silent);
+        let empty = nodes(&self.empty);
         if self.survivors.is_empty() {
             write!(f, "the cluster's birth waits for {silent}")?;
         } else {
@@ -94,7 +95,7 @@ impl fmt::Display for Missing {
         }
         write!(f, ". If no node or volume can come back, ")?;
         match self.remedy {
-            Remedy::Found => write!(f, "run `leaseholdd found` on one empty node"),
+            Remedy::Bootstrap => write!(f, "run `leaseholdd found` on one empty node"),
             Remedy::EmptySurvivors => {
                 write!(
                     f,

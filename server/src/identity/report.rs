@@ -44,7 +44,7 @@ pub struct Offer {
     pub refusal: Option<String>,
 }
 
-/// See the module.
+/// A node's files and settings, and whether its cluster works.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct Report {
     /// The node and its data directory.
@@ -53,7 +53,7 @@ pub struct Report {
     pub plan: Plan,
     /// `None` for a node of an earlier release, which also tells nothing of its members and policy.
     pub settings: Option<Settings>,
-    /// See `Stage`.
+    /// How far its data directory has come.
     pub stage: Stage,
     /// Whether it has data but no vote, because it is still rejoining, was removed or was rolled back.
     pub lacks_vote: bool,
@@ -65,7 +65,7 @@ pub struct Report {
     pub fault: Option<String>,
     /// Whether an operator has run `leaseholdd found` for this directory.
     pub has_consent: bool,
-    /// See `Offer`.
+    /// What it says about the node that asks.
     pub offer: Offer,
 }
 
@@ -73,6 +73,26 @@ impl Report {
     /// Returns whether it has the data of a cluster.
     pub const fn is_member(&self) -> bool {
         matches!(self.stage, Stage::Member(_))
+    }
+
+    /// Returns whether it runs 0.6.0 or an earlier release.
+    pub(super) const fn is_legacy(&self) -> bool {
+        self.settings.is_none()
+    }
+
+    /// Returns whether it has data, but cannot say if its cluster works.
+    pub(super) const fn is_legacy_member(&self) -> bool {
+        self.is_legacy() && self.is_member()
+    }
+
+    /// Returns whether it has no data, and could store the heritage of a new cluster.
+    pub(super) const fn is_empty(&self) -> bool {
+        !self.is_member() && self.fault.is_none()
+    }
+
+    /// Returns whether it is empty, and has made no promise yet.
+    pub(super) const fn can_promise(&self) -> bool {
+        self.is_empty() && self.record().is_none()
     }
 
     /// Returns the record that it has promised itself to.

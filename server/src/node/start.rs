@@ -109,13 +109,14 @@ impl<H: Host> Start<H> {
             let answers = if asks { self.ask(&earlier).await } else { Answers::new() };
             let me = self.report(wall_ms);
             let facts = Facts {
-                seat: self.setup().seat,
+                configured_id: self.setup().seat,
                 me: &me,
                 peers: &self.setup().peers,
                 answers: &answers,
                 is_first_start: self.is_first,
                 waited: clock.now().since(waits_since),
-                clock_ms: (wall_ms, build_unix_ms()),
+                wall_ms,
+                build_ms: build_unix_ms(),
                 new_cluster: ClusterId(Rt::<H>::thread_rng().random()),
             };
             // Answers come at different times. What a directory was in two rounds, it was in between.
@@ -195,14 +196,14 @@ impl<H: Host> Start<H> {
                 let heritage = record.is_restored().then_some(heritage);
                 self.save(heritage, Promise { record, founded: false, joined: false }).await?;
             }
-            Decision::Found(record, heritage) => {
+            Decision::Bootstrap(record, heritage) => {
                 self.save(Some(heritage), Promise { record, founded: true, joined: false }).await?;
             }
             Decision::Join(reason) => {
                 let Some(record) = self.ask_for_admission(facts.answers).await? else {
                     return Ok(Some(reason));
                 };
-                let (own, new) = (&facts.me.heritage, facts.heritage_in(&record, false));
+                let (own, new) = (&facts.me.heritage, facts.heritage_as_newcomer(&record));
                 // Only peers of an earlier release leave a node with the policy of another cluster.
                 if own.is_known() && own.cluster != record.cluster && own.policy > new.policy {
                     self.inherit_policy(Vec::new()).await?;
@@ -227,7 +228,7 @@ impl<H: Host> Start<H> {
         let needed = if stored.cluster == promise.record.cluster {
             Heritage { ttl_ms, ..stored.clone() }
         } else {
-            facts.heritage_in(&promise.record, false)
+            facts.heritage_as_newcomer(&promise.record)
         };
         if needed != stored {
             self.keep(needed).await.map_err(BirthError::from)?;

@@ -33,7 +33,7 @@ impl World {
     /// Runs `leaseholdd found`, which is the operator's word that no disk returns.
     pub(crate) fn consent(&self) -> Option<Step> {
         let at = self.reasons().find_map(|(_, reason)| match reason {
-            Reason::Missing(Missing { remedy: Remedy::Found, empty, .. }) => {
+            Reason::Missing(Missing { remedy: Remedy::Bootstrap, empty, .. }) => {
                 Some(empty[0].0 as usize - 1)
             }
             _ => None,
@@ -54,7 +54,7 @@ impl World {
         let (mut next, index) = (self.clone(), |node: &NodeId| (node.0 % 1_000) as usize - 1);
         for (at, reason) in self.reasons() {
             match reason {
-                Reason::Missing(Missing { remedy: Remedy::Found, .. }) => {
+                Reason::Missing(Missing { remedy: Remedy::Bootstrap, .. }) => {
                     return self.consent().map(|it| it.1);
                 }
                 Reason::Missing(Missing { remedy: Remedy::EmptySurvivors, survivors, .. }) => {

@@ -280,13 +280,14 @@ impl World {
             return Err(None);
         }
         let facts = Facts {
-            seat: seat(at),
+            configured_id: seat(at),
             me,
             peers: &me.plan.nodes.iter().map(|it| (*it, String::new())).collect(),
             answers: &self.answers(at, me, unheard),
             is_first_start: self.owed.token == 0,
             waited: 10 * PATIENCE,
-            clock_ms: (self.now_ms, START_MS),
+            wall_ms: self.now_ms,
+            build_ms: START_MS,
             new_cluster: ClusterId(
                 (u128::from(self.now_ms) << 8 | u128::from(self.births)).to_le_bytes(),
             ),
@@ -315,7 +316,7 @@ impl World {
                     record.is_restored().then_some(&heritage),
                 );
             }),
-            Decision::Found(record, heritage) => {
+            Decision::Bootstrap(record, heritage) => {
                 step("founds", &|it| it.found(at, &record, &heritage))
             }
             Decision::Join(reason) => self.admit(at, &facts).ok_or(Some(reason)),
@@ -361,7 +362,7 @@ impl World {
                     cluster.voters.insert(seat(at), me.disk);
                 }
                 let heritage = (facts.me.heritage.cluster != record.cluster)
-                    .then(|| facts.heritage_in(&record, false));
+                    .then(|| facts.heritage_as_newcomer(&record));
                 it.save(at, Stage::Member(Some(record)), heritage.as_ref());
             })
         })
