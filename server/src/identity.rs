@@ -17,6 +17,7 @@ mod reason;
 mod report;
 mod restore;
 mod start;
+mod upkeep;
 
 pub use self::birth::{BirthError, Promise, check_promise};
 pub use self::data_dir::{CoreDir, DataDir, DataDirError, Inspected, Owner, Remains, is_own_entry};
@@ -30,6 +31,7 @@ pub use self::reason::{Missing, Reason, Remedy};
 pub use self::report::{Offer, Report, Settings, Stage};
 pub use self::restore::{Exhausted, POLICY_WAIT_MS, RestorePlan, quarantine_ms, token_base};
 pub use self::start::{Decision, Facts, PATIENCE, decide, is_absent};
+pub use self::upkeep::{Learnt, Loaded};
 
 /// The date of this build, in Unix milliseconds: no cluster is born under an earlier clock.
 pub fn build_unix_ms() -> u64 {

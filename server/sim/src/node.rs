@@ -19,7 +19,7 @@ use leasehold_server::admin::Metrics;
 use leasehold_server::error::NodeError;
 use leasehold_server::exit::Exit;
 use leasehold_server::health::Profile;
-use leasehold_server::identity::{BirthError, FileError, Heritage, Promise, Settings};
+use leasehold_server::identity::{BirthError, FileError, Heritage, Loaded, Promise, Settings};
 use leasehold_server::net::{Connections, NodeFront};
 use leasehold_server::node::{
     Accepted, Directory, Disks, Host, Limits, Running, Setup, Shares, Stream, Wiring, run_core,
@@ -319,12 +319,8 @@ impl Directory for Process {
         self.machine.promised.borrow().clone()
     }
 
-    fn heritage(&self) -> Heritage {
-        self.machine
-            .kept
-            .borrow()
-            .clone()
-            .unwrap_or_else(|| Heritage::none(&self.cluster.born.name))
+    fn heritage(&self) -> Loaded {
+        Loaded::of(self.machine.kept.borrow().clone(), None, &self.cluster.born.name)
     }
 
     async fn keep(&self, heritage: Heritage) -> Result<(), FileError> {

@@ -53,6 +53,7 @@ use super::file::{self, FileError, FileKind};
 use super::heritage::{Heritage, PendingRestore};
 use super::policy::{POLICY, store_policy};
 use super::restore::RestorePlan;
+use super::upkeep::Loaded;
 use crate::config::Config;
 
 /// The files that a restore may leave if it is interrupted before the directory has an owner.
@@ -96,7 +97,7 @@ pub struct DataDir {
     promise: Option<Promise>,
     restore: Option<RestorePlan>,
     keep_dir: PathBuf,
-    heritage: Heritage,
+    loaded: Loaded,
     _lock: File,
 }
 
@@ -179,7 +180,7 @@ impl DataDir {
         let Some(owner) = load_owner(path)? else {
             return Ok(Inspected {
                 node: config.process.node_id,
-                heritage: load_heritage(config, None)?,
+                heritage: load_heritage(config, None)?.heritage,
                 disk: DiskId::UNKNOWN,
                 has_cluster: false,
                 is_rolled_back: false,
@@ -190,7 +191,7 @@ impl DataDir {
         let promise = load_promise(path)?;
         Ok(Inspected {
             node: owner.node,
-            heritage: load_heritage(config, promise.as_ref())?,
+            heritage: load_heritage(config, promise.as_ref())?.heritage,
             disk: owner.disk,
             has_cluster: promise.is_some_and(|promise| promise.founded),
             is_rolled_back: file::exists(&path.join(ROLLED_BACK))?,
@@ -212,10 +213,11 @@ impl DataDir {
             }
         }
         let restore = file::load(&path, RESTORE, FileKind::Restore)?;
-        let (keep_dir, mut heritage) =
-            (config.keep_dir().to_owned(), load_heritage(config, promise.as_ref())?);
+        let keep_dir = config.keep_dir().to_owned();
+        let mut loaded = load_heritage(config, promise.as_ref())?;
         if promise.as_ref().is_none_or(|promise| !promise.founded) {
             // Earlier releases wrote only this file.
+            let heritage = &mut loaded.heritage;
             heritage.restore =
                 heritage.restore.or(restore.map(|plan| PendingRestore { plan, ttl_ms: u32::MAX }));
         }
@@ -230,7 +232,7 @@ impl DataDir {
             promise,
             restore,
             keep_dir,
-            heritage,
+            loaded,
             _lock: lock,
         })
     }
@@ -288,12 +290,17 @@ impl DataDir {
 
     /// Returns what is in the configured `keep-dir`.
     pub fn heritage_before(config: &Config) -> Result<Heritage, DataDirError> {
-        load_heritage(config, None)
+        Ok(load_heritage(config, None)?.heritage)
     }
 
     /// Returns what the node remembered of its last cluster when the directory was opened.
     pub fn heritage(&self) -> &Heritage {
-        &self.heritage
+        &self.loaded.heritage
+    }
+
+    /// Returns the same, and whether it has yet to be stored.
+    pub fn loaded(&self) -> &Loaded {
+        &self.loaded
     }
 
     /// Returns the directory for the heritage.
@@ -351,22 +358,22 @@ impl DataDir {
 }
 
 /// Fails if `keep-dir` is another cluster's, or newer than the `promise`.
-fn load_heritage(config: &Config, promise: Option<&Promise>) -> Result<Heritage, DataDirError> {
-    // Until `keep-dir` is set, the file is in the data directory.
-    let stored = Heritage::load(config.keep_dir())?.or(Heritage::load(&config.process.data_dir)?);
-    let heritage = stored.unwrap_or_else(|| Heritage::none(&config.cluster.name));
+fn load_heritage(config: &Config, promise: Option<&Promise>) -> Result<Loaded, DataDirError> {
+    let in_keep_dir = Heritage::load(config.keep_dir())?;
+    let in_data_dir = Heritage::load(&config.process.data_dir)?;
+    let loaded = Loaded::of(in_keep_dir, in_data_dir, &config.cluster.name);
+    let heritage = &loaded.heritage;
     if heritage.name != config.cluster.name {
         let (path, configured) = (config.keep_dir().to_owned(), config.cluster.name.clone());
         return Err(DataDirError::Foreign {
             path,
             what: "cluster",
-            stored: heritage.name,
+            stored: heritage.name.clone(),
             configured,
         });
     }
-    if !config.is_ephemeral() && promise.is_some_and(|promise| heritage.supersedes(&promise.record))
-    {
+    if promise.is_some_and(|promise| heritage.refuses(&promise.record, config.is_ephemeral())) {
         return Err(DataDirError::Superseded { path: config.process.data_dir.clone() });
     }
-    Ok(heritage)
+    Ok(loaded)
 }

@@ -57,6 +57,13 @@ pub enum Reason {
     LongerTtl,
 }
 
+impl Reason {
+    /// Returns whether the node waits only for the other founders of a new cluster.
+    pub const fn is_bootstrap(&self) -> bool {
+        matches!(self, Self::Birth(_))
+    }
+}
+
 /// The members of a cluster that has no majority.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Missing {

@@ -75,6 +75,11 @@ impl Report {
         matches!(self.stage, Stage::Member(_))
     }
 
+    /// Returns whether a running node has a reason to ask its peers.
+    pub const fn needs_answers(&self) -> bool {
+        !self.has_quorum
+    }
+
     /// Returns whether it runs 0.6.0 or an earlier release.
     pub(super) const fn is_legacy(&self) -> bool {
         self.settings.is_none()

@@ -4,6 +4,7 @@
 //! | This node | It sees | Decision | In |
 //! |---|---|---|---|
 //! | has data | its cluster has no quorum, and was replaced | `NewId` if the data is ephemeral; otherwise wait | `member` |
+//! | | its rejoin was aborted | `NewId` | |
 //! | | too few voters have their data | wait, and name a remedy | |
 //! | | anything else | `Run` | |
 //! | is empty | a record that names its directory | `Promise` | `empty` |
@@ -60,6 +61,10 @@ pub struct Facts<'a> {
     pub peers: &'a BTreeMap<NodeId, String>,
     /// The reports of the other nodes that have answered, by configured id.
     pub answers: &'a BTreeMap<NodeId, Report>,
+    /// The same of the round before.
+    pub earlier_answers: &'a BTreeMap<NodeId, Report>,
+    /// Whether the cluster has removed this node before its rejoin was complete.
+    pub is_rejoin_aborted: bool,
     /// Whether nothing suggests an earlier cluster (`first_start`).
     pub is_first_start: bool,
     /// For how long the node has been waiting for a bootstrap.
@@ -77,16 +82,18 @@ pub struct Facts<'a> {
 pub enum Decision {
     /// Run the shards, or go on running them.
     Run,
-    /// Start again under this id, with an empty directory of a new identity.
+    /// Start again under this id, with an empty directory of a new identity. Nothing else deletes data.
     NewId(NodeId),
     /// Ask the members for admission.
     Join(Reason),
     /// Replace the copy of the access policy by that of this peer.
     FetchPolicy(NodeId),
-    /// Store the heritage, and then promise to bootstrap this cluster.
-    Promise(BirthRecord, Heritage),
+    /// Store the heritage, if any, and then promise to bootstrap this cluster.
+    Promise(BirthRecord, Option<Heritage>),
     /// Store the heritage, and then that the cluster exists.
     Bootstrap(BirthRecord, Heritage),
+    /// Ask again at once.
+    AskAgain,
     /// Ask again later.
     Wait(Reason),
 }
@@ -103,6 +110,14 @@ pub fn decide(facts: &Facts<'_>) -> Result<Decision, BirthError> {
 }
 
 impl Facts<'_> {
+    /// Whether every peer that answers had the same directory in the round before. Answers come at
+    /// different times, but what a directory was in two rounds, it was in between.
+    pub fn are_answers_steady(&self) -> bool {
+        self.answers.iter().all(|(peer, report)| {
+            self.earlier_answers.get(peer).is_some_and(|earlier| earlier.member == report.member)
+        })
+    }
+
     fn settings(&self) -> Settings {
         self.me.settings.unwrap_or_default()
     }

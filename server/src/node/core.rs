@@ -339,10 +339,11 @@ impl<H: Host> Running<H> {
     /// Handles the removal of this node from the cluster: ends its client connections. New clients
     /// are given the addresses of the remaining members.
     fn removed(&self) -> Result<(), NodeError> {
-        let membership = self.base.founding.as_ref().and_then(|it| it.membership.get());
-        if membership.is_some_and(|it| it.is_rejoining()) {
-            tracing::warn!("the rejoin of this node was aborted, so it begins again");
-            return Err(NodeError::NewId(self.base.wiring.setup.seat));
+        if let Some(start) = &self.base.founding
+            && start.is_rejoining()
+        {
+            start.note_aborted_rejoin();
+            return Ok(());
         }
         if !self.front.remove() {
             return Ok(());

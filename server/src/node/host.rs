@@ -12,7 +12,7 @@ use crate::access::Remote;
 use crate::env::{Env, Net};
 use crate::error::NodeError;
 use crate::exit::Exit;
-use crate::identity::{FileError, Heritage, Promise};
+use crate::identity::{FileError, Heritage, Loaded, Promise};
 use crate::raft::ApplySink;
 
 /// Both halves of a stream.
@@ -83,7 +83,7 @@ pub trait Directory: 'static {
     /// Replaces the promise durably. After an error the node must stop.
     fn save(&self, promise: &Promise) -> Result<(), FileError>;
     /// Returns the heritage with which the node has started.
-    fn heritage(&self) -> Heritage;
+    fn heritage(&self) -> Loaded;
     /// Replaces the heritage durably, without blocking the core.
     async fn keep(&self, heritage: Heritage) -> Result<(), FileError>;
     /// Returns whether an operator has run `leaseholdd found`.

@@ -16,7 +16,7 @@ use crate::disk::linux::LinuxDisk;
 use crate::env::{ByteReader as _, Env};
 use crate::error::NodeError;
 use crate::exit::Exit;
-use crate::identity::{CoreDir, DataDir, FileError, Heritage, Promise};
+use crate::identity::{CoreDir, DataDir, FileError, Heritage, Loaded, Promise};
 use crate::rt::clock::OsClock;
 use crate::rt::runtime::{Io, OsRt, Sleep};
 use crate::tls::{NodeNet, Reader, adopt};
@@ -148,8 +148,8 @@ impl Directory for DataDir {
         Self::save(self, promise)
     }
 
-    fn heritage(&self) -> Heritage {
-        Self::heritage(self).clone()
+    fn heritage(&self) -> Loaded {
+        self.loaded().clone()
     }
 
     async fn keep(&self, heritage: Heritage) -> Result<(), FileError> {

@@ -1,14 +1,9 @@
 //! What happens to the machines, and what operators do unasked.
 
-use leasehold_core::backup::{Contents, ShardContents};
-use leasehold_protocol::backup::BackupHeader;
-use leasehold_protocol::ids::{LeaseId, Revision, ShardId, Token};
-use leasehold_protocol::reply::BackupShard;
-use leasehold_server::identity::{
-    Edition, Heritage, PendingRestore, RestorePlan, Stage, quarantine_ms,
-};
+use leasehold_server::identity::{Heritage, Loaded};
 
-use crate::world::{START_MS, Step, TTL_MS, World, seat};
+use crate::machine::{Machine, Policy, id_of};
+use crate::world::{Owed, Step, TTL_MS, World};
 
 /// The time before each fault, in which a working cluster grants a million locks a second.
 const PAUSE_MS: u64 = 3_600_000;
@@ -21,18 +16,33 @@ pub(crate) enum Fault {
     PowerCut,
     /// One stops or is cut off, with its data. It may come back at any time, or never.
     Die,
-    /// One decides without the answer of another.
+    /// One decides once without the answer of another.
     Deaf,
-    /// One starts without its disk, which may come back.
+    /// One can make no connections, until that is repaired.
+    Mute,
+    /// One starts without its volume, which may come back.
     Unmount,
     /// A new machine, with the present members as `peers`, takes the place of one. This happens once.
     LoseKeepDir,
     FillKeepDir,
+    /// The machines up to one get `keep-dir`, and restart.
+    SetKeepDir,
+    /// All get `rejoin`.
+    SetRejoin,
     RaiseTtl,
     /// A new policy reaches the `keep-dir` of a majority.
     Revoke,
-    /// All are emptied, with or without `keep-dir`, and a backup of the first cluster is restored.
+    /// All are emptied, and the backup is restored.
     Restore,
+    /// The same without their `keep-dir`.
+    RestoreOnNewMachines,
+    /// In an outage, one runs `recover --old-cluster-silent-for`. The others return, and it gets its old
+    /// directory back.
+    CallOffRecovery,
+    /// The same, but it is left as it is, and switched off.
+    ForgetRecovery,
+    /// One runs `leaseholdd bootstrap` unasked, even if a volume can return.
+    Bootstrap,
     Add,
     Remove,
     Replace,
@@ -41,168 +51,217 @@ pub(crate) enum Fault {
 impl World {
     /// Returns each way in which a fault can happen now.
     pub(crate) fn suffer(&self, fault: Fault) -> Vec<Step> {
-        let (mut later, all) = (self.clone(), 0..self.machines.len());
+        let mut later = self.clone();
         later.now_ms += PAUSE_MS;
         if let Some(index) = self.working() {
             later.clusters[index].token += 1_000 * PAUSE_MS;
             later.judge();
         }
-        let strike = |(at, other)| {
-            let mut next = later.clone();
-            next.strike(fault, at, other)
-                .map(|()| (format!("{fault:?} at node {} ({other})", seat(at)), next))
-        };
-        let variants = match fault {
-            Fault::Deaf => all.len(),
-            Fault::Restore => 2,
-            _ => 1,
-        };
-        let running = all.filter(|at| self.machines[*at].is_up);
-        running
-            .flat_map(|at| (0..variants).map(move |other| (at, other)))
-            .filter_map(strike)
-            .collect()
+        let all = 0..self.machines.len();
+        let mut steps = Vec::new();
+        for at in all.clone().filter(|at| self.machines[*at].is_up) {
+            if let Fault::Deaf = fault {
+                let others = all.clone().filter(|other| *other != at);
+                steps.extend(others.filter_map(|other| later.act(at, Some(other)).ok()));
+                continue;
+            }
+            let mut world = later.clone();
+            let was_possible = world.strike(fault, at).is_some();
+            if was_possible {
+                world.judge();
+                steps.push(Step { name: format!("{fault:?} at node {}", id_of(at)), world });
+            }
+        }
+        steps
     }
 
-    fn strike(&mut self, fault: Fault, at: usize, other: usize) -> Option<()> {
+    /// Returns `None` if the fault cannot happen at this machine now.
+    fn strike(&mut self, fault: Fault, at: usize) -> Option<()> {
         let machine = &mut self.machines[at];
-        let is_ephemeral = machine.settings().is_ephemeral;
+        let has_volume = !machine.settings().is_ephemeral && machine.own.is_member();
+        let has_pending_restore = machine.own.heritage.restore.is_some();
+        let has_lowest_id = machine.own.plan.nodes[0] == id_of(at);
         match fault {
-            Fault::Reboot => self.reboot(at),
-            Fault::PowerCut => (0..self.machines.len()).for_each(|at| self.reboot(at)),
+            Fault::Reboot => self.lose_data(at),
+            Fault::PowerCut => (0..self.machines.len()).for_each(|at| self.lose_data(at)),
             Fault::Die => machine.is_up = false,
-            Fault::Deaf => *self = self.act(at, Some(other)).ok().filter(|_| other != at)?.1,
-            Fault::Unmount if !is_ephemeral && machine.own.is_member() => {
-                machine.shelved = Some((machine.own.member.clone(), machine.own.stage.clone()));
-                self.reboot(at);
+            Fault::Mute => machine.is_mute = true,
+            Fault::Unmount if has_volume => {
+                machine.unmounted = Some(Box::new(Machine { unmounted: None, ..machine.clone() }));
+                self.lose_data(at);
             }
-            Fault::LoseKeepDir
-                if !self.has_lost_keep_dir && machine.own.heritage.restore.is_none() =>
-            {
-                self.renew(at);
-            }
-            Fault::Unmount | Fault::LoseKeepDir => return None,
+            Fault::LoseKeepDir if !self.has_lost_keep_dir && !has_pending_restore => self.renew(at),
             Fault::FillKeepDir => machine.own.fault = Some(String::new()),
-            Fault::RaiseTtl => machine.settings().ttl_ms_max = 2 * TTL_MS,
+            Fault::SetKeepDir => self.set_keep_dirs(at)?,
+            Fault::SetRejoin => {
+                self.machines.iter_mut().for_each(|machine| machine.settings_mut().rejoin = true);
+            }
+            Fault::RaiseTtl => machine.settings_mut().ttl_ms_max = 2 * TTL_MS,
             Fault::Revoke => self.revoke(at)?,
-            Fault::Restore => self.restore(at, other == 1)?,
+            Fault::Restore if has_lowest_id => {
+                // The command warns that later revocations are missing.
+                if !self.all_have_keep_dir() {
+                    self.owed.policy = Policy::default();
+                }
+                self.restore(at, self.backup);
+            }
+            Fault::RestoreOnNewMachines if has_lowest_id => {
+                self.machines
+                    .iter_mut()
+                    .for_each(|machine| machine.own.heritage = Heritage::none(""));
+                self.owed.policy = Policy::default();
+                self.restore(at, self.backup);
+            }
+            // Without `keep-dir`, the command writes only to the new directory.
+            Fault::CallOffRecovery if has_lowest_id && machine.is_kept => {
+                self.working()?;
+                self.run_restore(at, self.data_of(at)?, PAUSE_MS);
+            }
+            Fault::ForgetRecovery if has_lowest_id => {
+                let data = self.data_of(at)?;
+                self.reboot(at);
+                self.working()?;
+                self.run_restore(at, data, PAUSE_MS);
+                self.machines[at].is_up = false;
+            }
+            Fault::Bootstrap if !machine.own.is_member() => self.consent(at),
             Fault::Add => self.change(true, None)?,
             Fault::Remove => self.change(false, Some(at))?,
             Fault::Replace => self.change(true, Some(at))?,
+            _ => return None,
         }
         Some(())
     }
 
-    pub(crate) fn reboot(&mut self, at: usize) {
-        self.empty(at, seat(at));
-        self.machines[at].own.has_consent = false;
+    fn all_have_keep_dir(&self) -> bool {
+        self.machines.iter().all(|machine| machine.settings().has_keep_dir)
     }
 
+    /// Without `keep-dir` on every node, the guarantees end when an accident takes the last data.
+    fn lose_data(&mut self, at: usize) {
+        self.reboot(at);
+        let has_last_data = |machine: &Machine| {
+            machine.own.is_member()
+                && machine.own.record().map(|record| record.cluster) == self.owed.by
+        };
+        if !self.all_have_keep_dir() && !self.machines.iter().any(has_last_data) {
+            self.owed = Owed { by: self.owed.by, ..Owed::default() };
+            self.machines.iter_mut().for_each(|machine| machine.unmounted = None);
+        }
+    }
+
+    /// Empties a machine's data directory.
+    pub(crate) fn reboot(&mut self, at: usize) {
+        self.empty(at, id_of(at));
+        let machine = &mut self.machines[at];
+        machine.own.has_consent = false;
+        if !machine.settings().has_keep_dir {
+            machine.own.heritage = Heritage::none("");
+        } else if !machine.is_kept {
+            machine.keep(Heritage::none(""));
+        }
+    }
+
+    /// Puts a new machine in the place of one.
     pub(crate) fn renew(&mut self, at: usize) {
         self.reboot(at);
-        let (machine, voters) =
-            (&mut self.machines[at], &self.clusters.last().expect("the first").voters);
-        (machine.is_up, machine.shelved, self.has_lost_keep_dir) = (true, None, true);
-        (machine.own.heritage, machine.own.fault) = (Heritage::none(""), None);
-        if voters.contains_key(&seat(at)) {
+        self.has_lost_keep_dir = true;
+        let machine = &mut self.machines[at];
+        machine.is_up = true;
+        machine.is_mute = false;
+        machine.unmounted = None;
+        machine.own.heritage = Heritage::none("");
+        machine.own.fault = None;
+        let voters = &self.clusters.last().expect("the first").voters;
+        if voters.contains_key(&id_of(at)) {
             machine.own.plan.nodes = voters.keys().copied().collect();
         }
     }
 
-    /// A machine or a disk returns. `DataDir::open` refuses the disk of a cluster that was replaced.
-    pub(crate) fn come_back(&self, at: usize) -> Option<Step> {
-        let (machine, name) = (&self.machines[at], format!("node {} is back", seat(at)));
-        if !machine.is_up {
-            return (!self.is_spare(at))
-                .then(|| self.after(name, |it| it.machines[at].is_up = true));
+    /// A rolling restart needs healthy nodes.
+    fn set_keep_dirs(&mut self, last: usize) -> Option<()> {
+        let cluster = &self.clusters[self.working()?];
+        for machine in self.machines[..=last].iter_mut().filter(|machine| !machine.is_kept) {
+            if !machine.runs_in(cluster) {
+                return None;
+            }
+            machine.settings_mut().has_keep_dir = true;
+            let loaded = Loaded::of(None, Some(machine.own.heritage.clone()), "");
+            if loaded.needs_storing {
+                machine.keep(loaded.heritage);
+            }
         }
-        let (member, stage) = machine.shelved.clone()?;
-        matches!(&stage, Stage::Member(Some(record)) if !machine.own.heritage.supersedes(record))
-            .then(|| {
-                self.after(name, |it| {
-                    let machine = &mut it.machines[at];
-                    (machine.own.member, machine.own.stage, machine.shelved) =
-                        (member, stage, None);
-                })
-            })
+        Some(())
+    }
+
+    /// A machine, its connections or its volume return.
+    pub(crate) fn come_back(&self, at: usize) -> Option<Step> {
+        let mut machine = self.machines[at].clone();
+        if self.is_spare(at) {
+            return None;
+        } else if !machine.is_up {
+            machine.is_up = true;
+        } else if machine.is_mute {
+            machine.is_mute = false;
+        } else {
+            let volume = machine.unmounted.take()?;
+            if !machine.settings().has_keep_dir || !machine.own.heritage.is_known() {
+                machine.own.heritage = volume.own.heritage.clone();
+            }
+            if machine.own.heritage.refuses(volume.own.record()?, false) {
+                return None;
+            }
+            machine.standing = volume.standing;
+            machine.own.member = volume.own.member;
+            machine.enter(volume.own.stage, None);
+        }
+        Some(
+            self.after(format!("node {} is back", id_of(at)), |world| world.machines[at] = machine),
+        )
     }
 
     pub(crate) fn is_spare(&self, at: usize) -> bool {
-        let is_listed = self
-            .clusters
-            .iter()
-            .any(|it| it.voters.contains_key(&seat(at)) || it.next.contains_key(&seat(at)));
-        !is_listed && !self.machines[at].is_up && !self.machines[at].own.heritage.is_known()
+        let machine = &self.machines[at];
+        let mut lists = self.clusters.iter().flat_map(|cluster| [&cluster.voters, &cluster.next]);
+        let is_listed = lists.any(|voters| voters.contains_key(&id_of(at)));
+        !is_listed && !machine.is_up && !machine.own.heritage.is_known()
     }
 
+    /// The machine `late` does not store the new policy yet.
     fn revoke(&mut self, late: usize) -> Option<()> {
         let index = self.working()?;
-        self.clusters[index].policy = (self.clusters[index].policy.0 + 1, self.now_ms);
+        let policy = Policy { number: self.clusters[index].policy.number + 1, upload: self.now_ms };
+        self.clusters[index].policy = policy;
         for at in (0..self.machines.len()).filter(|at| *at != late) {
-            if let Some((_, next)) = self.store(at) {
-                *self = next;
+            if let Some(step) = self.store(at) {
+                *self = step.world;
             }
         }
-        self.has_majority(&self.clusters[index].voters, |it| {
-            it.own.heritage.policy.upload == self.now_ms
-        })
-        .then_some(())
+        self.has_majority(&self.clusters[index].voters, |voter| Policy::of(voter) == policy)
+            .then_some(())
     }
 
     fn change(&mut self, adds: bool, leaves: Option<usize>) -> Option<()> {
-        let index = self.working().filter(|it| self.clusters[*it].next.is_empty())?;
-        let mut next = self.clusters[index].voters.clone();
+        let index = self.working()?;
+        let cluster = &self.clusters[index];
+        if !cluster.next.is_empty() || cluster.learner.is_some() {
+            return None;
+        }
+        let mut next = cluster.voters.clone();
         if let Some(at) = leaves {
-            next.remove(&seat(at))?;
+            next.remove(&id_of(at))?;
         }
         if adds {
             let at = (0..self.machines.len()).find(|at| self.is_spare(*at))?;
-            next.insert(seat(at), self.machines[at].own.member.disk);
+            next.insert(id_of(at), self.machines[at].own.member.disk);
             self.machines[at].is_up = true;
             self.machines[at].own.plan.nodes = next.keys().copied().collect();
         }
-        self.clusters[index].version += 1;
-        (!next.is_empty()).then(|| self.clusters[index].next = next)
-    }
-
-    /// Follows the manual: every old node is stopped first, and the new ones have the same settings.
-    fn restore(&mut self, at: usize, on_new_machines: bool) -> Option<()> {
-        let nodes = self.machines[at].own.plan.nodes.clone();
-        (nodes[0] == seat(at)).then_some(())?;
-        let ttl_ms = self.owed.ttl_ms;
-        for other in 0..self.machines.len() {
-            self.reboot(other);
-            let machine = &mut self.machines[other];
-            (machine.is_up, machine.shelved, machine.own.fault) =
-                (nodes.contains(&seat(other)), None, None);
-            if machine.is_up {
-                machine.own.plan.nodes.clone_from(&nodes);
-            }
-            if on_new_machines {
-                (machine.own.heritage, self.owed.policy) = (Heritage::none(""), (0, 0));
-            }
+        if next.is_empty() {
+            return None;
         }
-        let about = BackupShard {
-            shard: ShardId(0),
-            revision: Revision(1),
-            last_token: Token(self.backup.1),
-            last_lease: LeaseId(1),
-            leases: 0,
-            keys: 0,
-        };
-        let header =
-            BackupHeader { cluster: self.backup.0, wall_ms: START_MS, shards: 1, key_hash: 1 };
-        let shards = vec![ShardContents { about, holds: 0, waiters: 0, ttl_ms_max: 0 }];
-        let plan = RestorePlan::new(
-            &Contents { header, shards, policy: None },
-            self.now_ms,
-            quarantine_ms(ttl_ms, 0),
-        )
-        .ok()?;
-        let own = &mut self.machines[at].own.heritage;
-        *own = own
-            .as_of(self.now_ms, START_MS)
-            .merge([&Heritage::of_restore(PendingRestore { plan, ttl_ms }, Edition::default())]);
+        self.clusters[index].version += 1;
+        self.clusters[index].next = next;
         Some(())
     }
 }

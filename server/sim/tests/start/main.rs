@@ -1,78 +1,134 @@
-//! Searches all orders of faults and of the steps by which nodes start. `identity::decide` and `Heritage`
-//! are those of production; Raft is one fact: a cluster works while a majority of its voters runs.
+//! Searches all orders of faults and of the steps by which nodes start. The functions of `identity` are
+//! those of production; Raft is one fact: a cluster works while a majority of its voters runs.
 //!
 //! No order may give two clusters, a lower token, too short a quarantine or an older policy. From every
-//! state, an operator who takes only the steps that the nodes name must get a working cluster.
+//! state, each step that the nodes advise must be just as safe, and lead to a working cluster.
 
 mod faults;
+mod machine;
+mod node;
 mod operator;
+mod restore;
 mod world;
 
 use std::collections::{BTreeSet, VecDeque};
 
 use faults::Fault::{
-    self, Add, Deaf, Die, FillKeepDir, LoseKeepDir, PowerCut, RaiseTtl, Reboot, Remove, Replace,
-    Restore, Revoke, Unmount,
+    self, Add, Bootstrap, CallOffRecovery, Deaf, Die, FillKeepDir, ForgetRecovery, LoseKeepDir,
+    Mute, PowerCut, RaiseTtl, Reboot, Remove, Replace, Restore, RestoreOnNewMachines, Revoke,
+    SetKeepDir, SetRejoin, Unmount,
 };
-use world::{Rules, World};
+use world::{Rules, Storage, World};
 
-/// Births that are begun in one order. Founders that never hear each other in time could go on for ever.
-const BIRTHS_MAX: u8 = 3;
+/// Records that are written in one order. Founders that never hear each other in time could go on for ever.
+const BOOTSTRAPS_MAX: u8 = 3;
+
+/// One search.
+struct Row {
+    members: u64,
+    spares: u64,
+    faults: &'static [Fault],
+    /// The number of faults in one order. `LEASEHOLD_LONG` adds one.
+    depth: u8,
+}
+
+const WITH_KEEP_DIR: &[Row] = &[
+    Row {
+        members: 3,
+        spares: 1,
+        depth: 1,
+        faults: &[
+            Reboot,
+            PowerCut,
+            Die,
+            Deaf,
+            Unmount,
+            LoseKeepDir,
+            FillKeepDir,
+            RaiseTtl,
+            Revoke,
+            Restore,
+            RestoreOnNewMachines,
+            Add,
+            Remove,
+            Replace,
+        ],
+    },
+    Row { members: 1, spares: 2, depth: 3, faults: &[Add, Reboot, PowerCut] },
+    Row { members: 3, spares: 0, depth: 2, faults: &[Reboot, PowerCut, Die, Deaf, Unmount] },
+    Row {
+        members: 3,
+        spares: 0,
+        depth: 2,
+        faults: &[
+            PowerCut,
+            Die,
+            LoseKeepDir,
+            FillKeepDir,
+            RaiseTtl,
+            Revoke,
+            Restore,
+            RestoreOnNewMachines,
+        ],
+    },
+    Row { members: 3, spares: 2, depth: 2, faults: &[Replace, Remove, Reboot, PowerCut] },
+    Row {
+        members: 3,
+        spares: 0,
+        depth: 2,
+        faults: &[CallOffRecovery, ForgetRecovery, PowerCut, Die],
+    },
+    Row { members: 3, spares: 0, depth: 3, faults: &[Unmount, Bootstrap] },
+    Row { members: 3, spares: 0, depth: 2, faults: &[Mute, PowerCut] },
+    Row { members: 5, spares: 0, depth: 1, faults: &[PowerCut, Die] },
+];
+
+const WITHOUT_KEEP_DIR: &[Row] = &[
+    Row { members: 3, spares: 0, depth: 3, faults: &[Revoke, Die, Reboot, SetRejoin] },
+    Row { members: 3, spares: 0, depth: 3, faults: &[Unmount, Bootstrap, Die] },
+    Row { members: 3, spares: 0, depth: 3, faults: &[SetKeepDir, Restore, PowerCut] },
+    Row { members: 3, spares: 0, depth: 3, faults: &[SetKeepDir, Reboot, Die] },
+    Row { members: 3, spares: 0, depth: 2, faults: &[ForgetRecovery, Mute, Reboot, PowerCut] },
+];
 
 /// Returns the number of states with up to `depth` faults, or the shortest way to a violation.
 fn search(first: World, faults: &[Fault], depth: u8) -> Result<usize, String> {
-    let (mut seen, mut healable) = (BTreeSet::new(), BTreeSet::new());
-    let mut queue = VecDeque::from([(first, 0, String::new())]);
-    while let Some((world, used, path)) = queue.pop_front() {
-        if let Some(what) = world.violation.clone().or_else(|| world.stuck(&mut healable)) {
+    let mut seen = BTreeSet::new();
+    let mut sound = BTreeSet::new();
+    let mut queue = VecDeque::from([(first, depth, String::new())]);
+    while let Some((world, faults_left, path)) = queue.pop_front() {
+        if let Some(what) = world.violation {
             return Err(format!("{what}:{path}"));
         }
-        let steps = world.steps().into_iter().map(|step| (step, used));
-        let faults = faults.iter().filter(|_| used < depth).flat_map(|fault| world.suffer(*fault));
-        for ((name, mut next), used) in steps.chain(faults.map(|step| (step, used + 1))) {
-            next.judge();
-            if next.births <= BIRTHS_MAX && seen.insert((next.fingerprint(), used)) {
-                queue.push_back((next, used, format!("{path}\n  {name}")));
+        let judged = world.judge_advice(&mut sound);
+        judged.map_err(|finding| format!("{}:{path}{}", finding.what, finding.path))?;
+
+        let mut steps: Vec<_> = world.steps().into_iter().map(|step| (step, faults_left)).collect();
+        if faults_left > 0 {
+            let strikes = faults.iter().flat_map(|fault| world.suffer(*fault));
+            steps.extend(strikes.map(|step| (step, faults_left - 1)));
+        }
+        steps.retain(|(step, _)| step.world.bootstraps <= BOOTSTRAPS_MAX);
+        for (step, faults_left) in steps {
+            let is_new = seen.insert((step.world.fingerprint(), faults_left));
+            if is_new {
+                queue.push_back((step.world, faults_left, format!("{path}\n  {}", step.name)));
             }
         }
     }
     Ok(seen.len())
 }
 
-/// Each row has the members, the spare machines, the faults, and how many of them happen in the long form.
-fn search_all(is_ephemeral: bool) {
-    let all = [
-        Reboot,
-        PowerCut,
-        Die,
-        Deaf,
-        Unmount,
-        LoseKeepDir,
-        FillKeepDir,
-        RaiseTtl,
-        Revoke,
-        Restore,
-        Add,
-        Remove,
-        Replace,
-    ];
-    let rows: [(u64, u64, &[Fault], u8); 6] = [
-        (3, 1, &all, 2),
-        (1, 2, &[Add, Reboot, PowerCut], 4),
-        (3, 0, &[Reboot, PowerCut, Die, Deaf, Unmount], 3),
-        (3, 0, &[PowerCut, Die, LoseKeepDir, FillKeepDir, RaiseTtl, Revoke, Restore], 3),
-        (3, 2, &[Replace, Remove, Reboot, PowerCut], 3),
-        (5, 0, &[PowerCut, Die], 2),
-    ];
-    let shorter = u8::from(std::env::var_os("LEASEHOLD_LONG").is_none());
+fn search_all(storage: Storage, rows: &[Row]) {
+    let extra_depth = u8::from(std::env::var_os("LEASEHOLD_LONG").is_some());
     let mut is_sound = true;
-    for (members, spares, faults, depth) in rows {
-        let (first, depth) =
-            (World::new(Rules::Production, is_ephemeral, members, spares), depth - shorter);
-        let outcome = search(first, faults, depth).map(|states| format!("{states} states"));
+    for &Row { members, spares, faults, depth } in rows {
+        let depth = depth + extra_depth;
+        let outcome =
+            search(World::new(Rules::Production, storage, members, spares), faults, depth);
         is_sound &= outcome.is_ok();
-        let (Ok(text) | Err(text)) = outcome;
-        println!("{members} members, ephemeral {is_ephemeral}, {depth} of {faults:?}: {text}");
+        let text = outcome.map_or_else(|finding| finding, |states| format!("{states} states"));
+        println!("{members} members, {storage:?}, {depth} of {faults:?}: {text}");
     }
     assert!(is_sound);
 }
@@ -80,33 +136,39 @@ fn search_all(is_ephemeral: bool) {
 #[test]
 #[ignore = "compute"]
 fn compute_all_orders_with_data_that_vanishes() {
-    search_all(true);
+    search_all(Storage::Ephemeral, WITH_KEEP_DIR);
 }
 
 #[test]
 #[ignore = "compute"]
 fn compute_all_orders_with_disks_that_may_return() {
-    search_all(false);
+    search_all(Storage::Kept, WITH_KEEP_DIR);
+}
+
+#[test]
+#[ignore = "compute"]
+fn compute_all_orders_after_a_plain_init() {
+    search_all(Storage::Plain, WITHOUT_KEEP_DIR);
 }
 
 #[test]
 fn the_search_refutes_the_rules_of_0_6_0() {
     for (rules, members, faults, depth, finding) in [
-        (Rules::PeersFound, 1, &[Add, Reboot][..], 3, "two clusters"),
+        (Rules::PeersDecide, 1, &[Add, Reboot][..], 3, "two clusters"),
         (Rules::AllMustMeet, 3, &[PowerCut, Die], 2, "no way out"),
-        (Rules::Undated, 1, &[PowerCut, Restore], 3, "a lower token"),
+        (Rules::Undated, 1, &[PowerCut, RestoreOnNewMachines], 3, "a lower token"),
     ] {
-        let found = search(World::new(rules, true, members, 2), faults, depth).expect_err(finding);
+        let first = World::new(rules, Storage::Ephemeral, members, 2);
+        let found = search(first, faults, depth).expect_err(finding);
         assert!(found.starts_with(finding), "{found}");
-        println!("{rules:?} gives {found}");
     }
 }
 
 #[test]
 fn any_majority_resumes_by_itself_and_tokens_stay_below_2_to_the_53() {
-    let mut world = World::new(Rules::Production, true, 3, 0);
+    let mut world = World::new(Rules::Production, Storage::Ephemeral, 3, 0);
     for dead in (0..3).cycle().take(1_000) {
-        world = world.suffer(PowerCut).remove(0).1;
+        world = world.suffer(PowerCut).remove(0).world;
         world.clusters.clear();
         for is_up in [false, true] {
             world.machines[dead].is_up = is_up;

@@ -1,107 +1,160 @@
-//! An operator who takes only the steps that the nodes name. No dead machine or disk returns meanwhile.
+//! An operator who takes only the steps that the nodes name. No dead machine or volume returns meanwhile.
+//!
+//! Every such step must be safe, and lead to a working cluster. It may cost only what no running machine
+//! has any more, and it must never cost the order of the tokens.
 
 use std::collections::BTreeSet;
+use std::fmt::Write as _;
 
 use leasehold_protocol::ids::NodeId;
 use leasehold_server::identity::{Missing, Reason, Remedy};
 
-use crate::world::{Rules, Step, World, seat};
+use crate::machine::{Policy, id_of, index_of};
+use crate::world::{Rules, Step, World};
 
 /// More steps than any way out needs.
 const STEPS_MAX: usize = 100;
 
 impl World {
-    /// Returns the next step of the first node that has one.
-    fn next(&self) -> Option<Self> {
-        (0..self.machines.len())
-            .find_map(|at| self.store(at).or_else(|| self.act(at, None).ok()))
-            .map(|it| it.1)
-    }
-
-    /// Lets the nodes do all that they can by themselves.
-    pub(crate) fn settle(&mut self) {
-        while let Some(next) = self.next() {
-            *self = next;
-            self.judge();
-        }
-    }
-
+    /// Returns what each node waits for. An operator sees that a node is wrong about a running peer.
     fn reasons(&self) -> impl Iterator<Item = (usize, Reason)> {
-        (0..self.machines.len()).filter_map(|at| Some((at, self.act(at, None).err()??)))
-    }
-
-    /// Runs `leaseholdd found`, which is the operator's word that no disk returns.
-    pub(crate) fn consent(&self) -> Option<Step> {
-        let at = self.reasons().find_map(|(_, reason)| match reason {
-            Reason::Missing(Missing { remedy: Remedy::Bootstrap, empty, .. }) => {
-                Some(empty[0].0 as usize - 1)
-            }
-            _ => None,
-        })?;
-        (self.rules != Rules::AllMustMeet).then(|| {
-            self.after(format!("`found` on node {}", seat(at)), |it| {
-                it.machines[at].own.has_consent = true;
-                it.machines.iter_mut().for_each(|it| it.shelved = None);
-                // Only a missing machine may still have the last policy and TTL then, as the manual warns.
-                if it.has_lost_keep_dir {
-                    (it.owed.policy, it.owed.ttl_ms) = Default::default();
-                }
-            })
+        let is_out = |node: &NodeId| {
+            let machine = &self.machines[index_of(*node)];
+            !machine.is_up || machine.own.fault.is_some()
+        };
+        (0..self.machines.len()).filter_map(move |at| match self.act(at, None).err()?? {
+            Reason::Missing(missing) if !missing.silent.iter().all(is_out) => None,
+            reason => Some((at, reason)),
         })
     }
 
-    fn follow_advice(&self) -> Option<Self> {
-        let (mut next, index) = (self.clone(), |node: &NodeId| (node.0 % 1_000) as usize - 1);
-        for (at, reason) in self.reasons() {
-            match reason {
-                Reason::Missing(Missing { remedy: Remedy::Bootstrap, .. }) => {
-                    return self.consent().map(|it| it.1);
-                }
-                Reason::Missing(Missing { remedy: Remedy::EmptySurvivors, survivors, .. }) => {
-                    for it in &survivors {
-                        next.reboot(index(it));
-                    }
-                }
-                Reason::Missing(Missing { silent, .. }) => {
-                    for it in &silent {
-                        next.renew(index(it));
-                    }
-                }
-                Reason::Superseded(node) | Reason::Restore(node) => next.reboot(index(&node)),
-                Reason::KeepDir(_) => next.machines[at].own.fault = None,
-                Reason::Conflict(_) => {
-                    let nodes = &self.machines[at].own.plan.nodes;
-                    for it in nodes {
-                        next.machines[index(it)].own.plan.nodes.clone_from(nodes);
-                    }
-                }
-                _ => continue,
-            }
-            return Some(next);
+    /// Runs `leaseholdd bootstrap`.
+    pub(crate) fn consent(&mut self, at: usize) {
+        self.machines[at].own.has_consent = self.rules != Rules::AllMustMeet;
+        // Only a missing machine may still have the last policy and TTL then, as the manual warns.
+        if self.has_lost_keep_dir {
+            self.owed.policy = Policy::default();
+            self.owed.ttl_ms = 0;
         }
-        // `status` names members that are unreachable, or cannot write to `keep-dir`.
-        let is_sick = |at: &usize| {
-            !self.machines[*at].is_up && !self.is_spare(*at)
-                || self.machines[*at].own.fault.is_some()
-        };
-        let waits = self.reasons().any(|it| matches!(it.1, Reason::Birth(_)));
-        next.renew((0..self.machines.len()).find(is_sick).filter(|_| !waits)?);
-        Some(next)
     }
 
-    /// Says where the operator ends, unless that is a working cluster. `healable` saves repeating that.
-    pub(crate) fn stuck(&self, healable: &mut BTreeSet<u64>) -> Option<String> {
-        let (mut world, mut passed) = (self.clone(), Vec::new());
-        for _ in 0..STEPS_MAX {
-            let print = world.working().is_none().then(|| world.fingerprint());
-            let Some(print) = print.filter(|it| !healable.contains(it)) else {
-                healable.extend(passed);
-                return None;
-            };
-            passed.push(print);
-            let Some(next) = world.next().or_else(|| world.follow_advice()) else { break };
-            world = next;
-        }
-        Some(format!("no way out of {:?}", world.reasons().collect::<Vec<_>>()))
+    /// Unlike the other advice, this one can be followed by further faults, and by machines that return.
+    pub(crate) fn advised_bootstrap(&self) -> Option<Step> {
+        let (at, reason) = self.reasons().find(|(_, reason)| {
+            matches!(reason, Reason::Missing(Missing { remedy: Remedy::Bootstrap, .. }))
+        })?;
+        self.follow(at, &reason)
     }
+
+    /// Writes off what only dead machines know.
+    fn accept_losses(&mut self) {
+        let running = || self.machines.iter().filter(|machine| machine.is_up);
+        let policy = running().map(Policy::of).max().unwrap_or_default();
+        let ttl_ms = running().map(|machine| machine.own.heritage.ttl_ms).max().unwrap_or(0);
+        self.owed.policy = self.owed.policy.min(policy);
+        self.owed.ttl_ms = self.owed.ttl_ms.min(ttl_ms);
+    }
+
+    /// Takes the step that a node names, if it names one.
+    fn follow(&self, at: usize, reason: &Reason) -> Option<Step> {
+        let mut world = self.clone();
+        match reason {
+            Reason::Missing(missing) => world.apply_remedy(at, missing),
+            Reason::Superseded(node) | Reason::Restore(node) => world.reboot(index_of(*node)),
+            Reason::KeepDir(_) => world.machines[at].own.fault = None,
+            Reason::Conflict(_) => {
+                let nodes = &self.machines[at].own.plan.nodes;
+                for node in nodes {
+                    world.machines[index_of(*node)].own.plan.nodes.clone_from(nodes);
+                }
+            }
+            _ => return None,
+        }
+        world.judge();
+        Some(Step { name: format!("node {} advises {reason:?}", id_of(at)), world })
+    }
+
+    fn apply_remedy(&mut self, at: usize, missing: &Missing) {
+        // Each remedy has the condition that no volume can come back.
+        self.machines.iter_mut().for_each(|machine| machine.unmounted = None);
+        match missing.remedy {
+            Remedy::Bootstrap => self.consent(index_of(missing.empty[0])),
+            Remedy::EmptySurvivors => {
+                missing.survivors.iter().for_each(|node| self.reboot(index_of(*node)));
+            }
+            Remedy::MoreMachines => {
+                missing.silent.iter().for_each(|node| self.repair(index_of(*node)))
+            }
+        }
+    }
+
+    /// Replaces a dead machine, or gives a running one back its `keep-dir` and its connections.
+    fn repair(&mut self, at: usize) {
+        if self.machines[at].is_up {
+            self.machines[at].own.fault = None;
+            self.machines[at].is_mute = false;
+        } else {
+            self.accept_losses();
+            self.renew(at);
+        }
+    }
+
+    fn advice(&self) -> impl Iterator<Item = Step> {
+        self.reasons().filter_map(|(at, reason)| self.follow(at, &reason))
+    }
+
+    /// `status` names members that are unreachable, have broken links, or cannot write to `keep-dir`.
+    fn repair_what_status_names(&self) -> Option<Step> {
+        // While a bootstrap is said to be under way, an operator waits.
+        if self.reasons().any(|(_, reason)| reason.is_bootstrap()) {
+            return None;
+        }
+        let is_sick = |at: &usize| {
+            let machine = &self.machines[*at];
+            !machine.is_up && !self.is_spare(*at) || machine.own.fault.is_some() || machine.is_mute
+        };
+        let at = (0..self.machines.len()).find(is_sick)?;
+        Some(self.after(format!("node {} is repaired", id_of(at)), |world| world.repair(at)))
+    }
+
+    /// Judges waiting, and each step that any node advises now. `sound` saves judging a state twice.
+    pub(crate) fn judge_advice(&self, sound: &mut BTreeSet<u64>) -> Result<(), Finding> {
+        if self.working().is_some() {
+            return Ok(());
+        }
+        let wait = Step { name: "the operator waits".to_owned(), world: self.clone() };
+        std::iter::once(wait).chain(self.advice()).try_for_each(|step| find_way_out(step, sound))
+    }
+}
+
+/// What has gone wrong, and the steps that have led there.
+pub(crate) struct Finding {
+    pub(crate) what: String,
+    pub(crate) path: String,
+}
+
+fn find_way_out(mut step: Step, sound: &mut BTreeSet<u64>) -> Result<(), Finding> {
+    let mut path = String::new();
+    let mut passed = Vec::new();
+    while passed.len() < STEPS_MAX {
+        let world = &step.world;
+        write!(path, "\n  {}", step.name).expect("a string has room");
+        if let Some(what) = world.violation {
+            return Err(Finding { what: what.to_owned(), path });
+        }
+        let fingerprint = world.fingerprint();
+        if world.working().is_some() || sound.contains(&fingerprint) {
+            sound.extend(passed);
+            return Ok(());
+        }
+        if passed.contains(&fingerprint) {
+            break;
+        }
+        passed.push(fingerprint);
+        let next = world.own_step().or_else(|| world.advice().next());
+        let Some(next) = next.or_else(|| world.repair_what_status_names()) else { break };
+        step = next;
+    }
+    let reasons: Vec<_> = step.world.reasons().collect();
+    Err(Finding { what: format!("no way out of {reasons:?}"), path })
 }

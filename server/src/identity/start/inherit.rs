@@ -18,6 +18,14 @@ impl Facts<'_> {
     }
 
     pub(super) fn promise(&self, record: BirthRecord) -> Decision {
+        // The founders must all have been empty at one moment.
+        if !self.are_answers_steady() {
+            return Decision::AskAgain;
+        }
+        // A first start has no earlier bootstrap to outrank.
+        if !record.is_restored() {
+            return Decision::Promise(record, None);
+        }
         let own = &self.me.heritage;
         // The raised bound makes any later bootstrap outrank this one, even if this one never completes.
         let token_bound = own.token_bound.max(record.token_base);
@@ -25,7 +33,7 @@ impl Facts<'_> {
         let pending = self.heritage().restore;
         let carried_out = pending.filter(|restore| restore.plan.token_floor <= record.token_base);
         let restore = carried_out.or(own.restore);
-        Decision::Promise(record, Heritage { token_bound, restore, ..own.clone() })
+        Decision::Promise(record, Some(Heritage { token_bound, restore, ..own.clone() }))
     }
 
     pub(super) fn heritage_as_founder(&self, record: &BirthRecord) -> Heritage {
@@ -39,8 +47,32 @@ impl Facts<'_> {
         Heritage { roster: successor.roster.clone(), ..self.heritage_from(record, known) }
     }
 
-    /// Returns what this node must store before it runs in a cluster that exists without it.
-    pub fn heritage_as_newcomer(&self, record: &BirthRecord) -> Heritage {
+    /// Returns what a node must store before it accepts its admission to a cluster. It returns to its own
+    /// cluster without a write, because its `keep-dir` may be full.
+    pub fn heritage_on_admission(&self, record: &BirthRecord) -> Option<Heritage> {
+        let own = &self.me.heritage;
+        let is_complete = own.cluster == record.cluster && own.ttl_ms >= self.settings().ttl_ms_max;
+        (!is_complete).then(|| self.heritage_as_newcomer(record))
+    }
+
+    /// Returns whether that node must first delete the policy of its former cluster. Only legacy peers
+    /// leave it with one.
+    pub fn must_drop_policy(&self, record: &BirthRecord) -> bool {
+        let own = &self.me.heritage;
+        let changes_cluster = own.is_known() && own.cluster != record.cluster;
+        changes_cluster && own.policy > self.heritage_as_newcomer(record).policy
+    }
+
+    /// Returns what a member must have stored before it opens its shards. An earlier release, or other
+    /// settings, may have left less.
+    pub fn heritage_to_run(&self, stored: &Heritage, record: &BirthRecord) -> Heritage {
+        if stored.cluster != record.cluster {
+            return self.heritage_as_newcomer(record);
+        }
+        Heritage { ttl_ms: stored.ttl_ms.max(self.settings().ttl_ms_max), ..stored.clone() }
+    }
+
+    fn heritage_as_newcomer(&self, record: &BirthRecord) -> Heritage {
         let known = self.heritages_of(record);
         if known.is_empty() {
             let quarantine_ms = record.restored.map_or(0, |restored| restored.quarantine_ms);

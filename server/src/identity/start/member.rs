@@ -7,6 +7,10 @@ use crate::identity::{Reason, Report};
 
 impl Facts<'_> {
     pub(super) fn as_member(&self, record: Option<&BirthRecord>) -> Decision {
+        // It has never had a vote, so the cluster loses nothing with its data.
+        if self.is_rejoin_aborted {
+            return Decision::NewId(self.configured_id);
+        }
         let is_newer = |report: &Report| record.is_some_and(|own| report.heritage.supersedes(own));
         let own_cluster_works = self.reports().any(|report| report.has_quorum && !is_newer(report));
 

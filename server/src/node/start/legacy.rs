@@ -23,7 +23,7 @@ impl<H: Host> Start<H> {
         address: &str,
         answer: Option<SeatAnswer>,
     ) -> Option<Report> {
-        let seat = answer.as_ref().map(|it| it.seat);
+        let seat = answer.as_ref().map(|answer| answer.seat);
         let (member, mut plan, stage) =
             match self.peers.ask_at(node, address, KIND_QUERY, &[], ASK_TIMEOUT).await {
                 Ok((body, _)) => {
@@ -37,17 +37,18 @@ impl<H: Host> Start<H> {
                 }
                 // Its cluster knows this node by another directory.
                 Err(PeerError::Refused { .. }) if seat != Some(Seat::Blank) => {
-                    let (peer_addr, client_addr) = (address.to_owned(), String::new());
+                    let peer_addr = address.to_owned();
+                    let client_addr = String::new();
                     let member =
                         BirthMember { node, disk: DiskId::UNKNOWN, peer_addr, client_addr };
                     (member, self.setup().plan.clone(), Stage::Member(None))
                 }
                 Err(_) => return None,
             };
-        plan.nodes.iter_mut().filter(|it| **it == member.node).for_each(|it| *it = node);
+        plan.nodes.iter_mut().filter(|id| **id == member.node).for_each(|id| *id = node);
         plan.nodes.sort_unstable();
         let heritage = answer
-            .and_then(|it| it.kept)
+            .and_then(|answer| answer.kept)
             .map_or_else(|| Heritage::none(&plan.name), Heritage::from);
         let id = if let Some(Seat::Next(id)) = seat { Some(id) } else { None };
         Some(Report {
@@ -66,15 +67,16 @@ impl<H: Host> Start<H> {
 
     /// Answers such a node, and the leader that is about to admit this one.
     pub(super) fn serve_birth(&self, kind: u8, body: &[u8]) -> Result<Vec<u8>, ErrorCode> {
-        let (setup, promised) = (self.setup(), self.promise.borrow().clone().map(|it| it.record));
+        let setup = self.setup();
+        let promised = self.promise.borrow().clone().map(|promise| promise.record);
         match kind {
             KIND_QUERY => {
                 let mut plan = setup.plan.clone();
                 // That keeps the other node from founding a cluster with an id that is about to change.
                 plan.nodes
                     .iter_mut()
-                    .filter(|it| **it == setup.seat)
-                    .for_each(|it| *it = setup.me.node);
+                    .filter(|id| **id == setup.seat)
+                    .for_each(|id| *id = setup.me.node);
                 Ok(codec::encode(&BirthAnswer { member: setup.me.clone(), plan, promised }))
             }
             KIND_KNOWS_POLICIES => Ok(Vec::new()),

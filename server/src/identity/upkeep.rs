@@ -1,0 +1,65 @@
+//! How a node finds its heritage when it starts, and keeps it up to date. Like `start`, this does no I/O,
+//! so that the search over all starts can call it.
+
+use leasehold_protocol::birth::BirthRecord;
+
+use super::heritage::{Heritage, Roster};
+
+/// The heritage with which a node starts.
+#[derive(Clone, Debug)]
+pub struct Loaded {
+    /// What the node remembers.
+    pub heritage: Heritage,
+    /// Whether the node must write it, even if nothing changes.
+    pub needs_storing: bool,
+}
+
+impl Loaded {
+    /// Chooses among a node's files. Until `keep-dir` is set, the file is in the data directory.
+    pub fn of(in_keep_dir: Option<Heritage>, in_data_dir: Option<Heritage>, name: &str) -> Self {
+        let needs_storing = false;
+        let heritage = in_keep_dir.or(in_data_dir).unwrap_or_else(|| Heritage::none(name));
+        Self { heritage, needs_storing }
+    }
+}
+
+/// What a node has learnt since it last stored its heritage.
+#[derive(Clone, Debug, Default)]
+pub struct Learnt {
+    /// The longest TTL that a peer has announced.
+    pub announced_ttl_ms: u32,
+    /// The member table of its running cluster.
+    pub roster: Option<Roster>,
+    /// Whether it has all that its cluster has decided lately.
+    pub is_current: bool,
+    /// Whether its cluster grants locks.
+    pub is_quarantine_over: bool,
+}
+
+impl Heritage {
+    /// Returns what the node should store now.
+    #[must_use]
+    pub fn updated(&self, learnt: Learnt) -> Self {
+        let mut updated = self.clone();
+        updated.ttl_ms = self.ttl_ms.max(learnt.announced_ttl_ms);
+        // While a node catches up, its table can be older than one that it has vouched for.
+        let is_roster_newer = match (&self.roster, &learnt.roster) {
+            (_, None) => false,
+            (Some(stored), Some(table)) => stored.version < table.version,
+            (None, Some(_)) => learnt.is_current,
+        };
+        if is_roster_newer {
+            updated.roster = learnt.roster;
+        }
+        if learnt.is_quarantine_over {
+            updated.quarantine_ms = 0;
+        }
+        updated
+    }
+
+    /// Returns whether a data directory with this record must not be opened, because this node has been
+    /// in a later cluster since. Ephemeral data is opened only to be deleted.
+    pub fn refuses(&self, record: &BirthRecord, is_ephemeral: bool) -> bool {
+        !is_ephemeral && self.supersedes(record)
+    }
+}
