@@ -649,7 +649,7 @@ impl Core {
             // A cancel found that the acquire had been granted and that its hold is over already.
             Ok(Outcome::Refused { code: ErrorCode::NOT_QUEUED, .. }) => {
                 let text = "the hold had ended before it was confirmed";
-                Failure::new(ErrorCode::LEASE_LOST, text)
+                refusal.unwrap_or_else(|| Failure::new(ErrorCode::LEASE_LOST, text))
             }
             Ok(Outcome::Refused { code, token, .. }) => options.refusal(code, token),
             Ok(_) => unexpected_reply(),

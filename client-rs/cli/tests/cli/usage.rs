@@ -45,7 +45,7 @@ fn bad_input_is_refused_with_its_name() {
         (vec!["lock", "k", "--ttl", "200ms", "--", "true"], "1s to 600s"),
         (vec!["lock", "k", "--ttl", "15000000000s", "--", "true"], "1s to 600s"),
         (vec!["lock", "k", "--tll", "15s", "--", "true"], "--tll"),
-        (vec!["lock", "k", "--ttl", "5s", "--grace", "4s", "--", "true"], "--grace"),
+        (vec!["lock", "k", "--ttl", "5s", "--grace", "4ms", "--", "true"], "--grace"),
         (vec!["lock", "k"], "CMD"),
         (vec!["lock", "", "--", "true"], "key_empty"),
         (vec!["get", ""], "key_empty"),

@@ -68,9 +68,9 @@ fn a_host_that_falls_silent_costs_two_times_the_patience() {
 #[test]
 fn the_first_copy_may_still_be_the_one_that_answers() {
     let (mut rig, op, first, copy) = copied_acquire(Wait::Unlimited);
-    rig.refuse(&first, ErrorCode::LIMIT_MISMATCH);
-    assert_eq!(rig.acquired(op).expect_err("refused").code, ErrorCode::LIMIT_MISMATCH);
-    rig.refuse(&copy, ErrorCode::LIMIT_MISMATCH);
+    rig.refuse(&first, ErrorCode::MODE_MISMATCH);
+    assert_eq!(rig.acquired(op).expect_err("refused").code, ErrorCode::MODE_MISMATCH);
+    rig.refuse(&copy, ErrorCode::MODE_MISMATCH);
     assert!(rig.events.is_empty(), "said once");
 }
 

@@ -82,7 +82,7 @@ fn silence_leads_from_held_over_at_risk_to_lost_once_and_to_no_further_renewal()
     assert_eq!(rig.changes(op), [HoldChange::Lost(LossCause::Expired)]);
     assert_eq!(rig.state(&held), HoldState::Lost(LossCause::Expired));
     // The lease may still live at the cluster: it is told that nobody needs it.
-    rig.take_close();
+    assert!(rig.find(|request| matches!(request, Request::Abandon(_))).is_some());
     rig.sent.clear();
     rig.advance(TTL * 5);
     assert_eq!(rig.renewals(), 0, "a lost lease is never renewed");

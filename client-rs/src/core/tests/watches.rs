@@ -127,6 +127,9 @@ fn a_watch_finds_the_one_node_that_is_ready() {
         tried.push(addr);
         rig.error(&sent, ErrorCode::NOT_READY, 0);
         rig.advance(ms(1_100));
+        while let Some(ping) = rig.find(|request| matches!(request, Request::Ping)) {
+            rig.answer(&ping, &Reply::Pong);
+        }
     }
     for addr in ["n1:1", "n2:1", "n3:1"] {
         assert!(tried.iter().any(|tried| tried == addr), "{addr} was never tried: {tried:?}");

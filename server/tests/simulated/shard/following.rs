@@ -83,14 +83,19 @@ fn watchers_hear_that_their_node_is_cut_off_and_that_it_is_not_any_more() {
         let (service, leader) = Service::of_three().await;
         let follower = leader % 3 + 1;
         let told = Replies::default();
-        let (shard, to) =
-            (service.shards[&follower].clone(), ReplyTo::new(Rc::new(told.clone()), 1));
-        let all = Target::Prefix(vec![]);
-        let name = WatchName { core: 0, id: 1 };
-        let watch = async move { shard.watch(name, all, Start::After(Revision(0)), &to) };
-        drop(service.cluster.world.spawn_in(service.cluster.machine(follower).domain, watch));
+        let watch = |id| {
+            let shard = service.shards[&follower].clone();
+            let to = ReplyTo::new(Rc::new(told.clone()), id);
+            let all = Target::Prefix(vec![]);
+            let name = WatchName { core: 0, id };
+            let open = async move { shard.watch(name, all, Start::After(Revision(0)), &to) };
+            drop(service.cluster.world.spawn_in(service.cluster.machine(follower).domain, open));
+        };
+        watch(1);
         until("it is up to date", || noticed(&told) == Some(true)).await;
         service.isolate(follower);
+        until("it is sent away", || matches!(told.0.borrow().last(), Some(Reply::Error(_)))).await;
+        watch(2);
         until("what it hears may be late", || noticed(&told) == Some(false)).await;
         service.cluster.net.heal_all();
         until("it is up to date again", || noticed(&told) == Some(true)).await;
