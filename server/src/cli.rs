@@ -32,7 +32,7 @@ pub enum Action {
     /// Create the data directory of a cluster that replaces an older one.
     Restore(restore::Request, Box<Config>),
     /// Let a majority of empty nodes found a cluster.
-    Found(Box<Config>),
+    Bootstrap(Box<Config>),
     /// Run a cluster on this machine.
     Dev(dev::Options),
     /// Run a node for a program's tests, with this number of shards.
@@ -96,11 +96,11 @@ pub fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Action, Exit> {
         "kubernetes" => return Ok(Action::Kubernetes(derived(matches))),
         "secret" => return Ok(Action::Secret(derived(matches))),
         "doctor" => return doctor(matches, matches.get_flag("json")),
-        "found" => {
+        "bootstrap" => {
             let Action::Doctor { config, .. } = doctor(matches, false)? else {
                 unreachable!("it returns no other")
             };
-            return Ok(Action::Found(config));
+            return Ok(Action::Bootstrap(config));
         }
         "restore" | "recover" => {
             let request = restoring::request(verb, matches);
@@ -201,7 +201,7 @@ fn command() -> clap::Command {
                 cert::command(),
                 restoring::restore(),
                 restoring::recover(),
-                restoring::found(),
+                restoring::bootstrap(),
             ]
             .map(|command| command.after_help(AFTER_HELP)),
         )

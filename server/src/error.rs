@@ -29,6 +29,9 @@ pub enum NodeError {
     /// The node must start again as it is. Nothing is wrong.
     #[error("this node starts again, to be rid of the access policy of another cluster")]
     NewPolicy,
+    /// The node must start again without its shards.
+    #[error("a later cluster has replaced this node's, so it no longer votes or serves")]
+    Superseded,
     /// An address cannot be bound.
     #[error("{key} {address}: {source}{}", hint(source))]
     Listen {
@@ -69,6 +72,11 @@ fn hint(source: &io::Error) -> &'static str {
 }
 
 impl NodeError {
+    /// Returns whether the process should stop in order, and start again in place.
+    pub const fn needs_restart(&self) -> bool {
+        matches!(self, Self::NewId(_) | Self::NewPolicy | Self::Superseded)
+    }
+
     /// Creates the error for a fault of the server.
     pub fn internal(what: impl Display) -> Self {
         Self::Internal(what.to_string())
@@ -84,7 +92,9 @@ impl NodeError {
             Self::IoUring(_) => Exit::IoUring,
             Self::Damaged(_) => Exit::DataDirUnusable,
             Self::Storage(_) => Exit::StorageFailed,
-            Self::NewId(_) | Self::NewPolicy | Self::Internal(_) => Exit::Internal,
+            Self::NewId(_) | Self::NewPolicy | Self::Superseded | Self::Internal(_) => {
+                Exit::Internal
+            }
         }
     }
 }

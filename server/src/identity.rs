@@ -23,7 +23,7 @@ pub use self::birth::{BirthError, Promise, check_promise};
 pub use self::data_dir::{CoreDir, DataDir, DataDirError, Inspected, Owner, Remains, is_own_entry};
 pub use self::file::FileError;
 pub use self::first_start::{FIRST_START_NAME, FirstStart};
-pub use self::heritage::{Edition, Heritage, PendingRestore, Roster};
+pub use self::heritage::{Edition, Heritage, PendingRestore, Roster, STATEMENT_LASTS};
 pub(crate) use self::kept::KEPT;
 pub use self::kept::Kept;
 pub use self::policy::{delete_policy, load_policy, store_policy};

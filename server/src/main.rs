@@ -35,7 +35,7 @@ fn main() -> ExitCode {
         Ok(Action::Member(request)) => return print(request.run()).into(),
         Ok(Action::Secret(request)) => return print(request.run()).into(),
         Ok(Action::Kubernetes(request)) => return print(request.run()).into(),
-        Ok(Action::Found(config)) => Ok(print(restore::found(&config))),
+        Ok(Action::Bootstrap(config)) => Ok(print(restore::bootstrap(&config))),
         Ok(Action::Doctor { config, file, problems, json }) => {
             let report = doctor::Report::of(&config, file.as_deref(), &problems);
             print!("{}", if json { report.json() + "\n" } else { report.to_string() });
@@ -98,7 +98,7 @@ fn start(config: &Config, shutdown: Shutdown) -> Result<Exit, NodeError> {
     let explain =
         move || doctor::closed_data(&copy).map(|cause| format!("; {cause}")).unwrap_or_default();
     match node::run(config, shutdown, metrics, explain.clone()) {
-        Err(why @ (NodeError::NewId(_) | NodeError::NewPolicy)) => {
+        Err(why) if why.needs_restart() => {
             tracing::warn!("{why}");
             leasehold_log::flush();
             if switch.is_requested() {

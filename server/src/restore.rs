@@ -23,8 +23,8 @@ use crate::config::{Config, ConfigError};
 use crate::env::Clock as _;
 use crate::exit::Exit;
 use crate::identity::{
-    DataDir, DataDirError, Exhausted, Heritage, PendingRestore, RestorePlan, build_unix_ms,
-    load_policy, quarantine_ms, store_policy,
+    DataDir, DataDirError, Exhausted, Heritage, PendingRestore, RestorePlan, STATEMENT_LASTS,
+    build_unix_ms, load_policy, quarantine_ms, store_policy,
 };
 use crate::policy::Enforcer;
 use crate::rt::clock::OsClock;
@@ -224,6 +224,10 @@ pub fn run(request: &Request, config: &Config) -> Result<(), RestoreError> {
             plan.token_floor
         );
     }
+    if is_stated {
+        let minutes = STATEMENT_LASTS.as_secs() / 60;
+        println!("the shorter quarantine applies only if the nodes start within {minutes} minutes");
+    }
     println!("next: start this node, and the others with empty data directories");
     Ok(())
 }
@@ -242,19 +246,27 @@ fn store(
     Ok(plan)
 }
 
-/// Lets a majority of empty nodes found a cluster. Returns what to print.
-pub fn found(config: &Config) -> Result<String, String> {
-    let (dir, path) =
-        (DataDir::check(config).map_err(|it| it.to_string())?, config.process.data_dir.display());
+/// Lets a majority of empty nodes bootstrap a cluster. Returns what to print.
+pub fn bootstrap(config: &Config) -> Result<String, String> {
+    let dir = DataDir::check(config).map_err(|error| error.to_string())?;
+    let path = config.process.data_dir.display();
     if dir.has_cluster {
         return Err(format!("{path} has the data of a cluster; run this on an empty node"));
     }
     if dir.disk == leasehold_protocol::ids::DiskId::UNKNOWN {
         return Err(format!("no node uses {path}; start the node first"));
     }
-    DataDir::give_consent(config).map_err(|it| it.to_string())?;
-    Ok("a majority of empty nodes now founds the cluster; follow that with `leasehold status`\n"
-        .to_owned())
+    if config.process.keep_dir.is_none() {
+        let text = "without keep-dir, nothing would keep the old cluster from coming back with its volumes; \
+                    use `leaseholdd recover` or restore a backup instead: docs/operate/restore.md";
+        return Err(text.to_owned());
+    }
+    DataDir::give_consent(config).map_err(|error| error.to_string())?;
+    Ok(format!(
+        "for {} minutes, a majority of empty nodes may start the next cluster, unless the old one works; \
+         follow that with `leasehold status`\n",
+        STATEMENT_LASTS.as_secs() / 60
+    ))
 }
 
 /// Returns the longest TTL on which a client of the old cluster may rely. What is restored may be

@@ -56,7 +56,7 @@ pub(crate) struct Machine {
     pub(crate) owner: Cell<(u64, u64)>,
     /// What is in its `keep-dir`.
     pub(crate) kept: RefCell<Option<Heritage>>,
-    /// Whether an operator has run `leaseholdd found` there.
+    /// Whether an operator has run `leaseholdd bootstrap` there.
     pub(crate) has_consent: Cell<bool>,
     /// Those of its latest process, even if that has no cluster.
     pub(crate) metrics: RefCell<Option<Arc<Metrics>>>,

@@ -332,6 +332,19 @@ impl Directory for Process {
         self.machine.has_consent.get()
     }
 
+    fn withdraw_consent(&self) -> Result<(), FileError> {
+        self.machine.has_consent.set(false);
+        Ok(())
+    }
+
+    fn mark_superseded(&self) -> Result<(), FileError> {
+        unreachable!("the simulator replaces only clusters whose data is ephemeral or gone")
+    }
+
+    fn is_superseded(&self) -> Result<bool, FileError> {
+        Ok(false)
+    }
+
     fn mark_removed(&self) -> Result<(), FileError> {
         self.cluster.mark_removed(&self.machine);
         Ok(())

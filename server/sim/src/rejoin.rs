@@ -253,7 +253,9 @@ impl Round {
                     machine.metrics.borrow().as_ref().and_then(|it| it.health().notes().reason);
                 if let Some(reason) = reason {
                     self.cluster.timeline.note(format!("node {}: {reason}", machine.node));
-                    machine.has_consent.update(|has| has || reason.contains("`leaseholdd found`"));
+                    machine
+                        .has_consent
+                        .update(|has| has || reason.contains("`leaseholdd bootstrap`"));
                 }
             }
         }

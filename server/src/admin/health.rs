@@ -123,6 +123,8 @@ pub struct Health {
     settings: RwLock<Arc<ActiveSettings>>,
     /// Locked only for a copy of texts that are nearly always empty.
     notes: RwLock<Notes>,
+    /// The ids in the key `peers` at the last reload.
+    reloaded_peers: RwLock<Option<Vec<NodeId>>>,
 }
 
 impl Health {
@@ -132,7 +134,16 @@ impl Health {
         let voters = (0..cores).map(|_| RwLock::default()).collect();
         let phase = AtomicU8::new(Phase::Starting as u8);
         let (published, settings, notes) = Default::default();
-        Self { phase, shards, vitals, voters, published, settings, notes }
+        Self {
+            phase,
+            shards,
+            vitals,
+            voters,
+            published,
+            settings,
+            notes,
+            reloaded_peers: RwLock::new(None),
+        }
     }
 
     /// Returns the cells in which a core stores what it has measured of itself.
@@ -232,6 +243,16 @@ impl Health {
         } else {
             self.can_spare(&me, &[], now)
         }
+    }
+
+    /// Records the ids in the key `peers`, with which the node would start now.
+    pub fn set_reloaded_peers(&self, peers: Vec<NodeId>) {
+        *self.reloaded_peers.write().unwrap_or_else(PoisonError::into_inner) = Some(peers);
+    }
+
+    /// Returns them, if the configuration was reloaded.
+    pub fn reloaded_peers(&self) -> Option<Vec<NodeId>> {
+        self.reloaded_peers.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Replaces the notes.

@@ -79,13 +79,13 @@ pub(super) fn request(verb: &str, matches: &ArgMatches) -> Request {
     Request { source, silent_for, longest_ttl }
 }
 
-/// `leaseholdd found`.
-pub(super) fn found() -> Command {
-    Command::new("found")
-        .about("Let a majority of empty nodes found the next cluster; see docs/operate/restore.md")
+/// `leaseholdd bootstrap`.
+pub(super) fn bootstrap() -> Command {
+    Command::new("bootstrap").visible_alias("found")
+        .about("Let a majority of empty nodes start the next cluster; see docs/operate/restore.md")
         .before_help(
             "Run this on one empty node, and only if no volume can be mounted again: it ends the old cluster for \
-             good. It reads the configuration as doctor does.",
+             good. It needs keep-dir, and reads the configuration as doctor does.",
         )
         .args(config_args())
 }

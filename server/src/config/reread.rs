@@ -2,6 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use leasehold_protocol::ids::NodeId;
+
 use super::{Config, ConfigError, KEYS, Settings, parse_peers};
 
 /// Keys whose change needs no restart: a reload applies the first, and a member ignores the others.
@@ -14,6 +16,8 @@ pub struct Reread {
     pub tls_crl: Option<PathBuf>,
     /// The changed keys that only a restart applies.
     pub need_restart: Vec<&'static str>,
+    /// The ids in the key `peers`, if it is set and valid.
+    pub peers: Option<Vec<NodeId>>,
     /// Why a restart would refuse the file, if a key is unknown or has the wrong type.
     pub error: Option<ConfigError>,
 }
@@ -24,6 +28,7 @@ impl Config {
         let unchanged = |error| Reread {
             tls_crl: self.process.tls_crl.clone(),
             need_restart: Vec::new(),
+            peers: None,
             error,
         };
         let now = match self.source.reread() {
@@ -38,7 +43,9 @@ impl Config {
         }
         let keys = KEYS.iter().map(|key| key.name).filter(|key| !NO_RESTART.contains(key));
         let need_restart = keys.filter(|key| self.has_changed(key, &now)).collect();
-        Reread { tls_crl, need_restart, error: None }
+        let peers = now.text("peers").and_then(|text| parse_peers(text).ok());
+        let peers = peers.map(|peers| peers.into_keys().collect());
+        Reread { tls_crl, need_restart, peers, error: None }
     }
 
     fn has_changed(&self, key: &str, now: &Settings) -> bool {

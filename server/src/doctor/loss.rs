@@ -17,16 +17,18 @@ pub(super) fn check(config: &Config, heritage: &Heritage) -> Vec<Finding> {
     let (Config { cluster, process, .. }, wall_ms) = (config, OsClock.wall_ms());
     let mut findings = Vec::new();
     if let Some(kept) = kept.filter(|kept| kept.ttl_ms > cluster.ttl_ms_max()) {
-        let (ttl_s, file) = (kept.ttl_ms / 1_000, config.keep_dir());
-        let cost = if process.keep_dir.is_some() {
-            "the quarantine lasts that long"
+        let ttl_s = kept.ttl_ms / 1_000;
+        let what =
+            format!("sessions from before ttl-max-s was lowered may have a TTL of {ttl_s} s");
+        findings.push(if process.keep_dir.is_some() {
+            // That is safe, and no single node can change it: its peers would hand the old value back.
+            LOSS.ok(format_args!("{what}; {IF_LOST}, the next quarantine lasts that long"))
         } else {
-            "they outlast the quarantine"
-        };
-        findings.push(LOSS.warning(
-            format_args!("sessions from before ttl-max-s was lowered may have a TTL of {ttl_s} s; {IF_LOST}, {cost}"),
-            format_args!("once `leasehold sessions` shows none, delete {HERITAGE_FILE} and {KEPT} in {}, and restart the node with its data", file.display()),
-        ));
+            LOSS.warning(
+                format_args!("{what}; {IF_LOST}, they outlast the quarantine"),
+                format_args!("once `leasehold sessions` shows none, delete {HERITAGE_FILE} and {KEPT} in {}, and restart the node with its data", process.data_dir.display()),
+            )
+        });
     }
     if process.keep_dir.is_some() {
         return findings;

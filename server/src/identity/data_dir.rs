@@ -10,7 +10,8 @@
 //! DIR/policy     a copy of the cluster's access policy, if it has one
 //! DIR/heritage   what a later cluster must know of this one; in `keep-dir` if there is one
 //! DIR/kept       the same for release 0.6.0
-//! DIR/consent    an operator has run `leaseholdd found`
+//! DIR/consent    an operator has run `leaseholdd bootstrap`
+//! DIR/superseded  a later cluster has replaced this one: the node neither votes nor serves any more
 //! DIR/discarded  the directory is being emptied
 //! DIR/removed    the node was removed from its cluster: the directory is of no use any more
 //! DIR/rolled-back   the directory is an old image: the node takes no part in Raft any more
@@ -37,6 +38,7 @@ mod tests;
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, UNIX_EPOCH};
 
 use leasehold_protocol::ids::{DiskId, NodeId};
 
@@ -45,16 +47,19 @@ use self::core_dir::{begun, free_space};
 pub use self::error::DataDirError;
 pub use self::files::is_own_entry;
 use self::files::{
-    BIRTH, CONSENT, DISCARDED, OWNER, PID, REMOVED, RESTORE, ROLLED_BACK, check_owner, claim,
-    finish_discarding, load_owner, load_promise, lock, make, raise_boot, random, refuse_if_used,
+    BIRTH, CONSENT, DISCARDED, OWNER, PID, REMOVED, RESTORE, ROLLED_BACK, SUPERSEDED, check_owner,
+    claim, finish_discarding, load_owner, load_promise, lock, lock_keep_dir, make, raise_boot,
+    random, refuse_if_used,
 };
 use super::birth::Promise;
 use super::file::{self, FileError, FileKind};
-use super::heritage::{Heritage, PendingRestore};
+use super::heritage::{Heritage, PendingRestore, STATEMENT_LASTS};
 use super::policy::{POLICY, store_policy};
 use super::restore::RestorePlan;
 use super::upkeep::Loaded;
 use crate::config::Config;
+use crate::env::Clock as _;
+use crate::rt::clock::OsClock;
 
 /// The files that a restore may leave if it is interrupted before the directory has an owner.
 const LEFT_BY_RESTORE: [&str; 6] = [PID, RESTORE, "restore.new", POLICY, "policy.new", "owner.new"];
@@ -99,6 +104,7 @@ pub struct DataDir {
     keep_dir: PathBuf,
     loaded: Loaded,
     _lock: File,
+    _keep_dir_lock: Option<File>,
 }
 
 /// The data directory of another node that is not running, opened only to read it.
@@ -157,9 +163,26 @@ impl DataDir {
         Ok(file::replace(&config.process.data_dir, CONSENT, &file::encode(FileKind::Consent, &[]))?)
     }
 
-    /// Returns whether that was recorded.
+    /// Returns whether that was recorded lately.
     pub fn has_consent(&self) -> bool {
-        self.path.join(CONSENT).exists()
+        let given_at = fs::metadata(self.path.join(CONSENT)).and_then(|file| file.modified());
+        let now = UNIX_EPOCH + Duration::from_millis(OsClock.wall_ms());
+        given_at.is_ok_and(|at| at < now + STATEMENT_LASTS && now < at + STATEMENT_LASTS)
+    }
+
+    /// Forgets it.
+    pub fn withdraw_consent(&self) -> Result<(), FileError> {
+        file::remove(&self.path.join(CONSENT))
+    }
+
+    /// Records that a later cluster has replaced the one of this directory. Only the file's name counts.
+    pub fn mark_superseded(&self) -> Result<(), FileError> {
+        file::replace(&self.path, SUPERSEDED, &[])
+    }
+
+    /// Returns whether that was recorded.
+    pub fn is_superseded(&self) -> Result<bool, FileError> {
+        file::exists(&self.path.join(SUPERSEDED))
     }
 
     /// Returns a check that fails once the directory has been deleted, emptied or covered by a mount.
@@ -221,7 +244,7 @@ impl DataDir {
             heritage.restore =
                 heritage.restore.or(restore.map(|plan| PendingRestore { plan, ttl_ms: u32::MAX }));
         }
-        make(&keep_dir)?;
+        let keep_dir_lock = lock_keep_dir(config)?;
         free_space(&path, owner.cores)?;
         let boot = raise_boot(&path, promise.is_some())?;
         Ok(Self {
@@ -234,6 +257,7 @@ impl DataDir {
             keep_dir,
             loaded,
             _lock: lock,
+            _keep_dir_lock: keep_dir_lock,
         })
     }
 
@@ -246,6 +270,8 @@ impl DataDir {
     ) -> Result<Self, DataDirError> {
         let path = config.process.data_dir.clone();
         Self::check_empty(&path)?;
+        // Refuses before anything is written. `load` takes the lock for good.
+        drop(lock_keep_dir(config)?);
         make(&path)?;
         let lock = lock(&path)?;
         // Another restore may have finished since.

@@ -3,7 +3,9 @@
 //! A backup, a surviving disk, each node's `keep-dir` and the settings each give a `Heritage`, and `merge`
 //! makes one of them. Without `keep-dir`, a node's file is in the data directory, and is lost with it.
 
+use std::cmp::Reverse;
 use std::path::Path;
+use std::time::Duration;
 
 use leasehold_protocol::birth::{BirthRecord, Restored};
 use leasehold_protocol::ids::{ClusterId, NodeId};
@@ -16,6 +18,10 @@ use crate::config::HERITAGE_FILE;
 
 /// Keeps the file small. An older backup counts as one of an unrelated cluster.
 const ANCESTORS_MAX: usize = 64;
+
+/// How long an operator's statement about the old cluster counts: that its data is gone, that it is
+/// silent, or that its TTLs are short. Later, that cluster may have come back.
+pub const STATEMENT_LASTS: Duration = Duration::from_mins(10);
 
 /// One edition of the access policy. The default stands for none.
 #[derive(
@@ -46,6 +52,13 @@ pub struct PendingRestore {
     pub plan: RestorePlan,
     /// The longest TTL that its quarantine allows for; `u32::MAX` if the operator has vouched for it.
     pub ttl_ms: u32,
+}
+
+impl PendingRestore {
+    /// Returns the restore with the full quarantine, whatever the operator has vouched for.
+    pub(super) const fn without_statement(self) -> Self {
+        if self.ttl_ms == u32::MAX { Self { ttl_ms: 0, ..self } } else { self }
+    }
 }
 
 /// What the next cluster must know: the members, how high the tokens were, how long a lock could last,
@@ -105,7 +118,7 @@ impl Heritage {
     }
 
     /// Moves the token bound to the present. Each node does that by its own clock, so clocks may differ.
-    /// Only a clock that has gone back costs the large margin of a restore.
+    /// Only a clock that has gone back costs the large margin of a restore. An old statement expires.
     #[must_use]
     pub fn as_of(&self, wall_ms: u64, earliest_ms: u64) -> Self {
         let token_bound = if self.token_bound == 0 {
@@ -116,7 +129,15 @@ impl Heritage {
             outrun(self.token_bound, wall_ms.max(earliest_ms).max(self.dated_ms))
         };
         let dated_ms = if wall_ms >= earliest_ms { wall_ms } else { 0 };
-        Self { token_bound, dated_ms, ..self.clone() }
+        // Releases before 0.7.0 have left their restores without a date.
+        let age = Duration::from_millis(wall_ms.abs_diff(self.dated_ms));
+        let has_expired = self.dated_ms > 0 && age > STATEMENT_LASTS;
+        let restore = if has_expired {
+            self.restore.map(PendingRestore::without_statement)
+        } else {
+            self.restore
+        };
+        Self { token_bound, dated_ms, restore, ..self.clone() }
     }
 
     /// Merges records whose bounds are those of the present. The name and the date are this one's.
@@ -133,10 +154,12 @@ impl Heritage {
         let rosters = of_latest().filter_map(|record| record.roster.as_ref());
         let restored_floor = of_latest().map(|record| record.restored_floor).max().unwrap_or(0);
 
-        // The latest restore counts, unless it has led to a cluster already.
+        // The latest restore counts, unless it has led to a cluster already. Of its copies, the most
+        // cautious one does.
         let restores = all.iter().filter_map(|record| Some((record.restore?, record.policy)));
         let pending = restores.filter(|(restore, _)| restore.plan.token_floor != restored_floor);
-        let restore = pending.max_by_key(|(restore, _)| restore.plan.token_floor);
+        let restore =
+            pending.max_by_key(|(restore, _)| (restore.plan.token_floor, Reverse(restore.ttl_ms)));
 
         // A backup must not undo the revocations that its own cluster has made since.
         let mut policy = of_latest().map(|record| record.policy).max().unwrap_or_default();
@@ -219,11 +242,16 @@ impl Heritage {
         }
     }
 
-    /// Returns whether this cluster has replaced that of `record`, whose tokens would now be too low.
+    /// Returns whether this is a later cluster than that of `record`, with higher tokens.
     pub fn supersedes(&self, record: &BirthRecord) -> bool {
         self.name == record.name
             && self.cluster != record.cluster
             && self.token_base > record.token_base
+    }
+
+    /// Returns whether this cluster has inherited from that of `record`.
+    pub(super) fn descends_from(&self, record: &BirthRecord) -> bool {
+        self.ancestors.iter().any(|(ancestor, _)| *ancestor == record.cluster)
     }
 
     /// Returns the part that release 0.6.0 knows.

@@ -13,6 +13,12 @@ pub enum Reason {
     /// The founders are at work, or a silent member gets a moment to start too.
     #[error("the cluster's birth waits for {}", nodes(.0))]
     Birth(Vec<NodeId>),
+    /// The same for so long that something must be wrong.
+    #[error(
+        "the cluster's birth waits for {}, which answers but does not go on. Check that it can connect to \
+         the other nodes, or stop it", nodes(.0)
+    )]
+    Stalled(Vec<NodeId>),
     /// Too few members are empty for a new cluster, and too few have their data for the old one.
     #[error("{0}")]
     Missing(Missing),
@@ -39,7 +45,11 @@ pub enum Reason {
     )]
     Superseded(NodeId),
     /// The node was restored beside an earlier cluster.
-    #[error("the restore waits until node {0} is stopped, and started with an empty data-dir")]
+    #[error(
+        "this node has a pending restore, but the old cluster still works. To call the restore off, restart \
+         this node with an empty data-dir and keep-dir. Otherwise the restore waits until node {0} is \
+         stopped, and started with an empty data-dir, which ends all locks"
+    )]
     Restore(NodeId),
     /// Settings or identities do not fit together.
     #[error("{0}; correct that, and restart the node")]
@@ -60,7 +70,7 @@ pub enum Reason {
 impl Reason {
     /// Returns whether the node waits only for the other founders of a new cluster.
     pub const fn is_bootstrap(&self) -> bool {
-        matches!(self, Self::Birth(_))
+        matches!(self, Self::Birth(_) | Self::Stalled(_))
     }
 }
 
@@ -80,12 +90,16 @@ pub struct Missing {
 /// An operator's next step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Remedy {
-    /// Run `leaseholdd found`.
+    /// Run `leaseholdd bootstrap`.
     Bootstrap,
     /// Empty the survivors.
     EmptySurvivors,
-    /// Start more machines, or restore a backup.
+    /// Start more machines.
     MoreMachines,
+    /// Run `leaseholdd recover` on this survivor's data.
+    Recover(NodeId),
+    /// Restore a backup.
+    Restore,
 }
 
 impl fmt::Display for Missing {
@@ -102,7 +116,7 @@ impl fmt::Display for Missing {
         }
         write!(f, ". If no node or volume can come back, ")?;
         match self.remedy {
-            Remedy::Bootstrap => write!(f, "run `leaseholdd found` on one empty node"),
+            Remedy::Bootstrap => write!(f, "run `leaseholdd bootstrap` on one empty node"),
             Remedy::EmptySurvivors => {
                 write!(
                     f,
@@ -111,8 +125,15 @@ impl fmt::Display for Missing {
                 )
             }
             Remedy::MoreMachines => {
-                write!(f, "start new machines at their addresses, or restore a backup")
+                write!(
+                    f,
+                    "start new machines at their addresses, and then apply the access policy again"
+                )
             }
+            Remedy::Recover(node) => {
+                write!(f, "keep the data of node {node}, and run `leaseholdd recover` with it")
+            }
+            Remedy::Restore => write!(f, "restore a backup"),
         }?;
         write!(f, ": {PAGE}")
     }

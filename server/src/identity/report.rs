@@ -55,15 +55,15 @@ pub struct Report {
     pub settings: Option<Settings>,
     /// How far its data directory has come.
     pub stage: Stage,
-    /// Whether it has data but no vote, because it is still rejoining, was removed or was rolled back.
+    /// Whether it has data but no vote, because it is still rejoining, or was removed, rolled back or superseded.
     pub lacks_vote: bool,
-    /// Whether it follows a leader that has a majority.
+    /// Whether it leads with a majority, or hears a leader. `Facts::works` weighs that.
     pub has_quorum: bool,
     /// What it has stored, as of now.
     pub heritage: Heritage,
     /// Why it cannot store that.
     pub fault: Option<String>,
-    /// Whether an operator has run `leaseholdd found` for this directory.
+    /// Whether an operator has run `leaseholdd bootstrap` for this directory.
     pub has_consent: bool,
     /// What it says about the node that asks.
     pub offer: Offer,
@@ -75,9 +75,10 @@ impl Report {
         matches!(self.stage, Stage::Member(_))
     }
 
-    /// Returns whether a running node has a reason to ask its peers.
+    /// Returns whether a running node has a reason to ask its peers. Without a vote, it is no evidence of a
+    /// majority itself.
     pub const fn needs_answers(&self) -> bool {
-        !self.has_quorum
+        !self.has_quorum || self.lacks_vote
     }
 
     /// Returns whether it runs 0.6.0 or an earlier release.

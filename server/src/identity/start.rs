@@ -3,7 +3,7 @@
 //!
 //! | This node | It sees | Decision | In |
 //! |---|---|---|---|
-//! | has data | its cluster has no quorum, and was replaced | `NewId` if the data is ephemeral; otherwise wait | `member` |
+//! | has data | its cluster has no quorum, and was replaced | `NewId` if the data is ephemeral; otherwise `Retire` | `member` |
 //! | | its rejoin was aborted | `NewId` | |
 //! | | too few voters have their data | wait, and name a remedy | |
 //! | | anything else | `Run` | |
@@ -40,6 +40,7 @@ use std::time::Duration;
 
 use leasehold_protocol::birth::BirthRecord;
 use leasehold_protocol::ids::{ClusterId, NodeId};
+use leasehold_protocol::limits::MEMBERS_MAX;
 
 pub use self::bootstrap::is_absent;
 use super::birth::BirthError;
@@ -50,6 +51,9 @@ use super::report::{Report, Settings, Stage};
 /// How long a bootstrap waits for a silent node, and each founder for the one before it. After a power
 /// cut, machines start at about the same time, and one that is late has to rejoin.
 pub const PATIENCE: Duration = Duration::from_secs(3);
+
+/// Time after which the founders that a bootstrap waits for need an operator. Each has had its turn by then.
+const STALLED_AFTER: Duration = PATIENCE.saturating_mul(MEMBERS_MAX as u32 + 1);
 
 /// All that a decision depends on.
 pub struct Facts<'a> {
@@ -65,6 +69,8 @@ pub struct Facts<'a> {
     pub earlier_answers: &'a BTreeMap<NodeId, Report>,
     /// Whether the cluster has removed this node before its rejoin was complete.
     pub is_rejoin_aborted: bool,
+    /// Whether the data directory is marked by an earlier `Retire`.
+    pub is_retired: bool,
     /// Whether nothing suggests an earlier cluster (`first_start`).
     pub is_first_start: bool,
     /// For how long the node has been waiting for a bootstrap.
@@ -84,6 +90,8 @@ pub enum Decision {
     Run,
     /// Start again under this id, with an empty directory of a new identity. Nothing else deletes data.
     NewId(NodeId),
+    /// Mark the data directory as superseded, and never vote or serve with it again.
+    Retire,
     /// Ask the members for admission.
     Join(Reason),
     /// Replace the copy of the access policy by that of this peer.
@@ -116,6 +124,15 @@ impl Facts<'_> {
         self.answers.iter().all(|(peer, report)| {
             self.earlier_answers.get(peer).is_some_and(|earlier| earlier.member == report.member)
         })
+    }
+
+    /// Returns the reason for waiting until these founders take their next step.
+    fn awaiting(&self, founders: Vec<NodeId>) -> Reason {
+        if self.waited < STALLED_AFTER {
+            Reason::Birth(founders)
+        } else {
+            Reason::Stalled(founders)
+        }
     }
 
     fn settings(&self) -> Settings {

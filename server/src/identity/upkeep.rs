@@ -3,7 +3,7 @@
 
 use leasehold_protocol::birth::BirthRecord;
 
-use super::heritage::{Heritage, Roster};
+use super::heritage::{Heritage, PendingRestore, Roster};
 
 /// The heritage with which a node starts.
 #[derive(Clone, Debug)]
@@ -17,7 +17,7 @@ pub struct Loaded {
 impl Loaded {
     /// Chooses among a node's files. Until `keep-dir` is set, the file is in the data directory.
     pub fn of(in_keep_dir: Option<Heritage>, in_data_dir: Option<Heritage>, name: &str) -> Self {
-        let needs_storing = false;
+        let needs_storing = in_keep_dir.is_none() && in_data_dir.is_some();
         let heritage = in_keep_dir.or(in_data_dir).unwrap_or_else(|| Heritage::none(name));
         Self { heritage, needs_storing }
     }
@@ -34,6 +34,10 @@ pub struct Learnt {
     pub is_current: bool,
     /// Whether its cluster grants locks.
     pub is_quarantine_over: bool,
+    /// Whether it has the data of a cluster.
+    pub is_member: bool,
+    /// Whether it has seen a cluster work.
+    pub has_seen_quorum: bool,
 }
 
 impl Heritage {
@@ -53,6 +57,13 @@ impl Heritage {
         }
         if learnt.is_quarantine_over {
             updated.quarantine_ms = 0;
+        }
+        // A restore needs an empty directory, so whoever has put data back has called it off.
+        if learnt.is_member {
+            updated.restore = None;
+        }
+        if learnt.has_seen_quorum {
+            updated.restore = updated.restore.map(PendingRestore::without_statement);
         }
         updated
     }

@@ -111,7 +111,7 @@ pub async fn run_core<H: Host>(
     };
     let (Select2::First(ended) | Select2::Second(ended)) =
         Rt::<H>::select2(running.serve(&mut inbox), watch).await;
-    if !matches!(ended, Ok(()) | Err(NodeError::NewId(_))) {
+    if ended.as_ref().is_err_and(|error| !error.needs_restart()) {
         return ended;
     }
     if core == 0 {
@@ -178,7 +178,7 @@ impl<H: Host> Base<H> {
         let (record, part) = loop {
             match Rt::<H>::select2(run.as_mut(), inbox.recv()).await {
                 Select2::First(founded) => {
-                    if matches!(founded, Err(NodeError::NewId(_) | NodeError::NewPolicy)) {
+                    if founded.as_ref().is_err_and(NodeError::needs_restart) {
                         self.wiring.post_all::<H::Env>(1, || ToCore::Stop).await;
                     }
                     let (record, part) = founded?;

@@ -86,8 +86,14 @@ pub trait Directory: 'static {
     fn heritage(&self) -> Loaded;
     /// Replaces the heritage durably, without blocking the core.
     async fn keep(&self, heritage: Heritage) -> Result<(), FileError>;
-    /// Returns whether an operator has run `leaseholdd found`.
+    /// Returns whether an operator has lately run `leaseholdd bootstrap`.
     fn has_consent(&self) -> bool;
+    /// Forgets that.
+    fn withdraw_consent(&self) -> Result<(), FileError>;
+    /// Records durably that a later cluster has replaced the one of this directory.
+    fn mark_superseded(&self) -> Result<(), FileError>;
+    /// Returns whether that was recorded.
+    fn is_superseded(&self) -> Result<bool, FileError>;
     /// Records durably that the node was removed from its cluster.
     fn mark_removed(&self) -> Result<(), FileError>;
     /// Records durably that the directory is an old image.

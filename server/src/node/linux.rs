@@ -161,6 +161,18 @@ impl Directory for DataDir {
         Self::has_consent(self)
     }
 
+    fn withdraw_consent(&self) -> Result<(), FileError> {
+        Self::withdraw_consent(self)
+    }
+
+    fn mark_superseded(&self) -> Result<(), FileError> {
+        Self::mark_superseded(self)
+    }
+
+    fn is_superseded(&self) -> Result<bool, FileError> {
+        Self::is_superseded(self)
+    }
+
     fn mark_removed(&self) -> Result<(), FileError> {
         Self::mark_removed(self)
     }

@@ -32,7 +32,7 @@ use crate::rt::runtime::Io;
 use crate::shutdown::Shutdown;
 use crate::tls::{NodeNet, Tls};
 
-/// Runs a node until it is asked to stop. After `NodeError::NewId` or `NewPolicy`, the process must start
+/// Runs a node until it is asked to stop. After an error that `needs_restart`, the process must start
 /// again. `explain` adds to the message with which a core ends the process.
 pub fn run(
     config: &Config,
@@ -75,7 +75,7 @@ pub fn run(
         let host = Linux { core: core.id, dir, net, access };
         match run_core(host, shared, ports, data_dir).await {
             Ok(()) => None,
-            Err(again @ (NodeError::NewId(_) | NodeError::NewPolicy)) => Some(again),
+            Err(again) if again.needs_restart() => Some(again),
             Err(error) => die(error.exit(), format_args!("{error}{}", explain())),
         }
     };

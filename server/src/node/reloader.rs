@@ -136,6 +136,9 @@ impl Reloader {
             tracing::error!("the configuration file cannot be used: {error}");
             unapplied.push("the configuration file cannot be used".to_owned());
         }
+        if let Some(peers) = now.peers {
+            self.metrics.health().set_reloaded_peers(peers);
+        }
         now.need_restart.extend(self.changed_secrets());
         unapplied.extend(self.await_restart(now.need_restart));
         self.tls = self.tls.as_ref().map(|tls| tls.with_crl(now.tls_crl));

@@ -62,6 +62,8 @@ pub(super) struct Start<H: Host> {
     /// Judged at the start: no first cluster can begin without this node while it waits.
     is_first_start: bool,
     is_rejoin_aborted: Cell<bool>,
+    /// Whether the directory was marked as superseded before this start.
+    is_retired: bool,
     /// Why each silent peer was last logged.
     unreached: RefCell<BTreeMap<NodeId, String>>,
     /// Set once the shards run.
@@ -95,6 +97,7 @@ impl<H: Host> Start<H> {
         let wall_ms = host.clock().wall_ms();
         let is_first_start = setup.first_start.as_ref().is_none_or(|file| file.is_valid(wall_ms));
         let loaded = dir.heritage();
+        let is_retired = dir.is_superseded()?;
         Ok(Rc::new(Self {
             host,
             wiring,
@@ -107,6 +110,7 @@ impl<H: Host> Start<H> {
             announced_ttl_ms: Cell::new(0),
             is_first_start,
             is_rejoin_aborted: Cell::new(false),
+            is_retired,
             unreached: RefCell::default(),
             membership: OnceCell::new(),
         }))
@@ -151,6 +155,7 @@ impl<H: Host> Start<H> {
                 answers: &answers,
                 earlier_answers: &rounds.earlier_answers,
                 is_rejoin_aborted: self.is_rejoin_aborted.get(),
+                is_retired: self.is_retired,
                 is_first_start: self.is_first_start,
                 waited: clock.now().since(rounds.waits_since),
                 wall_ms,
@@ -159,6 +164,11 @@ impl<H: Host> Start<H> {
             };
             if have_peers_changed(&facts) {
                 rounds.peers_changed_at = clock.now();
+            }
+            let has_seen_quorum = facts.sees_working_cluster();
+            // The operator's word that the old cluster is gone has turned out wrong.
+            if has_seen_quorum && me.has_consent {
+                self.dir.withdraw_consent().map_err(BirthError::from)?;
             }
             let can_decide = rounds.asks || me.is_member();
             let decision = if can_decide { decide(&facts)? } else { Decision::AskAgain };
@@ -173,7 +183,7 @@ impl<H: Host> Start<H> {
             if has_moved_on || waits_for_more && me.stage == Stage::Empty {
                 rounds.waits_since = clock.now();
             }
-            self.update_heritage().await;
+            self.update_heritage(has_seen_quorum).await;
             if reason.is_some() || is_running {
                 self.publish(reason.as_ref(), answers.values().any(Report::is_member));
             }
@@ -201,7 +211,9 @@ impl<H: Host> Start<H> {
         if !self.report(clock.wall_ms()).needs_answers() {
             rounds.worked_at = clock.now();
         }
-        let may_ask = self.setup().metrics.health().phase() == Phase::Running;
+        // A node that is out of its cluster still answers clients, so it must learn of a successor too.
+        let phase = self.setup().metrics.health().phase();
+        let may_ask = matches!(phase, Phase::Running | Phase::Removed | Phase::RolledBack);
         rounds.asks = may_ask && clock.now().since(rounds.worked_at) >= ASK_AFTER;
     }
 
@@ -215,6 +227,10 @@ impl<H: Host> Start<H> {
             Decision::Run | Decision::AskAgain => {}
             Decision::Wait(reason) => return Ok(Some(reason)),
             Decision::NewId(node) => return Err(NodeError::NewId(node)),
+            Decision::Retire => {
+                self.dir.mark_superseded().map_err(BirthError::from)?;
+                return Err(NodeError::Superseded);
+            }
             Decision::FetchPolicy(peer) => {
                 let before = self.setup().enforcer.edition();
                 if let Some(policy) = self.ask_for_policy(peer, facts.answers).await {
@@ -252,6 +268,7 @@ impl<H: Host> Start<H> {
         if needed != stored {
             self.keep(needed).await.map_err(BirthError::from)?;
         }
+        self.update_heritage(false).await;
         self.setup().first_start.iter().for_each(FirstStart::use_up);
         self.publish(None, true);
         Ok(promise)

@@ -95,7 +95,7 @@ fn slow_disks_that_may_return_need_the_command_that_every_tool_names() {
     until("the first step", || ask(&cluster, "status").contains("restart node 3 with an empty"));
     await_page(&cluster, 3, "/stopz", 503, "");
     cut_power(&mut cluster, &[3], &[3]);
-    let step = "waits for node 1. If no node or volume can come back, run `leaseholdd found`";
+    let step = "waits for node 1. If no node or volume can come back, run `leaseholdd bootstrap`";
     for id in [2, 3] {
         await_page(&cluster, id, "/readyz", 503, step);
     }
@@ -215,4 +215,67 @@ fn no_go_ahead_slips_between_two_slow_syncs() {
     }
     slow.signal(Signal::TERM).expect("it runs");
     await_page(&cluster, 1, "/stopz", 200, "");
+}
+
+fn restart_with(cluster: &mut Cluster, id: u64, flags: &[&str]) {
+    if cluster.is_running(id).expect("a node") {
+        cluster.terminate(id, PATIENCE).expect("it stops");
+    }
+    let mut command = cluster.command(id).expect("a command");
+    command.args(flags);
+    cluster.spawn_as(id, command).expect("it starts");
+}
+
+#[test]
+#[ignore = "slow"]
+fn slow_a_keep_dir_that_is_set_later_is_filled_at_the_next_start() {
+    let _slot = beside_others();
+    let spec = Spec { nodes: 1, ..Spec::default() }.flag("ttl-max-s", 2);
+    let mut cluster = Cluster::prepare(spec).expect("a cluster");
+    restart_with(&mut cluster, 1, &["--token-floor", "4000000000000000"]);
+    let first = token(&cluster);
+    let keep_dir = format!("--keep-dir={}/keep", cluster.path().display());
+    restart_with(&mut cluster, 1, &[&keep_dir]);
+    token(&cluster);
+    cut_power(&mut cluster, &[1], &[]);
+    restart_with(&mut cluster, 1, &[&keep_dir]);
+    assert!(token(&cluster) > first);
+}
+
+#[test]
+#[ignore = "slow"]
+fn slow_without_keep_dir_the_last_copy_is_to_be_recovered() {
+    let _slot = beside_others();
+    let mut cluster = Cluster::start(Spec::default()).expect("a cluster");
+    cut_power(&mut cluster, &[2, 3], &[2]);
+    await_page(
+        &cluster,
+        1,
+        "/readyz",
+        503,
+        "keep the data of node 1, and run `leaseholdd recover`",
+    );
+    let refusal = on_node(&cluster, 2, "bootstrap").output().expect("it starts");
+    assert!(!refusal.status.success());
+    assert_has(&refusal.text(), "without keep-dir");
+}
+
+#[test]
+#[ignore = "slow"]
+fn slow_a_superseded_node_keeps_its_data_and_serves_nobody_even_after_a_restart() {
+    let _slot = beside_others();
+    let mut cluster = start(3, false);
+    token(&cluster);
+    cut_power(&mut cluster, &[1, 2], &[1, 2]);
+    await_page(&cluster, 1, "/readyz", 503, "`leaseholdd bootstrap`");
+    on_node(&cluster, 1, "bootstrap").succeeds();
+    let reason = "node 3 has the data of a cluster that was replaced";
+    await_page(&cluster, 3, "/readyz", 503, reason);
+    for _ in 0..10 {
+        token(&cluster);
+    }
+    cluster.kill_all().expect("they run");
+    cluster.spawn(3).expect("it starts");
+    await_page(&cluster, 3, "/readyz", 503, reason);
+    assert!(cluster.data_dir(3).join("core-0").exists());
 }

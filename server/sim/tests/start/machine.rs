@@ -27,6 +27,8 @@ pub(crate) enum Standing {
     Ordinary,
     /// It was admitted to replace its earlier self, and has no vote yet.
     Rejoining,
+    /// It is marked as superseded.
+    Retired,
 }
 
 #[derive(Clone, Debug)]
@@ -98,7 +100,8 @@ impl Machine {
     }
 
     pub(crate) fn belongs_to(&self, cluster: &Cluster) -> bool {
-        self.own.is_member() && self.own.record().is_some_and(|record| record.cluster == cluster.id)
+        let may_run = self.own.is_member() && self.standing != Standing::Retired;
+        may_run && self.own.record().is_some_and(|record| record.cluster == cluster.id)
     }
 
     /// A member opens its shards once it has stored its longest TTL.

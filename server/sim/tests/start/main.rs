@@ -78,7 +78,7 @@ const WITH_KEEP_DIR: &[Row] = &[
         depth: 2,
         faults: &[CallOffRecovery, ForgetRecovery, PowerCut, Die],
     },
-    Row { members: 3, spares: 0, depth: 3, faults: &[Unmount, Bootstrap] },
+    Row { members: 3, spares: 0, depth: 3, faults: &[Unmount, Reboot, Bootstrap] },
     Row { members: 3, spares: 0, depth: 2, faults: &[Mute, PowerCut] },
     Row { members: 5, spares: 0, depth: 1, faults: &[PowerCut, Die] },
 ];

@@ -87,6 +87,7 @@ impl World {
             answers,
             earlier_answers: answers,
             is_rejoin_aborted: machine.standing == Standing::Rejoining && !self.is_listed(machine),
+            is_retired: machine.standing == Standing::Retired,
             is_first_start: self.owed.by.is_none(),
             waited: 10 * PATIENCE,
             wall_ms: self.now_ms,
@@ -99,6 +100,16 @@ impl World {
 
     fn carry_out(&self, at: usize, facts: &Facts<'_>) -> Acted {
         let own = &self.machines[at].own;
+        if facts.sees_working_cluster() {
+            let updated =
+                own.heritage.updated(Learnt { has_seen_quorum: true, ..Learnt::default() });
+            if own.has_consent || updated != own.heritage {
+                return Ok(self.after("drops the operator's statement", |world| {
+                    world.machines[at].own.has_consent = false;
+                    world.machines[at].keep(updated);
+                }));
+            }
+        }
         Ok(match decide(facts).expect("no directory loses a single file") {
             Decision::Run => {
                 let needed = facts.heritage_to_run(&own.heritage, own.record().expect("a member"));
@@ -112,6 +123,10 @@ impl World {
             Decision::NewId(node) => self.after(format!("starts again as {node}"), |world| {
                 world.check_withdrawal(at);
                 world.empty(at, node);
+            }),
+            Decision::Retire => self.after("retires", |world| {
+                world.check_withdrawal(at);
+                world.machines[at].standing = Standing::Retired;
             }),
             Decision::FetchPolicy(peer) => self.after("fetches the policy", |world| {
                 world.machines[at].own.heritage.policy = facts.answers[&peer].heritage.policy;
@@ -201,8 +216,11 @@ impl World {
             is_peer && other.is_up && !other.is_mute && other.settings().has_keep_dir
         };
         let ttls_ms = self.machines.iter().filter(announces).map(|peer| peer.settings().ttl_ms_max);
-        let mut learnt =
-            Learnt { announced_ttl_ms: ttls_ms.max().unwrap_or(0), ..Learnt::default() };
+        let mut learnt = Learnt {
+            announced_ttl_ms: ttls_ms.max().unwrap_or(0),
+            is_member: machine.own.is_member(),
+            ..Learnt::default()
+        };
         let mut policy = stored.policy;
         if let Some(cluster) = self.working().map(|index| &self.clusters[index])
             && machine.runs_in(cluster)

@@ -61,6 +61,10 @@ impl World {
         match reason {
             Reason::Missing(missing) => world.apply_remedy(at, missing),
             Reason::Superseded(node) | Reason::Restore(node) => world.reboot(index_of(*node)),
+            Reason::Stalled(nodes) => {
+                let mute = nodes.iter().find(|node| self.machines[index_of(**node)].is_mute)?;
+                world.repair(index_of(*mute));
+            }
             Reason::KeepDir(_) => world.machines[at].own.fault = None,
             Reason::Conflict(_) => {
                 let nodes = &self.machines[at].own.plan.nodes;
@@ -79,6 +83,14 @@ impl World {
         self.machines.iter_mut().for_each(|machine| machine.unmounted = None);
         match missing.remedy {
             Remedy::Bootstrap => self.consent(index_of(missing.empty[0])),
+            Remedy::Recover(survivor) => {
+                self.accept_losses();
+                self.restore(at, self.data_of(index_of(survivor)).expect("a survivor has data"));
+            }
+            Remedy::Restore => {
+                self.accept_losses();
+                self.restore(at, self.backup);
+            }
             Remedy::EmptySurvivors => {
                 missing.survivors.iter().for_each(|node| self.reboot(index_of(*node)));
             }

@@ -13,7 +13,8 @@ impl World {
     /// Returns what `recover` reads from a machine's data directory.
     pub(crate) fn data_of(&self, at: usize) -> Option<Owed> {
         let machine = &self.machines[at];
-        let cluster = self.clusters.iter().find(|cluster| machine.belongs_to(cluster))?;
+        let id = machine.own.record()?.cluster;
+        let cluster = self.clusters.iter().find(|cluster| cluster.id == id)?;
         Some(Owed {
             by: Some(cluster.id),
             token: cluster.token,

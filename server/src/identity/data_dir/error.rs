@@ -19,6 +19,15 @@ pub enum DataDirError {
         /// The process's id, if it left one.
         pid: Option<u32>,
     },
+    /// Another process uses `keep-dir`.
+    #[error(
+        "keep-dir {} is in use by a running node; to try a restore, choose another --keep-dir too",
+        path.display()
+    )]
+    KeepDirInUse {
+        /// The directory.
+        path: PathBuf,
+    },
     /// It belongs to another cluster or node, or has another number of cores.
     #[error(
         "data directory {} belongs to {what} {stored}, but {what} {configured} is configured",
@@ -97,7 +106,7 @@ impl DataDirError {
     /// Returns the process's exit code for this error.
     pub fn exit(&self) -> Exit {
         match self {
-            Self::InUse { .. } => Exit::DataDirInUse,
+            Self::InUse { .. } | Self::KeepDirInUse { .. } => Exit::DataDirInUse,
             Self::Foreign { .. } | Self::Superseded { .. } | Self::NotEmpty { .. } => {
                 Exit::DataDirForeign
             }

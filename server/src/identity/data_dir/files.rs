@@ -23,6 +23,7 @@ pub(super) const RESTORE: &str = "restore";
 pub(super) const PID: &str = "pid";
 pub(super) const REMOVED: &str = "removed";
 pub(super) const ROLLED_BACK: &str = "rolled-back";
+pub(super) const SUPERSEDED: &str = "superseded";
 pub(super) const CONSENT: &str = "consent";
 pub(super) const DISCARDED: &str = "discarded";
 
@@ -53,6 +54,24 @@ pub(super) fn lock(path: &Path) -> Result<File, DataDirError> {
             Err(DataDirError::InUse { path: path.to_owned(), pid })
         }
         Err(errno) => Err(FileError::io(path)(io::Error::from(errno)).into()),
+    }
+}
+
+/// Keeps a restore, or another node, from changing the `keep-dir` of a running node. Writes nothing,
+/// because a node runs even if that directory is full.
+pub(super) fn lock_keep_dir(config: &Config) -> Result<Option<File>, DataDirError> {
+    let path = config.keep_dir();
+    make(path)?;
+    if fs::canonicalize(path).ok() == fs::canonicalize(&config.process.data_dir).ok() {
+        return Ok(None);
+    }
+    let dir = File::open(path).map_err(FileError::io(path))?;
+    match rustix::fs::flock(&dir, FlockOperation::NonBlockingLockExclusive) {
+        Err(rustix::io::Errno::WOULDBLOCK) => {
+            Err(DataDirError::KeepDirInUse { path: path.to_owned() })
+        }
+        // Some network file systems cannot lock a directory, and are still a good place for it.
+        Ok(()) | Err(_) => Ok(Some(dir)),
     }
 }
 
@@ -158,7 +177,7 @@ pub(super) fn random() -> [u8; 16] {
 /// leaves the mark, so the next start goes on.
 pub(super) fn finish_discarding(dir: &Path, config: &Config) -> Result<(), FileError> {
     let Some(node) = file::load(dir, DISCARDED, FileKind::Discarded)? else { return Ok(()) };
-    let mut names = vec![BIRTH.to_owned(), REMOVED.to_owned(), ROLLED_BACK.to_owned()];
+    let mut names = [BIRTH, REMOVED, ROLLED_BACK, SUPERSEDED].map(str::to_owned).to_vec();
     if load_promise(dir)?.is_some_and(|promise| promise.founded) {
         let logs = (0..config.process.cores).flat_map(|core| [format!("core-{core}"), begun(core)]);
         names.splice(..0, logs.chain([RESTORE.to_owned(), CONSENT.to_owned()]));

@@ -41,8 +41,8 @@ impl Facts<'_> {
         empty: &[NodeId],
         peers_decide: bool,
     ) -> Option<&'r Voters> {
-        // The operator has stated that no missing data will return.
-        if self.has_consent() {
+        // The operator has stated that no missing data will return. If it does, only `keep-dir` keeps it out.
+        if self.has_consent() && self.all_have_keep_dir(roster) {
             return roster.lists().find(|voters| is_majority(empty, voters));
         }
         let has_no_data =
@@ -114,7 +114,7 @@ impl Facts<'_> {
         }
         let awaited = self.awaited_founders(heritage, voters);
         if !awaited.is_empty() {
-            return Ok(Decision::Wait(Reason::Birth(awaited)));
+            return Ok(Decision::Wait(self.awaiting(awaited)));
         }
         let tokens_depend_on_clock = !heritage.is_known() && self.settings().token_floor == 0;
         if tokens_depend_on_clock && self.wall_ms < self.build_ms {

@@ -44,6 +44,40 @@ impl Facts<'_> {
         roster.nodes().into_iter().filter(|node| self.report(*node).is_some_and(&fits)).collect()
     }
 
+    /// Whether any node that has answered is in a cluster with a quorum.
+    pub fn sees_working_cluster(&self) -> bool {
+        self.reports().any(|report| self.works(report))
+    }
+
+    /// Whether a node's cluster has the quorum that the node reports. A follower only knows that it hears a
+    /// leader, and a leader without a majority still sends heartbeats. So the other voters must bear it out.
+    pub(super) fn works(&self, reporter: &Report) -> bool {
+        if !reporter.has_quorum || reporter.lacks_vote {
+            return false;
+        }
+        let is_fellow = |report: &Report| report.heritage.cluster == reporter.heritage.cluster;
+        let fellows = self.reports().filter(|report| is_fellow(report));
+        let rosters = fellows.filter_map(|report| report.heritage.roster.as_ref());
+        let Some(roster) = rosters.max_by_key(|roster| roster.version) else { return true };
+
+        let votes = |report: &Report| is_fellow(report) && report.is_member() && !report.lacks_vote;
+        let mut backers = self.nodes_that(roster, |report| {
+            votes(report) && report.has_quorum || report.is_legacy_member()
+        });
+        // Silent voters get the benefit of the doubt, unless one that may be the leader denies the quorum.
+        let denies = |report: &Report| votes(report) && !report.has_quorum && !report.is_legacy();
+        if self.nodes_that(roster, denies).is_empty() {
+            backers.extend(roster.nodes().into_iter().filter(|node| self.report(*node).is_none()));
+        }
+        roster.lists().any(|voters| is_majority(&backers, voters))
+    }
+
+    pub(super) fn all_have_keep_dir(&self, roster: &Roster) -> bool {
+        let lacks_it =
+            |report: &Report| report.settings.is_some_and(|settings| !settings.has_keep_dir);
+        self.nodes_that(roster, lacks_it).is_empty()
+    }
+
     /// Whether enough voters still have their data.
     pub(super) fn could_elect(&self, roster: &Roster) -> bool {
         let voters = self.nodes_that(roster, |report| {
@@ -67,9 +101,10 @@ impl Facts<'_> {
         let suffice = |nodes: &[NodeId]| roster.lists().any(|voters| is_majority(nodes, voters));
         let knows_tokens =
             |report: &Report| report.heritage.is_known() || report.heritage.restore.is_some();
-        if !self.reports().any(knows_tokens) {
-            // Only a missing node or a backup can tell how high the tokens were.
-            Remedy::MoreMachines
+        // Every other remedy empties the data directories, and relies on what `keep-dir` has.
+        let can_inherit = self.all_have_keep_dir(roster) && self.reports().any(knows_tokens);
+        if !can_inherit {
+            self.best_survivor(survivors).map_or(Remedy::Restore, Remedy::Recover)
         } else if suffice(empty) {
             Remedy::Bootstrap
         } else if suffice(&[empty, survivors].concat()) {
@@ -77,6 +112,14 @@ impl Facts<'_> {
         } else {
             Remedy::MoreMachines
         }
+    }
+
+    /// Returns the node with the data of the latest cluster, and then with the latest policy.
+    fn best_survivor(&self, survivors: &[NodeId]) -> Option<NodeId> {
+        survivors.iter().copied().max_by_key(|node| {
+            let report = self.report(*node).expect("a survivor has answered");
+            (report.heritage.token_base, report.heritage.policy, !report.lacks_vote)
+        })
     }
 
     /// Whether a majority that bootstraps a cluster without this node would wait for its longest TTL.

@@ -17,7 +17,7 @@ impl Facts<'_> {
             return Ok(Decision::Wait(conflict));
         }
         let heritage = self.heritage();
-        if self.reports().any(|report| report.has_quorum) {
+        if self.sees_working_cluster() {
             return Ok(self.beside_cluster(&heritage));
         }
         match self.next_voters(&heritage) {

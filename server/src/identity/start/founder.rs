@@ -3,7 +3,7 @@
 use leasehold_protocol::birth::{BirthMember, BirthRecord};
 
 use super::{Decision, Facts, PATIENCE, is_absent};
-use crate::identity::{Reason, Report};
+use crate::identity::Report;
 
 impl Facts<'_> {
     pub(super) fn as_founder(&self, record: &BirthRecord) -> Decision {
@@ -19,13 +19,12 @@ impl Facts<'_> {
             return Decision::Bootstrap(record.clone(), self.heritage_as_founder(record));
         }
 
-        let another_cluster_works = self.reports().any(|report| report.has_quorum);
-        if another_cluster_works || self.is_hopeless(&awaited) {
+        if self.sees_working_cluster() || self.is_hopeless(&awaited) {
             return Decision::NewId(self.configured_id);
         }
         Decision::Wait(match self.next_voters(&self.heritage()) {
             Err(reason) if self.waited >= PATIENCE => reason,
-            _ => Reason::Birth(awaited.iter().map(|founder| founder.node).collect()),
+            _ => self.awaiting(awaited.iter().map(|founder| founder.node).collect()),
         })
     }
 

@@ -37,7 +37,7 @@ impl Facts<'_> {
     }
 
     fn working_peers(&self) -> impl Iterator<Item = (&NodeId, &Report)> {
-        self.answers.iter().filter(|(_, report)| report.has_quorum || report.is_legacy_member())
+        self.answers.iter().filter(|(_, report)| self.works(report) || report.is_legacy_member())
     }
 
     /// Returns the id under which this node can replace its earlier self, unless it has that id already.

@@ -1,7 +1,9 @@
 //! The decision of a node that has the data of a cluster.
 
 use leasehold_protocol::birth::BirthRecord;
+use leasehold_protocol::ids::NodeId;
 
+use super::census::is_majority;
 use super::{Decision, Facts};
 use crate::identity::{Reason, Report};
 
@@ -11,16 +13,20 @@ impl Facts<'_> {
         if self.is_rejoin_aborted {
             return Decision::NewId(self.configured_id);
         }
+        if self.is_retired {
+            return Decision::Wait(Reason::Superseded(self.configured_id));
+        }
         let is_newer = |report: &Report| record.is_some_and(|own| report.heritage.supersedes(own));
-        let own_cluster_works = self.reports().any(|report| report.has_quorum && !is_newer(report));
+        let own_cluster_works =
+            self.reports().any(|report| self.works(report) && !is_newer(report));
 
         // A cluster that still has a quorum may have lock holders, so a newer one never replaces it.
-        if !own_cluster_works && self.reports().any(is_newer) {
+        if !own_cluster_works && record.is_some_and(|own| self.has_successor(own)) {
             return if self.settings().is_ephemeral {
                 Decision::NewId(self.configured_id)
             } else {
                 // Only an operator may delete persistent data.
-                Decision::Wait(Reason::Superseded(self.me.member.node))
+                Decision::Retire
             };
         }
 
@@ -38,5 +44,29 @@ impl Facts<'_> {
             return Decision::Run;
         }
         Decision::Wait(Reason::Missing(missing))
+    }
+
+    /// Whether another cluster has taken the place of this node's. A later one alone proves nothing: one
+    /// machine with wrong `peers` can start that by itself, even from a backup of this one.
+    fn has_successor(&self, own: &BirthRecord) -> bool {
+        if self.me.heritage.supersedes(own) {
+            return true;
+        }
+        let roster = self.roster(&self.me.heritage);
+        let is_majority_of = |nodes: &[NodeId]| roster.lists().any(|list| is_majority(nodes, list));
+        // So many voters have given up their data that no quorum is left.
+        if is_majority_of(&self.nodes_that(&roster, |report| report.heritage.supersedes(own))) {
+            return true;
+        }
+        let is_heir = |report: &Report| {
+            let Some(theirs) = &report.heritage.roster else { return false };
+            // Its founders were a majority of these voters.
+            let has_same_members = theirs.nodes() == roster.nodes();
+            // Most members that this node knows may have left since.
+            let has_moved_on =
+                report.heritage.descends_from(own) && theirs.voters.len() > 1 && self.works(report);
+            report.heritage.supersedes(own) && (has_same_members || has_moved_on)
+        };
+        self.reports().any(is_heir)
     }
 }

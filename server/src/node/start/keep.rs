@@ -60,9 +60,10 @@ impl<H: Host> Start<H> {
     }
 
     /// Stores what the node has learnt since, and tries a failed `keep-dir` again.
-    pub(super) async fn update_heritage(&self) {
+    pub(super) async fn update_heritage(&self, has_seen_quorum: bool) {
         let stored = self.heritage.borrow().clone();
-        let mut learnt = Learnt::default();
+        let is_member = self.promise.borrow().as_ref().is_some_and(|promise| promise.founded);
+        let mut learnt = Learnt { is_member, has_seen_quorum, ..Learnt::default() };
         // A node that has never seen a cluster leaves no file.
         if stored.is_known() || self.promise.borrow().is_some() {
             learnt.announced_ttl_ms = self.announced_ttl_ms.take();

@@ -28,7 +28,7 @@ impl<H: Host> Start<H> {
             settings: Some(*start),
             has_consent: !matches!(stage, Stage::Member(_)) && self.dir.has_consent(),
             stage,
-            lacks_vote: has_withdrawn || self.is_rejoining(),
+            lacks_vote: has_withdrawn || self.is_retired || self.is_rejoining(),
             has_quorum: self.membership.get().is_some_and(|membership| membership.has_quorum()),
             heritage: Heritage { policy: enforcer.edition(), ..heritage },
             fault: self.fault.borrow().clone(),
@@ -66,13 +66,16 @@ impl<H: Host> Start<H> {
     }
 
     fn has_stale_peers(&self) -> bool {
-        let Setup { start, peers, .. } = self.setup();
+        let Setup { start, peers, metrics, .. } = self.setup();
         let heritage = self.heritage.borrow();
         let Some(roster) = &heritage.roster else { return false };
-        let could_bootstrap = !start.has_keep_dir && (!start.join || start.rejoin);
+        // `keep-dir` knows the members, but is lost too when the machine is installed again.
+        let could_bootstrap = !start.join || start.rejoin;
+        let reloaded = metrics.health().reloaded_peers();
+        let peers = reloaded.unwrap_or_else(|| peers.keys().copied().collect());
         let is_changing = !roster.next.is_empty();
         let members = roster.voters.iter().map(|(node, _)| node);
-        could_bootstrap && !is_changing && members.ne(peers.keys())
+        could_bootstrap && !is_changing && members.ne(&peers)
     }
 }
 
