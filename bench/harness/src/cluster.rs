@@ -193,6 +193,12 @@ impl Cluster {
         }
     }
 
+    /// Sets or removes a flag of the nodes that are started from now on.
+    pub fn set_flag(&mut self, name: &str, value: Option<&str>) {
+        self.spec.flags.retain(|(other, _)| other != name);
+        self.spec.flags.extend(value.map(|value| (name.to_owned(), value.to_owned())));
+    }
+
     /// Returns a node's addresses.
     pub fn addresses(&self, id: u64) -> Addresses {
         self.node(id).addresses

@@ -125,6 +125,8 @@ pub(super) struct Reported {
     pub(super) health: Option<ClusterHealth>,
     /// Why the health is not confirmed, if a node of 0.6.0 or later says so.
     pub(super) doubts: Option<String>,
+    /// Whether the node that has answered says that every shard has the rules of 0.6.0.
+    has_old_rules: bool,
 }
 
 impl Reported {
@@ -136,7 +138,22 @@ impl Reported {
             .as_mut()
             .and_then(|it| it.problems.pop_if(|last| last.kind == Problem::UNCONFIRMED));
         let doubts = doubts.map(|problem| problem.text);
-        Ok(Self { name: client.cluster_name(), status: status?, health, doubts })
+        let old_rules = health
+            .as_mut()
+            .and_then(|health| health.problems.pop_if(|last| last.kind == Problem::OLD_RULES));
+        let has_old_rules = old_rules.is_some();
+        Ok(Self { name: client.cluster_name(), status: status?, health, doubts, has_old_rules })
+    }
+
+    /// Returns the oldest release that knows the cluster's rules. Nodes before 0.8.0 do not tell.
+    pub(super) fn rollback_release(&self) -> Option<&'static str> {
+        if self.has_old_rules {
+            return Some("0.6.0");
+        }
+        let would_tell =
+            |version: &str| !(1..8).any(|minor| version.starts_with(&format!("0.{minor}.")));
+        let all_would_tell = self.status.nodes.iter().all(|node| would_tell(&node.version));
+        (self.health.is_some() && all_would_tell).then_some("0.7.0")
     }
 
     /// Returns what a node has measured.
@@ -408,8 +425,13 @@ mod tests {
 
     fn verdict(nodes: [NodeStatus; 3]) -> (Health, String) {
         let status = ClusterStatus { cluster: ClusterId([1; 16]), shards: 1, nodes: nodes.into() };
-        let verdict =
-            Verdict::of(&Reported { name: String::new(), status, health: None, doubts: None });
+        let verdict = Verdict::of(&Reported {
+            name: String::new(),
+            status,
+            health: None,
+            doubts: None,
+            has_old_rules: false,
+        });
         (verdict.health, verdict.sentence())
     }
 
@@ -430,8 +452,13 @@ mod tests {
             });
             let nodes = [1, 2, 3].map(|id| node(id, Some((3, 1)))).into();
             let status = ClusterStatus { cluster: ClusterId([1; 16]), shards: 1, nodes };
-            let verdict =
-                Verdict::of(&Reported { name: String::new(), status, health, doubts: None });
+            let verdict = Verdict::of(&Reported {
+                name: String::new(),
+                status,
+                health,
+                doubts: None,
+                has_old_rules: false,
+            });
             (verdict.health, verdict.sentence(), verdict.may_fail)
         };
         let all = "3 of 3 nodes healthy, node 1 leads";
@@ -514,6 +541,7 @@ mod tests {
                 status: status.clone(),
                 health: None,
                 doubts: None,
+                has_old_rules: false,
             })
         };
         assert_eq!(judge(&status).health, Health::NoMajority);

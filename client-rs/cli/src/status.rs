@@ -110,6 +110,9 @@ fn show(reported: &Reported, verdict: &Verdict) -> Result<(), CliError> {
     }
     say(&verdict.tolerance())?;
     say(&format!("cluster {} ({}), shards: {}", reported.name, status.cluster, status.shards))?;
+    if let Some(release) = reported.rollback_release() {
+        say(&format!("can roll back to {release}"))?;
+    }
     let mut reports = reported.health.iter().flat_map(|health| &health.nodes);
     let has_zones = reports.any(|report| !report.zone.is_empty() || report.leader_priority > 0);
     let head = ["NODE", "CLIENTS", "STATE", "LEADS", "VERSION", "IO", "ZONE", "PRIORITY"];
@@ -186,6 +189,7 @@ fn object(reported: &Reported) -> Value {
         "cluster_name": reported.name,
         "health": verdict.health.name(),
         "may_fail": verdict.may_fail,
+        "rollback_release": reported.rollback_release(),
         "problems": reported.problems().iter().map(problem).collect::<Value>(),
         "shards": status.shards,
         "nodes": status.nodes.iter().map(node).collect::<Vec<_>>(),

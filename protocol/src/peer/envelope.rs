@@ -48,6 +48,9 @@ impl Capabilities {
     pub const FORGET: Self = Self(16);
     /// The node can apply the rules of `Level::V2`, and answers `ROLL_CALL`.
     pub const LEVEL_2: Self = Self(32);
+    /// In place of `LEVEL_2`: the node can do the same, but its operator wants no shard to take that
+    /// level. Nodes of 0.7.0 see only that `LEVEL_2` is missing, so they wait too.
+    pub const LEVEL_2_HELD_BACK: Self = Self(64);
     /// The capabilities of this release.
     pub const CURRENT: Self = Self(
         Self::POLICY.0
@@ -57,6 +60,16 @@ impl Capabilities {
             | Self::FORGET.0
             | Self::LEVEL_2.0,
     );
+
+    /// The same for a node with the setting `rollback-to`.
+    pub const HELD_BACK: Self =
+        Self(Self::CURRENT.0 & !Self::LEVEL_2.0 | Self::LEVEL_2_HELD_BACK.0);
+
+    /// Adds the capabilities that follow from those announced.
+    #[must_use]
+    pub const fn with_implied(self) -> Self {
+        if self.contains(Self::LEVEL_2_HELD_BACK) { Self(self.0 | Self::LEVEL_2.0) } else { self }
+    }
 
     /// Returns whether this set has every bit of `other`.
     pub const fn contains(self, other: Self) -> bool {

@@ -235,7 +235,6 @@ impl State {
         self.own_waiters += usize::from(waiter.own.is_some());
         self.claims += 1;
         self.waiters += 1;
-        self.joint_waiters += usize::from(waiter.parts > 1);
         let (lease, id) = (waiter.lease, (waiter.number.0, waiter.part));
         let entry = self.keys.entry_mut(key).expect("a key with a waiter is in the table");
         let position = entry.queue.len() as u32;

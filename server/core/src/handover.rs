@@ -347,7 +347,6 @@ impl State {
         self.claims -= 1;
         self.waiters -= 1;
         if waiter.parts > 1 {
-            self.joint_waiters -= 1;
             self.turns.leave(key, place, lease);
         }
         waiter

@@ -189,8 +189,9 @@ fn check_counters(state: &State) -> Result<(), String> {
     let last = state.leases.last().map_or(0, |(id, _)| id.0);
     let first = state.leases.first().map_or(1, |(id, _)| id.0);
     ensure!(last <= state.last_lease && first > 0, "lease {last} was never minted");
-    ensure!(state.joint_waiters > 0 || state.turns.is_empty(), "turns without waiters");
-    ensure!(state.joint_waiters <= state.waiters, "{} joint waiters", state.joint_waiters);
+    let has_joint_waiters =
+        state.keys.iter().any(|(_, entry)| entry.queue.iter().any(|(_, waiter)| waiter.parts > 1));
+    ensure!(has_joint_waiters || state.turns.is_empty(), "turns without waiters");
     let members = state.members.check();
     ensure!(members.is_ok(), "{}", members.err().unwrap_or_default());
     Ok(())

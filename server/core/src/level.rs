@@ -15,11 +15,6 @@ impl State {
         self.level
     }
 
-    /// Returns whether an acquire of several keys waits under rules by which it can deadlock.
-    pub fn needs_upgrade(&self) -> bool {
-        self.level == Level::V1 && self.joint_waiters > 0
-    }
-
     /// Applies the new rules to the present waiters too, which ends their deadlocks.
     pub(crate) fn raise_level(&mut self, step: &mut Step<'_>, to: Level) -> Outcome {
         if to <= self.level {

@@ -85,8 +85,7 @@ pub struct State {
     /// Holds alone, and waiters alone. Both follow from `keys`.
     pub(crate) holds: usize,
     pub(crate) waiters: usize,
-    /// The waiters that belong to acquires of several keys, and their turns. Both follow from `keys`.
-    pub(crate) joint_waiters: usize,
+    /// The turns of the waiters that belong to acquires of several keys. Follows from `keys`.
     pub(crate) turns: Turns,
     /// The member table, and this shard's fence.
     pub(crate) members: Rc<Members>,
@@ -131,7 +130,6 @@ impl State {
             claims: 0,
             holds: 0,
             waiters: 0,
-            joint_waiters: 0,
             turns: Turns::default(),
             members: Rc::default(),
             policy: Rc::default(),

@@ -282,6 +282,7 @@ fn setup(cluster: &Cluster, machine: &Machine) -> Setup {
             token_floor: 0,
         },
         first_start: None,
+        keeps_old_rules: false,
         is_rolled_back: machine.image.get() == Image::Marked,
         boot: machine.boots(),
         nonce: [machine.boots() as u8; 16],

@@ -80,6 +80,8 @@ pub struct ShardReport {
     pub quarantine: Duration,
     /// Whether this node would refuse what adds to the shard.
     pub is_full: bool,
+    /// Whether the shard has the rules of 0.7.0.
+    pub is_upgraded: bool,
     /// Number of leases with a shorter TTL than this node accepts.
     pub unsupported_leases: u64,
     /// Whether this node leads and cannot commit, or follows and makes no progress.
@@ -100,6 +102,7 @@ struct Shard {
     silence_ms: AtomicU64,
     quarantine_ms: AtomicU64,
     is_full: AtomicBool,
+    is_upgraded: AtomicBool,
     unsupported_leases: AtomicU64,
     is_stuck: AtomicBool,
     reports: AtomicU64,
@@ -302,6 +305,7 @@ impl Health {
         cell.silence_ms.store(report.silence.as_millis() as u64, Ordering::Relaxed);
         cell.quarantine_ms.store(report.quarantine.as_millis() as u64, Ordering::Relaxed);
         cell.unsupported_leases.store(report.unsupported_leases, Ordering::Relaxed);
+        cell.is_upgraded.store(report.is_upgraded, Ordering::Relaxed);
         cell.is_full.store(report.is_full, Ordering::Relaxed);
         cell.is_stuck.store(report.is_stuck, Ordering::Relaxed);
         // Even a leader that cannot commit renews leases.
@@ -352,6 +356,11 @@ impl Health {
     /// Returns whether any shard grants nothing because of a quarantine.
     pub fn is_in_quarantine(&self) -> bool {
         self.shards.iter().any(|shard| shard.quarantine_ms.load(Ordering::Relaxed) > 0)
+    }
+
+    /// Returns whether every shard still has the rules of 0.6.0.
+    pub fn has_old_rules(&self) -> bool {
+        self.shards.iter().all(Shard::has_old_rules)
     }
 
     /// Returns whether any lease has a shorter TTL than this node accepts.
@@ -457,6 +466,12 @@ pub(super) const SHARD_FAMILIES: &[ShardFamily] = &[
         value: |shard| shard.is_full.load(Ordering::Relaxed).into(),
     },
     ShardFamily {
+        name: "leasehold_shard_rollback_release",
+        help: "The oldest release that knows the shard's rules: 700 for 0.7.0, and 600 for 0.6.0 or earlier.",
+        scale: 1.0,
+        value: |shard| if shard.has_old_rules() { 600 } else { 700 },
+    },
+    ShardFamily {
         name: "leasehold_shard_stuck",
         help: "1 if this node leads the shard and cannot commit, or follows and makes no progress.",
         scale: 1.0,
@@ -465,6 +480,13 @@ pub(super) const SHARD_FAMILIES: &[ShardFamily] = &[
 ];
 
 impl Shard {
+    /// A node that is still catching up does not know, and so promises no rollback.
+    fn has_old_rules(&self) -> bool {
+        let is_current =
+            self.begun.load(Ordering::Relaxed) && self.has_caught_up.load(Ordering::Relaxed);
+        is_current && !self.is_upgraded.load(Ordering::Relaxed)
+    }
+
     fn unready(&self) -> Option<String> {
         if self.reports.load(Ordering::Acquire) == 0 {
             return Some("not recovered yet".to_owned());
@@ -506,6 +528,7 @@ mod tests {
         silence: Duration::ZERO,
         quarantine: Duration::ZERO,
         is_full: false,
+        is_upgraded: true,
         unsupported_leases: 0,
         is_stuck: false,
     };

@@ -127,6 +127,17 @@ fn io(text: &str) -> Result<Option<Io>, String> {
     }
 }
 
+/// Reads a release, and returns whether it lacks the rules of 0.7.0.
+fn is_before_level_2(text: &str) -> Result<bool, String> {
+    let numbers: Result<Vec<u32>, _> =
+        text.trim_start_matches('v').split('.').map(str::parse).collect();
+    let own_minor = env!("CARGO_PKG_VERSION_MINOR").parse().expect("a number");
+    match numbers.as_deref() {
+        Ok(&[0, minor] | &[0, minor, _]) if (1..=own_minor).contains(&minor) => Ok(minor < 7),
+        _ => Err(format!("\"{text}\" is no release up to this one, such as 0.6.0")),
+    }
+}
+
 fn log_format(text: &str) -> Result<LogFormat, String> {
     match text {
         "text" => Ok(LogFormat::Text),
@@ -428,6 +439,20 @@ pub const KEYS: &[Key] = &[
             disks](../operate/restore.md#if-all-disks-are-lost) grant nothing for `ttl-max-s`. \
             `init` writes the file, which is valid for an hour and for one start.",
         put: put!(process.first_start_file = |text| path(text).map(Some)),
+    },
+    Key {
+        name: "rollback-to",
+        scope: Scope::Process,
+        kind: Kind::Text,
+        placeholder: "VERSION",
+        fallback: Fallback::Unset("the newest rules that all members know"),
+        unit: "",
+        range: "a release, such as 0.6.0",
+        summary: "Keep the cluster able to return to this release",
+        details: "While any member has this setting, no shard takes rules that this release lacks. \
+            It cannot undo a switch that has happened. Set it as you upgrade the first node, and \
+            remove it before you start the older release.",
+        put: put!(process.keeps_old_rules = is_before_level_2),
     },
     Key {
         name: "zone",

@@ -51,8 +51,15 @@ pub(super) fn diagnose(
 
 /// Returns the health for a client, with the reasons why it is not confirmed. Those come and go too
 /// quickly for the log and the metrics.
-pub fn answer_client(Diagnosis { reply, doubts, .. }: &Diagnosis) -> HealthReply {
+pub fn answer_client(
+    Diagnosis { reply, doubts, .. }: &Diagnosis,
+    has_old_rules: bool,
+) -> HealthReply {
     let mut reply = reply.clone();
+    if has_old_rules {
+        let text = "the cluster keeps the rules of 0.6.0: docs/operate/upgrade.md".to_owned();
+        reply.problems.push(Problem { degrades: false, ..problem(Problem::OLD_RULES, &[], text) });
+    }
     if !doubts.is_empty() {
         let text = Refusal(doubts.clone()).to_string();
         reply

@@ -10,6 +10,7 @@ use std::time::Duration;
 use leasehold_protocol::birth::BirthRecord;
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{ClusterId, ShardId};
+use leasehold_protocol::peer::envelope::Capabilities;
 use openraft::AsyncRuntime;
 use openraft::async_runtime::Select2;
 
@@ -93,8 +94,8 @@ pub async fn run_core<H: Host>(
     let running =
         Running { wal, shards, front, base, router, turns_clients_away: Cell::new(false) };
     running.start(Beginning::from(&*record), wheel, hops);
-    if part.is_new {
-        running.shards.iter().for_each(Shard::upgrade_soon);
+    for shard in &running.shards {
+        drop(Rt::<H>::spawn(Rc::clone(shard).run_upgrade()));
     }
     if let Some(rank) = part.rank {
         initialise(&running.shards, &record, rank).await?;
@@ -133,6 +134,9 @@ fn peers<H: Host>(host: &H, setup: &Setup, core: usize) -> Rc<Peers<H::Env>> {
         client_addr: setup.me.client_addr.clone(),
     };
     let peers = Peers::new(identity, host.net(), host.clock(), ShardId(core as u32));
+    if setup.keeps_old_rules {
+        peers.capabilities.set(Capabilities::HELD_BACK);
+    }
     peers.seats.are_used.set(setup.start.rejoin);
     for (node, address) in &setup.peers {
         peers.set_address(if *node == setup.seat { setup.me.node } else { *node }, address.clone());
@@ -165,14 +169,10 @@ impl<H: Host> Base<H> {
         let (setup, founding) = (&self.wiring.setup, self.founding.as_deref());
         let mut run = std::pin::pin!(async {
             let Some(founding) = founding else { return std::future::pending().await };
-            let was_member = founding.dir.promise().is_some_and(|promise| promise.founded);
             let Promise { record, joined, .. } = founding.run().await?;
             let before =
                 record.members.iter().filter(|it| it.node < setup.me.node && !is_absent(it.disk));
-            let part = Part {
-                is_new: !was_member && !joined,
-                rank: (!joined).then(|| before.count() as u32),
-            };
+            let part = Part { rank: (!joined).then(|| before.count() as u32) };
             Ok::<_, NodeError>((Arc::new(record), part))
         });
         let (record, part) = loop {

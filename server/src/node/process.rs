@@ -153,6 +153,7 @@ fn setup(
             token_floor: cluster.token_floor,
         },
         first_start: first_start.map(|it| it.copied_to(&process.data_dir)),
+        keeps_old_rules: process.keeps_old_rules,
         is_rolled_back: dir.is_rolled_back().map_err(DataDirError::from)?,
         boot: dir.boot(),
         nonce: dir.nonce(),

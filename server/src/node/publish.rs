@@ -105,6 +105,7 @@ fn publish_shards<E: Env>(
             silence: shard.group().silent_for(),
             quarantine: shard.quarantine_left(),
             is_full: shard.is_full(),
+            is_upgraded: shard.is_upgraded(),
             unsupported_leases: shard.unsupported_leases() as u64,
             is_stuck: shard.group().is_stuck(),
         };

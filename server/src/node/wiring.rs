@@ -126,8 +126,6 @@ impl Hops for Lanes {
 /// A node's part in the birth of its cluster.
 #[derive(Clone, Copy, Debug)]
 pub struct Part {
-    /// Whether the cluster was founded while this process ran.
-    pub is_new: bool,
     /// The number of founders before it; `None` if it has joined later.
     pub rank: Option<u32>,
 }

@@ -202,11 +202,7 @@ pub struct Shard<E: Env> {
     stopping: Cell<bool>,
     /// Whether a `HandOver` is proposed and not yet answered.
     hands_over: Cell<bool>,
-    /// Whether the shard is upgraded without a need, and whether a task tries to upgrade it.
-    is_upgrade_wanted: Cell<bool>,
-    upgrades: Cell<bool>,
-    /// The obstacle to an upgrade that was logged last.
-    obstacle: Cell<Option<level::Obstacle>>,
+    upgrade: level::Upgrade,
     /// Whether a step of a membership change, or an upgrade, is in progress; there is one at a time.
     stepping: Cell<bool>,
     /// The progress of a membership operation as its driver last saw it, and the version of the
@@ -275,9 +271,7 @@ impl<E: Env> Shard<E> {
             is_restored: Cell::new(true),
             stopping: Cell::new(false),
             hands_over: Cell::new(false),
-            is_upgrade_wanted: Cell::new(false),
-            upgrades: Cell::new(false),
-            obstacle: Cell::new(None),
+            upgrade: level::Upgrade::default(),
             stepping: Cell::new(false),
             member_progress: RefCell::default(),
             shards_total,
@@ -393,7 +387,9 @@ impl<E: Env> Shard<E> {
     /// get them after the callers have their replies. Continues hand-overs that they left unfinished.
     pub fn answered(self: &Rc<Self>) {
         self.continue_hand_over();
-        self.upgrade_if_needed();
+        if !self.is_upgraded() && self.leads().is_some() {
+            self.upgrade.due.notify_one();
+        }
         if self.may_have_named_deadlines() {
             self.named_expected.notify_all();
         }

@@ -79,7 +79,7 @@ impl<E: Env> Shard<E> {
             if let Some(refusal) = self.refuse_lower_capacity(&request.command) {
                 return self.finish(slot, refusal, NodeId(0));
             }
-            self.push_upgraded(request.command, slot);
+            self.push_if_supported(request.command, slot);
         } else if let Some(leader) = self.elsewhere(origin) {
             self.forward_command(leader, request, slot);
         } else {

@@ -26,6 +26,7 @@ mod rejoin;
 mod restart;
 mod retransmission;
 mod revocation;
+mod rollback;
 mod secret;
 mod site;
 mod snapshot;

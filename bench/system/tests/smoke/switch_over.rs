@@ -97,9 +97,8 @@ fn slow_status_warns_of_sessions_whose_ttl_a_node_no_longer_supports() {
 
     let follower = cluster.wait_leader(0, PATIENCE).expect("a leader") % 3 + 1;
     cluster.terminate(follower, PATIENCE).expect("it stops");
-    let mut slower = cluster.command(follower).expect("built");
-    slower.args(["--election-max-ms", "5000"]);
-    cluster.spawn_as(follower, slower).expect("it starts");
+    cluster.set_flag("election-max-ms", Some("5000"));
+    cluster.spawn(follower).expect("it starts");
     let warning = format!("node {follower} no longer supports the short TTL");
     let warns = || String::from_utf8_lossy(&cluster.cli(&["status"]).stdout).contains(&warning);
     until("status warns", warns);

@@ -31,12 +31,7 @@ pub(crate) fn run_all(rig: &mut Rig, version: Version) {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let mut holder = rig.pipe(version);
     holder.done(json!({ "op": "acquire", "key": "pool", "permits": 1, "limit": 2 }));
-    // `rules` covers that case.
-    let resizing_ends_rollback = rig.version(1) == Version::New && !Version::Old.has_level_2();
     for (args, expected) in COMMANDS {
-        if args.starts_with("set-limit") && resizing_ends_rollback {
-            continue;
-        }
         let mut command = rig.command_line(version);
         command.arg("--json").args(args.split(' ')).current_dir(&dir);
         let output = command.output().expect("it starts");

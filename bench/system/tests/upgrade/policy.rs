@@ -15,8 +15,11 @@ const TOKEN: &str = "the access token of an administrator";
 
 fn restart(cluster: &mut Cluster, node: u64, version: Version) {
     cluster.use_programs(&version.programs());
+    let keeps_old_rules = version == Version::New && !Version::Old.has_level_2();
+    cluster.set_flag("rollback-to", keeps_old_rules.then_some("0.6.0"));
     cluster.revive(node).expect("it starts");
     cluster.wait_ready(PATIENCE).expect("it is ready");
+    cluster.set_flag("rollback-to", None);
     cluster.use_programs(&Version::New.programs());
 }
 

@@ -27,6 +27,8 @@ pub(crate) struct Rig {
     pub(crate) cluster: Cluster,
     pub(crate) recorder: Recorder,
     versions: BTreeMap<u64, Version>,
+    /// Whether new nodes start with `rollback-to`.
+    pub(crate) keeps_old_rules: bool,
     /// Rigs take turns, because the load of one would cause elections in another.
     _turn: MutexGuard<'static, ()>,
 }
@@ -44,11 +46,20 @@ impl Rig {
         });
         let cluster = cluster.expect("a cluster");
         let versions = cluster.ids().map(|node| (node, Version::Old)).collect();
-        let mut rig = Self { cluster, recorder: Recorder::new(), versions, _turn: turn };
+        let keeps_old_rules = !Version::Old.has_level_2();
+        let mut rig =
+            Self { cluster, recorder: Recorder::new(), versions, keeps_old_rules, _turn: turn };
         if version == Version::New {
             (1..=3).for_each(|node| rig.replace(node, version));
         }
         rig
+    }
+
+    /// Makes the next programs that are started those of this version.
+    fn select(&mut self, version: Version) {
+        self.cluster.use_programs(&version.programs());
+        let has_setting = self.keeps_old_rules && version == Version::New;
+        self.cluster.set_flag("rollback-to", has_setting.then_some("0.6.0"));
     }
 
     pub(crate) fn version(&self, node: u64) -> Version {
@@ -63,13 +74,13 @@ impl Rig {
 
     /// Starts a session of this version's client, with the default TTL.
     pub(crate) fn pipe(&mut self, version: Version) -> Pipe {
-        self.cluster.use_programs(&version.programs());
+        self.select(version);
         Pipe::start(&self.cluster, &[1, 2, 3])
     }
 
     /// Returns this version's `leasehold`.
     pub(crate) fn command_line(&mut self, version: Version) -> Command {
-        self.cluster.use_programs(&version.programs());
+        self.select(version);
         self.cluster.command_line().expect("it is built")
     }
 
@@ -84,7 +95,7 @@ impl Rig {
     /// Kills a node, and starts this version with an empty data directory.
     pub(crate) fn restart_empty(&mut self, node: u64, version: Version) {
         self.versions.insert(node, version);
-        self.cluster.use_programs(&version.programs());
+        self.select(version);
         self.cluster.wipe(node).expect("it starts");
     }
 
@@ -138,7 +149,7 @@ impl Rig {
     pub(crate) fn start_joining(&mut self, version: Version) -> u64 {
         let node = self.cluster.add_joining().expect("ports");
         self.versions.insert(node, version);
-        self.cluster.use_programs(&version.programs());
+        self.select(version);
         self.cluster.spawn(node).expect("it starts");
         until("the node waits for admission", || {
             self.cluster.admin(node, "/readyz").is_ok_and(|page| page.1.contains("admission"))
@@ -210,7 +221,7 @@ impl Rig {
 
     fn restart(&mut self, node: u64) {
         let programs = self.version(node).programs();
-        self.cluster.use_programs(&programs);
+        self.select(self.version(node));
         self.cluster.revive(node).expect("all nodes are ready");
         let pid = self.cluster.pid(node).expect("it runs");
         let running = std::fs::read_link(format!("/proc/{pid}/exe")).expect("its program");

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use leasehold::{ErrorKind, Session};
 use leasehold_harness::bare::{calm, scaled, until};
-use leasehold_harness::cluster::PATIENCE;
+use leasehold_harness::cluster::{PATIENCE, Spec};
 use leasehold_harness::command::{Printed as _, Run as _};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -95,6 +95,7 @@ fn enlarge_pool(rig: &mut Rig, capacity: &mut u32) {
 
 async fn a_deadlock_ends_with_the_last_old_node_which_then_stays_out() {
     let mut rig = Rig::start(Version::Old, calm());
+    rig.keeps_old_rules = false;
     let client = rig.cluster.client().await;
     let [one, other] = [(); 2].map(|()| client.session(10 * PATIENCE).expect("a valid TTL"));
     let first = one.lock("a").await.expect("free");
@@ -122,5 +123,34 @@ async fn a_deadlock_ends_with_the_last_old_node_which_then_stays_out() {
     let add = format!("member add {node} --peer {}", rig.cluster.addresses(node).peer);
     let refusal = rig.command_line(Version::New).args(add.split(' ')).output().expect("it starts");
     assert!(refusal.stderr().contains("before 0.7.0"), "{refusal:?}");
+    rig.assert_no_panic();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn four_shards_go_to_this_version_and_back_while_requests_for_several_keys_wait() {
+    let mut rig = Rig::start(Version::Old, Spec { shards: 4, ..calm() });
+    let client = rig.cluster.client().await;
+    let [one, other] = [(); 2].map(|()| client.session(10 * PATIENCE).expect("a valid TTL"));
+    let mut waits = Vec::new();
+    for tag in 0..16 {
+        let keys = ["a", "b"].map(|name| format!("{{{tag}}}/{name}"));
+        let held = one.lock(&*keys[0]).await.expect("free");
+        waits.push((held, other.lock_all(keys).begin()));
+    }
+    for node in 1..=3 {
+        rig.replace(node, Version::New);
+    }
+    // Every leader has asked its members by then.
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    let oldest = if Version::Old.has_level_2() { "0.7.0" } else { "0.6.0" };
+    let status = rig.command_line(Version::New).arg("status").output().expect("it starts");
+    assert!(status.text().contains(&format!("can roll back to {oldest}")), "{status:?}");
+    for node in 1..=3 {
+        rig.replace(node, Version::Old);
+    }
+    for (held, both) in waits {
+        held.release().await.expect("still held");
+        drop(both.await.expect("its turn"));
+    }
     rig.assert_no_panic();
 }

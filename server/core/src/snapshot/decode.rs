@@ -583,7 +583,6 @@ impl Build {
         self.state.own_waiters += usize::from(own);
         self.claim(item.lease, (item.number.0, item.part), Claim::Wait(key.clone()))?;
         if item.parts > 1 {
-            self.state.joint_waiters += 1;
             if self.joint_keys.last() != Some(&key) {
                 self.joint_keys.push(key);
             }

@@ -35,7 +35,7 @@ impl Connection {
     /// `not_ready` while it starts or has no cluster.
     pub(super) fn learn_capabilities(&self, answer: Result<Vec<u8>, PeerError>) {
         let capabilities = answer.ok().and_then(|body| codec::decode(&body).ok());
-        self.capabilities.set(capabilities.unwrap_or(Capabilities::NONE));
+        self.capabilities.set(capabilities.map_or(Capabilities::NONE, Capabilities::with_implied));
     }
 }
 
@@ -52,6 +52,16 @@ impl<E: Env> Peers<E> {
             self.queue(&connection, peer::PING, None, |_| {})?.await?;
         }
         Ok(connection.capabilities().contains(capability))
+    }
+
+    /// Returns the capabilities of a node that answers now. Has no time limit.
+    pub(crate) async fn capabilities_of(
+        self: &Rc<Self>,
+        node: NodeId,
+    ) -> Result<Capabilities, PeerError> {
+        let connection = self.connection_to(node, None, Class::Forward).await?;
+        self.queue(&connection, peer::PING, None, |_| {})?.await?;
+        Ok(connection.capabilities())
     }
 
     /// Sends a message in an envelope if the node has the capability, and returns the answer. Has no
@@ -78,10 +88,10 @@ pub(super) fn is_for_shard(body: &[u8]) -> bool {
 }
 
 /// Answers the request in any other envelope.
-pub(super) fn answer_envelope(body: &[u8]) -> Result<Vec<u8>, ErrorCode> {
+pub(super) fn answer_envelope(body: &[u8], own: Capabilities) -> Result<Vec<u8>, ErrorCode> {
     match envelope::open(body).ok_or(ErrorCode::MALFORMED)? {
         // No answer depends on the sender's capabilities yet, so they are not kept.
-        (CAPABILITIES, _) => Ok(codec::encode(&Capabilities::CURRENT)),
+        (CAPABILITIES, _) => Ok(codec::encode(&own)),
         _ => Err(ErrorCode::UNKNOWN_KIND),
     }
 }

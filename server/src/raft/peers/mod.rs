@@ -34,6 +34,7 @@ use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::health::HealthReply;
 use leasehold_protocol::ids::{ClusterId, DiskId, NodeId, ShardId};
 use leasehold_protocol::peer::PeerIdentity;
+use leasehold_protocol::peer::envelope::Capabilities;
 use leasehold_protocol::proof;
 use openraft::AsyncRuntime;
 use rand::Rng;
@@ -195,6 +196,8 @@ impl Known {
 pub struct Peers<E: Env> {
     /// See `Seats`.
     pub seats: Seats,
+    /// What this node answers when it is asked for its capabilities.
+    pub capabilities: Cell<Capabilities>,
     net: E::Net,
     clock: E::Clock,
     identity: RefCell<Identity>,
@@ -232,6 +235,7 @@ impl<E: Env> Peers<E> {
     pub fn new(identity: Identity, net: E::Net, clock: E::Clock, shard: ShardId) -> Rc<Self> {
         Rc::new(Self {
             seats: Seats::default(),
+            capabilities: Cell::new(Capabilities::CURRENT),
             net,
             clock,
             identity: RefCell::new(identity),

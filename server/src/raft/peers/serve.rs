@@ -268,7 +268,7 @@ impl<E: Env> Peers<E> {
             peer::REPLY => return outbox.answered(id),
             // Answered also without a cluster: the capabilities of a new node decide its admission.
             peer::ENVELOPE if !is_for_shard(frame.body) => {
-                return reply(outbox, id, answer_envelope(frame.body));
+                return reply(outbox, id, answer_envelope(frame.body, self.capabilities.get()));
             }
             _ => {}
         }

@@ -221,7 +221,7 @@ impl World {
     /// Checks that every wait ends if no program asks for more.
     fn check_all_finish(mut self) -> Result<(), String> {
         self.state = through_snapshot(&self.state)?;
-        if self.profile.is_upgraded && self.state.needs_upgrade() {
+        if self.profile.is_upgraded && self.state.level() == Level::V1 {
             self.apply(&Command::Upgrade { to: Level::V2 });
             invariants::check(&self.state)?;
         }
