@@ -321,7 +321,7 @@ pub const KEYS: &[Key] = &[
         unit: "",
         range: "true or false",
         summary: "State that the data of an empty node never comes back",
-        details: "An empty majority then [founds the next cluster](../operate/restore.md#a-majority-is-empty) \
+        details: "An empty majority then [bootstraps the next cluster](../operate/restore.md#a-majority-is-empty) \
             by itself, and the other nodes delete their data and join it. This needs `rejoin` and `keep-dir`. \
             With both, a data directory on a tmpfs always counts as ephemeral.",
         put: put!(cluster.ephemeral = switch),

@@ -1,4 +1,4 @@
-//! Real nodes find or found their cluster after losses. Nobody updates their `peers`.
+//! Real nodes find or bootstrap their cluster after losses. Nobody updates their `peers`.
 
 use std::fs;
 use std::process::Command;
@@ -60,7 +60,9 @@ fn cut_power(cluster: &mut Cluster, ids: &[u64], returning: &[u64]) {
 
 fn await_page(cluster: &Cluster, id: u64, route: &str, code: u16, text: &str) {
     let what = format!("node {id} answers {route} with {code} {text}");
-    until(&what, || cluster.admin(id, route).is_ok_and(|it| it.0 == code && it.1.contains(text)));
+    until(&what, || {
+        cluster.admin(id, route).is_ok_and(|(status, page)| status == code && page.contains(text))
+    });
 }
 
 fn admit(cluster: &mut Cluster, verb: &str) {
