@@ -5,6 +5,8 @@
 //! the state goes through a snapshot and the run continues with the copy. A snapshot that was begun
 //! at one point and written while commands continued must be the state of that point.
 //!
+//! Most runs upgrade to `Level::V2` at their start, some midway, and some never.
+//!
 //! The commands are drawn so that retries, conflicts, early cancels, floors, own leases and forced
 //! ends are frequent. Many commands may grant fewer holds than there are waiters. The run fails if one of the listed situations never came up. The cases are
 //! the same each time; `MODEL_CASES` sets their number, `MODEL_SEED` draws others.
@@ -20,6 +22,7 @@ use leasehold_protocol::outcome::Outcome;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, RngAlgorithm, TestCaseError, TestRng, TestRunner};
 
+mod cover_levels;
 mod draw;
 mod draw_members;
 pub(crate) mod naive;
@@ -185,6 +188,34 @@ const REQUIRED: &[&str] = &[
     "seen: a floor that passed a wait",
     "seen: a forced hold released by its client",
     "seen: an own lease expired",
+    "upgrade: changed",
+    "upgrade: refused already_begun",
+    "open: refused ttl_out_of_range",
+    "acquire: refused ttl_out_of_range",
+    "acquire_all: refused ttl_out_of_range",
+    "acquire_all: refused permits_above_limit",
+    "acquire_several: refused permits_above_limit",
+    "switch_over: changed",
+    "switch_over: refused not_ready",
+    "switch_over: refused not_owner",
+    "switch_over: refused not_queued",
+    "switch_over: refused bad_combination",
+    "seen: an own lease with the shortest TTL",
+    "seen: a session with the shortest TTL",
+    "seen: a vacant semaphore resized",
+    "seen: the new rules let a waiter in",
+    "seen: a new acquire passes a dormant waiter",
+    "seen: a hand-over passes a dormant waiter",
+    "seen: a dormant waiter wakes and is granted",
+    "seen: a hand-over of several keys by the old rules",
+    "seen: a new stated capacity overrides the remembered one",
+    "seen: a capacity remembered while the key was vacant",
+    "seen: a resized semaphore accepts another stated capacity",
+    "seen: a reservation lost to a change of mode",
+    "seen: a reservation lost to a changed limit",
+    "seen: a reservation lost to an earlier waiter",
+    "seen: a successor moves to the front",
+    "seen: a successor passes a dormant waiter",
 ];
 
 fn count(coverage: &RefCell<Coverage>, name: &str) {
@@ -201,6 +232,7 @@ fn snapshot(encoder: Encoder) -> State {
 
 /// Checks that everything readable of the state equals the model.
 fn compare(state: &State, model: &Model, keys: &[&[u8]]) -> Result<(), TestCaseError> {
+    prop_assert_eq!(state.level(), model.level());
     prop_assert_eq!(state.last_token().0, model.token);
     prop_assert_eq!(state.leases_len(), model.leases.len());
     prop_assert_eq!(state.keys_len(), model.keys.len());
@@ -247,6 +279,11 @@ fn compare(state: &State, model: &Model, keys: &[&[u8]]) -> Result<(), TestCaseE
         let expected: Vec<_> = entry.delayed.iter().map(|one| (one.token, one.delay_ms)).collect();
         prop_assert_eq!(delays, expected);
         prop_assert_eq!(info.limit, entry.limit);
+        let resizing = state.resizing(key).map(|(limit, replaced)| (limit, replaced.to_vec()));
+        let resized = model.resized.get(*key);
+        let expected =
+            resized.map(|resized| (resized.limit, resized.replaced.iter().copied().collect()));
+        prop_assert_eq!(resizing, expected);
         let end = info.last_end.map(|end| (end.lease, end.token, end.reason, end.revision));
         prop_assert_eq!(end.as_ref(), model.ends.get(*key));
     }

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use leasehold_core::GRANTS_MAX;
-use leasehold_protocol::command::{Caller, Command, OwnLease, RemainingTime, Want};
+use leasehold_protocol::command::{Caller, Command, Level, OwnLease, RemainingTime, Want};
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::event::{EndReason, Event, EventKind};
 use leasehold_protocol::ids::{LeaseId, Mode, Number, Secret, Token};
@@ -12,14 +12,18 @@ use leasehold_protocol::outcome::Outcome;
 use proptest::prelude::*;
 
 use crate::common::{caller_mut, caller_of, command_name, outcome_text};
+use crate::model::cover_levels::Step;
 use crate::model::draw_members;
 use crate::model::naive::{Holder, Model};
 
 const SECRET: Secret = Secret([3; 16]);
-const KEYS: [&[u8]; 4] = [b"a", b"b", b"b/1", b"pool"];
+/// The semaphore is not the last in byte order, so that its reserver can lack a later key.
+const KEYS: [&[u8]; 4] = [b"a", b"b", b"b/1", b"b-pool"];
 /// The keys that are mostly locks; the last is mostly a semaphore.
 const LOCKS: usize = 3;
 const WINDOW: u64 = 3 * 4096;
+/// Both sides of each bound on TTLs, at both levels.
+const EDGE_TTLS_MS: [u32; 6] = [249, 250, 999, 1_000, 600_000, 600_001];
 /// The most keys of one acquire.
 pub(crate) const WANTS_MAX: usize = 3;
 
@@ -42,7 +46,7 @@ impl Arbitrary for Op {
     type Strategy = BoxedStrategy<Self>;
 
     fn arbitrary_with((): ()) -> BoxedStrategy<Self> {
-        (0_u8..87, any::<u8>(), any::<u8>(), any::<u8>(), any::<u8>())
+        (0_u8..91, any::<u8>(), any::<u8>(), any::<u8>(), any::<u8>())
             .prop_map(|(kind, who, which, how, ack)| Self { kind, who, which, how, ack })
             .boxed()
     }
@@ -52,6 +56,11 @@ impl Op {
     /// How many holds the command may grant to waiters: often fewer than there are.
     pub(crate) fn grants_max(self) -> usize {
         let Self { who, which, how, ack, .. } = self;
+        // A refusal is deferred only if a lowered limit refuses more waiters than this.
+        let sets_limit = (56..=57).contains(&self.kind);
+        if sets_limit && who.is_multiple_of(2) {
+            return 1;
+        }
         match (who ^ which ^ how ^ ack) % 8 {
             few @ 1..=3 => few.into(),
             _ => GRANTS_MAX,
@@ -59,9 +68,34 @@ impl Op {
     }
 }
 
+/// What the first `Op` decides for its whole run.
+#[derive(Default)]
+struct Plan {
+    /// The steps before this one begin the shard and open sessions.
+    first_drawn_step: usize,
+    upgrade_step: Option<usize>,
+}
+
+impl Plan {
+    fn new(op: Op) -> Self {
+        // Waiters pass each other only where several sessions compete.
+        let sessions = if op.who < 128 { 1 } else { 5 };
+        let first_drawn_step = 2 + sessions;
+        let upgrade_step = match op.how {
+            // As in every new cluster.
+            0..=159 => Some(first_drawn_step),
+            // With holds and queues from the old rules.
+            160..=223 => Some(20 + usize::from(op.which % 50)),
+            _ => None,
+        };
+        Self { first_drawn_step, upgrade_step }
+    }
+}
+
 /// The clients' side: what was sent, which numbers are next.
 #[derive(Default)]
 pub(crate) struct Driver {
+    plan: Plan,
     leases: Vec<LeaseId>,
     sent: Vec<Command>,
     next: BTreeMap<LeaseId, u64>,
@@ -70,8 +104,14 @@ pub(crate) struct Driver {
 
 impl Driver {
     pub(crate) fn command(&mut self, step: usize, op: Op, model: &Model) -> Command {
-        if step < 3 {
-            return [open(5_000), begin(op), open(5_000)][step].clone();
+        if step == 0 {
+            self.plan = Plan::new(op);
+        }
+        if step < self.plan.first_drawn_step {
+            return if step == 1 { begin(op) } else { open(5_000) };
+        }
+        if self.plan.upgrade_step == Some(step) {
+            return Command::Upgrade { to: Level::V2 };
         }
         let command = match op.kind {
             0..=1 if model.leases.len() < 7 => return open(1_000 + u32::from(op.how)),
@@ -103,6 +143,11 @@ impl Driver {
                 return Command::Member(draw_members::command(parts, &model.members));
             }
             82..=86 => return Command::HandOver,
+            87..=89 => return self.switch_over(op, model),
+            90 if op.how < 128 => return open(edge_ttl_ms(op)),
+            // Both are refused: only the plan raises the level.
+            90 if op.how < 192 => return Command::Upgrade { to: Level::V1 },
+            90 => return Command::Upgrade { to: model.level() },
             _ => return Command::Begin { token_base: Token(7) },
         };
         self.sent.push(command.clone());
@@ -180,7 +225,7 @@ impl Driver {
             caller: self.caller(lease, number, op, model),
             key: KEYS[usize::from(op.which) % LOCKS].to_vec(),
             mode: if op.how & 3 == 1 || op.how & 32 != 0 { Mode::SHARED } else { Mode::EXCLUSIVE },
-            own: own.then_some(OwnLease { ttl_ms: 2_000, secret: SECRET }),
+            own: own.then(|| own_lease(op)),
             value: vec![op.how; usize::from(op.how % 3)],
             wait_ms: if op.how.is_multiple_of(4) { 0 } else { 60_000 },
         }
@@ -191,7 +236,7 @@ impl Driver {
         let lease = self.lease(op.who, model);
         let number = self.take_number(lease, 3);
         let semaphore = op.which % 8 < 5;
-        let limit = if op.which == 255 { 4 } else { 3 };
+        let limit = if op.which >= 208 { 4 } else { 3 };
         let (key, mode, limit) = match (semaphore, op.which) {
             (true, 250..) => (KEYS[0], Mode::permits(1), 3),
             (true, _) => (KEYS[LOCKS], Mode::permits(1 + u32::from(op.how % 3)), limit),
@@ -207,7 +252,7 @@ impl Driver {
         Command::AcquireAll {
             caller: self.caller(lease, number, op, model),
             wants: vec![want],
-            own: own.then_some(OwnLease { ttl_ms: 2_000, secret: SECRET }),
+            own: own.then(|| own_lease(op)),
             value: vec![op.how; usize::from(op.how % 3)],
             wait_ms: if op.how.is_multiple_of(4) { 0 } else { 60_000 },
             delay_ms: if op.how & 32 == 0 && mode != Mode::SHARED { 0 } else { 5_000 },
@@ -376,6 +421,25 @@ impl Driver {
         }
     }
 
+    /// Mostly to a waiter of the longest queue; sometimes to any lease, which may be the holder.
+    fn switch_over(&self, op: Op, model: &Model) -> Command {
+        let holds = all_holds(model).into_iter();
+        let most_wanted = holds.max_by_key(|(key, _)| model.keys[*key].queue.len());
+        let (key, token) = match most_wanted {
+            Some((key, holder)) if op.ack < 192 => (key.clone(), holder.token),
+            _ => held(op, model, false),
+        };
+        let queue = model.keys.get(&key).map_or(&[][..], |entry| &entry.queue);
+        let successor = match queue.get(usize::from(op.who) % queue.len().max(1)) {
+            Some(waiter) if op.how < 230 => waiter.lease,
+            _ => self.lease(op.who, model),
+        };
+        // `ask_yield` draws these texts too, so that requests repeat.
+        let who = b"a".to_vec();
+        let why = b"please".to_vec();
+        Command::SwitchOver { key, token, who, why, within_ms: 1, successor }
+    }
+
     fn time_out(&self, op: Op, model: &Model) -> Command {
         let waiting = model.keys.values().flat_map(|entry| &entry.queue);
         let waiting: Vec<_> = waiting.map(|one| (one.lease, one.number)).collect();
@@ -404,6 +468,15 @@ fn kind_is_cancel(op: Op) -> bool {
 
 fn open(ttl_ms: u32) -> Command {
     Command::Open { ttl_ms, secret: SECRET, label: b"label".to_vec() }
+}
+
+fn edge_ttl_ms(op: Op) -> u32 {
+    EDGE_TTLS_MS[usize::from(op.ack) % EDGE_TTLS_MS.len()]
+}
+
+fn own_lease(op: Op) -> OwnLease {
+    let ttl_ms = if op.who < 200 { 2_000 } else { edge_ttl_ms(op) };
+    OwnLease { ttl_ms, secret: SECRET }
 }
 
 fn acquire_of(command: &Command) -> Option<(LeaseId, u64)> {
@@ -445,6 +518,10 @@ fn set_limit(op: Op, model: &Model) -> Command {
     let key = if op.how < 230 { KEYS[LOCKS] } else { KEYS[0] };
     let limit = model.keys.get(key).map_or(3, |entry| entry.limit);
     let limit = if op.ack & 1 == 0 { 1 + u32::from(op.which % 4) } else { limit.clamp(1, 4) };
+    // The lowest limit is the likeliest to refuse several waiters, or to end a reservation.
+    let has_several_waiters = model.keys.get(key).is_some_and(|entry| entry.queue.len() > 1);
+    let is_contended = has_several_waiters || model.reservations().contains_key(key);
+    let limit = if is_contended && op.who < 192 { 1 } else { limit };
     Command::SetLimit { key: key.to_vec(), limit, who: b"ops".to_vec() }
 }
 
@@ -514,6 +591,7 @@ pub(crate) fn cover(
     cover_modes(command, events, (before, after), &mut count);
     cover_several(command, events, after, &mut count);
     cover_deferred(command, events, before, &mut count);
+    Step { command, events, before, after }.cover(&mut count);
     if waited && matches!(command, Command::Expire { .. }) {
         count("seen: a hand-over on expiry");
     }

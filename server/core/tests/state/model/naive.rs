@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use leasehold_protocol::command::{Caller, Command, OwnLease};
+use leasehold_protocol::command::{Caller, Command, OwnLease, Want};
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::event::{EndReason, EventKind};
 use leasehold_protocol::ids::{HoldSetVersion, LeaseId, Mode, Number, Revision, Secret, Token};
@@ -11,8 +11,12 @@ use leasehold_protocol::outcome::{Grant, Outcome};
 
 use crate::common::caller_mut;
 
+mod level;
 #[path = "members.rs"]
 pub(crate) mod members;
+mod resize;
+mod switch_over;
+mod turns;
 
 /// The window of numbers that a client may use: three for each of 4096 acquires.
 const WINDOW: u64 = 3 * 4096;
@@ -20,6 +24,8 @@ const WINDOW: u64 = 3 * 4096;
 #[derive(Clone, PartialEq, Debug, Default)]
 pub(crate) struct Model {
     pub(crate) begun: bool,
+    /// Whether the rules of `Level::V2` apply.
+    is_upgraded: bool,
     pub(crate) token: u64,
     pub(crate) minted: u64,
     /// Until it is 0 nothing is granted.
@@ -31,6 +37,7 @@ pub(crate) struct Model {
     /// How the last hold of each key ended: lease, token, reason, revision.
     pub(crate) ends: BTreeMap<Vec<u8>, (LeaseId, Token, EndReason, Revision)>,
     pub(crate) members: members::Table,
+    pub(crate) resized: BTreeMap<Vec<u8>, resize::Resized>,
 }
 
 #[derive(Clone, PartialEq, Debug)]
@@ -192,6 +199,8 @@ pub(crate) struct Run {
     wall_ms: u64,
     /// How many holds it may still grant to waiters.
     grants_left: usize,
+    /// The reservations as the command last saw them. They only tell which queues to serve next.
+    reservations: turns::Reservations,
     pub(crate) events: Vec<EventKind>,
 }
 
@@ -236,7 +245,8 @@ fn attempt(
     command: &Command,
 ) -> (Outcome, Vec<EventKind>) {
     let revision = Revision(revision);
-    let mut run = Run { revision, wall_ms, grants_left, events: Vec::new() };
+    let reservations = model.reservations();
+    let mut run = Run { revision, wall_ms, grants_left, reservations, events: Vec::new() };
     let outcome = model
         .dispatch(&mut run, command)
         .unwrap_or_else(|(code, token)| Outcome::Refused { code, token, revision: run.revision });
@@ -304,6 +314,7 @@ impl Model {
         if let Some(begun) = self.begin(run, command) {
             return begun;
         }
+        self.check_ttl(command)?;
         match command {
             Command::Begin { .. } | Command::BeginRestored { .. } => unreachable!(),
             Command::EndQuarantine => self.end_quarantine(run),
@@ -377,9 +388,8 @@ impl Model {
             }
             Command::TimeOut { lease, number } => self.time_out(run, *lease, *number),
             Command::HandOver => self.continue_hand_over(run),
-            Command::Upgrade { .. } | Command::SwitchOver { .. } => {
-                unreachable!("the model has the rules of released logs")
-            }
+            Command::Upgrade { to } => self.raise_level(run, *to),
+            Command::SwitchOver { .. } => self.switch_over(run, command),
             Command::SetLimit { key, limit, who } => self.set_limit(run, key, *limit, who),
             Command::EndDelay { key, token } => self.end_delay(run, key, *token),
             Command::Policy(_) => unreachable!("it concerns no lock, and is never drawn"),
@@ -585,7 +595,8 @@ impl Model {
                 let (mode, value, delay_ms) = (want.mode, value.clone(), *delay_ms);
                 let (all, part) = (vec![want.key.clone()], 0);
                 let asks = Waiting { lease, number, all, part, mode, own: *own, value, delay_ms };
-                self.acquire(run, &want.key, asks, (want.limit, want.reentrant), *wait_ms)
+                let limit = self.limit_for(&want.key, want.limit);
+                self.acquire(run, &want.key, asks, (limit, want.reentrant), *wait_ms)
             }
             Command::Cancel { release_if_granted, .. } => {
                 self.cancel(run, caller, *release_if_granted)
@@ -659,11 +670,13 @@ impl Model {
         if entry.limit != limit {
             return Err((ErrorCode::LIMIT_MISMATCH, Token(entry.limit.into())));
         }
-        // Nobody overtakes who waits already.
-        if entry.queue.is_empty() && entry.fits(asks.mode) {
+        resize::check_permits(asks.mode, limit)?;
+        if self.is_free_for(key, asks.mode) {
             return Ok(Outcome::Granted(self.grant(run, key, asks)));
         }
+        let entry = self.keys.get_mut(key).expect("made above");
         if wait_ms == 0 {
+            // Even a dormant waiter turns this refusal into `held`.
             if entry.queue.is_empty() && entry.fits_beside(asks.mode, &[]) {
                 return Err((ErrorCode::DELAYED, entry.delayed[0].token));
             }
@@ -677,12 +690,8 @@ impl Model {
         Ok(Outcome::Queued { position, revision: run.revision })
     }
 
-    /// Several keys at once: all of them, or a place in each queue, or nothing.
-    fn acquire_several(&mut self, run: &mut Run, caller: &Caller, command: &Command) -> Applied {
-        let Command::AcquireAll { wants, value, wait_ms, delay_ms, .. } = command else {
-            unreachable!("the caller knows what it is");
-        };
-        let lease = caller.lease;
+    /// Refuses an acquire of several keys that can neither hold nor wait for one of them.
+    fn check_wants(&self, lease: LeaseId, wants: &[Want]) -> Result<(), (ErrorCode, Token)> {
         for want in wants {
             let Some(entry) = self.keys.get(&want.key).filter(|entry| !entry.is_vacant()) else {
                 continue;
@@ -696,17 +705,32 @@ impl Model {
             if (entry.limit == 0) != (want.limit == 0) {
                 return refuse(ErrorCode::MODE_MISMATCH);
             }
-            if entry.limit != want.limit {
+            if entry.limit != self.limit_for(&want.key, want.limit) {
                 return Err((ErrorCode::LIMIT_MISMATCH, Token(entry.limit.into())));
             }
         }
+        for want in wants {
+            resize::check_permits(want.mode, self.limit_for(&want.key, want.limit))?;
+        }
+        Ok(())
+    }
+
+    /// Several keys at once: all of them, or a place in each queue, or nothing.
+    fn acquire_several(&mut self, run: &mut Run, caller: &Caller, command: &Command) -> Applied {
+        let Command::AcquireAll { wants, value, wait_ms, delay_ms, .. } = command else {
+            unreachable!("the caller knows what it is");
+        };
+        let lease = caller.lease;
+        self.check_wants(lease, wants)?;
         let mut blocked = Vec::new();
         for want in wants {
+            let limit = self.limit_for(&want.key, want.limit);
             let entry = self.keys.entry(want.key.clone()).or_default();
             if entry.is_vacant() {
-                entry.limit = want.limit;
+                entry.limit = limit;
             }
-            if !entry.queue.is_empty() || !entry.fits(want.mode) {
+            if !self.is_free_for(&want.key, want.mode) {
+                let entry = &self.keys[&want.key];
                 let held = !entry.queue.is_empty() || !entry.fits_beside(want.mode, &[]);
                 blocked.push((held, want.key.clone()));
             }
@@ -895,13 +919,15 @@ impl Model {
     }
 
     fn set_limit(&mut self, run: &mut Run, key: &[u8], limit: u32, who: &[u8]) -> Applied {
-        let Some(entry) = self.keys.get_mut(key) else {
+        let Some(present) = self.present_limit(key) else {
             return refuse(ErrorCode::NOT_IN_USE);
         };
-        if entry.limit == 0 {
+        if present == 0 {
             return refuse(ErrorCode::MODE_MISMATCH);
         }
+        self.remember_limit(key, present, limit);
         let changed = Ok(Outcome::Changed { token: Token(0), revision: run.revision });
+        let Some(entry) = self.keys.get_mut(key) else { return changed };
         if entry.limit == limit {
             return changed;
         }
@@ -1036,7 +1062,10 @@ impl Model {
         run.events.push(EventKind::Ended { key: key.to_vec(), lease, token, reason });
         let all = vec![key.to_vec()];
         let asks = Waiting { lease, number, all, part, mode, own: None, value, delay_ms };
-        Ok(Outcome::Granted(self.grant(run, key, asks)))
+        let grant = self.grant(run, key, asks);
+        // A reader may have lost its reservation of the key, and so those of its later keys.
+        self.serve(run, Vec::new());
+        Ok(Outcome::Granted(grant))
     }
 
     fn grant(&mut self, run: &mut Run, key: &[u8], asks: Waiting) -> Grant {
@@ -1080,6 +1109,7 @@ impl Model {
     /// Grants to the head of each queue as long as it fits and the command may; says so if nobody is
     /// left of a key.
     fn serve(&mut self, run: &mut Run, mut keys: Vec<Vec<u8>>) {
+        self.follow_reservations(run, &mut keys);
         let mut next = 0;
         while next < keys.len() {
             let key = keys[next].clone();
@@ -1094,12 +1124,13 @@ impl Model {
                 let entry = &self.keys[&key];
                 if entry.is_hopeless(&head) {
                     self.refuse_hopeless(run, &head, entry.limit);
+                    self.follow_reservations(run, &mut keys);
                     keys.extend(head.all);
                     continue;
                 }
                 run.grants_left = run.grants_left.saturating_sub(head.all.len());
                 let (lease, number, all) = (head.lease, head.number, head.all.clone());
-                let asks: Vec<_> = all.iter().map(|key| self.keys[key].queue[0].clone()).collect();
+                let asks: Vec<_> = all.iter().filter_map(|key| self.head(key)).cloned().collect();
                 self.leave_queues(&head);
                 let grant = if all.len() == 1 {
                     self.grant(run, &key, head)
@@ -1108,6 +1139,7 @@ impl Model {
                     self.grant_several(run, asks)
                 };
                 self.tell(run, &all, lease, number, Outcome::Granted(grant));
+                self.follow_reservations(run, &mut keys);
             }
             if self.keys.get(&key).is_some_and(Entry::is_vacant) {
                 self.keys.remove(&key);
@@ -1120,14 +1152,13 @@ impl Model {
     /// it never will.
     fn servable(&self, key: &[u8]) -> Option<Waiting> {
         let entry = self.keys.get(key)?;
-        let head = entry.queue.first()?;
+        let head = self.head(key)?;
         if entry.is_hopeless(head) {
             return Some(head.clone());
         }
         let ready = head.all.iter().all(|key| {
-            let entry = &self.keys[key];
-            let first = &entry.queue[0];
-            (first.lease, first.number) == (head.lease, head.number) && entry.fits(first.mode)
+            self.head(key)
+                .is_some_and(|first| first.is_same_acquire(head) && self.keys[key].fits(first.mode))
         });
         ready.then(|| head.clone())
     }
