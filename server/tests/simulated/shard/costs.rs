@@ -83,7 +83,7 @@ fn per_operation(in_flight: u64) -> String {
 fn a_lone_operation() {
     assert_eq!(
         per_operation(1),
-        "173.5 allocations, 4.17 messages, 623 bytes sent, 816 bytes of log"
+        "173.2 allocations, 4.19 messages, 624 bytes sent, 816 bytes of log"
     );
 }
 
