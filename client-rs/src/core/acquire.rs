@@ -138,6 +138,8 @@ pub(crate) struct Op {
     pub(super) kept_until: BootTime,
     /// Whether its holder has said that the work under it is unfinished.
     pub(super) is_unfinished: bool,
+    /// Whether its holder has stopped because no renewal came in time.
+    pub(super) has_run_out: bool,
     /// Whether it must end like a lost hold (`interrupted`).
     pub(super) is_interrupted: bool,
     /// The requested changes that are not completed, in order. Only the first may have been sent.
@@ -290,6 +292,7 @@ impl Core {
             release: None,
             kept_until: BootTime(0),
             is_unfinished: false,
+            has_run_out: false,
             is_interrupted: false,
             changes: VecDeque::new(),
         }
@@ -720,6 +723,7 @@ impl Core {
             self.renew_soon(holder);
         }
         self.line_moved(id);
+        self.call_in_reentrants(id);
         self.send_unsent(key);
         self.arm(holder);
     }
@@ -790,6 +794,7 @@ impl Core {
         if !self.ops.get(&id).is_some_and(|op| is_held(op)) || self.outlast(id, cause) {
             return;
         }
+        let has_run_out = self.has_run_out(&self.ops[&id]);
         let op = self.ops.get_mut(&id).expect("just looked up");
         if let Some(cell) = &op.cell {
             if let Some(cause) = cell.lose(cause) {
@@ -815,7 +820,8 @@ impl Core {
         let closed = cause == LossCause::SessionClosed && op.own_lease.is_some();
         if closed || cause == LossCause::Forced && !op.more.is_empty() {
             op.abandoned = true;
-            op.is_interrupted |= !closed && op.needs_delay();
+            op.has_run_out = closed && has_run_out;
+            op.is_interrupted |= op.has_run_out || !closed && op.needs_delay();
             self.timers.cancel(Timer::Op(id));
             return self.start_release(id, false);
         }

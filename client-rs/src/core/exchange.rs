@@ -20,7 +20,7 @@ use leasehold_protocol::error::{ErrorClass, ErrorCode};
 use leasehold_protocol::ids::{LeaseId, NodeId, Number, Secret, ShardId};
 use leasehold_protocol::outcome::{Grant, Outcome};
 use leasehold_protocol::reply::{ErrorReply, LeaderHint, OutcomeReply, Reply};
-use leasehold_protocol::request::{CAUSE_RAN_OUT, CommandRequest, Request};
+use leasehold_protocol::request::{CommandRequest, Request};
 
 use super::conn::{InFlight, Lane};
 use super::interrupted::LeaseEnd;
@@ -437,10 +437,9 @@ impl Core {
             // These are not sent again.
             Owner::Orphan { .. } => None,
             Owner::Close { shard, lease, secret, end, .. } if *end != LeaseEnd::Close => {
-                let mut abandon = self.build_abandon((*shard, *lease, *secret), timeout_ms);
-                if *end == LeaseEnd::RanOut {
-                    abandon.cause = CAUSE_RAN_OUT.into();
-                }
+                let has_run_out = *end == LeaseEnd::RanOut;
+                let abandon =
+                    self.build_abandon((*shard, *lease, *secret), has_run_out, timeout_ms);
                 Some(Request::Abandon(abandon))
             }
             Owner::Close { shard, lease, secret, .. } => {

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{LeaseId, Secret, ShardId};
-use leasehold_protocol::request::AbandonRequest;
+use leasehold_protocol::request::{AbandonRequest, CAUSE_RAN_OUT};
 
 use super::acquire::Op;
 use super::cell::{LossCause, RiskCause};
@@ -62,10 +62,11 @@ impl Core {
 
     /// Whether a holder gives its lock up because the renewal is overdue, rather than because it is done.
     pub(super) fn has_run_out(&self, op: &Op) -> bool {
-        let Some(lease) = self.leases.get(&op.lease).filter(|lease| lease.at_risk) else {
-            return false;
-        };
-        if op.own_lease.is_some() || op.cell.is_none() {
+        let lease = self.leases.get(&op.own_lease.unwrap_or(op.lease));
+        let Some(lease) = lease.filter(|lease| lease.at_risk) else { return false };
+        // Its holder may use all of a fixed TTL.
+        let has_fixed_ttl = op.own_lease.is_some() && !lease.is_renewed;
+        if has_fixed_ttl || op.cell.is_none() {
             return false;
         }
         let is_nearly_over = lease.cell.valid_until().since(self.now) <= lease.ttl / STOPPING_SHARE;
@@ -81,14 +82,19 @@ impl Core {
         let change = HoldChange::Lost(LossCause::Expired);
         self.events.push_back(Event::Hold { op: id, key: op.key.clone(), cell, change });
 
-        // Other holds may still be saved by a renewal. Without one, this hold ends with them.
-        let lease_key = op.lease;
-        let lease = self.leases.get_mut(&lease_key).expect("a hold has a lease");
-        lease.runs_out_at = lease.cell.valid_until();
-        op.kept_until = lease.runs_out_at;
+        op.has_run_out = true;
         op.is_interrupted = true;
-        self.start_release(id, false);
-        self.abandon_if_unused(lease_key, LeaseEnd::RanOut);
+        if op.own_lease.is_some() {
+            self.start_release(id, false);
+        } else {
+            // Other holds may still be saved by a renewal. Without one, this hold ends with them.
+            let lease_key = op.lease;
+            let lease = self.leases.get_mut(&lease_key).expect("a hold has a lease");
+            lease.runs_out_at = lease.cell.valid_until();
+            op.kept_until = lease.runs_out_at;
+            self.start_release(id, false);
+            self.abandon_if_unused(lease_key, LeaseEnd::RanOut);
+        }
         Failure::new(ErrorCode::LEASE_DEAD, "the lock was about to expire, so it counts as lost")
     }
 
@@ -119,6 +125,12 @@ impl Core {
         }
     }
 
+    /// Returns how a lease ends when its session is closed.
+    pub(super) fn end_on_close(&self, lease: &Lease) -> LeaseEnd {
+        let mut holds = lease.holds.iter().filter_map(|(_, id)| self.ops.get(id));
+        if holds.any(|op| self.has_run_out(op)) { LeaseEnd::RanOut } else { self.end_of(lease) }
+    }
+
     pub(super) fn end_of(&self, lease: &Lease) -> LeaseEnd {
         if self.now < lease.delayed_until {
             return LeaseEnd::Abandon;
@@ -133,9 +145,10 @@ impl Core {
     pub(super) fn build_abandon(
         &self,
         (shard, lease, secret): (ShardId, LeaseId, Secret),
+        has_run_out: bool,
         timeout_ms: u32,
     ) -> AbandonRequest {
-        let cause = self.interruption.clone().into_bytes();
-        AbandonRequest { shard, lease, secret, cause, timeout_ms }
+        let cause = if has_run_out { CAUSE_RAN_OUT } else { &self.interruption };
+        AbandonRequest { shard, lease, secret, cause: cause.into(), timeout_ms }
     }
 }

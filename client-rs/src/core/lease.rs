@@ -388,14 +388,12 @@ impl Core {
         let last_request = lease.last_request(end, deadline);
         let holds: Vec<OpId> = lease.holds.iter().map(|(_, op)| *op).collect();
         let (pending, releasing) = (lease.pending.clone(), lease.releasing.clone());
-        // A caller that knows of its hold may have acted under it, so that a lock-delay must follow
-        // the loss. A hold with a lease of its own may be kept alive by another process.
-        let must_expire = |op: &Op| {
-            let told = op.cell.is_some();
-            op.session == NO_SESSION || told && (op.own_lease.is_some() || op.options.delay_ms > 0)
-        };
-        let is_left = holds.iter().any(|op| must_expire(&self.ops[op]))
-            || self.end_of(&self.leases[&key]) == LeaseEnd::Abandon;
+        // A hold with a lease of its own may be kept alive by another process.
+        let must_expire =
+            |op: &Op| op.session == NO_SESSION || op.cell.is_some() && op.own_lease.is_some();
+        let would_skip_delay =
+            end == LeaseEnd::Close && self.end_of(&self.leases[&key]) == LeaseEnd::Abandon;
+        let is_left = would_skip_delay || holds.iter().any(|op| must_expire(&self.ops[op]));
         for op in holds {
             self.lose_hold(op, cause);
         }

@@ -49,7 +49,7 @@ pub(super) struct Line {
     /// Acquires that wait for their turn.
     pub(super) waiting: BTreeMap<Ticket, OpId>,
     /// Those of `waiting` that need not be first, because they can enter a hold.
-    reentrant: BTreeSet<OpId>,
+    pub(super) reentrant: BTreeSet<OpId>,
     /// Those of `waiting` that are refused unless a release or a cancel under way makes room for them.
     out_of_time: BTreeSet<OpId>,
     /// Watches to signal when the next acquire begins to wait; see `poll_line`.

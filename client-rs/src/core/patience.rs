@@ -107,7 +107,13 @@ impl Core {
             return self.finish_op(id, failure);
         }
         let shard = self.shard_of(&op.key).expect("the shards are known since the acquire began");
-        let side = if op.aside.is_moving { self.find_side_session(id, shard) } else { None };
+        let side = if op.options.reentrant {
+            Some(self.session_for(op, shard))
+        } else if op.aside.is_moving {
+            self.find_side_session(id, shard)
+        } else {
+            None
+        };
         let op = self.ops.get_mut(&id).expect("looked up above");
         op.aside.is_moving = false;
         op.session = side.unwrap_or(session);

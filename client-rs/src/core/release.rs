@@ -199,7 +199,7 @@ impl Core {
         });
         if op.own_lease.is_some() && op.is_interrupted {
             let lease = (lease.shard, lease.id?, lease.secret);
-            let abandon = self.build_abandon(lease, ms);
+            let abandon = self.build_abandon(lease, op.has_run_out, ms);
             return Some(match remaining_ms {
                 Some(remaining_ms) => {
                     Request::AbandonLater(AbandonLaterRequest { abandon, remaining_ms })

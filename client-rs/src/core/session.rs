@@ -108,7 +108,7 @@ impl Core {
         for key in keys {
             let lease = &self.leases[&key];
             if let Some(id) = lease.id {
-                open.push((lease.shard, id, lease.secret, self.end_of(lease)));
+                open.push((lease.shard, id, lease.secret, self.end_on_close(lease)));
             }
             if self.only_awaits_releases(lease) {
                 self.leave_group(key);

@@ -104,6 +104,33 @@ impl Core {
         family().find(uses_a_key).unwrap_or(op.session)
     }
 
+    /// Moves the parent's reentrant waiters for the keys of a new hold to the side session that has it.
+    #[inline]
+    pub(super) fn call_in_reentrants(&mut self, hold: OpId) {
+        if self.side_sessions.is_empty() {
+            return;
+        }
+        let Some(hold) = self.ops.get(&hold).filter(|op| op.is_holding()) else { return };
+        let Some(parent) = self.parent_of(hold.session) else { return };
+        let lines = self.lines_in(parent, self.leases[&hold.lease].shard, hold);
+        // Those in line go first, so that none of them is sent in place of the one ahead.
+        let waiters: Vec<OpId> =
+            lines.flat_map(|line| line.reentrant.iter().chain(&line.ahead)).copied().collect();
+        let can_enter = |op: &Op| {
+            let waits = op.grant.is_none() && !op.is_leaving() && !op.tries_once();
+            op.options.reentrant && waits
+        };
+        for id in waiters {
+            let Some(op) = self.ops.get_mut(&id).filter(|op| can_enter(op)) else { continue };
+            if op.number.is_some() {
+                op.aside.is_moving = true;
+                self.start_cancel(id, false);
+            } else {
+                self.restart(id);
+            }
+        }
+    }
+
     /// Whether this error denies a side session its lease. Waiting for room could take for ever.
     pub(super) fn denies_side_session(&self, id: ExchangeId, code: ErrorCode) -> bool {
         let Owner::Open(lease) = self.exchanges[&id].owner() else { return false };

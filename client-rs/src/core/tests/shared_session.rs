@@ -99,6 +99,23 @@ fn requests_without_a_common_key_share_one_side_session() {
     assert_eq!(world.sessions_max, 2);
 }
 
+#[test]
+fn reentrant_requests_that_already_wait_enter_the_hold_of_a_side_session() {
+    let mut world = World::new();
+    world.spawn(Task::once(OTHER, "a", ms(1_000)));
+    world.run_for(ms(100));
+    world.spawn(Task::once(SHARED, "a+c", FOR_EVER));
+    assert!(is_served_within(&mut world, "b c", ms(500)));
+    // The first waits in the cluster, and the second in its session.
+    let waiters = [(); 2].map(|()| {
+        let mut task = request("a");
+        task.options.reentrant = true;
+        world.spawn(task)
+    });
+    let have_entered = |world: &World| waiters.iter().all(|task| world.tasks[*task].rounds > 0);
+    assert!(world.run_until(ms(1_500), have_entered));
+}
+
 /// Each request is served only in a side session, and those that were served come back at once.
 #[test]
 fn more_requests_than_side_sessions_all_get_their_turn() {

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use leasehold_protocol::command::Command;
 use leasehold_protocol::error::ErrorCode;
+use leasehold_protocol::ids::Secret;
 use leasehold_protocol::request::{CAUSE_INTERRUPTED, CAUSE_RAN_OUT, Request};
 
-use super::rig::{Rig, TTL, ms};
+use super::rig::{Rig, TTL, TTL_MS, ms};
 use crate::core::{Held, HoldState, LossCause, OpId, Options, Wait};
 
 const DELAYED: Options = Options { delay_ms: 60_000, ..Options::PLAIN };
@@ -33,8 +34,13 @@ fn release(rig: &mut Rig, op: OpId) -> Result<(), ErrorCode> {
 
 /// Returns the cause with which the lease was abandoned, if it was.
 fn abandoned(rig: &mut Rig) -> Option<String> {
-    let sent = rig.find(|request| matches!(request, Request::Abandon(_)))?;
-    let Request::Abandon(abandon) = sent.request else { unreachable!() };
+    let sent =
+        rig.find(|request| matches!(request, Request::Abandon(_) | Request::AbandonLater(_)))?;
+    let abandon = match sent.request {
+        Request::Abandon(abandon) => abandon,
+        Request::AbandonLater(later) => later.abandon,
+        _ => unreachable!(),
+    };
     String::from_utf8(abandon.cause).ok()
 }
 
@@ -53,6 +59,7 @@ fn the_end_of_a_lone_hold_depends_on_when_and_why_it_stops() {
         ("stopped just before the loss", nearly_over, DELAYED, false, Some(CAUSE_RAN_OUT)),
         ("the same without a delay", nearly_over, Options::PLAIN, false, Some(CAUSE_RAN_OUT)),
         ("lost", TTL, Options::PLAIN, false, Some(CAUSE_RAN_OUT)),
+        ("lost with a delay", TTL, DELAYED, false, Some(CAUSE_RAN_OUT)),
         ("abandoned at risk", at_risk, Options::PLAIN, true, Some(CAUSE_RAN_OUT)),
         ("abandoned", in_time, DELAYED, true, Some(CAUSE_INTERRUPTED)),
         ("abandoned without a delay", in_time, Options::PLAIN, true, None),
@@ -68,6 +75,39 @@ fn the_end_of_a_lone_hold_depends_on_when_and_why_it_stops() {
         assert_eq!(rig.lost(op).len(), usize::from(is_loss), "{name}");
         assert_eq!(abandoned(&mut rig).as_deref(), cause, "{name}");
         assert_eq!(has_released(&rig), cause.is_none(), "{name}");
+    }
+}
+
+#[test]
+fn closing_the_client_just_before_the_loss_is_a_loss() {
+    let (mut rig, [_]) = holds(DELAYED);
+    rig.advance(TTL * 9 / 10);
+    rig.core.close_all(rig.now);
+    rig.turn();
+    assert_eq!(abandoned(&mut rig).as_deref(), Some(CAUSE_RAN_OUT));
+    assert!(!has_released(&rig));
+}
+
+#[test]
+fn a_hold_with_its_own_lease_runs_out_only_if_the_library_renews_it() {
+    for (min_hold, closes) in [(true, false), (true, true), (false, false), (false, true)] {
+        let (mut rig, session) = Rig::with_session();
+        let own = Some((TTL_MS, Secret([3; 16])));
+        let op =
+            rig.acquire_as(session, "k", Wait::Unlimited, own, Options { min_hold, ..DELAYED });
+        rig.opened();
+        let acquire = rig.take_acquire();
+        rig.grant_to(&acquire, 77, 5, 0);
+        rig.renew_all(1);
+        rig.acquired(op).expect("granted");
+        rig.advance(TTL * 9 / 10);
+        if closes {
+            rig.core.close_all(rig.now);
+            rig.turn();
+        } else {
+            assert_eq!(release(&mut rig, op).is_err(), min_hold);
+        }
+        assert_eq!(abandoned(&mut rig).as_deref(), min_hold.then_some(CAUSE_RAN_OUT));
     }
 }
 
