@@ -224,7 +224,7 @@ static answer lead(gateway *self, leasehold_lock leadership) {
 }
 
 /* Stands by and leads once. Returns false if this gateway is of no use any more, because it has
- * lost the exchange: it must not keep the leadership from the others. */
+ * lost the exchange or the cluster refuses it. */
 static bool campaign(gateway *self) {
     leasehold_options options = leasehold_default_options();
     leasehold_lock request;
@@ -237,23 +237,33 @@ static bool campaign(gateway *self) {
     options.release_requests = 1;
     if (leasehold_begin(self->session, "gateways/eu", LEASEHOLD_FOREVER, &options, &request, &error)) {
         fprintf(stderr, "%s\n", error.text);
-    } else if (stand_by(self, request)) {
-        return lead(self, request) != GONE;
-    } else {
-        /* Leaves the queue. After a request that failed, this does no harm. */
-        leasehold_release(request, 1000, NULL);
+        return false;
     }
-    pause_ms(LOOK_MS);
+    if (!stand_by(self, request)) {
+        /* Leaves the queue. A patient request fails only if another one would fail too. */
+        leasehold_release(request, 1000, NULL);
+        return stopping;
+    }
+    if (lead(self, request) == GONE) {
+        fprintf(stderr, "the exchange is gone\n");
+        return false;
+    }
     return true;
 }
 
-/* Connects with the gateway's name as its label, by which a switch-over finds it. */
+/* Connects with the gateway's name as its label, by which a switch-over finds it. A gateway that
+ * starts during an outage keeps trying. */
 static int connect_to_cluster(gateway *self, const char *address, leasehold_error *error) {
     char label[256];
     const char *settings[] = {label};
+    int code;
     snprintf(label, sizeof label, "label=%s", self->name);
-    return leasehold_open_with(address, settings, 1, LEASEHOLD_FOREVER, &self->client, error) ||
-           leasehold_session_open(self->client, self->ttl_ms, &self->session, error);
+    while ((code = leasehold_open_with(address, settings, 1, 10000, &self->client, error)) ==
+           LEASEHOLD_UNREACHABLE) {
+        fprintf(stderr, "%s\n", error->text);
+        pause_ms(LOOK_MS);
+    }
+    return code || leasehold_session_open(self->client, self->ttl_ms, &self->session, error);
 }
 
 int main(int argc, char **argv) {
@@ -291,7 +301,6 @@ int main(int argc, char **argv) {
     action.sa_flags = SA_RESTART;
     sigaction(SIGTERM, &action, NULL);
     while (!stopping && useful) useful = campaign(&self);
-    if (!useful) fprintf(stderr, "the exchange is gone\n");
     leasehold_close(self.client, 1000, NULL);
     fclose(self.to.answers);
     return useful ? 0 : 1;

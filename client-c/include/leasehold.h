@@ -138,6 +138,7 @@ typedef struct {
 /* ---- Clients and sessions ------------------------------------------------------------------- */
 
 /* Connects to a cluster and returns once a node has answered. Blocks: call it at the start.
+ * It gives up after about 10 s even with a longer limit; to outlast an outage, call it again.
  *
  * `address` lists nodes as HOST:PORT, separated by commas; an IPv6 address stands in brackets. One
  * reachable node is enough, the others are learnt from it. Options may follow:

@@ -47,7 +47,7 @@ async fn main() -> Result<()> {
     let ttl = Duration::from_millis(env::var("TTL_MS").map_or(Ok(2_000), |text| text.parse())?);
     let exchange = Exchange(BufReader::new(TcpStream::connect(format!("127.0.0.1:{port}")).await?));
     // A switch-over finds the gateway by its label.
-    let client = Client::with_config(Config::new(address)?.label(name)).await?;
+    let client = connect(Config::new(address)?.label(name)).await?;
     let mut gateway = Gateway {
         name: name.clone(),
         session: client.session(ttl)?,
@@ -59,6 +59,17 @@ async fn main() -> Result<()> {
     let result = gateway.run().await;
     client.close().await?;
     result
+}
+
+/// A gateway that starts during an outage keeps trying.
+async fn connect(config: Config) -> Result<Client> {
+    loop {
+        match Client::with_config(config.clone()).await {
+            Err(error) if error.kind() == ErrorKind::Unavailable => eprintln!("{error}"),
+            connected => return Ok(connected?),
+        }
+        sleep(HEALTH_INTERVAL).await;
+    }
 }
 
 /// Why a leader stops.

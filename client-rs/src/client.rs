@@ -83,7 +83,7 @@ impl Drop for ClientInner {
 
 impl Client {
     /// Connects with default settings; see `Config::new` for the list's form. Returns when a node
-    /// has answered.
+    /// has answered, or fails after `Config::call_timeout`.
     pub async fn connect(endpoints: &str) -> Result<Self, Error> {
         Self::with_config(Config::new(endpoints)?).await
     }

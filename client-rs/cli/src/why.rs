@@ -265,6 +265,7 @@ fn until(key: &str, holder: &Holder, rest_ms: u32) -> String {
     }
     let delay = match holder.delay_ms {
         0 => String::new(),
+        delay @ 1..1000 => format!(", and a lock-delay of {delay} ms follows"),
         delay => format!(", and a lock-delay of {} follows", seconds(delay)),
     };
     format!("If it is not renewed, its lease ends in {rest} at the earliest{delay}.")
