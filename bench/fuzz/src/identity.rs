@@ -28,12 +28,12 @@ const NOW_MS: u64 = 1_800_000_000_000;
 
 static RELEASED: LazyLock<[Vec<u8>; 5]> = LazyLock::new(|| {
     ["data/owner", "data/boot", "data/birth", "policy", "kept"]
-        .map(|name| released("188f71dd", name))
+        .map(released)
 });
 
-/// Returns a file of a release, without its checksum.
-fn released(release: &str, name: &str) -> Vec<u8> {
-    let mut file = golden(&format!("{release}/rejoined/node1/{name}"));
+/// Returns a file of 0.7.0, without its checksum.
+fn released(name: &str) -> Vec<u8> {
+    let mut file = golden(&format!("a0df6476/rejoined/node1/{name}"));
     // Golden files are stored without their trailing zeros.
     let length = u32::from_le_bytes(*file[LENGTH_AT..].first_chunk().expect("a header"));
     file.resize(BODY_AT + length as usize, 0);
@@ -69,7 +69,7 @@ pub(crate) fn examples() -> Vec<Vec<u8>> {
     let record = &data.promise().expect("it has a cluster").record;
     data.heritage().successor(record, 30_000).store(directory.path()).expect("it is writable");
     let heritage = fs::read(directory.path().join("heritage")).expect("it was stored");
-    RELEASED.iter().cloned().chain([heritage, released("a0df6476", "heritage")]).collect()
+    RELEASED.iter().cloned().chain([heritage, released("heritage")]).collect()
 }
 
 /// Also computes with what was read, as the founding of the next cluster does.
