@@ -24,7 +24,7 @@ use crate::env::Clock as _;
 use crate::exit::Exit;
 use crate::identity::{
     DataDir, DataDirError, Exhausted, Heritage, PendingRestore, RestorePlan, STATEMENT_LASTS,
-    build_unix_ms, load_policy, quarantine_ms, store_policy,
+    build_unix_ms, load_policy, quarantine_ms, store_policy, token_base,
 };
 use crate::policy::Enforcer;
 use crate::rt::clock::OsClock;
@@ -184,17 +184,24 @@ pub fn run(request: &Request, config: &Config) -> Result<(), RestoreError> {
     let is_stated = request.longest_ttl.is_some() || silent_ms > 0;
     let restore = PendingRestore {
         plan: RestorePlan::new(&old, wall_ms, wait_ms)?,
-        ttl_ms: if is_stated { u32::MAX } else { ttl_ms },
+        ttl_ms: if is_stated { PendingRestore::VOUCHED } else { ttl_ms },
     };
     let policy = old
         .policy
         .as_ref()
         .filter(|_| config.cluster.permissions.is_some())
         .map(|it| &it.bytes[..]);
-    let heritage = kept.merge([&Heritage::of_restore(restore, edition(policy))]);
+    let mut restored = Heritage::of_restore(restore, edition(policy));
+    // If the statement expires, no founder's settings would tell of this TTL.
+    if is_stated && ttl_ms > config.cluster.ttl_ms_max() {
+        restored.ttl_ms = ttl_ms;
+    }
+    let heritage = kept.merge([&restored]);
     let is_kept_newer = heritage.policy != edition(policy);
-    let plan =
+    let mut plan =
         store(config, &heritage, if is_kept_newer { kept_policy.as_deref() } else { policy })?;
+    // The bootstrap applies the setting too, and the advice below must not lower it.
+    plan.token_floor = plan.token_floor.max(token_base(wall_ms, config.cluster.token_floor));
     print!("{}", report(&old, &plan, config));
     match (old.policy.as_ref().map(|policy| policy.edition), policy) {
         _ if is_kept_newer => println!(

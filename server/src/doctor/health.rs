@@ -28,7 +28,7 @@ fn remedy(problem: &Problem) -> &'static str {
         }
         "zone_risk" => "keep a majority of working nodes outside each zone: docs/operate/zones.md",
         "wiped_node" | "revoked_node" | "refused_node" => "run `leaseholdd doctor` on that node",
-        "lost_majority" => "see docs/operate/restore.md#a-majority-is-empty",
+        "lost_majority" => "see docs/operate/restore.md",
         Problem::QUARANTINE => "`leasehold status` shows how long it lasts",
         "slow_failover" => "raise the TTLs, or see docs/operate/tune.md#fast-failover",
         "incomplete_reload" => "read that node's log, and reload or restart it",

@@ -54,7 +54,9 @@ pub(super) fn check(config: &Config, dir: &Inspected, verdict: Option<Verdict>) 
 pub(super) fn after_loss(config: &Config) -> String {
     let otherwise = match config.cluster.peers.len() {
         1 => "restore a backup: docs/operate/restore.md".to_owned(),
-        _ => replace(config),
+        _ => {
+            format!("{}. If most nodes have lost theirs: docs/operate/restore.md", replace(config))
+        }
     };
     format!("check data-dir and its mount. If the data is lost, {otherwise}")
 }

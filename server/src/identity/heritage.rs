@@ -50,14 +50,19 @@ pub struct Roster {
 pub struct PendingRestore {
     /// What the command has computed.
     pub plan: RestorePlan,
-    /// The longest TTL that its quarantine allows for; `u32::MAX` if the operator has vouched for it.
+    /// The longest TTL that its quarantine allows for; `VOUCHED` if the operator has vouched for it.
     pub ttl_ms: u32,
 }
 
 impl PendingRestore {
+    /// Allows for every TTL, so no founder extends the quarantine.
+    pub const VOUCHED: u32 = u32::MAX;
+    /// Allows for no TTL, so the founders decide on the quarantine.
+    const UNVOUCHED: u32 = 0;
+
     /// Returns the restore with the full quarantine, whatever the operator has vouched for.
     pub(super) const fn without_statement(self) -> Self {
-        if self.ttl_ms == u32::MAX { Self { ttl_ms: 0, ..self } } else { self }
+        if self.ttl_ms == Self::VOUCHED { Self { ttl_ms: Self::UNVOUCHED, ..self } } else { self }
     }
 }
 

@@ -29,6 +29,8 @@ pub(crate) enum Fault {
     SetKeepDir,
     /// All get `rejoin`.
     SetRejoin,
+    /// One has `join`, as if it had once replaced another.
+    SetJoin,
     RaiseTtl,
     /// A new policy reaches the `keep-dir` of a majority.
     Revoke,
@@ -96,6 +98,7 @@ impl World {
             Fault::SetRejoin => {
                 self.machines.iter_mut().for_each(|machine| machine.settings_mut().rejoin = true);
             }
+            Fault::SetJoin if !has_lowest_id => machine.settings_mut().join = true,
             Fault::RaiseTtl => machine.settings_mut().ttl_ms_max = 2 * TTL_MS,
             Fault::Revoke => self.revoke(at)?,
             Fault::Restore if has_lowest_id => {

@@ -16,8 +16,9 @@ use std::collections::{BTreeSet, VecDeque};
 use faults::Fault::{
     self, Add, Bootstrap, CallOffRecovery, Deaf, Die, FillKeepDir, ForgetRecovery, LoseKeepDir,
     Mute, PowerCut, RaiseTtl, Reboot, Remove, Replace, Restore, RestoreOnNewMachines, Revoke,
-    SetKeepDir, SetRejoin, Unmount,
+    SetJoin, SetKeepDir, SetRejoin, Unmount,
 };
+use leasehold_protocol::ids::ClusterId;
 use world::{Rules, Storage, World};
 
 /// Records that are written in one order. Founders that never hear each other in time could go on for ever.
@@ -84,6 +85,7 @@ const WITH_KEEP_DIR: &[Row] = &[
 ];
 
 const WITHOUT_KEEP_DIR: &[Row] = &[
+    Row { members: 3, spares: 0, depth: 4, faults: &[SetJoin, Revoke, Reboot] },
     Row { members: 3, spares: 0, depth: 3, faults: &[Revoke, Die, Reboot, SetRejoin] },
     Row { members: 3, spares: 0, depth: 3, faults: &[Unmount, Bootstrap, Die] },
     Row { members: 3, spares: 0, depth: 3, faults: &[SetKeepDir, Restore, PowerCut] },
@@ -161,6 +163,27 @@ fn the_search_refutes_the_rules_of_0_6_0() {
         let first = World::new(rules, Storage::Ephemeral, members, 2);
         let found = search(first, faults, depth).expect_err(finding);
         assert!(found.starts_with(finding), "{found}");
+    }
+}
+
+#[test]
+fn a_later_cluster_replaces_a_node_only_if_it_has_the_same_machines() {
+    for storage in [Storage::Ephemeral, Storage::Kept] {
+        for (voters, address, is_successor) in [(3, "", true), (3, "other", false), (1, "", false)]
+        {
+            let mut world = World::new(Rules::Production, storage, 3, 0);
+            world.clusters[0].has_leader = false;
+            world.machines[1].is_up = false;
+            world.reboot(0);
+            let later = &mut world.machines[0].own.heritage;
+            later.cluster = ClusterId([7; 16]);
+            later.token_base += 1;
+            let roster = later.roster.as_mut().expect("it has keep-dir");
+            roster.voters.truncate(voters);
+            roster.voters[1..].iter_mut().for_each(|voter| voter.1 = address.to_owned());
+            let withdraws = world.act(2, None).is_ok();
+            assert_eq!(withdraws, is_successor, "{storage:?}, {voters} voters at {address:?}");
+        }
     }
 }
 

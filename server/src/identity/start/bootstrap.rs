@@ -16,9 +16,9 @@ impl Facts<'_> {
     pub(super) fn next_voters(&self, heritage: &Heritage) -> Result<Vec<(NodeId, String)>, Reason> {
         let settings = self.settings();
         let peers_decide = heritage.binding_roster().is_none();
-        // The `peers` of a node that is being added are only its contacts.
+        // The `peers` of a node that is being added are only its contacts. But a restore needs all nodes.
         let is_newcomer = settings.join && (!settings.rejoin || self.peers.len() == 1);
-        if peers_decide && is_newcomer && self.me.heritage.restore.is_none() {
+        if peers_decide && is_newcomer && heritage.restore.is_none() {
             return Err(Reason::Admission);
         }
         if let Some(conflict) = self.conflict(peers_decide) {

@@ -60,11 +60,15 @@ impl Facts<'_> {
         }
         let is_heir = |report: &Report| {
             let Some(theirs) = &report.heritage.roster else { return false };
-            // Its founders were a majority of these voters.
-            let has_same_members = theirs.nodes() == roster.nodes();
+            let is_descendant = report.heritage.descends_from(own);
+            // Its founders were a majority of its voters, and so of these. Equal ids alone do not show
+            // that, because every cluster counts from 1.
+            let has_same_machines =
+                theirs.lists().any(|list| roster.lists().any(|own| own == list));
+            let has_same_members =
+                theirs.nodes() == roster.nodes() && (has_same_machines || is_descendant);
             // Most members that this node knows may have left since.
-            let has_moved_on =
-                report.heritage.descends_from(own) && theirs.voters.len() > 1 && self.works(report);
+            let has_moved_on = is_descendant && theirs.voters.len() > 1 && self.works(report);
             report.heritage.supersedes(own) && (has_same_members || has_moved_on)
         };
         self.reports().any(is_heir)
