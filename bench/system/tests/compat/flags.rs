@@ -16,6 +16,9 @@ fn subcommands_and_flags_remain() {
     add_command(&mut listing, "leasehold");
     add_command(&mut listing, "leaseholdd");
     add_command(&mut listing, "leasehold-grpc");
+    // The help lists it as `bootstrap`. This fails unless the released name works too.
+    add_command(&mut listing, "leaseholdd found");
+    listing.add("leaseholdd", "subcommand found");
     listing.check("flags");
 }
 

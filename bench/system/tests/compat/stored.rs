@@ -129,7 +129,8 @@ fn start_nodes(capture: &Capture) -> Cluster {
     let last_node = *capture.nodes.last().expect("members");
     let spec =
         Spec { name: "golden".into(), shards: capture.shards.len() as u32, ..spec(last_node) };
-    let cluster = Cluster::start_with(spec, |cluster| {
+    // The switch to later rules would change the revisions and the digests.
+    let cluster = Cluster::start_with(spec.flag("rollback-to", "0.6.0"), |cluster| {
         cluster.retain(&capture.nodes);
         capture.unpack(cluster.path())
     });
@@ -139,13 +140,20 @@ fn start_nodes(capture: &Capture) -> Cluster {
 fn data_directories_open_whole(release: &str) {
     let _slot = beside_others();
     let capture = Capture::load(release);
-    let cluster = start_nodes(&capture);
+    let mut cluster = start_nodes(&capture);
     let mut pipe = Pipe::start(&cluster, &capture.nodes);
 
     for Answer { request, reply } in &capture.answers {
         assert_same(&request.to_string(), reply, &pipe.done(request.clone()));
     }
     assert_digests(&capture, &mut pipe);
+
+    // The rest must also survive that switch.
+    drop(pipe);
+    cluster.kill_all().expect("the nodes stop");
+    cluster.set_flag("rollback-to", None);
+    cluster.start_all().expect("the nodes start");
+    let mut pipe = Pipe::start(&cluster, &capture.nodes);
 
     // The secrets of leases, which no read shows, are still valid.
     for handover in &capture.handovers {
