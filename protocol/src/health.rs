@@ -54,6 +54,9 @@ impl Problem {
     /// The kind of the note that every shard still has the rules of 0.6.0, and could return to it.
     pub const OLD_RULES: &str = "old_rules";
 
+    /// The kind of the note that the node is still catching up, and does not know the shards' rules.
+    pub const UNKNOWN_RULES: &str = "unknown_rules";
+
     /// Returns whether `nodes` differ from the other nodes in a setting. The kind is then `older_`,
     /// `newer_` or `different_`, followed by the setting's name.
     pub fn is_difference(&self) -> bool {

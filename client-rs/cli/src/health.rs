@@ -125,8 +125,8 @@ pub(super) struct Reported {
     pub(super) health: Option<ClusterHealth>,
     /// Why the health is not confirmed, if a node of 0.6.0 or later says so.
     pub(super) doubts: Option<String>,
-    /// Whether the node that has answered says that every shard has the rules of 0.6.0.
-    has_old_rules: bool,
+    /// Whether every shard has the rules of 0.6.0, if the node that has answered knows.
+    has_old_rules: Option<bool>,
 }
 
 impl Reported {
@@ -138,16 +138,17 @@ impl Reported {
             .as_mut()
             .and_then(|it| it.problems.pop_if(|last| last.kind == Problem::UNCONFIRMED));
         let doubts = doubts.map(|problem| problem.text);
-        let old_rules = health
-            .as_mut()
-            .and_then(|health| health.problems.pop_if(|last| last.kind == Problem::OLD_RULES));
-        let has_old_rules = old_rules.is_some();
+        let mut take_note = |kind: &str| {
+            health.as_mut().and_then(|health| health.problems.pop_if(|last| last.kind == kind))
+        };
+        let knows_rules = take_note(Problem::UNKNOWN_RULES).is_none();
+        let has_old_rules = knows_rules.then(|| take_note(Problem::OLD_RULES).is_some());
         Ok(Self { name: client.cluster_name(), status: status?, health, doubts, has_old_rules })
     }
 
     /// Returns the oldest release that knows the cluster's rules. Nodes before 0.8.0 do not tell.
     pub(super) fn rollback_release(&self) -> Option<&'static str> {
-        if self.has_old_rules {
+        if self.has_old_rules? {
             return Some("0.6.0");
         }
         let would_tell =
@@ -430,7 +431,7 @@ mod tests {
             status,
             health: None,
             doubts: None,
-            has_old_rules: false,
+            has_old_rules: None,
         });
         (verdict.health, verdict.sentence())
     }
@@ -457,7 +458,7 @@ mod tests {
                 status,
                 health,
                 doubts: None,
-                has_old_rules: false,
+                has_old_rules: None,
             });
             (verdict.health, verdict.sentence(), verdict.may_fail)
         };
@@ -541,7 +542,7 @@ mod tests {
                 status: status.clone(),
                 health: None,
                 doubts: None,
-                has_old_rules: false,
+                has_old_rules: None,
             })
         };
         assert_eq!(judge(&status).health, Health::NoMajority);

@@ -358,9 +358,13 @@ impl Health {
         self.shards.iter().any(|shard| shard.quarantine_ms.load(Ordering::Relaxed) > 0)
     }
 
-    /// Returns whether every shard still has the rules of 0.6.0.
-    pub fn has_old_rules(&self) -> bool {
-        self.shards.iter().all(Shard::has_old_rules)
+    /// Returns whether every shard still has the rules of 0.6.0, if this node knows.
+    pub fn has_old_rules(&self) -> Option<bool> {
+        let mut shards = self.shards.iter().map(Shard::has_old_rules);
+        if shards.clone().any(|has_old_rules| has_old_rules == Some(false)) {
+            return Some(false);
+        }
+        shards.all(|has_old_rules| has_old_rules.is_some()).then_some(true)
     }
 
     /// Returns whether any lease has a shorter TTL than this node accepts.
@@ -467,9 +471,9 @@ pub(super) const SHARD_FAMILIES: &[ShardFamily] = &[
     },
     ShardFamily {
         name: "leasehold_shard_rollback_release",
-        help: "The oldest release that knows the shard's rules: 700 for 0.7.0, and 600 for 0.6.0 or earlier.",
+        help: "The oldest release that knows the shard's rules: 700 for 0.7.0, 600 for 0.6.0 or earlier, and 0 while the node catches up.",
         scale: 1.0,
-        value: |shard| if shard.has_old_rules() { 600 } else { 700 },
+        value: |shard| shard.has_old_rules().map_or(0, |is_old| if is_old { 600 } else { 700 }),
     },
     ShardFamily {
         name: "leasehold_shard_stuck",
@@ -480,11 +484,14 @@ pub(super) const SHARD_FAMILIES: &[ShardFamily] = &[
 ];
 
 impl Shard {
-    /// A node that is still catching up does not know, and so promises no rollback.
-    fn has_old_rules(&self) -> bool {
+    /// A node that is still catching up may not have seen the switch yet.
+    fn has_old_rules(&self) -> Option<bool> {
+        if self.is_upgraded.load(Ordering::Relaxed) {
+            return Some(false);
+        }
         let is_current =
             self.begun.load(Ordering::Relaxed) && self.has_caught_up.load(Ordering::Relaxed);
-        is_current && !self.is_upgraded.load(Ordering::Relaxed)
+        is_current.then_some(true)
     }
 
     fn unready(&self) -> Option<String> {

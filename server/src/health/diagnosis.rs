@@ -53,12 +53,19 @@ pub(super) fn diagnose(
 /// quickly for the log and the metrics.
 pub fn answer_client(
     Diagnosis { reply, doubts, .. }: &Diagnosis,
-    has_old_rules: bool,
+    has_old_rules: Option<bool>,
 ) -> HealthReply {
     let mut reply = reply.clone();
-    if has_old_rules {
-        let text = "the cluster keeps the rules of 0.6.0: docs/operate/upgrade.md".to_owned();
-        reply.problems.push(Problem { degrades: false, ..problem(Problem::OLD_RULES, &[], text) });
+    let note = match has_old_rules {
+        Some(false) => None,
+        Some(true) => Some((
+            Problem::OLD_RULES,
+            "the cluster keeps the rules of 0.6.0: docs/operate/upgrade.md",
+        )),
+        None => Some((Problem::UNKNOWN_RULES, "the node that answers has not caught up yet")),
+    };
+    if let Some((kind, text)) = note {
+        reply.problems.push(Problem { degrades: false, ..problem(kind, &[], text.to_owned()) });
     }
     if !doubts.is_empty() {
         let text = Refusal(doubts.clone()).to_string();

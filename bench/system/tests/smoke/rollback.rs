@@ -30,12 +30,18 @@ fn slow_one_member_holds_all_shards_back_and_no_request_changes_that() {
     until("the old rules", || all_shards_are_at(&cluster, 600.0));
     until("status says so", || cluster.cli(&["status"]).text().contains("roll back to 0.6.0"));
 
-    restart(&mut cluster, 3);
+    // Without a quorum, a restarted node cannot know, and must not say that the way back is closed.
+    cluster.kill_all().expect("they stop");
+    cluster.spawn(1).expect("it starts");
+    until("it does not know", || all_shards_are_at(&cluster, 0.0));
+    cluster.kill_all().expect("it stops");
+
+    cluster.start_all().expect("they start without the setting");
     until("the new rules", || all_shards_are_at(&cluster, 700.0));
 
     // A setting that comes too late must not keep its node from rejoining.
     cluster.set_flag("rollback-to", Some("0.6.0"));
     cluster.wipe(3).expect("it starts");
     cluster.wait_ready(PATIENCE).expect("it rejoins");
-    assert_has(&cluster.cli(&["status"]).text(), "roll back to 0.7.0");
+    until("status says so", || cluster.cli(&["status"]).text().contains("roll back to 0.7.0"));
 }
