@@ -26,10 +26,8 @@ const NAMES: [(u8, &str); 7] = [
 ];
 const NOW_MS: u64 = 1_800_000_000_000;
 
-static RELEASED: LazyLock<[Vec<u8>; 5]> = LazyLock::new(|| {
-    ["data/owner", "data/boot", "data/birth", "policy", "kept"]
-        .map(released)
-});
+static RELEASED: LazyLock<[Vec<u8>; 5]> =
+    LazyLock::new(|| ["data/owner", "data/boot", "data/birth", "policy", "kept"].map(released));
 
 /// Returns a file of 0.7.0, without its checksum.
 fn released(name: &str) -> Vec<u8> {

@@ -11,8 +11,11 @@ use crate::revocation::assert_has;
 #[ignore = "slow"]
 fn slow_one_member_holds_all_shards_back_and_no_request_changes_that() {
     let _slot = beside_others();
-    let spec =
-        Spec { shards: 4, ..Spec::default() }.flag("rollback-to", "0.6").flag("rejoin", true);
+    let spec = Spec { shards: 4, ..Spec::default() }
+        .flag("rollback-to", "0.6")
+        .flag("rejoin", true)
+        .flag("first-start-file", "{data-dir}.missing")
+        .flag("ttl-max-s", 5);
     let mut cluster = Cluster::start(spec).expect("a cluster");
     let restart = |cluster: &mut Cluster, node| {
         cluster.terminate(node, PATIENCE).expect("it stops");

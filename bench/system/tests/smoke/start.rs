@@ -220,7 +220,7 @@ fn no_go_ahead_slips_between_two_slow_syncs() {
 }
 
 fn restart_with(cluster: &mut Cluster, id: u64, flags: &[&str]) {
-    if cluster.is_running(id).expect("a node") {
+    if cluster.is_running(id).unwrap_or(false) {
         cluster.terminate(id, PATIENCE).expect("it stops");
     }
     let mut command = cluster.command(id).expect("a command");

@@ -91,13 +91,13 @@ fn slow_status_warns_of_sessions_whose_ttl_a_node_no_longer_supports() {
     let _slot = beside_others();
     let mut cluster = Cluster::start(Spec::default()).expect("it starts");
     let mut command = cluster.command_line().expect("built");
-    command.args(["pipe", "--ttl", "9s"]);
+    command.args(["pipe", "--ttl", "4900ms"]);
     let mut holder = Pipe::spawn(command);
     holder.done(json!({ "op": "acquire", "key": "job" }));
 
     let follower = cluster.wait_leader(0, PATIENCE).expect("a leader") % 3 + 1;
     cluster.terminate(follower, PATIENCE).expect("it stops");
-    cluster.set_flag("election-max-ms", Some("5000"));
+    cluster.set_flag("election-max-ms", Some("2500"));
     cluster.spawn(follower).expect("it starts");
     let warning = format!("node {follower} no longer supports the short TTL");
     let warns = || String::from_utf8_lossy(&cluster.cli(&["status"]).stdout).contains(&warning);
