@@ -103,7 +103,11 @@ impl Facts<'_> {
             |report: &Report| report.heritage.is_known() || report.heritage.restore.is_some();
         // Every other remedy empties the data directories, and relies on what `keep-dir` has.
         let can_inherit = self.all_have_keep_dir(roster) && self.reports().any(knows_tokens);
-        if !can_inherit {
+        let is_restoring =
+            survivors.is_empty() && self.reports().any(|report| report.heritage.restore.is_some());
+        if !can_inherit && is_restoring {
+            Remedy::MoreMachines
+        } else if !can_inherit {
             self.best_survivor(survivors).map_or(Remedy::Restore, Remedy::Recover)
         } else if suffice(empty) {
             Remedy::Bootstrap
