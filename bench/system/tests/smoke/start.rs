@@ -232,7 +232,7 @@ fn restart_with(cluster: &mut Cluster, id: u64, flags: &[&str]) {
 #[ignore = "slow"]
 fn slow_a_keep_dir_that_is_set_later_is_filled_at_the_next_start() {
     let _slot = beside_others();
-    let spec = Spec { nodes: 1, ..Spec::default() }.flag("ttl-max-s", 2);
+    let spec = Spec { nodes: 1, ..Spec::default() }.flag("ttl-max-s", 5);
     let mut cluster = Cluster::prepare(spec).expect("a cluster");
     restart_with(&mut cluster, 1, &["--token-floor", "4000000000000000"]);
     let first = token(&cluster);

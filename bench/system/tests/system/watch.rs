@@ -481,6 +481,11 @@ impl Stubborn {
                 self.partial.clear();
                 self.ask();
             }
+            // A node that is cut off sends its watchers away once.
+            Reply::Error(error) if error.code == ErrorCode::NOT_READY => {
+                self.partial.clear();
+                self.ask();
+            }
             other => panic!("{other:?}"),
         }
     }
