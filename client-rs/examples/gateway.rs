@@ -12,14 +12,14 @@
 
 use std::error::Error;
 use std::fs::File;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 use std::{env, io};
 
 use leasehold::{Client, Config, ErrorKind, Guard, Session};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
 use tokio::signal::unix::{Signal, SignalKind, signal};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 /// An order is on its way to the exchange within this time, or is not sent.
 const ORDER_TIME: Duration = Duration::from_millis(10);
@@ -174,6 +174,7 @@ impl Gateway {
     }
 
     /// The file's age also shows a gateway that hangs or has crashed.
+    #[expect(clippy::disallowed_methods, reason = "files are dated by the wall clock")]
     fn report_health(&self) -> io::Result<()> {
         self.health_file.as_ref().map_or(Ok(()), |file| file.set_modified(SystemTime::now()))
     }

@@ -25,6 +25,7 @@ impl Loaded {
 
 /// What a node has learnt since it last stored its heritage.
 #[derive(Clone, Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "the facts are independent of each other")]
 pub struct Learnt {
     /// The longest TTL that a peer has announced.
     pub announced_ttl_ms: u32,

@@ -59,8 +59,8 @@ pub(super) struct Start<H: Host> {
     fault: RefCell<Option<String>>,
     /// The longest TTL that a peer has announced.
     announced_ttl_ms: Cell<u32>,
-    /// Judged at the start: no first cluster can begin without this node while it waits.
-    is_first_start: bool,
+    /// Whether this is a first start. Judged once: no first cluster can begin without this node while it waits.
+    is_first: bool,
     is_rejoin_aborted: Cell<bool>,
     /// Whether the directory was marked as superseded before this start.
     is_retired: bool,
@@ -95,7 +95,7 @@ impl<H: Host> Start<H> {
             check_promise(promise, &setup.me, &setup.plan)?;
         }
         let wall_ms = host.clock().wall_ms();
-        let is_first_start = setup.first_start.as_ref().is_none_or(|file| file.is_valid(wall_ms));
+        let is_first = setup.first_start.as_ref().is_none_or(|file| file.is_valid(wall_ms));
         let loaded = dir.heritage();
         let is_retired = dir.is_superseded()?;
         Ok(Rc::new(Self {
@@ -108,7 +108,7 @@ impl<H: Host> Start<H> {
             needs_storing: Cell::new(loaded.needs_storing),
             fault: RefCell::new(None),
             announced_ttl_ms: Cell::new(0),
-            is_first_start,
+            is_first,
             is_rejoin_aborted: Cell::new(false),
             is_retired,
             unreached: RefCell::default(),
@@ -156,7 +156,7 @@ impl<H: Host> Start<H> {
                 earlier_answers: &rounds.earlier_answers,
                 is_rejoin_aborted: self.is_rejoin_aborted.get(),
                 is_retired: self.is_retired,
-                is_first_start: self.is_first_start,
+                is_first_start: self.is_first,
                 waited: clock.now().since(rounds.waits_since),
                 wall_ms,
                 build_ms: build_unix_ms(),

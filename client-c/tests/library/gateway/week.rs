@@ -175,12 +175,16 @@ impl Week {
 
     fn pause_all_nodes(&mut self) {
         let names: Vec<_> = self.gateways.keys().cloned().collect();
-        self.cluster.ids().for_each(|node| self.cluster.signal(node, Signal::STOP).unwrap());
+        self.cluster
+            .ids()
+            .for_each(|node| self.cluster.signal(node, Signal::STOP).expect("it runs"));
         sleep(2 * self.ttl);
         let healthy_until: Vec<_> = names.iter().map(|name| self.last_healthy(name)).collect();
         sleep(self.ttl);
         assert!(names.iter().map(|name| self.last_healthy(name)).eq(healthy_until));
-        self.cluster.ids().for_each(|node| self.cluster.signal(node, Signal::CONT).unwrap());
+        self.cluster
+            .ids()
+            .for_each(|node| self.cluster.signal(node, Signal::CONT).expect("it runs"));
         self.await_takeover();
     }
 

@@ -1,11 +1,11 @@
 //! Who waits for whom, and the search for a cycle of waits.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Instant;
 
 use leasehold::ids::{LeaseId, ShardId};
 use leasehold::keys::{Holder, KeyInfo, KeyState, Waiter};
 use leasehold::lock::Mode;
+use tokio::time::Instant;
 
 use super::programs::Programs;
 

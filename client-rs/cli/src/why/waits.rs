@@ -1,9 +1,10 @@
 //! Finds what the waiters of a key wait for, from a listing of the keys that this client may read.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use leasehold::keys::{KeyInfo, KeyState, Waiter};
 use leasehold::{Client, Error};
+use tokio::time::Instant;
 
 use super::graph::{Graph, Link};
 use super::programs::Programs;

@@ -12,7 +12,8 @@ use crate::{eventually, text};
 fn candidate(real: &Real, label: &str, options: &[&str]) -> Process {
     let candidates = || {
         let key = real.json(&["get", "job"]);
-        key["holders_total"].as_u64().unwrap() + key["waiters_total"].as_u64().unwrap()
+        let count = |field: &str| key[field].as_u64().expect("a number");
+        count("holders_total") + count("waiters_total")
     };
     let before = candidates();
     let mut command = real.0.command_line().expect("built");

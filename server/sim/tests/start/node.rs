@@ -54,7 +54,10 @@ impl World {
     /// A node asks its `peers`, and the members that it hears of.
     fn answers(&self, at: usize, me: &Report, unheard: Option<usize>) -> BTreeMap<NodeId, Report> {
         let mut answers = BTreeMap::<NodeId, Report>::new();
-        while !self.machines[at].is_mute {
+        if self.machines[at].is_mute {
+            return answers;
+        }
+        loop {
             let before = answers.len();
             let roster = me.heritage.merge(answers.values().map(|report| &report.heritage)).roster;
             let members = roster.iter().flat_map(Roster::lists).flatten().map(|(node, _)| node);

@@ -95,7 +95,7 @@ impl World {
                 missing.survivors.iter().for_each(|node| self.reboot(index_of(*node)));
             }
             Remedy::MoreMachines => {
-                missing.silent.iter().for_each(|node| self.repair(index_of(*node)))
+                missing.silent.iter().for_each(|node| self.repair(index_of(*node)));
             }
         }
     }
