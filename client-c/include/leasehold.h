@@ -150,7 +150,7 @@ typedef struct {
  *               PROGRAM@HOST:PROCESS-ID
  *     cpus      the CPUs of the library's threads, such as 0,2-3; see THREADS above
  *     poll      `true` makes the library's thread poll instead of sleeping, which keeps a CPU busy;
- *               with a real-time policy, this needs `cpus` too
+ *               a thread with a real-time policy never polls
  *     thread-priority     gives those threads SCHED_FIFO with this priority, 1 to 99
  *     scheduling          `inherit` leaves them the CPUs and the policy of the calling thread, and
  *                         the library changes no thread's scheduling; the default is `auto`
