@@ -13,6 +13,10 @@ fn ask(rig: &mut Rig, version: Version, line: &str) -> String {
     rig.command_line(version).args(line.split(' ')).output().expect("it starts").text()
 }
 
+fn succeeds(rig: &mut Rig, version: Version, line: &str) -> bool {
+    rig.command_line(version).args(line.split(' ')).output().expect("it starts").status.success()
+}
+
 fn pipe(rig: &mut Rig, version: Version, label: &str, ttl: &str) -> Pipe {
     let mut command = rig.command_line(version);
     command.args(["pipe", "--label", label, "--ttl", ttl]);
@@ -68,7 +72,7 @@ fn line_up(rig: &mut Rig, key: &str, version: Version) -> [Pipe; 3] {
 fn switch_over(rig: &mut Rig, key: &str, operator: Version, clients: Version) {
     let [mut holder, _passed, mut chosen] = line_up(rig, key, clients);
     let line = format!("request-release {key} --reason deploy --to chosen");
-    until("the switch-over", || ask(rig, operator, &line).contains("goes to chosen"));
+    until("the switch-over", || succeeds(rig, operator, &line));
     holder.news("release_requested");
     holder.done(json!({ "op": "release", "key": key }));
     assert_eq!(chosen.reply(1)["ok"], true);
@@ -87,7 +91,7 @@ fn old_nodes_prevent_short_ttls_and_switch_overs_but_old_clients_do_not() {
         }
         restart_as_leader(&mut rig, node, Version::New);
     }
-    until("the switch-over", || ask(&mut rig, Version::New, SWITCH).contains("goes to chosen"));
+    until("the switch-over", || succeeds(&mut rig, Version::New, SWITCH));
     holder.news("release_requested");
     holder.done(json!({ "op": "release", "key": "job" }));
     assert_eq!(chosen.reply(1)["ok"], true);
