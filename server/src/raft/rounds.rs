@@ -22,17 +22,19 @@
 //! - The leader counts itself only while its log storage has been asked to save no vote but this
 //!   leadership's: `asked` is called before the vote is handed to the WAL.
 //! - Frames of a past leadership are neither sent nor credited.
-//! - Without a single waiter nothing is sent; one extra round at most is under way, whatever the
-//!   number of waiters.
-//! - Nobody waits for a silent voter: while there are waiters, every voter is asked.
+//! - Nothing is sent unless a waiter demands a round; one extra round at most is under way, whatever
+//!   the number of waiters.
+//! - Nobody waits for a silent voter: a demanded round asks every voter.
 
 use std::cell::{RefCell, RefMut};
 use std::collections::{BTreeMap, BTreeSet};
-use std::future::{Future, poll_fn};
+use std::future::{Future, poll_fn, ready};
+use std::pin::pin;
 use std::rc::Rc;
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use leasehold_protocol::ids::NodeId;
 
 use super::silence::Silence;
@@ -71,6 +73,9 @@ struct Inner {
     previous_term: u64,
     targets: BTreeMap<u64, Target>,
     waiters: BTreeMap<u64, Waker>,
+    /// The highest number for which a waiter has demanded an extra round.
+    demanded: u64,
+    /// The task that starts extra rounds.
     driver: Option<Waker>,
     /// Whether that task waits for the end of its round, and not for waiters.
     is_settling: bool,
@@ -336,8 +341,19 @@ impl Rounds {
         leadership: Leadership,
         patient: bool,
     ) -> Result<(), Unconfirmed> {
+        self.confirm_sharing(leadership, patient, ready(())).await
+    }
+
+    /// Like `confirm`, but demands no extra round until `spare_time` has resolved. Before then, only frames
+    /// that are sent anyway confirm the number.
+    pub(crate) async fn confirm_sharing(
+        &self,
+        leadership: Leadership,
+        patient: bool,
+        spare_time: impl Future<Output = ()>,
+    ) -> Result<(), Unconfirmed> {
         let (number, announced) = self.take(leadership)?;
-        self.confirmed(leadership, number, patient).await?;
+        self.confirmed(leadership, number, patient, spare_time).await?;
         loop {
             let version = self.progress.version();
             if let Some(done) = self.caught_up(leadership, announced) {
@@ -360,8 +376,10 @@ impl Rounds {
         leadership: Leadership,
         number: u64,
         patient: bool,
+        spare_time: impl Future<Output = ()>,
     ) -> Result<(), Unconfirmed> {
         let guard = Waiting { rounds: self, number };
+        let mut spare_time = pin!(spare_time.fuse());
         poll_fn(|cx| {
             let mut inner = self.inner.borrow_mut();
             if !inner.is_leadership(leadership) {
@@ -374,7 +392,12 @@ impl Rounds {
                 return Poll::Ready(Err(Unconfirmed::NoMajority));
             }
             inner.waiters.insert(guard.number, cx.waker().clone());
-            if let Some(driver) = inner.driver.take() {
+            if spare_time.as_mut().poll(cx).is_ready() {
+                inner.demanded = inner.demanded.max(guard.number);
+            }
+            if guard.number <= inner.demanded
+                && let Some(driver) = inner.driver.take()
+            {
                 driver.wake();
             }
             Poll::Pending
@@ -391,8 +414,8 @@ impl Rounds {
         Ok((inner.last, inner.announced))
     }
 
-    /// Resolves to the last number taken when there are waiters and some voter has not been asked
-    /// since. Only for the one task that starts extra rounds.
+    /// Resolves to the last number taken when a waiter demands a round and some voter has not been
+    /// asked since. Only for the one task that starts extra rounds.
     pub(crate) fn wanted(&self) -> impl Future<Output = u64> + '_ {
         poll_fn(|cx| {
             let mut inner = self.inner.borrow_mut();
@@ -478,10 +501,12 @@ impl Inner {
         self.silence.has_majority() || self.has_sign(me)
     }
 
-    /// Returns whether a voter has not been asked since the last number was taken. Every voter is
+    /// Returns whether a voter has not been asked since the last demanded number was taken. Every voter is
     /// asked, not just a majority, because it is not known which of them will answer.
     fn wants_round(&self, me: u64) -> bool {
-        let Some((&newest, _)) = self.waiters.last_key_value() else { return false };
+        let Some((&newest, _)) = self.waiters.range(..=self.demanded).next_back() else {
+            return false;
+        };
         let is_asked = |voter: &u64| {
             let target = self.targets.get(voter);
             *voter == me || target.is_some_and(|target| target.queued > 0 || target.sent >= newest)

@@ -5,6 +5,8 @@
 //! refusal with `no_quorum` always means that nothing was applied. It never names the refusing node
 //! as leader, so the client asks another one.
 
+use std::time::Duration;
+
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::NodeId;
 use leasehold_protocol::request::{Freshness, Request};
@@ -77,6 +79,18 @@ impl<E: Env> Shard<E> {
         self.round(leadership, timeout_ms, self.group.confirm(leadership)).await
     }
 
+    /// Like `barrier`, for a request that can wait `spare_time` for a round that happens anyway. That wait
+    /// is not the duration of a round, so the metric leaves it out.
+    pub(super) async fn shared_barrier(
+        &self,
+        leadership: Leadership,
+        timeout_ms: u32,
+        spare_time: Duration,
+    ) -> Result<(), ErrorCode> {
+        let round = self.group.confirm_sharing(leadership, spare_time);
+        self.await_round(leadership, timeout_ms, round).await
+    }
+
     async fn round(
         &self,
         leadership: Leadership,
@@ -84,13 +98,20 @@ impl<E: Env> Shard<E> {
         round: impl Future<Output = Result<(), ConfirmError>>,
     ) -> Result<(), ErrorCode> {
         let began = self.clock.now();
-        let round = E::Rt::timeout(Self::timeout(timeout_ms), round).await;
-        match round {
-            Ok(Ok(())) if self.leads() == Some(leadership) => {
-                let took = self.clock.now().since(began);
-                self.metrics.record(Distribution::Confirm, took.as_nanos() as u64);
-                Ok(())
-            }
+        self.await_round(leadership, timeout_ms, round).await?;
+        let took = self.clock.now().since(began);
+        self.metrics.record(Distribution::Confirm, took.as_nanos() as u64);
+        Ok(())
+    }
+
+    async fn await_round(
+        &self,
+        leadership: Leadership,
+        timeout_ms: u32,
+        round: impl Future<Output = Result<(), ConfirmError>>,
+    ) -> Result<(), ErrorCode> {
+        match E::Rt::timeout(Self::timeout(timeout_ms), round).await {
+            Ok(Ok(())) if self.leads() == Some(leadership) => Ok(()),
             Err(_) => Err(self.too_late()),
             Ok(Err(ConfirmError::NoMajority)) => Err(ErrorCode::NO_QUORUM),
             Ok(_) => Err(ErrorCode::NOT_LEADER),

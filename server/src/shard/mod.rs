@@ -151,6 +151,8 @@ pub struct Shard<E: Env> {
     named_changed: Notify,
     /// Raised while the state shows that the leader may have named deadlines.
     named_expected: Notify,
+    /// When the last renewal reached this leader.
+    last_renewal_at: Cell<MonoTime>,
     /// Limits how many expired locks are logged.
     expiries: Throttle,
     access: Access,
@@ -240,6 +242,7 @@ impl<E: Env> Shard<E> {
             named_before_term: Cell::new(0),
             named_changed: Notify::new(),
             named_expected: Notify::new(),
+            last_renewal_at: Cell::default(),
             expiries: Throttle::new(expire::LOG_EVERY),
             usage: Usage::new(access.clone()),
             access,

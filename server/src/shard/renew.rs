@@ -6,8 +6,12 @@
 //! the lease its full TTL from then on, while the client counts the same TTL from before its send.
 //! If the log has a record of a shorter remaining time, as for leases that were silent for long,
 //! that record is removed first.
+//!
+//! A round costs several times as much as the renewal itself. So routine renewals that arrive close together
+//! wait for the same one.
 
 use std::rc::Rc;
+use std::time::Duration;
 
 use leasehold_core::LeaseView;
 use leasehold_protocol::error::ErrorCode;
@@ -23,6 +27,12 @@ use crate::lease::Extended;
 use crate::raft::Leadership;
 use crate::reply::ReplyTo;
 
+/// How long a routine renewal waits for a round before it starts one. The reply is also TCP's
+/// acknowledgement, without which a client's kernel repeats the request after 5 ms (`leasehold_dial::Link`).
+const SPARE_TIME: Duration = Duration::from_millis(4);
+/// A message with more leases than this is worth a round of its own.
+const SHARING_LEASES_MAX: usize = 32;
+
 impl<E: Env> Shard<E> {
     pub(super) fn renew(self: &Rc<Self>, request: RenewRequest, to: ReplyTo, origin: Origin) {
         if request.items.len() > RENEW_BATCH_MAX {
@@ -36,9 +46,16 @@ impl<E: Env> Shard<E> {
             return to.error(ErrorCode::NOT_LEADER, self.leader());
         };
         let Some(room) = self.room_to_renew() else { return self.busy(&to) };
+        let may_wait = self.may_wait_for_round(&request);
+        self.last_renewal_at.set(self.clock.now());
         let shard = Rc::clone(self);
         let _detached = E::Rt::spawn(async move {
-            let renewed = match shard.barrier(leadership, request.timeout_ms).await {
+            let confirmed = if may_wait {
+                shard.shared_barrier(leadership, request.timeout_ms, SPARE_TIME).await
+            } else {
+                shard.barrier(leadership, request.timeout_ms).await
+            };
+            let renewed = match confirmed {
                 Ok(()) => shard.renewed(leadership, &request).await,
                 Err(code) => Err(code),
             };
@@ -48,6 +65,32 @@ impl<E: Env> Shard<E> {
             }
             drop(room);
         });
+    }
+
+    fn may_wait_for_round(&self, request: &RenewRequest) -> bool {
+        // Where renewals are rare, no other one would come to share the round.
+        let is_alone = self.clock.now().since(self.last_renewal_at.get()) > SPARE_TIME;
+        // The client suspects this node, and turns to another one unless it answers at once.
+        let is_probe = request.items.is_empty();
+        let is_large = request.items.len() > SHARING_LEASES_MAX;
+        let has_time = Self::timeout(request.timeout_ms) >= 8 * SPARE_TIME;
+        has_time
+            && !(is_alone || is_probe || is_large)
+            && request.items.iter().all(|item| self.is_routine(item))
+    }
+
+    /// Returns whether a renewal comes on schedule, and its answer has no news for the client.
+    fn is_routine(&self, item: &RenewItem) -> bool {
+        let state = self.state.borrow();
+        let Some(lease) = state.lease(item.lease) else { return false };
+        let (leases, ttl_ms) = (self.leases.borrow(), lease.ttl_ms());
+        // Clients renew after a fifth to a third of the TTL. An earlier renewal confirms a grant or was
+        // requested by the program, and a later one has no time to spare.
+        let age_ms = ttl_ms - leases.remaining_ms(item.lease, ttl_ms, self.clock.slow_now());
+        let is_on_schedule = (ttl_ms / 6..=ttl_ms / 5 * 2).contains(&age_ms);
+        // A new leader does not know how much of the client's time the election has taken.
+        let is_age_known = leases.has_stamp(item.lease);
+        is_age_known && is_on_schedule && item.version == lease.version()
     }
 
     /// The answer, once no later leader can start any of the leases with less than its full TTL. If

@@ -1,6 +1,7 @@
 //! Read-index rounds: confirming that this node still leads, and starting extra rounds.
 
 use std::rc::Rc;
+use std::time::Duration;
 
 use openraft::AsyncRuntime;
 
@@ -44,6 +45,19 @@ impl<E: Env> Group<E> {
     /// another node.
     pub async fn confirm_or_give_up(&self, leadership: Leadership) -> Result<(), ConfirmError> {
         self.confirm_with(leadership, false).await
+    }
+
+    /// Like `confirm_or_give_up`, but waits up to `spare_time` for a heartbeat, an entry or another caller's
+    /// round before it starts one.
+    pub async fn confirm_sharing(
+        &self,
+        leadership: Leadership,
+        spare_time: Duration,
+    ) -> Result<(), ConfirmError> {
+        if self.leadership() != Some(leadership) {
+            return Err(ConfirmError::NotLeader);
+        }
+        Ok(self.rounds.confirm_sharing(leadership, false, E::Rt::sleep(spare_time)).await?)
     }
 
     async fn confirm_with(
