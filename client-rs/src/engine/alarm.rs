@@ -32,7 +32,7 @@ mod system {
             Ok(Self { timer: Arc::new(timer), registered: None })
         }
 
-        /// Waits until `at`; for ever if that is `NEVER`.
+        /// Waits until `at`; for ever if that is `NEVER`. Returns early if a cancelled wait has rung.
         pub(crate) async fn wait_until(&mut self, at: BootTime) -> io::Result<()> {
             // Deprecated for types that may change their descriptor, which an `OwnedFd` never does.
             #[allow(deprecated, reason = "the other constructor is unsafe")]
@@ -50,16 +50,9 @@ mod system {
             let time = Itimerspec { it_interval: zero, it_value };
             // This also discards an earlier time that has passed and was not read.
             timerfd_settime(&self.timer, TimerfdTimerFlags::ABSTIME, &time)?;
-            loop {
-                let mut ready = registered.readable().await?;
-                // It rings only once for each time.
-                ready.clear_ready();
-                match rustix::io::read(&self.timer, &mut [0; 8]) {
-                    Ok(_) => return Ok(()),
-                    Err(rustix::io::Errno::AGAIN) => {}
-                    Err(error) => return Err(error.into()),
-                }
-            }
+            // Each ring is a new edge for epoll, so the descriptor is never read.
+            registered.readable().await?.clear_ready();
+            Ok(())
         }
     }
 }

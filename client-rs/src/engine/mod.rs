@@ -75,7 +75,9 @@ pub(crate) struct Inner {
     ended: bool,
     /// Time at which the timer task will wake.
     wakes_at: BootTime,
-    /// Whether the core was entered since the watchdog's last check.
+    /// The number of renewals when the timer task last chose that time.
+    renewals_seen: u64,
+    /// Whether the core was entered since the watchdog's last check, and a task may have work left.
     was_used: bool,
     /// The metrics that are counted here.
     pub(crate) counters: Metrics,
@@ -122,6 +124,7 @@ impl Engine {
             ends_at: None,
             ended: false,
             wakes_at: BootTime(0),
+            renewals_seen: 0,
             was_used: false,
             counters: Metrics::default(),
         };
@@ -313,6 +316,10 @@ impl Engine {
         if let Some(next) = inner.core.deadline_before(inner.wakes_at) {
             inner.wakes_at = next;
             self.timer.notify_one();
+        } else if inner.core.renewals_total() != inner.renewals_seen {
+            // The alarm is set for a renewal that stays unanswered. Moving it while the thread is awake is
+            // cheaper than letting it ring.
+            self.timer.notify_one();
         }
         deliveries
     }
@@ -476,7 +483,10 @@ impl Drop for End {
 /// Calls the core when something is due.
 async fn run_timer(engine: &Arc<Engine>, mut alarm: Alarm) {
     loop {
-        engine.enter(|inner, now| inner.core.tick(now));
+        engine.enter(|inner, now| {
+            inner.renewals_seen = inner.core.renewals_total();
+            inner.core.tick(now);
+        });
         let next = {
             let mut inner = engine.lock();
             let now = BootTime::now();
@@ -485,6 +495,10 @@ async fn run_timer(engine: &Arc<Engine>, mut alarm: Alarm) {
                 return links.into_values().for_each(Link::close);
             }
             inner.wakes_at = inner.core.next_deadline().unwrap_or(BootTime::NEVER);
+            if inner.core.is_idle() {
+                // This task runs and no request is open, so the watchdog has nothing to rescue.
+                inner.was_used = false;
+            }
             let next = inner.wakes_at.min(inner.ends_at.unwrap_or(BootTime::NEVER));
             if inner.core.is_end_near() { now.after(sleep_for(next.since(now))) } else { next }
         };

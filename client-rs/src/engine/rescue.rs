@@ -128,7 +128,11 @@ fn run_watchdog() {
         drop(running);
         let idle_for =
             engines.iter().filter_map(Weak::upgrade).map(|engine| check(&engine, &mut interval));
-        thread::park_timeout(idle_for.fold(SLEEP_MAX, Duration::min));
+        let idle_for = idle_for.fold(SLEEP_MAX, Duration::min);
+        // A shorter rest would add a wake-up and save none.
+        if idle_for > interval {
+            thread::park_timeout(idle_for);
+        }
     }
 }
 
