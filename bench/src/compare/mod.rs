@@ -15,6 +15,7 @@ mod tables;
 use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::io;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use clap::value_parser;
@@ -158,7 +159,7 @@ impl System {
     }
 
     /// Returns the names and versions of these systems' programs.
-    pub(crate) fn versions(systems: &[Self]) -> String {
+    pub fn versions(systems: &[Self]) -> String {
         let versions: BTreeSet<_> =
             systems.iter().filter_map(|system| system.version().ok()).collect();
         Vec::from_iter(versions).join(", ")
@@ -228,6 +229,26 @@ impl System {
 /// A running system. Dropping it ends its processes.
 pub(crate) trait Running {
     fn run(&self, keys: Keys, plan: Plan) -> io::Result<Outcome>;
+
+    /// Finds the leader. Only for Leasehold and etcd.
+    fn nodes(&self) -> io::Result<Nodes> {
+        Err(io::Error::other("this measurement is only for Leasehold and etcd"))
+    }
+
+    /// Returns the number of locks that have expired. Only for Leasehold and etcd.
+    fn expired(&self) -> io::Result<u64> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+}
+
+/// The nodes of a running system.
+pub(crate) struct Nodes {
+    /// The leader's address for clients.
+    pub(crate) leader: SocketAddr,
+    /// The leader's comes first.
+    pub(crate) pids: Vec<u32>,
+    /// Rises with each election.
+    pub(crate) elections: u64,
 }
 
 impl Running for Probe {
@@ -242,6 +263,15 @@ struct Leasehold {
 }
 
 impl Running for Leasehold {
+    fn nodes(&self) -> io::Result<Nodes> {
+        let Target { leader, nodes, .. } = Target::of(&self.cluster)?;
+        Ok(Nodes { leader, pids: nodes, elections: self.cluster.newest_term() })
+    }
+
+    fn expired(&self) -> io::Result<u64> {
+        Ok(self.cluster.metric(1, "leasehold_expired_holds_total", "")? as u64)
+    }
+
     fn run(&self, keys: Keys, plan: Plan) -> io::Result<Outcome> {
         load(&self.cluster, |target| target.run(self.client, plan, keys))
     }

@@ -4,6 +4,7 @@
 //! The tests named `costs`, in `simulated` and in the client's core, check exact counts on virtual time.
 
 use super::{Cost, Costs, Idle};
+use crate::growth::renewals::Renewal;
 use crate::page::{Table, number};
 
 /// The highest allowed figures.
@@ -51,10 +52,30 @@ pub fn check_idle(idle: &Idle) -> (String, Vec<String>) {
         ("percent of a core", idle.core_percent, IDLE.core_percent),
         ("context switches per second", idle.switches, IDLE.switches),
     ];
-    let text = |(name, figure, limit)| format!("{figure:.1} {name} (limit {limit:.1})");
-    let exceeded = figures.into_iter().filter(|(_, figure, limit)| figure > limit);
-    let exceeded = exceeded.map(|figure| format!("an idle node: {}", text(figure))).collect();
-    (format!("An idle node: {}.\n", figures.map(text).join(", ")), exceeded)
+    check_line("An idle node", &figures)
+}
+
+/// Returns a line about a renewal, and what is above its limit.
+pub fn check_renewal(renewal: &Renewal) -> (String, Vec<String>) {
+    let figures = [
+        ("packets", renewal.packets, 4.0 * TOLERANCE),
+        ("system calls in the nodes", renewal.node_calls, 3.0 * TOLERANCE),
+        ("in the client", renewal.client_calls, 6.0 * TOLERANCE),
+    ];
+    check_line("A renewal", &figures)
+}
+
+/// Each figure comes after its name, and before its limit. NaN stands for one that cannot be counted.
+fn check_line(subject: &str, figures: &[(&str, f64, f64)]) -> (String, Vec<String>) {
+    let (mut texts, mut exceeded) = (Vec::new(), Vec::new());
+    for (name, figure, limit) in figures.iter().filter(|(_, figure, _)| !figure.is_nan()) {
+        let text = format!("{figure:.1} {name} (limit {limit:.1})");
+        if figure > limit {
+            exceeded.push(format!("{}: {text}", subject.to_lowercase()));
+        }
+        texts.push(text);
+    }
+    (format!("{subject}: {}.\n", texts.join(", ")), exceeded)
 }
 
 /// Returns the table, and what is above its limit.

@@ -16,6 +16,8 @@ use std::time::Duration;
 
 use serde::Serialize;
 
+use crate::compare::System;
+use crate::growth::renewals::{self, Renewal};
 use crate::load::tasks::Keys;
 use crate::load::{Client, Mode, Outcome, Plan, Target};
 use crate::probe::Probe;
@@ -111,6 +113,19 @@ pub struct Idle {
     pub core_percent: f64,
     /// How often its threads wait in a second.
     pub switches: f64,
+}
+
+/// Measures a renewal among 300 holders with a TTL of 1 s, on a cluster of its own.
+pub fn renewal() -> io::Result<Renewal> {
+    leasehold_harness::process::raise_open_files()?;
+    let running = System::Library.start(Spec::with_default_timings(), None, None)?;
+    renewals::measure(
+        System::Library,
+        &*running,
+        300,
+        Duration::from_secs(1),
+        Duration::from_secs(3),
+    )
 }
 
 /// A running cluster, the limit probe, and the counters of system calls.

@@ -1,6 +1,11 @@
 //! How a cluster does beside many sessions, each of which holds a lock and is renewed.
 
+pub mod deaths;
+#[cfg(feature = "peers")]
+mod etcd;
 pub mod holders;
+pub mod renewals;
+pub mod rounds;
 
 use std::io;
 use std::time::Duration;

@@ -3,22 +3,25 @@
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use etcd_client::{Client, LeaseKeepAliveStream, LeaseKeeper, ResponseHeader};
 use leasehold_harness::clock::Deadline;
-use leasehold_harness::cluster::PATIENCE;
 use leasehold_harness::loop_disk::LoopDisk;
 use leasehold_harness::network::{Host, Network};
 use leasehold_harness::process::Process;
+use leasehold_harness::runtime;
 use leasehold_harness::sickness::{Patient, Sick, Sickness};
-use leasehold_harness::{http, runtime};
 use tempfile::TempDir;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use super::{CLIENT, Holder, Service, Setup};
-use crate::compare::peers::etcd::{Owner, PROGRAM, is_healthy, leads, name, start_node};
+use crate::compare::peers::etcd::{
+    LEADER_CHANGES, Owner, PROGRAM, counter, is_healthy, leads, name, start_node,
+};
 use crate::compare::peers::wait_ready;
 use crate::load::tasks::Locker as _;
 
@@ -121,11 +124,7 @@ impl Service for Etcd {
     }
 
     fn leader_changes(&self, id: u64) -> io::Result<u64> {
-        let (_, page) =
-            self.at(id, |addr| http::get_unchunked(addr, "/metrics", PATIENCE / 10))??;
-        let name = "etcd_server_leader_changes_seen_total ";
-        let count = page.lines().find_map(|line| line.strip_prefix(name)?.parse().ok());
-        count.ok_or_else(|| io::Error::other(format!("etcd has no metric {name}")))
+        self.at(id, |addr| counter(addr, LEADER_CHANGES))?
     }
 
     async fn connect(&self, leader: u64) -> Result<Owner, String> {
@@ -135,22 +134,32 @@ impl Service for Etcd {
 }
 
 impl Holder for Owner {
-    /// Renews like etcd's own client: three times per TTL, until none is confirmed for a whole TTL.
     async fn hold(&self, key: &str, ttl: Duration) -> Result<JoinHandle<()>, String> {
-        let granted = self.client.lease_client().grant(ttl.as_secs() as i64, None).await;
-        let owner = Self { lease: granted.map_err(name)?.id(), ..self.clone() };
-        owner.acquire(key).await?;
-        Ok(tokio::spawn(async move {
-            let mut stream = None;
-            loop {
-                let valid = Deadline::after(ttl);
-                sleep(ttl / 3).await;
-                if timeout(valid.left(), renew(&owner, &mut stream)).await != Ok(true) {
-                    break;
-                }
-            }
-        }))
+        hold_counting(self, key, ttl, Arc::default()).await
     }
+}
+
+/// Renews like etcd's own client: three times per TTL, until none is confirmed for a whole TTL.
+pub(crate) async fn hold_counting(
+    owner: &Owner,
+    key: &str,
+    ttl: Duration,
+    renewals: Arc<AtomicU64>,
+) -> Result<JoinHandle<()>, String> {
+    let granted = owner.client.lease_client().grant(ttl.as_secs() as i64, None).await;
+    let owner = Owner { lease: granted.map_err(name)?.id(), ..owner.clone() };
+    owner.acquire(key).await?;
+    Ok(tokio::spawn(async move {
+        let mut stream = None;
+        loop {
+            let valid = Deadline::after(ttl);
+            sleep(ttl / 3).await;
+            if timeout(valid.left(), renew(&owner, &mut stream)).await != Ok(true) {
+                break;
+            }
+            renewals.fetch_add(1, Ordering::Relaxed);
+        }
+    }))
 }
 
 /// Tries until etcd answers, and returns whether the lease still exists.

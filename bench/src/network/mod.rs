@@ -2,7 +2,7 @@
 //! its own, and the clients share one more. Needs root and `ip`.
 
 #[cfg(feature = "peers")]
-mod etcd;
+pub(crate) mod etcd;
 mod holders;
 pub mod latency;
 mod leasehold;

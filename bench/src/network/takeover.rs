@@ -29,7 +29,7 @@ use crate::{compare, storage};
 
 /// The host of the primaries that fail. All other clients are on `CLIENT`.
 const DOOMED: Host = Host::Client(1);
-/// Number of primaries that fail at once, and of healthy ones in each language.
+/// Number of primaries that fail at once, and by default of healthy ones in each language.
 const LOCKS: u32 = 5;
 /// Time between two failures, in which a node that was cut off catches up.
 const REST: Duration = Duration::from_millis(1_200);
@@ -51,6 +51,9 @@ pub struct Options {
     /// Number of failures of the leading node alone.
     #[arg(long, default_value_t = 5)]
     leader_failures: u32,
+    /// Number of healthy primaries, besides those in C.
+    #[arg(long, default_value_t = LOCKS)]
+    holders: u32,
     /// Duration of a load without failures on Leasehold, in seconds.
     #[arg(long, default_value_t = 0)]
     load_s: u64,
@@ -194,7 +197,7 @@ pub fn run(system: System, options: &Options) -> io::Result<Vec<Outcome>> {
 fn measure(arbiter: &impl Arbiter, ttl: Duration, options: &Options) -> io::Result<Outcome> {
     let _inside = arbiter.network().enter(CLIENT)?;
     arbiter.leader()?;
-    let holders = Holders::start(arbiter, ttl)?;
+    let holders = Holders::start(arbiter, options.holders, ttl)?;
     let mut run = Run { holders, ttl, outcome: Outcome::default() };
     for _ in 0..options.load_s.div_ceil(LOAD_PART.as_secs()) {
         run.outcome.elections += run.count_losses(|| arbiter.load(options.rate, LOAD_PART))?;

@@ -5,7 +5,8 @@ use std::io;
 use std::path::Path;
 
 use leasehold_bench::compare::{self, Options, System};
-use leasehold_bench::costs::{Meter, limits};
+use leasehold_bench::costs::{self, Meter, limits};
+use leasehold_bench::growth::{deaths, renewals};
 use leasehold_bench::{growth, storage};
 use leasehold_harness::cluster::Spec;
 
@@ -82,7 +83,30 @@ pub(crate) fn run_growth(
     Ok(())
 }
 
+pub(crate) fn run_renewals(mut options: renewals::Options, report: &mut Report) -> io::Result<()> {
+    choose(&mut options.rounds.systems, options.rounds.baseline.as_deref())?;
+    report.renewals = renewals::run(&options)?;
+    show(report, &renewals::table(&report.renewals));
+    show(report, &format!("Versions: {}.\n", System::versions(&options.rounds.systems)));
+    Ok(())
+}
+
+pub(crate) fn run_deaths(mut options: deaths::Options, report: &mut Report) -> io::Result<()> {
+    choose(&mut options.rounds.systems, options.rounds.baseline.as_deref())?;
+    let all = deaths::run(&options)?;
+    show(report, &deaths::table(&all));
+    show(report, &format!("Versions: {}.\n", System::versions(&options.rounds.systems)));
+    for series in all.iter().filter(|series| series.system == System::Library) {
+        goal(report, series.total(|run| run.elections) == 0, "no election");
+        goal(report, series.total(|run| run.errors) == 0, "no request fails");
+        goal(report, series.total(|run| run.lost) == 0, "no healthy holder loses its lock");
+    }
+    report.deaths = all;
+    Ok(())
+}
+
 pub(crate) fn check_costs(report: &mut Report) -> io::Result<()> {
+    let (renewal_line, renewal_exceeded) = limits::check_renewal(&costs::renewal()?);
     let meter = Meter::start()?;
     if let Some(reason) = meter.uncounted() {
         println!("skipped: system calls are not counted: {reason}");
@@ -92,8 +116,9 @@ pub(crate) fn check_costs(report: &mut Report) -> io::Result<()> {
     let (table, exceeded) = limits::check(&one, &many);
     let (line, idle_exceeded) = limits::check_idle(&idle);
     show(report, &table);
+    show(report, &renewal_line);
     show(report, &line);
-    for text in exceeded.iter().chain(&idle_exceeded) {
+    for text in exceeded.iter().chain(&renewal_exceeded).chain(&idle_exceeded) {
         goal(report, false, text);
     }
     (report.costs, report.idle) = (vec![one, many], Some(idle));

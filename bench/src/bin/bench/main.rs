@@ -20,7 +20,8 @@ use leasehold_bench::compare::{Comparison, Options};
 use leasehold_bench::costs::instructions::{self, Instructions};
 use leasehold_bench::costs::{Costs, Idle};
 use leasehold_bench::failover::{Case, Storm};
-use leasehold_bench::growth::{Growth, holders};
+use leasehold_bench::growth::rounds::Series;
+use leasehold_bench::growth::{Growth, deaths, holders, renewals};
 use leasehold_bench::load::{Client, Mode, Outcome};
 use leasehold_bench::network::{latency, sick, takeover};
 use leasehold_bench::page::Place;
@@ -142,9 +143,14 @@ enum Command {
         #[arg(long, default_value_t = 25)]
         seconds: u64,
     },
+    /// Measure the processor time and the packets of a renewal, beside etcd.
+    Renewals(renewals::Options),
+    /// Measure a light user's latency while many sessions die, beside etcd. Exits with 1 if Leasehold
+    /// holds an election, fails a request or loses a lock.
+    Deaths(deaths::Options),
     /// Keep sessions with a lock each until the input ends.
     #[command(hide = true)]
-    Hold { addr: SocketAddr, sessions: usize },
+    Hold { crowd: String },
     /// Measure the time from a change to the programs that watch it.
     Watch {
         /// Number of changes per second.
@@ -258,6 +264,8 @@ struct Report {
     comparison: Option<Comparison>,
     storage: Option<storage::Results>,
     growth: Vec<Growth>,
+    renewals: Vec<Series<renewals::Renewal>>,
+    deaths: Vec<Series<deaths::Deaths>>,
     costs: Vec<Costs>,
     instructions: Vec<Instructions>,
     /// The cost of a node that nobody uses.
@@ -346,7 +354,9 @@ fn measure(cli: &Cli, report: &mut Report) -> io::Result<()> {
         Command::Growth { ref sessions, rounds, seconds } => {
             compare::run_growth(&spec(cli, false)?, sessions, rounds, seconds, report)
         }
-        Command::Hold { addr, sessions } => holders::hold(addr, sessions),
+        Command::Renewals(ref options) => compare::run_renewals(options.clone(), report),
+        Command::Deaths(ref options) => compare::run_deaths(options.clone(), report),
+        Command::Hold { ref crowd } => holders::hold(crowd),
         Command::Failover { rounds, ref cases, tls } => {
             let specs = specs(cli, tls)?;
             failover::run(&specs, rounds, cases, report)?;

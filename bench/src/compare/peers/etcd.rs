@@ -10,14 +10,17 @@ use etcd_client::{Client, Compare, CompareOp, LockOptions, PutOptions, Txn, TxnO
 use tempfile::TempDir;
 
 use super::{Running, command, leader_first, spawn, wait_ready};
+use crate::compare::Nodes;
 use crate::load::tasks::{self, Keys, Locker, Threads};
 use crate::load::{Outcome, Plan};
 use crate::storage::Disks;
+use leasehold_harness::cluster::PATIENCE;
 use leasehold_harness::process::Process;
 use leasehold_harness::{http, ports, runtime};
 
 pub(crate) const PROGRAM: &str = "etcd";
 
+pub(crate) const LEADER_CHANGES: &str = "etcd_server_leader_changes_seen_total";
 /// TTL of the leases, in seconds. No run lasts that long, so nothing renews them.
 const TTL_S: i64 = 86_400;
 
@@ -68,11 +71,27 @@ pub(crate) fn is_healthy(addr: SocketAddr) -> bool {
     matches!(http::get(addr, "/health", Duration::from_secs(1)), Ok((200, _)))
 }
 
+/// Reads a metric of a node.
+pub(crate) fn counter(addr: SocketAddr, name: &str) -> io::Result<u64> {
+    let (_, page) = http::get_unchunked(addr, "/metrics", PATIENCE / 10)?;
+    let count = page.lines().find_map(|line| line.strip_prefix(name)?.trim().parse::<f64>().ok());
+    Ok(count.ok_or_else(|| io::Error::other(format!("etcd has no metric {name}")))? as u64)
+}
+
 impl Running for Etcd {
-    fn run(&self, keys: Keys, plan: Plan) -> io::Result<Outcome> {
+    fn nodes(&self) -> io::Result<Nodes> {
         let leads = |addr| runtime::on_this_thread().block_on(leads(addr)).unwrap_or(false);
-        let (leader, nodes) = leader_first(&self.nodes, leads)?;
-        tasks::run(plan, keys, Threads::PerCore, &nodes, async || {
+        let (leader, pids) = leader_first(&self.nodes, leads)?;
+        Ok(Nodes { leader, pids, elections: counter(leader, LEADER_CHANGES)? })
+    }
+
+    fn expired(&self) -> io::Result<u64> {
+        counter(self.nodes[0].0, "etcd_debugging_lease_revoked_total")
+    }
+
+    fn run(&self, keys: Keys, plan: Plan) -> io::Result<Outcome> {
+        let Nodes { leader, pids, .. } = self.nodes()?;
+        tasks::run(plan, keys, Threads::PerCore, &pids, async || {
             let client = Client::connect([leader.to_string()], None).await.map_err(name)?;
             Owner::new(client, self.lock_service).await
         })

@@ -9,7 +9,7 @@ use leasehold_harness::process::Process;
 use leasehold_harness::runtime;
 use tokio::runtime::Runtime;
 
-use super::{Arbiter, Candidate as _, LOCKS};
+use super::{Arbiter, Candidate as _};
 
 pub(super) struct Holders {
     losses: Receiver<()>,
@@ -18,9 +18,9 @@ pub(super) struct Holders {
 }
 
 impl Holders {
-    pub(super) fn start(arbiter: &impl Arbiter, ttl: Duration) -> io::Result<Self> {
+    pub(super) fn start(arbiter: &impl Arbiter, count: u32, ttl: Duration) -> io::Result<Self> {
         let (runtime, (tell, losses)) = (runtime::with_workers(1), channel());
-        for _ in 0..LOCKS {
+        for _ in 0..count {
             let (candidate, tell) = (arbiter.candidate(), tell.clone());
             let lead = move || candidate.clone().lead(format!("healthy-{}", now_ns()), ttl);
             let mut keeps = Ok(runtime.block_on(lead())?);
