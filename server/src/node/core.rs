@@ -247,7 +247,6 @@ impl<H: Host> Running<H> {
             Rc::clone(&self.router),
             Rc::clone(self.connections()),
             self.wal.clone(),
-            host.clock(),
         )));
         let monitor = Monitor {
             core: self.router.core(),

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use hdrhistogram::Histogram;
 use leasehold_protocol::ids::NodeId;
 use leasehold_protocol::member::Standing;
 
@@ -27,10 +26,6 @@ const EVERY: Duration = Duration::from_millis(250);
 const EXPIRES_SOON: Duration = Duration::from_hours(Expiry::SOON_DAYS as u64 * 24);
 const WARN_AGAIN_AFTER: Duration = Duration::from_hours(24);
 
-/// A sync of the log that takes this long is worth a warning, once a minute.
-const SLOW_SYNC: Duration = Duration::from_millis(500);
-const SLOW_AGAIN_AFTER: Duration = Duration::from_mins(1);
-
 const NS_PER_US: u64 = 1_000;
 
 /// Publishes reports as long as the core runs. Runs as one task.
@@ -39,15 +34,13 @@ pub(super) async fn run<E: Env>(
     router: Rc<Router<E>>,
     connections: Rc<Connections>,
     wal: Wal<E>,
-    clock: E::Clock,
 ) {
     let mut former = Vec::new();
-    let mut slow_syncs = SlowSyncs::default();
     metrics.set(Gauge::ConnectionsClientMax, connections.max() as i64);
     loop {
         let shards: Vec<_> = router.shards().cloned().collect();
         publish_shards(&metrics, router.peers().node(), &shards, &mut former);
-        publish_wal(&metrics, &wal, &mut slow_syncs, clock.now());
+        publish_wal(&metrics, &wal);
         metrics.set(Gauge::ConnectionsClient, connections.len() as i64);
         let peers = router.peers();
         metrics.set(Gauge::ConnectionsPeer, peers.accepted_len() as i64);
@@ -143,42 +136,14 @@ fn log_fullness<E: Env>(shard: &Shard<E>, is_full: bool) {
     }
 }
 
-fn publish_wal<E: Env>(
-    metrics: &CoreHandle,
-    wal: &Wal<E>,
-    slow_syncs: &mut SlowSyncs,
-    now: MonoTime,
-) {
+fn publish_wal<E: Env>(metrics: &CoreHandle, wal: &Wal<E>) {
     let wal = wal.metrics();
-    if let Some(count) = slow_syncs.count_new(&wal.sync_micros, now) {
-        tracing::warn!(count, "the disk is slow: syncs of the log took {SLOW_SYNC:?} or longer");
-    }
     metrics.follow(Counter::WalSyncs, wal.syncs);
     metrics.follow(Counter::WalBytes, wal.stored_bytes);
     metrics.follow_distribution(Distribution::WalSync, &wal.sync_micros, NS_PER_US);
     metrics.set(Gauge::WalSegments, wal.segments as i64);
     if let Some(amplification) = wal.write_amplification {
         metrics.set(Gauge::WalWriteAmplification, (amplification * 1_000.0) as i64);
-    }
-}
-
-/// Finds syncs of the log that held up all locks of a core for long.
-#[derive(Default)]
-struct SlowSyncs {
-    logged: u64,
-    logged_at: Option<MonoTime>,
-}
-
-impl SlowSyncs {
-    /// Returns the number of slow syncs since it last returned one, now and then.
-    fn count_new(&mut self, sync_micros: &Histogram<u64>, now: MonoTime) -> Option<u64> {
-        let slow = sync_micros.count_between(SLOW_SYNC.as_micros() as u64, u64::MAX);
-        let is_early = self.logged_at.is_some_and(|at| now.since(at) < SLOW_AGAIN_AFTER);
-        if slow == self.logged || is_early {
-            return None;
-        }
-        self.logged_at = Some(now);
-        Some(slow - std::mem::replace(&mut self.logged, slow))
     }
 }
 
@@ -260,25 +225,5 @@ fn warn_of_expiry(expiry: Expiry, warned: &mut Option<(MonoTime, Expiry)>) {
             tracing::warn!(subject, "the certificate of {key} expires in {hours} hours");
         }
         *warned = Some((now, expiry));
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn long_syncs_are_reported_once_a_minute_with_their_number() {
-        let mut syncs = Histogram::new(2).expect("two digits");
-        let (mut slow, began) = (SlowSyncs::default(), MonoTime(0));
-        syncs.record(90_000).expect("in range");
-        assert_eq!(slow.count_new(&syncs, began), None, "an ordinary disk");
-        syncs.record(700_000).expect("in range");
-        assert_eq!(slow.count_new(&syncs, began), Some(1));
-        syncs.record_n(2_000_000, 3).expect("in range");
-        assert_eq!(slow.count_new(&syncs, began.after(SLOW_AGAIN_AFTER / 2)), None, "too early");
-        let later = began.after(SLOW_AGAIN_AFTER);
-        assert_eq!(slow.count_new(&syncs, later), Some(3));
-        assert_eq!(slow.count_new(&syncs, later.after(SLOW_AGAIN_AFTER)), None, "nothing new");
     }
 }

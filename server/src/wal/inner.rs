@@ -39,6 +39,8 @@ pub(crate) struct Inner<E: Env> {
     /// Since when the next batch has waited for its sync. Set only while syncs may overlap.
     pub(crate) waiting_since: Cell<Option<<E::Rt as AsyncRuntime>::Instant>>,
     slow_syncs: SlowLog<E>,
+    /// Throttled apart from those, which must not hide a warning.
+    alarming_syncs: SlowLog<E>,
     /// When the oldest running flush began.
     pub(crate) flushing_since: Cell<Option<<E::Rt as AsyncRuntime>::Instant>>,
     /// The part that was cut off when the log was opened.
@@ -80,6 +82,7 @@ impl<E: Env> Inner<E> {
             overlap: RefCell::default(),
             waiting_since: Cell::new(None),
             slow_syncs: SlowLog::new(),
+            alarming_syncs: SlowLog::new(),
             torn_tail: None,
             flushing_since: Cell::new(None),
             failure: RefCell::new(None),
@@ -94,8 +97,14 @@ impl<E: Env> Inner<E> {
     }
 
     pub(crate) fn log_if_slow(&self, sync: Duration) {
-        if let Some(suppressed) = self.slow_syncs.pass(sync) {
-            let took_ms = sync.as_millis() as u64;
+        /// Such a sync holds up all locks of the core for longer than a failover.
+        const ALARMING: Duration = Duration::from_millis(500);
+        let took_ms = sync.as_millis() as u64;
+        if sync >= ALARMING {
+            if let Some(suppressed) = self.alarming_syncs.pass(sync) {
+                tracing::warn!(took_ms, suppressed, "a sync of the log was slow");
+            }
+        } else if let Some(suppressed) = self.slow_syncs.pass(sync) {
             tracing::info!(took_ms, suppressed, "a sync of the log was slow");
         }
     }

@@ -78,7 +78,10 @@ fn a_node_whose_disk_is_slow_reports_it_and_stops_in_order() {
     disk.slow_down(cluster.pid(1).expect("it runs")).expect("moved");
     bare::until("slow syncs are logged", || {
         wire.call(&bare::open(600_000).1, PATIENCE).expect("an answer");
-        cluster.log(1).contains("the disk is slow")
+        cluster
+            .log(1)
+            .lines()
+            .any(|line| line.contains("WARN") && line.contains("a sync of the log was slow"))
     });
     bare::until("a slow commit names the disk", || {
         wire.call(&bare::open(600_000).1, PATIENCE).expect("an answer");
