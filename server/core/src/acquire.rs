@@ -241,6 +241,9 @@ impl State {
         let place = entry.queue.last().map_or(0, |(place, _)| *place + 1);
         self.sum.add(digest::waiter(key, place, &waiter));
         entry.queue.insert(place, waiter);
+        if position == 0 {
+            self.contended.insert(key.clone(), ());
+        }
         entry.places.insert(lease, place);
         let lease = self.leases.lease_mut(lease).expect("the caller was admitted");
         lease.claims.insert(id, Claim::Wait(key.clone()));

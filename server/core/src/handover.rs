@@ -342,6 +342,9 @@ impl State {
         let entry = self.keys.entry_mut(key).expect("a key with a waiter is in the table");
         let place = entry.places.remove(&lease).expect("a waiting lease has a place");
         let waiter = entry.queue.remove(&place).expect("a place has a waiter");
+        if entry.queue.is_empty() {
+            self.contended.remove(key);
+        }
         self.sum.sub(digest::waiter(key, place, &waiter));
         self.own_waiters -= usize::from(waiter.own.is_some());
         self.claims -= 1;

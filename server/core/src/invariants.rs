@@ -64,6 +64,7 @@ struct Totals {
     claims: usize,
     holds: usize,
     waiters: usize,
+    contended: usize,
     claims_of_leases: usize,
     remaining: usize,
     own_waiters: usize,
@@ -137,6 +138,7 @@ impl Totals {
         let again: usize = entry.holds.iter().map(|(_, hold)| hold.again.len()).sum();
         self.holds += entry.holds.len();
         self.waiters += entry.queue.len();
+        self.contended += usize::from(!entry.queue.is_empty());
         self.claims += entry.holds.len() + again + entry.delayed.len() + entry.queue.len();
         self.delayed += entry.delayed.len();
         self.own_waiters += entry.queue.iter().filter(|(_, waiter)| waiter.own.is_some()).count();
@@ -150,6 +152,7 @@ impl Totals {
         ensure!(*claims == state.claims, "{claims} claims, {} counted", state.claims);
         let (holds, waiters) = (state.holds, state.waiters);
         ensure!(self.holds == holds, "{} holds, {holds} counted", self.holds);
+        ensure!(self.contended == state.contended.len(), "{} keys have waiters", self.contended);
         ensure!(self.waiters == waiters, "{} waiters, {waiters} counted", self.waiters);
         ensure!(
             self.remaining == state.remaining.len(),

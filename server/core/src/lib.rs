@@ -20,6 +20,7 @@ pub mod backup;
 mod batch;
 mod blob;
 mod change;
+mod contention;
 mod convert;
 mod cow;
 mod deferred;
@@ -56,6 +57,7 @@ pub mod wheel;
 
 pub use batch::{BATCH_VERSION, Batch, BatchView, BatchWriter, DecodeError};
 pub use change::{Change, Changes, EndedHold, What};
+pub use contention::Blocker;
 pub use cow::Map;
 pub use deferred::GRANTS_MAX;
 pub use members::Members;

@@ -65,6 +65,8 @@ pub struct State {
     pub(crate) leases: Leases,
     /// The number of leases with each TTL, in milliseconds. Follows from `leases`.
     pub(crate) ttls: Map<u32, usize>,
+    /// The keys that have waiters, derived from `keys`. Searching these few is much quicker.
+    pub(crate) contended: Map<Key, ()>,
     /// Remaining TTLs of silent leases, for the next leader.
     pub(crate) remaining: RemainingTimes,
     pub(crate) keys: Keys,
@@ -119,6 +121,7 @@ impl State {
             sum: Sum::default(),
             leases: Map::default(),
             ttls: Map::default(),
+            contended: Map::default(),
             remaining: RemainingTimes::default(),
             keys: Keys::default(),
             forced: Map::default(),

@@ -32,7 +32,7 @@ use super::news::News;
 use super::watching::Watching;
 use crate::access::{Access, Pass, Principal, Remote};
 use crate::admin::Distribution;
-use crate::env::channels::Notify;
+use crate::env::channels::{Notify, Semaphore};
 use crate::env::{ByteReader, ByteWriter, Clock, Env, MonoTime, Net, give_way, within};
 use crate::reply::{ReplySink, ReplyTo};
 use crate::shard::is_urgent;
@@ -49,6 +49,8 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 const SWEEP_EVERY: Duration = Duration::from_millis(500);
 /// Number of connections that are checked before other tasks get their turn.
 const SWEPT_PER_TURN: usize = 512;
+/// Number of connections that are taken down in one turn, when many clients disconnect at once.
+const ENDED_PER_TURN: usize = 16;
 /// How long a connection that this node closes stays open for the client to read the last replies.
 const FINISH_LIMIT: Duration = Duration::from_secs(1);
 /// Minimum time between two log lines about refused connections, and between two about full buffers.
@@ -271,6 +273,8 @@ pub struct Connections {
     guests: Rc<Guests>,
     buffers: Buffers,
     requests: Backlog,
+    /// See `ENDED_PER_TURN`.
+    endings: Semaphore,
     /// When a refused connection was last logged.
     crowded: Cell<Option<MonoTime>>,
     accepted: Cell<u64>,
@@ -295,6 +299,7 @@ impl Connections {
             guests: Guests::new(limits.served, limits.refused),
             buffers: Buffers::new(limits.buffers),
             requests: Backlog::new(limits.buffers),
+            endings: Semaphore::new(ENDED_PER_TURN),
             crowded: Cell::new(None),
             accepted: Cell::new(0),
             news: Rc::default(),
@@ -509,12 +514,19 @@ async fn read<E: Env>(
                 connection.weigh();
             }
             _ => {
-                connection.end();
+                let _detached = E::Rt::spawn(end_in_turn::<E>(connection));
                 return None;
             }
         }
     }
     Some(reader)
+}
+
+/// Ends a connection that its client has left. Closing thousands of sockets in a row would stall the core.
+async fn end_in_turn<E: Env>(connection: Rc<Connection>) {
+    let _turn = connection.all.endings.acquire().await;
+    connection.end();
+    give_way::<E>().await;
 }
 
 /// Writes until the connection ends. Returns the writer if everything was written.

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use futures_util::{Stream, StreamExt};
 use leasehold_core::{BatchView, Change, Changes, State};
+use leasehold_protocol::command::ArchivedCommand;
 use openraft::AsyncRuntime;
 use openraft::EntryPayload;
 use openraft::Instant as _;
@@ -28,6 +29,10 @@ use crate::env::{Env, give_way};
 /// may hand keys over to `leasehold_core::GRANTS_MAX` waiters, or end a lease with thousands of holds,
 /// so the turn may end within an entry.
 pub(super) const STEPS_PER_TURN: usize = 4096;
+/// A turn also ends after this time, because a step takes several times longer in a large state.
+const TURN_MAX: Duration = Duration::from_millis(1);
+/// Number of steps between two readings of the clock.
+const STEPS_PER_READING: usize = 64;
 /// If there was nothing to apply for this long, other tasks have had their turn.
 const PAUSE_MIN: Duration = Duration::from_micros(50);
 /// A state of several times this size lets as many times more entries pass between two snapshots, so
@@ -81,6 +86,35 @@ impl Progress {
     }
 }
 
+/// What has been applied since other tasks last ran.
+struct Turn<E: Env> {
+    began: <E::Rt as AsyncRuntime>::Instant,
+    steps: usize,
+    is_over: bool,
+}
+
+impl<E: Env> Turn<E> {
+    fn begin() -> Self {
+        Self { began: <E::Rt as AsyncRuntime>::Instant::now(), steps: 0, is_over: false }
+    }
+
+    fn count(&mut self, steps: usize) {
+        let reads_clock = self.steps % STEPS_PER_READING + steps >= STEPS_PER_READING;
+        self.steps += steps;
+        self.is_over =
+            self.steps >= STEPS_PER_TURN || reads_clock && self.began.elapsed() >= TURN_MAX;
+    }
+}
+
+/// Returns the number of remaining times that a command changes. These cause no events.
+fn records_in(command: &ArchivedCommand) -> usize {
+    match command {
+        ArchivedCommand::RecordRemaining { leases } => leases.len(),
+        ArchivedCommand::ForgetRemaining { leases } => leases.len(),
+        _ => 0,
+    }
+}
+
 /// See the module.
 pub(crate) struct Machine<E: Env> {
     state: Rc<RefCell<State>>,
@@ -93,8 +127,7 @@ pub(crate) struct Machine<E: Env> {
     membership: StoredMembership,
     /// What the sink has not been offered yet.
     changes: Changes,
-    /// Commands and events of this turn.
-    steps: usize,
+    turn: Turn<E>,
     /// When `apply` last ran out of entries.
     paused: <E::Rt as AsyncRuntime>::Instant,
     /// How often the number of entries has called for a snapshot since the last one.
@@ -123,7 +156,7 @@ impl<E: Env> Machine<E> {
             applied,
             membership,
             changes: Changes::default(),
-            steps: 0,
+            turn: Turn::begin(),
             paused: <E::Rt as AsyncRuntime>::Instant::now(),
             intervals: 0,
         };
@@ -170,10 +203,10 @@ impl<E: Env> Machine<E> {
         self.sink.dated(batch.wall_ms);
         let mut outcomes = Vec::with_capacity(batch.commands.len());
         for command in batch.commands {
-            if self.steps >= STEPS_PER_TURN {
-                self.steps = 0;
+            if self.turn.is_over {
                 self.offer_changes();
                 give_way::<E>().await;
+                self.turn = Turn::begin();
             }
             let (changes, mut state) = (&mut self.changes, self.state.borrow_mut());
             let before = changes.list.len();
@@ -181,7 +214,7 @@ impl<E: Env> Machine<E> {
             drop(state);
             let events = &changes.list[before..];
             self.sink.applied(&self.state.borrow(), events);
-            self.steps += 1 + events.len();
+            self.turn.count(1 + events.len() + records_in(command));
         }
         let logged = &self.snapshots.logged;
         let before = logged.replace(logged.get() + data.bytes().len() as u64);
@@ -225,7 +258,7 @@ impl<E: Env> RaftStateMachine<RaftTypes<E>> for Machine<E> {
             }
         }
         if self.paused.elapsed() >= PAUSE_MIN {
-            self.steps = 0;
+            self.turn = Turn::begin();
         }
         while let Some(next) = entries.next().await {
             let (entry, responder) = next?;

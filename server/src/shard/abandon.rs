@@ -98,7 +98,7 @@ impl<E: Env> Shard<E> {
         let recipient = Some(Recipient::Internal(Box::new(done)));
         let deadline = self.deadline(request.timeout_ms);
         let slot = Slot { recipient, under: Some(leadership), deadline, seat: None };
-        self.push(Command::Expire { lease }, slot);
+        self.propose_end(lease, Command::Expire { lease }, slot);
     }
 
     /// Answers without a read-index round, because the answer is about the past.

@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use leasehold_core::State;
+use leasehold_core::{Blocker, State};
 use leasehold_protocol::access::{
     AccessAction, AccessReply, AccessRequest, EndSessions, EndedSessions, InternalAction,
 };
@@ -20,9 +20,11 @@ use leasehold_protocol::reply::Reply;
 use leasehold_protocol::shard::{check_label, check_reason};
 use openraft::AsyncRuntime;
 
+use super::cleanup::Priority;
 use super::waits::Resent;
 use super::{Origin, Shard};
 use crate::access::Access;
+use crate::env::channels::oneshot;
 use crate::env::{Clock, Env, give_way};
 use crate::raft::Leadership;
 use crate::reply::{OneReply, ReplyTo};
@@ -112,7 +114,7 @@ impl<E: Env> Shard<E> {
         let waits = waits.iter().filter(|wait| !has_moved(*wait));
         let cancels =
             waits.filter_map(|&(lease, number)| cancel(&self.state.borrow(), lease, number));
-        self.propose_all(leadership, cancels.collect()).await?;
+        self.propose_chores(leadership, cancels.collect()).await?;
         Ok(AccessReply::Done)
     }
 
@@ -133,9 +135,35 @@ impl<E: Env> Shard<E> {
             }
         }
         // Otherwise a key could be passed on to a waiter of the same identity.
-        commands.sort_by_key(|command| !matches!(command, Command::Cancel { .. }));
-        self.propose_all(leadership, commands).await?;
+        let (cancels, ends) =
+            commands.into_iter().partition(|command| matches!(command, Command::Cancel { .. }));
+        self.propose_chores(leadership, cancels).await?;
+        self.propose_chores(leadership, ends).await?;
         Ok(AccessReply::Ended { ended, last })
+    }
+
+    /// Proposes commands at the pace of the clean-up, and waits until all are applied.
+    async fn propose_chores(
+        self: &Rc<Self>,
+        leadership: Leadership,
+        commands: Vec<Command>,
+    ) -> Result<(), ErrorCode> {
+        let mut outcomes = Vec::new();
+        for command in commands {
+            let (sender, outcome) = oneshot();
+            let slot = self.internal_slot(leadership, move |outcome| {
+                // The waiting task may have ended.
+                let _ = sender.send(outcome);
+            });
+            // No lease has the id 0, so nothing promotes one of these commands: a hold must be forced before
+            // its lease expires, or its history would not name the operator.
+            self.propose_chore(Blocker::Lease(LeaseId(0)), Priority::Requested, command, slot);
+            outcomes.push(outcome);
+        }
+        for outcome in outcomes {
+            outcome.await.unwrap_or(Err(ErrorCode::OUTCOME_UNKNOWN))?;
+        }
+        Ok(())
     }
 
     /// If the lease belongs to the identity, stops its renewals, and adds what ends it.

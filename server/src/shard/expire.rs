@@ -1,16 +1,10 @@
-//! Ends what has expired: leases, waits beyond their limit, and forced holds (G3,
-//! docs/contributing/LEASES.md). Before that, records the remaining TTL of silent leases
-//! (`remaining`).
-//!
-//! An expiry is a command of the log that is valid under this leadership only. It is proposed after
-//! a read-index round that began after deadline + pad. From then on the lease is not renewed until
-//! the proposal is definitely refused. An unknown outcome needs no retry: either the entry is
-//! applied, or this term is over, and the mark with it.
+//! Keeps a leader's wake-ups for what expires: leases, waits beyond their limit, forced holds and
+//! lock-delays (G3, docs/contributing/LEASES.md). What is due goes to `cleanup`.
 
 use std::rc::Rc;
 use std::time::Duration;
 
-use leasehold_core::Change;
+use leasehold_core::{Blocker, Change};
 use leasehold_protocol::command::Command;
 use leasehold_protocol::error::{ErrorClass, ErrorCode};
 use leasehold_protocol::event::{EndReason, EventKind};
@@ -18,14 +12,15 @@ use leasehold_protocol::ids::{LeaseId, Number, Token};
 use leasehold_protocol::outcome::Outcome;
 use openraft::AsyncRuntime;
 
+use super::Shard;
+use super::cleanup::Priority;
 use super::quarantine::Beginning;
-use super::{Shard, TIMEOUT_MS_DEFAULT};
 use crate::env::{Clock, Env, SlowTime, give_way};
 use crate::lease::{Block, CoreWheel, Due, Subject, Timer, TimerKind};
 use crate::raft::Leadership;
 
 /// If the loop is late by this much, the leader counts as having been stalled.
-const STALL_MIN: Duration = Duration::from_millis(250);
+pub(super) const STALL_MIN: Duration = Duration::from_millis(250);
 /// How long after a wait's own limit the server ends it, so that the client's cancel usually comes
 /// first.
 const WAIT_GRACE: Duration = Duration::from_secs(1);
@@ -36,9 +31,7 @@ pub(super) const RETRY_AFTER: Duration = Duration::from_millis(100);
 /// Number of wheel entries that are removed in one turn, when this node no longer leads.
 const CLEAR_LEN: usize = 4096;
 /// Number of wheel entries that are handled in one turn. Each may be a block of leases.
-const DUE_LEN: usize = 64;
-/// Number of leases that one command expires or records, after one read-index round.
-const CHUNK_LEN: usize = 512;
+const DUE_LEN: usize = 32;
 /// Number of leases, waits or keys that are handled in one turn at a take-over: some hundred
 /// microseconds of work.
 pub(super) const WALK_LEN: usize = 512;
@@ -148,7 +141,7 @@ impl<E: Env> Shard<E> {
     }
 
     /// Handles the items of `steps`, some per turn, as long as this leadership lasts.
-    async fn in_steps<T>(
+    pub(super) async fn in_steps<T>(
         &self,
         leadership: Leadership,
         mut steps: impl Iterator<Item = T>,
@@ -189,7 +182,7 @@ impl<E: Env> Shard<E> {
         }
     }
 
-    fn wake_lease(&self, lease: LeaseId, at: SlowTime) {
+    pub(super) fn wake_lease(&self, lease: LeaseId, at: SlowTime) {
         self.leases.borrow_mut().wake_at(lease, at);
         self.wake_block(Block::of(lease), at);
     }
@@ -224,7 +217,7 @@ impl<E: Env> Shard<E> {
     }
 
     /// Updates the lease table and the timing wheel from applied events.
-    pub(super) fn follow_leases(&self, events: &[Change]) {
+    pub(super) fn follow_leases(self: &Rc<Self>, events: &[Change]) {
         let leading = self.leading.get().is_some();
         for event in events.iter().filter_map(Change::other) {
             match event {
@@ -242,10 +235,11 @@ impl<E: Env> Shard<E> {
                     self.leases.borrow_mut().extend(*lease, *ttl_ms, self.clock.slow_now());
                     self.set_lease(*lease);
                 }
-                EventKind::Queued { lease, number, wait_ms, .. }
-                    if leading && *wait_ms != u32::MAX =>
-                {
-                    self.set_wait(*lease, *number, *wait_ms, self.clock.slow_now());
+                EventKind::Queued { key, lease, number, wait_ms, .. } if leading => {
+                    if *wait_ms != u32::MAX {
+                        self.set_wait(*lease, *number, *wait_ms, self.clock.slow_now());
+                    }
+                    self.promote_blockers(key);
                 }
                 EventKind::ForcedPending { key, lease, token, who, why } if leading => {
                     self.set_forced(key.clone(), *token, *lease);
@@ -288,16 +282,16 @@ impl<E: Env> Shard<E> {
     /// Handles wheel entries that are due.
     pub fn due(self: &Rc<Self>, timers: Vec<Timer>) {
         let Some(leadership) = self.leads() else { return };
-        let (mut silent, now) = (Vec::new(), self.clock.slow_now());
+        let now = self.clock.slow_now();
         for timer in timers {
             self.timers.borrow_mut().fired(&timer.kind);
             match timer.kind {
                 TimerKind::Leases(block) => {
                     let (woken, next) = self.leases.borrow_mut().wake(block, now);
                     next.inspect(|at| self.wake_block(block, *at));
-                    silent.extend(woken.into_iter().filter(|lease| {
-                        matches!(self.look_at(*lease, now), Some((_, Due::Record | Due::Now)))
-                    }));
+                    for lease in woken {
+                        self.triage(lease);
+                    }
                 }
                 TimerKind::Wait(lease, number) if !self.still_waits(lease, number) => {}
                 TimerKind::Forced(_, token) if !self.still_forced(token) => {}
@@ -323,10 +317,6 @@ impl<E: Env> Shard<E> {
                 }
             }
         }
-        if !silent.is_empty() {
-            let shard = Rc::clone(self);
-            let _detached = E::Rt::spawn(async move { shard.attend(leadership, silent).await });
-        }
     }
 
     fn still_waits(&self, lease: LeaseId, number: Number) -> bool {
@@ -344,7 +334,7 @@ impl<E: Env> Shard<E> {
 
     /// Returns a live lease's TTL and what to do about the lease now. If there is nothing to do,
     /// sets its wake-up again.
-    fn look_at(&self, lease: LeaseId, now: SlowTime) -> Option<(u32, Due)> {
+    pub(super) fn look_at(&self, lease: LeaseId, now: SlowTime) -> Option<(u32, Due)> {
         let state = self.state.borrow();
         let ttl_ms = state.lease(lease)?.ttl_ms();
         let recorded_ms = state.remaining_times().get(lease);
@@ -355,76 +345,31 @@ impl<E: Env> Shard<E> {
         Some((ttl_ms, due))
     }
 
-    /// Expires the leases whose time is over, and records the remaining TTL of other silent ones.
-    /// Both require a read-index round, because a leader without a majority receives no renewals.
-    async fn attend(self: Rc<Self>, leadership: Leadership, silent: Vec<LeaseId>) {
-        for chunk in silent.chunks(CHUNK_LEN) {
-            let began = self.clock.slow_now();
-            let confirmed = self.confirmed(leadership, TIMEOUT_MS_DEFAULT).await;
-            if self.clock.slow_now().since(began) >= self.scaled(STALL_MIN) {
-                // As long as no round succeeded, no client could renew. That time is not counted
-                // against them.
-                self.stalled_since(began);
-            }
-            // Renewals that the same round confirmed are handled first.
-            E::Rt::sleep(Duration::from_millis(1)).await;
-            if self.leads() != Some(leadership) {
-                return;
-            }
-            let (mut to_record, mut endings) = (Vec::new(), Vec::new());
-            for &lease in chunk {
-                match self.look_at(lease, self.clock.slow_now()) {
-                    Some((_, Due::Now | Due::Record)) if confirmed.is_err() => {
-                        self.retry_lease(lease);
-                    }
-                    Some((_, Due::Now)) => {
-                        endings.extend(self.ending_of(lease).map(|ending| (lease, ending)));
-                        self.propose_expiry(leadership, lease);
-                    }
-                    Some((ttl_ms, Due::Record)) => to_record.push((lease, ttl_ms)),
-                    Some((_, Due::Later(_) | Due::Proposed)) | None => {}
-                }
-            }
-            self.announce(endings);
-            if !to_record.is_empty() {
-                self.record_remaining(leadership, to_record);
-            }
-        }
-    }
-
-    fn propose_expiry(self: &Rc<Self>, leadership: Leadership, lease: LeaseId) {
-        self.leases.borrow_mut().mark_expiring(lease);
-        let shard = Rc::clone(self);
-        let secret = self.leases.borrow().closing_secret(lease);
-        let end =
-            secret.map_or(Command::Expire { lease }, |secret| Command::Close { lease, secret });
-        self.propose_internal(leadership, end, move |outcome| {
-            if definitely_refused(outcome.err()) && shard.leads() == Some(leadership) {
-                shard.leases.borrow_mut().clear_expiring(lease);
-                shard.retry_lease(lease);
-            }
-        });
-    }
-
-    fn retry_lease(&self, lease: LeaseId) {
-        if self.state.borrow().lease(lease).is_some() {
-            self.wake_lease(lease, self.clock.slow_now().after(self.scaled(RETRY_AFTER)));
-        }
-    }
-
     fn propose_timer(self: &Rc<Self>, leadership: Leadership, command: Command, kind: TimerKind) {
+        let chore = match &kind {
+            TimerKind::Wait(lease, _) => Some((Blocker::Lease(*lease), Priority::Contended)),
+            TimerKind::Delay(key, token) | TimerKind::Forced(key, token) => {
+                let priority = self.priority_for(self.state.borrow().sample_waiters(key));
+                Some((Blocker::Hold(*token), priority))
+            }
+            TimerKind::Leases(_) | TimerKind::Quarantine | TimerKind::QuarantineRecord => None,
+        };
         let shard = Rc::clone(self);
-        self.propose_internal(leadership, command, move |outcome| {
+        let slot = self.internal_slot(leadership, move |outcome| {
             if definitely_refused(outcome.err()) && shard.leads() == Some(leadership) {
                 let at = shard.clock.slow_now().after(shard.scaled(RETRY_AFTER));
                 shard.set_timer(at, kind);
             }
         });
+        match chore {
+            Some((blocker, priority)) => self.propose_chore(blocker, priority, command, slot),
+            None => self.push(command, slot),
+        }
     }
 
     /// Extends the deadlines of this leader's clients by the time since `began`, in which it could
     /// not serve.
-    fn stalled_since(&self, began: SlowTime) {
+    pub(super) fn stalled_since(&self, began: SlowTime) {
         self.leases.borrow_mut().add_stall(began, self.clock.slow_now());
     }
 }

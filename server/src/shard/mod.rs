@@ -13,8 +13,10 @@
 mod abandon;
 mod admission;
 mod announce;
+mod attend;
 mod backup;
 mod batch;
+mod cleanup;
 mod count;
 mod deferred;
 mod evict;
@@ -56,6 +58,7 @@ use openraft::AsyncRuntime;
 use self::abandon::Causes;
 use self::backup::Backups;
 use self::batch::{Pending, Slot};
+use self::cleanup::Cleanup;
 use self::count::{count_events, count_wait};
 pub use self::evict::{EVICTION_TIME, run_evictions};
 pub use self::expire::run_wheel;
@@ -163,6 +166,7 @@ pub struct Shard<E: Env> {
     wait_resent: Notify,
     backups: RefCell<Backups>,
     causes: RefCell<Causes>,
+    cleanup: Cleanup,
     pending: RefCell<Pending>,
     /// Slots of the proposals under way.
     proposed: RefCell<BTreeMap<u64, Vec<Slot>>>,
@@ -250,6 +254,7 @@ impl<E: Env> Shard<E> {
             wait_resent: Notify::new(),
             backups: RefCell::default(),
             causes: RefCell::default(),
+            cleanup: Cleanup::default(),
             pending: RefCell::default(),
             proposed: RefCell::default(),
             proposed_bytes: Cell::new(0),

@@ -67,7 +67,7 @@ impl<E: Env> Shard<E> {
         let deadline = self.deadline(request.timeout_ms);
         let recipient = Some(Recipient::Request { to, wait });
         let slot = Slot { recipient, under: None, deadline, seat };
-        if self.leads().is_some() {
+        if let Some(leadership) = self.leads() {
             if let Command::Acquire { own: Some(own), .. }
             | Command::AcquireAll { own: Some(own), .. } = &mut request.command
             {
@@ -79,7 +79,13 @@ impl<E: Env> Shard<E> {
             if let Some(refusal) = self.refuse_lower_capacity(&request.command) {
                 return self.finish(slot, refusal, NodeId(0));
             }
-            self.push_if_supported(request.command, slot);
+            match request.command {
+                Command::Close { lease, .. } => self.propose_end(lease, request.command, slot),
+                Command::Acquire { wait_ms: 0, .. } | Command::AcquireAll { wait_ms: 0, .. } => {
+                    self.push_try(leadership, request.command, slot);
+                }
+                _ => self.push_if_supported(request.command, slot),
+            }
         } else if let Some(leader) = self.elsewhere(origin) {
             self.forward_command(leader, request, slot);
         } else {
@@ -103,10 +109,18 @@ impl<E: Env> Shard<E> {
         command: Command,
         done: impl FnOnce(Result<Outcome, ErrorCode>) + 'static,
     ) {
+        self.push(command, self.internal_slot(leadership, done));
+    }
+
+    /// Returns the slot for such a command.
+    pub(super) fn internal_slot(
+        &self,
+        leadership: Leadership,
+        done: impl FnOnce(Result<Outcome, ErrorCode>) + 'static,
+    ) -> Slot {
         let deadline = self.deadline(super::TIMEOUT_MS_MAX);
         let recipient = Some(Recipient::Internal(Box::new(done)));
-        let slot = Slot { recipient, under: Some(leadership), deadline, seat: None };
-        self.push(command, slot);
+        Slot { recipient, under: Some(leadership), deadline, seat: None }
     }
 
     /// Refuses commands that `apply` would refuse for their form alone, so that they never reach
@@ -382,10 +396,12 @@ impl<E: Env> Shard<E> {
     /// Answers overdue requests with an error as long as the shard exists. Runs as one task.
     pub async fn run_deadlines(self: Rc<Self>) {
         loop {
-            if self.pending.borrow().is_empty() && self.proposed.borrow().is_empty() {
+            let is_idle = self.pending.borrow().is_empty() && self.proposed.borrow().is_empty();
+            if is_idle && !self.cleanup.has_requests() {
                 self.deadline_sweep.notified().await;
             }
             E::Rt::sleep(SWEEP_EVERY).await;
+            self.refuse_overdue_chores();
             let now = self.clock.now();
             if self.group.has_majority() {
                 let overdue = self.pending.borrow_mut().take_overdue(now);

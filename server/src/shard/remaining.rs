@@ -16,6 +16,7 @@ use openraft::AsyncRuntime;
 
 use super::Shard;
 use super::batch::{Recipient, Slot};
+use super::cleanup::Step;
 use super::expire::definitely_refused;
 use crate::env::channels::oneshot;
 use crate::env::{Clock, Env, MonoTime};
@@ -28,6 +29,7 @@ impl<E: Env> Shard<E> {
         self: &Rc<Self>,
         leadership: Leadership,
         silent: Vec<(LeaseId, u32)>,
+        step: Option<Rc<Step>>,
     ) {
         let now = self.clock.slow_now();
         let mut table = self.leases.borrow_mut();
@@ -43,6 +45,7 @@ impl<E: Env> Shard<E> {
         }
         let shard = Rc::clone(self);
         let done = move |outcome: Result<_, ErrorCode>| {
+            drop(step);
             // An unknown outcome ends the leader's term, and the marks with it.
             let known = outcome.is_ok() || definitely_refused(outcome.err());
             if known && shard.leads() == Some(leadership) {

@@ -76,7 +76,7 @@ impl<E: Env> Shard<E> {
         let may_record = self.leases.borrow_mut().shorten(lease, ttl_ms, remaining_ms, close, now);
         self.keep_lease_end(leadership, lease, ttl_ms);
         if may_record {
-            self.record_remaining(leadership, vec![(lease, ttl_ms)]);
+            self.record_remaining(leadership, vec![(lease, ttl_ms)], None);
         } else {
             self.set_lease(lease);
         }

@@ -6,6 +6,7 @@ mod restored;
 mod given_up;
 mod members;
 
+mod cleanup;
 mod costs;
 mod cut_off;
 mod deferred;
@@ -16,6 +17,7 @@ mod gathering;
 mod named;
 mod notices;
 mod remaining;
+mod sharing;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

@@ -581,6 +581,7 @@ impl Build {
             return Err("a lease waits twice for a key");
         }
         self.state.own_waiters += usize::from(own);
+        self.state.contended.insert(key.clone(), ());
         self.claim(item.lease, (item.number.0, item.part), Claim::Wait(key.clone()))?;
         if item.parts > 1 {
             if self.joint_keys.last() != Some(&key) {

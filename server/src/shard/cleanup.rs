@@ -1,0 +1,230 @@
+//! Paces the work that dead and departing clients leave behind, so that it delays no request for long.
+//!
+//! Every node applies the log in order, so a request waits for all clean-up that was proposed before it.
+//! The leader therefore keeps such *chores* in a `backlog`, and proposes them in *steps* that take about a
+//! millisecond to apply. The next step begins when the last one is applied. `triage` decides which chores
+//! come first.
+//!
+//! Invariants:
+//! - A chore only ever makes something end later, which is always safe (G3).
+//! - The backlog decides no expiry. A silent lease is judged in its step, after a read-index round
+//!   (`attend`), and can be renewed until then.
+//! - A client's request is answered by its deadline, as in `batch`.
+
+mod backlog;
+mod triage;
+
+use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
+use std::rc::Rc;
+use std::time::Duration;
+
+use leasehold_core::Blocker;
+use leasehold_protocol::command::Command;
+use leasehold_protocol::error::ErrorCode;
+use leasehold_protocol::ids::{LeaseId, NodeId};
+use openraft::AsyncRuntime;
+
+pub(super) use self::backlog::Priority;
+use self::backlog::{Backlog, NO_DEADLINE};
+use self::triage::Triage;
+use super::attend::Silent;
+use super::batch::{Recipient, Slot};
+use super::expire::STALL_MIN;
+use super::{Shard, UNDER_WAY_MAX};
+use crate::env::channels::Notify;
+use crate::env::{Clock, Env, within};
+
+/// The work of a step, in leases and keys. A lease ends as a whole, so one with many keys exceeds this.
+const STEP_WORK: usize = 256;
+/// The least time from one step to the next.
+const STEP_PAUSE: Duration = Duration::from_millis(1);
+/// On slow links and disks, a step spends most of its time waiting. One more step may be under way for each
+/// such part of the usual commit time.
+const COMMIT_TIME_PER_STEP: Duration = Duration::from_millis(4);
+const STEPS_UNDER_WAY_MAX: usize = 16;
+
+enum Chore {
+    /// Expires the lease, if it is still silent.
+    Expire(LeaseId),
+    /// Boxed, because most chores of a long backlog are of the other kind.
+    Propose(Box<(Command, Slot)>),
+}
+
+/// The clean-up of one shard.
+#[derive(Default)]
+pub(super) struct Cleanup {
+    triage: Triage,
+    backlog: RefCell<Backlog<Chore>>,
+    /// Leases whose remaining time should be recorded. That only helps a later leader, so it comes last.
+    unrecorded: RefCell<VecDeque<LeaseId>>,
+    under_way: Rc<UnderWay>,
+    /// Whether the task of `run_steps` exists.
+    is_running: Cell<bool>,
+}
+
+/// The work of the steps that have begun and are not applied yet.
+#[derive(Default)]
+struct UnderWay {
+    work: Cell<usize>,
+    shrunk: Notify,
+}
+
+/// Counts its work as under way until it is dropped. Each of its commands keeps it until the outcome.
+pub(super) struct Step {
+    under_way: Rc<UnderWay>,
+    work: usize,
+}
+
+impl Drop for Step {
+    fn drop(&mut self) {
+        self.under_way.work.update(|work| work - self.work);
+        self.under_way.shrunk.notify_all();
+    }
+}
+
+impl Cleanup {
+    /// Returns whether clients wait for chores of the backlog.
+    pub(super) fn has_requests(&self) -> bool {
+        self.backlog.borrow().requests() > 0
+    }
+
+    fn is_done(&self) -> bool {
+        self.backlog.borrow().is_empty() && self.unrecorded.borrow().is_empty()
+    }
+
+    fn begin_step(&self, work: usize) -> Rc<Step> {
+        self.under_way.work.update(|sum| sum + work);
+        Rc::new(Step { under_way: Rc::clone(&self.under_way), work })
+    }
+}
+
+impl<E: Env> Shard<E> {
+    /// Proposes a command that ends `blocker`: at once, unless there is much to clean up.
+    pub(super) fn propose_chore(
+        self: &Rc<Self>,
+        blocker: Blocker,
+        priority: Priority,
+        command: Command,
+        slot: Slot,
+    ) {
+        if self.cleanup.backlog.borrow().is_empty() && self.has_room_for_step() {
+            let step = self.cleanup.begin_step(self.work_of(&command));
+            return self.push_in_step(command, slot, step);
+        }
+        let is_request = priority == Priority::Requested;
+        if is_request && self.cleanup.backlog.borrow().requests() >= UNDER_WAY_MAX {
+            return self.refuse(slot, ErrorCode::BUSY);
+        }
+        let deadline = if is_request { slot.deadline } else { NO_DEADLINE };
+        let chore = Chore::Propose(Box::new((command, slot)));
+        self.cleanup.backlog.borrow_mut().push(blocker, priority, deadline, chore);
+        self.deadline_sweep.notify_one();
+        self.start_steps();
+    }
+
+    /// Refuses the requests of the backlog that are overdue, or all of them if there is no majority.
+    pub(super) fn refuse_overdue_chores(&self) {
+        let time = if self.group.has_majority() { self.clock.now() } else { NO_DEADLINE };
+        let pop = || self.cleanup.backlog.borrow_mut().pop_overdue(time);
+        while let Some(Chore::Propose(request)) = pop() {
+            let (_, slot) = *request;
+            self.refuse(slot, self.too_late());
+        }
+    }
+
+    fn start_steps(self: &Rc<Self>) {
+        if !self.cleanup.is_running.replace(true) {
+            let _detached = E::Rt::spawn(Rc::clone(self).run_steps());
+        }
+    }
+
+    /// Empties the backlog. A node that no longer leads does so too: its proposals are refused.
+    async fn run_steps(self: Rc<Self>) {
+        while !self.cleanup.is_done() {
+            self.until_room_for_step().await;
+            self.take_step();
+            if !self.cleanup.is_done() {
+                E::Rt::sleep(STEP_PAUSE).await;
+            }
+        }
+        self.cleanup.unrecorded.borrow_mut().shrink_to_fit();
+        self.cleanup.is_running.set(false);
+    }
+
+    fn has_room_for_step(&self) -> bool {
+        let steps = 1 + self.commit_time.get().div_duration_f32(COMMIT_TIME_PER_STEP) as usize;
+        self.cleanup.under_way.work.get() < steps.min(STEPS_UNDER_WAY_MAX) * STEP_WORK
+    }
+
+    async fn until_room_for_step(&self) {
+        let may_go_on = || self.has_room_for_step() || self.leads().is_none();
+        let patience = self.scaled(STALL_MIN) / 4;
+        while within::<E, _>(patience, self.cleanup.under_way.shrunk.until(may_go_on))
+            .await
+            .is_none()
+        {
+            // The majority may be gone. Then nobody can renew, and a round measures for how long.
+            if let Some(leadership) = self.leads() {
+                self.confirm_silence(leadership).await;
+            }
+        }
+    }
+
+    fn take_step(self: &Rc<Self>) {
+        let (mut work, mut silent, mut commands) = (0, Silent::default(), Vec::new());
+        while work < STEP_WORK {
+            match self.cleanup.backlog.borrow_mut().pop() {
+                Some(Chore::Expire(lease)) => {
+                    work += self.work_of_lease(lease);
+                    silent.to_expire.push(lease);
+                }
+                Some(Chore::Propose(chore)) => {
+                    work += self.work_of(&chore.0);
+                    commands.push(*chore);
+                }
+                None => {
+                    let Some(lease) = self.cleanup.unrecorded.borrow_mut().pop_front() else {
+                        break;
+                    };
+                    work += 1;
+                    silent.to_record.push(lease);
+                }
+            }
+        }
+        let step = self.cleanup.begin_step(work);
+        for (command, slot) in commands {
+            self.push_in_step(command, slot, Rc::clone(&step));
+        }
+        if let Some(leadership) = self.leads()
+            && !(silent.to_expire.is_empty() && silent.to_record.is_empty())
+        {
+            let _detached = E::Rt::spawn(Rc::clone(self).attend(leadership, silent, step));
+        }
+    }
+
+    fn push_in_step(self: &Rc<Self>, command: Command, slot: Slot, step: Rc<Step>) {
+        let (shard, under, deadline) = (Rc::clone(self), slot.under, slot.deadline);
+        let done = move |outcome| {
+            drop(step);
+            match outcome {
+                Ok(outcome) => shard.finish(slot, outcome, NodeId(0)),
+                Err(code) => shard.refuse(slot, code),
+            }
+        };
+        let recipient = Some(Recipient::Internal(Box::new(done)));
+        self.push(command, Slot { recipient, under, deadline, seat: None });
+    }
+
+    fn work_of(&self, command: &Command) -> usize {
+        match command {
+            Command::Close { lease, .. } | Command::Expire { lease } => self.work_of_lease(*lease),
+            // It changes one key and one lease.
+            _ => 2,
+        }
+    }
+
+    fn work_of_lease(&self, lease: LeaseId) -> usize {
+        1 + self.state.borrow().lease(lease).map_or(0, |lease| lease.claims_len())
+    }
+}

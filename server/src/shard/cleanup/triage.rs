@@ -1,0 +1,246 @@
+//! Decides which chores come first, so that no lock that somebody wants is stuck behind the backlog.
+//!
+//! | Somebody wants the key | What happens |
+//! |---|---|
+//! | when the chore arises | `triage` finds the waiter, and gives the chore its priority |
+//! | later, and queues | `promote_blockers` raises the priority |
+//! | later, and only tries | `push_try` does the chore before the try |
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::rc::Rc;
+
+use leasehold_core::Blocker;
+use leasehold_protocol::command::Command;
+use leasehold_protocol::ids::LeaseId;
+use openraft::AsyncRuntime;
+
+use super::backlog::NO_DEADLINE;
+use super::{Chore, Priority, STEP_WORK};
+use crate::env::{Clock, Env, give_way, within};
+use crate::lease::Due;
+use crate::raft::Leadership;
+use crate::shard::Shard;
+use crate::shard::attend::Silent;
+use crate::shard::batch::Slot;
+
+/// The most blockers of one key that a try removes from its way.
+const TRY_BLOCKERS_MAX: usize = 32;
+
+/// A lease with more keys than this is ranked as contended, without a look at each.
+const RANKED_KEYS_MAX: usize = 8;
+
+/// The order in which leases are examined. Even that takes a second if half a million fall silent.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    is_uncontended: bool,
+    /// The shorter it is, the more a delay matters.
+    ttl_ms: u32,
+}
+
+/// What has no priority yet.
+#[derive(Default)]
+pub(super) struct Triage {
+    leases: RefCell<BTreeMap<Rank, VecDeque<LeaseId>>>,
+    /// Whether the task of `run_triage` exists.
+    is_running: Cell<bool>,
+    /// The keys whose blockers are being promoted.
+    keys: RefCell<BTreeSet<Vec<u8>>>,
+}
+
+impl Triage {
+    fn pop(&self) -> Option<LeaseId> {
+        let mut leases = self.leases.borrow_mut();
+        let mut first_rank = leases.first_entry()?;
+        let lease = first_rank.get_mut().pop_front();
+        if first_rank.get().is_empty() {
+            first_rank.remove();
+        }
+        lease
+    }
+}
+
+impl<E: Env> Shard<E> {
+    /// Has a lease examined soon, because it may be silent or its client is leaving.
+    pub(in crate::shard) fn triage(self: &Rc<Self>, lease: LeaseId) {
+        let state = self.state.borrow();
+        let Some(view) = state.lease(lease) else { return };
+        let is_uncontended = view.claims_len() <= RANKED_KEYS_MAX && !state.is_contended(lease);
+        let rank = Rank { is_uncontended, ttl_ms: view.ttl_ms() };
+        let triage = &self.cleanup.triage;
+        triage.leases.borrow_mut().entry(rank).or_default().push_back(lease);
+        if !triage.is_running.replace(true) {
+            let _detached = E::Rt::spawn(Rc::clone(self).run_triage());
+        }
+    }
+
+    async fn run_triage(self: Rc<Self>) {
+        let (triage, mut work) = (&self.cleanup.triage, 0);
+        while self.leads().is_some()
+            && let Some(lease) = triage.pop()
+        {
+            work += self.examine(lease);
+            if work >= STEP_WORK {
+                work = 0;
+                give_way::<E>().await;
+            }
+        }
+        // A new term begins with a walk over all leases.
+        triage.leases.take();
+        triage.is_running.set(false);
+    }
+
+    /// Adds or promotes the chores of a lease. Returns the work that this took.
+    fn examine(self: &Rc<Self>, lease: LeaseId) -> usize {
+        let Some((ttl_ms, due)) = self.look_at(lease, self.clock.slow_now()) else { return 1 };
+        if due == Due::Record {
+            self.cleanup.unrecorded.borrow_mut().push_back(lease);
+            // Its end must not wait for the record.
+            let ends_at = self.leases.borrow().ends_at(lease, ttl_ms);
+            self.wake_lease(lease, ends_at);
+            self.start_steps();
+        }
+        let (blocker, mut backlog) = (Blocker::Lease(lease), self.cleanup.backlog.borrow_mut());
+        if due != Due::Now && !backlog.contains(blocker) {
+            return 1;
+        }
+        let priority = self.priority_for(self.state.borrow().sample_rivals(lease));
+        if due == Due::Now {
+            backlog.push(blocker, priority, NO_DEADLINE, Chore::Expire(lease));
+            self.start_steps();
+        } else {
+            backlog.promote(blocker, priority);
+        }
+        self.work_of_lease(lease)
+    }
+
+    /// Returns the priority of a chore that these leases wait for.
+    pub(in crate::shard) fn priority_for(
+        &self,
+        waiters: impl Iterator<Item = LeaseId>,
+    ) -> Priority {
+        let mut priority = Priority::Idle;
+        for waiter in waiters {
+            if self.looks_alive(waiter) {
+                return Priority::Awaited;
+            }
+            priority = Priority::Contended;
+        }
+        priority
+    }
+
+    /// A living client renews after a third of the TTL.
+    fn looks_alive(&self, lease: LeaseId) -> bool {
+        self.state.borrow().lease(lease).is_some_and(|view| {
+            let (ttl_ms, now) = (view.ttl_ms(), self.clock.slow_now());
+            self.leases.borrow().remaining_ms(lease, ttl_ms, now) > ttl_ms / 2
+        })
+    }
+
+    /// Proposes the end of a lease at its client's request.
+    pub(in crate::shard) fn propose_end(
+        self: &Rc<Self>,
+        lease: LeaseId,
+        command: Command,
+        slot: Slot,
+    ) {
+        let is_in_backlog = || self.cleanup.backlog.borrow().contains(Blocker::Lease(lease));
+        let was_in_backlog = is_in_backlog();
+        self.propose_chore(Blocker::Lease(lease), Priority::Requested, command, slot);
+        if !was_in_backlog && is_in_backlog() {
+            self.triage(lease);
+        }
+    }
+
+    /// Returns whether a key may be taken only because the clean-up has not reached it.
+    fn is_behind(&self) -> bool {
+        self.cleanup.triage.is_running.get() || !self.cleanup.backlog.borrow().is_empty()
+    }
+
+    /// Examines a lease that may be waiting for that behind many others.
+    fn examine_out_of_turn(self: &Rc<Self>, blocker: Blocker) {
+        let has_chore = self.cleanup.backlog.borrow().contains(blocker);
+        if let Blocker::Lease(lease) = blocker
+            && self.cleanup.triage.is_running.get()
+            && !has_chore
+        {
+            self.examine(lease);
+        }
+    }
+
+    /// Moves the chores that keep a new waiter from its key to the front.
+    pub(in crate::shard) fn promote_blockers(self: &Rc<Self>, key: &[u8]) {
+        let keys = &self.cleanup.triage.keys;
+        if !self.is_behind() || keys.borrow().contains(key) {
+            return;
+        }
+        let Some(leadership) = self.leads() else { return };
+        let (shard, key) = (Rc::clone(self), key.to_vec());
+        keys.borrow_mut().insert(key.clone());
+        let _detached = E::Rt::spawn(async move {
+            let blockers = shard.state.borrow().walk_blockers(&key);
+            let backlog = &shard.cleanup.backlog;
+            let promote = |blocker| {
+                shard.examine_out_of_turn(blocker);
+                backlog.borrow_mut().promote(blocker, Priority::Awaited);
+            };
+            shard.in_steps(leadership, blockers, promote).await;
+            shard.cleanup.triage.keys.borrow_mut().remove(&key);
+        });
+    }
+
+    /// Proposes an acquire that does not wait, after the chores that free its keys. Otherwise it would be
+    /// refused because of a lease that has run out or was closed.
+    pub(in crate::shard) fn push_try(
+        self: &Rc<Self>,
+        leadership: Leadership,
+        acquire: Command,
+        slot: Slot,
+    ) {
+        let mut silent = Silent::default();
+        for chore in self.take_chores_before(&acquire) {
+            match chore {
+                Chore::Expire(lease) => silent.to_expire.push(lease),
+                Chore::Propose(chore) => self.push(chore.0, chore.1),
+            }
+        }
+        if silent.to_expire.is_empty() {
+            return self.push_if_supported(acquire, slot);
+        }
+        // The request paces this work, so it takes no room from the steps.
+        let step = self.cleanup.begin_step(0);
+        let expiries = E::Rt::spawn(Rc::clone(self).attend(leadership, silent, step));
+        let shard = Rc::clone(self);
+        let _detached = E::Rt::spawn(async move {
+            // Without a majority, the client must soon hear that it can try elsewhere.
+            let limit = slot.deadline.since(shard.clock.now()).min(shard.group.failover());
+            within::<E, _>(limit, expiries).await;
+            shard.push_if_supported(acquire, slot);
+        });
+    }
+
+    fn take_chores_before(self: &Rc<Self>, acquire: &Command) -> Vec<Chore> {
+        let mut chores = Vec::new();
+        if !self.is_behind() {
+            return chores;
+        }
+        let keys = match acquire {
+            Command::Acquire { key, .. } => vec![key],
+            Command::AcquireAll { wants, .. } => wants.iter().map(|want| &want.key).collect(),
+            _ => unreachable!("the caller has found an acquire"),
+        };
+        for key in keys {
+            let mut blockers = self.state.borrow().walk_blockers(key);
+            for blocker in blockers.by_ref().take(TRY_BLOCKERS_MAX) {
+                self.examine_out_of_turn(blocker);
+                let mut backlog = self.cleanup.backlog.borrow_mut();
+                chores.extend(std::iter::from_fn(|| backlog.pop_of(blocker)));
+            }
+            if blockers.next().is_some() {
+                // This try may fail, but a later one need not.
+                self.promote_blockers(key);
+            }
+        }
+        chores
+    }
+}
