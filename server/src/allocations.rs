@@ -21,6 +21,7 @@ pub fn of_thread() -> u64 {
     COUNT.get()
 }
 
+#[inline]
 fn count() {
     COUNT.set(COUNT.get() + 1);
 }

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread::Thread;
 use std::time::{Duration, Instant};
 
-use libmimalloc_sys::{mi_collect, mi_option_set_default, mi_option_t};
+use libmimalloc_sys::{mi_collect, mi_option_purge_delay, mi_option_set_default};
 use mimalloc::MiMalloc;
 
 /// The length of a huge page on x86-64. Elsewhere it is merely the unit in which memory is prepared.
@@ -22,8 +22,6 @@ const PAGES_AHEAD: usize = 2;
 /// Pages that are this many apart, 2 GiB, share a place in `REACHED`. They are then prepared too often,
 /// which does no harm.
 const PLACES: usize = 1024;
-/// mimalloc's `purge_delay`, for which its crate has no constant.
-const PURGE_DELAY: mi_option_t = 15;
 /// mimalloc returns memory by itself only after this many milliseconds. With "never" it would ignore our
 /// requests too.
 const A_DAY_MS: libc::c_long = 24 * 3_600 * 1_000;
@@ -84,7 +82,7 @@ unsafe impl GlobalAlloc for Heap {
 /// `commands` returns how many the node has applied.
 pub(crate) fn start(memory_max: u64, commands: impl Fn() -> u64 + Send + 'static) {
     // SAFETY: the option is an integer, and no other thread sets options.
-    unsafe { mi_option_set_default(PURGE_DELAY, A_DAY_MS) };
+    unsafe { mi_option_set_default(mi_option_purge_delay, A_DAY_MS) };
     let keeper = crate::threads::spawn("heap", move || keep(memory_max, commands));
     KEEPER.get_or_init(|| keeper.thread().clone());
 }

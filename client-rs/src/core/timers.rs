@@ -50,8 +50,8 @@ impl<K: Id> Timers<K> {
             return self.cancel(key);
         }
         if let Some(pending) = self.pending.get_mut(&key) {
-            pending.at = at;
-            if pending.queued_at <= at {
+            let is_unchanged = std::mem::replace(&mut pending.at, at) == at;
+            if is_unchanged || pending.queued_at <= at {
                 return;
             }
             let was_queued = std::mem::replace(&mut pending.queued_at, BootTime::NEVER);

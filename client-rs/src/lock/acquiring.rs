@@ -5,7 +5,7 @@ use std::future::Future;
 use std::mem;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures_core::future::BoxFuture;
@@ -57,9 +57,13 @@ impl Acquiring {
         Self(State::Ended(Err(error)))
     }
 
+    const fn take(&mut self) -> State {
+        mem::replace(&mut self.0, State::Over)
+    }
+
     /// Sends the request, unless it was sent before.
     pub(super) fn send(&mut self) {
-        self.0 = match mem::replace(&mut self.0, State::Over) {
+        self.0 = match self.take() {
             State::New(request) => State::send(request),
             state => state,
         };
@@ -136,29 +140,25 @@ impl Future for Acquiring {
     type Output = Result<Guard, Error>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        // In place, because the state is large.
         loop {
-            let state = match mem::replace(&mut self.0, State::Over) {
-                State::New(request) => State::send(request),
-                State::Sent(mut sent) => match Pin::new(&mut sent.answer).poll(context) {
-                    Poll::Pending => {
-                        self.0 = State::Sent(sent);
-                        return Poll::Pending;
-                    }
-                    Poll::Ready(answer) => {
-                        sent.answered(answer.unwrap_or_else(|_| Err(runtime_ended())))
-                    }
-                },
-                State::Delayed(mut reading) => match reading.as_mut().poll(context) {
-                    Poll::Pending => {
-                        self.0 = State::Delayed(reading);
-                        return Poll::Pending;
-                    }
-                    Poll::Ready(failure) => State::Ended(Err(failure.into())),
-                },
-                State::Ended(result) => return Poll::Ready(result),
-                State::Over => panic!("polled after it was over"),
-            };
-            self.0 = state;
+            match &mut self.0 {
+                State::New(_) => self.send(),
+                State::Sent(sent) => {
+                    let answer = ready!(Pin::new(&mut sent.answer).poll(context));
+                    let State::Sent(sent) = self.take() else { unreachable!("it was just polled") };
+                    self.0 = sent.answered(answer.unwrap_or_else(|_| Err(runtime_ended())));
+                }
+                State::Delayed(reading) => {
+                    self.0 = State::Ended(Err(ready!(reading.as_mut().poll(context)).into()));
+                }
+                State::Ended(_) | State::Over => {
+                    let State::Ended(result) = self.take() else {
+                        panic!("polled after it was over")
+                    };
+                    return Poll::Ready(result);
+                }
+            }
         }
     }
 }

@@ -203,10 +203,13 @@ impl Future for Operation {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let queues = self.queues.upgrade().expect("the operation is in a ring");
         let mut queues = queues.borrow_mut();
-        let progress = &mut queues.slots[self.index].progress;
-        let Progress::Complete(result) = *progress else {
-            *progress = Progress::Running(cx.waker().clone());
-            return Poll::Pending;
+        let result = match &mut queues.slots[self.index].progress {
+            Progress::Complete(result) => *result,
+            Progress::Running(waker) => {
+                waker.clone_from(cx.waker());
+                return Poll::Pending;
+            }
+            Progress::Abandoned => unreachable!("only a dropped operation is abandoned"),
         };
         self.queues = Weak::new();
         let result = usize::try_from(result).map_err(|_| io::Error::from_raw_os_error(-result));

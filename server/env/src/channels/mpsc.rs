@@ -197,7 +197,7 @@ impl<T> Receiver<T> {
         if self.shared.senders.get() == 0 {
             return Poll::Ready(None);
         }
-        *self.shared.waker.borrow_mut() = Some(cx.waker().clone());
+        super::waiters::store_waker(&self.shared.waker, cx);
         Poll::Pending
     }
 

@@ -112,7 +112,7 @@ impl<T> Future for OneshotReceiver<T> {
         if self.shared.sender_gone.get() {
             return Poll::Ready(Err(OneshotClosed));
         }
-        *self.shared.waker.borrow_mut() = Some(cx.waker().clone());
+        super::waiters::store_waker(&self.shared.waker, cx);
         Poll::Pending
     }
 }

@@ -77,6 +77,16 @@ impl Waiters {
     }
 }
 
+/// Stores the waker of a channel's only waiter. Most polls find it there already, and save the two atomic
+/// operations of replacing it.
+#[inline]
+pub(super) fn store_waker(stored: &RefCell<Option<Waker>>, cx: &Context<'_>) {
+    match &mut *stored.borrow_mut() {
+        Some(waker) => waker.clone_from(cx.waker()),
+        none => *none = Some(cx.waker().clone()),
+    }
+}
+
 /// Finds a waiter. Most lists have one or two, so callers try the last one, and this tries the first.
 #[inline]
 fn place_of(queue: &VecDeque<(Ticket, Waker)>, ticket: Ticket) -> Option<usize> {
