@@ -103,11 +103,12 @@ fn on_leasehold(running: &dyn Running, sessions: usize, time: Duration) -> io::R
     let user = Owner::new(client, PATIENCE).map_err(io::Error::other)?;
     let takeovers = runtime.spawn(longest_takeover_delay(addr, Deadline::after(TTL / 3 + time)));
     // So that some primaries with the long TTL end among the first of the dead.
-    sleep(TTL / 3);
+    let ((), early_stall) = stall::longest_stall(|| sleep(TTL / 3));
     drop(doomed);
 
     let _inside = runtime.enter();
     let mut deaths = observe(running, user, sessions, time)?;
+    deaths.stall = deaths.stall.max(early_stall);
     deaths.takeover_delay = Some(runtime.block_on(takeovers)?.map_err(io::Error::other)?);
     let lost = healthy.finish()? as u64;
     if deaths.stall >= SHORT_TTL / 3 {

@@ -514,7 +514,7 @@ async fn read<E: Env>(
                 connection.weigh();
             }
             _ => {
-                let _detached = E::Rt::spawn(end_in_turn::<E>(connection));
+                end_in_turn::<E>(&connection).await;
                 return None;
             }
         }
@@ -523,10 +523,14 @@ async fn read<E: Env>(
 }
 
 /// Ends a connection that its client has left. Closing thousands of sockets in a row would stall the core.
-async fn end_in_turn<E: Env>(connection: Rc<Connection>) {
-    let _turn = connection.all.endings.acquire().await;
+async fn end_in_turn<E: Env>(connection: &Connection) {
+    let all = Rc::clone(&connection.all);
+    all.endings.acquire().await.expect("nothing closes it").forget();
     connection.end();
-    give_way::<E>().await;
+    let _detached = E::Rt::spawn(async move {
+        give_way::<E>().await;
+        all.endings.release();
+    });
 }
 
 /// Writes until the connection ends. Returns the writer if everything was written.

@@ -30,8 +30,12 @@ pub(super) const LOG_EVERY: Duration = Duration::from_mins(1);
 pub(super) const RETRY_AFTER: Duration = Duration::from_millis(100);
 /// Number of wheel entries that are removed in one turn, when this node no longer leads.
 const CLEAR_LEN: usize = 4096;
-/// Number of wheel entries that are handled in one turn. Each may be a block of leases.
+/// Number of wheel entries that are handled at a time. Each may be a block of leases.
 const DUE_LEN: usize = 32;
+/// A turn of the wheel ends after this time or this many entries. It gets more of a busy core than the rest of the
+/// clean-up, because every takeover waits while the wheel is behind.
+const WHEEL_TURN: Duration = Duration::from_millis(2);
+const WHEEL_TURN_LEN: usize = 32 * DUE_LEN;
 /// Number of leases, waits or keys that are handled in one turn at a take-over: some hundred
 /// microseconds of work.
 pub(super) const WALK_LEN: usize = 512;
@@ -414,6 +418,7 @@ pub async fn run_wheel<E: Env>(wheel: CoreWheel, shards: Vec<Rc<Shard<E>>>, cloc
         if was_late {
             continue;
         }
+        let (mut turn_began, mut turn_len) = (now, 0);
         loop {
             let is_last = wheel.advance(now, &mut due, DUE_LEN);
             for shard in &shards {
@@ -427,8 +432,13 @@ pub async fn run_wheel<E: Env>(wheel: CoreWheel, shards: Vec<Rc<Shard<E>>>, cloc
                 break;
             }
             let began = clock.slow_now();
+            turn_len += DUE_LEN;
+            if turn_len < WHEEL_TURN_LEN && began.since(turn_began) < WHEEL_TURN {
+                continue;
+            }
             give_way::<E>().await;
-            if clock.slow_now().since(began) >= stall_min {
+            (turn_began, turn_len) = (clock.slow_now(), 0);
+            if turn_began.since(began) >= stall_min {
                 credit(&shards, began);
                 break;
             }

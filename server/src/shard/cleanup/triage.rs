@@ -16,7 +16,7 @@ use leasehold_protocol::ids::LeaseId;
 use openraft::AsyncRuntime;
 
 use super::backlog::NO_DEADLINE;
-use super::{Chore, Priority, STEP_WORK};
+use super::{Chore, Priority, STEP_PAUSE, STEP_WORK};
 use crate::env::{Clock, Env, give_way, within};
 use crate::lease::Due;
 use crate::raft::Leadership;
@@ -49,6 +49,10 @@ pub(super) struct Triage {
 }
 
 impl Triage {
+    fn has_contended(&self) -> bool {
+        self.leases.borrow().keys().next().is_some_and(|rank| !rank.is_uncontended)
+    }
+
     fn pop(&self) -> Option<LeaseId> {
         let mut leases = self.leases.borrow_mut();
         let mut first_rank = leases.first_entry()?;
@@ -82,7 +86,11 @@ impl<E: Env> Shard<E> {
             work += self.examine(lease);
             if work >= STEP_WORK {
                 work = 0;
-                give_way::<E>().await;
+                if triage.has_contended() {
+                    give_way::<E>().await;
+                } else {
+                    E::Rt::sleep(STEP_PAUSE).await;
+                }
             }
         }
         // A new term begins with a walk over all leases.
