@@ -51,11 +51,12 @@ dev: ## Starts a local three-node cluster; stop it with Ctrl-C.
 	$(DEMO) --bin leasehold
 	target/debug/leaseholdd dev
 
+install: PROFILE = shipped
 install: ## Installs programs, manual, completions, services and the C library below PREFIX=/usr/local.
 	$(call announce,$(BUILT)/leasehold-grpc,20)
 	$(BUILD) --profile $(PROFILE) --bin leaseholdd --bin leasehold --bin leasehold-grpc
 	$(MAKE) -C client-c install
-	$(MAKE) install-programs
+	$(MAKE) install-programs PROFILE=$(PROFILE)
 
 # Without building. BUILT is where the programs are, and CLI a `leasehold` that runs on this machine.
 install-programs:
