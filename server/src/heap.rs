@@ -154,6 +154,20 @@ mod tests {
     }
 
     /// No other test uses this allocator.
+    #[test]
+    fn memory_is_resident_before_the_allocator_reaches_it() {
+        start(u64::MAX, || 0);
+        for _ in 0..4 {
+            // SAFETY: the layout is not empty. The blocks are never used or freed.
+            let page = || unsafe { Heap.alloc(Layout::new::<[u8; 1024]>()) }.addr() / PAGE_LEN;
+            let (reached, deadline) = (page(), Instant::now() + Duration::from_mins(1));
+            while !is_resident(reached + PAGES_AHEAD) {
+                assert!(Instant::now() < deadline, "nothing is prepared beyond page {reached}");
+                std::thread::sleep(Duration::from_millis(1));
+            }
+            while page() == reached {}
+        }
+    }
 
     #[test]
     fn a_node_is_idle_only_after_ten_quiet_seconds() {
