@@ -31,20 +31,40 @@ async fn outcomes(all: Vec<Replies>) -> Vec<Outcome> {
     outcomes
 }
 
+impl Service {
+    /// Submits the commands in one task, because each simulated task takes time.
+    fn commands(&self, node: u64, commands: impl Iterator<Item = Command>) -> Vec<Replies> {
+        let all: Vec<_> = commands.map(|command| (command, Replies::default())).collect();
+        let (shard, replies) =
+            (self.shards[&node].clone(), all.iter().map(|(_, to)| to.clone()).collect());
+        let submit = async move {
+            for (command, to) in all {
+                let request = CommandRequest { shard: SHARD, timeout_ms: TIMEOUT_MS, command };
+                shard.submit(
+                    Request::Command(request),
+                    ReplyTo::new(Rc::new(to), 1),
+                    Origin::Client,
+                );
+            }
+        };
+        drop(self.cluster.world.spawn_in(self.cluster.machine(node).domain, submit));
+        replies
+    }
+}
+
 impl Crowded {
     async fn start() -> Self {
         let (service, leader) = Service::of_three().await;
         let user = service.open_for(leader, LONG_TTL_MS).await;
         let open = Command::Open { ttl_ms: TTL_MS, secret: SECRET, label: vec![] };
-        let opened =
-            outcomes((0..CROWD).map(|_| service.command(leader, open.clone())).collect()).await;
+        let opened = outcomes(service.commands(leader, std::iter::repeat_n(open, CROWD))).await;
         let mut crowd: Vec<_> = opened.iter().map(plain::opened).collect();
         crowd.sort();
         let lock = |lease: &LeaseId| {
             let key = lease.0.to_string();
-            service.command(leader, plain::acquire(caller(*lease, 1), key.as_bytes(), vec![], 0))
+            plain::acquire(caller(*lease, 1), key.as_bytes(), vec![], 0)
         };
-        outcomes(crowd[..CROWD - 1].iter().map(lock).collect()).await;
+        outcomes(service.commands(leader, crowd[..CROWD - 1].iter().map(lock))).await;
         service.acquire(leader, crowd[CROWD - 1], 1).await;
         Self { service, leader, crowd, user }
     }
@@ -55,11 +75,12 @@ impl Crowded {
 
     /// Returns when an eighth of the crowd is gone, with the replies to its requests.
     async fn begin_to_end(&self, end: End) -> Vec<Replies> {
-        let close = |lease: &LeaseId| {
-            self.service.command(self.leader, Command::Close { lease: *lease, secret: SECRET })
+        let close = |lease: &LeaseId| Command::Close { lease: *lease, secret: SECRET };
+        let closes = if end == End::Close {
+            self.service.commands(self.leader, self.crowd.iter().map(close))
+        } else {
+            vec![]
         };
-        let closes =
-            if end == End::Close { self.crowd.iter().map(close).collect() } else { vec![] };
         until("the clean-up is under way", || self.left() < CROWD * 7 / 8).await;
         closes
     }
