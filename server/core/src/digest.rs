@@ -110,7 +110,8 @@ pub(crate) fn lease(lease: &Lease) -> Sum {
 
 /// The remaining part of a silent lease's TTL.
 pub(crate) fn remaining(lease: LeaseId, remaining_ms: u32) -> Sum {
-    Mix::new(REMAINING).word(lease.0).word(remaining_ms.into()).item()
+    // Its few bytes fit into its lease's size. Otherwise dying clients could fill the state for the living.
+    Sum { size: 0, ..Mix::new(REMAINING).word(lease.0).word(remaining_ms.into()).item() }
 }
 
 pub(crate) fn record(lease: LeaseId, number: u64, record: &Record) -> Sum {

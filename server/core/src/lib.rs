@@ -57,7 +57,7 @@ pub mod wheel;
 
 pub use batch::{BATCH_VERSION, Batch, BatchView, BatchWriter, DecodeError};
 pub use change::{Change, Changes, EndedHold, What};
-pub use contention::Blocker;
+pub use contention::{Blocker, Contended, FRONT_LEN};
 pub use cow::Map;
 pub use deferred::GRANTS_MAX;
 pub use members::Members;

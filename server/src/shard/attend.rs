@@ -16,7 +16,7 @@ use openraft::AsyncRuntime;
 use super::cleanup::Step;
 use super::expire::{RETRY_AFTER, STALL_MIN, definitely_refused};
 use super::{Shard, TIMEOUT_MS_DEFAULT};
-use crate::env::{Clock, Env};
+use crate::env::{Clock, Env, SlowTime};
 use crate::lease::Due;
 use crate::raft::Leadership;
 
@@ -35,9 +35,14 @@ impl<E: Env> Shard<E> {
     pub(super) async fn attend(
         self: Rc<Self>,
         leadership: Leadership,
-        silent: Silent,
+        mut silent: Silent,
         step: Rc<Step>,
     ) {
+        let before_round = self.clock.slow_now();
+        if self.leads() != Some(leadership) {
+            return;
+        }
+        silent.to_expire.retain(|lease| self.has_run_out(*lease, before_round));
         let is_confirmed = self.confirm_silence(leadership).await;
         // Renewals that the same round confirmed are handled first.
         E::Rt::sleep(Duration::from_millis(1)).await;
@@ -52,13 +57,9 @@ impl<E: Env> Shard<E> {
         }
         let (now, mut endings) = (self.clock.slow_now(), Vec::new());
         for lease in silent.to_expire {
-            match self.look_at(lease, now) {
-                Some((_, Due::Now)) => {
-                    endings.extend(self.ending_of(lease).map(|ending| (lease, ending)));
-                    self.propose_expiry(leadership, lease, Rc::clone(&step));
-                }
-                Some((_, Due::Record)) => self.wake_lease(lease, now),
-                Some((_, Due::Later(_) | Due::Proposed)) | None => {}
+            if self.has_run_out(lease, now) {
+                endings.extend(self.ending_of(lease).map(|ending| (lease, ending)));
+                self.propose_expiry(leadership, lease, Rc::clone(&step));
             }
         }
         self.announce(endings);
@@ -74,6 +75,15 @@ impl<E: Env> Shard<E> {
         if !to_record.is_empty() {
             self.record_remaining(leadership, to_record, Some(step));
         }
+    }
+
+    /// Returns whether a lease may be expired. If it lives on, it gets a wake-up again.
+    fn has_run_out(&self, lease: LeaseId, now: SlowTime) -> bool {
+        let due = self.look_at(lease, now).map(|(_, due)| due);
+        if due == Some(Due::Record) {
+            self.wake_lease(lease, now);
+        }
+        due == Some(Due::Now)
     }
 
     /// Runs a read-index round, and returns whether it succeeded.

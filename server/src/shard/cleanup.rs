@@ -33,15 +33,18 @@ use super::batch::{Recipient, Slot};
 use super::expire::STALL_MIN;
 use super::{Shard, UNDER_WAY_MAX};
 use crate::env::channels::Notify;
-use crate::env::{Clock, Env, within};
+use crate::env::{Clock, Env, MonoTime, within};
 
 /// The work of a step, in leases and keys. A lease ends as a whole, so one with many keys exceeds this.
 const STEP_WORK: usize = 256;
-/// The least time from one step to the next.
+/// The pause after a step, in which the nodes serve only requests.
 const STEP_PAUSE: Duration = Duration::from_millis(1);
 /// On slow links and disks, a step spends most of its time waiting. One more step may be under way for each
 /// such part of the usual commit time.
 const COMMIT_TIME_PER_STEP: Duration = Duration::from_millis(4);
+/// The same for each such time for which requests have been waiting. They have time limits, so a large close
+/// may delay others by a few steps rather than fail.
+const REQUEST_WAIT_PER_STEP: Duration = Duration::from_millis(250);
 const STEPS_UNDER_WAY_MAX: usize = 16;
 
 enum Chore {
@@ -58,6 +61,7 @@ pub(super) struct Cleanup {
     backlog: RefCell<Backlog<Chore>>,
     /// Leases whose remaining time should be recorded. That only helps a later leader, so it comes last.
     unrecorded: RefCell<VecDeque<LeaseId>>,
+    has_requests_since: Cell<MonoTime>,
     under_way: Rc<UnderWay>,
     /// Whether the task of `run_steps` exists.
     is_running: Cell<bool>,
@@ -116,6 +120,9 @@ impl<E: Env> Shard<E> {
         if is_request && self.cleanup.backlog.borrow().requests() >= UNDER_WAY_MAX {
             return self.refuse(slot, ErrorCode::BUSY);
         }
+        if !self.cleanup.has_requests() {
+            self.cleanup.has_requests_since.set(self.clock.now());
+        }
         let deadline = if is_request { slot.deadline } else { NO_DEADLINE };
         let chore = Chore::Propose(Box::new((command, slot)));
         self.cleanup.backlog.borrow_mut().push(blocker, priority, deadline, chore);
@@ -144,6 +151,11 @@ impl<E: Env> Shard<E> {
         while !self.cleanup.is_done() {
             self.until_room_for_step().await;
             self.take_step();
+            // Requests do not wait for the pause.
+            while self.cleanup.has_requests() && self.has_room_for_step() && self.leads().is_some()
+            {
+                self.take_step();
+            }
             if !self.cleanup.is_done() {
                 E::Rt::sleep(STEP_PAUSE).await;
             }
@@ -152,9 +164,19 @@ impl<E: Env> Shard<E> {
         self.cleanup.is_running.set(false);
     }
 
+    /// Returns how many steps may be under way.
+    fn steps_allowed(&self) -> usize {
+        let for_slow_commits = self.commit_time.get().div_duration_f32(COMMIT_TIME_PER_STEP);
+        let mut steps = 1 + for_slow_commits as usize;
+        if self.cleanup.has_requests() {
+            let waited = self.clock.now().since(self.cleanup.has_requests_since.get());
+            steps += waited.div_duration_f32(REQUEST_WAIT_PER_STEP) as usize;
+        }
+        steps.min(STEPS_UNDER_WAY_MAX)
+    }
+
     fn has_room_for_step(&self) -> bool {
-        let steps = 1 + self.commit_time.get().div_duration_f32(COMMIT_TIME_PER_STEP) as usize;
-        self.cleanup.under_way.work.get() < steps.min(STEPS_UNDER_WAY_MAX) * STEP_WORK
+        self.cleanup.under_way.work.get() < self.steps_allowed() * STEP_WORK
     }
 
     async fn until_room_for_step(&self) {

@@ -4,11 +4,12 @@
 //! Neither takes a key from a holder who may still use it. A wait is only cancelled, never released
 //! after its grant, and holds end as with `ForceRelease`.
 
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use leasehold_core::{Blocker, State};
+use leasehold_core::{Blocker, Contended, State};
 use leasehold_protocol::access::{
     AccessAction, AccessReply, AccessRequest, EndSessions, EndedSessions, InternalAction,
 };
@@ -38,6 +39,12 @@ const GRACE: Duration = Duration::from_secs(1);
 pub const EVICTION_TIME: Duration = Duration::from_millis(1500);
 /// Number of waits or leases that are handled in one step.
 const STEP_LEN: usize = 1024;
+/// Number of keys with waiters that are searched for an identity's leases, in all and in one turn.
+const CONTENDED_KEYS_MAX: usize = 16 * 1024;
+const KEYS_PER_TURN: usize = 128;
+/// What the chores of this module claim to end. No lease has this id, so they keep their order: a hold is forced
+/// before its lease is expired, and its history names the operator.
+const NEVER_PROMOTED: Blocker = Blocker::Lease(LeaseId(0));
 
 /// After each change of access, has the waits cancelled that this node's clients have sent with a
 /// credential that is no longer valid. Runs as one task per core.
@@ -127,6 +134,10 @@ impl<E: Env> Shard<E> {
     ) -> Result<AccessReply, ErrorCode> {
         check_label(&end.who).and(check_reason(&end.why))?;
         let (mut ended, mut commands, mut last) = (EndedSessions::default(), Vec::new(), None);
+        let takes_several_pages = self.state.borrow().leases_len() > STEP_LEN;
+        if end.after == LeaseId(0) && takes_several_pages {
+            ended = self.end_contended(leadership, end).await?;
+        }
         for (examined, (lease, _)) in self.state.borrow().leases_after(end.after).enumerate() {
             self.end_lease(lease, end, &mut ended, &mut commands);
             if examined.max(commands.len()) >= STEP_LEN {
@@ -134,12 +145,51 @@ impl<E: Env> Shard<E> {
                 break;
             }
         }
+        self.propose_ends(leadership, commands).await?;
+        Ok(AccessReply::Ended { ended, last })
+    }
+
+    /// Ends the leases that others wait for, as many as fit into a page, ahead of their own pages. Returns
+    /// what those pages will not find any more.
+    async fn end_contended(
+        self: &Rc<Self>,
+        leadership: Leadership,
+        end: &EndSessions,
+    ) -> Result<EndedSessions, ErrorCode> {
+        let (mut ended, mut commands) = (EndedSessions::default(), Vec::new());
+        let mut examined = BTreeSet::new();
+        let keys = self.state.borrow().walk_contended();
+        for (index, key) in keys.take(CONTENDED_KEYS_MAX).enumerate() {
+            if index % KEYS_PER_TURN == 0 {
+                give_way::<E>().await;
+            }
+            if commands.len() >= STEP_LEN || self.leads() != Some(leadership) {
+                break;
+            }
+            for lease in self.state.borrow().contended(&key).into_iter().flat_map(Contended::front)
+            {
+                if examined.insert(lease) {
+                    self.end_lease(lease, end, &mut ended, &mut commands);
+                }
+            }
+        }
+        self.propose_ends(leadership, commands).await?;
+        if self.leads() != Some(leadership) {
+            return Err(ErrorCode::NOT_LEADER);
+        }
+        Ok(if end.now { ended } else { EndedSessions { leases: 0, holds: 0, ..ended } })
+    }
+
+    async fn propose_ends(
+        self: &Rc<Self>,
+        leadership: Leadership,
+        commands: Vec<Command>,
+    ) -> Result<(), ErrorCode> {
         // Otherwise a key could be passed on to a waiter of the same identity.
         let (cancels, ends) =
             commands.into_iter().partition(|command| matches!(command, Command::Cancel { .. }));
         self.propose_chores(leadership, cancels).await?;
-        self.propose_chores(leadership, ends).await?;
-        Ok(AccessReply::Ended { ended, last })
+        self.propose_chores(leadership, ends).await
     }
 
     /// Proposes commands at the pace of the clean-up, and waits until all are applied.
@@ -155,9 +205,7 @@ impl<E: Env> Shard<E> {
                 // The waiting task may have ended.
                 let _ = sender.send(outcome);
             });
-            // No lease has the id 0, so nothing promotes one of these commands: a hold must be forced before
-            // its lease expires, or its history would not name the operator.
-            self.propose_chore(Blocker::Lease(LeaseId(0)), Priority::Requested, command, slot);
+            self.propose_chore(NEVER_PROMOTED, Priority::Requested, command, slot);
             outcomes.push(outcome);
         }
         for outcome in outcomes {

@@ -353,8 +353,9 @@ impl<E: Env> Shard<E> {
         let chore = match &kind {
             TimerKind::Wait(lease, _) => Some((Blocker::Lease(*lease), Priority::Contended)),
             TimerKind::Delay(key, token) | TimerKind::Forced(key, token) => {
-                let priority = self.priority_for(self.state.borrow().sample_waiters(key));
-                Some((Blocker::Hold(*token), priority))
+                let (state, blocker) = (self.state.borrow(), Blocker::Hold(*token));
+                let priority = state.contended(key).map(|key| self.priority_at(key, blocker));
+                Some((blocker, priority.unwrap_or(Priority::Idle)))
             }
             TimerKind::Leases(_) | TimerKind::Quarantine | TimerKind::QuarantineRecord => None,
         };

@@ -14,11 +14,13 @@ pub(super) const NO_DEADLINE: MonoTime = MonoTime(u64::MAX);
 /// Who gains from a chore, the most urgent first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::shard) enum Priority {
-    /// A living client waits for one of its keys.
+    /// It is at the front of a key, together with a living client.
     Awaited,
     /// A client has asked for it.
     Requested,
-    /// One of its keys has a queue. The waiters look dead, but only a sample was checked.
+    /// One of its keys has waiters, and so many blockers that they must not delay the takeovers of other keys.
+    Crowded,
+    /// One of its keys has waiters, but they look dead.
     Contended,
     /// It only frees keys that nobody has asked for.
     Idle,

@@ -10,7 +10,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 
-use leasehold_core::Blocker;
+use leasehold_core::{Blocker, Contended, FRONT_LEN};
 use leasehold_protocol::command::Command;
 use leasehold_protocol::ids::LeaseId;
 use openraft::AsyncRuntime;
@@ -25,15 +25,16 @@ use crate::shard::attend::Silent;
 use crate::shard::batch::Slot;
 
 /// The most blockers of one key that a try removes from its way.
-const TRY_BLOCKERS_MAX: usize = 32;
+const TRY_BLOCKERS_MAX: usize = STEP_WORK;
 
-/// A lease with more keys than this is ranked as contended, without a look at each.
-const RANKED_KEYS_MAX: usize = 8;
+/// A lease with more keys than this is ranked as crowded, without a look at each.
+const RANKED_KEYS_MAX: usize = 64;
 
 /// The order in which leases are examined. Even that takes a second if half a million fall silent.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
-    is_uncontended: bool,
+    /// The priority that it has if its rivals are alive.
+    guess: Priority,
     /// The shorter it is, the more a delay matters.
     ttl_ms: u32,
 }
@@ -50,7 +51,7 @@ pub(super) struct Triage {
 
 impl Triage {
     fn has_contended(&self) -> bool {
-        self.leases.borrow().keys().next().is_some_and(|rank| !rank.is_uncontended)
+        self.leases.borrow().keys().next().is_some_and(|rank| rank.guess != Priority::Idle)
     }
 
     fn pop(&self) -> Option<LeaseId> {
@@ -69,8 +70,15 @@ impl<E: Env> Shard<E> {
     pub(in crate::shard) fn triage(self: &Rc<Self>, lease: LeaseId) {
         let state = self.state.borrow();
         let Some(view) = state.lease(lease) else { return };
-        let is_uncontended = view.claims_len() <= RANKED_KEYS_MAX && !state.is_contended(lease);
-        let rank = Rank { is_uncontended, ttl_ms: view.ttl_ms() };
+        let guess = if view.claims_len() > RANKED_KEYS_MAX {
+            Priority::Crowded
+        } else {
+            let guess_at = |key: Contended<'_>| {
+                if key.is_crowded() { Priority::Crowded } else { Priority::Awaited }
+            };
+            state.contended_of(lease).map(guess_at).min().unwrap_or(Priority::Idle)
+        };
+        let rank = Rank { guess, ttl_ms: view.ttl_ms() };
         let triage = &self.cleanup.triage;
         triage.leases.borrow_mut().entry(rank).or_default().push_back(lease);
         if !triage.is_running.replace(true) {
@@ -108,33 +116,37 @@ impl<E: Env> Shard<E> {
             self.wake_lease(lease, ends_at);
             self.start_steps();
         }
-        let (blocker, mut backlog) = (Blocker::Lease(lease), self.cleanup.backlog.borrow_mut());
-        if due != Due::Now && !backlog.contains(blocker) {
+        let (blocker, backlog) = (Blocker::Lease(lease), &self.cleanup.backlog);
+        if due != Due::Now && !backlog.borrow().contains(blocker) {
             return 1;
         }
-        let priority = self.priority_for(self.state.borrow().sample_rivals(lease));
+        let state = self.state.borrow();
+        let priorities = state.contended_of(lease).map(|key| self.priority_at(key, blocker));
+        let priority = priorities.min().unwrap_or(Priority::Idle);
         if due == Due::Now {
-            backlog.push(blocker, priority, NO_DEADLINE, Chore::Expire(lease));
+            backlog.borrow_mut().push(blocker, priority, NO_DEADLINE, Chore::Expire(lease));
             self.start_steps();
         } else {
-            backlog.promote(blocker, priority);
+            backlog.borrow_mut().promote(blocker, priority);
         }
         self.work_of_lease(lease)
     }
 
-    /// Returns the priority of a chore that these leases wait for.
-    pub(in crate::shard) fn priority_for(
-        &self,
-        waiters: impl Iterator<Item = LeaseId>,
-    ) -> Priority {
-        let mut priority = Priority::Idle;
-        for waiter in waiters {
-            if self.looks_alive(waiter) {
-                return Priority::Awaited;
-            }
-            priority = Priority::Contended;
+    /// Returns the priority of a chore that removes a blocker from this key.
+    pub(in crate::shard) fn priority_at(&self, key: Contended<'_>, blocker: Blocker) -> Priority {
+        let is_blocker = |lease| Blocker::Lease(lease) == blocker;
+        let is_in_front = match blocker {
+            Blocker::Lease(_) => key.front().any(is_blocker),
+            Blocker::Hold(_) => !key.is_crowded(),
+        };
+        // A living holder counts too: its release would hand the key to a dead waiter.
+        if is_in_front && key.front().any(|lease| !is_blocker(lease) && self.looks_alive(lease)) {
+            Priority::Awaited
+        } else if key.is_crowded() {
+            Priority::Crowded
+        } else {
+            Priority::Contended
         }
-        priority
     }
 
     /// A living client renews after a third of the TTL.
@@ -188,11 +200,13 @@ impl<E: Env> Shard<E> {
         let _detached = E::Rt::spawn(async move {
             let blockers = shard.state.borrow().walk_blockers(&key);
             let backlog = &shard.cleanup.backlog;
-            let promote = |blocker| {
+            let promote = |(index, blocker)| {
+                let priority =
+                    if index < FRONT_LEN { Priority::Awaited } else { Priority::Crowded };
                 shard.examine_out_of_turn(blocker);
-                backlog.borrow_mut().promote(blocker, Priority::Awaited);
+                backlog.borrow_mut().promote(blocker, priority);
             };
-            shard.in_steps(leadership, blockers, promote).await;
+            shard.in_steps(leadership, blockers.enumerate(), promote).await;
             shard.cleanup.triage.keys.borrow_mut().remove(&key);
         });
     }
@@ -206,7 +220,8 @@ impl<E: Env> Shard<E> {
         slot: Slot,
     ) {
         let mut silent = Silent::default();
-        for chore in self.take_chores_before(&acquire) {
+        // Waiters first, so that no dead one is granted the key.
+        for chore in self.take_chores_before(&acquire).into_iter().rev() {
             match chore {
                 Chore::Expire(lease) => silent.to_expire.push(lease),
                 Chore::Propose(chore) => self.push(chore.0, chore.1),

@@ -1,5 +1,7 @@
 //! When many sessions end at once, their clean-up goes in steps, and whatever a client wants comes first.
 
+use leasehold_protocol::access::{AccessAction, AccessRequest, EndSessions};
+
 use super::*;
 
 const CROWD: usize = 4_000;
@@ -32,7 +34,16 @@ async fn outcomes(all: Vec<Replies>) -> Vec<Outcome> {
 }
 
 impl Service {
-    /// Submits the commands in one task, because each simulated task takes time.
+    /// A few at a time, so that their entry fits into the small segments of these tests.
+    async fn outcomes_of(&self, node: u64, commands: &[Command]) -> Vec<Outcome> {
+        let mut all = Vec::new();
+        for some in commands.chunks(250) {
+            all.extend(outcomes(self.commands(node, some.iter().cloned())).await);
+        }
+        all
+    }
+
+    /// Submits the commands in one task, so that they arrive in this order.
     fn commands(&self, node: u64, commands: impl Iterator<Item = Command>) -> Vec<Replies> {
         let all: Vec<_> = commands.map(|command| (command, Replies::default())).collect();
         let (shard, replies) =
@@ -54,18 +65,32 @@ impl Service {
 
 impl Crowded {
     async fn start() -> Self {
+        Self::with_keys(|lease| lease.0.to_string()).await
+    }
+
+    /// Sessions with the same key queue for it.
+    async fn with_keys(key_of: fn(LeaseId) -> String) -> Self {
         let (service, leader) = Service::of_three().await;
         let user = service.open_for(leader, LONG_TTL_MS).await;
-        let open = Command::Open { ttl_ms: TTL_MS, secret: SECRET, label: vec![] };
-        let opened = outcomes(service.commands(leader, std::iter::repeat_n(open, CROWD))).await;
+        let open = Command::Open { ttl_ms: TTL_MS, secret: SECRET, label: b"fleet/a".to_vec() };
+        let opened = service.outcomes_of(leader, &vec![open; CROWD]).await;
         let mut crowd: Vec<_> = opened.iter().map(plain::opened).collect();
         crowd.sort();
         let lock = |lease: &LeaseId| {
-            let key = lease.0.to_string();
-            plain::acquire(caller(*lease, 1), key.as_bytes(), vec![], 0)
+            let key = key_of(*lease);
+            plain::acquire(caller(*lease, 1), key.as_bytes(), vec![], u32::MAX)
         };
-        outcomes(service.commands(leader, crowd[..CROWD - 1].iter().map(lock))).await;
+        service.outcomes_of(leader, &crowd[..CROWD - 1].iter().map(lock).collect::<Vec<_>>()).await;
         service.acquire(leader, crowd[CROWD - 1], 1).await;
+        // So all fall silent at the same time.
+        for leases in crowd.chunks(1_000) {
+            let item = |&lease| RenewItem { lease, secret: SECRET, version: HoldSetVersion(1) };
+            let items = leases.iter().map(item).collect();
+            service.ask(
+                leader,
+                Request::Renew(RenewRequest { shard: SHARD, timeout_ms: TIMEOUT_MS, items }),
+            );
+        }
         Self { service, leader, crowd, user }
     }
 
@@ -118,8 +143,6 @@ fn a_later_acquire_or_try_does_not_wait_for_the_backlog() {
             run(93, async move {
                 let cluster = Crowded::start().await;
                 cluster.begin_to_end(end).await;
-                // By then the wheel has found all sessions.
-                sleep_ms(25).await;
                 assert!(!cluster.service.has_ended(cluster.leader, cluster.crowd[CROWD - 1]));
                 let asked =
                     cluster.service.command(cluster.leader, acquire(cluster.user, 1, wait_ms));
@@ -149,10 +172,71 @@ fn without_a_majority_the_backlog_is_answered_and_the_next_leader_finishes_it() 
         let closes = cluster.begin_to_end(End::Close).await;
         cluster.service.isolate(cluster.leader);
         sleep_ms(600).await;
-        assert!(closes.iter().all(|close| close.0.borrow().len() == 1));
         let refused = closes.iter().filter(|close| close.error() == Some(ErrorCode::NO_QUORUM));
         assert!(refused.count() > CROWD / 2);
         let (next, _) = cluster.service.cluster.leader_but(cluster.leader).await;
         until("only the user is left", || cluster.service.state(next).leases_len() == 1).await;
+        assert!(closes.iter().all(|close| close.0.borrow().len() == 1));
+    });
+}
+
+#[test]
+fn a_long_queue_of_the_dead_delays_no_takeover_of_another_key() {
+    run(96, async {
+        let cluster = Crowded::with_keys(|_| "queue".to_owned()).await;
+        let behind_all = plain::acquire(caller(cluster.user, 4), b"queue", vec![], u32::MAX);
+        cluster.service.command(cluster.leader, behind_all);
+        let waiting = cluster.service.command(cluster.leader, acquire(cluster.user, 1, u32::MAX));
+        cluster.assert_granted_early(waiting).await;
+    });
+}
+
+#[test]
+fn a_dead_waiter_behind_a_living_holder_leaves_first_and_the_dying_take_no_room() {
+    run(97, async {
+        let cluster = Crowded::start().await;
+        let (service, waiter) = (&cluster.service, cluster.crowd[CROWD - 2]);
+        for lease in [cluster.user, waiter] {
+            service
+                .outcome(
+                    cluster.leader,
+                    plain::acquire(caller(lease, 4), b"mine", vec![], u32::MAX),
+                )
+                .await;
+        }
+        let size = service.state(cluster.leader).size();
+        until("all are recorded", || {
+            service.state(cluster.leader).remaining_times().len() == CROWD
+        })
+        .await;
+        assert_eq!(service.state(cluster.leader).size(), size);
+        cluster.begin_to_end(End::Silence).await;
+        assert!(service.has_ended(cluster.leader, waiter));
+    });
+}
+
+#[test]
+fn the_first_page_of_an_operators_request_ends_the_sessions_that_others_wait_for() {
+    run(98, async {
+        let cluster = Crowded::start().await;
+        let waiting = cluster.service.command(cluster.leader, acquire(cluster.user, 1, u32::MAX));
+        sleep_ms(50).await;
+        let end = EndSessions {
+            shard: SHARD,
+            identity: "fleet".to_owned(),
+            after: LeaseId(0),
+            who: b"ops".to_vec(),
+            why: b"leaked".to_vec(),
+            now: true,
+        };
+        let request =
+            AccessRequest { timeout_ms: TIMEOUT_MS, action: AccessAction::EndSessions(end) };
+        cluster
+            .service
+            .ask(cluster.leader, Request::Access(request))
+            .reply("a page", |_| true)
+            .await;
+        assert!(cluster.service.has_ended(cluster.leader, cluster.crowd[CROWD - 1]));
+        cluster.assert_granted_early(waiting).await;
     });
 }
