@@ -264,7 +264,9 @@ fn progress(operation: &MemberOperation, members: &Members) -> String {
         MemberPhase::Vote => "the voters change".to_owned(),
         MemberPhase::Undo => "the members become what they were before".to_owned(),
     };
-    let waits = members.progress.iter().find(|shard| !shard.done);
+    // Shard 0 only waits for the others, so their reasons come first.
+    let unfinished = members.progress.iter().filter(|shard| !shard.done);
+    let waits = unfinished.min_by_key(|shard| shard.shard.0 == 0);
     let waits =
         waits.map_or(String::new(), |shard| format!("; shard {}: {}", shard.shard, shard.waits));
     let shards = if of == 0 { String::new() } else { format!(" ({done} of {of} shards)") };

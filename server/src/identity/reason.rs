@@ -41,7 +41,7 @@ pub enum Reason {
     Removed,
     /// The node has the data of a cluster that was replaced.
     #[error(
-        "node {0} has the data of a cluster that was replaced; stop it, empty its data-dir, and start it"
+        "node {0} has the data of a cluster that was replaced; stop it, empty its data-dir, and start it; without `rejoin`, also replace it: docs/operate/members.md"
     )]
     Superseded(NodeId),
     /// The node was restored beside an earlier cluster.

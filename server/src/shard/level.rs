@@ -35,6 +35,8 @@ pub(super) struct Upgrade {
     pub(super) due: Notify,
     /// Raised after each attempt.
     attempted: Notify,
+    /// The last node that was too old to join. It is asked again and again, but logged once.
+    refused: Cell<Option<NodeId>>,
 }
 
 /// Why a shard keeps its rules.
@@ -179,7 +181,16 @@ impl<E: Env> Shard<E> {
         let kind = leasehold_protocol::peer::PING;
         match self.peers.ask_at(node, addr, kind, &[], ASK_TIME).await {
             Ok((_, known)) if known.contains(Capabilities::LEVEL_2) => Ok(()),
-            Ok(_) => Err(Obstacle::Old(node)),
+            Ok(_) => {
+                let obstacle = Obstacle::Old(node);
+                if self.upgrade.refused.replace(Some(node)) != Some(node) {
+                    tracing::warn!(
+                        shard = self.id.0,
+                        "{obstacle}, and cannot join until it is upgraded"
+                    );
+                }
+                Err(obstacle)
+            }
             Err(_) => Err(Obstacle::Silent(node)),
         }
     }
