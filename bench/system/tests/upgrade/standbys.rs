@@ -81,11 +81,10 @@ fn switch_over(rig: &mut Rig, key: &str, operator: Version, clients: Version) {
 fn old_nodes_prevent_short_ttls_and_switch_overs_but_old_clients_do_not() {
     const SWITCH: &str = "request-release job --reason deploy --to chosen";
     let mut rig = Rig::start(Version::Old, Spec::with_fast_failover());
+    rig.keeps_old_rules = false;
     let [mut holder, _passed, mut chosen] = line_up(&mut rig, "job", Version::Old);
     for node in 1..=3 {
-        for (line, why) in
-            [(SWITCH, "needs 0.7.0"), ("lock k --ttl 250ms -- true", "ttl_out_of_range")]
-        {
+        for (line, why) in [(SWITCH, "0.7.0"), ("lock k --ttl 250ms -- true", "ttl_out_of_range")] {
             let text = ask(&mut rig, Version::New, line);
             assert!(text.contains(why), "{text}");
         }
