@@ -53,7 +53,7 @@ dev: ## Starts a local three-node cluster; stop it with Ctrl-C.
 
 install: PROFILE = shipped
 install: ## Installs programs, manual, completions, services and the C library below PREFIX=/usr/local.
-	$(call announce,$(BUILT)/leasehold-grpc,20)
+	$(call announce,$(BUILT)/leasehold-grpc,25)
 	$(BUILD) --profile $(PROFILE) --bin leaseholdd --bin leasehold --bin leasehold-grpc
 	$(MAKE) -C client-c install
 	$(MAKE) install-programs PROFILE=$(PROFILE)
