@@ -274,6 +274,10 @@ DIST_TOOLS := $(CURDIR)/target/tools/dist
 dist: $(DIST_TOOLS)/installed ## Builds archives, deb and rpm packages, the wheel and the jar into target/dist, also for TARGET=aarch64; needs Python.
 	PATH="$(DIST_TOOLS)/bin:$$PATH" server/deploy/dist.sh
 
+dist-check: $(DIST_TOOLS)/installed ## Runs only the steps of `make dist` that need no compiler, such as collecting the licence texts.
+	cd server/deploy/tests && $(DIST_TOOLS)/bin/python -B -m unittest test_notices.Rules
+	PATH="$(DIST_TOOLS)/bin:$$PATH" TARGET=$(or $(TARGET),aarch64) server/deploy/dist.sh --check
+
 shipped: $(DIST_TOOLS)/installed ## Builds only the leaseholdd of `make dist`, optimised with a profile, into target/nodes.
 	PATH="$(DIST_TOOLS)/bin:$$PATH" server/deploy/nodes.sh
 

@@ -2,18 +2,25 @@
 # Builds archives, deb and rpm packages, the wheel and the jars into target/dist. `make dist` runs it, with
 # the tools of requirements.txt on the PATH.
 #
+#   --check         stops before the compiler, and leaves target/dist as it is
 #   TARGET=MACHINE  also builds for aarch64 or x86_64, and puts the libraries of both machines into the jar
 set -euo pipefail
 shopt -s nullglob
 umask 022
 cd "$(dirname "$0")/../.."
 . server/deploy/build.sh
-out=$PWD/target/dist/ stages=$PWD/target/dist-stage
-notices=$stages/THIRD-PARTY.txt.gz
+out=$PWD/target/dist/ stages=$PWD/target/dist-stage prepared=$PWD/target/dist-prepared
+notices=$prepared/THIRD-PARTY.txt.gz
 
 VERSION=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml)
 MAINTAINER=${MAINTAINER:-Leasehold maintainers}
 export VERSION MAINTAINER
+
+case $* in
+'') only_check=false ;;
+--check) only_check=true ;;
+*) echo "Usage: $0 [--check]" >&2 && exit 2 ;;
+esac
 
 # The other machine comes first, so that a missing toolchain is noticed at once.
 machines=("$host")
@@ -180,19 +187,30 @@ pack() {
         python3 -m pip wheel --quiet --no-index --no-deps --no-cache-dir --wheel-dir "$out" client-c/python
 }
 
+# Makes all that needs no compiler. It runs first, so that a fault here shows within seconds.
+prepare() {
+    local files=$prepared/files
+    hash cargo-zigbuild nfpm objcopy objdump readelf
+    rm -rf "$prepared"
+    mkdir -p "$files"
+    third_party | gzip -9n >"$notices"
+    cp "$deploy"/{Dockerfile,compose.yaml,kubernetes.yaml,rollout.sh,seccomp.json} "$files"
+    tar -C "$deploy" --dereference --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$SOURCE_DATE_EPOCH" \
+        --transform 's,^chart,leasehold,;s,^LICENSE,leasehold/&,' -c chart -C "$root" LICENSE-{APACHE,MIT} |
+        compress >"$files/leasehold-$VERSION.tgz"
+    install -m 644 "$(python3 -m certifi)" "$files/ca-certificates.crt"
+}
+
+prepare
+if $only_check; then exit; fi
 for_each_machine compile
 
 rm -rf "$stages" "$out"
 mkdir -p "$out" "$stages/native"
-third_party | gzip -9n >"$notices"
 for_each_machine strip_all
 for_each_machine jars
 for_each_machine pack
-cp "$deploy"/{Dockerfile,compose.yaml,kubernetes.yaml,rollout.sh,seccomp.json} "$out"
-tar -C "$deploy" --dereference --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$SOURCE_DATE_EPOCH" \
-    --transform 's,^chart,leasehold,;s,^LICENSE,leasehold/&,' -c chart -C "$root" LICENSE-{APACHE,MIT} |
-    compress >"${out}leasehold-$VERSION.tgz"
-install -m 644 "$(python3 -m certifi)" "$out/ca-certificates.crt"
+cp "$prepared"/files/* "$out"
 
 cd "$out"
 sums=$(sha256sum -- *)
