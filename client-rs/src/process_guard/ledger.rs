@@ -1,5 +1,10 @@
 //! The guard's end of the socket: the leases that were reported, and a connection to each cluster,
 //! which is made in advance.
+//!
+//! A destination may name its cluster, and a restore gives that name to a new cluster. Reports do not
+//! say which of the two has a lease, so the guard turns to the new one when the old one does not answer.
+//! Unlike a program, the guard holds no locks, and may do so at once. A request to the wrong cluster
+//! does no harm, because only the program's own leases have its secrets.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -30,6 +35,8 @@ const IN_FLIGHT: usize = 1024;
 /// Room for reports that the guard has not read yet. The kernel may allow less.
 const BUFFER_LEN: usize = 4 * 1024 * 1024;
 const CONNECT_AGAIN_AFTER: Duration = Duration::from_millis(200);
+/// A healthy cluster usually answers sooner, and is spared the connections of the search.
+const SEEK_REPLACEMENT_AFTER: Duration = Duration::from_millis(25);
 
 /// See the module.
 pub struct Ledger {
@@ -54,6 +61,27 @@ struct Connection {
 impl Connection {
     async fn client(&self) -> Result<&Client, Error> {
         self.client.get_or_try_init(|| connect(&self.destination)).await
+    }
+
+    /// Connects anew, and returns the client if another cluster has the name of `known` now.
+    async fn find_replacement(&self, known: &Client) -> Option<Client> {
+        let config = self.destination.config().ok()?;
+        let selects_by_name = config.cluster == Some(known.cluster_name());
+        if !selects_by_name {
+            return None;
+        }
+        let client = Client::with_config(config).await.ok()?;
+        (client.cluster_id() != known.cluster_id()).then_some(client)
+    }
+
+    async fn await_replacement(&self, known: &Client) -> Client {
+        tokio::time::sleep(SEEK_REPLACEMENT_AFTER).await;
+        loop {
+            if let Some(client) = self.find_replacement(known).await {
+                return client;
+            }
+            tokio::time::sleep(CONNECT_AGAIN_AFTER).await;
+        }
     }
 }
 
@@ -114,20 +142,19 @@ impl Ledger {
     pub async fn has_live_lease(&mut self, count_idle: bool) -> Result<bool, Error> {
         for account in self.accounts.values_mut() {
             for ((shard, lease), secret) in account.leases.clone() {
-                let request = Request::Holds(HoldsRequest { shard, lease, secret, timeout_ms: 0 });
-                match account.connection.client().await?.inner.call(Some(shard), request).await {
+                match account.ask(|client| read_holds(client, (shard, lease), secret)).await {
                     Ok(Reply::Holds(reply))
                         if !count_idle && reply.holds.is_empty() && reply.waits.is_empty() => {}
                     Ok(_) => return Ok(true),
-                    Err(failure)
+                    Err(error)
                         if matches!(
-                            failure.code,
+                            error.code(),
                             ErrorCode::LEASE_DEAD | ErrorCode::WRONG_CLUSTER
                         ) =>
                     {
                         account.leases.remove(&(shard, lease));
                     }
-                    Err(failure) => return Err(failure.into()),
+                    Err(error) => return Err(error),
                 }
             }
         }
@@ -140,8 +167,7 @@ impl Ledger {
         let accounts = self.accounts.into_values().filter(|account| !account.leases.is_empty());
         let all: JoinSet<_> = accounts.map(|account| account.abandon(cause.to_owned())).collect();
         // The leases of a cluster that was replaced have ended with it.
-        let is_gone = |error: &Error| error.code() == ErrorCode::WRONG_CLUSTER;
-        all.join_all().await.into_iter().filter(|it| !it.as_ref().is_err_and(is_gone)).collect()
+        all.join_all().await.into_iter().filter(|it| !it.as_ref().is_err_and(is_replaced)).collect()
     }
 }
 
@@ -154,16 +180,58 @@ impl Account {
         Self { connection, leases: BTreeMap::new() }
     }
 
-    async fn abandon(self, cause: String) -> Result<(), Error> {
-        let client = self.connection.client().await?;
+    /// Sends requests to the destination's cluster, and again to its replacement if there is one.
+    async fn ask<T, F>(&mut self, requests: impl Fn(Client) -> F) -> Result<T, Error>
+    where
+        F: Future<Output = Result<T, Error>>,
+    {
+        let known = self.connection.client().await?;
+        let replacement = tokio::select! {
+            answer = requests(known.clone()) => match answer {
+                Err(error) if is_replaced(&error) => {
+                    self.connection.find_replacement(known).await.ok_or(error)?
+                }
+                answer => return answer,
+            },
+            replacement = self.connection.await_replacement(known) => replacement,
+        };
+        let destination = self.connection.destination.clone();
+        self.connection = Arc::new(Connection { destination, client: replacement.clone().into() });
+        requests(replacement).await
+    }
+
+    async fn abandon(mut self, cause: String) -> Result<(), Error> {
         let mut first = Ok(());
-        for leases in Vec::from_iter(self.leases).chunks(IN_FLIGHT) {
-            let one = |(id, secret): &(_, _)| abandon(client.clone(), *id, *secret, cause.clone());
-            let results = leases.iter().map(one).collect::<JoinSet<_>>().join_all().await;
-            first = results.into_iter().fold(first, Result::and);
+        for leases in Vec::from_iter(std::mem::take(&mut self.leases)).chunks(IN_FLIGHT) {
+            let abandon_these = |client: Client| {
+                let one =
+                    |(id, secret): &(_, _)| abandon(client.clone(), *id, *secret, cause.clone());
+                let all: JoinSet<_> = leases.iter().map(one).collect();
+                async { all.join_all().await.into_iter().collect::<Result<(), Error>>() }
+            };
+            first = first.and(self.ask(abandon_these).await);
         }
         first
     }
+}
+
+fn is_replaced(error: &Error) -> bool {
+    error.code() == ErrorCode::WRONG_CLUSTER
+}
+
+/// A lease in a shard that the client's cluster lacks belongs to another cluster of that name.
+fn check_shard(client: &Client, shard: ShardId) -> Result<(), Error> {
+    if shard.0 < client.shards() { Ok(()) } else { Err(ErrorCode::WRONG_CLUSTER.into()) }
+}
+
+async fn read_holds(
+    client: Client,
+    (shard, lease): (ShardId, LeaseId),
+    secret: Secret,
+) -> Result<Reply, Error> {
+    check_shard(&client, shard)?;
+    let request = Request::Holds(HoldsRequest { shard, lease, secret, timeout_ms: 0 });
+    Ok(client.inner.call(Some(shard), request).await?)
 }
 
 /// Keeps trying while the cluster is unavailable.
@@ -192,6 +260,7 @@ async fn abandon(
     secret: Secret,
     cause: String,
 ) -> Result<(), Error> {
+    check_shard(&client, shard)?;
     let request = AbandonRequest { shard, lease, secret, cause: cause.into(), timeout_ms: 0 };
     match client.inner.call(Some(shard), Request::Abandon(request)).await {
         Ok(_) => Ok(()),

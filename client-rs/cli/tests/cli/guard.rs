@@ -1,6 +1,7 @@
 //! `guard`. Its program is `leasehold pipe` with a TTL that no test outlasts, so a lock that passes on
 //! was ended by the guard.
 
+use std::process::Command;
 use std::time::Duration;
 
 use leasehold_harness::cluster::{Cluster, Spec};
@@ -117,5 +118,67 @@ fn the_exit_code_is_the_programs_and_a_signal_arrives_once() {
             guard.signal(Signal::TERM).expect("it runs");
         }
         assert_eq!(guard.wait(PATIENCE).expect("it ends").code(), Some(1), "{to}");
+    }
+}
+
+/// Puts a cluster of the same name at the same addresses: from a backup, or an empty one.
+fn replace_cluster(real: &mut Real, from_backup: bool) {
+    assert!(real.run(&["backup", "create", "backup"]).status.success());
+    real.0.kill_all().expect("killed");
+    std::fs::remove_dir_all(real.0.data_dir(1)).expect("removed");
+    if from_backup {
+        let start = real.0.command(1).expect("a command");
+        let mut restore = Command::new(start.get_program());
+        restore.args(["restore", "--from"]).arg(real.0.path().join("backup"));
+        let output = restore.args(start.get_args().skip(1)).output().expect("it runs");
+        assert!(output.status.success(), "{output:?}");
+    }
+    real.0.start_all().expect("ready");
+}
+
+/// Guards a script that runs pipes. Their TTL is short, because a quarantine lasts as long.
+fn guarded_with_short_ttl(script: &str, by_name: bool) -> (Real, Pipe) {
+    let spec = Spec { nodes: 1, shards: 2, ..Spec::default() }.flag("ttl-max-s", 5);
+    let selection = if by_name { format!("--cluster {}", spec.name) } else { String::new() };
+    let real = Real(Cluster::start(spec).expect("a cluster"));
+    let script = format!(
+        "exec 2>program.log
+        pipe() {{ echo $BASHPID > pids; exec $LEASEHOLD pipe --ttl 5s {selection}; }}; {script}"
+    );
+    let mut pipe = real.pipe(&["guard", "--", "bash", "-c", &script]);
+    pipe.done(plain());
+    (real, pipe)
+}
+
+/// Only the guard tells the cluster of a crash, so this fails for a lock that has merely expired.
+fn assert_crash_is_reported(real: &Real, mut pipe: Pipe) {
+    pipe.done(json!({ "op": "acquire", "key": "new" }));
+    kill(real.pids("pids")[0], Signal::KILL);
+    assert_eq!(pipe.exit_code(), Some(137));
+    let why = real.json(&["why", "new"]);
+    assert_eq!(why["last_end"]["crash"], "signal 9", "{why}");
+}
+
+#[test]
+#[ignore = "slow"]
+fn slow_the_guard_follows_its_program_into_a_restored_cluster() {
+    // While a descendant outlives the program, the guard asks the cluster about the leases.
+    let with_descendant = "(while kill -0 $$; do sleep 0.1; done; sleep 1) & pipe";
+    for script in ["pipe", with_descendant] {
+        let (mut real, pipe) = guarded_with_short_ttl(script, true);
+        replace_cluster(&mut real, true);
+        assert_crash_is_reported(&real, pipe);
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn slow_the_guard_follows_a_program_that_connects_anew_to_another_cluster() {
+    for (by_name, from_backup) in [(true, false), (true, true), (false, true)] {
+        let (mut real, mut pipe) = guarded_with_short_ttl("(pipe); pipe", by_name);
+        replace_cluster(&mut real, from_backup);
+        kill(real.pids("pids")[0], Signal::KILL);
+        pipe.news("ready");
+        assert_crash_is_reported(&real, pipe);
     }
 }
