@@ -23,6 +23,7 @@
 #include <arpa/inet.h>
 #include <errno.h>
 #include <fcntl.h>
+#include <poll.h>
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -100,6 +101,12 @@ static answer order(exchange to, uint64_t token, unsigned long number) {
     return ask(to, line, sizeof line);
 }
 
+/* The end of the connection is all that the exchange sends unasked. */
+static bool is_closed(exchange to) {
+    struct pollfd readable = {to.fd, POLLIN, 0};
+    return poll(&readable, 1, 0) > 0;
+}
+
 static exchange connect_to_exchange(int port) {
     const struct timeval patience = {ANSWER_S, 0};
     struct sockaddr_in address;
@@ -131,8 +138,9 @@ typedef struct {
     leasehold_client client;
     leasehold_session session;
     exchange to;
-    /* The health file, or -1. */
-    int health_fd;
+    /* NULL if there is none. */
+    const char *health_file;
+    bool has_failed;
     /* Whether this gateway is preferred, and has neither asked to lead nor led. If it asked again,
      * it would undo an operator's switch-over. */
     bool wants_takeover;
@@ -163,12 +171,22 @@ static void on_event(const leasehold_event *event, void *context) {
     }
 }
 
-/* The file's age also shows a gateway that hangs or has crashed. */
-static void report_health(const gateway *self) {
-    if (self->health_fd >= 0) futimens(self->health_fd, NULL);
+/* The file's age also shows a gateway that hangs or has crashed. Only this function creates the
+ * file, because a new file looks healthy. A gateway that cannot write the file stops. */
+static void report_health(gateway *self) {
+    int fd;
+    if (self->health_file == NULL) return;
+    fd = open(self->health_file, O_WRONLY | O_CREAT | O_CLOEXEC, 0644);
+    if (fd < 0 || futimens(fd, NULL) != 0) {
+        perror(self->health_file);
+        self->has_failed = true;
+        stopping = 1;
+    }
+    if (fd >= 0) close(fd);
 }
 
-/* Waits for the leadership. Returns false if the request has failed, or the gateway should end. */
+/* Waits for the leadership. Returns false if the request has failed, the exchange is gone, or the
+ * gateway should end. */
 static bool stand_by(gateway *self, leasehold_lock request) {
     leasehold_error error;
     self->ready_since_ms = 0;
@@ -182,6 +200,10 @@ static bool stand_by(gateway *self, leasehold_lock request) {
             return false;
         }
         leasehold_dispatch(self->client, 0, on_event, self, NULL);
+        if (is_closed(self->to)) {
+            fprintf(stderr, "the exchange is gone\n");
+            return false;
+        }
         if (self->ready_since_ms == 0) continue;
         report_health(self);
         /* The delay lets the others work if this gateway crashes again and again. */
@@ -204,10 +226,11 @@ static answer lead(gateway *self, leasehold_lock leadership) {
     if (got == ACCEPTED) printf("%s leads from order %lu on, token %llu\n", self->name, number, token);
     while (got == ACCEPTED && !is_planned && leasehold_remaining_ns(leadership) > ORDER_NS) {
         got = order(self->to, token, number++);
+        if (got != ACCEPTED) break;
         leasehold_progress(leadership);
         report_health(self);
         leasehold_dispatch(self->client, 0, on_event, self, NULL);
-        is_planned = got == ACCEPTED && (stopping || self->is_release_requested);
+        is_planned = stopping || self->is_release_requested;
         if (!is_planned) pause_ms(1);
     }
     if (is_planned) {
@@ -268,7 +291,6 @@ static int connect_to_cluster(gateway *self, const char *address, leasehold_erro
 
 int main(int argc, char **argv) {
     const char *ttl_ms = getenv("TTL_MS");
-    const char *health_file = getenv("HEALTH_FILE");
     struct sigaction action;
     leasehold_error error;
     gateway self;
@@ -281,6 +303,7 @@ int main(int argc, char **argv) {
     }
     setvbuf(stdout, NULL, _IOLBF, 0);
     self.name = argv[3];
+    self.health_file = getenv("HEALTH_FILE");
     self.ttl_ms = ttl_ms ? atol(ttl_ms) : TTL_MS;
     self.to = connect_to_exchange(atoi(argv[2]));
     if (self.to.answers == NULL) {
@@ -291,11 +314,6 @@ int main(int argc, char **argv) {
         fprintf(stderr, "%s\n", error.text);
         return 1;
     }
-    self.health_fd = health_file ? open(health_file, O_WRONLY | O_CREAT | O_CLOEXEC, 0644) : -1;
-    if (health_file && self.health_fd < 0) {
-        perror(health_file);
-        return 1;
-    }
     memset(&action, 0, sizeof action);
     action.sa_handler = stop;
     action.sa_flags = SA_RESTART;
@@ -303,5 +321,5 @@ int main(int argc, char **argv) {
     while (!stopping && useful) useful = campaign(&self);
     leasehold_close(self.client, 1000, NULL);
     fclose(self.to.answers);
-    return useful ? 0 : 1;
+    return useful && !self.has_failed ? 0 : 1;
 }

@@ -12,6 +12,7 @@
 
 use std::error::Error;
 use std::fs::File;
+use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 use std::{env, io};
 
@@ -52,7 +53,7 @@ async fn main() -> Result<()> {
         name: name.clone(),
         session: client.session(ttl)?,
         exchange,
-        health_file: env::var_os("HEALTH_FILE").map(File::create).transpose()?,
+        health_file: env::var_os("HEALTH_FILE").map(PathBuf::from),
         takeover_delay: is_preferred.then_some(2 * ttl),
         terminate: signal(SignalKind::terminate())?,
     };
@@ -84,7 +85,7 @@ struct Gateway {
     name: String,
     session: Session,
     exchange: Exchange,
-    health_file: Option<File>,
+    health_file: Option<PathBuf>,
     /// How long a preferred gateway stands by before it asks to lead, so that the others can work if it
     /// crashes again and again. `None` once it has asked or led: it would undo an operator's switch-over.
     takeover_delay: Option<Duration>,
@@ -128,6 +129,7 @@ impl Gateway {
             tokio::select! {
                 granted = &mut request => return Ok(Some(granted?)),
                 _ = self.terminate.recv() => return Ok(None),
+                () = self.exchange.closed() => return Err("the exchange is gone".into()),
                 () = sleep(HEALTH_INTERVAL) => {}
             }
             if !standby.is_ready() {
@@ -173,10 +175,12 @@ impl Gateway {
         Ok(Stop::Lost)
     }
 
-    /// The file's age also shows a gateway that hangs or has crashed.
+    /// The file's age also shows a gateway that hangs or has crashed. Only this function creates the
+    /// file, because a new file looks healthy.
     #[expect(clippy::disallowed_methods, reason = "files are dated by the wall clock")]
     fn report_health(&self) -> io::Result<()> {
-        self.health_file.as_ref().map_or(Ok(()), |file| file.set_modified(SystemTime::now()))
+        let Some(path) = &self.health_file else { return Ok(()) };
+        File::create(path)?.set_modified(SystemTime::now())
     }
 }
 
@@ -184,6 +188,11 @@ impl Gateway {
 struct Exchange(BufReader<TcpStream>);
 
 impl Exchange {
+    /// Waits for the end of the connection, which is all that the exchange sends unasked.
+    async fn closed(&mut self) {
+        let _ = self.0.fill_buf().await;
+    }
+
     /// Returns `None` if the line is refused, because a newer leader has logged on.
     async fn ask(&mut self, line: String) -> Result<Option<String>> {
         self.0.write_all(line.as_bytes()).await?;

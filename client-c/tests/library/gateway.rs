@@ -1,6 +1,7 @@
 //! The example `gateway.c`: two gateways and an exchange. One leader after the other is frozen,
 //! asked to end, and killed.
 
+mod health;
 mod week;
 
 use std::io::{BufRead as _, BufReader, Write as _};

@@ -92,11 +92,8 @@ impl Week {
     }
 
     fn await_health(&self, name: &str) {
-        // The first change may be the file's creation.
-        for _ in 0..2 {
-            let before = self.last_healthy(name);
-            until("the gateway is healthy", || self.last_healthy(name) > before);
-        }
+        let before = self.last_healthy(name);
+        until("the gateway is healthy", || self.last_healthy(name) > before);
     }
 
     fn signal(&mut self, name: &str, signal: Signal) {
