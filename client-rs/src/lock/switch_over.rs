@@ -22,7 +22,8 @@ impl Client {
     ///
     /// `successor` is the label of one of the first 256 waiters, with or without its identity, or the id
     /// of its lease. Unless that waiter shows within 1.5 s that it is alive, the request fails with
-    /// `successor_silent`, and nothing changes. If it holds the key already, the request succeeds.
+    /// `successor_silent`, and nothing changes. If none of those waiters has the name but the holder
+    /// does, the request succeeds without a change.
     pub async fn request_release_to(
         &self,
         key: impl Into<Vec<u8>>,
@@ -50,13 +51,14 @@ impl Client {
             info.holders.iter().find(|holder| is_called(name, holder.lease, &holder.label));
         let is_named = |waiter: &&Waiter| is_called(name, waiter.lease, &waiter.label);
         let named: Vec<&Waiter> = info.waiters.iter().filter(is_named).collect();
-        let is_ambiguous = named.len() + usize::from(holder.is_some()) > 1;
+        let is_ambiguous = named.len() > 1;
         let candidates = if is_ambiguous { self.living(&key, named).await } else { named };
 
         match (&candidates[..], holder) {
             ([waiter], _) => Ok(waiter.lease),
+            // Even if the holder has the name: after a success, the caller may stop that holder.
+            ([], _) if is_ambiguous => Err(ErrorCode::SUCCESSOR_SILENT.into()),
             ([], Some(holder)) => Ok(holder.lease),
-            ([], None) if is_ambiguous => Err(ErrorCode::SUCCESSOR_SILENT.into()),
             ([], None) if info.waiters.is_empty() => {
                 Err(Error::new(ErrorCode::NOT_QUEUED, "nobody waits for the key"))
             }
