@@ -53,3 +53,22 @@ async fn slow_a_quota_gives_no_caller_the_label_of_another() {
     red.until("k", |key| key.holder_count == 1).await;
     assert_eq!(red.get("k").await.unwrap().holders[0].label, "red/blue/second");
 }
+
+// Go's `Lock` makes this call, whose grant has a lease of its own.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_switch_over_to_a_callers_label_is_confirmed() {
+    let rig = Rig::start(&[]);
+    let caller = &rig.caller;
+    let grant = caller.acquire(lock_as("a", "k")).await.expect("free");
+    let _other = caller.queue(lock_as("c", "k"), 1).await;
+    let successor = caller.queue(lock_as("b", "k"), 2).await;
+    let mut request = rig.cluster.command_line().expect("built");
+    request.args(["request-release", "k", "--to=b", "--reason=deploy", "--wait"]);
+    let request = tokio::task::spawn_blocking(move || request.output().expect("it runs"));
+    let is_asked = async || rig.cluster.cli(&["get", "k", "--json"]).text().contains("deploy");
+    eventually("the holder is asked", is_asked).await;
+    caller.release(&grant.handle).await.expect("held");
+    successor.await.unwrap().expect("granted");
+    let output = request.await.unwrap();
+    assert!(output.status.success(), "{output:?}");
+}
