@@ -21,7 +21,8 @@ use crate::support::{
     PATIENCE, command, include_dir, is_installed, lib_dir, package_dir, run, work_dir,
 };
 
-const RELEASES: [&str; 6] = ["36b3356", "80800250", "647c72dd", "40add644", "22606210", "a0df6476"];
+const RELEASES: [&str; 7] =
+    ["36b3356", "80800250", "647c72dd", "40add644", "22606210", "a0df6476", "5e50e06b"];
 
 fn golden(release: &str) -> PathBuf {
     package_dir().join("tests/library/golden").join(release)
@@ -83,7 +84,7 @@ fn build(source: &Path, headers: &Path, name: &str) -> PathBuf {
 #[test]
 fn the_header_and_the_library_have_every_released_name() {
     for release in RELEASES {
-        let source = golden(release).join("api.c");
+        let source = frozen(release, "api.c");
         for headers in headers(release).into_iter().chain([include_dir()]) {
             run(&mut command(&build(&source, &headers, "api")));
         }

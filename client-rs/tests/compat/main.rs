@@ -54,3 +54,19 @@ mod api_a0df6476 {
 mod standby_a0df6476 {
     include!("golden/a0df6476/standby.rs");
 }
+
+#[allow(warnings, clippy::all, clippy::pedantic, reason = "frozen, and only compiled")]
+mod api_5e50e06b {
+    include!("golden/5e50e06b/api.rs");
+}
+
+#[test]
+fn released_features_remain() {
+    let manifest = include_str!("../../Cargo.toml");
+    let table = manifest.lines().skip_while(|line| *line != "[features]").skip(1);
+    let table = table.take_while(|line| !line.starts_with('['));
+    let features: Vec<_> = table.filter_map(|line| Some(line.split_once(" = ")?.0)).collect();
+    for feature in include_str!("golden/5e50e06b/features.txt").lines() {
+        assert!(features.contains(&feature), "{feature} is not among {features:?}");
+    }
+}

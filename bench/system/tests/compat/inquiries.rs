@@ -5,6 +5,7 @@
 
 use std::fmt::Debug;
 use std::fs;
+use std::path::Path;
 
 use data_encoding::HEXLOWER;
 use leasehold_harness::cluster::{Cluster, Spec};
@@ -213,14 +214,18 @@ fn inquiry(recording: &Recording) -> Option<(Question, Statement)> {
     ))
 }
 
+fn config_with_data_in(dir: &Path) -> Config {
+    let mut settings = config::Settings::new();
+    settings.add_flag("node-id", "3");
+    settings.add_flag("data-dir", dir.to_str().expect("a path in UTF-8"));
+    Config::resolve(&settings).expect("valid settings")
+}
+
 /// No captured directory has the two marks or a pending restore, because a start consumes them.
 #[test]
 fn files_for_the_next_start_keep_their_bytes() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let mut settings = config::Settings::new();
-    settings.add_flag("node-id", "3");
-    settings.add_flag("data-dir", dir.path().to_str().expect("a path in UTF-8"));
-    let config = Config::resolve(&settings).expect("valid settings");
+    let config = config_with_data_in(dir.path());
     DataDir::give_consent(&config).expect("writable");
     DataDir::discard(&config, NodeId(1003)).expect("writable");
     heritage().store(dir.path()).expect("writable");
@@ -229,4 +234,15 @@ fn files_for_the_next_start_keep_their_bytes() {
         listing.add(name, HEXLOWER.encode(&fs::read(dir.path().join(name)).expect(name)));
     }
     listing.check_since(RELEASE, "start-files");
+}
+
+/// Release 0.8.0 leaves this empty file. A node that overlooked it would serve a replaced cluster.
+#[test]
+fn the_mark_of_a_superseded_node_keeps_its_name() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let config = config_with_data_in(dir.path());
+    let data_dir = DataDir::open(&config).expect("writable");
+    assert!(!data_dir.is_superseded().expect("readable"));
+    fs::write(dir.path().join("superseded"), "").expect("writable");
+    assert!(data_dir.is_superseded().expect("readable"));
 }

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use crate::commands::{add_commands, leasehold};
 use crate::listing::Listing;
 use crate::rejoin::{frames, hex, recordings};
-use crate::run::{run, spec, start_cluster};
+use crate::run::{Running, run, spec, start_cluster};
 
 const RELEASE: &str = "a0df6476";
 const SWITCH_OVER: &str = "request-release job --reason deploy --to standby";
@@ -112,4 +112,24 @@ fn waiters_and_switch_overs_are_reported_as_before() {
     await_waiter(&mut standby, "deadlocked");
     add_commands(&mut listing, &cluster, &["why deadlocked"]);
     listing.check_since(RELEASE, "waiters");
+}
+
+#[test]
+fn the_result_of_a_switch_over_is_reported_as_before() {
+    let _slot = beside_others();
+    let cluster = start_cluster(1);
+    let primary = Running::start(leasehold(&cluster, "elect job primary --release-on-request"));
+    let mut standby = Pipe::spawn(leasehold(&cluster, "pipe --label standby --ttl 10m"));
+    until("a holder", || {
+        standby.done(json!({ "op": "get", "key": "job" }))["holders"].get(0).is_some()
+    });
+    standby.send(json!({ "op": "acquire", "key": "job" }));
+    await_waiter(&mut Pipe::start(&cluster, &[1]), "job");
+
+    let mut listing = Listing::default();
+    let fulfilled = format!("{SWITCH_OVER} --wait");
+    let ignored = "request-release job --reason ignored --within 1s --wait";
+    add_commands(&mut listing, &cluster, &[&fulfilled, ignored]);
+    primary.finish();
+    listing.check_since("5e50e06b", "switch-overs");
 }

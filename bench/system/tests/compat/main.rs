@@ -12,7 +12,9 @@ mod nodes;
 mod peers;
 mod pipe_ops;
 mod rejoin;
+mod rollback;
 mod run;
+mod special_values;
 mod stored;
 mod supervisors;
 

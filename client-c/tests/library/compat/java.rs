@@ -12,7 +12,7 @@ use leasehold_harness::process::{Process, beside_others, binary};
 use super::{frozen, golden, scratch};
 use crate::support::run_to_end;
 
-const RELEASES: [&str; 4] = ["647c72dd", "40add644", "22606210", "a0df6476"];
+const RELEASES: [&str; 5] = ["647c72dd", "40add644", "22606210", "a0df6476", "5e50e06b"];
 /// What the programs were written for.
 const RELEASE_OF_JAVA: u32 = 22;
 /// The manual's programs, which end by themselves.

@@ -44,7 +44,7 @@ fn statements(proto: &str) -> BTreeSet<String> {
 #[test]
 fn every_released_definition_remains() {
     let frozen = RELEASES.map(|release| (release, read(release, "leasehold.proto")));
-    let from_git = ["40add644", "a0df6476"].into_iter().filter_map(|release| {
+    let from_git = ["40add644", "a0df6476", "5e50e06b"].into_iter().filter_map(|release| {
         Some((release, released::file(release, "client-rs/grpc/leasehold.proto")?))
     });
     for (release, proto) in frozen.into_iter().chain(from_git) {
@@ -159,9 +159,12 @@ mod foreign {
         let cluster = Cluster::start(Spec { nodes: 1, ..Spec::default() }).expect("a cluster");
         let gateway = Gateway::start(&cluster, &[]).expect("a gateway");
         // An example that has not changed is frozen only with an earlier release.
-        for (release, example) in
-            [("647c72dd", "647c72dd"), ("40add644", "40add644"), ("a0df6476", "40add644")]
-        {
+        for (release, example) in [
+            ("647c72dd", "647c72dd"),
+            ("40add644", "40add644"),
+            ("a0df6476", "40add644"),
+            ("5e50e06b", "40add644"),
+        ] {
             let sources = [(release, "api.go"), (example, "readme.go")].map(|(release, name)| {
                 let (copy, address) = (cluster.path().join(name), gateway.address.to_string());
                 let text = read(release, name).replace("127.0.0.1:7450", &address);
