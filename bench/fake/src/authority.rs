@@ -16,7 +16,7 @@ use leasehold_protocol::reply::{
     ErrorReply, KeyInfo, KeysReply, LeaderHint, NodeAddress, NodeStatus, OutcomeReply, RenewReply,
     RenewResult, Reply, Role, ServerHello, SessionsReply, ShardStatus, StatusReply,
 };
-use leasehold_protocol::request::{Freshness, RenewItem, Request};
+use leasehold_protocol::request::{Freshness, RenewItem, Request, ShortenRequest};
 use leasehold_protocol::watch::{
     WatchEnd, WatchEndReason, WatchEvent, WatchEvents, WatchFrom, WatchRequest, WatchState,
 };
@@ -26,6 +26,15 @@ use crate::{Faults, nth};
 /// A reply and where it goes: connection and request.
 pub type Addressed = (u64, RequestId, Reply);
 
+/// Which requests a node knows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Release {
+    /// It can neither abandon nor shorten a lease.
+    First,
+    /// It can do both.
+    Current,
+}
+
 /// See the module.
 pub struct Authority {
     /// The state machine.
@@ -34,7 +43,15 @@ pub struct Authority {
     pub cluster: ClusterId,
     /// Client addresses, told in the handshake; node ids count from 1.
     pub addrs: Vec<String>,
+    /// The first, unless a test chooses another.
+    pub release: Release,
+    /// If set, it collects the events of the state machine.
+    pub journal: Option<Vec<Event>>,
+    /// How many commands a real log would have.
+    pub commands: u64,
     deadlines: BTreeMap<LeaseId, u64>,
+    /// When each shortened lease ends, and by which command.
+    early_ends: BTreeMap<LeaseId, (u64, Command)>,
     wait_ends: BTreeMap<(LeaseId, Number), u64>,
     forced_ends: BTreeMap<Token, (u64, Vec<u8>)>,
     delay_ends: BTreeMap<Token, (u64, Vec<u8>)>,
@@ -65,7 +82,11 @@ impl Authority {
             state: State::new(ShardId(0)),
             cluster: ClusterId([7; 16]),
             addrs,
+            release: Release::First,
+            journal: None,
+            commands: 0,
             deadlines: BTreeMap::new(),
+            early_ends: BTreeMap::new(),
             wait_ends: BTreeMap::new(),
             forced_ends: BTreeMap::new(),
             delay_ends: BTreeMap::new(),
@@ -89,6 +110,10 @@ impl Authority {
     fn apply(&mut self, command: &Command, now: u64) -> Outcome {
         let mut events = Vec::new();
         let outcome = self.state.apply(now / NS_PER_MS, command, &mut events);
+        self.commands += 1;
+        if let Some(journal) = &mut self.journal {
+            journal.extend_from_slice(&events);
+        }
         self.tell_watches(&events);
         for event in events {
             self.note(event, now);
@@ -103,6 +128,7 @@ impl Authority {
             }
             EventKind::LeaseEnded { lease, .. } => {
                 self.deadlines.remove(&lease);
+                self.early_ends.remove(&lease);
             }
             EventKind::Queued { lease, number, wait_ms, .. } if wait_ms != u32::MAX => {
                 let end = now + u64::from(wait_ms) * NS_PER_MS;
@@ -140,6 +166,10 @@ impl Authority {
 
     /// What became due.
     pub fn tick(&mut self, now: u64) -> Vec<Addressed> {
+        let shortened: Vec<_> = self.early_ends.extract_if(.., |_, (at, _)| *at <= now).collect();
+        for (_, (_, command)) in shortened {
+            self.apply(&command, now);
+        }
         let due: Vec<LeaseId> =
             self.deadlines.iter().filter(|(_, at)| **at <= now).map(|(lease, _)| *lease).collect();
         for lease in due {
@@ -251,6 +281,23 @@ impl Authority {
                 Some(holds) => Reply::Holds(holds),
                 None => error(ErrorCode::LEASE_DEAD),
             },
+            Request::Abandon(body) if self.release == Release::Current => {
+                done(self.apply(&Command::Expire { lease: body.lease }, now))
+            }
+            Request::AbandonLater(body) if self.release == Release::Current => {
+                let lease = body.abandon.lease;
+                self.shorten(lease, body.remaining_ms, Command::Expire { lease }, now)
+            }
+            &Request::Shorten(ShortenRequest { lease, secret, remaining_ms, close, .. })
+                if self.release == Release::Current =>
+            {
+                let end = if close {
+                    Command::Close { lease, secret }
+                } else {
+                    Command::Expire { lease }
+                };
+                self.shorten(lease, remaining_ms, end, now)
+            }
             Request::Backup(_) => error(ErrorCode::BACKUP_GONE),
             Request::Status(_) => self.status(),
             Request::Transfer(_) => Reply::Transferred,
@@ -292,6 +339,21 @@ impl Authority {
             self.waiting.entry((caller.lease, caller.number)).or_default().push((conn, id));
         }
         done(outcome)
+    }
+
+    /// Returns whether a lease ends at a time that its holder has chosen.
+    pub fn is_shortened(&self, lease: LeaseId) -> bool {
+        self.early_ends.contains_key(&lease)
+    }
+
+    fn shorten(&mut self, lease: LeaseId, remaining_ms: u32, end: Command, now: u64) -> Reply {
+        let token = Token(0);
+        let revision = self.state.revision();
+        if self.state.lease(lease).is_none() {
+            return done(Outcome::Refused { code: ErrorCode::LEASE_DEAD, token, revision });
+        }
+        self.early_ends.insert(lease, (now + u64::from(remaining_ms) * NS_PER_MS, end));
+        done(Outcome::Changed { token, revision })
     }
 
     /// Watches of a key from its state: all that the tests need.

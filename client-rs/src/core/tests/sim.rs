@@ -9,9 +9,10 @@
 //! every acquire got one result in time, and nothing is left behind on either side.
 
 mod nodes;
+mod programs;
 mod steady;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use leasehold_fake::{Authority, error};
@@ -153,6 +154,10 @@ struct Sim {
     nodes: Nodes,
     /// Set if only nodes fail.
     steady: Option<Steady>,
+    /// Set if `programs` plays the users. It takes the events of the clients from here.
+    inbox: Option<VecDeque<(usize, Event)>>,
+    /// The one state machine serves them all.
+    shards: u32,
     /// The highest floor reported for each key.
     floors: BTreeMap<u64, Token>,
     seen: Seen,
@@ -176,10 +181,25 @@ const fn line_of(key: u64) -> (usize, ConnId) {
 
 impl Sim {
     fn new(seed: u64) -> Self {
-        let addrs: Vec<String> = (1..=3).map(|n| format!("n{n}:1")).collect();
+        let mut sim = Self::without_clients(seed);
+        for client in 0..CLIENTS {
+            sim.add_client(seed);
+            sim.at(ms(100), Step::Act { client });
+        }
+        sim
+    }
+
+    /// Adds a client, which begins to connect.
+    fn add_client(&mut self, seed: u64) {
+        let client = self.clients.len();
         let timing = Timing { connect: ms(500), attempt: ms(800), call: ms(4_000) };
-        let client = |n: usize| Client {
-            core: Core::new(timing, Credentials::default(), addrs.clone(), seed * 100 + n as u64),
+        let addrs = self.authority.addrs.clone();
+        let mut core = Core::new(timing, Credentials::default(), addrs, seed * 100 + client as u64);
+        let ping =
+            super::super::CallRequest { shard: None, request: Request::Ping, timeout: ms(60_000) };
+        core.call(self.now, ping).expect("room");
+        self.clients.push(Client {
+            core,
             session: None,
             asked: BTreeMap::new(),
             holds: BTreeMap::new(),
@@ -187,14 +207,19 @@ impl Sim {
             gone: BTreeSet::new(),
             asleep_until: BootTime(0),
             wakes_at: BootTime::NEVER,
-        };
+        });
+        self.after(client, |_| {});
+    }
+
+    fn without_clients(seed: u64) -> Self {
+        let addrs: Vec<String> = (1..=3).map(|n| format!("n{n}:1")).collect();
         let mut sim = Self {
             rng: Rng::new(seed),
             now: BootTime(1_000_000_000_000),
             queue: BTreeMap::new(),
             sequence: 0,
-            authority: Authority::new(addrs.clone()),
-            clients: (0..CLIENTS).map(client).collect(),
+            authority: Authority::new(addrs),
+            clients: Vec::new(),
             lines: BTreeMap::new(),
             decoders: BTreeMap::new(),
             last: BTreeMap::new(),
@@ -202,19 +227,11 @@ impl Sim {
             calm: false,
             nodes: Nodes::new(),
             steady: None,
+            inbox: None,
+            shards: 1,
             floors: BTreeMap::new(),
             seen: Seen::default(),
         };
-        for client in 0..CLIENTS {
-            let call = super::super::CallRequest {
-                shard: None,
-                request: Request::Ping,
-                timeout: ms(4_000),
-            };
-            sim.clients[client].core.call(sim.now, call).expect("room");
-            sim.after(client, |_| {});
-            sim.at(ms(100), Step::Act { client });
-        }
         sim.at(ms(10), Step::Tick);
         sim.at(ms(50), Step::Weather);
         sim
@@ -296,6 +313,9 @@ impl Sim {
     }
 
     fn hear(&mut self, client: usize, event: Event) {
+        if let Some(inbox) = &mut self.inbox {
+            return inbox.push_back((client, event));
+        }
         if self.steady.is_some() {
             self.judge(client, &event);
         }
@@ -559,7 +579,7 @@ impl Sim {
             }
         }
         if self.rng.below(1000) < 6 {
-            let client = self.rng.below(CLIENTS as u64) as usize;
+            let client = self.rng.below(self.clients.len() as u64) as usize;
             let sleep = ms(self.rng.below(2 * TTL_MS));
             let until = self.now.after(sleep);
             self.clients[client].asleep_until = self.clients[client].asleep_until.max(until);
@@ -655,7 +675,7 @@ impl Sim {
     }
 
     fn pool_of(&self, client: usize) -> Option<PoolKind> {
-        POOLS[client].filter(|_| self.steady.is_none())
+        if self.steady.is_none() && self.inbox.is_none() { POOLS[client] } else { None }
     }
 
     fn acquire(
@@ -747,7 +767,11 @@ impl Sim {
         };
         self.seen.forced += 1;
         let (who, why) = (b"op".to_vec(), b"test".to_vec());
-        let command = Command::ForceRelease { key, token: holder.token, who, why, now: false };
+        self.operate(Command::ForceRelease { key, token: holder.token, who, why, now: false });
+    }
+
+    /// Applies an operator's command.
+    fn operate(&mut self, command: Command) {
         let request = Request::Command(CommandRequest {
             shard: leasehold_protocol::ids::ShardId(0),
             timeout_ms: 0,
@@ -772,8 +796,8 @@ impl Sim {
         self.now = end;
     }
 
-    /// The weather clears, everybody goes home.
-    fn finish(&mut self) {
+    /// Ends all faults of the network and the nodes.
+    fn clear_up(&mut self) {
         self.calm = true;
         self.quorum = true;
         self.heal_nodes();
@@ -783,6 +807,11 @@ impl Sim {
             self.lines.remove(&(client, conn));
             self.at(ms(1), Step::Down { client, conn });
         }
+    }
+
+    /// The weather clears, everybody goes home.
+    fn finish(&mut self) {
+        self.clear_up();
         self.run_until(self.now.after(ms(45_000)));
         for client in 0..CLIENTS {
             assert!(self.clients[client].asked.is_empty(), "every acquire got its result");

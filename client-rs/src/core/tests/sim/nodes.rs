@@ -127,6 +127,7 @@ impl Sim {
             Request::Hello(_) => {
                 let mut hello = self.authority.hello(self.nodes.at[&line]);
                 let leader = NodeId(self.nodes.leader);
+                hello.shards = self.shards;
                 hello.leaders =
                     vec![LeaderHint { shard: leasehold_protocol::ids::ShardId(0), leader }];
                 return Some((Duration::ZERO, Reply::Hello(hello)));

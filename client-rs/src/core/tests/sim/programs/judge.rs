@@ -1,0 +1,382 @@
+//! Compares what a program was told with what happens in the cluster.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Arguments;
+use std::time::Duration;
+
+use leasehold_protocol::event::EventKind;
+use leasehold_protocol::ids::{LeaseId, Mode, Token};
+
+use super::plan::{Feature, OWN_TTL_MS, PROGRESS_TIMEOUT};
+use super::process::Life;
+use super::task::{Ending, Hold};
+use super::{Program, label};
+use crate::clock::BootTime;
+use crate::core::LossCause;
+use crate::core::tests::rig::ms;
+use crate::error::{Error, ErrorKind, Failure};
+
+/// Enough for a few round trips on a healthy network.
+const PROMPTLY: Duration = ms(150);
+
+/// What a user relies on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Rule {
+    /// The cluster has every hold that is valid for its holder (G1).
+    Exclusion,
+    /// After a successful close, the cluster needs nothing more from the process.
+    CloseIsFinal,
+    /// The same for a release.
+    ReleaseIsFinal,
+    /// The release of a valid lock reports no loss.
+    FinishedWorkCounts,
+    /// The release of a lost lock fails.
+    LossIsReported,
+    /// No conflicting grant comes within the lock-delay of interrupted work, or within a minimum hold.
+    KeyStaysTaken,
+    /// On a healthy cluster, the key stays taken no longer than that.
+    KeyIsFreed,
+    /// On a healthy cluster, a healthy process keeps its locks, and its closes succeed.
+    NoNeedlessFailure,
+    /// A stuck or closed session loses all its locks.
+    SessionEndsWhole,
+    NobodyStarves,
+    WaitingIsQuiet,
+    /// The cluster never refuses a request for its number (G5).
+    RequestsAreValid,
+    NothingIsLeft,
+    NothingPanics,
+}
+
+/// A time in which no conflicting request may get a key.
+struct Embargo {
+    keys: Vec<String>,
+    mode: Mode,
+    until: BootTime,
+    reason: &'static str,
+}
+
+pub(super) struct Judge {
+    pub(super) now: BootTime,
+    is_traced: bool,
+    /// The first violation of each rule.
+    pub(super) violations: BTreeMap<Rule, String>,
+    pub(super) counts: BTreeMap<String, u64>,
+    /// The holds in the cluster, with the times of their grants.
+    held: BTreeMap<Token, BootTime>,
+    embargoes: Vec<Embargo>,
+    /// When each hold that was given up must be over in the cluster, and its process.
+    deadlines: BTreeMap<Token, (BootTime, usize)>,
+    /// A hold that was entered again outlasts the end of one entry.
+    reentered: BTreeSet<Token>,
+}
+
+impl Judge {
+    pub(super) const fn new(is_traced: bool) -> Self {
+        Self {
+            now: BootTime(0),
+            is_traced,
+            violations: BTreeMap::new(),
+            counts: BTreeMap::new(),
+            held: BTreeMap::new(),
+            embargoes: Vec::new(),
+            deadlines: BTreeMap::new(),
+            reentered: BTreeSet::new(),
+        }
+    }
+
+    pub(super) fn trace(&self, text: Arguments<'_>) {
+        if self.is_traced {
+            println!("{} {text}", self.now.0 / 1_000_000);
+        }
+    }
+
+    pub(super) fn count(&mut self, what: &str) {
+        *self.counts.entry(what.to_owned()).or_default() += 1;
+    }
+
+    pub(super) fn demand(&mut self, is_kept: bool, rule: Rule, details: Arguments<'_>) {
+        if !is_kept {
+            self.trace(format_args!("VIOLATION of {rule:?}: {details}"));
+            self.violations.entry(rule).or_insert_with(|| details.to_string());
+        }
+    }
+
+    pub(super) fn granted(&mut self, hold: &Hold) {
+        if !hold.is_valid(self.now) {
+            return;
+        }
+        let token = hold.cell.token();
+        let exists = hold.tokens().all(|token| self.held.contains_key(&token));
+        self.demand(exists, Rule::Exclusion, format_args!("{token} is reported after its end"));
+        if hold.wish.options.min_hold && exists {
+            self.embargo(hold, self.held[&token].after(ms(OWN_TTL_MS)), "a minimum hold");
+        }
+    }
+
+    /// Notes that a task asks to enter one of its holds again.
+    pub(super) fn reenters(&mut self, hold: &Hold) {
+        self.reentered.extend(hold.tokens());
+    }
+
+    pub(super) fn expect_lock_delay(&mut self, hold: &Hold, from: BootTime, reason: &'static str) {
+        self.embargo(hold, from.after(ms(hold.wish.options.delay_ms)), reason);
+    }
+
+    fn embargo(&mut self, hold: &Hold, until: BootTime, reason: &'static str) {
+        let keys = hold.wish.keys.clone();
+        self.embargoes.push(Embargo { keys, mode: hold.wish.options.mode, until, reason });
+    }
+
+    fn check_embargoes(&mut self, key: &str, mode: Mode) {
+        self.embargoes.retain(|embargo| self.now < embargo.until);
+        let conflicts = |other: Mode| match (mode.permit_count(), other.permit_count()) {
+            (Some(permits), Some(others)) => permits + others > 3,
+            _ => mode == Mode::EXCLUSIVE || other == Mode::EXCLUSIVE,
+        };
+        let is_broken = |embargo: &&Embargo| {
+            conflicts(embargo.mode) && embargo.keys.iter().any(|own| own == key)
+        };
+        let reason = self.embargoes.iter().find(is_broken).map(|embargo| embargo.reason);
+        self.demand(reason.is_none(), Rule::KeyStaysTaken, format_args!("{key}: {reason:?}"));
+    }
+
+    pub(super) fn check_deadlines(&mut self) {
+        self.deadlines.retain(|token, _| self.held.contains_key(token));
+        let late = self.deadlines.extract_if(.., |_, (at, _)| *at < self.now).next();
+        self.demand(late.is_none(), Rule::KeyIsFreed, format_args!("{late:?}"));
+    }
+
+    /// Expects nothing more of a process that has ended.
+    pub(super) fn excuse(&mut self, process: usize) {
+        self.deadlines.retain(|_, (_, owner)| *owner != process);
+    }
+}
+
+const KINDS: [&str; 11] = [
+    "exclusive",
+    "shared",
+    "permits",
+    "several keys",
+    "re-entry",
+    "fixed TTL",
+    "minimum hold",
+    "lock-delay",
+    "progress timeout",
+    "pool",
+    "side session",
+];
+
+/// Fails unless each kind of lock has met each ending, and each fault has happened.
+pub(super) fn demand_coverage(counts: &BTreeMap<String, u64>) {
+    let endings = ["Release", "Drop", "Abandon", "Finish", "Loss", "Close"];
+    let pairs = KINDS.iter().flat_map(|kind| endings.map(|ending| format!("{ending} of {kind}")));
+    let faults = [
+        "cancel",
+        "switch-over",
+        "forced release",
+        "stuck session",
+        "confirmed close",
+        "quota_reached",
+        "leases_full",
+        "queue_full",
+        "busy",
+    ];
+    let expected = pairs.chain(faults.map(str::to_owned));
+    let missing: Vec<String> = expected.filter(|what| !counts.contains_key(what)).collect();
+    assert!(missing.is_empty(), "this never happened: {missing:?}");
+}
+
+impl Program {
+    fn count_ending(&mut self, process: usize, hold: &Hold, ending: &str) {
+        let options = hold.wish.options;
+        let is_of_kind: [bool; KINDS.len()] = [
+            options.mode == Mode::EXCLUSIVE,
+            options.mode == Mode::SHARED,
+            options.limit > 0,
+            hold.wish.keys.len() > 1,
+            options.reentrant,
+            hold.wish.has_fixed_ttl(),
+            options.min_hold,
+            options.delay_ms > 0,
+            options.progress_timeout.is_some(),
+            self.processes[process].pool.is_some(),
+            hold.is_in_side_session,
+        ];
+        for (kind, _) in KINDS.iter().zip(is_of_kind).filter(|(_, applies)| *applies) {
+            self.judge.count(&format!("{ending} of {kind}"));
+        }
+    }
+
+    /// Judges what the state machine has done since the last call.
+    pub(super) fn judge_journal(&mut self) {
+        let now = self.sim.now;
+        for event in self.sim.authority.journal.replace(Vec::new()).expect("it is kept") {
+            self.judge.trace(format_args!("cluster: {:?}", event.kind));
+            match event.kind {
+                EventKind::Granted { key, mode, token, .. } => {
+                    self.judge.held.insert(token, now);
+                    self.judge.check_embargoes(&String::from_utf8_lossy(&key), mode);
+                }
+                EventKind::Ended { token, .. } => {
+                    self.judge.held.remove(&token);
+                    let mut holds = self.tasks.iter().flat_map(|task| &task.holds);
+                    let is_relied_on =
+                        holds.any(|hold| hold.has_token(token) && hold.is_valid(now));
+                    self.judge.demand(
+                        !is_relied_on,
+                        Rule::Exclusion,
+                        format_args!("{token} ends early"),
+                    );
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// Notes what must follow when a program gives up a valid hold.
+    pub(super) fn judge_ending(&mut self, process: usize, hold: &Hold, ending: Ending) {
+        let now = self.sim.now;
+        self.count_ending(process, hold, &format!("{ending:?}"));
+        let mut free_at = now.after(PROMPTLY);
+        let is_nearly_over = hold.cell.remaining(now) <= hold.cell.ttl() / 5;
+        if ending == Ending::Abandon {
+            self.judge.expect_lock_delay(hold, now, "it was abandoned");
+        }
+        if ending == Ending::Abandon || ending != Ending::Finish && is_nearly_over {
+            free_at = free_at.after(ms(hold.wish.options.delay_ms));
+        }
+        if hold.wish.options.min_hold {
+            free_at = free_at.after(ms(OWN_TTL_MS));
+        }
+        if self.plan.is_punctual() {
+            for token in hold.tokens() {
+                // The last entry of a hold decides.
+                let (deadline, _) = self.judge.deadlines.entry(token).or_insert((free_at, process));
+                *deadline = free_at.max(*deadline);
+            }
+        }
+    }
+
+    /// Judges the result of the release of a hold that was valid.
+    pub(super) fn judge_release(&mut self, hold: &Hold, result: Result<(), Failure>) {
+        let token = hold.cell.token();
+        match result.map_err(Error::from) {
+            Ok(()) => {
+                let may_last = hold.wish.options.min_hold || self.judge.reentered.contains(&token);
+                let is_over = hold.tokens().all(|token| !self.judge.held.contains_key(&token));
+                self.judge.demand(
+                    is_over || may_last,
+                    Rule::ReleaseIsFinal,
+                    format_args!("{token}"),
+                );
+            }
+            Err(error) => {
+                let is_loss = error.kind() == ErrorKind::Lost;
+                self.judge.demand(
+                    !is_loss,
+                    Rule::FinishedWorkCounts,
+                    format_args!("{token}: {error}"),
+                );
+            }
+        }
+    }
+
+    pub(super) fn judge_loss(&mut self, process: usize, hold: &Hold, cause: LossCause) {
+        if cause == LossCause::SessionClosed {
+            self.count_ending(process, hold, "Close");
+            if hold.is_under_run {
+                self.judge.expect_lock_delay(hold, self.sim.now, "a close has stopped its work");
+            }
+            return;
+        }
+        self.count_ending(process, hold, "Loss");
+        self.judge.expect_lock_delay(hold, hold.promised_until, "it was lost");
+        let may_be_stuck =
+            self.processes[process].has_hung && self.plan.has(Feature::ProgressTimeouts);
+        let was_forced = cause == LossCause::Forced && self.plan.has(Feature::ForcedReleases);
+        let has_reason =
+            !self.plan.is_punctual() || may_be_stuck || was_forced || hold.wish.has_fixed_ttl();
+        self.judge.demand(
+            has_reason,
+            Rule::NoNeedlessFailure,
+            format_args!("{:?}: {cause:?}", hold.op),
+        );
+    }
+
+    /// Judges a process at the end of a hang.
+    pub(super) fn judge_hang(&mut self, process: usize, since: BootTime) {
+        let now = self.sim.now;
+        let of_session = || self.holds_of(process).filter(|hold| !hold.wish.has_own_lease);
+        let is_watched = |hold: &Hold| hold.wish.options.progress_timeout.is_some();
+        let has_expired_stuck = |hold: &Hold| {
+            is_watched(hold)
+                && hold.cell.lacks_progress()
+                && hold.cell.lost() == Some(LossCause::Expired)
+        };
+        // A renewal that was under way may be repeated on an unreliable network.
+        if now.since(since) <= PROGRESS_TIMEOUT + self.plan.ttl || !self.plan.is_punctual() {
+            return;
+        }
+        let ends_whole =
+            self.processes[process].pool.is_none() && of_session().any(has_expired_stuck);
+        let survivor =
+            of_session().find(|hold| hold.is_valid(now) && (ends_whole || is_watched(hold)));
+        let survivor = survivor.map(|hold| (hold.op, hold.is_in_side_session));
+        if ends_whole {
+            self.judge.count("stuck session");
+        }
+        let details =
+            format_args!("the survivor, and whether it is in a side session: {survivor:?}");
+        self.judge.demand(survivor.is_none(), Rule::SessionEndsWhole, details);
+    }
+
+    pub(super) fn judge_close(&mut self, process: usize, result: Result<(), Failure>) {
+        let now = self.sim.now;
+        let survives =
+            self.holds_of(process).any(|hold| !hold.wish.has_own_lease && hold.is_valid(now));
+        self.judge.demand(
+            !survives,
+            Rule::SessionEndsWhole,
+            format_args!("a hold outlasts a close"),
+        );
+        if let Err(failure) = result {
+            let has_reason = !self.plan.is_punctual();
+            return self.judge.demand(
+                has_reason,
+                Rule::NoNeedlessFailure,
+                format_args!("{failure}"),
+            );
+        }
+        self.judge.count("confirmed close");
+        let (leases, _) = self.sim.authority.state.sessions(LeaseId(0), 256);
+        let left = leases.iter().find(|lease| {
+            let blocks_others = lease.holds + lease.waits > 0;
+            lease.label == label(process)
+                && blocks_others
+                && !self.may_outlast_close(process, lease.lease)
+        });
+        self.judge.demand(left.is_none(), Rule::CloseIsFinal, format_args!("{left:?}"));
+    }
+
+    fn may_outlast_close(&self, process: usize, lease: LeaseId) -> bool {
+        let authority = &self.sim.authority;
+        let known = &self.processes[process].leases;
+        // An expired lease ends by itself, and takes the results of its requests with it.
+        let has_expired = |lease: &LeaseId| {
+            let until = known.get(lease).map(|cell| cell.valid_until());
+            until.is_some_and(|until| BootTime(0) < until && until <= self.sim.now)
+        };
+        let is_own = authority.state.lease(lease).is_some_and(|lease| lease.own_lease());
+        let may_be_unheard_of = is_own
+            && !known.contains_key(&lease)
+            && !self.plan.is_punctual()
+            && known.keys().any(has_expired);
+        // Only the close of a client ends the holds that have leases of their own.
+        let core = &self.sim.clients[process].core;
+        let is_still_wanted = is_own
+            && matches!(self.processes[process].life, Life::ClosingSession { .. })
+            && core.leases.any(|own| own.id == Some(lease) && !own.holds.is_empty());
+        has_expired(&lease) || may_be_unheard_of || is_still_wanted || authority.is_shortened(lease)
+    }
+}
