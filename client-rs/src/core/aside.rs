@@ -18,12 +18,12 @@
 //! `aside_due` looks for such a key, although it cannot know which task holds it.
 //!
 //! **Nobody starves.** In a side session, nobody waits behind the acquire. So it keeps its places from
-//! then on, and the cluster lets no waiter starve. If all side sessions use one of its keys, it goes to
-//! the back of its session's lines instead, which ends the deadlock just as well. One side session is
-//! reserved for the oldest such acquire, so each gets there in the end.
+//! then on, and the cluster lets no waiter starve. If it is refused one, it goes to the back of its
+//! session's lines instead, which ends the deadlock just as well. It stays twice as long after each
+//! refusal, so that waiting costs ever fewer commands.
 //!
-//! Only if the cluster refuses side sessions can an acquire lose its places for ever. It stays twice as
-//! long after each refusal, which is enough for every queue that moves in its presence.
+//! The client itself refuses an acquire only a few times. So only a lasting refusal by the cluster makes it
+//! lose its places for ever, and even then it gets through every queue that moves in its presence.
 
 use std::time::Duration;
 
@@ -44,8 +44,8 @@ pub(super) struct Aside {
     pub(super) check_at: BootTime,
     /// Whether it has cancelled its wait in order to step aside, and is in no line again yet.
     pub(super) is_moving: bool,
-    /// How often the cluster has refused it a side session.
-    refusals: u32,
+    /// How often the client or the cluster has refused it a side session.
+    pub(super) refusals: u32,
     /// Its age in the lines since it stepped aside. With their old tickets, two acquires that got no side session
     /// could make way only for each other.
     pub(super) new_ticket: Option<Ticket>,

@@ -5,8 +5,6 @@
 //!
 //! Acquires share a side session if they have no key in common, so none of them waits for another there.
 
-use std::collections::BTreeSet;
-
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::ShardId;
 
@@ -16,37 +14,29 @@ use super::line::Line;
 use super::session::Role;
 use super::{Core, ExchangeId, LeaseKey, OpId, SessionId, Timer};
 
-/// Few, because they use up a quota that the tenant's other processes need too.
-const SIDE_SESSIONS_MAX: usize = 4;
-/// Only the oldest applicant may use this slot, so that others cannot keep it out for ever.
-const RESERVED_SLOT: usize = SIDE_SESSIONS_MAX - 1;
-
-/// The side sessions of one parent.
-#[derive(Debug, Default)]
-pub(super) struct SideSessions {
-    slots: [Option<SessionId>; SIDE_SESSIONS_MAX],
-    /// The acquires that have found no room, and still wait under the parent.
-    applicants: BTreeSet<OpId>,
-}
+/// How many side sessions a parent opens readily. They use up a quota that other processes need too.
+const USUAL_SIDE_SESSIONS: usize = 4;
+/// After this many refusals, which take three seconds or more, an acquire gets a further side session.
+/// The waits in the others may never end.
+const REFUSALS_MAX: u32 = 5;
 
 impl Core {
     /// Returns a side session in which an acquire meets no other, and opens it if necessary.
     pub(super) fn find_side_session(&mut self, id: OpId, shard: ShardId) -> Option<SessionId> {
         let op = &self.ops[&id];
         let parent = op.session;
-        let sides = self.side_sessions.entry(parent).or_default();
-        sides.applicants.insert(id);
-        let is_oldest = sides.applicants.first() == Some(&id);
-        let mut permitted_slots = if is_oldest { 0..SIDE_SESSIONS_MAX } else { 0..RESERVED_SLOT };
-        let slots = sides.slots;
-
-        let has_room = |side| self.lines_in(side, shard, op).next().is_none();
-        let slot = permitted_slots.find(|slot| slots[*slot].is_none_or(has_room))?;
-        let side = slots[slot].or_else(|| self.open_side_session(parent))?;
-        let sides = self.side_sessions.get_mut(&parent).expect("inserted above");
-        sides.slots[slot] = Some(side);
-        sides.applicants.remove(&id);
-        Some(side)
+        let has_room = |side: &SessionId| self.lines_in(*side, shard, op).next().is_none();
+        if let Some(side) = self.side_sessions_of(parent).find(has_room) {
+            return Some(side);
+        }
+        let has_few = self.side_sessions_of(parent).count() < USUAL_SIDE_SESSIONS;
+        let may_open = has_few || op.aside.refusals >= REFUSALS_MAX;
+        let side = if may_open { self.open_side_session(parent) } else { None };
+        match side {
+            Some(side) => self.side_sessions.entry(parent).or_default().push(side),
+            None => self.ops.get_mut(&id).expect("looked up above").aside.refusals += 1,
+        }
+        side
     }
 
     /// Fails if the client has as many sessions as it can have.
@@ -76,7 +66,7 @@ impl Core {
     }
 
     pub(super) fn side_sessions_of(&self, parent: SessionId) -> impl Iterator<Item = SessionId> {
-        self.side_sessions.get(&parent).into_iter().flat_map(|sides| sides.slots).flatten()
+        self.side_sessions.get(&parent).into_iter().flatten().copied()
     }
 
     /// Returns the session in whose lines a new acquire belongs. Most stay with the parent, and wait for a
@@ -138,22 +128,10 @@ impl Core {
         lacks_room && self.is_side_lease(*lease)
     }
 
-    /// Notes that an acquire needs no side session any more.
-    #[inline]
-    pub(super) fn withdraw_application(&mut self, id: OpId, parent: SessionId) {
-        if let Some(sides) = self.side_sessions.get_mut(&parent) {
-            sides.applicants.remove(&id);
-        }
-    }
-
     /// Notes that a side session may be idle. Its timer closes it, because the caller still uses its lease.
     #[inline]
-    pub(super) fn side_op_removed(&mut self, id: OpId, op: &Op) {
-        if self.side_sessions.is_empty() {
-            return;
-        }
-        self.withdraw_application(id, op.session);
-        if self.parent_of(op.session).is_some() {
+    pub(super) fn side_op_removed(&mut self, op: &Op) {
+        if !self.side_sessions.is_empty() && self.parent_of(op.session).is_some() {
             self.timers.set(Timer::Session(op.session), self.now);
         }
     }
@@ -163,14 +141,13 @@ impl Core {
             return;
         }
         let sides = self.side_sessions.get_mut(&parent).expect("a side session has a parent");
-        let slot = sides.slots.iter_mut().find(|slot| **slot == Some(side));
-        *slot.expect("a side session has a slot") = None;
+        sides.retain(|other| *other != side);
         self.close_side_session(side);
     }
 
     pub(super) fn close_side_sessions(&mut self, parent: SessionId) {
         let Some(sides) = self.side_sessions.remove(&parent) else { return };
-        for side in sides.slots.into_iter().flatten() {
+        for side in sides {
             self.close_side_session(side);
         }
     }

@@ -133,6 +133,28 @@ fn more_requests_than_side_sessions_all_get_their_turn() {
     assert_eq!(world.sessions_max, 5);
 }
 
+#[test]
+fn endless_waits_in_all_usual_side_sessions_starve_nobody_and_cost_nothing() {
+    let mut world = World::new();
+    world.spawn(Task::once(SHARED, "leader", FOR_EVER));
+    world.spawn(Task::once(OTHER, "a0+a1+a2+a3+a4+a5", FOR_EVER));
+    for client in 2..6 {
+        world.spawn(Task::endless(client, "busy", ms(1_000)));
+    }
+    world.run_for(ms(100));
+    for number in 0..6 {
+        world.spawn(request(&format!("a{number}+z")));
+    }
+    world.spawn(Task::endless(SHARED, "z", ms(10)));
+    world.run_for(ms(3_000));
+    assert_eq!(world.sessions_max, 5, "short waits get no further session");
+    assert!(is_served_within(&mut world, "busy+z", ms(15_000)));
+    world.cancels = 0;
+    assert!(is_served_within(&mut world, "z", ms(100)));
+    world.run_for(ms(5_000));
+    assert_eq!(world.cancels, 0);
+}
+
 /// Returns a script for some of six keys, in byte order.
 fn random_script(rng: &mut Rng) -> String {
     let mut key = rng.below(6);

@@ -27,7 +27,7 @@ use leasehold_protocol::request::{CommandRequest, Request};
 use self::judge::{Judge, Rule};
 use self::plan::{Feature, Plan, pick};
 use self::process::{Life, Process};
-use self::task::{Role, Task};
+use self::task::Task;
 use super::{Sim, Step, label, line_key};
 use crate::clock::BootTime;
 use crate::core::tests::rig::ms;
@@ -35,7 +35,7 @@ use crate::core::tests::rig::ms;
 /// How often tasks report progress, and something may befall a process.
 const BEAT: Duration = ms(50);
 /// How long a task may wait on a healthy cluster. The longest fair queue takes a fraction of that.
-const STARVED_AFTER: Duration = ms(300_000);
+const STARVED_AFTER: Duration = ms(120_000);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Phase {
@@ -87,9 +87,11 @@ impl Program {
         self.start_blocker();
         self.run_for(ms(300));
         self.work_amid_faults();
-        self.compete();
-        self.only_wait();
-        self.exit_all();
+        for phase in [Self::compete, Self::only_wait, Self::exit_all] {
+            if !self.judge.violations.contains_key(&Rule::NobodyStarves) {
+                phase(self);
+            }
+        }
     }
 
     fn work_amid_faults(&mut self) {
@@ -175,7 +177,12 @@ impl Program {
     fn run_until(&mut self, limit: Duration, condition: impl Fn(&Self) -> bool) -> bool {
         let end = self.sim.now.after(limit);
         while self.sim.now < end && !condition(self) {
-            self.step();
+            let beat = self.next_beat;
+            let has_reached_beat = (0..100_000).any(|_| {
+                self.step();
+                self.next_beat > beat
+            });
+            assert!(has_reached_beat, "time stands still");
         }
         condition(self)
     }
