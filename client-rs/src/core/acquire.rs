@@ -761,13 +761,13 @@ impl Core {
         let mut cell = HoldCell::new(Arc::clone(&lease.cell), granted, op.options.mode);
         cell.acquisition = op.timeline.end(self.now);
         let cell = Arc::new(cell.with_progress_timeout(op.options.progress_timeout, self.now));
-        if op.options.progress_timeout.is_some() {
-            lease.watched.insert(id);
-        }
         op.cell = Some(Arc::clone(&cell));
         if let Some(own) = op.own.filter(|_| op.options.min_hold && !op.options.detached) {
             let time = Duration::from_millis((own.ttl_ms & !OwnLease::MIN_HOLD).into());
             op.kept_until = self.now.after(time + drift(time));
+        }
+        if op.options.progress_timeout.is_some() {
+            self.watch_progress(holder, id);
         }
         self.timers.cancel(Timer::Op(id));
         self.events.push_back(Event::Acquired { op: id, result: Ok(Held { cell }) });

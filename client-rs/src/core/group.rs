@@ -177,11 +177,12 @@ impl Core {
         }
         group.members.sort_unstable_by_key(|member| member.id);
         for member in group.members.iter_mut().filter(|member| !member.cell.is_calm()) {
+            let needs_progress = self.needs_progress(member.key);
             let lease = self.leases.get_mut(&member.key).expect("a member is a live lease");
             lease.group = Some(id);
             (member.ttl, member.version) = (lease.ttl, lease.versions.known());
             group.watched_at = group.watched_at.min(lease.next_event(self.timing.call));
-            if lease.may_be_calm() {
+            if lease.may_be_calm() && !needs_progress {
                 member.cell.set_calm(true);
                 self.timers.cancel(Timer::Lease(member.key));
             }

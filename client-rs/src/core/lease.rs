@@ -149,7 +149,7 @@ impl Lease {
         let is_awaited =
             self.has_unreported() || !self.asks.is_empty() || self.evicted_at.is_some();
         let is_safe = !self.at_risk && self.capped.is_empty() && self.versions.is_current();
-        self.session.is_some() && is_safe && !is_awaited && self.watched.is_empty()
+        self.session.is_some() && is_safe && !is_awaited
     }
 
     /// Returns when a hold becomes at risk or ends, or the lease is given up, unless it is renewed.
@@ -370,9 +370,19 @@ impl Core {
         }));
     }
 
+    /// Ends a lease, and those of its session that cannot outlive it.
+    pub(super) fn end_lease(&mut self, key: LeaseKey, cause: LossCause) {
+        let is_loss = cause != LossCause::SessionClosed && self.leases.contains_key(&key);
+        let siblings = if is_loss { self.lost_with(key) } else { Vec::new() };
+        self.end_one_lease(key, cause);
+        for sibling in siblings {
+            self.end_one_lease(sibling, LossCause::Expired);
+        }
+    }
+
     /// Ends a lease: its holds are lost and its waits fail. Nothing more is sent for it, except a
     /// request that frees its keys early.
-    pub(super) fn end_lease(&mut self, key: LeaseKey, cause: LossCause) {
+    fn end_one_lease(&mut self, key: LeaseKey, cause: LossCause) {
         let must_close = self.prepare_waits(key, cause);
         let Some(lease) = self.leases.get_mut(&key) else { return };
         // Nothing is sent under it any more, even if the end of a hold would make room.
@@ -380,7 +390,7 @@ impl Core {
         lease.unsent.clear();
         let shard = lease.shard;
         // Callers may rely on the lease while it is valid, so it must not be closed earlier.
-        let is_valid = self.now < lease.cell.valid_until();
+        let is_valid = lease.is_relied_on() && self.now < lease.cell.valid_until();
         let lease_id = lease.id;
         // The history must show a loss wherever a holder is told of one.
         let end = if lease.is_relied_on() { LeaseEnd::RanOut } else { LeaseEnd::Close };

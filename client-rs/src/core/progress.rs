@@ -1,14 +1,14 @@
-//! Progress timeouts: a lease is not renewed while the work under one of its holds is stuck.
+//! Progress timeouts: a session is not renewed while the work under one of its holds is stuck.
 //!
-//! Nothing else changes. The holds stay valid until the lease runs out, and a report of progress before
-//! that resumes the renewals.
+//! Its holds stay valid until their leases run out, and a report of progress before that resumes the
+//! renewals. When the stuck hold is lost, so are the session's other leases.
 
 use std::time::Duration;
 
 use leasehold_protocol::error::ErrorCode;
 
 use super::cell::RiskCause;
-use super::{Core, LeaseKey, Options};
+use super::{Core, LeaseKey, OpId, Options};
 use crate::error::Failure;
 
 const TIMEOUT_MIN: Duration = Duration::from_millis(100);
@@ -34,7 +34,27 @@ impl Options {
 }
 
 impl Core {
+    /// Makes the renewals of a hold's session depend on the progress of its work.
+    pub(super) fn watch_progress(&mut self, key: LeaseKey, hold: OpId) {
+        self.leases.get_mut(&key).expect("a hold has a lease").watched.insert(hold);
+        self.siblings_of(key).for_each(|sibling| self.leases[&sibling].cell.set_calm(false));
+    }
+
+    /// Returns a lease and its siblings.
+    fn with_siblings(&self, key: LeaseKey) -> impl Iterator<Item = LeaseKey> {
+        std::iter::once(key).chain(self.siblings_of(key))
+    }
+
+    /// Whether each renewal of a lease must first ask `is_stuck`.
+    pub(super) fn needs_progress(&self, key: LeaseKey) -> bool {
+        self.with_siblings(key).any(|lease| !self.leases[&lease].watched.is_empty())
+    }
+
     pub(super) fn is_stuck(&self, key: LeaseKey) -> bool {
+        self.with_siblings(key).any(|lease| self.has_stuck_hold(lease))
+    }
+
+    pub(super) fn has_stuck_hold(&self, key: LeaseKey) -> bool {
         let mut cells =
             self.leases[&key].watched.iter().filter_map(|op| self.ops[op].cell.as_ref());
         cells.any(|cell| cell.is_stuck(self.now))

@@ -79,6 +79,25 @@ impl Core {
         Ok(id)
     }
 
+    /// Returns the other leases of what the program knows as one session: those in other shards, and those of
+    /// side sessions. A hold's own lease has none, nor has that of a pool's member.
+    pub(super) fn siblings_of(&self, key: LeaseKey) -> impl Iterator<Item = LeaseKey> {
+        let parent = self.leases[&key].session.map(|id| self.parent_of(id).unwrap_or(id));
+        let sides = parent.into_iter().flat_map(|parent| self.side_sessions_of(parent));
+        let sessions = parent.into_iter().chain(sides).filter_map(|id| self.sessions.get(&id));
+        let leases = sessions.flat_map(|session| session.leases.values().copied());
+        leases.filter(move |sibling| *sibling != key)
+    }
+
+    /// Returns the leases that are lost if this one is. The outage of one shard spares the others.
+    pub(super) fn lost_with(&self, key: LeaseKey) -> Vec<LeaseKey> {
+        let is_stuck = self.has_stuck_hold(key);
+        let is_parent_of = |sibling: &LeaseKey| {
+            !self.is_side_lease(key) && self.leases[sibling].shard == self.leases[&key].shard
+        };
+        self.siblings_of(key).filter(|sibling| is_stuck || is_parent_of(sibling)).collect()
+    }
+
     /// Ends a session with everything it holds and waits for, except holds with a lease of their
     /// own. `Event::Closed` follows, even if the session is closed already. Its leases are not
     /// renewed any more.

@@ -163,7 +163,7 @@ impl LockRequest {
     /// this time plus the TTL. The grant counts as the first report, and a report before the loss
     /// resumes the renewals.
     ///
-    /// The session's other locks may be lost with it, unless the session is a
+    /// The session's other locks are lost with it, unless the session is a
     /// [pool](crate::Client::pool).
     pub const fn progress_timeout(mut self, timeout: Duration) -> Self {
         self.options.progress_timeout = Some(timeout);
