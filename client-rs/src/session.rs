@@ -25,6 +25,9 @@ const TTL: Duration = Duration::from_secs(15);
 /// after the other, in the order of their calls; one that does not wait is refused with
 /// `already_held`. So a task that waits for a key that it already holds waits for itself, as with
 /// any mutex: see `LockRequest::reentrant`. Tasks that share a key need a [pool](crate::Client::pool).
+///
+/// A request for several keys may move to an extra session, which is a holder of its own. Its shared lock can
+/// then exist beside this session's, and make an upgrade fail.
 #[derive(Clone, Debug)]
 #[must_use = "a session ends when it is dropped"]
 pub struct Session {
@@ -64,7 +67,11 @@ impl Session {
     }
 
     /// Ends the session now, with everything it holds and waits for. Guards that still exist see
-    /// `LossCause::SessionClosed`. Holds with a lease of their own stay.
+    /// `LossCause::SessionClosed`. Work under `run` is interrupted, so its lock-delay follows. Holds with a
+    /// lease of their own stay.
+    ///
+    /// After a success the program may exit: the cluster has also confirmed the end of each lock that was
+    /// dropped or abandoned before.
     ///
     /// From this call on nothing renews the session, whatever the answer is: what it holds is free
     /// after its TTL at the latest.
@@ -73,18 +80,13 @@ impl Session {
     /// releases and the close take the time of one request.
     pub fn close(self) -> impl Future<Output = Result<(), Error>> + Send + 'static {
         let id = self.inner.id;
-        let answers = self.inner.client.engine.enter(|inner, now| {
-            let sessions = inner.core.sessions_closed_with(id).into_iter();
-            let answers: Vec<_> = sessions.map(|id| inner.await_close(id)).collect();
+        let answer = self.inner.client.engine.enter(|inner, now| {
             inner.core.close_session(now, id);
-            answers
+            inner.await_close(id)
         });
         async move {
             let _session = self;
-            for answer in answers {
-                answer.await.unwrap_or_else(|_| Err(runtime_ended()))?;
-            }
-            Ok(())
+            Ok(answer.await.unwrap_or_else(|_| Err(runtime_ended()))?)
         }
     }
 }

@@ -28,6 +28,7 @@ use super::change::Change;
 use super::conn::Lane;
 use super::exchange::{Exchange, Owner, as_request};
 use super::handover::NO_SESSION;
+use super::interrupted::LeaseEnd;
 use super::lease::{Lease, refusal_of};
 use super::options::{Further, Options};
 use super::release::drift;
@@ -84,6 +85,10 @@ pub(super) struct Release {
     pub(super) awaited: bool,
     /// Whether it names the acquire instead of the token, which an earlier change may have replaced.
     pub(super) by_acquire: bool,
+    /// When its caller stops waiting.
+    pub(super) awaited_until: BootTime,
+    /// The end of the hold's validity when it was given up. The hold may expire after that without harm.
+    pub(super) valid_until: BootTime,
 }
 
 /// See the module.
@@ -136,12 +141,8 @@ pub(crate) struct Op {
     pub(super) release: Option<Release>,
     /// The key stays taken until then: the end of a minimum hold, or of a lock-delay (`interrupted`).
     pub(super) kept_until: BootTime,
-    /// Whether its holder has said that the work under it is unfinished.
-    pub(super) is_unfinished: bool,
-    /// Whether its holder has stopped because no renewal came in time.
-    pub(super) has_run_out: bool,
-    /// Whether it must end like a lost hold (`interrupted`).
-    pub(super) is_interrupted: bool,
+    /// What it requires of its lease, once it was given up (`interrupted`).
+    pub(super) end: LeaseEnd,
     /// The requested changes that are not completed, in order. Only the first may have been sent.
     pub(super) changes: VecDeque<Change>,
 }
@@ -291,9 +292,7 @@ impl Core {
             cell: None,
             release: None,
             kept_until: BootTime(0),
-            is_unfinished: false,
-            has_run_out: false,
-            is_interrupted: false,
+            end: LeaseEnd::Close,
             changes: VecDeque::new(),
         }
     }
@@ -703,7 +702,8 @@ impl Core {
         let valid = self.now < lease.cell.valid_until();
         let op = &self.ops[&id];
         if op.abandoned {
-            if op.cancel.is_some_and(|cancel| cancel.release_if_granted) {
+            // The cancel ends with the session's lease, which a hold's own lease may outlive.
+            if own.is_none() && op.cancel.is_some_and(|cancel| cancel.release_if_granted) {
                 // The cancel releases it, and the caller is not told.
                 lease.forget_hold(id, op.tokens());
                 lease.verifying.remove(&id);
@@ -723,6 +723,7 @@ impl Core {
         self.line_moved(id);
         self.call_in_reentrants(id);
         self.send_unsent(key);
+        self.resume_close(key);
         self.arm(holder);
     }
 
@@ -741,6 +742,7 @@ impl Core {
             ttl_ms => Duration::from_millis(ttl_ms.into()),
         };
         let mut lease = Lease::new(shard, None, own.secret, ttl);
+        lease.owner = self.leases.get(&op.lease).map_or(NO_SESSION, |requester| requester.owner);
         lease.id = Some(grant.lease);
         lease.is_renewed = op.options.min_hold;
         lease.versions = Versions::of_own_lease();
@@ -792,7 +794,7 @@ impl Core {
         if !self.ops.get(&id).is_some_and(|op| is_held(op)) || self.outlast(id, cause) {
             return;
         }
-        let has_run_out = self.has_run_out(&self.ops[&id]);
+        let end_on_close = self.end_of_hold(&self.ops[&id]);
         let op = self.ops.get_mut(&id).expect("just looked up");
         if let Some(cell) = &op.cell {
             if let Some(cause) = cell.lose(cause) {
@@ -818,8 +820,11 @@ impl Core {
         let closed = cause == LossCause::SessionClosed && op.own_lease.is_some();
         if closed || cause == LossCause::Forced && !op.more.is_empty() {
             op.abandoned = true;
-            op.has_run_out = closed && has_run_out;
-            op.is_interrupted |= op.has_run_out || !closed && op.needs_delay();
+            if closed {
+                op.end = end_on_close;
+            } else if op.needs_delay() {
+                op.end = LeaseEnd::Abandon;
+            }
             self.timers.cancel(Timer::Op(id));
             return self.start_release(id, false);
         }
@@ -867,6 +872,7 @@ impl Core {
         self.pooled_op_removed(id, &op);
         self.side_op_removed(&op);
         self.forget_if_unused(op.lease);
+        self.resume_close(op.lease);
         self.arm(op.lease);
     }
 

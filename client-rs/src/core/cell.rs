@@ -131,6 +131,17 @@ pub enum HoldState {
     Released,
 }
 
+/// What the library knows about the work under a hold. It never returns to an earlier state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Work {
+    /// The program keeps the guard itself.
+    Unknown,
+    /// The library runs the work, so any end of the hold interrupts it.
+    Running,
+    Finished,
+    Interrupted,
+}
+
 const LIVE: u8 = 0;
 const RELEASED: u8 = 1;
 const LOST: u8 = 2;
@@ -212,6 +223,7 @@ pub(crate) struct HoldCell {
     /// The end of a forced hold, which renewals do not extend.
     cap: AtomicU64,
     ended: AtomicU8,
+    work: AtomicU8,
     token: AtomicU64,
     floor: AtomicU64,
     mode: AtomicU32,
@@ -235,6 +247,7 @@ impl HoldCell {
             lease,
             cap: AtomicU64::new(u64::MAX),
             ended: AtomicU8::new(LIVE),
+            work: AtomicU8::new(Work::Unknown as u8),
             token: AtomicU64::new(token.0),
             floor: AtomicU64::new(floor.0),
             mode: AtomicU32::new(mode.0),
@@ -271,6 +284,15 @@ impl HoldCell {
     /// Whether its lease's last renewal was held back, because some work under it was stuck.
     pub(crate) fn lacks_progress(&self) -> bool {
         self.lease.cause.load(Ordering::Acquire) == RiskCause::NoProgress as u8
+    }
+
+    pub(crate) fn note_work(&self, work: Work) {
+        self.work.fetch_max(work as u8, Ordering::AcqRel);
+    }
+
+    pub(super) fn work(&self) -> Work {
+        let states = [Work::Unknown, Work::Running, Work::Finished, Work::Interrupted];
+        states[usize::from(self.work.load(Ordering::Acquire))]
     }
 
     pub(crate) fn token(&self) -> Token {
@@ -314,7 +336,7 @@ impl HoldCell {
         self.changed.notified()
     }
 
-    fn until(&self) -> BootTime {
+    pub(super) fn until(&self) -> BootTime {
         self.lease.valid_until().min(BootTime(self.cap.load(Ordering::Acquire)))
     }
 

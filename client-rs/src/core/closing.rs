@@ -1,59 +1,125 @@
-//! Closing a session while its last releases are in flight, without waiting for them first.
+//! Gives a lease back to the cluster, and tells those who wait for that.
 //!
-//! The close follows the releases on their connection, so the cluster applies it after them and the
-//! holds end as released. If they must be sent again, it waits for their answers. Until then the
-//! lease stays in the tables, but is not renewed.
+//! A *closing* lease has left its session, and is not renewed. It stays in the tables until the cluster has
+//! answered its last request, together with the two kinds of ops that still matter:
+//!
+//! - Releases that callers await. They go first, so that their holds end as released. The close follows
+//!   them on their connection, and waits for their answers if it must be sent again.
+//! - Acquires of holds with their own leases. The close would not end such a hold, but would erase the
+//!   record of its grant. So they are cancelled first.
+//!
+//! Invariant: neither a release nor the close of a session succeeds before the cluster has confirmed it.
 
-use leasehold_protocol::ids::ShardId;
+use leasehold_protocol::error::ErrorCode;
+use leasehold_protocol::outcome::Outcome;
+use leasehold_protocol::reply::{OutcomeReply, Reply};
 
 use super::cell::LossCause;
 use super::exchange::State;
-use super::interrupted::LeaseEnd;
-use super::lease::Lease;
-use super::{ConnId, Core, LeaseKey, OpId, SessionId};
+use super::lease::{Lease, refusal_of};
+use super::{ConnId, Core, ExchangeId, LeaseKey, OpId, Timer};
+use crate::error::Failure;
 
 impl Core {
-    /// Whether a lease has nothing left but releases whose callers wait for the answers.
-    pub(super) fn only_awaits_releases(&self, lease: &Lease) -> bool {
-        let is_awaited = |id: &OpId| {
-            let release = self.ops.get(id).and_then(|op| op.release);
-            release.is_some_and(|release| release.awaited && release.exchange.is_some())
+    /// Closes or abandons a session's lease, as its holds require. The session opens another if it needs one.
+    pub(super) fn close_lease(&mut self, key: LeaseKey) {
+        let lease = &self.leases[&key];
+        assert!(lease.closing.is_none(), "a closing lease has neither holds nor a session");
+        let Some(request) = lease.last_request(key, self.end_of(lease), self.now.after(lease.ttl))
+        else {
+            return self.end_lease(key, LossCause::SessionClosed);
         };
-        lease.holds.is_empty()
-            && lease.pending.is_empty()
-            && lease.reading.is_none()
-            && !lease.releasing.is_empty()
-            && lease.releasing.iter().all(is_awaited)
-            && self.end_of(lease) == LeaseEnd::Close
+        let close = self.enter_exchange(request);
+        self.leave_group(key);
+        self.await_end_of(key);
+        let lease = self.leases.get_mut(&key).expect("looked up above");
+        lease.closing = Some(close);
+        lease.stop_sending();
+        if let Some(session) = lease.session.take().and_then(|id| self.sessions.get_mut(&id)) {
+            session.leases.remove(&lease.shard);
+        }
+        self.end_ops_for_close(key);
+        self.arm(key);
+        match self.conn_of_releases(key) {
+            Some(conn) => self.send(close, conn),
+            None => self.begin_exchange(close),
+        }
     }
 
-    /// Returns a closing session's lease in a shard, if that still awaits releases.
-    pub(super) fn releasing_lease(&self, session: SessionId, shard: ShardId) -> Option<&Lease> {
-        Some(&self.leases[self.sessions.get(&session)?.leases.get(&shard)?])
+    fn end_ops_for_close(&mut self, key: LeaseKey) {
+        let lease = &self.leases[&key];
+        let holds: Vec<OpId> = lease.holds.iter().map(|(_, op)| *op).collect();
+        let releasing = lease.releasing.clone();
+        let pending = lease.pending.clone();
+        for id in holds {
+            self.lose_hold(id, LossCause::SessionClosed);
+        }
+        for id in releasing {
+            if !self.ops[&id].release.is_some_and(|release| release.awaited) {
+                self.remove_op(id);
+            }
+        }
+        for id in pending {
+            let op = &self.ops[&id];
+            let failure = Failure::new(ErrorCode::LEASE_LOST, "the session was closed");
+            let may_outlive_lease = op.own.is_some() && op.number.is_some();
+            if !may_outlive_lease {
+                self.finish_op(id, failure);
+            } else if !op.abandoned {
+                self.give_up(id, Some(failure));
+            }
+        }
     }
 
-    /// Returns the connection on which all releases of a lease are in flight, if there is one.
-    pub(super) fn conn_of_releases(&self, lease: &Lease) -> Option<ConnId> {
-        let mut conns = lease.releasing.iter().map(|id| {
-            match self.exchanges.get(&self.ops.get(id)?.release?.exchange?)?.state {
+    fn releases_under_way(&self, lease: &Lease) -> impl Iterator<Item = ExchangeId> {
+        lease.releasing.iter().filter_map(|id| self.ops.get(id)?.release?.exchange)
+    }
+
+    /// Returns the connection that has all the requests before a close, if they are releases.
+    fn conn_of_releases(&self, key: LeaseKey) -> Option<ConnId> {
+        let lease = self.leases.get(&key).filter(|lease| lease.pending.is_empty())?;
+        let mut conns =
+            self.releases_under_way(lease).map(|id| match self.exchanges.get(&id)?.state {
                 State::Sent(conn) => Some(conn),
                 _ => None,
-            }
-        });
+            });
         let first = conns.next()??;
         conns.all(|conn| conn == Some(first)).then_some(first)
     }
 
-    /// Whether this lease belongs to a session that was closed.
-    pub(super) fn is_closing(&self, key: LeaseKey) -> bool {
-        let session = self.leases.get(&key).and_then(|lease| lease.session);
-        session.is_some_and(|id| self.sessions.get(&id).is_none_or(|session| session.closing))
+    /// Whether the close of a lease would overtake a request that must go first.
+    pub(super) fn must_close_later(&self, key: LeaseKey) -> bool {
+        self.leases.get(&key).is_some_and(|lease| {
+            !lease.pending.is_empty() || self.releases_under_way(lease).next().is_some()
+        })
     }
 
-    /// Forgets the lease of a closed session once its last release is answered.
-    pub(super) fn end_if_closing(&mut self, key: LeaseKey) {
-        if self.is_closing(key) && self.leases[&key].releasing.is_empty() {
-            self.end_lease(key, LossCause::SessionClosed);
+    /// Sends a close that has waited, if nothing is before it any more.
+    pub(super) fn resume_close(&mut self, key: LeaseKey) {
+        let Some(close) = self.leases.get(&key).and_then(|lease| lease.closing) else { return };
+        let rests = self.exchanges.get(&close).is_some_and(|close| close.state == State::Resting);
+        if rests && !self.must_close_later(key) {
+            self.timers.set(Timer::Exchange(close), self.now);
+        }
+    }
+
+    pub(super) fn is_closing(&self, key: LeaseKey) -> bool {
+        self.leases.get(&key).is_some_and(|lease| lease.closing.is_some())
+    }
+
+    pub(super) fn close_answered(&mut self, key: LeaseKey, result: Result<Reply, Failure>) {
+        let failure = match result {
+            Ok(Reply::Outcome(OutcomeReply { outcome: Outcome::Closed { .. }, .. })) => None,
+            Ok(reply) => Some(refusal_of(&reply)),
+            Err(failure) => Some(failure),
+        };
+        // A lease that is already dead needs no closing.
+        match failure.filter(|failure| failure.code != ErrorCode::LEASE_DEAD) {
+            None => self.end_lease(key, LossCause::SessionClosed),
+            Some(failure) => {
+                self.end_is_unconfirmed(key, failure);
+                self.end_lease(key, LossCause::Expired);
+            }
         }
     }
 }

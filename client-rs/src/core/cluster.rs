@@ -148,7 +148,7 @@ impl Core {
     /// The client must not follow while it may hold a lock in the old cluster.
     fn may_follow(&self, hello: &ServerHello) -> bool {
         self.is_successor(hello)
-            && !self.leases.any(|lease| lease.id.is_some())
+            && !self.leases.any(|lease| lease.id.is_some() && lease.closing.is_none())
             && self.router.replaced_at.is_some_and(|at| self.now.since(at) >= GONE_AFTER)
     }
 

@@ -22,6 +22,7 @@ use leasehold_protocol::outcome::{Grant, Outcome};
 use leasehold_protocol::reply::{ErrorReply, LeaderHint, OutcomeReply, Reply};
 use leasehold_protocol::request::{CommandRequest, Request};
 
+use super::acquire::NO_LEASE;
 use super::conn::{InFlight, Lane};
 use super::interrupted::LeaseEnd;
 use super::member::UnclearChange;
@@ -30,8 +31,7 @@ use super::renew::risk_of;
 use super::rng::Backoff;
 use super::route::Choice;
 use super::{
-    Call, CallId, ConnId, Core, Event, ExchangeId, GroupId, LeaseKey, OpId, SessionId, Timer,
-    WatchId,
+    Call, CallId, ConnId, Core, Event, ExchangeId, GroupId, LeaseKey, OpId, Timer, WatchId,
 };
 use crate::clock::BootTime;
 use crate::error::Failure;
@@ -72,7 +72,8 @@ pub(super) enum Owner {
         shard: ShardId,
         lease: LeaseId,
         secret: Secret,
-        session: Option<SessionId>,
+        /// The lease is in the tables only if it is closing.
+        key: LeaseKey,
         end: LeaseEnd,
     },
     Call(CallId),
@@ -270,7 +271,7 @@ impl Core {
             ..
         }) = *reply
         {
-            self.start_close(shard, lease, secret, None, self.now.after(self.timing.call));
+            self.start_close(shard, lease, secret, NO_LEASE, self.now.after(self.timing.call));
         }
         if !self.router.awaits(id) {
             self.kill(Some(id));
@@ -295,12 +296,10 @@ impl Core {
             let verdict = exchange.verdict();
             return self.finish(id, Err(verdict), self.now);
         }
-        // A close must not overtake the releases of its lease.
-        if let Owner::Close { session: Some(session), shard, .. } = exchange.owner
-            && self.releasing_lease(session, shard).is_some()
+        if let Owner::Close { key, .. } = exchange.owner
+            && self.must_close_later(key)
         {
-            let pause = self.retry_pause(QUICK_RETRIES);
-            return self.set_state(id, State::Resting, self.now.after(pause));
+            return self.set_state(id, State::Resting, BootTime::NEVER);
         }
         // Requests about a live lease continue for as long as it may live. An acquire that was
         // never sent has no effect to wait for.
@@ -442,9 +441,7 @@ impl Core {
             // These are not sent again.
             Owner::Orphan { .. } => None,
             Owner::Close { shard, lease, secret, end, .. } if *end != LeaseEnd::Close => {
-                let has_run_out = *end == LeaseEnd::RanOut;
-                let abandon =
-                    self.build_abandon((*shard, *lease, *secret), has_run_out, timeout_ms);
+                let abandon = self.build_abandon((*shard, *lease, *secret), *end, timeout_ms);
                 Some(Request::Abandon(abandon))
             }
             Owner::Close { shard, lease, secret, .. } => {
@@ -833,18 +830,18 @@ impl Core {
             Owner::Change(op) => self.change_answered(op, retried, result),
             Owner::Renew(group) => self.renew_answered(group, result, sent_at),
             Owner::Holds(lease) => self.holds_answered(lease, result, sent_at),
-            Owner::Close { shard, lease, secret, session, end: LeaseEnd::AbandonOrClose }
+            Owner::Close { shard, lease, secret, key, end: LeaseEnd::AbandonOrClose }
                 if result
                     .as_ref()
                     .is_err_and(|failure| failure.code == ErrorCode::UNKNOWN_KIND) =>
             {
-                self.start_close(shard, lease, secret, session, self.now.after(self.timing.call));
+                self.start_close(shard, lease, secret, key, self.now.after(self.timing.call));
             }
-            Owner::Close { shard, lease, session, .. } => {
+            Owner::Close { shard, lease, key, .. } => {
                 if result.is_ok() {
                     self.report_lease(shard, lease, None);
                 }
-                self.close_answered(session, result);
+                self.close_answered(key, result);
             }
             Owner::Call(call) => self.call_answered(call, retried, in_doubt, result),
             Owner::Watch(watch, shard) => self.watch_answered(watch, shard, result),

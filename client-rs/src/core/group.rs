@@ -81,7 +81,9 @@ impl Core {
     /// `arm` the lease afterwards.
     pub(super) fn set_renew_at(&mut self, key: LeaseKey, at: BootTime) {
         self.leave_group(key);
-        let Some(lease) = self.leases.get(&key) else { return };
+        let Some(lease) = self.leases.get(&key).filter(|lease| lease.closing.is_none()) else {
+            return;
+        };
         let (shard, Some(id)) = (lease.shard, lease.id) else { return };
         let (secret, ttl, version) = (lease.secret, lease.ttl, lease.versions.known());
         let member = Member { key, id, secret, ttl, version, cell: Arc::clone(&lease.cell) };

@@ -38,8 +38,10 @@ use crate::error::{Failure, unexpected_reply};
 #[derive(Debug)]
 pub(crate) struct Lease {
     pub(super) shard: ShardId,
-    /// The session; `None` for a hold's own lease.
+    /// The session; `None` for a hold's own lease, and for one that is closing.
     pub(super) session: Option<SessionId>,
+    /// The session or pool through which the program has got it.
+    pub(super) owner: SessionId,
     /// Whether it is renewed without a request.
     pub(super) is_renewed: bool,
     /// `None` until the cluster has opened it.
@@ -84,8 +86,8 @@ pub(crate) struct Lease {
     pub(super) kept_until: BootTime,
     /// Until then, closing it could cut short the lock-delay of a hold that was forced to end.
     pub(super) delayed_until: BootTime,
-    /// The end of validity because of which a holder has stopped (`interrupted`).
-    pub(super) runs_out_at: BootTime,
+    /// Its last request (`closing`).
+    pub(super) closing: Option<ExchangeId>,
 }
 
 impl Lease {
@@ -99,6 +101,7 @@ impl Lease {
         Self {
             shard,
             session,
+            owner: NO_SESSION,
             is_renewed: session.is_some(),
             id: None,
             secret,
@@ -124,15 +127,12 @@ impl Lease {
             at_risk: false,
             kept_until: BootTime(0),
             delayed_until: BootTime(0),
-            runs_out_at: BootTime::NEVER,
+            closing: None,
         }
     }
 
     /// Returns whether any of its holds was reported to its caller, and would be lost with it.
     fn is_relied_on(&self) -> bool {
-        if self.runs_out_at == self.cell.valid_until() {
-            return true;
-        }
         if self.verifying.is_empty() {
             return !self.holds.is_empty();
         }
@@ -157,6 +157,7 @@ impl Lease {
         let until = self.cell.valid_until();
         let at = match self.id {
             None => BootTime::NEVER,
+            Some(_) if self.closing.is_some() => BootTime::NEVER,
             Some(_) if !self.is_relied_on() => self.given_up_at(call_timeout),
             Some(_) if self.at_risk => until,
             Some(_) => self.cell.risk_from(until),
@@ -168,6 +169,12 @@ impl Lease {
     /// confirmed, may outlive a missed renewal for as long as a call may take.
     fn given_up_at(&self, call_timeout: Duration) -> BootTime {
         self.cell.valid_until().after(call_timeout).max(self.kept_until)
+    }
+
+    /// Ensures that no further acquire is sent under it, even if the end of a hold would make room.
+    pub(super) fn stop_sending(&mut self) {
+        self.lines = Table::new();
+        self.unsent.clear();
     }
 
     /// Returns whether any of its holds has this token.
@@ -233,7 +240,8 @@ impl Core {
         if let Some(key) = owner.leases.get(&shard) {
             return *key;
         }
-        let lease = Lease::new(shard, Some(session), owner.secret, owner.ttl);
+        let mut lease = Lease::new(shard, Some(session), owner.secret, owner.ttl);
+        lease.owner = self.owner_of(session);
         let key = LeaseKey(self.fresh());
         self.leases.insert(key, lease);
         let owner = self.sessions.get_mut(&session).expect("looked up above");
@@ -385,25 +393,22 @@ impl Core {
     fn end_one_lease(&mut self, key: LeaseKey, cause: LossCause) {
         let must_close = self.prepare_waits(key, cause);
         let Some(lease) = self.leases.get_mut(&key) else { return };
-        // Nothing is sent under it any more, even if the end of a hold would make room.
-        lease.lines = Table::new();
-        lease.unsent.clear();
+        lease.stop_sending();
+        let lease = &self.leases[&key];
         let shard = lease.shard;
         // Callers may rely on the lease while it is valid, so it must not be closed earlier.
         let is_valid = lease.is_relied_on() && self.now < lease.cell.valid_until();
         let lease_id = lease.id;
         // The history must show a loss wherever a holder is told of one.
-        let end = if lease.is_relied_on() { LeaseEnd::RanOut } else { LeaseEnd::Close };
+        let end = if lease.is_relied_on() { LeaseEnd::RanOut } else { self.end_of(lease) };
         let deadline = if must_close { BootTime::NEVER } else { self.now.after(lease.ttl) };
-        let last_request = lease.last_request(end, deadline);
+        let last_request = lease.last_request(key, end, deadline);
         let holds: Vec<OpId> = lease.holds.iter().map(|(_, op)| *op).collect();
         let (pending, releasing) = (lease.pending.clone(), lease.releasing.clone());
         // A hold with a lease of its own may be kept alive by another process.
         let must_expire =
             |op: &Op| op.session == NO_SESSION || op.cell.is_some() && op.own_lease.is_some();
-        let would_skip_delay =
-            end == LeaseEnd::Close && self.end_of(&self.leases[&key]) == LeaseEnd::Abandon;
-        let is_left = would_skip_delay || holds.iter().any(|op| must_expire(&self.ops[op]));
+        let is_left = lease.closing.is_some() || holds.iter().any(|op| must_expire(&self.ops[op]));
         for op in holds {
             self.lose_hold(op, cause);
         }
@@ -431,6 +436,8 @@ impl Core {
         self.timers.cancel(Timer::Lease(key));
         self.orphan(lease.opening, lease.shard, lease.secret);
         self.kill(lease.reading);
+        self.kill(lease.closing);
+        self.lease_is_gone(lease.owner, key);
         if let Some(session) = lease.session.and_then(|id| self.sessions.get_mut(&id)) {
             session.leases.remove(&lease.shard);
         }

@@ -78,7 +78,7 @@ use leasehold_protocol::shard::shard_of;
 use self::acquire::Op;
 pub(crate) use self::acquire::{AcquireRequest, Wait};
 pub use self::acquisition::Acquisition;
-pub(crate) use self::cell::HoldCell;
+pub(crate) use self::cell::{HoldCell, Work};
 pub use self::cell::{HoldState, LossCause, RiskCause};
 pub(crate) use self::change::Intent;
 use self::cluster::Connecting;

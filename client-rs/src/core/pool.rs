@@ -96,6 +96,10 @@ impl Pools {
         self.ids.is_empty() && self.classes.is_empty()
     }
 
+    pub(super) fn owner_of(&self, class: ClassId) -> SessionId {
+        self.classes[&class].key.pool
+    }
+
     fn class(&mut self, id: ClassId) -> &mut Class {
         self.classes.get_mut(&id).expect("a class lives as long as its members")
     }
@@ -157,7 +161,7 @@ impl Core {
     }
 
     /// Returns the members of a pool; none for another session.
-    pub(crate) fn members_of(&self, pool: SessionId) -> Vec<SessionId> {
+    fn members_of(&self, pool: SessionId) -> Vec<SessionId> {
         let classes = self.classes_of(pool).into_iter().map(|id| &self.pools.classes[&id]);
         classes.flat_map(|class| class.members.keys().copied()).collect()
     }
@@ -168,7 +172,7 @@ impl Core {
             self.remove_class(class);
         }
         for member in members {
-            self.close_member(member);
+            self.close_dependent(member);
         }
     }
 
@@ -272,7 +276,7 @@ impl Core {
         (class.sweep_at, class.is_refused) = (BootTime::NEVER, false);
         for member in idle {
             self.pools.class(id).members.remove(&member);
-            self.close_member(member);
+            self.close_dependent(member);
         }
     }
 
@@ -318,11 +322,6 @@ impl Core {
         let member = self.add_session(pool.ttl, label, pool.secret, Role::Member(id))?;
         self.pools.class(id).members.insert(member, self.now);
         Ok(member)
-    }
-
-    fn close_member(&mut self, member: SessionId) {
-        self.sessions.get_mut(&member).expect("only its pool closes it").role = Role::Single;
-        self.end_session(member);
     }
 
     fn class_of(&mut self, class_key: ClassKey, kind: PoolKind) -> ClassId {

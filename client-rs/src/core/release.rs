@@ -14,7 +14,7 @@ use super::acquire::{Cancel, Op, Release};
 use super::cell::LossCause;
 use super::conn::Lane;
 use super::exchange::{Exchange, Owner, as_request};
-use super::interrupted::LeaseEnd;
+use super::interrupted::{LeaseEnd, STOPPING_SHARE};
 use super::lease::refusal_of;
 use super::{Core, Event, OpId, Timer};
 use crate::clock::BootTime;
@@ -32,6 +32,16 @@ impl Op {
     /// Whether its release came within its minimum hold, and so only shortens its lease.
     const fn is_released_early(&self) -> bool {
         self.options.min_hold && self.kept_until.0 > 0
+    }
+
+    /// Whether its release waits for the end of its lock-delay (`interrupted`).
+    fn is_held_back(&self, now: BootTime) -> bool {
+        self.own_lease.is_none() && now < self.kept_until
+    }
+
+    /// Whether it may have expired after its release, rather than been lost before.
+    fn has_outlasted_validity(&self, now: BootTime) -> bool {
+        self.release.is_some_and(|release| release.valid_until <= now)
     }
 }
 
@@ -115,34 +125,59 @@ impl Core {
                 return Err(Failure::new(ErrorCode::LEASE_DEAD, "the hold had ended before"));
             }
         }
-        if self.has_run_out(op) {
-            return Err(self.run_out(id));
-        }
-        let interrupted_lease = (op.is_interrupted && op.own_lease.is_none()).then_some(op.lease);
-        self.start_release(id, awaited);
-        if let Some(lease) = interrupted_lease {
-            self.abandon_if_unused(lease, LeaseEnd::Abandon);
+        match self.end_of_hold(op) {
+            LeaseEnd::Close => self.start_release(id, awaited),
+            end => self.release_interrupted(id, end, awaited),
         }
         Ok(())
     }
 
     pub(super) fn start_release(&mut self, id: OpId, awaited: bool) {
+        let Some(op) = self.ops.get(&id).filter(|op| op.release.is_none()) else { return };
+        let holder = op.held_by().expect("only a hold is released");
+        let is_changing = op.is_changing();
+        self.enter_release(id, awaited);
+        // The release must name the hold's token, which a change in flight may replace. So it is
+        // sent when that change has ended.
+        if is_changing {
+            self.end_refused_change(id);
+        } else {
+            self.send_release(id);
+        }
+        self.pooled_op_changed(id);
+        self.arm(holder);
+    }
+
+    /// Makes a hold one of its lease's releases, without sending anything.
+    pub(super) fn enter_release(&mut self, id: OpId, awaited: bool) {
         self.drop_changes(id, false);
-        let Some(op) = self.ops.get_mut(&id).filter(|op| op.release.is_none()) else { return };
+        let op = self.ops.get_mut(&id).expect("the caller looked it up");
         assert!(op.grant.is_some(), "only a hold is released");
         let is_early = self.now < op.kept_until;
-        if op.is_interrupted && op.own_lease.is_none() {
+        if op.is_interrupted() && op.own_lease.is_none() {
             let delay = Duration::from_millis(op.options.delay_ms);
             op.kept_until = op.kept_until.max(self.now.after(delay + drift(delay)));
         } else if !is_early {
             op.kept_until = BootTime(0);
         }
-        op.release = Some(Release { exchange: None, awaited, by_acquire: false });
-        let changing = op.is_changing();
         let (key, own, tokens) = (op.lease, op.own_lease, op.tokens());
         let holder = op.held_by().expect("only a hold is released");
         let number = op.number.expect("it was granted");
         let lease = self.leases.get_mut(&holder).expect("a hold has a lease");
+        let awaited_until = match op.end {
+            // The cluster is probably out of reach, and the holder has little time to stop.
+            LeaseEnd::RanOut => self.now.after(self.timing.call.min(lease.ttl / STOPPING_SHARE)),
+            _ if is_early => self.now.after(SHORTEN_WAIT),
+            _ => self.now.max(op.kept_until).after(self.timing.call),
+        };
+        let valid_until = op.cell.as_ref().map_or(self.now, |cell| cell.until());
+        op.release = Some(Release {
+            exchange: None,
+            awaited,
+            by_acquire: false,
+            awaited_until,
+            valid_until,
+        });
         lease.forget_hold(id, tokens);
         lease.verifying.remove(&id);
         lease.capped.retain(|(_, capped)| *capped != id);
@@ -153,28 +188,31 @@ impl Core {
                 None => lease.numbers.begin(Number(number.0 + 2)),
             }
         }
-        if awaited {
-            let wait = if is_early { SHORTEN_WAIT } else { self.timing.call };
-            self.timers.set(Timer::Op(id), self.now.after(wait));
+        if let Some(own) = own {
+            self.await_end_of(own);
         }
-        // The release must name the hold's token, which a change in flight may replace. So it is
-        // sent when that change has ended.
-        if changing {
-            self.end_refused_change(id);
-        } else {
-            self.send_release(id);
+        self.arm_release(id);
+    }
+
+    /// Sets the timer of a release: for its caller, and for the end of a lock-delay that holds it back.
+    fn arm_release(&mut self, id: OpId) {
+        let Some(op) = self.ops.get(&id) else { return };
+        let caller_due =
+            op.release.filter(|release| release.awaited).map(|release| release.awaited_until);
+        let send_due = op.is_held_back(self.now).then_some(op.kept_until);
+        if let Some(due) = caller_due.into_iter().chain(send_due).min() {
+            self.timers.set(Timer::Op(id), due);
         }
-        self.pooled_op_changed(id);
-        self.arm(holder);
     }
 
     pub(super) fn send_release(&mut self, id: OpId) {
-        let Some(op) = self.ops.get(&id) else { return };
-        if op.own_lease.is_none() && self.now < op.kept_until {
-            return self.timers.set(Timer::Op(id), op.kept_until);
-        }
+        let Some(op) = self.ops.get(&id).filter(|op| !op.is_held_back(self.now)) else { return };
         let holder = op.held_by().expect("only a hold is released");
         let lease = self.leases.get(&holder).expect("a hold has a lease");
+        if lease.closing.is_some() {
+            // The close ends the hold.
+            return;
+        }
         // The hold's own lease outlives the session, but not its own TTL.
         let deadline = match op.own_lease {
             Some(_) => self.now.after(lease.ttl),
@@ -197,9 +235,9 @@ impl Core {
         let remaining_ms = op.is_released_early().then(|| {
             op.kept_until.before(drift(lease.ttl)).since(self.now).as_micros().div_ceil(1000) as u32
         });
-        if op.own_lease.is_some() && op.is_interrupted {
+        if op.own_lease.is_some() && op.is_interrupted() {
             let lease = (lease.shard, lease.id?, lease.secret);
-            let abandon = self.build_abandon(lease, op.has_run_out, ms);
+            let abandon = self.build_abandon(lease, op.end, ms);
             return Some(match remaining_ms {
                 Some(remaining_ms) => {
                     Request::AbandonLater(AbandonLaterRequest { abandon, remaining_ms })
@@ -239,6 +277,7 @@ impl Core {
     ) {
         let Some(op) = self.ops.get(&id) else { return };
         let (key, own) = (op.lease, op.own_lease);
+        let may_have_expired = op.has_outlasted_validity(self.now);
         if own.is_none() {
             let number = Number(op.number.expect("it was granted").0 + 2);
             if let Some(lease) = self.leases.get_mut(&key) {
@@ -267,7 +306,11 @@ impl Core {
         };
         // The hold is over. If an earlier attempt may have released it, the release counts as
         // successful.
-        let done = over && retried && (own.is_some() || !dead || self.is_closing(key));
+        let may_be_released = retried && (own.is_some() || !dead || self.is_closing(key));
+        let done = over && (may_be_released || may_have_expired);
+        if !over && let Some(own) = own {
+            self.end_is_unconfirmed(own, failure.clone());
+        }
         self.release_done(id, if done { Ok(()) } else { Err(failure) });
         if dead && own.is_none() {
             self.end_lease(key, LossCause::LeaseDead);
@@ -283,30 +326,47 @@ impl Core {
         }
         self.remove_op(id);
         self.send_unsent(key);
-        self.end_if_closing(key);
     }
 
     /// Sends a release that was held back, or ends the wait for a release that took too long. The
     /// release itself continues.
     pub(super) fn release_due(&mut self, id: OpId) {
         let op = &self.ops[&id];
-        let exchange = op.release.and_then(|release| release.exchange);
-        if op.is_interrupted && exchange.is_none() && !op.is_changing() {
-            self.timers.set(Timer::Op(id), self.now.after(self.timing.call));
-            return self.send_release(id);
-        }
-        let result = if op.is_released_early() { Ok(()) } else { Err(self.verdict(exchange)) };
-        let release = self.ops.get_mut(&id).and_then(|op| op.release.as_mut());
-        if release.is_some_and(|release| std::mem::take(&mut release.awaited)) {
+        let release = op.release.expect("the caller checked");
+        let is_unsent = release.exchange.is_none() && !op.is_changing();
+        if release.awaited && release.awaited_until <= self.now {
+            let result =
+                if op.is_released_early() { Ok(()) } else { Err(self.release_verdict(op)) };
             self.events.push_back(Event::Released { op: id, result });
+            let op = self.ops.get_mut(&id).expect("looked up above");
+            op.release = Some(Release { awaited: false, ..release });
         }
+        if is_unsent {
+            self.send_release(id);
+        }
+        self.arm_release(id);
     }
 
-    /// Completes a release whose lease ended while it was in flight.
+    /// Returns the error for a release that is not confirmed.
+    fn release_verdict(&self, op: &Op) -> Failure {
+        let close = self.leases.get(&op.lease).and_then(|lease| lease.closing);
+        let exchange = op.release.and_then(|release| release.exchange).or(close);
+        if exchange.is_none() && op.is_held_back(self.now) {
+            let text = "the lock was about to expire, so it is released only after its lock-delay";
+            return Failure::new(ErrorCode::DEADLINE, text);
+        }
+        self.verdict(exchange)
+    }
+
+    /// Completes a release whose lease has ended.
     pub(super) fn release_ended_by_lease(&mut self, id: OpId, cause: LossCause) {
+        let Some(op) = self.ops.get(&id) else { return };
+        let may_have_ended_later = op.has_outlasted_validity(self.now) || self.is_closing(op.lease);
         let result = match cause {
-            // Closing a session releases all its holds.
+            // The cluster has confirmed the close, which ends all holds.
             LossCause::SessionClosed => Ok(()),
+            LossCause::LeaseDead if may_have_ended_later => Ok(()),
+            LossCause::Expired => Err(self.release_verdict(op)),
             _ => Err(Failure::of(ErrorCode::LEASE_LOST)),
         };
         self.release_done(id, result);

@@ -1,20 +1,21 @@
 //! Sessions: a TTL, a label, a secret, and one lease in each shard they use.
+//!
+//! The close of a session is confirmed when all the leases that it has given up are gone: its own, those of
+//! its members and side sessions, and those of single holds. It does not matter when they were given up.
+//! A lease that has expired does not count, because the cluster ends that by itself.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{LeaseId, Secret, ShardId};
-use leasehold_protocol::outcome::Outcome;
-use leasehold_protocol::reply::{OutcomeReply, Reply};
 use leasehold_protocol::shard::check_label;
 
-use super::acquire::ttl;
+use super::acquire::{Op, ttl};
 use super::cell::LossCause;
 use super::conn::Lane;
 use super::exchange::{Exchange, Owner};
 use super::interrupted::LeaseEnd;
-use super::lease::refusal_of;
 use super::{ClassId, Core, Event, LeaseKey, PoolKind, SESSIONS_MAX, SessionId, Timer};
 use crate::clock::BootTime;
 use crate::error::Failure;
@@ -28,8 +29,12 @@ pub(crate) struct Session {
     pub(super) leases: BTreeMap<ShardId, LeaseKey>,
     pub(super) role: Role,
     pub(super) closing: bool,
-    /// Closes without an answer.
-    closes: usize,
+    /// The leases that it has given up, until the cluster confirms their ends.
+    ending: BTreeSet<LeaseKey>,
+    /// Whether an `Event::Closed` is due.
+    is_close_awaited: bool,
+    /// The first failure to end a lease since it was closed.
+    failure: Option<Failure>,
 }
 
 /// How a session is related to others.
@@ -74,7 +79,17 @@ impl Core {
         self.allow_for_ttl(ttl);
         let id = SessionId(self.fresh());
         let leases = BTreeMap::new();
-        let session = Session { ttl, label, secret, leases, role, closing: false, closes: 0 };
+        let session = Session {
+            ttl,
+            label,
+            secret,
+            leases,
+            role,
+            closing: false,
+            ending: BTreeSet::new(),
+            is_close_awaited: false,
+            failure: None,
+        };
         self.sessions.insert(id, session);
         Ok(id)
     }
@@ -103,51 +118,87 @@ impl Core {
     /// renewed any more.
     pub(crate) fn close_session(&mut self, now: BootTime, id: SessionId) {
         self.tick(now);
-        self.close_members(id);
-        self.close_side_sessions(id);
-        self.end_session(id);
-    }
-
-    /// Returns the sessions that `close_session` ends, each with an `Event::Closed`.
-    pub(crate) fn sessions_closed_with(&self, id: SessionId) -> Vec<SessionId> {
-        self.members_of(id).into_iter().chain(self.side_sessions_of(id)).chain([id]).collect()
-    }
-
-    pub(super) fn end_session(&mut self, id: SessionId) {
         let Some(session) = self.sessions.get_mut(&id) else {
             let result = if self.broken { Err(Self::failure()) } else { Ok(()) };
             return self.events.push_back(Event::Closed { session: id, result });
         };
-        if std::mem::replace(&mut session.closing, true) {
+        if session.is_close_awaited {
             return;
         }
-        let keys: Vec<LeaseKey> = session.leases.values().copied().collect();
-        let longest = self.now.after(session.ttl);
-        let mut open = Vec::new();
-        for key in keys {
-            let lease = &self.leases[&key];
-            if let Some(id) = lease.id {
-                open.push((lease.shard, id, lease.secret, self.end_on_close(lease)));
-            }
-            if self.only_awaits_releases(lease) {
-                self.leave_group(key);
-            } else {
-                self.end_lease(key, LossCause::SessionClosed);
-            }
-        }
-        self.sessions.get_mut(&id).expect("still closing").closes = open.len();
+        self.close_members(id);
+        self.close_side_sessions(id);
+        self.close_leases(id);
+        let session = self.sessions.get_mut(&id).expect("looked up above");
+        session.closing = true;
+        session.is_close_awaited = true;
         self.timers.set(Timer::Session(id), self.now.after(self.timing.call));
-        for &(shard, lease, secret, end) in &open {
-            let owner = Owner::Close { shard, lease, secret, session: Some(id), end };
-            let close =
-                self.enter_exchange(Exchange::new(owner, Some(shard), Lane::Lease, longest));
-            match self.releasing_lease(id, shard).and_then(|lease| self.conn_of_releases(lease)) {
-                Some(conn) => self.send(close, conn),
-                None => self.begin_exchange(close),
-            }
+        self.finish_close(id);
+    }
+
+    /// Closes a member or a side session. Its owner awaits the confirmation.
+    pub(super) fn close_dependent(&mut self, id: SessionId) {
+        // The ends of its ops no longer concern its owner's tables.
+        self.sessions.get_mut(&id).expect("only its owner closes it").role = Role::Single;
+        self.close_leases(id);
+        self.timers.cancel(Timer::Session(id));
+        self.sessions.remove(&id);
+    }
+
+    fn close_leases(&mut self, id: SessionId) {
+        while let Some(&key) = self.sessions[&id].leases.values().next() {
+            self.close_lease(key);
         }
-        if open.is_empty() {
-            self.session_gone(id, Ok(()));
+    }
+
+    /// Returns the session or pool that the program knows.
+    pub(super) fn owner_of(&self, id: SessionId) -> SessionId {
+        match self.sessions[&id].role {
+            Role::Single | Role::Pool(_) => id,
+            Role::Member(class) => self.pools.owner_of(class),
+            Role::Side { parent } => parent,
+        }
+    }
+
+    fn owner_of_lease(&mut self, key: LeaseKey) -> Option<&mut Session> {
+        self.sessions.get_mut(&self.leases.get(&key)?.owner)
+    }
+
+    /// Makes a close of a lease's owner wait for the end of that lease.
+    pub(super) fn await_end_of(&mut self, key: LeaseKey) {
+        if let Some(owner) = self.owner_of_lease(key) {
+            owner.ending.insert(key);
+        }
+    }
+
+    pub(super) fn end_is_unconfirmed(&mut self, key: LeaseKey, failure: Failure) {
+        // A lease that older nodes cannot abandon or shorten expires instead.
+        let is_expected = failure.code == ErrorCode::UNKNOWN_KIND;
+        if !is_expected && let Some(owner) = self.owner_of_lease(key).filter(|owner| owner.closing)
+        {
+            owner.failure.get_or_insert(failure);
+        }
+    }
+
+    pub(super) fn lease_is_gone(&mut self, owner: SessionId, key: LeaseKey) {
+        if self.sessions.get_mut(&owner).is_some_and(|session| session.ending.remove(&key)) {
+            self.finish_close(owner);
+        }
+    }
+
+    /// Reports the result of a close and forgets the session, unless a lease is still ending.
+    fn finish_close(&mut self, id: SessionId) {
+        let session = &self.sessions[&id];
+        if session.closing && session.ending.is_empty() {
+            self.report_close(id, session.failure.clone().map_or(Ok(()), Err));
+            self.sessions.remove(&id);
+        }
+    }
+
+    fn report_close(&mut self, id: SessionId, result: Result<(), Failure>) {
+        self.timers.cancel(Timer::Session(id));
+        let session = self.sessions.get_mut(&id).expect("it is closing");
+        if std::mem::take(&mut session.is_close_awaited) {
+            self.events.push_back(Event::Closed { session: id, result });
         }
     }
 
@@ -157,12 +208,15 @@ impl Core {
         // Only what this close cannot confirm counts. A client that has failed confirms nothing.
         self.unconfirmed = self.broken.then(Self::failure);
         self.tick(now);
-        for session in self.sessions.ids(|_| true) {
+        for session in
+            self.sessions.ids(|session| matches!(session.role, Role::Single | Role::Pool(_)))
+        {
             self.close_session(now, session);
         }
-        for id in self.ops.ids(|op| !op.is_leaving()) {
+        let is_wanted = |op: &Op| op.release.is_none() && !op.abandoned;
+        for id in self.ops.ids(|op| is_wanted(op)) {
             // The end of an earlier one may have ended this one too.
-            let Some(op) = self.ops.get(&id).filter(|op| !op.is_leaving()) else { continue };
+            let Some(op) = self.ops.get(&id).filter(|op| is_wanted(op)) else { continue };
             if op.cell.is_some() {
                 self.lose_hold(id, LossCause::SessionClosed);
             } else {
@@ -189,49 +243,18 @@ impl Core {
         shard: ShardId,
         lease: LeaseId,
         secret: Secret,
-        session: Option<SessionId>,
+        key: LeaseKey,
         deadline: BootTime,
     ) {
-        let owner = Owner::Close { shard, lease, secret, session, end: LeaseEnd::Close };
+        let owner = Owner::Close { shard, lease, secret, key, end: LeaseEnd::Close };
         self.start(Exchange::new(owner, Some(shard), Lane::Lease, deadline));
-    }
-
-    pub(super) fn close_answered(
-        &mut self,
-        session: Option<SessionId>,
-        result: Result<Reply, Failure>,
-    ) {
-        let Some(id) = session else { return };
-        let Some(owner) = self.sessions.get_mut(&id) else { return };
-        owner.closes -= 1;
-        let last = owner.closes == 0;
-        let failure = match result {
-            Ok(Reply::Outcome(OutcomeReply { outcome: Outcome::Closed { .. }, .. })) => None,
-            Ok(reply) => Some(refusal_of(&reply)),
-            Err(failure) => Some(failure),
-        };
-        match failure {
-            // A lease that is already dead needs no closing.
-            Some(failure) if failure.code != ErrorCode::LEASE_DEAD => {
-                self.session_gone(id, Err(failure));
-            }
-            _ if last => self.session_gone(id, Ok(())),
-            _ => {}
-        }
     }
 
     /// Ends the wait for a close that was not confirmed in time, or closes an idle side session.
     pub(super) fn session_due(&mut self, id: SessionId) {
         match self.parent_of(id) {
             Some(parent) => self.close_side_session_if_idle(parent, id),
-            None => self.session_gone(id, Err(Failure::of(ErrorCode::DEADLINE))),
-        }
-    }
-
-    fn session_gone(&mut self, id: SessionId, result: Result<(), Failure>) {
-        self.timers.cancel(Timer::Session(id));
-        if self.sessions.remove(&id).is_some() {
-            self.events.push_back(Event::Closed { session: id, result });
+            None => self.report_close(id, Err(Failure::of(ErrorCode::DEADLINE))),
         }
     }
 }

@@ -142,19 +142,13 @@ impl Core {
         }
         let sides = self.side_sessions.get_mut(&parent).expect("a side session has a parent");
         sides.retain(|other| *other != side);
-        self.close_side_session(side);
+        self.close_dependent(side);
     }
 
     pub(super) fn close_side_sessions(&mut self, parent: SessionId) {
         let Some(sides) = self.side_sessions.remove(&parent) else { return };
         for side in sides {
-            self.close_side_session(side);
+            self.close_dependent(side);
         }
-    }
-
-    fn close_side_session(&mut self, side: SessionId) {
-        // From now on, its timer limits the wait for the confirmation, as for any other session.
-        self.sessions.get_mut(&side).expect("only its parent closes it").role = Role::Single;
-        self.end_session(side);
     }
 }

@@ -18,8 +18,6 @@ use crate::core::OpId;
 #[derive(Debug)]
 pub(crate) struct Release {
     pub(crate) op: OpId,
-    /// Whether the work under the hold was interrupted, so that its lock-delay must follow.
-    pub(crate) is_interrupted: bool,
     /// The caller that waits for the confirmation, if any.
     pub(crate) waiter: Option<Waiter<()>>,
 }
@@ -27,9 +25,6 @@ pub(crate) struct Release {
 impl Release {
     /// Passes it to the core. Returns the refusal for its caller, if there is one.
     fn start(self, inner: &mut Inner, now: BootTime) -> Option<Delivery> {
-        if self.is_interrupted {
-            inner.core.interrupt(self.op);
-        }
         let started = inner.core.release(now, self.op, self.waiter.is_some());
         let waiter = self.waiter?;
         if started.is_err() {

@@ -15,8 +15,9 @@ use leasehold_protocol::lease::margin;
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use crate::clock::BootTime;
+use crate::core::Work;
 use crate::error::Error;
-use crate::lock::{HoldMonitor, Interruption, LockRequest};
+use crate::lock::{HoldMonitor, LockRequest};
 
 /// A partition that this worker owns. Dropping it releases the partition. Under `Group::run_until` and
 /// its like, the release also waits for the end of the work.
@@ -75,7 +76,7 @@ impl Partition {
     /// Gives the partition up after its work was interrupted, so that the group's lock-delay follows.
     /// A panic and the end of the grace have the same effect.
     pub fn abandon(self) {
-        self.monitor.interruption().report();
+        self.monitor.note_work(Work::Interrupted);
     }
 
     /// Releases the partition after its work has failed. `Worker::next` returns it again after a
@@ -100,7 +101,7 @@ impl Partition {
 impl Drop for Partition {
     fn drop(&mut self) {
         if std::thread::panicking() || self.remaining().is_zero() {
-            self.monitor.interruption().report();
+            self.monitor.note_work(Work::Interrupted);
         }
     }
 }
@@ -119,7 +120,6 @@ struct Notice {
     /// The end of the grace; `BootTime::NEVER` before the request.
     deadline: AtomicU64,
     given: Notify,
-    interruption: Interruption,
     failed_at: OnceLock<BootTime>,
 }
 
@@ -165,8 +165,8 @@ impl PartitionMonitor {
         ended.await;
     }
 
-    pub(super) fn interruption(&self) -> &Interruption {
-        &self.notice.interruption
+    pub(super) fn note_work(&self, work: Work) {
+        self.hold.note_work(work);
     }
 
     pub(super) fn record_failure(&self) {
@@ -222,7 +222,6 @@ impl Tenure {
         let notice = Notice {
             deadline: AtomicU64::new(BootTime::NEVER.0),
             given: Notify::new(),
-            interruption: guard.interruption(),
             failed_at: OnceLock::new(),
         };
         let monitor = PartitionMonitor { hold: guard.monitor(), grace, notice: Arc::new(notice) };
@@ -241,9 +240,9 @@ impl Tenure {
         tokio::select! {
             biased;
             () = &mut used => {}
-            () = stopped => monitor.interruption().report(),
+            () = stopped => monitor.note_work(Work::Interrupted),
             _ = guard.ended() => {
-                monitor.interruption().report();
+                monitor.note_work(Work::Interrupted);
                 // Until this claim ends, the worker does not join again and takes no partitions.
                 if monitor.hold.is_stuck() {
                     tokio::select! {

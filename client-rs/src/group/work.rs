@@ -1,27 +1,14 @@
 //! Runs the program's work for each partition of a worker, and restarts work that has failed.
 
-use std::collections::BTreeMap;
 use std::panic::resume_unwind;
 
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
-use leasehold_protocol::ids::Token;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 
-use super::{Partition, PartitionMonitor, Worker};
+use super::{Partition, Worker};
+use crate::core::Work;
 use crate::error::Error;
-
-/// The partitions whose tasks are running. Dropping the worker's future interrupts their work.
-#[derive(Default)]
-struct Unfinished(BTreeMap<Token, PartitionMonitor>);
-
-impl Drop for Unfinished {
-    fn drop(&mut self) {
-        for partition in self.0.values() {
-            partition.interruption().report();
-        }
-    }
-}
 
 /// See `Group::run_restarting`. `start` returns the work of a partition, wrapped in `while_owned`.
 pub(super) async fn supervise<E: From<Error>, F: Future<Output = Result<(), E>>>(
@@ -32,24 +19,21 @@ pub(super) async fn supervise<E: From<Error>, F: Future<Output = Result<(), E>>>
 ) -> Result<(), E> {
     let mut stop = std::pin::pin!(stop);
     let mut running = FuturesUnordered::new();
-    // Dropped before the work, which releases the partitions.
-    let mut unfinished = Unfinished::default();
     let mut result = loop {
         tokio::select! {
             biased;
             () = &mut stop => break Ok(()),
-            Some((number, token, result)) = running.next() => {
-                unfinished.0.remove(&token);
+            Some((number, result)) = running.next() => {
                 if let Err(error) = Result::or_else(result, |error| on_error(number, error)) {
                     break Err(error);
                 }
             }
             next = worker.next() => match next {
                 Some(Ok(partition)) => {
-                    let (number, token) = (partition.number(), partition.token());
-                    unfinished.0.insert(token, partition.monitor());
+                    let number = partition.number();
+                    partition.monitor().note_work(Work::Running);
                     let run = start(partition);
-                    running.push(async move { (number, token, run.await) });
+                    running.push(async move { (number, run.await) });
                 }
                 end => break end.transpose().map(drop).map_err(E::from),
             },
@@ -63,7 +47,7 @@ pub(super) async fn supervise<E: From<Error>, F: Future<Output = Result<(), E>>>
         }
     };
     let (left, ()) = tokio::join!(worker.leave(), drained);
-    for (number, _, last) in ends {
+    for (number, last) in ends {
         result = result.and(last.or_else(|error| on_error(number, error)));
     }
     result.and(left.map_err(E::from))
@@ -79,7 +63,10 @@ pub(super) async fn while_owned<E>(
     tokio::select! {
         biased;
         () = monitor.ended() => Ok(()),
-        done = work => done.inspect_err(|_| monitor.record_failure()),
+        done = work => {
+            monitor.note_work(Work::Finished);
+            done.inspect_err(|_| monitor.record_failure())
+        }
     }
 }
 

@@ -10,16 +10,15 @@ use leasehold_protocol::reply::{Claimed, HeldKey};
 use tokio::sync::oneshot;
 
 use super::handover::Handover;
-use super::interruption::Interruption;
 use super::monitor::HoldMonitor;
 use super::release_requests::{ReleaseRequests, Subject};
 use super::wanted::Wanted;
 use crate::client::{Client, ClientInner, runtime_ended};
 use crate::clock::BootTime;
-use crate::core::{Acquisition, Core, Held, HoldState, Intent, Key, LossCause, OpId, Passed};
+use crate::core::{Acquisition, Core, Held, HoldState, Intent, Key, LossCause, OpId, Passed, Work};
 use crate::engine::completions::Waiter;
 use crate::engine::releases::Release;
-use crate::error::Error;
+use crate::error::{Error, ErrorKind};
 use crate::keys::slots_of;
 use crate::session::SessionInner;
 use crate::watch::{Watch, WatchFrom, WatchTarget};
@@ -45,8 +44,6 @@ pub struct Guard {
     monitor: HoldMonitor,
     /// Set when the holder begins to listen for contenders.
     wanted: OnceLock<Wanted>,
-    /// Set by `run`, whose work is interrupted if the guard is dropped.
-    is_working: bool,
     released: bool,
 }
 
@@ -61,16 +58,7 @@ impl Guard {
         let monitor = HoldMonitor::new(held);
         let client = Arc::clone(&session.client);
         let session = (!own_lease).then_some(session);
-        Self {
-            client,
-            session,
-            op,
-            key,
-            monitor,
-            wanted: OnceLock::new(),
-            is_working: false,
-            released: false,
-        }
+        Self { client, session, op, key, monitor, wanted: OnceLock::new(), released: false }
     }
 
     /// Creates the guard of a hold that was taken over from another client.
@@ -83,7 +71,6 @@ impl Guard {
             key,
             monitor,
             wanted: OnceLock::new(),
-            is_working: false,
             released: false,
         }
     }
@@ -139,9 +126,9 @@ impl Guard {
     /// error is of the kind `Lost`. That is checked before each step of the work, also after a pause
     /// of the process. Work that never waits cannot be stopped: check `remaining` in it.
     ///
-    /// If the work was done but the release was not confirmed, the result is the release's error, and
-    /// its text says so: do not repeat the work. To tell the cases apart in code, call `release`
-    /// yourself. A lock with a TTL of its own is not renewed meanwhile.
+    /// Work that finishes under a valid lock returns its result. If the cluster does not confirm the release
+    /// within the call timeout, the library keeps trying. To learn of that, call `release` yourself.
+    /// A lock with a TTL of its own is not renewed meanwhile.
     ///
     /// Dropping this future interrupts the work, with the same effect as `abandon`.
     ///
@@ -161,19 +148,22 @@ impl Guard {
     /// Like `run`. If this is a hold of several `keys`, the error names them all, because the end of
     /// any one ends the hold.
     pub(super) async fn run_under<T>(
-        mut self,
+        self,
         keys: &[Vec<u8>],
         work: impl Future<Output = T>,
     ) -> Result<T, Error> {
-        self.is_working = true;
+        self.monitor.note_work(Work::Running);
         tokio::select! {
             biased;
             cause = self.ended() => Err(self.ended_early(keys, cause)),
             done = work => {
-                let released = self.release().await;
-                let text = "the work is done, but its release is not confirmed";
-                released.map_err(|error| error.about(text))?;
-                Ok(done)
+                self.monitor.note_work(Work::Finished);
+                match self.release().await {
+                    Err(error) if error.kind() == ErrorKind::Lost => {
+                        Err(error.about("the work is done, but its lock was lost"))
+                    }
+                    _ => Ok(done),
+                }
             }
         }
     }
@@ -374,31 +364,29 @@ impl Guard {
 
     /// Gives the lock up after its work was interrupted, without waiting. The key stays taken for the
     /// lock-delay, as it does after a loss.
-    pub fn abandon(mut self) {
-        self.start_release(true, None);
-    }
-
-    pub(crate) fn interruption(&self) -> Interruption {
-        Interruption::new(&self.client, self.op)
+    pub fn abandon(self) {
+        self.monitor.note_work(Work::Interrupted);
+        drop(self);
     }
 
     /// Releases the lock and waits until the cluster has confirmed it. The hold ends with this call,
     /// whatever the answer is. If the deadline passes first, the library goes on releasing for as
     /// long as the lease lives.
     ///
-    /// A lock that is within a fifth of its TTL of expiring counts as lost instead, and the call fails.
+    /// It fails with the kind `Lost` only if the lock was lost before. Within a fifth of the TTL of expiring, the
+    /// lock-delay follows all the same, because you may have stopped for lack of time.
     pub async fn release(mut self) -> Result<(), Error> {
         let (waiter, answer) = oneshot::channel();
-        self.start_release(false, Some(waiter));
+        self.start_release(Some(waiter));
         answer.await.unwrap_or_else(|_| Err(runtime_ended()))?;
         Ok(())
     }
 
-    fn start_release(&mut self, is_interrupted: bool, waiter: Option<Waiter<()>>) {
+    fn start_release(&mut self, waiter: Option<Waiter<()>>) {
         self.released = true;
         // The core may see the release only later.
         self.monitor.mark_released();
-        self.client.engine.release(Release { op: self.op, is_interrupted, waiter });
+        self.client.engine.release(Release { op: self.op, waiter });
         self.monitor.announce();
     }
 }
@@ -406,7 +394,10 @@ impl Guard {
 impl Drop for Guard {
     fn drop(&mut self) {
         if !self.released {
-            self.start_release(self.is_working || std::thread::panicking(), None);
+            if std::thread::panicking() {
+                self.monitor.note_work(Work::Interrupted);
+            }
+            self.start_release(None);
         }
     }
 }

@@ -10,7 +10,7 @@ use futures_core::Stream;
 use leasehold_protocol::ids::{Mode, Token};
 
 use crate::clock::{BootTime, sleep_for};
-use crate::core::{Acquisition, Held, HoldCell, HoldState, LossCause, RiskCause};
+use crate::core::{Acquisition, Held, HoldCell, HoldState, LossCause, RiskCause, Work};
 use crate::stream::{Step, Steps, impl_next};
 use crate::timer::sleep;
 
@@ -25,6 +25,11 @@ pub struct HoldMonitor {
 impl HoldMonitor {
     pub(super) fn new(held: Held) -> Self {
         Self { cell: held.cell, noticed: 0 }
+    }
+
+    /// Has no effect once the release has begun.
+    pub(crate) fn note_work(&self, work: Work) {
+        self.cell.note_work(work);
     }
 
     /// Ends the hold as released, unless it is lost, if only by the clock.

@@ -8,7 +8,7 @@ use leasehold_protocol::ids::Secret;
 use leasehold_protocol::request::{CAUSE_INTERRUPTED, CAUSE_RAN_OUT, Request};
 
 use super::rig::{Rig, TTL, TTL_MS, ms};
-use crate::core::{Held, HoldState, LossCause, OpId, Options, Wait};
+use crate::core::{Held, HoldState, LossCause, OpId, Options, Wait, Work};
 
 const DELAYED: Options = Options { delay_ms: 60_000, ..Options::PLAIN };
 
@@ -54,24 +54,33 @@ fn the_end_of_a_lone_hold_depends_on_when_and_why_it_stops() {
     let at_risk = TTL * 6 / 10;
     let nearly_over = TTL * 9 / 10;
     let cases = [
-        ("finished", in_time, DELAYED, false, None),
-        ("finished at risk", at_risk, DELAYED, false, None),
-        ("stopped just before the loss", nearly_over, DELAYED, false, Some(CAUSE_RAN_OUT)),
-        ("the same without a delay", nearly_over, Options::PLAIN, false, Some(CAUSE_RAN_OUT)),
-        ("lost", TTL, Options::PLAIN, false, Some(CAUSE_RAN_OUT)),
-        ("lost with a delay", TTL, DELAYED, false, Some(CAUSE_RAN_OUT)),
-        ("abandoned at risk", at_risk, Options::PLAIN, true, Some(CAUSE_RAN_OUT)),
-        ("abandoned", in_time, DELAYED, true, Some(CAUSE_INTERRUPTED)),
-        ("abandoned without a delay", in_time, Options::PLAIN, true, None),
+        ("finished", in_time, DELAYED, Work::Unknown, None),
+        ("finished at risk", at_risk, DELAYED, Work::Unknown, None),
+        ("stopped just before the loss", nearly_over, DELAYED, Work::Unknown, Some(CAUSE_RAN_OUT)),
+        (
+            "the same without a delay",
+            nearly_over,
+            Options::PLAIN,
+            Work::Unknown,
+            Some(CAUSE_RAN_OUT),
+        ),
+        ("known to be finished just in time", nearly_over, DELAYED, Work::Finished, None),
+        ("lost", TTL, Options::PLAIN, Work::Unknown, Some(CAUSE_RAN_OUT)),
+        ("lost with a delay", TTL, DELAYED, Work::Unknown, Some(CAUSE_RAN_OUT)),
+        ("abandoned at risk", at_risk, Options::PLAIN, Work::Interrupted, Some(CAUSE_RAN_OUT)),
+        ("abandoned", in_time, DELAYED, Work::Interrupted, Some(CAUSE_INTERRUPTED)),
+        ("abandoned without a delay", in_time, Options::PLAIN, Work::Interrupted, None),
     ];
-    for (name, unrenewed_for, options, is_unfinished, cause) in cases {
-        let (mut rig, [(op, _)]) = holds(options);
+    for (name, unrenewed_for, options, work, cause) in cases {
+        let (mut rig, [(op, held)]) = holds(options);
         rig.advance(unrenewed_for);
-        if is_unfinished {
-            rig.core.interrupt(op);
-        }
+        held.cell.note_work(work);
         let is_loss = cause == Some(CAUSE_RAN_OUT);
-        assert_eq!(release(&mut rig, op).err(), is_loss.then_some(ErrorCode::LEASE_DEAD), "{name}");
+        assert_eq!(
+            release(&mut rig, op).err(),
+            (unrenewed_for == TTL).then_some(ErrorCode::LEASE_DEAD),
+            "{name}"
+        );
         assert_eq!(rig.lost(op).len(), usize::from(is_loss), "{name}");
         assert_eq!(abandoned(&mut rig).as_deref(), cause, "{name}");
         assert_eq!(has_released(&rig), cause.is_none(), "{name}");
@@ -105,29 +114,29 @@ fn a_hold_with_its_own_lease_runs_out_only_if_the_library_renews_it() {
             rig.core.close_all(rig.now);
             rig.turn();
         } else {
-            assert_eq!(release(&mut rig, op).is_err(), min_hold);
+            assert_eq!(release(&mut rig, op), Ok(()));
         }
         assert_eq!(abandoned(&mut rig).as_deref(), min_hold.then_some(CAUSE_RAN_OUT));
     }
 }
 
 #[test]
-fn a_hold_that_stops_early_is_lost_together_with_the_others_of_its_session() {
+fn a_hold_without_a_lock_delay_does_not_wait_for_the_others_of_its_session() {
     let (mut rig, [(stopped, _), (other, _)]) = holds(Options::PLAIN);
     rig.advance(TTL * 9 / 10);
-    assert!(release(&mut rig, stopped).is_err());
+    assert!(release(&mut rig, stopped).is_ok());
     assert_eq!(abandoned(&mut rig), None, "the other lock is still valid");
+    rig.take_release();
     rig.advance(TTL / 10);
     assert_eq!(rig.lost(other), [LossCause::Expired]);
     assert_eq!(abandoned(&mut rig).as_deref(), Some(CAUSE_RAN_OUT));
-    assert!(!has_released(&rig));
 }
 
 #[test]
 fn a_late_renewal_saves_the_others_and_the_lock_delay_still_follows() {
     let (mut rig, [(stopped, _), (_, other)]) = holds(DELAYED);
     rig.advance(TTL * 9 / 10);
-    assert!(release(&mut rig, stopped).is_err());
+    assert!(release(&mut rig, stopped).is_ok());
     let delay_ends = rig.now.after(ms(DELAYED.delay_ms));
     while !has_released(&rig) {
         rig.renew_all(2);

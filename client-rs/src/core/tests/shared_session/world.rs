@@ -127,7 +127,7 @@ impl World {
             self.answer_requests(client);
             self.deliver_events(client);
             let (rig, session) = &self.clients[client];
-            let sessions = rig.core.sessions_closed_with(*session).len();
+            let sessions = rig.core.side_sessions_of(*session).count() + 1;
             self.sessions_max = self.sessions_max.max(sessions);
         }
         while let Some(&(until, index)) = self.working.first()

@@ -1,6 +1,6 @@
 //! A process has one client and one session or pool. It can hang, close and exit.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -48,7 +48,6 @@ pub(super) struct Process {
     pub(super) leases: BTreeMap<LeaseId, Arc<LeaseCell>>,
     /// What its tasks will find when they no longer hang.
     unread: Vec<Event>,
-    closing: BTreeSet<SessionId>,
 }
 
 impl Program {
@@ -94,7 +93,6 @@ impl Program {
             releases: BTreeMap::new(),
             leases: BTreeMap::new(),
             unread: Vec::new(),
-            closing: BTreeSet::new(),
         });
         self.tasks.extend(roles.iter().map(|role| Task::new(process, *role, self.sim.now)));
     }
@@ -145,13 +143,7 @@ impl Program {
                 let hold = self.processes[process].releases.remove(&op).expect("it is awaited");
                 self.judge_release(&hold, result);
             }
-            (Event::Closed { session, result }, Life::ClosingSession { then_exits })
-                if self.processes[process].closing.contains(&session) =>
-            {
-                self.processes[process].closing.remove(&session);
-                if result.is_ok() && !self.processes[process].closing.is_empty() {
-                    return;
-                }
+            (Event::Closed { result, .. }, Life::ClosingSession { then_exits }) => {
                 self.judge_close(process, result);
                 if then_exits {
                     self.exit(process);
@@ -212,8 +204,6 @@ impl Program {
         self.judge.trace(format_args!("process {process} closes its session"));
         self.processes[process].life = Life::ClosingSession { then_exits };
         let session = self.processes[process].session;
-        let sessions = self.sim.clients[process].core.sessions_closed_with(session);
-        self.processes[process].closing.extend(sessions);
         self.call(process, |core, now| core.close_session(now, session));
     }
 

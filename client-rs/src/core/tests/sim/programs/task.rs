@@ -11,7 +11,7 @@ use super::process::Life;
 use super::{BEAT, Phase, Program};
 use crate::clock::BootTime;
 use crate::core::tests::rig::{ms, plain};
-use crate::core::{Further, Held, HoldCell, LossCause, OpId, Wait};
+use crate::core::{Further, Held, HoldCell, LossCause, OpId, Wait, Work};
 use crate::error::Failure;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -249,12 +249,12 @@ impl Program {
         }
         let is_awaited = matches!(ending, Ending::Release | Ending::Finish);
         let op = hold.op;
-        let started = self.call(process, |core, now| {
-            if ending == Ending::Abandon {
-                core.interrupt(op);
-            }
-            core.release(now, op, is_awaited)
-        });
+        match ending {
+            Ending::Abandon => hold.cell.note_work(Work::Interrupted),
+            Ending::Finish => hold.cell.note_work(Work::Finished),
+            Ending::Release | Ending::Drop => {}
+        }
+        let started = self.call(process, |core, now| core.release(now, op, is_awaited));
         if !was_valid {
             self.judge.demand(started.is_err(), Rule::LossIsReported, format_args!("{op:?}"));
         } else if is_awaited && started.is_ok() {
@@ -282,6 +282,9 @@ impl Program {
             }
         };
         let is_under_run = self.sim.chance(50);
+        if is_under_run {
+            cell.note_work(Work::Running);
+        }
         let core = &self.sim.clients[process].core;
         let task = &mut self.tasks[index];
         let hold = Hold {
