@@ -689,6 +689,8 @@ impl Core {
         let (key, own, tokens) = (op.lease, op.own, op.tokens());
         let keys = op.keys().count();
         let exchange = op.exchange.take();
+        let session = op.session;
+        self.withdraw_application(id, session);
         self.kill(exchange);
         self.leases.get_mut(&key).expect("a pending op has a lease").pending.remove(&id);
         let adoption = self.adopt(key, &grant, keys);
@@ -870,7 +872,7 @@ impl Core {
         }
         self.leave_lines(id, &op);
         self.pooled_op_removed(id, &op);
-        self.side_op_removed(&op);
+        self.side_op_removed(id, &op);
         self.forget_if_unused(op.lease);
         self.resume_close(op.lease);
         self.arm(op.lease);

@@ -18,12 +18,13 @@
 //! `aside_due` looks for such a key, although it cannot know which task holds it.
 //!
 //! **Nobody starves.** In a side session, nobody waits behind the acquire. So it keeps its places from
-//! then on, and the cluster lets no waiter starve. If it is refused one, it goes to the back of its
-//! session's lines instead, which ends the deadlock just as well. It stays twice as long after each
-//! refusal, so that waiting costs ever fewer commands.
+//! then on, and the cluster lets no waiter starve. If all side sessions use one of its keys, it goes to
+//! the back of its session's lines instead, which ends the deadlock just as well. One side session is
+//! reserved for the oldest such acquire. If that one does not come free, the acquire counts as *refused*.
 //!
-//! The client itself refuses an acquire only a few times. So only a lasting refusal by the cluster makes it
-//! lose its places for ever, and even then it gets through every queue that moves in its presence.
+//! It stays twice as long after each refusal, so waiting costs ever fewer commands. After a few it gets a further
+//! side session. So it loses its places for ever only if the cluster refuses side sessions, and even then it gets
+//! through every queue that moves in its presence.
 
 use std::time::Duration;
 

@@ -311,7 +311,7 @@ pub(crate) struct Core {
     sessions: IdTable<SessionId, Session>,
     pools: Pools,
     /// By parent.
-    side_sessions: BTreeMap<SessionId, Vec<SessionId>>,
+    side_sessions: BTreeMap<SessionId, side_session::SideSessions>,
     held_keys: HeldKeys,
     leases: Leases,
     groups: IdTable<GroupId, Group>,

@@ -5,6 +5,9 @@
 //!
 //! Acquires share a side session if they have no key in common, so none of them waits for another there.
 
+use std::collections::BTreeSet;
+use std::time::Duration;
+
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::ShardId;
 
@@ -13,30 +16,65 @@ use super::exchange::Owner;
 use super::line::Line;
 use super::session::Role;
 use super::{Core, ExchangeId, LeaseKey, OpId, SessionId, Timer};
+use crate::clock::BootTime;
 
-/// How many side sessions a parent opens readily. They use up a quota that other processes need too.
-const USUAL_SIDE_SESSIONS: usize = 4;
-/// After this many refusals, which take three seconds or more, an acquire gets a further side session.
-/// The waits in the others may never end.
+/// Few, because they use up a quota that the tenant's other processes need too.
+const USUAL_SLOTS: usize = 4;
+/// Only the oldest applicant may use this slot, so that others cannot keep it out for ever.
+const RESERVED_SLOT: usize = USUAL_SLOTS - 1;
+/// If the reserved slot has taken no applicant for this long, it may never do so: a wait can be endless.
+const STALLED_AFTER: Duration = Duration::from_secs(2);
+/// After this many refusals, which take three seconds or more, an acquire may have a further slot.
 const REFUSALS_MAX: u32 = 5;
+
+/// The side sessions of one parent.
+#[derive(Debug, Default)]
+pub(super) struct SideSessions {
+    slots: Vec<Option<SessionId>>,
+    /// The acquires that have found no room, and still wait under the parent.
+    applicants: BTreeSet<OpId>,
+    /// When the reserved slot last took one of them.
+    reserved_at: Option<BootTime>,
+}
 
 impl Core {
     /// Returns a side session in which an acquire meets no other, and opens it if necessary.
     pub(super) fn find_side_session(&mut self, id: OpId, shard: ShardId) -> Option<SessionId> {
+        let parent = self.ops[&id].session;
+        self.side_sessions.entry(parent).or_default().applicants.insert(id);
+        let found = self.find_slot(id, shard).and_then(|(slot, side)| {
+            Some((slot, side.or_else(|| self.open_side_session(parent))?))
+        });
+        let sides = self.side_sessions.get_mut(&parent).expect("inserted above");
+        let Some((slot, side)) = found else {
+            let is_stalled = sides.reserved_at.is_none_or(|at| self.now.since(at) >= STALLED_AFTER);
+            let aside = &mut self.ops.get_mut(&id).expect("looked up above").aside;
+            aside.refusals = if is_stalled { aside.refusals + 1 } else { 0 };
+            return None;
+        };
+        sides.slots.resize(sides.slots.len().max(slot + 1), None);
+        sides.slots[slot] = Some(side);
+        sides.applicants.remove(&id);
+        if slot == RESERVED_SLOT {
+            sides.reserved_at = Some(self.now);
+        }
+        Some(side)
+    }
+
+    /// Returns the first slot that an applicant may use, with its session if that is open.
+    fn find_slot(&self, id: OpId, shard: ShardId) -> Option<(usize, Option<SessionId>)> {
         let op = &self.ops[&id];
-        let parent = op.session;
-        let has_room = |side: &SessionId| self.lines_in(*side, shard, op).next().is_none();
-        if let Some(side) = self.side_sessions_of(parent).find(has_room) {
-            return Some(side);
-        }
-        let has_few = self.side_sessions_of(parent).count() < USUAL_SIDE_SESSIONS;
-        let may_open = has_few || op.aside.refusals >= REFUSALS_MAX;
-        let side = if may_open { self.open_side_session(parent) } else { None };
-        match side {
-            Some(side) => self.side_sessions.entry(parent).or_default().push(side),
-            None => self.ops.get_mut(&id).expect("looked up above").aside.refusals += 1,
-        }
-        side
+        let sides = &self.side_sessions[&op.session];
+        let permitted_slots = if op.aside.refusals >= REFUSALS_MAX {
+            sides.slots.len() + 1
+        } else if sides.applicants.first() == Some(&id) {
+            USUAL_SLOTS
+        } else {
+            RESERVED_SLOT
+        };
+        let has_room = |side| self.lines_in(side, shard, op).next().is_none();
+        let slots = sides.slots.iter().copied().chain([None]).take(permitted_slots);
+        slots.enumerate().find(|(_, side)| side.is_none_or(has_room))
     }
 
     /// Fails if the client has as many sessions as it can have.
@@ -66,7 +104,12 @@ impl Core {
     }
 
     pub(super) fn side_sessions_of(&self, parent: SessionId) -> impl Iterator<Item = SessionId> {
-        self.side_sessions.get(&parent).into_iter().flatten().copied()
+        self.side_sessions
+            .get(&parent)
+            .into_iter()
+            .flat_map(|sides| &sides.slots)
+            .flatten()
+            .copied()
     }
 
     /// Returns the session in whose lines a new acquire belongs. Most stay with the parent, and wait for a
@@ -128,10 +171,22 @@ impl Core {
         lacks_room && self.is_side_lease(*lease)
     }
 
+    /// Notes that an acquire needs no side session any more.
+    #[inline]
+    pub(super) fn withdraw_application(&mut self, id: OpId, parent: SessionId) {
+        if let Some(sides) = self.side_sessions.get_mut(&parent) {
+            sides.applicants.remove(&id);
+        }
+    }
+
     /// Notes that a side session may be idle. Its timer closes it, because the caller still uses its lease.
     #[inline]
-    pub(super) fn side_op_removed(&mut self, op: &Op) {
-        if !self.side_sessions.is_empty() && self.parent_of(op.session).is_some() {
+    pub(super) fn side_op_removed(&mut self, id: OpId, op: &Op) {
+        if self.side_sessions.is_empty() {
+            return;
+        }
+        self.withdraw_application(id, op.session);
+        if self.parent_of(op.session).is_some() {
             self.timers.set(Timer::Session(op.session), self.now);
         }
     }
@@ -141,13 +196,14 @@ impl Core {
             return;
         }
         let sides = self.side_sessions.get_mut(&parent).expect("a side session has a parent");
-        sides.retain(|other| *other != side);
+        let slot = sides.slots.iter_mut().find(|slot| **slot == Some(side));
+        *slot.expect("a side session has a slot") = None;
         self.close_dependent(side);
     }
 
     pub(super) fn close_side_sessions(&mut self, parent: SessionId) {
         let Some(sides) = self.side_sessions.remove(&parent) else { return };
-        for side in sides {
+        for side in sides.slots.into_iter().flatten() {
             self.close_dependent(side);
         }
     }
