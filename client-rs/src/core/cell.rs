@@ -354,6 +354,10 @@ impl HoldCell {
         let _ = self.ended.compare_exchange(LIVE, RELEASED, Ordering::AcqRel, Ordering::Acquire);
     }
 
+    pub(super) fn is_released(&self) -> bool {
+        self.ended.load(Ordering::Acquire) == RELEASED
+    }
+
     /// Marks the hold as lost, unless it ended before; the first end stays. Returns the loss that
     /// counts.
     pub(crate) fn lose(&self, cause: LossCause) -> Option<LossCause> {

@@ -113,8 +113,15 @@ impl Core {
         id: OpId,
         awaited: bool,
     ) -> Result<(), Failure> {
+        // The guard has ended the hold already, so a timer that is due now comes after that.
+        let cell = self.ops.get(&id).and_then(|op| op.cell.as_ref());
+        let was_valid = cell.is_some_and(|cell| cell.is_released());
         self.admit(now)?;
         let Some(op) = self.ops.get(&id).filter(|op| op.release.is_none()) else {
+            if was_valid && !self.has_op(id) {
+                let text = "the lease expired before the release could be sent";
+                return Err(Failure::new(ErrorCode::DEADLINE, text));
+            }
             return Err(Failure::new(ErrorCode::LEASE_DEAD, "the hold had ended before"));
         };
         if let Some(cell) = &op.cell {

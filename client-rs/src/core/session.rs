@@ -2,7 +2,7 @@
 //!
 //! The close of a session is confirmed when all the leases that it has given up are gone: its own, those of
 //! its members and side sessions, and those of single holds. It does not matter when they were given up.
-//! A lease that has expired does not count, because the cluster ends that by itself.
+//! A lease that was lost does not count, because the cluster ends that by itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -292,9 +292,12 @@ fn a_hold_with_its_own_lease_that_comes_after_its_session_has_gone_is_given_back
     let (session, op, acquire) = own_acquire(&mut rig);
     rig.close_session(session);
     assert_eq!(rig.acquired(op).expect_err("closed").code, ErrorCode::LEASE_LOST);
+    rig.take_cancel();
     rig.grant_to(&acquire, 77, 5, 0);
     confirm_close(&mut rig);
-    assert_own_lease_closed(&mut rig);
+    assert!(rig.events.is_empty(), "the close waits for the release");
+    rig.answer_release(closed());
+    assert!(matches!(rig.events.pop_front(), Some(Event::Closed { result: Ok(()), .. })));
     assert!(rig.core.is_idle());
 }
 

@@ -486,6 +486,8 @@ impl Sim {
                     core.conn_down(now, conn, &Failure::unreachable("broken"));
                 });
             }
+            // An earlier wake-up has replaced this one.
+            Step::Wake { client } if self.clients[client].wakes_at > self.now => {}
             Step::Wake { client } => {
                 let asleep = self.clients[client].asleep_until;
                 if asleep > self.now {

@@ -251,7 +251,7 @@ impl Program {
 
     fn beat(&mut self) {
         self.report_progress();
-        self.judge.check_deadlines();
+        self.judge.check_deadlines(&self.tasks);
         for process in 0..self.processes.len() {
             self.process_beat(process);
         }

@@ -9,7 +9,7 @@ use leasehold_protocol::ids::{LeaseId, Mode, Token};
 
 use super::plan::{Feature, OWN_TTL_MS, PROGRESS_TIMEOUT};
 use super::process::Life;
-use super::task::{Ending, Hold};
+use super::task::{Ending, Hold, Task};
 use super::{Program, label};
 use crate::clock::BootTime;
 use crate::core::LossCause;
@@ -68,7 +68,7 @@ pub(super) struct Judge {
     /// When each hold that was given up must be over in the cluster, and its process.
     deadlines: BTreeMap<Token, (BootTime, usize)>,
     /// A hold that was entered again outlasts the end of one entry.
-    reentered: BTreeSet<Token>,
+    pub(super) reentered: BTreeSet<Token>,
 }
 
 impl Judge {
@@ -107,16 +107,14 @@ impl Judge {
             return;
         }
         let token = hold.cell.token();
+        if hold.wish.options.reentrant {
+            self.reentered.insert(token);
+        }
         let exists = hold.tokens().all(|token| self.held.contains_key(&token));
         self.demand(exists, Rule::Exclusion, format_args!("{token} is reported after its end"));
         if hold.wish.options.min_hold && exists {
             self.embargo(hold, self.held[&token].after(ms(OWN_TTL_MS)), "a minimum hold");
         }
-    }
-
-    /// Notes that a task asks to enter one of its holds again.
-    pub(super) fn reenters(&mut self, hold: &Hold) {
-        self.reentered.extend(hold.tokens());
     }
 
     pub(super) fn expect_lock_delay(&mut self, hold: &Hold, from: BootTime, reason: &'static str) {
@@ -141,9 +139,14 @@ impl Judge {
         self.demand(reason.is_none(), Rule::KeyStaysTaken, format_args!("{key}: {reason:?}"));
     }
 
-    pub(super) fn check_deadlines(&mut self) {
+    pub(super) fn check_deadlines(&mut self, tasks: &[Task]) {
+        let is_in_use =
+            |token| tasks.iter().flat_map(|task| &task.holds).any(|hold| hold.has_token(token));
         self.deadlines.retain(|token, _| self.held.contains_key(token));
-        let late = self.deadlines.extract_if(.., |_, (at, _)| *at < self.now).next();
+        let late = self
+            .deadlines
+            .extract_if(.., |token, (at, _)| *at < self.now && !is_in_use(*token))
+            .next();
         self.demand(late.is_none(), Rule::KeyIsFreed, format_args!("{late:?}"));
     }
 
@@ -367,6 +370,11 @@ impl Program {
             let until = known.get(lease).map(|cell| cell.valid_until());
             until.is_some_and(|until| BootTime(0) < until && until <= self.sim.now)
         };
+        // So does one that is lost together with such a lease of its session.
+        let only_waits = authority.state.lease(lease).is_some_and(|lease| lease.holds() == 0);
+        let is_troubled = !self.plan.is_punctual() || self.processes[process].has_hung;
+        let may_be_lost_early = known.get(&lease).is_some_and(|cell| cell.was_seen_expired())
+            || only_waits && is_troubled && known.keys().any(has_expired);
         let is_own = authority.state.lease(lease).is_some_and(|lease| lease.own_lease());
         let may_be_unheard_of = is_own
             && !known.contains_key(&lease)
@@ -377,6 +385,10 @@ impl Program {
         let is_still_wanted = is_own
             && matches!(self.processes[process].life, Life::ClosingSession { .. })
             && core.leases.any(|own| own.id == Some(lease) && !own.holds.is_empty());
-        has_expired(&lease) || may_be_unheard_of || is_still_wanted || authority.is_shortened(lease)
+        has_expired(&lease)
+            || may_be_lost_early
+            || may_be_unheard_of
+            || is_still_wanted
+            || authority.is_shortened(lease)
     }
 }

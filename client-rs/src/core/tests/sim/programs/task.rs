@@ -161,12 +161,19 @@ impl Program {
     /// Makes the next request, or works if there is none.
     fn continue_task(&mut self, index: usize) {
         let task = &self.tasks[index];
+        if task.holds.iter().any(|hold| !hold.is_valid(self.sim.now)) {
+            return self.end_work(index);
+        }
         let Some(mut wish) = task.wishes.get(task.holds.len()).cloned() else {
             return self.work(index);
         };
         let Task { process, role, .. } = *task;
-        if let Some(outer) = task.holds.last().filter(|_| wish.options.reentrant) {
-            self.judge.reenters(outer);
+        if wish.options.reentrant {
+            // A shared key can have one hold in the session, and another in a side session.
+            let outer =
+                self.holds_of(process).filter(|hold| hold.wish.keys.contains(&wish.keys[0]));
+            let tokens: Vec<Token> = outer.flat_map(Hold::tokens).collect();
+            self.judge.reentered.extend(tokens);
         }
         if self.phase != Phase::Faults {
             wish.wait = Wait::Unlimited;
