@@ -21,7 +21,7 @@ from ._events import Dispatcher, Event
 from ._group import Group
 from ._keys import Key
 from ._library import FOREVER
-from ._lock import Lock, Notices, ReleaseRequest
+from ._lock import Lock, Notices, ReleaseRequest, abandon
 from ._watch import Change, Leader, Stream, change_of, leader_of
 
 # For how many seconds the end of the program waits for all clients that it has not closed.
@@ -325,7 +325,8 @@ class Client:
         """Gives back all locks, and waits until the cluster has confirmed that.
 
         After `timeout` seconds it returns anyway; what was not confirmed is free when the `ttl` has
-        passed. Threads that wait for something of this client get a Closed error.
+        passed. Threads that wait for something of this client get a Closed error. A lock whose `with`
+        block is still running gets its lock-delay.
         """
         limit = milliseconds("timeout", timeout)
         _waiting.wait(lambda: self._close(limit))
@@ -397,6 +398,8 @@ class Client:
 
     def _close(self, timeout_ms: int) -> None:
         _open.discard(self)
+        for handle in self._dispatcher.working.copy():
+            abandon(handle)
         # Nothing is left to do if it fails: it was closed before, belongs to the parent process, or
         # the cluster does not answer.
         with contextlib.suppress(Error):

@@ -67,6 +67,8 @@ class Dispatcher:
         self._client = client
         self._numbers = itertools.count(1)
         self._receivers: dict[int, Receiver] = {}
+        # The handles of the locks and partitions whose work a close of the client would interrupt.
+        self.working: set[int] = set()
         self._end: Event | None = None
         self._process = os.getpid()
         # Under gevent the thread is a greenlet, which must not wait inside the library. It waits for

@@ -204,6 +204,7 @@ class Group:
     @contextlib.contextmanager
     def _working(self, partition: Partition) -> Iterator[None]:
         try:
+            self._dispatcher.working.add(partition._handle)
             yield
         except BaseException as error:  # noqa: BLE001 (`run` raises it)
             if is_interruption(error):
@@ -216,6 +217,7 @@ class Group:
 
     def _release(self, handle: int) -> None:
         self._partitions.pop(handle, None)
+        self._dispatcher.working.discard(handle)
         give_back(handle)
 
     def _take(self, event: Event) -> list[Partition]:

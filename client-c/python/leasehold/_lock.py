@@ -385,12 +385,15 @@ class Lock:
         self.token = outcome.token
         self.floor = _library.floor(self._handle)
         self._is_acquired, self._is_abandoned = True, False
+        if self._options.lock_delay_ms > 0 and self._turns[0].blocks > 0:
+            self._dispatcher.working.add(self._handle.value)
         if self._notices.on_wanted is not None:
             _library.wanted(self._handle)  # Begins to listen.
 
     def _vacate(self, turn: Turn) -> None:
         """Makes this object free for another use."""
         self._is_acquired = self.at_risk = False
+        self._dispatcher.working.discard(self._handle.value)
         self._wake_listeners()
         self._dispatcher.remove(self._options.user)
         turn.is_busy = False

@@ -31,6 +31,12 @@ class Endings(unittest.IsolatedAsyncioTestCase):
             self.assertEqual(lock.remaining, 0)
         self.assert_delays(lock.key, 1)
 
+    def test_a_close_inside_a_block(self):
+        client = connect()
+        with self.assertRaises(leasehold.LockLost), client.lock("endings/close", lock_delay=60):
+            client.close()
+        self.assert_delays("endings/close", 1)
+
     async def test_a_cancelled_task(self):
         async def work():
             async with client.lock("endings/task", lock_delay=60):

@@ -216,7 +216,8 @@ public final class Client implements AutoCloseable {
 
     /**
      * Releases all locks and partitions at once, so stop their work first. Locks that are still
-     * open count as lost. Waiting calls and later calls throw {@link ClosedException}.
+     * open count as lost, and work that this interrupts gets its lock-delay. Waiting calls and later
+     * calls throw {@link ClosedException}.
      *
      * <p>This waits up to 5 seconds for the cluster's confirmation, even if the thread is
      * interrupted. Without a confirmation, the locks pass on after their TTL.

@@ -167,6 +167,10 @@ public abstract sealed class Hold permits Lock, Partition {
 
     /** Takes an error code or {@link #RELEASED}. Only the first call counts. */
     void end(int code) {
+        boolean isClientClosing = code == ErrorCode.BAD_HANDLE && !hasEnded();
+        if (isClientClosing && !workers.isEmpty()) {
+            Native.abandon(handle); // The close would skip the lock-delay of the work that it interrupts.
+        }
         if (reason.compareAndSet(0, code == ErrorCode.BAD_HANDLE ? ErrorCode.SESSION_CLOSED : code)) {
             if (code != RELEASED && !workers.isEmpty()) {
                 interrupts.submit(interruption);

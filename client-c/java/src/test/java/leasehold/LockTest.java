@@ -171,6 +171,13 @@ final class LockTest extends Fixture {
     }
 
     @Test
+    void delaysTheKeyIfACloseInterruptsTheWork() throws Exception {
+        Lock lock = client.request(key).lockDelay(Duration.ofMinutes(1)).acquire();
+        assertThrows(LockLostException.class, () -> lock.run(held -> client.close()));
+        assertEquals(1, other.get(key).delays());
+    }
+
+    @Test
     void keepsTheKeyAfterInterruptedWorkOrMinimumHold() throws Exception {
         var delayed = client.request(key).lockDelay(Duration.ofMinutes(1));
         assertThrows(IOException.class, () -> delayed.acquire().run(held -> {
