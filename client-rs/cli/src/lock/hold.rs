@@ -84,11 +84,13 @@ impl Hold {
     }
 
     pub(super) async fn release(self) {
+        // Through `run`, the library learns that the work has finished, however little time is left.
+        let finish = |guard: Guard| guard.run(async {});
         // An error means that the hold was lost before: it is no longer held in either case.
         match self {
-            Self::One(guard) => drop(guard.release().await),
-            Self::Several(guard) => drop(guard.release().await),
-            Self::Each(guards) => drop(join_all(guards.into_iter().map(Guard::release)).await),
+            Self::One(guard) => drop(finish(guard).await),
+            Self::Several(guard) => drop(guard.run(async {}).await),
+            Self::Each(guards) => drop(join_all(guards.into_iter().map(finish)).await),
         }
     }
 }
