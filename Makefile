@@ -187,6 +187,10 @@ sim: ## Runs N=40 simulated clusters from seed FROM=0 on, or the one of SEED.
 	$(CARGO) test --locked --profile sim -p leasehold-sim --test sim -- \
 		$(if $(SEED),--seed $(SEED),--from $(FROM) --seeds $(N))
 
+programs: ## Runs N=40 random programs over the client's core from seed FROM=0 on, or traces the one of SEED.
+	LEASEHOLD_SIM_FIRST=$(or $(SEED),$(FROM)) LEASEHOLD_SIM_SEEDS=$(if $(SEED),1,$(N)) \
+		$(CARGO) test --locked --profile sim -p leasehold --lib -- --ignored --nocapture sim::programs
+
 mutants: build ## Applies faulty patches, one at a time, or ONLY=a,b; a test must notice each.
 	target/debug/mutants $(if $(ONLY),--only $(ONLY))
 

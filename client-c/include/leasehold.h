@@ -231,7 +231,8 @@ int leasehold_pool_open(leasehold_client client, int64_t ttl_ms, leasehold_sessi
 
 /* Ends a session with all its locks and waits; leasehold_close does this too. The locks are lost
  * with the code LEASEHOLD_SESSION_CLOSED when this call begins; they still have to be released. A
- * leasehold_release that waits for its confirmation returns 0 then. */
+ * leasehold_release that waits for its confirmation gets it no later than this call. After a success the
+ * program may exit: the cluster has also confirmed what was released or abandoned before. */
 int leasehold_session_close(leasehold_session session, int64_t timeout_ms, leasehold_error *error);
 
 /* ---- Locks and elections -------------------------------------------------------------------- */
@@ -308,8 +309,8 @@ int leasehold_await(leasehold_lock lock, int64_t timeout_ms, leasehold_error *er
  *
  * LEASEHOLD_LEASE_DEAD and LEASEHOLD_NOT_OWNER mean that the lock had been lost before, or its
  * session closed: somebody else may have held it meanwhile. After LEASEHOLD_DEADLINE the library
- * keeps trying. A lock of a session also counts as lost if you release it within a fifth of its TTL of
- * expiring, so its lock-delay follows.
+ * keeps trying. If you release a renewed lock within a fifth of its TTL of expiring, its lock-delay
+ * follows, and the call waits for at most that fifth.
  *
  * Another thread may still be inside your handler with an event of this lock. Free what `user`
  * points to only when leasehold_dispatch has returned there. */

@@ -18,5 +18,6 @@ mod standby;
 mod stuck;
 mod testing;
 mod wanted;
+mod whole_session;
 
 use leasehold_harness::runtime::eventually;
