@@ -368,7 +368,9 @@ impl Core {
     /// Completes a release whose lease has ended.
     pub(super) fn release_ended_by_lease(&mut self, id: OpId, cause: LossCause) {
         let Some(op) = self.ops.get(&id) else { return };
-        let may_have_ended_later = op.has_outlasted_validity(self.now) || self.is_closing(op.lease);
+        // A renewal can learn of the end that this client has asked for before the answer does.
+        let has_asked_for_end = op.own_lease.is_some() || self.is_closing(op.lease);
+        let may_have_ended_later = op.has_outlasted_validity(self.now) || has_asked_for_end;
         let result = match cause {
             // The cluster has confirmed the close, which ends all holds.
             LossCause::SessionClosed => Ok(()),

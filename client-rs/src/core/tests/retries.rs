@@ -493,3 +493,16 @@ fn a_wait_that_may_not_be_continued_is_given_up_in_the_cluster_too() {
         assert_eq!(rig.acquired(op).expect_err("refused").code, code);
     }
 }
+
+#[test]
+fn a_retry_repeats_the_acknowledgements_of_its_failed_attempt() {
+    let (mut rig, _, op, acquire) = Rig::waiting(Wait::Unlimited);
+    rig.grant(&acquire, 5, 0);
+    rig.release(op, false);
+    for _ in 0..2 {
+        let release = rig.take_release();
+        assert_eq!(release.caller().acks, [acquire.caller().number]);
+        rig.error(&release, ErrorCode::BUSY, 0);
+        rig.advance(ms(100));
+    }
+}

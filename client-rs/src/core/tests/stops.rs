@@ -8,7 +8,7 @@ use leasehold_protocol::ids::Secret;
 use leasehold_protocol::request::{CAUSE_INTERRUPTED, CAUSE_RAN_OUT, Request};
 
 use super::rig::{Rig, TTL, TTL_MS, ms};
-use crate::core::{Held, HoldState, LossCause, OpId, Options, Wait, Work};
+use crate::core::{Event, Held, HoldState, LossCause, OpId, Options, Wait, Work};
 
 const DELAYED: Options = Options { delay_ms: 60_000, ..Options::PLAIN };
 
@@ -85,6 +85,21 @@ fn the_end_of_a_lone_hold_depends_on_when_and_why_it_stops() {
         assert_eq!(abandoned(&mut rig).as_deref(), cause, "{name}");
         assert_eq!(has_released(&rig), cause.is_none(), "{name}");
     }
+}
+
+#[test]
+fn a_release_succeeds_if_a_renewal_sees_its_effect_first() {
+    let (mut rig, session) = Rig::with_session();
+    let op = rig.acquire_with(session, "k", Wait::Unlimited, Some((TTL_MS, Secret([3; 16]))));
+    rig.opened();
+    let acquire = rig.take_acquire();
+    rig.grant_to(&acquire, 77, 5, 0);
+    rig.renew_all(1);
+    rig.core.renew(rig.now, op).expect("held");
+    rig.release(op, true);
+    let renewal = rig.take_renew();
+    rig.not_renewed(&renewal, ErrorCode::LEASE_DEAD);
+    assert!(rig.events.iter().any(|event| matches!(event, Event::Released { result: Ok(()), .. })));
 }
 
 #[test]
