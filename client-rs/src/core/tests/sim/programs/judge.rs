@@ -364,6 +364,7 @@ impl Program {
 
     fn may_outlast_close(&self, process: usize, lease: LeaseId) -> bool {
         let authority = &self.sim.authority;
+        let is_forced = authority.state.walk_forced().any(|(.., forced)| forced == lease);
         let known = &self.processes[process].leases;
         // An expired lease ends by itself, and takes the results of its requests with it.
         let has_expired = |lease: &LeaseId| {
@@ -389,6 +390,7 @@ impl Program {
             || may_be_lost_early
             || may_be_unheard_of
             || is_still_wanted
+            || is_own && is_forced
             || authority.is_shortened(lease)
     }
 }
