@@ -20,11 +20,10 @@
 //! **Nobody starves.** In a side session, nobody waits behind the acquire. So it keeps its places from
 //! then on, and the cluster lets no waiter starve. If all side sessions use one of its keys, it goes to
 //! the back of its session's lines instead, which ends the deadlock just as well. One side session is
-//! reserved for the oldest such acquire. If that one does not come free, the acquire counts as *refused*.
+//! reserved for the oldest such acquire. If that one does not come free, the acquire gets a further one.
 //!
-//! It stays twice as long after each refusal, so waiting costs ever fewer commands. After a few it gets a further
-//! side session. So it loses its places for ever only if the cluster refuses side sessions, and even then it gets
-//! through every queue that moves in its presence.
+//! Only if the cluster refuses side sessions can an acquire lose its places for ever. It stays twice as
+//! long after each refusal, which is enough for every queue that moves in its presence.
 
 use std::time::Duration;
 
@@ -45,16 +44,23 @@ pub(super) struct Aside {
     pub(super) check_at: BootTime,
     /// Whether it has cancelled its wait in order to step aside, and is in no line again yet.
     pub(super) is_moving: bool,
-    /// How often the client or the cluster has refused it a side session.
-    pub(super) refusals: u32,
+    /// When it first stepped aside.
+    pub(super) first_at: Option<BootTime>,
+    /// How often the cluster has refused it a side session.
+    refusals: u32,
     /// Its age in the lines since it stepped aside. With their old tickets, two acquires that got no side session
     /// could make way only for each other.
     pub(super) new_ticket: Option<Ticket>,
 }
 
 impl Aside {
-    pub(super) const NEVER: Self =
-        Self { check_at: BootTime::NEVER, is_moving: false, refusals: 0, new_ticket: None };
+    pub(super) const NEVER: Self = Self {
+        check_at: BootTime::NEVER,
+        is_moving: false,
+        first_at: None,
+        refusals: 0,
+        new_ticket: None,
+    };
 }
 
 impl Op {
@@ -105,9 +111,11 @@ impl Core {
 
     /// Starts an acquire that has left its queues again. `start_again` looks for its side session.
     pub(super) fn step_aside(&mut self, id: OpId) {
-        let refusals = self.ops[&id].aside.refusals;
+        let Aside { first_at, refusals, .. } = self.ops[&id].aside;
+        let first_at = first_at.or(Some(self.now));
         let new_ticket = Some(Ticket(self.fresh()));
-        self.restart(id).aside = Aside { is_moving: true, refusals, new_ticket, ..Aside::NEVER };
+        self.restart(id).aside =
+            Aside { is_moving: true, first_at, refusals, new_ticket, ..Aside::NEVER };
     }
 
     /// Returns an acquire to its own session, because the cluster has refused the side session.

@@ -22,10 +22,9 @@ use crate::clock::BootTime;
 const USUAL_SLOTS: usize = 4;
 /// Only the oldest applicant may use this slot, so that others cannot keep it out for ever.
 const RESERVED_SLOT: usize = USUAL_SLOTS - 1;
-/// If the reserved slot has taken no applicant for this long, it may never do so: a wait can be endless.
-const STALLED_AFTER: Duration = Duration::from_secs(2);
-/// After this many refusals, which take three seconds or more, an acquire may have a further slot.
-const REFUSALS_MAX: u32 = 5;
+/// An applicant gets a further slot if the reserved one takes nobody while it waits for this long. The
+/// waits in the usual slots may be endless.
+const STALLED_AFTER: Duration = Duration::from_secs(5);
 
 /// The side sessions of one parent.
 #[derive(Debug, Default)]
@@ -42,16 +41,9 @@ impl Core {
     pub(super) fn find_side_session(&mut self, id: OpId, shard: ShardId) -> Option<SessionId> {
         let parent = self.ops[&id].session;
         self.side_sessions.entry(parent).or_default().applicants.insert(id);
-        let found = self.find_slot(id, shard).and_then(|(slot, side)| {
-            Some((slot, side.or_else(|| self.open_side_session(parent))?))
-        });
+        let (slot, open_side) = self.find_slot(id, shard)?;
+        let side = open_side.or_else(|| self.open_side_session(parent))?;
         let sides = self.side_sessions.get_mut(&parent).expect("inserted above");
-        let Some((slot, side)) = found else {
-            let is_stalled = sides.reserved_at.is_none_or(|at| self.now.since(at) >= STALLED_AFTER);
-            let aside = &mut self.ops.get_mut(&id).expect("looked up above").aside;
-            aside.refusals = if is_stalled { aside.refusals + 1 } else { 0 };
-            return None;
-        };
         sides.slots.resize(sides.slots.len().max(slot + 1), None);
         sides.slots[slot] = Some(side);
         sides.applicants.remove(&id);
@@ -65,7 +57,10 @@ impl Core {
     fn find_slot(&self, id: OpId, shard: ShardId) -> Option<(usize, Option<SessionId>)> {
         let op = &self.ops[&id];
         let sides = &self.side_sessions[&op.session];
-        let permitted_slots = if op.aside.refusals >= REFUSALS_MAX {
+        let is_long_ago = |time: BootTime| self.now.since(time) >= STALLED_AFTER;
+        let is_stalled =
+            op.aside.first_at.is_some_and(is_long_ago) && sides.reserved_at.is_none_or(is_long_ago);
+        let permitted_slots = if is_stalled {
             sides.slots.len() + 1
         } else if sides.applicants.first() == Some(&id) {
             USUAL_SLOTS

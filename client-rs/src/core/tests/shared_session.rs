@@ -155,6 +155,20 @@ fn endless_waits_in_all_usual_side_sessions_starve_nobody_and_cost_nothing() {
     assert_eq!(world.cancels, 0);
 }
 
+#[test]
+fn a_free_key_does_not_get_slower_while_many_requests_lack_a_side_session() {
+    let mut world = World::new();
+    world.spawn(Task::once(SHARED, "leader", FOR_EVER));
+    for number in 0..40 {
+        world.spawn(Task::once(OTHER, &format!("a{number}"), FOR_EVER));
+        world.run_for(ms(20));
+        world.spawn(request(&format!("a{number}+z")));
+    }
+    for _ in 0..10 {
+        assert!(is_served_within(&mut world, "z", ms(3_000)), "each request stays for 50 ms");
+    }
+}
+
 /// Returns a script for some of six keys, in byte order.
 fn random_script(rng: &mut Rng) -> String {
     let mut key = rng.below(6);
