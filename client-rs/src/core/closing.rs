@@ -18,6 +18,7 @@ use super::cell::LossCause;
 use super::exchange::State;
 use super::lease::{Lease, refusal_of};
 use super::{ConnId, Core, ExchangeId, LeaseKey, OpId, Timer};
+use crate::clock::BootTime;
 use crate::error::Failure;
 
 impl Core {
@@ -94,11 +95,19 @@ impl Core {
         })
     }
 
+    /// Holds a close back until `resume_close`, or until its deadline.
+    pub(super) fn defer_close(&mut self, key: LeaseKey, close: ExchangeId) {
+        self.leases.get_mut(&key).expect("it has requests left").deferred_close = Some(close);
+        self.set_state(close, State::Resting, BootTime::NEVER);
+    }
+
     /// Sends a close that has waited, if nothing is before it any more.
     pub(super) fn resume_close(&mut self, key: LeaseKey) {
-        let Some(close) = self.leases.get(&key).and_then(|lease| lease.closing) else { return };
-        let rests = self.exchanges.get(&close).is_some_and(|close| close.state == State::Resting);
-        if rests && !self.must_close_later(key) {
+        let deferred = self.leases.get(&key).and_then(|lease| lease.deferred_close);
+        if let Some(close) = deferred.filter(|close| self.exchanges.contains_key(close))
+            && !self.must_close_later(key)
+        {
+            self.leases.get_mut(&key).expect("looked up above").deferred_close = None;
             self.timers.set(Timer::Exchange(close), self.now);
         }
     }

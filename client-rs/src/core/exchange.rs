@@ -299,7 +299,7 @@ impl Core {
         if let Owner::Close { key, .. } = exchange.owner
             && self.must_close_later(key)
         {
-            return self.set_state(id, State::Resting, BootTime::NEVER);
+            return self.defer_close(key, id);
         }
         // Requests about a live lease continue for as long as it may live. An acquire that was
         // never sent has no effect to wait for.

@@ -88,6 +88,8 @@ pub(crate) struct Lease {
     pub(super) delayed_until: BootTime,
     /// Its last request (`closing`).
     pub(super) closing: Option<ExchangeId>,
+    /// The same while that waits for other requests.
+    pub(super) deferred_close: Option<ExchangeId>,
 }
 
 impl Lease {
@@ -128,6 +130,7 @@ impl Lease {
             kept_until: BootTime(0),
             delayed_until: BootTime(0),
             closing: None,
+            deferred_close: None,
         }
     }
 

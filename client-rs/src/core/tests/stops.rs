@@ -8,6 +8,7 @@ use leasehold_protocol::ids::Secret;
 use leasehold_protocol::request::{CAUSE_INTERRUPTED, CAUSE_RAN_OUT, Request};
 
 use super::rig::{Rig, TTL, TTL_MS, ms};
+use crate::core::id_table::STEPS;
 use crate::core::{Event, Held, HoldState, LossCause, OpId, Options, Wait, Work};
 
 const DELAYED: Options = Options { delay_ms: 60_000, ..Options::PLAIN };
@@ -160,4 +161,20 @@ fn a_late_renewal_saves_the_others_and_the_lock_delay_still_follows() {
     }
     assert!(rig.now >= delay_ends);
     assert_eq!(rig.state(&other), HoldState::Held);
+}
+
+#[test]
+fn ten_times_the_abandoned_holds_take_about_ten_times_the_steps() {
+    fn steps<const COUNT: usize>() -> usize {
+        let (mut rig, holds) = holds::<COUNT>(DELAYED);
+        STEPS.set(0);
+        for (op, held) in holds {
+            held.cell.note_work(Work::Interrupted);
+            rig.release(op, false);
+        }
+        assert!(abandoned(&mut rig).is_some());
+        STEPS.get()
+    }
+    let (few, many) = (steps::<50>(), steps::<500>());
+    assert!(many < 12 * few, "{few} and {many} steps");
 }
