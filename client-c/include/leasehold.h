@@ -232,7 +232,8 @@ int leasehold_pool_open(leasehold_client client, int64_t ttl_ms, leasehold_sessi
 /* Ends a session with all its locks and waits; leasehold_close does this too. The locks are lost
  * with the code LEASEHOLD_SESSION_CLOSED when this call begins; they still have to be released. A
  * leasehold_release that waits for its confirmation gets it no later than this call. After a success the
- * program may exit: the cluster has also confirmed what was released or abandoned before. */
+ * program may exit: the cluster has also confirmed what was released or abandoned before. A lock that
+ * was lost, or whose TTL has passed, expires by itself instead. */
 int leasehold_session_close(leasehold_session session, int64_t timeout_ms, leasehold_error *error);
 
 /* ---- Locks and elections -------------------------------------------------------------------- */

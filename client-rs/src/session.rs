@@ -71,7 +71,7 @@ impl Session {
     /// lease of their own stay.
     ///
     /// After a success the program may exit: the cluster has also confirmed the end of each lock that was
-    /// dropped or abandoned before.
+    /// dropped or abandoned before. A lock that was lost, or whose TTL has passed, expires by itself instead.
     ///
     /// From this call on nothing renews the session, whatever the answer is: what it holds is free
     /// after its TTL at the latest.
