@@ -172,7 +172,8 @@ async fn a_forced_lock_is_not_renewed() {
     assert_eq!(refusal(rig.caller.renew(&grant.handle).await).0, Code::NotFound);
 }
 
-#[tokio::test]
+// The worker answers the gateway's pings while the test's thread waits for the node.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 #[ignore = "slow"]
 async fn a_renewal_without_a_cluster_is_not_reported_as_a_loss() {
     let mut rig = Rig::start(&[]);

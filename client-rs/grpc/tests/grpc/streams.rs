@@ -90,7 +90,8 @@ async fn a_watch_resumes_at_another_gateway_without_a_gap() {
     }
 }
 
-#[tokio::test]
+// The worker answers the gateway's pings while the test's thread waits for the node.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn streams_say_when_they_may_be_late() {
     let mut rig = Rig::start(&[]);
     let (mut stream, _) = watch(&rig.caller, prefix("")).await.expect("a watch");
