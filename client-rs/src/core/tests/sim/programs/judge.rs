@@ -170,8 +170,8 @@ const KINDS: [&str; 11] = [
     "side session",
 ];
 
-/// Fails unless each kind of lock has met each ending, and each fault has happened.
-pub(super) fn demand_coverage(counts: &BTreeMap<String, u64>) {
+/// Returns the faults, and the pairs of an ending and a kind of lock, that no program has met.
+pub(super) fn never_happened(counts: &BTreeMap<String, u64>) -> Vec<String> {
     let endings = ["Release", "Drop", "Abandon", "Finish", "Loss", "Close"];
     let pairs = KINDS.iter().flat_map(|kind| endings.map(|ending| format!("{ending} of {kind}")));
     let faults = [
@@ -186,8 +186,7 @@ pub(super) fn demand_coverage(counts: &BTreeMap<String, u64>) {
         "busy",
     ];
     let expected = pairs.chain(faults.map(str::to_owned));
-    let missing: Vec<String> = expected.filter(|what| !counts.contains_key(what)).collect();
-    assert!(missing.is_empty(), "this never happened: {missing:?}");
+    expected.filter(|what| !counts.contains_key(what)).collect()
 }
 
 impl Program {

@@ -181,7 +181,7 @@ impl Program {
 
     /// Closes the session or the client, with or without stopping the tasks first.
     pub(super) fn shut_down(&mut self, process: usize) {
-        if self.sim.chance(60) {
+        if self.sim.chance(50) {
             self.tasks_of(process).into_iter().for_each(|task| self.end_work(task));
         }
         if self.sim.chance(65) {

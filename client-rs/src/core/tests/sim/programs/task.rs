@@ -303,12 +303,17 @@ impl Program {
             is_in_side_session: core.ops.get(&op).is_some_and(|op| core.is_side_lease(op.lease)),
         };
         self.judge.granted(&hold);
-        // Holds in side sessions are rare, so they meet a hang more often.
-        let hang_percent = if hold.is_in_side_session { 70 } else { 2 };
+        // Holds in side sessions are rare, so they meet a hang or a close more often.
+        let percent = if hold.is_in_side_session { 60 } else { 2 };
         task.holds.push(hold);
         self.continue_task(index);
-        if self.tasks[index].role == Role::Worker && self.happens(Feature::Hangs, hang_percent) {
+        if self.tasks[index].role != Role::Worker {
+            return;
+        }
+        if self.happens(Feature::Hangs, percent) {
             self.hang(process);
+        } else if self.happens(Feature::Closes, percent) {
+            self.shut_down(process);
         }
     }
 
