@@ -7,7 +7,7 @@ use futures_util::FutureExt as _;
 use leasehold::{Client, ErrorKind, HoldState};
 use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
 
-const LONG: Duration = Duration::from_mins(1);
+const LONG: Duration = Duration::from_secs(60);
 const SHORT: Duration = Duration::from_secs(3);
 
 fn one_node() -> Cluster {

@@ -154,7 +154,9 @@ impl Program {
         self.judge.demand(is_empty, Rule::NothingIsLeft, format_args!("a lease, key or request"));
         self.run_for(BEAT);
         if self.judge.violations.is_empty() {
-            running.iter().for_each(|process| self.sim.clients[*process].core.assert_empty());
+            for process in running {
+                self.sim.clients[process].core.assert_empty();
+            }
         }
     }
 

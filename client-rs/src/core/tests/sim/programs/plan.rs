@@ -140,7 +140,7 @@ impl Plan {
         while let Some(key) = self.keys.get(index).cloned() {
             match groups.last_mut() {
                 Some(last) if !is_pooled && self.uses(rng, Feature::SeveralKeys, 60) => {
-                    last.push(key)
+                    last.push(key);
                 }
                 _ => groups.push(vec![key]),
             }

@@ -137,7 +137,7 @@ impl Program {
             }
             (Event::Acquired { op, result }, Life::Running) => self.acquired(process, op, result),
             (Event::Hold { op, change: HoldChange::Lost(cause), .. }, _) => {
-                self.lost(process, op, cause)
+                self.lost(process, op, cause);
             }
             (Event::Released { op, result }, _) => {
                 let hold = self.processes[process].releases.remove(&op).expect("it is awaited");
