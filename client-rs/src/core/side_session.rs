@@ -32,7 +32,7 @@ pub(super) struct SideSessions {
     slots: Vec<Option<SessionId>>,
     /// The acquires that have found no room, and still wait under the parent.
     applicants: BTreeSet<OpId>,
-    /// When the reserved slot last took one of them.
+    /// When the reserved slot last took an applicant in turn. A stalled one must not prolong the wait of the others.
     reserved_at: Option<BootTime>,
 }
 
@@ -41,26 +41,32 @@ impl Core {
     pub(super) fn find_side_session(&mut self, id: OpId, shard: ShardId) -> Option<SessionId> {
         let parent = self.ops[&id].session;
         self.side_sessions.entry(parent).or_default().applicants.insert(id);
+        let is_in_turn = !self.is_stalled(id);
         let (slot, open_side) = self.find_slot(id, shard)?;
         let side = open_side.or_else(|| self.open_side_session(parent))?;
         let sides = self.side_sessions.get_mut(&parent).expect("inserted above");
         sides.slots.resize(sides.slots.len().max(slot + 1), None);
         sides.slots[slot] = Some(side);
         sides.applicants.remove(&id);
-        if slot == RESERVED_SLOT {
+        if slot == RESERVED_SLOT && is_in_turn {
             sides.reserved_at = Some(self.now);
         }
         Some(side)
+    }
+
+    /// Whether an applicant has waited for `STALLED_AFTER` in vain.
+    fn is_stalled(&self, id: OpId) -> bool {
+        let op = &self.ops[&id];
+        let is_long_ago = |time: BootTime| self.now.since(time) >= STALLED_AFTER;
+        op.aside.first_at.is_some_and(is_long_ago)
+            && self.side_sessions[&op.session].reserved_at.is_none_or(is_long_ago)
     }
 
     /// Returns the first slot that an applicant may use, with its session if that is open.
     fn find_slot(&self, id: OpId, shard: ShardId) -> Option<(usize, Option<SessionId>)> {
         let op = &self.ops[&id];
         let sides = &self.side_sessions[&op.session];
-        let is_long_ago = |time: BootTime| self.now.since(time) >= STALLED_AFTER;
-        let is_stalled =
-            op.aside.first_at.is_some_and(is_long_ago) && sides.reserved_at.is_none_or(is_long_ago);
-        let permitted_slots = if is_stalled {
+        let permitted_slots = if self.is_stalled(id) {
             sides.slots.len() + 1
         } else if sides.applicants.first() == Some(&id) {
             USUAL_SLOTS

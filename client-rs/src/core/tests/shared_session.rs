@@ -169,6 +169,23 @@ fn a_free_key_does_not_get_slower_while_many_requests_lack_a_side_session() {
     }
 }
 
+#[test]
+fn endless_waits_for_many_different_keys_fall_silent_together() {
+    let mut world = World::new();
+    world.spawn(Task::once(SHARED, "leader", FOR_EVER));
+    for number in 0..60 {
+        world.spawn(Task::once(OTHER, &format!("a{number}"), FOR_EVER));
+    }
+    world.run_for(ms(100));
+    for number in 0..60 {
+        world.spawn(request(&format!("a{number}+z{}", number / 6)));
+    }
+    world.run_for(ms(8_000));
+    world.cancels = 0;
+    world.run_for(ms(1_000));
+    assert_eq!(world.cancels, 0);
+}
+
 /// Returns a script for some of six keys, in byte order.
 fn random_script(rng: &mut Rng) -> String {
     let mut key = rng.below(6);
