@@ -269,7 +269,10 @@ fn slow_a_superseded_node_keeps_its_data_and_serves_nobody_even_after_a_restart(
     let mut cluster = start(3, false);
     token(&cluster);
     cut_power(&mut cluster, &[1, 2], &[1, 2]);
-    await_page(&cluster, 1, "/readyz", 503, "`leaseholdd bootstrap`");
+    // The consent is withdrawn if the survivor still reports a quorum, as it does for a moment.
+    for id in [3, 1] {
+        await_page(&cluster, id, "/readyz", 503, "`leaseholdd bootstrap`");
+    }
     on_node(&cluster, 1, "bootstrap").succeeds();
     let reason = "node 3 has the data of a cluster that was replaced";
     await_page(&cluster, 3, "/readyz", 503, reason);
