@@ -287,7 +287,7 @@ impl Client {
 
     /// The cluster's id. A cluster that is restored or set up again has a new one.
     pub fn cluster_id(&self) -> ClusterId {
-        self.inner.engine.enter(|inner, _| inner.core.cluster_id())
+        self.inner.engine.enter(|inner, _| inner.core.cluster())
     }
 
     /// The number of shards, fixed for the cluster's life.

@@ -154,7 +154,7 @@ pub(crate) struct LeaseCell {
     cause: AtomicU8,
     /// Set before one of its holds is latched as expired, so that the core need not look at each.
     seen_expired: AtomicBool,
-    /// See `group`. Only the core uses it.
+    /// See `batch`. Only the core uses it.
     calm: AtomicBool,
 }
 

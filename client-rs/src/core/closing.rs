@@ -31,7 +31,7 @@ impl Core {
             return self.end_lease(key, LossCause::SessionClosed);
         };
         let close = self.enter_exchange(request);
-        self.leave_group(key);
+        self.leave_batch(key);
         self.await_end_of(key);
         let lease = self.leases.get_mut(&key).expect("looked up above");
         lease.closing = Some(close);

@@ -31,7 +31,7 @@ use super::renew::risk_of;
 use super::rng::Backoff;
 use super::route::Choice;
 use super::{
-    Call, CallId, ConnId, Core, Event, ExchangeId, GroupId, LeaseKey, OpId, Timer, WatchId,
+    BatchId, Call, CallId, ConnId, Core, Event, ExchangeId, LeaseKey, OpId, Timer, WatchId,
 };
 use crate::clock::BootTime;
 use crate::error::Failure;
@@ -66,7 +66,7 @@ pub(super) enum Owner {
     Cancel(OpId),
     Release(OpId),
     Change(OpId),
-    Renew(GroupId),
+    Renew(BatchId),
     Holds(LeaseKey),
     Close {
         shard: ShardId,
@@ -436,7 +436,7 @@ impl Core {
             Owner::Cancel(op) => self.build_cancel(*op, timeout_ms),
             Owner::Release(op) => self.build_release(*op, timeout_ms),
             Owner::Change(op) => self.build_change(*op, timeout_ms),
-            Owner::Renew(group) => self.build_renew(*group, timeout_ms),
+            Owner::Renew(batch) => self.build_renew(*batch, timeout_ms),
             Owner::Holds(lease) => self.build_holds(*lease, timeout_ms),
             // These are not sent again.
             Owner::Orphan { .. } => None,
@@ -828,7 +828,7 @@ impl Core {
             Owner::Cancel(op) => self.cancel_answered(op, result),
             Owner::Release(op) => self.release_answered(op, retried, result),
             Owner::Change(op) => self.change_answered(op, retried, result),
-            Owner::Renew(group) => self.renew_answered(group, result, sent_at),
+            Owner::Renew(batch) => self.renew_answered(batch, result, sent_at),
             Owner::Holds(lease) => self.holds_answered(lease, result, sent_at),
             Owner::Close { shard, lease, secret, key, end: LeaseEnd::AbandonOrClose }
                 if result
@@ -886,10 +886,10 @@ impl Core {
 
     /// Remembers on the leases of a failed renewal why they are at risk.
     pub(super) fn note_risk(&self, id: ExchangeId, code: ErrorCode) {
-        if let Some(Exchange { owner: Owner::Renew(group), .. }) = self.exchanges.get(&id)
-            && let Some(group) = self.groups.get(group)
+        if let Some(Exchange { owner: Owner::Renew(batch), .. }) = self.exchanges.get(&id)
+            && let Some(batch) = self.batches.get(batch)
         {
-            group.set_cause(risk_of(code));
+            batch.set_cause(risk_of(code));
         }
     }
 }

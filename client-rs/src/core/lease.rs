@@ -28,7 +28,7 @@ use super::line::Line;
 use super::numbers::Numbers;
 use super::settle::Versions;
 use super::{
-    Call, CallId, Core, Event, ExchangeId, GroupId, HoldChange, IdTable, Key, LeaseKey, OpId,
+    BatchId, Call, CallId, Core, Event, ExchangeId, HoldChange, IdTable, Key, LeaseKey, OpId,
     SessionId, Table, Timer,
 };
 use crate::clock::BootTime;
@@ -80,7 +80,7 @@ pub(crate) struct Lease {
     pub(super) opening: Option<ExchangeId>,
     pub(super) reading: Option<ExchangeId>,
     /// The leases with which it is renewed next, or is being renewed.
-    pub(super) group: Option<GroupId>,
+    pub(super) batch: Option<BatchId>,
     pub(super) at_risk: bool,
     /// If it has no reported hold, it is not given up before this time.
     pub(super) kept_until: BootTime,
@@ -125,7 +125,7 @@ impl Lease {
             asks: Vec::new(),
             opening: None,
             reading: None,
-            group: None,
+            batch: None,
             at_risk: false,
             kept_until: BootTime(0),
             delayed_until: BootTime(0),
@@ -206,7 +206,7 @@ impl Lease {
     }
 }
 
-/// All leases. The only way to change one ends its calm (`group`).
+/// All leases. The only way to change one ends its calm (`batch`).
 #[derive(Debug)]
 pub(super) struct Leases(IdTable<LeaseKey, Box<Lease>>);
 
@@ -434,7 +434,7 @@ impl Core {
 
     /// Removes a lease from every table.
     pub(super) fn remove_lease(&mut self, key: LeaseKey) {
-        self.leave_group(key);
+        self.leave_batch(key);
         let Some(lease) = self.leases.0.remove(&key) else { return };
         self.timers.cancel(Timer::Lease(key));
         self.orphan(lease.opening, lease.shard, lease.secret);

@@ -22,6 +22,7 @@
 mod acquire;
 mod acquisition;
 mod aside;
+mod batch;
 mod cell;
 mod change;
 mod closing;
@@ -29,7 +30,6 @@ mod cluster;
 mod conn;
 mod connect;
 mod exchange;
-mod group;
 mod handover;
 mod held_keys;
 mod id_table;
@@ -78,6 +78,7 @@ use leasehold_protocol::shard::shard_of;
 use self::acquire::Op;
 pub(crate) use self::acquire::{AcquireRequest, Wait};
 pub use self::acquisition::Acquisition;
+use self::batch::RenewalBatch;
 pub(crate) use self::cell::{HoldCell, Work};
 pub use self::cell::{HoldState, LossCause, RiskCause};
 pub(crate) use self::change::Intent;
@@ -85,7 +86,6 @@ use self::cluster::Connecting;
 use self::conn::Lane;
 pub(crate) use self::connect::Greeting;
 use self::exchange::{Exchange, Owner};
-use self::group::Group;
 pub(crate) use self::handover::Passed;
 use self::held_keys::HeldKeys;
 use self::id_table::Id;
@@ -144,7 +144,7 @@ ids! {
     /// A lease as this client knows it, from before the cluster gave it an id.
     LeaseKey
     /// Leases that are renewed together.
-    GroupId
+    BatchId
     /// Sessions of a pool that can replace each other.
     ClassId
     /// See the module.
@@ -225,7 +225,7 @@ pub(crate) enum HoldChange {
 enum Timer {
     // Leases first: at one instant an end of validity comes before anything that might extend it.
     Lease(LeaseKey),
-    Group(GroupId),
+    Batch(BatchId),
     Op(OpId),
     Exchange(ExchangeId),
     Conn(ConnId),
@@ -248,7 +248,7 @@ impl Id for Timer {
     fn number(self) -> u64 {
         match self {
             Self::Lease(LeaseKey(id))
-            | Self::Group(GroupId(id))
+            | Self::Batch(BatchId(id))
             | Self::Op(OpId(id))
             | Self::Exchange(ExchangeId(id))
             | Self::Conn(ConnId(id))
@@ -314,15 +314,15 @@ pub(crate) struct Core {
     side_sessions: BTreeMap<SessionId, side_session::SideSessions>,
     held_keys: HeldKeys,
     leases: Leases,
-    groups: IdTable<GroupId, Group>,
+    batches: IdTable<BatchId, RenewalBatch>,
     /// Boxed, because a client may have many.
     ops: IdTable<OpId, Box<Op>>,
     calls: IdTable<CallId, Call>,
     watches: BTreeMap<WatchId, watch::Watch>,
     /// How many of the watches are for kept locks.
     kept_watches: usize,
-    /// Groups without a renewal in flight, by shard and the time of their next renewal.
-    renewals: BTreeMap<(ShardId, BootTime), GroupId>,
+    /// Batches without a renewal in flight, by shard and the time of their next renewal.
+    renewals: BTreeMap<(ShardId, BootTime), BatchId>,
     /// Lines in which an acquire may have its turn.
     turns: VecDeque<(LeaseKey, Key)>,
     spare_key: SpareKey,
@@ -369,7 +369,7 @@ impl Core {
             side_sessions: BTreeMap::new(),
             held_keys: HeldKeys::default(),
             leases: Leases::new(),
-            groups: IdTable::new(),
+            batches: IdTable::new(),
             ops: IdTable::new(),
             calls: IdTable::new(),
             watches: BTreeMap::new(),
@@ -408,7 +408,7 @@ impl Core {
         let stalled = self.now.since(at) > patience;
         match timer {
             Timer::Lease(lease) => self.lease_due(lease),
-            Timer::Group(group) => self.group_due(group),
+            Timer::Batch(batch) => self.batch_due(batch),
             Timer::Op(op) => self.op_due(op),
             Timer::Exchange(_) | Timer::Conn(_) | Timer::Search(_) if stalled => {
                 self.timers.set(timer, self.now.after(patience));
@@ -503,10 +503,6 @@ impl Core {
         &self.router.cluster_name
     }
 
-    pub(crate) const fn cluster_id(&self) -> ClusterId {
-        self.router.cluster
-    }
-
     /// Returns the members that a node has named last.
     pub(crate) fn nodes(&self) -> Vec<(NodeId, String)> {
         self.router.nodes()
@@ -528,7 +524,7 @@ impl Core {
     fn assert_empty(&self) {
         assert!(self.ops.is_empty(), "{:?}", self.ops);
         assert!(self.leases.is_empty(), "{:?}", self.leases);
-        assert!(self.groups.is_empty(), "{:?}", self.groups);
+        assert!(self.batches.is_empty(), "{:?}", self.batches);
         assert!(self.sessions.is_empty(), "{:?}", self.sessions);
         assert!(self.pools.is_empty(), "{:?}", self.pools);
         assert!(self.side_sessions.is_empty() && self.held_keys.is_empty());

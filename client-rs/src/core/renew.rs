@@ -2,7 +2,7 @@
 //!
 //! Each lease of a session is renewed when a third of its TTL, less some jitter, has passed since
 //! the last acknowledged renewal was sent. Leases of one shard that are due at about the same time
-//! share a message (`group`). The number of holds does not matter: a renewal costs the same for one
+//! share a message (`batch`). The number of holds does not matter: a renewal costs the same for one
 //! hold and for a thousand.
 
 use std::time::Duration;
@@ -15,7 +15,7 @@ use super::cell::{LossCause, RiskCause};
 use super::lease::{Lease, refusal_of};
 use super::rng::Jitter;
 use super::settle::Judgement;
-use super::{CALLS_MAX, Call, CallId, Core, Event, GroupId, HoldChange, LeaseKey, OpId, Timer};
+use super::{BatchId, CALLS_MAX, Call, CallId, Core, Event, HoldChange, LeaseKey, OpId, Timer};
 use crate::clock::BootTime;
 use crate::error::Failure;
 
@@ -60,8 +60,8 @@ impl Core {
             return;
         }
         self.set_renew_at(key, self.now);
-        if let Some(group) = self.leases.get(&key).and_then(|lease| lease.group) {
-            if let Some(renewal) = self.prepare_renewal(group) {
+        if let Some(batch) = self.leases.get(&key).and_then(|lease| lease.batch) {
+            if let Some(renewal) = self.prepare_renewal(batch) {
                 self.begin_exchange(renewal);
             }
             self.arm(key);
@@ -70,7 +70,7 @@ impl Core {
 
     pub(super) fn renew_answered(
         &mut self,
-        group: GroupId,
+        batch: BatchId,
         result: Result<Reply, Failure>,
         sent_at: BootTime,
     ) {
@@ -80,7 +80,7 @@ impl Core {
             Err(failure) => (Vec::new(), failure.code),
         };
         let jitter = self.rng.jitter();
-        for (key, result) in self.extend_group(group, results, (sent_at, jitter)) {
+        for (key, result) in self.extend_batch(batch, results, (sent_at, jitter)) {
             // What happened to an earlier one may have ended this one.
             if !self.leases.contains_key(&key) {
                 continue;

@@ -3,13 +3,13 @@
 
 mod rig;
 
+mod batches;
 mod cancels;
 mod changes;
 mod closing;
 mod clusters;
 mod costs;
 mod detached;
-mod groups;
 mod hedged;
 mod herds;
 mod leases;

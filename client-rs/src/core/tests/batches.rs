@@ -102,7 +102,7 @@ fn each_lease_of_an_unanswered_renewal_ends_at_its_own_time() {
 }
 
 #[test]
-fn a_group_that_ended_during_a_pause_is_not_renewed() {
+fn a_batch_that_ended_during_a_pause_is_not_renewed() {
     let mut rig = Rig::new();
     let holds = hold_many(&mut rig, 3);
     renew_for_a_ttl(&mut rig);
@@ -115,14 +115,14 @@ fn a_group_that_ended_during_a_pause_is_not_renewed() {
 }
 
 #[test]
-fn a_closed_session_leaves_its_group() {
+fn a_closed_session_leaves_its_batch() {
     let mut rig = Rig::new();
     let holds = hold_many(&mut rig, 3);
     renew_for_a_ttl(&mut rig);
     rig.close_session(holds[1].0);
     assert_eq!(renew_for_a_ttl(&mut rig).last(), Some(&vec![1, 3]));
     rig.core.close_all(rig.now);
-    assert!(rig.core.groups.is_empty() && rig.core.renewals.is_empty());
+    assert!(rig.core.batches.is_empty() && rig.core.renewals.is_empty());
 }
 
 /// Returns a hold that has been renewed for a while, and its next renewal.
