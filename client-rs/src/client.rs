@@ -282,7 +282,7 @@ impl Client {
 
     /// The cluster's name, as its nodes are configured.
     pub fn cluster_name(&self) -> String {
-        self.inner.engine.enter(|inner, _| inner.core.cluster_name().to_owned())
+        self.inner.engine.enter(|inner, _| inner.core.transport().cluster_name().to_owned())
     }
 
     /// The cluster's id. A cluster that is restored or set up again has a new one.
@@ -304,7 +304,7 @@ impl Client {
     /// was made, or since then because they changed. Keep them where a later process may find them,
     /// if nodes come and go.
     pub fn nodes(&self) -> Vec<(NodeId, String)> {
-        self.inner.engine.enter(|inner, _| inner.core.nodes())
+        self.inner.engine.enter(|inner, _| inner.core.transport().members())
     }
 
     /// Releases everything that this client holds, ends all its waits and sessions, and waits until

@@ -208,7 +208,7 @@ impl ClientCore {
 
     /// Whether this is the address of an endpoint or of a member that a node has named.
     pub fn knows(&self, addr: &str) -> bool {
-        self.core.knows(addr)
+        self.core.transport().knows(addr)
     }
 
     /// Opens a session.

@@ -25,8 +25,7 @@ use super::acquisition::Timeline;
 use super::aside::Aside;
 use super::cell::{HoldCell, LossCause};
 use super::change::Change;
-use super::conn::Lane;
-use super::exchange::{Exchange, Owner, as_request};
+use super::exchange::{Owner, as_request};
 use super::handover::NO_SESSION;
 use super::interrupted::LeaseEnd;
 use super::lease::{Lease, refusal_of};
@@ -70,8 +69,7 @@ pub(crate) struct AcquireRequest {
 /// A cancel that was sent or is about to be.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Cancel {
-    /// `None` only until it is registered.
-    pub(super) exchange: Option<ExchangeId>,
+    pub(super) exchange: ExchangeId,
     /// See `Command::Cancel`. Fixed when the cancel is first sent.
     pub(super) release_if_granted: bool,
 }
@@ -79,7 +77,7 @@ pub(super) struct Cancel {
 /// A release that was sent or is about to be.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Release {
-    /// `None` only until it is registered.
+    /// `None` while it is held back.
     pub(super) exchange: Option<ExchangeId>,
     /// Whether a caller waits for its outcome.
     pub(super) awaited: bool,
@@ -242,7 +240,6 @@ impl Core {
         op.session = self.session_for(&op, shard);
         let session = op.session;
         self.ops.insert(id, op);
-        // Registered before the lease is made, so that a lease that fails at once finds it.
         self.enter_line(session, shard, id);
         Ok(id)
     }
@@ -308,13 +305,10 @@ impl Core {
         Op { number: Some(number), grant: Some(grant), ..op }
     }
 
-    /// Assigns an op to its session's lease and lines it up. It fails if the lease does so at once.
+    /// Assigns an op to its session's lease and lines it up.
     pub(super) fn enter_line(&mut self, session: SessionId, shard: ShardId, id: OpId) {
         let key = self.lease_for(session, shard);
-        let Some(lease) = self.leases.get_mut(&key) else {
-            return self.finish_op(id, self.refusal());
-        };
-        lease.pending.insert(id);
+        self.leases.get_mut(&key).expect("just found or made").pending.insert(id);
         let op = self.ops.get_mut(&id).expect("the caller made it");
         // A leftover concerns only the lease that the acquire had before.
         (op.lease, op.again_at, op.refused_at) = (key, None, None);
@@ -324,12 +318,6 @@ impl Core {
         self.pooled_op_entered(id);
     }
 
-    /// Returns the reason why nothing can be opened at all.
-    fn refusal(&self) -> Failure {
-        let refused = self.router.all_refused(self.now).cloned();
-        refused.unwrap_or_else(|| Failure::of(ErrorCode::UNREACHABLE))
-    }
-
     /// Sends an acquire whose turn has come, as soon as its lease is open and has room for it.
     pub(super) fn try_send(&mut self, id: OpId) {
         let key = self.ops[&id].lease;
@@ -337,13 +325,11 @@ impl Core {
         let is_open = lease.id.is_some() && lease.evicted_at.is_none();
         let number = is_open.then(|| lease.numbers.take()).flatten();
         let Some(number) = number else { return lease.unsent.push_back(id) };
-        self.ops.get_mut(&id).expect("looked up above").number = Some(number);
         let shard = lease.shard;
-        let send = Exchange::new(Owner::Acquire(id), Some(shard), Lane::Bulk, BootTime::NEVER);
-        let exchange = self.start(send);
-        if let Some(op) = self.ops.get_mut(&id) {
-            op.exchange = Some(exchange);
-        }
+        let exchange = self.submit(Owner::Acquire(id), shard, BootTime::NEVER);
+        let op = self.ops.get_mut(&id).expect("looked up above");
+        op.number = Some(number);
+        op.exchange = Some(exchange);
         self.pooled_op_changed(id);
     }
 
@@ -457,14 +443,12 @@ impl Core {
     pub(super) fn acquire_verdict(&self, id: OpId) -> Failure {
         let op = &self.ops[&id];
         if op.number.is_some() {
-            return match op.exchange {
+            return match (op.exchange, self.transport.all_refused()) {
                 // Every attempt was refused, so it was not applied.
-                exchange @ Some(_) => self.verdict(exchange),
+                (exchange @ Some(_), _) => self.verdict(exchange),
                 // No node accepts the renewal of a hold that is being taken over.
-                None if op.session == NO_SESSION && self.router.all_refused(self.now).is_some() => {
-                    self.refusal()
-                }
-                None => Failure::of(ErrorCode::DEADLINE),
+                (None, Some(refusal)) if op.session == NO_SESSION => refusal.clone(),
+                (None, _) => Failure::of(ErrorCode::DEADLINE),
             };
         }
         let lease = self.leases.get(&op.lease);
@@ -517,7 +501,7 @@ impl Core {
             .ops
             .get(&id)
             .is_some_and(|op| op.queued_as.is_some() && !op.abandoned && op.grant.is_none())
-            && let Some(refusal) = self.shut_out().cloned()
+            && let Some(refusal) = self.transport.shut_out().cloned()
         {
             self.give_up(id, Some(refusal));
         }
@@ -749,7 +733,7 @@ impl Core {
         lease.is_renewed = op.options.min_hold;
         lease.versions = Versions::of_own_lease();
         lease.kept_until = self.now.after(self.timing.call);
-        self.allow_for_ttl(ttl);
+        self.transport.allow_for_ttl(ttl);
         self.leases.insert(key, lease);
         key
     }
@@ -847,11 +831,11 @@ impl Core {
             }
             _ => self.kill(op.exchange),
         }
-        let cancel = op.cancel.and_then(|cancel| cancel.exchange);
+        let cancel = op.cancel.map(|cancel| cancel.exchange);
         let release = op.release.and_then(|release| release.exchange);
         // Their answers are not needed any more. Without this, the floor would wait for them.
         for (exchange, after) in [(cancel, 1), (release, 2)] {
-            if !exchange.is_some_and(|id| self.exchanges.contains_key(&id)) {
+            if !exchange.is_some_and(|id| self.transport.exchanges().contains_key(&id)) {
                 continue;
             }
             if let (Some(number), Some(lease)) = (op.number, self.leases.get_mut(&op.lease)) {
@@ -891,7 +875,7 @@ impl Core {
         let may_be_held = op.own.is_some() && op.number.is_some() && !op.found_lease_dead;
         let session = self.sessions.get(&op.session).is_some_and(|session| !session.closing);
         if !(fresh && !may_be_held && session && cause != LossCause::SessionClosed) {
-            let failure = match (cause, self.router.credential_refusal()) {
+            let failure = match (cause, self.transport.credential_refusal()) {
                 (LossCause::SessionClosed, _) => {
                     Failure::new(ErrorCode::LEASE_LOST, "the session was closed")
                 }

@@ -22,8 +22,7 @@ use leasehold_protocol::reply::RenewResult;
 use leasehold_protocol::request::{RenewItem, RenewRequest, Request};
 
 use super::cell::{LeaseCell, RiskCause};
-use super::conn::Lane;
-use super::exchange::{Exchange, Owner};
+use super::exchange::Owner;
 use super::lease::Lease;
 use super::renew::renewal_time;
 use super::rng::Jitter;
@@ -144,8 +143,9 @@ impl Core {
     /// Handles the timer of a batch. Ends come first: its leases may have run out while this process
     /// was paused.
     pub(super) fn batch_due(&mut self, id: BatchId) {
-        let is_due = self.batches[&id].renew_at <= self.now;
-        let renewal = if is_due { self.prepare_renewal(id) } else { None };
+        if self.batches[&id].renew_at <= self.now {
+            self.start_renewal(id);
+        }
         let Some(batch) = self.batches.get_mut(&id) else { return };
         if batch.watched_at <= self.now {
             batch.watched_at = BootTime::NEVER;
@@ -155,14 +155,11 @@ impl Core {
                 self.lease_due(key);
             }
         }
-        if let Some(renewal) = renewal {
-            self.begin_exchange(renewal);
-        }
     }
 
-    /// Adds the exchange that renews a batch, after merging into it those that are nearly due.
+    /// Submits the request that renews a batch, after merging into it those that are nearly due.
     /// Leases that are stuck leave the batch, and may end it.
-    pub(super) fn prepare_renewal(&mut self, id: BatchId) -> Option<ExchangeId> {
+    pub(super) fn start_renewal(&mut self, id: BatchId) {
         let mut batch = self.take_batch(id).expect("the caller has found it");
         let (shard, soon) = (batch.shard, self.now.after(batch.members[0].ttl / 16));
         while let Some((_, &next)) =
@@ -190,12 +187,11 @@ impl Core {
                 self.timers.cancel(Timer::Lease(member.key));
             }
         }
-        let ttl = batch.members.iter().map(|member| member.ttl).min()?;
-        let renew = Exchange::new(Owner::Renew(id), Some(shard), Lane::Lease, self.now.after(ttl));
-        let renewal = self.enter_exchange(renew.patience(ttl / 6));
+        let Some(ttl) = batch.members.iter().map(|member| member.ttl).min() else { return };
+        let renew = Owner::Renew(id).exchange(Some(shard), self.now.after(ttl));
+        let renewal = self.transport.submit(renew.with_attempt_timeout(ttl / 6));
         (batch.renew_at, batch.renewing) = (BootTime::NEVER, Some(renewal));
         self.put_batch(id, batch);
-        Some(renewal)
     }
 
     pub(super) fn build_renew(&self, id: BatchId, timeout_ms: u32) -> Option<Request> {

@@ -20,8 +20,7 @@ use leasehold_protocol::shard::{check_mode, check_value};
 
 use super::acquire::Op;
 use super::cell::LossCause;
-use super::conn::Lane;
-use super::exchange::{Exchange, Owner, as_request};
+use super::exchange::{Owner, as_request};
 use super::lease::refusal_of;
 use super::settle::Adoption;
 use super::{CALLS_MAX, Call, CallId, Core, Event, ExchangeId, LeaseKey, OpId, Timer};
@@ -136,8 +135,7 @@ impl Core {
         };
         change.number = Some(number);
         let shard = lease.shard;
-        let send = Exchange::new(Owner::Change(id), Some(shard), Lane::Bulk, BootTime::NEVER);
-        let exchange = Some(self.start(send));
+        let exchange = Some(self.submit(Owner::Change(id), shard, BootTime::NEVER));
         if let Some(change) = self.ops.get_mut(&id).and_then(|op| op.changes.front_mut()) {
             change.exchange = exchange;
         }
@@ -233,13 +231,14 @@ impl Core {
     pub(super) fn end_refused_change(&mut self, id: OpId) {
         let Some(op) = self.ops.get_mut(&id) else { return };
         let Some(exchange) = op.changes.front().and_then(|change| change.exchange) else { return };
-        let Some(sent) = self.exchanges.get(&exchange).filter(|sent| sent.is_refused()) else {
+        let Some(sent) = self.transport.exchanges().get(&exchange).filter(|sent| sent.is_refused())
+        else {
             return;
         };
         // An earlier attempt may have had its effect.
-        op.release.as_mut().expect("it waits for the change").by_acquire = sent.uncertain;
-        let verdict = self.verdict(Some(exchange));
-        self.finish(exchange, Err(verdict), self.now);
+        op.release.as_mut().expect("it waits for the change").by_acquire = sent.is_uncertain();
+        let verdict = sent.verdict();
+        self.transport.finish_soon(exchange, Err(verdict));
     }
 
     /// Completes the first change of a hold, and sends what waited for it.

@@ -15,10 +15,9 @@ use leasehold_protocol::outcome::Outcome;
 use leasehold_protocol::reply::{OutcomeReply, Reply};
 
 use super::cell::LossCause;
-use super::exchange::State;
 use super::lease::{Lease, refusal_of};
-use super::{ConnId, Core, ExchangeId, LeaseKey, OpId, Timer};
-use crate::clock::BootTime;
+use super::transport::Slot;
+use super::{Core, ExchangeId, LeaseKey, OpId};
 use crate::error::Failure;
 
 impl Core {
@@ -30,7 +29,7 @@ impl Core {
         else {
             return self.end_lease(key, LossCause::SessionClosed);
         };
-        let close = self.enter_exchange(request);
+        let close = self.transport.submit(request);
         self.leave_batch(key);
         self.await_end_of(key);
         let lease = self.leases.get_mut(&key).expect("looked up above");
@@ -41,10 +40,6 @@ impl Core {
         }
         self.end_ops_for_close(key);
         self.arm(key);
-        match self.conn_of_releases(key) {
-            Some(conn) => self.send(close, conn),
-            None => self.begin_exchange(close),
-        }
     }
 
     fn end_ops_for_close(&mut self, key: LeaseKey) {
@@ -76,39 +71,37 @@ impl Core {
         lease.releasing.iter().filter_map(|id| self.ops.get(id)?.release?.exchange)
     }
 
-    /// Returns the connection that has all the requests before a close, if they are releases.
-    fn conn_of_releases(&self, key: LeaseKey) -> Option<ConnId> {
-        let lease = self.leases.get(&key).filter(|lease| lease.pending.is_empty())?;
-        let mut conns =
-            self.releases_under_way(lease).map(|id| match self.exchanges.get(&id)?.state {
-                State::Sent(conn) => Some(conn),
-                _ => None,
-            });
-        let first = conns.next()??;
-        conns.all(|conn| conn == Some(first)).then_some(first)
-    }
-
     /// Whether the close of a lease would overtake a request that must go first.
-    pub(super) fn must_close_later(&self, key: LeaseKey) -> bool {
+    fn must_close_later(&self, key: LeaseKey) -> bool {
         self.leases.get(&key).is_some_and(|lease| {
             !lease.pending.is_empty() || self.releases_under_way(lease).next().is_some()
         })
     }
 
-    /// Holds a close back until `resume_close`, or until its deadline.
-    pub(super) fn defer_close(&mut self, key: LeaseKey, close: ExchangeId) {
-        self.leases.get_mut(&key).expect("it has requests left").deferred_close = Some(close);
-        self.set_state(close, State::Resting, BootTime::NEVER);
+    /// Returns a slot in which a close overtakes nothing. Otherwise the close waits for `resume_close`.
+    pub(super) fn order_close(&mut self, key: LeaseKey, slot: Slot) -> Option<Slot> {
+        if !self.must_close_later(key) {
+            return Some(slot);
+        }
+        let lease = &self.leases[&key];
+        if lease.pending.is_empty()
+            && let Some(pipelined) = self.transport.behind(slot, self.releases_under_way(lease))
+        {
+            return Some(pipelined);
+        }
+        self.leases.get_mut(&key).expect("looked up above").deferred_close = Some(slot.id);
+        self.transport.suspend(slot.id);
+        None
     }
 
     /// Sends a close that has waited, if nothing is before it any more.
     pub(super) fn resume_close(&mut self, key: LeaseKey) {
         let deferred = self.leases.get(&key).and_then(|lease| lease.deferred_close);
-        if let Some(close) = deferred.filter(|close| self.exchanges.contains_key(close))
+        if let Some(close) = deferred.filter(|close| self.transport.exchanges().contains_key(close))
             && !self.must_close_later(key)
         {
             self.leases.get_mut(&key).expect("looked up above").deferred_close = None;
-            self.timers.set(Timer::Exchange(close), self.now);
+            self.transport.resume(close);
         }
     }
 

@@ -39,6 +39,24 @@ impl Id for u64 {
     }
 }
 
+/// Defines types of ids.
+macro_rules! ids {
+    ($($(#[$doc:meta])* $name:ident)*) => {
+        $(
+            $(#[$doc])*
+            #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+            pub(crate) struct $name(pub(crate) u64);
+
+            impl Id for $name {
+                fn number(self) -> u64 {
+                    self.0
+                }
+            }
+        )*
+    };
+}
+pub(super) use ids;
+
 /// See the module.
 #[derive(Debug)]
 pub(crate) struct IdTable<K, V> {

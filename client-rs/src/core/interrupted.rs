@@ -19,9 +19,9 @@ use leasehold_protocol::request::{AbandonRequest, CAUSE_RAN_OUT};
 
 use super::acquire::Op;
 use super::cell::{LossCause, RiskCause, Work};
-use super::conn::Lane;
-use super::exchange::{Exchange, Owner};
+use super::exchange::{Owner, Tag};
 use super::lease::Lease;
+use super::transport::Exchange;
 use super::{Core, Event, HoldChange, LeaseKey, OpId};
 use crate::clock::BootTime;
 
@@ -58,10 +58,10 @@ impl Lease {
         key: LeaseKey,
         end: LeaseEnd,
         deadline: BootTime,
-    ) -> Option<Exchange> {
+    ) -> Option<Exchange<Tag>> {
         let Self { shard, secret, .. } = *self;
         let owner = Owner::Close { shard, lease: self.id?, secret, key, end };
-        Some(Exchange::new(owner, Some(shard), Lane::Lease, deadline))
+        Some(owner.exchange(Some(shard), deadline))
     }
 }
 

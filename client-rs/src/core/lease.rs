@@ -20,8 +20,7 @@ use leasehold_protocol::sorted::SortedSet;
 
 use super::acquire::Op;
 use super::cell::{LeaseCell, LossCause, RiskCause};
-use super::conn::Lane;
-use super::exchange::{Exchange, Owner, as_request};
+use super::exchange::{Owner, as_request};
 use super::handover::NO_SESSION;
 use super::interrupted::LeaseEnd;
 use super::line::Line;
@@ -246,17 +245,10 @@ impl Core {
         let mut lease = Lease::new(shard, Some(session), owner.secret, owner.ttl);
         lease.owner = self.owner_of(session);
         let key = LeaseKey(self.fresh());
+        lease.opening = Some(self.submit(Owner::Open(key), shard, BootTime::NEVER));
         self.leases.insert(key, lease);
         let owner = self.sessions.get_mut(&session).expect("looked up above");
         owner.leases.insert(shard, key);
-        let open = Exchange::new(Owner::Open(key), Some(shard), Lane::Bulk, BootTime::NEVER);
-        let opening = self.start(open);
-        // The exchange may have failed at once and taken the lease with it.
-        if self.exchanges.contains_key(&opening)
-            && let Some(lease) = self.leases.get_mut(&key)
-        {
-            lease.opening = Some(opening);
-        }
         key
     }
 
@@ -290,7 +282,7 @@ impl Core {
                 if !lease.pending.iter().any(|op| self.ops[op].takes_its_lease()) {
                     self.report_lease(shard, id, Some(secret));
                 }
-                let jitter = self.rng.jitter();
+                let jitter = self.transport.jitter();
                 self.schedule_renewal(key, sent_at, jitter);
                 self.send_unsent(key);
                 self.arm(key);
@@ -428,7 +420,7 @@ impl Core {
         // A lease that was merely late may still live and hold keys.
         let may_close = cause == LossCause::Expired && !is_left && !is_valid;
         if may_close && let Some(request) = last_request {
-            self.start(request);
+            self.transport.submit(request);
         }
     }
 

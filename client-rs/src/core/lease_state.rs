@@ -35,7 +35,7 @@ impl Core {
     }
 
     pub(super) fn state_of(&self, lease: &Lease) -> LeaseState {
-        let refusal = lease.opening.and_then(|id| self.exchanges.get(&id)?.last.as_ref());
+        let refusal = lease.opening.and_then(|id| self.exchange(id)?.last_failure());
         match lease.id {
             Some(_) if lease.is_unused() => LeaseState::Idle,
             Some(_) => LeaseState::Busy,

@@ -16,8 +16,7 @@ use leasehold_protocol::member::{
 use leasehold_protocol::reply::Reply;
 use leasehold_protocol::request::Request;
 
-use super::conn::Lane;
-use super::exchange::{Exchange, Owner};
+use super::exchange::Owner;
 use super::{Call, CallId, Core, Event};
 use crate::clock::BootTime;
 use crate::error::Failure;
@@ -71,7 +70,7 @@ impl Core {
     /// Requests the member table instead of answering the call.
     pub(super) fn look_it_up(&mut self, call: CallId, unclear: UnclearChange, deadline: BootTime) {
         self.calls.insert(call, Call::UnclearChange(unclear));
-        self.start(Exchange::new(Owner::Call(call), TABLE, Lane::Bulk, deadline));
+        self.transport.submit(Owner::Call { call, is_idempotent: false }.exchange(TABLE, deadline));
     }
 
     pub(super) fn looked_up(

@@ -6,10 +6,13 @@
 //! and calls `tick` again at `next_deadline`. Every entry first does what became due, so no entry
 //! acts on a lease whose validity has passed.
 //!
-//! Terms: an *exchange* is one request from its first send to its final answer, with all its
-//! retries (`exchange`); an *op* is one acquire and the hold it leads to (`acquire`, `release`); a
-//! *lease* is what is renewed (`lease`, `renew`); a *call* is a read or an operator's request; a
-//! *search* finds a node that can answer for a shard (`probe`).
+//! It has two layers. The `transport` takes requests to the nodes. All other modules are the lock logic,
+//! which submits requests, and hears of them again in one loop (`exchange`). That loop runs when the driver
+//! polls, and at the latest before the next entry.
+//!
+//! Terms: an *exchange* is one request with all its attempts; an *op* is one acquire and the hold it leads
+//! to (`acquire`, `release`); a *lease* is what is renewed (`lease`, `renew`); a *call* is a read or an
+//! operator's request (`call`).
 //!
 //! Invariants:
 //! - The validity of a lease is only ever extended from the send time of the very request that was
@@ -23,12 +26,12 @@ mod acquire;
 mod acquisition;
 mod aside;
 mod batch;
+mod call;
 mod cell;
 mod change;
 mod closing;
 mod cluster;
-mod conn;
-mod connect;
+mod driver;
 mod exchange;
 mod handover;
 mod held_keys;
@@ -43,19 +46,14 @@ mod line;
 mod member;
 mod numbers;
 mod options;
-mod outage;
-mod pace;
 mod patience;
 pub(crate) mod place;
 mod pool;
-mod probe;
 mod progress;
 mod release;
 mod renew;
 mod reports;
 mod rng;
-mod rotation;
-mod route;
 mod session;
 mod settle;
 mod side_session;
@@ -63,6 +61,7 @@ mod table;
 #[cfg(test)]
 mod tests;
 mod timers;
+mod transport;
 pub(crate) mod watch;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -70,43 +69,38 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_protocol::error::ErrorCode;
-use leasehold_protocol::ids::{ClusterId, LeaseId, NodeId, ShardId};
+use leasehold_protocol::ids::{ClusterId, LeaseId, ShardId};
 use leasehold_protocol::reply::Reply;
-use leasehold_protocol::request::{ClaimRequest, Request};
 use leasehold_protocol::shard::shard_of;
 
 use self::acquire::Op;
 pub(crate) use self::acquire::{AcquireRequest, Wait};
 pub use self::acquisition::Acquisition;
 use self::batch::RenewalBatch;
+use self::call::Call;
+pub(crate) use self::call::CallRequest;
 pub(crate) use self::cell::{HoldCell, Work};
 pub use self::cell::{HoldState, LossCause, RiskCause};
 pub(crate) use self::change::Intent;
-use self::cluster::Connecting;
-use self::conn::Lane;
-pub(crate) use self::connect::Greeting;
-use self::exchange::{Exchange, Owner};
+use self::exchange::Tag;
 pub(crate) use self::handover::Passed;
 use self::held_keys::HeldKeys;
-use self::id_table::Id;
 pub(crate) use self::id_table::IdTable;
+use self::id_table::{Id, ids};
 pub(crate) use self::key::Key;
 use self::key::SpareKey;
 pub use self::latency::Latency;
 use self::lease::Leases;
-use self::member::UnclearChange;
 pub(crate) use self::options::{Further, Options, check_limit};
-use self::pace::Pace;
 pub(crate) use self::patience::Patience;
 pub(crate) use self::pool::PoolKind;
 use self::pool::Pools;
-use self::probe::{Search, is_hedged};
 pub(crate) use self::reports::LeaseReport;
-use self::rng::Rng;
-use self::route::Router;
 use self::session::Session;
 use self::table::Table;
 use self::timers::Timers;
+pub(crate) use self::transport::{ConnId, Greeting, Output, Timing};
+use self::transport::{ExchangeId, Transport};
 use crate::clock::BootTime;
 use crate::config::Credentials;
 use crate::error::Failure;
@@ -118,25 +112,7 @@ pub(crate) const CALLS_MAX: usize = 16 * 1024;
 /// Maximum number of sessions of one client.
 pub(crate) const SESSIONS_MAX: usize = 64 * 1024;
 
-macro_rules! ids {
-    ($($(#[$doc:meta])* $name:ident)*) => {
-        $(
-            $(#[$doc])*
-            #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-            pub(crate) struct $name(pub(crate) u64);
-
-            impl Id for $name {
-                fn number(self) -> u64 {
-                    self.0
-                }
-            }
-        )*
-    };
-}
-
 ids! {
-    /// A connection.
-    ConnId
     /// A session.
     SessionId
     /// An acquire and its hold.
@@ -148,30 +124,9 @@ ids! {
     /// Sessions of a pool that can replace each other.
     ClassId
     /// See the module.
-    ExchangeId
-    /// See the module.
     CallId
     /// A watch.
     WatchId
-}
-
-/// Time-outs.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Timing {
-    pub(crate) connect: Duration,
-    pub(crate) attempt: Duration,
-    pub(crate) call: Duration,
-}
-
-/// What the driver must do.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Output {
-    /// Open a byte stream to this address, then call `conn_up`, or `conn_down` if it fails.
-    Connect { conn: ConnId, addr: String },
-    /// Call `take_output` and write the result.
-    Write { conn: ConnId },
-    /// Close the stream. Nothing more follows for this connection.
-    Close { conn: ConnId },
 }
 
 /// What the driver must report to the user.
@@ -227,16 +182,10 @@ enum Timer {
     Lease(LeaseKey),
     Batch(BatchId),
     Op(OpId),
-    Exchange(ExchangeId),
-    Conn(ConnId),
     Session(SessionId),
     Class(ClassId),
     Call(CallId),
     Watch(WatchId),
-    Search(ShardId),
-    Standby,
-    Retired,
-    Connecting,
 }
 
 impl Id for Timer {
@@ -250,64 +199,23 @@ impl Id for Timer {
             Self::Lease(LeaseKey(id))
             | Self::Batch(BatchId(id))
             | Self::Op(OpId(id))
-            | Self::Exchange(ExchangeId(id))
-            | Self::Conn(ConnId(id))
             | Self::Session(SessionId(id))
             | Self::Class(ClassId(id))
             | Self::Call(CallId(id))
             | Self::Watch(WatchId(id)) => id,
-            Self::Search(_) | Self::Standby | Self::Retired | Self::Connecting => 0,
         }
     }
-}
-
-/// A read or an operator's request.
-#[derive(Clone, Debug)]
-pub(crate) struct CallRequest {
-    /// The shard whose leader should get it.
-    pub(crate) shard: Option<ShardId>,
-    /// `timeout_ms` is filled in at each send.
-    pub(crate) request: Request,
-    pub(crate) timeout: Duration,
-}
-
-#[derive(Debug)]
-enum Call {
-    Request(Request),
-    /// A change of the membership that is looked up in the table.
-    UnclearChange(UnclearChange),
-    Renew {
-        lease: LeaseKey,
-    },
-    Change {
-        op: OpId,
-    },
 }
 
 /// See the module.
 #[derive(Debug)]
 pub(crate) struct Core {
     timing: Timing,
-    credentials: Credentials,
-    rng: Rng,
+    transport: Transport<Tag>,
     now: BootTime,
     timers: Timers<Timer>,
-    /// The name or id of the cluster to use; `None` for the first that answers.
-    expected: Option<String>,
-    connecting: Option<Connecting>,
-    router: Router,
-    pace: Pace,
-    searches: BTreeMap<ShardId, Search>,
-    /// After the loss of a node: until when this client spares the others. Thousands of clients may
-    /// have lost the same node; if all connected to another one at once, they would delay the
-    /// election and the renewals. The time is random, so that they do not do it together later.
-    crowded_until: BootTime,
-    /// Until then, the client opens no connection that it can do without. Unlike `crowded_until`, this
-    /// delays no request, and so also follows the mere suspicion that a node is lost.
-    defers_conns_until: BootTime,
     /// The latest end of validity of the holds that have been at risk.
     risk_until: BootTime,
-    exchanges: IdTable<ExchangeId, Exchange>,
     sessions: IdTable<SessionId, Session>,
     pools: Pools,
     /// By parent.
@@ -338,7 +246,6 @@ pub(crate) struct Core {
     last_id: u64,
     /// See `break_down`.
     broken: bool,
-    outputs: VecDeque<Output>,
     events: VecDeque<Event>,
 }
 
@@ -351,19 +258,10 @@ impl Core {
     ) -> Self {
         Self {
             timing,
-            credentials,
-            rng: Rng::new(seed),
+            transport: Transport::new(timing, credentials, endpoints, seed),
             now: BootTime(0),
             timers: Timers::new(),
-            expected: None,
-            connecting: None,
-            router: Router::new(endpoints),
-            pace: Pace::new(),
-            searches: BTreeMap::new(),
-            crowded_until: BootTime(0),
-            defers_conns_until: BootTime(0),
             risk_until: BootTime(0),
-            exchanges: IdTable::new(),
             sessions: IdTable::new(),
             pools: Pools::new(),
             side_sessions: BTreeMap::new(),
@@ -384,7 +282,6 @@ impl Core {
             renewal_latency: Latency::default(),
             last_id: 0,
             broken: false,
-            outputs: VecDeque::new(),
             events: VecDeque::new(),
         }
     }
@@ -392,38 +289,43 @@ impl Core {
     /// Runs the timers that are due.
     #[inline]
     pub(crate) fn tick(&mut self, now: BootTime) {
+        self.drain();
         self.now = self.now.max(now);
-        while let Some((at, timer)) = self.timers.pop_due(self.now) {
-            self.timer_due(at, timer);
+        self.transport.set_time(self.now);
+        if self.earliest_timer(self.now).is_some() {
+            self.run_timers();
         }
     }
 
-    fn timer_due(&mut self, at: BootTime, timer: Timer) {
-        // After a pause of this process, the answers may be waiting unread. Requests get a moment
-        // before they are given up; ends of validity get none.
-        let patience = match timer {
-            Timer::Search(_) => self.pace.patience(),
-            _ => self.pace.scaled(Duration::from_millis(200)),
-        };
-        let stalled = self.now.since(at) > patience;
+    /// Runs the lock logic's timers first, so that an end of validity comes before anything that might
+    /// extend it.
+    fn run_timers(&mut self) {
+        while self.earliest_timer(self.now).is_some() {
+            match self.timers.pop_due(self.now) {
+                Some((_, timer)) => self.timer_due(timer),
+                None => self.transport.handle_timeout(),
+            }
+            self.drain();
+        }
+    }
+
+    fn timer_due(&mut self, timer: Timer) {
         match timer {
             Timer::Lease(lease) => self.lease_due(lease),
             Timer::Batch(batch) => self.batch_due(batch),
             Timer::Op(op) => self.op_due(op),
-            Timer::Exchange(_) | Timer::Conn(_) | Timer::Search(_) if stalled => {
-                self.timers.set(timer, self.now.after(patience));
-            }
-            Timer::Exchange(exchange) => self.exchange_due(exchange),
-            Timer::Conn(conn) => self.conn_due(conn),
             Timer::Session(session) => self.session_due(session),
             Timer::Class(class) => self.class_due(class),
             Timer::Call(call) => self.ask_due(call),
             Timer::Watch(watch) => self.watch_due(watch),
-            Timer::Search(shard) => self.search_due(shard),
-            Timer::Standby => self.standby_due(),
-            Timer::Retired => self.retired_due(),
-            Timer::Connecting => self.connecting_due(),
         }
+    }
+
+    /// Returns the time of the earliest timer of both layers, unless that is after `limit`.
+    #[inline]
+    fn earliest_timer(&mut self, limit: BootTime) -> Option<BootTime> {
+        let of_transport = self.transport.next_deadline(limit);
+        self.timers.next(of_transport.unwrap_or(limit)).or(of_transport)
     }
 
     /// Starts a call of a user, which fails if the client has broken down.
@@ -453,12 +355,13 @@ impl Core {
 
     /// Returns when `tick` must be called at the latest.
     pub(crate) fn next_deadline(&mut self) -> Option<BootTime> {
-        self.timers.next(BootTime::NEVER)
+        self.deadline_before(BootTime::NEVER)
     }
 
     /// Like `next_deadline`, but cheaper: `None` if that is not before `limit`.
     pub(crate) fn deadline_before(&mut self, limit: BootTime) -> Option<BootTime> {
-        self.timers.next(BootTime(limit.0.checked_sub(1)?))
+        self.drain();
+        self.earliest_timer(BootTime(limit.0.checked_sub(1)?))
     }
 
     /// Returns whether a late `tick` could delay the report of a loss. Otherwise every hold has a
@@ -469,24 +372,27 @@ impl Core {
 
     /// Shortens a wait in proportion to the shortest TTL.
     pub(crate) fn scaled(&self, wait: Duration) -> Duration {
-        self.pace.scaled(wait)
+        self.transport.scaled(wait)
     }
 
     pub(crate) fn poll_output(&mut self) -> Option<Output> {
-        self.outputs.pop_front()
+        self.drain();
+        self.transport.poll_output()
     }
 
     pub(crate) fn poll_event(&mut self) -> Option<Event> {
+        self.drain();
         self.events.pop_front()
     }
 
-    pub(crate) fn events_len(&self) -> usize {
+    pub(crate) fn events_len(&mut self) -> usize {
+        self.drain();
         self.events.len()
     }
 
     /// Returns the number of shards; 0 until a node has answered.
     pub(crate) const fn shards(&self) -> u32 {
-        self.router.shards
+        self.transport.shards()
     }
 
     /// Returns the number of acknowledged renewals, for the client's metrics.
@@ -496,27 +402,12 @@ impl Core {
 
     /// Returns the cluster, once a node has answered.
     pub(crate) const fn cluster(&self) -> ClusterId {
-        self.router.cluster
-    }
-
-    pub(crate) fn cluster_name(&self) -> &str {
-        &self.router.cluster_name
-    }
-
-    /// Returns the members that a node has named last.
-    pub(crate) fn nodes(&self) -> Vec<(NodeId, String)> {
-        self.router.nodes()
-    }
-
-    /// Whether the client would connect to this address.
-    #[cfg(feature = "sans-io")]
-    pub(crate) fn knows(&self, addr: &str) -> bool {
-        self.router.knows(addr)
+        self.transport.cluster()
     }
 
     /// Returns whether nothing is in flight.
     pub(crate) fn is_idle(&self) -> bool {
-        self.exchanges.is_empty()
+        self.transport.exchanges().is_empty()
     }
 
     /// Checks that nothing remains, except answers that nobody waits for.
@@ -528,7 +419,7 @@ impl Core {
         assert!(self.sessions.is_empty(), "{:?}", self.sessions);
         assert!(self.pools.is_empty(), "{:?}", self.pools);
         assert!(self.side_sessions.is_empty() && self.held_keys.is_empty());
-        assert!(self.exchanges.is_empty(), "{:?}", self.exchanges);
+        assert!(self.is_idle(), "{:?}", self.transport.exchanges());
         assert!(self.watches.is_empty(), "{:?}", self.watches);
         assert!(self.calls.is_empty() && self.renewals.is_empty() && self.turns.is_empty());
     }
@@ -540,39 +431,10 @@ impl Core {
 
     /// Returns the shard of a key. Fails until a node has named the number of shards.
     fn shard_of(&self, key: &[u8]) -> Result<ShardId, Failure> {
-        match self.router.shards {
+        match self.transport.shards() {
             0 => Err(Failure::of(ErrorCode::UNREACHABLE)),
             shards => Ok(shard_of(key, shards)),
         }
-    }
-
-    /// Starts a read or an operator's request; `Event::Answered` follows.
-    pub(crate) fn call(&mut self, now: BootTime, call: CallRequest) -> Result<CallId, Failure> {
-        self.admit(now)?;
-        if self.calls.len() >= CALLS_MAX {
-            return Err(Failure::new(
-                ErrorCode::BUSY,
-                format!("this client has {CALLS_MAX} calls open already"),
-            ));
-        }
-        let id = CallId(self.fresh());
-        let hedged = is_hedged(&call.request);
-        self.calls.insert(id, Call::Request(call.request));
-        let deadline = self.now.after(call.timeout);
-        let exchange = Exchange::new(Owner::Call(id), call.shard, Lane::Bulk, deadline);
-        self.start(exchange.hedged(hedged));
-        Ok(id)
-    }
-
-    /// Starts a read of the present state of an acquire; `Event::Answered` follows.
-    pub(crate) fn claim(&mut self, now: BootTime, op: OpId) -> Result<CallId, Failure> {
-        self.tick(now);
-        let claim = self.build_claim(op).ok_or_else(|| {
-            Failure::new(ErrorCode::NOT_QUEUED, "the acquire is over, or was not sent yet")
-        })?;
-        let shard = Some(claim.shard);
-        let (request, timeout) = (Request::Claim(claim), self.timing.call);
-        self.call(now, CallRequest { shard, request, timeout })
     }
 
     /// Returns whether an acquire was neither granted nor ended, as far as this client knows.
@@ -584,17 +446,5 @@ impl Core {
     pub(crate) fn lease_of(&self, op: OpId) -> Option<LeaseId> {
         let op = self.ops.get(&op)?;
         self.leases.get(&op.held_by().unwrap_or(op.lease))?.id
-    }
-
-    fn build_claim(&self, op: OpId) -> Option<ClaimRequest> {
-        let op = self.ops.get(&op)?;
-        let lease = self.leases.get(&op.held_by().unwrap_or(op.lease))?;
-        let (number, secret) = (op.number?, lease.secret);
-        Some(ClaimRequest { shard: lease.shard, lease: lease.id?, secret, number, timeout_ms: 0 })
-    }
-
-    /// Forgets a call for which nobody waits any more. Its exchange ends by itself.
-    pub(crate) fn forget_call(&mut self, call: CallId) {
-        self.calls.remove(&call);
     }
 }

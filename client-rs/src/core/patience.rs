@@ -15,7 +15,7 @@ use leasehold_protocol::error::{ErrorClass, ErrorCode};
 
 use super::acquire::{AcquireRequest, NO_LEASE, Op, Wait};
 use super::cell::LossCause;
-use super::exchange::State;
+use super::transport::Exchange;
 use super::{Core, LeaseKey, OpId, Timer};
 use crate::error::Failure;
 
@@ -125,9 +125,9 @@ impl Core {
         let op = &self.ops[&id];
         let lease = self.leases.get(&op.lease);
         let awaited = op.exchange.or(lease.and_then(|lease| lease.opening));
-        let exchange = awaited.and_then(|id| self.exchanges.get(&id));
-        let is_queued = exchange.is_some_and(|it| matches!(it.state, State::Queued(_)));
-        let last = exchange.filter(|_| !is_queued).and_then(|it| it.last.as_ref());
+        let exchange = awaited.and_then(|id| self.exchange(id));
+        let is_queued = exchange.is_some_and(Exchange::is_queued);
+        let last = exchange.filter(|_| !is_queued).and_then(Exchange::last_failure);
         let is_outage = last
             .is_some_and(|last| matches!(last.code, ErrorCode::NO_QUORUM | ErrorCode::UNREACHABLE));
         // A short wait may have failed at one node only, so it gets the time to ask another.
@@ -143,7 +143,7 @@ impl Core {
         } else if op.number.is_none() && exchange.is_some() {
             // Only its lease was asked for, so the acquire had no effect.
             let cause = last.filter(|last| last.class() == ErrorClass::Retryable);
-            let cause = self.router.credential_refusal().or(cause).cloned();
+            let cause = self.transport.credential_refusal().or(cause).cloned();
             cause.unwrap_or_else(|| Failure::unreachable("no node has answered within the limit"))
         } else {
             self.acquire_verdict(id)

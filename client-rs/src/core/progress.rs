@@ -63,7 +63,7 @@ impl Core {
     /// Puts off the renewal of a lease that is stuck, and in no group.
     pub(super) fn hold_renewal_back(&mut self, key: LeaseKey) {
         self.leases[&key].cell.set_cause(RiskCause::NoProgress);
-        self.set_renew_at(key, self.now.after(self.pace.scaled(CHECK_INTERVAL)));
+        self.set_renew_at(key, self.now.after(self.transport.scaled(CHECK_INTERVAL)));
         self.arm(key);
     }
 }

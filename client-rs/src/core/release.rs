@@ -12,8 +12,7 @@ use leasehold_protocol::request::{AbandonLaterRequest, Request, ShortenRequest};
 
 use super::acquire::{Cancel, Op, Release};
 use super::cell::LossCause;
-use super::conn::Lane;
-use super::exchange::{Exchange, Owner, as_request};
+use super::exchange::{Owner, as_request};
 use super::interrupted::{LeaseEnd, STOPPING_SHARE};
 use super::lease::refusal_of;
 use super::{Core, Event, OpId, Timer};
@@ -57,13 +56,9 @@ impl Core {
         let lease = self.leases.get_mut(&key).expect("a pending op has a lease");
         lease.numbers.begin(number);
         let shard = lease.shard;
-        let cancel = Cancel { exchange: None, release_if_granted };
-        self.ops.get_mut(&id).expect("looked up above").cancel = Some(cancel);
-        let send = Exchange::new(Owner::Cancel(id), Some(shard), Lane::Lease, BootTime::NEVER);
-        let exchange = Some(self.start(send));
-        if let Some(op) = self.ops.get_mut(&id) {
-            op.cancel = Some(Cancel { exchange, ..cancel });
-        }
+        let exchange = self.submit(Owner::Cancel(id), shard, BootTime::NEVER);
+        self.ops.get_mut(&id).expect("looked up above").cancel =
+            Some(Cancel { exchange, release_if_granted });
         self.pooled_op_changed(id);
     }
 
@@ -225,9 +220,7 @@ impl Core {
             Some(_) => self.now.after(lease.ttl),
             None => BootTime::NEVER,
         };
-        let shard = Some(lease.shard);
-        let release = Exchange::new(Owner::Release(id), shard, Lane::Lease, deadline);
-        let exchange = Some(self.start(release));
+        let exchange = Some(self.submit(Owner::Release(id), lease.shard, deadline));
         if let Some(release) = self.ops.get_mut(&id).and_then(|op| op.release.as_mut()) {
             release.exchange = exchange;
         }

@@ -61,9 +61,7 @@ impl Core {
         }
         self.set_renew_at(key, self.now);
         if let Some(batch) = self.leases.get(&key).and_then(|lease| lease.batch) {
-            if let Some(renewal) = self.prepare_renewal(batch) {
-                self.begin_exchange(renewal);
-            }
+            self.start_renewal(batch);
             self.arm(key);
         }
     }
@@ -79,7 +77,7 @@ impl Core {
             Ok(reply) => (Vec::new(), refusal_of(&reply).code),
             Err(failure) => (Vec::new(), failure.code),
         };
-        let jitter = self.rng.jitter();
+        let jitter = self.transport.jitter();
         for (key, result) in self.extend_batch(batch, results, (sent_at, jitter)) {
             // What happened to an earlier one may have ended this one.
             if !self.leases.contains_key(&key) {
@@ -101,7 +99,7 @@ impl Core {
     fn renewal_failed(&mut self, key: LeaseKey, code: ErrorCode, jitter: Jitter) {
         self.leases[&key].cell.set_cause(risk_of(code));
         let pause = Duration::from_millis(40) + jitter.of(Duration::from_millis(80));
-        self.set_renew_at(key, self.now.after(self.pace.scaled(pause)));
+        self.set_renew_at(key, self.now.after(self.transport.scaled(pause)));
     }
 
     /// Handles the acknowledgement of a renewal that was sent at `sent_at`.

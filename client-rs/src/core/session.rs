@@ -13,8 +13,7 @@ use leasehold_protocol::shard::check_label;
 
 use super::acquire::{Op, ttl};
 use super::cell::LossCause;
-use super::conn::Lane;
-use super::exchange::{Exchange, Owner};
+use super::exchange::Owner;
 use super::interrupted::LeaseEnd;
 use super::{ClassId, Core, Event, LeaseKey, PoolKind, SESSIONS_MAX, SessionId, Timer};
 use crate::clock::BootTime;
@@ -76,7 +75,7 @@ impl Core {
             let text = format!("this client has {SESSIONS_MAX} sessions already");
             return Err(Failure::new(ErrorCode::BUSY, text));
         }
-        self.allow_for_ttl(ttl);
+        self.transport.allow_for_ttl(ttl);
         let id = SessionId(self.fresh());
         let leases = BTreeMap::new();
         let session = Session {
@@ -228,7 +227,7 @@ impl Core {
 
     /// Whether a request is under way that ends a hold or a wait of this client.
     pub(crate) fn is_giving_back(&self) -> bool {
-        self.exchanges.any(|exchange| exchange.owner().gives_back())
+        self.transport.exchanges().any(|exchange| exchange.tag().owner.gives_back())
     }
 
     /// Takes the first failure to confirm the end of a hold, a wait or a session.
@@ -247,7 +246,7 @@ impl Core {
         deadline: BootTime,
     ) {
         let owner = Owner::Close { shard, lease, secret, key, end: LeaseEnd::Close };
-        self.start(Exchange::new(owner, Some(shard), Lane::Lease, deadline));
+        self.submit(owner, shard, deadline);
     }
 
     /// Ends the wait for a close that was not confirmed in time, or closes an idle side session.

@@ -26,8 +26,7 @@ use leasehold_protocol::reply::{HeldKey, HoldsReply, Reply};
 use leasehold_protocol::request::{HoldsRequest, Request};
 
 use super::cell::LossCause;
-use super::conn::Lane;
-use super::exchange::{Exchange, Owner};
+use super::exchange::Owner;
 use super::lease::{Lease, refusal_of};
 use super::{Core, Event, HoldChange, LeaseKey, OpId};
 use crate::clock::BootTime;
@@ -165,9 +164,7 @@ impl Core {
         if lease.reading.is_some() {
             return;
         }
-        let read =
-            Exchange::new(Owner::Holds(key), Some(lease.shard), Lane::Lease, BootTime::NEVER);
-        let reading = self.start(read);
+        let reading = self.submit(Owner::Holds(key), lease.shard, BootTime::NEVER);
         if let Some(lease) = self.leases.get_mut(&key) {
             lease.reading = Some(reading);
         }
@@ -236,7 +233,7 @@ impl Core {
             op.exchange.filter(|_| op.number.is_some_and(|number| !waits.contains(&number)))
         });
         for id in ended.collect::<Vec<_>>() {
-            self.send_wait_again(id, sent_at);
+            self.transport.resend_queued(id, sent_at);
         }
     }
 

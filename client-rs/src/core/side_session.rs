@@ -12,10 +12,9 @@ use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::ShardId;
 
 use super::acquire::Op;
-use super::exchange::Owner;
 use super::line::Line;
 use super::session::Role;
-use super::{Core, ExchangeId, LeaseKey, OpId, SessionId, Timer};
+use super::{Core, LeaseKey, OpId, SessionId, Timer};
 use crate::clock::BootTime;
 
 /// Few, because they use up a quota that the tenant's other processes need too.
@@ -166,10 +165,9 @@ impl Core {
     }
 
     /// Whether this error denies a side session its lease. Waiting for room could take for ever.
-    pub(super) fn denies_side_session(&self, id: ExchangeId, code: ErrorCode) -> bool {
-        let Owner::Open(lease) = self.exchanges[&id].owner() else { return false };
+    pub(super) fn denies_side_session(&self, lease: LeaseKey, code: ErrorCode) -> bool {
         let lacks_room = matches!(code, ErrorCode::QUOTA_REACHED | ErrorCode::LEASES_FULL);
-        lacks_room && self.is_side_lease(*lease)
+        lacks_room && self.is_side_lease(lease)
     }
 
     /// Notes that an acquire needs no side session any more.

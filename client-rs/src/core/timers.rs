@@ -90,6 +90,12 @@ impl<K: Id> Timers<K> {
     /// The time of the earliest timer, unless that is after `limit`.
     #[inline]
     pub(crate) fn next(&mut self, limit: BootTime) -> Option<BootTime> {
+        let may_be_queued = self.queue.peek().is_some_and(|Reverse((at, _))| *at <= limit);
+        if may_be_queued || self.listed_from <= limit { self.find_next(limit) } else { None }
+    }
+
+    #[inline(never)]
+    fn find_next(&mut self, limit: BootTime) -> Option<BootTime> {
         let listed = self.first_listed(limit);
         self.first_queued(listed.unwrap_or(limit)).map(|(at, _)| at).or(listed)
     }

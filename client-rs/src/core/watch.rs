@@ -22,13 +22,13 @@ use leasehold_protocol::reply::{Holder, KeyInfo, Reply};
 use leasehold_protocol::request::Request;
 use leasehold_protocol::shard::{check_key, check_key_bound};
 use leasehold_protocol::watch::{
-    Cursor, UnwatchRequest, WatchEnd, WatchEndReason, WatchEvent, WatchEvents, WatchFrom,
-    WatchNotice, WatchRequest, WatchState,
+    Cursor, WatchEnd, WatchEndReason, WatchEvent, WatchEvents, WatchFrom, WatchNotice,
+    WatchRequest, WatchState,
 };
 
-use super::conn::{InFlight, Lane};
-use super::exchange::{Exchange, Owner, State};
-use super::{ConnId, Core, Event, ExchangeId, Timer, WatchId};
+use super::exchange::Owner;
+use super::transport::Answer;
+use super::{Core, Event, ExchangeId, Timer, WatchId};
 use crate::clock::BootTime;
 use crate::error::Failure;
 
@@ -40,8 +40,6 @@ const KEPT_MAX: usize = 2048;
 const QUEUE_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Time without progress at any node after which the user receives `NoQuorum`.
 const SILENT_MAX: Duration = Duration::from_secs(5);
-/// Pause before a feed moves from a node that is not up to date to another.
-const MOVE_PAUSE: Duration = Duration::from_millis(200);
 /// Number of attempts that may end within the same step before a feed asks for a state instead.
 const CUTS_MAX: u32 = 3;
 /// Time after which stopped feeds resume as soon as the queue has any room. A node forgets a state
@@ -240,14 +238,14 @@ impl Core {
             Begin::Now => WatchFrom::Now,
             Begin::State | Begin::Kept => WatchFrom::State,
             Begin::Cursor(cursor) => {
-                let at = cursor.position(self.router.cluster, shard).map_err(Failure::of)?;
+                let at = cursor.position(self.transport.cluster(), shard).map_err(Failure::of)?;
                 self.position_after(shard, at)
             }
         })
     }
 
     fn position_after(&self, shard: ShardId, at: Revision) -> WatchFrom {
-        WatchFrom::Cursor { cursor: Cursor::of(self.router.cluster, shard, at).encode() }
+        WatchFrom::Cursor { cursor: Cursor::of(self.transport.cluster(), shard, at).encode() }
     }
 
     /// Ends a watch, also at its nodes.
@@ -294,29 +292,23 @@ impl Core {
     }
 
     fn start_feed(&mut self, id: WatchId, shard: ShardId) {
-        let owner = Owner::Watch(id, shard);
-        // Any node can serve a watch, and there is no deadline.
-        let exchange = Exchange::new(owner, None, Lane::Watch, BootTime::NEVER);
-        let exchange = self.enter_exchange(exchange);
+        let stream = Owner::Watch(id, shard).exchange(Some(shard), BootTime::NEVER);
+        let exchange = self.transport.submit(stream);
         let now = self.now;
         if let Some(feed) = self.feed_of(id, shard) {
             feed.exchange = Some(exchange);
             feed.interrupt(now);
         }
-        self.begin_exchange(exchange);
     }
 
     fn feed_of(&mut self, id: WatchId, shard: ShardId) -> Option<&mut Feed> {
         self.watches.get_mut(&id)?.feeds.get_mut(&shard)
     }
 
-    /// Returns whether the exchange resumes a feed that a node has served before.
-    pub(super) fn resumes_feed(&self, exchange: ExchangeId) -> bool {
-        let Some(Owner::Watch(id, shard)) = self.exchanges.get(&exchange).map(Exchange::owner)
-        else {
-            return false;
-        };
-        self.watches.get(id).and_then(|watch| watch.feeds.get(shard)).is_some_and(|it| it.has_begun)
+    /// Returns whether a node has served this feed before.
+    pub(super) fn resumes_feed(&self, id: WatchId, shard: ShardId) -> bool {
+        let feed = self.watches.get(&id).and_then(|watch| watch.feeds.get(&shard));
+        feed.is_some_and(|feed| feed.has_begun)
     }
 
     /// Handles the refusal of a feed's attempt, or the loss of its connection.
@@ -337,30 +329,7 @@ impl Core {
         });
         let running: Vec<ExchangeId> = stopped.flatten().collect();
         for exchange in running {
-            self.stop_feed(exchange);
-        }
-    }
-
-    /// Forgets an attempt and ends it at its node.
-    fn stop_feed(&mut self, exchange: ExchangeId) {
-        let state = self.exchanges.get(&exchange).map(|exchange| exchange.state);
-        self.kill(Some(exchange));
-        if let Some(State::Sent(conn) | State::Queued(conn)) = state {
-            self.unwatch_at(conn, exchange);
-        }
-    }
-
-    /// Ends all attempts of an exchange on one connection.
-    fn unwatch_at(&mut self, conn: ConnId, exchange: ExchangeId) {
-        let Some(link) = self.router.conn(conn) else { return };
-        if !link.is_ready() {
-            return;
-        }
-        let ours = |what: &InFlight| what.exchange() == Some(exchange);
-        for id in link.requests(ours) {
-            let request = Request::Unwatch(UnwatchRequest { id });
-            // If the connection accepts no further request, the watch ends with the connection.
-            let _ = self.put_out(conn, &request, InFlight::Ignored);
+            self.transport.cancel_stream(exchange);
         }
     }
 
@@ -372,32 +341,12 @@ impl Core {
     }
 
     /// Handles a reply that is not an error.
-    pub(super) fn watch_told(
-        &mut self,
-        conn: ConnId,
-        exchange: ExchangeId,
-        sent_at: BootTime,
-        reply: Reply,
-    ) {
-        let Some(found) = self.exchanges.get_mut(&exchange) else { return };
-        let Owner::Watch(id, shard) = *found.owner() else { return };
-        if !found.is_present(conn, sent_at) {
-            // The reply belongs to an attempt that was given up.
-            if !matches!(reply, Reply::WatchEnd(_)) {
-                self.end_earlier(conn, exchange, sent_at);
-            }
-            return;
-        }
-        if let (State::Sent(_), Some(link)) = (found.state, self.router.conn(conn)) {
-            link.last_begun = Some((sent_at, self.now));
-        }
-        found.settle_in(conn);
-        self.timers.cancel(Timer::Exchange(exchange));
+    pub(super) fn watch_told(&mut self, id: WatchId, shard: ShardId, answer: Answer, reply: Reply) {
         if let Reply::WatchState(state) = &reply
             && self.rejects_state(id, shard, state)
         {
-            self.stop_feed(exchange);
-            return self.rest_feed(id, shard, conn);
+            self.transport.cancel_stream(answer.id);
+            return self.rest_feed(id, shard, answer);
         }
         if let Some(feed) = self.feed_of(id, shard) {
             if !matches!(
@@ -411,30 +360,14 @@ impl Core {
         match reply {
             Reply::WatchEvents(events) => self.take_events(id, shard, events),
             Reply::WatchState(state) => self.take_state(id, shard, state),
-            Reply::WatchNotice(notice) => self.take_notice(id, shard, conn, notice),
-            Reply::WatchEnd(end) => self.take_end(id, shard, conn, end),
+            Reply::WatchNotice(notice) => self.take_notice(id, shard, answer, notice),
+            Reply::WatchEnd(end) => self.take_end(id, shard, answer, end),
             _ => {
                 let text = "the reply does not fit a watch";
                 self.watch_failed(id, Failure::new(ErrorCode::MALFORMED, text));
             }
         }
         self.pause_if_full(id);
-    }
-
-    /// Returns until when an unanswered watch waits on, because earlier ones are still beginning. Copies
-    /// of thousands of watches would only lengthen that backlog.
-    pub(super) fn backlog_ends(&mut self, conn: ConnId, sent_at: BootTime) -> Option<BootTime> {
-        let (other_sent_at, answered_at) = self.router.conn(conn)?.last_begun?;
-        let end = answered_at.after(self.timing.attempt);
-        (other_sent_at <= sent_at && end > self.now).then_some(end)
-    }
-
-    fn end_earlier(&mut self, conn: ConnId, exchange: ExchangeId, sent_at: BootTime) {
-        let Some(link) = self.router.conn(conn) else { return };
-        let earlier = |what: &InFlight| matches!(what, InFlight::Exchange { exchange: of, sent_at: at, .. } if (*of, *at) == (exchange, sent_at));
-        let Some(id) = link.requests(earlier).first().copied() else { return };
-        let request = Request::Unwatch(UnwatchRequest { id });
-        let _ = self.put_out(conn, &request, InFlight::Ignored);
     }
 
     fn take_events(&mut self, id: WatchId, shard: ShardId, told: WatchEvents) {
@@ -466,7 +399,7 @@ impl Core {
         feed.skipped.take_if(|step| state.first && state.revision >= *step);
         let Some(step) = feed.skipped else { return false };
         feed.from = if state.first {
-            let cursor = Cursor::of(self.router.cluster, shard, step).encode();
+            let cursor = Cursor::of(self.transport.cluster(), shard, step).encode();
             WatchFrom::Page { cursor, after: watch.target.key.clone() }
         } else {
             WatchFrom::State
@@ -476,7 +409,7 @@ impl Core {
 
     fn take_state(&mut self, id: WatchId, shard: ShardId, state: WatchState) {
         let WatchState { revision, first, keys, more, .. } = state;
-        let cursor = Cursor::of(self.router.cluster, shard, revision).encode();
+        let cursor = Cursor::of(self.transport.cluster(), shard, revision).encode();
         let Some(feed) = self.feed_of(id, shard) else { return };
         feed.from = match keys.last() {
             Some(last) if more => WatchFrom::Page { cursor, after: last.key.clone().into_bytes() },
@@ -485,33 +418,30 @@ impl Core {
         self.push_item(id, Item::State { shard, revision, keys, first, last: !more });
     }
 
-    fn take_notice(&mut self, id: WatchId, shard: ShardId, conn: ConnId, notice: WatchNotice) {
+    fn take_notice(&mut self, id: WatchId, shard: ShardId, answer: Answer, notice: WatchNotice) {
         let Some(feed) = self.feed_of(id, shard) else { return };
         feed.uncertain = !notice.quorum;
         if !notice.quorum
             && let Some(exchange) = feed.exchange.take()
         {
-            self.stop_feed(exchange);
-            self.rest_feed(id, shard, conn);
+            self.transport.cancel_stream(exchange);
+            self.rest_feed(id, shard, answer);
         }
         self.tell_quorum(id);
     }
 
     /// Starts the feed again after a short pause, at another node if there is one.
-    fn rest_feed(&mut self, id: WatchId, shard: ShardId, conn: ConnId) {
-        let avoid = self.router.target_of(conn);
-        let owner = Owner::Watch(id, shard);
-        let exchange = Exchange::new(owner, None, Lane::Watch, BootTime::NEVER).avoiding(avoid);
-        let exchange = self.enter_exchange(exchange);
+    fn rest_feed(&mut self, id: WatchId, shard: ShardId, answer: Answer) {
+        let stream = Owner::Watch(id, shard).exchange(Some(shard), BootTime::NEVER);
+        let exchange = self.transport.submit_elsewhere(stream, answer);
         let now = self.now;
         if let Some(feed) = self.feed_of(id, shard) {
             feed.exchange = Some(exchange);
             feed.interrupt(now);
         }
-        self.set_state(exchange, State::Resting, self.now.after(MOVE_PAUSE));
     }
 
-    fn take_end(&mut self, id: WatchId, shard: ShardId, conn: ConnId, end: WatchEnd) {
+    fn take_end(&mut self, id: WatchId, shard: ShardId, answer: Answer, end: WatchEnd) {
         let Some(exchange) = self.feed_of(id, shard).and_then(|feed| feed.exchange.take()) else {
             return;
         };
@@ -520,7 +450,7 @@ impl Core {
             WatchEndReason::Continue => self.start_feed(id, shard),
             // Every frame that the node sent before the end has been read.
             WatchEndReason::TooSlow | WatchEndReason::Cancelled => {
-                self.rest_feed(id, shard, conn);
+                self.rest_feed(id, shard, answer);
             }
         }
     }

@@ -69,7 +69,7 @@ async fn run(engine: Arc<Engine>, conn: ConnId, addr: String, greeted: Option<Bo
         inner.counters.disconnects += 1;
         inner.links.remove(&conn);
         inner.core.conn_down(now, conn, &why);
-        inner.core.shut_out().cloned()
+        inner.core.transport().shut_out().cloned()
     });
     if refusal.is_some() {
         engine.refusal.send_replace(refusal);

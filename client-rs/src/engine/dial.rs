@@ -87,7 +87,7 @@ pub(super) async fn dial(engine: &Engine, conn: ConnId, name: &Name) -> Result<G
     let plan = {
         let core = &mut engine.lock().core;
         let connect = core.hand_over_connect_limit(conn);
-        Plan { look_up: LOOK_UP_WAIT, connect, knows_peer: core.knows_cluster() }
+        Plan { look_up: LOOK_UP_WAIT, connect, knows_peer: core.transport().knows_cluster() }
     };
     let unreached = match name.dial(plan, tokio::time::sleep, |at| attempt(engine, at)).await {
         Ok(greeted) => return Ok(greeted),
@@ -153,7 +153,7 @@ async fn greet(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
 ) -> io::Result<Greeting> {
     let sent_at = BootTime::now();
-    let mut wire = engine.lock().core.new_wire(sent_at, &keys.credentials);
+    let mut wire = engine.lock().core.transport().new_wire(sent_at, &keys.credentials);
     stream.write_all(&wire.take_output(Vec::new())).await?;
     stream.flush().await?;
     let mut buffer = vec![0; HELLO_READ_LEN];
@@ -173,7 +173,7 @@ async fn greet(
 /// node in use. Never ends.
 pub(super) async fn prefetch<T>(engine: &Engine) -> T {
     tokio::time::sleep(PREFETCH_AFTER).await;
-    let nodes = engine.lock().core.nodes();
+    let nodes = engine.lock().core.transport().members();
     nodes
         .iter()
         .filter_map(|(_, addr)| engine.threads.name_of(addr))
@@ -186,8 +186,9 @@ pub(crate) fn why_unconnected(engine: &Engine, endpoints: &[String]) -> Option<S
     let inner = engine.lock();
     let why = |addr: &String| {
         let of_name = || Some(format!("{addr}: {}", Name::of(addr)?.error()?));
-        let known = inner.core.last_failure(addr).map(str::to_owned).or_else(of_name);
+        let known = inner.core.transport().last_failure(addr).map(str::to_owned).or_else(of_name);
         known.unwrap_or_else(|| format!("{addr}: no answer"))
     };
-    (!inner.core.is_connected()).then(|| endpoints.iter().map(why).collect::<Vec<_>>().join("; "))
+    (!inner.core.transport().is_connected())
+        .then(|| endpoints.iter().map(why).collect::<Vec<_>>().join("; "))
 }

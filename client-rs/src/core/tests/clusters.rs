@@ -7,7 +7,7 @@ use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::reply::Reply;
 use leasehold_protocol::request::Request;
 
-use super::super::cluster::GONE_AFTER;
+use super::super::transport::GONE_AFTER;
 use super::super::{Event, SessionId, Wait};
 use super::rig::*;
 use crate::error::Failure;

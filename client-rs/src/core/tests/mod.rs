@@ -12,6 +12,7 @@ mod costs;
 mod detached;
 mod hedged;
 mod herds;
+mod layers;
 mod leases;
 mod lines;
 mod members;

@@ -17,7 +17,10 @@ fn a_holder_that_was_shut_out_renews_as_soon_as_its_credentials_change() {
     rig.all_nodes(Node::Refusing);
     rig.break_all();
     rig.advance(ms(8_000));
-    assert_eq!(rig.core.shut_out().map(|why| why.code), Some(ErrorCode::IDENTITY_REFUSED));
+    assert_eq!(
+        rig.core.transport().shut_out().map(|why| why.code),
+        Some(ErrorCode::IDENTITY_REFUSED)
+    );
     rig.nodes = (1..=3).map(|n| (format!("n{n}:1"), Node::Up(n))).collect();
     rig.core.credentials_changed(rig.now, Credentials::default());
     rig.turn();

@@ -2,29 +2,27 @@
 //!
 //! A connection keeps the credentials that it was opened with, so the driver replaces it. The old
 //! one is *retired*: it gets no further requests, and is closed when those under way are answered. Its
-//! waits and watches then continue elsewhere as after any loss of a connection, so they keep their
+//! waits and streams then continue elsewhere as after any loss of a connection, so they keep their
 //! places and positions.
 
 use std::time::Duration;
 
 use super::exchange::{Exchange, State};
-use super::{ConnId, Core, Timer};
-use crate::clock::BootTime;
+use super::{ConnId, Timer, Transport};
 use crate::config::Credentials;
 use crate::error::Failure;
 
 /// How often retired connections are checked. They count against the client's quota.
 const CHECK_EVERY: Duration = Duration::from_millis(10);
 
-impl Core {
+impl<T> Transport<T> {
     /// Handles a change of any credential: nodes that have refused the client are asked again at once.
-    pub(crate) fn credentials_changed(&mut self, now: BootTime, credentials: Credentials) {
-        self.tick(now);
+    pub(crate) fn credentials_changed(&mut self, credentials: Credentials) {
         self.credentials = credentials;
         self.router.forget_credential_refusals();
-        let is_kept_out = |exchange: &Exchange| {
+        let is_kept_out = |exchange: &Exchange<T>| {
             exchange.state == State::Resting
-                && exchange.last.as_ref().is_some_and(Failure::refuses_credential)
+                && exchange.last_failure().is_some_and(Failure::refuses_credential)
         };
         for id in self.exchanges.ids(is_kept_out) {
             self.set_state(id, State::Resting, self.now);
@@ -33,8 +31,7 @@ impl Core {
 
     /// Retires a connection, and returns its successor, which the driver must open. `None` if the
     /// connection has ended.
-    pub(crate) fn replace_conn(&mut self, now: BootTime, old: ConnId) -> Option<ConnId> {
-        self.tick(now);
+    pub(crate) fn replace_conn(&mut self, old: ConnId) -> Option<ConnId> {
         let (target, lane) = self.router.vacate(old)?;
         let (new, _) = self.enter_conn(target, lane);
         self.retired_due();

@@ -13,11 +13,11 @@ use leasehold_protocol::ids::{ClusterId, NodeId, ShardId};
 use leasehold_protocol::reply::{LeaderHint, NodeAddress, ServerHello};
 
 use super::conn::{Conn, InFlight, Lane};
-use super::outage::is_final_refusal;
-use super::rng::{Backoff, Rng};
+use super::retry::is_final_refusal;
 use super::{ConnId, ExchangeId};
 use crate::clock::BootTime;
 use crate::config::TARGETS_MAX;
+use crate::core::rng::{Backoff, Rng};
 use crate::error::Failure;
 
 /// How long the address of a node that was removed is left alone; by then another one may be there.
@@ -26,7 +26,7 @@ const REMOVED_REST: Duration = Duration::from_secs(5);
 /// earlier.
 const SUSPECT_FOR: Duration = Duration::from_secs(2);
 /// Lanes whose connections can replace each other while one is being set up.
-const ORDINARY: [Lane; 2] = [Lane::Lease, Lane::Bulk];
+const ORDINARY: [Lane; 2] = [Lane::Control, Lane::Bulk];
 
 /// One address.
 #[derive(Debug)]
@@ -50,7 +50,7 @@ struct Target {
 
 /// Where a request may go now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Choice {
+pub(super) enum Choice {
     /// This connection is ready.
     Use(ConnId),
     /// This connection is being set up.
@@ -63,7 +63,7 @@ pub(crate) enum Choice {
 
 /// See the module.
 #[derive(Debug)]
-pub(crate) struct Router {
+pub(super) struct Router {
     targets: Vec<Target>,
     conns: BTreeMap<ConnId, Conn>,
     leaders: BTreeMap<ShardId, NodeId>,
@@ -77,17 +77,17 @@ pub(crate) struct Router {
     /// connected, if none has answered since.
     pub(super) replaced_at: Option<BootTime>,
     /// The first cluster that answered. `cluster.rs` says when another one may take its place.
-    pub(crate) cluster: ClusterId,
+    pub(super) cluster: ClusterId,
     /// Those whose place it took.
     former: Vec<ClusterId>,
-    pub(crate) cluster_name: String,
+    pub(super) cluster_name: String,
     /// The address at which it answered.
-    pub(crate) first_addr: String,
-    pub(crate) shards: u32,
+    pub(super) first_addr: String,
+    pub(super) shards: u32,
 }
 
 impl Router {
-    pub(crate) fn new(endpoints: Vec<String>) -> Self {
+    pub(super) fn new(endpoints: Vec<String>) -> Self {
         let targets = endpoints.into_iter().map(|addr| Target::new(addr, None, true)).collect();
         Self {
             targets,
@@ -107,7 +107,7 @@ impl Router {
 
     /// Picks a connection for a request. `avoid` is an address that has just failed this request;
     /// its node is used only if there is no other.
-    pub(crate) fn choose(
+    pub(super) fn choose(
         &self,
         shard: Option<ShardId>,
         lane: Lane,
@@ -122,7 +122,7 @@ impl Router {
         }
         let choice = Rank::ALL.into_iter().find_map(|wanted| {
             let fits = |index: &usize| self.rank(*index, shard, avoid, now) == wanted;
-            if lane == Lane::Watch && avoid.is_some() {
+            if lane == Lane::Stream && avoid.is_some() {
                 return self.pick_any(lane, now, fits, rng);
             }
             self.pick(lane, now, fits, rng)
@@ -141,7 +141,7 @@ impl Router {
     }
 
     /// The best ready connection for a request that does not wait for a better one.
-    pub(crate) fn best_ready(
+    pub(super) fn best_ready(
         &self,
         shard: Option<ShardId>,
         avoid: Option<usize>,
@@ -194,7 +194,7 @@ impl Router {
                     return Some(Choice::Use(id));
                 }
                 Some((_, conn)) if conn.is_ready() => {}
-                own => match (self.ordinary(index).filter(|_| lane != Lane::Watch), own) {
+                own => match (self.ordinary(index).filter(|_| lane != Lane::Stream), own) {
                     (Some(ready), _) => other = Some(Choice::Use(ready)),
                     (None, Some((id, _))) => parked = Some(Choice::Park(id)),
                     (None, None) if target.not_before <= now => idle.push(index),
@@ -209,7 +209,7 @@ impl Router {
         Some(Choice::Connect(idle[rng.below(idle.len() as u64) as usize]))
     }
 
-    /// Picks an address at random, connected or not. A watch that failed at one node must not keep
+    /// Picks an address at random, connected or not. A stream that failed at one node must not keep
     /// moving between the nodes that happen to be connected.
     fn pick_any(
         &self,
@@ -231,8 +231,8 @@ impl Router {
         (chosen < choices.len()).then(|| choices.swap_remove(chosen))
     }
 
-    /// A ready connection to an address, other than the one for watches.
-    pub(crate) fn ordinary(&self, target: usize) -> Option<ConnId> {
+    /// A ready connection to an address, other than the one for streams.
+    pub(super) fn ordinary(&self, target: usize) -> Option<ConnId> {
         let conns =
             ORDINARY.into_iter().filter_map(|lane| self.targets[target].conns[lane as usize]);
         let usable = |id: &ConnId| self.conns[id].is_ready() && self.conns[id].has_room();
@@ -240,7 +240,7 @@ impl Router {
     }
 
     /// If this connection only replaces that of `lane`, and the latter can be opened: its address.
-    pub(crate) fn lacks(&self, id: ConnId, lane: Lane, now: BootTime) -> Option<usize> {
+    pub(super) fn lacks(&self, id: ConnId, lane: Lane, now: BootTime) -> Option<usize> {
         let conn = self.conns.get(&id).filter(|conn| conn.lane != lane)?;
         let target = &self.targets[conn.target];
         let missing = target.conns[lane as usize].is_none() && target.not_before <= now;
@@ -253,7 +253,7 @@ impl Router {
     }
 
     /// Whether the connection leads to the node at this address.
-    pub(crate) fn is_at(&self, id: ConnId, target: usize) -> bool {
+    pub(super) fn is_at(&self, id: ConnId, target: usize) -> bool {
         self.target_of(id).is_some_and(|at| self.is_same_node(at, target))
     }
 
@@ -268,21 +268,21 @@ impl Router {
     }
 
     /// Whether there is another node than the one at this address.
-    pub(crate) fn has_other(&self, target: usize) -> bool {
+    pub(super) fn has_other(&self, target: usize) -> bool {
         self.others(target, target).next().is_some()
     }
 
-    pub(crate) const fn any_target(&self, rng: &mut Rng) -> usize {
+    pub(super) const fn any_target(&self, rng: &mut Rng) -> usize {
         rng.below(self.targets.len() as u64) as usize
     }
 
     /// The next other node, in turn, that has a ready connection.
-    pub(crate) fn next_ready(&self, after: usize, than: usize) -> Option<(usize, ConnId)> {
+    pub(super) fn next_ready(&self, after: usize, than: usize) -> Option<(usize, ConnId)> {
         self.others(after, than).find_map(|index| Some((index, self.ordinary(index)?)))
     }
 
     /// The next other node, in turn, that has no ordinary connection and may be connected to.
-    pub(crate) fn next_unconnected(
+    pub(super) fn next_unconnected(
         &self,
         after: usize,
         than: usize,
@@ -297,27 +297,27 @@ impl Router {
     }
 
     /// Addresses without any connection.
-    pub(crate) fn unconnected(&self) -> Vec<usize> {
+    pub(super) fn unconnected(&self) -> Vec<usize> {
         let free = |index: &usize| self.targets[*index].conns == [None; 3];
         (0..self.targets.len()).filter(free).collect()
     }
 
     /// Whether any connection is being set up.
-    pub(crate) fn is_connecting(&self) -> bool {
+    pub(super) fn is_connecting(&self) -> bool {
         self.conns.values().any(|conn| !conn.is_ready())
     }
 
     /// Whether any connection has completed its handshake.
-    pub(crate) fn is_connected(&self) -> bool {
+    pub(super) fn is_connected(&self) -> bool {
         self.conns.values().any(|conn| conn.welcomed)
     }
 
-    pub(crate) fn last_failure(&self, addr: &str) -> Option<&str> {
+    pub(super) fn last_failure(&self, addr: &str) -> Option<&str> {
         self.targets.iter().find(|target| target.addr == addr)?.last_failure.as_deref()
     }
 
     /// Idle connections beyond the first two nodes, except those to leaders.
-    pub(crate) fn surplus(&self) -> Vec<ConnId> {
+    pub(super) fn surplus(&self) -> Vec<ConnId> {
         let leads = |conn: &Conn| {
             let node = self.targets[conn.target].node;
             self.leaders.values().any(|leader| Some(*leader) == node)
@@ -332,7 +332,7 @@ impl Router {
 
     /// The member to which a second, idle connection should be opened, and the earliest time for
     /// it. `None` if two nodes or none are connected, or if there is no other member.
-    pub(crate) fn standby(&self, now: BootTime, rng: &mut Rng) -> Option<(BootTime, usize)> {
+    pub(super) fn spare(&self, now: BootTime, rng: &mut Rng) -> Option<(BootTime, usize)> {
         let connected = |index: &usize| self.targets[*index].conns != [None; 3];
         let only = (0..self.targets.len()).find(connected)?;
         let others = self.others(only, only).filter(|index| self.targets[*index].node.is_some());
@@ -348,7 +348,7 @@ impl Router {
 
     /// Marks the node at this address as unable to answer for this shard. Leader hints that name it
     /// are ignored for a while.
-    pub(crate) fn distrust(&mut self, shard: ShardId, target: usize, now: BootTime) {
+    pub(super) fn distrust(&mut self, shard: ShardId, target: usize, now: BootTime) {
         self.suspects.retain(|_, until| *until > now);
         self.suspects.insert((shard, target), now.after(SUSPECT_FOR));
         if let Some(node) = self.targets[target].node {
@@ -357,7 +357,7 @@ impl Router {
     }
 
     /// Clears that mark, because the node has answered for this shard.
-    pub(crate) fn trust(&mut self, shard: ShardId, id: ConnId) {
+    pub(super) fn trust(&mut self, shard: ShardId, id: ConnId) {
         if !self.suspects.is_empty()
             && let Some(target) = self.target_of(id)
         {
@@ -377,14 +377,14 @@ impl Router {
     }
 
     /// Whether the node of this connection recently failed to answer for the shard.
-    pub(crate) fn is_suspect(&self, shard: ShardId, id: ConnId, now: BootTime) -> bool {
+    pub(super) fn is_suspect(&self, shard: ShardId, id: ConnId, now: BootTime) -> bool {
         self.target_of(id).is_some_and(|target| self.is_suspected(shard, target, now))
     }
 
-    /// The connections for watches that lead to a suspect, and have not answered their last ping.
-    pub(crate) fn silent_watch_conns(&self, shard: ShardId, now: BootTime) -> Vec<ConnId> {
+    /// The connections for streams that lead to a suspect, and have not answered their last ping.
+    pub(super) fn silent_stream_conns(&self, shard: ShardId, now: BootTime) -> Vec<ConnId> {
         let is_silent = |conn: &Conn| {
-            conn.lane == Lane::Watch
+            conn.lane == Lane::Stream
                 && conn.unanswered_ping().is_some()
                 && self.is_suspected(shard, conn.target, now)
         };
@@ -392,7 +392,7 @@ impl Router {
     }
 
     /// Enters a connection that is being set up; returns the address to connect to.
-    pub(crate) fn open(&mut self, id: ConnId, target: usize, lane: Lane, now: BootTime) -> String {
+    pub(super) fn open(&mut self, id: ConnId, target: usize, lane: Lane, now: BootTime) -> String {
         let slot = &mut self.targets[target].conns[lane as usize];
         assert!(slot.is_none(), "one connection per address and lane");
         *slot = Some(id);
@@ -400,21 +400,21 @@ impl Router {
         self.targets[target].addr.clone()
     }
 
-    pub(crate) fn conn(&mut self, id: ConnId) -> Option<&mut Conn> {
+    pub(super) fn conn(&mut self, id: ConnId) -> Option<&mut Conn> {
         self.conns.get_mut(&id)
     }
 
-    pub(crate) fn target_of(&self, id: ConnId) -> Option<usize> {
+    pub(super) fn target_of(&self, id: ConnId) -> Option<usize> {
         self.conns.get(&id).map(|conn| conn.target)
     }
 
     /// The address of a connection, for messages.
-    pub(crate) fn addr_of(&self, id: ConnId) -> &str {
+    pub(super) fn addr_of(&self, id: ConnId) -> &str {
         self.conns.get(&id).map_or("?", |conn| &self.targets[conn.target].addr)
     }
 
     /// The handshake succeeded: learns the cluster from it.
-    pub(crate) fn welcome(&mut self, id: ConnId, hello: &ServerHello, now: BootTime) {
+    pub(super) fn welcome(&mut self, id: ConnId, hello: &ServerHello, now: BootTime) {
         let conn = self.conns.get_mut(&id).expect("a connection that answered is known");
         conn.last_heard = now;
         conn.welcomed = true;
@@ -437,13 +437,13 @@ impl Router {
     }
 
     /// Whether the client has belonged to this cluster and left it: a restored one took its place.
-    pub(crate) fn has_left(&self, cluster: ClusterId) -> bool {
+    pub(super) fn has_left(&self, cluster: ClusterId) -> bool {
         self.former.contains(&cluster)
     }
 
     /// Forgets what is true of this cluster only. The next node that is welcomed decides which one
     /// the client belongs to.
-    pub(crate) fn leave_cluster(&mut self) {
+    pub(super) fn leave_cluster(&mut self) {
         self.former.push(std::mem::replace(&mut self.cluster, ClusterId::UNKNOWN));
         self.leaders.clear();
         self.suspects.clear();
@@ -453,15 +453,15 @@ impl Router {
     }
 
     /// A node answered something other than a hello on this connection: only now is its back-off
-    /// over, so that a node which accepts and then drops connections is not hammered.
-    pub(crate) fn answered(&mut self, id: ConnId) {
-        if let Some(conn) = self.conns.get(&id) {
-            self.targets[conn.target].failures = 0;
-        }
+    /// over, so that a node which accepts and then drops connections is not hammered. Returns the node.
+    pub(super) fn answered(&mut self, id: ConnId) -> Option<NodeId> {
+        let target = &mut self.targets[self.conns.get(&id)?.target];
+        target.failures = 0;
+        target.node
     }
 
     /// Learns the members and their addresses, as a node named them.
-    pub(crate) fn learn_nodes(&mut self, nodes: &[NodeAddress]) {
+    pub(super) fn learn_nodes(&mut self, nodes: &[NodeAddress]) {
         // A node with an empty disk has an empty log and knows no members. That does not mean that
         // the others were removed.
         if nodes.is_empty() {
@@ -482,12 +482,12 @@ impl Router {
 
     /// Whether the client would connect to this address.
     #[cfg(feature = "sans-io")]
-    pub(crate) fn knows(&self, addr: &str) -> bool {
+    pub(super) fn knows(&self, addr: &str) -> bool {
         self.targets.iter().any(|target| target.addr == addr)
     }
 
     /// The members that a node named last, by id.
-    pub(crate) fn nodes(&self) -> Vec<(NodeId, String)> {
+    pub(super) fn nodes(&self) -> Vec<(NodeId, String)> {
         self.members.iter().map(|member| (member.node, member.client_addr.clone())).collect()
     }
 
@@ -508,30 +508,30 @@ impl Router {
 
     /// Takes a leader hint from a reply; `NodeId(0)` means that the answering node leads or that no
     /// leader is known.
-    pub(crate) fn hint(&mut self, hint: &LeaderHint) {
+    pub(super) fn hint(&mut self, hint: &LeaderHint) {
         self.leaders.insert(hint.shard, hint.leader);
     }
 
     /// Forgets the leader of a shard, because it does not answer.
-    pub(crate) fn forget_leader(&mut self, shard: ShardId) {
+    pub(super) fn forget_leader(&mut self, shard: ShardId) {
         self.leaders.remove(&shard);
     }
 
     /// Records that this node does not lead the shard.
-    pub(crate) fn not_led_by(&mut self, shard: ShardId, node: NodeId) {
+    pub(super) fn not_led_by(&mut self, shard: ShardId, node: NodeId) {
         if self.leaders.get(&shard) == Some(&node) {
             self.leaders.remove(&shard);
         }
     }
 
     /// The node of a connection, if it is known.
-    pub(crate) fn node_of(&self, id: ConnId) -> Option<NodeId> {
+    pub(super) fn node_of(&self, id: ConnId) -> Option<NodeId> {
         self.conns.get(&id).and_then(|conn| self.targets[conn.target].node)
     }
 
     /// Removes a connection that broke or was given up. The address rests; shards that its node
     /// led are looked for elsewhere. Returns what was in flight or waited for it.
-    pub(crate) fn drop_conn(
+    pub(super) fn drop_conn(
         &mut self,
         id: ConnId,
         why: &Failure,
@@ -562,13 +562,13 @@ impl Router {
     }
 
     /// Retires a connection: it stays open, but is not chosen any more. Returns its free place.
-    pub(crate) fn vacate(&mut self, id: ConnId) -> Option<(usize, Lane)> {
+    pub(super) fn vacate(&mut self, id: ConnId) -> Option<(usize, Lane)> {
         let conn = self.conns.get(&id)?;
         self.targets[conn.target].conns[conn.lane as usize].take_if(|present| *present == id)?;
         Some((conn.target, conn.lane))
     }
 
-    pub(crate) fn retired(&self) -> Vec<ConnId> {
+    pub(super) fn retired(&self) -> Vec<ConnId> {
         let retired = self.conns.iter().filter(|(id, conn)| self.is_retired(**id, conn));
         retired.map(|(id, _)| *id).collect()
     }
@@ -578,7 +578,7 @@ impl Router {
     }
 
     /// Ends the pauses of the addresses that have refused the client's former credentials.
-    pub(crate) fn forget_credential_refusals(&mut self) {
+    pub(super) fn forget_credential_refusals(&mut self) {
         for target in &mut self.targets {
             if target.refusal.take_if(|refusal| refusal.refuses_credential()).is_some() {
                 (target.failures, target.not_before) = (0, BootTime(0));
@@ -587,7 +587,7 @@ impl Router {
     }
 
     /// An address whose node is no longer a member: it rests, and leads nothing.
-    pub(crate) fn retire(&mut self, target: Option<usize>, now: BootTime) {
+    pub(super) fn retire(&mut self, target: Option<usize>, now: BootTime) {
         let Some(target) = target.and_then(|target| self.targets.get_mut(target)) else { return };
         target.not_before = now.after(REMOVED_REST);
         if let Some(node) = target.node {
@@ -596,14 +596,14 @@ impl Router {
     }
 
     /// Whether a copy of this exchange's request still has no final answer.
-    pub(crate) fn awaits(&self, exchange: ExchangeId) -> bool {
+    pub(super) fn awaits(&self, exchange: ExchangeId) -> bool {
         let copy = |what: &InFlight| what.exchange() == Some(exchange);
         self.conns.values().any(|conn| conn.has(copy))
     }
 
     /// Returns a refusal if every address has just refused the handshake for good, so that waiting
     /// is pointless. Nodes that are down do not hide a `credential_refusal`.
-    pub(crate) fn all_refused(&self, now: BootTime) -> Option<&Failure> {
+    pub(super) fn all_refused(&self, now: BootTime) -> Option<&Failure> {
         let mut known = self.targets.iter().filter(|target| !target.departed);
         if known.clone().any(|target| now >= target.not_before) {
             return None;
@@ -615,7 +615,7 @@ impl Router {
 
     /// Returns the refusal of an identity or a certificate, if that was the last answer of at least
     /// half of the addresses, and no node is connected.
-    pub(crate) fn credential_refusal(&self) -> Option<&Failure> {
+    pub(super) fn credential_refusal(&self) -> Option<&Failure> {
         let known = self.targets.iter().filter(|target| !target.departed);
         let refusals = known.clone().filter_map(|target| target.refusal.as_ref());
         let mut refusals = refusals.filter(|refusal| refusal.refuses_credential());

@@ -3,18 +3,18 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use leasehold_protocol::conn::ClientConn;
+use leasehold_protocol::conn::{ClientConn, ClientEvent};
 use leasehold_protocol::ids::{RequestId, ShardId};
 use leasehold_protocol::limits::IN_FLIGHT_MAX;
 use leasehold_protocol::sorted::SortedMap;
 
 use super::ExchangeId;
-use super::pace::Pace;
+use super::rtt::RttEstimator;
 use crate::clock::BootTime;
 
 /// How long a connection with open requests may be silent before it gets a ping.
 const QUIET_MAX: Duration = Duration::from_secs(2);
-/// The same while an acquire or a watch waits on the connection. It must learn of a grant within a
+/// The same while an acquire or a stream waits on the connection. It must learn of a grant within a
 /// second even if the host at which it waits has failed; the difference is the time to ask this
 /// node and then another.
 const QUIET_MAX_WAITING: Duration = Duration::from_millis(800);
@@ -22,18 +22,18 @@ const QUIET_MAX_WAITING: Duration = Duration::from_millis(800);
 /// Renewals, cancels and releases have their own connection, so that bulk traffic cannot delay
 /// them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Lane {
+pub(super) enum Lane {
     /// Acquires, opens and reads.
     Bulk = 0,
     /// Renewals, cancels, releases, closes.
-    Lease = 1,
+    Control = 1,
     /// Watches, whose events must not delay anything else.
-    Watch = 2,
+    Stream = 2,
 }
 
 /// The meaning of a request id on a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum InFlight {
+pub(super) enum InFlight {
     /// The answer is not needed.
     Ignored,
     /// A probe; see `probe`.
@@ -59,26 +59,28 @@ impl InFlight {
 
 /// A connection and its open requests.
 #[derive(Debug)]
-pub(crate) struct Conn {
+pub(super) struct Conn {
     /// Index of the address.
     pub(super) target: usize,
-    pub(crate) lane: Lane,
+    pub(super) lane: Lane,
     /// The protocol state; set once the byte stream is open.
-    pub(crate) wire: Option<ClientConn>,
+    pub(super) wire: Option<ClientConn>,
+    /// The first event of `wire`, if the driver has taken it.
+    pub(super) greeting: Option<Box<ClientEvent>>,
     pub(super) last_heard: BootTime,
-    /// Of the last watch that has begun: when it was sent, and when it was first answered.
+    /// Of the last stream that has begun: when it was sent, and when it was first answered.
     pub(super) last_begun: Option<(BootTime, BootTime)>,
     /// When the last ping was sent.
     pub(super) pinged: Option<BootTime>,
-    pub(crate) in_flight: SortedMap<RequestId, InFlight>,
+    pub(super) in_flight: SortedMap<RequestId, InFlight>,
     /// Number of acquires that wait on this connection.
     waits: usize,
     /// Exchanges that wait for the connection to be set up.
-    pub(crate) parked: BTreeSet<ExchangeId>,
+    pub(super) parked: BTreeSet<ExchangeId>,
     /// Whether the handshake ever succeeded.
     pub(super) welcomed: bool,
     /// The driver was asked to write and has not fetched the output yet.
-    pub(crate) writing: bool,
+    pub(super) writing: bool,
 }
 
 impl Conn {
@@ -87,6 +89,7 @@ impl Conn {
             target,
             lane,
             wire: None,
+            greeting: None,
             last_heard: now,
             last_begun: None,
             pinged: None,
@@ -99,7 +102,7 @@ impl Conn {
     }
 
     /// Whether the handshake is complete.
-    pub(crate) fn is_ready(&self) -> bool {
+    pub(super) fn is_ready(&self) -> bool {
         self.wire.as_ref().is_some_and(ClientConn::is_open)
     }
 
@@ -141,8 +144,8 @@ impl Conn {
 
     /// Returns the state that an answered id had before this answer. The final answer frees the id.
     pub(super) fn take_answered(&mut self, id: RequestId, is_final: bool) -> Option<InFlight> {
-        // Apart from watches, which are answered without end, only acquires get two answers.
-        let counted = usize::from(self.lane != Lane::Watch);
+        // Apart from streams, which are answered without end, only acquires get two answers.
+        let counted = usize::from(self.lane != Lane::Stream);
         if is_final {
             let before = self.in_flight.remove(&id)?;
             let waits = matches!(before, InFlight::Exchange { answered: true, .. });
@@ -164,9 +167,9 @@ impl Conn {
         has_output && !std::mem::replace(&mut self.writing, true)
     }
 
-    /// Whether an acquire or a watch waits on it for news.
+    /// Whether an acquire or a stream waits on it for news.
     pub(super) fn has_waits(&self) -> bool {
-        self.waits > 0 || self.lane == Lane::Watch && !self.in_flight.is_empty()
+        self.waits > 0 || self.lane == Lane::Stream && !self.in_flight.is_empty()
     }
 
     /// When the last ping was sent, if nothing has been received since.
@@ -175,11 +178,11 @@ impl Conn {
     }
 
     /// When to send a ping if nothing is received until then.
-    pub(super) fn ping_at(&self, pace: &Pace, attempt: Duration) -> BootTime {
+    pub(super) fn ping_at(&self, rtt: &RttEstimator, attempt: Duration) -> BootTime {
         let quiet = if self.has_waits() {
-            let limit = pace.scaled_for_news(QUIET_MAX_WAITING);
+            let limit = rtt.scaled_for_news(QUIET_MAX_WAITING);
             // A cluster that answers slowly must not get more and more pings.
-            limit.saturating_sub(2 * pace.patience()).max(limit * 3 / 8)
+            limit.saturating_sub(2 * rtt.hedge_delay()).max(limit * 3 / 8)
         } else {
             QUIET_MAX
         };

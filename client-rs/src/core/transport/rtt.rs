@@ -8,33 +8,33 @@ use std::time::Duration;
 use leasehold_protocol::lease;
 use leasehold_protocol::limits::FAST_TTL_MS_MIN;
 
-/// Bounds of `patience`. The lower one keeps a scheduling delay from counting as silence; the upper
+/// Bounds of `hedge_delay`. The lower one keeps a scheduling delay from counting as silence; the upper
 /// one limits how late a failure is noticed when the cluster is slow.
-const PATIENCE_MIN: Duration = Duration::from_millis(25);
-const PATIENCE_MAX: Duration = Duration::from_millis(250);
+const HEDGE_DELAY_MIN: Duration = Duration::from_millis(25);
+const HEDGE_DELAY_MAX: Duration = Duration::from_millis(250);
 /// Caps a sample, so that one very slow answer moves the mean by no more than an eighth of this.
 const SAMPLE_MAX: Duration = Duration::from_secs(1);
 
 /// The estimate.
 #[derive(Debug)]
-pub(super) struct Pace {
+pub(super) struct RttEstimator {
     mean_ns: u64,
     deviation_ns: u64,
     /// The shortest TTL that the client has used.
     ttl: Duration,
-    patience_max: Duration,
+    hedge_delay_max: Duration,
     /// Whether the node that greeted the client last has the timers of fast failover.
     pub(super) is_cluster_fast: bool,
 }
 
-impl Pace {
+impl RttEstimator {
     pub(super) const fn new() -> Self {
         let guess_ns = Duration::from_millis(12).as_nanos() as u64;
         Self {
             mean_ns: guess_ns,
             deviation_ns: guess_ns,
             ttl: Duration::MAX,
-            patience_max: PATIENCE_MAX,
+            hedge_delay_max: HEDGE_DELAY_MAX,
             is_cluster_fast: false,
         }
     }
@@ -42,7 +42,7 @@ impl Pace {
     /// Makes all later waits short enough for a lease with this TTL.
     pub(super) fn allow_for(&mut self, ttl: Duration) {
         self.ttl = self.ttl.min(ttl);
-        self.patience_max = self.scaled(PATIENCE_MAX).max(PATIENCE_MIN);
+        self.hedge_delay_max = self.scaled(HEDGE_DELAY_MAX).max(HEDGE_DELAY_MIN);
     }
 
     /// Shortens a wait in proportion to the shortest TTL.
@@ -65,9 +65,9 @@ impl Pace {
     }
 
     /// How long to wait for an answer before the node is asked whether it can still serve.
-    pub(super) fn patience(&self) -> Duration {
+    pub(super) fn hedge_delay(&self) -> Duration {
         Duration::from_nanos(self.mean_ns + self.deviation_ns * 4)
-            .clamp(PATIENCE_MIN, self.patience_max)
+            .clamp(HEDGE_DELAY_MIN, self.hedge_delay_max)
     }
 }
 
@@ -80,19 +80,19 @@ mod tests {
     }
 
     #[test]
-    fn patience_follows_the_answers_within_its_bounds() {
-        let mut pace = Pace::new();
+    fn hedge_delay_follows_the_answers_within_its_bounds() {
+        let mut rtt = RttEstimator::new();
         for _ in 0..100 {
-            pace.learn(ms(1));
+            rtt.learn(ms(1));
         }
-        assert_eq!(pace.patience(), PATIENCE_MIN);
-        pace.learn(ms(100));
-        assert!(pace.patience() > ms(100), "{pace:?}: one slow answer is enough to wait for more");
+        assert_eq!(rtt.hedge_delay(), HEDGE_DELAY_MIN);
+        rtt.learn(ms(100));
+        assert!(rtt.hedge_delay() > ms(100), "{rtt:?}: one slow answer is enough to wait for more");
         for _ in 0..100 {
-            pace.learn(ms(100));
+            rtt.learn(ms(100));
         }
-        assert!(pace.patience() >= ms(100) && pace.patience() < ms(120), "{pace:?}");
-        pace.learn(Duration::from_mins(1));
-        assert_eq!(pace.patience(), PATIENCE_MAX);
+        assert!(rtt.hedge_delay() >= ms(100) && rtt.hedge_delay() < ms(120), "{rtt:?}");
+        rtt.learn(Duration::from_mins(1));
+        assert_eq!(rtt.hedge_delay(), HEDGE_DELAY_MAX);
     }
 }

@@ -9,24 +9,24 @@ use std::time::Duration;
 
 use leasehold_protocol::conn::{ClientConn, ClientEvent, CloseReason, RequestError};
 use leasehold_protocol::error::ErrorCode;
-use leasehold_protocol::ids::{RequestId, ShardId};
+use leasehold_protocol::ids::RequestId;
 use leasehold_protocol::reply::{FAST_FAILOVER, Reply, ServerHello};
 use leasehold_protocol::request::Request;
 
 use super::conn::{Conn, InFlight, Lane};
 use super::exchange::State;
 use super::route::Choice;
-use super::{ConnId, Core, ExchangeId, Output, Timer};
+use super::{ConnId, Event, Output, Task, Timer, Transport, retry};
 use crate::clock::BootTime;
 use crate::config::Credentials;
 use crate::error::Failure;
 
 /// How long a client keeps only one connected node before it connects to a second one.
-const STANDBY_AFTER: Duration = Duration::from_secs(1);
+const SPARE_AFTER: Duration = Duration::from_secs(1);
 
 /// A handshake that the driver has made itself, to choose among the addresses of a name.
 pub(crate) struct Greeting {
-    /// From `Core::new_wire`.
+    /// From `Transport::new_wire`.
     pub(crate) wire: ClientConn,
     pub(crate) sent_at: BootTime,
     /// The first event of `wire`.
@@ -41,10 +41,9 @@ impl Greeting {
     }
 }
 
-impl Core {
+impl<T> Transport<T> {
     /// Starts the handshake, because the byte stream is open.
-    pub(crate) fn conn_up(&mut self, now: BootTime, conn: ConnId) {
-        self.tick(now);
+    pub(crate) fn conn_up(&mut self, conn: ConnId) {
         let wire = self.new_wire(self.now, &self.credentials);
         let Some(link) = self.router.conn(conn) else {
             return self.outputs.push_back(Output::Close { conn });
@@ -69,21 +68,15 @@ impl Core {
         self.timing.connect
     }
 
-    /// Whether `conn_greeted` would keep the connection.
-    pub(crate) fn would_accept(&self, greeting: &Greeting) -> bool {
-        matches!(&greeting.answer, ClientEvent::Hello(hello) if self.may_use(hello))
-    }
-
     /// Like `conn_up`, for a stream on which the hello is already answered.
-    pub(crate) fn conn_greeted(&mut self, now: BootTime, conn: ConnId, greeting: Greeting) {
-        self.tick(now);
+    pub(crate) fn conn_greeted(&mut self, conn: ConnId, greeting: Greeting) {
         let Some(link) = self.router.conn(conn) else {
             return self.outputs.push_back(Output::Close { conn });
         };
         link.quiet_since(greeting.sent_at);
         link.wire = Some(greeting.wire);
-        self.take_event(conn, greeting.answer);
-        self.read_events(conn);
+        link.greeting = Some(Box::new(greeting.answer));
+        self.reading = Some(conn);
     }
 
     /// Whether any node is connected.
@@ -97,8 +90,7 @@ impl Core {
     }
 
     /// Handles the failure or the end of the byte stream.
-    pub(crate) fn conn_down(&mut self, now: BootTime, conn: ConnId, why: &Failure) {
-        self.tick(now);
+    pub(crate) fn conn_down(&mut self, conn: ConnId, why: &Failure) {
         let message = format!("{}: {}", self.router.addr_of(conn), why.message);
         if self.router.conn(conn).is_some_and(|link| link.is_ready()) {
             self.crowded_until = self.end_of_crowd();
@@ -107,16 +99,15 @@ impl Core {
     }
 
     /// Handles received bytes.
-    pub(crate) fn feed(&mut self, now: BootTime, conn: ConnId, bytes: &[u8]) {
-        self.tick(now);
+    pub(crate) fn feed(&mut self, conn: ConnId, bytes: &[u8]) {
         let Some(link) = self.router.conn(conn) else { return };
         // A large frame on a slow link is no silence.
-        if link.lane == Lane::Watch && link.welcomed {
+        if link.lane == Lane::Stream && link.welcomed {
             link.last_heard = self.now;
         }
         if let Some(wire) = link.wire.as_mut() {
             wire.feed(bytes, self.now.0);
-            self.read_events(conn);
+            self.reading = Some(conn);
         }
     }
 
@@ -151,22 +142,22 @@ impl Core {
         }
         if was_quiet {
             link.quiet_since(self.now);
-            self.watch_conn(conn);
+            self.arm_conn(conn);
         }
         Ok(())
     }
 
-    fn read_events(&mut self, conn: ConnId) {
-        while let Some(event) = self.next_event(conn) {
-            self.take_event(conn, event);
-        }
-        self.wants_write(conn);
-    }
-
-    fn take_event(&mut self, conn: ConnId, event: ClientEvent) {
+    /// Handles the next message of a connection, or ends the reading.
+    #[inline]
+    pub(super) fn read_next(&mut self, conn: ConnId) -> Option<Event<T>> {
+        let Some(event) = self.next_event(conn) else {
+            self.reading = None;
+            self.wants_write(conn);
+            return None;
+        };
         match event {
-            ClientEvent::Hello(hello) => self.take_hello(conn, &hello),
-            ClientEvent::Reply { id, reply } => self.take_reply(conn, id, reply),
+            ClientEvent::Hello(hello) => return self.take_hello(conn, hello),
+            ClientEvent::Reply { id, reply } => return self.take_reply(conn, id, reply),
             ClientEvent::News(hello) => {
                 self.heard(conn);
                 self.router.learn_nodes(&hello.nodes);
@@ -178,10 +169,16 @@ impl Core {
                 self.close_conn(conn, &Failure::new(code_of(&reason), text));
             }
         }
+        None
     }
 
+    #[inline]
     fn next_event(&mut self, conn: ConnId) -> Option<ClientEvent> {
-        self.router.conn(conn)?.wire.as_mut()?.poll_event()
+        let link = self.router.conn(conn)?;
+        match link.greeting.take() {
+            Some(greeting) => Some(*greeting),
+            None => link.wire.as_mut()?.poll_event(),
+        }
     }
 
     fn heard(&mut self, conn: ConnId) {
@@ -191,77 +188,61 @@ impl Core {
         }
     }
 
-    fn take_reply(&mut self, conn: ConnId, id: RequestId, reply: Reply) {
+    #[inline]
+    fn take_reply(&mut self, conn: ConnId, id: RequestId, reply: Reply) -> Option<Event<T>> {
         let link = self.router.conn(conn).expect("it has just spoken");
         link.last_heard = self.now;
-        // A client that only watches has no other answers to learn from.
-        if let (Lane::Watch, Reply::Pong, Some(sent)) = (link.lane, &reply, link.pinged) {
-            self.pace.learn(self.now.since(sent));
+        // A client that only has streams gets no other answers to learn from.
+        if let (Lane::Stream, Reply::Pong, Some(sent)) = (link.lane, &reply, link.pinged) {
+            self.rtt.learn(self.now.since(sent));
         }
         let had_waits = link.has_waits();
         let what = link.take_answered(id, reply.is_final());
         // An idle connection needs fewer looks, one with waiting acquires needs more.
         if link.in_flight.is_empty() || link.has_waits() && !had_waits {
-            self.watch_conn(conn);
+            self.arm_conn(conn);
         }
-        match what {
-            Some(InFlight::Exchange { exchange, sent_at, answered }) => {
-                self.router.answered(conn);
-                let served = self.served_by(exchange, &reply);
-                if served.is_some() && !answered {
-                    self.pace.learn(self.now.since(sent_at));
-                }
-                self.exchange_answered(conn, exchange, sent_at, reply);
-                if let Some(shard) = served {
-                    self.served(conn, shard, sent_at);
-                }
+        match what? {
+            InFlight::Exchange { exchange, sent_at, answered } => {
+                self.take_answer(conn, exchange, sent_at, !answered, reply)
             }
-            Some(InFlight::Probe { shard, sent_at }) => {
+            InFlight::Probe { shard, sent_at } => {
                 self.probe_answered(conn, shard, sent_at, &reply);
+                None
             }
-            Some(InFlight::Ignored) | None => {}
+            InFlight::Ignored => None,
         }
-    }
-
-    /// Returns the shard, if this answer proves that its node can serve it.
-    fn served_by(&self, id: ExchangeId, reply: &Reply) -> Option<ShardId> {
-        let exchange = self.exchanges.get(&id).filter(|exchange| exchange.hedged)?;
-        exchange.shard.filter(|_| !matches!(reply, Reply::Error(_)))
     }
 
     /// Drops a connection and repeats its open requests elsewhere.
     fn lose_conn(&mut self, conn: ConnId, why: &Failure) {
         self.timers.cancel(Timer::Conn(conn));
         for id in self.router.drop_conn(conn, why, self.now, &mut self.rng) {
-            let soon = self.retry_pause(1);
+            let soon = retry::pause(1, &mut self.rng);
             let Some(exchange) = self.exchanges.get_mut(&id) else { continue };
             let pause = match exchange.state {
                 State::Parked(at) if at == conn => Duration::ZERO,
                 State::Sent(at) if at == conn => {
-                    exchange.uncertain = true;
+                    exchange.is_uncertain = true;
                     soon
                 }
                 // Many acquires may wait on one node, so they are repeated at slightly different
                 // times.
                 State::Queued(at) if at == conn => {
-                    exchange.uncertain = true;
+                    exchange.is_uncertain = true;
                     self.rng.between(
                         Duration::ZERO,
-                        self.pace.scaled_for_news(Duration::from_millis(60)),
+                        self.rtt.scaled_for_news(Duration::from_millis(60)),
                     )
                 }
                 _ => continue,
             };
             exchange.note_silence(why);
-            let owner = exchange.owner().clone();
-            if let super::exchange::Owner::Watch(watch, shard) = owner {
-                self.feed_detached(watch, shard);
-            }
-            self.note_risk(id, why.code);
-            self.note_refusal(id);
+            self.tasks.push_back((id, Task::Interrupt(why.code)));
+            self.note_credential_refusal(id);
             self.set_state(id, State::Resting, self.now.after(pause));
         }
-        self.plan_standby();
+        self.plan_spare();
         self.finish_connecting();
     }
 
@@ -272,20 +253,20 @@ impl Core {
 
     /// Sets a connection's timer: with open requests, to the time at which silence becomes
     /// suspicious; otherwise to the protocol's own deadline.
-    fn watch_conn(&mut self, conn: ConnId) {
-        let (attempt, patience) = (self.timing.attempt, self.pace.patience());
+    fn arm_conn(&mut self, conn: ConnId) {
+        let (attempt, hedge_delay) = (self.timing.attempt, self.rtt.hedge_delay());
         let Some(link) = self.router.conn(conn) else { return };
         let wire = link.wire.as_ref().and_then(ClientConn::next_deadline);
         let mut at = wire.map_or(BootTime::NEVER, BootTime);
         if !link.in_flight.is_empty() {
             at = at.min(match link.unanswered_ping() {
-                Some(sent) if self.now < sent.after(patience) => sent.after(patience),
+                Some(sent) if self.now < sent.after(hedge_delay) => sent.after(hedge_delay),
                 // A search for another node may have been under way, and have ignored this one.
                 Some(sent) if link.has_waits() => {
                     self.now.after(self.now.since(sent)).min(sent.after(attempt))
                 }
                 Some(sent) => sent.after(attempt),
-                None => link.ping_at(&self.pace, attempt),
+                None => link.ping_at(&self.rtt, attempt),
             });
         }
         self.timers.set(Timer::Conn(conn), at);
@@ -294,7 +275,7 @@ impl Core {
     /// Handles a connection's timer: the set-up took too long, the connection is silent for too
     /// long, or a ping is due.
     pub(super) fn conn_due(&mut self, conn: ConnId) {
-        let (now, attempt, patience) = (self.now, self.timing.attempt, self.pace.patience());
+        let (now, attempt, hedge_delay) = (self.now, self.timing.attempt, self.rtt.hedge_delay());
         let Some(link) = self.router.conn(conn) else { return };
         if !link.is_ready() {
             let message = format!("{}: no handshake in time", self.router.addr_of(conn));
@@ -306,8 +287,8 @@ impl Core {
                 let message = format!("{}: the connection is silent", self.router.addr_of(conn));
                 return self.close_conn(conn, &Failure::unreachable(message));
             }
-            Some(silence) if has_waits && silence >= patience => self.check_waits(conn),
-            None if open && now >= link.ping_at(&self.pace, attempt) => {
+            Some(silence) if has_waits && silence >= hedge_delay => self.check_waits(conn),
+            None if open && now >= link.ping_at(&self.rtt, attempt) => {
                 link.pinged = Some(now);
                 // If there is no room for a ping, the open requests will show whether the node is
                 // alive.
@@ -318,8 +299,8 @@ impl Core {
         if let Some(wire) = self.router.conn(conn).and_then(|link| link.wire.as_mut()) {
             wire.tick(now.0);
         }
-        self.read_events(conn);
-        self.watch_conn(conn);
+        self.reading = Some(conn);
+        self.arm_conn(conn);
     }
 
     /// Opens a connection.
@@ -348,75 +329,77 @@ impl Core {
     /// moment, and their handshakes would compete with the renewals that the election has made late.
     pub(super) fn defer_conns(&mut self) {
         // A cluster that stays slow must not keep renewals from their own connection for ever.
-        let may_defer_again_at = self.defers_conns_until.after(self.pace.scaled(STANDBY_AFTER));
+        let may_defer_again_at = self.defers_conns_until.after(self.rtt.scaled(SPARE_AFTER));
         if self.now >= may_defer_again_at {
             self.defers_conns_until = self.end_of_crowd();
         }
     }
 
     fn end_of_crowd(&mut self) -> BootTime {
-        let delay = self.rng.between(STANDBY_AFTER, 3 * STANDBY_AFTER);
-        self.now.after(self.pace.scaled(delay))
+        let delay = self.rng.between(SPARE_AFTER, 3 * SPARE_AFTER);
+        self.now.after(self.rtt.scaled(delay))
     }
 
     /// Checks a little later whether a second node is connected, in case the first one fails. The
     /// delay spares the nodes a connection from short-lived clients.
-    fn plan_standby(&mut self) {
-        if self.timers.get(Timer::Standby).is_none() {
-            let at = self.now.after(self.pace.scaled(STANDBY_AFTER)).max(self.crowded_until);
-            self.timers.set(Timer::Standby, at);
+    fn plan_spare(&mut self) {
+        if self.timers.get(Timer::Spare).is_none() {
+            let at = self.now.after(self.rtt.scaled(SPARE_AFTER)).max(self.crowded_until);
+            self.timers.set(Timer::Spare, at);
         }
     }
 
     /// Shortens this client's waits if a lease with this TTL needs that.
-    pub(super) fn allow_for_ttl(&mut self, ttl: Duration) {
-        let before = self.pace.scaled(STANDBY_AFTER);
-        self.pace.allow_for(ttl);
-        if self.pace.scaled(STANDBY_AFTER) < before {
-            self.timers.set(Timer::Standby, self.now);
+    pub(crate) fn allow_for_ttl(&mut self, ttl: Duration) {
+        let before = self.rtt.scaled(SPARE_AFTER);
+        self.rtt.allow_for(ttl);
+        if self.rtt.scaled(SPARE_AFTER) < before {
+            self.timers.set(Timer::Spare, self.now);
         }
     }
 
-    pub(super) fn standby_due(&mut self) {
-        match self.router.standby(self.now, &mut self.rng) {
-            Some((at, _)) if at > self.now => self.timers.set(Timer::Standby, at),
+    pub(super) fn spare_due(&mut self) {
+        match self.router.spare(self.now, &mut self.rng) {
+            Some((at, _)) if at > self.now => self.timers.set(Timer::Spare, at),
             Some((_, target)) => {
-                self.connect_to(target, Lane::Lease);
+                self.connect_to(target, Lane::Control);
             }
             None => {}
         }
     }
 
     /// Completes the handshake if the node belongs to the right cluster.
-    fn take_hello(&mut self, conn: ConnId, hello: &ServerHello) {
+    fn take_hello(&mut self, conn: ConnId, hello: ServerHello) -> Option<Event<T>> {
         let link = self.router.conn(conn).expect("it has just spoken");
-        self.pace.learn(self.now.since(link.last_heard));
-        if let Err(foreign) = self.check_cluster(conn, hello) {
-            return self.close_conn(conn, &foreign);
-        }
+        self.rtt.learn(self.now.since(link.last_heard));
+        self.check_cluster(conn, hello)
+    }
+
+    /// Begins to use a connection.
+    pub(super) fn welcome(&mut self, conn: ConnId, hello: &ServerHello) {
         self.router.welcome(conn, hello, self.now);
-        self.pace.is_cluster_fast = hello.features & FAST_FAILOVER != 0;
-        self.watch_conn(conn);
+        self.rtt.is_cluster_fast = hello.features & FAST_FAILOVER != 0;
+        self.arm_conn(conn);
         let link = self.router.conn(conn).expect("just welcomed");
         for id in std::mem::take(&mut link.parked) {
             let Some(exchange) = self.exchanges.get(&id) else { continue };
             if exchange.state != State::Parked(conn) {
                 continue;
             }
-            // Another connection for watches may be the very one that this watch has left.
-            if exchange.lane == Lane::Watch {
-                self.send(id, conn);
+            // Another connection for streams may be the very one that this stream has left.
+            if exchange.class.lane() == Lane::Stream {
+                self.send_soon(id, conn);
                 continue;
             }
             // The request has waited already, so another node is used only if it is connected.
-            let (shard, lane) = (exchange.shard, exchange.lane);
+            let (shard, lane) = (exchange.shard, exchange.class.lane());
             match self.router.choose(shard, lane, None, self.now, &mut self.rng) {
-                Choice::Use(better) => self.send(id, better),
-                Choice::Park(_) | Choice::Connect(_) | Choice::Rest(_) => self.send(id, conn),
+                Choice::Use(better) => self.send_soon(id, better),
+                Choice::Park(_) | Choice::Connect(_) | Choice::Rest(_) => self.send_soon(id, conn),
             }
         }
         self.join_searches(conn);
-        self.plan_standby();
+        self.plan_spare();
         self.node_connected();
     }
 }

@@ -4,7 +4,7 @@
 //! slow request is not sent to another node on mere suspicion. Instead its node gets a *probe*, an
 //! empty renewal, which is answered only after a majority has confirmed the shard's leader.
 //!
-//! 1. If a request has no answer after `Pace::patience`, its node gets a probe, one for all
+//! 1. If a request has no answer after `RttEstimator::hedge_delay`, its node gets a probe, one for all
 //!    requests of that shard.
 //! 2. If the probe has no answer after the same time again, the node becomes a *suspect* and is the
 //!    last choice from then on. The other nodes get probes, one after the other, with growing
@@ -13,29 +13,26 @@
 //! 3. The first node that answers gets a copy of every unanswered request. The first final answer
 //!    to any copy counts.
 //!
-//! Queued acquires and watches expect no answer, so for them an unanswered ping begins the search. A watch
+//! Queued acquires and streams expect no answer, so for them an unanswered ping begins the search. A stream
 //! cannot run twice: its silent connection is closed, and it resumes at the node that has answered.
 //!
 //! Invariants:
 //! - A cluster that is merely busy gets one extra small request per client and shard. It never gets
 //!   copies of everything, because then the first node answers before another one is asked.
-//! - A node that does not answer gets at most one probe per `Pace::patience`. Otherwise the probes of many
+//! - A node that does not answer gets at most one probe per `RttEstimator::hedge_delay`. Otherwise the probes of many
 //!   clients would keep a new leader too busy to answer, and so cause more probes.
 //! - A copy is sent only to a node that has just proved that it can answer.
 
 use std::time::Duration;
 
-use leasehold_protocol::command::Command;
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::ShardId;
 use leasehold_protocol::reply::Reply;
-use leasehold_protocol::request::{
-    CommandRequest, Freshness, GetRequest, ListRequest, RenewRequest, Request,
-};
+use leasehold_protocol::request::{RenewRequest, Request};
 
 use super::conn::{InFlight, Lane};
-use super::exchange::{Exchange, Owner, State};
-use super::{ConnId, Core, Timer};
+use super::exchange::{Class, Exchange, State};
+use super::{ConnId, Timer, Transport, retry};
 use crate::clock::BootTime;
 use crate::error::Failure;
 
@@ -60,30 +57,7 @@ pub(super) struct Search {
     asked: usize,
 }
 
-/// Whether a request has the same result at every node, and may be sent twice.
-pub(super) const fn is_hedged(request: &Request) -> bool {
-    matches!(
-        request,
-        Request::Get(GetRequest { freshness: Freshness::Linearizable, .. })
-            | Request::List(ListRequest { freshness: Freshness::Linearizable, .. })
-            | Request::Sessions(_)
-            | Request::History(_)
-            | Request::Waiters(_)
-            | Request::Holds(_)
-            | Request::Claim(_)
-            | Request::Abandon(_)
-            | Request::Shorten(_)
-            | Request::AbandonLater(_)
-            | Request::Command(CommandRequest {
-                command: Command::ReleaseOwn { .. }
-                    | Command::Close { .. }
-                    | Command::SetValue { .. },
-                ..
-            })
-    )
-}
-
-impl Core {
+impl<T> Transport<T> {
     /// Starts or extends a search, because a request of this shard has had no answer on this
     /// connection for longer than usual.
     pub(super) fn check_node(&mut self, shard: ShardId, conn: ConnId) {
@@ -97,7 +71,7 @@ impl Core {
             let turns = search.turns;
             // The search had given up. It continues with the pause that it had reached.
             if self.timers.get(Timer::Search(shard)).is_none() {
-                let pause = self.retry_pause(turns);
+                let pause = retry::pause(turns, &mut self.rng);
                 self.timers.set(Timer::Search(shard), self.now.after(pause));
             }
             return;
@@ -106,21 +80,19 @@ impl Core {
         let search = Search { doubted, began: self.now, ends, turns: 0, asked };
         self.searches.insert(shard, search);
         self.probe(shard, conn);
-        self.timers.set(Timer::Search(shard), self.now.after(self.pace.patience()));
+        self.timers.set(Timer::Search(shard), self.now.after(self.rtt.hedge_delay()));
     }
 
-    /// Checks the node of a silent connection on which acquires or watches wait.
+    /// Checks the node of a silent connection on which acquires or streams wait.
     pub(super) fn check_waits(&mut self, conn: ConnId) {
         let Some(link) = self.router.conn(conn) else { return };
         let open = link.open_exchanges();
-        let hedged = |id| self.exchanges.get(id).filter(|it| it.hedged);
+        let hedged = |id| self.exchanges.get(id).filter(|exchange| exchange.class.is_hedged());
         let shards = open.iter().filter_map(|id| hedged(id)?.shard);
-        // All watches of a connection move together, so one of their shards is enough.
-        let watched_shard = open.iter().find_map(|id| match self.exchanges.get(id)?.owner() {
-            Owner::Watch(_, shard) => Some(*shard),
-            _ => None,
-        });
-        for shard in shards.chain(watched_shard).collect::<std::collections::BTreeSet<_>>() {
+        // All streams of a connection move together, so one of their shards is enough.
+        let stream = |id| self.exchanges.get(id).filter(|exchange| exchange.class == Class::Stream);
+        let streamed_shard = open.iter().find_map(|id| stream(id)?.shard);
+        for shard in shards.chain(streamed_shard).collect::<std::collections::BTreeSet<_>>() {
             self.check_node(shard, conn);
         }
     }
@@ -138,7 +110,7 @@ impl Core {
     /// Returns whether this search has a probe on the connection that still has time to be answered.
     fn has_fresh_probe(&mut self, shard: ShardId, conn: ConnId) -> bool {
         let Some(search) = self.searches.get(&shard) else { return false };
-        let fresh_from = self.now.before(self.pace.patience()).max(search.began);
+        let fresh_from = self.now.before(self.rtt.hedge_delay()).max(search.began);
         let is_fresh_probe = |request: &InFlight| match *request {
             InFlight::Probe { shard: probed, sent_at } => probed == shard && sent_at >= fresh_from,
             InFlight::Exchange { .. } | InFlight::Ignored => false,
@@ -169,16 +141,16 @@ impl Core {
             self.probe(shard, conn);
         }
         if ends_round && let Some(target) = self.router.next_unconnected(asked, doubted, self.now) {
-            self.connect_to(target, Lane::Lease);
+            self.connect_to(target, Lane::Control);
         }
         self.defer_conns();
-        let pause = self.retry_pause(turns);
-        self.timers.set(Timer::Search(shard), self.now.after(self.pace.scaled_for_news(pause)));
+        let pause = retry::pause(turns, &mut self.rng);
+        self.timers.set(Timer::Search(shard), self.now.after(self.rtt.scaled_for_news(pause)));
     }
 
     /// Sends a probe on a connection that has just become ready, for each search under way.
     pub(super) fn join_searches(&mut self, conn: ConnId) {
-        if self.router.conn(conn).is_none_or(|link| link.lane == Lane::Watch) {
+        if self.router.conn(conn).is_none_or(|link| link.lane == Lane::Stream) {
             return;
         }
         let running = self.searches.iter().filter(|(_, search)| search.turns > 0);
@@ -195,7 +167,7 @@ impl Core {
         sent_at: BootTime,
         reply: &Reply,
     ) {
-        self.take_hint(conn, shard, reply);
+        self.take_hint(self.router.node_of(conn), shard, reply);
         let Reply::Error(error) = reply else { return self.served(conn, shard, sent_at) };
         match self.searches.get(&shard) {
             Some(search) if search.turns == 0 && sent_at >= search.began => {}
@@ -227,15 +199,15 @@ impl Core {
         self.end_search(shard);
         if !is_doubted {
             self.copy_requests(shard, conn);
-            self.move_watches(shard, conn);
+            self.move_streams(shard, conn);
         }
     }
 
-    /// Moves the watches of silent suspects to the node of this connection.
-    fn move_watches(&mut self, shard: ShardId, answering: ConnId) {
-        for silent in self.router.silent_watch_conns(shard, self.now) {
-            if let Some(target) = self.router.lacks(answering, Lane::Watch, self.now) {
-                self.connect_to(target, Lane::Watch);
+    /// Moves the streams of silent suspects to the node of this connection.
+    fn move_streams(&mut self, shard: ShardId, answering: ConnId) {
+        for silent in self.router.silent_stream_conns(shard, self.now) {
+            if let Some(target) = self.router.lacks(answering, Lane::Stream, self.now) {
+                self.connect_to(target, Lane::Stream);
             }
             let message = format!("{}: the connection is silent", self.router.addr_of(silent));
             self.close_conn(silent, &Failure::unreachable(message));
@@ -250,22 +222,20 @@ impl Core {
     /// Sends copies to the node that can answer for this shard: of all requests open at a suspect,
     /// and of those unanswered elsewhere for longer than usual.
     fn copy_requests(&mut self, shard: ShardId, conn: ConnId) {
-        let (now, patience) = (self.now, self.pace.patience());
-        let is_stuck = |exchange: &Exchange| match exchange.state {
+        let (now, hedge_delay) = (self.now, self.rtt.hedge_delay());
+        let is_stuck = |exchange: &Exchange<T>| match exchange.state {
             State::Sent(at) => {
-                exchange.last_sent.after(patience) <= now || self.router.is_suspect(shard, at, now)
+                exchange.last_sent.after(hedge_delay) <= now
+                    || self.router.is_suspect(shard, at, now)
             }
             State::Queued(at) => self.router.is_suspect(shard, at, now),
             State::Resting | State::Parked(_) => false,
         };
-        let copied = self
-            .exchanges
-            .ids(|exchange| exchange.hedged && exchange.shard == Some(shard) && is_stuck(exchange));
+        let copied = self.exchanges.ids(|exchange| {
+            exchange.class.is_hedged() && exchange.shard == Some(shard) && is_stuck(exchange)
+        });
         for id in copied {
-            if let Some(exchange) = self.exchanges.get_mut(&id) {
-                exchange.uncertain = true;
-                self.send(id, conn);
-            }
+            self.send_soon(id, conn);
         }
     }
 }

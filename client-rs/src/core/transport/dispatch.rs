@@ -1,0 +1,301 @@
+//! A request's way out: from `submit` to a connection, and again when its timer runs.
+
+use std::time::Duration;
+
+use leasehold_protocol::conn::RequestError;
+use leasehold_protocol::error::ErrorCode;
+use leasehold_protocol::reply::Reply;
+use leasehold_protocol::request::Request;
+
+use super::conn::{InFlight, Lane};
+use super::exchange::{Class, Exchange, State};
+use super::route::Choice;
+use super::{ConnId, ExchangeId, Slot, Task, Timer, Transport, retry};
+use crate::clock::BootTime;
+use crate::error::Failure;
+
+/// How long a request waits for a connection that is being set up before it also tries another one,
+/// as a multiple of the hedge delay.
+const PARKED_MAX: u32 = 4;
+
+impl<T> Transport<T> {
+    /// Starts an exchange. Nothing happens to it before the next `poll_event`.
+    #[inline]
+    pub(crate) fn submit(&mut self, exchange: Exchange<T>) -> ExchangeId {
+        let id = ExchangeId(self.fresh());
+        self.exchanges.insert(id, exchange);
+        self.tasks.push_back((id, Task::Dispatch { from: State::Resting }));
+        id
+    }
+
+    /// Forgets an exchange without an answer, and returns its tag.
+    pub(crate) fn cancel(&mut self, id: ExchangeId) -> Option<T> {
+        self.remove(id).map(|exchange| exchange.tag)
+    }
+
+    #[inline]
+    pub(super) fn remove(&mut self, id: ExchangeId) -> Option<Exchange<T>> {
+        self.timers.cancel(Timer::Exchange(id));
+        self.connecting.take_if(|connecting| connecting.ping == id);
+        self.exchanges.remove(&id)
+    }
+
+    /// Lets `stray` get the answers to the copies that an ended exchange has left behind, if there are any.
+    pub(crate) fn await_copies(&mut self, id: ExchangeId, stray: Exchange<T>) {
+        assert!(stray.class == Class::Stray && !self.exchanges.contains_key(&id));
+        if self.router.awaits(id) {
+            self.exchanges.insert(id, stray);
+            self.suspend(id);
+        }
+    }
+
+    /// Holds a request back until `resume`, or until its deadline.
+    pub(crate) fn suspend(&mut self, id: ExchangeId) {
+        self.set_state(id, State::Resting, BootTime::NEVER);
+    }
+
+    pub(crate) fn resume(&mut self, id: ExchangeId) {
+        self.dispatch_soon(id);
+    }
+
+    /// Asks again for the final answer to a request that was sent before `before`, and answered `queued`.
+    pub(crate) fn resend_queued(&mut self, id: ExchangeId, before: BootTime) {
+        let Some(exchange) = self.exchanges.get_mut(&id) else { return };
+        if exchange.is_queued() && exchange.last_sent < before {
+            exchange.is_uncertain = true;
+            self.dispatch_soon(id);
+        }
+    }
+
+    /// Moves a slot behind these unanswered requests, if one connection has them all.
+    pub(crate) fn behind(
+        &self,
+        slot: Slot,
+        earlier: impl Iterator<Item = ExchangeId>,
+    ) -> Option<Slot> {
+        let mut states = earlier.map(|id| self.exchanges.get(&id).map(|exchange| exchange.state));
+        let State::Sent(conn) = states.next()?? else { return None };
+        states.all(|state| state == Some(State::Sent(conn))).then_some(Slot { conn, ..slot })
+    }
+
+    pub(super) fn dispatch_soon(&mut self, id: ExchangeId) {
+        self.tasks.push_back((id, Task::Dispatch { from: self.exchanges[&id].state }));
+    }
+
+    pub(super) fn send_soon(&mut self, id: ExchangeId, conn: ConnId) {
+        self.tasks.push_back((id, Task::Send { from: self.exchanges[&id].state, conn }));
+    }
+
+    /// Ends an exchange with this result, as the next event.
+    pub(crate) fn finish_soon(&mut self, id: ExchangeId, result: Result<Reply, Failure>) {
+        self.tasks.push_front((id, Task::Finish(Box::new(result))));
+    }
+
+    /// Finds a connection for a request, or makes the request wait for one.
+    pub(super) fn dispatch(&mut self, id: ExchangeId) -> Option<Slot> {
+        let avoid = self.exchange_mut(id).avoid.take();
+        let exchange = &self.exchanges[&id];
+        if let Some(failure) = self.why_hopeless(exchange) {
+            self.finish_soon(id, Err(failure));
+            return None;
+        }
+        let timeout_ms = self.timeout_ms(exchange);
+        let shard = exchange.leader_of();
+        let lane = exchange.class.lane();
+        let choice = self.router.choose(shard, lane, avoid, self.now, &mut self.rng);
+        // Any connected node passes a request on to the leader. So a keepalive does not wait for a
+        // better connection, and other requests wait for only one.
+        let has_waited = avoid.is_some() && matches!(exchange.state, State::Parked(_));
+        let may_wait = lane == Lane::Stream || exchange.class != Class::Keepalive && !has_waited;
+        let ready = if may_wait { None } else { self.router.best_ready(shard, avoid, self.now) };
+        match (choice, ready) {
+            (Choice::Use(conn), _) => {
+                if let Some(target) = self.router.lacks(conn, lane, self.now) {
+                    self.connect_for_later(target, lane);
+                }
+                return Some(Slot { id, timeout_ms, conn });
+            }
+            (Choice::Connect(target), Some(conn)) => {
+                let has_only_suspects =
+                    shard.is_some_and(|shard| self.router.is_suspect(shard, conn, self.now));
+                if has_only_suspects {
+                    self.defers_conns_until = self.defers_conns_until.min(self.now);
+                }
+                self.connect_for_later(target, lane);
+                return Some(Slot { id, timeout_ms, conn });
+            }
+            (Choice::Park(_), Some(conn)) => return Some(Slot { id, timeout_ms, conn }),
+            (Choice::Park(conn), None) => self.park(id, conn),
+            (Choice::Connect(target), None) => {
+                let conn = self.connect_to(target, lane);
+                self.park(id, conn);
+            }
+            (Choice::Rest(at), _) if at > self.now => {
+                self.note_credential_refusal(id);
+                self.set_state(id, State::Resting, at);
+            }
+            (Choice::Rest(_), _) => {
+                let text = "all connections have as many requests open as they may";
+                self.not_sent(id, Failure::new(ErrorCode::BUSY, text));
+            }
+        }
+        None
+    }
+
+    /// Like `dispatch`, but takes this connection unless it has ended.
+    pub(super) fn dispatch_to(&mut self, id: ExchangeId, conn: ConnId) -> Option<Slot> {
+        let exchange = self.exchange_mut(id);
+        exchange.is_uncertain |= exchange.conn().is_some();
+        if self.router.conn(conn).is_none() {
+            return self.dispatch(id);
+        }
+        Some(Slot { id, timeout_ms: self.timeout_ms(&self.exchanges[&id]), conn })
+    }
+
+    #[inline]
+    fn why_hopeless(&self, exchange: &Exchange<T>) -> Option<Failure> {
+        if self.now >= exchange.deadline {
+            Some(exchange.verdict())
+        } else if exchange.ends_when_refused() {
+            self.all_refused().cloned()
+        } else {
+            None
+        }
+    }
+
+    /// Returns the time that a node gets for the next attempt.
+    #[inline]
+    fn timeout_ms(&self, exchange: &Exchange<T>) -> u32 {
+        let timeout = exchange.attempt_timeout.min(self.timing.attempt);
+        timeout.min(exchange.deadline.since(self.now)).as_millis().clamp(1, u32::MAX.into()) as u32
+    }
+
+    fn park(&mut self, id: ExchangeId, conn: ConnId) {
+        self.router.conn(conn).expect("just chosen").parked.insert(id);
+        let until = self.now.after(self.rtt.hedge_delay() * PARKED_MAX);
+        self.set_state(id, State::Parked(conn), until);
+    }
+
+    /// Sets the state and the timer, which never runs past the deadline.
+    pub(super) fn set_state(&mut self, id: ExchangeId, state: State, at: BootTime) {
+        let exchange = self.exchange_mut(id);
+        exchange.state = state;
+        let at = at.min(exchange.deadline);
+        self.timers.set(Timer::Exchange(id), at);
+    }
+
+    /// Sends an attempt. Returns whether the connection has taken it.
+    pub(crate) fn send(&mut self, slot: Slot, request: &Request) -> bool {
+        let Slot { id, conn, .. } = slot;
+        let what = InFlight::Exchange { exchange: id, sent_at: self.now, answered: false };
+        match self.put_out(conn, request, what) {
+            Ok(()) => {
+                self.await_answer(id, conn);
+                return true;
+            }
+            // The request is too large for a frame, and a retry would not change that.
+            Err(RequestError::Encode(error)) => {
+                let text = format!("the request is too large: {error}");
+                self.finish_soon(id, Err(Failure::new(ErrorCode::FRAME_TOO_LARGE, text)));
+            }
+            Err(error) => self.not_sent(id, Failure::new(ErrorCode::BUSY, error.to_string())),
+        }
+        false
+    }
+
+    #[inline]
+    fn await_answer(&mut self, id: ExchangeId, conn: ConnId) {
+        let exchange = self.exchanges.get_mut(&id).expect("it was just sent");
+        exchange.attempts += 1;
+        exchange.last_sent = self.now;
+        exchange.first_sent = exchange.first_sent.min(self.now);
+        exchange.state = State::Sent(conn);
+        let timeout = exchange.attempt_timeout.min(self.timing.attempt);
+        let mut due = end_of_attempt(self.now, timeout);
+        if exchange.class.is_hedged() {
+            // A keepalive has time, and the probes of many clients would delay the keepalives of all.
+            let spares_nodes = exchange.class == Class::Keepalive && self.now < self.crowded_until;
+            let least = if spares_nodes { timeout / 2 } else { Duration::ZERO };
+            due = due.min(self.now.after(self.rtt.hedge_delay().max(least)));
+        }
+        self.timers.set(Timer::Exchange(id), due.min(exchange.deadline));
+    }
+
+    /// Schedules another try after no connection had room for the request.
+    fn not_sent(&mut self, id: ExchangeId, why: Failure) {
+        let exchange = self.exchange_mut(id);
+        exchange.failures += 1;
+        exchange.last_failure = Some(Box::new(why));
+        let pause = retry::pause(exchange.failures, &mut self.rng);
+        self.set_state(id, State::Resting, self.now.after(pause));
+    }
+
+    /// Handles the timer of an exchange.
+    pub(super) fn exchange_due(&mut self, id: ExchangeId) {
+        let Some(exchange) = self.exchanges.get(&id) else { return };
+        if self.now >= exchange.deadline {
+            return self.finish_soon(id, Err(exchange.verdict()));
+        }
+        match exchange.state {
+            State::Resting => self.dispatch_soon(id),
+            State::Parked(conn) => {
+                self.exchange_mut(id).avoid = self.router.target_of(conn);
+                self.dispatch_soon(id);
+            }
+            State::Sent(conn) => self.answer_due(id, conn),
+            State::Queued(_) => {}
+        }
+    }
+
+    /// Handles an attempt that has had no answer for longer than usual.
+    fn answer_due(&mut self, id: ExchangeId, conn: ConnId) {
+        let Exchange { class, shard, last_sent, attempt_timeout, .. } = self.exchanges[&id];
+        let ends = end_of_attempt(last_sent, attempt_timeout.min(self.timing.attempt));
+        if self.now < ends {
+            // The next check comes after the same time again, because the node may fail after this one.
+            let due = self.now.after(self.now.since(last_sent));
+            self.set_state(id, State::Sent(conn), due.min(ends));
+            if let Some(shard) = shard {
+                self.check_node(shard, conn);
+            }
+        } else if class == Class::Stream
+            && let Some(end) = self.backlog_ends(conn, last_sent)
+        {
+            self.set_state(id, State::Sent(conn), end);
+        } else {
+            self.attempt_timed_out(id, conn);
+        }
+    }
+
+    /// An attempt got no answer in time, although the node should have answered an error by now.
+    fn attempt_timed_out(&mut self, id: ExchangeId, conn: ConnId) {
+        let why = Failure::unreachable(format!("{}: no answer in time", self.router.addr_of(conn)));
+        let avoid = self.router.target_of(conn);
+        let exchange = self.exchange_mut(id);
+        exchange.is_uncertain = true;
+        exchange.failures += 1;
+        exchange.note_silence(&why);
+        exchange.avoid = avoid;
+        if let Some(shard) = exchange.leader_of() {
+            self.router.forget_leader(shard);
+        }
+        self.defer_conns();
+        self.tasks.push_back((id, Task::Interrupt(why.code)));
+        self.dispatch_soon(id);
+    }
+
+    /// Records refused credentials as the reason for a delay, whichever node has failed last.
+    pub(super) fn note_credential_refusal(&mut self, id: ExchangeId) {
+        if let Some(refusal) = self.credential_refusal().cloned() {
+            self.tasks.push_back((id, Task::Interrupt(refusal.code)));
+            self.exchange_mut(id).last_failure = Some(Box::new(refusal));
+        }
+    }
+}
+
+/// The node answers an error within `timeout`, and that answer gets a quarter more to travel.
+#[inline]
+fn end_of_attempt(sent_at: BootTime, timeout: Duration) -> BootTime {
+    let timeout_ns = sent_at.after(timeout).0 - sent_at.0;
+    BootTime((sent_at.0 + timeout_ns).saturating_add(timeout_ns / 4))
+}
