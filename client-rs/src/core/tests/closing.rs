@@ -2,11 +2,11 @@
 
 use leasehold_protocol::command::Command;
 use leasehold_protocol::error::ErrorCode;
-use leasehold_protocol::ids::Revision;
+use leasehold_protocol::ids::{Revision, Secret};
 use leasehold_protocol::outcome::Outcome;
 use leasehold_protocol::request::Request;
 
-use super::super::Event;
+use super::super::{Event, Wait};
 use super::rig::*;
 
 const CLOSED: Outcome = Outcome::Closed { revision: Revision(9) };
@@ -72,4 +72,24 @@ fn without_answers_the_release_fails_and_nothing_is_renewed() {
     let renewal = rig.find(|request| matches!(request, Request::Renew(it) if !it.items.is_empty()));
     assert!(renewal.is_none(), "{renewal:?}");
     assert!(rig.core.is_idle());
+}
+
+#[test]
+fn a_close_awaits_the_release_of_a_hold_with_its_own_lease() {
+    let (mut rig, session) = Rig::with_session();
+    let op = rig.acquire_with(session, "k", Wait::Try, Some((TTL_MS, Secret([9; 16]))));
+    rig.opened();
+    let acquire = rig.take_acquire();
+    rig.grant_to(&acquire, 2, 5, 0);
+    rig.renew_all(1);
+    rig.acquired(op).expect("granted");
+    rig.release(op, false);
+    rig.close_session(session);
+    let close = rig.take_close();
+    rig.outcome(&close, CLOSED);
+    let is_closed =
+        |rig: &Rig| rig.events.iter().any(|event| matches!(event, Event::Closed { .. }));
+    assert!(!is_closed(&rig));
+    rig.answer_release(CLOSED);
+    assert!(is_closed(&rig));
 }

@@ -389,6 +389,7 @@ impl Sim {
                 | ErrorCode::NOT_OWNER
                 | ErrorCode::UNREACHABLE
                 | ErrorCode::NO_QUORUM
+                | ErrorCode::NOT_LEADER
                 | ErrorCode::BUSY
                 | ErrorCode::DELAYED
                 | ErrorCode::HOLD_FORCED

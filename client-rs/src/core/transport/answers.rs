@@ -8,11 +8,11 @@ use std::time::Duration;
 use leasehold_protocol::error::{ErrorClass, ErrorCode};
 use leasehold_protocol::ids::{NodeId, ShardId};
 use leasehold_protocol::outcome::Outcome;
-use leasehold_protocol::reply::{LeaderHint, OutcomeReply, Reply};
+use leasehold_protocol::reply::{OutcomeReply, Reply};
 
-use super::conn::Lane;
 use super::exchange::{Class, State};
-use super::retry::{self, FailedAttempt, Retry};
+use super::nodes::Target;
+use super::retry::{FailedAttempt, Retry};
 use super::{Answer, ConnId, Event, ExchangeId, Finished, Refusal, Timer, Transport};
 use crate::clock::BootTime;
 use crate::error::Failure;
@@ -28,24 +28,31 @@ impl<T> Transport<T> {
         is_first: bool,
         reply: Reply,
     ) -> Option<Event<T>> {
-        let node = self.router.answered(conn);
+        let target = self.conns[conn].target;
+        let node = self.nodes.node(target);
+        let is_news = self.detector.awaits_news(target);
+        if is_news {
+            self.signal(|detector, context| detector.answered(context, target));
+        }
         let exchange = self.exchanges.get(&id)?;
         let class = exchange.class;
         let answer =
             Answer { id, node, sent_at, is_to_last_attempt: sent_at == exchange.last_sent, conn };
         if let Some(shard) = exchange.leader_of() {
-            self.take_hint(node, shard, &reply);
+            self.take_hint(target, shard, &reply);
             // Every hedged request needs a majority, so its answer proves that the node can serve.
             if class.is_hedged() && !matches!(reply, Reply::Error(_)) {
                 if is_first {
-                    self.rtt.learn(self.now.since(sent_at));
+                    self.detector.rtt.learn(self.now.since(sent_at), self.now);
                 }
-                self.served(conn, shard, sent_at);
+                if is_news {
+                    self.signal(|detector, context| detector.served(context, shard, conn, sent_at));
+                }
             }
         }
         match &reply {
             _ if class == Class::Stray => {
-                if self.router.awaits(id) {
+                if self.conns.awaits(id) {
                     return Some(Event::Progress { answer, reply });
                 }
             }
@@ -76,6 +83,22 @@ impl<T> Transport<T> {
         Some(Event::Finished(self.finish_with(id, Some(answer), Ok(reply))))
     }
 
+    pub(super) fn probe_answered(
+        &mut self,
+        conn: ConnId,
+        shard: ShardId,
+        sent_at: BootTime,
+        reply: &Reply,
+    ) {
+        self.take_hint(self.conns[conn].target, shard, reply);
+        self.signal(|detector, context| match reply {
+            Reply::Error(error) => {
+                detector.probe_failed(context.now, shard, conn, sent_at, error.code)
+            }
+            _ => detector.served(context, shard, conn, sent_at),
+        });
+    }
+
     /// Whether an answer belongs to the attempt that its exchange waits for.
     pub(super) fn is_present(&self, answer: Answer) -> bool {
         answer.is_to_last_attempt && self.exchanges[&answer.id].conn() == Some(answer.conn)
@@ -92,8 +115,8 @@ impl<T> Transport<T> {
 
     /// Learns from a reply who leads the shard.
     #[inline]
-    pub(super) fn take_hint(&mut self, answering: Option<NodeId>, shard: ShardId, reply: &Reply) {
-        let answering = answering.unwrap_or(NodeId(0));
+    fn take_hint(&mut self, target: Target, shard: ShardId, reply: &Reply) {
+        let answering = self.nodes.node(target).unwrap_or(NodeId(0));
         let leader = match reply {
             Reply::Outcome(reply) if reply.leader == NodeId(0) => answering,
             Reply::Outcome(reply) => reply.leader,
@@ -103,14 +126,14 @@ impl<T> Transport<T> {
                 if matches!(error.code, ErrorCode::NOT_LEADER | ErrorCode::NO_QUORUM) =>
             {
                 // A node that cannot answer is not the leader, even if it believes so.
-                self.router.not_led_by(shard, answering);
+                self.nodes.not_led_by(shard, target);
                 if error.leader == answering { NodeId(0) } else { error.leader }
             }
             Reply::Error(error) => error.leader,
             _ => return,
         };
         if leader != NodeId(0) {
-            self.router.hint(&LeaderHint { shard, leader });
+            self.nodes.set_leader(shard, leader);
         }
     }
 
@@ -134,27 +157,17 @@ impl<T> Transport<T> {
         if matches!(refusal.reply, Reply::Error(_)) && !is_to_last_attempt {
             return None;
         }
-        let target = self.router.target_of(conn).expect("it has just spoken");
+        let target = self.conns[conn].target;
         let attempt = self.failed_attempt(refusal, target);
         let exchange = self.exchange_mut(id);
         exchange.is_uncertain |= attempt.code.class() == ErrorClass::Unknown;
         exchange.redirects += u32::from(attempt.is_redirect());
         exchange.failures = attempt.failures;
         exchange.note_refusal(&refusal.why);
-        exchange.avoid = retry::another_may_answer(attempt.code).then_some(target);
-        if let (ErrorCode::NO_QUORUM, Some(shard)) = (attempt.code, exchange.leader_of()) {
-            self.router.distrust(shard, target, self.now);
-        }
-        if attempt.code == ErrorCode::NODE_REMOVED {
-            // Its hello has named the other nodes.
-            self.close_conn(conn, &refusal.why);
-            self.router.retire(Some(target), self.now);
-        }
+        let service = exchange.service();
+        self.signal(|detector, context| detector.refused(context, conn, service, &refusal.why));
         if attempt.needs_further_node() {
-            let start = self.router.any_target(&mut self.rng);
-            if let Some(further) = self.router.next_unconnected(start, target, self.now) {
-                self.connect_to(further, Lane::Control);
-            }
+            self.signal(|detector, context| detector.needs_further_node(context, target));
         }
         let pause = attempt.pause(&mut self.rng);
         self.set_state(id, State::Resting, self.now.after(pause));
@@ -164,12 +177,15 @@ impl<T> Transport<T> {
         Some(pause)
     }
 
-    fn failed_attempt(&self, refusal: &Refusal, target: usize) -> FailedAttempt {
+    fn failed_attempt(&self, refusal: &Refusal, target: Target) -> FailedAttempt {
         let exchange = &self.exchanges[&refusal.answer.id];
         let (leader, retry_after_ms) = match &refusal.reply {
             Reply::Error(error) => (error.leader, error.retry_after_ms),
             _ => (NodeId(0), 0),
         };
+        // A keepalive does not wait for a connection, so for it only connected nodes count.
+        let is_usable =
+            |other| exchange.class != Class::Keepalive || self.conns.ready(other).is_some();
         FailedAttempt {
             class: exchange.class,
             code: refusal.why.code,
@@ -179,12 +195,8 @@ impl<T> Transport<T> {
             attempt_timeout: exchange.attempt_timeout,
             failures: exchange.failures + 1,
             redirects: exchange.redirects,
-            has_other_node: match exchange.class {
-                // It does not wait for a connection, so only connected nodes count.
-                Class::Keepalive => self.router.next_ready(target, target).is_some(),
-                _ => self.router.has_other(target),
-            },
-            follows_crash: self.now < self.crowded_until,
+            has_other_node: self.detector.alternatives(&self.nodes, target).any(is_usable),
+            follows_crash: self.detector.follows_crash(self.now),
         }
     }
 

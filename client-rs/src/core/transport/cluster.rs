@@ -50,7 +50,7 @@ impl<T> Transport<T> {
             return;
         }
         self.connecting = Some(Connecting { ping, answered: false });
-        for target in self.router.unconnected() {
+        for target in self.nodes.targets() {
             self.connect_to(target, Lane::Bulk);
         }
     }
@@ -80,7 +80,7 @@ impl<T> Transport<T> {
 
     /// Answers `connect` if no endpoint is pending.
     pub(super) fn finish_connecting(&mut self) {
-        if self.connecting.is_some() && !self.router.is_connecting() {
+        if self.connecting.is_some() && self.conns.all().all(|conn| conn.is_ready) {
             self.connecting_due();
         }
     }
@@ -94,25 +94,36 @@ impl<T> Transport<T> {
         };
         self.timers.cancel(Timer::Connecting);
         self.finish_soon(ping, Ok(Reply::Pong));
-        for conn in self.router.surplus() {
+        for conn in self.surplus() {
             self.close_conn(conn, &Failure::unreachable("no longer needed"));
         }
+    }
+
+    /// Returns the idle connections beyond the first two, except those to leaders.
+    fn surplus(&self) -> Vec<ConnId> {
+        let mut ready: Vec<_> = self.conns.all().filter(|conn| conn.is_ready).collect();
+        ready.sort_by_key(|conn| !self.nodes.leads_any(conn.target));
+        let unused = ready
+            .into_iter()
+            .skip(2)
+            .filter(|conn| conn.is_idle() && !self.nodes.leads_any(conn.target));
+        unused.map(|conn| conn.id).collect()
     }
 
     /// The cluster to name in a hello. Unknown while it is a guess or may change, so that nodes of
     /// other clusters answer with theirs.
     pub(super) fn cluster_to_name(&self) -> ClusterId {
         let is_open = self.connecting.is_some() || self.selects_by_name();
-        if is_open { ClusterId::UNKNOWN } else { self.router.cluster }
+        if is_open { ClusterId::UNKNOWN } else { self.nodes.cluster }
     }
 
     fn selects_by_name(&self) -> bool {
-        self.expected.as_ref() == Some(&self.router.cluster_name)
+        self.expected.as_ref() == Some(&self.nodes.cluster_name)
     }
 
     /// Whether a node has answered, so that the client can tell its cluster from all others.
     pub(crate) fn knows_cluster(&self) -> bool {
-        self.router.cluster != ClusterId::UNKNOWN
+        self.nodes.knows_cluster()
     }
 
     /// Whether `conn_greeted` would keep the connection. `would_follow` is the answer to `Event::Replaced`.
@@ -135,18 +146,18 @@ impl<T> Transport<T> {
 
     fn is_own(&self, hello: &ServerHello) -> bool {
         !self.knows_cluster()
-            || self.router.cluster == hello.cluster && self.router.shards == hello.shards
+            || self.nodes.cluster == hello.cluster && self.nodes.shards == hello.shards
     }
 
     /// Whether the client will follow this other cluster of its name, unless its own returns.
     fn is_successor(&self, hello: &ServerHello) -> bool {
-        let is_restored = hello.features & RESTORED != 0 && self.router.shards == hello.shards;
-        is_restored && self.selects_by_name() && !self.router.has_left(hello.cluster)
+        let is_restored = hello.features & RESTORED != 0 && self.nodes.shards == hello.shards;
+        is_restored && self.selects_by_name() && !self.nodes.has_left(hello.cluster)
     }
 
     fn has_replaced(&self, hello: &ServerHello) -> bool {
         self.is_successor(hello)
-            && self.router.replaced_at.is_some_and(|at| self.now.since(at) >= GONE_AFTER)
+            && self.nodes.replaced_at.is_some_and(|at| self.now.since(at) >= GONE_AFTER)
     }
 
     /// Uses or closes a connection, depending on the cluster in its hello.
@@ -164,7 +175,8 @@ impl<T> Transport<T> {
 
     /// Leaves the client's cluster for its successor.
     pub(crate) fn follow(&mut self, successor: &Successor) {
-        self.router.leave_cluster();
+        self.nodes.leave_cluster();
+        self.nodes.targets().for_each(|target| self.detector.forget(target));
         self.welcome(successor.conn, &successor.hello);
     }
 
@@ -181,7 +193,7 @@ impl<T> Transport<T> {
     /// Records that a node of another cluster has answered, and returns an error that names it.
     fn note_other_cluster(&mut self, conn: ConnId, hello: &ServerHello) -> Failure {
         let theirs = describe(&hello.cluster_name, hello.cluster);
-        let addr = self.router.addr_of(conn);
+        let addr = self.addr_of(conn).to_owned();
         let foreign = |text: String| Failure::new(ErrorCode::WRONG_CLUSTER, text);
         if let Some(expected) = self.unmet_expectation(hello) {
             return foreign(format!("{addr} belongs to {theirs}, not to {expected:?}"));
@@ -191,16 +203,16 @@ impl<T> Transport<T> {
                 "{addr} belongs to the new {theirs}; the client follows once the old cluster is \
                  gone and its sessions have expired"
             );
-            if !self.router.is_connected() {
-                self.router.replaced_at.get_or_insert(self.now);
+            if !self.conns.has_ready() {
+                self.nodes.replaced_at.get_or_insert(self.now);
             }
             return Failure::unreachable(text);
         }
-        let ours = describe(&self.router.cluster_name, self.router.cluster);
+        let ours = describe(&self.nodes.cluster_name, self.nodes.cluster);
         let Some(Connecting { ping, .. }) = self.connecting.take() else {
             return foreign(format!("{addr} belongs to {theirs}, the client to {ours}"));
         };
-        let first = &self.router.first_addr;
+        let first = &self.nodes.first_addr;
         let failure = foreign(format!(
             "{first} belongs to {ours}, but {addr} to {theirs}: select one with --cluster, \
              LEASEHOLD_CLUSTER or Config::cluster"

@@ -1,34 +1,33 @@
 //! One connection: its open requests, and how long it has been silent.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use leasehold_protocol::conn::{ClientConn, ClientEvent};
 use leasehold_protocol::ids::{RequestId, ShardId};
-use leasehold_protocol::limits::IN_FLIGHT_MAX;
 use leasehold_protocol::sorted::SortedMap;
 
-use super::ExchangeId;
-use super::rtt::RttEstimator;
+use super::nodes::Target;
+use super::{ConnId, ExchangeId};
 use crate::clock::BootTime;
-
-/// How long a connection with open requests may be silent before it gets a ping.
-const QUIET_MAX: Duration = Duration::from_secs(2);
-/// The same while an acquire or a stream waits on the connection. It must learn of a grant within a
-/// second even if the host at which it waits has failed; the difference is the time to ask this
-/// node and then another.
-const QUIET_MAX_WAITING: Duration = Duration::from_millis(800);
 
 /// Renewals, cancels and releases have their own connection, so that bulk traffic cannot delay
 /// them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Lane {
     /// Acquires, opens and reads.
-    Bulk = 0,
+    Bulk,
     /// Renewals, cancels, releases, closes.
-    Control = 1,
+    Control,
     /// Watches, whose events must not delay anything else.
-    Stream = 2,
+    Stream,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Role {
+    /// The one that takes the requests for its address and lane.
+    Primary,
+    /// Was replaced, and gets no further requests.
+    Retired,
 }
 
 /// The meaning of a request id on a connection.
@@ -36,7 +35,7 @@ pub(super) enum Lane {
 pub(super) enum InFlight {
     /// The answer is not needed.
     Ignored,
-    /// A probe; see `probe`.
+    /// A probe; see `detector::search`.
     Probe { shard: ShardId, sent_at: BootTime },
     /// One copy of an exchange's request.
     Exchange {
@@ -60,8 +59,10 @@ impl InFlight {
 /// A connection and its open requests.
 #[derive(Debug)]
 pub(super) struct Conn {
-    /// Index of the address.
-    pub(super) target: usize,
+    pub(super) id: ConnId,
+    pub(super) target: Target,
+    pub(super) role: Role,
+    pub(super) opened_at: BootTime,
     pub(super) lane: Lane,
     /// The protocol state; set once the byte stream is open.
     pub(super) wire: Option<ClientConn>,
@@ -77,16 +78,19 @@ pub(super) struct Conn {
     waits: usize,
     /// Exchanges that wait for the connection to be set up.
     pub(super) parked: BTreeSet<ExchangeId>,
-    /// Whether the handshake ever succeeded.
-    pub(super) welcomed: bool,
+    /// Whether the handshake has succeeded.
+    pub(super) is_ready: bool,
     /// The driver was asked to write and has not fetched the output yet.
     pub(super) writing: bool,
 }
 
 impl Conn {
-    pub(super) fn new(target: usize, lane: Lane, now: BootTime) -> Self {
+    pub(super) fn new(id: ConnId, target: Target, lane: Lane, role: Role, now: BootTime) -> Self {
         Self {
+            id,
             target,
+            role,
+            opened_at: now,
             lane,
             wire: None,
             greeting: None,
@@ -96,19 +100,9 @@ impl Conn {
             in_flight: SortedMap::default(),
             waits: 0,
             parked: BTreeSet::new(),
-            welcomed: false,
+            is_ready: false,
             writing: false,
         }
-    }
-
-    /// Whether the handshake is complete.
-    pub(super) fn is_ready(&self) -> bool {
-        self.wire.as_ref().is_some_and(ClientConn::is_open)
-    }
-
-    pub(super) fn has_room(&self) -> bool {
-        // Keeps a few ids free for pings and probes.
-        self.in_flight.len() < IN_FLIGHT_MAX - 16
     }
 
     /// Whether any open request fits.
@@ -134,6 +128,11 @@ impl Conn {
     /// The exchanges with a request on it, in the order of the requests.
     pub(super) fn open_exchanges(&self) -> Vec<ExchangeId> {
         self.in_flight.entries().filter_map(|(_, what)| what.exchange()).collect()
+    }
+
+    /// When the last ping was sent, if nothing has been received since.
+    pub(super) fn unanswered_ping(&self) -> Option<BootTime> {
+        self.pinged.filter(|sent| self.last_heard < *sent)
     }
 
     /// Restarts the silence timer, after a time in which silence meant nothing.
@@ -170,22 +169,5 @@ impl Conn {
     /// Whether an acquire or a stream waits on it for news.
     pub(super) fn has_waits(&self) -> bool {
         self.waits > 0 || self.lane == Lane::Stream && !self.in_flight.is_empty()
-    }
-
-    /// When the last ping was sent, if nothing has been received since.
-    pub(super) fn unanswered_ping(&self) -> Option<BootTime> {
-        self.pinged.filter(|sent| self.last_heard < *sent)
-    }
-
-    /// When to send a ping if nothing is received until then.
-    pub(super) fn ping_at(&self, rtt: &RttEstimator, attempt: Duration) -> BootTime {
-        let quiet = if self.has_waits() {
-            let limit = rtt.scaled_for_news(QUIET_MAX_WAITING);
-            // A cluster that answers slowly must not get more and more pings.
-            limit.saturating_sub(2 * rtt.hedge_delay()).max(limit * 3 / 8)
-        } else {
-            QUIET_MAX
-        };
-        self.last_heard.after(quiet.min(attempt))
     }
 }

@@ -8,15 +8,13 @@ use leasehold_protocol::reply::Reply;
 use leasehold_protocol::request::Request;
 
 use super::conn::{InFlight, Lane};
+use super::detector::Service;
 use super::exchange::{Class, Exchange, State};
-use super::route::Choice;
+use super::nodes::Target;
+use super::route::{Choice, Route};
 use super::{ConnId, ExchangeId, Slot, Task, Timer, Transport, retry};
 use crate::clock::BootTime;
 use crate::error::Failure;
-
-/// How long a request waits for a connection that is being set up before it also tries another one,
-/// as a multiple of the hedge delay.
-const PARKED_MAX: u32 = 4;
 
 impl<T> Transport<T> {
     /// Starts an exchange. Nothing happens to it before the next `poll_event`.
@@ -43,7 +41,7 @@ impl<T> Transport<T> {
     /// Lets `stray` get the answers to the copies that an ended exchange has left behind, if there are any.
     pub(crate) fn await_copies(&mut self, id: ExchangeId, stray: Exchange<T>) {
         assert!(stray.class == Class::Stray && !self.exchanges.contains_key(&id));
-        if self.router.awaits(id) {
+        if self.conns.awaits(id) {
             self.exchanges.insert(id, stray);
             self.suspend(id);
         }
@@ -67,12 +65,16 @@ impl<T> Transport<T> {
         }
     }
 
-    /// Moves a slot behind these unanswered requests, if one connection has them all.
+    /// Moves a slot behind these unanswered requests, if one connection has them all. A request that a node has
+    /// refused gets none: that node may refuse the others again, and accept this one.
     pub(crate) fn behind(
         &self,
         slot: Slot,
         earlier: impl Iterator<Item = ExchangeId>,
     ) -> Option<Slot> {
+        if self.exchanges[&slot.id].failures > 0 {
+            return None;
+        }
         let mut states = earlier.map(|id| self.exchanges.get(&id).map(|exchange| exchange.state));
         let State::Sent(conn) = states.next()?? else { return None };
         states.all(|state| state == Some(State::Sent(conn))).then_some(Slot { conn, ..slot })
@@ -93,74 +95,88 @@ impl<T> Transport<T> {
 
     /// Finds a connection for a request, or makes the request wait for one.
     pub(super) fn dispatch(&mut self, id: ExchangeId) -> Option<Slot> {
-        let avoid = self.exchange_mut(id).avoid.take();
         let exchange = &self.exchanges[&id];
-        if let Some(failure) = self.why_hopeless(exchange) {
-            self.finish_soon(id, Err(failure));
+        if self.now >= exchange.deadline {
+            self.finish_soon(id, Err(exchange.verdict()));
             return None;
         }
         let timeout_ms = self.timeout_ms(exchange);
-        let shard = exchange.leader_of();
-        let lane = exchange.class.lane();
-        let choice = self.router.choose(shard, lane, avoid, self.now, &mut self.rng);
+        let conn = match self.route(exchange).to_leader() {
+            Some(conn) => conn.id,
+            None => self.find_conn(id)?,
+        };
+        Some(Slot { id, timeout_ms, conn })
+    }
+
+    #[inline]
+    pub(super) const fn route(&self, exchange: &Exchange<T>) -> Route<'_> {
+        Route {
+            nodes: &self.nodes,
+            conns: &self.conns,
+            detector: &self.detector,
+            now: self.now,
+            service: exchange.service(),
+            lane: exchange.class.lane(),
+        }
+    }
+
+    /// Does the work of `dispatch` if the leader is unknown, in doubt or not connected.
+    fn find_conn(&mut self, id: ExchangeId) -> Option<ConnId> {
+        let lot = self.rng.next();
+        let exchange = &self.exchanges[&id];
+        if exchange.ends_when_refused()
+            && let Some(refusal) = self.all_refused()
+        {
+            self.finish_soon(id, Err(refusal.clone()));
+            return None;
+        }
+        let route = self.route(exchange);
+        let Route { service, lane, .. } = route;
         // Any connected node passes a request on to the leader. So a keepalive does not wait for a
         // better connection, and other requests wait for only one.
-        let has_waited = avoid.is_some() && matches!(exchange.state, State::Parked(_));
+        let has_waited = matches!(exchange.state, State::Parked(_));
         let may_wait = lane == Lane::Stream || exchange.class != Class::Keepalive && !has_waited;
-        let ready = if may_wait { None } else { self.router.best_ready(shard, avoid, self.now) };
-        match (choice, ready) {
+        let ready = if may_wait { None } else { route.best_ready() };
+        match (route.choose(lot), ready) {
             (Choice::Use(conn), _) => {
-                if let Some(target) = self.router.lacks(conn, lane, self.now) {
-                    self.connect_for_later(target, lane);
-                }
-                return Some(Slot { id, timeout_ms, conn });
+                return Some(self.note_detour(conn, self.conns[conn].target, lane, service));
             }
             (Choice::Connect(target), Some(conn)) => {
-                let has_only_suspects =
-                    shard.is_some_and(|shard| self.router.is_suspect(shard, conn, self.now));
-                if has_only_suspects {
-                    self.defers_conns_until = self.defers_conns_until.min(self.now);
-                }
-                self.connect_for_later(target, lane);
-                return Some(Slot { id, timeout_ms, conn });
+                return Some(self.note_detour(conn, target, lane, service));
             }
-            (Choice::Park(_), Some(conn)) => return Some(Slot { id, timeout_ms, conn }),
+            (Choice::Park(_), Some(conn)) => return Some(conn),
             (Choice::Park(conn), None) => self.park(id, conn),
             (Choice::Connect(target), None) => {
                 let conn = self.connect_to(target, lane);
                 self.park(id, conn);
             }
-            (Choice::Rest(at), _) if at > self.now => {
+            (Choice::Rest(until), _) => {
                 self.note_credential_refusal(id);
-                self.set_state(id, State::Resting, at);
-            }
-            (Choice::Rest(_), _) => {
-                let text = "all connections have as many requests open as they may";
-                self.not_sent(id, Failure::new(ErrorCode::BUSY, text));
+                self.set_state(id, State::Resting, until);
             }
         }
         None
+    }
+
+    /// Tells the detector if a request takes `used` only for lack of a better connection. Returns `used`.
+    fn note_detour(&mut self, used: ConnId, best: Target, lane: Lane, service: Service) -> ConnId {
+        if self.conns.primary(best, lane).is_none() {
+            let standing = self.standing_at(used, service);
+            self.signal(|detector, context| detector.detoured(context, best, lane, standing));
+        }
+        used
     }
 
     /// Like `dispatch`, but takes this connection unless it has ended.
     pub(super) fn dispatch_to(&mut self, id: ExchangeId, conn: ConnId) -> Option<Slot> {
         let exchange = self.exchange_mut(id);
         exchange.is_uncertain |= exchange.conn().is_some();
-        if self.router.conn(conn).is_none() {
-            return self.dispatch(id);
+        let Some(link) = self.conns.get(conn) else { return self.dispatch(id) };
+        if !link.is_ready {
+            self.park(id, conn);
+            return None;
         }
         Some(Slot { id, timeout_ms: self.timeout_ms(&self.exchanges[&id]), conn })
-    }
-
-    #[inline]
-    fn why_hopeless(&self, exchange: &Exchange<T>) -> Option<Failure> {
-        if self.now >= exchange.deadline {
-            Some(exchange.verdict())
-        } else if exchange.ends_when_refused() {
-            self.all_refused().cloned()
-        } else {
-            None
-        }
     }
 
     /// Returns the time that a node gets for the next attempt.
@@ -171,8 +187,8 @@ impl<T> Transport<T> {
     }
 
     fn park(&mut self, id: ExchangeId, conn: ConnId) {
-        self.router.conn(conn).expect("just chosen").parked.insert(id);
-        let until = self.now.after(self.rtt.hedge_delay() * PARKED_MAX);
+        self.conns[conn].parked.insert(id);
+        let until = self.now.after(self.detector.handshake_delay());
         self.set_state(id, State::Parked(conn), until);
     }
 
@@ -211,13 +227,10 @@ impl<T> Transport<T> {
         exchange.first_sent = exchange.first_sent.min(self.now);
         exchange.state = State::Sent(conn);
         let timeout = exchange.attempt_timeout.min(self.timing.attempt);
-        let mut due = end_of_attempt(self.now, timeout);
-        if exchange.class.is_hedged() {
-            // A keepalive has time, and the probes of many clients would delay the keepalives of all.
-            let spares_nodes = exchange.class == Class::Keepalive && self.now < self.crowded_until;
-            let least = if spares_nodes { timeout / 2 } else { Duration::ZERO };
-            due = due.min(self.now.after(self.rtt.hedge_delay().max(least)));
-        }
+        let due = self
+            .detector
+            .late_at(exchange.class, timeout, self.now)
+            .min(end_of_attempt(self.now, timeout));
         self.timers.set(Timer::Exchange(id), due.min(exchange.deadline));
     }
 
@@ -237,11 +250,7 @@ impl<T> Transport<T> {
             return self.finish_soon(id, Err(exchange.verdict()));
         }
         match exchange.state {
-            State::Resting => self.dispatch_soon(id),
-            State::Parked(conn) => {
-                self.exchange_mut(id).avoid = self.router.target_of(conn);
-                self.dispatch_soon(id);
-            }
+            State::Resting | State::Parked(_) => self.dispatch_soon(id),
             State::Sent(conn) => self.answer_due(id, conn),
             State::Queued(_) => {}
         }
@@ -256,7 +265,7 @@ impl<T> Transport<T> {
             let due = self.now.after(self.now.since(last_sent));
             self.set_state(id, State::Sent(conn), due.min(ends));
             if let Some(shard) = shard {
-                self.check_node(shard, conn);
+                self.signal(|detector, context| detector.late(context, shard, conn));
             }
         } else if class == Class::Stream
             && let Some(end) = self.backlog_ends(conn, last_sent)
@@ -269,17 +278,14 @@ impl<T> Transport<T> {
 
     /// An attempt got no answer in time, although the node should have answered an error by now.
     fn attempt_timed_out(&mut self, id: ExchangeId, conn: ConnId) {
-        let why = Failure::unreachable(format!("{}: no answer in time", self.router.addr_of(conn)));
-        let avoid = self.router.target_of(conn);
+        let why = self.unreachable(conn, "no answer in time");
+        let target = self.conns[conn].target;
         let exchange = self.exchange_mut(id);
         exchange.is_uncertain = true;
         exchange.failures += 1;
         exchange.note_silence(&why);
-        exchange.avoid = avoid;
-        if let Some(shard) = exchange.leader_of() {
-            self.router.forget_leader(shard);
-        }
-        self.defer_conns();
+        let service = exchange.service();
+        self.signal(|detector, context| detector.timed_out(context, target, service));
         self.tasks.push_back((id, Task::Interrupt(why.code)));
         self.dispatch_soon(id);
     }

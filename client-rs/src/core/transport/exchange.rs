@@ -7,11 +7,12 @@ use leasehold_protocol::ids::ShardId;
 
 use super::ConnId;
 use super::conn::Lane;
+use super::detector::Service;
 use crate::clock::BootTime;
 use crate::error::Failure;
 
 /// How the transport treats a request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Class {
     /// Must not be under way to two nodes at once.
     Call,
@@ -78,8 +79,6 @@ pub(crate) struct Exchange<T> {
     pub(super) state: State,
     pub(super) first_sent: BootTime,
     pub(super) last_sent: BootTime,
-    /// The address that the next attempt avoids if it can.
-    pub(super) avoid: Option<usize>,
 }
 
 impl<T> Exchange<T> {
@@ -103,7 +102,6 @@ impl<T> Exchange<T> {
             state: State::Resting,
             first_sent: BootTime::NEVER,
             last_sent: BootTime(0),
-            avoid: None,
         }
     }
 
@@ -162,6 +160,14 @@ impl<T> Exchange<T> {
     /// Returns the shard whose leader should get it. Any node can serve a stream.
     pub(crate) fn leader_of(&self) -> Option<ShardId> {
         if self.class == Class::Stream { None } else { self.shard }
+    }
+
+    pub(super) const fn service(&self) -> Service {
+        match (self.shard, self.class) {
+            (Some(shard), Class::Stream) => Service::Stream(shard),
+            (Some(shard), _) => Service::Shard(shard),
+            (None, _) => Service::Node,
+        }
     }
 
     /// Whether it fails when all nodes refuse the client. Requests about something that the client may

@@ -13,37 +13,41 @@
 //! - The owner polls until nothing is left before the time moves on. So a request's send time is that of
 //!   the input which caused it.
 
+mod actions;
 mod answers;
 mod cluster;
 mod conn;
 mod connect;
+mod conns;
+mod detector;
 mod dispatch;
 mod event;
 mod exchange;
-mod probe;
+mod nodes;
 mod retry;
 mod rotation;
 mod route;
-mod rtt;
 mod stream;
+#[cfg(test)]
+mod tests;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
-use leasehold_protocol::ids::{ClusterId, NodeId, ShardId};
+use leasehold_protocol::ids::{ClusterId, NodeId};
 use leasehold_protocol::reply::Reply;
 
 use self::cluster::Connecting;
 #[cfg(test)]
 pub(crate) use self::cluster::GONE_AFTER;
 pub(crate) use self::connect::Greeting;
+use self::conns::Conns;
+use self::detector::Detector;
 pub(crate) use self::event::{Answer, Event, Finished, Refusal, Slot, Successor};
 use self::exchange::State;
 pub(crate) use self::exchange::{Class, Exchange};
-use self::probe::Search;
+use self::nodes::Nodes;
 pub(crate) use self::retry::{Retry, keeps_out};
-use self::route::Router;
-use self::rtt::RttEstimator;
 use crate::clock::BootTime;
 use crate::config::Credentials;
 use crate::core::id_table::{Id, IdTable, ids};
@@ -84,8 +88,7 @@ pub(crate) enum Output {
 enum Timer {
     Exchange(ExchangeId),
     Conn(ConnId),
-    Search(ShardId),
-    Spare,
+    Detector,
     Retired,
     Connecting,
 }
@@ -99,7 +102,7 @@ impl Id for Timer {
     fn number(self) -> u64 {
         match self {
             Self::Exchange(ExchangeId(id)) | Self::Conn(ConnId(id)) => id,
-            Self::Search(_) | Self::Spare | Self::Retired | Self::Connecting => 0,
+            Self::Detector | Self::Retired | Self::Connecting => 0,
         }
     }
 }
@@ -131,16 +134,9 @@ pub(crate) struct Transport<T> {
     /// The name or id of the cluster to use; `None` for the first that answers.
     expected: Option<String>,
     connecting: Option<Connecting>,
-    router: Router,
-    rtt: RttEstimator,
-    searches: BTreeMap<ShardId, Search>,
-    /// After the loss of a node: until when this client spares the others. Thousands of clients may
-    /// have lost the same node; if all connected to another one at once, they would delay the
-    /// election and the renewals. The time is random, so that they do not do it together later.
-    crowded_until: BootTime,
-    /// Until then, the client opens no connection that it can do without. Unlike `crowded_until`, this
-    /// delays no request, and so also follows the mere suspicion that a node is lost.
-    defers_conns_until: BootTime,
+    nodes: Nodes,
+    conns: Conns,
+    detector: Detector,
     exchanges: IdTable<ExchangeId, Exchange<T>>,
     last_id: u64,
     tasks: VecDeque<(ExchangeId, Task)>,
@@ -164,11 +160,9 @@ impl<T> Transport<T> {
             timers: Timers::new(),
             expected: None,
             connecting: None,
-            router: Router::new(endpoints),
-            rtt: RttEstimator::new(),
-            searches: BTreeMap::new(),
-            crowded_until: BootTime(0),
-            defers_conns_until: BootTime(0),
+            nodes: Nodes::new(endpoints),
+            conns: Conns::default(),
+            detector: Detector::new(timing),
             exchanges: IdTable::new(),
             last_id: 0,
             tasks: VecDeque::new(),
@@ -180,12 +174,15 @@ impl<T> Transport<T> {
     /// Whether `poll_event` has anything to do.
     #[inline]
     pub(crate) fn has_work(&self) -> bool {
-        !self.tasks.is_empty() || self.reading.is_some()
+        !self.tasks.is_empty() || self.reading.is_some() || self.detector.has_actions()
     }
 
     #[inline]
     pub(crate) fn poll_event(&mut self) -> Option<Event<T>> {
         loop {
+            while let Some(action) = self.detector.poll_action() {
+                self.carry_out(action);
+            }
             // All that follows from one reply comes before the next reply.
             let event = match self.tasks.pop_front() {
                 Some((id, task)) => self.run_task(id, task),
@@ -231,19 +228,15 @@ impl<T> Transport<T> {
         let Some((at, timer)) = self.timers.pop_due(self.now) else { return };
         // After a pause of this process, the answers may be waiting unread. So requests get a moment
         // before they are given up.
-        let moment = match timer {
-            Timer::Search(_) => self.rtt.hedge_delay(),
-            _ => self.scaled(PAUSED_AFTER),
-        };
+        let moment = self.scaled(PAUSED_AFTER);
         let was_paused = self.now.since(at) > moment;
         match timer {
-            Timer::Exchange(_) | Timer::Conn(_) | Timer::Search(_) if was_paused => {
+            Timer::Exchange(_) | Timer::Conn(_) if was_paused => {
                 self.timers.set(timer, self.now.after(moment));
             }
             Timer::Exchange(exchange) => self.exchange_due(exchange),
             Timer::Conn(conn) => self.conn_due(conn),
-            Timer::Search(shard) => self.search_due(shard),
-            Timer::Spare => self.spare_due(),
+            Timer::Detector => self.signal(Detector::tick),
             Timer::Retired => self.retired_due(),
             Timer::Connecting => self.connecting_due(),
         }
@@ -265,7 +258,12 @@ impl<T> Transport<T> {
 
     /// Shortens a wait in proportion to the shortest TTL.
     pub(crate) fn scaled(&self, wait: Duration) -> Duration {
-        self.rtt.scaled(wait)
+        self.detector.rtt.scaled(wait)
+    }
+
+    /// Shortens all waits if a keepalive with this TTL needs that.
+    pub(crate) fn allow_for_ttl(&mut self, ttl: Duration) {
+        self.signal(|detector, context| detector.allow_for_ttl(ttl, context.now));
     }
 
     pub(crate) const fn jitter(&mut self) -> Jitter {
@@ -274,37 +272,41 @@ impl<T> Transport<T> {
 
     /// Returns the number of shards; 0 until a node has answered.
     pub(crate) const fn shards(&self) -> u32 {
-        self.router.shards
+        self.nodes.shards
     }
 
     /// Returns the cluster, once a node has answered.
     pub(crate) const fn cluster(&self) -> ClusterId {
-        self.router.cluster
+        self.nodes.cluster
     }
 
     pub(crate) fn cluster_name(&self) -> &str {
-        &self.router.cluster_name
+        &self.nodes.cluster_name
     }
 
     /// Returns the members that a node has named last.
     pub(crate) fn members(&self) -> Vec<(NodeId, String)> {
-        self.router.nodes()
+        self.nodes
+            .members()
+            .iter()
+            .map(|member| (member.node, member.client_addr.clone()))
+            .collect()
     }
 
     /// Whether the client would connect to this address.
     #[cfg(feature = "sans-io")]
     pub(crate) fn knows(&self, addr: &str) -> bool {
-        self.router.knows(addr)
+        self.nodes.find(addr).is_some()
     }
 
     /// Returns a refusal if every address has just refused the handshake for good.
     pub(crate) fn all_refused(&self) -> Option<&Failure> {
-        self.router.all_refused(self.now)
+        self.detector.all_refused(&self.nodes, &self.conns, self.now)
     }
 
     /// Returns the refusal of the client's identity or certificate, if that is why no node is connected.
     pub(crate) fn credential_refusal(&self) -> Option<&Failure> {
-        self.router.credential_refusal()
+        self.detector.credential_refusal(&self.nodes, &self.conns)
     }
 
     const fn fresh(&mut self) -> u64 {
@@ -317,11 +319,11 @@ impl<T> Transport<T> {
 impl<T> Transport<T> {
     /// From when on it opens connections that it could do without.
     pub(crate) fn calm_at(&self) -> BootTime {
-        self.defers_conns_until
+        self.detector.calm_at()
     }
 
     /// Acts as if some node had just fallen silent.
     pub(crate) fn sense_silence(&mut self) {
-        self.defer_conns();
+        self.signal(Detector::sense_silence);
     }
 }

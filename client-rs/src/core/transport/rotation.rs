@@ -7,6 +7,7 @@
 
 use std::time::Duration;
 
+use super::conn::{Conn, Role};
 use super::exchange::{Exchange, State};
 use super::{ConnId, Timer, Transport};
 use crate::config::Credentials;
@@ -19,7 +20,7 @@ impl<T> Transport<T> {
     /// Handles a change of any credential: nodes that have refused the client are asked again at once.
     pub(crate) fn credentials_changed(&mut self, credentials: Credentials) {
         self.credentials = credentials;
-        self.router.forget_credential_refusals();
+        self.detector.forget_credential_refusals();
         let is_kept_out = |exchange: &Exchange<T>| {
             exchange.state == State::Resting
                 && exchange.last_failure().is_some_and(Failure::refuses_credential)
@@ -32,15 +33,17 @@ impl<T> Transport<T> {
     /// Retires a connection, and returns its successor, which the driver must open. `None` if the
     /// connection has ended.
     pub(crate) fn replace_conn(&mut self, old: ConnId) -> Option<ConnId> {
-        let (target, lane) = self.router.vacate(old)?;
-        let (new, _) = self.enter_conn(target, lane);
+        let conn = self.conns.get_mut(old).filter(|conn| conn.role != Role::Retired)?;
+        let role = std::mem::replace(&mut conn.role, Role::Retired);
+        let Conn { target, lane, .. } = *conn;
+        let new = self.enter_conn(target, lane, role);
         self.retired_due();
         Some(new)
     }
 
     pub(super) fn retired_due(&mut self) {
-        for conn in self.router.retired() {
-            if self.router.conn(conn).is_some_and(|link| link.has_unanswered()) {
+        for conn in self.conns.ids(|conn| conn.role == Role::Retired) {
+            if self.conns.get(conn).is_some_and(Conn::has_unanswered) {
                 self.timers.set(Timer::Retired, self.now.after(CHECK_EVERY));
             } else {
                 self.close_conn(conn, &Failure::unreachable("the connection was replaced"));
@@ -50,6 +53,6 @@ impl<T> Transport<T> {
 
     /// Returns the refusal of the client's credential, if no node is left to ask.
     pub(crate) fn shut_out(&self) -> Option<&Failure> {
-        self.router.all_refused(self.now).and_then(|_| self.router.credential_refusal())
+        self.all_refused().and_then(|_| self.credential_refusal())
     }
 }

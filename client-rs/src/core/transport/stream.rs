@@ -19,8 +19,9 @@ const MOVE_PAUSE: Duration = Duration::from_millis(200);
 
 impl<T> Transport<T> {
     /// Starts a stream after a short pause, and if possible not at the node that has sent `last`.
-    pub(crate) fn submit_elsewhere(&mut self, mut stream: Exchange<T>, last: Answer) -> ExchangeId {
-        stream.avoid = self.router.target_of(last.conn);
+    pub(crate) fn submit_elsewhere(&mut self, stream: Exchange<T>, last: Answer) -> ExchangeId {
+        let target = self.conns[last.conn].target;
+        self.signal(|detector, context| detector.suspect(context, target, stream.service()));
         let id = ExchangeId(self.fresh());
         self.exchanges.insert(id, stream);
         self.set_state(id, State::Resting, self.now.after(MOVE_PAUSE));
@@ -35,7 +36,7 @@ impl<T> Transport<T> {
     }
 
     fn end_at_node(&mut self, conn: ConnId, is_unwanted: impl Fn(&InFlight) -> bool) {
-        let Some(link) = self.router.conn(conn) else { return };
+        let Some(link) = self.conns.get_mut(conn) else { return };
         for id in link.requests(is_unwanted) {
             // If the connection accepts no further request, the stream ends with the connection.
             let _ = self.put_out(conn, &Request::Unwatch(UnwatchRequest { id }), InFlight::Ignored);
@@ -51,7 +52,7 @@ impl<T> Transport<T> {
             return None;
         }
         if !self.exchanges[&id].is_queued() {
-            self.router.conn(conn)?.last_begun = Some((sent_at, self.now));
+            self.conns.get_mut(conn)?.last_begun = Some((sent_at, self.now));
             self.await_more(answer);
         }
         Some(Event::Progress { answer, reply })
@@ -60,7 +61,7 @@ impl<T> Transport<T> {
     /// Returns until when an unanswered stream waits on, because earlier ones are still beginning. Copies
     /// of thousands of streams would only lengthen that backlog.
     pub(super) fn backlog_ends(&mut self, conn: ConnId, sent_at: BootTime) -> Option<BootTime> {
-        let (other_sent_at, answered_at) = self.router.conn(conn)?.last_begun?;
+        let (other_sent_at, answered_at) = self.conns.get_mut(conn)?.last_begun?;
         let end = answered_at.after(self.timing.attempt);
         (other_sent_at <= sent_at && end > self.now).then_some(end)
     }

@@ -1,0 +1,4 @@
+//! The transport without the lock logic, in virtual time.
+
+mod detector;
+mod world;
