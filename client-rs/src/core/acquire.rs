@@ -416,6 +416,10 @@ impl Core {
             // The lease has been opened since the acquire was added.
             return self.line_up(id);
         }
+        if self.outwaits_backlog(id) {
+            return;
+        }
+        let op = &self.ops[&id];
         let opening = self.leases.get(&op.lease).and_then(|lease| lease.opening);
         if self.now >= op.deadline || self.is_kept_out(op.exchange.or(opening)) {
             let verdict = self.acquire_verdict(id);
@@ -429,7 +433,9 @@ impl Core {
     pub(super) fn end_wait(&mut self, id: OpId) {
         self.ops.get_mut(&id).expect("the caller looked it up").timed = true;
         self.arm_op(id);
-        if self.ops[&id].number.is_some() {
+        if self.is_unsent(id) {
+            // It gets one attempt, and is cancelled if that is queued.
+        } else if self.ops[&id].number.is_some() {
             self.start_cancel(id, false);
         } else if self.waits_in_line(id) {
             self.line_up(id);
@@ -490,6 +496,9 @@ impl Core {
         }
         if op.grant.is_some() {
             return self.start_release(id, false);
+        }
+        if op.cancel.is_none() && self.is_unsent(id) {
+            return self.withdraw_unsent(id);
         }
         self.start_cancel(id, true);
     }

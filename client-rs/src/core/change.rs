@@ -237,7 +237,7 @@ impl Core {
         };
         // An earlier attempt may have had its effect.
         op.release.as_mut().expect("it waits for the change").by_acquire = sent.is_uncertain();
-        let verdict = sent.verdict();
+        let verdict = self.transport.verdict(sent);
         self.transport.finish_soon(exchange, Err(verdict));
     }
 

@@ -65,12 +65,12 @@ impl Owner {
     pub(super) fn exchange(self, shard: Option<ShardId>, deadline: BootTime) -> Exchange<Tag> {
         let class = match self {
             Self::Call { is_idempotent: false, .. } => Class::Call,
-            Self::Call { is_idempotent: true, .. } | Self::Open(_) => Class::Idempotent,
+            Self::Call { is_idempotent: true, .. } => Class::Idempotent,
+            Self::Open(_) => Class::Setup,
+            Self::Holds(_) => Class::Upkeep,
             Self::Acquire(_) => Class::Blocking,
             Self::Change(_) => Class::Update,
-            Self::Cancel(_) | Self::Release(_) | Self::Close { .. } | Self::Holds(_) => {
-                Class::Control
-            }
+            Self::Cancel(_) | Self::Release(_) | Self::Close { .. } => Class::Control,
             Self::Renew(_) => Class::Keepalive,
             Self::Watch(..) => Class::Stream,
             Self::Orphan { .. } => Class::Stray,
@@ -114,8 +114,10 @@ impl Core {
 
     /// Returns the error for this exchange if it ended now.
     pub(super) fn verdict(&self, id: Option<ExchangeId>) -> Failure {
-        id.and_then(|id| self.exchange(id))
-            .map_or_else(|| Failure::of(ErrorCode::UNREACHABLE), Exchange::verdict)
+        id.and_then(|id| self.exchange(id)).map_or_else(
+            || Failure::of(ErrorCode::UNREACHABLE),
+            |exchange| self.transport.verdict(exchange),
+        )
     }
 
     /// Returns whether it was refused because this client is granted nothing yet, and cannot have had
@@ -173,6 +175,11 @@ impl Core {
         if let Owner::Close { key, .. } = owner {
             let Some(in_order) = self.order_close(key, slot) else { return };
             slot = in_order;
+        }
+        if let Owner::Acquire(op) = owner
+            && let Err(too_late) = self.check_time_left(op)
+        {
+            return self.transport.finish_soon(slot.id, Err(too_late));
         }
         let Some(request) = self.build(owner, slot.timeout_ms) else {
             return self.kill(Some(slot.id));

@@ -46,6 +46,7 @@ mod line;
 mod member;
 mod numbers;
 mod options;
+mod overload;
 mod patience;
 pub(crate) mod place;
 mod pool;

@@ -43,13 +43,17 @@ impl Numbers {
     /// wait.
     pub(crate) fn take(&mut self) -> Option<Number> {
         let number = self.next;
-        let beyond = number + STRIDE - 1 > self.floor + WINDOW;
-        if beyond || self.waiting.len() >= OPEN_WAITS_MAX {
+        if self.is_window_full() || self.waiting.len() >= OPEN_WAITS_MAX {
             return None;
         }
         self.next += STRIDE;
         self.open.insert(number);
         Some(Number(number))
+    }
+
+    /// Whether a new acquire must wait for the answers to earlier commands.
+    pub(crate) const fn is_window_full(&self) -> bool {
+        self.next + STRIDE - 1 > self.floor + WINDOW
     }
 
     /// Returns the number of a change of a hold; `None` while the window is full.

@@ -17,6 +17,7 @@ mod leases;
 mod lines;
 mod members;
 mod outages;
+mod overload;
 mod patience;
 mod pools;
 mod progress;

@@ -213,6 +213,10 @@ fn an_acquire_beyond_the_window_waits_for_room() {
     for n in 0..4096 {
         rig.acquire(session, &format!("k{n}"), Wait::Unlimited);
     }
+    for index in 0..4095 {
+        let acquire = rig.sent[index].clone();
+        rig.queued(&acquire);
+    }
     assert_eq!(rig.sent.len(), 4095, "the window is full");
     let highest = rig.sent.iter().map(|sent| sent.caller().number.0 + 2).max();
     assert_eq!(highest, Some(3 * 4096));
@@ -221,7 +225,7 @@ fn an_acquire_beyond_the_window_waits_for_room() {
 }
 
 #[test]
-fn a_request_that_finds_all_connections_full_is_tried_now_and_then() {
+fn a_request_that_finds_no_room_waits_without_a_timer() {
     let mut rig = Rig::new();
     for node in ["n1:1", "n2:1", "n3:1"] {
         rig.nodes.insert(node.to_owned(), Node::Down);
@@ -243,7 +247,7 @@ fn a_request_that_finds_all_connections_full_is_tried_now_and_then() {
         rig.now = at;
         rig.turn();
     }
-    assert!(wakes < 600, "{wakes} wakes for 16 requests");
+    assert!(wakes < 5, "{wakes} wakes");
     rig.advance(ms(1_500));
     let failure = rig.events.iter().find_map(|event| match event {
         Event::Answered { call, result: Err(failure) } if *call == last => Some(failure.code),

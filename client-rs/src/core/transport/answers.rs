@@ -12,7 +12,7 @@ use leasehold_protocol::reply::{OutcomeReply, Reply};
 
 use super::exchange::{Class, State};
 use super::nodes::Target;
-use super::retry::{FailedAttempt, Retry};
+use super::retry::{FailedAttempt, Retry, Scope};
 use super::{Answer, ConnId, Event, ExchangeId, Finished, Refusal, Timer, Transport};
 use crate::clock::BootTime;
 use crate::error::Failure;
@@ -38,10 +38,15 @@ impl<T> Transport<T> {
         let class = exchange.class;
         let answer =
             Answer { id, node, sent_at, is_to_last_attempt: sent_at == exchange.last_sent, conn };
-        if let Some(shard) = exchange.leader_of() {
+        let shard = exchange.leader_of();
+        let is_error = matches!(reply, Reply::Error(_));
+        if is_first && !is_error {
+            self.note_progress(exchange.queue(), self.now.since(sent_at));
+        }
+        if let Some(shard) = shard {
             self.take_hint(target, shard, &reply);
             // Every hedged request needs a majority, so its answer proves that the node can serve.
-            if class.is_hedged() && !matches!(reply, Reply::Error(_)) {
+            if class.is_hedged() && !is_error {
                 if is_first {
                     self.detector.rtt.learn(self.now.since(sent_at), self.now);
                 }
@@ -111,6 +116,7 @@ impl<T> Transport<T> {
         exchange.failures = 0;
         exchange.redirects = 0;
         self.timers.cancel(Timer::Exchange(answer.id));
+        self.return_permit(answer.id);
     }
 
     /// Learns from a reply who leads the shard.
@@ -170,6 +176,15 @@ impl<T> Transport<T> {
             self.signal(|detector, context| detector.needs_further_node(context, target));
         }
         let pause = attempt.pause(&mut self.rng);
+        match Scope::of(refusal) {
+            Scope::Request => self.return_permit(id),
+            Scope::Load if !pause.is_zero() => {
+                self.note_obstacle(id);
+                self.throttle(id, pause);
+                return Some(pause);
+            }
+            Scope::Load | Scope::Outage => self.note_obstacle(id),
+        }
         self.set_state(id, State::Resting, self.now.after(pause));
         if pause.is_zero() {
             self.dispatch_soon(id);

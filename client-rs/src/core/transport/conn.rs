@@ -4,11 +4,16 @@ use std::collections::BTreeSet;
 
 use leasehold_protocol::conn::{ClientConn, ClientEvent};
 use leasehold_protocol::ids::{RequestId, ShardId};
+use leasehold_protocol::limits::IN_FLIGHT_MAX;
 use leasehold_protocol::sorted::SortedMap;
 
 use super::nodes::Target;
-use super::{ConnId, ExchangeId};
+use super::{Class, ConnId, ExchangeId};
 use crate::clock::BootTime;
+
+/// Ids that blocking requests leave to the others, and that those leave to pings.
+const IDS_FOR_OTHERS: usize = 256;
+const IDS_FOR_PINGS: usize = 16;
 
 /// Renewals, cancels and releases have their own connection, so that bulk traffic cannot delay
 /// them.
@@ -26,6 +31,8 @@ pub(super) enum Lane {
 pub(super) enum Role {
     /// The one that takes the requests for its address and lane.
     Primary,
+    /// Takes the requests for which the primary one has no ids left.
+    Overflow,
     /// Was replaced, and gets no further requests.
     Retired,
 }
@@ -102,6 +109,16 @@ impl Conn {
             parked: BTreeSet::new(),
             is_ready: false,
             writing: false,
+        }
+    }
+
+    #[inline]
+    pub(super) fn has_room(&self, class: Class) -> bool {
+        match class {
+            // The protocol has a reserve for keepalives, and nodes limit the streams.
+            Class::Keepalive | Class::Stream => true,
+            Class::Blocking => self.in_flight.len() < IN_FLIGHT_MAX - IDS_FOR_OTHERS,
+            _ => self.in_flight.len() < IN_FLIGHT_MAX - IDS_FOR_PINGS,
         }
     }
 

@@ -130,13 +130,6 @@ impl<T> Transport<T> {
         what: InFlight,
     ) -> Result<(), RequestError> {
         let link = &mut self.conns[conn];
-        // A few ids stay free for pings and probes.
-        if link.lane == Lane::Bulk
-            && what.exchange().is_some()
-            && link.in_flight.len() >= leasehold_protocol::limits::IN_FLIGHT_MAX - 16
-        {
-            return Err(RequestError::TooManyInFlight);
-        }
         let id = link.wire.as_mut().expect("it is ready").request(request)?;
         let was_quiet = link.in_flight.is_empty();
         link.in_flight.insert(id, what);
@@ -255,6 +248,7 @@ impl<T> Transport<T> {
             exchange.note_silence(why);
             self.tasks.push_back((id, Task::Interrupt(why.code)));
             self.note_credential_refusal(id);
+            self.note_obstacle(id);
             self.set_state(id, State::Resting, self.now.after(pause));
         }
         self.finish_connecting();

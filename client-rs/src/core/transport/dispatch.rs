@@ -12,7 +12,7 @@ use super::detector::Service;
 use super::exchange::{Class, Exchange, State};
 use super::nodes::Target;
 use super::route::{Choice, Route};
-use super::{ConnId, ExchangeId, Slot, Task, Timer, Transport, retry};
+use super::{ConnId, ExchangeId, Slot, Task, Timer, Transport};
 use crate::clock::BootTime;
 use crate::error::Failure;
 
@@ -35,7 +35,12 @@ impl<T> Transport<T> {
     pub(super) fn remove(&mut self, id: ExchangeId) -> Option<Exchange<T>> {
         self.timers.cancel(Timer::Exchange(id));
         self.connecting.take_if(|connecting| connecting.ping == id);
-        self.exchanges.remove(&id)
+        let exchange = self.exchanges.remove(&id)?;
+        self.leave_queue(exchange.queue(), exchange.state);
+        if exchange.has_permit {
+            self.pass_permit_on(exchange.queue());
+        }
+        Some(exchange)
     }
 
     /// Lets `stray` get the answers to the copies that an ended exchange has left behind, if there are any.
@@ -49,6 +54,7 @@ impl<T> Transport<T> {
 
     /// Holds a request back until `resume`, or until its deadline.
     pub(crate) fn suspend(&mut self, id: ExchangeId) {
+        self.return_permit(id);
         self.set_state(id, State::Resting, BootTime::NEVER);
     }
 
@@ -95,16 +101,28 @@ impl<T> Transport<T> {
 
     /// Finds a connection for a request, or makes the request wait for one.
     pub(super) fn dispatch(&mut self, id: ExchangeId) -> Option<Slot> {
-        let exchange = &self.exchanges[&id];
-        if self.now >= exchange.deadline {
-            self.finish_soon(id, Err(exchange.verdict()));
+        if !self.admit(id) {
             return None;
         }
-        let timeout_ms = self.timeout_ms(exchange);
+        let exchange = &self.exchanges[&id];
+        if self.now >= exchange.deadline {
+            self.finish_soon(id, Err(self.verdict(exchange)));
+            return None;
+        }
         let conn = match self.route(exchange).to_leader() {
             Some(conn) => conn.id,
             None => self.find_conn(id)?,
         };
+        self.slot(id, conn)
+    }
+
+    /// Returns a slot at the node of this connection, or makes the request wait for one.
+    #[inline]
+    fn slot(&mut self, id: ExchangeId, conn: ConnId) -> Option<Slot> {
+        let exchange = &self.exchanges[&id];
+        let timeout_ms = self.timeout_ms(exchange);
+        let conn =
+            if self.conns[conn].has_room(exchange.class) { conn } else { self.overflow(id, conn)? };
         Some(Slot { id, timeout_ms, conn })
     }
 
@@ -171,12 +189,15 @@ impl<T> Transport<T> {
     pub(super) fn dispatch_to(&mut self, id: ExchangeId, conn: ConnId) -> Option<Slot> {
         let exchange = self.exchange_mut(id);
         exchange.is_uncertain |= exchange.conn().is_some();
+        if !self.admit(id) {
+            return None;
+        }
         let Some(link) = self.conns.get(conn) else { return self.dispatch(id) };
         if !link.is_ready {
             self.park(id, conn);
             return None;
         }
-        Some(Slot { id, timeout_ms: self.timeout_ms(&self.exchanges[&id]), conn })
+        self.slot(id, conn)
     }
 
     /// Returns the time that a node gets for the next attempt.
@@ -186,7 +207,7 @@ impl<T> Transport<T> {
         timeout.min(exchange.deadline.since(self.now)).as_millis().clamp(1, u32::MAX.into()) as u32
     }
 
-    fn park(&mut self, id: ExchangeId, conn: ConnId) {
+    pub(super) fn park(&mut self, id: ExchangeId, conn: ConnId) {
         self.conns[conn].parked.insert(id);
         let until = self.now.after(self.detector.handshake_delay());
         self.set_state(id, State::Parked(conn), until);
@@ -195,8 +216,10 @@ impl<T> Transport<T> {
     /// Sets the state and the timer, which never runs past the deadline.
     pub(super) fn set_state(&mut self, id: ExchangeId, state: State, at: BootTime) {
         let exchange = self.exchange_mut(id);
-        exchange.state = state;
+        let former = std::mem::replace(&mut exchange.state, state);
         let at = at.min(exchange.deadline);
+        let queue = exchange.queue();
+        self.leave_queue(queue, former);
         self.timers.set(Timer::Exchange(id), at);
     }
 
@@ -214,7 +237,7 @@ impl<T> Transport<T> {
                 let text = format!("the request is too large: {error}");
                 self.finish_soon(id, Err(Failure::new(ErrorCode::FRAME_TOO_LARGE, text)));
             }
-            Err(error) => self.not_sent(id, Failure::new(ErrorCode::BUSY, error.to_string())),
+            Err(error) => self.not_sent(id, error.to_string()),
         }
         false
     }
@@ -234,25 +257,20 @@ impl<T> Transport<T> {
         self.timers.set(Timer::Exchange(id), due.min(exchange.deadline));
     }
 
-    /// Schedules another try after no connection had room for the request.
-    fn not_sent(&mut self, id: ExchangeId, why: Failure) {
-        let exchange = self.exchange_mut(id);
-        exchange.failures += 1;
-        exchange.last_failure = Some(Box::new(why));
-        let pause = retry::pause(exchange.failures, &mut self.rng);
-        self.set_state(id, State::Resting, self.now.after(pause));
-    }
-
     /// Handles the timer of an exchange.
     pub(super) fn exchange_due(&mut self, id: ExchangeId) {
         let Some(exchange) = self.exchanges.get(&id) else { return };
         if self.now >= exchange.deadline {
-            return self.finish_soon(id, Err(exchange.verdict()));
+            return self.finish_soon(id, Err(self.verdict(exchange)));
         }
         match exchange.state {
             State::Resting | State::Parked(_) => self.dispatch_soon(id),
             State::Sent(conn) => self.answer_due(id, conn),
-            State::Queued(_) => {}
+            State::Throttled => {
+                self.return_permit(id);
+                self.dispatch_soon(id);
+            }
+            State::Queued(_) | State::Backlogged(_) | State::Admitted => {}
         }
     }
 
@@ -286,6 +304,7 @@ impl<T> Transport<T> {
         exchange.note_silence(&why);
         let service = exchange.service();
         self.signal(|detector, context| detector.timed_out(context, target, service));
+        self.note_obstacle(id);
         self.tasks.push_back((id, Task::Interrupt(why.code)));
         self.dispatch_soon(id);
     }

@@ -6,6 +6,7 @@ use leasehold_protocol::error::{ErrorClass, ErrorCode};
 use leasehold_protocol::ids::ShardId;
 
 use super::ConnId;
+use super::backlog::{QueueKey, Ticket};
 use super::conn::Lane;
 use super::detector::Service;
 use crate::clock::BootTime;
@@ -18,12 +19,16 @@ pub(crate) enum Class {
     Call,
     /// Has the same result at every node, and may be sent twice.
     Idempotent,
+    /// Prepares for other requests, and may be sent twice.
+    Setup,
     /// May be answered `queued`, and get its final answer much later.
     Blocking,
     /// Changes something that the client has in the cluster.
     Update,
-    /// Gives something up, or keeps it from being lost. Bulk traffic must not delay it.
+    /// Gives something up. Bulk traffic must not delay it.
     Control,
+    /// Is needed for a keepalive to count.
+    Upkeep,
     /// Like `Control`, but it has short attempts, and takes any connected node.
     Keepalive,
     /// Is answered again and again, by one node at a time.
@@ -35,12 +40,20 @@ pub(crate) enum Class {
 impl Class {
     pub(super) const fn lane(self) -> Lane {
         match self {
-            Self::Call | Self::Idempotent | Self::Blocking | Self::Update | Self::Stray => {
-                Lane::Bulk
-            }
-            Self::Control | Self::Keepalive => Lane::Control,
+            Self::Call
+            | Self::Idempotent
+            | Self::Setup
+            | Self::Blocking
+            | Self::Update
+            | Self::Stray => Lane::Bulk,
+            Self::Control | Self::Upkeep | Self::Keepalive => Lane::Control,
             Self::Stream => Lane::Stream,
         }
+    }
+
+    /// Whether it can wait in the `backlog`. Keepalives must not, and streams are few.
+    pub(super) const fn needs_permit(self) -> bool {
+        !matches!(self, Self::Keepalive | Self::Stream | Self::Stray)
     }
 
     /// Whether another node may get a copy while the first has not answered.
@@ -53,6 +66,12 @@ impl Class {
 pub(super) enum State {
     /// Waits for its timer, or for `poll_event`.
     Resting,
+    /// Waits for room, with no timer but its deadline.
+    Backlogged(Ticket),
+    /// Has just got room, and waits for `poll_event`.
+    Admitted,
+    /// Waits for its timer after a refusal for load, and then for room.
+    Throttled,
     /// Waits for this connection to be set up.
     Parked(ConnId),
     /// Sent, no answer yet.
@@ -77,6 +96,7 @@ pub(crate) struct Exchange<T> {
     pub(super) is_uncertain: bool,
     pub(super) last_failure: Option<Box<Failure>>,
     pub(super) state: State,
+    pub(super) has_permit: bool,
     pub(super) first_sent: BootTime,
     pub(super) last_sent: BootTime,
 }
@@ -100,6 +120,7 @@ impl<T> Exchange<T> {
             is_uncertain: false,
             last_failure: None,
             state: State::Resting,
+            has_permit: false,
             first_sent: BootTime::NEVER,
             last_sent: BootTime(0),
         }
@@ -128,6 +149,19 @@ impl<T> Exchange<T> {
         matches!(self.state, State::Queued(_))
     }
 
+    pub(crate) const fn is_backlogged(&self) -> bool {
+        matches!(self.state, State::Backlogged(_) | State::Admitted)
+    }
+
+    /// Whether it waits in the backlog for its first attempt.
+    pub(crate) const fn is_unsent(&self) -> bool {
+        self.is_backlogged() && self.attempts == 0
+    }
+
+    pub(super) const fn queue(&self) -> QueueKey {
+        QueueKey { class: self.class, shard: self.shard }
+    }
+
     /// Whether the last answer was a refusal, after which the request is sent again.
     pub(crate) fn is_refused(&self) -> bool {
         let may_pass =
@@ -136,7 +170,7 @@ impl<T> Exchange<T> {
     }
 
     /// Returns the error if no further answer arrives.
-    pub(crate) fn verdict(&self) -> Failure {
+    pub(super) fn verdict(&self) -> Failure {
         let may_take_effect = self.is_uncertain || self.conn().is_some();
         match (self.last_failure(), may_take_effect) {
             (Some(last), false) => last.clone(),
@@ -153,7 +187,11 @@ impl<T> Exchange<T> {
     pub(super) const fn conn(&self) -> Option<ConnId> {
         match self.state {
             State::Sent(conn) | State::Queued(conn) => Some(conn),
-            State::Resting | State::Parked(_) => None,
+            State::Resting
+            | State::Backlogged(_)
+            | State::Admitted
+            | State::Throttled
+            | State::Parked(_) => None,
         }
     }
 
@@ -174,9 +212,11 @@ impl<T> Exchange<T> {
     /// have in the cluster go on.
     pub(super) const fn ends_when_refused(&self) -> bool {
         match self.class {
-            Class::Call | Class::Idempotent | Class::Stream => true,
+            Class::Call | Class::Idempotent | Class::Setup | Class::Stream => true,
             Class::Blocking => self.attempts == 0,
-            Class::Update | Class::Control | Class::Keepalive | Class::Stray => false,
+            Class::Update | Class::Control | Class::Upkeep | Class::Keepalive | Class::Stray => {
+                false
+            }
         }
     }
 

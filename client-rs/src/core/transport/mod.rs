@@ -15,6 +15,7 @@
 
 mod actions;
 mod answers;
+mod backlog;
 mod cluster;
 mod conn;
 mod connect;
@@ -30,13 +31,16 @@ mod route;
 mod stream;
 #[cfg(test)]
 mod tests;
+mod window;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use leasehold_protocol::ids::{ClusterId, NodeId};
 use leasehold_protocol::reply::Reply;
 
+pub(crate) use self::backlog::backlog_failure;
+use self::backlog::{Queue, QueueKey};
 use self::cluster::Connecting;
 #[cfg(test)]
 pub(crate) use self::cluster::GONE_AFTER;
@@ -138,6 +142,7 @@ pub(crate) struct Transport<T> {
     conns: Conns,
     detector: Detector,
     exchanges: IdTable<ExchangeId, Exchange<T>>,
+    queues: BTreeMap<QueueKey, Queue>,
     last_id: u64,
     tasks: VecDeque<(ExchangeId, Task)>,
     /// The connection whose input is not read to its end.
@@ -164,6 +169,7 @@ impl<T> Transport<T> {
             conns: Conns::default(),
             detector: Detector::new(timing),
             exchanges: IdTable::new(),
+            queues: BTreeMap::new(),
             last_id: 0,
             tasks: VecDeque::new(),
             reading: None,

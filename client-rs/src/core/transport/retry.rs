@@ -8,8 +8,9 @@ use std::time::Duration;
 
 use leasehold_protocol::error::{ErrorClass, ErrorCode};
 use leasehold_protocol::ids::NodeId;
+use leasehold_protocol::reply::Reply;
 
-use super::Class;
+use super::{Class, Refusal};
 use crate::core::rng::{Backoff, Rng};
 
 /// Number of leader hints that are followed at once; after that, a redirected request pauses
@@ -44,6 +45,35 @@ impl Retry {
             }
             (_, ErrorClass::Retryable | ErrorClass::Unknown) => Self::Always,
             (_, ErrorClass::NotApplied) => Self::Never,
+        }
+    }
+}
+
+/// What a refusal says about the requests behind the refused one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Scope {
+    /// Nothing, or they must hear it themselves.
+    Request,
+    /// They are too many.
+    Load,
+    /// They would fail too, until a node can serve.
+    Outage,
+}
+
+impl Scope {
+    pub(super) fn of(refusal: &Refusal) -> Self {
+        let Reply::Error(error) = &refusal.reply else { return Self::Request };
+        // All quotas have one code, so only the text tells a rate from a number of locks or sessions.
+        let is_rate = || {
+            ["requests per second", "on one connection"]
+                .iter()
+                .any(|text| error.message.contains(text))
+        };
+        match error.code {
+            ErrorCode::BUSY | ErrorCode::TOO_MANY_IN_FLIGHT => Self::Load,
+            ErrorCode::QUOTA_REACHED if is_rate() => Self::Load,
+            code if keeps_out(code) => Self::Request,
+            _ => Self::Outage,
         }
     }
 }

@@ -173,6 +173,7 @@ impl Detector {
         if why.code == ErrorCode::NODE_REMOVED {
             // Its hello has named the other nodes.
             self.mark_down(context, target, why, false);
+            self.actions.push_back(Action::ForgetLeader { target, shard: None });
             self.actions.push_back(Action::Close { conn, why: "the node was removed" });
         } else if why.code == ErrorCode::NO_QUORUM || another_may_answer(why.code) {
             self.suspect(context, target, service);
@@ -199,10 +200,14 @@ impl Detector {
     ) {
         // Either end may close a connection that is not needed.
         let was_idle = conn.is_ready && conn.is_idle();
-        if conn.role == Role::Primary && !was_idle {
+        if conn.role != Role::Retired && !was_idle {
             let is_refused =
                 !conn.is_ready && is_final_refusal(why.code, context.nodes.knows_cluster());
             self.mark_down(context, conn.target, why, is_refused);
+            // A node that refuses a further connection may well go on leading.
+            if conn.role == Role::Primary {
+                self.actions.push_back(Action::ForgetLeader { target: conn.target, shard: None });
+            }
         }
         self.plan_spare(context.now);
     }
@@ -224,7 +229,6 @@ impl Detector {
         let retry_at = now.after(pause).max(self.connects_from(target));
         let down = Down { failures, failed_at: now, retry_at, why: why.clone(), is_refused };
         self.health.entry(target).or_default().down = Some(down);
-        self.actions.push_back(Action::ForgetLeader { target, shard: None });
     }
 
     /// Forgets all that speaks against an address.

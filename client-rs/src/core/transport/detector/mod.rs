@@ -5,7 +5,8 @@
 //! |---|---|---|---|
 //! | a connection with open requests is quiet | | ping it | `silence` |
 //! | a request has no answer after the hedge delay; or a ping, where requests are queued | *doubted* | probe it | `search` |
-//! | the probe has none either, or fails | *suspect* | probe the others in turn, and connect to further ones | |
+//! | a doubted node serves an earlier request | | give the probe more time | |
+//! | the probe has no answer either, or fails | *suspect* | probe the others in turn, and connect to further ones | |
 //! | another node then serves | | hedge: copy requests and move streams to that node | |
 //! | a suspect serves, or its time is over | *healthy* | | `health` |
 //! | an attempt times out, or the node says that it cannot serve | *suspect* | retry at the best other node | |

@@ -18,7 +18,7 @@
 //!
 //! Invariants:
 //! - A cluster that is merely busy gets one extra small request per client and shard. It never gets
-//!   copies of everything, because then the first node answers before another one is asked.
+//!   copies of everything, because each answer of the doubted node gives its probe more time.
 //! - A node that does not answer gets at most one probe per `RttEstimator::hedge_delay`. Otherwise the probes of many
 //!   clients would keep a new leader too busy to answer, and so cause more probes.
 //! - A copy is sent only to a node that has just proved that it can answer.
@@ -194,15 +194,18 @@ impl Detector {
     ) {
         let target = context.conns[conn].target;
         self.trust(context, target, Service::Shard(shard));
-        let Some(search) = self.searches.get(&shard) else { return };
+        let Some(search) = self.searches.get_mut(&shard) else { return };
         let is_doubted = context.nodes.is_same_node(target, search.doubted);
-        // Answers to requests sent before the search began prove nothing: the node may have failed
-        // since. Another node's answer does not count either while the doubted node still has time.
-        if sent_at < search.began || !is_doubted && !search.asks_others() {
-            return;
-        }
-        self.searches.remove(&shard);
-        if !is_doubted {
+        // The node may have failed since it answered a request from before the search.
+        let is_proof = sent_at >= search.began;
+        if is_doubted && is_proof {
+            self.searches.remove(&shard);
+        } else if is_doubted {
+            // It works through its requests, and the probe is behind them.
+            search.turns = 0;
+            search.next_turn = context.now.after(self.rtt.hedge_delay());
+        } else if is_proof && search.asks_others() {
+            self.searches.remove(&shard);
             self.actions.push_back(Action::Hedge { shard, conn });
         }
     }

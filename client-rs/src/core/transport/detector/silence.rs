@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::{Action, Context, Detector};
 use crate::clock::BootTime;
-use crate::core::transport::conn::Conn;
+use crate::core::transport::conn::{Conn, Role};
 use crate::core::transport::{Class, ConnId};
 
 /// How long a connection with open requests may be silent before it gets a ping.
@@ -81,6 +81,9 @@ impl Detector {
         let conn = &context.conns[id];
         let action = match conn.unanswered_ping().map(|sent| context.now.since(sent)) {
             _ if !conn.is_ready => Action::Close { conn: id, why: "no handshake in time" },
+            _ if conn.role == Role::Overflow && conn.is_idle() => {
+                Action::Close { conn: id, why: "no longer needed" }
+            }
             _ if conn.in_flight.is_empty() => return,
             Some(silence) if silence >= self.timing.attempt => {
                 Action::Close { conn: id, why: "the connection is silent" }
