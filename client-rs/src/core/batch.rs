@@ -190,8 +190,24 @@ impl Core {
         let Some(ttl) = batch.members.iter().map(|member| member.ttl).min() else { return };
         let renew = Owner::Renew(id).exchange(Some(shard), self.now.after(ttl));
         let renewal = self.transport.submit(renew.with_attempt_timeout(ttl / 6));
+        if let Some(end) = self.first_loss(&batch) {
+            self.transport.set_needed_by(renewal, end);
+        }
         (batch.renew_at, batch.renewing) = (BootTime::NEVER, Some(renewal));
         self.put_batch(id, batch);
+    }
+
+    /// Returns when the first of a batch's leases runs out, unless none of them holds or waits for anything.
+    fn first_loss(&self, batch: &RenewalBatch) -> Option<BootTime> {
+        if batch.members.iter().all(|member| self.leases[&member.key].is_unused()) {
+            return None;
+        }
+        batch
+            .members
+            .iter()
+            .map(|member| member.cell.valid_until())
+            .filter(|end| *end > self.now)
+            .min()
     }
 
     pub(super) fn build_renew(&self, id: BatchId, timeout_ms: u32) -> Option<Request> {

@@ -24,6 +24,10 @@ impl Core {
         result
     }
 
+    pub(crate) fn conn_reached(&mut self, conn: ConnId) {
+        self.transport.conn_reached(conn);
+    }
+
     pub(crate) fn conn_up(&mut self, now: BootTime, conn: ConnId) {
         self.pass(now, |transport| transport.conn_up(conn));
     }

@@ -98,12 +98,12 @@ async fn serve(
         Some(name) => dial::dial(engine, conn, &name).await,
         // There are no keys to choose from, so the core can make the handshake.
         None if engine.keyring.is_empty() => {
-            return match dial::open(&engine.keyring.newest(), literal()).await {
+            return match dial::open(engine, conn, &engine.keyring.newest(), literal()).await {
                 Ok(stream) => serve_stream(engine, conn, addr, stream, None).await,
                 Err(error) => dial::explain(&error),
             };
         }
-        None => dial::reach(engine, literal()).await,
+        None => dial::reach(engine, conn, literal()).await,
     };
     match greeted {
         Ok(greeted) => serve_greeted(engine, conn, addr, greeted).await,
@@ -119,7 +119,7 @@ async fn serve_greeted(
 ) -> Failure {
     let Greeted { stream, greeting, at, keys } = greeted;
     let replace = async {
-        let successor = Box::pin(successor(engine, at, &keys)).await;
+        let successor = Box::pin(successor(engine, conn, at, &keys)).await;
         engine.enter(|inner, now| {
             if let Some(new) = inner.core.replace_conn(now, conn) {
                 start(engine, inner, new, addr.to_owned(), successor);
@@ -136,7 +136,7 @@ async fn serve_greeted(
 
 /// Waits until the files have other keys, and the node accepts them. Returns the new stream; `None`
 /// if the client's quota has no room for it beside the old one.
-async fn successor(engine: &Engine, at: SocketAddr, old: &Keys) -> Option<Greeted> {
+async fn successor(engine: &Engine, conn: ConnId, at: SocketAddr, old: &Keys) -> Option<Greeted> {
     let mut pause = REPLACE_AFTER;
     loop {
         engine.keyring.outdates(old).await;
@@ -148,7 +148,7 @@ async fn successor(engine: &Engine, at: SocketAddr, old: &Keys) -> Option<Greete
             pause = REPLACE_AFTER;
             continue;
         }
-        let reached = timeout(REPLACE_WAIT, dial::reach_with(engine, at, keys)).await;
+        let reached = timeout(REPLACE_WAIT, dial::reach_with(engine, conn, at, keys)).await;
         let Ok(Ok(greeted)) = reached else { continue };
         if engine.lock().core.would_accept(&greeted.greeting) {
             return Some(greeted);

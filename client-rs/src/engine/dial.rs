@@ -40,10 +40,16 @@ pub(super) struct Greeted {
 }
 
 /// Opens a stream, encrypted if the client is configured so.
-pub(super) async fn open(keys: &Keys, addr: SocketAddr) -> io::Result<Stream> {
+pub(super) async fn open(
+    engine: &Engine,
+    conn: ConnId,
+    keys: &Keys,
+    addr: SocketAddr,
+) -> io::Result<Stream> {
     let socket = if addr.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
     shorten_retransmission_timeout(&socket, Link::ToNode);
     let stream = socket.connect(addr).await?;
+    engine.lock().core.conn_reached(conn);
     stream.set_nodelay(true)?;
     #[cfg(feature = "__tls")]
     if let Some(tls) = &keys.tls {
@@ -89,7 +95,8 @@ pub(super) async fn dial(engine: &Engine, conn: ConnId, name: &Name) -> Result<G
         let connect = core.hand_over_connect_limit(conn);
         Plan { look_up: LOOK_UP_WAIT, connect, knows_peer: core.transport().knows_cluster() }
     };
-    let unreached = match name.dial(plan, tokio::time::sleep, |at| attempt(engine, at)).await {
+    let unreached = match name.dial(plan, tokio::time::sleep, |at| attempt(engine, conn, at)).await
+    {
         Ok(greeted) => return Ok(greeted),
         Err(unreached) => unreached,
     };
@@ -105,8 +112,8 @@ pub(super) async fn dial(engine: &Engine, conn: ConnId, name: &Name) -> Result<G
     Err(failure)
 }
 
-async fn attempt(engine: &Engine, addr: SocketAddr) -> Result<Greeted, Miss> {
-    let greeted = reach(engine, addr).await.map_err(Miss::Failed)?;
+async fn attempt(engine: &Engine, conn: ConnId, addr: SocketAddr) -> Result<Greeted, Miss> {
+    let greeted = reach(engine, conn, addr).await.map_err(Miss::Failed)?;
     if engine.lock().core.would_accept(&greeted.greeting) {
         Ok(greeted)
     } else {
@@ -115,12 +122,16 @@ async fn attempt(engine: &Engine, addr: SocketAddr) -> Result<Greeted, Miss> {
 }
 
 /// Greets a node with the newest keys, or with those in reserve if it refuses them.
-pub(super) async fn reach(engine: &Engine, addr: SocketAddr) -> Result<Greeted, Failure> {
+pub(super) async fn reach(
+    engine: &Engine,
+    conn: ConnId,
+    addr: SocketAddr,
+) -> Result<Greeted, Failure> {
     let newest = engine.keyring.newest();
-    let first = reach_with(engine, addr, Arc::clone(&newest)).await;
+    let first = reach_with(engine, conn, addr, Arc::clone(&newest)).await;
     let is_refused = first.as_ref().is_err_and(Failure::refuses_credential);
     match engine.keyring.reserve_for(&newest) {
-        Some(reserve) if is_refused => reach_with(engine, addr, reserve).await,
+        Some(reserve) if is_refused => reach_with(engine, conn, addr, reserve).await,
         _ => first,
     }
 }
@@ -128,10 +139,11 @@ pub(super) async fn reach(engine: &Engine, addr: SocketAddr) -> Result<Greeted, 
 /// Greets a node. A refusal of the keys is an error; other refusals are left to the core.
 pub(super) async fn reach_with(
     engine: &Engine,
+    conn: ConnId,
     at: SocketAddr,
     keys: Arc<Keys>,
 ) -> Result<Greeted, Failure> {
-    let mut stream = open(&keys, at).await.map_err(|error| explain(&error))?;
+    let mut stream = open(engine, conn, &keys, at).await.map_err(|error| explain(&error))?;
     let greeting = match &mut stream {
         Stream::Plain(stream) => greet(engine, &keys, stream).await,
         #[cfg(feature = "__tls")]

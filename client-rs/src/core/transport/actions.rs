@@ -27,6 +27,7 @@ impl<T> Transport<T> {
             Action::Connect { target, lane } => {
                 self.connect_to(target, lane);
             }
+            Action::Redial(target) => self.redial(target),
             Action::ForgetLeader { target, shard: Some(shard) } => {
                 self.nodes.not_led_by(shard, target)
             }
@@ -50,8 +51,11 @@ impl<T> Transport<T> {
     }
 
     fn ping(&mut self, conn: ConnId) {
+        let last_heard = self.conns[conn].last_heard;
         // If there is no room for a ping, the open requests will show whether the node is alive.
         let _ = self.put_out(conn, &Request::Ping, InFlight::Ignored);
+        // The first request of an idle connection restarts its silence, which would look like the answer.
+        self.conns[conn].last_heard = last_heard;
         self.conns[conn].pinged = Some(self.now);
         self.arm_conn(conn);
     }

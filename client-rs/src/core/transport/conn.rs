@@ -33,6 +33,8 @@ pub(super) enum Role {
     Primary,
     /// Takes the requests for which the primary one has no ids left.
     Overflow,
+    /// Is being set up beside a silent primary one, and replaces that if it succeeds.
+    Rival,
     /// Was replaced, and gets no further requests.
     Retired,
 }
@@ -85,6 +87,8 @@ pub(super) struct Conn {
     waits: usize,
     /// Exchanges that wait for the connection to be set up.
     pub(super) parked: BTreeSet<ExchangeId>,
+    /// Whether TCP has connected.
+    pub(super) has_reached_node: bool,
     /// Whether the handshake has succeeded.
     pub(super) is_ready: bool,
     /// The driver was asked to write and has not fetched the output yet.
@@ -107,6 +111,7 @@ impl Conn {
             in_flight: SortedMap::default(),
             waits: 0,
             parked: BTreeSet::new(),
+            has_reached_node: false,
             is_ready: false,
             writing: false,
         }

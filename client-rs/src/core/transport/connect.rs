@@ -38,6 +38,13 @@ impl Greeting {
 }
 
 impl<T> Transport<T> {
+    /// Records that TCP has connected, for a driver that has more to do before `conn_up` or `conn_greeted`.
+    pub(crate) fn conn_reached(&mut self, conn: ConnId) {
+        if let Some(link) = self.conns.get_mut(conn) {
+            link.has_reached_node = true;
+        }
+    }
+
     /// Starts the handshake, because the byte stream is open.
     pub(crate) fn conn_up(&mut self, conn: ConnId) {
         let wire = self.new_wire(self.now, &self.credentials);
@@ -45,6 +52,7 @@ impl<T> Transport<T> {
             return self.outputs.push_back(Output::Close { conn });
         };
         link.quiet_since(self.now);
+        link.has_reached_node = true;
         link.wire = Some(wire);
         self.wants_write(conn);
     }
@@ -70,6 +78,7 @@ impl<T> Transport<T> {
             return self.outputs.push_back(Output::Close { conn });
         };
         link.quiet_since(greeting.sent_at);
+        link.has_reached_node = true;
         link.wire = Some(greeting.wire);
         link.greeting = Some(Box::new(greeting.answer));
         self.reading = Some(conn);
@@ -318,6 +327,10 @@ impl<T> Transport<T> {
         self.nodes.learn_cluster(link.target, hello);
         self.learn_members(hello);
         self.detector.rtt.is_cluster_fast = hello.features & FAST_FAILOVER != 0;
+        if self.conns[conn].role == Role::Rival {
+            self.promote(conn);
+        }
+        self.send_urgent(conn);
         self.signal(|detector, context| detector.connected(context, conn));
         self.arm_conn(conn);
         for id in parked {

@@ -40,6 +40,9 @@ impl<T> Transport<T> {
         if exchange.has_permit {
             self.pass_permit_on(exchange.queue());
         }
+        if exchange.class == Class::Keepalive {
+            self.end_urgency(id);
+        }
         Some(exchange)
     }
 

@@ -24,6 +24,7 @@ mod detector;
 mod dispatch;
 mod event;
 mod exchange;
+mod keepalive;
 mod nodes;
 mod retry;
 mod rotation;
@@ -46,7 +47,7 @@ use self::cluster::Connecting;
 pub(crate) use self::cluster::GONE_AFTER;
 pub(crate) use self::connect::Greeting;
 use self::conns::Conns;
-use self::detector::Detector;
+use self::detector::{Detector, Urgency};
 pub(crate) use self::event::{Answer, Event, Finished, Refusal, Slot, Successor};
 use self::exchange::State;
 pub(crate) use self::exchange::{Class, Exchange};
@@ -91,6 +92,7 @@ pub(crate) enum Output {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Timer {
     Exchange(ExchangeId),
+    Hurry(ExchangeId),
     Conn(ConnId),
     Detector,
     Retired,
@@ -106,6 +108,8 @@ impl Id for Timer {
     fn number(self) -> u64 {
         match self {
             Self::Exchange(ExchangeId(id)) | Self::Conn(ConnId(id)) => id,
+            // Its exchange has a timer too.
+            Self::Hurry(ExchangeId(id)) => id + 1,
             Self::Detector | Self::Retired | Self::Connecting => 0,
         }
     }
@@ -143,6 +147,7 @@ pub(crate) struct Transport<T> {
     detector: Detector,
     exchanges: IdTable<ExchangeId, Exchange<T>>,
     queues: BTreeMap<QueueKey, Queue>,
+    urgencies: IdTable<ExchangeId, Urgency>,
     last_id: u64,
     tasks: VecDeque<(ExchangeId, Task)>,
     /// The connection whose input is not read to its end.
@@ -170,6 +175,7 @@ impl<T> Transport<T> {
             detector: Detector::new(timing),
             exchanges: IdTable::new(),
             queues: BTreeMap::new(),
+            urgencies: IdTable::new(),
             last_id: 0,
             tasks: VecDeque::new(),
             reading: None,
@@ -241,6 +247,7 @@ impl<T> Transport<T> {
                 self.timers.set(timer, self.now.after(moment));
             }
             Timer::Exchange(exchange) => self.exchange_due(exchange),
+            Timer::Hurry(keepalive) => self.hurry_due(keepalive),
             Timer::Conn(conn) => self.conn_due(conn),
             Timer::Detector => self.signal(Detector::tick),
             Timer::Retired => self.retired_due(),

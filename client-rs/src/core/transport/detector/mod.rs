@@ -15,6 +15,8 @@
 //! | a keepalive fails repeatedly | | connect to a further node | `dial` |
 //! | only one node is connected | | open a spare connection, unless there is a storm | |
 //! | a request had to take a detour | | open the direct connection, unless there is a storm | |
+//! | a keepalive has half of its TTL left | | ping all nodes | `hurry` |
+//! | it has a third left | | connect anew to each silent node in turn, ever more often | |
 //!
 //! A *storm* follows the loss of a node, which thousands of clients notice at once. Their handshakes would
 //! delay the election and each other's keepalives, so for a random time each opens only what it must.
@@ -24,6 +26,7 @@
 
 mod dial;
 mod health;
+mod hurry;
 mod rtt;
 mod search;
 mod silence;
@@ -35,6 +38,7 @@ use leasehold_protocol::ids::ShardId;
 use self::dial::Storm;
 use self::health::Health;
 pub(super) use self::health::Standing;
+pub(super) use self::hurry::Urgency;
 use self::rtt::RttEstimator;
 use self::search::Search;
 use super::conn::Lane;
@@ -74,6 +78,8 @@ pub(super) enum Action {
         target: Target,
         lane: Lane,
     },
+    /// Open a connection for keepalives, even if the address has one.
+    Redial(Target),
     Close {
         conn: ConnId,
         why: &'static str,
@@ -104,6 +110,9 @@ pub(super) struct Detector {
     storm: Storm,
     /// When to check next whether a spare connection is needed.
     spare_at: BootTime,
+    /// When a keepalive in a hurry could last open a connection, and to which address one did.
+    hurried_at: BootTime,
+    redialled: Option<Target>,
     actions: VecDeque<Action>,
 }
 
@@ -116,6 +125,8 @@ impl Detector {
             searches: BTreeMap::new(),
             storm: Storm::NONE,
             spare_at: BootTime::NEVER,
+            hurried_at: BootTime(0),
+            redialled: None,
             actions: VecDeque::new(),
         }
     }

@@ -8,6 +8,7 @@ use leasehold_protocol::frame::Decoder;
 use leasehold_protocol::ids::{
     ClusterId, HoldSetVersion, LeaseId, NodeId, Revision, Secret, ShardId,
 };
+use leasehold_protocol::lease::validity;
 use leasehold_protocol::limits::CLIENT_BODY_MAX;
 use leasehold_protocol::outcome::Outcome;
 use leasehold_protocol::reply::{
@@ -105,7 +106,10 @@ impl World {
             Some(SHARD),
             self.now.after(self.ttl),
         );
-        self.transport.submit(keepalive.with_attempt_timeout(self.ttl / 6));
+        let id = self.transport.submit(keepalive.with_attempt_timeout(self.ttl / 6));
+        if let Some(last) = self.served.get(&Class::Keepalive) {
+            self.transport.set_needed_by(id, last.sent_at.after(validity(self.ttl)));
+        }
     }
 
     pub(super) fn run(&mut self, time: Duration) {

@@ -1,0 +1,84 @@
+//! What to do when a keepalive runs out of time.
+//!
+//! After an outage, TCP may not retransmit for as long as the outage has lasted, and the pauses between
+//! connections grow alike. Only a new connection finds out at once that the network is back.
+//!
+//! Invariant: a node that is merely slow gets at most one handshake at a time, and none while it answers pings.
+
+use std::time::Duration;
+
+use super::{Action, Context, Detector};
+use crate::clock::BootTime;
+use crate::core::rng::Rng;
+use crate::core::transport::conn::{Conn, Lane, Role};
+use crate::core::transport::nodes::Target;
+
+/// The least time between two new connections, however many keepalives are late.
+const PAUSE_MIN: Duration = Duration::from_millis(10);
+
+/// The time that a keepalive has.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::core::transport) struct Urgency {
+    pub(in crate::core::transport) needed_by: BootTime,
+    pub(in crate::core::transport) attempt_timeout: Duration,
+}
+
+impl Urgency {
+    /// From then on the nodes get pings.
+    pub(in crate::core::transport) fn begins_at(self) -> BootTime {
+        self.needed_by.before(3 * self.attempt_timeout)
+    }
+
+    /// From then on those that do not answer get new connections.
+    fn redials_from(self) -> BootTime {
+        self.needed_by.before(2 * self.attempt_timeout)
+    }
+
+    fn shortest_pause(self) -> Duration {
+        PAUSE_MIN.max(self.attempt_timeout / 10)
+    }
+
+    /// Returns the time of the next try. A pause takes at most a third of the time that is left, so the
+    /// tries are few, and yet one of them follows soon enough after the outage.
+    pub(in crate::core::transport) fn next_try(self, now: BootTime, rng: &mut Rng) -> BootTime {
+        let shortest = (self.needed_by.since(now) / 6).max(self.shortest_pause());
+        now.after(rng.between(shortest, 2 * shortest))
+    }
+}
+
+impl Detector {
+    /// Signal: a keepalive is still unanswered at one of its tries.
+    pub(in crate::core::transport) fn hurry(
+        &mut self,
+        context: &mut Context<'_>,
+        urgency: Urgency,
+    ) {
+        let Context { nodes, conns, now, .. } = *context;
+        if now < self.hurried_at.after(urgency.shortest_pause()) {
+            return;
+        }
+        let needs_ping = |conn: &Conn| conn.is_ready && conn.unanswered_ping().is_none();
+        self.actions.extend(conns.ids(needs_ping).into_iter().map(Action::Ping));
+        if now < urgency.redials_from() {
+            return;
+        }
+        self.hurried_at = now;
+        let silent_before = now.before(self.rtt.hedge_delay().max(urgency.attempt_timeout / 2));
+        let is_alive = |conn: &Conn| {
+            let is_usable = conn.lane != Lane::Stream && conn.role != Role::Retired;
+            is_usable
+                && conn.has_reached_node
+                && conn.unanswered_ping().is_none_or(|sent| sent > silent_before)
+        };
+        let needs_redial = |target: &Target| {
+            let has_live_conn =
+                conns.all().any(|conn| nodes.is_same_node(conn.target, *target) && is_alive(conn));
+            !has_live_conn && !self.is_excluded(nodes, *target)
+        };
+        let last = self.redialled.unwrap_or_else(|| nodes.any_target(context.rng));
+        if let Some(target) = nodes.after(last).find(needs_redial) {
+            self.redialled = Some(target);
+            self.actions.push_back(Action::Redial(target));
+        }
+    }
+}
