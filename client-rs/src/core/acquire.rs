@@ -241,6 +241,8 @@ impl Core {
         let session = op.session;
         self.ops.insert(id, op);
         self.enter_line(session, shard, id);
+        // The driver asks at once whether all nodes refuse the client.
+        self.drain();
         Ok(id)
     }
 

@@ -8,10 +8,11 @@ use std::ops::Index;
 
 use super::table::Table;
 
-/// Slots for each entry. The ids of all kinds come from one counter, so those of one table have gaps.
+/// Slots for each entry of a small table. Ids of several kinds come from one counter, so they have gaps.
 const SLOTS_PER_ENTRY: usize = 8;
-/// Enough for several hundred requests in flight. It bounds the memory that empty slots take.
-const SLOTS_MAX: usize = 2048;
+/// Beyond this many slots, a table has only two for each entry, to save memory. A backlog then still goes
+/// through the slots in order, which spares it a hash table's cache misses.
+const SMALL_MAX: usize = 2048;
 
 #[cfg(test)]
 thread_local! {
@@ -120,7 +121,7 @@ impl<K: Id, V> IdTable<K, V> {
             return;
         }
         self.len += 1;
-        if self.slots.len() < SLOTS_MAX.min(self.len * SLOTS_PER_ENTRY) {
+        if self.slots.len() < SMALL_MAX.min(self.len * SLOTS_PER_ENTRY).max(2 * self.len) {
             self.grow();
         }
         let slot = self.slot(id);
@@ -134,11 +135,13 @@ impl<K: Id, V> IdTable<K, V> {
     /// Doubles the slots. Ids that had different slots still do.
     #[cold]
     fn grow(&mut self) {
-        let former = std::mem::take(&mut self.slots);
-        self.slots.resize_with(SLOTS_PER_ENTRY.max(2 * former.len()), || None);
-        for (id, value) in former.into_iter().flatten() {
-            let slot = self.slot(id);
-            self.slots[slot] = Some((id, value));
+        let former_len = self.slots.len();
+        self.slots.resize_with(SLOTS_PER_ENTRY.max(2 * former_len), || None);
+        for former in 0..former_len {
+            if let Some((id, _)) = self.slots[former] {
+                let slot = self.slot(id);
+                self.slots.swap(former, slot);
+            }
         }
     }
 
@@ -200,7 +203,7 @@ mod tests {
         let (mut rng, mut table, mut model) = (Rng::new(7), IdTable::new(), BTreeMap::new());
         for step in 0..20_000 {
             // Up to three ids for each slot.
-            let id = rng.below(1 + step / 20) + SLOTS_MAX as u64 * rng.below(3);
+            let id = rng.below(1 + step / 20) + 2 * SMALL_MAX as u64 * rng.below(3);
             assert_eq!(table.get(&id), model.get(&id));
             if rng.below(3) == 0 {
                 assert_eq!(table.remove(&id), model.remove(&id));
@@ -210,7 +213,7 @@ mod tests {
             }
             assert_eq!(table.len(), model.len());
         }
-        assert_eq!(table.slots.len(), SLOTS_MAX);
+        assert_eq!(table.slots.len(), 2 * SMALL_MAX);
         assert!(table.ids(|_| true).iter().eq(model.keys()));
     }
 }

@@ -15,6 +15,7 @@ use super::acquire::{Op, ttl};
 use super::cell::LossCause;
 use super::exchange::Owner;
 use super::interrupted::LeaseEnd;
+use super::transport::Class;
 use super::{ClassId, Core, Event, LeaseKey, PoolKind, SESSIONS_MAX, SessionId, Timer};
 use crate::clock::BootTime;
 use crate::error::Failure;
@@ -227,7 +228,9 @@ impl Core {
 
     /// Whether a request is under way that ends a hold or a wait of this client.
     pub(crate) fn is_giving_back(&self) -> bool {
-        self.transport.exchanges().any(|exchange| exchange.tag().owner.gives_back())
+        // The second test would take long in a large backlog.
+        self.transport.is_sending(Class::Control)
+            || self.transport.exchanges().any(|exchange| exchange.tag().owner.gives_back())
     }
 
     /// Takes the first failure to confirm the end of a hold, a wait or a session.

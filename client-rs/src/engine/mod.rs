@@ -8,7 +8,8 @@
 //!
 //! Background work is one timer task per client and one task per connection, on the runtime in
 //! which the client was made. They end when the client and everything made from it are dropped and
-//! the last requests have been handed to the sockets. A blocked task does not stop them (`rescue`).
+//! the last requests have been handed to the sockets. Neither a blocked task stops them (`rescue`), nor a
+//! crowd of callers (`crowd`).
 //!
 //! A panic under the lock is a fault of this library. The state may then be anything, so it is
 //! discarded: all holds are lost at once, all waits fail, and later calls are refused.
@@ -16,6 +17,7 @@
 mod alarm;
 pub(crate) mod completions;
 mod conn;
+mod crowd;
 pub(crate) mod dial;
 mod keyring;
 pub(crate) mod releases;
@@ -39,6 +41,7 @@ use tokio::task::JoinSet;
 use self::alarm::Alarm;
 use self::completions::{Answer, Completion, Completions, Delivery, Waiter};
 use self::conn::Link;
+use self::crowd::Crowd;
 use self::keyring::{Keyring, follow_files};
 use self::releases::Releases;
 use self::rescue::Tasks;
@@ -94,6 +97,8 @@ pub(crate) struct Engine {
     runtime: Handle,
     /// Only on a multi-thread runtime.
     tasks: Option<Tasks>,
+    /// Only on a current-thread runtime of the program.
+    crowd: Option<Arc<Crowd>>,
     pub(crate) threads: Threads,
     keyring: Keyring,
     /// Set when the nodes first refuse the client's credential.
@@ -136,12 +141,14 @@ impl Engine {
             Some(worker) => (worker.runtime().clone(), worker.threads.clone()),
             None => (Handle::current(), Threads::of(config)?),
         };
+        let is_multi_thread = runtime.runtime_flavor() == RuntimeFlavor::MultiThread;
         let engine = Arc::new(Self {
             inner: Mutex::new(inner),
             contenders: AtomicUsize::new(0),
             releases: Releases::default(),
             timer: Notify::new(),
-            tasks: (runtime.runtime_flavor() == RuntimeFlavor::MultiThread).then(Tasks::default),
+            tasks: is_multi_thread.then(Tasks::default),
+            crowd: (!is_multi_thread && worker.is_none()).then(Crowd::new),
             runtime,
             threads,
             keyring: Keyring::open(config)?,
@@ -179,9 +186,10 @@ impl Engine {
 
     /// Starts a task that renewals depend on.
     fn spawn(&self, future: impl Future<Output = ()> + Send + 'static) {
-        match &self.tasks {
-            Some(tasks) => self.runtime.spawn(tasks.add(Box::pin(future))),
-            None => self.runtime.spawn(future),
+        match (&self.tasks, &self.crowd) {
+            (Some(tasks), _) => self.runtime.spawn(tasks.add(Box::pin(future))),
+            (None, Some(crowd)) => self.runtime.spawn(crowd.host(Box::pin(future))),
+            (None, None) => self.runtime.spawn(future),
         };
     }
 

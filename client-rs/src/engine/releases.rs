@@ -78,6 +78,7 @@ impl Releases {
 impl Engine {
     /// Starts a release, or leaves it to the client's task if another thread is in the core.
     pub(crate) fn release(self: &Arc<Self>, release: Release) {
+        self.count_caller();
         if let Some(inner) = self.try_lock() {
             return deliver(self.enter_locked(inner, |inner, now| release.start(inner, now)));
         }

@@ -109,6 +109,7 @@ impl Sent {
         let label = request.label.take();
         let (session, mut acquire) = request.into_core()?;
         let (key, own_lease) = (acquire.key.clone(), acquire.own.is_some());
+        session.client.engine.count_caller();
         let (op, mut answer, is_refused) = session.client.engine.enter(|inner, now| {
             acquire.session = inner.core.lend(now, &acquire, label)?;
             let op = inner.core.acquire(now, acquire);
@@ -197,6 +198,7 @@ impl Interest {
 impl Drop for Interest {
     fn drop(&mut self) {
         if self.open {
+            self.client.engine.count_caller();
             drop(self.client.engine.enter(|inner, now| {
                 inner.core.abandon(now, self.op);
                 inner.forget_acquire(self.op)

@@ -193,6 +193,11 @@ impl<T> Transport<T> {
         None
     }
 
+    /// Whether any request of this class has a permit.
+    pub(crate) fn is_sending(&self, class: Class) -> bool {
+        self.queues.iter().any(|(key, queue)| key.class == class && queue.permits_taken > 0)
+    }
+
     /// Returns when a working cluster last answered such a request.
     pub(crate) fn queue_moved_at(&self, shard: ShardId, class: Class) -> BootTime {
         self.queues
