@@ -34,6 +34,7 @@ impl<T> Transport<T> {
     #[inline]
     pub(super) fn remove(&mut self, id: ExchangeId) -> Option<Exchange<T>> {
         self.timers.cancel(Timer::Exchange(id));
+        self.forget_first_attempt(id);
         self.connecting.take_if(|connecting| connecting.ping == id);
         let exchange = self.exchanges.remove(&id)?;
         self.leave_queue(exchange.queue(), exchange.state);
@@ -257,7 +258,15 @@ impl<T> Transport<T> {
             .detector
             .late_at(exchange.class, timeout, self.now)
             .min(end_of_attempt(self.now, timeout));
-        self.timers.set(Timer::Exchange(id), due.min(exchange.deadline));
+        // Only such attempts are all due after about the same time.
+        let is_usual = exchange.class.is_hedged()
+            && exchange.attempt_timeout == Duration::MAX
+            && exchange.deadline == BootTime::NEVER;
+        if is_usual && exchange.attempts == 1 {
+            self.time_first_attempt(id, due);
+        } else {
+            self.timers.set(Timer::Exchange(id), due.min(exchange.deadline));
+        }
     }
 
     /// Handles the timer of an exchange.

@@ -24,6 +24,7 @@ mod detector;
 mod dispatch;
 mod event;
 mod exchange;
+mod first_attempts;
 mod keepalive;
 mod nodes;
 mod retry;
@@ -51,6 +52,7 @@ use self::detector::{Detector, Urgency};
 pub(crate) use self::event::{Answer, Event, Finished, Refusal, Slot, Successor};
 use self::exchange::State;
 pub(crate) use self::exchange::{Class, Exchange};
+use self::first_attempts::FirstAttempt;
 use self::nodes::Nodes;
 pub(crate) use self::retry::{Retry, keeps_out};
 use crate::clock::BootTime;
@@ -139,6 +141,7 @@ pub(crate) struct Transport<T> {
     rng: Rng,
     now: BootTime,
     timers: Timers<Timer>,
+    first_attempts: VecDeque<FirstAttempt>,
     /// The name or id of the cluster to use; `None` for the first that answers.
     expected: Option<String>,
     connecting: Option<Connecting>,
@@ -168,6 +171,7 @@ impl<T> Transport<T> {
             rng: Rng::new(seed),
             now: BootTime(0),
             timers: Timers::new(),
+            first_attempts: VecDeque::new(),
             expected: None,
             connecting: None,
             nodes: Nodes::new(endpoints),
@@ -232,11 +236,13 @@ impl<T> Transport<T> {
     /// Returns the time of the earliest timer, unless that is after `limit`.
     #[inline]
     pub(crate) fn next_deadline(&mut self, limit: BootTime) -> Option<BootTime> {
-        self.timers.next(limit)
+        let late_at = self.first_late_at(limit);
+        self.timers.next(late_at.unwrap_or(limit)).or(late_at)
     }
 
     /// Runs the earliest timer that is due.
     pub(crate) fn handle_timeout(&mut self) {
+        self.expire_first_attempts();
         let Some((at, timer)) = self.timers.pop_due(self.now) else { return };
         // After a pause of this process, the answers may be waiting unread. So requests get a moment
         // before they are given up.
