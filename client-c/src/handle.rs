@@ -2,18 +2,12 @@
 //!
 //! A handle has its kind in the top 4 bits, then a generation of 40 bits that is used once, and a
 //! slot of 20 bits. So an old, invented or mixed-up handle finds another number in its slot, or
-//! none. Reading takes no lock; a reader keeps what it found alive while it uses it.
-//!
-//! In return, replacing a slot's cell visits every thread that has read any slot. So that happens
-//! once for each handle, when it is removed, and outside the table's lock: with hundreds of threads,
-//! they would all queue there.
+//! none. Reading never waits (`slot`); a reader keeps what it found alive while it uses it.
 
 use std::cell::Cell;
 use std::marker::PhantomData;
 use std::mem::ManuallyDrop;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
-
-use arc_swap::ArcSwapOption;
 
 use crate::client::Client;
 use crate::error::{self, Failure};
@@ -110,14 +104,12 @@ kinds! {
 }
 
 struct Entry {
-    id: u64,
     /// See `fork::depth`.
     process: u32,
     object: Object,
 }
 
-/// A free slot has an empty cell, or none if it was never used.
-type Slot = ArcSwapOption<OnceLock<Entry>>;
+type Slot = crate::slot::Slot<Entry>;
 
 static CHUNKS: [OnceLock<Box<[Slot]>>; CHUNKS_MAX] = [const { OnceLock::new() }; CHUNKS_MAX];
 static FREE: Mutex<Free> =
@@ -169,6 +161,10 @@ fn slot_of(id: u64) -> Option<&'static Slot> {
 impl Free {
     /// A free slot, and a generation that no handle had.
     fn take(&mut self) -> Result<(usize, u64), Failure> {
+        // At a fork, a late reader may have been in a free slot. In the child, it would never leave.
+        if self.process.is_some_and(|process| process != fork::depth()) {
+            self.released.clear();
+        }
         let index = match self.released.pop() {
             Some(index) => index,
             None if self.next < SLOTS_MAX => {
@@ -197,28 +193,23 @@ pub(crate) fn insert<T: Kind>(make: impl FnOnce(u64) -> T) -> Result<Arc<T>, Fai
     let (index, generation) = free.take()?;
     let id = T::TAG << (GENERATION_BITS + SLOT_BITS) | generation << SLOT_BITS | index as u64;
     let object = Arc::new(make(id));
-    let entry = Entry { id, process: fork::depth(), object: T::wrap(Arc::clone(&object)) };
-    let slot = slot(index).expect("just allocated");
-    match &*slot.load() {
-        Some(cell) => assert!(cell.set(entry).is_ok(), "a free slot is empty"),
-        None => slot.store(Some(Arc::new(entry.into()))),
-    }
+    let entry = Entry { process: fork::depth(), object: T::wrap(Arc::clone(&object)) };
+    slot(index).expect("just allocated").fill(id, entry);
     Ok(object)
 }
 
-/// Calls `read` with the object of a handle, if there is one. Takes no lock.
+/// Calls `read` with the object of a handle, if there is one. Never waits.
 pub(crate) fn peek<T: Kind, R>(handle: Handle<T>, read: impl FnOnce(&T) -> R) -> Option<R> {
-    let entry = slot_of(handle.id)?.load();
-    let entry = entry.as_deref()?.get().filter(|entry| entry.id == handle.id)?;
-    (entry.process == fork::depth()).then_some(())?;
-    T::find(&entry.object).map(|object| read(object))
+    slot_of(handle.id)?.peek(handle.id, |entry| {
+        (entry.process == fork::depth()).then_some(())?;
+        T::find(&entry.object).map(|object| read(object))
+    })?
 }
 
 /// The object of a handle, whatever its client's state is.
 pub(crate) fn find<T: Kind>(handle: Handle<T>) -> Result<Arc<T>, Failure> {
-    let entry = slot_of(handle.id).and_then(ArcSwapOption::load_full);
-    let entry = entry.as_deref().and_then(OnceLock::get).filter(|entry| entry.id == handle.id);
-    let found = entry.and_then(|entry| Some((entry, T::find(&entry.object)?)));
+    let entry = slot_of(handle.id).and_then(|slot| slot.get(handle.id));
+    let found = entry.as_deref().and_then(|entry| Some((entry, T::find(&entry.object)?)));
     let Some((entry, object)) = found else { return Err(bad(handle)) };
     if entry.process != fork::depth() {
         return Err(Failure::of(error::FORKED));
@@ -235,11 +226,7 @@ pub(crate) fn remove<T: Kind>(handle: Handle<T>) -> Result<Arc<T>, Failure> {
 
 /// Frees the slot of a handle. Returns false if another thread has done that.
 fn clear(id: u64) -> bool {
-    let Some(slot) = slot_of(id) else { return false };
-    let has_id = |cell: &Arc<OnceLock<Entry>>| cell.get().is_some_and(|entry| entry.id == id);
-    let Some(cell) = slot.load_full().filter(has_id) else { return false };
-    let before = slot.compare_and_swap(&cell, Some(Arc::default()));
-    let is_first = before.as_ref().is_some_and(|before| Arc::ptr_eq(before, &cell));
+    let is_first = slot_of(id).and_then(|slot| slot.clear(id)).is_some();
     if is_first {
         free().released.push(index_of(id));
     }
@@ -260,9 +247,9 @@ pub(crate) fn remove_all_of(client: &Client) -> Vec<Object> {
 fn objects_of(client: &Client, take: impl Fn(u64) -> bool) -> Vec<Object> {
     let used = free().next;
     let object = |index| {
-        let cell = slot(index)?.load_full()?;
-        let entry = cell.get().filter(|entry| entry.object.client().id == client.id)?;
-        take(entry.id).then(|| entry.object.clone())
+        let id = slot(index)?.id();
+        let entry = slot(index)?.get(id).filter(|entry| entry.object.client().id == client.id)?;
+        take(id).then(|| entry.object.clone())
     };
     (0..used).filter_map(object).collect()
 }

@@ -30,6 +30,7 @@ mod queue;
 mod read;
 mod session;
 mod several;
+mod slot;
 mod standby;
 mod task;
 mod wanted;
