@@ -19,9 +19,13 @@ static FAILED: AtomicU64 = AtomicU64::new(0);
 
 async fn cycle(session: Session, key: String) {
     loop {
-        let step = async { session.lock(&key[..]).await?.release().await };
+        let step = async {
+            let guard = session.lock(&key[..]).await?;
+            DONE.fetch_add(1, Relaxed);
+            guard.release().await
+        };
         match step.await {
-            Ok(()) => DONE.fetch_add(2, Relaxed),
+            Ok(()) => DONE.fetch_add(1, Relaxed),
             Err(_) => FAILED.fetch_add(1, Relaxed),
         };
     }
@@ -46,6 +50,10 @@ async fn main() -> Result<(), Box<dyn Error>> {
         let session = client.session(TTL)?;
         for task in first..tasks.min(first + per_session) {
             tokio::spawn(cycle(session.clone(), format!("{prefix}/{task}")));
+            // Spawning them all at once would block the runtime for longer than the short TTL.
+            if task % 50_000 == 49_999 {
+                tokio::spawn(async {}).await?;
+            }
         }
     }
     sleep(time).await;

@@ -846,7 +846,7 @@ impl Core {
         let release = op.release.and_then(|release| release.exchange);
         // Their answers are not needed any more. Without this, the floor would wait for them.
         for (exchange, after) in [(cancel, 1), (release, 2)] {
-            if !exchange.is_some_and(|id| self.transport.exchanges().contains_key(&id)) {
+            if !exchange.is_some_and(|id| self.transport.exchanges().contains(id)) {
                 continue;
             }
             if let (Some(number), Some(lease)) = (op.number, self.leases.get_mut(&op.lease)) {

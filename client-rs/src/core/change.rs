@@ -231,7 +231,7 @@ impl Core {
     pub(super) fn end_refused_change(&mut self, id: OpId) {
         let Some(op) = self.ops.get_mut(&id) else { return };
         let Some(exchange) = op.changes.front().and_then(|change| change.exchange) else { return };
-        let Some(sent) = self.transport.exchanges().get(&exchange).filter(|sent| sent.is_refused())
+        let Some(sent) = self.transport.exchanges().get(exchange).filter(|sent| sent.is_refused())
         else {
             return;
         };

@@ -97,7 +97,7 @@ impl Core {
     /// Sends a close that has waited, if nothing is before it any more.
     pub(super) fn resume_close(&mut self, key: LeaseKey) {
         let deferred = self.leases.get(&key).and_then(|lease| lease.deferred_close);
-        if let Some(close) = deferred.filter(|close| self.transport.exchanges().contains_key(close))
+        if let Some(close) = deferred.filter(|close| self.transport.exchanges().contains(*close))
             && !self.must_close_later(key)
         {
             self.leases.get_mut(&key).expect("looked up above").deferred_close = None;

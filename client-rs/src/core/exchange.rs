@@ -105,11 +105,11 @@ impl Core {
     }
 
     pub(super) fn exchange(&self, id: ExchangeId) -> Option<&Exchange<Tag>> {
-        self.transport.exchanges().get(&id)
+        self.transport.exchanges().get(id)
     }
 
     fn owner_of_exchange(&self, id: ExchangeId) -> Owner {
-        self.transport.exchanges()[&id].tag().owner
+        self.transport.exchanges()[id].tag().owner
     }
 
     /// Returns the error for this exchange if it ended now.

@@ -219,3 +219,21 @@ fn waiting_acquires_get_further_connections_to_the_leader_while_they_need_them()
     }
     assert_eq!(conns.iter().filter(|conn| rig.conns.contains_key(conn)).count(), 1);
 }
+
+#[test]
+fn acquires_give_way_to_a_backlog_of_releases() {
+    let mut rig = Rig::new();
+    let ops = flood(&mut rig, 1, 8_000, Wait::Unlimited);
+    let holds = &ops[..FIRST_WINDOW + 1];
+    for version in 0..holds.len() as u64 {
+        rig.grant_next(version + 1, version);
+    }
+    let acquires = std::mem::take(&mut rig.sent);
+    flood(&mut rig, 2, 3_000, Wait::Unlimited);
+    for hold in holds {
+        rig.release(*hold, false);
+    }
+    assert_eq!(std::mem::replace(&mut rig.sent, acquires).len(), FIRST_WINDOW);
+    serve(&mut rig, usize::MAX, outcome(HELD));
+    assert_eq!(rig.sent.len(), 32);
+}

@@ -63,7 +63,7 @@ impl<T> Transport<T> {
     fn report_late(&mut self, conn: ConnId) {
         let link = &self.conns[conn];
         let open = link.open_exchanges();
-        let exchanges = open.iter().filter_map(|id| self.exchanges.get(id));
+        let exchanges = open.iter().filter_map(|id| self.exchanges.get(*id));
         let shards: BTreeSet<ShardId> = if link.lane == Lane::Stream {
             // All streams of a connection move together, so one of their shards is enough.
             exchanges.filter_map(|stream| stream.shard).take(1).collect()

@@ -34,7 +34,7 @@ impl<T> Transport<T> {
         if is_news {
             self.signal(|detector, context| detector.answered(context, target));
         }
-        let exchange = self.exchanges.get(&id)?;
+        let exchange = self.exchanges.get(id)?;
         let class = exchange.class;
         let answer =
             Answer { id, node, sent_at, is_to_last_attempt: sent_at == exchange.last_sent, conn };
@@ -106,7 +106,7 @@ impl<T> Transport<T> {
 
     /// Whether an answer belongs to the attempt that its exchange waits for.
     pub(super) fn is_present(&self, answer: Answer) -> bool {
-        answer.is_to_last_attempt && self.exchanges[&answer.id].conn() == Some(answer.conn)
+        answer.is_to_last_attempt && self.exchanges[answer.id].conn() == Some(answer.conn)
     }
 
     /// Records that the present attempt was answered, and that further answers follow.
@@ -193,7 +193,7 @@ impl<T> Transport<T> {
     }
 
     fn failed_attempt(&self, refusal: &Refusal, target: Target) -> FailedAttempt {
-        let exchange = &self.exchanges[&refusal.answer.id];
+        let exchange = &self.exchanges[refusal.answer.id];
         let (leader, retry_after_ms) = match &refusal.reply {
             Reply::Error(error) => (error.leader, error.retry_after_ms),
             _ => (NodeId(0), 0),

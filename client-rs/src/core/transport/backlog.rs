@@ -8,7 +8,7 @@
 //! Requests that were answered `queued` still take up ids of their connection. When they fill it, further
 //! requests get an *overflow* connection to the same node.
 //!
-//! Invariant: requests wait in a queue only while its window is full.
+//! Invariant: while requests wait in a queue, others have its permits, whose return moves the queue.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,10 +23,27 @@ use super::{ConnId, ExchangeId, Transport, keeps_out, retry};
 use crate::clock::BootTime;
 use crate::error::Failure;
 
+/// The most blocking requests in flight while control requests wait for room. Those end what these
+/// begin, so they must not fall behind.
+const YIELDING_WINDOW: usize = 32;
+
+/// A shard and a class, in one number because each request compares it many times.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct QueueKey {
-    pub(super) class: Class,
-    pub(super) shard: Option<ShardId>,
+pub(super) struct QueueKey(u64);
+
+impl QueueKey {
+    #[inline]
+    pub(super) fn new(shard: Option<ShardId>, class: Class) -> Self {
+        Self(shard.map_or(0, |shard| (u64::from(shard.0) + 1) << 8)).with_class(class)
+    }
+
+    const fn with_class(self, class: Class) -> Self {
+        Self(self.0 & !0xff | class as u64)
+    }
+
+    fn has_class(self, class: Class) -> bool {
+        self == self.with_class(class)
+    }
 }
 
 /// A place in a queue.
@@ -64,7 +81,7 @@ impl<T> Transport<T> {
     /// Returns whether a request may be sent. Otherwise it waits in its queue.
     #[inline]
     pub(super) fn admit(&mut self, id: ExchangeId) -> bool {
-        let exchange = self.exchanges.get_mut(&id).expect("the exchange is open");
+        let exchange = self.exchanges.get_mut(id).expect("the exchange is open");
         if exchange.has_permit || !exchange.class.needs_permit() {
             return true;
         }
@@ -79,7 +96,7 @@ impl<T> Transport<T> {
     }
 
     fn enqueue(&mut self, id: ExchangeId) {
-        let exchange = &self.exchanges[&id];
+        let exchange = &self.exchanges[id];
         let key = exchange.queue();
         // A request that has only lost its node keeps its first place. One that was refused goes to the
         // end, or enough of those would starve the others.
@@ -113,16 +130,28 @@ impl<T> Transport<T> {
     /// Takes a permit back, and starts as many requests as have room now.
     #[inline]
     pub(super) fn pass_permit_on(&mut self, key: QueueKey) {
-        let mut queue = self.queue_mut(key);
+        let queue = self.queue_mut(key);
         queue.permits_taken -= 1;
-        while !queue.waiting.is_empty() && queue.has_room() {
-            let (_, id) = queue.waiting.pop_first().expect("it is not empty");
+        if !queue.waiting.is_empty() {
+            self.admit_waiting(key);
+        }
+    }
+
+    fn admit_waiting(&mut self, key: QueueKey) {
+        let control = self.queues.get(&key.with_class(Class::Control));
+        let yields = key.has_class(Class::Blocking)
+            && control.is_some_and(|queue| !queue.waiting.is_empty());
+        loop {
+            let queue = self.queue_mut(key);
+            if !queue.has_room() || yields && queue.permits_taken >= YIELDING_WINDOW {
+                return;
+            }
+            let Some((_, id)) = queue.waiting.pop_first() else { return };
             queue.permits_taken += 1;
             let exchange = self.exchange_mut(id);
             exchange.has_permit = true;
             exchange.state = State::Admitted;
             self.dispatch_soon(id);
-            queue = self.queue_mut(key);
         }
     }
 
@@ -138,7 +167,7 @@ impl<T> Transport<T> {
 
     /// Keeps the last failure of a request, as the reason why those behind it wait.
     pub(super) fn note_obstacle(&mut self, id: ExchangeId) {
-        let exchange = &self.exchanges[&id];
+        let exchange = &self.exchanges[id];
         let Some(queue) = self.queues.get_mut(&exchange.queue()) else { return };
         // The outcome of a request that was never sent is never unknown.
         if let Some(why) =
@@ -153,7 +182,7 @@ impl<T> Transport<T> {
 
     /// Slows down the queue of a request that was refused for load.
     pub(super) fn throttle(&mut self, id: ExchangeId, pause: Duration) {
-        if let Some(queue) = self.queues.get_mut(&self.exchanges[&id].queue()) {
+        if let Some(queue) = self.queues.get_mut(&self.exchanges[id].queue()) {
             queue.window.refused();
         }
         self.set_state(id, State::Throttled, self.now.after(pause));
@@ -172,7 +201,7 @@ impl<T> Transport<T> {
     /// Returns a connection with room to the node of `full`, or makes the request wait for one.
     pub(super) fn overflow(&mut self, id: ExchangeId, full: ConnId) -> Option<ConnId> {
         let Conn { target, lane, .. } = self.conns[full];
-        let class = self.exchanges[&id].class;
+        let class = self.exchanges[id].class;
         let other =
             self.conns.to(target).find(|conn| conn.role == Role::Overflow && conn.has_room(class));
         match other {
@@ -195,13 +224,13 @@ impl<T> Transport<T> {
 
     /// Whether any request of this class has a permit.
     pub(crate) fn is_sending(&self, class: Class) -> bool {
-        self.queues.iter().any(|(key, queue)| key.class == class && queue.permits_taken > 0)
+        self.queues.iter().any(|(key, queue)| key.has_class(class) && queue.permits_taken > 0)
     }
 
     /// Returns when a working cluster last answered such a request.
     pub(crate) fn queue_moved_at(&self, shard: ShardId, class: Class) -> BootTime {
         self.queues
-            .get(&QueueKey { class, shard: Some(shard) })
+            .get(&QueueKey::new(Some(shard), class))
             .map_or(BootTime(0), |queue| queue.moved_at)
     }
 

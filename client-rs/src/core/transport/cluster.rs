@@ -46,7 +46,7 @@ impl<T> Transport<T> {
 
     /// Connects to every endpoint. The exchange of this ping fails if they belong to several clusters.
     pub(crate) fn ask_all_endpoints(&mut self, ping: ExchangeId) {
-        if !self.exchanges.contains_key(&ping) {
+        if !self.exchanges.contains(ping) {
             return;
         }
         self.connecting = Some(Connecting { ping, answered: false });
@@ -73,7 +73,7 @@ impl<T> Transport<T> {
         let Some(Connecting { ping, answered: false }) = self.connecting else {
             return self.finish_connecting();
         };
-        if matches!(self.exchanges[&ping].state, State::Parked(_)) {
+        if matches!(self.exchanges[ping].state, State::Parked(_)) {
             self.dispatch_soon(ping);
         }
     }

@@ -236,7 +236,7 @@ impl<T> Transport<T> {
         link.parked.extend(link.open_exchanges());
         for id in link.parked {
             let soon = retry::pause(1, &mut self.rng);
-            let Some(exchange) = self.exchanges.get_mut(&id) else { continue };
+            let Some(exchange) = self.exchanges.get_mut(id) else { continue };
             let pause = match exchange.state {
                 State::Parked(at) if at == conn => Duration::ZERO,
                 State::Sent(at) if at == conn => {
@@ -334,7 +334,7 @@ impl<T> Transport<T> {
         self.signal(|detector, context| detector.connected(context, conn));
         self.arm_conn(conn);
         for id in parked {
-            let exchange = self.exchanges.get(&id);
+            let exchange = self.exchanges.get(id);
             let Some(exchange) = exchange.filter(|exchange| exchange.state == State::Parked(conn))
             else {
                 continue;

@@ -36,7 +36,7 @@ impl<T> Transport<T> {
         self.timers.cancel(Timer::Exchange(id));
         self.forget_first_attempt(id);
         self.connecting.take_if(|connecting| connecting.ping == id);
-        let exchange = self.exchanges.remove(&id)?;
+        let exchange = self.exchanges.remove(id)?;
         self.leave_queue(exchange.queue(), exchange.state);
         if exchange.has_permit {
             self.pass_permit_on(exchange.queue());
@@ -49,7 +49,7 @@ impl<T> Transport<T> {
 
     /// Lets `stray` get the answers to the copies that an ended exchange has left behind, if there are any.
     pub(crate) fn await_copies(&mut self, id: ExchangeId, stray: Exchange<T>) {
-        assert!(stray.class == Class::Stray && !self.exchanges.contains_key(&id));
+        assert!(stray.class == Class::Stray && !self.exchanges.contains(id));
         if self.conns.awaits(id) {
             self.exchanges.insert(id, stray);
             self.suspend(id);
@@ -68,7 +68,7 @@ impl<T> Transport<T> {
 
     /// Asks again for the final answer to a request that was sent before `before`, and answered `queued`.
     pub(crate) fn resend_queued(&mut self, id: ExchangeId, before: BootTime) {
-        let Some(exchange) = self.exchanges.get_mut(&id) else { return };
+        let Some(exchange) = self.exchanges.get_mut(id) else { return };
         if exchange.is_queued() && exchange.last_sent < before {
             exchange.is_uncertain = true;
             self.dispatch_soon(id);
@@ -82,20 +82,20 @@ impl<T> Transport<T> {
         slot: Slot,
         earlier: impl Iterator<Item = ExchangeId>,
     ) -> Option<Slot> {
-        if self.exchanges[&slot.id].failures > 0 {
+        if self.exchanges[slot.id].failures > 0 {
             return None;
         }
-        let mut states = earlier.map(|id| self.exchanges.get(&id).map(|exchange| exchange.state));
+        let mut states = earlier.map(|id| self.exchanges.get(id).map(|exchange| exchange.state));
         let State::Sent(conn) = states.next()?? else { return None };
         states.all(|state| state == Some(State::Sent(conn))).then_some(Slot { conn, ..slot })
     }
 
     pub(super) fn dispatch_soon(&mut self, id: ExchangeId) {
-        self.tasks.push_back((id, Task::Dispatch { from: self.exchanges[&id].state }));
+        self.tasks.push_back((id, Task::Dispatch { from: self.exchanges[id].state }));
     }
 
     pub(super) fn send_soon(&mut self, id: ExchangeId, conn: ConnId) {
-        self.tasks.push_back((id, Task::Send { from: self.exchanges[&id].state, conn }));
+        self.tasks.push_back((id, Task::Send { from: self.exchanges[id].state, conn }));
     }
 
     /// Ends an exchange with this result, as the next event.
@@ -108,7 +108,7 @@ impl<T> Transport<T> {
         if !self.admit(id) {
             return None;
         }
-        let exchange = &self.exchanges[&id];
+        let exchange = &self.exchanges[id];
         if self.now >= exchange.deadline {
             self.finish_soon(id, Err(self.verdict(exchange)));
             return None;
@@ -123,7 +123,7 @@ impl<T> Transport<T> {
     /// Returns a slot at the node of this connection, or makes the request wait for one.
     #[inline]
     fn slot(&mut self, id: ExchangeId, conn: ConnId) -> Option<Slot> {
-        let exchange = &self.exchanges[&id];
+        let exchange = &self.exchanges[id];
         let timeout_ms = self.timeout_ms(exchange);
         let conn =
             if self.conns[conn].has_room(exchange.class) { conn } else { self.overflow(id, conn)? };
@@ -145,7 +145,7 @@ impl<T> Transport<T> {
     /// Does the work of `dispatch` if the leader is unknown, in doubt or not connected.
     fn find_conn(&mut self, id: ExchangeId) -> Option<ConnId> {
         let lot = self.rng.next();
-        let exchange = &self.exchanges[&id];
+        let exchange = &self.exchanges[id];
         if exchange.ends_when_refused()
             && let Some(refusal) = self.all_refused()
         {
@@ -248,7 +248,7 @@ impl<T> Transport<T> {
 
     #[inline]
     fn await_answer(&mut self, id: ExchangeId, conn: ConnId) {
-        let exchange = self.exchanges.get_mut(&id).expect("it was just sent");
+        let exchange = self.exchanges.get_mut(id).expect("it was just sent");
         exchange.attempts += 1;
         exchange.last_sent = self.now;
         exchange.first_sent = exchange.first_sent.min(self.now);
@@ -271,7 +271,7 @@ impl<T> Transport<T> {
 
     /// Handles the timer of an exchange.
     pub(super) fn exchange_due(&mut self, id: ExchangeId) {
-        let Some(exchange) = self.exchanges.get(&id) else { return };
+        let Some(exchange) = self.exchanges.get(id) else { return };
         if self.now >= exchange.deadline {
             return self.finish_soon(id, Err(self.verdict(exchange)));
         }
@@ -288,7 +288,7 @@ impl<T> Transport<T> {
 
     /// Handles an attempt that has had no answer for longer than usual.
     fn answer_due(&mut self, id: ExchangeId, conn: ConnId) {
-        let Exchange { class, shard, last_sent, attempt_timeout, .. } = self.exchanges[&id];
+        let Exchange { class, shard, last_sent, attempt_timeout, .. } = self.exchanges[id];
         let ends = end_of_attempt(last_sent, attempt_timeout.min(self.timing.attempt));
         if self.now < ends {
             // The next check comes after the same time again, because the node may fail after this one.

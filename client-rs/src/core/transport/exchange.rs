@@ -158,8 +158,8 @@ impl<T> Exchange<T> {
         self.is_backlogged() && self.attempts == 0
     }
 
-    pub(super) const fn queue(&self) -> QueueKey {
-        QueueKey { class: self.class, shard: self.shard }
+    pub(super) fn queue(&self) -> QueueKey {
+        QueueKey::new(self.shard, self.class)
     }
 
     /// Whether the last answer was a refusal, after which the request is sent again.

@@ -36,7 +36,7 @@ impl<T> Transport<T> {
     pub(super) fn first_late_at(&mut self, limit: BootTime) -> Option<BootTime> {
         loop {
             let first = *self.first_attempts.front().filter(|first| first.late_at <= limit)?;
-            let exchange = self.exchanges.get(&first.id);
+            let exchange = self.exchanges.get(first.id);
             if exchange.is_some_and(|exchange| {
                 exchange.attempts == 1 && matches!(exchange.state, State::Sent(_))
             }) {

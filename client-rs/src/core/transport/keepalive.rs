@@ -9,7 +9,7 @@ use crate::clock::BootTime;
 impl<T> Transport<T> {
     /// Declares that something is lost unless this keepalive is answered in time.
     pub(crate) fn set_needed_by(&mut self, id: ExchangeId, needed_by: BootTime) {
-        let exchange = &self.exchanges[&id];
+        let exchange = &self.exchanges[id];
         assert_eq!(exchange.class, Class::Keepalive);
         let urgency = Urgency { needed_by, attempt_timeout: exchange.attempt_timeout };
         self.urgencies.insert(id, urgency);
@@ -29,7 +29,7 @@ impl<T> Transport<T> {
             return self.end_urgency(id);
         }
         self.signal(|detector, context| detector.hurry(context, urgency));
-        if self.exchanges[&id].conn().is_none() {
+        if self.exchanges[id].conn().is_none() {
             self.dispatch_soon(id);
         }
         self.timers.set(Timer::Hurry(id), urgency.next_try(self.now, &mut self.rng));

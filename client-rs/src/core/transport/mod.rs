@@ -24,6 +24,7 @@ mod detector;
 mod dispatch;
 mod event;
 mod exchange;
+mod exchanges;
 mod first_attempts;
 mod keepalive;
 mod nodes;
@@ -52,6 +53,7 @@ use self::detector::{Detector, Urgency};
 pub(crate) use self::event::{Answer, Event, Finished, Refusal, Slot, Successor};
 use self::exchange::State;
 pub(crate) use self::exchange::{Class, Exchange};
+use self::exchanges::Exchanges;
 use self::first_attempts::FirstAttempt;
 use self::nodes::Nodes;
 pub(crate) use self::retry::{Retry, keeps_out};
@@ -148,7 +150,7 @@ pub(crate) struct Transport<T> {
     nodes: Nodes,
     conns: Conns,
     detector: Detector,
-    exchanges: IdTable<ExchangeId, Exchange<T>>,
+    exchanges: Exchanges<T>,
     queues: BTreeMap<QueueKey, Queue>,
     urgencies: IdTable<ExchangeId, Urgency>,
     last_id: u64,
@@ -177,7 +179,7 @@ impl<T> Transport<T> {
             nodes: Nodes::new(endpoints),
             conns: Conns::default(),
             detector: Detector::new(timing),
-            exchanges: IdTable::new(),
+            exchanges: Exchanges::new(),
             queues: BTreeMap::new(),
             urgencies: IdTable::new(),
             last_id: 0,
@@ -212,7 +214,7 @@ impl<T> Transport<T> {
 
     #[inline]
     fn run_task(&mut self, id: ExchangeId, task: Task) -> Option<Event<T>> {
-        let state = self.exchanges.get(&id)?.state;
+        let state = self.exchanges.get(id)?.state;
         match task {
             Task::Dispatch { from } | Task::Send { from, .. } if from != state => None,
             Task::Dispatch { .. } => self.dispatch(id).map(Event::ReadyToSend),
@@ -261,7 +263,7 @@ impl<T> Transport<T> {
         }
     }
 
-    pub(crate) const fn exchanges(&self) -> &IdTable<ExchangeId, Exchange<T>> {
+    pub(crate) const fn exchanges(&self) -> &Exchanges<T> {
         &self.exchanges
     }
 
@@ -272,7 +274,7 @@ impl<T> Transport<T> {
 
     #[inline]
     fn exchange_mut(&mut self, id: ExchangeId) -> &mut Exchange<T> {
-        self.exchanges.get_mut(&id).expect("the exchange is open")
+        self.exchanges.get_mut(id).expect("the exchange is open")
     }
 
     /// Shortens a wait in proportion to the shortest TTL.

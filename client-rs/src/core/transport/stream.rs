@@ -51,7 +51,7 @@ impl<T> Transport<T> {
             self.end_at_node(conn, |request| *request == attempt);
             return None;
         }
-        if !self.exchanges[&id].is_queued() {
+        if !self.exchanges[id].is_queued() {
             self.conns.get_mut(conn)?.last_begun = Some((sent_at, self.now));
             self.await_more(answer);
         }
