@@ -3,7 +3,7 @@
 //! Most handles are read a few times and then removed, which a reader count does cheaply. But the threads
 //! that keep asking about one lock would fight over that count's cache line. So an entry that is read often
 //! becomes *hot*, and is also put where reading writes nothing shared. Only its removal then pays for that,
-//! with a visit to every thread that has read a hot entry.
+//! with a visit to every thread that has called `peek`.
 //!
 //! Invariant: nobody asks for the write lock while `id` names a handle, so its readers always get in.
 
@@ -64,9 +64,12 @@ impl<T> Slot<T> {
 
     /// Like `get`, for the calls that a program makes again and again.
     pub(crate) fn peek<R>(&self, id: u64, read: impl FnOnce(&T) -> R) -> Option<R> {
-        if self.has(id) && self.reads.load(Ordering::Acquire) == HOT_AFTER {
-            let entry = self.hot.load();
-            return if self.has(id) { entry.as_deref().map(read) } else { None };
+        if !self.has(id) {
+            return None;
+        }
+        // A thread's first load allocates. That must happen in its first call, and not in a later one.
+        if let Some(entry) = self.hot.load().as_deref() {
+            return self.has(id).then(|| read(entry));
         }
         let entry = self.with_entry(id, |entry| {
             let reads = HOT_AFTER.min(self.reads.load(Ordering::Acquire) + 1);
