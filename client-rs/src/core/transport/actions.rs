@@ -29,7 +29,7 @@ impl<T> Transport<T> {
             }
             Action::Redial(target) => self.redial(target),
             Action::ForgetLeader { target, shard: Some(shard) } => {
-                self.nodes.not_led_by(shard, target)
+                self.nodes.not_led_by(shard, target);
             }
             Action::ForgetLeader { target, shard: None } => self.nodes.none_led_by(target),
             // An earlier action may have closed the connection.

@@ -56,11 +56,10 @@ impl<T> Transport<T> {
             }
         }
         match &reply {
-            _ if class == Class::Stray => {
-                if self.conns.awaits(id) {
-                    return Some(Event::Progress { answer, reply });
-                }
+            _ if class == Class::Stray && self.conns.awaits(id) => {
+                return Some(Event::Progress { answer, reply });
             }
+            _ if class == Class::Stray => {}
             Reply::Error(error) => {
                 let why = self.credentials.explain(Failure::new(error.code, error.message.clone()));
                 return Some(self.refused(Refusal { answer, reply, why }));
@@ -98,7 +97,7 @@ impl<T> Transport<T> {
         self.take_hint(self.conns[conn].target, shard, reply);
         self.signal(|detector, context| match reply {
             Reply::Error(error) => {
-                detector.probe_failed(context.now, shard, conn, sent_at, error.code)
+                detector.probe_failed(context.now, shard, conn, sent_at, error.code);
             }
             _ => detector.served(context, shard, conn, sent_at),
         });

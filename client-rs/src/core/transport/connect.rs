@@ -343,7 +343,7 @@ impl<T> Transport<T> {
             // stays, because the other connection may be the very one that it has left.
             match self.route(exchange).choose(0) {
                 Choice::Use(better) if exchange.class.lane() != Lane::Stream => {
-                    self.send_soon(id, better)
+                    self.send_soon(id, better);
                 }
                 _ => self.send_soon(id, conn),
             }

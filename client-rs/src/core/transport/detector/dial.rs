@@ -125,7 +125,7 @@ impl Detector {
         others.retain(|target| self.connects_from(*target) <= now);
         match others.get(context.rng.below(others.len() as u64) as usize) {
             Some(&target) => {
-                self.actions.push_back(Action::Connect { target, lane: Lane::Control })
+                self.actions.push_back(Action::Connect { target, lane: Lane::Control });
             }
             None => self.spare_at = earliest.unwrap_or(BootTime::NEVER),
         }
