@@ -71,6 +71,14 @@ impl Host {
     }
 }
 
+/// What a firewall does with a packet.
+#[derive(Clone, Copy, Debug)]
+pub enum Block {
+    Drop,
+    /// Answers with a reset.
+    Reject,
+}
+
 /// A switch and its hosts. Faults last until `heal`.
 #[derive(Debug)]
 pub struct Network {
@@ -207,6 +215,26 @@ impl Network {
     /// not ended by `heal`.
     pub fn drop_new_connections(&self, from: Host, to: Host) -> io::Result<()> {
         self.drop_input(to, &format!("ip saddr {} tcp flags & (syn | ack) == syn", from.ip()))
+    }
+
+    /// Lets the firewall of `to` block the TCP packets of `from` for a time, which the kernel keeps
+    /// exactly. Needs `nft`, and is not ended by `heal`.
+    pub fn block_for(&self, from: Host, to: Host, how: Block, time: Duration) -> io::Result<()> {
+        let verdict = match how {
+            Block::Drop => "drop",
+            Block::Reject => "reject with tcp reset",
+        };
+        let (address, ms) = (from.ip(), time.as_millis());
+        let _inside = self.enter(to)?;
+        nft(&format!(
+            "table ip block{how:?} {{
+                set senders {{ type ipv4_addr; flags timeout; }}
+                chain input {{
+                    type filter hook input priority 0; ip saddr @senders meta l4proto tcp {verdict};
+                }}
+            }}
+            add element ip block{how:?} senders {{ {address} timeout {ms}ms }}\n"
+        ))
     }
 
     /// Adds a rule to the host's own firewall, which does not apply to its loopback device.

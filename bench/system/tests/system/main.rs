@@ -12,6 +12,7 @@ mod limits;
 mod members;
 mod memory;
 mod monitoring;
+mod outage;
 mod progress;
 mod quota;
 mod recipes_leader;
