@@ -1,7 +1,7 @@
 //! Keeps the client's tasks running on a current-thread runtime that has a crowd of its callers.
 //!
 //! tokio runs tasks in the order in which they were woken. Behind 100,000 tasks that each begin an acquire, a
-//! renewal would wait for longer than a short TTL. So every few hundred calls, the caller polls the
+//! renewal would wait for longer than a short TTL. So every thousand calls, the caller polls the
 //! client's futures itself.
 
 use std::future::poll_fn;
