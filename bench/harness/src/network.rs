@@ -74,6 +74,7 @@ impl Host {
 /// What a firewall does with a packet.
 #[derive(Clone, Copy, Debug)]
 pub enum Block {
+    /// Answers nothing.
     Drop,
     /// Answers with a reset.
     Reject,
