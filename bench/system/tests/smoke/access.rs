@@ -603,6 +603,21 @@ fn a_tenant_that_uses_up_its_quotas_blocks_nobody() {
     client.close().expect("an orderly end");
 }
 
+/// The library slows its whole queue down after a refusal with these words.
+#[test]
+fn a_rate_quota_is_told_from_the_others_by_its_message() {
+    let _slot = process::beside_others();
+    let permissions = Some(section(("slow", "lock = [\"*\"]\nrate = 1")));
+    let cluster =
+        Cluster::start(Spec { nodes: 1, permissions, ..Spec::default() }).expect("a cluster");
+    let mut wire =
+        Wire::connect_as(cluster.addresses(1).client, &token("slow"), PATIENCE).expect("known");
+    until("the refusal", || {
+        let reply = wire.call(&order(open_session()), PATIENCE).expect("an answer");
+        matches!(reply, Reply::Error(error) if error.message.contains("requests per second"))
+    });
+}
+
 /// A wait outlives its connection, so that its client can come back to it.
 #[test]
 fn a_wait_without_a_connection_takes_no_place_in_the_quota() {
