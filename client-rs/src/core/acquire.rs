@@ -435,8 +435,9 @@ impl Core {
     pub(super) fn end_wait(&mut self, id: OpId) {
         self.ops.get_mut(&id).expect("the caller looked it up").timed = true;
         self.arm_op(id);
+        self.note_overtime(id);
         if self.is_unsent(id) {
-            // It gets one attempt, and is cancelled if that is queued.
+            // It gets one attempt, and is cancelled if that is queued or refused.
         } else if self.ops[&id].number.is_some() {
             self.start_cancel(id, false);
         } else if self.waits_in_line(id) {

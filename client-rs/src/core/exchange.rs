@@ -309,6 +309,7 @@ impl Core {
             // The request is redirected, and the next node may accept it.
             return;
         }
+        self.end_overtime(owner, &refusal);
         if let Owner::Change(op) = owner
             && self.ops.get(&op).is_some_and(|op| op.release.is_some())
         {

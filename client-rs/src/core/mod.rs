@@ -226,6 +226,8 @@ pub(crate) struct Core {
     batches: IdTable<BatchId, RenewalBatch>,
     /// Boxed, because a client may have many.
     ops: IdTable<OpId, Box<Op>>,
+    /// Acquires whose wait has ended while they waited for room. Some may have left since.
+    overtime: VecDeque<OpId>,
     calls: IdTable<CallId, Call>,
     watches: BTreeMap<WatchId, watch::Watch>,
     /// How many of the watches are for kept locks.
@@ -270,6 +272,7 @@ impl Core {
             leases: Leases::new(),
             batches: IdTable::new(),
             ops: IdTable::new(),
+            overtime: VecDeque::new(),
             calls: IdTable::new(),
             watches: BTreeMap::new(),
             kept_watches: 0,

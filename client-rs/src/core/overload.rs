@@ -2,13 +2,17 @@
 //!
 //! The call timeout guards against a cluster that does not answer. So for an acquire without a limit, it
 //! does not run out while the cluster answers the acquires ahead. All other acquires keep their deadlines.
+//!
+//! An acquire whose limit ends before its turn is in *overtime*: it still gets one attempt, so that a short
+//! limit can win a free key. A refusal ends the overtime, because no turn would come soon.
 
 use std::time::Duration;
 
 use leasehold_protocol::error::ErrorCode;
 
 use super::acquire::{Op, Wait};
-use super::transport::{Class, Exchange, backlog_failure};
+use super::exchange::Owner;
+use super::transport::{Class, Exchange, Refusal};
 use super::{Core, OpId};
 use crate::clock::BootTime;
 use crate::error::Failure;
@@ -57,17 +61,63 @@ impl Core {
         } else {
             self.timing.call / 2
         };
-        let is_late = op.deadline < self.now.after(needed);
-        let has_waited = || {
-            op.begun < self.transport.queue_moved_at(self.leases[&op.lease].shard, Class::Blocking)
-        };
-        if is_late && has_waited() {
-            if has_limit {
-                return Err(backlog_failure());
-            }
-            self.wait_out(id, Duration::ZERO);
+        if op.deadline >= self.now.after(needed) {
+            return Ok(());
+        }
+        let shard = self.leases[&op.lease].shard;
+        let moved_at = self.transport.queue_moved_at(shard, Class::Blocking);
+        let has_waited = op.begun < moved_at;
+        if has_waited && has_limit {
+            return Err(self.transport.queue_failure(shard, Class::Blocking));
+        }
+        if has_waited && !op.abandoned {
+            let deadline = op.deadline.max(moved_at.after(self.timing.call));
+            self.ops.get_mut(&id).expect("looked up above").deadline = deadline;
+            self.arm_op(id);
         }
         Ok(())
+    }
+
+    /// Returns an acquire if its limit has ended, and nothing is ending the acquire yet.
+    fn in_overtime(&self, id: OpId) -> Option<&Op> {
+        let op = self.ops.get(&id)?;
+        let is_open = !op.abandoned && !op.is_leaving() && op.grant.is_none();
+        (is_open && op.has_waited_enough() && matches!(op.wait, Wait::For(_))).then_some(op)
+    }
+
+    fn awaits_turn_in_overtime(&self, id: OpId) -> bool {
+        let is_untried = |op: &Op| op.timeline.sends == 0 && self.backlog_moved_at(op).is_some();
+        self.in_overtime(id).is_some_and(is_untried)
+    }
+
+    /// Call it when the limit of an acquire has ended.
+    pub(super) fn note_overtime(&mut self, id: OpId) {
+        while self.overtime.front().is_some_and(|first| !self.awaits_turn_in_overtime(*first)) {
+            self.overtime.pop_front();
+        }
+        if self.awaits_turn_in_overtime(id) {
+            self.overtime.push_back(id);
+        }
+    }
+
+    /// Ends the overtime of an acquire that was refused, and after a refusal for load that of all others.
+    pub(super) fn end_overtime(&mut self, owner: Owner, refusal: &Refusal) {
+        let holds_up_acquires = matches!(owner, Owner::Acquire(_) | Owner::Open(_))
+            && self.exchange(refusal.answer.id).is_some_and(Exchange::is_throttled);
+        if let Owner::Acquire(id) = owner
+            && self.in_overtime(id).is_some()
+        {
+            if self.is_kept_out(Some(refusal.answer.id)) {
+                self.give_up(id, Some(refusal.why.clone()));
+            } else {
+                self.start_cancel(id, false);
+            }
+        }
+        while holds_up_acquires && let Some(id) = self.overtime.pop_front() {
+            if self.awaits_turn_in_overtime(id) {
+                self.give_up(id, Some(refusal.why.clone()));
+            }
+        }
     }
 
     /// Ends an acquire without a cancel, because it `is_unsent`.

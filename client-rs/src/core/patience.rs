@@ -140,6 +140,8 @@ impl Core {
         let verdict = if is_queued && lease.is_some_and(|lease| !lease.cell.is_cut_off()) {
             // The cluster is merely slow to confirm the cancel.
             Failure::of(ErrorCode::TIMED_OUT)
+        } else if exchange.is_some_and(Exchange::is_unsent) {
+            self.verdict(awaited)
         } else if op.number.is_none() && exchange.is_some() {
             // Only its lease was asked for, so the acquire had no effect.
             let cause = last.filter(|last| last.class() == ErrorClass::Retryable);

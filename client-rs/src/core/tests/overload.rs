@@ -188,6 +188,29 @@ fn a_refusal_for_load_slows_the_whole_queue() {
 }
 
 #[test]
+fn a_refusal_ends_the_acquires_whose_limit_has_passed_in_the_queue() {
+    for (code, text) in [
+        (ErrorCode::QUOTA_REACHED, "batch may send 100 requests per second to this node"),
+        (ErrorCode::QUOTA_REACHED, "batch has as many locks as it may"),
+        (ErrorCode::BUSY, "The shard has no room"),
+    ] {
+        let mut rig = Rig::new();
+        flood(&mut rig, 1, FIRST_WINDOW, Wait::Unlimited);
+        let ahead = std::mem::take(&mut rig.sent);
+        flood(&mut rig, 2, 500, Wait::For(ms(10)));
+        rig.advance(ms(20));
+        rig.sent = ahead;
+        let refusal = |_: &Sent| {
+            Reply::Error(ErrorReply { retry_after_ms: 500, ..ErrorReply::new(code, text) })
+        };
+        for _ in 0..2 {
+            serve(&mut rig, usize::MAX, refusal);
+        }
+        assert_eq!(failures(&rig, code), 500, "{text}");
+    }
+}
+
+#[test]
 fn a_refusal_of_one_request_holds_up_no_other() {
     let mut rig = Rig::new();
     flood(&mut rig, 1, 2_000, Wait::Unlimited);

@@ -234,6 +234,12 @@ impl<T> Transport<T> {
             .map_or(BootTime(0), |queue| queue.moved_at)
     }
 
+    /// Returns the error for such a request whose time has run out in its queue.
+    pub(crate) fn queue_failure(&self, shard: ShardId, class: Class) -> Failure {
+        let queue = self.queues.get(&QueueKey::new(Some(shard), class));
+        queue.and_then(|queue| queue.obstacle.clone()).unwrap_or_else(backlog_failure)
+    }
+
     /// Returns the error for an exchange if no further answer arrives.
     pub(crate) fn verdict(&self, exchange: &Exchange<T>) -> Failure {
         if exchange.attempts > 0 || exchange.last_failure.is_some() {
@@ -248,9 +254,9 @@ impl<T> Transport<T> {
 }
 
 /// Returns the error for a request whose time has run out in a queue.
-pub(crate) fn backlog_failure() -> Failure {
+fn backlog_failure() -> Failure {
     Failure::new(
         ErrorCode::BUSY,
-        "this client makes more requests than the cluster answers in time",
+        "the request was not sent, because too many earlier ones of this client had no answer yet",
     )
 }

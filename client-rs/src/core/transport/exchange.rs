@@ -169,6 +169,11 @@ impl<T> Exchange<T> {
         self.conn().is_none() && may_pass
     }
 
+    /// Whether it was refused for load, and so holds up its queue.
+    pub(crate) fn is_throttled(&self) -> bool {
+        self.state == State::Throttled
+    }
+
     /// Returns the error if no further answer arrives.
     pub(super) fn verdict(&self) -> Failure {
         let may_take_effect = self.is_uncertain || self.conn().is_some();

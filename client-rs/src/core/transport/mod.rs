@@ -42,7 +42,6 @@ use std::time::Duration;
 use leasehold_protocol::ids::{ClusterId, NodeId};
 use leasehold_protocol::reply::Reply;
 
-pub(crate) use self::backlog::backlog_failure;
 use self::backlog::{Queue, QueueKey};
 use self::cluster::Connecting;
 #[cfg(test)]
