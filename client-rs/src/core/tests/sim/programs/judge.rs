@@ -67,6 +67,10 @@ pub(super) struct Judge {
     embargoes: Vec<Embargo>,
     /// When each hold that was given up must be over in the cluster, and its process.
     deadlines: BTreeMap<Token, (BootTime, usize)>,
+    /// The lock-delay of a lost entry keeps its hold until then, even if another entry is released.
+    delayed_until: BTreeMap<Token, BootTime>,
+    /// The holds that a program was told of while they were valid.
+    reported: BTreeSet<Token>,
     /// A hold that was entered again outlasts the end of one entry.
     pub(super) reentered: BTreeSet<Token>,
 }
@@ -81,6 +85,8 @@ impl Judge {
             held: BTreeMap::new(),
             embargoes: Vec::new(),
             deadlines: BTreeMap::new(),
+            delayed_until: BTreeMap::new(),
+            reported: BTreeSet::new(),
             reentered: BTreeSet::new(),
         }
     }
@@ -107,6 +113,7 @@ impl Judge {
             return;
         }
         let token = hold.cell.token();
+        self.reported.extend(hold.tokens());
         if hold.wish.options.reentrant {
             self.reentered.insert(token);
         }
@@ -143,9 +150,13 @@ impl Judge {
         let is_in_use =
             |token| tasks.iter().flat_map(|task| &task.holds).any(|hold| hold.has_token(token));
         self.deadlines.retain(|token, _| self.held.contains_key(token));
+        let is_delayed =
+            |token| self.delayed_until.get(&token).is_some_and(|until| self.now <= *until);
         let late = self
             .deadlines
-            .extract_if(.., |token, (at, _)| *at < self.now && !is_in_use(*token))
+            .extract_if(.., |token, (at, _)| {
+                *at < self.now && !is_in_use(*token) && !is_delayed(*token)
+            })
             .next();
         self.demand(late.is_none(), Rule::KeyIsFreed, format_args!("{late:?}"));
     }
@@ -294,6 +305,9 @@ impl Program {
         }
         self.count_ending(process, hold, "Loss");
         self.judge.expect_lock_delay(hold, hold.promised_until, "it was lost");
+        let delayed_until =
+            hold.promised_until.max(self.sim.now).after(ms(hold.wish.options.delay_ms) + PROMPTLY);
+        self.judge.delayed_until.extend(hold.tokens().map(|token| (token, delayed_until)));
         let may_be_stuck =
             self.processes[process].has_hung && self.plan.has(Feature::ProgressTimeouts);
         let was_forced = cause == LossCause::Forced && self.plan.has(Feature::ForcedReleases);
@@ -312,7 +326,9 @@ impl Program {
         let of_session = || self.holds_of(process).filter(|hold| !hold.wish.has_own_lease);
         let is_watched = |hold: &Hold| hold.wish.options.progress_timeout.is_some();
         let has_expired_stuck = |hold: &Hold| {
+            // If it was lost in an earlier hang, the session has had a new lease since.
             is_watched(hold)
+                && hold.promised_until > since
                 && hold.cell.lacks_progress()
                 && hold.cell.lost() == Some(LossCause::Expired)
         };
@@ -370,8 +386,11 @@ impl Program {
             let until = known.get(lease).map(|cell| cell.valid_until());
             until.is_some_and(|until| BootTime(0) < until && until <= self.sim.now)
         };
-        // So does one that is lost together with such a lease of its session.
-        let only_waits = authority.state.lease(lease).is_some_and(|lease| lease.holds() == 0);
+        // So does one that is lost together with such a lease of its session. Its wait may have been
+        // granted since, of which the program does not hear.
+        let only_waits = authority.state.holds(lease).is_some_and(|claims| {
+            claims.holds.iter().all(|held| !self.judge.reported.contains(&held.token))
+        });
         let is_troubled = !self.plan.is_punctual() || self.processes[process].has_hung;
         let may_be_lost_early = known.get(&lease).is_some_and(|cell| cell.was_seen_expired())
             || only_waits && is_troubled && known.keys().any(has_expired);
