@@ -247,7 +247,7 @@ fn waiting_acquires_get_further_connections_to_the_leader_while_they_need_them()
 fn acquires_give_way_to_a_backlog_of_releases() {
     let mut rig = Rig::new();
     let ops = flood(&mut rig, 1, 8_000, Wait::Unlimited);
-    let holds = &ops[..FIRST_WINDOW + 1];
+    let holds = &ops[..=FIRST_WINDOW];
     for version in 0..holds.len() as u64 {
         rig.grant_next(version + 1, version);
     }
