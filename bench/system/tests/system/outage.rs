@@ -13,17 +13,24 @@ const HOLDERS: u32 = 60;
 /// Returns how many holders lose their locks. Each has its own client, and their renewals are spread evenly.
 fn losses(ttl: Duration, percent_of_ttl: u32, how: Block) -> usize {
     let spec = Spec { place: Place::Hosts { clients: 1 }, ..Spec::default() };
-    let cluster = Cluster::start(spec).unwrap();
+    let cluster = Cluster::start(spec).expect("a cluster");
     let network = cluster.network();
-    let _inside = network.enter(Host::Client(1)).unwrap();
+    let _inside = network.enter(Host::Client(1)).expect("entered");
     let runtime = runtime::with_workers(1);
     let guards = runtime.block_on(async {
         let mut turns = tokio::time::interval(ttl / 3 / HOLDERS);
         let mut guards = Vec::new();
         for holder in 0..HOLDERS {
             turns.tick().await;
-            let client = Client::with_config(cluster.client_config()).await.unwrap();
-            guards.push(client.session(ttl).unwrap().lock(format!("key/{holder}")).await.unwrap());
+            let client = Client::with_config(cluster.client_config()).await.expect("connected");
+            guards.push(
+                client
+                    .session(ttl)
+                    .expect("in range")
+                    .lock(format!("key/{holder}"))
+                    .await
+                    .expect("free"),
+            );
         }
         guards
     });
@@ -32,7 +39,9 @@ fn losses(ttl: Duration, percent_of_ttl: u32, how: Block) -> usize {
     let outage = ttl * percent_of_ttl / 100;
     thread::scope(|scope| {
         for node in (1..=3).map(Host::Node) {
-            scope.spawn(move || network.block_for(Host::Client(1), node, how, outage).unwrap());
+            scope.spawn(move || {
+                network.block_for(Host::Client(1), node, how, outage).expect("blocked");
+            });
         }
     });
     sleep(ttl + ttl / 10);
@@ -48,7 +57,7 @@ fn an_outage_of_55_percent_of_the_ttl_costs_no_lock() {
     for how in [Block::Drop, Block::Reject] {
         for ttl in [1, 2, 5].map(Duration::from_secs) {
             stall::unless_stalled(ttl / 50, || {
-                assert_eq!(losses(ttl, 55, how), 0, "{ttl:?}, {how:?}")
+                assert_eq!(losses(ttl, 55, how), 0, "{ttl:?}, {how:?}");
             });
         }
     }
