@@ -1,6 +1,7 @@
 //! Under what terms a client was admitted. Its requests carry that along, so that a shard's leader can
 //! refuse those of a node with an old policy, and a wait can be ended when its credential is revoked.
 
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
 use std::sync::Arc;
 
 use leasehold_protocol::ids::NodeId;
@@ -16,6 +17,22 @@ pub struct Pass {
     pub via: NodeId,
     /// What a client of this node has shown, if anything.
     pub shown: Option<Arc<Shown>>,
+    /// Who a client of this node is.
+    pub sender: Option<Sender>,
+}
+
+/// A client and its identity, as the fair queue tells them apart.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Sender {
+    /// `number_of` the identity's name, which is empty without permissions.
+    pub identity: u64,
+    /// Different for each client of the identity.
+    pub client: u64,
+}
+
+/// Returns a number that stands for a name on all cores of a node.
+pub fn number_of(name: impl Hash) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::default().hash_one(name)
 }
 
 /// What a client has shown of itself.

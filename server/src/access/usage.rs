@@ -115,7 +115,7 @@ impl Usage {
     }
 
     /// Returns the identity in front of a label; `None` if the permissions know none.
-    fn owner(&self, label: &str) -> Option<Arc<Identity>> {
+    pub fn owner(&self, label: &str) -> Option<Arc<Identity>> {
         self.permissions.borrow().1.owner(label).cloned()
     }
 

@@ -239,6 +239,9 @@ table! {
     "leasehold_wal_sync_seconds", 1e-9, "Duration of a flush of the write-ahead log." {
         WalSync,
     }
+    "leasehold_queue_seconds", 1e-9, "Time that a command waited in the leader's fair queue." {
+        Queue,
+    }
     "leasehold_commit_seconds", 1e-9, "Time from proposing a batch to applying it; applied batches only." {
         Commit,
     }

@@ -43,6 +43,8 @@ const READ_LEN: usize = 64 * 1024;
 /// Maximum number of bytes per read while the client sends little. Most clients are idle most of the
 /// time, and there may be many.
 const READ_LEN_IDLE: usize = 3 * 1024;
+/// After this many requests of one connection, which take about half a millisecond, other tasks get their turn.
+const REQUESTS_PER_TURN: usize = 256;
 /// A write that takes longer ends the connection.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval between checks of the connections' time limits.
@@ -166,11 +168,20 @@ impl Connection {
         self.room.notify_one();
     }
 
-    /// Handles all pending events. If the connection has ended, logs why.
-    fn turn(self: &Rc<Self>) {
+    /// Handles all pending events, and lets other tasks run in between.
+    async fn handle_all<E: Env>(self: &Rc<Self>) {
+        while self.turn() == REQUESTS_PER_TURN {
+            give_way::<E>().await;
+        }
+    }
+
+    /// Handles pending events, and returns their number. If the connection has ended, logs why.
+    fn turn(self: &Rc<Self>) -> usize {
         self.follow_access();
-        loop {
+        let mut handled = 0;
+        while handled < REQUESTS_PER_TURN {
             let event = self.conn.borrow_mut().poll_event();
+            handled += usize::from(event.is_some());
             match event {
                 None => break,
                 Some(ServerEvent::Hello(hello)) => self.greet(&hello),
@@ -200,6 +211,7 @@ impl Connection {
         if self.conn.borrow().output_len() > 0 {
             self.output.notify_one();
         }
+        handled
     }
 
     /// Passes a request of `len` bytes on, if there is room for it.
@@ -493,7 +505,7 @@ async fn read<E: Env>(
             connection.paused.set(true);
             connection.room.notified().await;
             connection.paused.set(false);
-            connection.turn();
+            connection.handle_all::<E>().await;
             continue;
         }
         let ended = connection.room.notified();
@@ -504,7 +516,7 @@ async fn read<E: Env>(
         match read {
             Ok(len) if len > 0 => {
                 connection.conn.borrow_mut().feed(&buf[..len], clock.now().0);
-                connection.turn();
+                connection.handle_all::<E>().await;
                 if len == buf.len() && connection.all.buffers.have_room() {
                     buf.resize((2 * len).min(READ_LEN), 0);
                 } else if len < READ_LEN_IDLE / 2 && buf.len() > READ_LEN_IDLE {

@@ -75,6 +75,11 @@ fn take_next(all: &mut BTreeMap<u64, Rc<Notify>>, id: u64) -> Option<Rc<Notify>>
 }
 
 impl Guest {
+    /// Returns a number that no other connection of the node has, except by a rare chance.
+    pub(super) const fn id(&self) -> u64 {
+        self.id
+    }
+
     /// Returns false if all places are taken by connections that keep them.
     pub(super) fn has_place(&self) -> bool {
         self.has_place

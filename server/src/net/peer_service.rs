@@ -144,7 +144,7 @@ async fn forwarded<E: Env>(
 ) -> Result<Vec<u8>, ErrorCode> {
     let (edition, body) = split_edition(body);
     let (kind, body) = body.split_first().ok_or(ErrorCode::MALFORMED)?;
-    let (to, answer) = OneReply::pair_with(Some(Pass { edition, via, shown: None }));
+    let (to, answer) = OneReply::pair_with(Some(Pass { edition, via, ..Pass::default() }));
     match Request::decode(*kind, body).map_err(DecodeError::code)? {
         Request::Status(request) => router.status(request, to, Origin::Peer),
         request => router.route(request, to, Origin::Peer),

@@ -15,7 +15,7 @@ use leasehold_protocol::request::{AbandonRequest, CAUSE_RAN_OUT, CauseRequest, R
 use leasehold_protocol::shard::check_reason;
 use openraft::AsyncRuntime;
 
-use super::batch::{Recipient, Slot};
+use super::slot::Slot;
 use super::{Origin, Shard};
 use crate::env::Env;
 use crate::raft::Leadership;
@@ -95,9 +95,7 @@ impl<E: Env> Shard<E> {
             Ok(outcome) => to.outcome(outcome, NodeId(0)),
             Err(code) => shard.fail(&to, code),
         };
-        let recipient = Some(Recipient::Internal(Box::new(done)));
-        let deadline = self.deadline(request.timeout_ms);
-        let slot = Slot { recipient, under: Some(leadership), deadline, seat: None };
+        let slot = Slot::internal(Some(leadership), self.deadline(request.timeout_ms), done);
         self.propose_end(lease, Command::Expire { lease }, slot);
     }
 

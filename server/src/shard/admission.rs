@@ -15,7 +15,7 @@ use leasehold_protocol::ids::LeaseId;
 use leasehold_protocol::reply::ErrorReply;
 
 use super::Shard;
-use super::batch::Slot;
+use super::slot::Slot;
 use crate::env::Env;
 
 /// Which commands a shard accepts at this moment.
@@ -66,28 +66,11 @@ impl<E: Env> Shard<E> {
         self.room_in_state() != Room::Enough
     }
 
-    /// Returns how much this shard may take in now. Up to `FULL_BATCHES_MAX` full batches more can be
+    /// Returns how much this shard may take in now. A few full batches more can be
     /// under way, which are small beside the limits.
     pub(super) fn room_in_state(&self) -> Room {
         let is_log_nearly_full = self.group.is_log_nearly_full();
         Room::of(&self.state.borrow(), self.state_size_max, is_log_nearly_full)
-    }
-
-    /// Returns whether a command of the next batch may use the room that its session frees. Only one
-    /// command at a time may, because the others would count the same room again.
-    pub(super) fn may_offset(&self, lease: LeaseId) -> bool {
-        let mut offsets = self.offsets.borrow_mut();
-        let may = !offsets.contains_key(&lease);
-        if may {
-            offsets.insert(lease, self.next_proposal.get());
-        }
-        may
-    }
-
-    /// Forgets the room that proposals have used which are answered by now. Called before each batch.
-    pub(super) fn forget_offsets(&self) {
-        let proposed = self.proposed.borrow();
-        self.offsets.borrow_mut().retain(|_, proposal| proposed.contains_key(proposal));
     }
 
     /// Answers the commands for which there was no room.

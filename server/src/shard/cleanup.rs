@@ -9,7 +9,7 @@
 //! - A chore only ever makes something end later, which is always safe (G3).
 //! - The backlog decides no expiry. A silent lease is judged in its step, after a read-index round
 //!   (`attend`), and can be renewed until then.
-//! - A client's request is answered by its deadline, as in `batch`.
+//! - A client's request is answered by its deadline, as in `slot`.
 
 mod backlog;
 mod triage;
@@ -29,8 +29,8 @@ pub(super) use self::backlog::Priority;
 use self::backlog::{Backlog, NO_DEADLINE};
 use self::triage::Triage;
 use super::attend::Silent;
-use super::batch::{Recipient, Slot};
 use super::expire::STALL_MIN;
+use super::slot::Slot;
 use super::{Shard, UNDER_WAY_MAX};
 use crate::env::channels::Notify;
 use crate::env::{Clock, Env, MonoTime, within};
@@ -170,7 +170,8 @@ impl<E: Env> Shard<E> {
 
     /// Returns how many steps may be under way.
     fn steps_allowed(&self) -> usize {
-        let for_slow_commits = self.commit_time.get().div_duration_f32(COMMIT_TIME_PER_STEP);
+        let for_slow_commits =
+            self.proposer.borrow().commit_time().div_duration_f32(COMMIT_TIME_PER_STEP);
         let mut steps = 1 + for_slow_commits as usize;
         if self.cleanup.has_requests() {
             let waited = self.clock.now().since(self.cleanup.has_requests_since.get());
@@ -237,8 +238,7 @@ impl<E: Env> Shard<E> {
                 Err(code) => shard.refuse(slot, code),
             }
         };
-        let recipient = Some(Recipient::Internal(Box::new(done)));
-        self.push(command, Slot { recipient, under, deadline, seat: None });
+        self.push(command, Slot::internal(under, deadline, done));
     }
 
     fn work_of(&self, command: &Command) -> usize {

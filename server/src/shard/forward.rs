@@ -3,8 +3,13 @@
 //! No request waits for a leader that was replaced, or that has been silent for longer than a
 //! leader with a majority can be. The client then learns whether its request may have arrived, and
 //! turns to another node.
+//!
+//! The link to the leader has a limited number of places. A client gets a further one only while it has fewer
+//! than twice as many as are free. So some always remain for the clients that have few.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -17,7 +22,7 @@ use leasehold_protocol::request::{CommandRequest, Request};
 use openraft::AsyncRuntime;
 use openraft::async_runtime::Select2;
 
-use super::batch::{Recipient, Slot};
+use super::slot::{Recipient, Slot};
 use super::{Shard, is_urgent};
 use crate::admin::Counter;
 use crate::env::{Clock, Env};
@@ -35,10 +40,58 @@ pub fn split_edition(body: &[u8]) -> (u64, &[u8]) {
     }
 }
 
+/// For whom a request is forwarded.
+#[derive(Clone, Copy)]
+pub(super) struct Terms {
+    /// The edition of the policy under which the client was admitted.
+    edition: u64,
+    client: Option<u64>,
+}
+
+/// Counts one forwarded request of a client until it is dropped.
+struct Place<'a> {
+    counts: &'a RefCell<BTreeMap<u64, usize>>,
+    client: Option<u64>,
+}
+
+impl<'a> Place<'a> {
+    fn take(counts: &'a RefCell<BTreeMap<u64, usize>>, client: Option<u64>) -> Self {
+        if let Some(client) = client {
+            *counts.borrow_mut().entry(client).or_default() += 1;
+        }
+        Self { counts, client }
+    }
+
+    /// Returns the number of the client's other requests.
+    fn others(&self) -> usize {
+        self.client.map_or(0, |client| self.counts.borrow()[&client] - 1)
+    }
+}
+
+impl Drop for Place<'_> {
+    fn drop(&mut self) {
+        let mut counts = self.counts.borrow_mut();
+        if let Some(Entry::Occupied(mut count)) = self.client.map(|client| counts.entry(client)) {
+            *count.get_mut() -= 1;
+            if *count.get() == 0 {
+                count.remove();
+            }
+        }
+    }
+}
+
 impl<E: Env> Shard<E> {
-    /// Returns the edition of the policy under which a request was just admitted.
-    fn edition_of(&self, to: &ReplyTo) -> u64 {
-        to.pass().map_or_else(|| self.access.edition(), |pass| pass.edition)
+    /// Returns the terms of a request that was just admitted.
+    fn terms_of(&self, to: &ReplyTo) -> Terms {
+        to.pass().map_or_else(
+            || self.own_terms(),
+            |pass| Terms { edition: pass.edition, client: pass.sender.map(|sender| sender.client) },
+        )
+    }
+
+    /// Returns the terms of this node's own requests.
+    pub(super) fn own_terms(&self) -> Terms {
+        Terms { edition: self.access.edition(), client: None }
     }
 
     /// Sends a command to the leader and answers its slot.
@@ -50,14 +103,14 @@ impl<E: Env> Shard<E> {
     ) {
         let request = Request::Command(request);
         let Some(room) = self.room_for(&request) else { return self.refuse(slot, ErrorCode::BUSY) };
-        let edition = match &slot.recipient {
-            Some(Recipient::Request { to, .. }) => self.edition_of(to),
-            _ => self.access.edition(),
+        let terms = match &slot.recipient {
+            Some(Recipient::Request { to, .. }) => self.terms_of(to),
+            _ => self.own_terms(),
         };
         let shard = Rc::clone(self);
         let _detached = E::Rt::spawn(async move {
             let timeout = slot.deadline.since(shard.clock.now());
-            match shard.ask(leader, &request, edition, timeout).await {
+            match shard.ask(leader, &request, terms, timeout).await {
                 Ok(Reply::Outcome(reply)) => shard.finish(slot, reply.outcome, leader),
                 Ok(Reply::Error(reply)) => shard.refuse_with(slot, reply),
                 Ok(_) => shard.refuse(slot, ErrorCode::INTERNAL),
@@ -76,9 +129,10 @@ impl<E: Env> Shard<E> {
         to: ReplyTo,
     ) {
         let Some(room) = self.room_for(&request) else { return self.busy(&to) };
-        let (shard, edition) = (Rc::clone(self), self.edition_of(&to));
+        let terms = self.terms_of(&to);
+        let shard = Rc::clone(self);
         let _detached = E::Rt::spawn(async move {
-            match shard.ask(leader, &request, edition, Self::timeout(timeout_ms)).await {
+            match shard.ask(leader, &request, terms, Self::timeout(timeout_ms)).await {
                 Ok(Reply::Renewed(mut reply)) => {
                     reply.leader = leader;
                     to.send(&Reply::Renewed(reply));
@@ -94,14 +148,16 @@ impl<E: Env> Shard<E> {
         &self,
         leader: NodeId,
         request: &Request,
-        edition: u64,
+        Terms { edition, client }: Terms,
         timeout: Duration,
     ) -> Result<Reply, ErrorCode> {
         self.metrics.count(Counter::Forwarded);
         let queued = Cell::new(false);
         let asked = async {
             let connection = self.peers.connection_to(leader, None, Class::Forward).await?;
-            if connection.is_nearly_full() && !is_urgent(request) {
+            let place = Place::take(&self.forwarded, client);
+            let has_its_share = place.others() >= 2 * connection.ordinary_places_left();
+            if has_its_share && !is_urgent(request) {
                 return Err(PeerError::Busy);
             }
             let answer = {

@@ -227,7 +227,7 @@ impl<E: Env> Shard<E> {
             freshness: Wanted::Linearizable,
             timeout_ms,
         });
-        match self.ask(leader, &request, self.access.edition(), Self::timeout(timeout_ms)).await? {
+        match self.ask(leader, &request, self.own_terms(), Self::timeout(timeout_ms)).await? {
             Reply::Keys(page) => Ok(page.revision),
             Reply::Error(error) => Err(error.code),
             _ => Err(ErrorCode::INTERNAL),

@@ -15,7 +15,7 @@ use leasehold_protocol::reply::ErrorReply;
 use openraft::AsyncRuntime;
 
 use super::Shard;
-use super::batch::Slot;
+use super::slot::Slot;
 use crate::env::channels::Notify;
 use crate::env::{Env, within};
 use crate::identity::is_absent;

@@ -15,12 +15,13 @@ mod admission;
 mod announce;
 mod attend;
 mod backup;
-mod batch;
 mod cleanup;
+mod cost;
 mod count;
 mod deferred;
 mod evict;
 mod expire;
+mod fair;
 mod forward;
 mod freshness;
 mod history;
@@ -28,19 +29,24 @@ mod level;
 mod majority;
 mod member;
 mod named;
+mod pending;
 mod policy;
 mod propose;
+mod proposer;
 mod quarantine;
 mod read;
 mod recall;
 mod remaining;
 mod renew;
 mod resize;
+mod sender;
 mod shorten;
+mod slot;
 mod switch_over;
 mod usage;
 mod waits;
 mod watch;
+mod window;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -57,13 +63,13 @@ use openraft::AsyncRuntime;
 
 use self::abandon::Causes;
 use self::backup::Backups;
-use self::batch::{Pending, Slot};
 use self::cleanup::Cleanup;
 use self::count::{count_events, count_wait};
 pub use self::evict::{EVICTION_TIME, run_evictions};
 pub use self::expire::run_wheel;
 pub use self::forward::split_edition;
 use self::freshness::Freshness;
+use self::proposer::Proposer;
 pub use self::quarantine::Beginning;
 use self::waits::Waits;
 use crate::access::{Access, Usage};
@@ -160,6 +166,8 @@ pub struct Shard<E: Env> {
     expiries: Throttle,
     /// The same for holds that an operator ends.
     forced_ends: Throttle,
+    /// The same for the clients that fill the queue.
+    busy_clients: Throttle,
     access: Access,
     /// Kept, like the deadlines, while this node leads.
     usage: Usage,
@@ -169,17 +177,10 @@ pub struct Shard<E: Env> {
     backups: RefCell<Backups>,
     causes: RefCell<Causes>,
     cleanup: Cleanup,
-    pending: RefCell<Pending>,
-    /// Slots of the proposals under way.
-    proposed: RefCell<BTreeMap<u64, Vec<Slot>>>,
-    /// The bytes of these proposals, and when the last one was made.
-    proposed_bytes: Cell<usize>,
-    proposed_at: Cell<MonoTime>,
-    /// The usual time from a proposal to its outcome.
-    commit_time: Cell<Duration>,
-    next_proposal: Cell<u64>,
-    /// The sessions that have made room in a full state, with the proposals that use it.
-    offsets: RefCell<BTreeMap<LeaseId, u64>>,
+    proposer: RefCell<Proposer>,
+    /// The number of each client's requests that this node has forwarded, and that are not answered yet.
+    forwarded: RefCell<BTreeMap<u64, usize>>,
+    /// Raised when a command is queued or a proposal ends.
     work: Notify,
     /// Wakes the deadline sweeper when the first request arrives.
     deadline_sweep: Notify,
@@ -251,6 +252,7 @@ impl<E: Env> Shard<E> {
             last_renewal_at: Cell::default(),
             expiries: Throttle::new(expire::LOG_EVERY),
             forced_ends: Throttle::with_burst(Duration::from_secs(1), expire::FORCED_LOG_BURST),
+            busy_clients: Throttle::new(expire::LOG_EVERY),
             usage: Usage::new(access.clone()),
             access,
             waits: RefCell::default(),
@@ -258,13 +260,8 @@ impl<E: Env> Shard<E> {
             backups: RefCell::default(),
             causes: RefCell::default(),
             cleanup: Cleanup::default(),
-            pending: RefCell::default(),
-            proposed: RefCell::default(),
-            proposed_bytes: Cell::new(0),
-            proposed_at: Cell::default(),
-            commit_time: Cell::default(),
-            next_proposal: Cell::new(0),
-            offsets: RefCell::default(),
+            proposer: RefCell::default(),
+            forwarded: RefCell::default(),
             work: Notify::new(),
             deadline_sweep: Notify::new(),
             under_way: Rc::new(()),

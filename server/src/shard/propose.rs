@@ -17,11 +17,12 @@ use leasehold_protocol::shard::{
 };
 use openraft::AsyncRuntime;
 
-use super::batch::{Batch, Recipient, Slot, may_propose, pause, usual_commit};
+use super::proposer::{Entry, Moment};
+use super::slot::{Recipient, Slot};
 use super::{Origin, Shard};
 use crate::admin::{Counter, Distribution};
-use crate::env::{Clock, Env, within};
-use crate::raft::{EntryData, Leadership, ProposeError};
+use crate::env::{Clock, Env, MonoTime, within};
+use crate::raft::{Leadership, ProposeError};
 use crate::reply::{ReplyTo, error};
 
 /// Interval between searches for overdue requests, while any request is waiting.
@@ -65,8 +66,9 @@ impl<E: Env> Shard<E> {
             }
         }
         let deadline = self.deadline(request.timeout_ms);
+        let sender = self.sender_of(&request.command, &to);
         let recipient = Some(Recipient::Request { to, wait });
-        let slot = Slot { recipient, under: None, deadline, seat };
+        let slot = Slot { recipient, under: None, deadline, seat, sender: Some(sender) };
         if let Some(leadership) = self.leads() {
             if let Command::Acquire { own: Some(own), .. }
             | Command::AcquireAll { own: Some(own), .. } = &mut request.command
@@ -80,6 +82,12 @@ impl<E: Env> Shard<E> {
                 return self.finish(slot, refusal, NodeId(0));
             }
             match request.command {
+                // The clean-up would let it overtake the earlier commands of its client.
+                Command::Close { .. }
+                    if self.proposer.borrow().pending().has_commands_of(sender) =>
+                {
+                    self.push(request.command, slot);
+                }
                 Command::Close { lease, .. } => self.propose_end(lease, request.command, slot),
                 Command::Acquire { wait_ms: 0, .. } | Command::AcquireAll { wait_ms: 0, .. } => {
                     self.push_try(leadership, request.command, slot);
@@ -118,9 +126,7 @@ impl<E: Env> Shard<E> {
         leadership: Leadership,
         done: impl FnOnce(Result<Outcome, ErrorCode>) + 'static,
     ) -> Slot {
-        let deadline = self.deadline(super::TIMEOUT_MS_MAX);
-        let recipient = Some(Recipient::Internal(Box::new(done)));
-        Slot { recipient, under: Some(leadership), deadline, seat: None }
+        Slot::internal(Some(leadership), self.deadline(super::TIMEOUT_MS_MAX), done)
     }
 
     /// Refuses commands that `apply` would refuse for their form alone, so that they never reach
@@ -223,23 +229,19 @@ impl<E: Env> Shard<E> {
         )
     }
 
-    #[inline]
+    /// Queues a command for the log.
     pub(super) fn push(self: &Rc<Self>, command: Command, slot: Slot) {
-        let pushed = self.pending.borrow_mut().push(command, slot);
-        match pushed {
-            Ok(()) => {
-                self.work.notify_one();
-                self.deadline_sweep.notify_one();
-            }
-            Err(slot) => self.refuse(slot, ErrorCode::BUSY),
-        }
+        let now = self.clock.now();
+        let refused = self.proposer.borrow_mut().push(command, slot, &self.state.borrow(), now);
+        self.work.notify_one();
+        self.deadline_sweep.notify_one();
+        self.refuse_all(refused, ErrorCode::BUSY);
     }
 
     /// Proposes the waiting commands as long as the shard exists. Runs as one task.
     pub async fn run_proposals(self: Rc<Self>) {
         loop {
-            let has_room = || may_propose(self.proposed.borrow().len(), self.proposed_bytes.get());
-            self.work.until(|| !self.pending.borrow().is_empty() && has_room()).await;
+            self.work.until(|| self.proposer.borrow().is_ready()).await;
             self.gather().await;
             self.keep_pace().await;
             self.group.until_entries_are_taken().await;
@@ -247,13 +249,12 @@ impl<E: Env> Shard<E> {
         }
     }
 
-    /// Waits until the pause after the last proposal is over. Each commit shortens that pause.
+    /// Waits until the pause after the last proposal is over.
     async fn keep_pace(&self) {
         loop {
-            let count = self.proposed.borrow().len();
-            let since_last = self.clock.now().since(self.proposed_at.get());
-            let left = pause(count, self.commit_time.get()).saturating_sub(since_last);
-            let committed = self.work.until(|| self.proposed.borrow().len() < count);
+            let count = self.proposer.borrow().in_flight();
+            let left = self.proposer.borrow().pause_left(self.clock.now());
+            let committed = self.work.until(|| self.proposer.borrow().in_flight() < count);
             if left.is_zero() || within::<E, _>(left, committed).await.is_none() {
                 return;
             }
@@ -261,10 +262,9 @@ impl<E: Env> Shard<E> {
     }
 
     /// Lets a small batch grow until the running sync ends. Its entry could not be synced before
-    /// then, and each entry costs every node a message and a wake-up. Followers that have committed
-    /// everything are not kept waiting.
+    /// then, and each entry costs every node a message and a wake-up.
     async fn gather(&self) {
-        let is_due = || self.proposed.borrow().is_empty() || !self.pending.borrow().is_small();
+        let is_due = || !self.proposer.borrow().should_gather();
         if !is_due() {
             E::Rt::select2(self.group.await_quick_sync(), self.work.until(is_due)).await;
         }
@@ -272,46 +272,38 @@ impl<E: Env> Shard<E> {
 
     fn propose_pending(self: &Rc<Self>) {
         let Some(leadership) = self.leads() else {
-            let slots = self.pending.borrow_mut().take_all();
+            let slots = self.proposer.borrow_mut().take_all();
             return self.refuse_all(slots, ErrorCode::NOT_LEADER);
         };
-        let wall_ms = self.clock.wall_ms();
-        let room = self.room_in_state();
-        self.forget_offsets();
-        let may_offset = |lease| self.may_offset(lease);
-        let has_room = |command: &Command| room.admits(&self.state.borrow(), command, may_offset);
-        let mut batch = self.pending.borrow_mut().take(leadership, wall_ms, has_room);
-        self.refuse_all(std::mem::take(&mut batch.stale), ErrorCode::NOT_LEADER);
-        self.refuse_for_room(std::mem::take(&mut batch.refused));
-        if !batch.slots.is_empty() {
-            self.propose(leadership, batch);
+        let now = self.clock.now();
+        let taken = {
+            let room = self.room_in_state();
+            let state = &*self.state.borrow();
+            let moment = Moment { leadership, now, wall_ms: self.clock.wall_ms(), state, room };
+            let waited =
+                |time: Duration| self.metrics.record(Distribution::Queue, time.as_nanos() as u64);
+            self.proposer.borrow_mut().take(moment, waited)
+        };
+        self.refuse_all(taken.stale, ErrorCode::NOT_LEADER);
+        self.refuse_for_room(taken.refused);
+        if let Some(entry) = taken.entry {
+            self.propose(leadership, entry, now);
         }
     }
 
-    fn propose(self: &Rc<Self>, leadership: Leadership, batch: Batch) {
-        let Batch { writer, slots, .. } = batch;
+    fn propose(self: &Rc<Self>, leadership: Leadership, entry: Entry, began: MonoTime) {
         self.metrics.count(Counter::BatchesProposed);
-        self.metrics.record(Distribution::BatchCommands, slots.len() as u64);
-        let began = self.clock.now();
-        let proposal = self.next_proposal.get();
-        self.next_proposal.set(proposal + 1);
-        self.proposed.borrow_mut().insert(proposal, slots);
-        let entry = EntryData::from(writer.finish());
-        let bytes = entry.bytes().len();
-        self.proposed_bytes.update(|sum| sum + bytes);
-        self.proposed_at.set(began);
+        self.metrics.record(Distribution::BatchCommands, entry.commands as u64);
         let shard = Rc::clone(self);
         let _detached = E::Rt::spawn(async move {
-            let outcome = shard.group.propose(leadership, entry).await;
-            let slots = shard.proposed.borrow_mut().remove(&proposal).unwrap_or_default();
-            shard.proposed_bytes.update(|sum| sum - bytes);
-            shard.work.notify_one();
-            if outcome.is_ok() {
-                let took = shard.clock.now().since(began);
-                shard.group.log_if_slow(took, shard.commit_time.get());
-                shard.commit_time.update(|usual| usual_commit(usual, took));
+            let outcome = shard.group.propose(leadership, entry.data).await;
+            let took = outcome.is_ok().then(|| shard.clock.now().since(began));
+            if let Some(took) = took {
+                shard.group.log_if_slow(took, shard.proposer.borrow().commit_time());
                 shard.metrics.record(Distribution::Commit, took.as_nanos() as u64);
             }
+            let slots = shard.proposer.borrow_mut().end(entry.proposal, took);
+            shard.work.notify_one();
             shard.settle(slots, outcome);
         });
     }
@@ -396,29 +388,23 @@ impl<E: Env> Shard<E> {
     /// Answers overdue requests with an error as long as the shard exists. Runs as one task.
     pub async fn run_deadlines(self: Rc<Self>) {
         loop {
-            let is_idle = self.pending.borrow().is_empty() && self.proposed.borrow().is_empty();
-            if is_idle && !self.cleanup.has_requests() {
+            if self.proposer.borrow().is_idle() && !self.cleanup.has_requests() {
                 self.deadline_sweep.notified().await;
             }
             E::Rt::sleep(SWEEP_EVERY).await;
             self.refuse_overdue_chores();
+            self.log_busy_client();
             let now = self.clock.now();
             if self.group.has_majority() {
-                let overdue = self.pending.borrow_mut().take_overdue(now);
+                let overdue = self.proposer.borrow_mut().take_overdue(now);
                 self.refuse_all(overdue, ErrorCode::BUSY);
             } else {
                 // These commands were not proposed, so clients may send them to another node.
-                let pending = self.pending.borrow_mut().take_all();
+                let pending = self.proposer.borrow_mut().take_all();
                 self.refuse_all(pending, ErrorCode::NO_QUORUM);
             }
-            let mut unknown = Vec::new();
-            for slots in self.proposed.borrow_mut().values_mut() {
-                let late = |slot: &&mut Slot| slot.deadline <= now && slot.recipient.is_some();
-                for slot in slots.iter_mut().filter(late) {
-                    unknown.push(Slot { recipient: slot.recipient.take(), seat: None, ..*slot });
-                }
-            }
-            self.refuse_all(unknown, ErrorCode::DEADLINE);
+            let unanswered = self.proposer.borrow_mut().take_unanswered(now);
+            self.refuse_all(unanswered, ErrorCode::DEADLINE);
         }
     }
 }

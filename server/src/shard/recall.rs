@@ -84,9 +84,8 @@ impl<E: Env> Shard<E> {
                 limit: PAGE_LEN_MAX,
                 timeout_ms: TIMEOUT_MS_DEFAULT,
             });
-            let answer = self
-                .ask(node, &request, self.access.edition(), Self::timeout(TIMEOUT_MS_DEFAULT))
-                .await;
+            let answer =
+                self.ask(node, &request, self.own_terms(), Self::timeout(TIMEOUT_MS_DEFAULT)).await;
             let Ok(Reply::History(page)) = answer else { return None };
             before = page.next;
             recalled.add(page);

@@ -15,9 +15,9 @@ use leasehold_protocol::ids::LeaseId;
 use openraft::AsyncRuntime;
 
 use super::Shard;
-use super::batch::{Recipient, Slot};
 use super::cleanup::Step;
 use super::expire::definitely_refused;
+use super::slot::Slot;
 use crate::env::channels::oneshot;
 use crate::env::{Clock, Env, MonoTime};
 use crate::raft::Leadership;
@@ -57,8 +57,7 @@ impl<E: Env> Shard<E> {
         };
         // Without a deadline: until the record's outcome is known, renewals of these leases cannot
         // be acknowledged.
-        let (recipient, deadline) = (Some(Recipient::Internal(Box::new(done))), MonoTime(u64::MAX));
-        let slot = Slot { recipient, under: Some(leadership), deadline, seat: None };
+        let slot = Slot::internal(Some(leadership), MonoTime(u64::MAX), done);
         self.push(Command::RecordRemaining { leases }, slot);
     }
 

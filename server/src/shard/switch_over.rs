@@ -19,7 +19,7 @@ use leasehold_protocol::reply::ErrorReply;
 use openraft::AsyncRuntime;
 
 use super::Shard;
-use super::batch::Slot;
+use super::slot::Slot;
 use super::waits::WaitName;
 use crate::env::{Clock, Env, within};
 

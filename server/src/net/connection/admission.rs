@@ -6,7 +6,7 @@ use std::sync::Arc;
 use leasehold_protocol::reply::ErrorReply;
 
 use super::Connection;
-use crate::access::{Credential, Pass, Presence, Shown};
+use crate::access::{Credential, Pass, Presence, Sender, Shown, number_of};
 
 /// The terms under which a connection is served.
 #[derive(Default)]
@@ -18,11 +18,17 @@ pub(super) struct Admission {
     /// It outlasts the connection, as its waits do.
     shown: OnceCell<Arc<Shown>>,
     presence: Cell<Option<Presence>>,
+    sender: Cell<Option<Sender>>,
 }
 
 impl Admission {
     pub(super) fn pass(&self) -> Pass {
-        Pass { edition: self.edition.get(), shown: self.shown.get().cloned(), ..Pass::default() }
+        Pass {
+            edition: self.edition.get(),
+            shown: self.shown.get().cloned(),
+            sender: self.sender.get(),
+            ..Pass::default()
+        }
     }
 
     /// Notes the end of the connection.
@@ -46,6 +52,9 @@ impl Connection {
             self.admission.presence.set(self.access.in_use().enter(&name, &shown));
             self.admission.shown.get_or_init(|| shown);
         }
+        let identity = principal.as_ref().map_or("", |principal| &principal.identity.name);
+        let sender = Sender { identity: number_of(identity), client: self.guest.id() };
+        self.admission.sender.set(Some(sender));
         self.principal.replace(principal);
         Ok(())
     }

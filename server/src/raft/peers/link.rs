@@ -305,10 +305,12 @@ impl Connection {
         Rc::new(connection)
     }
 
-    /// Returns whether three quarters of the room for requests are taken.
-    pub(crate) fn is_nearly_full(&self) -> bool {
-        self.pending.borrow().len() >= PENDING_MAX / 4 * 3
-            || self.outbox.queued_bytes.get() >= QUEUED_BYTES_MAX / 4 * 3
+    /// Returns how many further requests fit, if the last quarter of the room is left to urgent ones.
+    pub(crate) fn ordinary_places_left(&self) -> usize {
+        if self.outbox.queued_bytes.get() >= QUEUED_BYTES_MAX / 4 * 3 {
+            return 0;
+        }
+        (PENDING_MAX / 4 * 3).saturating_sub(self.pending.borrow().len())
     }
 
     /// Queues a request. The returned future resolves to its answer.

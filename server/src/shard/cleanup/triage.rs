@@ -22,7 +22,7 @@ use crate::lease::Due;
 use crate::raft::Leadership;
 use crate::shard::Shard;
 use crate::shard::attend::Silent;
-use crate::shard::batch::Slot;
+use crate::shard::slot::Slot;
 
 /// The most blockers of one key that a try removes from its way.
 const TRY_BLOCKERS_MAX: usize = STEP_WORK;
@@ -222,25 +222,33 @@ impl<E: Env> Shard<E> {
         acquire: Command,
         slot: Slot,
     ) {
-        let mut silent = Silent::default();
-        // Waiters first, so that no dead one is granted the key.
-        for chore in self.take_chores_before(&acquire).into_iter().rev() {
-            match chore {
-                Chore::Expire(lease) => silent.to_expire.push(lease),
-                Chore::Propose(proposal) => self.push(proposal.command, proposal.slot),
-            }
-        }
-        if silent.to_expire.is_empty() {
+        let chores = self.take_chores_before(&acquire);
+        if chores.is_empty() {
             return self.push_if_supported(acquire, slot);
         }
         // The request paces this work, so it takes no room from the steps.
         let step = self.cleanup.begin_step(0);
-        let expiries = E::Rt::spawn(Rc::clone(self).attend(leadership, silent, step));
+        let unfinished = Rc::downgrade(&step);
+        let mut silent = Silent::default();
+        // Waiters first, so that no dead one is granted the key.
+        for chore in chores.into_iter().rev() {
+            match chore {
+                Chore::Expire(lease) => silent.to_expire.push(lease),
+                Chore::Propose(proposal) => {
+                    self.push_in_step(proposal.command, proposal.slot, Rc::clone(&step));
+                }
+            }
+        }
+        if !silent.to_expire.is_empty() {
+            let _detached = E::Rt::spawn(Rc::clone(self).attend(leadership, silent, step));
+        }
         let shard = Rc::clone(self);
         let _detached = E::Rt::spawn(async move {
+            // In the fair queue, the request could overtake the chores, so it waits for their outcomes.
+            let finished = shard.cleanup.under_way.shrunk.until(|| unfinished.strong_count() == 0);
             // Without a majority, the client must soon hear that it can try elsewhere.
             let limit = slot.deadline.since(shard.clock.now()).min(shard.group.failover());
-            within::<E, _>(limit, expiries).await;
+            within::<E, _>(limit, finished).await;
             shard.push_if_supported(acquire, slot);
         });
     }

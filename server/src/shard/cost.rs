@@ -1,0 +1,88 @@
+//! What a command costs the cluster, for the fair queue and the window. The unit is a byte of the log.
+
+use leasehold_core::State;
+use leasehold_protocol::access::PolicyCommand;
+use leasehold_protocol::command::{Command, RemainingTime, Want};
+use leasehold_protocol::ids::LeaseId;
+use leasehold_protocol::member::MemberCommand;
+use leasehold_protocol::peer::MemberEntry;
+
+/// The cost of changing one key, in addition to the command's bytes.
+const KEY: u64 = 256;
+/// The cost of an ordinary acquire or release. The nodes need as long for it as for 400 bytes of a value.
+pub(super) const COMMAND: u64 = KEY + 144;
+
+/// Returns the cost of a command of `size` bytes.
+///
+/// The end of a lease costs less than the commands that filled it. So expiries keep up with any rate of
+/// grants if they get an equal share.
+pub(super) fn cost_of(command: &Command, size: usize, state: &State) -> u64 {
+    let keys = match command {
+        Command::AcquireAll { wants, .. } => wants.len(),
+        Command::Close { lease, .. } | Command::Expire { lease } => {
+            let keys = state.lease(*lease).map_or(0, |lease| lease.claims_len());
+            return KEY * keys.max(1) as u64;
+        }
+        _ => 1,
+    };
+    KEY * keys as u64 + size as u64
+}
+
+/// Returns an upper bound for the bytes that the command takes in an entry.
+pub(super) fn size_of_command(command: &Command) -> usize {
+    const FIXED: usize = 128;
+    let caller = |acks: usize| 8 * acks;
+    FIXED
+        + match command {
+            Command::Acquire { caller: who, key, value, .. }
+            | Command::SetValue { caller: who, key, value, .. } => {
+                caller(who.acks.len()) + key.len() + value.len()
+            }
+            Command::Release { caller: who, key, .. }
+            | Command::Convert { caller: who, key, .. } => caller(who.acks.len()) + key.len(),
+            Command::Cancel { caller: who, .. } | Command::ReleaseAll { caller: who, .. } => {
+                caller(who.acks.len())
+            }
+            Command::AcquireAll { caller: who, wants, value, .. } => {
+                let keys: usize = wants.iter().map(|want| size_of::<Want>() + want.key.len()).sum();
+                caller(who.acks.len()) + keys + value.len()
+            }
+            Command::SetLimit { key, who, .. } => key.len() + who.len(),
+            Command::ReleaseOwn { key, .. }
+            | Command::EndForced { key, .. }
+            | Command::EndDelay { key, .. } => key.len(),
+            Command::ForceRelease { key, who, why, .. }
+            | Command::AskYield { key, who, why, .. }
+            | Command::SwitchOver { key, who, why, .. } => key.len() + who.len() + why.len(),
+            Command::Open { label, .. } => label.len(),
+            Command::Member(command) => size_of_member(command),
+            Command::Policy(PolicyCommand::Part { bytes, .. }) => bytes.len(),
+            Command::RecordRemaining { leases } => leases.len() * size_of::<RemainingTime>(),
+            Command::ForgetRemaining { leases } => leases.len() * size_of::<LeaseId>(),
+            Command::Close { .. }
+            | Command::Begin { .. }
+            | Command::BeginRestored { .. }
+            | Command::EndQuarantine
+            | Command::ShortenQuarantine { .. }
+            | Command::HandOver
+            | Command::Upgrade { .. }
+            | Command::Policy(_)
+            | Command::Expire { .. }
+            | Command::TimeOut { .. } => 0,
+        }
+}
+
+fn size_of_member(command: &MemberCommand) -> usize {
+    let size = |entry: &MemberEntry| {
+        size_of::<MemberEntry>() + entry.peer_addr.len() + entry.client_addr.len()
+    };
+    match command {
+        MemberCommand::Found(members) => members.iter().map(size).sum(),
+        MemberCommand::Start { add, .. } => add.iter().map(size).sum(),
+        MemberCommand::Promote { .. }
+        | MemberCommand::Abort { .. }
+        | MemberCommand::Finish { .. }
+        | MemberCommand::Forget
+        | MemberCommand::Fence { .. } => 0,
+    }
+}

@@ -1,0 +1,271 @@
+//! A queue that its users share equally, by the cost of their items (start-time fair queueing).
+//!
+//! `Fair` divides its turns among its members, each of which is a queue again. So
+//! `Fair<Identity, Fair<Client, Line<T>>>` serves all identities equally, and within each its clients.
+//!
+//! Each member has a *start*: the virtual time at which it is due. The member with the earliest start is
+//! served, and its start then grows by the cost of that item.
+//!
+//! Invariants:
+//! - The items of one `Line` leave in the order in which they came.
+//! - An item is always available if the queue has any, so a member that is alone gets everything.
+//! - A member that has been idle is served next, but has saved nothing up.
+//! - Each member has exactly one entry in `order`.
+
+use std::collections::{BTreeMap, VecDeque};
+
+/// A line that runs empty keeps room for this many items.
+const IDLE_CAPACITY: usize = 1024;
+
+/// A line, or a fair queue of queues.
+pub(super) trait Queue: Default {
+    /// Names a line: the member at each level, the outermost first.
+    type Path: Copy;
+    type Item;
+
+    /// Returns the total cost of the items.
+    fn cost(&self) -> u64;
+
+    /// Returns the cost of the items in one line.
+    fn cost_of(&self, path: Self::Path) -> u64;
+
+    /// Adds an item. Its cost must not be zero.
+    fn push(&mut self, path: Self::Path, cost: u64, item: Self::Item);
+
+    /// Removes the item whose turn it is, if `fits` accepts it. Returns it with its cost.
+    fn pop_if(&mut self, fits: impl FnOnce(&Self::Item) -> bool) -> Option<(u64, Self::Item)>;
+
+    /// Removes the items for which `must_go` is true, and adds them to `removed`.
+    fn extract(&mut self, must_go: &impl Fn(&Self::Item) -> bool, removed: &mut Vec<Self::Item>);
+
+    /// Like `extract`, but examines only the newest `count` items of the heaviest line.
+    fn shed(
+        &mut self,
+        count: usize,
+        may_go: &impl Fn(&Self::Item) -> bool,
+        removed: &mut Vec<Self::Item>,
+    );
+
+    /// Returns the line that is reached through the heaviest member of each level.
+    fn heaviest(&self) -> Option<&Line<Self::Item>>;
+
+    fn is_empty(&self) -> bool {
+        self.cost() == 0
+    }
+
+    /// Removes the item whose turn it is.
+    fn pop(&mut self) -> Option<Self::Item> {
+        self.pop_if(|_| true).map(|(_, item)| item)
+    }
+}
+
+/// The items of one user, the oldest first.
+pub(super) struct Line<T> {
+    items: VecDeque<(u64, T)>,
+    cost: u64,
+}
+
+impl<T> Default for Line<T> {
+    fn default() -> Self {
+        Self { items: VecDeque::new(), cost: 0 }
+    }
+}
+
+impl<T> Line<T> {
+    pub(super) fn len(&self) -> usize {
+        self.items.len()
+    }
+
+    pub(super) fn oldest(&self) -> Option<&T> {
+        self.items.front().map(|(_, item)| item)
+    }
+
+    fn extract_from(&mut self, first: usize, must_go: &impl Fn(&T) -> bool, removed: &mut Vec<T>) {
+        if !self.items.range(first..).any(|(_, item)| must_go(item)) {
+            return;
+        }
+        for (cost, item) in self.items.split_off(first) {
+            if must_go(&item) {
+                self.cost -= cost;
+                removed.push(item);
+            } else {
+                self.items.push_back((cost, item));
+            }
+        }
+    }
+}
+
+impl<T> Queue for Line<T> {
+    type Path = ();
+    type Item = T;
+
+    fn cost(&self) -> u64 {
+        self.cost
+    }
+
+    fn cost_of(&self, (): ()) -> u64 {
+        self.cost
+    }
+
+    fn push(&mut self, (): (), cost: u64, item: T) {
+        assert!(cost > 0, "a queue without cost counts as empty");
+        self.cost += cost;
+        self.items.push_back((cost, item));
+    }
+
+    fn pop_if(&mut self, fits: impl FnOnce(&T) -> bool) -> Option<(u64, T)> {
+        let (cost, item) = self.items.pop_front_if(|(_, item)| fits(item))?;
+        self.cost -= cost;
+        if self.items.is_empty() {
+            self.items.shrink_to(IDLE_CAPACITY);
+        }
+        Some((cost, item))
+    }
+
+    fn extract(&mut self, must_go: &impl Fn(&T) -> bool, removed: &mut Vec<T>) {
+        self.extract_from(0, must_go, removed);
+    }
+
+    fn shed(&mut self, count: usize, may_go: &impl Fn(&T) -> bool, removed: &mut Vec<T>) {
+        self.extract_from(self.items.len().saturating_sub(count), may_go, removed);
+    }
+
+    fn heaviest(&self) -> Option<&Self> {
+        Some(self)
+    }
+}
+
+/// Members are served in the order of these fields.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Turn {
+    start: u64,
+    /// Busy members whose items cost the same have the same start. A newcomer goes before all of them.
+    was_served: bool,
+    serial: u64,
+}
+
+struct Member<Q> {
+    turn: Turn,
+    queue: Q,
+}
+
+/// Queues that take turns.
+pub(super) struct Fair<K, Q> {
+    /// A member whose queue has run empty stays until its next turn. Otherwise a client that always has
+    /// one command in flight would be a newcomer each time.
+    members: BTreeMap<K, Member<Q>>,
+    order: BTreeMap<Turn, K>,
+    /// The virtual time, at which newcomers start.
+    time: u64,
+    last_serial: u64,
+    cost: u64,
+}
+
+impl<K, Q> Default for Fair<K, Q> {
+    fn default() -> Self {
+        Self { members: BTreeMap::new(), order: BTreeMap::new(), time: 0, last_serial: 0, cost: 0 }
+    }
+}
+
+impl<K: Copy + Ord, Q: Queue> Fair<K, Q> {
+    /// Returns whether a member has items.
+    pub(super) fn has(&self, key: K) -> bool {
+        self.members.get(&key).is_some_and(|member| !member.queue.is_empty())
+    }
+
+    fn heaviest_key(&self) -> Option<K> {
+        self.members.iter().max_by_key(|(_, member)| member.queue.cost()).map(|(key, _)| *key)
+    }
+}
+
+impl<K: Copy + Ord, Q: Queue> Queue for Fair<K, Q> {
+    type Path = (K, Q::Path);
+    type Item = Q::Item;
+
+    fn cost(&self) -> u64 {
+        self.cost
+    }
+
+    fn cost_of(&self, (key, rest): Self::Path) -> u64 {
+        self.members.get(&key).map_or(0, |member| member.queue.cost_of(rest))
+    }
+
+    fn push(&mut self, (key, rest): Self::Path, cost: u64, item: Q::Item) {
+        self.last_serial += 1;
+        let newcomer = Turn { start: self.time, was_served: false, serial: self.last_serial };
+        let member = self.members.entry(key).or_insert_with(|| {
+            self.order.insert(newcomer, key);
+            Member { turn: newcomer, queue: Q::default() }
+        });
+        member.queue.push(rest, cost, item);
+        self.cost += cost;
+    }
+
+    fn pop_if(&mut self, fits: impl FnOnce(&Q::Item) -> bool) -> Option<(u64, Q::Item)> {
+        if self.is_empty() {
+            return None;
+        }
+        loop {
+            let first = self.order.first_entry().expect("a queue with items has members");
+            let key = *first.get();
+            let member = self.members.get_mut(&key).expect("a turn belongs to a member");
+            if member.queue.is_empty() {
+                first.remove();
+                self.members.remove(&key);
+                continue;
+            }
+            let (cost, item) = member.queue.pop_if(fits)?;
+            first.remove();
+            self.cost -= cost;
+            // If newcomers did not advance the time, a steady stream of them would starve the others.
+            let is_newcomer = !member.turn.was_served;
+            self.time = self.time.max(member.turn.start) + u64::from(is_newcomer);
+            self.last_serial += 1;
+            member.turn =
+                Turn { start: self.time + cost, was_served: true, serial: self.last_serial };
+            self.order.insert(member.turn, key);
+            if self.cost == 0 {
+                // Nobody waits, so nobody owes anything.
+                self.time = self.order.last_key_value().map_or(0, |(turn, _)| turn.start) + 1;
+            }
+            assert_eq!(self.members.len(), self.order.len(), "each member has one turn");
+            return Some((cost, item));
+        }
+    }
+
+    fn extract(&mut self, must_go: &impl Fn(&Q::Item) -> bool, removed: &mut Vec<Q::Item>) {
+        self.cost = 0;
+        self.members.retain(|_, member| {
+            let had_items = !member.queue.is_empty();
+            member.queue.extract(must_go, removed);
+            self.cost += member.queue.cost();
+            // Without a majority nothing is popped, and members would pile up.
+            let has_lost_all = had_items && member.queue.is_empty();
+            if has_lost_all {
+                self.order.remove(&member.turn);
+            }
+            !has_lost_all
+        });
+    }
+
+    fn shed(
+        &mut self,
+        count: usize,
+        may_go: &impl Fn(&Q::Item) -> bool,
+        removed: &mut Vec<Q::Item>,
+    ) {
+        let Some(member) = self.heaviest_key().and_then(|key| self.members.get_mut(&key)) else {
+            return;
+        };
+        self.cost -= member.queue.cost();
+        member.queue.shed(count, may_go, removed);
+        self.cost += member.queue.cost();
+    }
+
+    fn heaviest(&self) -> Option<&Line<Q::Item>> {
+        self.members[&self.heaviest_key()?].queue.heaviest()
+    }
+}
+
+#[cfg(test)]
+mod tests;

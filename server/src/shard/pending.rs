@@ -1,0 +1,176 @@
+//! The commands that wait for a proposal, in one fair queue
+//! (docs/contributing/decisions/037-one-fair-queue.md).
+//!
+//! The leader's own commands, such as expiries, get as much as all clients together. Identities share the
+//! clients' half equally, and so do the clients of one identity. What one of them leaves unused goes to
+//! the others. A full queue refuses the newest commands of its heaviest user.
+
+use leasehold_protocol::command::Command;
+
+use super::admission::frees;
+use super::fair::{Fair, Line, Queue};
+use super::slot::Slot;
+use crate::access::Sender;
+use crate::env::MonoTime;
+
+/// Maximum number of commands that wait, and of their approximate bytes.
+const LEN_MAX: usize = 64 * 1024;
+const BYTES_MAX: usize = 16 * 1024 * 1024;
+/// Additional room for the commands that free something.
+const RESERVE: usize = LEN_MAX / 4;
+const RESERVE_BYTES: usize = BYTES_MAX / 4;
+/// Finding the heaviest user takes a look at all of them, so it loses up to this many commands at once.
+const SHED_LEN: usize = 64;
+
+/// A command in the queue.
+pub(super) struct Queued {
+    pub(super) command: Command,
+    pub(super) slot: Slot,
+    /// An upper bound for its bytes in an entry.
+    pub(super) size: usize,
+    pub(super) since: MonoTime,
+    /// Its number in the order of arrival.
+    pub(super) serial: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Side {
+    Leader,
+    Clients,
+}
+
+/// By side, identity and client.
+type Shares = Fair<Side, Fair<u64, Fair<u64, Line<Queued>>>>;
+
+fn path_of(sender: Option<Sender>) -> <Shares as Queue>::Path {
+    match sender {
+        Some(Sender { identity, client }) => (Side::Clients, (identity, (client, ()))),
+        None => (Side::Leader, (0, (0, ()))),
+    }
+}
+
+/// See the module.
+#[derive(Default)]
+pub(super) struct Pending {
+    shares: Shares,
+    len: usize,
+    bytes: usize,
+}
+
+impl Pending {
+    pub(super) const fn len(&self) -> usize {
+        self.len
+    }
+
+    pub(super) fn cost(&self) -> u64 {
+        self.shares.cost()
+    }
+
+    pub(super) fn has_commands_of(&self, sender: Sender) -> bool {
+        self.shares.cost_of(path_of(Some(sender))) > 0
+    }
+
+    /// Returns the oldest command of the heaviest user, and how many of its commands wait.
+    pub(super) fn heaviest(&self) -> Option<(&Queued, usize)> {
+        let line = self.shares.heaviest()?;
+        Some((line.oldest()?, line.len()))
+    }
+
+    /// Adds a command. Returns the slots of the commands for which there is no room now, which need not
+    /// include this one.
+    pub(super) fn push(&mut self, queued: Queued, cost: u64) -> Vec<Slot> {
+        let may_use_reserve = frees(&queued.command);
+        self.len += 1;
+        self.bytes += queued.size;
+        self.shares.push(path_of(queued.slot.sender), cost, queued);
+        let mut refused = Vec::new();
+        if !may_use_reserve && self.exceeds(LEN_MAX, BYTES_MAX) {
+            refused = self.shed(|queued| !frees(&queued.command));
+        }
+        while self.exceeds(LEN_MAX + RESERVE, BYTES_MAX + RESERVE_BYTES) {
+            refused.extend(self.shed(|_| true));
+        }
+        refused
+    }
+
+    /// Removes the command whose turn it is, if `fits` accepts it. Returns it with its cost.
+    pub(super) fn pop_if(&mut self, fits: impl FnOnce(&Queued) -> bool) -> Option<(u64, Queued)> {
+        let (cost, queued) = self.shares.pop_if(fits)?;
+        self.len -= 1;
+        self.bytes -= queued.size;
+        Some((cost, queued))
+    }
+
+    /// Removes the commands whose deadlines are at or before `time`, and returns their slots.
+    pub(super) fn take_due(&mut self, time: MonoTime) -> Vec<Slot> {
+        let mut removed = Vec::new();
+        self.shares.extract(&|queued| queued.slot.deadline <= time, &mut removed);
+        self.forget(removed)
+    }
+
+    const fn exceeds(&self, len_max: usize, bytes_max: usize) -> bool {
+        self.len > len_max || self.bytes > bytes_max
+    }
+
+    fn shed(&mut self, may_go: impl Fn(&Queued) -> bool) -> Vec<Slot> {
+        let mut removed = Vec::new();
+        self.shares.shed(SHED_LEN, &may_go, &mut removed);
+        self.forget(removed)
+    }
+
+    fn forget(&mut self, removed: Vec<Queued>) -> Vec<Slot> {
+        self.len -= removed.len();
+        self.bytes -= removed.iter().map(|queued| queued.size).sum::<usize>();
+        assert_eq!(self.len == 0, self.shares.is_empty(), "the count follows the queue");
+        removed.into_iter().map(|queued| queued.slot).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use leasehold_protocol::ids::{LeaseId, Secret};
+
+    use super::*;
+
+    const BUSY: Sender = Sender { identity: 1, client: 1 };
+    const LIGHT: Sender = Sender { identity: 1, client: 2 };
+
+    fn open() -> Command {
+        Command::Open { ttl_ms: 1_000, secret: Secret::default(), label: Vec::new() }
+    }
+
+    fn close() -> Command {
+        Command::Close { lease: LeaseId(1), secret: Secret::default() }
+    }
+
+    /// Returns the senders of the refused commands.
+    fn push(pending: &mut Pending, sender: Sender, command: Command, size: usize) -> Vec<Sender> {
+        let slot = Slot { sender: Some(sender), ..Slot::internal(None, MonoTime(0), |_| {}) };
+        let queued = Queued { command, slot, size, since: MonoTime(0), serial: 0 };
+        pending.push(queued, size as u64).iter().map(|slot| slot.sender.unwrap()).collect()
+    }
+
+    #[test]
+    fn a_full_queue_refuses_its_heaviest_user() {
+        for (size, capacity) in [(128, LEN_MAX), (4096, BYTES_MAX / 4096)] {
+            let mut pending = Pending::default();
+            for _ in 0..capacity {
+                assert_eq!(push(&mut pending, BUSY, open(), size), []);
+            }
+            assert_eq!(push(&mut pending, LIGHT, open(), size), [BUSY; SHED_LEN]);
+            assert!(pending.has_commands_of(LIGHT));
+            assert_eq!(pending.take_due(MonoTime(0)).len(), capacity + 1 - SHED_LEN);
+            assert_eq!((pending.len, pending.bytes), (0, 0));
+        }
+    }
+
+    #[test]
+    fn what_frees_something_has_a_reserve_which_keeps_no_light_user_out() {
+        let mut pending = Pending::default();
+        for _ in 0..LEN_MAX + RESERVE {
+            assert_eq!(push(&mut pending, BUSY, close(), 128), []);
+        }
+        assert_eq!(push(&mut pending, LIGHT, open(), 128), [BUSY; SHED_LEN]);
+        assert_eq!(push(&mut pending, BUSY, open(), 128), [BUSY]);
+    }
+}

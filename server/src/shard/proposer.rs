@@ -1,0 +1,356 @@
+//! Decides which commands enter the log, and when. One entry carries the commands that arrived while
+//! earlier proposals were in flight, as far as the window has room. A lone command is proposed at once.
+//!
+//! It has no clock and does no I/O; `propose` drives it.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use leasehold_core::{BatchWriter, State};
+use leasehold_protocol::command::Command;
+use leasehold_protocol::ids::LeaseId;
+
+use super::admission::Room;
+use super::cost::{cost_of, size_of_command};
+use super::pending::{Pending, Queued};
+use super::slot::Slot;
+use super::window::{Flight, Window};
+use crate::env::MonoTime;
+use crate::raft::{BATCH_LEN_MAX, EntryData, Leadership};
+
+/// Maximum number of commands in one entry.
+const BATCH_COMMANDS_MAX: usize = 1024;
+/// An upper bound for the bytes of an entry without commands.
+const HEADER_LEN_MAX: usize = 64;
+/// A batch of this many commands does not wait for more.
+const SMALL_BATCH_COMMANDS: usize = 64;
+/// All proposals in flight together have at most the bytes of this many full batches.
+const FULL_BATCHES_MAX: usize = 4;
+/// Maximum number of proposals in flight.
+const PROPOSALS_MAX: usize = 32;
+/// Longest pause between two proposals, unless that would put too many in flight.
+const PAUSE_MAX: Duration = Duration::from_millis(2);
+
+/// The longest command that passes the input checks fits into an entry with room to spare.
+const _: () = assert!(4 * leasehold_protocol::limits::VALUE_LEN_MAX < BATCH_LEN_MAX);
+
+/// Returns whether another proposal may join `count` in flight, which have `bytes` together.
+const fn may_propose(count: usize, bytes: usize) -> bool {
+    count < PROPOSALS_MAX && bytes <= (FULL_BATCHES_MAX - 1) * BATCH_LEN_MAX
+}
+
+/// Returns the least time from one proposal to the next while `count` are in flight.
+///
+/// A few commands hardly wait. Under load, two or three proposals are in flight, evenly spaced: a fixed
+/// limit would let them leave together, and make later commands wait for their return. More entries cost
+/// more processor time than they save in waiting.
+fn pause(count: usize, commit: Duration) -> Duration {
+    (commit * count as u32 / 6).min(PAUSE_MAX.max(commit / PROPOSALS_MAX as u32))
+}
+
+/// Returns the usual time of a commit after one that `took` so long. It falls at once and rises slowly,
+/// because the commands that come after a stall must not wait longer for it.
+fn usual_commit(usual: Duration, took: Duration) -> Duration {
+    if usual.is_zero() { took } else { took.min(usual + usual / 16) }
+}
+
+/// The leader's situation at a proposal.
+#[derive(Clone, Copy)]
+pub(super) struct Moment<'a> {
+    pub(super) leadership: Leadership,
+    pub(super) now: MonoTime,
+    pub(super) wall_ms: u64,
+    pub(super) state: &'a State,
+    pub(super) room: Room,
+}
+
+/// An entry to propose.
+pub(super) struct Entry {
+    /// Its number for `Proposer::end`.
+    pub(super) proposal: u64,
+    pub(super) data: EntryData,
+    pub(super) commands: usize,
+}
+
+/// What `Proposer::take` has removed from the queue.
+#[derive(Default)]
+pub(super) struct Taken {
+    pub(super) entry: Option<Entry>,
+    /// The commands that may not be proposed under this leadership.
+    pub(super) stale: Vec<Slot>,
+    /// The commands for which the state has no room.
+    pub(super) refused: Vec<Slot>,
+}
+
+struct Proposal {
+    /// One per command, in their order.
+    slots: Vec<Slot>,
+    bytes: usize,
+    flight: Flight,
+}
+
+/// See the module.
+#[derive(Default)]
+pub(super) struct Proposer {
+    pending: Pending,
+    last_serial: u64,
+    /// The commands of the next entry. Empty between calls, and kept for its memory.
+    chosen: Vec<Queued>,
+    window: Window,
+    in_flight: BTreeMap<u64, Proposal>,
+    bytes_in_flight: usize,
+    next_proposal: u64,
+    proposed_at: MonoTime,
+    /// The usual time from a proposal to its outcome.
+    commit_time: Duration,
+    /// The sessions that have made room in a full state, with the proposals that use it. Only one
+    /// command at a time may, because the others would count the same room again.
+    offsets: BTreeMap<LeaseId, u64>,
+}
+
+impl Proposer {
+    pub(super) const fn pending(&self) -> &Pending {
+        &self.pending
+    }
+
+    pub(super) fn in_flight(&self) -> usize {
+        self.in_flight.len()
+    }
+
+    pub(super) const fn commit_time(&self) -> Duration {
+        self.commit_time
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.pending.len() == 0 && self.in_flight.is_empty()
+    }
+
+    /// Returns whether commands wait, and there is room for a proposal.
+    pub(super) fn is_ready(&self) -> bool {
+        self.pending.len() > 0
+            && may_propose(self.in_flight.len(), self.bytes_in_flight)
+            && self.window.room(self.pending.cost()) > 0
+    }
+
+    /// Returns whether so few commands wait that their entry would cost more than they do, while the
+    /// followers still have other work.
+    pub(super) fn should_gather(&self) -> bool {
+        !self.in_flight.is_empty() && (1..SMALL_BATCH_COMMANDS).contains(&self.pending.len())
+    }
+
+    /// Returns how long the next proposal must still wait. Each commit shortens that time.
+    pub(super) fn pause_left(&self, now: MonoTime) -> Duration {
+        pause(self.in_flight.len(), self.commit_time).saturating_sub(now.since(self.proposed_at))
+    }
+
+    /// Queues a command. Returns the slots of the commands for which the queue has no room now.
+    pub(super) fn push(
+        &mut self,
+        command: Command,
+        slot: Slot,
+        state: &State,
+        now: MonoTime,
+    ) -> Vec<Slot> {
+        let size = size_of_command(&command);
+        let cost = cost_of(&command, size, state);
+        self.last_serial += 1;
+        self.pending
+            .push(Queued { command, slot, size, since: now, serial: self.last_serial }, cost)
+    }
+
+    /// Takes the commands of the next entry from the queue, and calls `waited` with the time that each has
+    /// spent there. The entry is in flight until `end` is called.
+    pub(super) fn take(&mut self, moment: Moment<'_>, waited: impl Fn(Duration)) -> Taken {
+        let mut taken = Taken::default();
+        let proposal = self.next_proposal;
+        self.offsets.retain(|_, user| self.in_flight.contains_key(user));
+        let budget = self.window.room(self.pending.cost());
+        let mut cost = 0;
+        let mut bytes = HEADER_LEN_MAX;
+        while cost < budget && self.chosen.len() < BATCH_COMMANDS_MAX {
+            let is_first = self.chosen.is_empty();
+            let fits = |queued: &Queued| is_first || bytes + queued.size <= BATCH_LEN_MAX;
+            let Some((its_cost, queued)) = self.pending.pop_if(fits) else { break };
+            let may_offset = |lease| {
+                let is_unused = !self.offsets.contains_key(&lease);
+                self.offsets.entry(lease).or_insert(proposal);
+                is_unused
+            };
+            if queued.slot.under.is_some_and(|under| under != moment.leadership) {
+                taken.stale.push(queued.slot);
+            } else if moment.room.admits(moment.state, &queued.command, may_offset) {
+                cost += its_cost;
+                bytes += queued.size;
+                waited(moment.now.since(queued.since));
+                self.chosen.push(queued);
+            } else {
+                taken.refused.push(queued.slot);
+            }
+        }
+        if !self.chosen.is_empty() {
+            taken.entry = Some(self.begin(moment, cost, bytes));
+        }
+        taken
+    }
+
+    fn begin(&mut self, moment: Moment<'_>, cost: u64, bytes_max: usize) -> Entry {
+        // Fairness only selects the commands. Unless some are left behind, they enter the log as they came.
+        self.chosen.sort_unstable_by_key(|queued| queued.serial);
+        let commands = self.chosen.len();
+        let mut writer = BatchWriter::with_capacity(moment.wall_ms, bytes_max);
+        let mut slots = Vec::with_capacity(commands);
+        for queued in self.chosen.drain(..) {
+            writer.push(&queued.command);
+            slots.push(queued.slot);
+        }
+        let data = EntryData::from(writer.finish());
+        let bytes = data.bytes().len();
+        let flight = self.window.begin(cost, self.pending.len() > 0);
+        let proposal = self.next_proposal;
+        self.next_proposal += 1;
+        self.in_flight.insert(proposal, Proposal { slots, bytes, flight });
+        self.bytes_in_flight += bytes;
+        self.proposed_at = moment.now;
+        Entry { proposal, data, commands }
+    }
+
+    /// Ends a proposal, and returns its slots. `took` is the time of its commit, unless it has failed.
+    pub(super) fn end(&mut self, proposal: u64, took: Option<Duration>) -> Vec<Slot> {
+        let Proposal { slots, bytes, flight } =
+            self.in_flight.remove(&proposal).expect("a proposal ends once");
+        self.bytes_in_flight -= bytes;
+        self.window.end(flight, took);
+        if let Some(took) = took {
+            self.commit_time = usual_commit(self.commit_time, took);
+        }
+        slots
+    }
+
+    /// Removes all waiting commands, which will not be proposed, and returns their slots.
+    pub(super) fn take_all(&mut self) -> Vec<Slot> {
+        self.pending.take_due(MonoTime(u64::MAX))
+    }
+
+    /// Like `take_all`, for the commands whose deadlines have passed.
+    pub(super) fn take_overdue(&mut self, now: MonoTime) -> Vec<Slot> {
+        self.pending.take_due(now)
+    }
+
+    /// Returns the recipients of the proposed commands whose deadlines have passed. Their outcomes will go
+    /// to nobody.
+    pub(super) fn take_unanswered(&mut self, now: MonoTime) -> Vec<Slot> {
+        let slots = self.in_flight.values_mut().flat_map(|proposal| &mut proposal.slots);
+        slots
+            .filter(|slot| slot.deadline <= now && slot.recipient.is_some())
+            .map(|slot| Slot { recipient: slot.recipient.take(), seat: None, ..*slot })
+            .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use leasehold_core::Batch;
+    use leasehold_protocol::command::Caller;
+    use leasehold_protocol::ids::{Mode, NodeId, Number, Secret, ShardId};
+    use leasehold_protocol::limits::{ACKS_MAX, KEY_LEN_MAX, VALUE_LEN_MAX};
+
+    use super::*;
+    use crate::access::Sender;
+
+    const LEADS: Leadership = Leadership { term: 3, node: NodeId(1) };
+
+    fn slot(under: Option<Leadership>) -> Slot {
+        Slot::internal(under, MonoTime(0), |_| {})
+    }
+
+    fn acquire(value_len: usize) -> Command {
+        let caller = Caller {
+            lease: LeaseId(1),
+            secret: Secret::default(),
+            number: Number(1),
+            floor: Number(0),
+            acks: vec![Number(0); ACKS_MAX],
+        };
+        let (key, value) = (vec![b'k'; KEY_LEN_MAX], vec![0; value_len]);
+        Command::Acquire { caller, key, mode: Mode::EXCLUSIVE, own: None, value, wait_ms: 0 }
+    }
+
+    fn push(proposer: &mut Proposer, command: Command, slot: Slot) {
+        assert!(proposer.push(command, slot, &State::new(ShardId(0)), MonoTime(0)).is_empty());
+    }
+
+    fn take(proposer: &mut Proposer) -> Taken {
+        let state = &State::new(ShardId(0));
+        let moment =
+            Moment { leadership: LEADS, now: MonoTime(0), wall_ms: 0, state, room: Room::Enough };
+        proposer.take(moment, |_| {})
+    }
+
+    #[test]
+    fn an_entry_never_exceeds_what_the_log_takes() {
+        let mut proposer = Proposer::default();
+        // A slow commit opens the window.
+        push(&mut proposer, acquire(0), slot(None));
+        let first = take(&mut proposer).entry.unwrap();
+        proposer.end(first.proposal, Some(Duration::from_secs(1)));
+        for _ in 0..200 {
+            push(&mut proposer, acquire(VALUE_LEN_MAX), slot(None));
+        }
+        let mut lengths = Vec::new();
+        let mut commands = 0;
+        while let Some(entry) = take(&mut proposer).entry {
+            lengths.push(entry.data.bytes().len());
+            commands += Batch::decode(entry.data.bytes()).unwrap().commands.len();
+            assert_eq!(proposer.end(entry.proposal, None).len(), entry.commands);
+        }
+        let longest = lengths.into_iter().max().unwrap();
+        assert!((BATCH_LEN_MAX * 3 / 4..=BATCH_LEN_MAX).contains(&longest), "{longest}");
+        assert!(commands == 200 && proposer.is_idle());
+    }
+
+    #[test]
+    fn the_commands_of_one_entry_are_in_the_order_of_their_arrival() {
+        let mut proposer = Proposer::default();
+        let senders = [1, 1, 1, 2, 1, 3, 2].map(|client| Some(Sender { identity: 0, client }));
+        for sender in senders {
+            push(&mut proposer, acquire(0), Slot { sender, ..slot(None) });
+        }
+        let entry = take(&mut proposer).entry.unwrap();
+        let slots = proposer.end(entry.proposal, None);
+        assert_eq!(slots.iter().map(|slot| slot.sender).collect::<Vec<_>>(), senders);
+    }
+
+    #[test]
+    fn proposals_in_flight_are_bounded_in_number_and_bytes() {
+        assert!(may_propose(31, 3 * BATCH_LEN_MAX));
+        assert!(!may_propose(32, 100) && !may_propose(4, 3 * BATCH_LEN_MAX + 1));
+    }
+
+    #[test]
+    fn the_pause_grows_with_the_proposals_in_flight_up_to_a_limit() {
+        let micros =
+            |(count, commit_ms)| pause(count, Duration::from_millis(commit_ms)).as_micros();
+        let pauses = [(0, 3), (1, 3), (3, 3), (3, 30), (3, 128)].map(micros);
+        assert_eq!(pauses, [0, 500, 1_500, 2_000, 4_000]);
+    }
+
+    #[test]
+    fn a_stall_hardly_lengthens_the_usual_commit() {
+        let after = |took: [u64; 2]| {
+            took.map(Duration::from_millis).into_iter().fold(Duration::ZERO, usual_commit)
+        };
+        assert_eq!([after([16, 900]), after([900, 16])].map(|usual| usual.as_millis()), [17, 16]);
+    }
+
+    #[test]
+    fn a_command_of_a_former_leadership_is_not_proposed() {
+        let former = Leadership { term: 2, ..LEADS };
+        let mut proposer = Proposer::default();
+        for under in [Some(former), Some(LEADS), None] {
+            push(&mut proposer, acquire(0), slot(under));
+        }
+        let taken = take(&mut proposer);
+        assert_eq!((taken.entry.unwrap().commands, taken.stale.len()), (2, 1));
+        assert_eq!(taken.stale[0].under, Some(former));
+    }
+}
