@@ -10,7 +10,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::Group;
-use super::keys::{Keys, Role, count_value, failing_value};
+use super::keys::{Keys, Role, count_value, worker_value};
 use super::member::{Action, Member};
 use super::partition::{Partition, Tenure};
 use super::restarts::Restarts;
@@ -21,6 +21,9 @@ use crate::error::{Error, ErrorKind};
 use crate::lock::{Guard, HoldMonitor, LockRequest};
 use crate::session::Session;
 use crate::watch::{Watch, WatchFrom, WatchItem, WatchTarget};
+
+/// Pause before a value that the cluster has refused is sent again.
+const PUBLISH_AGAIN_AFTER: Duration = Duration::from_millis(500);
 
 /// What the task of a lock tells the driver: each at most once, and the end last.
 enum Report {
@@ -38,8 +41,8 @@ pub(super) struct Driver {
     session: Session,
     member: Member,
     restarts: Restarts,
-    /// The failing partitions, for the task that holds the worker's key.
-    failing: watch::Sender<Vec<u32>>,
+    /// The value of the worker's key, for the task that holds it.
+    value: watch::Sender<String>,
     watch: Watch,
     is_watching: bool,
     /// The locks that `join` has taken, until the member asks for them.
@@ -64,7 +67,7 @@ impl Driver {
             session: client.session(group.ttl)?,
             member: Member::new(keys.clone(), shard, group.partitions),
             restarts: Restarts::new(group.backs_off),
-            failing: watch::Sender::default(),
+            value: watch::Sender::new(first_value()),
             watch: client.watch(WatchTarget::prefix(keys.prefix.clone()), WatchFrom::State)?,
             is_watching: true,
             initial: BTreeMap::new(),
@@ -95,13 +98,15 @@ impl Driver {
     pub(super) async fn run(mut self, mut leave: oneshot::Receiver<()>) -> Result<(), Error> {
         let result = loop {
             let now = BootTime::now();
-            self.note_failures(now);
+            self.member.step_back_if(|number| self.restarts.is_hopeless(now, number));
             for action in self.member.decide(now) {
                 match action {
                     Action::Acquire(role) => self.acquire(role),
                     Action::GiveUp(role) => drop(self.wanted.remove(&role)),
                 }
             }
+            let value = worker_value(&self.restarts.failing(now), self.member.seen());
+            self.value.send_if_modified(|shown| std::mem::replace(shown, value) != *shown);
             if let Some(result) = self.member.outcome() {
                 break result.map_err(|error| explain(&self.group, error));
             }
@@ -122,12 +127,6 @@ impl Driver {
         };
         let closed = self.session.close().await;
         result.and(closed)
-    }
-
-    fn note_failures(&mut self, now: BootTime) {
-        self.member.step_back_if(|number| self.restarts.is_hopeless(now, number));
-        let failing = self.restarts.failing(now);
-        self.failing.send_if_modified(|shown| std::mem::replace(shown, failing) != *shown);
     }
 
     /// Passes on an item of the watch, and all that have arrived with it.
@@ -200,7 +199,7 @@ impl Driver {
                 let request = request.value(count_value(partitions)).lock_delay(lock_delay);
                 progress_timeout.into_iter().fold(request, LockRequest::progress_timeout)
             }
-            Role::Worker => request.patient(),
+            Role::Worker => request.value(first_value()).patient(),
             Role::Size => request.permits(1, partitions).patient(),
         }
     }
@@ -212,7 +211,7 @@ impl Driver {
             (self.initial.remove(&role), self.group.grace.unwrap_or(self.group.ttl));
         let (wanted, stop) = oneshot::channel();
         self.wanted.insert(role, wanted);
-        let (worker, failing) = (self.out.clone(), self.failing.subscribe());
+        let (worker, value) = (self.out.clone(), self.value.subscribe());
         self.tasks.spawn(async move {
             let report = |report| drop(reporter.send(report));
             let result = if let Role::Partition(number) = role {
@@ -237,7 +236,7 @@ impl Driver {
                     report(Report::Granted(role, guard.monitor()));
                     tokio::select! {
                         _ = guard.lost() => {}
-                        () = publish(&guard, failing), if role == Role::Worker => {}
+                        () = publish(&guard, value), if role == Role::Worker => {}
                     }
                     Ok(false)
                 };
@@ -266,15 +265,23 @@ async fn deliver(partition: Partition, pause: Duration, out: mpsc::Sender<Partit
     }
 }
 
-/// Keeps the failing partitions in the value of the worker's key, for `Client::group_status`.
-async fn publish(key: &Guard, mut failing: watch::Receiver<Vec<u32>>) {
-    if !failing.borrow().is_empty() {
-        failing.mark_changed();
-    }
-    while failing.changed().await.is_ok() {
-        let value = failing_value(&failing.borrow_and_update());
-        // The value is only for display, so a refusal changes nothing.
-        let _ = key.set_value(value).await;
+/// Returns the value with which a worker takes its key.
+fn first_value() -> String {
+    worker_value(&[], Token(0))
+}
+
+/// Keeps the value of the worker's key up to date, for `Client::group_status` and for newcomers.
+async fn publish(key: &Guard, mut wanted: watch::Receiver<String>) {
+    let mut shown = Some(first_value());
+    loop {
+        let is_outdated = |value: &String| Some(value) != shown.as_ref();
+        let Ok(value) = wanted.wait_for(is_outdated).await.map(|value| value.clone()) else {
+            return;
+        };
+        shown = key.set_value(value.clone()).await.ok().map(|_| value);
+        if shown.is_none() {
+            sleep(PUBLISH_AGAIN_AFTER).await;
+        }
     }
 }
 

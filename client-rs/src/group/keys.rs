@@ -3,13 +3,14 @@
 //! | key below `NAME/{group}/` | held by |
 //! |---|---|
 //! | `0`, `1`, … | the owner of that partition, with the value `partitions=COUNT` (empty in 0.2.0) |
-//! | `worker-ID` | one worker, while it is a member; the value `failing=0,3` names partitions whose work fails |
+//! | `worker-ID` | one worker, while it is a member; the value `failing=0,3,seen=TOKEN` names partitions whose work fails, and the newest worker that it has seen (from 0.9.0 on) |
 //! | `size` | every member, and every worker that is still leaving: a semaphore with as many permits as there are partitions |
 //!
 //! The tag puts all of them into one shard. So every worker sees their changes in the same order, and
 //! a worker is known by one lease.
 
 use leasehold_protocol::error::ErrorCode;
+use leasehold_protocol::ids::Token;
 use leasehold_protocol::shard::check_key;
 
 use crate::error::Error;
@@ -18,14 +19,21 @@ const SIZE: &str = "size";
 const WORKER: &str = "worker-";
 const COUNT: &str = "partitions=";
 const FAILING: &str = "failing=";
+/// Earlier releases skip an item of the list that is no number.
+const SEEN: &str = "seen=";
 
 /// Returns the value of a worker's key. It fits into a value even if all 1,024 partitions fail.
-pub(super) fn failing_value(partitions: &[u32]) -> String {
-    let numbers: Vec<String> = partitions.iter().map(u32::to_string).collect();
-    format!("{FAILING}{}", numbers.join(","))
+pub(super) fn worker_value(failing: &[u32], seen: Token) -> String {
+    let numbers: Vec<String> = failing.iter().map(u32::to_string).collect();
+    format!("{FAILING}{},{SEEN}{}", numbers.join(","), seen.0)
 }
 
-/// Reads the result of `failing_value`.
+/// Reads the token in the result of `worker_value`; `None` for a worker of an earlier release.
+pub(super) fn seen_of(value: &[u8]) -> Option<Token> {
+    str::from_utf8(value).ok()?.rsplit_once(SEEN)?.1.parse().ok().map(Token)
+}
+
+/// Reads the partitions in the result of `worker_value`.
 pub(super) fn failing_of(value: &[u8]) -> Vec<u32> {
     let list = str::from_utf8(value).ok().and_then(|value| value.strip_prefix(FAILING));
     list.unwrap_or_default().split(',').filter_map(|number| number.parse().ok()).collect()
@@ -122,9 +130,11 @@ mod tests {
             ["10", "worker-00000000000000ff", "size"].map(|it| format!("a/b/{{group}}/{it}"))
         );
         assert_eq!(count_value(12), "partitions=12");
-        assert_eq!(failing_value(&[0, 3]), "failing=0,3");
+        assert_eq!(worker_value(&[0, 3], Token(7)), "failing=0,3,seen=7");
+        assert_eq!((failing_of(b"failing=0,3"), seen_of(b"failing=0,3")), (vec![0, 3], None));
         for failing in [Vec::new(), (0..PERMITS_MAX).collect()] {
-            let value = failing_value(&failing);
+            let value = worker_value(&failing, Token(u64::MAX));
+            assert_eq!(seen_of(value.as_bytes()), Some(Token(u64::MAX)));
             assert!(check_value(value.as_bytes()).is_ok());
             assert_eq!(failing_of(value.as_bytes()), failing);
         }

@@ -16,6 +16,7 @@ use leasehold_protocol::ids::{LeaseId, ShardId, Token};
 
 use super::keys::{Keys, Role};
 use super::plan::{self, Me};
+use super::roster::Roster;
 use super::view::View;
 use crate::clock::BootTime;
 use crate::error::{Error, ErrorKind};
@@ -58,6 +59,8 @@ pub(super) struct Member {
     /// False between the pages of a state.
     is_view_whole: bool,
     me: Me,
+    /// The newest worker for which this one has shown that it is alive.
+    seen: Token,
     claims: BTreeMap<Role, Claim>,
     /// Locks that are not requested again before these times.
     rests: BTreeMap<Role, BootTime>,
@@ -86,6 +89,7 @@ impl Member {
             view: View::new(partitions),
             is_view_whole: false,
             me: Me { lease: LeaseId(0), is_member: false },
+            seen: Token(0),
             claims: BTreeMap::new(),
             rests: BTreeMap::new(),
             forced: BTreeMap::new(),
@@ -223,11 +227,30 @@ impl Member {
         let is_plan_due = self.plan_at.take_if(|at| *at <= now).is_some();
         if self.is_view_whole {
             self.give_way();
-            if is_plan_due && self.me.is_member {
-                self.claim(now);
+            if is_plan_due {
+                let roster = Roster::of(&self.view);
+                self.answer_newcomers(&roster);
+                if self.me.is_member {
+                    self.claim(now, &roster.counted);
+                }
             }
         }
         std::mem::take(&mut self.actions)
+    }
+
+    /// Returns the token that belongs into the value of this worker's key. It can change in `decide`.
+    pub(super) const fn seen(&self) -> Token {
+        self.seen
+    }
+
+    fn answer_newcomers(&mut self, roster: &Roster) {
+        if let Some(own) = self.token(Role::Worker)
+            && self.view.workers.get(&own).is_some_and(|lease| roster.awaited.contains(lease))
+            && let Some((&newest, _)) = self.view.workers.last_key_value()
+            && newest > own
+        {
+            self.seen = self.seen.max(newest);
+        }
     }
 
     fn hand_over(&mut self, now: BootTime) {
@@ -253,7 +276,7 @@ impl Member {
         });
     }
 
-    fn claim(&mut self, now: BootTime) {
+    fn claim(&mut self, now: BootTime, counted: &[LeaseId]) {
         if self.view.has_other_count()
             || !self.is_count_settled && self.view.has_delay_of_unknown_count()
         {
@@ -264,8 +287,8 @@ impl Member {
             Role::Partition(number) if *claim != Claim::Ending => Some(*number),
             _ => None,
         });
-        let numbers = plan::claims(&self.view, self.me, wanted);
-        if numbers.is_empty() || !self.view.expects_standby() {
+        let numbers = plan::claims(&self.view, counted, self.me, wanted);
+        if numbers.is_empty() || !self.view.expects_standby(counted) {
             self.deferred_until = None;
         } else if now < *self.deferred_until.get_or_insert(now.after(SUCCESSOR_WAIT)) {
             return self.plan_soon(now);

@@ -24,6 +24,7 @@ mod member;
 mod partition;
 mod plan;
 mod restarts;
+mod roster;
 mod status;
 #[cfg(test)]
 mod tests;

@@ -23,10 +23,10 @@ pub(super) struct Me {
 }
 
 /// Returns the fewest moves after which all shares differ by at most one: each partition with its
-/// new owner.
-pub(super) fn moves(view: &View) -> Vec<(u32, LeaseId)> {
+/// new owner. `workers` are those that count, the oldest first.
+pub(super) fn moves(view: &View, workers: &[LeaseId]) -> Vec<(u32, LeaseId)> {
     let mut shares: BTreeMap<LeaseId, Vec<u32>> =
-        view.workers.values().map(|worker| (*worker, Vec::new())).collect();
+        workers.iter().map(|worker| (*worker, Vec::new())).collect();
     if shares.is_empty() {
         return Vec::new();
     }
@@ -36,7 +36,7 @@ pub(super) fn moves(view: &View) -> Vec<(u32, LeaseId)> {
     }
     let (least, larger) = (view.lines.len() / shares.len(), view.lines.len() % shares.len());
     // The larger shares stay with those who have one, and otherwise go to the oldest.
-    let mut ranked: Vec<LeaseId> = view.workers.values().copied().collect();
+    let mut ranked = workers.to_vec();
     ranked.sort_by_key(|worker| shares[worker].len() <= least);
     let mut wanted = Vec::new();
     for (rank, worker) in ranked.into_iter().enumerate() {
@@ -51,12 +51,17 @@ pub(super) fn moves(view: &View) -> Vec<(u32, LeaseId)> {
 
 /// Returns the partitions that this worker must claim. `wanted` are those that it has claimed and not
 /// given up: until the view shows them all, it is too old to plan with.
-pub(super) fn claims(view: &View, me: Me, mut wanted: impl Iterator<Item = u32>) -> Vec<u32> {
+pub(super) fn claims(
+    view: &View,
+    workers: &[LeaseId],
+    me: Me,
+    mut wanted: impl Iterator<Item = u32>,
+) -> Vec<u32> {
     let is_shown = |number: u32| view.lines[number as usize].has(me.lease);
     if !me.is_member || !wanted.all(is_shown) {
         return Vec::new();
     }
-    let own = moves(view).into_iter().filter(|(_, heir)| *heir == me.lease);
+    let own = moves(view, workers).into_iter().filter(|(_, heir)| *heir == me.lease);
     own.map(|(number, _)| number).filter(|number| !is_shown(*number)).collect()
 }
 

@@ -7,7 +7,7 @@ use leasehold_protocol::ids::{LeaseId, Token};
 use leasehold_protocol::reply::KeyInfo;
 use leasehold_protocol::watch::WatchEvent;
 
-use super::keys::{Keys, Role, count_of};
+use super::keys::{Keys, Role, count_of, seen_of};
 
 /// Who holds a partition, and who waits for it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -32,6 +32,8 @@ impl Line {
 pub(super) struct View {
     /// The members by the tokens of their keys, so the oldest comes first.
     pub(super) workers: BTreeMap<Token, LeaseId>,
+    /// The newest worker that each member has seen, both by the tokens of their keys.
+    pub(super) seen: BTreeMap<Token, Token>,
     pub(super) lines: Vec<Line>,
     /// The number of workers that hold a permit.
     permits: usize,
@@ -62,10 +64,10 @@ impl View {
     }
 
     /// Whether a standby may be about to become a member: all permits are taken, but not all by
-    /// members or by workers that are handing partitions over.
-    pub(super) fn expects_standby(&self) -> bool {
+    /// the `counted` members or by workers that are handing partitions over.
+    pub(super) fn expects_standby(&self, counted: &[LeaseId]) -> bool {
         let holders = self.lines.iter().filter_map(|line| line.holder);
-        let active: BTreeSet<LeaseId> = holders.chain(self.workers.values().copied()).collect();
+        let active: BTreeSet<LeaseId> = holders.chain(counted.iter().copied()).collect();
         self.permits >= self.lines.len() && active.len() < self.lines.len()
     }
 
@@ -75,11 +77,20 @@ impl View {
         }
     }
 
+    fn note_worker(&mut self, token: Token, lease: LeaseId, value: &[u8]) {
+        self.workers.insert(token, lease);
+        self.seen.extend(seen_of(value).map(|seen| (token, seen)));
+    }
+
     /// Adds the present state of a key.
     pub(super) fn load(&mut self, keys: &Keys, info: &KeyInfo) {
         let holder = info.holders.first();
         match keys.role(info.key.as_bytes()) {
-            Some(Role::Worker) => self.workers.extend(holder.map(|it| (it.token, it.lease))),
+            Some(Role::Worker) => {
+                if let Some(holder) = holder {
+                    self.note_worker(holder.token, holder.lease, &holder.value);
+                }
+            }
             Some(Role::Partition(number)) => {
                 if let Some(holder) = holder {
                     self.note_count(holder.token, &holder.value);
@@ -101,10 +112,14 @@ impl View {
         let WatchEvent { kind: event, value, .. } = event;
         match (event.key().and_then(|key| keys.role(key)), event) {
             (Some(Role::Worker), EventKind::Granted { token, lease, .. }) => {
-                self.workers.insert(*token, *lease);
+                self.note_worker(*token, *lease, value);
+            }
+            (Some(Role::Worker), EventKind::ValueChanged { token, lease, value, .. }) => {
+                self.note_worker(*token, *lease, value);
             }
             (Some(Role::Worker), EventKind::Ended { token, .. }) => {
                 self.workers.remove(token);
+                self.seen.remove(token);
             }
             (Some(Role::Size), EventKind::Granted { .. }) => self.permits += 1,
             (Some(Role::Size), EventKind::Ended { .. }) => {

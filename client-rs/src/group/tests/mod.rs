@@ -13,6 +13,7 @@ use leasehold_protocol::ids::{LeaseId, Token};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
+use self::process::Process;
 use self::world::{FAULTS, Fault, World};
 use super::plan::moves;
 use super::view::View;
@@ -82,6 +83,49 @@ fn a_join_or_leave_moves_only_what_it_must() {
 }
 
 #[test]
+fn a_worker_in_a_crash_loop_costs_at_most_one_share() {
+    for seed in seeds(0..12) {
+        let mut world = World::new(seed);
+        let (healthy, share) = if seed % 2 == 0 { (3, 6) } else { (11, 2) };
+        world.count = 24;
+        world.lock_delay = Duration::ZERO;
+        (0..=healthy).for_each(|_| world.join());
+        world.settle();
+        let life_ticks = [7, 20, 60][seed as usize % 3];
+        for _ in 0..30 {
+            world.inject_at(Fault::Crash, healthy);
+            world.tick();
+            world.join();
+            for _ in 0..life_ticks {
+                world.tick();
+                let working = world.processes[..healthy].iter().flat_map(Process::working).count();
+                assert!(working >= 24 - share, "seed {seed}: the healthy work on {working}");
+            }
+        }
+        world.settle();
+    }
+}
+
+#[test]
+fn a_healthy_worker_claims_its_share_long_before_the_next_renewal() {
+    for seed in seeds(0..12) {
+        let mut world = World::new(seed);
+        world.count = 24;
+        world.speed = 1.0;
+        (0..3).for_each(|_| world.join());
+        world.settle();
+        world.join();
+        (0..12).for_each(|_| world.tick());
+        let waiters: usize = world.cluster.keys().iter().map(|key| key.waiters.len()).sum();
+        let holders = world.cluster.keys().into_iter().flat_map(|key| key.holders);
+        let newcomer = holders.clone().map(|holder| holder.lease).max();
+        // It also holds its own key and a permit.
+        let granted = holders.filter(|holder| Some(holder.lease) == newcomer).count() - 2;
+        assert_eq!(waiters + granted, 6, "seed {seed}");
+    }
+}
+
+#[test]
 fn carrying_out_a_move_leaves_the_other_moves_as_they_were() {
     for seed in 0..300 {
         let mut rng = StdRng::seed_from_u64(seed);
@@ -90,11 +134,12 @@ fn carrying_out_a_move_leaves_the_other_moves_as_they_were() {
         view.workers.extend((0..workers).map(|lease| (Token(rng.random()), LeaseId(lease))));
         // Some holders are no members.
         view.lines.iter_mut().for_each(|line| line.holder = Some(LeaseId(rng.random_range(0..14))));
-        let mut planned = moves(&view);
+        let counted: Vec<_> = view.workers.values().copied().collect();
+        let mut planned = moves(&view, &counted);
         while !planned.is_empty() {
             let (number, heir) = planned.remove(rng.random_range(..planned.len()));
             view.lines[number as usize].waiters.push(heir);
-            assert_eq!(moves(&view), planned, "seed {seed}");
+            assert_eq!(moves(&view, &counted), planned, "seed {seed}");
         }
     }
 }

@@ -15,7 +15,7 @@ use super::cluster::{Cluster, SHARD};
 use super::world::World;
 use crate::clock::BootTime;
 use crate::error::Error;
-use crate::group::keys::{Keys, Role, count_value};
+use crate::group::keys::{Keys, Role, count_value, worker_value};
 use crate::group::member::{Action, Member};
 use crate::watch::WatchItem;
 
@@ -39,6 +39,8 @@ struct Lock {
     is_working: bool,
     is_given_up: bool,
     release_at: Option<BootTime>,
+    /// The token in the value of a worker's key.
+    seen: Token,
 }
 
 enum Report {
@@ -268,6 +270,18 @@ impl Process {
             return None;
         }
         let must_end = lock.release_at.is_some_and(|at| at <= now);
+        let is_value_outdated = role == Role::Worker && lock.seen != self.member.seen();
+        if let Some(token) = lock.token
+            && is_value_outdated
+            && is_online
+            && world.advances()
+        {
+            lock.seen = self.member.seen();
+            let key = self.keys.key(role, self.id).into_bytes();
+            let (caller, value) = (self.next.caller(0), worker_value(&[], lock.seen).into());
+            self.next.1 += 3;
+            world.cluster.apply(&Command::SetValue { caller, key, token, value });
+        }
         if !is_online || lock.token.is_some() && !must_end || !world.advances() {
             return None;
         }
@@ -303,7 +317,9 @@ impl Process {
             Role::Partition(_) => {
                 (Mode::EXCLUSIVE, 0, count_value(self.count).into(), world.lock_delay)
             }
-            Role::Worker => (Mode::EXCLUSIVE, 0, Vec::new(), Duration::ZERO),
+            Role::Worker => {
+                (Mode::EXCLUSIVE, 0, worker_value(&[], Token(0)).into(), Duration::ZERO)
+            }
             Role::Size => (Mode::permits(1), self.count, Vec::new(), Duration::ZERO),
         };
         let key = self.keys.key(role, self.id).into_bytes();
