@@ -60,6 +60,11 @@ impl State {
         self.contended.clone().into_iter().map(|(key, ())| key.to_vec())
     }
 
+    /// Returns whether a key is in use with another number of permits than this, which is 0 for a lock.
+    pub fn has_other_limit(&self, key: &[u8], limit: u32) -> bool {
+        self.keys.get(KeyRef::new(key)).is_some_and(|entry| entry.check_limit(limit).is_err())
+    }
+
     /// Returns a key if it has waiters.
     pub fn contended(&self, key: &[u8]) -> Option<Contended<'_>> {
         let (key, ()) = self.contended.get_entry(&KeyRef::new(key))?;

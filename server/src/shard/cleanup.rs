@@ -2,20 +2,20 @@
 //!
 //! Every node applies the log in order, so a request waits for all clean-up that was proposed before it.
 //! The leader therefore keeps such *chores* in a `backlog`, and proposes them in *steps* that take about a
-//! millisecond to apply. The next step begins when the last one is applied. `triage` decides which chores
-//! come first.
+//! millisecond to apply. The next step begins when the last one is applied. `triage` finds out who waits for a
+//! chore.
 //!
 //! Invariants:
 //! - A chore only ever makes something end later, which is always safe (G3).
 //! - The backlog decides no expiry. A silent lease is judged in its step, after a read-index round
 //!   (`attend`), and can be renewed until then.
 //! - A client's request is answered by its deadline, as in `slot`.
+//! - The clean-up speeds up while clients take locks faster than it ends them.
 
 mod backlog;
 mod triage;
 
 use std::cell::{Cell, RefCell};
-use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -25,8 +25,8 @@ use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::ids::{LeaseId, NodeId};
 use openraft::AsyncRuntime;
 
-pub(super) use self::backlog::Priority;
-use self::backlog::{Backlog, NO_DEADLINE};
+use self::backlog::{Backlog, Next, Place};
+pub(super) use self::backlog::{Demand, Source};
 use self::triage::Triage;
 use super::attend::Silent;
 use super::expire::STALL_MIN;
@@ -46,6 +46,11 @@ const COMMIT_TIME_PER_STEP: Duration = Duration::from_millis(4);
 /// may delay others by a few steps rather than fail.
 const REQUEST_WAIT_PER_STEP: Duration = Duration::from_millis(250);
 const STEPS_UNDER_WAY_MAX: usize = 16;
+/// While the clean-up falls behind the grants, it does this many times as much at a time. The fair queue
+/// then gives it up to half of the log.
+const CATCH_UP: usize = 4;
+/// A burst of grants is made up for up to this much work.
+const DEBT_MAX: usize = 16 * STEP_WORK;
 
 enum Chore {
     /// Expires the lease, if it is still silent.
@@ -59,13 +64,22 @@ struct Proposal {
     slot: Slot,
 }
 
+/// Why a command is a chore.
+#[derive(Clone, Copy)]
+pub(super) struct Cause {
+    pub(super) demand: Demand,
+    pub(super) source: Source,
+    /// Whether a client has asked for it, and waits for the answer.
+    pub(super) is_request: bool,
+}
+
 /// The clean-up of one shard.
 #[derive(Default)]
 pub(super) struct Cleanup {
     triage: Triage,
     backlog: RefCell<Backlog<Chore>>,
-    /// Leases whose remaining time should be recorded. That only helps a later leader, so it comes last.
-    unrecorded: RefCell<VecDeque<LeaseId>>,
+    /// By how much the work that clients have created exceeds that of the steps, since the clean-up was last idle.
+    debt: Cell<usize>,
     has_requests_since: Cell<MonoTime>,
     under_way: Rc<UnderWay>,
     /// Whether the task of `run_steps` exists.
@@ -98,8 +112,22 @@ impl Cleanup {
         self.backlog.borrow().requests() > 0
     }
 
-    fn is_done(&self) -> bool {
-        self.backlog.borrow().is_empty() && self.unrecorded.borrow().is_empty()
+    /// Counts the work that a client's command will cause if its lease is left to expire.
+    pub(super) fn expect(&self, command: &Command) {
+        let work = match command {
+            Command::Open { .. } => 1,
+            Command::Acquire { .. } => 2,
+            Command::AcquireAll { wants, .. } => 1 + wants.len(),
+            _ => return,
+        };
+        let has_work = self.is_running.get() || self.triage.is_running();
+        // The record of the remaining time and the triage need about as much again.
+        self.debt.update(|debt| if has_work { DEBT_MAX.min(debt + 2 * work) } else { 0 });
+    }
+
+    /// Returns how many steps' work to do at a time.
+    fn speed(&self) -> usize {
+        if self.debt.get() > STEP_WORK { CATCH_UP } else { 1 }
     }
 
     fn begin_step(&self, work: usize) -> Rc<Step> {
@@ -113,31 +141,31 @@ impl<E: Env> Shard<E> {
     pub(super) fn propose_chore(
         self: &Rc<Self>,
         blocker: Blocker,
-        priority: Priority,
+        cause: Cause,
         command: Command,
         slot: Slot,
     ) {
-        if self.cleanup.backlog.borrow().is_empty() && self.has_room_for_step() {
-            let step = self.cleanup.begin_step(self.work_of(&command));
-            return self.push_in_step(command, slot, step);
+        let work = self.work_of(&command);
+        if !self.cleanup.backlog.borrow().has_chores() && self.has_room_for_step() {
+            return self.push_in_step(command, slot, self.cleanup.begin_step(work));
         }
-        let is_request = priority == Priority::Requested;
+        let Cause { demand, source, is_request } = cause;
         if is_request && self.cleanup.backlog.borrow().requests() >= UNDER_WAY_MAX {
             return self.refuse(slot, ErrorCode::BUSY);
         }
         if !self.cleanup.has_requests() {
             self.cleanup.has_requests_since.set(self.clock.now());
         }
-        let deadline = if is_request { slot.deadline } else { NO_DEADLINE };
+        let place = Place { demand, source, work, deadline: is_request.then_some(slot.deadline) };
         let chore = Chore::Propose(Box::new(Proposal { command, slot }));
-        self.cleanup.backlog.borrow_mut().push(blocker, priority, deadline, chore);
+        self.cleanup.backlog.borrow_mut().push(blocker, place, chore);
         self.deadline_sweep.notify_one();
         self.start_steps();
     }
 
     /// Refuses the requests of the backlog that are overdue, or all of them if there is no majority.
     pub(super) fn refuse_overdue_chores(&self) {
-        let time = if self.group.has_majority() { self.clock.now() } else { NO_DEADLINE };
+        let time = if self.group.has_majority() { self.clock.now() } else { MonoTime(u64::MAX) };
         let pop = || self.cleanup.backlog.borrow_mut().pop_overdue(time);
         while let Some(Chore::Propose(request)) = pop() {
             self.refuse(request.slot, self.too_late());
@@ -152,19 +180,19 @@ impl<E: Env> Shard<E> {
 
     /// Empties the backlog. A node that no longer leads does so too: its proposals are refused.
     async fn run_steps(self: Rc<Self>) {
-        while !self.cleanup.is_done() {
+        let is_done = || self.cleanup.backlog.borrow().is_empty();
+        let is_pressed = || self.cleanup.has_requests() || self.cleanup.speed() > 1;
+        while !is_done() {
             self.until_room_for_step().await;
             self.take_step();
-            // Requests do not wait for the pause.
-            while self.cleanup.has_requests() && self.has_room_for_step() && self.leads().is_some()
-            {
+            while !is_done() && is_pressed() && self.has_room_for_step() && self.leads().is_some() {
                 self.take_step();
             }
-            if !self.cleanup.is_done() {
+            if !is_done() {
                 E::Rt::sleep(STEP_PAUSE).await;
             }
         }
-        self.cleanup.unrecorded.borrow_mut().shrink_to_fit();
+        self.cleanup.backlog.borrow_mut().reset();
         self.cleanup.is_running.set(false);
     }
 
@@ -172,7 +200,7 @@ impl<E: Env> Shard<E> {
     fn steps_allowed(&self) -> usize {
         let for_slow_commits =
             self.proposer.borrow().commit_time().div_duration_f32(COMMIT_TIME_PER_STEP);
-        let mut steps = 1 + for_slow_commits as usize;
+        let mut steps = (1 + for_slow_commits as usize) * self.cleanup.speed();
         if self.cleanup.has_requests() {
             let waited = self.clock.now().since(self.cleanup.has_requests_since.get());
             steps += waited.div_duration_f32(REQUEST_WAIT_PER_STEP) as usize;
@@ -199,29 +227,33 @@ impl<E: Env> Shard<E> {
     }
 
     fn take_step(self: &Rc<Self>) {
-        let (mut work, mut silent, mut proposals) = (0, Silent::default(), Vec::new());
+        let mut work = 0;
+        let mut silent = Silent::default();
+        let mut chores = Vec::new();
         while work < STEP_WORK {
-            match self.cleanup.backlog.borrow_mut().pop() {
-                Some(Chore::Expire(lease)) => {
-                    work += self.work_of_lease(lease);
-                    silent.to_expire.push(lease);
-                }
-                Some(Chore::Propose(proposal)) => {
-                    work += self.work_of(&proposal.command);
-                    proposals.push(*proposal);
-                }
-                None => {
-                    let Some(lease) = self.cleanup.unrecorded.borrow_mut().pop_front() else {
-                        break;
-                    };
-                    work += 1;
-                    silent.to_record.push(lease);
-                }
+            let Some(next) = self.cleanup.backlog.borrow_mut().pop() else { break };
+            work += match &next {
+                Next::Chore(_, Chore::Expire(lease)) => self.work_of_lease(*lease),
+                Next::Chore(_, Chore::Propose(proposal)) => self.work_of(&proposal.command),
+                Next::Record(_) | Next::Obsolete => 1,
+            };
+            match next {
+                Next::Chore(serial, chore) => chores.push((serial, chore)),
+                Next::Record(lease) => silent.to_record.push(lease),
+                Next::Obsolete => {}
             }
         }
+        self.cleanup.debt.update(|debt| debt.saturating_sub(work));
         let step = self.cleanup.begin_step(work);
-        for Proposal { command, slot } in proposals {
-            self.push_in_step(command, slot, Rc::clone(&step));
+        // So a dead waiter leaves its queue before a holder that died later hands the key over.
+        chores.sort_unstable_by_key(|(serial, _)| *serial);
+        for (_, chore) in chores {
+            match chore {
+                Chore::Expire(lease) => silent.to_expire.push(lease),
+                Chore::Propose(proposal) => {
+                    self.push_in_step(proposal.command, proposal.slot, Rc::clone(&step));
+                }
+            }
         }
         let has_silent_leases = !silent.to_expire.is_empty() || !silent.to_record.is_empty();
         if has_silent_leases && let Some(leadership) = self.leads() {

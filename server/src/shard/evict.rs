@@ -21,7 +21,7 @@ use leasehold_protocol::reply::Reply;
 use leasehold_protocol::shard::{check_label, check_reason};
 use openraft::AsyncRuntime;
 
-use super::cleanup::Priority;
+use super::cleanup::{Cause, Demand, Source};
 use super::waits::Resent;
 use super::{Origin, Shard};
 use crate::access::Access;
@@ -208,7 +208,9 @@ impl<E: Env> Shard<E> {
                 // The waiting task may have ended.
                 let _ = sender.send(outcome);
             });
-            self.propose_chore(NEVER_PROMOTED, Priority::Requested, command, slot);
+            let cause =
+                Cause { demand: Demand::Queue, source: Source::default(), is_request: true };
+            self.propose_chore(NEVER_PROMOTED, cause, command, slot);
             outcomes.push(outcome);
         }
         for outcome in outcomes {

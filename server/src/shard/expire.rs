@@ -13,7 +13,7 @@ use leasehold_protocol::outcome::Outcome;
 use openraft::AsyncRuntime;
 
 use super::Shard;
-use super::cleanup::Priority;
+use super::cleanup::{Cause, Demand, Source};
 use super::quarantine::Beginning;
 use crate::env::{Clock, Env, SlowTime, give_way};
 use crate::lease::{Block, CoreWheel, Due, Subject, Timer, TimerKind};
@@ -376,11 +376,13 @@ impl<E: Env> Shard<E> {
 
     fn propose_timer(self: &Rc<Self>, leadership: Leadership, command: Command, kind: TimerKind) {
         let chore = match &kind {
-            TimerKind::Wait(lease, _) => Some((Blocker::Lease(*lease), Priority::Contended)),
+            TimerKind::Wait(lease, _) => {
+                Some((Blocker::Lease(*lease), Demand::Queue, self.source_of(*lease)))
+            }
             TimerKind::Delay(key, token) | TimerKind::Forced(key, token) => {
                 let (state, blocker) = (self.state.borrow(), Blocker::Hold(*token));
-                let priority = state.contended(key).map(|key| self.priority_at(key, blocker));
-                Some((blocker, priority.unwrap_or(Priority::Idle)))
+                let demand = state.contended(key).map(|key| self.demand_at(key, blocker));
+                Some((blocker, demand.unwrap_or(Demand::Nobody), Source::of_key(key)))
             }
             TimerKind::Leases(_) | TimerKind::Quarantine | TimerKind::QuarantineRecord => None,
         };
@@ -392,7 +394,10 @@ impl<E: Env> Shard<E> {
             }
         });
         match chore {
-            Some((blocker, priority)) => self.propose_chore(blocker, priority, command, slot),
+            Some((blocker, demand, source)) => {
+                let cause = Cause { demand, source, is_request: false };
+                self.propose_chore(blocker, cause, command, slot);
+            }
             None => self.push(command, slot),
         }
     }

@@ -89,10 +89,10 @@ impl<E: Env> Shard<E> {
                     self.push(request.command, slot);
                 }
                 Command::Close { lease, .. } => self.propose_end(lease, request.command, slot),
-                Command::Acquire { wait_ms: 0, .. } | Command::AcquireAll { wait_ms: 0, .. } => {
-                    self.push_try(leadership, request.command, slot);
+                command => {
+                    self.cleanup.expect(&command);
+                    self.push_after_chores(leadership, command, slot);
                 }
-                _ => self.push_if_supported(request.command, slot),
             }
         } else if let Some(leader) = self.elsewhere(origin) {
             self.forward_command(leader, request, slot);

@@ -1,160 +1,226 @@
-//! The chores that wait for a step of the clean-up, in the order in which they are done.
+//! The chores that wait for a step of the clean-up, in a fair queue.
 //!
-//! Invariant: each chore has one place in `order`, and knows it.
+//! Each kind of demand gets an equal share, and within it each process. So a long backlog delays only
+//! the chores of its own process, and of those only the ones that are wanted as little.
+//!
+//! Invariants:
+//! - Each chore has an entry in `order` under its present demand. Other entries are obsolete, and are skipped.
+//! - `deadlines` lists exactly the chores that have one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use leasehold_core::Blocker;
+use leasehold_core::{Blocker, LeaseView};
+use leasehold_protocol::ids::LeaseId;
 
+use crate::access::number_of;
 use crate::env::MonoTime;
+use crate::shard::fair::{Fair, Line, Queue};
 
-/// The deadline of a chore that no client waits for.
-pub(super) const NO_DEADLINE: MonoTime = MonoTime(u64::MAX);
-
-/// Who gains from a chore, the most urgent first.
+/// Who waits for a chore. A chore only ever moves to an earlier variant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::shard) enum Priority {
+pub(in crate::shard) enum Demand {
     /// It is at the front of a key, together with a living client.
-    Awaited,
-    /// A client has asked for it.
-    Requested,
-    /// One of its keys has waiters, and so many blockers that they must not delay the takeovers of other keys.
-    Crowded,
-    /// One of its keys has waiters, but they look dead.
-    Contended,
-    /// It only frees keys that nobody has asked for.
-    Idle,
+    Takeover,
+    /// One of its keys has waiters, but they look dead, or many other chores are in their way too.
+    Queue,
+    /// Nobody has queued for its keys.
+    Nobody,
+    /// It records the remaining time of a lease, which helps only a later leader.
+    NextLeader,
 }
 
-/// Chores are sorted by these fields, in this order.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Place {
-    priority: Priority,
-    deadline: MonoTime,
-    serial: u64,
+/// The process that has left a chore behind, as far as the state tells.
+#[derive(Clone, Copy, Debug, Default)]
+pub(in crate::shard) struct Source {
+    /// The TTL's power of two. It separates programs even if each of their sessions has its own label.
+    ttl_class: u32,
+    label: u64,
+}
+
+impl Source {
+    pub(in crate::shard) fn of_lease(lease: &LeaseView<'_>) -> Self {
+        Self { ttl_class: lease.ttl_ms().max(1).ilog2(), label: number_of(lease.label()) }
+    }
+
+    /// A lock-delay outlasts its lease, so only the start of its key tells whose it is.
+    pub(in crate::shard) fn of_key(key: &[u8]) -> Self {
+        Self { ttl_class: 0, label: number_of(key.split(|byte| *byte == b'/').next()) }
+    }
+
+    pub(super) const fn path(self, demand: Demand) -> (Demand, (u32, (u64, ()))) {
+        (demand, (self.ttl_class, (self.label, ())))
+    }
+}
+
+/// A fair queue by demand and source.
+pub(super) type Shares<T> = Fair<Demand, Fair<u32, Fair<u64, Line<T>>>>;
+
+/// What decides when a chore is done.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Place {
+    pub(super) demand: Demand,
+    pub(super) source: Source,
+    /// In leases and keys.
+    pub(super) work: usize,
+    /// When the client that has asked for the chore must have its answer.
+    pub(super) deadline: Option<MonoTime>,
+}
+
+/// What a chore ends, and its serial number.
+type Name = (Blocker, u64);
+
+enum Entry {
+    Chore(Name),
+    Record(LeaseId),
+}
+
+/// What `Backlog::pop` has found.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Next<T> {
+    /// A chore, after its serial number.
+    Chore(u64, T),
+    Record(LeaseId),
+    /// The entry of a chore that was done earlier.
+    Obsolete,
 }
 
 /// See the module.
 pub(super) struct Backlog<T> {
-    /// By what they end, and their serial number.
-    chores: BTreeMap<(Blocker, u64), (Place, T)>,
-    order: BTreeMap<Place, Blocker>,
+    chores: BTreeMap<Name, (Place, T)>,
+    order: Shares<Entry>,
+    deadlines: BTreeSet<(MonoTime, Name)>,
     last_serial: u64,
-    /// Number of chores with a deadline.
-    requests: usize,
 }
 
 impl<T> Default for Backlog<T> {
     fn default() -> Self {
-        Self { chores: BTreeMap::new(), order: BTreeMap::new(), last_serial: 0, requests: 0 }
+        Self {
+            chores: BTreeMap::new(),
+            order: Shares::default(),
+            deadlines: BTreeSet::new(),
+            last_serial: 0,
+        }
     }
 }
 
 impl<T> Backlog<T> {
+    pub(super) fn has_chores(&self) -> bool {
+        !self.chores.is_empty()
+    }
+
+    /// Returns whether `pop` would return nothing.
     pub(super) fn is_empty(&self) -> bool {
         self.order.is_empty()
     }
 
     /// Returns the number of chores with a deadline.
-    pub(super) const fn requests(&self) -> usize {
-        self.requests
+    pub(super) fn requests(&self) -> usize {
+        self.deadlines.len()
     }
 
     pub(super) fn contains(&self, blocker: Blocker) -> bool {
         self.first_of(blocker).is_some()
     }
 
-    pub(super) fn push(
-        &mut self,
-        blocker: Blocker,
-        priority: Priority,
-        deadline: MonoTime,
-        chore: T,
-    ) {
+    pub(super) fn push(&mut self, blocker: Blocker, place: Place, chore: T) {
         self.last_serial += 1;
-        self.requests += usize::from(deadline != NO_DEADLINE);
-        let place = Place { priority, deadline, serial: self.last_serial };
-        self.chores.insert((blocker, place.serial), (place, chore));
-        self.order.insert(place, blocker);
+        let name = (blocker, self.last_serial);
+        self.deadlines.extend(place.deadline.map(|deadline| (deadline, name)));
+        self.order.push(place.source.path(place.demand), place.work as u64, Entry::Chore(name));
+        self.chores.insert(name, (place, chore));
     }
 
-    /// Gives the chores that end a blocker at least this priority. They keep their age, so a dead waiter still
-    /// leaves its queue before a holder that died later hands the key over.
-    pub(super) fn promote(&mut self, blocker: Blocker, priority: Priority) {
-        for (_, (place, _)) in self.chores.range_mut((blocker, 0)..=(blocker, u64::MAX)) {
-            if priority < place.priority {
-                self.order.remove(place).expect("a chore knows its place");
-                place.priority = priority;
-                self.order.insert(*place, blocker);
+    pub(super) fn push_record(&mut self, lease: LeaseId, source: Source) {
+        self.order.push(source.path(Demand::NextLeader), 1, Entry::Record(lease));
+    }
+
+    /// Gives the chores that end a blocker at least this demand.
+    pub(super) fn promote(&mut self, blocker: Blocker, demand: Demand) {
+        for (name, (place, _)) in self.chores.range_mut((blocker, 0)..=(blocker, u64::MAX)) {
+            if demand < place.demand {
+                place.demand = demand;
+                self.order.push(place.source.path(demand), place.work as u64, Entry::Chore(*name));
             }
         }
     }
 
-    /// Removes the most urgent chore.
-    pub(super) fn pop(&mut self) -> Option<T> {
-        let place = *self.order.keys().next()?;
-        Some(self.remove(place))
+    /// Removes what is next.
+    pub(super) fn pop(&mut self) -> Option<Next<T>> {
+        Some(match self.order.pop()? {
+            Entry::Chore(name) => {
+                self.remove(name).map_or(Next::Obsolete, |chore| Next::Chore(name.1, chore))
+            }
+            Entry::Record(lease) => Next::Record(lease),
+        })
+    }
+
+    /// Frees the memory of a backlog that has run empty.
+    pub(super) fn reset(&mut self) {
+        assert!(self.is_empty() && !self.has_chores(), "each chore has an entry");
+        assert!(self.deadlines.is_empty(), "only chores have deadlines");
+        self.order = Shares::default();
     }
 
     /// Removes a chore that ends this blocker.
     pub(super) fn pop_of(&mut self, blocker: Blocker) -> Option<T> {
-        self.first_of(blocker).map(|place| self.remove(place))
+        self.remove(self.first_of(blocker)?)
     }
 
     /// Removes a chore whose deadline is before `time`.
     pub(super) fn pop_overdue(&mut self, time: MonoTime) -> Option<T> {
-        let overdue = |priority| {
-            let place_at = |deadline| Place { priority, deadline, serial: 0 };
-            self.order.range(place_at(MonoTime(0))..place_at(time)).next().map(|(place, _)| *place)
-        };
-        // Requests never have a lower priority.
-        let place = overdue(Priority::Awaited).or_else(|| overdue(Priority::Requested))?;
-        Some(self.remove(place))
+        let (_, name) = *self.deadlines.first().filter(|(deadline, _)| *deadline < time)?;
+        Some(self.remove(name).expect("only chores have deadlines"))
     }
 
-    fn first_of(&self, blocker: Blocker) -> Option<Place> {
-        self.chores.range((blocker, 0)..=(blocker, u64::MAX)).next().map(|(_, (place, _))| *place)
+    fn first_of(&self, blocker: Blocker) -> Option<Name> {
+        self.chores.range((blocker, 0)..=(blocker, u64::MAX)).next().map(|(name, _)| *name)
     }
 
-    fn remove(&mut self, place: Place) -> T {
-        self.requests -= usize::from(place.deadline != NO_DEADLINE);
-        let blocker = self.order.remove(&place).expect("the caller has found the place");
-        self.chores.remove(&(blocker, place.serial)).expect("a place has a chore").1
+    fn remove(&mut self, name: Name) -> Option<T> {
+        let (place, chore) = self.chores.remove(&name)?;
+        if let Some(deadline) = place.deadline {
+            let was_listed = self.deadlines.remove(&(deadline, name));
+            assert!(was_listed, "each deadline is listed");
+        }
+        Some(chore)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use leasehold_protocol::ids::LeaseId;
-
     use super::*;
 
-    const fn lease(id: u64) -> Blocker {
-        Blocker::Lease(LeaseId(id))
+    const CROWD: Source = Source { ttl_class: 13, label: 1 };
+
+    fn push(backlog: &mut Backlog<u64>, id: u64, source: Source, deadline: Option<MonoTime>) {
+        let place = Place { demand: Demand::Nobody, source, work: 2, deadline };
+        backlog.push(Blocker::Lease(LeaseId(id)), place, id);
+    }
+
+    fn chores(backlog: &mut Backlog<u64>) -> Vec<u64> {
+        let chore = |next| if let Next::Chore(_, chore) = next { Some(chore) } else { None };
+        std::iter::from_fn(|| backlog.pop()).filter_map(chore).collect()
     }
 
     #[test]
-    fn a_promoted_chore_keeps_its_age_and_is_never_demoted() {
+    fn neither_a_wanted_chore_nor_that_of_another_process_waits_for_a_crowd() {
         let mut backlog = Backlog::default();
-        for id in 1..=3 {
-            backlog.push(lease(id), Priority::Idle, NO_DEADLINE, id);
-        }
-        backlog.push(lease(4), Priority::Awaited, NO_DEADLINE, 4);
-        backlog.promote(lease(3), Priority::Awaited);
-        backlog.promote(lease(4), Priority::Idle);
-        assert_eq!(std::iter::from_fn(|| backlog.pop()).collect::<Vec<_>>(), [3, 4, 1, 2]);
+        (1..=100).for_each(|id| push(&mut backlog, id, CROWD, None));
+        push(&mut backlog, 101, Source { label: 2, ..CROWD }, None);
+        backlog.promote(Blocker::Lease(LeaseId(100)), Demand::Takeover);
+        let done = chores(&mut backlog);
+        assert_eq!((&done[..4], done.len()), (&[1, 100, 101, 2][..], 101));
     }
 
     #[test]
     fn only_requests_become_overdue() {
         let mut backlog = Backlog::default();
-        backlog.push(lease(1), Priority::Awaited, NO_DEADLINE, 1);
-        backlog.push(lease(2), Priority::Awaited, MonoTime(30), 2);
-        backlog.push(lease(3), Priority::Requested, MonoTime(10), 3);
+        for (id, deadline) in [(1, None), (2, Some(30)), (3, Some(10))] {
+            push(&mut backlog, id, CROWD, deadline.map(MonoTime));
+        }
         assert_eq!(backlog.pop_overdue(MonoTime(20)), Some(3));
         assert_eq!(backlog.pop_overdue(MonoTime(20)), None);
-        assert_eq!(backlog.pop_overdue(NO_DEADLINE), Some(2));
-        assert_eq!(backlog.pop_overdue(NO_DEADLINE), None);
-        assert_eq!((backlog.requests(), backlog.pop_of(lease(1))), (0, Some(1)));
+        assert_eq!(backlog.pop_overdue(MonoTime(u64::MAX)), Some(2));
+        assert_eq!((backlog.requests(), chores(&mut backlog)), (0, vec![1]));
     }
 }

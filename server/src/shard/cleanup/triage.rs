@@ -1,13 +1,14 @@
-//! Decides which chores come first, so that no lock that somebody wants is stuck behind the backlog.
+//! Finds out who waits for a chore, so that no lock that somebody wants is stuck behind the backlog of
+//! its own process.
 //!
 //! | Somebody wants the key | What happens |
 //! |---|---|
-//! | when the chore arises | `triage` finds the waiter, and gives the chore its priority |
-//! | later, and queues | `promote_blockers` raises the priority |
-//! | later, and only tries | `push_try` does the chore before the try |
+//! | when the chore arises | `triage` finds the waiter, and gives the chore its demand |
+//! | later, and queues | `promote_blockers` raises the demand |
+//! | later, and could be refused | `push_after_chores` does the chore first |
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use leasehold_core::{Blocker, Contended, FRONT_LEN};
@@ -15,34 +16,28 @@ use leasehold_protocol::command::Command;
 use leasehold_protocol::ids::LeaseId;
 use openraft::AsyncRuntime;
 
-use super::backlog::NO_DEADLINE;
-use super::{Chore, Priority, STEP_PAUSE, STEP_WORK};
+use super::backlog::{Place, Shares};
+use super::{Cause, Chore, Demand, STEP_PAUSE, STEP_WORK, Source};
 use crate::env::{Clock, Env, give_way, within};
 use crate::lease::Due;
 use crate::raft::Leadership;
 use crate::shard::Shard;
 use crate::shard::attend::Silent;
+use crate::shard::fair::Queue;
 use crate::shard::slot::Slot;
 
-/// The most blockers of one key that a try removes from its way.
+/// The most blockers of one key that a request removes from its way.
 const TRY_BLOCKERS_MAX: usize = STEP_WORK;
 
-/// A lease with more keys than this is ranked as crowded, without a look at each.
+/// A lease with more keys than this counts as having a queue, without a look at each.
 const RANKED_KEYS_MAX: usize = 64;
 
-/// The order in which leases are examined. Even that takes a second if half a million fall silent.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Rank {
-    /// The priority that it has if its rivals are alive.
-    guess: Priority,
-    /// The shorter it is, the more a delay matters.
-    ttl_ms: u32,
-}
-
-/// What has no priority yet.
+/// What has no demand yet.
 #[derive(Default)]
 pub(super) struct Triage {
-    leases: RefCell<BTreeMap<Rank, VecDeque<LeaseId>>>,
+    /// Even examining them takes a second if half a million fall silent. Each is queued under the demand
+    /// that it has if its rivals are alive.
+    leases: RefCell<Shares<LeaseId>>,
     /// Whether the task of `run_triage` exists.
     is_running: Cell<bool>,
     /// The keys whose blockers are being promoted.
@@ -50,18 +45,17 @@ pub(super) struct Triage {
 }
 
 impl Triage {
+    pub(super) const fn is_running(&self) -> bool {
+        self.is_running.get()
+    }
+
     fn has_contended(&self) -> bool {
-        self.leases.borrow().keys().next().is_some_and(|rank| rank.guess != Priority::Idle)
+        let leases = self.leases.borrow();
+        leases.has(Demand::Takeover) || leases.has(Demand::Queue)
     }
 
     fn pop(&self) -> Option<LeaseId> {
-        let mut leases = self.leases.borrow_mut();
-        let mut first_rank = leases.first_entry()?;
-        let lease = first_rank.get_mut().pop_front();
-        if first_rank.get().is_empty() {
-            first_rank.remove();
-        }
-        lease
+        self.leases.borrow_mut().pop()
     }
 }
 
@@ -71,16 +65,16 @@ impl<E: Env> Shard<E> {
         let state = self.state.borrow();
         let Some(view) = state.lease(lease) else { return };
         let guess = if view.claims_len() > RANKED_KEYS_MAX {
-            Priority::Crowded
+            Demand::Queue
         } else {
             let guess_at = |key: Contended<'_>| {
-                if key.is_crowded() { Priority::Crowded } else { Priority::Awaited }
+                if key.is_crowded() { Demand::Queue } else { Demand::Takeover }
             };
-            state.contended_of(lease).map(guess_at).min().unwrap_or(Priority::Idle)
+            state.contended_of(lease).map(guess_at).min().unwrap_or(Demand::Nobody)
         };
-        let rank = Rank { guess, ttl_ms: view.ttl_ms() };
         let triage = &self.cleanup.triage;
-        triage.leases.borrow_mut().entry(rank).or_default().push_back(lease);
+        let work = 1 + view.claims_len() as u64;
+        triage.leases.borrow_mut().push(Source::of_lease(&view).path(guess), work, lease);
         if !triage.is_running.replace(true) {
             let _detached = E::Rt::spawn(Rc::clone(self).run_triage());
         }
@@ -92,9 +86,9 @@ impl<E: Env> Shard<E> {
             && let Some(lease) = triage.pop()
         {
             work += self.examine(lease);
-            if work >= STEP_WORK {
+            if work >= STEP_WORK * self.cleanup.speed() {
                 work = 0;
-                if triage.has_contended() {
+                if triage.has_contended() || self.cleanup.speed() > 1 {
                     give_way::<E>().await;
                 } else {
                     E::Rt::sleep(STEP_PAUSE).await;
@@ -109,33 +103,39 @@ impl<E: Env> Shard<E> {
     /// Adds or promotes the chores of a lease. Returns the work that this took.
     fn examine(self: &Rc<Self>, lease: LeaseId) -> usize {
         let Some((ttl_ms, due)) = self.look_at(lease, self.clock.slow_now()) else { return 1 };
+        let (blocker, backlog) = (Blocker::Lease(lease), &self.cleanup.backlog);
         if due == Due::Record {
-            self.cleanup.unrecorded.borrow_mut().push_back(lease);
+            backlog.borrow_mut().push_record(lease, self.source_of(lease));
             // Its end must not wait for the record.
             let ends_at = self.leases.borrow().ends_at(lease, ttl_ms);
             self.wake_lease(lease, ends_at);
             self.start_steps();
         }
-        let (blocker, backlog) = (Blocker::Lease(lease), &self.cleanup.backlog);
         let has_run_out = due == Due::Now;
         let has_chore = backlog.borrow().contains(blocker);
         if !(has_run_out || has_chore) {
             return 1;
         }
         let state = self.state.borrow();
-        let priorities = state.contended_of(lease).map(|key| self.priority_at(key, blocker));
-        let priority = priorities.min().unwrap_or(Priority::Idle);
+        let demands = state.contended_of(lease).map(|key| self.demand_at(key, blocker));
+        let demand = demands.min().unwrap_or(Demand::Nobody);
+        let work = self.work_of_lease(lease);
         if has_run_out {
-            backlog.borrow_mut().push(blocker, priority, NO_DEADLINE, Chore::Expire(lease));
+            let place = Place { demand, source: self.source_of(lease), work, deadline: None };
+            backlog.borrow_mut().push(blocker, place, Chore::Expire(lease));
             self.start_steps();
         } else {
-            backlog.borrow_mut().promote(blocker, priority);
+            backlog.borrow_mut().promote(blocker, demand);
         }
-        self.work_of_lease(lease)
+        work
     }
 
-    /// Returns the priority of a chore that removes a blocker from this key.
-    pub(in crate::shard) fn priority_at(&self, key: Contended<'_>, blocker: Blocker) -> Priority {
+    pub(in crate::shard) fn source_of(&self, lease: LeaseId) -> Source {
+        self.state.borrow().lease(lease).as_ref().map(Source::of_lease).unwrap_or_default()
+    }
+
+    /// Returns the demand for a chore that removes a blocker from this key.
+    pub(in crate::shard) fn demand_at(&self, key: Contended<'_>, blocker: Blocker) -> Demand {
         let is_blocker = |lease| Blocker::Lease(lease) == blocker;
         let is_in_front = match blocker {
             Blocker::Lease(_) => key.front().any(is_blocker),
@@ -144,11 +144,9 @@ impl<E: Env> Shard<E> {
         // A living holder counts too: its release would hand the key to a dead waiter.
         let is_living_rival = |lease| !is_blocker(lease) && self.looks_alive(lease);
         if is_in_front && key.front().any(is_living_rival) {
-            Priority::Awaited
-        } else if key.is_crowded() {
-            Priority::Crowded
+            Demand::Takeover
         } else {
-            Priority::Contended
+            Demand::Queue
         }
     }
 
@@ -169,7 +167,9 @@ impl<E: Env> Shard<E> {
     ) {
         let is_in_backlog = || self.cleanup.backlog.borrow().contains(Blocker::Lease(lease));
         let was_in_backlog = is_in_backlog();
-        self.propose_chore(Blocker::Lease(lease), Priority::Requested, command, slot);
+        let cause =
+            Cause { demand: Demand::Nobody, source: self.source_of(lease), is_request: true };
+        self.propose_chore(Blocker::Lease(lease), cause, command, slot);
         if !was_in_backlog && is_in_backlog() {
             self.triage(lease);
         }
@@ -177,7 +177,7 @@ impl<E: Env> Shard<E> {
 
     /// Returns whether a key may be taken only because the clean-up has not reached it.
     fn is_behind(&self) -> bool {
-        self.cleanup.triage.is_running.get() || !self.cleanup.backlog.borrow().is_empty()
+        self.cleanup.triage.is_running.get() || self.cleanup.backlog.borrow().has_chores()
     }
 
     /// Examines a lease now, although many others may be before it in the triage.
@@ -204,27 +204,26 @@ impl<E: Env> Shard<E> {
             let blockers = shard.state.borrow().walk_blockers(&key);
             let backlog = &shard.cleanup.backlog;
             let promote = |(index, blocker)| {
-                let priority =
-                    if index < FRONT_LEN { Priority::Awaited } else { Priority::Crowded };
+                let demand = if index < FRONT_LEN { Demand::Takeover } else { Demand::Queue };
                 shard.examine_out_of_turn(blocker);
-                backlog.borrow_mut().promote(blocker, priority);
+                backlog.borrow_mut().promote(blocker, demand);
             };
             shard.in_steps(leadership, blockers.enumerate(), promote).await;
             shard.cleanup.triage.keys.borrow_mut().remove(&key);
         });
     }
 
-    /// Proposes an acquire that does not wait, after the chores that free its keys. Otherwise it would be
-    /// refused because of a lease that has run out or was closed.
-    pub(in crate::shard) fn push_try(
+    /// Proposes a command after the chores that free its keys, if it could otherwise be refused because of a
+    /// lease that has run out or was closed.
+    pub(in crate::shard) fn push_after_chores(
         self: &Rc<Self>,
         leadership: Leadership,
-        acquire: Command,
+        command: Command,
         slot: Slot,
     ) {
-        let chores = self.take_chores_before(&acquire);
+        let chores = self.take_chores_before(&command);
         if chores.is_empty() {
-            return self.push_if_supported(acquire, slot);
+            return self.push_if_supported(command, slot);
         }
         // The request paces this work, so it takes no room from the steps.
         let step = self.cleanup.begin_step(0);
@@ -249,19 +248,28 @@ impl<E: Env> Shard<E> {
             // Without a majority, the client must soon hear that it can try elsewhere.
             let limit = slot.deadline.since(shard.clock.now()).min(shard.group.failover());
             within::<E, _>(limit, finished).await;
-            shard.push_if_supported(acquire, slot);
+            shard.push_if_supported(command, slot);
         });
     }
 
-    fn take_chores_before(self: &Rc<Self>, acquire: &Command) -> Vec<Chore> {
+    fn take_chores_before(self: &Rc<Self>, command: &Command) -> Vec<Chore> {
         let mut chores = Vec::new();
         if !self.is_behind() {
             return chores;
         }
-        let keys = match acquire {
-            Command::Acquire { key, .. } => vec![key],
-            Command::AcquireAll { wants, .. } => wants.iter().map(|want| &want.key).collect(),
-            _ => unreachable!("the caller has found an acquire"),
+        // An acquire that waits is refused only if the key is in use with another capacity.
+        let may_refuse = |key: &[u8], limit, wait_ms| {
+            wait_ms == 0 || self.state.borrow().has_other_limit(key, limit)
+        };
+        let keys = match command {
+            Command::Convert { key, .. } => vec![key],
+            Command::Acquire { key, wait_ms, .. } if may_refuse(key, 0, *wait_ms) => vec![key],
+            Command::AcquireAll { wants, wait_ms, .. } => wants
+                .iter()
+                .filter(|want| may_refuse(&want.key, want.limit, *wait_ms))
+                .map(|want| &want.key)
+                .collect(),
+            _ => Vec::new(),
         };
         for key in keys {
             let mut blockers = self.state.borrow().walk_blockers(key);
@@ -271,7 +279,7 @@ impl<E: Env> Shard<E> {
                 chores.extend(std::iter::from_fn(|| backlog.pop_of(blocker)));
             }
             if blockers.next().is_some() {
-                // This try may fail, but a later one need not.
+                // This request may fail, but a later one need not.
                 self.promote_blockers(key);
             }
         }
