@@ -8,6 +8,7 @@ pub mod failover;
 pub mod groups;
 pub mod growth;
 pub mod load;
+pub mod neighbours;
 pub mod network;
 pub mod page;
 pub mod probe;

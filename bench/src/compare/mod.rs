@@ -17,6 +17,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use clap::value_parser;
 use serde::{Deserialize, Serialize};
@@ -235,6 +236,11 @@ pub(crate) trait Running {
         Err(io::Error::other("this measurement is only for Leasehold and etcd"))
     }
 
+    /// Gives a program the environment of a client, and returns the same configuration. Only for Leasehold.
+    fn configure(&self, _program: &mut Command) -> io::Result<leasehold::Config> {
+        Err(io::Error::other("this measurement is only for Leasehold's library and etcd"))
+    }
+
     /// Returns the number of locks that have expired. Only for Leasehold and etcd.
     fn expired(&self) -> io::Result<u64> {
         Err(io::ErrorKind::Unsupported.into())
@@ -266,6 +272,12 @@ impl Running for Leasehold {
     fn nodes(&self) -> io::Result<Nodes> {
         let Target { leader, nodes, .. } = Target::of(&self.cluster)?;
         Ok(Nodes { leader, pids: nodes, elections: self.cluster.newest_term() })
+    }
+
+    fn configure(&self, program: &mut Command) -> io::Result<leasehold::Config> {
+        let command_line = self.cluster.command_line()?;
+        program.envs(command_line.get_envs().filter_map(|(name, value)| Some((name, value?))));
+        Ok(self.cluster.client_config())
     }
 
     fn expired(&self) -> io::Result<u64> {

@@ -23,12 +23,12 @@ use crate::page::{Table, number, thousands};
 use crate::stats::Summary;
 
 /// The TTL of the healthy holders.
-const SHORT_TTL: Duration = Duration::from_millis(250);
-const HEALTHY_HOLDERS: usize = 10;
+pub(crate) const SHORT_TTL: Duration = Duration::from_millis(250);
+pub(crate) const HEALTHY_HOLDERS: usize = 10;
 /// The light user takes and releases a lock every 2 ms.
 const OPS_PER_S: f64 = 1_000.0;
 /// Interval between two primaries that fall silent.
-const TAKEOVER_EVERY: Duration = Duration::from_millis(100);
+pub(crate) const TAKEOVER_EVERY: Duration = Duration::from_millis(100);
 
 /// What to measure.
 #[derive(Clone, Debug, clap::Args)]
@@ -168,7 +168,11 @@ async fn longest_takeover_delay(addr: SocketAddr, end: Deadline) -> Result<Durat
     delays.try_fold(Duration::ZERO, |longest, delay| Ok(longest.max(delay?)))
 }
 
-async fn takeover_delay(client: Client, key: String, ttl: Duration) -> Result<Duration, Error> {
+pub(crate) async fn takeover_delay(
+    client: Client,
+    key: String,
+    ttl: Duration,
+) -> Result<Duration, Error> {
     let (primary, standby) = (client.session(TTL)?, client.session(TTL)?);
     // Nothing renews a detached lock. On a stalled cluster, it may run out before its grant arrives.
     // The stall has then lasted for the whole TTL, and would have delayed a takeover by as much.

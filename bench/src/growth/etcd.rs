@@ -18,7 +18,7 @@ use crate::network::etcd::hold_counting;
 /// etcd is expected to open at least this many sessions in a second.
 const OPENED_PER_S: u32 = 1_500;
 
-pub(super) async fn connect(addr: SocketAddr) -> Result<Owner, String> {
+pub(crate) async fn connect(addr: SocketAddr) -> Result<Owner, String> {
     Owner::new(Client::connect([addr.to_string()], None).await.map_err(name)?, false).await
 }
 

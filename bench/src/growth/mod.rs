@@ -2,7 +2,7 @@
 
 pub mod deaths;
 #[cfg(feature = "peers")]
-mod etcd;
+pub(crate) mod etcd;
 pub mod holders;
 pub mod renewals;
 pub mod rounds;

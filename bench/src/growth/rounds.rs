@@ -15,7 +15,7 @@ use crate::page::Spread;
 /// The systems to measure, and how often.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Rounds {
-    /// The systems to measure: Leasehold's `library`, `epoll` or `polling`, and `etcd`.
+    /// The systems to measure: Leasehold's `library`, `epoll` or `polling`, and `etcd`. `neighbours` also takes `encrypted`.
     #[arg(long, value_enum, value_delimiter = ',', default_value = "library,etcd")]
     pub systems: Vec<System>,
     /// Add a row like `library` for another build of the nodes: the `leaseholdd` in this directory.
@@ -36,7 +36,7 @@ pub struct Series<T> {
 }
 
 impl<T> Series<T> {
-    pub(super) fn spread(&self, figure: impl Fn(&T) -> f64) -> Spread {
+    pub(crate) fn spread(&self, figure: impl Fn(&T) -> f64) -> Spread {
         Spread::of(self.outcomes.iter().map(figure))
     }
 
@@ -48,7 +48,7 @@ impl<T> Series<T> {
 
 impl Rounds {
     /// Measures each system. Leasehold has fast failover if `ttl` needs that.
-    pub(super) fn run<T: std::fmt::Debug>(
+    pub(crate) fn run<T: std::fmt::Debug>(
         &self,
         ttl: Duration,
         measure: impl Fn(System, &dyn Running) -> io::Result<T>,

@@ -7,7 +7,7 @@ use std::path::Path;
 use leasehold_bench::compare::{self, Options, System};
 use leasehold_bench::costs::{self, Meter, limits};
 use leasehold_bench::growth::{deaths, renewals};
-use leasehold_bench::{growth, storage};
+use leasehold_bench::{growth, neighbours, storage};
 use leasehold_harness::cluster::Spec;
 
 use crate::{Report, goal, show};
@@ -102,6 +102,26 @@ pub(crate) fn run_deaths(mut options: deaths::Options, report: &mut Report) -> i
         goal(report, series.total(|run| run.lost) == 0, "no healthy holder loses its lock");
     }
     report.deaths = all;
+    Ok(())
+}
+
+pub(crate) fn run_neighbours(
+    mut options: neighbours::Options,
+    report: &mut Report,
+) -> io::Result<()> {
+    choose(&mut options.rounds.systems, options.rounds.baseline.as_deref())?;
+    let all = neighbours::run(&options)?;
+    show(report, &neighbours::table(&all));
+    show(report, &format!("Versions: {}.\n", System::versions(&options.rounds.systems)));
+    for series in
+        all.iter().filter(|series| !matches!(series.system, System::Etcd | System::Baseline))
+    {
+        let case = format!("{} beside {}", series.system.name(), series.outcomes[0].neighbour);
+        goal(report, series.total(|run| run.elections) == 0, &format!("{case}: no election"));
+        goal(report, series.total(|run| run.errors) == 0, &format!("{case}: no request fails"));
+        goal(report, series.total(|run| run.lost) == 0, &format!("{case}: no lock is lost"));
+    }
+    report.neighbours = all;
     Ok(())
 }
 

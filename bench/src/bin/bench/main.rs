@@ -23,6 +23,7 @@ use leasehold_bench::failover::{Case, Storm};
 use leasehold_bench::growth::rounds::Series;
 use leasehold_bench::growth::{Growth, deaths, holders, renewals};
 use leasehold_bench::load::{Client, Mode, Outcome};
+use leasehold_bench::neighbours::{self, busy::Neighbour};
 use leasehold_bench::network::{latency, sick, takeover};
 use leasehold_bench::page::Place;
 use leasehold_bench::stats::Summary;
@@ -148,6 +149,16 @@ enum Command {
     /// Measure a light user's latency while many sessions die, beside etcd. Exits with 1 if Leasehold
     /// holds an election, fails a request or loses a lock.
     Deaths(deaths::Options),
+    /// Measure a light user's latency beside one busy program, also on etcd. Exits with 1 if Leasehold
+    /// holds an election, fails a request or loses a lock.
+    Neighbours(neighbours::Options),
+    /// Be that busy program until the input ends.
+    #[command(hide = true)]
+    Neighbour {
+        neighbour: Neighbour,
+        #[arg(long)]
+        etcd: Option<SocketAddr>,
+    },
     /// Keep sessions with a lock each until the input ends.
     #[command(hide = true)]
     Hold { crowd: String },
@@ -266,6 +277,7 @@ struct Report {
     growth: Vec<Growth>,
     renewals: Vec<Series<renewals::Renewal>>,
     deaths: Vec<Series<deaths::Deaths>>,
+    neighbours: Vec<Series<neighbours::Beside>>,
     costs: Vec<Costs>,
     instructions: Vec<Instructions>,
     /// The cost of a node that nobody uses.
@@ -333,6 +345,7 @@ fn measure(cli: &Cli, report: &mut Report) -> io::Result<()> {
             | Command::ProbeNode(_)
             | Command::NetworkDisk(_)
             | Command::Hold { .. }
+            | Command::Neighbour { .. }
             | Command::Send { .. }
             | Command::Worker { .. }
     );
@@ -356,6 +369,8 @@ fn measure(cli: &Cli, report: &mut Report) -> io::Result<()> {
         }
         Command::Renewals(ref options) => compare::run_renewals(options.clone(), report),
         Command::Deaths(ref options) => compare::run_deaths(options.clone(), report),
+        Command::Neighbours(ref options) => compare::run_neighbours(options.clone(), report),
+        Command::Neighbour { neighbour, etcd } => neighbours::be_busy(neighbour, etcd),
         Command::Hold { ref crowd } => holders::hold(crowd),
         Command::Failover { rounds, ref cases, tls } => {
             let specs = specs(cli, tls)?;
