@@ -320,6 +320,14 @@ pub fn open_leases(wire: &mut Wire, count: usize, ttl_ms: u32) -> Vec<Lease> {
     leases
 }
 
+/// Makes a connection that of a holder for five minutes, so that a full node does not take its place.
+pub fn occupy(mut wire: Wire) -> Wire {
+    let lease = open_lease(&mut wire, 600_000);
+    grant(&mut wire, &lease, 1, &format!("occupied/{}", lease.id.0));
+    call(&mut wire, &lease.renew());
+    wire
+}
+
 /// Acquires a free key.
 pub fn grant(wire: &mut Wire, lease: &Lease, number: u64, key: &str) -> Grant {
     match outcome(wire, &lease.acquire(number, key, 0)) {

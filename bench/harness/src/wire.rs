@@ -37,15 +37,16 @@ impl Wire {
 
     /// The same, with this access token.
     pub fn connect_as(addr: SocketAddr, token: &str, limit: Duration) -> io::Result<Self> {
-        Self::open(addr, ClusterId::UNKNOWN, token, limit)
+        Self::connect_with(addr, ClusterId::UNKNOWN, token, limit)
     }
 
     /// Connects, but only to a node of this cluster.
     pub fn connect_to(addr: SocketAddr, cluster: ClusterId, limit: Duration) -> io::Result<Self> {
-        Self::open(addr, cluster, ACCESS_TOKEN, limit)
+        Self::connect_with(addr, cluster, ACCESS_TOKEN, limit)
     }
 
-    fn open(
+    /// Connects with this access token, but only to a node of this cluster.
+    pub fn connect_with(
         addr: SocketAddr,
         cluster: ClusterId,
         token: &str,

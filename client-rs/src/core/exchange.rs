@@ -159,7 +159,7 @@ impl Core {
                 Event::Progress { answer, reply } => self.progressed(answer, reply),
                 Event::AttemptFailed(refusal) => self.attempt_failed(*refusal),
                 Event::Interrupted { id, cause } => {
-                    self.interrupted(self.owner_of_exchange(id), cause)
+                    self.interrupted(self.owner_of_exchange(id), cause);
                 }
                 Event::Finished(finished) => self.finished(finished),
                 Event::Replaced(successor) => self.cluster_replaced(&successor),

@@ -278,7 +278,7 @@ async fn publish(key: &Guard, mut wanted: watch::Receiver<String>) {
         let Ok(value) = wanted.wait_for(is_outdated).await.map(|value| value.clone()) else {
             return;
         };
-        shown = key.set_value(value.clone()).await.ok().map(|_| value);
+        shown = key.set_value(value.clone()).await.ok().map(|()| value);
         if shown.is_none() {
             sleep(PUBLISH_AGAIN_AFTER).await;
         }

@@ -53,6 +53,8 @@ seen! {
     SnapshotInstalled,
     /// A node that had applied entries in the same life was too far behind for the log.
     SnapshotInstalledLive,
+    /// All commands of the greedy client's burst got their outcomes.
+    BurstServed,
     /// A request was sent again.
     Retry,
     /// An answer left open whether its request was executed, or did not come in time.

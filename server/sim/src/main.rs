@@ -23,6 +23,7 @@ mod crowd;
 mod faults;
 mod feed;
 mod go_ahead;
+mod greedy;
 mod handover;
 mod harm;
 mod history;

@@ -28,6 +28,8 @@ use crate::restore::restore;
 use crate::revoker::Revoker;
 use crate::{go_ahead, handover, rejoin, sickness, takeover, wake};
 
+/// One seed in so many has a greedy client during its faults.
+const GREEDY_EVERY: u64 = 3;
 /// Within this, after all faults are taken back, everything must work again.
 const HEAL_LIMIT: Duration = Duration::from_mins(1);
 /// The same on slow hardware, where changes of the members take many slow steps.
@@ -73,7 +75,13 @@ pub(crate) fn run_seed(seed: u64) -> ExitCode {
         first_silence(&cluster, &crowd.domains).await;
         let operators = start_operators(&cluster);
         let keeper = operators.keeper.clone();
-        storm(&cluster, &crowd.domains, &swarm).await;
+        let greedy = async {
+            if seed.is_multiple_of(GREEDY_EVERY) {
+                crate::greedy::run(cluster.clone()).await;
+            }
+            std::future::pending::<()>().await;
+        };
+        SimRt::select2(storm(&cluster, &crowd.domains, &swarm), greedy).await;
         crowd.history.fault(FaultKind::Healed, 0);
         heal(&cluster, &crowd, operators).await;
         logs.look(&cluster);

@@ -36,11 +36,14 @@ pub use self::file::{NODE_PREFIX, Permissions, SINCE_LINE, parse};
 pub use self::grants::{Identity, Right};
 pub use self::identify::{Credential, Remote};
 pub use self::in_use::{InUse, Presence, merge as merge_credentials};
-pub use self::pass::{Pass, Sender, Shown, number_of};
+pub use self::pass::{Holding, Pass, Sender, Shown, number_of};
 pub use self::quota::Seat;
 use self::quota::{REFILL_MS, Seats, Upkeep};
 pub use self::usage::{Resource, Usage};
 use crate::admin::{ByTenant, Counter, Metrics};
+
+/// An identity may have as many provisional connections as its quota, and at least this many.
+const PROVISIONAL_MIN: u32 = 64;
 
 /// The permissions of this process, shared by its cores.
 #[derive(Clone, Debug, Default)]
@@ -64,7 +67,20 @@ struct Source {
     /// The number of the present period.
     period: AtomicU64,
     connections: Seats,
+    /// Those of them that could make room.
+    idle: Seats,
+    /// Further connections beyond the quota, which have not shown yet that they need a place.
+    provisional: Seats,
     watches: Seats,
+}
+
+/// Whether a client has met the cluster before. Only then can it hold a lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Arrival {
+    /// This is its first connection.
+    First,
+    /// Its hello names the cluster.
+    Return,
 }
 
 /// A client that has shown who it is.
@@ -81,6 +97,8 @@ pub struct Principal {
     upkeep: Arc<Upkeep>,
     /// Shared by the copies of this value, all of which belong to one connection.
     _seat: Arc<Seat>,
+    /// Whether the connection is provisional, because its identity's quota was used up.
+    pub is_over_quota: bool,
 }
 
 impl Access {
@@ -98,7 +116,17 @@ impl Access {
         let connections = Seats::shown_as(ByTenant::Connections);
         let watches = Seats::shown_as(ByTenant::Watches);
         let path = path.to_owned();
-        let source = Source { path, permissions, edition, rescue, period, connections, watches };
+        let source = Source {
+            path,
+            permissions,
+            edition,
+            rescue,
+            period,
+            connections,
+            idle: Seats::default(),
+            provisional: Seats::default(),
+            watches,
+        };
         Self { source: Some(Arc::new(source)), ..Self::default() }
     }
 
@@ -224,11 +252,45 @@ impl Access {
 
     /// Returns who a client is; `None` if this node does not ask.
     pub fn identify(&self, remote: &Remote, token: &[u8]) -> Result<Option<Principal>, ErrorReply> {
+        self.identify_as(remote, token, Arrival::First)
+    }
+
+    /// Like `identify`, for any kind of arrival.
+    pub fn identify_as(
+        &self,
+        remote: &Remote,
+        token: &[u8],
+        arrival: Arrival,
+    ) -> Result<Option<Principal>, ErrorReply> {
         remote.check_certificate(None).map_err(|why| self.dismiss(None, remote, why))?;
         let Some(source) = &self.source else { return Ok(None) };
-        let principal = source.identify(remote, token)?;
+        let principal = source.identify(remote, token, arrival)?;
         audit::connected(&principal, remote);
         Ok(Some(principal))
+    }
+
+    /// Counts a provisional connection towards its identity's quota. That is then exceeded, until an idle
+    /// connection sees the surplus and ends. Returns false if there is no such connection.
+    pub fn settle(&self, client: &mut Principal) -> bool {
+        let Some(source) = self.source.as_ref().filter(|_| client.is_over_quota) else {
+            return true;
+        };
+        let max = source.connections_with_idle(&client.identity);
+        let Some(seat) = source.connections.take(&client.identity, 1, max) else { return false };
+        *client = Principal { _seat: Arc::new(seat), is_over_quota: false, ..client.clone() };
+        true
+    }
+
+    /// Returns whether the client's identity has more connections than its quota allows.
+    pub fn has_surplus(&self, client: &Principal) -> bool {
+        let max = client.identity.quota.connections;
+        let is_exceeded = |source: &Arc<Source>| source.connections.taken(&client.identity) > max;
+        max != u32::MAX && self.source.as_ref().is_some_and(is_exceeded)
+    }
+
+    /// Counts the client's connection as idle, as long as the seat is kept.
+    pub fn note_idle(&self, client: &Principal) -> Option<Seat> {
+        self.source.as_ref()?.idle.take(&client.identity, 1, u32::MAX)
     }
 
     /// Records that a client's credential is no longer valid, and returns the error for the client.
@@ -315,7 +377,17 @@ impl Source {
         self.rescuer(credential).or(self.lock().identity(credential)).cloned()
     }
 
-    fn identify(&self, remote: &Remote, token: &[u8]) -> Result<Principal, ErrorReply> {
+    /// Returns how many connections an identity may have if its idle ones make room.
+    fn connections_with_idle(&self, identity: &Identity) -> u32 {
+        identity.quota.connections.saturating_add(self.idle.taken(identity))
+    }
+
+    fn identify(
+        &self,
+        remote: &Remote,
+        token: &[u8],
+        arrival: Arrival,
+    ) -> Result<Principal, ErrorReply> {
         let turn_away = |identity: &str, code, why: String| {
             let credential = Credential::of(remote, token).ok();
             audit::turned_away(identity, credential.as_ref(), remote.address, &why);
@@ -341,7 +413,18 @@ impl Source {
         let revoked = |why| turn_away("", ErrorCode::CERTIFICATE_REFUSED, why);
         remote.check_certificate(Some(&identity)).map_err(revoked)?;
         let max = identity.quota.connections;
-        let Some(seat) = self.connections.take(&identity, 1, max) else {
+        let seat = self.connections.take(&identity, 1, max);
+        let is_over_quota = seat.is_none();
+        let provisional_seat = || {
+            let could_get_room =
+                self.connections.taken(&identity) < self.connections_with_idle(&identity);
+            // An administrator must get in even as a new client.
+            let may_displace = arrival == Arrival::Return || identity.admin;
+            let seats_max = max.max(PROVISIONAL_MIN);
+            (may_displace && could_get_room)
+                .then(|| self.provisional.take(&identity, 1, seats_max))?
+        };
+        let Some(seat) = seat.or_else(provisional_seat) else {
             identity.count(ByTenant::OverQuota, 1);
             let name = &identity.name;
             let text = format!("{name} has as many connections to this node as it may have: {max}");
@@ -350,7 +433,15 @@ impl Source {
         let (watches, upkeep) = (self.watches.clone(), Upkeep::beside(identity.quota.rate));
         let (upkeep, seat) = (Arc::new(upkeep), Arc::new(seat));
         let is_rescuer = self.rescuer(&credential).is_some();
-        Ok(Principal { credential, identity, is_rescuer, watches, upkeep, _seat: seat })
+        Ok(Principal {
+            credential,
+            identity,
+            is_rescuer,
+            watches,
+            upkeep,
+            _seat: seat,
+            is_over_quota,
+        })
     }
 }
 

@@ -3,10 +3,12 @@
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use leasehold_protocol::ids::NodeId;
 
 use super::{Credential, Remote};
+use crate::env::MonoTime;
 
 /// See the module.
 #[derive(Clone, Debug, Default)]
@@ -19,6 +21,24 @@ pub struct Pass {
     pub shown: Option<Arc<Shown>>,
     /// Who a client of this node is.
     pub sender: Option<Sender>,
+    /// For a client of this node.
+    pub holding: Option<Arc<Holding>>,
+}
+
+/// Until when a connection counts as that of a holder or a waiter. The shards, on any core, extend that time.
+#[derive(Debug, Default)]
+pub struct Holding(AtomicU64);
+
+impl Holding {
+    /// Returns that time.
+    pub fn until(&self) -> MonoTime {
+        MonoTime(self.0.load(Ordering::Relaxed))
+    }
+
+    /// Extends it to at least `until`.
+    pub fn extend(&self, until: MonoTime) {
+        self.0.fetch_max(until.0, Ordering::Relaxed);
+    }
 }
 
 /// A client and its identity, as the fair queue tells them apart.

@@ -40,7 +40,15 @@ fn principal(name: &str, permissions: &Permissions) -> Principal {
     let identity = Arc::clone(permissions.identity(&credential).expect(name));
     let seat = Seats::default().take(&identity, 1, 1).expect("the first");
     let (watches, upkeep) = (Seats::default(), Arc::new(Upkeep::beside(identity.quota.rate)));
-    Principal { credential, identity, is_rescuer: false, watches, upkeep, _seat: Arc::new(seat) }
+    Principal {
+        credential,
+        identity,
+        is_rescuer: false,
+        watches,
+        upkeep,
+        _seat: Arc::new(seat),
+        is_over_quota: false,
+    }
 }
 
 fn caller() -> Caller {

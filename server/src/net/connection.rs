@@ -6,6 +6,7 @@
 
 mod admission;
 mod buffers;
+mod places;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -26,6 +27,7 @@ use rand::Rng;
 
 use self::admission::Admission;
 use self::buffers::Buffers;
+use self::places::{Tenancy, Tenants};
 use super::backlog::{Backlog, Reservation};
 use super::guests::{Guest, Guests};
 use super::news::News;
@@ -100,7 +102,10 @@ pub struct Asked {
 pub(super) struct Connection {
     pub(super) front: Rc<dyn Front>,
     pub(super) conn: RefCell<ServerConn>,
+    /// Its key among all connections of the core.
+    id: u64,
     guest: Guest,
+    tenancy: Tenancy,
     access: Access,
     remote: Remote,
     /// Who the client is, if this node asks. Set before the first request is read.
@@ -135,6 +140,8 @@ pub(super) struct Connection {
 
 impl ReplySink for Connection {
     fn reply(&self, id: u64, reply: &Reply) {
+        let veto = self.veto(reply);
+        let reply = veto.as_ref().unwrap_or(reply);
         self.front.answered(reply);
         if let Reply::Error(error) = reply
             && let Some(principal) = &*self.principal.borrow()
@@ -186,6 +193,9 @@ impl Connection {
                 None => break,
                 Some(ServerEvent::Hello(hello)) => self.greet(&hello),
                 Some(ServerEvent::Request { id, mut request, len }) => {
+                    if !self.keep_place_for(&request) {
+                        continue;
+                    }
                     if let Err(error) = self.permit(&mut request) {
                         self.reply(id.0, &Reply::Error(error));
                         continue;
@@ -232,13 +242,13 @@ impl Connection {
             .hello()
             .map_err(|code| ErrorReply::new(code, self.front.reason().unwrap_or(code.text())));
         let known = answer.and_then(|hello| {
-            self.admit(&client.auth)?;
+            self.admit(client)?;
+            self.move_in()?;
             Ok(hello)
         });
         let mut conn = self.conn.borrow_mut();
         match known {
             Ok(hello) => {
-                self.guest.stays();
                 self.told.set(self.news.see(&hello.nodes));
                 conn.accept(hello);
             }
@@ -283,6 +293,7 @@ pub struct Connections {
     live: RefCell<BTreeMap<u64, Rc<Connection>>>,
     next: Cell<u64>,
     guests: Rc<Guests>,
+    tenants: Tenants,
     buffers: Buffers,
     requests: Backlog,
     /// See `ENDED_PER_TURN`.
@@ -309,6 +320,7 @@ impl Connections {
             live: RefCell::default(),
             next: Cell::new(0),
             guests: Guests::new(limits.served, limits.refused),
+            tenants: Tenants::default(),
             buffers: Buffers::new(limits.buffers),
             requests: Backlog::new(limits.buffers),
             endings: Semaphore::new(ENDED_PER_TURN),
@@ -395,6 +407,9 @@ impl Connections {
                 connection.tell(hello);
             }
             connection.turn();
+            if !connection.over.get() {
+                connection.review_place(now);
+            }
         }
         next
     }
@@ -404,7 +419,8 @@ impl Connections {
             self.crowded.set(Some(now));
             tracing::warn!(
                 open = self.len(),
-                "too many client connections, more are refused: see client-connections-max"
+                "too many client connections, more are refused and idle ones are closed: see \
+                 client-connections-max and the quota connections"
             );
         }
     }
@@ -433,7 +449,9 @@ impl Connections {
         let connection = Rc::new(Connection {
             front,
             conn: RefCell::new(conn),
+            id,
             guest,
+            tenancy: Tenancy::default(),
             access: self.access.clone(),
             remote,
             principal: RefCell::default(),
@@ -452,14 +470,7 @@ impl Connections {
             reading: Cell::new(0),
             writing: Cell::new(0),
         });
-        if connection.guest.has_place() {
-            self.live.borrow_mut().insert(id, Rc::clone(&connection));
-        } else {
-            let code = ErrorCode::TOO_MANY_CONNECTIONS;
-            connection.conn.borrow_mut().refuse(ErrorReply::new(code, code.text()));
-            connection.turn();
-            self.log_crowd(clock.now());
-        }
+        self.live.borrow_mut().insert(id, Rc::clone(&connection));
         let reading = read::<E>(Rc::clone(&connection), reader, clock);
         let writing = write::<E>(Rc::clone(&connection), writer);
         // The writing task ends last, because it sends the remaining replies after reading has
@@ -474,12 +485,11 @@ impl Connections {
         let reader = reading.await.ok().flatten();
         // It may have handled what was received before the connection ended.
         connection.unwatch_all();
-        self.live.borrow_mut().remove(&id);
         // Acquires that still wait keep the connection in memory, but neither its places nor what it was
         // to send.
-        connection.principal.take();
+        connection.move_out();
+        self.live.borrow_mut().remove(&id);
         connection.admission.leave();
-        connection.guest.leaves();
         connection.asked.take();
         connection.conn.borrow_mut().discard();
         connection.reading.set(0);
@@ -515,7 +525,9 @@ async fn read<E: Env>(
         };
         match read {
             Ok(len) if len > 0 => {
-                connection.conn.borrow_mut().feed(&buf[..len], clock.now().0);
+                let now = clock.now();
+                connection.tenancy.heard_at.set(now);
+                connection.conn.borrow_mut().feed(&buf[..len], now.0);
                 connection.handle_all::<E>().await;
                 if len == buf.len() && connection.all.buffers.have_room() {
                     buf.resize((2 * len).min(READ_LEN), 0);

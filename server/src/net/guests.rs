@@ -1,8 +1,8 @@
 //! Which connections end if a core has no place for a new one: first those whose clients have not said
 //! hello yet, or have been answered for the last time. So silent strangers take no client's place.
 //!
-//! If nobody can be replaced, a new client is refused with an answer. Only a few connections at a time
-//! may wait for theirs: the sockets for them are shared by all cores.
+//! If nobody can be replaced, a new connection has no place, and `connection::places` decides about it after its
+//! hello. Only a few at a time can be without one: the sockets for them are shared by all cores.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -29,13 +29,13 @@ pub struct Guest {
     all: Rc<Guests>,
     /// A random number. So how long a connection stays does not depend on when it came.
     id: u64,
-    has_place: bool,
+    has_place: Cell<bool>,
     is_served: Cell<bool>,
     replaced: Rc<Notify>,
 }
 
 impl Guests {
-    /// Places for `max` connections, and for `refused_max` more that are only refused.
+    /// Places for `max` connections, and for `refused_max` more without a place.
     pub(super) fn new(max: usize, refused_max: usize) -> Rc<Self> {
         let (replaceable, refused) = (RefCell::default(), RefCell::default());
         Rc::new(Self { max, refused_max, served: Cell::new(0), replaceable, refused })
@@ -64,7 +64,7 @@ impl Guests {
         others.insert(random, Rc::clone(&replaced));
         drop(others);
         let (all, is_served) = (Rc::clone(self), Cell::new(false));
-        Guest { all, id: random, has_place, is_served, replaced }
+        Guest { all, id: random, has_place: Cell::new(has_place), is_served, replaced }
     }
 }
 
@@ -82,7 +82,21 @@ impl Guest {
 
     /// Returns false if all places are taken by connections that keep them.
     pub(super) fn has_place(&self) -> bool {
-        self.has_place
+        self.has_place.get()
+    }
+
+    /// Returns whether a place has become free since the connection arrived without one.
+    pub(super) fn could_take_place(&self) -> bool {
+        self.all.served.get() < self.all.max
+    }
+
+    /// Gives the connection the place that is free, unless it has one or was replaced.
+    pub(super) fn takes_place(&self) {
+        if self.all.refused.borrow_mut().remove(&self.id).is_some() {
+            self.has_place.set(true);
+            self.all.served.set(self.all.served.get() + 1);
+            self.is_served.set(true);
+        }
     }
 
     /// Resolves when the connection has to end for a new one.
@@ -114,7 +128,7 @@ impl Guest {
     /// Gives the place back.
     pub(super) fn ends(&self) {
         self.leaves();
-        let others = if self.has_place { &self.all.replaceable } else { &self.all.refused };
+        let others = if self.has_place() { &self.all.replaceable } else { &self.all.refused };
         others.borrow_mut().remove(&self.id);
     }
 }

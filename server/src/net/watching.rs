@@ -30,6 +30,12 @@ use crate::watch::{Start, Target, WatchName};
 #[derive(Default)]
 pub(super) struct Watching(RefCell<BTreeMap<u64, Watched>>);
 
+impl Watching {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.borrow().is_empty()
+    }
+}
+
 struct Watched {
     sink: Rc<WatchSink>,
     shard: ShardId,

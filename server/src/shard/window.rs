@@ -56,9 +56,10 @@ impl Window {
     pub(super) fn room(&self, waiting: u64) -> u64 {
         let limit = if self.loaded_commits >= PROBE_AFTER { LIGHT } else { self.size };
         let free = limit.saturating_sub(self.in_flight);
-        // Two or three proposals share the window. One would leave the leader idle while the followers
-        // work, and many small ones cost more processor time.
-        if free >= waiting.min(limit / 3) { free.min(limit / 2) } else { 0 }
+        // A few proposals share the window. One would leave the leader idle while the followers work,
+        // and many small ones cost more processor time.
+        let share = (limit / 4).max(MIN / 2).min(limit);
+        if free >= waiting.min(share / 3 * 2) { free.min(share) } else { 0 }
     }
 
     pub(super) fn begin(&mut self, cost: u64, was_limited: bool) -> Flight {

@@ -15,6 +15,7 @@ mod following;
 mod full;
 mod gathering;
 mod named;
+mod neighbours;
 mod notices;
 mod remaining;
 mod sharing;

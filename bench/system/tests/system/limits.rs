@@ -316,7 +316,8 @@ fn a_client_connects_when_a_node_has_room_and_manages_with_one_connection() {
     let _slot = process::beside_others();
     let cluster = Cluster::start(single().flag("client-connections-max", PLACES));
     let cluster = cluster.expect("a cluster");
-    let mut others: Vec<_> = (0..PLACES).map(|_| bare::connect(cluster.endpoint(1))).collect();
+    let mut others: Vec<_> =
+        (0..PLACES).map(|_| bare::occupy(bare::connect(cluster.endpoint(1)))).collect();
     runtime::on_this_thread().block_on(async {
         let before = accepted(&cluster);
         let connecting = tokio::spawn(Client::with_config(config(&cluster)));
@@ -344,9 +345,11 @@ fn a_client_connects_when_a_node_has_room_and_manages_with_one_connection() {
 fn a_client_works_through_a_follower_while_the_leader_has_no_room() {
     const PLACES: u64 = 4;
     let _slot = process::beside_others();
-    let (cluster, leader, _wire) =
+    let (cluster, leader, wire) =
         crate::steady::at_leader(bare::calm().flag("client-connections-max", PLACES));
-    let _others: Vec<_> = (1..PLACES).map(|_| bare::connect(cluster.endpoint(leader))).collect();
+    let _wire = bare::occupy(wire);
+    let _others: Vec<_> =
+        (1..PLACES).map(|_| bare::occupy(bare::connect(cluster.endpoint(leader)))).collect();
     runtime::on_this_thread().block_on(async {
         let (client, session) = connect(&cluster).await;
         let mut watch = watch(&client, "k").await;

@@ -13,6 +13,7 @@ mod members;
 mod memory;
 mod monitoring;
 mod outage;
+mod places;
 mod progress;
 mod quota;
 mod recipes_leader;

@@ -3,10 +3,13 @@
 use std::cell::{Cell, OnceCell};
 use std::sync::Arc;
 
+use leasehold_protocol::ids::ClusterId;
 use leasehold_protocol::reply::ErrorReply;
+use leasehold_protocol::request::ClientHello;
 
 use super::Connection;
-use crate::access::{Credential, Pass, Presence, Sender, Shown, number_of};
+use crate::access::{Arrival, Credential, Holding, Pass, Presence, Sender, Shown, number_of};
+use crate::env::MonoTime;
 
 /// The terms under which a connection is served.
 #[derive(Default)]
@@ -19,6 +22,7 @@ pub(super) struct Admission {
     shown: OnceCell<Arc<Shown>>,
     presence: Cell<Option<Presence>>,
     sender: Cell<Option<Sender>>,
+    holding: Arc<Holding>,
 }
 
 impl Admission {
@@ -27,8 +31,22 @@ impl Admission {
             edition: self.edition.get(),
             shown: self.shown.get().cloned(),
             sender: self.sender.get(),
+            holding: Some(Arc::clone(&self.holding)),
             ..Pass::default()
         }
+    }
+
+    pub(super) const fn is_admitted(&self) -> bool {
+        self.sender.get().is_some()
+    }
+
+    /// Returns the number of the client's identity.
+    pub(super) fn identity(&self) -> u64 {
+        self.sender.get().map_or(0, |sender| sender.identity)
+    }
+
+    pub(super) fn holds_until(&self) -> MonoTime {
+        self.holding.until()
     }
 
     /// Notes the end of the connection.
@@ -39,8 +57,10 @@ impl Admission {
 
 impl Connection {
     /// Finds out who the client is.
-    pub(super) fn admit(&self, token: &[u8]) -> Result<(), ErrorReply> {
-        let principal = self.access.identify(&self.remote, token)?;
+    pub(super) fn admit(&self, hello: &ClientHello) -> Result<(), ErrorReply> {
+        let is_first = hello.cluster == ClusterId::UNKNOWN;
+        let arrival = if is_first { Arrival::First } else { Arrival::Return };
+        let principal = self.access.identify_as(&self.remote, &hello.auth, arrival)?;
         let credential = principal.as_ref().map(|principal| principal.credential.clone());
         if credential.is_some() || self.remote.certificate.is_some() {
             let shown = Arc::new(Shown { credential, remote: self.remote.clone() });

@@ -38,7 +38,7 @@ pub(in crate::shard) struct Source {
 }
 
 impl Source {
-    pub(in crate::shard) fn of_lease(lease: &LeaseView<'_>) -> Self {
+    pub(in crate::shard) fn of_lease(lease: LeaseView<'_>) -> Self {
         Self { ttl_class: lease.ttl_ms().max(1).ilog2(), label: number_of(lease.label()) }
     }
 

@@ -74,7 +74,7 @@ impl<E: Env> Shard<E> {
         };
         let triage = &self.cleanup.triage;
         let work = 1 + view.claims_len() as u64;
-        triage.leases.borrow_mut().push(Source::of_lease(&view).path(guess), work, lease);
+        triage.leases.borrow_mut().push(Source::of_lease(view).path(guess), work, lease);
         if !triage.is_running.replace(true) {
             let _detached = E::Rt::spawn(Rc::clone(self).run_triage());
         }
@@ -131,7 +131,7 @@ impl<E: Env> Shard<E> {
     }
 
     pub(in crate::shard) fn source_of(&self, lease: LeaseId) -> Source {
-        self.state.borrow().lease(lease).as_ref().map(Source::of_lease).unwrap_or_default()
+        self.state.borrow().lease(lease).map(Source::of_lease).unwrap_or_default()
     }
 
     /// Returns the demand for a chore that removes a blocker from this key.

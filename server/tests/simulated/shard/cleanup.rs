@@ -1,6 +1,7 @@
 //! When many sessions end at once, their clean-up goes in steps, and whatever a client wants comes first.
 
 use leasehold_protocol::access::{AccessAction, AccessRequest, EndSessions};
+use leasehold_protocol::command::{OwnLease, Want};
 
 use super::*;
 
@@ -288,5 +289,108 @@ fn a_large_close_speeds_up_when_it_has_waited() {
         sleep_ms(30).await;
         let late = answered_in_50_ms().await;
         assert!(early > 0 && late > early * 5 / 4, "{early}, then {late}");
+    });
+}
+
+/// Opens a session of another process that holds a key, which nobody waits for.
+async fn other_process(cluster: &Crowded, ttl_ms: u32) -> LeaseId {
+    let open = Command::Open { ttl_ms, secret: SECRET, label: b"other".to_vec() };
+    let lease = plain::opened(&cluster.service.outcome(cluster.leader, open).await);
+    let acquire = plain::acquire(caller(lease, 1), b"other", vec![], 0);
+    plain::granted(&cluster.service.outcome(cluster.leader, acquire).await);
+    lease
+}
+
+#[test]
+fn the_record_and_the_expiry_of_another_process_pass_the_backlog() {
+    run(101, async {
+        let cluster = Crowded::start().await;
+        sleep_ms(10).await;
+        let other = other_process(&cluster, TTL_MS).await;
+        let recorded = || cluster.service.state(cluster.leader).remaining_times().clone();
+        until("the other is recorded", || recorded().get(other).is_some()).await;
+        assert!(recorded().len() < CROWD * 3 / 4, "after {} records", recorded().len());
+        until("the other has ended", || cluster.service.has_ended(cluster.leader, other)).await;
+        assert!(cluster.left() > CROWD / 2, "only {} sessions were left", cluster.left());
+    });
+}
+
+#[test]
+fn no_request_is_refused_because_of_a_lease_in_the_backlog() {
+    let take = |lease, mode, limit| Command::AcquireAll {
+        caller: caller(lease, 4),
+        wants: vec![Want { key: b"shared".to_vec(), mode, limit, reentrant: false }],
+        own: None,
+        value: vec![],
+        wait_ms: u32::MAX,
+        delay_ms: 0,
+    };
+    for case in ["upgrade", "another capacity", "no semaphore"] {
+        run(102, async move {
+            let cluster = Crowded::start().await;
+            let Crowded { service, leader, user, .. } = &cluster;
+            let (mode, limit) =
+                if case == "upgrade" { (Mode::SHARED, 0) } else { (Mode::permits(1), 3) };
+            let dead = cluster.crowd[CROWD - 2];
+            plain::granted(&service.outcome(*leader, take(dead, mode, limit)).await);
+            let command = match case {
+                "upgrade" => Command::Convert {
+                    token: plain::granted(&service.outcome(*leader, take(*user, mode, 0)).await)
+                        .token,
+                    caller: caller(*user, 7),
+                    key: b"shared".to_vec(),
+                    mode: Mode::EXCLUSIVE,
+                },
+                "another capacity" => take(*user, mode, 5),
+                _ => take(*user, Mode::EXCLUSIVE, 0),
+            };
+            cluster.begin_to_end(End::Silence).await;
+            assert!(!service.has_ended(*leader, dead), "INVALID: its turn has come");
+            let outcome = service.outcome(*leader, command).await;
+            assert!(!matches!(outcome, Outcome::Refused { .. }), "{case}: {outcome:?}");
+        });
+    }
+}
+
+#[test]
+fn expiry_keeps_up_with_the_grants() {
+    const PER_MS: u64 = 50;
+    const OWN_TTL_MS: u64 = 1_000;
+    run(103, async {
+        let (service, leader) = Service::of_three().await;
+        let (cluster, delay) = (&service.cluster, Duration::from_micros(1_200));
+        for follower in (1..=3).filter(|node| *node != leader) {
+            let [from, to] = [leader, follower].map(|node| cluster.machine(node).domain);
+            cluster.net.set_delay(from, to, delay, delay);
+        }
+        let session = service.open_for(leader, LONG_TTL_MS).await;
+        let take = |count: u64| Command::Acquire {
+            caller: Caller {
+                floor: Number((3 * count).saturating_sub(6_000)),
+                ..caller(session, 3 * count + 1)
+            },
+            key: count.to_string().into_bytes(),
+            mode: Mode::EXCLUSIVE,
+            own: Some(OwnLease { ttl_ms: OWN_TTL_MS as u32, secret: SECRET }),
+            value: vec![],
+            wait_ms: 0,
+        };
+        // The bursts last for less than a TTL, so that the small state of these tests has room for them.
+        let burst_ms = 100;
+        let mut sent = 0;
+        let mut send_for = async |ms: u64, per_ms: u64| {
+            for _ in 0..ms {
+                service.commands(leader, (sent..sent + per_ms).map(take));
+                sent += per_ms;
+                sleep_ms(1).await;
+            }
+        };
+        send_for(burst_ms, PER_MS).await;
+        let first_burst = service.state(leader).last_lease();
+        assert!(first_burst > burst_ms * PER_MS * 9 / 10, "INVALID: only {first_burst} grants");
+        let left = || service.state(leader).leases().filter(|(id, _)| id.0 <= first_burst).count();
+        until("the first of them ends", || (left() as u64) < first_burst).await;
+        send_for(burst_ms + 40, PER_MS).await;
+        assert_eq!(left(), 1, "only the session remains");
     });
 }

@@ -57,20 +57,15 @@ fn crowd(rig: &Rig, id: u64) -> Vec<TcpStream> {
     crowd
 }
 
-/// Takes the places that a crowd has left, and sees that the next client is refused.
+/// Takes the places that a crowd has left, and one more at the cost of an idle connection.
 fn take_last_places(rig: &Rig, id: u64) -> Vec<Wire> {
-    let mut last = Vec::new();
-    loop {
-        match Wire::connect(rig.cluster.addresses(id).client, bare::LIMIT) {
-            Ok(wire) => last.push(wire),
-            Err(error) => {
-                let text = ErrorCode::TOO_MANY_CONNECTIONS.text();
-                assert!(error.to_string().contains(text), "{error}");
-                assert_eq!(last.len(), SPARE);
-                return last;
-            }
-        }
-    }
+    let take = |_| bare::occupy(bare::connect(rig.cluster.addresses(id).client));
+    let last = (0..=SPARE).map(take).collect();
+    bare::until("the node is at its limit", || {
+        let open = rig.cluster.metric(id, "leasehold_connections", "port=\"client\"");
+        open.is_ok_and(|open| open as usize == CONNECTIONS_MAX)
+    });
+    last
 }
 
 /// Returns whether the node has closed the connection, without reading from it.

@@ -355,12 +355,11 @@ fn a_crowd_beyond_the_limit_of_open_files_harms_nobody() {
     let slots = process::descriptor_slots(cluster.pid(1).expect("it runs"));
     assert!(slots >= LIMIT_OF_FILES, "the crowd would make the kernel grow a table of {slots}");
     let addr = cluster.addresses(1).client;
-    let mut attached = bare::connect(addr);
-    let mut lease = bare::open_lease(&mut attached, TTL_MS);
+    let mut attached = bare::occupy(bare::connect(addr));
     let (mut served, mut refused) = (Vec::new(), 0);
     while refused < REFUSED {
         match Wire::connect(addr, LIMIT) {
-            Ok(wire) => served.push(wire),
+            Ok(wire) => served.push(bare::occupy(wire)),
             Err(error) => {
                 assert_ne!(error.kind(), ErrorKind::TimedOut, "neither served nor refused");
                 refused += 1;
@@ -370,13 +369,15 @@ fn a_crowd_beyond_the_limit_of_open_files_harms_nobody() {
     }
     assert!(served.len() > 50, "{} were served", served.len());
     let snapshots = || cluster.metric(1, "leasehold_shard_purged_index", "");
+    let purged_before = snapshots().expect("a page");
+    let mut lease = bare::open_lease(&mut attached, TTL_MS);
     let mut number = 1;
     until("the log is cut behind snapshots", || {
         let grant = bare::grant(&mut attached, &lease, number, "k");
         bare::outcome(&mut attached, &lease.release(number + 2, "k", grant.token));
         lease.floor = number + 2;
         number += 3;
-        snapshots().is_ok_and(|index| index > 100.0)
+        snapshots().is_ok_and(|index| index > purged_before + 100.0)
     });
     let log = cluster.log(1);
     assert_eq!(log.matches("too many client connections").count(), 1, "{log}");

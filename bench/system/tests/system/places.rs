@@ -1,0 +1,132 @@
+//! A program that leaks connections locks out neither an administrator, nor another tenant, nor a holder
+//! that reconnects.
+
+use std::io;
+
+use leasehold_harness::bare::{self, LIMIT, Lease, until};
+use leasehold_harness::cluster::{Cluster, Spec, token_hash};
+use leasehold_harness::process;
+use leasehold_harness::wire::{Wire, refusal};
+use leasehold_protocol::ids::ClusterId;
+use leasehold_protocol::reply::Reply;
+use leasehold_protocol::request::Request;
+
+const PLACES: usize = 8;
+const TTL_MS: u32 = 600_000;
+
+fn token(name: &str) -> String {
+    format!("the access token of {name}, which nobody else has")
+}
+
+/// A node with two tenants and an administrator.
+struct Node {
+    cluster: Cluster,
+    id: ClusterId,
+}
+
+impl Node {
+    fn start(places: usize, rules_of_leaky: &str) -> Self {
+        let section = |(name, rules)| {
+            let hash = token_hash(&token(name));
+            format!("[{name}]\ntoken-sha256 = \"{hash}\"\nlock = [\"*\"]\n{rules}\n")
+        };
+        let sections = [("leaky", rules_of_leaky), ("tidy", ""), ("ops", "admin = true")];
+        let spec =
+            Spec { nodes: 1, permissions: Some(sections.map(section).concat()), ..Spec::default() };
+        let cluster =
+            Cluster::start(spec.flag("client-connections-max", places)).expect("a cluster");
+        let mut node = Self { cluster, id: ClusterId::UNKNOWN };
+        node.id = node.connect("ops").expect("there is room").hello().cluster;
+        until("that connection is gone", || node.open() == 0);
+        node
+    }
+
+    fn connect(&self, name: &str) -> io::Result<Wire> {
+        Wire::connect_as(self.cluster.endpoint(1), &token(name), LIMIT)
+    }
+
+    /// Connects like a client that has met the cluster, as soon as the node admits it.
+    fn reconnect(&self, name: &str) -> Wire {
+        let mut wire = None;
+        until("the node admits the client", || {
+            wire = Wire::connect_with(self.cluster.endpoint(1), self.id, &token(name), LIMIT).ok();
+            wire.is_some()
+        });
+        wire.expect("just made")
+    }
+
+    fn open(&self) -> usize {
+        self.cluster.metric(1, "leasehold_connections", "client").expect("a page") as usize
+    }
+
+    /// Returns a session with a lock and one without, whose connection has ended.
+    fn sessions(&self, name: &str) -> [Lease; 2] {
+        let mut wire = self.connect(name).expect("there is room");
+        let leases = [0, 1].map(|_| bare::open_lease(&mut wire, TTL_MS));
+        bare::grant(&mut wire, &leases[0], 1, name);
+        drop(wire);
+        until("that connection is gone", || self.open() == 0);
+        leases
+    }
+}
+
+fn count_served(wires: &mut [Wire]) -> usize {
+    wires
+        .iter_mut()
+        .filter_map(|wire| wire.call(&Request::Ping, LIMIT).ok())
+        .filter(|reply| *reply == Reply::Pong)
+        .count()
+}
+
+#[test]
+fn an_idle_connection_makes_room_for_a_holder_but_not_for_an_empty_session() {
+    let _slot = process::beside_others();
+    for (places, rules) in [(PLACES, String::new()), (100, format!("connections = {PLACES}"))] {
+        let node = Node::start(places, &rules);
+        let [holder, empty] = node.sessions("leaky");
+        let mut leaked: Vec<_> =
+            (1..PLACES).map(|_| node.connect("leaky").expect("there is room")).collect();
+        let mut busy = [bare::occupy(node.connect("leaky").expect("there is room"))];
+
+        let mut evicted_earlier = node.reconnect("leaky");
+        let reply = evicted_earlier.call(&empty.renew(), LIMIT).expect("an answer");
+        assert!(refusal(&reply).is_some(), "{reply:?}");
+        assert_eq!(count_served(&mut leaked), PLACES - 1);
+
+        let mut returned = [node.reconnect("leaky")];
+        let reply = returned[0].call(&holder.renew(), LIMIT).expect("an answer");
+        assert!(matches!(reply, Reply::Renewed(_)), "{reply:?}");
+        until("the node is back at the limit", || node.open() == PLACES);
+        let served = [&mut leaked[..], &mut busy, &mut returned].map(count_served);
+        assert_eq!(served, [PLACES - 2, 1, 1], "{rules}");
+    }
+}
+
+#[test]
+fn an_identity_that_uses_all_places_yields_to_another_and_to_an_administrator() {
+    let _slot = process::beside_others();
+    let node = Node::start(PLACES, "");
+    let occupy = |name| node.connect(name).map(bare::occupy);
+    let mut leaked: Vec<_> = (0..PLACES).map(|_| occupy("leaky").expect("there is room")).collect();
+    let is_refused = |name| {
+        node.connect(name).is_err_and(|error| error.to_string().contains("too_many_connections"))
+    };
+    assert!(is_refused("leaky"));
+    let mut tidy: Vec<_> = (0..PLACES / 2).map(|_| occupy("tidy").expect("its share")).collect();
+    assert!(is_refused("tidy") && is_refused("leaky"));
+    assert_eq!([&mut leaked[..], &mut tidy].map(count_served), [PLACES / 2; 2]);
+    // Even more of them than its share.
+    let _admins: Vec<_> = (0..PLACES).map(|_| occupy("ops").expect("an administrator")).collect();
+}
+
+#[test]
+fn the_connection_of_a_dead_holder_makes_room() {
+    let _slot = process::beside_others();
+    let node = Node::start(1, "");
+    let mut dead = node.connect("leaky").expect("there is room");
+    let lease = bare::open_lease(&mut dead, 4_000);
+    bare::grant(&mut dead, &lease, 1, "k");
+    bare::call(&mut dead, &lease.renew());
+    let _next = bare::occupy(node.reconnect("leaky"));
+    assert_eq!(count_served(&mut [dead]), 0);
+}

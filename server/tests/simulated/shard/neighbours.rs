@@ -1,0 +1,132 @@
+//! A light client beside busy ones: at the leader, through a follower, and over slow links.
+
+use leasehold_server::access::{Pass, Sender};
+
+use super::*;
+
+const BACKLOG: u64 = 6_000;
+
+/// A client's connection.
+#[derive(Clone)]
+struct Client {
+    sender: Sender,
+    /// The ids of the answered requests in their order, and whether each was refused.
+    answered: Rc<RefCell<Vec<(u64, bool)>>>,
+}
+
+impl ReplySink for Client {
+    fn reply(&self, id: u64, reply: &Reply) {
+        self.answered.borrow_mut().push((id, matches!(reply, Reply::Error(_))));
+    }
+
+    fn pass(&self) -> Option<Pass> {
+        Some(Pass { sender: Some(self.sender), ..Pass::default() })
+    }
+}
+
+impl Client {
+    fn new(identity: u64, client: u64) -> Self {
+        Self { sender: Sender { identity, client }, answered: Rc::default() }
+    }
+
+    fn send(&self, service: &Service, node: u64, commands: Vec<Command>) {
+        let (shard, client) = (service.shards[&node].clone(), Rc::new(self.clone()));
+        let submit = async move {
+            for (id, command) in (0..).zip(commands) {
+                let request = CommandRequest { shard: SHARD, timeout_ms: 60_000, command };
+                let to = ReplyTo::new(client.clone(), id);
+                shard.submit(Request::Command(request), to, Origin::Client);
+            }
+        };
+        drop(service.cluster.world.spawn_in(service.cluster.machine(node).domain, submit));
+    }
+
+    /// Sends commands that the log takes, but that leave the state as it is.
+    fn flood(&self, service: &Service, node: u64, count: u64) {
+        let label = format!("client-{}", self.sender.client).into_bytes();
+        let (key, token) = (KEY.to_vec(), Token(1));
+        let command = Command::AskYield { key, token, who: label, why: vec![], within_ms: 0 };
+        self.send(service, node, vec![command; count as usize]);
+    }
+
+    fn served(&self) -> u64 {
+        self.answered.borrow().iter().filter(|(_, is_refused)| !is_refused).count() as u64
+    }
+}
+
+/// Three nodes with a round trip of 4 ms, so that a backlog lasts.
+async fn distant() -> (Service, u64) {
+    let (service, leader) = Service::of_three().await;
+    let (cluster, delay) = (&service.cluster, Duration::from_millis(2));
+    for follower in (1..=3).filter(|node| *node != leader) {
+        let [from, to] = [leader, follower].map(|node| cluster.machine(node).domain);
+        cluster.net.set_delay(from, to, delay, delay);
+        cluster.net.set_delay(to, from, delay, delay);
+    }
+    (service, leader)
+}
+
+#[test]
+fn a_light_client_passes_a_backlog_which_keeps_its_order() {
+    run(1, async {
+        let (service, leader) = distant().await;
+        let (busy, light) = (Client::new(0, 1), Client::new(0, 2));
+        busy.flood(&service, leader, BACKLOG);
+        sleep_ms(1).await;
+        light.flood(&service, leader, 1);
+        until("the light client is served", || light.served() == 1).await;
+        assert!(busy.served() < BACKLOG / 4, "it came after {}", busy.served());
+        until("the backlog is served", || busy.served() == BACKLOG).await;
+        assert!(busy.answered.borrow().is_sorted());
+    });
+}
+
+#[test]
+fn a_light_client_passes_a_backlog_through_the_same_follower() {
+    run(2, async {
+        let (service, leader) = distant().await;
+        let (busy, light, follower) = (Client::new(0, 1), Client::new(0, 2), leader % 3 + 1);
+        // The link to the leader is open before the flood.
+        service.open(follower).await;
+        busy.flood(&service, follower, BACKLOG);
+        sleep_ms(1).await;
+        light.flood(&service, follower, 1);
+        until("the light client is answered", || !light.answered.borrow().is_empty()).await;
+        let before = busy.served();
+        assert_eq!(light.served(), 1);
+        until("all are answered", || busy.answered.borrow().len() as u64 == BACKLOG).await;
+        assert!(busy.served() < BACKLOG, "INVALID: the link was never full");
+        assert!(before < busy.served() / 2, "it came after {before} of {}", busy.served());
+    });
+}
+
+#[test]
+fn an_identity_gains_nothing_by_more_clients() {
+    run(3, async {
+        let (service, leader) = distant().await;
+        let many: Vec<_> = (1..=4).map(|client| Client::new(1, client)).collect();
+        let single = Client::new(2, 5);
+        for client in many.iter().chain([&single]) {
+            client.flood(&service, leader, BACKLOG);
+        }
+        until("half of one backlog is served", || single.served() > BACKLOG / 2).await;
+        let together: u64 = many.iter().map(Client::served).sum();
+        assert!(together.abs_diff(single.served()) < 200, "{together}, {}", single.served());
+    });
+}
+
+#[test]
+fn a_close_does_not_overtake_the_release_before_it() {
+    run(4, async {
+        let (service, leader) = distant().await;
+        let lease = service.open(leader).await;
+        let token = service.acquire(leader, lease, 1).await.token;
+        let client = Client::new(0, 1);
+        let cancel = Command::Cancel { caller: caller(LeaseId(0), 2), release_if_granted: false };
+        let mut commands = vec![cancel; 2_000];
+        commands.extend([release(lease, 3, token), Command::Close { lease, secret: SECRET }]);
+        client.send(&service, leader, commands);
+        until("all are served", || client.served() == 2_002).await;
+        assert!(client.answered.borrow().is_sorted());
+    });
+}
