@@ -2,8 +2,8 @@
 //! refuse those of a node with an old policy, and a wait can be ended when its credential is revoked.
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use leasehold_protocol::ids::NodeId;
 
@@ -19,35 +19,37 @@ pub struct Pass {
     pub via: NodeId,
     /// What a client of this node has shown, if anything.
     pub shown: Option<Arc<Shown>>,
-    /// Who a client of this node is.
-    pub sender: Option<Sender>,
-    /// For a client of this node.
-    pub holding: Option<Arc<Holding>>,
+    /// The connection of a client of this node.
+    pub connection: Option<Arc<Local>>,
 }
 
-/// Until when a connection counts as that of a holder or a waiter. The shards, on any core, extend that time.
-#[derive(Debug, Default)]
-pub struct Holding(AtomicU64);
-
-impl Holding {
-    /// Returns that time.
-    pub fn until(&self) -> MonoTime {
-        MonoTime(self.0.load(Ordering::Relaxed))
-    }
-
-    /// Extends it to at least `until`.
-    pub fn extend(&self, until: MonoTime) {
-        self.0.fetch_max(until.0, Ordering::Relaxed);
-    }
-}
-
-/// A client and its identity, as the fair queue tells them apart.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Sender {
-    /// `number_of` the identity's name, which is empty without permissions.
+/// A client's connection to this node, as the shards on all cores know it.
+#[derive(Debug)]
+pub struct Local {
+    /// `number_of` its identity's name, which is empty without permissions.
     pub identity: u64,
-    /// Different for each client of the identity.
-    pub client: u64,
+    /// Different for each connection.
+    pub id: u64,
+    /// `number_of` the first label that its commands have used.
+    pub label: OnceLock<u64>,
+    holds_until: AtomicU64,
+}
+
+impl Local {
+    /// Describes a connection that has sent nothing yet.
+    pub const fn new(identity: u64, id: u64) -> Self {
+        Self { identity, id, label: OnceLock::new(), holds_until: AtomicU64::new(0) }
+    }
+
+    /// Returns until when it counts as the connection of a holder or a waiter.
+    pub fn holds_until(&self) -> MonoTime {
+        MonoTime(self.holds_until.load(Ordering::Relaxed))
+    }
+
+    /// Extends that time to at least `until`.
+    pub fn extend_holding(&self, until: MonoTime) {
+        self.holds_until.fetch_max(until.0, Ordering::Relaxed);
+    }
 }
 
 /// Returns a number that stands for a name on all cores of a node.

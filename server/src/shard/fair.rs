@@ -26,9 +26,6 @@ pub(super) trait Queue: Default {
     /// Returns the total cost of the items.
     fn cost(&self) -> u64;
 
-    /// Returns the cost of the items in one line.
-    fn cost_of(&self, path: Self::Path) -> u64;
-
     /// Adds an item. Its cost must not be zero.
     fn push(&mut self, path: Self::Path, cost: u64, item: Self::Item);
 
@@ -46,8 +43,8 @@ pub(super) trait Queue: Default {
         removed: &mut Vec<Self::Item>,
     );
 
-    /// Returns the line that is reached through the heaviest member of each level.
-    fn heaviest(&self) -> Option<&Line<Self::Item>>;
+    /// Returns the oldest item of the heaviest line: the one below the heaviest member of each level.
+    fn heaviest(&self) -> Option<&Self::Item>;
 
     fn is_empty(&self) -> bool {
         self.cost() == 0
@@ -72,14 +69,6 @@ impl<T> Default for Line<T> {
 }
 
 impl<T> Line<T> {
-    pub(super) fn len(&self) -> usize {
-        self.items.len()
-    }
-
-    pub(super) fn oldest(&self) -> Option<&T> {
-        self.items.front().map(|(_, item)| item)
-    }
-
     fn extract_from(&mut self, first: usize, must_go: &impl Fn(&T) -> bool, removed: &mut Vec<T>) {
         if !self.items.range(first..).any(|(_, item)| must_go(item)) {
             return;
@@ -100,10 +89,6 @@ impl<T> Queue for Line<T> {
     type Item = T;
 
     fn cost(&self) -> u64 {
-        self.cost
-    }
-
-    fn cost_of(&self, (): ()) -> u64 {
         self.cost
     }
 
@@ -130,8 +115,8 @@ impl<T> Queue for Line<T> {
         self.extract_from(self.items.len().saturating_sub(count), may_go, removed);
     }
 
-    fn heaviest(&self) -> Option<&Self> {
-        Some(self)
+    fn heaviest(&self) -> Option<&T> {
+        self.items.front().map(|(_, item)| item)
     }
 }
 
@@ -168,9 +153,9 @@ impl<K, Q> Default for Fair<K, Q> {
 }
 
 impl<K: Copy + Ord, Q: Queue> Fair<K, Q> {
-    /// Returns whether a member has items.
-    pub(super) fn has(&self, key: K) -> bool {
-        self.members.get(&key).is_some_and(|member| !member.queue.is_empty())
+    /// Returns a member's queue, unless it is empty.
+    pub(super) fn get(&self, key: K) -> Option<&Q> {
+        self.members.get(&key).map(|member| &member.queue).filter(|queue| !queue.is_empty())
     }
 
     fn heaviest_key(&self) -> Option<K> {
@@ -184,10 +169,6 @@ impl<K: Copy + Ord, Q: Queue> Queue for Fair<K, Q> {
 
     fn cost(&self) -> u64 {
         self.cost
-    }
-
-    fn cost_of(&self, (key, rest): Self::Path) -> u64 {
-        self.members.get(&key).map_or(0, |member| member.queue.cost_of(rest))
     }
 
     fn push(&mut self, (key, rest): Self::Path, cost: u64, item: Q::Item) {
@@ -262,7 +243,7 @@ impl<K: Copy + Ord, Q: Queue> Queue for Fair<K, Q> {
         self.cost += member.queue.cost();
     }
 
-    fn heaviest(&self) -> Option<&Line<Q::Item>> {
+    fn heaviest(&self) -> Option<&Q::Item> {
         self.members[&self.heaviest_key()?].queue.heaviest()
     }
 }

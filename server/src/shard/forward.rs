@@ -85,7 +85,10 @@ impl<E: Env> Shard<E> {
     fn terms_of(&self, to: &ReplyTo) -> Terms {
         to.pass().map_or_else(
             || self.own_terms(),
-            |pass| Terms { edition: pass.edition, client: pass.sender.map(|sender| sender.client) },
+            |pass| Terms {
+                edition: pass.edition,
+                client: pass.connection.map(|connection| connection.id),
+            },
         )
     }
 

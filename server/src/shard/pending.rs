@@ -2,15 +2,15 @@
 //! (docs/contributing/decisions/037-one-fair-queue.md).
 //!
 //! The leader's own commands, such as expiries, get as much as all clients together. Identities share the
-//! clients' half equally, and so do the clients of one identity. What one of them leaves unused goes to
+//! clients' half equally, and so do the clients of one identity, and the connections of one client. What one of them leaves unused goes to
 //! the others. A full queue refuses the newest commands of its heaviest user.
 
 use leasehold_protocol::command::Command;
 
 use super::admission::frees;
 use super::fair::{Fair, Line, Queue};
+use super::sender::Sender;
 use super::slot::Slot;
-use crate::access::Sender;
 use crate::env::MonoTime;
 
 /// Maximum number of commands that wait, and of their approximate bytes.
@@ -39,14 +39,15 @@ enum Side {
     Clients,
 }
 
-/// By side, identity and client.
-type Shares = Fair<Side, Fair<u64, Fair<u64, Line<Queued>>>>;
+/// A client's commands by connection.
+type Connections = Fair<u64, Line<Queued>>;
+/// By side, identity and label.
+type Shares = Fair<Side, Fair<u64, Fair<u64, Connections>>>;
 
 fn path_of(sender: Option<Sender>) -> <Shares as Queue>::Path {
-    match sender {
-        Some(Sender { identity, client }) => (Side::Clients, (identity, (client, ()))),
-        None => (Side::Leader, (0, (0, ()))),
-    }
+    let side = if sender.is_some() { Side::Clients } else { Side::Leader };
+    let Sender { identity, label, connection } = sender.unwrap_or_default();
+    (side, (identity, (label, (connection, ()))))
 }
 
 /// See the module.
@@ -55,6 +56,8 @@ pub(super) struct Pending {
     shares: Shares,
     len: usize,
     bytes: usize,
+    /// The sender of the last command whose client had no other in the queue.
+    newcomer: Option<Sender>,
 }
 
 impl Pending {
@@ -67,19 +70,26 @@ impl Pending {
     }
 
     pub(super) fn has_commands_of(&self, sender: Sender) -> bool {
-        self.shares.cost_of(path_of(Some(sender))) > 0
+        self.client(Some(sender)).is_some_and(|client| client.get(sender.connection).is_some())
     }
 
-    /// Returns the oldest command of the heaviest user, and how many of its commands wait.
-    pub(super) fn heaviest(&self) -> Option<(&Queued, usize)> {
-        let line = self.shares.heaviest()?;
-        Some((line.oldest()?, line.len()))
+    /// Returns the cost of the commands of the client that has joined the queue last.
+    pub(super) fn cost_of_newcomer(&self) -> u64 {
+        self.client(self.newcomer).map_or(0, Connections::cost)
+    }
+
+    /// Returns the oldest command of the heaviest user.
+    pub(super) fn heaviest(&self) -> Option<&Queued> {
+        self.shares.heaviest()
     }
 
     /// Adds a command. Returns the slots of the commands for which there is no room now, which need not
     /// include this one.
     pub(super) fn push(&mut self, queued: Queued, cost: u64) -> Vec<Slot> {
         let may_use_reserve = frees(&queued.command);
+        if self.client(queued.slot.sender).is_none() {
+            self.newcomer = queued.slot.sender;
+        }
         self.len += 1;
         self.bytes += queued.size;
         self.shares.push(path_of(queued.slot.sender), cost, queued);
@@ -108,6 +118,11 @@ impl Pending {
         self.forget(removed)
     }
 
+    fn client(&self, sender: Option<Sender>) -> Option<&Connections> {
+        let (side, (identity, (label, _))) = path_of(sender);
+        self.shares.get(side)?.get(identity)?.get(label)
+    }
+
     const fn exceeds(&self, len_max: usize, bytes_max: usize) -> bool {
         self.len > len_max || self.bytes > bytes_max
     }
@@ -132,8 +147,8 @@ mod tests {
 
     use super::*;
 
-    const BUSY: Sender = Sender { identity: 1, client: 1 };
-    const LIGHT: Sender = Sender { identity: 1, client: 2 };
+    const BUSY: Sender = Sender { identity: 1, label: 1, connection: 1 };
+    const LIGHT: Sender = Sender { connection: 2, ..BUSY };
 
     fn open() -> Command {
         Command::Open { ttl_ms: 1_000, secret: Secret::default(), label: Vec::new() }

@@ -242,8 +242,11 @@ impl<E: Env> Shard<E> {
     pub async fn run_proposals(self: Rc<Self>) {
         loop {
             self.work.until(|| self.proposer.borrow().is_ready()).await;
-            self.gather().await;
-            self.keep_pace().await;
+            // Otherwise a light client exceeds the window, and would gain nothing by waiting.
+            if self.proposer.borrow().has_room() {
+                self.gather().await;
+                self.keep_pace().await;
+            }
             self.group.until_entries_are_taken().await;
             self.propose_pending();
         }

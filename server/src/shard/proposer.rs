@@ -1,6 +1,9 @@
 //! Decides which commands enter the log, and when. One entry carries the commands that arrived while
 //! earlier proposals were in flight, as far as the window has room. A lone command is proposed at once.
 //!
+//! A client with only a few commands does not wait for room in a full window: one small proposal at a time may
+//! exceed it. That costs the others at most one entry per commit.
+//!
 //! It has no clock and does no I/O; `propose` drives it.
 
 use std::collections::BTreeMap;
@@ -14,7 +17,7 @@ use super::admission::Room;
 use super::cost::{cost_of, size_of_command};
 use super::pending::{Pending, Queued};
 use super::slot::Slot;
-use super::window::{Flight, Window};
+use super::window::{Flight, LIGHT, Users, Window};
 use crate::env::MonoTime;
 use crate::raft::{BATCH_LEN_MAX, EntryData, Leadership};
 
@@ -30,6 +33,9 @@ const FULL_BATCHES_MAX: usize = 4;
 const PROPOSALS_MAX: usize = 32;
 /// Longest pause between two proposals, unless that would put too many in flight.
 const PAUSE_MAX: Duration = Duration::from_millis(2);
+
+/// For this long after the commands of two clients have followed each other, the shard counts as shared.
+const SHARED_FOR: Duration = Duration::from_mins(1);
 
 /// The longest command that passes the input checks fits into an entry with room to spare.
 const _: () = assert!(4 * leasehold_protocol::limits::VALUE_LEN_MAX < BATCH_LEN_MAX);
@@ -94,11 +100,16 @@ struct Proposal {
 pub(super) struct Proposer {
     pending: Pending,
     last_serial: u64,
+    /// The identity and label of the last command from a client.
+    last_client: Option<(u64, u64)>,
+    shared_until: MonoTime,
     /// The commands of the next entry. Empty between calls, and kept for its memory.
     chosen: Vec<Queued>,
     window: Window,
     in_flight: BTreeMap<u64, Proposal>,
     bytes_in_flight: usize,
+    /// The proposal that exceeds the window for a light client.
+    overdraft: Option<u64>,
     next_proposal: u64,
     proposed_at: MonoTime,
     /// The usual time from a proposal to its outcome.
@@ -125,11 +136,20 @@ impl Proposer {
         self.pending.len() == 0 && self.in_flight.is_empty()
     }
 
-    /// Returns whether commands wait, and there is room for a proposal.
+    /// Returns whether commands wait, and may be proposed.
     pub(super) fn is_ready(&self) -> bool {
         self.pending.len() > 0
             && may_propose(self.in_flight.len(), self.bytes_in_flight)
-            && self.window.room(self.pending.cost()) > 0
+            && (self.has_room() || self.may_overdraw())
+    }
+
+    /// Returns whether the window has room for a proposal.
+    pub(super) fn has_room(&self) -> bool {
+        self.window.room(self.pending.cost()) > 0
+    }
+
+    fn may_overdraw(&self) -> bool {
+        self.overdraft.is_none() && (1..=LIGHT).contains(&self.pending.cost_of_newcomer())
     }
 
     /// Returns whether so few commands wait that their entry would cost more than they do, while the
@@ -153,6 +173,13 @@ impl Proposer {
     ) -> Vec<Slot> {
         let size = size_of_command(&command);
         let cost = cost_of(&command, size, state);
+        if let Some(sender) = slot.sender {
+            let client = (sender.identity, sender.label);
+            if self.last_client.is_some_and(|last| last != client) {
+                self.shared_until = now.after(SHARED_FOR);
+            }
+            self.last_client = Some(client);
+        }
         self.last_serial += 1;
         self.pending
             .push(Queued { command, slot, size, since: now, serial: self.last_serial }, cost)
@@ -164,10 +191,14 @@ impl Proposer {
         let mut taken = Taken::default();
         let proposal = self.next_proposal;
         self.offsets.retain(|_, user| self.in_flight.contains_key(user));
-        let budget = self.window.room(self.pending.cost());
+        let overdraws = !self.has_room() && self.may_overdraw();
+        let budget = if overdraws { 2 * LIGHT } else { self.window.room(self.pending.cost()) };
         let mut cost = 0;
         let mut bytes = HEADER_LEN_MAX;
         while cost < budget && self.chosen.len() < BATCH_COMMANDS_MAX {
+            if overdraws && self.pending.cost_of_newcomer() == 0 {
+                break;
+            }
             let is_first = self.chosen.is_empty();
             let fits = |queued: &Queued| is_first || bytes + queued.size <= BATCH_LEN_MAX;
             let Some((its_cost, queued)) = self.pending.pop_if(fits) else { break };
@@ -188,6 +219,9 @@ impl Proposer {
             }
         }
         if !self.chosen.is_empty() {
+            if overdraws {
+                self.overdraft = Some(proposal);
+            }
             taken.entry = Some(self.begin(moment, cost, bytes));
         }
         taken
@@ -205,7 +239,8 @@ impl Proposer {
         }
         let data = EntryData::from(writer.finish());
         let bytes = data.bytes().len();
-        let flight = self.window.begin(cost, self.pending.len() > 0);
+        let users = if moment.now < self.shared_until { Users::Several } else { Users::One };
+        let flight = self.window.begin(cost, self.pending.len() > 0, users);
         let proposal = self.next_proposal;
         self.next_proposal += 1;
         self.in_flight.insert(proposal, Proposal { slots, bytes, flight });
@@ -219,6 +254,7 @@ impl Proposer {
         let Proposal { slots, bytes, flight } =
             self.in_flight.remove(&proposal).expect("a proposal ends once");
         self.bytes_in_flight -= bytes;
+        self.overdraft.take_if(|overdraft| *overdraft == proposal);
         self.window.end(flight, took);
         if let Some(took) = took {
             self.commit_time = usual_commit(self.commit_time, took);
@@ -255,7 +291,7 @@ mod tests {
     use leasehold_protocol::limits::{ACKS_MAX, KEY_LEN_MAX, VALUE_LEN_MAX};
 
     use super::*;
-    use crate::access::Sender;
+    use crate::shard::sender::Sender;
 
     const LEADS: Leadership = Leadership { term: 3, node: NodeId(1) };
 
@@ -311,7 +347,8 @@ mod tests {
     #[test]
     fn the_commands_of_one_entry_are_in_the_order_of_their_arrival() {
         let mut proposer = Proposer::default();
-        let senders = [1, 1, 1, 2, 1, 3, 2].map(|client| Some(Sender { identity: 0, client }));
+        let senders =
+            [1, 1, 1, 2, 1, 3, 2].map(|label| Some(Sender { label, ..Sender::default() }));
         for sender in senders {
             push(&mut proposer, acquire(0), Slot { sender, ..slot(None) });
         }

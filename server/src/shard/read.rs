@@ -26,7 +26,7 @@ use crate::reply::{ReplyTo, size_of_reply};
 
 /// Other tasks get their turn after so many reads, or after replies of so many bytes: about a millisecond.
 const READS_PER_TURN: usize = 64;
-const BYTES_PER_TURN: usize = 128 * 1024;
+const BYTES_PER_TURN: usize = 64 * 1024;
 
 impl<E: Env> Shard<E> {
     pub(super) fn read(self: &Rc<Self>, request: Request, to: ReplyTo, origin: Origin) {

@@ -70,14 +70,15 @@ impl<E: Env> Shard<E> {
 
     /// Tells the client's connection if it keeps a lock or a wait alive, so that it keeps its place.
     fn note_holder(&self, request: &RenewRequest, to: &ReplyTo) {
-        let Some(holding) = to.pass().and_then(|pass| pass.holding) else { return };
+        let Some(connection) = to.pass().and_then(|pass| pass.connection) else { return };
         let state = self.state.borrow();
         let mut leases =
             request.items.iter().filter_map(|item| state.lease_of(item.lease, &item.secret));
         if let Some(lease) = leases.find(|lease| lease.claims_len() > 0) {
             // A living client renews after a third of the TTL, and reconnects after two thirds at the latest.
-            holding
-                .extend(self.clock.now().after(Duration::from_millis(lease.ttl_ms().into()) / 2));
+            connection.extend_holding(
+                self.clock.now().after(Duration::from_millis(lease.ttl_ms().into()) / 2),
+            );
         }
     }
 

@@ -1,56 +1,81 @@
 //! Finds out whose share of the fair queue a command uses.
 //!
-//! A client is a connection. A node that forwards a command does not say from which connection it came, so
-//! the leader tells that node's clients apart by the labels of their sessions.
+//! A client is known by its label, which by default names its process. So a program gains nothing by opening
+//! more connections. A connection keeps its first label, so that its commands stay in one line and in order.
+//! A node that forwards a command does not say from which connection it came, and so counts as the connection.
 
 use leasehold_core::State;
 use leasehold_protocol::command::Command;
 
 use super::Shard;
-use crate::access::{Sender, number_of};
+use crate::access::number_of;
 use crate::env::{Clock, Env};
 use crate::reply::ReplyTo;
 
-/// A client with this many commands in the queue is named in the log.
+/// From this many commands on, the queue is long.
 const BUSY_LEN: usize = 256;
+
+/// Names a line of the fair queue. The numbers stand for names.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Sender {
+    pub(super) identity: u64,
+    pub(super) label: u64,
+    pub(super) connection: u64,
+}
 
 impl<E: Env> Shard<E> {
     pub(super) fn sender_of(&self, command: &Command, to: &ReplyTo) -> Sender {
         let pass = to.pass().unwrap_or_default();
-        pass.sender.unwrap_or_else(|| {
-            let state = self.state.borrow();
-            let label = label_of(command, &state);
+        let state = self.state.borrow();
+        let Some(connection) = pass.connection else {
+            let label = label_of(command, &state).unwrap_or_default();
             let identity = self.usage.owner(label);
-            let identity = identity.as_ref().map_or("", |identity| &identity.name);
-            Sender { identity: number_of(identity), client: number_of((pass.via, label)) }
-        })
+            let identity = number_of(identity.as_ref().map_or("", |identity| &identity.name));
+            return Sender { identity, label: number_of(label), connection: pass.via.0 };
+        };
+        let label = connection.label.get().copied().or_else(|| {
+            let first = number_of(label_of(command, &state)?);
+            Some(*connection.label.get_or_init(|| first))
+        });
+        Sender {
+            identity: connection.identity,
+            label: label.unwrap_or(0),
+            connection: connection.id,
+        }
     }
 
     /// Names the heaviest user of a long queue in the log, at most once a minute.
     pub(super) fn log_busy_client(&self) {
         let now = self.clock.now();
         let proposer = self.proposer.borrow();
-        if proposer.pending().len() >= BUSY_LEN
-            && let Some((oldest, commands @ BUSY_LEN..)) = proposer.pending().heaviest()
+        let commands = proposer.pending().len();
+        if commands >= BUSY_LEN
+            && let Some(oldest) = proposer.pending().heaviest()
             && oldest.slot.sender.is_some()
             && self.busy_clients.pass(now).is_some()
         {
             let state = self.state.borrow();
-            let label = label_of(&oldest.command, &state);
+            let label = label_of(&oldest.command, &state).unwrap_or_default();
             let waited_ms = now.since(oldest.since).as_millis() as u64;
-            tracing::info!(shard = self.id.0, ?label, commands, waited_ms, "a client is busy");
+            tracing::info!(
+                shard = self.id.0,
+                ?label,
+                commands,
+                waited_ms,
+                "the queue is long; its heaviest user"
+            );
         }
     }
 }
 
 /// Returns the label of a command's session, or what its sender calls itself. Both begin with the identity.
-fn label_of<'a>(command: &'a Command, state: &'a State) -> &'a str {
+fn label_of<'a>(command: &'a Command, state: &'a State) -> Option<&'a str> {
     let lease = match command {
         Command::Open { label: text, .. }
         | Command::ForceRelease { who: text, .. }
         | Command::SetLimit { who: text, .. }
         | Command::AskYield { who: text, .. }
-        | Command::SwitchOver { who: text, .. } => return str::from_utf8(text).unwrap_or_default(),
+        | Command::SwitchOver { who: text, .. } => return str::from_utf8(text).ok(),
         Command::Acquire { caller, .. }
         | Command::AcquireAll { caller, .. }
         | Command::Cancel { caller, .. }
@@ -64,5 +89,5 @@ fn label_of<'a>(command: &'a Command, state: &'a State) -> &'a str {
         _ => None,
     };
     // Without the secret, nobody can use up the share of another's session.
-    lease.map_or("", |lease| lease.label())
+    lease.map(|lease| lease.label())
 }

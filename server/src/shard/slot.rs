@@ -6,10 +6,11 @@
 use leasehold_protocol::error::ErrorCode;
 use leasehold_protocol::outcome::Outcome;
 
-use crate::access::{Seat, Sender};
+use crate::access::Seat;
 use crate::env::MonoTime;
 use crate::raft::Leadership;
 use crate::reply::ReplyTo;
+use crate::shard::sender::Sender;
 use crate::shard::waits::Wait;
 
 /// Who receives a command's result.

@@ -2,7 +2,7 @@
 //!
 //! The log is applied in order, so a command waits for everything that is in flight, however fair the
 //! queue in front of it is. But too little in flight wastes slow disks and links. So the window grows while
-//! commits take hardly longer than they do without load, and shrinks when they take longer.
+//! commits take up to about twice as long as without load, and shrinks when they take longer.
 //!
 //! Sizes are in the units of `cost`.
 
@@ -10,16 +10,21 @@ use std::time::Duration;
 
 use super::cost::COMMAND;
 
-/// Keeps the processors of nearby nodes busy, because a commit has a fixed price too.
-const MIN: u64 = 256 * COMMAND;
+const MIN: u64 = 32 * COMMAND;
+const INITIAL: u64 = 256 * COMMAND;
+const MAX: u64 = 8 * 1024 * COMMAND;
 /// Any node can apply this much in a millisecond. So over a slow link, the first burst need not wait for
 /// the window to grow.
 const MIN_PER_MS: u64 = 32 * COMMAND;
-const MAX: u64 = 8 * 1024 * COMMAND;
+/// Each entry has a fixed price, so the window is not divided into smaller proposals than this.
+const SHARE_MIN: u64 = 96 * COMMAND;
 /// So little work in flight does not delay a commit.
-const LIGHT: u64 = 32 * COMMAND;
-/// A commit may take half as long again as one without load, and this much more.
-const DELAY_MAX: Duration = Duration::from_millis(1);
+pub(super) const LIGHT: u64 = 12 * COMMAND;
+/// A commit may take twice as long as one without load, and this much more.
+const DELAY_IF_SHARED: Duration = Duration::from_micros(600);
+/// A client that is alone delays only itself, and gains a fifth of its throughput by larger entries. The limit
+/// is for the first command of the next client.
+const DELAY_IF_ALONE: Duration = Duration::from_millis(5);
 /// After this many commits with a full window, one commit is measured without load. That costs about two
 /// round trips in a hundred, and notices a disk or link that has become slower or faster.
 const PROBE_AFTER: u32 = 256;
@@ -42,11 +47,19 @@ pub(super) struct Flight {
     /// Whether it left commands behind in the queue.
     was_limited: bool,
     was_light: bool,
+    delay_max: Duration,
+}
+
+/// Who uses the shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Users {
+    One,
+    Several,
 }
 
 impl Default for Window {
     fn default() -> Self {
-        Self { size: MIN, in_flight: 0, unloaded: None, loaded_commits: 0 }
+        Self { size: INITIAL, in_flight: 0, unloaded: None, loaded_commits: 0 }
     }
 }
 
@@ -58,13 +71,14 @@ impl Window {
         let free = limit.saturating_sub(self.in_flight);
         // A few proposals share the window. One would leave the leader idle while the followers work,
         // and many small ones cost more processor time.
-        let share = (limit / 4).max(MIN / 2).min(limit);
+        let share = (limit / 4).max(SHARE_MIN).min(limit);
         if free >= waiting.min(share / 3 * 2) { free.min(share) } else { 0 }
     }
 
-    pub(super) fn begin(&mut self, cost: u64, was_limited: bool) -> Flight {
+    pub(super) fn begin(&mut self, cost: u64, was_limited: bool, users: Users) -> Flight {
         self.in_flight += cost;
-        Flight { cost, was_limited, was_light: self.is_light() }
+        let delay_max = if users == Users::One { DELAY_IF_ALONE } else { DELAY_IF_SHARED };
+        Flight { cost, was_limited, was_light: self.is_light(), delay_max }
     }
 
     /// Ends a proposal. `took` is the time of its commit, unless it has failed.
@@ -73,7 +87,7 @@ impl Window {
         self.in_flight -= flight.cost;
         match took {
             Some(took) if had_no_load => self.measure(took),
-            Some(took) if flight.was_limited => self.adapt(flight.cost, took),
+            Some(took) if flight.was_limited => self.adapt(flight, took),
             _ => {}
         }
     }
@@ -91,15 +105,17 @@ impl Window {
     }
 
     /// The proposals of one round trip together change the size by the share by which they missed the target.
-    fn adapt(&mut self, cost: u64, took: Duration) {
+    fn adapt(&mut self, flight: Flight, took: Duration) {
         self.loaded_commits += 1;
-        let target = self.unloaded_time() * 3 / 2 + DELAY_MAX;
+        let target = 2 * self.unloaded_time() + flight.delay_max;
         let change = (1.0 - took.div_duration_f64(target)).max(-0.5);
-        self.resize(self.size.saturating_add_signed((cost as f64 * change) as i64));
+        self.resize(self.size.saturating_add_signed((flight.cost as f64 * change) as i64));
     }
 
     fn resize(&mut self, size: u64) {
-        let for_slow_commits = MIN_PER_MS * self.unloaded_time().as_millis() as u64;
+        // On a busy machine, even a commit without load takes a millisecond or two.
+        let waiting = self.unloaded_time().saturating_sub(Duration::from_millis(2));
+        let for_slow_commits = MIN_PER_MS * waiting.as_millis() as u64;
         self.size = size.max(MIN).max(for_slow_commits).min(MAX);
     }
 
@@ -137,7 +153,7 @@ mod tests {
                     let work = per_command.mul_f64(cost as f64 / COMMAND as f64);
                     used += work;
                     self.processor_free_at = self.processor_free_at.max(self.now) + work;
-                    let flight = self.window.begin(cost, true);
+                    let flight = self.window.begin(cost, true, Users::Several);
                     self.flights.push_back((flight, self.now, self.processor_free_at + delay));
                 }
                 let (flight, proposed, committed) = self.flights.pop_front().unwrap();
@@ -159,8 +175,8 @@ mod tests {
                 pipeline.run(per_command, delay);
                 let (used, commit) = pipeline.run(per_command, delay);
                 let case = format!("{per_command:?}, {delay:?}: {used}, {commit:?}");
-                assert!(used > 0.9, "{case}");
-                assert!(commit < 2 * delay + Duration::from_micros(2_500), "{case}");
+                assert!(used > 0.75, "{case}");
+                assert!(commit < 2 * delay + Duration::from_micros(1_200), "{case}");
             }
         }
     }
@@ -169,9 +185,9 @@ mod tests {
     fn one_stall_does_not_open_the_window() {
         let mut window = Window::default();
         for took_ms in [1, 1, 900] {
-            let flight = window.begin(COMMAND, false);
+            let flight = window.begin(COMMAND, false, Users::Several);
             window.end(flight, Some(Duration::from_millis(took_ms)));
         }
-        assert_eq!(window.size, MIN);
+        assert_eq!(window.size, INITIAL);
     }
 }

@@ -8,7 +8,7 @@ use leasehold_protocol::reply::ErrorReply;
 use leasehold_protocol::request::ClientHello;
 
 use super::Connection;
-use crate::access::{Arrival, Credential, Holding, Pass, Presence, Sender, Shown, number_of};
+use crate::access::{Arrival, Credential, Local, Pass, Presence, Shown, number_of};
 use crate::env::MonoTime;
 
 /// The terms under which a connection is served.
@@ -21,8 +21,7 @@ pub(super) struct Admission {
     /// It outlasts the connection, as its waits do.
     shown: OnceCell<Arc<Shown>>,
     presence: Cell<Option<Presence>>,
-    sender: Cell<Option<Sender>>,
-    holding: Arc<Holding>,
+    local: OnceCell<Arc<Local>>,
 }
 
 impl Admission {
@@ -30,23 +29,22 @@ impl Admission {
         Pass {
             edition: self.edition.get(),
             shown: self.shown.get().cloned(),
-            sender: self.sender.get(),
-            holding: Some(Arc::clone(&self.holding)),
+            connection: self.local.get().cloned(),
             ..Pass::default()
         }
     }
 
-    pub(super) const fn is_admitted(&self) -> bool {
-        self.sender.get().is_some()
+    pub(super) fn is_admitted(&self) -> bool {
+        self.local.get().is_some()
     }
 
     /// Returns the number of the client's identity.
     pub(super) fn identity(&self) -> u64 {
-        self.sender.get().map_or(0, |sender| sender.identity)
+        self.local.get().map_or(0, |local| local.identity)
     }
 
     pub(super) fn holds_until(&self) -> MonoTime {
-        self.holding.until()
+        self.local.get().map(|local| local.holds_until()).unwrap_or_default()
     }
 
     /// Notes the end of the connection.
@@ -73,8 +71,9 @@ impl Connection {
             self.admission.shown.get_or_init(|| shown);
         }
         let identity = principal.as_ref().map_or("", |principal| &principal.identity.name);
-        let sender = Sender { identity: number_of(identity), client: self.guest.id() };
-        self.admission.sender.set(Some(sender));
+        self.admission
+            .local
+            .get_or_init(|| Arc::new(Local::new(number_of(identity), self.guest.id())));
         self.principal.replace(principal);
         Ok(())
     }

@@ -51,7 +51,7 @@ impl Triage {
 
     fn has_contended(&self) -> bool {
         let leases = self.leases.borrow();
-        leases.has(Demand::Takeover) || leases.has(Demand::Queue)
+        leases.get(Demand::Takeover).is_some() || leases.get(Demand::Queue).is_some()
     }
 
     fn pop(&self) -> Option<LeaseId> {

@@ -28,6 +28,10 @@ impl Shared {
         item
     }
 
+    fn cost_of(&self, identity: u64, client: u64) -> u64 {
+        self.queue.get(identity).and_then(|clients| clients.get(client)).map_or(0, Line::cost)
+    }
+
     /// Returns how many items leave before this one.
     fn position_of(&mut self, wanted: Item) -> usize {
         std::iter::from_fn(|| self.queue.pop()).position(|item| item == wanted).unwrap()
@@ -73,7 +77,7 @@ fn random_history(random: &mut SmallRng) -> Shared {
         let mut total = 0;
         for (&(identity, client), line) in &model {
             let cost: u64 = line.iter().map(|(_, cost)| cost).sum();
-            assert_eq!(shared.queue.cost_of((identity, (client, ()))), cost);
+            assert_eq!(shared.cost_of(identity, client), cost);
             total += cost;
         }
         assert_eq!(shared.queue.cost(), total);
@@ -135,7 +139,7 @@ fn a_stream_of_newcomers_starves_nobody_and_leaves_nothing_behind() {
         shared.push(0, client, 400);
         shared.queue.pop();
     }
-    assert_eq!(shared.queue.cost_of((0, (0, ()))), 0);
+    assert_eq!(shared.cost_of(0, 0), 0);
     assert!(shared.queue.members[&0].queue.members.len() < 1_000);
 }
 
@@ -148,7 +152,7 @@ fn the_heaviest_client_of_the_heaviest_identity_loses_its_newest_items() {
         shared.push(1, 0, 200);
         heaviest.push(shared.push(1, 1, 400));
     }
-    assert_eq!(shared.queue.heaviest().and_then(Line::oldest), heaviest.first());
+    assert_eq!(shared.queue.heaviest(), heaviest.first());
     let mut removed = Vec::new();
     shared.queue.shed(3, &|item| *item != heaviest[8], &mut removed);
     assert_eq!(removed, [heaviest[7], heaviest[9]]);

@@ -1,6 +1,8 @@
 //! A light client beside busy ones: at the leader, through a follower, and over slow links.
 
-use leasehold_server::access::{Pass, Sender};
+use std::sync::Arc;
+
+use leasehold_server::access::{Local, Pass};
 
 use super::*;
 
@@ -9,7 +11,8 @@ const BACKLOG: u64 = 6_000;
 /// A client's connection.
 #[derive(Clone)]
 struct Client {
-    sender: Sender,
+    connection: Arc<Local>,
+    label: String,
     /// The ids of the answered requests in their order, and whether each was refused.
     answered: Rc<RefCell<Vec<(u64, bool)>>>,
 }
@@ -20,13 +23,14 @@ impl ReplySink for Client {
     }
 
     fn pass(&self) -> Option<Pass> {
-        Some(Pass { sender: Some(self.sender), ..Pass::default() })
+        Some(Pass { connection: Some(self.connection.clone()), ..Pass::default() })
     }
 }
 
 impl Client {
     fn new(identity: u64, client: u64) -> Self {
-        Self { sender: Sender { identity, client }, answered: Rc::default() }
+        let connection = Arc::new(Local::new(identity, client));
+        Self { connection, label: format!("client-{client}"), answered: Rc::default() }
     }
 
     fn send(&self, service: &Service, node: u64, commands: Vec<Command>) {
@@ -43,7 +47,7 @@ impl Client {
 
     /// Sends commands that the log takes, but that leave the state as it is.
     fn flood(&self, service: &Service, node: u64, count: u64) {
-        let label = format!("client-{}", self.sender.client).into_bytes();
+        let label = self.label.clone().into_bytes();
         let (key, token) = (KEY.to_vec(), Token(1));
         let command = Command::AskYield { key, token, who: label, why: vec![], within_ms: 0 };
         self.send(service, node, vec![command; count as usize]);
@@ -112,6 +116,22 @@ fn an_identity_gains_nothing_by_more_clients() {
         until("half of one backlog is served", || single.served() > BACKLOG / 2).await;
         let together: u64 = many.iter().map(Client::served).sum();
         assert!(together.abs_diff(single.served()) < 200, "{together}, {}", single.served());
+    });
+}
+
+#[test]
+fn a_client_gains_nothing_by_more_connections() {
+    run(5, async {
+        let (service, leader) = distant().await;
+        let many: Vec<_> =
+            (1..=4).map(|id| Client { label: "one".to_owned(), ..Client::new(0, id) }).collect();
+        let single = Client::new(0, 5);
+        for client in many.iter().chain([&single]) {
+            client.flood(&service, leader, BACKLOG);
+        }
+        until("half of one backlog is served", || single.served() > BACKLOG / 2).await;
+        let shares: Vec<_> = many.iter().map(Client::served).collect();
+        assert!(shares.iter().all(|share| share.abs_diff(single.served() / 4) < 50), "{shares:?}");
     });
 }
 
