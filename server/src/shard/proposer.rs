@@ -14,10 +14,10 @@ use leasehold_protocol::command::Command;
 use leasehold_protocol::ids::LeaseId;
 
 use super::admission::Room;
-use super::cost::{cost_of, size_of_command};
+use super::cost::{COMMAND, cost_of, size_of_command};
 use super::pending::{Pending, Queued};
 use super::slot::Slot;
-use super::window::{Flight, LIGHT, Users, Window};
+use super::window::{Flight, Users, Window};
 use crate::env::MonoTime;
 use crate::raft::{BATCH_LEN_MAX, EntryData, Leadership};
 
@@ -34,6 +34,8 @@ const PROPOSALS_MAX: usize = 32;
 /// Longest pause between two proposals, unless that would put too many in flight.
 const PAUSE_MAX: Duration = Duration::from_millis(2);
 
+/// The cost of a proposal that exceeds the window. A client counts as light with up to half of that.
+const OVERDRAFT: u64 = 24 * COMMAND;
 /// For this long after the commands of two clients have followed each other, the shard counts as shared.
 const SHARED_FOR: Duration = Duration::from_mins(1);
 
@@ -149,7 +151,7 @@ impl Proposer {
     }
 
     fn may_overdraw(&self) -> bool {
-        self.overdraft.is_none() && (1..=LIGHT).contains(&self.pending.cost_of_newcomer())
+        self.overdraft.is_none() && (1..=OVERDRAFT / 2).contains(&self.pending.cost_of_newcomer())
     }
 
     /// Returns whether so few commands wait that their entry would cost more than they do, while the
@@ -192,7 +194,7 @@ impl Proposer {
         let proposal = self.next_proposal;
         self.offsets.retain(|_, user| self.in_flight.contains_key(user));
         let overdraws = !self.has_room() && self.may_overdraw();
-        let budget = if overdraws { 2 * LIGHT } else { self.window.room(self.pending.cost()) };
+        let budget = if overdraws { OVERDRAFT } else { self.window.room(self.pending.cost()) };
         let mut cost = 0;
         let mut bytes = HEADER_LEN_MAX;
         while cost < budget && self.chosen.len() < BATCH_COMMANDS_MAX {

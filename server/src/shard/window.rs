@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use super::cost::COMMAND;
 
-const MIN: u64 = 32 * COMMAND;
+/// The answers to this many connections take the leader about a millisecond.
+const MIN: u64 = 20 * COMMAND;
 const INITIAL: u64 = 256 * COMMAND;
 const MAX: u64 = 8 * 1024 * COMMAND;
 /// Any node can apply this much in a millisecond. So over a slow link, the first burst need not wait for
@@ -19,25 +20,30 @@ const MIN_PER_MS: u64 = 32 * COMMAND;
 /// Each entry has a fixed price, so the window is not divided into smaller proposals than this.
 const SHARE_MIN: u64 = 96 * COMMAND;
 /// So little work in flight does not delay a commit.
-pub(super) const LIGHT: u64 = 12 * COMMAND;
+const LIGHT: u64 = 6 * COMMAND;
+const _: () = assert!(2 * LIGHT < MIN, "a full window must not pass for no load");
 /// A commit may take twice as long as one without load, and this much more.
 const DELAY_IF_SHARED: Duration = Duration::from_micros(600);
 /// A client that is alone delays only itself, and gains a fifth of its throughput by larger entries. The limit
 /// is for the first command of the next client.
 const DELAY_IF_ALONE: Duration = Duration::from_millis(5);
-/// After this many commits with a full window, one commit is measured without load. That costs about two
-/// round trips in a hundred, and notices a disk or link that has become slower or faster.
-const PROBE_AFTER: u32 = 256;
+/// After this many commits with a full window, `SAMPLES` commits are measured without load. That notices a disk
+/// or link that has become slower or faster.
+const PROBE_AFTER: u32 = 512;
+/// Their median ignores a stall, and also the work that the last full window has left behind.
+const SAMPLES: usize = 3;
 
 /// See the module.
 #[derive(Debug)]
 pub(super) struct Window {
     size: u64,
     in_flight: u64,
-    /// The last commit times without load. Their median ignores a single stall.
-    unloaded: Option<[Duration; 3]>,
+    /// The last commit times without load.
+    unloaded: Option<[Duration; SAMPLES]>,
     /// The commits with a full window since the last of those.
     loaded_commits: u32,
+    /// The number of samples for which the load is still held back.
+    samples_due: usize,
 }
 
 /// A proposal, as the window knows it.
@@ -47,6 +53,8 @@ pub(super) struct Flight {
     /// Whether it left commands behind in the queue.
     was_limited: bool,
     was_light: bool,
+    /// Whether it began while nothing was in flight.
+    was_alone: bool,
     delay_max: Duration,
 }
 
@@ -59,7 +67,7 @@ pub(super) enum Users {
 
 impl Default for Window {
     fn default() -> Self {
-        Self { size: INITIAL, in_flight: 0, unloaded: None, loaded_commits: 0 }
+        Self { size: INITIAL, in_flight: 0, unloaded: None, loaded_commits: 0, samples_due: 0 }
     }
 }
 
@@ -67,7 +75,7 @@ impl Window {
     /// Returns the cost that the next proposal may have, or 0 if it must wait. `waiting` is the cost of
     /// all commands that wait.
     pub(super) fn room(&self, waiting: u64) -> u64 {
-        let limit = if self.loaded_commits >= PROBE_AFTER { LIGHT } else { self.size };
+        let limit = if self.samples_due > 0 { LIGHT } else { self.size };
         let free = limit.saturating_sub(self.in_flight);
         // A few proposals share the window. One would leave the leader idle while the followers work,
         // and many small ones cost more processor time.
@@ -76,14 +84,17 @@ impl Window {
     }
 
     pub(super) fn begin(&mut self, cost: u64, was_limited: bool, users: Users) -> Flight {
+        let was_alone = self.in_flight == 0;
         self.in_flight += cost;
         let delay_max = if users == Users::One { DELAY_IF_ALONE } else { DELAY_IF_SHARED };
-        Flight { cost, was_limited, was_light: self.is_light(), delay_max }
+        Flight { cost, was_limited, was_light: self.is_light(), was_alone, delay_max }
     }
 
     /// Ends a proposal. `took` is the time of its commit, unless it has failed.
     pub(super) fn end(&mut self, flight: Flight, took: Option<Duration>) {
-        let had_no_load = flight.was_light && self.is_light();
+        // A single large command is as little as a probe can send.
+        let was_alone = self.samples_due > 0 && flight.was_alone && self.in_flight == flight.cost;
+        let had_no_load = was_alone || (flight.was_light && self.is_light());
         self.in_flight -= flight.cost;
         match took {
             Some(took) if had_no_load => self.measure(took),
@@ -98,15 +109,19 @@ impl Window {
     }
 
     fn measure(&mut self, took: Duration) {
-        let [_, second, third] = self.unloaded.unwrap_or([took; 3]);
+        let [_, second, third] = self.unloaded.unwrap_or([took; SAMPLES]);
         self.unloaded = Some([second, third, took]);
         self.loaded_commits = 0;
+        self.samples_due = self.samples_due.saturating_sub(1);
         self.resize(self.size);
     }
 
     /// The proposals of one round trip together change the size by the share by which they missed the target.
     fn adapt(&mut self, flight: Flight, took: Duration) {
         self.loaded_commits += 1;
+        if self.loaded_commits == PROBE_AFTER {
+            self.samples_due = SAMPLES;
+        }
         let target = 2 * self.unloaded_time() + flight.delay_max;
         let change = (1.0 - took.div_duration_f64(target)).max(-0.5);
         self.resize(self.size.saturating_add_signed((flight.cost as f64 * change) as i64));
@@ -122,7 +137,7 @@ impl Window {
     fn unloaded_time(&self) -> Duration {
         let mut times = self.unloaded.unwrap_or_default();
         times.sort_unstable();
-        times[1]
+        times[SAMPLES / 2]
     }
 }
 
@@ -148,7 +163,7 @@ mod tests {
             let began = self.now;
             let mut used = Duration::ZERO;
             let mut commits = Vec::new();
-            while commits.len() < 2_000 {
+            while commits.len() < 3_000 {
                 while let cost @ 1.. = self.window.room(u64::MAX) {
                     let work = per_command.mul_f64(cost as f64 / COMMAND as f64);
                     used += work;
