@@ -12,7 +12,7 @@ use leasehold_protocol::reply::Reply;
 use leasehold_protocol::request::{CommandRequest, Request};
 use leasehold_sim_env::rt::SimRt;
 use leasehold_testkit::plain;
-use openraft_rt::AsyncRuntime;
+use openraft_rt::{AsyncRuntime, MpscReceiver};
 
 use crate::client::TIMEOUT_MS;
 use crate::cluster::Cluster;

@@ -30,7 +30,7 @@ pub struct Local {
     pub identity: u64,
     /// Different for each connection.
     pub id: u64,
-    /// `number_of` the first label that its commands have used.
+    /// `number_of` the label of its first command.
     pub label: OnceLock<u64>,
     holds_until: AtomicU64,
 }

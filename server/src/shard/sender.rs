@@ -33,15 +33,10 @@ impl<E: Env> Shard<E> {
             let identity = number_of(identity.as_ref().map_or("", |identity| &identity.name));
             return Sender { identity, label: number_of(label), connection: pass.via.0 };
         };
-        let label = connection.label.get().copied().or_else(|| {
-            let first = number_of(label_of(command, &state)?);
-            Some(*connection.label.get_or_init(|| first))
-        });
-        Sender {
-            identity: connection.identity,
-            label: label.unwrap_or(0),
-            connection: connection.id,
-        }
+        // If its first command names no living session, the connection is a client by itself.
+        let first_label = || label_of(command, &state).map_or(connection.id, number_of);
+        let label = *connection.label.get_or_init(first_label);
+        Sender { identity: connection.identity, label, connection: connection.id }
     }
 
     /// Names the heaviest user of a long queue in the log, at most once a minute.
