@@ -193,11 +193,11 @@ impl Connection {
                 None => break,
                 Some(ServerEvent::Hello(hello)) => self.greet(&hello),
                 Some(ServerEvent::Request { id, mut request, len }) => {
-                    if !self.keep_place_for(&request) {
-                        continue;
-                    }
                     if let Err(error) = self.permit(&mut request) {
                         self.reply(id.0, &Reply::Error(error));
+                        continue;
+                    }
+                    if !self.keep_place_for(&request) {
                         continue;
                     }
                     if let Some(asked) = self.front.asked(&request) {
@@ -243,7 +243,6 @@ impl Connection {
             .map_err(|code| ErrorReply::new(code, self.front.reason().unwrap_or(code.text())));
         let known = answer.and_then(|hello| {
             self.admit(client)?;
-            self.move_in()?;
             Ok(hello)
         });
         let mut conn = self.conn.borrow_mut();

@@ -25,6 +25,7 @@ mod fair;
 mod forward;
 mod freshness;
 mod history;
+mod holding;
 mod level;
 mod majority;
 mod member;

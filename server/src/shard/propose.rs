@@ -50,6 +50,7 @@ impl<E: Env> Shard<E> {
             Ok(seat) => seat,
             Err(refusal) => return to.send(&Reply::Error(refusal)),
         };
+        self.note_acquire(&request.command, &to);
         let mut wait = None;
         if let Command::Acquire { caller, wait_ms: 1.., .. }
         | Command::AcquireAll { caller, wait_ms: 1.., .. } = &request.command

@@ -38,7 +38,7 @@ impl<E: Env> Shard<E> {
         if request.items.len() > RENEW_BATCH_MAX {
             return to.error(ErrorCode::TOO_MANY_ITEMS, NodeId(0));
         }
-        self.note_holder(&request, &to);
+        self.note_renewal(&request, &to);
         let Some(leadership) = self.leads() else {
             if let Some(leader) = self.elsewhere(origin) {
                 let timeout_ms = request.timeout_ms;
@@ -66,20 +66,6 @@ impl<E: Env> Shard<E> {
             }
             drop(room);
         });
-    }
-
-    /// Tells the client's connection if it keeps a lock or a wait alive, so that it keeps its place.
-    fn note_holder(&self, request: &RenewRequest, to: &ReplyTo) {
-        let Some(connection) = to.pass().and_then(|pass| pass.connection) else { return };
-        let state = self.state.borrow();
-        let mut leases =
-            request.items.iter().filter_map(|item| state.lease_of(item.lease, &item.secret));
-        if let Some(lease) = leases.find(|lease| lease.claims_len() > 0) {
-            // A living client renews after a third of the TTL, and reconnects after two thirds at the latest.
-            connection.extend_holding(
-                self.clock.now().after(Duration::from_millis(lease.ttl_ms().into()) / 2),
-            );
-        }
     }
 
     fn may_wait_for_round(&self, request: &RenewRequest) -> bool {

@@ -84,22 +84,38 @@ fn an_idle_connection_makes_room_for_a_holder_but_not_for_an_empty_session() {
     for (places, rules) in [(PLACES, String::new()), (100, format!("connections = {PLACES}"))] {
         let node = Node::start(places, &rules);
         let [holder, empty] = node.sessions("leaky");
+        // The oldest connection holds a lock, but has not renewed it yet.
+        let mut busy = [node.connect("leaky").expect("there is room")];
+        let lease = bare::open_lease(&mut busy[0], TTL_MS);
+        bare::grant(&mut busy[0], &lease, 1, "busy");
         let mut leaked: Vec<_> =
             (1..PLACES).map(|_| node.connect("leaky").expect("there is room")).collect();
-        let mut busy = [bare::occupy(node.connect("leaky").expect("there is room"))];
+
+        let mut returned = [node.reconnect("leaky")];
+        until("the holder has taken the place of another", || {
+            let reply = returned[0].call(&holder.renew(), LIMIT).expect("an answer");
+            assert!(matches!(reply, Reply::Renewed(_)), "{reply:?}");
+            node.open() == PLACES
+        });
 
         let mut evicted_earlier = node.reconnect("leaky");
         let reply = evicted_earlier.call(&empty.renew(), LIMIT).expect("an answer");
         assert!(refusal(&reply).is_some(), "{reply:?}");
-        assert_eq!(count_served(&mut leaked), PLACES - 1);
-
-        let mut returned = [node.reconnect("leaky")];
-        let reply = returned[0].call(&holder.renew(), LIMIT).expect("an answer");
-        assert!(matches!(reply, Reply::Renewed(_)), "{reply:?}");
-        until("the node is back at the limit", || node.open() == PLACES);
+        until("it is closed", || node.open() == PLACES);
         let served = [&mut leaked[..], &mut busy, &mut returned].map(count_served);
         assert_eq!(served, [PLACES - 2, 1, 1], "{rules}");
     }
+}
+
+#[test]
+fn a_holder_renews_although_nobody_can_make_room() {
+    let _slot = process::beside_others();
+    let node = Node::start(1, "");
+    let [holder, _] = node.sessions("leaky");
+    let mut other = [bare::occupy(node.connect("leaky").expect("there is room"))];
+    let reply = node.reconnect("leaky").call(&holder.renew(), LIMIT).expect("an answer");
+    assert!(matches!(reply, Reply::Renewed(_)), "{reply:?}");
+    assert_eq!(count_served(&mut other), 1);
 }
 
 #[test]
@@ -127,6 +143,8 @@ fn the_connection_of_a_dead_holder_makes_room() {
     let lease = bare::open_lease(&mut dead, 4_000);
     bare::grant(&mut dead, &lease, 1, "k");
     bare::call(&mut dead, &lease.renew());
-    let _next = bare::occupy(node.reconnect("leaky"));
+    until("a new client is served", || {
+        node.connect("leaky").and_then(|mut next| next.call(&bare::list("k"), LIMIT)).is_ok()
+    });
     assert_eq!(count_served(&mut [dead]), 0);
 }

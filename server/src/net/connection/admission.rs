@@ -54,7 +54,7 @@ impl Admission {
 }
 
 impl Connection {
-    /// Finds out who the client is.
+    /// Finds out who the client is, and whether there is room for it.
     pub(super) fn admit(&self, hello: &ClientHello) -> Result<(), ErrorReply> {
         let is_first = hello.cluster == ClusterId::UNKNOWN;
         let arrival = if is_first { Arrival::First } else { Arrival::Return };
@@ -75,7 +75,7 @@ impl Connection {
             .local
             .get_or_init(|| Arc::new(Local::new(number_of(identity), self.guest.id())));
         self.principal.replace(principal);
-        Ok(())
+        self.move_in(arrival)
     }
 
     /// Checks the client again if access has changed. Called before its requests are read.

@@ -6,8 +6,10 @@
 //!
 //! | No place | Who is admitted | Who makes room |
 //! |---|---|---|
-//! | on the core | everybody, if somebody can make room; an administrator always | the identity with the most connections, idle ones first |
+//! | on the core | an administrator, a client that reconnects, and anybody for whom somebody can make room | the identity with the most connections, idle ones first |
 //! | in a quota | a client that reconnects | an idle connection of the same identity |
+//!
+//! If nobody can make room, a provisional connection still keeps locks alive and releases them. So an eviction costs no lock.
 //!
 //! A connection is *idle* if it has no lock, wait or watch, and has asked for nothing lately. That of a dead
 //! client becomes idle too, because it renews nothing.
@@ -22,8 +24,9 @@ use leasehold_protocol::reply::{ErrorReply, Reply};
 use leasehold_protocol::request::Request;
 
 use super::{Connection, Connections};
-use crate::access::Seat;
+use crate::access::{Arrival, Seat};
 use crate::env::MonoTime;
+use crate::shard::is_urgent;
 
 /// A connection is in use for this long after its hello, and after each request except a renewal.
 const IN_USE_FOR: Duration = Duration::from_secs(2);
@@ -99,14 +102,15 @@ pub(super) struct Tenancy {
 
 impl Connection {
     /// Gives a client that was just identified a place, or admits it provisionally.
-    pub(super) fn move_in(&self) -> Result<(), ErrorReply> {
+    pub(super) fn move_in(&self, arrival: Arrival) -> Result<(), ErrorReply> {
         self.note_use();
         self.guest.stays();
         if self.guest.has_place() && !self.is_over_quota() {
             self.all.tenants.add(self.admission.identity(), self.id);
             return Ok(());
         }
-        let may_get_place = self.guest.has_place()
+        let may_get_place = arrival == Arrival::Return
+            || self.guest.has_place()
             || self.guest.could_take_place()
             || self.all.victim_for(self).is_some();
         self.tenancy.is_provisional.set(true);
@@ -121,7 +125,7 @@ impl Connection {
             return true;
         }
         self.note_use();
-        if self.tenancy.is_provisional.get() && !self.settle() {
+        if self.tenancy.is_provisional.get() && !self.settle() && !is_urgent(request) {
             let refusal = self.no_room();
             self.conn.borrow_mut().refuse(refusal);
             return false;
@@ -211,14 +215,18 @@ impl Connection {
 
     /// Takes the places that a provisional connection lacks. Returns false if nobody can make room.
     fn settle(&self) -> bool {
-        if !self.guest.has_place() && !self.guest.could_take_place() {
-            let Some(victim) = self.all.victim_for(self) else { return false };
-            victim.evict();
+        let needs_victim = !self.guest.has_place() && !self.guest.could_take_place();
+        let victim = if needs_victim { self.all.victim_for(self) } else { None };
+        if needs_victim && victim.is_none() {
+            return false;
         }
         if let Some(client) = &mut *self.principal.borrow_mut()
             && !self.access.settle(client)
         {
             return false;
+        }
+        if let Some(victim) = victim {
+            victim.evict();
         }
         self.guest.takes_place();
         self.tenancy.is_provisional.set(false);
