@@ -32,6 +32,9 @@ const SHORT_REST: Duration = Duration::from_millis(100);
 /// members leave partitions to a worker that is about to join.
 const SUCCESSOR_WAIT: Duration = Duration::from_millis(500);
 
+/// How long a newcomer waits for the first answer of another worker.
+const ANSWER_WAIT: Duration = Duration::from_millis(500);
+
 /// What to do about one of the group's locks.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Action {
@@ -61,6 +64,8 @@ pub(super) struct Member {
     me: Me,
     /// The newest worker for which this one has shown that it is alive.
     seen: Token,
+    /// Since when this worker is a newcomer that nobody has answered.
+    unanswered_since: Option<BootTime>,
     claims: BTreeMap<Role, Claim>,
     /// Locks that are not requested again before these times.
     rests: BTreeMap<Role, BootTime>,
@@ -90,6 +95,7 @@ impl Member {
             is_view_whole: false,
             me: Me { lease: LeaseId(0), is_member: false },
             seen: Token(0),
+            unanswered_since: None,
             claims: BTreeMap::new(),
             rests: BTreeMap::new(),
             forced: BTreeMap::new(),
@@ -231,7 +237,8 @@ impl Member {
                 let roster = Roster::of(&self.view);
                 self.answer_newcomers(&roster);
                 if self.me.is_member {
-                    self.claim(now, &roster.counted);
+                    let counted = self.counted(now, roster);
+                    self.claim(now, &counted);
                 }
             }
         }
@@ -241,6 +248,19 @@ impl Member {
     /// Returns the token that belongs into the value of this worker's key. It can change in `decide`.
     pub(super) const fn seen(&self) -> Token {
         self.seen
+    }
+
+    /// Returns the workers to plan with. If only dead ones count, nobody would work, so then all count.
+    fn counted(&mut self, now: BootTime, roster: Roster) -> Vec<LeaseId> {
+        if !roster.unanswered.contains(&self.me.lease) {
+            self.unanswered_since = None;
+            return roster.counted;
+        }
+        if now.since(*self.unanswered_since.get_or_insert(now)) < ANSWER_WAIT {
+            self.plan_soon(now);
+            return roster.counted;
+        }
+        self.view.workers.values().copied().collect()
     }
 
     fn answer_newcomers(&mut self, roster: &Roster) {

@@ -24,6 +24,8 @@ pub(super) struct Roster {
     pub(super) counted: Vec<LeaseId>,
     /// The workers that a newcomer waits for, or may wait for once they count themselves.
     pub(super) awaited: BTreeSet<LeaseId>,
+    /// The newcomers that none of their witnesses has answered. Perhaps no worker that counts is alive.
+    pub(super) unanswered: BTreeSet<LeaseId>,
 }
 
 impl Roster {
@@ -37,12 +39,15 @@ impl Roster {
             // A worker of an earlier release never answers.
             let is_silent = |witness| view.seen.get(witness).is_some_and(|seen| *seen < token);
             let witnesses = counted.iter().rev().take(WITNESSES);
-            let mut silent = witnesses.filter(|(witness, _)| is_silent(witness)).peekable();
+            let mut silent = witnesses.clone().filter(|(witness, _)| is_silent(witness)).peekable();
             if silent.peek().is_none() || owners.contains(&lease) {
                 counted.push((token, lease));
             } else {
                 roster.awaited.extend(silent.map(|(_, witness)| *witness));
                 roster.awaited.insert(lease);
+                if witnesses.into_iter().all(|(witness, _)| is_silent(witness)) {
+                    roster.unanswered.insert(lease);
+                }
             }
         }
         roster.counted = counted.into_iter().map(|(_, lease)| lease).collect();

@@ -107,6 +107,25 @@ fn a_worker_in_a_crash_loop_costs_at_most_one_share() {
 }
 
 #[test]
+fn a_newcomer_works_if_only_a_dead_worker_remains_beside_it() {
+    for seed in seeds(0..6) {
+        let mut world = World::new(seed);
+        world.count = 6;
+        world.speed = 1.0;
+        (0..2).for_each(|_| world.join());
+        world.settle();
+        // Its session lives on, as if its TTL were long.
+        world.processes[1].stalls.driver = world.cluster.now.after(60 * TTL);
+        world.join();
+        (0..20).for_each(|_| world.tick());
+        assert_eq!(world.processes[2].working().count(), 0, "INVALID: it did not have to wait");
+        world.inject_at(Fault::Leave, 0);
+        (0..600).for_each(|_| world.tick());
+        assert_eq!(world.processes.last().unwrap().working().count(), 3, "seed {seed}");
+    }
+}
+
+#[test]
 fn a_healthy_worker_claims_its_share_long_before_the_next_renewal() {
     for seed in seeds(0..12) {
         let mut world = World::new(seed);
