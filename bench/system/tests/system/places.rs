@@ -36,8 +36,7 @@ impl Node {
         let cluster =
             Cluster::start(spec.flag("client-connections-max", places)).expect("a cluster");
         let mut node = Self { cluster, id: ClusterId::UNKNOWN };
-        node.id = node.connect("ops").expect("there is room").hello().cluster;
-        until("that connection is gone", || node.open() == 0);
+        node.id = node.enter("ops").hello().cluster;
         node
     }
 
@@ -45,27 +44,30 @@ impl Node {
         Wire::connect_as(self.cluster.endpoint(1), &token(name), LIMIT)
     }
 
-    /// Connects like a client that has met the cluster, as soon as the node admits it.
-    fn reconnect(&self, name: &str) -> Wire {
+    /// Connects as soon as the node admits the client. It may not have seen the end of another connection yet.
+    fn enter_as(&self, cluster: ClusterId, name: &str) -> Wire {
         let mut wire = None;
         until("the node admits the client", || {
-            wire = Wire::connect_with(self.cluster.endpoint(1), self.id, &token(name), LIMIT).ok();
+            wire = Wire::connect_with(self.cluster.endpoint(1), cluster, &token(name), LIMIT).ok();
             wire.is_some()
         });
         wire.expect("just made")
     }
 
-    fn open(&self) -> usize {
-        self.cluster.metric(1, "leasehold_connections", "client").expect("a page") as usize
+    fn enter(&self, name: &str) -> Wire {
+        self.enter_as(ClusterId::UNKNOWN, name)
+    }
+
+    /// Connects like a client that has met the cluster.
+    fn reconnect(&self, name: &str) -> Wire {
+        self.enter_as(self.id, name)
     }
 
     /// Returns a session with a lock and one without, whose connection has ended.
     fn sessions(&self, name: &str) -> [Lease; 2] {
-        let mut wire = self.connect(name).expect("there is room");
+        let mut wire = self.enter(name);
         let leases = [0, 1].map(|_| bare::open_lease(&mut wire, TTL_MS));
         bare::grant(&mut wire, &leases[0], 1, name);
-        drop(wire);
-        until("that connection is gone", || self.open() == 0);
         leases
     }
 }
@@ -85,23 +87,22 @@ fn an_idle_connection_makes_room_for_a_holder_but_not_for_an_empty_session() {
         let node = Node::start(places, &rules);
         let [holder, empty] = node.sessions("leaky");
         // The oldest connection holds a lock, but has not renewed it yet.
-        let mut busy = [node.connect("leaky").expect("there is room")];
+        let mut busy = [node.enter("leaky")];
         let lease = bare::open_lease(&mut busy[0], TTL_MS);
         bare::grant(&mut busy[0], &lease, 1, "busy");
-        let mut leaked: Vec<_> =
-            (1..PLACES).map(|_| node.connect("leaky").expect("there is room")).collect();
+        let mut leaked: Vec<_> = (1..PLACES).map(|_| node.enter("leaky")).collect();
 
         let mut returned = [node.reconnect("leaky")];
         until("the holder has taken the place of another", || {
             let reply = returned[0].call(&holder.renew(), LIMIT).expect("an answer");
             assert!(matches!(reply, Reply::Renewed(_)), "{reply:?}");
-            node.open() == PLACES
+            count_served(&mut leaked) == PLACES - 2
         });
 
-        let mut evicted_earlier = node.reconnect("leaky");
-        let reply = evicted_earlier.call(&empty.renew(), LIMIT).expect("an answer");
+        let mut evicted_earlier = [node.reconnect("leaky")];
+        let reply = evicted_earlier[0].call(&empty.renew(), LIMIT).expect("an answer");
         assert!(refusal(&reply).is_some(), "{reply:?}");
-        until("it is closed", || node.open() == PLACES);
+        until("it is closed", || count_served(&mut evicted_earlier) == 0);
         let served = [&mut leaked[..], &mut busy, &mut returned].map(count_served);
         assert_eq!(served, [PLACES - 2, 1, 1], "{rules}");
     }
@@ -112,7 +113,7 @@ fn a_holder_renews_although_nobody_can_make_room() {
     let _slot = process::beside_others();
     let node = Node::start(1, "");
     let [holder, _] = node.sessions("leaky");
-    let mut other = [bare::occupy(node.connect("leaky").expect("there is room"))];
+    let mut other = [bare::occupy(node.enter("leaky"))];
     let reply = node.reconnect("leaky").call(&holder.renew(), LIMIT).expect("an answer");
     assert!(matches!(reply, Reply::Renewed(_)), "{reply:?}");
     assert_eq!(count_served(&mut other), 1);
@@ -123,7 +124,7 @@ fn an_identity_that_uses_all_places_yields_to_another_and_to_an_administrator() 
     let _slot = process::beside_others();
     let node = Node::start(PLACES, "");
     let occupy = |name| node.connect(name).map(bare::occupy);
-    let mut leaked: Vec<_> = (0..PLACES).map(|_| occupy("leaky").expect("there is room")).collect();
+    let mut leaked: Vec<_> = (0..PLACES).map(|_| bare::occupy(node.enter("leaky"))).collect();
     let is_refused = |name| {
         node.connect(name).is_err_and(|error| error.to_string().contains("too_many_connections"))
     };
@@ -139,7 +140,7 @@ fn an_identity_that_uses_all_places_yields_to_another_and_to_an_administrator() 
 fn the_connection_of_a_dead_holder_makes_room() {
     let _slot = process::beside_others();
     let node = Node::start(1, "");
-    let mut dead = node.connect("leaky").expect("there is room");
+    let mut dead = node.enter("leaky");
     let lease = bare::open_lease(&mut dead, 4_000);
     bare::grant(&mut dead, &lease, 1, "k");
     bare::call(&mut dead, &lease.renew());
