@@ -87,17 +87,22 @@ fn forwarded_reads_and_their_replies_leave_room_for_renewals_and_releases() {
     let follower = others.pop().expect("four followers");
     crowds::fill_a_page(&rig);
     let [mut wire, mut reader, mut pages, mut operator] = [(); 4].map(|()| rig.connect(follower));
+    let mut readers = [(); 8].map(|()| rig.connect(follower));
     // The follower connects to the leader.
     bare::key(&mut wire, "any");
 
     rig.freeze(&others);
     assert_eq!(flood(&mut pages, &bare::list("page/"), PAGES), []);
     let read = bare::get("any", Freshness::Linearizable);
-    assert_eq!(flood(&mut reader, &read, FORWARDED_MAX - PAGES + 1), [ErrorCode::BUSY]);
+    let admitted = |wire: &mut Wire, count: usize| count - flood(wire, &read, count).len();
+    let first = admitted(&mut reader, FORWARDED_MAX);
+    assert_eq!(first, ((FORWARDED_MAX - PAGES) * 2).div_ceil(3), "two thirds of the free places");
+    let rest: usize = readers.iter_mut().map(|wire| admitted(wire, FORWARDED_MAX / 3)).sum();
+    assert_eq!(PAGES + first + rest, FORWARDED_MAX, "other connections get the rest");
     let status = Request::Status(StatusRequest { timeout_ms: 0 });
     assert_eq!(flood(&mut operator, &status, FORWARDED_MAX / 3).pop(), Some(ErrorCode::BUSY));
     witness.check_on(&mut wire, || rig.thaw(&others));
-    for _ in PAGES..FORWARDED_MAX {
+    for _ in 0..first {
         assert_eq!(refusal(&receive(&mut reader).1), None);
     }
     crowds::assert_served_or_busy(&mut pages, PAGES);
