@@ -6,7 +6,7 @@ use std::time::Duration;
 use leasehold::Client;
 use leasehold_harness::cluster::{Cluster, Place, Spec};
 use leasehold_harness::network::{self, Block, Host};
-use leasehold_harness::{process, runtime, stall};
+use leasehold_harness::{bare, process, runtime, stall};
 
 const HOLDERS: u32 = 60;
 
@@ -54,8 +54,11 @@ fn an_outage_of_55_percent_of_the_ttl_costs_no_lock() {
         return;
     }
     let _slots = process::alone();
+    // With 1 s, all clients have a tenth of a second to reconnect. Unoptimised and on one thread, they can
+    // need longer, so the short TTLs are for the long form, with `--release` on an idle machine.
+    let ttls_s = bare::scaled(&[5][..], &[1, 2, 5]);
     for how in [Block::Drop, Block::Reject] {
-        for ttl in [1, 2, 5].map(Duration::from_secs) {
+        for ttl in ttls_s.iter().copied().map(Duration::from_secs) {
             stall::unless_stalled(ttl / 50, || {
                 assert_eq!(losses(ttl, 55, how), 0, "{ttl:?}, {how:?}");
             });
