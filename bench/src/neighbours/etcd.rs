@@ -44,7 +44,8 @@ pub(super) async fn start(addr: SocketAddr, neighbour: Neighbour) -> Result<(), 
 
 fn cycle(owner: &Owner, tasks: Range<usize>, value_len: usize) {
     for task in tasks {
-        let (client, lease) = (owner.client.clone(), owner.lease);
+        let client = owner.client.clone();
+        let lease = owner.lease;
         repeat(2, move || {
             let mut keys = client.kv_client();
             async move {
@@ -61,9 +62,11 @@ fn cycle(owner: &Owner, tasks: Range<usize>, value_len: usize) {
 
 fn read(owner: &Owner, tasks: usize, options: Option<&GetOptions>) {
     for _ in 0..tasks {
-        let (client, options) = (owner.client.clone(), options.cloned());
+        let client = owner.client.clone();
+        let options = options.cloned();
         repeat(1, move || {
-            let (mut keys, options) = (client.kv_client(), options.clone());
+            let mut keys = client.kv_client();
+            let options = options.clone();
             async move { keys.get(PREFIX, options).await.map(drop) }
         });
     }

@@ -55,6 +55,10 @@ pub trait Env: Debug + Clone + Copy + Default + Ord + 'static {
     }
 }
 
+/// After this many requests or answers of one connection, its task gives way. Each may start a further task,
+/// and a renewal that crosses three nodes waits for a turn of every busy connection on each of them.
+pub const MESSAGES_PER_TURN: usize = 32;
+
 /// Lets other tasks run, and the core look at its sockets and timers, in the middle of long work.
 /// openraft's `yield_now` does not: it sleeps so briefly that the timer is over before it is set.
 pub async fn give_way<E: Env>() {

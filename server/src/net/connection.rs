@@ -35,7 +35,9 @@ use super::watching::Watching;
 use crate::access::{Access, Pass, Principal, Remote};
 use crate::admin::Distribution;
 use crate::env::channels::{Notify, Semaphore};
-use crate::env::{ByteReader, ByteWriter, Clock, Env, MonoTime, Net, give_way, within};
+use crate::env::{
+    ByteReader, ByteWriter, Clock, Env, MESSAGES_PER_TURN, MonoTime, Net, give_way, within,
+};
 use crate::reply::{ReplySink, ReplyTo};
 use crate::shard::is_urgent;
 use crate::watch::WatchName;
@@ -45,8 +47,6 @@ const READ_LEN: usize = 64 * 1024;
 /// Maximum number of bytes per read while the client sends little. Most clients are idle most of the
 /// time, and there may be many.
 const READ_LEN_IDLE: usize = 3 * 1024;
-/// After this many requests of one connection, which take about half a millisecond, other tasks get their turn.
-const REQUESTS_PER_TURN: usize = 256;
 /// A write that takes longer ends the connection.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval between checks of the connections' time limits.
@@ -177,7 +177,7 @@ impl Connection {
 
     /// Handles all pending events, and lets other tasks run in between.
     async fn handle_all<E: Env>(self: &Rc<Self>) {
-        while self.turn() == REQUESTS_PER_TURN {
+        while self.turn() == MESSAGES_PER_TURN {
             give_way::<E>().await;
         }
     }
@@ -186,7 +186,7 @@ impl Connection {
     fn turn(self: &Rc<Self>) -> usize {
         self.follow_access();
         let mut handled = 0;
-        while handled < REQUESTS_PER_TURN {
+        while handled < MESSAGES_PER_TURN {
             let event = self.conn.borrow_mut().poll_event();
             handled += usize::from(event.is_some());
             match event {

@@ -2,8 +2,8 @@
 //! (docs/contributing/decisions/037-one-fair-queue.md).
 //!
 //! The leader's own commands, such as expiries, get as much as all clients together. Identities share the
-//! clients' half equally, and so do the clients of one identity, and the connections of one client. What one of them leaves unused goes to
-//! the others. A full queue refuses the newest commands of its heaviest user.
+//! clients' half equally, and so do the clients of one identity, and the connections of one client. What one
+//! of them leaves unused goes to the others. A full queue refuses the newest commands of its heaviest user.
 
 use leasehold_protocol::command::Command;
 

@@ -22,7 +22,7 @@ use super::identity::Class;
 use super::link::{self, Connection, Inbox, Outbox};
 use super::{HandshakeError, PeerError, Peers, Rejection};
 use crate::env::channels::Notify;
-use crate::env::{Clock, Env, MonoTime, Net};
+use crate::env::{Clock, Env, MESSAGES_PER_TURN, MonoTime, Net, give_way};
 
 /// How long callers wait for a name of which no address is known. A later answer serves the next
 /// attempt.
@@ -257,6 +257,7 @@ impl<E: Env> Peers<E> {
 /// Passes answers to the waiting requests until the connection ends.
 pub(super) async fn read_answers<E: Env>(connection: &Connection, mut inbox: Inbox<E>) {
     loop {
+        let mut handled: usize = 0;
         while let Some(frame) = match inbox.decoder.next() {
             Ok(frame) => frame,
             Err(error) => {
@@ -270,6 +271,10 @@ pub(super) async fn read_answers<E: Env>(connection: &Connection, mut inbox: Inb
                 peer::ERROR => connection.answered(frame.id.0, Err(refused(frame.body))),
                 peer::PING => connection.outbox.pong(frame.id.0),
                 _ => return,
+            }
+            handled += 1;
+            if handled.is_multiple_of(MESSAGES_PER_TURN) {
+                give_way::<E>().await;
             }
         }
         if !inbox.read(&connection.outbox).await {

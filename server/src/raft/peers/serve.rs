@@ -25,7 +25,7 @@ use super::identity::PeerInfo;
 use super::link::{self, Inbox, Outbox, Shut};
 use super::{HandshakeError, PeerAnswer, PeerService, Peers};
 use crate::env::channels::Notify;
-use crate::env::{ByteReader, Clock, Env, Net, within};
+use crate::env::{ByteReader, Clock, Env, MESSAGES_PER_TURN, Net, give_way, within};
 use crate::raft::message::RaftMessage;
 
 /// Time limit for the handshake of an accepted connection.
@@ -201,7 +201,7 @@ impl<E: Env> Peers<E> {
     ) {
         let under_way = Rc::new(UnderWay::default());
         loop {
-            loop {
+            for handled in 1_usize.. {
                 let frame = match inbox.decoder.next() {
                     Ok(Some(frame)) => frame,
                     Ok(None) => break,
@@ -218,6 +218,10 @@ impl<E: Env> Peers<E> {
                     self.leader_connected(info.node());
                 }
                 self.begin(info, outbox, &under_way, frame);
+                if info.class == super::Class::Forward && handled.is_multiple_of(MESSAGES_PER_TURN)
+                {
+                    give_way::<E>().await;
+                }
             }
             while under_way.count.get() >= UNDER_WAY_MAX {
                 let version = under_way.fewer.version();

@@ -3,6 +3,7 @@
 
 mod capabilities;
 mod cores;
+mod turns;
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -23,7 +24,7 @@ use leasehold_protocol::peer::envelope::Capabilities;
 use leasehold_protocol::peer::{
     self, PeerHello, PeerIdentity, PeerProof, PeerReady, PeerRefusal, PeerWelcome,
 };
-use leasehold_server::env::{ByteReader, ByteWriter, Net};
+use leasehold_server::env::{ByteReader, ByteWriter, Clock, Net};
 use leasehold_server::raft::peers::{Class, Identity, PeerError, PeerInfo, PeerService, Peers};
 use leasehold_sim_env::net::{SimNet, SimNetConfig};
 use leasehold_sim_env::rt::{DomainId, SimClock, SimRt, SimWorld};
@@ -48,6 +49,11 @@ impl PeerService for Echo {
             match body.as_slice() {
                 NEVER => std::future::pending().await,
                 LARGE => Ok(vec![0; PEER_BODY_MAX + 1]),
+                TOGETHER => {
+                    let second = Duration::from_secs(1).as_nanos() as u64;
+                    SimRt::sleep(Duration::from_nanos(second - SimClock.now().0 % second)).await;
+                    Ok(body)
+                }
                 SLOW => {
                     sleep_ms(200).await;
                     Ok(body)
@@ -71,6 +77,8 @@ struct Node {
 const ASK: u8 = peer::SERVICE_MIN;
 /// Answered late.
 const SLOW: &[u8] = b"slow";
+/// Answered at the next full second.
+const TOGETHER: &[u8] = b"together";
 /// Never answered.
 const NEVER: &[u8] = b"never";
 /// Answered with more than a frame may carry.

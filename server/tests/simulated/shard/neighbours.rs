@@ -34,7 +34,8 @@ impl Client {
     }
 
     fn send(&self, service: &Service, node: u64, commands: Vec<Command>) {
-        let (shard, client) = (service.shards[&node].clone(), Rc::new(self.clone()));
+        let shard = service.shards[&node].clone();
+        let client = Rc::new(self.clone());
         let submit = async move {
             for (id, command) in (0..).zip(commands) {
                 let request = CommandRequest { shard: SHARD, timeout_ms: 60_000, command };
@@ -47,9 +48,9 @@ impl Client {
 
     /// Sends commands that the log takes, but that leave the state as it is.
     fn flood(&self, service: &Service, node: u64, count: u64) {
-        let label = self.label.clone().into_bytes();
-        let (key, token) = (KEY.to_vec(), Token(1));
-        let command = Command::AskYield { key, token, who: label, why: vec![], within_ms: 0 };
+        let who = self.label.clone().into_bytes();
+        let key = KEY.to_vec();
+        let command = Command::AskYield { key, token: Token(1), who, why: vec![], within_ms: 0 };
         self.send(service, node, vec![command; count as usize]);
     }
 
@@ -61,7 +62,8 @@ impl Client {
 /// Three nodes with a round trip of 4 ms, so that a backlog lasts.
 async fn distant() -> (Service, u64) {
     let (service, leader) = Service::of_three().await;
-    let (cluster, delay) = (&service.cluster, Duration::from_millis(2));
+    let cluster = &service.cluster;
+    let delay = Duration::from_millis(2);
     for follower in (1..=3).filter(|node| *node != leader) {
         let [from, to] = [leader, follower].map(|node| cluster.machine(node).domain);
         cluster.net.set_delay(from, to, delay, delay);
@@ -89,7 +91,8 @@ fn a_light_client_passes_a_backlog_which_keeps_its_order() {
 fn a_light_client_passes_a_backlog_through_the_same_follower() {
     run(2, async {
         let (service, leader) = distant().await;
-        let (busy, light, follower) = (Client::new(0, 1), Client::new(0, 2), leader % 3 + 1);
+        let (busy, light) = (Client::new(0, 1), Client::new(0, 2));
+        let follower = leader % 3 + 1;
         // The link to the leader is open before the flood.
         service.open(follower).await;
         busy.flood(&service, follower, BACKLOG);
