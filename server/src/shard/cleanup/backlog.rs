@@ -1,6 +1,6 @@
 //! The chores that wait for a step of the clean-up, in a fair queue.
 //!
-//! Each kind of demand gets an equal share, and within it each process. So a long backlog delays only
+//! Each kind of demand gets a share, and within it each process an equal one. So a long backlog delays only
 //! the chores of its own process, and of those only the ones that are wanted as little.
 //!
 //! Invariants:
@@ -15,6 +15,10 @@ use leasehold_protocol::ids::LeaseId;
 use crate::access::number_of;
 use crate::env::MonoTime;
 use crate::shard::fair::{Fair, Line, Queue};
+
+/// What a record costs in the queue, although its work is 1. In a mass death, most leases expire before a later
+/// leader could use their records, so an equal share would only slow the expiries down.
+const RECORD_COST: u64 = 16;
 
 /// Who waits for a chore. A chore only ever moves to an earlier variant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -131,7 +135,7 @@ impl<T> Backlog<T> {
     }
 
     pub(super) fn push_record(&mut self, lease: LeaseId, source: Source) {
-        self.order.push(source.path(Demand::NextLeader), 1, Entry::Record(lease));
+        self.order.push(source.path(Demand::NextLeader), RECORD_COST, Entry::Record(lease));
     }
 
     /// Gives the chores that end a blocker at least this demand.
@@ -210,6 +214,18 @@ mod tests {
         backlog.promote(Blocker::Lease(LeaseId(100)), Demand::Takeover);
         let done = chores(&mut backlog);
         assert_eq!((&done[..4], done.len()), (&[1, 100, 101, 2][..], 101));
+    }
+
+    #[test]
+    fn the_records_of_a_crowd_hardly_delay_its_expiries_or_the_record_of_another_process() {
+        let mut backlog = Backlog::default();
+        (1..=1_000).for_each(|id| backlog.push_record(LeaseId(id), CROWD));
+        (1..=1_000).for_each(|id| push(&mut backlog, id, CROWD, None));
+        backlog.push_record(LeaseId(1_001), Source { label: 2, ..CROWD });
+        let done: Vec<_> = std::iter::from_fn(|| backlog.pop()).collect();
+        let other = done.iter().position(|next| *next == Next::Record(LeaseId(1_001))).unwrap();
+        let last_expiry = done.iter().rposition(|next| matches!(next, Next::Chore(..))).unwrap();
+        assert!(other < 20 && last_expiry < 1_200, "{other}, {last_expiry}");
     }
 
     #[test]
