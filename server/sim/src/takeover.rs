@@ -234,7 +234,13 @@ impl Scene<'_> {
         let failed_ns = world.now_ns();
         let least = self.remaining(hold).await + margin(self.ttl).saturating_sub(DRIFT);
         self.silence(0);
-        let most = if with_leader { self.ttl * 7 / 4 } else { self.ttl * 5 / 4 };
+        let may_move_again = self.round.cluster.params.even_priority > 0;
+        let most = match (with_leader, may_move_again) {
+            (false, _) => self.ttl * 5 / 4,
+            (true, false) => self.ttl * 7 / 4,
+            // The new leader may hand over to a preferred node before it has recorded the remaining time.
+            (true, true) => self.ttl * 7 / 4 + self.ttl / 2,
+        };
         let next = self.await_grant(most).await?;
         let took = Duration::from_nanos(world.now_ns() - failed_ns);
         if took < least || next.token() <= hold.token() {
