@@ -29,14 +29,16 @@ use self::backlog::{Backlog, Next, Place};
 pub(super) use self::backlog::{Demand, Source};
 use self::triage::Triage;
 use super::attend::Silent;
+use super::cost::ENDING;
 use super::expire::STALL_MIN;
 use super::slot::Slot;
-use super::{Shard, UNDER_WAY_MAX};
+use super::{Shard, UNDER_WAY_MAX, window};
 use crate::env::channels::Notify;
 use crate::env::{Clock, Env, MonoTime, within};
 
 /// The work of a step, in leases and keys. A lease ends as a whole, so one with many keys exceeds this.
 const STEP_WORK: usize = 256;
+const _: () = assert!(STEP_WORK as u64 * ENDING < window::MIN, "a step is one entry");
 /// The pause after a step, in which the nodes serve only requests.
 const STEP_PAUSE: Duration = Duration::from_millis(1);
 /// On slow links and disks, a step spends most of its time waiting. One more step may be under way for each

@@ -12,6 +12,10 @@ const KEY: u64 = 256;
 /// The cost of an ordinary acquire or release. The nodes need as long for it as for 400 bytes of a value.
 pub(super) const COMMAND: u64 = KEY + 144;
 
+/// The cost of ending a lease, and again of each of its keys. The clean-up limits its steps itself, so one of
+/// them fits into the smallest window. Several entries for a step would take several commits.
+pub(super) const ENDING: u64 = 28;
+
 /// Returns the cost of a command of `size` bytes.
 ///
 /// The end of a lease costs less than the commands that filled it. So expiries keep up with any rate of
@@ -21,7 +25,7 @@ pub(super) fn cost_of(command: &Command, size: usize, state: &State) -> u64 {
         Command::AcquireAll { wants, .. } => wants.len(),
         Command::Close { lease, .. } | Command::Expire { lease } => {
             let keys = state.lease(*lease).map_or(0, |lease| lease.claims_len());
-            return KEY * keys.max(1) as u64;
+            return ENDING * (1 + keys as u64);
         }
         _ => 1,
     };

@@ -11,7 +11,7 @@ use std::time::Duration;
 use super::cost::COMMAND;
 
 /// The answers to this many connections take the leader about a millisecond.
-const MIN: u64 = 20 * COMMAND;
+pub(super) const MIN: u64 = 20 * COMMAND;
 const INITIAL: u64 = 256 * COMMAND;
 const MAX: u64 = 8 * 1024 * COMMAND;
 /// Any node can apply this much in a millisecond. So over a slow link, the first burst need not wait for
