@@ -28,12 +28,12 @@
 //! partitions among workers, [`keys`] to see who holds what, [`history`] to see who held it, and
 //! [`admin`] for operators. Every failure is an [`Error`].
 //!
-//! # Beside your own rustls
+//! # The TLS provider
 //!
-//! The default feature `tls` gives rustls the provider ring. If your program also uses rustls's default
-//! provider, `ClientConfig::builder()` cannot choose between the two, and panics. So add the crate with
-//! `default-features = false, features = ["tls-aws-lc"]`. That feature, `tls-ring` and `tls-no-provider`
-//! all prefer a provider that your program has installed.
+//! Add the crate with `default-features = false, features = ["tls-aws-lc"]`. That selects rustls's default
+//! provider, which has a post-quantum key exchange. The default feature `tls` adds ring, and
+//! `ClientConfig::builder()` panics in a program that has both. `tls-aws-lc`, `tls-ring` and
+//! `tls-no-provider` all prefer a provider that your program has installed.
 //!
 //! # What a holder may believe
 //!

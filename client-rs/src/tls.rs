@@ -2,11 +2,16 @@
 //!
 //! A node's certificate names its role and its cluster, not its address, so any address will do.
 
+mod fork;
+
+use std::future::poll_fn;
 use std::io;
 use std::path::Path;
+use std::pin::pin;
 use std::sync::Arc;
 
-use leasehold_input::pem;
+use leasehold_dial::in_turns;
+use leasehold_input::pem::{self, SUPPORTED_KEYS};
 use leasehold_protocol::error::ErrorCode;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -16,9 +21,10 @@ use tokio_rustls::rustls::crypto::CryptoProvider;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
 use tokio_rustls::rustls::version::TLS13;
 use tokio_rustls::rustls::{
-    AlertDescription, CertificateError, ClientConfig, Error as TlsError, NamedGroup, RootCertStore,
+    AlertDescription, CertificateError, ClientConfig, Error as TlsError, RootCertStore,
 };
 
+use self::fork::without_fork;
 use crate::config::{Config, TlsFiles, anchored};
 use crate::engine::shielded;
 use crate::error::{Error, Failure, invalid_config};
@@ -85,7 +91,10 @@ impl Tls {
     /// Does the client's side of the handshake.
     pub(crate) async fn connect(&self, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
         let connector = TlsConnector::from(Arc::clone(&self.config));
-        connector.connect(self.node.clone(), stream).await.map_err(|error| match error.kind() {
+        // In a block, because `connect` computes its first step before it is polled.
+        let mut handshake = pin!(async { connector.connect(self.node.clone(), stream).await });
+        let steps = poll_fn(|context| without_fork(|| handshake.as_mut().poll(context)));
+        in_turns(steps).await.map_err(|error| match error.kind() {
             // A node that uses TLS says why it refuses a client.
             io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset => {
                 let text =
@@ -130,10 +139,10 @@ fn read(files: &TlsFiles) -> Result<Certificates, String> {
 /// Returns the cryptography that the crate's features select. It installs nothing for the process.
 fn provider() -> Result<Arc<CryptoProvider>, &'static str> {
     const BUILT_IN: &[fn() -> CryptoProvider] = &[
-        // First, because another crate may have turned on `tls` merely by leaving the defaults on.
         #[cfg(feature = "tls-aws-lc")]
         tokio_rustls::rustls::crypto::aws_lc_rs::default_provider,
-        #[cfg(feature = "tls")]
+        // Another crate may have turned on `tls` merely by leaving the defaults on.
+        #[cfg(all(feature = "tls", not(feature = "tls-aws-lc")))]
         #[allow(deprecated, reason = "the program's features have chosen ring")]
         tokio_rustls::rustls::crypto::ring::default_provider,
     ];
@@ -142,17 +151,10 @@ fn provider() -> Result<Arc<CryptoProvider>, &'static str> {
     if prefers_installed && let Some(installed) = CryptoProvider::get_default() {
         return Ok(Arc::clone(installed));
     }
-    BUILT_IN.first().map(|make| Arc::new(with_p384_last(make()))).ok_or(
+    BUILT_IN.first().map(|make| Arc::new(make())).ok_or(
         "TLS needs a provider: call rustls's `CryptoProvider::install_default` before you connect, or \
          give leasehold the feature `tls-aws-lc` or `tls-ring`",
     )
-}
-
-/// rustls prefers P-384 for the key exchange, which makes a handshake several times as expensive as X25519 does.
-/// After a failover, the handshakes of many clients would then crowd out their renewals.
-fn with_p384_last(mut provider: CryptoProvider) -> CryptoProvider {
-    provider.kx_groups.sort_by_key(|group| group.name() == NamedGroup::secp384r1);
-    provider
 }
 
 fn load(files: &TlsFiles, certificates: &Certificates) -> Result<Arc<ClientConfig>, String> {
@@ -161,7 +163,12 @@ fn load(files: &TlsFiles, certificates: &Certificates) -> Result<Arc<ClientConfi
         let added = roots.add(certificate.clone());
         added.map_err(|error| format!("{}: it cannot be used: {error}", ca.display()))?;
     }
-    let builder = ClientConfig::builder_with_provider(provider()?)
+    let provider = provider()?;
+    // With aws-lc-rs, the first random bytes of a process take a tenth of a second. In a handshake, that would
+    // stop the renewals of the thread's other clients.
+    without_fork(|| provider.secure_random.fill(&mut [0]))
+        .map_err(|_| "the system provides no random numbers for TLS")?;
+    let builder = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&TLS13])
         .map_err(|error| error.to_string())?
         .with_root_certificates(roots);
@@ -171,14 +178,18 @@ fn load(files: &TlsFiles, certificates: &Certificates) -> Result<Arc<ClientConfi
             let wrong = |what: &str| format!("{}: {what}", key.display());
             let parsed = pem::private_key(key).map_err(|why| wrong(&why))?;
             let chain = certificates.own.clone();
-            builder.with_client_auth_cert(chain, parsed).map_err(|error| match error {
-                TlsError::InconsistentKeys(_) => {
-                    wrong(&format!("it is not the key of {}", certificate.display()))
+            without_fork(|| builder.with_client_auth_cert(chain, parsed)).map_err(|error| {
+                match error {
+                    TlsError::InconsistentKeys(_) => {
+                        wrong(&format!("it is not the key of {}", certificate.display()))
+                    }
+                    TlsError::InvalidCertificate(why) => {
+                        format!("{}: it cannot be used: {why}", certificate.display())
+                    }
+                    _ => wrong(&format!(
+                        "it cannot be used: it is damaged or not supported; {SUPPORTED_KEYS}"
+                    )),
                 }
-                TlsError::InvalidCertificate(why) => {
-                    format!("{}: it cannot be used: {why}", certificate.display())
-                }
-                error => wrong(&format!("it cannot be used: {error}")),
             })?
         }
     };
@@ -207,6 +218,10 @@ pub(crate) fn explain(error: &io::Error) -> Failure {
                 | CertificateError::NotValidForNameContext { .. } => {
                     "the certificate is not that of a node of the expected cluster".to_owned()
                 }
+                CertificateError::UnsupportedSignatureAlgorithmContext { .. }
+                | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
+                    format!("the node's certificate has an unsupported signature; {SUPPORTED_KEYS}")
+                }
                 _ => format!("the node's certificate cannot be used: {error}"),
             },
         ),
@@ -215,7 +230,19 @@ pub(crate) fn explain(error: &io::Error) -> Failure {
             match alert {
                 AlertDescription::UnknownCA => format!("{refused}: the node does not know its CA"),
                 AlertDescription::CertificateExpired => format!("{refused}: it has expired"),
-                AlertDescription::BadCertificate => refused.to_owned(),
+                AlertDescription::DecryptError => {
+                    format!("{refused}: it cannot verify the signature; {SUPPORTED_KEYS}")
+                }
+                AlertDescription::UnsupportedCertificate => {
+                    format!("{refused}: its extended key usage does not allow clients")
+                }
+                AlertDescription::BadCertificate | AlertDescription::CertificateUnknown => {
+                    refused.to_owned()
+                }
+                AlertDescription::HandshakeFailure => format!(
+                    "the client supports either none of the node's key exchanges, or not the key of \
+                     its certificate; {SUPPORTED_KEYS}"
+                ),
                 _ => return unreachable(),
             },
         ),
@@ -242,11 +269,20 @@ mod tests {
     }
 
     #[test]
-    fn x25519_is_the_first_choice_of_what_nodes_support() {
-        let supported = [NamedGroup::X25519, NamedGroup::secp256r1, NamedGroup::secp384r1];
-        let provider = provider().expect("one is built in");
-        let mut offered = provider.kx_groups.iter().map(|group| group.name());
-        assert_eq!(offered.find(|group| supported.contains(group)), Some(NamedGroup::X25519));
+    fn a_refusal_of_an_algorithm_blames_the_certificate() {
+        let unknown_algorithm = CertificateError::UnsupportedSignatureAlgorithmContext {
+            signature_algorithm_id: vec![6, 8],
+            supported_algorithms: Vec::new(),
+        };
+        for error in [
+            TlsError::AlertReceived(AlertDescription::DecryptError),
+            TlsError::AlertReceived(AlertDescription::HandshakeFailure),
+            TlsError::InvalidCertificate(unknown_algorithm),
+        ] {
+            let Failure { code, message, .. } = explain(&io::Error::other(error));
+            assert_eq!(code, ErrorCode::CERTIFICATE_REFUSED, "{message}");
+            assert!(message.contains("certificate") && message.contains("P-384"), "{message}");
+        }
     }
 
     #[test]

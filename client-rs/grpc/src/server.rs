@@ -11,7 +11,7 @@ use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use hyper_util::server::graceful::{GracefulShutdown, Watcher};
-use leasehold_dial::{Link, shorten_retransmission_timeout};
+use leasehold_dial::{Link, in_turns, shorten_retransmission_timeout};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
@@ -140,7 +140,8 @@ impl Server {
         let serving = async move {
             stream.set_nodelay(true)?;
             let Some(tls) = tls else { return serve(stream, calls, watcher).await };
-            let stream = timeout(HANDSHAKE_MAX, tls.acceptor().await.accept(stream)).await?;
+            let handshake = in_turns(tls.acceptor().await.accept(stream));
+            let stream = timeout(HANDSHAKE_MAX, handshake).await?;
             let about = |why: io::Error| io::Error::new(why.kind(), format!("TLS failed: {why}"));
             serve(stream.map_err(about)?, calls, watcher).await
         };

@@ -1,24 +1,20 @@
 //! TLS 1.3 for callers' connections.
 
 use std::fmt::Display;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_input::pem;
 use leasehold_input::show::printable;
-use tokio::net::TcpStream;
 use tokio::sync::{Mutex, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
-use tokio_rustls::LazyConfigAcceptor;
-use tokio_rustls::rustls::NamedGroup::{X25519, secp256r1, secp384r1};
-use tokio_rustls::rustls::crypto::ring;
+use tokio_rustls::TlsAcceptor;
+use tokio_rustls::rustls::crypto::aws_lc_rs;
 use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
 use tokio_rustls::rustls::version::TLS13;
-use tokio_rustls::rustls::{Error, ServerConfig, server};
-use tokio_rustls::server::TlsStream;
+use tokio_rustls::rustls::{Error, ServerConfig};
 
 /// How long a connection waits for the files before it gets the certificate that was read last.
 const READ_WAIT: Duration = Duration::from_millis(250);
@@ -27,7 +23,7 @@ const READ_WAIT: Duration = Duration::from_millis(250);
 pub(crate) struct Tls {
     cert: PathBuf,
     key: PathBuf,
-    acceptor: watch::Sender<Acceptor>,
+    acceptor: watch::Sender<TlsAcceptor>,
     /// Locked while the files are read. It has the last failure, so that each is logged once.
     reading: Arc<Mutex<Option<String>>>,
 }
@@ -43,7 +39,7 @@ impl Tls {
     }
 
     /// Returns the certificate for a new connection. If the files cannot be used, the old one stays.
-    pub(crate) async fn acceptor(self: Arc<Self>) -> Acceptor {
+    pub(crate) async fn acceptor(self: Arc<Self>) -> TlsAcceptor {
         // A crowd of connections needs no more than one reader.
         if let Ok(mut logged) = Arc::clone(&self.reading).try_lock_owned() {
             let tls = Arc::clone(&self);
@@ -77,41 +73,19 @@ impl Tls {
     }
 }
 
-/// What handshakes need, made from one reading of the files.
-#[derive(Clone)]
-pub(crate) struct Acceptor {
-    with_p384: Arc<ServerConfig>,
-    without_p384: Arc<ServerConfig>,
-}
-
-impl Acceptor {
-    /// Shakes hands with the key exchange that the caller prefers. By itself, rustls would pick P-384 whenever
-    /// the caller supports it, which takes another round trip and several times the processor time.
-    pub(crate) async fn accept(self, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
-        let start = LazyConfigAcceptor::new(server::Acceptor::default(), stream).await?;
-        let groups = start.client_hello().named_groups().unwrap_or_default();
-        let prefers_cheap_group = groups
-            .iter()
-            .take_while(|group| **group != secp384r1)
-            .any(|group| [X25519, secp256r1].contains(group));
-        start
-            .into_stream(if prefers_cheap_group { self.without_p384 } else { self.with_p384 })
-            .await
-    }
-}
-
 fn warn_of(failure: &str) {
     tracing::warn!("the old certificate stays in use: {}", printable(failure));
 }
 
 /// Returns also a warning about the certificate's file.
-fn load(cert: &Path, key: &Path) -> Result<(Acceptor, Option<String>), String> {
+fn load(cert: &Path, key: &Path) -> Result<(TlsAcceptor, Option<String>), String> {
     let about = |path: &Path, why: &dyn Display| format!("{}: {why}", path.display());
     let chain = pem::own_certificates(cert).map_err(|why| about(cert, &why))?;
     let doubt = chain.doubt.map(|doubt| about(cert, &doubt));
     let private = pem::private_key(key).map_err(|why| about(key, &why))?;
-    #[allow(deprecated, reason = "the other providers need a C library")]
-    let mut provider = ring::default_provider();
+    let provider = Arc::new(aws_lc_rs::default_provider());
+    // The first random bytes of a process take a tenth of a second, which no handshake should wait for.
+    provider.secure_random.fill(&mut [0]).expect("AWS-LC aborts if it has no entropy");
     let own =
         CertifiedKey::from_der(chain.found, private, &provider).map_err(|error| match error {
             Error::InconsistentKeys(_) => {
@@ -120,19 +94,15 @@ fn load(cert: &Path, key: &Path) -> Result<(Acceptor, Option<String>), String> {
             Error::InvalidCertificate(why) => {
                 about(cert, &format_args!("it cannot be used: {why}"))
             }
-            error => about(key, &error),
+            _ => {
+                about(key, &format_args!("it is damaged or not supported; {}", pem::SUPPORTED_KEYS))
+            }
         })?;
-    let own = Arc::new(SingleCertAndKey::from(own));
-    let config = |provider| {
-        let mut config = ServerConfig::builder_with_provider(Arc::new(provider))
-            .with_protocol_versions(&[&TLS13])
-            .expect("the provider has TLS 1.3")
-            .with_no_client_auth()
-            .with_cert_resolver(Arc::clone(&own) as _);
-        config.alpn_protocols = vec![b"h2".to_vec()];
-        Arc::new(config)
-    };
-    let with_p384 = config(provider.clone());
-    provider.kx_groups.retain(|group| group.name() != secp384r1);
-    Ok((Acceptor { with_p384, without_p384: config(provider) }, doubt))
+    let mut config = ServerConfig::builder_with_provider(provider)
+        .with_protocol_versions(&[&TLS13])
+        .expect("the provider has TLS 1.3")
+        .with_no_client_auth()
+        .with_cert_resolver(Arc::new(SingleCertAndKey::from(own)));
+    config.alpn_protocols = vec![b"h2".to_vec()];
+    Ok((TlsAcceptor::from(Arc::new(config)), doubt))
 }

@@ -18,6 +18,8 @@ mod retransmission;
 mod table;
 #[cfg(test)]
 mod tests;
+#[cfg(feature = "turns")]
+mod turns;
 
 #[cfg(target_os = "linux")]
 pub use descriptors::reserve_descriptors;
@@ -26,3 +28,5 @@ pub use race::{Plan, Unreached};
 #[cfg(target_os = "linux")]
 pub use retransmission::can_shorten_retransmission_timeout;
 pub use retransmission::{Link, shorten_retransmission_timeout};
+#[cfg(feature = "turns")]
+pub use turns::in_turns;

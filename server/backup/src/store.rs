@@ -41,8 +41,7 @@ pub(super) enum Unusable {
 impl Store {
     pub(super) fn open(bucket: &str) -> Result<Self, Unusable> {
         // Fails if a provider is installed already, which serves as well.
-        #[allow(deprecated, reason = "the other providers need a C library")]
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
         let mut settings = settings(bucket);
         // This reads no certificates, so it fails only for the settings.
         let without_roots = Key::Client(ClientConfigKey::NoSystemCertificates);

@@ -52,4 +52,4 @@ class Notices(unittest.TestCase):
     def test_the_wheel_has_the_texts_of_its_crates(self):
         with zipfile.ZipFile(built("*.whl")) as wheel:
             (name,) = (it for it in wheel.namelist() if it.endswith("/THIRD-PARTY.txt"))
-            self.assertIn(b"==== ring ", wheel.read(name))
+            self.assertIn(b"==== aws-lc-sys ", wheel.read(name))

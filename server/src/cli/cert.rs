@@ -3,6 +3,7 @@
 //! A cluster has a CA of its own: public ones no longer issue certificates for clients. No key is ever
 //! overwritten, and keys are readable by their owner only. The CA's key is needed on no node.
 
+pub(super) mod key;
 mod ledger;
 mod revoked;
 mod show;
@@ -17,10 +18,11 @@ use clap::{Arg, ArgMatches, Args as _};
 use leasehold_input::pem;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
-    Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, SanType,
+    Issuer, KeyPair, KeyUsagePurpose, SanType,
 };
 use x509_parser::time::ASN1Time;
 
+pub use self::key::KeyType;
 pub(super) use self::ledger::{Certificate, Ledger, adopt, record};
 pub(super) use self::revoked::Revoked;
 use self::show::show;
@@ -51,7 +53,7 @@ pub(super) const SECRET: &str = "secret";
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Request {
     /// A CA.
-    Ca(PathBuf),
+    Ca(PathBuf, Option<KeyType>),
     /// A certificate for nodes of this cluster.
     Node(PathBuf, String),
     /// A certificate for the client of this name.
@@ -73,6 +75,12 @@ pub(super) fn command() -> clap::Command {
         .default_value(".")
         .value_parser(path_parser())
         .help("Directory of the files; it is created if necessary");
+    let key_type = Arg::new("key-type")
+        .long("key-type")
+        .value_name("TYPE")
+        .value_parser(clap::value_parser!(KeyType))
+        .ignore_case(true)
+        .help(key::HELP);
     let cluster = Arg::new("cluster")
         .long("cluster")
         .value_name("NAME")
@@ -106,7 +114,7 @@ pub(super) fn command() -> clap::Command {
         .arg_required_else_help(true)
         .subcommands([
             verb("create-ca", "Create a CA as ca.pem and ca-key.pem; keep the key off the nodes")
-                .arg(&dir),
+                .args([&dir, &key_type]),
             verb("create-node", "Create node.pem and node-key.pem, which all nodes may share")
                 .args([&dir, &cluster]),
             verb("create-client", "Create NAME.pem and NAME-key.pem for a client")
@@ -125,7 +133,7 @@ pub(super) fn request(matches: &ArgMatches) -> Request {
     let path = |name: &str| matches.get_one::<PathBuf>(name).expect("it is given").clone();
     let text = |name: &str| matches.get_one::<String>(name).expect("it is given").clone();
     match verb {
-        "create-ca" => Request::Ca(path("dir")),
+        "create-ca" => Request::Ca(path("dir"), matches.get_one("key-type").copied()),
         "create-node" => Request::Node(path("dir"), text("cluster")),
         "create-client" => Request::Client(path("dir"), text("name")),
         "create-gateway" => {
@@ -141,7 +149,7 @@ pub(super) fn request(matches: &ArgMatches) -> Request {
 /// Returns what to print.
 pub fn run(request: &Request) -> Result<String, Failure> {
     let text = match request {
-        Request::Ca(dir) => show(&create_ca(dir)?),
+        Request::Ca(dir, key_type) => show(&create_ca(dir, *key_type)?),
         Request::Node(dir, cluster) => show(&create_node(dir, cluster)?),
         Request::Client(dir, name) => show(&create_client(dir, name)?),
         Request::Gateway(dir, hosts) => show(&create(dir, GATEWAY, || issue_gateway(dir, hosts))?),
@@ -154,13 +162,13 @@ pub fn run(request: &Request) -> Result<String, Failure> {
     Ok(text?)
 }
 
-pub(super) fn create_ca(dir: &Path) -> Result<PathBuf, String> {
+pub(super) fn create_ca(dir: &Path, key_type: Option<KeyType>) -> Result<PathBuf, String> {
     // With a name of its own, a certificate of another cluster's CA is recognised as that.
     let name = format!("Leasehold CA {}", super::hex(&super::random::<4>()));
     let mut params = params(&name, CA_LIFE);
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    let key = generate_key()?;
+    let key = key::for_ca(key_type)?;
     let certificate = params.self_signed(&key).map_err(|error| error.to_string())?;
     let pair = Pair { certificate: certificate.pem(), key: key.serialize_pem() };
     let path = pair.write(dir, CA)?;
@@ -243,11 +251,6 @@ pub(super) fn random_secret() -> String {
     super::hex(&super::random::<32>()) + "\n"
 }
 
-/// P-256, because ring needs much less time for its signatures than for those of other curves.
-fn generate_key() -> Result<KeyPair, String> {
-    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(|error| error.to_string())
-}
-
 pub(super) fn now() -> ASN1Time {
     ASN1Time::new(rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(OsClock.wall_ms() / 1000))
 }
@@ -283,7 +286,7 @@ fn recorded(ca: &Path, pair: Pair) -> Result<Pair, String> {
 
 fn sign(ca: &Path, params: &CertificateParams) -> Result<Pair, String> {
     let issuer = read_ca(ca)?;
-    let key = generate_key()?;
+    let key = key::like(issuer.key())?;
     let certificate = params.signed_by(&key, &issuer).map_err(|error| error.to_string())?.pem();
     Ok(Pair { certificate, key: key.serialize_pem() })
 }
@@ -310,7 +313,7 @@ fn read_ca(dir: &Path) -> Result<Issuer<'static, KeyPair>, String> {
     let der = read?.found.swap_remove(0);
     let key = pem::private_key(&key_path).map_err(|why| unread(&key_path, why))?;
     let key = KeyPair::try_from(&key)
-        .map_err(|_| format!("{}: the key is damaged, or not in PKCS#8", key_path.display()))?;
+        .map_err(|_| format!("{}: the key is damaged or not supported", key_path.display()))?;
     let wrong =
         |error| format!("{}: the certificate is damaged: {error}", certificate_path.display());
     let (_, parsed) =
@@ -379,7 +382,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let dir = &dir.path().join("new");
         assert!(create_node(dir, "prod").unwrap_err().contains("create-ca"));
-        let ca = run(&Request::Ca(dir.to_owned())).unwrap();
+        let ca = run(&Request::Ca(dir.to_owned(), None)).unwrap();
         assert!(ca.contains("CN=Leasehold CA"), "{ca}");
         let node = run(&Request::Node(dir.to_owned(), "prod".to_owned())).unwrap();
         assert!(node.contains("names:   node.leasehold, node.prod.leasehold"), "{node}");
@@ -395,16 +398,41 @@ mod tests {
     }
 
     #[test]
+    fn certificates_have_the_key_type_of_their_ca() {
+        use rcgen::{PKCS_ECDSA_P256_SHA256, PKCS_ECDSA_P384_SHA384};
+        for (key_type, algorithm) in [
+            (None, &PKCS_ECDSA_P384_SHA384),
+            (Some(KeyType::P384), &PKCS_ECDSA_P384_SHA384),
+            (Some(KeyType::P256), &PKCS_ECDSA_P256_SHA256),
+        ] {
+            let dir = tempfile::tempdir().unwrap();
+            let dir = dir.path();
+            create_ca(dir, key_type).unwrap();
+            create_node(dir, "prod").unwrap();
+            create_client(dir, "billing").unwrap();
+            run(&Request::Gateway(dir.to_owned(), vec!["localhost".to_owned()])).unwrap();
+            for name in [CA, NODE, "billing", GATEWAY] {
+                let key = std::fs::read_to_string(&pair(dir, name)[1]).unwrap();
+                assert_eq!(KeyPair::from_pem(&key).unwrap().algorithm(), algorithm, "{name}");
+            }
+            Tls::open(&files(dir), "prod", false).unwrap();
+        }
+    }
+
+    #[test]
     fn nothing_is_overwritten() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path();
-        create_ca(dir).unwrap();
+        create_ca(dir, None).unwrap();
         create_node(dir, "a").unwrap();
         create_secret(dir).unwrap();
         let before = std::fs::read(dir.join("ca-key.pem")).unwrap();
-        for again in
-            [create_ca(dir), create_node(dir, "b"), create_client(dir, "ca"), create_secret(dir)]
-        {
+        for again in [
+            create_ca(dir, None),
+            create_node(dir, "b"),
+            create_client(dir, "ca"),
+            create_secret(dir),
+        ] {
             assert!(again.unwrap_err().contains("the file exists"));
         }
         assert_eq!(std::fs::read(dir.join("ca-key.pem")).unwrap(), before);
@@ -413,8 +441,8 @@ mod tests {
     #[test]
     fn the_key_of_another_ca_is_refused() {
         let (one, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        create_ca(one.path()).unwrap();
-        create_ca(other.path()).unwrap();
+        create_ca(one.path(), None).unwrap();
+        create_ca(other.path(), None).unwrap();
         std::fs::copy(other.path().join("ca-key.pem"), one.path().join("ca-key.pem")).unwrap();
         let error = create_node(one.path(), "a").unwrap_err();
         assert!(error.contains("is not the key of"), "{error}");

@@ -83,6 +83,8 @@ pub struct Init {
     /// Issue a certificate for gRPC gateways with this name or IP address; may be repeated
     #[arg(long = "gateway", value_name = "HOST", value_parser = cert::gateway_host)]
     gateways: Vec<String>,
+    #[arg(long, value_name = "TYPE", value_enum, ignore_case = true, help = cert::key::HELP)]
+    key_type: Option<cert::KeyType>,
     /// Let the nodes run from DIR itself, and not from /etc/leasehold and /var/lib/leasehold
     #[arg(long)]
     in_place: bool,
@@ -173,7 +175,7 @@ impl Init {
     }
 
     fn write(&self, dir: &Path, hosts: &[Host]) -> Result<String, String> {
-        cert::create_ca(&dir.join(CA))?;
+        cert::create_ca(&dir.join(CA), self.key_type)?;
         let endpoints: Vec<_> = hosts.iter().map(|host| host.client().to_string()).collect();
         let (endpoints, cluster) = (endpoints.join(","), &self.cluster);
         // systemd's `EnvironmentFile=` ignores lines that begin with `export`.

@@ -117,7 +117,7 @@ fn other_machines_connect_encrypted_or_by_decision() {
 fn a_certificate_switches_encryption_on_and_permissions_are_needed_too() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
-    cert::run(&Request::Ca(dir.to_owned())).unwrap();
+    cert::run(&Request::Ca(dir.to_owned(), None)).unwrap();
     cert::run(&Request::Node(dir.to_owned(), "leasehold".to_owned())).unwrap();
     let path = |name: &str| dir.join(name).display().to_string();
     let (ca, cert, key) = (path("ca.pem"), path("node.pem"), path("node-key.pem"));

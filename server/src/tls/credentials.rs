@@ -11,7 +11,7 @@ use std::sync::Arc;
 use leasehold_input::{file, pem};
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::ServerCertVerifier;
-use rustls::crypto::{CryptoProvider, ring};
+use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
@@ -21,7 +21,6 @@ use rustls::{CertificateError, ClientConfig, Error, RootCertStore, ServerConfig}
 use x509_parser::error::X509Error;
 
 use super::Current;
-use super::key_exchange::without_p384;
 use super::revoked::Revocations;
 use super::verifier::PeerVerifier;
 
@@ -53,8 +52,6 @@ pub struct CredentialsError {
 pub(super) struct Credentials {
     /// For connections to the client port.
     pub(super) clients: Arc<ServerConfig>,
-    /// The same for clients that prefer a cheap key exchange.
-    pub(super) clients_without_p384: Arc<ServerConfig>,
     /// For connections to the peer port.
     pub(super) peers: Arc<ServerConfig>,
     /// For connections to peers.
@@ -119,9 +116,9 @@ impl Credentials {
         cluster: &str,
         policy: &Current<Revocations>,
     ) -> Result<Self, Vec<CredentialsError>> {
-        // rustls advises against ring, which has no post-quantum key exchange. Others need a C library.
-        #[allow(deprecated)]
-        let provider = Arc::new(ring::default_provider());
+        let provider = Arc::new(aws_lc_rs::default_provider());
+        // The first random bytes of a process take a tenth of a second, which no handshake should wait for.
+        provider.secure_random.fill(&mut [0]).expect("AWS-LC aborts if it has no entropy");
         let mut problems = Problems(Vec::new());
         let cas = pem::certificates(&files.ca).map(|read| read.found);
         let cas = problems.unless_ok(cas.map_err(|why| wrong("tls-ca", &files.ca, why)));
@@ -153,8 +150,8 @@ impl Credentials {
             return Err(problems.0);
         };
         let own = Arc::new(SingleCertAndKey::from(own));
-        let server = |provider: &Arc<CryptoProvider>, verifier: Arc<dyn ClientCertVerifier>| {
-            let builder = ServerConfig::builder_with_provider(Arc::clone(provider));
+        let server = |verifier: Arc<dyn ClientCertVerifier>| {
+            let builder = ServerConfig::builder_with_provider(Arc::clone(&provider));
             let mut config = builder
                 .with_protocol_versions(&[&TLS13])
                 .expect("the provider has TLS 1.3")
@@ -181,12 +178,10 @@ impl Credentials {
             files: Arc::clone(&revocations),
             policy: policy.clone(),
         };
-        let cheap_provider = Arc::new(without_p384(CryptoProvider::clone(&provider)));
         Ok(Self {
             // Clients without a certificate, or with a revoked one, get a sentence instead of an alert.
-            clients: server(&provider, verifier(true)),
-            clients_without_p384: server(&cheap_provider, verifier(true)),
-            peers: server(&provider, Arc::new(peers)),
+            clients: server(verifier(true)),
+            peers: server(Arc::new(peers)),
             dial: Arc::new(dial),
             node,
             expiry,
@@ -344,6 +339,10 @@ fn explain_chain(error: &Error, name: &ServerName<'_>, cluster: &str) -> String 
         Error::InvalidCertificate(
             CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. },
         ) => "the certificate must serve for both servers and clients".to_owned(),
+        Error::InvalidCertificate(
+            CertificateError::UnsupportedSignatureAlgorithmContext { .. }
+            | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. },
+        ) => format!("the certificate's signature is not supported; {}", pem::SUPPORTED_KEYS),
         error => format!("the certificate cannot be used: {error}"),
     };
     let _ = write!(text, "; `leaseholdd cert create-node --cluster {cluster}` makes a new one");
@@ -357,6 +356,9 @@ fn explain_pair(error: &Error, files: &Files) -> CredentialsError {
         Error::InvalidCertificate(why) => {
             wrong("tls-cert", &files.cert, format!("the certificate cannot be used: {why}"))
         }
-        error => of_key(format!("the key cannot be used: {error}")),
+        _ => of_key(format!(
+            "the key cannot be used: it is damaged or not supported; {}",
+            pem::SUPPORTED_KEYS
+        )),
     }
 }

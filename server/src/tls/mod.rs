@@ -13,7 +13,6 @@
 
 mod credentials;
 mod follow;
-mod key_exchange;
 mod net;
 mod presented;
 mod revoked;
@@ -27,6 +26,7 @@ mod tests;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use leasehold_input::pem;
 use rustls::pki_types::CertificateDer;
 use rustls::{AlertDescription, CertificateError, Error};
 
@@ -262,6 +262,9 @@ fn explain(error: &Error) -> String {
             format!("{refused}: it has expired")
         }
         Error::AlertReceived(AlertDescription::BadCertificate) => refused.to_owned(),
+        Error::AlertReceived(AlertDescription::DecryptError) => {
+            format!("{refused}: it cannot verify the signature; {}", pem::SUPPORTED_KEYS)
+        }
         error => format!("TLS: {error}"),
     }
 }

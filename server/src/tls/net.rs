@@ -24,7 +24,6 @@ use rustls::server::{ParsedCertificate, ServerConnection};
 use rustls::{Error, ServerConfig};
 use webpki::EndEntityCert;
 
-use super::key_exchange::prefers_cheap_group;
 use super::stream::{self, Received, TlsReader, TlsWriter};
 use super::turns::{Stage, Turns};
 use super::{Presented, Tls, cause};
@@ -152,13 +151,9 @@ impl NodeNet {
         tls: &Tls,
         mut tcp: Tcp,
     ) -> io::Result<(Reader, Writer, Option<ErrorCode>)> {
-        let mut received = first_bytes(&mut tcp.0).await?;
+        let received = first_bytes(&mut tcp.0).await?;
         let ((reader, writer), code) = if is_tls(&received) {
-            let config = if prefers_cheap_group(&mut tcp.0, &mut received).await? {
-                Arc::clone(&tls.current().clients_without_p384)
-            } else {
-                Arc::clone(&tls.current().clients)
-            };
+            let config = Arc::clone(&tls.current().clients);
             let stream = self.shake_hands(config, tcp, received, Stage::First).await?;
             (encrypted(stream), ErrorCode::CERTIFICATE_REQUIRED)
         } else {
@@ -209,9 +204,11 @@ impl NodeNet {
     /// The connecting side.
     async fn dial(&self, tls: &Tls, tcp: Tcp) -> io::Result<Stream> {
         let keys = tls.current();
-        let session = ClientConnection::new(Arc::clone(&keys.dial), keys.node.clone());
-        let session = Box::new(session.map_err(|error| invalid(&error))?.into());
+        // This makes the key shares of the hello.
+        let begin = move || ClientConnection::new(Arc::clone(&keys.dial), keys.node.clone());
         // As for accepted peers.
+        let session = self.turns.compute(Stage::Begun, begin).await?;
+        let session = Box::new(session.map_err(|error| invalid(&error))?.into());
         let (mut reader, mut writer) =
             stream::shake_hands(session, tcp, Received::new(), &self.turns, Stage::Begun).await?;
         stream::end_if_revoked(&mut reader, &mut writer, tls)?;

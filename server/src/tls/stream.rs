@@ -44,10 +44,6 @@ impl Received {
         &self.bytes[self.unread.clone()]
     }
 
-    pub(super) fn is_full(&self) -> bool {
-        !self.unread.is_empty() && self.unread.end == self.bytes.len()
-    }
-
     /// Reads more, behind what is unread.
     pub(super) async fn read(&mut self, tcp: &mut TcpReader) -> io::Result<()> {
         if self.unread.is_empty() {

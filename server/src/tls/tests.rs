@@ -14,7 +14,7 @@ use leasehold_protocol::error::ErrorCode;
 use leasehold_testkit::hostile::{Random, times};
 use openraft_rt::AsyncRuntime;
 use rcgen::{CertificateParams, Issuer, KeyPair};
-use rustls::crypto::{CryptoProvider, ring};
+use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::version::TLS13;
@@ -38,7 +38,7 @@ struct Authority(TempDir);
 impl Authority {
     fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
-        cert::run(&Request::Ca(dir.path().to_owned())).unwrap();
+        cert::run(&Request::Ca(dir.path().to_owned(), None)).unwrap();
         Self(dir)
     }
 
@@ -120,8 +120,7 @@ impl Port {
 
 /// rustls as any other program uses it: a client that trusts `ca` and shows these keys.
 fn outsider(ca: &Authority, keys: Option<&Files>) -> ClientConnection {
-    #[allow(deprecated, reason = "the other providers need a C library")]
-    outsider_with(ring::default_provider(), ca, keys)
+    outsider_with(aws_lc_rs::default_provider(), ca, keys)
 }
 
 fn outsider_with(
@@ -265,19 +264,19 @@ fn talk(mut stream: impl Read + Write) {
 }
 
 #[test]
-#[allow(deprecated, reason = "the other providers need a C library")]
-fn a_client_gets_the_key_exchange_that_it_prefers() {
-    use ring::kx_group::{SECP256R1, SECP384R1, X25519};
+fn a_client_gets_the_best_key_exchange_that_it_supports() {
+    use aws_lc_rs::kx_group::{SECP256R1, SECP384R1, X25519, X25519MLKEM768};
     let ca = Authority::new();
     let (net, mut port) = (ca.net("prod"), Port::open());
-    for kx_groups in [
-        vec![X25519, SECP256R1, SECP384R1],
-        vec![SECP256R1, SECP384R1],
-        vec![SECP384R1, X25519],
-        vec![SECP384R1],
+    for (kx_groups, best) in [
+        (vec![X25519MLKEM768], X25519MLKEM768),
+        (vec![X25519, X25519MLKEM768], X25519MLKEM768),
+        // The library of 0.8.0.
+        (vec![X25519, SECP256R1, SECP384R1], SECP384R1),
+        (vec![SECP256R1, X25519], X25519),
+        (vec![SECP256R1], SECP256R1),
     ] {
-        let preferred = kx_groups[0].name();
-        let provider = CryptoProvider { kx_groups, ..ring::default_provider() };
+        let provider = CryptoProvider { kx_groups, ..aws_lc_rs::default_provider() };
         let mut session = outsider_with(provider, &ca, None);
         let mut stream = TcpStream::connect(&port.addr).unwrap();
         let client = std::thread::spawn(move || {
@@ -294,7 +293,7 @@ fn a_client_gets_the_key_exchange_that_it_prefers() {
         OsRt::run(async {
             net.accept_client(port.sockets.recv().await.unwrap()).await.unwrap();
         });
-        assert_eq!(client.join().unwrap(), preferred);
+        assert_eq!(client.join().unwrap(), best.name());
     }
 }
 

@@ -1,6 +1,6 @@
 //! Handshakes take turns on a thread beside their core, so that they delay no request.
 //!
-//! A handshake costs some tenths of a millisecond of signatures, or several milliseconds with a long RSA
+//! A handshake costs about a millisecond of processor time, or several milliseconds with a long RSA
 //! key. Link tests make one every few seconds, and after a leader's death thousands of clients may come at
 //! once. One handshake computes at a time, for one step.
 //!

@@ -156,9 +156,8 @@ fn unsafe_or_unusable_settings_are_refused_at_the_start() {
 }
 
 #[tokio::test]
-#[allow(deprecated, reason = "the other providers need a C library")]
-async fn a_caller_gets_the_key_exchange_that_it_prefers() {
-    use crypto::ring::kx_group::{SECP256R1, SECP384R1, X25519};
+async fn a_caller_gets_the_best_key_exchange_that_it_supports() {
+    use crypto::aws_lc_rs::kx_group::{SECP256R1, SECP384R1, X25519, X25519MLKEM768};
     let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, made.cert.pem() + &made.signing_key.serialize_pem()).unwrap();
@@ -166,9 +165,14 @@ async fn a_caller_gets_the_key_exchange_that_it_prefers() {
     let rig = Rig::start(&["--tls-cert", path, "--tls-key", path]);
     let mut roots = RootCertStore::empty();
     roots.add(made.cert.der().clone()).unwrap();
-    for groups in [[X25519, SECP384R1], [SECP256R1, SECP384R1], [SECP384R1, X25519]] {
-        let mut provider = crypto::ring::default_provider();
-        provider.kx_groups = groups.to_vec();
+    for (groups, best) in [
+        (vec![X25519MLKEM768], X25519MLKEM768),
+        (vec![X25519, X25519MLKEM768], X25519MLKEM768),
+        (vec![X25519, SECP256R1, SECP384R1], SECP384R1),
+        (vec![SECP256R1, X25519], X25519),
+    ] {
+        let mut provider = crypto::aws_lc_rs::default_provider();
+        provider.kx_groups = groups;
         let config = ClientConfig::builder_with_provider(Arc::new(provider))
             .with_safe_default_protocol_versions()
             .unwrap()
@@ -177,6 +181,6 @@ async fn a_caller_gets_the_key_exchange_that_it_prefers() {
         let name = "localhost".try_into().unwrap();
         let mut session = ClientConnection::new(Arc::new(config), name).unwrap();
         session.complete_io(&mut TcpStream::connect(rig.gateway.address).unwrap()).unwrap();
-        assert_eq!(session.negotiated_key_exchange_group().unwrap().name(), groups[0].name());
+        assert_eq!(session.negotiated_key_exchange_group().unwrap().name(), best.name());
     }
 }

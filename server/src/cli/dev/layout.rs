@@ -124,7 +124,7 @@ impl Layout {
             cert::create_secret(dir)?;
         }
         if self.secure && !dir.join("ca.pem").exists() {
-            cert::create_ca(dir)?;
+            cert::create_ca(dir, None)?;
             cert::create_node(dir, CLUSTER)?;
             cert::create_client(dir, CLIENT)?;
         }
