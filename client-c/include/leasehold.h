@@ -80,11 +80,13 @@
  * mutexes that are held briefly, and may make a `send` that does not block and wake the client's thread.
  *
  * FORK. After fork() the parent goes on as before and keeps its locks. In the child every handle
- * from before the fork gets LEASEHOLD_FORKED; the child may open clients of its own.
+ * from before the fork gets LEASEHOLD_FORKED; the child may open clients of its own. In each process,
+ * opening the first client with TLS takes about a tenth of a second, and a fork() waits for that.
  *
- * LINKING. Both libraries define only names that begin with `leasehold_`. Programs that were built
- * with an older 0.x header run with newer libraries of the same soname. For ThreadSanitizer, link the
- * shared library, and use the suppressions in share/libleasehold/tsan.supp.
+ * LINKING. Both libraries define only names that begin with `leasehold_`, so they work beside a
+ * program's own OpenSSL or AWS-LC. Programs that were built with an older 0.x header run with newer
+ * libraries of the same soname. For ThreadSanitizer, link the shared library, and use the suppressions
+ * in share/libleasehold/tsan.supp.
  *
  * CRASHES. The locks of a program that dies pass on when their TTL is over. Start it as
  * `leasehold guard -- PROGRAM`, and they pass on at once; the program needs no change.

@@ -6,6 +6,7 @@ use std::process::{Command, Output};
 use leasehold_harness::cluster::{Cluster, Spec};
 use leasehold_harness::command::{Printed as _, Run as _};
 use leasehold_harness::deny::kill_on_scheduling_calls;
+use leasehold_harness::key_exchange::{POST_QUANTUM, groups};
 use leasehold_harness::process::beside_others;
 
 use crate::support::{
@@ -105,6 +106,30 @@ fn the_thread_sanitizer_is_silent_with_the_suppressions() {
     let quiet = sanitized(format!("suppressions={}{file}", installed().display()));
     assert!(quiet.status.success() && quiet.stderr.is_empty(), "{}", quiet.text());
     assert!(sanitized("halt_on_error=1".to_owned()).stderr().contains("data race"));
+}
+
+#[test]
+#[ignore = "external"]
+fn tls_works_beside_openssl_and_forks() {
+    if !Command::new("pkg-config").args(["--exists", "openssl"]).run().status.success() {
+        return skipped("OpenSSL's headers are not installed");
+    }
+    let _slot = beside_others();
+    let spec = Spec { nodes: 1, proxied_clients: true, ..Spec::default() }.secure().unwrap();
+    let keys = spec.keys.clone().unwrap();
+    let [ca, cert, key] = keys.variables().map(|(_, path)| path.display().to_string());
+    let node = Cluster::start(spec).unwrap();
+    let proxy = node.links().client(1).unwrap();
+    proxy.record();
+    let address = format!("{}?ca={ca}&cert={cert}&cert-key={key}", node.endpoint_list());
+    for library in ["libleasehold.so", "libleasehold.a"] {
+        let (mut gcc, program) = (compiler(Build::CShared), work_dir().join("encrypted"));
+        gcc.arg(source("encrypted.c")).args(["-x", "none"]).arg(lib_dir().join(library));
+        run(gcc.args(["-lssl", "-lcrypto", "-lpthread", "-lm", "-ldl", "-o"]).arg(&program));
+        run(command(&program).arg(&address));
+    }
+    let groups = groups(proxy);
+    assert!(!groups.is_empty() && groups.iter().all(|group| *group == POST_QUANTUM), "{groups:x?}");
 }
 
 #[test]
