@@ -16,6 +16,7 @@ pub mod finals;
 pub mod gateway;
 pub mod http;
 pub mod judge;
+pub mod key_exchange;
 pub mod keys;
 pub mod languages;
 pub mod links;

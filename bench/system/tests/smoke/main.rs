@@ -14,6 +14,7 @@ mod first_start;
 mod init;
 mod input;
 mod io;
+mod key_exchange;
 mod kubernetes;
 mod latency;
 mod maintenance;
