@@ -1,6 +1,7 @@
 //! Measures Leasehold from outside: load, costs per operation, failover, and other lock services
 //! for comparison.
 
+mod apart;
 pub mod charts;
 pub mod compare;
 pub mod costs;

@@ -7,6 +7,7 @@ use serde::Serialize;
 use tokio::runtime::Runtime;
 
 use super::{TTL, is_lost};
+use crate::apart::apart_from;
 use crate::stats::{Latencies, Summary};
 use leasehold_harness::clock::{Deadline, now_ns};
 use leasehold_harness::cluster::{Cluster, PATIENCE, Spec};
@@ -30,6 +31,11 @@ pub struct Storm {
 pub fn run_storm(spec: Spec, clients: usize) -> io::Result<Storm> {
     process::raise_open_files()?;
     let mut cluster = Cluster::start(spec)?;
+    let nodes: Vec<_> = cluster.ids().filter_map(|id| cluster.pid(id)).collect();
+    apart_from(nodes, || measure(&mut cluster, clients))
+}
+
+fn measure(cluster: &mut Cluster, clients: usize) -> io::Result<Storm> {
     let term = cluster.newest_term();
     let runtime = Runtime::new()?;
     let mut guards = Vec::with_capacity(clients);

@@ -20,11 +20,11 @@ use leasehold_harness::clock::{Deadline, now_ns};
 use leasehold_harness::cluster::PATIENCE;
 use leasehold_harness::process::Process;
 use leasehold_harness::{runtime, stall};
-use rustix::thread::{CpuSet, Pid, sched_getaffinity, sched_setaffinity};
 use serde::Serialize;
 use tokio::task::JoinSet;
 
 use self::busy::Neighbour;
+use crate::apart::apart_from;
 use crate::compare::{Running, System};
 use crate::growth::deaths::{HEALTHY_HOLDERS, SHORT_TTL, TAKEOVER_EVERY, takeover_delay};
 use crate::growth::rounds::{Rounds, Series};
@@ -83,17 +83,7 @@ pub fn run(options: &Options) -> io::Result<Vec<Series<Beside>>> {
     let mut all = Vec::new();
     for &neighbour in &options.neighbours {
         all.extend(options.rounds.run(SHORT_TTL, |system, running| {
-            let allowed = sched_getaffinity(None)?;
-            let mut cpus = (0..CpuSet::MAX_CPU).filter(|cpu| allowed.is_set(*cpu));
-            let first = cpus.next().expect("this thread runs");
-            for pid in running.nodes()?.pids {
-                pin_process(pid, first)?;
-            }
-            // Whatever this thread starts from now on inherits its processor.
-            pin_thread(None, cpus.next_back().unwrap_or(first))?;
-            let beside = measure(options, neighbour, system, running);
-            sched_setaffinity(None, &allowed)?;
-            beside
+            apart_from(running.nodes()?.pids, || measure(options, neighbour, system, running))
         })?);
     }
     Ok(all)
@@ -108,21 +98,6 @@ pub fn be_busy(neighbour: Neighbour, etcd: Option<SocketAddr>) -> io::Result<()>
         #[cfg(not(feature = "peers"))]
         Some(_) => Err(io::ErrorKind::Unsupported.into()),
     }
-}
-
-fn pin_thread(thread: Option<Pid>, cpu: usize) -> io::Result<()> {
-    let mut only = CpuSet::new();
-    only.set(cpu);
-    Ok(sched_setaffinity(thread, &only)?)
-}
-
-fn pin_process(pid: u32, cpu: usize) -> io::Result<()> {
-    for task in std::fs::read_dir(format!("/proc/{pid}/task"))? {
-        let thread = task?.file_name().to_string_lossy().parse().ok().and_then(Pid::from_raw);
-        // The thread may have ended, and the kernel's own cannot be moved.
-        let _ = pin_thread(Some(thread.expect("a task is named by its id")), cpu);
-    }
-    Ok(())
 }
 
 fn measure(
