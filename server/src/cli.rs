@@ -31,6 +31,8 @@ pub enum Action {
     CheckConfig(Box<Config>),
     /// Create the data directory of a cluster that replaces an older one.
     Restore(restore::Request, Box<Config>),
+    /// Turn a data directory into a backup.
+    Salvage(restore::Salvage),
     /// Let a majority of empty nodes found a cluster.
     Bootstrap(Box<Config>),
     /// Run a cluster on this machine.
@@ -102,6 +104,7 @@ pub fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Action, Exit> {
             };
             return Ok(Action::Bootstrap(config));
         }
+        "salvage" => return Ok(Action::Salvage(restoring::salvage_request(matches))),
         "restore" | "recover" => {
             let request = restoring::request(verb, matches);
             return checked(matches).map(|config| Action::Restore(request, config));
@@ -199,6 +202,7 @@ fn command() -> clap::Command {
                 dev_command(),
                 dev::test_node::command(),
                 cert::command(),
+                restoring::salvage(),
                 restoring::restore(),
                 restoring::recover(),
                 restoring::bootstrap(),

@@ -25,10 +25,8 @@ fn main() -> ExitCode {
     let result = match cli::parse(std::env::args_os()) {
         Err(exit) => return exit.into(),
         Ok(Action::CheckConfig(config)) => return check(&config).into(),
-        Ok(Action::Restore(request, config)) => match restore::run(&request, &config) {
-            Ok(()) => Ok(Exit::Ok),
-            Err(error) => Ok(failed(error.exit(), &error)),
-        },
+        Ok(Action::Restore(request, config)) => Ok(restored(restore::run(&request, &config))),
+        Ok(Action::Salvage(request)) => Ok(restored(request.run())),
         Ok(Action::Cert(request)) => return print(cli::cert::run(&request)).into(),
         Ok(Action::Init(request)) => return print(request.run()).into(),
         Ok(Action::Tenant(request)) => return print(request.run()).into(),
@@ -53,6 +51,10 @@ fn main() -> ExitCode {
 fn failed(exit: Exit, why: &dyn Display) -> Exit {
     trace::finish(why);
     exit
+}
+
+fn restored(result: Result<(), restore::RestoreError>) -> Exit {
+    result.map_or_else(|error| failed(error.exit(), &error), |()| Exit::Ok)
 }
 
 fn signals() -> Result<Shutdown, NodeError> {

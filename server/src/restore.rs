@@ -6,6 +6,7 @@
 //! access policy, nothing else is taken over: leases, holds and queues end. Nothing is written before everything that can be
 //! checked has been checked, and the old cluster's files are never changed.
 
+mod salvage;
 mod survivor;
 
 use std::fmt::Write as _;
@@ -19,6 +20,7 @@ use leasehold_protocol::ids::NodeId;
 use leasehold_protocol::limits::TTL_MS_MAX;
 use leasehold_protocol::shard::KEY_HASH;
 
+pub use self::salvage::Salvage;
 use crate::config::{Config, ConfigError};
 use crate::env::Clock as _;
 use crate::exit::Exit;
@@ -59,6 +61,14 @@ pub enum RestoreError {
     /// The backup cannot be read.
     #[error("{}: {source}", path.display())]
     Read {
+        /// The backup.
+        path: PathBuf,
+        /// The I/O error.
+        source: io::Error,
+    },
+    /// The backup cannot be written.
+    #[error("{}: {source}", path.display())]
+    Write {
         /// The backup.
         path: PathBuf,
         /// The I/O error.
@@ -139,6 +149,7 @@ impl RestoreError {
     pub fn exit(&self) -> Exit {
         match self {
             Self::Read { .. }
+            | Self::Write { .. }
             | Self::Unsound { .. }
             | Self::KeyHash { .. }
             | Self::Exhausted(_) => Exit::BackupUnusable,
@@ -265,7 +276,7 @@ pub fn bootstrap(config: &Config) -> Result<String, String> {
     }
     if config.process.keep_dir.is_none() {
         let text = "without keep-dir, nothing would keep the old cluster from coming back with its volumes; \
-                    use `leaseholdd recover` or restore a backup instead: docs/operate/restore.md";
+                    restore a backup instead, or one from `leaseholdd salvage`: docs/operate/restore.md";
         return Err(text.to_owned());
     }
     DataDir::give_consent(config).map_err(|error| error.to_string())?;

@@ -19,10 +19,15 @@ NODES = "app.kubernetes.io/name=leasehold"
 INSTALL, CHANGES, RECIPES = "operate/kubernetes", "operate/kubernetes-changes", "recipes/kubernetes"
 
 
-def manual(page, heading):
-    """Returns the first block of code below a heading."""
+def manual(page, heading, block=0):
+    """Returns a block of code below a heading."""
     section = (ROOT / f"docs/{page}.md").read_text().split(f"\n## {heading}\n")[1]
-    return re.search(r"```\w+\n(.*?)```", section, re.DOTALL)[1].replace("YOUR_IMAGE", IMAGE)
+    return re.findall(r"```\w+\n(.*?)```", section, re.DOTALL)[block].replace("YOUR_IMAGE", IMAGE)
+
+
+def until_its_end(script):
+    """Lets a script's forwarded port end with it."""
+    return script.replace("7400 &", "7400 >/dev/null 2>&1 &\ntrap 'kill $!' EXIT")
 
 
 class RealKubernetes(WithPodman):
@@ -112,7 +117,15 @@ class RealKubernetes(WithPodman):
             self.run_the_recipes_and_renew_certificates,
         ]:
             self.step(action)
-        self.restore()
+
+    def test_restores(self):
+        self.create_namespace()
+        install = manual(INSTALL, "Install").replace("--tenant", "--tenant first --tenant second --tenant")
+        self.assertIn("I hold the lock", self.shell(install))
+        self.forwarded("leaseholdd tenant apply --dir leasehold --from-env")
+        for tenant, has_survivor in [("first", True), ("second", False)]:
+            with self.subTest(has_survivor=has_survivor):
+                self.restore_after_revoking(tenant, has_survivor)
 
     def test_pods_that_lose_their_data(self):
         self.create_namespace()
@@ -355,17 +368,39 @@ class RealKubernetes(WithPodman):
         self.assertEqual(logs(jobs).count("the report is done"), 1)
         self.kubectl("delete cronjobs --all")
 
-    def restore(self):
-        self.shell(
-            manual(CHANGES, "Use the cluster from your machine").replace(
-                "7400 &", "7400 >/dev/null 2>&1 &\ntrap 'kill $!' EXIT"
-            )
-        )
+    def forwarded(self, script, **options):
+        """Runs commands as the operator, through a forwarded port."""
+        connect = manual(CHANGES, "Use the cluster from your machine").splitlines()[:2]
+        return self.shell(until_its_end("\n".join([*connect, script])), **options)
+
+    def token(self):
+        return int(self.ops("lock demo --wait 2m --timeout 2m -- printenv LEASEHOLD_TOKEN").split()[-1])
+
+    def restore_after_revoking(self, tenant, has_survivor):
+        def step(block):
+            return manual("operate/restore", "Restore on Kubernetes", block)
+
+        self.shell(f"rm -f last.backup; cp -r leasehold/clients/{tenant} .")
+        if not has_survivor:
+            self.forwarded("leasehold backup create last.backup")
+        self.forwarded(f"leaseholdd tenant revoke {tenant} --dir leasehold --apply --from-env")
+        self.kubectl("apply -f leasehold/kubernetes/secrets")
+        old_token = self.token()
+        for pod in range(2 if has_survivor else 3):
+            self.kubectl(f"delete pvc/data-leasehold-{pod} pod/leasehold-{pod}")
+
+        self.shell(step(0) + (step(1) if has_survivor else ""))
+        restored = self.shell(step(2).replace(" --from ", " --longest-ttl 30s --from "))
         config = self.home / "leasehold/nodes/all/config.toml"
-        config.write_text(config.read_text().replace("join = true", ""))
-        self.shell(
-            "leaseholdd kubernetes --dir leasehold; kubectl -n locks apply -f leasehold/kubernetes/secrets"
-        )
-        self.shell(manual("operate/restore", "Restore on Kubernetes"))
-        until("it is restored", lambda: "QUARANTINE" in self.ops("status", code=None))
+        floor = re.search(r"token-floor = \d+", restored)[0]
+        config.write_text(re.sub(r"token-floor = \d+\n", "", config.read_text()) + floor + "\n")
+        self.shell(step(3))
         self.assertIn("restored from a backup", self.ops("end-quarantine", code=None))
+        applied = self.shell(until_its_end(step(4)), code=None)
+        if confirmation := re.search(r"--replace \w+", applied):
+            self.shell(until_its_end(f"{step(4).rstrip()} {confirmation[0]}"))
+
+        self.assertGreater(self.token(), old_token)
+        as_tenant = f"--cert {tenant}/client.pem --cert-key {tenant}/client-key.pem"
+        self.assertIn("revoked", self.forwarded(f"leasehold whoami {as_tenant}", code=None))
+        self.assertEqual(json.loads(self.ops("status --wait-healthy --timeout 2m --json"))["problems"], [])

@@ -1,5 +1,5 @@
-//! The `restore` and `recover` commands. They take the arguments of `start`, which describe the new
-//! node, and the source from which its cluster is restored.
+//! The commands for a cluster that has lost its data. `restore` and `recover` take the arguments of `start`,
+//! which describe the new node, and the source from which its cluster is restored.
 
 use std::path::PathBuf;
 
@@ -7,7 +7,7 @@ use clap::{Arg, ArgAction, ArgMatches, Command};
 use leasehold_input::duration;
 
 use super::{config_args, path_parser};
-use crate::restore::{Request, Source};
+use crate::restore::{Request, Salvage, Source};
 
 /// Returns the `restore` command.
 pub(super) fn restore() -> Command {
@@ -24,14 +24,38 @@ pub(super) fn restore() -> Command {
         .args(config_args())
 }
 
-/// Returns the `recover` command.
-pub(super) fn recover() -> Command {
-    let from = Arg::new("from-data")
+fn from_data() -> Arg {
+    Arg::new("from-data")
         .long("from-data")
         .value_name("DIR")
         .required(true)
         .value_parser(path_parser())
-        .help("Data directory of a surviving node, which is left unchanged");
+        .help("Data directory of a surviving node, which is left unchanged")
+}
+
+/// Returns the `salvage` command.
+pub(super) fn salvage() -> Command {
+    let to = Arg::new("to")
+        .long("to")
+        .value_name("FILE")
+        .required(true)
+        .value_parser(path_parser())
+        .help("Backup file to create, or - for standard output");
+    Command::new("salvage")
+        .about(
+            "Turn the data directory of a stopped node into a backup; see docs/operate/restore.md",
+        )
+        .args([from_data(), to])
+}
+
+/// Returns the request that the arguments of `salvage` describe.
+pub(super) fn salvage_request(matches: &ArgMatches) -> Salvage {
+    let path = |name| matches.get_one::<PathBuf>(name).expect("it is required").clone();
+    Salvage { from: path("from-data"), to: path("to") }
+}
+
+/// Returns the `recover` command.
+pub(super) fn recover() -> Command {
     let force = Arg::new("force-from-one-node")
         .long("force-from-one-node")
         .required(true)
@@ -39,10 +63,10 @@ pub(super) fn recover() -> Command {
         .help("Confirm that the lost nodes will never return, and that changes stored only on them are lost");
     Command::new("recover")
         .about(
-            "Rebuild a cluster from one node after losing the quorum; see docs/operate/restore.md",
+            "Salvage and restore in one step, without a backup file; see docs/operate/restore.md",
         )
         .arg(force)
-        .arg(from)
+        .arg(from_data())
         .args(waiting())
         .args(config_args())
 }

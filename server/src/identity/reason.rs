@@ -96,7 +96,7 @@ pub enum Remedy {
     EmptySurvivors,
     /// Start more machines.
     MoreMachines,
-    /// Run `leaseholdd recover` on this survivor's data.
+    /// Make a backup of this survivor's data, and restore it.
     Recover(NodeId),
     /// Restore a backup.
     Restore,
@@ -131,7 +131,10 @@ impl fmt::Display for Missing {
                 )
             }
             Remedy::Recover(node) => {
-                write!(f, "keep the data of node {node}, and run `leaseholdd recover` with it")
+                write!(
+                    f,
+                    "keep the data of node {node}, and restore from it with `leaseholdd salvage`"
+                )
             }
             Remedy::Restore => write!(f, "restore a backup"),
         }?;

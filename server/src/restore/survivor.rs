@@ -2,7 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use leasehold_core::backup::{Contents, PolicyContents, ShardContents};
+use leasehold_core::State;
+use leasehold_core::backup::Contents;
 use leasehold_protocol::backup::BackupHeader;
 use leasehold_protocol::ids::{ClusterId, ShardId};
 
@@ -17,9 +18,6 @@ use crate::rt::clock::OsClock;
 use crate::rt::executor::{self, ExecutorConfig};
 use crate::wal::{Wal, WalIdentity};
 
-/// What a shard contains.
-type Found = (ShardContents, Option<PolicyContents>);
-
 /// One core's part of the directory.
 struct Input {
     dir: PathBuf,
@@ -27,8 +25,18 @@ struct Input {
     shards: Vec<ShardId>,
 }
 
-/// Reads the data directory of a node that is not running.
+/// Returns what a restore needs from the data directory of a node that is not running.
 pub(super) fn read(path: &Path) -> Result<Contents, RestoreError> {
+    let (header, found) = read_shards(path, |state| (state.contents(), state.policy_contents()))?;
+    let (shards, policies): (_, Vec<_>) = found.into_iter().unzip();
+    Ok(Contents { header, shards, policy: policies.into_iter().flatten().next() })
+}
+
+/// Rebuilds the state of each shard, and returns what `look` makes of them, in ascending order.
+pub(super) fn read_shards<T: Send + 'static>(
+    path: &Path,
+    look: fn(&State) -> T,
+) -> Result<(BackupHeader, Vec<T>), RestoreError> {
     let remains = Remains::open(path)?;
     let (owner, record) = (&remains.owner, &remains.promise.record);
     let inputs: Vec<Input> = (0..owner.cores)
@@ -52,22 +60,25 @@ pub(super) fn read(path: &Path) -> Result<Contents, RestoreError> {
     };
     let config = ExecutorConfig::new(i32::from(Exit::Watchdog.code()));
     let cluster = record.cluster;
-    let started = executor::start(&config, inputs, move |_core, input| read_core(input, cluster));
+    let started =
+        executor::start(&config, inputs, move |_core, input| read_core(input, cluster, look));
     let started = started.map_err(|error| failed("of any core".to_owned(), error.to_string()))?;
     let mut found = Vec::new();
     for core in started.join() {
         let core = core.map_err(|error| failed("of a core".to_owned(), error.to_string()))?;
         found.extend(core.map_err(|(shard, reason)| failed(shard, reason))?);
     }
-    found.sort_by_key(|(shard, _): &Found| shard.about.shard);
-    let policy = found.iter_mut().find_map(|(_, policy)| policy.take());
-    let shards = found.into_iter().map(|(shard, _)| shard).collect();
+    found.sort_by_key(|(shard, _)| *shard);
     let (wall_ms, key_hash) = (OsClock.wall_ms(), record.key_hash);
     let header = BackupHeader { cluster, wall_ms, shards: record.shards, key_hash };
-    Ok(Contents { header, shards, policy })
+    Ok((header, found.into_iter().map(|(_, seen)| seen).collect()))
 }
 
-async fn read_core(input: Input, cluster: ClusterId) -> Result<Vec<Found>, (String, String)> {
+async fn read_core<T>(
+    input: Input,
+    cluster: ClusterId,
+    look: fn(&State) -> T,
+) -> Result<Vec<(ShardId, T)>, (String, String)> {
     let Input { dir, identity, shards } = input;
     let of_core = |error: &dyn ToString| (format!("of core {}", identity.core), error.to_string());
     let disk = LinuxDisk::open(&dir).map_err(|error| of_core(&error))?;
@@ -78,7 +89,7 @@ async fn read_core(input: Input, cluster: ClusterId) -> Result<Vec<Found>, (Stri
         let log = logs.remove(&shard).unwrap_or_default();
         let state = raft::remains::<Production>(&disk, cluster, shard, log).await;
         let state = state.map_err(|error| (shard.to_string(), error.to_string()))?;
-        found.push((state.contents(), state.policy_contents()));
+        found.push((shard, look(&state)));
     }
     Ok(found)
 }

@@ -255,7 +255,7 @@ fn slow_without_keep_dir_the_last_copy_is_to_be_recovered() {
         1,
         "/readyz",
         503,
-        "keep the data of node 1, and run `leaseholdd recover`",
+        "keep the data of node 1, and restore from it with `leaseholdd salvage`",
     );
     let refusal = on_node(&cluster, 2, "bootstrap").output().expect("it starts");
     assert!(!refusal.status.success());

@@ -271,6 +271,52 @@ fn one_surviving_disk_makes_a_new_cluster_by_force_and_not_otherwise() {
     alone(forced_recovery());
 }
 
+#[test]
+fn a_surviving_disk_becomes_a_backup_that_restores_as_safely() {
+    alone(salvage_and_restore());
+}
+
+async fn salvage_and_restore() {
+    let mut old = Cluster::start(Spec { shards: 2, ..Spec::default() }).expect("a cluster");
+    let client = old.client().await;
+    let session = session(&client);
+    let old_highest = work(&session, 3 * KEYS).await;
+    let _held = take(&session, "held").await;
+
+    let (survivor, file) =
+        (old.data_dir(old.leader(0).expect("one leads")), old.path().join("salvaged"));
+    let file = file.to_str().expect("a path");
+    let salvage = |to: &str| {
+        let mut command = Command::new(process::binary("leaseholdd").expect("built"));
+        command
+            .args(["salvage", "--to", to, "--from-data"])
+            .arg(&survivor)
+            .output()
+            .expect("it runs")
+    };
+    expect(&salvage(file), DATA_DIR_IN_USE, &["is in use"]);
+    old.kill_all().expect("killed");
+    expect(&salvage(file), 0, &["never come back", "2 shard(s)"]);
+    let written = std::fs::read(file).expect("it exists");
+    assert!(!salvage(file).status.success(), "the only copy is not overwritten");
+    assert_eq!(std::fs::read(file).expect("it exists"), written);
+
+    // As through `kubectl exec`.
+    std::fs::write(file, salvage("-").stdout).expect("written");
+    let mut new =
+        Cluster::prepare(Spec { name: "restored".into(), ..Spec::default() }).expect("a directory");
+    let from = ["--from", file, "--old-cluster-silent-for", SILENT_FOR_WITH_TTL, "--longest-ttl"];
+    expect(
+        &restoring(&new, 1, "restore", &[&from[..], &["59s"]].concat()),
+        USAGE,
+        &["a TTL of 60s"],
+    );
+    expect(&restoring(&new, 1, "restore", &[&from[..], &["1m"]].concat()), 0, &["for 4 s"]);
+    let began = now_ns();
+    new.start_all().expect("ready");
+    check_new_tokens(&new, began, WAIT_LEFT_WITH_TTL, old_highest).await;
+}
+
 async fn forced_recovery() {
     let mut old = Cluster::start(Spec { shards: 2, ..Spec::default() }).expect("a cluster");
     let client = old.client().await;
