@@ -10,6 +10,7 @@
 mod agreement;
 mod diagnosis;
 mod doubts;
+mod kind;
 mod link;
 mod monitor;
 mod problem_log;
@@ -18,4 +19,5 @@ mod safe_ttl;
 mod series;
 
 pub use diagnosis::answer_client;
+pub use kind::remedy;
 pub use monitor::{Monitor, Profile, answer_peer};

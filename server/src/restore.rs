@@ -237,8 +237,8 @@ pub fn run(request: &Request, config: &Config) -> Result<(), RestoreError> {
     }
     if config.process.keep_dir.is_none() {
         println!(
-            "the tokens are now ahead of the clock: set keep-dir or token-floor = {} on every node, or \
-             they fall if all data directories are lost again",
+            "the tokens are now ahead of the clock, and would fall if all data directories were lost again; \
+             put this line into every node's configuration:\n  token-floor = {}",
             plan.token_floor
         );
     }

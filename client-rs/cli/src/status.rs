@@ -3,9 +3,10 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-use leasehold::Client;
 use leasehold::admin::{ClusterStatus, NodeStatus, Problem, Role, ShardStatus};
+use leasehold::error::ErrorCode;
 use leasehold::ids::NodeId;
+use leasehold::{Client, Config};
 use serde_json::{Value, json};
 
 use super::exit::{CliError, DEGRADED, UNAVAILABLE};
@@ -16,6 +17,8 @@ use super::{json, links, say};
 
 /// Pause between two queries of `--wait-healthy`.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
+/// How long each node may take to say what it waits for.
+const REASON_WAIT: Duration = Duration::from_secs(1);
 
 #[derive(clap::Args, Debug)]
 #[command(
@@ -37,8 +40,11 @@ pub(super) struct Args {
 }
 
 pub(super) async fn run(options: &Options, args: &Args) -> Result<ExitCode, CliError> {
-    let reported =
-        if args.wait_healthy { wait_healthy(options).await? } else { look(options).await? };
+    let seen = if args.wait_healthy { wait_healthy(options).await } else { look(options).await };
+    if matches!(&seen, Err(CliError::Failed(error)) if error.code() == ErrorCode::NOT_READY) {
+        show_every_reason(options).await?;
+    }
+    let reported = seen?;
     let verdict = Verdict::of(&reported);
     if options.json {
         say(&object(&reported).to_string())?;
@@ -65,6 +71,26 @@ pub(super) async fn run(options: &Options, args: &Args) -> Result<ExitCode, CliE
 
 async fn look(options: &Options) -> Result<Reported, CliError> {
     health::read(&options.connect().await?, options).await
+}
+
+/// Prints what each node waits for. The error has the reason of only one, and a node that cannot reach the
+/// others may give wrong advice.
+async fn show_every_reason(options: &Options) -> Result<(), CliError> {
+    let config = Config::new(&options.endpoints)?;
+    if config.endpoints().len() == 1 {
+        return Ok(());
+    }
+    let ask = |endpoint: &String| {
+        let options = Options { timeout: Some(REASON_WAIT), ..options.for_node(endpoint) };
+        tokio::spawn(async move { look(&options).await })
+    };
+    let asked: Vec<_> = config.endpoints().iter().map(ask).collect();
+    for (endpoint, answer) in config.endpoints().iter().zip(asked) {
+        if let Ok(Err(CliError::Failed(error))) = answer.await {
+            hint(&format!("{endpoint}: {}", error.message()));
+        }
+    }
+    Ok(())
 }
 
 /// Looks until the cluster is healthy. When the time is over, returns what was seen last.

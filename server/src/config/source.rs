@@ -36,6 +36,11 @@ impl Settings {
         Self::default()
     }
 
+    /// Returns whether any values come from a file.
+    pub(crate) const fn has_file(&self) -> bool {
+        self.file.is_some()
+    }
+
     /// Adds the values of a TOML file. Unknown keys and wrong types are recorded as problems, which
     /// `Config::resolve` reports together with all others.
     pub fn add_file(&mut self, path: &Path) -> Result<(), ConfigError> {

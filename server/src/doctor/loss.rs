@@ -9,7 +9,8 @@ use crate::rt::clock::OsClock;
 const FIRST_START: Check = Check("first-start");
 const LOSS: Check = Check("loss-of-all-disks");
 const IF_LOST: &str = "if all data directories are lost";
-const SET_KEEP_DIR: &str = "set keep-dir on every node (docs/operate/storage.md)";
+const SET_KEEP_DIR: &str = "set keep-dir on every node, to a directory outside data-dir that the service may \
+                            write: docs/operate/storage.md#mount-the-storage";
 
 /// Checks a member.
 pub(super) fn check(config: &Config, heritage: &Heritage) -> Vec<Finding> {
@@ -53,7 +54,7 @@ pub(super) fn check(config: &Config, heritage: &Heritage) -> Vec<Finding> {
     if let Some(base) = kept.map(|it| it.token_base).filter(|base| *base > next_base) {
         findings.push(LOSS.warning(
             format_args!("the tokens are ahead of the clock; {IF_LOST}, they fall"),
-            format_args!("{SET_KEEP_DIR}, or token-floor = {base}"),
+            format_args!("set token-floor = {base} on every node, and restart them one at a time"),
         ));
     } else if cluster.rejoin {
         let what =

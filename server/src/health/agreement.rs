@@ -10,6 +10,7 @@ use std::time::Duration;
 use leasehold_protocol::health::Problem;
 use leasehold_protocol::ids::NodeId;
 
+use super::kind::Kind;
 use super::reports::REPORT_AGE_MS_MAX;
 use super::series::millis;
 use crate::admin::{ActiveSettings, RISK, SLOW_FAILOVER, Setting};
@@ -115,18 +116,18 @@ fn differences(mut sides: Vec<Side<'_>>) -> Vec<Problem> {
 /// Returns a node's own warning, if that is what the setting carries.
 fn warning(node: NodeId, setting: &Setting) -> Option<Problem> {
     let kind = match setting.name.as_str() {
-        RISK => "recovery_risk",
-        SLOW_FAILOVER => "slow_failover",
+        RISK => Kind::RecoveryRisk,
+        SLOW_FAILOVER => Kind::SlowFailover,
         _ => return None,
     };
     let text = format!("node {node} {}", setting.shown);
-    Some(Problem { kind: kind.to_owned(), nodes: vec![node], degrades: false, text })
+    Some(kind.warning(&[node], text))
 }
 
 fn unapplied(node: NodeId, settings: &ActiveSettings) -> Option<Problem> {
     let changes = Some(&settings.unapplied).filter(|changes| !changes.is_empty())?.join("; ");
     let text = format!("the last reload of node {node} was incomplete: {changes}");
-    Some(Problem { kind: "incomplete_reload".to_owned(), nodes: vec![node], degrades: false, text })
+    Some(Kind::IncompleteReload.warning(&[node], text))
 }
 
 #[cfg(test)]

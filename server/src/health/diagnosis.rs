@@ -9,6 +9,7 @@ use std::time::Duration;
 use leasehold_protocol::health::{HealthReply, LinkHealth, NodeHealth, Problem};
 use leasehold_protocol::ids::NodeId;
 
+use super::kind::Kind;
 use super::link::OVERDUE;
 use super::reports::{REPORT_AGE_MS_MAX, Reports, hangs};
 use super::series::{from_micros, millis};
@@ -58,51 +59,52 @@ pub fn answer_client(
     let mut reply = reply.clone();
     let note = match has_old_rules {
         Some(false) => None,
-        Some(true) => Some((
-            Problem::OLD_RULES,
-            "the cluster keeps the rules of 0.6.0: docs/operate/upgrade.md",
-        )),
-        None => Some((Problem::UNKNOWN_RULES, "the node that answers has not caught up yet")),
+        Some(true) => {
+            Some((Kind::OldRules, "the cluster keeps the rules of 0.6.0: docs/operate/upgrade.md"))
+        }
+        None => Some((Kind::UnknownRules, "the node that answers has not caught up yet")),
     };
     if let Some((kind, text)) = note {
-        reply.problems.push(Problem { degrades: false, ..problem(kind, &[], text.to_owned()) });
+        reply.problems.push(kind.warning(&[], text.to_owned()));
     }
     if !doubts.is_empty() {
         let text = Refusal(doubts.clone()).to_string();
-        reply
-            .problems
-            .push(Problem { degrades: false, ..problem(Problem::UNCONFIRMED, &[], text) });
+        reply.problems.push(Kind::Unconfirmed.warning(&[], text));
     }
     reply
 }
 
 /// Passes on why this node has no working cluster (`identity::Reason`).
 pub(super) fn lost_majority(emptied: &[NodeId], reason: String) -> Problem {
-    problem("lost_majority", emptied, reason)
+    Kind::LostMajority.problem(emptied, reason)
 }
 
 /// Says why nothing is granted, and how an operator may end that.
 pub(super) fn quarantine(is_restored: bool) -> Problem {
     let why = "the cluster is in quarantine: it grants nothing while locks of an earlier cluster may be valid";
     let end = if is_restored { "" } else { ". If there was none, run `leasehold end-quarantine`" };
-    Problem { degrades: false, ..problem(Problem::QUARANTINE, &[], format!("{why}{end}")) }
+    Kind::Quarantine.warning(&[], format!("{why}{end}"))
 }
 
 /// Describes a peer that fails the handshake. If the secrets or the CAs differ, each side could blame
 /// the other, so only a node that the majority accepts does.
 pub(super) fn refusal(node: NodeId, rejection: Rejection, is_accepted: bool) -> Option<Problem> {
     let (kind, why) = match rejection {
-        Rejection::ForeignDisk => ("wiped_node", "its data directory was wiped, or is not its own"),
+        Rejection::ForeignDisk => {
+            (Kind::WipedNode, "its data directory was wiped, or is not its own")
+        }
         Rejection::Rejoins => (
-            "wiped_node",
+            Kind::WipedNode,
             "it has lost its data; its log and /readyz say what its rejoin waits for",
         ),
-        Rejection::Revoked => ("revoked_node", "its certificate is revoked"),
-        Rejection::OtherSecret if is_accepted => ("refused_node", "it has another cluster secret"),
-        Rejection::Tls if is_accepted => ("refused_node", "the TLS handshake with it fails"),
+        Rejection::Revoked => (Kind::RevokedNode, "its certificate is revoked"),
+        Rejection::OtherSecret if is_accepted => {
+            (Kind::RefusedNode, "it has another cluster secret")
+        }
+        Rejection::Tls if is_accepted => (Kind::RefusedNode, "the TLS handshake with it fails"),
         Rejection::OtherSecret | Rejection::Tls => return None,
     };
-    Some(problem(kind, &[node], format!("node {node} runs, but {why}")))
+    Some(kind.problem(&[node], format!("node {node} runs, but {why}")))
 }
 
 struct Cluster<'a> {
@@ -168,7 +170,7 @@ impl Cluster<'_> {
             let seconds = unfinished_sync_ms / 1_000;
             let text =
                 format!("the disk of node {node} hangs: a sync has taken {seconds} s so far");
-            problem("hung_disk", &[*node], text)
+            Kind::HungDisk.problem(&[*node], text)
         };
         self.reports.0.iter().filter(|report| hangs(report)).map(hung).collect()
     }
@@ -176,7 +178,7 @@ impl Cluster<'_> {
     fn broken_links(&self) -> Vec<Problem> {
         let broken = |(one, other): Pair| {
             let text = format!("the link between nodes {one} and {other} is broken");
-            problem("broken_link", &[one, other], text)
+            Kind::BrokenLink.problem(&[one, other], text)
         };
         self.living_pairs().into_iter().filter(|pair| self.is_broken(*pair)).map(broken).collect()
     }
@@ -189,14 +191,14 @@ impl Cluster<'_> {
         });
         for (node, wait) in self.slower_nodes(|report| report.pause_us.typical, self.margin) {
             let text = format!("node {node} pauses: requests wait {wait:.0?} for it on average");
-            problems.push(problem("pauses", &[node], text));
+            problems.push(Kind::Pauses.problem(&[node], text));
             // Its pauses make its links look slow.
             pairs.retain(|(one, other)| ![*one, *other].contains(&node));
         }
         for (node, sync) in self.slower_nodes(|report| report.sync_us.typical, SYNC_MARGIN) {
             if !self.reports.node(node).is_some_and(hangs) {
                 let text = format!("the disk of node {node} is slow: a sync takes {sync:.0?}");
-                problems.push(problem("slow_disk", &[node], text));
+                problems.push(Kind::SlowDisk.problem(&[node], text));
             }
         }
         let lossy = self.lossy_links(&pairs);
@@ -204,8 +206,8 @@ impl Cluster<'_> {
         slow.retain(|pair, _| !lossy.contains_key(pair));
         let losses = |permille| format!("{} % of the packets are lost", permille / 10);
         let delay = |micros| format!("a round trip takes {:.0?}", from_micros(micros));
-        problems.extend(sick_links(lossy, &pairs, "lossy", losses));
-        problems.extend(sick_links(slow, &pairs, "slow", delay));
+        problems.extend(sick_links(lossy, &pairs, LOSSY, losses));
+        problems.extend(sick_links(slow, &pairs, SLOW, delay));
         problems
     }
 
@@ -257,17 +259,30 @@ impl Cluster<'_> {
         zones.retain(|_, nodes| can_spare(&[]) && !can_spare(nodes));
         let warning = |(zone, nodes): (&str, Vec<NodeId>)| {
             let text = format!("losing zone {zone} would lose the quorum");
-            Problem { degrades: false, ..problem("zone_risk", &nodes, text) }
+            Kind::ZoneRisk.warning(&nodes, text)
         };
         zones.into_iter().map(warning).collect()
     }
 }
 
+/// What can be wrong with one link, or with all links of a node.
+#[derive(Clone, Copy)]
+struct LinkSickness {
+    adjective: &'static str,
+    of_link: Kind,
+    of_network: Kind,
+}
+
+const LOSSY: LinkSickness =
+    LinkSickness { adjective: "lossy", of_link: Kind::LossyLink, of_network: Kind::LossyNetwork };
+const SLOW: LinkSickness =
+    LinkSickness { adjective: "slow", of_link: Kind::SlowLink, of_network: Kind::SlowNetwork };
+
 /// Names a node if all its links among `pairs` are `sick`, and the remaining sick links one by one.
 fn sick_links(
     mut sick: BTreeMap<Pair, u32>,
     pairs: &[Pair],
-    adjective: &str,
+    LinkSickness { adjective, of_link, of_network }: LinkSickness,
     describe: impl Fn(u32) -> String,
 ) -> Vec<Problem> {
     let (mut problems, all_sick) = (Vec::new(), sick.clone());
@@ -276,20 +291,16 @@ fn sick_links(
         let own = pairs.iter().filter(|pair| is_own(pair)).map(|pair| all_sick.get(pair).copied());
         if let (2.., Some(Some(least))) = (own.clone().count(), own.min()) {
             let text = format!("the network of node {node} is {adjective}: {}", describe(least));
-            problems.push(problem(&format!("{adjective}_network"), &[node], text));
+            problems.push(of_network.problem(&[node], text));
             sick.retain(|pair, _| !is_own(pair));
         }
     }
     for ((one, other), value) in sick {
         let link = format!("the link between nodes {one} and {other}");
         let text = format!("{link} is {adjective}: {}", describe(value));
-        problems.push(problem(&format!("{adjective}_link"), &[one, other], text));
+        problems.push(of_link.problem(&[one, other], text));
     }
     problems
-}
-
-fn problem(kind: &str, nodes: &[NodeId], text: String) -> Problem {
-    Problem { kind: kind.to_owned(), nodes: nodes.to_vec(), degrades: true, text }
 }
 
 fn pairs(nodes: &[NodeId]) -> impl Iterator<Item = Pair> {

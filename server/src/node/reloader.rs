@@ -1,4 +1,4 @@
-//! Reads the node's files again at SIGHUP, and its credentials also when they change. Publishes what the node runs with afterwards.
+//! Reads the node's files again at SIGHUP, and its credentials and `peers` also when they change. Publishes what the node runs with afterwards.
 //!
 //! Invariant: every change in these files is either applied, or reported in the log and to the cluster.
 
@@ -18,7 +18,7 @@ use crate::raft::peers::seal;
 use crate::reload::Reload;
 use crate::tls::{Follower, Tls};
 
-/// Interval between two looks at the credentials' files. Each look wakes an idle node.
+/// Interval between two looks at the files. Each look wakes an idle node.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 
 /// The settings in use, and the handles through which a reload changes them.
@@ -42,7 +42,7 @@ pub(super) struct Reloader {
 impl Reloader {
     /// Publishes the settings with which the node starts, and follows reloads and the policy.
     pub(super) fn start(config: &Config, setup: &Setup, tls: Option<Tls>, signal: &Reload) {
-        let has_tls = tls.is_some();
+        let has_files = tls.is_some() || config.source.has_file();
         let shared = Arc::new(Mutex::new(Self::new(config, setup, tls)));
         let action = |run: fn(&mut Self)| {
             let shared = Arc::clone(&shared);
@@ -50,8 +50,8 @@ impl Reloader {
         };
         signal.add(action(Self::reload));
         setup.enforcer.on_change(action(Self::follow_policy));
-        if has_tls {
-            let look = action(Self::follow_credentials);
+        if has_files {
+            let look = action(Self::look);
             std::thread::spawn(move || {
                 loop {
                     std::thread::sleep(LOOK_EVERY);
@@ -93,6 +93,21 @@ impl Reloader {
         }
         if self.publish() {
             tracing::warn!("{PERMISSIONS_IGNORED}; `leasehold policy apply` changes the policy");
+        }
+    }
+
+    fn look(&mut self) {
+        self.follow_credentials();
+        self.follow_peers();
+    }
+
+    /// Stale `peers` harm only the next start, so the warning ends as soon as the file is right.
+    fn follow_peers(&self) {
+        let health = self.metrics.health();
+        if !health.notes().risks.is_empty()
+            && let Some(peers) = self.config.reread().peers
+        {
+            health.set_reloaded_peers(peers);
         }
     }
 

@@ -71,6 +71,17 @@ fn every_change_reaches_the_secrets_and_the_values() {
 }
 
 #[test]
+fn a_keep_dir_with_which_no_pod_would_start_is_refused() {
+    let home = tempfile::tempdir().expect("a directory");
+    let home = home.path();
+    exits(home, "init --kubernetes locks", 0);
+    let config = home.join("leasehold/nodes/all/config.toml");
+    let text = fs::read_to_string(&config).expect("text");
+    fs::write(config, text + "keep-dir = \"/var/lib/leasehold/keep\"\n").expect("written");
+    assert_has(&exits(home, "kubernetes --dir leasehold", 2), "set token-floor instead");
+}
+
+#[test]
 fn the_nodes_of_the_released_manifest_move_to_their_own_services() {
     let home = tempfile::tempdir().expect("a directory");
     let home = home.path();

@@ -219,6 +219,22 @@ fn no_go_ahead_slips_between_two_slow_syncs() {
     await_page(&cluster, 1, "/stopz", 200, "");
 }
 
+#[test]
+#[ignore = "slow"]
+fn slow_status_has_the_reason_of_every_node() {
+    let _slot = beside_others();
+    let mut cluster = start(3, false);
+    cut_power(&mut cluster, &[1, 2, 3], &[1, 2]);
+    for id in [1, 2] {
+        await_page(&cluster, id, "/readyz", 503, "`leaseholdd bootstrap`");
+    }
+    let status = ask(&cluster, "status --timeout 3s");
+    for id in [1, 2] {
+        let of_node = |line: &&str| line.starts_with(&cluster.endpoint(id).to_string());
+        assert_has(status.lines().find(of_node).expect(&status), "`leaseholdd bootstrap`");
+    }
+}
+
 fn restart_with(cluster: &mut Cluster, id: u64, flags: &[&str]) {
     if cluster.is_running(id).unwrap_or(false) {
         cluster.terminate(id, PATIENCE).expect("it stops");

@@ -43,6 +43,7 @@ impl Kubernetes {
     pub fn run(&self) -> Result<String, String> {
         let mut dir = Directory::open(&self.place.dir)?;
         let (node, namespace) = Namespace::read(&dir)?;
+        check_keep_dir(&node)?;
         let mut peers = node.peers.clone();
         for peer in peers.values_mut() {
             let (old, new) = (peer.with_port(peer.port() - 1), namespace.host(pod_of(peer)?.0)?);
@@ -66,6 +67,17 @@ impl Kubernetes {
         dir.commit()?;
         let steps = [namespace.apply(&dir), namespace.upgrade(&dir), namespace.roll_out()];
         Ok(format!("to use the files, run:\n{}", steps.concat()))
+    }
+}
+
+/// Refuses a `keep-dir` with which no pod would start.
+fn check_keep_dir(node: &Node) -> Result<(), String> {
+    match (node.text("keep-dir"), node.text("data-dir")) {
+        (Some(keep), Some(data)) if Path::new(keep).starts_with(data) => Err(format!(
+            "keep-dir: {keep} is inside data-dir, and would be lost with it. With a persistent \
+             volume, remove keep-dir; after a restore, set token-floor instead"
+        )),
+        _ => Ok(()),
     }
 }
 
