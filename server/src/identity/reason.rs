@@ -44,6 +44,12 @@ pub enum Reason {
         "node {0} has the data of a cluster that was replaced; stop it, empty its data-dir, and start it; without `rejoin`, also replace it: docs/operate/members.md"
     )]
     Superseded(NodeId),
+    /// A peer belongs to a later cluster that has inherited from this node's, but may be a mistake.
+    #[error(
+        "node {0} belongs to a later cluster that was restored from this node's. If this cluster was replaced, stop \
+         this node and start no other with old data, or locks get two holders. Otherwise stop node {0}: {PAGE}"
+    )]
+    Descendant(NodeId),
     /// The node was restored beside an earlier cluster.
     #[error(
         "this node has a pending restore, but the old cluster still works. To call the restore off, restart \

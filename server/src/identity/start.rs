@@ -6,7 +6,7 @@
 //! | has data | its cluster has no quorum, and was replaced | `NewId` if the data is ephemeral; otherwise `Retire` | `member` |
 //! | | its rejoin was aborted | `NewId` | |
 //! | | too few voters have their data | wait, and name a remedy | |
-//! | | anything else | `Run` | |
+//! | | anything else | `Run`, with a warning if a peer's cluster descends from its own | |
 //! | is empty | a record that names its directory | `Promise` | `empty` |
 //! | | a working cluster | `Join`; with `rejoin`, first `NewId` | `join` |
 //! | | enough empty nodes | `Promise` a new record, when it is its turn | `bootstrap` |

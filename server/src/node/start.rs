@@ -174,6 +174,12 @@ impl<H: Host> Start<H> {
             let decision = if can_decide { decide(&facts)? } else { Decision::AskAgain };
             let reason = match decision {
                 Decision::Run if !is_running => return self.begin(&facts).await,
+                // Neither "no leader" nor a remedy for a lost majority may invite starting more old nodes.
+                Decision::Run | Decision::Wait(Reason::Missing(_))
+                    if let Some(node) = facts.later_descendant() =>
+                {
+                    Some(Reason::Descendant(node))
+                }
                 // Nobody is missing who was not asked.
                 Decision::Wait(Reason::Missing(_)) if is_running && !rounds.asks => None,
                 decision => self.carry_out(decision, &facts).await?,

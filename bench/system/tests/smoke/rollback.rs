@@ -47,4 +47,5 @@ fn slow_one_member_holds_all_shards_back_and_no_request_changes_that() {
     cluster.wipe(3).expect("it starts");
     cluster.wait_ready(PATIENCE).expect("it rejoins");
     until("status says so", || cluster.cli(&["status"]).text().contains("roll back to 0.7.0"));
+    until("status warns", || cluster.cli(&["status"]).text().contains("has rollback-to, although"));
 }

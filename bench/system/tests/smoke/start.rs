@@ -300,3 +300,33 @@ fn slow_a_superseded_node_keeps_its_data_and_serves_nobody_even_after_a_restart(
     await_page(&cluster, 3, "/readyz", 503, reason);
     assert!(cluster.data_dir(3).join("core-0").exists());
 }
+
+#[test]
+#[ignore = "slow"]
+fn slow_an_old_node_warns_of_a_single_node_that_was_recovered_from_its_cluster() {
+    let _slot = beside_others();
+    let mut cluster = Cluster::start(Spec::default()).expect("a cluster");
+    token(&cluster);
+    cluster.kill_all().expect("they run");
+    let old = cluster.path().join("old");
+    fs::rename(cluster.data_dir(1), &old).expect("moved");
+    let alone = |verb| {
+        let usual = on_node(&cluster, 1, verb);
+        let mut command = Command::new(usual.get_program());
+        command.args(usual.get_args().filter(|arg| !arg.to_string_lossy().starts_with("--peers=")));
+        command.arg(format!("--peers=1={}", cluster.addresses(1).peer));
+        command
+    };
+    let forced = ["--force-from-one-node", "--old-cluster-silent-for=1h", "--from-data"];
+    alone("recover").args(forced).arg(old).succeeds();
+    let start = alone("start");
+    cluster.spawn_as(1, start).expect("it starts");
+    await_page(&cluster, 1, "/readyz", 200, "");
+
+    cluster.spawn(2).expect("it starts");
+    let warning = "node 1 belongs to a later cluster";
+    await_page(&cluster, 2, "/readyz", 503, warning);
+    assert_has(&cluster.log(2), warning);
+    let status = format!("status --endpoints {}", cluster.endpoint(2));
+    until("status warns", || ask(&cluster, &status).contains(warning));
+}

@@ -5,7 +5,7 @@ use leasehold_protocol::ids::NodeId;
 
 use super::census::is_majority;
 use super::{Decision, Facts};
-use crate::identity::{Reason, Report};
+use crate::identity::{Reason, Report, Stage};
 
 impl Facts<'_> {
     pub(super) fn as_member(&self, record: Option<&BirthRecord>) -> Decision {
@@ -46,8 +46,20 @@ impl Facts<'_> {
         Decision::Wait(Reason::Missing(missing))
     }
 
+    /// Returns a peer whose cluster descends from this node's. That is too little to retire, but worth a warning.
+    pub fn later_descendant(&self) -> Option<NodeId> {
+        let Stage::Member(Some(own)) = &self.me.stage else { return None };
+        let descends = |report: &Report| {
+            report.is_member()
+                && report.heritage.supersedes(own)
+                && report.heritage.descends_from(own)
+        };
+        self.answers.iter().find(|(_, report)| descends(report)).map(|(node, _)| *node)
+    }
+
     /// Whether another cluster has taken the place of this node's. A later one alone proves nothing: one
-    /// machine with wrong `peers` can start that by itself, even from a backup of this one.
+    /// machine with wrong `peers` can start that by itself, even from a backup of this one. If none of the
+    /// signs below applies, the node runs on, and `later_descendant` warns.
     fn has_successor(&self, own: &BirthRecord) -> bool {
         if self.me.heritage.supersedes(own) {
             return true;

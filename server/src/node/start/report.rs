@@ -62,6 +62,12 @@ impl<H: Host> Start<H> {
             let risk = "has other peers than the members, and could found a second cluster if it lost its data; update peers";
             risks.push(risk.to_owned());
         }
+        let has_switched = self.setup().metrics.health().has_old_rules() == Some(false);
+        if self.setup().keeps_old_rules && has_switched {
+            let risk = "has rollback-to, although the cluster has left those rules. After a loss of all data, \
+                        the next cluster would refuse TTLs below 1 s; remove the setting, and restart the node";
+            risks.push(risk.to_owned());
+        }
         risks
     }
 
