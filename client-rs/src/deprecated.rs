@@ -1,6 +1,6 @@
 //! The API of release f5a26d6, on top of the current one.
 //!
-//! Everything here is exported from the crate's root. `docs/reference/compatibility.md` lists the names
+//! Everything here is exported from the crate's root. `CHANGELOG.md` lists the names
 //! that are missing because they have another meaning now.
 #![allow(deprecated)]
 

@@ -4,7 +4,7 @@
 //! users: restore what was removed, and do not edit the file.
 //!
 //! Each `api.rs` names every public item of a release with its signature, as far as
-//! `docs/reference/compatibility.md` does not list it as changed. From 40add644 on, it has only the new
+//! `CHANGELOG.md` does not list it as changed. From 40add644 on, it has only the new
 //! items. `freeze_api.py` generates it for a new release.
 
 mod deprecated;

@@ -282,7 +282,7 @@ class RealKubernetes(WithPodman):
         pod = re.sub(r".*envFrom.*\n", "", pod).replace("leasehold-client-reports", "old")
         sourced = """[bash, -c, '. /etc/leasehold/env && exec "$@"', bash, leasehold,"""
         self.start_holder(pod.replace("[leasehold,", sourced))
-        self.shell(manual("reference/compatibility", "Upgrade from the manifest of 0.4.0"))
+        self.shell(manual("../CHANGELOG", "Upgrade from the manifest of 0.4.0"))
         self.assertEqual({pod["spec"]["containers"][0]["image"] for pod in self.pods()}, {IMAGE})
         self.assertIn("leasehold-0.locks.svc", self.ops("status"))
 
