@@ -95,20 +95,20 @@ fn latency(results: &Comparison) -> Option<String> {
 
 fn comparison(results: &Comparison) -> Option<String> {
     let panels = [
-        (Case::Alone, "p50 in ms (lower is better)"),
-        (Case::FewConnections, "operations/s"),
-        (Case::ManyConnections, "operations/s"),
-        (Case::OneKey, "hand-overs/s"),
+        (Case::Alone, "One acquire alone: median in ms, lower is better"),
+        (Case::FewConnections, "256 tasks on 8 connections: operations/s"),
+        (Case::ManyConnections, "256 clients with a lock each: operations/s"),
+        (Case::OneKey, "64 clients competing for one lock: hand-overs/s"),
     ];
     let mut svg = Svg::default();
-    for (index, (case, unit)) in panels.into_iter().enumerate() {
+    for (index, (case, title)) in panels.into_iter().enumerate() {
         let bars =
             SYSTEMS.map(|(system, colour)| (system.name(), colour, results.median(system, case)));
         if bars.iter().filter(|bar| bar.2.is_some()).count() < 2 {
             return None;
         }
         let at = ((index % 2) as f64 * WIDTH / 2.0, ((index / 2) as f64 * 6.0 + 0.5) * ROW);
-        svg.heading(at, &format!("{}, {unit}", case.name()));
+        svg.heading(at, title);
         svg.bars(at, &bars, highest(&bars));
     }
     Some(svg.finish("Leasehold beside other replicated lock services"))

@@ -108,7 +108,9 @@ impl Spread {
         let mut figures: Vec<f64> = figures.collect();
         figures.sort_by(f64::total_cmp);
         let last = figures.len().checked_sub(1).expect("there was a round");
-        Self { median: figures[last / 2], min: figures[0], max: figures[last] }
+        // Either middle figure alone would flatter times, or else rates.
+        let median = f64::midpoint(figures[last / 2], figures[last.div_ceil(2)]);
+        Self { median, min: figures[0], max: figures[last] }
     }
 }
 

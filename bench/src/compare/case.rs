@@ -67,7 +67,7 @@ impl Case {
             Self::Steady => "10,000 operations/s offered",
             Self::FewConnections => "256 on 8 connections",
             Self::ManyConnections => "256 on 256 connections",
-            Self::OneKey => "64 owners of one key",
+            Self::OneKey => "64 clients, one lock",
             Self::Sweep => "highest rate with p99 under 20 ms",
             Self::Curve => "operations/s offered",
         }
