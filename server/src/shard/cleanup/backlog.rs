@@ -17,8 +17,8 @@ use crate::env::MonoTime;
 use crate::shard::fair::{Fair, Line, Queue};
 
 /// What a record costs in the queue, although its work is 1. In a mass death, most leases expire before a later
-/// leader could use their records, so an equal share would only slow the expiries down.
-const RECORD_COST: u64 = 16;
+/// leader could use their records, so they get only about one place in each step beside expiries.
+const RECORD_COST: u64 = super::STEP_WORK as u64;
 
 /// Who waits for a chore. A chore only ever moves to an earlier variant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -225,7 +225,10 @@ mod tests {
         let done: Vec<_> = std::iter::from_fn(|| backlog.pop()).collect();
         let other = done.iter().position(|next| *next == Next::Record(LeaseId(1_001))).unwrap();
         let last_expiry = done.iter().rposition(|next| matches!(next, Next::Chore(..))).unwrap();
-        assert!(other < 20 && last_expiry < 1_200, "{other}, {last_expiry}");
+        assert!(
+            other < 2 * super::super::STEP_WORK && last_expiry < 1_020,
+            "{other}, {last_expiry}"
+        );
     }
 
     #[test]
