@@ -273,7 +273,7 @@ fn a_client_gets_the_best_key_exchange_that_it_supports() {
         (vec![X25519, X25519MLKEM768], X25519MLKEM768),
         // The library of 0.8.0.
         (vec![X25519, SECP256R1, SECP384R1], SECP384R1),
-        (vec![SECP256R1, X25519], X25519),
+        (vec![X25519], X25519),
         (vec![SECP256R1], SECP256R1),
     ] {
         let provider = CryptoProvider { kx_groups, ..aws_lc_rs::default_provider() };

@@ -1,4 +1,4 @@
-//! Our programs negotiate a post-quantum key exchange. The gateway's own port and the C library have their
+//! Our programs negotiate a post-quantum key exchange. The gateway and the C library have their
 //! tests beside their code.
 
 use std::net::TcpListener;
@@ -8,7 +8,6 @@ use leasehold::blocking::Client;
 use leasehold_harness::bare::until;
 use leasehold_harness::cluster::{Cluster, Spec};
 use leasehold_harness::command::Printed as _;
-use leasehold_harness::gateway::Gateway;
 use leasehold_harness::key_exchange::{POST_QUANTUM, groups};
 use leasehold_harness::process::Process;
 use leasehold_harness::proxy::Proxy;
@@ -25,7 +24,6 @@ fn assert_post_quantum(who: &str, proxy: &Proxy, earlier: usize) -> usize {
 #[test]
 fn of_clients_with_nodes() {
     let spec = Spec { nodes: 1, proxied_clients: true, ..Spec::default() }.secure().unwrap();
-    let keys = spec.keys.clone().unwrap();
     let cluster = Cluster::start(spec).unwrap();
     let proxy = cluster.links().client(1).unwrap();
     proxy.record();
@@ -44,13 +42,7 @@ fn of_clients_with_nodes() {
 
     let locked = cluster.cli(&["lock", "b", "--", "true"]);
     assert!(locked.status.success(), "{}", locked.text());
-    let connections = assert_post_quantum("the command line", proxy, connections);
-
-    let files = keys.variables().map(|(_, path)| path.display().to_string());
-    let [ca, cert, key] = files.each_ref().map(String::as_str);
-    let gateway = Gateway::start(&cluster, &["--ca", ca, "--cert", cert, "--cert-key", key]);
-    let _gateway = gateway.unwrap();
-    assert_post_quantum("the gateway", proxy, connections);
+    assert_post_quantum("the command line", proxy, connections);
 }
 
 #[test]
@@ -72,8 +64,9 @@ fn of_backups_with_a_store() {
     let cluster = Cluster::start(Spec { nodes: 1, ..Spec::default() }).unwrap();
     let store = TcpListener::bind("127.0.0.1:0").unwrap();
     let mut command = cluster.command_line().unwrap();
-    command.args(["backup", "list", "s3://bucket/backups"]).envs([
+    command.args(["backup", "create", "s3://bucket/backups/first"]).envs([
         ("AWS_ENDPOINT", format!("https://{}", store.local_addr().unwrap()).as_str()),
+        ("NO_PROXY", "127.0.0.1"),
         ("AWS_REGION", "us-east-1"),
         ("AWS_ACCESS_KEY_ID", "id"),
         ("AWS_SECRET_ACCESS_KEY", "secret"),

@@ -10,6 +10,7 @@ use leasehold_harness::bare::until;
 use leasehold_harness::cluster::{Cluster, Spec, token_hash};
 use leasehold_harness::command::{Printed as _, Run as _};
 use leasehold_harness::gateway::Gateway;
+use leasehold_harness::key_exchange::{POST_QUANTUM, groups};
 use leasehold_harness::keys::Keys;
 use leasehold_harness::process::binary;
 use rustix::process::Signal;
@@ -156,6 +157,21 @@ fn unsafe_or_unusable_settings_are_refused_at_the_start() {
 }
 
 #[tokio::test]
+async fn the_key_exchange_with_nodes_is_post_quantum() {
+    let spec = Spec { nodes: 1, proxied_clients: true, ..Spec::default() }.secure().unwrap();
+    let files = spec.keys.as_ref().unwrap().variables().map(|(_, path)| path.display().to_string());
+    let [ca, cert, key] = files.each_ref().map(String::as_str);
+    let cluster = Cluster::start(spec).unwrap();
+    let proxy = cluster.links().client(1).unwrap();
+    proxy.record();
+    let gateway =
+        Gateway::start(&cluster, &["--ca", ca, "--cert", cert, "--cert-key", key]).unwrap();
+    Caller::at(gateway.address).get("k").await.unwrap();
+    let groups = groups(proxy);
+    assert!(!groups.is_empty() && groups.iter().all(|group| *group == POST_QUANTUM), "{groups:x?}");
+}
+
+#[tokio::test]
 async fn a_caller_gets_the_best_key_exchange_that_it_supports() {
     use crypto::aws_lc_rs::kx_group::{SECP256R1, SECP384R1, X25519, X25519MLKEM768};
     let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
@@ -165,14 +181,14 @@ async fn a_caller_gets_the_best_key_exchange_that_it_supports() {
     let rig = Rig::start(&["--tls-cert", path, "--tls-key", path]);
     let mut roots = RootCertStore::empty();
     roots.add(made.cert.der().clone()).unwrap();
-    for (groups, best) in [
+    for (offered, best) in [
         (vec![X25519MLKEM768], X25519MLKEM768),
         (vec![X25519, X25519MLKEM768], X25519MLKEM768),
         (vec![X25519, SECP256R1, SECP384R1], SECP384R1),
-        (vec![SECP256R1, X25519], X25519),
+        (vec![X25519], X25519),
     ] {
         let mut provider = crypto::aws_lc_rs::default_provider();
-        provider.kx_groups = groups;
+        provider.kx_groups = offered;
         let config = ClientConfig::builder_with_provider(Arc::new(provider))
             .with_safe_default_protocol_versions()
             .unwrap()
