@@ -81,7 +81,7 @@
  *
  * FORK. After fork() the parent goes on as before and keeps its locks. In the child every handle
  * from before the fork gets LEASEHOLD_FORKED; the child may open clients of its own. In each process,
- * opening the first client with TLS takes about a tenth of a second, and a fork() waits for that.
+ * opening the first client with TLS takes up to a tenth of a second, and a fork() waits for that.
  *
  * LINKING. Both libraries define only names that begin with `leasehold_`, so they work beside a
  * program's own OpenSSL or AWS-LC. Programs that were built with an older 0.x header run with newer

@@ -164,7 +164,7 @@ fn load(files: &TlsFiles, certificates: &Certificates) -> Result<Arc<ClientConfi
         added.map_err(|error| format!("{}: it cannot be used: {error}", ca.display()))?;
     }
     let provider = provider()?;
-    // With aws-lc-rs, the first random bytes of a process take a tenth of a second. In a handshake, that would
+    // With aws-lc-rs, the first random bytes of a process can take 0.1 s. In a handshake, that would
     // stop the renewals of the thread's other clients.
     without_fork(|| provider.secure_random.fill(&mut [0]))
         .map_err(|_| "the system provides no random numbers for TLS")?;

@@ -84,7 +84,7 @@ fn load(cert: &Path, key: &Path) -> Result<(TlsAcceptor, Option<String>), String
     let doubt = chain.doubt.map(|doubt| about(cert, &doubt));
     let private = pem::private_key(key).map_err(|why| about(key, &why))?;
     let provider = Arc::new(aws_lc_rs::default_provider());
-    // The first random bytes of a process take a tenth of a second, which no handshake should wait for.
+    // The first random bytes of a process can take 0.1 s, which no handshake should wait for.
     provider.secure_random.fill(&mut [0]).expect("AWS-LC aborts if it has no entropy");
     let own =
         CertifiedKey::from_der(chain.found, private, &provider).map_err(|error| match error {

@@ -117,7 +117,7 @@ impl Credentials {
         policy: &Current<Revocations>,
     ) -> Result<Self, Vec<CredentialsError>> {
         let provider = Arc::new(aws_lc_rs::default_provider());
-        // The first random bytes of a process take a tenth of a second, which no handshake should wait for.
+        // The first random bytes of a process can take 0.1 s, which no handshake should wait for.
         provider.secure_random.fill(&mut [0]).expect("AWS-LC aborts if it has no entropy");
         let mut problems = Problems(Vec::new());
         let cas = pem::certificates(&files.ca).map(|read| read.found);
